@@ -11,8 +11,8 @@
 #include <jemalloc/jemalloc.h>
 #endif
 
-#define KW_TEXT_OF(x) #x
-#define KW_TEXT(x)    KW_TEXT_OF(x)
+#define STRINGIFY_RAW(x) #x
+#define STRINGIFY(x)     STRINGIFY_RAW(x)
 
 static long fail_nth;
 
@@ -79,7 +79,7 @@ void kw_alloc_purge(void) {
     /* jemalloc purges free pages only during allocator calls, which an idle process never makes. */
     ssize_t decay_ms = 3000;
     mallctl("arenas.dirty_decay_ms", NULL, NULL, &decay_ms, sizeof(decay_ms));
-    mallctl("arena." KW_TEXT(MALLCTL_ARENAS_ALL) ".decay", NULL, NULL, NULL, 0);
+    mallctl("arena." STRINGIFY(MALLCTL_ARENAS_ALL) ".decay", NULL, NULL, NULL, 0);
 #endif
 }
 

@@ -11,7 +11,7 @@ struct kw_arg {
 };
 
 /* Parses the leading decimal digits of [at, end). Returns SIZE_MAX if there are none, or on overflow. */
-static inline size_t kw_digits(const char *at, const char *end) {
+static inline size_t kw_arg_digits(const char *at, const char *end) {
     size_t number = 0;
     const char *first = at;
     for (; at < end && *at >= '0' && *at <= '9'; at++) {
@@ -27,7 +27,7 @@ static inline bool kw_starts_with(const char *text, size_t len, const char *pref
 }
 
 /* Like strtoll(), for bytes that are not NUL-terminated. Returns 0 if there is no number. */
-long long kw_signed_digits(const char *at, const char *end);
+long long kw_arg_signed_digits(const char *at, const char *end);
 
 /* Returns true if the argument equals `word`, ignoring case. */
 bool kw_arg_is(const struct kw_arg *arg, const char *word);
@@ -63,7 +63,7 @@ static inline bool kw_arg_overlaps(struct kw_arg a, struct kw_arg b) {
 struct kw_arg kw_arg_cut(struct kw_arg *rest, char separator);
 
 /* Returns the value of a hexadecimal digit in either case, or -1. */
-int kw_hex_digit(char c);
+int kw_arg_hex_digit(char c);
 
 enum {
     KW_UNQUOTE_ADJACENT = 1, /* the argument continues after a closing quote */
@@ -75,18 +75,7 @@ enum {
  * both. It writes no more than it reads. Returns false if a quote is unclosed, or not followed by whitespace or the
  * end.
  */
-bool kw_unquote(const char **at, const char *end, unsigned flags, char **out);
+bool kw_arg_unquote(const char **at, const char *end, unsigned flags, char **out);
 
-/* A growable argument list that owns NUL-terminated copies of its arguments. Zero-initialize it. */
-struct kw_args {
-    struct kw_arg *argv;
-    size_t argc, cap;
-};
-
-/* Appends copies of `count` contiguous arguments. */
-void kw_args_add(struct kw_args *args, const struct kw_arg *argv, size_t count);
-void kw_args_add_text(struct kw_args *args, const char *text);
-/* Returns true if the list has an argument with the same bytes. */
-bool kw_args_contain(const struct kw_args *args, struct kw_arg arg);
-/* Frees the list and leaves it empty. */
-void kw_args_deinit(struct kw_args *args);
+/* Returns true if the text contains whitespace or NUL, which are invalid in ACL names and patterns. */
+bool kw_arg_has_whitespace(const char *text, size_t len);

@@ -8,6 +8,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "base/assert.h"
+
 #define KW_LIKELY(x)                    __builtin_expect(!!(x), 1)
 #define KW_UNLIKELY(x)                  __builtin_expect(!!(x), 0)
 #define KW_PRINTF(fmt_index, first_arg) __attribute__((format(printf, fmt_index, first_arg)))
@@ -41,5 +43,3 @@ static inline int kw_compare_unsigned(const void *a, const void *b) {
  * only for programming errors, never to validate input from a peer.
  */
 #define KW_ASSERT(cond) ((void)(KW_LIKELY(cond) || (kw_assert_failed(#cond, __FILE__, __LINE__), 0)))
-
-KW_NORETURN void kw_assert_failed(const char *cond, const char *file, int line);

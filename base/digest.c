@@ -39,28 +39,28 @@ static void digest_hex(const EVP_MD *algorithm, const void *data, size_t len, ch
     write_hex(digest, size, out);
 }
 
-void kw_sha1_hex(const void *data, size_t len, char out[KW_SHA1_HEX + 1]) {
+void kw_digest_sha1_hex(const void *data, size_t len, char out[KW_SHA1_HEX + 1]) {
     fetch_once();
     digest_hex(sha1, data, len, out);
 }
 
-void kw_sha256_hex(const void *data, size_t len, char out[KW_SHA256_HEX + 1]) {
+void kw_digest_sha256_hex(const void *data, size_t len, char out[KW_SHA256_HEX + 1]) {
     fetch_once();
     digest_hex(sha256, data, len, out);
 }
 
-struct kw_sha256 *kw_sha256_new(void) {
+struct kw_digest_sha256 *kw_digest_sha256_new(void) {
     fetch_once();
     EVP_MD_CTX *context = EVP_MD_CTX_new();
     KW_ASSERT(context && EVP_DigestInit_ex(context, sha256, NULL) == 1);
-    return (struct kw_sha256 *)context;
+    return (struct kw_digest_sha256 *)context;
 }
 
-void kw_sha256_update(struct kw_sha256 *state, const void *data, size_t len) {
+void kw_digest_sha256_update(struct kw_digest_sha256 *state, const void *data, size_t len) {
     KW_ASSERT(EVP_DigestUpdate((EVP_MD_CTX *)state, data, len) == 1);
 }
 
-void kw_sha256_finish(struct kw_sha256 *state, char out[KW_SHA256_HEX + 1]) {
+void kw_digest_sha256_finish(struct kw_digest_sha256 *state, char out[KW_SHA256_HEX + 1]) {
     unsigned char digest[EVP_MAX_MD_SIZE];
     unsigned size = 0;
     KW_ASSERT(EVP_DigestFinal_ex((EVP_MD_CTX *)state, digest, &size) == 1);
@@ -68,7 +68,7 @@ void kw_sha256_finish(struct kw_sha256 *state, char out[KW_SHA256_HEX + 1]) {
     write_hex(digest, size, out);
 }
 
-void kw_hmac(const void *key, size_t key_len, const void *data, size_t len, unsigned char mac[KW_HMAC_SIZE]) {
+void kw_digest_hmac(const void *key, size_t key_len, const void *data, size_t len, unsigned char mac[KW_HMAC_SIZE]) {
     fetch_once();
     KW_ASSERT(key_len <= INT_MAX && HMAC(sha256, key, (int)key_len, data, len, mac, NULL));
 }

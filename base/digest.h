@@ -13,14 +13,14 @@ enum {
 };
 
 /* These write NUL-terminated lowercase hex. SHA-1 identifies scripts, as in Redis; it does not prevent forgery. */
-void kw_sha1_hex(const void *data, size_t len, char out[KW_SHA1_HEX + 1]);
-void kw_sha256_hex(const void *data, size_t len, char out[KW_SHA256_HEX + 1]);
+void kw_digest_sha1_hex(const void *data, size_t len, char out[KW_SHA1_HEX + 1]);
+void kw_digest_sha256_hex(const void *data, size_t len, char out[KW_SHA256_HEX + 1]);
 
-/* SHA-256 of data that arrives in pieces. kw_sha256_finish writes the hex digest and frees the state. */
-struct kw_sha256;
-struct kw_sha256 *kw_sha256_new(void);
-void kw_sha256_update(struct kw_sha256 *state, const void *data, size_t len);
-void kw_sha256_finish(struct kw_sha256 *state, char out[KW_SHA256_HEX + 1]);
+/* SHA-256 of data that arrives in pieces. kw_digest_sha256_finish writes the hex digest and frees the state. */
+struct kw_digest_sha256;
+struct kw_digest_sha256 *kw_digest_sha256_new(void);
+void kw_digest_sha256_update(struct kw_digest_sha256 *state, const void *data, size_t len);
+void kw_digest_sha256_finish(struct kw_digest_sha256 *state, char out[KW_SHA256_HEX + 1]);
 
 /* Computes HMAC-SHA-256. The key may have any length, including 0. Compare MACs in constant time (CRYPTO_memcmp). */
-void kw_hmac(const void *key, size_t key_len, const void *data, size_t len, unsigned char mac[KW_HMAC_SIZE]);
+void kw_digest_hmac(const void *key, size_t key_len, const void *data, size_t len, unsigned char mac[KW_HMAC_SIZE]);

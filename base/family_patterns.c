@@ -62,7 +62,7 @@ static bool has_shape(struct kw_arg shape, struct kw_arg text) {
     return at == text.len;
 }
 
-struct kw_arg kw_shapes_find(struct kw_arg shapes, struct kw_arg text) {
+struct kw_arg kw_family_patterns_find_shape(struct kw_arg shapes, struct kw_arg text) {
     for (size_t from = 0, to = 0; from < shapes.len; from = ++to) {
         while (to < shapes.len && shapes.data[to] != ',' && shapes.data[to] != ';') to++;
         struct kw_arg shape = {shapes.data + from, to - from};
@@ -83,7 +83,7 @@ static bool is_in_share(const struct kw_learned *learned, struct kw_arg rest) {
     if (learned->share == KW_SHARE_ALL || stable_hash(rest) % KW_SHARE_ALL < learned->share) return true;
     const char *end = learned->shapes.data + learned->shapes.len,
                *fixed = memchr(learned->shapes.data, ';', learned->shapes.len);
-    return fixed && kw_shapes_find((struct kw_arg){fixed + 1, (size_t)(end - fixed) - 1}, rest).data;
+    return fixed && kw_family_patterns_find_shape((struct kw_arg){fixed + 1, (size_t)(end - fixed) - 1}, rest).data;
 }
 
 static struct kw_arg after_tag(struct kw_arg name, struct kw_tag_range tag) {
@@ -93,7 +93,8 @@ static struct kw_arg after_tag(struct kw_arg name, struct kw_tag_range tag) {
 static bool matches(const struct kw_pattern *pattern, struct kw_arg name, struct kw_tag_range *tag) {
     if (!has_at(name, 0, pattern->before) || !matches_from(pattern, name, pattern->before.len, 0, tag)) return false;
     return !(pattern->flags & KW_PATTERN_LEARNED) ||
-           (!memchr(name.data, '{', name.len) && kw_shapes_find(pattern->learned.shapes, after_tag(name, *tag)).data &&
+           (!memchr(name.data, '{', name.len) &&
+            kw_family_patterns_find_shape(pattern->learned.shapes, after_tag(name, *tag)).data &&
             is_in_share(&pattern->learned, after_tag(name, *tag)));
 }
 
@@ -121,8 +122,8 @@ static void write_prefix(const struct kw_pattern *pattern, struct kw_arg tag, ch
     for (int i = 0; i < KW_LEARNED_TAG_LEN; i++, hash /= 16) hash_tag[i] = (char)('@' + hash % 16);
 }
 
-struct kw_arg kw_pattern_add_tag(const struct kw_pattern *pattern, struct kw_arg name, struct kw_tag_range tag,
-                                 char *buffer) {
+struct kw_arg kw_family_patterns_add_tag(const struct kw_pattern *pattern, struct kw_arg name, struct kw_tag_range tag,
+                                         char *buffer) {
     if (pattern->flags & KW_PATTERN_LEARNED) {
         write_prefix(pattern, (struct kw_arg){name.data + tag.from, tag.to - tag.from}, buffer);
         memcpy(buffer + KW_PATTERN_GROWTH, name.data, name.len);
@@ -138,11 +139,11 @@ struct kw_arg kw_pattern_add_tag(const struct kw_pattern *pattern, struct kw_arg
 
 /* ---- The index */
 
-static void add_prefix(struct kw_patterns *patterns, uint32_t hash) {
+static void add_prefix(struct kw_family_patterns *patterns, uint32_t hash) {
     patterns->prefixes[hash / 8 % sizeof(patterns->prefixes)] |= (uint8_t)(1U << hash % 8);
 }
 
-static bool has_prefix(const struct kw_patterns *patterns, uint32_t hash) {
+static bool has_prefix(const struct kw_family_patterns *patterns, uint32_t hash) {
     return patterns->prefixes[hash / 8 % sizeof(patterns->prefixes)] >> hash % 8 & 1;
 }
 
@@ -155,7 +156,7 @@ static uint32_t hash_ends(const char *prefix, size_t length) {
 }
 
 /* Rules out most names in one step, even those that start like every pattern. */
-static bool may_have_head(const struct kw_patterns *patterns, struct kw_arg name) {
+static bool may_have_head(const struct kw_family_patterns *patterns, struct kw_arg name) {
     size_t length = patterns->shortest_head;
     if (name.len == 0 || name.len < length) return false;
     return length < sizeof(uint32_t) ? patterns->first_bytes[(unsigned char)name.data[0]]
@@ -189,16 +190,16 @@ static size_t cell_count(size_t patterns) {
     return count;
 }
 
-size_t kw_patterns_size(struct kw_arg encoded) {
+size_t kw_family_patterns_size(struct kw_arg encoded) {
     size_t count = 0;
     for (struct kw_pattern pattern; read_pattern(&encoded, &pattern);) count++;
-    return sizeof(struct kw_patterns) + count * sizeof(struct kw_pattern) + cell_count(count) * sizeof(uint32_t);
+    return sizeof(struct kw_family_patterns) + count * sizeof(struct kw_pattern) + cell_count(count) * sizeof(uint32_t);
 }
 
 /* Writes the literal text with which a pattern's names or its stored names start. Returns its length. */
 static size_t write_head(const struct kw_pattern *pattern, bool stored, char head[HEAD_MAX]) {
     const struct kw_arg empty = {"", 0};
-    struct kw_arg after = kw_shapes_find(pattern->learned.shapes, empty).data ? empty : pattern->after;
+    struct kw_arg after = kw_family_patterns_find_shape(pattern->learned.shapes, empty).data ? empty : pattern->after;
     const struct kw_arg parts[] = {pattern->before, {"{", stored}, pattern->tag, {"}", stored}, after};
     size_t length = 0, part_count = pattern->flags & KW_PATTERN_WILDCARD ? 2 : sizeof(parts) / sizeof(*parts);
     for (const struct kw_arg *part = parts; part < parts + part_count; part++) {
@@ -207,7 +208,7 @@ static size_t write_head(const struct kw_pattern *pattern, bool stored, char hea
     return length;
 }
 
-static void add_head(struct kw_patterns *patterns, size_t index, bool stored) {
+static void add_head(struct kw_family_patterns *patterns, size_t index, bool stored) {
     char head[HEAD_MAX];
     size_t length = write_head(&patterns->list[index], stored, head);
     uint32_t hash = KW_FNV1A_INIT;
@@ -224,7 +225,7 @@ static void add_head(struct kw_patterns *patterns, size_t index, bool stored) {
     patterns->cells[cell] = (uint32_t)index + 1;
 }
 
-void kw_patterns_init(struct kw_patterns *patterns, struct kw_arg encoded) {
+void kw_family_patterns_init(struct kw_family_patterns *patterns, struct kw_arg encoded) {
     patterns->shortest_head = HEAD_MAX;
     for (struct kw_pattern pattern; read_pattern(&encoded, &pattern);) {
         size_t length = write_head(&pattern, false, (char[HEAD_MAX]){0});
@@ -241,7 +242,7 @@ void kw_patterns_init(struct kw_patterns *patterns, struct kw_arg encoded) {
 }
 
 struct search {
-    const struct kw_patterns *patterns;
+    const struct kw_family_patterns *patterns;
     struct kw_arg name;
     struct kw_tag_range tag;
     char *buffer;
@@ -250,7 +251,7 @@ struct search {
 /* Returns the first pattern that passes the test, among at least those with whose head the name starts. */
 static inline const struct kw_pattern *find_first(struct search *search,
                                                   bool (*test)(struct search *, const struct kw_pattern *)) {
-    const struct kw_patterns *patterns = search->patterns;
+    const struct kw_family_patterns *patterns = search->patterns;
     const struct kw_pattern *first = NULL;
     uint32_t hash = KW_FNV1A_INIT;
     if (!search->name.data || !may_have_head(patterns, search->name)) return NULL;
@@ -272,12 +273,12 @@ static bool has_either_form(struct search *search, const struct kw_pattern *patt
     return matches(pattern, search->name, &search->tag) || remove_tag(pattern, search->name, NULL);
 }
 
-static KW_NOINLINE bool matches_either_form(const struct kw_patterns *patterns, struct kw_arg name) {
+static KW_NOINLINE bool matches_either_form(const struct kw_family_patterns *patterns, struct kw_arg name) {
     return find_first(&(struct search){.patterns = patterns, .name = name}, has_either_form) != NULL;
 }
 
-bool kw_patterns_may_match(const struct kw_patterns *patterns, struct kw_arg name) {
-    return kw_patterns_has_learned_prefix(name) ||
+bool kw_family_patterns_may_match(const struct kw_family_patterns *patterns, struct kw_arg name) {
+    return kw_family_patterns_has_learned_prefix(name) ||
            (may_have_head(patterns, name) && matches_either_form(patterns, name));
 }
 
@@ -288,8 +289,8 @@ static bool applies(struct search *search, const struct kw_pattern *pattern) {
     return true;
 }
 
-const struct kw_pattern *kw_patterns_find(const struct kw_patterns *patterns, struct kw_arg name,
-                                          struct kw_tag_range *tag) {
+const struct kw_pattern *kw_family_patterns_find(const struct kw_family_patterns *patterns, struct kw_arg name,
+                                                 struct kw_tag_range *tag) {
     struct search search = {.patterns = patterns, .name = name};
     const struct kw_pattern *pattern = find_first(&search, applies);
     *tag = search.tag;
@@ -300,29 +301,30 @@ static bool reserves(struct search *search, const struct kw_pattern *pattern) {
     return pattern->flags & KW_PATTERN_RESERVED && remove_tag(pattern, search->name, NULL);
 }
 
-const struct kw_pattern *kw_patterns_find_reserved(const struct kw_patterns *patterns, struct kw_arg stored) {
+const struct kw_pattern *kw_family_patterns_find_reserved(const struct kw_family_patterns *patterns,
+                                                          struct kw_arg stored) {
     return find_first(&(struct search){.patterns = patterns, .name = stored}, reserves);
 }
 
-struct kw_arg kw_patterns_job_field(const struct kw_patterns *patterns, struct kw_arg name) {
+struct kw_arg kw_family_patterns_job_field(const struct kw_family_patterns *patterns, struct kw_arg name) {
     struct kw_tag_range tag;
-    const struct kw_pattern *pattern = kw_patterns_find(patterns, name, &tag);
+    const struct kw_pattern *pattern = kw_family_patterns_find(patterns, name, &tag);
     if (!pattern || !(pattern->flags & KW_PATTERN_LEARNED)) return (struct kw_arg){NULL, 0};
-    struct kw_arg shape = kw_shapes_find(pattern->learned.shapes, after_tag(name, tag));
+    struct kw_arg shape = kw_family_patterns_find_shape(pattern->learned.shapes, after_tag(name, tag));
     const char *mark = shape.data ? memchr(shape.data, '#', shape.len) : NULL;
     return mark ? field_after(shape, (size_t)(mark - shape.data)) : (struct kw_arg){NULL, 0};
 }
 
-struct kw_arg kw_patterns_store(const struct kw_patterns *patterns, struct kw_arg name, char *buffer) {
+struct kw_arg kw_family_patterns_store(const struct kw_family_patterns *patterns, struct kw_arg name, char *buffer) {
     struct kw_tag_range tag;
-    const struct kw_pattern *pattern = kw_patterns_find(patterns, name, &tag);
-    return kw_pattern_growth(pattern) ? kw_pattern_add_tag(pattern, name, tag, buffer) : name;
+    const struct kw_pattern *pattern = kw_family_patterns_find(patterns, name, &tag);
+    return kw_family_patterns_growth(pattern) ? kw_family_patterns_add_tag(pattern, name, tag, buffer) : name;
 }
 
-static struct kw_arg restore_learned(const struct kw_patterns *patterns, struct kw_arg stored) {
+static struct kw_arg restore_learned(const struct kw_family_patterns *patterns, struct kw_arg stored) {
     struct kw_tag_range tag;
-    struct kw_arg name = kw_patterns_strip_learned(stored);
-    const struct kw_pattern *pattern = kw_patterns_find(patterns, name, &tag);
+    struct kw_arg name = kw_family_patterns_strip_learned(stored);
+    const struct kw_pattern *pattern = kw_family_patterns_find(patterns, name, &tag);
     if (!pattern || !(pattern->flags & KW_PATTERN_LEARNED)) return (struct kw_arg){NULL, 0};
     char prefix[KW_PATTERN_GROWTH];
     write_prefix(pattern, (struct kw_arg){name.data + tag.from, tag.to - tag.from}, prefix);
@@ -333,16 +335,17 @@ static struct kw_arg restore_learned(const struct kw_patterns *patterns, struct 
 static bool has_added_tag(struct search *search, const struct kw_pattern *pattern) {
     if (!(pattern->flags & KW_PATTERN_ADDS_TAG) || !remove_tag(pattern, search->name, search->buffer)) return false;
     struct kw_arg name = {search->buffer, search->name.len - BRACES};
-    return kw_patterns_find(search->patterns, name, &search->tag) == pattern;
+    return kw_family_patterns_find(search->patterns, name, &search->tag) == pattern;
 }
 
-struct kw_arg kw_patterns_restore(const struct kw_patterns *patterns, struct kw_arg stored, char *buffer) {
-    if (stored.data && kw_patterns_has_learned_prefix(stored)) return restore_learned(patterns, stored);
+struct kw_arg kw_family_patterns_restore(const struct kw_family_patterns *patterns, struct kw_arg stored,
+                                         char *buffer) {
+    if (stored.data && kw_family_patterns_has_learned_prefix(stored)) return restore_learned(patterns, stored);
     struct search search = {.patterns = patterns, .name = stored, .buffer = buffer};
     const struct kw_pattern *pattern = find_first(&search, has_added_tag);
     if (pattern && remove_tag(pattern, stored, buffer)) return (struct kw_arg){buffer, stored.len - BRACES};
-    bool is_outdated = kw_pattern_growth(kw_patterns_find(patterns, stored, &search.tag)) ||
-                       kw_patterns_find_reserved(patterns, stored);
+    bool is_outdated = kw_family_patterns_growth(kw_family_patterns_find(patterns, stored, &search.tag)) ||
+                       kw_family_patterns_find_reserved(patterns, stored);
     return is_outdated ? (struct kw_arg){NULL, 0} : stored;
 }
 
@@ -352,9 +355,10 @@ static bool had_added_tag(struct search *search, const struct kw_pattern *patter
            remove_tag(pattern, search->name, search->buffer);
 }
 
-struct kw_arg kw_patterns_restore_any(const struct kw_patterns *patterns, struct kw_arg stored, char *buffer) {
-    if (stored.data && kw_patterns_has_learned_prefix(stored)) return kw_patterns_strip_learned(stored);
-    struct kw_arg name = kw_patterns_restore(patterns, stored, buffer);
+struct kw_arg kw_family_patterns_restore_any(const struct kw_family_patterns *patterns, struct kw_arg stored,
+                                             char *buffer) {
+    if (stored.data && kw_family_patterns_has_learned_prefix(stored)) return kw_family_patterns_strip_learned(stored);
+    struct kw_arg name = kw_family_patterns_restore(patterns, stored, buffer);
     if (name.data) return name;
     struct search search = {.patterns = patterns, .name = stored, .buffer = buffer};
     const struct kw_pattern *pattern = find_first(&search, had_added_tag);
@@ -362,36 +366,39 @@ struct kw_arg kw_patterns_restore_any(const struct kw_patterns *patterns, struct
     return (struct kw_arg){buffer, stored.len - BRACES};
 }
 
-struct kw_arg kw_patterns_store_checked(const struct kw_patterns *patterns, struct kw_arg name, char *buffer) {
-    struct kw_arg stored = kw_patterns_store(patterns, name, buffer);
+struct kw_arg kw_family_patterns_store_checked(const struct kw_family_patterns *patterns, struct kw_arg name,
+                                               char *buffer) {
+    struct kw_arg stored = kw_family_patterns_store(patterns, name, buffer);
     if (!memchr(name.data, '{', name.len) && !memchr(name.data, '}', name.len)) return stored; /* it has one origin */
-    struct kw_arg back = kw_patterns_restore(patterns, stored, buffer + name.len + KW_PATTERN_GROWTH);
+    struct kw_arg back = kw_family_patterns_restore(patterns, stored, buffer + name.len + KW_PATTERN_GROWTH);
     return back.data && kw_arg_same(back, name) ? stored : (struct kw_arg){NULL, 0};
 }
 
-static bool lacks_required_tag(const struct kw_patterns *patterns, struct kw_arg name) {
+static bool lacks_required_tag(const struct kw_family_patterns *patterns, struct kw_arg name) {
     struct kw_tag_range tag;
-    const struct kw_pattern *pattern = kw_patterns_find(patterns, name, &tag);
+    const struct kw_pattern *pattern = kw_family_patterns_find(patterns, name, &tag);
     return pattern && pattern->flags & KW_PATTERN_REQUIRES_TAG && (tag.from == name.len || name.data[tag.from] != '{');
 }
 
-__attribute__((nonnull)) enum kw_key_fate kw_patterns_fate(const struct kw_patterns *from, const struct kw_patterns *to,
-                                                           struct kw_arg stored, char *buffer, struct kw_arg *moved) {
-    struct kw_arg before = kw_patterns_restore(from, stored, buffer);
-    struct kw_arg after = kw_patterns_restore(to, stored, buffer + stored.len);
+__attribute__((nonnull)) enum kw_key_fate kw_family_patterns_fate(const struct kw_family_patterns *from,
+                                                                  const struct kw_family_patterns *to,
+                                                                  struct kw_arg stored, char *buffer,
+                                                                  struct kw_arg *moved) {
+    struct kw_arg before = kw_family_patterns_restore(from, stored, buffer);
+    struct kw_arg after = kw_family_patterns_restore(to, stored, buffer + stored.len);
     if (after.data && !(before.data && kw_arg_same(before, after))) return KW_KEY_ARRIVES;
     if (!before.data) return KW_KEY_OUTDATED;
     if (lacks_required_tag(to, before) && !lacks_required_tag(from, before)) return KW_KEY_REJECTED;
     if (after.data) return KW_KEY_STAYS;
-    *moved = kw_patterns_store_checked(to, before, buffer + stored.len);
+    *moved = kw_family_patterns_store_checked(to, before, buffer + stored.len);
     return moved->data ? KW_KEY_MOVES : KW_KEY_REJECTED;
 }
 
 /* ---- Listings */
 
-bool kw_pattern_may_rename(const struct kw_pattern *pattern, struct kw_arg prefix) {
+bool kw_family_patterns_may_rename(const struct kw_pattern *pattern, struct kw_arg prefix) {
     size_t at = pattern->before.len;
-    return kw_pattern_growth(pattern) && kw_arg_overlaps(prefix, pattern->before) &&
+    return kw_family_patterns_growth(pattern) && kw_arg_overlaps(prefix, pattern->before) &&
            (prefix.len <= at || kw_arg_overlaps((struct kw_arg){prefix.data + at, prefix.len - at}, pattern->tag));
 }
 
@@ -428,12 +435,13 @@ static struct kw_arg write_with_gaps(const struct gaps *gaps, struct kw_arg glob
     return (struct kw_arg){buffer, stars + literals + 1};
 }
 
-struct kw_arg kw_patterns_widen_glob(const struct kw_patterns *patterns, struct kw_arg glob, char *buffer) {
+struct kw_arg kw_family_patterns_widen_glob(const struct kw_family_patterns *patterns, struct kw_arg glob,
+                                            char *buffer) {
     struct kw_arg prefix = {glob.data, 0};
     struct gaps gaps = {0};
     while (prefix.len < glob.len && !strchr("*?[\\", glob.data[prefix.len])) prefix.len++; /* or up to a NUL */
     for (size_t i = 0; patterns && i < patterns->count; i++)
-        if (kw_pattern_may_rename(&patterns->list[i], prefix)) add_gaps(&gaps, &patterns->list[i]);
+        if (kw_family_patterns_may_rename(&patterns->list[i], prefix)) add_gaps(&gaps, &patterns->list[i]);
     if (gaps.has_braces) return write_with_gaps(&gaps, glob, buffer);
     if (!gaps.at_start || glob.len == 0 || glob.data[0] == '*') return glob;
     buffer[0] = '*';

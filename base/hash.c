@@ -48,7 +48,7 @@ static uint32_t big_endian(const unsigned char *p) {
     return (uint32_t)p[0] << 24 | (uint32_t)p[1] << 16 | (uint32_t)p[2] << 8 | p[3];
 }
 
-uint32_t kw_crc32(uint32_t crc, const void *data, size_t len) {
+uint32_t kw_hash_crc32(uint32_t crc, const void *data, size_t len) {
     const unsigned char *p = data;
     pthread_once(&table_once, table_init);
     for (; len >= SLICES; p += SLICES, len -= SLICES) {

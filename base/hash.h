@@ -29,4 +29,4 @@ static inline uint32_t kw_fnv1a_text(uint32_t hash, const char *text) {
  * significant bit first, not inverted before or after. libraft puts this checksum into its files. It does not protect
  * against forgery.
  */
-uint32_t kw_crc32(uint32_t crc, const void *data, size_t len);
+uint32_t kw_hash_crc32(uint32_t crc, const void *data, size_t len);

@@ -323,8 +323,3 @@ void kw_log_limited(struct kw_log_limit *limit, enum kw_log_level level, const c
         kw_log(level, "Suppressed %llu similar log line%s.", (unsigned long long)suppressed,
                suppressed == 1 ? "" : "s");
 }
-
-void kw_assert_failed(const char *cond, const char *file, int line) {
-    fprintf(stderr, "keyway: assertion failed: %s (%s:%d)\n", cond, file, line);
-    abort();
-}

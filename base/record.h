@@ -5,6 +5,7 @@
 #pragma once
 
 #include "base/arg.h"
+#include "base/args.h"
 #include "base/str.h"
 
 /* These append a copy of a field. A flag that is off, a NULL text and empty bytes are left out. */

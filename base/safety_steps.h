@@ -1,6 +1,6 @@
 /*
  * The steps with which keyway.so protects a node's data, and that nothing else makes up for if they fail. The module
- * lists the failed ones in INFO (module/server/safety_steps.h). The metadata service and keyway-cli report them in the
+ * lists the failed ones in INFO (module/server/safety.h). The metadata service and keyway-cli report them in the
  * same words. No I/O; thread-safe.
  */
 #pragma once

@@ -76,7 +76,7 @@ static KW_NOINLINE size_t write_digits(char *out, unsigned long long number) {
     return sizeof(digits) - at;
 }
 
-KW_INLINE size_t kw_resp_header(char *out, char type, unsigned long long number) {
+KW_INLINE size_t kw_str_format_resp_header(char *out, char type, unsigned long long number) {
     char *at = out;
     *at++ = type;
     if (KW_LIKELY(number < 100)) {
@@ -92,14 +92,14 @@ KW_INLINE size_t kw_resp_header(char *out, char type, unsigned long long number)
 
 static void header(struct kw_str *str, char type, size_t count) {
     reserve(str, KW_RESP_HEADER_MAX);
-    str->len += kw_resp_header(str->data + str->len, type, count);
+    str->len += kw_str_format_resp_header(str->data + str->len, type, count);
     str->data[str->len] = '\0';
 }
 
 void kw_str_resp_bulk(struct kw_str *str, const void *bytes, size_t len) {
     reserve(str, KW_RESP_HEADER_MAX + len + 2);
     char *at = str->data + str->len;
-    at += kw_resp_header(at, '$', len);
+    at += kw_str_format_resp_header(at, '$', len);
     if (len) memcpy(at, bytes, len);
     memcpy(at + len, "\r\n", 3); /* with the NUL */
     str->len = (size_t)(at + len + 2 - str->data);
@@ -111,7 +111,7 @@ void kw_str_resp_text(struct kw_str *str, const char *text) {
 
 void kw_str_resp_count(struct kw_str *str, unsigned long long count) {
     char line[KW_RESP_HEADER_MAX];
-    kw_str_resp_bulk(str, line + 1, kw_resp_header(line, ':', count) - 3);
+    kw_str_resp_bulk(str, line + 1, kw_str_format_resp_header(line, ':', count) - 3);
 }
 
 void kw_str_resp_named_int(struct kw_str *str, const char *name, long long value) {

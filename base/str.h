@@ -25,7 +25,7 @@ void kw_str_vprintf(struct kw_str *str, const char *fmt, va_list args) KW_PRINTF
 enum { KW_RESP_HEADER_MAX = 24 }; /* the type, 20 digits and CRLF */
 
 /* Writes "<type><number>\r\n" to `out`, which has KW_RESP_HEADER_MAX bytes. Returns the length. */
-size_t kw_resp_header(char *out, char type, unsigned long long number);
+size_t kw_str_format_resp_header(char *out, char type, unsigned long long number);
 
 /* These append RESP2. */
 void kw_str_resp_bulk(struct kw_str *str, const void *bytes, size_t len);

@@ -24,39 +24,39 @@ static const struct {
     const struct kw_cli_command *command;
     const char *heading; /* starts a group in the top-level help */
 } commands[] = {
-    {&kw_cli_command_status, "Inspect"},
-    {&kw_cli_command_doctor, NULL},
-    {&kw_cli_command_events, NULL},
-    {&kw_cli_command_top, NULL},
-    {&kw_cli_command_memory, NULL},
-    {&kw_cli_command_slots, NULL},
-    {&kw_cli_command_locate, NULL},
-    {&kw_cli_command_hotkeys, NULL},
-    {&kw_cli_command_databases, NULL},
-    {&kw_cli_command_advice, NULL},
-    {&kw_cli_command_debug_bundle, NULL},
-    {&kw_cli_command_create, "Manage the cluster"},
-    {&kw_cli_command_attach, NULL},
-    {&kw_cli_command_detach, NULL},
-    {&kw_cli_command_failover, NULL},
-    {&kw_cli_command_host, NULL},
-    {&kw_cli_command_node, NULL},
-    {&kw_cli_command_shard, NULL},
-    {&kw_cli_command_reshard, NULL},
-    {&kw_cli_command_rebalance, NULL},
-    {&kw_cli_command_ops, NULL},
-    {&kw_cli_command_proxy, NULL},
-    {&kw_cli_command_meta, NULL},
-    {&kw_cli_command_families, "Manage application features"},
-    {&kw_cli_command_lock, NULL},
-    {&kw_cli_command_library, NULL},
-    {&kw_cli_command_transactions, NULL},
-    {&kw_cli_command_import, "Migrate and back up"},
-    {&kw_cli_command_export, NULL},
-    {&kw_cli_command_backup, NULL},
-    {&kw_cli_command_restore, NULL},
-    {&kw_cli_command_snapshot, NULL},
-    {&kw_cli_command_local, "Development and tools"},
+    {&kw_cli_status_command, "Inspect"},
+    {&kw_cli_doctor_command, NULL},
+    {&kw_cli_events_command, NULL},
+    {&kw_cli_top_command, NULL},
+    {&kw_cli_memory_command, NULL},
+    {&kw_cli_slots_command, NULL},
+    {&kw_cli_locate_command, NULL},
+    {&kw_cli_hotkeys_command, NULL},
+    {&kw_cli_databases_command, NULL},
+    {&kw_cli_advice_command, NULL},
+    {&kw_cli_debug_bundle_command, NULL},
+    {&kw_cli_create_command, "Manage the cluster"},
+    {&kw_cli_attach_command, NULL},
+    {&kw_cli_detach_command, NULL},
+    {&kw_cli_failover_command, NULL},
+    {&kw_cli_host_command, NULL},
+    {&kw_cli_node_command, NULL},
+    {&kw_cli_shard_command, NULL},
+    {&kw_cli_reshard_command, NULL},
+    {&kw_cli_rebalance_command, NULL},
+    {&kw_cli_ops_command, NULL},
+    {&kw_cli_proxy_command, NULL},
+    {&kw_cli_meta_members_command, NULL},
+    {&kw_cli_families_command, "Manage application features"},
+    {&kw_cli_lock_command, NULL},
+    {&kw_cli_library_command, NULL},
+    {&kw_cli_transactions_command, NULL},
+    {&kw_cli_import_command, "Migrate and back up"},
+    {&kw_cli_export_command, NULL},
+    {&kw_cli_backup_command, NULL},
+    {&kw_cli_restore_command, NULL},
+    {&kw_cli_snapshot_command, NULL},
+    {&kw_cli_local_command, "Development and tools"},
     {&completion, NULL},
 };
 
@@ -163,14 +163,14 @@ static int help(const char *name) {
 }
 
 static bool has_tls_options(void) {
-    for (int i = KW_CONN_TLS; i < KW_CONN_CREDENTIALS; i++) {
-        if (kw_conn_values.given[i] != NULL) return true;
+    for (int i = KW_CONNECT_TLS; i < KW_CONNECT_CREDENTIALS; i++) {
+        if (kw_connect_options_values.given[i] != NULL) return true;
     }
     return false;
 }
 
 int main(int argc, char **argv) {
-    argc = kw_conn_take_options(argc, argv);
+    argc = kw_connect_options_take(argc, argv);
     if (argc < 0) return KW_EXIT_USAGE;
     int at = 1;
     if (!kw_cli_command_take_cluster_options(argc, argv, &at)) return KW_EXIT_USAGE;
@@ -190,7 +190,7 @@ int main(int argc, char **argv) {
     if (command == NULL) return KW_EXIT_USAGE;
     if (command->offline && at > 1)
         return KW_FAIL(KW_EXIT_USAGE, "Pass the options of `keyway-cli %s` after the command.", command->name);
-    if (command == &kw_cli_command_local && has_tls_options())
+    if (command == &kw_cli_local_command && has_tls_options())
         return KW_FAIL(KW_EXIT_USAGE, "Local clusters do not support TLS. Remove the TLS options, or see "
                                       "docs/security/tls.md to set up a cluster with TLS.");
     return kw_cli_command_run(command, argc - 1, argv + 1);

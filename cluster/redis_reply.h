@@ -8,69 +8,70 @@
 
 #include "base/arg.h"
 
-static inline bool kw_redis_is(const redisReply *reply, int type) {
+static inline bool kw_redis_reply_is(const redisReply *reply, int type) {
     return reply && reply->type == type;
 }
 
 /* Returns the contents of a bulk or simple string, which the reply owns, or NULL for any other reply. */
-static inline const char *kw_redis_text(const redisReply *reply) {
-    return kw_redis_is(reply, REDIS_REPLY_STRING) || kw_redis_is(reply, REDIS_REPLY_STATUS) ? reply->str : NULL;
+static inline const char *kw_redis_reply_text(const redisReply *reply) {
+    return kw_redis_reply_is(reply, REDIS_REPLY_STRING) || kw_redis_reply_is(reply, REDIS_REPLY_STATUS) ? reply->str
+                                                                                                        : NULL;
 }
 
-static inline bool kw_redis_text_is(const redisReply *reply, const char *text) {
-    return kw_redis_text(reply) && kw_arg_equals((struct kw_arg){reply->str, reply->len}, text);
+static inline bool kw_redis_reply_text_is(const redisReply *reply, const char *text) {
+    return kw_redis_reply_text(reply) && kw_arg_equals((struct kw_arg){reply->str, reply->len}, text);
 }
 
 /* Returns true for an error that starts with `prefix`. */
-static inline bool kw_redis_is_error(const redisReply *reply, const char *prefix) {
-    return kw_redis_is(reply, REDIS_REPLY_ERROR) && kw_starts_with(reply->str, reply->len, prefix);
+static inline bool kw_redis_reply_is_error(const redisReply *reply, const char *prefix) {
+    return kw_redis_reply_is(reply, REDIS_REPLY_ERROR) && kw_starts_with(reply->str, reply->len, prefix);
 }
 
 /* Returns the value of `key` in a map, which RESP2 sends as a flat array of keys and values, or NULL. */
-static inline const redisReply *kw_redis_map_get(const redisReply *map, const char *key) {
+static inline const redisReply *kw_redis_reply_map_get(const redisReply *map, const char *key) {
     for (size_t i = 0; map && i + 1 < map->elements; i += 2) {
-        if (kw_redis_text_is(map->element[i], key)) return map->element[i + 1];
+        if (kw_redis_reply_text_is(map->element[i], key)) return map->element[i + 1];
     }
     return NULL;
 }
 
 /* These return the value of an integer, a string or status, or an error. The fallback for a string is "". */
-long long kw_redis_int(const redisReply *reply, long long fallback);
-const char *kw_redis_string(const redisReply *reply);
-const char *kw_redis_error(const redisReply *reply, const char *fallback);
+long long kw_redis_reply_int(const redisReply *reply, long long fallback);
+const char *kw_redis_reply_string(const redisReply *reply);
+const char *kw_redis_reply_error(const redisReply *reply, const char *fallback);
 
 /* These do the same for the field `name` of a map. */
-long long kw_redis_map_int(const redisReply *map, const char *name, long long fallback);
-const char *kw_redis_map_string(const redisReply *map, const char *name);
+long long kw_redis_reply_map_int(const redisReply *map, const char *name, long long fallback);
+const char *kw_redis_reply_map_string(const redisReply *map, const char *name);
 
-size_t kw_redis_len(const redisReply *list);                       /* 0 if it is not an array */
-const redisReply *kw_redis_at(const redisReply *list, size_t nth); /* NULL if there is no such element */
+size_t kw_redis_reply_len(const redisReply *list);                       /* 0 if it is not an array */
+const redisReply *kw_redis_reply_at(const redisReply *list, size_t nth); /* NULL if there is no such element */
 
 /* Returns the element only if it has this type (REDIS_REPLY_*). */
-static inline const redisReply *kw_redis_at_of(const redisReply *list, size_t nth, int type) {
-    const redisReply *element = kw_redis_at(list, nth);
-    return kw_redis_is(element, type) ? element : NULL;
+static inline const redisReply *kw_redis_reply_at_of(const redisReply *list, size_t nth, int type) {
+    const redisReply *element = kw_redis_reply_at(list, nth);
+    return kw_redis_reply_is(element, type) ? element : NULL;
 }
 
 /* Returns true if two strings, which must not be NULL, have the same bytes. */
-static inline bool kw_redis_same(const redisReply *a, const redisReply *b) {
+static inline bool kw_redis_reply_same(const redisReply *a, const redisReply *b) {
     return kw_arg_same((struct kw_arg){a->str, a->len}, (struct kw_arg){b->str, b->len});
 }
 
 /* Returns the first map in `list` whose field `name` is `value`, or NULL. */
-const redisReply *kw_redis_find_map(const redisReply *list, const char *name, const char *value);
+const redisReply *kw_redis_reply_find_map(const redisReply *list, const char *name, const char *value);
 
 /* Declares `item` and runs the next statement for each element of `list`, which is evaluated repeatedly. */
-#define KW_REDIS_FOREACH(item, list)                                                                                   \
+#define KW_REDIS_REPLY_FOREACH(item, list)                                                                             \
     for (const redisReply *const *item##_at = NULL, *item;                                                             \
-         (item##_at = kw_redis_next(list, item##_at)) != NULL && (item = *item##_at) != NULL;)
-const redisReply *const *kw_redis_next(const redisReply *list, const redisReply *const *at);
+         (item##_at = kw_redis_reply_next(list, item##_at)) != NULL && (item = *item##_at) != NULL;)
+const redisReply *const *kw_redis_reply_next(const redisReply *list, const redisReply *const *at);
 
 /* Returns the text after "name:" at the start of a line of INFO or CLUSTER INFO, or NULL. */
-const char *kw_redis_info_find(const char *info, const char *name);
+const char *kw_redis_reply_info_find(const char *info, const char *name);
 
 /* These read such a field. A missing one reads as 0 or "". */
-bool kw_redis_info_is(const char *info, const char *name, const char *value);
-long long kw_redis_info_number(const char *info, const char *name);
-const char *kw_redis_info_text(const char *info, const char *name, char *out, size_t size); /* returns `out` */
-unsigned long long kw_redis_info_keys(const char *info); /* in database 0, the only one in a cluster */
+bool kw_redis_reply_info_is(const char *info, const char *name, const char *value);
+long long kw_redis_reply_info_number(const char *info, const char *name);
+const char *kw_redis_reply_info_text(const char *info, const char *name, char *out, size_t size); /* returns `out` */
+unsigned long long kw_redis_reply_info_keys(const char *info); /* in database 0, the only one in a cluster */

@@ -77,16 +77,16 @@ static int check_dir(const char *dir) {
 static int run(struct kw_config *cfg, struct kw_meta_settings *settings, int argc, char **argv) {
     struct kw_config_error err;
     bool only_check = kw_daemon_take_check_option(&argc, argv);
-    if (kw_config_load_args(cfg, argc, argv, &err)) {
+    if (kw_config_args_load(cfg, argc, argv, &err)) {
         fprintf(stderr, "keyway-meta: %s\n", err.text);
         return KW_META_EXIT_CONFIG;
     }
-    kw_config_hide_args(cfg, argc, argv);
+    kw_config_args_hide(cfg, argc, argv);
     if (only_check)
         return kw_meta_server_check(cfg, settings) && kw_daemon_finish_check("keyway-meta", &settings->daemon)
                    ? 0
                    : KW_META_EXIT_CONFIG;
-    kw_format_simulate_level(getenv("KEYWAY_META_FORMATS")); /* for tests only */
+    kw_format_level_simulate(getenv("KEYWAY_META_FORMATS")); /* for tests only */
     if (kw_daemon_open_log(&settings->daemon)) {
         fprintf(stderr, "keyway-meta: Cannot open log file %s: %s.\n", settings->daemon.logfile, strerror(errno));
         return KW_META_EXIT_CONFIG;

@@ -19,12 +19,11 @@
 #include "base/net/descriptors.h"
 #include "base/status/site.h"
 #include "base/systemd.h"
-#include "base/tls/certificates.h"
+#include "base/tls/tls.h"
 #include "meta/api/api.h"
-#include "meta/api/call.h"
 #include "meta/failover/failover.h"
-#include "meta/locks/commands.h"
-#include "meta/locks/lease_expiry.h"
+#include "meta/locks/events.h"
+#include "meta/locks/leases.h"
 #include "meta/machine/machine.h"
 #include "meta/migration/migrator.h"
 #include "meta/proxies/registry.h"
@@ -66,14 +65,14 @@ static void report_fatal(const struct kw_meta_settings *settings, const char *wh
 static void update_leader_work(struct kw_meta_server *server) {
     kw_observer_update(server->observer, kw_raft_node_role(server->raft_node) == KW_ROLE_LEADER);
     kw_failover_update(server->failover);
-    kw_migration_update(server->migration);
+    kw_migrator_update(server->migration);
     kw_leases_update(server->leases, kw_raft_node_role(server->raft_node) == KW_ROLE_LEADER);
 }
 
 static void on_applied(void *ctx) {
     struct kw_meta_server *server = ctx;
     if (server->closing || !server->observer) return;
-    kw_api_on_applied(server->api);
+    kw_api_watch_on_applied(server->api);
     update_leader_work(server);
 }
 
@@ -87,18 +86,18 @@ static void on_role(void *ctx) {
 static void on_fatal(void *ctx, int code, const char *why) {
     struct kw_meta_server *server = ctx;
     report_fatal(server->settings, why);
-    kw_pidfile_remove(server->settings->daemon.pidfile);
+    kw_daemon_remove_pidfile(server->settings->daemon.pidfile);
     _exit(code == KW_EINVALID ? KW_META_EXIT_DATA_DIR : KW_META_EXIT_DISK);
 }
 
 /* ---- runtime configuration changes */
 
-int kw_meta_apply_log(void *server, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
+int kw_meta_server_apply_log(void *server, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
     kw_daemon_configure_log(&((struct kw_meta_server *)server)->settings->daemon);
     return 0;
 }
 
-int kw_meta_apply_auth(void *server, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
+int kw_meta_server_apply_auth(void *server, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
     struct kw_meta_server *self = server;
     self->nodes_auth.user = self->settings->cluster_username;
     self->nodes_auth.password = self->settings->cluster_password;
@@ -107,7 +106,7 @@ int kw_meta_apply_auth(void *server, char *why KW_UNUSED, size_t why_size KW_UNU
     return 0;
 }
 
-int kw_meta_apply_maxclients(void *server, char *why, size_t why_size) {
+int kw_meta_server_apply_maxclients(void *server, char *why, size_t why_size) {
     return kw_descriptors_check(((struct kw_meta_server *)server)->settings->maxclients, RESERVED_FDS, why, why_size);
 }
 
@@ -132,8 +131,8 @@ static void close_all(struct kw_meta_server *server) {
     uv_timer_stop(&server->transfer_timer);
     kw_api_stop_serving(server->api);
     kw_observer_close(server->observer);
-    server->observer = NULL; /* a reload can still call kw_meta_apply_auth() */
-    kw_migration_close(server->migration);
+    server->observer = NULL; /* a reload can still call kw_meta_server_apply_auth() */
+    kw_migrator_close(server->migration);
     kw_failover_close(server->failover);
     kw_leases_close(server->leases);
     kw_raft_node_close(server->raft_node, on_raft_node_closed, server);
@@ -143,7 +142,7 @@ static void on_transfer_timer(uv_timer_t *timer) {
     close_all(timer->data);
 }
 
-static void on_transferred(void *ctx, int code, const struct kw_record_result *result KW_UNUSED) {
+static void on_transferred(void *ctx, int code, const struct kw_meta_record_result *result KW_UNUSED) {
     struct kw_meta_server *server = ctx;
     if (server->closing) return;
     kw_log(KW_LOG_NOTICE, "Leadership was %stransferred%s%s.", code ? "not " : "", code ? ": " : "",
@@ -159,7 +158,7 @@ static void stop(void *ctx) {
     kw_systemd_notify("STOPPING=1");
     kw_api_stop_accepting(server->api);
     uv_timer_start(&server->transfer_timer, on_transfer_timer, TRANSFER_TIMEOUT_MS, 0);
-    if (kw_raft_node_transfer(server->raft_node, 0, on_transferred, server) != 0)
+    if (kw_raft_node_members_transfer_leadership(server->raft_node, 0, on_transferred, server) != 0)
         uv_timer_start(&server->transfer_timer, on_transfer_timer, 0, 0);
 }
 
@@ -178,15 +177,33 @@ static void on_signal(void *ctx, const char *name) {
 
 /* The features of the API, in the order in which their hooks run. */
 const struct kw_api_feature *const kw_meta_features[] = {
-    &kw_proxies_feature,     &kw_relay_feature,        &kw_lock_emulation_feature,
-    &kw_scripts_feature,     &kw_families_feature,     &kw_attach_feature,
-    &kw_backup_feature,      &kw_config_feature,       &kw_connection_feature,
-    &kw_failover_feature,    &kw_help_feature,         &kw_host_drain_feature,
-    &kw_info_feature,        &kw_lock_feature,         &kw_lock_info_feature,
-    &kw_map_feature,         &kw_members_feature,      &kw_migration_feature,
-    &kw_node_config_feature, &kw_status_feature,       &kw_tables_feature,
-    &kw_site_feature,        &kw_reports_feature,      &kw_history_feature,
-    &kw_learning_feature,    &kw_access_check_feature, NULL,
+    &kw_proxy_registry_feature,
+    &kw_proxy_relay_feature,
+    &kw_lock_emulation_feature,
+    &kw_meta_script_cache_feature,
+    &kw_families_feature,
+    &kw_attach_feature,
+    &kw_backup_feature,
+    &kw_config_feature,
+    &kw_connection_feature,
+    &kw_failover_feature,
+    &kw_help_feature,
+    &kw_host_drain_feature,
+    &kw_info_feature,
+    &kw_lock_feature,
+    &kw_lock_info_feature,
+    &kw_status_shards_feature,
+    &kw_members_feature,
+    &kw_migration_feature,
+    &kw_node_config_feature,
+    &kw_status_feature,
+    &kw_tables_feature,
+    &kw_status_site_feature,
+    &kw_status_reports_feature,
+    &kw_history_feature,
+    &kw_learning_feature,
+    &kw_status_access_feature,
+    NULL,
 };
 
 /* Members that are addressed by their TLS ports also use TLS for Raft, regardless of tls-replication. */
@@ -252,11 +269,11 @@ static int open_all(struct kw_meta_server *server, char *why, size_t why_size) {
     int err = open_raft_node(server, why, why_size);
     if (err) return err == KW_EIO ? KW_META_EXIT_CONFIG : KW_META_EXIT_DATA_DIR;
     /* Open this last, so that its default cannot take a port that is configured for something else. */
-    return kw_api_open_site(server->api, why, why_size) ? KW_META_EXIT_CONFIG : 0;
+    return kw_status_site_open(server->api, why, why_size) ? KW_META_EXIT_CONFIG : 0;
 }
 
 static bool proxies_are_fenced(void *ctx, uint64_t version) {
-    return kw_api_proxies_acknowledged(((struct kw_meta_server *)ctx)->api, KW_PROXY_FENCED, version);
+    return kw_proxy_registry_all_acknowledged(((struct kw_meta_server *)ctx)->api, KW_PROXY_FENCED, version);
 }
 
 static const struct kw_topology *observe(void *ctx, bool refreshes) {
@@ -280,13 +297,13 @@ static void start_leader_work(struct kw_meta_server *server) {
     };
     server->failover = kw_failover_new(&server->loop, &options);
     server->observer =
-        kw_observer_new(&server->loop, server->raft_node, kw_failover_authority(server->failover), settings);
+        kw_observer_new(&server->loop, server->raft_node, kw_failover_node_authority(server->failover), settings);
     struct kw_migration_options migration_options = {.raft_node = server->raft_node,
                                                      .failover = server->failover,
                                                      .auth = &server->nodes_auth,
                                                      .settings = settings};
-    server->migration = kw_migration_new(&server->loop, &migration_options);
-    server->leases = kw_leases_new(&server->loop, server->raft_node, kw_lock_push_event, server->api);
+    server->migration = kw_migrator_new(&server->loop, &migration_options);
+    server->leases = kw_leases_new(&server->loop, server->raft_node, kw_lock_events_push, server->api);
 }
 
 /* Finds the conflicts that startup would find only by opening the ports. */
@@ -336,14 +353,14 @@ int kw_meta_server_run(struct kw_config *cfg, struct kw_meta_settings *settings)
         report_fatal(settings, why);
         return code; /* no cleanup; the process exits */
     }
-    kw_pidfile_write(settings->daemon.pidfile);
+    kw_daemon_write_pidfile(settings->daemon.pidfile);
     start_leader_work(server);
     kw_api_start(server->api, server->raft_node, server->observer, server->failover, server->leases, server->migration);
     on_role(server);
     log_ready(settings);
     uv_run(&server->loop, UV_RUN_DEFAULT);
     kw_log(KW_LOG_NOTICE, "Shutdown complete.");
-    kw_pidfile_remove(settings->daemon.pidfile);
+    kw_daemon_remove_pidfile(settings->daemon.pidfile);
     kw_tls_stop();
     uv_loop_close(&server->loop);
     memset(server, 0, sizeof(*server)); /* so that a leak checker sees anything left allocated */

@@ -1,4 +1,4 @@
-# keyway.so runs inside Redis or Valkey. It shares three files with the rest of Keyway, and uses no library except libc.
+# keyway.so runs inside Redis or Valkey. It shares three source files with the rest of Keyway, and uses no library except libc.
 file(GLOB_RECURSE sources CONFIGURE_DEPENDS *.c)
 list(APPEND sources ${PROJECT_SOURCE_DIR}/base/family_patterns.c ${PROJECT_SOURCE_DIR}/base/glob.c
   ${PROJECT_SOURCE_DIR}/cluster/slot.c)

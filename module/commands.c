@@ -9,28 +9,30 @@
 #include <string.h>
 
 #include "base/module_version.h"
-#include "module/blocked_client_order.h"
 #include "module/families.h"
 #include "module/family_move.h"
 #include "module/filter/filter.h"
+#include "module/handover_guard.h"
 #include "module/lease/fence.h"
 #include "module/lease/lease.h"
 #include "module/lease/order.h"
-#include "module/lib/slots.h"
-#include "module/migration_guards.h"
+#include "module/lib/key.h"
+#include "module/migrate_ticket.h"
 #include "module/mover/slot_copies.h"
-#include "module/script_key_names.h"
-#include "module/server/arguments.h"
+#include "module/script_keys.h"
+#include "module/server/argument.h"
 #include "module/server/atomic_migration.h"
-#include "module/server/calls.h"
-#include "module/server/clients.h"
+#include "module/server/call.h"
+#include "module/server/client.h"
+#include "module/server/pause.h"
 #include "module/server/script_access.h"
-#include "module/subscriber_counts.h"
-#include "module/txn/key_locks.h"
+#include "module/subscribers.h"
+#include "module/txn/lock_index.h"
 #include "module/txn/pending_commands.h"
-#include "module/txn/rejection_numbers.h"
-#include "module/txn/reservations.h"
-#include "module/txn/step_commands.h"
+#include "module/txn/rejection.h"
+#include "module/txn/reservation.h"
+#include "module/txn/step_server.h"
+#include "module/wait_queue.h"
 
 enum { MAX_LISTED_SLOTS = 1000 };
 
@@ -38,7 +40,7 @@ enum { MAX_LISTED_SLOTS = 1000 };
 
 static bool parse_slot(const rm_string *string, int *slot) {
     uint64_t number;
-    if (!kw_string_to_number(string, KW_SLOTS - 1, &number)) return false;
+    if (!kw_string_to_number(string, KW_SLOT_COUNT - 1, &number)) return false;
     *slot = (int)number;
     return true;
 }
@@ -50,7 +52,7 @@ static bool parse_reservation(rm_string **argv, uint64_t *since_ms, uint64_t *tt
 /* KW.ENTER [since_ms reserve_ms slot ...] */
 static int enter_command(rm_context *context, rm_string **argv, int argc) {
     if (argc == 2) return rm.WrongArity(context);
-    if (!kw_server_is_in_script()) return rm.ReplyWithError(context, NOT_IN_SCRIPT);
+    if (!kw_context_is_in_script()) return rm.ReplyWithError(context, NOT_IN_SCRIPT);
     uint64_t since_ms = 0, reserve_ms = 0;
     int slot;
     if (argc > 1 && !parse_reservation(argv + 1, &since_ms, &reserve_ms))
@@ -64,7 +66,7 @@ static int enter_command(rm_context *context, rm_string **argv, int argc) {
         kw_reservation_set(slot, since_ms, reserve_ms);
         reserved = reserved || kw_reservation_blocks(slot, since_ms);
     }
-    const char *obstacle = kw_lock_obstacle(reserved);
+    const char *obstacle = kw_lock_index_obstacle(reserved);
     return rm.ReplyWithSimpleString(context, obstacle ? obstacle : "OK");
 }
 
@@ -85,12 +87,13 @@ static int pause_command(rm_context *context, rm_string **argv, int argc) {
     if (argc != 2) return rm.WrongArity(context);
     uint64_t ms, owner = rm.GetClientId(context);
     if (!kw_string_to_number(argv[1], INT32_MAX, &ms)) return rm.ReplyWithError(context, KW_BAD_NUMBER);
-    return rm.ReplyWithLongLong(context, ms ? kw_pause_begin(owner, (long long)ms, "WRITE") : kw_pause_end(owner));
+    return rm.ReplyWithLongLong(context,
+                                ms ? kw_server_pause_begin(owner, (long long)ms, "WRITE") : kw_server_pause_end(owner));
 }
 
 /* KW.BLOCKING [command args...] */
 static int blocking_command(rm_context *context, rm_string **argv, int argc) {
-    kw_waiter_set(rm.GetClientId(context), argv + 1, argc - 1);
+    kw_pending_commands_set_blocking(rm.GetClientId(context), argv + 1, argc - 1);
     return rm.ReplyWithSimpleString(context, "OK");
 }
 
@@ -101,16 +104,16 @@ static int blocking_command(rm_context *context, rm_string **argv, int argc) {
 static int locked_command(rm_context *context, rm_string **argv, int argc) {
     char text[96];
     kw_filter_settle();
-    snprintf(text, sizeof text, "%s %" PRIu64 " %s%s", kw_fenced ? "LOADING" : "LOCKED", kw_rejection_last(KW_NO_SLOT),
-             kw_fenced ? KW_NO_LEASE : "a cross-slot transaction holds a lock",
-             kw_server_is_in_script() ? " (in a script)" : ", try again");
+    snprintf(text, sizeof(text), "%s %" PRIu64 " %s%s", kw_fence_is_rejecting ? "LOADING" : "LOCKED",
+             kw_rejection_last(KW_NO_SLOT),
+             kw_fence_is_rejecting ? KW_NO_LEASE : "a cross-slot transaction holds a lock",
+             kw_context_is_in_script() ? " (in a script)" : ", try again");
     rm.ReplyWithError(context, text);
-    if (argc < 3 || !kw_text_equals(kw_text_of(argv[1]), KW_TEXT(KW_LARGE_TAG)) || kw_server_is_in_script() ||
-        kw_is_calling)
+    if (argc < 3 || !kw_text_equals(kw_text_of(argv[1]), KW_TEXT(KW_LARGE_TAG)) || kw_context_is_in_script() ||
+        kw_server_call_is_running)
         return RM_OK;
     rm.ReplyWithArray(context, argc - 2);
-    for (int i = 2; i < argc; i++)
-        rm.ReplyWithStringBuffer(context, kw_text_of(argv[i]).bytes, kw_text_of(argv[i]).length);
+    for (int i = 2; i < argc; i++) rm.ReplyWithStringBuffer(context, kw_text_of(argv[i]).data, kw_text_of(argv[i]).len);
     return RM_OK;
 }
 
@@ -119,7 +122,7 @@ static int lane_command(rm_context *context, rm_string **argv, int argc) {
     int slot;
     if (argc != 5) return rm.WrongArity(context);
     if (!parse_slot(argv[1], &slot)) return rm.ReplyWithError(context, KW_BAD_NUMBER);
-    long long clients = kw_channels_publish(context, slot, kw_text_of(argv[3]), kw_text_of(argv[4]));
+    long long clients = kw_subscribers_publish(context, slot, kw_text_of(argv[3]), kw_text_of(argv[4]));
     if (clients >= 0) return rm.ReplyWithLongLong(context, clients);
     kw_rejection_count(slot);
     return locked_command(context, argv, 1);
@@ -128,7 +131,7 @@ static int lane_command(rm_context *context, rm_string **argv, int argc) {
 /* KW.CREATE name. It declares no key, because the server lets no command create one in a migrating slot. */
 static int create_command(rm_context *context, rm_string **argv, int argc) {
     if (argc != 2) return rm.WrongArity(context);
-    if (!kw_server_is_in_script()) return rm.ReplyWithError(context, NOT_IN_SCRIPT);
+    if (!kw_context_is_in_script()) return rm.ReplyWithError(context, NOT_IN_SCRIPT);
     if (!kw_key_is_internal(kw_text_of(argv[1]))) return rm.ReplyWithError(context, "ERR not an internal key");
     rm_key *key = rm.OpenKey(context, argv[1], RM_OPEN_WRITE);
     bool is_new = rm.KeyType(key) == RM_TYPE_EMPTY;
@@ -138,20 +141,21 @@ static int create_command(rm_context *context, rm_string **argv, int argc) {
     return rm.ReplyWithLongLong(context, is_new);
 }
 
-/* KW.SLOTS min_age_ms. Parked slots come last, with KW_SLOTS added, and do not count toward the limit. */
+/* KW.SLOTS min_age_ms. Parked slots come last, with KW_SLOT_COUNT added, and do not count toward the limit. */
 static int slots_command(rm_context *context, rm_string **argv, int argc) {
     if (argc != 2) return rm.WrongArity(context);
     uint64_t min_age_ms;
     if (!kw_string_to_number(argv[1], INT64_MAX, &min_age_ms)) return rm.ReplyWithError(context, KW_BAD_NUMBER);
-    static uint16_t found[KW_SLOTS];
+    static uint16_t found[KW_SLOT_COUNT];
     int count = 0;
-    int first = rm.GetContextFlags(context) & RM_IS_REPLICA ? KW_SLOTS : kw_locks_next_slot(0);
-    for (int slot = first; slot < KW_SLOTS && count < MAX_LISTED_SLOTS; slot = kw_locks_next_slot(slot + 1))
-        if (kw_locks_transaction_hash(slot).length && kw_locks_age_ms(slot) >= min_age_ms &&
-            kw_atomic_slot_is_served(slot) && !kw_locks_are_parked(slot))
+    int first = rm.GetContextFlags(context) & RM_IS_REPLICA ? KW_SLOT_COUNT : kw_lock_index_next_slot(0);
+    for (int slot = first; slot < KW_SLOT_COUNT && count < MAX_LISTED_SLOTS; slot = kw_lock_index_next_slot(slot + 1))
+        if (kw_lock_index_transaction_hash(slot).len && kw_lock_index_age_ms(slot) >= min_age_ms &&
+            kw_atomic_migration_slot_is_served(slot) && !kw_lock_index_is_parked(slot))
             found[count++] = (uint16_t)slot;
-    for (int slot = first; slot < KW_SLOTS; slot = kw_locks_next_slot(slot + 1))
-        if (kw_locks_are_parked(slot) && kw_atomic_slot_is_served(slot)) found[count++] = (uint16_t)(KW_SLOTS + slot);
+    for (int slot = first; slot < KW_SLOT_COUNT; slot = kw_lock_index_next_slot(slot + 1))
+        if (kw_lock_index_is_parked(slot) && kw_atomic_migration_slot_is_served(slot))
+            found[count++] = (uint16_t)(KW_SLOT_COUNT + slot);
     rm.ReplyWithArray(context, count);
     for (int i = 0; i < count; i++) rm.ReplyWithLongLong(context, found[i]);
     return RM_OK;
@@ -159,10 +163,10 @@ static int slots_command(rm_context *context, rm_string **argv, int argc) {
 
 /* It can run while a hop's script is busy, and its calls are not that script's. */
 static int lease_command(rm_context *context, rm_string **argv, int argc) {
-    bool was_calling = kw_is_calling;
-    kw_is_calling |= kw_script_is_hop;
+    bool was_calling = kw_server_call_is_running;
+    kw_server_call_is_running |= kw_step_server_is_in_hop;
     int result = kw_lease_command(context, argv, argc);
-    kw_is_calling = was_calling;
+    kw_server_call_is_running = was_calling;
     return result;
 }
 
@@ -170,51 +174,51 @@ static int version_command(rm_context *context, rm_string **argv KW_UNUSED, int 
     return rm.ReplyWithLongLong(context, KW_MODULE_VERSION);
 }
 
-bool kw_commands_register(rm_context *context) {
+bool kw_module_commands_register(rm_context *context) {
     static const struct {
         const char *name;
         rm_command_fn *run;
         const char *flags;
     } commands[] = {
-        {"kw.restrict", kw_restrict_command,
+        {"kw.restrict", kw_script_access_restrict_command,
          "fast deny-script no-slowlog no-monitor allow-stale allow-loading allow-busy"},
         {KW_MODULE_VERSION_COMMAND, version_command, "fast deny-script"},
         {"kw.enter", enter_command, "fast"},
         {"kw.reserve", reserve_command, "fast deny-script"},
         {"kw.blocking", blocking_command, "fast deny-script"},
-        {"kw.queue", kw_queue_command, "fast deny-script"},
-        {"kw.pubsub", kw_pubsub_command, "fast deny-script allow-stale allow-loading allow-busy"},
+        {"kw.queue", kw_module_wait_queue_command, "fast deny-script"},
+        {"kw.pubsub", kw_subscribers_command, "fast deny-script allow-stale allow-loading allow-busy"},
         {"kw.lane", lane_command, "fast deny-script allow-stale allow-loading"},
         /* "no-auth" exempts it from ACL rules, so that restricted users get LOCKED instead of NOPERM. */
         {"kw.locked", locked_command, "fast no-auth"},
         {"kw.locked.default", locked_command, "fast"},
         {"kw.locked.multi", locked_command, "fast"},
         {"kw.locked.no-lease", locked_command, "fast"},
-        {"kw.collision", kw_collision_command, "fast no-auth"},
+        {"kw.collision", kw_script_keys_collision_command, "fast no-auth"},
         {"kw.unleased", kw_fence_unleased_command, "fast no-auth allow-stale allow-loading allow-busy"},
-        {"kw.managed", kw_order_managed_command, "fast no-auth allow-stale"},
+        {"kw.managed", kw_lease_order_managed_command, "fast no-auth allow-stale"},
         {"kw.lease", lease_command, "admin deny-script allow-stale allow-loading allow-busy"},
         {"kw.pause", pause_command, "admin deny-script allow-stale allow-loading"},
         {"kw.create", create_command, "write fast"},
-        {"kw.parts", kw_parts_command, "write admin no-slowlog"},
-        {"kw.import", kw_import_command, "fast may-replicate"},
-        {"kw.families", kw_families_command, "fast deny-script"},
-        {"kw.hides", kw_hides_command, "fast no-auth no-monitor"},
-        {"kw.move", kw_move_command, "write admin deny-script no-slowlog"},
+        {"kw.parts", kw_slot_copies_command, "write admin no-slowlog"},
+        {"kw.import", kw_migrate_ticket_command, "fast may-replicate"},
+        {"kw.families", kw_module_families_command, "fast deny-script"},
+        {"kw.hides", kw_module_families_hides_command, "fast no-auth no-monitor"},
+        {"kw.move", kw_family_move_command, "write admin deny-script no-slowlog"},
         {"kw.slots", slots_command, ""},
-        {"kw.step", kw_step_command, "write"},
-        {"kw.step_ro", kw_step_command, ""},
+        {"kw.step", kw_step_server_command, "write"},
+        {"kw.step_ro", kw_step_server_command, ""},
         /* Without "write", a script can be killed until one of its own calls writes. */
-        {"kw.hop", kw_step_command, "may-replicate"},
-        {"kw.call", kw_call_command, "write no-slowlog"},
-        {"kw.call_ro", kw_call_command, "no-slowlog"},
+        {"kw.hop", kw_step_server_command, "may-replicate"},
+        {"kw.call", kw_step_server_call_command, "write no-slowlog"},
+        {"kw.call_ro", kw_step_server_call_command, "no-slowlog"},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(commands); i++) {
         const char *name = commands[i].name, *flags = commands[i].flags;
         rm_command_fn *run = commands[i].run;
         /* A step checks its caller itself. The filter puts the others in the place of a script's call. */
-        bool is_open =
-            run == kw_step_command || run == kw_call_command || run == locked_command || strstr(flags, "no-auth");
+        bool is_open = run == kw_step_server_command || run == kw_step_server_call_command || run == locked_command ||
+                       strstr(flags, "no-auth");
         if (is_open || strstr(flags, "deny-script") ? rm.CreateCommand(context, name, run, flags, 0, 0, 0) != RM_OK
                                                     : !kw_script_access_register(context, name, run, flags))
             return false;

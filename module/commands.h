@@ -4,4 +4,4 @@
 #include "module/server/api.h"
 
 /* Registers the KW.* commands. Returns false on failure. */
-bool kw_commands_register(rm_context *context);
+bool kw_module_commands_register(rm_context *context);

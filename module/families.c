@@ -17,16 +17,18 @@
 #include <string.h>
 
 #include "module/lib/assert.h"
-#include "module/lib/resp.h"
-#include "module/lib/slots.h"
-#include "module/server/arguments.h"
-#include "module/server/calls.h"
+#include "module/lib/key.h"
+#include "module/lib/reply.h"
+#include "module/server/argument.h"
+#include "module/server/call.h"
 #include "module/server/catalog.h"
-#include "module/server/clients.h"
+#include "module/server/client.h"
+#include "module/server/context.h"
 #include "module/server/node_table.h"
+#include "module/server/pause.h"
 #include "module/server/settings.h"
-#include "module/txn/key_locks.h"
-#include "module/txn/step_commands.h"
+#include "module/txn/lock_index.h"
+#include "module/txn/step_server.h"
 
 #define LIBRARY      "keyway_families"
 #define LIBRARY_CODE "#!lua name=" LIBRARY "\nredis.register_function('" LIBRARY "', function() end)\n-- "
@@ -37,125 +39,126 @@ enum { SERIAL, STEP, PHASE, FROM, TO, LINES, RECORD, AUTHOR, STATE_FIELDS }; /* 
 static const char *const phase_names[PHASES] = {"settled", "scanning", "copying",   "draining",
                                                 "frozen",  "cleaning", "discarding"};
 
-kw_move_phase kw_families_phase;
-bool kw_has_families, kw_families_are_stale, kw_families_may_be_reset;
+enum kw_module_families_move_phase kw_module_families_phase;
+bool kw_module_families_exist, kw_module_families_are_stale, kw_module_families_may_be_reset;
 
 static uint64_t stored_serial;  /* of the state in the function library, or 0 */
 static bool is_library_foreign; /* it dates from before CLUSTER RESET, and has yet to be deleted */
 static struct {
-    kw_arena arena; /* owns everything below */
-    kw_text fields[STATE_FIELDS];
+    struct kw_arena arena; /* owns everything below */
+    struct kw_text fields[STATE_FIELDS];
     uint64_t serial, step;
     uint64_t digest; /* of the lines, unless the serial is 0 */
-    const struct kw_patterns *from, *to, *active;
+    const struct kw_family_patterns *from, *to, *active;
 } state;
 
 /* ---- Names */
 
-static struct kw_arg arg_of(kw_text text) {
-    return (struct kw_arg){text.bytes, text.length};
+static struct kw_arg arg_of(struct kw_text text) {
+    return (struct kw_arg){text.data, text.len};
 }
 
-static kw_text text_of(struct kw_arg arg) {
-    return (kw_text){arg.data, arg.len};
+static struct kw_text text_of(struct kw_arg arg) {
+    return (struct kw_text){arg.data, arg.len};
 }
 
-/* Keyway's own keys, and those of numbered databases (cluster/keyspace/numbered_databases.c), belong to no family. */
-static bool is_exempt(kw_text name) {
+/* Keyway's own keys, and those of numbered databases (cluster/keyspace/namespace.c), belong to no family. */
+static bool is_exempt(struct kw_text name) {
     uint64_t database;
     if (kw_key_is_internal(name)) return true;
     return (kw_text_skip(&name, "{db") || kw_text_skip(&name, "<db")) && kw_text_read_number(&name, 15, &database) &&
-           name.length >= 2 && (name.bytes[1] == '}' || name.bytes[1] == '>');
+           name.len >= 2 && (name.data[1] == '}' || name.data[1] == '>');
 }
 
-static bool may_match(kw_text name) {
-    return (kw_patterns_may_match(state.to, arg_of(name)) ||
-            (kw_families_phase != KW_MOVE_SETTLED && kw_patterns_may_match(state.from, arg_of(name)))) &&
+static bool may_match(struct kw_text name) {
+    return (kw_family_patterns_may_match(state.to, arg_of(name)) ||
+            (kw_module_families_phase != KW_MOVE_SETTLED && kw_family_patterns_may_match(state.from, arg_of(name)))) &&
            !is_exempt(name);
 }
 
-static char *buffer_for(kw_text name, char inline_buffer[INLINE_BUFFER]) {
-    size_t size = 2 * kw_patterns_buffer_size(arg_of(name));
+static char *buffer_for(struct kw_text name, char inline_buffer[INLINE_BUFFER]) {
+    size_t size = 2 * kw_family_patterns_buffer_size(arg_of(name));
     return size > INLINE_BUFFER ? rm.Alloc(size) : inline_buffer;
 }
 
-enum kw_key_fate kw_families_fate(kw_text name, kw_arena *arena, kw_text *new_name) {
+enum kw_key_fate kw_module_families_fate(struct kw_text name, struct kw_arena *arena, struct kw_text *new_name) {
     if (!may_match(name)) return KW_KEY_STAYS;
     char inline_buffer[INLINE_BUFFER], *buffer = buffer_for(name, inline_buffer);
     struct kw_arg moved;
-    enum kw_key_fate fate = kw_patterns_fate(state.from, state.to, arg_of(name), buffer, &moved);
+    enum kw_key_fate fate = kw_family_patterns_fate(state.from, state.to, arg_of(name), buffer, &moved);
     if (fate == KW_KEY_MOVES && arena) *new_name = kw_arena_copy(arena, text_of(moved));
     if (buffer != inline_buffer) rm.Free(buffer);
     return fate;
 }
 
-static bool is_outdated(kw_text name) {
+static bool is_outdated(struct kw_text name) {
     if (!may_match(name)) return false;
     char inline_buffer[INLINE_BUFFER], *buffer = buffer_for(name, inline_buffer);
-    bool result = !kw_patterns_restore(state.active, arg_of(name), buffer).data;
+    bool result = !kw_family_patterns_restore(state.active, arg_of(name), buffer).data;
     if (buffer != inline_buffer) rm.Free(buffer);
     return result;
 }
 
 static bool is_pausing(void) {
-    return kw_families_phase == KW_MOVE_DRAINING || kw_families_phase == KW_MOVE_FROZEN;
+    return kw_module_families_phase == KW_MOVE_DRAINING || kw_module_families_phase == KW_MOVE_FROZEN;
 }
 
-bool kw_families_hide(kw_text name) {
-    return kw_families_phase >= KW_MOVE_COPYING &&
-           kw_families_fate(name, NULL, NULL) ==
-               (kw_families_phase == KW_MOVE_CLEANING ? KW_KEY_MOVES : KW_KEY_ARRIVES);
+bool kw_module_families_hide(struct kw_text name) {
+    return kw_module_families_phase >= KW_MOVE_COPYING &&
+           kw_module_families_fate(name, NULL, NULL) ==
+               (kw_module_families_phase == KW_MOVE_CLEANING ? KW_KEY_MOVES : KW_KEY_ARRIVES);
 }
 
-bool kw_families_block(kw_text key, bool has_started) {
-    if (!kw_has_families) return false;
-    if (has_started ? kw_families_phase == KW_MOVE_FROZEN : is_pausing())
-        return kw_key_is_shard(key) || kw_families_fate(key, NULL, NULL) != KW_KEY_STAYS;
-    return (kw_families_phase != KW_MOVE_CLEANING && kw_families_hide(key)) || (!has_started && is_outdated(key));
+bool kw_module_families_block(struct kw_text key, bool has_started) {
+    if (!kw_module_families_exist) return false;
+    if (has_started ? kw_module_families_phase == KW_MOVE_FROZEN : is_pausing())
+        return kw_key_is_shard(key) || kw_module_families_fate(key, NULL, NULL) != KW_KEY_STAYS;
+    return (kw_module_families_phase != KW_MOVE_CLEANING && kw_module_families_hide(key)) ||
+           (!has_started && is_outdated(key));
 }
 
-kw_text kw_families_job_field(kw_text name) {
-    return text_of(kw_patterns_job_field(state.to, arg_of(name)));
+struct kw_text kw_module_families_job_field(struct kw_text name) {
+    return text_of(kw_family_patterns_job_field(state.to, arg_of(name)));
 }
 
-bool kw_families_follow(kw_text rule) {
-    return kw_families_phase == KW_MOVE_SETTLED && rule.length &&
-           (rule.bytes[0] == '@' || kw_text_equals(kw_text_from(rule, 1), state.fields[TO]));
+bool kw_module_families_follow(struct kw_text rule) {
+    return kw_module_families_phase == KW_MOVE_SETTLED && rule.len &&
+           (rule.data[0] == '@' || kw_text_equals(kw_text_from(rule, 1), state.fields[TO]));
 }
 
-const struct kw_patterns *kw_families_patterns(void) {
-    return kw_has_families ? state.active : NULL;
+const struct kw_family_patterns *kw_module_families_patterns(void) {
+    return kw_module_families_exist ? state.active : NULL;
 }
 
-kw_text kw_families_update(kw_arena *arena, kw_text key) {
-    if (!kw_has_families || !is_outdated(key)) return key;
-    char *buffer = kw_arena_alloc(arena, 2 * kw_patterns_buffer_size(arg_of(key)));
-    struct kw_arg name = kw_patterns_restore_any(state.active, arg_of(key), buffer);
-    return text_of(kw_patterns_store(state.active, name, buffer + key.length));
+struct kw_text kw_module_families_update(struct kw_arena *arena, struct kw_text key) {
+    if (!kw_module_families_exist || !is_outdated(key)) return key;
+    char *buffer = kw_arena_alloc(arena, 2 * kw_family_patterns_buffer_size(arg_of(key)));
+    struct kw_arg name = kw_family_patterns_restore_any(state.active, arg_of(key), buffer);
+    return text_of(kw_family_patterns_store(state.active, name, buffer + key.len));
 }
 
-kw_text kw_families_client_name(kw_arena *arena, kw_text key) {
-    if (!kw_has_families || !may_match(key)) return key;
-    struct kw_arg name = kw_patterns_restore(state.active, arg_of(key), kw_arena_alloc(arena, key.length));
+struct kw_text kw_module_families_client_name(struct kw_arena *arena, struct kw_text key) {
+    if (!kw_module_families_exist || !may_match(key)) return key;
+    struct kw_arg name = kw_family_patterns_restore(state.active, arg_of(key), kw_arena_alloc(arena, key.len));
     return name.data && is_outdated(text_of(name)) ? text_of(name) : key;
 }
 
 static void update_name(rm_command *command, int position) {
-    kw_arena arena = {0};
-    kw_argument_replace(command, position, kw_families_update(&arena, kw_argument(command, position)));
-    kw_arena_clear(&arena);
+    struct kw_arena arena = {0};
+    kw_argument_replace(command, position, kw_module_families_update(&arena, kw_argument(command, position)));
+    kw_arena_deinit(&arena);
 }
 
 /* ---- The filter */
 
 /* The replication stream must be applied. It has no reads. */
 static bool may_be_replicated(rm_command *command, int flags) {
-    const kw_command_info *info = kw_catalog_find_at(command, 0);
+    const struct kw_server_command *info = kw_server_catalog_find_at(command, 0);
     return flags & RM_IS_LOADING || (flags & RM_IS_REPLICA && (!info || info->may_replicate));
 }
 
 /* A flush could miss the keys that are in flight. */
-static bool is_flush(kw_text name) {
+static bool is_flush(struct kw_text name) {
     return kw_text_is(name, "flushall") || kw_text_is(name, "flushdb");
 }
 
@@ -166,39 +169,39 @@ static bool starts_migration(rm_command *command, int argc, int flags) {
 }
 
 static bool rejects_keys(rm_command *command, int argc, int *slot) {
-    kw_text name = kw_argument(command, 0);
+    struct kw_text name = kw_argument(command, 0);
     int flags = rm.GetContextFlags(kw_context), count = 0;
     bool in_script = flags & RM_IN_SCRIPT;
-    bool rejects = (kw_families_phase == KW_MOVE_FROZEN && is_flush(name)) ||
-                   (kw_families_phase >= KW_MOVE_COPYING && starts_migration(command, argc, flags));
+    bool rejects = (kw_module_families_phase == KW_MOVE_FROZEN && is_flush(name)) ||
+                   (kw_module_families_phase >= KW_MOVE_COPYING && starts_migration(command, argc, flags));
     /* A slot migration also copies the keys that no client can reach. */
     if (may_be_replicated(command, flags) || kw_text_is(name, "migrate") || kw_text_is(name, "restore-asking"))
         return false;
     rm_string **argv = rm.Calloc((size_t)argc, sizeof(rm_string *));
     for (int i = 0; i < argc; i++) argv[i] = rm.CommandFilterArgGet(command, i);
-    int *positions = kw_catalog_keys(argv, argc, &count);
+    int *positions = kw_server_catalog_keys(argv, argc, &count);
     rejects |= count == KW_UNKNOWN_KEYS && is_pausing();
     for (int i = 0; positions && i < count && !rejects; i++) {
         if (positions[i] <= 0 || positions[i] >= argc) continue;
         if (in_script && is_outdated(kw_argument(command, positions[i]))) update_name(command, positions[i]);
-        rejects = !kw_script_is_hop && kw_families_block(kw_argument(command, positions[i]), in_script);
-        if (rejects) *slot = kw_text_slot(kw_argument(command, positions[i]));
+        rejects = !kw_step_server_is_in_hop && kw_module_families_block(kw_argument(command, positions[i]), in_script);
+        if (rejects) *slot = kw_key_slot(kw_argument(command, positions[i]));
     }
     if (positions) rm.Free(positions);
     rm.Free(argv);
-    return rejects && !kw_script_is_hop;
+    return rejects && !kw_step_server_is_in_hop;
 }
 
 /* Finding a command's keys costs more than testing every argument. */
-bool kw_families_filter(rm_command *command, int *slot) {
-    KW_MODULE_ASSERT(kw_has_families && state.active);
+bool kw_module_families_filter(rm_command *command, int *slot) {
+    KW_MODULE_ASSERT(kw_module_families_exist && state.active);
     int argc = rm.CommandFilterArgsCount(command);
-    bool hides = kw_families_phase >= KW_MOVE_COPYING,
+    bool hides = kw_module_families_phase >= KW_MOVE_COPYING,
          is_suspect = hides && (is_pausing() || kw_argument_is(command, 0, "cluster"));
     for (int i = 1; i < argc && !is_suspect; i++) {
-        kw_text text = kw_argument(command, i);
-        is_suspect = (text.length && state.active->first_bytes[(unsigned char)text.bytes[0]] && is_outdated(text)) ||
-                     (hides && kw_families_hide(text));
+        struct kw_text text = kw_argument(command, i);
+        is_suspect = (text.len && state.active->first_bytes[(unsigned char)text.data[0]] && is_outdated(text)) ||
+                     (hides && kw_module_families_hide(text));
     }
     return is_suspect && rejects_keys(command, argc, slot);
 }
@@ -212,20 +215,20 @@ bool kw_families_filter(rm_command *command, int *slot) {
  * names.
  */
 static bool knows_families(uint64_t serial, uint64_t digest) {
-    if (kw_families_phase == KW_MOVE_FROZEN) return false;
+    if (kw_module_families_phase == KW_MOVE_FROZEN) return false;
     if (state.serial && digest == state.digest) return true;
-    return kw_server_is_replica() ? !serial && !state.serial : serial >= state.serial;
+    return kw_context_is_replica() ? !serial && !state.serial : serial >= state.serial;
 }
 
 /*
  * The server sees no write to a watched key once it has another name. If the key is missing, the move does not even
  * delete it. While the node is only draining, no other has accepted a new name yet, so a transaction can still finish.
  */
-static bool is_watch_lost(kw_text key) {
-    return kw_has_families && (kw_families_block(key, true) || is_outdated(key));
+static bool is_watch_lost(struct kw_text key) {
+    return kw_module_families_exist && (kw_module_families_block(key, true) || is_outdated(key));
 }
 
-kw_families_verdict kw_families_check_tag(rm_command *command, kw_text tag) {
+enum kw_module_families_verdict kw_module_families_check_tag(rm_command *command, struct kw_text tag) {
     uint64_t serial, digest;
     if (kw_text_equals(tag, KW_TEXT("KW.WATCH:")) && kw_argument_is(command, 1, "exec")) {
         bool is_lost = false;
@@ -243,15 +246,15 @@ kw_families_verdict kw_families_check_tag(rm_command *command, kw_text tag) {
 
 /* ---- The state */
 
-static const struct kw_patterns *index_patterns(kw_text encoded) {
-    size_t size = kw_patterns_size(arg_of(encoded));
-    struct kw_patterns *patterns = memset(kw_arena_alloc(&state.arena, size), 0, size);
-    kw_patterns_init(patterns, arg_of(encoded));
+static const struct kw_family_patterns *index_patterns(struct kw_text encoded) {
+    size_t size = kw_family_patterns_size(arg_of(encoded));
+    struct kw_family_patterns *patterns = memset(kw_arena_alloc(&state.arena, size), 0, size);
+    kw_family_patterns_init(patterns, arg_of(encoded));
     return patterns;
 }
 
 /* Applies a state. Returns its serial, or 0 if it is invalid or the node has a later one. */
-static uint64_t apply(const kw_text fields[STATE_FIELDS]) {
+static uint64_t apply(const struct kw_text fields[STATE_FIELDS]) {
     uint64_t serial, step;
     unsigned phase = 0;
     while (phase < PHASES && !kw_text_is(fields[PHASE], phase_names[phase])) phase++;
@@ -259,64 +262,64 @@ static uint64_t apply(const kw_text fields[STATE_FIELDS]) {
         !kw_text_to_number(fields[STEP], INT64_MAX, &step) || serial == 0 || serial < state.serial ||
         (serial == state.serial && step < state.step))
         return 0;
-    kw_families_phase = (kw_move_phase)phase;
-    kw_arena_clear(&state.arena);
+    kw_module_families_phase = (enum kw_module_families_move_phase)phase;
+    kw_arena_deinit(&state.arena);
     for (int i = 0; i < STATE_FIELDS; i++) state.fields[i] = kw_arena_copy(&state.arena, fields[i]);
     state.serial = serial;
     state.step = step;
-    state.digest = kw_patterns_digest(arg_of(state.fields[LINES]));
+    state.digest = kw_family_patterns_digest(arg_of(state.fields[LINES]));
     state.to = index_patterns(state.fields[TO]);
     state.from = phase == KW_MOVE_SETTLED ? state.to : index_patterns(state.fields[FROM]);
     state.active = phase == KW_MOVE_CLEANING ? state.to : state.from;
-    kw_has_families = state.from->count || state.to->count;
+    kw_module_families_exist = state.from->count || state.to->count;
     return serial;
 }
 
 /* Each byte is written as two letters. */
 static bool store(rm_context *context) {
-    kw_arena arena = {0};
-    kw_buffer fields = {.arena = &arena}, code = {.arena = &arena};
-    kw_buffer_strings(&fields, (kw_list){state.fields, STATE_FIELDS});
-    kw_buffer_text(&code, KW_TEXT(LIBRARY_CODE));
-    for (const char *at = fields.bytes; at < fields.bytes + fields.length; at++)
-        kw_buffer_append(&code, (char[]){(char)('a' + ((unsigned char)*at >> 4)), (char)('a' + (*at & 15))}, 2);
-    bool stored = kw_call_succeeded(rm.Call(context, "FUNCTION", "E!ccb", "LOAD", "REPLACE", code.bytes, code.length),
-                                    "store the key families");
+    struct kw_arena arena = {0};
+    struct kw_builder fields = {.arena = &arena}, code = {.arena = &arena};
+    kw_builder_strings(&fields, (struct kw_text_list){state.fields, STATE_FIELDS});
+    kw_builder_text(&code, KW_TEXT(LIBRARY_CODE));
+    for (const char *at = fields.data; at < fields.data + fields.len; at++)
+        kw_builder_append(&code, (char[]){(char)('a' + ((unsigned char)*at >> 4)), (char)('a' + (*at & 15))}, 2);
+    bool stored = kw_server_call_succeeded(
+        rm.Call(context, "FUNCTION", "E!ccb", "LOAD", "REPLACE", code.data, code.len), "store the key families");
     stored_serial = stored ? state.serial : 0;
     if (stored) is_library_foreign = false;
-    kw_arena_clear(&arena);
+    kw_arena_deinit(&arena);
     return stored;
 }
 
 /* A client may have restored the function libraries of another cluster. */
-static bool is_of_this_cluster(kw_arena *arena, kw_list fields) {
+static bool is_of_this_cluster(struct kw_arena *arena, struct kw_text_list fields) {
     if (fields.count != STATE_FIELDS) return false;
-    kw_text author = kw_arena_copy(arena, fields.items[AUTHOR]); /* the server needs a terminated string */
-    if (!(rm.GetContextFlags(kw_context) & RM_IS_CLUSTER)) return author.length == 0;
-    return author.length == RM_NODE_ID_LENGTH &&
-           rm.GetClusterNodeInfo(kw_context, author.bytes, NULL, NULL, NULL, NULL) == RM_OK;
+    struct kw_text author = kw_arena_copy(arena, fields.items[AUTHOR]); /* the server needs a terminated string */
+    if (!(rm.GetContextFlags(kw_context) & RM_IS_CLUSTER)) return author.len == 0;
+    return author.len == RM_NODE_ID_LEN &&
+           rm.GetClusterNodeInfo(kw_context, author.data, NULL, NULL, NULL, NULL) == RM_OK;
 }
 
 /* A soft reset keeps the node's ID, and any reset can fail. Success leaves the node without peers and without slots. */
 static bool is_in_no_cluster(void) {
     bool is_cluster_node = rm.GetClusterSize && rm.GetContextFlags(kw_context) & RM_IS_CLUSTER;
     if (!is_cluster_node || rm.GetClusterSize() > 1) return false;
-    kw_node_table table;
-    bool was_calling = kw_is_calling;
-    kw_is_calling = true; /* the filter calls this for CLUSTER commands */
+    struct kw_node_table table;
+    bool was_calling = kw_server_call_is_running;
+    kw_server_call_is_running = true; /* the filter calls this for CLUSTER commands */
     bool has_table = kw_node_table_read(&table, 0, NULL);
-    kw_is_calling = was_calling;
-    return has_table && kw_slots_are_empty(&table.own);
+    kw_server_call_is_running = was_calling;
+    return has_table && kw_slot_set_is_empty(&table.own);
 }
 
 /* The next cluster that the node joins would adopt its families if their serial is higher, and lose sight of its keys.
  */
-void kw_families_check_reset(void) {
-    if (!kw_families_may_be_reset || !state.serial || !is_in_no_cluster()) return;
+void kw_module_families_check_reset(void) {
+    if (!kw_module_families_may_be_reset || !state.serial || !is_in_no_cluster()) return;
     is_library_foreign = stored_serial != 0;
-    kw_families_phase = KW_MOVE_SETTLED;
-    kw_has_families = false;
-    state.serial = stored_serial = state.fields[SERIAL].length = 0;
+    kw_module_families_phase = KW_MOVE_SETTLED;
+    kw_module_families_exist = false;
+    state.serial = stored_serial = state.fields[SERIAL].len = 0;
 }
 
 /*
@@ -328,63 +331,65 @@ void kw_families_check_reset(void) {
 static void delete_foreign_library(void) {
     if (!is_library_foreign || rm.AvoidReplicaTraffic()) return;
     is_library_foreign = false;
-    if (kw_server_is_replica()) return;
-    (void)kw_call_succeeded(rm.Call(kw_context, "FUNCTION", "E!cc", "DELETE", LIBRARY),
-                            "delete the key families of the former cluster");
-    kw_setting_prevent_aof_delay(true);
+    if (kw_context_is_replica()) return;
+    (void)kw_server_call_succeeded(rm.Call(kw_context, "FUNCTION", "E!cc", "DELETE", LIBRARY),
+                                   "delete the key families of the former cluster");
+    kw_server_settings_prevent_aof_delay(true);
 }
 
 /*
  * If a client has removed the library, the state stays in force, and the leader stores it again. So it does if an
  * atomic migration has brought another primary's copy, which would become invalid once its author leaves the cluster.
  */
-void kw_families_reload(void) {
-    if (!kw_families_are_stale || is_library_foreign || kw_server_is_busy()) return;
-    kw_families_are_stale = false; /* the filter also sees the call below */
-    kw_arena arena = {0};
-    kw_buffer decoded = {.arena = &arena};
-    kw_text list =
-        kw_call_copy(&arena, rm.Call(kw_context, "FUNCTION", "cccc", "LIST", "LIBRARYNAME", LIBRARY, "WITHCODE"));
-    const char *at = memmem(list.bytes, list.length, LIBRARY_CODE, strlen(LIBRARY_CODE));
+void kw_module_families_reload(void) {
+    if (!kw_module_families_are_stale || is_library_foreign || kw_context_is_busy()) return;
+    kw_module_families_are_stale = false; /* the filter also sees the call below */
+    struct kw_arena arena = {0};
+    struct kw_builder decoded = {.arena = &arena};
+    struct kw_text list = kw_server_call_copy(
+        &arena, rm.Call(kw_context, "FUNCTION", "cccc", "LIST", "LIBRARYNAME", LIBRARY, "WITHCODE"));
+    const char *at = memmem(list.data, list.len, LIBRARY_CODE, strlen(LIBRARY_CODE));
     for (at = at ? at + strlen(LIBRARY_CODE) : ""; at[0] >= 'a' && at[1] >= 'a'; at += 2)
-        kw_buffer_append(&decoded, (char[]){(char)((at[0] - 'a') << 4 | (at[1] - 'a'))}, 1);
-    kw_list fields = kw_reply_strings(&arena, kw_buffer_contents(&decoded));
+        kw_builder_append(&decoded, (char[]){(char)((at[0] - 'a') << 4 | (at[1] - 'a'))}, 1);
+    struct kw_text_list fields = kw_reply_strings(&arena, kw_builder_contents(&decoded));
     bool has_serial = fields.count == STATE_FIELDS && kw_text_equals(fields.items[SERIAL], state.fields[SERIAL]);
-    if (has_serial && !kw_text_equals(fields.items[AUTHOR], state.fields[AUTHOR]) && !kw_server_is_replica())
+    if (has_serial && !kw_text_equals(fields.items[AUTHOR], state.fields[AUTHOR]) && !kw_context_is_replica())
         stored_serial = 0;
     else if (has_serial && kw_text_equals(fields.items[STEP], state.fields[STEP]))
         stored_serial = state.serial;
     else
         stored_serial = is_of_this_cluster(&arena, fields) ? apply(fields.items) : 0;
-    kw_families_are_stale = kw_pause_has_postponed(); /* the command that changes the library may not have run */
-    kw_arena_clear(&arena);
+    kw_module_families_are_stale =
+        kw_server_pause_has_postponed(); /* the command that changes the library may not have run */
+    kw_arena_deinit(&arena);
 }
 
-void kw_families_on_loop(bool after_sleep) {
-    kw_setting_prevent_aof_delay(false);
-    if ((kw_families_may_be_reset || is_library_foreign) && !kw_server_is_busy()) {
-        kw_families_check_reset();
-        kw_families_may_be_reset = false;
+void kw_module_families_on_loop(bool after_sleep) {
+    kw_server_settings_prevent_aof_delay(false);
+    if ((kw_module_families_may_be_reset || is_library_foreign) && !kw_context_is_busy()) {
+        kw_module_families_check_reset();
+        kw_module_families_may_be_reset = false;
         if (!after_sleep) delete_foreign_library();
     }
-    kw_families_reload();
+    kw_module_families_reload();
 }
 
-void kw_families_print_info(rm_info_context *info) {
-    bool moves_keys = kw_families_phase == KW_MOVE_FROZEN;
-    for (int slot = kw_locks_next_slot(0); slot < KW_SLOTS && !moves_keys; slot = kw_locks_next_slot(slot + 1))
-        moves_keys = kw_locks_transaction_hash(slot).length == 0; /* the batch of a slot migration */
+void kw_module_families_print_info(rm_info_context *info) {
+    bool moves_keys = kw_module_families_phase == KW_MOVE_FROZEN;
+    for (int slot = kw_lock_index_next_slot(0); slot < KW_SLOT_COUNT && !moves_keys;
+         slot = kw_lock_index_next_slot(slot + 1))
+        moves_keys = kw_lock_index_transaction_hash(slot).len == 0; /* the batch of a slot migration */
     if (stored_serial) rm.InfoAddFieldLongLong(info, "families_serial", (long long)stored_serial);
     rm.InfoAddFieldLongLong(info, "move_serial", (long long)state.serial);
     rm.InfoAddFieldLongLong(info, "moves_keys", moves_keys);
     if (is_pausing()) rm.InfoAddFieldLongLong(info, "families_paused", 1);
 }
 
-uint64_t kw_families_serial(void) {
+uint64_t kw_module_families_serial(void) {
     return state.serial;
 }
 
-uint64_t kw_families_step(void) {
+uint64_t kw_module_families_step(void) {
     return state.step;
 }
 
@@ -392,14 +397,14 @@ uint64_t kw_families_step(void) {
  * A metadata service that was restored from a backup can ask for the end of a change that has long ended, and the other
  * way. A node therefore deletes keys only if it is in the middle of that change, and otherwise settles at once.
  */
-const char *kw_families_set(rm_context *context, const kw_text *args, bool *is_same_change) {
-    kw_text fields[STATE_FIELDS] = {[AUTHOR] = {kw_node_own_id(), strlen(kw_node_own_id())}};
+const char *kw_module_families_set(rm_context *context, const struct kw_text *args, bool *is_same_change) {
+    struct kw_text fields[STATE_FIELDS] = {[AUTHOR] = {kw_node_table_own_id(), strlen(kw_node_table_own_id())}};
     for (int i = 0; i < AUTHOR; i++) fields[i] = args[i];
-    *is_same_change = kw_families_phase != KW_MOVE_SETTLED && kw_text_equals(fields[FROM], state.fields[FROM]) &&
+    *is_same_change = kw_module_families_phase != KW_MOVE_SETTLED && kw_text_equals(fields[FROM], state.fields[FROM]) &&
                       kw_text_equals(fields[TO], state.fields[TO]);
     bool discards = kw_text_is(fields[PHASE], "discarding"), cleans = kw_text_is(fields[PHASE], "cleaning");
-    bool may_delete = *is_same_change && kw_families_phase >= KW_MOVE_COPYING &&
-                      kw_families_phase != (discards ? KW_MOVE_CLEANING : KW_MOVE_DISCARDING);
+    bool may_delete = *is_same_change && kw_module_families_phase >= KW_MOVE_COPYING &&
+                      kw_module_families_phase != (discards ? KW_MOVE_CLEANING : KW_MOVE_DISCARDING);
     if ((discards || cleans) && !may_delete) {
         fields[PHASE] = KW_TEXT("settled");
         fields[TO] = fields[discards ? FROM : TO];
@@ -410,18 +415,19 @@ const char *kw_families_set(rm_context *context, const kw_text *args, bool *is_s
 
 /* ---- Commands */
 
-int kw_hides_command(rm_context *context, rm_string **argv, int argc) {
-    if (!kw_server_is_in_script())
+int kw_module_families_hides_command(rm_context *context, rm_string **argv, int argc) {
+    if (!kw_context_is_in_script())
         return rm.ReplyWithError(context, "ERR this command can only be called from a script");
-    return argc == 2 ? rm.ReplyWithLongLong(context, kw_families_hide(kw_text_of(argv[1]))) : rm.WrongArity(context);
+    return argc == 2 ? rm.ReplyWithLongLong(context, kw_module_families_hide(kw_text_of(argv[1])))
+                     : rm.WrongArity(context);
 }
 
-int kw_families_command(rm_context *context, rm_string **argv, int argc) {
+int kw_module_families_command(rm_context *context, rm_string **argv, int argc) {
     uint64_t known;
     if (argc != 2 || !kw_string_to_number(argv[1], INT64_MAX, &known)) return rm.WrongArity(context);
     if (state.serial <= known) return rm.ReplyWithNull(context);
     rm.ReplyWithArray(context, 3);
     rm.ReplyWithLongLong(context, (long long)state.serial);
-    rm.ReplyWithStringBuffer(context, state.fields[LINES].bytes, state.fields[LINES].length);
-    return rm.ReplyWithStringBuffer(context, state.fields[RECORD].bytes, state.fields[RECORD].length);
+    rm.ReplyWithStringBuffer(context, state.fields[LINES].data, state.fields[LINES].len);
+    return rm.ReplyWithStringBuffer(context, state.fields[RECORD].data, state.fields[RECORD].len);
 }

@@ -12,19 +12,20 @@
 #include <stdio.h>
 
 #include "module/families.h"
-#include "module/lib/resp.h"
+#include "module/lib/reply.h"
 #include "module/mover/followed_keys.h"
 #include "module/mover/foreign_keys.h"
 #include "module/mover/queued_commands.h"
-#include "module/server/arguments.h"
-#include "module/server/calls.h"
+#include "module/server/argument.h"
+#include "module/server/call.h"
 #include "module/server/catalog.h"
-#include "module/server/clients.h"
+#include "module/server/client.h"
 #include "module/server/clock.h"
 #include "module/server/event_markers.h"
 #include "module/server/name_map.h"
 #include "module/server/node_table.h"
-#include "module/txn/key_locks.h"
+#include "module/server/pause.h"
+#include "module/txn/lock_index.h"
 #include "module/txn/pending_commands.h"
 
 #define COPY_IS_LOST    "ERR the node has been flushed or restarted"
@@ -39,46 +40,47 @@ enum { ORIGINALS, COPIES, SIDES };
 
 /* This primary's keys that the change affects. After the scan, their events keep this current. */
 static struct {
-    kw_arena arena;
+    struct kw_arena arena;
     rm_cursor *cursor; /* NULL until the scan starts */
-    kw_name_map keys[SIDES];
-    kw_name_map tombstones[SIDES]; /* the event that has removed a key, which is announced if its side remains */
-    kw_name_map fences;            /* the records of fencing tokens (proxy/locks/fence_gate.h) */
-    kw_name_map indivisible;       /* the sizes of the large originals that are sent only while they are frozen */
-    kw_name_map large; /* the originals to start with, so that a change that cannot follow them fails early */
+    struct kw_name_map keys[SIDES];
+    struct kw_name_map tombstones[SIDES]; /* the event that has removed a key, which is announced if its side remains */
+    struct kw_name_map tokens;            /* the records of fencing tokens (proxy/locks/token_gate.h) */
+    struct kw_name_map indivisible; /* the sizes of the large originals that are sent only while they are frozen */
+    struct kw_name_map large; /* the originals to start with, so that a change that cannot follow them fails early */
     long long bytes, indivisible_bytes, largest;
-    size_t other_keys;  /* see check_job() */
-    kw_text conflict;   /* a clause about a key that is in the way */
-    const char *damage; /* the error if the copies cannot be used, or NULL */
+    size_t other_keys;       /* see check_job() */
+    struct kw_text conflict; /* a clause about a key that is in the way */
+    const char *damage;      /* the error if the copies cannot be used, or NULL */
     bool is_scanned, saw_no_multi, is_applying, has_expired_field;
 } found;
 
 /* The first pass sends all originals. Each later one sends those that have changed. */
 static struct {
-    uint16_t owners[KW_SLOTS];
+    uint16_t owners[KW_SLOT_COUNT];
     size_t node_count, self;
-    uint64_t epoch;      /* `changed` may lack the commands of this one */
-    kw_name_map changed; /* to the epoch of the last write command that has named the key, or 1 */
-    kw_arena arena;
-    kw_text position; /* in `arena`; without bytes at the start of a pass */
+    uint64_t epoch;             /* `changed` may lack the commands of this one */
+    struct kw_name_map changed; /* to the epoch of the last write command that has named the key, or 1 */
+    struct kw_arena arena;
+    struct kw_text position; /* in `arena`; without data at the start of a pass */
     size_t passes, futile_passes, created;
     long long pass_cost, last_cost; /* in bytes, of this pass and of the previous one */
-    kw_follow_status large;
+    struct kw_followed_keys_status large;
     bool is_caught_up;
 } sending;
 
-static void note_changed(kw_text name) {
-    if (!kw_names_get(&sending.changed, name)) (void)kw_names_set(&sending.changed, name, 1);
+static void note_changed(struct kw_text name) {
+    if (!kw_name_map_get(&sending.changed, name)) (void)kw_name_map_set(&sending.changed, name, 1);
 }
 
 static bool argument_moves(rm_command *command, int position) {
-    return kw_families_fate(kw_argument(command, position), NULL, NULL) == KW_KEY_MOVES;
+    return kw_module_families_fate(kw_argument(command, position), NULL, NULL) == KW_KEY_MOVES;
 }
 
 /* Marks the originals among all of the command's arguments as changed. */
 static void note_arguments(rm_command *command) {
     for (int i = 1; i < rm.CommandFilterArgsCount(command); i++)
-        if (argument_moves(command, i)) (void)kw_names_set(&sending.changed, kw_argument(command, i), kw_queued_epoch);
+        if (argument_moves(command, i))
+            (void)kw_name_map_set(&sending.changed, kw_argument(command, i), kw_queued_commands_epoch);
 }
 
 /*
@@ -92,11 +94,11 @@ static void note_written_keys(rm_command *command) {
 
     rm_string **argv = rm.Calloc((size_t)argc, sizeof(rm_string *));
     for (int i = 0; i < argc; i++) argv[i] = rm.CommandFilterArgGet(command, i);
-    int *positions = kw_catalog_keys(argv, argc, &count);
+    int *positions = kw_server_catalog_keys(argv, argc, &count);
     if (count == KW_UNKNOWN_KEYS) note_arguments(command);
     for (int i = 0; positions && i < count; i++) {
         if (positions[i] < first || positions[i] >= argc || !argument_moves(command, positions[i])) continue;
-        (void)kw_names_set(&sending.changed, kw_argument(command, positions[i]), kw_queued_epoch);
+        (void)kw_name_map_set(&sending.changed, kw_argument(command, positions[i]), kw_queued_commands_epoch);
     }
     if (positions) rm.Free(positions);
     rm.Free(argv);
@@ -108,7 +110,7 @@ static void note_written_keys(rm_command *command) {
  */
 static void note_command(rm_command *command) {
     if (found.is_applying) return;
-    const kw_command_info *info = kw_catalog_find_at(command, 0);
+    const struct kw_server_command *info = kw_server_catalog_find_at(command, 0);
     bool may_write = !info || (info->writes && !info->is_own);
     if (may_write && (!info || info->is_from_module))
         note_arguments(command);
@@ -116,251 +118,253 @@ static void note_command(rm_command *command) {
         note_written_keys(command);
 }
 
-static const kw_follower follower = {.on_drop = note_changed, .on_command = note_command, .large_bytes = LARGE_BYTES};
+static const struct kw_follower follower = {
+    .on_drop = note_changed, .on_command = note_command, .large_bytes = LARGE_BYTES};
 
 static bool is_sending(void) {
-    return kw_followed_by == &follower;
+    return kw_followed_keys_owner == &follower;
 }
 
 static void stop_sending(void) {
-    if (is_sending()) kw_followed_stop();
-    kw_names_clear(&sending.changed);
-    kw_arena_clear(&sending.arena);
-    memset(&sending, 0, sizeof sending);
+    if (is_sending()) kw_followed_keys_stop();
+    kw_name_map_deinit(&sending.changed);
+    kw_arena_deinit(&sending.arena);
+    memset(&sending, 0, sizeof(sending));
 }
 
-void kw_move_reset(void) {
+void kw_family_move_reset(void) {
     stop_sending();
     if (found.cursor) rm.ScanCursorDestroy(found.cursor);
     for (int side = 0; side < SIDES; side++) {
-        kw_names_clear(&found.keys[side]);
-        kw_names_clear(&found.tombstones[side]);
+        kw_name_map_deinit(&found.keys[side]);
+        kw_name_map_deinit(&found.tombstones[side]);
     }
-    kw_names_clear(&found.fences);
-    kw_names_clear(&found.indivisible);
-    kw_names_clear(&found.large);
-    kw_arena_clear(&found.arena);
-    memset(&found, 0, sizeof found);
+    kw_name_map_deinit(&found.tokens);
+    kw_name_map_deinit(&found.indivisible);
+    kw_name_map_deinit(&found.large);
+    kw_arena_deinit(&found.arena);
+    memset(&found, 0, sizeof(found));
 }
 
 static int hidden_side(void) {
-    return kw_families_phase == KW_MOVE_CLEANING ? ORIGINALS : COPIES;
+    return kw_module_families_phase == KW_MOVE_CLEANING ? ORIGINALS : COPIES;
 }
 
-long long kw_move_count_hidden(void) {
-    return kw_families_phase >= KW_MOVE_COPYING ? (long long)found.keys[hidden_side()].count : 0;
+long long kw_family_move_count_hidden(void) {
+    return kw_module_families_phase >= KW_MOVE_COPYING ? (long long)found.keys[hidden_side()].count : 0;
 }
 
 /* ---- Events */
 
-static void note_conflict(kw_text name, kw_text why) {
+static void note_conflict(struct kw_text name, struct kw_text why) {
     enum { SHOWN = 128 };
-    if (found.conflict.length) return;
-    kw_text shown = {name.bytes, name.length < SHOWN ? name.length : SHOWN};
+    if (found.conflict.len) return;
+    struct kw_text shown = {name.data, name.len < SHOWN ? name.len : SHOWN};
     found.conflict = kw_arena_join(&found.arena, KW_LIST(KW_TEXT("the existing key '"), shown, KW_TEXT("' "), why));
 }
 
 /* Returns the key's side, or SIDES if it does not matter. */
-static int note_key(kw_text name, bool exists) {
-    enum kw_key_fate fate = kw_families_fate(name, NULL, NULL);
+static int note_key(struct kw_text name, bool exists) {
+    enum kw_key_fate fate = kw_module_families_fate(name, NULL, NULL);
     int side = fate == KW_KEY_MOVES ? ORIGINALS : fate == KW_KEY_ARRIVES ? COPIES : SIDES;
-    kw_text rest = name;
-    if (kw_families_phase > KW_MOVE_FROZEN && side != hidden_side()) return SIDES;
-    if (kw_text_skip(&rest, "keyway:fence:{")) (void)kw_names_set(&found.fences, name, exists);
+    struct kw_text rest = name;
+    if (kw_module_families_phase > KW_MOVE_FROZEN && side != hidden_side()) return SIDES;
+    if (kw_text_skip(&rest, "keyway:fence:{")) (void)kw_name_map_set(&found.tokens, name, exists);
     if (exists && (fate == KW_KEY_REJECTED || (side == COPIES && !is_sending())))
         note_conflict(name, KW_TEXT("would be replaced or become inaccessible"));
-    if (side != SIDES) (void)kw_names_set(&found.keys[side], name, exists);
+    if (side != SIDES) (void)kw_name_map_set(&found.keys[side], name, exists);
     return side;
 }
 
-static kw_text event_name(uintptr_t type) {
+static struct kw_text event_name(uintptr_t type) {
     return type == RM_ON_EVICTED ? KW_TEXT("evicted") : type ? KW_TEXT("expired") : KW_TEXT("");
 }
 
 /* Fields expire in a copy as they do in its original. An eviction during the pause counts as that of the key. */
-static void check_damage(kw_text name, int side, int type, const char *event) {
+static void check_damage(struct kw_text name, int side, int type, const char *event) {
     bool is_expiration = type == RM_ON_EXPIRED || (found.has_expired_field && strcmp(event, "del") == 0);
     found.has_expired_field = strcmp(event, "hexpired") == 0;
     if (is_expiration || found.has_expired_field || found.is_applying ||
-        (type == RM_ON_EVICTED && kw_families_phase == KW_MOVE_FROZEN))
+        (type == RM_ON_EVICTED && kw_module_families_phase == KW_MOVE_FROZEN))
         return;
     if (side == COPIES) found.damage = type == RM_ON_EVICTED ? COPY_IS_EVICTED : "ERR a copy was modified";
-    if (side == ORIGINALS && sending.owners[kw_text_slot(name)] != sending.self)
+    if (side == ORIGINALS && sending.owners[kw_key_slot(name)] != sending.self)
         found.damage = "ERR a slot has migrated";
 }
 
 /* The server calls this before it publishes the notification. */
 static int on_key_event(rm_context *context, int type, const char *event, rm_string *key) {
     if (!found.cursor) return RM_OK;
-    kw_text name = kw_text_of(key);
+    struct kw_text name = kw_text_of(key);
     bool is_lost = strcmp(event, "expired") == 0 || type == RM_ON_EVICTED; /* Valkey has one type for keys and fields */
     int side = note_key(name, !is_lost && strcmp(event, "del") != 0 && strcmp(event, "rename_from") != 0);
-    if (side == SIDES || kw_families_phase < KW_MOVE_COPYING) return RM_OK;
+    if (side == SIDES || kw_module_families_phase < KW_MOVE_COPYING) return RM_OK;
     if (is_sending()) check_damage(name, side, type, event);
     if (is_sending() && side == ORIGINALS) note_changed(name);
     sending.created += type == RM_ON_NEW && side == ORIGINALS;
-    bool is_internal = side == hidden_side() || (is_lost && kw_families_phase == KW_MOVE_FROZEN);
-    if (is_internal && is_lost && kw_families_phase <= KW_MOVE_FROZEN)
-        (void)kw_names_set(&found.tombstones[side], name, (uintptr_t)type);
+    bool is_internal = side == hidden_side() || (is_lost && kw_module_families_phase == KW_MOVE_FROZEN);
+    if (is_internal && is_lost && kw_module_families_phase <= KW_MOVE_FROZEN)
+        (void)kw_name_map_set(&found.tombstones[side], name, (uintptr_t)type);
     if (is_internal && (is_lost || !found.is_applying) && rm.GetNotifyKeyspaceEvents() & type) {
-        kw_arena arena = {0};
-        kw_mark_events(context, kw_arena_join(&arena, KW_LIST(KW_TEXT("defer "), name)));
-        kw_arena_clear(&arena);
+        struct kw_arena arena = {0};
+        kw_event_markers_publish(context, kw_arena_join(&arena, KW_LIST(KW_TEXT("defer "), name)));
+        kw_arena_deinit(&arena);
     }
     return RM_OK;
 }
 
-static void announce_tombstones(rm_context *context, kw_arena *arena, int side) {
-    kw_text name;
-    if (rm.GetNotifyKeyspaceEvents()) kw_mark_events(context, KW_TEXT("end"));
-    for (uintptr_t type; (type = kw_names_pop(&found.tombstones[side], arena, &name));) {
+static void announce_tombstones(rm_context *context, struct kw_arena *arena, int side) {
+    struct kw_text name;
+    if (rm.GetNotifyKeyspaceEvents()) kw_event_markers_publish(context, KW_TEXT("end"));
+    for (uintptr_t type; (type = kw_name_map_pop(&found.tombstones[side], arena, &name));) {
         rm_string *key = kw_string_new(name);
-        rm.NotifyKeyspaceEvent(context, (int)type, event_name(type).bytes, key);
+        rm.NotifyKeyspaceEvent(context, (int)type, event_name(type).data, key);
         rm.FreeString(NULL, key);
     }
 }
 
 /* ---- Finding the keys */
 
-typedef struct {
+struct key_info {
     long long bytes, expiry_ms;
     int type;
     bool is_large, is_indivisible; /* at most one of them */
-} key_info;
+};
 
-static key_info inspect(rm_context *context, kw_part *part, kw_text name) {
+static struct key_info inspect(rm_context *context, struct kw_part *part, struct kw_text name) {
     rm_string *string = kw_string_new(name);
     rm_key *key = rm.OpenKey(context, string, RM_OPEN_WRITE | RM_OPEN_NO_TOUCH); /* a read would count as a miss */
-    key_info info = {.type = rm.KeyType(key)};
+    struct key_info info = {.type = rm.KeyType(key)};
     if (info.type != RM_TYPE_EMPTY) info.expiry_ms = rm.GetAbsExpire(key);
     rm.CloseKey(key);
     rm.FreeString(NULL, string);
-    info.bytes = info.type == RM_TYPE_EMPTY ? 0 : kw_value_size(part, name, 2LL * LARGE_BYTES);
+    info.bytes = info.type == RM_TYPE_EMPTY ? 0 : kw_part_value_size(part, name, 2LL * LARGE_BYTES);
     info.is_large = info.bytes > (info.type == RM_TYPE_STRING && !sending.passes ? WHOLE_BYTES_MAX : LARGE_BYTES) &&
-                    kw_value_type_of(part, name);
+                    kw_part_value_type_of(part, name);
     info.is_indivisible = !info.is_large && info.bytes > WHOLE_BYTES_MAX;
     long long bytes = info.is_indivisible ? info.bytes : 0;
-    found.indivisible_bytes += bytes - (long long)kw_names_set(&found.indivisible, name, (uintptr_t)bytes);
+    found.indivisible_bytes += bytes - (long long)kw_name_map_set(&found.indivisible, name, (uintptr_t)bytes);
     if (bytes > found.largest) found.largest = bytes;
     return info;
 }
 
 /* Only a queue's few fixed keys have the same shape as its jobs, unless it shares its prefix. */
-static void check_job(kw_part *part, kw_text name, int type) {
-    kw_text field = kw_families_job_field(name);
-    if (type == RM_TYPE_EMPTY || !field.bytes) return;
-    kw_list query = KW_LIST(KW_TEXT("HEXISTS"), name, field);
+static void check_job(struct kw_part *part, struct kw_text name, int type) {
+    struct kw_text field = kw_module_families_job_field(name);
+    if (type == RM_TYPE_EMPTY || !field.data) return;
+    struct kw_text_list query = KW_LIST(KW_TEXT("HEXISTS"), name, field);
     bool is_job = type == RM_TYPE_HASH && kw_reply_head(part->call(part->arena, query, 0)).integer != 0;
     if (!is_job && ++found.other_keys > OTHER_KEYS_MAX)
         note_conflict(name, KW_TEXT("and many like it are named like jobs, but are not jobs"));
 }
 
 static void on_scanned(rm_context *context KW_UNUSED, rm_string *name, rm_key *key KW_UNUSED, void *originals) {
-    if (note_key(kw_text_of(name), true) == ORIGINALS && kw_families_phase == KW_MOVE_SCANNING)
-        kw_buffer_push(originals, kw_arena_copy(((kw_buffer *)originals)->arena, kw_text_of(name)));
+    if (note_key(kw_text_of(name), true) == ORIGINALS && kw_module_families_phase == KW_MOVE_SCANNING)
+        kw_builder_push(originals, kw_arena_copy(((struct kw_builder *)originals)->arena, kw_text_of(name)));
 }
 
 /* Appends the new slot and the size of each original to `sizes`, each followed by a space. */
-static void scan(rm_context *context, kw_buffer *sizes) {
-    kw_buffer originals = {.arena = sizes->arena};
-    kw_part part = kw_transfer_part(sizes->arena, 0);
+static void scan(rm_context *context, struct kw_builder *sizes) {
+    struct kw_builder originals = {.arena = sizes->arena};
+    struct kw_part part = kw_transfer_part(sizes->arena, 0);
     if (!found.cursor) found.cursor = rm.ScanCursorCreate();
     for (uint64_t end_us = kw_server_clock_us() + STEP_US; !found.is_scanned && kw_server_clock_us() < end_us;
-         originals.length = 0) {
+         originals.len = 0) {
         found.is_scanned = !rm.Scan(context, found.cursor, on_scanned, &originals);
-        for (size_t i = 0; i < kw_buffer_list(&originals).count; i++) {
-            kw_text name = kw_buffer_list(&originals).items[i];
-            key_info info = inspect(context, &part, name);
+        for (size_t i = 0; i < kw_builder_list(&originals).count; i++) {
+            struct kw_text name = kw_builder_list(&originals).items[i];
+            struct key_info info = inspect(context, &part, name);
             check_job(&part, name, info.type);
             found.bytes += info.bytes;
-            (void)kw_names_set(&found.large, name, info.is_large);
+            (void)kw_name_map_set(&found.large, name, info.is_large);
             char text[48];
-            (void)kw_families_fate(name, sizes->arena, &name);
-            kw_buffer_append(sizes, text,
-                             (size_t)snprintf(text, sizeof text, "%d %lld ", kw_text_slot(name), info.bytes));
+            (void)kw_module_families_fate(name, sizes->arena, &name);
+            kw_builder_append(sizes, text,
+                              (size_t)snprintf(text, sizeof(text), "%d %lld ", kw_key_slot(name), info.bytes));
         }
     }
 }
 
-static bool is_blocked(kw_text name) {
-    return kw_families_phase == KW_MOVE_COPYING ? kw_families_hide(name) : kw_families_block(name, false);
+static bool is_blocked(struct kw_text name) {
+    return kw_module_families_phase == KW_MOVE_COPYING ? kw_module_families_hide(name)
+                                                       : kw_module_families_block(name, false);
 }
 
 /* Returns true if something that has passed the filter may still use a key that is now blocked. */
-static bool is_busy(rm_context *context, kw_arena *arena) {
-    if (kw_waiters_unblock_all(context, is_blocked) < 0 || kw_pause_has_postponed()) return true;
-    for (int slot = kw_locks_next_slot(0); slot < KW_SLOTS; slot = kw_locks_next_slot(slot + 1)) {
-        kw_text hash = kw_locks_transaction_hash(slot);
-        kw_list keys =
-            kw_reply_strings(arena, kw_call_copy(arena, rm.Call(context, "HKEYS", "b", hash.bytes, hash.length)));
+static bool is_busy(rm_context *context, struct kw_arena *arena) {
+    if (kw_pending_commands_unblock_all(context, is_blocked) < 0 || kw_server_pause_has_postponed()) return true;
+    for (int slot = kw_lock_index_next_slot(0); slot < KW_SLOT_COUNT; slot = kw_lock_index_next_slot(slot + 1)) {
+        struct kw_text hash = kw_lock_index_transaction_hash(slot);
+        struct kw_text_list keys =
+            kw_reply_strings(arena, kw_server_call_copy(arena, rm.Call(context, "HKEYS", "b", hash.data, hash.len)));
         for (size_t i = 0; i < keys.count; i++)
             if (is_blocked(keys.items[i])) return true;
     }
-    if (!found.saw_no_multi) found.saw_no_multi = !kw_client_list_may_have_multi();
+    if (!found.saw_no_multi) found.saw_no_multi = !kw_server_client_list_may_have_multi();
     return !found.saw_no_multi;
 }
 
 /* ---- Sending */
 
 /* A transaction can suspend the expiration of a key that it has locked. */
-static bool is_locked(kw_text name) {
-    if (!kw_locks_in_slot(kw_text_slot(name))) return false;
+static bool is_locked(struct kw_text name) {
+    if (!kw_lock_index_has_slot(kw_key_slot(name))) return false;
     rm_string *key = kw_string_new(name);
-    bool result = kw_locks_cover_key(kw_text_slot(name), key);
+    bool result = kw_lock_index_has_key(kw_key_slot(name), key);
     rm.FreeString(NULL, key);
     return result;
 }
 
 /* Returns false if the key must be sent later. A key in another node's slot is a leftover. */
-static bool send_key(rm_context *context, kw_part *part, kw_text name) {
-    if (sending.owners[kw_text_slot(name)] != sending.self || kw_followed_has_key(name)) return true;
-    kw_transfer_entry entry = {.tag = KW_TEXT("")};
-    key_info info = inspect(context, part, name);
-    (void)kw_families_fate(name, part->arena, &entry.copy);
-    size_t target = sending.owners[kw_text_slot(entry.copy)];
+static bool send_key(rm_context *context, struct kw_part *part, struct kw_text name) {
+    if (sending.owners[kw_key_slot(name)] != sending.self || kw_followed_keys_contain(name)) return true;
+    struct kw_transfer_entry entry = {.tag = KW_TEXT("")};
+    struct key_info info = inspect(context, part, name);
+    (void)kw_module_families_fate(name, part->arena, &entry.copy);
+    size_t target = sending.owners[kw_key_slot(entry.copy)];
     if (target == NO_OWNER) found.damage = "ERR no shard owns the new slot of a key";
     if (info.is_large) {
-        kw_followed_add(name, entry.copy, target, info.bytes);
+        kw_followed_keys_add(name, entry.copy, target, info.bytes);
         part->budget -= LARGE_BYTES / 4;
         sending.large.is_ready = false;
         sending.large.unread_bytes += info.bytes;
         return true;
     }
-    if (is_locked(name) || (info.is_indivisible && kw_families_phase != KW_MOVE_FROZEN)) return false;
-    kw_text payload =
+    if (is_locked(name) || (info.is_indivisible && kw_module_families_phase != KW_MOVE_FROZEN)) return false;
+    struct kw_text payload =
         kw_reply_string(info.type == RM_TYPE_EMPTY ? KW_TEXT("") : kw_part_call(part, KW_LIST(KW_TEXT("DUMP"), name)));
-    if (part->error.length) return false;
-    kw_text expiry = kw_arena_integer(part->arena, info.expiry_ms < 0 ? 0 : info.expiry_ms);
-    part->steps.length = 0;
-    kw_buffer_strings(&part->steps, payload.length ? KW_LIST(KW_TEXT("RESTORE"), expiry, payload, KW_TEXT("REPLACE"),
-                                                             KW_TEXT("ABSTTL"))
-                                                   : KW_LIST(KW_TEXT("UNLINK")));
+    if (part->error.len) return false;
+    struct kw_text expiry = kw_arena_integer(part->arena, info.expiry_ms < 0 ? 0 : info.expiry_ms);
+    part->steps.len = 0;
+    kw_builder_strings(&part->steps,
+                       payload.len ? KW_LIST(KW_TEXT("RESTORE"), expiry, payload, KW_TEXT("REPLACE"), KW_TEXT("ABSTTL"))
+                                   : KW_LIST(KW_TEXT("UNLINK")));
     /* RESTORE discards an expired value without an event. */
-    entry.event = event_name(!payload.length      ? kw_names_get(&found.tombstones[ORIGINALS], name)
+    entry.event = event_name(!payload.len         ? kw_name_map_get(&found.tombstones[ORIGINALS], name)
                              : info.expiry_ms < 0 ? 0
                                                   : RM_ON_EXPIRED);
-    entry.steps = kw_buffer_contents(&part->steps);
+    entry.steps = kw_builder_contents(&part->steps);
     kw_transfer_add(target, &entry);
     part->budget -= info.bytes;
     return true;
 }
 
 /* Continues the pass, and returns true at its end. */
-static bool continue_pass(rm_context *context, kw_part *part) {
-    const kw_name_map *names = sending.passes ? &sending.changed : &found.keys[ORIGINALS];
-    kw_text name = sending.position.bytes ? kw_arena_copy(part->arena, sending.position) : sending.position;
+static bool continue_pass(rm_context *context, struct kw_part *part) {
+    const struct kw_name_map *names = sending.passes ? &sending.changed : &found.keys[ORIGINALS];
+    struct kw_text name = sending.position.data ? kw_arena_copy(part->arena, sending.position) : sending.position;
     bool has_ended = false;
     sending.pass_cost += part->budget;
-    while (part->budget > 0 && !part->error.length && !(has_ended = !kw_names_next(names, part->arena, &name))) {
+    while (part->budget > 0 && !part->error.len && !(has_ended = !kw_name_map_next(names, part->arena, &name))) {
         part->budget -= KEY_BYTES;
         if (!send_key(context, part, name))
             note_changed(name);
-        else if (kw_names_get(&sending.changed, name) <= kw_queued_settled)
-            (void)kw_names_set(&sending.changed, name, 0);
+        else if (kw_name_map_get(&sending.changed, name) <= kw_queued_commands_settled)
+            (void)kw_name_map_set(&sending.changed, name, 0);
     }
     sending.pass_cost -= part->budget;
     kw_arena_reset(&sending.arena);
-    sending.position = has_ended || !name.bytes ? (kw_text){0} : kw_arena_copy(&sending.arena, name);
+    sending.position = has_ended || !name.data ? (struct kw_text){0} : kw_arena_copy(&sending.arena, name);
     if (!has_ended) return false;
     sending.futile_passes += sending.passes++ && sending.pass_cost > sending.last_cost / 4 * 3;
     sending.last_cost = sending.pass_cost;
@@ -374,23 +378,24 @@ static bool is_copied(void) {
 }
 
 /* New keys add to the budget, so that a pass gets ahead of them. */
-static void send_round(rm_context *context, kw_arena *arena, long long budget, kw_text ack) {
-    bool is_frozen = kw_families_phase == KW_MOVE_FROZEN;
+static void send_round(rm_context *context, struct kw_arena *arena, long long budget, struct kw_text ack) {
+    bool is_frozen = kw_module_families_phase == KW_MOVE_FROZEN;
     long long bonus = 2LL * KEY_BYTES * (long long)sending.created;
-    kw_part part = kw_transfer_part(arena, budget);
-    sending.large = kw_followed_read(&part, ack, (kw_follow_mode){.is_locked = is_frozen, .sets_expiry = is_frozen});
+    struct kw_part part = kw_transfer_part(arena, budget);
+    sending.large = kw_followed_keys_read(
+        &part, ack, (struct kw_followed_keys_mode){.is_locked = is_frozen, .sets_expiry = is_frozen});
     part.budget = (part.budget > budget / 2 ? part.budget : budget / 2) + (bonus < budget ? bonus : budget);
-    for (kw_text name; part.budget > 0 && kw_names_pop(&found.large, arena, &name); part.budget -= KEY_BYTES)
+    for (struct kw_text name; part.budget > 0 && kw_name_map_pop(&found.large, arena, &name); part.budget -= KEY_BYTES)
         (void)send_key(context, &part, name);
     sending.created = 0;
     sending.is_caught_up = false;
-    for (bool has_budget = sending.epoch <= kw_queued_settled; has_budget && !sending.is_caught_up;) {
-        bool is_whole_pass = sending.passes && !sending.position.bytes;
+    for (bool has_budget = sending.epoch <= kw_queued_commands_settled; has_budget && !sending.is_caught_up;) {
+        bool is_whole_pass = sending.passes && !sending.position.data;
         has_budget = continue_pass(context, &part);
         sending.is_caught_up = has_budget && is_whole_pass;
     }
     if (sending.is_caught_up) sending.futile_passes = 0;
-    if (sending.large.has_failed || part.error.length) found.damage = "ERR a key cannot be read";
+    if (sending.large.has_failed || part.error.len) found.damage = "ERR a key cannot be read";
     if (is_frozen)
         sending.is_caught_up &= sending.large.is_ready && sending.changed.count == 0;
     else
@@ -398,105 +403,106 @@ static void send_round(rm_context *context, kw_arena *arena, long long budget, k
     kw_transfer_send();
 }
 
-static bool start_sending(kw_arena *arena, const kw_text *args, size_t count) {
-    kw_buffer nodes = {.arena = arena};
+static bool start_sending(struct kw_arena *arena, const struct kw_text *args, size_t count) {
+    struct kw_builder nodes = {.arena = arena};
     stop_sending();
-    memset(sending.owners, UINT8_MAX, sizeof sending.owners);
+    memset(sending.owners, UINT8_MAX, sizeof(sending.owners));
     sending.self = sending.node_count = count / 2;
     for (size_t i = 0; i < sending.node_count; i++) {
-        kw_text node = args[2 * i], slots = args[2 * i + 1];
-        if (slots.length != sizeof(kw_slot_set)) return false;
-        if (kw_text_is(node, kw_node_own_id())) sending.self = i;
-        for (int slot = 0; slot < KW_SLOTS; slot++)
-            if (kw_slots_contain((const kw_slot_set *)slots.bytes, slot)) sending.owners[slot] = (uint16_t)i;
-        kw_buffer_push(&nodes, node);
+        struct kw_text node = args[2 * i], slots = args[2 * i + 1];
+        if (slots.len != KW_SLOT_COUNT / 8) return false; /* one bit for each slot */
+        if (kw_text_is(node, kw_node_table_own_id())) sending.self = i;
+        for (int slot = 0; slot < KW_SLOT_COUNT; slot++)
+            if ((uint8_t)slots.data[slot / 8] >> slot % 8 & 1) sending.owners[slot] = (uint16_t)i;
+        kw_builder_push(&nodes, node);
     }
-    for (kw_text name = {0}; kw_names_next(&found.tombstones[ORIGINALS], arena, &name);) note_changed(name);
-    sending.epoch = kw_queued_epoch;
+    for (struct kw_text name = {0}; kw_name_map_next(&found.tombstones[ORIGINALS], arena, &name);) note_changed(name);
+    sending.epoch = kw_queued_commands_epoch;
     found.damage = NULL;
-    return sending.self < sending.node_count && kw_followed_start(&follower, kw_buffer_list(&nodes));
+    return sending.self < sending.node_count && kw_followed_keys_start(&follower, kw_builder_list(&nodes));
 }
 
 /* ---- Receiving and deleting */
 
-static void apply_entry(rm_context *context KW_UNUSED, kw_part *part, const kw_transfer_entry *entry) {
-    if (!kw_families_hide(entry->copy)) part->error = KW_TEXT("-ERR invalid part\r\n");
+static void apply_entry(rm_context *context KW_UNUSED, struct kw_part *part, const struct kw_transfer_entry *entry) {
+    if (!kw_module_families_hide(entry->copy)) part->error = KW_TEXT("-ERR invalid part\r\n");
     kw_part_apply(part, entry->copy, entry->steps);
     uintptr_t type = kw_text_is(entry->event, "evicted") ? RM_ON_EVICTED : RM_ON_EXPIRED;
-    bool is_lost = entry->event.length && !kw_names_get(&found.keys[COPIES], entry->copy);
-    if (kw_names_set(&found.tombstones[COPIES], entry->copy, is_lost ? type : 0) && entry->tag.length)
+    bool is_lost = entry->event.len && !kw_name_map_get(&found.keys[COPIES], entry->copy);
+    if (kw_name_map_set(&found.tombstones[COPIES], entry->copy, is_lost ? type : 0) && entry->tag.len)
         part->error = KW_TEXT("-ERR it has expired, or was evicted\r\n");
 }
 
 /* The markers keep the copies out of the clients' keyspace notifications. */
-static int apply_rounds(rm_context *context, const kw_text *args, size_t count) {
-    if (rm.GetNotifyKeyspaceEvents()) kw_mark_events(context, KW_TEXT("mute"));
+static int apply_rounds(rm_context *context, const struct kw_text *args, size_t count) {
+    if (rm.GetNotifyKeyspaceEvents()) kw_event_markers_publish(context, KW_TEXT("mute"));
     found.is_applying = true;
     rm.ReplyWithArray(context, (long)count / 2);
     for (size_t i = 0; i + 1 < count; i += 2) kw_transfer_apply(context, args[i], args[i + 1], apply_entry);
     found.is_applying = false;
-    if (rm.GetNotifyKeyspaceEvents()) kw_mark_events(context, KW_TEXT("end"));
+    if (rm.GetNotifyKeyspaceEvents()) kw_event_markers_publish(context, KW_TEXT("end"));
     return RM_OK;
 }
 
 /* Removes some names from the map, and with `deletes` their keys. Returns true if it is empty. */
-static bool drain(rm_context *context, kw_arena *arena, kw_name_map *names, bool deletes) {
-    kw_text name;
+static bool drain(rm_context *context, struct kw_arena *arena, struct kw_name_map *names, bool deletes) {
+    struct kw_text name;
     for (uint64_t end_us = kw_server_clock_us() + STEP_US;
-         kw_server_clock_us() < end_us && kw_names_pop(names, arena, &name);)
-        if (deletes) kw_foreign_unlink(context, name);
+         kw_server_clock_us() < end_us && kw_name_map_pop(names, arena, &name);)
+        if (deletes) kw_foreign_keys_unlink(context, name);
     return names->count == 0;
 }
 
 /* ---- The command */
 
-/* meta/families/move_connections.c reads these fields. */
-static int reply_with_progress(rm_context *context, kw_arena *arena, bool is_done, kw_text sizes) {
-    kw_move_phase phase = kw_families_phase;
+/* meta/families/round.c reads these fields. */
+static int reply_with_progress(rm_context *context, struct kw_arena *arena, bool is_done, struct kw_text sizes) {
+    enum kw_module_families_move_phase phase = kw_module_families_phase;
     bool awaits_clients =
         phase == KW_MOVE_COPYING ? !is_sending() : phase == KW_MOVE_DRAINING || phase == KW_MOVE_FROZEN;
     long long backlog = sending.is_caught_up && phase == KW_MOVE_COPYING ? sending.last_cost : 0;
     const long long numbers[] = {is_done,
-                                 awaits_clients ? is_busy(context, arena)
-                                                : is_sending() && kw_queued_epoch > kw_queued_settled + 1,
+                                 awaits_clients
+                                     ? is_busy(context, arena)
+                                     : is_sending() && kw_queued_commands_epoch > kw_queued_commands_settled + 1,
                                  is_copied(),
                                  (long long)found.keys[ORIGINALS].count,
                                  (long long)found.keys[COPIES].count,
                                  found.bytes,
                                  found.largest,
                                  (found.indivisible_bytes + sending.large.waiting_bytes + backlog) / BYTES_PER_US};
-    kw_buffer targets = {.arena = arena};
+    struct kw_builder targets = {.arena = arena};
     for (size_t i = 0; is_sending() && i < sending.node_count; i++)
-        kw_buffer_append(&targets, kw_transfer_has_entries(i) ? "1" : "0", 1);
-    const kw_text texts[] = {found.conflict, sizes, kw_transfer_id(), kw_buffer_contents(&targets)};
+        kw_builder_append(&targets, kw_transfer_has_entries(i) ? "1" : "0", 1);
+    const struct kw_text texts[] = {found.conflict, sizes, kw_transfer_id(), kw_builder_contents(&targets)};
     rm.ReplyWithArray(context, (long)(KW_ARRAY_LEN(numbers) + KW_ARRAY_LEN(texts)));
     for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) rm.ReplyWithLongLong(context, numbers[i]);
     for (size_t i = 0; i < KW_ARRAY_LEN(texts); i++)
-        rm.ReplyWithStringBuffer(context, texts[i].length ? texts[i].bytes : "", texts[i].length);
+        rm.ReplyWithStringBuffer(context, texts[i].len ? texts[i].data : "", texts[i].len);
     return RM_OK;
 }
 
 /* The leader knows only of its own slot migrations. */
 static bool has_migrating_slot(void) {
-    kw_node_table table;
+    struct kw_node_table table;
     if (!kw_node_table_read(&table, 0, NULL)) return false;
-    for (size_t i = 0; i < sizeof table.own.bits; i++) table.migrating.bits[i] &= table.own.bits[i];
-    return !kw_slots_are_empty(&table.migrating);
+    kw_slot_set_intersect(&table.migrating, &table.own);
+    return !kw_slot_set_is_empty(&table.migrating);
 }
 
-static int set_state(rm_context *context, kw_arena *arena, const kw_text *args) {
-    kw_move_phase before = kw_families_phase;
+static int set_state(rm_context *context, struct kw_arena *arena, const struct kw_text *args) {
+    enum kw_module_families_move_phase before = kw_module_families_phase;
     bool is_same_change;
-    const char *error = kw_families_set(context, args, &is_same_change);
-    kw_move_phase phase = kw_families_phase;
+    const char *error = kw_module_families_set(context, args, &is_same_change);
+    enum kw_module_families_move_phase phase = kw_module_families_phase;
     if (error) return rm.ReplyWithError(context, error);
     if (phase > KW_MOVE_FROZEN) stop_sending();
     if (before >= KW_MOVE_COPYING && phase != KW_MOVE_FROZEN && (phase != KW_MOVE_SETTLED || before <= KW_MOVE_FROZEN))
         announce_tombstones(context, arena, !hidden_side());
-    if (!is_same_change || phase <= KW_MOVE_SCANNING) kw_move_reset();
-    for (kw_text name = {0};
-         before == KW_MOVE_FROZEN && phase < before && kw_names_next(&found.tombstones[COPIES], arena, &name);)
-        if (kw_names_get(&found.tombstones[COPIES], name) == RM_ON_EVICTED) found.damage = COPY_IS_EVICTED;
+    if (!is_same_change || phase <= KW_MOVE_SCANNING) kw_family_move_reset();
+    for (struct kw_text name = {0};
+         before == KW_MOVE_FROZEN && phase < before && kw_name_map_next(&found.tombstones[COPIES], arena, &name);)
+        if (kw_name_map_get(&found.tombstones[COPIES], name) == RM_ON_EVICTED) found.damage = COPY_IS_EVICTED;
     if (phase != before && before < KW_MOVE_DRAINING) found.saw_no_multi = false;
     sending.is_caught_up = false;
     if (phase >= KW_MOVE_SCANNING && phase <= KW_MOVE_FROZEN && has_migrating_slot())
@@ -505,24 +511,24 @@ static int set_state(rm_context *context, kw_arena *arena, const kw_text *args) 
 }
 
 /* A key's new slot may still list a token that its old slot knew to be stale. Without a record, tokens are verified. */
-static int run_next(rm_context *context, kw_arena *arena, long long budget, kw_text ack) {
-    kw_buffer sizes = {.arena = arena};
-    if (kw_families_phase == KW_MOVE_SETTLED) return reply_with_progress(context, arena, true, KW_TEXT(""));
-    if (!kw_followed_subscribe(on_key_event)) return rm.ReplyWithError(context, "ERR cannot follow the keys");
+static int run_next(rm_context *context, struct kw_arena *arena, long long budget, struct kw_text ack) {
+    struct kw_builder sizes = {.arena = arena};
+    if (kw_module_families_phase == KW_MOVE_SETTLED) return reply_with_progress(context, arena, true, KW_TEXT(""));
+    if (!kw_followed_keys_subscribe(on_key_event)) return rm.ReplyWithError(context, "ERR cannot follow the keys");
     scan(context, &sizes);
     bool is_done = found.is_scanned;
-    if (kw_families_phase > KW_MOVE_FROZEN) {
+    if (kw_module_families_phase > KW_MOVE_FROZEN) {
         is_done &= drain(context, arena, &found.keys[hidden_side()], true) &&
                    drain(context, arena, &found.keys[!hidden_side()], false);
     } else if (budget > 0 && (found.is_scanned || !is_sending())) {
-        kw_round round = is_sending() ? kw_transfer_advance(ack) : KW_ROUND_LOST;
-        if (round == KW_ROUND_LOST) return rm.ReplyWithError(context, COPY_IS_LOST);
-        if (round == KW_ROUND_NEW) send_round(context, arena, budget, ack);
+        enum kw_transfer_round round = is_sending() ? kw_transfer_advance(ack) : KW_TRANSFER_ROUND_LOST;
+        if (round == KW_TRANSFER_ROUND_LOST) return rm.ReplyWithError(context, COPY_IS_LOST);
+        if (round == KW_TRANSFER_ROUND_NEW) send_round(context, arena, budget, ack);
         if (found.damage) return rm.ReplyWithError(context, found.damage);
-        is_done =
-            (kw_families_phase != KW_MOVE_FROZEN || drain(context, arena, &found.fences, true)) && sending.is_caught_up;
+        is_done = (kw_module_families_phase != KW_MOVE_FROZEN || drain(context, arena, &found.tokens, true)) &&
+                  sending.is_caught_up;
     }
-    return reply_with_progress(context, arena, is_done, kw_buffer_contents(&sizes));
+    return reply_with_progress(context, arena, is_done, kw_builder_contents(&sizes));
 }
 
 /*
@@ -530,22 +536,25 @@ static int run_next(rm_context *context, kw_arena *arena, long long budget, kw_t
  * the first one arrives in the middle of the copy. A key that was copied and has just been deleted would keep its copy,
  * and return under its new name. The leader sets a new state for each attempt, so such a command has an earlier step.
  */
-static int run_start(rm_context *context, kw_arena *arena, uint64_t step, const kw_text *owners, size_t count) {
-    if (step < kw_families_step()) return rm.ReplyWithError(context, KW_OTHER_FAMILIES);
-    bool has_transfers = kw_families_phase >= KW_MOVE_COPYING && kw_families_phase <= KW_MOVE_FROZEN;
+static int run_start(rm_context *context, struct kw_arena *arena, uint64_t step, const struct kw_text *owners,
+                     size_t count) {
+    if (step < kw_module_families_step()) return rm.ReplyWithError(context, KW_OTHER_FAMILIES);
+    bool has_transfers = kw_module_families_phase >= KW_MOVE_COPYING && kw_module_families_phase <= KW_MOVE_FROZEN;
     if (!has_transfers || !start_sending(arena, owners, count)) return rm.ReplyWithError(context, "ERR syntax error");
     return rm.ReplyWithSimpleString(context, "OK");
 }
 
-static int run_move(rm_context *context, kw_arena *arena, kw_list args) {
-    const kw_text *argv = args.items, action = argv[1];
+static int run_move(rm_context *context, struct kw_arena *arena, struct kw_text_list args) {
+    const struct kw_text *argv = args.items, action = argv[1];
     size_t argc = args.count;
     uint64_t serial, budget, step;
-    if (kw_text_is(action, "set") && argc == 2 + KW_FAMILIES_ARGUMENTS) return set_state(context, arena, argv + 2);
-    if (!kw_text_to_number(argv[2], INT64_MAX, &serial) || serial != kw_families_serial())
+    if (kw_text_is(action, "set") && argc == 2 + KW_MODULE_FAMILIES_ARGUMENTS)
+        return set_state(context, arena, argv + 2);
+    if (!kw_text_to_number(argv[2], INT64_MAX, &serial) || serial != kw_module_families_serial())
         return rm.ReplyWithError(context, KW_OTHER_FAMILIES);
     /* The leader retries this error. A round would fail on its first key, and the change would start over in vain. */
-    if (kw_families_phase != KW_MOVE_SETTLED && kw_families_phase <= KW_MOVE_FROZEN && kw_node_is_cluster_down())
+    if (kw_module_families_phase != KW_MOVE_SETTLED && kw_module_families_phase <= KW_MOVE_FROZEN &&
+        kw_node_table_is_cluster_down())
         return rm.ReplyWithError(context, "CLUSTERDOWN the node does not serve its keys yet");
     if (kw_text_is(action, "next") && argc == 5 && kw_text_to_number(argv[3], INT32_MAX, &budget))
         return run_next(context, arena, (long long)budget, argv[4]);
@@ -556,6 +565,6 @@ static int run_move(rm_context *context, kw_arena *arena, kw_list args) {
     return rm.ReplyWithError(context, "ERR syntax error");
 }
 
-int kw_move_command(rm_context *context, rm_string **argv, int argc) {
+int kw_family_move_command(rm_context *context, rm_string **argv, int argc) {
     return argc < 3 ? rm.WrongArity(context) : kw_transfer_command(context, argv, argc, run_move);
 }

@@ -6,71 +6,73 @@
  * memory runs out, so allocations are not checked.
  */
 #include "base/module_version.h"
-#include "module/blocked_client_order.h"
 #include "module/commands.h"
 #include "module/families.h"
 #include "module/family_move.h"
 #include "module/filter/filter.h"
+#include "module/handover_guard.h"
 #include "module/lease/fence.h"
 #include "module/lease/identity.h"
 #include "module/lease/lease.h"
 #include "module/lease/lease_file.h"
 #include "module/lease/stall.h"
-#include "module/migration_guards.h"
+#include "module/migrate_ticket.h"
 #include "module/mover/followed_keys.h"
 #include "module/mover/slot_copies.h"
 #include "module/output_delay.h"
-#include "module/server/arguments.h"
+#include "module/server/argument.h"
 #include "module/server/atomic_migration.h"
-#include "module/server/calls.h"
+#include "module/server/call.h"
 #include "module/server/catalog.h"
-#include "module/server/clients.h"
+#include "module/server/client.h"
 #include "module/server/info.h"
+#include "module/server/pause.h"
 #include "module/server/replication.h"
-#include "module/server/safety_steps.h"
+#include "module/server/safety.h"
 #include "module/server/settings.h"
 #include "module/server/stable_slots.h"
-#include "module/startup_settings_check.h"
-#include "module/subscriber_counts.h"
-#include "module/txn/key_locks.h"
+#include "module/startup_check.h"
+#include "module/subscribers.h"
+#include "module/txn/lock_index.h"
 #include "module/txn/pending_commands.h"
-#include "module/txn/step_commands.h"
+#include "module/txn/step_server.h"
 #include "module/used_databases.h"
+#include "module/wait_queue.h"
 
 enum { API_VERSION = 1 };
 
 /* The server calls this before and after each sleep. */
 static void on_loop(rm_context *context, bool after_sleep) {
     kw_filter_settle();
-    kw_handover_tick(false);
-    kw_startup_allow_replay();
+    kw_handover_guard_tick(false);
+    kw_startup_check_allow_replay();
     kw_lease_on_loop();
     if (after_sleep) {
-        kw_hop_check_script();
-        kw_pause_on_loop();
+        kw_step_server_check_script();
+        kw_server_pause_on_loop();
         kw_filter_on_loop();
     }
-    bool has_all_locks = kw_steps_run_guard(context, false);
+    bool has_all_locks = kw_step_server_run_guard(context, false);
     kw_stall_on_loop(after_sleep);
     kw_output_delay_on_loop(after_sleep);
-    if (has_all_locks) kw_locks_verify();
-    kw_channels_tick();
-    kw_families_on_loop(after_sleep);
-    (void)kw_catalog_load(); /* each step reports a failure */
+    if (has_all_locks) kw_lock_index_verify();
+    kw_subscribers_tick();
+    kw_module_families_on_loop(after_sleep);
+    (void)kw_server_catalog_load(); /* each step reports a failure */
 }
 
 static void forget_copies(void) {
-    kw_move_reset();
-    kw_followed_stop();
+    kw_family_move_reset();
+    kw_followed_keys_stop();
     kw_transfer_forget(KW_TEXT(""));
 }
 
 /* Keys may have disappeared without a keyspace event. */
 static void recheck_keys(bool are_replaced) {
-    if (kw_locked_slots > 0) kw_locks_invalidate();
+    if (kw_lock_index_slot_count > 0) kw_lock_index_invalidate();
     if (are_replaced) forget_copies();
-    kw_queues_expire_versions(are_replaced);
-    kw_queues_tick();
+    kw_module_wait_queue_expire_versions(are_replaced);
+    kw_module_wait_queue_tick();
 }
 
 /* Retries the failed safety steps that nothing else repeats, and clears those whose danger is over. */
@@ -78,50 +80,50 @@ static void review_safety_steps(void) {
     kw_safety_report(KW_SAFETY_LEASE_FILE, kw_lease_file_is_unsaved());
     if (kw_safety_has_failed(KW_SAFETY_CHANGE_HISTORY))
         kw_safety_report(KW_SAFETY_CHANGE_HISTORY, kw_replication_has_abandoned_history());
-    if (!kw_server_is_replica()) kw_safety_report(KW_SAFETY_LEAVE_HISTORY, false);
-    if (!kw_fenced) kw_safety_report(KW_SAFETY_CLUSTER_BUS, false);
-    if (!kw_fenced && !kw_handover_is_source) kw_safety_report(KW_SAFETY_NODE_TABLE, false);
+    if (!kw_context_is_replica()) kw_safety_report(KW_SAFETY_LEAVE_HISTORY, false);
+    if (!kw_fence_is_rejecting) kw_safety_report(KW_SAFETY_CLUSTER_BUS, false);
+    if (!kw_fence_is_rejecting && !kw_handover_guard_is_source) kw_safety_report(KW_SAFETY_NODE_TABLE, false);
     if (!kw_lease->enabled) kw_safety_report(KW_SAFETY_ELECTIONS, false);
-    if (kw_safety_has_failed(KW_SAFETY_ELECTIONS)) kw_setting_prevent_elections();
+    if (kw_safety_has_failed(KW_SAFETY_ELECTIONS)) kw_server_settings_prevent_elections();
     if (kw_safety_has_failed(KW_SAFETY_IDENTITY)) kw_identity_invalidate();
 }
 
 static void on_timer(rm_context *context) {
     review_safety_steps();
-    kw_handover_tick(true);
+    kw_handover_guard_tick(true);
     kw_lease_on_cron();
-    kw_steps_on_cron();
-    (void)kw_steps_run_guard(context, true);
-    kw_databases_tick();
-    kw_followed_tick();
+    kw_step_server_on_cron();
+    (void)kw_step_server_run_guard(context, true);
+    kw_used_databases_tick();
+    kw_followed_keys_tick();
     recheck_keys(false);
     kw_stable_slots_tick();
 }
 
 /* The node has another role, or other data. */
 static void start_term(void) {
-    kw_steps_on_new_term();
+    kw_step_server_on_new_term();
     kw_stable_slots_forget();
     forget_copies();
-    kw_families_are_stale = true;
+    kw_module_families_are_stale = true;
     kw_identity_invalidate();
 }
 
 static void on_role_change(rm_context *context) {
     kw_lease_on_role_change();
-    kw_handover_reset();
+    kw_handover_guard_reset();
     start_term();
-    kw_atomic_on_role_change();
-    kw_imports_revoke();
-    kw_channels_on_role_change();
-    kw_steps_review_guard(context);
+    kw_atomic_migration_on_role_change();
+    kw_migrate_ticket_revoke_all();
+    kw_subscribers_on_role_change();
+    kw_step_server_review_guard(context);
 }
 
 static void on_loading(uint64_t phase) {
     start_term();
-    kw_startup_allow_replay();
+    kw_startup_check_allow_replay();
     kw_lease_on_loading(phase);
-    kw_databases_on_loading();
+    kw_used_databases_on_loading();
     if (phase == RM_LOADING_FROM_PRIMARY) { /* the data that these steps should have protected is gone */
         kw_safety_report(KW_SAFETY_LEAVE_HISTORY, false);
         kw_safety_report(KW_SAFETY_REPLAY, false);
@@ -130,9 +132,9 @@ static void on_loading(uint64_t phase) {
 }
 
 static void on_disconnect(const rm_client_info *client) {
-    kw_client_forget(client->id);
-    kw_queues_forget_client(client->id);
-    kw_channels_forget_client(client->id);
+    kw_pending_commands_forget(client->id);
+    kw_module_wait_queue_forget_client(client->id);
+    kw_subscribers_forget_client(client->id);
 }
 
 static void on_server_event(rm_context *context, rm_event event, uint64_t phase, void *data) {
@@ -143,17 +145,17 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
     case RM_EVENT_PRIMARY_LINK: kw_lease_on_primary_link(phase == RM_LINK_UP); break;
     case RM_EVENT_LOADING: on_loading(phase); break;
     case RM_EVENT_FLUSH:
-        kw_steps_on_flush();
+        kw_step_server_on_flush();
         recheck_keys(true);
         break;
-    case RM_EVENT_MODULE: kw_catalog_forget(); break;
+    case RM_EVENT_MODULE: kw_server_catalog_forget(); break;
     case RM_EVENT_CLIENT:
         if (phase == RM_CLIENT_DISCONNECTED) on_disconnect(data);
         break;
     case RM_EVENT_CONFIG:
         kw_identity_invalidate();
-        kw_locks_on_config_change();
-        kw_steps_review_guard(context);
+        kw_lock_index_on_config_change();
+        kw_step_server_review_guard(context);
         break;
     case RM_EVENT_SHUTDOWN: kw_lease_on_shutdown(); break;
     default: break;
@@ -162,24 +164,25 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
 
 static void print_state(rm_info_context *info) {
     kw_lease_print_info(info);
-    kw_families_print_info(info);
-    if (kw_startup_aof_is_unsaved()) rm.InfoAddFieldLongLong(info, "appendonly_unsaved", 1);
-    kw_channels_print_info(info);
-    rm.InfoAddFieldLongLong(info, "parked_slots", kw_locks_count_parked());
-    kw_handover_print_info(info);
+    kw_module_families_print_info(info);
+    if (kw_startup_check_aof_is_unsaved()) rm.InfoAddFieldLongLong(info, "appendonly_unsaved", 1);
+    kw_subscribers_print_info(info);
+    rm.InfoAddFieldLongLong(info, "parked_slots", kw_lock_index_count_parked());
+    kw_handover_guard_print_info(info);
 }
 
 /* INFO keyway, on a cluster node. Adding a section fails unless the client has requested it. */
 static void print_info(rm_info_context *info, int for_crash_report) {
     if (for_crash_report) return;
     if (rm.InfoAddSection(info, "") == RM_OK) print_state(info);
-    kw_databases_print_info(info, kw_families_phase >= KW_MOVE_COPYING ? kw_move_count_hidden() : -1);
+    kw_used_databases_print_info(info,
+                                 kw_module_families_phase >= KW_MOVE_COPYING ? kw_family_move_count_hidden() : -1);
 }
 
 static int on_key_event(rm_context *context, int type, const char *event, rm_string *key) {
-    if (type == RM_ON_EVICTED) kw_parts_on_eviction(kw_text_of(key));
-    if (kw_steps_on_key_event(context, type, event, kw_text_of(key))) return RM_OK; /* its slot stays locked */
-    return kw_locks_on_key_event(context, type, event, key);
+    if (type == RM_ON_EVICTED) kw_slot_copies_on_eviction(kw_text_of(key));
+    if (kw_step_server_on_key_event(context, type, event, kw_text_of(key))) return RM_OK; /* its slot stays locked */
+    return kw_lock_index_on_key_event(context, type, event, key);
 }
 
 static bool subscribe(rm_context *context) {
@@ -195,30 +198,31 @@ static bool subscribe(rm_context *context) {
 
 int RedisModule_OnLoad(rm_context *context, rm_string **argv KW_UNUSED, int argc KW_UNUSED) {
     if (kw_context) return RM_ERROR; /* already loaded */
-    if (!kw_api_load(context)) return RM_ERROR;
+    if (!kw_server_api_load(context)) return RM_ERROR;
 
     rm.SetModuleAttribs(context, "keyway", KW_MODULE_VERSION, API_VERSION);
-    if (!kw_info_is_starting()) {
+    if (!kw_server_info_is_starting()) {
         rm.Log(context, "warning",
                "Cannot load into a running server, because existing locks and blocked clients would be missed. "
                "Add a loadmodule directive to the configuration and restart the server.");
         return RM_ERROR;
     }
     kw_context = rm.GetDetachedThreadSafeContext(context);
-    kw_startup_init();
+    kw_startup_check_init();
     kw_lease_init(context);
-    kw_clients_init();
-    kw_channels_init(context);
+    kw_pending_commands_init();
+    kw_subscribers_init(context);
     kw_transfer_init(context);
     kw_filter_init();
-    kw_step_commands_init(&(kw_step_features){kw_families_block, kw_families_hide, kw_move_count_hidden,
-                                              kw_families_update, kw_families_client_name, kw_families_patterns,
-                                              kw_queues_admit_call});
+    kw_step_server_init(&(struct kw_step_features){
+        kw_module_families_block, kw_module_families_hide, kw_family_move_count_hidden, kw_module_families_update,
+        kw_module_families_client_name, kw_module_families_patterns, kw_module_wait_queue_admit_call});
     /* Without the implicit signal, suspending an expiration leaves WATCH and client tracking alone. */
     int options = RM_OPTION_NO_IMPLICIT_SIGNAL | RM_OPTION_ASYNC_LOAD;
-    if (!kw_handover_init(context, &options)) return RM_ERROR;
+    if (!kw_handover_guard_init(context, &options)) return RM_ERROR;
     rm.SetModuleOptions(context, options);
-    bool ready = kw_commands_register(context) && subscribe(context) && rm.RegisterCommandFilter(context, kw_filter, 0);
+    bool ready = kw_module_commands_register(context) && subscribe(context) &&
+                 rm.RegisterCommandFilter(context, kw_filter_run, 0);
     return ready ? RM_OK : RM_ERROR;
 }
 

@@ -21,41 +21,41 @@
 
 #include "module/lease/fence.h"
 #include "module/lease/stall.h"
-#include "module/server/clients.h"
+#include "module/server/client.h"
 
-typedef enum {
+enum delay_state {
     DELAY_OFF,
     DELAY_WAKING,  /* the stall has just ended, or the clients are paused */
     DELAY_RESUMED, /* the pause has ended, but newer servers run the postponed commands only after the next sleep */
     DELAY_ENDING,  /* that sleep is over */
-} delay_state;
+};
 
-static delay_state state;
-static kw_arena arena;
-static kw_buffer is_corked = {.arena = &arena}; /* a byte for each file descriptor */
+static enum delay_state state;
+static struct kw_arena arena;
+static struct kw_builder is_corked = {.arena = &arena}; /* a byte for each file descriptor */
 
 static bool set_cork(int fd, int enabled) {
-    return setsockopt(fd, IPPROTO_TCP, TCP_CORK, &enabled, sizeof enabled) == 0;
+    return setsockopt(fd, IPPROTO_TCP, TCP_CORK, &enabled, sizeof(enabled)) == 0;
 }
 
 static void cork(int fd) {
     if (!set_cork(fd, true)) return;
-    while (is_corked.length <= (size_t)fd) kw_buffer_append(&is_corked, "", 1);
-    is_corked.bytes[fd] = true;
+    while (is_corked.len <= (size_t)fd) kw_builder_append(&is_corked, "", 1);
+    is_corked.data[fd] = true;
 }
 
 /* A descriptor may have been closed or reused since. That is harmless, because this restores the default. */
 static void uncork_all(void) {
-    for (size_t fd = 0; fd < is_corked.length; fd++) {
-        if (is_corked.bytes[fd]) (void)set_cork((int)fd, false);
+    for (size_t fd = 0; fd < is_corked.len; fd++) {
+        if (is_corked.data[fd]) (void)set_cork((int)fd, false);
     }
-    kw_arena_clear(&arena);
-    is_corked = (kw_buffer){.arena = &arena};
+    kw_arena_deinit(&arena);
+    is_corked = (struct kw_builder){.arena = &arena};
 }
 
 void kw_output_delay_on_loop(bool after_sleep) {
     if (kw_stall_has_just_ended() || kw_fence_is_pausing()) {
-        if (state != DELAY_WAKING) kw_client_list_sockets(cork);
+        if (state != DELAY_WAKING) kw_server_client_list_sockets(cork);
         state = DELAY_WAKING;
     } else if (state == DELAY_ENDING) {
         uncork_all();

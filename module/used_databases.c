@@ -14,9 +14,10 @@
 
 #include "base/database_tags.h"
 #include "module/lease/fence.h"
-#include "module/lib/resp.h"
+#include "module/lib/reply.h"
 #include "module/server/atomic_migration.h"
-#include "module/server/calls.h"
+#include "module/server/call.h"
+#include "module/server/context.h"
 
 enum { MAX_SEARCHED_KEYS = 10000 }; /* per slot */
 
@@ -34,15 +35,15 @@ enum { DATABASES = KW_ARRAY_LEN(databases) };
 static unsigned used;
 static unsigned unsearched; /* its slot may have loaded keys */
 
-void kw_databases_note_name(kw_text name) {
-    kw_text rest = name;
+void kw_used_databases_note_name(struct kw_text name) {
+    struct kw_text rest = name;
     uint64_t number;
     if (!kw_text_skip(&rest, "{db") || !kw_text_read_number(&rest, DATABASES - 1, &number) || number == 0) return;
     if (!(used >> number & 1) && kw_text_skip(&name, databases[number].prefix)) used |= 1U << number;
 }
 
 /* The commands in an append-only file bypass the filter and raise no event for a loaded key. */
-void kw_databases_on_loading(void) {
+void kw_used_databases_on_loading(void) {
     unsearched = (1U << DATABASES) - 2;
 }
 
@@ -50,26 +51,27 @@ void kw_databases_on_loading(void) {
 static unsigned searchable(void) {
     unsigned found = 0;
     for (unsigned number = 1; unsearched >> number; number++)
-        if (unsearched >> number & 1 && kw_atomic_slot_is_served(databases[number].slot)) found |= 1U << number;
+        if (unsearched >> number & 1 && kw_atomic_migration_slot_is_served(databases[number].slot))
+            found |= 1U << number;
     return found;
 }
 
 static bool may_have_keys(unsigned number) {
     rm_reply *reply = rm.Call(kw_context, "CLUSTER", "cll", "GETKEYSINSLOT", (long long)databases[number].slot,
                               (long long)MAX_SEARCHED_KEYS);
-    kw_text names = kw_call_peek(reply);
-    kw_token head = kw_reply_head(names);
+    struct kw_text names = kw_server_call_peek(reply);
+    struct kw_reply_token head = kw_reply_head(names);
     bool is_complete = head.type == '*' && head.children < MAX_SEARCHED_KEYS;
     char line[16]; /* a name starts a line */
-    snprintf(line, sizeof line, "\n%s", databases[number].prefix);
+    snprintf(line, sizeof(line), "\n%s", databases[number].prefix);
     bool found = !is_complete || kw_text_contains(names, line);
     if (reply) rm.FreeCallReply(reply);
     return found;
 }
 
 /* A replica waits for its promotion, because it cannot tell which slots an import hides. */
-void kw_databases_tick(void) {
-    if (!unsearched || kw_server_is_busy() || kw_server_is_replica()) return;
+void kw_used_databases_tick(void) {
+    if (!unsearched || kw_context_is_busy() || kw_context_is_replica()) return;
     if (!(rm.GetContextFlags(kw_context) & RM_IS_CLUSTER)) return;
     unsigned due = searchable();
     for (unsigned number = 1; due >> number; number++)
@@ -78,8 +80,8 @@ void kw_databases_tick(void) {
 }
 
 /* A primary without a lease reports nothing, so that the scripts run the commands that it rejects. */
-void kw_databases_print_info(rm_info_context *info, long long hidden_keys) {
-    if (kw_fenced || rm.InfoAddSection(info, "databases") != RM_OK) return;
+void kw_used_databases_print_info(rm_info_context *info, long long hidden_keys) {
+    if (kw_fence_is_rejecting || rm.InfoAddSection(info, "databases") != RM_OK) return;
     if (hidden_keys >= 0) rm.InfoAddFieldLongLong(info, "hidden_keys", hidden_keys);
     rm.InfoAddFieldLongLong(info, "used_databases", used | searchable());
 }

@@ -8,7 +8,7 @@
 #include "proxy/process.h"
 #include "proxy/restart/restart.h"
 #include "proxy/restart/takeover.h"
-#include "proxy/restart/upgrade_command.h"
+#include "proxy/restart/trigger.h"
 #include "proxy/settings/settings.h"
 
 enum { EXIT_BAD_SETTING = 2 };
@@ -51,14 +51,14 @@ static int run(struct kw_config *cfg, struct kw_settings *settings, struct kw_ta
                char **argv) {
     struct kw_config_error err;
     bool only_check = kw_daemon_take_check_option(&argc, argv);
-    if (kw_config_load_args(cfg, argc, argv, &err) ||
+    if (kw_config_args_load(cfg, argc, argv, &err) ||
         kw_settings_check_usernames(settings, err.text, sizeof(err.text))) {
         fprintf(stderr, "keyway-proxy: %s\n", err.text);
         return EXIT_BAD_SETTING;
     }
-    kw_config_hide_args(cfg, argc, argv);
+    kw_config_args_hide(cfg, argc, argv);
     if (only_check)
-        return kw_process_check(cfg, settings) && kw_daemon_finish_check("keyway-proxy", &settings->daemon)
+        return kw_proxy_process_check(cfg, settings) && kw_daemon_finish_check("keyway-proxy", &settings->daemon)
                    ? 0
                    : EXIT_BAD_SETTING;
     if (takeover && kw_takeover_inherit(takeover, cfg)) return EXIT_BAD_SETTING;
@@ -67,7 +67,7 @@ static int run(struct kw_config *cfg, struct kw_settings *settings, struct kw_ta
         return EXIT_BAD_SETTING;
     }
     kw_alloc_purge();
-    return kw_process_run(cfg, settings, takeover);
+    return kw_proxy_process_run(cfg, settings, takeover);
 }
 
 int main(int argc, char **argv) {
@@ -75,12 +75,12 @@ int main(int argc, char **argv) {
     struct kw_config *cfg = kw_config_new(kw_settings_rows, kw_settings_row_count, &settings);
     int code = 0;
     if (argc > 1 && strcmp(argv[1], "--upgrade") == 0) {
-        code = kw_restart_request(argc == 3 ? argv[2] : "");
+        code = kw_restart_trigger_run(argc == 3 ? argv[2] : "");
     } else if (argc != 2 || !kw_daemon_print_page(argv[1], "keyway-proxy", usage, cfg)) {
         struct kw_takeover *takeover = kw_takeover_new();
-        kw_launch_remember(argc, argv);
+        kw_restart_remember_launch(argc, argv);
         code = run(cfg, &settings, takeover, argc, argv);
-        kw_launch_forget();
+        kw_restart_forget_launch();
         kw_takeover_free(takeover);
     }
     kw_config_free(cfg);

@@ -13,42 +13,42 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
+#include "base/dialect.h"
 #include "base/error.h"
 #include "base/log.h"
 #include "base/net/address.h"
 #include "base/net/bind.h"
 #include "base/net/listening.h"
 #include "base/random.h"
-#include "base/server_dialect.h"
 #include "base/status/site.h"
 #include "base/systemd.h"
-#include "base/tls/certificates.h"
+#include "base/tls/tls.h"
 #include "base/version.h"
 #include "base/warning.h"
 #include "cluster/discovery/discovery.h"
-#include "cluster/keyspace/numbered_databases.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/proxies/proxy_watch.h"
 #include "cluster/topology/seeds.h"
-#include "lua/registry/scripts.h"
+#include "lua/registry/script_registry.h"
 #include "meta/state/proxy_record.h"
-#include "proxy/accept_clients.h"
 #include "proxy/acl/user_store.h"
-#include "proxy/admin/status_page.h"
-#include "proxy/clients/command.h"
+#include "proxy/admin/status.h"
+#include "proxy/clients/cmd.h"
 #include "proxy/core/executions.h"
 #include "proxy/core/server.h"
 #include "proxy/core/stats.h"
 #include "proxy/drain/drain.h"
 #include "proxy/families/switch.h"
-#include "proxy/keyspace/settings_check.h"
-#include "proxy/loop.h"
+#include "proxy/keyspace/fingerprint.h"
+#include "proxy/listener.h"
 #include "proxy/meta/sync.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/pubsub/receivers.h"
 #include "proxy/restart/restart.h"
 #include "proxy/restart/takeover.h"
 #include "proxy/sentinel/sentinel.h"
-#include "proxy/txn/key_sampling.h"
+#include "proxy/txn/advice.h"
+#include "proxy/worker_loop.h"
 
 enum { TOPOLOGY_TIMEOUT_MS = 500, METADATA_TIMEOUT_MS = 3000, TICK_MS = 1000 };
 
@@ -59,7 +59,7 @@ struct kw_process {
     uv_timer_t tick; /* drives rate-limited logging */
     struct kw_listener *listener;
     struct kw_discovery *discovery;
-    struct kw_status *status;       /* owned */
+    struct kw_admin_status *status; /* owned */
     struct kw_proxy_watch *proxies; /* owned */
     struct kw_sentinel *sentinel;   /* owned; NULL without a Sentinel port, and once the listener is closed */
     struct kw_settings *settings;   /* borrowed */
@@ -95,7 +95,7 @@ static void watch_proxies(struct kw_process *process) {
 
 static void settings_changed(struct kw_process *process) {
     /* The old limits stay allocated because a worker may be reading them. They are few and small. */
-    struct kw_limits *limits = kw_limits_new(process->settings, atomic_load(&process->server.limits));
+    struct kw_limits *limits = kw_settings_limits_new(process->settings, atomic_load(&process->server.limits));
     atomic_store_explicit(&process->server.limits, limits, memory_order_release);
     watch_proxies(process);
     if (process->discovery) {
@@ -104,21 +104,21 @@ static void settings_changed(struct kw_process *process) {
     }
 }
 
-int kw_apply_limits(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
+static int apply_limits(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
     struct kw_process *self = process;
     settings_changed(self);
     if (self->server.meta_sync) kw_meta_sync_record_durable(self->server.meta_sync);
     return 0;
 }
 
-int kw_apply_cluster_username(void *process, char *why, size_t why_size) {
+static int apply_cluster_username(void *process, char *why, size_t why_size) {
     struct kw_process *self = process;
     int err = kw_settings_check_usernames(self->settings, why, why_size);
     if (!err) settings_changed(self);
     return err;
 }
 
-int kw_apply_requirepass(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
+static int apply_requirepass(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
     struct kw_process *self = process;
     settings_changed(self);
     kw_user_store_apply_requirepass(self->server.user_store);
@@ -126,7 +126,7 @@ int kw_apply_requirepass(void *process, char *why KW_UNUSED, size_t why_size KW_
 }
 
 /* The workers switch in share_channel_mode(). */
-int kw_apply_channels_spread(void *process, char *why, size_t why_size) {
+static int apply_channels_spread(void *process, char *why, size_t why_size) {
     const struct kw_meta_sync *sync = ((struct kw_process *)process)->server.meta_sync;
     if (sync && kw_meta_sync_is_applying(sync)) return 0;
     return kw_error_explain(
@@ -137,19 +137,28 @@ int kw_apply_channels_spread(void *process, char *why, size_t why_size) {
 static void share_channel_mode(void *ctx) {
     struct kw_process *process = ctx;
     int spread = process->settings->channels_spread;
-    kw_pubsub_set_mode(&process->server, spread ? KW_CHANNELS_SPREAD : KW_CHANNELS_BROADCAST,
-                       spread == KW_CHANNELS_SPREAD_ALL);
+    kw_pubsub_lane_set_mode(&process->server, spread ? KW_CHANNELS_SPREAD : KW_CHANNELS_BROADCAST,
+                            spread == KW_CHANNELS_SPREAD_ALL);
 }
 
-int kw_apply_maxclients(void *process, char *why, size_t why_size) {
+static int apply_maxclients(void *process, char *why, size_t why_size) {
     struct kw_process *self = process;
     return kw_client_limit_set(&self->server.client_limit, self->settings, why, why_size);
 }
 
-int kw_apply_log(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
+static int apply_log(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
     kw_daemon_configure_log(&((struct kw_process *)process)->settings->daemon);
     return 0;
 }
+
+const struct kw_settings_hooks kw_settings_hooks = {
+    .apply_limits = apply_limits,
+    .apply_cluster_username = apply_cluster_username,
+    .apply_requirepass = apply_requirepass,
+    .apply_channels_spread = apply_channels_spread,
+    .apply_maxclients = apply_maxclients,
+    .apply_log = apply_log,
+};
 
 /* Returns true if the ACL users are only slow to load. Without them, commands such as KEYWAY and LOCK would fail. */
 static bool awaits_users(const struct kw_process *process) {
@@ -164,7 +173,7 @@ static void accept_if_ready(struct kw_process *process) {
     if (!process->topology_known || !process->families_known || process->stopping || awaits_users(process)) return;
     uv_timer_stop(&process->startup_timer);
     if (!process->paused) kw_listener_start(process->listener);
-    kw_status_set_phase(process->status, KW_STATUS_SERVING);
+    kw_admin_status_set_phase(process->status, KW_STATUS_SERVING);
     kw_sentinel_start(process->sentinel);
     kw_systemd_notify("STATUS=Serving clients");
 }
@@ -183,7 +192,7 @@ static void on_fingerprint_agreed(void *ctx, int spread) {
                "This proxy's 'channels-spread' differs from the cluster-wide value. It publishes on the cluster bus "
                "and subscribes both ways, so PUBLISH and PUBSUB may count too few subscribers. Set 'meta-nodes', or "
                "see docs/develop/pubsub.md.");
-        kw_pubsub_set_mode(&process->server, KW_CHANNELS_UNKNOWN, spread == KW_CHANNELS_SPREAD_ALL);
+        kw_pubsub_lane_set_mode(&process->server, KW_CHANNELS_UNKNOWN, spread == KW_CHANNELS_SPREAD_ALL);
     }
     on_families_known(process);
 }
@@ -193,7 +202,7 @@ static void share_topology(void *ctx) {
     struct kw_process *process = ctx;
     if (!process->topology || !kw_user_store_is_ready(process->server.user_store)) return;
     for (unsigned i = 0; i < process->server.worker_count; i++)
-        kw_worker_post_topology(&process->server.workers[i], process->topology);
+        kw_worker_loop_post_topology(&process->server.workers[i], process->topology);
     process->topology_known = true;
     accept_if_ready(process);
 }
@@ -203,7 +212,7 @@ static void on_topology(void *ctx, struct kw_topology *topology) {
     if (process->stopping) return;
     kw_topology_unref(process->topology);
     process->topology = kw_topology_ref(topology);
-    kw_status_set_topology(process->status, process->discovery, topology);
+    kw_admin_status_set_topology(process->status, process->discovery, topology);
     kw_dialect_select(topology->server_name, topology->server_version);
     /* Assume the newer commands exist unless the server is Redis 7.0 or older. */
     const char *version = topology->server_version;
@@ -219,7 +228,7 @@ static void on_topology(void *ctx, struct kw_topology *topology) {
 }
 
 static int learn_commands(void *ctx, const struct redisReply *reply) {
-    int learned = kw_command_learn_reply(reply);
+    int learned = kw_command_registry_learn_reply(reply);
     kw_user_store_validate_commands(((struct kw_process *)ctx)->server.user_store);
     return learned;
 }
@@ -246,7 +255,7 @@ static void on_client(void *ctx, int fd, unsigned port_kind, const struct kw_ori
             best = i;
         }
     }
-    kw_worker_post_client(&process->server.workers[best], fd, port_kind, origin);
+    kw_worker_loop_post_client(&process->server.workers[best], fd, port_kind, origin);
 }
 
 static bool may_accept(void *ctx, int fd) {
@@ -280,7 +289,7 @@ static void on_startup_timeout(uv_timer_t *timer) {
 static void join_workers(void *arg) {
     struct kw_process *process = arg;
     KW_ASSERT(process->stopping);
-    for (unsigned i = 0; i < process->server.worker_count; i++) kw_worker_join(&process->server.workers[i]);
+    for (unsigned i = 0; i < process->server.worker_count; i++) kw_worker_loop_join(&process->server.workers[i]);
     atomic_store(&process->workers_done, true);
     uv_async_send(&process->server.mailbox.wakeup);
 }
@@ -305,7 +314,7 @@ static void on_wakeup(uv_async_t *handle) {
     }
     kw_mailbox_run(&process->server.mailbox, NULL);
     if (!done || uv_is_closing((uv_handle_t *)handle)) return;
-    kw_status_close(process->status);
+    kw_admin_status_close(process->status);
     kw_user_store_close(process->server.user_store);
     if (process->server.meta_sync) {
         kw_meta_sync_close(process->server.meta_sync, on_meta_sync_closed, process);
@@ -327,12 +336,12 @@ static void on_wakeup(uv_async_t *handle) {
 static void stop_serving(void *ctx, enum kw_drain_exit how) {
     struct kw_process *process = ctx;
     process->stopping = true;
-    kw_status_set_phase(process->status, KW_STATUS_STOPPING);
+    kw_admin_status_set_phase(process->status, KW_STATUS_STOPPING);
     kw_listener_close(process->listener);
     if (how != KW_DRAIN_REPLACED) kw_sentinel_refresh(process->sentinel); /* sends its clients elsewhere */
     kw_sentinel_close(process->sentinel);
     process->sentinel = NULL;
-    kw_server_broadcast(&process->server, kw_worker_exit_if_drained, NULL);
+    kw_server_broadcast(&process->server, kw_worker_loop_exit_if_drained, NULL);
     uv_thread_create(&process->joiner, join_workers, process);
 }
 
@@ -382,12 +391,12 @@ static void send_connections(void *ctx, struct kw_channel *control) {
 static void on_replaced(void *ctx) {
     struct kw_process *process = ctx;
     kw_listener_close(process->listener);
-    kw_status_set_listening(process->status, false);
+    kw_admin_status_set_listening(process->status, false);
 }
 
 static bool retire(void *ctx) {
     struct kw_process *process = ctx;
-    if (kw_status_is_busy(process->status)) return false; /* a health check must not see this process stopping */
+    if (kw_admin_status_is_busy(process->status)) return false; /* a health check must not see this process stopping */
     kw_drain_and_exit(process->server.drain, KW_DRAIN_REPLACED, "Replaced by a new process");
     return true;
 }
@@ -403,7 +412,7 @@ static const char *takeover_unready(void *ctx, unsigned old_served_slots) {
     if (served_slots(process) == 0) return "no shard is reachable";
     if (served_slots(process) < old_served_slots) return "it reaches fewer shards than the old process";
     if (server->users->state != KW_USERS_FINAL) return "the ACL users are not loaded";
-    if (!kw_status_is_ready(process->status)) return "it is starting";
+    if (!kw_admin_status_is_ready(process->status)) return "it is starting";
     return kw_sentinel_is_settled(process->sentinel) ? NULL : "it is waiting for the other proxies";
 }
 
@@ -416,13 +425,13 @@ static void receive_connection(void *ctx, struct kw_channel_message *message) {
 static void on_takeover_accept(void *ctx) {
     struct kw_process *process = ctx;
     set_accepting(process, true);
-    kw_status_set_listening(process->status, true);
+    kw_admin_status_set_listening(process->status, true);
 }
 
 static void on_takeover_commit(void *ctx) {
     struct kw_process *process = ctx;
     process->server.taking_over = false;
-    kw_pidfile_write(process->settings->daemon.pidfile);
+    kw_daemon_write_pidfile(process->settings->daemon.pidfile);
 }
 
 /* ---- startup */
@@ -440,7 +449,7 @@ static long long announced_port(const struct kw_settings *settings) {
 static bool is_loopback(struct kw_bind_host entry) {
     char host[KW_ADDRESS_TEXT_SIZE];
     snprintf(host, sizeof(host), "%.*s", (int)entry.len, entry.host);
-    return kw_host_is_loopback(host) || strcmp(host, "localhost") == 0;
+    return kw_address_is_loopback_host(host) || strcmp(host, "localhost") == 0;
 }
 
 /* Under a loopback address, the proxy would belong to no host, so `keyway-cli host drain` would leave it in service. */
@@ -469,7 +478,7 @@ static void fill_identity(struct kw_server *server, const struct kw_settings *se
     /* A random range needs no metadata service at startup, and stays the same across hot restarts. */
     uint64_t random = 0;
     for (size_t i = 0; i < 2 * sizeof(random); i++)
-        random = random << 4 | (uint64_t)kw_hex_digit(server->info.stable_id[i]);
+        random = random << 4 | (uint64_t)kw_arg_hex_digit(server->info.stable_id[i]);
     server->client_id_base = 1 + random % (KW_CLIENT_ID_LIMIT - KW_CLIENT_ID_SPAN);
     ssize_t len = readlink("/proc/self/exe", server->info.executable, sizeof(server->info.executable) - 1);
     server->info.executable[len > 0 ? len : 0] = '\0';
@@ -488,7 +497,7 @@ static int start_workers(struct kw_process *process) {
     process->server.worker_count = worker_count(process->settings);
     process->server.workers = kw_calloc(process->server.worker_count, sizeof(*process->server.workers));
     for (unsigned i = 0; i < process->server.worker_count; i++) {
-        int err = kw_worker_start(&process->server.workers[i], &process->server, i);
+        int err = kw_worker_loop_start(&process->server.workers[i], &process->server, i);
         if (err) {
             fprintf(stderr, "keyway-proxy: Cannot start worker %u: %s\n", i, kw_error_text(err));
             return err;
@@ -564,12 +573,12 @@ static int start_meta_sync(struct kw_process *process) {
         .discovery = process->discovery,
         .server = &process->server,
         .hooks.families = {kw_family_switch_apply, on_families_known, process},
-        .hooks.on_report = kw_status_report,
+        .hooks.on_report = kw_admin_status_report,
         .hooks.report_ctx = process->status,
         .hooks.on_settings = share_channel_mode,
         .hooks.settings_ctx = process,
         .hooks.on_users = kw_user_store_refresh,
-        .hooks.on_question = kw_clients_answer,
+        .hooks.on_question = kw_client_cmd_answer_peer,
     };
     int err = kw_meta_sync_start(&process->server.meta_sync, &process->loop, &options);
     if (err)
@@ -594,7 +603,7 @@ static int start_tls(const struct kw_settings *settings) {
     return err;
 }
 
-bool kw_process_check(const struct kw_config *cfg, const struct kw_settings *settings) {
+bool kw_proxy_process_check(const struct kw_config *cfg, const struct kw_settings *settings) {
     long long metrics_port = kw_site_required_port(&settings->metrics, cfg, settings->bind);
     if (!kw_user_store_check(settings) || kw_listener_check(settings) || kw_listener_predict(settings, metrics_port) ||
         start_tls(settings))
@@ -610,9 +619,9 @@ static void process_init(struct kw_process *process, struct kw_config *cfg, stru
     process->server.lock_prefix = settings->lock_prefix;
     process->server.aclfile = settings->aclfile;
     process->settings = settings;
-    process->server.scripts = kw_scripts_new();
-    process->server.advice = kw_advice_new();
-    process->server.history = kw_history_new(kw_clock_us());
+    process->server.scripts = kw_script_registry_new();
+    process->server.advice = kw_txn_advice_new();
+    process->server.history = kw_stats_history_new(kw_clock_us());
     uv_mutex_init(&process->server.alert.lock);
     process->server.receivers = kw_receivers_new();
     atomic_init(&process->server.next_client_id, 1);
@@ -637,7 +646,7 @@ static void start_restarts(struct kw_process *process) {
     if (process->takeover) kw_takeover_start(process->takeover, &process->loop, &process->server, &new);
 }
 
-int kw_process_run(struct kw_config *cfg, struct kw_settings *settings, struct kw_takeover *takeover) {
+int kw_proxy_process_run(struct kw_config *cfg, struct kw_settings *settings, struct kw_takeover *takeover) {
     static struct kw_process instance; /* a failed start leaves the cleanup to process exit */
     struct kw_process *process = &instance;
     process->takeover = takeover;
@@ -650,8 +659,8 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings, struct k
     if (kw_listener_open(&process->listener, &process->loop, settings, &hooks)) return 1;
     if (start_tls(settings) || check_seeds(process)) return 1;
     process->server.executions = kw_executions_new(worker_count(settings));
-    if (kw_status_open(&process->status, &process->loop, &process->server, settings)) return 1;
-    if (!takeover) kw_pidfile_write(settings->daemon.pidfile);
+    if (kw_admin_status_open(&process->status, &process->loop, &process->server, settings)) return 1;
+    if (!takeover) kw_daemon_write_pidfile(settings->daemon.pidfile);
     kw_client_limit_init(&process->server.client_limit, settings, worker_count(settings));
     process->signals = (struct kw_daemon_signals){.cfg = cfg, .stop = on_signal, .ctx = process};
     kw_daemon_signals_start(&process->signals, &process->loop);
@@ -660,7 +669,8 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings, struct k
     /* Start the workers last, because they read server.meta_sync from their first tick. */
     if (start_discovery(process) || start_meta_sync(process) || start_workers(process)) return 1;
     if (process->server.meta_sync) {
-        kw_pubsub_set_mode(&process->server, KW_CHANNELS_UNKNOWN, settings->channels_spread == KW_CHANNELS_SPREAD_ALL);
+        kw_pubsub_lane_set_mode(&process->server, KW_CHANNELS_UNKNOWN,
+                                settings->channels_spread == KW_CHANNELS_SPREAD_ALL);
     } else {
         share_channel_mode(process);
     }
@@ -690,20 +700,20 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings, struct k
     uv_run(&process->loop, UV_RUN_DEFAULT);
     uv_thread_join(&process->joiner);
     kw_log(KW_LOG_NOTICE, "Shutdown complete.");
-    kw_pidfile_remove(settings->daemon.pidfile);
+    kw_daemon_remove_pidfile(settings->daemon.pidfile);
     kw_topology_unref(process->topology);
     kw_free(process->listener);
     kw_restart_free(process->server.restart);
     kw_tls_stop();
-    kw_scripts_free(process->server.scripts);
-    kw_status_free(process->status);
+    kw_script_registry_free(process->server.scripts);
+    kw_admin_status_free(process->status);
     kw_executions_free(process->server.executions);
-    kw_history_free(process->server.history);
-    kw_advice_free(process->server.advice);
+    kw_stats_history_free(process->server.history);
+    kw_txn_advice_free(process->server.advice);
     uv_mutex_destroy(&process->server.alert.lock);
     kw_receivers_free(process->server.receivers);
-    kw_limits_free(atomic_load(&process->server.limits));
-    for (unsigned i = 0; i < process->server.worker_count; i++) kw_worker_deinit(&process->server.workers[i]);
+    kw_settings_limits_free(atomic_load(&process->server.limits));
+    for (unsigned i = 0; i < process->server.worker_count; i++) kw_worker_loop_deinit(&process->server.workers[i]);
     kw_user_store_free(process->server.user_store);
     kw_family_switch_deinit(&process->server);
     kw_free(process->server.workers);

@@ -97,7 +97,8 @@ static const char *find_conflict(const struct kw_raft_peer *list, int count, con
     return NULL;
 }
 
-int kw_raft_peers_parse(struct kw_raft_peer out[KW_RAFT_PEERS_MAX], const char *text, char *why, size_t why_size) {
+int kw_raft_address_parse_peers(struct kw_raft_peer out[KW_RAFT_PEERS_MAX], const char *text, char *why,
+                                size_t why_size) {
     int count = 0;
     for (const char *at = text + strspn(text, separators); *at != '\0'; at += strspn(at, separators)) {
         size_t len = strcspn(at, separators);

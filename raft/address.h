@@ -27,4 +27,5 @@ void kw_raft_address_print(const struct kw_raft_address *address, char out[KW_RA
  * Parses "1=host:port[:raftport] 2=...", separated by spaces or commas. Returns the number of peers, or KW_EINVALID,
  * which includes duplicate IDs and addresses.
  */
-int kw_raft_peers_parse(struct kw_raft_peer out[KW_RAFT_PEERS_MAX], const char *text, char *why, size_t why_size);
+int kw_raft_address_parse_peers(struct kw_raft_peer out[KW_RAFT_PEERS_MAX], const char *text, char *why,
+                                size_t why_size);

@@ -18,7 +18,7 @@ enum kw_disk_found {
 /*
  * Creates the directory if needed (0700), locks it, and verifies the identity file, or writes one for a new node. Then
  * validates the segments, metadata files and snapshots. A torn write at the end of an open segment is normal; bad data
- * followed by more data is corruption. Crash leftovers that libraft cannot load are repaired (log_recovery.c).
+ * followed by more data is corruption. Crash leftovers that libraft cannot load are repaired (disk_scan.c).
  *
  * Returns 0, KW_ELIMIT (locked by another process), KW_EINVALID (wrong identity), KW_EPROTOCOL (corrupt) or KW_EIO.
  * `why` then gives the problem, the file and offset, and the fix. A rejected directory is left unchanged.
@@ -60,5 +60,5 @@ uint64_t kw_disk_free_bytes(const struct kw_disk *disk);
  * loop thread. A node's first append is also recorded in the identity file, with one fsync. From then on, a directory
  * without a log is rejected as wiped.
  */
-int kw_disk_watch(struct kw_disk *disk, unsigned limit_ms);
+int kw_disk_watchdog_start(struct kw_disk *disk, unsigned limit_ms);
 void kw_disk_append(struct kw_disk *disk, bool started);

@@ -46,17 +46,17 @@ struct kw_disk_peers {
     struct kw_log_limit failures;
 };
 
-/* ---- segment validation: log_segment_check.c ---- */
+/* ---- segment validation: disk_segment.c ---- */
 
-enum kw_segment_status {
+enum kw_disk_segment_status {
     KW_SEGMENT_VALID,   /* only valid batches, followed by zeros if open */
     KW_SEGMENT_UNUSED,  /* open, and empty or all zeros */
     KW_SEGMENT_TORN,    /* open, and ends with a torn write */
     KW_SEGMENT_CORRUPT, /* `error` at byte `at` */
 };
 
-struct kw_segment {
-    enum kw_segment_status status;
+struct kw_disk_segment {
+    enum kw_disk_segment_status status;
     uint64_t at;   /* end of the valid batches, or offset of the corruption */
     uint64_t keep; /* length to truncate to so that libraft can read it; the file size if not needed */
     const char *error;
@@ -65,18 +65,18 @@ struct kw_segment {
 };
 
 /* Validates a segment in memory. A torn tail is allowed only if `open` is set. */
-void kw_segment_check(struct kw_segment *out, const uint8_t *bytes, size_t len, bool open);
+void kw_disk_segment_check(struct kw_disk_segment *out, const uint8_t *bytes, size_t len, bool open);
 /*
  * Returns a checksum of the first `entries` entries, independent of batching, and sets the term of the last one. The
  * segment must be valid and contain that many.
  */
-uint32_t kw_segment_digest(const uint8_t *bytes, size_t len, uint64_t entries, uint64_t *last_term);
+uint32_t kw_disk_segment_digest(const uint8_t *bytes, size_t len, uint64_t entries, uint64_t *last_term);
 
-/* ---- the log: log_recovery.c ---- */
+/* ---- the log: disk_scan.c ---- */
 
 /* Calls `fn` for each name in the directory, until it returns an error. Returns 0, that error, or KW_EIO. */
 typedef int kw_disk_name_fn(void *ctx, const char *name, const struct kw_disk_why *why);
-int kw_disk_each_name(int dir_fd, kw_disk_name_fn *fn, void *ctx, const struct kw_disk_why *why);
+int kw_disk_scan_each_name(int dir_fd, kw_disk_name_fn *fn, void *ctx, const struct kw_disk_why *why);
 
 /* A reusable buffer for file contents. */
 struct kw_disk_bytes {
@@ -88,8 +88,8 @@ struct kw_disk_bytes {
  * Reads a file of up to `max` bytes. Returns 0, KW_EUNKNOWN (missing), KW_EPROTOCOL (too large or not a regular file)
  * or KW_EIO.
  */
-int kw_disk_file_read(int dir_fd, const char *name, size_t max, struct kw_disk_bytes *out,
-                      const struct kw_disk_why *why);
+int kw_disk_scan_read_file(int dir_fd, const char *name, size_t max, struct kw_disk_bytes *out,
+                           const struct kw_disk_why *why);
 
 struct kw_disk_log {
     bool has_log;                           /* an entry or a snapshot */
@@ -107,9 +107,9 @@ struct kw_disk_log {
  */
 int kw_disk_scan(int dir_fd, struct kw_disk_log *out, const struct kw_disk_why *why);
 
-/* ---- watchdog: stalled_disk_watchdog.c ---- */
+/* ---- watchdog: disk_watchdog.c ---- */
 
-struct kw_disk_watch {
+struct kw_disk_watchdog {
     pthread_mutex_t lock;
     pthread_cond_t wake;
     pthread_t thread;
@@ -120,17 +120,17 @@ struct kw_disk_watch {
     size_t cap, count;
 };
 
-void kw_disk_watch_init(struct kw_disk_watch *watch);
-void kw_disk_watch_deinit(struct kw_disk_watch *watch);
-void kw_disk_watch_append(struct kw_disk_watch *watch, bool started);
+void kw_disk_watchdog_init(struct kw_disk_watchdog *watch);
+void kw_disk_watchdog_deinit(struct kw_disk_watchdog *watch);
+void kw_disk_watchdog_append(struct kw_disk_watchdog *watch, bool started);
 
-/* ---- data directory: data_directory.c ---- */
+/* ---- data directory: disk.c ---- */
 
 struct kw_disk {
     int dir_fd, lock_fd;
     struct kw_disk_identity identity;
     struct kw_disk_peers peers;
-    struct kw_disk_watch watch;
+    struct kw_disk_watchdog watch;
 };
 
 /* Fills `why` and returns `code`. */

@@ -97,13 +97,13 @@ static bool is_disk_stalled(void *ctx) {
 
 static void on_peer(void *ctx, uint64_t id, bool up) {
     kw_raft_node_keepalive_peer(ctx, id);
-    kw_raft_node_round_retry(ctx);
+    kw_raft_node_requests_retry_rounds(ctx);
     if (up) {
         kw_raft_node_level_peer(ctx, id);
         return;
     }
-    kw_raft_node_hint_peer(ctx, id);
-    kw_raft_node_change_peer_gone(ctx, id);
+    kw_raft_node_campaign_on_peer(ctx, id);
+    kw_raft_node_members_on_peer_gone(ctx, id);
 }
 
 static uint64_t current_term(void *ctx) {
@@ -163,7 +163,7 @@ void kw_raft_node_space_check(struct kw_raft_node *node) {
                        "Free some space.",
                        node->options.dir, (unsigned long long)(free_bytes / MIB),
                        released ? " Released the reserved space." : "");
-        if (kw_raft_node_is_leader(node)) kw_raft_node_transfer(node, 0, NULL, NULL);
+        if (kw_raft_node_is_leader(node)) kw_raft_node_members_transfer_leadership(node, 0, NULL, NULL);
     } else if (free_bytes < FATAL_MIB * MIB && node->low_on_space) {
         kw_raft_node_fail(node, 0, "The disk is full at %s (%llu MiB free). Free some space, then restart this node.",
                           node->options.dir, (unsigned long long)(free_bytes / MIB));
@@ -193,7 +193,7 @@ void kw_raft_node_wake(struct kw_raft_node *node) {
 }
 
 void kw_raft_node_call(struct kw_raft_node *node, kw_raft_node_done *done, void *ctx, int code,
-                       const struct kw_record_result *result) {
+                       const struct kw_meta_record_result *result) {
     node->callback_ran = true;
     if (done) done(ctx, code, result);
 }
@@ -241,7 +241,7 @@ static void measure_iteration(struct kw_raft_node *node) {
 
 static void on_check(uv_check_t *check) {
     struct kw_raft_node *node = check->data;
-    kw_raft_node_hint_poll(node);
+    kw_raft_node_campaign_poll(node);
     finish_iteration(node);
     node->callback_ran = false; /* a prepare phase follows anyway */
 }
@@ -258,9 +258,9 @@ static void on_second(uv_timer_t *timer) {
     struct kw_raft_node *node = timer->data;
     kw_raft_node_space_check(node);
     snapshot_check(node);
-    kw_raft_node_change_check(node);
+    kw_raft_node_members_check_change(node);
     kw_raft_node_level_check(node);
-    kw_raft_node_round_check(node);
+    kw_raft_node_requests_check_rounds(node);
     kw_raft_node_keepalive_all(node);
 }
 
@@ -285,7 +285,7 @@ static void options_copy(struct kw_raft_node_options *out, const struct kw_raft_
 static void node_free(struct kw_raft_node *node) {
     KW_ASSERT(!node->raft_up && !node->handles_up && node->handles == 0);
     if (node->uv_up) raft_uv_close(node->io);
-    kw_guard_free(node->guard);
+    kw_raft_guard_free(node->guard);
     kw_raft_transport_free(node->transport);
     kw_disk_close(node->disk);
     if (node->image) node->options.machine->free_image(node->image);
@@ -303,7 +303,7 @@ static int transport_open(struct kw_raft_node *node, char *why, size_t why_size)
         .level = node->options.machine->supported_level(),
         .on_peer = on_peer,
         .term = current_term,
-        .on_term = kw_raft_node_round_on_reply,
+        .on_term = kw_raft_node_requests_on_term,
         .incarnation = kw_disk_incarnation(node->disk),
         .check_peer = check_incarnation,
         .on_stale_incarnation = on_stale_incarnation,
@@ -329,18 +329,18 @@ static int raft_error(struct kw_raft_node *node, const char *what, int code, cha
 
 /* Initializes libraft's I/O backend and wraps it with the guard. */
 static int io_open(struct kw_raft_node *node, char *why, size_t why_size) {
-    struct kw_guard_options options = {
+    struct kw_raft_guard_options options = {
         .raft = &node->raft,
         .rules = KW_GUARD_ALL,
         .on_disk_error = on_disk_error,
         .suppress_appends = is_disk_stalled,
-        .is_leader_down = kw_raft_node_hint_is_leader_down,
+        .is_leader_down = kw_raft_node_campaign_is_leader_down,
         .on_append = on_append,
         .on_snapshot_write = on_snapshot_write,
         .ctx = node,
     };
-    node->guard = kw_guard_new(&options);
-    node->io = kw_guard_io(node->guard);
+    node->guard = kw_raft_guard_new(&options);
+    node->io = kw_raft_guard_io(node->guard);
     int code = raft_uv_init(node->io, node->loop, node->options.dir, kw_raft_transport_uv(node->transport));
     if (code) return raft_error(node, "Cannot open the data directory", code, why, why_size);
     node->uv_up = true;
@@ -348,7 +348,7 @@ static int io_open(struct kw_raft_node *node, char *why, size_t why_size) {
     raft_uv_set_connect_retry_delay(node->io, CONNECT_RETRY_MS);
     raft_uv_set_disk_retry(node->io, DISK_RETRY_MS);
     raft_uv_set_auto_recovery(node->io, false); /* it can discard acknowledged entries */
-    kw_guard_wrap(node->guard);
+    kw_raft_guard_wrap(node->guard);
     return 0;
 }
 
@@ -490,7 +490,7 @@ static int start(struct kw_raft_node *node, char *why, size_t why_size) {
     uv_loop_configure(node->loop, UV_METRICS_IDLE_TIME);
     int code = raft_start(&node->raft);
     if (code) return raft_error(node, "Cannot start Raft", code, why, why_size);
-    if (kw_disk_watch(node->disk, node->options.disk_timeout_ms))
+    if (kw_disk_watchdog_start(node->disk, node->options.disk_timeout_ms))
         return kw_error_explain(KW_EIO, why, why_size, "Cannot start the disk watchdog thread.");
     kw_raft_node_space_check(node);
     return 0;
@@ -584,7 +584,34 @@ void kw_raft_node_stats(struct kw_raft_node *node, struct kw_raft_node_stats *ou
     out->last_index = raft_last_index(raft);
     out->snapshot_index = raft->trail.snapshot.index;
     for (unsigned rule = 0; rule < KW_ARRAY_LEN(out->guard); rule++) {
-        out->guard[rule] = kw_guard_count(node->guard, rule);
+        out->guard[rule] = kw_raft_guard_count(node->guard, rule);
     }
     fill_members(node, out);
+}
+
+unsigned kw_raft_node_voters(const struct kw_raft_node *node) {
+    const struct raft_configuration *conf = &node->raft.configuration;
+    unsigned count = 0;
+    for (unsigned i = 0; i < conf->n; i++) count += conf->servers[i].role == RAFT_VOTER;
+    return count;
+}
+
+uint64_t kw_raft_node_leader(const struct kw_raft_node *node, struct kw_raft_address *out) {
+    const char *address = NULL;
+    char why[128];
+    raft_id id = 0;
+    if (kw_raft_node_role(node) != KW_ROLE_STOPPED) raft_leader((struct raft *)(uintptr_t)&node->raft, &id, &address);
+    if (!out || id == 0) return id;
+    if (!address || kw_raft_address_parse(out, address, strlen(address), why, sizeof(why)) != 0) {
+        *out = (struct kw_raft_address){0};
+    }
+    return id;
+}
+
+bool kw_raft_node_is_leader(const struct kw_raft_node *node) {
+    return !node->closing && !node->failed && node->raft.state == RAFT_LEADER;
+}
+
+bool kw_raft_node_is_transferring(const struct kw_raft_node *node) {
+    return node->raft.state == RAFT_LEADER && node->raft.leader_state.transferee != 0;
 }

@@ -74,19 +74,20 @@ void kw_raft_node_close(struct kw_raft_node *node, void (*closed)(void *ctx), vo
  * quorum is out of disk space), KW_EINDOUBT (leadership was lost, so it may still commit; retry with the same request
  * ID) or KW_ECLOSED. `result` is borrowed for the call, and is NULL except for a successful submission.
  */
-typedef void kw_raft_node_done(void *ctx, int code, const struct kw_record_result *result);
+typedef void kw_raft_node_done(void *ctx, int code, const struct kw_meta_record_result *result);
 
 /*
  * Submits a copy of `record`. If it returns 0, `done` (may be NULL) runs once, later. Otherwise returns KW_ENOTLEADER,
  * KW_ELIMIT (queue full) or KW_EINVALID (larger than KW_RAFT_NODE_RECORD_MAX).
  */
-int kw_raft_node_submit(struct kw_raft_node *node, const struct kw_record *record, kw_raft_node_done *done, void *ctx);
+int kw_raft_node_requests_submit(struct kw_raft_node *node, const struct kw_meta_record *record,
+                                 kw_raft_node_done *done, void *ctx);
 
 /*
  * Linearizable read: runs `done` once the state includes every write acknowledged before this call. Fails like a
  * submission, but never with KW_EINDOUBT.
  */
-int kw_raft_node_read(struct kw_raft_node *node, kw_raft_node_done *done, void *ctx);
+int kw_raft_node_requests_read(struct kw_raft_node *node, kw_raft_node_done *done, void *ctx);
 
 /*
  * Returns the state that the machine created (borrowed). It can be stale unless a linearizable read confirmed it. Only
@@ -138,6 +139,8 @@ void kw_raft_node_loop_stats_reset(struct kw_raft_node *node);
  * (duplicate or unknown member), KW_ETIMEOUT (rolled back, or leadership did not move) or KW_EINDOUBT. It does not run
  * if the call returns an error.
  */
-int kw_raft_node_add(struct kw_raft_node *node, const struct kw_raft_peer *peer, kw_raft_node_done *done, void *ctx);
-int kw_raft_node_remove(struct kw_raft_node *node, uint64_t id, kw_raft_node_done *done, void *ctx);
-int kw_raft_node_transfer(struct kw_raft_node *node, uint64_t id, kw_raft_node_done *done, void *ctx);
+int kw_raft_node_members_add(struct kw_raft_node *node, const struct kw_raft_peer *peer, kw_raft_node_done *done,
+                             void *ctx);
+int kw_raft_node_members_remove(struct kw_raft_node *node, uint64_t id, kw_raft_node_done *done, void *ctx);
+int kw_raft_node_members_transfer_leadership(struct kw_raft_node *node, uint64_t id, kw_raft_node_done *done,
+                                             void *ctx);

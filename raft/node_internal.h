@@ -1,10 +1,10 @@
 /*
  * The private state of a Raft node, shared by these files:
  *   node.c           startup, shutdown, the work of each loop iteration, and statistics
- *   apply_and_snapshot.c       libraft's state machine callbacks
- *   reads_and_writes.c  linearizable reads, and batching records into log entries
- *   role_and_campaigns.c the role, term and leader, and fast elections
- *   membership_changes.c   membership changes, leadership transfer and the format level
+ *   node_fsm.c       libraft's state machine callbacks
+ *   node_requests.c  linearizable reads, and batching records into log entries
+ *   node_role.c the role, term and leader, and fast elections
+ *   node_members.c   membership changes, leadership transfer and the format level
  */
 #pragma once
 
@@ -14,7 +14,7 @@
 
 #include "base/str.h"
 #include "raft/disk.h"
-#include "raft/libraft_workarounds.h"
+#include "raft/guard.h"
 #include "raft/node.h"
 #include "raft/transport.h"
 
@@ -138,12 +138,12 @@ struct kw_raft_node {
 
     struct raft raft;
     struct raft_fsm fsm;
-    struct kw_guard *guard;              /* owned */
+    struct kw_raft_guard *guard;         /* owned */
     struct raft_io *io;                  /* embedded in the guard */
     struct kw_raft_transport *transport; /* owned */
     struct kw_disk *disk;                /* owned */
     struct kw_meta_state *state;         /* owned */
-    struct kw_meta_image *image;         /* owned; the snapshot being written */
+    struct kw_meta_snapshot *image;      /* owned; the snapshot being written */
 
     uv_prepare_t prepare;
     uv_check_t check;
@@ -186,7 +186,7 @@ struct kw_raft_node {
     uint64_t replay_us; /* time spent applying the entries since the last snapshot */
 };
 
-static inline struct kw_record_result *kw_batch_result(const struct kw_batch *batch, unsigned nth) {
+static inline struct kw_meta_record_result *kw_batch_result(const struct kw_batch *batch, unsigned nth) {
     return (void *)(batch->results + nth * batch->node->options.machine->result_size);
 }
 
@@ -203,48 +203,54 @@ void kw_raft_node_maybe_closed(struct kw_raft_node *node);
 void kw_raft_node_wake(struct kw_raft_node *node);
 /* Runs `done` unless it is NULL, and records that a callback ran. */
 void kw_raft_node_call(struct kw_raft_node *node, kw_raft_node_done *done, void *ctx, int code,
-                       const struct kw_record_result *result);
+                       const struct kw_meta_record_result *result);
 void kw_raft_node_space_check(struct kw_raft_node *node);
-
-/* apply_and_snapshot.c */
-void kw_raft_node_fsm_init(struct kw_raft_node *node);
-
-/* reads_and_writes.c */
 /* Returns true if this node is the leader and is neither closing nor failed. */
 bool kw_raft_node_is_leader(const struct kw_raft_node *node);
 /* Returns true during a leadership transfer, when libraft accepts no entries. */
 bool kw_raft_node_is_transferring(const struct kw_raft_node *node);
+unsigned kw_raft_node_voters(const struct kw_raft_node *node);
+
+/* node_fsm.c */
+void kw_raft_node_fsm_init(struct kw_raft_node *node);
+
+/* node_requests.c */
 void kw_raft_node_requests_flush(struct kw_raft_node *node);
 /* Fails all unsent records and waiting reads with `code`. */
 void kw_raft_node_requests_fail(struct kw_raft_node *node, int code);
 /* Returns the in-flight batch with this log index, or NULL. */
-struct kw_batch *kw_raft_node_batch_at(const struct kw_raft_node *node, uint64_t index);
-void kw_raft_node_round_on_reply(void *ctx, uint64_t id, uint64_t number, uint64_t term);
+struct kw_batch *kw_raft_node_requests_batch_at(const struct kw_raft_node *node, uint64_t index);
+void kw_raft_node_requests_on_term(void *ctx, uint64_t id, uint64_t number, uint64_t term);
 /* Requeues the reads of all rounds, after a connection opened or closed. */
-void kw_raft_node_round_retry(struct kw_raft_node *node);
+void kw_raft_node_requests_retry_rounds(struct kw_raft_node *node);
 /* Retries overdue rounds. Runs once per second. */
-void kw_raft_node_round_check(struct kw_raft_node *node);
+void kw_raft_node_requests_check_rounds(struct kw_raft_node *node);
 
-/* role_and_campaigns.c */
+/* node_role.c */
 void kw_raft_node_role_poll(struct kw_raft_node *node);
-unsigned kw_raft_node_voters(const struct kw_raft_node *node);
 
-/* membership_changes.c */
+/* node_members.c */
 /* Stops waiting for a member that is being removed, because its process exited. */
-void kw_raft_node_change_peer_gone(struct kw_raft_node *node, uint64_t id);
+void kw_raft_node_members_on_peer_gone(struct kw_raft_node *node, uint64_t id);
 /* Aborts a change that libraft dropped. Runs once per second. */
-void kw_raft_node_change_check(struct kw_raft_node *node);
+void kw_raft_node_members_check_change(struct kw_raft_node *node);
+
+/* node_level.c */
 /* Returns the format level that a member supports, or 0 if it is not connected. */
 unsigned kw_raft_node_level_of(const struct kw_raft_node *node, uint64_t id);
 /* Raises the format level if all members support a higher one. Runs once per second and on becoming leader. */
 void kw_raft_node_level_check(struct kw_raft_node *node);
 /* Checks the format level of a peer that just connected. */
 void kw_raft_node_level_peer(struct kw_raft_node *node, uint64_t id);
-void kw_raft_node_hint_peer(struct kw_raft_node *node, uint64_t id);
+
+/* node_campaign.c */
+void kw_raft_node_campaign_on_peer(struct kw_raft_node *node, uint64_t id);
 /* Returns true if the node `ctx` follows a leader whose connection broke and is still down. */
-bool kw_raft_node_hint_is_leader_down(void *ctx);
+bool kw_raft_node_campaign_is_leader_down(void *ctx);
 /* Acts on a due hint. Runs in the check phase. */
-void kw_raft_node_hint_poll(struct kw_raft_node *node);
+void kw_raft_node_campaign_poll(struct kw_raft_node *node);
+
+/* node_keepalive.c */
 void kw_raft_node_keepalive_all(struct kw_raft_node *node);
 /* Probes libraft's connection to a peer whose process exited or started. */
 void kw_raft_node_keepalive_peer(struct kw_raft_node *node, uint64_t id);

@@ -1,7 +1,7 @@
 /*
  * Implements libraft's transport interface: init, listen, connect and close. During the handshake, a connection is a
  * link, which is either incoming or embedded in a dial. It then passes to libraft or to the crash hint
- * (crash_detection.c). Sockets are allocated with raft_malloc, because libraft frees them.
+ * (crash_hint.c). Sockets are allocated with raft_malloc, because libraft frees them.
  *
  * `objects` counts the dials, the incoming connections and the handles that are closing.
  * Close cancels them all and calls back when the count reaches zero. libraft retries failed connections itself.
@@ -21,7 +21,8 @@
 #include "base/net/tls_relay.h"
 #include "base/random.h"
 #include "base/warning.h"
-#include "raft/transport_filter.h"
+#include "raft/crash_hint.h"
+#include "raft/filter.h"
 #include "raft/transport_internal.h"
 
 enum { KW_LINK_HOST_SIZE = 80 };
@@ -76,16 +77,16 @@ struct kw_raft_dial {
 
 enum { TRANSPORT_VERSION = 1, HANDSHAKE_TIMEOUT_MS = 2000, PENDING_MAX = 64 };
 
-void kw_transport_unref(struct kw_raft_transport *transport) {
+void kw_raft_transport_unref(struct kw_raft_transport *transport) {
     KW_ASSERT(transport->objects > 0);
     if (--transport->objects == 0 && transport->closing) transport->on_closed(&transport->raft);
 }
 
 static void on_handle_closed(uv_handle_t *handle) {
-    kw_transport_unref(handle->data);
+    kw_raft_transport_unref(handle->data);
 }
 
-void kw_transport_close_handle(struct kw_raft_transport *transport, uv_handle_t *handle) {
+void kw_raft_transport_close_handle(struct kw_raft_transport *transport, uv_handle_t *handle) {
     transport->objects++;
     handle->data = transport;
     uv_close(handle, on_handle_closed);
@@ -277,8 +278,8 @@ static int start_tls(struct kw_raft_link *link, const char *host) {
     int fd = -1;
     if (!kw_tls_enabled_for(KW_TLS_RAFT)) return 0;
     uv_fileno((const uv_handle_t *)link->tcp, &fd);
-    if (link->accepted) return kw_relay_start(loop, fd, KW_TLS_SERVER_MUTUAL, NULL, NULL);
-    return kw_relay_start(loop, fd, KW_TLS_CLIENT, host, on_tls_failed);
+    if (link->accepted) return kw_tls_relay_start(loop, fd, KW_TLS_SERVER_MUTUAL, NULL, NULL);
+    return kw_tls_relay_start(loop, fd, KW_TLS_CLIENT, host, on_tls_failed);
 }
 
 /* `host` is the dialed name, or NULL for an accepted connection. */
@@ -330,7 +331,7 @@ static void on_timer_closed(uv_handle_t *handle) {
     struct kw_raft_dial *dial = handle->data;
     struct kw_raft_transport *transport = dial->transport;
     kw_free(dial);
-    kw_transport_unref(transport);
+    kw_raft_transport_unref(transport);
 }
 
 static void dial_finish(struct kw_raft_dial *dial, uv_tcp_t *tcp) {
@@ -380,7 +381,7 @@ static void on_dial_link_done(struct kw_raft_link *link, uv_tcp_t *tcp) {
         dial_finish(dial, tcp);
     } else if (dial->linked_by_source) {
         /* Otherwise, a wrong address could outrun a slow name forever. */
-        kw_hints_forget_source(dial->transport, dial->id, dial->source);
+        kw_crash_hint_forget_source(dial->transport, dial->id, dial->source);
         attempt_failed(dial);
     } else if (++dial->failed_handshakes < dial->memory.address_count) {
         dial->memory.next_index++;
@@ -446,7 +447,7 @@ static bool is_numeric(const char *host) {
 
 /* Tries each source address once. A member that is configured by IP address is never looked for elsewhere. */
 static void connect_by_source(struct kw_raft_dial *dial) {
-    const char *source = kw_hints_source(dial->transport, dial->id);
+    const char *source = kw_crash_hint_source(dial->transport, dial->id);
     if (!source || strcmp(source, dial->source) == 0 || is_numeric(dial->address.host)) return;
     if (dial->by_source) kw_dial_cancel(dial->by_source);
     snprintf(dial->source, sizeof(dial->source), "%s", source);
@@ -463,9 +464,9 @@ static void on_dial_timer(uv_timer_t *timer) {
     }
 }
 
-struct kw_raft_dial *kw_raft_dial_start(struct kw_raft_transport *transport, uint64_t id, const char *address,
-                                        enum kw_handshake_purpose purpose,
-                                        void (*done)(void *ctx, uv_tcp_t *tcp, bool canceled), void *ctx) {
+struct kw_raft_dial *kw_raft_transport_dial_start(struct kw_raft_transport *transport, uint64_t id, const char *address,
+                                                  enum kw_handshake_purpose purpose,
+                                                  void (*done)(void *ctx, uv_tcp_t *tcp, bool canceled), void *ctx) {
     KW_ASSERT(!transport->closing);
     struct kw_raft_dial *dial = kw_malloc(sizeof(*dial));
     char *why = transport->raft.errmsg;
@@ -483,12 +484,12 @@ struct kw_raft_dial *kw_raft_dial_start(struct kw_raft_transport *transport, uin
     return dial;
 }
 
-unsigned kw_raft_dial_level(const struct kw_raft_dial *dial) {
+unsigned kw_raft_transport_dial_level(const struct kw_raft_dial *dial) {
     KW_ASSERT(dial->link.outcome == KW_LINK_AUTHENTICATED);
     return dial->link.shake.peer_level;
 }
 
-void kw_raft_dial_cancel(struct kw_raft_dial *dial) {
+void kw_raft_transport_dial_cancel(struct kw_raft_dial *dial) {
     if (dial->canceled) return;
     dial->canceled = true;
     if (dial->linked) {
@@ -512,13 +513,14 @@ static void on_incoming_done(struct kw_raft_link *link, uv_tcp_t *tcp) {
     struct kw_handshake *shake = &link->shake;
     TAILQ_REMOVE(&transport->incoming, link, entry);
     if (tcp && shake->purpose == KW_PURPOSE_HINT) {
-        kw_hints_accept(transport, shake->peer_id, link->ip, tcp);
+        kw_crash_hint_accept(transport, shake->peer_id, link->ip, tcp);
     } else if (tcp) {
         transport->on_accept(&transport->raft, shake->peer_id, shake->peer_address, (uv_stream_t *)tcp);
-        kw_filter_watch(KW_CONTAINER_OF(tcp, struct kw_filtered, tcp), shake->peer_id, &transport->stats.unchecked);
+        kw_raft_filter_watch(KW_CONTAINER_OF(tcp, struct kw_filtered, tcp), shake->peer_id,
+                             &transport->stats.unchecked);
     }
     kw_free(link);
-    kw_transport_unref(transport);
+    kw_raft_transport_unref(transport);
 }
 
 static void drop_oldest(struct kw_raft_transport *transport) {
@@ -581,7 +583,7 @@ static int transport_listen(struct raft_uv_transport *raft, raft_uv_accept_cb on
 
 static void listen_close(struct kw_raft_transport *transport) {
     for (unsigned i = 0; i < transport->listener_count; i++) {
-        kw_transport_close_handle(transport, (uv_handle_t *)&transport->listeners[i]);
+        kw_raft_transport_close_handle(transport, (uv_handle_t *)&transport->listeners[i]);
     }
     for (struct kw_raft_link *link = TAILQ_FIRST(&transport->incoming); link; link = TAILQ_NEXT(link, entry)) {
         link_fail(link, KW_LINK_CANCELED);
@@ -611,9 +613,10 @@ static int transport_connect(struct raft_uv_transport *raft, struct raft_uv_conn
                              const char *address, raft_uv_connect_cb cb) {
     struct kw_raft_transport *transport = raft->impl;
     if (transport->closing) return RAFT_CANCELED;
-    if (kw_hints_has_left(transport, id)) return RAFT_NOCONNECTION; /* libraft retries until it is closed */
+    if (kw_crash_hint_has_left(transport, id)) return RAFT_NOCONNECTION; /* libraft retries until it is closed */
     req->cb = cb;
-    return kw_raft_dial_start(transport, id, address, KW_PURPOSE_RAFT, on_dialed, req) ? 0 : RAFT_NOCONNECTION;
+    return kw_raft_transport_dial_start(transport, id, address, KW_PURPOSE_RAFT, on_dialed, req) ? 0
+                                                                                                 : RAFT_NOCONNECTION;
 }
 
 static void transport_close(struct raft_uv_transport *raft, raft_uv_transport_close_cb on_closed) {
@@ -622,10 +625,10 @@ static void transport_close(struct raft_uv_transport *raft, raft_uv_transport_cl
     transport->closing = true;
     transport->on_closed = on_closed;
     uv_timer_init(transport->loop, &transport->last);
-    kw_transport_close_handle(transport, (uv_handle_t *)&transport->last);
-    kw_hints_close(transport);
+    kw_raft_transport_close_handle(transport, (uv_handle_t *)&transport->last);
+    kw_crash_hint_close(transport);
     for (struct kw_raft_dial *dial = LIST_FIRST(&transport->dials); dial; dial = LIST_NEXT(dial, entry))
-        kw_raft_dial_cancel(dial);
+        kw_raft_transport_dial_cancel(dial);
     listen_close(transport);
 }
 
@@ -669,10 +672,17 @@ struct raft_uv_transport *kw_raft_transport_uv(struct kw_raft_transport *transpo
 void kw_raft_transport_free(struct kw_raft_transport *transport) {
     if (!transport) return;
     KW_ASSERT(transport->objects == 0);
-    kw_hints_free(transport);
+    kw_crash_hint_free(transport);
     kw_free(transport);
 }
 
 struct kw_raft_transport_stats kw_raft_transport_stats(const struct kw_raft_transport *transport) {
     return transport->stats;
+}
+
+const struct raft_server *kw_raft_transport_find_server(const struct raft_configuration *conf, uint64_t id) {
+    for (unsigned i = 0; i < conf->n; i++) {
+        if (conf->servers[i].id == id) return &conf->servers[i];
+    }
+    return NULL;
 }

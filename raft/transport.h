@@ -4,9 +4,9 @@
  * time and connections. Sockets use TCP_NODELAY, keepalive and a 2-second TCP_USER_TIMEOUT. With TLS, traffic passes
  * through a relay (base/net/tls_relay.h), and both sides present a certificate.
  *
- * Messages from authenticated peers still pass a filter that validates lengths (transport_filter.h).
+ * Messages from authenticated peers still pass a filter that validates lengths (filter.h).
  *
- * The same listener accepts crash hint connections (crash_detection.c). Runs on the loop thread. Callbacks never run
+ * The same listener accepts crash hint connections (crash_hint.c). Runs on the loop thread. Callbacks never run
  * inline.
  */
 #pragma once
@@ -32,7 +32,7 @@ struct kw_raft_transport_options {
     unsigned pending_max;          /* unauthenticated connections; the oldest is evicted; default 64 */
     /*
      * Called when an outbound crash hint connection is authenticated (`up`), and once when it breaks. Not called for
-     * peers that kw_raft_transport_peers removed, or during shutdown. May be NULL.
+     * peers that kw_crash_hint_set_peers removed, or during shutdown. May be NULL.
      */
     void (*on_peer)(void *ctx, uint64_t id, bool up);
     /* Returns this node's term for a peer's query. If NULL, queries get no reply. */
@@ -59,22 +59,7 @@ struct raft_uv_transport *kw_raft_transport_uv(struct kw_raft_transport *transpo
 void kw_raft_transport_free(struct kw_raft_transport *transport);
 
 /* Returns the member with this ID, or NULL. */
-const struct raft_server *kw_raft_find_server(const struct raft_configuration *conf, uint64_t id);
-
-/*
- * Replaces the set of peers that have a crash hint connection, skipping this node. Reconnects to a peer whose address
- * changed. Call it after raft_init.
- */
-void kw_raft_transport_peers(struct kw_raft_transport *transport, const struct raft_configuration *conf);
-
-/*
- * Queries the term of each connected peer, and returns the number of queries sent. Each peer replies once, or its
- * connection closes (on_peer). `number` must increase with each call.
- */
-unsigned kw_raft_transport_query_terms(struct kw_raft_transport *transport, uint64_t number);
-
-/* Returns the format level that a peer supports, or 0 if its crash hint connection is down. */
-unsigned kw_raft_transport_level(const struct kw_raft_transport *transport, uint64_t id);
+const struct raft_server *kw_raft_transport_find_server(const struct raft_configuration *conf, uint64_t id);
 
 /* Counters of inbound connections, for INFO. */
 struct kw_raft_transport_stats {

@@ -1,4 +1,4 @@
-/* Declarations shared by transport.c and crash_detection.c. */
+/* Declarations shared by transport.c and crash_hint.c. */
 #pragma once
 
 #include <sys/queue.h>
@@ -11,25 +11,12 @@
  * Connects to node `id` at `address` (host:port:raftport) and authenticates. `done` runs once, from the loop, and takes
  * the socket, which is NULL on failure. Returns NULL and sets the transport's errmsg if the address is invalid.
  */
-struct kw_raft_dial *kw_raft_dial_start(struct kw_raft_transport *transport, uint64_t id, const char *address,
-                                        enum kw_handshake_purpose purpose,
-                                        void (*done)(void *ctx, uv_tcp_t *tcp, bool canceled), void *ctx);
+struct kw_raft_dial *kw_raft_transport_dial_start(struct kw_raft_transport *transport, uint64_t id, const char *address,
+                                                  enum kw_handshake_purpose purpose,
+                                                  void (*done)(void *ctx, uv_tcp_t *tcp, bool canceled), void *ctx);
 /* Returns the peer's format level. Call it from `done`, after a success. */
-unsigned kw_raft_dial_level(const struct kw_raft_dial *dial);
-void kw_raft_dial_cancel(struct kw_raft_dial *dial); /* `done` still runs */
-
-/* ---- crash_detection.c */
-/* Takes ownership of a peer's inbound connection, and closes its previous one. */
-void kw_hints_accept(struct kw_raft_transport *transport, uint64_t id, const char *ip, uv_tcp_t *tcp);
-/* Returns the source IP address of a peer's open inbound connection, or NULL. Borrowed until the loop runs again. */
-const char *kw_hints_source(struct kw_raft_transport *transport, uint64_t id);
-/* Returns true if the node has been removed from the peers, and is not connected to this one. */
-bool kw_hints_has_left(struct kw_raft_transport *transport, uint64_t id);
-/* Stops reporting the source address `ip`, because the peer could not be authenticated there. */
-void kw_hints_forget_source(struct kw_raft_transport *transport, uint64_t id, const char *ip);
-/* Closes all connections. kw_raft_transport_query_terms() and kw_raft_transport_level() return 0 from then on. */
-void kw_hints_close(struct kw_raft_transport *transport);
-void kw_hints_free(struct kw_raft_transport *transport);
+unsigned kw_raft_transport_dial_level(const struct kw_raft_dial *dial);
+void kw_raft_transport_dial_cancel(struct kw_raft_dial *dial); /* `done` still runs */
 
 struct kw_raft_transport {
     struct raft_uv_transport raft;
@@ -54,6 +41,6 @@ struct kw_raft_transport {
 };
 
 /* Releases one reference in `objects`. The last one completes a pending close. */
-void kw_transport_unref(struct kw_raft_transport *transport);
+void kw_raft_transport_unref(struct kw_raft_transport *transport);
 /* Closes an embedded handle, and holds a reference until libuv has released it. */
-void kw_transport_close_handle(struct kw_raft_transport *transport, uv_handle_t *handle);
+void kw_raft_transport_close_handle(struct kw_raft_transport *transport, uv_handle_t *handle);

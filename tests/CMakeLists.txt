@@ -27,7 +27,7 @@ if(KEYWAY_TESTS)
     add_test(NAME unit.${short} COMMAND ${name} WORKING_DIRECTORY ${PROJECT_SOURCE_DIR})
     set_tests_properties(unit.${short} PROPERTIES LABELS unit)
     # Only these run under TSan. An event loop can start libuv's thread pool.
-    file(STRINGS ${source} threads REGEX "pthread_create|uv_thread_create|uv_run|kw_disk_watch\\(")
+    file(STRINGS ${source} threads REGEX "pthread_create|uv_thread_create|uv_run|kw_disk_watchdog\\(")
     if(threads)
       set_property(TEST unit.${short} APPEND PROPERTY LABELS threads)
       add_dependencies(threaded_tests ${name})
@@ -59,11 +59,10 @@ if(KEYWAY_TESTS)
       unit.migration_plan unit.raft_node unit.script_analysis unit.txn_sim)
   set_property(TEST ${long_tests} APPEND PROPERTY LABELS long)
   set_tests_properties(${long_tests} PROPERTIES COST 100)
-  foreach(name txn/steps txn/crash_parking txn/hops txn/script_replay txn/loop_prefetch txn/cross_slot_commands txn/cross_slot_copies
-      txn/point_commands txn/predictions txn/merged_scripts txn/eviction_guard
-      txn/database_commands txn/key_copies txn/large_values parts/apply parts/collections parts/read parts/sequences parts/streams
-      lib/text lib/arena lib/resp lib/slots)
-    target_sources(test_txn_sim PRIVATE ${PROJECT_SOURCE_DIR}/module/${name}.c)
+  target_sources(test_txn_sim PRIVATE ${parts_sources})
+  foreach(name emulator emulator_database emulator_value eviction_guard hop journal key_copy large_value loop_prefetch
+      merged_scripts parking point_command prediction step)
+    target_sources(test_txn_sim PRIVATE ${PROJECT_SOURCE_DIR}/module/txn/${name}.c)
   endforeach()
 endif()
 
@@ -71,7 +70,7 @@ endif()
 if(KEYWAY_TESTS)
   find_library(RAFT_STATIC NAMES libraft.a HINTS ${RAFT_LIBDIR} REQUIRED)
   file(GLOB sim_sources CONFIGURE_DEPENDS sim/*.c)
-  add_executable(sim_raft ${sim_sources} ${PROJECT_SOURCE_DIR}/raft/libraft_workarounds.c)
+  add_executable(sim_raft ${sim_sources} ${PROJECT_SOURCE_DIR}/raft/guard.c)
   target_link_libraries(sim_raft PRIVATE kw_base ${RAFT_STATIC})
   add_test(NAME sim.raft COMMAND sim_raft --seeds 100)
   set_tests_properties(sim.raft PROPERTIES LABELS sim)

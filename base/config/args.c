@@ -11,6 +11,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/args.h"
 #include "base/config/internal.h"
 #include "base/error.h"
 
@@ -44,7 +45,7 @@ static int load_table(struct kw_config *cfg, const struct kw_config_row *row, co
         struct kw_arg line = kw_arg_cut(&rest, '\n');
         kw_str_printf(&text, "%s %.*s\n", line.len > 0 ? row->name : "", (int)line.len, line.data);
     }
-    int rc = kw_config_load_text(cfg, variable, text.data, text.len, err);
+    int rc = kw_config_file_load_text(cfg, variable, text.data, text.len, err);
     kw_str_deinit(&text);
     return rc;
 }
@@ -53,9 +54,9 @@ static int load_variable(struct kw_config *cfg, const struct kw_config_row *row,
                          const char *value, struct kw_config_error *err) {
     if (row->type == KW_CONFIG_TABLE) return load_table(cfg, row, variable, value, err);
     /* An empty variable counts as unset, so two quotes stand for the empty string. They never clear a password. */
-    bool empty = !kw_config_is_secret(row) && strcmp(value, "\"\"") == 0;
+    bool empty = !kw_config_value_is_secret(row) && strcmp(value, "\"\"") == 0;
     struct kw_arg tokens[] = {kw_arg_of(row->name), kw_arg_of(empty ? "" : value)};
-    return kw_config_load_directive(cfg, variable, "", tokens, KW_ARRAY_LEN(tokens), err);
+    return kw_config_file_load_directive(cfg, variable, "", tokens, KW_ARRAY_LEN(tokens), err);
 }
 
 /* Loads the variable for one name of a directive, unless another source has set the directive. */
@@ -66,7 +67,7 @@ static int load_name(struct kw_config *cfg, const struct kw_config_row *row, con
     char *value = getenv(variable);
     if (!value || !value[0] || is_unrelated(row, value)) return 0;
     int rc = cfg->states[row - cfg->rows].given ? 0 : load_variable(cfg, row, variable, value, err);
-    if (kw_config_is_secret(row)) mask(value);
+    if (kw_config_value_is_secret(row)) mask(value);
     return rc;
 }
 
@@ -76,7 +77,7 @@ static int reject_removed_variables(struct kw_config_error *err) {
         char variable[NAME_BYTES];
         format_env_name(name, variable);
         const char *value = getenv(variable);
-        if (value && value[0]) return kw_config_reject_removed(variable, &(struct kw_arg){name, strlen(name)}, err);
+        if (value && value[0]) return kw_config_removed_reject(variable, &(struct kw_arg){name, strlen(name)}, err);
     }
     return 0;
 }
@@ -92,14 +93,14 @@ static int load_environment(struct kw_config *cfg, struct kw_config_error *err) 
     return rc;
 }
 
-void kw_config_hide_args(const struct kw_config *cfg, int argc, char **argv) {
+void kw_config_args_hide(const struct kw_config *cfg, int argc, char **argv) {
     bool secret = false;
     for (int i = 1; i < argc; i++) {
         char *arg = argv[i];
         size_t name_len = strncmp(arg, "--", 2) == 0 ? strcspn(arg + 2, "= \t") : 0;
         const struct kw_config_row *row = name_len ? kw_config_find(cfg, arg + 2, name_len) : NULL;
         if (row) {
-            secret = kw_config_is_secret(row);
+            secret = kw_config_value_is_secret(row);
             arg += 2 + name_len;
             if (secret && *arg) mask(arg + 1);
         } else if (secret) {
@@ -139,24 +140,25 @@ static int load_option(struct kw_config *cfg, char *const *argv, int count, stru
     if (option[name_len] == '=') { /* the value is everything after the first '=' */
         kw_args_add(&tokens, &(struct kw_arg){option, name_len}, 1);
         kw_args_add_text(&tokens, option + name_len + 1);
-    } else if (!kw_config_tokens_split(&tokens, kw_arg_of(option))) { /* "--port 7379" can be a single argument */
+    } else if (!kw_config_syntax_split_tokens(&tokens,
+                                              kw_arg_of(option))) { /* "--port 7379" can be a single argument */
         rc = kw_config_fail(err, KW_EINVALID, "%s: unbalanced quotes in '--%.*s'", where,
                             (int)(name_len < 64 ? name_len : 64), option);
     } else if (tokens.argc == 0) {
         rc = kw_config_fail(err, KW_EINVALID, "%s: missing directive name after '--'", where);
     }
     for (int i = 1; i < count; i++) kw_args_add_text(&tokens, argv[i]);
-    if (rc == 0) rc = kw_config_load_directive(cfg, where, "--", tokens.argv, tokens.argc, err);
+    if (rc == 0) rc = kw_config_file_load_directive(cfg, where, "--", tokens.argv, tokens.argc, err);
     if (rc == 0) cfg->states[kw_config_find(cfg, tokens.argv->data, tokens.argv->len) - cfg->rows].overridden = true;
-    kw_config_tokens_deinit(&tokens);
+    kw_config_syntax_free_tokens(&tokens);
     return rc;
 }
 
-int kw_config_load_args(struct kw_config *cfg, int argc, char *const *argv, struct kw_config_error *err) {
+int kw_config_args_load(struct kw_config *cfg, int argc, char *const *argv, struct kw_config_error *err) {
     int i = 1, rc = 0;
     if (i < argc && argv[i][0] != '-') {
-        rc = kw_config_load_file(cfg, argv[i++], err);
-        if (rc == 0) rc = kw_config_snapshot_file(cfg, err);
+        rc = kw_config_file_load(cfg, argv[i++], err);
+        if (rc == 0) rc = kw_config_runtime_snapshot_file(cfg, err);
     }
     while (rc == 0 && i < argc) {
         if (!is_option(argv[i])) {

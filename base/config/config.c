@@ -92,7 +92,7 @@ struct kw_config *kw_config_new(const struct kw_config_row *rows, size_t row_cou
     for (const struct kw_config_row *row = rows; row < rows + row_count; row++) {
         check_row(cfg, row);
         struct kw_config_parser parser = {row, .validates = cfg->validates};
-        int rc = kw_config_parse_text(&parser, kw_arg_of(row->value));
+        int rc = kw_config_value_parse_text(&parser, kw_arg_of(row->value));
         if (rc) fprintf(stderr, "Invalid default value for '%s': %s\n", row->name, parser.why);
         KW_ASSERT(rc == 0);
         store(cfg, row, parser.value);

@@ -3,8 +3,8 @@
  * GET, SET and REWRITE, --help and the reference page. The engine stores values in the program's settings struct and
  * owns the strings in it.
  *
- * A program calls kw_config_new (defaults), kw_config_load_args (file, then command line; the later source wins)
- * and kw_config_bind at startup, kw_config_set at run time, and kw_config_free at exit. Main thread only.
+ * A program calls kw_config_new (defaults), kw_config_args_load (file, then command line; the later source wins)
+ * and kw_config_bind at startup, kw_config_runtime_set at run time, and kw_config_free at exit. Main thread only.
  */
 #pragma once
 
@@ -65,10 +65,10 @@ struct kw_config_row {
      */
     int (*validate)(const char *value, char *why, size_t why_size);
     /*
-     * Optional. Applies a change after kw_config_set has stored the new values. It runs once per call, even if several
-     * changed rows share it, and not during loading. Returns 0, or a negative code with the reason in `why`. A failure
-     * must have no side effects; the engine then rolls back the values. The next change frees the strings in the
-     * settings, so copy any that other threads use.
+     * Optional. Applies a change after kw_config_runtime_set has stored the new values. It runs once per call, even if
+     * several changed rows share it, and not during loading. Returns 0, or a negative code with the reason in `why`. A
+     * failure must have no side effects; the engine then rolls back the values. The next change frees the strings in
+     * the settings, so copy any that other threads use.
      */
     int (*apply)(void *ctx, char *why, size_t why_size);
 };
@@ -107,25 +107,25 @@ void kw_config_bind(struct kw_config *cfg, void *apply_ctx);
  * [] match several files, in name order. Later lines win. Returns 0, KW_EIO, KW_ELIMIT, KW_EUNKNOWN,
  * KW_EINVALID or KW_ERANGE. After an error, the lines before the invalid one remain in effect.
  */
-int kw_config_load_file(struct kw_config *cfg, const char *path, struct kw_config_error *err);
+int kw_config_file_load(struct kw_config *cfg, const char *path, struct kw_config_error *err);
 
-/* Like kw_config_load_file, for text in memory. `source` identifies it in errors. Rejects `include`. */
-int kw_config_load_text(struct kw_config *cfg, const char *source, const char *text, size_t len,
-                        struct kw_config_error *err);
+/* Like kw_config_file_load, for text in memory. `source` identifies it in errors. Rejects `include`. */
+int kw_config_file_load_text(struct kw_config *cfg, const char *source, const char *text, size_t len,
+                             struct kw_config_error *err);
 
 /*
  * Parses main's arguments as redis-server does: an optional file, then `--directive value ...`, `--directive=value` or
  * `"--directive value"`. The command line overrides the file. The argument after `--directive` is its value even if it
  * starts with dashes, unless it is another directive. A directive that none of them sets is read from the environment:
- * KEYWAY_META_NODES for meta-nodes, and so on. Returns the same errors as kw_config_load_file.
+ * KEYWAY_META_NODES for meta-nodes, and so on. Returns the same errors as kw_config_file_load.
  */
-int kw_config_load_args(struct kw_config *cfg, int argc, char *const *argv, struct kw_config_error *err);
+int kw_config_args_load(struct kw_config *cfg, int argc, char *const *argv, struct kw_config_error *err);
 
 /*
  * Masks secrets in main's arguments to hide them from `ps` and /proc. Call it after loading; they are visible until
  * then. Files and the environment avoid this exposure.
  */
-void kw_config_hide_args(const struct kw_config *cfg, int argc, char **argv);
+void kw_config_args_hide(const struct kw_config *cfg, int argc, char **argv);
 
 /* Returns the absolute path of the main configuration file, or NULL. Valid until the next load or free. */
 const char *kw_config_path(const struct kw_config *cfg);
@@ -138,8 +138,9 @@ const char *kw_config_path(const struct kw_config *cfg);
  * Redis's. Returns 0, KW_EUNKNOWN, KW_EINVALID (also for an immutable or duplicate directive), KW_ERANGE, KW_ELIMIT, or
  * the code that `apply` returned.
  */
-int kw_config_set_many(struct kw_config *cfg, const struct kw_arg *args, size_t arg_count, struct kw_config_error *err);
-int kw_config_set(struct kw_config *cfg, const char *name, const char *value, struct kw_config_error *err);
+int kw_config_runtime_set_many(struct kw_config *cfg, const struct kw_arg *args, size_t arg_count,
+                               struct kw_config_error *err);
+int kw_config_runtime_set(struct kw_config *cfg, const char *name, const char *value, struct kw_config_error *err);
 
 /* The name and value are valid only during the call. */
 typedef void kw_config_visit(void *ctx, const char *name, const char *value);
@@ -149,13 +150,13 @@ typedef void kw_config_visit(void *ctx, const char *name, const char *value);
  * Values are formatted as in Redis, with sizes as plain numbers. A secret appears as KW_SECRET_REDACTED, or "" if it is
  * empty. Returns 0, or KW_ENOMEM, possibly after some calls.
  */
-int kw_config_get(const struct kw_config *cfg, const struct kw_arg *patterns, size_t pattern_count,
-                  kw_config_visit *visit, void *ctx);
+int kw_config_runtime_get(const struct kw_config *cfg, const struct kw_arg *patterns, size_t pattern_count,
+                          kw_config_visit *visit, void *ctx);
 
 /* Looks up a directive, ignoring case. Returns NULL if it is unknown. */
 const struct kw_config_row *kw_config_find(const struct kw_config *cfg, const char *name, size_t len);
 
-/* Returns true if a file, the command line, the environment or kw_config_set has set this known directive. */
+/* Returns true if a file, the command line, the environment or kw_config_runtime_set has set this known directive. */
 bool kw_config_is_given(const struct kw_config *cfg, const char *name);
 
 /*
@@ -163,44 +164,44 @@ bool kw_config_is_given(const struct kw_config *cfg, const char *name);
  * is kept unless its line also changed. Logs the applied changes, those that require a restart, and any errors. Does
  * nothing if there is no file or it was a pipe. Blocks on disk I/O.
  */
-void kw_config_reload(struct kw_config *cfg);
+void kw_config_runtime_reload(struct kw_config *cfg);
 
 /* ---- passing the settings to another process: runtime.c ---- */
 
 /* Returns false if any directives came from a pipe, which another process cannot read again. */
-bool kw_config_is_repeatable(const struct kw_config *cfg);
+bool kw_config_runtime_is_repeatable(const struct kw_config *cfg);
 
 /* `in_file` is the directive's value when the file was last read, or NULL if it had no line. All are borrowed. */
 typedef void kw_config_change_fn(void *ctx, const char *name, const char *value, const char *in_file);
 
 /* Calls `visit` for each mutable directive whose value is neither from the file nor a default. Includes secrets. */
-void kw_config_each_changed(const struct kw_config *cfg, kw_config_change_fn *visit, void *ctx);
+void kw_config_runtime_each_changed(const struct kw_config *cfg, kw_config_change_fn *visit, void *ctx);
 
 /*
- * Stores such a value after loading, without calling `apply`. As in kw_config_reload(), a line that has changed since
- * `in_file` wins. Ignores a directive that is unknown or immutable in this version. Returns 0, KW_EINVALID, KW_ERANGE
- * or KW_ELIMIT.
+ * Stores such a value after loading, without calling `apply`. As in kw_config_runtime_reload(), a line that has changed
+ * since `in_file` wins. Ignores a directive that is unknown or immutable in this version. Returns 0, KW_EINVALID,
+ * KW_ERANGE or KW_ELIMIT.
  */
-int kw_config_restore(struct kw_config *cfg, const struct kw_arg *name, const struct kw_arg *value,
-                      const struct kw_arg *in_file, struct kw_config_error *err);
+int kw_config_runtime_restore(struct kw_config *cfg, const struct kw_arg *name, const struct kw_arg *value,
+                              const struct kw_arg *in_file, struct kw_config_error *err);
 
 /* ---- reading lists, tables and sizes ---- */
 
 /* Parses a size such as "64mb", with the units of redis.conf, into bytes. Returns false if it is invalid. */
-bool kw_config_parse_bytes(const char *text, size_t len, long long *value);
+bool kw_config_syntax_parse_bytes(const char *text, size_t len, long long *value);
 
 /*
  * Returns the next item of a LIST value and its length, or NULL at the end. The item points into the value and is not
  * NUL-terminated. Initialize *cursor to the value.
  */
-const char *kw_config_list_next(const char **cursor, size_t *len);
+const char *kw_config_syntax_next_item(const char **cursor, size_t *len);
 
 /*
  * Calls `entry` for each entry of a TABLE value, in order. The fields are unquoted, NUL-terminated and valid only
  * during the call. Returns the first nonzero result of `entry`, KW_EINVALID for unbalanced quotes, or 0.
  */
-int kw_config_table_each(const char *value, int (*entry)(void *ctx, const struct kw_arg *fields, size_t count),
-                         void *ctx);
+int kw_config_syntax_each_entry(const char *value, int (*entry)(void *ctx, const struct kw_arg *fields, size_t count),
+                                void *ctx);
 
 /* ---- CONFIG REWRITE: rewrite.c ---- */
 
@@ -226,14 +227,14 @@ int kw_config_rewrite_text(struct kw_config *cfg, const char *path, struct kw_ar
  * Replaces the entries of an immutable TABLE for the next CONFIG REWRITE. `lines` has one entry per line, with fields
  * separated by single spaces.
  */
-void kw_config_table_replace(struct kw_config *cfg, const char *name, const char *lines);
+void kw_config_rewrite_set_table(struct kw_config *cfg, const char *name, const char *lines);
 
 /* ---- auxiliary files ---- */
 
 /* Reads an open file of up to KW_CONFIG_FILE_MAX bytes. The caller frees *data. `name` appears in errors. */
-int kw_config_read_fd(int fd, const char *name, char **data, size_t *len, struct kw_config_error *err);
+int kw_config_file_read_fd(int fd, const char *name, char **data, size_t *len, struct kw_config_error *err);
 /* Atomically replaces a file that contains secrets, as kw_config_rewrite does. */
-int kw_config_save_secret(const char *path, const char *data, size_t len, struct kw_config_error *err);
+int kw_config_rewrite_secret_file(const char *path, const char *data, size_t len, struct kw_config_error *err);
 
 /* ---- generated documentation: config/help.c ---- */
 
@@ -244,4 +245,4 @@ struct kw_config_topic {
 };
 
 /* Prints one paragraph for each directive, for --help. */
-void kw_config_help(const struct kw_config *cfg, FILE *to);
+void kw_config_help_print(const struct kw_config *cfg, FILE *to);

@@ -15,6 +15,7 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
+#include "base/args.h"
 #include "base/config/internal.h"
 #include "base/error.h"
 #include "base/file.h"
@@ -48,7 +49,7 @@ static const char *format_values(const struct kw_arg *tokens, size_t count, char
 
 static int reject_unknown(const struct kw_config *cfg, const char *where, const char *prefix, const struct kw_arg *name,
                           struct kw_config_error *err) {
-    if (kw_config_reject_removed(where, name, err)) return KW_EUNKNOWN;
+    if (kw_config_removed_reject(where, name, err)) return KW_EUNKNOWN;
     const char *suggestion = kw_config_suggest(cfg, name->data, name->len);
     if (!suggestion)
         return kw_config_fail(err, KW_EUNKNOWN, "%s: unknown directive '%s%.64s'", where, prefix, name->data);
@@ -56,20 +57,20 @@ static int reject_unknown(const struct kw_config *cfg, const char *where, const 
                           name->data, prefix, suggestion);
 }
 
-int kw_config_load_directive(struct kw_config *cfg, const char *where, const char *option_prefix,
-                             const struct kw_arg *tokens, size_t count, struct kw_config_error *err) {
+int kw_config_file_load_directive(struct kw_config *cfg, const char *where, const char *option_prefix,
+                                  const struct kw_arg *tokens, size_t count, struct kw_config_error *err) {
     KW_ASSERT(count > 0);
     const struct kw_config_row *row = kw_config_find(cfg, tokens[0].data, tokens[0].len);
     if (!row) return reject_unknown(cfg, where, option_prefix, &tokens[0], err);
 
     bool *given = &cfg->states[row - cfg->rows].given;
     struct kw_config_parser parser = {row, .validates = cfg->validates};
-    if (*given || kw_config_is_keyed(row)) parser.base = kw_config_peek(cfg, row).text;
-    int rc = kw_config_parse(&parser, tokens + 1, count - 1);
+    if (*given || kw_config_value_is_keyed(row)) parser.base = kw_config_peek(cfg, row).text;
+    int rc = kw_config_value_parse(&parser, tokens + 1, count - 1);
     if (rc) {
         char buf[64];
-        const char *shown =
-            kw_config_is_secret(row) ? KW_SECRET_REDACTED : format_values(tokens + 1, count - 1, buf, sizeof(buf));
+        const char *shown = kw_config_value_is_secret(row) ? KW_SECRET_REDACTED
+                                                           : format_values(tokens + 1, count - 1, buf, sizeof(buf));
         return kw_config_fail(err, rc, "%s: invalid value '%s' for '%s%s': %s", where, shown, option_prefix, row->name,
                               parser.why);
     }
@@ -139,14 +140,14 @@ static int load_line(struct kw_config *cfg, const struct source *source, const c
         return kw_config_fail(err, KW_ELIMIT, "%s: line longer than %zu bytes", where, KW_CONFIG_LINE_MAX);
     struct kw_args tokens = {0};
     int rc = 0;
-    if (!kw_config_tokens_split(&tokens, line)) {
+    if (!kw_config_syntax_split_tokens(&tokens, line)) {
         rc = kw_config_fail(err, KW_EINVALID, "%s: unbalanced quotes, or no space after a closing quote", where);
     } else if (tokens.argc > 0 && strcasecmp(tokens.argv[0].data, "include") == 0) {
         rc = include(cfg, source, where, tokens.argv, tokens.argc, err);
     } else if (tokens.argc > 0) {
-        rc = kw_config_load_directive(cfg, where, "", tokens.argv, tokens.argc, err);
+        rc = kw_config_file_load_directive(cfg, where, "", tokens.argv, tokens.argc, err);
     }
-    kw_config_tokens_deinit(&tokens);
+    kw_config_syntax_free_tokens(&tokens);
     return rc;
 }
 
@@ -160,12 +161,12 @@ static int load_lines(struct kw_config *cfg, const struct source *source, const 
     for (struct kw_arg rest = {text + skip, text_len - skip}; rc == 0 && rest.len > 0;) {
         char where[WHERE_MAX];
         snprintf(where, sizeof(where), "%.250s:%zu", source->name, ++number);
-        rc = load_line(cfg, source, where, kw_config_skip_indent(kw_arg_cut(&rest, '\n')), err);
+        rc = load_line(cfg, source, where, kw_config_syntax_skip_indent(kw_arg_cut(&rest, '\n')), err);
     }
     return rc;
 }
 
-int kw_config_read_fd(int fd, const char *name, char **data, size_t *len, struct kw_config_error *err) {
+int kw_config_file_read_fd(int fd, const char *name, char **data, size_t *len, struct kw_config_error *err) {
     char *text = kw_malloc(KW_CONFIG_FILE_MAX + 1); /* a buffer that grows would leave copies of secrets behind */
     ssize_t got = kw_file_read_fd(fd, text, KW_CONFIG_FILE_MAX + 1);
     if (got < 0 || (size_t)got > KW_CONFIG_FILE_MAX) {
@@ -194,7 +195,7 @@ static int load_path(struct kw_config *cfg, const char *path, const struct sourc
     (*source.files)++;
     char *data = NULL;
     size_t len = 0;
-    int rc = kw_config_read_fd(fd, path, &data, &len, err);
+    int rc = kw_config_file_read_fd(fd, path, &data, &len, err);
     close(fd);
     if (!data) return rc;
     rc = load_lines(cfg, &source, data, len, err);
@@ -205,7 +206,7 @@ static int load_path(struct kw_config *cfg, const char *path, const struct sourc
 
 /* ---- public functions ---- */
 
-int kw_config_load_file(struct kw_config *cfg, const char *path, struct kw_config_error *err) {
+int kw_config_file_load(struct kw_config *cfg, const char *path, struct kw_config_error *err) {
     int rc = load_path(cfg, path, NULL, err);
     if (rc) return rc;
     char *absolute = realpath(path, NULL);
@@ -218,15 +219,15 @@ int kw_config_load_file(struct kw_config *cfg, const char *path, struct kw_confi
     return 0;
 }
 
-int kw_config_load_text_at(struct kw_config *cfg, const char *source_name, const char *path, const char *text,
-                           size_t len, struct kw_config_error *err) {
+int kw_config_file_load_text_at(struct kw_config *cfg, const char *source_name, const char *path, const char *text,
+                                size_t len, struct kw_config_error *err) {
     unsigned files = 1;
     struct source source = {.name = source_name, .path = path, .files = &files};
     if (path && stat(path, &source.id) != 0) source.id = (struct stat){0}; /* a missing file cannot be included */
     return load_lines(cfg, &source, text, len, err);
 }
 
-int kw_config_load_text(struct kw_config *cfg, const char *source_name, const char *text, size_t len,
-                        struct kw_config_error *err) {
-    return kw_config_load_text_at(cfg, source_name, NULL, text, len, err);
+int kw_config_file_load_text(struct kw_config *cfg, const char *source_name, const char *text, size_t len,
+                             struct kw_config_error *err) {
+    return kw_config_file_load_text_at(cfg, source_name, NULL, text, len, err);
 }

@@ -4,6 +4,7 @@
  */
 #pragma once
 
+#include "base/args.h"
 #include "base/config/config.h"
 #include "base/str.h"
 
@@ -42,7 +43,7 @@ const char *kw_config_suggest(const struct kw_config *cfg, const char *name, siz
 /* Returns the name of the nth directive that no longer exists, or NULL after the last. */
 const char *kw_config_removed_name(size_t nth);
 /* Returns KW_EUNKNOWN, with the alternative in `err`, if `name` is such a directive. Otherwise, returns 0. */
-int kw_config_reject_removed(const char *where, const struct kw_arg *name, struct kw_config_error *err);
+int kw_config_removed_reject(const char *where, const struct kw_arg *name, struct kw_config_error *err);
 /* Returns the other name of a row with KW_CONFIG_SHORT_NAME, or else NULL. */
 const char *kw_config_short_name(const struct kw_config_row *row);
 
@@ -55,29 +56,30 @@ void kw_config_replace(struct kw_config *cfg, const struct kw_config_row *row, s
 
 /* ---- runtime.c ---- */
 
-/* Records the main file's values as the baseline for kw_config_reload. Returns 0 or an error from loading it. */
-int kw_config_snapshot_file(struct kw_config *cfg, struct kw_config_error *err);
+/* Records the main file's values as the baseline for kw_config_runtime_reload. Returns 0 or an error from loading it.
+ */
+int kw_config_runtime_snapshot_file(struct kw_config *cfg, struct kw_config_error *err);
 
 /* ---- syntax.c ---- */
 
 /* Appends the tokens of a line, as sdssplitargs finds them. Returns false if its quotes are unbalanced. */
-bool kw_config_tokens_split(struct kw_args *tokens, struct kw_arg line);
-void kw_config_tokens_deinit(struct kw_args *tokens);                 /* also wipes them */
-void kw_config_append_token(struct kw_str *out, struct kw_arg token); /* adds quotes where needed */
-struct kw_arg kw_config_skip_indent(struct kw_arg line);
+bool kw_config_syntax_split_tokens(struct kw_args *tokens, struct kw_arg line);
+void kw_config_syntax_free_tokens(struct kw_args *tokens);                   /* also wipes them */
+void kw_config_syntax_append_token(struct kw_str *out, struct kw_arg token); /* adds quotes where needed */
+struct kw_arg kw_config_syntax_skip_indent(struct kw_arg line);
 /* Formats a size as CONFIG REWRITE does: "1gb" where that is exact. Returns `buf`. */
-const char *kw_config_format_bytes(long long value, char buf[KW_CONFIG_NUMBER_SIZE]);
+const char *kw_config_syntax_format_bytes(long long value, char buf[KW_CONFIG_NUMBER_SIZE]);
 
 /* ---- value.c ---- */
 
-bool kw_config_is_secret(const struct kw_config_row *row);
-bool kw_config_is_keyed(const struct kw_config_row *row); /* a table with one entry for each name */
-long long kw_config_max(const struct kw_config_row *row);
-void kw_config_append_names(struct kw_str *out, const struct kw_config_row *row, const char *separator);
+bool kw_config_value_is_secret(const struct kw_config_row *row);
+bool kw_config_value_is_keyed(const struct kw_config_row *row); /* a table with one entry for each name */
+long long kw_config_value_max(const struct kw_config_row *row);
+void kw_config_value_append_names(struct kw_str *out, const struct kw_config_row *row, const char *separator);
 
 void kw_config_value_deinit(struct kw_config_value *value); /* also wipes it */
 bool kw_config_value_equal(struct kw_config_value a, struct kw_config_value b);
-/* Returns the value as kw_config_parse_text() accepts it, with sizes as plain numbers. The result is borrowed. */
+/* Returns the value as kw_config_value_parse_text() accepts it, with sizes as plain numbers. The result is borrowed. */
 const char *kw_config_value_format(const struct kw_config_row *row, struct kw_config_value value,
                                    char buf[KW_CONFIG_NUMBER_SIZE]);
 
@@ -91,25 +93,25 @@ struct kw_config_parser {
 };
 
 /* Parse the tokens of one line or option, or the single string of CONFIG SET or a default. Return 0 or an error. */
-int kw_config_parse(struct kw_config_parser *p, const struct kw_arg *tokens, size_t count);
-int kw_config_parse_text(struct kw_config_parser *p, struct kw_arg text);
+int kw_config_value_parse(struct kw_config_parser *p, const struct kw_arg *tokens, size_t count);
+int kw_config_value_parse_text(struct kw_config_parser *p, struct kw_arg text);
 
 /* Returns the entry of `table` (which may be NULL) with the same key as `entry`. Its data is NULL if there is none. */
-struct kw_arg kw_config_table_find(const char *table, struct kw_arg entry);
+struct kw_arg kw_config_value_find_entry(const char *table, struct kw_arg entry);
 
 /* ---- help.c; also for the generator of the reference pages ---- */
 
-void kw_config_describe_type(const struct kw_config_row *row, struct kw_str *out);
+void kw_config_help_describe_type(const struct kw_config_row *row, struct kw_str *out);
 /* Prints the default on one line, with `separator` between table entries. */
-void kw_config_print_default(const struct kw_config_row *row, const char *separator, FILE *to);
+void kw_config_help_print_default(const struct kw_config_row *row, const char *separator, FILE *to);
 /* Prints `text` as a paragraph that ends with a period, wrapped at `columns`. */
-void kw_config_print_paragraph(const char *text, int indent, size_t columns, FILE *to);
+void kw_config_help_print_paragraph(const char *text, int indent, size_t columns, FILE *to);
 
 /* ---- config/file.c ---- */
 
 /* Parses and stores one directive. `where` and `option_prefix` ("" or "--") appear in error messages. */
-int kw_config_load_directive(struct kw_config *cfg, const char *where, const char *option_prefix,
-                             const struct kw_arg *tokens, size_t count, struct kw_config_error *err);
-/* Like kw_config_load_text, but allows `include`, relative to `path`, unless that is NULL. */
-int kw_config_load_text_at(struct kw_config *cfg, const char *source, const char *path, const char *text, size_t len,
-                           struct kw_config_error *err);
+int kw_config_file_load_directive(struct kw_config *cfg, const char *where, const char *option_prefix,
+                                  const struct kw_arg *tokens, size_t count, struct kw_config_error *err);
+/* Like kw_config_file_load_text, but allows `include`, relative to `path`, unless that is NULL. */
+int kw_config_file_load_text_at(struct kw_config *cfg, const char *source, const char *path, const char *text,
+                                size_t len, struct kw_config_error *err);

@@ -18,7 +18,7 @@ const char *kw_config_removed_name(size_t nth) {
     return nth < KW_ARRAY_LEN(removed) ? removed[nth].name : NULL;
 }
 
-int kw_config_reject_removed(const char *where, const struct kw_arg *name, struct kw_config_error *err) {
+int kw_config_removed_reject(const char *where, const struct kw_arg *name, struct kw_config_error *err) {
     for (size_t i = 0; i < KW_ARRAY_LEN(removed); i++) {
         if (!kw_arg_is(name, removed[i].name)) continue;
         return kw_config_fail(err, KW_EUNKNOWN, "%s: the setting '%s' no longer exists. Remove it. %s", where,

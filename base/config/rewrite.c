@@ -14,6 +14,7 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
+#include "base/args.h"
 #include "base/config/internal.h"
 #include "base/error.h"
 #include "base/file.h"
@@ -42,12 +43,12 @@ static void emit_setting(struct rewrite *rw, const struct kw_config_row *row, co
     KW_ASSERT(row->type != KW_CONFIG_TABLE);
     struct kw_config_value value = kw_config_peek(rw->cfg, row);
     char number[KW_CONFIG_NUMBER_SIZE];
-    struct kw_arg rest = kw_arg_of(row->type == KW_CONFIG_BYTES ? kw_config_format_bytes(value.number, number)
+    struct kw_arg rest = kw_arg_of(row->type == KW_CONFIG_BYTES ? kw_config_syntax_format_bytes(value.number, number)
                                                                 : kw_config_value_format(row, value, number));
     kw_str_append_text(rw->out, row->name);
     do { /* only a list has several tokens */
         kw_str_append_text(rw->out, " ");
-        kw_config_append_token(rw->out, kw_arg_cut(&rest, row->type == KW_CONFIG_LIST ? ' ' : '\0'));
+        kw_config_syntax_append_token(rw->out, kw_arg_cut(&rest, row->type == KW_CONFIG_LIST ? ' ' : '\0'));
     } while (rest.len > 0);
     kw_str_append_text(rw->out, ending);
 }
@@ -55,7 +56,7 @@ static void emit_setting(struct rewrite *rw, const struct kw_config_row *row, co
 /* Writes one entry of a table, with sizes such as "64mb". */
 static void emit_entry(struct rewrite *rw, const struct kw_config_row *row, struct kw_arg entry, const char *ending) {
     struct kw_args fields = {0};
-    bool balanced = kw_config_tokens_split(&fields, entry);
+    bool balanced = kw_config_syntax_split_tokens(&fields, entry);
     KW_ASSERT(row->type == KW_CONFIG_TABLE && balanced);
     kw_str_append_text(rw->out, row->name);
     for (size_t i = 0; i < fields.argc; i++) {
@@ -63,10 +64,11 @@ static void emit_entry(struct rewrite *rw, const struct kw_config_row *row, stru
         long long bytes;
         bool is_size = row->shape && row->shape[i] == 'b' && kw_arg_int(&fields.argv[i], &bytes);
         kw_str_append_text(rw->out, " ");
-        kw_config_append_token(rw->out, is_size ? kw_arg_of(kw_config_format_bytes(bytes, number)) : fields.argv[i]);
+        kw_config_syntax_append_token(rw->out, is_size ? kw_arg_of(kw_config_syntax_format_bytes(bytes, number))
+                                                       : fields.argv[i]);
     }
     kw_str_append_text(rw->out, ending);
-    kw_config_tokens_deinit(&fields);
+    kw_config_syntax_free_tokens(&fields);
 }
 
 /* ---- the old file's lines ---- */
@@ -82,7 +84,7 @@ static const char *ending_of(struct kw_arg line) {
 }
 
 static bool has_entry(const char *table, struct kw_arg entry) {
-    struct kw_arg found = kw_config_table_find(table, entry);
+    struct kw_arg found = kw_config_value_find_entry(table, entry);
     return found.data && kw_arg_same(found, entry);
 }
 
@@ -93,13 +95,14 @@ static void rewrite_entries(struct rewrite *rw, const struct kw_config_row *row,
     bool all = entries[0] != '\0' || !state->seen;
     for (struct kw_arg rest = kw_arg_of(entries); all && rest.len > 0;) {
         struct kw_arg entry = kw_arg_cut(&rest, '\n');
-        all = has_entry(now, entry) && !kw_config_table_find(state->emitted.data, entry).data;
+        all = has_entry(now, entry) && !kw_config_value_find_entry(state->emitted.data, entry).data;
     }
     if (all) append_line(rw->out, line);
     for (struct kw_arg rest = kw_arg_of(entries); rest.len > 0;) {
-        struct kw_arg found = kw_config_table_find(now, kw_arg_cut(&rest, '\n'));
+        struct kw_arg found = kw_config_value_find_entry(now, kw_arg_cut(&rest, '\n'));
         if (!found.data) continue;
-        if (!all && !kw_config_table_find(state->emitted.data, found).data) emit_entry(rw, row, found, ending_of(line));
+        if (!all && !kw_config_value_find_entry(state->emitted.data, found).data)
+            emit_entry(rw, row, found, ending_of(line));
         append_line(&state->emitted, found);
     }
 }
@@ -111,7 +114,7 @@ static void rewrite_directive(struct rewrite *rw, const struct kw_config_row *ro
     struct kw_config_parser parser = {.row = row};
     bool is_table = row->type == KW_CONFIG_TABLE;
     if (state->drop || (state->seen && !is_table)) return;
-    bool valid = kw_config_parse(&parser, tokens->argv + 1, tokens->argc - 1) == 0;
+    bool valid = kw_config_value_parse(&parser, tokens->argv + 1, tokens->argc - 1) == 0;
     if (is_table && valid) {
         rewrite_entries(rw, row, state, parser.value.text, line);
     } else if (is_table || (valid && kw_config_value_equal(parser.value, kw_config_peek(rw->cfg, row)))) {
@@ -124,18 +127,18 @@ static void rewrite_directive(struct rewrite *rw, const struct kw_config_row *ro
 }
 
 static void rewrite_line(struct rewrite *rw, struct kw_arg line) {
-    struct kw_arg text = kw_config_skip_indent(line);
+    struct kw_arg text = kw_config_syntax_skip_indent(line);
     struct kw_args tokens = {0};
     const struct kw_config_row *row = NULL;
     rw->marker |= kw_starts_with(text.data, text.len, MARKER);
-    if (kw_config_tokens_split(&tokens, text) && tokens.argc > 0)
+    if (kw_config_syntax_split_tokens(&tokens, text) && tokens.argc > 0)
         row = kw_config_find(rw->cfg, tokens.argv[0].data, tokens.argv[0].len);
     if (row) {
         rewrite_directive(rw, row, &tokens, line);
     } else {
         append_line(rw->out, line); /* a comment, an include, or an invalid line, which loading the text will report */
     }
-    kw_config_tokens_deinit(&tokens);
+    kw_config_syntax_free_tokens(&tokens);
 }
 
 static void rewrite_lines(struct rewrite *rw, struct kw_arg old) {
@@ -156,13 +159,14 @@ static bool append_table(struct rewrite *rw, const struct kw_config_row *row, co
     KW_ASSERT(file);
     const char *now = kw_config_peek(rw->cfg, row).text;
     struct kw_config_parser merged = {.row = row};
-    if (kw_config_is_keyed(row) || file->states[row - file->rows].given) merged.base = kw_config_peek(file, row).text;
+    if (kw_config_value_is_keyed(row) || file->states[row - file->rows].given)
+        merged.base = kw_config_peek(file, row).text;
     struct kw_str missing = {0};
     for (struct kw_arg rest = kw_arg_of(now); rest.len > 0;) {
         struct kw_arg entry = kw_arg_cut(&rest, '\n');
         if (!has_entry(merged.base, entry)) append_line(&missing, entry);
     }
-    bool suffices = missing.data && kw_config_parse_text(&merged, kw_arg_of(missing.data)) == 0 &&
+    bool suffices = missing.data && kw_config_value_parse_text(&merged, kw_arg_of(missing.data)) == 0 &&
                     strcmp(merged.value.text, now) == 0;
     if (!suffices) kw_str_printf(rw->out, "%s \"\"\n", row->name);
     for (struct kw_arg rest = kw_arg_of(suffices ? missing.data : now); rest.len > 0;)
@@ -202,8 +206,8 @@ static int load_output(const struct rewrite *rw, struct kw_config **file, struct
     struct kw_config_error why;
     kw_config_free(*file);
     *file = kw_config_new(rw->cfg->rows, rw->cfg->row_count, NULL);
-    int rc =
-        kw_config_load_text_at(*file, rw->path ? rw->path : "rewritten", rw->path, rw->out->data, rw->out->len, &why);
+    int rc = kw_config_file_load_text_at(*file, rw->path ? rw->path : "rewritten", rw->path, rw->out->data,
+                                         rw->out->len, &why);
     return rc ? kw_config_fail(err, rc, "cannot rewrite the configuration file: %s", why.text) : 0;
 }
 
@@ -228,13 +232,13 @@ int kw_config_rewrite_text(struct kw_config *cfg, const char *path, struct kw_ar
     return rc;
 }
 
-void kw_config_table_replace(struct kw_config *cfg, const char *name, const char *lines) {
+void kw_config_rewrite_set_table(struct kw_config *cfg, const char *name, const char *lines) {
     const struct kw_config_row *row = kw_config_find(cfg, name, strlen(name));
     struct kw_str table = {0};
     KW_ASSERT(row);
     while (*lines) {
         size_t len = strcspn(lines, " \n");
-        kw_config_append_token(&table, (struct kw_arg){lines, len});
+        kw_config_syntax_append_token(&table, (struct kw_arg){lines, len});
         lines += len;
         if (*lines && *++lines) kw_str_append(&table, lines - 1, 1);
     }
@@ -263,7 +267,7 @@ static int read_old(const char *path, struct stat *like, char **data, size_t *le
         return KW_EIO;
     }
     int rc = S_ISREG(like->st_mode)
-                 ? kw_config_read_fd(fd, path, data, len, err)
+                 ? kw_config_file_read_fd(fd, path, data, len, err)
                  : kw_config_fail(err, KW_EINVALID, "cannot rewrite '%.200s': not a regular file", path);
     close(fd);
     return rc;
@@ -272,7 +276,7 @@ static int read_old(const char *path, struct stat *like, char **data, size_t *le
 static bool holds_secret(const struct kw_config *cfg) {
     for (size_t i = 0; i < cfg->row_count; i++) {
         const struct kw_config_row *row = &cfg->rows[i];
-        if (kw_config_is_secret(row) && kw_config_peek(cfg, row).text[0]) return true;
+        if (kw_config_value_is_secret(row) && kw_config_peek(cfg, row).text[0]) return true;
     }
     return false;
 }
@@ -298,12 +302,12 @@ int kw_config_rewrite(struct kw_config *cfg, const char *path, struct kw_config_
     char *real = realpath(path, NULL); /* replace a symbolic link's target, not the link */
     int rc = rewrite_file(cfg, real ? real : path, err);
     /* Otherwise the next reload would take the rewritten lines for edits, and undo a later CONFIG SET. */
-    if (rc == 0 && path == cfg->path && cfg->file) rc = kw_config_snapshot_file(cfg, err);
+    if (rc == 0 && path == cfg->path && cfg->file) rc = kw_config_runtime_snapshot_file(cfg, err);
     free(real); /* realpath() allocates with malloc() */
     return rc;
 }
 
-int kw_config_save_secret(const char *path, const char *data, size_t len, struct kw_config_error *err) {
+int kw_config_rewrite_secret_file(const char *path, const char *data, size_t len, struct kw_config_error *err) {
     struct stat like;
     if (len > KW_CONFIG_FILE_MAX)
         return kw_config_fail(err, KW_ELIMIT,

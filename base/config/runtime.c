@@ -4,6 +4,7 @@
 #include <sys/stat.h>
 
 #include "base/alloc.h"
+#include "base/args.h"
 #include "base/config/internal.h"
 #include "base/error.h"
 #include "base/glob.h"
@@ -23,18 +24,18 @@ static bool matches_any(const struct kw_config_row *row, const struct kw_arg *pa
 static int visit_row(const struct kw_config *cfg, const struct kw_config_row *row, kw_config_visit *visit, void *ctx) {
     char number[KW_CONFIG_NUMBER_SIZE];
     const char *value = kw_config_value_format(row, kw_config_peek(cfg, row), number);
-    if (value[0] && kw_config_is_secret(row)) value = KW_SECRET_REDACTED;
+    if (value[0] && kw_config_value_is_secret(row)) value = KW_SECRET_REDACTED;
     char *text = kw_strndup_try(value, strlen(value));
     if (!text) return KW_ENOMEM;
     /* Redis prints client-output-buffer-limit on one line. */
-    for (char *at = text; kw_config_is_keyed(row) && (at = strchr(at, '\n'));) *at = ' ';
+    for (char *at = text; kw_config_value_is_keyed(row) && (at = strchr(at, '\n'));) *at = ' ';
     visit(ctx, row->name, text);
     kw_free(text);
     return 0;
 }
 
-int kw_config_get(const struct kw_config *cfg, const struct kw_arg *patterns, size_t pattern_count,
-                  kw_config_visit *visit, void *ctx) {
+int kw_config_runtime_get(const struct kw_config *cfg, const struct kw_arg *patterns, size_t pattern_count,
+                          kw_config_visit *visit, void *ctx) {
     int rc = 0;
     for (size_t i = 0; i < cfg->row_count && rc == 0; i++) {
         if (matches_any(&cfg->rows[i], patterns, pattern_count)) rc = visit_row(cfg, &cfg->rows[i], visit, ctx);
@@ -62,7 +63,7 @@ static int reject(struct kw_config_error *err, const struct kw_config_row *row, 
 }
 
 static int reject_unknown(const struct kw_config *cfg, const struct kw_arg *name, struct kw_config_error *err) {
-    if (kw_config_reject_removed("CONFIG SET failed", name, err)) return KW_EUNKNOWN;
+    if (kw_config_removed_reject("CONFIG SET failed", name, err)) return KW_EUNKNOWN;
     const char *suggestion = kw_config_suggest(cfg, name->data, name->len);
     return kw_config_fail(err, KW_EUNKNOWN, "Unknown option or number of arguments for CONFIG SET - '%.*s'%s%s%s",
                           (int)(name->len < 128 ? name->len : 128), name->data, suggestion ? "; did you mean '" : "",
@@ -71,7 +72,7 @@ static int reject_unknown(const struct kw_config *cfg, const struct kw_arg *name
 
 /* A new value replaces a table, unless the table is keyed. */
 static struct kw_config_parser parser_for(const struct kw_config *cfg, const struct kw_config_row *row) {
-    const char *base = kw_config_is_keyed(row) ? kw_config_peek(cfg, row).text : NULL;
+    const char *base = kw_config_value_is_keyed(row) ? kw_config_peek(cfg, row).text : NULL;
     return (struct kw_config_parser){row, base, .validates = true};
 }
 
@@ -87,7 +88,7 @@ static int stage(struct kw_config *cfg, struct change *changes, size_t at, const
         if (changes[i].row == row) return reject(err, row, KW_EINVALID, "duplicate parameter");
     }
     struct kw_config_parser parser = parser_for(cfg, row);
-    int rc = kw_config_parse_text(&parser, *value);
+    int rc = kw_config_value_parse_text(&parser, *value);
     if (rc) return reject(err, row, rc, parser.why);
     bool changed = !kw_config_value_equal(parser.value, kw_config_peek(cfg, row));
     changes[at] = (struct change){row, parser.value, .changed = changed};
@@ -142,8 +143,8 @@ static int apply_all(struct kw_config *cfg, struct change *changes, size_t count
     return 0;
 }
 
-int kw_config_set_many(struct kw_config *cfg, const struct kw_arg *args, size_t arg_count,
-                       struct kw_config_error *err) {
+int kw_config_runtime_set_many(struct kw_config *cfg, const struct kw_arg *args, size_t arg_count,
+                               struct kw_config_error *err) {
     size_t count = arg_count / 2;
     if (count == 0 || arg_count % 2 != 0)
         return kw_config_fail(err, KW_EINVALID,
@@ -163,9 +164,9 @@ int kw_config_set_many(struct kw_config *cfg, const struct kw_arg *args, size_t 
     return rc;
 }
 
-int kw_config_set(struct kw_config *cfg, const char *name, const char *value, struct kw_config_error *err) {
+int kw_config_runtime_set(struct kw_config *cfg, const char *name, const char *value, struct kw_config_error *err) {
     struct kw_arg args[2] = {{name, strlen(name)}, {value, strlen(value)}};
-    return kw_config_set_many(cfg, args, 2, err);
+    return kw_config_runtime_set_many(cfg, args, 2, err);
 }
 
 /* ---- reloading the file ---- */
@@ -178,7 +179,7 @@ int kw_config_set(struct kw_config *cfg, const char *name, const char *value, st
 
 /* The changes found in the file, grouped by outcome. */
 struct reload {
-    struct kw_args args;                             /* pairs for kw_config_set_many */
+    struct kw_args args;                             /* pairs for kw_config_runtime_set_many */
     struct kw_str applied, need_restart, overridden; /* names, for the log */
 };
 
@@ -186,7 +187,7 @@ struct reload {
 static int read_file(const struct kw_config *cfg, struct kw_config **fresh, struct kw_config_error *err) {
     *fresh = kw_config_new(cfg->rows, cfg->row_count, NULL);
     (*fresh)->validates = true;
-    return kw_config_load_file(*fresh, cfg->path, err);
+    return kw_config_file_load(*fresh, cfg->path, err);
 }
 
 /* Makes `fresh` the baseline of the next reload, or frees it after an error. Returns `rc`. */
@@ -196,7 +197,7 @@ static int finish_reading(struct kw_config *cfg, struct kw_config *fresh, int rc
     return rc;
 }
 
-int kw_config_snapshot_file(struct kw_config *cfg, struct kw_config_error *err) {
+int kw_config_runtime_snapshot_file(struct kw_config *cfg, struct kw_config_error *err) {
     KW_ASSERT(cfg->path);
     struct stat info;
     /* A pipe, such as a shell's <(...), cannot be read twice. */
@@ -241,26 +242,26 @@ static void log_result(const struct kw_config *cfg, const struct reload *reload)
     }
 }
 
-void kw_config_reload(struct kw_config *cfg) {
+void kw_config_runtime_reload(struct kw_config *cfg) {
     struct kw_config *fresh;
     struct kw_config_error err;
     struct reload reload = {0};
     if (!cfg->file) return;
     int rc = read_file(cfg, &fresh, &err);
     if (rc == 0) collect_changes(cfg, fresh, &reload);
-    if (reload.args.argc) rc = kw_config_set_many(cfg, reload.args.argv, reload.args.argc, &err);
+    if (reload.args.argc) rc = kw_config_runtime_set_many(cfg, reload.args.argv, reload.args.argc, &err);
     if (finish_reading(cfg, fresh, rc)) {
         kw_log(KW_LOG_WARNING, "Cannot reload %s, so all settings are unchanged: %s", cfg->path, err.text);
     } else {
         log_result(cfg, &reload);
     }
-    kw_config_tokens_deinit(&reload.args);
+    kw_config_syntax_free_tokens(&reload.args);
     kw_str_deinit(&reload.applied);
     kw_str_deinit(&reload.need_restart);
     kw_str_deinit(&reload.overridden);
 }
 
-bool kw_config_is_repeatable(const struct kw_config *cfg) {
+bool kw_config_runtime_is_repeatable(const struct kw_config *cfg) {
     return !cfg->path || cfg->file;
 }
 
@@ -270,7 +271,7 @@ static const char *given_value(const struct kw_config *cfg, size_t index, char b
     return kw_config_value_format(&cfg->rows[index], kw_config_peek(cfg, &cfg->rows[index]), buf);
 }
 
-void kw_config_each_changed(const struct kw_config *cfg, kw_config_change_fn *visit, void *ctx) {
+void kw_config_runtime_each_changed(const struct kw_config *cfg, kw_config_change_fn *visit, void *ctx) {
     for (size_t i = 0; i < cfg->row_count; i++) {
         char numbers[2][KW_CONFIG_NUMBER_SIZE];
         const char *value = given_value(cfg, i, numbers[0]), *in_file = given_value(cfg->file, i, numbers[1]);
@@ -280,8 +281,8 @@ void kw_config_each_changed(const struct kw_config *cfg, kw_config_change_fn *vi
     }
 }
 
-int kw_config_restore(struct kw_config *cfg, const struct kw_arg *name, const struct kw_arg *value,
-                      const struct kw_arg *in_file, struct kw_config_error *err) {
+int kw_config_runtime_restore(struct kw_config *cfg, const struct kw_arg *name, const struct kw_arg *value,
+                              const struct kw_arg *in_file, struct kw_config_error *err) {
     const struct kw_config_row *row = kw_config_find(cfg, name->data, name->len);
     if (!row || !(row->flags & KW_CONFIG_MUTABLE)) return 0;
     char number[KW_CONFIG_NUMBER_SIZE];
@@ -289,7 +290,7 @@ int kw_config_restore(struct kw_config *cfg, const struct kw_arg *name, const st
     bool line_changed = line && in_file ? !kw_arg_equals(*in_file, line) : line || in_file;
     if (line_changed && !cfg->states[row - cfg->rows].overridden) return 0;
     struct kw_config_parser parser = parser_for(cfg, row);
-    int rc = kw_config_parse_text(&parser, *value);
+    int rc = kw_config_value_parse_text(&parser, *value);
     if (rc) return kw_config_fail(err, rc, "'%s': %s", row->name, parser.why);
     kw_config_replace(cfg, row, parser.value);
     cfg->states[row - cfg->rows].given = true;

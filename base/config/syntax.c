@@ -2,6 +2,7 @@
 #include <ctype.h>
 
 #include "base/alloc.h"
+#include "base/args.h"
 #include "base/config/internal.h"
 #include "base/error.h"
 
@@ -13,7 +14,7 @@ static bool needs_quotes(struct kw_arg token) {
     return token.len == 0;
 }
 
-void kw_config_append_token(struct kw_str *out, struct kw_arg token) {
+void kw_config_syntax_append_token(struct kw_str *out, struct kw_arg token) {
     static const char escaped[] = "\n\r\t\b\a\"\\", letters[] = "nrtba\"\\";
     if (!needs_quotes(token)) {
         kw_str_append(out, token.data, token.len);
@@ -32,20 +33,20 @@ void kw_config_append_token(struct kw_str *out, struct kw_arg token) {
     kw_str_append_text(out, "\"");
 }
 
-struct kw_arg kw_config_skip_indent(struct kw_arg line) {
+struct kw_arg kw_config_syntax_skip_indent(struct kw_arg line) {
     while (line.len > 0 && line.data[0] != '\0' && strchr(" \t\r", line.data[0]))
         line = (struct kw_arg){line.data + 1, line.len - 1};
     return line;
 }
 
-bool kw_config_tokens_split(struct kw_args *tokens, struct kw_arg line) {
+bool kw_config_syntax_split_tokens(struct kw_args *tokens, struct kw_arg line) {
     char *token = kw_malloc(line.len);
     bool balanced = true;
     for (const char *at = line.data, *end = at + line.len; balanced;) {
         while (at < end && isspace((unsigned char)*at)) at++;
         if (at == end) break;
         char *out = token;
-        balanced = kw_unquote(&at, end, 0, &out);
+        balanced = kw_arg_unquote(&at, end, 0, &out);
         kw_args_add(tokens, &(struct kw_arg){token, (size_t)(out - token)}, 1);
     }
     explicit_bzero(token, line.len);
@@ -53,12 +54,12 @@ bool kw_config_tokens_split(struct kw_args *tokens, struct kw_arg line) {
     return balanced;
 }
 
-void kw_config_tokens_deinit(struct kw_args *tokens) {
+void kw_config_syntax_free_tokens(struct kw_args *tokens) {
     for (size_t i = 0; i < tokens->argc; i++) explicit_bzero((char *)tokens->argv[i].data, tokens->argv[i].len);
     kw_args_deinit(tokens);
 }
 
-const char *kw_config_list_next(const char **cursor, size_t *len) {
+const char *kw_config_syntax_next_item(const char **cursor, size_t *len) {
     static const char separators[] = ", \t\n\r";
     const char *start = *cursor + strspn(*cursor, separators);
     *len = strcspn(start, separators);
@@ -66,14 +67,14 @@ const char *kw_config_list_next(const char **cursor, size_t *len) {
     return *len > 0 ? start : NULL;
 }
 
-int kw_config_table_each(const char *value, int (*entry)(void *ctx, const struct kw_arg *fields, size_t count),
-                         void *ctx) {
+int kw_config_syntax_each_entry(const char *value, int (*entry)(void *ctx, const struct kw_arg *fields, size_t count),
+                                void *ctx) {
     int rc = 0;
     for (struct kw_arg rest = kw_arg_of(value); rc == 0 && rest.len > 0;) {
         struct kw_args fields = {0};
-        bool balanced = kw_config_tokens_split(&fields, kw_arg_cut(&rest, '\n'));
+        bool balanced = kw_config_syntax_split_tokens(&fields, kw_arg_cut(&rest, '\n'));
         rc = balanced ? entry(ctx, fields.argv, fields.argc) : KW_EINVALID;
-        kw_config_tokens_deinit(&fields);
+        kw_config_syntax_free_tokens(&fields);
     }
     return rc;
 }
@@ -86,7 +87,7 @@ static const struct {
     {"m", 1000000}, {"mb", 1LL << 20}, {"g", 1000000000}, {"gb", 1LL << 30},
 };
 
-bool kw_config_parse_bytes(const char *text, size_t len, long long *value) {
+bool kw_config_syntax_parse_bytes(const char *text, size_t len, long long *value) {
     size_t digits = 0;
     long long sum = 0;
     for (; digits < len && isdigit((unsigned char)text[digits]); digits++) {
@@ -100,7 +101,7 @@ bool kw_config_parse_bytes(const char *text, size_t len, long long *value) {
     return false;
 }
 
-const char *kw_config_format_bytes(long long value, char buf[KW_CONFIG_NUMBER_SIZE]) {
+const char *kw_config_syntax_format_bytes(long long value, char buf[KW_CONFIG_NUMBER_SIZE]) {
     static const char *const suffixes[] = {"", "kb", "mb", "gb"};
     size_t power = 0;
     for (; power + 1 < KW_ARRAY_LEN(suffixes) && value > 0 && value % 1024 == 0; power++) value /= 1024;

@@ -9,20 +9,21 @@
 #include <stdlib.h>
 
 #include "base/alloc.h"
+#include "base/args.h"
 #include "base/config/internal.h"
 #include "base/duration.h"
 #include "base/error.h"
 #include "base/secret.h"
 
-bool kw_config_is_secret(const struct kw_config_row *row) {
+bool kw_config_value_is_secret(const struct kw_config_row *row) {
     return row->type == KW_CONFIG_SECRET || (row->flags & KW_CONFIG_MASKED);
 }
 
-bool kw_config_is_keyed(const struct kw_config_row *row) {
+bool kw_config_value_is_keyed(const struct kw_config_row *row) {
     return row->shape && row->shape[0] == 'e';
 }
 
-long long kw_config_max(const struct kw_config_row *row) {
+long long kw_config_value_max(const struct kw_config_row *row) {
     return row->min == 0 && row->max == 0 ? LLONG_MAX : row->max;
 }
 
@@ -65,10 +66,10 @@ static bool parse_int(const struct kw_config_row *row, const struct kw_arg *toke
 
 static int parse_number(struct kw_config_parser *p, const struct kw_arg *token) {
     const struct kw_config_row *row = p->row;
-    long long *number = &p->value.number, min = row->min, max = kw_config_max(row);
+    long long *number = &p->value.number, min = row->min, max = kw_config_value_max(row);
     bool octal = row->flags & KW_CONFIG_OCTAL;
     if (row->type == KW_CONFIG_BYTES) {
-        if (!kw_config_parse_bytes(token->data, token->len, number))
+        if (!kw_config_syntax_parse_bytes(token->data, token->len, number))
             return REJECT(p, KW_EINVALID, "argument must be a memory value (such as 100, 64kb, 1gb)");
     } else if (kw_duration_unit(row->unit) && !parse_int(row, token, number)) {
         int rc = kw_duration_parse(token->data, token->len, kw_duration_unit(row->unit), number);
@@ -98,20 +99,20 @@ static int find_name(const struct kw_config_row *row, struct kw_arg name) {
     return -1;
 }
 
-void kw_config_append_names(struct kw_str *out, const struct kw_config_row *row, const char *separator) {
+void kw_config_value_append_names(struct kw_str *out, const struct kw_config_row *row, const char *separator) {
     for (int i = 0; row->names[i]; i++) kw_str_printf(out, "%s%s", i ? separator : "", row->names[i]);
 }
 
 static int reject_name(struct kw_config_parser *p, const char *subject) {
     struct kw_str names = {0};
-    kw_config_append_names(&names, p->row, ", ");
+    kw_config_value_append_names(&names, p->row, ", ");
     int rc = REJECT(p, KW_EINVALID, "%s must be one of the following: %s", subject, names.data);
     kw_str_deinit(&names);
     return rc;
 }
 
 static int parse_scalar(struct kw_config_parser *p, const struct kw_arg *token) {
-    if (kw_config_is_secret(p->row) && kw_arg_equals(*token, KW_SECRET_REDACTED))
+    if (kw_config_value_is_secret(p->row) && kw_arg_equals(*token, KW_SECRET_REDACTED))
         return REJECT(p, KW_EINVALID, "%s is the placeholder that CONFIG GET shows for a secret: use the actual secret",
                       KW_SECRET_REDACTED);
     switch (p->row->type) {
@@ -134,7 +135,8 @@ static int parse_list(struct kw_config_parser *p, const struct kw_arg *tokens, s
     struct kw_str list = {0};
     int rc = 0;
     for (size_t i = 0, len; i < count; i++) {
-        for (const char *cursor = tokens[i].data, *item; rc == 0 && (item = kw_config_list_next(&cursor, &len));) {
+        for (const char *cursor = tokens[i].data, *item;
+             rc == 0 && (item = kw_config_syntax_next_item(&cursor, &len));) {
             kw_str_printf(&list, "%s%.*s", list.len ? " " : "", (int)len, item);
             rc = validate(p, list.data + list.len - len);
         }
@@ -155,7 +157,7 @@ static struct kw_arg key_of(struct kw_arg entry) {
     return (struct kw_arg){entry.data, i < entry.len ? i : entry.len};
 }
 
-struct kw_arg kw_config_table_find(const char *table, struct kw_arg entry) {
+struct kw_arg kw_config_value_find_entry(const char *table, struct kw_arg entry) {
     for (struct kw_arg rest = kw_arg_of(table ? table : ""); rest.len > 0;) {
         struct kw_arg line = kw_arg_cut(&rest, '\n');
         if (kw_arg_same(key_of(line), key_of(entry))) return line;
@@ -174,12 +176,12 @@ static int merge(struct kw_config_parser *p, struct kw_arg entry) {
     struct kw_str table = {0};
     size_t entries = 0;
     bool placed = false;
-    if (row->flags & KW_CONFIG_UNIQUE && kw_config_table_find(p->value.text, entry).data)
+    if (row->flags & KW_CONFIG_UNIQUE && kw_config_value_find_entry(p->value.text, entry).data)
         return REJECT(p, KW_EINVALID, "Duplicate %s found: it can be defined only once", row->name);
     for (struct kw_arg rest = kw_arg_of(p->value.text); rest.len > 0;) {
         struct kw_arg line = kw_arg_cut(&rest, '\n');
         bool replaces = kw_arg_same(key_of(line), key_of(entry));
-        bool precedes = kw_config_is_keyed(row) && find_name(row, key_of(entry)) < find_name(row, key_of(line));
+        bool precedes = kw_config_value_is_keyed(row) && find_name(row, key_of(entry)) < find_name(row, key_of(line));
         if (!placed && (replaces || precedes)) {
             append_line(&table, entry, &entries);
             placed = true;
@@ -202,17 +204,17 @@ static int append_field(struct kw_config_parser *p, char letter, struct kw_arg f
     case 'e':
         value = find_name(p->row, field);
         if (value < 0) return reject_name(p, quoted);
-        kw_config_append_token(entry, kw_arg_of(p->row->names[value]));
+        kw_config_syntax_append_token(entry, kw_arg_of(p->row->names[value]));
         return 0;
     case 'b':
-        if (kw_config_parse_bytes(field.data, field.len, &value)) break;
+        if (kw_config_syntax_parse_bytes(field.data, field.len, &value)) break;
         return REJECT(p, KW_EINVALID, "%s must be a memory value (such as 100, 64kb, 1gb)", quoted);
     case 'd':
     case 'i':
         if (kw_arg_int(&field, &value) && value >= 0) break;
         if (letter == 'd' && kw_duration_parse(field.data, field.len, KW_SECOND, &value) == 0) break;
         return REJECT(p, KW_EINVALID, "%s must be a non-negative integer", quoted);
-    default: kw_config_append_token(entry, field); return 0;
+    default: kw_config_syntax_append_token(entry, field); return 0;
     }
     kw_str_printf(entry, "%lld", value);
     return 0;
@@ -235,7 +237,7 @@ static int add_entry(struct kw_config_parser *p, const struct kw_arg *fields, si
 static int parse_table(struct kw_config_parser *p, const struct kw_arg *tokens, size_t count) {
     KW_ASSERT(p->row->type == KW_CONFIG_TABLE && count > 0);
     if (!p->value.text) p->value.text = kw_strdup(p->base ? p->base : "");
-    if (count == 1 && tokens[0].len == 0 && !kw_config_is_keyed(p->row)) {
+    if (count == 1 && tokens[0].len == 0 && !kw_config_value_is_keyed(p->row)) {
         explicit_bzero(p->value.text, strlen(p->value.text)); /* a lone "" clears the table */
         return 0;
     }
@@ -266,7 +268,7 @@ static int check_tokens(struct kw_config_parser *p, const struct kw_arg *tokens,
     return total <= len_max ? 0 : REJECT(p, KW_ELIMIT, "argument is longer than %zu bytes", len_max);
 }
 
-int kw_config_parse(struct kw_config_parser *p, const struct kw_arg *tokens, size_t count) {
+int kw_config_value_parse(struct kw_config_parser *p, const struct kw_arg *tokens, size_t count) {
     int rc = check_tokens(p, tokens, count, KW_CONFIG_VALUE_MAX);
     if (rc) return rc;
     if (p->row->type == KW_CONFIG_LIST) {
@@ -285,21 +287,22 @@ static int parse_table_text(struct kw_config_parser *p, struct kw_arg rest) {
     int rc = check_tokens(p, &rest, 1, KW_CONFIG_FILE_MAX);
     while (rc == 0 && rest.len > 0) {
         struct kw_args tokens = {0};
-        if (!kw_config_tokens_split(&tokens, kw_arg_cut(&rest, '\n'))) rc = REJECT(p, KW_EINVALID, "unbalanced quotes");
-        if (rc == 0 && tokens.argc > 0) rc = kw_config_parse(p, tokens.argv, tokens.argc);
-        kw_config_tokens_deinit(&tokens);
+        if (!kw_config_syntax_split_tokens(&tokens, kw_arg_cut(&rest, '\n')))
+            rc = REJECT(p, KW_EINVALID, "unbalanced quotes");
+        if (rc == 0 && tokens.argc > 0) rc = kw_config_value_parse(p, tokens.argv, tokens.argc);
+        kw_config_syntax_free_tokens(&tokens);
     }
     if (rc) kw_config_value_deinit(&p->value);
-    return rc || p->value.text ? rc : kw_config_parse(p, &(struct kw_arg){"", 0}, 1);
+    return rc || p->value.text ? rc : kw_config_value_parse(p, &(struct kw_arg){"", 0}, 1);
 }
 
-int kw_config_parse_text(struct kw_config_parser *p, struct kw_arg text) {
+int kw_config_value_parse_text(struct kw_config_parser *p, struct kw_arg text) {
     if (p->row->type == KW_CONFIG_TABLE) return parse_table_text(p, text);
     int rc = check_tokens(p, &text, 1, KW_CONFIG_VALUE_MAX);
     if (rc) return rc;
     struct kw_args copy = {0}; /* a command's arguments are not NUL-terminated */
     kw_args_add(&copy, &text, 1);
-    rc = kw_config_parse(p, copy.argv, 1);
-    kw_config_tokens_deinit(&copy);
+    rc = kw_config_value_parse(p, copy.argv, 1);
+    kw_config_syntax_free_tokens(&copy);
     return rc;
 }

@@ -1,4 +1,4 @@
-/* What both daemons do as a service: informational options, log setup, signals, the PID file, and notifying systemd. */
+/* What both daemons do as a service: informational options, log setup, signals and the PID file. */
 #include "base/daemon/daemon.h"
 
 #include <errno.h>
@@ -7,15 +7,12 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/socket.h>
 #include <sys/stat.h>
-#include <sys/un.h>
 #include <unistd.h>
 
 #include "base/file.h"
 #include "base/log.h"
-#include "base/systemd.h"
-#include "base/tls/certificates.h"
+#include "base/tls/tls.h"
 #include "base/version.h"
 
 enum { LOG_LINES_PER_S = 1000 };
@@ -25,7 +22,7 @@ bool kw_daemon_print_page(const char *option, const char *program, const char *u
         printf("%s %s\n", program, kw_version);
     } else if (strcmp(option, "--help") == 0 || strcmp(option, "-h") == 0) {
         fputs(usage, stdout);
-        kw_config_help(cfg, stdout);
+        kw_config_help_print(cfg, stdout);
     } else {
         return false;
     }
@@ -80,7 +77,7 @@ static void on_signal(uv_signal_t *handle, int signum) {
     struct kw_daemon_signals *signals = handle->data;
     if (signum == SIGHUP) {
         kw_log_reopen();
-        kw_config_reload(signals->cfg);
+        kw_config_runtime_reload(signals->cfg);
         kw_tls_reload();
     } else {
         signals->stop(signals->ctx, signum == SIGINT ? "SIGINT" : "SIGTERM");
@@ -101,7 +98,7 @@ void kw_daemon_signals_close(struct kw_daemon_signals *signals) {
     for (size_t i = 0; i < KW_ARRAY_LEN(signals->handles); i++) uv_close((uv_handle_t *)&signals->handles[i], NULL);
 }
 
-void kw_pidfile_write(const char *path) {
+void kw_daemon_write_pidfile(const char *path) {
     if (!path[0]) return;
     FILE *file = fopen(path, "we");
     int failure = file ? 0 : errno;
@@ -114,31 +111,7 @@ void kw_pidfile_write(const char *path) {
            path, strerror(failure));
 }
 
-void kw_pidfile_remove(const char *path) {
+void kw_daemon_remove_pidfile(const char *path) {
     char text[32];
     if (kw_file_read_text(AT_FDCWD, path, text, sizeof(text)) > 0 && strtol(text, NULL, 10) == getpid()) unlink(path);
-}
-
-/* ---- systemd ---- */
-
-/* A minimal sd_notify(3) that does not need libsystemd. Errors are ignored. */
-
-static _Atomic bool is_muted;
-
-void kw_systemd_mute(bool muted) {
-    is_muted = muted;
-}
-
-void kw_systemd_notify(const char *state) {
-    const char *path = is_muted ? NULL : getenv("NOTIFY_SOCKET");
-    struct sockaddr_un to = {.sun_family = AF_UNIX};
-    size_t len = path ? strlen(path) : 0;
-    if (len < 2 || len >= sizeof(to.sun_path) || (path[0] != '/' && path[0] != '@')) return;
-    memcpy(to.sun_path, path, len);
-    if (path[0] == '@') to.sun_path[0] = '\0'; /* an abstract address */
-    int fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
-    if (fd < 0) return;
-    socklen_t size = (socklen_t)(offsetof(struct sockaddr_un, sun_path) + len);
-    sendto(fd, state, strlen(state), MSG_NOSIGNAL, (struct sockaddr *)&to, size);
-    close(fd);
 }

@@ -41,6 +41,6 @@ void kw_daemon_signals_start(struct kw_daemon_signals *signals, uv_loop_t *loop)
 void kw_daemon_signals_close(struct kw_daemon_signals *signals);
 
 /* Writes the process ID to `path`, unless that is "". A failure is only logged. */
-void kw_pidfile_write(const char *path);
+void kw_daemon_write_pidfile(const char *path);
 /* Removes the file, unless it has the ID of another process that started while this one was exiting. */
-void kw_pidfile_remove(const char *path);
+void kw_daemon_remove_pidfile(const char *path);

@@ -14,7 +14,7 @@
 #include "base/alloc.h"
 #include "base/file.h"
 #include "base/log.h"
-#include "base/tls/certificates.h"
+#include "base/tls/tls.h"
 #include "base/version.h"
 
 enum { BUCKET_FIRST = 5, BUCKET_LAST = 23, US = 1000 * 1000 };
@@ -23,7 +23,7 @@ static bool ends_with(const char *name, size_t len, const char *end) {
     return len >= strlen(end) && strncmp(name + len - strlen(end), end, strlen(end)) == 0;
 }
 
-void kw_expose_family(struct kw_exposition *e, const char *name, enum kw_metric_type type, const char *help) {
+void kw_exposition_family(struct kw_exposition *e, const char *name, enum kw_metric_type type, const char *help) {
     static const char *const types[] = {[KW_COUNTER] = "counter", [KW_GAUGE] = "gauge", [KW_HISTOGRAM] = "histogram"};
     static const char *const units[] = {"seconds", "bytes"};
     size_t len = strlen(name);
@@ -36,7 +36,7 @@ void kw_expose_family(struct kw_exposition *e, const char *name, enum kw_metric_
     }
 }
 
-void kw_expose_label(struct kw_exposition *e, const char *name, const char *value) {
+void kw_exposition_label(struct kw_exposition *e, const char *name, const char *value) {
     kw_str_printf(&e->labels, "%s%s=\"", e->labels.len ? "," : "", name);
     for (const unsigned char *at = (const unsigned char *)value; *at; at++) {
         if (*at == '"' || *at == '\\') kw_str_append_text(&e->labels, "\\");
@@ -49,10 +49,10 @@ void kw_expose_label(struct kw_exposition *e, const char *name, const char *valu
     kw_str_append_text(&e->labels, "\"");
 }
 
-void kw_expose_label_number(struct kw_exposition *e, const char *name, uint64_t value) {
+void kw_exposition_label_number(struct kw_exposition *e, const char *name, uint64_t value) {
     char text[24];
     snprintf(text, sizeof(text), "%" PRIu64, value);
-    kw_expose_label(e, name, text);
+    kw_exposition_label(e, name, text);
 }
 
 static void put_name(struct kw_exposition *e, const char *suffix) {
@@ -76,17 +76,17 @@ static void put_bucket(struct kw_exposition *e, const char *bound, uint64_t coun
                   e->labels.len ? "," : "", bound, count);
 }
 
-void kw_expose_value(struct kw_exposition *e, uint64_t value) {
+void kw_exposition_value(struct kw_exposition *e, uint64_t value) {
     put_count(e, "", value);
     kw_str_clear(&e->labels);
 }
 
-void kw_expose_seconds(struct kw_exposition *e, uint64_t us) {
+void kw_exposition_seconds(struct kw_exposition *e, uint64_t us) {
     put_seconds(e, "", us);
     kw_str_clear(&e->labels);
 }
 
-void kw_expose_histogram(struct kw_exposition *e, const struct kw_histogram *histogram) {
+void kw_exposition_histogram(struct kw_exposition *e, const struct kw_histogram *histogram) {
     uint64_t count = 0;
     for (unsigned i = 0; i < KW_HISTOGRAM_BUCKETS; i++) {
         char bound[24];
@@ -101,30 +101,30 @@ void kw_expose_histogram(struct kw_exposition *e, const struct kw_histogram *his
     kw_str_clear(&e->labels);
 }
 
-void kw_expose_table(struct kw_exposition *e, const struct kw_metric *rows, size_t count) {
+void kw_exposition_table(struct kw_exposition *e, const struct kw_metric *rows, size_t count) {
     for (size_t i = 0; i < count; i++) {
-        kw_expose_family(e, rows[i].name, rows[i].type, rows[i].help);
-        kw_expose_value(e, rows[i].value);
+        kw_exposition_family(e, rows[i].name, rows[i].type, rows[i].help);
+        kw_exposition_value(e, rows[i].value);
     }
 }
 
-void kw_expose_end(struct kw_exposition *e) {
+void kw_exposition_end(struct kw_exposition *e) {
     if (e->open_metrics) kw_str_append_text(e->out, "# EOF\n");
     kw_str_deinit(&e->labels);
 }
 
-void kw_expose_reply(struct kw_str *out, int resp, void (*write)(void *ctx, struct kw_exposition *e), void *ctx) {
+void kw_exposition_reply(struct kw_str *out, int resp, void (*write)(void *ctx, struct kw_exposition *e), void *ctx) {
     struct kw_str text = {0};
     struct kw_exposition e = {.out = &text};
     write(ctx, &e);
-    kw_expose_end(&e);
+    kw_exposition_end(&e);
     kw_str_resp_verbatim(out, resp, text.data, text.len);
     kw_str_deinit(&text);
 }
 
 /* ---- process metrics, named as in the Prometheus client libraries ---- */
 
-uint64_t kw_resident_bytes(void) {
+uint64_t kw_exposition_resident_bytes(void) {
     long pages = 0;
     char text[128];
     (void)kw_file_read_text(AT_FDCWD, "/proc/self/statm", text, sizeof(text));
@@ -141,25 +141,25 @@ static void expose_tls(struct kw_exposition *e) {
         const uint64_t *handshakes;
         int64_t expires_s;
     } roles[] = {{"server", tls.accepted, tls.server_expires_s}, {"client", tls.opened, tls.client_expires_s}};
-    kw_expose_family(e, "keyway_tls_handshakes_total", KW_COUNTER,
-                     "TLS handshakes by outcome: full, resumed or failed.");
+    kw_exposition_family(e, "keyway_tls_handshakes_total", KW_COUNTER,
+                         "TLS handshakes by outcome: full, resumed or failed.");
     for (size_t i = 0; tls.enabled && i < KW_ARRAY_LEN(roles); i++) {
         for (size_t outcome = 0; outcome < KW_TLS_OUTCOMES; outcome++) {
-            kw_expose_label(e, "role", roles[i].name);
-            kw_expose_label(e, "outcome", outcomes[outcome]);
-            kw_expose_value(e, roles[i].handshakes[outcome]);
+            kw_exposition_label(e, "role", roles[i].name);
+            kw_exposition_label(e, "outcome", outcomes[outcome]);
+            kw_exposition_value(e, roles[i].handshakes[outcome]);
         }
     }
-    kw_expose_family(e, "keyway_tls_certificate_expiry_timestamp_seconds", KW_GAUGE,
-                     "Unix time at which this process's certificate expires.");
+    kw_exposition_family(e, "keyway_tls_certificate_expiry_timestamp_seconds", KW_GAUGE,
+                         "Unix time at which this process's certificate expires.");
     for (size_t i = 0; i < KW_ARRAY_LEN(roles); i++) {
         if (roles[i].expires_s <= 0) continue;
-        kw_expose_label(e, "role", roles[i].name);
-        kw_expose_value(e, (uint64_t)roles[i].expires_s);
+        kw_exposition_label(e, "role", roles[i].name);
+        kw_exposition_value(e, (uint64_t)roles[i].expires_s);
     }
 }
 
-void kw_expose_process(struct kw_exposition *e, const char *program, uint64_t started_s) {
+void kw_exposition_process(struct kw_exposition *e, const char *program, uint64_t started_s) {
     struct rusage usage = {0};
     struct timeval cpu;
     getrusage(RUSAGE_SELF, &usage);
@@ -167,18 +167,19 @@ void kw_expose_process(struct kw_exposition *e, const char *program, uint64_t st
     struct kw_log_counts log = kw_log_counts();
     const struct kw_metric rows[] = {
         {"process_start_time_seconds", KW_GAUGE, started_s, "Unix time at which the process started."},
-        {"process_resident_memory_bytes", KW_GAUGE, kw_resident_bytes(), "Resident memory size."},
+        {"process_resident_memory_bytes", KW_GAUGE, kw_exposition_resident_bytes(), "Resident memory size."},
         {"keyway_allocated_bytes", KW_GAUGE, kw_alloc_used_bytes(), "Heap memory in use."},
         {"keyway_log_warnings_total", KW_COUNTER, log.warnings, "Warnings logged."},
         {"keyway_log_dropped_lines_total", KW_COUNTER, log.dropped,
          "Log lines dropped by the rate limit or after a write error."},
     };
-    kw_expose_family(e, "keyway_build_info", KW_GAUGE, "Always 1. The labels identify the program and its version.");
-    kw_expose_label(e, "program", program);
-    kw_expose_label(e, "version", kw_version);
-    kw_expose_value(e, 1);
-    kw_expose_family(e, "process_cpu_seconds_total", KW_COUNTER, "User and system CPU time.");
-    kw_expose_seconds(e, (uint64_t)cpu.tv_sec * 1000000 + (uint64_t)cpu.tv_usec);
-    kw_expose_table(e, rows, KW_ARRAY_LEN(rows));
+    kw_exposition_family(e, "keyway_build_info", KW_GAUGE,
+                         "Always 1. The labels identify the program and its version.");
+    kw_exposition_label(e, "program", program);
+    kw_exposition_label(e, "version", kw_version);
+    kw_exposition_value(e, 1);
+    kw_exposition_family(e, "process_cpu_seconds_total", KW_COUNTER, "User and system CPU time.");
+    kw_exposition_seconds(e, (uint64_t)cpu.tv_sec * 1000000 + (uint64_t)cpu.tv_usec);
+    kw_exposition_table(e, rows, KW_ARRAY_LEN(rows));
     expose_tls(e);
 }

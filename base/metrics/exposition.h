@@ -25,29 +25,29 @@ struct kw_metric {
 };
 
 /* Begins a family. A counter's name must end in _total. `help` must have no backslash, double quote or newline. */
-void kw_expose_family(struct kw_exposition *e, const char *name, enum kw_metric_type type, const char *help);
+void kw_exposition_family(struct kw_exposition *e, const char *name, enum kw_metric_type type, const char *help);
 
 /* Adds a label to the next sample. Percent signs and bytes other than printable ASCII are encoded as %XX. */
-void kw_expose_label(struct kw_exposition *e, const char *name, const char *value);
-void kw_expose_label_number(struct kw_exposition *e, const char *name, uint64_t value);
+void kw_exposition_label(struct kw_exposition *e, const char *name, const char *value);
+void kw_exposition_label_number(struct kw_exposition *e, const char *name, uint64_t value);
 
-void kw_expose_value(struct kw_exposition *e, uint64_t value);
-void kw_expose_seconds(struct kw_exposition *e, uint64_t us);
+void kw_exposition_value(struct kw_exposition *e, uint64_t value);
+void kw_exposition_seconds(struct kw_exposition *e, uint64_t us);
 /* Writes a histogram in seconds, with buckets from 32 microseconds to 8 seconds. */
-void kw_expose_histogram(struct kw_exposition *e, const struct kw_histogram *histogram);
+void kw_exposition_histogram(struct kw_exposition *e, const struct kw_histogram *histogram);
 
-void kw_expose_table(struct kw_exposition *e, const struct kw_metric *rows, size_t count);
+void kw_exposition_table(struct kw_exposition *e, const struct kw_metric *rows, size_t count);
 
 /* Finishes the output and frees the memory that `e` owns. */
-void kw_expose_end(struct kw_exposition *e);
+void kw_exposition_end(struct kw_exposition *e);
 
 /* Appends the metrics that `write` produces as one string in RESP version `resp`. */
-void kw_expose_reply(struct kw_str *out, int resp, void (*write)(void *ctx, struct kw_exposition *e), void *ctx);
+void kw_exposition_reply(struct kw_str *out, int resp, void (*write)(void *ctx, struct kw_exposition *e), void *ctx);
 
 /* ---- process-level metrics: CPU, memory, logging and TLS. Thread-safe. ---- */
 
 /* Returns the resident set size, or 0 if /proc cannot be read. */
-uint64_t kw_resident_bytes(void);
+uint64_t kw_exposition_resident_bytes(void);
 
 /* Writes the metrics common to all Keyway processes. `started_s` is a Unix timestamp. */
-void kw_expose_process(struct kw_exposition *e, const char *program, uint64_t started_s);
+void kw_exposition_process(struct kw_exposition *e, const char *program, uint64_t started_s);

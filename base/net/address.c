@@ -45,7 +45,7 @@ bool kw_address_is_loopback(const struct sockaddr *addr) {
     return addr->sa_family == AF_INET6 && IN6_IS_ADDR_LOOPBACK(&v6->sin6_addr);
 }
 
-bool kw_host_is_loopback(const char *host) {
+bool kw_address_is_loopback_host(const char *host) {
     struct in_addr v4;
     if (inet_pton(AF_INET, host, &v4) == 1) return ntohl(v4.s_addr) >> 24 == IN_LOOPBACKNET;
     return strcmp(host, "::1") == 0;
@@ -69,7 +69,7 @@ static bool parse_network(struct kw_arg text, struct network *network) {
     return inet_pton(network->family, host, network->ip) == 1;
 }
 
-int kw_network_check(const char *text, char *why, size_t why_size) {
+int kw_address_check_network(const char *text, char *why, size_t why_size) {
     struct network network;
     if (parse_network(kw_arg_of(text), &network)) return 0;
     return kw_error_explain(KW_EINVALID, why, why_size,
@@ -85,7 +85,7 @@ static bool network_contains(const struct network *network, const union kw_addre
     return extra_bits == 0 || (ip[bytes] ^ network->ip[bytes]) >> (8 - extra_bits) == 0;
 }
 
-bool kw_networks_contain(const char *networks, const union kw_address *addr) {
+bool kw_address_networks_contain(const char *networks, const union kw_address *addr) {
     struct network network;
     for (struct kw_arg rest = kw_arg_of(networks); rest.len > 0;) {
         if (parse_network(kw_arg_cut(&rest, ' '), &network) && network_contains(&network, addr)) return true;

@@ -31,9 +31,9 @@ void kw_address_print(const struct sockaddr *addr, char *out, size_t len);
 /* Returns true for 127.0.0.0/8 and ::1. */
 bool kw_address_is_loopback(const struct sockaddr *addr);
 /* Returns true if `host` is a loopback address. Host names are not resolved. */
-bool kw_host_is_loopback(const char *host);
+bool kw_address_is_loopback_host(const char *host);
 
 /* Validates a network: an IP address, optionally followed by /bits. Returns 0, or KW_EINVALID with the reason. */
-int kw_network_check(const char *text, char *why, size_t why_size);
+int kw_address_check_network(const char *text, char *why, size_t why_size);
 /* Returns true if the address is in any of the space-separated networks. */
-bool kw_networks_contain(const char *networks, const union kw_address *addr);
+bool kw_address_networks_contain(const char *networks, const union kw_address *addr);

@@ -34,7 +34,7 @@ bool kw_bind_is_wildcard(const char *host, size_t len) {
 }
 
 bool kw_bind_next(const char **cursor, struct kw_bind_host *out) {
-    out->host = kw_config_list_next(cursor, &out->len);
+    out->host = kw_config_syntax_next_item(cursor, &out->len);
     if (!out->host) return false;
     out->optional = out->len > 1 && out->host[0] == '-';
     out->host += out->optional;

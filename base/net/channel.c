@@ -11,9 +11,10 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
+#include "base/args.h"
 #include "base/net/descriptors.h"
-#include "base/resp/command_writer.h"
-#include "base/resp/value_reader.h"
+#include "base/resp/command.h"
+#include "base/resp/resp.h"
 
 struct outgoing {
     STAILQ_ENTRY(outgoing) entry;
@@ -125,7 +126,7 @@ void kw_channel_command(struct kw_channel *channel, int fd, const char *format, 
 void kw_channel_record(struct kw_channel *channel, int fd, const char *type, const struct kw_args *record) {
     struct kw_str command = {0};
     kw_resp_command_start(&command, record->argc, "%s", type);
-    kw_resp_args(&command, record->argv, record->argc);
+    kw_resp_command_append_args(&command, record->argv, record->argc);
     kw_channel_send(channel, &command, fd);
     kw_str_deinit(&command);
 }

@@ -1,12 +1,13 @@
 /*
  * Messages between two processes, over a connected Unix stream socket. A message is a command in RESP, as
- * base/resp/command_writer.h builds it, and may carry one file descriptor. A channel belongs to one thread.
+ * base/resp/command.h builds it, and may carry one file descriptor. A channel belongs to one thread.
  */
 #pragma once
 
 #include <uv.h>
 
 #include "base/arg.h"
+#include "base/args.h"
 #include "base/str.h"
 
 struct kw_channel;

@@ -166,15 +166,15 @@ static bool is_stale(const struct sockaddr_un *address) {
     return refused;
 }
 
-int kw_unix_socket_check(const char *path, char *why, size_t why_size) {
+int kw_listening_check_unix(const char *path, char *why, size_t why_size) {
     size_t len_max = sizeof((struct sockaddr_un){0}.sun_path) - 1;
     if (strlen(path) <= len_max) return 0;
     return kw_error_explain(KW_EINVALID, why, why_size, "the 'unixsocket' path is longer than %zu bytes", len_max);
 }
 
-int kw_unix_socket_open(const char *path, unsigned mode, int backlog, char *why, size_t why_size) {
+int kw_listening_open_unix(const char *path, unsigned mode, int backlog, char *why, size_t why_size) {
     struct sockaddr_un address = {.sun_family = AF_UNIX};
-    if (kw_unix_socket_check(path, why, why_size)) return KW_EINVALID;
+    if (kw_listening_check_unix(path, why, why_size)) return KW_EINVALID;
     memcpy(address.sun_path, path, strlen(path));
     const struct sockaddr *any = (const struct sockaddr *)&address;
     if (find_inherited(any, sizeof(address)) == inherited.count && is_stale(&address)) unlink(path);
@@ -190,6 +190,6 @@ int kw_unix_socket_open(const char *path, unsigned mode, int backlog, char *why,
     return err;
 }
 
-void kw_unix_socket_remove(const char *path) {
+void kw_listening_remove_unix(const char *path) {
     if (!kw_listening_is_handed_over()) unlink(path);
 }

@@ -32,13 +32,13 @@ bool kw_listening_is_handed_over(void);
 /* ---- the file of a listening Unix socket ---- */
 
 /* Returns 0, or KW_EINVALID with the reason in `why` if `path` is too long for a socket. Does no I/O. */
-int kw_unix_socket_check(const char *path, char *why, size_t why_size);
+int kw_listening_check_unix(const char *path, char *why, size_t why_size);
 
 /*
  * Returns a non-blocking socket that listens at `path`, or KW_EINVALID or KW_EIO with the reason in `why`. A `mode` of
  * 0 leaves the permissions to the umask. It replaces a socket that a crashed process left behind, but no other file.
  */
-int kw_unix_socket_open(const char *path, unsigned mode, int backlog, char *why, size_t why_size);
+int kw_listening_open_unix(const char *path, unsigned mode, int backlog, char *why, size_t why_size);
 
 /* Removes the file, unless another process has taken the socket over. Call it before closing the socket. */
-void kw_unix_socket_remove(const char *path);
+void kw_listening_remove_unix(const char *path);

@@ -96,7 +96,8 @@ static enum kw_proxy_header_status parse_v2(struct kw_proxy_header *header, cons
     return KW_PROXY_HEADER_OK;
 }
 
-enum kw_proxy_header_status kw_proxy_header_parse(struct kw_proxy_header *header, const char *bytes, size_t len) {
+enum kw_proxy_header_status kw_proxy_protocol_parse_header(struct kw_proxy_header *header, const char *bytes,
+                                                           size_t len) {
     memset(header, 0, sizeof(*header));
     if (len == 0) return KW_PROXY_HEADER_INCOMPLETE;
     const struct kw_arg input = {bytes, len}; /* it may have only a part of the signature so far */
@@ -153,7 +154,7 @@ static int peek(struct connection *connection, struct kw_proxy_header *header) {
     if (len < 0 && (errno == EAGAIN || errno == EINTR)) return KW_PROXY_HEADER_INCOMPLETE;
     if (len <= 0) return -1;
     connection->has_input = true;
-    enum kw_proxy_header_status status = kw_proxy_header_parse(header, bytes, (size_t)len);
+    enum kw_proxy_header_status status = kw_proxy_protocol_parse_header(header, bytes, (size_t)len);
     if (status != KW_PROXY_HEADER_OK) return (int)status;
     return recv(connection->fd, bytes, header->len, MSG_DONTWAIT) == (ssize_t)header->len ? KW_PROXY_HEADER_OK : -1;
 }
@@ -241,7 +242,7 @@ void kw_proxy_protocol_accept(struct kw_proxy_protocol *reader, int fd, unsigned
         close(fd); /* already reset, so there is no telling whether its input starts with a header */
         return;
     }
-    if (!enabled || !kw_networks_contain(*options->trusted, &connection.peer)) {
+    if (!enabled || !kw_address_networks_contain(*options->trusted, &connection.peer)) {
         options->on_ready(options->ctx, fd, tag, NULL);
         return;
     }

@@ -32,7 +32,8 @@ enum kw_proxy_header_status {
 };
 
 /* Parses the first bytes of a connection. `header` is valid only for KW_PROXY_HEADER_OK. */
-enum kw_proxy_header_status kw_proxy_header_parse(struct kw_proxy_header *header, const char *bytes, size_t len);
+enum kw_proxy_header_status kw_proxy_protocol_parse_header(struct kw_proxy_header *header, const char *bytes,
+                                                           size_t len);
 
 /* What a port expects from trusted peers. */
 enum kw_proxy_protocol_mode { KW_PROXY_PROTOCOL_OFF, KW_PROXY_PROTOCOL_OPTIONAL, KW_PROXY_PROTOCOL_REQUIRED };
@@ -44,7 +45,7 @@ typedef void kw_proxy_protocol_fn(void *ctx, int fd, unsigned tag, const struct 
 struct kw_proxy_protocol_options {
     /* Borrowed settings, which are read again for each connection. */
     const int *mode;      /* enum kw_proxy_protocol_mode */
-    char *const *trusted; /* networks, separated by spaces; see kw_network_check() */
+    char *const *trusted; /* networks, separated by spaces; see kw_address_check_network() */
 
     const char *directive; /* the name of `mode`, for the log */
     kw_proxy_protocol_fn *on_ready;

@@ -175,7 +175,7 @@ int kw_stream_open(struct kw_stream *stream, int fd) {
 
 int kw_stream_open_to(struct kw_stream *stream, int fd, enum kw_tls_peer peer, const char *host) {
     int err = kw_stream_open(stream, fd);
-    if (!err && kw_tls_enabled_for(peer)) err = kw_stream_secure(stream, KW_TLS_CLIENT, host);
+    if (!err && kw_tls_enabled_for(peer)) err = kw_stream_tls_start(stream, KW_TLS_CLIENT, host);
     if (!err) kw_stream_read(stream, true);
     return err;
 }

@@ -7,9 +7,9 @@
 #include <sys/socket.h>
 #include <uv.h>
 
-#include "base/buffer.h"
 #include "base/net/address.h"
-#include "base/tls/certificates.h"
+#include "base/outq.h"
+#include "base/tls/tls.h"
 
 struct kw_stream;
 
@@ -45,21 +45,21 @@ int kw_stream_open(struct kw_stream *stream, int fd);
  * Enables TLS. Call it before reading starts, which drives the handshake; writes are buffered until that completes.
  * `host` is the dialed host, or NULL for a server. Returns 0 or UV_ENOMEM. `on_end` reports TLS failures as UV_EPROTO.
  */
-int kw_stream_secure(struct kw_stream *stream, enum kw_tls_role role, const char *host);
+int kw_stream_tls_start(struct kw_stream *stream, enum kw_tls_role role, const char *host);
 /* Names the client behind a load balancer in the log message about a failed handshake. Ignored without TLS. */
-void kw_stream_set_tls_peer(struct kw_stream *stream, const union kw_address *peer);
-bool kw_stream_in_handshake(const struct kw_stream *stream);
+void kw_stream_tls_set_peer(struct kw_stream *stream, const union kw_address *peer);
+bool kw_stream_tls_in_handshake(const struct kw_stream *stream);
 /* Returns true if TLS failed because of something that the peer sent, as opposed to a closed connection. */
 bool kw_stream_tls_rejected(const struct kw_stream *stream);
 
 /* Appends the common name of the peer's verified certificate, as UTF-8. Returns false unless there is exactly one. */
-bool kw_stream_peer_name(const struct kw_stream *stream, struct kw_str *out);
+bool kw_stream_tls_peer_name(const struct kw_stream *stream, struct kw_str *out);
 
 /* Opens a dialed socket, enables TLS if it is configured for this kind of peer, and starts reading. */
 int kw_stream_open_to(struct kw_stream *stream, int fd, enum kw_tls_peer peer, const char *host);
 
 /* Describes a stream error, with the TLS reason if there is one. Valid for the current loop iteration. */
-const char *kw_stream_strerror(const struct kw_stream *stream, int err);
+const char *kw_stream_tls_strerror(const struct kw_stream *stream, int err);
 
 /* Returns true if the peer has closed its sending side or reset, even if input is unread. Makes a system call. */
 bool kw_stream_at_eof(const struct kw_stream *stream);
@@ -93,7 +93,7 @@ struct sockaddr_storage kw_stream_local(const struct kw_stream *stream);
 struct sockaddr_storage kw_stream_peer(const struct kw_stream *stream);
 
 /* Sends TLS close_notify, as kw_stream_close would. */
-void kw_stream_notify_close(struct kw_stream *stream);
+void kw_stream_tls_notify_close(struct kw_stream *stream);
 
 /* Closes the stream and discards unsent output. Only `on_closed` runs afterward. */
 void kw_stream_close(struct kw_stream *stream);

@@ -153,7 +153,7 @@ bool kw_stream_tls_rejected(const struct kw_stream *stream) {
     return stream->tls && stream->tls->read_status == UV_EPROTO && !stream->tls->handshake_cut_off;
 }
 
-const char *kw_stream_strerror(const struct kw_stream *stream, int err) {
+const char *kw_stream_tls_strerror(const struct kw_stream *stream, int err) {
     return stream->tls && stream->tls->why.len ? stream->tls->why.data : uv_strerror(err);
 }
 
@@ -349,7 +349,7 @@ bool kw_stream_tls_at_eof(struct kw_stream_tls *tls) {
 
 /* ---- setup and teardown ---- */
 
-int kw_stream_secure(struct kw_stream *stream, enum kw_tls_role role, const char *host) {
+int kw_stream_tls_start(struct kw_stream *stream, enum kw_tls_role role, const char *host) {
     static uv_once_t once = UV_ONCE_INIT;
     uint64_t timeout_ms;
     KW_ASSERT(!stream->tls);
@@ -376,15 +376,15 @@ int kw_stream_secure(struct kw_stream *stream, enum kw_tls_role role, const char
     return 0;
 }
 
-void kw_stream_set_tls_peer(struct kw_stream *stream, const union kw_address *peer) {
+void kw_stream_tls_set_peer(struct kw_stream *stream, const union kw_address *peer) {
     if (stream->tls) stream->tls->peer = *peer;
 }
 
-bool kw_stream_in_handshake(const struct kw_stream *stream) {
+bool kw_stream_tls_in_handshake(const struct kw_stream *stream) {
     return stream->tls && !stream->tls->secured;
 }
 
-bool kw_stream_peer_name(const struct kw_stream *stream, struct kw_str *out) {
+bool kw_stream_tls_peer_name(const struct kw_stream *stream, struct kw_str *out) {
     const X509 *cert = stream->tls ? SSL_get0_peer_certificate(stream->tls->ssl) : NULL;
     if (!cert || SSL_get_verify_result(stream->tls->ssl) != X509_V_OK) return false;
     const X509_NAME *subject = X509_get_subject_name(cert);
@@ -399,7 +399,7 @@ bool kw_stream_peer_name(const struct kw_stream *stream, struct kw_str *out) {
     return valid;
 }
 
-void kw_stream_notify_close(struct kw_stream *stream) {
+void kw_stream_tls_notify_close(struct kw_stream *stream) {
     struct kw_stream_tls *tls = stream->tls;
     if (!tls || !tls->secured || tls->read_status == UV_EPROTO || SSL_get_shutdown(tls->ssl) & SSL_SENT_SHUTDOWN)
         return;
@@ -419,7 +419,7 @@ void kw_stream_tls_close(struct kw_stream_tls *tls) {
         leave_line(tls);
         call_next();
     }
-    kw_stream_notify_close(tls->stream);
+    kw_stream_tls_notify_close(tls->stream);
     tls->reading = false;
     tls->stream->tls = NULL;
     uv_close((uv_handle_t *)&tls->timer, on_closed);

@@ -25,7 +25,7 @@ struct relay {
     struct side library, peer;
     struct kw_pool *pool; /* owned */
     char *host;           /* owned */
-    kw_relay_failed_fn *failed;
+    kw_tls_relay_failed_fn *failed;
     unsigned open; /* streams not yet closed */
     char buffer[READ_SIZE];
 };
@@ -45,7 +45,7 @@ static void forward(struct side *to) {
     if (kw_stream_flush(&to->stream, &to->out, relay->pool)) kw_outq_clear(&to->out, relay->pool);
     if (!to->other->eof) {
         kw_stream_read(&to->other->stream, to->out.bytes < READ_SIZE);
-    } else if (!to->stream.writing || to->eof || kw_stream_in_handshake(&to->stream)) {
+    } else if (!to->stream.writing || to->eof || kw_stream_tls_in_handshake(&to->stream)) {
         relay_close(relay);
     }
 }
@@ -67,7 +67,7 @@ static void on_read(struct kw_stream *stream, size_t len) {
 static void on_end(struct kw_stream *stream, int err) {
     struct side *side = side_of(stream);
     struct relay *relay = side->relay;
-    if (err == UV_EPROTO && relay->failed) relay->failed(relay->host, kw_stream_strerror(stream, err));
+    if (err == UV_EPROTO && relay->failed) relay->failed(relay->host, kw_stream_tls_strerror(stream, err));
     side->eof = true;
     forward(side->other);
 }
@@ -102,7 +102,8 @@ static int substitute_socket(struct relay *relay, int fd) {
     return err;
 }
 
-int kw_relay_start(uv_loop_t *loop, int fd, enum kw_tls_role role, const char *host, kw_relay_failed_fn *failed) {
+int kw_tls_relay_start(uv_loop_t *loop, int fd, enum kw_tls_role role, const char *host,
+                       kw_tls_relay_failed_fn *failed) {
     struct relay *relay = kw_calloc(1, sizeof(*relay));
     relay->library = (struct side){.relay = relay, .other = &relay->peer};
     relay->peer = (struct side){.relay = relay, .other = &relay->library};
@@ -113,7 +114,7 @@ int kw_relay_start(uv_loop_t *loop, int fd, enum kw_tls_role role, const char *h
     kw_stream_init(&relay->library.stream, loop, &stream_ops);
     kw_stream_init(&relay->peer.stream, loop, &stream_ops);
     int err = substitute_socket(relay, fd);
-    if (!err) err = kw_stream_secure(&relay->peer.stream, role, host);
+    if (!err) err = kw_stream_tls_start(&relay->peer.stream, role, host);
     if (err) {
         relay_close(relay);
         return err;

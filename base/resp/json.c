@@ -5,7 +5,7 @@
  */
 #include "base/resp/json.h"
 
-#include "base/resp/value_reader.h"
+#include "base/resp/resp.h"
 
 enum { DEPTH_MAX = 16 };
 
@@ -61,7 +61,7 @@ static bool append_value(struct kw_str *out, struct kw_resp_cursor *cursor, unsi
     return true;
 }
 
-void kw_json_append_resp(struct kw_str *out, const char *resp, size_t len) {
+void kw_resp_json_append(struct kw_str *out, const char *resp, size_t len) {
     size_t start = out->len;
     if (len > 0 && append_value(out, &(struct kw_resp_cursor){resp, resp + len}, 0)) return;
     out->len = start;

@@ -7,4 +7,4 @@
  * Appends one untrusted RESP3 value as JSON: maps become objects, and arrays and sets become arrays. Appends only null
  * if the input is empty, contains an error, is malformed, or is nested too deeply.
  */
-void kw_json_append_resp(struct kw_str *out, const char *resp, size_t len);
+void kw_resp_json_append(struct kw_str *out, const char *resp, size_t len);

@@ -13,7 +13,7 @@ enum { STATE_TYPE, STATE_NUMBER, STATE_NUMBER_LF, STATE_LINE, STATE_SKIP, STATE_
 static const uint64_t PENDING_MAX = 1ULL << 40;
 static const int64_t NUMBER_MAX = 1LL << 32;
 
-void kw_reply_scan_unwrap(struct kw_reply_scan *scan) {
+void kw_reply_scanner_unwrap(struct kw_reply_scanner *scan) {
     scan->state = STATE_UNWRAP;
 }
 
@@ -55,7 +55,7 @@ static bool has_payload(char type) {
 }
 
 /* Applies a complete header line. Returns false if it declares too many elements. */
-static bool header_done(struct kw_reply_scan *scan) {
+static bool header_done(struct kw_reply_scanner *scan) {
     int64_t n = scan->negative ? -1 : scan->number;
     scan->state = STATE_TYPE;
     if (has_payload(scan->type) && n >= 0) {
@@ -68,7 +68,7 @@ static bool header_done(struct kw_reply_scan *scan) {
     return scan->pending <= PENDING_MAX;
 }
 
-static bool step_number(struct kw_reply_scan *scan, char c) {
+static bool step_number(struct kw_reply_scanner *scan, char c) {
     if (c == '\r') {
         scan->state = STATE_NUMBER_LF;
         return scan->digits > 0;
@@ -83,7 +83,7 @@ static bool step_number(struct kw_reply_scan *scan, char c) {
     return true;
 }
 
-static bool step_type(struct kw_reply_scan *scan, char c) {
+static bool step_type(struct kw_reply_scanner *scan, char c) {
     int next = state_for_type(c);
     if (next < 0) return false;
     if (scan->pending == 0) {
@@ -122,7 +122,7 @@ static KW_INLINE bool skip_scalar(const char **at, const char *end) {
  * registers. Leaves an incomplete, uncommon or invalid element to the state machine. Returns the bytes skipped. The
  * reply is complete if that is nonzero and scan->pending is 0.
  */
-static size_t skip_elements_fast(struct kw_reply_scan *scan, const char *buf, size_t len) {
+static size_t skip_elements_fast(struct kw_reply_scanner *scan, const char *buf, size_t len) {
     const char *at = buf, *end = buf + len;
     uint64_t pending = scan->pending;
     if (pending == 0) {
@@ -147,7 +147,7 @@ static size_t skip_elements_fast(struct kw_reply_scan *scan, const char *buf, si
     return (size_t)(at - buf);
 }
 
-static KW_NOINLINE enum kw_reply_result scan_in_steps(struct kw_reply_scan *scan, const char *buf, size_t len,
+static KW_NOINLINE enum kw_reply_result scan_in_steps(struct kw_reply_scanner *scan, const char *buf, size_t len,
                                                       size_t *used) {
     size_t i = 0;
     while (i < len) {
@@ -191,7 +191,8 @@ static KW_NOINLINE enum kw_reply_result scan_in_steps(struct kw_reply_scan *scan
     return i > 0 && scan->pending == 0 ? KW_REPLY_DONE : KW_REPLY_MORE;
 }
 
-KW_INLINE enum kw_reply_result kw_reply_scan(struct kw_reply_scan *scan, const char *buf, size_t len, size_t *used) {
+KW_INLINE enum kw_reply_result kw_reply_scanner_feed(struct kw_reply_scanner *scan, const char *buf, size_t len,
+                                                     size_t *used) {
     const char *at = buf;
     if (KW_LIKELY(scan->state == STATE_TYPE && scan->pending == 0 && len > 0 && skip_scalar(&at, buf + len))) {
         scan->first = buf[0];

@@ -13,7 +13,7 @@ enum kw_reply_result {
 };
 
 /* The scanner's state. All zeros at the start of a reply, and again after each KW_REPLY_DONE. */
-struct kw_reply_scan {
+struct kw_reply_scanner {
     uint64_t pending; /* remaining elements, including the current one */
     uint64_t skip;    /* remaining payload bytes, including CRLF */
     int64_t number;   /* value of the current header line */
@@ -25,7 +25,7 @@ struct kw_reply_scan {
     bool unwraps; /* reading the header of an unwrapped array */
 };
 
-enum kw_reply_result kw_reply_scan(struct kw_reply_scan *scan, const char *buf, size_t len, size_t *used);
+enum kw_reply_result kw_reply_scanner_feed(struct kw_reply_scanner *scan, const char *buf, size_t len, size_t *used);
 
 /* If the next reply is an array, treats its header and each element as separate replies. Call it while idle. */
-void kw_reply_scan_unwrap(struct kw_reply_scan *scan);
+void kw_reply_scanner_unwrap(struct kw_reply_scanner *scan);

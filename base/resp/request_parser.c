@@ -10,8 +10,8 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/dialect.h"
 #include "base/resp/header.h"
-#include "base/server_dialect.h"
 
 enum { STATE_START, STATE_LEN, STATE_HEADER, STATE_PAYLOAD, STATE_BIG, STATE_INLINE };
 enum {
@@ -20,17 +20,17 @@ enum {
     ARGS_INITIAL = 16,
 };
 
-void kw_request_parse_init(struct kw_request_parse *p) {
-    *p = (struct kw_request_parse){0};
+void kw_request_parser_init(struct kw_request_parser *p) {
+    *p = (struct kw_request_parser){0};
 }
 
-void kw_request_parse_deinit(struct kw_request_parse *p) {
+void kw_request_parser_deinit(struct kw_request_parser *p) {
     kw_free(p->args);
     kw_free(p->unquoted);
-    *p = (struct kw_request_parse){0};
+    *p = (struct kw_request_parser){0};
 }
 
-KW_INLINE void kw_request_parse_reset(struct kw_request_parse *p) {
+KW_INLINE void kw_request_parser_reset(struct kw_request_parser *p) {
     if (KW_UNLIKELY(p->unquoted != NULL)) {
         kw_free(p->unquoted);
         p->unquoted = NULL;
@@ -50,7 +50,7 @@ KW_INLINE void kw_request_parse_reset(struct kw_request_parse *p) {
     p->frame_len = 0;
 }
 
-static enum kw_request_result fail(struct kw_request_parse *p, const char *text) {
+static enum kw_request_result fail(struct kw_request_parser *p, const char *text) {
     snprintf(p->error, sizeof(p->error), "%s", text);
     return KW_REQUEST_ERROR;
 }
@@ -65,7 +65,7 @@ static bool is_bad_line_end(const struct kw_request_limits *limits, const char *
 
 static const char invalid_crlf[] = "invalid CRLF in request";
 
-static KW_NOINLINE bool args_grow(struct kw_request_parse *p, uint32_t count) {
+static KW_NOINLINE bool args_grow(struct kw_request_parser *p, uint32_t count) {
     uint32_t cap = p->args_cap ? p->args_cap : ARGS_INITIAL;
     while (cap < count) cap *= 2;
     struct kw_request_arg *grown = kw_realloc_try(p->args, cap * sizeof(*grown));
@@ -75,21 +75,21 @@ static KW_NOINLINE bool args_grow(struct kw_request_parse *p, uint32_t count) {
     return true;
 }
 
-static bool args_push(struct kw_request_parse *p, size_t off, size_t len, bool big) {
+static bool args_push(struct kw_request_parser *p, size_t off, size_t len, bool big) {
     if (p->argc_seen == p->args_cap && !args_grow(p, p->argc_seen + 1)) return false;
     p->args[p->argc_seen++] = (struct kw_request_arg){.off = off, .len = len, .big = big};
     return true;
 }
 
 /* Returns the offset of the CR that ends the line at p->pos, or SIZE_MAX if it or the next byte has not arrived. */
-static size_t find_line(struct kw_request_parse *p, const char *buf, size_t len) {
+static size_t find_line(struct kw_request_parser *p, const char *buf, size_t len) {
     size_t from = p->scanned > p->pos ? p->scanned : p->pos;
     const char *cr = memchr(buf + from, '\r', len - from);
     p->scanned = cr ? (size_t)(cr - buf) : len;
     return p->scanned + 2 > len ? SIZE_MAX : p->scanned;
 }
 
-static enum kw_request_result step_len(struct kw_request_parse *p, const struct kw_request_limits *limits,
+static enum kw_request_result step_len(struct kw_request_parser *p, const struct kw_request_limits *limits,
                                        const char *buf, size_t len) {
     size_t cr = find_line(p, buf, len);
     if (cr == SIZE_MAX) return len > LINE_LIMIT ? fail(p, "too big mbulk count string") : KW_REQUEST_MORE;
@@ -108,7 +108,7 @@ static enum kw_request_result step_len(struct kw_request_parse *p, const struct 
     return KW_REQUEST_COMPLETE;
 }
 
-static enum kw_request_result step_header(struct kw_request_parse *p, const struct kw_request_limits *limits,
+static enum kw_request_result step_header(struct kw_request_parser *p, const struct kw_request_limits *limits,
                                           const char *buf, size_t len) {
     if (p->pos >= len) return KW_REQUEST_MORE;
     size_t cr = find_line(p, buf, len);
@@ -135,7 +135,7 @@ static enum kw_request_result step_header(struct kw_request_parse *p, const stru
     return KW_REQUEST_COMPLETE;
 }
 
-static enum kw_request_result step_payload(struct kw_request_parse *p, const struct kw_request_limits *limits,
+static enum kw_request_result step_payload(struct kw_request_parser *p, const struct kw_request_limits *limits,
                                            const char *buf, size_t len) {
     size_t want = p->pos + (p->state == STATE_BIG ? 0 : (size_t)p->bulk_len) + 2;
     if (want > len) {
@@ -149,7 +149,7 @@ static enum kw_request_result step_payload(struct kw_request_parse *p, const str
     return KW_REQUEST_COMPLETE;
 }
 
-static enum kw_request_result split_inline(struct kw_request_parse *p, const char *line, size_t len,
+static enum kw_request_result split_inline(struct kw_request_parser *p, const char *line, size_t len,
                                            bool adjacent_quotes) {
     kw_free(p->unquoted);
     char *out = p->unquoted = kw_malloc_try(len + 1);
@@ -159,14 +159,14 @@ static enum kw_request_result split_inline(struct kw_request_parse *p, const cha
         while (at < end && isspace((unsigned char)*at)) at++;
         if (at == end || *at == '\0') break;
         char *start = out;
-        if (!kw_unquote(&at, end, flags, &out)) return fail(p, "unbalanced quotes in request");
+        if (!kw_arg_unquote(&at, end, flags, &out)) return fail(p, "unbalanced quotes in request");
         if (!args_push(p, (size_t)(start - p->unquoted), (size_t)(out - start), false)) return KW_REQUEST_NOMEM;
     }
     p->argc = p->argc_seen;
     return p->argc == 0 ? KW_REQUEST_EMPTY : KW_REQUEST_COMPLETE;
 }
 
-static enum kw_request_result step_inline(struct kw_request_parse *p, const struct kw_request_limits *limits,
+static enum kw_request_result step_inline(struct kw_request_parser *p, const struct kw_request_limits *limits,
                                           const char *buf, size_t len) {
     const char *lf = memchr(buf + p->scanned, '\n', len - p->scanned);
     if (!lf) {
@@ -184,7 +184,7 @@ static enum kw_request_result step_inline(struct kw_request_parse *p, const stru
  * Fast path: parses a complete, ordinary request in one pass. Otherwise returns KW_REQUEST_MORE with the parser's state
  * unchanged, and the state machine starts from the first byte.
  */
-static KW_INLINE enum kw_request_result parse_fast(struct kw_request_parse *p, const struct kw_request_limits *limits,
+static KW_INLINE enum kw_request_result parse_fast(struct kw_request_parser *p, const struct kw_request_limits *limits,
                                                    const char *buf, size_t len) {
     enum { ARG_BYTES_MIN = 6 };
     const char *at = buf, *end = buf + len;
@@ -213,8 +213,8 @@ static KW_INLINE enum kw_request_result parse_fast(struct kw_request_parse *p, c
     return KW_REQUEST_COMPLETE;
 }
 
-static KW_NOINLINE enum kw_request_result parse_slow(struct kw_request_parse *p, const struct kw_request_limits *limits,
-                                                     const char *buf, size_t len) {
+static KW_NOINLINE enum kw_request_result
+parse_slow(struct kw_request_parser *p, const struct kw_request_limits *limits, const char *buf, size_t len) {
     p->need = 1; /* only a payload has a known length */
     if (p->state == STATE_START) {
         if (len == 0) return KW_REQUEST_MORE;
@@ -239,8 +239,9 @@ static KW_NOINLINE enum kw_request_result parse_slow(struct kw_request_parse *p,
     }
 }
 
-KW_INLINE enum kw_request_result kw_request_parse(struct kw_request_parse *p, const struct kw_request_limits *limits,
-                                                  const char *buf, size_t len) {
+KW_INLINE enum kw_request_result kw_request_parser_feed(struct kw_request_parser *p,
+                                                        const struct kw_request_limits *limits, const char *buf,
+                                                        size_t len) {
     enum kw_request_result result =
         KW_LIKELY(p->state == STATE_START && len > 0) ? parse_fast(p, limits, buf, len) : KW_REQUEST_MORE;
     return KW_LIKELY(result != KW_REQUEST_MORE) ? result : parse_slow(p, limits, buf, len);
@@ -253,13 +254,13 @@ const struct kw_request_limits kw_request_unlimited = {
     .big_min = SIZE_MAX,
 };
 
-bool kw_request_peek_arg(const char *frame, size_t len, unsigned nth, struct kw_arg *out) {
+bool kw_request_parser_peek_arg(const char *frame, size_t len, unsigned nth, struct kw_arg *out) {
     const char *end = frame + len, *lf = memchr(frame, '\n', len);
     for (unsigned i = 0; lf; i++) {
         const char *size = lf + 1;
         lf = size < end && *size == '$' ? memchr(size, '\n', (size_t)(end - size)) : NULL;
         if (!lf) return false;
-        *out = (struct kw_arg){lf + 1, kw_digits(size + 1, lf)};
+        *out = (struct kw_arg){lf + 1, kw_arg_digits(size + 1, lf)};
         if ((size_t)(end - out->data) < out->len) return false;
         if (i == nth) return true;
         lf = memchr(out->data + out->len, '\n', (size_t)(end - out->data) - out->len);
@@ -267,16 +268,17 @@ bool kw_request_peek_arg(const char *frame, size_t len, unsigned nth, struct kw_
     return false;
 }
 
-size_t kw_request_next_argv(struct kw_arg *rest, struct kw_arg **argv) {
-    struct kw_request_parse parse = {0};
+size_t kw_request_parser_next_argv(struct kw_arg *rest, struct kw_arg **argv) {
+    struct kw_request_parser parse = {0};
     size_t count = 0;
-    if (rest->len && kw_request_parse(&parse, &kw_request_unlimited, rest->data, rest->len) == KW_REQUEST_COMPLETE) {
+    if (rest->len &&
+        kw_request_parser_feed(&parse, &kw_request_unlimited, rest->data, rest->len) == KW_REQUEST_COMPLETE) {
         *argv = kw_realloc(*argv, parse.argc * sizeof(**argv));
         for (; count < parse.argc; count++) {
             (*argv)[count] = (struct kw_arg){rest->data + parse.args[count].off, parse.args[count].len};
         }
         *rest = (struct kw_arg){rest->data + parse.frame_len, rest->len - parse.frame_len};
     }
-    kw_request_parse_deinit(&parse);
+    kw_request_parser_deinit(&parse);
     return count;
 }

@@ -24,7 +24,7 @@ struct kw_request_limits {
     long long max_multibulk;   /* arguments; INT_MAX, or 10 before authentication */
     long long max_bulk_unauth; /* bytes; 16384 before authentication, then max_bulk_len */
     size_t big_min;            /* bytes; SIZE_MAX disables KW_REQUEST_BIG */
-    bool follows_dialect;      /* apply the syntax of base/server_dialect.h instead of Redis 7.0's */
+    bool follows_dialect;      /* apply the syntax of base/dialect.h instead of Redis 7.0's */
 };
 
 /* Limits for reparsing a request that was already accepted. */
@@ -36,7 +36,7 @@ struct kw_request_arg {
     bool big; /* the caller consumed the payload; `off` is where it would start */
 };
 
-struct kw_request_parse {
+struct kw_request_parser {
     struct kw_request_arg *args; /* owned; grows */
     uint32_t args_cap;
     uint32_t argc_seen; /* arguments that are complete or handed to the caller */
@@ -52,24 +52,24 @@ struct kw_request_parse {
     char error[64];
 };
 
-void kw_request_parse_init(struct kw_request_parse *p);
-void kw_request_parse_deinit(struct kw_request_parse *p);
+void kw_request_parser_init(struct kw_request_parser *p);
+void kw_request_parser_deinit(struct kw_request_parser *p);
 /* Prepares for the next request. Keeps the memory unless it has grown large. */
-void kw_request_parse_reset(struct kw_request_parse *p);
+void kw_request_parser_reset(struct kw_request_parser *p);
 
 /* Resumes parsing where the last call stopped. `buf` starts at the request's first byte. */
-enum kw_request_result kw_request_parse(struct kw_request_parse *p, const struct kw_request_limits *limits,
-                                        const char *buf, size_t len);
+enum kw_request_result kw_request_parser_feed(struct kw_request_parser *p, const struct kw_request_limits *limits,
+                                              const char *buf, size_t len);
 
 /*
  * Finds argument `nth` of a multibulk request (1 is EVALSHA's digest or PUBLISH's channel) without parsing the rest.
  * `frame` is a prefix of the request, and `out` points into it. Returns false if the argument is incomplete there.
  */
-bool kw_request_peek_arg(const char *frame, size_t len, unsigned nth, struct kw_arg *out);
+bool kw_request_parser_peek_arg(const char *frame, size_t len, unsigned nth, struct kw_arg *out);
 
 /*
  * Parses the multibulk request at the start of `*rest` and advances past it. Fills `*argv` with arguments that point
  * into `*rest`; it starts as NULL, is reallocated, and the caller frees it. Returns argc, or 0 if no complete request
  * is left.
  */
-size_t kw_request_next_argv(struct kw_arg *rest, struct kw_arg **argv);
+size_t kw_request_parser_next_argv(struct kw_arg *rest, struct kw_arg **argv);

@@ -89,7 +89,7 @@ void load_conn_parse(struct load_conn *conn, const char *buf, size_t len, struct
         load_die("%s:%u sent an unsolicited reply: %.*s", conn->node->host, conn->node->port,
                  (int)(len < 100 ? len : 100), buf);
     }
-    enum kw_reply_result result = kw_reply_scan(&conn->scan, buf, len, &reply->used);
+    enum kw_reply_result result = kw_reply_scanner_feed(&conn->scan, buf, len, &reply->used);
     if (result == KW_REPLY_ERROR) {
         load_die("%s:%u sent invalid RESP: %.*s", conn->node->host, conn->node->port, (int)(len < 100 ? len : 100),
                  buf);

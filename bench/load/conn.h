@@ -7,7 +7,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "base/buffer.h"
+#include "base/outq.h"
 #include "base/resp/reply_scanner.h"
 #include "base/str.h"
 #include "bench/load/nodes.h"
@@ -21,7 +21,7 @@ struct load_conn {
     struct load_client *client;   /* borrowed; NULL for a subscriber */
     const struct load_node *node; /* borrowed */
     struct kw_outq out;
-    struct kw_reply_scan scan;
+    struct kw_reply_scanner scan;
     size_t reply_bytes;  /* received bytes of the current reply */
     struct kw_str reply; /* the partial reply, if it is an error or `keep_replies` is set */
     uint32_t *pending;   /* owned; ring buffer of requests that await a reply */

@@ -83,11 +83,11 @@ static void on_reply(struct load_source *source, struct load_client *client, con
 
 static struct label label_parse(const char *at) {
     struct label label;
-    label.publisher = kw_digits(at, at + PUBLISHER_DIGITS);
+    label.publisher = kw_arg_digits(at, at + PUBLISHER_DIGITS);
     at += PUBLISHER_DIGITS + 1;
-    label.number = kw_digits(at, at + NUMBER_DIGITS);
+    label.number = kw_arg_digits(at, at + NUMBER_DIGITS);
     at += NUMBER_DIGITS + 1;
-    label.request = kw_digits(at, at + REQUEST_DIGITS);
+    label.request = kw_arg_digits(at, at + REQUEST_DIGITS);
     return label;
 }
 

@@ -97,7 +97,7 @@ void load_value_init(struct load_value *value, struct kw_pool *pool, size_t size
     for (size_t i = 0; i < size; i++) value->chunk->data[i] = (char)('a' + i % 26);
     memcpy(value->chunk->data + size, "\r\n", 2);
     value->chunk->len = size + 2;
-    kw_sha1_hex(load_script, strlen(load_script), value->sha);
+    kw_digest_sha1_hex(load_script, strlen(load_script), value->sha);
 }
 
 void load_value_deinit(struct load_value *value) {
@@ -208,9 +208,9 @@ static size_t first_key(const struct args *args) {
     struct kw_key_positions keys;
     size_t first = SIZE_MAX;
     const struct kw_command *cmd = kw_command_resolve(args->list, args->count);
-    kw_key_positions_init(&keys);
+    kw_command_keys_init(&keys);
     if (cmd && kw_command_keys(cmd, args->list, args->count, &keys) > 0) first = keys.pos[0];
-    kw_key_positions_deinit(&keys);
+    kw_command_keys_deinit(&keys);
     return first;
 }
 

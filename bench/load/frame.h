@@ -18,7 +18,7 @@
 #include <stdint.h>
 
 #include "base/arg.h"
-#include "base/buffer.h"
+#include "base/outq.h"
 #include "base/str.h"
 #include "bench/load/options.h"
 

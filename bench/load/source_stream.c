@@ -70,7 +70,7 @@ static void request(struct load_source *source, struct load_run *run, struct loa
 static bool parse_header(const char **at, const char *end, char type, size_t *number) {
     const char *lf = memchr(*at, '\n', (size_t)(end - *at));
     if (!lf || **at != type) return false;
-    *number = kw_digits(*at + 1, lf);
+    *number = kw_arg_digits(*at + 1, lf);
     *at = lf + 1;
     return *number != SIZE_MAX;
 }

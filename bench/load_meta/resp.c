@@ -15,7 +15,7 @@ enum { RING_FIRST = 64 };
 #define TAG_HELLO UINT64_MAX
 
 struct resp {
-    struct kw_reply_scan scan;
+    struct kw_reply_scanner scan;
     struct kw_str partial;
     uint64_t *tags; /* owned; a ring buffer */
     unsigned head, count, cap;
@@ -118,7 +118,7 @@ static void feed_resp(struct meta_link *link, const char *bytes, size_t len) {
     struct resp *resp = link->state;
     while (len > 0 && !link->dead) {
         size_t used = 0;
-        enum kw_reply_result result = kw_reply_scan(&resp->scan, bytes, len, &used);
+        enum kw_reply_result result = kw_reply_scanner_feed(&resp->scan, bytes, len, &used);
         if (result == KW_REPLY_ERROR) {
             load_die("%s:%u sent invalid RESP", link->address->host, (unsigned)link->address->port);
         }

@@ -6,12 +6,14 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "cli/backup/download_rdb.h"
-#include "cli/backup/manifest_and_files.h"
-#include "cli/backup/primaries.h"
-#include "cli/lib/format.h"
+#include "cli/backup/archive.h"
+#include "cli/backup/download.h"
+#include "cli/backup/pause.h"
+#include "cli/backup/record.h"
+#include "cli/backup/shards.h"
+#include "cli/lib/json.h"
 #include "cli/lib/report.h"
-#include "cluster/keyspace/family.h"
+#include "cluster/keyspace/families.h"
 #include "cluster/redis_reply.h"
 #include "cluster/restore.h"
 
@@ -25,7 +27,7 @@ struct backup {
 };
 
 static bool check_not_restoring(struct kw_cli_context *cli) {
-    const char *id = kw_backup_read_record(cli, "families", KW_RESTORE_KEY);
+    const char *id = kw_backup_record_read(cli, "families", KW_RESTORE_KEY);
     if (id != NULL && id[0] != '\0')
         kw_report_error("Cannot back up the cluster, because a restore has not finished and the data is incomplete. "
                         "If `keyway-cli restore` is no longer running, run it again.");
@@ -37,7 +39,7 @@ static bool save_metadata(struct kw_cli_context *cli, const struct kw_archive *a
     cli->meta->limit_ms = KW_BACKUP_REPLY_MS;
     const redisReply *image = kw_cli_meta_call(cli->meta, KW_CLI_META_ANY, "BACKUP", NULL);
     cli->meta->limit_ms = limit_ms;
-    return kw_cli_meta_succeeded(cli, image) &&
+    return kw_cli_command_meta_succeeded(cli, image) &&
            kw_archive_write_file(archive, KW_ARCHIVE_METADATA, image->str, image->len);
 }
 
@@ -47,15 +49,15 @@ static bool attempt(struct kw_backup_shards *shards, void *ctx) {
     struct kw_cli_context *cli = shards->cli;
     kw_download_free(backup->download);
     backup->download = NULL;
-    const char *families = check_not_restoring(cli) ? kw_backup_read_record(cli, "families", KW_FAMILIES_ROW) : NULL;
+    const char *families = check_not_restoring(cli) ? kw_backup_record_read(cli, "families", KW_FAMILIES_ROW) : NULL;
     if (families == NULL) return false;
     char *before = kw_strdup(families);
     if (kw_backup_shards_open(shards)) backup->pause.ctx = backup->download = kw_download_new(shards);
     bool good = backup->download != NULL && kw_backup_pause_and_fork(shards, &backup->pause) &&
                 save_metadata(cli, &backup->archive);
-    const char *after = good ? kw_backup_read_record(cli, "families", KW_FAMILIES_ROW) : NULL;
+    const char *after = good ? kw_backup_record_read(cli, "families", KW_FAMILIES_ROW) : NULL;
     good = after != NULL &&
-           (strcmp(before, after) == 0 || kw_backup_postpone(shards, "the key families have just changed"));
+           (strcmp(before, after) == 0 || kw_backup_shards_postpone(shards, "the key families have just changed"));
     kw_free(before);
     return good;
 }
@@ -66,19 +68,19 @@ static bool describe_settings(struct kw_cli_context *cli, json_t *manifest) {
     kw_cli_json_add(manifest, "{so}", "fixed_settings", fixed);
     for (size_t i = 0; i < KW_ARCHIVE_FIXED_SETTINGS; i++) {
         const struct kw_archive_setting *setting = &kw_archive_fixed_settings[i];
-        const char *value = kw_backup_read_record(cli, "config", setting->name);
+        const char *value = kw_backup_record_read(cli, "config", setting->name);
         if (value == NULL) return false;
         json_object_set_new(fixed, setting->name, kw_json_text(value[0] != '\0' ? value : setting->fallback));
     }
     const redisReply *stored = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "NODECONFIG", "LIST", NULL);
     kw_cli_json_add(manifest, "{so}", "redis_settings", kw_cli_json_map(stored));
-    return kw_cli_meta_succeeded(cli, stored);
+    return kw_cli_command_meta_succeeded(cli, stored);
 }
 
 static bool describe_shards(struct kw_backup_shards *shards, struct kw_archive *archive) {
-    if (!kw_backup_broadcast(shards, "INFO memory")) return false;
+    if (!kw_backup_shards_broadcast(shards, "INFO memory")) return false;
     for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
-        long long memory_bytes = kw_redis_info_number(kw_redis_string(shard->reply), "used_memory_dataset");
+        long long memory_bytes = kw_redis_reply_info_number(kw_redis_reply_string(shard->reply), "used_memory_dataset");
         kw_archive_add_shard(archive, shard->node.name, &shard->slots, memory_bytes > 0 ? (uint64_t)memory_bytes : 0);
     }
     return true;
@@ -119,7 +121,7 @@ static int run_backup(struct kw_cli_context *cli) {
     struct backup backup = {.archive = KW_ARCHIVE_INIT(cli->args[0])};
     struct kw_archive *archive = &backup.archive;
     backup.pause = (struct kw_backup_pause){.between_transactions = true, .fork = kw_download_start};
-    bool good = kw_archive_create(archive) && kw_backup_retry(&shards, attempt, &backup) &&
+    bool good = kw_archive_create(archive) && kw_backup_shards_retry(&shards, attempt, &backup) &&
                 describe_settings(cli, archive->manifest) && describe_shards(&shards, archive);
     if (good)
         kw_report_progress("Saving a snapshot of %zu shard%s. Writes were paused for %llums.", shards.count,
@@ -128,7 +130,7 @@ static int run_backup(struct kw_cli_context *cli) {
     good = good && kw_download_finish(backup.download, archive->dir_fd);
     kw_download_free(backup.download);
     good = good && kw_archive_commit(archive);
-    if (good && !no_record) kw_backup_record_time(cli, kw_archive_created_s(archive));
+    if (good && !no_record) kw_backup_record_set_time(cli, kw_archive_created_s(archive));
     if (good) print_result(cli, archive, "complete");
     kw_archive_close(archive);
     return good ? KW_EXIT_OK : KW_EXIT_FAILED;
@@ -146,7 +148,7 @@ static int run_record(struct kw_cli_context *cli) {
     struct kw_archive archive = KW_ARCHIVE_INIT(cli->args[0]);
     bool good = kw_archive_open(&archive);
     if (good && kw_cli_change("record the time of the backup in '%s'", archive.path))
-        good = kw_backup_record_time(cli, kw_archive_created_s(&archive));
+        good = kw_backup_record_set_time(cli, kw_archive_created_s(&archive));
     kw_archive_close(&archive);
     return good ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
@@ -166,7 +168,7 @@ static const struct kw_cli_command actions[] = {
      .max_args = 1, .synopsis = "DIRECTORY", .interrupted = KW_CLI_RUN_AGAIN},
     {0}};
 
-const struct kw_cli_command kw_cli_command_backup = {
+const struct kw_cli_command kw_cli_backup_command = {
     .name = "backup",
     .run = run_backup,
     .options = options,

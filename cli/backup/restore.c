@@ -20,15 +20,18 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/file.h"
-#include "base/resp/command_writer.h"
-#include "cli/backup/manifest_and_files.h"
-#include "cli/backup/primaries.h"
+#include "base/resp/command.h"
+#include "cli/backup/archive.h"
+#include "cli/backup/record.h"
+#include "cli/backup/restore_key.h"
 #include "cli/backup/restore_sender.h"
+#include "cli/backup/shards.h"
 #include "cli/connect/link.h"
 #include "cli/lib/format.h"
+#include "cli/lib/json.h"
 #include "cli/lib/report.h"
-#include "cluster/keyspace/family.h"
-#include "cluster/keyspace/numbered_databases.h"
+#include "cluster/keyspace/families.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/redis_reply.h"
 #include "cluster/restore.h"
 #include "lua/library/library.h"
@@ -47,11 +50,11 @@ static bool is_keyway_library(const char *name) {
 }
 
 static bool count_libraries(struct kw_backup_shards *shards, size_t *most) {
-    if (!kw_backup_broadcast(shards, "FUNCTION LIST")) return false;
+    if (!kw_backup_shards_broadcast(shards, "FUNCTION LIST")) return false;
     for (size_t i = 0; i < shards->count; i++) {
         size_t count = 0;
-        KW_REDIS_FOREACH (library, shards->at[i].reply)
-            count += !is_keyway_library(kw_redis_map_string(library, "library_name"));
+        KW_REDIS_REPLY_FOREACH (library, shards->at[i].reply)
+            count += !is_keyway_library(kw_redis_reply_map_string(library, "library_name"));
         if (count > *most) *most = count;
     }
     return true;
@@ -63,8 +66,8 @@ static long long count_internal_keys(redisContext *link) {
     long long internal = 0;
     for (long long seen = 0; seen == internal;) {
         redisReply *page = kw_cli_link_command(link, "SCAN %s COUNT 1000", cursor);
-        (void)snprintf(cursor, sizeof(cursor), "%s", kw_redis_string(kw_redis_at(page, 0)));
-        KW_REDIS_FOREACH (key, kw_redis_at(page, 1)) {
+        (void)snprintf(cursor, sizeof(cursor), "%s", kw_redis_reply_string(kw_redis_reply_at(page, 0)));
+        KW_REDIS_REPLY_FOREACH (key, kw_redis_reply_at(page, 1)) {
             internal += kw_namespace_is_internal(key->str, (size_t)key->len);
             seen++;
         }
@@ -78,13 +81,13 @@ static long long count_internal_keys(redisContext *link) {
 static bool check_empty(struct kw_backup_shards *shards, const struct kw_archive *archive) {
     size_t libraries = 0;
     long long keys = 0;
-    if (!count_libraries(shards, &libraries) || !kw_backup_broadcast(shards, "DBSIZE")) return false;
+    if (!count_libraries(shards, &libraries) || !kw_backup_shards_broadcast(shards, "DBSIZE")) return false;
     for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
-        long long visible = kw_redis_int(shard->reply, 0) - count_internal_keys(shard->node.link);
+        long long visible = kw_redis_reply_int(shard->reply, 0) - count_internal_keys(shard->node.link);
         if (visible > 0) keys += visible;
     }
     if (keys == 0 && libraries == 0) return true;
-    const char *restored = kw_backup_read_record(shards->cli, "families", KW_RESTORED_KEY);
+    const char *restored = kw_backup_record_read(shards->cli, "families", KW_RESTORED_KEY);
     bool repeats = restored != NULL && strcmp(restored, kw_archive_text(archive->manifest, "id")) == 0;
     return kw_report_error("The cluster is not empty: it has %lld key%s and %zu function librar%s. " UNCHANGED " %s",
                            keys, KW_CLI_PLURAL(keys), libraries, libraries == 1 ? "y" : "ies",
@@ -103,11 +106,11 @@ static bool is_same_setting(const char *a, const char *b) {
 /* A proxy that starts later compares these settings itself. A running one would exit or use the wrong key names. */
 static bool check_fixed_settings(struct kw_cli_context *cli, const struct kw_archive *archive) {
     const redisReply *status = kw_cli_meta_query(cli->meta, "STATUS", cli->command);
-    if (kw_redis_map_int(status, "proxies", 0) <= 0) return status != NULL;
+    if (kw_redis_reply_map_int(status, "proxies", 0) <= 0) return status != NULL;
     for (size_t i = 0; i < KW_ARCHIVE_FIXED_SETTINGS; i++) {
         const struct kw_archive_setting *setting = &kw_archive_fixed_settings[i];
         const char *saved = kw_archive_text(json_object_get(archive->manifest, "fixed_settings"), setting->name);
-        const char *current = kw_backup_read_record(cli, "config", setting->name);
+        const char *current = kw_backup_record_read(cli, "config", setting->name);
         if (current == NULL) return false;
         if (current[0] == '\0') current = setting->fallback;
         if (is_same_setting(saved, current)) continue;
@@ -121,7 +124,7 @@ static bool check_fixed_settings(struct kw_cli_context *cli, const struct kw_arc
 
 /* FUNCTION DUMP is the only command that reveals a server's RDB version without needing a key. */
 static bool check_types(struct kw_backup_shards *shards, const struct kw_archive_contents *contents) {
-    if (!kw_backup_broadcast(shards, "FUNCTION DUMP")) return false;
+    if (!kw_backup_shards_broadcast(shards, "FUNCTION DUMP")) return false;
     for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
         const redisReply *dump = shard->reply;
         unsigned version =
@@ -142,10 +145,10 @@ static bool check_types(struct kw_backup_shards *shards, const struct kw_archive
 /* The limits are not checked on a node that denies CONFIG GET. */
 static bool check_limits(struct kw_backup_shards *shards, uint64_t largest_bytes) {
     static const char *const names[] = {"proto-max-bulk-len", "client-query-buffer-limit"};
-    if (!kw_backup_ask(shards, "CONFIG GET proto-max-bulk-len client-query-buffer-limit")) return false;
+    if (!kw_backup_shards_ask(shards, "CONFIG GET proto-max-bulk-len client-query-buffer-limit")) return false;
     for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
         for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) {
-            unsigned long long limit = strtoull(kw_redis_map_string(shard->reply, names[i]), NULL, 10);
+            unsigned long long limit = strtoull(kw_redis_reply_map_string(shard->reply, names[i]), NULL, 10);
             if (limit == 0 || limit >= largest_bytes) continue;
             return kw_report_error("The backup has a value of %llu bytes, but '%s' is %llu on node %s. " UNCHANGED
                                    " Raise that setting on all Redis nodes.",
@@ -159,9 +162,9 @@ static bool check_limits(struct kw_backup_shards *shards, uint64_t largest_bytes
 static bool check_capacity(struct kw_backup_shards *shards, const struct kw_archive *archive) {
     char needed[KW_CLI_AMOUNT_SIZE], available[KW_CLI_AMOUNT_SIZE];
     uint64_t total_bytes = 0;
-    if (!kw_backup_broadcast(shards, "INFO memory")) return false;
+    if (!kw_backup_shards_broadcast(shards, "INFO memory")) return false;
     for (size_t i = 0; i < shards->count; i++) {
-        long long limit = kw_redis_info_number(kw_redis_string(shards->at[i].reply), "maxmemory");
+        long long limit = kw_redis_reply_info_number(kw_redis_reply_string(shards->at[i].reply), "maxmemory");
         if (limit == 0) return true;
         total_bytes += (uint64_t)limit;
     }
@@ -169,7 +172,7 @@ static bool check_capacity(struct kw_backup_shards *shards, const struct kw_arch
     return kw_report_error(
         "The data used %s of memory, but 'maxmemory' allows only %s on all primaries together. " UNCHANGED
         " Raise 'maxmemory' or add shards. To try anyway, pass --force.",
-        kw_cli_amount_bytes(needed, archive->contents.memory_bytes), kw_cli_amount_bytes(available, total_bytes));
+        kw_cli_format_bytes(needed, archive->contents.memory_bytes), kw_cli_format_bytes(available, total_bytes));
 }
 
 /* ---- The state of a restore */
@@ -182,7 +185,7 @@ static struct {
 } request = {.timeout_s = KW_BACKUP_TIMEOUT_S};
 
 struct destination {
-    struct kw_sender sender;
+    struct kw_restore_sender sender;
     long long evicted_keys;            /* the node's counter before the keys were sent */
     unsigned long long permanent_keys; /* sent, and cannot have expired */
 };
@@ -201,7 +204,7 @@ struct restore {
 
 static bool open_target(struct kw_backup_shards *shards, void *ctx) {
     struct restore *restore = ctx;
-    const char *unfinished = kw_backup_read_record(shards->cli, "families", KW_RESTORE_KEY); /* a backup ID */
+    const char *unfinished = kw_backup_record_read(shards->cli, "families", KW_RESTORE_KEY); /* a backup ID */
     if (unfinished == NULL) return false;
     restore->was_interrupted = unfinished[0] != '\0';
     bool repeats = strcmp(unfinished, kw_archive_text(restore->archive.manifest, "id")) == 0;
@@ -212,9 +215,10 @@ static bool open_target(struct kw_backup_shards *shards, void *ctx) {
 static bool check(struct restore *restore) {
     struct kw_backup_shards *shards = &restore->shards;
     struct kw_archive *archive = &restore->archive;
-    return kw_archive_open(archive) && kw_backup_retry(shards, open_target, restore) && kw_archive_verify(archive) &&
-           kw_backup_retry(shards, open_target, restore) && check_fixed_settings(shards->cli, archive) &&
-           check_types(shards, &archive->contents) && check_limits(shards, archive->contents.largest_bytes) &&
+    return kw_archive_open(archive) && kw_backup_shards_retry(shards, open_target, restore) &&
+           kw_archive_verify(archive) && kw_backup_shards_retry(shards, open_target, restore) &&
+           check_fixed_settings(shards->cli, archive) && check_types(shards, &archive->contents) &&
+           check_limits(shards, archive->contents.largest_bytes) &&
            (shards->cli->force || check_capacity(shards, archive));
 }
 
@@ -230,7 +234,7 @@ static bool merge_metadata(struct kw_cli_context *cli, const struct kw_archive *
         const size_t lens[] = {strlen(argv[0]), size, strlen(argv[2])};
         unsigned limit_ms = cli->meta->limit_ms;
         cli->meta->limit_ms = MERGE_TIMEOUT_MS;
-        good = kw_cli_meta_succeeded(
+        good = kw_cli_command_meta_succeeded(
             cli, kw_cli_meta_call_argv(cli->meta, KW_CLI_META_WRITE, argv, lens, KW_ARRAY_LEN(argv)));
         cli->meta->limit_ms = limit_ms;
     } else {
@@ -243,11 +247,12 @@ static bool merge_metadata(struct kw_cli_context *cli, const struct kw_archive *
 
 static bool record_id(struct kw_cli_context *cli, const char *key, const struct kw_archive *archive) {
     const char *id = kw_archive_text(archive->manifest, "id");
-    return kw_cli_meta_succeeded(cli, kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "PUT", "families", key, id, NULL));
+    return kw_cli_command_meta_succeeded(
+        cli, kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "PUT", "families", key, id, NULL));
 }
 
 static bool mark_finished(struct kw_cli_context *cli) {
-    return kw_cli_meta_succeeded(
+    return kw_cli_command_meta_succeeded(
         cli, kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "DELETE", "families", KW_RESTORE_KEY, NULL));
 }
 
@@ -255,26 +260,26 @@ static bool mark_finished(struct kw_cli_context *cli) {
 static bool have_families(struct kw_backup_shards *shards, void *ctx KW_UNUSED) {
     const redisReply *reply =
         kw_cli_meta_call(shards->cli->meta, KW_CLI_META_LEADER, "FAMILY", "STATE", "keyway-cli", NULL);
-    long long version = kw_redis_int(kw_redis_at(reply, 0), 0);
-    bool has_any = kw_redis_string(kw_redis_at(reply, 1))[0] != '\0';
-    if (!kw_cli_meta_succeeded(shards->cli, reply)) return false;
-    const char *change = kw_backup_read_record(shards->cli, "families", KW_FAMILIES_CHANGE);
+    long long version = kw_redis_reply_int(kw_redis_reply_at(reply, 0), 0);
+    bool has_any = kw_redis_reply_string(kw_redis_reply_at(reply, 1))[0] != '\0';
+    if (!kw_cli_command_meta_succeeded(shards->cli, reply)) return false;
+    const char *change = kw_backup_record_read(shards->cli, "families", KW_FAMILIES_CHANGE);
     if (change == NULL) return false;
-    bool good = kw_backup_broadcast(shards, "INFO keyway") && change[0] == '\0';
+    bool good = kw_backup_shards_broadcast(shards, "INFO keyway") && change[0] == '\0';
     if (change[0] != '\0') kw_report_error("The key families are being changed.");
     for (size_t i = 0; good && i < shards->count; i++) {
-        const char *info = kw_redis_string(shards->at[i].reply);
-        long long serial = kw_redis_info_number(info, "keyway_families_serial");
+        const char *info = kw_redis_reply_string(shards->at[i].reply);
+        long long serial = kw_redis_reply_info_number(info, "keyway_families_serial");
         if (strstr(info, "keyway_lease") != NULL && (has_any || serial != 0) && serial != version)
-            good = kw_backup_postpone(shards, "the primaries are receiving the key families");
+            good = kw_backup_shards_postpone(shards, "the primaries are receiving the key families");
     }
     return good;
 }
 
 static bool load_families(struct restore *restore) {
     char why[160];
-    if (!kw_backup_retry(&restore->shards, have_families, NULL)) return false;
-    const char *lines = kw_backup_read_record(restore->shards.cli, "families", KW_FAMILIES_ROW);
+    if (!kw_backup_shards_retry(&restore->shards, have_families, NULL)) return false;
+    const char *lines = kw_backup_record_read(restore->shards.cli, "families", KW_FAMILIES_ROW);
     if (lines == NULL) return false;
     restore->families = kw_families_new(lines, why, sizeof(why));
     if (restore->families != NULL) kw_namespace_set_families(restore->families);
@@ -284,9 +289,9 @@ static bool load_families(struct restore *restore) {
 /* Sets a Redis setting on every reachable node. Returns false after printing why a node rejected it. */
 static bool set_on_nodes(struct kw_cli_context *cli, const char *name, const char *value) {
     char error[200];
-    KW_REDIS_FOREACH (node, cli->cluster.nodes) {
-        const char *address = kw_redis_map_string(node, "address");
-        if (kw_redis_map_int(node, "reachable", 1) == 0) continue;
+    KW_REDIS_REPLY_FOREACH (node, cli->cluster.nodes) {
+        const char *address = kw_redis_reply_map_string(node, "address");
+        if (kw_redis_reply_map_int(node, "reachable", 1) == 0) continue;
         redisContext *link = kw_cli_link_open_at(&cli->login, address, KW_BACKUP_REPLY_MS, error, sizeof(error));
         bool good = link == NULL || kw_cli_link_succeeds(link, error, sizeof(error), "CONFIG SET %s %s", name, value);
         redisFree(link);
@@ -303,7 +308,7 @@ static bool apply_redis_settings(struct kw_cli_context *cli, const struct kw_arc
     for (void *at = json_object_iter(settings); at != NULL; at = json_object_iter_next(settings, at)) {
         const char *name = json_object_iter_key(at), *value = kw_archive_text(settings, name);
         if (strcmp(name, "maxmemory") == 0 || !set_on_nodes(cli, name, value)) continue;
-        if (!kw_cli_meta_succeeded(
+        if (!kw_cli_command_meta_succeeded(
                 cli, kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "NODECONFIG", "SET", name, value, NULL)))
             return false;
     }
@@ -318,10 +323,10 @@ static bool apply_redis_settings(struct kw_cli_context *cli, const struct kw_arc
  */
 static bool delete_libraries(struct kw_backup_shards *shards) {
     char error[200];
-    if (!kw_backup_broadcast(shards, "FUNCTION LIST")) return false;
+    if (!kw_backup_shards_broadcast(shards, "FUNCTION LIST")) return false;
     for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
-        KW_REDIS_FOREACH (library, shard->reply) {
-            const char *name = kw_redis_map_string(library, "library_name");
+        KW_REDIS_REPLY_FOREACH (library, shard->reply) {
+            const char *name = kw_redis_reply_map_string(library, "library_name");
             if (strcmp(name, KW_FAMILIES_LIBRARY) == 0 || strcmp(name, KW_USERS_LIBRARY) == 0 ||
                 kw_cli_link_succeeds(shard->node.link, error, sizeof(error), "FUNCTION DELETE %s", name))
                 continue;
@@ -334,10 +339,10 @@ static bool delete_libraries(struct kw_backup_shards *shards) {
 
 /* The old data counts toward 'maxmemory' until it has been freed. */
 static bool wait_freed(struct kw_backup_shards *shards, void *ctx KW_UNUSED) {
-    if (!kw_backup_broadcast(shards, "INFO memory stats")) return false;
+    if (!kw_backup_shards_broadcast(shards, "INFO memory stats")) return false;
     for (size_t i = 0; i < shards->count; i++) {
-        if (kw_redis_info_number(kw_redis_string(shards->at[i].reply), "lazyfree_pending_objects") > 0)
-            return kw_backup_postpone(shards, "the primaries are freeing the previous data");
+        if (kw_redis_reply_info_number(kw_redis_reply_string(shards->at[i].reply), "lazyfree_pending_objects") > 0)
+            return kw_backup_shards_postpone(shards, "the primaries are freeing the previous data");
     }
     return true;
 }
@@ -345,15 +350,16 @@ static bool wait_freed(struct kw_backup_shards *shards, void *ctx KW_UNUSED) {
 static bool prepare_shards(struct kw_backup_shards *shards, void *ctx) {
     struct restore *restore = ctx;
     KW_ASSERT(restore->destinations == NULL);
-    KW_ASSERT(!kw_cli_is_dry_run());
-    if (!kw_backup_shards_open(shards) || !kw_backup_broadcast(shards, "FLUSHALL ASYNC") || !delete_libraries(shards) ||
-        !kw_backup_retry(shards, wait_freed, NULL))
+    KW_ASSERT(!kw_cli_change_is_dry_run());
+    if (!kw_backup_shards_open(shards) || !kw_backup_shards_broadcast(shards, "FLUSHALL ASYNC") ||
+        !delete_libraries(shards) || !kw_backup_shards_retry(shards, wait_freed, NULL))
         return false;
     restore->destinations = kw_calloc(shards->count, sizeof(*restore->destinations));
     for (size_t i = 0; i < shards->count; i++) {
         const struct kw_backup_shard *shard = &shards->at[i];
-        restore->destinations[i].sender = (struct kw_sender){.shards = shards, .node = &shard->node};
-        restore->destinations[i].evicted_keys = kw_redis_info_number(kw_redis_string(shard->reply), "evicted_keys");
+        restore->destinations[i].sender = (struct kw_restore_sender){.shards = shards, .node = &shard->node};
+        restore->destinations[i].evicted_keys =
+            kw_redis_reply_info_number(kw_redis_reply_string(shard->reply), "evicted_keys");
         for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
             if (kw_slot_set_has(&shard->slots, slot)) restore->owners[slot] = (uint16_t)i;
         }
@@ -366,9 +372,9 @@ static bool load_library(struct restore *restore, const struct kw_str *code) {
     struct kw_arg first_line = {code->data, strcspn(code->data, "\r\n")};
     if (kw_arg_equals(first_line, "#!lua name=" KW_FAMILIES_LIBRARY)) return true; /* they come from the metadata */
     for (size_t i = 0; i < restore->shards.count; i++) {
-        struct kw_sender *sender = &restore->destinations[i].sender;
+        struct kw_restore_sender *sender = &restore->destinations[i].sender;
         kw_resp_command(&sender->out, "FUNCTION LOAD REPLACE %.*s", KW_ARG(*code));
-        kw_sender_end_command(sender, first_line);
+        kw_restore_sender_end_command(sender, first_line);
         if (sender->failed) return false;
     }
     return true;
@@ -390,7 +396,7 @@ static bool load_entry(void *ctx, struct kw_rdb *rdb) {
         restore->keys += !expired;
         to->permanent_keys += entry->expires_ms == 0 && !entry->type->has_field_ttls;
     }
-    if (restore->shards.obstacle == NULL) kw_load_key(rdb, &to->sender);
+    if (restore->shards.obstacle == NULL) kw_restore_key_send(rdb, &to->sender);
     return !to->sender.failed;
 }
 
@@ -405,8 +411,8 @@ static bool load_segment(struct kw_backup_shards *shards, void *ctx) {
     bool good = kw_archive_read(&restore->archive, &cursor, load_entry, restore);
     /* The first round sends the last batches, and the second one waits for their replies. */
     for (size_t i = 0; good && i < 2 * shards->count; i++) {
-        struct kw_sender *sender = &restore->destinations[i % shards->count].sender;
-        kw_sender_flush(sender);
+        struct kw_restore_sender *sender = &restore->destinations[i % shards->count].sender;
+        kw_restore_sender_flush(sender);
         sender->rejected = false;
         good = !sender->failed;
     }
@@ -419,8 +425,8 @@ static bool load_segment(struct kw_backup_shards *shards, void *ctx) {
 
 static bool finish_loading(struct restore *restore) {
     for (size_t i = 0; i < restore->shards.count; i++) {
-        struct kw_sender *sender = &restore->destinations[i].sender;
-        if (kw_sender_finish(sender, REPLICA_WAIT_MS)) continue;
+        struct kw_restore_sender *sender = &restore->destinations[i].sender;
+        if (kw_restore_sender_finish(sender, REPLICA_WAIT_MS)) continue;
         if (sender->failed) return false;
         kw_report_progress("The replicas of node %s are still catching up. Check them with `keyway-cli status`.",
                            sender->node->name);
@@ -430,9 +436,9 @@ static bool finish_loading(struct restore *restore) {
 
 /* Adds up how often the primaries have lost their leases. */
 static bool count_fences(struct kw_backup_shards *shards, long long *fences) {
-    if (!kw_backup_broadcast(shards, "INFO keyway")) return false;
+    if (!kw_backup_shards_broadcast(shards, "INFO keyway")) return false;
     for (size_t i = 0; i < shards->count; i++)
-        *fences += kw_redis_info_number(kw_redis_string(shards->at[i].reply), "keyway_lease_fences");
+        *fences += kw_redis_reply_info_number(kw_redis_reply_string(shards->at[i].reply), "keyway_lease_fences");
     return true;
 }
 
@@ -441,23 +447,23 @@ static bool check_loaded(struct kw_backup_shards *shards, void *ctx) {
     const struct restore *restore = ctx;
     long long before = 0, after = 0;
     /* A primary without a lease rejects DBSIZE. It may have dropped its slots, and may or may not get them back. */
-    if (!count_fences(shards, &before) || !kw_backup_ask(shards, "DBSIZE")) return false;
+    if (!count_fences(shards, &before) || !kw_backup_shards_ask(shards, "DBSIZE")) return false;
     if (!kw_backup_shards_are_unchanged(shards)) {
         if (shards->obstacle == NULL) return false;
         shards->obstacle = NULL;
         if (!count_fences(shards, &after)) return false;
-        return after != before ? kw_backup_postpone(shards, "a primary has lost its lease")
+        return after != before ? kw_backup_shards_postpone(shards, "a primary has lost its lease")
                                : kw_report_error("A slot migration or failover started during the restore.");
     }
-    if (!kw_backup_broadcast(shards, "INFO stats keyspace")) return false;
+    if (!kw_backup_shards_broadcast(shards, "INFO stats keyspace")) return false;
     for (size_t i = 0; i < shards->count; i++) {
         const struct destination *to = &restore->destinations[i];
-        const char *info = kw_redis_string(shards->at[i].reply), *name = shards->at[i].node.name;
-        long long evicted = kw_redis_info_number(info, "evicted_keys") - to->evicted_keys;
+        const char *info = kw_redis_reply_string(shards->at[i].reply), *name = shards->at[i].node.name;
+        long long evicted = kw_redis_reply_info_number(info, "evicted_keys") - to->evicted_keys;
         if (evicted > 0)
             return kw_report_error("Node %s evicted %lld key%s during the restore. Raise 'maxmemory' or add shards.",
                                    name, evicted, KW_CLI_PLURAL(evicted));
-        if (kw_redis_info_keys(info) < to->permanent_keys) {
+        if (kw_redis_reply_info_keys(info) < to->permanent_keys) {
             return kw_report_error(
                 "Node %s has fewer keys than it received. Stop the applications that use the cluster.", name);
         }
@@ -469,12 +475,12 @@ static bool check_loaded(struct kw_backup_shards *shards, void *ctx) {
 static bool load_data(struct restore *restore) {
     struct kw_backup_shards *shards = &restore->shards;
     restore->cursor.progress.step = "Restoring";
-    bool good = kw_backup_retry(shards, prepare_shards, restore);
+    bool good = kw_backup_shards_retry(shards, prepare_shards, restore);
     while (good && kw_archive_has_more(&restore->archive, &restore->cursor))
-        good = kw_backup_retry(shards, load_segment, restore);
-    good = good && finish_loading(restore) && kw_backup_retry(shards, check_loaded, restore);
+        good = kw_backup_shards_retry(shards, load_segment, restore);
+    good = good && finish_loading(restore) && kw_backup_shards_retry(shards, check_loaded, restore);
     for (size_t i = 0; restore->destinations != NULL && i < shards->count; i++)
-        kw_sender_deinit(&restore->destinations[i].sender);
+        kw_restore_sender_deinit(&restore->destinations[i].sender);
     kw_free(restore->destinations);
     restore->destinations = NULL;
     return good;
@@ -492,10 +498,10 @@ static bool has_settled(struct kw_backup_shards *shards, void *ctx) {
 
 /* The restored backup is the cluster's last one, unless the cluster has taken a later one. */
 static bool record_backup_time(struct kw_cli_context *cli, const struct kw_archive *archive) {
-    const char *last = kw_backup_read_record(cli, "families", KW_BACKUP_TIME_KEY);
+    const char *last = kw_backup_record_read(cli, "families", KW_BACKUP_TIME_KEY);
     if (last == NULL) return false;
     uint64_t taken_s = kw_archive_created_s(archive);
-    if (strtoull(last, NULL, 10) < taken_s) kw_backup_record_time(cli, taken_s);
+    if (strtoull(last, NULL, 10) < taken_s) kw_backup_record_set_time(cli, taken_s);
     return true;
 }
 
@@ -503,7 +509,7 @@ static bool replace_everything(struct restore *restore) {
     struct kw_cli_context *cli = restore->shards.cli;
     const struct kw_archive *archive = &restore->archive;
     if (!record_id(cli, KW_RESTORE_KEY, archive)) return false;
-    if (!kw_backup_retry(&restore->shards, has_settled, restore) || !merge_metadata(cli, archive)) {
+    if (!kw_backup_shards_retry(&restore->shards, has_settled, restore) || !merge_metadata(cli, archive)) {
         bool unchanged = !restore->was_interrupted && cli->meta->code != KW_EINDOUBT;
         if (unchanged) (void)mark_finished(cli);
         return false;
@@ -560,7 +566,7 @@ static const struct kw_cli_option options[] = {
     {0},
 };
 
-const struct kw_cli_command kw_cli_command_restore = {
+const struct kw_cli_command kw_cli_restore_command = {
     .name = "restore",
     .run = run,
     .options = options,

@@ -5,8 +5,8 @@
 #include <string.h>
 #include <sys/socket.h>
 
-#include "cli/connect/key_names.h"
 #include "cli/connect/link.h"
+#include "cli/connect/naming.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
 
@@ -18,31 +18,31 @@ enum {
     REPLICA_WAIT_MS = 2000,
 };
 
-void kw_sender_deinit(struct kw_sender *sender) {
+void kw_restore_sender_deinit(struct kw_restore_sender *sender) {
     kw_str_deinit(&sender->out);
     kw_str_deinit(&sender->unsent_keys);
     kw_str_deinit(&sender->sent_keys);
 }
 
-static void fail_connection(struct kw_sender *sender, const char *reason) {
+static void fail_connection(struct kw_restore_sender *sender, const char *reason) {
     kw_report_error("Lost the connection to node %s: %s.", sender->node->name, reason);
     sender->failed = true;
 }
 
-static void fail_command(struct kw_sender *sender, struct kw_arg key, const char *error) {
+static void fail_command(struct kw_restore_sender *sender, struct kw_arg key, const char *error) {
     struct kw_str name = {0};
-    if (!kw_backup_accepts(sender->shards, error)) {
+    if (!kw_backup_shards_accept(sender->shards, error)) {
         sender->rejected = true;
         return;
     }
     sender->failed = true;
-    kw_cli_keys_format(&name, key.data, key.len, KEY_SHOWN_BYTES - 1);
+    kw_cli_naming_format(&name, key.data, key.len, KEY_SHOWN_BYTES - 1);
     kw_report_key_error("Cannot restore '%s' on node %s: %s", name.len > 0 ? name.data : "", sender->node->name, error);
     kw_str_deinit(&name);
 }
 
 /* Each key is stored as a length byte and that many bytes. */
-static void read_replies(struct kw_sender *sender) {
+static void read_replies(struct kw_restore_sender *sender) {
     const struct kw_str *keys = &sender->sent_keys;
     for (size_t at = 0; at < keys->len && !sender->failed; at += 1 + (size_t)keys->data[at]) {
         redisReply *reply = kw_cli_link_reply(sender->node->link);
@@ -56,7 +56,7 @@ static void read_replies(struct kw_sender *sender) {
 }
 
 /* A batch consists of whole commands, so no reply is awaited while a command is partly sent. */
-static void send_output(struct kw_sender *sender) {
+static void send_output(struct kw_restore_sender *sender) {
     read_replies(sender);
     for (size_t at = 0; at < sender->out.len && !sender->failed;) {
         ssize_t len = send(sender->node->link->fd, sender->out.data + at, sender->out.len - at, MSG_NOSIGNAL);
@@ -67,7 +67,7 @@ static void send_output(struct kw_sender *sender) {
     kw_str_clear(&sender->out);
 }
 
-void kw_sender_flush(struct kw_sender *sender) {
+void kw_restore_sender_flush(struct kw_restore_sender *sender) {
     send_output(sender);
     struct kw_str empty = sender->sent_keys;
     sender->sent_keys = sender->unsent_keys;
@@ -75,32 +75,32 @@ void kw_sender_flush(struct kw_sender *sender) {
     sender->is_partly_sent = false;
 }
 
-void kw_sender_write(void *ctx, const void *bytes, size_t len) {
-    struct kw_sender *sender = ctx;
+void kw_restore_sender_write(void *ctx, const void *bytes, size_t len) {
+    struct kw_restore_sender *sender = ctx;
     kw_str_append(&sender->out, bytes, len);
     if (sender->out.len < BATCH_BYTES) return;
     send_output(sender);
     sender->is_partly_sent = true;
 }
 
-void kw_sender_end_command(struct kw_sender *sender, struct kw_arg key) {
+void kw_restore_sender_end_command(struct kw_restore_sender *sender, struct kw_arg key) {
     char len = (char)(key.len < KEY_SHOWN_BYTES ? key.len : KEY_SHOWN_BYTES);
     kw_str_append(&sender->unsent_keys, &len, 1);
     kw_str_append(&sender->unsent_keys, key.data, (size_t)len);
-    if (sender->is_partly_sent || sender->out.len >= BATCH_BYTES) kw_sender_flush(sender);
-    if (sender->unconfirmed_bytes >= REPLICA_LAG_BYTES) (void)kw_sender_finish(sender, REPLICA_WAIT_MS);
+    if (sender->is_partly_sent || sender->out.len >= BATCH_BYTES) kw_restore_sender_flush(sender);
+    if (sender->unconfirmed_bytes >= REPLICA_LAG_BYTES) (void)kw_restore_sender_finish(sender, REPLICA_WAIT_MS);
 }
 
-bool kw_sender_finish(struct kw_sender *sender, unsigned replica_ms) {
-    kw_sender_flush(sender);
+bool kw_restore_sender_finish(struct kw_restore_sender *sender, unsigned replica_ms) {
+    kw_restore_sender_flush(sender);
     read_replies(sender);
     sender->unconfirmed_bytes = 0;
     if (sender->failed) return false;
     redisContext *link = sender->node->link;
     redisReply *info = kw_cli_link_command(link, "INFO replication");
-    long long replicas = kw_redis_info_number(kw_redis_string(info), "connected_slaves");
+    long long replicas = kw_redis_reply_info_number(kw_redis_reply_string(info), "connected_slaves");
     redisReply *confirmed = kw_cli_link_command(link, "WAIT %lld %u", replicas, replica_ms);
-    bool complete = kw_redis_int(confirmed, -1) >= replicas;
+    bool complete = kw_redis_reply_int(confirmed, -1) >= replicas;
     if (confirmed == NULL) fail_connection(sender, link->errstr);
     freeReplyObject(info);
     freeReplyObject(confirmed);

@@ -6,11 +6,11 @@
 #pragma once
 
 #include "base/arg.h"
-#include "cli/backup/primaries.h"
-#include "cli/backup/rdb_parser.h"
+#include "cli/backup/rdb.h"
+#include "cli/backup/shards.h"
 
 /* Set `shards` and `node`, and leave the rest zero. */
-struct kw_sender {
+struct kw_restore_sender {
     struct kw_backup_shards *shards;      /* borrowed; a rejection postpones its attempt, and is not reported */
     const struct kw_cli_redis_node *node; /* borrowed */
     struct kw_str out;                    /* owned; unsent RESP, to which the caller may append short pieces */
@@ -23,24 +23,19 @@ struct kw_sender {
     uint64_t unconfirmed_bytes; /* sent since the replicas last caught up */
 };
 
-void kw_sender_deinit(struct kw_sender *sender);
+void kw_restore_sender_deinit(struct kw_restore_sender *sender);
 
-/* Appends part of a command to the kw_sender in `ctx`, and sends the batch if it is full. A kw_rdb_sink. */
-void kw_sender_write(void *ctx, const void *bytes, size_t len);
+/* Appends part of a command to the kw_restore_sender in `ctx`, and sends the batch if it is full. A kw_rdb_sink. */
+void kw_restore_sender_write(void *ctx, const void *bytes, size_t len);
 
 /* Marks the end of a command. `key` is for messages. */
-void kw_sender_end_command(struct kw_sender *sender, struct kw_arg key);
+void kw_restore_sender_end_command(struct kw_restore_sender *sender, struct kw_arg key);
 
 /* Waits for the replies to the previous batch, and sends the current one. */
-void kw_sender_flush(struct kw_sender *sender);
+void kw_restore_sender_flush(struct kw_restore_sender *sender);
 
 /*
  * Waits for all replies, and then for up to `replica_ms` until the connected replicas have the writes. Returns false if
  * they do not, or after an error.
  */
-bool kw_sender_finish(struct kw_sender *sender, unsigned replica_ms);
-
-/* Sends the current key of `rdb`, and replaces any key of that name. Errors are recorded in `rdb` or `sender`. */
-void kw_load_key(struct kw_rdb *rdb, struct kw_sender *sender);
-/* Returns the 'proto-max-bulk-len' that the node needs for this key. Both are in restore_keys.c. */
-uint64_t kw_load_largest_bytes(const struct kw_rdb_entry *entry);
+bool kw_restore_sender_finish(struct kw_restore_sender *sender, unsigned replica_ms);

@@ -9,6 +9,7 @@
 #include "cli/connect/link.h"
 #include "cli/connect/redis_node.h"
 #include "cli/lib/format.h"
+#include "cli/lib/json.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
 
@@ -143,12 +144,12 @@ static bool merge_proxy_options(struct kw_cli_context *cli) {
     if (strstr(cli->host, "://") != NULL)
         return kw_report_error("Option --host takes only a host name or IP address. Pass a URL with --proxy.");
     if (cli->port == 0) cli->port = DEFAULT_PROXY_PORT;
-    if (named) cli->meta_options.proxies = kw_cli_address_format(address, cli->host, cli->port);
+    if (named) cli->meta_options.proxies = kw_cli_target_format_address(address, cli->host, cli->port);
     return true;
 }
 
 static void set_proxy(struct kw_cli_context *cli, const char *addresses) {
-    if (addresses == NULL || !kw_seed_parse(addresses, strcspn(addresses, ", "), &proxy_seed)) return;
+    if (addresses == NULL || !kw_seeds_parse_one(addresses, strcspn(addresses, ", "), &proxy_seed)) return;
     cli->host = proxy_seed.host;
     cli->port = proxy_seed.port;
 }
@@ -192,14 +193,14 @@ static bool apply_external_urls(struct parser *parser) {
            (!kw_cli_url(KW_CLI_SERVER_TARGET)->tls || imply_option(parser, "--target-tls", NULL));
 }
 
-bool kw_cli_external_apply(const struct kw_cli_context *cli, struct kw_cli_login *login) {
+bool kw_cli_command_apply_external(const struct kw_cli_context *cli, struct kw_cli_login *login) {
     KW_ASSERT(login->role != NULL && cli->proxy == NULL);
     static char password[KW_CLI_SECRET_MAX];
     const struct kw_cli_tls_external *tls = &cli->external.tls;
     const char *role = login->role;
     if (cli->external.user != NULL) login->user = cli->external.user;
     if (cli->external.password_file != NULL) {
-        if (kw_cli_secret_read(cli->external.password_file, password) != 0) return false;
+        if (kw_cli_target_read_secret(cli->external.password_file, password) != 0) return false;
         login->password = password;
     }
     if (login->user != NULL && login->password == NULL)
@@ -219,7 +220,7 @@ static bool run_check(const struct kw_cli_command *command, struct kw_cli_contex
     static char address[KW_CLI_ADDRESS_SIZE];
     const char *host = cli->host;
     if (!command->check(cli)) return false;
-    if (cli->host != host) cli->meta_options.proxies = kw_cli_address_format(address, cli->host, cli->port);
+    if (cli->host != host) cli->meta_options.proxies = kw_cli_target_format_address(address, cli->host, cli->port);
     return true;
 }
 
@@ -252,7 +253,8 @@ static int parse_args(struct parser *parser, int argc, char **argv, int at) {
     if (kw_cli.arg_count < command->min_args || kw_cli.arg_count > command->max_args) return report_arg_count(command);
     if (!command->offline && !(apply_external_urls(parser) && select_cluster(&kw_cli))) return KW_EXIT_USAGE;
     if (command->check != NULL && !run_check(command, &kw_cli)) return KW_EXIT_USAGE;
-    return (command->needs & KW_CLI_LOGIN) == 0 || kw_cli_login_complete(&kw_cli.login) ? CONTINUE : KW_EXIT_USAGE;
+    return (command->needs & KW_CLI_LOGIN) == 0 || kw_cli_redis_node_complete_login(&kw_cli.login) ? CONTINUE
+                                                                                                   : KW_EXIT_USAGE;
 }
 
 /* Returns CONTINUE or an exit code. */
@@ -275,10 +277,10 @@ static bool find_proxies(struct kw_cli_meta_link *link, const char *command) {
     struct kw_cli_target *target = &link->target;
     const redisReply *list = kw_cli_meta_query(link, "PROXIES", command);
     if (list == NULL) return false;
-    target->proxies = kw_calloc(kw_redis_len(list) + 1, sizeof(*target->proxies));
-    KW_REDIS_FOREACH (proxy, list) {
-        const char *address = kw_redis_map_string(proxy, "address");
-        target->proxy_count += kw_seed_parse(address, strlen(address), &target->proxies[target->proxy_count]);
+    target->proxies = kw_calloc(kw_redis_reply_len(list) + 1, sizeof(*target->proxies));
+    KW_REDIS_REPLY_FOREACH (proxy, list) {
+        const char *address = kw_redis_reply_map_string(proxy, "address");
+        target->proxy_count += kw_seeds_parse_one(address, strlen(address), &target->proxies[target->proxy_count]);
     }
     if (target->proxy_count == 0)
         kw_report_error("Command '%s' failed: the metadata service knows no proxy. Start one, or pass --proxy.",
@@ -286,7 +288,7 @@ static bool find_proxies(struct kw_cli_meta_link *link, const char *command) {
     return target->proxy_count > 0;
 }
 
-bool kw_cli_open_proxy(struct kw_cli_context *cli) {
+bool kw_cli_command_open_proxy(struct kw_cli_context *cli) {
     char error[256], address[KW_CLI_ADDRESS_SIZE];
     redisFree(cli->proxy);
     cli->proxy = NULL;
@@ -301,33 +303,34 @@ bool kw_cli_open_proxy(struct kw_cli_context *cli) {
     return cli->proxy != NULL;
 }
 
-bool kw_cli_open_node_pool(struct kw_cli_context *cli, bool service_optional) {
+bool kw_cli_command_open_node_pool(struct kw_cli_context *cli, bool service_optional) {
     kw_cli_node_pool_close(&cli->pool);
-    return kw_cli_login_complete(&cli->login) && kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login,
-                                                                       cli->args[0], service_optional, cli->command);
+    return kw_cli_redis_node_complete_login(&cli->login) &&
+           kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login, cli->args[0], service_optional,
+                                 cli->command);
 }
 
-bool kw_cli_meta_succeeded(const struct kw_cli_context *cli, const redisReply *reply) {
+bool kw_cli_command_meta_succeeded(const struct kw_cli_context *cli, const redisReply *reply) {
     if (reply == NULL) (void)kw_cli_meta_failed(cli->meta, cli->command);
     return reply != NULL;
 }
 
-void kw_cli_print_result(struct kw_str *text, json_t *json) {
+void kw_cli_command_print_result(struct kw_str *text, json_t *json) {
     if (kw_cli.json) {
         kw_cli_json_print(json);
         kw_str_deinit(text);
     } else {
-        kw_cli_output(text);
+        kw_report_output(text);
         json_decref(json);
     }
 }
 
-int kw_cli_print_proxy_list(const struct kw_cli_context *cli, void (*print)(const redisReply *list)) {
+int kw_cli_command_print_proxy_list(const struct kw_cli_context *cli, void (*print)(const redisReply *list)) {
     redisReply *reply = kw_cli_link_command(cli->proxy, "KEYWAY %s", cli->command);
-    bool ok = kw_redis_is(reply, REDIS_REPLY_ARRAY);
+    bool ok = kw_redis_reply_is(reply, REDIS_REPLY_ARRAY);
     if (!ok)
         kw_report_error("The proxy at %s:%u did not return its %s: %s", cli->host, cli->port, cli->command,
-                        kw_redis_error(reply, "no response"));
+                        kw_redis_reply_error(reply, "no response"));
     else if (cli->json)
         kw_cli_json_print(kw_cli_json_maps(reply));
     else
@@ -339,8 +342,8 @@ int kw_cli_print_proxy_list(const struct kw_cli_context *cli, void (*print)(cons
 static bool open_connections(struct kw_cli_context *cli, unsigned needs) {
     KW_ASSERT((needs & KW_CLI_DIRECT) == 0 || (needs & (KW_CLI_META | KW_CLI_CLUSTER)) != 0);
     KW_ASSERT((needs & KW_CLI_SERVICE_OPTIONAL) == 0 || (needs & KW_CLI_NODE_POOL) != 0);
-    if (needs & KW_CLI_NODE_POOL) return kw_cli_open_node_pool(cli, (needs & KW_CLI_SERVICE_OPTIONAL) != 0);
-    if ((needs & KW_CLI_PROXY) != 0 && !kw_cli_open_proxy(cli)) return false;
+    if (needs & KW_CLI_NODE_POOL) return kw_cli_command_open_node_pool(cli, (needs & KW_CLI_SERVICE_OPTIONAL) != 0);
+    if ((needs & KW_CLI_PROXY) != 0 && !kw_cli_command_open_proxy(cli)) return false;
     if ((needs & (KW_CLI_META | KW_CLI_CLUSTER)) == 0) return true;
     cli->meta = kw_cli_meta_open(&cli->meta_options, cli->timeout_s * 1000);
     if (cli->meta == NULL) return false;
@@ -366,9 +369,9 @@ int kw_cli_command_run(const struct kw_cli_command *command, int argc, char **ar
     if (code != CONTINUE) return code;
     if (kw_cli.json) kw_report_reserve_output();
     const char *interrupted = parser.selected.interrupted;
-    if (interrupted != NULL) kw_cli_changes_begin(interrupted, kw_cli.dry_run, kw_cli.json);
+    if (interrupted != NULL) kw_cli_change_begin_command(interrupted, kw_cli.dry_run, kw_cli.json);
     code = open_connections(&kw_cli, parser.selected.needs) ? parser.selected.run(&kw_cli) : KW_EXIT_FAILED;
-    kw_cli_changes_end(code == KW_EXIT_OK);
+    kw_cli_change_end_command(code == KW_EXIT_OK);
     kw_cli_cluster_deinit(&kw_cli.cluster);
     kw_cli_meta_close(kw_cli.meta);
     kw_cli_node_pool_close(&kw_cli.pool);

@@ -11,11 +11,11 @@
 #include <jansson.h>
 #include <limits.h>
 
-#include "cli/connect/attached_cluster.h"
+#include "cli/connect/cluster.h"
 #include "cli/connect/node_pool.h"
 #include "cli/connect/tls.h"
 #include "cli/lib/args.h"
-#include "cli/lib/dry_run.h"
+#include "cli/lib/change.h"
 
 /* The login and TLS options of a server outside the cluster: the source of an import, or the target of an export. */
 struct kw_cli_external_options {
@@ -119,7 +119,7 @@ struct kw_cli_command {
 
     /*
      * Required if it changes the cluster: the state that Ctrl-C leaves once a change has started, and what to do next.
-     * It also gives the command the option --dry-run. See dry_run.h. Actions do not inherit it.
+     * It also gives the command the option --dry-run. See change.h. Actions do not inherit it.
      */
     const char *interrupted;
 
@@ -162,31 +162,32 @@ int kw_cli_command_run_instead(const struct kw_cli_command *command);
  * Opens or reopens cli->proxy: one of the proxies that the user has named, or else one that the metadata service knows.
  * Sets cli->host and cli->port. Returns false after reporting an error.
  */
-bool kw_cli_open_proxy(struct kw_cli_context *cli);
+bool kw_cli_command_open_proxy(struct kw_cli_context *cli);
 
 /* Opens or reopens cli->pool. Returns false after reporting an error. */
-bool kw_cli_open_node_pool(struct kw_cli_context *cli, bool service_optional);
+bool kw_cli_command_open_node_pool(struct kw_cli_context *cli, bool service_optional);
 
 /*
  * Overrides `login`, which comes from credentials.h, with cli->external, and loads its certificates. Call it once,
  * before any connection is opened. Returns false after reporting an error.
  */
-bool kw_cli_external_apply(const struct kw_cli_context *cli, struct kw_cli_login *login);
+bool kw_cli_command_apply_external(const struct kw_cli_context *cli, struct kw_cli_login *login);
 
 /* Checks the result of a call on cli->meta. Returns false after reporting that the call has failed. */
-bool kw_cli_meta_succeeded(const struct kw_cli_context *cli, const redisReply *reply);
+bool kw_cli_command_meta_succeeded(const struct kw_cli_context *cli, const redisReply *reply);
 
 /* Prints `json` if the user has passed --json, and otherwise `text`. Frees both. */
-void kw_cli_print_result(struct kw_str *text, json_t *json);
+void kw_cli_command_print_result(struct kw_str *text, json_t *json);
 
 /* Sends cli->proxy the KEYWAY subcommand with this command's name, and prints the reply. Returns an enum kw_exit. */
-int kw_cli_print_proxy_list(const struct kw_cli_context *cli, void (*print)(const redisReply *list));
+int kw_cli_command_print_proxy_list(const struct kw_cli_context *cli, void (*print)(const redisReply *list));
 
-extern const struct kw_cli_command kw_cli_command_advice, kw_cli_command_attach, kw_cli_command_backup,
-    kw_cli_command_create, kw_cli_command_databases, kw_cli_command_debug_bundle, kw_cli_command_detach,
-    kw_cli_command_doctor, kw_cli_command_events, kw_cli_command_export, kw_cli_command_failover,
-    kw_cli_command_families, kw_cli_command_host, kw_cli_command_hotkeys, kw_cli_command_import, kw_cli_command_library,
-    kw_cli_command_local, kw_cli_command_locate, kw_cli_command_lock, kw_cli_command_memory, kw_cli_command_meta,
-    kw_cli_command_node, kw_cli_command_ops, kw_cli_command_proxy, kw_cli_command_rebalance, kw_cli_command_reshard,
-    kw_cli_command_restore, kw_cli_command_shard, kw_cli_command_slots, kw_cli_command_snapshot, kw_cli_command_status,
-    kw_cli_command_top, kw_cli_command_transactions;
+extern const struct kw_cli_command kw_cli_advice_command, kw_cli_attach_command, kw_cli_backup_command,
+    kw_cli_create_command, kw_cli_databases_command, kw_cli_debug_bundle_command, kw_cli_detach_command,
+    kw_cli_doctor_command, kw_cli_events_command, kw_cli_export_command, kw_cli_failover_command,
+    kw_cli_families_command, kw_cli_host_command, kw_cli_hotkeys_command, kw_cli_import_command, kw_cli_library_command,
+    kw_cli_local_command, kw_cli_locate_command, kw_cli_lock_command, kw_cli_memory_command,
+    kw_cli_meta_members_command, kw_cli_node_command, kw_cli_ops_command, kw_cli_proxy_command,
+    kw_cli_rebalance_command, kw_cli_reshard_command, kw_cli_restore_command, kw_cli_shard_command,
+    kw_cli_slots_command, kw_cli_snapshot_command, kw_cli_status_command, kw_cli_top_command,
+    kw_cli_transactions_command;

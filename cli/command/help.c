@@ -89,7 +89,7 @@ static void environment_print(FILE *out) {
     kw_cli_help_row(out, "KEYWAY_PROXY_PASSWORD", OPTION_COLUMN, "Password of KEYWAY_PROXY_USER");
 }
 
-static void connection_option_print(FILE *out, const struct kw_conn_option_row *option) {
+static void connection_option_print(FILE *out, const struct kw_connect_option_row *option) {
     kw_cli_help_option(out, option->name, option->value, KW_CLI_TEXT("%s (%s)", option->help, option->variable));
 }
 
@@ -98,16 +98,17 @@ void kw_cli_help_connections(void) {
     (void)puts("\nCluster options (for every command except 'local'; one address is enough):");
     for (const struct kw_cli_option *option = kw_cli_cluster_options; option->name != NULL; option++)
         kw_cli_help_option(stdout, option->name, option->value, option->help);
-    connection_option_print(stdout, &kw_conn_options[KW_CONN_CREDENTIALS]);
+    connection_option_print(stdout, &kw_connect_options[KW_CONNECT_CREDENTIALS]);
     (void)puts("\nCredentials file (one 'directive value' per line):");
-    for (int i = KW_CONN_META_SECRET; i < KW_CONN_TLS; i++)
-        kw_cli_help_row(stdout, kw_conn_options[i].name, OPTION_COLUMN, kw_conn_options[i].help);
+    for (int i = KW_CONNECT_META_SECRET; i < KW_CONNECT_TLS; i++)
+        kw_cli_help_row(stdout, kw_connect_options[i].name, OPTION_COLUMN, kw_connect_options[i].help);
     (void)puts("\nThe options --proxy and --meta and the TLS options are also directives, as in\n"
                "'proxy 10.0.0.1:7379' and 'tls yes'. A file that you name overrides the\n"
                "environment, which overrides the default file: ~/.config/" KW_CLI_USER_FILE ",\n"
                "or else " KW_CLI_SYSTEM_FILE ".");
     (void)puts("\nTLS options (for every command except 'local'):");
-    for (int i = KW_CONN_TLS; i < KW_CONN_CREDENTIALS; i++) connection_option_print(stdout, &kw_conn_options[i]);
+    for (int i = KW_CONNECT_TLS; i < KW_CONNECT_CREDENTIALS; i++)
+        connection_option_print(stdout, &kw_connect_options[i]);
     (void)puts("\nYou can also set each TLS option with the environment variable in parentheses.\n"
                "Use 'yes' or 'no' for options that take no value. If the private key has a\n"
                "passphrase, put it in the credentials file or set KEYWAY_TLS_KEY_FILE_PASS.");

@@ -21,16 +21,17 @@
 #include "cli/lib/report.h"
 #include "cli/lib/url.h"
 
-static struct kw_config *config; /* owns kw_conn_values.from_file until the process exits */
+static struct kw_config *config; /* owns kw_connect_options_values.from_file until the process exits */
 static struct kw_cli_credentials credentials;
 
 static void environment_read(void) {
-    const char *proxy_user = kw_conn_getenv("KEYWAY_PROXY_USER");
+    const char *proxy_user = kw_connect_options_getenv("KEYWAY_PROXY_USER");
     char *redis_password = getenv("KEYWAY_CLUSTER_PASSWORD");
-    const char *redis_user =
-        redis_password != NULL && redis_password[0] != '\0' ? kw_conn_getenv("KEYWAY_CLUSTER_USERNAME") : NULL;
+    const char *redis_user = redis_password != NULL && redis_password[0] != '\0'
+                                 ? kw_connect_options_getenv("KEYWAY_CLUSTER_USERNAME")
+                                 : NULL;
     const char *source_password = getenv("KEYWAY_SOURCE_PASSWORD");
-    char *meta_secret = kw_conn_getenv("KEYWAY_META_SECRET");
+    char *meta_secret = kw_connect_options_getenv("KEYWAY_META_SECRET");
     credentials = (struct kw_cli_credentials){
         .meta_secret = meta_secret != NULL ? meta_secret : getenv("KEYWAY_SECRET"), /* as in keyway-meta */
         .cluster = {.user = redis_user, .password = redis_password},
@@ -42,13 +43,15 @@ static void environment_read(void) {
     };
 }
 
-static enum kw_config_type type_of(enum kw_conn_option option) {
-    return option < KW_CONN_META_SECRET ? KW_CONFIG_LIST : option < KW_CONN_TLS ? KW_CONFIG_SECRET : KW_CONFIG_STRING;
+static enum kw_config_type type_of(enum kw_connect_option option) {
+    return option < KW_CONNECT_META_SECRET ? KW_CONFIG_LIST
+           : option < KW_CONNECT_TLS       ? KW_CONFIG_SECRET
+                                           : KW_CONFIG_STRING;
 }
 
 static bool has_secrets(void) {
-    for (enum kw_conn_option option = 0; option < KW_CONN_TLS; option++) {
-        const char *value = kw_conn_from_file(option);
+    for (enum kw_connect_option option = 0; option < KW_CONNECT_TLS; option++) {
+        const char *value = kw_connect_options_from_file(option);
         /* An address can be a URL with a login. */
         if (value != NULL && (type_of(option) == KW_CONFIG_SECRET || strchr(value, '@') != NULL)) return true;
     }
@@ -73,14 +76,14 @@ static bool file_parse(int fd, const char *path) {
     struct kw_config_error error;
     char *text = NULL;
     size_t len = 0;
-    static struct kw_config_row rows[KW_CONN_CREDENTIALS];
-    for (enum kw_conn_option i = 0; i < KW_CONN_CREDENTIALS; i++)
-        rows[i] = (struct kw_config_row){kw_conn_options[i].name, type_of(i), .offset = i * sizeof(char *), .value = "",
-                                         .help = ""};
-    config = kw_config_new(rows, KW_ARRAY_LEN(rows), kw_conn_values.from_file);
-    int rc = kw_config_read_fd(fd, path, &text, &len, &error);
+    static struct kw_config_row rows[KW_CONNECT_CREDENTIALS];
+    for (enum kw_connect_option i = 0; i < KW_CONNECT_CREDENTIALS; i++)
+        rows[i] = (struct kw_config_row){kw_connect_options[i].name, type_of(i), .offset = i * sizeof(char *),
+                                         .value = "", .help = ""};
+    config = kw_config_new(rows, KW_ARRAY_LEN(rows), kw_connect_options_values.from_file);
+    int rc = kw_config_file_read_fd(fd, path, &text, &len, &error);
     if (rc == 0) {
-        rc = kw_config_load_text(config, path, text, len, &error);
+        rc = kw_config_file_load_text(config, path, text, len, &error);
         explicit_bzero(text, len);
         kw_free(text);
     }
@@ -92,26 +95,27 @@ static bool file_parse(int fd, const char *path) {
 }
 
 /* Replaces a login as a whole, so that a password from the file is never paired with a user from the environment. */
-static bool login_apply(struct kw_cli_login *login, enum kw_conn_option user, enum kw_conn_option password) {
-    if (kw_conn_file_wins(password, login->password)) {
-        login->user = kw_conn_from_file(user);
-        login->password = kw_conn_from_file(password);
-    } else if (kw_conn_from_file(user) != NULL && kw_conn_from_file(password) == NULL) {
+static bool login_apply(struct kw_cli_login *login, enum kw_connect_option user, enum kw_connect_option password) {
+    if (kw_connect_options_file_wins(password, login->password)) {
+        login->user = kw_connect_options_from_file(user);
+        login->password = kw_connect_options_from_file(password);
+    } else if (kw_connect_options_from_file(user) != NULL && kw_connect_options_from_file(password) == NULL) {
         return kw_report_error("The credentials file sets '%s' without a password. Add '%s'.",
-                               kw_conn_options[user].name, kw_conn_options[password].name);
+                               kw_connect_options[user].name, kw_connect_options[password].name);
     }
     return true;
 }
 
 static bool settings_apply(void) {
-    if (kw_conn_file_wins(KW_CONN_META_SECRET, credentials.meta_secret))
-        credentials.meta_secret = kw_conn_from_file(KW_CONN_META_SECRET);
-    bool has_proxy_login = kw_conn_from_file(KW_CONN_PROXY_USER) || kw_conn_from_file(KW_CONN_PROXY_PASSWORD);
-    return login_apply(&credentials.cluster, KW_CONN_CLUSTER_USER, KW_CONN_CLUSTER_PASSWORD) &&
-           login_apply(&credentials.proxy, KW_CONN_PROXY_USER,
-                       has_proxy_login ? KW_CONN_PROXY_PASSWORD : KW_CONN_REQUIREPASS) &&
-           login_apply(&credentials.source, KW_CONN_SOURCE_USER, KW_CONN_SOURCE_PASSWORD) &&
-           login_apply(&credentials.target, KW_CONN_TARGET_USER, KW_CONN_TARGET_PASSWORD);
+    if (kw_connect_options_file_wins(KW_CONNECT_META_SECRET, credentials.meta_secret))
+        credentials.meta_secret = kw_connect_options_from_file(KW_CONNECT_META_SECRET);
+    bool has_proxy_login =
+        kw_connect_options_from_file(KW_CONNECT_PROXY_USER) || kw_connect_options_from_file(KW_CONNECT_PROXY_PASSWORD);
+    return login_apply(&credentials.cluster, KW_CONNECT_CLUSTER_USER, KW_CONNECT_CLUSTER_PASSWORD) &&
+           login_apply(&credentials.proxy, KW_CONNECT_PROXY_USER,
+                       has_proxy_login ? KW_CONNECT_PROXY_PASSWORD : KW_CONNECT_REQUIREPASS) &&
+           login_apply(&credentials.source, KW_CONNECT_SOURCE_USER, KW_CONNECT_SOURCE_PASSWORD) &&
+           login_apply(&credentials.target, KW_CONNECT_TARGET_USER, KW_CONNECT_TARGET_PASSWORD);
 }
 
 /* Closes `fd`. */
@@ -123,26 +127,26 @@ static bool file_load(int fd, const char *path) {
 
 bool kw_cli_credentials_load(void) {
     environment_read();
-    const char *path = kw_conn_value(KW_CONN_CREDENTIALS);
+    const char *path = kw_connect_options_get(KW_CONNECT_CREDENTIALS);
     if (path == NULL) return true;
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0)
         return kw_report_error("Cannot open the credentials file '%s': %s. Check %s.", path, strerror(errno),
-                               kw_conn_values.given[KW_CONN_CREDENTIALS] != NULL ? "--credentials"
-                                                                                 : "KEYWAY_CREDENTIALS");
+                               kw_connect_options_values.given[KW_CONNECT_CREDENTIALS] != NULL ? "--credentials"
+                                                                                               : "KEYWAY_CREDENTIALS");
     return file_load(fd, path);
 }
 
 /* The system's file is often readable only by root, so an unreadable file is skipped like a missing one. */
 bool kw_cli_credentials_load_default(void) {
     char user_file[PATH_MAX] = "";
-    const char *base = kw_conn_getenv("XDG_CONFIG_HOME"), *home = kw_conn_getenv("HOME");
+    const char *base = kw_connect_options_getenv("XDG_CONFIG_HOME"), *home = kw_connect_options_getenv("HOME");
     const char *const paths[] = {user_file, KW_CLI_SYSTEM_FILE};
     if (config != NULL) return true;
     if (base != NULL || home != NULL)
         (void)snprintf(user_file, sizeof(user_file), "%s/%s" KW_CLI_USER_FILE, base != NULL ? base : home,
                        base != NULL ? "" : ".config/");
-    kw_conn_values.file_is_default = true;
+    kw_connect_options_values.file_is_default = true;
     for (size_t i = 0; i < KW_ARRAY_LEN(paths); i++) {
         int fd = open(paths[i], O_RDONLY | O_CLOEXEC);
         if (fd >= 0) return file_load(fd, paths[i]);

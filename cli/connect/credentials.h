@@ -1,7 +1,7 @@
 /* The logins of keyway-cli, from the environment, at most one credentials file (options.h) and URLs. Main thread. */
 #pragma once
 
-#include "base/tls/certificates.h"
+#include "base/tls/tls.h"
 
 /* NULL means not set. The strings are valid until the process exits. */
 struct kw_cli_login {

@@ -14,7 +14,7 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
-#include "base/resp/command_writer.h"
+#include "base/resp/command.h"
 #include "cli/connect/link.h"
 #include "cli/lib/process.h"
 #include "cli/lib/screen.h"
@@ -42,11 +42,11 @@ static bool has_more(const struct scanner *scanner) {
 }
 
 static void send_page(struct scanner *scanner, const struct kw_cli_key_scan *scan) {
-    const redisReply *keys = kw_redis_at(scanner->page, 1);
+    const redisReply *keys = kw_redis_reply_at(scanner->page, 1);
     struct kw_str pipeline = {0};
     if (scanner->node->link == NULL) return;
     kw_resp_command(&pipeline, "INFO cpu");
-    for (size_t i = scanner->next; i < kw_redis_len(keys); i++) {
+    for (size_t i = scanner->next; i < kw_redis_reply_len(keys); i++) {
         for (unsigned q = 0; q < scan->query_count; q++)
             kw_resp_command(&pipeline, scan->queries[q], (int)keys->element[i]->len, keys->element[i]->str);
     }
@@ -54,28 +54,28 @@ static void send_page(struct scanner *scanner, const struct kw_cli_key_scan *sca
     kw_resp_command(&pipeline, "INFO cpu");
     (void)redisAppendFormattedCommand(scanner->node->link, pipeline.data, pipeline.len);
     kw_str_deinit(&pipeline);
-    kw_cli_pool_node_flush(scanner->node);
+    kw_cli_node_pool_flush(scanner->node);
 }
 
 /* ---- Receiving */
 
 /* Returns 0 if INFO has failed. */
 static uint64_t receive_cpu_us(struct kw_cli_pool_node *node) {
-    redisReply *info = kw_cli_pool_node_reply(node);
-    const char *user = kw_redis_info_find(kw_redis_string(info), "used_cpu_user");
-    const char *sys = kw_redis_info_find(kw_redis_string(info), "used_cpu_sys");
+    redisReply *info = kw_cli_node_pool_reply(node);
+    const char *user = kw_redis_reply_info_find(kw_redis_reply_string(info), "used_cpu_user");
+    const char *sys = kw_redis_reply_info_find(kw_redis_reply_string(info), "used_cpu_sys");
     double seconds = user != NULL && sys != NULL ? strtod(user, NULL) + strtod(sys, NULL) : 0;
     freeReplyObject(info);
     return (uint64_t)(seconds * 1e6);
 }
 
 static bool receive_key(struct scanner *scanner, const struct kw_cli_key_scan *scan, const redisReply *name) {
-    redisReply *replies[KW_CLI_KEYS_QUERIES_MAX] = {0};
+    redisReply *replies[KW_CLI_KEY_SCAN_QUERIES_MAX] = {0};
     bool complete = true;
     for (unsigned q = 0; q < scan->query_count && complete; q++) {
-        replies[q] = kw_cli_pool_node_reply(scanner->node);
+        replies[q] = kw_cli_node_pool_reply(scanner->node);
         complete = replies[q] != NULL;
-        scanner->busy |= complete && kw_redis_is_error(replies[q], "BUSY ");
+        scanner->busy |= complete && kw_redis_reply_is_error(replies[q], "BUSY ");
     }
     scanner->next += !scanner->busy;
     struct kw_cli_key key = {.node = scanner->index, .name = name, .replies = replies};
@@ -93,25 +93,25 @@ static redisReply *wait_for_script(struct kw_cli_pool_node *node, unsigned wait_
     uint64_t deadline_ms = kw_clock_ms() + wait_ms;
     redisReply *reply;
     do {
-        reply = kw_cli_pool_node_command(node, "PING");
+        reply = kw_cli_node_pool_command(node, "PING");
     } while (!kw_cli_screen_interrupted() && kw_cli_link_should_retry(reply, deadline_ms));
     return reply;
 }
 
 static void receive_page(struct scanner *scanner, const struct kw_cli_key_scan *scan) {
-    const redisReply *keys = kw_redis_at(scanner->page, 1);
+    const redisReply *keys = kw_redis_reply_at(scanner->page, 1);
     bool more = has_more(scanner), complete = true;
     uint64_t before_us = receive_cpu_us(scanner->node);
     scanner->busy = false;
-    for (size_t i = scanner->next; i < kw_redis_len(keys) && complete; i++)
+    for (size_t i = scanner->next; i < kw_redis_reply_len(keys) && complete; i++)
         complete = receive_key(scanner, scan, keys->element[i]);
-    redisReply *page = complete && more ? kw_cli_pool_node_reply(scanner->node) : NULL;
+    redisReply *page = complete && more ? kw_cli_node_pool_reply(scanner->node) : NULL;
     uint64_t after_us = receive_cpu_us(scanner->node);
     scanner->cpu_us = before_us > 0 && after_us > 0 ? after_us - before_us : UINT64_MAX;
-    if (scanner->busy || kw_redis_is_error(page, "BUSY ")) {
+    if (scanner->busy || kw_redis_reply_is_error(page, "BUSY ")) {
         freeReplyObject(page);
         page = wait_for_script(scanner->node, scan->limit_ms > 0 ? 0 : BUSY_WAIT_MS);
-        if (kw_redis_text(page) != NULL) {
+        if (kw_redis_reply_text(page) != NULL) {
             freeReplyObject(page);
             return;
         }
@@ -119,13 +119,14 @@ static void receive_page(struct scanner *scanner, const struct kw_cli_key_scan *
     freeReplyObject(scanner->page);
     scanner->page = page;
     scanner->next = 0;
-    if (kw_redis_is(scanner->page, REDIS_REPLY_ERROR)) {
+    if (kw_redis_reply_is(scanner->page, REDIS_REPLY_ERROR)) {
         scanner->node->rejects_scan = true;
         (void)snprintf(scanner->node->error, sizeof(scanner->node->error), "%.127s", scanner->page->str);
     }
-    scanner->done = kw_redis_len(scanner->page) != 2 || (scan->max_keys > 0 && scanner->seen >= scan->max_keys);
+    scanner->done = kw_redis_reply_len(scanner->page) != 2 || (scan->max_keys > 0 && scanner->seen >= scan->max_keys);
     if (scanner->done) return;
-    (void)snprintf(scanner->cursor, sizeof(scanner->cursor), "%s", kw_redis_string(kw_redis_at(scanner->page, 0)));
+    (void)snprintf(scanner->cursor, sizeof(scanner->cursor), "%s",
+                   kw_redis_reply_string(kw_redis_reply_at(scanner->page, 0)));
 }
 
 /* ---- Scan loop */
@@ -156,10 +157,10 @@ static bool run_round(struct scanner *scanners, unsigned count, const struct kw_
     return more;
 }
 
-unsigned long long kw_cli_keys_scan(struct kw_cli_node_pool *pool, const unsigned *nodes, unsigned count,
-                                    const struct kw_cli_key_scan *scan) {
+unsigned long long kw_cli_key_scan_run(struct kw_cli_node_pool *pool, const unsigned *nodes, unsigned count,
+                                       const struct kw_cli_key_scan *scan) {
     KW_ASSERT(scan->share >= 1 && scan->share <= 100);
-    KW_ASSERT(scan->query_count <= KW_CLI_KEYS_QUERIES_MAX && scan->on_key != NULL);
+    KW_ASSERT(scan->query_count <= KW_CLI_KEY_SCAN_QUERIES_MAX && scan->on_key != NULL);
     struct scanner *scanners = kw_calloc(count + 1, sizeof(*scanners));
     uint64_t deadline_ms = scan->limit_ms > 0 ? kw_clock_ms() + scan->limit_ms : UINT64_MAX;
     uint64_t due_us = kw_clock_us(), cpu_us;

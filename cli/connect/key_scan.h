@@ -8,7 +8,7 @@
 
 #include "cli/connect/node_pool.h"
 
-enum { KW_CLI_KEYS_QUERIES_MAX = 3 };
+enum { KW_CLI_KEY_SCAN_QUERIES_MAX = 3 };
 
 /* A scanned key with one reply per query. Valid only during the callback. */
 struct kw_cli_key {
@@ -18,7 +18,7 @@ struct kw_cli_key {
 };
 
 struct kw_cli_key_scan {
-    const char *queries[KW_CLI_KEYS_QUERIES_MAX]; /* formats that take the key, such as "PTTL %.*s" */
+    const char *queries[KW_CLI_KEY_SCAN_QUERIES_MAX]; /* formats that take the key, such as "PTTL %.*s" */
     unsigned query_count;
     unsigned share;              /* percentage of a node's time to use */
     unsigned long long max_keys; /* per node; 0 for no limit */
@@ -32,5 +32,5 @@ struct kw_cli_key_scan {
  * Scans the pool's nodes at the indexes `nodes` in parallel, skipping unreachable ones. Stops early once
  * kw_cli_screen_interrupted returns true. Returns the number of keys seen.
  */
-unsigned long long kw_cli_keys_scan(struct kw_cli_node_pool *pool, const unsigned *nodes, unsigned count,
-                                    const struct kw_cli_key_scan *scan);
+unsigned long long kw_cli_key_scan_run(struct kw_cli_node_pool *pool, const unsigned *nodes, unsigned count,
+                                       const struct kw_cli_key_scan *scan);

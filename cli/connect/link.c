@@ -85,11 +85,11 @@ static bool log_in(redisContext *link, const struct kw_cli_login *login, char *e
                : kw_cli_link_succeeds(link, error, error_size, "AUTH %s", login->password);
 }
 
-const char *kw_cli_login_options(const struct kw_cli_login *login) {
+const char *kw_cli_link_login_options(const struct kw_cli_login *login) {
     static struct kw_str text;
     kw_str_clear(&text);
     kw_cli_tls_append_options(&text, login->peer, false);
-    kw_conn_append_option(&text, "", "user", login->user);
+    kw_connect_options_append(&text, "", "user", login->user);
     if (login->password != NULL && login->password[0] != '\0') kw_str_append_text(&text, " --askpass");
     return text.len > 0 ? text.data : "";
 }
@@ -115,7 +115,7 @@ redisContext *kw_cli_link_open_any_proxy(const struct kw_seed *proxies, unsigned
     const struct kw_cli_login *login = &kw_cli_credentials()->proxy;
     (void)snprintf(error, error_size, "no proxy is known");
     for (unsigned i = 0; i < count; i++) {
-        kw_cli_address_format(address, proxies[i].host, proxies[i].port);
+        kw_cli_target_format_address(address, proxies[i].host, proxies[i].port);
         redisContext *link = kw_cli_link_open(login, proxies[i].host, proxies[i].port,
                                               timeout_ms < CONNECT_MS ? timeout_ms : CONNECT_MS, error, error_size);
         if (link == NULL) continue;
@@ -136,7 +136,7 @@ redisContext *kw_cli_link_open_at(const struct kw_cli_login *login, const char *
 
 bool kw_cli_link_should_retry(redisReply *reply, uint64_t deadline_ms) {
     enum { RETRY_MS = 10 };
-    if (!kw_redis_is_error(reply, "BUSY ") || kw_clock_ms() >= deadline_ms) return false;
+    if (!kw_redis_reply_is_error(reply, "BUSY ") || kw_clock_ms() >= deadline_ms) return false;
     freeReplyObject(reply);
     kw_process_pause_ms(RETRY_MS);
     return true;
@@ -204,7 +204,7 @@ bool kw_cli_link_succeeds(redisContext *link, char *error, size_t error_size, co
 
 long long kw_cli_link_number(redisContext *link, const char *command, long long fallback) {
     redisReply *reply = kw_cli_link_command(link, command);
-    long long number = kw_redis_int(reply, fallback);
+    long long number = kw_redis_reply_int(reply, fallback);
     freeReplyObject(reply);
     return number;
 }

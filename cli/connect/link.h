@@ -25,7 +25,7 @@ redisReply *kw_cli_link_ask(const struct kw_cli_login *login, const char *addres
                             const char *command, char error[KW_CLI_LINK_ERROR_SIZE]);
 
 /* Returns the options that redis-cli needs for `login`, each after a space. The text is valid until the next call. */
-const char *kw_cli_login_options(const struct kw_cli_login *login);
+const char *kw_cli_link_login_options(const struct kw_cli_login *login);
 
 /* Sets the timeout of each further command. */
 void kw_cli_link_set_timeout(redisContext *link, uint64_t timeout_ms);

@@ -11,12 +11,13 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/error.h"
-#include "cli/connect/attached_cluster.h"
+#include "cli/connect/cluster.h"
+#include "cli/connect/info.h"
 #include "cli/connect/link.h"
 #include "cli/connect/redis_node.h"
 #include "cli/lib/report.h"
-#include "cluster/keyspace/family.h"
-#include "cluster/keyspace/numbered_databases.h"
+#include "cluster/keyspace/families.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/shard_ids.h"
 
@@ -38,11 +39,11 @@ static void disconnect(struct kw_cli_pool_node *node, const char *why) {
     node->link = NULL;
 }
 
-void kw_cli_pool_node_flush(struct kw_cli_pool_node *node) {
+void kw_cli_node_pool_flush(struct kw_cli_pool_node *node) {
     if (node->link != NULL && !kw_cli_link_flush(node->link)) disconnect(node, node->link->errstr);
 }
 
-redisReply *kw_cli_pool_node_reply(struct kw_cli_pool_node *node) {
+redisReply *kw_cli_node_pool_reply(struct kw_cli_pool_node *node) {
     redisReply *reply = kw_cli_link_reply(node->link);
     if (reply == NULL && node->link != NULL) disconnect(node, kw_cli_link_failure(node->link));
     return reply;
@@ -51,7 +52,7 @@ redisReply *kw_cli_pool_node_reply(struct kw_cli_pool_node *node) {
 static void send_frame(struct kw_cli_pool_node *node, const char *frame, long long len) {
     KW_ASSERT(len > 0);
     if (node->link != NULL) (void)redisAppendFormattedCommand(node->link, frame, (size_t)len);
-    kw_cli_pool_node_flush(node);
+    kw_cli_node_pool_flush(node);
 }
 
 /* Takes ownership of the reply to `frame`. Returns it, or the reply to a retry if it is BUSY. */
@@ -60,21 +61,21 @@ static redisReply *retry_while_busy(struct kw_cli_pool_node *node, redisReply *r
     uint64_t deadline_ms = node->stays_busy ? 0 : kw_clock_ms() + BUSY_WAIT_MS;
     while (kw_cli_link_should_retry(reply, deadline_ms)) {
         send_frame(node, frame, len);
-        reply = kw_cli_pool_node_reply(node);
+        reply = kw_cli_node_pool_reply(node);
     }
-    node->stays_busy = kw_redis_is_error(reply, "BUSY ");
+    node->stays_busy = kw_redis_reply_is_error(reply, "BUSY ");
     return reply;
 }
 
 /* Frees `frame`. */
 static redisReply *call(struct kw_cli_pool_node *node, char *frame, long long len) {
     send_frame(node, frame, len);
-    redisReply *reply = retry_while_busy(node, kw_cli_pool_node_reply(node), frame, len);
+    redisReply *reply = retry_while_busy(node, kw_cli_node_pool_reply(node), frame, len);
     redisFreeCommand(frame);
     return reply;
 }
 
-redisReply *kw_cli_pool_node_command(struct kw_cli_pool_node *node, const char *format, ...) {
+redisReply *kw_cli_node_pool_command(struct kw_cli_pool_node *node, const char *format, ...) {
     char *frame;
     va_list args;
     va_start(args, format);
@@ -83,7 +84,7 @@ redisReply *kw_cli_pool_node_command(struct kw_cli_pool_node *node, const char *
     return call(node, frame, len);
 }
 
-redisReply *kw_cli_pool_node_command_argv(struct kw_cli_pool_node *node, int argc, const char **argv) {
+redisReply *kw_cli_node_pool_command_argv(struct kw_cli_pool_node *node, int argc, const char **argv) {
     char *frame;
     long long len = redisFormatCommandArgv(&frame, argc, argv, NULL);
     return call(node, frame, len);
@@ -114,7 +115,7 @@ redisReply **kw_cli_node_pool_broadcast(struct kw_cli_node_pool *pool, const cha
     for (unsigned i = 0; i < pool->count; i++) {
         uint64_t now_ms = kw_clock_ms();
         set_timeout(&pool->nodes[i], deadline_ms > now_ms + MIN_TIMEOUT_MS ? deadline_ms - now_ms : MIN_TIMEOUT_MS);
-        replies[i] = kw_cli_pool_node_reply(&pool->nodes[i]);
+        replies[i] = kw_cli_node_pool_reply(&pool->nodes[i]);
         set_timeout(&pool->nodes[i], TIMEOUT_MS);
     }
     for (unsigned i = 0; i < pool->count; i++) replies[i] = retry_while_busy(&pool->nodes[i], replies[i], frame, len);
@@ -142,8 +143,8 @@ void kw_cli_node_pool_choose(struct kw_cli_node_pool *pool, bool replicas, unsig
     kw_cli_node_pool_free_replies(pool, kw_cli_node_pool_broadcast(pool, "READONLY"));
     redisReply **replies = kw_cli_node_pool_broadcast(pool, "INFO replication");
     for (unsigned i = 0; i < pool->count; i++) {
-        const char *info = kw_redis_string(replies[i]);
-        if (pool->nodes[i].shard > 0 && kw_redis_info_is(info, "master_link_status", "up"))
+        const char *info = kw_redis_reply_string(replies[i]);
+        if (pool->nodes[i].shard > 0 && kw_redis_reply_info_is(info, "master_link_status", "up"))
             nodes[kw_cli_node_pool_shard_index(pool, pool->nodes[i].shard)] = i;
     }
     for (unsigned i = 0; i < pool->shard_count; i++) pool->nodes[nodes[i]].stands_in = nodes[i] != pool->primaries[i];
@@ -168,7 +169,7 @@ bool kw_cli_node_pool_report_unreachable(const struct kw_cli_node_pool *pool) {
 void kw_cli_node_pool_append_redis_cli(const struct kw_cli_node_pool *pool, unsigned node, struct kw_str *out) {
     KW_ASSERT(node < pool->count);
     kw_str_printf(out, "redis-cli -h %s -p %u", pool->nodes[node].topo->host, pool->nodes[node].topo->port);
-    kw_str_printf(out, "%s ", kw_cli_login_options(pool->login));
+    kw_str_printf(out, "%s ", kw_cli_link_login_options(pool->login));
 }
 
 static void shards_count(struct kw_cli_node_pool *pool) {
@@ -177,12 +178,13 @@ static void shards_count(struct kw_cli_node_pool *pool) {
     pool->primaries = kw_calloc(pool->count + 1, sizeof(*pool->primaries));
     pool->shard_count = 0;
     unsigned *ids =
-        kw_topology_shard_ids(topology, (struct kw_arg){pool->shard_registry.data, pool->shard_registry.len});
+        kw_shard_ids_of_topology(topology, (struct kw_arg){pool->shard_registry.data, pool->shard_registry.len});
     for (unsigned i = 0; i < pool->count; i++) {
         int primary = topology->nodes[i].primary_index;
         pool->nodes[i].shard = primary >= 0 && topology->nodes[primary].slot_count > 0 ? ids[i] : 0;
     }
-    for (int i = kw_topology_next_shard(topology, ids, 0); i >= 0; i = kw_topology_next_shard(topology, ids, ids[i]))
+    for (int i = kw_shard_ids_next_primary(topology, ids, 0); i >= 0;
+         i = kw_shard_ids_next_primary(topology, ids, ids[i]))
         pool->primaries[pool->shard_count++] = (unsigned)i;
     kw_free(ids);
 }
@@ -214,23 +216,24 @@ static void adopt_topology(struct kw_cli_node_pool *pool, struct kw_topology *to
  */
 static void views_merge(struct kw_cli_node_pool *pool) {
     redisReply **texts = kw_cli_node_pool_broadcast(pool, "CLUSTER NODES");
-    struct kw_topo_view **views = (struct kw_topo_view **)kw_calloc(pool->count + 1, sizeof(*views));
+    struct kw_topology_view **views = (struct kw_topology_view **)kw_calloc(pool->count + 1, sizeof(*views));
     bool *disputed = kw_calloc(pool->count + 1, sizeof(*disputed));
     size_t count = 0;
     for (unsigned i = 0; i < pool->count; i++) {
-        const char *text = kw_redis_string(texts[i]);
-        if (kw_topo_view_parse(&views[count], text, strlen(text), pool->nodes[i].topo->host) != 0) continue;
-        bool agrees = kw_topo_view_compare(views[count], pool->topology, disputed);
+        const char *text = kw_redis_reply_string(texts[i]);
+        if (kw_topology_view_parse(&views[count], text, strlen(text), pool->nodes[i].topo->host) != 0) continue;
+        bool agrees = kw_topology_view_compare(views[count], pool->topology, disputed);
         if (count < CONFIRMING_VIEWS || !agrees || disputed[i])
             count++;
         else
-            kw_topo_view_free(views[count]);
+            kw_topology_view_free(views[count]);
     }
     kw_free(disputed);
     kw_cli_node_pool_free_replies(pool, texts);
-    struct kw_topology *merged = kw_topology_merge((const struct kw_topo_view *const *)views, count, pool->topology);
+    struct kw_topology *merged =
+        kw_topology_merge((const struct kw_topology_view *const *)views, count, pool->topology);
     if (merged != NULL) adopt_topology(pool, merged);
-    for (size_t i = 0; i < count; i++) kw_topo_view_free(views[i]);
+    for (size_t i = 0; i < count; i++) kw_topology_view_free(views[i]);
     kw_free((void *)views);
 }
 
@@ -251,7 +254,8 @@ static bool is_login_error(const char *error) {
 /* Remembers the first failure, but a node that is down must not hide a rejected login. */
 static bool discover_from_seed(struct kw_cli_node_pool *pool, const char *address, bool complete) {
     char error[KW_CLI_LINK_ERROR_SIZE];
-    if (discover(pool, kw_cli_topology_fetch(pool->login, address, SEED_TIMEOUT_MS, complete, error))) return true;
+    if (discover(pool, kw_cli_redis_node_fetch_topology(pool->login, address, SEED_TIMEOUT_MS, complete, error)))
+        return true;
     if (pool->seed_error[0] == '\0' || is_login_error(error))
         (void)snprintf(pool->seed_error, sizeof(pool->seed_error), "%.120s: %s", address, error);
     return false;
@@ -267,9 +271,9 @@ static bool report_no_topology(const struct kw_cli_node_pool *pool) {
 static bool discover_from_seeds(struct kw_cli_node_pool *pool, const redisReply *nodes) {
     enum { COMPLETE, REACHABLE, UNREACHABLE };
     for (int pass = COMPLETE; pass <= UNREACHABLE; pass++) {
-        KW_REDIS_FOREACH (node, nodes) {
-            if ((kw_redis_map_int(node, "reachable", 0) == 1) != (pass != UNREACHABLE)) continue;
-            if (discover_from_seed(pool, kw_redis_map_string(node, "address"), pass == COMPLETE)) return true;
+        KW_REDIS_REPLY_FOREACH (node, nodes) {
+            if ((kw_redis_reply_map_int(node, "reachable", 0) == 1) != (pass != UNREACHABLE)) continue;
+            if (discover_from_seed(pool, kw_redis_reply_map_string(node, "address"), pass == COMPLETE)) return true;
         }
     }
     return report_no_topology(pool);
@@ -303,11 +307,11 @@ static bool discover_from_proxy(struct kw_cli_node_pool *pool) {
                                                      PROXY_TIMEOUT_MS, pool->proxy, error, sizeof(error));
     redisReply *info = kw_cli_link_command(proxy, "INFO keyway");
     for (int complete = 1; complete >= 0; complete--) {
-        for (const char *at = kw_redis_string(info); !found && kw_cli_info_next_shard(&at, &shard);)
+        for (const char *at = kw_redis_reply_string(info); !found && kw_cli_info_next_shard(&at, &shard);)
             found = discover_from_seed(pool, shard.primary, complete);
     }
     if (found) {
-        adopt_shard_ids(pool, kw_redis_string(info));
+        adopt_shard_ids(pool, kw_redis_reply_string(info));
         pool->meta_unreachable = !pool->meta->absent;
         kw_cli_meta_close(pool->meta);
         pool->meta = NULL;
@@ -319,10 +323,11 @@ static bool discover_from_proxy(struct kw_cli_node_pool *pool) {
 
 const char *kw_cli_node_pool_families(const struct kw_cli_node_pool *pool) {
     if (pool->meta == NULL) return "";
-    return kw_redis_string(kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "GET", "families", KW_FAMILIES_ROW, NULL));
+    return kw_redis_reply_string(
+        kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "GET", "families", KW_FAMILIES_ROW, NULL));
 }
 
-/* Loads the key families for kw_cli_keys_format. They are kept until the process exits. */
+/* Loads the key families for kw_cli_naming_format. They are kept until the process exits. */
 static void load_families(struct kw_cli_node_pool *pool) {
     char why[160];
     static struct kw_families *families;
@@ -334,7 +339,7 @@ static void load_families(struct kw_cli_node_pool *pool) {
 static void load_shard_registry(struct kw_cli_node_pool *pool) {
     const redisReply *reply =
         kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "GET", "cluster", KW_SHARD_REGISTRY_KEY, NULL);
-    kw_str_append_text(&pool->shard_registry, kw_redis_string(reply));
+    kw_str_append_text(&pool->shard_registry, kw_redis_reply_string(reply));
 }
 
 static bool discover_from_meta(struct kw_cli_node_pool *pool, const struct kw_cli_target_options *target,
@@ -353,7 +358,7 @@ static bool discover_from_meta(struct kw_cli_node_pool *pool, const struct kw_cl
         kw_report_error(
             "To run without the metadata service, pass the address of any Redis node: `keyway-cli %s HOST:PORT`.",
             command);
-    } else if (kw_redis_len(nodes) == 0) {
+    } else if (kw_redis_reply_len(nodes) == 0) {
         kw_report_error("Command '%s' failed: no cluster is attached. Run `keyway-cli attach HOST:PORT` first.",
                         command);
     } else {
@@ -370,7 +375,7 @@ bool kw_cli_node_pool_open(struct kw_cli_node_pool *pool, const struct kw_cli_ta
                            const char *command) {
     KW_ASSERT(pool->nodes == NULL && pool->meta == NULL);
     *pool = (struct kw_cli_node_pool){.login = login};
-    return address != NULL ? discover(pool, kw_cli_topology_read(login, address, TIMEOUT_MS))
+    return address != NULL ? discover(pool, kw_cli_redis_node_read_topology(login, address, TIMEOUT_MS))
                            : discover_from_meta(pool, target, service_optional, command);
 }
 

@@ -9,7 +9,7 @@
 
 #include "base/str.h"
 #include "cli/connect/credentials.h"
-#include "cli/connect/meta_link.h"
+#include "cli/connect/meta.h"
 #include "cluster/topology/topology.h"
 
 struct kw_cli_pool_node {
@@ -54,10 +54,10 @@ redisReply **kw_cli_node_pool_broadcast(struct kw_cli_node_pool *pool, const cha
 void kw_cli_node_pool_free_replies(const struct kw_cli_node_pool *pool, redisReply **replies);
 
 /* Sends a command to one node and waits. Returns the reply, which the caller frees, or NULL if the node is gone. */
-redisReply *kw_cli_pool_node_command(struct kw_cli_pool_node *node, const char *format, ...);
+redisReply *kw_cli_node_pool_command(struct kw_cli_pool_node *node, const char *format, ...);
 
 /* Does the same for a command that is an array of strings. */
-redisReply *kw_cli_pool_node_command_argv(struct kw_cli_pool_node *node, int argc, const char **argv);
+redisReply *kw_cli_node_pool_command_argv(struct kw_cli_pool_node *node, int argc, const char **argv);
 
 /* Returns the key families that the metadata service has stored, or "". The text is valid until its next call. */
 const char *kw_cli_node_pool_families(const struct kw_cli_node_pool *pool);
@@ -78,6 +78,6 @@ bool kw_cli_node_pool_report_unreachable(const struct kw_cli_node_pool *pool);
 void kw_cli_node_pool_append_redis_cli(const struct kw_cli_node_pool *pool, unsigned node, struct kw_str *out);
 
 /* Sends the commands queued by redisAppendCommand without waiting for replies. */
-void kw_cli_pool_node_flush(struct kw_cli_pool_node *node);
+void kw_cli_node_pool_flush(struct kw_cli_pool_node *node);
 /* Returns the next reply of a pipeline, which the caller frees, or NULL if the node is gone. */
-redisReply *kw_cli_pool_node_reply(struct kw_cli_pool_node *node);
+redisReply *kw_cli_node_pool_reply(struct kw_cli_pool_node *node);

@@ -9,16 +9,16 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "cli/connect/link.h"
-#include "cli/lib/dry_run.h"
+#include "cli/lib/change.h"
 #include "cli/lib/report.h"
 #include "cluster/nodes/node_config.h"
-#include "cluster/nodes/releases.h"
+#include "cluster/nodes/node_info.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 
 enum { HINT_SIZE = 192, FIELDS_BEFORE_SLOTS = 8 };
 
-bool kw_cli_login_complete(struct kw_cli_login *login) {
+bool kw_cli_redis_node_complete_login(struct kw_cli_login *login) {
     const struct kw_cli_login *stored = &kw_cli_credentials()->cluster;
     if (login->user == NULL) login->user = stored->user;
     login->password = stored->password;
@@ -44,7 +44,7 @@ int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const char *host, uns
                            const struct kw_cli_login *login, unsigned timeout_ms) {
     char error[256] = "the connection was closed", hint[HINT_SIZE];
     *node = (struct kw_cli_redis_node){.port = port, .login = *login};
-    kw_cli_address_format(node->name, host, port);
+    kw_cli_target_format_address(node->name, host, port);
     node->link = kw_cli_link_open(login, host, port, timeout_ms, error, sizeof(error));
     if (node->link != NULL && kw_cli_link_peer_host(node->link, node->host, sizeof(node->host))) return 0;
     bool denied = strstr(error, "WRONGPASS") != NULL;
@@ -84,8 +84,9 @@ const char *kw_cli_redis_node_text(struct kw_cli_redis_node *node, const char *c
     do {
         node->reply = kw_cli_link_command(node->link, command);
     } while (kw_cli_link_should_retry(node->reply, deadline_ms));
-    if (kw_redis_text(node->reply) != NULL) return node->reply->str;
-    const char *error = kw_redis_error(node->reply, node->reply == NULL ? "no response" : "unexpected reply type");
+    if (kw_redis_reply_text(node->reply) != NULL) return node->reply->str;
+    const char *error =
+        kw_redis_reply_error(node->reply, node->reply == NULL ? "no response" : "unexpected reply type");
     char hint[HINT_SIZE];
     if (strncmp(error, "NOAUTH", 6) == 0)
         kw_report_error("%s failed on node %s: the node requires a password. Set %s", command, node->name,
@@ -102,7 +103,7 @@ int kw_cli_redis_node_reports(struct kw_cli_redis_node *node, const char *comman
 
 bool kw_cli_redis_node_meet(const struct kw_cli_redis_node *node, const struct kw_cli_redis_node *other) {
     KW_ASSERT(node != other && other->link != NULL);
-    KW_ASSERT(!kw_cli_is_dry_run());
+    KW_ASSERT(!kw_cli_change_is_dry_run());
     char error[256];
     bool sent = kw_cli_link_succeeds(node->link, error, sizeof(error), "CLUSTER MEET %s %u %u", other->host,
                                      other->port, other->bus_port);
@@ -117,7 +118,7 @@ int kw_cli_redis_node_failure(const struct kw_cli_redis_node *node) {
 int kw_cli_redis_node_kind(struct kw_cli_redis_node *node, enum kw_cli_redis_kind *kind) {
     const char *info = kw_cli_redis_node_text(node, "INFO");
     if (info == NULL) return kw_cli_redis_node_failure(node);
-    bool cluster = kw_redis_info_is(info, "cluster_enabled", "1");
+    bool cluster = kw_redis_reply_info_is(info, "cluster_enabled", "1");
     bool keyway = strstr(info, "\nkeyway_role:") != NULL;
     info = kw_cli_redis_node_text(node, "INFO metadata"); /* only proxies have this section */
     if (info == NULL) return kw_cli_redis_node_failure(node);
@@ -140,34 +141,6 @@ int kw_cli_redis_node_check(struct kw_cli_redis_node *node) {
     return KW_EINVALID;
 }
 
-bool kw_cli_require_module(const char *address, const char *info) {
-    if (kw_module_is_listed(info)) return true;
-    return kw_report_error("Node %s has %s the Keyway module, which the metadata service requires on every node. %s",
-                           address, kw_module_is_loaded(info) ? "an incompatible version of" : "not loaded",
-                           KW_MODULE_FIX);
-}
-
-bool kw_cli_require_product(struct kw_cli_product *cluster, const char *address, const char *product) {
-    if (product == NULL || product[0] == '\0') return true;
-    if (cluster->name == NULL) *cluster = (struct kw_cli_product){product, address};
-    if (strcmp(product, cluster->name) == 0) return true;
-    return kw_report_error("Node " KW_PRODUCT_CONFLICT ". Nothing was changed. " KW_PRODUCT_ADVICE ".", address,
-                           product, cluster->address, cluster->name);
-}
-
-void kw_cli_warn_versions(const char *address, const char *info) {
-    static char warned[sizeof("Valkey ") + sizeof(((struct kw_node_info *)0)->valkey)];
-    char server[sizeof(warned)];
-    struct kw_node_info parsed;
-    if (!kw_node_info_parse(&parsed, info, strlen(info))) return;
-    (void)snprintf(server, sizeof(server), "%s %s", parsed.valkey[0] ? "Valkey" : "Redis",
-                   parsed.valkey[0] ? parsed.valkey : parsed.redis);
-    if (kw_release_is_tested(&parsed) || strcmp(server, warned) == 0) return;
-    memcpy(warned, server, sizeof(warned));
-    kw_report_error("Warning: Node %s runs %s, which Keyway is not tested with. %s", address, server,
-                    KW_RELEASE_ADVICE);
-}
-
 /* Returns the line of CLUSTER NODES that describes the node itself, or an empty one. */
 static struct kw_arg own_line(const char *text) {
     for (struct kw_arg rest = kw_arg_of(text); rest.len > 0;) {
@@ -177,7 +150,7 @@ static struct kw_arg own_line(const char *text) {
     return kw_arg_of("");
 }
 
-bool kw_cli_cluster_nodes_own_slots(const char *text, struct kw_slot_set *slots) {
+bool kw_cli_redis_node_parse_own_slots(const char *text, struct kw_slot_set *slots) {
     struct kw_arg line = own_line(text);
     *slots = (struct kw_slot_set){0};
     for (unsigned i = 0; line.len > 0; i++) {
@@ -191,7 +164,7 @@ bool kw_cli_cluster_nodes_own_slots(const char *text, struct kw_slot_set *slots)
 }
 
 /* Each line begins with "id host:port@". */
-void kw_cli_cluster_nodes_set_host(struct kw_str *text, const char *id, const char *host) {
+void kw_cli_redis_node_replace_host(struct kw_str *text, const char *id, const char *host) {
     struct kw_str result = {0};
     for (const char *line = text->data, *end; line != NULL && *line != '\0'; line = end) {
         const char *address = strchrnul(line, ' ');
@@ -210,27 +183,29 @@ void kw_cli_cluster_nodes_set_host(struct kw_str *text, const char *id, const ch
 
 /* Parses the output of CLUSTER NODES from `host`. The caller frees the result and *view, which may both be NULL. */
 static struct kw_topology *parse_cluster_nodes(const char *text, size_t len, const char *host,
-                                               struct kw_topo_view **view) {
+                                               struct kw_topology_view **view) {
     *view = NULL;
-    if (kw_topo_view_parse(view, text, len, host) != 0) return NULL;
-    return kw_topology_merge((const struct kw_topo_view *const *)view, 1, NULL);
+    if (kw_topology_view_parse(view, text, len, host) != 0) return NULL;
+    return kw_topology_merge((const struct kw_topology_view *const *)view, 1, NULL);
 }
 
-struct kw_topology *kw_cli_topology_fetch(const struct kw_cli_login *login, const char *address, unsigned timeout_ms,
-                                          bool complete, char error[KW_CLI_LINK_ERROR_SIZE]) {
+struct kw_topology *kw_cli_redis_node_fetch_topology(const struct kw_cli_login *login, const char *address,
+                                                     unsigned timeout_ms, bool complete,
+                                                     char error[KW_CLI_LINK_ERROR_SIZE]) {
     struct kw_seed at;
-    struct kw_topo_view *view;
+    struct kw_topology_view *view;
     (void)snprintf(error, KW_CLI_LINK_ERROR_SIZE, "invalid address");
-    if (!kw_seed_parse(address, strlen(address), &at)) return NULL;
+    if (!kw_seeds_parse_one(address, strlen(address), &at)) return NULL;
     redisReply *reply = kw_cli_link_ask(login, address, timeout_ms, "CLUSTER NODES", error);
-    if (reply != NULL) (void)snprintf(error, KW_CLI_LINK_ERROR_SIZE, "%s", kw_redis_error(reply, "invalid reply"));
-    const char *text = kw_redis_string(reply);
+    if (reply != NULL)
+        (void)snprintf(error, KW_CLI_LINK_ERROR_SIZE, "%s", kw_redis_reply_error(reply, "invalid reply"));
+    const char *text = kw_redis_reply_string(reply);
     struct kw_topology *topology = parse_cluster_nodes(text, strlen(text), at.host, &view);
-    if (topology != NULL && complete && kw_topo_view_unusable_address(view, 0) != NULL) {
+    if (topology != NULL && complete && kw_topology_view_unusable_address(view, 0) != NULL) {
         kw_topology_unref(topology);
         topology = NULL;
     }
-    kw_topo_view_free(view);
+    kw_topology_view_free(view);
     freeReplyObject(reply);
     return topology;
 }
@@ -239,14 +214,14 @@ struct kw_topology *kw_cli_redis_node_topology(struct kw_cli_redis_node *node, s
     if (kw_cli_redis_node_text(node, "CLUSTER NODES") == NULL) return NULL;
     struct kw_str lines = {0};
     kw_str_append(&lines, node->reply->str, node->reply->len);
-    struct kw_topo_view *view = NULL;
+    struct kw_topology_view *view = NULL;
     struct kw_topology *topo = NULL;
-    int rc = kw_topo_view_parse(&view, lines.data, lines.len, node->host);
-    if (rc == 0) topo = kw_topology_merge((const struct kw_topo_view *const *)&view, 1, NULL);
-    int index = topo != NULL ? kw_topology_find_id(topo, kw_topo_view_self_id(view)) : -1;
-    if (rc == 0 && kw_topo_view_unusable_address(view, 0) != NULL) {
+    int rc = kw_topology_view_parse(&view, lines.data, lines.len, node->host);
+    if (rc == 0) topo = kw_topology_merge((const struct kw_topology_view *const *)&view, 1, NULL);
+    int index = topo != NULL ? kw_topology_find_id(topo, kw_topology_view_self_id(view)) : -1;
+    if (rc == 0 && kw_topology_view_unusable_address(view, 0) != NULL) {
         kw_report_error("Valkey node %s lists the Redis node %s under an unusable address. " KW_PRODUCT_ADVICE ".",
-                        node->name, kw_topo_view_unusable_address(view, 0));
+                        node->name, kw_topology_view_unusable_address(view, 0));
         kw_topology_unref(topo);
         topo = NULL;
     } else if (index < 0) {
@@ -260,12 +235,13 @@ struct kw_topology *kw_cli_redis_node_topology(struct kw_cli_redis_node *node, s
         node->self = (unsigned)index;
         if (text != NULL) kw_str_append(text, lines.data, lines.len);
     }
-    kw_topo_view_free(view);
+    kw_topology_view_free(view);
     kw_str_deinit(&lines);
     return topo;
 }
 
-struct kw_topology *kw_cli_topology_read(const struct kw_cli_login *login, const char *address, unsigned timeout_ms) {
+struct kw_topology *kw_cli_redis_node_read_topology(const struct kw_cli_login *login, const char *address,
+                                                    unsigned timeout_ms) {
     struct kw_cli_redis_node node;
     if (kw_cli_redis_node_open_at(&node, address, login, timeout_ms) != 0) return NULL;
     struct kw_topology *topology = kw_cli_redis_node_check(&node) == 0 ? kw_cli_redis_node_topology(&node, NULL) : NULL;
@@ -292,19 +268,19 @@ static bool restore_step_succeeds(const struct kw_cli_redis_node *node, int argc
 }
 
 bool kw_cli_redis_node_release(const struct kw_cli_redis_node *node) {
-    KW_ASSERT(!kw_cli_is_dry_run());
+    KW_ASSERT(!kw_cli_change_is_dry_run());
     const char *info_argv[] = {"INFO", "server", "commandstats", "modules"}, *rewrite[] = {"CONFIG", "REWRITE"};
     const char *lease_off[] = {KW_LEASE_COMMAND, "OFF"};
     const char *query[KW_NODE_CONFIG_QUERY_ARGS];
     kw_node_config_query(query);
     redisReply *info = restore_step(node, KW_ARRAY_LEN(info_argv), info_argv);
-    bool unleased = info != NULL && (!kw_module_is_loaded(kw_redis_string(info)) ||
+    bool unleased = info != NULL && (!kw_module_is_loaded(kw_redis_reply_string(info)) ||
                                      restore_step_succeeds(node, KW_ARRAY_LEN(lease_off), lease_off));
     redisReply *config = unleased ? restore_step(node, KW_ARRAY_LEN(query), query) : NULL;
     bool restored = config != NULL;
     if (restored) {
         struct kw_node_config_plan plan;
-        kw_node_config_plan_restore(&plan, kw_redis_string(info), config);
+        kw_node_config_plan_restore(&plan, kw_redis_reply_string(info), config);
         restored = (plan.argc == 0 || restore_step_succeeds(node, plan.argc, plan.argv)) &&
                    (!plan.file_affected || restore_step_succeeds(node, KW_ARRAY_LEN(rewrite), rewrite));
         kw_node_config_plan_deinit(&plan);

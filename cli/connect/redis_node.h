@@ -9,7 +9,7 @@
 
 #include "base/str.h"
 #include "cli/connect/link.h"
-#include "cluster/migration/slot_set.h"
+#include "cluster/slot_set.h"
 #include "cluster/topology/seeds.h"
 #include "cluster/topology/topology.h"
 
@@ -34,7 +34,7 @@ struct kw_cli_redis_node {
  * Fills in the password for the cluster's nodes, and the user unless --username has set it. Returns false after
  * reporting a user without a password.
  */
-bool kw_cli_login_complete(struct kw_cli_login *login);
+bool kw_cli_redis_node_complete_login(struct kw_cli_login *login);
 
 /* Connects, with `timeout_ms` for each command. Returns 0, or KW_EUNREACHABLE with nothing to close. */
 int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const char *host, unsigned port,
@@ -63,23 +63,6 @@ int kw_cli_redis_node_kind(struct kw_cli_redis_node *node, enum kw_cli_redis_kin
 /* Returns 0 if the peer is a Redis Cluster node, or an error. */
 int kw_cli_redis_node_check(struct kw_cli_redis_node *node);
 
-/* Warns once of an untested server release. `info` is the node's reply to INFO. */
-void kw_cli_warn_versions(const char *address, const char *info);
-
-/* Returns false, after reporting the error, unless a node's reply to INFO lists a compatible module. */
-bool kw_cli_require_module(const char *address, const char *info);
-
-/* The product of a cluster, and a node that runs it. Both are borrowed, and NULL until the first node is known. */
-struct kw_cli_product {
-    const char *name, *address;
-};
-
-/*
- * Call it for each node of a cluster. Returns false, after reporting the error, if `product` differs from that of the
- * first one. It is "Redis" or "Valkey". A node for which it is NULL or "" is skipped.
- */
-bool kw_cli_require_product(struct kw_cli_product *cluster, const char *address, const char *product);
-
 /* Reports that the peer is a Keyway process instead of a Redis node. Returns KW_EINVALID. */
 int kw_cli_redis_node_reject_keyway(const struct kw_cli_redis_node *node);
 
@@ -89,20 +72,22 @@ int kw_cli_redis_node_reject_keyway(const struct kw_cli_redis_node *node);
  */
 struct kw_topology *kw_cli_redis_node_topology(struct kw_cli_redis_node *node, struct kw_str *text);
 /* Does the same on a connection of its own, after kw_cli_redis_node_check. */
-struct kw_topology *kw_cli_topology_read(const struct kw_cli_login *login, const char *address, unsigned timeout_ms);
+struct kw_topology *kw_cli_redis_node_read_topology(const struct kw_cli_login *login, const char *address,
+                                                    unsigned timeout_ms);
 
 /*
  * Returns the topology according to the node at `address`, which the caller owns, or NULL with the cause in `error`.
  * With `complete`, rejects a view that has unusable addresses.
  */
-struct kw_topology *kw_cli_topology_fetch(const struct kw_cli_login *login, const char *address, unsigned timeout_ms,
-                                          bool complete, char error[KW_CLI_LINK_ERROR_SIZE]);
+struct kw_topology *kw_cli_redis_node_fetch_topology(const struct kw_cli_login *login, const char *address,
+                                                     unsigned timeout_ms, bool complete,
+                                                     char error[KW_CLI_LINK_ERROR_SIZE]);
 
 /* Reads a node's own slots from its output of CLUSTER NODES. Returns false if it is also migrating a slot. */
-bool kw_cli_cluster_nodes_own_slots(const char *text, struct kw_slot_set *slots);
+bool kw_cli_redis_node_parse_own_slots(const char *text, struct kw_slot_set *slots);
 
 /* Replaces the host of the node `id` in the output of CLUSTER NODES. */
-void kw_cli_cluster_nodes_set_host(struct kw_str *text, const char *id, const char *host);
+void kw_cli_redis_node_replace_host(struct kw_str *text, const char *id, const char *host);
 
 /*
  * Restores the settings that the metadata service changed, in memory and, if they were saved there, in the node's

@@ -38,7 +38,7 @@ void kw_cli_target_deinit(struct kw_cli_target *target);
 enum { KW_CLI_ADDRESS_SIZE = KW_SEED_HOST_MAX + 16 };
 
 /* Formats "host:port", with brackets around an IPv6 address. Returns `out`. */
-const char *kw_cli_address_format(char out[KW_CLI_ADDRESS_SIZE], const char *host, unsigned port);
+const char *kw_cli_target_format_address(char out[KW_CLI_ADDRESS_SIZE], const char *host, unsigned port);
 
 /* Reads the first line of a file into `secret`. Returns 0 or an error that was reported. */
-int kw_cli_secret_read(const char *path, char secret[KW_CLI_SECRET_MAX]);
+int kw_cli_target_read_secret(const char *path, char secret[KW_CLI_SECRET_MAX]);

@@ -25,7 +25,7 @@ static const struct {
              {"meta", KW_TLS_META, KW_CLI_SERVER_META},
              {"redis", KW_TLS_NODES, KW_CLI_SERVER_NODE}};
 
-/* The process has one TLS configuration at a time (base/tls/certificates.h), so each connection first loads its own. */
+/* The process has one TLS configuration at a time (base/tls/tls.h), so each connection first loads its own. */
 static struct profile {
     struct kw_tls_settings settings;
     bool insecure;
@@ -55,7 +55,7 @@ static void on_failed(const char *host KW_UNUSED, const char *why) {
 static void on_wakeup(uv_async_t *wakeup) {
     uv_mutex_lock(&relays.lock);
     relays.failure[0] = '\0';
-    relays.err = kw_relay_start(wakeup->loop, relays.fd, KW_TLS_CLIENT, relays.host, on_failed);
+    relays.err = kw_tls_relay_start(wakeup->loop, relays.fd, KW_TLS_CLIENT, relays.host, on_failed);
     uv_mutex_unlock(&relays.lock);
     uv_sem_post(&relays.done);
 }
@@ -89,18 +89,18 @@ static bool relays_start(void) {
 
 /* ---- Options */
 
-static bool is_on(enum kw_conn_option option) {
-    return kw_conn_value(option) != NULL && strcmp(kw_conn_value(option), "yes") == 0;
+static bool is_on(enum kw_connect_option option) {
+    return kw_connect_options_get(option) != NULL && strcmp(kw_connect_options_get(option), "yes") == 0;
 }
 
 /* Rejects invalid combinations, so that a typo never results in a plaintext connection. */
 static bool options_check(bool wanted) {
-    for (enum kw_conn_option option = KW_CONN_TLS; option < KW_CONN_CREDENTIALS; option++) {
-        const char *value = kw_conn_value(option), *name = kw_conn_options[option].name;
-        if (kw_conn_options[option].value == NULL && value != NULL && !is_on(option) && strcmp(value, "no") != 0)
+    for (enum kw_connect_option option = KW_CONNECT_TLS; option < KW_CONNECT_CREDENTIALS; option++) {
+        const char *value = kw_connect_options_get(option), *name = kw_connect_options[option].name;
+        if (kw_connect_options[option].value == NULL && value != NULL && !is_on(option) && strcmp(value, "no") != 0)
             return kw_report_error("Invalid value '%s' for --%s (%s). Use 'yes' or 'no'.", value, name,
-                                   kw_conn_options[option].variable);
-        if (!wanted && option != KW_CONN_TLS && kw_conn_values.given[option] != NULL) {
+                                   kw_connect_options[option].variable);
+        if (!wanted && option != KW_CONNECT_TLS && kw_connect_options_values.given[option] != NULL) {
             return kw_report_error("Option --%s requires --tls.", name);
         }
     }
@@ -136,24 +136,25 @@ static bool profile_load(const struct profile *profile) {
 
 bool kw_cli_tls_start(void) {
     KW_ASSERT(loaded == NULL);
-    bool wanted = is_on(KW_CONN_TLS) || kw_conn_value(KW_CONN_TLS_FOR) != NULL;
+    bool wanted = is_on(KW_CONNECT_TLS) || kw_connect_options_get(KW_CONNECT_TLS_FOR) != NULL;
     for (size_t i = 0; i < KW_ARRAY_LEN(peers); i++) { /* rediss:// implies --tls, and adds to --tls-for */
         if (kw_cli_url(peers[i].server)->tls) wanted = uses.dials[peers[i].peer] = true;
     }
     if (!options_check(wanted)) return false;
     if (!wanted) return true;
-    if (!peers_parse(kw_conn_value(KW_CONN_TLS_FOR) != NULL ? kw_conn_value(KW_CONN_TLS_FOR) : "proxy,meta,redis"))
+    if (!peers_parse(kw_connect_options_get(KW_CONNECT_TLS_FOR) != NULL ? kw_connect_options_get(KW_CONNECT_TLS_FOR)
+                                                                        : "proxy,meta,redis"))
         return false;
-    cluster_profile.insecure = is_on(KW_CONN_INSECURE);
-    cluster_profile.sni = kw_conn_value(KW_CONN_SNI);
+    cluster_profile.insecure = is_on(KW_CONNECT_INSECURE);
+    cluster_profile.sni = kw_connect_options_get(KW_CONNECT_SNI);
     cluster_profile.settings = (struct kw_tls_settings){
-        .client = {kw_conn_value(KW_CONN_CERT), kw_conn_value(KW_CONN_KEY)},
-        .key_pass = kw_conn_value(KW_CONN_KEY_PASSPHRASE),
-        .ca_cert_file = kw_conn_value(KW_CONN_CACERT),
-        .ca_cert_dir = kw_conn_value(KW_CONN_CACERTDIR),
-        .verify_host = is_on(KW_CONN_VERIFY_HOST),
-        .ciphers = kw_conn_value(KW_CONN_CIPHERS),
-        .ciphersuites = kw_conn_value(KW_CONN_CIPHERSUITES),
+        .client = {kw_connect_options_get(KW_CONNECT_CERT), kw_connect_options_get(KW_CONNECT_KEY)},
+        .key_pass = kw_connect_options_get(KW_CONNECT_KEY_PASSPHRASE),
+        .ca_cert_file = kw_connect_options_get(KW_CONNECT_CACERT),
+        .ca_cert_dir = kw_connect_options_get(KW_CONNECT_CACERTDIR),
+        .verify_host = is_on(KW_CONNECT_VERIFY_HOST),
+        .ciphers = kw_connect_options_get(KW_CONNECT_CIPHERS),
+        .ciphersuites = kw_connect_options_get(KW_CONNECT_CIPHERSUITES),
     };
     return profile_load(&cluster_profile);
 }
@@ -162,7 +163,7 @@ bool kw_cli_tls_start_external(const struct kw_cli_tls_external *external) {
     KW_ASSERT(external->enabled && !uses.dials[KW_TLS_EXTERNAL]);
     external_profile = (struct profile){
         .settings = {.client = {(char *)external->cert, (char *)external->key},
-                     .key_pass = kw_conn_value(KW_CONN_KEY_PASSPHRASE),
+                     .key_pass = kw_connect_options_get(KW_CONNECT_KEY_PASSPHRASE),
                      .ca_cert_file = (char *)external->cacert,
                      .verify_host = external->verify_host},
         .insecure = external->insecure,
@@ -177,11 +178,11 @@ void kw_cli_tls_append_options(struct kw_str *out, enum kw_tls_peer peer, bool f
     const char *prefix = for_export ? "target-" : "";
     if (!kw_tls_enabled_for(peer)) return;
     kw_str_printf(out, " --%stls", prefix);
-    kw_conn_append_option(out, prefix, "cacert", profile->settings.ca_cert_file);
-    if (!for_export) kw_conn_append_option(out, prefix, "cacertdir", profile->settings.ca_cert_dir);
-    kw_conn_append_option(out, prefix, "cert", profile->settings.client.cert_file);
-    kw_conn_append_option(out, prefix, "key", profile->settings.client.key_file);
-    kw_conn_append_option(out, prefix, "sni", profile->sni);
+    kw_connect_options_append(out, prefix, "cacert", profile->settings.ca_cert_file);
+    if (!for_export) kw_connect_options_append(out, prefix, "cacertdir", profile->settings.ca_cert_dir);
+    kw_connect_options_append(out, prefix, "cert", profile->settings.client.cert_file);
+    kw_connect_options_append(out, prefix, "key", profile->settings.client.key_file);
+    kw_connect_options_append(out, prefix, "sni", profile->sni);
     if (for_export && profile->settings.verify_host) kw_str_printf(out, " --%sverify-host", prefix);
     if (profile->insecure) kw_str_printf(out, " --%sinsecure", prefix);
 }

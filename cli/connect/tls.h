@@ -2,7 +2,7 @@
 #pragma once
 
 #include "base/str.h"
-#include "base/tls/certificates.h"
+#include "base/tls/tls.h"
 
 /* Loads the certificates if TLS is enabled (see kw_tls_enabled_for). Returns false after reporting an error. */
 bool kw_cli_tls_start(void);

@@ -1,6 +1,6 @@
 /*
  * Collects the findings of `keyway-cli doctor`. A finding has a fault, a subject and an optional command that fixes it.
- * doctor/output.c has the text for each fault, and prints one sentence per fault. Main thread.
+ * doctor/findings.c has the text for each fault, and prints one sentence per fault. Main thread.
  */
 #pragma once
 
@@ -94,17 +94,17 @@ const char *kw_cli_doctor_info(const struct kw_cli_doctor *doctor, unsigned node
 bool kw_cli_doctor_hosts_explain_replicas(const struct kw_cli_doctor *doctor, const char *address);
 
 /* Adds a finding. `subject` is usually an address. `detail` and `command`, the suggested fix, may be NULL. */
-void kw_cli_doctor_add(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, const char *subject, const char *detail,
-                       const char *command);
+void kw_cli_doctor_findings_add(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, const char *subject,
+                                const char *detail, const char *command);
 /* Adds a finding for a Redis node. `command` is a Redis command to run on that node. */
-void kw_cli_doctor_add_node(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, unsigned node, const char *detail,
-                            const char *command);
+void kw_cli_doctor_findings_add_node(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, unsigned node,
+                                     const char *detail, const char *command);
 
 /* The first fills in `samples`, which the second uses. */
-void kw_cli_doctor_check_shards(struct kw_cli_doctor *doctor);
-void kw_cli_doctor_check_nodes(struct kw_cli_doctor *doctor);
+void kw_cli_doctor_shards_check(struct kw_cli_doctor *doctor);
+void kw_cli_doctor_nodes_check(struct kw_cli_doctor *doctor);
 /* Call it last, because it takes long enough for `infos` to become stale. */
-void kw_cli_doctor_check_large_keys(struct kw_cli_doctor *doctor);
+void kw_cli_doctor_shards_check_large_keys(struct kw_cli_doctor *doctor);
 
 /* Prints the findings. Returns the number of problems, which excludes recommendations. */
-unsigned kw_cli_doctor_report(const struct kw_cli_doctor *doctor);
+unsigned kw_cli_doctor_findings_report(const struct kw_cli_doctor *doctor);

@@ -10,7 +10,7 @@
 #include "cli/doctor/doctor.h"
 #include "cli/lib/format.h"
 #include "cluster/nodes/node_config.h"
-#include "cluster/nodes/releases.h"
+#include "cluster/nodes/release.h"
 #include "cluster/nodes/restart_risk.h"
 #include "cluster/nodes/write_probe.h"
 #include "cluster/redis_reply.h"
@@ -26,40 +26,41 @@ enum {
 };
 
 static long long info_number(const struct kw_cli_doctor *doctor, unsigned node, const char *name) {
-    return kw_redis_info_number(kw_cli_doctor_info(doctor, node), name);
+    return kw_redis_reply_info_number(kw_cli_doctor_info(doctor, node), name);
 }
 
 static bool info_is(const struct kw_cli_doctor *doctor, unsigned node, const char *name, const char *value) {
-    return kw_redis_info_is(kw_cli_doctor_info(doctor, node), name, value);
+    return kw_redis_reply_info_is(kw_cli_doctor_info(doctor, node), name, value);
 }
 
 /* ---- Persistence */
 
 static void check_persistence(struct kw_cli_doctor *doctor, unsigned node, const redisReply *save) {
     const struct kw_cli_pool_node *at = &doctor->pool->nodes[node];
-    const char *points = kw_redis_string(kw_redis_at(save, 1));
+    const char *points = kw_redis_reply_string(kw_redis_reply_at(save, 1));
     if (info_is(doctor, node, "rdb_last_bgsave_status", "err"))
-        kw_cli_doctor_add_node(doctor, KW_FAULT_SAVE_FAILED, node, "snapshot", "BGSAVE");
+        kw_cli_doctor_findings_add_node(doctor, KW_FAULT_SAVE_FAILED, node, "snapshot", "BGSAVE");
     if (info_is(doctor, node, "aof_last_write_status", "err") ||
         info_is(doctor, node, "aof_last_bgrewrite_status", "err"))
-        kw_cli_doctor_add_node(doctor, KW_FAULT_SAVE_FAILED, node, "append-only file", "BGREWRITEAOF");
+        kw_cli_doctor_findings_add_node(doctor, KW_FAULT_SAVE_FAILED, node, "append-only file", "BGREWRITEAOF");
     if (info_is(doctor, node, "loading", "1")) return; /* aof_enabled is 0 during the load */
     if (!at->topo->primary || at->shard == 0 || info_number(doctor, node, "aof_enabled") != 0) return;
-    if (kw_redis_len(save) < 2)
-        kw_cli_line_add(&doctor->skipped, "Persistence on %s, because CONFIG GET is denied on that node.",
-                        at->topo->addr);
+    if (kw_redis_reply_len(save) < 2)
+        kw_cli_format_line(&doctor->skipped, "Persistence on %s, because CONFIG GET is denied on that node.",
+                           at->topo->addr);
     else if (points[0] == '\0')
-        kw_cli_doctor_add_node(doctor, KW_FAULT_NOT_SAVED, node, NULL, "CONFIG SET appendonly yes");
+        kw_cli_doctor_findings_add_node(doctor, KW_FAULT_NOT_SAVED, node, NULL, "CONFIG SET appendonly yes");
 }
 
 static void check_restart(struct kw_cli_doctor *doctor, unsigned node, const redisReply *default_user) {
     const char *address = doctor->pool->nodes[node].topo->addr;
     const char *risk = kw_restart_risk(kw_cli_doctor_info(doctor, node), default_user);
-    if (kw_redis_len(default_user) == 0 && info_is(doctor, node, "aof_enabled", "1"))
-        kw_cli_line_add(&doctor->skipped, "The default user on %s, because ACL GETUSER failed on that node.", address);
+    if (kw_redis_reply_len(default_user) == 0 && info_is(doctor, node, "aof_enabled", "1"))
+        kw_cli_format_line(&doctor->skipped, "The default user on %s, because ACL GETUSER failed on that node.",
+                           address);
     if (risk == NULL) return;
     const char *text = KW_CLI_TEXT("%s would lose data at its next start. %s", address, risk);
-    kw_cli_doctor_add(doctor, KW_FAULT_RESTART, text, NULL, NULL);
+    kw_cli_doctor_findings_add(doctor, KW_FAULT_RESTART, text, NULL, NULL);
 }
 
 /* ---- Memory */
@@ -84,22 +85,22 @@ static struct host host_of(const struct kw_cli_doctor *doctor, unsigned node) {
 static void check_host_memory(struct kw_cli_doctor *doctor, unsigned node) {
     struct host host = host_of(doctor, node);
     unsigned long long total = (unsigned long long)info_number(doctor, node, "total_system_memory");
-    double percent = kw_cli_amount_percent(host.resident_bytes, total);
+    double percent = kw_cli_format_percent(host.resident_bytes, total);
     if (host.first != node || percent < HOST_FULL_PERCENT) return;
     const char *detail = KW_CLI_TEXT("Redis uses %.0f%% of %s", percent, KW_CLI_BYTES(total));
-    kw_cli_doctor_add(doctor, KW_FAULT_HOST_FULL, doctor->pool->nodes[node].topo->host, detail, NULL);
+    kw_cli_doctor_findings_add(doctor, KW_FAULT_HOST_FULL, doctor->pool->nodes[node].topo->host, detail, NULL);
 }
 
 static void check_eviction(struct kw_cli_doctor *doctor, unsigned node) {
     char policy[32];
     const struct kw_cli_doctor_sample *sample = &doctor->samples[node];
-    kw_redis_info_text(kw_cli_doctor_info(doctor, node), "maxmemory_policy", policy, sizeof(policy));
+    kw_redis_reply_info_text(kw_cli_doctor_info(doctor, node), "maxmemory_policy", policy, sizeof(policy));
     if (policy[0] == '\0' || strcmp(policy, "noeviction") == 0) return;
     const char *detail = KW_CLI_TEXT("%s, %lld evicted so far", policy, info_number(doctor, node, "evicted_keys"));
     bool evicts_any_key = strncmp(policy, "allkeys", 7) == 0;
     bool work = sample->expiring > 0 || (evicts_any_key && sample->queues > 0);
-    kw_cli_doctor_add_node(doctor, work ? KW_FAULT_EVICTS_WORK : KW_FAULT_EVICTS, node, detail,
-                           "CONFIG SET maxmemory-policy noeviction");
+    kw_cli_doctor_findings_add_node(doctor, work ? KW_FAULT_EVICTS_WORK : KW_FAULT_EVICTS, node, detail,
+                                    "CONFIG SET maxmemory-policy noeviction");
 }
 
 static void check_memory(struct kw_cli_doctor *doctor, unsigned node) {
@@ -107,19 +108,20 @@ static void check_memory(struct kw_cli_doctor *doctor, unsigned node) {
     unsigned long long total = (unsigned long long)info_number(doctor, node, "total_system_memory");
     unsigned long long used = (unsigned long long)info_number(doctor, node, "used_memory");
     unsigned long long needed_mb = (used > limit ? used : limit) * 3 / 2 / MEGABYTE + 1;
-    double percent = kw_cli_amount_percent(used, limit);
+    double percent = kw_cli_format_percent(used, limit);
     if (limit == 0) {
         unsigned long long share_mb = total / 100 * LIMIT_PERCENT / host_of(doctor, node).count / MEGABYTE;
-        bool fits = kw_cli_amount_percent(used, share_mb * MEGABYTE) < FULL_PERCENT && share_mb > 0;
-        kw_cli_doctor_add_node(doctor, KW_FAULT_NO_LIMIT, node,
-                               fits ? NULL : "it has outgrown its share of the host, so add memory or shards",
-                               KW_CLI_TEXT("CONFIG SET maxmemory %llumb", fits ? share_mb : needed_mb));
+        bool fits = kw_cli_format_percent(used, share_mb * MEGABYTE) < FULL_PERCENT && share_mb > 0;
+        kw_cli_doctor_findings_add_node(doctor, KW_FAULT_NO_LIMIT, node,
+                                        fits ? NULL : "it has outgrown its share of the host, so add memory or shards",
+                                        KW_CLI_TEXT("CONFIG SET maxmemory %llumb", fits ? share_mb : needed_mb));
         return;
     }
     check_eviction(doctor, node);
     if (percent < FULL_PERCENT) return;
     const char *detail = KW_CLI_TEXT("%.0f%% of %s", percent, KW_CLI_BYTES(limit));
-    kw_cli_doctor_add_node(doctor, KW_FAULT_FULL, node, detail, KW_CLI_TEXT("CONFIG SET maxmemory %llumb", needed_mb));
+    kw_cli_doctor_findings_add_node(doctor, KW_FAULT_FULL, node, detail,
+                                    KW_CLI_TEXT("CONFIG SET maxmemory %llumb", needed_mb));
 }
 
 /* ---- Process */
@@ -129,14 +131,14 @@ static void check_process(struct kw_cli_doctor *doctor, unsigned node, const red
     long long fork_us = info_number(doctor, node, "latest_fork_usec");
     if (limit > 0 && clients * 100 >= limit * CLIENTS_PERCENT) {
         const char *detail = KW_CLI_TEXT("%lld of %lld", clients, limit);
-        kw_cli_doctor_add_node(doctor, KW_FAULT_CLIENTS, node, detail,
-                               KW_CLI_TEXT("CONFIG SET maxclients %lld", limit * 2));
+        kw_cli_doctor_findings_add_node(doctor, KW_FAULT_CLIENTS, node, detail,
+                                        KW_CLI_TEXT("CONFIG SET maxclients %lld", limit * 2));
     }
     if (fork_us >= FORK_US)
-        kw_cli_doctor_add_node(doctor, KW_FAULT_FORK, node, KW_CLI_TEXT("%lldms", fork_us / 1000), NULL);
+        kw_cli_doctor_findings_add_node(doctor, KW_FAULT_FORK, node, KW_CLI_TEXT("%lldms", fork_us / 1000), NULL);
     /* With 'disable-thp yes', Redis disables huge pages itself. */
-    if (strcmp(kw_redis_string(kw_redis_at(huge_pages, 1)), "no") == 0)
-        kw_cli_doctor_add(
+    if (strcmp(kw_redis_reply_string(kw_redis_reply_at(huge_pages, 1)), "no") == 0)
+        kw_cli_doctor_findings_add(
             doctor, KW_FAULT_HUGE_PAGES, doctor->pool->nodes[node].topo->addr, NULL,
             "echo never > /sys/kernel/mm/transparent_hugepage/enabled   # on that host; then restart Redis");
 }
@@ -156,12 +158,12 @@ static int compare_offsets(const void *a, const void *b) {
 /* Measures a node's clock offset. The uncertainty is half of the round-trip time. */
 static bool clock_read(struct kw_cli_pool_node *node, struct clock *clock) {
     long long begun_us = (long long)kw_clock_wall_us();
-    redisReply *time = kw_cli_pool_node_command(node, "TIME");
+    redisReply *time = kw_cli_node_pool_command(node, "TIME");
     long long ended_us = (long long)kw_clock_wall_us();
-    bool good = kw_redis_len(time) == 2;
+    bool good = kw_redis_reply_len(time) == 2;
     if (good) {
-        long long remote_us = strtoll(kw_redis_string(time->element[0]), NULL, 10) * 1000000 +
-                              strtoll(kw_redis_string(time->element[1]), NULL, 10);
+        long long remote_us = strtoll(kw_redis_reply_string(time->element[0]), NULL, 10) * 1000000 +
+                              strtoll(kw_redis_reply_string(time->element[1]), NULL, 10);
         clock->uncertainty_us = (ended_us - begun_us) / 2;
         clock->offset_us = remote_us - begun_us - clock->uncertainty_us;
     }
@@ -181,7 +183,8 @@ static void check_clocks(struct kw_cli_doctor *doctor) {
         long long skew_us = clocks[i].offset_us - clocks[count / 2].offset_us;
         if (llabs(skew_us) < CLOCK_US + clocks[i].uncertainty_us + clocks[count / 2].uncertainty_us) continue;
         const char *detail = KW_CLI_TEXT("%.1fs %s", (double)llabs(skew_us) / 1e6, skew_us > 0 ? "ahead" : "behind");
-        kw_cli_doctor_add(doctor, KW_FAULT_CLOCK, doctor->pool->nodes[clocks[i].node].topo->addr, detail, NULL);
+        kw_cli_doctor_findings_add(doctor, KW_FAULT_CLOCK, doctor->pool->nodes[clocks[i].node].topo->addr, detail,
+                                   NULL);
     }
     kw_free(clocks);
 }
@@ -199,12 +202,12 @@ static const char *product_of(const struct kw_node_info *server) {
 
 /* Valkey lists a Redis 8 node that way, so that node may be missing from the pool. */
 static bool lists_unusable_address(struct kw_cli_pool_node *node) {
-    struct kw_topo_view *view = NULL;
-    redisReply *reply = kw_cli_pool_node_command(node, "CLUSTER NODES");
-    const char *text = kw_redis_string(reply);
-    bool is_parsed = kw_topo_view_parse(&view, text, strlen(text), node->topo->host) == 0;
-    bool lists = is_parsed && kw_topo_view_unusable_address(view, 0) != NULL;
-    kw_topo_view_free(view);
+    struct kw_topology_view *view = NULL;
+    redisReply *reply = kw_cli_node_pool_command(node, "CLUSTER NODES");
+    const char *text = kw_redis_reply_string(reply);
+    bool is_parsed = kw_topology_view_parse(&view, text, strlen(text), node->topo->host) == 0;
+    bool lists = is_parsed && kw_topology_view_unusable_address(view, 0) != NULL;
+    kw_topology_view_free(view);
     freeReplyObject(reply);
     return lists;
 }
@@ -225,12 +228,13 @@ static void check_version(struct kw_cli_doctor *doctor, unsigned node, const str
         if (!kw_node_info_reads_dumps(server, other)) unreadable = other;
     }
     if (valkey && (mixed || lists_unusable_address(&doctor->pool->nodes[node])))
-        kw_cli_doctor_add_node(doctor, KW_FAULT_MIXED_PRODUCTS, node, version, NULL);
-    if (!kw_release_is_tested(server)) kw_cli_doctor_add_node(doctor, KW_FAULT_UNTESTED_SERVER, node, version, NULL);
-    if (older) kw_cli_doctor_add_node(doctor, KW_FAULT_SERVER_VERSION, node, version, NULL);
+        kw_cli_doctor_findings_add_node(doctor, KW_FAULT_MIXED_PRODUCTS, node, version, NULL);
+    if (!kw_release_is_tested(server))
+        kw_cli_doctor_findings_add_node(doctor, KW_FAULT_UNTESTED_SERVER, node, version, NULL);
+    if (older) kw_cli_doctor_findings_add_node(doctor, KW_FAULT_SERVER_VERSION, node, version, NULL);
     if (unreadable == NULL) return;
     const char *detail = KW_CLI_TEXT("%s cannot read %s %s", version, product_of(unreadable), version_of(unreadable));
-    kw_cli_doctor_add_node(doctor, KW_FAULT_DUMP_FORMAT, node, detail, NULL);
+    kw_cli_doctor_findings_add_node(doctor, KW_FAULT_DUMP_FORMAT, node, detail, NULL);
 }
 
 static void check_versions(struct kw_cli_doctor *doctor) {
@@ -251,14 +255,14 @@ static void check_setting(struct kw_cli_doctor *doctor, const char *name, const 
     for (unsigned i = 0; i < pool->count; i++) {
         const redisReply *reply = replies[i];
         if (reply == NULL) continue;
-        const char *actual = kw_redis_string(kw_redis_at(reply, 1));
-        if (kw_redis_len(reply) != 2) {
-            kw_cli_line_add(&doctor->skipped, "'%s' on %s, because the node does not report it.", name,
-                            pool->nodes[i].topo->addr);
+        const char *actual = kw_redis_reply_string(kw_redis_reply_at(reply, 1));
+        if (kw_redis_reply_len(reply) != 2) {
+            kw_cli_format_line(&doctor->skipped, "'%s' on %s, because the node does not report it.", name,
+                               pool->nodes[i].topo->addr);
         } else if (!kw_node_config_matches(name, stored, actual)) {
             const char *detail = KW_CLI_TEXT("%s is '%s' instead of '%s'", name, actual, stored);
-            kw_cli_doctor_add_node(doctor, KW_FAULT_SETTING_DRIFT, i, detail,
-                                   KW_CLI_TEXT("CONFIG SET %s '%s'", name, stored));
+            kw_cli_doctor_findings_add_node(doctor, KW_FAULT_SETTING_DRIFT, i, detail,
+                                            KW_CLI_TEXT("CONFIG SET %s '%s'", name, stored));
         }
     }
     kw_cli_node_pool_free_replies(pool, replies);
@@ -268,9 +272,11 @@ static void check_settings(struct kw_cli_doctor *doctor) {
     if (doctor->pool->meta == NULL) return;
     const redisReply *stored = kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "NODECONFIG", "LIST", NULL);
     if (stored == NULL)
-        kw_cli_line_add(&doctor->skipped, "Stored Redis settings, because the metadata service did not return them.");
-    for (size_t i = 0; i + 1 < kw_redis_len(stored); i += 2) {
-        check_setting(doctor, kw_redis_string(kw_redis_at(stored, i)), kw_redis_string(kw_redis_at(stored, i + 1)));
+        kw_cli_format_line(&doctor->skipped,
+                           "Stored Redis settings, because the metadata service did not return them.");
+    for (size_t i = 0; i + 1 < kw_redis_reply_len(stored); i += 2) {
+        check_setting(doctor, kw_redis_reply_string(kw_redis_reply_at(stored, i)),
+                      kw_redis_reply_string(kw_redis_reply_at(stored, i + 1)));
     }
 }
 
@@ -282,24 +288,25 @@ static void check_users(const struct kw_cli_doctor *doctor, struct kw_cli_pool_n
     const char *user = doctor->users.len > 0 ? doctor->users.data : "keyway-client";
     const char *end = user + (doctor->users.len > 0 ? doctor->users.len : 1);
     for (; user < end && error->len == 0; user += strlen(user) + 1) {
-        struct kw_script_probe probe;
-        kw_script_probe_init(&probe, slot, user);
-        redisReply *reply = kw_cli_pool_node_command_argv(node, KW_USER_PROBE_ARGS, probe.user_argv);
-        if (kw_redis_is(reply, REDIS_REPLY_STRING)) kw_str_printf(error, KW_USER_PROBE_DENIED "%s", user, reply->str);
+        struct kw_write_probe probe;
+        kw_write_probe_init(&probe, slot, user);
+        redisReply *reply = kw_cli_node_pool_command_argv(node, KW_USER_PROBE_ARGS, probe.user_argv);
+        if (kw_redis_reply_is(reply, REDIS_REPLY_STRING))
+            kw_str_printf(error, KW_USER_PROBE_DENIED "%s", user, reply->str);
         freeReplyObject(reply);
     }
 }
 
 static void check_writes(struct kw_cli_doctor *doctor, struct kw_cli_pool_node *node, unsigned slot) {
-    struct kw_script_probe probe;
+    struct kw_write_probe probe;
     struct kw_str error = {0};
-    kw_script_probe_init(&probe, slot, NULL);
-    redisReply *reply = kw_cli_pool_node_command_argv(node, KW_WRITE_PROBE_ARGS, probe.write_argv);
-    const char *failure = reply == NULL ? KW_WRITE_PROBE_TIMEOUT : kw_redis_error(reply, "");
+    kw_write_probe_init(&probe, slot, NULL);
+    redisReply *reply = kw_cli_node_pool_command_argv(node, KW_WRITE_PROBE_ARGS, probe.write_argv);
+    const char *failure = reply == NULL ? KW_WRITE_PROBE_TIMEOUT : kw_redis_reply_error(reply, "");
     if (kw_write_probe_explain(failure) != NULL)
         kw_str_append_text(&error, failure);
     else if (strncmp(failure, "NOPERM", 6) == 0)
-        kw_cli_line_add(&doctor->skipped, "Writes on %s, because EVAL is denied on that node.", node->topo->addr);
+        kw_cli_format_line(&doctor->skipped, "Writes on %s, because EVAL is denied on that node.", node->topo->addr);
     const char *info = kw_cli_doctor_info(doctor, (unsigned)(node - doctor->pool->nodes));
     struct kw_node_info parsed;
     (void)kw_node_info_parse(&parsed, info, strlen(info));
@@ -309,20 +316,20 @@ static void check_writes(struct kw_cli_doctor *doctor, struct kw_cli_pool_node *
     if (error.len > 0) {
         const char *text =
             KW_CLI_TEXT("%s rejects writes (%s). %s", node->topo->addr, error.data, kw_write_probe_explain(error.data));
-        kw_cli_doctor_add(doctor, KW_FAULT_WRITES, text, NULL, NULL);
+        kw_cli_doctor_findings_add(doctor, KW_FAULT_WRITES, text, NULL, NULL);
     }
     freeReplyObject(reply);
     kw_str_deinit(&error);
 }
 
 static void check_scripts(struct kw_cli_doctor *doctor, struct kw_cli_pool_node *node, unsigned slot) {
-    struct kw_script_probe probe;
-    kw_script_probe_init(&probe, slot, NULL);
-    redisReply *reply = kw_cli_pool_node_command_argv(node, KW_SCRIPT_PROBE_ARGS, probe.argv);
+    struct kw_write_probe probe;
+    kw_write_probe_init(&probe, slot, NULL);
+    redisReply *reply = kw_cli_node_pool_command_argv(node, KW_SCRIPT_PROBE_ARGS, probe.argv);
     if (reply == NULL) return;
-    if (reply->type == REDIS_REPLY_ERROR && !kw_script_probe_is_inconclusive(reply->str))
-        kw_cli_doctor_add(doctor, KW_FAULT_SCRIPTS, node->topo->addr, reply->str,
-                          KW_CLI_TEXT("keyway-cli failover %s", node->topo->addr));
+    if (reply->type == REDIS_REPLY_ERROR && !kw_write_probe_is_inconclusive(reply->str))
+        kw_cli_doctor_findings_add(doctor, KW_FAULT_SCRIPTS, node->topo->addr, reply->str,
+                                   KW_CLI_TEXT("keyway-cli failover %s", node->topo->addr));
     freeReplyObject(reply);
 }
 
@@ -340,7 +347,7 @@ static void probe_primaries(struct kw_cli_doctor *doctor) {
     kw_free(checked);
 }
 
-void kw_cli_doctor_check_nodes(struct kw_cli_doctor *doctor) {
+void kw_cli_doctor_nodes_check(struct kw_cli_doctor *doctor) {
     struct kw_cli_node_pool *pool = doctor->pool;
     redisReply **saves = kw_cli_node_pool_broadcast(pool, "CONFIG GET save");
     redisReply **pages = kw_cli_node_pool_broadcast(pool, "CONFIG GET disable-thp");

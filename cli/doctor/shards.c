@@ -6,10 +6,10 @@
 #include <strings.h>
 
 #include "base/net/address.h"
-#include "cli/connect/attached_cluster.h"
-#include "cli/connect/key_names.h"
+#include "cli/connect/cluster.h"
 #include "cli/connect/key_scan.h"
 #include "cli/connect/link.h"
+#include "cli/connect/naming.h"
 #include "cli/doctor/doctor.h"
 #include "cli/inspect/memory.h"
 #include "cli/lib/format.h"
@@ -30,24 +30,24 @@ enum {
 static bool is_migrating(const struct kw_cli_doctor *doctor) {
     if (doctor->pool->meta == NULL) return false;
     const redisReply *ops = kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "OPS", NULL);
-    return kw_redis_find_map(ops, "kind", "move") != NULL;
+    return kw_redis_reply_find_map(ops, "kind", "move") != NULL;
 }
 
 static void check_slots(struct kw_cli_doctor *doctor) {
     const struct kw_topology *topology = doctor->pool->topology;
     const char *any = topology->node_count > 0 ? topology->nodes[0].addr : "";
-    const char *fix = KW_CLI_TEXT("redis-cli --cluster fix %s%s", any, kw_cli_login_options(doctor->pool->login));
+    const char *fix = KW_CLI_TEXT("redis-cli --cluster fix %s%s", any, kw_cli_link_login_options(doctor->pool->login));
     unsigned unassigned = KW_SLOT_COUNT - topology->owned_slots;
     bool migrating = is_migrating(doctor);
     for (unsigned slot = 0; slot < KW_SLOT_COUNT && unassigned > 0; slot++) {
         if (topology->owner[slot] >= 0) continue;
         const char *subject = KW_CLI_TEXT(unassigned > 1 ? "Slot %u and %u more" : "Slot %u", slot, unassigned - 1);
-        kw_cli_doctor_add(doctor, KW_FAULT_NO_OWNER, subject, NULL, fix);
+        kw_cli_doctor_findings_add(doctor, KW_FAULT_NO_OWNER, subject, NULL, fix);
         break;
     }
     for (unsigned slot = 0; slot < KW_SLOT_COUNT && !migrating; slot++) {
         if (!kw_topology_slot_open(topology, slot)) continue;
-        kw_cli_doctor_add(doctor, KW_FAULT_OPEN_SLOT, KW_CLI_TEXT("Slot %u", slot), NULL, fix);
+        kw_cli_doctor_findings_add(doctor, KW_FAULT_OPEN_SLOT, KW_CLI_TEXT("Slot %u", slot), NULL, fix);
     }
 }
 
@@ -55,18 +55,19 @@ static void check_slots(struct kw_cli_doctor *doctor) {
 
 static void check_replica(struct kw_cli_doctor *doctor, unsigned node, const char *primary) {
     const char *info = kw_cli_doctor_info(doctor, node);
-    long long lag_bytes =
-        kw_redis_info_number(primary, "master_repl_offset") - kw_redis_info_number(info, "slave_repl_offset");
-    const redisReply *known = kw_redis_find_map(doctor->nodes, "id", doctor->pool->nodes[node].topo->id);
+    long long lag_bytes = kw_redis_reply_info_number(primary, "master_repl_offset") -
+                          kw_redis_reply_info_number(info, "slave_repl_offset");
+    const redisReply *known = kw_redis_reply_find_map(doctor->nodes, "id", doctor->pool->nodes[node].topo->id);
     if (info[0] == '\0' || primary[0] == '\0') return;
     /* A load has its own finding, and no replication is possible during one. */
-    if (kw_redis_info_is(info, "loading", "1") || kw_redis_info_is(primary, "loading", "1")) return;
-    if (kw_redis_info_number(info, "master_sync_in_progress") != 0) {
-        kw_cli_doctor_add_node(doctor, KW_FAULT_FULL_SYNC, node, NULL, "INFO replication");
-    } else if (kw_redis_info_is(info, "master_link_status", "down")) {
-        kw_cli_doctor_add_node(doctor, KW_FAULT_NO_LINK, node, NULL, "INFO replication");
-    } else if (lag_bytes > MAX_LAG_BYTES || (lag_bytes > 0 && kw_cli_node_is_out_of_sync(known))) {
-        kw_cli_doctor_add_node(doctor, KW_FAULT_REPLICA_LAG, node, KW_CLI_BYTES(lag_bytes), "INFO replication");
+    if (kw_redis_reply_info_is(info, "loading", "1") || kw_redis_reply_info_is(primary, "loading", "1")) return;
+    if (kw_redis_reply_info_number(info, "master_sync_in_progress") != 0) {
+        kw_cli_doctor_findings_add_node(doctor, KW_FAULT_FULL_SYNC, node, NULL, "INFO replication");
+    } else if (kw_redis_reply_info_is(info, "master_link_status", "down")) {
+        kw_cli_doctor_findings_add_node(doctor, KW_FAULT_NO_LINK, node, NULL, "INFO replication");
+    } else if (lag_bytes > MAX_LAG_BYTES || (lag_bytes > 0 && kw_cli_cluster_is_out_of_sync(known))) {
+        kw_cli_doctor_findings_add_node(doctor, KW_FAULT_REPLICA_LAG, node, KW_CLI_BYTES(lag_bytes),
+                                        "INFO replication");
     }
 }
 
@@ -74,7 +75,7 @@ static void check_replicas(struct kw_cli_doctor *doctor, unsigned shard) {
     const struct kw_topology *topology = doctor->pool->topology;
     unsigned primary = doctor->pool->primaries[shard];
     const struct kw_topo_node *node = &topology->nodes[primary];
-    bool on_other_host = kw_host_is_loopback(node->host); /* a development cluster needs no advice */
+    bool on_other_host = kw_address_is_loopback_host(node->host); /* a development cluster needs no advice */
     for (unsigned i = 0; i < node->replica_count; i++) {
         int replica = kw_topology_replica(topology, primary, i);
         if (replica < 0) continue;
@@ -83,8 +84,8 @@ static void check_replicas(struct kw_cli_doctor *doctor, unsigned shard) {
     }
     if (on_other_host && node->replica_count > 0) return;
     if (node->replica_count == 0 && kw_cli_doctor_hosts_explain_replicas(doctor, node->addr)) return;
-    kw_cli_doctor_add(doctor, node->replica_count == 0 ? KW_FAULT_NO_REPLICA : KW_FAULT_SAME_HOST, node->addr, NULL,
-                      KW_CLI_TEXT("keyway-cli node add HOST:PORT --replica-of %s", node->addr));
+    kw_cli_doctor_findings_add(doctor, node->replica_count == 0 ? KW_FAULT_NO_REPLICA : KW_FAULT_SAME_HOST, node->addr,
+                               NULL, KW_CLI_TEXT("keyway-cli node add HOST:PORT --replica-of %s", node->addr));
 }
 
 /* ---- Balance */
@@ -105,8 +106,8 @@ static unsigned long long load_of(const struct kw_cli_doctor *doctor, enum load 
     const char *info = kw_cli_doctor_info(doctor, node);
     switch (load) {
     case SLOTS: return doctor->pool->topology->nodes[node].slot_count;
-    case KEYS: return kw_redis_info_keys(info);
-    default: return (unsigned long long)kw_redis_info_number(info, "used_memory");
+    case KEYS: return kw_redis_reply_info_keys(info);
+    default: return (unsigned long long)kw_redis_reply_info_number(info, "used_memory");
     }
 }
 
@@ -120,8 +121,8 @@ static void check_balance(struct kw_cli_doctor *doctor, enum load load) {
         const char *detail = load == MEMORY
                                  ? KW_CLI_TEXT("%s; the average is %s", KW_CLI_BYTES(one), KW_CLI_BYTES(average))
                                  : KW_CLI_TEXT("%llu%s; the average is %llu", one, loads[load].unit, average);
-        kw_cli_doctor_add(doctor, loads[load].fault, pool->nodes[pool->primaries[i]].topo->addr, detail,
-                          loads[load].command);
+        kw_cli_doctor_findings_add(doctor, loads[load].fault, pool->nodes[pool->primaries[i]].topo->addr, detail,
+                                   loads[load].command);
     }
 }
 
@@ -158,22 +159,23 @@ static void add_missing_ttl(struct kw_cli_doctor *doctor, enum kw_cli_fault faul
     struct kw_str cli = {0};
     kw_cli_node_pool_append_redis_cli(doctor->pool, key->node, &cli);
     bool plain = strpbrk(shown, "'\\ ") == NULL && strlen(shown) == key->name->len;
-    kw_cli_doctor_add(doctor, fault, shown, NULL, plain ? KW_CLI_TEXT("%sEXPIRE '%s' 60", cli.data, shown) : NULL);
+    kw_cli_doctor_findings_add(doctor, fault, shown, NULL,
+                               plain ? KW_CLI_TEXT("%sEXPIRE '%s' 60", cli.data, shown) : NULL);
     kw_str_deinit(&cli);
 }
 
 static void on_key(void *ctx, const struct kw_cli_key *key) {
     struct kw_cli_doctor *doctor = ctx;
     struct kw_cli_doctor_sample *sample = &doctor->samples[key->node];
-    const char *type = kw_redis_string(key->replies[TYPE]);
-    bool string = strcmp(type, "string") == 0, persistent = kw_redis_int(key->replies[TTL], 0) == -1;
+    const char *type = kw_redis_reply_string(key->replies[TYPE]);
+    bool string = strcmp(type, "string") == 0, persistent = kw_redis_reply_int(key->replies[TTL], 0) == -1;
     bool limiter = has_word(key->name, limiter_words, KW_ARRAY_LEN(limiter_words));
     bool lock = string && has_word(key->name, lock_words, KW_ARRAY_LEN(lock_words));
     sample->queues += strcmp(type, "list") == 0 || strcmp(type, "stream") == 0;
     sample->expiring += (limiter || lock) && !persistent;
     if (!persistent || !(limiter || lock)) return;
     struct kw_str shown = {0};
-    kw_cli_keys_format(&shown, key->name->str, key->name->len, SHOWN_BYTES);
+    kw_cli_naming_format(&shown, key->name->str, key->name->len, SHOWN_BYTES);
     add_missing_ttl(doctor, lock ? KW_FAULT_LOCK : KW_FAULT_LIMITER, key, shown.data);
     kw_str_deinit(&shown);
 }
@@ -190,29 +192,30 @@ static void check_keys(struct kw_cli_doctor *doctor) {
     };
     const struct kw_cli_node_pool *pool = doctor->pool;
     for (unsigned i = 0; i < pool->shard_count; i++)
-        doctor->keys += kw_redis_info_keys(kw_cli_doctor_info(doctor, pool->primaries[i]));
-    doctor->sampled = kw_cli_keys_scan(doctor->pool, pool->primaries, pool->shard_count, &scan);
+        doctor->keys += kw_redis_reply_info_keys(kw_cli_doctor_info(doctor, pool->primaries[i]));
+    doctor->sampled = kw_cli_key_scan_run(doctor->pool, pool->primaries, pool->shard_count, &scan);
     for (unsigned i = 0; i < pool->shard_count; i++) {
         const struct kw_cli_pool_node *node = &pool->nodes[pool->primaries[i]];
-        if (node->rejects_scan) kw_cli_line_add(&doctor->skipped, "Keys of shard %u: %s", node->shard, node->error);
+        if (node->rejects_scan) kw_cli_format_line(&doctor->skipped, "Keys of shard %u: %s", node->shard, node->error);
     }
 }
 
 /* The report of an outage must not wait for a long scan. */
-void kw_cli_doctor_check_large_keys(struct kw_cli_doctor *doctor) {
+void kw_cli_doctor_shards_check_large_keys(struct kw_cli_doctor *doctor) {
     struct kw_cli_memory memory;
     kw_cli_memory_scan(&memory, doctor->pool, doctor->unavailable_slots > 0 ? SAMPLE_MS : KW_CLI_MEMORY_LIMIT_MS);
     const struct kw_cli_memory_list *keys = &memory.lists[KW_CLI_MEMORY_KEYS];
     for (size_t i = 0; i < keys->count && keys->rows[i].bytes >= KW_CLI_LARGE_KEY_BYTES; i++)
-        kw_cli_doctor_add(doctor, KW_FAULT_BIG_KEY, keys->rows[i].name, KW_CLI_BYTES(keys->rows[i].bytes),
-                          FIND_LARGE_KEYS);
+        kw_cli_doctor_findings_add(doctor, KW_FAULT_BIG_KEY, keys->rows[i].name, KW_CLI_BYTES(keys->rows[i].bytes),
+                                   FIND_LARGE_KEYS);
     if (memory.is_partial)
-        kw_cli_line_add(&doctor->skipped,
-                        "The sizes of all but %llu keys. Run `" FIND_LARGE_KEYS "` to measure every key.", memory.keys);
+        kw_cli_format_line(&doctor->skipped,
+                           "The sizes of all but %llu keys. Run `" FIND_LARGE_KEYS "` to measure every key.",
+                           memory.keys);
     kw_cli_memory_deinit(&memory);
 }
 
-void kw_cli_doctor_check_shards(struct kw_cli_doctor *doctor) {
+void kw_cli_doctor_shards_check(struct kw_cli_doctor *doctor) {
     check_keys(doctor);
     check_slots(doctor);
     for (unsigned i = 0; i < doctor->pool->shard_count; i++) check_replicas(doctor, i);

@@ -1,5 +1,5 @@
 /*
- * `keyway-cli export`: copies the cluster to a standalone server, as a job (cli/import/job.h) whose sources are the
+ * `keyway-cli export`: copies the cluster to a standalone server, as a job (see runner.c) whose sources are the
  * primaries. Each stored key becomes the application's key in the application's database. Keyway's own keys, and keys
  * that no client can reach, are skipped.
  *
@@ -11,16 +11,29 @@
  *
  * A change of any other family can give a stored name another meaning. All keys are then copied again.
  */
+#include "cli/import/export.h"
+
 #include <stdio.h>
 #include <stdlib.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/hash.h"
-#include "cli/connect/key_names.h"
+#include "cli/connect/info.h"
 #include "cli/connect/link.h"
+#include "cli/connect/naming.h"
 #include "cli/connect/redis_node.h"
-#include "cli/import/job.h"
+#include "cli/import/keys/tracking.h"
+#include "cli/import/outcome.h"
+#include "cli/import/phases/cutover.h"
+#include "cli/import/phases/existing_keys.h"
+#include "cli/import/phases/verify.h"
+#include "cli/import/requests.h"
+#include "cli/import/runner.h"
+#include "cli/import/servers/link.h"
+#include "cli/import/servers/target.h"
+#include "cli/import/state/progress.h"
+#include "cli/import/sync/suspects.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
@@ -64,8 +77,8 @@ static bool to_source(unsigned *database, struct kw_arg name, struct kw_str *out
 /* Returns a hash of the patterns that are not learned, which is the same in all processes. */
 static uint32_t hash_unlearned(const struct kw_families *families) {
     uint32_t hash = KW_FNV1A_INIT;
-    struct kw_patterns *patterns = kw_calloc(1, kw_patterns_size(kw_families_encoded(families)));
-    kw_patterns_init(patterns, kw_families_encoded(families));
+    struct kw_family_patterns *patterns = kw_calloc(1, kw_family_patterns_size(kw_families_encoded(families)));
+    kw_family_patterns_init(patterns, kw_families_encoded(families));
     for (const struct kw_pattern *each = patterns->list; each < patterns->list + patterns->count; each++) {
         const char *encoded = each->before.data - KW_PATTERN_HEADER;
         for (; !(each->flags & KW_PATTERN_LEARNED) && encoded < each->after.data + each->after.len; encoded++)
@@ -86,7 +99,7 @@ static const char *read_families(void) {
     if (export.is_moving) return NULL;
     const redisReply *lines = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "GET", "families", KW_FAMILIES_ROW, NULL);
     if (lines == NULL) return meta->error;
-    struct kw_families *families = kw_families_new(kw_redis_string(lines), why, sizeof(why));
+    struct kw_families *families = kw_families_new(kw_redis_reply_string(lines), why, sizeof(why));
     if (families == NULL) return why;
     export.has_new_names |= !kw_arg_same(kw_families_encoded(families), kw_families_encoded(export.naming.families));
     kw_families_free(export.naming.families);
@@ -98,32 +111,32 @@ static const char *read_families(void) {
 static bool reload_mapping(struct kw_import_job *job) {
     const char *error = read_families();
     uint32_t mapping = hash_unlearned(export.naming.families);
-    if (export.has_new_names || mapping != job->mapping) kw_import_remap(job, mapping);
+    if (export.has_new_names || mapping != job->mapping) kw_import_tracking_remap(job, mapping);
     export.has_new_names = false;
     if (error != NULL)
-        kw_import_show_status(job, "Waiting for the key families, which cannot be read: %s", error);
+        kw_import_progress_status(job, "Waiting for the key families, which cannot be read: %s", error);
     else if (export.is_moving)
-        kw_import_show_status(job, "Waiting for the keys of a family to move.");
+        kw_import_progress_status(job, "Waiting for the keys of a family to move.");
     return error == NULL && !export.is_moving;
 }
 
 /* ---- The cutover */
 
-/* Keeps new cross-slot transactions from starting for `ms`, as a backup does (cli/backup/consistent_snapshot.c). */
+/* Keeps new cross-slot transactions from starting for `ms`, as a backup does (cli/backup/pause.c). */
 static void reserve_nodes(const struct kw_import_job *job, unsigned ms) {
     for (unsigned i = 0; i < job->count; i++)
-        freeReplyObject(kw_cli_link_command(job->sources[i].source, "KW.RESERVE NODE 2 %u", ms));
+        freeReplyObject(kw_cli_link_command(job->sources[i].control, "KW.RESERVE NODE 2 %u", ms));
 }
 
 /* A read-only cluster could not finish a change of the families. One that starts after this shows in the streams. */
 static bool have_settled_families(struct kw_import_job *job) {
     bool settled = true;
     for (unsigned i = 0; i < job->count && settled; i++) {
-        redisReply *state = kw_cli_link_command(job->sources[i].source, "KW.FAMILIES 0");
-        settled = kw_redis_string(kw_redis_at(state, 2))[0] == '\0';
+        redisReply *state = kw_cli_link_command(job->sources[i].control, "KW.FAMILIES 0");
+        settled = kw_redis_reply_string(kw_redis_reply_at(state, 2))[0] == '\0';
         freeReplyObject(state);
     }
-    if (!settled) kw_import_show_status(job, "Waiting for a change of the key families to finish.");
+    if (!settled) kw_import_progress_status(job, "Waiting for a change of the key families to finish.");
     return settled;
 }
 
@@ -133,8 +146,9 @@ static bool cut_over(struct kw_import_job *job) {
     if (job->needs_mapping) return false;
     uint64_t begun_ms = kw_clock_ms();
     reserve_nodes(job, RESERVE_MS);
-    while (kw_import_has_locks(job) && kw_clock_ms() - begun_ms < RESERVE_MS / 2) kw_process_pause_ms(LOCKS_POLL_MS);
-    bool switched = kw_import_switch(job, NULL);
+    while (kw_import_cutover_has_locks(job) && kw_clock_ms() - begun_ms < RESERVE_MS / 2)
+        kw_process_pause_ms(LOCKS_POLL_MS);
+    bool switched = kw_import_cutover_run(job, NULL);
     reserve_nodes(job, 0);
     job->paused_ms = kw_clock_ms() - begun_ms;
     return switched;
@@ -160,33 +174,33 @@ static bool load_families(void) {
 
 /* Claims the databases that have keys, so that one that is missing or not empty on the target is found at once. */
 static void claim_databases(struct kw_import_job *job, redisContext *proxy) {
-    redisReply *databases = kw_import_keep(job, kw_import_ask(job, proxy, "the proxy", "KEYWAY DATABASES"));
-    if (!kw_redis_is(databases, REDIS_REPLY_ARRAY))
-        kw_import_fail(job, "Cannot list the databases: %s", kw_redis_error(databases, "no response"));
-    for (unsigned i = 0; i < kw_redis_len(databases) && i < KW_DATABASES_MAX; i++) {
-        if (kw_redis_map_int(kw_redis_at(databases, i), "keys", 0) > 0) (void)kw_import_target_link(job, i);
+    redisReply *databases = kw_import_link_keep(job, kw_import_link_ask(job, proxy, "the proxy", "KEYWAY DATABASES"));
+    if (!kw_redis_reply_is(databases, REDIS_REPLY_ARRAY))
+        kw_import_job_fail(job, "Cannot list the databases: %s", kw_redis_reply_error(databases, "no response"));
+    for (unsigned i = 0; i < kw_redis_reply_len(databases) && i < KW_DATABASES_MAX; i++) {
+        if (kw_redis_reply_map_int(kw_redis_reply_at(databases, i), "keys", 0) > 0) (void)kw_import_target_link(job, i);
     }
     freeReplyObject(databases);
 }
 
 /* A database that has keys only on the old server may never have been imported. */
 static void claim_old_databases(struct kw_import_job *job) {
-    const redisReply *info = kw_import_ask_control(job, "INFO keyspace");
-    unsigned others = kw_import_parse_databases(kw_redis_string(info)) & ~job->claimed;
+    const redisReply *info = kw_import_target_ask_control(job, "INFO keyspace");
+    unsigned others = kw_cli_info_databases(kw_redis_reply_string(info)) & ~job->claimed;
     for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
         if ((others >> database & 1) == 0) continue;
         if (!kw_cli.force)
-            kw_import_fail(job,
-                           "Cannot keep %s up to date: its database %u has keys, but is empty in Keyway. If that "
-                           "database was imported and your applications have emptied it since, add --force, which "
-                           "deletes those keys.",
-                           options.target, database);
+            kw_import_job_fail(job,
+                               "Cannot keep %s up to date: its database %u has keys, but is empty in Keyway. If that "
+                               "database was imported and your applications have emptied it since, add --force, which "
+                               "deletes those keys.",
+                               options.target, database);
         (void)kw_import_target_link(job, database);
     }
 }
 
 static int print_plan(struct kw_import_job *job) {
-    if (!kw_import_check_existing(job) || !kw_import_confirm_deletion(job)) {
+    if (!kw_import_existing_keys_check(job) || !kw_import_existing_keys_confirm_deletion(job)) {
         kw_report_error("%s", job->error);
         return KW_EXIT_FAILED;
     }
@@ -204,35 +218,35 @@ static int print_plan(struct kw_import_job *job) {
 
 static int run_job(struct kw_import_job *job) {
     /* A read-only cluster has been replaced, so the target may have newer data. */
-    options.overwrites = reverse && kw_import_read_only_value(export.target.link) != 0 &&
-                         kw_import_read_only_value(job->sources[0].source) == 0;
+    options.overwrites = reverse && kw_import_cutover_read_only_value(export.target.link) != 0 &&
+                         kw_import_cutover_read_only_value(job->sources[0].control) == 0;
     if (options.overwrites) options.flushes_target = false; /* it is still read-only, and is overwritten anyway */
     claim_databases(job, kw_cli.proxy);
-    if (options.inspect != NULL) return kw_import_verify(job);
+    if (options.inspect != NULL) return kw_import_verify_run(job);
     if (options.overwrites) claim_old_databases(job);
     if (options.dry_run) return print_plan(job);
-    kw_import_job_run(job);
+    kw_import_runner_loop(job);
     for (unsigned i = 0; i < KW_DATABASES_MAX; i++)
         job->keys += (unsigned long long)kw_cli_link_number(job->targets[i], "DBSIZE", 0);
-    return kw_import_job_report(job);
+    return kw_import_outcome_report(job);
 }
 
 static int run_export(struct kw_cli_context *cli) {
     int code = KW_EXIT_FAILED;
     bool has_naming = kw_cli_naming_read(&export.naming, cli->proxy);
-    if (has_naming && !kw_import_delegate(&options, &code) && open_target() &&
+    if (has_naming && !kw_import_requests_delegate(&options, &code) && open_target() &&
         kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login, NULL, false, cli->command) &&
         load_families()) {
         options.source_login = cli->login;
         options.not_empty_hint = reverse
                                      ? "--reverse overwrites only a server that `import --switch` has made read-only."
                                      : "Otherwise, use an empty server.";
-        options.prepare = reverse ? kw_import_make_target_writable : NULL;
+        options.prepare = reverse ? kw_import_cutover_make_target_writable : NULL;
         options.to_target = to_target;
         options.to_source = to_source;
         options.reload_mapping = reload_mapping;
         options.cut_over = cut_over;
-        code = kw_import_job_execute(&options, cli->pool.topology, NULL, run_job);
+        code = kw_import_runner_execute(&options, cli->pool.topology, NULL, run_job);
     }
     kw_cli_naming_deinit(&export.naming);
     kw_cli_redis_node_close(&export.target);
@@ -245,11 +259,12 @@ int kw_cli_export_reverse(struct kw_cli_context *cli, const struct kw_cli_login 
     options.target = cli->args[0];
     options.target_login = *login;
     options.share = share;
-    return kw_cli_login_complete(&cli->login) && kw_cli_open_proxy(cli) ? run_export(cli) : KW_EXIT_FAILED;
+    return kw_cli_redis_node_complete_login(&cli->login) && kw_cli_command_open_proxy(cli) ? run_export(cli)
+                                                                                           : KW_EXIT_FAILED;
 }
 
 static int run_verify(struct kw_cli_context *cli) {
-    options.inspect = kw_import_verify_page;
+    options.inspect = kw_import_suspects_find;
     return run_export(cli);
 }
 
@@ -264,7 +279,7 @@ static bool check(struct kw_cli_context *cli) {
     options.target_login = reverse && !has_login && !is_default ? *source : *target;
     options.target_login.role = "target";
     options.target_login.peer = KW_TLS_EXTERNAL; /* never the cluster's TLS settings */
-    return kw_import_check_options(&options, &options.target_login);
+    return kw_import_runner_check_options(&options, &options.target_login);
 }
 
 static const struct kw_cli_option options_table[] = {
@@ -295,7 +310,7 @@ static const struct kw_cli_option options_table[] = {
 static const struct kw_cli_command actions[] = {
     {"verify", run_verify, VERIFY, .min_args = 1, .max_args = 1, .synopsis = "TARGET"}, {0}};
 
-const struct kw_cli_command kw_cli_command_export = {
+const struct kw_cli_command kw_cli_export_command = {
     .name = "export",
     .server = KW_CLI_SERVER_TARGET,
     .run = run_export,

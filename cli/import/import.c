@@ -1,13 +1,24 @@
 /*
  * `keyway-cli import`: copies a running Redis server, or all primaries of a Redis Cluster, through a proxy. Keys keep
- * their names, and their databases unless --into is given.
+ * their names, and their databases unless --into is given. runner.c has an overview of this directory.
  */
 #include <stdio.h>
 #include <string.h>
 
 #include "cli/connect/options.h"
 #include "cli/connect/redis_node.h"
-#include "cli/import/job.h"
+#include "cli/import/export.h"
+#include "cli/import/outcome.h"
+#include "cli/import/phases/cutover.h"
+#include "cli/import/phases/preview.h"
+#include "cli/import/phases/queues.h"
+#include "cli/import/phases/verify.h"
+#include "cli/import/requests.h"
+#include "cli/import/runner.h"
+#include "cli/import/servers/source.h"
+#include "cli/import/servers/target.h"
+#include "cli/import/state/job.h"
+#include "cli/import/sync/suspects.h"
 #include "cli/lib/report.h"
 #include "cluster/nodes/server_module.h"
 
@@ -39,12 +50,12 @@ static bool to_source(unsigned *database, struct kw_arg name, struct kw_str *out
 /* Making the source read-only affects all of its databases. This also counts the keys for the report. */
 static void check_other_databases(struct kw_import_job *job) {
     for (unsigned i = 0; i < job->count; i++) {
-        kw_import_read_databases(&job->sources[i]);
+        kw_import_source_read_databases(&job->sources[i]);
         unsigned highest = job->sources[i].highest, others = job->sources[i].databases;
         if (options.all_databases || kw_cli.force || job->request.force) continue;
         if (options.database < KW_DATABASES_MAX) others &= ~(1U << options.database);
         if (others == 0 && (highest < KW_DATABASES_MAX || highest == options.database)) continue;
-        kw_import_fail_request(
+        kw_import_job_fail_request(
             job,
             "Cannot cut over only database %u: database %u of %s also has keys, and --switch would make it "
             "read-only without copying it. Omit --db and --into to import all databases, or add --force if "
@@ -54,7 +65,7 @@ static void check_other_databases(struct kw_import_job *job) {
 }
 
 static bool cut_over(struct kw_import_job *job) {
-    return kw_import_switch(job, check_other_databases);
+    return kw_import_cutover_run(job, check_other_databases);
 }
 
 /* ---- Running */
@@ -75,8 +86,8 @@ static bool is_standalone(const char *address) {
 }
 
 static void prepare(struct kw_import_job *job) {
-    kw_import_check(job);
-    kw_import_learn_queues(job);
+    kw_import_preview_warn(job);
+    kw_import_queues_learn(job);
 }
 
 /* Repeats the connection options, with the source as the target. None of them is a secret. */
@@ -84,15 +95,15 @@ static void print_reverse_command(const struct kw_cli_context *cli, const char *
     struct kw_str text = {0};
     kw_str_printf(&text, "keyway-cli export %s --proxy %s%s --reverse", cli->args[0],
                   kw_cli_url(KW_CLI_SERVER_PROXY)->tls ? "rediss://" : "", options.target);
-    for (enum kw_conn_option option = KW_CONN_TLS; option < KW_CONN_OPTIONS; option++) {
-        const char *name = kw_conn_options[option].name, *value = kw_conn_values.given[option];
-        if (kw_conn_options[option].value != NULL)
-            kw_conn_append_option(&text, "", name, value);
+    for (enum kw_connect_option option = KW_CONNECT_TLS; option < KW_CONNECT_OPTIONS; option++) {
+        const char *name = kw_connect_options[option].name, *value = kw_connect_options_values.given[option];
+        if (kw_connect_options[option].value != NULL)
+            kw_connect_options_append(&text, "", name, value);
         else if (value != NULL)
             kw_str_printf(&text, " --%s%s", name, strcmp(value, "yes") == 0 ? "" : "=no");
     }
-    kw_conn_append_option(&text, "target-", "username", options.source_login.user);
-    kw_conn_append_option(&text, "target-", "password-file", cli->external.password_file);
+    kw_connect_options_append(&text, "target-", "username", options.source_login.user);
+    kw_connect_options_append(&text, "target-", "password-file", cli->external.password_file);
     kw_cli_tls_append_options(&text, options.source_login.peer, true);
     kw_report_progress("%s: %s", introduction, text.data);
     kw_str_deinit(&text);
@@ -107,24 +118,24 @@ static int offer_way_back(struct kw_cli_context *cli) {
                        old);
     print_reverse_command(cli, was_prompted ? "Then type 'reverse' and press Enter, or press Ctrl-C and run this later"
                                             : "Then run");
-    if (!was_prompted || !kw_import_await_word("reverse")) return KW_EXIT_OK;
+    if (!was_prompted || !kw_import_requests_await_word("reverse")) return KW_EXIT_OK;
     kw_report_progress("The import is complete. Keyway is now the source, and another cutover goes back to %s.", old);
     return kw_cli_export_reverse(cli, &options.source_login, options.share);
 }
 
 static int run_job(struct kw_import_job *job) {
     if (options.switches && !options.dry_run) check_other_databases(job);
-    if (kw_import_request_failed(job)) return KW_FAIL(KW_EXIT_FAILED, "%s", job->request_error);
+    if (kw_import_job_request_failed(job)) return KW_FAIL(KW_EXIT_FAILED, "%s", job->request_error);
     if (!options.all_databases) (void)kw_import_target_link(job, into);
-    if (options.inspect != NULL) return options.dry_run ? kw_import_preview(job) : kw_import_verify(job);
-    kw_import_job_run(job);
+    if (options.inspect != NULL) return options.dry_run ? kw_import_preview_run(job) : kw_import_verify_run(job);
+    kw_import_runner_loop(job);
     for (unsigned i = 0; i < job->count; i++) {
-        if (!kw_import_failed(job) && !job->switched) kw_import_read_databases(&job->sources[i]);
+        if (!kw_import_job_failed(job) && !job->switched) kw_import_source_read_databases(&job->sources[i]);
         job->keys += job->sources[i].keys;
     }
     has_switched = job->switched;
     was_prompted = job->is_prompting;
-    return kw_import_job_report(job);
+    return kw_import_outcome_report(job);
 }
 
 static void select_databases(void) {
@@ -138,8 +149,8 @@ static void select_databases(void) {
 
 static int run_import(struct kw_cli_context *cli) {
     static char proxy[KW_CLI_ADDRESS_SIZE];
-    if ((!is_cluster && !is_standalone(cli->args[0])) || !kw_cli_open_proxy(cli)) return KW_EXIT_FAILED;
-    options.target = kw_cli_address_format(proxy, cli->host, cli->port);
+    if ((!is_cluster && !is_standalone(cli->args[0])) || !kw_cli_command_open_proxy(cli)) return KW_EXIT_FAILED;
+    options.target = kw_cli_target_format_address(proxy, cli->host, cli->port);
     options.target_login = kw_cli_credentials()->proxy;
     options.target_is_proxy = true;
     options.not_empty_hint = "Otherwise, choose an empty database with --db and --into.";
@@ -149,17 +160,17 @@ static int run_import(struct kw_cli_context *cli) {
     options.to_source = to_source;
     options.cut_over = cut_over;
     int code = KW_EXIT_FAILED;
-    if (!kw_import_delegate(&options, &code)) { /* a running job may have outlived the node at this address */
+    if (!kw_import_requests_delegate(&options, &code)) { /* a running job may have outlived the node at this address */
         struct kw_topology *topology =
-            is_cluster ? kw_cli_topology_read(&options.source_login, cli->args[0], TIMEOUT_MS) : NULL;
-        if (!is_cluster || topology != NULL) code = kw_import_job_execute(&options, topology, cli->args[0], run_job);
+            is_cluster ? kw_cli_redis_node_read_topology(&options.source_login, cli->args[0], TIMEOUT_MS) : NULL;
+        if (!is_cluster || topology != NULL) code = kw_import_runner_execute(&options, topology, cli->args[0], run_job);
         kw_topology_unref(topology);
     }
     return code == KW_EXIT_OK && (has_switched || (options.switches && !options.dry_run)) ? offer_way_back(cli) : code;
 }
 
 static int run_verify(struct kw_cli_context *cli) {
-    options.inspect = kw_import_verify_page;
+    options.inspect = kw_import_suspects_find;
     return run_import(cli);
 }
 
@@ -172,7 +183,7 @@ static bool check(struct kw_cli_context *cli) {
         return kw_report_error("Keyway has only databases 0 to 15. Choose one for database %u with --into.", into);
     options.source_login = kw_cli_credentials()->source;
     options.source_login.role = "source";
-    return kw_import_check_options(&options, &options.source_login);
+    return kw_import_runner_check_options(&options, &options.source_login);
 }
 
 static const struct kw_cli_option options_table[] = {
@@ -207,7 +218,7 @@ static const struct kw_cli_option options_table[] = {
 static const struct kw_cli_command actions[] = {
     {"verify", run_verify, VERIFY, .min_args = 1, .max_args = 1, .synopsis = "SOURCE"}, {0}};
 
-const struct kw_cli_command kw_cli_command_import = {
+const struct kw_cli_command kw_cli_import_command = {
     .name = "import",
     .server = KW_CLI_SERVER_SOURCE,
     .run = run_import,

@@ -6,6 +6,8 @@
  * trusts only its own user. Any user can bind any abstract name, so the name ends with random digits, and the second
  * command finds it in /proc/net/unix.
  */
+#include "cli/import/requests.h"
+
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
@@ -17,8 +19,8 @@
 
 #include "base/digest.h"
 #include "base/random.h"
-#include "cli/import/job.h"
-#include "cli/lib/format.h"
+#include "cli/import/state/progress.h"
+#include "cli/lib/json.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 
@@ -54,17 +56,17 @@ static bool was_typed(const char *word, uint8_t *now, int wait_ms) {
     return false;
 }
 
-bool kw_import_await_word(const char *word) {
+bool kw_import_requests_await_word(const char *word) {
     while (has_terminal() && !kw_cli_screen_interrupted()) {
         if (was_typed(word, NULL, POLL_MS)) return true;
     }
     return false;
 }
 
-void kw_import_prompt(struct kw_import_job *job) {
+void kw_import_requests_prompt(struct kw_import_job *job) {
     job->is_prompting = has_terminal();
     if (job->is_prompting) (void)tcflush(STDIN_FILENO, TCIFLUSH);
-    kw_import_clear_progress();
+    kw_import_progress_clear();
     kw_report_progress("Ready to cut over, and still copying changes. To make %s read-only, %s.",
                        job->options->source_name,
                        job->is_prompting ? "type 'switch' and press Enter"
@@ -81,7 +83,7 @@ void kw_import_prompt(struct kw_import_job *job) {
 static void format_name(const struct kw_import_options *options, char name[KW_SHA1_HEX + 1]) {
     struct kw_str text = {0};
     kw_str_printf(&text, "keyway %s %s:%u %s", kw_cli.args[0], kw_cli.host, kw_cli.port, options->scope);
-    kw_sha1_hex(text.data, text.len, name);
+    kw_digest_sha1_hex(text.data, text.len, name);
     kw_str_deinit(&text);
 }
 
@@ -119,7 +121,7 @@ static int connect_to_job(const struct kw_import_options *options) {
     return fd;
 }
 
-bool kw_import_delegate(const struct kw_import_options *options, int *exit_code) {
+bool kw_import_requests_delegate(const struct kw_import_options *options, int *exit_code) {
     bool verifies = options->inspect != NULL;
     struct kw_import_request request = {verifies ? KW_IMPORT_VERIFY : KW_IMPORT_SWITCH, kw_cli.json, kw_cli.force,
                                         options->skips_offline, options->skips_verify};
@@ -194,18 +196,18 @@ static int report_unattended(const struct kw_import_job *job, bool json) {
 
 static void refuse_request(struct kw_import_job *job) {
     struct kw_import_request own = job->request;
-    if (accept_request(&job->request)) kw_import_respond(job, report_unattended);
+    if (accept_request(&job->request)) kw_import_requests_respond(job, report_unattended);
     job->request = own;
 }
 
 bool kw_import_requests_poll(struct kw_import_job *job) {
     struct kw_import_request request = {.action = KW_IMPORT_SWITCH};
-    if (kw_import_is_unattended(job)) {
+    if (kw_import_job_is_unattended(job)) {
         refuse_request(job);
         return false;
     }
     if (requester >= 0 && is_readable(requester, 0)) {
-        kw_import_clear_progress();
+        kw_import_progress_clear();
         kw_report_progress("The request was canceled. Still copying changes.");
         if (job->verification.verdict == KW_IMPORT_VERIFYING && job->verification.repairs)
             job->verification.verdict = KW_IMPORT_UNVERIFIED; /* the next comparison only reports differences */
@@ -220,7 +222,7 @@ bool kw_import_requests_poll(struct kw_import_job *job) {
 }
 
 /* With JSON, errors stay in this process's output. */
-void kw_import_respond(struct kw_import_job *job, int (*report)(const struct kw_import_job *job, bool json)) {
+void kw_import_requests_respond(struct kw_import_job *job, int (*report)(const struct kw_import_job *job, bool json)) {
     if (requester < 0) return;
     (void)fflush(stdout);
     int out = dup(STDOUT_FILENO), errors = dup(STDERR_FILENO);

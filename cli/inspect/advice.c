@@ -7,6 +7,7 @@
 #include "cli/command/command.h"
 #include "cli/connect/link.h"
 #include "cli/lib/format.h"
+#include "cli/lib/json.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
 
@@ -25,27 +26,27 @@ redisReply *kw_cli_advice_fetch(struct kw_cli_node_pool *pool) {
 }
 
 void kw_cli_advice_summarize(const redisReply *row, struct kw_str *out) {
-    long long all = kw_redis_map_int(row, "commands", 0), rejected = kw_redis_map_int(row, "refused", 0);
-    long long total_us = kw_redis_map_int(row, "total_us", 0);
+    long long all = kw_redis_reply_map_int(row, "commands", 0), rejected = kw_redis_reply_map_int(row, "refused", 0);
+    long long total_us = kw_redis_reply_map_int(row, "total_us", 0);
     kw_str_printf(out, "%s (%s): %lld cross-slot operation%s in the last minute, now %lld per second",
-                  kw_redis_map_string(row, "keys"), kw_redis_map_string(row, "state"), all, KW_CLI_PLURAL(all),
-                  kw_redis_map_int(row, "per_second", 0));
+                  kw_redis_reply_map_string(row, "keys"), kw_redis_reply_map_string(row, "state"), all,
+                  KW_CLI_PLURAL(all), kw_redis_reply_map_int(row, "per_second", 0));
     if (total_us > 0) kw_str_printf(out, ", %s each", KW_CLI_TIME((double)total_us / (double)all));
     if (rejected > 0) kw_str_printf(out, ", %lld rejected", rejected);
-    kw_str_printf(out, ". %s", kw_redis_map_string(row, "reason"));
+    kw_str_printf(out, ". %s", kw_redis_reply_map_string(row, "reason"));
 }
 
 void kw_cli_advice_print(const redisReply *rows, size_t limit, const char *proxy, struct kw_str *out) {
-    for (size_t i = 0; i < kw_redis_len(rows) && i < limit; i++) {
-        const redisReply *row = kw_redis_at(rows, i), *example = kw_redis_map_get(row, "example");
-        const char *fix = kw_redis_map_string(row, "fix");
+    for (size_t i = 0; i < kw_redis_reply_len(rows) && i < limit; i++) {
+        const redisReply *row = kw_redis_reply_at(rows, i), *example = kw_redis_reply_map_get(row, "example");
+        const char *fix = kw_redis_reply_map_string(row, "fix");
         struct kw_str text = {0};
         kw_cli_advice_summarize(row, &text);
-        if (kw_redis_len(example) > 0) {
+        if (kw_redis_reply_len(example) > 0) {
             kw_str_append_text(&text, " Example: ");
             kw_cli_json_append(&text, kw_cli_json_value(example)); /* names may have any bytes */
         }
-        kw_cli_paragraph_print(out, "- ", kw_arg_of(text.data));
+        kw_cli_format_paragraph(out, "- ", kw_arg_of(text.data));
         if (proxy && kw_starts_with(fix, strlen(fix), "keyway-cli "))
             kw_str_printf(out, "    %s --proxy %s\n", fix, proxy);
         else if (fix[0] != '\0')
@@ -57,18 +58,18 @@ void kw_cli_advice_print(const redisReply *rows, size_t limit, const char *proxy
 static void print_advice(const redisReply *rows) {
     struct kw_str out = {0};
     char proxy[KW_CLI_ADDRESS_SIZE];
-    if (kw_redis_len(rows) == 0) puts("No cross-slot operations were sampled in the last minute.");
-    kw_cli_advice_print(rows, SIZE_MAX, kw_cli_address_format(proxy, kw_cli.host, kw_cli.port), &out);
-    kw_cli_output(&out);
+    if (kw_redis_reply_len(rows) == 0) puts("No cross-slot operations were sampled in the last minute.");
+    kw_cli_advice_print(rows, SIZE_MAX, kw_cli_target_format_address(proxy, kw_cli.host, kw_cli.port), &out);
+    kw_report_output(&out);
 }
 
 static int run(struct kw_cli_context *cli) {
-    return kw_cli_print_proxy_list(cli, print_advice);
+    return kw_cli_command_print_proxy_list(cli, print_advice);
 }
 
 static const struct kw_cli_option options[] = {KW_CLI_JSON_OPTION(0), {0}};
 
-const struct kw_cli_command kw_cli_command_advice = {
+const struct kw_cli_command kw_cli_advice_command = {
     .name = "advice",
     .run = run,
     .options = options,

@@ -4,6 +4,7 @@
 #include "cli/command/command.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
+#include "cli/lib/table.h"
 #include "cluster/redis_reply.h"
 
 enum { LARGE_KEYS = 100000, LARGE_SHARE = 50 };
@@ -12,13 +13,14 @@ enum { LARGE_KEYS = 100000, LARGE_SHARE = 50 };
 static void print_databases(const redisReply *databases) {
     struct kw_cli_table table = {.titles = {"database", ">keys", "shard", ">share", ">commands"}};
     struct kw_str out = {0};
-    for (size_t i = 0; i < kw_redis_len(databases); i++) {
-        const redisReply *row = kw_redis_at(databases, i);
-        long long keys = kw_redis_map_int(row, "keys", 0), share = kw_redis_map_int(row, "share-percent", 0);
+    for (size_t i = 0; i < kw_redis_reply_len(databases); i++) {
+        const redisReply *row = kw_redis_reply_at(databases, i);
+        long long keys = kw_redis_reply_map_int(row, "keys", 0),
+                  share = kw_redis_reply_map_int(row, "share-percent", 0);
         if (i > 0 && keys == 0) continue;
-        const char *shard = kw_redis_map_string(row, "shard");
+        const char *shard = kw_redis_reply_map_string(row, "shard");
         KW_CLI_ROW(&table, KW_CLI_NUMBER(i), KW_CLI_NUMBER(keys), shard, KW_CLI_TEXT("%lld%%", share),
-                   KW_CLI_NUMBER(kw_redis_map_int(row, "commands", 0)));
+                   KW_CLI_NUMBER(kw_redis_reply_map_int(row, "commands", 0)));
         if (strcmp(shard, "all") != 0 && keys >= LARGE_KEYS && share >= LARGE_SHARE) {
             kw_str_printf(&out,
                           "Database %zu holds most of the keys on its shard. If it is a cache, use database 0 or list "
@@ -27,16 +29,16 @@ static void print_databases(const redisReply *databases) {
         }
     }
     kw_cli_table_output(&table, 0);
-    kw_cli_output(&out);
+    kw_report_output(&out);
 }
 
 static int run(struct kw_cli_context *cli) {
-    return kw_cli_print_proxy_list(cli, print_databases);
+    return kw_cli_command_print_proxy_list(cli, print_databases);
 }
 
 static const struct kw_cli_option options[] = {KW_CLI_JSON_OPTION(0), {0}};
 
-const struct kw_cli_command kw_cli_command_databases = {
+const struct kw_cli_command kw_cli_databases_command = {
     .name = "databases",
     .run = run,
     .options = options,

@@ -17,6 +17,7 @@
 #include "cli/command/command.h"
 #include "cli/connect/link.h"
 #include "cli/lib/format.h"
+#include "cli/lib/json.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cluster/redis_reply.h"
@@ -72,11 +73,11 @@ static json_t *redact_proxy_slowlog(const redisReply *reply) {
 
 static json_t *redact_node_slowlog(const redisReply *reply) {
     json_t *entries = json_array();
-    KW_REDIS_FOREACH (entry, reply) {
-        json_t *command = kw_json_text(kw_redis_string(kw_redis_at(kw_redis_at(entry, 3), 0)));
-        json_array_append_new(entries,
-                              json_pack("{sI sI so}", "timestamp", kw_redis_int(kw_redis_at(entry, 1), 0),
-                                        "microseconds", kw_redis_int(kw_redis_at(entry, 2), 0), "command", command));
+    KW_REDIS_REPLY_FOREACH (entry, reply) {
+        json_t *command = kw_json_text(kw_redis_reply_string(kw_redis_reply_at(kw_redis_reply_at(entry, 3), 0)));
+        json_array_append_new(
+            entries, json_pack("{sI sI so}", "timestamp", kw_redis_reply_int(kw_redis_reply_at(entry, 1), 0),
+                               "microseconds", kw_redis_reply_int(kw_redis_reply_at(entry, 2), 0), "command", command));
     }
     return entries;
 }
@@ -133,17 +134,18 @@ static void collect(struct bundle *bundle, unsigned kind, const char *address, c
     if (kw_cli_screen_interrupted() || (bundle->visited.len && strstr(bundle->visited.data, directory))) return;
     kw_str_append_text(&bundle->visited, directory);
     redisContext *link = kw_cli_link_open_at(login, address, QUERY_MS, error, sizeof(error));
-    if (link == NULL) kw_cli_line_add(&bundle->errors, "%s %s: %s", label, address, error);
+    if (link == NULL) kw_cli_format_line(&bundle->errors, "%s %s: %s", label, address, error);
     bool is_usable = link != NULL, has_replied = false;
     for (const struct query *query = queries; is_usable && query < queries + KW_ARRAY_LEN(queries); query++) {
         if (!(query->kinds & kind)) continue;
         redisReply *reply = kw_cli_link_command(link, query->command);
-        is_usable = reply != NULL && !kw_redis_is_error(reply, "NOAUTH");
+        is_usable = reply != NULL && !kw_redis_reply_is_error(reply, "NOAUTH");
         if (reply == NULL || reply->type == REDIS_REPLY_ERROR) {
-            kw_cli_line_add(&bundle->errors, "%s %s: %s failed: %s", label, address, query->command,
-                            reply != NULL ? reply->str : kw_cli_link_failure(link));
+            kw_cli_format_line(&bundle->errors, "%s %s: %s failed: %s", label, address, query->command,
+                               reply != NULL ? reply->str : kw_cli_link_failure(link));
         } else {
-            save(bundle, directory, query->file, query->to_json ? query->to_json(reply) : NULL, kw_redis_string(reply));
+            save(bundle, directory, query->file, query->to_json ? query->to_json(reply) : NULL,
+                 kw_redis_reply_string(reply));
             has_replied = true;
         }
         freeReplyObject(reply);
@@ -159,9 +161,9 @@ static void collect_listed(struct bundle *bundle, unsigned kind, const redisRepl
     const struct kw_cli_login *login = kind == META ? &meta : &kw_cli_credentials()->proxy;
     const struct kw_seed *seeds = kind == META ? target->nodes : target->proxies;
     char address[KW_CLI_ADDRESS_SIZE];
-    KW_REDIS_FOREACH (entry, list) collect(bundle, kind, kw_redis_map_string(entry, "address"), login);
+    KW_REDIS_REPLY_FOREACH (entry, list) collect(bundle, kind, kw_redis_reply_map_string(entry, "address"), login);
     for (unsigned i = 0; list == NULL && i < (kind == META ? target->node_count : target->proxy_count); i++)
-        collect(bundle, kind, kw_cli_address_format(address, seeds[i].host, seeds[i].port), login);
+        collect(bundle, kind, kw_cli_target_format_address(address, seeds[i].host, seeds[i].port), login);
 }
 
 static void collect_processes(struct bundle *bundle, struct kw_cli_context *cli) {
@@ -169,14 +171,14 @@ static void collect_processes(struct bundle *bundle, struct kw_cli_context *cli)
     if (link == NULL) return;
     const redisReply *status = kw_cli_meta_call(link, KW_CLI_META_ANY, "STATUS", NULL);
     bool has_service = status != NULL;
-    if (!has_service && !link->absent) kw_cli_line_add(&bundle->errors, "metadata service: %s", link->error);
-    collect_listed(bundle, META, kw_redis_map_get(status, "members"), &link->target);
+    if (!has_service && !link->absent) kw_cli_format_line(&bundle->errors, "metadata service: %s", link->error);
+    collect_listed(bundle, META, kw_redis_reply_map_get(status, "members"), &link->target);
     collect_listed(bundle, PROXY, has_service ? kw_cli_meta_call(link, KW_CLI_META_ANY, "PROXIES", NULL) : NULL,
                    &link->target);
     const redisReply *nodes = has_service ? kw_cli_meta_call(link, KW_CLI_META_ANY, "NODES", NULL) : NULL;
-    KW_REDIS_FOREACH (node, nodes) collect(bundle, NODE, kw_redis_map_string(node, "address"), &cli->login);
+    KW_REDIS_REPLY_FOREACH (node, nodes) collect(bundle, NODE, kw_redis_reply_map_string(node, "address"), &cli->login);
     if (nodes != NULL || bundle->reached == 0) return;
-    if (!kw_cli_open_node_pool(cli, true)) kw_cli_line_add(&bundle->errors, "nodes: cannot list them");
+    if (!kw_cli_command_open_node_pool(cli, true)) kw_cli_format_line(&bundle->errors, "nodes: cannot list them");
     for (unsigned i = 0; i < cli->pool.count; i++) collect(bundle, NODE, cli->pool.nodes[i].topo->addr, &cli->login);
 }
 
@@ -223,13 +225,13 @@ static int remove_entry(const char *path, const struct stat *info KW_UNUSED, int
 
 /* Returns false after reporting an error. */
 static bool write_bundle(struct bundle *bundle, struct kw_cli_context *cli, int fd) {
-    start_report(bundle, &kw_cli_command_status);
-    start_report(bundle, &kw_cli_command_doctor);
-    start_report(bundle, &kw_cli_command_events);
+    start_report(bundle, &kw_cli_status_command);
+    start_report(bundle, &kw_cli_doctor_command);
+    start_report(bundle, &kw_cli_events_command);
     kw_cli_screen_catch_signals();
     collect_processes(bundle, cli);
-    if (!wait_for_children()) kw_cli_line_add(&bundle->errors, "status, doctor or events did not finish");
-    if (kw_cli_screen_interrupted()) kw_cli_line_add(&bundle->errors, "interrupted by a signal");
+    if (!wait_for_children()) kw_cli_format_line(&bundle->errors, "status, doctor or events did not finish");
+    if (kw_cli_screen_interrupted()) kw_cli_format_line(&bundle->errors, "interrupted by a signal");
     if (bundle->errors.len > 0) {
         save(bundle, "", "errors.txt", NULL, bundle->errors.data);
         (void)fprintf(stderr, "Some data is missing:\n%s\n", bundle->errors.data);
@@ -266,7 +268,7 @@ static int run(struct kw_cli_context *cli) {
     return ok ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
 
-const struct kw_cli_command kw_cli_command_debug_bundle = {
+const struct kw_cli_command kw_cli_debug_bundle_command = {
     .name = "debug-bundle",
     .run = run,
     .options = options,

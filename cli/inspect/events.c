@@ -9,6 +9,7 @@
 #include "base/error.h"
 #include "cli/command/command.h"
 #include "cli/lib/format.h"
+#include "cli/lib/json.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cluster/redis_reply.h"
@@ -45,12 +46,13 @@ static const struct kw_cli_option options[] = {
 /* ---- Output */
 
 static bool matches(const redisReply *event) {
-    if (request.shard != 0 && kw_redis_map_int(event, "shard", 0) != request.shard) return false;
-    return request.type == NULL || strncmp(kw_redis_map_string(event, "type"), request.type, strlen(request.type)) == 0;
+    if (request.shard != 0 && kw_redis_reply_map_int(event, "shard", 0) != request.shard) return false;
+    return request.type == NULL ||
+           strncmp(kw_redis_reply_map_string(event, "type"), request.type, strlen(request.type)) == 0;
 }
 
 static void print_event(const redisReply *event, bool json) {
-    long long time_ms = kw_redis_map_int(event, "time_ms", 0);
+    long long time_ms = kw_redis_reply_map_int(event, "time_ms", 0);
     time_t seconds = (time_t)(time_ms / 1000);
     struct tm utc = {0};
     char date[32], timestamp[48];
@@ -61,18 +63,18 @@ static void print_event(const redisReply *event, bool json) {
         kw_cli_json_print(kw_cli_json_add(kw_cli_json_map(event), "{ss}", "time", timestamp));
         return;
     }
-    bool warning = strcmp(kw_redis_map_string(event, "severity"), "warning") == 0;
-    (void)printf("%s %c %-*s  %s\n", timestamp, warning ? '!' : ' ', TYPE_WIDTH, kw_redis_map_string(event, "type"),
-                 kw_redis_map_string(event, "message"));
+    bool warning = strcmp(kw_redis_reply_map_string(event, "severity"), "warning") == 0;
+    (void)printf("%s %c %-*s  %s\n", timestamp, warning ? '!' : ' ', TYPE_WIDTH,
+                 kw_redis_reply_map_string(event, "type"), kw_redis_reply_map_string(event, "message"));
     (void)fflush(stdout);
 }
 
 /* Prints the last `limit` events that match. Returns the number printed. */
 static size_t print_events(const redisReply *events, size_t limit, bool json) {
     size_t left = 0;
-    KW_REDIS_FOREACH (event, events) left += matches(event);
+    KW_REDIS_REPLY_FOREACH (event, events) left += matches(event);
     size_t printed = left < limit ? left : limit;
-    KW_REDIS_FOREACH (event, events) {
+    KW_REDIS_REPLY_FOREACH (event, events) {
         if (matches(event) && left-- <= limit) print_event(event, json);
     }
     return printed;
@@ -86,11 +88,11 @@ struct position {
 };
 
 static struct position position_of(const redisReply *event) {
-    return (struct position){kw_redis_map_int(event, "id", 0), kw_redis_map_int(event, "time_ms", 0)};
+    return (struct position){kw_redis_reply_map_int(event, "id", 0), kw_redis_reply_map_int(event, "time_ms", 0)};
 }
 
 static struct position last_position(const redisReply *events) {
-    return position_of(kw_redis_at(events, kw_redis_len(events) - 1));
+    return position_of(kw_redis_reply_at(events, kw_redis_reply_len(events) - 1));
 }
 
 /* Queries the leader, because a follower may be behind the events that were already printed. */
@@ -102,18 +104,18 @@ static const redisReply *fetch_after(struct kw_cli_meta_link *link, long long id
 /* Prints the events after `*last`, and advances it. Returns false if the service did not reply. */
 static bool poll_events(const struct kw_cli_context *cli, struct position *last) {
     const redisReply *events = fetch_after(cli->meta, last->id > 0 ? last->id - 1 : 0);
-    struct position first = position_of(kw_redis_at(events, 0));
+    struct position first = position_of(kw_redis_reply_at(events, 0));
     bool rewound = events != NULL && first.id <= last->id && first.time_ms != last->time_ms;
     if (rewound) {
         events = fetch_after(cli->meta, 0);
     } else if (first.id > last->id + 1) {
         kw_report_error("Missed %lld events, which the history no longer holds.", first.id - last->id - 1);
     }
-    KW_REDIS_FOREACH (event, events) {
+    KW_REDIS_REPLY_FOREACH (event, events) {
         struct position at = position_of(event);
         if ((rewound ? at.time_ms > last->time_ms : at.id > last->id) && matches(event)) print_event(event, cli->json);
     }
-    if (kw_redis_len(events) > 0) *last = last_position(events);
+    if (kw_redis_reply_len(events) > 0) *last = last_position(events);
     return events != NULL;
 }
 
@@ -152,7 +154,7 @@ static int run(struct kw_cli_context *cli) {
     return KW_EXIT_OK;
 }
 
-const struct kw_cli_command kw_cli_command_events = {
+const struct kw_cli_command kw_cli_events_command = {
     .name = "events",
     .run = run,
     .options = options,

@@ -9,12 +9,13 @@
 #include "base/clock.h"
 #include "base/json.h"
 #include "cli/command/command.h"
-#include "cli/connect/key_names.h"
 #include "cli/connect/key_scan.h"
+#include "cli/connect/naming.h"
 #include "cli/inspect/hot_samples.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
+#include "cli/lib/table.h"
 #include "cluster/redis_reply.h"
 
 enum { DEFAULT_TOP = 20, TOP_MAX = 1000, DEFAULT_SHARE = 10, PROGRESS_MS = 200 };
@@ -68,7 +69,7 @@ static void rank(struct ranks *ranks, const char *name, size_t len, unsigned nod
 }
 
 static void on_key(void *ctx, const struct kw_cli_key *key) {
-    rank(ctx, key->name->str, key->name->len, key->node, kw_redis_int(key->replies[0], -1));
+    rank(ctx, key->name->str, key->name->len, key->node, kw_redis_reply_int(key->replies[0], -1));
 }
 
 static void progress(void *ctx, unsigned long long seen) {
@@ -95,7 +96,7 @@ static void scan(struct ranks *ranks, const unsigned *nodes, unsigned count) {
         .ctx = ranks,
     };
     kw_cli_screen_catch_signals();
-    ranks->seen = kw_cli_keys_scan(ranks->pool, nodes, count, &scan);
+    ranks->seen = kw_cli_key_scan_run(ranks->pool, nodes, count, &scan);
     if (ranks->terminal) (void)fputs("\r\033[K", stdout);
 }
 
@@ -108,8 +109,8 @@ static const struct type_row {
 };
 
 static long long query_number(struct ranks *ranks, const struct ranked *key, const char *command) {
-    redisReply *reply = kw_cli_pool_node_command(&ranks->pool->nodes[key->node], "%s %b", command, key->name, key->len);
-    long long number = kw_redis_int(reply, -1);
+    redisReply *reply = kw_cli_node_pool_command(&ranks->pool->nodes[key->node], "%s %b", command, key->name, key->len);
+    long long number = kw_redis_reply_int(reply, -1);
     freeReplyObject(reply);
     return number;
 }
@@ -117,17 +118,17 @@ static long long query_number(struct ranks *ranks, const struct ranked *key, con
 /* Fetches the details of a key, and adds it to both the table and the array. */
 static void add_key(struct ranks *ranks, const struct ranked *key, struct kw_cli_table *table, json_t *array) {
     struct kw_cli_pool_node *node = &ranks->pool->nodes[key->node];
-    redisReply *reply = kw_cli_pool_node_command(node, "TYPE %b", key->name, key->len);
-    const char *type = kw_redis_string(reply);
+    redisReply *reply = kw_cli_node_pool_command(node, "TYPE %b", key->name, key->len);
+    const char *type = kw_redis_reply_string(reply);
     long long ttl_ms = query_number(ranks, key, "PTTL"), length = -1;
     for (size_t i = 0; i < KW_ARRAY_LEN(types); i++) {
         if (strcmp(types[i].type, type) == 0) length = query_number(ranks, key, types[i].length);
     }
     struct kw_str shown = {0};
-    kw_cli_keys_format(&shown, key->name, key->len, SIZE_MAX);
+    kw_cli_naming_format(&shown, key->name, key->len, SIZE_MAX);
     KW_CLI_ROW(table, KW_CLI_NUMBER(key->score), type, length < 0 ? NULL : KW_CLI_NUMBER(length),
                ttl_ms < 0 ? NULL : KW_CLI_TEXT("%llds", ttl_ms / 1000), KW_CLI_NUMBER(node->shard), shown.data);
-    struct kw_arg name = kw_patterns_strip_learned((struct kw_arg){key->name, key->len});
+    struct kw_arg name = kw_family_patterns_strip_learned((struct kw_arg){key->name, key->len});
     json_t *object = json_pack("{so sI so sI sI si}", "key", kw_json_bytes(name.data, name.len), "use", key->score,
                                "type", kw_json_text(type), "length", length, "ttl_ms", ttl_ms, "shard", node->shard);
     json_array_append_new(array, object);
@@ -152,8 +153,8 @@ static int report(struct ranks *ranks) {
     for (unsigned i = 0; i < ranks->count; i++) add_key(ranks, &ranks->top[i], &table, first);
     kw_cli_table_section(&table, "", &out);
     summary_print(ranks, &out);
-    kw_cli_print_result(&out, json_pack("{sI sI si so}", "keys", ranks->keys, "seen", ranks->seen, "proxies",
-                                        ranks->proxies, "first", first));
+    kw_cli_command_print_result(&out, json_pack("{sI sI si so}", "keys", ranks->keys, "seen", ranks->seen, "proxies",
+                                                ranks->proxies, "first", first));
     return kw_cli_node_pool_report_unreachable(ranks->pool) ? KW_EXIT_FAILED : KW_EXIT_OK;
 }
 
@@ -182,13 +183,13 @@ static unsigned lfu_choose(struct ranks *ranks, unsigned *nodes) {
     bool evicts = false;
     redisReply **replies = kw_cli_node_pool_broadcast(ranks->pool, "INFO memory");
     for (unsigned i = 0; i < ranks->pool->shard_count; i++) {
-        const char *info = kw_redis_string(replies[nodes[i]]);
-        bool has_lfu = kw_redis_info_is(info, "maxmemory_policy", "allkeys-lfu") ||
-                       kw_redis_info_is(info, "maxmemory_policy", "volatile-lfu");
+        const char *info = kw_redis_reply_string(replies[nodes[i]]);
+        bool has_lfu = kw_redis_reply_info_is(info, "maxmemory_policy", "allkeys-lfu") ||
+                       kw_redis_reply_info_is(info, "maxmemory_policy", "volatile-lfu");
         if (has_lfu) nodes[count++] = nodes[i];
         if (has_lfu || info[0] == '\0') continue;
         if (others++ == 0) other = ranks->pool->primaries[i];
-        evicts = evicts || kw_redis_info_number(info, "maxmemory") > 0;
+        evicts = evicts || kw_redis_reply_info_number(info, "maxmemory") > 0;
     }
     if (others > 0 && (count > 0 || ranks->proxies == 0)) lfu_explain(ranks, other, others, evicts);
     kw_cli_node_pool_free_replies(ranks->pool, replies);
@@ -198,22 +199,22 @@ static unsigned lfu_choose(struct ranks *ranks, unsigned *nodes) {
 /* ---- Proxy samples */
 
 static void rank_samples(struct ranks *ranks, const char *proxy) {
-    struct kw_cli_hot hot;
-    kw_cli_hot_fetch(&hot, ranks->pool, proxy, "HOTKEYS", request.top);
+    struct kw_cli_hot_samples hot;
+    kw_cli_hot_samples_fetch(&hot, ranks->pool, proxy, "HOTKEYS", request.top);
     ranks->proxies = hot.proxies;
     for (size_t i = 0; i < hot.count; i++) {
-        const struct kw_cli_hot_row *row = &hot.rows[i];
+        const struct kw_cli_hot_sample *row = &hot.rows[i];
         int owner = ranks->pool->topology->owner[row->slot];
         if (owner >= 0) rank(ranks, row->name, row->len, (unsigned)owner, row->per_second);
     }
-    kw_cli_hot_deinit(&hot);
+    kw_cli_hot_samples_deinit(&hot);
 }
 
 /* ---- Command */
 
 static void keys_count(struct ranks *ranks, const unsigned *nodes, unsigned count) {
     redisReply **replies = kw_cli_node_pool_broadcast(ranks->pool, "DBSIZE");
-    for (unsigned i = 0; i < count; i++) ranks->keys += (unsigned long long)kw_redis_int(replies[nodes[i]], 0);
+    for (unsigned i = 0; i < count; i++) ranks->keys += (unsigned long long)kw_redis_reply_int(replies[nodes[i]], 0);
     kw_cli_node_pool_free_replies(ranks->pool, replies);
 }
 
@@ -244,7 +245,7 @@ static int run(struct kw_cli_context *cli) {
     return code;
 }
 
-const struct kw_cli_command kw_cli_command_hotkeys = {
+const struct kw_cli_command kw_cli_hotkeys_command = {
     .name = "hotkeys",
     .run = run,
     .options = options,

@@ -3,10 +3,10 @@
 #include <stdio.h>
 
 #include "cli/command/command.h"
-#include "cli/connect/key_names.h"
-#include "cli/lib/format.h"
+#include "cli/connect/naming.h"
+#include "cli/lib/json.h"
 #include "cli/lib/report.h"
-#include "cluster/keyspace/numbered_databases.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/redis_reply.h"
 #include "cluster/slot.h"
 
@@ -25,8 +25,8 @@ static int show(struct kw_cli_context *cli, const char *stored) {
         return KW_FAIL(KW_EXIT_FAILED, "The key belongs to slot %u, which no shard owns. Run `keyway-cli doctor`.",
                        slot);
     struct kw_cli_pool_node *node = &cli->pool.nodes[owner];
-    redisReply *reply = kw_cli_pool_node_command(node, "TYPE %s", stored);
-    const char *type = kw_redis_text(reply);
+    redisReply *reply = kw_cli_node_pool_command(node, "TYPE %s", stored);
+    const char *type = kw_redis_reply_text(reply);
     if (cli->json) {
         kw_cli_json_print(json_pack("{si so si so ss?}", "shard", node->shard, "primary",
                                     kw_json_text(node->topo->addr), "slot", slot, "stored", kw_json_text(stored),
@@ -35,7 +35,7 @@ static int show(struct kw_cli_context *cli, const char *stored) {
         (void)printf("shard      %u\nprimary    %s\nslot       %u\nstored as  %s\n", node->shard, node->topo->addr,
                      slot, stored);
         if (type == NULL)
-            (void)printf("type       unknown (%s)\n", kw_redis_error(reply, node->error));
+            (void)printf("type       unknown (%s)\n", kw_redis_reply_error(reply, node->error));
         else
             (void)printf("type       %s\n", strcmp(type, "none") == 0 ? "none (the key does not exist)" : type);
     }
@@ -65,7 +65,7 @@ static int run(struct kw_cli_context *cli) {
     return code;
 }
 
-const struct kw_cli_command kw_cli_command_locate = {
+const struct kw_cli_command kw_cli_locate_command = {
     .name = "locate",
     .run = run,
     .options = options,

@@ -15,11 +15,13 @@
 #include "base/clock.h"
 #include "base/table.h"
 #include "cli/command/command.h"
-#include "cli/connect/key_names.h"
 #include "cli/connect/key_scan.h"
+#include "cli/connect/naming.h"
 #include "cli/lib/format.h"
+#include "cli/lib/json.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
+#include "cli/lib/table.h"
 #include "cluster/keyspace/key_prefix.h"
 #include "cluster/redis_reply.h"
 #include "cluster/slot.h"
@@ -112,8 +114,8 @@ static void count_key(struct scan *scan, struct kw_arg name, unsigned node, long
 
 static void on_key(void *ctx, const struct kw_cli_key *key) {
     struct scan *scan = ctx;
-    struct key found = {.node = key->node, .bytes = kw_redis_int(key->replies[0], 0)};
-    scan->memory->is_partial |= kw_redis_is(key->replies[0], REDIS_REPLY_ERROR);
+    struct key found = {.node = key->node, .bytes = kw_redis_reply_int(key->replies[0], 0)};
+    scan->memory->is_partial |= kw_redis_reply_is(key->replies[0], REDIS_REPLY_ERROR);
     if (found.bytes <= SMALL_BYTES) {
         count_key(scan, (struct kw_arg){key->name->str, key->name->len}, key->node, found.bytes);
         return;
@@ -130,7 +132,7 @@ static struct kw_arg name_of(const struct key *key) {
 /* Frees the reply. */
 static void store_size(struct key *key, redisReply *reply) {
     key->is_measured = reply != NULL && reply->type != REDIS_REPLY_ERROR;
-    if (key->is_measured) key->bytes = kw_redis_int(reply, 0);
+    if (key->is_measured) key->bytes = kw_redis_reply_int(reply, 0);
     freeReplyObject(reply);
 }
 
@@ -142,11 +144,11 @@ static size_t measure_batch(struct scan *scan, struct key *keys, size_t count) {
         bytes += end->bytes;
         if (node->link != NULL) (void)redisAppendCommand(node->link, MEASURE_AGAIN, name_of(end).data, end->name.len);
     }
-    for (struct key *key = keys; key < end; key++) store_size(key, kw_cli_pool_node_reply(node));
+    for (struct key *key = keys; key < end; key++) store_size(key, kw_cli_node_pool_reply(node));
     for (struct key *key = keys; key < end; key++) {
         /* A single command waits for a script that has made the node reply BUSY. */
         if (!key->is_measured)
-            store_size(key, kw_cli_pool_node_command(node, MEASURE_AGAIN, name_of(key).data, key->name.len));
+            store_size(key, kw_cli_node_pool_command(node, MEASURE_AGAIN, name_of(key).data, key->name.len));
         scan->memory->is_partial |= !key->is_measured;
         count_key(scan, name_of(key), key->node, key->bytes);
         kw_str_deinit(&key->name);
@@ -171,7 +173,7 @@ static void add_row(struct kw_cli_memory_list *list, const struct kw_cli_node_po
     struct kw_arg name = name_of(key);
     struct kw_str shown = {0};
     if (key->bytes == 0) return;
-    kw_cli_keys_format(&shown, name.data, name.len, SHOWN_BYTES);
+    kw_cli_naming_format(&shown, name.data, name.len, SHOWN_BYTES);
     list->rows[list->count++] =
         (struct kw_cli_memory_row){shown.data != NULL ? shown.data : kw_strdup(""), kw_slot_of_key(name.data, name.len),
                                    pool->nodes[key->node].shard, (unsigned long long)keys, (unsigned long long)bytes};
@@ -242,7 +244,7 @@ void kw_cli_memory_scan(struct kw_cli_memory *memory, struct kw_cli_node_pool *p
     scan->pool = pool;
     scan->needs_notice = limit_ms > 0 && isatty(STDERR_FILENO);
     kw_cli_screen_catch_signals();
-    (void)kw_cli_keys_scan(pool, pool->primaries, pool->shard_count, &keys);
+    (void)kw_cli_key_scan_run(pool, pool->primaries, pool->shard_count, &keys);
     memory->is_partial |= kw_cli_screen_interrupted() || (limit_ms > 0 && kw_clock_ms() - started_ms >= limit_ms);
     for (const unsigned *primary = pool->primaries; primary < pool->primaries + pool->shard_count; primary++)
         memory->is_partial |= pool->nodes[*primary].link == NULL || pool->nodes[*primary].rejects_scan;
@@ -312,7 +314,7 @@ static void add_node(const struct kw_cli_pool_node *node, const char *info, stru
     kw_cli_table_text(table, node->topo->primary ? "primary" : "replica");
     kw_cli_table_text(table, node->topo->addr);
     for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) {
-        long long bytes = kw_redis_info_number(info, fields[i]);
+        long long bytes = kw_redis_reply_info_number(info, fields[i]);
         kw_cli_table_text(table, bytes > 0 ? KW_CLI_BYTES(bytes) : "");
         json_object_set_new(object, fields[i], info[0] != '\0' ? json_integer(bytes) : json_null());
     }
@@ -324,10 +326,10 @@ static json_t *list_nodes(struct kw_cli_node_pool *pool, struct kw_str *out) {
     redisReply **infos = kw_cli_node_pool_broadcast(pool, "INFO memory");
     json_t *array = json_array();
     for (const unsigned *primary = pool->primaries; primary < pool->primaries + pool->shard_count; primary++) {
-        add_node(&pool->nodes[*primary], kw_redis_string(infos[*primary]), &table, array);
+        add_node(&pool->nodes[*primary], kw_redis_reply_string(infos[*primary]), &table, array);
         for (unsigned i = 0; i < pool->count; i++) {
             if (i != *primary && pool->nodes[i].shard == pool->nodes[*primary].shard)
-                add_node(&pool->nodes[i], kw_redis_string(infos[i]), &table, array);
+                add_node(&pool->nodes[i], kw_redis_reply_string(infos[i]), &table, array);
         }
     }
     kw_cli_node_pool_free_replies(pool, infos);
@@ -358,13 +360,13 @@ static int run(struct kw_cli_context *cli) {
     struct kw_str out = {0};
     json_t *nodes = list_nodes(&cli->pool, &out);
     kw_str_append_text(&out, "\nScanning all keys. Press Ctrl-C to see the results so far.\n");
-    if (!cli->json) kw_cli_output(&out);
+    if (!cli->json) kw_report_output(&out);
     kw_cli_memory_scan(&memory, &cli->pool, 0);
     (void)kw_cli_node_pool_report_unreachable(&cli->pool);
     for (enum kw_cli_memory_group group = 0; group < KW_CLI_MEMORY_GROUPS; group++)
         kw_cli_memory_print(&memory, group, top, &out);
     kw_str_printf(&out, "\nMeasured %llu key%s.\n", memory.keys, KW_CLI_PLURAL(memory.keys));
-    kw_cli_print_result(&out, kw_cli_json_add(to_json(&memory, top), "{so}", "nodes", nodes));
+    kw_cli_command_print_result(&out, kw_cli_json_add(to_json(&memory, top), "{so}", "nodes", nodes));
     if (memory.is_partial)
         kw_report_error("Some keys were not measured, because the scan stopped early or a node rejected MEMORY USAGE.");
     else if (cli->pool.meta != NULL)
@@ -373,7 +375,7 @@ static int run(struct kw_cli_context *cli) {
     return memory.is_partial ? KW_EXIT_FAILED : KW_EXIT_OK;
 }
 
-const struct kw_cli_command kw_cli_command_memory = {
+const struct kw_cli_command kw_cli_memory_command = {
     .name = "memory",
     .run = run,
     .options = options,

@@ -9,13 +9,15 @@
 
 #include "base/alloc.h"
 #include "cli/command/command.h"
-#include "cli/connect/key_names.h"
+#include "cli/connect/naming.h"
 #include "cli/connect/node_pool.h"
 #include "cli/inspect/hot_samples.h"
 #include "cli/inspect/memory.h"
 #include "cli/lib/format.h"
+#include "cli/lib/json.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
+#include "cli/lib/table.h"
 #include "cluster/redis_reply.h"
 
 enum { DEFAULT_TOP = 10, ROUNDS = 16, SHOWN_BYTES = 60 };
@@ -50,7 +52,7 @@ struct map {
     struct slot *slots;                     /* owned; KW_SLOT_COUNT entries, largest first */
     unsigned long long (*totals)[MEASURES]; /* owned; of each node in the pool */
     unsigned long long keys;
-    struct kw_cli_hot hot;
+    struct kw_cli_hot_samples hot;
     struct kw_cli_memory memory;
     bool has_cpu_stats; /* at least one server tracks CPU time per slot */
 };
@@ -69,7 +71,7 @@ static unsigned shard_of(const struct map *map, unsigned slot) {
 
 /* Frees the reply. */
 static void add_count(struct map *map, struct slot *slot, redisReply *reply) {
-    slot->amounts[KEYS] = (unsigned long long)kw_redis_int(reply, 0);
+    slot->amounts[KEYS] = (unsigned long long)kw_redis_reply_int(reply, 0);
     map->totals[slot->owner][KEYS] += slot->amounts[KEYS];
     map->keys += slot->amounts[KEYS];
     freeReplyObject(reply);
@@ -81,28 +83,28 @@ static void keys_count(struct map *map, unsigned round) {
         if (owner_of(map, slot) != NULL && owner_of(map, slot)->link != NULL)
             (void)redisAppendCommand(owner_of(map, slot)->link, "CLUSTER COUNTKEYSINSLOT %u", slot);
     }
-    for (unsigned i = 0; i < map->pool->count; i++) kw_cli_pool_node_flush(&map->pool->nodes[i]);
+    for (unsigned i = 0; i < map->pool->count; i++) kw_cli_node_pool_flush(&map->pool->nodes[i]);
     for (unsigned slot = round; slot < KW_SLOT_COUNT; slot += ROUNDS) {
         struct slot *at = &map->slots[slot];
         if (at->owner < 0) continue;
-        redisReply *reply = kw_cli_pool_node_reply(owner_of(map, slot));
-        at->was_busy = kw_redis_is_error(reply, "BUSY ");
+        redisReply *reply = kw_cli_node_pool_reply(owner_of(map, slot));
+        at->was_busy = kw_redis_reply_is_error(reply, "BUSY ");
         add_count(map, at, reply);
     }
     for (unsigned slot = round; slot < KW_SLOT_COUNT; slot += ROUNDS) {
         if (map->slots[slot].was_busy && !owner_of(map, slot)->stays_busy)
             add_count(map, &map->slots[slot],
-                      kw_cli_pool_node_command(owner_of(map, slot), "CLUSTER COUNTKEYSINSLOT %u", slot));
+                      kw_cli_node_pool_command(owner_of(map, slot), "CLUSTER COUNTKEYSINSLOT %u", slot));
     }
 }
 
 /* Parses CLUSTER SLOT-STATS: [slot, [name, value, ...]], ... "cpu-usec" appears only if the server tracks it. */
 static void parse_slot_stats(struct map *map, const redisReply *stats) {
-    KW_REDIS_FOREACH (row, stats) {
-        const redisReply *us = kw_redis_map_get(kw_redis_at(row, 1), "cpu-usec");
-        long long slot = kw_redis_int(kw_redis_at(row, 0), -1);
+    KW_REDIS_REPLY_FOREACH (row, stats) {
+        const redisReply *us = kw_redis_reply_map_get(kw_redis_reply_at(row, 1), "cpu-usec");
+        long long slot = kw_redis_reply_int(kw_redis_reply_at(row, 0), -1);
         if (us == NULL || slot < 0 || slot >= KW_SLOT_COUNT || map->slots[slot].owner < 0) continue;
-        map->slots[slot].amounts[TIME] = (unsigned long long)kw_redis_int(us, 0);
+        map->slots[slot].amounts[TIME] = (unsigned long long)kw_redis_reply_int(us, 0);
         map->totals[map->slots[slot].owner][TIME] += map->slots[slot].amounts[TIME];
         map->has_cpu_stats = true;
     }
@@ -132,10 +134,11 @@ static void rank_slots(struct map *map, enum measure by) {
         struct slot *slot = &map->slots[i];
         if (slot->amounts[KEYS] == 0 || slot->name != NULL) continue;
         redisReply *reply =
-            kw_cli_pool_node_command(owner_of(map, slot->slot), "CLUSTER GETKEYSINSLOT %u 1", slot->slot);
-        const redisReply *name = kw_redis_at(reply, 0);
+            kw_cli_node_pool_command(owner_of(map, slot->slot), "CLUSTER GETKEYSINSLOT %u 1", slot->slot);
+        const redisReply *name = kw_redis_reply_at(reply, 0);
         struct kw_str shown = {0};
-        if (kw_redis_is(name, REDIS_REPLY_STRING)) kw_cli_keys_format(&shown, name->str, name->len, SHOWN_BYTES);
+        if (kw_redis_reply_is(name, REDIS_REPLY_STRING))
+            kw_cli_naming_format(&shown, name->str, name->len, SHOWN_BYTES);
         slot->name = shown.data;
         freeReplyObject(reply);
     }
@@ -164,7 +167,7 @@ static json_t *list_shards(const struct map *map, struct kw_str *out) {
         unsigned index = map->pool->primaries[i], id = map->pool->nodes[index].shard;
         const struct kw_topo_node *primary = map->pool->nodes[index].topo;
         unsigned long long keys = map->totals[index][KEYS];
-        long long bytes = kw_redis_info_number(kw_redis_string(infos[index]), "used_memory");
+        long long bytes = kw_redis_reply_info_number(kw_redis_reply_string(infos[index]), "used_memory");
         struct kw_str ranges = {0};
         ranges_print(map, i, &ranges);
         KW_CLI_ROW(&table, KW_CLI_NUMBER(id), primary->addr, KW_CLI_NUMBER(primary->slot_count),
@@ -188,11 +191,11 @@ static void top_print(struct map *map, enum measure by, const char *heading, str
     rank_slots(map, by);
     for (const struct slot *slot = map->slots; slot < map->slots + top && slot->amounts[by] > 0; slot++) {
         unsigned long long amount = slot->amounts[by];
-        double percent = kw_cli_amount_percent(amount, map->totals[slot->owner][by]);
+        double percent = kw_cli_format_percent(amount, map->totals[slot->owner][by]);
         KW_CLI_ROW(&table, KW_CLI_NUMBER(slot->slot), KW_CLI_NUMBER(shard_of(map, slot->slot)),
                    time ? KW_CLI_TIME(amount) : KW_CLI_NUMBER(amount), KW_CLI_TEXT("%.1f%%", percent), slot->name);
         if (time ? percent < HOT_TIME_PERCENT : amount < HOT_KEYS || percent < HOT_PERCENT) continue;
-        kw_cli_line_add(
+        kw_cli_format_line(
             &warnings,
             "Slot %u %s %.0f%% of its shard's %s. Adding shards does not split a slot. Use more specific hash tags.",
             slot->slot, time ? "uses" : "holds", percent, time ? "CPU time" : "keys");
@@ -206,7 +209,7 @@ static void top_print(struct map *map, enum measure by, const char *heading, str
 static void busiest_print(const struct map *map, struct kw_str *out) {
     struct kw_cli_table table = {.titles = {">SLOT", "SHARD", ">USES/S"}};
     for (size_t i = 0; i < map->hot.count; i++) {
-        const struct kw_cli_hot_row *row = &map->hot.rows[i];
+        const struct kw_cli_hot_sample *row = &map->hot.rows[i];
         KW_CLI_ROW(&table, KW_CLI_NUMBER(row->slot), KW_CLI_NUMBER(shard_of(map, row->slot)),
                    KW_CLI_NUMBER(row->per_second));
     }
@@ -235,7 +238,7 @@ static json_t *to_json(struct map *map, json_t *shards) {
         json_array_append_new(slots, kw_cli_json_add(object, "{ss?}", "key", slot->name));
     }
     for (size_t i = 0; i < map->hot.count; i++) {
-        const struct kw_cli_hot_row *row = &map->hot.rows[i];
+        const struct kw_cli_hot_sample *row = &map->hot.rows[i];
         json_array_append_new(used, json_pack("{si si sI}", "slot", row->slot, "shard", shard_of(map, row->slot),
                                               "per_second", row->per_second));
     }
@@ -251,20 +254,20 @@ static int run(struct kw_cli_context *cli) {
     struct kw_str out = {0};
     map.slots = kw_calloc(KW_SLOT_COUNT, sizeof(*map.slots));
     map.totals = kw_calloc(cli->pool.count + 1, sizeof(*map.totals));
-    kw_cli_hot_fetch(&map.hot, &cli->pool, cli->only_proxy, "HOTSLOTS", top);
+    kw_cli_hot_samples_fetch(&map.hot, &cli->pool, cli->only_proxy, "HOTSLOTS", top);
     measure_slots(&map);
     json_t *json = to_json(&map, list_shards(&map, &out));
     rankings_print(&map, &out);
-    kw_cli_print_result(&out, json);
+    kw_cli_command_print_result(&out, json);
     for (unsigned i = 0; i < KW_SLOT_COUNT; i++) kw_free(map.slots[i].name);
     kw_free(map.slots);
     kw_free(map.totals);
     kw_cli_memory_deinit(&map.memory);
-    kw_cli_hot_deinit(&map.hot);
+    kw_cli_hot_samples_deinit(&map.hot);
     return kw_cli_node_pool_report_unreachable(&cli->pool) ? KW_EXIT_FAILED : KW_EXIT_OK;
 }
 
-const struct kw_cli_command kw_cli_command_slots = {
+const struct kw_cli_command kw_cli_slots_command = {
     .name = "slots",
     .run = run,
     .options = options,

@@ -15,11 +15,14 @@
 
 #include "base/error.h"
 #include "cli/command/command.h"
-#include "cli/connect/attached_cluster.h"
+#include "cli/connect/cluster.h"
+#include "cli/connect/info.h"
 #include "cli/connect/link.h"
 #include "cli/lib/format.h"
+#include "cli/lib/json.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
+#include "cli/lib/table.h"
 #include "cluster/redis_reply.h"
 #include "cluster/slot.h"
 
@@ -57,17 +60,17 @@ static void read_proxy(struct kw_cli_status *status, const struct kw_cli_target 
                                                      status->proxy_address, error, sizeof(error));
     redisReply *info = kw_cli_link_command(proxy, "INFO keyway metadata");
     redisReply *warning = kw_cli_link_command(proxy, "KEYWAY CULPRITS WARNING");
-    if (kw_redis_string(warning)[0] != '\0') json_array_append_new(status->warnings, kw_cli_json_value(warning));
+    if (kw_redis_reply_string(warning)[0] != '\0') json_array_append_new(status->warnings, kw_cli_json_value(warning));
     freeReplyObject(warning);
     redisFree(proxy);
-    if (strstr(kw_redis_string(info), "\nproxy_id:") == NULL) {
+    if (strstr(kw_redis_reply_string(info), "\nproxy_id:") == NULL) {
         freeReplyObject(info);
         return;
     }
     status->proxy_info = info;
     status->reached = true;
     check_shards(status);
-    if (kw_redis_info_is(info->str, "meta_configured", "1"))
+    if (kw_redis_reply_info_is(info->str, "meta_configured", "1"))
         kw_str_printf(&status->reasons,
                       "Cannot get the status from the metadata service. If it is down, automatic failover and locks "
                       "are unavailable. Last error: %s\n",
@@ -80,13 +83,13 @@ static void proxy_view_print(const struct kw_cli_status *status, struct kw_str *
     struct kw_cli_info_shard shard;
     struct kw_cli_table table = {.titles = {"#", "PRIMARY", "STATE", ">REPLICAS", ">SLOTS"}};
     kw_str_printf(out, "\nproxy     %s, version %s\n", status->proxy_address,
-                  kw_redis_info_text(info, "keyway_version", version, sizeof(version)));
-    if (kw_redis_info_is(info, "meta_configured", "1"))
+                  kw_redis_reply_info_text(info, "keyway_version", version, sizeof(version)));
+    if (kw_redis_reply_info_is(info, "meta_configured", "1"))
         kw_str_printf(out, "metadata  the proxy's connection is %s\n",
-                      kw_redis_info_text(info, "meta_link", link, sizeof(link)));
+                      kw_redis_reply_info_text(info, "meta_link", link, sizeof(link)));
     else
         kw_str_append_text(out, "metadata  not configured\n");
-    long long shards = kw_redis_info_number(info, "shards");
+    long long shards = kw_redis_reply_info_number(info, "shards");
     kw_str_printf(out, "cluster   %lld shard%s, %lld of %d slots available\n\nSHARDS\n", shards, KW_CLI_PLURAL(shards),
                   KW_SLOT_COUNT - status->unavailable_slots, KW_SLOT_COUNT);
     while (kw_cli_info_next_shard(&info, &shard))
@@ -116,21 +119,21 @@ enum { PROXY_UNRESPONSIVE_MS = 12000 };
 static redisReply *fetch_list(struct kw_cli_status *status, struct kw_cli_meta_link *link, const char *subcommand) {
     const redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_ANY, subcommand, NULL);
     if (reply == NULL)
-        kw_cli_line_add(&status->reasons, "The output is incomplete, because KEYWAY %s failed: %s", subcommand,
-                        link->error);
+        kw_cli_format_line(&status->reasons, "The output is incomplete, because KEYWAY %s failed: %s", subcommand,
+                           link->error);
     return kw_cli_meta_keep(link, reply);
 }
 
 /* Queries each member, and returns true if any responds. Behind a proxy, one that asks for the secret is running. */
 static bool read_members(struct kw_cli_status *status, const struct kw_cli_meta_link *link, bool relayed) {
-    const redisReply *members = kw_redis_map_get(status->status, "members");
+    const redisReply *members = kw_redis_reply_map_get(status->status, "members");
     bool any = false;
-    for (size_t i = 0; i < kw_redis_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
+    for (size_t i = 0; i < kw_redis_reply_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
         struct kw_cli_meta_view *member = &status->members[i];
-        const redisReply *map = kw_redis_at(members, i);
-        kw_cli_meta_view_read(member, kw_redis_map_string(map, "address"), relayed ? "" : link->target.secret);
+        const redisReply *map = kw_redis_reply_at(members, i);
+        kw_cli_meta_view_read(member, kw_redis_reply_map_string(map, "address"), relayed ? "" : link->target.secret);
         if (relayed && member->denied) {
-            bool leads = kw_redis_map_int(map, "id", 0) == kw_redis_map_int(status->status, "leader", 0);
+            bool leads = kw_redis_reply_map_int(map, "id", 0) == kw_redis_reply_map_int(status->status, "leader", 0);
             *member = (struct kw_cli_meta_view){.reachable = true, .term = -1, .applied_index = -1};
             (void)snprintf(member->role, sizeof(member->role), "%s", leads ? "leader" : "follower");
         }
@@ -141,7 +144,7 @@ static bool read_members(struct kw_cli_status *status, const struct kw_cli_meta_
 
 static bool is_proxy(struct kw_cli_meta_link *link) {
     const redisReply *info = kw_cli_meta_call(link, KW_CLI_META_PLAIN, "INFO", "metadata", NULL);
-    return strstr(kw_redis_string(info), "\nmeta_configured:") != NULL;
+    return strstr(kw_redis_reply_string(info), "\nmeta_configured:") != NULL;
 }
 
 /* Returns false if this host reaches only a proxy. Having no route to the members says nothing about their health. */
@@ -152,19 +155,20 @@ static bool reach_members(struct kw_cli_status *status, struct kw_cli_meta_link 
 }
 
 bool kw_cli_status_host_explains(const redisReply *status, const char *address) {
-    KW_REDIS_FOREACH (host, kw_redis_map_get(status, "host_notices")) {
-        const redisReply *process = kw_redis_find_map(kw_redis_map_get(host, "processes"), "address", address);
-        if (strcmp(kw_redis_map_string(process, "state"), "down") == 0) return true;
+    KW_REDIS_REPLY_FOREACH (host, kw_redis_reply_map_get(status, "host_notices")) {
+        const redisReply *process =
+            kw_redis_reply_find_map(kw_redis_reply_map_get(host, "processes"), "address", address);
+        if (strcmp(kw_redis_reply_map_string(process, "state"), "down") == 0) return true;
     }
     return false;
 }
 
 /* A drained host degrades the cluster only once one of its processes has stopped. */
 static void add_host_notices(struct kw_cli_status *status) {
-    KW_REDIS_FOREACH (host, kw_redis_map_get(status->status, "host_notices")) {
-        const char *notice = kw_redis_map_string(host, "notice");
-        if (kw_redis_map_int(host, "processes_down", 0) > 0)
-            kw_cli_line_add(&status->reasons, "%s", notice);
+    KW_REDIS_REPLY_FOREACH (host, kw_redis_reply_map_get(status->status, "host_notices")) {
+        const char *notice = kw_redis_reply_map_string(host, "notice");
+        if (kw_redis_reply_map_int(host, "processes_down", 0) > 0)
+            kw_cli_format_line(&status->reasons, "%s", notice);
         else
             json_array_append_new(status->warnings, kw_json_text(notice));
     }
@@ -172,55 +176,58 @@ static void add_host_notices(struct kw_cli_status *status) {
 
 static void check_members(struct kw_cli_status *status, struct kw_cli_meta_link *link, bool by_host) {
     KW_ASSERT(status->status != NULL);
-    const redisReply *members = kw_redis_map_get(status->status, "members");
+    const redisReply *members = kw_redis_reply_map_get(status->status, "members");
     bool checked = reach_members(status, link);
-    for (size_t i = 0; i < kw_redis_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
-        const redisReply *map = kw_redis_at(members, i);
-        const char *address = kw_redis_map_string(map, "address");
+    for (size_t i = 0; i < kw_redis_reply_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
+        const redisReply *map = kw_redis_reply_at(members, i);
+        const char *address = kw_redis_reply_map_string(map, "address");
         struct kw_cli_meta_view *member = &status->members[i];
-        long long id = kw_redis_map_int(map, "id", 0);
+        long long id = kw_redis_reply_map_int(map, "id", 0);
         if (!checked) (void)snprintf(member->error, sizeof(member->error), "not checked: no route from this host");
         if (by_host && kw_cli_status_host_explains(status->status, address)) continue;
         if (checked && !member->reachable)
-            kw_cli_line_add(&status->reasons, "Metadata node %lld (%s) is unreachable: %s", id, address, member->error);
-        else if (kw_redis_map_int(map, "voter", 1) == 0)
-            kw_cli_line_add(&status->reasons, "Metadata node %lld (%s) is not a voting member yet.", id, address);
+            kw_cli_format_line(&status->reasons, "Metadata node %lld (%s) is unreachable: %s", id, address,
+                               member->error);
+        else if (kw_redis_reply_map_int(map, "voter", 1) == 0)
+            kw_cli_format_line(&status->reasons, "Metadata node %lld (%s) is not a voting member yet.", id, address);
     }
-    if (kw_redis_map_int(status->status, "leader", 0) == 0) {
-        kw_cli_line_add(&status->reasons,
-                        "The metadata service has no leader. Automatic failover and locks are unavailable, and this "
-                        "output may be stale. Check that a majority of the metadata nodes are running.");
-    } else if (strcmp(kw_redis_map_string(status->status, "consistency"), "linearizable") != 0) {
-        kw_cli_line_add(&status->reasons, "The metadata leader (%s) is unreachable, so this output may be stale.",
-                        kw_redis_map_string(status->status, "leader_address"));
+    if (kw_redis_reply_map_int(status->status, "leader", 0) == 0) {
+        kw_cli_format_line(&status->reasons,
+                           "The metadata service has no leader. Automatic failover and locks are unavailable, and this "
+                           "output may be stale. Check that a majority of the metadata nodes are running.");
+    } else if (strcmp(kw_redis_reply_map_string(status->status, "consistency"), "linearizable") != 0) {
+        kw_cli_format_line(&status->reasons, "The metadata leader (%s) is unreachable, so this output may be stale.",
+                           kw_redis_reply_map_string(status->status, "leader_address"));
     }
 }
 
 static void add_problems(struct kw_cli_status *status, const char *field) {
-    KW_REDIS_FOREACH (problem, kw_redis_map_get(status->status, field))
-        kw_cli_line_add(&status->reasons, "%s", kw_redis_string(problem));
+    KW_REDIS_REPLY_FOREACH (problem, kw_redis_reply_map_get(status->status, field))
+        kw_cli_format_line(&status->reasons, "%s", kw_redis_reply_string(problem));
 }
 
 static void describe_outage(const struct kw_cli_status *status, const redisReply *shard, struct kw_str *out) {
-    const char *id = kw_redis_map_string(shard, "primary");
-    const redisReply *primary = kw_redis_find_map(status->nodes, "id", id);
-    bool up = kw_redis_map_int(primary, "reachable", -1) == 1, replica_up = false, stale = false;
-    KW_REDIS_FOREACH (node, status->nodes) {
-        if (kw_redis_map_int(node, "reachable", -1) != 1 || strcmp(kw_redis_map_string(node, "primary"), id) != 0)
+    const char *id = kw_redis_reply_map_string(shard, "primary");
+    const redisReply *primary = kw_redis_reply_find_map(status->nodes, "id", id);
+    bool up = kw_redis_reply_map_int(primary, "reachable", -1) == 1, replica_up = false, stale = false;
+    KW_REDIS_REPLY_FOREACH (node, status->nodes) {
+        if (kw_redis_reply_map_int(node, "reachable", -1) != 1 ||
+            strcmp(kw_redis_reply_map_string(node, "primary"), id) != 0)
             continue;
         replica_up = true;
-        stale = kw_cli_node_is_out_of_sync(node) && kw_redis_len(kw_redis_map_get(shard, "in_sync")) == 0;
+        stale =
+            kw_cli_cluster_is_out_of_sync(node) && kw_redis_reply_len(kw_redis_reply_map_get(shard, "in_sync")) == 0;
     }
-    const char *loading = kw_redis_map_string(primary, "loading");
+    const char *loading = kw_redis_reply_map_string(primary, "loading");
     if (loading[0] != '\0') {
         kw_str_printf(out, "is loading its data (%s). " KW_CLI_LOADING_ADVICE, loading);
-    } else if (strcmp(kw_redis_map_string(primary, "lease"), "waiting") == 0) {
+    } else if (strcmp(kw_redis_reply_map_string(primary, "lease"), "waiting") == 0) {
         kw_str_append_text(
             out,
             "has restarted. It has no lease until it has loaded its data, and the metadata leader has "
             "compared it with its replicas. If this persists, restart those that are down. If none is, compare `INFO "
             "keyspace` on the nodes, and choose the copy to keep with `keyway-cli failover SHARD --force --to NODE`.");
-    } else if (strcmp(kw_redis_map_string(primary, "lease"), "expired") == 0) {
+    } else if (strcmp(kw_redis_reply_map_string(primary, "lease"), "expired") == 0) {
         kw_str_append_text(out,
                            "has lost its lease, because an in-sync replica has stopped renewing it. If this persists, "
                            "check that the metadata service has a leader, and that the replicas can reach the "
@@ -232,12 +239,12 @@ static void describe_outage(const struct kw_cli_status *status, const redisReply
                       "is unreachable, and no replica is in sync. Restart it. If it is lost, `keyway-cli failover %zu "
                       "--force` promotes a replica, and loses %s from before the primary last responded. If the "
                       "primary is only cut off, its later writes are lost.",
-                      kw_cli_shard_number(shard), kw_cli_data_age(shard).text);
-    } else if (replica_up && kw_redis_map_string(shard, "blocked")[0] != '\0') {
+                      kw_cli_cluster_shard_number(shard), kw_cli_cluster_data_age(shard).text);
+    } else if (replica_up && kw_redis_reply_map_string(shard, "blocked")[0] != '\0') {
         kw_str_printf(out,
                       "is unreachable, and cannot be replaced: %s. Restart it. If it is lost, run `keyway-cli "
                       "failover %zu --force`.",
-                      kw_redis_map_string(shard, "blocked"), kw_cli_shard_number(shard));
+                      kw_redis_reply_map_string(shard, "blocked"), kw_cli_cluster_shard_number(shard));
     } else {
         kw_str_append_text(
             out, replica_up ? "is unreachable, and no replica has replaced it yet. If this persists, restart it."
@@ -247,53 +254,54 @@ static void describe_outage(const struct kw_cli_status *status, const redisReply
 }
 
 static void add_down_shards(struct kw_cli_status *status) {
-    KW_REDIS_FOREACH (shard, status->shards) {
-        long long slots = kw_redis_map_int(shard, "slot_count", 0);
-        if (kw_redis_map_int(shard, "down", 0) == 0) continue;
+    KW_REDIS_REPLY_FOREACH (shard, status->shards) {
+        long long slots = kw_redis_reply_map_int(shard, "slot_count", 0);
+        if (kw_redis_reply_map_int(shard, "down", 0) == 0) continue;
         kw_str_printf(&status->reasons, "Shard %zu is DOWN: %lld of %d slots (%lld%%) are unavailable. Primary %s ",
-                      kw_cli_shard_number(shard), slots, KW_SLOT_COUNT,
-                      (slots * 100 + KW_SLOT_COUNT / 2) / KW_SLOT_COUNT, kw_redis_map_string(shard, "address"));
+                      kw_cli_cluster_shard_number(shard), slots, KW_SLOT_COUNT,
+                      (slots * 100 + KW_SLOT_COUNT / 2) / KW_SLOT_COUNT, kw_redis_reply_map_string(shard, "address"));
         describe_outage(status, shard, &status->reasons);
         kw_str_append_text(&status->reasons, "\n");
     }
 }
 
 static void check_cluster(struct kw_cli_status *status) {
-    if (kw_redis_map_int(status->status, "attached", 0) == 0) {
-        kw_cli_line_add(&status->reasons, "No cluster is attached. Run `keyway-cli attach HOST:PORT` to attach one.");
+    if (kw_redis_reply_map_int(status->status, "attached", 0) == 0) {
+        kw_cli_format_line(&status->reasons,
+                           "No cluster is attached. Run `keyway-cli attach HOST:PORT` to attach one.");
         return;
     }
-    long long slots = kw_redis_map_int(status->status, "slots", 0);
+    long long slots = kw_redis_reply_map_int(status->status, "slots", 0);
     if (slots < KW_SLOT_COUNT)
-        kw_cli_line_add(&status->reasons, "%lld of %d slots are unassigned, so their keys are unavailable.",
-                        KW_SLOT_COUNT - slots, KW_SLOT_COUNT);
-    KW_REDIS_FOREACH (node, status->nodes) {
-        const char *role = kw_redis_map_string(node, "role");
-        const char *address = kw_redis_map_string(node, "address");
-        const char *loading = kw_redis_map_string(node, "loading");
+        kw_cli_format_line(&status->reasons, "%lld of %d slots are unassigned, so their keys are unavailable.",
+                           KW_SLOT_COUNT - slots, KW_SLOT_COUNT);
+    KW_REDIS_REPLY_FOREACH (node, status->nodes) {
+        const char *role = kw_redis_reply_map_string(node, "role");
+        const char *address = kw_redis_reply_map_string(node, "address");
+        const char *loading = kw_redis_reply_map_string(node, "loading");
         bool is_reported_as_shard =
             loading[0] != '\0' &&
-            kw_redis_map_int(kw_redis_find_map(status->shards, "address", address), "down", 0) != 0;
+            kw_redis_reply_map_int(kw_redis_reply_find_map(status->shards, "address", address), "down", 0) != 0;
         if (is_reported_as_shard || kw_cli_status_host_explains(status->status, address)) continue;
         if (loading[0] != '\0')
-            kw_cli_line_add(&status->reasons, "Redis %s %s is loading its data (%s). " KW_CLI_LOADING_ADVICE, role,
-                            address, loading);
-        else if (kw_redis_map_int(node, "busy", 0) == 1)
-            kw_cli_line_add(&status->reasons, "Redis %s %s is busy. " KW_CLI_BUSY_ADVICE, role, address);
-        else if (kw_redis_map_int(node, "failed", 0) != 0)
-            kw_cli_line_add(&status->reasons, "Redis %s %s has failed.", role, address);
-        else if (kw_redis_map_int(node, "reachable", -1) == 0)
-            kw_cli_line_add(&status->reasons, "Redis %s %s is unreachable from the metadata leader.", role, address);
+            kw_cli_format_line(&status->reasons, "Redis %s %s is loading its data (%s). " KW_CLI_LOADING_ADVICE, role,
+                               address, loading);
+        else if (kw_redis_reply_map_int(node, "busy", 0) == 1)
+            kw_cli_format_line(&status->reasons, "Redis %s %s is busy. " KW_CLI_BUSY_ADVICE, role, address);
+        else if (kw_redis_reply_map_int(node, "failed", 0) != 0)
+            kw_cli_format_line(&status->reasons, "Redis %s %s has failed.", role, address);
+        else if (kw_redis_reply_map_int(node, "reachable", -1) == 0)
+            kw_cli_format_line(&status->reasons, "Redis %s %s is unreachable from the metadata leader.", role, address);
     }
 }
 
 static void check_proxies(struct kw_cli_status *status) {
-    KW_REDIS_FOREACH (proxy, status->proxies) {
-        long long idle_ms = kw_redis_map_int(proxy, "idle_ms", -1);
-        if (kw_cli_status_host_explains(status->status, kw_redis_map_string(proxy, "address"))) continue;
+    KW_REDIS_REPLY_FOREACH (proxy, status->proxies) {
+        long long idle_ms = kw_redis_reply_map_int(proxy, "idle_ms", -1);
+        if (kw_cli_status_host_explains(status->status, kw_redis_reply_map_string(proxy, "address"))) continue;
         if (idle_ms >= PROXY_UNRESPONSIVE_MS)
-            kw_cli_line_add(&status->reasons, "Proxy %s has not contacted the metadata service for %llds.",
-                            kw_redis_map_string(proxy, "address"), idle_ms / 1000);
+            kw_cli_format_line(&status->reasons, "Proxy %s has not contacted the metadata service for %llds.",
+                               kw_redis_reply_map_string(proxy, "address"), idle_ms / 1000);
     }
 }
 
@@ -302,7 +310,7 @@ static void fetch_status(struct kw_cli_status *status, struct kw_cli_meta_link *
     if (reply == NULL) reply = kw_cli_meta_call(link, KW_CLI_META_ANY, "STATUS", NULL);
     *status =
         (struct kw_cli_status){.reached = reply != NULL, .error = link->error, .status = kw_cli_meta_keep(link, reply)};
-    status->unavailable_slots = kw_redis_map_int(reply, "unavailable_slots", 0);
+    status->unavailable_slots = kw_redis_reply_map_int(reply, "unavailable_slots", 0);
 }
 
 void kw_cli_status_read_members(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
@@ -323,8 +331,8 @@ void kw_cli_status_read_service(struct kw_cli_status *status, struct kw_cli_meta
 static void read_status(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
     fetch_status(status, link);
     status->warnings = json_array();
-    KW_REDIS_FOREACH (warning, kw_redis_map_get(status->status, "warnings"))
-        json_array_append_new(status->warnings, kw_json_text(kw_redis_string(warning)));
+    KW_REDIS_REPLY_FOREACH (warning, kw_redis_reply_map_get(status->status, "warnings"))
+        json_array_append_new(status->warnings, kw_json_text(kw_redis_reply_string(warning)));
     if (!status->reached) {
         /* A rejected login is the user's problem, and must not make the cluster look degraded. */
         if (link->absent || link->code != KW_EINVALID) read_proxy(status, &link->target);
@@ -380,91 +388,93 @@ static const char *cluster_state_name(const struct kw_cli_status *status) {
 
 /* Formats slot ranges as "0-100 200 300-400". */
 static void ranges_print(const redisReply *ranges, struct kw_str *out) {
-    KW_REDIS_FOREACH (range, ranges) {
-        long long first = kw_redis_int(kw_redis_at(range, 0), 0);
-        long long last = kw_redis_int(kw_redis_at(range, 1), first);
+    KW_REDIS_REPLY_FOREACH (range, ranges) {
+        long long first = kw_redis_reply_int(kw_redis_reply_at(range, 0), 0);
+        long long last = kw_redis_reply_int(kw_redis_reply_at(range, 1), first);
         kw_str_printf(out, "%s%lld", out->len > 0 ? " " : "", first);
         if (last != first) kw_str_printf(out, "-%lld", last);
     }
 }
 
 static const char *node_state_name(const redisReply *node) {
-    if (kw_redis_map_string(node, "loading")[0] != '\0') return "loading";
-    if (kw_redis_map_int(node, "busy", 0) == 1) return "busy";
-    if (kw_redis_map_int(node, "failed", 0) != 0) return "failed";
-    long long reachable = kw_redis_map_int(node, "reachable", -1);
-    const char *sync = kw_redis_map_string(node, "sync");
+    if (kw_redis_reply_map_string(node, "loading")[0] != '\0') return "loading";
+    if (kw_redis_reply_map_int(node, "busy", 0) == 1) return "busy";
+    if (kw_redis_reply_map_int(node, "failed", 0) != 0) return "failed";
+    long long reachable = kw_redis_reply_map_int(node, "reachable", -1);
+    const char *sync = kw_redis_reply_map_string(node, "sync");
     if (reachable != 1) return reachable == 0 ? "unreachable" : "?";
-    const char *lease = kw_redis_map_string(node, "lease");
+    const char *lease = kw_redis_reply_map_string(node, "lease");
     if (strcmp(lease, "expired") == 0 || strcmp(lease, "waiting") == 0) return "no lease";
-    return kw_cli_node_is_out_of_sync(node) || kw_cli_node_is_saving(node) ? sync : "ok";
+    return kw_cli_cluster_is_out_of_sync(node) || kw_cli_cluster_is_saving(node) ? sync : "ok";
 }
 
 /* Adds a node's row. `shard` is NULL for a node that owns no slots. */
 static void node_row(struct kw_cli_table *table, size_t number, const char *role, const char *address,
                      const redisReply *node, const redisReply *shard) {
-    long long used = kw_redis_map_int(node, "memory", -1), limit = kw_redis_map_int(node, "maxmemory", 0);
-    long long lag = strcmp(role, "primary") == 0 ? -1 : kw_redis_map_int(node, "lag", -1);
+    long long used = kw_redis_reply_map_int(node, "memory", -1), limit = kw_redis_reply_map_int(node, "maxmemory", 0);
+    long long lag = strcmp(role, "primary") == 0 ? -1 : kw_redis_reply_map_int(node, "lag", -1);
     const char *share = limit > 0 ? KW_CLI_TEXT(" (%lld%%)", used * 100 / limit) : "";
     const char *memory = used >= 0 ? KW_CLI_TEXT("%s%s", KW_CLI_BYTES(used), share) : NULL;
     struct kw_str ranges = {0};
-    ranges_print(kw_redis_map_get(shard, "slots"), &ranges);
+    ranges_print(kw_redis_reply_map_get(shard, "slots"), &ranges);
     KW_CLI_ROW(table, number > 0 ? KW_CLI_NUMBER(number) : NULL, role, address,
-               KW_CLI_TEXT("%.8s", kw_redis_map_string(node, "id")), node_state_name(node), memory,
-               NUMBER_CELL(kw_redis_map_int(node, "offset", -1)), lag >= 0 ? KW_CLI_BYTES(lag) : NULL,
-               NUMBER_CELL(kw_redis_map_int(shard, "slot_count", -1)), ranges.data);
+               KW_CLI_TEXT("%.8s", kw_redis_reply_map_string(node, "id")), node_state_name(node), memory,
+               NUMBER_CELL(kw_redis_reply_map_int(node, "offset", -1)), lag >= 0 ? KW_CLI_BYTES(lag) : NULL,
+               NUMBER_CELL(kw_redis_reply_map_int(shard, "slot_count", -1)), ranges.data);
     kw_str_deinit(&ranges);
 }
 
 void kw_cli_status_shards_print(const redisReply *shards, const redisReply *nodes, struct kw_str *out) {
     struct kw_cli_table table = {.titles = {"#", "ROLE", "ADDRESS", "ID", "STATE", ">MEMORY", verbose ? ">OFFSET" : "",
                                             ">LAG", ">SLOTS", "RANGES"}};
-    KW_REDIS_FOREACH (shard, shards) {
-        size_t number = kw_cli_shard_number(shard);
-        const redisReply *primary = kw_redis_find_map(nodes, "id", kw_redis_map_string(shard, "primary"));
-        node_row(&table, number, "primary", kw_redis_map_string(shard, "address"), primary, shard);
-        KW_REDIS_FOREACH (replica, kw_redis_map_get(shard, "replicas")) {
-            const char *address = kw_redis_string(replica);
-            node_row(&table, number, "replica", address, kw_redis_find_map(nodes, "address", address), NULL);
+    KW_REDIS_REPLY_FOREACH (shard, shards) {
+        size_t number = kw_cli_cluster_shard_number(shard);
+        const redisReply *primary = kw_redis_reply_find_map(nodes, "id", kw_redis_reply_map_string(shard, "primary"));
+        node_row(&table, number, "primary", kw_redis_reply_map_string(shard, "address"), primary, shard);
+        KW_REDIS_REPLY_FOREACH (replica, kw_redis_reply_map_get(shard, "replicas")) {
+            const char *address = kw_redis_reply_string(replica);
+            node_row(&table, number, "replica", address, kw_redis_reply_find_map(nodes, "address", address), NULL);
         }
     }
-    KW_REDIS_FOREACH (node, nodes) {
-        bool shown = kw_redis_find_map(shards, "primary", kw_redis_map_string(node, "id")) != NULL ||
-                     kw_redis_find_map(shards, "primary", kw_redis_map_string(node, "primary")) != NULL;
+    KW_REDIS_REPLY_FOREACH (node, nodes) {
+        bool shown = kw_redis_reply_find_map(shards, "primary", kw_redis_reply_map_string(node, "id")) != NULL ||
+                     kw_redis_reply_find_map(shards, "primary", kw_redis_reply_map_string(node, "primary")) != NULL;
         if (!shown)
-            node_row(&table, kw_cli_shard_number(node), kw_redis_map_string(node, "role"),
-                     kw_redis_map_string(node, "address"), node, NULL);
+            node_row(&table, kw_cli_cluster_shard_number(node), kw_redis_reply_map_string(node, "role"),
+                     kw_redis_reply_map_string(node, "address"), node, NULL);
     }
     kw_cli_table_print(&table, kw_cli_screen_width(), out);
 }
 
 void kw_cli_status_exposure_print(const redisReply *shards, struct kw_str *out) {
     struct kw_cli_table table = {.titles = {"#", "IN-SYNC REPLICAS", "IF THE PRIMARY CRASHES"}};
-    KW_REDIS_FOREACH (shard, shards) {
+    KW_REDIS_REPLY_FOREACH (shard, shards) {
         struct kw_str members = {0};
-        KW_REDIS_FOREACH (member, kw_redis_map_get(shard, "in_sync"))
-            kw_str_printf(&members, "%s%s", members.len > 0 ? " " : "", kw_redis_string(member));
-        KW_CLI_ROW(&table, KW_CLI_NUMBER(kw_cli_shard_number(shard)), members.len > 0 ? members.data : "none",
-                   kw_redis_map_string(shard, "on_crash"));
+        KW_REDIS_REPLY_FOREACH (member, kw_redis_reply_map_get(shard, "in_sync"))
+            kw_str_printf(&members, "%s%s", members.len > 0 ? " " : "", kw_redis_reply_string(member));
+        KW_CLI_ROW(&table, KW_CLI_NUMBER(kw_cli_cluster_shard_number(shard)), members.len > 0 ? members.data : "none",
+                   kw_redis_reply_map_string(shard, "on_crash"));
         kw_str_deinit(&members);
     }
     kw_cli_table_print(&table, kw_cli_screen_width(), out);
 }
 
 void kw_cli_status_members_print(const struct kw_cli_status *status, bool with_raft, struct kw_str *out) {
-    const redisReply *members = kw_redis_map_get(status->status, "members");
+    const redisReply *members = kw_redis_reply_map_get(status->status, "members");
     struct kw_cli_table table = {
         .titles = {">ID", "ADDRESS", ">RAFT", "ROLE", ">TERM", ">APPLIED", ">MATCH", ">FORMAT", "STATE"}};
     if (!with_raft) table = (struct kw_cli_table){.titles = {">ID", "ADDRESS", "", "ROLE", "", "", "", "", "STATE"}};
-    for (size_t i = 0; i < kw_redis_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
-        const redisReply *map = kw_redis_at(members, i);
+    for (size_t i = 0; i < kw_redis_reply_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
+        const redisReply *map = kw_redis_reply_at(members, i);
         const struct kw_cli_meta_view *member = &status->members[i];
-        long long match = kw_redis_map_int(map, "match_index", 0), level = kw_redis_map_int(map, "format_level", 0);
+        long long match = kw_redis_reply_map_int(map, "match_index", 0),
+                  level = kw_redis_reply_map_int(map, "format_level", 0);
         long long term = member->reachable ? member->term : -1;
         long long applied = member->reachable ? member->applied_index : -1;
-        const char *state = kw_redis_map_int(map, "voter", 1) == 0 ? "ok, not voting yet" : "ok";
-        KW_CLI_ROW(&table, KW_CLI_NUMBER(kw_redis_map_int(map, "id", 0)), kw_redis_map_string(map, "address"),
-                   KW_CLI_NUMBER(kw_redis_map_int(map, "raft_port", 0)), member->role, NUMBER_CELL(term),
+        const char *state = kw_redis_reply_map_int(map, "voter", 1) == 0 ? "ok, not voting yet" : "ok";
+        KW_CLI_ROW(&table, KW_CLI_NUMBER(kw_redis_reply_map_int(map, "id", 0)),
+                   kw_redis_reply_map_string(map, "address"),
+                   KW_CLI_NUMBER(kw_redis_reply_map_int(map, "raft_port", 0)), member->role, NUMBER_CELL(term),
                    NUMBER_CELL(applied), match > 0 ? KW_CLI_NUMBER(match) : NULL,
                    level > 0 ? KW_CLI_NUMBER(level) : NULL, member->reachable ? state : member->error);
     }
@@ -473,14 +483,16 @@ void kw_cli_status_members_print(const struct kw_cli_status *status, bool with_r
 
 void kw_cli_status_proxies_print(const redisReply *proxies, struct kw_str *out) {
     struct kw_cli_table table = {.titles = {"ADDRESS", "STATE", "VERSION", ">WORKERS", ">MAP", ">LAST SEEN", "ID"}};
-    KW_REDIS_FOREACH (proxy, proxies) {
-        long long idle_ms = kw_redis_map_int(proxy, "idle_ms", -1);
-        const char *state = kw_redis_map_int(proxy, "draining", 0) ? "draining" : "serving";
+    KW_REDIS_REPLY_FOREACH (proxy, proxies) {
+        long long idle_ms = kw_redis_reply_map_int(proxy, "idle_ms", -1);
+        const char *state = kw_redis_reply_map_int(proxy, "draining", 0) ? "draining" : "serving";
         if (idle_ms >= PROXY_UNRESPONSIVE_MS) state = "unreachable";
         const char *seen = idle_ms < 0 ? "?" : KW_CLI_TEXT("%lld.%llds ago", idle_ms / 1000, idle_ms % 1000 / 100);
-        KW_CLI_ROW(&table, kw_redis_map_string(proxy, "address"), state, kw_redis_map_string(proxy, "version"),
-                   KW_CLI_NUMBER(kw_redis_map_int(proxy, "workers", 0)),
-                   KW_CLI_NUMBER(kw_redis_map_int(proxy, "map_version", 0)), seen, kw_redis_map_string(proxy, "id"));
+        KW_CLI_ROW(&table, kw_redis_reply_map_string(proxy, "address"), state,
+                   kw_redis_reply_map_string(proxy, "version"),
+                   KW_CLI_NUMBER(kw_redis_reply_map_int(proxy, "workers", 0)),
+                   KW_CLI_NUMBER(kw_redis_reply_map_int(proxy, "map_version", 0)), seen,
+                   kw_redis_reply_map_string(proxy, "id"));
     }
     if (table.cells == 0) kw_str_append_text(out, "No proxies are registered.\n");
     kw_cli_table_section(&table, "", out);
@@ -488,12 +500,12 @@ void kw_cli_status_proxies_print(const redisReply *proxies, struct kw_str *out) 
 
 /* Appends the ports of a host's processes with this role, as in ":6379 :6380 (down)". */
 static void ports_print(const redisReply *host, const char *role, struct kw_str *out) {
-    KW_REDIS_FOREACH (process, kw_redis_map_get(host, "processes")) {
-        const char *colon = strrchr(kw_redis_map_string(process, "address"), ':');
-        const char *state = kw_redis_map_string(process, "state");
-        if (colon == NULL || strcmp(kw_redis_map_string(process, "role"), role) != 0) continue;
+    KW_REDIS_REPLY_FOREACH (process, kw_redis_reply_map_get(host, "processes")) {
+        const char *colon = strrchr(kw_redis_reply_map_string(process, "address"), ':');
+        const char *state = kw_redis_reply_map_string(process, "state");
+        if (colon == NULL || strcmp(kw_redis_reply_map_string(process, "role"), role) != 0) continue;
         kw_str_printf(out, "%s%s", out->len > 0 ? " " : "", colon);
-        if (strcmp(state, "up") != 0 && strcmp(kw_redis_map_string(host, "state"), "down") != 0)
+        if (strcmp(state, "up") != 0 && strcmp(kw_redis_reply_map_string(host, "state"), "down") != 0)
             kw_str_printf(out, " (%s)", state);
     }
 }
@@ -501,12 +513,12 @@ static void ports_print(const redisReply *host, const char *role, struct kw_str 
 static void hosts_print(const redisReply *hosts, struct kw_str *out) {
     static const char *const roles[] = {"primary", "replica", "metadata", "proxy"};
     struct kw_cli_table table = {.titles = {"HOST", "STATE", "PRIMARIES", "REPLICAS", "METADATA", "PROXY"}};
-    if (kw_redis_len(hosts) < 2) return;
-    KW_REDIS_FOREACH (host, hosts) {
+    if (kw_redis_reply_len(hosts) < 2) return;
+    KW_REDIS_REPLY_FOREACH (host, hosts) {
         struct kw_str ports[KW_ARRAY_LEN(roles)] = {0};
         for (size_t i = 0; i < KW_ARRAY_LEN(roles); i++) ports_print(host, roles[i], &ports[i]);
-        KW_CLI_ROW(&table, kw_redis_map_string(host, "host"), kw_redis_map_string(host, "state"), ports[0].data,
-                   ports[1].data, ports[2].data, ports[3].data);
+        KW_CLI_ROW(&table, kw_redis_reply_map_string(host, "host"), kw_redis_reply_map_string(host, "state"),
+                   ports[0].data, ports[1].data, ports[2].data, ports[3].data);
         for (size_t i = 0; i < KW_ARRAY_LEN(roles); i++) kw_str_deinit(&ports[i]);
     }
     kw_cli_table_section(&table, "\nHOSTS\n", out);
@@ -514,9 +526,9 @@ static void hosts_print(const redisReply *hosts, struct kw_str *out) {
 
 static void operations_print(const redisReply *operations, struct kw_str *out) {
     struct kw_cli_table table = {.titles = {"ID", "KIND", "STEP", "DETAIL"}};
-    KW_REDIS_FOREACH (op, operations)
-        KW_CLI_ROW(&table, kw_redis_map_string(op, "id"), kw_redis_map_string(op, "kind"),
-                   kw_redis_map_string(op, "step"), kw_redis_map_string(op, "detail"));
+    KW_REDIS_REPLY_FOREACH (op, operations)
+        KW_CLI_ROW(&table, kw_redis_reply_map_string(op, "id"), kw_redis_reply_map_string(op, "kind"),
+                   kw_redis_reply_map_string(op, "step"), kw_redis_reply_map_string(op, "detail"));
     if (table.cells == 0) kw_str_append_text(out, "\nNo operations are running.\n");
     kw_cli_table_section(&table, "\nOPERATIONS\n", out);
 }
@@ -528,22 +540,22 @@ static void verdict_print(const struct kw_cli_status *status, struct kw_str *out
     if (count > 0 && exit_code(status) == KW_EXIT_OK)
         kw_str_printf(out, ", with %zu warning%s", count, KW_CLI_PLURAL(count));
     kw_str_append_text(out, "\n");
-    kw_cli_paragraphs_print(out, REASON_MARK, &status->reasons);
+    kw_cli_format_paragraphs(out, REASON_MARK, &status->reasons);
     if (count > 0) kw_str_append_text(out, "\nWARNINGS\n");
     for (size_t i = 0; i < count; i++)
-        kw_cli_paragraph_print(out, REASON_MARK, kw_arg_of(json_string_value(json_array_get(status->warnings, i))));
+        kw_cli_format_paragraph(out, REASON_MARK, kw_arg_of(json_string_value(json_array_get(status->warnings, i))));
 }
 
 static void data_print(const redisReply *nodes, struct kw_str *out) {
     long long keys = 0, bytes = 0;
     bool is_partial = false;
-    KW_REDIS_FOREACH (node, nodes) {
-        if (kw_redis_map_int(node, "slots", 0) == 0) continue;
-        long long used = kw_redis_map_int(node, "memory", -1);
+    KW_REDIS_REPLY_FOREACH (node, nodes) {
+        if (kw_redis_reply_map_int(node, "slots", 0) == 0) continue;
+        long long used = kw_redis_reply_map_int(node, "memory", -1);
         is_partial |= used < 0;
         if (used < 0) continue;
         bytes += used;
-        keys += kw_redis_map_int(node, "key_count", 0);
+        keys += kw_redis_reply_map_int(node, "key_count", 0);
     }
     if (bytes == 0) return;
     kw_str_printf(out, "memory    %s and %lld key%s on the %sprimaries\n", KW_CLI_BYTES(bytes), keys,
@@ -552,27 +564,27 @@ static void data_print(const redisReply *nodes, struct kw_str *out) {
 
 static void summary_print(const struct kw_cli_status *status, struct kw_str *out) {
     const redisReply *map = status->status;
-    kw_str_printf(out, "Cluster %s", kw_redis_map_string(map, "cluster"));
+    kw_str_printf(out, "Cluster %s", kw_redis_reply_map_string(map, "cluster"));
     verdict_print(status, out);
     long long unavailable = status->unavailable_slots;
-    long long shards = kw_redis_map_int(map, "shards", 0), nodes = kw_redis_map_int(map, "nodes", 0);
+    long long shards = kw_redis_reply_map_int(map, "shards", 0), nodes = kw_redis_reply_map_int(map, "nodes", 0);
     kw_str_printf(out, "\ncluster   %lld shard%s, %lld node%s, %lld of %d slots %s\n", shards, KW_CLI_PLURAL(shards),
-                  nodes, KW_CLI_PLURAL(nodes), unavailable > 0 ? unavailable : kw_redis_map_int(map, "slots", 0),
+                  nodes, KW_CLI_PLURAL(nodes), unavailable > 0 ? unavailable : kw_redis_reply_map_int(map, "slots", 0),
                   KW_SLOT_COUNT, unavailable > 0 ? "unavailable" : "assigned");
     data_print(status->nodes, out);
-    long long leader = kw_redis_map_int(map, "leader", 0);
-    size_t members = kw_redis_len(kw_redis_map_get(map, "members"));
+    long long leader = kw_redis_reply_map_int(map, "leader", 0);
+    size_t members = kw_redis_reply_len(kw_redis_reply_map_get(map, "members"));
     kw_str_printf(out, "metadata  %zu node%s, ", members, KW_CLI_PLURAL(members));
     if (leader != 0)
-        kw_str_printf(out, "leader %lld (%s)\n", leader, kw_redis_map_string(map, "leader_address"));
+        kw_str_printf(out, "leader %lld (%s)\n", leader, kw_redis_reply_map_string(map, "leader_address"));
     else
         kw_str_append_text(out, "no leader\n");
     if (!verbose) return;
     kw_str_printf(out,
                   "          term %lld, applied %lld, recovery epoch %lld, format level %lld, slot map version %lld\n",
-                  kw_redis_map_int(map, "term", 0), kw_redis_map_int(map, "applied_index", 0),
-                  kw_redis_map_int(map, "recovery_epoch", 0), kw_redis_map_int(map, "format_level", 0),
-                  kw_redis_map_int(map, "map_version", 0));
+                  kw_redis_reply_map_int(map, "term", 0), kw_redis_reply_map_int(map, "applied_index", 0),
+                  kw_redis_reply_map_int(map, "recovery_epoch", 0), kw_redis_reply_map_int(map, "format_level", 0),
+                  kw_redis_reply_map_int(map, "map_version", 0));
 }
 
 /* Formats the status as tables. */
@@ -589,13 +601,13 @@ static void status_print(const struct kw_cli_status *status, struct kw_str *out)
     }
     summary_print(status, out);
     hosts_print(status->hosts, out);
-    if (kw_redis_len(status->shards) + kw_redis_len(status->nodes) > 0) {
+    if (kw_redis_reply_len(status->shards) + kw_redis_reply_len(status->nodes) > 0) {
         kw_str_append_text(out, "\nSHARDS\n");
         kw_cli_status_shards_print(status->shards, status->nodes, out);
         kw_str_append_text(out, "\nFAILOVER\n");
         kw_cli_status_exposure_print(status->shards, out);
     }
-    kw_str_append_text(out, kw_redis_len(status->proxies) > 0 ? "\nPROXIES\n" : "\n");
+    kw_str_append_text(out, kw_redis_reply_len(status->proxies) > 0 ? "\nPROXIES\n" : "\n");
     kw_cli_status_proxies_print(status->proxies, out);
     kw_str_append_text(out, "\nMETADATA NODES\n");
     kw_cli_status_members_print(status, verbose, out);
@@ -603,16 +615,17 @@ static void status_print(const struct kw_cli_status *status, struct kw_str *out)
 }
 
 json_t *kw_cli_status_members_json(const struct kw_cli_status *status) {
-    const redisReply *members = kw_redis_map_get(status->status, "members");
+    const redisReply *members = kw_redis_reply_map_get(status->status, "members");
     json_t *array = json_array();
-    for (size_t i = 0; i < kw_redis_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
-        const redisReply *map = kw_redis_at(members, i);
+    for (size_t i = 0; i < kw_redis_reply_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
+        const redisReply *map = kw_redis_reply_at(members, i);
         const struct kw_cli_meta_view *member = &status->members[i];
-        json_t *object = json_pack(
-            "{sI so sI sb sI sI sb}", "id", kw_redis_map_int(map, "id", 0), "address",
-            kw_json_text(kw_redis_map_string(map, "address")), "raft_port", kw_redis_map_int(map, "raft_port", 0),
-            "voter", kw_redis_map_int(map, "voter", 1) != 0, "match_index", kw_redis_map_int(map, "match_index", 0),
-            "format_level", kw_redis_map_int(map, "format_level", 0), "answers", member->reachable);
+        json_t *object = json_pack("{sI so sI sb sI sI sb}", "id", kw_redis_reply_map_int(map, "id", 0), "address",
+                                   kw_json_text(kw_redis_reply_map_string(map, "address")), "raft_port",
+                                   kw_redis_reply_map_int(map, "raft_port", 0), "voter",
+                                   kw_redis_reply_map_int(map, "voter", 1) != 0, "match_index",
+                                   kw_redis_reply_map_int(map, "match_index", 0), "format_level",
+                                   kw_redis_reply_map_int(map, "format_level", 0), "answers", member->reachable);
         if (member->reachable)
             kw_cli_json_add(object, "{so sI sI}", "role", kw_json_text(member->role), "term", member->term,
                             "applied_index", member->applied_index);
@@ -623,8 +636,8 @@ json_t *kw_cli_status_members_json(const struct kw_cli_status *status) {
 
 static json_t *hosts_json(const redisReply *hosts) {
     json_t *array = json_array();
-    KW_REDIS_FOREACH (host, hosts) {
-        json_t *processes = kw_cli_json_maps(kw_redis_map_get(host, "processes"));
+    KW_REDIS_REPLY_FOREACH (host, hosts) {
+        json_t *processes = kw_cli_json_maps(kw_redis_reply_map_get(host, "processes"));
         json_array_append_new(array, kw_cli_json_add(kw_cli_json_map(host), "{so}", "processes", processes));
     }
     return array;
@@ -670,7 +683,7 @@ static int show_status(const struct kw_cli_context *cli) {
         if (watch)
             kw_cli_screen_draw(out.data);
         else
-            kw_cli_output(&out);
+            kw_report_output(&out);
     } else {
         kw_report_error("Cannot get the status from any %s (%s). Last error: %s",
                         cli->meta->relayed ? "proxy" : "metadata node", cli->meta->target.origin, status.error);
@@ -693,7 +706,7 @@ static int run(struct kw_cli_context *cli) {
     return code;
 }
 
-const struct kw_cli_command kw_cli_command_status = {
+const struct kw_cli_command kw_cli_status_command = {
     .name = "status",
     .run = run,
     .options = options,

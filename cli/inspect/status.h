@@ -5,7 +5,7 @@
 #include <jansson.h>
 
 #include "base/str.h"
-#include "cli/connect/meta_link.h"
+#include "cli/connect/meta.h"
 
 #define KW_CLI_LOADING_ADVICE "Wait for it to finish. Interrupting it starts the load over."
 

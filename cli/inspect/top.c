@@ -19,8 +19,10 @@
 #include "cli/connect/node_pool.h"
 #include "cli/inspect/advice.h"
 #include "cli/lib/format.h"
+#include "cli/lib/json.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
+#include "cli/lib/table.h"
 #include "cluster/catalog/command.h"
 #include "cluster/redis_reply.h"
 
@@ -178,16 +180,17 @@ static unsigned bucket_of(long long bound_us) {
 
 /* Parses LATENCY HISTOGRAM: name, ["calls", n, "histogram_usec", [bound, cumulative calls, ...]], ... */
 static void histograms_read(const struct top_source *source, const redisReply *reply, struct top_table *table) {
-    for (size_t i = 0; i + 1 < kw_redis_len(reply); i += 2) {
-        const char *name = kw_redis_string(kw_redis_at(reply, i));
-        const redisReply *bounds = kw_redis_map_get(kw_redis_at(reply, i + 1), "histogram_usec");
+    for (size_t i = 0; i + 1 < kw_redis_reply_len(reply); i += 2) {
+        const char *name = kw_redis_reply_string(kw_redis_reply_at(reply, i));
+        const redisReply *bounds = kw_redis_reply_map_get(kw_redis_reply_at(reply, i + 1), "histogram_usec");
         long long before = 0;
         if (!is_counted(source, name)) continue;
         struct top_row *row = row_of(table, name);
-        for (size_t b = 0; b + 1 < kw_redis_len(bounds); b += 2) {
-            long long calls = kw_redis_int(kw_redis_at(bounds, b + 1), before);
+        for (size_t b = 0; b + 1 < kw_redis_reply_len(bounds); b += 2) {
+            long long calls = kw_redis_reply_int(kw_redis_reply_at(bounds, b + 1), before);
             if (calls > before)
-                row->times[bucket_of(kw_redis_int(kw_redis_at(bounds, b), 0))] += (unsigned long long)(calls - before);
+                row->times[bucket_of(kw_redis_reply_int(kw_redis_reply_at(bounds, b), 0))] +=
+                    (unsigned long long)(calls - before);
             before = calls;
         }
     }
@@ -212,18 +215,18 @@ static void proxy_histogram_read(struct top_source *source, const char *info) {
 }
 
 static double info_seconds(const char *info, const char *name) {
-    const char *at = kw_redis_info_find(info, name);
+    const char *at = kw_redis_reply_info_find(info, name);
     return at != NULL ? strtod(at, NULL) : 0;
 }
 
 static void gauges_read(struct top_source *source, const char *info) {
-    source->clients = kw_redis_info_number(info, "connected_clients");
-    source->memory = kw_redis_info_number(info, source->shard > 0 ? "used_memory" : "proxy_used_memory");
-    source->keys = (long long)kw_redis_info_keys(info);
-    source->in_flight = kw_redis_info_number(info, "requests_in_flight");
-    source->waiting = kw_redis_info_number(info, "requests_waiting");
-    bool unlinked = kw_redis_info_is(info, "master_link_status", "down");
-    source->offset = unlinked ? -1 : kw_redis_info_number(info, "master_repl_offset");
+    source->clients = kw_redis_reply_info_number(info, "connected_clients");
+    source->memory = kw_redis_reply_info_number(info, source->shard > 0 ? "used_memory" : "proxy_used_memory");
+    source->keys = (long long)kw_redis_reply_info_keys(info);
+    source->in_flight = kw_redis_reply_info_number(info, "requests_in_flight");
+    source->waiting = kw_redis_reply_info_number(info, "requests_waiting");
+    bool unlinked = kw_redis_reply_info_is(info, "master_link_status", "down");
+    source->offset = unlinked ? -1 : kw_redis_reply_info_number(info, "master_repl_offset");
     double cpu_s = info_seconds(info, "used_cpu_user_main_thread") + info_seconds(info, "used_cpu_sys_main_thread");
     source->cpu_s = source->seen && cpu_s > source->cpu_before_s ? cpu_s - source->cpu_before_s : 0;
     source->cpu_before_s = cpu_s;
@@ -231,12 +234,12 @@ static void gauges_read(struct top_source *source, const char *info) {
 
 static void receive_sample(const struct top *top, struct top_source *source) {
     struct top_table now = {0};
-    redisReply *info = source->at != NULL ? kw_cli_pool_node_reply(source->at) : NULL;
-    redisReply *times = info != NULL && source->shard > 0 ? kw_cli_pool_node_reply(source->at) : NULL;
+    redisReply *info = source->at != NULL ? kw_cli_node_pool_reply(source->at) : NULL;
+    redisReply *times = info != NULL && source->shard > 0 ? kw_cli_node_pool_reply(source->at) : NULL;
     kw_free(source->delta.rows);
     source->delta = (struct top_table){0};
-    const char *text = kw_redis_string(info);
-    source->busy = kw_redis_is_error(info, "BUSY ") || kw_redis_is_error(times, "BUSY ");
+    const char *text = kw_redis_reply_string(info);
+    source->busy = kw_redis_reply_is_error(info, "BUSY ") || kw_redis_reply_is_error(times, "BUSY ");
     source->reachable = text[0] != '\0' && !source->busy;
     source->seen &= source->reachable; /* the next increase would span two intervals */
     if (source->reachable) {
@@ -264,7 +267,7 @@ static void request_sample(const struct top_source *source) {
                                                    ? "INFO clients memory cpu commandstats keyspace replication"
                                                    : "INFO clients commandstats keyway");
     if (source->shard > 0) (void)redisAppendCommand(source->at->link, "LATENCY HISTOGRAM");
-    kw_cli_pool_node_flush(source->at);
+    kw_cli_node_pool_flush(source->at);
 }
 
 /* During a long command other than a script, a node does not reply. The metadata service can tell that from a failure.
@@ -276,7 +279,8 @@ static void find_busy_nodes(struct top *top) {
         if (source->shard == 0 || source->at == NULL || source->reachable || source->busy) continue;
         if (nodes == NULL) nodes = kw_cli_meta_call(top->cli->pool.meta, KW_CLI_META_ANY, "NODES", NULL);
         if (nodes == NULL) return;
-        source->busy = kw_redis_map_int(kw_redis_find_map(nodes, "id", source->at->topo->id), "busy", 0) == 1;
+        source->busy =
+            kw_redis_reply_map_int(kw_redis_reply_find_map(nodes, "id", source->at->topo->id), "busy", 0) == 1;
         if (source->busy) top->opened_ms = 0; /* reconnect at the next refresh */
     }
 }
@@ -328,8 +332,8 @@ static void proxies_find(struct top *top) {
         source_deinit(&top->sources[i]);
         top->sources[i] = top->sources[--top->count];
     }
-    for (size_t i = 0; i < kw_redis_len(list) && top->cli->only_proxy == NULL; i++)
-        proxy_connect(top, kw_redis_map_string(kw_redis_at(list, i), "address"));
+    for (size_t i = 0; i < kw_redis_reply_len(list) && top->cli->only_proxy == NULL; i++)
+        proxy_connect(top, kw_redis_reply_map_string(kw_redis_reply_at(list, i), "address"));
     const char *only = top->cli->only_proxy != NULL ? top->cli->only_proxy : top->cli->pool.proxy;
     if (only[0] != '\0') proxy_connect(top, only);
 }
@@ -364,7 +368,7 @@ static void nodes_find(struct top *top) {
 static bool top_open(struct top *top) {
     if (top->opened_ms > 0 && kw_clock_ms() - top->opened_ms < REOPEN_MS) return true;
     top->opened_ms = kw_clock_ms();
-    bool good = kw_cli_open_node_pool(top->cli, true);
+    bool good = kw_cli_command_open_node_pool(top->cli, true);
     if (good) proxies_find(top);
     nodes_find(top);
     return good;
@@ -430,7 +434,7 @@ static void add_culprit(json_t *list, json_t *row) {
 static json_t *fetch_culprits(const struct top *top) {
     json_t *list = json_array();
     for (size_t i = 0; i < top->count && top->sources[i].shard == 0; i++) {
-        redisReply *reply = kw_cli_pool_node_command(top->sources[i].at, "KEYWAY CULPRITS");
+        redisReply *reply = kw_cli_node_pool_command(top->sources[i].at, "KEYWAY CULPRITS");
         json_t *rows = kw_cli_json_maps(reply);
         for (size_t n = 0; n < json_array_size(rows); n++) add_culprit(list, json_array_get(rows, n));
         json_decref(rows);
@@ -485,8 +489,8 @@ static struct cells cells_of(const struct top *top, const struct top_row *row) {
     double calls = per_second(top, (double)row->calls), errors = per_second(top, (double)row->errors);
     (void)snprintf(cells.calls, sizeof(cells.calls), calls > 0 && calls < 10 ? "%.1f" : "%.0f", calls);
     (void)snprintf(cells.errors, sizeof(cells.errors), errors > 0 && errors < 10 ? "%.1f" : "%.0f", errors);
-    kw_cli_amount_time(cells.p50, (double)row_percentile(row, 50));
-    kw_cli_amount_time(cells.p99, (double)row_percentile(row, 99));
+    kw_cli_format_time(cells.p50, (double)row_percentile(row, 50));
+    kw_cli_format_time(cells.p99, (double)row_percentile(row, 99));
     return cells;
 }
 
@@ -583,7 +587,7 @@ static void print(const struct top *top, const struct sums *sums, struct kw_str 
     nodes_print(top, out);
     culprits_print(sums->culprits, out);
     commands_print(top, sums, out);
-    if (kw_redis_map_int(kw_redis_at(sums->advice, 0), "commands", 0) == 0) return;
+    if (kw_redis_reply_map_int(kw_redis_reply_at(sums->advice, 0), "commands", 0) == 0) return;
     kw_str_append_text(out, "\nCross-slot operations by key prefix:\n");
     kw_cli_advice_print(sums->advice, PREFIXES_SHOWN, NULL, out);
 }
@@ -655,7 +659,7 @@ static void report(const struct top *top) {
     else
         print(top, &sums, &out);
     if (once || top->cli->json)
-        kw_cli_output(&out);
+        kw_report_output(&out);
     else
         kw_cli_screen_draw(out.data);
     kw_str_deinit(&out);
@@ -682,7 +686,7 @@ static int run(struct kw_cli_context *cli) {
     return code;
 }
 
-const struct kw_cli_command kw_cli_command_top = {
+const struct kw_cli_command kw_cli_top_command = {
     .name = "top",
     .run = run,
     .options = options,

@@ -35,14 +35,14 @@
 
 enum { BOOT_ID_LEN = 36 };
 
-const char *kw_cli_local_path(const struct kw_cli_local_state *state, const char *name) {
+const char *kw_cli_local_state_path(const struct kw_cli_local_state *state, const char *name) {
     KW_ASSERT(state->dir[0] == '/');
     static char path[PATH_MAX + 256];
     (void)snprintf(path, sizeof(path), "%s/%s", state->dir, name);
     return path;
 }
 
-const char *kw_cli_local_node_path(const struct kw_cli_local_state *state, unsigned index, const char *name) {
+const char *kw_cli_local_state_node_path(const struct kw_cli_local_state *state, unsigned index, const char *name) {
     KW_ASSERT(index < state->node_count);
     static char path[PATH_MAX + 256];
     (void)snprintf(path, sizeof(path), "%s/node-%u%s%s", state->dir, (unsigned)state->nodes[index].port,
@@ -50,7 +50,7 @@ const char *kw_cli_local_node_path(const struct kw_cli_local_state *state, unsig
     return path;
 }
 
-const char *kw_cli_local_meta_path(const struct kw_cli_local_state *state, unsigned index, const char *name) {
+const char *kw_cli_local_state_meta_path(const struct kw_cli_local_state *state, unsigned index, const char *name) {
     KW_ASSERT(index < state->meta_count);
     static char path[PATH_MAX + 256];
     (void)snprintf(path, sizeof(path), "%s/meta-%u%s%s", state->dir, index + 1, name[0] != '\0' ? "/" : "", name);
@@ -132,7 +132,7 @@ int kw_cli_local_state_load(struct kw_cli_local_state *state) {
     memset(state, 0, sizeof(*state));
     memcpy(state->dir, dir, sizeof(dir));
 
-    FILE *file = fopen(kw_cli_local_path(state, STATE_NAME), "re");
+    FILE *file = fopen(kw_cli_local_state_path(state, STATE_NAME), "re");
     if (file == NULL) return errno == ENOENT || errno == ENOTDIR ? KW_EUNKNOWN : KW_EIO;
     char line[PATH_MAX + 64];
     char boot[BOOT_ID_LEN + 1] = "";
@@ -179,15 +179,15 @@ int kw_cli_local_state_save(const struct kw_cli_local_state *state) {
     static const struct kw_file_options options = {.suffix = ".new", .mode = 0644, .sync = KW_FILE_SYNC_DATA};
     struct kw_str text = {0};
     state_print(state, &text);
-    int rc = kw_file_replace(AT_FDCWD, kw_cli_local_path(state, STATE_NAME), text.data, text.len, &options);
+    int rc = kw_file_replace(AT_FDCWD, kw_cli_local_state_path(state, STATE_NAME), text.data, text.len, &options);
     if (rc != 0) kw_report_error("Cannot write the state file in %s: %s.", state->dir, strerror(errno));
     kw_str_deinit(&text);
     return rc;
 }
 
 int kw_cli_local_state_remove(const struct kw_cli_local_state *state) {
-    if (unlink(kw_cli_local_path(state, STATE_NAME)) != 0 && errno != ENOENT) return KW_EIO;
-    if (unlink(kw_cli_local_path(state, LOCK_NAME)) != 0 && errno != ENOENT) return KW_EIO;
+    if (unlink(kw_cli_local_state_path(state, STATE_NAME)) != 0 && errno != ENOENT) return KW_EIO;
+    if (unlink(kw_cli_local_state_path(state, LOCK_NAME)) != 0 && errno != ENOENT) return KW_EIO;
     return 0;
 }
 
@@ -213,7 +213,7 @@ static int try_lock(int fd, pid_t *holder) {
     return 0;
 }
 
-int kw_cli_local_lock(const char *dir, pid_t *holder) {
+int kw_cli_local_state_lock(const char *dir, pid_t *holder) {
     char path[PATH_MAX + 256];
     (void)snprintf(path, sizeof(path), "%s/" LOCK_NAME, dir);
     *holder = 0;

@@ -54,12 +54,12 @@ void kw_cli_local_state_clear_pids(struct kw_cli_local_state *state);
 int kw_cli_local_state_remove(const struct kw_cli_local_state *state);
 
 /* These return the path of `name` in the directory of the cluster or of a node. It is valid until the next call. */
-const char *kw_cli_local_path(const struct kw_cli_local_state *state, const char *name);
-const char *kw_cli_local_node_path(const struct kw_cli_local_state *state, unsigned index, const char *name);
-const char *kw_cli_local_meta_path(const struct kw_cli_local_state *state, unsigned index, const char *name);
+const char *kw_cli_local_state_path(const struct kw_cli_local_state *state, const char *name);
+const char *kw_cli_local_state_node_path(const struct kw_cli_local_state *state, unsigned index, const char *name);
+const char *kw_cli_local_state_meta_path(const struct kw_cli_local_state *state, unsigned index, const char *name);
 
 /*
  * Locks the directory without blocking. Returns a descriptor that releases the lock when closed, KW_ELIMIT if another
  * process holds it (*holder is its PID, or 0 if unknown), or KW_EIO with errno set.
  */
-int kw_cli_local_lock(const char *dir, pid_t *holder);
+int kw_cli_local_state_lock(const char *dir, pid_t *holder);

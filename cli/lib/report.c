@@ -72,7 +72,7 @@ void kw_report_log_tail(const char *path) {
     }
 }
 
-void kw_cli_output(struct kw_str *text) {
+void kw_report_output(struct kw_str *text) {
     if (text->len > 0) (void)fputs(text->data, stdout);
     (void)fflush(stdout);
     kw_str_deinit(text);

@@ -10,7 +10,7 @@ enum kw_exit {
     KW_EXIT_NOT_RUNNING = 3,  /* `local status` only */
     KW_EXIT_DEGRADED = 3,     /* the command ran and found problems */
     KW_EXIT_DOWN = 4,         /* `status`, `doctor` and `local status`: some slots are unavailable */
-    KW_EXIT_INTERRUPTED = 130 /* Ctrl-C or SIGTERM; see dry_run.h */
+    KW_EXIT_INTERRUPTED = 130 /* Ctrl-C or SIGTERM; see change.h */
 };
 
 /* The suffix of a regular plural: "1 key", "2 keys". */
@@ -32,4 +32,4 @@ void kw_report_reserve_output(void);
 void kw_report_log_tail(const char *path);
 
 /* Writes `text` to standard output, flushes it, and frees the string. */
-void kw_cli_output(struct kw_str *text);
+void kw_report_output(struct kw_str *text);

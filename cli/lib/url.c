@@ -10,6 +10,7 @@
 
 #include "base/alloc.h"
 #include "base/arg.h"
+#include "base/args.h"
 #include "base/config/config.h"
 #include "cli/lib/report.h"
 #include "cluster/topology/seeds.h"
@@ -75,7 +76,7 @@ static const char *append_address(struct kw_str *out, struct kw_arg address) {
     kw_str_append(out, address.data, address.len);
     if (memchr(address.data, ':', address.len) == NULL || address.data[address.len - 1] == ']')
         kw_str_append_text(out, DEFAULT_PORT);
-    if (kw_seed_parse(out->data + start, out->len - start, &seed)) return NULL;
+    if (kw_seeds_parse_one(out->data + start, out->len - start, &seed)) return NULL;
     return "its host or port is invalid. Percent-encode any comma or space in the password";
 }
 
@@ -109,7 +110,7 @@ const char *kw_cli_url_resolve(const char *text, enum kw_cli_server server) {
     if (server == KW_CLI_SERVER_NONE || (strstr(text, "://") == NULL && strchr(text, '@') == NULL)) return text;
     struct kw_str out = {0};
     size_t len;
-    for (const char *entry; (entry = kw_config_list_next(&text, &len)) != NULL;) {
+    for (const char *entry; (entry = kw_config_syntax_next_item(&text, &len)) != NULL;) {
         if (out.len > 0) kw_str_append_text(&out, ",");
         const char *why = parse_entry(&out, (struct kw_arg){entry, len}, server);
         if (why == NULL) continue;

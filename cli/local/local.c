@@ -27,9 +27,9 @@
 #include "cli/connect/link.h"
 #include "cli/connect/redis_node.h"
 #include "cli/lib/args.h"
-#include "cli/lib/dry_run.h"
+#include "cli/lib/change.h"
 #include "cli/lib/report.h"
-#include "cli/manage/bundled_functions.h"
+#include "cli/manage/library.h"
 #include "cli/manage/node_config.h"
 #include "cluster/redis_reply.h"
 
@@ -84,7 +84,7 @@ static void layout_print(const struct kw_cli_local_survey *survey) {
 static void status_url_print(const struct kw_cli_local_state *state) {
     redisContext *proxy = kw_cli_local_proxy_open(state->proxy_port, PROXY_TIMEOUT_MS);
     redisReply *info = kw_cli_link_command(proxy, "INFO keyway");
-    long long port = kw_redis_info_number(kw_redis_string(info), "metrics_port");
+    long long port = kw_redis_reply_info_number(kw_redis_reply_string(info), "metrics_port");
     if (port > 0) (void)printf("  status    http://127.0.0.1:%lld/\n", port);
     freeReplyObject(info);
     redisFree(proxy);
@@ -107,7 +107,7 @@ static void result_print(const struct kw_cli_local_state *state, const struct st
     ports_print("metadata", state->metas, state->meta_count, NULL, false);
     status_url_print(state);
     (void)printf("\nConnect:  redis-cli -p %u\n", (unsigned)state->proxy_port);
-    const char *user = kw_cli_node_settings_login().user;
+    const char *user = kw_cli_node_config_login().user;
     if (user != NULL) (void)printf("Manage:   export %s=%s   (for keyway-cli)\n", KW_CLI_USER_ENV, user);
 }
 
@@ -117,16 +117,17 @@ static bool start_spares(struct kw_cli_local_state *state, unsigned wanted, stru
     if (started->survey.spares >= wanted) return true;
     return kw_cli_local_plan_spares(state, wanted - started->survey.spares) &&
            kw_cli_local_nodes_start(state, &started->nodes) &&
-           kw_cli_local_converge(state, &started->survey, deadline_ms);
+           kw_cli_local_nodes_converge(state, &started->survey, deadline_ms);
 }
 
 /* Starts the Redis and metadata nodes that are not running, and forms and attaches the cluster. */
 static bool start_backends(struct kw_cli_local_state *state, struct started *started, uint64_t deadline_ms) {
     if (!kw_cli_local_nodes_start(state, &started->nodes) || !kw_cli_local_nodes_wait(state, deadline_ms)) return false;
     if (!kw_cli_local_metas_start(state, &started->metas)) return false;
-    if (!state->formed && !kw_cli_local_form(state, deadline_ms)) return false;
-    return kw_cli_local_converge(state, &started->survey, deadline_ms) && kw_cli_local_metas_wait(state, deadline_ms) &&
-           kw_cli_local_attach(state, &started->survey, deadline_ms);
+    if (!state->formed && !kw_cli_local_nodes_form(state, deadline_ms)) return false;
+    return kw_cli_local_nodes_converge(state, &started->survey, deadline_ms) &&
+           kw_cli_local_metas_wait(state, deadline_ms) &&
+           kw_cli_local_metas_attach(state, &started->survey, deadline_ms);
 }
 
 /* A failure is only a warning, because the cluster works without the library. */
@@ -140,7 +141,7 @@ static void library_load(const struct kw_cli_local_state *state) {
 }
 
 static bool cluster_up(struct kw_cli_local_state *state, struct started *started) {
-    if (!request.no_module) kw_cli_local_find_module(state->module);
+    if (!request.no_module) kw_cli_local_process_find_module(state->module);
     if (state->module[0] == '\0' && state->meta_count > 0)
         return kw_report_error(
             "The metadata service requires the Keyway module. To run the proxy alone, pass --meta 0.");
@@ -153,7 +154,7 @@ static bool cluster_up(struct kw_cli_local_state *state, struct started *started
     uint64_t since_ms = started->proxy ? kw_clock_ms() : 0; /* any registration of a running proxy counts */
     if (started->proxy && !kw_cli_local_proxy_start(state, &started->survey, request.bind)) return false;
     if (!kw_cli_local_proxy_wait(state, &started->survey, deadline_ms)) return false;
-    if (!kw_cli_local_wait_registered(state, since_ms, deadline_ms)) return false;
+    if (!kw_cli_local_metas_wait_registered(state, since_ms, deadline_ms)) return false;
     if (!kw_cli_local_proxy_wait_cross_slot(state, deadline_ms)) return false;
     if (started->proxy) library_load(state);
     result_print(state, started);
@@ -170,9 +171,9 @@ static int up(struct kw_cli_context *cli KW_UNUSED) {
     if (kw_file_create_directories(request.dir, 0755) != 0 || realpath(request.dir, state.dir) == NULL)
         return KW_FAIL(KW_EXIT_FAILED, "Cannot create directory %s: %s.", request.dir, strerror(errno));
     /* The proxy and the metadata nodes inherit their login. */
-    const char *user = kw_cli_node_settings_login().user;
+    const char *user = kw_cli_node_config_login().user;
     if (user != NULL) (void)setenv(KW_CLI_USER_ENV, user, 1);
-    int lock = kw_cli_local_acquire(state.dir, "write to");
+    int lock = kw_cli_local_dir_lock(state.dir, "write to");
     if (lock < 0) return KW_EXIT_FAILED;
     struct started started = {0};
     bool good = kw_cli_local_plan(&state, &request) && cluster_up(&state, &started);
@@ -186,9 +187,9 @@ static int up(struct kw_cli_context *cli KW_UNUSED) {
 static bool data_remove(const struct kw_cli_local_state *state) {
     static const char *const files[] = {"proxy.conf", "proxy.log", "proxy.pid", KW_CLI_LOCAL_SECRET};
     for (size_t i = 0; i < KW_ARRAY_LEN(files); i++) {
-        if (unlink(kw_cli_local_path(state, files[i])) != 0 && errno != ENOENT) return false;
+        if (unlink(kw_cli_local_state_path(state, files[i])) != 0 && errno != ENOENT) return false;
     }
-    if (!kw_cli_local_nodes_remove(state) || kw_cli_local_state_remove(state) != 0) return false;
+    if (!kw_cli_local_dir_remove_nodes(state) || kw_cli_local_state_remove(state) != 0) return false;
     (void)rmdir(state->dir); /* fails if the directory contains other files */
     return true;
 }
@@ -206,13 +207,13 @@ static int down(struct kw_cli_context *cli KW_UNUSED) {
     }
     if (!kw_cli_change("stop the local cluster in %s%s", state.dir, request.wipe ? " and delete its data" : ""))
         return KW_EXIT_OK;
-    int lock = kw_cli_local_acquire(state.dir, "lock");
+    int lock = kw_cli_local_dir_lock(state.dir, "lock");
     if (lock < 0) return KW_EXIT_FAILED;
-    rc = kw_cli_local_load(&state); /* reload under the lock */
+    rc = kw_cli_local_dir_load(&state); /* reload under the lock */
     if (rc == KW_EUNKNOWN)
         kw_report_error("Cannot read the state file in %s: the file is corrupt or was not written by keyway-cli.",
                         state.dir);
-    bool good = rc == 0 && kw_cli_local_stop_all(&state);
+    bool good = rc == 0 && kw_cli_local_process_stop_all(&state);
     if (good && request.wipe) {
         good = data_remove(&state);
         if (good)
@@ -288,7 +289,7 @@ static const struct kw_cli_command actions[] = {
     {0},
 };
 
-const struct kw_cli_command kw_cli_command_local = {
+const struct kw_cli_command kw_cli_local_command = {
     .name = "local",
     .offline = true,
     .options = options,

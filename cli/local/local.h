@@ -7,9 +7,9 @@
 #include <hiredis/hiredis.h>
 #include <limits.h>
 
-#include "cli/connect/meta_link.h"
+#include "cli/connect/meta.h"
 #include "cli/lib/local_state.h"
-#include "cluster/migration/slot_set.h"
+#include "cluster/slot_set.h"
 #include "cluster/topology/topology.h"
 
 /* The default ports, used if they are free. */
@@ -48,12 +48,6 @@ bool kw_cli_local_plan(struct kw_cli_local_state *state, const struct kw_cli_loc
 /* Chooses ports for `count` more Redis nodes, and saves the state. */
 bool kw_cli_local_plan_spares(struct kw_cli_local_state *state, unsigned count);
 
-/* Returns true if 127.0.0.1:port can be bound. Another process may still take it before the caller does. */
-bool kw_port_is_free(uint16_t port);
-
-/* Returns a free port below the ephemeral range, or 0 if there is none. */
-uint16_t kw_port_find_any(void);
-
 /* ---- nodes.c */
 
 /* The view that one Redis node has of itself and of the others. */
@@ -76,7 +70,7 @@ struct kw_cli_local_view {
 };
 
 /* Returns true if the node is healthy, and is either a spare or sees a healthy cluster. */
-bool kw_cli_local_view_settled(const struct kw_cli_local_view *view);
+bool kw_cli_local_nodes_view_settled(const struct kw_cli_local_view *view);
 
 /* The views of all nodes. Commands add and remove nodes, so only the cluster itself knows which ones belong to it. */
 struct kw_cli_local_survey {
@@ -88,7 +82,7 @@ struct kw_cli_local_survey {
 };
 
 /* Queries the running nodes. Replaces `survey`, which must be zeroed or have an earlier result. */
-void kw_cli_local_survey_read(struct kw_cli_local_survey *survey, const struct kw_cli_local_state *state);
+void kw_cli_local_nodes_survey(struct kw_cli_local_survey *survey, const struct kw_cli_local_state *state);
 
 /* Starts every node that is not running, and records each in the state file first. Adds their number to *started. */
 bool kw_cli_local_nodes_start(struct kw_cli_local_state *state, unsigned *started);
@@ -97,13 +91,13 @@ bool kw_cli_local_nodes_start(struct kw_cli_local_state *state, unsigned *starte
 bool kw_cli_local_nodes_wait(const struct kw_cli_local_state *state, uint64_t deadline_ms);
 
 /* Forms a cluster from the nodes, then sets and saves state->formed. Safe to repeat after an interruption. */
-bool kw_cli_local_form(struct kw_cli_local_state *state, uint64_t deadline_ms);
+bool kw_cli_local_nodes_form(struct kw_cli_local_state *state, uint64_t deadline_ms);
 
 /* Waits until every node is settled, and stores the last survey. */
-bool kw_cli_local_converge(const struct kw_cli_local_state *state, struct kw_cli_local_survey *survey,
-                           uint64_t deadline_ms);
+bool kw_cli_local_nodes_converge(const struct kw_cli_local_state *state, struct kw_cli_local_survey *survey,
+                                 uint64_t deadline_ms);
 
-/* ---- meta.c. These do nothing if there are no metadata nodes. */
+/* ---- metas.c. These do nothing if there are no metadata nodes. */
 
 /* Checks that keyway-meta exists, its ports are free, and a majority of the nodes still have their data. */
 bool kw_cli_local_metas_check(const struct kw_cli_local_state *state);
@@ -115,12 +109,13 @@ bool kw_cli_local_metas_start(struct kw_cli_local_state *state, unsigned *starte
 bool kw_cli_local_metas_wait(struct kw_cli_local_state *state, uint64_t deadline_ms);
 
 /* Attaches the converged cluster, unless one is attached. The service then tracks its changes. */
-bool kw_cli_local_attach(const struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
-                         uint64_t deadline_ms);
+bool kw_cli_local_metas_attach(const struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
+                               uint64_t deadline_ms);
 
 /* Waits until the proxy has contacted the metadata service at or after `since_ms` (kw_clock_ms), and then for the
  * in-sync sets. */
-bool kw_cli_local_wait_registered(const struct kw_cli_local_state *state, uint64_t since_ms, uint64_t deadline_ms);
+bool kw_cli_local_metas_wait_registered(const struct kw_cli_local_state *state, uint64_t since_ms,
+                                        uint64_t deadline_ms);
 
 /* ---- proxy.c */
 
@@ -141,38 +136,48 @@ bool kw_cli_local_proxy_wait(const struct kw_cli_local_state *state, const struc
 /* Waits until the proxy accepts cross-slot writes. Returns at once if this cluster is not set up for them. */
 bool kw_cli_local_proxy_wait_cross_slot(const struct kw_cli_local_state *state, uint64_t deadline_ms);
 
-/* ---- run.c */
-
-/* Like kw_cli_local_state_load, but reports every error except KW_EUNKNOWN. */
-int kw_cli_local_load(struct kw_cli_local_state *state);
-
-/* Like kw_cli_local_lock, but reports errors. `verb` completes "Cannot ... DIR". */
-int kw_cli_local_acquire(const char *dir, const char *verb);
+/* ---- process.c */
 
 /* Finds a Keyway program in the same directory as keyway-cli. */
-bool kw_cli_local_program(const char *name, char path[PATH_MAX]);
+bool kw_cli_local_process_find_program(const char *name, char path[PATH_MAX]);
 
 /* Finds keyway.so next to this program or in the installed library directory. Otherwise, warns and clears `path`. */
-void kw_cli_local_find_module(char path[PATH_MAX]);
+void kw_cli_local_process_find_module(char path[PATH_MAX]);
 
 /*
  * Starts argv[0] in `cwd`. Before exec, stores it in `process` and saves `state`. The child has its own session, reads
  * /dev/null, appends its output to the file `log` in `cwd`, and inherits no other descriptors.
  */
-bool kw_cli_local_run(struct kw_cli_local_state *state, struct kw_process *process, char *const argv[], const char *cwd,
-                      const char *log);
+bool kw_cli_local_process_start(struct kw_cli_local_state *state, struct kw_process *process, char *const argv[],
+                                const char *cwd, const char *log);
 
 /* Returns how many of the nodes are running. */
-unsigned kw_cli_local_alive(const struct kw_cli_local_node *nodes, unsigned count);
-
-/* Atomically writes a file with mode 0600. */
-bool kw_cli_local_private_write(const char *path, const char *text, size_t len);
-
-/* Checks that both ports of `what`, such as "Redis node", are free. */
-bool kw_cli_local_ports_check(uint16_t port, uint16_t other, const char *what);
-
-/* Deletes the directories of the Redis and metadata nodes. A failure sets errno, and is not reported. */
-bool kw_cli_local_nodes_remove(const struct kw_cli_local_state *state);
+unsigned kw_cli_local_process_count_alive(const struct kw_cli_local_node *nodes, unsigned count);
 
 /* Stops all processes with SIGTERM, then SIGKILL. Saves the state, and prints how many there were. */
-bool kw_cli_local_stop_all(struct kw_cli_local_state *state);
+bool kw_cli_local_process_stop_all(struct kw_cli_local_state *state);
+
+/* ---- dir.c */
+
+/* Like kw_cli_local_state_load, but reports every error except KW_EUNKNOWN. */
+int kw_cli_local_dir_load(struct kw_cli_local_state *state);
+
+/* Like kw_cli_local_state_lock, but reports errors. `verb` completes "Cannot ... DIR". */
+int kw_cli_local_dir_lock(const char *dir, const char *verb);
+
+/* Atomically writes a file with mode 0600. */
+bool kw_cli_local_dir_write_private(const char *path, const char *text, size_t len);
+
+/* Deletes the directories of the Redis and metadata nodes. A failure sets errno, and is not reported. */
+bool kw_cli_local_dir_remove_nodes(const struct kw_cli_local_state *state);
+
+/* ---- port.c */
+
+/* Returns true if 127.0.0.1:port can be bound. Another process may still take it before the caller does. */
+bool kw_cli_local_port_is_free(uint16_t port);
+
+/* Returns a free port below the ephemeral range, or 0 if there is none. */
+uint16_t kw_cli_local_port_find_any(void);
+
+/* Checks that both ports of `what`, such as "Redis node", are free. */
+bool kw_cli_local_port_check_pair(uint16_t port, uint16_t other, const char *what);

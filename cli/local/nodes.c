@@ -28,13 +28,14 @@ enum { POLL_MS = 50, VIEW_TIMEOUT_MS = 1000, FORM_TIMEOUT_MS = 10000 };
 /* ---- Starting */
 
 static bool conf_write(const struct kw_cli_local_state *state, unsigned index, unsigned version) {
-    struct kw_cli_node_settings node = {.bind = "127.0.0.1", .port = state->nodes[index].port, .version = version};
+    struct kw_cli_node_config node = {.bind = "127.0.0.1", .port = state->nodes[index].port, .version = version};
     struct kw_str text = {0};
     if (state->module[0] != '\0') node.module = state->module;
     kw_str_append_text(&text, "# Written by keyway-cli at each start.\n");
-    kw_cli_node_settings_format(&text, &node);
+    kw_cli_node_config_format(&text, &node);
     kw_str_printf(&text, "cluster-port %u\ndir .\nlogfile node.log\n", node.port + KW_PORT_BUS_OFFSET);
-    bool good = kw_cli_local_private_write(kw_cli_local_node_path(state, index, "node.conf"), text.data, text.len);
+    bool good =
+        kw_cli_local_dir_write_private(kw_cli_local_state_node_path(state, index, "node.conf"), text.data, text.len);
     kw_str_deinit(&text);
     return good;
 }
@@ -75,30 +76,30 @@ static bool node_table_repair(const char *path) {
     if (stat(path, &info) != 0) return true;
     char *table = kw_calloc((size_t)info.st_size + 1, 1);
     ssize_t len = kw_file_read_text(AT_FDCWD, path, table, (size_t)info.st_size + 1);
-    bool good = len <= 0 || !shard_ids_align(table) || kw_cli_local_private_write(path, table, (size_t)len);
+    bool good = len <= 0 || !shard_ids_align(table) || kw_cli_local_dir_write_private(path, table, (size_t)len);
     kw_free(table);
     return good;
 }
 
 static bool node_start(struct kw_cli_local_state *state, unsigned index, unsigned version) {
-    const char *dir = kw_cli_local_node_path(state, index, "");
+    const char *dir = kw_cli_local_state_node_path(state, index, "");
     if (mkdir(dir, 0755) != 0 && errno != EEXIST)
         return kw_report_error("Cannot set up directory %s: %s.", dir, strerror(errno));
     if (!conf_write(state, index, version)) return false;
-    if (!node_table_repair(kw_cli_local_node_path(state, index, "nodes.conf"))) return false;
+    if (!node_table_repair(kw_cli_local_state_node_path(state, index, "nodes.conf"))) return false;
 
     char *argv[] = {state->server, "node.conf", NULL};
-    return kw_cli_local_run(state, &state->nodes[index].process, argv, kw_cli_local_node_path(state, index, ""),
-                            "node.log");
+    return kw_cli_local_process_start(state, &state->nodes[index].process, argv,
+                                      kw_cli_local_state_node_path(state, index, ""), "node.log");
 }
 
 bool kw_cli_local_nodes_start(struct kw_cli_local_state *state, unsigned *started) {
     for (unsigned i = 0; i < state->node_count; i++) {
         if (kw_process_alive(&state->nodes[i].process)) continue;
         uint16_t port = state->nodes[i].port;
-        if (!kw_cli_local_ports_check(port, (uint16_t)(port + KW_PORT_BUS_OFFSET), "Redis node")) return false;
+        if (!kw_cli_local_port_check_pair(port, (uint16_t)(port + KW_PORT_BUS_OFFSET), "Redis node")) return false;
     }
-    unsigned version = kw_cli_node_settings_version(state->server); /* a broken server fails below, with its log */
+    unsigned version = kw_cli_node_config_version(state->server); /* a broken server fails below, with its log */
     for (unsigned i = 0; i < state->node_count; i++) {
         if (kw_process_alive(&state->nodes[i].process)) continue;
         if (!node_start(state, i, version)) return false;
@@ -112,8 +113,8 @@ bool kw_cli_local_nodes_start(struct kw_cli_local_state *state, unsigned *starte
 /* Returns the reply, which the caller frees. Records an error reply in the view. */
 static redisReply *query(redisContext *link, struct kw_cli_local_view *view, const char *command) {
     redisReply *reply = kw_cli_link_command(link, command);
-    view->loading = view->loading || kw_redis_is_error(reply, "LOADING");
-    if (view->error[0] == '\0') (void)snprintf(view->error, sizeof(view->error), "%s", kw_redis_error(reply, ""));
+    view->loading = view->loading || kw_redis_reply_is_error(reply, "LOADING");
+    if (view->error[0] == '\0') (void)snprintf(view->error, sizeof(view->error), "%s", kw_redis_reply_error(reply, ""));
     return reply;
 }
 
@@ -124,16 +125,16 @@ static bool has_unsettled_peer(const char *nodes) {
 
 static void view_parse(struct kw_cli_local_view *view, const char *cluster, const char *nodes,
                        const char *replication) {
-    view->state_ok = kw_redis_info_is(cluster, "cluster_state", "ok");
-    view->slots_ok = (unsigned)kw_redis_info_number(cluster, "cluster_slots_ok");
+    view->state_ok = kw_redis_reply_info_is(cluster, "cluster_state", "ok");
+    view->slots_ok = (unsigned)kw_redis_reply_info_number(cluster, "cluster_slots_ok");
     view->peers_settled = !has_unsettled_peer(nodes);
-    (void)kw_cli_cluster_nodes_own_slots(nodes, &view->slots);
+    (void)kw_cli_redis_node_parse_own_slots(nodes, &view->slots);
     view->slot_count = kw_slot_set_count(&view->slots);
-    view->primary = kw_redis_info_is(replication, "role", "master");
-    view->link_up = view->primary || kw_redis_info_is(replication, "master_link_status", "up");
-    view->primary_port = (uint16_t)kw_redis_info_number(replication, "master_port");
-    view->replica_count = (unsigned)kw_redis_info_number(replication, "connected_slaves");
-    view->offset = kw_redis_info_number(replication, view->primary ? "master_repl_offset" : "slave_repl_offset");
+    view->primary = kw_redis_reply_info_is(replication, "role", "master");
+    view->link_up = view->primary || kw_redis_reply_info_is(replication, "master_link_status", "up");
+    view->primary_port = (uint16_t)kw_redis_reply_info_number(replication, "master_port");
+    view->replica_count = (unsigned)kw_redis_reply_info_number(replication, "connected_slaves");
+    view->offset = kw_redis_reply_info_number(replication, view->primary ? "master_repl_offset" : "slave_repl_offset");
 }
 
 /*
@@ -146,12 +147,12 @@ static void view_read(struct kw_cli_local_view *view, uint16_t port, struct kw_s
     redisReply *replies[QUERIES];
     bool complete = true;
     *view = (struct kw_cli_local_view){0};
-    struct kw_cli_login login = kw_cli_node_settings_login();
+    struct kw_cli_login login = kw_cli_node_config_login();
     redisContext *link = kw_cli_link_open_local(port, &login, VIEW_TIMEOUT_MS);
     freeReplyObject(query(link, view, "PING"));
     for (size_t i = 0; i < QUERIES; i++) {
         replies[i] = query(link, view, commands[i]);
-        complete = complete && kw_redis_text(replies[i]) != NULL;
+        complete = complete && kw_redis_reply_text(replies[i]) != NULL;
     }
     view->reachable = complete || view->loading;
     if (complete) {
@@ -163,12 +164,12 @@ static void view_read(struct kw_cli_local_view *view, uint16_t port, struct kw_s
     redisFree(link);
 }
 
-bool kw_cli_local_view_settled(const struct kw_cli_local_view *view) {
+bool kw_cli_local_nodes_view_settled(const struct kw_cli_local_view *view) {
     if (!view->reachable || view->error[0] != '\0') return false;
     return view->spare || (view->state_ok && view->link_up && view->peers_settled && view->slots_ok == KW_SLOT_COUNT);
 }
 
-void kw_cli_local_survey_read(struct kw_cli_local_survey *survey, const struct kw_cli_local_state *state) {
+void kw_cli_local_nodes_survey(struct kw_cli_local_survey *survey, const struct kw_cli_local_state *state) {
     struct kw_str members = {0};
     unsigned listed = 0;
     kw_free(survey->views);
@@ -198,7 +199,7 @@ static bool report_node(const struct kw_cli_local_state *state, unsigned index, 
                         const char *error) {
     kw_report_error("The Redis node on port %u %s%s%s", (unsigned)state->nodes[index].port, problem,
                     error[0] != '\0' ? ": " : ".", error);
-    kw_report_log_tail(kw_cli_local_node_path(state, index, "node.log"));
+    kw_report_log_tail(kw_cli_local_state_node_path(state, index, "node.log"));
     return false;
 }
 
@@ -223,26 +224,26 @@ bool kw_cli_local_nodes_wait(const struct kw_cli_local_state *state, uint64_t de
     return true;
 }
 
-bool kw_cli_local_form(struct kw_cli_local_state *state, uint64_t deadline_ms) {
+bool kw_cli_local_nodes_form(struct kw_cli_local_state *state, uint64_t deadline_ms) {
     KW_ASSERT(!state->formed);
     struct kw_seed *seeds = kw_calloc(state->node_count, sizeof(*seeds));
-    struct kw_cli_login login = kw_cli_node_settings_login();
+    struct kw_cli_login login = kw_cli_node_config_login();
     struct kw_cli_node_list nodes = {seeds, state->node_count, &login};
     for (unsigned i = 0; i < state->node_count; i++) seeds[i] = (struct kw_seed){"127.0.0.1", state->nodes[i].port};
-    state->formed = kw_cli_form_cluster(&nodes, state->shards, FORM_TIMEOUT_MS, deadline_ms);
+    state->formed = kw_cli_create_cluster(&nodes, state->shards, FORM_TIMEOUT_MS, deadline_ms);
     kw_free(seeds);
     if (state->formed) return kw_cli_local_state_save(state) == 0;
     for (unsigned i = 0; i < state->node_count; i++) (void)check_alive(state, i);
     return false;
 }
 
-bool kw_cli_local_converge(const struct kw_cli_local_state *state, struct kw_cli_local_survey *survey,
-                           uint64_t deadline_ms) {
+bool kw_cli_local_nodes_converge(const struct kw_cli_local_state *state, struct kw_cli_local_survey *survey,
+                                 uint64_t deadline_ms) {
     KW_ASSERT(state->formed);
     for (;; kw_process_pause_ms(POLL_MS)) {
         unsigned index = 0;
-        kw_cli_local_survey_read(survey, state);
-        while (index < survey->count && kw_cli_local_view_settled(&survey->views[index])) index++;
+        kw_cli_local_nodes_survey(survey, state);
+        while (index < survey->count && kw_cli_local_nodes_view_settled(&survey->views[index])) index++;
         if (index == survey->count && survey->knows_replicas) return true;
         if (index == survey->count) index = survey->source;
         if (!check_alive(state, index)) return false;

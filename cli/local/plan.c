@@ -2,7 +2,6 @@
  * Decides what `local up` runs. Validates the options against the saved state, or creates a state and chooses the ports
  * and the server. Fails if there is no server, no free port, a conflicting option or an unreadable state file.
  */
-#include <arpa/inet.h>
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -12,7 +11,6 @@
 
 #include "base/error.h"
 #include "base/hash.h"
-#include "base/random.h"
 #include "cli/lib/report.h"
 #include "cli/local/local.h"
 
@@ -21,8 +19,6 @@
 
 /* Client ports. The highest bus port is 31999, so no outgoing connection takes one while the cluster is down. */
 enum { NODE_PORT_FIRST = 18000, NODE_PORT_COUNT = 4000 };
-/* Ports between those and the default ephemeral range at 32768, leaving space for the cluster client port 100 above. */
-enum { ANY_PORT_FIRST = 32000, ANY_PORT_COUNT = 668 };
 
 /* ---- The server */
 
@@ -66,33 +62,13 @@ static bool server_find(const char *name, char out[PATH_MAX]) {
 
 /* ---- Ports */
 
-bool kw_port_is_free(uint16_t port) {
-    int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0), on = 1;
-    if (fd < 0) return false;
-    struct sockaddr_in addr = {.sin_family = AF_INET, .sin_port = htons(port)};
-    addr.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
-    (void)setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on)); /* as a server would */
-    bool is_free = bind(fd, (struct sockaddr *)&addr, sizeof(addr)) == 0 && listen(fd, 1) == 0;
-    close(fd);
-    return is_free;
-}
-
-uint16_t kw_port_find_any(void) {
-    /* A random start makes it unlikely that concurrent commands choose the same port. */
-    unsigned first = (unsigned)(kw_random_u64() % ANY_PORT_COUNT);
-    for (unsigned i = 0; i < ANY_PORT_COUNT; i++) {
-        uint16_t port = (uint16_t)(ANY_PORT_FIRST + (first + i) % ANY_PORT_COUNT);
-        if (kw_port_is_free(port)) return port;
-    }
-    return 0;
-}
-
 /* Uses the default metadata ports if they are free and the proxy has its default port. */
 static bool meta_ports_default(struct kw_cli_local_state *state) {
     if (state->proxy_port != KW_CLI_LOCAL_PROXY_PORT) return false;
     for (unsigned i = 0; i < state->meta_count; i++) {
         uint16_t port = (uint16_t)(KW_CLI_LOCAL_META_PORT + i);
-        if (!kw_port_is_free(port) || !kw_port_is_free((uint16_t)(port + KW_PORT_RAFT_OFFSET))) return false;
+        if (!kw_cli_local_port_is_free(port) || !kw_cli_local_port_is_free((uint16_t)(port + KW_PORT_RAFT_OFFSET)))
+            return false;
         state->metas[i].port = port;
     }
     return true;
@@ -118,7 +94,7 @@ static bool ports_assign(const struct kw_cli_local_state *state, struct kw_cli_l
         uint16_t port = (uint16_t)(NODE_PORT_FIRST + (first + i) % NODE_PORT_COUNT);
         uint16_t bus = (uint16_t)(port + KW_PORT_BUS_OFFSET);
         if (port == state->proxy_port || bus == state->proxy_port || is_reserved(state, port)) continue;
-        if (kw_port_is_free(port) && kw_port_is_free(bus)) nodes[taken++].port = port;
+        if (kw_cli_local_port_is_free(port) && kw_cli_local_port_is_free(bus)) nodes[taken++].port = port;
     }
     if (taken == count) return true;
     return kw_report_error("Cannot find enough free ports for the %s (%u needed).", what, count);
@@ -150,7 +126,7 @@ static bool create_state(struct kw_cli_local_state *state, const struct kw_cli_l
     state->meta_count = options->meta;
     memset(state->metas, 0, sizeof(state->metas));
     if (!server_find(options->server != NULL ? options->server : "redis-server", state->server)) return false;
-    state->proxy_port = options->port != 0 ? (uint16_t)options->port : kw_port_find_any();
+    state->proxy_port = options->port != 0 ? (uint16_t)options->port : kw_cli_local_port_find_any();
     if (state->proxy_port == 0) return kw_report_error("Cannot find a free port for the proxy.");
     return ports_assign(state, state->nodes, state->node_count, "Redis nodes") && meta_ports_choose(state) &&
            kw_cli_local_state_save(state) == 0;
@@ -179,7 +155,7 @@ static bool metas_add(struct kw_cli_local_state *state, const struct kw_cli_loca
         return kw_report_error(
             "The cluster in %s was created with %u metadata node%s. Omit --meta to start it. " START_OVER, state->dir,
             state->meta_count, KW_CLI_PLURAL(state->meta_count));
-    if (kw_process_alive(&state->proxy) || kw_cli_local_alive(state->nodes, state->node_count) > 0) {
+    if (kw_process_alive(&state->proxy) || kw_cli_local_process_count_alive(state->nodes, state->node_count) > 0) {
         (void)printf("This cluster is running without metadata nodes. To add them, run `keyway-cli local down`, then "
                      "`keyway-cli local up --meta %u`.\n",
                      options->meta);
@@ -213,13 +189,13 @@ static bool state_match(struct kw_cli_local_state *state, const struct kw_cli_lo
 }
 
 bool kw_cli_local_plan(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
-    int rc = kw_cli_local_load(state);
+    int rc = kw_cli_local_dir_load(state);
     if (rc == KW_EUNKNOWN) return create_state(state, options);
     if (rc != 0) return false;
-    if (!state->formed && kw_cli_local_alive(state->nodes, state->node_count) == 0 &&
-        kw_cli_local_alive(state->metas, state->meta_count) == 0) {
+    if (!state->formed && kw_cli_local_process_count_alive(state->nodes, state->node_count) == 0 &&
+        kw_cli_local_process_count_alive(state->metas, state->meta_count) == 0) {
         /* An earlier `up` was interrupted before the cluster was formed, so starting over loses nothing. */
-        if (!kw_cli_local_nodes_remove(state))
+        if (!kw_cli_local_dir_remove_nodes(state))
             return kw_report_error("Cannot clean up %s: %s.", state->dir, strerror(errno));
         state->node_count = 0;
         return create_state(state, options);

@@ -40,8 +40,8 @@ static void addresses_print(struct kw_str *out, const char *directive, const str
 
 /* Returns a free metrics port for a second cluster on this host, or 0. */
 static unsigned metrics_port_find(const struct kw_cli_local_state *state) {
-    for (uint16_t port = kw_port_find_any(); port != 0; port++) {
-        if (port != state->proxy_port && port != state->cluster_port && kw_port_is_free(port)) return port;
+    for (uint16_t port = kw_cli_local_port_find_any(); port != 0; port++) {
+        if (port != state->proxy_port && port != state->cluster_port && kw_cli_local_port_is_free(port)) return port;
     }
     return 0;
 }
@@ -54,21 +54,21 @@ static bool conf_write(const struct kw_cli_local_state *state, const struct kw_c
                   (unsigned)state->proxy_port, (unsigned)state->cluster_port, bind != NULL ? bind : "127.0.0.1");
     addresses_print(&text, "cluster-nodes", state->nodes, survey->count, survey);
     kw_str_append_text(&text, "logfile " LOG_NAME "\npidfile proxy.pid\n");
-    if (state->proxy_port != KW_CLI_LOCAL_PROXY_PORT || !kw_port_is_free(METRICS_PORT))
+    if (state->proxy_port != KW_CLI_LOCAL_PROXY_PORT || !kw_cli_local_port_is_free(METRICS_PORT))
         kw_str_printf(&text, "metrics-port %u\n", metrics_port_find(state));
     else if (bind != NULL) /* by default, the port serves only local clients */
         kw_str_printf(&text, "metrics-port %u\n", (unsigned)METRICS_PORT);
     bool good = true;
     if (state->meta_count > 0) {
         char secret[KW_CLI_SECRET_MAX];
-        good = kw_cli_secret_read(kw_cli_local_path(state, KW_CLI_LOCAL_SECRET), secret) == 0;
+        good = kw_cli_target_read_secret(kw_cli_local_state_path(state, KW_CLI_LOCAL_SECRET), secret) == 0;
         addresses_print(&text, "meta-nodes", state->metas, state->meta_count, NULL);
         kw_str_printf(&text, "meta-secret %s\n", good ? secret : "");
         explicit_bzero(secret, sizeof(secret));
     } else {
         kw_str_append_text(&text, "meta-nodes \"\"\n"); /* KEYWAY_META_NODES belongs to another cluster */
     }
-    good = good && kw_cli_local_private_write(kw_cli_local_path(state, CONF_NAME), text.data, text.len);
+    good = good && kw_cli_local_dir_write_private(kw_cli_local_state_path(state, CONF_NAME), text.data, text.len);
     kw_str_deinit(&text);
     return good;
 }
@@ -76,14 +76,15 @@ static bool conf_write(const struct kw_cli_local_state *state, const struct kw_c
 /* Keeps the port for cluster clients unless it is taken. Call this after the other processes have started. */
 static void cluster_port_choose(struct kw_cli_local_state *state) {
     unsigned wanted = state->proxy_port + (unsigned)CLUSTER_PORT_OFFSET;
-    if (state->cluster_port != 0 && state->cluster_port != state->proxy_port && kw_port_is_free(state->cluster_port))
+    if (state->cluster_port != 0 && state->cluster_port != state->proxy_port &&
+        kw_cli_local_port_is_free(state->cluster_port))
         return;
-    bool free = wanted <= UINT16_MAX && kw_port_is_free((uint16_t)wanted);
-    state->cluster_port = free ? (uint16_t)wanted : kw_port_find_any();
+    bool free = wanted <= UINT16_MAX && kw_cli_local_port_is_free((uint16_t)wanted);
+    state->cluster_port = free ? (uint16_t)wanted : kw_cli_local_port_find_any();
 }
 
 bool kw_cli_local_proxy_check_port(const struct kw_cli_local_state *state) {
-    if (kw_port_is_free(state->proxy_port)) return true;
+    if (kw_cli_local_port_is_free(state->proxy_port)) return true;
     return kw_report_error("Port %u is in use by another process. Choose another port with --port.",
                            (unsigned)state->proxy_port);
 }
@@ -93,9 +94,10 @@ bool kw_cli_local_proxy_start(struct kw_cli_local_state *state, const struct kw_
     KW_ASSERT(survey->count == state->node_count);
     char path[PATH_MAX];
     char *argv[] = {path, CONF_NAME, NULL};
-    if (!kw_cli_local_program(PROXY_NAME, path) || !kw_cli_local_proxy_check_port(state)) return false;
+    if (!kw_cli_local_process_find_program(PROXY_NAME, path) || !kw_cli_local_proxy_check_port(state)) return false;
     cluster_port_choose(state);
-    return conf_write(state, survey, bind) && kw_cli_local_run(state, &state->proxy, argv, state->dir, LOG_NAME);
+    return conf_write(state, survey, bind) &&
+           kw_cli_local_process_start(state, &state->proxy, argv, state->dir, LOG_NAME);
 }
 
 redisContext *kw_cli_local_proxy_open(uint16_t port, unsigned timeout_ms) {
@@ -135,7 +137,7 @@ bool kw_cli_local_proxy_wait(const struct kw_cli_local_state *state, const struc
             kw_report_error("The proxy exited.");
         else
             kw_report_error("Timed out waiting for the proxy to serve requests: %s", error);
-        kw_report_log_tail(kw_cli_local_path(state, LOG_NAME));
+        kw_report_log_tail(kw_cli_local_state_path(state, LOG_NAME));
         return false;
     }
 }
@@ -143,7 +145,7 @@ bool kw_cli_local_proxy_wait(const struct kw_cli_local_state *state, const struc
 static bool accepts_cross_slot_writes(const struct kw_cli_local_state *state) {
     redisContext *proxy = kw_cli_local_proxy_open(state->proxy_port, PROXY_TIMEOUT_MS);
     redisReply *info = kw_cli_link_command(proxy, "INFO metadata");
-    bool accepts = strstr(kw_redis_string(info), "meta_cross_slot_writes:enabled") != NULL;
+    bool accepts = strstr(kw_redis_reply_string(info), "meta_cross_slot_writes:enabled") != NULL;
     freeReplyObject(info);
     redisFree(proxy);
     return accepts;

@@ -11,6 +11,7 @@
 #include "cli/connect/link.h"
 #include "cli/connect/target.h"
 #include "cli/lib/format.h"
+#include "cli/lib/json.h"
 #include "cli/lib/report.h"
 #include "cli/local/local.h"
 #include "cluster/redis_reply.h"
@@ -32,7 +33,7 @@ static bool proxy_answers(uint16_t port, char *error, size_t error_size) {
     redisContext *link = kw_cli_local_proxy_open(port, PING_TIMEOUT_MS);
     redisReply *reply = kw_cli_link_command(link, "PING");
     bool responded = reply != NULL;
-    (void)snprintf(error, error_size, "%s", kw_redis_error(reply, ""));
+    (void)snprintf(error, error_size, "%s", kw_redis_reply_error(reply, ""));
     freeReplyObject(reply);
     redisFree(link);
     return responded;
@@ -59,7 +60,8 @@ static bool check_alive(struct status *status, struct kw_process *process) {
 static void metas_read(struct status *status) {
     struct kw_cli_local_state *state = &status->state;
     char secret[KW_CLI_SECRET_MAX] = "";
-    if (state->meta_count > 0) (void)kw_cli_secret_read(kw_cli_local_path(state, KW_CLI_LOCAL_SECRET), secret);
+    if (state->meta_count > 0)
+        (void)kw_cli_target_read_secret(kw_cli_local_state_path(state, KW_CLI_LOCAL_SECRET), secret);
     for (unsigned i = 0; i < state->meta_count; i++) {
         if (check_alive(status, &state->metas[i].process))
             kw_cli_meta_view_read(&status->metas[i], KW_CLI_TEXT("127.0.0.1:%u", state->metas[i].port), secret);
@@ -81,13 +83,13 @@ static unsigned count_unavailable_slots(const struct status *status) {
 
 static void status_read(struct status *status) {
     struct kw_cli_local_state *state = &status->state;
-    kw_cli_local_survey_read(&status->survey, state);
+    kw_cli_local_nodes_survey(&status->survey, state);
     status->proxy_answers = check_alive(status, &state->proxy) &&
                             proxy_answers(state->proxy_port, status->proxy_error, sizeof(status->proxy_error));
     status->healthy = status->proxy_answers && status->proxy_error[0] == '\0' && state->formed;
     for (unsigned i = 0; i < state->node_count; i++) {
         (void)check_alive(status, &state->nodes[i].process);
-        status->healthy = status->healthy && kw_cli_local_view_settled(&status->survey.views[i]);
+        status->healthy = status->healthy && kw_cli_local_nodes_view_settled(&status->survey.views[i]);
     }
     metas_read(status);
     status->unavailable_slots = count_unavailable_slots(status);
@@ -99,7 +101,7 @@ static const char *node_state_name(const struct status *status, unsigned index) 
     if (view->loading) return "loading";
     if (view->error[0] != '\0') return error_code(view->error);
     if (!view->reachable) return "silent";
-    return kw_cli_local_view_settled(view) ? "ok" : "unsettled";
+    return kw_cli_local_nodes_view_settled(view) ? "ok" : "unsettled";
 }
 
 static const char *role_name(const struct kw_cli_local_view *view) {
@@ -241,7 +243,7 @@ static json_t *to_json(const struct status *status) {
 
 int kw_cli_local_status(const char *dir, bool json) {
     struct status status = {0};
-    int rc = realpath(dir, status.state.dir) != NULL ? kw_cli_local_load(&status.state) : KW_EUNKNOWN;
+    int rc = realpath(dir, status.state.dir) != NULL ? kw_cli_local_dir_load(&status.state) : KW_EUNKNOWN;
     if (rc == KW_EUNKNOWN && json)
         kw_cli_json_print(json_pack("{ss}", "state", "not running"));
     else if (rc == KW_EUNKNOWN)

@@ -30,7 +30,8 @@ static bool skip(long long member, const char *why) {
 static bool accept_result(struct check *check, long long member, unsigned index, const redisReply *reply) {
     KW_ASSERT(index < check->count);
     const struct kw_seed *node = &check->nodes[index];
-    const char *result = kw_redis_map_string(reply, "result"), *detail = kw_redis_map_string(reply, "detail");
+    const char *result = kw_redis_reply_map_string(reply, "result"),
+               *detail = kw_redis_reply_map_string(reply, "detail");
     check->unreachable += strcmp(result, "unreachable") == 0;
     if (strcmp(result, "rejected") == 0 || check->unreachable == check->count)
         return kw_report_error("Command '%s' failed: metadata node %lld cannot log in to Redis node %s:%u (%s). It "
@@ -50,17 +51,17 @@ static bool accept_result(struct check *check, long long member, unsigned index,
 
 static bool check_member(struct check *check, const redisReply *member, const char *secret) {
     char error[TEXT_SIZE];
-    long long id = kw_redis_map_int(member, "id", 0);
+    long long id = kw_redis_reply_map_int(member, "id", 0);
     struct kw_cli_login login = {.password = secret, .peer = KW_TLS_META};
-    redisContext *link =
-        kw_cli_link_open_at(&login, kw_redis_map_string(member, "address"), CHECK_TIMEOUT_MS, error, sizeof(error));
+    redisContext *link = kw_cli_link_open_at(&login, kw_redis_reply_map_string(member, "address"), CHECK_TIMEOUT_MS,
+                                             error, sizeof(error));
     if (link == NULL) return skip(id, error);
     bool passed = true, responds = true;
     check->unreachable = 0;
     for (unsigned i = 0; i < check->count && passed && responds; i++) {
         redisReply *reply = kw_cli_link_command(link, "KEYWAY CHECK %s %u", check->nodes[i].host, check->nodes[i].port);
         responds = reply != NULL && reply->type != REDIS_REPLY_ERROR;
-        passed = responds ? accept_result(check, id, i, reply) : skip(id, kw_redis_error(reply, "no response"));
+        passed = responds ? accept_result(check, id, i, reply) : skip(id, kw_redis_reply_error(reply, "no response"));
         freeReplyObject(reply);
     }
     redisFree(link);
@@ -75,7 +76,7 @@ bool kw_cli_access_check(struct kw_cli_meta_link *link, const char *command, con
     struct check check = {command, nodes, count, .warned = kw_calloc(count + 1, sizeof(bool))};
     const redisReply *status = kw_cli_meta_query(link, "STATUS", command);
     bool passed = status != NULL;
-    KW_REDIS_FOREACH (member, kw_redis_map_get(status, "members"))
+    KW_REDIS_REPLY_FOREACH (member, kw_redis_reply_map_get(status, "members"))
         passed = passed && check_member(&check, member, link->target.secret);
     kw_free(check.warned);
     return passed;

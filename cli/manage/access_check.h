@@ -1,7 +1,7 @@
 /* Checks the access of the metadata nodes to Redis nodes. Main thread. */
 #pragma once
 
-#include "cli/connect/meta_link.h"
+#include "cli/connect/meta.h"
 
 /*
  * Has every metadata node log in to each of the `count` Redis nodes. Returns false, after reporting why, if a metadata

@@ -9,7 +9,8 @@
 
 #include "base/alloc.h"
 #include "base/error.h"
-#include "cli/connect/attached_cluster.h"
+#include "cli/connect/cluster.h"
+#include "cli/connect/compat.h"
 #include "cli/connect/link.h"
 #include "cli/connect/redis_node.h"
 #include "cli/inspect/status.h"
@@ -28,14 +29,14 @@ enum { PROBE_TIMEOUT_MS = 3000, REACH_MS = 1000 };
 static int check_cluster_state(struct kw_cli_redis_node *node) {
     const char *info = kw_cli_redis_node_text(node, "CLUSTER INFO");
     if (info == NULL) return kw_cli_redis_node_failure(node);
-    long long assigned = kw_redis_info_number(info, "cluster_slots_assigned");
+    long long assigned = kw_redis_reply_info_number(info, "cluster_slots_assigned");
     if (assigned != KW_SLOT_COUNT) {
         kw_report_error("Cannot attach the cluster: node %s reports that only %lld of %d slots are assigned. Assign "
                         "the remaining slots first.",
                         node->name, assigned, KW_SLOT_COUNT);
         return KW_EINVALID;
     }
-    if (kw_redis_info_is(info, "cluster_state", "ok")) return 0;
+    if (kw_redis_reply_info_is(info, "cluster_state", "ok")) return 0;
     kw_report_error("Cannot attach the cluster: node %s reports that it is down (cluster_state is not ok). Run "
                     "`CLUSTER NODES` on that node to find the failed nodes, and restart them first.",
                     node->name);
@@ -47,7 +48,7 @@ static int check_cluster_state(struct kw_cli_redis_node *node) {
  * cannot reach, or that runs an unexpected version.
  */
 static bool inspect_nodes(const struct kw_topology *topo, const struct kw_cli_login *login) {
-    struct kw_cli_product product = {0};
+    struct kw_cli_compat_product product = {0};
     bool is_accepted = true;
     for (unsigned i = 0; i < topo->node_count && is_accepted; i++) {
         const struct kw_topo_node *node = &topo->nodes[i];
@@ -55,10 +56,11 @@ static bool inspect_nodes(const struct kw_topology *topo, const struct kw_cli_lo
         redisContext *link = kw_cli_link_open(login, node->host, node->port, REACH_MS, error, sizeof(error));
         bool good = link != NULL && kw_cli_link_succeeds(link, error, sizeof(error), "PING");
         redisReply *info = good ? kw_cli_link_command(link, "INFO") : NULL;
-        kw_cli_warn_versions(node->addr, kw_redis_string(info));
-        if (kw_redis_string(info)[0] != '\0')
-            is_accepted = kw_cli_require_module(node->addr, kw_redis_string(info)) &&
-                          kw_cli_require_product(&product, node->addr, kw_node_info_product_in(kw_redis_string(info)));
+        kw_cli_compat_warn_untested(node->addr, kw_redis_reply_string(info));
+        if (kw_redis_reply_string(info)[0] != '\0')
+            is_accepted = kw_cli_compat_require_module(node->addr, kw_redis_reply_string(info)) &&
+                          kw_cli_compat_require_product(&product, node->addr,
+                                                        kw_node_info_product_in(kw_redis_reply_string(info)));
         freeReplyObject(info);
         redisFree(link);
         if (good) continue;
@@ -85,7 +87,7 @@ static int probe_node(const struct kw_seed *at, const struct kw_cli_login *login
     if (rc == 0) rc = check_cluster_state(&node);
     *topo = rc == 0 ? kw_cli_redis_node_topology(&node, text) : NULL;
     if (*topo != NULL)
-        kw_cli_cluster_nodes_set_host(text, (*topo)->nodes[node.self].id, (*topo)->nodes[node.self].host);
+        kw_cli_redis_node_replace_host(text, (*topo)->nodes[node.self].id, (*topo)->nodes[node.self].host);
     else if (rc == 0)
         rc = kw_cli_redis_node_failure(&node);
     kw_cli_redis_node_close(&node);
@@ -126,10 +128,11 @@ static void shards_show(struct kw_cli_meta_link *link, long long version) {
     (void)kw_cli_cluster_wait_in_sync(link, NULL);
     redisReply *shards = kw_cli_meta_keep(link, kw_cli_meta_call(link, KW_CLI_META_LEADER, "SHARDS", NULL));
     const redisReply *nodes = kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL);
-    (void)printf("Attached the cluster: %zu shard%s, %zu node%s, slot map version %lld.\n\n", kw_redis_len(shards),
-                 KW_CLI_PLURAL(kw_redis_len(shards)), kw_redis_len(nodes), KW_CLI_PLURAL(kw_redis_len(nodes)), version);
+    (void)printf("Attached the cluster: %zu shard%s, %zu node%s, slot map version %lld.\n\n",
+                 kw_redis_reply_len(shards), KW_CLI_PLURAL(kw_redis_reply_len(shards)), kw_redis_reply_len(nodes),
+                 KW_CLI_PLURAL(kw_redis_reply_len(nodes)), version);
     kw_cli_status_shards_print(shards, nodes, &out);
-    kw_cli_output(&out);
+    kw_report_output(&out);
     freeReplyObject(shards);
 }
 
@@ -139,7 +142,7 @@ static int send_attach(struct kw_cli_meta_link *link, const struct kw_str *text,
         return KW_EXIT_OK;
     const redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "ATTACH", text->data, option, NULL);
     if (reply == NULL) return kw_cli_meta_failed(link, "attach");
-    if (!is_quiet) shards_show(link, kw_redis_int(reply, 0));
+    if (!is_quiet) shards_show(link, kw_redis_reply_int(reply, 0));
     return KW_EXIT_OK;
 }
 
@@ -158,7 +161,7 @@ static struct kw_seed *list_nodes(const struct kw_topology *topology, unsigned *
 /* Such a proxy reads 'channels-spread' only at startup. A node that does not list its clients may have one. */
 static bool may_have_unmanaged_proxy(redisContext *link) {
     redisReply *clients = kw_cli_link_command(link, "CLIENT LIST TYPE normal");
-    const char *text = kw_redis_string(clients);
+    const char *text = kw_redis_reply_string(clients);
     bool found = text[0] == '\0' || strstr(text, " name=" KW_DISCOVERY_UNMANAGED_PROXY " ") != NULL;
     freeReplyObject(clients);
     return found;
@@ -169,7 +172,7 @@ static bool needs_no_broadcast(const struct kw_seed *node, const struct kw_cli_l
     char error[256];
     redisContext *link = kw_cli_link_open(login, node->host, node->port, NODE_TIMEOUT_MS, error, sizeof(error));
     redisReply *reply = kw_cli_link_command(link, "INFO stats commandstats");
-    const char *info = kw_redis_string(reply);
+    const char *info = kw_redis_reply_string(reply);
     bool is_unused = strstr(info, "\npubsub_channels:0\r") && strstr(info, "\npubsub_patterns:0\r") &&
                      !strstr(info, "\ncmdstat_subscribe:") && !strstr(info, "\ncmdstat_psubscribe:");
     bool may_spread = info[0] != '\0' && (is_new || is_unused);
@@ -248,7 +251,7 @@ static int run(struct kw_cli_context *cli) {
     return code;
 }
 
-const struct kw_cli_command kw_cli_command_attach = {
+const struct kw_cli_command kw_cli_attach_command = {
     .name = "attach",
     .server = KW_CLI_SERVER_NODE,
     .run = run,

@@ -2,7 +2,7 @@
 #pragma once
 
 #include "cli/command/command.h"
-#include "cli/connect/meta_link.h"
+#include "cli/connect/meta.h"
 #include "cluster/topology/seeds.h"
 
 /* Redis nodes that a command has been given. Pointers are borrowed. */

@@ -13,6 +13,7 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "cli/command/command.h"
+#include "cli/connect/compat.h"
 #include "cli/connect/link.h"
 #include "cli/connect/redis_node.h"
 #include "cli/lib/report.h"
@@ -165,7 +166,7 @@ static bool replicate(const struct member *member, const struct member *primary)
 
 static bool form(struct creation *create) {
     KW_ASSERT(create->shards > 0 && create->shards <= create->count);
-    KW_ASSERT(!kw_cli_is_dry_run());
+    KW_ASSERT(!kw_cli_change_is_dry_run());
     bool good = true;
     for (unsigned i = 0; good && i < create->shards; i++) good = assign_slots(create, i);
     good = good && wait_until_joined(create);
@@ -174,8 +175,8 @@ static bool form(struct creation *create) {
     return good;
 }
 
-bool kw_cli_form_cluster(const struct kw_cli_node_list *nodes, unsigned shards, unsigned reply_ms,
-                         uint64_t deadline_ms) {
+bool kw_cli_create_cluster(const struct kw_cli_node_list *nodes, unsigned shards, unsigned reply_ms,
+                           uint64_t deadline_ms) {
     struct creation create = {.shards = shards, .deadline_ms = deadline_ms};
     bool good = open_members(&create, nodes, reply_ms) && form(&create);
     close_members(&create);
@@ -199,12 +200,12 @@ static bool wait_until_serving(const struct creation *create) {
 }
 
 static bool check_servers(const struct creation *create) {
-    struct kw_cli_product product = {0};
+    struct kw_cli_compat_product product = {0};
     for (unsigned i = 0; i < create->count; i++) {
         struct kw_cli_redis_node *node = &create->members[i].at;
         const char *info = kw_cli_redis_node_text(node, "INFO server modules");
-        if (info == NULL || !kw_cli_require_module(node->name, info)) return false;
-        if (!kw_cli_require_product(&product, node->name, kw_node_info_product_in(info))) return false;
+        if (info == NULL || !kw_cli_compat_require_module(node->name, info)) return false;
+        if (!kw_cli_compat_require_product(&product, node->name, kw_node_info_product_in(info))) return false;
     }
     return true;
 }
@@ -238,7 +239,7 @@ static int run(struct kw_cli_context *cli) {
 
 static const struct kw_cli_option options[] = {KW_CLI_LOGIN_OPTION, {0}};
 
-const struct kw_cli_command kw_cli_command_create = {
+const struct kw_cli_command kw_cli_create_command = {
     .name = "create",
     .server = KW_CLI_SERVER_NODE,
     .run = run,

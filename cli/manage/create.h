@@ -8,5 +8,5 @@
  * each reply, and until `deadline_ms` for the nodes to meet, but not for 'cluster_state:ok'. Safe to repeat after an
  * interruption. Returns false after reporting an error.
  */
-bool kw_cli_form_cluster(const struct kw_cli_node_list *nodes, unsigned shards, unsigned reply_ms,
-                         uint64_t deadline_ms);
+bool kw_cli_create_cluster(const struct kw_cli_node_list *nodes, unsigned shards, unsigned reply_ms,
+                           uint64_t deadline_ms);

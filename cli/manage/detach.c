@@ -7,7 +7,7 @@
 #include <stdio.h>
 
 #include "cli/command/command.h"
-#include "cli/connect/attached_cluster.h"
+#include "cli/connect/cluster.h"
 #include "cli/connect/redis_node.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
@@ -27,22 +27,23 @@ static const struct kw_cli_option options[] = {
 };
 
 static bool confirm(const redisReply *status) {
-    long long shards = kw_redis_map_int(status, "shards", 0), nodes = kw_redis_map_int(status, "nodes", 0);
-    return kw_cli_confirm(
+    long long shards = kw_redis_reply_map_int(status, "shards", 0), nodes = kw_redis_reply_map_int(status, "nodes", 0);
+    return kw_cli_change_confirm(
         "Detach cluster %s (%lld shard%s, %lld node%s)? The metadata service will stop managing its failover "
         "and sending its slot map to the proxies.",
-        kw_redis_map_string(status, "cluster"), shards, KW_CLI_PLURAL(shards), nodes, KW_CLI_PLURAL(nodes));
+        kw_redis_reply_map_string(status, "cluster"), shards, KW_CLI_PLURAL(shards), nodes, KW_CLI_PLURAL(nodes));
 }
 
 /* `failures` lists the nodes whose settings the leader could not restore. */
 static int report_detached(const redisReply *failures) {
-    if (kw_redis_len(failures) == 0) {
+    if (kw_redis_reply_len(failures) == 0) {
         (void)printf("Detached the cluster. It is still running and now uses Redis Cluster's built-in failover.\n"
                      "To attach it again, run `keyway-cli attach HOST:PORT`.\n");
         return KW_EXIT_OK;
     }
-    for (size_t i = 0; i < kw_redis_len(failures); i++)
-        kw_report_error("Cannot restore the settings of node %s.", kw_redis_string(kw_redis_at(failures, i)));
+    for (size_t i = 0; i < kw_redis_reply_len(failures); i++)
+        kw_report_error("Cannot restore the settings of node %s.",
+                        kw_redis_reply_string(kw_redis_reply_at(failures, i)));
     kw_report_error("The cluster is detached, but automatic failover may stay disabled on these nodes. Fix the errors, "
                     "then run `keyway-cli detach --nodes HOST:PORT`.");
     return KW_EXIT_DEGRADED;
@@ -52,7 +53,7 @@ static int detach(const struct kw_cli_context *cli) {
     struct kw_cli_meta_link *link = cli->meta;
     const redisReply *status = kw_cli_meta_call(link, KW_CLI_META_LEADER, "STATUS", NULL);
     if (status == NULL) return kw_cli_meta_failed(link, "detach");
-    if (kw_redis_map_int(status, "attached", 0) == 0)
+    if (kw_redis_reply_map_int(status, "attached", 0) == 0)
         return KW_FAIL(KW_EXIT_FAILED, "Cannot detach: no cluster is attached.");
     if (!cli->yes && !cli->dry_run && !confirm(status)) return KW_EXIT_FAILED;
     if (!kw_cli_change("detach the cluster and restore Redis Cluster's built-in failover")) return KW_EXIT_OK;
@@ -70,7 +71,7 @@ static bool is_managed(struct kw_cli_meta_link *link, const struct kw_topology *
     link->limit_ms = META_TIMEOUT_MS;
     const redisReply *nodes = kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL);
     for (unsigned i = 0; i < topo->node_count; i++)
-        managed |= kw_redis_find_map(nodes, "id", topo->nodes[i].id) != NULL;
+        managed |= kw_redis_reply_find_map(nodes, "id", topo->nodes[i].id) != NULL;
     if (managed)
         kw_report_error("The metadata service at %s is still running and manages this cluster. Run `keyway-cli detach` "
                         "without --nodes.",
@@ -81,10 +82,10 @@ static bool is_managed(struct kw_cli_meta_link *link, const struct kw_topology *
 /* Returns true, after an error message, if the node has restarted and is still the primary. It must not be copied. */
 static bool may_have_lost_data(const struct kw_cli_redis_node *node, const char *id) {
     redisReply *info = redisCommand(node->link, "INFO keyway");
-    bool restarted = kw_redis_info_is(kw_redis_string(info), "keyway_lease", "waiting") &&
-                     strstr(kw_redis_string(info), "keyway_followed_primary:") == NULL &&
-                     (strstr(kw_redis_string(info), "keyway_order_primary:") == NULL ||
-                      kw_redis_info_is(kw_redis_string(info), "keyway_order_primary", id));
+    bool restarted = kw_redis_reply_info_is(kw_redis_reply_string(info), "keyway_lease", "waiting") &&
+                     strstr(kw_redis_reply_string(info), "keyway_followed_primary:") == NULL &&
+                     (strstr(kw_redis_reply_string(info), "keyway_order_primary:") == NULL ||
+                      kw_redis_reply_info_is(kw_redis_reply_string(info), "keyway_order_primary", id));
     freeReplyObject(info);
     if (restarted)
         kw_report_error("Primary %s has restarted and may have lost data, which its replicas would lose too. Compare "
@@ -113,13 +114,13 @@ static int release(const struct kw_topology *topo, const struct kw_cli_login *lo
 
 static int run(struct kw_cli_context *cli) {
     if (first_node == NULL) return detach(cli);
-    struct kw_topology *topo = kw_cli_topology_read(&cli->login, first_node, NODE_TIMEOUT_MS);
+    struct kw_topology *topo = kw_cli_redis_node_read_topology(&cli->login, first_node, NODE_TIMEOUT_MS);
     int code = topo != NULL && !is_managed(cli->meta, topo) ? release(topo, &cli->login) : KW_EXIT_FAILED;
     kw_topology_unref(topo);
     return code;
 }
 
-const struct kw_cli_command kw_cli_command_detach = {
+const struct kw_cli_command kw_cli_detach_command = {
     .name = "detach",
     .run = run,
     .options = options,

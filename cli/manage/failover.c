@@ -10,8 +10,9 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "cli/command/command.h"
-#include "cli/connect/attached_cluster.h"
+#include "cli/connect/cluster.h"
 #include "cli/lib/format.h"
+#include "cli/lib/json.h"
 #include "cli/lib/report.h"
 #include "cli/manage/offline_failover.h"
 #include "cluster/redis_reply.h"
@@ -40,7 +41,7 @@ static const struct kw_cli_option options[] = {
 
 /* ---- Results */
 
-/* Suggested fixes, matched by a substring of the leader's error (cluster/failover/step_planner.c). */
+/* Suggested fixes, matched by a substring of the leader's error (cluster/failover/plan.c). */
 static const struct {
     const char *sign, *advice;
 } hints[] = {
@@ -63,9 +64,9 @@ static const struct {
 };
 
 static bool has_reachable_replica(const struct kw_cli_cluster *cluster, const redisReply *primary) {
-    KW_REDIS_FOREACH (node, cluster->nodes) {
+    KW_REDIS_REPLY_FOREACH (node, cluster->nodes) {
         bool is_replica = node != primary && kw_cli_cluster_primary(cluster, node) == primary;
-        if (is_replica && kw_redis_map_int(node, "reachable", -1) != 0) return true;
+        if (is_replica && kw_redis_reply_map_int(node, "reachable", -1) != 0) return true;
     }
     return false;
 }
@@ -89,12 +90,12 @@ static int report_rejection(struct kw_cli_meta_link *link, const char *primary, 
 /* `took_ms` covers the entire request, so it is an upper bound on the write pause. */
 static void report_success(const struct kw_cli_context *cli, const char *old, const char *promoted,
                            unsigned long long took_ms) {
-    const redisReply *before = kw_redis_find_map(cli->cluster.nodes, "address", promoted);
-    bool stale = cli->force && kw_cli_node_is_out_of_sync(before);
+    const redisReply *before = kw_redis_reply_find_map(cli->cluster.nodes, "address", promoted);
+    bool stale = cli->force && kw_cli_cluster_is_out_of_sync(before);
     if (cli->json) {
         kw_cli_json_print(json_pack("{so so sI sb sI}", "primary", kw_json_text(promoted), "old_primary",
                                     kw_json_text(old), "took_ms", took_ms, "stale", stale, "stale_ms",
-                                    stale ? kw_redis_map_int(before, "stale_ms", -1) : -1));
+                                    stale ? kw_redis_reply_map_int(before, "stale_ms", -1) : -1));
         return;
     }
     if (strcmp(old, promoted) == 0) {
@@ -105,29 +106,30 @@ static void report_success(const struct kw_cli_context *cli, const char *old, co
                  took_ms + 1);
     if (stale)
         (void)printf("It was not in sync. It lacks %s from before the old primary last responded.\n",
-                     kw_cli_data_age(before).text);
+                     kw_cli_cluster_data_age(before).text);
 }
 
 /* ---- Request */
 
 static const redisReply *send_failover(struct kw_cli_meta_link *link, const redisReply *primary, const redisReply *to,
                                        bool force) {
-    KW_ASSERT(!kw_cli_is_dry_run());
-    const char *id = kw_redis_map_string(primary, "id"), *option = force ? "FORCE" : NULL;
+    KW_ASSERT(!kw_cli_change_is_dry_run());
+    const char *id = kw_redis_reply_map_string(primary, "id"), *option = force ? "FORCE" : NULL;
     if (to == NULL) return kw_cli_meta_call(link, KW_CLI_META_ONCE, "FAILOVER", id, option, NULL);
-    return kw_cli_meta_call(link, KW_CLI_META_ONCE, "FAILOVER", id, "TO", kw_redis_map_string(to, "id"), option, NULL);
+    return kw_cli_meta_call(link, KW_CLI_META_ONCE, "FAILOVER", id, "TO", kw_redis_reply_map_string(to, "id"), option,
+                            NULL);
 }
 
 static bool announce(const struct kw_cli_context *cli, const redisReply *primary, const redisReply *to) {
-    const char *old = kw_redis_map_string(primary, "address");
+    const char *old = kw_redis_reply_map_string(primary, "address");
     if (to == primary) return kw_cli_change("keep %s as the primary and overwrite the data of its replicas", old);
     return kw_cli_change("promote %s to replace %s%s",
-                         to != NULL ? kw_redis_map_string(to, "address") : "the best replica", old,
+                         to != NULL ? kw_redis_reply_map_string(to, "address") : "the best replica", old,
                          cli->force ? ", losing any writes that the replica lacks" : "");
 }
 
 static int fail_over(const struct kw_cli_context *cli, const redisReply *primary, const redisReply *to) {
-    const char *old = kw_redis_map_string(primary, "address");
+    const char *old = kw_redis_reply_map_string(primary, "address");
     struct kw_cli_cluster now = {0};
     if (cli->dry_run && to != primary && !has_reachable_replica(&cli->cluster, primary))
         return KW_FAIL(KW_EXIT_FAILED, "Cannot replace %s: its shard has no reachable replica.", old);
@@ -139,7 +141,7 @@ static int fail_over(const struct kw_cli_context *cli, const redisReply *primary
     int code = KW_EXIT_FAILED;
     if (kw_cli_cluster_read(&now, cli->meta, "failover")) {
         const char *promoted = kw_cli_cluster_owner(&now, kw_cli_cluster_first_slot(&cli->cluster, primary));
-        const char *id = kw_redis_map_string(kw_redis_find_map(now.nodes, "address", promoted), "id");
+        const char *id = kw_redis_reply_map_string(kw_redis_reply_find_map(now.nodes, "address", promoted), "id");
         if (!cli->force) (void)kw_cli_cluster_wait_in_sync(cli->meta, id);
         report_success(cli, old, promoted, took_ms);
         code = KW_EXIT_OK;
@@ -168,7 +170,7 @@ static int run(struct kw_cli_context *cli) {
                    to == primary
                        ? "Node %s is already the primary."
                        : "Node %s is not a replica of that shard. Run `keyway-cli status` to list the replicas.",
-                   kw_redis_map_string(to, "address"));
+                   kw_redis_reply_map_string(to, "address"));
 }
 
 /* ---- Pausing */
@@ -180,7 +182,7 @@ static int pause_failover(struct kw_cli_context *cli) {
     if (!kw_cli_change("pause automatic failover")) return KW_EXIT_OK;
     const char *ms = pause_s ? KW_CLI_NUMBER(pause_s * 1000ULL) : NULL;
     const redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "FAILOVER", "PAUSE", ms, NULL);
-    if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
+    if (!kw_cli_command_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
     if (gmtime_r(&until, &utc) != NULL) (void)strftime(end, sizeof(end), "%Y-%m-%dT%H:%M:%SZ", &utc);
     if (cli->json)
         kw_cli_json_print(json_pack("{sb ss?}", "paused", true, "until", pause_s ? end : NULL));
@@ -194,7 +196,7 @@ static int resume_failover(struct kw_cli_context *cli) {
     if (!kw_cli_change("resume automatic failover")) return KW_EXIT_OK;
     const redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "FAILOVER", "RESUME", NULL);
     if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
-    bool was_paused = kw_redis_int(reply, 0) != 0;
+    bool was_paused = kw_redis_reply_int(reply, 0) != 0;
     if (cli->json)
         kw_cli_json_print(json_pack("{sb sb}", "paused", false, "was_paused", was_paused));
     else
@@ -211,7 +213,7 @@ static const struct kw_cli_option offline_options[] = {
 };
 
 static const struct kw_cli_command actions[] = {
-    {"offline", kw_cli_fail_over_offline, .options = offline_options, .needs = KW_CLI_LOGIN,
+    {"offline", kw_cli_offline_failover_run, .options = offline_options, .needs = KW_CLI_LOGIN,
      .server = KW_CLI_SERVER_NODE, .min_args = 1, .max_args = 1, .synopsis = "REPLICA",
      .interrupted = "Writes may stay paused for 7 seconds. Run ROLE on the replica to check whether it was promoted."},
     {"pause", pause_failover, ON_PAUSE, .needs = KW_CLI_CLUSTER, .synopsis = "[--for SECONDS]",
@@ -220,7 +222,7 @@ static const struct kw_cli_command actions[] = {
     {0},
 };
 
-const struct kw_cli_command kw_cli_command_failover = {
+const struct kw_cli_command kw_cli_failover_command = {
     .name = "failover",
     .server = KW_CLI_SERVER_NODE,
     .run = run,

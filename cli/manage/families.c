@@ -8,17 +8,19 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/json.h"
 #include "base/str.h"
 #include "cli/command/command.h"
-#include "cli/connect/key_names.h"
 #include "cli/connect/key_scan.h"
 #include "cli/connect/link.h"
+#include "cli/connect/naming.h"
 #include "cli/lib/args.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
-#include "cluster/keyspace/family.h"
-#include "cluster/keyspace/numbered_databases.h"
+#include "cli/lib/table.h"
+#include "cluster/keyspace/families.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/redis_reply.h"
 #include "cluster/slot.h"
 
@@ -66,7 +68,7 @@ struct check {
 static void record_violation(struct violations *found, const redisReply *name) {
     struct kw_str shown = {0};
     if (found->count++ > 0) return;
-    kw_cli_keys_format(&shown, name->str, name->len, SHOWN_BYTES);
+    kw_cli_naming_format(&shown, name->str, name->len, SHOWN_BYTES);
     found->example = shown.data;
 }
 
@@ -99,7 +101,7 @@ static void scan_keys(struct check *check) {
     check->stats = kw_calloc(kw_families_count(check->families), sizeof(*check->stats));
     kw_cli_node_pool_choose(check->pool, true, nodes);
     kw_cli_screen_catch_signals();
-    kw_cli_keys_scan(check->pool, nodes, check->pool->shard_count, &scan);
+    kw_cli_key_scan_run(check->pool, nodes, check->pool->shard_count, &scan);
     kw_free(nodes);
 }
 
@@ -114,7 +116,7 @@ static double share_of_shard(const struct check *check, size_t family, unsigned 
     for (unsigned i = 0; i < check->pool->count; i++) {
         if (check->pool->nodes[i].shard == check->pool->nodes[owner].shard) all += check->node_keys[i];
     }
-    return kw_cli_amount_percent(keys, all);
+    return kw_cli_format_percent(keys, all);
 }
 
 /* Appends a line for each slot that the family has overloaded, and returns those slots as a new array. */
@@ -170,8 +172,8 @@ static int print_check(const struct check *check) {
     }
     for (size_t i = 0; i < faults.len; i++) problems += faults.data[i] == '\n';
     kw_cli_table_print(&table, kw_cli_screen_width(), &out);
-    kw_cli_paragraphs_print(&out, "  ! ", &faults);
-    kw_cli_print_result(&out, json_pack("{si so}", "problems", problems, "families", families));
+    kw_cli_format_paragraphs(&out, "  ! ", &faults);
+    kw_cli_command_print_result(&out, json_pack("{si so}", "problems", problems, "families", families));
     kw_str_deinit(&faults);
     return problems > 0 ? KW_EXIT_DEGRADED : KW_EXIT_OK;
 }
@@ -241,40 +243,40 @@ static void append_violations(const redisReply *stats, struct kw_str *out) {
         {"slow_scripts", "Scripts slower than 'script-budget'"},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(kinds); i++) {
-        long long count = kw_redis_map_int(stats, kinds[i].field, 0);
+        long long count = kw_redis_reply_map_int(stats, kinds[i].field, 0);
         const char *example = KW_CLI_TEXT("%s_example", kinds[i].field);
         if (count > 0)
             kw_str_printf(out, "%s in family '%s': %lld (most recent: %s)\n", kinds[i].what,
-                          kw_redis_map_string(stats, "name"), count, kw_redis_map_string(stats, example));
+                          kw_redis_reply_map_string(stats, "name"), count, kw_redis_reply_map_string(stats, example));
     }
 }
 
 static const char *rules_of(const redisReply *family) {
-    const char *rules = kw_redis_map_string(family, "options");
-    if (!kw_redis_map_get(family, "reason")) return rules;
+    const char *rules = kw_redis_reply_map_string(family, "options");
+    if (!kw_redis_reply_map_get(family, "reason")) return rules;
     return strstr(rules, " share ") ? "learned, for some of the queue's keys" : "learned, for the queue's keys only";
 }
 
 static void print(const redisReply *families, const redisReply *stats) {
     struct kw_cli_table table = {.titles = {"NAME", "PATTERN", ">CALLS", "RULES"}};
     struct kw_str out = {0};
-    for (size_t i = 0; i < kw_redis_len(families); i++) {
-        const redisReply *family = kw_redis_at(families, i);
-        KW_CLI_ROW(&table, kw_redis_map_string(family, "name"), kw_redis_map_string(family, "pattern"),
-                   KW_CLI_NUMBER(kw_redis_map_int(kw_redis_at(stats, i), "calls", 0)), rules_of(family));
+    for (size_t i = 0; i < kw_redis_reply_len(families); i++) {
+        const redisReply *family = kw_redis_reply_at(families, i);
+        KW_CLI_ROW(&table, kw_redis_reply_map_string(family, "name"), kw_redis_reply_map_string(family, "pattern"),
+                   KW_CLI_NUMBER(kw_redis_reply_map_int(kw_redis_reply_at(stats, i), "calls", 0)), rules_of(family));
     }
     if (table.cells > 0)
         kw_cli_table_print(&table, 0, &out);
     else
         kw_str_append_text(&out, "No key families are defined.\n");
-    for (size_t i = 0; i < kw_redis_len(stats); i++) append_violations(kw_redis_at(stats, i), &out);
-    kw_cli_output(&out);
+    for (size_t i = 0; i < kw_redis_reply_len(stats); i++) append_violations(kw_redis_reply_at(stats, i), &out);
+    kw_report_output(&out);
 }
 
 /* ---- Actions */
 
 static int fail(const struct kw_cli_context *cli, const redisReply *reply) {
-    const char *why = kw_redis_error(reply, "no response");
+    const char *why = kw_redis_reply_error(reply, "no response");
     if (strncmp(why, "ERR ", 4) == 0) why += 4;
     return KW_FAIL(KW_EXIT_FAILED, "Request to proxy %s:%u failed: %s", cli->host, cli->port, why);
 }
@@ -292,13 +294,13 @@ static int list(struct kw_cli_context *cli) {
 
 static int change(const struct kw_cli_context *cli, const char *subcommand, const char *outcome) {
     KW_ASSERT(cli->arg_count <= ARGS_MAX);
-    KW_ASSERT(!kw_cli_is_dry_run());
+    KW_ASSERT(!kw_cli_change_is_dry_run());
     const char *argv[ARGS_MAX + 4] = {"KEYWAY", "FAMILY", subcommand};
     int count = 3;
     for (unsigned i = 0; i < cli->arg_count; i++) argv[count++] = cli->args[i];
     if (cli->force) argv[count++] = "FORCE";
     redisReply *reply = redisCommandArgv(cli->proxy, count, argv, NULL);
-    bool ok = kw_redis_is(reply, REDIS_REPLY_STATUS);
+    bool ok = kw_redis_reply_is(reply, REDIS_REPLY_STATUS);
     int code = ok ? KW_EXIT_OK : fail(cli, reply);
     if (ok && cli->arg_count) (void)printf("Family '%s' ", cli->args[0]);
     if (ok) (void)printf("%s.\n", outcome);
@@ -329,7 +331,7 @@ static int learn(struct kw_cli_context *cli) {
     if (!kw_cli_change("learn the family of queue '%s' and move its keys", cli->args[1])) return KW_EXIT_OK;
     redisReply *reply =
         kw_cli_link_command(cli->proxy, "KEYWAY FAMILY LEARN %s %s PAUSE %u", cli->args[0], cli->args[1], max_pause_ms);
-    int code = kw_redis_is(reply, REDIS_REPLY_STATUS) ? KW_EXIT_OK : fail(cli, reply);
+    int code = kw_redis_reply_is(reply, REDIS_REPLY_STATUS) ? KW_EXIT_OK : fail(cli, reply);
     if (code == KW_EXIT_OK) (void)printf("Family '%s' is now active on all proxies.\n", cli->args[1]);
     freeReplyObject(reply);
     return code;
@@ -366,7 +368,7 @@ static const struct kw_cli_command actions[] = {
     {0},
 };
 
-const struct kw_cli_command kw_cli_command_families = {
+const struct kw_cli_command kw_cli_families_command = {
     .name = "families",
     .run = list,
     .options = options,

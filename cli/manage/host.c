@@ -67,15 +67,15 @@ static bool is_local(const char *host) {
 /* Adds the host if it is the one that the user means. Every host's sidecar proxy registers a loopback address. */
 static void consider(const struct kw_cli_context *cli, struct kw_arg host, json_t *names) {
     const char *name = KW_CLI_TEXT("%.*s", (int)host.len, host.data);
-    bool is_loopback = kw_host_is_loopback(name) || strcmp(name, "localhost") == 0;
+    bool is_loopback = kw_address_is_loopback_host(name) || strcmp(name, "localhost") == 0;
     bool matches = cli->arg_count > 0 ? strcmp(name, cli->args[0]) == 0 : !is_loopback && is_local(name);
     if (matches) (void)json_object_set_new(names, name, json_true());
 }
 
 static bool consider_processes(const struct kw_cli_context *cli, const char *list, const char *action, json_t *names) {
     const redisReply *processes = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, list, action, NULL);
-    KW_REDIS_FOREACH (process, processes)
-        consider(cli, kw_host_of(kw_arg_of(kw_redis_map_string(process, "address"))), names);
+    KW_REDIS_REPLY_FOREACH (process, processes)
+        consider(cli, kw_host_of(kw_arg_of(kw_redis_reply_map_string(process, "address"))), names);
     return processes != NULL;
 }
 
@@ -86,7 +86,7 @@ static bool consider_processes(const struct kw_cli_context *cli, const char *lis
 static bool find_names(const struct kw_cli_context *cli, json_t *names) {
     const redisReply *drained = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "HOST", "DRAINED", NULL);
     if (drained == NULL) return false;
-    KW_REDIS_FOREACH (entry, drained) consider(cli, kw_arg_of(kw_redis_map_string(entry, "host")), names);
+    KW_REDIS_REPLY_FOREACH (entry, drained) consider(cli, kw_arg_of(kw_redis_reply_map_string(entry, "host")), names);
     if (request.boots) return true;
     if (!consider_processes(cli, "NODES", NULL, names) || !consider_processes(cli, "META", "LIST", names)) return false;
     /* A host with only a proxy may never boot again, and its record would stay forever. */
@@ -126,9 +126,9 @@ static int for_each_name(struct kw_cli_context *cli, int (*action)(struct kw_cli
 static bool drain_proxies(struct kw_cli_context *cli, const char *host, bool cancel) {
     const redisReply *proxies = kw_cli_meta_query(cli->meta, "PROXIES", cli->command);
     bool ok = proxies != NULL;
-    KW_REDIS_FOREACH (proxy, proxies) {
+    KW_REDIS_REPLY_FOREACH (proxy, proxies) {
         char error[ERROR_SIZE];
-        const char *address = kw_redis_map_string(proxy, "address");
+        const char *address = kw_redis_reply_map_string(proxy, "address");
         if (!kw_host_runs(host, kw_arg_of(address))) continue;
         redisContext *link =
             kw_cli_link_open_at(&kw_cli_credentials()->proxy, address, cli->timeout_s * 1000, error, sizeof(error));
@@ -150,7 +150,7 @@ static bool drain_proxies(struct kw_cli_context *cli, const char *host, bool can
 static redisReply *read_plan(struct kw_cli_context *cli, const char *host) {
     const char *option = request.shuts_down ? "SHUTDOWN" : NULL;
     const redisReply *plan = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "HOST", "PLAN", host, option, NULL);
-    return kw_cli_meta_succeeded(cli, plan) ? kw_cli_meta_keep(cli->meta, plan) : NULL;
+    return kw_cli_command_meta_succeeded(cli, plan) ? kw_cli_meta_keep(cli->meta, plan) : NULL;
 }
 
 /* Returns KW_EXIT_DEGRADED after printing the risks under `heading`, if there are any. */
@@ -158,11 +158,11 @@ static int check_risks(struct kw_cli_context *cli, const char *host, const char 
     for (uint64_t deadline_ms = kw_clock_ms() + NEW_LEADER_MS;; kw_process_pause_ms(POLL_MS)) {
         redisReply *plan = read_plan(cli, host);
         if (plan == NULL) return KW_EXIT_FAILED;
-        const redisReply *risks = kw_redis_map_get(plan, "risks");
-        bool is_safe = kw_redis_len(risks) == 0, expired = kw_clock_ms() >= deadline_ms;
+        const redisReply *risks = kw_redis_reply_map_get(plan, "risks");
+        bool is_safe = kw_redis_reply_len(risks) == 0, expired = kw_clock_ms() >= deadline_ms;
         if (!is_safe && expired) {
             kw_report_error("%s", heading);
-            KW_REDIS_FOREACH (risk, risks) (void)fprintf(stderr, "  %s\n", kw_redis_string(risk));
+            KW_REDIS_REPLY_FOREACH (risk, risks) (void)fprintf(stderr, "  %s\n", kw_redis_reply_string(risk));
         }
         freeReplyObject(plan);
         if (is_safe) return KW_EXIT_OK;
@@ -172,7 +172,8 @@ static int check_risks(struct kw_cli_context *cli, const char *host, const char 
 
 /* A failure is only reported, because the next plan shows whether the failover is still needed. */
 static void fail_over(struct kw_cli_context *cli, const redisReply *failover) {
-    const char *from = kw_redis_string(kw_redis_at(failover, 0)), *to = kw_redis_string(kw_redis_at(failover, 1));
+    const char *from = kw_redis_reply_string(kw_redis_reply_at(failover, 0)),
+               *to = kw_redis_reply_string(kw_redis_reply_at(failover, 1));
     if (!kw_cli_change("promote %s to replace %s", to, from)) return;
     cli->meta->block_ms = FAILOVER_MS;
     bool promoted = kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "FAILOVER", from, "TO", to, NULL) != NULL;
@@ -185,7 +186,8 @@ static void fail_over(struct kw_cli_context *cli, const redisReply *failover) {
     kw_report_progress("Promoted %s to primary, replacing %s.", to, from);
     /* A former primary that stops before it has rejoined its shard holds up slot migrations until it returns. */
     const redisReply *nodes = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "NODES", NULL);
-    const char *id = KW_CLI_TEXT("%s", kw_redis_map_string(kw_redis_find_map(nodes, "address", from), "id"));
+    const char *id =
+        KW_CLI_TEXT("%s", kw_redis_reply_map_string(kw_redis_reply_find_map(nodes, "address", from), "id"));
     if (nodes != NULL) (void)kw_cli_cluster_wait_in_sync(cli->meta, id);
 }
 
@@ -199,16 +201,16 @@ static bool follow_plan(struct kw_cli_context *cli, const char *host) {
     for (uint64_t deadline_ms = kw_clock_ms() + request.timeout_s * 1000ULL;; kw_process_pause_ms(POLL_MS)) {
         redisReply *plan = read_plan(cli, host);
         if (plan == NULL) return false;
-        const redisReply *failovers = kw_redis_map_get(plan, "failovers");
-        const char *wait = kw_redis_string(kw_redis_at(kw_redis_map_get(plan, "waits"), 0));
-        bool done = cli->dry_run || (kw_redis_len(failovers) == 0 && wait[0] == '\0');
+        const redisReply *failovers = kw_redis_reply_map_get(plan, "failovers");
+        const char *wait = kw_redis_reply_string(kw_redis_reply_at(kw_redis_reply_map_get(plan, "waits"), 0));
+        bool done = cli->dry_run || (kw_redis_reply_len(failovers) == 0 && wait[0] == '\0');
         bool expired = kw_clock_ms() >= deadline_ms;
         if (!done && wait[0] != '\0' && strcmp(wait, reported) != 0)
-            kw_report_progress("Waiting for %s.", kw_cli_text(reported, "%s", wait));
+            kw_report_progress("Waiting for %s.", kw_cli_format_text(reported, "%s", wait));
         if (cli->dry_run) {
-            KW_REDIS_FOREACH (failover, failovers) fail_over(cli, failover);
-        } else if (!expired && kw_redis_len(failovers) > 0) {
-            fail_over(cli, kw_redis_at(failovers, attempts++ % kw_redis_len(failovers)));
+            KW_REDIS_REPLY_FOREACH (failover, failovers) fail_over(cli, failover);
+        } else if (!expired && kw_redis_reply_len(failovers) > 0) {
+            fail_over(cli, kw_redis_reply_at(failovers, attempts++ % kw_redis_reply_len(failovers)));
         }
         freeReplyObject(plan);
         if (done) return true;
@@ -223,8 +225,8 @@ static bool record_drain(struct kw_cli_context *cli, const char *host) {
     const char *option = cli->force ? "FORCE" : NULL;
     if (request.shuts_down) option = "SHUTDOWN";
     if (!kw_cli_change("drain host %s", host)) return true;
-    if (!kw_cli_meta_succeeded(cli,
-                               kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "HOST", "DRAIN", host, option, NULL)))
+    if (!kw_cli_command_meta_succeeded(
+            cli, kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "HOST", "DRAIN", host, option, NULL)))
         return false;
     /* If all hosts power off together, the first must not hand its primaries to one that stops during the failover. */
     if (request.shuts_down) kw_process_pause_ms(OTHER_HOSTS_MS);
@@ -268,8 +270,8 @@ static int keep_drained(struct kw_cli_context *cli, const char *host) {
     kw_report_progress("An operator has drained host %s, so it stays drained until `keyway-cli host resume`.", host);
     kw_process_pause_ms(REGISTRATION_MS);
     const redisReply *drained = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "HOST", "DRAINED", NULL);
-    if (!kw_cli_meta_succeeded(cli, drained)) return KW_EXIT_FAILED;
-    bool was_resumed = kw_redis_find_map(drained, "host", host) == NULL;
+    if (!kw_cli_command_meta_succeeded(cli, drained)) return KW_EXIT_FAILED;
+    bool was_resumed = kw_redis_reply_find_map(drained, "host", host) == NULL;
     return was_resumed || drain_proxies(cli, host, false) ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
 
@@ -278,11 +280,11 @@ static int resume_host(struct kw_cli_context *cli, const char *host) {
     if (!kw_cli_change("resume host %s", host)) return KW_EXIT_OK;
     const char *option = request.boots ? "BOOT" : NULL;
     const redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "HOST", "RESUME", host, option, NULL);
-    if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
+    if (!kw_cli_command_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
     if (request.boots) {
         const redisReply *drained = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "HOST", "DRAINED", NULL);
-        if (!kw_cli_meta_succeeded(cli, drained)) return KW_EXIT_FAILED;
-        if (kw_redis_find_map(drained, "host", host) != NULL) return keep_drained(cli, host);
+        if (!kw_cli_command_meta_succeeded(cli, drained)) return KW_EXIT_FAILED;
+        if (kw_redis_reply_find_map(drained, "host", host) != NULL) return keep_drained(cli, host);
     } else if (!drain_proxies(cli, host, true)) {
         return KW_EXIT_FAILED;
     }
@@ -320,7 +322,7 @@ static const struct kw_cli_command actions[] = {
     {0},
 };
 
-const struct kw_cli_command kw_cli_command_host = {
+const struct kw_cli_command kw_cli_host_command = {
     .name = "host",
     .options = options,
     .needs = KW_CLI_META,

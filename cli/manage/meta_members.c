@@ -38,7 +38,7 @@ static int backup(struct kw_cli_context *cli) {
     if (!cli->force && access(path, F_OK) == 0) return report_file_exists(path);
     const redisReply *status = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "STATUS", NULL);
     if (status == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
-    long long index = kw_redis_map_int(status, "applied_index", 0);
+    long long index = kw_redis_reply_map_int(status, "applied_index", 0);
     const redisReply *image = kw_cli_meta_call(cli->meta, KW_CLI_META_ANY, "BACKUP", NULL);
     if (image == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
     if (image->type != REDIS_REPLY_STRING || image->len == 0)
@@ -87,8 +87,8 @@ static void tables_print(struct kw_cli_meta_link *link) {
     const char *separator = "  ";
     for (size_t i = 0; i < KW_ARRAY_LEN(tables); i++) {
         const redisReply *count = kw_cli_meta_call(link, KW_CLI_META_ANY, "COUNT", tables[i], NULL);
-        if (kw_redis_int(count, 0) > 0) {
-            (void)printf("%s%lld %s", separator, kw_redis_int(count, 0), tables[i]);
+        if (kw_redis_reply_int(count, 0) > 0) {
+            (void)printf("%s%lld %s", separator, kw_redis_reply_int(count, 0), tables[i]);
             separator = ", ";
         }
     }
@@ -102,12 +102,13 @@ static int result_print(struct kw_cli_context *cli, size_t len) {
         kw_report_error("The restore succeeded, but the summary is unavailable: %s", cli->meta->error);
         return KW_EXIT_OK;
     }
-    (void)printf("  cluster %s, recovery epoch %lld, index %lld\n", kw_redis_map_string(status, "cluster"),
-                 kw_redis_map_int(status, "recovery_epoch", 0), kw_redis_map_int(status, "applied_index", 0));
-    long long shards = kw_redis_map_int(status, "shards", 0), nodes = kw_redis_map_int(status, "nodes", 0);
+    (void)printf("  cluster %s, recovery epoch %lld, index %lld\n", kw_redis_reply_map_string(status, "cluster"),
+                 kw_redis_reply_map_int(status, "recovery_epoch", 0),
+                 kw_redis_reply_map_int(status, "applied_index", 0));
+    long long shards = kw_redis_reply_map_int(status, "shards", 0), nodes = kw_redis_reply_map_int(status, "nodes", 0);
     (void)printf("  %lld shard%s, %lld node%s, %lld slots, slot map version %lld\n", shards, KW_CLI_PLURAL(shards),
-                 nodes, KW_CLI_PLURAL(nodes), kw_redis_map_int(status, "slots", 0),
-                 kw_redis_map_int(status, "map_version", 0));
+                 nodes, KW_CLI_PLURAL(nodes), kw_redis_reply_map_int(status, "slots", 0),
+                 kw_redis_reply_map_int(status, "map_version", 0));
     tables_print(cli->meta);
     return KW_EXIT_OK;
 }
@@ -117,7 +118,7 @@ static void record_backup_time(struct kw_cli_meta_link *link, const char *path) 
     struct stat info;
     char text[24];
     const redisReply *last = kw_cli_meta_call(link, KW_CLI_META_LEADER, "GET", "families", KW_BACKUP_TIME_KEY, NULL);
-    if (kw_redis_string(last)[0] != '\0' || stat(path, &info) != 0) return;
+    if (kw_redis_reply_string(last)[0] != '\0' || stat(path, &info) != 0) return;
     (void)snprintf(text, sizeof(text), "%lld", (long long)info.st_mtime);
     if (last == NULL ||
         kw_cli_meta_call(link, KW_CLI_META_WRITE, "PUT", "families", KW_BACKUP_TIME_KEY, text, NULL) == NULL)
@@ -137,7 +138,7 @@ static int restore(struct kw_cli_context *cli) {
     const size_t lens[] = {7, len};
     const redisReply *reply = kw_cli_meta_call_argv(cli->meta, KW_CLI_META_ONCE, argv, lens, KW_ARRAY_LEN(argv));
     kw_free(bytes);
-    if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
+    if (!kw_cli_command_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
     int code = result_print(cli, len);
     record_backup_time(cli->meta, cli->args[0]);
     return code;
@@ -180,9 +181,9 @@ static int list(struct kw_cli_context *cli) {
     kw_cli_status_read_members(&status, cli->meta);
     if (!status.reached) return kw_cli_meta_failed(cli->meta, "meta list");
     kw_cli_status_members_print(&status, true, &out);
-    if (kw_redis_map_int(status.status, "leader", 0) == 0)
+    if (kw_redis_reply_map_int(status.status, "leader", 0) == 0)
         kw_str_append_text(&out, "\nThe metadata service has no leader.\n");
-    kw_cli_print_result(&out, kw_cli_status_members_json(&status));
+    kw_cli_command_print_result(&out, kw_cli_status_members_json(&status));
     kw_cli_status_deinit(&status);
     return KW_EXIT_OK;
 }
@@ -191,7 +192,7 @@ static int list(struct kw_cli_context *cli) {
 static int change_members(struct kw_cli_context *cli, const char *action, const char *id, const char *address,
                           const char *done) {
     const redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "META", action, id, address, NULL);
-    if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
+    if (!kw_cli_command_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
     kw_report_progress("%s\n", done);
     (void)list(cli);
     return KW_EXIT_OK;
@@ -203,8 +204,8 @@ static bool is_plausible(struct kw_cli_context *cli, const char *id) {
     const redisReply *status = kw_cli_meta_query(cli->meta, "STATUS", cli->command);
     if (status == NULL) return false;
     bool found = id == NULL;
-    KW_REDIS_FOREACH (member, kw_redis_map_get(status, "members"))
-        found = found || kw_redis_map_int(member, "id", 0) == strtoll(id, NULL, 10);
+    KW_REDIS_REPLY_FOREACH (member, kw_redis_reply_map_get(status, "members"))
+        found = found || kw_redis_reply_map_int(member, "id", 0) == strtoll(id, NULL, 10);
     if (!found) kw_report_error("No metadata node has ID %s. Run `keyway-cli meta list` to list them.", id);
     return found;
 }
@@ -258,7 +259,7 @@ static const struct kw_cli_command actions[] = {
     {0},
 };
 
-const struct kw_cli_command kw_cli_command_meta = {
+const struct kw_cli_command kw_cli_meta_members_command = {
     .name = "meta",
     .options = options,
     .needs = KW_CLI_META,

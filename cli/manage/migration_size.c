@@ -10,12 +10,12 @@
 
 #include "base/alloc.h"
 #include "cli/command/command.h"
-#include "cli/connect/key_names.h"
 #include "cli/connect/link.h"
+#include "cli/connect/naming.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
-#include "cluster/keyspace/numbered_databases.h"
-#include "cluster/migration/operation_record.h"
+#include "cluster/keyspace/namespace.h"
+#include "cluster/migration/op.h"
 #include "cluster/redis_reply.h"
 
 enum {
@@ -28,7 +28,7 @@ enum {
     TIMEOUT_MS = 1000,
     KEYS_PER_MS = 15,       /* the speed of MIGRATE in one slot; see `./dev bench reshard --only scripts` */
     RENAMES_PER_MS = 50,    /* the same for keys that were copied before their slot opened */
-    CROWDED_KEYS = 5000,    /* from which a slot gets such copies; see kw_migration_crowded_keys() */
+    CROWDED_KEYS = 5000,    /* from which a slot gets such copies; see kw_migration_window_crowded_keys() */
     ENTRIES_PER_MS = 30,    /* the speed of a copy of a stream, which adds each entry with a command */
     NOTICED_MS = 1000,      /* for an open slot */
     QUEUE_MS = 200,         /* above this, a change of its family pauses a queue for less time */
@@ -42,7 +42,7 @@ struct sample {
     uint64_t *bytes;          /* owned; of each key */
 };
 
-static void add_large_key(struct kw_cli_size *size, const redisReply *key, unsigned slot, uint64_t bytes) {
+static void add_large_key(struct kw_cli_migration_size *size, const redisReply *key, unsigned slot, uint64_t bytes) {
     struct kw_cli_large_key *list = size->large_keys;
     struct kw_str name = {0};
     size_t at = 0;
@@ -50,46 +50,46 @@ static void add_large_key(struct kw_cli_size *size, const redisReply *key, unsig
     if (at == KW_CLI_LARGE_KEYS_MAX || kw_namespace_is_internal(key->str, key->len)) return;
     memmove(list + at + 1, list + at, (KW_CLI_LARGE_KEYS_MAX - at - 1) * sizeof(*list));
     list[at] = (struct kw_cli_large_key){.slot = slot, .bytes = bytes};
-    kw_cli_keys_format(&name, key->str, key->len, NAME_BYTES);
+    kw_cli_naming_format(&name, key->str, key->len, NAME_BYTES);
     (void)snprintf(list[at].name, sizeof(list[at].name), "%s", name.len > 0 ? name.data : "");
     kw_str_deinit(&name);
 }
 
 /*
- * Follows kw_value_type_of() in module/parts/read.c. A key that was just deleted delays no client. For a type that the
- * target rebuilds with commands, sets `commands_ms` to the time that this takes, and otherwise to 0.
+ * Follows kw_part_value_type_of() in module/parts/value.c. A key that was just deleted delays no client. For a type
+ * that the target rebuilds with commands, sets `commands_ms` to the time that this takes, and otherwise to 0.
  */
 static bool is_divisible(redisContext *link, const redisReply *key, uint64_t bytes, uint64_t *commands_ms) {
     static const char *const types[] = {"none", "string", "list", "set", "zset", "hash"};
     redisReply *type = kw_cli_link_command(link, "TYPE %b", key->str, (size_t)key->len);
     bool divisible = false;
-    for (size_t i = 0; i < KW_ARRAY_LEN(types); i++) divisible |= kw_redis_text_is(type, types[i]);
-    *commands_ms = kw_redis_text_is(type, "set") ? bytes / KW_MIGRATION_BYTES_PER_MS : 0;
-    if (kw_redis_text_is(type, "stream")) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(types); i++) divisible |= kw_redis_reply_text_is(type, types[i]);
+    *commands_ms = kw_redis_reply_text_is(type, "set") ? bytes / KW_MIGRATION_BYTES_PER_MS : 0;
+    if (kw_redis_reply_text_is(type, "stream")) {
         redisReply *info = kw_cli_link_command(link, "XINFO STREAM %b", key->str, (size_t)key->len);
-        divisible = kw_redis_map_int(info, "iids-tracked", 0) == 0;
+        divisible = kw_redis_reply_map_int(info, "iids-tracked", 0) == 0;
         *commands_ms =
-            bytes / KW_MIGRATION_BYTES_PER_MS + (uint64_t)kw_redis_map_int(info, "length", 0) / ENTRIES_PER_MS;
+            bytes / KW_MIGRATION_BYTES_PER_MS + (uint64_t)kw_redis_reply_map_int(info, "length", 0) / ENTRIES_PER_MS;
         freeReplyObject(info);
     }
     freeReplyObject(type);
     return divisible;
 }
 
-static bool may_delay(const struct kw_cli_size_source *source) {
+static bool may_delay(const struct kw_cli_migration_size_source *source) {
     return source->large_key_bytes > 0 && strcmp(source->method, "atomic") != 0;
 }
 
 /* A key that is copied in parts is no reason to keep its slot in place, because scaling out has to distribute them. */
-static void predict_delays(struct kw_cli_size *size, const struct kw_cli_size_source *source, redisContext *link,
-                           const struct sample *sample) {
+static void predict_delays(struct kw_cli_migration_size *size, const struct kw_cli_migration_size_source *source,
+                           redisContext *link, const struct sample *sample) {
     struct kw_cli_slot_size *slot = &size->slots[sample->slot];
     uint64_t divisible_bytes = 0, open_copy_ms = 0, learned = 0;
-    for (size_t i = 0; i < kw_redis_len(sample->keys); i++) {
+    for (size_t i = 0; i < kw_redis_reply_len(sample->keys); i++) {
         uint64_t bytes = sample->bytes[i];
-        const redisReply *key = kw_redis_at(sample->keys, i);
+        const redisReply *key = kw_redis_reply_at(sample->keys, i);
         uint64_t commands_ms;
-        learned += kw_patterns_has_learned_prefix((struct kw_arg){key->str, key->len});
+        learned += kw_family_patterns_has_learned_prefix((struct kw_arg){key->str, key->len});
         if (bytes <= source->large_key_bytes) continue;
         if (strcmp(source->method, "whole") != 0 && is_divisible(link, key, bytes, &commands_ms)) {
             divisible_bytes += bytes;
@@ -99,7 +99,7 @@ static void predict_delays(struct kw_cli_size *size, const struct kw_cli_size_so
         }
     }
     slot->has_parts = divisible_bytes > 0;
-    slot->is_uncertain = link->err != 0 || slot->keys > kw_redis_len(sample->keys);
+    slot->is_uncertain = link->err != 0 || slot->keys > kw_redis_reply_len(sample->keys);
     slot->open_ms = slot->keys / KEYS_PER_MS + (slot->bytes - divisible_bytes) / KW_MIGRATION_BYTES_PER_MS;
     if (strcmp(source->method, "parts") == 0 && slot->keys >= CROWDED_KEYS)
         slot->open_ms = slot->keys / RENAMES_PER_MS + slot->whole_bytes / KW_MIGRATION_BYTES_PER_MS;
@@ -107,34 +107,34 @@ static void predict_delays(struct kw_cli_size *size, const struct kw_cli_size_so
     if (slot->whole_bytes || slot->open_ms >= NOTICED_MS) kw_slot_set_add(&size->disruptive, sample->slot);
     slot->open_ms += open_copy_ms;
     slot->has_slow_copy = open_copy_ms > 0;
-    slot->has_queue = slot->open_ms >= QUEUE_MS && learned > kw_redis_len(sample->keys) / 2;
+    slot->has_queue = slot->open_ms >= QUEUE_MS && learned > kw_redis_reply_len(sample->keys) / 2;
 }
 
 /* Reads the sizes of a slot's sample. Its large keys say nothing about the keys that were not sampled. */
-static void read_sizes(struct kw_cli_size *size, redisContext *link, struct sample *sample) {
+static void read_sizes(struct kw_cli_migration_size *size, redisContext *link, struct sample *sample) {
     KW_ASSERT(sample->slot < KW_SLOT_COUNT);
     struct kw_cli_slot_size *slot = &size->slots[sample->slot];
     uint64_t small_bytes = 0, small = 0;
-    size_t count = kw_redis_len(sample->keys);
+    size_t count = kw_redis_reply_len(sample->keys);
     sample->bytes = kw_calloc(count + 1, sizeof(*sample->bytes));
     for (size_t i = 0; i < count; i++) {
         redisReply *reply = kw_cli_link_reply(link);
-        uint64_t bytes = sample->bytes[i] = (uint64_t)kw_redis_int(reply, 0);
+        uint64_t bytes = sample->bytes[i] = (uint64_t)kw_redis_reply_int(reply, 0);
         freeReplyObject(reply);
         slot->bytes += bytes;
         if (bytes >= LARGE_BYTES) {
-            add_large_key(size, kw_redis_at(sample->keys, i), sample->slot, bytes);
+            add_large_key(size, kw_redis_reply_at(sample->keys, i), sample->slot, bytes);
         } else {
             small_bytes += bytes;
             small++;
         }
     }
-    slot->keys = (uint64_t)kw_redis_int(sample->count, 0);
+    slot->keys = (uint64_t)kw_redis_reply_int(sample->count, 0);
     if (small > 0 && slot->keys > count) slot->bytes += small_bytes / small * (slot->keys - count);
 }
 
-static void measure_batch(struct kw_cli_size *size, const struct kw_cli_size_source *source, redisContext *link,
-                          struct sample *batch, unsigned count, unsigned keys_per_slot) {
+static void measure_batch(struct kw_cli_migration_size *size, const struct kw_cli_migration_size_source *source,
+                          redisContext *link, struct sample *batch, unsigned count, unsigned keys_per_slot) {
     KW_ASSERT(count <= BATCH_SLOTS_MAX);
     for (unsigned i = 0; i < count; i++) {
         (void)redisAppendCommand(link, "CLUSTER COUNTKEYSINSLOT %u", batch[i].slot);
@@ -145,7 +145,7 @@ static void measure_batch(struct kw_cli_size *size, const struct kw_cli_size_sou
         batch[i].keys = kw_cli_link_reply(link);
     }
     for (unsigned i = 0; i < count; i++) {
-        KW_REDIS_FOREACH (key, batch[i].keys)
+        KW_REDIS_REPLY_FOREACH (key, batch[i].keys)
             (void)redisAppendCommand(link, "MEMORY USAGE %b SAMPLES 32", key->str, (size_t)key->len);
     }
     for (unsigned i = 0; i < count; i++) read_sizes(size, link, &batch[i]);
@@ -157,7 +157,8 @@ static void measure_batch(struct kw_cli_size *size, const struct kw_cli_size_sou
     }
 }
 
-void kw_cli_size_measure(struct kw_cli_size *size, const struct kw_cli_size_source *source, struct kw_slot_set slots) {
+void kw_cli_migration_size_measure(struct kw_cli_migration_size *size,
+                                   const struct kw_cli_migration_size_source *source, struct kw_slot_set slots) {
     char error[128];
     struct sample batch[BATCH_SLOTS_MAX];
     struct kw_cli_login login = kw_cli_credentials()->cluster;
@@ -183,7 +184,7 @@ void kw_cli_size_measure(struct kw_cli_size *size, const struct kw_cli_size_sour
     redisFree(link);
 }
 
-void kw_cli_size_keep(struct kw_cli_size *size, const struct kw_slot_set *slots) {
+void kw_cli_migration_size_keep(struct kw_cli_migration_size *size, const struct kw_slot_set *slots) {
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (kw_slot_set_has(slots, slot)) continue;
         size->slots[slot] = (struct kw_cli_slot_size){0};
@@ -196,14 +197,14 @@ void kw_cli_size_keep(struct kw_cli_size *size, const struct kw_slot_set *slots)
     }
 }
 
-uint64_t kw_cli_size_bytes(const struct kw_cli_size *size, const struct kw_slot_set *slots) {
+uint64_t kw_cli_migration_size_bytes(const struct kw_cli_migration_size *size, const struct kw_slot_set *slots) {
     uint64_t bytes = 0;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++)
         bytes += slots == NULL || kw_slot_set_has(slots, slot) ? size->slots[slot].bytes : 0;
     return bytes;
 }
 
-bool kw_cli_size_has_delays(const struct kw_cli_size *size, const struct kw_slot_set *slots) {
+bool kw_cli_migration_size_has_delays(const struct kw_cli_migration_size *size, const struct kw_slot_set *slots) {
     for (unsigned slot = 0; (slot = kw_slot_set_next(slots, slot)) < KW_SLOT_COUNT; slot++) {
         const struct kw_cli_slot_size *measured = &size->slots[slot];
         uint64_t wait_ms = measured->has_queue ? 0 : measured->open_ms;
@@ -213,7 +214,7 @@ bool kw_cli_size_has_delays(const struct kw_cli_size *size, const struct kw_slot
 }
 
 /* Prints the longest delays, and counts the rest. */
-static void report_delays(const struct kw_cli_size *size) {
+static void report_delays(const struct kw_cli_migration_size *size) {
     struct kw_slot_set left = {0};
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (size->slots[slot].whole_bytes || size->slots[slot].open_ms >= NOTICED_MS) kw_slot_set_add(&left, slot);
@@ -247,8 +248,8 @@ static void report_delays(const struct kw_cli_size *size) {
     if (others) kw_report_progress("%u more slot%s will cause shorter delays.", others, KW_CLI_PLURAL(others));
 }
 
-void kw_cli_size_report(const struct kw_cli_size *size) {
-    uint64_t bytes = kw_cli_size_bytes(size, NULL);
+void kw_cli_migration_size_report(const struct kw_cli_migration_size *size) {
+    uint64_t bytes = kw_cli_migration_size_bytes(size, NULL);
     unsigned uncertain = 0, in_parts = 0;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         uncertain += size->slots[slot].is_uncertain;

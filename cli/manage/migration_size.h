@@ -1,7 +1,7 @@
 /* Estimates how much data a slot migration moves, and what clients will notice. Main thread. */
 #pragma once
 
-#include "cluster/migration/slot_set.h"
+#include "cluster/slot_set.h"
 
 enum { KW_CLI_LARGE_KEYS_MAX = 16 };
 
@@ -12,7 +12,7 @@ struct kw_cli_large_key {
 };
 
 /* Start with zeros. Sizes are those of MEMORY USAGE. */
-struct kw_cli_size {
+struct kw_cli_migration_size {
     struct kw_cli_slot_size {
         uint64_t bytes;
         uint64_t whole_bytes; /* of the largest key that blocks both primaries, or 0 */
@@ -29,7 +29,7 @@ struct kw_cli_size {
 };
 
 /* The strings are borrowed. */
-struct kw_cli_size_source {
+struct kw_cli_migration_size_source {
     const char *address;
     const char *method; /* this and the next are from the leader's plan; 0 bytes if only the size matters */
     uint64_t large_key_bytes;
@@ -38,12 +38,13 @@ struct kw_cli_size_source {
 
 /* Measures the slots that are not measured yet. Those of a node that is unreachable or denies access stay at 0 bytes.
  */
-void kw_cli_size_measure(struct kw_cli_size *size, const struct kw_cli_size_source *source, struct kw_slot_set slots);
+void kw_cli_migration_size_measure(struct kw_cli_migration_size *size,
+                                   const struct kw_cli_migration_size_source *source, struct kw_slot_set slots);
 /* Forgets all other slots. */
-void kw_cli_size_keep(struct kw_cli_size *size, const struct kw_slot_set *slots);
+void kw_cli_migration_size_keep(struct kw_cli_migration_size *size, const struct kw_slot_set *slots);
 /* Returns the total of these slots, or of all slots if `slots` is NULL. */
-uint64_t kw_cli_size_bytes(const struct kw_cli_size *size, const struct kw_slot_set *slots);
+uint64_t kw_cli_migration_size_bytes(const struct kw_cli_migration_size *size, const struct kw_slot_set *slots);
 /* Returns true if clients will notice the migration of one of these slots, even after its job queues have moved. */
-bool kw_cli_size_has_delays(const struct kw_cli_size *size, const struct kw_slot_set *slots);
+bool kw_cli_migration_size_has_delays(const struct kw_cli_migration_size *size, const struct kw_slot_set *slots);
 /* Prints the amount of data, and which clients will wait for how long. */
-void kw_cli_size_report(const struct kw_cli_size *size);
+void kw_cli_migration_size_report(const struct kw_cli_migration_size *size);

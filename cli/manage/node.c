@@ -18,11 +18,12 @@
 #include "base/error.h"
 #include "base/net/address.h"
 #include "cli/command/command.h"
-#include "cli/connect/attached_cluster.h"
+#include "cli/connect/cluster.h"
+#include "cli/connect/compat.h"
 #include "cli/connect/link.h"
 #include "cli/connect/redis_node.h"
-#include "cli/lib/dry_run.h"
-#include "cli/lib/format.h"
+#include "cli/lib/change.h"
+#include "cli/lib/json.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
 #include "cli/manage/access_check.h"
@@ -58,7 +59,7 @@ static bool open_node(struct kw_cli_redis_node *node, const char *address, const
 }
 
 static const char *primary_address(const struct addition *add) {
-    return kw_redis_map_string(add->primary, "address");
+    return kw_redis_reply_map_string(add->primary, "address");
 }
 
 /* ---- Checks before adding */
@@ -75,11 +76,12 @@ static bool version_check(const struct addition *add, const char *info, const ch
 }
 
 bool kw_cli_node_check_product(const struct kw_cli_cluster *cluster, const char *address, const char *name) {
-    KW_REDIS_FOREACH (member, cluster->nodes) {
+    KW_REDIS_REPLY_FOREACH (member, cluster->nodes) {
         /* Only the nodes that serve slots count, so that a node that differs can be replaced. */
-        struct kw_cli_product product = {kw_redis_map_string(member, "server"), kw_redis_map_string(member, "address")};
-        if (product.name[0] == '\0' || kw_redis_map_int(member, "slots", 0) == 0) continue;
-        if (!kw_cli_require_product(&product, address, name)) return false;
+        struct kw_cli_compat_product product = {kw_redis_reply_map_string(member, "server"),
+                                                kw_redis_reply_map_string(member, "address")};
+        if (product.name[0] == '\0' || kw_redis_reply_map_int(member, "slots", 0) == 0) continue;
+        if (!kw_cli_compat_require_product(&product, address, name)) return false;
     }
     return true;
 }
@@ -87,9 +89,9 @@ bool kw_cli_node_check_product(const struct kw_cli_cluster *cluster, const char 
 /* Returns the reply to CONFIG GET, which the caller frees, or NULL after reporting an error. */
 static redisReply *setting_get(const struct addition *add, const char *name) {
     redisReply *reply = kw_cli_link_command(add->node.link, "CONFIG GET %s", name);
-    if (kw_redis_len(reply) == 2) return reply;
+    if (kw_redis_reply_len(reply) == 2) return reply;
     kw_report_error("Node %s did not return its '%s' setting: %s", add->node.name, name,
-                    kw_redis_error(reply, "no response"));
+                    kw_redis_reply_error(reply, "no response"));
     freeReplyObject(reply);
     return NULL;
 }
@@ -101,8 +103,8 @@ static bool password_check(const struct addition *add, const struct kw_cli_redis
     redisReply *password = user != NULL ? setting_get(add, "masterauth") : NULL;
     bool good = false;
     if (password == NULL) goto out;
-    struct kw_cli_login login = {.user = kw_redis_string(user->element[1]),
-                                 .password = kw_redis_string(password->element[1])};
+    struct kw_cli_login login = {.user = kw_redis_reply_string(user->element[1]),
+                                 .password = kw_redis_reply_string(password->element[1])};
     redisContext *link =
         kw_cli_link_open(&login, primary->host, primary->port, KW_CLI_NODE_ANSWER_MS, error, sizeof(error));
     good = link != NULL && kw_cli_link_succeeds(link, error, sizeof(error), "PING");
@@ -118,11 +120,11 @@ out:
 }
 
 static bool check_host(const struct addition *add, const struct kw_cli_redis_node *primary) {
-    if (kw_host_is_loopback(add->node.host) && !kw_host_is_loopback(primary->host))
+    if (kw_address_is_loopback_host(add->node.host) && !kw_address_is_loopback_host(primary->host))
         return kw_report_error(
             "The other nodes cannot reach the loopback address %s. Pass the node's address on the cluster's network.",
             add->node.name);
-    if (!kw_host_is_loopback(primary->host) && strcmp(add->node.host, primary->host) == 0)
+    if (!kw_address_is_loopback_host(primary->host) && strcmp(add->node.host, primary->host) == 0)
         kw_report_error(
             "Warning: Node %s is on the same host as its primary %s. If that host fails, the shard loses both nodes.",
             add->node.name, primary_address(add));
@@ -149,7 +151,7 @@ static bool role_check(struct addition *add, const struct kw_topology *view) {
         kw_report_error("Node %s is already a replica. If you added its shard earlier, run `keyway-cli rebalance` to "
                         "finish. Otherwise, pass the address of a new, empty node.",
                         name);
-    } else if (strcmp(node->id, kw_redis_map_string(add->primary, "id")) == 0) {
+    } else if (strcmp(node->id, kw_redis_reply_map_string(add->primary, "id")) == 0) {
         kw_report_error("Node %s is the primary of that shard. Pass the address of a new, empty node.", name);
     } else if (view->node_count > 1 && !kw_cli_cluster_overlaps(&add->cluster, view, add->node.self)) {
         kw_report_error("Node %s belongs to another cluster. Check its address, and which cluster this command "
@@ -159,7 +161,7 @@ static bool role_check(struct addition *add, const struct kw_topology *view) {
         kw_report_error("Node %s already owns %u slot%s. Pass the address of a new, empty node.", name,
                         node->slot_count, KW_CLI_PLURAL(node->slot_count));
     } else if (!node->primary && node->primary_index >= 0 &&
-               strcmp(view->nodes[node->primary_index].id, kw_redis_map_string(add->primary, "id")) != 0) {
+               strcmp(view->nodes[node->primary_index].id, kw_redis_reply_map_string(add->primary, "id")) != 0) {
         kw_report_error("Node %s is already a replica of %s. Run `keyway-cli node remove %s` first.", name,
                         view->nodes[node->primary_index].addr, name);
     } else {
@@ -186,7 +188,7 @@ static bool check_new_node(struct addition *add, struct kw_cli_meta_link *link) 
     const char *info = kw_cli_redis_node_text(&add->node, "INFO");
     if (info == NULL || !kw_cli_node_check_product(&add->cluster, add->node.name, kw_node_info_product_in(info)))
         return false;
-    kw_cli_warn_versions(add->node.name, info);
+    kw_cli_compat_warn_untested(add->node.name, info);
     /* A new shard has keys before it has slots, while the first ones are migrating. */
     bool is_member = kw_cli_cluster_by_id(&add->cluster, add->id) != NULL;
     if (strstr(info, "\ndb0:") != NULL && !(is_member && add->primary == NULL))
@@ -194,8 +196,8 @@ static bool check_new_node(struct addition *add, struct kw_cli_meta_link *link) 
                                is_member
                                    ? "It is already in this cluster, and may be receiving slots. Pass another node."
                                    : "If you do not need its data, run `FLUSHALL` on it.");
-    return kw_cli_require_module(add->node.name, info) && (add->primary == NULL || check_against_primary(add, info)) &&
-           check_access(add, link);
+    return kw_cli_compat_require_module(add->node.name, info) &&
+           (add->primary == NULL || check_against_primary(add, info)) && check_access(add, link);
 }
 
 /* ---- Joining */
@@ -213,11 +215,11 @@ static bool introduce(const struct addition *add, struct kw_cli_redis_node *node
 
 /* Skips unreachable nodes other than the primary. They learn of the new node through gossip. */
 static bool introduce_to_all(const struct addition *add, bool waits) {
-    KW_REDIS_FOREACH (at, add->cluster.nodes) {
+    KW_REDIS_REPLY_FOREACH (at, add->cluster.nodes) {
         struct kw_cli_redis_node node;
-        if (!waits && kw_redis_map_int(at, "reachable", -1) == 0) continue;
-        if (strcmp(kw_redis_map_string(at, "id"), add->id) == 0) continue;
-        if (!open_node(&node, kw_redis_map_string(at, "address"), &add->options->login)) {
+        if (!waits && kw_redis_reply_map_int(at, "reachable", -1) == 0) continue;
+        if (strcmp(kw_redis_reply_map_string(at, "id"), add->id) == 0) continue;
+        if (!open_node(&node, kw_redis_reply_map_string(at, "address"), &add->options->login)) {
             if (at == add->primary) return false;
             continue;
         }
@@ -238,7 +240,7 @@ static bool join(const struct addition *add) {
  * late. With a higher epoch, Valkey would take it for a failover, and the two nodes would replicate from each other.
  */
 static bool outrank_new_node(struct addition *add) {
-    if (kw_redis_map_int(add->primary, "slots", 0) > 0) return true;
+    if (kw_redis_reply_map_int(add->primary, "slots", 0) > 0) return true;
     struct kw_cli_redis_node primary;
     if (!open_node(&primary, primary_address(add), &add->options->login)) return false;
     bool outranks = false;
@@ -250,9 +252,9 @@ static bool outrank_new_node(struct addition *add) {
         const char *ours = kw_cli_redis_node_text(&add->node, "CLUSTER INFO");
         if (theirs == NULL || ours == NULL) break;
         /* Until the new node has seen the primary's epoch, it may still raise its own to resolve a collision. */
-        long long epoch = kw_redis_info_number(theirs, "cluster_my_epoch");
-        outranks = kw_redis_info_number(ours, "cluster_my_epoch") < epoch &&
-                   kw_redis_info_number(ours, "cluster_current_epoch") >= epoch;
+        long long epoch = kw_redis_reply_info_number(theirs, "cluster_my_epoch");
+        outranks = kw_redis_reply_info_number(ours, "cluster_my_epoch") < epoch &&
+                   kw_redis_reply_info_number(ours, "cluster_current_epoch") >= epoch;
     } while (!outranks && kw_cli_node_wait(add->deadline_ms, add->node.name, "to discover its primary"));
     kw_cli_redis_node_close(&primary);
     return outranks;
@@ -263,7 +265,7 @@ static bool start_replication(const struct addition *add) {
     KW_ASSERT(add->primary != NULL && !add->has_role);
     char error[256];
     while (!kw_cli_link_succeeds(add->node.link, error, sizeof(error), "CLUSTER REPLICATE %s",
-                                 kw_redis_map_string(add->primary, "id"))) {
+                                 kw_redis_reply_map_string(add->primary, "id"))) {
         if (strstr(error, "Unknown node") == NULL)
             return kw_report_error("CLUSTER REPLICATE failed on node %s: %s", add->node.name, error);
         if (!kw_cli_node_wait(add->deadline_ms, add->node.name, "to discover its primary")) return false;
@@ -278,12 +280,14 @@ static bool wait_for_sync(struct addition *add) {
     for (;;) {
         const char *info = kw_cli_redis_node_text(&add->node, "INFO");
         if (info == NULL) return false;
-        if (kw_redis_info_is(info, "master_link_status", "up") &&
-            kw_redis_info_is(info, "master_sync_in_progress", "0") && !kw_redis_info_is(info, "loading", "1"))
+        if (kw_redis_reply_info_is(info, "master_link_status", "up") &&
+            kw_redis_reply_info_is(info, "master_sync_in_progress", "0") &&
+            !kw_redis_reply_info_is(info, "loading", "1"))
             return true;
         if (kw_clock_ms() - reported_ms >= LOG_PROGRESS_MS) {
             kw_report_progress("Node %s is synchronizing with %s: %lld MB received.", add->node.name,
-                               primary_address(add), kw_redis_info_number(info, "master_sync_read_bytes") / MEGABYTE);
+                               primary_address(add),
+                               kw_redis_reply_info_number(info, "master_sync_read_bytes") / MEGABYTE);
             reported_ms = kw_clock_ms();
         }
         if (!kw_cli_node_wait(add->deadline_ms, add->node.name,
@@ -352,7 +356,7 @@ static bool announce(const struct addition *add) {
 }
 
 int kw_cli_node_add(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options) {
-    KW_ASSERT(!options->primary_is_planned || kw_cli_is_dry_run());
+    KW_ASSERT(!options->primary_is_planned || kw_cli_change_is_dry_run());
     struct addition add = {.options = options, .deadline_ms = kw_clock_ms() + options->timeout_s * 1000ULL};
     link->is_patient = true;
     bool good = false;
@@ -375,30 +379,31 @@ out:
 /* Returns the number of other reachable replicas in the node's shard. */
 static unsigned count_other_replicas(const struct kw_cli_cluster *cluster, const redisReply *node) {
     unsigned count = 0;
-    KW_REDIS_FOREACH (other, cluster->nodes) {
-        bool sibling = strcmp(kw_redis_map_string(other, "primary"), kw_redis_map_string(node, "primary")) == 0;
+    KW_REDIS_REPLY_FOREACH (other, cluster->nodes) {
+        bool sibling =
+            strcmp(kw_redis_reply_map_string(other, "primary"), kw_redis_reply_map_string(node, "primary")) == 0;
         count += other != node && sibling && !kw_cli_cluster_is_primary(other) &&
-                 kw_redis_map_int(other, "failed", 0) == 0 && kw_redis_map_int(other, "reachable", -1) != 0;
+                 kw_redis_reply_map_int(other, "failed", 0) == 0 && kw_redis_reply_map_int(other, "reachable", -1) != 0;
     }
     return count;
 }
 
 /* A node can take over the address of one that is down. Returns true if `name` can mean only `node`. */
 static bool is_unambiguous(const struct kw_cli_cluster *cluster, const redisReply *node, const char *name) {
-    const char *address = kw_redis_map_string(node, "address");
+    const char *address = kw_redis_reply_map_string(node, "address");
     if (kw_cli_cluster_by_id(cluster, name) == node) return true;
-    KW_REDIS_FOREACH (other, cluster->nodes) {
-        if (other == node || strcmp(kw_redis_map_string(other, "address"), address) != 0) continue;
+    KW_REDIS_REPLY_FOREACH (other, cluster->nodes) {
+        if (other == node || strcmp(kw_redis_reply_map_string(other, "address"), address) != 0) continue;
         return kw_report_error("Cannot remove node %s: nodes %.8s and %.8s are both listed at that address. Pass the "
                                "ID instead. Run `keyway-cli status` to see which one is unreachable.",
-                               address, kw_redis_map_string(node, "id"), kw_redis_map_string(other, "id"));
+                               address, kw_redis_reply_map_string(node, "id"), kw_redis_reply_map_string(other, "id"));
     }
     return true;
 }
 
 static bool can_remove(const struct kw_cli_cluster *cluster, const redisReply *node, bool yes) {
-    const char *address = kw_redis_map_string(node, "address");
-    long long slots = kw_redis_map_int(node, "slots", 0);
+    const char *address = kw_redis_reply_map_string(node, "address");
+    long long slots = kw_redis_reply_map_int(node, "slots", 0);
     const redisReply *primary = kw_cli_cluster_primary(cluster, node);
     if (slots > 0)
         return kw_report_error("Cannot remove node %s: it is a primary with %lld slot%s. Promote one of its replicas "
@@ -408,19 +413,19 @@ static bool can_remove(const struct kw_cli_cluster *cluster, const redisReply *n
     if (replica != NULL)
         return kw_report_error("Node %s is still a replica of %s. Remove the replica first, or remove both with "
                                "`keyway-cli shard remove`.",
-                               kw_redis_map_string(replica, "address"), address);
+                               kw_redis_reply_map_string(replica, "address"), address);
     if (yes || primary == node || primary == NULL || count_other_replicas(cluster, node) > 0) return true;
     return kw_report_error(
         "Node %s is the last replica of %s. Without it, the shard cannot fail over. Pass --yes to remove it anyway.",
-        address, kw_redis_map_string(primary, "address"));
+        address, kw_redis_reply_map_string(primary, "address"));
 }
 
 /* Returns true if any node accepts the credentials. Otherwise, retrying would not help. */
 static bool can_log_in(const struct kw_cli_cluster *cluster, const struct kw_cli_login *login) {
-    KW_REDIS_FOREACH (at, cluster->nodes) {
+    KW_REDIS_REPLY_FOREACH (at, cluster->nodes) {
         struct kw_cli_redis_node node;
-        if (kw_redis_map_int(at, "reachable", -1) == 0) continue;
-        if (!open_node(&node, kw_redis_map_string(at, "address"), login)) continue;
+        if (kw_redis_reply_map_int(at, "reachable", -1) == 0) continue;
+        if (!open_node(&node, kw_redis_reply_map_string(at, "address"), login)) continue;
         struct kw_topology *view = kw_cli_redis_node_topology(&node, NULL);
         bool responded = view != NULL;
         kw_topology_unref(view);
@@ -435,14 +440,14 @@ static bool can_log_in(const struct kw_cli_cluster *cluster, const struct kw_cli
 
 static bool has_subscribers(redisContext *link) {
     redisReply *channels = kw_cli_link_command(link, "PUBSUB CHANNELS");
-    bool any = kw_redis_len(channels) > 0;
+    bool any = kw_redis_reply_len(channels) > 0;
     freeReplyObject(channels);
     return any || kw_cli_link_number(link, "PUBSUB NUMPAT", 0) > 0;
 }
 
 static long long count_published(redisContext *link) {
     redisReply *stats = kw_cli_link_command(link, "INFO commandstats");
-    const char *at = kw_redis_info_find(kw_redis_string(stats), "cmdstat_publish");
+    const char *at = kw_redis_reply_info_find(kw_redis_reply_string(stats), "cmdstat_publish");
     long long count = at != NULL ? strtoll(at + strlen("calls="), NULL, 10) : 0;
     freeReplyObject(stats);
     return count;
@@ -467,10 +472,10 @@ static void wait_for_pubsub_to_leave(const char *address, const struct kw_cli_lo
 
 /* Sends CLUSTER FORGET to one node. Returns false if it is unreachable or rejects the command. */
 static bool forget_at(const redisReply *at, const struct kw_cli_login *login, const char *id) {
-    KW_ASSERT(!kw_cli_is_dry_run());
+    KW_ASSERT(!kw_cli_change_is_dry_run());
     char error[256];
     struct kw_cli_redis_node node;
-    if (!open_node(&node, kw_redis_map_string(at, "address"), login)) return false;
+    if (!open_node(&node, kw_redis_reply_map_string(at, "address"), login)) return false;
     bool good = kw_cli_link_succeeds(node.link, error, sizeof(error), "CLUSTER FORGET %s", id) ||
                 strstr(error, "Unknown node") != NULL;
     if (!good) kw_report_error("CLUSTER FORGET failed on node %s: %s", node.name, error);
@@ -482,9 +487,9 @@ static bool forget_at(const redisReply *at, const struct kw_cli_login *login, co
 static unsigned forget_everywhere(const struct kw_cli_cluster *cluster, const struct kw_cli_login *login,
                                   const char *id, bool only_reachable) {
     unsigned missed = 0;
-    KW_REDIS_FOREACH (at, cluster->nodes) {
-        if (only_reachable && kw_redis_map_int(at, "reachable", 0) != 1) continue;
-        if (strcmp(kw_redis_map_string(at, "id"), id) != 0) missed += !forget_at(at, login, id);
+    KW_REDIS_REPLY_FOREACH (at, cluster->nodes) {
+        if (only_reachable && kw_redis_reply_map_int(at, "reachable", 0) != 1) continue;
+        if (strcmp(kw_redis_reply_map_string(at, "id"), id) != 0) missed += !forget_at(at, login, id);
     }
     return missed;
 }
@@ -519,7 +524,7 @@ enum reset_result { RESET_FAILED, RESET_DONE, RESET_INCOMPLETE };
 
 /* Empties the node and gives it a new ID, so that it can be reused. A NULL `id` skips the identity check. */
 static enum reset_result reset(const char *address, const char *id, const struct kw_cli_login *login) {
-    KW_ASSERT(!kw_cli_is_dry_run());
+    KW_ASSERT(!kw_cli_change_is_dry_run());
     char error[256];
     struct kw_cli_redis_node node;
     enum reset_result result = RESET_FAILED;
@@ -545,7 +550,7 @@ static int resume_removal(const struct kw_cli_node_options *options, const struc
     kw_cli_redis_node_close(&node);
     if (listed != NULL) { /* a reset would skip the checks, and leave the node in the cluster */
         kw_report_error("Cannot remove node %s: the cluster knows it as %s. Pass that address.", options->address,
-                        kw_redis_map_string(listed, "address"));
+                        kw_redis_reply_map_string(listed, "address"));
         return KW_EXIT_FAILED;
     }
     if (ours && !kw_cli_change(KW_CLI_NODE_REMOVAL, options->address)) return KW_EXIT_OK;
@@ -573,9 +578,9 @@ static bool wait_until_unlisted(struct kw_cli_meta_link *link, const struct kw_c
         if (!kw_cli_cluster_read(&now, link, "node remove")) break;
         const redisReply *node = kw_cli_cluster_by_id(&now, id);
         gone = node == NULL;
-        if (!gone && *emptied == RESET_FAILED && kw_redis_map_int(node, "reachable", 0) == 1 &&
+        if (!gone && *emptied == RESET_FAILED && kw_redis_reply_map_int(node, "reachable", 0) == 1 &&
             kw_clock_ms() >= reset_ms) {
-            *emptied = reset(kw_redis_map_string(node, "address"), id, &options->login);
+            *emptied = reset(kw_redis_reply_map_string(node, "address"), id, &options->login);
             reset_ms = kw_clock_ms() + FORGET_RETRY_MS;
         }
         if (!gone && kw_clock_ms() >= retry_ms) {
@@ -595,10 +600,10 @@ static bool remove_if_rejoined(struct kw_cli_meta_link *link, const struct kw_cl
     struct kw_cli_cluster now = {0};
     bool good = kw_cli_cluster_read(&now, link, "node remove");
     const redisReply *back = good ? kw_cli_cluster_find(&now, address) : NULL;
-    if (back != NULL && kw_cli_cluster_by_id(before, kw_redis_map_string(back, "id")) == NULL) {
-        (void)forget_everywhere(&now, &options->login, kw_redis_map_string(back, "id"), false);
-        enum reset_result emptied = reset(address, kw_redis_map_string(back, "id"), &options->login);
-        good = wait_until_unlisted(link, options, kw_redis_map_string(back, "id"), &emptied);
+    if (back != NULL && kw_cli_cluster_by_id(before, kw_redis_reply_map_string(back, "id")) == NULL) {
+        (void)forget_everywhere(&now, &options->login, kw_redis_reply_map_string(back, "id"), false);
+        enum reset_result emptied = reset(address, kw_redis_reply_map_string(back, "id"), &options->login);
+        good = wait_until_unlisted(link, options, kw_redis_reply_map_string(back, "id"), &emptied);
     }
     kw_cli_cluster_deinit(&now);
     return good;
@@ -606,10 +611,10 @@ static bool remove_if_rejoined(struct kw_cli_meta_link *link, const struct kw_cl
 
 static int remove_node(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options,
                        const struct kw_cli_cluster *cluster, const redisReply *node) {
-    const char *address = kw_redis_map_string(node, "address");
-    const char *id = kw_redis_map_string(node, "id");
+    const char *address = kw_redis_reply_map_string(node, "address");
+    const char *id = kw_redis_reply_map_string(node, "id");
     if (!kw_cli_change(KW_CLI_NODE_REMOVAL, address)) return KW_EXIT_OK;
-    if (kw_redis_map_int(node, "reachable", -1) != 0) wait_for_pubsub_to_leave(address, &options->login);
+    if (kw_redis_reply_map_int(node, "reachable", -1) != 0) wait_for_pubsub_to_leave(address, &options->login);
     unsigned missed = forget_everywhere(cluster, &options->login, id, false);
     enum reset_result emptied = reset(address, id, &options->login);
     if (!wait_until_unlisted(link, options, id, &emptied)) return KW_EXIT_FAILED;
@@ -655,8 +660,8 @@ static bool start_rebuild(struct kw_cli_context *cli, const char *address, uint6
             kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "REBUILD", address, cli->dry_run ? "DRYRUN" : NULL, NULL);
         if (reply == NULL && cli->meta->code == KW_EPROTOCOL)
             return kw_report_error("Cannot rebuild node %s: %s.", address, cli->meta->error);
-        if (!kw_cli_meta_succeeded(cli, reply)) return false;
-        if (kw_redis_int(reply, 0) != 0 || cli->dry_run) return true;
+        if (!kw_cli_command_meta_succeeded(cli, reply)) return false;
+        if (kw_redis_reply_int(reply, 0) != 0 || cli->dry_run) return true;
         if (!kw_cli_node_wait(deadline_ms, address, "to leave the in-sync set")) return false;
     }
 }
@@ -665,7 +670,7 @@ static bool wait_until_rebuilt(struct kw_cli_context *cli, const char *id, uint6
     struct kw_cli_cluster now = {0};
     bool done = false;
     while (!done && kw_cli_cluster_read(&now, cli->meta, cli->command)) {
-        done = strcmp(kw_redis_map_string(kw_cli_cluster_by_id(&now, id), "sync"), kw_sync_name(KW_SYNC_IN)) == 0;
+        done = strcmp(kw_redis_reply_map_string(kw_cli_cluster_by_id(&now, id), "sync"), kw_sync_name(KW_SYNC_IN)) == 0;
         if (!done && kw_clock_ms() >= deadline_ms) {
             kw_report_error("Timed out, but the rebuild continues. Run `keyway-cli status` to follow it.");
             break;
@@ -679,15 +684,15 @@ static bool wait_until_rebuilt(struct kw_cli_context *cli, const char *id, uint6
 static int rebuild(struct kw_cli_context *cli) {
     const redisReply *node = kw_cli_cluster_require(&cli->cluster, cli->args[0]);
     if (node == NULL) return KW_EXIT_FAILED;
-    const char *address = kw_redis_map_string(node, "address");
-    const char *primary = kw_redis_map_string(kw_cli_cluster_primary(&cli->cluster, node), "address");
+    const char *address = kw_redis_reply_map_string(node, "address");
+    const char *primary = kw_redis_reply_map_string(kw_cli_cluster_primary(&cli->cluster, node), "address");
     uint64_t deadline_ms = kw_clock_ms() + request.timeout_s * 1000ULL;
     cli->meta->is_patient = true;
     if (cli->dry_run && !start_rebuild(cli, address, deadline_ms)) return KW_EXIT_FAILED;
     if (!kw_cli_change("replace the data of %s with a new copy from %s", address, primary)) return KW_EXIT_OK;
     if (!start_rebuild(cli, address, deadline_ms)) return KW_EXIT_FAILED;
     if (!cli->json) kw_report_progress("Rebuilding replica %s from %s...", address, primary);
-    if (!wait_until_rebuilt(cli, kw_redis_map_string(node, "id"), deadline_ms)) return KW_EXIT_FAILED;
+    if (!wait_until_rebuilt(cli, kw_redis_reply_map_string(node, "id"), deadline_ms)) return KW_EXIT_FAILED;
     if (cli->json)
         kw_cli_json_print(json_pack("{so so}", "replica", kw_json_text(address), "primary", kw_json_text(primary)));
     else
@@ -745,11 +750,11 @@ static const struct kw_cli_command actions[] = {
     {"rebuild", rebuild, .options = rebuild_options, .needs = KW_CLI_CLUSTER, .server = KW_CLI_SERVER_NODE,
      .min_args = 1, .max_args = 1, .synopsis = "HOST:PORT",
      .interrupted = "A rebuild that has started continues. Run `keyway-cli status` to follow it."},
-    {"config", kw_cli_node_settings_print, .options = kw_cli_node_settings_options, .offline = true},
+    {"config", kw_cli_node_config_print, .options = kw_cli_node_config_options, .offline = true},
     {0},
 };
 
-const struct kw_cli_command kw_cli_command_node = {
+const struct kw_cli_command kw_cli_node_command = {
     .name = "node",
     .server = KW_CLI_SERVER_NODE,
     .options = options,

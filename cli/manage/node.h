@@ -1,9 +1,9 @@
 /* The actions of `keyway-cli node`. Each reports its own errors and returns an enum kw_exit. Main thread. */
 #pragma once
 
-#include "cli/connect/attached_cluster.h"
+#include "cli/connect/cluster.h"
 #include "cli/connect/credentials.h"
-#include "cli/connect/meta_link.h"
+#include "cli/connect/meta.h"
 
 enum { KW_CLI_NODE_POLL_MS = 25, KW_CLI_NODE_ANSWER_MS = 2000 };
 

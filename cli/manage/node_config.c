@@ -24,7 +24,7 @@ enum {
     SLOT_STATS_VERSION = 802,
 };
 
-unsigned kw_cli_node_settings_version(const char *program) {
+unsigned kw_cli_node_config_version(const char *program) {
     char text[256] = "";
     char *argv[] = {(char *)program, "--version", NULL};
     int output[2];
@@ -47,8 +47,9 @@ unsigned kw_cli_node_settings_version(const char *program) {
     return version != NULL && sscanf(version, " v=%u.%u", &major, &minor) == 2 ? major * 100 + minor : 0;
 }
 
-struct kw_cli_login kw_cli_node_settings_login(void) {
-    const char *user = kw_conn_getenv(KW_CLI_USER_ENV), *password = kw_conn_getenv(KW_CLI_PASSWORD_ENV);
+struct kw_cli_login kw_cli_node_config_login(void) {
+    const char *user = kw_connect_options_getenv(KW_CLI_USER_ENV),
+               *password = kw_connect_options_getenv(KW_CLI_PASSWORD_ENV);
     if (password == NULL) return (struct kw_cli_login){0};
     return (struct kw_cli_login){.user = user != NULL ? user : "keyway", .password = password};
 }
@@ -67,12 +68,12 @@ static void append_quoted(struct kw_str *out, const char *name, const char *valu
 
 static void append_password_rule(struct kw_str *out, const char *password) {
     char hash[KW_SHA256_HEX + 1];
-    kw_sha256_hex(password, strlen(password), hash);
+    kw_digest_sha256_hex(password, strlen(password), hash);
     kw_str_printf(out, " #%s", hash);
 }
 
 static void append_users(struct kw_str *out, const struct kw_cli_login *login) {
-    const char *also = kw_conn_getenv(KW_CLI_PASSWORD_ENV "_ALSO");
+    const char *also = kw_connect_options_getenv(KW_CLI_PASSWORD_ENV "_ALSO");
     kw_str_append_text(out, "\n# Only Keyway can log in. The proxies create a second, restricted user for clients.\n"
                             "protected-mode no\n");
     if (strcmp(login->user, "default") != 0)
@@ -86,8 +87,8 @@ static void append_users(struct kw_str *out, const struct kw_cli_login *login) {
     append_quoted(out, "masterauth", login->password);
 }
 
-void kw_cli_node_settings_format(struct kw_str *out, const struct kw_cli_node_settings *node) {
-    struct kw_cli_login login = kw_cli_node_settings_login();
+void kw_cli_node_config_format(struct kw_str *out, const struct kw_cli_node_config *node) {
+    struct kw_cli_login login = kw_cli_node_config_login();
     kw_str_append_text(out, kw_cli_node_conf);
     if (node->version >= SLOT_STATS_VERSION) kw_str_append_text(out, "cluster-slot-stats-enabled yes\n");
     if (login.password != NULL) append_users(out, &login);
@@ -101,10 +102,10 @@ void kw_cli_node_settings_format(struct kw_str *out, const struct kw_cli_node_se
 
 /* ---- Command */
 
-static struct kw_cli_node_settings request;
+static struct kw_cli_node_config request;
 static const char *server = "redis-server";
 
-const struct kw_cli_option kw_cli_node_settings_options[] = {
+const struct kw_cli_option kw_cli_node_config_options[] = {
     {"server", "PROGRAM", "Print the settings for this Redis or Valkey server (default: redis-server)",
      .string = &server},
     {"bind", "ADDRESSES", "Listen on these addresses, separated by spaces", .string = &request.bind},
@@ -115,15 +116,15 @@ const struct kw_cli_option kw_cli_node_settings_options[] = {
     {0},
 };
 
-int kw_cli_node_settings_print(struct kw_cli_context *cli KW_UNUSED) {
+int kw_cli_node_config_print(struct kw_cli_context *cli KW_UNUSED) {
     struct kw_str out = {0};
-    request.version = kw_cli_node_settings_version(server);
+    request.version = kw_cli_node_config_version(server);
     if (request.version == 0)
         return KW_FAIL(KW_EXIT_FAILED,
                        "Cannot read the version from `%s --version`, and the settings depend on it. Install the "
                        "server, or pass its path with --server.",
                        server);
-    kw_cli_node_settings_format(&out, &request);
+    kw_cli_node_config_format(&out, &request);
     bool written = fputs(out.data, stdout) != EOF && fflush(stdout) == 0;
     kw_str_deinit(&out);
     if (!written) kw_report_error("Cannot write the settings, so the output is incomplete. Check the free disk space.");

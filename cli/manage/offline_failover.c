@@ -1,6 +1,6 @@
 /*
  * Promotes a replica while the metadata service is down, by giving it an order with a later term. The replica passes
- * the order on to its shard, and the next leader records it (cluster/failover/unrecorded_orders.c).
+ * the order on to its shard, and the next leader records it (cluster/failover/unrecorded_order.c).
  *
  * The new lease has no members, because no leader could remove one that fails.
  */
@@ -16,7 +16,7 @@
 #include "cli/lib/format.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
-#include "cluster/failover/step_planner.h"
+#include "cluster/failover/plan.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 
@@ -60,7 +60,7 @@ static bool check_replica(struct promotion *p) {
 /* Returns true if the node, whose CLUSTER NODES this is, is moving slots with the shard, or has just taken some. */
 static bool shows_migration(const struct promotion *p, const char *nodes, bool is_peer) {
     struct kw_slot_set own = {0};
-    bool is_settled = kw_cli_cluster_nodes_own_slots(nodes, &own);
+    bool is_settled = kw_cli_redis_node_parse_own_slots(nodes, &own);
     if (is_peer) return !is_settled;
     for (unsigned slot = kw_slot_set_next(&own, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(&own, slot + 1)) {
         if (p->view->owner[slot] == p->view->nodes[p->replica.self].primary_index) return true;
@@ -86,10 +86,11 @@ static bool check_node(struct promotion *p, int index, bool force) {
     redisContext *link = kw_cli_link_open_at(&p->replica.login, node->addr, NODE_TIMEOUT_MS, p->error, ERROR_SIZE);
     redisReply *state = kw_cli_link_command(link, "INFO default keyway");
     redisReply *nodes = state != NULL ? kw_cli_link_command(link, "CLUSTER NODES") : NULL;
-    bool responds = nodes != NULL && kw_node_info_parse(&info, kw_redis_string(state), strlen(kw_redis_string(state)));
+    bool responds =
+        nodes != NULL && kw_node_info_parse(&info, kw_redis_reply_string(state), strlen(kw_redis_reply_string(state)));
     bool is_peer =
         index == p->old || node->primary_index == followed || strcmp(info.order.primary, p->info.order.primary) == 0;
-    bool migrates = responds && shows_migration(p, kw_redis_string(nodes), is_peer);
+    bool migrates = responds && shows_migration(p, kw_redis_reply_string(nodes), is_peer);
     freeReplyObject(state);
     freeReplyObject(nodes);
     redisFree(link);
@@ -173,7 +174,7 @@ static bool promote(struct promotion *p, bool force) {
     return true;
 }
 
-int kw_cli_fail_over_offline(struct kw_cli_context *cli) {
+int kw_cli_offline_failover_run(struct kw_cli_context *cli) {
     struct promotion p = {0};
     if (kw_cli_redis_node_open_at(&p.replica, cli->args[0], &cli->login, NODE_TIMEOUT_MS) != 0) return KW_EXIT_FAILED;
     bool done = promote(&p, cli->force);

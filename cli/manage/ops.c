@@ -3,27 +3,28 @@
 #include <string.h>
 
 #include "cli/command/command.h"
-#include "cli/lib/format.h"
+#include "cli/lib/json.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
-#include "cli/manage/migration_progress.h"
+#include "cli/lib/table.h"
+#include "cli/manage/migration.h"
 #include "cluster/redis_reply.h"
 
 /* Prints the maintenance steps that the leader keeps retrying. They have no operation record. */
 static void print_problems(struct kw_cli_meta_link *link) {
     const redisReply *problems = kw_cli_meta_call(link, KW_CLI_META_LEADER, "PROBLEMS", NULL);
-    KW_REDIS_FOREACH (problem, problems) (void)printf("Warning: %s\n", kw_redis_string(problem));
+    KW_REDIS_REPLY_FOREACH (problem, problems) (void)printf("Warning: %s\n", kw_redis_reply_string(problem));
 }
 
 static void print_operations(const redisReply *ops) {
     struct kw_cli_table table = {.titles = {"OPERATION", "STEP", "DETAIL"}};
-    KW_REDIS_FOREACH (op, ops) {
+    KW_REDIS_REPLY_FOREACH (op, ops) {
         struct kw_str detail = {0};
-        if (strcmp(kw_redis_map_string(op, "kind"), "move") == 0)
-            kw_cli_migration_describe(&detail, kw_redis_map_string(op, "detail"));
+        if (strcmp(kw_redis_reply_map_string(op, "kind"), "move") == 0)
+            kw_cli_migration_describe(&detail, kw_redis_reply_map_string(op, "detail"));
         else
-            kw_str_append_text(&detail, kw_redis_map_string(op, "detail"));
-        KW_CLI_ROW(&table, kw_redis_map_string(op, "kind"), kw_redis_map_string(op, "step"), detail.data);
+            kw_str_append_text(&detail, kw_redis_reply_map_string(op, "detail"));
+        KW_CLI_ROW(&table, kw_redis_reply_map_string(op, "kind"), kw_redis_reply_map_string(op, "step"), detail.data);
         kw_str_deinit(&detail);
     }
     if (table.cells > 0)
@@ -45,7 +46,7 @@ static int list(struct kw_cli_context *cli) {
 }
 
 static int watch(struct kw_cli_context *cli) {
-    kw_cli_on_interrupt("Stopped watching. " KW_CLI_MIGRATION_CONTINUES);
+    kw_cli_change_on_interrupt("Stopped watching. " KW_CLI_MIGRATION_CONTINUES);
     return kw_cli_migration_watch(cli->meta, cli->json);
 }
 
@@ -56,7 +57,7 @@ static int report_none_running(void) {
 static int change(struct kw_cli_context *cli, const char *command, const char *state, const char *done) {
     const redisReply *ops = kw_cli_meta_query(cli->meta, "OPS", "ops");
     if (ops == NULL) return KW_EXIT_FAILED;
-    if (kw_redis_find_map(ops, "kind", "move") == NULL) return report_none_running();
+    if (kw_redis_reply_find_map(ops, "kind", "move") == NULL) return report_none_running();
     if (!kw_cli_change("%s the slot migration", command)) return KW_EXIT_OK;
     const redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, command, "move", NULL);
     if (reply == NULL && strncmp(cli->meta->error, "NOTFOUND", 8) == 0) return report_none_running();
@@ -91,7 +92,7 @@ static const struct kw_cli_command actions[] = {
     {0},
 };
 
-const struct kw_cli_command kw_cli_command_ops = {
+const struct kw_cli_command kw_cli_ops_command = {
     .name = "ops",
     .run = list,
     .options = options,

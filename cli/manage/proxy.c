@@ -10,6 +10,7 @@
 #include "cli/connect/link.h"
 #include "cli/inspect/status.h"
 #include "cli/lib/format.h"
+#include "cli/lib/json.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
@@ -22,7 +23,7 @@ static int list(struct kw_cli_context *cli) {
     const redisReply *proxies = kw_cli_meta_query(cli->meta, "PROXIES", cli->command);
     if (proxies == NULL) return KW_EXIT_FAILED;
     kw_cli_status_proxies_print(proxies, &out);
-    kw_cli_print_result(&out, kw_cli_json_maps(proxies));
+    kw_cli_command_print_result(&out, kw_cli_json_maps(proxies));
     return KW_EXIT_OK;
 }
 
@@ -34,7 +35,7 @@ static bool is_id(const char *text) {
 
 static bool remove_check(struct kw_cli_context *cli) {
     struct kw_seed seed;
-    if (is_id(cli->args[0]) || kw_seed_parse(cli->args[0], strlen(cli->args[0]), &seed)) return true;
+    if (is_id(cli->args[0]) || kw_seeds_parse_one(cli->args[0], strlen(cli->args[0]), &seed)) return true;
     return kw_report_error("Invalid proxy '%s'. Pass an address or a full ID from `keyway-cli proxy list`.",
                            cli->args[0]);
 }
@@ -43,14 +44,14 @@ static bool remove_check(struct kw_cli_context *cli) {
 static bool responds(const redisReply *proxy) {
     char error[ERROR_SIZE], id[ID_LEN + 1];
     const struct kw_cli_login anonymous = {.peer = KW_TLS_PROXIES};
-    const char *address = kw_redis_map_string(proxy, "address");
+    const char *address = kw_redis_reply_map_string(proxy, "address");
     redisContext *link =
         kw_cli_link_open_at(&kw_cli_credentials()->proxy, address, KW_CLI_PROXY_TIMEOUT_MS, error, sizeof(error));
     /* A rejected login is a response too. */
     if (link == NULL) link = kw_cli_link_open_at(&anonymous, address, KW_CLI_PROXY_TIMEOUT_MS, error, sizeof(error));
     redisReply *info = kw_cli_link_command(link, "INFO metadata");
-    kw_redis_info_text(kw_redis_string(info), "proxy_id", id, sizeof(id));
-    bool same = info != NULL && (id[0] == '\0' || strcmp(id, kw_redis_map_string(proxy, "id")) == 0);
+    kw_redis_reply_info_text(kw_redis_reply_string(info), "proxy_id", id, sizeof(id));
+    bool same = info != NULL && (id[0] == '\0' || strcmp(id, kw_redis_reply_map_string(proxy, "id")) == 0);
     freeReplyObject(info);
     redisFree(link);
     return same;
@@ -59,31 +60,31 @@ static bool responds(const redisReply *proxy) {
 static int remove_id(struct kw_cli_context *cli, const char *id) {
     if (!kw_cli_change("remove the registration of proxy %s", id)) return KW_EXIT_OK;
     const redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "PROXY", "REMOVE", id, NULL);
-    if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
+    if (!kw_cli_command_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
     (void)printf("Proxy %s is no longer registered.\n", id);
     return KW_EXIT_OK;
 }
 
 static bool matches(const redisReply *proxy, const char *name) {
-    return strcmp(kw_redis_map_string(proxy, is_id(name) ? "id" : "address"), name) == 0;
+    return strcmp(kw_redis_reply_map_string(proxy, is_id(name) ? "id" : "address"), name) == 0;
 }
 
 /* An address can have several registrations, because a proxy gets a new ID whenever it starts. */
 static int remove_matching(struct kw_cli_context *cli, const redisReply *proxies) {
     const char *name = cli->args[0];
     bool found = false;
-    KW_REDIS_FOREACH (proxy, proxies) {
+    KW_REDIS_REPLY_FOREACH (proxy, proxies) {
         if (!matches(proxy, name)) continue;
         found = true;
         if (cli->force || !responds(proxy)) continue;
         return KW_FAIL(KW_EXIT_FAILED,
                        "The proxy at %s is still running and would register again. Stop it instead, or pass --force.",
-                       kw_redis_map_string(proxy, "address"));
+                       kw_redis_reply_map_string(proxy, "address"));
     }
     if (is_id(name)) return remove_id(cli, name);
     if (!found) (void)printf("No proxy is registered at %s.\n", name);
-    KW_REDIS_FOREACH (proxy, proxies) {
-        if (matches(proxy, name) && remove_id(cli, kw_redis_map_string(proxy, "id")) != KW_EXIT_OK)
+    KW_REDIS_REPLY_FOREACH (proxy, proxies) {
+        if (matches(proxy, name) && remove_id(cli, kw_redis_reply_map_string(proxy, "id")) != KW_EXIT_OK)
             return KW_EXIT_FAILED;
     }
     return KW_EXIT_OK;
@@ -99,7 +100,7 @@ static int remove_proxy(struct kw_cli_context *cli) {
 /* Points the command at the proxy in its first argument. */
 static bool address_check(struct kw_cli_context *cli) {
     static struct kw_seed proxy;
-    if (!kw_seed_parse(cli->args[0], strlen(cli->args[0]), &proxy))
+    if (!kw_seeds_parse_one(cli->args[0], strlen(cli->args[0]), &proxy))
         return kw_report_error("Invalid address '%s'. Use HOST:PORT, and put an IPv6 host in brackets.", cli->args[0]);
     cli->host = proxy.host;
     cli->port = proxy.port;
@@ -113,14 +114,14 @@ static int upgrade(struct kw_cli_context *cli) {
     /* The proxy limits the wait itself, with 'hot-restart-timeout'. */
     kw_cli_link_set_timeout(cli->proxy, UPGRADE_TIMEOUT_S * 1000ULL);
     redisReply *reply = kw_cli_link_command(cli->proxy, "KEYWAY UPGRADE");
-    long long pid = kw_redis_map_int(reply, "pid", 0);
+    long long pid = kw_redis_reply_map_int(reply, "pid", 0);
     if (pid > 0) {
         (void)printf("Process %lld (version %s) has taken over. Clients handed over: %lld. Remaining: %lld.\n", pid,
-                     kw_redis_map_string(reply, "version"), kw_redis_map_int(reply, "moved", 0),
-                     kw_redis_map_int(reply, "remaining", 0));
+                     kw_redis_reply_map_string(reply, "version"), kw_redis_reply_map_int(reply, "moved", 0),
+                     kw_redis_reply_map_int(reply, "remaining", 0));
     } else {
         kw_report_error("Cannot upgrade %s: %s", cli->args[0],
-                        kw_redis_error(reply, "The proxy stopped responding. Check its log."));
+                        kw_redis_reply_error(reply, "The proxy stopped responding. Check its log."));
     }
     freeReplyObject(reply);
     return pid > 0 ? KW_EXIT_OK : KW_EXIT_FAILED;
@@ -146,7 +147,7 @@ static bool drain_check(struct kw_cli_context *cli) {
 }
 
 static bool drain_start(redisContext *link, char error[ERROR_SIZE]) {
-    KW_ASSERT(!kw_cli_is_dry_run() && !drain_options.cancel);
+    KW_ASSERT(!kw_cli_change_is_dry_run() && !drain_options.cancel);
     const char *delay = drain_options.has_delay ? KW_CLI_TEXT(" DELAY %u", drain_options.delay_s) : "";
     const char *format = KW_CLI_TEXT("KEYWAY DRAIN START%s%s", delay, drain_options.redirect ? " REDIRECT %s" : "");
     return kw_cli_link_succeeds(link, error, ERROR_SIZE, format, drain_options.redirect);
@@ -161,8 +162,9 @@ static void print_returned(long long clients) {
 
 /* Prints each new state. Returns an exit code, or -1 while the drain is running. */
 static int drain_report(const char *address, const redisReply *status, char last_state[16]) {
-    const char *state = kw_redis_map_string(status, "state");
-    long long clients = kw_redis_map_int(status, "clients", 0), closing = kw_redis_map_int(status, "closing", 0);
+    const char *state = kw_redis_reply_map_string(status, "state");
+    long long clients = kw_redis_reply_map_int(status, "clients", 0),
+              closing = kw_redis_reply_map_int(status, "closing", 0);
     bool changed = strcmp(state, last_state) != 0;
     (void)snprintf(last_state, 16, "%s", state);
     if (strcmp(state, "waiting") == 0) {
@@ -178,7 +180,7 @@ static int drain_report(const char *address, const redisReply *status, char last
     } else {
         return KW_FAIL(KW_EXIT_FAILED, "The drain of %s did not finish: %s.", address,
                        state[0] != '\0' ? "another command canceled it"
-                                        : kw_redis_error(status, "the proxy stopped responding"));
+                                        : kw_redis_reply_error(status, "the proxy stopped responding"));
     }
     return -1;
 }
@@ -242,7 +244,7 @@ static const struct kw_cli_command actions[] = {
     {0},
 };
 
-const struct kw_cli_command kw_cli_command_proxy = {
+const struct kw_cli_command kw_cli_proxy_command = {
     .name = "proxy",
     .server = KW_CLI_SERVER_PROXY,
     .options = options,

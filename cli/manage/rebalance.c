@@ -7,15 +7,17 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/args.h"
 #include "cli/command/command.h"
-#include "cli/connect/attached_cluster.h"
+#include "cli/connect/cluster.h"
 #include "cli/connect/node_pool.h"
 #include "cli/inspect/hot_samples.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
+#include "cli/lib/table.h"
 #include "cli/lib/url.h"
-#include "cli/manage/migration_progress.h"
-#include "cluster/migration/rebalance_planner.h"
+#include "cli/manage/migration.h"
+#include "cluster/migration/rebalance.h"
 #include "cluster/redis_reply.h"
 #include "lua/scripts/embedded.h"
 
@@ -54,19 +56,19 @@ static bool batch_send(struct kw_cli_node_pool *pool, unsigned shard, struct bat
     }
     if (batch->count == 0) return false;
     (void)redisAppendCommandArgv(node->link, (int)(4 + batch->count), argv, NULL);
-    kw_cli_pool_node_flush(node);
+    kw_cli_node_pool_flush(node);
     return true;
 }
 
 static bool batch_read(struct kw_cli_node_pool *pool, unsigned shard, const struct batch *batch, uint64_t *costs) {
     struct kw_cli_pool_node *node = &pool->nodes[pool->primaries[shard]];
-    redisReply *reply = kw_cli_pool_node_reply(node);
-    bool good = kw_redis_len(reply) == batch->count;
+    redisReply *reply = kw_cli_node_pool_reply(node);
+    bool good = kw_redis_reply_len(reply) == batch->count;
     for (unsigned i = 0; good && i < batch->count; i++)
-        costs[batch->slots[i]] = (uint64_t)kw_redis_int(kw_redis_at(reply, i), 0);
+        costs[batch->slots[i]] = (uint64_t)kw_redis_reply_int(kw_redis_reply_at(reply, i), 0);
     if (!good && reply != NULL)
         kw_report_error("Cannot count the keys on node %s: %s", node->topo->addr,
-                        kw_redis_error(reply, "unexpected reply"));
+                        kw_redis_reply_error(reply, "unexpected reply"));
     freeReplyObject(reply);
     return good;
 }
@@ -94,8 +96,9 @@ struct load {
 /* The proxies report on periods of different lengths, so a sample of one that has just started weighs more. */
 static void add_load(void *ctx, const redisReply *row) {
     struct load *load = ctx;
-    long long slot = kw_redis_map_int(row, "slot", -1), uses = kw_redis_map_int(row, "uses", 0);
-    long long samples = kw_redis_map_int(row, "samples", 0), period_ms = kw_redis_map_int(row, "period_ms", 0);
+    long long slot = kw_redis_reply_map_int(row, "slot", -1), uses = kw_redis_reply_map_int(row, "uses", 0);
+    long long samples = kw_redis_reply_map_int(row, "samples", 0),
+              period_ms = kw_redis_reply_map_int(row, "period_ms", 0);
     if (slot < 0 || slot >= KW_SLOT_COUNT || uses <= 0 || samples <= 0 || period_ms <= 0) return;
     double rate = (double)uses * 1e6 / (double)period_ms;
     load->costs->slots[slot] += (uint64_t)rate;
@@ -106,7 +109,8 @@ static void add_load(void *ctx, const redisReply *row) {
 
 static bool measure_load(struct kw_cli_node_pool *pool, struct kw_slot_costs *costs) {
     struct load load = {.costs = costs};
-    unsigned missing, responded = kw_cli_hot_query(pool, NULL, "HOTSLOTS", KW_SLOT_COUNT, add_load, &load, &missing);
+    unsigned missing,
+        responded = kw_cli_hot_samples_query(pool, NULL, "HOTSLOTS", KW_SLOT_COUNT, add_load, &load, &missing);
     if (missing > 0 || responded == 0)
         return kw_report_error("Cannot rebalance by load: it needs the samples of every proxy. No slots were migrated. "
                                "Check the proxies with `keyway-cli status`. A dead proxy is listed for 30 seconds.");
@@ -174,7 +178,7 @@ static bool parse_weights(const char *value) {
         const char *sign = memrchr(value, '=', len);
         struct weight *weight = &request.weights[request.weight_count];
         if (sign == NULL || request.weight_count == WEIGHTS_MAX ||
-            !kw_weight_parse(sign + 1, (size_t)(value + len - sign - 1), &weight->weight))
+            !kw_rebalance_parse_weight(sign + 1, (size_t)(value + len - sign - 1), &weight->weight))
             return kw_report_error(
                 "Invalid --weights entry '%.*s'. Use SHARD=WEIGHT with weights of up to 1000, such as 1=2,3=0.5.",
                 (int)len, value);
@@ -206,7 +210,7 @@ static int by_slots(struct kw_cli_meta_link *link, const struct kw_cli_context *
         const redisReply *primary = kw_cli_cluster_require_primary(&cli->cluster, request.weights[i].node);
         if (primary == NULL) return KW_EXIT_FAILED;
         kw_cli_migration_add_arg("WEIGHT");
-        kw_cli_migration_add_arg(kw_redis_map_string(primary, "id"));
+        kw_cli_migration_add_arg(kw_redis_reply_map_string(primary, "id"));
         kw_cli_migration_add_arg(request.weights[i].text);
     }
     return kw_cli_migration_run(link, cli);
@@ -231,11 +235,11 @@ static int by_first_slot(const void *a, const void *b) {
 
 static void collect_shards(struct plan *plan, const struct kw_cli_cluster *cluster,
                            const struct kw_topology *topology) {
-    plan->shards = kw_calloc(kw_redis_len(cluster->nodes) + 1, sizeof(*plan->shards));
-    KW_REDIS_FOREACH (node, cluster->nodes) {
-        if (!kw_cli_cluster_is_primary(node) || kw_redis_map_int(node, "failed", 0) != 0) continue;
+    plan->shards = kw_calloc(kw_redis_reply_len(cluster->nodes) + 1, sizeof(*plan->shards));
+    KW_REDIS_REPLY_FOREACH (node, cluster->nodes) {
+        if (!kw_cli_cluster_is_primary(node) || kw_redis_reply_map_int(node, "failed", 0) != 0) continue;
         struct kw_rebalance_shard *shard = &plan->shards[plan->count++];
-        shard->id = kw_redis_map_string(node, "id");
+        shard->id = kw_redis_reply_map_string(node, "id");
         int index = kw_topology_find_id(topology, shard->id);
         for (unsigned slot = 0; slot < KW_SLOT_COUNT && index >= 0; slot++) {
             if (topology->owner[slot] != index) continue;
@@ -251,7 +255,7 @@ static bool apply_weights(struct plan *plan, const struct kw_cli_context *cli) {
         const redisReply *primary = kw_cli_cluster_require_primary(&cli->cluster, request.weights[i].node);
         if (primary == NULL) return false;
         for (unsigned s = 0; s < plan->count; s++) {
-            if (strcmp(plan->shards[s].id, kw_redis_map_string(primary, "id")) != 0) continue;
+            if (strcmp(plan->shards[s].id, kw_redis_reply_map_string(primary, "id")) != 0) continue;
             plan->shards[s].weight = request.weights[i].weight;
             plan->shards[s].draining = request.weights[i].weight == 0;
         }
@@ -279,8 +283,8 @@ static void shares_print(const struct plan *plan, const struct kw_cli_cluster *c
             if (strcmp(leg->from, plan->shards[i].id) == 0) after -= cost_of(plan, &leg->slots);
         }
         const redisReply *primary = kw_cli_cluster_by_id(cluster, plan->shards[i].id);
-        size_t number = kw_cli_shard_number(primary);
-        KW_CLI_ROW(&table, number > 0 ? KW_CLI_NUMBER(number) : "new", kw_redis_map_string(primary, "address"),
+        size_t number = kw_cli_cluster_shard_number(primary);
+        KW_CLI_ROW(&table, number > 0 ? KW_CLI_NUMBER(number) : "new", kw_redis_reply_map_string(primary, "address"),
                    KW_CLI_PERCENT(now, all), KW_CLI_PERCENT(after, all));
     }
     kw_cli_table_output(&table, 0);
@@ -349,13 +353,13 @@ static int run(struct kw_cli_context *cli) {
     int code = KW_EXIT_FAILED;
     if (request.by == COST_SLOTS)
         code = by_slots(cli->meta, cli);
-    else if (kw_cli_open_node_pool(cli, false))
+    else if (kw_cli_command_open_node_pool(cli, false))
         code = by_costs(&cli->pool, cli);
     for (unsigned i = 0; i < request.weight_count; i++) kw_free(request.weights[i].name);
     return code;
 }
 
-const struct kw_cli_command kw_cli_command_rebalance = {
+const struct kw_cli_command kw_cli_rebalance_command = {
     .name = "rebalance",
     .run = run,
     .options = options,

@@ -1,7 +1,7 @@
 /* `keyway-cli reshard`: migrates slots from one shard to another. */
 #include "cli/command/command.h"
 #include "cli/lib/report.h"
-#include "cli/manage/migration_progress.h"
+#include "cli/manage/migration.h"
 #include "cluster/redis_reply.h"
 
 static struct { const char *slots, *only, *from, *to; } request;
@@ -31,13 +31,13 @@ static int run(struct kw_cli_context *cli) {
     if (to == NULL) return KW_EXIT_FAILED;
     kw_cli_migration_add_arg("RESHARD");
     if (request.only != NULL) kw_cli_migration_add_arg("SLOTS");
-    const char *args[] = {request.only != NULL ? request.only : request.slots, "FROM", kw_redis_map_string(from, "id"),
-                          "TO", kw_redis_map_string(to, "id")};
+    const char *args[] = {request.only != NULL ? request.only : request.slots, "FROM",
+                          kw_redis_reply_map_string(from, "id"), "TO", kw_redis_reply_map_string(to, "id")};
     for (size_t i = 0; i < KW_ARRAY_LEN(args); i++) kw_cli_migration_add_arg(args[i]);
     return kw_cli_migration_run(cli->meta, cli);
 }
 
-const struct kw_cli_command kw_cli_command_reshard = {
+const struct kw_cli_command kw_cli_reshard_command = {
     .name = "reshard",
     .run = run,
     .options = options,

@@ -6,12 +6,12 @@
 #include "cli/command/command.h"
 #include "cli/connect/redis_node.h"
 #include "cli/inspect/status.h"
-#include "cli/lib/format.h"
+#include "cli/lib/json.h"
 #include "cli/lib/report.h"
-#include "cli/manage/migration_progress.h"
+#include "cli/manage/migration.h"
 #include "cli/manage/node.h"
 #include "cluster/nodes/node_info.h"
-#include "cluster/nodes/releases.h"
+#include "cluster/nodes/release.h"
 #include "cluster/redis_reply.h"
 
 enum { TIMEOUT_S = 3600, REPLICAS_MAX = 8 };
@@ -78,9 +78,10 @@ static bool check_products(struct kw_cli_context *cli) {
 static bool check_dump_formats(struct kw_cli_context *cli) {
     struct kw_node_info added, existing;
     if (!read_info(cli->args[0], &cli->login, &added)) return false;
-    KW_REDIS_FOREACH (node, cli->cluster.nodes) {
-        const char *address = kw_redis_map_string(node, "address");
-        if (kw_redis_map_int(node, "slots", 0) == 0 || kw_redis_map_int(node, "reachable", -1) == 0) continue;
+    KW_REDIS_REPLY_FOREACH (node, cli->cluster.nodes) {
+        const char *address = kw_redis_reply_map_string(node, "address");
+        if (kw_redis_reply_map_int(node, "slots", 0) == 0 || kw_redis_reply_map_int(node, "reachable", -1) == 0)
+            continue;
         /* The metadata service checks again before it migrates a slot. */
         if (!read_info(address, &cli->login, &existing) || kw_node_info_reads_dumps(&added, &existing)) continue;
         return kw_report_error("Cannot add %s: it cannot read the DUMP format of %s, so slots cannot be migrated to "
@@ -130,7 +131,7 @@ static int add(struct kw_cli_context *cli) {
     /* The metadata service can plan a migration only between nodes that it knows. */
     if (!request.empty)
         (void)kw_cli_change("migrate about %zu slots to the new shard",
-                            KW_SLOT_COUNT / (kw_redis_len(cli->cluster.shards) + 1));
+                            KW_SLOT_COUNT / (kw_redis_reply_len(cli->cluster.shards) + 1));
     return KW_EXIT_OK;
 }
 
@@ -146,11 +147,11 @@ static int remove_nodes(struct kw_cli_context *cli, const redisReply *primary) {
     struct kw_cli_cluster now = {0};
     bool good = kw_cli_cluster_read(&now, cli->meta, "shard remove");
     for (int last = 0; last <= 1; last++) {
-        for (size_t i = 0; good && i < kw_redis_len(now.nodes); i++) {
-            const redisReply *node = kw_redis_at(now.nodes, i);
-            const redisReply *was = kw_cli_cluster_by_id(before, kw_redis_map_string(node, "id"));
+        for (size_t i = 0; good && i < kw_redis_reply_len(now.nodes); i++) {
+            const redisReply *node = kw_redis_reply_at(now.nodes, i);
+            const redisReply *was = kw_cli_cluster_by_id(before, kw_redis_reply_map_string(node, "id"));
             if (was == NULL || kw_cli_cluster_primary(before, was) != primary) continue;
-            options.address = kw_redis_map_string(node, "address");
+            options.address = kw_redis_reply_map_string(node, "address");
             if ((kw_cli_cluster_replica_of(&now, node) != NULL) == last &&
                 kw_cli_change(KW_CLI_NODE_REMOVAL, options.address))
                 good = kw_cli_node_remove(cli->meta, &options) == KW_EXIT_OK;
@@ -163,19 +164,19 @@ static int remove_nodes(struct kw_cli_context *cli, const redisReply *primary) {
 static int remove_shard(struct kw_cli_context *cli) {
     const redisReply *primary = kw_cli_cluster_require_primary(&cli->cluster, cli->args[0]);
     if (primary == NULL) return KW_EXIT_FAILED;
-    bool has_slots = kw_redis_map_int(primary, "slots", 0) > 0;
-    if (has_slots && kw_redis_len(cli->cluster.shards) < 2)
+    bool has_slots = kw_redis_reply_map_int(primary, "slots", 0) > 0;
+    if (has_slots && kw_redis_reply_len(cli->cluster.shards) < 2)
         return KW_FAIL(KW_EXIT_FAILED,
                        "Cannot remove the shard of %s: it is the only shard, so its slots cannot be migrated.",
-                       kw_redis_map_string(primary, "address"));
-    int code = has_slots ? rebalance(cli, kw_redis_map_string(primary, "id")) : kw_cli_migration_report_none(cli);
+                       kw_redis_reply_map_string(primary, "address"));
+    int code = has_slots ? rebalance(cli, kw_redis_reply_map_string(primary, "id")) : kw_cli_migration_report_none(cli);
     return code == KW_EXIT_OK ? remove_nodes(cli, primary) : code;
 }
 
 static int list(struct kw_cli_context *cli) {
     struct kw_str out = {0};
     kw_cli_status_shards_print(cli->cluster.shards, cli->cluster.nodes, &out);
-    kw_cli_print_result(&out, kw_cli_json_maps(cli->cluster.shards));
+    kw_cli_command_print_result(&out, kw_cli_json_maps(cli->cluster.shards));
     return KW_EXIT_OK;
 }
 
@@ -189,7 +190,7 @@ static const struct kw_cli_command actions[] = {
     {0},
 };
 
-const struct kw_cli_command kw_cli_command_shard = {
+const struct kw_cli_command kw_cli_shard_command = {
     .name = "shard",
     .server = KW_CLI_SERVER_NODE,
     .options = options_table,

@@ -1,6 +1,6 @@
 /*
  * `keyway-cli transactions`: lists the cross-slot transactions that hold locks, and retries or aborts a parked one. It
- * sends steps to the primaries (module/txn/crash_parking.c). They only record the decision, and the proxies' recovery
+ * sends steps to the primaries (module/txn/parking.c). They only record the decision, and the proxies' recovery
  * does the rest, with the usual replication.
  */
 #include <stdio.h>
@@ -8,16 +8,18 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
-#include "base/resp/value_reader.h"
+#include "base/resp/resp.h"
 #include "cli/command/command.h"
-#include "cli/connect/key_names.h"
+#include "cli/connect/naming.h"
 #include "cli/lib/format.h"
+#include "cli/lib/json.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
-#include "cluster/migration/slot_set.h"
+#include "cli/lib/table.h"
 #include "cluster/redis_reply.h"
-#include "cluster/txn/coordinator.h"
+#include "cluster/slot_set.h"
+#include "cluster/txn/txn.h"
 
 enum { LIST = 1, RETRY = 2, ABORT = 4 };
 enum { MAX_KEYS = 10, MAX_KEY_LEN = 200, WAIT_MS = 15000, POLL_MS = 100 };
@@ -59,13 +61,13 @@ static unsigned shard_of(const struct kw_cli_node_pool *pool, unsigned slot) {
 
 /* Returns the step's reply, which the caller frees, or NULL after reporting an error. */
 static redisReply *send_step(struct kw_cli_pool_node *node, const char *step, const char *id) {
-    struct kw_str request = kw_txn_node_request(step, id, NULL, 0);
+    struct kw_str request = kw_txn_step_node_request(step, id, NULL, 0);
     const char *command = strcmp(step, "list") == 0 ? "KW.STEP_RO" : "KW.STEP";
-    redisReply *reply = kw_cli_pool_node_command(node, "%s %b", command, request.data, request.len);
+    redisReply *reply = kw_cli_node_pool_command(node, "%s %b", command, request.data, request.len);
     kw_str_deinit(&request);
-    if (kw_redis_text(reply) != NULL || kw_redis_is_error(reply, "ERR unknown command")) return reply;
+    if (kw_redis_reply_text(reply) != NULL || kw_redis_reply_is_error(reply, "ERR unknown command")) return reply;
     kw_report_error("Cannot access the transactions of shard %u (%s): %s", node->shard, node->topo->addr,
-                    kw_redis_error(reply, node->error));
+                    kw_redis_reply_error(reply, node->error));
     freeReplyObject(reply);
     return NULL;
 }
@@ -75,7 +77,7 @@ static struct txn *find(struct txn *list, const char *id) {
     return list;
 }
 
-/* Reads the fields of reply_with_holder() in module/txn/crash_parking.c. The list is sorted by ID, and therefore by
+/* Reads the fields of reply_with_holder() in module/txn/parking.c. The list is sorted by ID, and therefore by
  * age. */
 static void read_slot(struct txn **list, struct kw_resp_reader *reader, unsigned shard, unsigned shard_count) {
     char id[KW_TXN_ID_SIZE];
@@ -110,7 +112,7 @@ static void read_slot(struct txn **list, struct kw_resp_reader *reader, unsigned
     for (size_t count = kw_resp_take_array(reader); count > 0; count--) {
         struct kw_arg key = kw_resp_take_string(reader);
         struct kw_str text = {0};
-        kw_cli_keys_format(&text, key.data, key.len, MAX_KEY_LEN);
+        kw_cli_naming_format(&text, key.data, key.len, MAX_KEY_LEN);
         if (json_array_size(part->keys) < MAX_KEYS)
             (void)json_array_append_new(part->keys, kw_json_text(text.len > 0 ? text.data : ""));
         kw_str_deinit(&text);
@@ -133,7 +135,7 @@ static bool read_list(struct kw_cli_node_pool *pool, const char *id, struct txn 
     for (unsigned i = 0; i < pool->shard_count; i++) {
         redisReply *reply = send_step(primary_of(pool, i), "list", id);
         struct kw_resp_reader reader =
-            kw_resp_reader_over(kw_redis_string(reply), kw_redis_text(reply) ? reply->len : 0);
+            kw_resp_reader_over(kw_redis_reply_string(reply), kw_redis_reply_text(reply) ? reply->len : 0);
         (void)kw_resp_take_string(&reader);
         while (!reader.failed && kw_resp_peek(&reader)) read_slot(list, &reader, i, pool->shard_count);
         is_complete &= reply != NULL;
@@ -341,7 +343,8 @@ static int abort_txn(struct kw_cli_context *cli, struct txn *txn) {
         kw_report_progress("Transaction %s has already ended, but still holds locks.", txn->id);
     }
     json_t *shards = describe_writes(&cli->pool, txn);
-    if (!cli->yes && !cli->dry_run && !kw_cli_confirm("Abort the transaction? It cannot be retried afterward.")) {
+    if (!cli->yes && !cli->dry_run &&
+        !kw_cli_change_confirm("Abort the transaction? It cannot be retried afterward.")) {
         code = KW_EXIT_FAILED;
     } else if (kw_cli_change("abort transaction %s and release its locks", txn->id)) {
         code = drop(&cli->pool, txn);
@@ -402,7 +405,7 @@ static const struct kw_cli_command actions[] = {
     {0},
 };
 
-const struct kw_cli_command kw_cli_command_transactions = {
+const struct kw_cli_command kw_cli_transactions_command = {
     .name = "transactions",
     .run = run_list,
     .bit = LIST,

@@ -28,31 +28,31 @@ struct kw_verdict {
 };
 
 /* Checks a command in the selected `database`. The arity must be valid, and every argument must have its data. */
-struct kw_verdict kw_user_check(const struct kw_user *user, unsigned database, const struct kw_command *cmd,
-                                const struct kw_arg *argv, size_t argc);
+struct kw_verdict kw_acl_check_command(const struct kw_user *user, unsigned database, const struct kw_command *cmd,
+                                       const struct kw_arg *argv, size_t argc);
 
 /*
  * Returns true if the selector's database rules let a script in `database` call the command. Script arguments are not
  * known in advance, so a selector with such rules denies every command that always takes a database number.
  */
-bool kw_selector_allows_script_database(const struct kw_selector *selector, unsigned database,
-                                        const struct kw_command *cmd);
+bool kw_acl_check_allows_script_database(const struct kw_selector *selector, unsigned database,
+                                         const struct kw_command *cmd);
 
 /*
  * Returns true if a command in `database` may use key names that cannot be checked, such as SORT patterns. In database
  * 0, such a name can be the stored name of a key in any other database.
  */
-bool kw_selector_allows_stored_names(const struct kw_selector *selector, unsigned database);
+bool kw_acl_check_allows_stored_names(const struct kw_selector *selector, unsigned database);
 
 /* Returns true if a partially received command (`have` of `argc` arguments) is allowed regardless of the rest. */
-bool kw_user_allows_early(const struct kw_user *user, const struct kw_command *cmd, const struct kw_arg *argv,
-                          size_t argc, size_t have);
+bool kw_acl_check_allows_early(const struct kw_user *user, const struct kw_command *cmd, const struct kw_arg *argv,
+                               size_t argc, size_t have);
 
 /* Returns true if any selector allows the channel or PSUBSCRIBE pattern. */
-bool kw_user_allows_channel(const struct kw_user *user, const struct kw_arg *name, bool is_pattern);
+bool kw_acl_check_allows_channel(const struct kw_user *user, const struct kw_arg *name, bool is_pattern);
 
 /* Returns true if the user may run LOCK FORCE on every lock, and may therefore use other users' lock sessions. */
-bool kw_user_administers_locks(const struct kw_user *user);
+bool kw_acl_check_administers_locks(const struct kw_user *user);
 
 /* Converts KW_KEY_ flags to the KW_ACCESS_ flags that they require. */
-unsigned kw_access_from_key_flags(unsigned key_flags);
+unsigned kw_acl_check_required_access(unsigned key_flags);

@@ -6,8 +6,8 @@
 
 #include "base/digest.h"
 #include "base/str.h"
-#include "cluster/acl/permission_rules.h"
 #include "cluster/acl/quota.h"
+#include "cluster/acl/selector.h"
 
 #define KW_DEFAULT_USER "default"
 
@@ -69,4 +69,4 @@ static inline bool kw_user_is_default(const struct kw_user *user) {
 }
 
 /* Splits text at each space, keeping empty fields. The caller frees the array, whose entries point into `text`. */
-struct kw_arg *kw_acl_split(const char *text, size_t len, size_t *count);
+struct kw_arg *kw_user_split_rules(const char *text, size_t len, size_t *count);

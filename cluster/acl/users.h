@@ -4,7 +4,7 @@
  */
 #pragma once
 
-#include "cluster/acl/describe.h"
+#include "cluster/acl/format.h"
 #include "cluster/acl/user.h"
 
 /* Until the metadata service responds, the proxy uses a placeholder set that has only the default user. */

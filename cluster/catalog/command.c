@@ -8,7 +8,7 @@
 #include <stdatomic.h>
 #include <strings.h>
 
-#include "base/server_dialect.h"
+#include "base/dialect.h"
 #include "cluster/catalog/command_internal.h"
 
 static const struct kw_key_spec key_specs[] = {
@@ -93,7 +93,7 @@ static KW_NOINLINE const struct kw_command *find(const char *name, size_t len, u
                       slot->scope == scope)) {
             if (len <= 16 || long_name_is(&commands[slot->id], name, len)) return &commands[slot->id];
         }
-        if (slot->len == 0) return kw_command_learned_find(name, len, scope);
+        if (slot->len == 0) return kw_command_registry_find(name, len, scope);
     }
 }
 
@@ -155,12 +155,12 @@ unsigned kw_command_table_count(void) {
 }
 
 unsigned kw_command_count(void) {
-    return KW_COMMAND_TABLE_COUNT + kw_command_learned_count();
+    return KW_COMMAND_TABLE_COUNT + kw_command_registry_count();
 }
 
 const struct kw_command *kw_command_by_id(unsigned id) {
     if (id < KW_COMMAND_TABLE_COUNT) return &commands[id];
-    return kw_command_learned_at(id - KW_COMMAND_TABLE_COUNT);
+    return kw_command_registry_at(id - KW_COMMAND_TABLE_COUNT);
 }
 
 static KW_INLINE bool arity_allows(int arity, size_t argc) {
@@ -210,4 +210,8 @@ bool kw_command_is_listed(const struct kw_command *cmd) {
 uint64_t kw_command_categories(const struct kw_command *cmd) {
     uint64_t categories = reported(cmd);
     return categories ? categories : cmd->acl_categories;
+}
+
+bool kw_command_is_hidden(const char *name, size_t len) {
+    return len >= 3 && strncasecmp(name, "kw.", 3) == 0;
 }

@@ -123,7 +123,7 @@ enum kw_command_origin {
     KW_COMMAND_REDIS,   /* Redis 7.0, and Valkey 8 too */
     KW_COMMAND_VALKEY,  /* Valkey 8 only */
     KW_COMMAND_OWN,     /* Keyway only; COMMAND shows it only when requested by name */
-    KW_COMMAND_LEARNED, /* learned from a node, or added by another caller of kw_command_learn() */
+    KW_COMMAND_LEARNED, /* learned from a node, or added by another caller of kw_command_registry_learn() */
 };
 
 enum kw_key_begin { KW_BEGIN_UNKNOWN, KW_BEGIN_INDEX, KW_BEGIN_KEYWORD };
@@ -234,8 +234,8 @@ enum { KW_ACL_CATEGORIES_MAX = 64 }; /* the servers' own limit, including module
  * Convert between ACL category bit numbers and names (case-insensitive), such as KW_ACL_BIT_READ and "read". They
  * return NULL and KW_EUNKNOWN, respectively, for an unknown category.
  */
-const char *kw_command_acl_category(unsigned bit);
-int kw_command_acl_category_find(const char *name, size_t len);
+const char *kw_command_registry_category_name(unsigned bit);
+int kw_command_registry_find_category(const char *name, size_t len);
 
 /* ---- Key extraction. */
 
@@ -250,8 +250,8 @@ struct kw_key_positions {
     unsigned inline_pos[16];
 };
 
-void kw_key_positions_init(struct kw_key_positions *keys);
-void kw_key_positions_deinit(struct kw_key_positions *keys); /* call init before reusing */
+void kw_command_keys_init(struct kw_key_positions *keys);
+void kw_command_keys_deinit(struct kw_key_positions *keys); /* call init before reusing */
 
 /*
  * Finds the positions of all keys, in ascending order. These are normally the keys that COMMAND GETKEYS reports, plus
@@ -281,14 +281,14 @@ int kw_command_keys_as_server(const struct kw_command *cmd, const struct kw_arg 
  * For a SORT whose pattern reads other keys, which a node in cluster mode rejects, returns the first such option: "BY"
  * or "GET". Otherwise returns NULL.
  */
-const char *kw_command_sort_pattern(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
+const char *kw_command_keys_sort_pattern(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
 static inline bool kw_command_has_sort_patterns(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
-    return kw_command_sort_pattern(cmd, argv, argc) != NULL;
+    return kw_command_keys_sort_pattern(cmd, argv, argc) != NULL;
 }
 
 /* Returns true if any form of the command has keys. COMMAND GETKEYS checks this first. */
-bool kw_command_has_keys(const struct kw_command *cmd);
+bool kw_command_keys_possible(const struct kw_command *cmd);
 
 /* ---- Learned commands. Learning takes a lock; lookups never block. */
 
@@ -300,14 +300,14 @@ enum { KW_COMMAND_LEARNED_MAX = 4096 };
  * invalid name, arity or position, or for a subcommand before its container, and KW_ELIMIT beyond the maximum.
  * Thread-safe.
  */
-int kw_command_learn(const struct kw_command *def);
+int kw_command_registry_learn(const struct kw_command *def);
 
 /*
  * Adds the unknown commands from a node's reply to COMMAND or COMMAND INFO. Entries may have 7 or 10 elements; nil or
  * malformed entries are skipped. Returns the number added, KW_EPROTOCOL if the reply is not an array, or
  * KW_ELIMIT. Commands added before an error remain. The caller still owns the reply. Thread-safe.
  */
-int kw_command_learn_reply(const struct redisReply *reply);
+int kw_command_registry_learn_reply(const struct redisReply *reply);
 
 /* ---- Differences between servers. Thread-safe. */
 

@@ -64,9 +64,9 @@ static inline const char *kw_command_local_name(const struct kw_command *cmd, si
 }
 
 /* Accessors for learned commands. Thread-safe. */
-unsigned kw_command_learned_count(void);
-const struct kw_command *kw_command_learned_at(unsigned n);
-const struct kw_command *kw_command_learned_find(const char *name, size_t len, unsigned scope);
+unsigned kw_command_registry_count(void);
+const struct kw_command *kw_command_registry_at(unsigned n);
+const struct kw_command *kw_command_registry_find(const char *name, size_t len, unsigned scope);
 
 /* Records that a node has this built-in command, with these ACL categories. The caller holds the learning lock. */
 void kw_command_mark_reported(const struct kw_command *cmd, uint64_t categories);

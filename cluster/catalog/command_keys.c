@@ -26,13 +26,13 @@ struct scan {
     struct kw_key_positions *flags; /* may be NULL */
 };
 
-void kw_key_positions_init(struct kw_key_positions *keys) {
+void kw_command_keys_init(struct kw_key_positions *keys) {
     keys->pos = keys->inline_pos;
     keys->count = 0;
     keys->cap = KW_ARRAY_LEN(keys->inline_pos);
 }
 
-void kw_key_positions_deinit(struct kw_key_positions *keys) {
+void kw_command_keys_deinit(struct kw_key_positions *keys) {
     if (keys->pos != keys->inline_pos) kw_free(keys->pos);
     keys->pos = NULL;
     keys->count = keys->cap = 0;
@@ -335,7 +335,7 @@ static int parse_xread(struct scan *scan) {
 
 /* ---- Entry points. */
 
-const char *kw_command_sort_pattern(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+const char *kw_command_keys_sort_pattern(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
     if (cmd->extractor != KW_EXTRACT_SORT && cmd->extractor != KW_EXTRACT_SORT_RO) return NULL;
     for (size_t i = 2; i < argc; i++) {
         const struct kw_arg *option = &argv[i];
@@ -353,7 +353,7 @@ const char *kw_command_sort_pattern(const struct kw_command *cmd, const struct k
     return NULL;
 }
 
-bool kw_command_has_keys(const struct kw_command *cmd) {
+bool kw_command_keys_possible(const struct kw_command *cmd) {
     bool variable = false;
     return cmd->keys_simple || cmd->extractor != KW_EXTRACT_NONE || count_specs(cmd, true, &variable) > 0 ||
            (cmd->flags & KW_CMD_MOVABLEKEYS) || (cmd->key_spec_count == 0 && cmd->first_key > 0);
@@ -418,7 +418,7 @@ static int scan_request(struct scan *scan, const struct kw_command *cmd) {
     }
     if (KW_UNLIKELY(scan->out->count == 0) && !declares_none(scan, cmd)) {
         bool variable;
-        if (kw_command_has_keys(cmd) || count_specs(cmd, false, &variable) > 0) return KW_EINVALID;
+        if (kw_command_keys_possible(cmd) || count_specs(cmd, false, &variable) > 0) return KW_EINVALID;
     }
     if (!cmd->keys_simple) sort_positions(scan->out);
     return 0;

@@ -4,12 +4,8 @@
 #include <string.h>
 
 static const struct kw_serving rows[] = {
-#define LOCAL(name_, function, when_, traits_)                                                                         \
-    {.name = name_,                                                                                                    \
-     .how = KW_SERVE_LOCAL,                                                                                            \
-     .traits = traits_,                                                                                                \
-     .handler = KW_HANDLER_##function,                                                                                 \
-     .when = KW_WHEN_##when_},
+#define LOCAL(name_, id, function, when_, traits_)                                                                     \
+    {.name = name_, .how = KW_SERVE_LOCAL, .traits = traits_, .handler = KW_HANDLER_##id, .when = KW_WHEN_##when_},
 #define CONTAINER(name_, traits_) {.name = name_, .how = KW_SERVE_LOCAL, .traits = traits_},
 #define SHARDS(name_, merge_, traits_)                                                                                 \
     {.name = name_, .how = KW_SERVE_SHARDS, .traits = traits_, .merge = KW_MERGE_##merge_},

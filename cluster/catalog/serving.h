@@ -56,10 +56,10 @@ enum {
     KW_TRAIT_CAS = 1 << 20,
 };
 
-/* Handler IDs of the LOCAL rows. The functions are in proxy/dispatch/local.c. */
+/* Handler IDs of the LOCAL rows. proxy/features.c maps them to the functions. */
 enum kw_handler {
     KW_HANDLER_NONE,
-#define LOCAL(name, function, when, traits) KW_HANDLER_##function,
+#define LOCAL(name, id, function, when, traits) KW_HANDLER_##id,
 #include "cluster/catalog/serve_table.inc"
 };
 

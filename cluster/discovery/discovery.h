@@ -28,7 +28,7 @@ struct kw_discovery;
 struct redisReply;
 
 struct kw_discovery_options {
-    const char *seeds; /* see cluster/topology/seeds.h; if NULL, kw_discovery_hint() supplies the nodes */
+    const char *seeds; /* see cluster/topology/seeds.h; if NULL, kw_discovery_set_hint() supplies the nodes */
     /*
      * Names that lead to nodes whose address has changed, as a valid seed list, or NULL. While a node is missing,
      * every address of each name is tried, and nodes that have lost each other are sent CLUSTER MEET.
@@ -82,7 +82,7 @@ void kw_discovery_prefer_owner(struct kw_discovery *d, unsigned slot);
  * replied yet. A higher configuration epoch from any node overrides it, and it never marks a node reachable. Starts a
  * round, unless `follows_hints` is set and the merge confirms the view.
  */
-void kw_discovery_hint(struct kw_discovery *d, struct kw_topo_view *view);
+void kw_discovery_set_hint(struct kw_discovery *d, struct kw_topology_view *view);
 
 /* While the hint may be stale, any replica may have joined its in-sync set, so none is reported as KW_SYNC_OUT. */
 void kw_discovery_set_hint_stale(struct kw_discovery *d, bool stale);

@@ -41,7 +41,7 @@ static const struct {
 };
 
 /* Logs a problem when it starts, when its cause changes, and periodically while it lasts. */
-static void warn_failure(struct kw_disc_peer *peer, const char *what, const char *why) {
+static void warn_failure(struct kw_discovery_peer *peer, const char *what, const char *why) {
     char subject[KW_TOPO_HOST_MAX + 32];
     size_t row = 0;
     while (!strcasestr(why, remedies[row].word)) row++;
@@ -54,7 +54,7 @@ static void warn_failure(struct kw_disc_peer *peer, const char *what, const char
     peer->warned = true;
 }
 
-static void recovered(struct kw_disc_peer *peer) {
+static void recovered(struct kw_discovery_peer *peer) {
     char subject[KW_TOPO_HOST_MAX + 32];
     if (!peer->warned) return;
     peer->warned = false;
@@ -64,60 +64,60 @@ static void recovered(struct kw_disc_peer *peer) {
 }
 
 /* Replaces the peer's view and ID. Takes ownership of `view`, which may be NULL. Returns true if either changed. */
-static bool set_view(struct kw_disc_peer *peer, struct kw_topo_view *view) {
-    bool same = peer->view && view ? kw_topo_view_equal(peer->view, view) : !view && !peer->id[0];
-    kw_topo_view_free(peer->view);
+static bool set_view(struct kw_discovery_peer *peer, struct kw_topology_view *view) {
+    bool same = peer->view && view ? kw_topology_view_equal(peer->view, view) : !view && !peer->id[0];
+    kw_topology_view_free(peer->view);
     peer->view = view;
     peer->viewed_us = kw_clock_us();
-    snprintf(peer->id, sizeof(peer->id), "%s", view ? kw_topo_view_self_id(view) : "");
+    snprintf(peer->id, sizeof(peer->id), "%s", view ? kw_topology_view_self_id(view) : "");
     return !same;
 }
 
 /* Ignores a peer that is not a Redis Cluster node, and logs what it is. Reports if no valid seed is left. */
-static void ignore_peer(struct kw_disc_peer *peer, const char *what) {
+static void ignore_peer(struct kw_discovery_peer *peer, const char *what) {
     kw_log(KW_LOG_WARNING, "Ignoring %s%s:%u, which is %s, not a Redis Cluster node.%s",
            peer->seed ? "seed node " : "node ", peer->host, peer->port, what,
            peer->seed ? " List only Redis Cluster nodes in 'cluster-nodes'." : "");
     peer->ignored = peer->decided = true;
     peer->wanted = false;
-    kw_disc_peer_done(peer, true);
+    kw_discovery_on_peer_done(peer, true);
     struct kw_discovery *d = peer->d;
     if (!d->opts.on_no_valid_seed || d->current || d->hint) return;
     for (int i = 0; i < d->seed_count; i++) {
-        const struct kw_disc_peer *seed = kw_disc_find_peer(d, d->seeds[i].host, d->seeds[i].port);
+        const struct kw_discovery_peer *seed = kw_discovery_find_peer(d, d->seeds[i].host, d->seeds[i].port);
         if (!seed || !seed->ignored) return;
     }
     d->opts.on_no_valid_seed(d->opts.ctx);
 }
 
 /* Handles an error reply to a CLUSTER subcommand. Returns true if the topology may be affected. */
-static bool handle_error(struct kw_disc_peer *peer, const char *what, const redisReply *reply) {
+static bool handle_error(struct kw_discovery_peer *peer, const char *what, const redisReply *reply) {
     if (strstr(reply->str, "cluster support disabled")) {
         recovered(peer);
         ignore_peer(peer, "a standalone server (set 'cluster-enabled yes', or move its data with `keyway-cli import`)");
         return set_view(peer, NULL);
     }
     /* The node is alive but running a long script, so keep its view. */
-    if (kw_redis_is_error(reply, "BUSY ")) return false;
+    if (kw_redis_reply_is_error(reply, "BUSY ")) return false;
     warn_failure(peer, what, reply->str);
     return set_view(peer, NULL);
 }
 
 /* Parses the reply to CLUSTER NODES into a view. Returns true if the topology may be affected. */
-static bool handle_nodes_reply(struct kw_disc_peer *peer, const redisReply *reply) {
+static bool handle_nodes_reply(struct kw_discovery_peer *peer, const redisReply *reply) {
     if (reply->type == REDIS_REPLY_ERROR) return handle_error(peer, "CLUSTER NODES failed", reply);
-    struct kw_topo_view *view = NULL;
+    struct kw_topology_view *view = NULL;
     int rc = KW_EPROTOCOL;
     if (reply->type == REDIS_REPLY_STRING) {
-        kw_disc_stats.poll_bytes += reply->len;
-        rc = kw_topo_view_parse(&view, reply->str, (size_t)reply->len, kw_control_link_address(peer->link));
+        kw_discovery_stats.poll_bytes += reply->len;
+        rc = kw_topology_view_parse(&view, reply->str, (size_t)reply->len, kw_control_link_address(peer->link));
     }
     if (rc != 0) {
         warn_failure(peer, "Cannot parse the reply to CLUSTER NODES", kw_error_text(rc));
         return set_view(peer, NULL);
     }
     bool was_mixed = peer->mixed;
-    peer->mixed = kw_topo_view_unusable_address(view, 0) != NULL;
+    peer->mixed = kw_topology_view_unusable_address(view, 0) != NULL;
     if (peer->mixed && !was_mixed) {
         kw_log(KW_LOG_WARNING,
                "Node %s:%u reports unusable addresses because the cluster mixes Valkey and Redis nodes, which is "
@@ -129,7 +129,7 @@ static bool handle_nodes_reply(struct kw_disc_peer *peer, const redisReply *repl
 }
 
 static void on_nodes(void *ctx, const redisReply *reply) {
-    struct kw_disc_peer *peer = ctx;
+    struct kw_discovery_peer *peer = ctx;
     KW_ASSERT(peer->polling);
     KW_ASSERT(peer->polled_round != peer->d->round || peer->d->waiting > 0);
     peer->polling = false;
@@ -139,32 +139,33 @@ static void on_nodes(void *ctx, const redisReply *reply) {
     if (peer->ignored) return;
     bool changed = handle_nodes_reply(peer, reply);
     peer->wanted = !peer->view && !peer->ignored;
-    if (changed && peer->view) kw_disc_follow_up(peer);
-    kw_disc_peer_done(peer, changed);
+    if (changed && peer->view) kw_discovery_follow_up(peer);
+    kw_discovery_on_peer_done(peer, changed);
 }
 
 /* Sends a command with at most one argument. Callers may ignore a failure, because on_down reports a lost link. */
-static bool query(struct kw_disc_peer *peer, const char *command, const char *argument, kw_control_link_reply_fn *fn) {
+static bool query(struct kw_discovery_peer *peer, const char *command, const char *argument,
+                  kw_control_link_reply_fn *fn) {
     const char *argv[] = {command, argument};
     return kw_control_link_command(peer->link, fn, peer, argument ? 2 : 1, argv, NULL) == 0;
 }
 
-static bool send_cluster(struct kw_disc_peer *peer, const char *subcommand, kw_control_link_reply_fn *fn) {
+static bool send_cluster(struct kw_discovery_peer *peer, const char *subcommand, kw_control_link_reply_fn *fn) {
     return !peer->polling && peer->identified && !peer->ignored && query(peer, "CLUSTER", subcommand, fn);
 }
 
-bool kw_disc_peer_poll(struct kw_disc_peer *peer) {
+bool kw_discovery_peer_poll(struct kw_discovery_peer *peer) {
     if (!send_cluster(peer, "NODES", on_nodes)) return false;
     peer->polling = true;
     peer->polled_round = peer->d->round;
     peer->polled_ms = kw_clock_ms();
     peer->d->waiting++;
-    kw_disc_stats.polls++;
+    kw_discovery_stats.polls++;
     return true;
 }
 
 /* Returns true if the topology has this node at the peer's address, or if there is no topology yet. */
-static bool is_expected(const struct kw_disc_peer *peer, const char *id) {
+static bool is_expected(const struct kw_discovery_peer *peer, const char *id) {
     const struct kw_topology *topo = peer->d->current;
     int index = topo ? kw_topology_find_id(topo, id) : -1;
     return !topo || (index >= 0 && strcmp(topo->nodes[index].addr, peer->addr) == 0);
@@ -172,53 +173,53 @@ static bool is_expected(const struct kw_disc_peer *peer, const char *id) {
 
 /* Only a view can explain an unexpected ID, and only a view can clear a failure of CLUSTER NODES. */
 static void on_id(void *ctx, const redisReply *reply) {
-    struct kw_disc_peer *peer = ctx;
+    struct kw_discovery_peer *peer = ctx;
     if (!reply || peer->ignored || peer->wanted) return;
     bool is_id = reply->type == REDIS_REPLY_STRING && reply->len == KW_TOPO_ID_LEN;
-    bool denied = kw_redis_is_error(reply, "NOPERM");
-    if (is_id ? kw_disc_peer_is(peer, reply->str) : denied && peer->id[0]) return;
+    bool denied = kw_redis_reply_is_error(reply, "NOPERM");
+    if (is_id ? kw_discovery_peer_is(peer, reply->str) : denied && peer->id[0]) return;
     peer->decided = true;
     if (reply->type == REDIS_REPLY_ERROR && !denied) {
-        kw_disc_peer_done(peer, handle_error(peer, "CLUSTER MYID failed", reply));
+        kw_discovery_on_peer_done(peer, handle_error(peer, "CLUSTER MYID failed", reply));
     } else if (is_id && !peer->id[0] && is_expected(peer, reply->str)) {
         memcpy(peer->id, reply->str, sizeof(peer->id));
         recovered(peer);
-        kw_disc_peer_done(peer, true);
+        kw_discovery_on_peer_done(peer, true);
     } else {
         peer->wanted = true;
         kw_discovery_refresh_soon(peer->d);
     }
 }
 
-void kw_disc_peer_check(struct kw_disc_peer *peer) {
+void kw_discovery_peer_check(struct kw_discovery_peer *peer) {
     (void)send_cluster(peer, "MYID", on_id);
 }
 
-static void read_server_info(struct kw_disc_peer *peer, const char *info) {
-    bool is_valkey = kw_redis_info_find(info, "valkey_version") != NULL;
+static void read_server_info(struct kw_discovery_peer *peer, const char *info) {
+    bool is_valkey = kw_redis_reply_info_find(info, "valkey_version") != NULL;
     const char *field = is_valkey ? "valkey_version" : "redis_version";
-    if (kw_redis_info_is(info, "redis_mode", "sentinel")) {
+    if (kw_redis_reply_info_is(info, "redis_mode", "sentinel")) {
         ignore_peer(peer, "a Sentinel");
-    } else if (kw_redis_info_is(info, "keyway_role", "meta")) {
+    } else if (kw_redis_reply_info_is(info, "keyway_role", "meta")) {
         ignore_peer(peer, "a metadata node (use 'meta-nodes' for those)");
-    } else if (kw_redis_info_find(info, field)) {
+    } else if (kw_redis_reply_info_find(info, field)) {
         snprintf(peer->server_name, sizeof(peer->server_name), is_valkey ? "valkey" : "redis");
-        kw_redis_info_text(info, field, peer->server_version, sizeof(peer->server_version));
+        kw_redis_reply_info_text(info, field, peer->server_version, sizeof(peer->server_version));
         for (char *at = peer->server_version; *at; at++) *at = (char)(*at < ' ' || *at > '~' ? '?' : *at);
-        kw_disc_peer_done(peer, true);
+        kw_discovery_on_peer_done(peer, true);
     }
 }
 
 static void on_hello(void *ctx, const redisReply *reply) {
-    kw_server_profile_parse_hello(&((struct kw_disc_peer *)ctx)->profile, reply);
+    kw_server_profile_parse_hello(&((struct kw_discovery_peer *)ctx)->profile, reply);
 }
 
 static void on_client_info(void *ctx, const redisReply *reply) {
-    kw_server_profile_parse_client(&((struct kw_disc_peer *)ctx)->profile, reply);
+    kw_server_profile_parse_client(&((struct kw_discovery_peer *)ctx)->profile, reply);
 }
 
 static void on_commands(void *ctx, const redisReply *reply) {
-    struct kw_disc_peer *peer = ctx;
+    struct kw_discovery_peer *peer = ctx;
     if (!reply || peer->ignored) return;
     if (reply->type == REDIS_REPLY_ERROR) {
         peer->described = false;
@@ -237,14 +238,14 @@ static void on_commands(void *ctx, const redisReply *reply) {
     }
 }
 
-static void query_commands(struct kw_disc_peer *peer) {
+static void query_commands(struct kw_discovery_peer *peer) {
     if (peer->d->opts.learn && !peer->described) peer->described = query(peer, "COMMAND", NULL, on_commands);
 }
 
 /* Returns true if COMMAND was sent to a node with the same version and modules. Its reply is slow to parse. */
-static bool has_described_twin(const struct kw_disc_peer *peer) {
+static bool has_described_twin(const struct kw_discovery_peer *peer) {
     for (unsigned i = 0; peer->profile.name[0] && i < peer->d->peer_count; i++) {
-        const struct kw_disc_peer *other = peer->d->peers[i];
+        const struct kw_discovery_peer *other = peer->d->peers[i];
         if (other->described && strcmp(other->server_name, peer->server_name) == 0 &&
             strcmp(other->server_version, peer->server_version) == 0 &&
             strcmp(other->profile.modules[0], peer->profile.modules[0]) == 0)
@@ -254,32 +255,32 @@ static bool has_described_twin(const struct kw_disc_peer *peer) {
 }
 
 static void on_server_info(void *ctx, const redisReply *reply) {
-    struct kw_disc_peer *peer = ctx;
+    struct kw_discovery_peer *peer = ctx;
     if (!reply) return;
     if (reply->type == REDIS_REPLY_STRING) read_server_info(peer, reply->str);
     if (!peer->ignored && !has_described_twin(peer)) query_commands(peer);
 }
 
 /* Sends the initial queries. The version comes before the topology, so that the first client sees the correct one. */
-static void query_node(struct kw_disc_peer *peer) {
+static void query_node(struct kw_discovery_peer *peer) {
     (void)query(peer, "HELLO", NULL, on_hello);
     (void)query(peer, "CLIENT", "INFO", on_client_info);
     (void)query(peer, "INFO", "server", on_server_info);
-    if (kw_disc_is_sampled(peer->d)) {
-        kw_disc_peer_check(peer);
+    if (kw_discovery_is_sampled(peer->d)) {
+        kw_discovery_peer_check(peer);
     } else {
-        (void)kw_disc_peer_poll(peer);
+        (void)kw_discovery_peer_poll(peer);
         query_commands(peer);
     }
 }
 
 /* Only a proxy has this INFO section. */
 static void on_metadata(void *ctx, const redisReply *reply) {
-    struct kw_disc_peer *peer = ctx;
+    struct kw_discovery_peer *peer = ctx;
     if (!reply) return;
     peer->identified = true;
-    if (kw_redis_info_find(kw_redis_string(reply), "proxy_id")) {
-        bool is_self = peer->d->own_id[0] && kw_redis_info_is(reply->str, "proxy_id", peer->d->own_id);
+    if (kw_redis_reply_info_find(kw_redis_reply_string(reply), "proxy_id")) {
+        bool is_self = peer->d->own_id[0] && kw_redis_reply_info_is(reply->str, "proxy_id", peer->d->own_id);
         ignore_peer(peer, is_self ? "this keyway-proxy itself" : "another keyway-proxy");
     } else {
         query_node(peer);
@@ -287,7 +288,7 @@ static void on_metadata(void *ctx, const redisReply *reply) {
 }
 
 static void on_up(void *ctx) {
-    struct kw_disc_peer *peer = ctx;
+    struct kw_discovery_peer *peer = ctx;
 
     kw_log(KW_LOG_VERBOSE, "Opened a control connection to %s:%u.", peer->host, peer->port);
     peer->ignored = false;
@@ -297,18 +298,18 @@ static void on_up(void *ctx) {
 }
 
 static void on_down(void *ctx, int err KW_UNUSED, const char *why, bool was_up) {
-    struct kw_disc_peer *peer = ctx;
+    struct kw_discovery_peer *peer = ctx;
     warn_failure(peer, was_up ? "Connection lost" : "Cannot connect", why);
     bool is_first = !peer->decided; /* the merge connects to the next nodes */
     peer->decided = true;
     peer->identified = peer->described = peer->wanted = false;
     bool changed = set_view(peer, NULL);
-    kw_disc_peer_done(peer, changed || was_up || is_first);
+    kw_discovery_on_peer_done(peer, changed || was_up || is_first);
     if (was_up) kw_discovery_refresh_soon(peer->d);
 }
 
-struct kw_disc_peer *kw_disc_peer_new(struct kw_discovery *d, const char *host, unsigned port, bool seed) {
-    struct kw_disc_peer *peer = kw_calloc(1, sizeof(*peer));
+struct kw_discovery_peer *kw_discovery_peer_new(struct kw_discovery *d, const char *host, unsigned port, bool seed) {
+    struct kw_discovery_peer *peer = kw_calloc(1, sizeof(*peer));
     peer->d = d;
     peer->seed = seed;
     peer->port = port;
@@ -327,26 +328,19 @@ struct kw_disc_peer *kw_disc_peer_new(struct kw_discovery *d, const char *host, 
     return peer;
 }
 
-bool kw_disc_peer_is(const struct kw_disc_peer *peer, const char *id) {
+bool kw_discovery_peer_is(const struct kw_discovery_peer *peer, const char *id) {
     return peer && peer->id[0] && strcmp(peer->id, id) == 0;
 }
 
 static void on_link_closed(void *ctx) {
-    struct kw_disc_peer *peer = ctx;
+    struct kw_discovery_peer *peer = ctx;
     KW_ASSERT(!peer->polling);
-    kw_topo_view_free(peer->view);
+    kw_topology_view_free(peer->view);
     kw_free(peer);
 }
 
-void kw_disc_peer_close(struct kw_disc_peer *peer) {
+void kw_discovery_peer_close(struct kw_discovery_peer *peer) {
     KW_ASSERT(!peer->closing);
     peer->closing = true;
     kw_control_link_close(peer->link, on_link_closed, peer);
-}
-
-bool kw_discovery_has_unusable_address(const struct kw_discovery *d) {
-    for (unsigned i = 0; i < d->peer_count; i++) {
-        if (d->peers[i]->view && d->peers[i]->mixed) return true;
-    }
-    return false;
 }

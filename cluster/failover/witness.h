@@ -6,7 +6,7 @@
  */
 #pragma once
 
-#include "cluster/failover/step_planner.h"
+#include "cluster/failover/plan.h"
 
 /* Key of the record, in the metadata table "families", that a proxy writes before it uses a level of "durable". */
 #define KW_DURABLE_KEY_FORMAT "durable-%u"

@@ -173,7 +173,7 @@ static struct kw_queue_state *note_sample(struct kw_learner *learner, const stru
 
 /* Most operations of a queue have too few keys to be recognized on their own. */
 static struct kw_queue_state *find_by_prefix(struct kw_learner *learner, const struct kw_sample *sample) {
-    struct kw_arg shared = kw_sample_prefix(sample); /* it can be one of the keys */
+    struct kw_arg shared = kw_sampler_common_prefix(sample); /* it can be one of the keys */
     for (struct kw_queue_state *state = learner->queues; state < learner->queues + KW_LEARNER_QUEUES; state++) {
         size_t len = state->queue.library ? strlen(state->queue.prefix) : SIZE_MAX;
         if (len == shared.len && kw_arg_equals(shared, state->queue.prefix)) return state;
@@ -454,7 +454,7 @@ static const char *family_obstacle(const struct kw_families *families, const str
     return is_taken ? "Another family has these keys or this name" : NULL;
 }
 
-/* Decides whether the keys belong in one slot. Slots migrate only for declared keys (proxy/txn/slot_affinity.c). */
+/* Decides whether the keys belong in one slot. Slots migrate only for declared keys (proxy/txn/affinity.c). */
 static enum kw_verdict judge_keys(const struct workload *workload, bool has_prefix, bool moves_slots) {
     size_t samples = workload->samples;
     if (!script_obstacle(workload) && workload->cured > samples / 2) return KW_VERDICT_COLOCATED;
@@ -534,7 +534,7 @@ static void add_other_prefixes(struct kw_learner *learner) {
     size_t count = 0;
     for (struct entry *entry = learner->ring; entry < learner->ring + RING_SIZE; entry++) {
         if (!entry->sample.weight || entry->queue || learner->now_ms - entry->at_ms >= HISTORY_MS) continue;
-        entry->prefix = cut_at_id(kw_sample_prefix(&entry->sample));
+        entry->prefix = cut_at_id(kw_sampler_common_prefix(&entry->sample));
         entry->has_row = false;
         others[count++] = entry;
     }

@@ -1,6 +1,6 @@
 /*
  * Groups the last minute's samples of cross-slot operations by key prefix, and gives one answer for each prefix. Only
- * the queues of known libraries (cluster/family_learning/queue_libraries.h) get a key family, which the metadata leader
+ * the queues of known libraries (cluster/family_learning/queue.h) get a key family, which the metadata leader
  * creates (meta/families/learning.c). Other prefixes get advice. A proxy without a metadata service has its own
  * learner.
  *
@@ -8,8 +8,8 @@
  */
 #pragma once
 
-#include "cluster/family_learning/samples.h"
-#include "cluster/keyspace/family.h"
+#include "cluster/family_learning/sampler.h"
+#include "cluster/keyspace/families.h"
 
 #define KW_LEARNING_SETTING "family-learning"
 

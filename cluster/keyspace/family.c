@@ -1,182 +1,223 @@
-/* Applies the families' rules to key names, and counts their events. base/family_patterns.h has the mapping itself. */
-#include "cluster/keyspace/family.h"
-
+/* Parses and prints the configuration line of one key family. */
 #include <ctype.h>
+#include <limits.h>
+#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "cluster/keyspace/family_internal.h"
-#include "cluster/keyspace/family_stats.h"
-#include "cluster/keyspace/numbered_databases.h"
 
-/* Returns the first family that matches the name, or NULL. */
-static const struct kw_family *family_of(const struct kw_families *families, const char *name, size_t len,
-                                         struct kw_tag_range *tag) {
-    const struct kw_patterns *patterns = families->patterns;
-    const struct kw_pattern *pattern = patterns ? kw_patterns_find(patterns, (struct kw_arg){name, len}, tag) : NULL;
-    return pattern ? &families->list[pattern - patterns->list] : NULL;
+/* Parses a pattern without braces, which changes no names. */
+static const char *parse_plain(struct kw_pattern *parts, const char *pattern) {
+    size_t len = strlen(pattern);
+    bool is_open = len > 0 && pattern[len - 1] == '*';
+    len -= is_open;
+    if (len == 0 || strpbrk(pattern, "{}") || memchr(pattern, '*', len))
+        return "a pattern without braces must be literal text, optionally followed by one '*'";
+    *parts = (struct kw_pattern){{pattern, len}, {"", 0}, {"", 0}, .flags = is_open ? KW_PATTERN_OPEN : 0};
+    return NULL;
 }
 
-static size_t growth_of(const struct kw_family *family) {
-    return family ? kw_pattern_growth(&family->parts) : 0;
+/* Splits the pattern into its parts. Returns an error message, or NULL on success. */
+static const char *parse_pattern(struct kw_pattern *parts, const char *pattern) {
+    const char *open = strchr(pattern, '{'), *close = open ? strchr(open, '}') : NULL;
+    if (!close) return "the pattern must mark the hash tag with braces, as in limiter:{*}:*";
+    const char *after = close + 1;
+    size_t tag_len = (size_t)(close - open) - 1, after_len = strlen(after);
+    bool wildcard = tag_len == 1 && open[1] == '*';
+    bool is_open = after_len > 0 && after[after_len - 1] == '*';
+    after_len -= is_open;
+    if (memchr(pattern, '*', (size_t)(open - pattern))) return "'*' is not allowed before the braces";
+    if (tag_len == 0) return "the braces must not be empty";
+    if (!wildcard && (memchr(open, '*', tag_len + 1) || memchr(open + 1, '{', tag_len)))
+        return "the braces must contain either a single '*' or text without '*' and '{'";
+    if (memchr(after, '*', after_len)) return "after the braces, '*' is allowed only at the end";
+    if (strpbrk(after, "{}")) return "the pattern has more than one pair of braces";
+    if (wildcard && is_open && after_len == 0) return "a separator is required between '{*}' and the final '*'";
+    parts->before = (struct kw_arg){pattern, (size_t)(open - pattern)};
+    parts->tag = (struct kw_arg){open + 1, wildcard ? 0 : tag_len};
+    parts->after = (struct kw_arg){after, after_len};
+    parts->flags |= (is_open ? KW_PATTERN_OPEN : 0U) | (wildcard ? KW_PATTERN_WILDCARD : 0U);
+    return NULL;
 }
 
-static bool requires_tag(const struct kw_family *family) {
-    return family && family->parts.flags & KW_PATTERN_REQUIRES_TAG;
-}
+/* ---- Lines. */
 
-size_t kw_families_store(const struct kw_families *families, const char *name, size_t len, char *out) {
-    struct kw_tag_range tag;
-    const struct kw_family *family = family_of(families, name, len, &tag);
-    if (out && growth_of(family)) return kw_pattern_add_tag(&family->parts, (struct kw_arg){name, len}, tag, out).len;
-    if (out && len) memcpy(out, name, len);
-    return len + growth_of(family);
-}
-
-struct kw_arg kw_families_restore(const struct kw_families *families, const char *stored, size_t len, char *buf) {
-    struct kw_arg name = {stored, len};
-    return families->patterns ? kw_patterns_restore(families->patterns, name, buf) : name;
-}
-
-struct kw_arg kw_families_restore_any(const struct kw_families *families, const char *stored, size_t len, char *buf) {
-    struct kw_arg name = {stored, len};
-    return families->patterns ? kw_patterns_restore_any(families->patterns, name, buf)
-                              : kw_patterns_strip_learned(name);
-}
-
-static bool collides(const struct kw_families *families, struct kw_arg name) {
-    char small[512];
-    size_t size = kw_patterns_buffer_size(name);
-    char *buffer = size <= sizeof(small) ? small : kw_malloc(size);
-    bool result = !kw_patterns_store_checked(families->patterns, name, buffer).data;
-    if (buffer != small) kw_free(buffer);
-    return result;
-}
-
-KW_INLINE bool kw_families_may_match(const struct kw_families *families, const char *name, size_t len) {
-    return len > 0 && families->first_bytes[(unsigned char)name[0]] &&
-           kw_patterns_may_match(families->patterns, (struct kw_arg){name, len});
-}
-
-enum kw_family_match kw_families_find(const struct kw_families *families, const char *name, size_t len, int *index) {
-    struct kw_tag_range tag;
-    *index = -1;
-    if (KW_LIKELY(len == 0 || !families->first_bytes[(unsigned char)name[0]])) return KW_FAMILY_NONE;
-    const struct kw_family *family = family_of(families, name, len, &tag);
-    if (family) *index = (int)(family - families->list);
-    bool bare = family && (requires_tag(family) || family->warns) && name[tag.from] != '{';
-    if (bare && requires_tag(family)) return KW_FAMILY_TAG_MISSING;
-    /* With a single pair of braces, a stored name can have only one origin. */
-    bool has_brace = memchr(name, '{', len) || memchr(name, '}', len);
-    if (has_brace && collides(families, (struct kw_arg){name, len})) return KW_FAMILY_COLLISION;
-    return bare ? KW_FAMILY_PLAIN : growth_of(family) ? KW_FAMILY_TAGGED : KW_FAMILY_NONE;
-}
-
-enum kw_family_match kw_families_classify(const struct kw_families *families, const char *name, size_t len) {
-    int index;
-    return kw_families_find(families, name, len, &index);
-}
-
-/* ---- Error messages and key listings. */
-
-void kw_families_append_error(const struct kw_families *families, const struct kw_arg *name, struct kw_str *out) {
-    enum { SHOWN = 128 };
-    struct kw_tag_range tag;
-    const struct kw_family *family = family_of(families, name->data, name->len, &tag);
-    const struct kw_pattern *reserved = kw_patterns_find_reserved(families->patterns, *name);
-    char *buf = kw_malloc(name->len + KW_PATTERN_GROWTH);
-    int shown = name->len > SHOWN ? SHOWN : (int)name->len;
-    if (kw_patterns_has_learned_prefix(*name)) {
-        kw_str_resp_error(out, KW_RESERVED_NAME_ERROR);
-    } else if (requires_tag(family) && !reserved) {
-        size_t len = kw_pattern_add_tag(&family->parts, *name, tag, buf).len;
-        kw_str_resp_error(out, "NOTAG Key '%.*s' has no hash tag, but family '%s' requires one. Use '%.*s'.", shown,
-                          name->data, family->name, len > SHOWN ? SHOWN : (int)len, buf);
-    } else if (reserved) {
-        kw_str_resp_error(out,
-                          "ERR '%.*s' is a stored key name of a deleted key family. To use it, run KEYWAY FAMILY "
-                          "RELEASE %s.",
-                          shown, name->data, families->list[reserved - families->patterns->list].name);
-    } else {
-        struct kw_arg client_name = kw_families_restore(families, name->data, name->len, buf);
-        if (!client_name.data) client_name = *name;
-        kw_str_resp_error(out, "ERR '%.*s' is a stored key name that belongs to a key family. Use '%.*s' instead.",
-                          shown, name->data, client_name.len > SHOWN ? SHOWN : (int)client_name.len, client_name.data);
+void kw_family_append_arg(struct kw_str *out, const char *arg, size_t len) {
+    bool plain = len > 0 && arg[0] != '#';
+    for (size_t i = 0; i < len; i++) plain = plain && isgraph((unsigned char)arg[i]) && !strchr("\"'\\", arg[i]);
+    if (plain) {
+        kw_str_append(out, arg, len);
+        return;
     }
-    kw_free(buf);
-}
-
-void kw_families_add_prefixes(const struct kw_families *families, struct kw_arg prefix, struct kw_args *out) {
-    char *buffer = kw_malloc(prefix.len + KW_PATTERN_GROWTH);
-    bool has_learned = false;
-    for (size_t i = 0; i < families->count; i++) {
-        const struct kw_family *family = &families->list[i];
-        const struct kw_pattern *parts = &family->parts;
-        if (!kw_pattern_may_rename(parts, prefix)) continue;
-        has_learned |= family->shapes != NULL;
-        if (family->shapes || prefix.len <= parts->before.len) continue;
-        struct kw_tag_range tag = {parts->before.len, parts->before.len + parts->tag.len};
-        while (parts->flags & KW_PATTERN_WILDCARD && tag.to < prefix.len &&
-               !(parts->after.len && prefix.data[tag.to] == parts->after.data[0]))
-            tag.to++;
-        if (tag.to > prefix.len) tag.to = prefix.len;
-        struct kw_arg stored = kw_pattern_add_tag(parts, prefix, tag, buffer);
-        if (tag.to == prefix.len) stored.len--; /* the tag may continue */
-        kw_args_add(out, &stored, 1);
-    }
-    if (has_learned) kw_args_add_text(out, KW_LEARNED_PREFIX);
-    kw_free(buffer);
-}
-
-bool kw_families_widen_pattern(const struct kw_families *families, const struct kw_arg *pattern, struct kw_str *out) {
-    char *buffer = kw_malloc(kw_patterns_buffer_size(*pattern));
-    struct kw_arg wide = kw_patterns_widen_glob(families->patterns, *pattern, buffer);
-    bool is_wider = wide.data == buffer;
-    if (is_wider) kw_str_append(out, wide.data, wide.len);
-    kw_free(buffer);
-    return is_wider;
-}
-
-void kw_families_restore_text(const struct kw_families *families, const char *text, size_t len, struct kw_str *out) {
-    static const char delimiters[] = " '\"\r\n";
-    char *buf = kw_malloc(len + 1);
-    size_t at = 0;
-    while (at < len) {
-        size_t end = at;
-        while (end < len && !memchr(delimiters, text[end], sizeof(delimiters) - 1)) end++;
-        struct kw_arg name = kw_families_restore_any(families, text + at, end - at, buf);
-        kw_str_append(out, name.data, name.len);
-        if (end < len) kw_str_append(out, text + end, 1);
-        at = end + 1;
-    }
-    kw_free(buf);
-}
-
-/* ---- Counters, whose examples are reduced to printable ASCII ---- */
-
-struct kw_family_stats *kw_family_stats_new(size_t count) {
-    struct kw_family_stats *stats = kw_calloc(1, sizeof(*stats) + count * sizeof(stats->rows[0]));
-    stats->count = count;
-    return stats;
-}
-
-void kw_family_counters_record(struct kw_family_counters *counters, enum kw_family_event event,
-                               const struct kw_arg *example) {
-    KW_ASSERT(event < KW_FAMILY_EVENTS);
-    counters->counts[event]++;
-    if (!example || !example->data) return;
-    char *to = counters->examples[event];
-    size_t len = example->len < KW_FAMILY_EXAMPLE_SIZE ? example->len : KW_FAMILY_EXAMPLE_SIZE - 1;
+    kw_str_append(out, "\"", 1);
     for (size_t i = 0; i < len; i++) {
-        unsigned char byte = (unsigned char)example->data[i];
-        to[i] = (char)(isprint(byte) ? byte : '?');
+        unsigned char byte = (unsigned char)arg[i];
+        bool safe = byte == ' ' || (isgraph(byte) && byte != '"' && byte != '\\');
+        kw_str_printf(out, safe ? "%c" : "\\x%02x", byte);
     }
-    to[len] = '\0';
+    kw_str_append(out, "\"", 1);
 }
 
-void kw_family_counters_add(struct kw_family_counters *sum, const struct kw_family_counters *from) {
-    for (int event = 0; event < KW_FAMILY_EVENTS; event++) {
-        sum->counts[event] += from->counts[event];
-        if (from->examples[event][0]) memcpy(sum->examples[event], from->examples[event], KW_FAMILY_EXAMPLE_SIZE);
+static const struct {
+    const char *name;
+    unsigned flag;
+} tag_modes[] = {{"add", KW_PATTERN_ADDS_TAG},
+                 {"required", KW_PATTERN_REQUIRES_TAG},
+                 {"reserved", KW_PATTERN_RESERVED},
+                 {"deleted", KW_PATTERN_RESERVED | KW_PATTERN_LEARNED},
+                 {"warn", 0}};
+
+/* Numeric options that can follow the pattern. */
+static const struct number {
+    const char *name;
+    size_t at; /* offset in struct kw_family_rules */
+    long long max;
+} numbers[] = {
+    {"stream-maxlen", offsetof(struct kw_family_rules, stream_maxlen), 1000LL * 1000 * 1000 * 1000},
+    {"member-max", offsetof(struct kw_family_rules, member_max), 512LL * 1024 * 1024},
+    {"script-budget", offsetof(struct kw_family_rules, script_ms), 3600LL * 1000},
+    {"durable", offsetof(struct kw_family_rules, durable), 5},
+};
+
+static long long *number_at(struct kw_family_rules *rules, const struct number *number) {
+    return (long long *)(void *)((char *)rules + number->at);
+}
+
+void kw_family_append_line(struct kw_str *out, const struct kw_family *family) {
+    struct kw_family_rules rules = family->rules;
+    const struct kw_learned *learned = &family->parts.learned;
+    unsigned mode = family->parts.flags & ~(unsigned)(KW_PATTERN_OPEN | KW_PATTERN_WILDCARD);
+    if (out->len) kw_str_append(out, "\n", 1);
+    kw_family_append_arg(out, family->name, strlen(family->name));
+    kw_str_append(out, " ", 1);
+    kw_family_append_arg(out, family->pattern, strlen(family->pattern));
+    for (size_t i = 1; i < KW_ARRAY_LEN(tag_modes); i++) {
+        if (tag_modes[i].flag ? mode == tag_modes[i].flag : family->warns)
+            kw_str_printf(out, " tag %s", tag_modes[i].name);
     }
+    for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
+        long long value = *number_at(&rules, &numbers[i]);
+        if (value) kw_str_printf(out, " %s %lld", numbers[i].name, value);
+    }
+    if (!family->shapes) return;
+    kw_str_printf(out, " shapes %s hash-tag %.*s", family->shapes, KW_LEARNED_TAG_LEN, learned->hash_tag);
+    if (learned->share < KW_SHARE_ALL) kw_str_printf(out, " share %u", learned->share);
+}
+
+bool kw_family_has_same_pattern(const struct kw_family *a, const struct kw_family *b) {
+    return strcmp(a->pattern, b->pattern) == 0 && !((a->parts.flags ^ b->parts.flags) & KW_PATTERN_LEARNED);
+}
+
+/* Presets for common libraries and use cases. %s is the key prefix. */
+static const struct preset {
+    const char *name, *prefix, *pattern;
+    const char *option, *number; /* may be NULL */
+} presets[] = {
+    {"bullmq", "bull", "%s:{*}:*", NULL, NULL},
+    {"bullmq-flows", "bull", "{%s}:*", NULL, NULL},
+    {"rq", "rq", "{%s}:*", NULL, NULL},
+    {"leaderboard", "leaderboard", "%s:{*}:*", "member-max", "64"},
+    {"limiter", "limiter", "%s:{*}:*", "script-budget", "10"},
+    {"stream", "stream", "%s:*", "stream-maxlen", "100000"},
+};
+
+/* Parses NAME preset PRESET [prefix TEXT] [OPTION ...]. Explicit options override the preset's. */
+static const char *parse_preset(struct kw_family *family, const struct kw_arg *args, size_t count) {
+    enum { ARGS_MAX = 24 };
+    struct kw_arg expanded[ARGS_MAX];
+    char pattern[512];
+    const struct preset *preset = NULL;
+    for (size_t i = 0; i < KW_ARRAY_LEN(presets) && !preset; i++) {
+        if (kw_arg_is(&args[2], presets[i].name)) preset = &presets[i];
+    }
+    if (!preset) return "unknown preset (expected bullmq, bullmq-flows, rq, leaderboard, limiter or stream)";
+    bool prefixed = count > 4 && kw_arg_is(&args[3], "prefix");
+    size_t from = prefixed ? 5 : 3, at = 2;
+    if (count - from + 4 > ARGS_MAX) return "too many options";
+    const char *prefix = prefixed ? args[4].data : preset->prefix;
+    const char *placeholder = strstr(preset->pattern, "%s");
+    snprintf(pattern, sizeof(pattern), "%.*s%s%s", (int)(placeholder - preset->pattern), preset->pattern, prefix,
+             placeholder + 2);
+    expanded[0] = args[0];
+    expanded[1] = (struct kw_arg){pattern, strlen(pattern)};
+    if (preset->option) {
+        expanded[at++] = (struct kw_arg){preset->option, strlen(preset->option)};
+        expanded[at++] = (struct kw_arg){preset->number, strlen(preset->number)};
+    }
+    for (size_t i = from; i < count; i++) expanded[at++] = args[i];
+    return kw_family_parse(family, expanded, at);
+}
+
+static const char *parse_number(struct kw_family *family, const struct kw_arg *name, const struct kw_arg *value) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
+        long long *to = number_at(&family->rules, &numbers[i]);
+        if (!kw_arg_is(name, numbers[i].name)) continue;
+        return kw_arg_int(value, to) && *to > 0 && *to <= numbers[i].max
+                   ? NULL
+                   : "an option value is not a positive integer or is out of range";
+    }
+    return "unknown option (expected tag, stream-maxlen, member-max, script-budget or durable)";
+}
+
+static const char *parse_tag(struct kw_family *family, const struct kw_arg *mode) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(tag_modes); i++) {
+        if (!kw_arg_is(mode, tag_modes[i].name)) continue;
+        family->parts.flags = tag_modes[i].flag;
+        family->warns = !tag_modes[i].flag;
+        return NULL;
+    }
+    return "'tag' must be add, required or warn";
+}
+
+/* Returns true if the text has only these characters, besides letters and digits. */
+static bool is_word(struct kw_arg text, const char *others) {
+    for (size_t i = 0; i < text.len; i++) {
+        if (!isalnum((unsigned char)text.data[i]) && (!text.data[i] || !strchr(others, text.data[i]))) return false;
+    }
+    return true;
+}
+
+/* Parses `shapes LIST hash-tag TAG [share N]`. */
+static const char *parse_learned(struct kw_family *family, const struct kw_arg *args, size_t count) {
+    uint64_t share = KW_SHARE_ALL;
+    bool has_share = count == 6 && kw_arg_is(&args[4], "share") && kw_arg_uint(args[5], KW_SHARE_ALL, &share);
+    bool has_shapes =
+        count >= 2 && (args[1].data[0] == ':' || args[1].data[0] == '=') && is_word(args[1], ":,;%#*=._-");
+    if ((count != 4 && !has_share) || args[1].len > UCHAR_MAX || !has_shapes || !kw_arg_is(&args[2], "hash-tag") ||
+        args[3].len != KW_LEARNED_TAG_LEN || !is_word(args[3], "@"))
+        return "a learned family has the options shapes, hash-tag and share, in that order";
+    family->shapes = kw_strdup(args[1].data);
+    family->parts.flags = KW_PATTERN_LEARNED;
+    family->parts.learned = (struct kw_learned){kw_arg_of(family->shapes), (unsigned)share, {0}};
+    memcpy(family->parts.learned.hash_tag, args[3].data, KW_LEARNED_TAG_LEN);
+    return NULL;
+}
+
+const char *kw_family_parse(struct kw_family *family, const struct kw_arg *args, size_t count) {
+    if (count < 2) return "expected NAME PATTERN [OPTION VALUE ...]";
+    if (count > 2 && kw_arg_is(&args[1], "preset")) return parse_preset(family, args, count);
+    const char *error = count % 2 ? "each option requires one value" : NULL;
+    bool has_tag_option = false;
+    family->parts.flags = KW_PATTERN_ADDS_TAG;
+    if (count > 2 && kw_arg_is(&args[2], "shapes")) error = parse_learned(family, args + 2, count - 2);
+    for (size_t i = 2; i + 1 < count && !error && !family->shapes; i += 2) {
+        if (kw_arg_is(&args[i], "tag")) {
+            has_tag_option = true;
+            error = parse_tag(family, &args[i + 1]);
+        } else {
+            error = parse_number(family, &args[i], &args[i + 1]);
+        }
+    }
+    if (error) return error;
+    if (args[1].len > UCHAR_MAX) return "the pattern is longer than 255 bytes";
+    family->pattern = kw_strdup(args[1].data);
+    bool is_plain = !has_tag_option && !family->shapes && count > 2 && !strpbrk(family->pattern, "{}");
+    return (is_plain ? parse_plain : parse_pattern)(&family->parts, family->pattern);
+}
+
+void kw_family_deinit(struct kw_family *family) {
+    kw_free(family->name);
+    kw_free(family->pattern);
+    kw_free(family->shapes);
 }

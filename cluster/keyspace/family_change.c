@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/args.h"
 #include "cluster/keyspace/family_internal.h"
 
 /*
@@ -64,7 +65,7 @@ static struct kw_families *take_successor(const struct kw_families *previous, st
     return take_lines(lines);
 }
 
-struct kw_families *kw_families_succeed(const struct kw_families *previous, const struct kw_families *next) {
+struct kw_families *kw_family_change_succeed(const struct kw_families *previous, const struct kw_families *next) {
     struct kw_str lines = {0};
     for (size_t i = 0; i < next->count; i++) {
         if (i < kw_families_count(next) || !has_pattern(next, kw_families_count(next), &next->list[i], 0))
@@ -78,8 +79,8 @@ struct kw_families *kw_families_succeed(const struct kw_families *previous, cons
     return take_successor(previous, &lines);
 }
 
-struct kw_families *kw_families_edit(const struct kw_families *families, const struct kw_arg *args, size_t count,
-                                     char *why, size_t why_size) {
+struct kw_families *kw_family_change_edit(const struct kw_families *families, const struct kw_arg *args, size_t count,
+                                          char *why, size_t why_size) {
     struct kw_str lines = {0};
     bool exists = false, is_known = false;
     for (size_t i = 0; i < families->count; i++) {
@@ -98,13 +99,13 @@ struct kw_families *kw_families_edit(const struct kw_families *families, const s
     } else {
         snprintf(why, why_size, "family '%.*s' does not exist", args[0].len > 64 ? 64 : (int)args[0].len, args[0].data);
     }
-    struct kw_families *result = edited ? kw_families_succeed(families, edited) : NULL;
+    struct kw_families *result = edited ? kw_family_change_succeed(families, edited) : NULL;
     kw_families_free(edited);
     kw_str_deinit(&lines);
     return result;
 }
 
-struct kw_families *kw_families_release(const struct kw_families *families, struct kw_arg name) {
+struct kw_families *kw_family_change_release(const struct kw_families *families, struct kw_arg name) {
     struct kw_str lines = {0};
     for (size_t i = 0; i < families->count; i++) {
         if (i < kw_families_count(families) || !kw_arg_equals(name, families->list[i].name))
@@ -113,8 +114,8 @@ struct kw_families *kw_families_release(const struct kw_families *families, stru
     return take_successor(families, &lines);
 }
 
-struct kw_families *kw_families_learn(const struct kw_families *families, const char *name, const char *pattern,
-                                      const struct kw_learned *learned) {
+struct kw_families *kw_family_change_learn(const struct kw_families *families, const char *name, const char *pattern,
+                                           const struct kw_learned *learned) {
     struct kw_str lines = {0};
     int index = kw_families_index(families, kw_arg_of(name));
     KW_ASSERT(index < 0 || families->list[index].shapes);
@@ -127,7 +128,7 @@ struct kw_families *kw_families_learn(const struct kw_families *families, const 
         kw_family_append_line(&lines, &family);
         kw_family_deinit(&family);
     }
-    struct kw_families *edited = take_lines(&lines), *result = kw_families_succeed(families, edited);
+    struct kw_families *edited = take_lines(&lines), *result = kw_family_change_succeed(families, edited);
     kw_families_free(edited);
     return result;
 }
@@ -140,7 +141,7 @@ static size_t count_relevant(const struct kw_families *families) {
     return count;
 }
 
-bool kw_families_same_mapping(const struct kw_families *a, const struct kw_families *b) {
+bool kw_family_change_keeps_mapping(const struct kw_families *a, const struct kw_families *b) {
     size_t count = count_relevant(a);
     if (count != count_relevant(b)) return false;
     for (size_t i = 0; i < count; i++) {
@@ -174,7 +175,8 @@ static size_t append_unique(struct kw_str *out, const char *where, const struct 
     return found;
 }
 
-void kw_families_append_diff(const struct kw_families *local, const struct kw_families *remote, struct kw_str *out) {
+void kw_family_change_append_diff(const struct kw_families *local, const struct kw_families *remote,
+                                  struct kw_str *out) {
     struct kw_args here = {0}, there = {0};
     list_defined(local, &here);
     list_defined(remote, &there);

@@ -30,7 +30,7 @@ struct kw_family_stats {
 struct kw_family_stats *kw_family_stats_new(size_t count);
 
 /* Counts an event. `example` identifies it for operators, and may be NULL. */
-void kw_family_counters_record(struct kw_family_counters *counters, enum kw_family_event event,
-                               const struct kw_arg *example);
+void kw_family_stats_record(struct kw_family_counters *counters, enum kw_family_event event,
+                            const struct kw_arg *example);
 
-void kw_family_counters_add(struct kw_family_counters *sum, const struct kw_family_counters *from);
+void kw_family_stats_add(struct kw_family_counters *sum, const struct kw_family_counters *from);

@@ -3,7 +3,7 @@
 
 #include <ctype.h>
 
-#include "cluster/keyspace/numbered_databases.h"
+#include "cluster/keyspace/namespace.h"
 
 /* A digit in the first of several segments is part of a name, as in "v2:user:17". */
 static size_t prefix_len(struct kw_arg name, unsigned depth) {
@@ -21,7 +21,7 @@ static size_t prefix_len(struct kw_arg name, unsigned depth) {
 void kw_key_prefix(struct kw_arg stored, unsigned depth, char out[KW_KEY_PREFIX_SIZE]) {
     const struct kw_namespace *database = kw_namespace_get(kw_namespace_database_of(stored.data, stored.len));
     struct kw_arg name =
-        database ? kw_namespace_client_name(database, stored, NULL) : kw_patterns_strip_learned(stored);
+        database ? kw_namespace_client_name(database, stored, NULL) : kw_family_patterns_strip_learned(stored);
     size_t len = prefix_len(name, depth);
     for (const char *at = name.data; at < name.data + len; at++) {
         if (*at != '{' && *at != '}') *out++ = (char)(isgraph((unsigned char)*at) ? *at : '?');

@@ -134,14 +134,14 @@ static void disconnect(struct kw_control_link *link) {
     conn->link = NULL;
     kw_str_clear(&link->cork_buffer);
     if (conn->fault) {
-        kw_link_fault_close(conn->fault);
+        kw_link_faults_close(conn->fault);
     } else {
         kw_stream_close(&conn->stream);
     }
 }
 
 static int conn_write(struct conn *conn, const char *bytes, size_t len) {
-    return conn->fault ? kw_link_fault_write(conn->fault, bytes, len) : kw_stream_write(&conn->stream, bytes, len);
+    return conn->fault ? kw_link_faults_write(conn->fault, bytes, len) : kw_stream_write(&conn->stream, bytes, len);
 }
 
 /* hiredis allocates as many elements as an array header declares, so the count must be bounded. */
@@ -307,7 +307,7 @@ static void on_end(struct kw_stream *stream, int err) {
     if (err == UV_EOF) {
         link_fail(link, KW_ELINKLOST, "closed by the node%s%s", link->auth_error[0] ? ": " : "", link->auth_error);
     } else {
-        link_fail(link, KW_ELINKLOST, "%s", kw_stream_strerror(stream, err));
+        link_fail(link, KW_ELINKLOST, "%s", kw_stream_tls_strerror(stream, err));
     }
 }
 
@@ -342,8 +342,8 @@ static void on_auth(void *ctx, const redisReply *reply) {
 
 /* Returns true if the reply means that the node will not serve the connection. */
 static bool is_rejection(const redisReply *reply) {
-    return kw_redis_is_error(reply, "NOAUTH") || kw_redis_is_error(reply, "DENIED") ||
-           kw_redis_is_error(reply, "ERR max number of clients");
+    return kw_redis_reply_is_error(reply, "NOAUTH") || kw_redis_reply_is_error(reply, "DENIED") ||
+           kw_redis_reply_is_error(reply, "ERR max number of clients");
 }
 
 /* Any other reply shows that the node is alive; it may still be loading. */
@@ -448,7 +448,7 @@ static void on_timer(uv_timer_t *timer) {
     case DIALING: link_fail(link, KW_ETIMEOUT, "no connection within %ums", link->opts.connect_timeout_ms); break;
     case HANDSHAKE:
         link_fail(link, KW_ETIMEOUT, "connected, but no response to %s",
-                  kw_stream_in_handshake(&link->conn->stream) ? "the TLS handshake" : "PING");
+                  kw_stream_tls_in_handshake(&link->conn->stream) ? "the TLS handshake" : "PING");
         break;
     case UP: check_deadline(link); break;
     case CLOSED: break;

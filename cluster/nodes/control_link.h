@@ -11,7 +11,7 @@
 
 #include <uv.h>
 
-#include "base/tls/certificates.h"
+#include "base/tls/tls.h"
 
 struct kw_control_link;
 struct redisReply;

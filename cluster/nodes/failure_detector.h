@@ -19,11 +19,11 @@
 #include <uv.h>
 
 #include "cluster/nodes/control_link.h"
+#include "cluster/nodes/node_access.h"
 #include "cluster/nodes/node_info.h"
-#include "cluster/nodes/permission_check.h"
 #include "cluster/topology/topology.h"
 
-struct kw_prober;
+struct kw_failure_detector;
 
 struct kw_probe_target {
     const char *id, *host; /* borrowed for the call */
@@ -36,39 +36,40 @@ struct kw_probe {
     char host[KW_TOPO_HOST_MAX + 1];
     unsigned port;
     enum kw_health health;
-    bool busy;                /* it is UNRESPONSIVE, but its host is not, and 'busy-timeout' has not passed */
-    struct kw_node_info info; /* as of info_ms or later */
-    uint64_t info_ms;         /* monotonic; 0 if there was no reply yet, or the process has exited since */
-    long long clock_ahead_us; /* the node's Unix time minus this process's monotonic time; rather too low */
-    uint64_t unlinked_ms;     /* when a replica lost its replication link; otherwise 0 */
-    int save_points;          /* 1 if configured, -1 if not, 0 if unknown */
-    uint64_t queried_ms;      /* send time of the pending kw_prober_query(); 0 if none */
-    struct kw_access access;  /* the result of the last conclusive check; rechecked every two seconds */
-    bool access_pending;      /* no check has concluded on the current connection */
-    bool never_replied;       /* it accepts connections, but has never replied to this process */
+    bool busy;                    /* it is UNRESPONSIVE, but its host is not, and 'busy-timeout' has not passed */
+    struct kw_node_info info;     /* as of info_ms or later */
+    uint64_t info_ms;             /* monotonic; 0 if there was no reply yet, or the process has exited since */
+    long long clock_ahead_us;     /* the node's Unix time minus this process's monotonic time; rather too low */
+    uint64_t unlinked_ms;         /* when a replica lost its replication link; otherwise 0 */
+    int save_points;              /* 1 if configured, -1 if not, 0 if unknown */
+    uint64_t queried_ms;          /* send time of the pending kw_failure_detector_query(); 0 if none */
+    struct kw_node_access access; /* the result of the last conclusive check; rechecked every two seconds */
+    bool access_pending;          /* no check has concluded on the current connection */
+    bool never_replied;           /* it accepts connections, but has never replied to this process */
     /* A restarted primary has loaded at least the writes up to this position from its append-only file. */
     struct kw_replication_position recovered;
 };
 
-struct kw_prober_options {
+struct kw_failure_detector_options {
     const struct kw_control_link_auth *auth; /* borrowed until the prober is closed */
     const long long *down_after_ms;          /* borrowed and reread on each check; timeout for UNRESPONSIVE */
     const long long *busy_timeout_ms;        /* likewise; for how long a node can be busy */
-    struct kw_control_link_gate gate;        /* for the connections that kw_prober_command() uses */
-    /* Called when a node's health, access or lease changes, or a reply to kw_prober_query() arrives. */
+    struct kw_control_link_gate gate;        /* for the connections that kw_failure_detector_command() uses */
+    /* Called when a node's health, access or lease changes, or a reply to kw_failure_detector_query() arrives. */
     void (*on_update)(void *ctx, const struct kw_probe *probe);
     void *ctx;
 };
 
-struct kw_prober *kw_prober_new(uv_loop_t *loop, const struct kw_prober_options *options);
+struct kw_failure_detector *kw_failure_detector_new(uv_loop_t *loop, const struct kw_failure_detector_options *options);
 /* Replaces the set of monitored nodes. */
-void kw_prober_set_targets(struct kw_prober *prober, const struct kw_probe_target *targets, unsigned count);
+void kw_failure_detector_set_targets(struct kw_failure_detector *prober, const struct kw_probe_target *targets,
+                                     unsigned count);
 /* Returns the node's state, valid until the next loop iteration, or NULL if it is not monitored. */
-const struct kw_probe *kw_prober_find(const struct kw_prober *prober, const char *id);
+const struct kw_probe *kw_failure_detector_find(const struct kw_failure_detector *prober, const char *id);
 /* Sends INFO to the node now. on_update is not called if the node is disconnected. */
-void kw_prober_query(struct kw_prober *prober, const char *id);
+void kw_failure_detector_query(struct kw_failure_detector *prober, const char *id);
 /* Sends a command on the node's connection; see kw_control_link_command. KW_EUNREACHABLE also for an unknown node. */
-int kw_prober_command(struct kw_prober *prober, const char *id, kw_control_link_reply_fn *fn, void *ctx, int argc,
-                      const char **argv, const size_t *argv_len);
+int kw_failure_detector_command(struct kw_failure_detector *prober, const char *id, kw_control_link_reply_fn *fn,
+                                void *ctx, int argc, const char **argv, const size_t *argv_len);
 /* Closes the prober. `closed` runs later, from the loop. */
-void kw_prober_close(struct kw_prober *prober, void (*closed)(void *ctx), void *ctx);
+void kw_failure_detector_close(struct kw_failure_detector *prober, void (*closed)(void *ctx), void *ctx);

@@ -163,7 +163,7 @@ static void end_fault(struct kw_link_fault *fault) {
 static void on_timer(uv_timer_t *timer) {
     struct kw_link_fault *fault = timer->data;
     if (!is_delay(fault->kind) && !fault->is_abandoned) {
-        fault->stream->ops->on_end(fault->stream, UV_ECONNRESET); /* which calls kw_link_fault_close() */
+        fault->stream->ops->on_end(fault->stream, UV_ECONNRESET); /* which calls kw_link_faults_close() */
         return;
     }
     /* A write error surfaces on the next read. */
@@ -193,7 +193,7 @@ void kw_link_faults_inject(struct kw_link_fault **current, struct kw_stream *str
     if (!is_pause(kind)) uv_timer_start(&fault->timer, on_timer, is_delay(kind) ? fault->delay_ms : BREAK_MS, 0);
 }
 
-int kw_link_fault_write(struct kw_link_fault *fault, const void *bytes, size_t len) {
+int kw_link_faults_write(struct kw_link_fault *fault, const void *bytes, size_t len) {
     KW_ASSERT(!fault->is_abandoned);
     if (holds_output(fault)) {
         kw_str_append(&fault->held, bytes, len);
@@ -207,7 +207,7 @@ int kw_link_fault_write(struct kw_link_fault *fault, const void *bytes, size_t l
     return err;
 }
 
-void kw_link_fault_close(struct kw_link_fault *fault) {
+void kw_link_faults_close(struct kw_link_fault *fault) {
     KW_ASSERT(!fault->is_abandoned);
     fault->is_abandoned = true;
     kw_stream_read(fault->stream, false);

@@ -41,5 +41,5 @@ void kw_link_faults_inject(struct kw_link_fault **current, struct kw_stream *str
                            const char **argv, const size_t *argv_len);
 
 /* These replace kw_stream_write() and kw_stream_close() during a fault. The stream may close seconds later. */
-int kw_link_fault_write(struct kw_link_fault *fault, const void *bytes, size_t len);
-void kw_link_fault_close(struct kw_link_fault *fault);
+int kw_link_faults_write(struct kw_link_fault *fault, const void *bytes, size_t len);
+void kw_link_faults_close(struct kw_link_fault *fault);

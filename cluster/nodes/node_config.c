@@ -52,7 +52,7 @@ void kw_node_config_query(const char *argv[KW_NODE_CONFIG_QUERY_ARGS]) {
 
 /* Returns NULL if the server does not have the setting. */
 static const char *current_value(const redisReply *config, const char *name) {
-    return kw_redis_text(kw_redis_map_get(config, name));
+    return kw_redis_reply_text(kw_redis_reply_map_get(config, name));
 }
 
 static const char *find_word(const redisReply *config, const char *prefix) {
@@ -220,7 +220,7 @@ static void append_word(struct kw_str *out, struct kw_arg word) {
     char *end;
     kw_node_config_canonical_name(&name, &word);
     double number = strtod(name.data, &end);
-    if (kw_config_parse_bytes(word.data, word.len, &bytes))
+    if (kw_config_syntax_parse_bytes(word.data, word.len, &bytes))
         kw_str_printf(out, "%lld.000000 ", bytes);
     else if (end > name.data)
         kw_str_printf(out, "%f%s ", number, number == 0 && *end == '%' ? "" : end);
@@ -256,7 +256,7 @@ static bool has_groups(const struct kw_str *whole, const struct kw_str *part, un
 static const char *effective_value(const char *name, const char *stored) {
     long long number;
     if (strcmp(name, "oom-score-adj") == 0 && strcasecmp(stored, "relative") == 0) return "yes";
-    if (!kw_config_parse_bytes(stored, strlen(stored), &number)) return stored;
+    if (!kw_config_syntax_parse_bytes(stored, strlen(stored), &number)) return stored;
     if (strcmp(name, "hz") == 0) return number < 1 ? "1" : number > 500 ? "500" : stored;
     return strcmp(name, "repl-backlog-size") == 0 && number < 16384 ? "16384" : stored;
 }

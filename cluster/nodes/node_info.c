@@ -134,7 +134,7 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) 
         if (line.len > 0 && line.data[line.len - 1] == '\r') line.len--;
         out->has_module |= kw_starts_with(line.data, line.len, KW_MODULE_INFO_LINE);
         if (kw_starts_with(line.data, line.len, keys))
-            out->keys = kw_signed_digits(line.data + strlen(keys), line.data + line.len);
+            out->keys = kw_arg_signed_digits(line.data + strlen(keys), line.data + line.len);
         out->aof_rewriting |= kw_arg_equals(line, "aof_rewrite_scheduled:1");
         out->never_evicts |= kw_arg_equals(line, "maxmemory_policy:noeviction");
         out->used_sync |= kw_arg_equals(line, "repl_backlog_first_byte_offset:0"); /* a real stream starts at 1 */

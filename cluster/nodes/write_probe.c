@@ -7,8 +7,8 @@
 #include "cluster/nodes/server_module.h"
 #include "cluster/slot.h"
 
-void kw_script_probe_init(struct kw_script_probe *probe, unsigned slot, const char *user) {
-    *probe = (struct kw_script_probe){
+void kw_write_probe_init(struct kw_write_probe *probe, unsigned slot, const char *user) {
+    *probe = (struct kw_write_probe){
         .argv = {"EVAL", kw_probe_script, "1", probe->key},
         /* The server checks a script with a shebang like a write. A real write would change the data. */
         .write_argv = {"EVAL", "#!lua\nreturn", "1", probe->key},
@@ -17,7 +17,7 @@ void kw_script_probe_init(struct kw_script_probe *probe, unsigned slot, const ch
     snprintf(probe->key, sizeof(probe->key), "keyway:probe:{%.*s}", (int)KW_SLOT_TAG_LEN, kw_slot_tag(slot));
 }
 
-bool kw_script_probe_is_inconclusive(const char *error) {
+bool kw_write_probe_is_inconclusive(const char *error) {
     static const char *const codes[] = {"MOVED ",   "ASK ",        "TRYAGAIN ", "CLUSTERDOWN ",
                                         "LOADING ", "MASTERDOWN ", "BUSY ",     "NOAUTH "};
     if (strstr(error, "MISCONF ")) return true;     /* the node rejects the script's PING along with all writes */

@@ -18,7 +18,7 @@ enum { KW_SCRIPT_PROBE_ARGS = 4, KW_WRITE_PROBE_ARGS = 4, KW_USER_PROBE_ARGS = 6
 extern const char kw_probe_script[]; /* script_probe.lua */
 
 /* The arguments point into the struct, so do not copy it. */
-struct kw_script_probe {
+struct kw_write_probe {
     const char *argv[KW_SCRIPT_PROBE_ARGS];
     const char *write_argv[KW_WRITE_PROBE_ARGS];
     const char *user_argv[KW_USER_PROBE_ARGS]; /* replies with a bulk string if `user` may not write */
@@ -26,10 +26,10 @@ struct kw_script_probe {
 };
 
 /* Builds the commands for the primary that owns `slot`. `user` is borrowed; it may be NULL if `user_argv` is unused. */
-void kw_script_probe_init(struct kw_script_probe *probe, unsigned slot, const char *user);
+void kw_write_probe_init(struct kw_write_probe *probe, unsigned slot, const char *user);
 
 /* Returns true if the script's error is unrelated to scripting, such as a redirect or a busy node. */
-bool kw_script_probe_is_inconclusive(const char *error);
+bool kw_write_probe_is_inconclusive(const char *error);
 
 /* Returns the cause and the fix as static text, or NULL if the error does not show that clients cannot write. */
 const char *kw_write_probe_explain(const char *error);

@@ -22,8 +22,8 @@ static void derive_ids(struct kw_proxy *proxy) {
     char text[sizeof("shard ") + KW_SEED_HOST_MAX + 8];
     int len = snprintf(text, sizeof(text), "shard %s:%u", proxy->host, proxy->port);
     size_t skip = strlen("shard ");
-    kw_sha1_hex(text + skip, (size_t)len - skip, proxy->id);
-    kw_sha1_hex(text, (size_t)len, proxy->shard);
+    kw_digest_sha1_hex(text + skip, (size_t)len - skip, proxy->id);
+    kw_digest_sha1_hex(text, (size_t)len, proxy->shard);
     proxy->named = !is_address(proxy->host);
 }
 
@@ -52,9 +52,9 @@ int kw_proxies_parse(struct kw_proxies *out, const char *text) {
     *out = (struct kw_proxies){0};
     size_t len;
     const char *entry;
-    while ((entry = kw_config_list_next(&text, &len)) != NULL) {
+    while ((entry = kw_config_syntax_next_item(&text, &len)) != NULL) {
         struct kw_seed seed;
-        if (!kw_seed_parse(entry, len, &seed)) {
+        if (!kw_seeds_parse_one(entry, len, &seed)) {
             kw_proxies_deinit(out);
             return KW_EINVALID;
         }

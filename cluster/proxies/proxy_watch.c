@@ -1,4 +1,4 @@
-/* Keeps a control link to each checked proxy, and decides which of the announced proxies are absent. */
+/* Decides which of the announced proxies are absent. */
 #include "cluster/proxies/proxy_watch.h"
 
 #include <stdio.h>
@@ -6,124 +6,11 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
-#include "base/error.h"
 #include "base/log.h"
+#include "cluster/proxies/proxy_check.h"
 #include "cluster/redis_reply.h"
 
-enum { FAILURES_MAX = 2, REPLY_MAX = 16 * 1024, POLL_MS = 1000, ABSENT_MS = 3000 };
-
-/* ---- The check */
-
-static void on_polled(void *ctx, const redisReply *reply) {
-    struct kw_checked_proxy *proxy = ctx;
-    KW_ASSERT(proxy->polling);
-    proxy->polling = false;
-    if (reply && proxy->check->ops->on_reply(proxy, reply)) proxy->failures = 0;
-}
-
-static void poll_proxy(struct kw_checked_proxy *proxy) {
-    const char *argv[] = {proxy->check->ops->query[0], proxy->check->ops->query[1]};
-    if (proxy->polling) return;
-    proxy->polling = kw_control_link_command(proxy->link, on_polled, proxy, KW_ARRAY_LEN(argv), argv, NULL) == 0;
-}
-
-static void on_up(void *ctx) {
-    struct kw_checked_proxy *proxy = ctx;
-    const char *argv[] = {"CLIENT", "SETNAME", proxy->check->ops->client_name};
-    if (argv[2]) (void)kw_control_link_command(proxy->link, NULL, NULL, KW_ARRAY_LEN(argv), argv, NULL);
-    poll_proxy(proxy);
-}
-
-static void on_down(void *ctx, int err, const char *why, bool was_up) {
-    struct kw_checked_proxy *proxy = ctx;
-    proxy->check->ops->on_failure(proxy, why, was_up, ++proxy->failures >= FAILURES_MAX || err == KW_ETIMEOUT);
-}
-
-static struct kw_checked_proxy *find_proxy(const struct kw_proxy_check *check, const char *host, unsigned port) {
-    struct kw_checked_proxy *proxy = TAILQ_FIRST(&check->list);
-    while (proxy && (proxy->address.port != port || strcmp(proxy->address.host, host) != 0))
-        proxy = TAILQ_NEXT(proxy, entry);
-    return proxy;
-}
-
-void kw_proxy_check_begin_list(struct kw_proxy_check *check) {
-    struct kw_checked_proxy *proxy;
-    TAILQ_FOREACH(proxy, &check->list, entry) proxy->listed = false;
-}
-
-void kw_proxy_check_add(struct kw_proxy_check *check, const char *host, unsigned port, unsigned timeout_ms) {
-    struct kw_checked_proxy *proxy = find_proxy(check, host, port);
-    if (!proxy) {
-        proxy = kw_calloc(1, check->ops->size);
-        proxy->check = check;
-        proxy->address.port = port;
-        snprintf(proxy->address.host, sizeof(proxy->address.host), "%s", host);
-        struct kw_control_link_options options = {
-            .host = host,
-            .port = port,
-            .peer = check->ops->tls,
-            .auth = &check->auth,
-            .connect_timeout_ms = timeout_ms,
-            .command_timeout_ms = timeout_ms,
-            .any_reply = true,
-            .reply_max = REPLY_MAX,
-            .on_up = on_up,
-            .on_down = on_down,
-            .ctx = proxy,
-        };
-        proxy->link = kw_control_link_new(check->loop, &options);
-        TAILQ_INSERT_TAIL(&check->list, proxy, entry);
-    }
-    proxy->listed = true;
-}
-
-void kw_proxy_check_end_list(struct kw_proxy_check *check) {
-    for (struct kw_checked_proxy *proxy = TAILQ_FIRST(&check->list), *next; proxy; proxy = next) {
-        next = TAILQ_NEXT(proxy, entry);
-        if (proxy->listed) continue;
-        TAILQ_REMOVE(&check->list, proxy, entry);
-        kw_control_link_close(proxy->link, NULL, NULL);
-        kw_free(proxy);
-    }
-}
-
-static void clear_list(struct kw_proxy_check *check) {
-    kw_proxy_check_begin_list(check);
-    kw_proxy_check_end_list(check);
-}
-
-void kw_proxy_check_poll(struct kw_proxy_check *check) {
-    struct kw_checked_proxy *proxy;
-    TAILQ_FOREACH(proxy, &check->list, entry) poll_proxy(proxy);
-}
-
-static void free_password(struct kw_proxy_check *check) {
-    explicit_bzero(check->password, strlen(check->password));
-    kw_free(check->password);
-}
-
-bool kw_proxy_check_set_password(struct kw_proxy_check *check, const char *password) {
-    if (strcmp(check->password, password) == 0) return false;
-    free_password(check);
-    check->auth.password = check->password = kw_strdup(password);
-    check->auth.generation++;
-    return true;
-}
-
-void kw_proxy_check_init(struct kw_proxy_check *check, uv_loop_t *loop, const struct kw_proxy_check_ops *ops,
-                         const char *user) {
-    KW_ASSERT(ops->size >= sizeof(struct kw_checked_proxy) && ops->on_reply && ops->on_failure);
-    *check = (struct kw_proxy_check){.loop = loop, .ops = ops, .auth.user = user};
-    check->auth.password = check->password = kw_strdup("");
-    TAILQ_INIT(&check->list);
-}
-
-void kw_proxy_check_deinit(struct kw_proxy_check *check) {
-    clear_list(check);
-    free_password(check);
-}
-
-/* ---- The announced proxies */
+enum { POLL_MS = 1000, ABSENT_MS = 3000 };
 
 struct announced {
     struct kw_checked_proxy checked;
@@ -145,7 +32,7 @@ static bool on_info(struct kw_checked_proxy *checked, const redisReply *reply) {
     struct announced *proxy = KW_CONTAINER_OF(checked, struct announced, checked);
     struct kw_proxy_watch *watch = KW_CONTAINER_OF(checked->check, struct kw_proxy_watch, check);
     bool was_draining = proxy->draining;
-    proxy->draining = strstr(kw_redis_string(reply), KW_PROXY_WATCH_DRAINING) != NULL;
+    proxy->draining = strstr(kw_redis_reply_string(reply), KW_PROXY_WATCH_DRAINING) != NULL;
     if (proxy->draining != was_draining) watch->on_change(watch->ctx);
     return true;
 }
@@ -205,7 +92,7 @@ struct kw_proxy_watch *kw_proxy_watch_new(uv_loop_t *loop, void (*on_change)(voi
 void kw_proxy_watch_set(struct kw_proxy_watch *watch, const struct kw_proxies *proxies, const char *password) {
     struct kw_proxy_check *check = &watch->check;
     /* A connection whose password was rejected has no name, so start over. */
-    if (kw_proxy_check_set_password(check, password)) clear_list(check);
+    if (kw_proxy_check_set_password(check, password)) kw_proxy_check_clear_list(check);
     kw_proxy_check_begin_list(check);
     for (unsigned i = 0; proxies->count > 1 && i < proxies->count; i++)
         kw_proxy_check_add(check, proxies->list[i].host, proxies->list[i].port, 0);
@@ -219,7 +106,7 @@ void kw_proxy_watch_set(struct kw_proxy_watch *watch, const struct kw_proxies *p
 }
 
 bool kw_proxy_watch_absent(const struct kw_proxy_watch *watch, const struct kw_proxy *proxy) {
-    struct kw_checked_proxy *checked = find_proxy(&watch->check, proxy->host, proxy->port);
+    struct kw_checked_proxy *checked = kw_proxy_check_find(&watch->check, proxy->host, proxy->port);
     if (!checked || watch->all_down) return false;
     const struct announced *announced = KW_CONTAINER_OF(checked, struct announced, checked);
     return announced->absent || announced->draining;

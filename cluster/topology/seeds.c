@@ -19,7 +19,7 @@ static bool host_valid(const char *host, size_t len, bool bracketed) {
     return true;
 }
 
-bool kw_seed_parse(const char *at, size_t len, struct kw_seed *seed) {
+bool kw_seeds_parse_one(const char *at, size_t len, struct kw_seed *seed) {
     const char *colon = memrchr(at, ':', len);
     if (!colon) return false;
     size_t host_len = (size_t)(colon - at);
@@ -55,9 +55,9 @@ static int reject(const char *entry, size_t len, char *why, size_t why_len) {
 static int parse_list(struct kw_seed list[KW_SEEDS_MAX], const char *text, char *why, size_t why_len) {
     int count = 0;
     size_t len;
-    for (const char *entry; (entry = kw_config_list_next(&text, &len));) {
+    for (const char *entry; (entry = kw_config_syntax_next_item(&text, &len));) {
         struct kw_seed seed;
-        if (!kw_seed_parse(entry, len, &seed)) return reject(entry, len, why, why_len);
+        if (!kw_seeds_parse_one(entry, len, &seed)) return reject(entry, len, why, why_len);
         if (listed(list, count, &seed)) continue;
         if (count == KW_SEEDS_MAX)
             return kw_error_explain(KW_EINVALID, why, why_len, "more than %d addresses", (int)KW_SEEDS_MAX);

@@ -11,7 +11,7 @@ struct kw_seed {
 };
 
 /* Parses one address of `len` bytes. Returns false if it is not host:port. */
-bool kw_seed_parse(const char *at, size_t len, struct kw_seed *seed);
+bool kw_seeds_parse_one(const char *at, size_t len, struct kw_seed *seed);
 
 /*
  * Parses seeds separated by commas or whitespace, ignoring duplicates. Returns the count (at least 1) and a list in

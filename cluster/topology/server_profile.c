@@ -15,25 +15,25 @@ static void append_value(struct kw_str *out, const redisReply *value) {
         kw_str_resp_int(out, value->integer);
     } else if (value->type == REDIS_REPLY_ARRAY) {
         kw_str_resp_array(out, value->elements);
-        KW_REDIS_FOREACH (item, value) kw_str_resp_text(out, kw_redis_string(item));
+        KW_REDIS_REPLY_FOREACH (item, value) kw_str_resp_text(out, kw_redis_reply_string(item));
     } else {
-        kw_str_resp_text(out, kw_redis_string(value));
+        kw_str_resp_text(out, kw_redis_reply_string(value));
     }
 }
 
 static bool is_keyway(const redisReply *module) {
-    return kw_redis_text_is(kw_redis_map_get(module, "name"), "keyway");
+    return kw_redis_reply_text_is(kw_redis_reply_map_get(module, "name"), "keyway");
 }
 
 /* Stores the module list, excluding Keyway's module. Each entry is a map in RESP3 and a flat array in RESP2. */
 static void copy_modules(char *to, const redisReply *modules, int resp) {
     struct kw_str out = {0};
     size_t count = 0;
-    KW_REDIS_FOREACH (module, modules) count += !is_keyway(module);
+    KW_REDIS_REPLY_FOREACH (module, modules) count += !is_keyway(module);
     kw_str_resp_array(&out, count);
-    KW_REDIS_FOREACH (module, modules) {
+    KW_REDIS_REPLY_FOREACH (module, modules) {
         if (is_keyway(module)) continue;
-        size_t fields = kw_redis_len(module) / 2;
+        size_t fields = kw_redis_reply_len(module) / 2;
         kw_str_resp_map(&out, resp, fields);
         for (size_t n = 0; n < fields * 2; n++) append_value(&out, module->element[n]);
     }
@@ -42,12 +42,12 @@ static void copy_modules(char *to, const redisReply *modules, int resp) {
 }
 
 void kw_server_profile_parse_hello(struct kw_server_profile *profile, const redisReply *reply) {
-    if (!kw_redis_map_get(reply, "server") || !kw_redis_map_get(reply, "version")) return;
-    snprintf(profile->name, sizeof(profile->name), "%s", kw_redis_map_string(reply, "server"));
-    snprintf(profile->version, sizeof(profile->version), "%s", kw_redis_map_string(reply, "version"));
+    if (!kw_redis_reply_map_get(reply, "server") || !kw_redis_reply_map_get(reply, "version")) return;
+    snprintf(profile->name, sizeof(profile->name), "%s", kw_redis_reply_map_string(reply, "server"));
+    snprintf(profile->version, sizeof(profile->version), "%s", kw_redis_reply_map_string(reply, "version"));
     snprintf(profile->availability_zone, sizeof(profile->availability_zone), "%s",
-             kw_redis_map_string(reply, "availability_zone"));
-    const redisReply *modules = kw_redis_map_get(reply, "modules");
+             kw_redis_reply_map_string(reply, "availability_zone"));
+    const redisReply *modules = kw_redis_reply_map_get(reply, "modules");
     for (int resp = 2; resp <= 3; resp++) copy_modules(profile->modules[resp - 2], modules, resp);
 }
 
@@ -62,7 +62,7 @@ static bool is_number(const char *text, size_t len) {
 void kw_server_profile_parse_client(struct kw_server_profile *profile, const redisReply *reply) {
     char fields[KW_PROFILE_FIELDS_MAX];
     size_t used = 0;
-    if (!kw_redis_text(reply) || strncmp(reply->str, "id=", 3) != 0) return;
+    if (!kw_redis_reply_text(reply) || strncmp(reply->str, "id=", 3) != 0) return;
     for (const char *at = reply->str; *at && *at != '\n';) {
         size_t field_len = strcspn(at, " \n"), name = strcspn(at, "= \n");
         if (name >= field_len || used + name + 4 > sizeof(fields)) return;

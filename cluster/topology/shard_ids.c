@@ -110,7 +110,7 @@ unsigned *kw_shard_ids_assign(const struct kw_shard_layout *layout, struct kw_ar
     return a.ids;
 }
 
-unsigned *kw_topology_shard_ids(const struct kw_topology *topo, struct kw_arg registry) {
+unsigned *kw_shard_ids_of_topology(const struct kw_topology *topo, struct kw_arg registry) {
     struct kw_shard_node *nodes = kw_calloc(topo->node_count + 1, sizeof(*nodes));
     for (unsigned i = 0; i < topo->node_count; i++)
         nodes[i] = (struct kw_shard_node){topo->nodes[i].id, topo->nodes[i].primary_index};
@@ -120,7 +120,7 @@ unsigned *kw_topology_shard_ids(const struct kw_topology *topo, struct kw_arg re
     return ids;
 }
 
-int kw_topology_next_shard(const struct kw_topology *topo, const unsigned *shard_ids, unsigned after) {
+int kw_shard_ids_next_primary(const struct kw_topology *topo, const unsigned *shard_ids, unsigned after) {
     int next = -1;
     for (unsigned i = 0; i < topo->node_count; i++) {
         if (topo->nodes[i].slot_count == 0 || shard_ids[i] <= after) continue;

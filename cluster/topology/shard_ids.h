@@ -34,7 +34,7 @@ struct kw_shard_layout {
 unsigned *kw_shard_ids_assign(const struct kw_shard_layout *layout, struct kw_arg registry, struct kw_str *updated);
 
 /* Like kw_shard_ids_assign(), but takes a topology and does not update the registry. */
-unsigned *kw_topology_shard_ids(const struct kw_topology *topo, struct kw_arg registry);
+unsigned *kw_shard_ids_of_topology(const struct kw_topology *topo, struct kw_arg registry);
 
 /* Returns the index of the primary that owns slots and has the lowest shard ID above `after`, or -1. */
-int kw_topology_next_shard(const struct kw_topology *topo, const unsigned *shard_ids, unsigned after);
+int kw_shard_ids_next_primary(const struct kw_topology *topo, const unsigned *shard_ids, unsigned after);

@@ -16,7 +16,7 @@ enum {
     KW_TOPO_ADDR_SIZE = 264,  /* "host:port" including the NUL */
 };
 
-/* A replica's place in its shard's in-sync set, which the metadata service keeps (cluster/failover/in_sync_rules.h). */
+/* A replica's place in its shard's in-sync set, which the metadata service keeps (cluster/failover/in_sync.h). */
 enum kw_sync {
     KW_SYNC_UNKNOWN, /* only in a topology: no slot map lists the node as a replica of this primary */
     KW_SYNC_OUT,     /* it may lack writes of any age; also the value of a primary in a slot map */
@@ -129,7 +129,7 @@ bool kw_topology_is_degraded(const struct kw_topology *topo);
 void kw_topology_log_change(const struct kw_topology *old, const struct kw_topology *fresh);
 
 /* One node's view of the cluster: a parsed `CLUSTER NODES` reply. */
-struct kw_topo_view;
+struct kw_topology_view;
 
 /*
  * Parses a CLUSTER NODES reply from Redis 4 to 7 or Valkey 7 to 9. `from_host` is the address used to reach the node.
@@ -137,39 +137,39 @@ struct kw_topo_view;
  * view in `*out`, which the caller frees; KW_EPROTOCOL if the text is malformed or lacks exactly one "myself" line;
  * KW_ELIMIT for too many nodes; or KW_ENOMEM.
  */
-int kw_topo_view_parse(struct kw_topo_view **out, const char *text, size_t len, const char *from_host);
-void kw_topo_view_free(struct kw_topo_view *view); /* accepts NULL */
+int kw_topology_view_parse(struct kw_topology_view **out, const char *text, size_t len, const char *from_host);
+void kw_topology_view_free(struct kw_topology_view *view); /* accepts NULL */
 
 /* Returns the ID of the node that sent the view. Borrowed from the view. */
-const char *kw_topo_view_self_id(const struct kw_topo_view *view);
+const char *kw_topology_view_self_id(const struct kw_topology_view *view);
 /* Returns true if that node reports itself as a primary. */
-bool kw_topo_view_self_primary(const struct kw_topo_view *view);
+bool kw_topology_view_self_primary(const struct kw_topology_view *view);
 /* Gets the number of slots that node claims, and its configuration epoch. */
-void kw_topo_view_self_claims(const struct kw_topo_view *view, unsigned *slots, uint64_t *epoch);
+void kw_topology_view_self_claims(const struct kw_topology_view *view, unsigned *slots, uint64_t *epoch);
 /* Returns the highest configuration epoch in the view. */
-uint64_t kw_topo_view_highest_epoch(const struct kw_topo_view *view);
+uint64_t kw_topology_view_highest_epoch(const struct kw_topology_view *view);
 /* Returns the ID of the slot's owner in this view, or NULL. Borrowed from the view. */
-const char *kw_topo_view_owner(const struct kw_topo_view *view, unsigned slot);
+const char *kw_topology_view_owner(const struct kw_topology_view *view, unsigned slot);
 /* Returns true if the node that sent the view owns the slot, or is importing it key by key. */
-bool kw_topo_view_self_serves(const struct kw_topo_view *view, unsigned slot);
+bool kw_topology_view_self_serves(const struct kw_topology_view *view, unsigned slot);
 /*
  * Returns the ID of the `nth` node (from 0) that the view lists with an unusable address, or NULL if there are fewer.
  * Valkey lists Redis 8 nodes that way. A merge takes their addresses from other views, and otherwise omits the nodes.
  * The ID is borrowed from the view.
  */
-const char *kw_topo_view_unusable_address(const struct kw_topo_view *view, unsigned nth);
+const char *kw_topology_view_unusable_address(const struct kw_topology_view *view, unsigned nth);
 /* Returns true if two views are equal. Ping and pong times are not part of a view. */
-bool kw_topo_view_equal(const struct kw_topo_view *a, const struct kw_topo_view *b);
+bool kw_topology_view_equal(const struct kw_topology_view *a, const struct kw_topology_view *b);
 
 /*
  * Returns true if the view agrees with the topology, apart from epochs and host names, and has no open slots. Sets
  * `disputed[i]` for each node of the topology whose own view would settle a difference, and leaves the others as is.
  */
-bool kw_topo_view_compare(const struct kw_topo_view *view, const struct kw_topology *topo, bool *disputed);
+bool kw_topology_view_compare(const struct kw_topology_view *view, const struct kw_topology *topo, bool *disputed);
 
 /*
  * Merges borrowed views into a new topology by the rules in topology_merge.c. The caller owns the reference. Returns
  * NULL if `n` is 0. Views that share no node with `current` (may be NULL) are ignored, unless there are no others.
  */
-struct kw_topology *kw_topology_merge(const struct kw_topo_view *const *views, size_t n,
+struct kw_topology *kw_topology_merge(const struct kw_topology_view *const *views, size_t n,
                                       const struct kw_topology *current);

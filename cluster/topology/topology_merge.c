@@ -33,8 +33,8 @@ _Static_assert((int)NONE > (int)KW_TOPO_NODES_MAX, "NONE is no index");
 
 /* A view, with its nodes mapped to merge indexes. */
 struct entry {
-    const struct kw_topo_view *view; /* borrowed */
-    uint16_t *global;                /* owned; maps view indexes to merge.nodes indexes, or NONE */
+    const struct kw_topology_view *view; /* borrowed */
+    uint16_t *global;                    /* owned; maps view indexes to merge.nodes indexes, or NONE */
     /* Owned; epoch of each node in the view, contiguous to speed up the loop over all slots. */
     uint64_t *epoch;
     uint16_t self;
@@ -43,11 +43,11 @@ struct entry {
 
 /* The merged state of one node ID. */
 struct merge_node {
-    const char *id;                            /* borrowed from a view */
-    const struct entry *self_view;             /* the node's own view, or NULL */
-    const struct kw_topo_view_node *role_from; /* the view line that determines its role */
-    const struct kw_topo_view_node *addr_from; /* the view line with its address, or NULL */
-    const struct kw_topo_view_node *moved_to;  /* a view line that corrects the node's own address, or NULL */
+    const char *id;                                /* borrowed from a view */
+    const struct entry *self_view;                 /* the node's own view, or NULL */
+    const struct kw_topology_view_node *role_from; /* the view line that determines its role */
+    const struct kw_topology_view_node *addr_from; /* the view line with its address, or NULL */
+    const struct kw_topology_view_node *moved_to;  /* a view line that corrects the node's own address, or NULL */
     unsigned addr_votes;
     unsigned listed_by; /* number of other views in use that list it */
     uint16_t group;     /* the parent in a union-find forest */
@@ -81,7 +81,7 @@ static uint16_t lookup(struct merge *m, const char *id, bool add) {
     return index;
 }
 
-static void merge_init(struct merge *m, const struct kw_topo_view *const *views, size_t n) {
+static void merge_init(struct merge *m, const struct kw_topology_view *const *views, size_t n) {
     memset(m->table, 0xff, sizeof(m->table));
     m->node_count = 0;
     m->entry_count = n;
@@ -222,7 +222,7 @@ static bool denied(const struct merge *m, const struct merge_node *node, unsigne
     if (claimant >= 0)
         return own->global[claimant] != own->self &&
                (own->global[claimant] == NONE || !m->nodes[own->global[claimant]].replaced);
-    const struct kw_topo_view_node *self = &own->view->nodes[own->view->self];
+    const struct kw_topology_view_node *self = &own->view->nodes[own->view->self];
     return self->slot_count > 0 && !self->nofailover;
 }
 
@@ -309,7 +309,7 @@ static void mark_owners(struct merge *m) {
 /* ---- 3. roles and addresses ---- */
 
 /* Finds a node's most reported address (Boyer-Moore majority vote). The node's own view takes priority. */
-static void vote_address(struct merge_node *node, const struct kw_topo_view_node *line, bool own) {
+static void vote_address(struct merge_node *node, const struct kw_topology_view_node *line, bool own) {
     if (line->host[0] == '\0') return;
     if (own) {
         node->addr_from = line;
@@ -329,11 +329,11 @@ static void vote_address(struct merge_node *node, const struct kw_topo_view_node
  * another node's line shows that: it has the address at which the node responded, and the node's own line does not.
  */
 static bool corrects_own_address(const struct merge_node *node, const struct entry *from,
-                                 const struct kw_topo_view_node *line) {
+                                 const struct kw_topology_view_node *line) {
     const struct entry *own = node->self_view;
     bool is_hint = from->view->nodes[from->view->self].host[0] == '\0';
     if (!own || !own->used || is_hint || line->host[0] == '\0') return false;
-    const struct kw_topo_view_node *claim = &own->view->nodes[own->view->self];
+    const struct kw_topology_view_node *claim = &own->view->nodes[own->view->self];
     return line->port == claim->port && strcmp(line->host, own->view->reached_at) == 0 &&
            strcmp(line->host, claim->host) != 0;
 }
@@ -344,7 +344,7 @@ static void describe_nodes(struct merge *m) {
         for (unsigned j = 0; e->used && j < e->view->node_count; j++) {
             if (e->global[j] == NONE) continue;
             struct merge_node *node = &m->nodes[e->global[j]];
-            const struct kw_topo_view_node *line = &e->view->nodes[j];
+            const struct kw_topology_view_node *line = &e->view->nodes[j];
             bool own = e->global[j] == e->self;
             if (!node->role_from || line->epoch > node->role_from->epoch ||
                 (own && line->epoch == node->role_from->epoch)) {
@@ -357,7 +357,7 @@ static void describe_nodes(struct merge *m) {
     }
     for (size_t i = 0; i < m->entry_count; i++) {
         const struct entry *e = &m->entries[i];
-        const struct kw_topo_view_node *line = &e->view->nodes[e->view->self];
+        const struct kw_topology_view_node *line = &e->view->nodes[e->view->self];
         if (e->used && !line->primary && !m->nodes[e->self].owns) m->nodes[e->self].role_from = line;
     }
 }
@@ -405,7 +405,7 @@ static struct kw_topology *build_nodes(struct merge *m) {
     for (unsigned i = 0; i < count; i++) {
         struct merge_node *from = sorted[i];
         struct kw_topo_node *node = &topo->nodes[i];
-        const struct kw_topo_view_node *address = from->moved_to ? from->moved_to : from->addr_from;
+        const struct kw_topology_view_node *address = from->moved_to ? from->moved_to : from->addr_from;
         memcpy(node->id, from->id, sizeof(node->id));
         snprintf(node->host, sizeof(node->host), "%s", address->host);
         node->port = address->port;
@@ -473,7 +473,7 @@ static void build_links(struct merge *m, struct kw_topology *topo) {
 /* Only primaries count, because operators also set the flag on individual replicas that must never be promoted. */
 static bool is_failover_disabled(const struct merge *m) {
     for (size_t i = 0; i < m->entry_count; i++) {
-        const struct kw_topo_view *view = m->entries[i].view;
+        const struct kw_topology_view *view = m->entries[i].view;
         for (unsigned j = 0; m->entries[i].used && j < view->node_count; j++) {
             if (view->nodes[j].primary && view->nodes[j].nofailover) return true;
         }
@@ -481,7 +481,7 @@ static bool is_failover_disabled(const struct merge *m) {
     return false;
 }
 
-struct kw_topology *kw_topology_merge(const struct kw_topo_view *const *views, size_t n,
+struct kw_topology *kw_topology_merge(const struct kw_topology_view *const *views, size_t n,
                                       const struct kw_topology *current) {
     if (n == 0) return NULL;
     struct merge *m = kw_malloc(sizeof(*m));

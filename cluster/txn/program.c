@@ -5,9 +5,10 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/args.h"
 #include "cluster/catalog/command.h"
 #include "cluster/slot.h"
-#include "cluster/txn/blocking_xread.h"
+#include "cluster/txn/xread.h"
 
 /* Reserves one more element in an array whose capacity is its count, rounded up to a power of two. */
 static void *grow(void *array, size_t count, size_t size) {
@@ -79,7 +80,7 @@ static bool declare_key(struct kw_txn_program *program, struct kw_txn_command *c
     return command->slot == key->slot;
 }
 
-/* A shard channel is not a key, so no family applies to it. module/txn/steps.c locks the same name in its place. */
+/* A shard channel is not a key, so no family applies to it. module/txn/step.c locks the same name in its place. */
 static void declare_channel(struct kw_txn_program *program, struct kw_txn_command *command,
                             const struct kw_arg *channel) {
     char name[] = "keyway:{....}channels";
@@ -97,15 +98,15 @@ void kw_txn_program_add_command(struct kw_txn_program *program, const struct kw_
     struct kw_txn_command *command = begin_command(program, KW_TXN_READ);
     bool has_patterns = kw_command_has_sort_patterns(cmd, argv, argc);
     /* Redis 7.0 does not let a script run a blocking command, although it would not block there. */
-    bool emulated = has_patterns || kw_txn_command_blocks(cmd, argv, argc);
-    kw_key_positions_init(&keys);
+    bool emulated = has_patterns || kw_xread_command_blocks(cmd, argv, argc);
+    kw_command_keys_init(&keys);
     (void)kw_command_keys(cmd, argv, argc, &keys); /* the node reports invalid arguments */
     if (argc > 1 && strcmp(cmd->name, "spublish") == 0) {
         declare_channel(program, command, &argv[1]);
     } else {
         for (unsigned i = 0; i < keys.count; i++) emulated |= !declare_key(program, command, argv[keys.pos[i]]);
     }
-    kw_key_positions_deinit(&keys);
+    kw_command_keys_deinit(&keys);
 
     /* PFCOUNT of one key can update the key's cached cardinality. */
     bool writes = cmd->flags & KW_CMD_WRITE || cmd->serving->how == KW_SERVE_PUBLISH ||

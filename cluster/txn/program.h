@@ -5,14 +5,15 @@
 #pragma once
 
 #include "base/arg.h"
+#include "base/args.h"
 #include "base/digest.h"
-#include "base/resp/value_reader.h"
+#include "base/resp/resp.h"
 #include "base/str.h"
 #include "base/table.h"
 
 struct kw_command;
 
-/* How a node runs a command. module/txn/hops.c uses the same letters. */
+/* How a node runs a command. module/txn/hop.c uses the same letters. */
 enum kw_txn_kind {
     KW_TXN_READ = 'r',     /* natively, in one slot or without keys */
     KW_TXN_WRITE = 'w',    /* likewise */

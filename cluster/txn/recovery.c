@@ -5,9 +5,9 @@
 #include <string.h>
 
 #include "cluster/slot.h"
-#include "cluster/txn/coordinator_internal.h"
+#include "cluster/txn/txn_internal.h"
 
-void kw_txn_continue_from_record(struct kw_txn *txn) {
+void kw_txn_recovery_continue_from_record(struct kw_txn *txn) {
     txn->attempt.committed = txn->attempt.can_lock = true;
     txn->progress_us = txn->time.now_us;
     kw_txn_rewind_hops(&txn->hops);
@@ -19,7 +19,7 @@ void kw_txn_continue_from_record(struct kw_txn *txn) {
     kw_txn_enter(txn, txn->program.needs_hops ? KW_PHASE_HOPPING : KW_PHASE_APPLYING, 0);
 }
 
-void kw_txn_end_recovery_check(struct kw_txn *txn) {
+void kw_txn_recovery_end_check(struct kw_txn *txn) {
     if (txn->status == KW_STATUS_ABORTED || txn->status == KW_STATUS_GONE) {
         kw_txn_enter(txn, KW_PHASE_PURGING, 0);
     } else if (txn->status != KW_STATUS_COMMITTED) {
@@ -27,7 +27,7 @@ void kw_txn_end_recovery_check(struct kw_txn *txn) {
         kw_txn_enter(txn, KW_PHASE_FINISHED, 0); /* the sweeper tries again */
     } else if (txn->takes_over) {
         txn->summary.recovered = true;
-        kw_txn_continue_from_record(txn);
+        kw_txn_recovery_continue_from_record(txn);
     } else {
         txn->takes_over = txn->retries++ > 0;
         kw_txn_enter(txn, KW_PHASE_RESOLVING, txn->takes_over ? 0 : txn->time.now_us + KW_TXN_HEARTBEAT_TIMEOUT_US);
@@ -47,19 +47,19 @@ static struct kw_txn *create_for_id(const struct kw_arg *id, struct kw_txn_progr
     return txn;
 }
 
-struct kw_txn *kw_txn_resume(const struct kw_arg *id, struct kw_txn_program *program,
-                             const struct kw_txn_options *options, const struct kw_txn_time *time) {
+struct kw_txn *kw_txn_recovery_resume(const struct kw_arg *id, struct kw_txn_program *program,
+                                      const struct kw_txn_options *options, const struct kw_txn_time *time) {
     struct kw_txn *txn = create_for_id(id, program, options, time);
     if (!txn) return NULL;
     txn->summary.attempts = 1;
     txn->since_ms = time->wall_ms;
     txn->crash.alone_until_us = time->now_us + KW_TXN_HEARTBEAT_TIMEOUT_US;
-    kw_txn_continue_from_record(txn);
+    kw_txn_recovery_continue_from_record(txn);
     return txn;
 }
 
-struct kw_txn *kw_txn_recover(const struct kw_arg *id, unsigned slot, const struct kw_txn_options *options,
-                              const struct kw_txn_time *time) {
+struct kw_txn *kw_txn_recovery_start(const struct kw_arg *id, unsigned slot, const struct kw_txn_options *options,
+                                     const struct kw_txn_time *time) {
     long long deadline_ms = kw_txn_parse_id(*id).deadline_ms;
     /* A deadline far in the future comes from a skewed clock. An early recovery is safe. */
     if (deadline_ms >= time->wall_ms && deadline_ms <= time->wall_ms + KW_TXN_MAX_DEADLINE_MS) return NULL;

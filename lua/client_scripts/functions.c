@@ -7,8 +7,8 @@
 
 #include "base/alloc.h"
 #include "cluster/redis_reply.h"
-#include "lua/client_scripts/key_analysis.h"
 #include "lua/client_scripts/script.h"
+#include "lua/client_scripts/script_facts.h"
 #include "lua/client_scripts/shebang.h"
 #include "lua/scripts/embedded.h"
 
@@ -24,8 +24,8 @@ struct kw_functions {
 
 /* Looks up `name` in a flat map. Returns NULL if it is missing or has another type. */
 static const redisReply *field(const redisReply *pairs, const char *name, int type) {
-    const redisReply *value = kw_redis_map_get(pairs, name);
-    return kw_redis_is(value, type) ? value : NULL;
+    const redisReply *value = kw_redis_reply_map_get(pairs, name);
+    return kw_redis_reply_is(value, type) ? value : NULL;
 }
 
 static void add_library(struct kw_functions *functions, const redisReply *library) {
@@ -74,7 +74,7 @@ struct kw_arg kw_functions_code(const struct kw_functions *functions, const stru
     return row ? (struct kw_arg){row->code->str, row->code->len} : (struct kw_arg){0};
 }
 
-bool kw_script_cache_is_read_only_function(const struct kw_script_cache *cache, const struct kw_arg *name) {
+bool kw_functions_is_read_only(const struct kw_script_cache *cache, const struct kw_arg *name) {
     const struct function *row = find(cache->functions, name);
     for (size_t i = 0; row && i < row->flags->elements; i++) {
         const char *flag = row->flags->element[i]->str;
@@ -94,14 +94,14 @@ static void emit_function(struct kw_script *function, const void *functions, str
         kw_str_printf(out, "%s%s", i ? "," : " flags=", row->flags->element[i]->str);
     }
     kw_str_append_text(out, "\n");
-    const char *rest = kw_lua_append_until(out, kw_lua_wrappers_function, "PROXY_FUNCTION_NAME");
+    const char *rest = kw_lua_embedded_append_until(out, kw_lua_wrappers_function, "PROXY_FUNCTION_NAME");
     kw_lua_append_string(out, row->name->str, row->name->len);
-    rest = kw_lua_append_until(out, rest, "PROXY_LIBRARY_CODE()");
-    kw_script_append_protected(kw_script_facts_of(function), code, kw_script_skip_shebang(code.data, code.len), out);
+    rest = kw_lua_embedded_append_until(out, rest, "PROXY_LIBRARY_CODE()");
+    kw_script_facts_append_protected(kw_script_get_facts(function), code, kw_shebang_skip(code.data, code.len), out);
     kw_str_printf(out, "\n%s", rest);
 }
 
-struct kw_script *kw_script_runnable(struct kw_script_cache *cache, struct kw_script *script) {
+struct kw_script *kw_functions_as_script(struct kw_script_cache *cache, struct kw_script *script) {
     if (!script || !kw_script_is_loaded(cache, script)) return NULL;
     if (!script->is_function) return script;
     struct kw_script *variant = kw_script_variant(cache, script, kw_arg_of("script"), emit_function, cache->functions);

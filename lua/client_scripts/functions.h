@@ -8,6 +8,8 @@
 #include "base/arg.h"
 
 struct kw_functions;
+struct kw_script;
+struct kw_script_cache;
 
 /* Parses a RESP2 reply to FUNCTION LIST WITHCODE. The caller owns the result. Returns NULL if the reply is invalid. */
 struct kw_functions *kw_functions_new(const char *reply, size_t len);
@@ -16,3 +18,10 @@ void kw_functions_free(struct kw_functions *functions);
 /* Returns the code of the function's library, borrowed. Its data is NULL if the function is unknown, or `functions` is.
  */
 struct kw_arg kw_functions_code(const struct kw_functions *functions, const struct kw_arg *name);
+
+/* Returns true if that list has the function with the flag no-writes. */
+bool kw_functions_is_read_only(const struct kw_script_cache *cache, const struct kw_arg *name);
+
+/* Returns the variant that runs a function as a script, or any other script itself. Returns NULL if it is not loaded.
+ */
+struct kw_script *kw_functions_as_script(struct kw_script_cache *cache, struct kw_script *script);

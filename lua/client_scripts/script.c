@@ -10,7 +10,7 @@
 #include "cluster/catalog/command.h"
 #include "lua/client_scripts/functions.h"
 #include "lua/client_scripts/shebang.h"
-#include "lua/registry/scripts.h"
+#include "lua/registry/script_registry.h"
 #include "lua/scripts/embedded.h"
 
 enum { SCRIPTS_MAX = 4096, BYTES_MAX = 32 * 1024 * 1024, VARIANTS_MAX = 1024 };
@@ -54,7 +54,7 @@ void kw_script_release(struct kw_script *script) {
 }
 
 /* The facts change when the proxy learns commands from a node. */
-const struct kw_script_facts *kw_script_facts_of(struct kw_script *script) {
+const struct kw_script_facts *kw_script_get_facts(struct kw_script *script) {
     unsigned command_count = kw_command_count();
     if (KW_LIKELY(script->command_count == command_count)) return &script->facts;
     KW_ASSERT(script->text.data);
@@ -66,7 +66,7 @@ const struct kw_script_facts *kw_script_facts_of(struct kw_script *script) {
 
 /* ---- The cache */
 
-struct kw_script_cache *kw_script_cache_new(struct kw_scripts *registry) {
+struct kw_script_cache *kw_script_cache_new(struct kw_script_registry *registry) {
     struct kw_script_cache *cache = kw_calloc(1, sizeof(*cache));
     cache->registry = registry;
     TAILQ_INIT(&cache->all);
@@ -169,7 +169,7 @@ struct kw_script *kw_script_of_text(struct kw_script_cache *cache, struct kw_arg
     struct kw_script *script = find_text(cache, text);
     if (KW_LIKELY(script != NULL)) return touch(cache, script);
     char sha1[KW_SHA1_HEX + 1];
-    kw_sha1_hex(text.data, text.len, sha1);
+    kw_digest_sha1_hex(text.data, text.len, sha1);
     script = find_or_add(cache, &cache->digests, (struct kw_arg){sha1, KW_SHA1_HEX});
     (void)kw_script_is_loaded(cache, script);
     if (!script->text.data) set_text(cache, script, text);
@@ -182,10 +182,10 @@ struct kw_script *kw_script_of_text(struct kw_script_cache *cache, struct kw_arg
 static KW_NOINLINE bool find_in_registry(struct kw_script_cache *cache, struct kw_script *script, uint64_t changes) {
     KW_ASSERT(!script->is_function);
     struct kw_str text = {0};
-    bool is_loaded = kw_scripts_touch(cache->registry, script->name);
+    bool is_loaded = kw_script_registry_touch(cache->registry, script->name);
     if (is_loaded && !script->text.data) {
-        is_loaded =
-            kw_scripts_find(cache->registry, script->name, KW_SHA1_HEX, kw_scripts_sequence(cache->registry), &text);
+        is_loaded = kw_script_registry_find(cache->registry, script->name, KW_SHA1_HEX,
+                                            kw_script_registry_sequence(cache->registry), &text);
         if (is_loaded) set_text(cache, script, (struct kw_arg){text.len ? text.data : "", text.len});
     }
     kw_str_deinit(&text);
@@ -195,17 +195,17 @@ static KW_NOINLINE bool find_in_registry(struct kw_script_cache *cache, struct k
 
 bool kw_script_is_loaded(struct kw_script_cache *cache, struct kw_script *script) {
     if (script->is_function) return script->text.data != NULL;
-    uint64_t changes = kw_scripts_changes(cache->registry);
+    uint64_t changes = kw_script_registry_changes(cache->registry);
     return KW_LIKELY(script->version == changes) || find_in_registry(cache, script, changes);
 }
 
 bool kw_script_load(struct kw_script_cache *cache, struct kw_script *script) {
     char sha1[KW_SHA1_HEX + 1];
-    uint64_t changes = kw_scripts_changes(cache->registry);
+    uint64_t changes = kw_script_registry_changes(cache->registry);
     KW_ASSERT(script->text.data && !script->is_function);
     if (KW_LIKELY(script->version == changes)) return false;
     script->version = changes;
-    return kw_scripts_add(cache->registry, script->text.data, script->text.len, sha1);
+    return kw_script_registry_add(cache->registry, script->text.data, script->text.len, sha1);
 }
 
 /* ---- Variants */
@@ -241,34 +241,34 @@ struct kw_script *kw_script_variant(struct kw_script_cache *cache, struct kw_scr
 /* Fills in lua/scripts/txn/embedded.lua, and appends the rest of the hop script. */
 static void emit_runtime(struct kw_script *script, struct kw_str *out) {
     struct kw_arg text = script->text;
-    size_t body = kw_script_skip_shebang(text.data, text.len);
-    unsigned flags = kw_script_facts_of(script)->flags;
+    size_t body = kw_shebang_skip(text.data, text.len);
+    unsigned flags = kw_script_get_facts(script)->flags;
     bool needs_all_guards = flags & (KW_SCRIPT_RANDOM | KW_SCRIPT_COROUTINES | KW_SCRIPT_GLOBALS);
-    const char *rest = kw_lua_append_until(out, kw_lua_txn_embedded, "PROXY_CODE()");
+    const char *rest = kw_lua_embedded_append_until(out, kw_lua_txn_embedded, "PROXY_CODE()");
     kw_str_append_text(out, body ? "\n" : " ");
     kw_str_append(out, text.data + body, text.len - body);
     kw_str_append_text(out, "\n");
-    rest = kw_lua_append_until(out, rest, "PROXY_SHA1");
+    rest = kw_lua_embedded_append_until(out, rest, "PROXY_SHA1");
     kw_lua_append_string(out, script->name, KW_SHA1_HEX);
-    rest = kw_lua_append_until(out, rest, "PROXY_GUARDS");
+    rest = kw_lua_embedded_append_until(out, rest, "PROXY_GUARDS");
     kw_str_append_text(out, needs_all_guards ? "2" : flags & KW_SCRIPT_CATCHES ? "1" : "0");
-    rest = kw_lua_append_until(out, rest, "PROXY_SOURCE");
+    rest = kw_lua_embedded_append_until(out, rest, "PROXY_SOURCE");
     kw_lua_append_string(out, text.data, text.len);
     kw_str_append_text(out, rest);
     kw_str_append_text(out, strchr(kw_lua_txn_hop, '\n')); /* its first line defines EMBEDDED, as this text has */
 }
 
 struct kw_txn_script *kw_script_runtime(struct kw_script_cache *cache, struct kw_script *script) {
-    uint64_t changes = kw_scripts_changes(cache->registry);
+    uint64_t changes = kw_script_registry_changes(cache->registry);
     if (script->profile.untagged.runs + script->profile.tagged.runs < 2) return NULL; /* many are called only once */
-    if (kw_script_facts_of(script)->flags & KW_SCRIPT_UNPARSED) return NULL;
+    if (kw_script_get_facts(script)->flags & KW_SCRIPT_UNPARSED) return NULL;
     struct kw_txn_script *runtime = &script->runtime;
     if (!runtime->text.len) {
         emit_runtime(script, &runtime->text);
         add_bytes(cache, script, runtime->text.len, 0);
     }
     if (script->runtime_version != changes)
-        (void)kw_scripts_add(cache->registry, runtime->text.data, runtime->text.len, runtime->sha1);
+        (void)kw_script_registry_add(cache->registry, runtime->text.data, runtime->text.len, runtime->sha1);
     script->runtime_version = changes;
     return runtime;
 }

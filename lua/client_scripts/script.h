@@ -17,18 +17,18 @@
 #include "base/str.h"
 #include "base/table.h"
 #include "cluster/txn/program.h"
-#include "lua/client_scripts/cross_slot_profile.h"
-#include "lua/client_scripts/key_analysis.h"
-#include "lua/client_scripts/stats.h"
+#include "lua/client_scripts/script_facts.h"
+#include "lua/client_scripts/script_profile.h"
+#include "lua/client_scripts/script_stats.h"
 
 struct kw_functions;
-struct kw_scripts;
+struct kw_script_registry;
 
 struct kw_script {
     struct kw_arg text; /* owned; a function has its library's. Its data is NULL while it is unknown. */
     bool is_function;
     bool takes_names;        /* its calls end with the client's names of their keys; see keyspace_preamble.h */
-    uint64_t moved_keys;     /* its calls have these keys as their first arguments; see rewrite/plan.h */
+    uint64_t moved_keys;     /* its calls have these keys as their first arguments; see rewrite/script_plan.h */
     bool is_absent;          /* the metadata service did not have it when it was last fetched */
     uint64_t fetch_after_us; /* it is not fetched again before then */
     struct kw_script_profile profile;
@@ -52,8 +52,8 @@ struct kw_script {
 };
 
 struct kw_script_cache {
-    struct kw_scripts *registry; /* borrowed */
-    TAILQ_HEAD(, kw_script) all; /* a reference to each; least recently used first */
+    struct kw_script_registry *registry; /* borrowed */
+    TAILQ_HEAD(, kw_script) all;         /* a reference to each; least recently used first */
 
     /* Private. */
     struct kw_table digests, texts, function_names;
@@ -62,14 +62,12 @@ struct kw_script_cache {
     size_t bytes;
 };
 
-struct kw_script_cache *kw_script_cache_new(struct kw_scripts *registry);
+struct kw_script_cache *kw_script_cache_new(struct kw_script_registry *registry);
 void kw_script_cache_free(struct kw_script_cache *cache);
 /* Drops the least recently used scripts while the cache is over its limits. */
 void kw_script_cache_trim(struct kw_script_cache *cache);
 /* Takes a new list of the nodes' functions. */
 void kw_script_cache_set_functions(struct kw_script_cache *cache, struct kw_functions *functions);
-/* Returns true if that list has the function with the flag no-writes. */
-bool kw_script_cache_is_read_only_function(const struct kw_script_cache *cache, const struct kw_arg *name);
 
 /* These return the script, and add it if necessary. The first returns NULL if `sha1` has the wrong length. */
 struct kw_script *kw_script_of_digest(struct kw_script_cache *cache, struct kw_arg sha1);
@@ -87,7 +85,7 @@ bool kw_script_is_loaded(struct kw_script_cache *cache, struct kw_script *script
 bool kw_script_load(struct kw_script_cache *cache, struct kw_script *script);
 
 /* Returns the facts of a script with a text. They are valid until the next call for this script. */
-const struct kw_script_facts *kw_script_facts_of(struct kw_script *script);
+const struct kw_script_facts *kw_script_get_facts(struct kw_script *script);
 
 /* Appends the text of a variant. */
 typedef void kw_script_emit_fn(struct kw_script *origin, const void *context, struct kw_str *out);
@@ -95,10 +93,6 @@ typedef void kw_script_emit_fn(struct kw_script *origin, const void *context, st
 /* Returns a variant, which is loaded. `recipe` must describe every input of `emit` other than the script itself. */
 struct kw_script *kw_script_variant(struct kw_script_cache *cache, struct kw_script *script, struct kw_arg recipe,
                                     kw_script_emit_fn *emit, const void *context);
-
-/* Returns the variant that runs a function as a script, or any other script itself. Returns NULL if it is not loaded.
- */
-struct kw_script *kw_script_runnable(struct kw_script_cache *cache, struct kw_script *script);
 
 /*
  * Returns the hop script with this script embedded, which is loaded and part of `script`. Returns NULL if that has not

@@ -20,14 +20,14 @@ static struct kw_arg take_word(struct kw_arg *line) {
     return kw_arg_cut(line, (char)(len < line->len ? line->data[len] : ' '));
 }
 
-bool kw_script_is_lua(const char *text, size_t len) {
-    struct kw_arg line = {text, kw_script_skip_shebang(text, len)}, engine = take_word(&line);
+bool kw_shebang_is_lua(const char *text, size_t len) {
+    struct kw_arg line = {text, kw_shebang_skip(text, len)}, engine = take_word(&line);
     return engine.len == 0 || kw_arg_is(&engine, "#!lua");
 }
 
 /* Returns true if the first line has the flag `wanted`, which may be NULL. Writes the first error, if there is one. */
 static bool parse(const char *text, size_t len, const char *wanted, struct kw_str *error) {
-    if (!kw_script_skip_shebang(text, len)) return false;
+    if (!kw_shebang_skip(text, len)) return false;
     struct kw_arg rest = {text, len}, line = kw_arg_cut(&rest, '\n'), engine = take_word(&line);
     bool found = false;
     if (!memchr(text, '\n', len)) {
@@ -50,19 +50,19 @@ static bool parse(const char *text, size_t len, const char *wanted, struct kw_st
     return found;
 }
 
-bool kw_script_check_shebang(const char *text, size_t len, struct kw_str *error) {
+bool kw_shebang_check(const char *text, size_t len, struct kw_str *error) {
     (void)parse(text, len, NULL, error);
     return error->len == 0;
 }
 
-bool kw_script_has_flag(const char *text, size_t len, const char *flag) {
+bool kw_shebang_has_flag(const char *text, size_t len, const char *flag) {
     struct kw_str error = {0};
     bool found = parse(text, len, flag, &error);
     kw_str_deinit(&error);
     return found;
 }
 
-size_t kw_script_skip_shebang(const char *text, size_t len) {
+size_t kw_shebang_skip(const char *text, size_t len) {
     if (len < 2 || memcmp(text, "#!", 2) != 0) return 0;
     const char *line_end = memchr(text, '\n', len);
     return line_end ? (size_t)(line_end - text) + 1 : len;
@@ -78,8 +78,8 @@ static bool has_prefix(const char *at, const char *end, const char *prefix) {
     return (size_t)(end - at) >= len && strncasecmp(at, prefix, len) == 0;
 }
 
-void kw_script_title(const char *text, size_t len, char out[KW_SCRIPT_TITLE_SIZE]) {
-    const char *at = text + kw_script_skip_shebang(text, len), *end = text + len;
+void kw_shebang_title(const char *text, size_t len, char out[KW_SCRIPT_TITLE_SIZE]) {
+    const char *at = text + kw_shebang_skip(text, len), *end = text + len;
     size_t n = 0;
     out[0] = '\0';
     at = skip_chars(at, end, " \t\r\n");

@@ -9,7 +9,7 @@
 #define KW_LIBRARY_NAME "keyway"
 
 /*
- * Libraries in which proxies keep state on the shards. See proxy/acl/node_marker.h, proxy/keyspace/settings_check.h and
+ * Libraries in which proxies keep state on the shards. See proxy/acl/marker.h, proxy/keyspace/fingerprint.h and
  * proxy/meta/family_epoch.h.
  */
 #define KW_USERS_LIBRARY    "keyway_users"

@@ -8,8 +8,8 @@
 
 #include "base/alloc.h"
 #include "base/glob.h"
-#include "cluster/keyspace/numbered_databases.h"
-#include "lua/client_scripts/key_analysis.h"
+#include "cluster/keyspace/namespace.h"
+#include "lua/client_scripts/script_facts.h"
 #include "lua/scripts/embedded.h"
 
 enum { ZERO = 'M', NUMBER_MAX = 12 }; /* each number in an entry is encoded as one letter */
@@ -154,7 +154,7 @@ static void put_databases(struct kw_str *out) {
 }
 
 static void put_selector(struct kw_str *out, const struct preamble *preamble, const struct kw_selector *selector) {
-    int all_keys_access = kw_selector_allows_stored_names(selector, preamble->database) ? KW_ACCESS_BOTH : 0;
+    int all_keys_access = kw_acl_check_allows_stored_names(selector, preamble->database) ? KW_ACCESS_BOTH : 0;
     while (all_keys_access && !kw_selector_allows_key(selector, NULL, (unsigned)all_keys_access)) all_keys_access--;
     kw_str_append_text(out, "{{");
     put_patterns(out, patterns_of(selector, false));
@@ -179,7 +179,7 @@ static void put_position(struct kw_str *out, char kind, unsigned access, int fir
 }
 
 static void put_spec(struct kw_str *out, const struct kw_key_spec *spec) {
-    unsigned access = kw_access_from_key_flags(spec->flags);
+    unsigned access = kw_acl_check_required_access(spec->flags);
     bool fixed = spec->begin == KW_BEGIN_INDEX && !(spec->flags & KW_KEY_INCOMPLETE);
     if (spec->flags & KW_KEY_NOT_KEY) return;
     if (fixed && spec->find == KW_FIND_RANGE && spec->range.limit <= 1) {
@@ -204,7 +204,7 @@ static void put_positions(struct kw_str *out, const struct kw_user *user, const 
         break;
     default:
         for (unsigned i = 0; i < cmd->key_spec_count; i++) put_spec(out, &cmd->key_specs[i]);
-        if (cmd->key_spec_count == 0 && kw_command_has_keys(cmd)) put_unknown_position(out);
+        if (cmd->key_spec_count == 0 && kw_command_keys_possible(cmd)) put_unknown_position(out);
         if (cmd->serving->how == KW_SERVE_PUBLISH) put_position(out, 'c', 0, 1, 0, 1);
     }
     if (user->limits_databases && strcmp(cmd->name, "copy") == 0) put_position(out, 'd', 0, 3, 0, 1);
@@ -213,7 +213,7 @@ static void put_positions(struct kw_str *out, const struct kw_user *user, const 
 static bool allows_command(const struct preamble *preamble, const struct kw_selector *selector,
                            const struct kw_command *cmd, const struct kw_arg *first) {
     return kw_selector_allows_command(selector, cmd, first) &&
-           kw_selector_allows_script_database(selector, preamble->database, cmd);
+           kw_acl_check_allows_script_database(selector, preamble->database, cmd);
 }
 
 /* Adds a table field to `entries` if the script names the command, and otherwise a line to `other_entries`. */
@@ -438,7 +438,7 @@ void kw_acl_preamble_append(const struct kw_user *user, unsigned database, const
     struct preamble preamble = {.user = user, .database = database, .body = body, .facts = facts};
     preamble.reserved = may_match_reserved(user);
     add_commands(&preamble);
-    kw_lua_template_expand(&template, &preamble, out);
+    kw_lua_embedded_expand(&template, &preamble, out);
     kw_str_printf(out, " %s", kw_lua_acl_shadows);
     kw_str_deinit(&preamble.entries);
     kw_str_deinit(&preamble.other_entries);

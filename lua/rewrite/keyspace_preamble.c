@@ -3,12 +3,12 @@
 
 #include <string.h>
 
+#include "cluster/catalog/client_user.h"
 #include "cluster/catalog/command.h"
-#include "cluster/catalog/node_user_permissions.h"
-#include "cluster/keyspace/family.h"
-#include "cluster/keyspace/key_name_positions.h"
-#include "cluster/keyspace/numbered_databases.h"
-#include "lua/client_scripts/key_analysis.h"
+#include "cluster/keyspace/families.h"
+#include "cluster/keyspace/name_rule.h"
+#include "cluster/keyspace/namespace.h"
+#include "lua/client_scripts/script_facts.h"
 #include "lua/client_scripts/shebang.h"
 #include "lua/scripts/embedded.h"
 
@@ -87,7 +87,7 @@ static const char *handler_of(const struct preamble *preamble, const struct kw_c
 /* Shard channels are routed like keys, but keep their names. */
 static bool has_keys(const struct kw_command *cmd) {
     if (cmd->container) return kw_name_rule(cmd) != KW_NAMES_NONE;
-    return kw_command_has_keys(cmd) && !(cmd->key_spec_count && cmd->key_specs[0].flags & KW_KEY_NOT_KEY);
+    return kw_command_keys_possible(cmd) && !(cmd->key_spec_count && cmd->key_specs[0].flags & KW_KEY_NOT_KEY);
 }
 
 static bool has_range(const struct kw_command *cmd, int last_key) {
@@ -253,15 +253,16 @@ static struct preamble preamble_for(const struct kw_namespace *ns, bool counts_s
         .ns = ns, .first_line = 1, .sections = sections | (counts_subscribers ? SECTION_PUBLISH : 0)};
 }
 
-bool kw_keyspace_needs_handler(const struct kw_namespace *ns, const struct kw_command *cmd, bool counts_subscribers) {
+bool kw_keyspace_preamble_needs_handler(const struct kw_namespace *ns, const struct kw_command *cmd,
+                                        bool counts_subscribers) {
     struct preamble preamble = preamble_for(ns, counts_subscribers);
     return handler_of(&preamble, cmd, &preamble.sections) || (!has_keys(cmd) && cmd->first_key > 0);
 }
 
 #define PREAMBLE_MARK "--[[names]]"
 
-bool kw_keyspace_has_preamble(struct kw_arg text) {
-    size_t from = kw_script_skip_shebang(text.data, text.len);
+bool kw_keyspace_preamble_is_present(struct kw_arg text) {
+    size_t from = kw_shebang_skip(text.data, text.len);
     return kw_starts_with(text.data + from, text.len - from, PREAMBLE_MARK);
 }
 
@@ -269,14 +270,14 @@ static void put_preamble(struct preamble *preamble, const char *text, struct kw_
     if (preamble->sections & SECTION_PUBLISH || (preamble->sections & SECTION_DATABASE && preamble->ns->families))
         preamble->sections |= SECTION_GLOB;
     kw_str_append_text(out, PREAMBLE_MARK);
-    kw_lua_template_expand(&(struct kw_lua_template){text, has_section, put_value}, preamble, out);
+    kw_lua_embedded_expand(&(struct kw_lua_template){text, has_section, put_value}, preamble, out);
     kw_str_append_text(out, ";");
 }
 
-void kw_keyspace_append_for_lua(const struct kw_namespace *ns, const struct kw_script_facts *facts, struct kw_arg text,
-                                bool is_wrapped, struct kw_str *out) {
+void kw_keyspace_preamble_append_for_lua(const struct kw_namespace *ns, const struct kw_script_facts *facts,
+                                         struct kw_arg text, bool is_wrapped, struct kw_str *out) {
     struct preamble preamble = preamble_for(ns, facts->flags & KW_SCRIPT_COUNTS_SUBSCRIBERS);
-    size_t from = kw_script_skip_shebang(text.data, text.len);
+    size_t from = kw_shebang_skip(text.data, text.len);
     preamble.facts = facts;
     preamble.first_line += from > 0;
     for (uint64_t rest = facts->called; rest; rest &= rest - 1)
@@ -290,10 +291,10 @@ void kw_keyspace_append_for_lua(const struct kw_namespace *ns, const struct kw_s
     kw_str_append(out, text.data + from, text.len - from);
 }
 
-void kw_keyspace_append_for_module(const struct kw_namespace *ns, const struct kw_script_facts *facts,
-                                   struct kw_arg text, struct kw_str *out) {
+void kw_keyspace_preamble_append_for_module(const struct kw_namespace *ns, const struct kw_script_facts *facts,
+                                            struct kw_arg text, struct kw_str *out) {
     struct preamble preamble = preamble_for(ns, false);
-    size_t from = kw_script_skip_shebang(text.data, text.len);
+    size_t from = kw_shebang_skip(text.data, text.len);
     KW_ASSERT(!(facts->flags & (KW_SCRIPT_COMPUTED_CALLS | KW_SCRIPT_HIDDEN_CALLS)));
     kw_str_append(out, text.data, from);
     put_preamble(&preamble, kw_lua_keyspace_module, out);
@@ -304,7 +305,7 @@ void kw_keyspace_append_for_module(const struct kw_namespace *ns, const struct k
     kw_str_append(out, text.data + from, text.len - from);
 }
 
-void kw_keyspace_append_sort(const struct kw_namespace *ns, struct kw_str *out) {
+void kw_keyspace_preamble_append_sort(const struct kw_namespace *ns, struct kw_str *out) {
     struct kw_script_literal literals[] = {{kw_arg_of("sort"), kw_command_lookup("sort", 4)},
                                            {kw_arg_of("sort_ro"), kw_command_lookup("sort_ro", 7)}};
     struct preamble preamble = preamble_for(ns, false);

@@ -1,11 +1,11 @@
 /*
  * The keyspace preamble lets a script use the client's key names in databases 1 to 15 and in key families. Nodes store
- * such keys under other names (see cluster/keyspace/numbered_databases.h), and a script can compute names that it did
+ * such keys under other names (see cluster/keyspace/namespace.h), and a script can compute names that it did
  * not declare. The preamble therefore restores the client's names in KEYS, and has the names in each call translated.
- * The planner (lua/rewrite/plan.h) chooses between two forms:
+ * The planner (lua/rewrite/script_plan.h) chooses between two forms:
  *
  *   For the module   Each call gets the rule as an additional first argument, which the filter removes
- *                    (module/script_key_names.h). redis.call('GET', id) becomes redis.call(__keyspace,'GET', id).
+ *                    (module/script_keys.h). redis.call('GET', id) becomes redis.call(__keyspace,'GET', id).
  *   For Lua          `redis` is shadowed with a table whose call() and pcall() translate commands and replies.
  *
  * The preamble is prepended to the script's first line, so line numbers do not change. It depends only on the kind of
@@ -30,21 +30,22 @@ struct kw_script_facts;
 #define KW_SCRIPT_SUBSCRIBERS "\0\0keyway:subscribers "
 
 /* Returns true if renaming the command's keys is not enough, so that only the form for Lua can translate it. */
-bool kw_keyspace_needs_handler(const struct kw_namespace *ns, const struct kw_command *cmd, bool counts_subscribers);
+bool kw_keyspace_preamble_needs_handler(const struct kw_namespace *ns, const struct kw_command *cmd,
+                                        bool counts_subscribers);
 
 /* Returns true if the script is in one of the two forms. */
-bool kw_keyspace_has_preamble(struct kw_arg text);
+bool kw_keyspace_preamble_is_present(struct kw_arg text);
 
 /* Appends the script in the form for the module. `facts` are those of `text`, and must show every command. */
-void kw_keyspace_append_for_module(const struct kw_namespace *ns, const struct kw_script_facts *facts,
-                                   struct kw_arg text, struct kw_str *out);
+void kw_keyspace_preamble_append_for_module(const struct kw_namespace *ns, const struct kw_script_facts *facts,
+                                            struct kw_arg text, struct kw_str *out);
 
 /* Appends the script in the form for Lua. With `is_wrapped`, `text` is a variant of the script that has these facts. */
-void kw_keyspace_append_for_lua(const struct kw_namespace *ns, const struct kw_script_facts *facts, struct kw_arg text,
-                                bool is_wrapped, struct kw_str *out);
+void kw_keyspace_preamble_append_for_lua(const struct kw_namespace *ns, const struct kw_script_facts *facts,
+                                         struct kw_arg text, bool is_wrapped, struct kw_str *out);
 
 /*
- * Appends a database script (database_scripts.h) that runs the SORT or SORT_RO command in its ARGV, which has the
+ * Appends a database script (db_script.h) that runs the SORT or SORT_RO command in its ARGV, which has the
  * client's names. It needs the additional key of a database in one slot, and no additional arguments.
  */
-void kw_keyspace_append_sort(const struct kw_namespace *ns, struct kw_str *out);
+void kw_keyspace_preamble_append_sort(const struct kw_namespace *ns, struct kw_str *out);

@@ -6,9 +6,9 @@
 
 #include "base/alloc.h"
 #include "cluster/catalog/command.h"
-#include "cluster/keyspace/numbered_databases.h"
+#include "cluster/keyspace/namespace.h"
 #include "lua/client_scripts/script.h"
-#include "lua/rewrite/database_scripts.h"
+#include "lua/rewrite/db_script.h"
 #include "lua/rewrite/keyspace_preamble.h"
 #include "lua/scripts/embedded.h"
 
@@ -29,7 +29,7 @@ static void restore_keys(struct kw_original_args *args, const struct kw_script_c
                          const struct kw_namespace *ns, const struct kw_command *cmd) {
     struct kw_key_positions keys;
     size_t bytes = 1;
-    kw_key_positions_init(&keys);
+    kw_command_keys_init(&keys);
     if (kw_command_keys(cmd, args->argv, args->argc, &keys) > 0) {
         for (unsigned i = 0; i < keys.count; i++) bytes += args->argv[keys.pos[i]].len;
         char *buffer = args->names = kw_malloc(bytes);
@@ -46,7 +46,7 @@ static void restore_keys(struct kw_original_args *args, const struct kw_script_c
         if (ns->spread && keys.count == 0 && args->argc > 3 && kw_arg_is(&args->argv[args->argc - 1], ns->tag))
             args->argc--;
     }
-    kw_key_positions_deinit(&keys);
+    kw_command_keys_deinit(&keys);
 }
 
 /* MOVE and COPY to another database are never sent as they are. Their requests keep the client's command. */
@@ -118,10 +118,10 @@ void kw_original_args_init(struct kw_original_args *args, const struct kw_script
 bool kw_original_args_are_complete(const struct kw_original_args *args, struct kw_script_cache *cache) {
     const struct kw_command *cmd = kw_command_resolve(args->argv, args->argc);
     if (!cmd || args->argc < 3) return true;
-    if (cmd->traits & KW_TRAIT_SCRIPT_TEXT) return !kw_keyspace_has_preamble(args->argv[1]);
+    if (cmd->traits & KW_TRAIT_SCRIPT_TEXT) return !kw_keyspace_preamble_is_present(args->argv[1]);
     struct kw_script *script = cmd->traits & KW_TRAIT_SCRIPT_DIGEST ? kw_script_of_digest(cache, args->argv[1]) : NULL;
     if (script) (void)kw_script_is_loaded(cache, script); /* the registry may still have its text */
-    return !script || !script->text.data || !kw_keyspace_has_preamble(script->text);
+    return !script || !script->text.data || !kw_keyspace_preamble_is_present(script->text);
 }
 
 void kw_original_args_deinit(struct kw_original_args *args) {
@@ -129,10 +129,10 @@ void kw_original_args_deinit(struct kw_original_args *args) {
     kw_free(args->names);
 }
 
-size_t kw_fence_wrapped_command(const struct kw_arg *argv, size_t argc) {
+size_t kw_original_args_fenced_start(const struct kw_arg *argv, size_t argc) {
     long long key_count;
     if (argc < 3) return 0;
-    if (!kw_arg_equals(argv[1], kw_lua_fence_command_resp2) && !kw_arg_equals(argv[1], kw_lua_fence_command_resp3))
+    if (!kw_arg_equals(argv[1], kw_lua_fenced_command_resp2) && !kw_arg_equals(argv[1], kw_lua_fenced_command_resp3))
         return 0;
     if (!kw_arg_int(&argv[2], &key_count) || key_count < 1 || (size_t)key_count + 4 >= argc) return 0;
     return 3 + (size_t)key_count;

@@ -34,7 +34,7 @@ void kw_original_args_restore_script(const struct kw_script_cache *cache, const 
                                      struct kw_arg *argv, size_t argc, char key_count[KW_KEY_COUNT_SIZE]);
 
 /*
- * If `argv` is an EVAL that wraps a FENCED command (lua/scripts/fence/), returns the index at which that command
+ * If `argv` is an EVAL that wraps a FENCED command (lua/scripts/fenced/), returns the index at which that command
  * starts. It ends before the last argument. Otherwise returns 0.
  */
-size_t kw_fence_wrapped_command(const struct kw_arg *argv, size_t argc);
+size_t kw_original_args_fenced_start(const struct kw_arg *argv, size_t argc);

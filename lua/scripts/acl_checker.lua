@@ -8,7 +8,7 @@
 --
 -- An access is 1 (read), 2 (write) or 3 (both). A list of patterns has three values per pattern: its access, a text, and
 -- how many bytes of a name must equal that text, or false if the text is a Lua pattern. The field `databases` of the key
--- patterns lists the words in the prefixes of the numbered databases (see cluster/keyspace/numbered_databases.h).
+-- patterns lists the words in the prefixes of the numbered databases (see cluster/keyspace/namespace.h).
 --
 -- An entry has "+" or "-" for each selector, followed by five bytes for each place that has keys or channels: its kind,
 -- the access it needs, and three numbers that are encoded as offsets from "M". A leading "|" means that the subcommand or

@@ -7,17 +7,17 @@
 
 #include "cluster/txn/program.h"
 
-const char *kw_lua_append_until(struct kw_str *out, const char *script, const char *placeholder) {
+const char *kw_lua_embedded_append_until(struct kw_str *out, const char *script, const char *placeholder) {
     const char *found = strstr(script, placeholder);
     KW_ASSERT(found);
     kw_str_append(out, script, (size_t)(found - script));
     return found + strlen(placeholder);
 }
 
-void kw_lua_append_state_library(struct kw_str *out, const char *library, const char *function) {
-    const char *rest = kw_lua_append_until(out, kw_lua_state_library, "PROXY_LIBRARY");
+void kw_lua_embedded_append_state_library(struct kw_str *out, const char *library, const char *function) {
+    const char *rest = kw_lua_embedded_append_until(out, kw_lua_state_library, "PROXY_LIBRARY");
     kw_str_append_text(out, library);
-    rest = kw_lua_append_until(out, rest, "PROXY_FUNCTION");
+    rest = kw_lua_embedded_append_until(out, rest, "PROXY_FUNCTION");
     kw_str_printf(out, "%s%.*s", function, (int)strcspn(rest, "\n"), rest);
 }
 
@@ -28,7 +28,7 @@ static pthread_once_t once = PTHREAD_ONCE_INIT;
 
 static void set_text(struct kw_txn_script *script, const char *text) {
     kw_str_append_text(&script->text, text);
-    kw_sha1_hex(text, script->text.len, script->sha1);
+    kw_digest_sha1_hex(text, script->text.len, script->sha1);
 }
 
 static void initialize(void) {
@@ -36,12 +36,12 @@ static void initialize(void) {
     set_text(&read_script, kw_lua_txn_read);
 }
 
-const struct kw_txn_script *kw_lua_hop_script(void) {
+const struct kw_txn_script *kw_lua_embedded_hop_script(void) {
     pthread_once(&once, initialize);
     return &hop_script;
 }
 
-const struct kw_txn_script *kw_lua_read_script(void) {
+const struct kw_txn_script *kw_lua_embedded_read_script(void) {
     pthread_once(&once, initialize);
     return &read_script;
 }
@@ -82,7 +82,7 @@ static const char *expand(const struct kw_lua_template *template, void *ctx, con
     return at;
 }
 
-void kw_lua_template_expand(const struct kw_lua_template *template, void *ctx, struct kw_str *out) {
+void kw_lua_embedded_expand(const struct kw_lua_template *template, void *ctx, struct kw_str *out) {
     const char *end = expand(template, ctx, template->text, out);
     KW_ASSERT(*end == '\0'); /* otherwise the template has an #end without a block */
 }

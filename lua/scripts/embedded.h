@@ -5,8 +5,8 @@
 #pragma once
 
 #include "base/arg.h"
+#include "base/dialect.h"
 #include "base/lua_string.h"
-#include "base/server_dialect.h"
 #include "base/str.h"
 
 struct kw_txn_script;
@@ -23,7 +23,8 @@ extern const char kw_lua_database_claims[], kw_lua_database_copy[], kw_lua_datab
     kw_lua_database_keys[], kw_lua_database_randomkey[], kw_lua_database_scan[], kw_lua_database_sizes[];
 extern const char kw_lua_failover_bump_epoch[], kw_lua_failover_reconnect[], kw_lua_failover_rejoin[],
     kw_lua_failover_reclaim[], kw_lua_failover_takeover[];
-extern const char kw_lua_fence_check[], kw_lua_fence_command_resp2[], kw_lua_fence_command_resp3[], kw_lua_fence_gate[];
+extern const char kw_lua_fenced_check[], kw_lua_fenced_command_resp2[], kw_lua_fenced_command_resp3[],
+    kw_lua_fenced_gate[];
 extern const char kw_lua_migration_begin[], kw_lua_migration_clear[], kw_lua_migration_empty[],
     kw_lua_migration_enter[], kw_lua_migration_fix_expiry[], kw_lua_migration_mark[], kw_lua_migration_marker[],
     kw_lua_migration_measure[], kw_lua_migration_repair[], kw_lua_migration_send[], kw_lua_migration_take[],
@@ -42,15 +43,15 @@ extern const char kw_lua_wrappers_command[], kw_lua_wrappers_error[], kw_lua_wra
  * Appends `script` up to `placeholder`, which must occur in it, and returns the text after the placeholder. The caller
  * appends the value next, and finally the rest of the text.
  */
-const char *kw_lua_append_until(struct kw_str *out, const char *script, const char *placeholder);
+const char *kw_lua_embedded_append_until(struct kw_str *out, const char *script, const char *placeholder);
 
 /* Appends a function library whose only content is an empty function with this name (see state_library.lua). */
-void kw_lua_append_state_library(struct kw_str *out, const char *library, const char *function);
+void kw_lua_embedded_append_state_library(struct kw_str *out, const char *library, const char *function);
 
 /* Returns the script that runs the client's scripts in any hop. It compiles them on every call. */
-const struct kw_txn_script *kw_lua_hop_script(void);
+const struct kw_txn_script *kw_lua_embedded_hop_script(void);
 /* Returns the script that runs a read-only command across slots on nodes without the module. */
-const struct kw_txn_script *kw_lua_read_script(void);
+const struct kw_txn_script *kw_lua_embedded_read_script(void);
 
 /* A script in the SECTIONS format (see lua/README.md), which expands to one line. */
 struct kw_lua_template {
@@ -64,4 +65,4 @@ struct kw_lua_template {
 
 /* Appends the script. The callbacks receive `ctx`, and are not called for the contents of a section that is left out.
  */
-void kw_lua_template_expand(const struct kw_lua_template *template, void *ctx, struct kw_str *out);
+void kw_lua_embedded_expand(const struct kw_lua_template *template, void *ctx, struct kw_str *out);

@@ -17,7 +17,7 @@
  *   import FIRST-LAST     Notifications for these slots now come from the migration.
  *   imported FIRST-LAST   The node has taken over the slots, so later ones come from clients.
  *
- * The proxies use the same channel for markers of their own; see restart_cut.h and message_order_on_slot_move.c in
+ * The proxies use the same channel for markers of their own; see cut.h and home.c in
  * proxy/pubsub/.
  *
  * lua/scripts/events.lua publishes the markers, and proxy/pubsub/event_filter.h describes the receiving side.

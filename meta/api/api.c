@@ -6,6 +6,7 @@
 #include "meta/api/api.h"
 
 #include <stdio.h>
+#include <string.h>
 #include <unistd.h>
 
 #include "base/alloc.h"
@@ -20,15 +21,64 @@
 
 enum { BACKLOG = 511, TICK_MS = 1000, LEADERLESS_MS = 3000 };
 
-bool kw_api_needs_secret(const struct kw_api *api) {
-    return api->options.settings->secret[0] != '\0';
-}
-
 void *kw_api_feature_state(const struct kw_api *api, const struct kw_api_feature *feature) {
     KW_ASSERT(feature->state_size > 0);
     size_t i = 0;
     for (; api->options.features[i] != feature; i++) KW_ASSERT(api->options.features[i]);
     return api->feature_states[i];
+}
+
+/* ---- authentication */
+
+bool kw_api_needs_secret(const struct kw_api *api) {
+    return api->options.settings->secret[0] != '\0';
+}
+
+bool kw_api_secret_equals(const char *secret, const struct kw_arg *given) {
+    size_t len = strlen(secret);
+    unsigned char differ = len != given->len;
+    for (size_t i = 0; i < given->len; i++) {
+        differ |= (unsigned char)(given->data[i] ^ (len ? secret[i % len] : 0));
+    }
+    return differ == 0;
+}
+
+bool kw_api_check_credentials(const struct kw_api *api, const struct kw_arg *user, const struct kw_arg *password) {
+    bool ok = kw_arg_equals(*user, "default");
+    if (kw_api_needs_secret(api)) {
+        const char *alternate = api->options.settings->alternate_secret;
+        bool other = alternate && alternate[0] && kw_api_secret_equals(alternate, password);
+        ok = (kw_api_secret_equals(api->options.settings->secret, password) || other) && ok;
+    }
+    return ok;
+}
+
+/* ---- the replicated state */
+
+const struct kw_meta_state *kw_api_state(const struct kw_api *api) {
+    return kw_raft_node_state(api->raft_node);
+}
+
+const struct kw_pages_table *kw_api_table(const struct kw_api *api, enum kw_meta_table table) {
+    return kw_meta_state_table(kw_api_state(api), table);
+}
+
+struct kw_map *kw_api_slot_map(const struct kw_api *api) {
+    return kw_meta_state_map(kw_api_state(api));
+}
+
+bool kw_api_lookup(const struct kw_api *api, enum kw_meta_table table, const char *key,
+                   struct kw_pages_table_item *item) {
+    return kw_meta_state_get(kw_api_state(api), table, key, item);
+}
+
+void kw_api_discard(struct kw_api *api, enum kw_meta_table table, struct kw_arg key, uint64_t expect) {
+    struct kw_meta_record record = kw_meta_record_write(table, key, NULL, expect);
+    (void)kw_raft_node_requests_submit(api->raft_node, &record, NULL, NULL);
+}
+
+uint64_t kw_api_scripts_flushed(const struct kw_api *api) {
+    return kw_meta_state_version(kw_api_state(api), KW_META_SCRIPTS, KW_SCRIPTS_FLUSH_KEY);
 }
 
 /* ---- events */
@@ -40,7 +90,7 @@ static void run_hooks(struct kw_api *api, enum kw_api_event event) {
 }
 
 static void on_prepare(uv_prepare_t *handle) {
-    kw_api_flush(handle->data);
+    kw_api_session_flush_all(handle->data);
 }
 
 static void check_leader(const struct kw_api *api) {
@@ -62,7 +112,7 @@ static void on_tick(uv_timer_t *timer) {
     kw_pool_trim(api->pool);
     kw_warning_tick();
     kw_log_tick();
-    kw_api_unthrottle(api);
+    kw_api_session_unthrottle_all(api);
     if (!api->raft_node) return;
     check_leader(api);
     run_hooks(api, KW_API_ON_TICK);
@@ -82,7 +132,7 @@ static void on_connection(uv_stream_t *listener, int status) {
                    uv_strerror(status));
         return;
     }
-    kw_api_accept(api, listener, (uv_tcp_t *)listener >= api->listeners + api->plain_listener_count);
+    kw_api_session_accept(api, listener, (uv_tcp_t *)listener >= api->listeners + api->plain_listener_count);
 }
 
 void kw_api_on_role_change(struct kw_api *api) {
@@ -128,7 +178,7 @@ static void open_features(struct kw_api *api) {
     const struct kw_api_feature *const *features = api->options.features;
     size_t count = 0;
     while (features[count]) count++;
-    kw_api_commands_init(&api->table, features);
+    kw_api_dispatch_init(&api->table, features);
     api->feature_states = kw_calloc(count + 1, sizeof(*api->feature_states));
     for (size_t i = 0; i < count; i++) {
         if (features[i]->state_size) api->feature_states[i] = kw_calloc(1, features[i]->state_size);
@@ -152,7 +202,7 @@ int kw_api_open(struct kw_api **out, uv_loop_t *loop, const struct kw_api_option
     uv_timer_init(loop, &api->heartbeat);
     api->flush.data = api->awake.data = api->tick.data = api->heartbeat.data = api;
     api->references = 1;
-    api->watchers = kw_api_watchers_new();
+    api->watchers = kw_api_watch_state_new();
     TAILQ_INIT(&api->sessions);
     open_features(api);
     *out = api;
@@ -172,7 +222,7 @@ void kw_api_start(struct kw_api *api, struct kw_raft_node *raft_node, struct kw_
     uv_prepare_start(&api->flush, on_prepare);
     uv_timer_start(&api->tick, on_tick, TICK_MS, TICK_MS);
     uv_timer_start(&api->heartbeat, on_heartbeat, KW_HEARTBEAT_MS, KW_HEARTBEAT_MS);
-    kw_api_on_applied(api);
+    kw_api_watch_on_applied(api);
     kw_api_on_role_change(api);
 }
 
@@ -188,7 +238,7 @@ void kw_api_unref(struct kw_api *api) {
     for (size_t i = 0; api->options.features[i]; i++) kw_free(api->feature_states[i]);
     kw_free(api->feature_states);
     kw_free(api->table.entries);
-    kw_api_watchers_free(api->watchers);
+    kw_api_watch_state_free(api->watchers);
     kw_str_deinit(&api->scratch);
     kw_pool_free(api->pool);
     kw_free(api->argv);
@@ -233,8 +283,8 @@ void kw_api_close(struct kw_api *api, void (*closed)(void *ctx), void *ctx) {
     run_hooks(api, KW_API_ON_CLOSE);
     kw_api_stop_accepting(api);
     kw_api_stop_serving(api);
-    kw_api_flush(api);
-    while (!TAILQ_EMPTY(&api->sessions)) kw_api_close_session(TAILQ_FIRST(&api->sessions));
+    kw_api_session_flush_all(api);
+    while (!TAILQ_EMPTY(&api->sessions)) kw_api_session_close(TAILQ_FIRST(&api->sessions));
     kw_api_close_handle(api, (uv_handle_t *)&api->flush);
     kw_api_close_handle(api, (uv_handle_t *)&api->awake);
     kw_api_close_handle(api, (uv_handle_t *)&api->tick);

@@ -6,86 +6,14 @@
  * pending when leadership was lost. A confirmed read may run later, on newer state, so a client that pipelines requests
  * without reading replies uses no memory for them.
  */
+#include "meta/api/call.h"
+
 #include <string.h>
 
 #include "base/error.h"
 #include "meta/api/api_internal.h"
+#include "meta/api/reply.h"
 #include "raft/pages/hash.h"
-
-const struct kw_meta_state *kw_api_state(const struct kw_api *api) {
-    return kw_raft_node_state(api->raft_node);
-}
-
-const struct kw_ptable *kw_api_table(const struct kw_api *api, enum kw_meta_table table) {
-    return kw_meta_state_table(kw_api_state(api), table);
-}
-
-struct kw_map *kw_api_slot_map(const struct kw_api *api) {
-    return kw_meta_state_map(kw_api_state(api));
-}
-
-bool kw_api_lookup(const struct kw_api *api, enum kw_meta_table table, const char *key, struct kw_ptable_item *item) {
-    return kw_meta_state_get(kw_api_state(api), table, key, item);
-}
-
-/* ---- error replies */
-
-static void reply_not_leader(struct kw_api *api, struct kw_str *out) {
-    struct kw_raft_address address;
-    uint64_t leader = api->raft_node ? kw_raft_node_leader(api->raft_node, &address) : 0;
-    if (leader == 0 || leader == (uint64_t)api->options.settings->id) {
-        kw_str_resp_error(out, "NOLEADER this metadata node has no leader. Retry here or on another metadata node");
-        return;
-    }
-    kw_str_resp_error(out, "NOTLEADER %s", kw_api_host_port(address.host, address.port).text);
-}
-
-void kw_api_raft_error(struct kw_api *api, struct kw_str *out, int code) {
-    switch (code) {
-    case KW_ENOTLEADER: reply_not_leader(api, out); break;
-    case KW_ELIMIT:
-        kw_str_resp_error(
-            out, "BUSY the write queue or the disk of the metadata node is full. Nothing was written. Try again later");
-        break;
-    case KW_EINVALID: kw_str_resp_error(out, "ERR the command exceeds the maximum size of a Raft log entry"); break;
-    case KW_EINDOUBT:
-        kw_str_resp_error(out, "INDOUBT the leader changed, so the write may or may not have been applied. It is safe "
-                               "to retry with the same KEYWAY ID");
-        break;
-    case KW_ECLOSED:
-        kw_str_resp_error(out, "INDOUBT this metadata node is stopping, so the write may or may not have been applied. "
-                               "It is safe to retry with the same KEYWAY ID");
-        break;
-    default: kw_str_resp_error(out, "ERR %s", kw_error_text(code)); break;
-    }
-}
-
-void kw_api_lock_error(struct kw_api *api, struct kw_str *out, int code) {
-    uint64_t leader = api->raft_node ? kw_raft_node_leader(api->raft_node, NULL) : 0;
-    bool leaderless = leader == 0 || leader == (uint64_t)api->options.settings->id; /* itself: just elected */
-    if (code == KW_ENOTLEADER && leaderless) {
-        kw_str_resp_error(out, "NOQUORUM a majority of the metadata nodes is unreachable. No changes were made. Retry "
-                               "here or on another metadata node");
-    } else if (code == KW_EINDOUBT || code == KW_ECLOSED) {
-        kw_str_resp_error(out, "INDOUBT the leader changed, so the command may or may not have been applied. It is "
-                               "safe to retry with the same REQ");
-    } else {
-        kw_api_raft_error(api, out, code);
-    }
-}
-
-void kw_api_result_error(struct kw_str *out, const struct kw_record_result *result) {
-    KW_ASSERT(result->code != 0);
-    switch (result->code) {
-    case KW_ECONFLICT:
-        kw_str_resp_error(out, "CONFLICT the current version is %llu", (unsigned long long)result->version);
-        break;
-    case KW_ELIMIT: kw_str_resp_error(out, "ERR the table is full"); break;
-    case KW_EUNKNOWN: kw_str_resp_error(out, "NOTFOUND no such record"); break;
-    case KW_EINVALID: kw_str_resp_error(out, "ERR invalid key, value or slot map"); break;
-    default: kw_str_resp_error(out, "ERR %s", kw_error_text(result->code)); break;
-    }
-}
 
 /* ---- calls that run later */
 
@@ -103,14 +31,14 @@ static struct kw_api_pending *save_call(struct kw_api_call *call) {
 /* ---- reads */
 
 /* Records the outcome only. The reply is built when it is next in order and the output has capacity. */
-static void on_read(void *ctx, int code, const struct kw_record_result *result KW_UNUSED) {
+static void on_read(void *ctx, int code, const struct kw_meta_record_result *result KW_UNUSED) {
     struct kw_api_pending *pending = ctx;
     pending->code = code;
     pending->read_due = pending->session != NULL;
     kw_api_pending_done(pending);
 }
 
-void kw_api_run_deferred_read(struct kw_api_pending *pending) {
+void kw_api_call_run_deferred_read(struct kw_api_pending *pending) {
     KW_ASSERT(pending->read_due && pending->session);
     int code = pending->api->raft_node ? pending->code : KW_ECLOSED;
     bool local = !pending->require_linear && code != KW_ECLOSED && code != KW_ELIMIT;
@@ -122,7 +50,7 @@ void kw_api_run_deferred_read(struct kw_api_pending *pending) {
     } else {
         bool locks = pending->call.command->flags & KW_API_LOCKS;
         if (code == KW_ECLOSED) code = KW_ENOTLEADER;
-        (locks ? kw_api_lock_error : kw_api_raft_error)(pending->api, &pending->reply, code);
+        (locks ? kw_api_reply_lock_error : kw_api_reply_raft_error)(pending->api, &pending->reply, code);
     }
 }
 
@@ -136,42 +64,42 @@ void kw_api_call_read(struct kw_api_call *call, bool require_linear) {
     }
     struct kw_api_pending *pending = save_call(call);
     pending->require_linear = require_linear;
-    int err = kw_raft_node_read(api->raft_node, on_read, pending);
+    int err = kw_raft_node_requests_read(api->raft_node, on_read, pending);
     if (err) on_read(pending, err, NULL);
 }
 
 /* ---- writes */
 
-bool kw_api_require_leader(struct kw_api_call *call) {
+bool kw_api_call_require_leader(struct kw_api_call *call) {
     if (kw_raft_node_role(call->api->raft_node) == KW_ROLE_LEADER) return true;
-    reply_not_leader(call->api, call->out);
+    kw_api_reply_not_leader(call->api, call->out);
     return false;
 }
 
-struct kw_api_pending *kw_api_defer(struct kw_api_call *call) {
+struct kw_api_pending *kw_api_call_defer(struct kw_api_call *call) {
     KW_ASSERT(!call->pending);
     call->pending = call->reserved ? call->reserved : kw_api_pending_new(call->session, NULL, 0);
     return call->pending;
 }
 
-struct kw_api_pending *kw_api_defer_with(struct kw_api_call *call, void *data, void (*free_data)(void *data)) {
-    struct kw_api_pending *pending = kw_api_defer(call);
+struct kw_api_pending *kw_api_call_defer_with(struct kw_api_call *call, void *data, void (*free_data)(void *data)) {
+    struct kw_api_pending *pending = kw_api_call_defer(call);
     pending->data = data;
     pending->free_data = free_data;
     return pending;
 }
 
-void kw_api_on_submitted(void *ctx, int code, const struct kw_record_result *result) {
+void kw_api_call_on_submitted(void *ctx, int code, const struct kw_meta_record_result *result) {
     struct kw_api_pending *pending = ctx;
     if (pending->session && code) {
-        kw_api_raft_error(pending->api, &pending->reply, code);
+        kw_api_reply_raft_error(pending->api, &pending->reply, code);
     } else if (pending->session) {
         pending->on_result(pending, result);
     }
     kw_api_pending_done(pending);
 }
 
-void kw_api_request_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_api_call *call, unsigned nth) {
+void kw_api_call_request_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_api_call *call, unsigned nth) {
     memset(out, 0, KW_REQUEST_ID_SIZE);
     if (!call->has_id) return;
     memcpy(out, call->request_id, KW_REQUEST_ID_SIZE);
@@ -180,7 +108,7 @@ void kw_api_request_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_ap
      * Each record needs a distinct ID that is stable across retries. Clients may use sequential IDs, so hash instead of
      * incrementing.
      */
-    uint64_t mix = kw_hash64(call->request_id, KW_REQUEST_ID_SIZE, nth);
+    uint64_t mix = kw_pages_hash(call->request_id, KW_REQUEST_ID_SIZE, nth);
     for (unsigned i = 0; i < sizeof(mix); i++) out[i] ^= (unsigned char)(mix >> (8 * i));
 }
 
@@ -190,7 +118,7 @@ static void run_write(struct kw_api_pending *pending) {
     call.reserved = pending;
     /* A conflict is cached under its request ID, so each run takes the next ID. A resent request finds the same one. */
     for (unsigned nth = 1; call.has_id && kw_meta_state_has_conflict(state, call.request_id); nth++) {
-        kw_api_request_id(call.request_id, &pending->call, nth);
+        kw_api_call_request_id(call.request_id, &pending->call, nth);
     }
     call.command->run(&call);
     if (!call.pending) kw_api_pending_done(pending);
@@ -200,95 +128,67 @@ void kw_api_call_rerunning(struct kw_api_call *call) {
     run_write(save_call(call));
 }
 
-void kw_api_rerun(struct kw_api_pending *pending) {
+void kw_api_call_rerun(struct kw_api_pending *pending) {
     if (!pending->session || !pending->api->raft_node) {
-        kw_api_on_submitted(pending, KW_ENOTLEADER, NULL);
+        kw_api_call_on_submitted(pending, KW_ENOTLEADER, NULL);
     } else {
         run_write(pending);
     }
 }
 
-static void rerun_on_conflict(void *ctx, int code, const struct kw_record_result *result) {
+static void rerun_on_conflict(void *ctx, int code, const struct kw_meta_record_result *result) {
     struct kw_api_pending *pending = ctx;
     if (code || result->code != KW_ECONFLICT || !pending->session) {
-        kw_api_on_submitted(pending, code, result);
+        kw_api_call_on_submitted(pending, code, result);
     } else {
-        kw_api_rerun(pending);
+        kw_api_call_rerun(pending);
     }
 }
 
-void kw_api_submit(struct kw_api_call *call, struct kw_record *record, kw_api_result_fn *on_result) {
+void kw_api_call_submit(struct kw_api_call *call, struct kw_meta_record *record, kw_api_result_fn *on_result) {
     KW_ASSERT(call->command->kind == KW_API_WRITE && on_result);
-    struct kw_api_pending *pending = kw_api_defer(call);
+    struct kw_api_pending *pending = kw_api_call_defer(call);
     pending->on_result = on_result;
-    kw_api_request_id(record->request_id, call, 0);
-    kw_api_submit_for(pending, record, call->reserved ? rerun_on_conflict : kw_api_on_submitted);
+    kw_api_call_request_id(record->request_id, call, 0);
+    kw_api_call_submit_for(pending, record, call->reserved ? rerun_on_conflict : kw_api_call_on_submitted);
 }
 
-void kw_api_submit_for(struct kw_api_pending *pending, const struct kw_record *record, kw_raft_node_done *done) {
+void kw_api_call_submit_for(struct kw_api_pending *pending, const struct kw_meta_record *record,
+                            kw_raft_node_done *done) {
     KW_ASSERT(!pending->done);
     struct kw_raft_node *raft_node = pending->api->raft_node;
-    int err = raft_node ? kw_raft_node_submit(raft_node, record, done, pending) : KW_ENOTLEADER;
+    int err = raft_node ? kw_raft_node_requests_submit(raft_node, record, done, pending) : KW_ENOTLEADER;
     if (err) done(pending, err, NULL);
 }
 
-void kw_api_discard(struct kw_api *api, enum kw_meta_table table, struct kw_arg key, uint64_t expect) {
-    struct kw_record record = kw_record_write(table, key, NULL, expect);
-    (void)kw_raft_node_submit(api->raft_node, &record, NULL, NULL);
-}
-
-struct kw_api_pending *kw_api_batch_begin(struct kw_api_call *call) {
-    kw_api_defer(call)->waiting = 1; /* until all are submitted */
+struct kw_api_pending *kw_api_call_batch_begin(struct kw_api_call *call) {
+    kw_api_call_defer(call)->waiting = 1; /* until all are submitted */
     return call->pending;
 }
 
-static void on_batch_written(void *ctx, int code, const struct kw_record_result *result) {
+static void on_batch_written(void *ctx, int code, const struct kw_meta_record_result *result) {
     struct kw_api_pending *pending = ctx;
     if (!code && result->code != KW_EUNKNOWN) {
         code = result->code;
         pending->count++;
     }
     if (!pending->code) pending->code = code;
-    kw_api_batch_release(pending);
+    kw_api_call_batch_release(pending);
 }
 
-void kw_api_batch_add(struct kw_api_call *call, struct kw_record *record, unsigned nth) {
+void kw_api_call_batch_add(struct kw_api_call *call, struct kw_meta_record *record, unsigned nth) {
     call->pending->waiting++;
-    kw_api_request_id(record->request_id, call, nth);
-    kw_api_submit_for(call->pending, record, on_batch_written);
+    kw_api_call_request_id(record->request_id, call, nth);
+    kw_api_call_submit_for(call->pending, record, on_batch_written);
 }
 
-void kw_api_batch_release(struct kw_api_pending *pending) {
+void kw_api_call_batch_release(struct kw_api_pending *pending) {
     KW_ASSERT(pending->waiting > 0);
     if (--pending->waiting > 0) return;
     if (pending->session && pending->code) {
-        kw_api_raft_error(pending->api, &pending->reply, pending->code);
+        kw_api_reply_raft_error(pending->api, &pending->reply, pending->code);
     } else {
         kw_str_resp_int(&pending->reply, pending->count);
     }
     kw_api_pending_done(pending);
-}
-
-void kw_api_reply_ok(struct kw_api_pending *pending, const struct kw_record_result *result) {
-    if (result->code) {
-        kw_api_result_error(&pending->reply, result);
-    } else {
-        kw_str_resp_simple(&pending->reply, "OK");
-    }
-}
-
-void kw_api_reply_version(struct kw_api_pending *pending, const struct kw_record_result *result) {
-    if (result->code) {
-        kw_api_result_error(&pending->reply, result);
-    } else {
-        kw_str_resp_int(&pending->reply, (long long)result->version);
-    }
-}
-
-void kw_api_reply_deleted(struct kw_api_pending *pending, const struct kw_record_result *result) {
-    if (result->code && result->code != KW_EUNKNOWN) {
-        kw_api_result_error(&pending->reply, result);
-    } else {
-        kw_str_resp_int(&pending->reply, result->code == 0);
-    }
 }

@@ -8,7 +8,9 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/net/address.h"
-#include "meta/api/call.h"
+#include "meta/api/api.h"
+#include "meta/api/args.h"
+#include "meta/api/reply.h"
 
 /* ---- CLIENT */
 
@@ -45,7 +47,8 @@ static void handle_client_setinfo(struct kw_api_call *call) {
     const struct kw_arg *attribute = &call->argv[2];
     bool is_name = kw_arg_is(attribute, "lib-name");
     if (!is_name && !kw_arg_is(attribute, "lib-ver")) {
-        kw_str_resp_error(call->out, "ERR Unrecognized option '%.*s'", kw_api_echo_len(attribute), attribute->data);
+        kw_str_resp_error(call->out, "ERR Unrecognized option '%.*s'", kw_api_args_echo_len(attribute),
+                          attribute->data);
     } else if (!kw_arg_is_visible(&call->argv[3])) {
         kw_str_resp_error(call->out, "ERR %s cannot contain spaces, newlines or special characters.",
                           is_name ? "lib-name" : "lib-ver");
@@ -60,7 +63,7 @@ enum client_flag { NO_EVICT, NO_TOUCH };
 static void handle_client_flag(struct kw_api_call *call) {
     bool on = kw_arg_is(&call->argv[2], "on");
     if (!on && !kw_arg_is(&call->argv[2], "off")) {
-        kw_api_syntax_error(call);
+        kw_api_reply_syntax_error(call);
         return;
     }
     if (call->command->variant == NO_EVICT) call->session->no_evict = on; /* NO-TOUCH has no effect here */
@@ -85,8 +88,8 @@ static void describe(const struct kw_api_session *session, struct kw_str *out) {
     kw_str_printf(out,
                   "multi=-1 qbuf=%zu qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=%u omem=%zu tot-mem=%zu "
                   "events=%s cmd=%s user=default redir=-1 resp=%d lib-name=%s lib-ver=%s\n",
-                  session->query_len, session->pending_count, kw_api_unread_bytes(session),
-                  sizeof(*session) + session->query_cap + kw_api_unread_bytes(session),
+                  session->query_len, session->pending_count, kw_api_session_unread_bytes(session),
+                  sizeof(*session) + session->query_cap + kw_api_session_unread_bytes(session),
                   session->stream.writing ? "rw" : "r", session->last ? session->last->name : "NULL", session->resp,
                   session->lib_name ? session->lib_name : "", session->lib_version ? session->lib_version : "");
 }
@@ -103,7 +106,7 @@ static bool matches_id(const struct kw_api_call *call, uint64_t id, bool *bad) {
     bool found = false;
     for (size_t i = 3; i < call->argc; i++) {
         uint64_t wanted = 0;
-        *bad = *bad || !kw_api_u64(&call->argv[i], &wanted);
+        *bad = *bad || !kw_api_args_u64(&call->argv[i], &wanted);
         found = found || wanted == id;
     }
     return found;
@@ -115,14 +118,14 @@ static void handle_client_list(struct kw_api_call *call) {
     bool by_id = call->argc > 3 && kw_arg_is(&call->argv[2], "id");
     bool bad = false;
     if (call->argc > 2 && !by_type && !by_id) {
-        kw_api_syntax_error(call);
+        kw_api_reply_syntax_error(call);
         return;
     }
     bool pubsub = by_type && kw_arg_is(&call->argv[3], "pubsub");
     bool match_none = by_type && (kw_arg_is(&call->argv[3], "master") || kw_arg_is(&call->argv[3], "replica") ||
                                   kw_arg_is(&call->argv[3], "slave"));
     if (by_type && !pubsub && !match_none && !kw_arg_is(&call->argv[3], "normal")) {
-        kw_str_resp_error(call->out, "ERR Unknown client type '%.*s'", kw_api_echo_len(&call->argv[3]),
+        kw_str_resp_error(call->out, "ERR Unknown client type '%.*s'", kw_api_args_echo_len(&call->argv[3]),
                           call->argv[3].data);
         return;
     }
@@ -167,28 +170,9 @@ static void handle_select(struct kw_api_call *call) {
     }
 }
 
-bool kw_api_secret_equals(const char *secret, const struct kw_arg *given) {
-    size_t len = strlen(secret);
-    unsigned char differ = len != given->len;
-    for (size_t i = 0; i < given->len; i++) {
-        differ |= (unsigned char)(given->data[i] ^ (len ? secret[i % len] : 0));
-    }
-    return differ == 0;
-}
-
-bool kw_api_check_credentials(const struct kw_api *api, const struct kw_arg *user, const struct kw_arg *password) {
-    bool ok = kw_arg_equals(*user, "default");
-    if (kw_api_needs_secret(api)) {
-        const char *alternate = api->options.settings->alternate_secret;
-        bool other = alternate && alternate[0] && kw_api_secret_equals(alternate, password);
-        ok = (kw_api_secret_equals(api->options.settings->secret, password) || other) && ok;
-    }
-    return ok;
-}
-
 static bool login(struct kw_api_call *call, const struct kw_arg *user, const struct kw_arg *password) {
     if (!kw_api_check_credentials(call->api, user, password)) {
-        kw_api_auth_failed(call->session);
+        kw_api_session_auth_failed(call->session);
         return KW_API_REJECT(call->out, "WRONGPASS invalid username-password pair or user is disabled.");
     }
     call->session->authenticated = true;
@@ -198,7 +182,7 @@ static bool login(struct kw_api_call *call, const struct kw_arg *user, const str
 static void handle_auth(struct kw_api_call *call) {
     static const struct kw_arg default_user = {"default", 7};
     if (call->argc > 3) {
-        kw_api_syntax_error(call);
+        kw_api_reply_syntax_error(call);
     } else if (call->argc == 2 && !kw_api_needs_secret(call->api)) {
         kw_str_resp_error(call->out, "ERR AUTH <password> called without any password configured for the default user. "
                                      "Are you sure your configuration is correct?");
@@ -232,7 +216,7 @@ static bool hello_option(struct kw_api_call *call, size_t *i) {
         *i += 1;
         return set_client_name(call, arg + 1);
     }
-    return KW_API_REJECT(call->out, "ERR Syntax error in HELLO option '%.*s'", kw_api_echo_len(arg), arg->data);
+    return KW_API_REJECT(call->out, "ERR Syntax error in HELLO option '%.*s'", kw_api_args_echo_len(arg), arg->data);
 }
 
 /* HELLO [protover [AUTH user password] [SETNAME name]] */
@@ -279,7 +263,7 @@ static void handle_shutdown(struct kw_api_call *call) {
     for (size_t i = 1; i < call->argc; i++) {
         const struct kw_arg *arg = &call->argv[i];
         if (kw_arg_is(arg, "nosave") || kw_arg_is(arg, "save") || kw_arg_is(arg, "now")) continue;
-        kw_api_syntax_error(call);
+        kw_api_reply_syntax_error(call);
         return;
     }
     kw_log(KW_LOG_NOTICE, "Received SHUTDOWN from client id=%llu.", (unsigned long long)call->session->id);
@@ -301,8 +285,8 @@ static const struct kw_api_command commands[] = {
     {"client|setname", 3, KW_API_LOCAL, 0, handle_client_setname, 0, NULL, NULL},
     {"echo", 2, KW_API_LOCAL, 0, handle_echo, 0, NULL, NULL},
     {"hello", -1, KW_API_LOCAL, KW_API_NO_AUTH | KW_API_BARRIER, handle_hello, 0, NULL, NULL},
-    {"keyway|events", 2, KW_API_LOCAL, 0, kw_api_events, 0, "", "Subscribe to lock events. Requires a tagged RESP3 connection."},
-    {"keyway|tagged", 3, KW_API_LOCAL, KW_API_BARRIER, kw_api_tagged, 0, "<name>", "Switch to tagged mode: each request starts with a number, and replies carry that number and can arrive out of order."},
+    {"keyway|events", 2, KW_API_LOCAL, 0, kw_api_watch_handle_events, 0, "", "Subscribe to lock events. Requires a tagged RESP3 connection."},
+    {"keyway|tagged", 3, KW_API_LOCAL, KW_API_BARRIER, kw_api_pending_handle_tagged, 0, "<name>", "Switch to tagged mode: each request starts with a number, and replies carry that number and can arrive out of order."},
     {"keyway|watch", -2, KW_API_LOCAL, KW_API_BARRIER, kw_api_watch, 0, "[(VERSION <version> | LEADER)]", "Subscribe to the slot map. It is pushed now and after every change. With LEADER, return the ID of this node and push only heartbeats."},
     {"ping", -1, KW_API_LOCAL, 0, handle_ping, 0, NULL, NULL},
     {"quit", -1, KW_API_LOCAL, KW_API_NO_AUTH | KW_API_BARRIER, handle_quit, 0, NULL, NULL},

@@ -6,6 +6,8 @@
 
 #include "base/alloc.h"
 #include "meta/api/api_internal.h"
+#include "meta/api/args.h"
+#include "meta/api/reply.h"
 #include "raft/pages/hash.h"
 
 enum { NAME_MAX_LEN = 64, NAME_ARGC_MAX = 3, TAIL_MAX = 128 };
@@ -14,7 +16,7 @@ static int by_name(const void *a, const void *b) {
     return strcmp(((const struct kw_api_command *)a)->name, ((const struct kw_api_command *)b)->name);
 }
 
-void kw_api_commands_init(struct kw_api_commands *table, const struct kw_api_feature *const *features) {
+void kw_api_dispatch_init(struct kw_api_commands *table, const struct kw_api_feature *const *features) {
     *table = (struct kw_api_commands){0};
     for (; *features; features++) {
         table->entries =
@@ -63,7 +65,8 @@ static bool has_subcommands(const struct kw_api_command *command) {
     return command->kind == KW_API_GROUP || (command->flags & KW_API_PARENT);
 }
 
-const struct kw_api_command *kw_api_find(const struct kw_api_commands *table, const struct kw_arg *argv, size_t count) {
+const struct kw_api_command *kw_api_dispatch_find(const struct kw_api_commands *table, const struct kw_arg *argv,
+                                                  size_t count) {
     const struct kw_api_command *found = NULL;
     for (size_t n = 1; n <= count && n <= NAME_ARGC_MAX; n++) {
         const struct kw_api_command *command =
@@ -92,7 +95,7 @@ static void reply_unknown_command(struct kw_api_call *call) {
         at += (size_t)snprintf(tail + at, sizeof(tail) - at, "'%.*s' ", (int)len, call->argv[i].data);
     }
     kw_str_resp_error(call->out, "ERR unknown command '%.*s', with args beginning with: %s",
-                      kw_api_echo_len(&call->argv[0]), call->argv[0].data, tail);
+                      kw_api_args_echo_len(&call->argv[0]), call->argv[0].data, tail);
 }
 
 static void reply_unknown_subcommand(struct kw_api_call *call, const struct kw_api_command *group) {
@@ -101,7 +104,7 @@ static void reply_unknown_subcommand(struct kw_api_call *call, const struct kw_a
     size_t len = strcspn(group->name, "|");
     KW_ASSERT(len < sizeof(name));
     for (size_t i = 0; i < len; i++) name[i] = (char)toupper((unsigned char)group->name[i]);
-    kw_str_resp_error(call->out, "ERR unknown subcommand '%.*s'. Try %.*s HELP.", kw_api_echo_len(subcommand),
+    kw_str_resp_error(call->out, "ERR unknown subcommand '%.*s'. Try %.*s HELP.", kw_api_args_echo_len(subcommand),
                       subcommand->data, (int)len, name);
 }
 
@@ -120,7 +123,7 @@ static bool strip_prefix(struct kw_api_call *call, bool *require_linear) {
         *require_linear = true;
     } else if (kw_arg_is(&call->argv[1], "id")) {
         skip = 2;
-        call->has_id = call->argc > 2 && kw_api_hex_id(&call->argv[2], call->request_id);
+        call->has_id = call->argc > 2 && kw_api_args_hex_id(&call->argv[2], call->request_id);
     }
     if (skip == 0) return true;
     if (call->argc < skip + 2) {
@@ -142,16 +145,16 @@ static bool strip_prefix(struct kw_api_call *call, bool *require_linear) {
 static void strip_user_prefix(struct kw_api_call *call) {
     if (call->argc < 4 || !kw_arg_is(&call->argv[0], "keyway") || !kw_arg_is(&call->argv[1], "as")) return;
     /* The top bit keeps the value apart from 0 and KW_LOCK_ADMIN. */
-    call->user = kw_hash64(call->argv[2].data, call->argv[2].len, 0) | UINT64_C(1) << 63;
+    call->user = kw_pages_hash(call->argv[2].data, call->argv[2].len, 0) | UINT64_C(1) << 63;
     call->argv += 3;
     call->argc -= 3;
 }
 
-bool kw_api_resolve(const struct kw_api_commands *table, struct kw_api_call *call, bool *require_linear) {
+bool kw_api_dispatch_resolve(const struct kw_api_commands *table, struct kw_api_call *call, bool *require_linear) {
     *require_linear = false;
     strip_user_prefix(call);
     if (!strip_prefix(call, require_linear)) return false;
-    const struct kw_api_command *command = kw_api_find(table, call->argv, call->argc);
+    const struct kw_api_command *command = kw_api_dispatch_find(table, call->argv, call->argc);
     if (!command) {
         reply_unknown_command(call);
         return false;
@@ -197,16 +200,16 @@ static bool prepare_tagged(struct kw_api_call *call) {
     }
     if (call->command->kind == KW_API_WRITE && !call->has_id && !(call->command->flags & KW_API_NO_ID)) {
         call->has_id = true;
-        kw_api_tag_id(call->request_id, call->session);
+        kw_api_pending_tag_id(call->request_id, call->session);
     }
     return true;
 }
 
-bool kw_api_run(struct kw_api_session *session, const struct kw_arg *argv, size_t argc) {
+bool kw_api_dispatch_run(struct kw_api_session *session, const struct kw_arg *argv, size_t argc) {
     KW_ASSERT(!session->closing);
     struct kw_api *api = session->api;
     if (session->tagged) {
-        if (!kw_api_tag_parse(session, argv, argc)) return true;
+        if (!kw_api_pending_parse_tag(session, argv, argc)) return true;
         argv++;
         argc--;
     }
@@ -215,7 +218,8 @@ bool kw_api_run(struct kw_api_session *session, const struct kw_arg *argv, size_
     struct kw_api_call call = {
         .api = api, .session = session, .argv = argv, .argc = argc, .resp = session->resp, .out = out};
     bool require_linear = false;
-    bool known = kw_api_resolve(&api->table, &call, &require_linear) && (!session->tagged || prepare_tagged(&call));
+    bool known =
+        kw_api_dispatch_resolve(&api->table, &call, &require_linear) && (!session->tagged || prepare_tagged(&call));
     if (!session->authenticated && !(known && (call.command->flags & KW_API_NO_AUTH))) {
         /* Clients that are not authenticated do not learn which commands exist. */
         kw_str_clear(out);
@@ -229,7 +233,7 @@ bool kw_api_run(struct kw_api_session *session, const struct kw_arg *argv, size_
         run_command(&call, require_linear);
     }
     api->commands++;
-    if (!call.pending && out->len && !session->closing) kw_api_reply(session, out);
+    if (!call.pending && out->len && !session->closing) kw_api_pending_send_or_queue(session, out);
     if (out->cap > KW_API_READ_SIZE) kw_str_deinit(out);
     return true;
 }

@@ -2,7 +2,8 @@
 #include <ctype.h>
 #include <string.h>
 
-#include "meta/api/call.h"
+#include "meta/api/api.h"
+#include "meta/api/list.h"
 
 static const char *flag_of(const struct kw_api_command *row) {
     return row->kind == KW_API_WRITE ? "write" : row->kind == KW_API_READ ? "readonly" : "fast";
@@ -50,7 +51,7 @@ static void handle_command_info(struct kw_api_call *call) {
     }
     kw_str_resp_array(call->out, call->arg_count);
     for (size_t i = 0; i < call->arg_count; i++) {
-        const struct kw_api_command *row = kw_api_find(&call->api->table, &call->args[i], 1);
+        const struct kw_api_command *row = kw_api_dispatch_find(&call->api->table, &call->args[i], 1);
         if (row) {
             describe(call->out, call->resp, row);
         } else {

@@ -9,6 +9,8 @@
 #include "base/alloc.h"
 #include "base/log.h"
 #include "meta/api/api_internal.h"
+#include "meta/api/args.h"
+#include "meta/state/snapshot.h"
 #include "raft/pages/bytes.h"
 #include "raft/pages/hash.h"
 
@@ -34,20 +36,21 @@ static struct kw_api_pending *find_tag(const struct kw_api_session *session, uin
 static void send_tag(struct kw_api_session *session, uint64_t tag) {
     char head[40];
     int len = snprintf(head, sizeof(head), "*2\r\n:%llu\r\n", (unsigned long long)tag);
-    kw_api_send(session, head, (size_t)len);
+    kw_api_session_send(session, head, (size_t)len);
 }
 
-void kw_api_tag_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_api_session *session) {
+void kw_api_pending_tag_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_api_session *session) {
     KW_ASSERT(session->tagged);
-    kw_put64(out, kw_hash64(&session->tag, sizeof(session->tag), session->tag_seed) | 1); /* all zeros means no ID */
-    kw_put64(out + 8, kw_hash64(&session->tag, sizeof(session->tag), ~session->tag_seed));
+    kw_put64(out,
+             kw_pages_hash(&session->tag, sizeof(session->tag), session->tag_seed) | 1); /* all zeros means no ID */
+    kw_put64(out + 8, kw_pages_hash(&session->tag, sizeof(session->tag), ~session->tag_seed));
 }
 
 /* Acknowledges that the tag's client has disconnected. This is the last reply for the tag. */
 static void send_left(struct kw_api_session *session, uint64_t tag) {
     static const char text[] = "+LEFT\r\n";
     send_tag(session, tag);
-    kw_api_send(session, text, sizeof(text) - 1);
+    kw_api_session_send(session, text, sizeof(text) - 1);
 }
 
 static void on_client_left(struct kw_api_session *session, uint64_t tag) {
@@ -62,13 +65,13 @@ static void on_client_left(struct kw_api_session *session, uint64_t tag) {
 
 static bool reject_session(struct kw_api_session *session, const char *why) {
     kw_log(KW_LOG_VERBOSE, "Closed %s: %s.", kw_api_session_describe(session), why);
-    kw_api_close_session(session);
+    kw_api_session_close(session);
     return false;
 }
 
-bool kw_api_tag_parse(struct kw_api_session *session, const struct kw_arg *argv, size_t argc) {
+bool kw_api_pending_parse_tag(struct kw_api_session *session, const struct kw_arg *argv, size_t argc) {
     uint64_t tag;
-    if (!kw_api_u64(&argv[0], &tag)) return reject_session(session, "a request did not start with a tag");
+    if (!kw_api_args_u64(&argv[0], &tag)) return reject_session(session, "a request did not start with a tag");
     if (argc == 1) {
         on_client_left(session, tag);
         return false;
@@ -78,18 +81,18 @@ bool kw_api_tag_parse(struct kw_api_session *session, const struct kw_arg *argv,
     if (session->pending_count < KW_API_TAGS_MAX) return true;
     struct kw_str busy = {0};
     kw_str_resp_error(&busy, "BUSY this connection already has %d pending requests. Try again later", KW_API_TAGS_MAX);
-    kw_api_reply(session, &busy);
+    kw_api_pending_send_or_queue(session, &busy);
     kw_str_deinit(&busy);
     return false;
 }
 
 /* KEYWAY TAGGED name */
-void kw_api_tagged(struct kw_api_call *call) {
+void kw_api_pending_handle_tagged(struct kw_api_call *call) {
     struct kw_api_session *session = call->session;
     KW_ASSERT(!session->head && !session->tagged);
     kw_api_watch_leader(call); /* its reply has no tag */
     if (session->closing) return;
-    session->tag_seed = kw_hash64(call->args[0].data, call->args[0].len, 0);
+    session->tag_seed = kw_pages_hash(call->args[0].data, call->args[0].len, 0);
     session->tagged = true;
 }
 
@@ -97,7 +100,7 @@ void kw_api_tagged(struct kw_api_call *call) {
 
 static void pending_free(struct kw_api_pending *pending) {
     if (pending->free_data) pending->free_data(pending->data);
-    if (pending->image) kw_meta_image_free(pending->image);
+    if (pending->image) kw_meta_snapshot_free(pending->image);
     kw_str_deinit(&pending->reply);
     kw_free(pending);
 }
@@ -138,23 +141,23 @@ void kw_api_pending_advance(struct kw_api_session *session) {
     while (!session->closing && session->head && session->head->done) {
         struct kw_api_pending *pending = session->head;
         /* Backpressure: reads and images resume when the client has drained its output. */
-        if (pending->read_due && kw_api_unsent_bytes(session) >= KW_API_OUT_HIGH) return;
+        if (pending->read_due && kw_api_session_unsent_bytes(session) >= KW_API_OUT_HIGH) return;
         if (pending->read_due) {
-            kw_api_run_deferred_read(pending);
+            kw_api_call_run_deferred_read(pending);
             session->held_bytes += pending->reply.len;
             count_error(pending);
         }
-        if (pending->image && !kw_api_stream_image(session)) return;
+        if (pending->image && !kw_api_session_stream_image(session)) return;
         session->head = pending->next;
         if (!session->head) session->tail = NULL;
         KW_ASSERT(session->pending_count > 0 && session->held_bytes >= pending->reply.len);
         session->pending_count--;
         session->held_bytes -= pending->reply.len;
-        if (pending->reply.len) kw_api_send(session, pending->reply.data, pending->reply.len);
+        if (pending->reply.len) kw_api_session_send(session, pending->reply.data, pending->reply.len);
         pending_free(pending);
     }
     if (!session->closing && (session->watch.due || session->watch.topics_due)) kw_api_watch_resume(session);
-    if (!session->closing && (session->paused || session->held)) kw_api_mark_dirty(session);
+    if (!session->closing && (session->paused || session->held)) kw_api_session_mark_dirty(session);
 }
 
 /* Sends the reply at once, because a tagged session does not preserve order. */
@@ -163,7 +166,7 @@ static void send_tagged(struct kw_api_pending *pending) {
     KW_ASSERT(session->pending_count > 0);
     kw_table_remove(&session->tags, &pending->tag_node);
     session->pending_count--;
-    if (pending->read_due) kw_api_run_deferred_read(pending);
+    if (pending->read_due) kw_api_call_run_deferred_read(pending);
     if (pending->image) {
         kw_str_clear(&pending->reply);
         kw_str_resp_error(&pending->reply, "ERR the reply is too large for a tagged connection");
@@ -171,7 +174,7 @@ static void send_tagged(struct kw_api_pending *pending) {
     count_error(pending);
     if (!pending->client_left || (pending->reply.len && pending->reply.data[0] == '-')) {
         send_tag(session, pending->tag);
-        kw_api_send(session, pending->reply.data, pending->reply.len);
+        kw_api_session_send(session, pending->reply.data, pending->reply.len);
     }
     if (pending->client_left) send_left(session, pending->tag);
     pending_free(pending);
@@ -193,17 +196,17 @@ void kw_api_pending_done(struct kw_api_pending *pending) {
     count_error(pending);
     if (session->head == pending) {
         kw_api_pending_advance(session);
-    } else if (kw_api_unread_bytes(session) > KW_API_OUTPUT_MAX) {
+    } else if (kw_api_session_unread_bytes(session) > KW_API_OUTPUT_MAX) {
         session->api->slow_closed++;
-        kw_api_close_session(session);
+        kw_api_session_close(session);
     }
 }
 
-void kw_api_reply(struct kw_api_session *session, const struct kw_str *reply) {
+void kw_api_pending_send_or_queue(struct kw_api_session *session, const struct kw_str *reply) {
     if (!session->head) {
         if (reply->len && reply->data[0] == '-') session->api->errors++;
         if (session->tagged) send_tag(session, session->tag);
-        kw_api_send(session, reply->data, reply->len);
+        kw_api_session_send(session, reply->data, reply->len);
         return;
     }
     struct kw_api_pending *pending = kw_api_pending_new(session, NULL, 0);

@@ -19,7 +19,7 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/error.h"
-#include "base/resp/value_reader.h"
+#include "base/resp/resp.h"
 #include "base/table.h"
 
 enum {
@@ -73,12 +73,12 @@ struct kw_meta_client {
     struct kw_table calls;            /* by tag */
     TAILQ_HEAD(, kw_meta_call) order; /* in submission order */
     unsigned unsent, canceled;
-    size_t bytes;                 /* of their frames */
-    uint64_t tag;                 /* last tag assigned */
-    bool ready;                   /* there is a current node, and it needs no probe */
-    uint64_t probe;               /* tag of the quorum probe in flight; 0: none */
-    uint64_t retry_ms;            /* time of the next probe, or at which redirected calls are resent */
-    kw_leader_event_fn *on_event; /* NULL: not subscribed */
+    size_t bytes;                      /* of their frames */
+    uint64_t tag;                      /* last tag assigned */
+    bool ready;                        /* there is a current node, and it needs no probe */
+    uint64_t probe;                    /* tag of the quorum probe in flight; 0: none */
+    uint64_t retry_ms;                 /* time of the next probe, or at which redirected calls are resent */
+    kw_meta_client_event_fn *on_event; /* NULL: not subscribed */
     void *event_ctx;
     bool closing;
     void (*closed)(void *ctx);
@@ -112,7 +112,7 @@ static void send_call(struct kw_meta_client *client, struct kw_meta_call *call) 
     if (call->sent || !call->due_ms || !client->ready) return;
     uint64_t now = kw_clock_ms();
     if (call->redirects && now < client->retry_ms) return;
-    struct kw_str *out = kw_meta_node_command(client->current, call->tag, call->argc);
+    struct kw_str *out = kw_meta_nodes_command(client->current, call->tag, call->argc);
     size_t head = call->until_ms ? call->wait_at : call->frame.len;
     kw_str_append(out, call->frame.data + call->args_at, head - call->args_at);
     if (call->until_ms) {
@@ -124,13 +124,13 @@ static void send_call(struct kw_meta_client *client, struct kw_meta_call *call) 
     call->sent = true;
     client->unsent--;
     if (call->canceled) {
-        kw_meta_node_command(client->current, call->tag, 0);
+        kw_meta_nodes_command(client->current, call->tag, 0);
     } else if (client->mode == KW_META_LEADER) {
         call->due_ms = (call->until_ms > now ? call->until_ms : now) + call->timeout_ms;
     } else if (client->mode == KW_META_SEQUENTIAL) {
         uint64_t left_ms = call->due_ms > now + ATTEMPT_MIN_MS ? call->due_ms - now : ATTEMPT_MIN_MS;
         if (!call->at_most_once) left_ms = earlier(left_ms, call->timeout_ms / 2); /* leaves time for another node */
-        kw_meta_node_expect_reply(client->current, left_ms + call->block_ms);
+        kw_meta_nodes_expect_reply(client->current, left_ms + call->block_ms);
     }
 }
 
@@ -180,7 +180,8 @@ static void requeue(struct kw_meta_client *client, struct kw_meta_call *call, bo
 static void send_probe(struct kw_meta_client *client) {
     const struct kw_arg argv[] = {{"LOCK", 4}, {"CHECK", 5}, {"-", 1}, {"OWNER", 5}, {"-", 1}};
     client->probe = ++client->tag;
-    kw_resp_args(kw_meta_node_command(client->current, client->probe, KW_ARRAY_LEN(argv)), argv, KW_ARRAY_LEN(argv));
+    kw_resp_command_append_args(kw_meta_nodes_command(client->current, client->probe, KW_ARRAY_LEN(argv)), argv,
+                                KW_ARRAY_LEN(argv));
 }
 
 static void schedule_probe(struct kw_meta_client *client) {
@@ -191,7 +192,8 @@ static void schedule_probe(struct kw_meta_client *client) {
 
 static void send_subscribe(struct kw_meta_client *client) {
     const struct kw_arg argv[] = {{"KEYWAY", 6}, {"EVENTS", 6}};
-    if (client->on_event) kw_resp_args(kw_meta_node_command(client->current, ++client->tag, 2), argv, 2);
+    if (client->on_event)
+        kw_resp_command_append_args(kw_meta_nodes_command(client->current, ++client->tag, 2), argv, 2);
 }
 
 /* ---- outcomes ---- */
@@ -214,7 +216,7 @@ static bool is_grant(const struct kw_meta_call *call, const char *reply) {
 }
 
 /* Also drops the calls that have failed. One that may still be granted a lock is tracked until that is released. */
-void kw_leader_cancel(struct kw_meta_client *client, struct kw_meta_call *call) {
+void kw_meta_client_cancel(struct kw_meta_client *client, struct kw_meta_call *call) {
     if (!call->grants || (!call->sent && !call->in_doubt)) {
         remove_call(client, call);
         return;
@@ -223,7 +225,7 @@ void kw_leader_cancel(struct kw_meta_client *client, struct kw_meta_call *call) 
     call->canceled = true;
     call->due_ms = kw_clock_ms() + CANCEL_TIMEOUT_MS;
     if (call->sent) {
-        kw_meta_node_command(client->current, call->tag, 0);
+        kw_meta_nodes_command(client->current, call->tag, 0);
     } else {
         send_call(client, call);
     }
@@ -243,7 +245,8 @@ static void on_canceled_reply(struct kw_meta_client *client, struct kw_meta_call
 
 static void complete_call(struct kw_meta_client *client, struct kw_meta_call *call, const char *reply, size_t len) {
     struct kw_str text = {0};
-    bool convert = call->resp == 2 && client->mode != KW_META_SEQUENTIAL && kw_meta_to_resp2(&text, reply, len) == 0;
+    bool convert =
+        call->resp == 2 && client->mode != KW_META_SEQUENTIAL && kw_meta_frame_to_resp2(&text, reply, len) == 0;
     bool granted = is_grant(call, reply);
     struct kw_arg value = convert ? (struct kw_arg){text.data, text.len} : (struct kw_arg){reply, len};
     if (call->fn) call->fn(call->ctx, 0, value.data, value.len);
@@ -254,13 +257,13 @@ static void complete_call(struct kw_meta_client *client, struct kw_meta_call *ca
         return;
     }
     requeue(client, call, true);
-    kw_leader_cancel(client, call);
+    kw_meta_client_cancel(client, call);
 }
 
-/* Returns true if the call will be retried after a reply for which kw_meta_rejection() has returned `code`. */
+/* Returns true if the call will be retried after a reply for which kw_meta_frame_rejection() has returned `code`. */
 static bool retry_call(struct kw_meta_client *client, struct kw_meta_call *call, int code, struct kw_arg reply) {
-    struct kw_arg address, text = kw_meta_error_text(reply.data, reply.len);
-    bool redirected = kw_meta_is_notleader(reply.data, reply.len, &address) && !client->nodes.opts.proxies;
+    struct kw_arg address, text = kw_meta_frame_error_text(reply.data, reply.len);
+    bool redirected = kw_meta_frame_is_notleader(reply.data, reply.len, &address) && !client->nodes.opts.proxies;
     struct kw_meta_node *leader = redirected ? kw_meta_nodes_learn(&client->nodes, address) : NULL;
     char why[KW_META_WHY_SIZE];
     switch (client->mode) {
@@ -278,7 +281,7 @@ static bool retry_call(struct kw_meta_client *client, struct kw_meta_call *call,
     case KW_META_SEQUENTIAL:
         requeue(client, call, code == KW_EINDOUBT);
         snprintf(why, sizeof(why), "%.*s", (int)text.len, text.data);
-        kw_meta_node_fail(client->current, code, why);
+        kw_meta_nodes_fail(client->current, code, why);
         client->nodes.wanted = leader;
         break;
     }
@@ -290,7 +293,7 @@ static bool retry_call(struct kw_meta_client *client, struct kw_meta_call *call,
 static void on_reply(struct kw_meta_node *node, uint64_t tag, const char *reply, size_t len) {
     struct kw_meta_client *client = client_of(node);
     if (node != client->current) return;
-    int code = reply ? kw_meta_rejection(reply, len) : 0;
+    int code = reply ? kw_meta_frame_rejection(reply, len) : 0;
     struct kw_table_node *found = kw_table_find(&client->calls, &tag, sizeof(tag));
     struct kw_meta_call *call = found ? KW_CONTAINER_OF(found, struct kw_meta_call, node) : NULL;
     if (client->probe && tag == client->probe) {
@@ -307,7 +310,7 @@ static void on_reply(struct kw_meta_node *node, uint64_t tag, const char *reply,
         /* Only this attempt was rejected. An earlier one, whose reply was lost, may have run. */
         report_failure(call, reply ? KW_ELINKLOST : KW_ELIMIT);
         requeue(client, call, true);
-        kw_leader_cancel(client, call);
+        kw_meta_client_cancel(client, call);
     } else {
         complete_call(client, call, reply, len);
     }
@@ -329,7 +332,7 @@ static uint64_t expire_calls(struct kw_meta_client *client, uint64_t now_ms) {
         if (expired && !call->canceled) report_failure(call, call->due_ms ? KW_ETIMEOUT : KW_ELINKLOST);
         next = TAILQ_NEXT(call, entry); /* only now, because the callback may cancel other calls */
         if (expired) {
-            (call->canceled ? remove_call : kw_leader_cancel)(client, call);
+            (call->canceled ? remove_call : kw_meta_client_cancel)(client, call);
         } else if (!exempt) {
             due_ms = earlier(due_ms, call->due_ms);
         }
@@ -354,7 +357,7 @@ static void update_leader(struct kw_meta_client *client) {
         if (nodes->list[i]->id == client->leader_id) return;
     }
     struct kw_meta_node *leader = kw_meta_nodes_learn(nodes, kw_arg_of(newest->leader));
-    if (leader && is_new) kw_meta_node_retry(leader); /* it may have just restarted */
+    if (leader && is_new) kw_meta_nodes_retry(leader); /* it may have just restarted */
 }
 
 /* Returns a higher number for a better node, or 0 if the node must not get calls. */
@@ -568,13 +571,14 @@ int kw_meta_client_command(struct kw_meta_client *client, kw_meta_client_reply_f
 }
 
 /* Returns the command's wait in ms, or 0. Invalid values are left for the service to reject. */
-static uint64_t parse_wait_ms(const struct kw_leader_request *request) {
+static uint64_t parse_wait_ms(const struct kw_meta_client_call_request *request) {
     const struct kw_arg *arg = &request->argv[request->wait_at];
-    size_t ms = request->wait_at ? kw_digits(arg->data, arg->data + arg->len) : SIZE_MAX;
+    size_t ms = request->wait_at ? kw_arg_digits(arg->data, arg->data + arg->len) : SIZE_MAX;
     return ms < UINT32_MAX ? ms : 0;
 }
 
-struct kw_meta_call *kw_leader_send(struct kw_meta_client *client, const struct kw_leader_request *request) {
+struct kw_meta_call *kw_meta_client_call(struct kw_meta_client *client,
+                                         const struct kw_meta_client_call_request *request) {
     KW_ASSERT(client->mode == KW_META_LEADER && !client->closing);
     KW_ASSERT(request->wait_at < request->argc);
     uint64_t wait_ms = parse_wait_ms(request);
@@ -602,18 +606,18 @@ struct kw_meta_call *kw_leader_send(struct kw_meta_client *client, const struct 
     return add_call(client, &call);
 }
 
-void kw_leader_limit_calls(struct kw_meta_client *client, unsigned timeout_ms) {
+void kw_meta_client_limit_calls(struct kw_meta_client *client, unsigned timeout_ms) {
     uint64_t due_ms = kw_clock_ms() + timeout_ms;
     for (struct kw_meta_call *call = TAILQ_FIRST(&client->order); call; call = TAILQ_NEXT(call, entry))
         call->due_ms = earlier(call->due_ms, due_ms);
     arm_timer(client, due_ms);
 }
 
-bool kw_leader_is_canceling(const struct kw_meta_client *client) {
+bool kw_meta_client_is_canceling(const struct kw_meta_client *client) {
     return client->canceled > 0;
 }
 
-void kw_leader_subscribe(struct kw_meta_client *client, kw_leader_event_fn *fn, void *ctx) {
+void kw_meta_client_subscribe(struct kw_meta_client *client, kw_meta_client_event_fn *fn, void *ctx) {
     KW_ASSERT(client->mode == KW_META_LEADER && fn);
     bool subscribed = client->on_event != NULL;
     client->on_event = fn;

@@ -8,7 +8,7 @@
 
 #include <uv.h>
 
-#include "base/resp/command_writer.h"
+#include "base/resp/command.h"
 #include "meta/client/meta_frame.h"
 #include "meta/client/meta_nodes.h"
 
@@ -99,7 +99,7 @@ int kw_meta_client_command(struct kw_meta_client *client, kw_meta_client_reply_f
 
 /* ---- KW_META_LEADER: replies arrive in any order ---- */
 
-struct kw_leader_request {
+struct kw_meta_client_call_request {
     const struct kw_arg *argv; /* borrowed for the call */
     size_t argc;
     const char *user; /* borrowed for the call; the ACL user to act as; NULL: an administrator */
@@ -112,25 +112,26 @@ struct kw_leader_request {
     bool at_most_once; /* the service does not deduplicate it, so it fails with -INDOUBT instead of being resent */
     /*
      * Runs once, asynchronously, with the borrowed RESP reply. Returns false if it could not deliver the reply. Never
-     * runs after kw_leader_cancel() or kw_meta_client_close(). May be NULL.
+     * runs after kw_meta_client_cancel() or kw_meta_client_close(). May be NULL.
      */
     bool (*fn)(void *ctx, const char *reply, size_t len);
     void *ctx;
 };
 
-/* Sends a command as soon as there is a leader. The call is valid until `fn` runs or kw_leader_cancel(). */
-struct kw_meta_call *kw_leader_send(struct kw_meta_client *client, const struct kw_leader_request *request);
+/* Sends a command as soon as there is a leader. The call is valid until `fn` runs or kw_meta_client_cancel(). */
+struct kw_meta_call *kw_meta_client_call(struct kw_meta_client *client,
+                                         const struct kw_meta_client_call_request *request);
 
 /* Cancels a call. Stops its wait, and releases the lock if it was granted concurrently. */
-void kw_leader_cancel(struct kw_meta_client *client, struct kw_meta_call *call);
+void kw_meta_client_cancel(struct kw_meta_client *client, struct kw_meta_call *call);
 /* Makes the pending calls time out within `timeout_ms`. */
-void kw_leader_limit_calls(struct kw_meta_client *client, unsigned timeout_ms);
+void kw_meta_client_limit_calls(struct kw_meta_client *client, unsigned timeout_ms);
 /* Returns true until the service has acknowledged every cancellation. */
-bool kw_leader_is_canceling(const struct kw_meta_client *client);
+bool kw_meta_client_is_canceling(const struct kw_meta_client *client);
 
 /*
  * Subscribes to the events of all locks. `fn` gets the lock's name and "<event> <token> <owner>", where the event is
  * granted, released, expired or lost. Events during a leader change may be missed.
  */
-typedef void kw_leader_event_fn(void *ctx, const struct kw_arg *name, const struct kw_arg *text);
-void kw_leader_subscribe(struct kw_meta_client *client, kw_leader_event_fn *fn, void *ctx);
+typedef void kw_meta_client_event_fn(void *ctx, const struct kw_arg *name, const struct kw_arg *text);
+void kw_meta_client_subscribe(struct kw_meta_client *client, kw_meta_client_event_fn *fn, void *ctx);

@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "base/error.h"
-#include "base/resp/value_reader.h"
+#include "base/resp/resp.h"
 
 enum { ERROR_TEXT_MAX = 160 };
 
@@ -19,7 +19,7 @@ static bool next_text(struct kw_resp_cursor *c, struct kw_arg *out) {
 static bool next_number(struct kw_resp_cursor *c, uint64_t *out) {
     struct kw_resp_item item;
     if (!kw_resp_next(c, &item) || item.null || (item.type != ':' && item.type != '$')) return false;
-    size_t number = kw_digits(item.at.data, item.at.data + item.at.len);
+    size_t number = kw_arg_digits(item.at.data, item.at.data + item.at.len);
     *out = number;
     return number != SIZE_MAX;
 }
@@ -65,7 +65,7 @@ static int parse_push(struct kw_meta_push *out, struct kw_resp_cursor *c, const 
     return 0;
 }
 
-int kw_meta_push_parse(struct kw_meta_push *out, const char *frame, size_t len) {
+int kw_meta_frame_parse_push(struct kw_meta_push *out, const char *frame, size_t len) {
     struct kw_resp_cursor c = {frame, frame + len};
     struct kw_resp_item head;
     struct kw_arg subject, topic;
@@ -93,7 +93,7 @@ static bool find_field(struct kw_resp_cursor *c, const struct kw_resp_item *map,
     return false;
 }
 
-void kw_meta_members_each(const char *frame, size_t len, kw_meta_member_fn *fn, void *ctx) {
+void kw_meta_frame_each_member(const char *frame, size_t len, kw_meta_member_fn *fn, void *ctx) {
     struct kw_resp_cursor c = {frame, frame + len};
     struct kw_resp_item status, members, member;
     if (!kw_resp_next(&c, &status) || !find_field(&c, &status, "members") || !kw_resp_next(&c, &members) ||
@@ -108,7 +108,7 @@ void kw_meta_members_each(const char *frame, size_t len, kw_meta_member_fn *fn, 
     }
 }
 
-bool kw_meta_is_notleader(const char *frame, size_t len, struct kw_arg *address) {
+bool kw_meta_frame_is_notleader(const char *frame, size_t len, struct kw_arg *address) {
     static const char code[] = "-NOTLEADER ";
     size_t code_len = sizeof(code) - 1;
     if (!kw_resp_is_error(frame, len, "NOTLEADER") || len <= code_len) return false;
@@ -117,7 +117,7 @@ bool kw_meta_is_notleader(const char *frame, size_t len, struct kw_arg *address)
     return true;
 }
 
-int kw_meta_rejection(const char *frame, size_t len) {
+int kw_meta_frame_rejection(const char *frame, size_t len) {
     static const struct {
         const char *start;
         int code;
@@ -137,7 +137,7 @@ int kw_meta_rejection(const char *frame, size_t len) {
     return 0;
 }
 
-struct kw_arg kw_meta_error_text(const char *frame, size_t len) {
+struct kw_arg kw_meta_frame_error_text(const char *frame, size_t len) {
     struct kw_arg text = {frame + 1, 0};
     while (text.len < ERROR_TEXT_MAX && text.len + 1 < len && text.data[text.len] >= ' ') text.len++;
     return text;
@@ -145,7 +145,7 @@ struct kw_arg kw_meta_error_text(const char *frame, size_t len) {
 
 /* ---- RESP2 ---- */
 
-int kw_meta_to_resp2(struct kw_str *out, const char *frame, size_t len) {
+int kw_meta_frame_to_resp2(struct kw_str *out, const char *frame, size_t len) {
     struct kw_resp_cursor c = {frame, frame + len};
     struct kw_resp_item item;
     for (const char *start = frame; start < c.end; start = c.at) {

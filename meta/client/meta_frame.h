@@ -36,21 +36,21 @@ struct kw_meta_push {
 };
 
 /* Parses a push. Returns 0 or KW_EPROTOCOL. */
-int kw_meta_push_parse(struct kw_meta_push *out, const char *frame, size_t len);
+int kw_meta_frame_parse_push(struct kw_meta_push *out, const char *frame, size_t len);
 
 /* Calls `fn` with the address of each member in a STATUS reply. Other replies are ignored. */
 typedef void kw_meta_member_fn(void *ctx, const char *address, size_t len);
-void kw_meta_members_each(const char *frame, size_t len, kw_meta_member_fn *fn, void *ctx);
+void kw_meta_frame_each_member(const char *frame, size_t len, kw_meta_member_fn *fn, void *ctx);
 
 /* Returns true for -NOTLEADER, and sets `address` to the borrowed "host:port". */
-bool kw_meta_is_notleader(const char *frame, size_t len, struct kw_arg *address);
+bool kw_meta_frame_is_notleader(const char *frame, size_t len, struct kw_arg *address);
 /*
  * Classifies the errors after which a retry may succeed, and returns 0 for any other reply. KW_ENOTLEADER, KW_ELIMIT
  * (busy) and KW_ECLOSED (not serving) mean that nothing was changed, and KW_EINDOUBT that this is unknown.
  */
-int kw_meta_rejection(const char *frame, size_t len);
+int kw_meta_frame_rejection(const char *frame, size_t len);
 /* Returns the text of an error reply, truncated for a message. */
-struct kw_arg kw_meta_error_text(const char *frame, size_t len);
+struct kw_arg kw_meta_frame_error_text(const char *frame, size_t len);
 
 /* Appends the value in RESP2 form. Returns 0 or KW_EPROTOCOL. */
-int kw_meta_to_resp2(struct kw_str *out, const char *frame, size_t len);
+int kw_meta_frame_to_resp2(struct kw_str *out, const char *frame, size_t len);

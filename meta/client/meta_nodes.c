@@ -18,9 +18,9 @@
 #include "base/net/dial.h"
 #include "base/net/stream.h"
 #include "base/random.h"
-#include "base/resp/command_writer.h"
+#include "base/resp/command.h"
 #include "base/resp/reply_scanner.h"
-#include "base/resp/value_reader.h"
+#include "base/resp/resp.h"
 #include "base/secret.h"
 #include "cluster/proxies/lease.h"
 
@@ -51,8 +51,8 @@ struct kw_meta_connection {
     struct kw_str out;   /* owned; written at the end of the loop iteration */
     struct kw_str tags;  /* owned; the uint64_t tags of untagged commands that await a reply, oldest first */
     uint64_t replied_ms; /* since when the oldest of them is next in line */
-    uint64_t received, progress, reply_timeout_ms; /* see kw_meta_node_expect_reply() */
-    struct kw_reply_scan scan;
+    uint64_t received, progress, reply_timeout_ms; /* see kw_meta_nodes_expect_reply() */
+    struct kw_reply_scanner scan;
     struct kw_str partial; /* owned; an incomplete value, or only its start if it is `oversized` */
     bool oversized;
     char buffer[READ_SIZE];
@@ -60,11 +60,11 @@ struct kw_meta_connection {
 
 static _Atomic enum kw_meta_guard guard_policy = KW_META_GUARD_OFF;
 
-void kw_meta_guard_set(enum kw_meta_guard guard) {
+void kw_meta_nodes_set_guard(enum kw_meta_guard guard) {
     atomic_store(&guard_policy, guard);
 }
 
-enum kw_meta_guard kw_meta_guard_get(void) {
+enum kw_meta_guard kw_meta_nodes_guard(void) {
     return atomic_load(&guard_policy);
 }
 
@@ -109,13 +109,13 @@ static void close_connection(struct kw_meta_node *node) {
     }
 }
 
-void kw_meta_node_retry(struct kw_meta_node *node) {
+void kw_meta_nodes_retry(struct kw_meta_node *node) {
     if (node->connection) return;
     node->failed = false;
     node->due_ms = 0;
 }
 
-void kw_meta_node_fail(struct kw_meta_node *node, int err, const char *why) {
+void kw_meta_nodes_fail(struct kw_meta_node *node, int err, const char *why) {
     struct kw_meta_nodes *nodes = node->nodes;
     KW_ASSERT(node->connection && err != 0);
     uint64_t now = kw_clock_ms();
@@ -127,7 +127,7 @@ void kw_meta_node_fail(struct kw_meta_node *node, int err, const char *why) {
     node->id = node->leader_id = node->term = 0;
     close_connection(node);
     /* Losing a good connection is not an outage until every node has failed a new attempt. */
-    for (unsigned i = 0; i < nodes->count && !node->failed; i++) kw_meta_node_retry(nodes->list[i]);
+    for (unsigned i = 0; i < nodes->count && !node->failed; i++) kw_meta_nodes_retry(nodes->list[i]);
     if (!node->failed) kw_backoff_reset(&node->backoff);
     node->due_ms = now + kw_backoff_next(&node->backoff, kw_clock_us());
     nodes->hooks->on_down(node, err, reason);
@@ -148,7 +148,7 @@ static void append_greeting(struct kw_meta_connection *connection, const struct 
         }
         return;
     }
-    connection->guarded = kw_meta_guard_get() != KW_META_GUARD_OFF;
+    connection->guarded = kw_meta_nodes_guard() != KW_META_GUARD_OFF;
     connection->greetings = connection->guarded ? 3 : 2;
     kw_resp_command(out, opts->secret ? "HELLO 3 AUTH default %s" : "HELLO 3", opts->secret);
     if (connection->guarded) kw_resp_command(out, "KEYWAY INITIALIZED");
@@ -161,21 +161,21 @@ static void on_greeting_error(struct kw_meta_node *node, const char *reply, size
     bool wrong = kw_resp_is_error(reply, len, "WRONGPASS"), missing = kw_resp_is_error(reply, len, "NOAUTH");
     int err = kw_resp_is_error(reply, len, "EMPTY") ? KW_EUNKNOWN : KW_EUNREACHABLE;
     const char *summary = wrong ? "the secret was rejected: " : "a secret is required: ";
-    struct kw_arg text = kw_meta_error_text(reply, len);
+    struct kw_arg text = kw_meta_frame_error_text(reply, len);
     snprintf(why, sizeof(why), "%s%.*s", wrong || missing ? summary : "", (int)kw_secret_error_len(text.data, text.len),
              text.data);
-    kw_meta_node_fail(node, wrong || missing ? KW_EINVALID : err, why);
+    kw_meta_nodes_fail(node, wrong || missing ? KW_EINVALID : err, why);
 }
 
 static void on_greeting_reply(struct kw_meta_node *node, const char *reply, size_t len) {
     struct kw_meta_connection *connection = node->connection;
     bool by_guard = --connection->greetings == 1 && connection->guarded;
-    enum kw_meta_guard guard = kw_meta_guard_get();
+    enum kw_meta_guard guard = kw_meta_nodes_guard();
     bool any_reply = by_guard ? guard == KW_META_GUARD_OFF : is_sequential(node) && !node->nodes->opts.secret;
     bool rejected = reply[0] == '-' && (!any_reply || kw_resp_is_error(reply, len, "ERR max number of clients"));
     if (rejected && by_guard && guard == KW_META_GUARD_UNDECIDED) {
-        kw_meta_node_fail(node, KW_EUNREACHABLE,
-                          "waiting for the Redis nodes to confirm that the cluster is not attached");
+        kw_meta_nodes_fail(node, KW_EUNREACHABLE,
+                           "waiting for the Redis nodes to confirm that the cluster is not attached");
         node->failed = false; /* the service may turn out to be acceptable */
     } else if (rejected) {
         on_greeting_error(node, reply, len);
@@ -196,7 +196,7 @@ static void on_push(struct kw_meta_node *node, const struct kw_meta_push *push) 
     struct kw_meta_connection *connection = node->connection;
     uint64_t now = kw_clock_ms();
     if (connection->tags.len > 0 && now - connection->replied_ms >= STALLED_MS) {
-        kw_meta_node_fail(node, KW_ETIMEOUT, "the node is not replying to commands");
+        kw_meta_nodes_fail(node, KW_ETIMEOUT, "the node is not replying to commands");
         return;
     }
     node->overdue = false;
@@ -238,15 +238,15 @@ static void on_value(struct kw_meta_connection *connection, struct kw_arg value)
     uint64_t tag;
     bool is_push = connection->scan.first == '>';
     if (connection->oversized && (is_push || !node->up)) {
-        kw_meta_node_fail(node, KW_EPROTOCOL, "received an oversized message");
-    } else if (is_push && (!node->up || kw_meta_push_parse(&push, value.data, value.len) != 0)) {
-        kw_meta_node_fail(node, KW_EPROTOCOL, "received a malformed push message");
+        kw_meta_nodes_fail(node, KW_EPROTOCOL, "received an oversized message");
+    } else if (is_push && (!node->up || kw_meta_frame_parse_push(&push, value.data, value.len) != 0)) {
+        kw_meta_nodes_fail(node, KW_EPROTOCOL, "received a malformed push message");
     } else if (is_push) {
         on_push(node, &push);
     } else if (!node->up) {
         on_greeting_reply(node, value.data, value.len);
     } else if (!take_tag(connection, &value, &tag)) {
-        kw_meta_node_fail(node, KW_EPROTOCOL, "received an unexpected reply");
+        kw_meta_nodes_fail(node, KW_EPROTOCOL, "received an unexpected reply");
     } else {
         if (is_sequential(node)) set_deadline(node, UINT64_MAX);
         node->nodes->hooks->on_reply(node, tag, connection->oversized ? NULL : value.data, value.len);
@@ -264,10 +264,10 @@ static void on_read(struct kw_stream *stream, size_t len) {
     connection->received += len;
     for (const char *at = connection->buffer, *end = at + len; at < end && connection->node;) {
         size_t used = 0;
-        switch (kw_reply_scan(&connection->scan, at, (size_t)(end - at), &used)) {
+        switch (kw_reply_scanner_feed(&connection->scan, at, (size_t)(end - at), &used)) {
         case KW_REPLY_MORE: buffer_piece(connection, at, (size_t)(end - at)); return;
         case KW_REPLY_ERROR:
-            kw_meta_node_fail(connection->node, KW_EPROTOCOL, "received data that is not valid RESP");
+            kw_meta_nodes_fail(connection->node, KW_EPROTOCOL, "received data that is not valid RESP");
             return;
         case KW_REPLY_DONE: break;
         }
@@ -286,13 +286,13 @@ static char *read_buffer(struct kw_stream *stream, size_t *size) {
 
 static void on_stream_end(struct kw_stream *stream, int err) {
     struct kw_meta_node *node = connection_of(stream)->node;
-    const char *why = err == UV_EOF ? "connection closed by the node" : kw_stream_strerror(stream, err);
-    if (node) kw_meta_node_fail(node, KW_EUNREACHABLE, why);
+    const char *why = err == UV_EOF ? "connection closed by the node" : kw_stream_tls_strerror(stream, err);
+    if (node) kw_meta_nodes_fail(node, KW_EUNREACHABLE, why);
 }
 
 /* ---- writing ---- */
 
-struct kw_str *kw_meta_node_command(struct kw_meta_node *node, uint64_t tag, size_t argc) {
+struct kw_str *kw_meta_nodes_command(struct kw_meta_node *node, uint64_t tag, size_t argc) {
     struct kw_meta_connection *connection = node->connection;
     bool tagged = node->nodes->opts.mode == KW_META_LEADER;
     KW_ASSERT(node->up && (argc > 0 || tagged));
@@ -325,18 +325,18 @@ void kw_meta_nodes_flush(struct kw_meta_nodes *nodes) {
                           : kw_stream_write(&connection->stream, connection->out.data, connection->out.len);
             clear_buffer(&connection->out);
             connection->progress = progress_of(connection);
-            if (err) kw_meta_node_fail(node, KW_EUNREACHABLE, kw_stream_strerror(&connection->stream, err));
+            if (err) kw_meta_nodes_fail(node, KW_EUNREACHABLE, kw_stream_tls_strerror(&connection->stream, err));
         }
     }
 }
 
-void kw_meta_node_expect_reply(struct kw_meta_node *node, uint64_t timeout_ms) {
+void kw_meta_nodes_expect_reply(struct kw_meta_node *node, uint64_t timeout_ms) {
     KW_ASSERT(node->up && is_sequential(node));
     node->connection->reply_timeout_ms = timeout_ms;
     set_deadline(node, kw_clock_ms() + timeout_ms);
 }
 
-void kw_meta_node_local_host(const struct kw_meta_node *node, char *out, size_t size) {
+void kw_meta_nodes_local_host(const struct kw_meta_node *node, char *out, size_t size) {
     KW_ASSERT(node->up && size > 0);
     struct sockaddr_storage address = kw_stream_local(&node->connection->stream);
     out[0] = '\0';
@@ -360,7 +360,7 @@ static void on_dialed(void *ctx, int fd, int err) {
     }
     if (err != 0) {
         const char *why = connection->history.unresolved ? "cannot resolve the hostname" : uv_strerror(err);
-        kw_meta_node_fail(node, KW_EUNREACHABLE, why);
+        kw_meta_nodes_fail(node, KW_EUNREACHABLE, why);
         return;
     }
     append_greeting(connection, nodes);
@@ -390,7 +390,7 @@ static void on_deadline(struct kw_meta_node *node, uint64_t now_ms) {
         set_deadline(node, connection->pushed_ms + node->nodes->opts.alive_timeout_ms);
         node->nodes->hooks->on_change(node);
     } else {
-        kw_meta_node_fail(node, KW_ETIMEOUT, node->up ? "the node stopped responding" : "the node did not respond");
+        kw_meta_nodes_fail(node, KW_ETIMEOUT, node->up ? "the node stopped responding" : "the node did not respond");
     }
 }
 
@@ -438,7 +438,7 @@ static void free_node(struct kw_meta_node *node) {
 
 struct kw_meta_node *kw_meta_nodes_learn(struct kw_meta_nodes *nodes, struct kw_arg address) {
     struct kw_seed seed;
-    return address.len > 0 && kw_seed_parse(address.data, address.len, &seed) ? find_or_add(nodes, &seed) : NULL;
+    return address.len > 0 && kw_seeds_parse_one(address.data, address.len, &seed) ? find_or_add(nodes, &seed) : NULL;
 }
 
 static void on_member(void *ctx, const char *address, size_t len) {
@@ -451,7 +451,7 @@ void kw_meta_nodes_set_members(struct kw_meta_node *from, const char *reply, siz
     KW_ASSERT(!is_sequential(from)); /* `wanted` could dangle */
     bool any = false;
     unsigned kept = 0;
-    kw_meta_members_each(reply, len, on_member, nodes);
+    kw_meta_frame_each_member(reply, len, on_member, nodes);
     for (unsigned i = 0; i < nodes->count; i++) any = any || nodes->list[i]->listed;
     if (!any) return; /* ignore a reply without members */
     for (unsigned i = 0; i < nodes->count; i++) {

@@ -50,8 +50,8 @@ enum kw_meta_guard {
 };
 
 /* Sets the policy for all future connections of the process. Any thread. */
-void kw_meta_guard_set(enum kw_meta_guard guard);
-enum kw_meta_guard kw_meta_guard_get(void);
+void kw_meta_nodes_set_guard(enum kw_meta_guard guard);
+enum kw_meta_guard kw_meta_nodes_guard(void);
 
 struct kw_meta_nodes_options {
     enum kw_meta_mode mode;
@@ -89,7 +89,7 @@ struct kw_meta_nodes_hooks {
     void (*on_change)(struct kw_meta_node *node); /* it came up, sent a heartbeat or became overdue */
     /*
      * The connection was closed, and will be retried. `err` is KW_EINVALID (authentication failed), KW_EUNKNOWN (the
-     * node is empty), KW_ETIMEOUT, KW_EUNREACHABLE, KW_EPROTOCOL, or the argument of kw_meta_node_fail().
+     * node is empty), KW_ETIMEOUT, KW_EUNREACHABLE, KW_EPROTOCOL, or the argument of kw_meta_nodes_fail().
      */
     void (*on_down)(struct kw_meta_node *node, int err, const char *why);
     /* `reply` is NULL if it exceeded KW_META_REPLY_MAX and was skipped. */
@@ -124,15 +124,15 @@ uint64_t kw_meta_nodes_due_ms(const struct kw_meta_nodes *nodes);
 /* Writes the commands that were started since the last call. */
 void kw_meta_nodes_flush(struct kw_meta_nodes *nodes);
 /* Ends the backoff of a node that has no connection, and forgets that it has failed. */
-void kw_meta_node_retry(struct kw_meta_node *node);
+void kw_meta_nodes_retry(struct kw_meta_node *node);
 
 /* The following functions require a node that is up. */
 
 /* Starts a command. The caller appends `argc` bulk strings to the result. With KW_META_LEADER, 0 cancels `tag`. */
-struct kw_str *kw_meta_node_command(struct kw_meta_node *node, uint64_t tag, size_t argc);
+struct kw_str *kw_meta_nodes_command(struct kw_meta_node *node, uint64_t tag, size_t argc);
 /* KW_META_SEQUENTIAL: fails the connection if no bytes move for this long before the next reply. */
-void kw_meta_node_expect_reply(struct kw_meta_node *node, uint64_t timeout_ms);
+void kw_meta_nodes_expect_reply(struct kw_meta_node *node, uint64_t timeout_ms);
 /* Writes the local address of the connection without the port, or "" if it is unknown. */
-void kw_meta_node_local_host(const struct kw_meta_node *node, char *out, size_t size);
+void kw_meta_nodes_local_host(const struct kw_meta_node *node, char *out, size_t size);
 /* Closes the connection and runs on_down. */
-void kw_meta_node_fail(struct kw_meta_node *node, int err, const char *why);
+void kw_meta_nodes_fail(struct kw_meta_node *node, int err, const char *why);

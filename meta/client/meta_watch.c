@@ -69,7 +69,7 @@ static void on_registered(void *ctx, int err, const char *reply, size_t len) {
     watch->registered = !err && reply[0] != '-';
     if (!watch->registered || watch->register_stale) register_soon(watch, watch->registered ? 0 : RETRY_REGISTER_MS);
     if (watch->registered || err) return;
-    struct kw_arg text = kw_meta_error_text(reply, len);
+    struct kw_arg text = kw_meta_frame_error_text(reply, len);
     kw_log(KW_LOG_VERBOSE, "metadata node %s: Cannot register this proxy: %.*s", watch->status.node, (int)text.len,
            text.data);
 }
@@ -78,7 +78,7 @@ static void send_register(struct kw_meta_watch *watch) {
     char address[KW_META_ADDRESS_SIZE + 16], host[64] = "";
     watch->register_stale = watch->register_sent;
     if (!watch->id || watch->register_sent) return;
-    if (watch->address[0] == ':') kw_meta_node_local_host(kw_meta_client_node(watch->client), host, sizeof(host));
+    if (watch->address[0] == ':') kw_meta_nodes_local_host(kw_meta_client_node(watch->client), host, sizeof(host));
     snprintf(address, sizeof(address), strchr(host, ':') ? "[%s]%s" : "%s%s", host, watch->address);
     watch->register_sent = true;
     struct kw_str report = {0};
@@ -143,7 +143,7 @@ static void on_status(void *ctx, const struct kw_meta_client_status *status) {
 
 static void disconnect(struct kw_meta_watch *watch, const char *why) {
     struct kw_meta_node *node = kw_meta_client_node(watch->client);
-    if (node) kw_meta_node_fail(node, KW_EPROTOCOL, why);
+    if (node) kw_meta_nodes_fail(node, KW_EPROTOCOL, why);
 }
 
 static void on_watching(void *ctx, int err, const char *reply, size_t len) {
@@ -151,7 +151,7 @@ static void on_watching(void *ctx, int err, const char *reply, size_t len) {
     if (err == KW_ELINKLOST) return;
     if (err || reply[0] == '-') {
         char why[KW_META_WHY_SIZE];
-        struct kw_arg text = err ? kw_arg_of(kw_error_text(err)) : kw_meta_error_text(reply, len);
+        struct kw_arg text = err ? kw_arg_of(kw_error_text(err)) : kw_meta_frame_error_text(reply, len);
         snprintf(why, sizeof(why), "%.*s", (int)text.len, text.data);
         disconnect(watch, why);
     } else if (!watch->watching) {
@@ -191,14 +191,14 @@ static void request_full_map(struct kw_meta_watch *watch) {
 static void on_map_push(struct kw_meta_watch *watch, const struct kw_meta_push *push) {
     struct kw_map *map = NULL;
     if (push->kind == KW_META_PUSH_DIFF) {
-        int err = watch->map ? kw_map_patch(&map, watch->map, push->bytes.data, push->bytes.len) : KW_EINVALID;
+        int err = watch->map ? kw_map_codec_patch(&map, watch->map, push->bytes.data, push->bytes.len) : KW_EINVALID;
         if (err != 0) {
             kw_log(KW_LOG_VERBOSE, "metadata node %s: Cannot apply the slot map update to version %llu: %s.",
                    watch->status.node, (unsigned long long)push->number, kw_error_text(err));
             request_full_map(watch);
             return;
         }
-    } else if (kw_map_decode(&map, push->bytes.data, push->bytes.len) != 0) {
+    } else if (kw_map_codec_decode(&map, push->bytes.data, push->bytes.len) != 0) {
         disconnect(watch, "received an invalid slot map");
         return;
     }

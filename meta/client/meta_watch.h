@@ -5,7 +5,7 @@
 #pragma once
 
 #include "meta/client/meta_client.h"
-#include "meta/state/slot_map.h"
+#include "meta/state/map.h"
 
 struct kw_meta_watch;
 

@@ -7,10 +7,13 @@
 
 #include "base/alloc.h"
 #include "base/error.h"
+#include "meta/api/args.h"
 #include "meta/api/call.h"
+#include "meta/api/reply.h"
 #include "meta/locks/prefix/state/emulation.h"
 #include "meta/machine/machine.h"
 #include "meta/proxies/script_cache.h"
+#include "meta/state/snapshot.h"
 
 #define MIB                   UINT64_C(1048576)
 #define WRITE_QUEUE_BYTES_MAX (64 * MIB) /* scripts that were admitted but are not applied yet */
@@ -25,9 +28,9 @@ _Static_assert(KW_LOCK_QUOTA + KW_PREFIX_QUOTA + KW_PREFIX_QUOTA / KW_EMULATION_
 static void handle_backup(struct kw_api_call *call) {
     KW_ASSERT(call->linear);
     /* A backup is always a confirmed read, so its reply is a pending one. */
-    call->pending->image = kw_meta_state_freeze(kw_raft_node_state(call->api->raft_node));
-    if (kw_meta_image_bytes(call->pending->image) <= KW_API_BULK_MAX) return;
-    kw_meta_image_free(call->pending->image);
+    call->pending->image = kw_meta_snapshot_take(kw_raft_node_state(call->api->raft_node));
+    if (kw_meta_snapshot_bytes(call->pending->image) <= KW_API_BULK_MAX) return;
+    kw_meta_snapshot_free(call->pending->image);
     call->pending->image = NULL;
     kw_str_resp_error(
         call->out,
@@ -51,23 +54,24 @@ static void restore_free(void *data) {
     kw_free(restore);
 }
 
-static void on_part(void *ctx, int code, const struct kw_record_result *result);
+static void on_part(void *ctx, int code, const struct kw_meta_record_result *result);
 
 /* Submits the next part. Returns false if none is left. */
 static bool submit_part(struct kw_api_pending *pending) {
     struct restore *restore = pending->data;
-    struct kw_record record = {0};
-    if (!kw_meta_restore_part(&record, &restore->scratch, restore->bytes, restore->len, restore->next)) return false;
-    if (restore->merge) record.type = KW_RECORD_MERGE;
-    kw_api_request_id(record.request_id, &restore->origin, restore->next++);
-    kw_api_submit_for(pending, &record, on_part);
+    struct kw_meta_record record = {0};
+    if (!kw_meta_machine_restore_part(&record, &restore->scratch, restore->bytes, restore->len, restore->next))
+        return false;
+    if (restore->merge) record.type = KW_META_RECORD_MERGE;
+    kw_api_call_request_id(record.request_id, &restore->origin, restore->next++);
+    kw_api_call_submit_for(pending, &record, on_part);
     return true;
 }
 
-static void on_part(void *ctx, int code, const struct kw_record_result *result) {
+static void on_part(void *ctx, int code, const struct kw_meta_record_result *result) {
     struct kw_api_pending *pending = ctx;
     if (code) {
-        kw_api_raft_error(pending->api, &pending->reply, code);
+        kw_api_reply_raft_error(pending->api, &pending->reply, code);
     } else if (result->code && ((const struct restore *)pending->data)->merge) {
         kw_str_resp_error(&pending->reply, "ERR another restore interrupted this one. No changes were made");
     } else if (result->code) {
@@ -87,7 +91,7 @@ static void on_part(void *ctx, int code, const struct kw_record_result *result) 
 static bool validate_backup(struct kw_api_call *call, const struct kw_arg *bytes) {
     char why[256] = "";
     struct kw_meta_state *scratch = kw_meta_state_new();
-    int err = kw_meta_state_load(scratch, bytes->data, bytes->len, why, sizeof(why));
+    int err = kw_meta_machine_load(scratch, bytes->data, bytes->len, why, sizeof(why));
     bool ahead = err == 0 && kw_meta_state_level(scratch) > kw_meta_state_level(kw_api_state(call->api));
     kw_meta_state_free(scratch);
     if (err == KW_EUNKNOWN) {
@@ -104,7 +108,7 @@ static bool validate_backup(struct kw_api_call *call, const struct kw_arg *bytes
 static void handle_restore(struct kw_api_call *call) {
     const struct kw_arg *bytes = &call->args[0];
     bool merge;
-    if (!kw_api_parse_flag(call, 1, "merge", &merge) || !kw_api_require_leader(call)) return;
+    if (!kw_api_args_parse_flag(call, 1, "merge", &merge) || !kw_api_call_require_leader(call)) return;
     /* With a request ID, this may be a retry of a RESTORE that succeeded. */
     if (!merge && !call->has_id && !kw_meta_state_accepts_restore(kw_api_state(call->api))) {
         kw_str_resp_error(call->out,
@@ -120,7 +124,7 @@ static void handle_restore(struct kw_api_call *call) {
     *restore = (struct restore){.origin.has_id = call->has_id, .merge = merge, .len = bytes->len};
     memcpy(restore->origin.request_id, call->request_id, sizeof(call->request_id));
     memcpy(restore->bytes, bytes->data, bytes->len);
-    struct kw_api_pending *pending = kw_api_defer_with(call, restore, restore_free);
+    struct kw_api_pending *pending = kw_api_call_defer_with(call, restore, restore_free);
     if (!submit_part(pending)) on_part(pending, KW_EPROTOCOL, NULL);
 }
 

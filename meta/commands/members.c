@@ -1,17 +1,19 @@
 /* KEYWAY META LIST, ADD, REMOVE and TRANSFER: the membership and leadership of the metadata service. */
 
 #include "base/error.h"
+#include "meta/api/args.h"
 #include "meta/api/call.h"
+#include "meta/api/reply.h"
 #include "meta/status/status.h"
 
 static void handle_meta_list(struct kw_api_call *call) {
     struct kw_raft_node_stats stats;
     kw_raft_node_stats(call->api->raft_node, &stats);
-    kw_api_members(&stats, call->out, call->resp);
+    kw_status_write_members(&stats, call->out, call->resp);
 }
 
 static bool parse_id(struct kw_api_call *call, const struct kw_arg *arg, uint64_t *id) {
-    if (kw_api_u64(arg, id) && *id > 0 && *id <= (uint64_t)INT64_MAX) return true;
+    if (kw_api_args_u64(arg, id) && *id > 0 && *id <= (uint64_t)INT64_MAX) return true;
     return KW_API_REJECT(call->out, "ERR the metadata node ID must be a positive integer");
 }
 
@@ -34,7 +36,7 @@ static bool require_member(struct kw_api_call *call, uint64_t id) {
 enum { LEADERSHIP_TRANSFER = 0 };
 
 /* Writes the outcome of a membership change. pending->count holds the node ID. */
-static void on_changed(void *ctx, int code, const struct kw_record_result *result KW_UNUSED) {
+static void on_changed(void *ctx, int code, const struct kw_meta_record_result *result KW_UNUSED) {
     struct kw_api_pending *pending = ctx;
     const char *invalid_text = pending->data;
     switch (code) {
@@ -58,13 +60,13 @@ static void on_changed(void *ctx, int code, const struct kw_record_result *resul
                           "version, 'meta-secret' and 'cluster-name'",
                           pending->count);
         break;
-    default: kw_api_raft_error(pending->api, &pending->reply, code); break;
+    default: kw_api_reply_raft_error(pending->api, &pending->reply, code); break;
     }
     kw_api_pending_done(pending);
 }
 
 static struct kw_api_pending *change_pending(struct kw_api_call *call, uint64_t id, const char *if_invalid) {
-    struct kw_api_pending *pending = kw_api_defer(call);
+    struct kw_api_pending *pending = kw_api_call_defer(call);
     pending->count = (long long)id;
     pending->data = (void *)if_invalid; /* static text, not freed */
     return pending;
@@ -79,7 +81,7 @@ static void handle_meta_add(struct kw_api_call *call) {
         kw_str_resp_error(call->out, "ERR invalid address %s", why);
         return;
     }
-    if (!kw_api_require_leader(call)) return;
+    if (!kw_api_call_require_leader(call)) return;
     kw_raft_node_stats(call->api->raft_node, &stats);
     if (stats.member_count >= KW_RAFT_PEERS_MAX && !is_member(call, peer.id)) {
         kw_str_resp_error(call->out, "ERR the service already has the maximum of %d metadata nodes", KW_RAFT_PEERS_MAX);
@@ -87,15 +89,15 @@ static void handle_meta_add(struct kw_api_call *call) {
     }
     struct kw_api_pending *pending = change_pending(
         call, peer.id, "this ID or address is already in use, or the ID belonged to a removed metadata node");
-    int err = kw_raft_node_add(call->api->raft_node, &peer, on_changed, pending);
+    int err = kw_raft_node_members_add(call->api->raft_node, &peer, on_changed, pending);
     if (err) on_changed(pending, err, NULL);
 }
 
 static void handle_meta_remove(struct kw_api_call *call) {
     uint64_t id;
-    if (!parse_id(call, &call->args[0], &id) || !kw_api_require_leader(call) || !require_member(call, id)) return;
+    if (!parse_id(call, &call->args[0], &id) || !kw_api_call_require_leader(call) || !require_member(call, id)) return;
     struct kw_api_pending *pending = change_pending(call, id, "the last voter cannot be removed");
-    int err = kw_raft_node_remove(call->api->raft_node, id, on_changed, pending);
+    int err = kw_raft_node_members_remove(call->api->raft_node, id, on_changed, pending);
     if (err) on_changed(pending, err, NULL);
 }
 
@@ -105,7 +107,7 @@ static void handle_meta_transfer(struct kw_api_call *call) {
         kw_str_resp_error(call->out, "ERR wrong number of arguments for 'keyway|meta|transfer' command");
         return;
     }
-    if ((call->arg_count == 1 && !parse_id(call, &call->args[0], &id)) || !kw_api_require_leader(call)) return;
+    if ((call->arg_count == 1 && !parse_id(call, &call->args[0], &id)) || !kw_api_call_require_leader(call)) return;
     if (id && !require_member(call, id)) return;
     if (id == (uint64_t)call->api->options.settings->id) {
         kw_str_resp_simple(call->out, "OK");
@@ -113,7 +115,7 @@ static void handle_meta_transfer(struct kw_api_call *call) {
     }
     struct kw_api_pending *pending =
         change_pending(call, LEADERSHIP_TRANSFER, "there is no other voter to transfer leadership to");
-    int err = kw_raft_node_transfer(call->api->raft_node, id, on_changed, pending);
+    int err = kw_raft_node_members_transfer_leadership(call->api->raft_node, id, on_changed, pending);
     if (err) on_changed(pending, err, NULL);
 }
 

@@ -4,7 +4,10 @@
  */
 
 #include "base/error.h"
+#include "meta/api/args.h"
 #include "meta/api/call.h"
+#include "meta/api/list.h"
+#include "meta/api/reply.h"
 #include "meta/locks/state/lock.h"
 #include "meta/proxies/script_cache.h"
 
@@ -20,10 +23,10 @@ enum field { VALUE, VERSION };
 
 /* GET and VERSION. */
 static void handle_get(struct kw_api_call *call) {
-    struct kw_ptable_item item;
+    struct kw_pages_table_item item;
     enum kw_meta_table table;
-    if (!kw_api_table_find(call->out, &call->args[0], &table)) return;
-    bool found = kw_ptable_get(kw_api_table(call->api, table), call->args[1].data, call->args[1].len, &item);
+    if (!kw_api_args_find_table(call->out, &call->args[0], &table)) return;
+    bool found = kw_pages_table_get(kw_api_table(call->api, table), call->args[1].data, call->args[1].len, &item);
     if (call->command->variant == VERSION) {
         kw_str_resp_int(call->out, found ? (long long)item.version : 0);
     } else if (found) {
@@ -35,24 +38,24 @@ static void handle_get(struct kw_api_call *call) {
 
 static void handle_count(struct kw_api_call *call) {
     enum kw_meta_table table;
-    if (!kw_api_table_find(call->out, &call->args[0], &table)) return;
-    kw_str_resp_int(call->out, (long long)kw_ptable_count(kw_api_table(call->api, table)));
+    if (!kw_api_args_find_table(call->out, &call->args[0], &table)) return;
+    kw_str_resp_int(call->out, (long long)kw_pages_table_count(kw_api_table(call->api, table)));
 }
 
 static bool scan_args(struct kw_api_call *call, enum kw_meta_table *table, uint64_t *cursor, long long *count) {
     *count = SCAN_COUNT;
-    if (!kw_api_table_find(call->out, &call->args[0], table)) return false;
-    if (!kw_api_u64(&call->args[1], cursor)) return KW_API_REJECT(call->out, "ERR invalid cursor");
+    if (!kw_api_args_find_table(call->out, &call->args[0], table)) return false;
+    if (!kw_api_args_u64(&call->args[1], cursor)) return KW_API_REJECT(call->out, "ERR invalid cursor");
     if (call->arg_count == 2) return true;
-    if (call->arg_count != 4 || !kw_arg_is(&call->args[2], "count")) return kw_api_syntax_error(call);
+    if (call->arg_count != 4 || !kw_arg_is(&call->args[2], "count")) return kw_api_reply_syntax_error(call);
     if (!kw_arg_int(&call->args[3], count))
         return KW_API_REJECT(call->out, "ERR value is not an integer or out of range");
-    return *count >= 1 || kw_api_syntax_error(call);
+    return *count >= 1 || kw_api_reply_syntax_error(call);
 }
 
 static void handle_scan(struct kw_api_call *call) {
     enum kw_meta_table table;
-    struct kw_ptable_item item;
+    struct kw_pages_table_item item;
     struct kw_api_list page = {0};
     uint64_t cursor;
     long long count, taken = 0;
@@ -60,7 +63,7 @@ static void handle_scan(struct kw_api_call *call) {
     if (!scan_args(call, &table, &cursor, &count)) return;
     if (count > SCAN_COUNT_MAX) count = SCAN_COUNT_MAX;
     while (taken < count && page.items.len < SCAN_BYTES_MAX &&
-           (more = kw_ptable_next(kw_api_table(call->api, table), &cursor, &item))) {
+           (more = kw_pages_table_next(kw_api_table(call->api, table), &cursor, &item))) {
         kw_str_resp_bulk(&page.items, item.key, item.key_len);
         kw_str_resp_bulk(&page.items, item.value, item.value_len);
         kw_str_resp_int(&page.items, (long long)item.version);
@@ -90,31 +93,31 @@ static bool check_writable(struct kw_api_call *call, enum kw_meta_table table) {
  * false after writing an error.
  */
 static bool parse_record(struct kw_api_call *call, bool is_put, const struct kw_arg *args, size_t count,
-                         struct kw_record *record) {
+                         struct kw_meta_record *record) {
     size_t required = is_put ? 3 : 2;
     KW_ASSERT(count >= required);
     enum kw_meta_table table;
     uint64_t expect;
     const struct kw_arg *key = &args[1], *value = is_put ? &args[2] : NULL;
-    if (!kw_api_table_find(call->out, &args[0], &table) || !check_writable(call, table) ||
-        (is_put && table == KW_META_CONFIG && !kw_api_setting_is_public(call->out, key)) ||
-        !kw_api_parse_expect(call->out, args + required, count - required, is_put, &expect) ||
-        !kw_api_table_fits(call->out, table, key, value))
+    if (!kw_api_args_find_table(call->out, &args[0], &table) || !check_writable(call, table) ||
+        (is_put && table == KW_META_CONFIG && !kw_api_args_check_public_setting(call->out, key)) ||
+        !kw_api_args_parse_expect(call->out, args + required, count - required, is_put, &expect) ||
+        !kw_api_args_fit_table(call->out, table, key, value))
         return false;
-    *record = kw_record_write(table, *key, value, expect);
-    return !is_put || kw_script_cache_admit(call->api, record, call->out);
+    *record = kw_meta_record_write(table, *key, value, expect);
+    return !is_put || kw_meta_script_cache_admit(call->api, record, call->out);
 }
 
 static void handle_write(struct kw_api_call *call) {
-    struct kw_record record;
-    bool is_put = call->command->variant == KW_RECORD_PUT;
+    struct kw_meta_record record;
+    bool is_put = call->command->variant == KW_META_RECORD_PUT;
     if (parse_record(call, is_put, call->args, call->arg_count, &record))
-        kw_api_submit(call, &record, is_put ? kw_api_reply_version : kw_api_reply_deleted);
+        kw_api_call_submit(call, &record, is_put ? kw_api_reply_version : kw_api_reply_deleted);
 }
 
 /* ---- atomic groups */
 
-static void reply_group(struct kw_api_pending *pending, const struct kw_record_result *result) {
+static void reply_group(struct kw_api_pending *pending, const struct kw_meta_record_result *result) {
     unsigned long long nth = (unsigned long long)result->version + 1;
     switch (result->code) {
     case 0: kw_str_resp_int(&pending->reply, (long long)result->version); break;
@@ -134,7 +137,8 @@ static void reply_group(struct kw_api_pending *pending, const struct kw_record_r
 }
 
 /* Parses one write of `count` arguments. Returns false after writing an error. */
-static bool parse_write(struct kw_api_call *call, const struct kw_arg *args, size_t count, struct kw_record *record) {
+static bool parse_write(struct kw_api_call *call, const struct kw_arg *args, size_t count,
+                        struct kw_meta_record *record) {
     if (count >= 4 && kw_arg_is(&args[0], "put")) return parse_record(call, true, args + 1, count - 1, record);
     if (count >= 3 && kw_arg_is(&args[0], "delete")) return parse_record(call, false, args + 1, count - 1, record);
     return KW_API_REJECT(call->out,
@@ -144,12 +148,12 @@ static bool parse_write(struct kw_api_call *call, const struct kw_arg *args, siz
 /* Appends the records of all writes. Returns false after writing an error. */
 static bool parse_group(struct kw_api_call *call, struct kw_str *group) {
     for (size_t at = 0; at < call->arg_count;) {
-        struct kw_record record;
+        struct kw_meta_record record;
         uint64_t argc;
-        if (!kw_api_u64(&call->args[at++], &argc) || argc == 0 || argc > call->arg_count - at)
-            return kw_api_syntax_error(call);
+        if (!kw_api_args_u64(&call->args[at++], &argc) || argc == 0 || argc > call->arg_count - at)
+            return kw_api_reply_syntax_error(call);
         if (!parse_write(call, &call->args[at], (size_t)argc, &record)) return false;
-        kw_record_encode(group, &record);
+        kw_meta_record_encode(group, &record);
         at += (size_t)argc;
     }
     return true;
@@ -158,12 +162,12 @@ static bool parse_group(struct kw_api_call *call, struct kw_str *group) {
 static void handle_group(struct kw_api_call *call) {
     struct kw_str group = {0};
     if (parse_group(call, &group)) {
-        struct kw_record record = {.type = KW_RECORD_GROUP, .value = group.data, .value_len = group.len};
-        if (kw_record_check(&record)) {
+        struct kw_meta_record record = {.type = KW_META_RECORD_GROUP, .value = group.data, .value_len = group.len};
+        if (kw_meta_record_check(&record)) {
             kw_str_resp_error(call->out, "ERR a group is limited to %d writes, each to a different record",
                               KW_GROUP_MAX);
         } else {
-            kw_api_submit(call, &record, reply_group);
+            kw_api_call_submit(call, &record, reply_group);
         }
     }
     kw_str_deinit(&group);
@@ -172,10 +176,10 @@ static void handle_group(struct kw_api_call *call) {
 /* clang-format off */
 static const struct kw_api_command commands[] = {
     {"keyway|count", 3, KW_API_READ, 0, handle_count, 0, "<table>", "Return the number of records in a table."},
-    {"keyway|delete", -4, KW_API_WRITE, 0, handle_write, KW_RECORD_DELETE, "<table> <key> [EXPECT <version>]", "Delete a record."},
+    {"keyway|delete", -4, KW_API_WRITE, 0, handle_write, KW_META_RECORD_DELETE, "<table> <key> [EXPECT <version>]", "Delete a record."},
     {"keyway|get", 4, KW_API_READ, 0, handle_get, VALUE, "<table> <key>", "Return a record's value."},
     {"keyway|group", -6, KW_API_WRITE, 0, handle_group, 0, "<words> <PUT or DELETE ...> [<words> <PUT or DELETE ...> ...]", "Apply several writes atomically."},
-    {"keyway|put", -5, KW_API_WRITE, 0, handle_write, KW_RECORD_PUT, "<table> <key> <value> [EXPECT (<version>|ABSENT)]", "Write a record and return its version."},
+    {"keyway|put", -5, KW_API_WRITE, 0, handle_write, KW_META_RECORD_PUT, "<table> <key> <value> [EXPECT (<version>|ABSENT)]", "Write a record and return its version."},
     {"keyway|scan", -4, KW_API_READ, 0, handle_scan, 0, "<table> <cursor> [COUNT <n>]", "Iterate over a table, returning the key, value and version of each record."},
     {"keyway|version", 4, KW_API_READ, 0, handle_get, VERSION, "<table> <key>", "Return a record's version, or 0 if the record does not exist."},
 };

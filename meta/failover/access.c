@@ -1,5 +1,5 @@
 /*
- * Decides what the service may do, given the access that the Redis nodes grant it (permission_check.h), and
+ * Decides what the service may do, given the access that the Redis nodes grant it (node_access.h), and
  * describes what is missing.
  *
  * A shard is "delegated" if one of its nodes denies a command that a safe failover needs. The service then starts no
@@ -24,16 +24,16 @@ static bool is_down(const struct kw_probe *probe) {
 
 /* Settings that were applied before CONFIG was revoked stay in effect until the node restarts. */
 static unsigned not_needed(const struct kw_failover *failover, const struct kw_probe *probe) {
-    return kw_maintenance_has_configured(failover->maintenance, probe) ? KW_CAN_CONFIGURE : 0;
+    return kw_maintenance_settings_are_applied(failover->maintenance, probe) ? KW_CAN_CONFIGURE : 0;
 }
 
 static bool prevents_failover(const struct kw_failover *failover, unsigned node) {
-    const struct kw_probe *probe = kw_failover_probe_at(failover, node);
+    const struct kw_probe *probe = kw_failover_node_probe_at(failover, node);
     if (!probe || !probe->access.denied || (is_down(probe) && !failover->map->nodes[node].primary)) return false;
-    return kw_access_denies(&probe->access, KW_CAN_FAIL_OVER & ~not_needed(failover, probe));
+    return kw_node_access_denies(&probe->access, KW_CAN_FAIL_OVER & ~not_needed(failover, probe));
 }
 
-void kw_failover_mark_delegated(struct kw_failover *failover) {
+void kw_failover_access_mark_delegated(struct kw_failover *failover) {
     const struct kw_map *map = failover->map;
     for (unsigned i = 0; i < map->node_count; i++) failover->node_states[i].delegated = false;
     for (unsigned i = 0; i < map->node_count; i++) {
@@ -46,28 +46,28 @@ void kw_failover_mark_delegated(struct kw_failover *failover) {
     }
 }
 
-enum kw_failover_mode kw_failover_wanted_mode(void *ctx, const struct kw_probe *probe) {
+enum kw_failover_mode kw_failover_access_wanted_mode(void *ctx, const struct kw_probe *probe) {
     const struct kw_failover *failover = ctx;
     int node = kw_map_find(failover->map, probe->id);
     if (node < 0 || probe->access_pending) return KW_FAILOVER_UNDECIDED;
-    if (kw_access_denies(&probe->access, KW_CAN_CONFIGURE)) return KW_FAILOVER_UNDECIDED;
+    if (kw_node_access_denies(&probe->access, KW_CAN_CONFIGURE)) return KW_FAILOVER_UNDECIDED;
     if (!failover->node_states[node].delegated && !prevents_failover(failover, (unsigned)node))
         return KW_FAILOVER_BY_KEYWAY;
     /* An election must not race with a promotion that is in flight. */
     return failover->op_version ? KW_FAILOVER_UNDECIDED : KW_FAILOVER_BY_REDIS;
 }
 
-void kw_failover_restrict(const struct kw_failover *failover, unsigned index, struct kw_failover_node *node) {
-    const struct kw_probe *probe = kw_failover_probe_at(failover, index);
+void kw_failover_access_restrict(const struct kw_failover *failover, unsigned index, struct kw_failover_node *node) {
+    const struct kw_probe *probe = kw_failover_node_probe_at(failover, index);
     if (!probe || failover->map->nodes[index].primary) return;
     enum kw_failover_reason reason = failover->op.reason;
     bool manual = failover->op_version && (reason == KW_FAILOVER_PLANNED || reason == KW_FAILOVER_FORCED);
-    bool inaccessible = probe->access.login_error[0] || kw_access_denies(&probe->access, KW_CAN_MONITOR);
+    bool inaccessible = probe->access.login_error[0] || kw_node_access_denies(&probe->access, KW_CAN_MONITOR);
     /* The planner waits for INFO from a replica that is up, and this one will not provide it. */
     if (inaccessible && !probe->info_ms && node->health == KW_HEALTH_UP) node->health = KW_HEALTH_UNKNOWN;
     node->needs_module = !(manual && reason == KW_FAILOVER_FORCED);
     node->restricted =
-        manual ? kw_access_denies(&probe->access, KW_CAN_PROMOTE) : failover->node_states[index].delegated;
+        manual ? kw_node_access_denies(&probe->access, KW_CAN_PROMOTE) : failover->node_states[index].delegated;
 }
 
 /* ---- descriptions */
@@ -79,23 +79,23 @@ static void print_node(struct kw_str *out, const struct kw_probe *probe) {
 static void print_denial(struct kw_str *out, const struct kw_probe *probe, unsigned capabilities) {
     print_node(out, probe);
     kw_str_append_text(out, " denies ");
-    kw_access_print_denied(out, &probe->access, capabilities);
+    kw_node_access_print_denied(out, &probe->access, capabilities);
 }
 
-bool kw_failover_find_obstacle(const struct kw_failover *failover, const char *id, unsigned capabilities,
-                               struct kw_str *out) {
+bool kw_failover_access_find_obstacle(const struct kw_failover *failover, const char *id, unsigned capabilities,
+                                      struct kw_str *out) {
     int first = !failover ? -1 : id ? kw_map_find(failover->map, id) : 0;
     if (first < 0) return false;
     unsigned end = id ? (unsigned)first + 1 : failover->map->node_count;
     for (unsigned i = (unsigned)first; i < end; i++) {
-        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
+        const struct kw_probe *probe = kw_failover_node_probe_at(failover, i);
         if (!probe || is_down(probe)) continue;
         if (probe->access.login_error[0] && !probe->info_ms) {
             print_node(out, probe);
             kw_str_printf(out, " rejects the metadata service (%s)", probe->access.login_error);
             return true;
         }
-        if (kw_access_denies(&probe->access, capabilities & ~not_needed(failover, probe))) {
+        if (kw_node_access_denies(&probe->access, capabilities & ~not_needed(failover, probe))) {
             print_denial(out, probe, capabilities);
             return true;
         }
@@ -107,20 +107,20 @@ bool kw_failover_find_obstacle(const struct kw_failover *failover, const char *i
 static const struct kw_probe *find_protocol_mismatch(const struct kw_failover *failover) {
     const struct kw_probe *found = NULL;
     for (unsigned i = 0; i < failover->map->node_count; i++) {
-        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
+        const struct kw_probe *probe = kw_failover_node_probe_at(failover, i);
         if (probe && probe->health == KW_HEALTH_UP) return NULL;
         if (probe && probe->never_replied && probe->health == KW_HEALTH_UNRESPONSIVE) found = probe;
     }
     return found;
 }
 
-bool kw_failover_is_down(const struct kw_failover *failover, const char *id) {
-    const struct kw_probe *probe = kw_failover_probe(failover, id);
+bool kw_failover_access_is_down(const struct kw_failover *failover, const char *id) {
+    const struct kw_probe *probe = kw_failover_node_probe(failover, id);
     return probe && is_down(probe);
 }
 
-bool kw_failover_is_unavailable(const struct kw_failover *failover, const char *id) {
-    const struct kw_probe *probe = kw_failover_probe(failover, id);
+bool kw_failover_access_is_unavailable(const struct kw_failover *failover, const char *id) {
+    const struct kw_probe *probe = kw_failover_node_probe(failover, id);
     if (!probe) return false;
     int node = kw_map_find(failover->map, id);
     if (node >= 0 && failover->map->nodes[node].primary && probe->info_ms && kw_node_info_is_fenced(&probe->info))
@@ -129,8 +129,8 @@ bool kw_failover_is_unavailable(const struct kw_failover *failover, const char *
     return is_down(probe) || (probe->info_ms && probe->info.loading);
 }
 
-bool kw_failover_is_outage(const struct kw_failover *failover, const char *id) {
-    return kw_failover_is_unavailable(failover, id) && !kw_failover_probe(failover, id)->busy;
+bool kw_failover_access_is_outage(const struct kw_failover *failover, const char *id) {
+    return kw_failover_access_is_unavailable(failover, id) && !kw_failover_node_probe(failover, id)->busy;
 }
 
 /* The access problems of one metadata node. */
@@ -142,22 +142,22 @@ struct survey {
 static struct survey take_survey(const struct kw_failover *failover) {
     struct survey survey = {0};
     for (unsigned i = 0; i < failover->map->node_count; i++) {
-        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
+        const struct kw_probe *probe = kw_failover_node_probe_at(failover, i);
         if (!probe) continue;
         if (is_down(probe)) {
             survey.down++;
         } else if (probe->access.login_error[0]) {
             if (survey.rejections++ == 0) survey.rejecting = probe;
-        } else if (kw_access_denies(&probe->access, KW_CAN_FAIL_OVER)) {
+        } else if (kw_node_access_denies(&probe->access, KW_CAN_FAIL_OVER)) {
             if (survey.denials++ == 0) survey.denying = probe;
-        } else if (kw_maintenance_has_problem(failover->maintenance, probe->id, KW_PROBLEM_MANAGED_SETTINGS)) {
+        } else if (kw_maintenance_problem_exists(failover->maintenance, probe->id, KW_PROBLEM_MANAGED_SETTINGS)) {
             survey.misconfigured = probe;
         }
     }
     return survey;
 }
 
-unsigned kw_failover_describe_access(const struct kw_failover *failover, struct kw_str *out) {
+unsigned kw_failover_access_describe(const struct kw_failover *failover, struct kw_str *out) {
     struct survey survey = take_survey(failover);
     if (survey.rejecting) {
         kw_str_append_text(out, "cannot log in to ");
@@ -187,9 +187,9 @@ unsigned kw_failover_describe_access(const struct kw_failover *failover, struct 
     return survey.rejections + survey.denials;
 }
 
-void kw_failover_log_access(const struct kw_failover *failover) {
+void kw_failover_access_log(const struct kw_failover *failover) {
     struct kw_str text = {0};
-    if (kw_failover_describe_access(failover, &text) > 0) {
+    if (kw_failover_access_describe(failover, &text) > 0) {
         kw_warning_ongoing("Redis access", LOG_GRACE_MS, "Failover is impaired: this node %s", text.data);
     } else {
         kw_warning_clear("Redis access");
@@ -211,7 +211,7 @@ static void describe_follower(const struct kw_failover *failover, const struct k
     }
 }
 
-unsigned kw_failover_problems(const struct kw_failover *failover, struct kw_str *out) {
+unsigned kw_failover_access_problems(const struct kw_failover *failover, struct kw_str *out) {
     struct kw_raft_node_stats stats;
     unsigned count = 0;
     if (!failover || !failover->prober) return 0;
@@ -221,7 +221,7 @@ unsigned kw_failover_problems(const struct kw_failover *failover, struct kw_str 
         kw_str_printf(&text, "Metadata node %llu ", (unsigned long long)stats.members[i].peer.id);
         size_t subject_len = text.len;
         if (stats.members[i].peer.id == stats.id) {
-            kw_failover_describe_access(failover, &text);
+            kw_failover_access_describe(failover, &text);
         } else if (failover->is_leader) {
             describe_follower(failover, &stats.members[i], &text);
         }

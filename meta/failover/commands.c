@@ -5,8 +5,11 @@
 #include <stdio.h>
 
 #include "base/clock.h"
+#include "meta/api/args.h"
 #include "meta/api/call.h"
+#include "meta/api/reply.h"
 #include "meta/failover/failover.h"
+#include "meta/failover/policy.h"
 #include "meta/history/state/history.h"
 
 #define PAUSE_MAX_MS (UINT64_C(365) * 24 * 3600 * 1000)
@@ -14,10 +17,12 @@
 /* VOTE id text inaccessible problem */
 static void handle_vote(struct kw_api_call *call) {
     uint64_t voter, inaccessible;
-    if (!kw_api_u64(&call->args[0], &voter)) {
+    if (!kw_api_args_u64(&call->args[0], &voter)) {
         kw_str_resp_error(call->out, "ERR the metadata node ID must be a positive integer");
-    } else if (kw_api_parse_number(call, 2, KW_TOPO_NODES_MAX, &inaccessible) && kw_api_require_leader(call)) {
-        kw_failover_vote(call->api->failover, voter, call->args[1], (unsigned)inaccessible, call->args[3]);
+    } else if (kw_api_args_parse_number(call, 2, KW_TOPO_NODES_MAX, &inaccessible) &&
+               kw_api_call_require_leader(call)) {
+        kw_failover_health_record_vote(call->api->failover, voter, call->args[1], (unsigned)inaccessible,
+                                       call->args[3]);
         kw_str_resp_simple(call->out, "OK");
     }
 }
@@ -38,10 +43,10 @@ static bool parse_options(struct kw_api_call *call, const struct kw_map *map, in
         if (kw_arg_is(&call->args[i], "force")) {
             *force = true;
         } else if (kw_arg_is(&call->args[i], "to") && i + 1 < call->arg_count) {
-            *to = kw_api_find_node(call, map, &call->args[++i]);
+            *to = kw_api_args_find_node(call, map, &call->args[++i]);
             if (*to < 0) return false;
         } else {
-            return kw_api_syntax_error(call);
+            return kw_api_reply_syntax_error(call);
         }
     }
     return true;
@@ -52,8 +57,8 @@ static void handle_failover(struct kw_api_call *call) {
     const struct kw_map *map = kw_api_slot_map(call->api);
     int to = -1;
     bool force = false;
-    if (!kw_api_require_leader(call)) return;
-    int node = kw_api_find_node(call, map, &call->args[0]);
+    if (!kw_api_call_require_leader(call)) return;
+    int node = kw_api_args_find_node(call, map, &call->args[0]);
     if (node < 0 || !parse_options(call, map, &to, &force)) return;
     int from = map->nodes[node].primary_index;
     if (to < 0 && from != node && call->arg_count == 1) to = node; /* naming a replica selects it as the target */
@@ -62,9 +67,9 @@ static void handle_failover(struct kw_api_call *call) {
                           "ERR the TO node is not a replica in that shard. KEYWAY SHARDS lists the replicas");
         return;
     }
-    struct kw_api_pending *pending = kw_api_defer(call);
-    kw_failover_request(call->api->failover, map->nodes[from].id, to >= 0 ? map->nodes[to].id : NULL, force, on_done,
-                        pending);
+    struct kw_api_pending *pending = kw_api_call_defer(call);
+    kw_failover_manual_request(call->api->failover, map->nodes[from].id, to >= 0 ? map->nodes[to].id : NULL, force,
+                               on_done, pending);
 }
 
 static void on_rebuilding(void *ctx, const char *why) {
@@ -81,16 +86,16 @@ static void on_rebuilding(void *ctx, const char *why) {
 static void handle_rebuild(struct kw_api_call *call) {
     const struct kw_map *map = kw_api_slot_map(call->api);
     bool dry_run;
-    if (!kw_api_parse_flag(call, 1, "dryrun", &dry_run)) return;
-    int node = kw_api_require_leader(call) ? kw_api_find_node(call, map, &call->args[0]) : -1;
+    if (!kw_api_args_parse_flag(call, 1, "dryrun", &dry_run)) return;
+    int node = kw_api_call_require_leader(call) ? kw_api_args_find_node(call, map, &call->args[0]) : -1;
     if (node < 0) return;
-    const char *why = kw_failover_check_rebuild(call->api->failover, map->nodes[node].id);
+    const char *why = kw_failover_rebuild_check(call->api->failover, map->nodes[node].id);
     if (why) {
         kw_str_resp_error(call->out, "ERR %s", why);
     } else if (dry_run) {
         kw_str_resp_int(call->out, 0);
     } else {
-        kw_failover_rebuild(call->api->failover, map->nodes[node].id, on_rebuilding, kw_api_defer(call));
+        kw_failover_rebuild_start(call->api->failover, map->nodes[node].id, on_rebuilding, kw_api_call_defer(call));
     }
 }
 
@@ -101,31 +106,32 @@ static void handle_pause(struct kw_api_call *call) {
     uint64_t duration_ms = 0;
     char until[24];
     if (call->arg_count > 1) {
-        kw_api_syntax_error(call);
+        kw_api_reply_syntax_error(call);
     } else if (call->arg_count == 1 && (!kw_arg_uint(call->args[0], PAUSE_MAX_MS, &duration_ms) || duration_ms == 0)) {
         kw_str_resp_error(call->out, "ERR the duration must be a positive number of milliseconds, up to 365 days");
-    } else if (!kw_api_require_leader(call)) {
+    } else if (!kw_api_call_require_leader(call)) {
         return;
     } else if (kw_api_slot_map(call->api)->node_count == 0) {
         kw_str_resp_error(call->out, "ERR no cluster is attached");
     } else {
         uint64_t until_ms = duration_ms ? kw_clock_wall_us() / 1000 + duration_ms : 0;
         size_t len = (size_t)snprintf(until, sizeof(until), "%llu", (unsigned long long)until_ms);
-        struct kw_record record = kw_record_set(KW_META_CLUSTER, KW_FAILOVER_PAUSE_KEY, until, len, KW_EXPECT_ANY);
-        kw_api_submit(call, &record, kw_api_reply_ok);
+        struct kw_meta_record record =
+            kw_meta_record_set(KW_META_CLUSTER, KW_FAILOVER_PAUSE_KEY, until, len, KW_EXPECT_ANY);
+        kw_api_call_submit(call, &record, kw_api_reply_ok);
     }
 }
 
 static void handle_resume(struct kw_api_call *call) {
-    struct kw_record record = kw_record_set(KW_META_CLUSTER, KW_FAILOVER_PAUSE_KEY, NULL, 0, KW_EXPECT_ANY);
-    kw_api_submit(call, &record, kw_api_reply_deleted);
+    struct kw_meta_record record = kw_meta_record_set(KW_META_CLUSTER, KW_FAILOVER_PAUSE_KEY, NULL, 0, KW_EXPECT_ANY);
+    kw_api_call_submit(call, &record, kw_api_reply_deleted);
 }
 
 /* An expired pause already has no effect. Deleting it records the event. */
 static void on_tick(struct kw_api *api) {
-    struct kw_ptable_item item;
+    struct kw_pages_table_item item;
     if (!api->leading || !kw_api_lookup(api, KW_META_CLUSTER, KW_FAILOVER_PAUSE_KEY, &item)) return;
-    if (kw_failover_pause_left_ms(kw_api_state(api)) == 0)
+    if (kw_failover_policy_pause_left_ms(kw_api_state(api)) == 0)
         kw_api_discard(api, KW_META_CLUSTER, kw_arg_of(KW_FAILOVER_PAUSE_KEY), item.version);
 }
 

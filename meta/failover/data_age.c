@@ -9,10 +9,10 @@
 enum { SERVING_MS = 1500 }; /* a node that serves replies to INFO more often */
 
 /* A node that was already down when this process first saw it may have served until then. */
-void kw_failover_track_serving(struct kw_failover *failover) {
+void kw_failover_data_age_track_serving(struct kw_failover *failover) {
     uint64_t now = kw_clock_ms(), wall_ms = kw_clock_wall_us() / 1000;
     for (unsigned i = 0; i < failover->map->node_count; i++) {
-        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
+        const struct kw_probe *probe = kw_failover_node_probe_at(failover, i);
         bool serves = probe && probe->health == KW_HEALTH_UP && probe->info_ms + SERVING_MS > now &&
                       !probe->info.loading && !kw_node_info_is_fenced(&probe->info);
         if (serves || !failover->node_states[i].served_ms)
@@ -21,9 +21,9 @@ void kw_failover_track_serving(struct kw_failover *failover) {
 }
 
 /* A restarted primary keeps the history of its previous process, which is the one that its replicas have. */
-void kw_failover_track_writes(struct kw_failover *failover) {
+void kw_failover_data_age_track_writes(struct kw_failover *failover) {
     for (unsigned i = 0; i < failover->map->node_count; i++) {
-        const struct kw_probe *probe = failover->map->nodes[i].primary ? kw_failover_probe_at(failover, i) : NULL;
+        const struct kw_probe *probe = failover->map->nodes[i].primary ? kw_failover_node_probe_at(failover, i) : NULL;
         if (!probe || !probe->info_ms || kw_node_info_is_replica(&probe->info)) continue;
         if (probe->info.loading || probe->info.lease == KW_LEASE_WAITING) continue;
         kw_write_history_add(&failover->node_states[i].writes, &probe->info, probe->info_ms);
@@ -33,12 +33,12 @@ void kw_failover_track_writes(struct kw_failover *failover) {
 /* Returns the newest sample of its primary's writes that the replica has reached, or NULL. */
 static const struct kw_write_sample *find_sample(const struct kw_failover *failover, unsigned index) {
     int primary = failover->map->nodes[index].primary_index;
-    const struct kw_probe *probe = kw_failover_probe_at(failover, index);
+    const struct kw_probe *probe = kw_failover_node_probe_at(failover, index);
     if (primary < 0 || !probe || !probe->info_ms) return NULL;
     return kw_write_history_find(&failover->node_states[primary].writes, &probe->info);
 }
 
-uint64_t kw_failover_complete_until_ms(const struct kw_failover *failover, unsigned index) {
+uint64_t kw_failover_data_age_complete_until_ms(const struct kw_failover *failover, unsigned index) {
     const struct kw_write_sample *sample = find_sample(failover, index);
     if (!sample) return failover->map->nodes[index].left_ms;
     return kw_clock_wall_us() / 1000 - (kw_clock_ms() - sample->at_ms);
@@ -56,7 +56,7 @@ long long kw_failover_data_age_ms(const struct kw_failover *failover, const char
     const struct kw_failover_node_state *primary = &failover->node_states[failover->map->nodes[index].primary_index];
     const struct kw_write_sample *sample = find_sample(failover, (unsigned)index);
     if (sample) return (long long)(primary->writes.samples[0].at_ms - sample->at_ms);
-    const struct kw_probe *probe = kw_failover_probe_at(failover, (unsigned)index);
+    const struct kw_probe *probe = kw_failover_node_probe_at(failover, (unsigned)index);
     uint64_t left_ms = failover->map->nodes[index].left_ms;
     if (!left_ms || (probe && probe->info_ms && may_have_lost_data(&probe->info))) return -1;
     uint64_t served_ms = primary->served_ms ? primary->served_ms : kw_clock_wall_us() / 1000;

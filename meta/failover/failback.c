@@ -1,16 +1,19 @@
 /*
  * Failback keeps the primaries spread over hosts and zones. Once the cluster has been healthy and idle for an interval,
- * the leader requests the planned failover that cluster/failover/failback_choice.h chooses. That failover restarts the
+ * the leader requests the planned failover that cluster/failover/placement.h chooses. That failover restarts the
  * interval, as a new leader does. The event history tells which failovers an operator started, so a new leader respects
  * them too.
  */
+#include "meta/failover/failback.h"
+
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/log.h"
-#include "cluster/failover/failback_choice.h"
-#include "cluster/keyspace/family.h"
+#include "cluster/failover/placement.h"
+#include "cluster/keyspace/families.h"
 #include "cluster/restore.h"
 #include "meta/failover/internal.h"
+#include "meta/failover/policy.h"
 #include "meta/history/state/history.h"
 #include "meta/state/drained_hosts.h"
 #include "meta/state/operations.h"
@@ -31,16 +34,16 @@ static int shard_of(const struct kw_failover *failover, unsigned index) {
 /* A follower is a backup or an export, which a failover would interrupt. */
 static bool is_node_idle(const struct kw_failover *failover, unsigned index) {
     const struct kw_map_node *node = &failover->map->nodes[index];
-    const struct kw_probe *probe = kw_failover_probe_at(failover, index);
+    const struct kw_probe *probe = kw_failover_node_probe_at(failover, index);
     return probe && probe->info_ms && probe->health == KW_HEALTH_UP && !probe->info.followers &&
-           !probe->info.aof_stale && !node->failed && !kw_failover_is_unavailable(failover, node->id) &&
+           !probe->info.aof_stale && !node->failed && !kw_failover_access_is_unavailable(failover, node->id) &&
            (node->primary || node->sync == KW_SYNC_IN);
 }
 
 /* Returns true if no shard is degraded, and no failover, migration, backup, restore or failover pause is active. */
 static bool is_idle(const struct kw_failover *failover) {
     const struct kw_meta_state *state = kw_failover_state(failover);
-    if (failover->op_version || kw_operations_is_migrating(state) || kw_failover_pause_left_ms(state) != 0 ||
+    if (failover->op_version || kw_operations_is_migrating(state) || kw_failover_policy_pause_left_ms(state) != 0 ||
         kw_meta_state_version(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE) ||
         kw_meta_state_version(state, KW_META_FAMILIES, KW_RESTORE_KEY))
         return false;
@@ -83,12 +86,12 @@ static bool is_held(const struct kw_meta_state *state, uint64_t hold_ms) {
 
 /* The rest of the shard must be able to replicate from the new primary, so it must not run a newer server. */
 static bool may_promote(const struct kw_failover *failover, unsigned replica, unsigned primary) {
-    const struct kw_probe *to = kw_failover_probe_at(failover, replica),
-                          *from = kw_failover_probe_at(failover, primary);
+    const struct kw_probe *to = kw_failover_node_probe_at(failover, replica),
+                          *from = kw_failover_node_probe_at(failover, primary);
     if (kw_drained_hosts_cause(kw_failover_state(failover), failover->map->nodes[replica].host)) return false;
     struct kw_str why = {0};
-    bool denied = kw_failover_find_obstacle(failover, from->id, KW_CAN_MONITOR | KW_CAN_PAUSE, &why) ||
-                  kw_failover_find_obstacle(failover, to->id, KW_CAN_MONITOR | KW_CAN_PROMOTE, &why);
+    bool denied = kw_failover_access_find_obstacle(failover, from->id, KW_CAN_MONITOR | KW_CAN_PAUSE, &why) ||
+                  kw_failover_access_find_obstacle(failover, to->id, KW_CAN_MONITOR | KW_CAN_PROMOTE, &why);
     kw_str_deinit(&why);
     return !denied && to->info.priority != 0 && kw_node_info_runs_lease(&to->info) &&
            kw_node_info_release(&to->info) <= kw_node_info_release(&from->info) &&
@@ -123,10 +126,11 @@ static void request(struct kw_failover *failover, const struct kw_placement_move
     kw_str_printf(&why, "%s:%u is one of %u primaries %s its %s, and the %s of its replica %s:%u has %u", from->host,
                   from->port, move->from_count, move->for_zones ? "in" : "on", unit, unit, to->host, to->port,
                   move->to_count);
-    struct kw_record record = kw_record_set(KW_META_CLUSTER, KW_FAILBACK_KEY, why.data, why.len, KW_EXPECT_ANY);
-    if (kw_raft_node_submit(failover->options.raft_node, &record, NULL, NULL) == 0) {
+    struct kw_meta_record record =
+        kw_meta_record_set(KW_META_CLUSTER, KW_FAILBACK_KEY, why.data, why.len, KW_EXPECT_ANY);
+    if (kw_raft_node_requests_submit(failover->options.raft_node, &record, NULL, NULL) == 0) {
         kw_log(KW_LOG_NOTICE, "failover: Failing back to spread the primaries: %s.", why.data);
-        kw_failover_request(failover, from->id, to->id, false, on_done, NULL);
+        kw_failover_manual_request(failover, from->id, to->id, false, on_done, NULL);
     }
     kw_str_deinit(&why);
 }

@@ -1,6 +1,6 @@
 /*
  * Failover. Every metadata node monitors the Redis nodes and votes. The leader executes the steps that
- * cluster/failover/step_planner.h chooses, one at a time, and records them so that a new leader can resume. Redis
+ * cluster/failover/plan.h chooses, one at a time, and records them so that a new leader can resume. Redis
  * Cluster's own elections are disabled (meta/maintenance/).
  *
  * Loop thread only.
@@ -40,11 +40,11 @@ struct kw_failover *kw_failover_new(uv_loop_t *loop, const struct kw_failover_op
 void kw_failover_update(struct kw_failover *failover);
 
 /* Records the vote of another metadata node. The arguments are copied, and struct kw_vote describes them. */
-void kw_failover_vote(struct kw_failover *failover, uint64_t voter, struct kw_arg text, unsigned inaccessible,
-                      struct kw_arg problem);
+void kw_failover_health_record_vote(struct kw_failover *failover, uint64_t voter, struct kw_arg text,
+                                    unsigned inaccessible, struct kw_arg problem);
 
 /* Returns true if another metadata node has sent this leader a vote in the last second. */
-bool kw_failover_hears_from(const struct kw_failover *failover, uint64_t voter);
+bool kw_failover_health_hears_from(const struct kw_failover *failover, uint64_t voter);
 
 /*
  * Replaces the primary `from` with `to`, or with the best replica if `to` is NULL. `force` proceeds even if the primary
@@ -52,68 +52,55 @@ bool kw_failover_hears_from(const struct kw_failover *failover, uint64_t voter);
  * or the reason for the failure.
  */
 typedef void kw_failover_done(void *ctx, const char *why);
-void kw_failover_request(struct kw_failover *failover, const char *from, const char *to, bool force,
-                         kw_failover_done *done, void *ctx);
+void kw_failover_manual_request(struct kw_failover *failover, const char *from, const char *to, bool force,
+                                kw_failover_done *done, void *ctx);
 
 /*
  * Returns why a failed primary cannot be replaced, or NULL if there is none or this node is not the leader. Borrowed
  * until the next loop iteration.
  */
-const char *kw_failover_alarm(const struct kw_failover *failover);
+const char *kw_failover_loop_alarm(const struct kw_failover *failover);
 
 /*
  * Reports that the target of an atomic migration has no job, and not the slots. The primary `source` can then be
  * replaced, or serve again after a restart.
  */
-void kw_failover_report_canceled_handover(struct kw_failover *failover, const char *source);
+void kw_failover_loop_report_canceled_handover(struct kw_failover *failover, const char *source);
 
 /*
  * Returns the number of metadata nodes that cannot do their part in a failover. A follower knows only about itself.
  * Unless `out` is NULL, appends a RESP string for each, with the cause and the fix.
  */
-unsigned kw_failover_problems(const struct kw_failover *failover, struct kw_str *out);
+unsigned kw_failover_access_problems(const struct kw_failover *failover, struct kw_str *out);
 
 /*
  * Returns true if Redis node `id` (NULL: any node) rejects this metadata node, or denies a command that `capabilities`
  * (enum kw_capability) need. If so, appends a clause that names the node and the cause to `out`.
  */
-bool kw_failover_find_obstacle(const struct kw_failover *failover, const char *id, unsigned capabilities,
-                               struct kw_str *out);
+bool kw_failover_access_find_obstacle(const struct kw_failover *failover, const char *id, unsigned capabilities,
+                                      struct kw_str *out);
 
 /* Returns true if this metadata node finds the Redis node unresponsive, or has seen it exit. */
-bool kw_failover_is_down(const struct kw_failover *failover, const char *id);
+bool kw_failover_access_is_down(const struct kw_failover *failover, const char *id);
 /*
  * Returns true if the Redis node is down, is loading, or is a primary without a lease. A node that only rejects
  * this metadata node is available.
  */
-bool kw_failover_is_unavailable(const struct kw_failover *failover, const char *id);
+bool kw_failover_access_is_unavailable(const struct kw_failover *failover, const char *id);
 /* The same, except for a busy node, whose requests merely wait. */
-bool kw_failover_is_outage(const struct kw_failover *failover, const char *id);
+bool kw_failover_access_is_outage(const struct kw_failover *failover, const char *id);
 
 /*
  * Returns why the planner would promote no member if this primary crashed now, as a static string. Returns NULL if it
  * would promote one, or if the node is unknown. Works on any metadata node.
  */
-const char *kw_failover_forecast(const struct kw_failover *failover, const char *id);
+const char *kw_failover_loop_forecast(const struct kw_failover *failover, const char *id);
 
 /* Returns the credentials for the Redis nodes, which live as long as the process. `failover` must not be NULL. */
-const struct kw_control_link_auth *kw_failover_auth(const struct kw_failover *failover);
+const struct kw_control_link_auth *kw_failover_node_auth(const struct kw_failover *failover);
 
 /* Returns the error with which a node rejects the running failover, or NULL. Valid for this loop iteration. */
-const char *kw_failover_step_error(const struct kw_failover *failover);
-
-/*
- * Returns the weakest durability that clients have been promised, in replicas, or 0 if there is none. A proxy stores a
- * record for its level of "durable" before it sends the first such write. The record outlives the proxy and the
- * setting, as the writes do. Only an operator deletes it.
- */
-unsigned kw_durability_weakest(const struct kw_meta_state *state);
-
-/*
- * Returns the milliseconds until automatic failover resumes, by this node's wall clock: 0 if it is not paused, or -1 if
- * the pause has no end.
- */
-long long kw_failover_pause_left_ms(const struct kw_meta_state *state);
+const char *kw_failover_tracker_step_error(const struct kw_failover *failover);
 
 /*
  * Returns how many milliseconds of writes replica `id` lacks, up to its primary's last report. The result does not grow
@@ -122,51 +109,52 @@ long long kw_failover_pause_left_ms(const struct kw_meta_state *state);
 long long kw_failover_data_age_ms(const struct kw_failover *failover, const char *id);
 
 /* Returns true if the leader has found that replica `id` cannot catch up without a full synchronization. */
-bool kw_failover_is_stuck(const struct kw_failover *failover, const char *id);
+bool kw_failover_rebuild_is_needed(const struct kw_failover *failover, const char *id);
 /* Returns NULL if node `id` may be rebuilt now, and otherwise a static reason. */
-const char *kw_failover_check_rebuild(const struct kw_failover *failover, const char *id);
+const char *kw_failover_rebuild_check(const struct kw_failover *failover, const char *id);
 /*
  * Starts a full synchronization of a replica that has passed that check. `done` may run before this returns. Its reason
  * is empty if the call must be repeated, as while the replica is still leaving the in-sync set.
  */
-void kw_failover_rebuild(struct kw_failover *failover, const char *id, kw_failover_done *done, void *ctx);
+void kw_failover_rebuild_start(struct kw_failover *failover, const char *id, kw_failover_done *done, void *ctx);
 
 /* Returns the nth message about writes lost in the last hour, or NULL. Valid for this iteration. */
-const char *kw_failover_loss(const struct kw_failover *failover, unsigned nth);
+const char *kw_failover_loss_report_message(const struct kw_failover *failover, unsigned nth);
 
 /* Returns this node's view of a Redis node, or NULL. Valid for this loop iteration. */
-const struct kw_probe *kw_failover_probe(const struct kw_failover *failover, const char *id);
+const struct kw_probe *kw_failover_node_probe(const struct kw_failover *failover, const char *id);
 
 /*
  * Returns true if Redis node `id` is known to run without the Keyway module. keyway-cli attaches a cluster only if
  * every node has it, but a node can restart without it. Such a node ignores locks, so it is reported, and is not
  * promoted or given slots.
  */
-bool kw_failover_lacks_module(const struct kw_failover *failover, const char *id);
+bool kw_failover_node_lacks_module(const struct kw_failover *failover, const char *id);
 
 /* Returns true if some running nodes are Redis and others Valkey. Then describes two of them, unless `out` is NULL. */
-bool kw_failover_mixes_products(const struct kw_failover *failover, struct kw_str *out);
+bool kw_failover_node_products_differ(const struct kw_failover *failover, struct kw_str *out);
 
 /* Refreshes that view, unless a refresh is already pending. */
-void kw_failover_query(struct kw_failover *failover, const char *id);
+void kw_failover_node_query(struct kw_failover *failover, const char *id);
 /* Returns true if the node has reached this position in that view. Otherwise, refreshes the view. */
-bool kw_failover_poll_position(struct kw_failover *failover, const char *id, const struct kw_replication_position *at);
+bool kw_failover_node_poll_position(struct kw_failover *failover, const char *id,
+                                    const struct kw_replication_position *at);
 
 /* Publishes cluster-wide through any connected Redis node. The message is dropped if there is none. */
-void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *channel, const struct kw_arg *text);
+void kw_failover_node_publish(struct kw_failover *failover, const struct kw_arg *channel, const struct kw_arg *text);
 
 /* Returns this node's authority to change the Redis nodes, borrowed until `failover` is closed. It must not be NULL. */
-struct kw_authority *kw_failover_authority(const struct kw_failover *failover);
+struct kw_authority *kw_failover_node_authority(const struct kw_failover *failover);
 
 /* Sends a command on the node's monitoring connection, as kw_authority_send() does. */
-int kw_failover_command(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
-                        int argc, const char **argv);
-/* Sends a read-only command on the node's monitoring connection, as kw_node_query() does. */
-int kw_failover_read(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
-                     int argc, const char **argv);
+int kw_failover_node_command(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn,
+                             void *ctx, int argc, const char **argv);
+/* Sends a read-only command on the node's monitoring connection, as kw_authority_query() does. */
+int kw_failover_node_read(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
+                          int argc, const char **argv);
 
 /* Returns the maintenance state of `failover`, borrowed, or NULL if `failover` is NULL. */
-struct kw_maintenance *kw_failover_maintenance(const struct kw_failover *failover);
+struct kw_maintenance *kw_failover_node_maintenance(const struct kw_failover *failover);
 
 /* Fails pending requests at once. The memory is freed from the loop. */
 void kw_failover_close(struct kw_failover *failover);

@@ -2,16 +2,17 @@
 #pragma once
 
 #include <hiredis/hiredis.h>
+#include <stdio.h>
 #include <sys/queue.h>
 
-#include "cluster/failover/in_sync_rules.h"
-#include "cluster/failover/step_planner.h"
+#include "cluster/failover/in_sync.h"
+#include "cluster/failover/plan.h"
 #include "meta/failover/failover.h"
 #include "meta/failover/vote_sender.h"
 #include "meta/failover/votes.h"
 #include "meta/leader/task.h"
 #include "meta/maintenance/maintenance.h"
-#include "meta/state/slot_map.h"
+#include "meta/state/map.h"
 #include "raft/node.h"
 
 /* The arguments of KW.LEASE EXTEND, all from one INFO of the primary. */
@@ -19,10 +20,10 @@ struct kw_lease_extension {
     char member[KW_TOPO_ID_LEN + 1]; /* "" if there is none */
     long long serial, stamp;
     long long owed_offset; /* the map must have this one first */
-    bool covers;           /* see kw_sync_place */
+    bool covers;           /* see kw_in_sync_place */
 };
 
-/* What the leader remembers about a replica that may need a full synchronization (replica_rebuild.c). */
+/* What the leader remembers about a replica that may need a full synchronization (rebuild.c). */
 struct kw_failover_rebuild {
     long long gap;              /* a distance to its primary's offset; -1 for another history, 0 for none */
     uint64_t since_ms, seen_ms; /* when it first and last had that distance */
@@ -44,14 +45,14 @@ struct kw_failover_node_state {
     uint64_t excused_ms;                 /* until then, a large key that it migrates explains why it is unresponsive */
     struct kw_write_history writes;      /* of a primary; followers track it too */
     uint64_t paired_ms;                  /* since when its shard has had slots and exactly two nodes; or 0 */
-    struct kw_sync_watch watch;          /* of a replica */
+    struct kw_in_sync_watch watch;       /* of a replica */
     struct kw_failover_rebuild rebuild;  /* of a replica */
     uint64_t granted_ms;                 /* send time of this leader's last grant that the node accepted; 0 if none */
     uint64_t grant_retry_ms;             /* no grant is sent before then */
     uint64_t serial;                     /* of its lease, from before the quorum read */
     bool grant_due;                      /* when that read completes */
     struct kw_lease_extension extension; /* of a primary's lease, which is yet to be sent */
-    uint64_t canceled_ms;                /* of the last kw_failover_report_canceled_handover() for it */
+    uint64_t canceled_ms;                /* of the last kw_failover_loop_report_canceled_handover() for it */
     bool kept;                           /* a restarted primary may serve again */
     char kept_run_id[KW_RUN_ID_LEN + 1]; /* the process for which that was decided */
     bool forced;                         /* an operator has decided that */
@@ -69,10 +70,10 @@ struct kw_failover {
     struct kw_task task;
     uv_loop_t *loop;
     struct kw_failover_options options;
-    struct kw_authority *authority; /* owned; NULL while closing */
-    struct kw_prober *prober;       /* owned; NULL if no cluster is attached */
-    struct kw_reporter *reporter;
-    LIST_HEAD(, loss_case) losses;      /* owned; newest first (measure_lost_writes.c) */
+    struct kw_authority *authority;     /* owned; NULL while closing */
+    struct kw_failure_detector *prober; /* owned; NULL if no cluster is attached */
+    struct kw_vote_sender *reporter;
+    LIST_HEAD(, loss_case) losses;      /* owned; newest first (loss_report.c) */
     struct kw_maintenance *maintenance; /* owned; NULL while closing */
     struct kw_votes votes;
     uint64_t better_peer_ms; /* since when another node has reached more Redis nodes; 0: none does */
@@ -108,148 +109,151 @@ static inline const struct kw_meta_state *kw_failover_state(const struct kw_fail
 }
 
 /* Returns the probe of the node at that index of the map, or NULL. Valid for this loop iteration. */
-static inline const struct kw_probe *kw_failover_probe_at(const struct kw_failover *failover, unsigned index) {
+static inline const struct kw_probe *kw_failover_node_probe_at(const struct kw_failover *failover, unsigned index) {
     KW_ASSERT(index < failover->map->node_count);
-    return kw_failover_probe(failover, failover->map->nodes[index].id);
+    return kw_failover_node_probe(failover, failover->map->nodes[index].id);
 }
 
 enum { KW_FAILOVER_TICK_MS = 250, KW_DECIMAL_SIZE = 24 };
 
-/* ---- control_loop.c */
+static inline const char *kw_failover_decimal(char out[KW_DECIMAL_SIZE], long long number) {
+    snprintf(out, KW_DECIMAL_SIZE, "%lld", number);
+    return out;
+}
+
+/* Formats a number as the argument of a command. The text lives until the end of the enclosing block. */
+#define KW_DECIMAL(number) kw_failover_decimal((char[KW_DECIMAL_SIZE]){0}, (long long)(number))
+
+/* ---- loop.c */
 
 /* Asks the planner for the next step and starts it, unless one is running. */
-void kw_failover_evaluate(struct kw_failover *failover);
+void kw_failover_loop_evaluate(struct kw_failover *failover);
+/* Finishes the current step and schedules the next one, after a short delay if it failed. */
+void kw_failover_loop_finish_step(struct kw_failover *failover, bool ok);
+/* Lets a restarted primary serve again, whatever its replicas have. Returns NULL, or a static reason for failure. */
+const char *kw_failover_loop_keep_primary(struct kw_failover *failover, const char *id);
 
-/* ---- tally_health_votes.c */
+/* ---- health.c */
 
 /* Updates each node's health from the majority vote. */
-void kw_failover_update_health(struct kw_failover *failover, uint64_t now);
+void kw_failover_health_update(struct kw_failover *failover, uint64_t now);
 /* Sends this follower's view of the Redis nodes to the leader. */
-void kw_failover_send_vote(struct kw_failover *failover);
+void kw_failover_health_send_vote(struct kw_failover *failover);
 /* Transfers the leadership if another metadata node reaches more Redis nodes. */
-void kw_failover_check_reachability(struct kw_failover *failover);
+void kw_failover_health_check_reachability(struct kw_failover *failover);
 
 /* ---- data_age.c */
 
 /* Updates `served_ms` for every node. Call it once per tick. */
-void kw_failover_track_serving(struct kw_failover *failover);
+void kw_failover_data_age_track_serving(struct kw_failover *failover);
 /* Adds the latest INFO of every primary to its `writes`. */
-void kw_failover_track_writes(struct kw_failover *failover);
+void kw_failover_data_age_track_writes(struct kw_failover *failover);
 /* Returns the Unix time until which the replica at that index has its shard's writes, or 0 if that is unknown. */
-uint64_t kw_failover_complete_until_ms(const struct kw_failover *failover, unsigned index);
+uint64_t kw_failover_data_age_complete_until_ms(const struct kw_failover *failover, unsigned index);
 
-/* ---- operation.c */
+/* ---- tracker.c */
 
 /* Reloads the committed operation if it has changed. */
-void kw_failover_load_op(struct kw_failover *failover);
+void kw_failover_tracker_load_op(struct kw_failover *failover);
 /* Fails the waiting requests if a node has been rejecting the current step for a long time. */
-void kw_failover_report_stuck_step(struct kw_failover *failover);
+void kw_failover_tracker_report_stuck_step(struct kw_failover *failover);
 
-/* ---- measure_lost_writes.c */
+/* ---- loss_report.c */
 
 /* Starts tracking after `to` has replaced `from`. `last` is the latest INFO of `from`. */
-void kw_lost_writes_track(struct kw_failover *failover, const struct kw_map_node *from, const struct kw_map_node *to,
-                          const struct kw_node_info *last);
+void kw_failover_loss_report_track(struct kw_failover *failover, const struct kw_map_node *from,
+                                   const struct kw_map_node *to, const struct kw_node_info *last);
 /* Stops tracking the nodes that are not in `map`, or all nodes if it is NULL. */
-void kw_lost_writes_prune(struct kw_failover *failover, const struct kw_map *map);
+void kw_failover_loss_report_prune(struct kw_failover *failover, const struct kw_map *map);
 
-/* ---- nodes.c */
+/* ---- node.c */
 
 /* Returns "host:port" in one of two static buffers, which alternate. */
 const char *kw_failover_node_name(const struct kw_map_node *node);
-/* Formats a number as the argument of a command. The text lives until the end of the enclosing block. */
-#define KW_DECIMAL(number) kw_failover_decimal((char[KW_DECIMAL_SIZE]){0}, (long long)(number))
-const char *kw_failover_decimal(char out[KW_DECIMAL_SIZE], long long number);
 /* Handles a reply of the node at that index of the current map. It is not called if there is none, or no such node. */
 typedef void kw_node_reply_fn(struct kw_failover *failover, int index, const redisReply *reply, uint64_t sent_ms);
-/* Returns false if kw_failover_command() has failed. */
-bool kw_failover_send(struct kw_failover *failover, const char *id, kw_node_reply_fn *fn, int argc, const char **argv);
+/* Returns false if kw_failover_node_command() has failed. */
+bool kw_failover_node_send(struct kw_failover *failover, const char *id, kw_node_reply_fn *fn, int argc,
+                           const char **argv);
 /* Returns true if the node is a primary in the map, and its new process has not had a lease yet. */
-bool kw_failover_has_restarted(const struct kw_failover *failover, unsigned index);
+bool kw_failover_node_has_restarted(const struct kw_failover *failover, unsigned index);
 
 /* ---- Redis nodes */
 
-/* Returns the nodes to the roles and slots that the map records (restore_roles.c). */
-void kw_failover_restore_roles(struct kw_failover *failover, uint64_t now);
+/* Returns the nodes to the roles and slots that the map records (roles.c). */
+void kw_failover_roles_restore(struct kw_failover *failover, uint64_t now);
 /* Promotes a primary again that gossip has demoted. A quorum must have just confirmed the map. */
-void kw_failover_restore_primary(struct kw_failover *failover, const struct kw_map_node *node);
+void kw_failover_roles_restore_primary(struct kw_failover *failover, const struct kw_map_node *node);
 /* Checks whether the node at that index of the map is a stuck replica, and rebuilds it if that is safe
- * (replica_rebuild.c). */
+ * (rebuild.c). */
 void kw_failover_rebuild_if_stuck(struct kw_failover *failover, unsigned index, uint64_t now);
-/* Starts a failback if one is due (failback.c). Call it several times per second, on every metadata node. */
-void kw_failback_tick(struct kw_failover *failover);
 
-/* ---- in-sync sets and leases (failover/in_sync_updates.c) */
+/* ---- in-sync sets and leases (failover/in_sync.c) */
 
 /* Requests the INFO that the review needs. Call it four times per second. */
-void kw_failover_poll_replication(struct kw_failover *failover);
+void kw_failover_in_sync_poll(struct kw_failover *failover);
 /* Commits the changes to the sets, and brings the nodes' leases up to date. Leader only. */
-void kw_failover_review_in_sync(struct kw_failover *failover);
+void kw_failover_in_sync_review(struct kw_failover *failover);
 /*
  * Gives the chosen replica its term, and the members of its lease. That includes the old primary, so a promotion that
  * the leader never records ends by itself. Call it just before the promotion.
  */
-void kw_failover_prepare_lease(const struct kw_failover *failover);
+void kw_failover_in_sync_prepare_lease(const struct kw_failover *failover);
 
 /* ---- access to the Redis nodes (failover/access.c) */
 
 /* The `wanted_mode` of the maintenance, whose context is the failover. It depends on the access that the shard grants.
  */
-enum kw_failover_mode kw_failover_wanted_mode(void *ctx, const struct kw_probe *probe);
+enum kw_failover_mode kw_failover_access_wanted_mode(void *ctx, const struct kw_probe *probe);
 /* Updates `delegated` for every node. */
-void kw_failover_mark_delegated(struct kw_failover *failover);
+void kw_failover_access_mark_delegated(struct kw_failover *failover);
 /* Keeps the planner from choosing a replica that the service cannot promote safely. */
-void kw_failover_restrict(const struct kw_failover *failover, unsigned index, struct kw_failover_node *node);
+void kw_failover_access_restrict(const struct kw_failover *failover, unsigned index, struct kw_failover_node *node);
 /*
  * Appends what impairs this metadata node's access, as a sentence without its subject, or nothing. Returns the number
  * of Redis nodes that are up but reject it or deny it commands.
  */
-unsigned kw_failover_describe_access(const struct kw_failover *failover, struct kw_str *out);
+unsigned kw_failover_access_describe(const struct kw_failover *failover, struct kw_str *out);
 /* Logs the start and the end of such a problem. Call it regularly. */
-void kw_failover_log_access(const struct kw_failover *failover);
+void kw_failover_access_log(const struct kw_failover *failover);
 
-/* ---- steps; a bool result is true if the step was started */
+/* ---- step.c; a bool result is true if the step was started */
 
-/* Finishes the current step and schedules the next one, after a short delay if it failed. */
-void kw_failover_step_done(struct kw_failover *failover, bool ok);
 /*
  * Submits the change from the committed operation `before` to `after`, with `map` unless that is NULL. A NULL operation
  * means no failover. Every change of step goes through here, and must satisfy kw_failover_op_may_follow(). Returns as
  * kw_task_submit() does.
  */
-int kw_failover_transition(struct kw_failover *failover, const struct kw_failover_op *before,
-                           const struct kw_failover_op *after, const struct kw_map *map, kw_raft_node_done *done,
-                           void *ctx);
+int kw_failover_step_transition(struct kw_failover *failover, const struct kw_failover_op *before,
+                                const struct kw_failover_op *after, const struct kw_map *map, kw_raft_node_done *done,
+                                void *ctx);
 /* Commits the planner's next operation, or cancels the running one if `op` is NULL. */
-bool kw_failover_record_op(struct kw_failover *failover, const struct kw_failover_op *op);
+bool kw_failover_step_record_op(struct kw_failover *failover, const struct kw_failover_op *op);
 /* Commits the map in which node `to` is the primary, and deletes the operation. */
-bool kw_failover_finish(struct kw_failover *failover, unsigned to);
+bool kw_failover_step_commit_promotion(struct kw_failover *failover, unsigned to);
 /* Commits the planner's KW_DO_ACCEPT_ORDER. */
-bool kw_failover_accept_order(struct kw_failover *failover, const struct kw_failover_next *next);
+bool kw_failover_step_accept_order(struct kw_failover *failover, const struct kw_failover_next *next);
 /*
  * Promotes node `id`. An integer reply is the number of slots that it had missed. The script does nothing if it arrives
  * after KW_FAILOVER_EXPIRE_MS, or if the node has restarted and may have lost its data. Returns as
- * kw_failover_command() does.
+ * kw_failover_node_command() does.
  */
-int kw_failover_send_takeover(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn,
-                              void *ctx);
+int kw_failover_step_send_takeover(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn,
+                                   void *ctx);
 /* Appends the IDs, each after a comma, of the nodes whose claims take no slot from that primary's shard. */
-void kw_failover_print_outranked(struct kw_str *out, const struct kw_map *map, int shard);
+void kw_failover_step_print_outranked(struct kw_str *out, const struct kw_map *map, int shard);
 /* Gives the node the highest epoch. `fn` may be NULL, and gets `failover` as its context. */
-bool kw_failover_send_bump(struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn);
+bool kw_failover_step_send_bump(struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn);
 /* Sends the command of that action to node `id`. */
-bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw_failover_action action);
+bool kw_failover_step_send(struct kw_failover *failover, const char *id, enum kw_failover_action action);
 /* Sends the current step, TAKEOVER, after a quorum read. */
-bool kw_failover_promote(struct kw_failover *failover);
+bool kw_failover_step_promote(struct kw_failover *failover);
 
-/* ---- manual failover requests */
-
-/* Lets a restarted primary serve again, whatever its replicas have. Returns NULL, or a static reason for failure. */
-const char *kw_failover_keep_primary(struct kw_failover *failover, const char *id);
+/* ---- manual.c */
 
 /*
  * Completes the requests whose operation has started, only for primary `from` if given. Skips the request that wrote
  * the record with `except_version`, if that is not 0. `why` is NULL on success.
  */
-void kw_failover_complete_requests(struct kw_failover *failover, const char *from, uint64_t except_version,
-                                   const char *why);
+void kw_failover_manual_complete(struct kw_failover *failover, const char *from, uint64_t except_version,
+                                 const char *why);

@@ -4,8 +4,8 @@
 
 #include "base/alloc.h"
 #include "base/error.h"
+#include "meta/failover/handover.h"
 #include "meta/failover/internal.h"
-#include "meta/failover/migration_handover.h"
 
 struct kw_failover_waiter {
     LIST_ENTRY(kw_failover_waiter) entry;
@@ -22,8 +22,8 @@ static void complete_request(struct kw_failover_waiter *waiter, const char *why)
     kw_free(waiter);
 }
 
-void kw_failover_complete_requests(struct kw_failover *failover, const char *from, uint64_t except_version,
-                                   const char *why) {
+void kw_failover_manual_complete(struct kw_failover *failover, const char *from, uint64_t except_version,
+                                 const char *why) {
     struct kw_failover_waiter *next;
     for (struct kw_failover_waiter *waiter = LIST_FIRST(&failover->waiters); waiter; waiter = next) {
         next = LIST_NEXT(waiter, entry);
@@ -32,7 +32,7 @@ void kw_failover_complete_requests(struct kw_failover *failover, const char *fro
     }
 }
 
-static void on_request_committed(void *ctx, int code, const struct kw_record_result *result) {
+static void on_request_committed(void *ctx, int code, const struct kw_meta_record_result *result) {
     struct kw_failover_waiter *waiter = ctx;
     struct kw_failover *failover = waiter->failover;
     KW_ASSERT(waiter->version == 0);
@@ -49,8 +49,8 @@ static void on_request_committed(void *ctx, int code, const struct kw_record_res
 static bool reject_if_denied(const struct kw_failover *failover, const char *from, const char *to, bool force,
                              kw_failover_done *done, void *ctx) {
     struct kw_str why = {0};
-    bool denied = (!force && kw_failover_find_obstacle(failover, from, KW_CAN_MONITOR | KW_CAN_PAUSE, &why)) ||
-                  (to && kw_failover_find_obstacle(failover, to, KW_CAN_MONITOR | KW_CAN_PROMOTE, &why));
+    bool denied = (!force && kw_failover_access_find_obstacle(failover, from, KW_CAN_MONITOR | KW_CAN_PAUSE, &why)) ||
+                  (to && kw_failover_access_find_obstacle(failover, to, KW_CAN_MONITOR | KW_CAN_PROMOTE, &why));
     if (denied) {
         kw_str_append_text(&why, ". Run `keyway-cli status` for the fix");
         done(ctx, why.data);
@@ -68,14 +68,14 @@ static bool awaits_handover(const struct kw_failover *failover, const char *from
            kw_handover_find(&(struct kw_handover){0}, state, kw_map_find(kw_meta_state_map(state), from));
 }
 
-void kw_failover_request(struct kw_failover *failover, const char *from, const char *to, bool force,
-                         kw_failover_done *done, void *ctx) {
+void kw_failover_manual_request(struct kw_failover *failover, const char *from, const char *to, bool force,
+                                kw_failover_done *done, void *ctx) {
     if (!failover) {
         done(ctx, "this metadata node is not monitoring the Redis nodes");
         return;
     }
     if (to && strcmp(to, from) == 0) {
-        done(ctx, kw_failover_keep_primary(failover, from));
+        done(ctx, kw_failover_loop_keep_primary(failover, from));
         return;
     }
     if (reject_if_denied(failover, from, to, force, done, ctx)) return;
@@ -95,6 +95,6 @@ void kw_failover_request(struct kw_failover *failover, const char *from, const c
     bool blocked =
         failover->alarm.len && failover->op.step == KW_FAILOVER_FENCE && strcmp(failover->op.from, from) == 0;
     const struct kw_failover_op *before = force && blocked && failover->op_version ? &failover->op : NULL;
-    int err = kw_failover_transition(failover, before, &op, NULL, on_request_committed, waiter);
+    int err = kw_failover_step_transition(failover, before, &op, NULL, on_request_committed, waiter);
     if (err) complete_request(waiter, kw_error_text(err));
 }

@@ -5,7 +5,7 @@
 
 enum { VALID_MS = 1000 };
 
-void kw_vote_add(struct kw_str *text, const char *id, enum kw_health health, bool busy) {
+void kw_votes_append_node(struct kw_str *text, const char *id, enum kw_health health, bool busy) {
     if (health != KW_HEALTH_GONE && health != KW_HEALTH_UNRESPONSIVE) return;
     kw_str_printf(text, "%s %s ", health == KW_HEALTH_GONE ? "gone" : busy ? "busy" : "silent", id);
 }
@@ -44,7 +44,7 @@ void kw_votes_clear(struct kw_votes *votes) {
     *votes = (struct kw_votes){0};
 }
 
-void kw_vote_count(struct kw_vote_count *count, enum kw_health health, bool busy) {
+void kw_votes_tally(struct kw_vote_count *count, enum kw_health health, bool busy) {
     count->busy += busy;
     count->gone += health == KW_HEALTH_GONE;
     count->down += health == KW_HEALTH_GONE || health == KW_HEALTH_UNRESPONSIVE;
@@ -61,7 +61,7 @@ static void count_text(const struct kw_str *text, const struct kw_map *map, stru
         memcpy(copy, id, KW_TOPO_ID_LEN);
         at = id + KW_TOPO_ID_LEN + 1;
         int index = kw_map_find(map, copy);
-        if (index >= 0) kw_vote_count(&counts[index], is_gone ? KW_HEALTH_GONE : KW_HEALTH_UNRESPONSIVE, is_busy);
+        if (index >= 0) kw_votes_tally(&counts[index], is_gone ? KW_HEALTH_GONE : KW_HEALTH_UNRESPONSIVE, is_busy);
     }
 }
 

@@ -6,13 +6,13 @@
 
 #include "base/str.h"
 #include "cluster/nodes/node_info.h"
-#include "meta/state/slot_map.h"
+#include "meta/state/map.h"
 #include "raft/address.h"
 
 struct kw_vote {
     uint64_t voter;        /* metadata node ID; 0 if the entry is unused */
     uint64_t at_ms;        /* monotonic arrival time */
-    struct kw_str text;    /* owned; see kw_vote_add() */
+    struct kw_str text;    /* owned; see kw_votes_append_node() */
     struct kw_str problem; /* owned; what impairs the voter's access to the Redis nodes; empty if nothing does */
     unsigned inaccessible; /* the number of Redis nodes that are up, but reject the voter or deny it commands */
 };
@@ -22,7 +22,7 @@ struct kw_votes {
 };
 
 /* Adds a node that is down to the text of a vote: "gone ID ", "busy ID " or "silent ID ". */
-void kw_vote_add(struct kw_str *text, const char *id, enum kw_health health, bool busy);
+void kw_votes_append_node(struct kw_str *text, const char *id, enum kw_health health, bool busy);
 
 /* Replaces a metadata node's previous vote. Returns the new one, which has no access problem yet. */
 struct kw_vote *kw_votes_record(struct kw_votes *votes, uint64_t voter, const char *text, size_t len, uint64_t now_ms);
@@ -34,7 +34,7 @@ void kw_votes_clear(struct kw_votes *votes);
 struct kw_vote_count {
     unsigned down, gone, busy;
 };
-void kw_vote_count(struct kw_vote_count *count, enum kw_health health, bool busy);
+void kw_votes_tally(struct kw_vote_count *count, enum kw_health health, bool busy);
 
 /* Adds a voter's reports to the counts of the map's nodes. Ignores a vote that is older than one second. */
 void kw_votes_count(const struct kw_votes *votes, uint64_t voter, const struct kw_map *map,

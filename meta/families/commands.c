@@ -1,13 +1,16 @@
 /*
- * KEYWAY FAMILY: reads and changes the key families (cluster/keyspace/family.h). The leader carries out one change at a
- * time (meta/families/move.h), and replies when its keys have moved.
+ * KEYWAY FAMILY: reads and changes the key families (cluster/keyspace/families.h). The leader carries out one change at
+ * a time (meta/families/mover.h), and replies when its keys have moved.
  */
 #include "meta/families/commands.h"
 
 #include "base/alloc.h"
+#include "base/args.h"
 #include "base/clock.h"
 #include "cluster/keyspace/family_change.h"
 #include "cluster/keyspace/family_stats.h"
+#include "meta/api/call.h"
+#include "meta/api/list.h"
 #include "meta/families/learning.h"
 
 enum { SET, DEL, RELEASE };
@@ -37,24 +40,25 @@ static uint64_t families_version(const struct kw_api *api) {
     return kw_meta_state_version(kw_api_state(api), KW_META_FAMILIES, KW_FAMILIES_ROW);
 }
 
-const struct kw_families *kw_api_families(const struct kw_api *api) {
+const struct kw_families *kw_family_commands_active(const struct kw_api *api) {
     struct families *state = state_of(api);
     uint64_t version = families_version(api);
     if (version != state->version) {
         kw_families_free(state->parsed);
-        state->parsed = kw_mover_parse(kw_meta_state_value(kw_api_state(api), KW_META_FAMILIES, KW_FAMILIES_ROW));
+        state->parsed =
+            kw_family_mover_record_parse(kw_meta_state_value(kw_api_state(api), KW_META_FAMILIES, KW_FAMILIES_ROW));
         state->version = version;
     }
     return state->parsed ? state->parsed : &kw_families_none;
 }
 
-const char *kw_api_families_alarm(const struct kw_api *api) {
+const char *kw_family_commands_alarm(const struct kw_api *api) {
     const struct kw_family_mover *mover = state_of(api)->mover;
     const char *alarm = kw_family_mover_alarm(mover);
     return !alarm && kw_family_mover_is_waiting(mover) ? "a primary is not responding, or its replica lags" : alarm;
 }
 
-void kw_api_families_change(struct kw_api *api, const struct kw_family_request *request) {
+void kw_family_commands_change(struct kw_api *api, const struct kw_family_request *request) {
     struct kw_family_mover *mover = state_of(api)->mover;
     const char *error = !mover                         ? "this metadata node is not the leader"
                         : kw_family_mover_alarm(mover) ? "an earlier move is stalled. Run `keyway-cli status`"
@@ -65,8 +69,8 @@ void kw_api_families_change(struct kw_api *api, const struct kw_family_request *
         kw_family_mover_request(mover, request);
 }
 
-void kw_api_families_reply(struct kw_api_pending *pending, const struct kw_family_outcome *outcome, const char *effect,
-                           const char *remedy) {
+void kw_family_commands_reply(struct kw_api_pending *pending, const struct kw_family_outcome *outcome,
+                              const char *effect, const char *remedy) {
     if (outcome->in_doubt)
         kw_str_resp_error(&pending->reply, "INDOUBT %s, so the change may or may not be applied. It is safe to retry",
                           outcome->error);
@@ -95,8 +99,8 @@ static struct kw_families *edit(void *ctx, const struct kw_families *from, struc
     const struct kw_args *args = &change->args;
     char why[200];
     struct kw_families *to = change->variant == RELEASE
-                                 ? kw_families_release(from, args->argv[0])
-                                 : kw_families_edit(from, args->argv, args->argc, why, sizeof(why));
+                                 ? kw_family_change_release(from, args->argv[0])
+                                 : kw_family_change_edit(from, args->argv, args->argc, why, sizeof(why));
     if (!to) {
         kw_str_append_text(text, why);
         return NULL;
@@ -111,7 +115,7 @@ static struct kw_families *edit(void *ctx, const struct kw_families *from, struc
 
 static void on_changed(void *ctx, const struct kw_family_outcome *outcome) {
     struct change *change = ctx;
-    kw_api_families_reply(change->pending, outcome, " No changes were made.", " Add FORCE to accept that.");
+    kw_family_commands_reply(change->pending, outcome, " No changes were made.", " Add FORCE to accept that.");
     kw_args_deinit(&change->args);
     kw_free(change);
 }
@@ -124,24 +128,24 @@ static void handle_family_change(struct kw_api_call *call) {
         kw_str_resp_error(call->out, "ERR wrong number of arguments for '%s' command", call->command->name);
         return;
     }
-    if (!kw_api_require_leader(call)) return;
-    const struct kw_families *families = kw_api_families(call->api);
+    if (!kw_api_call_require_leader(call)) return;
+    const struct kw_families *families = kw_family_commands_active(call->api);
     int index = kw_families_index(families, call->args[0]);
     if (variant == DEL && !force && index >= 0 && kw_families_learned(families, (size_t)index)) {
-        kw_learning_handle_del(call);
+        kw_learning_undo_handle_del(call);
         return;
     }
     struct change *change = kw_calloc(1, sizeof(*change));
-    change->pending = kw_api_defer(call);
+    change->pending = kw_api_call_defer(call);
     change->variant = variant;
     kw_args_add(&change->args, call->args, count);
-    kw_api_families_change(call->api, &(struct kw_family_request){edit, on_changed, change,
-                                                                  .max_pause_ms = force ? 0 : KW_FAMILIES_PAUSE_MS});
+    kw_family_commands_change(call->api, &(struct kw_family_request){edit, on_changed, change,
+                                                                     .max_pause_ms = force ? 0 : KW_FAMILIES_PAUSE_MS});
 }
 
 static void handle_family_cancel(struct kw_api_call *call) {
     struct kw_family_mover *mover = state_of(call->api)->mover;
-    if (!kw_api_require_leader(call)) return;
+    if (!kw_api_call_require_leader(call)) return;
     if (mover && kw_family_mover_cancel(mover))
         kw_str_resp_simple(call->out, "OK");
     else
@@ -152,16 +156,16 @@ static void handle_family_cancel(struct kw_api_call *call) {
  */
 static void handle_family_state(struct kw_api_call *call) {
     KW_ASSERT(call->linear);
-    const struct kw_ptable *proxies = kw_api_table(call->api, KW_META_PROXIES);
-    struct kw_ptable_item active, item;
+    const struct kw_pages_table *proxies = kw_api_table(call->api, KW_META_PROXIES);
+    struct kw_pages_table_item active, item;
     kw_api_lookup(call->api, KW_META_FAMILIES, KW_FAMILIES_ROW, &active);
     kw_str_resp_array(call->out, 4);
     kw_str_resp_int(call->out, (long long)active.version);
     kw_str_resp_bulk(call->out, active.value, active.value_len);
     kw_str_resp_int(call->out, kw_api_slot_map(call->api)->node_count > 0 &&
                                    kw_api_lookup(call->api, KW_META_FAMILIES, KW_FAMILIES_EVENT, &item));
-    kw_str_resp_int(call->out, (long long)kw_ptable_count(proxies) -
-                                   kw_ptable_get(proxies, call->args[0].data, call->args[0].len, &item));
+    kw_str_resp_int(call->out, (long long)kw_pages_table_count(proxies) -
+                                   kw_pages_table_get(proxies, call->args[0].data, call->args[0].len, &item));
 }
 
 /*
@@ -185,7 +189,7 @@ static void note_uses(struct kw_api *api, const struct kw_args *before, const st
     for (size_t at = 0; at + KW_FAMILY_FIELDS <= count; at += KW_FAMILY_FIELDS) {
         bool is_same = before && at + 1 < before->argc && kw_arg_same(before->argv[at], values[at]) &&
                        kw_arg_same(before->argv[at + 1], values[at + 1]);
-        if (!is_same && !kw_arg_equals(values[at + 1], "0")) kw_learning_note_use(api, values[at]);
+        if (!is_same && !kw_arg_equals(values[at + 1], "0")) kw_learning_eviction_note_use(api, values[at]);
     }
 }
 
@@ -209,7 +213,7 @@ static void store_counts(struct kw_api *api, const struct kw_arg *args, size_t c
 static void handle_family_counts(struct kw_api_call *call) {
     const struct kw_api *api = call->api;
     struct kw_api_list values = {0};
-    if (!kw_api_require_leader(call)) return;
+    if (!kw_api_call_require_leader(call)) return;
     if (call->arg_count > 1) {
         store_counts(call->api, call->args, call->arg_count);
         kw_str_resp_simple(call->out, "OK");

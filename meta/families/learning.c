@@ -8,6 +8,10 @@
 
 #include "base/clock.h"
 #include "cluster/slot.h"
+#include "meta/api/args.h"
+#include "meta/api/call.h"
+#include "meta/api/list.h"
+#include "meta/api/reply.h"
 #include "meta/families/learning_internal.h"
 
 struct kw_learning_state *kw_learning_state(const struct kw_api *api) {
@@ -30,7 +34,7 @@ static void update(struct kw_api *api) {
 void kw_learning_warnings(const struct kw_api *api, struct kw_api_list *list) {
     const struct kw_learner *learner = kw_learning_state(api)->learner;
     const struct kw_prefix_row *row;
-    (void)kw_learning_outgrown_shards(api, list);
+    (void)kw_learning_placement_outgrown_shards(api, list);
     for (size_t i = 0; learner && (row = kw_learner_row(learner, i)); i++) {
         if (row->verdict != KW_VERDICT_LONG_PAUSE && row->verdict != KW_VERDICT_TOO_LARGE) continue;
         kw_api_list_printf(
@@ -73,11 +77,11 @@ static struct kw_families *edit_learn(void *ctx, const struct kw_families *from,
         if (old && old->share == KW_SHARE_ALL)
             learned = *old;
         else
-            memcpy(learned.hash_tag, kw_learning_choose_tag(job->api, to ? to : from, queue->prefix),
+            memcpy(learned.hash_tag, kw_learning_placement_choose_tag(job->api, to ? to : from, queue->prefix),
                    KW_LEARNED_TAG_LEN);
         if (job->tags[queue - job->queues][0])
             memcpy(learned.hash_tag, job->tags[queue - job->queues], KW_LEARNED_TAG_LEN);
-        kw_learning_set_family(&to, from, queue->prefix, pattern, &learned);
+        kw_learning_job_set_family(&to, from, queue->prefix, pattern, &learned);
     }
     kw_learning_job_describe(job, "Learned", text);
     kw_str_append_text(text, job->tags[0][0] ? " again, because flows span queues." : ".");
@@ -85,16 +89,18 @@ static struct kw_families *edit_learn(void *ctx, const struct kw_families *from,
 }
 
 static void start_learning(struct kw_learning_job *job, uint64_t max_pause_ms) {
-    kw_api_families_change(
-        job->api, &(struct kw_family_request){edit_learn, kw_learning_job_end, job, .max_pause_ms = max_pause_ms,
-                                              .max_memory_percent = kw_learning_memory_limit_percent(job->api)});
+    kw_family_commands_change(
+        job->api,
+        &(struct kw_family_request){edit_learn, kw_learning_job_end, job, .max_pause_ms = max_pause_ms,
+                                    .max_memory_percent = kw_learning_placement_memory_limit_percent(job->api)});
 }
 
 static void learn_next(struct kw_api *api) {
-    const struct kw_families *families = kw_api_families(api);
+    const struct kw_families *families = kw_family_commands_active(api);
     struct kw_queue_state *queues = kw_learner_queues(kw_learning_learner(api));
     struct kw_learning_job *job = kw_learning_job_new(api, NULL);
-    size_t limit = (size_t)KW_LEARNING_BATCH_MAX >> kw_learning_state(api)->halvings, room = kw_learning_room(api);
+    size_t limit = (size_t)KW_LEARNING_BATCH_MAX >> kw_learning_state(api)->halvings,
+           room = kw_learning_eviction_room(api);
     if (limit > room) limit = room;
     for (const struct kw_queue_state *queue = queues; queue < queues + KW_LEARNER_QUEUES && job->count < limit;
          queue++) {
@@ -116,9 +122,9 @@ static void learn_next(struct kw_api *api) {
 
 static void on_tick(struct kw_api *api) {
     struct kw_learning_state *state = kw_learning_state(api);
-    if (!api->leading || (!state->learner && kw_families_count(kw_api_families(api)) == 0)) return;
+    if (!api->leading || (!state->learner && kw_families_count(kw_family_commands_active(api)) == 0)) return;
     update(api);
-    if (state->jobs == 0 && !kw_learning_undo_next(api) && !kw_learning_evict_next(api)) learn_next(api);
+    if (state->jobs == 0 && !kw_learning_undo_next(api) && !kw_learning_eviction_start(api)) learn_next(api);
 }
 
 static void forget_samples(struct kw_api *api) {
@@ -141,8 +147,9 @@ void kw_learning_handle_learn(struct kw_api_call *call) {
     struct kw_prefix_row row;
     uint64_t pause_ms = KW_LEARNING_PAUSE_MS;
     bool has_pause = call->arg_count == 4 && kw_arg_is(&call->args[2], "pause");
-    if (!kw_api_require_leader(call) || (call->arg_count != 2 && !has_pause && !kw_api_syntax_error(call))) return;
-    if (has_pause && !kw_api_parse_number(call, 3, UINT32_MAX, &pause_ms)) return;
+    if (!kw_api_call_require_leader(call) || (call->arg_count != 2 && !has_pause && !kw_api_reply_syntax_error(call)))
+        return;
+    if (has_pause && !kw_api_args_parse_number(call, 3, UINT32_MAX, &pause_ms)) return;
     struct kw_learner_policy policy = kw_learning_policy(call->api);
     if (has_pause) policy = (struct kw_learner_policy){policy.families, .deny = ""};
     if (pause_ms == 0) {
@@ -153,7 +160,7 @@ void kw_learning_handle_learn(struct kw_api_call *call) {
                !(has_pause && row.verdict == KW_VERDICT_DELETED)) {
         kw_str_resp_error(call->out, "ERR Cannot learn '%s'. %s", queue.prefix, row.reason);
     } else {
-        struct kw_learning_job *job = kw_learning_job_new(call->api, kw_api_defer(call));
+        struct kw_learning_job *job = kw_learning_job_new(call->api, kw_api_call_defer(call));
         job->queues[job->count++] = queue;
         start_learning(job, pause_ms);
     }
@@ -167,7 +174,7 @@ static struct kw_families *edit_relocate(void *ctx, const struct kw_families *fr
         struct kw_learned learned = *kw_families_learned(from, i);
         if (kw_slot_of_key(learned.hash_tag, KW_LEARNED_TAG_LEN) != job->slot) continue;
         memcpy(learned.hash_tag, job->tags[0], KW_LEARNED_TAG_LEN);
-        kw_learning_set_family(&to, from, kw_families_name(from, i), kw_families_pattern(from, i), &learned);
+        kw_learning_job_set_family(&to, from, kw_families_name(from, i), kw_families_pattern(from, i), &learned);
     }
     kw_str_printf(text, to ? "Relocated the job queues of slot %u." : "no queue in slot %u has a family of its own",
                   job->slot);
@@ -178,18 +185,18 @@ static struct kw_families *edit_relocate(void *ctx, const struct kw_families *fr
 void kw_learning_handle_relocate(struct kw_api_call *call) {
     const struct kw_map *map = kw_api_slot_map(call->api);
     uint64_t slot;
-    if (!kw_api_require_leader(call) || !kw_api_parse_number(call, 0, KW_SLOT_COUNT - 1, &slot)) return;
-    int node = kw_api_find_node(call, map, &call->args[1]);
+    if (!kw_api_call_require_leader(call) || !kw_api_args_parse_number(call, 0, KW_SLOT_COUNT - 1, &slot)) return;
+    int node = kw_api_args_find_node(call, map, &call->args[1]);
     if (node < 0) return;
     if (!kw_map_owns_slots(map, node)) {
         kw_str_resp_error(call->out, "ERR The target has no slots yet.");
         return;
     }
-    struct kw_learning_job *job = kw_learning_job_new(call->api, kw_api_defer(call));
+    struct kw_learning_job *job = kw_learning_job_new(call->api, kw_api_call_defer(call));
     job->slot = (unsigned)slot;
-    memcpy(job->tags[0], kw_learning_tag_on_node(map, node, job->slot), KW_LEARNED_TAG_LEN);
-    kw_api_families_change(call->api, &(struct kw_family_request){edit_relocate, kw_learning_job_end, job,
-                                                                  .max_pause_ms = KW_FAMILIES_PAUSE_MS});
+    memcpy(job->tags[0], kw_learning_placement_tag_on_node(map, node, job->slot), KW_LEARNED_TAG_LEN);
+    kw_family_commands_change(call->api, &(struct kw_family_request){edit_relocate, kw_learning_job_end, job,
+                                                                     .max_pause_ms = KW_FAMILIES_PAUSE_MS});
 }
 
 static void handle_advice(struct kw_api_call *call) {
@@ -200,8 +207,8 @@ static void handle_advice(struct kw_api_call *call) {
 /* SAMPLES mode deny samples [NOW|RESET] */
 static void handle_samples(struct kw_api_call *call) {
     struct kw_learning_state *state = kw_learning_state(call->api);
-    if (!kw_api_require_leader(call)) return;
-    kw_learning_note_policy(call->api, &call->args[0], &call->args[1]);
+    if (!kw_api_call_require_leader(call)) return;
+    kw_learning_policy_record(call->api, &call->args[0], &call->args[1]);
     if (!kw_sampler_merge(&state->sampler, call->args[2])) {
         kw_str_resp_error(call->out, "ERR the samples are malformed. Run the same version of Keyway everywhere");
     } else if (call->arg_count > 3 && kw_arg_is(&call->args[3], "reset")) {

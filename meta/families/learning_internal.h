@@ -43,25 +43,26 @@ struct kw_learner *kw_learning_learner(const struct kw_api *api);
 /* ---- learning_policy.c */
 
 /* Records the settings that a proxy has reported. */
-void kw_learning_note_policy(struct kw_api *api, const struct kw_arg *mode, const struct kw_arg *deny);
-bool kw_learning_is_automatic(const struct kw_api *api);
+void kw_learning_policy_record(struct kw_api *api, const struct kw_arg *mode, const struct kw_arg *deny);
+bool kw_learning_policy_is_automatic(const struct kw_api *api);
 struct kw_learner_policy kw_learning_policy(struct kw_api *api);
 
-/* ---- placement.c */
+/* ---- learning_placement.c */
 
 /* Returns the INFO fields of a responsive primary that has slots, and otherwise NULL. */
-const struct kw_node_info *kw_learning_primary_info(const struct kw_api *api, unsigned node);
+const struct kw_node_info *kw_learning_placement_primary_info(const struct kw_api *api, unsigned node);
 /* Returns true for a learned family that may have keys on this primary. With `alone`, it has none on others. */
-bool kw_learning_is_on_node(const struct kw_map *map, const struct kw_families *families, size_t family, unsigned node,
-                            bool alone);
+bool kw_learning_placement_is_on_node(const struct kw_map *map, const struct kw_families *families, size_t family,
+                                      unsigned node, bool alone);
 /* Returns the tag of `slot`, or of another slot if this primary does not own that one. */
-const char *kw_learning_tag_on_node(const struct kw_map *map, int node, unsigned slot);
+const char *kw_learning_placement_tag_on_node(const struct kw_map *map, int node, unsigned slot);
 /* Returns the tag of a slot on the primary with the fewest learned families, among those that are at most half full. */
-const char *kw_learning_choose_tag(const struct kw_api *api, const struct kw_families *families, const char *prefix);
+const char *kw_learning_placement_choose_tag(const struct kw_api *api, const struct kw_families *families,
+                                             const char *prefix);
 /* Returns true if a primary is filling up, and uses far more memory than the others. */
-bool kw_learning_is_outgrown(const struct kw_api *api, unsigned node);
+bool kw_learning_placement_is_outgrown(const struct kw_api *api, unsigned node);
 /* Returns the percentage of maxmemory up to which a new family leaves its shard short of being outgrown. */
-unsigned kw_learning_memory_limit_percent(const struct kw_api *api);
+unsigned kw_learning_placement_memory_limit_percent(const struct kw_api *api);
 
 /* ---- learning_job.c */
 
@@ -72,18 +73,18 @@ bool kw_learning_job_splits(const struct kw_learning_job *job, const struct kw_f
 /* The `done` of a job: updates its queues, replies to the client if there is one, and frees the job. */
 void kw_learning_job_end(void *ctx, const struct kw_family_outcome *outcome);
 /* Replaces `*families`, which is owned or NULL, with a list that follows it or `from`. */
-void kw_learning_set_family(struct kw_families **families, const struct kw_families *from, const char *name,
-                            const char *pattern, const struct kw_learned *learned);
+void kw_learning_job_set_family(struct kw_families **families, const struct kw_families *from, const char *name,
+                                const char *pattern, const struct kw_learned *learned);
 void kw_learning_job_describe(const struct kw_learning_job *job, const char *verb, struct kw_str *out);
 
-/* ---- eviction.c */
+/* ---- learning_eviction.c */
 
 /* Returns how many more families may be learned. That includes the places of those that can be evicted afterward. */
-size_t kw_learning_room(struct kw_api *api);
+size_t kw_learning_eviction_room(struct kw_api *api);
 /* Returns true if it has started a job, because there are more than KW_LEARNED_MAX families. */
-bool kw_learning_evict_next(struct kw_api *api);
+bool kw_learning_eviction_start(struct kw_api *api);
 
-/* ---- undo.c */
+/* ---- learning_undo.c */
 
 /* Returns true if it has started a job. */
 bool kw_learning_undo_next(struct kw_api *api);

@@ -68,15 +68,15 @@ void kw_learning_job_end(void *ctx, const struct kw_family_outcome *outcome) {
             postpone(job->api, queue, outcome);
     }
     if (job->pending)
-        kw_api_families_reply(
+        kw_family_commands_reply(
             job->pending, outcome, job->has_narrowed ? " The family has been narrowed." : " No changes were made.",
             outcome->status == KW_FAMILY_TOO_LARGE ? " Remove jobs from the queue, or allow a longer pause." : "");
     kw_learning_job_free(job);
 }
 
-void kw_learning_set_family(struct kw_families **families, const struct kw_families *from, const char *name,
-                            const char *pattern, const struct kw_learned *learned) {
-    struct kw_families *next = kw_families_learn(*families ? *families : from, name, pattern, learned);
+void kw_learning_job_set_family(struct kw_families **families, const struct kw_families *from, const char *name,
+                                const char *pattern, const struct kw_learned *learned) {
+    struct kw_families *next = kw_family_change_learn(*families ? *families : from, name, pattern, learned);
     kw_families_free(*families);
     *families = next;
 }

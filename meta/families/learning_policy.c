@@ -10,7 +10,7 @@ enum { POLICY_TTL_MS = 3 * 1000 }; /* how long one proxy's more cautious setting
 
 /* Returns a cluster-wide setting, or `fallback`. It takes effect here before any proxy has reported it. */
 static struct kw_arg setting_of(const struct kw_api *api, const char *name, const char *fallback) {
-    struct kw_ptable_item item;
+    struct kw_pages_table_item item;
     return kw_api_lookup(api, KW_META_CONFIG, name, &item) ? (struct kw_arg){item.value, item.value_len}
                                                            : kw_arg_of(fallback);
 }
@@ -22,7 +22,7 @@ static void add_prefixes(struct kw_str *list, struct kw_arg prefixes) {
     kw_str_deinit(&padded);
 }
 
-void kw_learning_note_policy(struct kw_api *api, const struct kw_arg *mode, const struct kw_arg *deny) {
+void kw_learning_policy_record(struct kw_api *api, const struct kw_arg *mode, const struct kw_arg *deny) {
     struct kw_learning_state *state = kw_learning_state(api);
     uint64_t now_ms = kw_clock_loop_ms(api->loop);
     *(kw_arg_is(mode, "auto") ? &state->auto_until_ms : &state->advise_until_ms) = now_ms + POLICY_TTL_MS;
@@ -36,7 +36,7 @@ void kw_learning_note_policy(struct kw_api *api, const struct kw_arg *mode, cons
     add_prefixes(&state->next_deny, *deny);
 }
 
-bool kw_learning_is_automatic(const struct kw_api *api) {
+bool kw_learning_policy_is_automatic(const struct kw_api *api) {
     const struct kw_learning_state *state = kw_learning_state(api);
     struct kw_arg mode =
         setting_of(api, KW_LEARNING_SETTING, state->auto_until_ms > state->advise_until_ms ? "auto" : "");
@@ -46,16 +46,16 @@ bool kw_learning_is_automatic(const struct kw_api *api) {
 struct kw_learner_policy kw_learning_policy(struct kw_api *api) {
     struct kw_learning_state *state = kw_learning_state(api);
     add_prefixes(&state->deny, setting_of(api, KW_LEARNING_SETTING "-deny", ""));
-    struct kw_learner_policy policy = {kw_api_families(api), state->deny.data, .has_service = true};
+    struct kw_learner_policy policy = {kw_family_commands_active(api), state->deny.data, .has_service = true};
     policy.moves_slots = api->options.settings->affinity_ttl_s != 0;
     if (kw_api_slot_map(api)->node_count == 0)
         policy.obstacle = "Moving keys requires an attached cluster.";
-    else if (!kw_learning_is_automatic(api))
+    else if (!kw_learning_policy_is_automatic(api))
         policy.obstacle = "One slot would make this queue faster, but 'family-learning' is not set to auto.";
-    else if (kw_learning_room(api) == 0)
+    else if (kw_learning_eviction_room(api) == 0)
         policy.obstacle = "There are too many families to learn more, and none is idle.";
     for (unsigned node = 0; node < kw_api_slot_map(api)->node_count; node++) {
-        const struct kw_node_info *info = kw_learning_primary_info(api, node);
+        const struct kw_node_info *info = kw_learning_placement_primary_info(api, node);
         policy.keys += info ? info->keys : 0;
     }
     return policy;

@@ -5,7 +5,12 @@
 #include "meta/history/commands.h"
 
 #include "base/secret.h"
-#include "cluster/migration/operation_record.h"
+#include "cluster/migration/op.h"
+#include "meta/api/address.h"
+#include "meta/api/args.h"
+#include "meta/api/list.h"
+#include "meta/api/reply.h"
+#include "meta/history/text.h"
 
 enum { DEFAULT_COUNT = 100 };
 
@@ -58,15 +63,6 @@ static const struct {
     [KW_EVENT_META_RESTORED] = {"meta-restored", "Restored the metadata from a backup (recovery epoch %0).", true},
 };
 
-const char *kw_failover_outcome_name(unsigned outcome) {
-    static const char *const names[KW_FAILOVER_OUTCOMES] = {
-        [KW_FAILOVER_DEAD] = "down",     [KW_FAILOVER_UNRESPONSIVE] = "unresponsive", [KW_FAILOVER_PLANNED] = "planned",
-        [KW_FAILOVER_FORCED] = "forced", [KW_FAILOVER_EXTERNAL] = "external",         [KW_FAILOVER_ABORTED] = "aborted",
-    };
-    KW_ASSERT(outcome < KW_FAILOVER_OUTCOMES);
-    return names[outcome];
-}
-
 /* Returns true if the event indicates a failure or a risk. */
 static bool event_is_warning(const struct kw_event *event) {
     switch (event->type) {
@@ -75,13 +71,6 @@ static bool event_is_warning(const struct kw_event *event) {
     case KW_EVENT_MIGRATION_FINISHED: return event->numbers[1] < event->numbers[0];
     default: return types[event->type].warning;
     }
-}
-
-void kw_api_append_duration(struct kw_str *out, uint64_t ms) {
-    unsigned long long s = ms / 1000 + (ms % 1000 > 0);
-    if (s >= 3600) kw_str_printf(out, "%lluh%s", s / 3600, s % 3600 >= 60 ? " " : "");
-    if (s % 3600 >= 60) kw_str_printf(out, "%llum%s", s % 3600 / 60, s < 3600 && s % 60 ? " " : "");
-    if (s == 0 || (s < 3600 && s % 60)) kw_str_printf(out, "%llus", s % 60);
 }
 
 static void expand(struct kw_str *out, const char *message, const struct kw_event *event) {
@@ -145,14 +134,14 @@ static void describe_migration_start(struct kw_str *out, const struct kw_event *
     append_shards(out, event->before);
     kw_str_append_text(out, " to ");
     append_shards(out, event->after);
-    const char *reason = kw_migration_reason_text(event->numbers[1]);
+    const char *reason = kw_migration_op_reason_text(event->numbers[1]);
     if (reason) kw_str_printf(out, " automatically, %s", reason);
     kw_str_append_text(out, ".");
 }
 
 static void describe_pause(struct kw_str *out, uint64_t duration_ms) {
     kw_str_append_text(out, duration_ms ? "Paused automatic failover for " : "Paused automatic failover indefinitely");
-    if (duration_ms) kw_api_append_duration(out, duration_ms);
+    if (duration_ms) kw_history_text_append_duration(out, duration_ms);
     kw_str_append_text(out, ".");
 }
 
@@ -215,7 +204,7 @@ static void put_line(struct kw_str *out, const char *name, struct kw_str *text) 
     for (size_t i = 0; i < text->len; i++) {
         if ((unsigned char)text->data[i] < ' ' || text->data[i] == 0x7f) text->data[i] = '?';
     }
-    kw_api_pair_bulk(out, name, text->data, text->len);
+    kw_api_reply_pair_bulk(out, name, text->data, text->len);
 }
 
 static void put_event(struct kw_str *out, int resp, const struct kw_event *event) {
@@ -227,7 +216,7 @@ static void put_event(struct kw_str *out, int resp, const struct kw_event *event
     kw_str_resp_named_text(out, "type", types[event->type].name);
     kw_str_resp_named_text(out, "severity", event_is_warning(event) ? "warning" : "info");
     kw_str_resp_named_int(out, "shard", event->shard);
-    kw_api_pair_bulk(out, "subject", event->subject.data, event->subject.len);
+    kw_api_reply_pair_bulk(out, "subject", event->subject.data, event->subject.len);
     put_line(out, "message", &message);
     kw_str_deinit(&message);
 }
@@ -247,7 +236,7 @@ static void put_events(struct kw_api_call *call, uint64_t after, uint64_t count)
     kw_api_list_write(&list, call->out);
 }
 
-void kw_api_recent_events(struct kw_api_call *call, uint64_t count) {
+void kw_history_commands_write_recent(struct kw_api_call *call, uint64_t count) {
     uint64_t last = kw_history_last_id(kw_api_state(call->api));
     put_events(call, last > count ? last - count : 0, count);
 }
@@ -259,16 +248,16 @@ static void handle_history(struct kw_api_call *call) {
     for (size_t i = 0; i < call->arg_count; i += 2) {
         bool is_after = kw_arg_is(&call->args[i], "after");
         if (i + 1 == call->arg_count || (!is_after && !kw_arg_is(&call->args[i], "count"))) {
-            kw_api_syntax_error(call);
+            kw_api_reply_syntax_error(call);
             return;
         }
-        if (!kw_api_parse_number(call, i + 1, INT64_MAX, is_after ? &after : &count)) return;
+        if (!kw_api_args_parse_number(call, i + 1, INT64_MAX, is_after ? &after : &count)) return;
         has_after |= is_after;
     }
     if (has_after) {
         put_events(call, after, count);
     } else {
-        kw_api_recent_events(call, count);
+        kw_history_commands_write_recent(call, count);
     }
 }
 
@@ -276,18 +265,18 @@ static void handle_history(struct kw_api_call *call) {
 
 /* Frees `value`. If the write fails, the next tick repeats it. */
 static void store_if_changed(struct kw_api *api, const char *key, struct kw_str *value) {
-    struct kw_ptable_item item;
+    struct kw_pages_table_item item;
     kw_api_lookup(api, KW_META_CLUSTER, key, &item);
     if (!kw_arg_same((struct kw_arg){item.value, item.value_len}, (struct kw_arg){value->data, value->len})) {
-        struct kw_record record = kw_record_set(KW_META_CLUSTER, key, value->data, value->len, item.version);
-        (void)kw_raft_node_submit(api->raft_node, &record, NULL, NULL);
+        struct kw_meta_record record = kw_meta_record_set(KW_META_CLUSTER, key, value->data, value->len, item.version);
+        (void)kw_raft_node_requests_submit(api->raft_node, &record, NULL, NULL);
     }
     kw_str_deinit(value);
 }
 
 /* A service that has neither a cluster nor a proxy stays idle. */
 static bool is_in_use(const struct kw_api *api) {
-    return !kw_meta_state_is_new(kw_api_state(api)) || kw_ptable_count(kw_api_table(api, KW_META_PROXIES)) > 0;
+    return !kw_meta_state_is_new(kw_api_state(api)) || kw_pages_table_count(kw_api_table(api, KW_META_PROXIES)) > 0;
 }
 
 static void record_service(struct kw_api *api) {
@@ -301,7 +290,7 @@ static void record_service(struct kw_api *api) {
         const struct kw_raft_peer *peer = &stats.members[i].peer;
         if (!stats.members[i].voter) continue;
         kw_str_printf(&members, "%s%llu=%s", members.len ? " " : "", (unsigned long long)peer->id,
-                      kw_api_host_port(peer->address.host, peer->address.port).text);
+                      kw_api_address_format(peer->address.host, peer->address.port).text);
     }
     if (members.len > 0) store_if_changed(api, KW_META_MEMBERS_KEY, &members);
 }

@@ -4,6 +4,10 @@
  */
 #include <stdio.h>
 
+#include "meta/api/args.h"
+#include "meta/api/call.h"
+#include "meta/api/list.h"
+#include "meta/api/reply.h"
 #include "meta/hosts/host_plan.h"
 #include "meta/state/drained_hosts.h"
 
@@ -25,9 +29,10 @@ static void record_cause(struct kw_api_call *call, const char *host, enum kw_dra
     uint64_t version = kw_meta_state_version(state, KW_META_CLUSTER, KW_DRAINED_HOSTS_KEY);
     struct kw_str value = {0};
     kw_drained_hosts_set(&value, kw_drained_hosts_record(state), kw_arg_of(host), cause);
-    struct kw_record record = kw_record_set(KW_META_CLUSTER, KW_DRAINED_HOSTS_KEY, value.len ? value.data : "",
-                                            value.len, version ? version : KW_EXPECT_ABSENT);
-    kw_api_submit(call, &record, kw_api_reply_ok);
+    struct kw_meta_record record =
+        kw_meta_record_set(KW_META_CLUSTER, KW_DRAINED_HOSTS_KEY, value.len ? value.data : "", value.len,
+                           version ? version : KW_EXPECT_ABSENT);
+    kw_api_call_submit(call, &record, kw_api_reply_ok);
     kw_str_deinit(&value);
 }
 
@@ -43,8 +48,8 @@ static bool is_safe_to_drain(const struct kw_api *api, const char *host) {
 static void handle_drain(struct kw_api_call *call) {
     char host[HOST_SIZE];
     bool force = false, shuts_down = call->arg_count == 2 && kw_arg_is(&call->args[1], "shutdown");
-    if (!shuts_down && !kw_api_parse_flag(call, 1, "force", &force)) return;
-    if (!parse_host(call, host) || !kw_api_require_leader(call)) return;
+    if (!shuts_down && !kw_api_args_parse_flag(call, 1, "force", &force)) return;
+    if (!parse_host(call, host) || !kw_api_call_require_leader(call)) return;
     if (!shuts_down && !force && !is_safe_to_drain(call->api, host)) {
         kw_str_resp_error(call->out,
                           "ERR the cluster cannot do without host %s. Run `keyway-cli host drain %s --dry-run` for the "
@@ -64,7 +69,9 @@ static void handle_drain(struct kw_api_call *call) {
 static void handle_resume(struct kw_api_call *call) {
     char host[HOST_SIZE];
     bool boots;
-    if (!parse_host(call, host) || !kw_api_parse_flag(call, 1, "boot", &boots) || !kw_api_require_leader(call)) return;
+    if (!parse_host(call, host) || !kw_api_args_parse_flag(call, 1, "boot", &boots) ||
+        !kw_api_call_require_leader(call))
+        return;
     bool stays = boots && (kw_drained_hosts_cause(kw_api_state(call->api), host) & KW_DRAINED_BY_OPERATOR);
     record_cause(call, host, stays ? KW_DRAINED_BY_OPERATOR : KW_DRAINED_BY_NONE);
 }
@@ -74,7 +81,7 @@ static void handle_plan(struct kw_api_call *call) {
     char host[HOST_SIZE];
     bool shuts_down;
     struct kw_host_plan plan;
-    if (!parse_host(call, host) || !kw_api_parse_flag(call, 1, "shutdown", &shuts_down)) return;
+    if (!parse_host(call, host) || !kw_api_args_parse_flag(call, 1, "shutdown", &shuts_down)) return;
     kw_host_plan_init(&plan, call->api, host, shuts_down);
     kw_str_resp_map(call->out, call->resp, 3);
     kw_str_resp_text(call->out, "failovers");
@@ -90,8 +97,8 @@ static void handle_drained(struct kw_api_call *call) {
     struct kw_arg rest = kw_drained_hosts_record(kw_api_state(call->api)), host;
     for (enum kw_drained_by cause; (cause = kw_drained_hosts_next(&rest, &host)); list.count++) {
         kw_str_resp_map(&list.items, call->resp, 2);
-        kw_api_pair_bulk(&list.items, "host", host.data, host.len);
-        kw_str_resp_named_text(&list.items, "cause", kw_drained_by_name(cause));
+        kw_api_reply_pair_bulk(&list.items, "host", host.data, host.len);
+        kw_str_resp_named_text(&list.items, "cause", kw_drained_hosts_cause_name(cause));
     }
     kw_api_list_write(&list, call->out);
 }

@@ -6,10 +6,13 @@
 #include "base/alloc.h"
 #include "base/net/address.h"
 #include "cluster/topology/host.h"
+#include "meta/api/address.h"
+#include "meta/api/list.h"
 #include "meta/failover/failover.h"
 #include "meta/history/state/history.h"
 #include "meta/proxies/registry.h"
 #include "meta/state/drained_hosts.h"
+#include "meta/state/operations.h"
 
 struct planner {
     struct kw_host_plan *plan;
@@ -34,12 +37,12 @@ static bool stays_in_service(const struct planner *planner, const char *host) {
 /* ---- shards */
 
 static const struct kw_probe *probe_of(const struct planner *planner, const struct kw_map_node *node) {
-    return kw_failover_probe(planner->api->failover, node->id);
+    return kw_failover_node_probe(planner->api->failover, node->id);
 }
 
 static bool has_current_data(const struct planner *planner, const struct kw_map_node *node) {
     const struct kw_probe *probe = probe_of(planner, node);
-    if (!probe || !probe->info_ms || kw_failover_is_unavailable(planner->api->failover, node->id)) return false;
+    if (!probe || !probe->info_ms || kw_failover_access_is_unavailable(planner->api->failover, node->id)) return false;
     /* Until it has saved a full sync, a crash loses its data. If the host stops regardless, it is still the best copy.
      */
     if (probe->info.aof_stale && !planner->shuts_down) return false;
@@ -54,7 +57,7 @@ static bool is_candidate(const struct planner *planner, const struct kw_map_node
     const struct kw_probe *probe = probe_of(planner, replica);
     enum kw_drained_by tolerated = planner->shuts_down ? KW_DRAINED_BY_OPERATOR : KW_DRAINED_BY_NONE;
     if (is_here(planner, replica->host) || drained_by(planner, replica->host) > tolerated) return false;
-    if (!probe || kw_failover_is_down(planner->api->failover, replica->id)) return false;
+    if (!probe || kw_failover_access_is_down(planner->api->failover, replica->id)) return false;
     bool refuses_promotion = probe->info_ms && kw_node_info_is_replica(&probe->info) && probe->info.priority == 0;
     return !refuses_promotion;
 }
@@ -96,18 +99,19 @@ static struct shard examine_shard(const struct planner *planner, unsigned primar
 static void plan_failover(const struct planner *planner, const struct kw_map_node *primary, const struct shard *shard) {
     struct kw_host_plan *plan = planner->plan;
     struct kw_failover_op op;
-    bool is_running = kw_meta_state_failover(kw_api_state(planner->api), primary->id, &op);
-    bool must_move = is_here(planner, primary->host) && !kw_failover_is_down(planner->api->failover, primary->id);
+    bool is_running = kw_operations_read_failover(kw_api_state(planner->api), primary->id, &op);
+    bool must_move =
+        is_here(planner, primary->host) && !kw_failover_access_is_down(planner->api->failover, primary->id);
     /* A failback that began just before the drain may still bring a primary to this host. */
     if (is_running && op.reason == KW_FAILOVER_PLANNED) {
-        kw_api_list_printf(&plan->waits, "the failover of %s", kw_api_node_address(primary).text);
+        kw_api_list_printf(&plan->waits, "the failover of %s", kw_api_address_of_node(primary).text);
     } else if (must_move && shard->successor) {
         kw_str_resp_array(&plan->failovers.items, 2);
-        kw_str_resp_text(&plan->failovers.items, kw_api_node_address(primary).text);
-        kw_str_resp_text(&plan->failovers.items, kw_api_node_address(shard->successor).text);
+        kw_str_resp_text(&plan->failovers.items, kw_api_address_of_node(primary).text);
+        kw_str_resp_text(&plan->failovers.items, kw_api_address_of_node(shard->successor).text);
         plan->failovers.count++;
     } else if (must_move && shard->catching_up) {
-        kw_api_list_printf(&plan->waits, "replica %s to be in sync", kw_api_node_address(shard->catching_up).text);
+        kw_api_list_printf(&plan->waits, "replica %s to be in sync", kw_api_address_of_node(shard->catching_up).text);
     }
 }
 
@@ -115,19 +119,19 @@ static void plan_shard(const struct planner *planner, unsigned index, unsigned s
     const struct kw_map_node *primary = &planner->map->nodes[index];
     struct kw_api_list *risks = &planner->plan->risks;
     struct shard shard = examine_shard(planner, index);
-    unsigned durable = kw_api_proxies_durable(planner->api);
+    unsigned durable = kw_proxy_registry_durable(planner->api);
     if (!shard.has_node_here) return;
     plan_failover(planner, primary, &shard);
     if (is_here(planner, primary->host) && !shard.successor) {
         kw_api_list_printf(risks,
                            "Shard %u would be unavailable, because no in-sync replica on a host in service can replace "
                            "its primary %s. Add a replica, resume its host, or wait until it is in sync.",
-                           shard_id, kw_api_node_address(primary).text);
+                           shard_id, kw_api_address_of_node(primary).text);
     } else if (shard.remaining_copies == 0) {
         kw_api_list_printf(risks,
                            "Shard %u would have no copy in service, because its primary %s is unavailable or on a "
                            "drained host. Restart that node, or resume its host.",
-                           shard_id, kw_api_node_address(primary).text);
+                           shard_id, kw_api_address_of_node(primary).text);
     } else if (shard.remaining_copies <= durable) {
         kw_api_list_printf(risks,
                            "Shard %u would have too few replicas for 'durable %u', so such writes would fail with "
@@ -146,7 +150,8 @@ static void plan_members(const struct planner *planner) {
     for (const struct kw_raft_node_member *member = stats.members; member < stats.members + stats.member_count;
          member++) {
         if (!member->voter) continue;
-        bool is_up = member->peer.id == stats.id || kw_failover_hears_from(planner->api->failover, member->peer.id);
+        bool is_up =
+            member->peer.id == stats.id || kw_failover_health_hears_from(planner->api->failover, member->peer.id);
         voters++;
         if (member->peer.id == stats.id) leads_here = is_here(planner, member->peer.address.host);
         here += is_here(planner, member->peer.address.host);
@@ -166,19 +171,19 @@ static void plan_members(const struct planner *planner) {
 static bool is_sidecar(const struct planner *planner, struct kw_arg host) {
     char name[KW_ADDRESS_TEXT_SIZE];
     snprintf(name, sizeof(name), "%.*s", (int)host.len, host.data);
-    return kw_host_is_loopback(name) && !kw_host_is_loopback(planner->host);
+    return kw_address_is_loopback_host(name) && !kw_address_is_loopback_host(planner->host);
 }
 
 static void plan_proxies(const struct planner *planner) {
     struct kw_arg drained = kw_drained_hosts_record(kw_api_state(planner->api));
-    struct kw_ptable_item proxy;
+    struct kw_pages_table_item proxy;
     unsigned here = 0, remaining = 0;
-    for (uint64_t cursor = 0; kw_ptable_next(kw_api_table(planner->api, KW_META_PROXIES), &cursor, &proxy);) {
-        struct kw_arg host = kw_host_of(kw_api_proxy_address(&proxy));
+    for (uint64_t cursor = 0; kw_pages_table_next(kw_api_table(planner->api, KW_META_PROXIES), &cursor, &proxy);) {
+        struct kw_arg host = kw_host_of(kw_api_address_of_proxy(&proxy));
         if (is_sidecar(planner, host)) continue;
         if (kw_arg_equals(host, planner->host)) {
             here++;
-        } else if (!kw_drained_hosts_find(drained, host) && kw_api_proxy_is_serving(planner->api, &proxy)) {
+        } else if (!kw_drained_hosts_find(drained, host) && kw_proxy_registry_is_serving(planner->api, &proxy)) {
             remaining++;
         }
     }
@@ -190,7 +195,7 @@ static void plan_proxies(const struct planner *planner) {
 void kw_host_plan_init(struct kw_host_plan *plan, const struct kw_api *api, const char *host, bool shuts_down) {
     KW_ASSERT(host[0] != '\0');
     const struct planner planner = {plan, api, kw_api_slot_map(api), host, shuts_down};
-    unsigned *shard_ids = kw_meta_state_shard_ids(kw_api_state(api));
+    unsigned *shard_ids = kw_history_map_shard_ids(kw_api_state(api));
     unsigned *slots = kw_map_slot_counts(planner.map);
     *plan = (struct kw_host_plan){0};
     for (unsigned i = 0; i < planner.map->node_count; i++) {

@@ -4,7 +4,8 @@
  */
 #pragma once
 
-#include "meta/api/call.h"
+#include "meta/api/api.h"
+#include "meta/api/list.h"
 
 /* All members are owned. */
 struct kw_host_plan {

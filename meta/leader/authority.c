@@ -11,7 +11,7 @@
 #include "base/error.h"
 #include "meta/leader/confirmation.h"
 #include "meta/leader/task.h"
-#include "meta/state/slot_map.h"
+#include "meta/state/map.h"
 
 enum { RENEWALS_MAX = 2 }; /* in flight; the other ReadIndex rounds are left to the clients */
 
@@ -40,7 +40,7 @@ bool kw_authority_is_held(const struct kw_authority *authority) {
     return is_leader(authority) && kw_confirmation_is_recent(&authority->confirmation, kw_clock_with_suspend_ms());
 }
 
-static void on_read(void *ctx, int code, const struct kw_record_result *result) {
+static void on_read(void *ctx, int code, const struct kw_meta_record_result *result) {
     struct request request = *(struct request *)ctx;
     struct kw_authority *authority = request.authority;
     kw_free(ctx);
@@ -55,7 +55,7 @@ int kw_authority_confirm(struct kw_authority *authority, kw_raft_node_done *done
     KW_ASSERT(done && !authority->task.closing);
     struct request *request = kw_malloc(sizeof(*request));
     *request = (struct request){authority, kw_clock_with_suspend_ms(), done, ctx};
-    int err = kw_raft_node_read(authority->options.raft_node, on_read, request);
+    int err = kw_raft_node_requests_read(authority->options.raft_node, on_read, request);
     if (err) {
         kw_free(request);
         return err;
@@ -64,7 +64,7 @@ int kw_authority_confirm(struct kw_authority *authority, kw_raft_node_done *done
     return 0;
 }
 
-static void on_renewed(void *ctx, int code KW_UNUSED, const struct kw_record_result *result KW_UNUSED) {
+static void on_renewed(void *ctx, int code KW_UNUSED, const struct kw_meta_record_result *result KW_UNUSED) {
     struct kw_authority *authority = ctx;
     KW_ASSERT(authority->renewals > 0);
     authority->renewals--;
@@ -89,7 +89,7 @@ void kw_authority_update(struct kw_authority *authority) {
 }
 
 /* The clocks are read in this order, so that a pause between them makes the deadline earlier. */
-long long kw_deadline_us(const struct kw_authority *authority, const struct kw_probe *probe, unsigned ms) {
+long long kw_authority_deadline_us(const struct kw_authority *authority, const struct kw_probe *probe, unsigned ms) {
     if (!probe->info.time_us) return KW_CLOCK_LONG_AGO * 1000LL;
     long long node_now_us = probe->clock_ahead_us + (long long)kw_clock_ms() * 1000;
     return node_now_us + kw_confirmation_left_ms(&authority->confirmation, kw_clock_with_suspend_ms(), ms) * 1000;
@@ -108,7 +108,7 @@ struct kw_control_link_gate kw_authority_gate(const struct kw_authority *authori
 static int send_on(struct kw_node_route route, kw_control_link_reply_fn *fn, void *ctx, int argc, const char **argv,
                    const size_t *argv_len) {
     if (route.link) return kw_control_link_command(route.link, fn, ctx, argc, argv, argv_len);
-    if (route.prober) return kw_prober_command(route.prober, route.id, fn, ctx, argc, argv, argv_len);
+    if (route.prober) return kw_failure_detector_command(route.prober, route.id, fn, ctx, argc, argv, argv_len);
     return KW_EUNREACHABLE;
 }
 
@@ -130,8 +130,8 @@ static bool is_query(int argc, const char **argv) {
     return false;
 }
 
-int kw_node_query(struct kw_node_route route, kw_control_link_reply_fn *fn, void *ctx, int argc, const char **argv,
-                  const size_t *argv_len) {
+int kw_authority_query(struct kw_node_route route, kw_control_link_reply_fn *fn, void *ctx, int argc, const char **argv,
+                       const size_t *argv_len) {
     KW_ASSERT(is_query(argc, argv));
     return send_on(route, fn, ctx, argc, argv, argv_len);
 }

@@ -5,8 +5,8 @@
  * cluster renews that continuously. tests/tools/check_structure.py forbids any other way to send from meta/.
  *
  * A command can also be delayed after that check: by a pause just before the write, in the network, or in the socket of
- * a frozen node. Where the servers allow it, the command is therefore a script that checks kw_deadline_us() against the
- * node's clock (lua/scripts/deadline.lua).
+ * a frozen node. Where the servers allow it, the command is therefore a script that checks kw_authority_deadline_us()
+ * against the node's clock (lua/scripts/deadline.lua).
  *
  * Loop thread only.
  */
@@ -38,13 +38,15 @@ void kw_authority_close(struct kw_authority *authority);
  */
 bool kw_authority_is_held(const struct kw_authority *authority);
 
-/* Makes a quorum read as kw_raft_node_read() does. Its success also renews the confirmation, before `done` runs. */
+/* Makes a quorum read as kw_raft_node_requests_read() does. Its success also renews the confirmation, before `done`
+ * runs. */
 int kw_authority_confirm(struct kw_authority *authority, kw_raft_node_done *done, void *ctx);
 
 /* The connection for a command: `link`, or else the prober's connection to node `id`. All are borrowed. */
 struct kw_node_route {
     struct kw_control_link *link;
-    struct kw_prober *prober; /* NULL if no cluster is attached; must have been created with kw_authority_gate() */
+    struct kw_failure_detector
+        *prober; /* NULL if no cluster is attached; must have been created with kw_authority_gate() */
     const char *id;
 };
 
@@ -59,8 +61,8 @@ int kw_authority_send(const struct kw_authority *authority, struct kw_node_route
                       void *ctx, int argc, const char **argv, const size_t *argv_len);
 
 /* Sends one of the few commands that are known to change nothing on a node, which needs no authority. */
-int kw_node_query(struct kw_node_route route, kw_control_link_reply_fn *fn, void *ctx, int argc, const char **argv,
-                  const size_t *argv_len);
+int kw_authority_query(struct kw_node_route route, kw_control_link_reply_fn *fn, void *ctx, int argc, const char **argv,
+                       const size_t *argv_len);
 
 /* Returns the gate for a link's output, which is open while the authority is held. */
 struct kw_control_link_gate kw_authority_gate(const struct kw_authority *authority);
@@ -69,4 +71,4 @@ struct kw_control_link_gate kw_authority_gate(const struct kw_authority *authori
  * Returns the time `ms` after the latest confirmation on the node's clock, in microseconds. Errs early if the node's
  * replies are slow, and is in the past if its clock is unknown.
  */
-long long kw_deadline_us(const struct kw_authority *authority, const struct kw_probe *probe, unsigned ms);
+long long kw_authority_deadline_us(const struct kw_authority *authority, const struct kw_probe *probe, unsigned ms);

@@ -16,17 +16,17 @@ void kw_task_schedule(struct kw_task *task, uint64_t ms) {
     uv_timer_start(&task->timer, task->run, ms, 0);
 }
 
-int kw_task_submit(struct kw_task *task, const struct kw_record *record, const struct kw_map *map, uint64_t map_version,
-                   kw_raft_node_done *done, void *ctx) {
+int kw_task_submit(struct kw_task *task, const struct kw_meta_record *record, const struct kw_map *map,
+                   uint64_t map_version, kw_raft_node_done *done, void *ctx) {
     KW_ASSERT(done);
     struct kw_str bytes = {0}, both = {0};
     if (map) {
-        struct kw_record change = kw_record_map(&bytes, map, map_version);
-        kw_record_encode(&both, &change);
-        kw_record_encode(&both, record);
+        struct kw_meta_record change = kw_meta_record_map(&bytes, map, map_version);
+        kw_meta_record_encode(&both, &change);
+        kw_meta_record_encode(&both, record);
     }
-    struct kw_record group = {.type = KW_RECORD_GROUP, .value = both.data, .value_len = both.len};
-    int err = kw_raft_node_submit(task->raft_node, map ? &group : record, done, ctx);
+    struct kw_meta_record group = {.type = KW_META_RECORD_GROUP, .value = both.data, .value_len = both.len};
+    int err = kw_raft_node_requests_submit(task->raft_node, map ? &group : record, done, ctx);
     if (!err) task->refs++;
     kw_str_deinit(&bytes);
     kw_str_deinit(&both);

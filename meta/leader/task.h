@@ -27,10 +27,10 @@ void kw_task_schedule(struct kw_task *task, uint64_t ms);
 
 /*
  * Submits `record`. Unless `map` is NULL, it atomically replaces the map of version `map_version` too. Returns as
- * kw_raft_node_submit() does. On success, the task holds a reference that `done` must release.
+ * kw_raft_node_requests_submit() does. On success, the task holds a reference that `done` must release.
  */
-int kw_task_submit(struct kw_task *task, const struct kw_record *record, const struct kw_map *map, uint64_t map_version,
-                   kw_raft_node_done *done, void *ctx);
+int kw_task_submit(struct kw_task *task, const struct kw_meta_record *record, const struct kw_map *map,
+                   uint64_t map_version, kw_raft_node_done *done, void *ctx);
 
 /* Releases a reference, which may destroy the owner. `ctx` is the task. */
 void kw_task_unref(void *ctx);

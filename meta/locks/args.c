@@ -1,8 +1,11 @@
 /* Parses and validates the arguments of LOCK and SESSION commands. No I/O. */
+#include "meta/locks/args.h"
+
 #include <string.h>
 
 #include "cluster/catalog/lock_arguments.h"
-#include "meta/locks/commands.h"
+#include "meta/api/args.h"
+#include "meta/api/reply.h"
 #include "raft/pages/bytes.h"
 #include "raft/pages/hash.h"
 
@@ -83,7 +86,7 @@ static bool add_name(struct kw_str *out, struct kw_lock_request *request, const 
 static bool parse_number(struct kw_str *out, struct kw_lock_request *request, const struct option *row,
                          const struct kw_arg *arg) {
     uint64_t value;
-    if (!kw_api_u64(arg, &value) || value < row->min || value > row->max) {
+    if (!kw_api_args_u64(arg, &value) || value < row->min || value > row->max) {
         return KW_API_REJECT(out, "ERR %s must be between %llu and %llu", row->name, (unsigned long long)row->min,
                              (unsigned long long)row->max);
     }
@@ -108,7 +111,7 @@ static const struct option *find_option(const struct kw_arg *arg) {
 }
 
 /* Parses one option, whose argument is `value`. Returns false after writing an error. */
-static bool parse_option(struct kw_str *out, struct kw_api_lock_args *parsed, const struct option *row,
+static bool parse_option(struct kw_str *out, struct kw_lock_args *parsed, const struct option *row,
                          const struct kw_arg *value) {
     switch (row->option) {
     case SHARED: parsed->request.kind = KW_LOCK_SHARED; return true;
@@ -120,7 +123,7 @@ static bool parse_option(struct kw_str *out, struct kw_api_lock_args *parsed, co
 }
 
 static bool parse_options(struct kw_str *out, const struct command *command, const struct kw_arg *args, size_t count,
-                          struct kw_api_lock_args *parsed, unsigned *given) {
+                          struct kw_lock_args *parsed, unsigned *given) {
     for (size_t at = 0; at < count; at++) {
         const struct option *row = find_option(&args[at]);
         unsigned option = row ? row->option & command->options & ~*given : 0;
@@ -145,13 +148,13 @@ static bool check_options(struct kw_str *out, enum kw_lock_op op, struct kw_lock
     return true;
 }
 
-bool kw_api_lock_parse(struct kw_str *out, enum kw_lock_op op, const struct kw_arg *args, size_t count,
-                       struct kw_api_lock_args *parsed) {
+bool kw_lock_args_parse(struct kw_str *out, enum kw_lock_op op, const struct kw_arg *args, size_t count,
+                        struct kw_lock_args *parsed) {
     KW_ASSERT((unsigned)op < KW_ARRAY_LEN(commands));
     const struct command *command = &commands[op];
     size_t used = 0;
     unsigned given = 0;
-    *parsed = (struct kw_api_lock_args){.request = {.op = op}};
+    *parsed = (struct kw_lock_args){.request = {.op = op}};
     if (op == KW_LOCK_ACQUIRE) parsed->request.queue_max = QUEUE_MAX;
     if (command->names) {
         for (size_t names = kw_lock_count_names(args, count); used < names; used++) {
@@ -164,17 +167,17 @@ bool kw_api_lock_parse(struct kw_str *out, enum kw_lock_op op, const struct kw_a
            check_options(out, op, &parsed->request, given);
 }
 
-void kw_api_lock_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_api_lock_args *parsed) {
+void kw_lock_args_request_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_lock_args *parsed) {
     const struct kw_lock_request *request = &parsed->request;
     memset(out, 0, KW_REQUEST_ID_SIZE);
     if (parsed->req.len == 0) return;
     uint64_t seed = request->op;
     /* Two users that pick the same REQ must get different sessions. */
     if (request->op == KW_SESSION_OPEN && request->user > KW_LOCK_ADMIN) seed ^= request->user;
-    if (request->owner.len) seed = kw_hash64(request->owner.data, request->owner.len, seed);
+    if (request->owner.len) seed = kw_pages_hash(request->owner.data, request->owner.len, seed);
     for (unsigned i = 0; i < request->name_count; i++) {
-        seed = kw_hash64(request->names[i].data, request->names[i].len, seed);
+        seed = kw_pages_hash(request->names[i].data, request->names[i].len, seed);
     }
-    kw_put64(out, kw_hash64(parsed->req.data, parsed->req.len, seed) | 1); /* all zeros means no ID */
-    kw_put64(out + 8, kw_hash64(parsed->req.data, parsed->req.len, ~seed));
+    kw_put64(out, kw_pages_hash(parsed->req.data, parsed->req.len, seed) | 1); /* all zeros means no ID */
+    kw_put64(out + 8, kw_pages_hash(parsed->req.data, parsed->req.len, ~seed));
 }

@@ -5,7 +5,7 @@
  * would change nothing, such as polling a held lock, bypasses the log and is served as a linearizable read. That
  * shortcut is not used while the connection has earlier pending requests, which may involve the same lock.
  *
- * A waiting client has a pending reply until its claim leaves the queue (meta/locks/lease_expiry.h). If the client
+ * A waiting client has a pending reply until its claim leaves the queue (meta/locks/leases.h). If the client
  * disconnects, its claims are dropped at once, or after a grace period if it can retry with its REQ. A grant is
  * withdrawn only while it is provisional, which the state machine decides. LOCK CHECK is here because it confirms
  * grants.
@@ -14,8 +14,10 @@
 
 #include "base/alloc.h"
 #include "base/error.h"
-#include "meta/locks/commands.h"
-#include "meta/locks/lease_expiry.h"
+#include "meta/api/call.h"
+#include "meta/api/reply.h"
+#include "meta/locks/args.h"
+#include "meta/locks/leases.h"
 #include "meta/locks/quota.h"
 #include "raft/pages/bytes.h"
 #include "raft/pages/hash.h"
@@ -57,7 +59,7 @@ static void decode_request(const struct lock_call *lock, struct kw_lock_request 
 
 /* ---- error replies ---- */
 
-static void reply_rejected(struct kw_str *out, const struct kw_record_result *result) {
+static void reply_rejected(struct kw_str *out, const struct kw_meta_record_result *result) {
     switch (result->code) {
     case KW_ECONFLICT:
         kw_str_resp_error(out, "ERR this owner already holds or is waiting for some of these locks through a different "
@@ -96,7 +98,7 @@ static void abandon(struct kw_api_pending *pending) {
     const struct lock_call *lock = pending->data;
     struct kw_api *api = pending->api;
     struct kw_claim claim;
-    if (!api->raft_node || !api->leases || !kw_claim_read(kw_api_state(api), lock->claim, &claim)) return;
+    if (!api->raft_node || !api->leases || !kw_lock_store_read_claim(kw_api_state(api), lock->claim, &claim)) return;
     /* A proxy that only lost its connection resends the attempt, and may already have passed the grant on. */
     bool attempt_over = !lock->tagged || pending->client_left;
     if (claim.token && (!attempt_over || claim.attempt != lock->attempt)) return;
@@ -134,9 +136,9 @@ static void on_wait_done(void *ctx, int code) {
     if (code == KW_ECONFLICT) {
         kw_str_resp_error(&pending->reply, "ERR this request was superseded by a later request from the same owner");
     } else if (code) {
-        kw_api_lock_error(pending->api, &pending->reply, code);
+        kw_api_reply_lock_error(pending->api, &pending->reply, code);
     } else {
-        bool found = kw_claim_read(kw_api_state(pending->api), lock->claim, &claim);
+        bool found = kw_lock_store_read_claim(kw_api_state(pending->api), lock->claim, &claim);
         reply_token(pending, found && !depends_on_other_attempt(lock, &claim) ? claim.token : 0);
     }
     kw_api_pending_done(pending);
@@ -146,12 +148,12 @@ static void on_wait_done(void *ctx, int code) {
 static bool still_holds(const struct kw_api_pending *pending, uint64_t token) {
     const struct lock_call *lock = pending->data;
     struct kw_claim claim;
-    return pending->api->raft_node && kw_claim_read(kw_api_state(pending->api), lock->claim, &claim) &&
+    return pending->api->raft_node && kw_lock_store_read_claim(kw_api_state(pending->api), lock->claim, &claim) &&
            claim.token == token;
 }
 
 /* Returns false if the reply is deferred until the wait ends. */
-static bool reply_acquire(struct kw_api_pending *pending, const struct kw_record_result *result) {
+static bool reply_acquire(struct kw_api_pending *pending, const struct kw_meta_record_result *result) {
     struct lock_call *lock = pending->data;
     struct kw_api *api = pending->api;
     if (kw_api_pending_is_abandoned(pending)) {
@@ -162,7 +164,7 @@ static bool reply_acquire(struct kw_api_pending *pending, const struct kw_record
             kw_leases_await(api->leases, lock->claim, on_wait_done, pending);
             return false;
         }
-        kw_api_lock_error(api, &pending->reply, KW_ECLOSED);
+        kw_api_reply_lock_error(api, &pending->reply, KW_ECLOSED);
     } else {
         reply_token(pending, result->duplicate && !still_holds(pending, result->version) ? 0 : result->version);
     }
@@ -178,13 +180,13 @@ static void reply_count(struct kw_api_pending *pending, uint64_t version) {
         kw_str_resp_int(&pending->reply, is_boolean ? version > 0 : (long long)version);
 }
 
-static void on_submitted(void *ctx, int code, const struct kw_record_result *result) {
+static void on_submitted(void *ctx, int code, const struct kw_meta_record_result *result) {
     struct kw_api_pending *pending = ctx;
     const struct lock_call *lock = pending->data;
     KW_ASSERT(state_of(pending->api)->bytes_reserved >= lock->reserved);
     state_of(pending->api)->bytes_reserved -= lock->reserved;
     if (code) {
-        kw_api_lock_error(pending->api, &pending->reply, code);
+        kw_api_reply_lock_error(pending->api, &pending->reply, code);
     } else if (result->code) {
         reply_rejected(&pending->reply, result);
     } else if (lock->op != KW_LOCK_ACQUIRE) {
@@ -205,7 +207,7 @@ static bool reserve_quota(struct kw_api_pending *pending) {
     if (lock->has_id && kw_meta_state_has_request(kw_api_state(pending->api), lock->id)) return true;
     decode_request(lock, &request);
     size_t *in_flight = &state_of(pending->api)->bytes_reserved;
-    if (!kw_quota_admit_locks(pending->api, &request, *in_flight, &lock->reserved, &pending->reply)) return false;
+    if (!kw_lock_quota_admit(pending->api, &request, *in_flight, &lock->reserved, &pending->reply)) return false;
     *in_flight += lock->reserved;
     return true;
 }
@@ -216,9 +218,10 @@ static void submit(struct kw_api_pending *pending) {
         kw_api_pending_done(pending);
         return;
     }
-    struct kw_record record = {.type = KW_RECORD_LOCK, .value = lock->value.data, .value_len = lock->value.len};
+    struct kw_meta_record record = {
+        .type = KW_META_RECORD_LOCK, .value = lock->value.data, .value_len = lock->value.len};
     memcpy(record.request_id, lock->id, sizeof(record.request_id));
-    kw_api_submit_for(pending, &record, on_submitted);
+    kw_api_call_submit_for(pending, &record, on_submitted);
 }
 
 /* Returns true if the request can be served without the log. A retry must get its original reply. */
@@ -230,13 +233,13 @@ static bool is_noop(const struct kw_api *api, const struct lock_call *lock, cons
 }
 
 /* Runs after the read is confirmed. Submits the request if it is no longer a no-op. */
-static void on_confirmed(void *ctx, int code, const struct kw_record_result *result KW_UNUSED) {
+static void on_confirmed(void *ctx, int code, const struct kw_meta_record_result *result KW_UNUSED) {
     struct kw_api_pending *pending = ctx;
     struct lock_call *lock = pending->data;
     struct kw_lock_request request;
     decode_request(lock, &request);
     if (code || !pending->api->raft_node) {
-        kw_api_lock_error(pending->api, &pending->reply, code == KW_ECLOSED ? KW_ENOTLEADER : code);
+        kw_api_reply_lock_error(pending->api, &pending->reply, code == KW_ECLOSED ? KW_ENOTLEADER : code);
     } else if (!kw_api_pending_is_abandoned(pending) && !is_noop(pending->api, lock, &request)) {
         submit(pending);
         return;
@@ -247,21 +250,21 @@ static void on_confirmed(void *ctx, int code, const struct kw_record_result *res
 }
 
 /* Assigns the request ID. Idempotent operations such as renewals do not need one. */
-static void set_id(struct lock_call *lock, enum kw_lock_op op, const struct kw_api_lock_args *parsed,
+static void set_id(struct lock_call *lock, enum kw_lock_op op, const struct kw_lock_args *parsed,
                    const struct kw_api_session *session) {
     bool needs_id = op == KW_LOCK_ACQUIRE || op == KW_LOCK_RELEASE || op == KW_SESSION_OPEN;
-    kw_api_lock_id(lock->id, parsed);
+    kw_lock_args_request_id(lock->id, parsed);
     lock->has_req = parsed->req.len > 0;
     lock->has_id = lock->has_req || (session->tagged && needs_id);
-    if (lock->has_id && !lock->has_req) kw_api_tag_id(lock->id, session);
+    if (lock->has_id && !lock->has_req) kw_api_pending_tag_id(lock->id, session);
 }
 
 /* Returns the ID of the current attempt, never 0. It stays the same when a proxy resends the request under its tag. */
 static uint64_t attempt_id(const struct kw_api_call *call) {
     const struct kw_api *api = call->api;
     unsigned char id[KW_REQUEST_ID_SIZE];
-    if (!call->session->tagged) return kw_hash64(api->run_id, sizeof(api->run_id), state_of(api)->attempts++) | 1;
-    kw_api_tag_id(id, call->session);
+    if (!call->session->tagged) return kw_pages_hash(api->run_id, sizeof(api->run_id), state_of(api)->attempts++) | 1;
+    kw_api_pending_tag_id(id, call->session);
     return kw_get64(id);
 }
 
@@ -272,8 +275,8 @@ static void identify_sender(const struct kw_api_call *call, struct kw_lock_reque
 
 static void handle_lock_command(struct kw_api_call *call) {
     enum kw_lock_op op = (enum kw_lock_op)call->command->variant;
-    struct kw_api_lock_args parsed;
-    if (!kw_api_lock_parse(call->out, op, call->args, call->arg_count, &parsed)) return;
+    struct kw_lock_args parsed;
+    if (!kw_lock_args_parse(call->out, op, call->args, call->arg_count, &parsed)) return;
     struct lock_call *lock = kw_calloc(1, sizeof(*lock));
     identify_sender(call, &parsed.request);
     kw_lock_request_write(&lock->value, &parsed.request);
@@ -281,15 +284,15 @@ static void handle_lock_command(struct kw_api_call *call) {
     lock->op = op;
     lock->tagged = call->session->tagged;
     lock->attempt = parsed.request.attempt;
-    if (op == KW_LOCK_ACQUIRE) lock->claim = kw_claim_id(&parsed.request.names[0], &parsed.request.owner);
+    if (op == KW_LOCK_ACQUIRE) lock->claim = kw_lock_store_claim_id(&parsed.request.names[0], &parsed.request.owner);
     bool noop = !call->session->head && is_noop(call->api, lock, &parsed.request);
-    struct kw_api_pending *pending = kw_api_defer_with(call, lock, lock_call_free);
+    struct kw_api_pending *pending = kw_api_call_defer_with(call, lock, lock_call_free);
     pending->on_client_left = on_client_left;
     if (!noop) {
         submit(pending);
         return;
     }
-    int err = kw_raft_node_read(call->api->raft_node, on_confirmed, pending);
+    int err = kw_raft_node_requests_read(call->api->raft_node, on_confirmed, pending);
     if (err) on_confirmed(pending, err, NULL);
 }
 

@@ -1,5 +1,5 @@
 /* Tells the subscribers of KEYWAY EVENTS when a lock is granted, released, lost or expired. */
-#include "meta/locks/commands.h"
+#include "meta/locks/events.h"
 
 static const char *lock_event_name(const struct kw_lock_event *event) {
     const struct kw_claim *claim = event->claim;
@@ -12,7 +12,7 @@ static const char *lock_event_name(const struct kw_lock_event *event) {
 }
 
 /* Events occur in the middle of a state change, where no connection may be closed. They are sent after the change. */
-void kw_lock_push_event(void *ctx, const struct kw_lock_event *event) {
+void kw_lock_events_push(void *ctx, const struct kw_lock_event *event) {
     struct kw_str *pushes = kw_api_watch_lock_events(ctx);
     const char *event_name = pushes ? lock_event_name(event) : NULL;
     if (!event_name) return;

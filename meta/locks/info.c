@@ -1,6 +1,9 @@
 /* LOCK INFO, LOCK LIST, SESSION LIST and KEYWAY HOLDERS. These are linearizable reads, which only the leader serves. */
+#include "meta/locks/info.h"
 
-#include "meta/locks/commands.h"
+#include "meta/api/args.h"
+#include "meta/api/list.h"
+#include "meta/api/reply.h"
 
 enum { SHOWN_MAX = 100, COUNT = 100, COUNT_MAX = 1000, LISTED_MAX = 128 };
 
@@ -11,7 +14,7 @@ static const char *const kinds[] = {
 
 static void print_claim(struct kw_api_call *call, const struct kw_claim *claim) {
     kw_str_resp_map(call->out, call->resp, 5);
-    kw_api_pair_bulk(call->out, "owner", claim->owner, claim->owner_len);
+    kw_api_reply_pair_bulk(call->out, "owner", claim->owner, claim->owner_len);
     if (claim->token)
         kw_str_resp_named_int(call->out, "token", (long long)claim->token);
     else
@@ -27,7 +30,7 @@ static void print_claims(struct kw_api_call *call, const char *name, uint64_t co
     uint64_t id = first, left = count < SHOWN_MAX ? count : SHOWN_MAX;
     kw_str_resp_text(call->out, name);
     kw_str_resp_array(call->out, (size_t)left);
-    for (; left > 0 && kw_claim_read(kw_api_state(call->api), id, &claim); left--, id = claim.next) {
+    for (; left > 0 && kw_lock_store_read_claim(kw_api_state(call->api), id, &claim); left--, id = claim.next) {
         print_claim(call, &claim);
     }
 }
@@ -35,7 +38,7 @@ static void print_claims(struct kw_api_call *call, const char *name, uint64_t co
 /* INFO name */
 static void handle_lock_info(struct kw_api_call *call) {
     struct kw_lock lock;
-    if (!kw_lock_read(kw_api_state(call->api), &call->args[0], &lock)) {
+    if (!kw_lock_store_read(kw_api_state(call->api), &call->args[0], &lock)) {
         kw_str_resp_null(call->out, call->resp);
         return;
     }
@@ -48,7 +51,7 @@ static void handle_lock_info(struct kw_api_call *call) {
 }
 
 /*
- * HOLDERS name token: the read with which a proxy verifies a fencing token (proxy/locks/fence_gate.h).
+ * HOLDERS name token: the read with which a proxy verifies a fencing token (proxy/locks/token_gate.h).
  *
  * Replies nil unless the token holds the lock. Otherwise replies [floor, highest, token ...]: no
  * holder has a token below `floor`, and every holder with a token up to `highest` is listed. If there are too many
@@ -62,9 +65,10 @@ static void handle_lock_holders(struct kw_api_call *call) {
     bool holds = false;
     struct kw_lock lock;
     struct kw_claim claim;
-    if (!kw_api_parse_number(call, 1, UINT64_MAX, &token)) return;
-    (void)kw_lock_read(state, &call->args[0], &lock); /* a lock that does not exist has no holders */
-    for (uint64_t id = lock.first_holder; count < lock.holders && kw_claim_read(state, id, &claim); id = claim.next) {
+    if (!kw_api_args_parse_number(call, 1, UINT64_MAX, &token)) return;
+    (void)kw_lock_store_read(state, &call->args[0], &lock); /* a lock that does not exist has no holders */
+    for (uint64_t id = lock.first_holder; count < lock.holders && kw_lock_store_read_claim(state, id, &claim);
+         id = claim.next) {
         if (count < LISTED_MAX) tokens[count] = claim.token;
         count++;
         holds |= claim.token == token;
@@ -92,23 +96,23 @@ static void handle_lock_holders(struct kw_api_call *call) {
 static bool parse_list_args(struct kw_api_call *call, uint64_t *cursor, long long *count) {
     *cursor = 0;
     *count = COUNT;
-    if (call->arg_count > 0 && !kw_api_u64(&call->args[0], cursor))
+    if (call->arg_count > 0 && !kw_api_args_u64(&call->args[0], cursor))
         return KW_API_REJECT(call->out, "ERR invalid cursor");
     bool counted = call->arg_count == 3 && kw_arg_is(&call->args[1], "count") && kw_arg_int(&call->args[2], count);
-    if ((call->arg_count > 1 && !counted) || *count < 1) return kw_api_syntax_error(call);
+    if ((call->arg_count > 1 && !counted) || *count < 1) return kw_api_reply_syntax_error(call);
     if (*count > COUNT_MAX) *count = COUNT_MAX;
     return true;
 }
 
-void kw_api_lock_row(const struct kw_api_call *call, struct kw_str *out, const struct kw_arg *name,
-                     const struct kw_lock *lock) {
+void kw_lock_info_write_row(const struct kw_api_call *call, struct kw_str *out, const struct kw_arg *name,
+                            const struct kw_lock *lock) {
     struct kw_claim holder;
     kw_str_resp_array(out, 5);
     kw_str_resp_bulk(out, name->data, name->len);
     kw_str_resp_text(out, lock->holders ? kinds[lock->kind] : "free");
     kw_str_resp_int(out, (long long)lock->holders);
     kw_str_resp_int(out, (long long)lock->waiters);
-    if (lock->holders && kw_claim_read(kw_api_state(call->api), lock->first_holder, &holder))
+    if (lock->holders && kw_lock_store_read_claim(kw_api_state(call->api), lock->first_holder, &holder))
         kw_str_resp_bulk(out, holder.owner, holder.owner_len);
     else
         kw_str_resp_null(out, call->resp);
@@ -121,8 +125,8 @@ static void handle_lock_list(struct kw_api_call *call) {
     uint64_t cursor;
     long long count;
     if (!parse_list_args(call, &cursor, &count)) return;
-    for (; count > 0 && kw_lock_next(kw_api_state(call->api), &cursor, &name, &lock); count--, page.count++) {
-        kw_api_lock_row(call, &page.items, &name, &lock);
+    for (; count > 0 && kw_lock_store_next(kw_api_state(call->api), &cursor, &name, &lock); count--, page.count++) {
+        kw_lock_info_write_row(call, &page.items, &name, &lock);
     }
     kw_api_list_write_page(&page, call->out, count > 0 ? 0 : cursor);
 }
@@ -134,7 +138,7 @@ static void handle_session_list(struct kw_api_call *call) {
     long long count, scanned = 0;
     if (!parse_list_args(call, &cursor, &count)) return;
     /* Other users' sessions count toward COUNT, which bounds the work of one call. */
-    for (; scanned < count && kw_lock_session_next(kw_api_state(call->api), &cursor, &id, &session); scanned++) {
+    for (; scanned < count && kw_lock_store_next_session(kw_api_state(call->api), &cursor, &id, &session); scanned++) {
         if (call->user && !kw_lock_session_allows(&session, call->user)) continue;
         page.count++;
         kw_str_resp_array(&page.items, 3);

@@ -1,6 +1,8 @@
 /* Enforces and reports storage quotas. They derive from the largest backup that can be restored. */
 #include "meta/locks/quota.h"
 
+#include "meta/api/list.h"
+#include "meta/api/reply.h"
 #include "meta/locks/prefix/state/emulation.h"
 
 enum {
@@ -9,7 +11,7 @@ enum {
 };
 
 static uint64_t table_bytes(const struct kw_api *api, enum kw_meta_table table) {
-    return kw_ptable_bytes(kw_api_table(api, table));
+    return kw_pages_table_bytes(kw_api_table(api, table));
 }
 
 static uint64_t lock_bytes(const struct kw_api *api) {
@@ -21,14 +23,14 @@ static size_t lock_growth(const struct kw_api *api, const struct kw_lock_request
     struct kw_claim claim;
     size_t bytes = request->op == KW_SESSION_OPEN ? RECORD_OVERHEAD : 0;
     for (unsigned i = 0; request->op == KW_LOCK_ACQUIRE && i < request->name_count; i++) {
-        if (kw_claim_find(kw_api_state(api), &request->names[i], &request->owner, &claim)) continue;
+        if (kw_lock_store_find_claim(kw_api_state(api), &request->names[i], &request->owner, &claim)) continue;
         bytes += RECORD_OVERHEAD + 2 * request->names[i].len + request->owner.len;
     }
     return bytes;
 }
 
-bool kw_quota_admit_locks(const struct kw_api *api, const struct kw_lock_request *request, size_t in_flight,
-                          size_t *bytes, struct kw_str *out) {
+bool kw_lock_quota_admit(const struct kw_api *api, const struct kw_lock_request *request, size_t in_flight,
+                         size_t *bytes, struct kw_str *out) {
     size_t growth = kw_raft_node_role(api->raft_node) == KW_ROLE_LEADER ? lock_growth(api, request) : 0;
     if (growth > 0 && lock_bytes(api) + in_flight + growth > KW_LOCK_QUOTA) {
         return KW_API_REJECT(out,
@@ -52,11 +54,11 @@ static void warn(struct kw_api_list *list, const char *subject, uint64_t bytes, 
         subject, (unsigned long long)percent, quota, fix);
 }
 
-void kw_quota_warnings(const struct kw_api *api, struct kw_api_list *list) {
+void kw_lock_quota_warnings(const struct kw_api *api, struct kw_api_list *list) {
     const struct kw_meta_settings *settings = api->options.settings;
     struct kw_str subject = {0};
     struct kw_arg user;
-    uint64_t user_bytes = kw_emulation_largest_user(kw_api_state(api), &user);
+    uint64_t user_bytes = kw_emulation_store_largest_user(kw_api_state(api), &user);
     kw_str_printf(&subject, "The lock prefix keys of user '%.*s'", (int)user.len, user.data);
     warn(list, "Locks and sessions", lock_bytes(api), KW_LOCK_QUOTA, "");
     warn(list, "The keys on the lock prefix", kw_emulation_stored_bytes(kw_api_state(api)), KW_PREFIX_QUOTA, "");
@@ -65,7 +67,7 @@ void kw_quota_warnings(const struct kw_api *api, struct kw_api_list *list) {
     kw_str_deinit(&subject);
 }
 
-void kw_quota_metrics(const struct kw_api *api, struct kw_exposition *exposition) {
+void kw_lock_quota_metrics(const struct kw_api *api, struct kw_exposition *exposition) {
     const struct kw_meta_settings *settings = api->options.settings;
     const struct kw_meta_state *state = kw_api_state(api);
     struct kw_arg user;
@@ -75,9 +77,9 @@ void kw_quota_metrics(const struct kw_api *api, struct kw_exposition *exposition
         {"keyway_meta_lock_quota_bytes", KW_GAUGE, KW_LOCK_QUOTA, "The quota for locks and sessions."},
         {"keyway_meta_lock_prefix_bytes", KW_GAUGE, kw_emulation_stored_bytes(state), "Storage used by keys on the lock prefix."},
         {"keyway_meta_lock_prefix_quota_bytes", KW_GAUGE, KW_PREFIX_QUOTA, "The quota for all keys on the lock prefix."},
-        {"keyway_meta_lock_prefix_user_bytes", KW_GAUGE, kw_emulation_largest_user(state, &user), "Storage used on the lock prefix by the user who stores the most."},
+        {"keyway_meta_lock_prefix_user_bytes", KW_GAUGE, kw_emulation_store_largest_user(state, &user), "Storage used on the lock prefix by the user who stores the most."},
         {"keyway_meta_lock_prefix_user_quota_bytes", KW_GAUGE, (uint64_t)settings->prefix_user_quota, "The lock-prefix-user-quota setting."},
     };
     /* clang-format on */
-    kw_expose_table(exposition, rows, KW_ARRAY_LEN(rows));
+    kw_exposition_table(exposition, rows, KW_ARRAY_LEN(rows));
 }

@@ -88,28 +88,29 @@ void kw_maintenance_on_plain_reply(void *ctx, const redisReply *reply);
 /* Updates the problem and the retry time from the step that has ended. Returns true if the step succeeded. */
 bool kw_maintenance_record_outcome(struct kw_maintained_node *node, enum kw_node_problem kind, uint64_t *retry_ms);
 
-/* ---- problems.c */
+/* ---- problem.c */
 
-/* Works as kw_maintenance_report() does. */
-void kw_maintenance_set_problem(struct kw_maintained_node *node, enum kw_node_problem kind, const char *error);
+/* Works as kw_maintenance_problem_report() does. */
+void kw_maintenance_problem_set(struct kw_maintained_node *node, enum kw_node_problem kind, const char *error);
 
-/* ---- failover_settings.c */
+/* ---- mode.c */
 
-void kw_maintenance_begin_mode_change(struct kw_maintained_node *node, enum kw_settings_mode mode);
+void kw_maintenance_mode_begin_change(struct kw_maintained_node *node, enum kw_settings_mode mode);
 
-/* ---- stored_settings.c */
+/* ---- settings.c */
 
 /* Continues from the record of the node's process, if there is one. */
-void kw_maintenance_load_progress(struct kw_maintained_node *node, const struct kw_probe *probe);
+void kw_maintenance_settings_load_progress(struct kw_maintained_node *node, const struct kw_probe *probe);
 /* Writes the record if it is out of date. A write that fails is repeated later. */
-void kw_maintenance_save_progress(struct kw_maintained_node *node);
+void kw_maintenance_settings_save_progress(struct kw_maintained_node *node);
 /* Deletes the records of nodes that have left the map. */
-void kw_maintenance_sweep_progress(struct kw_maintenance *maint);
+void kw_maintenance_settings_sweep_progress(struct kw_maintenance *maint);
 /* Starts the step that sends the due settings. */
-void kw_maintenance_begin_stored(struct kw_maintained_node *node, const struct kw_probe *probe);
+void kw_maintenance_settings_begin(struct kw_maintained_node *node, const struct kw_probe *probe);
 /* Returns true if that step should run now. */
-bool kw_maintenance_needs_stored(const struct kw_maintained_node *node, const struct kw_probe *probe, uint64_t now_ms);
+bool kw_maintenance_settings_are_due(const struct kw_maintained_node *node, const struct kw_probe *probe,
+                                     uint64_t now_ms);
 
 /* ---- write_probe.c */
 
-void kw_maintenance_begin_probe(struct kw_maintained_node *node);
+void kw_maintenance_write_probe_begin(struct kw_maintained_node *node);

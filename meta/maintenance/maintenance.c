@@ -19,7 +19,8 @@
 #include "base/secret.h"
 #include "base/table.h"
 #include "cluster/redis_reply.h"
-#include "meta/api/call.h"
+#include "meta/api/api.h"
+#include "meta/api/list.h"
 #include "meta/maintenance/internal.h"
 #include "meta/state/state.h"
 #include "raft/node.h"
@@ -47,8 +48,8 @@ struct kw_maintained_node *kw_maintenance_find_node(const struct kw_maintenance 
 }
 
 const struct kw_probe *kw_maintenance_running_probe(const struct kw_maintained_node *node) {
-    struct kw_prober *prober = *node->maint->options.prober;
-    const struct kw_probe *probe = prober ? kw_prober_find(prober, node->id) : NULL;
+    struct kw_failure_detector *prober = *node->maint->options.prober;
+    const struct kw_probe *probe = prober ? kw_failure_detector_find(prober, node->id) : NULL;
     return probe && probe->info_ms ? probe : NULL;
 }
 
@@ -86,8 +87,8 @@ void kw_maintenance_send_command(struct kw_maintained_node *node, kw_control_lin
 
 bool kw_maintenance_check_reply(struct kw_maintained_node *node, const redisReply *reply) {
     if (reply && reply->type != REDIS_REPLY_ERROR) return true;
-    if (kw_redis_is_error(reply, "NOAUTH ")) node->reconnect = true; /* the password may have been corrected */
-    if (!reply || kw_redis_is_error(reply, "BUSY ") || kw_redis_is_error(reply, "LOADING ")) {
+    if (kw_redis_reply_is_error(reply, "NOAUTH ")) node->reconnect = true; /* the password may have been corrected */
+    if (!reply || kw_redis_reply_is_error(reply, "BUSY ") || kw_redis_reply_is_error(reply, "LOADING ")) {
         node->interrupted = true;
     } else if (!node->error[0]) {
         snprintf(node->error, sizeof(node->error), "%.*s", (int)kw_secret_error_len(reply->str, reply->len),
@@ -110,7 +111,7 @@ void kw_maintenance_on_plain_reply(void *ctx, const redisReply *reply) {
 
 bool kw_maintenance_record_outcome(struct kw_maintained_node *node, enum kw_node_problem kind, uint64_t *retry_ms) {
     bool failed = node->error[0] != '\0';
-    if (failed || !node->interrupted) kw_maintenance_set_problem(node, kind, failed ? node->error : NULL);
+    if (failed || !node->interrupted) kw_maintenance_problem_set(node, kind, failed ? node->error : NULL);
     if (!failed && !node->interrupted) return true;
     *retry_ms = kw_clock_ms() + (failed ? ERROR_RETRY_MS : BUSY_RETRY_MS);
     return false;
@@ -122,7 +123,7 @@ bool kw_maintenance_record_outcome(struct kw_maintained_node *node, enum kw_node
  * service. */
 static void share_spread(struct kw_maintained_node *node, const struct kw_probe *probe, bool clears) {
     const struct kw_maintenance_options *options = &node->maint->options;
-    struct kw_ptable_item item = {.value = ""};
+    struct kw_pages_table_item item = {.value = ""};
     if (!clears)
         (void)kw_meta_state_get(kw_raft_node_state(options->raft_node), KW_META_CONFIG, "channels-spread", &item);
     if (item.version == node->process.spread_version || !probe->info.has_module) return;
@@ -148,11 +149,11 @@ static void advance(struct kw_maintained_node *node) {
     bool recheck = mode == KW_SETTINGS_MANAGED && now_ms >= node->process.mode_check_ms;
     bool change = wanted != KW_FAILOVER_UNDECIDED && (node->process.mode != mode || node->release_pending || recheck);
     if (change && now_ms >= node->process.mode_retry_ms) {
-        kw_maintenance_begin_mode_change(node, mode);
-    } else if (kw_maintenance_needs_stored(node, probe, now_ms)) {
-        kw_maintenance_begin_stored(node, probe);
+        kw_maintenance_mode_begin_change(node, mode);
+    } else if (kw_maintenance_settings_are_due(node, probe, now_ms)) {
+        kw_maintenance_settings_begin(node, probe);
     } else if (node->slot >= 0 && !probe->info.loading && now_ms >= node->process.probe_due_ms) {
-        kw_maintenance_begin_probe(node);
+        kw_maintenance_write_probe_begin(node);
     }
 }
 
@@ -184,10 +185,10 @@ static void connect_to(struct kw_maintained_node *node, const struct kw_probe *p
 static void on_new_process(struct kw_maintained_node *node, const struct kw_probe *probe) {
     if (node->process.run_id[0]) node->catch_up_until_ms = kw_clock_ms() + CATCH_UP_MS;
     kw_free(node->process.due);
-    kw_maintenance_set_problem(node, KW_PROBLEM_WRITES, NULL);
+    kw_maintenance_problem_set(node, KW_PROBLEM_WRITES, NULL);
     node->process = (struct kw_maintained_process){.probe_due_ms = kw_clock_ms() + KW_MAINTENANCE_PROBE_MS};
     memcpy(node->process.run_id, probe->info.run_id, sizeof(node->process.run_id));
-    kw_maintenance_load_progress(node, probe);
+    kw_maintenance_settings_load_progress(node, probe);
     node->reconnect = true; /* without waiting for the old connection's backoff */
 }
 
@@ -199,10 +200,10 @@ void kw_maintenance_tick(struct kw_maintenance *maint) {
         if (!probe) continue;
         if (strcmp(node->process.run_id, probe->info.run_id) != 0) on_new_process(node, probe);
         if (node->reconnect || !node->link) connect_to(node, probe);
-        kw_maintenance_save_progress(node);
+        kw_maintenance_settings_save_progress(node);
         advance(node);
     }
-    if (current) kw_maintenance_sweep_progress(maint);
+    if (current) kw_maintenance_settings_sweep_progress(maint);
     check_release(maint);
 }
 
@@ -306,8 +307,8 @@ static void sync_nodes(struct kw_maintenance *maint, const struct kw_map *map) {
     }
     for (unsigned i = 0; i < map->node_count; i++) {
         if (nodes[i]->slot >= 0) continue;
-        kw_maintenance_set_problem(nodes[i], KW_PROBLEM_SCRIPTS, NULL);
-        kw_maintenance_set_problem(nodes[i], KW_PROBLEM_WRITES, NULL);
+        kw_maintenance_problem_set(nodes[i], KW_PROBLEM_SCRIPTS, NULL);
+        kw_maintenance_problem_set(nodes[i], KW_PROBLEM_WRITES, NULL);
     }
     kw_free((void *)nodes);
 }

@@ -15,7 +15,7 @@
 #include "base/str.h"
 #include "cluster/nodes/failure_detector.h"
 #include "meta/leader/authority.h"
-#include "meta/state/slot_map.h"
+#include "meta/state/map.h"
 
 struct kw_maintenance;
 struct kw_raft_node;
@@ -41,7 +41,7 @@ struct kw_maintenance_options {
     struct kw_raft_node *raft_node; /* borrowed, like the other pointers */
     const struct kw_authority *authority;
     const struct kw_control_link_auth *auth;
-    struct kw_prober *const *prober; /* points to NULL while no cluster is attached */
+    struct kw_failure_detector *const *prober; /* points to NULL while no cluster is attached */
     /* Returns whose failover the Redis node should be configured for. */
     enum kw_failover_mode (*wanted_mode)(void *ctx, const struct kw_probe *probe);
     void *ctx;
@@ -68,19 +68,21 @@ void kw_maintenance_release(struct kw_maintenance *maint, bool wait_for_all, kw_
                             void *ctx);
 
 /* Records and logs the error with which node `id` fails. `error` is copied. NULL clears the problem. */
-void kw_maintenance_report(struct kw_maintenance *maint, const char *id, enum kw_node_problem kind, const char *error);
+void kw_maintenance_problem_report(struct kw_maintenance *maint, const char *id, enum kw_node_problem kind,
+                                   const char *error);
 
 /*
  * Returns how many nodes have the problem. If any do and `message` is not NULL, appends a description with one node's
  * error and the remedy. `maint` may be NULL.
  */
-unsigned kw_maintenance_problem(const struct kw_maintenance *maint, enum kw_node_problem kind, struct kw_str *message);
+unsigned kw_maintenance_problem_count(const struct kw_maintenance *maint, enum kw_node_problem kind,
+                                      struct kw_str *message);
 
 /* Returns true if node `id` has the problem. */
-bool kw_maintenance_has_problem(const struct kw_maintenance *maint, const char *id, enum kw_node_problem kind);
+bool kw_maintenance_problem_exists(const struct kw_maintenance *maint, const char *id, enum kw_node_problem kind);
 
 /* Returns false during and shortly after kw_maintenance_release(), when nothing may be applied to node `id`. */
 bool kw_maintenance_may_manage(const struct kw_maintenance *maint, const char *id);
 
 /* Returns true if a leader has applied the settings that failover needs to the node's current process. */
-bool kw_maintenance_has_configured(const struct kw_maintenance *maint, const struct kw_probe *probe);
+bool kw_maintenance_settings_are_applied(const struct kw_maintenance *maint, const struct kw_probe *probe);

@@ -22,14 +22,14 @@ static void record_probe(struct kw_maintained_node *node, enum kw_node_problem k
     if (*failures == 1) {
         node->process.probe_due_ms = kw_clock_ms() + PROBE_RETRY_MS;
     } else {
-        kw_maintenance_set_problem(node, kind, error[0] ? error : NULL);
+        kw_maintenance_problem_set(node, kind, error[0] ? error : NULL);
     }
 }
 
 static void finish_probe(struct kw_maintained_node *node) {
     struct kw_maintained_process *process = &node->process;
     process->probe_due_ms = kw_clock_ms() + KW_MAINTENANCE_PROBE_MS;
-    if (!node->interrupted && !kw_script_probe_is_inconclusive(node->error))
+    if (!node->interrupted && !kw_write_probe_is_inconclusive(node->error))
         record_probe(node, KW_PROBLEM_SCRIPTS, &process->script_failures, node->error);
     if (!node->interrupted || node->write_error[0])
         record_probe(node, KW_PROBLEM_WRITES, &process->write_failures, node->write_error);
@@ -60,8 +60,8 @@ static void on_user_probed(void *ctx, const redisReply *reply) {
 static void select_user(struct kw_maintained_node *node) {
     const struct kw_meta_state *state = kw_raft_node_state(node->maint->options.raft_node);
     char user[sizeof(node->probed_user)], first[sizeof(user)] = "", next[sizeof(user)] = "";
-    struct kw_ptable_item proxy;
-    for (uint64_t cursor = 0; kw_ptable_next(kw_meta_state_table(state, KW_META_PROXIES), &cursor, &proxy);) {
+    struct kw_pages_table_item proxy;
+    for (uint64_t cursor = 0; kw_pages_table_next(kw_meta_state_table(state, KW_META_PROXIES), &cursor, &proxy);) {
         struct kw_arg name = kw_proxy_record_item(&proxy, "user");
         if (name.len == 0) continue;
         snprintf(user, sizeof(user), "%.*s", (int)name.len, name.data);
@@ -73,10 +73,10 @@ static void select_user(struct kw_maintained_node *node) {
     memcpy(node->probed_user, next[0] ? next : first, sizeof(user));
 }
 
-void kw_maintenance_begin_probe(struct kw_maintained_node *node) {
-    struct kw_script_probe probe;
+void kw_maintenance_write_probe_begin(struct kw_maintained_node *node) {
+    struct kw_write_probe probe;
     select_user(node);
-    kw_script_probe_init(&probe, (unsigned)node->slot, node->probed_user);
+    kw_write_probe_init(&probe, (unsigned)node->slot, node->probed_user);
     kw_maintenance_begin_step(node, finish_probe);
     bool is_unsaved = kw_node_info_has_failed(&kw_maintenance_running_probe(node)->info, KW_SAFETY_LEASE_FILE);
     snprintf(node->write_error, sizeof(node->write_error), "%s", is_unsaved ? KW_WRITE_PROBE_UNSAVED : "");

@@ -5,14 +5,17 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "cluster/migration/rebalance_planner.h"
-#include "cluster/nodes/releases.h"
+#include "cluster/migration/rebalance.h"
+#include "cluster/nodes/release.h"
 #include "cluster/nodes/server_module.h"
+#include "meta/api/address.h"
+#include "meta/api/args.h"
 #include "meta/api/call.h"
+#include "meta/api/reply.h"
 #include "meta/failover/failover.h"
 #include "meta/families/learning.h"
+#include "meta/migration/atomic.h"
 #include "meta/migration/migrator.h"
-#include "meta/migration/server_atomic_migration.h"
 #include "meta/state/operations.h"
 
 struct plan {
@@ -47,7 +50,7 @@ static void plan_init(struct plan *plan, struct kw_api *api) {
     for (unsigned i = 0; i < map->node_count; i++) {
         if (map->nodes[i].primary && !map->nodes[i].failed) (void)shard_of(plan, i);
     }
-    for (unsigned i = 0; i < plan->count; i++) kw_migration_colocated_slots(api->migration, &plan->shards[i].avoided);
+    for (unsigned i = 0; i < plan->count; i++) kw_migrator_colocated_slots(api->migration, &plan->shards[i].avoided);
 }
 
 static void plan_deinit(struct plan *plan) {
@@ -57,7 +60,7 @@ static void plan_deinit(struct plan *plan) {
 
 /* Returns the shard of the named node, or NULL after writing an error. */
 static struct kw_rebalance_shard *find_shard(struct kw_api_call *call, struct plan *plan, const struct kw_arg *name) {
-    int node = kw_api_find_node(call, plan->map, name);
+    int node = kw_api_args_find_node(call, plan->map, name);
     if (node < 0) return NULL;
     int primary = plan->map->nodes[node].primary_index;
     if (primary >= 0) return shard_of(plan, (unsigned)primary);
@@ -69,8 +72,8 @@ static struct kw_rebalance_shard *find_shard(struct kw_api_call *call, struct pl
 
 /* A migration relies on the service's failover, so it needs those commands too. Appends the obstacle to `why`. */
 static bool is_denied(const struct kw_api *api, struct kw_str *why) {
-    if (!kw_failover_mixes_products(api->failover, why) &&
-        !kw_failover_find_obstacle(api->failover, NULL, KW_CAN_FAIL_OVER | KW_CAN_MIGRATE, why))
+    if (!kw_failover_node_products_differ(api->failover, why) &&
+        !kw_failover_access_find_obstacle(api->failover, NULL, KW_CAN_FAIL_OVER | KW_CAN_MIGRATE, why))
         return false;
     kw_str_append_text(why, ", so slot migration is disabled. Run `keyway-cli status` for the fix");
     return true;
@@ -103,10 +106,10 @@ static const struct kw_probe *find_atomic_obstacle(const struct kw_api *api, con
                                                    const struct kw_migration_transfer *transfer) {
     const char *const primaries[] = {transfer->from, transfer->to};
     for (size_t i = 0; i < KW_ARRAY_LEN(primaries); i++) {
-        const struct kw_probe *probe = kw_failover_probe(api->failover, primaries[i]);
+        const struct kw_probe *probe = kw_failover_node_probe(api->failover, primaries[i]);
         if (probe && probe->info_ms && !probe->info.has_module) return probe;
     }
-    return kw_atomic_find_unsupported(api->failover, map, transfer->from, transfer->to);
+    return kw_migration_atomic_find_unsupported(api->failover, map, transfer->from, transfer->to);
 }
 
 /* Checks that all nodes of the plan support atomic migration. Returns false after writing an error. */
@@ -129,8 +132,8 @@ static bool can_migrate_atomically(struct kw_api_call *call, const struct plan *
 
 /* Returns true if the source has the module, and the target is not known to lack it. */
 static bool has_modules(const struct kw_api *api, const struct kw_migration_transfer *transfer) {
-    const struct kw_probe *source = kw_failover_probe(api->failover, transfer->from);
-    const struct kw_probe *target = kw_failover_probe(api->failover, transfer->to);
+    const struct kw_probe *source = kw_failover_node_probe(api->failover, transfer->from);
+    const struct kw_probe *target = kw_failover_node_probe(api->failover, transfer->to);
     return source && target && source->info.has_module && (!target->info_ms || target->info.has_module);
 }
 
@@ -139,7 +142,7 @@ static const char *expected_method(const struct kw_api *api, const struct plan *
                                    const struct kw_migration_transfer *transfer) {
     if (plan->op.atomic) return "atomic";
     if (!has_modules(api, transfer)) return "whole";
-    return kw_failover_probe(api->failover, transfer->to)->info.valkey[0] ? "some-parts-in-open-slot" : "parts";
+    return kw_failover_node_probe(api->failover, transfer->to)->info.valkey[0] ? "some-parts-in-open-slot" : "parts";
 }
 
 static void reply_plan(struct kw_api_call *call, const struct plan *plan) {
@@ -151,9 +154,9 @@ static void reply_plan(struct kw_api_call *call, const struct plan *plan) {
         kw_slot_set_print(&slots, &transfer->slots);
         kw_str_resp_map(call->out, call->resp, 8);
         kw_str_resp_named_text(call->out, "from",
-                               kw_api_node_address(&plan->map->nodes[kw_map_find(plan->map, transfer->from)]).text);
+                               kw_api_address_of_node(&plan->map->nodes[kw_map_find(plan->map, transfer->from)]).text);
         kw_str_resp_named_text(call->out, "to",
-                               kw_api_node_address(&plan->map->nodes[kw_map_find(plan->map, transfer->to)]).text);
+                               kw_api_address_of_node(&plan->map->nodes[kw_map_find(plan->map, transfer->to)]).text);
         kw_str_resp_named_int(call->out, "slot_count", kw_slot_set_count(&transfer->slots));
         kw_str_resp_named_text(call->out, "slots", slots.data);
         kw_str_resp_named_text(call->out, "method", expected_method(call->api, plan, transfer));
@@ -162,7 +165,7 @@ static void reply_plan(struct kw_api_call *call, const struct plan *plan) {
                                   !find_atomic_obstacle(call->api, plan->map, transfer));
         kw_str_resp_named_int(call->out, "large_key_bytes",
                               call->api->options.settings->migration.max_block_ms * KW_MIGRATION_BYTES_PER_MS);
-        kw_str_resp_named_text(call->out, "hold", kw_migration_find_hold(hold, plan->map, transfer) ? hold : "");
+        kw_str_resp_named_text(call->out, "hold", kw_migrator_find_hold(hold, plan->map, transfer) ? hold : "");
         kw_str_deinit(&slots);
     }
 }
@@ -170,12 +173,13 @@ static void reply_plan(struct kw_api_call *call, const struct plan *plan) {
 static void submit(struct kw_api_call *call, const struct kw_migration_op *op, uint64_t expect) {
     struct kw_str text = {0};
     kw_migration_op_print(&text, op);
-    struct kw_record record = kw_record_set(KW_META_OPERATIONS, KW_MIGRATION_KEY, text.data, text.len, expect);
-    if (kw_record_check(&record)) {
+    struct kw_meta_record record =
+        kw_meta_record_set(KW_META_OPERATIONS, KW_MIGRATION_KEY, text.data, text.len, expect);
+    if (kw_meta_record_check(&record)) {
         kw_str_resp_error(call->out,
                           "ERR the migration plan is too large. Migrate the slots of a few shards at a time");
     } else {
-        kw_api_submit(call, &record, kw_api_reply_ok);
+        kw_api_call_submit(call, &record, kw_api_reply_ok);
     }
     kw_str_deinit(&text);
 }
@@ -183,8 +187,8 @@ static void submit(struct kw_api_call *call, const struct kw_migration_op *op, u
 /* Rejects the plan if a target would ignore the locks of cross-slot writes. */
 static void show_or_submit(struct kw_api_call *call, const struct plan *plan) {
     for (unsigned i = 0; i < plan->op.transfer_count; i++) {
-        if (!kw_failover_lacks_module(call->api->failover, plan->op.transfers[i].to)) continue;
-        const struct kw_probe *target = kw_failover_probe(call->api->failover, plan->op.transfers[i].to);
+        if (!kw_failover_node_lacks_module(call->api->failover, plan->op.transfers[i].to)) continue;
+        const struct kw_probe *target = kw_failover_node_probe(call->api->failover, plan->op.transfers[i].to);
         kw_str_resp_error(call->out,
                           "ERR cannot migrate slots to %s:%u, because it has not loaded the Keyway module. %s",
                           target->host, target->port, KW_MODULE_FIX);
@@ -202,7 +206,7 @@ static void show_or_submit(struct kw_api_call *call, const struct plan *plan) {
 
 /* Returns false after writing a reply if this node is not the leader or the request is a duplicate. */
 static bool is_new_request(struct kw_api_call *call) {
-    if (!kw_api_require_leader(call)) return false;
+    if (!kw_api_call_require_leader(call)) return false;
     bool repeated = call->has_id && kw_meta_state_has_request(kw_api_state(call->api), call->request_id);
     if (repeated) kw_str_resp_simple(call->out, "OK");
     return !repeated;
@@ -213,14 +217,14 @@ static bool is_new_request(struct kw_api_call *call) {
 static bool parse_ranges(struct kw_api_call *call, const struct kw_arg *arg, struct kw_slot_set *slots) {
     const char *end = arg->data + arg->len;
     if (kw_slot_set_parse(slots, arg->data, end) == end && kw_slot_set_count(slots)) return true;
-    return KW_API_REJECT(call->out, "ERR invalid slot ranges '%.*s'. Use a list such as 0-99,200", kw_api_echo_len(arg),
-                         arg->data);
+    return KW_API_REJECT(call->out, "ERR invalid slot ranges '%.*s'. Use a list such as 0-99,200",
+                         kw_api_args_echo_len(arg), arg->data);
 }
 
 static bool parse_avoided(struct kw_api_call *call, struct plan *plan, const struct kw_arg *arg) {
     struct kw_slot_set slots = {0};
     if (!parse_ranges(call, arg, &slots)) return false;
-    kw_migration_colocated_slots(call->api->migration, &slots);
+    kw_migrator_colocated_slots(call->api->migration, &slots);
     for (unsigned i = 0; i < plan->count; i++) plan->shards[i].avoided = slots;
     return true;
 }
@@ -229,12 +233,12 @@ static bool parse_avoided(struct kw_api_call *call, struct plan *plan, const str
 static bool parse_weight(struct kw_api_call *call, struct plan *plan, const struct kw_arg *args) {
     struct kw_rebalance_shard *shard = find_shard(call, plan, &args[0]);
     if (!shard) return false;
-    if (kw_weight_parse(args[1].data, args[1].len, &shard->weight)) {
+    if (kw_rebalance_parse_weight(args[1].data, args[1].len, &shard->weight)) {
         shard->draining = shard->draining || shard->weight == 0;
         return true;
     }
     return KW_API_REJECT(call->out, "ERR invalid weight '%.*s'. Use a number up to 1000, such as 2 or 0.5",
-                         kw_api_echo_len(&args[1]), args[1].data);
+                         kw_api_args_echo_len(&args[1]), args[1].data);
 }
 
 /* REBALANCE [WITHOUT node ...] [WEIGHT node weight ...] [AVOID ranges] [ATOMIC] [DRYRUN] */
@@ -261,7 +265,7 @@ static void handle_rebalance(struct kw_api_call *call) {
             ok = shard != NULL;
             if (shard) shard->draining = true;
         } else {
-            ok = kw_api_syntax_error(call);
+            ok = kw_api_reply_syntax_error(call);
         }
     }
     if (ok && can_start(call, &plan)) {
@@ -275,7 +279,7 @@ static void handle_rebalance(struct kw_api_call *call) {
 static bool parse_source_target(struct kw_api_call *call, struct plan *plan, const struct kw_arg *args,
                                 struct kw_rebalance_shard **from, struct kw_rebalance_shard **to) {
     if (!kw_arg_is(&args[0], "from") || !kw_arg_is(&args[2], "to")) {
-        (void)kw_api_syntax_error(call);
+        (void)kw_api_reply_syntax_error(call);
         return false;
     }
     *from = find_shard(call, plan, &args[1]);
@@ -288,11 +292,11 @@ static bool parse_source_target(struct kw_api_call *call, struct plan *plan, con
 static bool parse_slot_count(struct kw_api_call *call, struct plan *plan, const struct kw_arg *args) {
     struct kw_rebalance_shard *from, *to;
     uint64_t slots;
-    if (!kw_api_u64(&args[0], &slots)) {
-        return KW_API_REJECT(call->out, "ERR invalid slot count '%.*s'", kw_api_echo_len(&args[0]), args[0].data);
+    if (!kw_api_args_u64(&args[0], &slots)) {
+        return KW_API_REJECT(call->out, "ERR invalid slot count '%.*s'", kw_api_args_echo_len(&args[0]), args[0].data);
     }
     if (!parse_source_target(call, plan, args + 1, &from, &to)) return false;
-    kw_reshard(&plan->op, from, to, slots > KW_SLOT_COUNT ? KW_SLOT_COUNT : (unsigned)slots);
+    kw_rebalance_reshard(&plan->op, from, to, slots > KW_SLOT_COUNT ? KW_SLOT_COUNT : (unsigned)slots);
     return true;
 }
 
@@ -314,7 +318,7 @@ static bool parse_slot_ranges(struct kw_api_call *call, struct plan *plan, const
     return true;
 }
 
-/* Rejects a plan in which a shard is both a source and a target (see cluster/migration/rebalance_planner.h). */
+/* Rejects a plan in which a shard is both a source and a target (see cluster/migration/rebalance.h). */
 static bool check_direction(struct kw_api_call *call, const struct kw_migration_op *op) {
     for (unsigned i = 0; i < op->transfer_count; i++) {
         for (unsigned j = 0; j < op->transfer_count; j++) {
@@ -349,7 +353,7 @@ static void handle_reshard(struct kw_api_call *call) {
         } else if (kw_arg_is(arg, "atomic")) {
             plan.op.atomic = true;
         } else {
-            ok = kw_api_syntax_error(call);
+            ok = kw_api_reply_syntax_error(call);
         }
     }
     ok = ok && (named || parse_slot_count(call, &plan, call->args));
@@ -360,13 +364,13 @@ static void handle_reshard(struct kw_api_call *call) {
 /* TOGETHER slot anchor [has-queue] */
 static void handle_affinity(struct kw_api_call *call) {
     uint64_t slot, anchor, has_queue = 0;
-    if (!is_new_request(call) || !kw_api_parse_number(call, 0, KW_SLOT_COUNT - 1, &slot)) return;
-    if (!kw_api_parse_number(call, 1, KW_SLOT_COUNT - 1, &anchor)) return;
-    if (call->arg_count > 2 && !kw_api_parse_number(call, 2, 1, &has_queue)) return;
+    if (!is_new_request(call) || !kw_api_args_parse_number(call, 0, KW_SLOT_COUNT - 1, &slot)) return;
+    if (!kw_api_args_parse_number(call, 1, KW_SLOT_COUNT - 1, &anchor)) return;
+    if (call->arg_count > 2 && !kw_api_args_parse_number(call, 2, 1, &has_queue)) return;
     struct kw_str obstacle = {0};
     bool is_needed = !has_queue || kw_learning_has_given_up(call->api);
     if (is_needed && !is_denied(call->api, &obstacle))
-        kw_migration_report_coaccess(call->api->migration, (unsigned)slot, (unsigned)anchor);
+        kw_migrator_report_coaccess(call->api->migration, (unsigned)slot, (unsigned)anchor);
     kw_str_deinit(&obstacle);
     kw_str_resp_simple(call->out, "OK");
 }
@@ -374,10 +378,10 @@ static void handle_affinity(struct kw_api_call *call) {
 /* PACE p99-us quiet-us waiting-percent */
 static void handle_pace(struct kw_api_call *call) {
     struct kw_pace_report report;
-    if (!is_new_request(call) || !kw_api_parse_number(call, 0, UINT64_MAX, &report.p99_us)) return;
-    if (!kw_api_parse_number(call, 1, UINT64_MAX, &report.baseline_us)) return;
-    if (!kw_api_parse_number(call, 2, UINT64_MAX, &report.waiting_percent)) return;
-    kw_migration_report_latency(call->api->migration, &report);
+    if (!is_new_request(call) || !kw_api_args_parse_number(call, 0, UINT64_MAX, &report.p99_us)) return;
+    if (!kw_api_args_parse_number(call, 1, UINT64_MAX, &report.baseline_us)) return;
+    if (!kw_api_args_parse_number(call, 2, UINT64_MAX, &report.waiting_percent)) return;
+    kw_migrator_report_latency(call->api->migration, &report);
     kw_str_resp_simple(call->out, "OK");
 }
 

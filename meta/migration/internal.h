@@ -3,22 +3,24 @@
 
 #include <hiredis/hiredis.h>
 
-#include "cluster/migration/step_planner.h"
+#include "base/args.h"
+#include "cluster/migration/plan.h"
 #include "lua/scripts/embedded.h"
 #include "meta/failover/failover.h"
 #include "meta/history/state/history.h"
 #include "meta/leader/node_command.h"
 #include "meta/leader/task.h"
+#include "meta/migration/affinity.h"
+#include "meta/migration/atomic.h"
 #include "meta/migration/migrator.h"
-#include "meta/migration/server_atomic_migration.h"
-#include "meta/migration/slot_colocation.h"
+#include "meta/state/operations.h"
 #include "raft/node.h"
 
 #define KW_MIGRATION_NO_ROOM "a slot's keys would leave the target with less than 10% of its maxmemory free"
 
 #define KW_MIGRATION_QUORUM_REASON "the metadata leader keeps stalling, or the other metadata nodes respond too slowly"
 
-enum { KW_MIGRATION_LANES = 32 };
+enum { KW_MIGRATION_SETSLOT_CONNECTIONS = 32 };
 
 /* The source or target primary. */
 struct kw_migration_peer {
@@ -26,7 +28,7 @@ struct kw_migration_peer {
     char id[KW_TOPO_ID_LEN + 1];
     struct kw_control_link *link; /* owned; may be NULL */
     /* Owned; all or none are NULL. Valkey blocks each SETSLOT until its replicas have it, so these wait together. */
-    struct kw_control_link *lanes[KW_MIGRATION_LANES];
+    struct kw_control_link *setslot_connections[KW_MIGRATION_SETSLOT_CONNECTIONS];
     char address[KW_TOPO_ADDR_SIZE]; /* of `link` */
     long long offset;                /* CONFIRM: what its replicas must have; 0 until the first attempt has read it */
     char replid[KW_RUN_ID_LEN + 1];  /* CONFIRM: the replication ID of `offset` */
@@ -48,7 +50,7 @@ struct kw_migration_stall {
  */
 enum { KW_MIGRATION_BATCH_PARTS = 4 };
 
-/* What SEND keeps between batches (copy_key_batches.c). */
+/* What SEND keeps between batches (batch.c). */
 struct kw_migration_sending {
     unsigned next_slot;     /* earlier slots of the window have no keys left on the source */
     unsigned max_slots;     /* per SEND; 0 before the first */
@@ -82,7 +84,7 @@ struct kw_migration_part {
     uint64_t source_us;
 };
 
-/* The copy of one slot's large keys (copy_in_parts.c). */
+/* The copy of one slot's large keys (parts.c). */
 struct kw_migration_parts {
     int slot;          /* -1: none */
     struct kw_str ack; /* owned; the target's latest reply, if `has_ack` */
@@ -125,13 +127,13 @@ struct kw_migration {
     struct {
         unsigned long long committed, pending;
     } copied_bytes; /* of this window's large keys */
-    struct kw_atomic_state atomic_state;
-    char spare[KW_MIGRATION_SPARE_SIZE];     /* key name of this window's spare */
-    struct kw_node_command repairs;          /* owned; the arguments of REPAIR */
-    bool has_failed_batch;                   /* from BEGIN: a batch was interrupted */
-    struct kw_slot_set next_window, skipped; /* from MEASURE: the next window, and the slots to skip */
-    unsigned measure_cursor, window_keys;    /* from MEASURE: next slot to measure; keys in the window */
-    enum kw_migration_fallback fallback;     /* from MEASURE: why a requested atomic migration cannot be used */
+    struct kw_migration_atomic_state atomic_state;
+    char spare[KW_MIGRATION_BACKUP_KEY_SIZE]; /* key name of this window's spare */
+    struct kw_node_command repairs;           /* owned; the arguments of REPAIR */
+    bool has_failed_batch;                    /* from BEGIN: a batch was interrupted */
+    struct kw_slot_set next_window, skipped;  /* from MEASURE: the next window, and the slots to skip */
+    unsigned measure_cursor, window_keys;     /* from MEASURE: next slot to measure; keys in the window */
+    enum kw_migration_fallback fallback;      /* from MEASURE: why a requested atomic migration cannot be used */
     char why[KW_MIGRATION_WHY_SIZE];
     bool reconnected;                  /* a primary may have restarted since the last evaluation */
     bool confirmed;                    /* the step has achieved its goal, and need not be repeated */
@@ -143,7 +145,7 @@ struct kw_migration {
     bool is_leader;
 };
 
-/* Distributes the transfers of the recorded operation among its migrations (parallel_sources.c). */
+/* Distributes the transfers of the recorded operation among its migrations (migrator.c). */
 struct kw_migrator {
     struct kw_migration sources[KW_MIGRATION_SOURCES_MAX];
     struct kw_migration_op op; /* owned; as recorded, or ENDED */
@@ -164,12 +166,12 @@ static inline struct kw_map *kw_migration_map(const struct kw_migration *mig) {
 }
 
 static inline const struct kw_authority *kw_migration_authority(const struct kw_migration *mig) {
-    return kw_failover_authority(mig->options.failover);
+    return kw_failover_node_authority(mig->options.failover);
 }
 
 /* Returns true if a failover is replacing this primary. */
 static inline bool kw_migration_is_replaced(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
-    return kw_meta_state_failover(kw_migration_state(mig), peer->id, &(struct kw_failover_op){0});
+    return kw_operations_read_failover(kw_migration_state(mig), peer->id, &(struct kw_failover_op){0});
 }
 
 /* Returns the bytes that a node may migrate at once. */
@@ -184,7 +186,7 @@ static inline long long kw_migration_max_measured(const struct kw_migration *mig
 
 static inline const struct kw_probe *kw_migration_probe(const struct kw_migration *mig,
                                                         const struct kw_migration_peer *peer) {
-    return kw_failover_probe(mig->options.failover, peer->id);
+    return kw_failover_node_probe(mig->options.failover, peer->id);
 }
 
 static inline bool kw_migration_is_valkey(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
@@ -197,7 +199,7 @@ static inline bool kw_migration_is_full(const struct kw_node_info *info) {
     return info->maxmemory && info->used_memory > info->maxmemory / 10 * 9;
 }
 
-/* ---- control_loop.c */
+/* ---- migration.c */
 
 void kw_migration_init(struct kw_migration *mig, uv_loop_t *loop, struct kw_migrator *migrator,
                        const struct kw_migration_options *options);
@@ -208,21 +210,15 @@ void kw_migration_refresh(struct kw_migration *mig, bool is_leader);
 /* The last source to finish its reply handlers frees the migrator. */
 void kw_migration_stop(struct kw_migration *mig);
 
-/* ---- parallel_sources.c */
-
-/* Turns `next` into a wait if it would conflict with what another source is doing. */
-void kw_migrator_admit(struct kw_migration *mig, struct kw_migration_next *next);
-
-/* ---- running a step */
-
-/* Sends the commands of `mig->step`. After all replies, records the progress and schedules the next evaluation. */
-void kw_migration_run_step(struct kw_migration *mig);
 /* Finishes the current step and schedules the next evaluation after `pause_ms`. */
-void kw_migration_step_done(struct kw_migration *mig, unsigned pause_ms);
+void kw_migration_finish_step(struct kw_migration *mig, unsigned pause_ms);
 /* Discards the progress. The window restarts once the commands in flight have expired. */
 void kw_migration_reset_progress(struct kw_migration *mig);
 
-/* ---- steps.c: helpers for the steps in other files */
+/* ---- step.c: running a step, and helpers for the steps in other files */
+
+/* Sends the commands of `mig->step`. After all replies, records the progress and schedules the next evaluation. */
+void kw_migration_step_run(struct kw_migration *mig);
 
 /* Handles a reply, which is NULL if the connection was lost. Returns false to fail the step. */
 typedef bool kw_migration_reply_fn(struct kw_migration *mig, const redisReply *reply);
@@ -231,78 +227,78 @@ typedef bool kw_migration_reply_fn(struct kw_migration *mig, const redisReply *r
  * Starts an EVAL with a script of lua/scripts/migration/ and its deadline, which `extra_ms` postpones. The caller
  * appends the other arguments.
  */
-struct kw_node_command kw_migration_script(struct kw_migration *mig, struct kw_migration_peer *peer, const char *script,
-                                           unsigned extra_ms);
+struct kw_node_command kw_migration_step_script(struct kw_migration *mig, struct kw_migration_peer *peer,
+                                                const char *script, unsigned extra_ms);
 /* Starts a script call whose first argument is the name of the backup key. */
-struct kw_node_command kw_migration_spare_script(struct kw_migration *mig, struct kw_migration_peer *peer,
-                                                 const char *script);
-void kw_migration_append_slots(struct kw_node_command *call, const struct kw_slot_set *slots);
+struct kw_node_command kw_migration_step_spare_script(struct kw_migration *mig, struct kw_migration_peer *peer,
+                                                      const char *script);
+void kw_migration_step_append_slots(struct kw_node_command *call, const struct kw_slot_set *slots);
 /* Sends a command as part of the step. */
-void kw_migration_send_call(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_node_command *call,
+void kw_migration_step_send(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_node_command *call,
                             kw_migration_reply_fn *fn);
 /* Sends a short command. Single spaces separate its arguments, which must not contain any. */
-void kw_migration_command(struct kw_migration *mig, struct kw_migration_peer *peer, kw_migration_reply_fn *fn,
-                          const char *format, ...) KW_PRINTF(4, 5);
-/* As kw_migration_send_call(), but after ASKING, for a script on the target that uses keys of the window. */
-void kw_migration_send_asking(struct kw_migration *mig, struct kw_node_command *call, kw_migration_reply_fn *fn);
+void kw_migration_step_command(struct kw_migration *mig, struct kw_migration_peer *peer, kw_migration_reply_fn *fn,
+                               const char *format, ...) KW_PRINTF(4, 5);
+/* As kw_migration_step_send(), but after ASKING, for a script on the target that uses keys of the window. */
+void kw_migration_step_send_asking(struct kw_migration *mig, struct kw_node_command *call, kw_migration_reply_fn *fn);
 /* Returns false if the reply is missing or an error, and records the error. */
-kw_migration_reply_fn kw_migration_check_reply;
+kw_migration_reply_fn kw_migration_step_check_reply;
 /* Returns false only if the reply is missing. */
-kw_migration_reply_fn kw_migration_ignore_error;
+kw_migration_reply_fn kw_migration_step_ignore_error;
 /* Returns true if a reply handler may send another command to this node. */
-bool kw_migration_can_continue(const struct kw_migration *mig, const struct kw_migration_peer *peer);
+bool kw_migration_step_can_continue(const struct kw_migration *mig, const struct kw_migration_peer *peer);
 /* Reports to the pacer that the source was busy until now and sent `keys` keys. */
-void kw_migration_record_work(struct kw_migration *mig, unsigned keys);
+void kw_migration_step_record_work(struct kw_migration *mig, unsigned keys);
 /* Notes why the step has to be repeated. `rejected` means that waiting will not help. */
-void kw_migration_record_stall(struct kw_migration *mig, bool rejected, const char *reason);
+void kw_migration_step_record_stall(struct kw_migration *mig, bool rejected, const char *reason);
 /* Makes the target take the window. It must have all of the keys. */
-void kw_migration_claim_slots(struct kw_migration *mig);
+void kw_migration_step_claim_slots(struct kw_migration *mig);
 /* Returns the number of replicas in the map, or of those that a failover may promote now or soon. */
-long long kw_migration_count_replicas(const struct kw_migration *mig, const struct kw_migration_peer *peer,
-                                      bool only_members);
+long long kw_migration_step_count_replicas(const struct kw_migration *mig, const struct kw_migration_peer *peer,
+                                           bool only_members);
 /* Sends CLUSTER SETSLOT for each of the slots. On Valkey, later commands can overtake these. */
-void kw_migration_set_slots(struct kw_migration *mig, struct kw_migration_peer *peer, const struct kw_slot_set *slots,
-                            const char *state, const char *id);
+void kw_migration_step_set_slots(struct kw_migration *mig, struct kw_migration_peer *peer,
+                                 const struct kw_slot_set *slots, const char *state, const char *id);
 /* Parses a CLUSTER NODES reply. The caller frees the view. Returns NULL if the reply is invalid. */
-struct kw_topo_view *kw_migration_parse_view(const redisReply *reply);
+struct kw_topology_view *kw_migration_step_parse_view(const redisReply *reply);
 
 /* ---- steps in other files */
 
-/* MEASURE (window_selection.c). */
-void kw_migration_measure(struct kw_migration *mig);
+/* MEASURE (window.c). */
+void kw_migration_window_measure(struct kw_migration *mig);
 /* Sizes the next window by how long this one took. Call it when the last key has left the source. */
-void kw_migration_adapt_window(struct kw_migration *mig);
+void kw_migration_window_adapt(struct kw_migration *mig);
 /* Returns the number of keys from which a slot's small keys are copied before it opens, or 0 if they never are. */
-long long kw_migration_crowded_keys(const struct kw_migration *mig);
+long long kw_migration_window_crowded_keys(const struct kw_migration *mig);
 /* Returns true if the open window must not slow down for the clients' latency, because they are waiting for it. */
-bool kw_migration_must_hurry(const struct kw_migration *mig);
+bool kw_migration_window_must_hurry(const struct kw_migration *mig);
 /* LOCK, INSTALL and SEND while `progress.has_small_copies` is set (rename_batch.c). */
-void kw_rename_batch_lock(struct kw_migration *mig);
-void kw_rename_batch_install(struct kw_migration *mig);
-void kw_rename_batch_commit(struct kw_migration *mig);
-/* LOCK, SEND and UNLOCK, and their parts of BEGIN and CONFIRM (copy_key_batches.c). */
-void kw_migration_lock_batch(struct kw_migration *mig);
-void kw_migration_send_keys(struct kw_migration *mig);
-void kw_migration_unlock_batch(struct kw_migration *mig);
-void kw_migration_prepare_sending(struct kw_migration *mig);
-void kw_migration_fix_expiries(struct kw_migration *mig);
-/* Ends the hold on the target's notifications that a failed batch has left, if there is one (copy_key_batches.c). */
-void kw_migration_release_failed_batch(struct kw_migration *mig);
+void kw_migration_rename_batch_lock(struct kw_migration *mig);
+void kw_migration_rename_batch_install(struct kw_migration *mig);
+void kw_migration_rename_batch_commit(struct kw_migration *mig);
+/* LOCK, SEND and UNLOCK, and their parts of BEGIN and CONFIRM (batch.c). */
+void kw_migration_batch_lock(struct kw_migration *mig);
+void kw_migration_batch_send(struct kw_migration *mig);
+void kw_migration_batch_unlock(struct kw_migration *mig);
+void kw_migration_batch_prepare(struct kw_migration *mig);
+void kw_migration_batch_fix_expiries(struct kw_migration *mig);
+/* Ends the hold on the target's notifications that a failed batch has left, if there is one (batch.c). */
+void kw_migration_batch_release_failed(struct kw_migration *mig);
 /* BEGIN and ACCEPT (repair.c). */
-void kw_migration_begin_window(struct kw_migration *mig);
-void kw_migration_accept_window(struct kw_migration *mig);
+void kw_migration_repair_begin_window(struct kw_migration *mig);
+void kw_migration_repair_accept_window(struct kw_migration *mig);
 /* Tells the target who owns the window's slots, if it does not know (repair.c). */
-void kw_migration_assign_unknown_slots(struct kw_migration *mig);
+void kw_migration_repair_unknown_slots(struct kw_migration *mig);
 
-/* ---- copy_in_parts.c */
+/* ---- parts.c */
 
-bool kw_parts_are_supported(const struct kw_migration *mig);
-void kw_parts_stage(struct kw_migration *mig);
-void kw_parts_unstage(struct kw_migration *mig);
-void kw_parts_discard(struct kw_migration *mig);
+bool kw_migration_parts_are_supported(const struct kw_migration *mig);
+void kw_migration_parts_stage(struct kw_migration *mig);
+void kw_migration_parts_unstage(struct kw_migration *mig);
+void kw_migration_parts_discard(struct kw_migration *mig);
 /* Runs COPY, LOCK or SEND, which sets `parts.outcome`. */
-void kw_parts_send(struct kw_migration *mig);
+void kw_migration_parts_send(struct kw_migration *mig);
 /* Deletes what interrupted copies have left in the window. Clears `confirmed` if that takes another call. */
-void kw_parts_delete_copies(struct kw_migration *mig);
+void kw_migration_parts_delete_copies(struct kw_migration *mig);
 /* Deletes some of those before a batch of MIGRATE. No copy may be in use, and no earlier batch may be locked. */
-void kw_parts_make_room(struct kw_migration *mig);
+void kw_migration_parts_make_room(struct kw_migration *mig);

@@ -1,5 +1,5 @@
 /*
- * Slot migration. The leader executes the steps that cluster/migration/step_planner.h chooses, and records them so that
+ * Slot migration. The leader executes the steps that cluster/migration/plan.h chooses, and records them so that
  * a new leader can resume. A failover takes priority, and the migration continues afterward. An operation starts when
  * its record is written (meta/migration/commands.c).
  *
@@ -9,13 +9,15 @@
 
 #include <uv.h>
 
-#include "cluster/migration/operation_record.h"
-#include "cluster/migration/throttle.h"
+#include "cluster/migration/op.h"
+#include "cluster/migration/pace.h"
 #include "cluster/nodes/control_link.h"
 #include "meta/settings/settings.h"
 
 struct kw_failover;
 struct kw_map;
+struct kw_migration;
+struct kw_migration_next;
 struct kw_migrator;
 struct kw_raft_node;
 
@@ -26,32 +28,35 @@ struct kw_migration_options {
     const struct kw_meta_settings *settings; /* read on each use */
 };
 
-struct kw_migrator *kw_migration_new(uv_loop_t *loop, const struct kw_migration_options *options);
+struct kw_migrator *kw_migrator_new(uv_loop_t *loop, const struct kw_migration_options *options);
 /* Call this after entries were applied or the role changed. `migrator` may be NULL. */
-void kw_migration_update(struct kw_migrator *migrator);
+void kw_migrator_update(struct kw_migrator *migrator);
 
 /* Returns why the migration is stalled, or NULL if it is not or this node is a follower. Valid for this iteration. */
-const char *kw_migration_alarm(const struct kw_migrator *migrator);
+const char *kw_migrator_alarm(const struct kw_migrator *migrator);
 /* Returns true if the alarm is about a step that a node keeps rejecting, or about an absent former primary. */
-bool kw_migration_is_failing(const struct kw_migrator *migrator);
+bool kw_migrator_is_failing(const struct kw_migrator *migrator);
 /* Returns the keys migrated in the open windows. The record counts those of earlier windows. */
-unsigned long long kw_migration_keys(const struct kw_migrator *migrator);
+unsigned long long kw_migrator_keys(const struct kw_migrator *migrator);
 /* Estimates how much of the current windows' large keys is copied, in bytes of memory. It drops if a copy restarts. */
-unsigned long long kw_migration_copied_bytes(const struct kw_migrator *migrator);
+unsigned long long kw_migrator_copied_bytes(const struct kw_migrator *migrator);
 
 enum { KW_MIGRATION_HOLD_SIZE = 2 * KW_TOPO_ADDR_SIZE + 256 };
 /* Returns NULL if the transfer may open a window. Otherwise, returns `out` with the reason and the fix. */
-const char *kw_migration_find_hold(char out[KW_MIGRATION_HOLD_SIZE], const struct kw_map *map,
-                                   const struct kw_migration_transfer *transfer);
+const char *kw_migrator_find_hold(char out[KW_MIGRATION_HOLD_SIZE], const struct kw_map *map,
+                                  const struct kw_migration_transfer *transfer);
+
+/* Turns `next` into a wait if it would conflict with what another source is doing. */
+void kw_migrator_admit(struct kw_migration *mig, struct kw_migration_next *next);
 
 /* Closes the migration. The memory is freed from the loop. */
-void kw_migration_close(struct kw_migrator *migrator);
+void kw_migrator_close(struct kw_migrator *migrator);
 
-/* Records that two slots were accessed together (slot_colocation.h). `migrator` may be NULL, here and below. */
-void kw_migration_report_coaccess(struct kw_migrator *migrator, unsigned slot, unsigned anchor);
+/* Records that two slots were accessed together (affinity.h). `migrator` may be NULL, here and below. */
+void kw_migrator_report_coaccess(struct kw_migrator *migrator, unsigned slot, unsigned anchor);
 /* Records a proxy's latency report. See kw_pace_observe(). */
-void kw_migration_report_latency(struct kw_migrator *migrator, const struct kw_pace_report *report);
+void kw_migrator_report_latency(struct kw_migrator *migrator, const struct kw_pace_report *report);
 /* Returns the current speed as a percentage of full speed. */
-unsigned kw_migration_pace(const struct kw_migrator *migrator);
+unsigned kw_migrator_pace(const struct kw_migrator *migrator);
 /* Adds the co-located slots and their anchors to `slots`. */
-void kw_migration_colocated_slots(const struct kw_migrator *migrator, struct kw_slot_set *slots);
+void kw_migrator_colocated_slots(const struct kw_migrator *migrator, struct kw_slot_set *slots);

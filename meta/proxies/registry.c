@@ -6,21 +6,27 @@
  *
  * A proxy also reports every second that it is alive, so that a failover does not wait for one that is gone.
  */
+#include "meta/proxies/registry.h"
+
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/table.h"
-#include "cluster/failover/operation_record.h"
+#include "cluster/failover/op.h"
 #include "cluster/proxies/lease.h"
+#include "meta/api/address.h"
+#include "meta/api/args.h"
+#include "meta/api/call.h"
+#include "meta/api/reply.h"
 #include "meta/failover/failover.h"
-#include "meta/proxies/registry.h"
+#include "meta/proxies/relay.h"
 #include "meta/state/proxy_record.h"
 #include "raft/pages/bytes.h"
 
 enum { REGISTRATION_TTL_MS = KW_PROXY_EXPIRY_S * 1000, RECENT_MS = 7 * 1000, DELETES_PER_TICK = 256, TEXT_MAX = 256 };
 enum { LATE_MS = 1500, UNRESPONSIVE_MS = 3000 };
-enum { PLANNED_LATE_MS = 2500 }; /* below CONFIRM_MS in cluster/failover/step_planner.c */
+enum { PLANNED_LATE_MS = 2500 }; /* below CONFIRM_MS in cluster/failover/plan.c */
 
 struct proxy_state {
     struct kw_table_node node;
@@ -32,7 +38,7 @@ struct proxy_state {
 };
 
 static struct kw_table *state_table(const struct kw_api *api) {
-    return kw_api_feature_state(api, &kw_proxies_feature);
+    return kw_api_feature_state(api, &kw_proxy_registry_feature);
 }
 
 static struct proxy_state *state_find(const struct kw_api *api, const void *id, size_t len) {
@@ -56,14 +62,14 @@ static struct proxy_state *state_get(struct kw_api *api, const void *id, size_t 
  * Frees the entries of proxies that have no record in `registry`, or all entries if it is NULL. A recent entry stays,
  * because its record may not be committed yet.
  */
-static void prune_states(struct kw_api *api, const struct kw_ptable *registry) {
+static void prune_states(struct kw_api *api, const struct kw_pages_table *registry) {
     struct kw_table_node *next;
     for (struct kw_table_node *node = kw_table_next(state_table(api), NULL); node; node = next) {
         struct proxy_state *state = KW_CONTAINER_OF(node, struct proxy_state, node);
-        struct kw_ptable_item item;
+        struct kw_pages_table_item item;
         next = kw_table_next(state_table(api), node);
         if (registry && kw_clock_loop_ms(api->loop) - state->at_ms < RECENT_MS) continue;
-        if (registry && kw_ptable_get(registry, node->key, node->len, &item)) continue;
+        if (registry && kw_pages_table_get(registry, node->key, node->len, &item)) continue;
         kw_table_remove(state_table(api), node);
         kw_free(state);
     }
@@ -71,33 +77,33 @@ static void prune_states(struct kw_api *api, const struct kw_ptable *registry) {
 
 /* Returns true if another proxy has since registered at the same address. */
 static bool has_successor(const struct kw_api *api, const struct proxy_state *self, struct kw_arg address) {
-    struct kw_ptable_item other;
-    for (uint64_t cursor = 0; kw_ptable_next(kw_api_table(api, KW_META_PROXIES), &cursor, &other);) {
+    struct kw_pages_table_item other;
+    for (uint64_t cursor = 0; kw_pages_table_next(kw_api_table(api, KW_META_PROXIES), &cursor, &other);) {
         const struct proxy_state *state = state_find(api, other.key, other.key_len);
         if (!state || !state->registered || state->at_ms <= self->at_ms) continue;
-        if (kw_arg_same(address, kw_api_proxy_address(&other))) return true;
+        if (kw_arg_same(address, kw_api_address_of_proxy(&other))) return true;
     }
     return false;
 }
 
 static void on_tick(struct kw_api *api) {
     if (!api->leading) return;
-    const struct kw_ptable *table = kw_api_table(api, KW_META_PROXIES);
-    struct kw_ptable_item item;
+    const struct kw_pages_table *table = kw_api_table(api, KW_META_PROXIES);
+    struct kw_pages_table_item item;
     uint64_t cursor = 0, now = kw_clock_loop_ms(api->loop);
     unsigned deletes = 0;
-    while (deletes < DELETES_PER_TICK && kw_ptable_next(table, &cursor, &item)) {
+    while (deletes < DELETES_PER_TICK && kw_pages_table_next(table, &cursor, &item)) {
         struct proxy_state *state = state_get(api, item.key, item.key_len);
         uint64_t idle_ms = now - state->at_ms;
         /* Expire a replaced proxy early, so that a crash and restart does not delay failovers for 30 seconds. */
         if (idle_ms < RECENT_MS) continue;
-        if (idle_ms < REGISTRATION_TTL_MS && !has_successor(api, state, kw_api_proxy_address(&item))) continue;
+        if (idle_ms < REGISTRATION_TTL_MS && !has_successor(api, state, kw_api_address_of_proxy(&item))) continue;
         state->expired_version = item.version;
         /* If the proxy updates its record concurrently, the version check keeps it. */
         kw_api_discard(api, KW_META_PROXIES, (struct kw_arg){item.key, item.key_len}, item.version);
         deletes++;
     }
-    if (state_table(api)->count > kw_ptable_count(table)) prune_states(api, table);
+    if (state_table(api)->count > kw_pages_table_count(table)) prune_states(api, table);
 }
 
 static void on_leadership(struct kw_api *api) {
@@ -114,7 +120,7 @@ static void on_free(struct kw_api *api) {
 
 static bool is_failover_planned(const struct kw_api *api) {
     struct kw_failover_op op;
-    struct kw_ptable_item item;
+    struct kw_pages_table_item item;
     return kw_api_lookup(api, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item) &&
            kw_failover_op_parse(&op, item.value, item.value_len) && op.reason == KW_FAILOVER_PLANNED;
 }
@@ -125,12 +131,12 @@ static uint64_t patience_ms(const struct kw_api *api, enum kw_proxy_ack ack) {
     return ack == KW_PROXY_FENCED && is_failover_planned(api) ? PLANNED_LATE_MS : LATE_MS;
 }
 
-bool kw_api_proxies_acknowledged(const struct kw_api *api, enum kw_proxy_ack ack, uint64_t version) {
+bool kw_proxy_registry_all_acknowledged(const struct kw_api *api, enum kw_proxy_ack ack, uint64_t version) {
     const uint64_t recent_ms = patience_ms(api, ack);
-    const struct kw_ptable *table = kw_api_table(api, KW_META_PROXIES);
-    struct kw_ptable_item item;
+    const struct kw_pages_table *table = kw_api_table(api, KW_META_PROXIES);
+    struct kw_pages_table_item item;
     uint64_t cursor = 0;
-    while (kw_ptable_next(table, &cursor, &item)) {
+    while (kw_pages_table_next(table, &cursor, &item)) {
         const struct proxy_state *state = state_find(api, item.key, item.key_len);
         if (!state || (state->acks[ack] < version && kw_clock_loop_ms(api->loop) - state->at_ms < recent_ms))
             return false;
@@ -138,21 +144,21 @@ bool kw_api_proxies_acknowledged(const struct kw_api *api, enum kw_proxy_ack ack
     return true;
 }
 
-bool kw_api_proxy_acknowledge(struct kw_api_call *call, enum kw_proxy_ack ack) {
+bool kw_proxy_registry_acknowledge(struct kw_api_call *call, enum kw_proxy_ack ack) {
     uint64_t version;
-    if (!kw_api_parse_u64(call, &call->args[1], &version) || !kw_api_require_leader(call)) return false;
+    if (!kw_api_args_parse_u64(call, &call->args[1], &version) || !kw_api_call_require_leader(call)) return false;
     state_get(call->api, call->args[0].data, call->args[0].len)->acks[ack] = version;
     kw_str_resp_simple(call->out, "OK");
     return true;
 }
 
 static void handle_proxy_fenced(struct kw_api_call *call) {
-    if (kw_api_proxy_acknowledge(call, KW_PROXY_FENCED)) kw_failover_update(call->api->failover);
+    if (kw_proxy_registry_acknowledge(call, KW_PROXY_FENCED)) kw_failover_update(call->api->failover);
 }
 
 /* ALIVE id version: the version is that of the proxy's key families. */
 static void handle_proxy_alive(struct kw_api_call *call) {
-    if (kw_api_proxy_acknowledge(call, KW_PROXY_LOADED))
+    if (kw_proxy_registry_acknowledge(call, KW_PROXY_LOADED))
         state_get(call->api, call->args[0].data, call->args[0].len)->at_ms = kw_clock_loop_ms(call->api->loop);
 }
 
@@ -163,52 +169,52 @@ static long long number_of(struct kw_arg token) {
     return kw_arg_int(&token, &value) ? value : 0;
 }
 
-enum kw_health kw_api_proxy_health(const struct kw_api *api, const struct kw_ptable_item *proxy) {
+enum kw_health kw_proxy_registry_health(const struct kw_api *api, const struct kw_pages_table_item *proxy) {
     const struct proxy_state *state = api->leading ? state_find(api, proxy->key, proxy->key_len) : NULL;
     if (!state) return KW_HEALTH_UNKNOWN;
     if (kw_clock_loop_ms(api->loop) - state->at_ms >= UNRESPONSIVE_MS) return KW_HEALTH_UNRESPONSIVE;
     return state->registered ? KW_HEALTH_UP : KW_HEALTH_UNKNOWN;
 }
 
-unsigned kw_api_proxies_durable(const struct kw_api *api) {
-    struct kw_ptable_item item;
+unsigned kw_proxy_registry_durable(const struct kw_api *api) {
+    struct kw_pages_table_item item;
     unsigned highest = 0;
-    for (uint64_t cursor = 0; kw_ptable_next(kw_api_table(api, KW_META_PROXIES), &cursor, &item);) {
+    for (uint64_t cursor = 0; kw_pages_table_next(kw_api_table(api, KW_META_PROXIES), &cursor, &item);) {
         unsigned level = (unsigned)number_of(kw_proxy_record_item(&item, "replicas"));
         if (level > highest) highest = level;
     }
     return highest;
 }
 
-bool kw_api_proxy_is_serving(const struct kw_api *api, const struct kw_ptable_item *proxy) {
+bool kw_proxy_registry_is_serving(const struct kw_api *api, const struct kw_pages_table_item *proxy) {
     const struct proxy_state *state = state_find(api, proxy->key, proxy->key_len);
     if (!state || !state->registered || kw_clock_loop_ms(api->loop) - state->at_ms >= LATE_MS) return false;
     struct kw_arg items = kw_proxy_record_items(proxy);
     return !kw_starts_with(items.data, items.len, "draining;");
 }
 
-void kw_api_proxies(struct kw_api_call *call) {
+void kw_proxy_registry_reply(struct kw_api_call *call) {
     struct kw_api *api = call->api;
-    const struct kw_ptable *table = kw_api_table(api, KW_META_PROXIES);
-    struct kw_ptable_item item;
+    const struct kw_pages_table *table = kw_api_table(api, KW_META_PROXIES);
+    struct kw_pages_table_item item;
     uint64_t cursor = 0, now = kw_clock_loop_ms(api->loop);
-    kw_str_resp_array(call->out, kw_ptable_count(table));
-    while (kw_ptable_next(table, &cursor, &item)) {
+    kw_str_resp_array(call->out, kw_pages_table_count(table));
+    while (kw_pages_table_next(table, &cursor, &item)) {
         struct kw_arg rest = {item.value, item.value_len};
         struct kw_arg address = kw_arg_cut(&rest, ' '), version = kw_arg_cut(&rest, ' ');
         struct kw_arg workers = kw_arg_cut(&rest, ' '), map_version = kw_arg_cut(&rest, ' ');
         struct proxy_state *state = api->leading ? state_find(api, item.key, item.key_len) : NULL;
         kw_str_resp_map(call->out, call->resp, 9);
-        kw_api_pair_bulk(call->out, "id", item.key, item.key_len);
-        kw_api_pair_bulk(call->out, "address", address.data, address.len);
-        kw_api_pair_bulk(call->out, "version", version.data, version.len);
+        kw_api_reply_pair_bulk(call->out, "id", item.key, item.key_len);
+        kw_api_reply_pair_bulk(call->out, "address", address.data, address.len);
+        kw_api_reply_pair_bulk(call->out, "version", version.data, version.len);
         kw_str_resp_named_int(call->out, "workers", number_of(workers));
         kw_str_resp_named_int(call->out, "map_version", number_of(map_version));
         kw_str_resp_named_int(call->out, "idle_ms", state && state->registered ? (long long)(now - state->at_ms) : -1);
         kw_str_resp_named_int(call->out, "draining", kw_starts_with(rest.data, rest.len, "draining;"));
         kw_str_resp_named_int(call->out, "sentinel_port", number_of(kw_proxy_record_item(&item, "sentinel")));
         struct kw_arg user = kw_proxy_record_item(&item, "user");
-        kw_api_pair_bulk(call->out, "user", user.data, user.len);
+        kw_api_reply_pair_bulk(call->out, "user", user.data, user.len);
     }
 }
 
@@ -220,7 +226,7 @@ static bool is_token(const struct kw_arg *arg) {
 
 static bool check_id(struct kw_api_call *call, const struct kw_arg *id) {
     if (!is_token(id)) return KW_API_REJECT(call->out, "ERR the proxy ID must be printable text without spaces");
-    return kw_api_table_fits(call->out, KW_META_PROXIES, id, NULL);
+    return kw_api_args_fit_table(call->out, KW_META_PROXIES, id, NULL);
 }
 
 /* REGISTER id address version workers map_version */
@@ -230,18 +236,19 @@ static void handle_proxy_register(struct kw_api_call *call) {
     uint64_t workers, map_version;
     if (!check_id(call, id)) return;
     if (call->arg_count > 6) {
-        kw_api_syntax_error(call);
+        kw_api_reply_syntax_error(call);
         return;
     }
     if (!is_token(&call->args[1]) || !is_token(&call->args[2])) {
         kw_str_resp_error(call->out, "ERR the address and version must be printable text without spaces");
         return;
     }
-    if (!kw_api_parse_u64(call, &call->args[3], &workers) || !kw_api_parse_u64(call, &call->args[4], &map_version))
+    if (!kw_api_args_parse_u64(call, &call->args[3], &workers) ||
+        !kw_api_args_parse_u64(call, &call->args[4], &map_version))
         return;
-    if (!kw_api_require_leader(call)) return;
+    if (!kw_api_call_require_leader(call)) return;
     struct kw_str value = {0};
-    struct kw_ptable_item item;
+    struct kw_pages_table_item item;
     kw_str_printf(&value, "%.*s %.*s %llu %llu", (int)call->args[1].len, call->args[1].data, (int)call->args[2].len,
                   call->args[2].data, (unsigned long long)workers, (unsigned long long)map_version);
     if (call->arg_count == 6 && call->args[5].len) {
@@ -249,34 +256,34 @@ static void handle_proxy_register(struct kw_api_call *call) {
         kw_str_append(&value, call->args[5].data, call->args[5].len);
     }
     struct kw_arg encoded = {value.data, value.len};
-    if (!kw_api_table_fits(call->out, KW_META_PROXIES, id, &encoded)) {
+    if (!kw_api_args_fit_table(call->out, KW_META_PROXIES, id, &encoded)) {
         kw_str_deinit(&value);
         return;
     }
     struct proxy_state *state = state_get(api, id->data, id->len);
     state->at_ms = kw_clock_loop_ms(api->loop);
     state->registered = true;
-    bool known = kw_ptable_get(kw_api_table(api, KW_META_PROXIES), id->data, id->len, &item);
+    bool known = kw_pages_table_get(kw_api_table(api, KW_META_PROXIES), id->data, id->len, &item);
     if (known && item.version != state->expired_version && kw_bytes_equal(&encoded, item.value, item.value_len)) {
         kw_str_resp_simple(call->out, "OK");
     } else {
-        struct kw_record record = kw_record_write(KW_META_PROXIES, *id, &encoded, KW_EXPECT_ANY);
-        kw_api_submit(call, &record, kw_api_reply_ok);
+        struct kw_meta_record record = kw_meta_record_write(KW_META_PROXIES, *id, &encoded, KW_EXPECT_ANY);
+        kw_api_call_submit(call, &record, kw_api_reply_ok);
     }
     kw_str_deinit(&value);
-    kw_api_relay_attach(call->session, *id);
+    kw_proxy_relay_attach(call->session, *id);
 }
 
 static void handle_proxy_remove(struct kw_api_call *call) {
     const struct kw_arg *id = &call->args[0];
     if (!check_id(call, id)) return;
-    struct kw_record record = kw_record_write(KW_META_PROXIES, *id, NULL, KW_EXPECT_ANY);
-    kw_api_submit(call, &record, kw_api_reply_deleted);
+    struct kw_meta_record record = kw_meta_record_write(KW_META_PROXIES, *id, NULL, KW_EXPECT_ANY);
+    kw_api_call_submit(call, &record, kw_api_reply_deleted);
 }
 
 /* clang-format off */
 static const struct kw_api_command commands[] = {
-    {"keyway|proxies", 2, KW_API_READ, 0, kw_api_proxies, 0, "", "List the registered proxies."},
+    {"keyway|proxies", 2, KW_API_READ, 0, kw_proxy_registry_reply, 0, "", "List the registered proxies."},
     {"keyway|proxy", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
     {"keyway|proxy|alive", 5, KW_API_WRITE, KW_API_NO_ID, handle_proxy_alive, 0, "<id> <version>", "Report that a proxy is running, and the version of its key families."},
     {"keyway|proxy|fenced", 5, KW_API_WRITE, KW_API_NO_ID, handle_proxy_fenced, 0, "<id> <version>", "Report that a proxy has stopped sending commands to the primary that a failover is replacing."},
@@ -284,7 +291,7 @@ static const struct kw_api_command commands[] = {
     {"keyway|proxy|remove", 4, KW_API_WRITE, 0, handle_proxy_remove, 0, "<id>", "Remove a proxy's registration."},
 };
 /* clang-format on */
-const struct kw_api_feature kw_proxies_feature = {
+const struct kw_api_feature kw_proxy_registry_feature = {
     commands,
     KW_ARRAY_LEN(commands),
     sizeof(struct kw_table),

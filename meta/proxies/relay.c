@@ -1,13 +1,19 @@
 /*
- * KEYWAY PROXY ASK and ANSWER: relays a question from one proxy to the others (proxy/meta/other_proxies.c), so that
+ * KEYWAY PROXY ASK and ANSWER: relays a question from one proxy to the others (proxy/meta/peer_task.c), so that
  * proxies need no connections to each other. Questions and answers are opaque, and exist only in the leader's memory.
  *
  * The leader pushes a question to the connection on which a proxy has registered, at most once. Each proxy has one
  * question at a time, which bounds its output and the backlog of a frozen one. The reply lists every addressed proxy
  * with its answer, or with null if that did not arrive within ANSWER_MS or was too large.
  */
+#include "meta/proxies/relay.h"
+
 #include "base/alloc.h"
 #include "base/clock.h"
+#include "meta/api/address.h"
+#include "meta/api/args.h"
+#include "meta/api/call.h"
+#include "meta/api/list.h"
 #include "meta/proxies/registry.h"
 #include "meta/state/proxy_record.h"
 
@@ -36,7 +42,7 @@ struct relay {
 };
 
 static struct relay *state_of(const struct kw_api *api) {
-    return kw_api_feature_state(api, &kw_relay_feature);
+    return kw_api_feature_state(api, &kw_proxy_relay_feature);
 }
 
 /* ---- questions */
@@ -49,7 +55,7 @@ static void push_question(struct kw_api_session *session, const struct question 
     kw_str_resp_text(&frame, "keyway");
     kw_str_resp_named_int(&frame, "ask", (long long)question->id);
     kw_str_resp_bulk(&frame, question->pending->argv[0].data, question->pending->argv[0].len);
-    kw_api_send(session, frame.data, frame.len);
+    kw_api_session_send(session, frame.data, frame.len);
     kw_str_deinit(&frame);
 }
 
@@ -77,14 +83,14 @@ static void push_to_all(struct kw_api *api) {
     }
 }
 
-void kw_api_relay_attach(struct kw_api_session *session, struct kw_arg proxy_id) {
+void kw_proxy_relay_attach(struct kw_api_session *session, struct kw_arg proxy_id) {
     kw_free(session->proxy_id);
     session->proxy_id = kw_strndup(proxy_id.data, proxy_id.len);
     push_next(session);
 }
 
 /* Returns true unless the proxy's record rules out that it serves this client. Client 0 stands for any. */
-static bool may_serve(const struct kw_ptable_item *proxy, uint64_t client_id) {
+static bool may_serve(const struct kw_pages_table_item *proxy, uint64_t client_id) {
     uint64_t base;
     if (!client_id || !kw_arg_uint(kw_proxy_record_item(proxy, "clients"), KW_CLIENT_ID_LIMIT, &base)) return true;
     return client_id >= base && client_id - base < KW_CLIENT_ID_SPAN;
@@ -93,13 +99,13 @@ static bool may_serve(const struct kw_ptable_item *proxy, uint64_t client_id) {
 /* ASK sender client question */
 static void handle_proxy_ask(struct kw_api_call *call) {
     struct kw_api *api = call->api;
-    struct kw_ptable_item proxy;
+    struct kw_pages_table_item proxy;
     uint64_t client_id;
-    if (!kw_api_parse_u64(call, &call->args[1], &client_id) || !kw_api_require_leader(call)) return;
-    const struct kw_ptable *proxies = kw_api_table(api, KW_META_PROXIES);
-    struct question *question = kw_calloc(1, sizeof(*question) + kw_ptable_count(proxies) * sizeof(struct target));
-    for (uint64_t cursor = 0; kw_ptable_next(proxies, &cursor, &proxy);) {
-        struct kw_arg id = {proxy.key, proxy.key_len}, address = kw_api_proxy_address(&proxy);
+    if (!kw_api_args_parse_u64(call, &call->args[1], &client_id) || !kw_api_call_require_leader(call)) return;
+    const struct kw_pages_table *proxies = kw_api_table(api, KW_META_PROXIES);
+    struct question *question = kw_calloc(1, sizeof(*question) + kw_pages_table_count(proxies) * sizeof(struct target));
+    for (uint64_t cursor = 0; kw_pages_table_next(proxies, &cursor, &proxy);) {
+        struct kw_arg id = {proxy.key, proxy.key_len}, address = kw_api_address_of_proxy(&proxy);
         if (kw_arg_same(id, call->args[0]) || !may_serve(&proxy, client_id)) continue;
         question->targets[question->target_count++] =
             (struct target){.id = kw_strndup(id.data, id.len), .address = kw_strndup(address.data, address.len)};
@@ -120,7 +126,7 @@ static void handle_proxy_ask(struct kw_api_call *call) {
 
 /* Returns true if the proxy has shut down, or its registration has expired, without an answer. */
 static bool has_left(const struct kw_api *api, const struct target *target) {
-    struct kw_ptable_item proxy;
+    struct kw_pages_table_item proxy;
     return target->state == WAITING && api->raft_node && !kw_api_lookup(api, KW_META_PROXIES, target->id, &proxy);
 }
 
@@ -161,7 +167,7 @@ static void complete_if_ready(struct kw_api *api, struct question *question) {
 static void add_part(struct relay *relay, struct question *question, struct target *target, struct kw_arg part) {
     const struct kw_api_session *asker = question->pending->session;
     if (!asker || question->bytes + part.len > KW_RELAY_ANSWERS_MAX ||
-        relay->bytes + kw_api_unread_bytes(asker) + part.len > HELD_BYTES_MAX) {
+        relay->bytes + kw_api_session_unread_bytes(asker) + part.len > HELD_BYTES_MAX) {
         target->state = TOO_LARGE;
         return;
     }
@@ -176,7 +182,7 @@ static void handle_proxy_answer(struct kw_api_call *call) {
     struct question *question = TAILQ_FIRST(&relay->questions);
     uint64_t id;
     bool more;
-    if (!kw_api_parse_u64(call, &call->args[0], &id) || !kw_api_parse_flag(call, 2, "more", &more)) return;
+    if (!kw_api_args_parse_u64(call, &call->args[0], &id) || !kw_api_args_parse_flag(call, 2, "more", &more)) return;
     kw_str_resp_simple(call->out, "OK");
     while (question && question->id != id) question = TAILQ_NEXT(question, entry);
     for (size_t i = 0; question && i < question->target_count; i++) {
@@ -220,7 +226,7 @@ static const struct kw_api_command commands[] = {
     {"keyway|proxy|ask", 6, KW_API_WRITE, KW_API_NO_ID, handle_proxy_ask, 0, "<id> <client-id> <bytes>", "Relay a question to the proxy of one client, or to all other proxies if the client ID is 0."},
 };
 /* clang-format on */
-const struct kw_api_feature kw_relay_feature = {
+const struct kw_api_feature kw_proxy_relay_feature = {
     commands,
     KW_ARRAY_LEN(commands),
     sizeof(struct relay),

@@ -8,6 +8,8 @@
  * Proxies periodically report the scripts in use, and the leader evicts the least recently used ones. A new leader has
  * no usage data yet, so it evicts the oldest.
  */
+#include "meta/proxies/script_cache.h"
+
 #include <stdlib.h>
 #include <string.h>
 
@@ -15,8 +17,10 @@
 #include "base/clock.h"
 #include "base/digest.h"
 #include "base/error.h"
+#include "meta/api/call.h"
+#include "meta/api/list.h"
+#include "meta/api/reply.h"
 #include "meta/proxies/registry.h"
-#include "meta/proxies/script_cache.h"
 
 enum {
     FLUSH_MS = 1000,
@@ -33,13 +37,13 @@ struct flush {
 };
 
 struct scripts {
-    struct kw_ptable *uses;   /* owned; the version of a digest is when it was last reported in use */
-    struct flush *flushes;    /* owned */
-    uint64_t checked_version; /* newest version in the table when it was last within its limits */
+    struct kw_pages_table *uses; /* owned; the version of a digest is when it was last reported in use */
+    struct flush *flushes;       /* owned */
+    uint64_t checked_version;    /* newest version in the table when it was last within its limits */
 };
 
 static struct scripts *state_of(const struct kw_api *api) {
-    return kw_api_feature_state(api, &kw_scripts_feature);
+    return kw_api_feature_state(api, &kw_meta_script_cache_feature);
 }
 
 static bool is_digest(const char *key, size_t len) {
@@ -49,18 +53,18 @@ static bool is_digest(const char *key, size_t len) {
     return len == KW_SHA1_HEX;
 }
 
-static bool find_script(const struct kw_api *api, const struct kw_arg *sha1, struct kw_ptable_item *item) {
+static bool find_script(const struct kw_api *api, const struct kw_arg *sha1, struct kw_pages_table_item *item) {
     return is_digest(sha1->data, sha1->len) &&
-           kw_ptable_get(kw_api_table(api, KW_META_SCRIPTS), sha1->data, sha1->len, item) &&
+           kw_pages_table_get(kw_api_table(api, KW_META_SCRIPTS), sha1->data, sha1->len, item) &&
            item->version > kw_api_scripts_flushed(api);
 }
 
 /* ---- GET */
 
-static void reply_script(struct kw_api_pending *pending, const struct kw_record_result *result KW_UNUSED) {
-    struct kw_ptable_item item;
+static void reply_script(struct kw_api_pending *pending, const struct kw_meta_record_result *result KW_UNUSED) {
+    struct kw_pages_table_item item;
     if (!pending->api->raft_node) {
-        kw_api_raft_error(pending->api, &pending->reply, KW_ENOTLEADER);
+        kw_api_reply_raft_error(pending->api, &pending->reply, KW_ENOTLEADER);
     } else if (find_script(pending->api, &pending->argv[0], &item)) {
         kw_str_resp_bulk(&pending->reply, item.value, item.value_len);
     } else {
@@ -70,10 +74,10 @@ static void reply_script(struct kw_api_pending *pending, const struct kw_record_
 
 /* GET sha1. Another proxy may have just submitted the script, so order the read after it with a no-op record. */
 static void handle_scripts_get(struct kw_api_call *call) {
-    struct kw_record nop = {.type = KW_RECORD_NOP};
+    struct kw_meta_record nop = {.type = KW_META_RECORD_NOP};
     call->pending = kw_api_pending_new(call->session, call->args, 1);
     call->pending->on_result = reply_script;
-    kw_api_submit_for(call->pending, &nop, kw_api_on_submitted);
+    kw_api_call_submit_for(call->pending, &nop, kw_api_call_on_submitted);
 }
 
 /* ---- FLUSH */
@@ -84,7 +88,7 @@ static void complete_flushes(struct kw_api *api, bool all) {
     while (*at) {
         struct flush *one = *at;
         if (!all && kw_clock_loop_ms(api->loop) < one->due_ms &&
-            !kw_api_proxies_acknowledged(api, KW_PROXY_FLUSHED, one->version)) {
+            !kw_proxy_registry_all_acknowledged(api, KW_PROXY_FLUSHED, one->version)) {
             at = &one->next;
             continue;
         }
@@ -95,11 +99,11 @@ static void complete_flushes(struct kw_api *api, bool all) {
     }
 }
 
-static void on_flushed(void *ctx, int code, const struct kw_record_result *result) {
+static void on_flushed(void *ctx, int code, const struct kw_meta_record_result *result) {
     struct kw_api_pending *pending = ctx;
     struct kw_api *api = pending->api;
     if (code || !pending->session) {
-        kw_api_on_submitted(pending, code, result);
+        kw_api_call_on_submitted(pending, code, result);
         return;
     }
     struct flush *one = kw_malloc(sizeof(*one));
@@ -109,24 +113,25 @@ static void on_flushed(void *ctx, int code, const struct kw_record_result *resul
 }
 
 static void handle_scripts_flush(struct kw_api_call *call) {
-    struct kw_record record = kw_record_set(KW_META_SCRIPTS, KW_SCRIPTS_FLUSH_KEY, "", 0, KW_EXPECT_ANY);
-    kw_api_submit_for(kw_api_defer(call), &record, on_flushed);
+    struct kw_meta_record record = kw_meta_record_set(KW_META_SCRIPTS, KW_SCRIPTS_FLUSH_KEY, "", 0, KW_EXPECT_ANY);
+    kw_api_call_submit_for(kw_api_call_defer(call), &record, on_flushed);
 }
 
 static void handle_proxy_flushed(struct kw_api_call *call) {
-    if (kw_api_proxy_acknowledge(call, KW_PROXY_FLUSHED)) complete_flushes(call->api, false);
+    if (kw_proxy_registry_acknowledge(call, KW_PROXY_FLUSHED)) complete_flushes(call->api, false);
 }
 
 /* ---- USED */
 
 /* USED sha1 [sha1 ...]: records the use, and returns the digests whose source is not stored. */
 static void handle_scripts_used(struct kw_api_call *call) {
-    struct kw_ptable_item item;
+    struct kw_pages_table_item item;
     struct kw_api_list missing = {0};
-    if (!kw_api_require_leader(call)) return;
+    if (!kw_api_call_require_leader(call)) return;
     for (size_t i = 0; i < call->arg_count; i++) {
         if (find_script(call->api, &call->args[i], &item)) {
-            kw_ptable_put(state_of(call->api)->uses, item.key, item.key_len, "", 0, kw_clock_loop_ms(call->api->loop));
+            kw_pages_table_put(state_of(call->api)->uses, item.key, item.key_len, "", 0,
+                               kw_clock_loop_ms(call->api->loop));
         } else {
             kw_api_list_add(&missing, call->args[i].data, call->args[i].len);
         }
@@ -151,14 +156,14 @@ static int by_use(const void *a, const void *b) {
 
 /* Returns all scripts in eviction order. The caller frees the array. */
 static struct script *list_scripts(struct kw_api *api, size_t *count) {
-    const struct kw_ptable *table = kw_api_table(api, KW_META_SCRIPTS);
-    struct script *entries = kw_calloc(kw_ptable_count(table) + 1, sizeof(*entries));
-    struct kw_ptable_item item;
+    const struct kw_pages_table *table = kw_api_table(api, KW_META_SCRIPTS);
+    struct script *entries = kw_calloc(kw_pages_table_count(table) + 1, sizeof(*entries));
+    struct kw_pages_table_item item;
     uint64_t cursor = 0, flushed = kw_api_scripts_flushed(api);
-    while (kw_ptable_next(table, &cursor, &item)) {
+    while (kw_pages_table_next(table, &cursor, &item)) {
         if (!is_digest(item.key, item.key_len)) continue;
-        struct kw_ptable_item use;
-        bool valid = item.version > flushed && kw_ptable_get(state_of(api)->uses, item.key, item.key_len, &use);
+        struct kw_pages_table_item use;
+        bool valid = item.version > flushed && kw_pages_table_get(state_of(api)->uses, item.key, item.key_len, &use);
         struct script *script = &entries[(*count)++];
         script->used_ms = valid ? use.version : 0;
         script->version = item.version;
@@ -171,7 +176,7 @@ static struct script *list_scripts(struct kw_api *api, size_t *count) {
 
 static void on_tick(struct kw_api *api) {
     complete_flushes(api, false);
-    uint64_t newest = kw_ptable_newest(kw_api_table(api, KW_META_SCRIPTS));
+    uint64_t newest = kw_pages_table_newest(kw_api_table(api, KW_META_SCRIPTS));
     if (!api->leading || newest == state_of(api)->checked_version) return;
     size_t count = 0, bytes = 0, at = 0;
     struct script *entries = list_scripts(api, &count);
@@ -180,7 +185,7 @@ static void on_tick(struct kw_api *api) {
     while (at < count && at < DELETES_PER_TICK &&
            (entries[at].version < flushed || count - at > SCRIPTS_MAX || bytes > BYTES_MAX)) {
         bytes -= entries[at].bytes;
-        kw_ptable_delete(state_of(api)->uses, entries[at].sha1, KW_SHA1_HEX);
+        kw_pages_table_delete(state_of(api)->uses, entries[at].sha1, KW_SHA1_HEX);
         kw_api_discard(api, KW_META_SCRIPTS, (struct kw_arg){entries[at].sha1, KW_SHA1_HEX}, entries[at].version);
         at++;
     }
@@ -189,17 +194,17 @@ static void on_tick(struct kw_api *api) {
 }
 
 static void on_open(struct kw_api *api) {
-    state_of(api)->uses = kw_ptable_new();
+    state_of(api)->uses = kw_pages_table_new();
 }
 
 static void on_free(struct kw_api *api) {
     complete_flushes(api, true);
-    kw_ptable_free(state_of(api)->uses);
+    kw_pages_table_free(state_of(api)->uses);
 }
 
-bool kw_script_cache_admit(const struct kw_api *api, const struct kw_record *record, struct kw_str *out) {
+bool kw_meta_script_cache_admit(const struct kw_api *api, const struct kw_meta_record *record, struct kw_str *out) {
     bool is_script = record->table == KW_META_SCRIPTS && record->key_len == KW_SHA1_HEX;
-    if (!is_script || kw_ptable_bytes(kw_api_table(api, KW_META_SCRIPTS)) < KW_SCRIPT_CACHE_BYTES_MAX) return true;
+    if (!is_script || kw_pages_table_bytes(kw_api_table(api, KW_META_SCRIPTS)) < KW_SCRIPT_CACHE_BYTES_MAX) return true;
     return KW_API_REJECT(out,
                          "OOM the shared script cache is full, so the script was not stored. Retry in a few seconds");
 }
@@ -213,7 +218,7 @@ static const struct kw_api_command commands[] = {
     {"keyway|scripts|used", -4, KW_API_WRITE, KW_API_NO_ID, handle_scripts_used, 0, "<sha1> [<sha1> ...]", "Mark scripts as in use, and return those whose source is not stored."},
 };
 /* clang-format on */
-const struct kw_api_feature kw_scripts_feature = {
+const struct kw_api_feature kw_meta_script_cache_feature = {
     commands,
     KW_ARRAY_LEN(commands),
     sizeof(struct scripts),

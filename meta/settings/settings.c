@@ -61,10 +61,10 @@ const struct kw_config_row kw_meta_settings_rows[] = {
     INT("disk-timeout", disk_timeout_ms, 0, "5000", 100, 600000, "milliseconds", "Exit if a write to the Raft log takes longer than this. A leader with a stalled disk stops sending heartbeats earlier, after election-timeout, so that another node takes over"),
     INT("snapshot-entries", snapshot_entries, 0, "8192", 16, 10000000, "entries", "Number of Raft log entries between snapshots"),
     {"lock-prefix-user-quota", KW_CONFIG_BYTES, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, prefix_user_quota), "32mb", QUOTA_MIN, KW_PREFIX_QUOTA, NULL, NULL, "bytes", "Maximum storage for one ACL user's keys on the lock prefix, including the default user. The leader's value applies", NULL, NULL},
-    {"maxclients", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, maxclients), "10000", 1, 1000000, NULL, NULL, "connections", "Maximum number of client connections. Additional connections are rejected with an error. Lowered at startup if the file descriptor limit is too low", NULL, kw_meta_apply_maxclients},
+    {"maxclients", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, maxclients), "10000", 1, 1000000, NULL, NULL, "connections", "Maximum number of client connections. Additional connections are rejected with an error. Lowered at startup if the file descriptor limit is too low", NULL, kw_meta_server_apply_maxclients},
     TEXT("cluster-nodes", KW_CONFIG_LIST, cluster_nodes, 0, "", "DNS names of the Redis nodes, as host:port, for nodes that can return at a new IP address. A name can have many addresses, like a headless service in Kubernetes. While a node is missing, the leader looks for it at these addresses, and then tells the other nodes where it is", kw_discovery_seeds_check, NULL),
-    TEXT("cluster-username", KW_CONFIG_STRING, cluster_username, KW_CONFIG_MUTABLE, "", "ACL user for connections to the Redis nodes. If unset, the default user is used", NULL, kw_meta_apply_auth),
-    TEXT("cluster-password", KW_CONFIG_SECRET, cluster_password, KW_CONFIG_MUTABLE, "", "Password for connections to the Redis nodes", NULL, kw_meta_apply_auth),
+    TEXT("cluster-username", KW_CONFIG_STRING, cluster_username, KW_CONFIG_MUTABLE, "", "ACL user for connections to the Redis nodes. If unset, the default user is used", NULL, kw_meta_server_apply_auth),
+    TEXT("cluster-password", KW_CONFIG_SECRET, cluster_password, KW_CONFIG_MUTABLE, "", "Password for connections to the Redis nodes", NULL, kw_meta_server_apply_auth),
     {"down-after", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, down_after_ms), "1000", 200, 600000, NULL, NULL, "milliseconds", "Time without a response from a Redis node or its host before the node is considered down. A crashed process is detected immediately", NULL, NULL},
     INT("busy-timeout", busy_timeout_ms, KW_CONFIG_MUTABLE, "15000", 0, 3600000, "milliseconds", "Time without a response before a Redis node is considered down although its host still acknowledges TCP segments, as during a slow command. Set 'request-timeout' on the proxies at least 3 seconds higher. 0 uses 'down-after'"),
     INT("failback-interval", failback.interval_s, KW_CONFIG_MUTABLE, "60", 0, 604800, "seconds", "Time for which the cluster must be healthy and idle before each planned failover that spreads the primaries over hosts and zones. After a failover that an operator requested, or one that was aborted, failback waits for 60 intervals, or at most an hour. 0 disables automatic failback"),
@@ -80,8 +80,8 @@ const struct kw_config_row kw_meta_settings_rows[] = {
     TEXT("metrics-bind", KW_CONFIG_LIST, metrics.bind, 0, "", "Addresses that metrics-port listens on. If unset, the bind addresses are used", NULL, NULL),
     {"metrics-tls", KW_CONFIG_BOOL, 0, KW_CONFIG_BOOL_AT(S, metrics.tls), "no", 0, 0, NULL, NULL, NULL, "Serve metrics-port over HTTPS, using tls-cert-file and tls-auth-clients", NULL, NULL},
     TEXT("metrics-password", KW_CONFIG_SECRET, metrics_password, KW_CONFIG_MUTABLE, "", "Password that grants access to /metrics only, so that Prometheus does not need the secret", NULL, NULL),
-    {"loglevel", KW_CONFIG_ENUM, KW_CONFIG_MUTABLE, KW_CONFIG_ENUM_AT(S, daemon.loglevel), "notice", 0, 0, loglevel_names, NULL, NULL, "Minimum severity of the messages to log", NULL, kw_meta_apply_log},
-    {"log-format", KW_CONFIG_ENUM, KW_CONFIG_MUTABLE, KW_CONFIG_ENUM_AT(S, daemon.log_format), "auto", 0, 0, kw_log_format_names, NULL, NULL, "Log format: text, json (one object per line) or journald (structured fields). auto selects journald if systemd captures the log, and text otherwise", NULL, kw_meta_apply_log},
+    {"loglevel", KW_CONFIG_ENUM, KW_CONFIG_MUTABLE, KW_CONFIG_ENUM_AT(S, daemon.loglevel), "notice", 0, 0, loglevel_names, NULL, NULL, "Minimum severity of the messages to log", NULL, kw_meta_server_apply_log},
+    {"log-format", KW_CONFIG_ENUM, KW_CONFIG_MUTABLE, KW_CONFIG_ENUM_AT(S, daemon.log_format), "auto", 0, 0, kw_log_format_names, NULL, NULL, "Log format: text, json (one object per line) or journald (structured fields). auto selects journald if systemd captures the log, and text otherwise", NULL, kw_meta_server_apply_log},
     TEXT("logfile", KW_CONFIG_STRING, daemon.logfile, 0, "", "Path of the log file, which is reopened on SIGHUP. If unset, the node logs to standard output", NULL, NULL),
     TEXT("pidfile", KW_CONFIG_STRING, daemon.pidfile, 0, "", "Path of a file to write the process ID to", NULL, NULL),
 };
@@ -91,7 +91,7 @@ const size_t kw_meta_settings_row_count = KW_ARRAY_LEN(kw_meta_settings_rows);
 static bool is_loopback(const char *host, size_t len) {
     char text[64];
     snprintf(text, sizeof(text), "%.*s", (int)len, host);
-    return kw_host_is_loopback(text) || strcmp(text, "localhost") == 0;
+    return kw_address_is_loopback_host(text) || strcmp(text, "localhost") == 0;
 }
 
 /* Without a secret, any client can write, so only loopback addresses are allowed. */
@@ -127,7 +127,7 @@ static int check_peers(const struct kw_meta_settings *settings, struct kw_meta_i
             "'join yes' to add this node to a running service.",
             settings->id, settings->port);
     }
-    int count = kw_raft_peers_parse(out->peers, settings->peers, reason, sizeof(reason));
+    int count = kw_raft_address_parse_peers(out->peers, settings->peers, reason, sizeof(reason));
     if (count < 0) {
         snprintf(why, why_size, "Invalid 'peers' value '%.200s': %s.", settings->peers, reason);
         kw_secret_mask_urls(why);

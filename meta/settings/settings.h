@@ -8,8 +8,8 @@
 #include "base/daemon/daemon.h"
 #include "base/status/settings.h"
 #include "base/tls/settings.h"
-#include "cluster/failover/failback_choice.h"
-#include "cluster/migration/throttle.h"
+#include "cluster/failover/placement.h"
+#include "cluster/migration/pace.h"
 #include "raft/address.h"
 
 /* The storage quotas, in bytes. They are the largest with which a backup still fits (meta/commands/backup.c). */
@@ -46,14 +46,14 @@ struct kw_meta_settings {
     struct kw_daemon_settings daemon;
 };
 
+/* Applies a changed setting to `server`, a struct kw_meta_server. Returns 0, or an error code and sets `why`. */
+typedef int kw_meta_settings_hook(void *server, char *why, size_t why_size);
+/* The program provides the hooks that the rows refer to. */
+kw_meta_settings_hook kw_meta_server_apply_log, kw_meta_server_apply_auth, kw_meta_server_apply_maxclients;
+
 extern const struct kw_config_row kw_meta_settings_rows[];
 extern const size_t kw_meta_settings_row_count;
 extern const struct kw_config_topic kw_meta_settings_topics[];
-
-/* Apply a changed setting to `server`, a struct kw_meta_server. Return 0, or an error code and set `why`. */
-int kw_meta_apply_log(void *server, char *why, size_t why_size);
-int kw_meta_apply_auth(void *server, char *why, size_t why_size);
-int kw_meta_apply_maxclients(void *server, char *why, size_t why_size);
 
 /* The node's address and peers, derived from several settings. */
 struct kw_meta_identity {

@@ -1,7 +1,7 @@
 /* Reads and rewrites the record of the drained hosts. An unknown cause counts as an operator's drain. */
 #include "meta/state/drained_hosts.h"
 
-const char *kw_drained_by_name(enum kw_drained_by cause) {
+const char *kw_drained_hosts_cause_name(enum kw_drained_by cause) {
     static const char *const names[] = {"", "operator", "shutdown", "operator+shutdown"};
     KW_ASSERT(cause < KW_ARRAY_LEN(names));
     return names[cause];
@@ -15,8 +15,8 @@ enum kw_drained_by kw_drained_hosts_next(struct kw_arg *rest, struct kw_arg *hos
     if (rest->len == 0) return KW_DRAINED_BY_NONE;
     *host = kw_arg_cut(rest, ' ');
     struct kw_arg name = kw_arg_cut(rest, ' ');
-    if (kw_arg_equals(name, kw_drained_by_name(KW_DRAINED_BY_SHUTDOWN))) return KW_DRAINED_BY_SHUTDOWN;
-    if (kw_arg_equals(name, kw_drained_by_name(KW_DRAINED_BY_BOTH))) return KW_DRAINED_BY_BOTH;
+    if (kw_arg_equals(name, kw_drained_hosts_cause_name(KW_DRAINED_BY_SHUTDOWN))) return KW_DRAINED_BY_SHUTDOWN;
+    if (kw_arg_equals(name, kw_drained_hosts_cause_name(KW_DRAINED_BY_BOTH))) return KW_DRAINED_BY_BOTH;
     return KW_DRAINED_BY_OPERATOR;
 }
 
@@ -33,7 +33,7 @@ enum kw_drained_by kw_drained_hosts_cause(const struct kw_meta_state *state, con
 }
 
 static void append_entry(struct kw_str *out, struct kw_arg host, enum kw_drained_by cause) {
-    kw_str_printf(out, "%.*s %s ", (int)host.len, host.data, kw_drained_by_name(cause));
+    kw_str_printf(out, "%.*s %s ", (int)host.len, host.data, kw_drained_hosts_cause_name(cause));
 }
 
 void kw_drained_hosts_set(struct kw_str *out, struct kw_arg record, struct kw_arg host, enum kw_drained_by cause) {

@@ -18,7 +18,7 @@ enum kw_drained_by {
 };
 
 /* Returns "", "operator", "shutdown" or "operator+shutdown". */
-const char *kw_drained_by_name(enum kw_drained_by cause);
+const char *kw_drained_hosts_cause_name(enum kw_drained_by cause);
 
 /* Returns the record, which is empty if no host is drained. It is borrowed until the next apply. */
 struct kw_arg kw_drained_hosts_record(const struct kw_meta_state *state);

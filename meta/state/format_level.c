@@ -15,16 +15,16 @@ unsigned kw_format_level(void) {
     return supported_level;
 }
 
-void kw_format_simulate_level(const char *level) {
+void kw_format_level_simulate(const char *level) {
     long wanted = level ? strtol(level, NULL, 10) : 0;
     if (wanted >= 1 && wanted <= KW_FORMAT_LEVEL + 1) supported_level = (unsigned)wanted;
 }
 
-uint32_t kw_format_since(unsigned level) {
+uint32_t kw_format_level_since(unsigned level) {
     return level < KW_ARRAY_LEN(first_version) ? first_version[level] : 0;
 }
 
-void kw_format_advice(char *out, size_t size, uint32_t since) {
+void kw_format_level_advice(char *out, size_t size, uint32_t since) {
     if (since == 0) {
         snprintf(out, size, "it was written by a newer version, so this node must be upgraded");
         return;

@@ -1,6 +1,6 @@
 /*
  * Format levels define which records and snapshots a metadata node can read. Level 1 is the original format. A new
- * format gets a higher level and is written only after every member reports support for it (raft/membership_changes.c).
+ * format gets a higher level and is written only after every member reports support for it (raft/node_members.c).
  * Older formats always remain readable. See docs/decisions/0009-format-levels.md.
  */
 #pragma once
@@ -16,13 +16,13 @@ unsigned kw_format_level(void);
  * Sets the supported level, to simulate another build in upgrade tests. Call it before reading any data. Ignores NULL,
  * and anything but 1 to KW_FORMAT_LEVEL + 1.
  */
-void kw_format_simulate_level(const char *level);
+void kw_format_level_simulate(const char *level);
 
 /*
  * Returns the first Keyway version that supports a level (0x010203 is 1.2.3), or 0 for level 1 and unknown levels. It
  * is stored with the data, so that an older version can report which version is required.
  */
-uint32_t kw_format_since(unsigned level);
+uint32_t kw_format_level_since(unsigned level);
 
 /* Formats the end of an error message that names the required version. */
-void kw_format_advice(char *out, size_t size, uint32_t since);
+void kw_format_level_advice(char *out, size_t size, uint32_t since);

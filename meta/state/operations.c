@@ -1,8 +1,10 @@
 /* Reads the table of running operations. No I/O. */
 #include "meta/state/operations.h"
 
+#include <string.h>
+
 bool kw_operations_read_migration(struct kw_migration_op *op, const struct kw_meta_state *state) {
-    struct kw_ptable_item item;
+    struct kw_pages_table_item item;
     return kw_meta_state_get(state, KW_META_OPERATIONS, KW_MIGRATION_KEY, &item) &&
            kw_migration_op_parse(op, item.value, item.value_len);
 }
@@ -14,6 +16,12 @@ bool kw_operations_is_migrating(const struct kw_meta_state *state) {
     return running;
 }
 
-bool kw_operation_is_running(const struct kw_ptable_item *item) {
+bool kw_operations_is_running(const struct kw_pages_table_item *item) {
     return !kw_starts_with(item->value, item->value_len, "move ended");
+}
+
+bool kw_operations_read_failover(const struct kw_meta_state *state, const char *from, struct kw_failover_op *op) {
+    struct kw_pages_table_item item;
+    return kw_meta_state_get(state, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item) &&
+           kw_failover_op_parse(op, item.value, item.value_len) && (!from || strcmp(op->from, from) == 0);
 }

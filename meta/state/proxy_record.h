@@ -15,14 +15,14 @@
 enum { KW_RELAY_ANSWERS_MAX = 12 * 1024 * 1024 };
 
 /* Returns all items, borrowed from the record. */
-static inline struct kw_arg kw_proxy_record_items(const struct kw_ptable_item *proxy) {
+static inline struct kw_arg kw_proxy_record_items(const struct kw_pages_table_item *proxy) {
     struct kw_arg rest = {proxy->value, proxy->value_len};
     for (int i = 0; i < 4; i++) (void)kw_arg_cut(&rest, ' ');
     return rest;
 }
 
 /* Returns the value of the item "name value", borrowed from the record. It is empty if there is no such item. */
-static inline struct kw_arg kw_proxy_record_item(const struct kw_ptable_item *proxy, const char *name) {
+static inline struct kw_arg kw_proxy_record_item(const struct kw_pages_table_item *proxy, const char *name) {
     struct kw_arg rest = kw_proxy_record_items(proxy);
     while (rest.len > 0) {
         struct kw_arg item = kw_arg_cut(&rest, ';');

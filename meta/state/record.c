@@ -1,5 +1,5 @@
 /*
- * The format of the log: records, groups of records, and entries. A record is
+ * The format of records and of groups of records. A record is
  *
  *   u8 type, u8 version, u16 flags, u32 length of the rest
  *   [16-byte request ID, if flagged]
@@ -14,7 +14,6 @@
 
 #include "base/error.h"
 #include "raft/pages/bytes.h"
-#include "raft/pages/hash.h"
 
 enum { FLAG_REQUEST_ID = 1, FLAGS_KNOWN = FLAG_REQUEST_ID, HEADER = 8 };
 
@@ -33,17 +32,17 @@ struct layout {
 
 /* One row per type and version. The newest version of a type comes last. */
 static const struct layout layouts[] = {
-    {KW_RECORD_PUT, 1, PART_EXPECT | PART_KEY | PART_VALUE},
-    {KW_RECORD_DELETE, 1, PART_EXPECT | PART_KEY},
-    {KW_RECORD_MAP, 1, PART_EXPECT | PART_VALUE},
-    {KW_RECORD_DETACH, 1, PART_EXPECT},
-    {KW_RECORD_RESTORE, 1, PART_VALUE},
-    {KW_RECORD_NOP, 1, PART_VALUE},
-    {KW_RECORD_GROUP, 1, PART_VALUE},
-    {KW_RECORD_LEVEL, 1, PART_VALUE},
-    {KW_RECORD_LOCK, 1, PART_VALUE},
-    {KW_RECORD_EMULATION, 1, PART_VALUE},
-    {KW_RECORD_MERGE, 1, PART_VALUE},
+    {KW_META_RECORD_PUT, 1, PART_EXPECT | PART_KEY | PART_VALUE},
+    {KW_META_RECORD_DELETE, 1, PART_EXPECT | PART_KEY},
+    {KW_META_RECORD_MAP, 1, PART_EXPECT | PART_VALUE},
+    {KW_META_RECORD_DETACH, 1, PART_EXPECT},
+    {KW_META_RECORD_RESTORE, 1, PART_VALUE},
+    {KW_META_RECORD_NOP, 1, PART_VALUE},
+    {KW_META_RECORD_GROUP, 1, PART_VALUE},
+    {KW_META_RECORD_LEVEL, 1, PART_VALUE},
+    {KW_META_RECORD_LOCK, 1, PART_VALUE},
+    {KW_META_RECORD_EMULATION, 1, PART_VALUE},
+    {KW_META_RECORD_MERGE, 1, PART_VALUE},
 };
 
 /* Returns the layout for a type and version (0: the newest), or NULL. */
@@ -56,28 +55,28 @@ static const struct layout *layout_find(unsigned type, unsigned version) {
     return found;
 }
 
-enum kw_meta_table kw_meta_table_find(const char *name, size_t len) {
+enum kw_meta_table kw_meta_record_find_table(const char *name, size_t len) {
     unsigned i = 0;
     while (i < KW_META_TABLE_COUNT && !kw_arg_is(&(struct kw_arg){name, len}, kw_meta_tables[i].name)) i++;
     return (enum kw_meta_table)i;
 }
 
-bool kw_record_has_id(const struct kw_record *record) {
+bool kw_meta_record_has_id(const struct kw_meta_record *record) {
     static const unsigned char none[KW_REQUEST_ID_SIZE];
     return memcmp(record->request_id, none, sizeof(none)) != 0;
 }
 
 /* Validates the value of a GROUP or LEVEL record. */
-static int check_value(const struct kw_record *record) {
-    struct kw_record parts[KW_GROUP_MAX];
+static int check_value(const struct kw_meta_record *record) {
+    struct kw_meta_record parts[KW_GROUP_MAX];
     unsigned level, count;
     uint32_t since;
-    if (record->type == KW_RECORD_GROUP) return kw_group_read(parts, &count, record);
-    bool valid = record->type != KW_RECORD_LEVEL || kw_record_level_read(record, &level, &since);
+    if (record->type == KW_META_RECORD_GROUP) return kw_meta_record_group_read(parts, &count, record);
+    bool valid = record->type != KW_META_RECORD_LEVEL || kw_meta_record_level_read(record, &level, &since);
     return valid ? 0 : KW_EINVALID;
 }
 
-int kw_record_check(const struct kw_record *record) {
+int kw_meta_record_check(const struct kw_meta_record *record) {
     const struct layout *layout = layout_find((unsigned)record->type, 0);
     if (!layout) return KW_EINVALID;
     if (layout->parts & PART_KEY) {
@@ -86,14 +85,14 @@ int kw_record_check(const struct kw_record *record) {
         if (record->key_len == 0 || record->key_len > limits->key_max) return KW_EINVALID;
         if ((layout->parts & PART_VALUE) && record->value_len > limits->value_max) return KW_EINVALID;
     }
-    bool fits = !(layout->parts & PART_VALUE) || record->value_len <= KW_RECORD_BYTES_MAX - 64;
+    bool fits = !(layout->parts & PART_VALUE) || record->value_len <= KW_META_RECORD_BYTES_MAX - 64;
     return fits ? check_value(record) : KW_EINVALID;
 }
 
-void kw_record_encode(struct kw_str *out, const struct kw_record *record) {
+void kw_meta_record_encode(struct kw_str *out, const struct kw_meta_record *record) {
     const struct layout *layout = layout_find((unsigned)record->type, 0);
     size_t start = out->len;
-    bool id = kw_record_has_id(record);
+    bool id = kw_meta_record_has_id(record);
     KW_ASSERT(layout && (!(layout->parts & PART_KEY) || record->key_len <= UINT16_MAX));
 
     kw_str_append_number(out, 1, layout->type);
@@ -109,11 +108,12 @@ void kw_record_encode(struct kw_str *out, const struct kw_record *record) {
     }
     if (layout->parts & PART_VALUE) kw_str_append(out, record->value, record->value_len);
     size_t bytes = out->len - start;
-    KW_ASSERT(bytes <= KW_RECORD_BYTES_MAX);
+    KW_ASSERT(bytes <= KW_META_RECORD_BYTES_MAX);
     kw_put32(out->data + start + 4, (uint32_t)(bytes - HEADER));
 }
 
-static int decode_body(struct kw_record *out, const struct layout *layout, unsigned flags, struct kw_reader *body) {
+static int decode_body(struct kw_meta_record *out, const struct layout *layout, unsigned flags,
+                       struct kw_reader *body) {
     if (flags & FLAG_REQUEST_ID) {
         const unsigned char *id = kw_reader_take(body, KW_REQUEST_ID_SIZE);
         if (id) memcpy(out->request_id, id, KW_REQUEST_ID_SIZE);
@@ -128,49 +128,49 @@ static int decode_body(struct kw_record *out, const struct layout *layout, unsig
         out->value_len = kw_reader_left(body);
         out->value = kw_reader_take(body, out->value_len);
     }
-    bool id_as_flagged = kw_record_has_id(out) == ((flags & FLAG_REQUEST_ID) != 0);
+    bool id_as_flagged = kw_meta_record_has_id(out) == ((flags & FLAG_REQUEST_ID) != 0);
     return body->bad || kw_reader_left(body) > 0 || !id_as_flagged ? KW_EPROTOCOL : 0;
 }
 
-struct kw_record kw_record_level(unsigned char value[KW_LEVEL_VALUE], unsigned level) {
+struct kw_meta_record kw_meta_record_level(unsigned char value[KW_LEVEL_VALUE], unsigned level) {
     kw_put32(value, level);
-    kw_put32(value + 4, kw_format_since(level));
-    return (struct kw_record){.type = KW_RECORD_LEVEL, .value = value, .value_len = KW_LEVEL_VALUE};
+    kw_put32(value + 4, kw_format_level_since(level));
+    return (struct kw_meta_record){.type = KW_META_RECORD_LEVEL, .value = value, .value_len = KW_LEVEL_VALUE};
 }
 
-bool kw_record_level_read(const struct kw_record *record, unsigned *level, uint32_t *since) {
+bool kw_meta_record_level_read(const struct kw_meta_record *record, unsigned *level, uint32_t *since) {
     const unsigned char *value = record->value;
-    if (record->type != KW_RECORD_LEVEL || record->value_len != KW_LEVEL_VALUE) return false;
+    if (record->type != KW_META_RECORD_LEVEL || record->value_len != KW_LEVEL_VALUE) return false;
     *level = kw_get32(value);
     *since = kw_get32(value + 4);
     return *level > 1;
 }
 
-static int group_next(const struct kw_record *group, size_t *at, struct kw_record *out);
+static int group_next(const struct kw_meta_record *group, size_t *at, struct kw_meta_record *out);
 
 /* Returns true if the record announces or contains a format that this process does not support. */
-static bool needs_newer_format(const struct kw_record *record) {
-    struct kw_record part;
+static bool needs_newer_format(const struct kw_meta_record *record) {
+    struct kw_meta_record part;
     unsigned level;
     uint32_t since;
     int rc = 0;
-    if (kw_record_level_read(record, &level, &since)) return level > kw_format_level();
-    if (record->type != KW_RECORD_GROUP) return false;
+    if (kw_meta_record_level_read(record, &level, &since)) return level > kw_format_level();
+    if (record->type != KW_META_RECORD_GROUP) return false;
     for (size_t at = 0; (rc = group_next(record, &at, &part)) > 0;) continue;
     return rc == KW_EUNKNOWN;
 }
 
-int kw_record_decode(struct kw_record *out, const void *bytes, size_t len, size_t *used) {
+int kw_meta_record_decode(struct kw_meta_record *out, const void *bytes, size_t len, size_t *used) {
     struct kw_reader reader = kw_reader_of(bytes, len);
     unsigned type = (unsigned)kw_reader_number(&reader, 1), version = (unsigned)kw_reader_number(&reader, 1);
     unsigned flags = (unsigned)kw_reader_number(&reader, 2);
     size_t body_len = (size_t)kw_reader_number(&reader, 4);
     const unsigned char *body = kw_reader_take(&reader, body_len);
 
-    if (!body || type == 0 || version == 0 || body_len > KW_RECORD_BYTES_MAX - HEADER) return KW_EPROTOCOL;
+    if (!body || type == 0 || version == 0 || body_len > KW_META_RECORD_BYTES_MAX - HEADER) return KW_EPROTOCOL;
     const struct layout *layout = layout_find(type, version);
     if (!layout || (flags & ~(unsigned)FLAGS_KNOWN) != 0) return KW_EUNKNOWN;
-    *out = (struct kw_record){.type = (enum kw_record_type)type};
+    *out = (struct kw_meta_record){.type = (enum kw_meta_record_type)type};
     *used = HEADER + body_len;
     struct kw_reader parts = {body, body + body_len, false};
     int rc = decode_body(out, layout, flags, &parts);
@@ -184,123 +184,40 @@ int kw_record_decode(struct kw_record *out, const void *bytes, size_t len, size_
  */
 
 /* Decodes the next record of a GROUP. `*at` starts at 0. Returns 1, 0 at the end, or a decoding error. */
-static int group_next(const struct kw_record *group, size_t *at, struct kw_record *out) {
+static int group_next(const struct kw_meta_record *group, size_t *at, struct kw_meta_record *out) {
     const unsigned char *bytes = group->value;
     size_t used = 0;
     if (*at == group->value_len) return 0;
-    if (bytes[*at] == KW_RECORD_GROUP) return KW_EPROTOCOL; /* groups do not nest */
-    int rc = kw_record_decode(out, bytes + *at, group->value_len - *at, &used);
+    if (bytes[*at] == KW_META_RECORD_GROUP) return KW_EPROTOCOL; /* groups do not nest */
+    int rc = kw_meta_record_decode(out, bytes + *at, group->value_len - *at, &used);
     *at += used;
     return rc == 0 ? 1 : rc;
 }
 
-static bool is_map(const struct kw_record *record) {
-    return record->type == KW_RECORD_MAP || record->type == KW_RECORD_DETACH;
+static bool is_map(const struct kw_meta_record *record) {
+    return record->type == KW_META_RECORD_MAP || record->type == KW_META_RECORD_DETACH;
 }
 
-static bool can_be_part(const struct kw_record *record) {
-    bool write = record->type == KW_RECORD_PUT || record->type == KW_RECORD_DELETE || is_map(record);
-    return write && !kw_record_has_id(record) && kw_record_check(record) == 0;
+static bool can_be_part(const struct kw_meta_record *record) {
+    bool write = record->type == KW_META_RECORD_PUT || record->type == KW_META_RECORD_DELETE || is_map(record);
+    return write && !kw_meta_record_has_id(record) && kw_meta_record_check(record) == 0;
 }
 
-static bool same_target(const struct kw_record *a, const struct kw_record *b) {
+static bool same_target(const struct kw_meta_record *a, const struct kw_meta_record *b) {
     if (is_map(a) || is_map(b)) return is_map(a) && is_map(b);
     return a->table == b->table && a->key_len == b->key_len && memcmp(a->key, b->key, a->key_len) == 0;
 }
 
-int kw_group_read(struct kw_record parts[KW_GROUP_MAX], unsigned *count, const struct kw_record *group) {
+int kw_meta_record_group_read(struct kw_meta_record parts[KW_GROUP_MAX], unsigned *count,
+                              const struct kw_meta_record *group) {
     size_t at = 0;
     int rc;
     *count = 0;
-    for (struct kw_record part; (rc = group_next(group, &at, &part)) > 0; parts[(*count)++] = part) {
+    for (struct kw_meta_record part; (rc = group_next(group, &at, &part)) > 0; parts[(*count)++] = part) {
         if (*count == KW_GROUP_MAX || !can_be_part(&part)) return KW_EINVALID;
         for (unsigned i = 0; i < *count; i++) {
             if (same_target(&parts[i], &part)) return KW_EINVALID;
         }
     }
     return rc == 0 && *count > 0 ? 0 : KW_EINVALID;
-}
-
-/*
- * ---- entries
- *
- *   "KE", u8 format, u8 0, u32 length of the records, u32 record count, u32 checksum of all other fields,
- *   u64 time in ms, the records, zero padding to a multiple of 8 bytes
- *
- * The checksum is verified before any record is read.
- */
-
-enum { ENTRY_HEADER = 24, CHECKSUM_AT = 12, ENTRY_FORMAT = 1, ALIGN = 8 };
-
-static const char entry_magic[2] = {'K', 'E'};
-
-static size_t padded(size_t len) {
-    return (len + ALIGN - 1) / ALIGN * ALIGN;
-}
-
-/* Covers the other header fields and the records. The padding is checked separately. */
-static uint32_t entry_checksum(const unsigned char *entry, size_t body) {
-    uint64_t head = kw_hash64(entry, CHECKSUM_AT, kw_get64(entry + CHECKSUM_AT + 4));
-    return (uint32_t)kw_hash64(entry + ENTRY_HEADER, body, head);
-}
-
-void kw_entry_begin(struct kw_str *entry, uint64_t time_ms) {
-    kw_str_set(entry, entry_magic, sizeof(entry_magic));
-    kw_str_append_number(entry, 2, ENTRY_FORMAT);
-    kw_str_append_number(entry, 8, 0); /* length and count, filled in later */
-    kw_str_append_number(entry, 4, 0); /* the checksum */
-    kw_str_append_number(entry, 8, time_ms);
-}
-
-void kw_entry_end(struct kw_str *entry, unsigned record_count) {
-    static const char zeros[ALIGN];
-    KW_ASSERT(entry->len >= ENTRY_HEADER && entry->len - ENTRY_HEADER <= UINT32_MAX &&
-              record_count <= KW_RECORD_BATCH_MAX);
-    size_t body = entry->len - ENTRY_HEADER;
-    kw_str_append(entry, zeros, padded(entry->len) - entry->len);
-    unsigned char *bytes = (unsigned char *)entry->data;
-    kw_put32(bytes + 4, (uint32_t)body);
-    kw_put32(bytes + 8, record_count);
-    kw_put32(bytes + CHECKSUM_AT, entry_checksum(bytes, body));
-}
-
-int kw_entry_open(struct kw_entry_reader *reader, const void *bytes, size_t len) {
-    const unsigned char *entry = bytes;
-    if (len < ENTRY_HEADER || memcmp(entry, entry_magic, sizeof(entry_magic)) != 0) return KW_EPROTOCOL;
-    if (entry[2] != ENTRY_FORMAT || entry[3] != 0) return KW_EUNKNOWN;
-    size_t body = kw_get32(entry + 4);
-    if (body > len - ENTRY_HEADER || padded(ENTRY_HEADER + body) != len) return KW_EPROTOCOL;
-    for (size_t i = ENTRY_HEADER + body; i < len; i++) {
-        if (entry[i] != 0) return KW_EPROTOCOL;
-    }
-    reader->left = kw_get32(entry + 8);
-    if (kw_get32(entry + CHECKSUM_AT) != entry_checksum(entry, body) || reader->left > KW_RECORD_BATCH_MAX)
-        return KW_EPROTOCOL;
-    reader->at = entry + ENTRY_HEADER;
-    reader->end = reader->at + body;
-    reader->time_ms = kw_get64(entry + CHECKSUM_AT + 4);
-    return 0;
-}
-
-/* Only a LEVEL record carries the version, and it precedes all records that need it. */
-uint32_t kw_entry_since(const void *bytes, size_t len) {
-    struct kw_entry_reader reader;
-    struct kw_record record;
-    unsigned level;
-    uint32_t since;
-    if (kw_entry_open(&reader, bytes, len) != 0) return 0;
-    do {
-        record = (struct kw_record){0};
-    } while (kw_entry_next(&reader, &record) > 0);
-    return kw_record_level_read(&record, &level, &since) ? since : 0;
-}
-
-int kw_entry_next(struct kw_entry_reader *reader, struct kw_record *out) {
-    size_t used = 0;
-    if (reader->left == 0) return reader->at == reader->end ? 0 : KW_EPROTOCOL;
-    int rc = kw_record_decode(out, reader->at, (size_t)(reader->end - reader->at), &used);
-    if (rc != 0) return rc;
-    reader->at += used;
-    reader->left--;
-    return 1;
 }

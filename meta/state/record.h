@@ -10,9 +10,9 @@
 #include "meta/state/format_level.h"
 
 enum {
-    KW_RECORD_BATCH_MAX = 512,              /* records per entry that readers accept */
-    KW_RECORD_BYTES_MAX = 16 * 1024 * 1024, /* bytes per record */
-    KW_GROUP_MAX = 32                       /* records per GROUP */
+    KW_META_RECORD_BATCH_MAX = 512,              /* records per entry that readers accept */
+    KW_META_RECORD_BYTES_MAX = 16 * 1024 * 1024, /* bytes per record */
+    KW_GROUP_MAX = 32                            /* records per GROUP */
 };
 
 /* The tables and their limits: X(NAME, "name", key bytes, value bytes, records). Add new tables at the end. */
@@ -40,18 +40,18 @@ enum kw_meta_table {
         KW_META_TABLE_COUNT
 };
 
-enum kw_record_type {
-    KW_RECORD_PUT = 1,        /* table, key, value; `expect`: KW_EXPECT_ANY, KW_EXPECT_ABSENT or the required version */
-    KW_RECORD_DELETE = 2,     /* table, key; `expect` as above */
-    KW_RECORD_MAP = 3,        /* `value` is the slot map (slot_map.h); `expect`: KW_EXPECT_ANY or the current version */
-    KW_RECORD_DETACH = 4,     /* clears the slot map; `expect` as for MAP */
-    KW_RECORD_RESTORE = 5,    /* one part of a backup; requires an unused state (machine/restore.c) */
-    KW_RECORD_NOP = 6,        /* for benchmarks and a leader's first entry */
-    KW_RECORD_GROUP = 7,      /* atomic: `value` is 1 to KW_GROUP_MAX encoded records of the first four types */
-    KW_RECORD_LEVEL = 8,      /* raises the format level; submitted only by the Raft node itself */
-    KW_RECORD_LOCK = 9,       /* `value` is a lock request (lock.h) */
-    KW_RECORD_EMULATION = 10, /* `value` is a lock emulation request (locks/prefix/) */
-    KW_RECORD_MERGE = 11,     /* like RESTORE, but merges the backup into a state that is in use */
+enum kw_meta_record_type {
+    KW_META_RECORD_PUT = 1, /* table, key, value; `expect`: KW_EXPECT_ANY, KW_EXPECT_ABSENT or the required version */
+    KW_META_RECORD_DELETE = 2,     /* table, key; `expect` as above */
+    KW_META_RECORD_MAP = 3,        /* `value` is the slot map (map.h); `expect`: KW_EXPECT_ANY or the current version */
+    KW_META_RECORD_DETACH = 4,     /* clears the slot map; `expect` as for MAP */
+    KW_META_RECORD_RESTORE = 5,    /* one part of a backup; requires an unused state (machine/restore.c) */
+    KW_META_RECORD_NOP = 6,        /* for benchmarks and a leader's first entry */
+    KW_META_RECORD_GROUP = 7,      /* atomic: `value` is 1 to KW_GROUP_MAX encoded records of the first four types */
+    KW_META_RECORD_LEVEL = 8,      /* raises the format level; submitted only by the Raft node itself */
+    KW_META_RECORD_LOCK = 9,       /* `value` is a lock request (lock.h) */
+    KW_META_RECORD_EMULATION = 10, /* `value` is a lock emulation request (locks/prefix/) */
+    KW_META_RECORD_MERGE = 11,     /* like RESTORE, but merges the backup into a state that is in use */
 };
 
 #define KW_EXPECT_ANY    UINT64_MAX
@@ -59,8 +59,8 @@ enum kw_record_type {
 
 enum { KW_REQUEST_ID_SIZE = 16 };
 
-struct kw_record {
-    enum kw_record_type type;
+struct kw_meta_record {
+    enum kw_meta_record_type type;
     unsigned char request_id[KW_REQUEST_ID_SIZE]; /* idempotency key; all zeros for none */
     unsigned table;                               /* enum kw_meta_table; PUT, DELETE */
     uint64_t expect;
@@ -71,29 +71,29 @@ struct kw_record {
 };
 
 /* Returns a PUT record, or a DELETE record if `value` is NULL. It borrows the bytes. */
-static inline struct kw_record kw_record_write(enum kw_meta_table table, struct kw_arg key, const struct kw_arg *value,
-                                               uint64_t expect) {
-    return (struct kw_record){.type = value ? KW_RECORD_PUT : KW_RECORD_DELETE,
-                              .table = table,
-                              .expect = expect,
-                              .key = key.data,
-                              .key_len = key.len,
-                              .value = value ? value->data : NULL,
-                              .value_len = value ? value->len : 0};
+static inline struct kw_meta_record kw_meta_record_write(enum kw_meta_table table, struct kw_arg key,
+                                                         const struct kw_arg *value, uint64_t expect) {
+    return (struct kw_meta_record){.type = value ? KW_META_RECORD_PUT : KW_META_RECORD_DELETE,
+                                   .table = table,
+                                   .expect = expect,
+                                   .key = key.data,
+                                   .key_len = key.len,
+                                   .value = value ? value->data : NULL,
+                                   .value_len = value ? value->len : 0};
 }
 
-/* Like kw_record_write(), but takes the key as a NUL-terminated string. */
-static inline struct kw_record kw_record_set(enum kw_meta_table table, const char *key, const void *value, size_t len,
-                                             uint64_t expect) {
-    return kw_record_write(table, kw_arg_of(key), value ? &(struct kw_arg){value, len} : NULL, expect);
+/* Like kw_meta_record_write(), but takes the key as a NUL-terminated string. */
+static inline struct kw_meta_record kw_meta_record_set(enum kw_meta_table table, const char *key, const void *value,
+                                                       size_t len, uint64_t expect) {
+    return kw_meta_record_write(table, kw_arg_of(key), value ? &(struct kw_arg){value, len} : NULL, expect);
 }
 
 /*
  * Validates a record, such as one built from client arguments. Returns 0, or KW_EINVALID for an unknown type or table,
  * an empty or oversized key, or an oversized or malformed value. Lock requests are validated when they are applied.
  */
-int kw_record_check(const struct kw_record *record);
-bool kw_record_has_id(const struct kw_record *record);
+int kw_meta_record_check(const struct kw_meta_record *record);
+bool kw_meta_record_has_id(const struct kw_meta_record *record);
 
 /* The name and limits of a table. */
 struct kw_meta_table_limits {
@@ -102,44 +102,25 @@ struct kw_meta_table_limits {
 };
 extern const struct kw_meta_table_limits kw_meta_tables[KW_META_TABLE_COUNT];
 /* Returns the table with this name (case-insensitive), or KW_META_TABLE_COUNT. */
-enum kw_meta_table kw_meta_table_find(const char *name, size_t len);
+enum kw_meta_table kw_meta_record_find_table(const char *name, size_t len);
 
-/* Appends the record, which must pass kw_record_check. */
-void kw_record_encode(struct kw_str *out, const struct kw_record *record);
+/* Appends the record, which must pass kw_meta_record_check. */
+void kw_meta_record_encode(struct kw_str *out, const struct kw_meta_record *record);
 
 /*
  * Decodes one record, whose fields then point into `bytes`, and sets `*used`. Returns 0, KW_EPROTOCOL if it is
  * malformed, or KW_EUNKNOWN for an unsupported type, version or LEVEL, also inside a GROUP.
  */
-int kw_record_decode(struct kw_record *out, const void *bytes, size_t len, size_t *used);
+int kw_meta_record_decode(struct kw_meta_record *out, const void *bytes, size_t len, size_t *used);
 
 /*
  * Decodes the records of a GROUP, which point into its value. Returns 0, or KW_EINVALID if there are none or too many,
  * if one is invalid, not a write or has a request ID, or if two have the same target.
  */
-int kw_group_read(struct kw_record parts[KW_GROUP_MAX], unsigned *count, const struct kw_record *group);
+int kw_meta_record_group_read(struct kw_meta_record parts[KW_GROUP_MAX], unsigned *count,
+                              const struct kw_meta_record *group);
 
 /* Build and parse a LEVEL record, which borrows `value`. Parsing returns false for any other record. */
 enum { KW_LEVEL_VALUE = 8 };
-struct kw_record kw_record_level(unsigned char value[KW_LEVEL_VALUE], unsigned level);
-bool kw_record_level_read(const struct kw_record *record, unsigned *level, uint32_t *since);
-
-/*
- * To build an entry, call begin (which clears `entry`), append encoded records, and call end. That pads to a multiple
- * of 8 bytes for libraft, and fills in the count and checksum. `time_ms` is the leader's wall clock, which is the floor
- * for versions when a service is created or a backup is restored.
- */
-void kw_entry_begin(struct kw_str *entry, uint64_t time_ms);
-void kw_entry_end(struct kw_str *entry, unsigned record_count);
-
-struct kw_entry_reader {
-    const unsigned char *at, *end;
-    unsigned left; /* records */
-    uint64_t time_ms;
-};
-/* Returns 0, KW_EPROTOCOL (truncated or corrupt) or KW_EUNKNOWN (newer format). */
-int kw_entry_open(struct kw_entry_reader *reader, const void *bytes, size_t len);
-/* Reads the next record. Returns 1, 0 at the end, or the error of kw_record_decode. */
-int kw_entry_next(struct kw_entry_reader *reader, struct kw_record *out);
-/* Returns the first version that can read an entry that failed with KW_EUNKNOWN, or 0 if it is unknown. */
-uint32_t kw_entry_since(const void *bytes, size_t len);
+struct kw_meta_record kw_meta_record_level(unsigned char value[KW_LEVEL_VALUE], unsigned level);
+bool kw_meta_record_level_read(const struct kw_meta_record *record, unsigned *level, uint32_t *since);

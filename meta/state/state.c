@@ -7,18 +7,18 @@
 
 struct kw_meta_state *kw_meta_state_new(void) {
     struct kw_meta_state *state = kw_malloc(sizeof(*state));
-    *state = (struct kw_meta_state){.map = kw_map_empty(), .parts = kw_ptable_new(), .level = 1};
-    state->emulation_usage = kw_ptable_new();
-    for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) state->tables[i] = kw_ptable_new();
+    *state = (struct kw_meta_state){.map = kw_map_empty(), .parts = kw_pages_table_new(), .level = 1};
+    state->emulation_usage = kw_pages_table_new();
+    for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) state->tables[i] = kw_pages_table_new();
     return state;
 }
 
 void kw_meta_state_free(struct kw_meta_state *state) {
     if (!state) return;
-    for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) kw_ptable_free(state->tables[i]);
-    kw_ptable_free(state->parts);
-    kw_ptable_free(state->emulation_usage);
-    kw_requests_deinit(&state->requests);
+    for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) kw_pages_table_free(state->tables[i]);
+    kw_pages_table_free(state->parts);
+    kw_pages_table_free(state->emulation_usage);
+    kw_dedup_deinit(&state->requests);
     kw_map_unref(state->map);
     kw_str_deinit(&state->scratch);
     kw_str_deinit(&state->dirty_locks);
@@ -26,13 +26,13 @@ void kw_meta_state_free(struct kw_meta_state *state) {
 }
 
 bool kw_meta_state_has_request(const struct kw_meta_state *state, const unsigned char *request_id) {
-    struct kw_record_result result;
-    return kw_requests_find(&state->requests, request_id, &result);
+    struct kw_meta_record_result result;
+    return kw_dedup_find(&state->requests, request_id, &result);
 }
 
 bool kw_meta_state_has_conflict(const struct kw_meta_state *state, const unsigned char *request_id) {
-    struct kw_record_result result;
-    return kw_requests_find(&state->requests, request_id, &result) && result.code == KW_ECONFLICT;
+    struct kw_meta_record_result result;
+    return kw_dedup_find(&state->requests, request_id, &result) && result.code == KW_ECONFLICT;
 }
 
 uint64_t kw_meta_state_index(const struct kw_meta_state *state) {
@@ -59,36 +59,36 @@ struct kw_map *kw_meta_state_map(const struct kw_meta_state *state) {
     return state->map;
 }
 
-const struct kw_ptable *kw_meta_state_table(const struct kw_meta_state *state, enum kw_meta_table table) {
+const struct kw_pages_table *kw_meta_state_table(const struct kw_meta_state *state, enum kw_meta_table table) {
     KW_ASSERT((unsigned)table < KW_META_TABLE_COUNT);
     return state->tables[table];
 }
 
 bool kw_meta_state_get(const struct kw_meta_state *state, enum kw_meta_table table, const char *key,
-                       struct kw_ptable_item *item) {
-    *item = (struct kw_ptable_item){.value = ""};
-    return kw_ptable_get(kw_meta_state_table(state, table), key, strlen(key), item);
+                       struct kw_pages_table_item *item) {
+    *item = (struct kw_pages_table_item){.value = ""};
+    return kw_pages_table_get(kw_meta_state_table(state, table), key, strlen(key), item);
 }
 
 struct kw_arg kw_meta_state_value(const struct kw_meta_state *state, enum kw_meta_table table, const char *key) {
-    struct kw_ptable_item item;
+    struct kw_pages_table_item item;
     kw_meta_state_get(state, table, key, &item);
     return (struct kw_arg){item.value, item.value_len};
 }
 
 uint64_t kw_meta_state_version(const struct kw_meta_state *state, enum kw_meta_table table, const char *key) {
-    struct kw_ptable_item item;
+    struct kw_pages_table_item item;
     kw_meta_state_get(state, table, key, &item);
     return item.version;
 }
 
 size_t kw_meta_state_bytes(const struct kw_meta_state *state) {
-    size_t bytes = sizeof(*state) + kw_ptable_bytes(state->parts) + kw_requests_bytes(&state->requests);
-    for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) bytes += kw_ptable_bytes(state->tables[i]);
+    size_t bytes = sizeof(*state) + kw_pages_table_bytes(state->parts) + kw_dedup_bytes(&state->requests);
+    for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) bytes += kw_pages_table_bytes(state->tables[i]);
     return bytes + sizeof(*state->map) + state->map->node_count * sizeof(*state->map->nodes);
 }
 
-uint64_t kw_meta_version_floor(const struct kw_meta_state *state) {
+uint64_t kw_meta_state_version_floor(const struct kw_meta_state *state) {
     /* The year 2223. Even with an absurd clock, 10^15 versions remain below 2^53, the limit of JavaScript and Lua. */
     const uint64_t latest_ms = UINT64_C(8000000000000);
     return (state->entry_ms < latest_ms ? state->entry_ms : latest_ms) * 1000;

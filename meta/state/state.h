@@ -5,8 +5,8 @@
 #pragma once
 
 #include "base/str.h"
+#include "meta/state/map.h"
 #include "meta/state/record.h"
-#include "meta/state/slot_map.h"
 #include "raft/pages/table.h"
 
 #define KW_SCRIPTS_FLUSH_KEY "flushed" /* the record in the scripts table that marks the last flush */
@@ -14,7 +14,7 @@
 struct kw_meta_state;
 
 /* The result of a record. */
-struct kw_record_result {
+struct kw_meta_record_result {
     /*
      * 0, KW_ECONFLICT (`expect` did not match), KW_ELIMIT (table full), KW_EINVALID (invalid key, value or map) or
      * KW_EUNKNOWN (no such key)
@@ -35,9 +35,11 @@ struct kw_record_result {
 };
 
 /* Returns a record that replaces the map of version `expect`. Its value is in `bytes`, which must start out empty. */
-static inline struct kw_record kw_record_map(struct kw_str *bytes, const struct kw_map *map, uint64_t expect) {
-    kw_map_encode(bytes, map);
-    return (struct kw_record){.type = KW_RECORD_MAP, .expect = expect, .value = bytes->data, .value_len = bytes->len};
+static inline struct kw_meta_record kw_meta_record_map(struct kw_str *bytes, const struct kw_map *map,
+                                                       uint64_t expect) {
+    kw_map_codec_encode(bytes, map);
+    return (struct kw_meta_record){
+        .type = KW_META_RECORD_MAP, .expect = expect, .value = bytes->data, .value_len = bytes->len};
 }
 
 struct kw_meta_state *kw_meta_state_new(void);
@@ -48,10 +50,10 @@ uint64_t kw_meta_state_index(const struct kw_meta_state *state);          /* las
 uint64_t kw_meta_state_recovery_epoch(const struct kw_meta_state *state); /* incremented by each restore */
 unsigned kw_meta_state_level(const struct kw_meta_state *state);          /* active format level; never decreases */
 struct kw_map *kw_meta_state_map(const struct kw_meta_state *state);      /* kw_map_ref to keep it */
-const struct kw_ptable *kw_meta_state_table(const struct kw_meta_state *state, enum kw_meta_table table);
+const struct kw_pages_table *kw_meta_state_table(const struct kw_meta_state *state, enum kw_meta_table table);
 /* Looks up the C string `key`. If it is absent, returns false and sets `item` to an empty value of version 0. */
 bool kw_meta_state_get(const struct kw_meta_state *state, enum kw_meta_table table, const char *key,
-                       struct kw_ptable_item *item);
+                       struct kw_pages_table_item *item);
 /* These return only the value, which is empty if the key is absent, or only the version, which is then 0. */
 struct kw_arg kw_meta_state_value(const struct kw_meta_state *state, enum kw_meta_table table, const char *key);
 uint64_t kw_meta_state_version(const struct kw_meta_state *state, enum kw_meta_table table, const char *key);
@@ -64,13 +66,3 @@ bool kw_meta_state_accepts_restore(const struct kw_meta_state *state);
 bool kw_meta_state_has_request(const struct kw_meta_state *state, const unsigned char *request_id);
 /* Returns true if the cached result of the request is KW_ECONFLICT. */
 bool kw_meta_state_has_conflict(const struct kw_meta_state *state, const unsigned char *request_id);
-
-/*
- * A snapshot image of the entire state, as pieces to write in order. The pieces are borrowed until the image is freed.
- * Taking an image is fast at any size (table.h).
- */
-struct kw_meta_image;
-struct kw_meta_image *kw_meta_state_freeze(struct kw_meta_state *state);
-const struct kw_image_piece *kw_meta_image_pieces(const struct kw_meta_image *image, size_t *count);
-size_t kw_meta_image_bytes(const struct kw_meta_image *image);
-void kw_meta_image_free(struct kw_meta_image *image); /* any thread */

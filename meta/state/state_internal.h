@@ -2,7 +2,7 @@
 #pragma once
 
 #include "base/str.h"
-#include "meta/state/request_deduplication.h"
+#include "meta/state/dedup.h"
 #include "meta/state/state.h"
 
 /* Snapshots with higher counters are rejected, so that no counter can overflow. */
@@ -11,10 +11,10 @@
 struct kw_lock_event;
 
 struct kw_meta_state {
-    struct kw_ptable *tables[KW_META_TABLE_COUNT];
-    struct kw_ptable *parts; /* backup being restored: u32 part number -> bytes */
-    uint64_t parts_total;    /* bytes of that backup */
-    struct kw_requests requests;
+    struct kw_pages_table *tables[KW_META_TABLE_COUNT];
+    struct kw_pages_table *parts; /* backup being restored: u32 part number -> bytes */
+    uint64_t parts_total;         /* bytes of that backup */
+    struct kw_dedup requests;
     struct kw_map *map;
     uint64_t index;
     uint64_t recovery_epoch;
@@ -24,20 +24,16 @@ struct kw_meta_state {
     /* Not replicated. */
     void (*listener)(void *ctx, const struct kw_lock_event *event); /* NULL: none */
     void *listener_ctx;
-    struct kw_ptable *emulation_usage; /* user name -> u64 bytes on the lock prefix; derived from the keys */
-    uint64_t entry_work;               /* work units that the current entry has used */
-    uint64_t entry_ms;                 /* the leader's wall clock, as stored in the entry being applied */
-    uint64_t lock_op;                  /* the request being applied, for the listener */
-    struct kw_str scratch;             /* buffer for encoding a value */
-    struct kw_str dirty_locks;         /* locks that lost a claim (wait_queue.c); empty between requests */
+    struct kw_pages_table *emulation_usage; /* user name -> u64 bytes on the lock prefix; derived from the keys */
+    uint64_t entry_work;                    /* work units that the current entry has used */
+    uint64_t entry_ms;                      /* the leader's wall clock, as stored in the entry being applied */
+    uint64_t lock_op;                       /* the request being applied, for the listener */
+    struct kw_str scratch;                  /* buffer for encoding a value */
+    struct kw_str dirty_locks;              /* locks that lost a claim (wait_queue.c); empty between requests */
 };
 
-/* Reads a snapshot into a new state, without validating the contents of its tables. Fails as
- * kw_meta_state_load() does. */
-int kw_meta_snapshot_read(struct kw_meta_state *state, const void *bytes, size_t len, char *why, size_t why_size);
-
 /* Issues the version of the next write. */
-static inline uint64_t kw_meta_next_version(struct kw_meta_state *state) {
+static inline uint64_t kw_meta_state_next_version(struct kw_meta_state *state) {
     state->clock = state->clock + 1 > state->index ? state->clock + 1 : state->index;
     return state->clock;
 }
@@ -46,4 +42,4 @@ static inline uint64_t kw_meta_next_version(struct kw_meta_state *state) {
  * Returns a version above all that an earlier service can have issued: the current entry's time in microseconds since
  * 1970. That holds if the clocks agree and a service averages fewer than a million versions per second.
  */
-uint64_t kw_meta_version_floor(const struct kw_meta_state *state);
+uint64_t kw_meta_state_version_floor(const struct kw_meta_state *state);

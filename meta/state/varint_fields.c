@@ -10,9 +10,9 @@ static size_t write_varint(unsigned char *at, uint64_t value) {
     return len;
 }
 
-void kw_numbers_write(struct kw_str *out, const struct kw_numbers *layout, const void *from) {
-    KW_ASSERT(layout->count <= KW_NUMBERS_MAX);
-    unsigned char bytes[MASK_SIZE + KW_NUMBERS_MAX * GROUPS_MAX];
+void kw_varint_fields_write(struct kw_str *out, const struct kw_varint_fields *layout, const void *from) {
+    KW_ASSERT(layout->count <= KW_VARINT_FIELDS_MAX);
+    unsigned char bytes[MASK_SIZE + KW_VARINT_FIELDS_MAX * GROUPS_MAX];
     size_t len = MASK_SIZE;
     unsigned mask = 0;
     for (unsigned i = 0; i < layout->count; i++) {
@@ -41,8 +41,8 @@ static uint64_t read_varint(struct kw_reader *reader) {
     return 0;
 }
 
-void kw_numbers_read(struct kw_reader *reader, const struct kw_numbers *layout, void *to) {
-    KW_ASSERT(layout->count <= KW_NUMBERS_MAX);
+void kw_varint_fields_read(struct kw_reader *reader, const struct kw_varint_fields *layout, void *to) {
+    KW_ASSERT(layout->count <= KW_VARINT_FIELDS_MAX);
     unsigned mask = (unsigned)kw_reader_number(reader, MASK_SIZE);
     if (mask >> layout->count) reader->bad = true;
     for (unsigned i = 0; i < layout->count; i++) {

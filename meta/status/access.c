@@ -5,6 +5,10 @@
 #include <stdio.h>
 
 #include "base/alloc.h"
+#include "meta/api/args.h"
+#include "meta/api/call.h"
+#include "meta/api/list.h"
+#include "meta/api/reply.h"
 #include "meta/failover/failover.h"
 #include "meta/status/status.h"
 
@@ -23,14 +27,14 @@ static const struct {
 
 static const char advice[] = "Allow these commands for 'cluster-username', and do not rename them.";
 
-void kw_api_disabled_features(const struct kw_api *api, struct kw_api_list *list) {
+void kw_status_access_disabled_features(const struct kw_api *api, struct kw_api_list *list) {
     const struct kw_map *map = kw_api_slot_map(api);
     for (size_t i = 0; i < KW_ARRAY_LEN(features); i++) {
         struct kw_str text = {0};
         for (unsigned node = 0; node < map->node_count && !text.len; node++) {
-            const struct kw_probe *probe = kw_failover_probe(api->failover, map->nodes[node].id);
+            const struct kw_probe *probe = kw_failover_node_probe(api->failover, map->nodes[node].id);
             if (probe && probe->info_ms)
-                kw_failover_find_obstacle(api->failover, probe->id, features[i].capabilities, &text);
+                kw_failover_access_find_obstacle(api->failover, probe->id, features[i].capabilities, &text);
         }
         if (text.len) kw_api_list_printf(list, "%s. %s. %s", text.data, features[i].impact, advice);
         kw_str_deinit(&text);
@@ -55,15 +59,15 @@ static void finish(struct check *check, const char *result, const char *detail) 
     kw_api_pending_done(pending);
 }
 
-static void describe_restriction(struct kw_str *out, const struct kw_access *access, unsigned capabilities,
+static void describe_restriction(struct kw_str *out, const struct kw_node_access *access, unsigned capabilities,
                                  const char *impact) {
-    if (!kw_access_denies(access, capabilities)) return;
+    if (!kw_node_access_denies(access, capabilities)) return;
     kw_str_append_text(out, out->len ? " It also denies " : "The node denies ");
-    kw_access_print_denied(out, access, capabilities);
+    kw_node_access_print_denied(out, access, capabilities);
     kw_str_printf(out, ". %s.", impact);
 }
 
-static void on_checked(void *ctx, const struct kw_access *access) {
+static void on_checked(void *ctx, const struct kw_node_access *access) {
     struct check *check = ctx;
     struct kw_str text = {0};
     if (!check->pending) return;
@@ -71,9 +75,9 @@ static void on_checked(void *ctx, const struct kw_access *access) {
         finish(check, "unreachable", "the node is busy or loading, or the connection was lost");
     } else if (access->login_error[0]) {
         finish(check, "rejected", access->login_error);
-    } else if (kw_access_denies(access, KW_CAN_MONITOR)) {
+    } else if (kw_node_access_denies(access, KW_CAN_MONITOR)) {
         kw_str_append_text(&text, "the node denies ");
-        kw_access_print_denied(&text, access, KW_CAN_MONITOR);
+        kw_node_access_print_denied(&text, access, KW_CAN_MONITOR);
         finish(check, "rejected", text.data);
     } else if (access->restart_risk) {
         finish(check, "unsafe", access->restart_risk);
@@ -93,7 +97,7 @@ static void on_checked(void *ctx, const struct kw_access *access) {
 
 static void on_up(void *ctx) {
     struct check *check = ctx;
-    if (kw_access_check(check->link, check->auth, on_checked, check) != 0) on_checked(check, NULL);
+    if (kw_node_access_check(check->link, check->auth, on_checked, check) != 0) on_checked(check, NULL);
 }
 
 static void on_down(void *ctx, int err KW_UNUSED, const char *why, bool was_up KW_UNUSED) {
@@ -105,9 +109,9 @@ static void on_down(void *ctx, int err KW_UNUSED, const char *why, bool was_up K
 static void handle_check(struct kw_api_call *call) {
     char host[KW_TOPO_HOST_MAX + 1];
     uint64_t port;
-    if (call->args[0].len == 0 || call->args[0].len > KW_TOPO_HOST_MAX || !kw_api_u64(&call->args[1], &port) ||
+    if (call->args[0].len == 0 || call->args[0].len > KW_TOPO_HOST_MAX || !kw_api_args_u64(&call->args[1], &port) ||
         port == 0 || port > UINT16_MAX) {
-        kw_api_syntax_error(call);
+        kw_api_reply_syntax_error(call);
         return;
     }
     if (!call->api->failover) {
@@ -116,8 +120,8 @@ static void handle_check(struct kw_api_call *call) {
     }
     snprintf(host, sizeof(host), "%.*s", (int)call->args[0].len, call->args[0].data);
     struct check *check = kw_calloc(1, sizeof(*check));
-    check->pending = kw_api_defer(call);
-    check->auth = kw_failover_auth(call->api->failover);
+    check->pending = kw_api_call_defer(call);
+    check->auth = kw_failover_node_auth(call->api->failover);
     struct kw_control_link_options options = {
         .host = host,
         .port = (unsigned)port,
@@ -136,4 +140,4 @@ static const struct kw_api_command commands[] = {
     {"keyway|check", 4, KW_API_LOCAL, 0, handle_check, 0, "<host> <port>", "Check whether this metadata node can log in to a Redis node and run the commands that it needs."},
 };
 /* clang-format on */
-const struct kw_api_feature kw_access_check_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};
+const struct kw_api_feature kw_status_access_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

@@ -9,6 +9,7 @@
 
 #include "base/alloc.h"
 #include "cluster/topology/host.h"
+#include "meta/api/address.h"
 #include "meta/failover/failover.h"
 #include "meta/history/state/history.h"
 #include "meta/proxies/registry.h"
@@ -78,25 +79,25 @@ static void add_process(struct kw_hosts *hosts, struct process process) {
 
 static enum state node_state(const struct kw_hosts *hosts, unsigned node) {
     KW_ASSERT(node < hosts->map->node_count);
-    const struct kw_probe *probe = kw_failover_probe(hosts->api->failover, hosts->map->nodes[node].id);
+    const struct kw_probe *probe = kw_failover_node_probe(hosts->api->failover, hosts->map->nodes[node].id);
     if (!probe || probe->health == KW_HEALTH_UNKNOWN) return UNKNOWN;
     if (probe->health == KW_HEALTH_UP) return probe->info_ms && probe->info.loading ? LOADING : UP;
     if (probe->busy) return BUSY;
-    return kw_failover_is_unavailable(hosts->api->failover, probe->id) ? DOWN : UNKNOWN;
+    return kw_failover_access_is_unavailable(hosts->api->failover, probe->id) ? DOWN : UNKNOWN;
 }
 
 static void add_nodes(struct kw_hosts *hosts) {
     for (unsigned i = 0; i < hosts->map->node_count; i++) {
         const struct kw_map_node *node = &hosts->map->nodes[i];
-        const struct kw_probe *probe = kw_failover_probe(hosts->api->failover, node->id);
+        const struct kw_probe *probe = kw_failover_node_probe(hosts->api->failover, node->id);
         enum state state = node_state(hosts, i);
         bool times_out = state == DOWN && probe->health == KW_HEALTH_UNRESPONSIVE;
-        add_process(hosts, (struct process){kw_api_node_address(node), REDIS, state, i, times_out});
+        add_process(hosts, (struct process){kw_api_address_of_node(node), REDIS, state, i, times_out});
     }
     for (unsigned i = 0; i < hosts->raft.member_count; i++) {
         const struct kw_raft_node_member *member = &hosts->raft.members[i];
         struct process process = {.kind = METADATA, .state = member->level > 0 ? UP : DOWN};
-        process.address = kw_api_host_port(member->peer.address.host, member->peer.address.port);
+        process.address = kw_api_address_format(member->peer.address.host, member->peer.address.port);
         add_process(hosts, process);
     }
 }
@@ -111,9 +112,9 @@ static void add_proxy(struct kw_hosts *hosts, struct kw_arg address, enum state 
 static void add_registered_proxies(struct kw_hosts *hosts) {
     static const enum state states[] = {
         [KW_HEALTH_UNKNOWN] = UNKNOWN, [KW_HEALTH_UP] = UP, [KW_HEALTH_UNRESPONSIVE] = DOWN, [KW_HEALTH_GONE] = DOWN};
-    struct kw_ptable_item item;
-    for (uint64_t cursor = 0; kw_ptable_next(kw_api_table(hosts->api, KW_META_PROXIES), &cursor, &item);)
-        add_proxy(hosts, kw_api_proxy_address(&item), states[kw_api_proxy_health(hosts->api, &item)]);
+    struct kw_pages_table_item item;
+    for (uint64_t cursor = 0; kw_pages_table_next(kw_api_table(hosts->api, KW_META_PROXIES), &cursor, &item);)
+        add_proxy(hosts, kw_api_address_of_proxy(&item), states[kw_proxy_registry_health(hosts->api, &item)]);
 }
 
 static unsigned count_stopped(const struct host *host) {
@@ -192,7 +193,7 @@ struct kw_hosts *kw_hosts_new(const struct kw_api *api) {
     hosts->map = kw_api_slot_map(api);
     kw_raft_node_stats(api->raft_node, &hosts->raft);
     size_t capacity =
-        hosts->map->node_count + hosts->raft.member_count + kw_ptable_count(kw_api_table(api, KW_META_PROXIES));
+        hosts->map->node_count + hosts->raft.member_count + kw_pages_table_count(kw_api_table(api, KW_META_PROXIES));
     hosts->list = kw_calloc(capacity + 1, sizeof(*hosts->list));
     hosts->explained = kw_calloc(hosts->map->node_count + 1, sizeof(*hosts->explained));
     add_nodes(hosts);
@@ -256,7 +257,7 @@ static bool has_impact(const struct kw_hosts *hosts, const struct kw_map_node *n
     if (!kw_map_owns_slots(hosts->map, node->primary_index)) return false;
     unsigned primary = (unsigned)node->primary_index;
     if (impact == MIGRATION_BLOCKED) return node->replaced;
-    if (kw_failover_is_outage(hosts->api->failover, hosts->map->nodes[primary].id)) return impact == UNAVAILABLE;
+    if (kw_failover_access_is_outage(hosts->api->failover, hosts->map->nodes[primary].id)) return impact == UNAVAILABLE;
     return impact == (kw_hosts_explain_replicas(hosts, primary) ? UNPROTECTED : REDUCED);
 }
 
@@ -374,7 +375,7 @@ static void write_process(const struct kw_hosts *hosts, const struct process *pr
 }
 
 static void write_hosts(const struct kw_hosts *hosts, bool only_notices, struct kw_api_call *call) {
-    unsigned *shard_ids = kw_meta_state_shard_ids(kw_api_state(hosts->api)), count = 0;
+    unsigned *shard_ids = kw_history_map_shard_ids(kw_api_state(hosts->api)), count = 0;
     for (unsigned i = 0; i < hosts->count; i++) count += !only_notices || has_notice(&hosts->list[i]);
     kw_str_resp_array(call->out, count);
     for (const struct host *host = hosts->list; host < hosts->list + hosts->count; host++) {
@@ -406,22 +407,23 @@ void kw_hosts_reply(struct kw_api_call *call) {
 
 /* The label is not "host", which scrape configurations often set for the target. */
 void kw_hosts_write_metrics(const struct kw_hosts *hosts, struct kw_exposition *e) {
-    kw_expose_family(e, "keyway_meta_host_down", KW_GAUGE, "1 if no process on the host responds, otherwise 0.");
+    kw_exposition_family(e, "keyway_meta_host_down", KW_GAUGE, "1 if no process on the host responds, otherwise 0.");
     for (unsigned i = 0; i < hosts->count; i++) {
-        kw_expose_label(e, "host_address", hosts->list[i].name);
-        kw_expose_value(e, hosts->list[i].is_down);
+        kw_exposition_label(e, "host_address", hosts->list[i].name);
+        kw_exposition_value(e, hosts->list[i].is_down);
     }
-    kw_expose_family(e, "keyway_meta_host_drained", KW_GAUGE, "1 if the host is drained for maintenance, otherwise 0.");
+    kw_exposition_family(e, "keyway_meta_host_drained", KW_GAUGE,
+                         "1 if the host is drained for maintenance, otherwise 0.");
     for (unsigned i = 0; i < hosts->count; i++) {
-        kw_expose_label(e, "host_address", hosts->list[i].name);
-        kw_expose_value(e, is_drained(&hosts->list[i]));
+        kw_exposition_label(e, "host_address", hosts->list[i].name);
+        kw_exposition_value(e, is_drained(&hosts->list[i]));
     }
-    kw_expose_family(e, "keyway_meta_host_processes", KW_GAUGE, "Processes on the host, in any state.");
+    kw_exposition_family(e, "keyway_meta_host_processes", KW_GAUGE, "Processes on the host, in any state.");
     for (unsigned i = 0; i < hosts->count; i++) {
         for (enum kind kind = 0; kind < KINDS; kind++) {
-            kw_expose_label(e, "host_address", hosts->list[i].name);
-            kw_expose_label(e, "kind", kind_names[kind]);
-            kw_expose_value(e, count_kind(&hosts->list[i], kind));
+            kw_exposition_label(e, "host_address", hosts->list[i].name);
+            kw_exposition_label(e, "kind", kind_names[kind]);
+            kw_exposition_value(e, count_kind(&hosts->list[i], kind));
         }
     }
 }

@@ -6,7 +6,7 @@
 #pragma once
 
 #include "base/metrics/exposition.h"
-#include "meta/api/call.h"
+#include "meta/api/api.h"
 
 struct kw_hosts;
 

@@ -7,9 +7,10 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/metrics/exposition.h"
-#include "base/tls/certificates.h"
+#include "base/tls/tls.h"
 #include "base/version.h"
 #include "cluster/discovery/discovery.h"
+#include "meta/api/address.h"
 #include "meta/status/status.h"
 
 typedef unsigned long long ull;
@@ -49,7 +50,7 @@ static void print_memory(struct kw_api *api, struct kw_str *out) {
     kw_str_printf(out,
                   "# Memory\r\nused_memory:%zu\r\nused_memory_rss:%llu\r\nstate_bytes:%zu\r\nbuffer_bytes:%zu\r\n"
                   "maxmemory:0\r\nmaxmemory_policy:noeviction\r\n",
-                  kw_alloc_used_bytes(), (ull)kw_resident_bytes(), kw_meta_state_bytes(kw_api_state(api)),
+                  kw_alloc_used_bytes(), (ull)kw_exposition_resident_bytes(), kw_meta_state_bytes(kw_api_state(api)),
                   kw_pool_bytes(api->pool));
 }
 
@@ -57,7 +58,7 @@ static void print_members(const struct kw_raft_node_stats *stats, struct kw_str 
     kw_str_printf(out, "members:%u\r\n", stats->member_count);
     for (unsigned i = 0; i < stats->member_count; i++) {
         const struct kw_raft_node_member *member = &stats->members[i];
-        struct kw_api_address address = kw_api_host_port(member->peer.address.host, member->peer.address.port);
+        struct kw_api_address address = kw_api_address_format(member->peer.address.host, member->peer.address.port);
         kw_str_printf(out, "member%u:id=%llu,address=%s,raft_port=%u,voter=%d,match_index=%llu\r\n", i,
                       (ull)member->peer.id, address.text, member->peer.address.raft_port, member->voter,
                       (ull)member->match_index);
@@ -98,7 +99,7 @@ static void print_raft(struct kw_api *api, struct kw_str *out) {
     };
     kw_str_printf(out, "# Raft\r\ncluster_name:%s\r\nrole:%s\r\nleader_address:%s\r\n",
                   api->options.settings->cluster_name, kw_raft_node_role_name(stats.role),
-                  kw_api_leader_address(&stats).text);
+                  kw_api_address_of_leader(&stats).text);
     for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
         kw_str_printf(out, "%s:%llu\r\n", numbers[i].name, (ull)numbers[i].value);
     }
@@ -113,9 +114,9 @@ static void print_raft(struct kw_api *api, struct kw_str *out) {
 static void print_keyspace(struct kw_api *api, struct kw_str *out) {
     kw_str_append_text(out, "# Keyspace\r\n");
     for (unsigned t = 0; t < KW_META_TABLE_COUNT; t++) {
-        const struct kw_ptable *table = kw_api_table(api, (enum kw_meta_table)t);
-        kw_str_printf(out, "%s:keys=%zu,bytes=%zu\r\n", kw_meta_tables[t].name, kw_ptable_count(table),
-                      kw_ptable_bytes(table));
+        const struct kw_pages_table *table = kw_api_table(api, (enum kw_meta_table)t);
+        kw_str_printf(out, "%s:keys=%zu,bytes=%zu\r\n", kw_meta_tables[t].name, kw_pages_table_count(table),
+                      kw_pages_table_bytes(table));
     }
 }
 

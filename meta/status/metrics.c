@@ -2,19 +2,22 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
-#include "cluster/migration/operation_record.h"
+#include "cluster/migration/op.h"
 #include "cluster/restore.h"
+#include "meta/api/list.h"
 #include "meta/failover/failover.h"
+#include "meta/failover/policy.h"
 #include "meta/families/learning.h"
 #include "meta/history/commands.h"
+#include "meta/history/text.h"
 #include "meta/locks/quota.h"
 #include "meta/maintenance/maintenance.h"
 #include "meta/state/operations.h"
-#include "meta/status/failover_readiness.h"
+#include "meta/status/readiness.h"
 #include "meta/status/status.h"
 
 static uint64_t count_records(const struct kw_api *api, enum kw_meta_table table) {
-    return kw_ptable_count(kw_api_table(api, table));
+    return kw_pages_table_count(kw_api_table(api, table));
 }
 
 static uint64_t count_and_free(struct kw_api_list list) {
@@ -46,15 +49,15 @@ static uint64_t members_connected(const struct kw_raft_node_stats *stats) {
 /* Exports every series from zero, because Prometheus sees no increase in a series' first sample. */
 static void write_failovers(const struct kw_meta_state *state, struct kw_exposition *e) {
     const struct kw_map *map = kw_meta_state_map(state);
-    unsigned *shard_ids = kw_meta_state_shard_ids(state);
-    kw_expose_family(e, "keyway_meta_failovers_total", KW_COUNTER,
-                     "Failovers by shard and type. Every metadata node reports the same counts.");
+    unsigned *shard_ids = kw_history_map_shard_ids(state);
+    kw_exposition_family(e, "keyway_meta_failovers_total", KW_COUNTER,
+                         "Failovers by shard and type. Every metadata node reports the same counts.");
     for (unsigned i = 0; i < map->node_count; i++) {
         if (!map->nodes[i].primary || shard_ids[i] == 0) continue;
         for (unsigned outcome = 0; outcome < KW_FAILOVER_OUTCOMES; outcome++) {
-            kw_expose_label_number(e, "shard", shard_ids[i]);
-            kw_expose_label(e, "type", kw_failover_outcome_name(outcome));
-            kw_expose_value(e, kw_history_failover_count(state, shard_ids[i], outcome));
+            kw_exposition_label_number(e, "shard", shard_ids[i]);
+            kw_exposition_label(e, "type", kw_history_text_outcome(outcome));
+            kw_exposition_value(e, kw_history_failover_count(state, shard_ids[i], outcome));
         }
     }
     kw_free(shard_ids);
@@ -73,12 +76,12 @@ static void write_exposure(const struct kw_api *api, const struct kw_hosts *host
     };
     /* clang-format on */
     const struct kw_map *map = kw_api_slot_map(api);
-    unsigned *shard_ids = kw_meta_state_shard_ids(kw_api_state(api));
+    unsigned *shard_ids = kw_history_map_shard_ids(kw_api_state(api));
     for (unsigned family = 0; family < FAMILIES; family++) {
-        kw_expose_family(e, families[family][0], KW_GAUGE, families[family][1]);
+        kw_exposition_family(e, families[family][0], KW_GAUGE, families[family][1]);
         for (unsigned i = 0; i < map->node_count; i++) {
             if (!map->nodes[i].primary || shard_ids[i] == 0) continue;
-            struct kw_api_exposure shard = kw_api_exposure(api, i);
+            struct kw_readiness_exposure shard = kw_readiness_exposure(api, i);
             const long long values[FAMILIES] = {
                 [REPLICAS] = shard.replicas,
                 [IN_SYNC] = shard.in_sync,
@@ -87,8 +90,8 @@ static void write_exposure(const struct kw_api *api, const struct kw_hosts *host
                 [HOSTS_DOWN] = kw_hosts_explain_replicas(hosts, i),
             };
             if (values[family] < 0) continue;
-            kw_expose_label_number(e, "shard", shard_ids[i]);
-            kw_expose_value(e, (uint64_t)values[family]);
+            kw_exposition_label_number(e, "shard", shard_ids[i]);
+            kw_exposition_value(e, (uint64_t)values[family]);
         }
     }
     kw_free(shard_ids);
@@ -96,13 +99,13 @@ static void write_exposure(const struct kw_api *api, const struct kw_hosts *host
 
 static void write_backup_age(const struct kw_api *api, struct kw_exposition *e) {
     uint64_t taken_s, now_s = kw_clock_wall_us() / 1000000;
-    kw_expose_family(e, "keyway_meta_backup_age_seconds", KW_GAUGE,
-                     "Time since the last complete keyway-cli backup was taken. Absent until the first one.");
+    kw_exposition_family(e, "keyway_meta_backup_age_seconds", KW_GAUGE,
+                         "Time since the last complete keyway-cli backup was taken. Absent until the first one.");
     if (kw_arg_uint(kw_meta_state_value(kw_api_state(api), KW_META_FAMILIES, KW_BACKUP_TIME_KEY), INT64_MAX, &taken_s))
-        kw_expose_value(e, now_s > taken_s ? now_s - taken_s : 0);
+        kw_exposition_value(e, now_s > taken_s ? now_s - taken_s : 0);
 }
 
-void kw_api_metrics(void *ctx, struct kw_exposition *e) {
+void kw_status_metrics_write(void *ctx, struct kw_exposition *e) {
     const struct kw_api *api = ctx;
     const struct kw_meta_state *state = kw_api_state(api);
     const struct kw_map *map = kw_meta_state_map(state);
@@ -133,28 +136,28 @@ void kw_api_metrics(void *ctx, struct kw_exposition *e) {
         {"keyway_meta_proxies", KW_GAUGE, count_records(api, KW_META_PROXIES), "Registered proxies."},
         {"keyway_meta_map_version", KW_GAUGE, map->version, "Version of the slot map."},
         {"keyway_meta_redis_nodes", KW_GAUGE, map->node_count, "Redis nodes in the cluster."},
-        {"keyway_meta_redis_nodes_down", KW_GAUGE, count_nodes(api, kw_failover_is_down), "Redis nodes that are unreachable from this metadata node."},
-        {"keyway_meta_unavailable_slots", KW_GAUGE, kw_api_unavailable_slots(api), "Slots that are unassigned, or whose primary is down or loading, as seen from this metadata node."},
-        {"keyway_meta_failover_problems", KW_GAUGE, kw_failover_problems(api->failover, NULL), "Metadata nodes that cannot do their part in a failover. A follower counts only itself."},
-        {"keyway_meta_failover_paused", KW_GAUGE, kw_failover_pause_left_ms(state) != 0, "1 while automatic failover is paused, otherwise 0."},
-        {"keyway_meta_primaries_rejecting_scripts", KW_GAUGE, kw_maintenance_problem(kw_failover_maintenance(api->failover), KW_PROBLEM_SCRIPTS, NULL), "Primaries that fail the script probe. Only the leader runs it."},
-        {"keyway_meta_primaries_rejecting_writes", KW_GAUGE, kw_maintenance_problem(kw_failover_maintenance(api->failover), KW_PROBLEM_WRITES, NULL), "Primaries that fail the write probe. Only the leader runs it."},
-        {"keyway_meta_failed_safety_steps", KW_GAUGE, count_and_free(kw_api_failed_safety_steps(api)), "Safety steps that have failed on Redis nodes, and whose danger is not over."},
-        {"keyway_meta_redis_nodes_without_module", KW_GAUGE, count_nodes(api, kw_failover_lacks_module), "Running Redis nodes that have not loaded the Keyway module."},
-        {"keyway_meta_outgrown_shards", KW_GAUGE, kw_learning_outgrown_shards(api, NULL), "Shards that store a learned key family and are filling up faster than the others."},
-        {"keyway_meta_operations", KW_GAUGE, kw_api_op_count(api), "Failovers and slot migrations in progress."},
+        {"keyway_meta_redis_nodes_down", KW_GAUGE, count_nodes(api, kw_failover_access_is_down), "Redis nodes that are unreachable from this metadata node."},
+        {"keyway_meta_unavailable_slots", KW_GAUGE, kw_status_unavailable_slots(api), "Slots that are unassigned, or whose primary is down or loading, as seen from this metadata node."},
+        {"keyway_meta_failover_problems", KW_GAUGE, kw_failover_access_problems(api->failover, NULL), "Metadata nodes that cannot do their part in a failover. A follower counts only itself."},
+        {"keyway_meta_failover_paused", KW_GAUGE, kw_failover_policy_pause_left_ms(state) != 0, "1 while automatic failover is paused, otherwise 0."},
+        {"keyway_meta_primaries_rejecting_scripts", KW_GAUGE, kw_maintenance_problem_count(kw_failover_node_maintenance(api->failover), KW_PROBLEM_SCRIPTS, NULL), "Primaries that fail the script probe. Only the leader runs it."},
+        {"keyway_meta_primaries_rejecting_writes", KW_GAUGE, kw_maintenance_problem_count(kw_failover_node_maintenance(api->failover), KW_PROBLEM_WRITES, NULL), "Primaries that fail the write probe. Only the leader runs it."},
+        {"keyway_meta_failed_safety_steps", KW_GAUGE, count_and_free(kw_status_warnings_failed_safety_steps(api)), "Safety steps that have failed on Redis nodes, and whose danger is not over."},
+        {"keyway_meta_redis_nodes_without_module", KW_GAUGE, count_nodes(api, kw_failover_node_lacks_module), "Running Redis nodes that have not loaded the Keyway module."},
+        {"keyway_meta_outgrown_shards", KW_GAUGE, kw_learning_placement_outgrown_shards(api, NULL), "Shards that store a learned key family and are filling up faster than the others."},
+        {"keyway_meta_operations", KW_GAUGE, kw_status_op_count(api), "Failovers and slot migrations in progress."},
         {"keyway_meta_slots_to_move", KW_GAUGE, slots_to_move(api), "Slots remaining in the current slot migration."},
-        {"keyway_meta_warnings", KW_GAUGE, count_and_free(kw_api_warnings(api, hosts)), "Active warnings, as listed by keyway-cli status."},
+        {"keyway_meta_warnings", KW_GAUGE, count_and_free(kw_status_warnings_list(api, hosts)), "Active warnings, as listed by keyway-cli status."},
     };
     /* clang-format on */
-    kw_expose_table(e, rows, KW_ARRAY_LEN(rows));
+    kw_exposition_table(e, rows, KW_ARRAY_LEN(rows));
     write_failovers(state, e);
     write_exposure(api, hosts, e);
     kw_hosts_write_metrics(hosts, e);
     kw_hosts_free(hosts);
     write_backup_age(api, e);
-    kw_quota_metrics(api, e);
-    kw_expose_family(e, "keyway_meta_commit_duration_seconds", KW_HISTOGRAM,
-                     "Time from submitting the first record of a log entry until a majority has it on disk.");
-    kw_expose_histogram(e, &stats.commit_times);
+    kw_lock_quota_metrics(api, e);
+    kw_exposition_family(e, "keyway_meta_commit_duration_seconds", KW_HISTOGRAM,
+                         "Time from submitting the first record of a log entry until a majority has it on disk.");
+    kw_exposition_histogram(e, &stats.commit_times);
 }

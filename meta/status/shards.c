@@ -2,9 +2,11 @@
 
 #include "base/alloc.h"
 #include "cluster/nodes/node_usage.h"
+#include "meta/api/address.h"
+#include "meta/api/list.h"
 #include "meta/failover/failover.h"
 #include "meta/history/state/history.h"
-#include "meta/status/failover_readiness.h"
+#include "meta/status/readiness.h"
 #include "meta/status/status.h"
 #include "meta/topology/observer.h"
 
@@ -20,7 +22,7 @@ struct map_summary {
 static struct map_summary summarize(const struct kw_api *api) {
     const struct kw_map *map = kw_api_slot_map(api);
     struct kw_map_range *ranges = kw_calloc(KW_SLOT_COUNT, sizeof(*ranges));
-    return (struct map_summary){map, ranges, kw_map_ranges(map, ranges), kw_meta_state_shard_ids(kw_api_state(api)),
+    return (struct map_summary){map, ranges, kw_map_ranges(map, ranges), kw_history_map_shard_ids(kw_api_state(api)),
                                 kw_map_slot_counts(map)};
 }
 
@@ -49,21 +51,21 @@ static void write_ranges(struct kw_str *out, const struct map_summary *summary, 
 static void write_replicas(struct kw_api_call *call, const struct kw_map *map, unsigned primary, bool only_in_sync) {
     struct kw_api_list list = {0};
     for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
-        if (is_replica_of(node, primary) && (!only_in_sync || kw_api_is_in_sync(call->api, node)))
-            kw_api_list_printf(&list, "%s", kw_api_node_address(node).text);
+        if (is_replica_of(node, primary) && (!only_in_sync || kw_readiness_is_in_sync(call->api, node)))
+            kw_api_list_printf(&list, "%s", kw_api_address_of_node(node).text);
     }
     kw_api_list_write(&list, call->out);
 }
 
 static void add_exposure(struct kw_api_call *call, const struct kw_map *map, unsigned primary) {
-    struct kw_api_exposure exposure = kw_api_exposure(call->api, primary);
+    struct kw_readiness_exposure exposure = kw_readiness_exposure(call->api, primary);
     struct kw_str text = {0};
     kw_str_resp_text(call->out, "in_sync");
     write_replicas(call, map, primary, true);
     kw_str_resp_named_text(call->out, "blocked", exposure.blocked ? exposure.blocked : "");
     kw_str_resp_named_int(call->out, "loss_bytes", exposure.loss_bytes);
     kw_str_resp_named_int(call->out, "stale_ms", exposure.stale_ms);
-    kw_api_describe_exposure(call->api, &exposure, &text);
+    kw_readiness_describe_exposure(call->api, &exposure, &text);
     kw_str_resp_named_text(call->out, "on_crash", text.data);
     kw_str_deinit(&text);
 }
@@ -72,7 +74,7 @@ static void add_shard(struct kw_api_call *call, const struct map_summary *summar
     const struct kw_map_node *node = &summary->map->nodes[index];
     kw_str_resp_map(call->out, call->resp, 14);
     kw_str_resp_named_text(call->out, "primary", node->id);
-    kw_str_resp_named_text(call->out, "address", kw_api_node_address(node).text);
+    kw_str_resp_named_text(call->out, "address", kw_api_address_of_node(node).text);
     kw_str_resp_named_int(call->out, "epoch", (long long)node->config_epoch);
     kw_str_resp_text(call->out, "slots");
     write_ranges(call->out, summary, index);
@@ -81,8 +83,8 @@ static void add_shard(struct kw_api_call *call, const struct map_summary *summar
     write_replicas(call, summary->map, index, false);
     add_exposure(call, summary->map, index);
     kw_str_resp_text(call->out, "warnings");
-    kw_api_shard_warnings(call->api, index, call->out);
-    kw_str_resp_named_int(call->out, "down", kw_failover_is_outage(call->api->failover, node->id));
+    kw_status_warnings_write_shard(call->api, index, call->out);
+    kw_str_resp_named_int(call->out, "down", kw_failover_access_is_outage(call->api->failover, node->id));
     kw_str_resp_named_int(call->out, "shard", summary->shard_ids[index]);
 }
 
@@ -96,7 +98,7 @@ static int next_shard(const struct map_summary *summary, unsigned after) {
     return next;
 }
 
-void kw_api_shards(struct kw_api_call *call) {
+void kw_status_shards_reply(struct kw_api_call *call) {
     struct map_summary summary = summarize(call->api);
     size_t shards = 0;
     for (unsigned i = 0; i < summary.map->node_count; i++) shards += summary.slots[i] > 0;
@@ -112,19 +114,20 @@ static void add_observed(struct kw_api_call *call, const struct kw_map_node *nod
                                          [KW_LEASE_HELD] = "held",
                                          [KW_LEASE_EXPIRED] = "expired",
                                          [KW_LEASE_WAITING] = "waiting"};
-    const struct kw_probe *probe = kw_failover_probe(call->api->failover, node->id);
-    bool known = probe && (probe->health == KW_HEALTH_UP || kw_failover_is_unavailable(call->api->failover, node->id));
+    const struct kw_probe *probe = kw_failover_node_probe(call->api->failover, node->id);
+    bool known =
+        probe && (probe->health == KW_HEALTH_UP || kw_failover_access_is_unavailable(call->api->failover, node->id));
     kw_str_resp_named_text(call->out, "lease",
-                           probe && kw_api_offset(call->api, node) >= 0 ? leases[probe->info.lease] : "unknown");
+                           probe && kw_readiness_offset(call->api, node) >= 0 ? leases[probe->info.lease] : "unknown");
     kw_str_resp_named_int(call->out, "reachable", known ? probe->health == KW_HEALTH_UP : -1);
     kw_str_resp_named_int(call->out, "busy", probe && probe->busy);
-    kw_str_resp_named_int(call->out, "offset", kw_api_offset(call->api, node));
-    kw_str_resp_named_int(call->out, "lag", kw_api_lag(call->api, node));
-    kw_str_resp_named_int(call->out, "stuck", kw_failover_is_stuck(call->api->failover, node->id));
-    kw_node_usage_print(probe && kw_api_offset(call->api, node) >= 0 ? &probe->info : NULL, call->out);
+    kw_str_resp_named_int(call->out, "offset", kw_readiness_offset(call->api, node));
+    kw_str_resp_named_int(call->out, "lag", kw_readiness_lag(call->api, node));
+    kw_str_resp_named_int(call->out, "stuck", kw_failover_rebuild_is_needed(call->api->failover, node->id));
+    kw_node_usage_print(probe && kw_readiness_offset(call->api, node) >= 0 ? &probe->info : NULL, call->out);
 }
 
-void kw_api_nodes(struct kw_api_call *call) {
+void kw_status_shards_reply_nodes(struct kw_api_call *call) {
     struct map_summary summary = summarize(call->api);
     kw_observer_refresh(call->api->observer); /* keyway-cli polls this while a node joins or leaves */
     kw_str_resp_array(call->out, summary.map->node_count);
@@ -133,14 +136,14 @@ void kw_api_nodes(struct kw_api_call *call) {
         bool has_primary = !node->primary && node->primary_index >= 0;
         kw_str_resp_map(call->out, call->resp, 16 + KW_NODE_USAGE_FIELDS);
         kw_str_resp_named_text(call->out, "id", node->id);
-        kw_str_resp_named_text(call->out, "address", kw_api_node_address(node).text);
+        kw_str_resp_named_text(call->out, "address", kw_api_address_of_node(node).text);
         kw_str_resp_named_text(call->out, "role", node->primary ? "primary" : "replica");
         kw_str_resp_named_text(call->out, "primary", has_primary ? summary.map->nodes[node->primary_index].id : "");
         kw_str_resp_named_int(call->out, "epoch", (long long)node->config_epoch);
         kw_str_resp_named_int(call->out, "slots", summary.slots[i]);
         kw_str_resp_named_int(call->out, "failed", node->failed);
-        kw_str_resp_named_text(call->out, "sync", kw_api_sync_name(call->api, node));
-        kw_str_resp_named_int(call->out, "stale_ms", kw_api_stale_ms(call->api, node));
+        kw_str_resp_named_text(call->out, "sync", kw_readiness_sync_name(call->api, node));
+        kw_str_resp_named_int(call->out, "stale_ms", kw_readiness_stale_ms(call->api, node));
         add_observed(call, node);
         kw_str_resp_named_int(call->out, "shard", summary.shard_ids[i]);
     }
@@ -175,7 +178,7 @@ static void handle_slots(struct kw_api_call *call) {
 
 static void handle_map(struct kw_api_call *call) {
     struct kw_str bytes = {0};
-    kw_map_encode(&bytes, kw_api_slot_map(call->api));
+    kw_map_codec_encode(&bytes, kw_api_slot_map(call->api));
     kw_str_resp_bulk(call->out, bytes.data, bytes.len);
     kw_str_deinit(&bytes);
 }
@@ -183,9 +186,9 @@ static void handle_map(struct kw_api_call *call) {
 /* clang-format off */
 static const struct kw_api_command commands[] = {
     {"keyway|map", 2, KW_API_READ, 0, handle_map, 0, "", "Return the slot map in binary form."},
-    {"keyway|nodes", 2, KW_API_READ, 0, kw_api_nodes, 0, "", "List the Redis nodes with their roles, replication offsets and lag."},
-    {"keyway|shards", 2, KW_API_READ, 0, kw_api_shards, 0, "", "List the shards and their slots."},
+    {"keyway|nodes", 2, KW_API_READ, 0, kw_status_shards_reply_nodes, 0, "", "List the Redis nodes with their roles, replication offsets and lag."},
+    {"keyway|shards", 2, KW_API_READ, 0, kw_status_shards_reply, 0, "", "List the shards and their slots."},
     {"keyway|slots", 2, KW_API_READ, 0, handle_slots, 0, "", "Return the slot map in the format of CLUSTER SLOTS."},
 };
 /* clang-format on */
-const struct kw_api_feature kw_map_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};
+const struct kw_api_feature kw_status_shards_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

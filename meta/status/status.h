@@ -2,47 +2,48 @@
 #pragma once
 
 #include "base/metrics/exposition.h"
-#include "meta/api/call.h"
+#include "meta/api/api.h"
+#include "meta/api/list.h"
 #include "meta/maintenance/maintenance.h"
 #include "meta/status/hosts.h"
 
 /* ---- status.c */
-kw_api_handler kw_api_status, kw_api_ops;
-unsigned kw_api_op_count(const struct kw_api *api);
+kw_api_handler kw_status_reply, kw_status_reply_ops;
+unsigned kw_status_op_count(const struct kw_api *api);
 /* Returns the number of slots that are unassigned, or whose primary is down or loading. 0 if no cluster is attached. */
-unsigned kw_api_unavailable_slots(const struct kw_api *api);
-void kw_api_members(const struct kw_raft_node_stats *stats, struct kw_str *out, int resp);
+unsigned kw_status_unavailable_slots(const struct kw_api *api);
+void kw_status_write_members(const struct kw_raft_node_stats *stats, struct kw_str *out, int resp);
 
 /* ---- shards.c */
-kw_api_handler kw_api_shards, kw_api_nodes;
+kw_api_handler kw_status_shards_reply, kw_status_shards_reply_nodes;
 
 /* ---- warnings.c */
 /* Returns the warnings about the cluster that no host's notice covers. The caller frees the list. */
-struct kw_api_list kw_api_warnings(const struct kw_api *api, const struct kw_hosts *hosts);
+struct kw_api_list kw_status_warnings_list(const struct kw_api *api, const struct kw_hosts *hosts);
 /* Returns a message for each safety step of the module or the leader that has failed. The caller frees the list. */
-struct kw_api_list kw_api_failed_safety_steps(const struct kw_api *api);
+struct kw_api_list kw_status_warnings_failed_safety_steps(const struct kw_api *api);
 /* Writes an array of short warnings about one shard, given the index of its primary. */
-void kw_api_shard_warnings(const struct kw_api *api, unsigned primary, struct kw_str *out);
+void kw_status_warnings_write_shard(const struct kw_api *api, unsigned primary, struct kw_str *out);
 /* Appends a message for each kind of maintenance step from `first` to `last` that Redis nodes keep rejecting. */
-void kw_api_node_problems(const struct kw_api *api, enum kw_node_problem first, enum kw_node_problem last,
-                          struct kw_api_list *list);
+void kw_status_warnings_node_problems(const struct kw_api *api, enum kw_node_problem first, enum kw_node_problem last,
+                                      struct kw_api_list *list);
 
 /* ---- access.c */
 /* Appends a message for each feature that is disabled because a node denies a command. */
-void kw_api_disabled_features(const struct kw_api *api, struct kw_api_list *list);
+void kw_status_access_disabled_features(const struct kw_api *api, struct kw_api_list *list);
 
-/* ---- status_page.c */
+/* ---- site.c */
 /* Opens `metrics-port` (base/status/site.h), which is closed with the API. Returns as kw_site_open does. */
-int kw_api_open_site(struct kw_api *api, char *why, size_t why_size);
+int kw_status_site_open(struct kw_api *api, char *why, size_t why_size);
 
 /* ---- metrics.c */
 /* `ctx` is the API. */
-void kw_api_metrics(void *ctx, struct kw_exposition *e);
+void kw_status_metrics_write(void *ctx, struct kw_exposition *e);
 
-/* ---- proxy_reports.c */
+/* ---- reports.c */
 /* Requests new reports from the proxies. They arrive asynchronously. */
-void kw_api_reports_refresh(struct kw_api *api);
+void kw_status_reports_refresh(struct kw_api *api);
 /* Returns the current warning of a proxy about a slow command, which is borrowed, or "". */
-const char *kw_api_culprit(const struct kw_api *api);
+const char *kw_status_reports_culprit(const struct kw_api *api);
 /* Appends the stored reports as a JSON array. */
-void kw_api_reports_json(const struct kw_api *api, struct kw_str *json);
+void kw_status_reports_json(const struct kw_api *api, struct kw_str *json);

@@ -10,13 +10,18 @@
 #include "base/alloc.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/restore.h"
+#include "meta/api/address.h"
+#include "meta/api/list.h"
 #include "meta/failover/failover.h"
+#include "meta/failover/policy.h"
 #include "meta/families/commands.h"
 #include "meta/families/learning.h"
 #include "meta/history/commands.h"
+#include "meta/history/text.h"
 #include "meta/locks/quota.h"
 #include "meta/migration/migrator.h"
-#include "meta/status/failover_readiness.h"
+#include "meta/state/operations.h"
+#include "meta/status/readiness.h"
 #include "meta/status/status.h"
 #include "meta/topology/observer.h"
 
@@ -109,12 +114,12 @@ static bool is_up(const struct kw_probe *probe) {
 }
 
 static void check_replica(struct findings *all, unsigned node, const struct kw_probe *primary) {
-    const struct kw_probe *probe = kw_failover_probe(all->api->failover, all->map->nodes[node].id);
+    const struct kw_probe *probe = kw_failover_node_probe(all->api->failover, all->map->nodes[node].id);
     enum kw_sync sync = all->map->nodes[node].sync;
     if (!is_up(probe) && all->map->nodes[node].replaced) add(all, ABSENT_PRIMARY, node);
     if (is_up(probe) && is_up(primary) && kw_node_info_release(&probe->info) < kw_node_info_release(&primary->info))
         add(all, OLDER_RELEASE, node);
-    if (is_up(probe) && (probe->info.diverged || kw_failover_is_stuck(all->api->failover, probe->id))) {
+    if (is_up(probe) && (probe->info.diverged || kw_failover_rebuild_is_needed(all->api->failover, probe->id))) {
         add(all, probe->info.diverged ? DIVERGED : STUCK, node);
         return;
     }
@@ -133,20 +138,20 @@ static void check_replica(struct findings *all, unsigned node, const struct kw_p
 
 static void check_module(struct findings *all, unsigned node) {
     const char *id = all->map->nodes[node].id;
-    if (!kw_failover_lacks_module(all->api->failover, id)) return;
-    add(all, kw_node_info_runs_lease(&kw_failover_probe(all->api->failover, id)->info) ? OTHER_MODULE : NO_MODULE,
+    if (!kw_failover_node_lacks_module(all->api->failover, id)) return;
+    add(all, kw_node_info_runs_lease(&kw_failover_node_probe(all->api->failover, id)->info) ? OTHER_MODULE : NO_MODULE,
         node);
 }
 
 static void check_shard(struct findings *all, unsigned shard) {
     KW_ASSERT(shard < all->map->node_count);
     const struct kw_map *map = all->map;
-    const struct kw_probe *primary = kw_failover_probe(all->api->failover, map->nodes[shard].id);
+    const struct kw_probe *primary = kw_failover_node_probe(all->api->failover, map->nodes[shard].id);
     unsigned replicas = 0, down = 0;
     for (unsigned i = 0; i < map->node_count; i++) {
         if (map->nodes[i].primary || map->nodes[i].primary_index != (int)shard) continue;
         replicas++;
-        down += kw_failover_is_down(all->api->failover, map->nodes[i].id);
+        down += kw_failover_access_is_down(all->api->failover, map->nodes[i].id);
         check_replica(all, i, primary);
         check_module(all, i);
     }
@@ -194,7 +199,7 @@ static void warn_fault(struct kw_api_list *list, const struct findings *all, enu
     for (size_t i = 0; i < all->count; i++) {
         if (all->list[i].fault != fault || count++ >= LISTED_MAX) continue;
         kw_str_printf(&nodes, "%s%s", count > 1 ? ", " : "",
-                      kw_api_node_address(&all->map->nodes[all->list[i].node]).text);
+                      kw_api_address_of_node(&all->map->nodes[all->list[i].node]).text);
     }
     if (count == 0) return;
     if (count > LISTED_MAX) kw_str_printf(&nodes, " and %zu more", count - LISTED_MAX);
@@ -206,12 +211,12 @@ static void warn_fault(struct kw_api_list *list, const struct findings *all, enu
 static void warn_failover_running(struct kw_api_list *list, const struct kw_api *api) {
     const struct kw_map *map = kw_api_slot_map(api);
     struct kw_failover_op op;
-    int from = kw_meta_state_failover(kw_api_state(api), NULL, &op) ? kw_map_find(map, op.from) : -1;
+    int from = kw_operations_read_failover(kw_api_state(api), NULL, &op) ? kw_map_find(map, op.from) : -1;
     if (from < 0) return;
     int to = kw_map_find(map, op.to);
-    struct kw_api_address successor = {"a replica"}, primary = kw_api_node_address(&map->nodes[from]);
-    if (to >= 0) successor = kw_api_node_address(&map->nodes[to]);
-    const char *error = kw_failover_step_error(api->failover);
+    struct kw_api_address successor = {"a replica"}, primary = kw_api_address_of_node(&map->nodes[from]);
+    if (to >= 0) successor = kw_api_address_of_node(&map->nodes[to]);
+    const char *error = kw_failover_tracker_step_error(api->failover);
     if (error) {
         kw_api_list_printf(list,
                            "A failover is in progress: %s is replacing %s, but %s. The shard may be unavailable until "
@@ -224,11 +229,11 @@ static void warn_failover_running(struct kw_api_list *list, const struct kw_api 
 }
 
 static void warn_failover_paused(struct kw_api_list *list, const struct kw_api *api) {
-    long long left_ms = kw_failover_pause_left_ms(kw_api_state(api));
+    long long left_ms = kw_failover_policy_pause_left_ms(kw_api_state(api));
     struct kw_str left = {0};
     if (left_ms == 0) return;
     kw_str_append_text(&left, left_ms > 0 ? "for another " : "indefinitely");
-    if (left_ms > 0) kw_api_append_duration(&left, (uint64_t)left_ms);
+    if (left_ms > 0) kw_history_text_append_duration(&left, (uint64_t)left_ms);
     kw_api_list_printf(list,
                        "Automatic failover is paused %s. A primary that fails is not replaced. Run `keyway-cli "
                        "failover resume` when the maintenance is done.",
@@ -237,7 +242,7 @@ static void warn_failover_paused(struct kw_api_list *list, const struct kw_api *
 }
 
 static void warn_operations(struct kw_api_list *list, const struct kw_api *api) {
-    const char *text = kw_failover_alarm(api->failover);
+    const char *text = kw_failover_loop_alarm(api->failover);
     if (text) {
         kw_api_list_printf(
             list,
@@ -246,10 +251,11 @@ static void warn_operations(struct kw_api_list *list, const struct kw_api *api) 
             text);
     }
     warn_failover_running(list, api);
-    for (unsigned i = 0; (text = kw_failover_loss(api->failover, i)); i++) kw_api_list_printf(list, "%s", text);
-    text = kw_migration_alarm(api->migration);
+    for (unsigned i = 0; (text = kw_failover_loss_report_message(api->failover, i)); i++)
+        kw_api_list_printf(list, "%s", text);
+    text = kw_migrator_alarm(api->migration);
     if (text) kw_api_list_printf(list, "The slot migration is stalled: %s. Run `keyway-cli ops` for details.", text);
-    text = kw_api_families_alarm(api);
+    text = kw_family_commands_alarm(api);
     if (text) {
         kw_api_list_printf(
             list,
@@ -265,7 +271,7 @@ static void warn_operations(struct kw_api_list *list, const struct kw_api *api) 
 
 static void warn_mixed_products(struct kw_api_list *list, const struct kw_api *api) {
     struct kw_str nodes = {0};
-    if (kw_failover_mixes_products(api->failover, &nodes)) {
+    if (kw_failover_node_products_differ(api->failover, &nodes)) {
         kw_api_list_printf(list,
                            "%s. No keys migrate, and a replica that differs from its primary is not promoted. Restart "
                            "the node that has changed with its previous server, or remove it. " KW_PRODUCT_ADVICE ".",
@@ -279,54 +285,54 @@ static void warn_mixed_products(struct kw_api_list *list, const struct kw_api *a
     kw_str_deinit(&nodes);
 }
 
-void kw_api_node_problems(const struct kw_api *api, enum kw_node_problem first, enum kw_node_problem last,
-                          struct kw_api_list *list) {
+void kw_status_warnings_node_problems(const struct kw_api *api, enum kw_node_problem first, enum kw_node_problem last,
+                                      struct kw_api_list *list) {
     for (enum kw_node_problem kind = first; kind <= last; kind++) {
         struct kw_str message = {0};
-        if (kw_maintenance_problem(kw_failover_maintenance(api->failover), kind, &message))
+        if (kw_maintenance_problem_count(kw_failover_node_maintenance(api->failover), kind, &message))
             kw_api_list_printf(list, "%s", message.data);
         kw_str_deinit(&message);
     }
 }
 
-struct kw_api_list kw_api_failed_safety_steps(const struct kw_api *api) {
+struct kw_api_list kw_status_warnings_failed_safety_steps(const struct kw_api *api) {
     const struct kw_map *map = kw_api_slot_map(api);
     struct kw_api_list list = {0};
     for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
-        const struct kw_probe *probe = kw_failover_probe(api->failover, node->id);
+        const struct kw_probe *probe = kw_failover_node_probe(api->failover, node->id);
         if (!probe || !probe->info_ms || probe->health == KW_HEALTH_GONE) continue;
         const char *text;
         for (unsigned i = 0; (text = kw_node_info_failed_step(&probe->info, i)); i++)
-            kw_api_list_printf(&list, "Redis node %s %s", kw_api_node_address(node).text, text);
+            kw_api_list_printf(&list, "Redis node %s %s", kw_api_address_of_node(node).text, text);
     }
-    kw_api_node_problems(api, KW_PROBLEM_LEASE, KW_PROBLEM_WRITES - 1, &list);
+    kw_status_warnings_node_problems(api, KW_PROBLEM_LEASE, KW_PROBLEM_WRITES - 1, &list);
     return list;
 }
 
-struct kw_api_list kw_api_warnings(const struct kw_api *api, const struct kw_hosts *hosts) {
+struct kw_api_list kw_status_warnings_list(const struct kw_api *api, const struct kw_hosts *hosts) {
     struct findings all = findings_of(api);
     struct kw_api_list list = {0};
     check_all_shards(&all);
     drop_explained(&all, hosts);
-    if (kw_api_culprit(api)[0]) kw_api_list_printf(&list, "%s", kw_api_culprit(api));
+    if (kw_status_reports_culprit(api)[0]) kw_api_list_printf(&list, "%s", kw_status_reports_culprit(api));
     warn_failover_paused(&list, api);
     warn_operations(&list, api);
     warn_mixed_products(&list, api);
-    kw_api_disabled_features(api, &list);
-    kw_api_node_problems(api, 0, KW_PROBLEM_LEASE - 1, &list);
+    kw_status_access_disabled_features(api, &list);
+    kw_status_warnings_node_problems(api, 0, KW_PROBLEM_LEASE - 1, &list);
     for (enum fault fault = 0; fault < FAULT_COUNT; fault++) warn_fault(&list, &all, fault);
-    kw_quota_warnings(api, &list);
+    kw_lock_quota_warnings(api, &list);
     kw_learning_warnings(api, &list);
     kw_free(all.list);
     return list;
 }
 
-void kw_api_shard_warnings(const struct kw_api *api, unsigned primary, struct kw_str *out) {
+void kw_status_warnings_write_shard(const struct kw_api *api, unsigned primary, struct kw_str *out) {
     struct findings all = findings_of(api);
     struct kw_api_list list = {0};
     check_shard(&all, primary);
     for (size_t i = 0; i < all.count; i++) {
-        kw_api_list_printf(&list, "%s %s", kw_api_node_address(&all.map->nodes[all.list[i].node]).text,
+        kw_api_list_printf(&list, "%s %s", kw_api_address_of_node(&all.map->nodes[all.list[i].node]).text,
                            fault_text[all.list[i].fault].singular);
     }
     kw_api_list_write(&list, out);

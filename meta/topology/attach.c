@@ -6,9 +6,11 @@
 #include "base/alloc.h"
 #include "base/error.h"
 #include "cluster/family_learning/learner.h"
-#include "cluster/migration/operation_record.h"
+#include "cluster/migration/op.h"
 #include "cluster/nodes/node_info.h"
+#include "meta/api/args.h"
 #include "meta/api/call.h"
+#include "meta/api/reply.h"
 #include "meta/failover/failover.h"
 #include "meta/families/commands.h"
 #include "meta/maintenance/maintenance.h"
@@ -16,17 +18,17 @@
 #include "meta/topology/product_check.h"
 
 static struct kw_map *parse_cluster_nodes(struct kw_api_call *call, const struct kw_arg *text) {
-    struct kw_topo_view *view;
+    struct kw_topology_view *view;
     /* A node that has met no other node does not know its address. Assume that it is on this host. */
-    int err = kw_topo_view_parse(&view, text->data, text->len, "127.0.0.1");
+    int err = kw_topology_view_parse(&view, text->data, text->len, "127.0.0.1");
     if (err) {
         kw_str_resp_error(call->out, "ERR cannot parse the argument as CLUSTER NODES output: %s", kw_error_text(err));
         return NULL;
     }
-    const struct kw_topo_view *views[] = {view};
+    const struct kw_topology_view *views[] = {view};
     struct kw_topology *topology = kw_topology_merge(views, 1, NULL);
     struct kw_map *map = NULL;
-    if (kw_topo_view_unusable_address(view, 0)) {
+    if (kw_topology_view_unusable_address(view, 0)) {
         kw_str_resp_error(
             call->out,
             "ERR Valkey lists a Redis node under an unusable address, so nothing was attached. " KW_PRODUCT_ADVICE);
@@ -36,7 +38,7 @@ static struct kw_map *parse_cluster_nodes(struct kw_api_call *call, const struct
         map = kw_map_from_topology(topology);
     }
     kw_topology_unref(topology);
-    kw_topo_view_free(view);
+    kw_topology_view_free(view);
     return map;
 }
 
@@ -46,22 +48,22 @@ static struct kw_map *parse_cluster_nodes(struct kw_api_call *call, const struct
 
 /* A DETACH, or an ATTACH that replaces the cluster. The old nodes are restored before `record` is submitted. */
 struct detach {
-    struct kw_record record;
+    struct kw_meta_record record;
     bool report;
     struct kw_str map;      /* owned; the value of `record`, if it attaches a cluster */
     struct kw_str failures; /* owned; a RESP array */
 };
 
 static bool is_migration_running(const struct kw_api *api) {
-    struct kw_ptable_item item;
-    if (kw_api_lookup(api, KW_META_FAMILIES, KW_FAMILIES_CHANGE, &item) && !kw_api_families_alarm(api)) return true;
-    return kw_api_lookup(api, KW_META_OPERATIONS, KW_MIGRATION_KEY, &item) && kw_operation_is_running(&item);
+    struct kw_pages_table_item item;
+    if (kw_api_lookup(api, KW_META_FAMILIES, KW_FAMILIES_CHANGE, &item) && !kw_family_commands_alarm(api)) return true;
+    return kw_api_lookup(api, KW_META_OPERATIONS, KW_MIGRATION_KEY, &item) && kw_operations_is_running(&item);
 }
 
 /* Deletes all stored Redis settings, so that they never reach another cluster. */
 static void clear_node_config(struct kw_api *api) {
-    struct kw_ptable_item item;
-    for (uint64_t cursor = 0; kw_ptable_next(kw_api_table(api, KW_META_NODE_CONFIG), &cursor, &item);) {
+    struct kw_pages_table_item item;
+    for (uint64_t cursor = 0; kw_pages_table_next(kw_api_table(api, KW_META_NODE_CONFIG), &cursor, &item);) {
         kw_api_discard(api, KW_META_NODE_CONFIG, (struct kw_arg){item.key, item.key_len}, KW_EXPECT_ANY);
     }
 }
@@ -71,7 +73,7 @@ static void clear_new_cluster_defaults(struct kw_api *api) {
     static const char *const defaults[][2] = {
         {KW_LEARNING_SETTING, "auto"}, {"channels-spread", "yes"}, {"channels-spread", "all"}};
     for (size_t i = 0; i < KW_ARRAY_LEN(defaults); i++) {
-        struct kw_ptable_item item;
+        struct kw_pages_table_item item;
         kw_api_lookup(api, KW_META_CONFIG, defaults[i][0], &item);
         if (kw_arg_is(&(struct kw_arg){item.value, item.value_len}, defaults[i][1]))
             kw_api_discard(api, KW_META_CONFIG, kw_arg_of(defaults[i][0]), item.version);
@@ -85,7 +87,7 @@ static void detach_free(void *data) {
     kw_free(detach);
 }
 
-static void reply_detached(struct kw_api_pending *pending, const struct kw_record_result *result) {
+static void reply_detached(struct kw_api_pending *pending, const struct kw_meta_record_result *result) {
     const struct detach *detach = pending->data;
     if (result->code || !detach->report) {
         kw_api_reply_version(pending, result);
@@ -101,14 +103,14 @@ static void on_released(void *ctx, const struct kw_str *failures) {
     if (!failures || !api->raft_node) {
         kw_str_resp_error(&pending->reply,
                           "ERR the leader changed, or another DETACH or REPLACE is running. Try again");
-    } else if (detach->record.type == KW_RECORD_DETACH && is_migration_running(api)) {
+    } else if (detach->record.type == KW_META_RECORD_DETACH && is_migration_running(api)) {
         kw_str_resp_error(&pending->reply, MIGRATION_RUNNING);
     } else {
         kw_str_append(&detach->failures, failures->data, failures->len);
         detach->record.expect = KW_EXPECT_ANY; /* a change of an in-sync set may be in flight */
         clear_node_config(api);
         clear_new_cluster_defaults(api);
-        kw_api_submit_for(pending, &detach->record, kw_api_on_submitted);
+        kw_api_call_submit_for(pending, &detach->record, kw_api_call_on_submitted);
         return;
     }
     kw_api_pending_done(pending);
@@ -120,12 +122,13 @@ static void on_released(void *ctx, const struct kw_str *failures) {
  */
 static void release_cluster(struct kw_api_call *call, const struct kw_map *fresh, bool report) {
     struct detach *detach = kw_calloc(1, sizeof(*detach));
-    struct kw_api_pending *pending = kw_api_defer_with(call, detach, detach_free);
-    detach->record = fresh ? kw_record_map(&detach->map, fresh, 0) : (struct kw_record){.type = KW_RECORD_DETACH};
+    struct kw_api_pending *pending = kw_api_call_defer_with(call, detach, detach_free);
+    detach->record =
+        fresh ? kw_meta_record_map(&detach->map, fresh, 0) : (struct kw_meta_record){.type = KW_META_RECORD_DETACH};
     detach->report = report;
     pending->on_result = reply_detached;
-    kw_api_request_id(detach->record.request_id, call, 0);
-    kw_maintenance_release(kw_failover_maintenance(call->api->failover), !fresh, on_released, pending);
+    kw_api_call_request_id(detach->record.request_id, call, 0);
+    kw_maintenance_release(kw_failover_node_maintenance(call->api->failover), !fresh, on_released, pending);
 }
 
 static void on_products_checked(void *ctx, const char *conflict) {
@@ -137,13 +140,13 @@ static void on_products_checked(void *ctx, const char *conflict) {
         return;
     }
     pending->data = &has_passed;
-    kw_api_rerun(pending);
+    kw_api_call_rerun(pending);
 }
 
 /* ATTACH text [REPLACE]. It runs again once the nodes have been checked. */
 static void handle_attach(struct kw_api_call *call) {
     bool replace;
-    if (!kw_api_parse_flag(call, 1, "replace", &replace) || !kw_api_require_leader(call)) return;
+    if (!kw_api_args_parse_flag(call, 1, "replace", &replace) || !kw_api_call_require_leader(call)) return;
     const struct kw_map *current = kw_api_slot_map(call->api);
     struct kw_map *fresh = parse_cluster_nodes(call, &call->args[0]);
     if (!fresh) return;
@@ -151,16 +154,16 @@ static void handle_attach(struct kw_api_call *call) {
     if (other && !replace) {
         kw_str_resp_error(call->out, "ERR another cluster is attached. Run KEYWAY DETACH first, or add REPLACE");
     } else if (call->api->failover && !call->reserved->data) {
-        kw_product_check_start(call->api->loop, kw_failover_auth(call->api->failover), fresh, on_products_checked,
-                               kw_api_defer(call));
+        kw_product_check_start(call->api->loop, kw_failover_node_auth(call->api->failover), fresh, on_products_checked,
+                               kw_api_call_defer(call));
     } else if (other) {
         release_cluster(call, fresh, false);
     } else {
         struct kw_str bytes = {0};
         kw_map_keep_decisions(fresh, current, "", "");
-        struct kw_record record = kw_record_map(&bytes, fresh, current->version);
+        struct kw_meta_record record = kw_meta_record_map(&bytes, fresh, current->version);
         if (current->node_count == 0) clear_node_config(call->api);
-        kw_api_submit(call, &record, kw_api_reply_version);
+        kw_api_call_submit(call, &record, kw_api_reply_version);
         kw_str_deinit(&bytes);
     }
     kw_map_unref(fresh);
@@ -169,7 +172,7 @@ static void handle_attach(struct kw_api_call *call) {
 /* DETACH [REPORT]. The nodes are restored first, so that a leader crash cannot leave them without any failover. */
 static void handle_detach(struct kw_api_call *call) {
     bool report;
-    if (!kw_api_parse_flag(call, 0, "report", &report) || !kw_api_require_leader(call)) return;
+    if (!kw_api_args_parse_flag(call, 0, "report", &report) || !kw_api_call_require_leader(call)) return;
     if (kw_api_slot_map(call->api)->node_count == 0 && !call->has_id) {
         kw_str_resp_error(call->out, "ERR no cluster is attached");
     } else if (is_migration_running(call->api)) {

@@ -18,6 +18,7 @@
 #include "cluster/topology/seeds.h"
 #include "meta/history/state/history.h"
 #include "meta/leader/authority.h"
+#include "meta/state/operations.h"
 #include "raft/node.h"
 
 struct kw_observer {
@@ -104,7 +105,7 @@ static void unref(void *ctx) {
     kw_free(observer);
 }
 
-static void on_written(void *ctx, int code, const struct kw_record_result *result) {
+static void on_written(void *ctx, int code, const struct kw_meta_record_result *result) {
     struct kw_observer *observer = ctx;
     KW_ASSERT(observer->submitting);
     observer->submitting = false;
@@ -132,8 +133,8 @@ static void on_written(void *ctx, int code, const struct kw_record_result *resul
 static void submit(struct kw_observer *observer, const struct kw_map *map, const struct kw_map *fresh) {
     KW_ASSERT(!observer->submitting);
     struct kw_str bytes = {0};
-    struct kw_record record = kw_record_map(&bytes, fresh, map->version);
-    observer->submitting = kw_raft_node_submit(observer->raft_node, &record, on_written, observer) == 0;
+    struct kw_meta_record record = kw_meta_record_map(&bytes, fresh, map->version);
+    observer->submitting = kw_raft_node_requests_submit(observer->raft_node, &record, on_written, observer) == 0;
     if (observer->submitting) {
         observer->refs++;
         kw_topology_unref(observer->written);
@@ -154,7 +155,7 @@ static void reconcile(struct kw_observer *observer) {
     struct kw_map *fresh = kw_map_from_topology(seen);
     /* In a shard without a term, the nodes may report a promotion before the failover has recorded it. */
     struct kw_failover_op op = {0};
-    (void)kw_meta_state_failover(kw_raft_node_state(observer->raft_node), NULL, &op);
+    (void)kw_operations_read_failover(kw_raft_node_state(observer->raft_node), NULL, &op);
     kw_map_keep_decisions(fresh, map, op.from, op.to);
     const char *reason = kw_observer_reject_reason(map, seen, fresh);
     if (seen->version == observer->stale_version && regresses_epoch(map, seen, fresh, true)) {
@@ -256,11 +257,11 @@ static bool observes_other_cluster(const struct kw_observer *observer, const str
  */
 static void hint_map_change(struct kw_observer *observer, struct kw_map *map) {
     if (!observer->discovery || map->version == observer->hinted_version) return;
-    struct kw_topo_view *view = kw_map_view(map);
+    struct kw_topology_view *view = kw_map_view(map);
     if (!view) return;
     observer->hinted_version = map->version;
     observer->stale_version = observer->seen ? observer->seen->version : 0;
-    kw_discovery_hint(observer->discovery, view);
+    kw_discovery_set_hint(observer->discovery, view);
 }
 
 void kw_observer_update(struct kw_observer *observer, bool leader) {

@@ -12,7 +12,7 @@
 
 #include "cluster/topology/topology.h"
 #include "meta/settings/settings.h"
-#include "meta/state/slot_map.h"
+#include "meta/state/map.h"
 
 struct kw_authority;
 struct kw_observer;

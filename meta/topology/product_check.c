@@ -47,7 +47,7 @@ static void finish(struct query *query) {
 static void on_info(void *ctx, const redisReply *reply) {
     struct query *query = ctx;
     struct check *check = query->check;
-    const char *product = kw_node_info_product_in(kw_redis_string(reply));
+    const char *product = kw_node_info_product_in(kw_redis_reply_string(reply));
     if (product && !check->product) {
         check->product = product;
         kw_str_append_text(&check->first, query->address);
@@ -61,7 +61,8 @@ static void on_info(void *ctx, const redisReply *reply) {
 static void on_up(void *ctx) {
     struct query *query = ctx;
     const char *argv[] = {"INFO", "server"};
-    if (kw_node_query((struct kw_node_route){.link = query->link}, on_info, query, KW_ARRAY_LEN(argv), argv, NULL) != 0)
+    if (kw_authority_query((struct kw_node_route){.link = query->link}, on_info, query, KW_ARRAY_LEN(argv), argv,
+                           NULL) != 0)
         finish(query);
 }
 

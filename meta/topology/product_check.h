@@ -4,7 +4,7 @@
 #include <uv.h>
 
 #include "cluster/nodes/control_link.h"
-#include "meta/state/slot_map.h"
+#include "meta/state/map.h"
 
 /* `conflict` names two nodes that differ, and is borrowed for the call. It is NULL if no nodes are known to differ. */
 typedef void kw_product_check_fn(void *ctx, const char *conflict);

@@ -1,7 +1,7 @@
 /*
  * The filter sees every command, including the calls of scripts and modules and the replication stream. It is a list of
  * stages, which is at the end of this file. A filter cannot reply, so a stage rejects a command by rewriting it into
- * one that fails. reject_locked_keys.c does that for locks and for the fence.
+ * one that fails. conflict.c does that for locks and for the fence.
  *
  * The filter also runs before authentication. Unless the sender is known to have logged in, whatever a command changes
  * for other clients is therefore deferred until the next command, and is dropped if the server has replied with an
@@ -12,48 +12,52 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "module/blocked_client_order.h"
 #include "module/families.h"
+#include "module/filter/conflict.h"
+#include "module/filter/omitted_writes.h"
 #include "module/filter/request.h"
+#include "module/handover_guard.h"
 #include "module/lease/aof.h"
 #include "module/lease/fence.h"
 #include "module/lease/lease.h"
 #include "module/lease/order.h"
 #include "module/lease/stall.h"
 #include "module/lib/assert.h"
-#include "module/lib/slots.h"
-#include "module/migration_guards.h"
+#include "module/lib/key.h"
+#include "module/migrate_ticket.h"
 #include "module/mover/followed_keys.h"
-#include "module/script_key_names.h"
-#include "module/server/arguments.h"
-#include "module/server/calls.h"
+#include "module/script_keys.h"
+#include "module/server/argument.h"
+#include "module/server/call.h"
 #include "module/server/catalog.h"
-#include "module/server/clients.h"
+#include "module/server/client.h"
 #include "module/server/clock.h"
 #include "module/server/info.h"
 #include "module/server/node_table.h"
+#include "module/server/pause.h"
 #include "module/server/replication.h"
 #include "module/server/stable_slots.h"
-#include "module/subscriber_counts.h"
-#include "module/txn/key_locks.h"
-#include "module/txn/rejection_numbers.h"
-#include "module/txn/reservations.h"
-#include "module/txn/step_commands.h"
+#include "module/subscribers.h"
+#include "module/txn/lock_index.h"
+#include "module/txn/rejection.h"
+#include "module/txn/reservation.h"
+#include "module/txn/step_server.h"
 #include "module/used_databases.h"
+#include "module/wait_queue.h"
 
 enum { ADMIN_PRIORITY = 1, ADMIN_RESERVATION_MS = 100, MULTI_CHECK_US = 100 * 1000 };
 
 /* The result of a stage. */
-typedef enum {
+enum verdict {
     PASS,    /* the command is unchanged, and the next stage runs */
     REWRITE, /* the same, but its arguments may have changed */
     ACCEPT,  /* it runs as it is now, and the later stages do not apply */
     REJECT,  /* it has been made to fail, and the later stages do not apply */
-} verdict;
+};
 
 static const struct {
     const char *name;
-    command_kind kind;
+    enum kw_filter_command_kind kind;
 } special_commands[] = {
     {"evalsha", WHOLE_SLOT},  {"evalsha_ro", WHOLE_SLOT},
     {"eval", WHOLE_SLOT},     {"eval_ro", WHOLE_SLOT},
@@ -81,7 +85,7 @@ static bool may_have_queued_function, may_have_queued_reset;
 static bool may_have_multi; /* some client may be inside MULTI; for Redis 7.0, which does not tell the filter */
 static struct {
     bool exists;
-    effects effects;
+    struct kw_filter_effects effects;
     long long errors; /* the server's error replies before the command */
 } deferred;
 /* Indexed by a name's first letter and length, both modulo 32. Bit i is set if special_commands[i] may match. */
@@ -93,9 +97,9 @@ void kw_filter_init(void) {
         candidates[special_commands[i].name[0] & 31][strlen(special_commands[i].name) & 31] |= 1ULL << i;
 }
 
-static KW_INLINE command_kind kind_of(kw_text name) {
-    if (name.length == 0) return ORDINARY;
-    for (uint64_t bits = candidates[name.bytes[0] & 31][name.length & 31]; bits; bits &= bits - 1) {
+static KW_INLINE enum kw_filter_command_kind kind_of(struct kw_text name) {
+    if (name.len == 0) return ORDINARY;
+    for (uint64_t bits = candidates[name.data[0] & 31][name.len & 31]; bits; bits &= bits - 1) {
         int i = __builtin_ctzll(bits);
         if (kw_text_is(name, special_commands[i].name)) return special_commands[i].kind;
     }
@@ -110,68 +114,69 @@ void kw_filter_enter(void) {
 static void check_for_multi(void) {
     static uint64_t due_us;
     if (kw_server_clock_us() < due_us) return;
-    may_have_multi = kw_client_list_may_have_multi();
+    may_have_multi = kw_server_client_list_may_have_multi();
     due_us = kw_server_clock_us() + MULTI_CHECK_US;
 }
 
 void kw_filter_on_loop(void) {
-    if (entered) entered = kw_server_is_in_script();
-    if (kw_fenced && may_have_multi && !kw_pause_has_postponed() && !kw_server_is_in_script()) check_for_multi();
+    if (entered) entered = kw_context_is_in_script();
+    if (kw_fence_is_rejecting && may_have_multi && !kw_server_pause_has_postponed() && !kw_context_is_in_script())
+        check_for_multi();
 }
 
 /* ---- Effects */
 
-static void apply(const effects *e) {
+static void apply(const struct kw_filter_effects *e) {
     if (e->is_rejected) kw_rejection_count_in(e->rejected_slots, KW_ARRAY_LEN(e->rejected_slots));
     if (e->reserves) kw_reservation_set(e->reserved_slot, ADMIN_PRIORITY, ADMIN_RESERVATION_MS);
-    if (e->sets_slot) kw_channels_on_setslot(e->set_slot, (kw_text){e->action, strlen(e->action)});
+    if (e->sets_slot) kw_subscribers_on_setslot(e->set_slot, (struct kw_text){e->action, strlen(e->action)});
     /*
      * The server's redirects are not numbered. It may have sent ASK for one command of a pipeline, and would run the
      * next one on the same key after SETSLOT STABLE. Counting the change as a rejection stops that next command too.
      */
-    if (e->sets_slot && !kw_server_is_replica()) kw_rejection_count(e->set_slot);
+    if (e->sets_slot && !kw_context_is_replica()) kw_rejection_count(e->set_slot);
     if (e->runs_queued_function) may_have_queued_function = false;
 }
 
 void kw_filter_settle(void) {
     if (!deferred.exists) return;
     deferred.exists = false;
-    if (kw_info_error_replies() == deferred.errors) apply(&deferred.effects);
+    if (kw_server_info_error_replies() == deferred.errors) apply(&deferred.effects);
 }
 
 /* Deferring reads INFO twice, which would take most of the time of a script that sets many slots. */
-static void apply_or_defer(const request *r) {
-    const effects *e = &r->effects;
+static void apply_or_defer(const struct kw_filter_request *r) {
+    const struct kw_filter_effects *e = &r->effects;
     if (!e->is_rejected && !e->reserves && !e->sets_slot && !e->runs_queued_function) return;
-    if ((entered && e->sets_slot) || kw_client_has_logged_in(r->command, r->multi)) {
+    if ((entered && e->sets_slot) || kw_server_client_has_logged_in(r->command, r->multi)) {
         apply(e);
     } else {
         KW_MODULE_ASSERT(!deferred.exists);
         deferred.exists = true;
         deferred.effects = *e;
-        deferred.errors = kw_info_error_replies();
+        deferred.errors = kw_server_info_error_replies();
     }
 }
 
 /* ---- The stages for every command. They are inlined, and call nothing else in this file for a plain command. */
 
 /* The module's own calls are never rejected or rewritten, but they can create keys. */
-static KW_INLINE verdict read_name(request *r) {
+static KW_INLINE enum verdict read_name(struct kw_filter_request *r) {
     r->name = kw_argument(r->command, 0);
-    if (!kw_is_calling) return PASS;
-    kw_databases_note_command(r->command, r->name);
+    if (!kw_server_call_is_running) return PASS;
+    kw_used_databases_note_command(r->command, r->name);
     return ACCEPT;
 }
 
 /* Notices what has happened since the previous command, for which the server has no event. */
-static KW_INLINE verdict catch_up(request *r) {
+static KW_INLINE enum verdict catch_up(struct kw_filter_request *r) {
     kw_lease_before_command(r->name);
     if (deferred.exists) kw_filter_settle();
-    if (kw_handover_is_unreplicated) kw_handover_replicate();
-    if (rm.AvoidReplicaTraffic()) kw_pause_note_command();
-    if (entered) entered = kw_server_is_in_script();
+    if (kw_handover_guard_is_unreplicated) kw_handover_guard_replicate();
+    if (rm.AvoidReplicaTraffic()) kw_server_pause_note_command();
+    if (entered) entered = kw_context_is_in_script();
     /* A replica that catches up can apply an entire move and serve a read in one iteration of its event loop. */
-    if (kw_families_are_stale && kw_server_is_replica()) kw_families_reload();
+    if (kw_module_families_are_stale && kw_context_is_replica()) kw_module_families_reload();
     return PASS;
 }
 
@@ -179,39 +184,39 @@ static KW_INLINE verdict catch_up(request *r) {
  * Keeps a script from using a tag of the proxy. While a script is busy, the command may be another client's, which then
  * fails with BUSY as it would have.
  */
-static bool rejects_tag(rm_command *command, kw_text name) {
-    if (!kw_text_skip(&name, "KW.") || !kw_server_is_in_script() || rm.CommandFilterArgsCount(command) < 2)
+static bool rejects_tag(rm_command *command, struct kw_text name) {
+    if (!kw_text_skip(&name, "KW.") || !kw_context_is_in_script() || rm.CommandFilterArgsCount(command) < 2)
         return false;
-    const kw_command_info *tagged = kw_catalog_find(KW_LIST(kw_argument(command, 1)));
+    const struct kw_server_command *tagged = kw_server_catalog_find(KW_LIST(kw_argument(command, 1)));
     if (tagged && tagged->denies_scripts) return false;     /* such as MULTI, which a busy server accepts */
     kw_argument_replace(command, 0, KW_TEXT("KW.RESERVE")); /* no script can call it */
     return true;
 }
 
 /* Parses KW.AFTER:<slot>:<seq>. Returns its slot, or KW_NO_SLOT if it is not valid. */
-static int parse_order_tag(kw_text tag, uint64_t *seen) {
+static int parse_order_tag(struct kw_text tag, uint64_t *seen) {
     uint64_t slot;
-    bool is_valid = kw_text_skip(&tag, "KW.AFTER:") && kw_text_read_number(&tag, KW_SLOTS - 1, &slot) &&
+    bool is_valid = kw_text_skip(&tag, "KW.AFTER:") && kw_text_read_number(&tag, KW_SLOT_COUNT - 1, &slot) &&
                     kw_text_skip(&tag, ":") && kw_text_to_number(tag, UINT64_MAX, seen);
     return is_valid ? (int)slot : KW_NO_SLOT;
 }
 
 /* Applies and removes a tag of the proxy. If a tag stays, the server rejects it as an unknown command. */
-static KW_INLINE verdict remove_proxy_tag(request *r) {
-    if (r->name.length <= strlen("KW.NAMES") || r->name.bytes[strlen("KW.NAMES")] != ':') return PASS;
-    kw_text tag = r->name;
+static KW_INLINE enum verdict remove_proxy_tag(struct kw_filter_request *r) {
+    if (r->name.len <= strlen("KW.NAMES") || r->name.data[strlen("KW.NAMES")] != ':') return PASS;
+    struct kw_text tag = r->name;
     if (kw_text_skip(&tag, "KW.NAMES:")) {
-        r->has_current_names = kw_has_families && kw_families_follow(tag);
+        r->has_current_names = kw_module_families_exist && kw_module_families_follow(tag);
         return kw_script_keys_rename(r->command, tag) ? REWRITE : REJECT;
     }
     if (rejects_tag(r->command, tag)) return REJECT;
     bool has_command = rm.CommandFilterArgsCount(r->command) > 1;
-    kw_families_verdict names;
+    enum kw_module_families_verdict names;
     if (kw_text_skip(&tag, "KW.FIRST:")) {
-        if (!has_command || kw_queue_exists(tag)) return REJECT; /* other clients wait in this queue */
+        if (!has_command || kw_module_wait_queue_exists(tag)) return REJECT; /* other clients wait in this queue */
     } else if (has_command && kw_text_equals(tag, KW_TEXT(KW_LARGE_TAG))) {
         r->is_large = true;
-    } else if (has_command && (names = kw_families_check_tag(r->command, r->name)) != KW_NAMES_UNTAGGED) {
+    } else if (has_command && (names = kw_module_families_check_tag(r->command, r->name)) != KW_NAMES_UNTAGGED) {
         r->is_blocked = names == KW_NAMES_OUTDATED;
     } else {
         uint64_t seen = 0;
@@ -224,31 +229,31 @@ static KW_INLINE verdict remove_proxy_tag(request *r) {
 }
 
 /* Blocks a command whose key names are outdated. In a script's call, updates them instead. */
-static KW_INLINE verdict check_family_names(request *r) {
-    if (kw_script_is_hop) kw_hop_check_script();
-    if (!kw_has_families || entered || r->has_current_names) return PASS;
+static KW_INLINE enum verdict check_family_names(struct kw_filter_request *r) {
+    if (kw_step_server_is_in_hop) kw_step_server_check_script();
+    if (!kw_module_families_exist || entered || r->has_current_names) return PASS;
     int slot = KW_NO_SLOT;
-    r->is_blocked |= kw_families_filter(r->command, &slot);
+    r->is_blocked |= kw_module_families_filter(r->command, &slot);
     r->slot = slot;
     return PASS; /* the name and the number of arguments are unchanged */
 }
 
-static KW_INLINE verdict note_databases(request *r) {
-    kw_databases_note_command(r->command, r->name);
+static KW_INLINE enum verdict note_databases(struct kw_filter_request *r) {
+    kw_used_databases_note_command(r->command, r->name);
     return PASS;
 }
 
-static KW_INLINE verdict divert_hop_call(request *r) {
-    return kw_script_is_hop && kw_hop_divert_call(r->command) ? ACCEPT : PASS;
+static KW_INLINE enum verdict divert_hop_call(struct kw_filter_request *r) {
+    return kw_step_server_is_in_hop && kw_step_server_divert_call(r->command) ? ACCEPT : PASS;
 }
 
 static KW_INLINE bool may_be_tracked(rm_command *command) {
-    return kw_tracked_clients > 0 && rm.CommandFilterGetClientId &&
-           kw_client_may_be_tracked(rm.CommandFilterGetClientId(command));
+    return kw_pending_commands_clients > 0 && rm.CommandFilterGetClientId &&
+           kw_pending_commands_may_exist(rm.CommandFilterGetClientId(command));
 }
 
 /* Special commands continue even after KW.ENTER, because other clients can send MULTI during a busy script. */
-static KW_INLINE verdict accept_plain_command(request *r) {
+static KW_INLINE enum verdict accept_plain_command(struct kw_filter_request *r) {
     r->kind = kind_of(r->name);
     if (r->kind == WAIT) {
         kw_lease_on_wait();
@@ -258,68 +263,69 @@ static KW_INLINE verdict accept_plain_command(request *r) {
         r->kind = ORDINARY;
     else if (r->kind != REPLCONF)
         kw_stall_may_have_written = true;
-    if (r->kind != ORDINARY || kw_fenced || r->is_blocked) return PASS;
-    return entered || !(kw_locked_slots || r->overtakes || may_be_tracked(r->command)) ? ACCEPT : PASS;
+    if (r->kind != ORDINARY || kw_fence_is_rejecting || r->is_blocked) return PASS;
+    return entered || !(kw_lock_index_slot_count || r->overtakes || may_be_tracked(r->command)) ? ACCEPT : PASS;
 }
 
 /* ---- The stages for special commands, and for all commands while the node has locks or is fenced */
 
 /* Replaces a command that would expose the data of a primary without a lease, although it names no key. */
-static verdict hide_unleased_data(request *r) {
-    bool lists_keys = kw_fenced && (kw_text_is(r->name, "scan") || kw_text_is(r->name, "keys") ||
-                                    kw_text_is(r->name, "randomkey") || kw_text_is(r->name, "dbsize"));
+static enum verdict hide_unleased_data(struct kw_filter_request *r) {
+    bool lists_keys = kw_fence_is_rejecting && (kw_text_is(r->name, "scan") || kw_text_is(r->name, "keys") ||
+                                                kw_text_is(r->name, "randomkey") || kw_text_is(r->name, "dbsize"));
     bool copies = r->kind == SYNC && !kw_lease_allows_sync(r->command);
     if (!lists_keys && !copies) return PASS;
     kw_argument_replace(r->command, 0, KW_TEXT("KW.UNLEASED"));
     return REWRITE; /* it must still keep its place in a pipeline, and end its client's wait */
 }
 
-static verdict guard_replication(request *r) {
-    if (r->kind == CONFIG) (void)kw_divergence_check();           /* before RESETSTAT erases the evidence */
-    if (r->kind == CLUSTER) kw_node_redirect_setslot(r->command); /* it keeps the name */
-    if (r->kind == SYNC) kw_replication_guard_psync(r->command);  /* so does this */
+static enum verdict guard_replication(struct kw_filter_request *r) {
+    if (r->kind == CONFIG) (void)kw_divergence_check();                 /* before RESETSTAT erases the evidence */
+    if (r->kind == CLUSTER) kw_node_table_redirect_setslot(r->command); /* it keeps the name */
+    if (r->kind == SYNC) kw_replication_guard_psync(r->command);        /* so does this */
     if (r->kind != REPLCONF) return PASS;
     kw_lease_on_replconf(r->command);
     return REWRITE;
 }
 
-static verdict guard_role(request *r) {
-    return r->kind == CLUSTER && kw_order_rejects(r->command) ? REJECT : PASS;
+static enum verdict guard_role(struct kw_filter_request *r) {
+    return r->kind == CLUSTER && kw_lease_order_rejects(r->command) ? REJECT : PASS;
 }
 
-static verdict check_import_ticket(request *r) {
-    return r->kind == SELECT && kw_imports_filter_select(r->command) ? REWRITE : PASS;
+static enum verdict check_import_ticket(struct kw_filter_request *r) {
+    return r->kind == SELECT && kw_migrate_ticket_filter_select(r->command) ? REWRITE : PASS;
 }
 
 /* This cannot wait for the login, but it only makes steps slower. */
-static verdict watch_slots(request *r) {
+static enum verdict watch_slots(struct kw_filter_request *r) {
     if (r->kind == CLUSTER && rm.CommandFilterArgsCount(r->command) > 1)
         kw_stable_slots_on_command(kw_argument(r->command, 1));
     return PASS;
 }
 
-static verdict guard_handover(request *r) {
-    return (r->kind == CLUSTER || r->kind == WHOLE_SLOT) && kw_handover_filter(r->command) ? REWRITE : PASS;
+static enum verdict guard_handover(struct kw_filter_request *r) {
+    return (r->kind == CLUSTER || r->kind == WHOLE_SLOT) && kw_handover_guard_filter(r->command) ? REWRITE : PASS;
 }
 
 /* The remaining stages do nothing for most scripts, and the cost of the next one grows with the arguments. */
-static verdict accept_plain_script(request *r) {
-    if (r->kind != WHOLE_SLOT || kw_fenced || r->is_blocked || kw_locked_slots || r->overtakes) return PASS;
-    return may_be_tracked(r->command) || kw_channels_may_hold() ? PASS : ACCEPT;
+static enum verdict accept_plain_script(struct kw_filter_request *r) {
+    if (r->kind != WHOLE_SLOT || kw_fence_is_rejecting || r->is_blocked || kw_lock_index_slot_count || r->overtakes)
+        return PASS;
+    return may_be_tracked(r->command) || kw_subscribers_may_hold() ? PASS : ACCEPT;
 }
 
 /* No later stage may rewrite the command, except to reject it. */
-static verdict read_arguments(request *r) {
+static enum verdict read_arguments(struct kw_filter_request *r) {
     r->argc = rm.CommandFilterArgsCount(r->command);
     r->argv = r->argc > KW_INLINE_ARGUMENTS ? rm.Calloc((size_t)r->argc, sizeof(rm_string *)) : r->inline_argv;
     for (int i = 0; i < r->argc; i++) r->argv[i] = rm.CommandFilterArgGet(r->command, i);
     return PASS;
 }
 
-static verdict identify_client(request *r) {
+static enum verdict identify_client(struct kw_filter_request *r) {
     if (rm.CommandFilterGetClientId) {
         r->client_id = rm.CommandFilterGetClientId(r->command);
-        r->multi = kw_multi_find(r->client_id);
+        r->multi = kw_pending_commands_find_multi(r->client_id);
     } else if (r->kind == MULTI) {
         may_have_multi = true;
     }
@@ -327,10 +333,10 @@ static verdict identify_client(request *r) {
 }
 
 /* A FUNCTION inside MULTI runs at EXEC, possibly in a later iteration of the event loop. */
-static verdict watch_libraries(request *r) {
+static enum verdict watch_libraries(struct kw_filter_request *r) {
     bool changes = r->kind == FUNCTION && r->argc > 1 && !kw_text_is(kw_text_of(r->argv[1]), "list");
     r->effects.runs_queued_function = r->kind == EXEC && may_have_queued_function;
-    if (changes || r->effects.runs_queued_function) kw_families_are_stale = true;
+    if (changes || r->effects.runs_queued_function) kw_module_families_are_stale = true;
     may_have_queued_function |= changes;
     return PASS;
 }
@@ -339,83 +345,83 @@ static verdict watch_libraries(request *r) {
  * CLUSTER MEET can follow a reset in the same iteration of the event loop. A reset inside MULTI runs at EXEC. Redis 7.0
  * does not tell whose EXEC that is, so every later one is suspect. A false alarm only costs a look at the node table.
  */
-static verdict watch_resets(request *r) {
-    if (r->kind == CLUSTER) kw_families_check_reset();
+static enum verdict watch_resets(struct kw_filter_request *r) {
+    if (r->kind == CLUSTER) kw_module_families_check_reset();
     bool resets = r->kind == CLUSTER && r->argc > 1 && kw_text_is(kw_text_of(r->argv[1]), "reset");
     may_have_queued_reset |= resets;
-    if (resets || (r->kind == EXEC && may_have_queued_reset)) kw_families_may_be_reset = true;
+    if (resets || (r->kind == EXEC && may_have_queued_reset)) kw_module_families_may_be_reset = true;
     return PASS;
 }
 
 /* Returns the slot to whose shard channels the command may publish, or KW_NO_SLOT. */
-static int message_slot(const request *r) {
-    if (r->kind == SPUBLISH && r->argc == 3) return kw_text_slot(kw_text_of(r->argv[1]));
+static int message_slot(const struct kw_filter_request *r) {
+    if (r->kind == SPUBLISH && r->argc == 3) return kw_key_slot(kw_text_of(r->argv[1]));
     if (r->kind == EXEC && r->multi && rm.AvoidReplicaTraffic()) return r->multi->message_slot;
-    if (r->kind != WHOLE_SLOT || r->argc < 4 || !kw_channels_may_hold()) return KW_NO_SLOT;
-    kw_text name = kw_text_of(r->argv[0]), key = kw_text_of(r->argv[3]), rest = key;
+    if (r->kind != WHOLE_SLOT || r->argc < 4 || !kw_subscribers_may_hold()) return KW_NO_SLOT;
+    struct kw_text name = kw_text_of(r->argv[0]), key = kw_text_of(r->argv[3]), rest = key;
     bool is_script = kw_text_is(name, "evalsha") || kw_text_is(name, "eval") || kw_text_is(name, "fcall");
     /* The slot of a script in a numbered database is that of the database, and is unrelated to its channels. */
     bool is_exempt = !is_script || kw_text_is(kw_text_of(r->argv[2]), "0") || kw_text_skip(&rest, "{db");
-    return is_exempt ? KW_NO_SLOT : kw_text_slot(key);
+    return is_exempt ? KW_NO_SLOT : kw_key_slot(key);
 }
 
 /* Blocks the messages of a slot whose subscribers are moving. */
-static verdict hold_messages(request *r) {
+static enum verdict hold_messages(struct kw_filter_request *r) {
     uint64_t number;
     if (r->kind == CLUSTER && r->argc >= 4 && kw_text_is(kw_text_of(r->argv[1]), "setslot") &&
-        kw_string_to_number(r->argv[2], KW_SLOTS - 1, &number)) {
+        kw_string_to_number(r->argv[2], KW_SLOT_COUNT - 1, &number)) {
         r->effects.sets_slot = true;
         r->effects.set_slot = (int)number;
-        snprintf(r->effects.action, sizeof r->effects.action, "%s", kw_text_of(r->argv[3]).bytes);
+        snprintf(r->effects.action, sizeof(r->effects.action), "%s", kw_text_of(r->argv[3]).data);
     }
     int slot = message_slot(r);
     if (slot == KW_NO_SLOT) return PASS;
     if (r->multi && r->kind == SPUBLISH) r->multi->message_slot = slot;
-    if (!kw_channels_hold(slot, r->kind != WHOLE_SLOT) || kw_server_is_in_script()) return PASS;
+    if (!kw_subscribers_hold(slot, r->kind != WHOLE_SLOT) || kw_context_is_in_script()) return PASS;
     r->is_blocked = true;
     r->slot = slot;
     return PASS;
 }
 
-static verdict watch_omitted_writes(request *r) {
+static enum verdict watch_omitted_writes(struct kw_filter_request *r) {
     if (r->multi || r->kind == EXEC) kw_omitted_writes_check_transaction(r);
     return PASS;
 }
 
 /* Rejects a command that conflicts with a lock or the fence, or that an earlier stage has blocked. */
-static verdict enforce_locks(request *r) {
-    if ((entered || kw_script_is_hop) && !kw_fenced) return PASS;
+static enum verdict enforce_locks(struct kw_filter_request *r) {
+    if ((entered || kw_step_server_is_in_hop) && !kw_fence_is_rejecting) return PASS;
     r->has_entered = entered;
     r->may_have_multi = may_have_multi;
-    return kw_reject_if_locked(r) ? REJECT : PASS;
+    return kw_filter_conflict_reject(r) ? REJECT : PASS;
 }
 
-static void track_client(const request *r, bool rejected) {
+static void track_client(const struct kw_filter_request *r, bool rejected) {
     /* Any command ends the previous wait. Otherwise, a step could interrupt a command such as WAIT. */
-    bool may_block = r->kind == BLOCKING && !rejected && !kw_server_is_in_script();
-    kw_waiter_set(r->client_id, r->argv, may_block ? r->argc : 0);
-    if (r->kind == MULTI) kw_multi_begin(r->client_id);
-    if (r->kind == EXEC || r->kind == DISCARD) kw_client_forget(r->client_id);
+    bool may_block = r->kind == BLOCKING && !rejected && !kw_context_is_in_script();
+    kw_pending_commands_set_blocking(r->client_id, r->argv, may_block ? r->argc : 0);
+    if (r->kind == MULTI) kw_pending_commands_begin_multi(r->client_id);
+    if (r->kind == EXEC || r->kind == DISCARD) kw_pending_commands_forget(r->client_id);
 }
 
 /* ---- The list of stages */
 
 /* Checks what each stage may assume: the command has a name, which is the one that the previous stage has left. */
-static KW_INLINE bool is_consistent(rm_command *command, kw_text name, int slot) {
-    return rm.CommandFilterArgsCount(command) > 0 && kw_argument(command, 0).bytes == name.bytes &&
-           slot >= KW_NO_SLOT && slot < KW_SLOTS;
+static KW_INLINE bool is_consistent(rm_command *command, struct kw_text name, int slot) {
+    return rm.CommandFilterArgsCount(command) > 0 && kw_argument(command, 0).data == name.data && slot >= KW_NO_SLOT &&
+           slot < KW_SLOT_COUNT;
 }
 
 /* Runs a stage, and returns from the caller if that is the last one. A rewrite may have freed the name. */
 #define RUN(state, stage)                                                                                              \
     do {                                                                                                               \
-        verdict result = stage(state);                                                                                 \
+        enum verdict result = stage(state);                                                                            \
         if (result == ACCEPT || result == REJECT) return result;                                                       \
         if (result == REWRITE) (state)->name = kw_argument((state)->command, 0);                                       \
         KW_MODULE_ASSERT(is_consistent((state)->command, (state)->name, (state)->slot));                               \
     } while (0)
 
-static KW_INLINE verdict run_first_stages(request *r) {
+static KW_INLINE enum verdict run_first_stages(struct kw_filter_request *r) {
     RUN(r, read_name);
     RUN(r, catch_up);
     RUN(r, remove_proxy_tag);
@@ -426,7 +432,7 @@ static KW_INLINE verdict run_first_stages(request *r) {
     return PASS;
 }
 
-static KW_INLINE verdict run_later_stages(request *r) {
+static KW_INLINE enum verdict run_later_stages(struct kw_filter_request *r) {
     RUN(r, hide_unleased_data);
     RUN(r, check_import_ticket);
     RUN(r, guard_replication);
@@ -444,7 +450,7 @@ static KW_INLINE verdict run_later_stages(request *r) {
     return ACCEPT;
 }
 
-__attribute__((noinline)) static void inspect(request r) {
+__attribute__((noinline)) static void inspect(struct kw_filter_request r) {
     rm_string *inline_argv[KW_INLINE_ARGUMENTS];
     r.inline_argv = inline_argv;
     bool is_rejected = run_later_stages(&r) == REJECT;
@@ -458,12 +464,12 @@ __attribute__((noinline)) static void inspect(request r) {
     if (r.argv != inline_argv) rm.Free(r.argv);
 }
 
-void kw_filter(rm_command *command) {
-    request r = {command, .slot = KW_NO_SLOT, .tag_slot = KW_NO_SLOT};
+void kw_filter_run(rm_command *command) {
+    struct kw_filter_request r = {command, .slot = KW_NO_SLOT, .tag_slot = KW_NO_SLOT};
     /* With this copy, a plain command does not pay for initializing the other fields. */
     if (run_first_stages(&r) == PASS)
-        inspect(
-            (request){command, r.name, r.kind, r.slot, r.tag_slot, r.overtakes, r.is_blocked, .is_large = r.is_large});
-    if (kw_followed_by) kw_followed_note_command(command);
-    if (kw_handover_is_source) kw_omitted_writes_check_command(command);
+        inspect((struct kw_filter_request){command, r.name, r.kind, r.slot, r.tag_slot, r.overtakes, r.is_blocked,
+                                           .is_large = r.is_large});
+    if (kw_followed_keys_owner) kw_followed_keys_note_command(command);
+    if (kw_handover_guard_is_source) kw_omitted_writes_check_command(command);
 }

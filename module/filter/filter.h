@@ -6,7 +6,7 @@
 #define KW_LARGE_TAG "KW.LARGE:" /* precedes a command that must be returned if it is rejected */
 
 void kw_filter_init(void);
-rm_filter_fn kw_filter;
+rm_filter_fn kw_filter_run;
 /* Call it once per iteration of the event loop. */
 void kw_filter_on_loop(void);
 /* Applies the deferred effects of the last command, unless it has failed. Call it before and after each sleep. */

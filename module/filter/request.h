@@ -3,7 +3,7 @@
 
 #include "module/txn/pending_commands.h"
 
-typedef enum {
+enum kw_filter_command_kind {
     ORDINARY,
     WHOLE_SLOT, /* may use keys that it does not name, or must not separate keys from their locks */
     BLOCKING,
@@ -21,25 +21,25 @@ typedef enum {
     CONFIG,
     WAIT, /* these two become ORDINARY after the first stages */
     INFO,
-} command_kind;
+};
 
 /* What a command changes for other clients. A slot is meaningful only with the flag before it. */
-typedef struct {
+struct kw_filter_effects {
     bool is_rejected;
     int rejected_slots[3]; /* any of them may be KW_NO_SLOT */
     bool reserves;
     int reserved_slot; /* KW_NO_SLOT for the node */
     bool sets_slot;    /* CLUSTER SETSLOT */
     int set_slot;
-    char action[sizeof "importing"];
+    char action[sizeof("importing")];
     bool runs_queued_function;
-} effects;
+};
 
 /* The first stages keep it in registers, so they must not pass its address out of line. */
-typedef struct {
+struct kw_filter_request {
     rm_command *command;
-    kw_text name;
-    command_kind kind;
+    struct kw_text name;
+    enum kw_filter_command_kind kind;
     int slot;               /* the slot in which a conflict was found, or KW_NO_SLOT */
     int tag_slot;           /* from KW.AFTER, or KW_NO_SLOT */
     bool overtakes;         /* it follows a rejected command */
@@ -51,17 +51,9 @@ typedef struct {
     rm_string **argv; /* NULL until read_arguments() */
     int argc;
     rm_string **inline_argv;
-    uint64_t client_id;  /* 0 on Redis 7.0 */
-    kw_multi *multi;     /* NULL outside of MULTI, and always on Redis 7.0 */
-    bool has_entered;    /* the running script has called KW.ENTER */
-    bool may_have_multi; /* on Redis 7.0, some client may be inside MULTI */
-    effects effects;
-} request;
-
-/* reject_locked_keys.c. Returns true if it has rejected the command. */
-bool kw_reject_if_locked(request *r);
-
-/* omitted_writes.c. Call it for each command inside MULTI and for each EXEC, even while no slot migrates. */
-void kw_omitted_writes_check_transaction(const request *r);
-/* Call it for every command while kw_handover_is_source is set, including the module's own calls. */
-void kw_omitted_writes_check_command(rm_command *command);
+    uint64_t client_id;             /* 0 on Redis 7.0 */
+    struct kw_pending_multi *multi; /* NULL outside of MULTI, and always on Redis 7.0 */
+    bool has_entered;               /* the running script has called KW.ENTER */
+    bool may_have_multi;            /* on Redis 7.0, some client may be inside MULTI */
+    struct kw_filter_effects effects;
+};

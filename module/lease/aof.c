@@ -18,7 +18,7 @@
 #include "module/server/info.h"
 #include "module/server/node_table.h"
 #include "module/server/replication.h"
-#include "module/server/safety_steps.h"
+#include "module/server/safety.h"
 
 /*
  * After a restart, the replication offset that the loaded file reaches. It is negated if the file lacked confirmed
@@ -36,7 +36,7 @@ static int64_t boot_id(void) {
     static int64_t id = -1;
     if (id >= 0) return id;
     FILE *file = fopen("/proc/sys/kernel/random/boot_id", "re");
-    if (!file || fread(&id, sizeof id, 1, file) != 1) id = 0; /* its first eight digits */
+    if (!file || fread(&id, sizeof(id), 1, file) != 1) id = 0; /* its first eight digits */
     if (file) (void)fclose(file);
     return id;
 }
@@ -45,8 +45,8 @@ static int64_t boot_id(void) {
  * A shortfall is stored, because the file can grow afterward, for example when keys expire. The offset that such a file
  * reaches is an upper bound, because the replication stream also carries pings and messages.
  */
-static void check_loaded_file(kw_aof_record *record) {
-    kw_aof_info file = kw_info_aof();
+static void check_loaded_file(struct kw_aof_record *record) {
+    struct kw_aof_info file = kw_server_info_aof();
     int64_t size = file.size - (record->omits_base ? file.base_size : 0);
     bool is_short = size < record->size && record->offset >= 0;
     if (record->is_outdated) {
@@ -64,7 +64,7 @@ static void check_loaded_file(kw_aof_record *record) {
 }
 
 void kw_aof_on_loading(bool finished) {
-    kw_aof_record record = kw_lease_file->aof;
+    struct kw_aof_record record = kw_lease_file->aof;
     recorded_offset = 0;
     if (has_started_up) {
         record.is_outdated = true;
@@ -77,7 +77,7 @@ void kw_aof_on_loading(bool finished) {
 
 void kw_aof_on_cron(void) {
     bool is_saving = kw_lease_file->aof.is_outdated && rm.GetContextFlags(kw_context) & RM_HAS_AOF;
-    kw_safety_report(KW_SAFETY_REWRITE, is_saving && kw_info_rewrite_has_failed());
+    kw_safety_report(KW_SAFETY_REWRITE, is_saving && kw_server_info_rewrite_has_failed());
     needs_update = true;
 }
 
@@ -90,10 +90,10 @@ static bool update(void) {
     int flags = rm.GetContextFlags(kw_context);
     has_started_up |= !(flags & RM_IS_LOADING);
     if (!kw_lease->started || flags & RM_IS_LOADING) return false;
-    kw_aof_record record = {.is_outdated = true, .boot_id = boot_id()};
+    struct kw_aof_record record = {.is_outdated = true, .boot_id = boot_id()};
     if (flags & RM_HAS_AOF) {
-        kw_aof_info file = kw_info_aof();
-        if ((kw_node_primary_id()[0] && !(flags & RM_IS_REPLICA)) || !file.has_synced) return false;
+        struct kw_aof_info file = kw_server_info_aof();
+        if ((kw_node_table_primary_id()[0] && !(flags & RM_IS_REPLICA)) || !file.has_synced) return false;
         record.offset = file.offset;
         record.is_outdated = kw_lease_file->aof.is_outdated && file.is_rewriting;
         record.size = file.size + file.buffered;
@@ -116,10 +116,10 @@ void kw_aof_update(void) {
  * previous process. If a power failure has made that one worthless, it must not become a proof now.
  */
 void kw_aof_on_shutdown(void) {
-    if (!has_started_up || kw_node_primary_id()[0]) return;
-    if (kw_info_aof().buffered > 0) return; /* the flush has failed, so this is no better than a crash */
+    if (!has_started_up || kw_node_table_primary_id()[0]) return;
+    if (kw_server_info_aof().buffered > 0) return; /* the flush has failed, so this is no better than a crash */
     bool is_current = update();
-    kw_aof_record record = kw_lease_file->aof;
+    struct kw_aof_record record = kw_lease_file->aof;
     if (!is_current && record.offset > 0) record.offset = loaded_offset;
     record.is_final = true;
     kw_lease_file_save_aof(record);
@@ -127,12 +127,12 @@ void kw_aof_on_shutdown(void) {
 
 void kw_aof_on_wait(void) {
     expects_ack = true;
-    kw_info_expect_frequent_reads();
+    kw_server_info_expect_frequent_reads();
 }
 
 /* An update now usually saves the one for the acknowledgment, so one INFO serves both purposes. */
 long long kw_aof_read_offset(void) {
-    return expects_ack && update() ? recorded_offset : kw_info_replication(false).offset;
+    return expects_ack && update() ? recorded_offset : kw_server_info_replication(false).offset;
 }
 
 /*
@@ -142,11 +142,11 @@ long long kw_aof_read_offset(void) {
 void kw_aof_on_replconf(rm_command *replconf) {
     uint64_t offset;
     if (!kw_replication_read_ack(replconf, &offset)) {
-        if (kw_replication_is_ack_request(replconf)) kw_info_expect_frequent_reads();
+        if (kw_replication_is_ack_request(replconf)) kw_server_info_expect_frequent_reads();
         needs_update = true;
         return;
     }
-    if (recorded_offset > 0 && (int64_t)offset > recorded_offset) kw_info_expect_frequent_reads();
+    if (recorded_offset > 0 && (int64_t)offset > recorded_offset) kw_server_info_expect_frequent_reads();
     needs_update |= (int64_t)offset > recorded_offset;
     kw_aof_update();
     if (kw_lease_file_is_unsaved()) kw_replication_void_ack(replconf);

@@ -23,7 +23,7 @@
 #include "module/lease/lease.h"
 #include "module/lease/lease_file.h"
 #include "module/lib/sm.h"
-#include "module/server/calls.h"
+#include "module/server/call.h"
 #include "module/server/clock.h"
 #include "module/server/info.h"
 #include "module/server/node_table.h"
@@ -33,22 +33,22 @@
 static const uint64_t REPAIR_INTERVAL_US = 5ULL * 60 * 1000 * 1000;
 
 /* Whether the node has every write of its primary's stream. The lease file stores whether it is intact. */
-typedef enum {
+enum stream_state {
     STREAM_INTACT,
     STREAM_REJECTED, /* the replica lacks a write */
     STREAM_LEFT,     /* this process has also left the history since */
-} stream_state;
+};
 
 /* Whether the node has writes that its own stream lacks. */
-typedef enum {
+enum script_state {
     SCRIPT_REPLICATED,
     SCRIPT_DEMOTED,      /* the running script began on a primary, and the node is a replica now */
     SCRIPT_UNREPLICATED, /* it has ended there, and may have left writes that no other node has */
-} script_state;
+};
 
 static struct divergence {
-    stream_state stream;
-    script_state script;
+    enum stream_state stream;
+    enum script_state script;
     enum {
         LOAD_OTHER,  /* or none */
         LOAD_COPY,   /* a full synchronization */
@@ -61,19 +61,19 @@ static struct divergence {
 
 bool kw_divergence_script_is_demoted;
 
-/* ---- states */
+/* ---- States */
 
 static void check_stream(const void *object) {
     const struct divergence *self = object;
     KW_MODULE_ASSERT((self->stream != STREAM_INTACT) == (kw_lease_file->is_diverged != 0));
-    KW_MODULE_ASSERT(self->stream != STREAM_LEFT || !kw_server_is_replica());
+    KW_MODULE_ASSERT(self->stream != STREAM_LEFT || !kw_context_is_replica());
 }
 
 static void check_script(const void *object) {
     const struct divergence *self = object;
     KW_MODULE_ASSERT(kw_divergence_script_is_demoted == (self->script == SCRIPT_DEMOTED));
-    KW_MODULE_ASSERT(self->script == SCRIPT_REPLICATED || kw_server_is_replica());
-    KW_MODULE_ASSERT(self->script != SCRIPT_DEMOTED || (kw_server_is_in_script() && !self->was_fenced));
+    KW_MODULE_ASSERT(self->script == SCRIPT_REPLICATED || kw_context_is_replica());
+    KW_MODULE_ASSERT(self->script != SCRIPT_DEMOTED || (kw_context_is_in_script() && !self->was_fenced));
 }
 
 /* Only a full synchronization or a promotion leads back to STREAM_INTACT. */
@@ -92,13 +92,13 @@ static const struct kw_sm script_sm = {
 };
 
 /* Without the file, a replica that rejected a write and then restarted would pass for a complete copy. */
-static void enter_stream(stream_state state) {
+static void enter_stream(enum stream_state state) {
     bool is_diverged = state != STREAM_INTACT;
     if (is_diverged != (kw_lease_file->is_diverged != 0)) kw_lease_file_save_diverged(is_diverged);
     KW_MODULE_SM_MOVE(&stream_sm, &divergence, stream, state);
 }
 
-static void enter_script(script_state state) {
+static void enter_script(enum script_state state) {
     kw_divergence_script_is_demoted = state == SCRIPT_DEMOTED;
     KW_MODULE_SM_MOVE(&script_sm, &divergence, script, state);
 }
@@ -110,20 +110,20 @@ static void follow_lease_file(void) {
         enter_stream(is_diverged ? STREAM_REJECTED : STREAM_INTACT);
 }
 
-/* ---- rejected writes */
+/* ---- Rejected writes */
 
 /* Returns true if the counter has changed to a value other than 0 since the last call. */
 static bool has_new_errors(void) {
-    long long errors = kw_info_rejected_replication();
+    long long errors = kw_server_info_rejected_replication();
     bool changed = errors > 0 && errors != divergence.known_errors;
     divergence.known_errors = errors;
     return changed;
 }
 
 bool kw_divergence_check(void) {
-    if (!kw_node_own_id()[0]) return false;
+    if (!kw_node_table_own_id()[0]) return false;
     follow_lease_file();
-    bool has_primary = kw_node_primary_id()[0] != '\0';
+    bool has_primary = kw_node_table_primary_id()[0] != '\0';
     bool has_rejected = has_new_errors() && divergence.load != LOAD_REPLAY;
     if (has_rejected && has_primary && divergence.stream == STREAM_INTACT) {
         rm.Log(kw_context, "warning",
@@ -139,15 +139,15 @@ void kw_divergence_on_replconf(rm_command *replconf) {
     if (kw_replication_is_ack_request(replconf) && kw_divergence_check()) kw_replication_ignore_ack_request(replconf);
 }
 
-/* ---- demoted scripts */
+/* ---- Demoted scripts */
 
 /*
  * A script has served no write if the node is paused, as in a planned failover, or was fenced, as for rejoin.lua. A
  * full synchronization would then only cost the shard a copy of its data.
  */
 void kw_divergence_on_role_change(bool was_primary) {
-    bool may_have_written = kw_server_is_in_script() && !rm.AvoidReplicaTraffic();
-    if (kw_server_is_replica()) {
+    bool may_have_written = kw_context_is_in_script() && !rm.AvoidReplicaTraffic();
+    if (kw_context_is_replica()) {
         bool interrupts_script = may_have_written && was_primary && !divergence.was_fenced;
         if (interrupts_script && divergence.script == SCRIPT_REPLICATED) enter_script(SCRIPT_DEMOTED);
         return;
@@ -163,13 +163,13 @@ void kw_divergence_on_role_change(bool was_primary) {
  * writes. If the node was replaced, it would continue from its successor, and keep writes that the shard has lost.
  */
 void kw_divergence_between_scripts(void) {
-    divergence.was_fenced = kw_fenced;
+    divergence.was_fenced = kw_fence_is_rejecting;
     if (divergence.script != SCRIPT_DEMOTED) return;
-    enter_script(kw_server_is_replica() ? SCRIPT_UNREPLICATED : SCRIPT_REPLICATED);
+    enter_script(kw_context_is_replica() ? SCRIPT_UNREPLICATED : SCRIPT_REPLICATED);
     kw_replication_change_history();
 }
 
-/* ---- repair */
+/* ---- Repair */
 
 /* The cluster's timer makes the node replicate again. After a forced promotion, its data is the shard's data. */
 void kw_divergence_tick(void) {
@@ -179,9 +179,9 @@ void kw_divergence_tick(void) {
         if (divergence.stream != STREAM_INTACT) enter_stream(STREAM_INTACT);
         return;
     }
-    if (divergence.stream == STREAM_LEFT || !kw_server_is_replica()) return;
+    if (divergence.stream == STREAM_LEFT || !kw_context_is_replica()) return;
     kw_lease_leave_history();
-    if (!kw_server_is_replica()) enter_stream(STREAM_LEFT);
+    if (!kw_context_is_replica()) enter_stream(STREAM_LEFT);
 }
 
 static void on_copied(void) {
@@ -197,7 +197,7 @@ void kw_divergence_on_loading(uint64_t phase) {
     if (phase == RM_LOADING_ENDED && divergence.load == LOAD_COPY) on_copied();
     if (divergence.load == LOAD_REPLAY) (void)has_new_errors();
     divergence.load = LOAD_OTHER;
-    if (phase == RM_LOADING_FROM_AOF && kw_info_is_valkey()) divergence.load = LOAD_REPLAY;
+    if (phase == RM_LOADING_FROM_AOF && kw_server_info_is_valkey()) divergence.load = LOAD_REPLAY;
     if (phase == RM_LOADING_FROM_PRIMARY) divergence.load = LOAD_COPY;
 }
 
@@ -210,7 +210,7 @@ int kw_divergence_newest_source(void) {
     return kw_server_clock_us() < divergence.next_repair_us ? 0 : own_release();
 }
 
-bool kw_divergence_may_copy(kw_text newest_source) {
+bool kw_divergence_may_copy(struct kw_text newest_source) {
     uint64_t newest;
     return kw_text_to_number(newest_source, UINT16_MAX, &newest) && (int)newest >= own_release();
 }

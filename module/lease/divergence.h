@@ -20,4 +20,4 @@ void kw_divergence_tick(void);
 void kw_divergence_on_loading(uint64_t phase);
 /* Returns the newest release that a diverged replica may copy now, or 0. The primary checks it with the next one. */
 int kw_divergence_newest_source(void);
-bool kw_divergence_may_copy(kw_text newest_source);
+bool kw_divergence_may_copy(struct kw_text newest_source);

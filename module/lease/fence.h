@@ -3,7 +3,7 @@
 
 #include "module/server/api.h"
 
-extern bool kw_fenced; /* the filter must reject commands that use keys; only fence.c changes it */
+extern bool kw_fence_is_rejecting; /* the filter must reject commands that use keys; only fence.c changes it */
 
 /* Returns true while the clients are paused after a stall. */
 bool kw_fence_is_pausing(void);

@@ -23,28 +23,28 @@ void kw_identity_invalidate(void) {
 }
 
 void kw_identity_announce(void) {
-    if (!stale || !kw_node_own_id()[0]) return;
+    if (!stale || !kw_node_table_own_id()[0]) return;
     stale = false;
-    char note[RM_NODE_ID_LENGTH + 16];
-    if (kw_node_primary_id()[0] && kw_lease_file->is_diverged)
-        snprintf(note, sizeof note, "%s/%d", kw_lease_primary_id(), kw_divergence_newest_source());
+    char note[RM_NODE_ID_LEN + 16];
+    if (kw_node_table_primary_id()[0] && kw_lease_file->is_diverged)
+        snprintf(note, sizeof(note), "%s/%d", kw_lease_primary_id(), kw_divergence_newest_source());
     else
-        snprintf(note, sizeof note, "%s", kw_lease_primary_id());
+        snprintf(note, sizeof(note), "%s", kw_lease_primary_id());
     kw_replication_set_note(note);
 }
 
-static bool refuse(kw_text id, const char *why) {
+static bool refuse(struct kw_text id, const char *why) {
     static uint64_t logged_us;
     if (!logged_us || kw_server_clock_us() - logged_us >= LOG_INTERVAL_US) {
         logged_us = kw_server_clock_us();
-        rm.Log(kw_context, "warning", "Rejecting a replica of node %.*s, %s.", RM_NODE_ID_LENGTH, id.bytes, why);
+        rm.Log(kw_context, "warning", "Rejecting a replica of node %.*s, %s.", RM_NODE_ID_LEN, id.data, why);
     }
     return false;
 }
 
-static bool accepts(kw_text note) {
-    kw_text limit = kw_text_from(note, RM_NODE_ID_LENGTH);
-    if (memcmp(note.bytes, kw_node_own_id(), RM_NODE_ID_LENGTH) != 0) return refuse(note, "which is not this node");
+static bool accepts(struct kw_text note) {
+    struct kw_text limit = kw_text_from(note, RM_NODE_ID_LEN);
+    if (memcmp(note.data, kw_node_table_own_id(), RM_NODE_ID_LEN) != 0) return refuse(note, "which is not this node");
     if (kw_text_skip(&limit, "/") && !kw_divergence_may_copy(limit))
         return refuse(note, "because the replica has diverged. Run `keyway-cli status` for the fix");
     return true;

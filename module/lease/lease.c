@@ -25,15 +25,15 @@
 #include "module/lease/stall.h"
 #include "module/lease/takeover.h"
 #include "module/lib/assert.h"
-#include "module/server/arguments.h"
-#include "module/server/calls.h"
+#include "module/server/argument.h"
+#include "module/server/call.h"
 #include "module/server/clock.h"
 #include "module/server/cluster_bus.h"
 #include "module/server/info.h"
 #include "module/server/name_map.h"
 #include "module/server/node_table.h"
 #include "module/server/replication.h"
-#include "module/server/safety_steps.h"
+#include "module/server/safety.h"
 #include "module/server/settings.h"
 #include "module/server/stable_slots.h"
 
@@ -41,13 +41,13 @@
 enum { MESSAGE_REPORT = 183, MESSAGE_STAMP = 184, MESSAGE_RESTORE = 185 };
 
 /* Numbers on the bus are little-endian. */
-typedef struct {
+struct report {
     uint64_t echo, offset;
-    char history[KW_RULE_ID_LEN]; /* the replication ID */
-} report;
+    char history[KW_LEASE_RULE_ID_LEN]; /* the replication ID */
+};
 
-static kw_lease_rule rule;
-const kw_lease_rule *const kw_lease = &rule;
+static struct kw_lease_rule rule;
+const struct kw_lease_rule *const kw_lease = &rule;
 static bool is_cluster, loaded;
 static bool role_changed;
 static bool has_restarted;   /* with the lease enabled; cleared by the first tick */
@@ -57,22 +57,22 @@ static bool is_linked;       /* to the primary in the node table */
 static uint64_t synced_term; /* the latest one whose primary this replica has copied */
 
 const char *kw_lease_primary_id(void) {
-    return rule.order.term ? rule.order.primary.bytes : kw_node_primary_id();
+    return rule.order.term ? rule.order.primary.bytes : kw_node_table_primary_id();
 }
 
 static bool follows_order(void) {
-    return strcmp(kw_node_primary_id(), kw_lease_primary_id()) == 0;
+    return strcmp(kw_node_table_primary_id(), kw_lease_primary_id()) == 0;
 }
 
 /* Call it whenever the order may have changed. */
 static void apply_order(void) {
-    const kw_order *before = &kw_lease_file->order;
+    const struct kw_lease_order *before = &kw_lease_file->order;
     if (rule.order.term == before->term) return;
-    bool was_refused = before->term && strcmp(before->primary.bytes, kw_node_primary_id()) != 0;
+    bool was_refused = before->term && strcmp(before->primary.bytes, kw_node_table_primary_id()) != 0;
     kw_lease_file_save_order(&rule.order);
     kw_identity_invalidate();
     if (is_linked && follows_order()) synced_term = rule.order.term;
-    if (!is_linked && follows_order() && was_refused) kw_order_follow(); /* the server would wait for a second */
+    if (!is_linked && follows_order() && was_refused) kw_lease_order_follow(); /* the server would wait for a second */
 }
 
 /* Brings the rule up to date with the server, and returns the time. The node's ID is not known while modules load. */
@@ -80,37 +80,38 @@ static uint64_t refresh(void) {
     uint64_t now = kw_server_clock_with_suspend_ms();
     if (!loaded) {
         uint64_t serial;
-        kw_node_id self;
-        bool replica = kw_node_read_role();
-        rm.GetRandomBytes((unsigned char *)&serial, sizeof serial);
-        memcpy(self.bytes, kw_node_own_id(), sizeof self.bytes);
-        kw_rule_init(&rule, &self, kw_lease_file_load() ? &kw_lease_file->order : NULL, replica, serial >> 2, now);
+        struct kw_node_id self;
+        bool replica = kw_node_table_read_role();
+        rm.GetRandomBytes((unsigned char *)&serial, sizeof(serial));
+        memcpy(self.bytes, kw_node_table_own_id(), sizeof(self.bytes));
+        kw_lease_rule_init(&rule, &self, kw_lease_file_load() ? &kw_lease_file->order : NULL, replica, serial >> 2,
+                           now);
         has_restarted = rule.enabled;
         loaded = true;
     } else if (role_changed) {
-        kw_rule_change_role(&rule, kw_node_read_role(), now);
+        kw_lease_rule_change_role(&rule, kw_node_table_read_role(), now);
         granted_tag = 0;
         kw_lease_file_forget_epoch();
         kw_lease_file_save_order(&rule.order);
     }
     role_changed = false;
-    kw_rule_run(&rule, now);
+    kw_lease_rule_run(&rule, now);
     return now;
 }
 
-static bool lacks_lease(kw_rule_status status) {
-    return status == KW_RULE_EXPIRED || status == KW_RULE_WAITING;
+static bool lacks_lease(enum kw_lease_rule_status status) {
+    return status == KW_LEASE_RULE_EXPIRED || status == KW_LEASE_RULE_WAITING;
 }
 
-/* ---- the cluster bus */
+/* ---- The cluster bus */
 
 static void send_report(uint64_t now) {
     KW_MODULE_ASSERT(rule.replica);
-    report message = {.echo = htole64(kw_rule_promise(&rule, now))};
-    kw_replication_info own = kw_info_replication(rule.replica);
+    struct report message = {.echo = htole64(kw_lease_rule_promise(&rule, now))};
+    struct kw_replication_info own = kw_server_info_replication(rule.replica);
     message.offset = htole64((uint64_t)own.offset);
-    memcpy(message.history, own.history, sizeof message.history);
-    rm.SendClusterMessage(kw_context, kw_lease_primary_id(), MESSAGE_REPORT, (const char *)&message, sizeof message);
+    memcpy(message.history, own.history, sizeof(message.history));
+    rm.SendClusterMessage(kw_context, kw_lease_primary_id(), MESSAGE_REPORT, (const char *)&message, sizeof(message));
 }
 
 /*
@@ -119,29 +120,30 @@ static void send_report(uint64_t now) {
  * After a stall, the server reads its ready sockets before the event loop checks the lease again. A successor has sent
  * reports ahead of its claim, so this is the last chance to fence the node. A fence would tear a running script.
  */
-static void on_report(const kw_node_id *sender, const unsigned char *payload, uint64_t now) {
-    report theirs;
+static void on_report(const struct kw_node_id *sender, const unsigned char *payload, uint64_t now) {
+    struct report theirs;
     uint64_t stamp = htole64(now);
-    memcpy(&theirs, payload, sizeof theirs);
-    kw_replication_info own = kw_info_replication(false);
-    bool same_history = memcmp(theirs.history, own.history, sizeof own.history) == 0;
-    kw_order_on_report(sender);
-    kw_takeover_on_report(sender);
-    kw_rule_sample(&rule, own.offset, now);
-    kw_rule_on_report(&rule, sender, le64toh(theirs.echo), same_history ? (long long)le64toh(theirs.offset) : -1, now);
-    if (lacks_lease(kw_rule_status_at(&rule, now)) && !kw_server_is_busy() && !rule.demoted)
+    memcpy(&theirs, payload, sizeof(theirs));
+    struct kw_replication_info own = kw_server_info_replication(false);
+    bool same_history = memcmp(theirs.history, own.history, sizeof(own.history)) == 0;
+    kw_lease_order_on_report(sender);
+    kw_lease_takeover_on_report(sender);
+    kw_lease_rule_sample(&rule, own.offset, now);
+    kw_lease_rule_on_report(&rule, sender, le64toh(theirs.echo), same_history ? (long long)le64toh(theirs.offset) : -1,
+                            now);
+    if (lacks_lease(kw_lease_rule_status_at(&rule, now)) && !kw_context_is_busy() && !rule.demoted)
         kw_fence_apply_if_epoch_is_new(now);
-    rm.SendClusterMessage(kw_context, sender->bytes, MESSAGE_STAMP, (const char *)&stamp, sizeof stamp);
+    rm.SendClusterMessage(kw_context, sender->bytes, MESSAGE_STAMP, (const char *)&stamp, sizeof(stamp));
 }
 
 /* The first stamp after a silence is echoed at once, because the primary may be waiting for it. */
 static void on_stamp(const unsigned char *payload, uint64_t now) {
     uint64_t stamp;
-    bool after_silence = !rule.stamp || now - rule.stamp_ms >= KW_RULE_WAKE_MS;
-    memcpy(&stamp, payload, sizeof stamp);
-    kw_rule_on_stamp(&rule, le64toh(stamp), now);
+    bool after_silence = !rule.stamp || now - rule.stamp_ms >= KW_LEASE_RULE_WAKE_MS;
+    memcpy(&stamp, payload, sizeof(stamp));
+    kw_lease_rule_on_stamp(&rule, le64toh(stamp), now);
     if (after_silence && rule.stamp) send_report(now);
-    if (!follows_order()) kw_order_follow();
+    if (!follows_order()) kw_lease_order_follow();
 }
 
 /*
@@ -149,58 +151,59 @@ static void on_stamp(const unsigned char *payload, uint64_t now) {
  * running script now, because the shard will never have its writes. The leader's grant may have brought the same order
  * already, but no fence follows a grant before the script has ended.
  */
-static void on_order(const kw_node_id *sender, const unsigned char *payload, uint64_t now) {
-    kw_order_message message;
-    memcpy(&message, payload, sizeof message);
-    if (memcmp(message.recipient, kw_node_own_id(), sizeof message.recipient) != 0) return;
-    kw_order order = {le64toh(message.term), *sender};
-    if (order.term == rule.order.term && !follows_order()) kw_order_follow();
-    if (!rule.order.term || order.term < rule.order.term || !kw_rule_order(&rule, &order, now)) return;
+static void on_order(const struct kw_node_id *sender, const unsigned char *payload, uint64_t now) {
+    struct kw_lease_order_message message;
+    memcpy(&message, payload, sizeof(message));
+    if (memcmp(message.recipient, kw_node_table_own_id(), sizeof(message.recipient)) != 0) return;
+    struct kw_lease_order order = {le64toh(message.term), *sender};
+    if (order.term == rule.order.term && !follows_order()) kw_lease_order_follow();
+    if (!rule.order.term || order.term < rule.order.term || !kw_lease_rule_order(&rule, &order, now)) return;
     apply_order();
-    if (rule.replica || !lacks_lease(kw_rule_status_at(&rule, now))) return;
-    bool was_calling = kw_is_calling;
-    kw_is_calling = true;
-    if (kw_server_is_in_script())
+    if (rule.replica || !lacks_lease(kw_lease_rule_status_at(&rule, now))) return;
+    bool was_calling = kw_server_call_is_running;
+    kw_server_call_is_running = true;
+    if (kw_context_is_in_script())
         kw_fence_apply(false, now);
     else
         kw_fence_apply_if_epoch_is_new(now);
-    kw_is_calling = was_calling;
+    kw_server_call_is_running = was_calling;
 }
 
 /* Tells all nodes that the dropped slots are back. The message is repeated, because some nodes may have missed it. */
 static void announce_restore(void) {
-    enum { SECOND = 1000 / KW_RULE_TICK_MS, MINUTE = 60 * SECOND };
+    enum { SECOND = 1000 / KW_LEASE_RULE_TICK_MS, MINUTE = 60 * SECOND };
     static long long announced;
     static uint64_t ticks;
     static uint32_t token;
     if (announced != kw_fence_restores()) {
         announced = kw_fence_restores();
         ticks = 0;
-        rm.GetRandomBytes((unsigned char *)&token, sizeof token);
+        rm.GetRandomBytes((unsigned char *)&token, sizeof(token));
     }
-    if (announced && ticks % (ticks < MINUTE ? SECOND : MINUTE) == 0 && !rule.replica && !kw_fenced)
-        rm.SendClusterMessage(kw_context, NULL, MESSAGE_RESTORE, (const char *)&token, sizeof token);
+    if (announced && ticks % (ticks < MINUTE ? SECOND : MINUTE) == 0 && !rule.replica && !kw_fence_is_rejecting)
+        rm.SendClusterMessage(kw_context, NULL, MESSAGE_RESTORE, (const char *)&token, sizeof(token));
     ticks++;
 }
 
-static void on_restore(const kw_node_id *sender, const unsigned char *payload) {
-    static kw_name_map tokens; /* the last one of each sender, made odd because a map cannot store 0 */
+static void on_restore(const struct kw_node_id *sender, const unsigned char *payload) {
+    static struct kw_name_map tokens; /* the last one of each sender, made odd because a map cannot store 0 */
     uint32_t token;
-    if (kw_server_is_busy() || strcmp(sender->bytes, kw_node_own_id()) == 0) return;
-    memcpy(&token, payload, sizeof token);
-    uintptr_t last = kw_names_set(&tokens, (kw_text){sender->bytes, KW_RULE_ID_LEN}, token | 1);
+    if (kw_context_is_busy() || strcmp(sender->bytes, kw_node_table_own_id()) == 0) return;
+    memcpy(&token, payload, sizeof(token));
+    uintptr_t last = kw_name_map_set(&tokens, (struct kw_text){sender->bytes, KW_LEASE_RULE_ID_LEN}, token | 1);
     if (last != (token | 1)) kw_fence_on_peer_restore(sender->bytes);
 }
 
 static void on_message(rm_context *context KW_UNUSED, const char *sender_id, uint8_t type, const unsigned char *payload,
                        uint32_t length) {
-    kw_node_id sender = {0};
+    struct kw_node_id sender = {0};
     uint64_t now = refresh();
-    memcpy(sender.bytes, sender_id, KW_RULE_ID_LEN);
+    memcpy(sender.bytes, sender_id, KW_LEASE_RULE_ID_LEN);
     bool from_primary = rule.replica && strcmp(sender.bytes, kw_lease_primary_id()) == 0;
-    if (type == MESSAGE_REPORT && length == sizeof(report) && !rule.replica) on_report(&sender, payload, now);
+    if (type == MESSAGE_REPORT && length == sizeof(struct report) && !rule.replica) on_report(&sender, payload, now);
     if (type == MESSAGE_STAMP && length == sizeof(uint64_t) && from_primary) on_stamp(payload, now);
-    if (type == KW_ORDER_MESSAGE && length == sizeof(kw_order_message)) on_order(&sender, payload, now);
+    if (type == KW_LEASE_ORDER_MESSAGE && length == sizeof(struct kw_lease_order_message))
+        on_order(&sender, payload, now);
     if (type == MESSAGE_RESTORE && length == sizeof(uint32_t)) on_restore(&sender, payload);
 }
 
@@ -222,34 +225,34 @@ static void stop_replicating(void) {
 
 /* CLUSTER RESET changes the node's ID, or leaves it without the primary of its order. */
 static bool was_reset(void) {
-    return strncmp(kw_node_own_id(), rm.GetMyClusterID(), KW_RULE_ID_LEN) != 0 ||
-           (rule.order.term && !kw_rule_leads(&rule) && rm.GetClusterSize() == 1);
+    return strncmp(kw_node_table_own_id(), rm.GetMyClusterID(), KW_LEASE_RULE_ID_LEN) != 0 ||
+           (rule.order.term && !kw_lease_rule_leads(&rule) && rm.GetClusterSize() == 1);
 }
 
 static void on_tick(rm_context *context KW_UNUSED, void *data KW_UNUSED) {
     uint64_t now = refresh();
-    rm.CreateTimer(kw_context, KW_RULE_TICK_MS, on_tick, NULL);
+    rm.CreateTimer(kw_context, KW_LEASE_RULE_TICK_MS, on_tick, NULL);
     /* A restart has reset that setting. Until a leader sets it again, Redis could elect this node however old its data
      * is. */
-    if (has_restarted && rule.enabled) kw_setting_prevent_elections();
+    if (has_restarted && rule.enabled) kw_server_settings_prevent_elections();
     has_restarted = false;
     announce_restore();
-    kw_order_announce();
-    if (kw_rule_leads(&rule) && !rule.demoted) kw_settled_slots_update();
+    kw_lease_order_announce();
+    if (kw_lease_rule_leads(&rule) && !rule.demoted) kw_stable_slots_update_settled();
     if (was_reset()) {
         kw_lease_file_forget();
         kw_identity_invalidate();
         loaded = rule.started = false;
-    } else if (rule.enabled && (rule.replica || rule.demoted) && !kw_node_is_listed_as_replica()) {
+    } else if (rule.enabled && (rule.replica || rule.demoted) && !kw_node_table_is_listed_as_replica()) {
         stop_replicating();
     } else if (rule.enabled && rule.replica) {
         send_report(now);
     } else if (rule.member_count > 0) {
-        kw_rule_sample(&rule, kw_info_replication(rule.replica).offset, now);
+        kw_lease_rule_sample(&rule, kw_server_info_replication(rule.replica).offset, now);
     }
 }
 
-/* ---- server events */
+/* ---- Server events */
 
 /* A promoted server broadcasts its claim after this event, so the order is ahead of it on each link. */
 void kw_lease_on_role_change(void) {
@@ -259,9 +262,9 @@ void kw_lease_on_role_change(void) {
     bool was_demoted = rule.demoted;
     kw_divergence_on_role_change(rule.order.term && !rule.replica && !was_demoted);
     uint64_t now = refresh();
-    kw_order_announce();
-    if (rule.demoted && !was_demoted) kw_takeover_on_demotion(now);
-    if (kw_rule_leads(&rule) && !rule.demoted) kw_settled_slots_update_soon();
+    kw_lease_order_announce();
+    if (rule.demoted && !was_demoted) kw_lease_takeover_on_demotion(now);
+    if (kw_lease_rule_leads(&rule) && !rule.demoted) kw_stable_slots_update_settled_soon();
 }
 
 void kw_lease_on_primary_link(bool is_up) {
@@ -276,15 +279,15 @@ void kw_lease_on_wait(void) {
 /* Applies or lifts the fence. It runs before the server reads its sockets, and never during a command. */
 static void enforce(void) {
     if (!is_cluster) return;
-    kw_takeover_between_scripts();
+    kw_lease_takeover_between_scripts();
     if (loaded && !role_changed && (rule.replica || (rule.started && rule.member_count == 0 && !rule.order.term))) {
         kw_fence_lift(rule.replica); /* without reading the clock */
         return;
     }
     uint64_t now = refresh();
-    kw_rule_status status = kw_rule_status_at(&rule, now);
+    enum kw_lease_rule_status status = kw_lease_rule_status_at(&rule, now);
     if (lacks_lease(status) && !rule.demoted) {
-        kw_fence_apply(status == KW_RULE_EXPIRED && kw_rule_is_waking(&rule, now), now);
+        kw_fence_apply(status == KW_LEASE_RULE_EXPIRED && kw_lease_rule_is_waking(&rule, now), now);
     } else {
         kw_fence_lift(rule.replica || rule.demoted);
     }
@@ -326,32 +329,32 @@ void kw_lease_on_replconf(rm_command *replconf) {
 /* PSYNC must not fail with BUSY, because the replica would fall back to SYNC (findings/replica-falls-back-to-sync.sh).
  */
 bool kw_lease_allows_sync(rm_command *sync) {
-    if (kw_server_is_in_script() && kw_replication_is_psync(sync)) return false;
-    return !is_cluster || kw_rule_may_be_copied(&rule, refresh());
+    if (kw_context_is_in_script() && kw_replication_is_psync(sync)) return false;
+    return !is_cluster || kw_lease_rule_may_be_copied(&rule, refresh());
 }
 
-/* ---- commands */
+/* ---- Commands */
 
-static bool read_id(kw_node_id *id, rm_string *argument) {
-    kw_text text = kw_text_of(argument);
-    *id = (kw_node_id){0};
-    if (text.length == KW_RULE_ID_LEN) memcpy(id->bytes, text.bytes, KW_RULE_ID_LEN);
-    return text.length == KW_RULE_ID_LEN;
+static bool read_id(struct kw_node_id *id, rm_string *argument) {
+    struct kw_text text = kw_text_of(argument);
+    *id = (struct kw_node_id){0};
+    if (text.len == KW_LEASE_RULE_ID_LEN) memcpy(id->bytes, text.data, KW_LEASE_RULE_ID_LEN);
+    return text.len == KW_LEASE_RULE_ID_LEN;
 }
 
-typedef struct {
-    kw_node_id ids[KW_ORDER_PEERS_MAX];
+struct peer_list {
+    struct kw_node_id ids[KW_LEASE_ORDER_PEERS_MAX];
     unsigned count, members;
-} peer_list;
+};
 
 /* Parses "count [peer ...]". */
-static bool read_peers(peer_list *peers, rm_string **argv, int argc) {
+static bool read_peers(struct peer_list *peers, rm_string **argv, int argc) {
     uint64_t members = 0;
-    bool is_valid = kw_string_to_number(argv[0], KW_RULE_MEMBERS_MAX, &members) && members < (uint64_t)argc;
+    bool is_valid = kw_string_to_number(argv[0], KW_LEASE_RULE_MEMBERS_MAX, &members) && members < (uint64_t)argc;
     peers->count = (unsigned)argc - 1;
     peers->members = (unsigned)members;
     for (int i = 1; is_valid && i < argc; i++)
-        is_valid = i <= KW_ORDER_PEERS_MAX && read_id(&peers->ids[i - 1], argv[i]);
+        is_valid = i <= KW_LEASE_ORDER_PEERS_MAX && read_id(&peers->ids[i - 1], argv[i]);
     return is_valid;
 }
 
@@ -361,55 +364,56 @@ static int reply_saved(rm_context *context, bool saved) {
 }
 
 static int grant(rm_context *context, rm_string **argv, int argc, uint64_t now) {
-    peer_list peers;
-    kw_order order = {0};
+    struct peer_list peers;
+    struct kw_lease_order order = {0};
     uint64_t serial, tag, epoch;
     if (!kw_string_to_number(argv[2], UINT64_MAX, &serial) || !kw_string_to_number(argv[3], INT64_MAX, &tag) ||
         !kw_string_to_number(argv[4], UINT64_MAX, &epoch) || !kw_string_to_number(argv[5], INT64_MAX, &order.term) ||
         !read_id(&order.primary, argv[6]) || !read_peers(&peers, argv + 7, argc - 7))
         return rm.ReplyWithError(context, "ERR syntax error");
-    kw_lease_rule granted = rule;
-    if (!kw_rule_grant(&granted, serial, &order, peers.ids, peers.members, now))
+    struct kw_lease_rule granted = rule;
+    if (!kw_lease_rule_grant(&granted, serial, &order, peers.ids, peers.members, now))
         return rm.ReplyWithError(context, "TRYAGAIN the grant is out of date");
     /* A replaced primary must not take its successor's epoch for one of its own that the leader knows. */
-    if (strcmp(order.primary.bytes, kw_node_own_id()) != 0) epoch = kw_lease_file->epoch;
+    if (strcmp(order.primary.bytes, kw_node_table_own_id()) != 0) epoch = kw_lease_file->epoch;
     if (!kw_lease_file_enable(epoch)) return reply_saved(context, false);
     rule = granted;
     granted_tag = tag;
-    kw_takeover_on_grant();
-    kw_order_set_peers(peers.ids, peers.count);
+    kw_lease_takeover_on_grant();
+    kw_lease_order_set_peers(peers.ids, peers.count);
     apply_order();
     return reply_saved(context, true);
 }
 
 static int prepare(rm_context *context, rm_string **argv, int argc) {
-    peer_list peers;
+    struct peer_list peers;
     uint64_t term;
     if (!kw_string_to_number(argv[2], INT64_MAX, &term) || !read_peers(&peers, argv + 3, argc - 3))
         return rm.ReplyWithError(context, "ERR syntax error");
-    if (!rule.enabled || !kw_rule_prepare(&rule, term, peers.ids, peers.members))
+    if (!rule.enabled || !kw_lease_rule_prepare(&rule, term, peers.ids, peers.members))
         return rm.ReplyWithError(context, "ERR this node is not a managed replica, or has a later order");
-    kw_takeover_on_prepare();
-    kw_order_set_peers(peers.ids, peers.count);
+    kw_lease_takeover_on_prepare();
+    kw_lease_order_set_peers(peers.ids, peers.count);
     apply_order();
     return rm.ReplyWithSimpleString(context, "OK");
 }
 
 static int extend(rm_context *context, rm_string **argv, uint64_t now) {
-    kw_node_id member;
+    struct kw_node_id member;
     uint64_t serial, stamp, offset;
     if (!kw_string_to_number(argv[2], UINT64_MAX, &serial) || !kw_string_to_number(argv[3], UINT64_MAX, &stamp) ||
         !kw_string_to_number(argv[4], INT64_MAX, &offset) || !read_id(&member, argv[5]))
         return rm.ReplyWithError(context, "ERR syntax error");
-    if (kw_rule_extend(&rule, serial, &member, stamp, (long long)offset, now))
+    if (kw_lease_rule_extend(&rule, serial, &member, stamp, (long long)offset, now))
         return rm.ReplyWithSimpleString(context, "OK");
     return rm.ReplyWithError(context, "TRYAGAIN the extension is out of date");
 }
 
 /* A replica that does not follow this primary yet has promised it nothing, although its first lease may be running. */
-static int revoke(rm_context *context, const kw_node_id *primary, uint64_t now) {
+static int revoke(rm_context *context, const struct kw_node_id *primary, uint64_t now) {
     bool follows_other = rule.replica && strcmp(primary->bytes, kw_lease_primary_id()) != 0;
-    return rm.ReplyWithLongLong(context, follows_other ? KW_RULE_LEASE_MS : (long long)kw_rule_revoke(&rule, now));
+    return rm.ReplyWithLongLong(context,
+                                follows_other ? KW_LEASE_RULE_LEASE_MS : (long long)kw_lease_rule_revoke(&rule, now));
 }
 
 /*
@@ -424,20 +428,21 @@ static int reconnect(rm_context *context, rm_string *offset_argument) {
     uint64_t primary_offset;
     if (!kw_string_to_number(offset_argument, INT64_MAX, &primary_offset))
         return rm.ReplyWithError(context, "ERR syntax error");
-    if (kw_server_is_busy()) return rm.ReplyWithError(context, "TRYAGAIN the node is busy");
-    kw_bus_close_links(NULL);
-    kw_link_info link = kw_info_primary_link();
+    if (kw_context_is_busy()) return rm.ReplyWithError(context, "TRYAGAIN the node is busy");
+    kw_cluster_bus_close_links(NULL);
+    struct kw_link_info link = kw_server_info_primary_link();
     bool can_continue = (long long)primary_offset - link.offset < link.backlog_size / 2;
     if (link.silence_s > 1 && can_continue)
-        (void)kw_call_succeeded(rm.Call(kw_context, "CLIENT", "ccc", "KILL", "TYPE", "master"), "close the link");
+        (void)kw_server_call_succeeded(rm.Call(kw_context, "CLIENT", "ccc", "KILL", "TYPE", "master"),
+                                       "close the link");
     return rm.ReplyWithSimpleString(context, "OK");
 }
 
 int kw_lease_command(rm_context *context, rm_string **argv, int argc) {
-    kw_node_id id;
+    struct kw_node_id id;
     if (argc < 2) return rm.WrongArity(context);
     if (!is_cluster) return rm.ReplyWithError(context, "ERR This instance has cluster support disabled");
-    kw_text verb = kw_text_of(argv[1]);
+    struct kw_text verb = kw_text_of(argv[1]);
     uint64_t now = refresh();
     if (kw_text_is(verb, "grant") && argc >= 8) return grant(context, argv, argc, now);
     if (kw_text_is(verb, "extend") && argc == 6) return extend(context, argv, now);
@@ -445,7 +450,7 @@ int kw_lease_command(rm_context *context, rm_string **argv, int argc) {
     if (kw_text_is(verb, "prepare") && argc >= 4) return prepare(context, argv, argc);
     if (kw_text_is(verb, "reconnect") && argc == 3) return reconnect(context, argv[2]);
     if (!kw_text_is(verb, "off") || argc != 2) return rm.ReplyWithError(context, "ERR syntax error");
-    kw_rule_disable(&rule, now);
+    kw_lease_rule_disable(&rule, now);
     apply_order();
     granted_tag = 0;
     return reply_saved(context, kw_lease_file_disable());
@@ -453,30 +458,32 @@ int kw_lease_command(rm_context *context, rm_string **argv, int argc) {
 
 /* Bit i of a mask stands for the ith member of the grant. */
 static void print_rule(rm_info_context *info) {
-    static const char *const names[] = {
-        [KW_RULE_OFF] = "off", [KW_RULE_HELD] = "held", [KW_RULE_EXPIRED] = "expired", [KW_RULE_WAITING] = "waiting"};
+    static const char *const names[] = {[KW_LEASE_RULE_OFF] = "off",
+                                        [KW_LEASE_RULE_HELD] = "held",
+                                        [KW_LEASE_RULE_EXPIRED] = "expired",
+                                        [KW_LEASE_RULE_WAITING] = "waiting"};
     uint64_t now = refresh();
     long long confirmed = 0, overdue = 0;
     for (unsigned i = 0; i < rule.member_count && !rule.replica; i++) {
         confirmed |= (long long)rule.members[i].confirmed << i;
-        overdue |= (long long)kw_rule_is_overdue(&rule, i, now) << i;
+        overdue |= (long long)kw_lease_rule_is_overdue(&rule, i, now) << i;
     }
-    rm.InfoAddFieldCString(info, "lease", names[kw_rule_status_at(&rule, now)]);
+    rm.InfoAddFieldCString(info, "lease", names[kw_lease_rule_status_at(&rule, now)]);
     rm.InfoAddFieldLongLong(info, "lease_serial", (long long)rule.serial);
     rm.InfoAddFieldLongLong(info, "lease_stamp", (long long)now);
-    rm.InfoAddFieldLongLong(info, "awaits_replicas", waited_ms && now - waited_ms < KW_RULE_LEASE_MS);
+    rm.InfoAddFieldLongLong(info, "awaits_replicas", waited_ms && now - waited_ms < KW_LEASE_RULE_LEASE_MS);
     rm.InfoAddFieldLongLong(info, "covered_offset", rule.covered_offset);
     rm.InfoAddFieldLongLong(info, "lease_tag", (long long)granted_tag);
     rm.InfoAddFieldLongLong(info, "lease_members", rule.replica ? 0 : rule.member_count);
     rm.InfoAddFieldLongLong(info, "lease_confirmed_mask", confirmed);
     rm.InfoAddFieldLongLong(info, "lease_overdue_mask", overdue);
     rm.InfoAddFieldLongLong(info, "lease_fences", kw_fence_count());
-    rm.InfoAddFieldCString(info, "node_id", kw_node_own_id()); /* CLUSTER MYID fails while the node is loading */
+    rm.InfoAddFieldCString(info, "node_id", kw_node_table_own_id()); /* CLUSTER MYID fails while the node is loading */
     rm.InfoAddFieldLongLong(info, "order_term", (long long)rule.order.term);
     if (rule.order.term) rm.InfoAddFieldCString(info, "order_primary", rule.order.primary.bytes);
-    if (kw_node_primary_id()[0]) rm.InfoAddFieldCString(info, "followed_primary", kw_node_primary_id());
+    if (kw_node_table_primary_id()[0]) rm.InfoAddFieldCString(info, "followed_primary", kw_node_table_primary_id());
     rm.InfoAddFieldLongLong(info, "synced_term", (long long)synced_term);
-    rm.InfoAddFieldLongLong(info, "repeated_takeovers", kw_takeover_count());
+    rm.InfoAddFieldLongLong(info, "repeated_takeovers", kw_lease_takeover_count());
 }
 
 void kw_lease_print_info(rm_info_context *info) {
@@ -491,7 +498,7 @@ void kw_lease_print_info(rm_info_context *info) {
 void kw_lease_init(rm_context *context) {
     is_cluster = rm.GetContextFlags(context) & RM_IS_CLUSTER && rm.GetClusterNodeInfo;
     if (!is_cluster) return;
-    for (int type = MESSAGE_REPORT; type <= KW_ORDER_MESSAGE; type++)
+    for (int type = MESSAGE_REPORT; type <= KW_LEASE_ORDER_MESSAGE; type++)
         rm.RegisterClusterMessageReceiver(context, (uint8_t)type, on_message);
-    rm.CreateTimer(kw_context, KW_RULE_TICK_MS, on_tick, NULL);
+    rm.CreateTimer(kw_context, KW_LEASE_RULE_TICK_MS, on_tick, NULL);
 }

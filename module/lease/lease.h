@@ -5,9 +5,11 @@
 #include "module/lease/rule.h"
 #include "module/lease/takeover.h"
 #include "module/lib/text.h"
-#include "module/server/calls.h"
+#include "module/server/call.h"
+#include "module/server/context.h"
 
-extern const kw_lease_rule *const kw_lease; /* a primary that gossip has demoted against its order is no `replica` */
+extern const struct kw_lease_rule
+    *const kw_lease; /* a primary that gossip has demoted against its order is no `replica` */
 
 void kw_lease_init(rm_context *context);
 rm_command_fn kw_lease_command;
@@ -34,8 +36,8 @@ bool kw_lease_allows_sync(rm_command *sync);
 void kw_lease_print_info(rm_info_context *info);
 
 /* Call it from the filter for each command, except the module's own calls. */
-static inline void kw_lease_before_command(kw_text name) {
+static inline void kw_lease_before_command(struct kw_text name) {
     /* A busy script must not find itself on a replica. */
-    if (kw_takeover_is_due && kw_server_is_in_script() && !kw_text_is(name, "replconf")) kw_takeover_run();
-    if (kw_divergence_script_is_demoted && !kw_server_is_in_script()) kw_divergence_between_scripts();
+    if (kw_lease_takeover_is_due && kw_context_is_in_script() && !kw_text_is(name, "replconf")) kw_lease_takeover_run();
+    if (kw_divergence_script_is_demoted && !kw_context_is_in_script()) kw_divergence_between_scripts();
 }

@@ -13,18 +13,18 @@
 
 enum { FILE_VERSION = 3 };
 
-static kw_lease_record saved;
-const kw_lease_record *const kw_lease_file = &saved;
-static char file_name[KW_SETTING_SIZE + sizeof "keyway-.lease" + RM_NODE_ID_LENGTH];
+static struct kw_lease_record saved;
+const struct kw_lease_record *const kw_lease_file = &saved;
+static char file_name[KW_SETTING_SIZE + sizeof("keyway-.lease") + RM_NODE_ID_LEN];
 static bool enabled, has_file;
 static bool write_failed; /* the file is out of date */
 
 /* FNV-1a on words, because this runs for each confirmed write. The shift lets the high bits affect the low ones. */
 static uint64_t checksum(void) {
-    _Static_assert(sizeof saved % sizeof(uint64_t) == 0, "the file consists of words");
+    _Static_assert(sizeof(saved) % sizeof(uint64_t) == 0, "the file consists of words");
     uint64_t sum = 0xcbf29ce484222325, word;
-    for (size_t at = sizeof saved.version + sizeof saved.checksum; at < sizeof saved; at += sizeof word) {
-        memcpy(&word, (const char *)&saved + at, sizeof word);
+    for (size_t at = sizeof(saved.version) + sizeof(saved.checksum); at < sizeof(saved); at += sizeof(word)) {
+        memcpy(&word, (const char *)&saved + at, sizeof(word));
         sum = (sum ^ word) * 0x100000001b3;
         sum ^= sum >> 32;
     }
@@ -37,7 +37,7 @@ static bool write_file(bool durably) {
     saved.version = FILE_VERSION;
     saved.checksum = checksum();
     int fd = open(file_name, O_WRONLY | O_CREAT | O_CLOEXEC, 0644);
-    bool written = fd >= 0 && write(fd, &saved, sizeof saved) == sizeof saved && (!durably || fsync(fd) == 0);
+    bool written = fd >= 0 && write(fd, &saved, sizeof(saved)) == sizeof(saved) && (!durably || fsync(fd) == 0);
     if (!written && !write_failed) rm.Log(kw_context, "warning", "Cannot write %s: %s.", file_name, strerror(errno));
     write_failed = !written;
     if (fd >= 0) close(fd);
@@ -47,7 +47,7 @@ static bool write_file(bool durably) {
 
 /* The file of a disabled lease stays until the dropped slots are back. */
 static bool update_file(void) {
-    if (enabled || !kw_slots_are_empty(&saved.dropped)) return write_file(!has_file);
+    if (enabled || !kw_slot_set_is_empty(&saved.dropped)) return write_file(!has_file);
     has_file = unlink(file_name) != 0 && errno != ENOENT;
     return !has_file;
 }
@@ -55,23 +55,23 @@ static bool update_file(void) {
 /* A file that cannot be used still counts. Its epoch is then unknown, and the append-only file may be outdated. */
 bool kw_lease_file_load(void) {
     static char node_table_path[KW_SETTING_SIZE];
-    if (!node_table_path[0]) (void)kw_setting_get("cluster-config-file", node_table_path);
+    if (!node_table_path[0]) (void)kw_server_settings_get("cluster-config-file", node_table_path);
     const char *slash = strrchr(node_table_path, '/');
-    snprintf(file_name, sizeof file_name, "%.*skeyway-%s.lease", slash ? (int)(slash + 1 - node_table_path) : 0,
-             node_table_path, kw_node_own_id());
+    snprintf(file_name, sizeof(file_name), "%.*skeyway-%s.lease", slash ? (int)(slash + 1 - node_table_path) : 0,
+             node_table_path, kw_node_table_own_id());
     int fd = open(file_name, O_RDONLY | O_CLOEXEC);
     enabled = has_file = fd >= 0 || errno != ENOENT;
-    if (fd < 0 || read(fd, &saved, sizeof saved) != sizeof saved || saved.version != FILE_VERSION ||
+    if (fd < 0 || read(fd, &saved, sizeof(saved)) != sizeof(saved) || saved.version != FILE_VERSION ||
         saved.checksum != checksum()) {
         if (has_file)
             rm.Log(kw_context, "warning",
                    "%s is unreadable, damaged or from another version. Assuming that this node's data is outdated.",
                    file_name);
-        memset(&saved, 0, sizeof saved);
+        memset(&saved, 0, sizeof(saved));
         saved.aof.is_outdated = has_file;
     }
     if (fd >= 0) close(fd);
-    if (kw_node_primary_id()[0]) saved.dropped = (kw_slot_set){0};
+    if (kw_node_table_primary_id()[0]) saved.dropped = (struct kw_slot_set){0};
     return enabled;
 }
 
@@ -83,8 +83,8 @@ bool kw_lease_file_enable(uint64_t epoch) {
     return enabled = has_file;
 }
 
-static bool names_this_node(const kw_order *order) {
-    return strcmp(order->primary.bytes, kw_node_own_id()) == 0;
+static bool names_this_node(const struct kw_lease_order *order) {
+    return strcmp(order->primary.bytes, kw_node_table_own_id()) == 0;
 }
 
 /*
@@ -95,7 +95,7 @@ static bool names_this_node(const kw_order *order) {
  * - That of the node's promotion. If a stale claim demotes it, it would obey its predecessor again. The leader would
  *   conclude that it has stepped down, and return the shard to the older copy.
  */
-void kw_lease_file_save_order(const kw_order *order) {
+void kw_lease_file_save_order(const struct kw_lease_order *order) {
     if (order->term == saved.order.term) return;
     bool is_first = saved.order.term == 0;
     bool promotes = names_this_node(order) && !names_this_node(&saved.order);
@@ -103,9 +103,9 @@ void kw_lease_file_save_order(const kw_order *order) {
     if (has_file) (void)write_file(is_first || promotes);
 }
 
-void kw_lease_file_save_aof(kw_aof_record record) {
+void kw_lease_file_save_aof(struct kw_aof_record record) {
     bool durably = record.is_outdated != saved.aof.is_outdated || record.is_final != saved.aof.is_final;
-    if (memcmp(&saved.aof, &record, sizeof record) == 0) return;
+    if (memcmp(&saved.aof, &record, sizeof(record)) == 0) return;
     saved.aof = record;
     if (has_file) (void)write_file(durably);
 }
@@ -129,7 +129,7 @@ bool kw_lease_file_disable(void) {
 }
 
 void kw_lease_file_forget(void) {
-    saved.dropped = (kw_slot_set){0};
+    saved.dropped = (struct kw_slot_set){0};
     (void)kw_lease_file_disable();
 }
 
@@ -138,12 +138,12 @@ void kw_lease_file_forget_epoch(void) {
     if (has_file) (void)write_file(false);
 }
 
-void kw_lease_file_add_dropped(const kw_slot_set *slots) {
-    for (size_t i = 0; i < sizeof slots->bits; i++) saved.dropped.bits[i] |= slots->bits[i];
+void kw_lease_file_add_dropped(const struct kw_slot_set *slots) {
+    kw_slot_set_add_all(&saved.dropped, slots);
     (void)write_file(true);
 }
 
 void kw_lease_file_clear_dropped(void) {
-    saved.dropped = (kw_slot_set){0};
+    saved.dropped = (struct kw_slot_set){0};
     (void)update_file();
 }

@@ -5,30 +5,31 @@
  */
 #pragma once
 
+#include "cluster/slot_set.h"
 #include "module/lease/rule.h"
-#include "module/lib/slots.h"
+#include "module/lib/key.h"
 
-typedef struct {
+struct kw_aof_record {
     int64_t is_final;    /* the primary has shut down cleanly, and has not served since */
     int64_t is_outdated; /* the file has not been rewritten since a full sync, or is not in use */
     int64_t size;        /* in bytes, including writes that the server has postponed */
     int64_t omits_base;  /* a new server does not count its first base file in that size until it restarts */
     int64_t offset;      /* the replication offset at that size; negative once the file was found to be short */
     int64_t boot_id;     /* of the host when this was recorded, or 0 */
-} kw_aof_record;
+};
 
 /* The file, in the host's byte order. Increase FILE_VERSION when the layout changes. */
-typedef struct {
+struct kw_lease_record {
     uint64_t version;
     uint64_t checksum; /* of the remaining fields */
     uint64_t epoch;    /* the one that the leader knows, or 0 */
-    kw_order order;
-    kw_slot_set dropped; /* by the fence */
-    kw_aof_record aof;
+    struct kw_lease_order order;
+    struct kw_slot_set dropped; /* by the fence */
+    struct kw_aof_record aof;
     int64_t is_diverged;
-} kw_lease_record;
+};
 
-extern const kw_lease_record *const kw_lease_file; /* what this process, or else the previous one, has stored */
+extern const struct kw_lease_record *const kw_lease_file; /* what this process, or else the previous one, has stored */
 
 /* Reads the node's lease file. Returns true if there is one, which means that the lease is enabled. */
 bool kw_lease_file_load(void);
@@ -39,9 +40,9 @@ bool kw_lease_file_load(void);
 bool kw_lease_file_enable(uint64_t epoch);
 bool kw_lease_file_disable(void);
 /* Stores the order. A power failure can bring back an earlier one, but not from before this node's promotion. */
-void kw_lease_file_save_order(const kw_order *order);
+void kw_lease_file_save_order(const struct kw_lease_order *order);
 /* Stores the record for the next process. */
-void kw_lease_file_save_aof(kw_aof_record record);
+void kw_lease_file_save_aof(struct kw_aof_record record);
 /* Repeats the last write if it has failed. Call it periodically. */
 void kw_lease_file_retry(void);
 /* Returns true if the file is out of date, because its last update has failed. */
@@ -53,5 +54,5 @@ void kw_lease_file_forget(void);
 /* Call it when the role changes, because the leader does not know the epoch of a promoted node yet. */
 void kw_lease_file_forget_epoch(void);
 /* Adding dropped slots writes the file durably. */
-void kw_lease_file_add_dropped(const kw_slot_set *slots);
+void kw_lease_file_add_dropped(const struct kw_slot_set *slots);
 void kw_lease_file_clear_dropped(void);

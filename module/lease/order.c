@@ -5,12 +5,12 @@
 #include <string.h>
 
 #include "module/lease/lease.h"
-#include "module/server/arguments.h"
-#include "module/server/calls.h"
+#include "module/server/argument.h"
+#include "module/server/call.h"
 #include "module/server/node_table.h"
 
-static kw_node_id peers[KW_ORDER_PEERS_MAX];
-static bool has_reported[KW_ORDER_PEERS_MAX];
+static struct kw_node_id peers[KW_LEASE_ORDER_PEERS_MAX];
+static bool has_reported[KW_LEASE_ORDER_PEERS_MAX];
 static unsigned peer_count;
 
 static int find_peer(const char *id) {
@@ -19,43 +19,46 @@ static int find_peer(const char *id) {
     return -1;
 }
 
-bool kw_order_is_peer(const char *id) {
+bool kw_lease_order_is_peer(const char *id) {
     return find_peer(id) >= 0;
 }
 
-void kw_order_set_peers(const kw_node_id *ids, unsigned count) {
+void kw_lease_order_set_peers(const struct kw_node_id *ids, unsigned count) {
     for (peer_count = 0; peer_count < count; peer_count++) peers[peer_count] = ids[peer_count];
-    memset(has_reported, 0, sizeof has_reported);
+    memset(has_reported, 0, sizeof(has_reported));
 }
 
-void kw_order_on_report(const kw_node_id *sender) {
+void kw_lease_order_on_report(const struct kw_node_id *sender) {
     int index = find_peer(sender->bytes);
     if (index >= 0) has_reported[index] = true;
 }
 
-void kw_order_announce(void) {
-    kw_order_message message = {.term = htole64(kw_lease->order.term)};
-    for (unsigned i = 0; i < peer_count && kw_rule_leads(kw_lease); i++) {
+void kw_lease_order_announce(void) {
+    struct kw_lease_order_message message = {.term = htole64(kw_lease->order.term)};
+    for (unsigned i = 0; i < peer_count && kw_lease_rule_leads(kw_lease); i++) {
         if (has_reported[i]) continue;
-        memcpy(message.recipient, peers[i].bytes, sizeof message.recipient);
-        rm.SendClusterMessage(kw_context, peers[i].bytes, KW_ORDER_MESSAGE, (const char *)&message, sizeof message);
+        memcpy(message.recipient, peers[i].bytes, sizeof(message.recipient));
+        rm.SendClusterMessage(kw_context, peers[i].bytes, KW_LEASE_ORDER_MESSAGE, (const char *)&message,
+                              sizeof(message));
     }
 }
 
-void kw_order_repeat(void) {
-    memset(has_reported, 0, sizeof has_reported);
-    kw_order_announce();
+void kw_lease_order_repeat(void) {
+    memset(has_reported, 0, sizeof(has_reported));
+    kw_lease_order_announce();
 }
 
 /* The command fails while the node table lists that primary as a replica. Its next heartbeat corrects that. */
-void kw_order_follow(void) {
-    if (!kw_lease->order.term || !kw_lease->replica || kw_server_is_busy() || !kw_node_is_listed_as_replica()) return;
-    (void)kw_call_succeeded(rm.Call(kw_context, "CLUSTER", "cc", "REPLICATE", kw_lease->order.primary.bytes), NULL);
+void kw_lease_order_follow(void) {
+    if (!kw_lease->order.term || !kw_lease->replica || kw_context_is_busy() || !kw_node_table_is_listed_as_replica())
+        return;
+    (void)kw_server_call_succeeded(rm.Call(kw_context, "CLUSTER", "cc", "REPLICATE", kw_lease->order.primary.bytes),
+                                   NULL);
 }
 
-bool kw_order_rejects(rm_command *cluster) {
+bool kw_lease_order_rejects(rm_command *cluster) {
     if (!kw_lease->order.term) return false;
-    bool promotes = kw_argument_is(cluster, 1, "failover") && !kw_rule_may_take_over(kw_lease);
+    bool promotes = kw_argument_is(cluster, 1, "failover") && !kw_lease_rule_may_take_over(kw_lease);
     bool redirects =
         kw_argument_is(cluster, 1, "replicate") && !kw_argument_is(cluster, 2, kw_lease->order.primary.bytes);
     if (promotes || redirects) kw_argument_replace(cluster, 0, KW_TEXT("KW.MANAGED"));
@@ -63,7 +66,7 @@ bool kw_order_rejects(rm_command *cluster) {
 }
 
 /* Valkey's SHUTDOWN FAILOVER replicates the command, and an error would count as a lost write. The leader promotes. */
-int kw_order_managed_command(rm_context *context, rm_string **argv, int argc) {
+int kw_lease_order_managed_command(rm_context *context, rm_string **argv, int argc) {
     if (rm.GetContextFlags(context) & RM_IS_REPLICATED) return rm.ReplyWithSimpleString(context, "OK");
     if (argc > 1 && kw_text_is(kw_text_of(argv[1]), "replicate"))
         return rm.ReplyWithError(context, "ERR Keyway manages the roles in this shard. To move a replica, run "

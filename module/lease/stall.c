@@ -1,7 +1,7 @@
 /*
  * Records where the replication stream stood when a primary last stalled, and when that stall ended. The server sends
  * replies only between iterations of its event loop, so no later write was acknowledged before the end of the stall.
- * The metadata leader needs this to tell lost writes from unacknowledged ones (meta/failover/measure_lost_writes.c).
+ * The metadata leader needs this to tell lost writes from unacknowledged ones (meta/failover/loss_report.c).
  */
 #include "module/lease/stall.h"
 
@@ -33,7 +33,7 @@ static void sample(uint64_t now_us) {
 void kw_stall_on_loop(bool after_sleep) {
     uint64_t now_us = kw_server_clock_us(), before_us = ran_us;
     ran_us = now_us;
-    if (!kw_node_own_id()[0] || kw_node_primary_id()[0]) return;
+    if (!kw_node_table_own_id()[0] || kw_node_table_primary_id()[0]) return;
     bool is_due = kw_stall_may_have_written || now_us - sampled_us >= QUIET_SAMPLE_US;
     if (after_sleep && is_due && next_sample_us <= now_us + BURST_US) sample(now_us);
     if (!before_us || now_us - before_us < STALL_US) return;

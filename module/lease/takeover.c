@@ -4,7 +4,7 @@
  * again, and order.c turns the replicas back.
  *
  * A primary takes over again by itself only if that restores exactly the slots that it had. In any other case, it
- * waits for the leader, which knows the slot map and the state of a migration (meta/failover/restore_roles.c).
+ * waits for the leader, which knows the slot map and the state of a migration (meta/failover/roles.c).
  */
 #include "module/lease/takeover.h"
 
@@ -14,38 +14,38 @@
 #include "module/lease/lease.h"
 #include "module/lease/order.h"
 #include "module/lib/sm.h"
-#include "module/server/calls.h"
+#include "module/server/call.h"
 #include "module/server/name_map.h"
 #include "module/server/node_table.h"
 #include "module/server/stable_slots.h"
 
-typedef enum {
+enum takeover_state {
     TAKEOVER_IDLE,
     TAKEOVER_DUE, /* the server is still handling the claim, so the takeover waits for the next opportunity */
     TAKEOVER_RUNNING,
-} takeover_state;
+};
 
 static struct takeover {
-    takeover_state state;
-    kw_slot_set lost_slots;     /* in the last demotion */
-    bool has_tried_unleased;    /* during the running script */
-    bool awaits_grant;          /* the members are from PREPARE, so the first one is the former primary */
-    kw_name_map reported_terms; /* this node's term at the last report of each replica */
+    enum takeover_state state;
+    struct kw_slot_set lost_slots;     /* in the last demotion */
+    bool has_tried_unleased;           /* during the running script */
+    bool awaits_grant;                 /* the members are from PREPARE, so the first one is the former primary */
+    struct kw_name_map reported_terms; /* this node's term at the last report of each replica */
     long long count;
 } takeover;
 
-bool kw_takeover_is_due;
+bool kw_lease_takeover_is_due;
 
-/* ---- states */
+/* ---- States */
 
 static void check_invariants(const void *object) {
     const struct takeover *self = object;
-    KW_MODULE_ASSERT(kw_takeover_is_due == (self->state == TAKEOVER_DUE));
+    KW_MODULE_ASSERT(kw_lease_takeover_is_due == (self->state == TAKEOVER_DUE));
     if (self->state == TAKEOVER_IDLE) return;
     /* Only the primary of an order takes over. That restores its role, and gives it no lease. */
-    KW_MODULE_ASSERT(kw_lease->demoted && kw_rule_leads(kw_lease) && kw_lease->started);
-    KW_MODULE_ASSERT(kw_order_is_peer(kw_node_primary_id()) || self->state == TAKEOVER_RUNNING);
-    KW_MODULE_ASSERT(kw_server_is_replica());
+    KW_MODULE_ASSERT(kw_lease->demoted && kw_lease_rule_leads(kw_lease) && kw_lease->started);
+    KW_MODULE_ASSERT(kw_lease_order_is_peer(kw_node_table_primary_id()) || self->state == TAKEOVER_RUNNING);
+    KW_MODULE_ASSERT(kw_context_is_replica());
 }
 
 /* An order or the leader may settle the role while a takeover is due, and another claim may follow. */
@@ -56,26 +56,27 @@ static const struct kw_sm takeover_sm = {
     .invariant = check_invariants,
 };
 
-static void enter(takeover_state state) {
-    kw_takeover_is_due = state == TAKEOVER_DUE;
+static void enter(enum takeover_state state) {
+    kw_lease_takeover_is_due = state == TAKEOVER_DUE;
     KW_MODULE_SM_MOVE(&takeover_sm, &takeover, state, state);
 }
 
-long long kw_takeover_count(void) {
+long long kw_lease_takeover_count(void) {
     return takeover.count;
 }
 
-/* ---- who may be outbid */
+/* ---- Who may be outbid */
 
-void kw_takeover_on_report(const kw_node_id *sender) {
-    (void)kw_names_set(&takeover.reported_terms, (kw_text){sender->bytes, KW_RULE_ID_LEN}, kw_lease->order.term);
+void kw_lease_takeover_on_report(const struct kw_node_id *sender) {
+    (void)kw_name_map_set(&takeover.reported_terms, (struct kw_text){sender->bytes, KW_LEASE_RULE_ID_LEN},
+                          kw_lease->order.term);
 }
 
-void kw_takeover_on_prepare(void) {
+void kw_lease_takeover_on_prepare(void) {
     takeover.awaits_grant = true;
 }
 
-void kw_takeover_on_grant(void) {
+void kw_lease_takeover_on_grant(void) {
     takeover.awaits_grant &= kw_lease->replica;
 }
 
@@ -87,7 +88,8 @@ void kw_takeover_on_grant(void) {
 static bool may_be_successor(const char *claimant) {
     for (unsigned i = takeover.awaits_grant ? 1 : 0; i < kw_lease->member_count; i++)
         if (strcmp(kw_lease->members[i].id.bytes, claimant) == 0) return true;
-    return kw_names_get(&takeover.reported_terms, (kw_text){claimant, KW_RULE_ID_LEN}) == kw_lease->order.term;
+    return kw_name_map_get(&takeover.reported_terms, (struct kw_text){claimant, KW_LEASE_RULE_ID_LEN}) ==
+           kw_lease->order.term;
 }
 
 /*
@@ -96,29 +98,30 @@ static bool may_be_successor(const char *claimant) {
  * successor.
  */
 static bool may_outbid(const char *claimant, uint64_t now_ms) {
-    if (kw_rule_status_at(kw_lease, now_ms) == KW_RULE_HELD) return true;
-    if (may_be_successor(claimant) || !kw_server_is_in_script() || kw_fenced || takeover.has_tried_unleased)
+    if (kw_lease_rule_status_at(kw_lease, now_ms) == KW_LEASE_RULE_HELD) return true;
+    if (may_be_successor(claimant) || !kw_context_is_in_script() || kw_fence_is_rejecting ||
+        takeover.has_tried_unleased)
         return false;
     takeover.has_tried_unleased = true;
     return true;
 }
 
-/* ---- taking over */
+/* ---- Taking over */
 
 /* Unlike the events of the loop, this also runs during a busy script. */
 static void on_wakeup(void *data KW_UNUSED) {
-    kw_takeover_run();
+    kw_lease_takeover_run();
 }
 
-void kw_takeover_on_demotion(uint64_t now_ms) {
-    const char *claimant = kw_node_primary_id();
+void kw_lease_takeover_on_demotion(uint64_t now_ms) {
+    const char *claimant = kw_node_table_primary_id();
     if (!may_outbid(claimant, now_ms)) return;
     /* A demotion erases the marks of a migration. Without them, clients would recreate keys that have already moved. */
-    const kw_slot_set *slots = kw_settled_slots();
+    const struct kw_slot_set *slots = kw_stable_slots_settled();
     /* A planned failover pauses the writes, and its order may arrive after its claim. */
     bool may_be_planned = rm.AvoidReplicaTraffic();
     /* A node of another shard demotes this one when it has imported all of its slots. It must keep them. */
-    if (!slots || may_be_planned || !kw_order_is_peer(claimant)) return;
+    if (!slots || may_be_planned || !kw_lease_order_is_peer(claimant)) return;
     takeover.lost_slots = *slots;
     enter(TAKEOVER_DUE);
     rm.EventLoopAddOneShot(on_wakeup, NULL);
@@ -126,32 +129,32 @@ void kw_takeover_on_demotion(uint64_t now_ms) {
 
 /* A takeover wins all of the claimant's slots. If one has moved to another shard, that shard would delete its keys. */
 static bool restores_lost_slots(void) {
-    kw_node_table table;
-    return kw_node_table_read(&table, 0, kw_node_primary_id()) &&
-           memcmp(&table.of_peer, &takeover.lost_slots, sizeof takeover.lost_slots) == 0;
+    struct kw_node_table table;
+    return kw_node_table_read(&table, 0, kw_node_table_primary_id()) &&
+           memcmp(&table.of_peer, &takeover.lost_slots, sizeof(takeover.lost_slots)) == 0;
 }
 
 /* The order follows the claim, because a replica rejects CLUSTER REPLICATE for a node that it lists as a replica. */
 static void take_over(void) {
     enter(TAKEOVER_RUNNING);
     rm.Log(kw_context, "warning", "Node %s has claimed this primary's slots without an order. Taking over again.",
-           kw_node_primary_id());
+           kw_node_table_primary_id());
     takeover.count +=
-        kw_call_succeeded(rm.Call(kw_context, "CLUSTER", "cc", "FAILOVER", "TAKEOVER"), "take over again");
-    kw_settled_slots_update();
-    kw_order_repeat();
+        kw_server_call_succeeded(rm.Call(kw_context, "CLUSTER", "cc", "FAILOVER", "TAKEOVER"), "take over again");
+    kw_stable_slots_update_settled();
+    kw_lease_order_repeat();
 }
 
-void kw_takeover_run(void) {
+void kw_lease_takeover_run(void) {
     if (takeover.state != TAKEOVER_DUE) return;
-    bool was_calling = kw_is_calling;
-    kw_is_calling = true;
+    bool was_calling = kw_server_call_is_running;
+    kw_server_call_is_running = true;
     if (kw_lease->demoted && restores_lost_slots()) take_over();
-    kw_is_calling = was_calling;
+    kw_server_call_is_running = was_calling;
     enter(TAKEOVER_IDLE);
 }
 
-void kw_takeover_between_scripts(void) {
+void kw_lease_takeover_between_scripts(void) {
     takeover.has_tried_unleased = false;
-    kw_takeover_run();
+    kw_lease_takeover_run();
 }

@@ -3,10 +3,10 @@
 
 #include <endian.h>
 
-bool kw_text_read_number(kw_text *text, uint64_t max, uint64_t *number) {
+bool kw_text_read_number(struct kw_text *text, uint64_t max, uint64_t *number) {
     size_t digits = 0;
-    for (*number = 0; digits < text->length && text->bytes[digits] >= '0' && text->bytes[digits] <= '9'; digits++) {
-        uint64_t digit = (uint64_t)(text->bytes[digits] - '0');
+    for (*number = 0; digits < text->len && text->data[digits] >= '0' && text->data[digits] <= '9'; digits++) {
+        uint64_t digit = (uint64_t)(text->data[digits] - '0');
         if (digit > max || *number > (max - digit) / 10) return false;
         *number = *number * 10 + digit;
     }
@@ -14,24 +14,24 @@ bool kw_text_read_number(kw_text *text, uint64_t max, uint64_t *number) {
     return digits > 0;
 }
 
-bool kw_text_to_number(kw_text text, uint64_t max, uint64_t *number) {
-    return kw_text_read_number(&text, max, number) && text.length == 0;
+bool kw_text_to_number(struct kw_text text, uint64_t max, uint64_t *number) {
+    return kw_text_read_number(&text, max, number) && text.len == 0;
 }
 
-bool kw_text_to_integer(kw_text text, long long *integer) {
+bool kw_text_to_integer(struct kw_text text, long long *integer) {
     uint64_t magnitude;
-    bool negative = text.length > 0 && text.bytes[0] == '-';
+    bool negative = text.len > 0 && text.data[0] == '-';
     if (!kw_text_to_number(kw_text_from(text, negative), (uint64_t)INT64_MAX + negative, &magnitude)) return false;
-    if (text.bytes[negative] == '0' && text.length > 1) return false; /* as on the server */
+    if (text.data[negative] == '0' && text.len > 1) return false; /* as on the server */
     *integer = (long long)(negative ? -magnitude : magnitude);
     return true;
 }
 
-bool kw_text_contains(kw_text text, const char *part) {
-    return memmem(text.bytes, text.length, part, strlen(part)) != NULL;
+bool kw_text_contains(struct kw_text text, const char *part) {
+    return memmem(text.data, text.len, part, strlen(part)) != NULL;
 }
 
-char *kw_format_integer(char *end, long long integer) {
+char *kw_text_format_integer(char *end, long long integer) {
     uint64_t rest = integer < 0 ? -(uint64_t)integer : (uint64_t)integer;
     do *--end = (char)('0' + rest % 10);
     while (rest /= 10);
@@ -47,16 +47,16 @@ static uint64_t mix(uint64_t hash, uint64_t word) {
 
 static uint64_t load_word(const char *bytes) {
     uint64_t word;
-    memcpy(&word, bytes, sizeof word);
+    memcpy(&word, bytes, sizeof(word));
     return le64toh(word);
 }
 
-uint32_t kw_text_hash(kw_text text) {
-    uint64_t hash = mix(0, text.length), last = 0;
-    for (size_t at = 0; at + sizeof last < text.length; at += sizeof last) hash = mix(hash, load_word(text.bytes + at));
-    if (text.length >= sizeof last)
-        last = load_word(text.bytes + text.length - sizeof last); /* it may overlap the previous word */
+uint32_t kw_text_hash(struct kw_text text) {
+    uint64_t hash = mix(0, text.len), last = 0;
+    for (size_t at = 0; at + sizeof(last) < text.len; at += sizeof(last)) hash = mix(hash, load_word(text.data + at));
+    if (text.len >= sizeof(last))
+        last = load_word(text.data + text.len - sizeof(last)); /* it may overlap the previous word */
     else
-        for (size_t i = 0; i < text.length; i++) last = last << 8 | (uint8_t)text.bytes[i];
+        for (size_t i = 0; i < text.len; i++) last = last << 8 | (uint8_t)text.data[i];
     return (uint32_t)mix(mix(hash, last), 0);
 }

@@ -4,9 +4,9 @@
  */
 #include "module/mover/followed_keys.h"
 
-#include "module/lib/resp.h"
+#include "module/lib/reply.h"
 #include "module/mover/queued_commands.h"
-#include "module/server/arguments.h"
+#include "module/server/argument.h"
 #include "module/server/catalog.h"
 #include "module/server/clock.h"
 #include "module/server/info.h"
@@ -18,23 +18,23 @@ enum { LOG_BYTES_MAX = 64 << 20 }; /* for all keys together; one round has to pr
 enum { SEARCH_US_MAX = 100 * 1000, SEARCHED_ELEMENTS_PER_US = 20, COST_PER_US = 200 };
 enum { OPEN_QUIETLY = RM_OPEN_READ | RM_OPEN_NO_TOUCH | RM_OPEN_NO_EVENT | RM_OPEN_NO_STATS };
 
-typedef struct {
-    kw_text address; /* the bytes of the pointer to its key argument */
-    kw_list argv;
+struct logged_command {
+    struct kw_text address; /* the bytes of the pointer to its key argument */
+    struct kw_text_list argv;
     uint64_t arrived_us;
-} logged_command;
+};
 
-typedef struct {
-    kw_arena arena;
-    kw_buffer items;                    /* an array of kw_event, or of kw_list for commands */
-    kw_table by_address;                /* of logged_command */
+struct change_log {
+    struct kw_arena arena;
+    struct kw_builder items;            /* an array of kw_part_event, or of kw_text_list for commands */
+    struct kw_arena_map by_address;     /* of logged_command */
     uint64_t search_us, searched_at_us; /* how long the commands of its events have searched a list, and until when */
     size_t bytes;
     uint64_t epoch; /* of its commands */
     bool is_incomplete;
-} change_log;
+};
 
-typedef struct followed_key {
+struct followed_key {
     struct followed_key *next;
     rm_string *name, *copy;
     size_t target;
@@ -43,60 +43,61 @@ typedef struct followed_key {
     uint64_t complete_us; /* when this attempt first reached the end, or 0 */
     int failures;
     bool was_deleted, has_read_expiry, has_expiry, needs_commands;
-    kw_value value;                 /* without a type until an attempt starts */
-    change_log events, commands[2]; /* by the parity of their epoch */
-} followed_key;
+    struct kw_part_value value;            /* without a type until an attempt starts */
+    struct change_log events, commands[2]; /* by the parity of their epoch */
+};
 
-const kw_follower *kw_followed_by;
+const struct kw_follower *kw_followed_keys_owner;
 
 static rm_key_event_fn *other_listener;
-static followed_key *keys;
-static kw_name_map index_by_name;
+static struct followed_key *keys;
+static struct kw_name_map index_by_name;
 static size_t logged_bytes;
 static uint64_t used_us;
 
-static followed_key *find_key(kw_text name) {
-    return (followed_key *)kw_names_get(&index_by_name, name);
+static struct followed_key *find_key(struct kw_text name) {
+    return (struct followed_key *)kw_name_map_get(&index_by_name, name);
 }
 
 /* ---- Recording */
 
-static void clear_log(change_log *log) {
+static void clear_log(struct change_log *log) {
     logged_bytes -= log->bytes;
-    kw_arena_clear(&log->arena);
-    *log = (change_log){0};
+    kw_arena_deinit(&log->arena);
+    *log = (struct change_log){0};
 }
 
 /* Returns a copy of the text, unless the log is incomplete. */
-static kw_text keep(change_log *log, kw_text text) {
+static struct kw_text keep(struct change_log *log, struct kw_text text) {
     log->items.arena = &log->arena;
-    log->is_incomplete |= logged_bytes + text.length > LOG_BYTES_MAX;
+    log->is_incomplete |= logged_bytes + text.len > LOG_BYTES_MAX;
     if (log->is_incomplete) return KW_TEXT("");
-    log->bytes += text.length + KW_ELEMENT_COST;
-    logged_bytes += text.length + KW_ELEMENT_COST;
+    log->bytes += text.len + KW_ELEMENT_COST;
+    logged_bytes += text.len + KW_ELEMENT_COST;
     return kw_arena_copy(&log->arena, text);
 }
 
-void kw_followed_note_command(rm_command *command) {
-    if (kw_argument_is(command, 0, "multi")) kw_queued_note_multi();
-    if (kw_followed_by->on_command) kw_followed_by->on_command(command);
-    const kw_command_info *info = keys ? kw_catalog_find_at(command, 0) : NULL;
+void kw_followed_keys_note_command(rm_command *command) {
+    if (kw_argument_is(command, 0, "multi")) kw_queued_commands_note_multi();
+    if (kw_followed_keys_owner->on_command) kw_followed_keys_owner->on_command(command);
+    const struct kw_server_command *info = keys ? kw_server_catalog_find_at(command, 0) : NULL;
     if (!keys || (info && (!info->writes || info->is_own))) return;
-    int argc = rm.CommandFilterArgsCount(command), last_key = kw_catalog_last_written_key(kw_argument(command, 0));
+    int argc = rm.CommandFilterArgsCount(command),
+        last_key = kw_server_catalog_last_written_key(kw_argument(command, 0));
     for (int at = 1; at < argc && at <= last_key; at++) {
-        followed_key *key = find_key(kw_argument(command, at));
+        struct followed_key *key = find_key(kw_argument(command, at));
         if (!key) continue;
-        change_log *log = &key->commands[kw_queued_epoch % 2];
-        log->epoch = kw_queued_epoch;
+        struct change_log *log = &key->commands[kw_queued_commands_epoch % 2];
+        log->epoch = kw_queued_commands_epoch;
         log->is_incomplete |= info && info->is_from_module; /* it can write without an event */
         if (log->is_incomplete) continue;
-        kw_text *argv = kw_arena_alloc(&log->arena, (size_t)argc * sizeof *argv);
+        struct kw_text *argv = kw_arena_alloc(&log->arena, (size_t)argc * sizeof(*argv));
         for (int i = 0; i < argc; i++) argv[i] = keep(log, kw_argument(command, i));
-        kw_buffer_append(&log->items, &(kw_list){argv, (size_t)argc}, sizeof(kw_list));
+        kw_builder_append(&log->items, &(struct kw_text_list){argv, (size_t)argc}, sizeof(struct kw_text_list));
         uintptr_t address = (uintptr_t)rm.CommandFilterArgGet(command, at);
-        logged_command *logged = kw_table_put(&log->by_address, &log->arena,
-                                              (kw_text){(const char *)&address, sizeof address}, sizeof *logged);
-        logged->argv = (kw_list){argv, (size_t)argc};
+        struct logged_command *logged = kw_arena_map_put(
+            &log->by_address, &log->arena, (struct kw_text){(const char *)&address, sizeof(address)}, sizeof(*logged));
+        logged->argv = (struct kw_text_list){argv, (size_t)argc};
         logged->arrived_us = kw_server_clock_us();
     }
 }
@@ -106,33 +107,33 @@ void kw_followed_note_command(rm_command *command) {
  * change nothing, or wait inside MULTI while others run. But an event carries the command's own key argument, and no
  * later command can get that address while this one exists.
  */
-static const logged_command *find_cause(const followed_key *key, const rm_string *key_name) {
+static const struct logged_command *find_cause(const struct followed_key *key, const rm_string *key_name) {
     uintptr_t address = (uintptr_t)key_name;
-    const logged_command *found = NULL;
+    const struct logged_command *found = NULL;
     for (uint64_t age = 0; age < 2 && !found; age++) {
-        const change_log *log = &key->commands[(kw_queued_epoch - age) % 2];
+        const struct change_log *log = &key->commands[(kw_queued_commands_epoch - age) % 2];
         if (log->is_incomplete) return NULL;
-        found = kw_table_get(&log->by_address, (kw_text){(const char *)&address, sizeof address});
+        found = kw_arena_map_get(&log->by_address, (struct kw_text){(const char *)&address, sizeof(address)});
     }
     return found;
 }
 
-static kw_list read_list(kw_arena *arena, kw_text name, long long first, long long count) {
-    kw_buffer elements = {.arena = arena};
+static struct kw_text_list read_list(struct kw_arena *arena, struct kw_text name, long long first, long long count) {
+    struct kw_builder elements = {.arena = arena};
     rm_key *list = rm.OpenKey(kw_context, find_key(name)->name, OPEN_QUIETLY);
-    if (!list) return (kw_list){0};
+    if (!list) return (struct kw_text_list){0};
     for (long long i = first; i < first + count; i++) {
         rm_string *element = rm.ListGet(list, i);
         if (!element) break;
-        kw_buffer_push(&elements, kw_arena_copy(arena, kw_text_of(element)));
+        kw_builder_push(&elements, kw_arena_copy(arena, kw_text_of(element)));
         rm.FreeString(NULL, element);
     }
     rm.CloseKey(list);
-    return kw_buffer_list(&elements);
+    return kw_builder_list(&elements);
 }
 
 /* The time since the command arrived may include a wait inside MULTI, so the list's length bounds it. */
-static void charge_search(change_log *events, const logged_command *command, long long length) {
+static void charge_search(struct change_log *events, const struct logged_command *command, long long length) {
     uint64_t began_us = command->arrived_us > events->searched_at_us ? command->arrived_us : events->searched_at_us;
     events->searched_at_us = kw_server_clock_us();
     uint64_t took_us = events->searched_at_us - began_us, max_us = (uint64_t)length / SEARCHED_ELEMENTS_PER_US;
@@ -141,37 +142,39 @@ static void charge_search(change_log *events, const logged_command *command, lon
 }
 
 /* Returns the steps for an event of a list. On failure, the log becomes incomplete. */
-static kw_text record_steps(rm_context *context, followed_key *key, kw_text name, rm_string *key_name) {
-    kw_list_event event = {name, .read = read_list};
+static struct kw_text record_steps(rm_context *context, struct followed_key *key, struct kw_text name,
+                                   rm_string *key_name) {
+    struct kw_part_list_event event = {name, .read = read_list};
     rm_key *list = rm.OpenKey(context, key_name, OPEN_QUIETLY);
     if (list) {
         event.length = (long long)rm.ValueLength(list);
         rm.CloseKey(list);
     }
-    const logged_command *cause = find_cause(key, key_name);
+    const struct logged_command *cause = find_cause(key, key_name);
     if (cause) event.command = cause->argv;
     if (cause && (kw_text_is(name, "lrem") || kw_text_is(name, "linsert")))
         charge_search(&key->events, cause, event.length);
-    kw_arena arena = {0};
-    kw_part part = {.arena = &arena, .steps.arena = &arena};
-    if (!kw_value_record(&part, &key->value, &event)) key->events.is_incomplete = true;
-    kw_text steps = keep(&key->events, kw_buffer_contents(&part.steps));
-    kw_arena_clear(&arena);
+    struct kw_arena arena = {0};
+    struct kw_part part = {.arena = &arena, .steps.arena = &arena};
+    if (!kw_part_sequence_record(&part, &key->value, &event)) key->events.is_incomplete = true;
+    struct kw_text steps = keep(&key->events, kw_builder_contents(&part.steps));
+    kw_arena_deinit(&arena);
     return steps;
 }
 
 /* The expiry time is read only at the end. */
 static int on_key_event(rm_context *context, int type, const char *name, rm_string *key_name) {
     if (other_listener) other_listener(context, type, name, key_name);
-    if (kw_followed_by && kw_followed_by->on_event) kw_followed_by->on_event(kw_text_of(key_name));
-    followed_key *key = keys ? find_key(kw_text_of(key_name)) : NULL;
+    if (kw_followed_keys_owner && kw_followed_keys_owner->on_event)
+        kw_followed_keys_owner->on_event(kw_text_of(key_name));
+    struct followed_key *key = keys ? find_key(kw_text_of(key_name)) : NULL;
     if (!key || strcmp(name, "expire") == 0 || strcmp(name, "persist") == 0) return RM_OK;
-    kw_event event = {.name = keep(&key->events, (kw_text){name, strlen(name)})};
-    if (kw_value_needs_records(&key->value)) {
+    struct kw_part_event event = {.name = keep(&key->events, (struct kw_text){name, strlen(name)})};
+    if (kw_part_sequence_needs_records(&key->value)) {
         key->events.is_incomplete |= type != RM_ON_LIST;
         if (!key->events.is_incomplete) event.steps = record_steps(context, key, event.name, key_name);
     }
-    if (!key->events.is_incomplete) kw_buffer_append(&key->events.items, &event, sizeof event);
+    if (!key->events.is_incomplete) kw_builder_append(&key->events.items, &event, sizeof(event));
     key->was_deleted |= strcmp(name, "del") == 0;
     return RM_OK;
 }
@@ -188,12 +191,13 @@ static int on_key_event(rm_context *context, int type, const char *name, rm_stri
  */
 static int change_event_classes(void) {
     int ignored = RM_ON_MISS | RM_ON_LOADED;
-    if (!kw_info_is_valkey()) ignored |= RM_ON_REDIS_OVERWRITTEN | RM_ON_REDIS_TYPE_CHANGED | RM_ON_REDIS_TRIMMED;
+    if (!kw_server_info_is_valkey())
+        ignored |= RM_ON_REDIS_OVERWRITTEN | RM_ON_REDIS_TYPE_CHANGED | RM_ON_REDIS_TRIMMED;
     return rm.GetKeyspaceNotificationFlagsAll() & ~ignored;
 }
 
 /* The events slow down every write, so a node subscribes to them only for its first copy. */
-bool kw_followed_subscribe(rm_key_event_fn *listener) {
+bool kw_followed_keys_subscribe(rm_key_event_fn *listener) {
     static bool is_subscribed;
     if (listener) other_listener = listener;
     if (!is_subscribed)
@@ -201,110 +205,111 @@ bool kw_followed_subscribe(rm_key_event_fn *listener) {
     return is_subscribed;
 }
 
-static void remove_key(followed_key **link) {
-    followed_key *key = *link;
+static void remove_key(struct followed_key **link) {
+    struct followed_key *key = *link;
     *link = key->next;
-    (void)kw_names_set(&index_by_name, kw_text_of(key->name), 0);
+    (void)kw_name_map_set(&index_by_name, kw_text_of(key->name), 0);
     clear_log(&key->events);
     clear_log(&key->commands[0]);
     clear_log(&key->commands[1]);
-    kw_arena_clear(&key->value.arena);
+    kw_arena_deinit(&key->value.arena);
     rm.FreeString(NULL, key->name);
     rm.FreeString(NULL, key->copy);
     rm.Free(key);
 }
 
-void kw_followed_stop(void) {
+void kw_followed_keys_stop(void) {
     while (keys) remove_key(&keys);
-    kw_transfer_start((kw_list){0});
-    if (kw_followed_by && kw_followed_by->on_stop) kw_followed_by->on_stop();
-    kw_followed_by = NULL;
+    kw_transfer_start((struct kw_text_list){0});
+    if (kw_followed_keys_owner && kw_followed_keys_owner->on_stop) kw_followed_keys_owner->on_stop();
+    kw_followed_keys_owner = NULL;
 }
 
-bool kw_followed_start(const kw_follower *owner, kw_list targets) {
-    kw_followed_stop();
-    if (!kw_followed_subscribe(NULL)) return false;
+bool kw_followed_keys_start(const struct kw_follower *owner, struct kw_text_list targets) {
+    kw_followed_keys_stop();
+    if (!kw_followed_keys_subscribe(NULL)) return false;
     kw_transfer_start(targets);
-    kw_queued_note_multi();
-    kw_followed_by = owner;
+    kw_queued_commands_note_multi();
+    kw_followed_keys_owner = owner;
     used_us = kw_server_clock_us();
     return true;
 }
 
-void kw_followed_tick(void) {
-    if (kw_followed_by && kw_server_clock_us() - used_us > ABANDONED_US) kw_followed_stop();
+void kw_followed_keys_tick(void) {
+    if (kw_followed_keys_owner && kw_server_clock_us() - used_us > ABANDONED_US) kw_followed_keys_stop();
 }
 
-void kw_followed_renew(void) {
+void kw_followed_keys_renew(void) {
     used_us = kw_server_clock_us();
 }
 
-void kw_followed_add(kw_text name, kw_text copy, size_t target, long long bytes) {
+void kw_followed_keys_add(struct kw_text name, struct kw_text copy, size_t target, long long bytes) {
     if (find_key(name)) return;
-    followed_key *key = rm.Alloc(sizeof *key);
-    *key = (followed_key){keys,   kw_string_new(name), kw_string_new(copy),
-                          target, .bytes = bytes,      .epoch = kw_queued_epoch};
+    struct followed_key *key = rm.Alloc(sizeof(*key));
+    *key = (struct followed_key){keys,   kw_string_new(name), kw_string_new(copy),
+                                 target, .bytes = bytes,      .epoch = kw_queued_commands_epoch};
     keys = key;
-    (void)kw_names_set(&index_by_name, name, (uintptr_t)key);
+    (void)kw_name_map_set(&index_by_name, name, (uintptr_t)key);
 }
 
-bool kw_followed_has_key(kw_text name) {
-    const followed_key *key = find_key(name);
+bool kw_followed_keys_contain(struct kw_text name) {
+    const struct followed_key *key = find_key(name);
     return key && !key->was_deleted;
 }
 
-kw_list kw_followed_list(kw_arena *arena) {
-    kw_buffer names = {.arena = arena};
-    for (const followed_key *key = keys; key; key = key->next) {
-        kw_buffer_push(&names, kw_text_of(key->name));
-        kw_buffer_push(&names, kw_text_of(key->copy));
+struct kw_text_list kw_followed_keys_list(struct kw_arena *arena) {
+    struct kw_builder names = {.arena = arena};
+    for (const struct followed_key *key = keys; key; key = key->next) {
+        kw_builder_push(&names, kw_text_of(key->name));
+        kw_builder_push(&names, kw_text_of(key->copy));
     }
-    return kw_buffer_list(&names);
+    return kw_builder_list(&names);
 }
 
 /* ---- A round */
 
-static bool is_reported(kw_text ack, long long tag) {
+static bool is_reported(struct kw_text ack, long long tag) {
     uint64_t failed;
-    for (const char *space; (space = memchr(ack.bytes, ' ', ack.length));) {
-        ack = kw_text_from(ack, (size_t)(space + 1 - ack.bytes));
+    for (const char *space; (space = memchr(ack.data, ' ', ack.len));) {
+        ack = kw_text_from(ack, (size_t)(space + 1 - ack.data));
         if (kw_text_read_number(&ack, INT64_MAX, &failed) && (long long)failed == tag) return true;
     }
     return false;
 }
 
 /* Returns false if the copy must start over. A command that may still be queued is used again in the next round. */
-static bool follow(followed_key *key, kw_part *part) {
-    change_log events = key->events; /* reading the key can add more */
-    kw_buffer commands = {.arena = part->arena};
-    key->events = (change_log){0};
+static bool follow(struct followed_key *key, struct kw_part *part) {
+    struct change_log events = key->events; /* reading the key can add more */
+    struct kw_builder commands = {.arena = part->arena};
+    key->events = (struct change_log){0};
     for (int i = 0; i < 2; i++) {
-        kw_buffer_text(&commands, kw_buffer_contents(&key->commands[i].items));
+        kw_builder_text(&commands, kw_builder_contents(&key->commands[i].items));
         events.is_incomplete |= key->commands[i].is_incomplete;
     }
-    const kw_changes changes = {(const kw_event *)(void *)events.items.bytes, events.items.length / sizeof(kw_event),
-                                (const kw_list *)(void *)commands.bytes, commands.length / sizeof(kw_list)};
-    bool succeeded = !key->value.type || (!events.is_incomplete && kw_value_follow(part, &key->value, &changes));
+    const struct kw_part_changes changes = {
+        (const struct kw_part_event *)(void *)events.items.data, events.items.len / sizeof(struct kw_part_event),
+        (const struct kw_text_list *)(void *)commands.data, commands.len / sizeof(struct kw_text_list)};
+    bool succeeded = !key->value.type || (!events.is_incomplete && kw_part_value_follow(part, &key->value, &changes));
     clear_log(&events);
     for (int i = 0; i < 2; i++)
-        if (key->commands[i].epoch <= kw_queued_settled) clear_log(&key->commands[i]);
+        if (key->commands[i].epoch <= kw_queued_commands_settled) clear_log(&key->commands[i]);
     return succeeded;
 }
 
 /* Each attempt has its own tag, because the target may still report a failure of the previous one. */
-static void discard_copy(followed_key *key, kw_part *part) {
+static void discard_copy(struct followed_key *key, struct kw_part *part) {
     static long long tags;
     key->tag = ++tags;
-    kw_arena_clear(&key->value.arena);
-    key->value = (kw_value){.name = kw_text_of(key->name)};
+    kw_arena_deinit(&key->value.arena);
+    key->value = (struct kw_part_value){.name = kw_text_of(key->name)};
     key->complete_us = 0;
     key->has_read_expiry = key->has_expiry = false;
-    part->error.length = part->steps.length = 0;
-    kw_buffer_strings(&part->steps, KW_LIST(KW_TEXT("UNLINK")));
+    part->error.len = part->steps.len = 0;
+    kw_builder_strings(&part->steps, KW_LIST(KW_TEXT("UNLINK")));
 }
 
 /* A key that is replaced only now and then need not wait for its lock. */
-static void fail_attempt(followed_key *key, kw_part *part, kw_follow_mode mode) {
+static void fail_attempt(struct followed_key *key, struct kw_part *part, struct kw_followed_keys_mode mode) {
     enum { LOGGED_BYTES = 256 << 10 };
     if (!mode.is_locked && key->complete_us && used_us - key->complete_us > STABLE_US) key->failures = 0;
     key->failures += mode.is_locked || key->failures < ATTEMPTS;
@@ -313,77 +318,80 @@ static void fail_attempt(followed_key *key, kw_part *part, kw_follow_mode mode) 
     discard_copy(key, part);
 }
 
-static bool must_wait(const followed_key *key, kw_follow_mode mode) {
+static bool must_wait(const struct followed_key *key, struct kw_followed_keys_mode mode) {
     return (key->failures >= ATTEMPTS && !mode.is_locked) || (key->needs_commands && mode.is_foreign);
 }
 
 /* Starts an attempt if it is time. Returns false if the key no longer needs one. */
-static bool prepare(followed_key *key, kw_part *part, kw_follow_mode mode) {
+static bool prepare(struct followed_key *key, struct kw_part *part, struct kw_followed_keys_mode mode) {
     if (!key->was_deleted && (part->budget <= 0 || must_wait(key, mode))) return true;
-    const kw_value_type *type = kw_value_type_of(part, kw_text_of(key->name));
-    key->bytes = kw_value_size(part, kw_text_of(key->name), 2 * kw_followed_by->large_bytes); /* as in key_size.lua */
+    const struct kw_part_value_type *type = kw_part_value_type_of(part, kw_text_of(key->name));
+    key->bytes = kw_part_value_size(part, kw_text_of(key->name),
+                                    2 * kw_followed_keys_owner->large_bytes); /* as in key_size.lua */
     key->was_deleted = false;
-    if (!type || key->bytes <= kw_followed_by->large_bytes / 2) return false;
+    if (!type || key->bytes <= kw_followed_keys_owner->large_bytes / 2) return false;
     key->needs_commands |= type->needs_commands;
-    if (part->budget <= 0 || must_wait(key, mode) || key->epoch > kw_queued_settled) return true;
+    if (part->budget <= 0 || must_wait(key, mode) || key->epoch > kw_queued_commands_settled) return true;
     discard_copy(key, part);
     key->value.type = type;
     return true;
 }
 
-static void copy_expiry(followed_key *key, kw_part *part, bool is_wanted) {
+static void copy_expiry(struct followed_key *key, struct kw_part *part, bool is_wanted) {
     if (is_wanted == key->has_read_expiry) return;
-    kw_list query = KW_LIST(KW_TEXT("PEXPIRETIME"), key->value.name);
-    kw_token at_ms = kw_reply_head(is_wanted ? kw_part_call(part, query) : KW_TEXT(""));
+    struct kw_text_list query = KW_LIST(KW_TEXT("PEXPIRETIME"), key->value.name);
+    struct kw_reply_token at_ms = kw_reply_head(is_wanted ? kw_part_call(part, query) : KW_TEXT(""));
     if (at_ms.integer > 0 || key->has_expiry)
-        kw_buffer_strings(&part->steps,
-                          is_wanted ? KW_LIST(KW_TEXT("PEXPIREAT"), at_ms.text) : KW_LIST(KW_TEXT("PERSIST")));
+        kw_builder_strings(&part->steps,
+                           is_wanted ? KW_LIST(KW_TEXT("PEXPIREAT"), at_ms.text) : KW_LIST(KW_TEXT("PERSIST")));
     key->has_read_expiry = is_wanted;
     key->has_expiry = at_ms.integer > 0;
 }
 
 /* Returns false if the key is dropped. */
-static bool read_key(followed_key *key, kw_part *part, kw_text ack, kw_follow_mode mode) {
+static bool read_key(struct followed_key *key, struct kw_part *part, struct kw_text ack,
+                     struct kw_followed_keys_mode mode) {
     if (!follow(key, part) || (key->value.type && is_reported(ack, key->tag))) fail_attempt(key, part, mode);
     if (!key->value.type && !prepare(key, part, mode)) return false;
     if (!key->value.type) return true;
-    kw_value_read(part, &key->value);
+    kw_part_value_read(part, &key->value);
     copy_expiry(key, part, mode.sets_expiry && key->value.is_complete);
     if (key->value.is_complete && !key->complete_us) key->complete_us = used_us;
     key->needs_commands |= key->value.has_expiring_fields;
-    if (part->error.length)
+    if (part->error.len)
         fail_attempt(key, part, mode);
     else if (key->needs_commands && mode.is_foreign)
         discard_copy(key, part);
     return true;
 }
 
-static bool is_ready(const followed_key *key, kw_follow_mode mode) {
+static bool is_ready(const struct followed_key *key, struct kw_followed_keys_mode mode) {
     bool may_differ = key->value.is_inexact || key->commands[0].epoch || key->commands[1].epoch;
     return key->value.type ? key->value.is_complete && !(mode.is_locked && may_differ) : must_wait(key, mode);
 }
 
-kw_follow_status kw_followed_read(kw_part *part, kw_text ack, kw_follow_mode mode) {
-    kw_follow_status status = {.is_ready = true, .change_cost = (long long)logged_bytes / 2};
+struct kw_followed_keys_status kw_followed_keys_read(struct kw_part *part, struct kw_text ack,
+                                                     struct kw_followed_keys_mode mode) {
+    struct kw_followed_keys_status status = {.is_ready = true, .change_cost = (long long)logged_bytes / 2};
     used_us = kw_server_clock_us();
-    kw_queued_update(mode.closes_multi);
-    for (followed_key **link = &keys, *key; (key = *link); part->error.length = part->steps.length = 0) {
+    kw_queued_commands_update(mode.closes_multi);
+    for (struct followed_key **link = &keys, *key; (key = *link); part->error.len = part->steps.len = 0) {
         status.change_cost += (long long)key->events.search_us * COST_PER_US;
         bool stays = read_key(key, part, ack, mode);
-        if (part->steps.length)
+        if (part->steps.len)
             kw_transfer_add(key->target,
-                            &(kw_transfer_entry){kw_text_of(key->copy), kw_arena_integer(part->arena, key->tag),
-                                                 key->has_expiry ? KW_TEXT("expired") : KW_TEXT(""),
-                                                 kw_buffer_contents(&part->steps)});
+                            &(struct kw_transfer_entry){kw_text_of(key->copy), kw_arena_integer(part->arena, key->tag),
+                                                        key->has_expiry ? KW_TEXT("expired") : KW_TEXT(""),
+                                                        kw_builder_contents(&part->steps)});
         if (stays) {
             status.is_ready &= is_ready(key, mode);
             status.unread_bytes += is_ready(key, mode) ? 0 : key->bytes;
-            status.copied_bytes += (long long)((double)key->bytes * kw_value_progress(&key->value));
+            status.copied_bytes += (long long)((double)key->bytes * kw_part_value_progress(&key->value));
             status.has_failed |= key->failures >= 2 * ATTEMPTS;
             status.waiting_bytes += must_wait(key, mode) ? key->bytes : 0;
             link = &key->next;
         } else {
-            if (kw_followed_by->on_drop) kw_followed_by->on_drop(kw_text_of(key->name));
+            if (kw_followed_keys_owner->on_drop) kw_followed_keys_owner->on_drop(kw_text_of(key->name));
             remove_key(link);
         }
     }

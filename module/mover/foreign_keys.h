@@ -8,6 +8,6 @@
 #include "module/server/api.h"
 
 /* Makes the part use the module API, in the current command. That covers the types without `needs_commands`. */
-void kw_foreign_use(rm_context *context, kw_part *part);
+void kw_foreign_keys_use_api(rm_context *context, struct kw_part *part);
 /* Deletes a key in any slot, without a keyspace event. */
-void kw_foreign_unlink(rm_context *context, kw_text name);
+void kw_foreign_keys_unlink(rm_context *context, struct kw_text name);

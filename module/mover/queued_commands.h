@@ -6,10 +6,10 @@
 
 #include "module/server/api.h"
 
-extern uint64_t kw_queued_epoch;   /* of the commands that arrive now; positive */
-extern uint64_t kw_queued_settled; /* all commands up to this epoch have run, or never will */
+extern uint64_t kw_queued_commands_epoch;   /* of the commands that arrive now; positive */
+extern uint64_t kw_queued_commands_settled; /* all commands up to this epoch have run, or never will */
 
 /* Call it for each MULTI, and whenever some may have been missed. */
-void kw_queued_note_multi(void);
+void kw_queued_commands_note_multi(void);
 /* Advances both. With `closes`, it disconnects a client that has held them back for seconds. */
-void kw_queued_update(bool closes);
+void kw_queued_commands_update(bool closes);

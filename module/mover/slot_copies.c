@@ -21,22 +21,22 @@
  */
 #include "module/mover/slot_copies.h"
 
-#include "module/lib/resp.h"
-#include "module/lib/slots.h"
+#include "module/lib/key.h"
+#include "module/lib/reply.h"
 #include "module/mover/followed_keys.h"
 #include "module/mover/foreign_keys.h"
 #include "module/mover/small_keys.h"
-#include "module/server/arguments.h"
+#include "module/server/argument.h"
 #include "module/server/clock.h"
 
 enum { VERB = 1, PEER, SLOT, MODE, ACK, BYTES, READS_AHEAD }; /* the positions of the arguments */
 
 static struct {
-    kw_follower follower;
-    char target[RM_NODE_ID_LENGTH];
+    struct kw_follower follower;
+    char target[RM_NODE_ID_LEN];
     int slot;
     const char *status; /* of the current round */
-    kw_follow_mode mode;
+    struct kw_followed_keys_mode mode;
     long long copied_bytes;
 } sending = {.follower = {.on_drop = kw_small_keys_note_change,
                           .on_command = kw_small_keys_note_command,
@@ -50,37 +50,38 @@ static struct {
 
 /* ---- On the source */
 
-static int start(rm_context *context, kw_list args, int slot) {
+static int start(rm_context *context, struct kw_text_list args, int slot) {
     enum { LARGE_BYTES = SLOT + 1, FIRST_KEY };
-    if (kw_followed_by == &sending.follower) kw_followed_stop();
+    if (kw_followed_keys_owner == &sending.follower) kw_followed_keys_stop();
     if (args.count <= LARGE_BYTES) return rm.ReplyWithSimpleString(context, "OK");
     if (!kw_text_to_integer(args.items[LARGE_BYTES], &sending.follower.large_bytes) ||
-        !kw_followed_start(&sending.follower, (kw_list){&args.items[PEER], 1}))
+        !kw_followed_keys_start(&sending.follower, (struct kw_text_list){&args.items[PEER], 1}))
         return rm.ReplyWithError(context, "ERR cannot follow the keys");
-    memcpy(sending.target, args.items[PEER].bytes, sizeof sending.target);
+    memcpy(sending.target, args.items[PEER].data, sizeof(sending.target));
     sending.slot = slot;
     sending.copied_bytes = 0;
-    for (size_t i = FIRST_KEY; i + 1 < args.count; i += 2) kw_followed_add(args.items[i], args.items[i + 1], 0, 0);
+    for (size_t i = FIRST_KEY; i + 1 < args.count; i += 2) kw_followed_keys_add(args.items[i], args.items[i + 1], 0, 0);
     return rm.ReplyWithSimpleString(context, "OK");
 }
 
-static int reply_with_strings(rm_context *context, kw_list strings, long more) {
+static int reply_with_strings(rm_context *context, struct kw_text_list strings, long more) {
     rm.ReplyWithArray(context, (long)strings.count + more);
     for (size_t i = 0; i < strings.count; i++)
-        rm.ReplyWithStringBuffer(context, strings.items[i].bytes, strings.items[i].length);
+        rm.ReplyWithStringBuffer(context, strings.items[i].data, strings.items[i].len);
     return RM_OK;
 }
 
-static bool has_session(kw_text target, int slot) {
-    return kw_followed_by == &sending.follower && sending.slot == slot &&
-           kw_text_equals(target, (kw_text){sending.target, sizeof sending.target});
+static bool has_session(struct kw_text target, int slot) {
+    return kw_followed_keys_owner == &sending.follower && sending.slot == slot &&
+           kw_text_equals(target, (struct kw_text){sending.target, sizeof(sending.target)});
 }
 
-static kw_follow_status send_round(rm_context *context, kw_part *part, kw_text ack, kw_text mode) {
-    kw_follow_status status = kw_followed_read(part, ack, sending.mode);
+static struct kw_followed_keys_status send_round(rm_context *context, struct kw_part *part, struct kw_text ack,
+                                                 struct kw_text mode) {
+    struct kw_followed_keys_status status = kw_followed_keys_read(part, ack, sending.mode);
     bool has_small_keys = kw_small_keys_are_copying() && kw_text_is(mode, "stage");
     if (has_small_keys) status.is_ready &= kw_small_keys_send(context, part);
-    bool has_keys = has_small_keys || kw_followed_list(part->arena).count > 0;
+    bool has_keys = has_small_keys || kw_followed_keys_list(part->arena).count > 0;
     bool is_unchanged = kw_text_is(mode, "commit") && !kw_transfer_has_entries(0);
     sending.status = status.has_failed  ? "failed"
                      : !has_keys        ? "none"
@@ -92,23 +93,24 @@ static kw_follow_status send_round(rm_context *context, kw_part *part, kw_text a
     return status;
 }
 
-static int send(rm_context *context, kw_arena *arena, kw_list args, int slot) {
+static int send(rm_context *context, struct kw_arena *arena, struct kw_text_list args, int slot) {
     uint64_t began_us = kw_server_clock_us();
-    kw_text name = args.items[MODE], ack = args.items[ACK];
+    struct kw_text name = args.items[MODE], ack = args.items[ACK];
     long long bytes = 0, change_cost = 0;
     (void)kw_text_to_integer(args.items[BYTES], &bytes);
-    kw_part part = kw_transfer_part(arena, bytes);
-    kw_follow_mode mode = {.is_foreign = kw_text_is(name, "foreign"), .closes_multi = true};
+    struct kw_part part = kw_transfer_part(arena, bytes);
+    struct kw_followed_keys_mode mode = {.is_foreign = kw_text_is(name, "foreign"), .closes_multi = true};
     mode.is_locked = !mode.is_foreign && !kw_text_is(name, "follow") && !kw_text_is(name, "stage");
     bool is_current = has_session(args.items[PEER], slot);
     bool may_read_ahead = !mode.is_locked && kw_text_is(args.items[READS_AHEAD], "1");
-    kw_round round = KW_ROUND_LOST;
-    if (is_current) round = may_read_ahead && kw_transfer_read_ahead(ack) ? KW_ROUND_NEW : kw_transfer_advance(ack);
-    kw_text id = round == KW_ROUND_PENDING ? kw_transfer_next_id(ack) : kw_transfer_id();
-    if (round == KW_ROUND_NEW) {
+    enum kw_transfer_round round = KW_TRANSFER_ROUND_LOST;
+    if (is_current)
+        round = may_read_ahead && kw_transfer_read_ahead(ack) ? KW_TRANSFER_ROUND_NEW : kw_transfer_advance(ack);
+    struct kw_text id = round == KW_TRANSFER_ROUND_PENDING ? kw_transfer_next_id(ack) : kw_transfer_id();
+    if (round == KW_TRANSFER_ROUND_NEW) {
         sending.mode = mode;
         change_cost = send_round(context, &part, ack, name).change_cost;
-    } else if (round == KW_ROUND_LOST) {
+    } else if (round == KW_TRANSFER_ROUND_LOST) {
         sending.status = "lost";
     } else if (strcmp(sending.status, "ready") != 0 || mode.is_locked != sending.mode.is_locked ||
                mode.is_foreign != sending.mode.is_foreign || !kw_text_equals(id, kw_transfer_id())) {
@@ -124,22 +126,22 @@ static int send(rm_context *context, kw_arena *arena, kw_list args, int slot) {
 /* ---- On the target */
 
 static void collect_name(rm_key *hash KW_UNUSED, rm_string *field, rm_string *value KW_UNUSED, void *names) {
-    kw_buffer_push(names, kw_arena_copy(((kw_buffer *)names)->arena, kw_text_of(field)));
+    kw_builder_push(names, kw_arena_copy(((struct kw_builder *)names)->arena, kw_text_of(field)));
 }
 
 /* Returns true if no copy is left. The cursor only skips the part of the hash that earlier calls have emptied. */
-static bool discard(rm_context *context, kw_arena *arena, int slot) {
+static bool discard(rm_context *context, struct kw_arena *arena, int slot) {
     enum { FIRST_COPY = 2, COPIES_MAX = 1000 };
     static rm_cursor *cursor;
-    kw_text copies = kw_slot_key(arena, slot, "copies", KW_TEXT(""));
-    kw_buffer argv = {.arena = arena};
-    kw_buffer_push(&argv, KW_TEXT("HDEL"));
-    kw_buffer_push(&argv, copies);
+    struct kw_text copies = kw_key_internal_name(arena, slot, "copies", KW_TEXT(""));
+    struct kw_builder argv = {.arena = arena};
+    kw_builder_push(&argv, KW_TEXT("HDEL"));
+    kw_builder_push(&argv, copies);
     rm_string *name = kw_string_new(copies);
     rm_key *hash = rm.OpenKey(context, name, RM_OPEN_READ | RM_OPEN_WRITE);
     bool has_more = rm.KeyType(hash) == RM_TYPE_HASH;
     if (!cursor) cursor = rm.ScanCursorCreate();
-    while (has_more && kw_buffer_list(&argv).count < COPIES_MAX)
+    while (has_more && kw_builder_list(&argv).count < COPIES_MAX)
         has_more = rm.ScanKey(hash, cursor, collect_name, &argv);
     if (!has_more) {
         rm.ScanCursorDestroy(cursor);
@@ -147,10 +149,10 @@ static bool discard(rm_context *context, kw_arena *arena, int slot) {
     }
     rm.CloseKey(hash);
 
-    kw_list unlist = kw_buffer_list(&argv);
-    kw_part index = kw_transfer_part(arena, 0);
-    for (size_t i = FIRST_COPY; i < unlist.count; i++) kw_foreign_unlink(context, unlist.items[i]);
-    kw_foreign_use(context, &index);
+    struct kw_text_list unlist = kw_builder_list(&argv);
+    struct kw_part index = kw_transfer_part(arena, 0);
+    for (size_t i = FIRST_COPY; i < unlist.count; i++) kw_foreign_keys_unlink(context, unlist.items[i]);
+    kw_foreign_keys_use_api(context, &index);
     if (unlist.count > FIRST_COPY) (void)kw_part_call(&index, unlist);
     hash = rm.OpenKey(context, name, RM_OPEN_WRITE);
     bool is_done = rm.KeyType(hash) != RM_TYPE_HASH;
@@ -159,27 +161,27 @@ static bool discard(rm_context *context, kw_arena *arena, int slot) {
     return is_done;
 }
 
-static void apply_entry(rm_context *context, kw_part *part, const kw_transfer_entry *entry) {
-    kw_text copies = kw_slot_key(part->arena, applying.slot, "copies", KW_TEXT(""));
-    kw_part index = *part;
-    kw_foreign_use(context, &index);
-    if (applying.is_foreign) kw_foreign_use(context, part);
+static void apply_entry(rm_context *context, struct kw_part *part, const struct kw_transfer_entry *entry) {
+    struct kw_text copies = kw_key_internal_name(part->arena, applying.slot, "copies", KW_TEXT(""));
+    struct kw_part index = *part;
+    kw_foreign_keys_use_api(context, &index);
+    if (applying.is_foreign) kw_foreign_keys_use_api(context, part);
     if (!kw_key_is_internal(entry->copy)) {
         part->error = KW_TEXT("-ERR invalid part\r\n");
         return;
     }
     kw_part_apply(part, entry->copy, entry->steps);
     /* MIGRATE moves a small key that has no copy, so its failure need not restart all the others. */
-    if (!entry->tag.length && (part->error.length || !entry->steps.length)) {
-        part->error.length = 0;
-        kw_foreign_unlink(context, entry->copy);
+    if (!entry->tag.len && (part->error.len || !entry->steps.len)) {
+        part->error.len = 0;
+        kw_foreign_keys_unlink(context, entry->copy);
         (void)kw_part_call(&index, KW_LIST(KW_TEXT("HDEL"), copies, entry->copy));
         return;
     }
     (void)kw_part_call(&index, KW_LIST(KW_TEXT("HSET"), copies, entry->copy, KW_TEXT("")));
 }
 
-void kw_parts_on_eviction(kw_text name) {
+void kw_slot_copies_on_eviction(struct kw_text name) {
     if (kw_key_is_internal(name) && kw_text_contains(name, "}cop")) kw_transfer_forget(KW_TEXT(""));
 }
 
@@ -187,55 +189,56 @@ void kw_parts_on_eviction(kw_text name) {
 
 enum { BACKUP = SLOT + 1, COUNT, BATCH_ARGUMENTS, INSTALLED = COUNT, ROUND_ID = BACKUP, NAMES = COUNT };
 
-static kw_text encode(kw_arena *arena, kw_list names) {
-    kw_buffer list = {.arena = arena};
-    kw_buffer_strings(&list, names);
-    return kw_buffer_contents(&list);
+static struct kw_text encode(struct kw_arena *arena, struct kw_text_list names) {
+    struct kw_builder list = {.arena = arena};
+    kw_builder_strings(&list, names);
+    return kw_builder_contents(&list);
 }
 
-static int reply_with_error(rm_context *context, const kw_part *part) {
-    return rm.ReplyWithError(context, kw_arena_copy(part->arena, kw_reply_head(part->error).text).bytes);
+static int reply_with_error(rm_context *context, const struct kw_part *part) {
+    return rm.ReplyWithError(context, kw_arena_copy(part->arena, kw_reply_head(part->error).text).data);
 }
 
-static int lock_batch(rm_context *context, kw_part *part, kw_list args, int slot) {
+static int lock_batch(rm_context *context, struct kw_part *part, struct kw_text_list args, int slot) {
     enum { LIST_NAMES = 160 };
     uint64_t count;
     if (!kw_text_to_number(args.items[COUNT], INT32_MAX, &count)) return rm.ReplyWithError(context, "ERR syntax error");
     if (!has_session(args.items[PEER], slot)) return rm.ReplyWithArray(context, 0);
-    kw_followed_renew();
-    kw_list names = kw_small_keys_lock(context, part, args.items[BACKUP], count);
-    if (part->error.length) return reply_with_error(context, part);
+    kw_followed_keys_renew();
+    struct kw_text_list names = kw_small_keys_lock(context, part, args.items[BACKUP], count);
+    if (part->error.len) return reply_with_error(context, part);
     if (names.count == 0) return rm.ReplyWithArray(context, 0);
-    kw_buffer reply = {.arena = part->arena};
-    kw_buffer_push(&reply, kw_transfer_id());
+    struct kw_builder reply = {.arena = part->arena};
+    kw_builder_push(&reply, kw_transfer_id());
     for (size_t i = 0; i < names.count; i += LIST_NAMES) {
         size_t left = names.count - i;
-        kw_buffer_push(&reply, encode(part->arena, (kw_list){names.items + i, left < LIST_NAMES ? left : LIST_NAMES}));
+        kw_builder_push(
+            &reply, encode(part->arena, (struct kw_text_list){names.items + i, left < LIST_NAMES ? left : LIST_NAMES}));
     }
-    return reply_with_strings(context, kw_buffer_list(&reply), 0);
+    return reply_with_strings(context, kw_builder_list(&reply), 0);
 }
 
 /* A promoted replica, or a restarted node, may have an older copy than the one that the source has sent last. */
-static int install_batch(rm_context *context, kw_part *part, kw_list args, int slot) {
-    kw_list names = kw_reply_strings(part->arena, args.items[NAMES]);
+static int install_batch(rm_context *context, struct kw_part *part, struct kw_text_list args, int slot) {
+    struct kw_text_list names = kw_reply_strings(part->arena, args.items[NAMES]);
     char *none = kw_arena_alloc(part->arena, names.count + 1);
     for (size_t i = 0; i < names.count; i++) none[i] = '0';
-    kw_text installed = {none, names.count};
+    struct kw_text installed = {none, names.count};
     if (kw_transfer_is_applied(args.items[PEER], args.items[ROUND_ID]))
         installed = kw_small_keys_install(context, part, slot, names);
-    return rm.ReplyWithStringBuffer(context, installed.bytes, installed.length);
+    return rm.ReplyWithStringBuffer(context, installed.data, installed.len);
 }
 
-static int commit_batch(rm_context *context, kw_part *part, kw_list args) {
-    kw_list kept;
+static int commit_batch(rm_context *context, struct kw_part *part, struct kw_text_list args) {
+    struct kw_text_list kept;
     size_t moved = kw_small_keys_commit(context, part, args.items[BACKUP], args.items[INSTALLED], &kept);
-    if (part->error.length) return reply_with_error(context, part);
+    if (part->error.len) return reply_with_error(context, part);
     reply_with_strings(context, KW_LIST(encode(part->arena, kept)), 1);
     return rm.ReplyWithLongLong(context, (long long)moved);
 }
 
-static int run_small(rm_context *context, kw_part *part, kw_list args, int slot) {
-    kw_text verb = args.items[VERB];
+static int run_small(rm_context *context, struct kw_part *part, struct kw_text_list args, int slot) {
+    struct kw_text verb = args.items[VERB];
     if (kw_text_is(verb, "small") && has_session(args.items[PEER], slot)) {
         kw_small_keys_start(slot, sending.follower.large_bytes);
         return rm.ReplyWithSimpleString(context, "OK");
@@ -249,24 +252,24 @@ static int run_small(rm_context *context, kw_part *part, kw_list args, int slot)
 
 /* ---- The command */
 
-static int run(rm_context *context, kw_arena *arena, kw_list args) {
-    kw_text verb = args.items[VERB];
+static int run(rm_context *context, struct kw_arena *arena, struct kw_text_list args) {
+    struct kw_text verb = args.items[VERB];
     uint64_t slot;
-    kw_part part = kw_transfer_part(arena, 0);
+    struct kw_part part = kw_transfer_part(arena, 0);
     if (kw_text_is(verb, "divides") && args.count == VERB + 2)
-        return rm.ReplyWithLongLong(context, kw_value_type_of(&part, args.items[VERB + 1]) != NULL);
-    if (kw_text_is(verb, "keys")) return reply_with_strings(context, kw_followed_list(arena), 0);
+        return rm.ReplyWithLongLong(context, kw_part_value_type_of(&part, args.items[VERB + 1]) != NULL);
+    if (kw_text_is(verb, "keys")) return reply_with_strings(context, kw_followed_keys_list(arena), 0);
     if (kw_text_is(verb, "abandon")) {
         kw_small_keys_abandon();
         return rm.ReplyWithSimpleString(context, "OK");
     }
-    if (args.count <= SLOT || args.items[PEER].length != RM_NODE_ID_LENGTH ||
-        !kw_text_to_number(args.items[SLOT], KW_SLOTS - 1, &slot))
+    if (args.count <= SLOT || args.items[PEER].len != RM_NODE_ID_LEN ||
+        !kw_text_to_number(args.items[SLOT], KW_SLOT_COUNT - 1, &slot))
         return rm.ReplyWithError(context, "ERR syntax error");
     if (kw_text_is(verb, "discard")) {
         kw_transfer_forget(args.items[PEER]);
         bool is_done = true;
-        for (size_t i = SLOT; i < args.count && kw_text_to_number(args.items[i], KW_SLOTS - 1, &slot); i++)
+        for (size_t i = SLOT; i < args.count && kw_text_to_number(args.items[i], KW_SLOT_COUNT - 1, &slot); i++)
             is_done &= discard(context, arena, (int)slot);
         return rm.ReplyWithLongLong(context, is_done);
     }
@@ -283,6 +286,6 @@ static int run(rm_context *context, kw_arena *arena, kw_list args) {
     return rm.ReplyWithLongLong(context, (long long)(kw_server_clock_us() - began_us));
 }
 
-int kw_parts_command(rm_context *context, rm_string **argv, int argc) {
+int kw_slot_copies_command(rm_context *context, rm_string **argv, int argc) {
     return argc <= VERB ? rm.WrongArity(context) : kw_transfer_command(context, argv, argc, run);
 }

@@ -1,38 +1,38 @@
 /* Applies the steps of a part. Whatever they are, they can change only the copy. */
 #include "module/parts/internal.h"
 
-static void require(kw_part *part, bool condition) {
-    if (!condition && !part->error.length)
+static void require(struct kw_part *part, bool condition) {
+    if (!condition && !part->error.len)
         part->error = TEXT("-ERR The copy of a large value differs from the original\r\n");
 }
 
-static void run_command(kw_part *part, kw_text copy, kw_list step) {
+static void run_command(struct kw_part *part, struct kw_text copy, struct kw_text_list step) {
     size_t key = kw_text_is(step.items[0], "xgroup") ? 2 : 1;
-    kw_list head = key == 2 ? LIST(step.items[0], step.items[1], copy) : LIST(step.items[0], copy);
-    (void)kw_part_call(part, kw_part_join(part, head, (kw_list){step.items + key, step.count - key}));
+    struct kw_text_list head = key == 2 ? LIST(step.items[0], step.items[1], copy) : LIST(step.items[0], copy);
+    (void)kw_part_call(part, kw_part_join(part, head, (struct kw_text_list){step.items + key, step.count - key}));
 }
 
 /* UNLINK would take more arguments for keys. */
-static void unlink_copy(kw_part *part, kw_text copy, kw_list step) {
-    run_command(part, copy, (kw_list){step.items, 1});
+static void unlink_copy(struct kw_part *part, struct kw_text copy, struct kw_text_list step) {
+    run_command(part, copy, (struct kw_text_list){step.items, 1});
 }
 
 /* expect type length */
-static void expect_length(kw_part *part, kw_text copy, kw_list step) {
-    const kw_value_type *type = kw_value_type_named(step.items[1]);
-    kw_text reply =
+static void expect_length(struct kw_part *part, struct kw_text copy, struct kw_text_list step) {
+    const struct kw_part_value_type *type = kw_part_value_type_named(step.items[1]);
+    struct kw_text reply =
         type ? kw_part_call(part, LIST({type->length_command, strlen(type->length_command)}, copy)) : TEXT("");
     require(part, kw_text_equals(kw_reply_head(reply).text, step.items[2]));
 }
 
 /* expect-pending group count */
-static void expect_pending(kw_part *part, kw_text copy, kw_list step) {
-    kw_list summary = kw_part_elements(part, LIST(TEXT("XPENDING"), copy, step.items[1]));
-    require(part, kw_text_equals(kw_reply_head(kw_list_at(summary, 0)).text, step.items[2]));
+static void expect_pending(struct kw_part *part, struct kw_text copy, struct kw_text_list step) {
+    struct kw_text_list summary = kw_part_elements(part, LIST(TEXT("XPENDING"), copy, step.items[1]));
+    require(part, kw_text_equals(kw_reply_head(kw_text_list_at(summary, 0)).text, step.items[2]));
 }
 
 /* trim-below|trim-above score member */
-static void trim(kw_part *part, kw_text copy, kw_list step) {
+static void trim(struct kw_part *part, struct kw_text copy, struct kw_text_list step) {
     bool is_above = kw_text_is(step.items[0], "trim-above");
     (void)kw_part_call(part, LIST(TEXT("ZADD"), copy, step.items[1], step.items[2]));
     long long count = kw_part_integer(part, LIST(is_above ? TEXT("ZREVRANK") : TEXT("ZRANK"), copy, step.items[2]));
@@ -42,62 +42,62 @@ static void trim(kw_part *part, kw_text copy, kw_list step) {
 }
 
 /* set-consumers group [name ...] */
-static void set_consumers(kw_part *part, kw_text copy, kw_list step) {
-    kw_text group = step.items[1];
-    kw_table wanted = {0};
-    kw_list existing = kw_part_elements(part, LIST(TEXT("XINFO"), TEXT("CONSUMERS"), copy, group));
+static void set_consumers(struct kw_part *part, struct kw_text copy, struct kw_text_list step) {
+    struct kw_text group = step.items[1];
+    struct kw_arena_map wanted = {0};
+    struct kw_text_list existing = kw_part_elements(part, LIST(TEXT("XINFO"), TEXT("CONSUMERS"), copy, group));
     for (size_t i = 2; i < step.count; i++) {
-        (void)kw_table_put(&wanted, part->arena, step.items[i], sizeof(kw_text));
+        (void)kw_arena_map_put(&wanted, part->arena, step.items[i], sizeof(struct kw_text));
         (void)kw_part_call(part, LIST(TEXT("XGROUP"), TEXT("CREATECONSUMER"), copy, group, step.items[i]));
     }
     for (size_t i = 0; i < existing.count; i++) {
-        kw_text name = kw_reply_string(kw_list_at(kw_reply_elements(part->arena, existing.items[i]), 1));
-        if (!kw_table_get(&wanted, name))
+        struct kw_text name = kw_reply_string(kw_text_list_at(kw_reply_elements(part->arena, existing.items[i]), 1));
+        if (!kw_arena_map_get(&wanted, name))
             (void)kw_part_call(part, LIST(TEXT("XGROUP"), TEXT("DELCONSUMER"), copy, group, name));
     }
 }
 
 /* set-pending group first last [id consumer time count ...] replaces a range. XCLAIM would drop a deleted entry. */
-static void set_pending(kw_part *part, kw_text copy, kw_list step) {
+static void set_pending(struct kw_part *part, struct kw_text copy, struct kw_text_list step) {
     enum { ID, CONSUMER, TIME, COUNT, FIELDS };
     struct {
-        kw_text id, consumer;
+        struct kw_text id, consumer;
         bool is_pending;
     } * entry;
-    kw_text group = step.items[1];
-    kw_table wanted = {0};
+    struct kw_text group = step.items[1];
+    struct kw_arena_map wanted = {0};
     for (size_t i = 4; i + FIELDS <= step.count; i += FIELDS)
-        (void)kw_table_put(&wanted, part->arena, step.items[i], sizeof *entry);
-    kw_list old = kw_part_elements(
+        (void)kw_arena_map_put(&wanted, part->arena, step.items[i], sizeof(*entry));
+    struct kw_text_list old = kw_part_elements(
         part, LIST(TEXT("XPENDING"), copy, group, step.items[2], step.items[3], kw_part_number(part, INT64_MAX)));
     for (size_t i = 0; i < old.count; i++) {
-        kw_list row = kw_reply_elements(part->arena, old.items[i]);
-        kw_text id = kw_reply_string(kw_list_at(row, ID));
-        if ((entry = kw_table_get(&wanted, id))) {
+        struct kw_text_list row = kw_reply_elements(part->arena, old.items[i]);
+        struct kw_text id = kw_reply_string(kw_text_list_at(row, ID));
+        if ((entry = kw_arena_map_get(&wanted, id))) {
             entry->is_pending = true;
-            entry->consumer = kw_reply_string(kw_list_at(row, CONSUMER));
+            entry->consumer = kw_reply_string(kw_text_list_at(row, CONSUMER));
         } else {
             (void)kw_part_call(part, LIST(TEXT("XACK"), copy, group, id));
         }
     }
     for (size_t i = 4; i + FIELDS <= step.count; i += FIELDS) {
-        const kw_text *row = step.items + i;
-        kw_list claim = LIST(TEXT("XCLAIM"), copy, group, row[CONSUMER], TEXT("0"), row[ID], TEXT("TIME"), row[TIME],
-                             TEXT("RETRYCOUNT"), row[COUNT], TEXT("FORCE"), TEXT("JUSTID"));
-        kw_list release = LIST(TEXT("XNACK"), copy, group, TEXT("FAIL"), TEXT("IDS"), TEXT("1"), row[ID],
-                               TEXT("RETRYCOUNT"), row[COUNT], TEXT("FORCE"));
-        entry = kw_table_get(&wanted, row[ID]);
+        const struct kw_text *row = step.items + i;
+        struct kw_text_list claim = LIST(TEXT("XCLAIM"), copy, group, row[CONSUMER], TEXT("0"), row[ID], TEXT("TIME"),
+                                         row[TIME], TEXT("RETRYCOUNT"), row[COUNT], TEXT("FORCE"), TEXT("JUSTID"));
+        struct kw_text_list release = LIST(TEXT("XNACK"), copy, group, TEXT("FAIL"), TEXT("IDS"), TEXT("1"), row[ID],
+                                           TEXT("RETRYCOUNT"), row[COUNT], TEXT("FORCE"));
+        entry = kw_arena_map_get(&wanted, row[ID]);
         if (entry->is_pending && kw_part_integer(part, LIST(TEXT("XRANGE"), copy, row[ID], row[ID])) == 0)
             require(part, kw_text_equals(entry->consumer, row[CONSUMER]));
         else
-            require(part, kw_part_integer(part, row[TIME].length ? claim : release) == 1);
+            require(part, kw_part_integer(part, row[TIME].len ? claim : release) == 1);
     }
 }
 
 static const struct {
     const char *name;
     size_t min_count; /* of the step's items */
-    void (*run)(kw_part *part, kw_text copy, kw_list step);
+    void (*run)(struct kw_part *part, struct kw_text copy, struct kw_text_list step);
 } operations[] = {
     {"restore", 1, run_command},     {"xadd", 1, run_command},       {"unlink", 1, unlink_copy},
     {"zadd", 1, run_command},        {"zrem", 1, run_command},       {"hset", 1, run_command},
@@ -112,12 +112,12 @@ static const struct {
     {"lrem", 1, run_command},
 };
 
-void kw_part_apply(kw_part *part, kw_text copy, kw_text steps) {
-    enum { OPERATIONS = sizeof operations / sizeof *operations };
-    while (steps.length && !part->error.length) {
-        kw_list step = kw_text_read_strings(part->arena, &steps);
+void kw_part_apply(struct kw_part *part, struct kw_text copy, struct kw_text steps) {
+    enum { OPERATIONS = KW_ARRAY_LEN(operations) };
+    while (steps.len && !part->error.len) {
+        struct kw_text_list step = kw_reply_read_strings(part->arena, &steps);
         size_t i = 0;
-        while (i < OPERATIONS && !kw_text_is(kw_list_at(step, 0), operations[i].name)) i++;
+        while (i < OPERATIONS && !kw_text_is(kw_text_list_at(step, 0), operations[i].name)) i++;
         if (i < OPERATIONS && step.count >= operations[i].min_count)
             operations[i].run(part, copy, step);
         else

@@ -75,7 +75,7 @@ typedef void rm_timer_fn(rm_context *context, void *data);
 typedef void rm_info_fn(rm_info_context *info, int for_crash_report);
 
 enum { RM_OK, RM_ERROR };
-enum { RM_NODE_ID_LENGTH = 40 }; /* also that of a replication ID */
+enum { RM_NODE_ID_LEN = 40 }; /* also that of a replication ID */
 enum {
     RM_IN_SCRIPT = 1 << 0,
     RM_IS_REPLICA = 1 << 3,
@@ -241,9 +241,9 @@ extern rm_api rm;
 extern rm_context *kw_context; /* for calls outside of a command; has database 0 selected */
 
 /* Fills in `rm`. Returns false if a required function is missing. */
-bool kw_api_load(rm_context *context);
+bool kw_server_api_load(rm_context *context);
 /* Returns true if the server exports a function under this full name. */
-bool kw_api_has(rm_context *context, const char *name);
+bool kw_server_api_has(rm_context *context, const char *name);
 
 /* The entry points that the server looks up. */
 __attribute__((visibility("default"))) int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc);

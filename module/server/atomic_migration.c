@@ -1,16 +1,16 @@
-/* Translates between the two servers' protocols and the terms of module/migration_guards.c. */
+/* Translates between the two servers' protocols and the terms of module/handover_guard.c. */
 #include "module/server/atomic_migration.h"
 
 #include <stdio.h>
 
-#include "module/server/arguments.h"
-#include "module/server/calls.h"
+#include "module/server/argument.h"
+#include "module/server/call.h"
 #include "module/server/event_markers.h"
 #include "module/server/stable_slots.h"
 
 static bool is_valkey;
-static kw_job_fn *report_job;
-static kw_slot_set importing; /* Valkey only */
+static kw_atomic_migration_job_fn *report_job;
+static struct kw_slot_set importing; /* Valkey only */
 
 /* ---- Events */
 
@@ -20,19 +20,20 @@ static kw_slot_set importing; /* Valkey only */
  */
 static void publish_import(rm_context *context, bool completed, int first_slot, int last_slot) {
     char text[48];
-    int length = snprintf(text, sizeof text, "%s %d-%d", completed ? "imported" : "import", first_slot, last_slot);
-    kw_mark_events(context, (kw_text){text, (size_t)length});
+    int length = snprintf(text, sizeof(text), "%s %d-%d", completed ? "imported" : "import", first_slot, last_slot);
+    kw_event_markers_publish(context, (struct kw_text){text, (size_t)length});
 }
 
 static void on_redis_migration(rm_context *context, rm_event event KW_UNUSED, uint64_t phase, void *data) {
-    static const kw_job_event events[] = {KW_JOB_IMPORTING, KW_JOB_FAILED, KW_JOB_COMPLETED,
-                                          KW_JOB_EXPORTING, KW_JOB_FAILED, KW_JOB_COMPLETED}; /* by phase */
+    static const enum kw_atomic_migration_job_event events[] = {
+        KW_ATOMIC_MIGRATION_IMPORTING, KW_ATOMIC_MIGRATION_FAILED, KW_ATOMIC_MIGRATION_COMPLETED,
+        KW_ATOMIC_MIGRATION_EXPORTING, KW_ATOMIC_MIGRATION_FAILED, KW_ATOMIC_MIGRATION_COMPLETED}; /* by phase */
     const rm_redis_migration_info *info = data;
     if (phase >= KW_ARRAY_LEN(events) || info->slots->count == 0) return;
-    kw_slot_set slots = {0};
+    struct kw_slot_set slots = {0};
     for (int32_t i = 0; i < info->slots->count; i++)
-        kw_slots_add(&slots, info->slots->ranges[i].first, info->slots->ranges[i].last);
-    kw_stable_slots_on_job(&slots, events[phase] == KW_JOB_EXPORTING);
+        kw_slot_set_add_range(&slots, info->slots->ranges[i].first, info->slots->ranges[i].last);
+    kw_stable_slots_on_job(&slots, events[phase] == KW_ATOMIC_MIGRATION_EXPORTING);
     report_job(events[phase], info->task_id, info->slots->ranges[0].first, &slots);
     if (phase != RM_IMPORT_STARTED && phase != RM_REDIS_IMPORT_COMPLETED) return;
     for (int32_t i = 0; i < info->slots->count; i++)
@@ -40,28 +41,32 @@ static void on_redis_migration(rm_context *context, rm_event event KW_UNUSED, ui
 }
 
 static void on_valkey_migration(rm_context *context, rm_event event KW_UNUSED, uint64_t phase, void *data) {
-    static const kw_job_event events[] = {KW_JOB_IMPORTING, KW_JOB_EXPORTING, KW_JOB_FAILED,
-                                          KW_JOB_FAILED,    KW_JOB_COMPLETED, KW_JOB_COMPLETED}; /* by phase */
+    static const enum kw_atomic_migration_job_event events[] = {
+        KW_ATOMIC_MIGRATION_IMPORTING, KW_ATOMIC_MIGRATION_EXPORTING, KW_ATOMIC_MIGRATION_FAILED,
+        KW_ATOMIC_MIGRATION_FAILED,    KW_ATOMIC_MIGRATION_COMPLETED, KW_ATOMIC_MIGRATION_COMPLETED}; /* by phase */
     const rm_migration_info *info = data;
     if (phase >= KW_ARRAY_LEN(events) || info->range_count == 0) return;
-    kw_slot_set slots = {0};
-    for (uint32_t i = 0; i < info->range_count; i++) kw_slots_add(&slots, info->ranges[i].first, info->ranges[i].last);
-    kw_stable_slots_on_job(&slots, events[phase] == KW_JOB_EXPORTING);
+    struct kw_slot_set slots = {0};
+    for (uint32_t i = 0; i < info->range_count; i++)
+        kw_slot_set_add_range(&slots, info->ranges[i].first, info->ranges[i].last);
+    kw_stable_slots_on_job(&slots, events[phase] == KW_ATOMIC_MIGRATION_EXPORTING);
     report_job(events[phase], info->job_name, info->ranges[0].first, &slots);
     /* Only a running primary receives an import stream. A promoted replica does not resume the import. */
     bool started = phase == RM_IMPORT_STARTED && !(rm.GetContextFlags(context) & (RM_IS_REPLICA | RM_IS_LOADING));
     if (!started && phase != RM_IMPORT_ABORTED && phase != RM_IMPORT_COMPLETED) return;
-    for (size_t i = 0; i < sizeof slots.bits; i++)
-        importing.bits[i] = (uint8_t)(started ? importing.bits[i] | slots.bits[i] : importing.bits[i] & ~slots.bits[i]);
+    if (started)
+        kw_slot_set_add_all(&importing, &slots);
+    else
+        kw_slot_set_subtract(&importing, &slots);
     for (uint32_t i = 0; i < info->range_count && phase != RM_IMPORT_ABORTED; i++)
         publish_import(context, !started, info->ranges[i].first, info->ranges[i].last);
 }
 
-bool kw_atomic_init(rm_context *context, kw_job_fn *on_job) {
+bool kw_atomic_migration_init(rm_context *context, kw_atomic_migration_job_fn *on_job) {
     report_job = on_job;
     /* The numbers of this option and this event are specific to Valkey. */
     is_valkey =
-        kw_api_has(context, "ValkeyModule_GetModuleOptionsAll") && rm.GetModuleOptionsAll &&
+        kw_server_api_has(context, "ValkeyModule_GetModuleOptionsAll") && rm.GetModuleOptionsAll &&
         (rm.GetModuleOptionsAll() & RM_OPTION_VALKEY_MIGRATION) &&
         rm.SubscribeToServerEvent(context, (rm_event){RM_EVENT_VALKEY_MIGRATION, 1}, on_valkey_migration) == RM_OK;
     if (!is_valkey && rm.ClusterCanAccessKeysInSlot)
@@ -69,25 +74,26 @@ bool kw_atomic_init(rm_context *context, kw_job_fn *on_job) {
     return is_valkey;
 }
 
-bool kw_atomic_slot_is_served(int slot) {
-    return rm.ClusterCanAccessKeysInSlot ? rm.ClusterCanAccessKeysInSlot(slot) : !kw_slots_contain(&importing, slot);
+bool kw_atomic_migration_slot_is_served(int slot) {
+    return rm.ClusterCanAccessKeysInSlot ? rm.ClusterCanAccessKeysInSlot(slot)
+                                         : !kw_slot_set_has(&importing, (unsigned)slot);
 }
 
-bool kw_atomic_omits_writes_after_script(void) {
+bool kw_atomic_migration_omits_writes_after_script(void) {
     return is_valkey;
 }
 
-bool kw_atomic_is_importing(void) {
-    return !kw_slots_are_empty(&importing);
+bool kw_atomic_migration_is_importing(void) {
+    return !kw_slot_set_is_empty(&importing);
 }
 
-void kw_atomic_on_role_change(void) {
-    importing = (kw_slot_set){0};
+void kw_atomic_migration_on_role_change(void) {
+    importing = (struct kw_slot_set){0};
 }
 
 /* ---- Messages */
 
-kw_sync_message kw_atomic_read_message(rm_command *command) {
+enum kw_atomic_migration_message kw_atomic_migration_read_message(rm_command *command) {
     if (!kw_argument_is(command, 0, "cluster") || !kw_argument_is(command, 1, "syncslots")) return KW_SYNC_OTHER;
     if (kw_argument_is(command, 2, is_valkey ? "failover-granted" : "stream-eof")) return KW_SYNC_LAST;
     if (kw_argument_is(command, 2, "request-pause")) return KW_SYNC_PAUSE_REQUEST;
@@ -95,7 +101,7 @@ kw_sync_message kw_atomic_read_message(rm_command *command) {
 }
 
 /* Redis pauses on an acknowledgment if the target is close enough, and ignores one with an unknown state. */
-bool kw_atomic_gate_pause(rm_command *command, bool allows_pause) {
+bool kw_atomic_migration_gate_pause(rm_command *command, bool allows_pause) {
     if (is_valkey) {
         kw_argument_replace(command, 2, allows_pause ? KW_TEXT("REQUEST-PAUSE") : KW_TEXT("ACK"));
         return allows_pause;
@@ -105,37 +111,38 @@ bool kw_atomic_gate_pause(rm_command *command, bool allows_pause) {
     return false;
 }
 
-void kw_atomic_void_last_message(rm_command *command) {
+void kw_atomic_migration_void_last_message(rm_command *command) {
     kw_argument_replace(command, 2, is_valkey ? KW_TEXT("ACK") : KW_TEXT("FAIL"));
     if (!is_valkey) rm.CommandFilterArgInsert(command, 3, kw_string_new(KW_TEXT("late")));
 }
 
 /* ---- Jobs */
 
-void kw_atomic_cancel_job(void) {
+void kw_atomic_migration_cancel_job(void) {
     rm_reply *reply = is_valkey ? rm.Call(kw_context, "CLUSTER", "c", "CANCELSLOTMIGRATIONS")
                                 : rm.Call(kw_context, "CLUSTER", "ccc", "MIGRATION", "CANCEL", "ALL");
-    (void)kw_call_succeeded(reply, NULL);
+    (void)kw_server_call_succeeded(reply, NULL);
 }
 
-void kw_atomic_cancel_import(void) {
+void kw_atomic_migration_cancel_import(void) {
     if (rm.AvoidReplicaTraffic()) return;
-    (void)kw_call_succeeded(rm.Call(kw_context, "CLIENT", "ccc", "KILL", "FLAGS", "i"), NULL);
+    (void)kw_server_call_succeeded(rm.Call(kw_context, "CLIENT", "ccc", "KILL", "FLAGS", "i"), NULL);
 }
 
-bool kw_atomic_prevent_takeover(bool on) {
-    return kw_call_succeeded(rm.Call(kw_context, "DEBUG", "ccl", "SLOTMIGRATION", "PREVENT-FAILOVER", (long long)on),
-                             NULL);
+bool kw_atomic_migration_prevent_takeover(bool on) {
+    return kw_server_call_succeeded(
+        rm.Call(kw_context, "DEBUG", "ccl", "SLOTMIGRATION", "PREVENT-FAILOVER", (long long)on), NULL);
 }
 
-bool kw_atomic_complete_on_replicas(rm_context *context, const char *job, const char *source, int first_slot) {
+bool kw_atomic_migration_complete_on_replicas(rm_context *context, const char *job, const char *source,
+                                              int first_slot) {
     char text[192];
     if (is_valkey) {
-        snprintf(text, sizeof text, "%.40s", job);
+        snprintf(text, sizeof(text), "%.40s", job);
         return rm.Replicate(context, "CLUSTER", "Acccccc", "SYNCSLOTS", "FINISH", "STATE", "success", "NAME", text) ==
                RM_OK;
     }
-    snprintf(text, sizeof text, "%.40s:%.40s:%.40s:import:completed:%d-%d", job, source, rm.GetMyClusterID(),
+    snprintf(text, sizeof(text), "%.40s:%.40s:%.40s:import:completed:%d-%d", job, source, rm.GetMyClusterID(),
              first_slot, first_slot);
     return rm.Replicate(context, "CLUSTER", "Acccc", "SYNCSLOTS", "CONF", "ASM-TASK", text) == RM_OK;
 }
@@ -145,10 +152,10 @@ bool kw_atomic_complete_on_replicas(rm_context *context, const char *job, const 
  * slots unless it owns them, even if they have since been imported again. A failed export is a job that deletes
  * nothing.
  */
-void kw_atomic_replace_last_job(rm_context *context) {
+void kw_atomic_migration_replace_last_job(rm_context *context) {
     char text[192];
     const char *id = rm.ClusterEnableTrim ? rm.GetMyClusterID() : NULL;
     if (!id || rm.AvoidReplicaTraffic()) return;
-    snprintf(text, sizeof text, "%.40s:%.40s:%.40s:migrate:failed:0-0", id, id, id);
+    snprintf(text, sizeof(text), "%.40s:%.40s:%.40s:migrate:failed:0-0", id, id, id);
     rm.Replicate(context, "CLUSTER", "Acccc", "SYNCSLOTS", "CONF", "ASM-TASK", text);
 }

@@ -8,4 +8,4 @@
 #include "module/server/api.h"
 
 /* Publishes a marker, on a primary in cluster mode. Calls no command. */
-void kw_mark_events(rm_context *context, kw_text marker);
+void kw_event_markers_publish(rm_context *context, struct kw_text marker);

@@ -5,21 +5,22 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "module/lib/resp.h"
-#include "module/server/calls.h"
+#include "module/lib/reply.h"
+#include "module/server/call.h"
 #include "module/server/clock.h"
+#include "module/server/context.h"
 
 enum { FREQUENT_US = 100 * 1000 };
 
 static uint64_t frequent_until_us;
 
 /* Some sections of INFO, in one of two forms. */
-typedef struct {
+struct sections {
     rm_info *fields;
     char *text; /* owned */
-} sections;
+};
 
-void kw_info_expect_frequent_reads(void) {
+void kw_server_info_expect_frequent_reads(void) {
     frequent_until_us = kw_server_clock_us() + FREQUENT_US;
 }
 
@@ -28,39 +29,39 @@ void kw_info_expect_frequent_reads(void) {
  * command appears in MONITOR and in the statistics, so it is used only while reads are frequent. It must not interrupt
  * a script or a load. `second` may be NULL. Without a text, need_section() falls back to the API.
  */
-static sections call_info(const char *first, const char *second) {
-    if (kw_server_clock_us() >= frequent_until_us || kw_server_is_busy()) return (sections){0};
-    bool was_calling = kw_is_calling;
-    kw_is_calling = true;
+static struct sections call_info(const char *first, const char *second) {
+    if (kw_server_clock_us() >= frequent_until_us || kw_context_is_busy()) return (struct sections){0};
+    bool was_calling = kw_server_call_is_running;
+    kw_server_call_is_running = true;
     rm_reply *reply = rm.Call(kw_context, "INFO", second ? "cc" : "c", first, second);
-    kw_is_calling = was_calling;
-    kw_text text = kw_reply_string(kw_call_peek(reply));
-    sections info = {.text = text.length ? rm.Alloc(text.length + 1) : NULL};
-    if (info.text) *(char *)mempcpy(info.text, text.bytes, text.length) = '\0';
+    kw_server_call_is_running = was_calling;
+    struct kw_text text = kw_reply_string(kw_server_call_peek(reply));
+    struct sections info = {.text = text.len ? rm.Alloc(text.len + 1) : NULL};
+    if (info.text) *(char *)mempcpy(info.text, text.data, text.len) = '\0';
     if (reply) rm.FreeCallReply(reply);
     return info;
 }
 
 /* Switches to this section, unless the command has already provided it. */
-static void need_section(sections *info, const char *section) {
+static void need_section(struct sections *info, const char *section) {
     if (info->text) return;
     if (info->fields) rm.FreeServerInfo(NULL, info->fields);
     info->fields = rm.GetServerInfo(NULL, section);
 }
 
-static sections read_section(const char *section) {
-    sections info = call_info(section, NULL);
+static struct sections read_section(const char *section) {
+    struct sections info = call_info(section, NULL);
     need_section(&info, section);
     return info;
 }
 
-static void free_sections(sections *info) {
+static void free_sections(struct sections *info) {
     if (info->fields) rm.FreeServerInfo(NULL, info->fields);
     if (info->text) rm.Free(info->text);
 }
 
 /* Returns the start of a value, which a line break or a null byte ends. It is empty if the field is missing. */
-static const char *value_in(const sections *info, const char *field) {
+static const char *value_in(const struct sections *info, const char *field) {
     if (!info->text) {
         const char *value = rm.ServerInfoGetFieldC(info->fields, field);
         return value ? value : "";
@@ -71,12 +72,12 @@ static const char *value_in(const sections *info, const char *field) {
     return "";
 }
 
-static int64_t number_in(const sections *info, const char *field) {
+static int64_t number_in(const struct sections *info, const char *field) {
     return strtoll(value_in(info, field), NULL, 10);
 }
 
 static long long read_number(const char *section, const char *field) {
-    sections info = read_section(section);
+    struct sections info = read_section(section);
     long long number = number_in(&info, field);
     free_sections(&info);
     return number;
@@ -91,29 +92,30 @@ static bool read_string(const char *section, const char *field, char *value, siz
     return text != NULL;
 }
 
-kw_replication_info kw_info_replication(bool as_replica) {
-    sections info = read_section("replication");
-    kw_replication_info result = {.offset = number_in(&info, as_replica ? "slave_repl_offset" : "master_repl_offset")};
+struct kw_replication_info kw_server_info_replication(bool as_replica) {
+    struct sections info = read_section("replication");
+    struct kw_replication_info result = {.offset =
+                                             number_in(&info, as_replica ? "slave_repl_offset" : "master_repl_offset")};
     const char *history = value_in(&info, "master_replid");
-    if (strcspn(history, "\r") == sizeof result.history) memcpy(result.history, history, sizeof result.history);
+    if (strcspn(history, "\r") == sizeof(result.history)) memcpy(result.history, history, sizeof(result.history));
     free_sections(&info);
     return result;
 }
 
-bool kw_info_has_history(const char history[RM_NODE_ID_LENGTH]) {
-    sections info = read_section("replication");
-    bool found = strncmp(value_in(&info, "master_replid"), history, RM_NODE_ID_LENGTH) == 0 ||
-                 strncmp(value_in(&info, "master_replid2"), history, RM_NODE_ID_LENGTH) == 0;
+bool kw_server_info_has_history(const char history[RM_NODE_ID_LEN]) {
+    struct sections info = read_section("replication");
+    bool found = strncmp(value_in(&info, "master_replid"), history, RM_NODE_ID_LEN) == 0 ||
+                 strncmp(value_in(&info, "master_replid2"), history, RM_NODE_ID_LEN) == 0;
     free_sections(&info);
     return found;
 }
 
-kw_aof_info kw_info_aof(void) {
-    sections info = call_info("persistence", "replication");
+struct kw_aof_info kw_server_info_aof(void) {
+    struct sections info = call_info("persistence", "replication");
     need_section(&info, "persistence");
-    kw_aof_info result = {.size = number_in(&info, "aof_current_size"),
-                          .base_size = number_in(&info, "aof_base_size"),
-                          .buffered = number_in(&info, "aof_buffer_length")};
+    struct kw_aof_info result = {.size = number_in(&info, "aof_current_size"),
+                                 .base_size = number_in(&info, "aof_base_size"),
+                                 .buffered = number_in(&info, "aof_buffer_length")};
     result.is_rewriting = number_in(&info, "aof_rewrite_in_progress") || number_in(&info, "aof_rewrite_scheduled");
     need_section(&info, "replication");
     result.offset = number_in(&info, "master_repl_offset");
@@ -123,9 +125,9 @@ kw_aof_info kw_info_aof(void) {
 }
 
 /* INFO does not identify replicas, so all that are online must acknowledge. One without a port is a tool. */
-bool kw_info_replicas_have(long long offset, uint64_t wanted) {
-    kw_arena arena = {0};
-    char *rest = (char *)kw_call_copy(&arena, rm.Call(kw_context, "INFO", "c", "replication")).bytes;
+bool kw_server_info_replicas_have(long long offset, uint64_t wanted) {
+    struct kw_arena arena = {0};
+    char *rest = (char *)kw_server_call_copy(&arena, rm.Call(kw_context, "INFO", "c", "replication")).data;
     uint64_t acknowledged = 0, behind = 0;
     for (char *line; (line = strsep(&rest, "\n"));) {
         const char *field = strstr(line, ",state=online,offset=");
@@ -134,62 +136,62 @@ bool kw_info_replicas_have(long long offset, uint64_t wanted) {
         acknowledged += has_all;
         behind += !has_all;
     }
-    kw_arena_clear(&arena);
+    kw_arena_deinit(&arena);
     return behind == 0 && acknowledged >= wanted;
 }
 
-long long kw_info_error_replies(void) {
+long long kw_server_info_error_replies(void) {
     return read_number("stats", "total_error_replies");
 }
 
-long long kw_info_rejected_replication(void) {
+long long kw_server_info_rejected_replication(void) {
     return read_number("stats", "unexpected_error_replies");
 }
 
-bool kw_info_rewrite_has_failed(void) {
+bool kw_server_info_rewrite_has_failed(void) {
     char status[8];
-    return read_string("persistence", "aof_last_bgrewrite_status", status, sizeof status) && strcmp(status, "ok") != 0;
+    return read_string("persistence", "aof_last_bgrewrite_status", status, sizeof(status)) && strcmp(status, "ok") != 0;
 }
 
-kw_link_info kw_info_primary_link(void) {
-    sections info = read_section("replication");
-    kw_link_info result = {.silence_s = number_in(&info, "master_last_io_seconds_ago"),
-                           .offset = number_in(&info, "slave_repl_offset"),
-                           .backlog_size = number_in(&info, "repl_backlog_size")};
+struct kw_link_info kw_server_info_primary_link(void) {
+    struct sections info = read_section("replication");
+    struct kw_link_info result = {.silence_s = number_in(&info, "master_last_io_seconds_ago"),
+                                  .offset = number_in(&info, "slave_repl_offset"),
+                                  .backlog_size = number_in(&info, "repl_backlog_size")};
     free_sections(&info);
     return result;
 }
 
-long long kw_info_client_pauses(void) {
+long long kw_server_info_client_pauses(void) {
     char stats[32] = "";
-    (void)read_string("commandstats", "cmdstat_client|pause", stats, sizeof stats);
+    (void)read_string("commandstats", "cmdstat_client|pause", stats, sizeof(stats));
     return strtoll(stats + strlen("calls="), NULL, 10);
 }
 
-bool kw_info_is_valkey(void) {
+bool kw_server_info_is_valkey(void) {
     char version[32];
-    return read_string("server", "valkey_version", version, sizeof version);
+    return read_string("server", "valkey_version", version, sizeof(version));
 }
 
 /* MODULE LOAD needs a client, and there is none yet when the server reads its configuration. */
-bool kw_info_is_starting(void) {
+bool kw_server_info_is_starting(void) {
     char clients[32];
-    return read_string("clients", "connected_clients", clients, sizeof clients) && strcmp(clients, "0") == 0;
+    return read_string("clients", "connected_clients", clients, sizeof(clients)) && strcmp(clients, "0") == 0;
 }
 
-void kw_info_config_file(char *path, size_t size) {
+void kw_server_info_config_file(char *path, size_t size) {
     (void)read_string("server", "config_file", path, size);
 }
 
-kw_eviction_policy kw_info_eviction_policy(void) {
+enum kw_eviction_policy kw_server_info_eviction_policy(void) {
     char policy[32];
-    if (!read_string("memory", "maxmemory_policy", policy, sizeof policy)) return KW_EVICTS_RANDOM;
+    if (!read_string("memory", "maxmemory_policy", policy, sizeof(policy))) return KW_EVICTS_RANDOM;
     if (strstr(policy, "noeviction")) return KW_EVICTS_NOTHING;
     if (strstr(policy, "volatile-")) return KW_EVICTS_VOLATILE;
     bool is_ranked = strstr(policy, "-lru") || strstr(policy, "-lfu") || strstr(policy, "-lrm");
     return is_ranked ? KW_EVICTS_COLDEST : KW_EVICTS_RANDOM;
 }
 
-long long kw_info_maxmemory(void) {
+long long kw_server_info_maxmemory(void) {
     return read_number("memory", "maxmemory");
 }

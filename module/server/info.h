@@ -4,58 +4,58 @@
 #include "module/lib/text.h"
 #include "module/server/api.h"
 
-typedef struct {
-    long long offset;                /* of a replica, the one that it has applied */
-    char history[RM_NODE_ID_LENGTH]; /* the replication ID, or zeros */
-} kw_replication_info;
+struct kw_replication_info {
+    long long offset;             /* of a replica, the one that it has applied */
+    char history[RM_NODE_ID_LEN]; /* the replication ID, or zeros */
+};
 
-typedef struct {
+struct kw_aof_info {
     long long size, base_size, buffered; /* in bytes */
     bool is_rewriting;                   /* a rewrite that has failed is scheduled again, which counts too */
     long long offset;                    /* of the replication stream */
     bool has_synced;                     /* false for a replica that has not synchronized since it started */
-} kw_aof_info;
+};
 
 /* A replica's link to its primary. */
-typedef struct {
+struct kw_link_info {
     long long silence_s;            /* since it last received data; not positive if there is no link */
     long long offset, backlog_size; /* this node's own, in bytes */
-} kw_link_info;
+};
 
 /* Makes the reads of the next moment cheaper, at the price of showing them in MONITOR. Their results do not change. */
-void kw_info_expect_frequent_reads(void);
-kw_replication_info kw_info_replication(bool as_replica);
+void kw_server_info_expect_frequent_reads(void);
+struct kw_replication_info kw_server_info_replication(bool as_replica);
 /* Returns true if that is the node's current or previous replication ID. */
-bool kw_info_has_history(const char history[RM_NODE_ID_LENGTH]);
-kw_aof_info kw_info_aof(void);
+bool kw_server_info_has_history(const char history[RM_NODE_ID_LEN]);
+struct kw_aof_info kw_server_info_aof(void);
 /* Returns true if all online replicas have acknowledged the offset, and there are at least `wanted` of them. */
-bool kw_info_replicas_have(long long offset, uint64_t wanted);
+bool kw_server_info_replicas_have(long long offset, uint64_t wanted);
 /* These count the errors that the server has sent to anyone, and to its primary. CONFIG RESETSTAT resets them. */
-long long kw_info_error_replies(void);
-long long kw_info_rejected_replication(void);
+long long kw_server_info_error_replies(void);
+long long kw_server_info_rejected_replication(void);
 /* Returns true if the last rewrite of the append-only file has failed. */
-bool kw_info_rewrite_has_failed(void);
-kw_link_info kw_info_primary_link(void);
+bool kw_server_info_rewrite_has_failed(void);
+struct kw_link_info kw_server_info_primary_link(void);
 /* Counts the calls of CLIENT PAUSE, including the module's. CONFIG RESETSTAT resets it too. */
-long long kw_info_client_pauses(void);
-bool kw_info_is_valkey(void);
+long long kw_server_info_client_pauses(void);
+bool kw_server_info_is_valkey(void);
 /* Returns true while the server reads its configuration, and false during MODULE LOAD. */
-bool kw_info_is_starting(void);
+bool kw_server_info_is_starting(void);
 /* Copies the path of the configuration file, which is empty if there is none. */
-void kw_info_config_file(char *path, size_t size);
+void kw_server_info_config_file(char *path, size_t size);
 
-typedef enum {
+enum kw_eviction_policy {
     KW_EVICTS_NOTHING,
     KW_EVICTS_VOLATILE, /* only keys with an expiry time */
     KW_EVICTS_COLDEST,  /* any key, by how recently or how often it was used */
     KW_EVICTS_RANDOM,   /* any key; also stands for an unknown policy */
-} kw_eviction_policy;
+};
 
-kw_eviction_policy kw_info_eviction_policy(void);
+enum kw_eviction_policy kw_server_info_eviction_policy(void);
 /* In bytes, or 0 if there is no limit. */
-long long kw_info_maxmemory(void);
+long long kw_server_info_maxmemory(void);
 
 /* Takes the reply to INFO memory. Returns true if the server may evict the keys that have an expiry time. */
-static inline bool kw_info_evicts_volatile_keys(kw_text memory) {
+static inline bool kw_server_info_evicts_volatile_keys(struct kw_text memory) {
     return !kw_text_contains(memory, "\nmaxmemory:0\r") && kw_text_contains(memory, "\nmaxmemory_policy:volatile");
 }

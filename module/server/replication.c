@@ -7,10 +7,11 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "module/server/arguments.h"
-#include "module/server/calls.h"
+#include "module/server/argument.h"
+#include "module/server/call.h"
+#include "module/server/context.h"
 #include "module/server/info.h"
-#include "module/server/safety_steps.h"
+#include "module/server/safety.h"
 #include "module/server/settings.h"
 
 #define SETTING "replica-announce-ip"
@@ -18,35 +19,35 @@
 
 bool kw_replication_is_psync(rm_command *command) {
     if (rm.CommandFilterArgsCount(command) < 3) return false;
-    kw_text history = kw_argument(command, 1);
-    return history.length == RM_NODE_ID_LENGTH || kw_text_is(history, "?");
+    struct kw_text history = kw_argument(command, 1);
+    return history.len == RM_NODE_ID_LEN || kw_text_is(history, "?");
 }
 
 /* Cluster mode rejects REPLICAOF. PSYNC FAILOVER has the same effect, and the invalid offset stops it there. */
 void kw_replication_leave_history(void) {
-    kw_replication_info own = kw_info_replication(true);
-    rm_reply *reply = rm.Call(kw_context, "PSYNC", "bcc", own.history, sizeof own.history, "none", "FAILOVER");
+    struct kw_replication_info own = kw_server_info_replication(true);
+    rm_reply *reply = rm.Call(kw_context, "PSYNC", "bcc", own.history, sizeof(own.history), "none", "FAILOVER");
     if (reply) rm.FreeCallReply(reply);
-    kw_safety_report(KW_SAFETY_LEAVE_HISTORY, kw_server_is_replica());
+    kw_safety_report(KW_SAFETY_LEAVE_HISTORY, kw_context_is_replica());
 }
 
 /* The ID that the node failed to change. Other nodes have it too, but with other data at the same offset. */
-static char abandoned_history[RM_NODE_ID_LENGTH];
+static char abandoned_history[RM_NODE_ID_LEN];
 
 void kw_replication_change_history(void) {
     if (kw_safety_check_call(KW_SAFETY_CHANGE_HISTORY, rm.Call(kw_context, "DEBUG", "c", "CHANGE-REPL-ID"))) return;
-    kw_replication_info own = kw_info_replication(false);
-    memcpy(abandoned_history, own.history, sizeof abandoned_history);
+    struct kw_replication_info own = kw_server_info_replication(false);
+    memcpy(abandoned_history, own.history, sizeof(abandoned_history));
 }
 
 bool kw_replication_has_abandoned_history(void) {
-    return kw_info_has_history(abandoned_history);
+    return kw_server_info_has_history(abandoned_history);
 }
 
 /* A replica that continued from that ID would never receive the writes that this node's offset omits. */
 void kw_replication_guard_psync(rm_command *command) {
     if (!kw_safety_has_failed(KW_SAFETY_CHANGE_HISTORY) || !kw_replication_is_psync(command)) return;
-    kw_text abandoned = {abandoned_history, sizeof abandoned_history};
+    struct kw_text abandoned = {abandoned_history, sizeof(abandoned_history)};
     if (kw_text_equals(kw_argument(command, 1), abandoned)) kw_argument_replace(command, 1, KW_TEXT("?"));
 }
 
@@ -78,18 +79,18 @@ void kw_replication_void_ack(rm_command *replconf) {
 /* ---- Notes */
 
 /* Returns the part before the marker. Sets `note` to the part after it, which is empty without a marker. */
-static kw_text split(kw_text value, kw_text *note) {
-    const char *marker = memmem(value.bytes, value.length, MARKER, strlen(MARKER));
-    kw_text address = {value.bytes, marker ? (size_t)(marker - value.bytes) : value.length};
-    *note = (kw_text){value.bytes + address.length, value.length - address.length};
+static struct kw_text split(struct kw_text value, struct kw_text *note) {
+    const char *marker = memmem(value.data, value.len, MARKER, strlen(MARKER));
+    struct kw_text address = {value.data, marker ? (size_t)(marker - value.data) : value.len};
+    *note = (struct kw_text){value.data + address.len, value.len - address.len};
     (void)kw_text_skip(note, MARKER);
     return address;
 }
 
 void kw_replication_set_note(const char *note) {
     char value[KW_SETTING_SIZE], wanted[2 * KW_SETTING_SIZE];
-    kw_text old, address = split(kw_setting_get(SETTING, value), &old);
-    snprintf(wanted, sizeof wanted, "%.*s%s%s", (int)address.length, address.bytes, note[0] ? MARKER : "", note);
+    struct kw_text old, address = split(kw_server_settings_get(SETTING, value), &old);
+    snprintf(wanted, sizeof(wanted), "%.*s%s%s", (int)address.len, address.data, note[0] ? MARKER : "", note);
     bool is_set =
         strcmp(wanted, value) == 0 ||
         kw_safety_check_call(KW_SAFETY_IDENTITY, rm.Call(kw_context, "CONFIG", "ccc", "SET", SETTING, wanted));
@@ -97,14 +98,14 @@ void kw_replication_set_note(const char *note) {
 }
 
 /* Without an address of its own, the option becomes a capability that the server ignores. */
-void kw_replication_take_notes(rm_command *replconf, bool (*accepts)(kw_text note)) {
+void kw_replication_take_notes(rm_command *replconf, bool (*accepts)(struct kw_text note)) {
     for (int i = 1; i + 1 < rm.CommandFilterArgsCount(replconf); i += 2) {
         if (!kw_argument_is(replconf, i, "ip-address")) continue;
-        kw_text note, address = split(kw_argument(replconf, i + 1), &note);
-        if (note.length < RM_NODE_ID_LENGTH) continue;
+        struct kw_text note, address = split(kw_argument(replconf, i + 1), &note);
+        if (note.len < RM_NODE_ID_LEN) continue;
         if (!accepts(note))
             kw_argument_replace(replconf, 0, KW_TEXT("QUIT"));
-        else if (address.length > 0)
+        else if (address.len > 0)
             kw_argument_replace(replconf, i + 1, address);
         else
             kw_argument_replace(replconf, i, KW_TEXT("capa"));

@@ -27,4 +27,4 @@ void kw_replication_void_ack(rm_command *replconf);
 /* Sets the note in this replica's handshakes, which is empty or starts with a node ID. */
 void kw_replication_set_note(const char *note);
 /* Removes the notes from a REPLCONF. Closes the connection instead if `accepts` returns false for one. */
-void kw_replication_take_notes(rm_command *replconf, bool (*accepts)(kw_text note));
+void kw_replication_take_notes(rm_command *replconf, bool (*accepts)(struct kw_text note));

@@ -6,55 +6,56 @@
 #include <string.h>
 #include <strings.h>
 
-#include "module/lib/resp.h"
-#include "module/server/calls.h"
-#include "module/server/safety_steps.h"
+#include "module/lib/reply.h"
+#include "module/server/call.h"
+#include "module/server/safety.h"
 
 enum { INCLUDE_DEPTH_MAX = 4, LINE_SIZE = 1024 };
 
-kw_text kw_setting_get(const char *name, char value[KW_SETTING_SIZE]) {
-    kw_arena arena = {0};
-    kw_list pair = kw_reply_strings(&arena, kw_call_copy(&arena, rm.Call(kw_context, "CONFIG", "cc", "GET", name)));
-    kw_text text = pair.count > 1 ? pair.items[1] : KW_TEXT("");
-    snprintf(value, KW_SETTING_SIZE, "%.*s", (int)text.length, text.bytes);
-    kw_arena_clear(&arena);
-    return (kw_text){value, strlen(value)};
+struct kw_text kw_server_settings_get(const char *name, char value[KW_SETTING_SIZE]) {
+    struct kw_arena arena = {0};
+    struct kw_text_list pair =
+        kw_reply_strings(&arena, kw_server_call_copy(&arena, rm.Call(kw_context, "CONFIG", "cc", "GET", name)));
+    struct kw_text text = pair.count > 1 ? pair.items[1] : KW_TEXT("");
+    snprintf(value, KW_SETTING_SIZE, "%.*s", (int)text.len, text.data);
+    kw_arena_deinit(&arena);
+    return (struct kw_text){value, strlen(value)};
 }
 
 /* The previous value is saved in an unrelated setting, where a detach looks for it (cluster/nodes/node_config.c). */
-void kw_setting_prevent_elections(void) {
+void kw_server_settings_prevent_elections(void) {
     char value[KW_SETTING_SIZE], marked[2 * KW_SETTING_SIZE];
-    if (kw_text_is(kw_setting_get("cluster-replica-no-failover", value), "yes")) {
+    if (kw_text_is(kw_server_settings_get("cluster-replica-no-failover", value), "yes")) {
         kw_safety_report(KW_SAFETY_ELECTIONS, false);
         return;
     }
-    const char *gap = kw_setting_get("ignore-warnings", value).length ? " " : "";
-    snprintf(marked, sizeof marked, "%s%skeyway:cluster-replica-no-failover=no", value, gap);
+    const char *gap = kw_server_settings_get("ignore-warnings", value).len ? " " : "";
+    snprintf(marked, sizeof(marked), "%s%skeyway:cluster-replica-no-failover=no", value, gap);
     rm_reply *reply =
         rm.Call(kw_context, "CONFIG", "ccccc", "SET", "cluster-replica-no-failover", "yes", "ignore-warnings", marked);
     (void)kw_safety_check_call(KW_SAFETY_ELECTIONS, reply);
 }
 
-bool kw_setting_prevent_yield(bool on) {
+bool kw_server_settings_prevent_yield(bool on) {
     static const char name[] = "busy-reply-threshold", one_day_ms[] = "86400000";
     static char saved[KW_SETTING_SIZE]; /* empty unless the setting is raised */
     bool is_raised = saved[0] != '\0';
     if (on == is_raised) return true;
-    if (on && !kw_setting_get(name, saved).length) return false;
+    if (on && !kw_server_settings_get(name, saved).len) return false;
     rm_reply *reply = rm.Call(kw_context, "CONFIG", "ccc", "SET", name, on ? one_day_ms : saved);
-    bool is_set = kw_call_succeeded(reply, "set 'busy-reply-threshold'");
+    bool is_set = kw_server_call_succeeded(reply, "set 'busy-reply-threshold'");
     if (!on || !is_set) saved[0] = '\0'; /* after a failure, the next call must not report success */
     return is_set;
 }
 
 /* 'always' would write immediately too, but makes the server exit if its disk is full. */
-void kw_setting_prevent_aof_delay(bool on) {
+void kw_server_settings_prevent_aof_delay(bool on) {
     static bool is_suspended;
     char value[KW_SETTING_SIZE];
     if (on == is_suspended) return;
-    if (on && !kw_text_is(kw_setting_get("appendfsync", value), "everysec")) return;
+    if (on && !kw_text_is(kw_server_settings_get("appendfsync", value), "everysec")) return;
     rm_reply *reply = rm.Call(kw_context, "CONFIG", "ccc", "SET", "appendfsync", on ? "no" : "everysec");
-    if (kw_call_succeeded(reply, "set 'appendfsync'")) is_suspended = on;
+    if (kw_server_call_succeeded(reply, "set 'appendfsync'")) is_suspended = on;
 }
 
 /* Returns the last value of 'appendonly' in the files that match `pattern` and those they include, or else `value`. */
@@ -64,7 +65,7 @@ static int read_appendonly(const char *pattern, int value, int depth) {
     for (size_t i = 0; i < paths.gl_pathc; i++) {
         char line[LINE_SIZE], name[16], argument[LINE_SIZE];
         FILE *file = fopen(paths.gl_pathv[i], "re");
-        while (file && fgets(line, sizeof line, file)) {
+        while (file && fgets(line, sizeof(line), file)) {
             if (sscanf(line, "%15s%*[ \t\"']%1023[^\"'\r\n]", name, argument) != 2) continue;
             if (strcasecmp(name, "appendonly") == 0) value = strncasecmp(argument, "yes", 3) == 0;
             if (strcasecmp(name, "include") == 0) value = read_appendonly(argument, value, depth + 1);
@@ -75,15 +76,15 @@ static int read_appendonly(const char *pattern, int value, int depth) {
     return value;
 }
 
-int kw_setting_saved_appendonly(const char *path) {
+int kw_server_settings_saved_appendonly(const char *path) {
     return read_appendonly(path, KW_SETTING_UNSET, 0);
 }
 
-bool kw_setting_default_user_is_locked_out(void) {
-    kw_arena arena = {0};
-    kw_text user = kw_call_copy(&arena, rm.Call(kw_context, "ACL", "cc", "GETUSER", "default"));
+bool kw_server_settings_default_user_is_locked_out(void) {
+    struct kw_arena arena = {0};
+    struct kw_text user = kw_server_call_copy(&arena, rm.Call(kw_context, "ACL", "cc", "GETUSER", "default"));
     bool is_disabled = kw_text_contains(user, "\r\noff\r\n");
     bool has_all = kw_text_contains(user, "\r\n+@all\r\n$4\r\nkeys\r\n$2\r\n~*\r\n");
-    kw_arena_clear(&arena);
+    kw_arena_deinit(&arena);
     return is_disabled && !has_all;
 }

@@ -2,9 +2,10 @@
 #include "module/server/stable_slots.h"
 
 #include "module/server/atomic_migration.h"
-#include "module/server/calls.h"
-#include "module/server/clients.h"
+#include "module/server/call.h"
+#include "module/server/client.h"
 #include "module/server/clock.h"
+#include "module/server/context.h"
 #include "module/server/node_table.h"
 
 enum {
@@ -13,16 +14,16 @@ enum {
     MIN_LOOKUPS = 128, /* between two snapshots; one costs about as much as asking for that many slots */
 };
 
-static kw_slot_set stable, exporting, settled;
+static struct kw_slot_set stable, exporting, settled;
 static bool is_settled;       /* `settled` is valid */
 static bool is_valid;         /* `stable` is */
 static bool may_have_pending; /* a command that changes slots has passed the filter, and may not have run */
 static uint64_t refreshed_us;
 static uint64_t lookups; /* since then */
 
-bool kw_slot_is_stable(int slot) {
+bool kw_stable_slots_contain(int slot) {
     lookups++;
-    return is_valid && kw_slots_contain(&stable, slot);
+    return is_valid && kw_slot_set_has(&stable, (unsigned)slot);
 }
 
 void kw_stable_slots_expire(void) {
@@ -33,7 +34,7 @@ void kw_stable_slots_forget(void) {
     is_valid = is_settled = false;
 }
 
-void kw_stable_slots_on_command(kw_text subcommand) {
+void kw_stable_slots_on_command(struct kw_text subcommand) {
     static const char *const harmless[] = {
         "bumpepoch", "countkeysinslot", "forget", "getkeysinslot", "getslotmigrations", "info",
         "keyslot",   "links",           "meet",   "myid",          "myshardid",         "nodes",
@@ -44,52 +45,54 @@ void kw_stable_slots_on_command(kw_text subcommand) {
     may_have_pending = true;
 }
 
-void kw_stable_slots_on_job(const kw_slot_set *slots, bool is_exporting) {
+void kw_stable_slots_on_job(const struct kw_slot_set *slots, bool is_exporting) {
     is_valid = is_settled = false;
-    for (size_t i = 0; i < sizeof slots->bits; i++)
-        exporting.bits[i] =
-            (uint8_t)(is_exporting ? exporting.bits[i] | slots->bits[i] : exporting.bits[i] & ~slots->bits[i]);
+    if (is_exporting)
+        kw_slot_set_add_all(&exporting, slots);
+    else
+        kw_slot_set_subtract(&exporting, slots);
 }
 
 static bool take_snapshot(void) {
-    kw_node_table table;
-    if (!(rm.GetContextFlags(kw_context) & RM_IS_CLUSTER) || kw_server_is_replica()) return false;
-    may_have_pending = may_have_pending && kw_client_list_may_delay_cluster_command(true);
+    struct kw_node_table table;
+    if (!(rm.GetContextFlags(kw_context) & RM_IS_CLUSTER) || kw_context_is_replica()) return false;
+    may_have_pending = may_have_pending && kw_server_client_list_may_delay_cluster_command(true);
     if (may_have_pending || !kw_node_table_read(&table, 0, NULL)) return false;
-    for (size_t i = 0; i < sizeof stable.bits; i++)
-        stable.bits[i] =
-            table.own.bits[i] & (uint8_t) ~(table.migrating.bits[i] | table.importing.bits[i] | exporting.bits[i]);
+    stable = table.own;
+    kw_slot_set_subtract(&stable, &table.migrating);
+    kw_slot_set_subtract(&stable, &table.importing);
+    kw_slot_set_subtract(&stable, &exporting);
     return true;
 }
 
-const kw_slot_set *kw_settled_slots(void) {
+const struct kw_slot_set *kw_stable_slots_settled(void) {
     return is_settled ? &settled : NULL;
 }
 
-void kw_settled_slots_update(void) {
-    kw_node_table table;
-    if (is_settled || !kw_slots_are_empty(&exporting) || kw_atomic_is_importing() ||
+void kw_stable_slots_update_settled(void) {
+    struct kw_node_table table;
+    if (is_settled || !kw_slot_set_is_empty(&exporting) || kw_atomic_migration_is_importing() ||
         !kw_node_table_read(&table, 0, NULL))
         return;
     settled = table.own;
-    is_settled = kw_slots_are_empty(&table.migrating) && kw_slots_are_empty(&table.importing) &&
-                 !kw_client_list_may_delay_cluster_command(false); /* a busy node may never lack a MULTI */
+    is_settled = kw_slot_set_is_empty(&table.migrating) && kw_slot_set_is_empty(&table.importing) &&
+                 !kw_server_client_list_may_delay_cluster_command(false); /* a busy node may never lack a MULTI */
 }
 
 static void on_wakeup(void *data KW_UNUSED) {
-    bool was_calling = kw_is_calling;
-    kw_is_calling = true;
-    kw_settled_slots_update();
-    kw_is_calling = was_calling;
+    bool was_calling = kw_server_call_is_running;
+    kw_server_call_is_running = true;
+    kw_stable_slots_update_settled();
+    kw_server_call_is_running = was_calling;
 }
 
-void kw_settled_slots_update_soon(void) {
+void kw_stable_slots_update_settled_soon(void) {
     rm.EventLoopAddOneShot(on_wakeup, NULL);
 }
 
 void kw_stable_slots_tick(void) {
     uint64_t now_us = kw_server_clock_us();
-    if (lookups < MIN_LOOKUPS || now_us - refreshed_us < REFRESH_US || kw_server_is_busy()) return;
+    if (lookups < MIN_LOOKUPS || now_us - refreshed_us < REFRESH_US || kw_context_is_busy()) return;
     is_valid = take_snapshot();
     refreshed_us = now_us;
     lookups = 0;

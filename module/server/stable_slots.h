@@ -8,24 +8,25 @@
  */
 #pragma once
 
-#include "module/lib/slots.h"
+#include "cluster/slot_set.h"
+#include "module/lib/key.h"
 
 /* Returns false if the slot is not known to be stable. It may be stable even if the cluster is down. */
-bool kw_slot_is_stable(int slot);
+bool kw_stable_slots_contain(int slot);
 
 /* Drops the snapshot if it is too old. Call it before a command uses the snapshot. */
 void kw_stable_slots_expire(void);
 /* Drops the snapshot. Call it whenever the node's slots may change. */
 void kw_stable_slots_forget(void);
 /* Call it for each CLUSTER command before the server gets it. The server may run it much later. */
-void kw_stable_slots_on_command(kw_text subcommand);
+void kw_stable_slots_on_command(struct kw_text subcommand);
 /* Call it for each event of an atomic migration. A slot is not stable while it is exported. */
-void kw_stable_slots_on_job(const kw_slot_set *slots, bool is_exporting);
+void kw_stable_slots_on_job(const struct kw_slot_set *slots, bool is_exporting);
 /* Takes a new snapshot if one is due. Call it from the periodic timer. */
 void kw_stable_slots_tick(void);
 
 /* Returns all of this primary's slots, or NULL if some are migrating, or may have changed since the last update. */
-const kw_slot_set *kw_settled_slots(void);
-void kw_settled_slots_update(void);
+const struct kw_slot_set *kw_stable_slots_settled(void);
+void kw_stable_slots_update_settled(void);
 /* Schedules an update. Unlike a timer, it also runs if a long script starts first. */
-void kw_settled_slots_update_soon(void);
+void kw_stable_slots_update_settled_soon(void);

@@ -11,25 +11,25 @@
 #include "module/server/api.h"
 #include "module/server/node_table.h"
 
-static kw_attempt_record saved;
-static char file_name[sizeof "keyway-.attempt" + RM_NODE_ID_LENGTH]; /* empty until the file has been read */
+static struct kw_attempt_record saved;
+static char file_name[sizeof("keyway-.attempt") + RM_NODE_ID_LEN]; /* empty until the file has been read */
 
-kw_attempt_record kw_attempt_file_load(void) {
+struct kw_attempt_record kw_attempt_file_load(void) {
     if (file_name[0]) return saved;
-    snprintf(file_name, sizeof file_name, "keyway-%s.attempt", kw_node_own_id());
+    snprintf(file_name, sizeof(file_name), "keyway-%s.attempt", kw_node_table_own_id());
     int fd = open(file_name, O_RDONLY | O_CLOEXEC);
     if (fd < 0) return saved;
-    if (read(fd, &saved, sizeof saved) != sizeof saved) saved = (kw_attempt_record){0};
+    if (read(fd, &saved, sizeof(saved)) != sizeof(saved)) saved = (struct kw_attempt_record){0};
     close(fd);
     return saved;
 }
 
-void kw_attempt_file_save(kw_attempt_record record, bool must_sync) {
+void kw_attempt_file_save(struct kw_attempt_record record, bool must_sync) {
     KW_MODULE_ASSERT(record.primary_since_ms > 0);
     bool syncs = must_sync || record.primary_since_ms != kw_attempt_file_load().primary_since_ms;
     saved = record;
     int fd = open(file_name, O_WRONLY | O_CREAT | O_CLOEXEC, 0644);
-    if (fd < 0 || write(fd, &saved, sizeof saved) != sizeof saved || (syncs && fsync(fd) != 0)) {
+    if (fd < 0 || write(fd, &saved, sizeof(saved)) != sizeof(saved) || (syncs && fsync(fd) != 0)) {
         rm.Log(kw_context, "warning",
                "Cannot write %s: %s. A crash could now park a harmless transaction. Check the disk.", file_name,
                strerror(errno));

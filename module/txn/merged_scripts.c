@@ -1,5 +1,5 @@
 /*
- * Runs the scripts of several requests in one first hop, on shared copies of their keys (key_copies.c), so that they
+ * Runs the scripts of several requests in one first hop, on shared copies of their keys (key_copy.c), so that they
  * share a commit. Usually all of them finish, and their deferred writes become one batch.
  *
  * The hop skips the remaining scripts once it has kept the node busy for too long, or when a script is suspended. The
@@ -9,9 +9,12 @@
  * deferred writes are still owed. These go into its journal, where a recovery finds them too. It continues only after
  * all of them have run, because it has seen their effects on the copies.
  */
+#include "module/txn/merged_scripts.h"
+
 #include <endian.h>
 
-#include "module/txn/steps_internal.h"
+#include "module/txn/hop.h"
+#include "module/txn/step_internal.h"
 
 enum { MAX_BUSY_MS = 100, MAX_REPLY_BYTES = 1 << 20, US_PER_SECOND = 1000 * 1000 };
 
@@ -21,12 +24,12 @@ enum { MAX_BUSY_MS = 100, MAX_REPLY_BYTES = 1 << 20, US_PER_SECOND = 1000 * 1000
  */
 static const uint32_t OWED_POSITION = UINT32_MAX;
 
-bool kw_merged_admit_next(kw_hop *h) {
+bool kw_merged_scripts_admit_next(struct kw_hop *h) {
     if (!h->step->flags.merged) return true;
     long long now_ms = h->step->server->now_ms();
     if (h->finished == 0) h->merged.started_ms = now_ms;
-    h->merged.reply_bytes += h->journal.log.length + h->journal.largest_reply;
-    h->merged.deferred_bytes = h->deferred.length;
+    h->merged.reply_bytes += h->journal.log.len + h->journal.largest_reply;
+    h->merged.deferred_bytes = h->deferred.len;
     h->merged.min_time_us = h->merged.time_us + 1;
     h->copy_calls = 0;
     return now_ms - h->merged.started_ms < MAX_BUSY_MS && h->merged.reply_bytes < MAX_REPLY_BYTES;
@@ -36,9 +39,9 @@ bool kw_merged_admit_next(kw_hop *h) {
  * After Redis 7.0, TIME stands still for the whole hop. A sliding window that uses it as a member would count all calls
  * of a batch as one. Each script takes more than a microsecond, so the result is never ahead of the clock.
  */
-kw_text kw_merged_advance_time(kw_hop *h, kw_text reply) {
-    kw_arena *arena = &h->step->scratch;
-    kw_list parts = kw_reply_strings(arena, reply);
+struct kw_text kw_merged_scripts_advance_time(struct kw_hop *h, struct kw_text reply) {
+    struct kw_arena *arena = &h->step->scratch;
+    struct kw_text_list parts = kw_reply_strings(arena, reply);
     uint64_t seconds, microseconds;
     if (parts.count != 2 || !kw_text_to_number(parts.items[0], UINT32_MAX, &seconds) ||
         !kw_text_to_number(parts.items[1], US_PER_SECOND, &microseconds))
@@ -46,39 +49,39 @@ kw_text kw_merged_advance_time(kw_hop *h, kw_text reply) {
     long long time_us = (long long)seconds * US_PER_SECOND + (long long)microseconds;
     if (time_us < h->merged.min_time_us) time_us = h->merged.min_time_us;
     h->merged.time_us = time_us;
-    kw_buffer advanced = {.arena = arena};
-    kw_buffer_header(&advanced, '*', 2);
-    kw_buffer_bulk(&advanced, kw_arena_integer(arena, time_us / US_PER_SECOND));
-    kw_buffer_bulk(&advanced, kw_arena_integer(arena, time_us % US_PER_SECOND));
-    return kw_buffer_contents(&advanced);
+    struct kw_builder advanced = {.arena = arena};
+    kw_builder_header(&advanced, '*', 2);
+    kw_builder_bulk(&advanced, kw_arena_integer(arena, time_us / US_PER_SECOND));
+    kw_builder_bulk(&advanced, kw_arena_integer(arena, time_us % US_PER_SECOND));
+    return kw_builder_contents(&advanced);
 }
 
-static void add_entry(kw_hop *h, uint32_t position, kw_text value) {
+static void add_entry(struct kw_hop *h, uint32_t position, struct kw_text value) {
     const uint32_t id = htole32(position);
-    kw_buffer reply = {.arena = &h->step->scratch};
-    kw_buffer_bulk(&reply, value);
-    kw_journal_add(&h->journal, (kw_text){(const char *)&id, sizeof id}, 0, kw_buffer_contents(&reply));
+    struct kw_builder reply = {.arena = &h->step->scratch};
+    kw_builder_bulk(&reply, value);
+    kw_journal_add(&h->journal, (struct kw_text){(const char *)&id, sizeof(id)}, 0, kw_builder_contents(&reply));
 }
 
-void kw_merged_pass_on_writes(kw_hop *h) {
+void kw_merged_scripts_pass_on_writes(struct kw_hop *h) {
     if (h->merged.deferred_bytes == 0) return;
-    KW_MODULE_ASSERT(h->is_suspended && h->merged.deferred_bytes <= h->deferred.length);
-    add_entry(h, OWED_POSITION, (kw_text){h->deferred.bytes, h->merged.deferred_bytes});
+    KW_MODULE_ASSERT(h->is_suspended && h->merged.deferred_bytes <= h->deferred.len);
+    add_entry(h, OWED_POSITION, (struct kw_text){h->deferred.data, h->merged.deferred_bytes});
     h->merged.owes_writes = true;
     h->has_written = true; /* so that nothing rolls the transaction back */
 }
 
 /* A key is available either for all of a hop or not at all, so its writes keep their order. */
-bool kw_merged_run_owed_writes(kw_hop *h) {
-    kw_step *s = h->step;
-    const kw_entry *owed = kw_journal_at(&h->journal, OWED_POSITION);
-    kw_text frames = owed ? kw_reply_string(owed->reply) : TEXT("");
-    for (uint32_t position = OWED_POSITION - 1; frames.length > 0; position--) {
+bool kw_merged_scripts_run_owed_writes(struct kw_hop *h) {
+    struct kw_step *s = h->step;
+    const struct kw_journal_entry *owed = kw_journal_at(&h->journal, OWED_POSITION);
+    struct kw_text frames = owed ? kw_reply_string(owed->reply) : TEXT("");
+    for (uint32_t position = OWED_POSITION - 1; frames.len > 0; position--) {
         kw_arena_reset(&s->scratch);
-        kw_list argv = kw_text_read_strings(&s->scratch, &frames);
+        struct kw_text_list argv = kw_reply_read_strings(&s->scratch, &frames);
         if (!kw_step_check_request(s, argv.count >= 2)) return false;
         if (kw_journal_at(&h->journal, position)) continue;
-        kw_key *key = kw_hop_key(h, argv.items[1]);
+        struct kw_hop_key *key = kw_hop_get_key(h, argv.items[1]);
         if (!kw_hop_acquire(h, key)) {
             if (!h->is_suspended) kw_journal_suspend(h, key);
             h->merged.owes_writes = true;

@@ -5,33 +5,33 @@
 #include "module/server/api.h"
 
 /* An open MULTI. */
-typedef struct {
-    uint64_t lock_changes;  /* kw_locks_count_changes() at the time of MULTI */
+struct kw_pending_multi {
+    uint64_t lock_changes;  /* kw_lock_index_count_changes() at the time of MULTI */
     int slot;               /* KW_NO_SLOT until a command with a key is queued */
     bool needs_node;        /* conflicts with a lock in any slot */
     int message_slot;       /* of a queued SPUBLISH, or KW_NO_SLOT */
     bool has_script;        /* a script or function is queued */
     bool has_omitted_write; /* an atomic migration would not stream one of the queued writes */
-} kw_multi;
+};
 
 /* How many clients have a transaction or a blocking command, in total and by a hash of their ID. Read-only. */
-enum { KW_CLIENT_BUCKETS = 4096 };
-extern int kw_tracked_clients;
-extern uint32_t kw_client_buckets[KW_CLIENT_BUCKETS];
+enum { KW_PENDING_COMMANDS_BUCKETS = 4096 };
+extern int kw_pending_commands_clients;
+extern uint32_t kw_pending_commands_buckets[KW_PENDING_COMMANDS_BUCKETS];
 
-static inline bool kw_client_may_be_tracked(uint64_t id) {
-    return kw_client_buckets[id % KW_CLIENT_BUCKETS] > 0;
+static inline bool kw_pending_commands_may_exist(uint64_t id) {
+    return kw_pending_commands_buckets[id % KW_PENDING_COMMANDS_BUCKETS] > 0;
 }
 
-void kw_clients_init(void);
+void kw_pending_commands_init(void);
 /* Forgets the client's transaction and blocking command. */
-void kw_client_forget(uint64_t id);
-/* Returns the client's open transaction, or NULL. It stays valid until kw_client_forget(). */
-kw_multi *kw_multi_find(uint64_t id);
-void kw_multi_begin(uint64_t id);
+void kw_pending_commands_forget(uint64_t id);
+/* Returns the client's open transaction, or NULL. It stays valid until kw_pending_commands_forget(). */
+struct kw_pending_multi *kw_pending_commands_find_multi(uint64_t id);
+void kw_pending_commands_begin_multi(uint64_t id);
 /* Replaces the client's blocking command with this one, and copies its keys. With argc 0, only forgets the old one. */
-void kw_waiter_set(uint64_t id, rm_string **argv, int argc);
+void kw_pending_commands_set_blocking(uint64_t id, rm_string **argv, int argc);
 /* Unblocks the clients that wait on the key, or would push to it. Returns their number, or -1 on failure. */
-long long kw_waiters_unblock(rm_context *context, kw_text key, bool as_destination);
+long long kw_pending_commands_unblock(rm_context *context, struct kw_text key, bool as_destination);
 /* Likewise for all keys that pass the test. */
-long long kw_waiters_unblock_all(rm_context *context, bool (*test)(kw_text key));
+long long kw_pending_commands_unblock_all(rm_context *context, bool (*test)(struct kw_text key));

@@ -4,6 +4,8 @@
  *
  * A failed login is also logged by address, and the client's next command is delayed with exponential backoff.
  */
+#include "proxy/acl/log.h"
+
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -13,11 +15,10 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/warning.h"
-#include "proxy/acl/access.h"
 #include "proxy/clients/fields.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/session/call.h"
+#include "proxy/session/handler.h"
 
 enum {
     MERGE_LOOKBACK = 10,
@@ -99,7 +100,7 @@ static void add_entry(struct kw_session *session, const struct kw_verdict *verdi
     pthread_mutex_unlock(&lock);
 }
 
-void kw_acl_log(struct kw_session *session, const struct kw_verdict *verdict, bool in_script) {
+void kw_acl_log_denial(struct kw_session *session, const struct kw_verdict *verdict, bool in_script) {
     KW_ASSERT(verdict->denial);
     struct kw_stats *stats = &session->worker->stats;
     stats->commands_denied += verdict->denial == KW_DENIED_COMMAND;
@@ -108,7 +109,7 @@ void kw_acl_log(struct kw_session *session, const struct kw_verdict *verdict, bo
     add_entry(session, verdict, &(struct kw_arg){session->user->name, strlen(session->user->name)}, in_script);
 }
 
-void kw_acl_log_login(struct kw_session *session, const struct kw_arg *command, const struct kw_arg *name) {
+void kw_acl_log_failed_login(struct kw_session *session, const struct kw_arg *command, const struct kw_arg *name) {
     char peer[KW_ADDRESS_TEXT_SIZE], subject[KW_ADDRESS_TEXT_SIZE + 16];
     struct kw_worker *worker = session->worker;
     add_entry(session, &(struct kw_verdict){KW_DENIED_AUTH, *command, 0}, name, false);
@@ -160,10 +161,10 @@ static void print_entry(const struct log_entry *entry, bool with_ids, int resp, 
 }
 
 /* ACL LOG [count | RESET] */
-void kw_cmd_acl_log(struct kw_command_call *call) {
+void kw_acl_log_cmd(struct kw_command_call *call) {
     long long count = DEFAULT_COUNT;
     bool reset = call->argc == 3 && kw_arg_is(&call->argv[2], "reset");
-    if (kw_command_too_many_args(call, 3)) return;
+    if (kw_handler_too_many_args(call, 3)) return;
     if (call->argc == 3 && !reset && !kw_arg_int(&call->argv[2], &count)) {
         kw_str_resp_error(call->out, "ERR value is not an integer or out of range");
         return;

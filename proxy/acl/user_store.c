@@ -16,9 +16,9 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/random.h"
-#include "base/resp/value_reader.h"
+#include "base/resp/resp.h"
 #include "base/warning.h"
-#include "proxy/acl/node_marker.h"
+#include "proxy/acl/marker.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -41,7 +41,7 @@ struct kw_user_store {
     struct kw_users_change *changes;    /* queue; the head is in progress */
     struct kw_str at_startup;           /* owned; the configured users, as text */
     uint64_t version;                   /* of the record, as last read or written; 0 if there is none */
-    struct kw_users_mark *mark;         /* owned */
+    struct kw_acl_marker *mark;         /* owned */
     uv_timer_t retry_timer;
     bool busy;      /* a request is in flight */
     bool stale;     /* the service may have changed since the last read */
@@ -64,7 +64,8 @@ static struct kw_users *with_requirepass(struct kw_users *users, const struct kw
     return users;
 }
 
-struct kw_users *kw_users_load(const char *aclfile, const struct kw_acl_context *context, struct kw_str *errors) {
+struct kw_users *kw_user_store_load_file(const char *aclfile, const struct kw_acl_context *context,
+                                         struct kw_str *errors) {
     struct kw_config_error err;
     char *text;
     size_t len;
@@ -73,7 +74,7 @@ struct kw_users *kw_users_load(const char *aclfile, const struct kw_acl_context 
         kw_str_printf(errors, "Error loading ACLs, opening file '%s': %s", aclfile, strerror(errno));
         return NULL;
     }
-    int rc = kw_config_read_fd(fd, aclfile, &text, &len, &err);
+    int rc = kw_config_file_read_fd(fd, aclfile, &text, &len, &err);
     close(fd);
     if (rc) {
         kw_str_printf(errors, "Error loading ACLs: %s", err.text);
@@ -89,11 +90,11 @@ struct kw_users *kw_users_load(const char *aclfile, const struct kw_acl_context 
     return with_requirepass(users, context);
 }
 
-bool kw_users_save(const char *aclfile, const struct kw_users *users) {
+bool kw_user_store_save_file(const char *aclfile, const struct kw_users *users) {
     struct kw_config_error err;
     struct kw_str text = {0};
     kw_users_describe(users, KW_FORM_FILE, &text);
-    int rc = kw_config_save_secret(aclfile, text.data, text.len, &err);
+    int rc = kw_config_rewrite_secret_file(aclfile, text.data, text.len, &err);
     if (rc) kw_log(KW_LOG_WARNING, "ACL SAVE failed: %s", err.text);
     kw_str_deinit(&text);
     return rc == 0;
@@ -108,7 +109,7 @@ struct parse_state {
 static int parse_user_line(void *ctx, const struct kw_arg *argv, size_t argc) {
     struct parse_state *parse_state = ctx;
     struct kw_acl_error fault;
-    if (kw_acl_has_whitespace(argv[0].data, argv[0].len)) {
+    if (kw_arg_has_whitespace(argv[0].data, argv[0].len)) {
         kw_str_append_text(parse_state->errors, "Spaces not allowed in ACL usernames");
         return KW_EINVALID;
     }
@@ -123,16 +124,17 @@ static int parse_user_line(void *ctx, const struct kw_arg *argv, size_t argc) {
     return KW_EINVALID;
 }
 
-/* Reads the aclfile or the `user` directives, like kw_users_load(). One invalid rule fails the entire load. */
+/* Reads the aclfile or the `user` directives, like kw_user_store_load_file(). One invalid rule fails the entire load.
+ */
 static struct kw_users *parse_configured(const struct kw_settings *settings, const struct kw_acl_context *context,
                                          struct kw_str *errors) {
     if (settings->aclfile[0] && settings->users[0]) {
         kw_str_append_text(errors, "define users either with 'user' lines or in 'aclfile', not both");
         return NULL;
     }
-    if (settings->aclfile[0]) return kw_users_load(settings->aclfile, context, errors);
+    if (settings->aclfile[0]) return kw_user_store_load_file(settings->aclfile, context, errors);
     struct parse_state parse_state = {kw_users_parse(&(struct kw_arg){"", 0}, "", context, errors), context, errors};
-    int err = kw_config_table_each(settings->users, parse_user_line, &parse_state);
+    int err = kw_config_syntax_each_entry(settings->users, parse_user_line, &parse_state);
     if (!err) return with_requirepass(parse_state.users, context);
     if (!errors->len) kw_str_append_text(errors, kw_error_text(err));
     kw_users_unref(parse_state.users);
@@ -145,7 +147,7 @@ static struct kw_users *parse_configured(const struct kw_settings *settings, con
 static void disconnect(struct kw_session *session) {
     const struct kw_request *req = session->pipeline.queue_head;
     enum kw_handler waits_for = req && req->cmd ? req->cmd->serving->handler : KW_HANDLER_NONE;
-    kw_session_logout(session);
+    kw_session_user_logout(session);
     if (waits_for == KW_HANDLER_acl_deluser || waits_for == KW_HANDLER_acl_load) {
         kw_session_close_after_reply(session);
     } else {
@@ -161,7 +163,7 @@ static void update_session(struct kw_session *session, const struct kw_users *us
         return;
     }
     session->permissions_changed |= permissions_changed;
-    kw_session_set_user(session, user);
+    kw_session_user_set(session, user);
 }
 
 static void apply_users(struct kw_worker *worker, void *ctx) {
@@ -329,7 +331,7 @@ static void adopt(struct kw_user_store *store, struct kw_users *users) {
     kw_users_unref(store->configured);
     store->configured = NULL;
     publish(store->server, users);
-    if (store->version) kw_users_mark_set(store->mark, !kw_users_default_is_initial(users));
+    if (store->version) kw_acl_marker_set(store->mark, !kw_users_default_is_initial(users));
     mark_ready(store);
 }
 
@@ -361,7 +363,7 @@ static void on_written(void *ctx, int err, const char *reply, size_t len) {
     } else if (err) {
         end_write(store, err, "INDOUBT The metadata service timed out. The change may or may not have been applied.");
     } else if (reply[0] == ':') {
-        store->version = kw_digits(reply + 1, reply + len);
+        store->version = kw_arg_digits(reply + 1, reply + len);
         end_write(store, 0, NULL);
     } else {
         snprintf(error, sizeof(error), "%.*s", (int)len - 3, reply + 1);
@@ -454,7 +456,7 @@ static void on_read(void *ctx, int err, const char *reply, size_t len) {
     }
     store->no_record = version == 0;
     if (store->configured && !store->unmarked) {
-        kw_users_mark_read(store->mark);
+        kw_acl_marker_read(store->mark);
     } else if (store->no_record) {
         users = seed_users(store);
     }
@@ -501,11 +503,11 @@ static void on_mark(void *ctx, bool marked) {
 }
 
 void kw_user_store_stop_waiting(struct kw_user_store *store) {
-    if (store->on_ready) kw_users_mark_read(store->mark);
+    if (store->on_ready) kw_acl_marker_read(store->mark);
 }
 
 void kw_user_store_set_topology(struct kw_user_store *store, struct kw_topology *topology) {
-    kw_users_mark_set_topology(store->mark, topology);
+    kw_acl_marker_set_topology(store->mark, topology);
 }
 
 static struct kw_users *default_user_only(const struct kw_user_store *store) {
@@ -578,7 +580,7 @@ void kw_user_store_update_config(struct kw_user_store *store) {
     struct kw_str lines = {0};
     if (store->settings->aclfile[0] || store->server->users->state != KW_USERS_FINAL) return;
     kw_users_describe(store->server->users, KW_FORM_CONFIG, &lines);
-    kw_config_table_replace(store->server->cfg, "user", lines.len ? lines.data : "");
+    kw_config_rewrite_set_table(store->server->cfg, "user", lines.len ? lines.data : "");
     kw_str_deinit(&lines);
 }
 
@@ -632,7 +634,7 @@ struct kw_user_store *kw_user_store_new(uv_loop_t *loop, struct kw_server *serve
         return NULL;
     }
     kw_users_describe(users, KW_FORM_CONFIG, &store->at_startup);
-    store->mark = kw_users_mark_new(loop, settings, on_mark, store);
+    store->mark = kw_acl_marker_new(loop, settings, on_mark, store);
     uv_timer_init(loop, &store->retry_timer);
     store->retry_timer.data = store;
     uv_mutex_init(&server->users_lock);
@@ -649,7 +651,7 @@ struct kw_user_store *kw_user_store_new(uv_loop_t *loop, struct kw_server *serve
 void kw_user_store_close(struct kw_user_store *store) {
     KW_ASSERT(!store->closed);
     store->closed = true;
-    kw_users_mark_free(store->mark);
+    kw_acl_marker_free(store->mark);
     uv_close((uv_handle_t *)&store->retry_timer, NULL);
 }
 

@@ -3,7 +3,7 @@
  * at a time, and publishes each new set to the workers.
  *
  * With a metadata service, configured users only seed an empty service. Until the leader replies, named users cannot
- * log in, and neither can the default user if the shards show that it has stored rules (node_marker.h). If the service
+ * log in, and neither can the default user if the shards show that it has stored rules (marker.h). If the service
  * has lost its users, a running proxy writes its own back, and a starting proxy rejects all clients.
  *
  * Call on the main thread.
@@ -73,9 +73,10 @@ bool kw_user_store_inherit(struct kw_user_store *store, const struct kw_arg *con
 void kw_user_store_update_config(struct kw_user_store *store);
 
 /* Reads an aclfile. Returns a new reference, or NULL with the reason in `errors`, which never contains a password. */
-struct kw_users *kw_users_load(const char *aclfile, const struct kw_acl_context *context, struct kw_str *errors);
+struct kw_users *kw_user_store_load_file(const char *aclfile, const struct kw_acl_context *context,
+                                         struct kw_str *errors);
 /* Replaces the file atomically. Returns false and logs the reason on failure. Both functions block on disk I/O. */
-bool kw_users_save(const char *aclfile, const struct kw_users *users);
+bool kw_user_store_save_file(const char *aclfile, const struct kw_users *users);
 
 /* Validates the configured users. Returns false after printing an error. Warns about names that only nodes can confirm.
  */

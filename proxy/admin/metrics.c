@@ -2,15 +2,16 @@
  * Writes the proxy's Prometheus metrics. Label cardinality is bounded: no label holds a key, client or user. Commands,
  * nodes and workers depend on the deployment, and KW_STATS_ERRORS_MAX caps the error codes that scripts can invent.
  */
-#include "proxy/admin/collect_stats.h"
+#include "proxy/admin/metrics.h"
 
 #include <string.h>
 
 #include "base/clock.h"
+#include "proxy/admin/snapshot.h"
 #include "proxy/meta/sync.h"
 #include "proxy/request/lock_retry.h"
 
-static void write_totals(struct kw_exposition *e, const struct kw_snapshot *snapshot) {
+static void write_totals(struct kw_exposition *e, const struct kw_admin_snapshot *snapshot) {
     struct kw_server *server = snapshot->server;
     const struct kw_stats *stats = &snapshot->stats;
     const struct kw_topology *topology = snapshot->topology;
@@ -42,17 +43,17 @@ static void write_totals(struct kw_exposition *e, const struct kw_snapshot *snap
         {"keyway_cross_slot_errors_total", KW_COUNTER, stats->txn_errors, "Cross-slot transactions that returned an error."},
         {"keyway_cross_slot_retries_total", KW_COUNTER, stats->txn_retries, "Repeated attempts of cross-slot transactions, for example after a lock conflict."},
         {"keyway_cross_slot_recoveries_total", KW_COUNTER, stats->txn_recoveries, "Cross-slot transactions that this proxy finished for a coordinator that had stopped."},
-        {"keyway_cross_slot_parked_slots", KW_GAUGE, kw_locked_count_parked(kw_clock_us()), "Slots in which a parked transaction holds locks."},
+        {"keyway_cross_slot_parked_slots", KW_GAUGE, kw_lock_retry_count_parked(kw_clock_us()), "Slots in which a parked transaction holds locks."},
         {"keyway_shards", KW_GAUGE, topology ? topology->primary_count : 0, "Primaries that own at least one slot."},
         {"keyway_slots_served", KW_GAUGE, kw_topology_served_slots(topology), "Slots whose primary is up, out of 16384."},
         {"keyway_topology_changes_total", KW_COUNTER, topology ? topology->version : 0, "Changes to the cluster's nodes, roles or slot map."},
     };
     /* clang-format on */
-    kw_expose_table(e, rows, KW_ARRAY_LEN(rows));
+    kw_exposition_table(e, rows, KW_ARRAY_LEN(rows));
     if (!server->meta_sync) return;
-    kw_expose_family(e, "keyway_metadata_up", KW_GAUGE,
-                     "1 if the metadata service is reachable and has a leader, otherwise 0.");
-    kw_expose_value(e, kw_meta_sync_has_leader(server->meta_sync));
+    kw_exposition_family(e, "keyway_metadata_up", KW_GAUGE,
+                         "1 if the metadata service is reachable and has a leader, otherwise 0.");
+    kw_exposition_value(e, kw_meta_sync_has_leader(server->meta_sync));
 }
 
 static void write_commands(struct kw_exposition *e, const struct kw_stats *stats) {
@@ -63,29 +64,29 @@ static void write_commands(struct kw_exposition *e, const struct kw_stats *stats
         const char *help;
     } columns[] = {
 #define AT(member) offsetof(struct kw_command_stats, member)
-        {"keyway_commands_total", AT(calls), kw_expose_value, "Calls per command."},
-        {"keyway_commands_failed_total", AT(failed), kw_expose_value, "Calls that ran and returned an error."},
-        {"keyway_commands_rejected_total", AT(rejected), kw_expose_value, "Calls rejected before they ran."},
-        {"keyway_commands_seconds_total", AT(total_us), kw_expose_seconds, "Total duration of all calls."},
+        {"keyway_commands_total", AT(calls), kw_exposition_value, "Calls per command."},
+        {"keyway_commands_failed_total", AT(failed), kw_exposition_value, "Calls that ran and returned an error."},
+        {"keyway_commands_rejected_total", AT(rejected), kw_exposition_value, "Calls rejected before they ran."},
+        {"keyway_commands_seconds_total", AT(total_us), kw_exposition_seconds, "Total duration of all calls."},
 #undef AT
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(columns); i++) {
-        kw_expose_family(e, columns[i].name, KW_COUNTER, columns[i].help);
+        kw_exposition_family(e, columns[i].name, KW_COUNTER, columns[i].help);
         for (unsigned id = 0; id < stats->command_count; id++) {
             const struct kw_command_stats *row = &stats->commands[id];
             uint64_t value;
             if (!row->calls && !row->rejected) continue;
             memcpy(&value, (const char *)row + columns[i].offset, sizeof(value));
-            kw_expose_label(e, "command", kw_command_by_id(id)->name);
+            kw_exposition_label(e, "command", kw_command_by_id(id)->name);
             columns[i].write(e, value);
         }
     }
-    kw_expose_family(e, "keyway_request_duration_seconds", KW_HISTOGRAM,
-                     "Time from receiving a command until its reply is ready.");
+    kw_exposition_family(e, "keyway_request_duration_seconds", KW_HISTOGRAM,
+                         "Time from receiving a command until its reply is ready.");
     for (unsigned family = 0; family < KW_STATS_FAMILIES; family++) {
         if (!kw_stats_family_name(family)) continue;
-        kw_expose_label(e, "family", kw_stats_family_name(family));
-        kw_expose_histogram(e, &stats->times[family]);
+        kw_exposition_label(e, "family", kw_stats_family_name(family));
+        kw_exposition_histogram(e, &stats->times[family]);
     }
 }
 
@@ -101,34 +102,35 @@ static void write_errors(struct kw_exposition *e, const struct kw_stats *stats) 
      * Alerts watch these codes. Export them from zero, because Prometheus sees no increase in a series' first sample.
      */
     static const char *const from_zero[] = {"CLUSTERDOWN", "INDOUBT", "NOREPLICAS", "OOM", "TIMEOUT"};
-    kw_expose_family(e, "keyway_errors_total", KW_COUNTER, "Error replies by error code.");
+    kw_exposition_family(e, "keyway_errors_total", KW_COUNTER, "Error replies by error code.");
     for (unsigned i = 0; i < stats->error_count; i++) {
-        kw_expose_label(e, "code", stats->errors[i].name);
-        kw_expose_value(e, stats->errors[i].count);
+        kw_exposition_label(e, "code", stats->errors[i].name);
+        kw_exposition_value(e, stats->errors[i].count);
     }
     for (size_t i = 0; i < KW_ARRAY_LEN(from_zero); i++) {
         if (has_error(stats, from_zero[i])) continue;
-        kw_expose_label(e, "code", from_zero[i]);
-        kw_expose_value(e, 0);
+        kw_exposition_label(e, "code", from_zero[i]);
+        kw_exposition_value(e, 0);
     }
 }
 
-static void write_workers(struct kw_exposition *e, const struct kw_snapshot *snapshot) {
+static void write_workers(struct kw_exposition *e, const struct kw_admin_snapshot *snapshot) {
     unsigned count = snapshot->server->worker_count;
-    kw_expose_family(e, "keyway_worker_clients", KW_GAUGE, "Client connections per worker thread.");
+    kw_exposition_family(e, "keyway_worker_clients", KW_GAUGE, "Client connections per worker thread.");
     for (unsigned i = 0; i < count; i++) {
-        kw_expose_label_number(e, "worker", i);
-        kw_expose_value(e, snapshot->workers[i].clients);
+        kw_exposition_label_number(e, "worker", i);
+        kw_exposition_value(e, snapshot->workers[i].clients);
     }
-    kw_expose_family(e, "keyway_worker_cpu_seconds_total", KW_COUNTER, "CPU time per worker thread.");
+    kw_exposition_family(e, "keyway_worker_cpu_seconds_total", KW_COUNTER, "CPU time per worker thread.");
     for (unsigned i = 0; i < count; i++) {
-        kw_expose_label_number(e, "worker", i);
-        kw_expose_seconds(e, snapshot->workers[i].cpu_us);
+        kw_exposition_label_number(e, "worker", i);
+        kw_exposition_seconds(e, snapshot->workers[i].cpu_us);
     }
-    kw_expose_family(e, "keyway_worker_request_duration_seconds", KW_HISTOGRAM, "Command latency per worker thread.");
+    kw_exposition_family(e, "keyway_worker_request_duration_seconds", KW_HISTOGRAM,
+                         "Command latency per worker thread.");
     for (unsigned i = 0; i < count; i++) {
-        kw_expose_label_number(e, "worker", i);
-        kw_expose_histogram(e, &snapshot->workers[i].times);
+        kw_exposition_label_number(e, "worker", i);
+        kw_exposition_histogram(e, &snapshot->workers[i].times);
     }
 }
 
@@ -136,7 +138,7 @@ static void write_workers(struct kw_exposition *e, const struct kw_snapshot *sna
 
 enum node_metric { UP, PRIMARY, SLOTS, MEMORY, MAX_MEMORY, LINK_UP, LAG, EVICTED, EXPIRED, HITS, MISSES };
 
-static long long node_value(const struct kw_snapshot *snapshot, unsigned node, enum node_metric metric) {
+static long long node_value(const struct kw_admin_snapshot *snapshot, unsigned node, enum node_metric metric) {
     const struct kw_topo_node *topo_node = &snapshot->topology->nodes[node];
     const struct kw_node_info *info = snapshot->nodes[node].replied ? &snapshot->nodes[node].info : NULL;
     switch (metric) {
@@ -145,8 +147,8 @@ static long long node_value(const struct kw_snapshot *snapshot, unsigned node, e
     case SLOTS: return topo_node->slot_count;
     case MEMORY: return info ? info->used_memory : -1;
     case MAX_MEMORY: return info ? info->maxmemory : -1;
-    case LINK_UP: return kw_snapshot_link_up(snapshot, node);
-    case LAG: return kw_snapshot_lag(snapshot, node);
+    case LINK_UP: return kw_admin_snapshot_link_up(snapshot, node);
+    case LAG: return kw_admin_snapshot_lag(snapshot, node);
     case EVICTED: return info ? info->evicted_keys : -1;
     case EXPIRED: return info ? info->expired_keys : -1;
     case HITS: return info ? info->lookups.hits : -1;
@@ -156,17 +158,17 @@ static long long node_value(const struct kw_snapshot *snapshot, unsigned node, e
 }
 
 /* Writes the node's labels. Returns false for a node that was replaced at its address, to avoid a duplicate series. */
-static bool label_node(struct kw_exposition *e, const struct kw_snapshot *snapshot, unsigned node) {
+static bool label_node(struct kw_exposition *e, const struct kw_admin_snapshot *snapshot, unsigned node) {
     const struct kw_topo_node *topo_node = &snapshot->topology->nodes[node];
     int first = kw_topology_find_addr(snapshot->topology, topo_node->host, topo_node->port);
     if (first >= 0 && first != (int)node && snapshot->shards[first] == snapshot->shards[node]) return false;
-    kw_expose_label(e, "node", topo_node->addr);
-    kw_expose_label_number(e, "shard", snapshot->shards[node]);
+    kw_exposition_label(e, "node", topo_node->addr);
+    kw_exposition_label_number(e, "shard", snapshot->shards[node]);
     return true;
 }
 
 /* Counters stay with their node, because a shard's total would jump when another node became its primary. */
-static void write_nodes(struct kw_exposition *e, const struct kw_snapshot *snapshot) {
+static void write_nodes(struct kw_exposition *e, const struct kw_admin_snapshot *snapshot) {
     static const struct {
         const char *name, *help;
     } metrics[] = {
@@ -183,32 +185,32 @@ static void write_nodes(struct kw_exposition *e, const struct kw_snapshot *snaps
         [MISSES] = {"keyway_node_keyspace_misses_total", "Key lookups on the Redis node that did not find the key."},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(metrics); i++) {
-        kw_expose_family(e, metrics[i].name, strstr(metrics[i].name, "_total") ? KW_COUNTER : KW_GAUGE,
-                         metrics[i].help);
+        kw_exposition_family(e, metrics[i].name, strstr(metrics[i].name, "_total") ? KW_COUNTER : KW_GAUGE,
+                             metrics[i].help);
         for (unsigned node = 0; node < snapshot->node_count; node++) {
             long long value = node_value(snapshot, node, (enum node_metric)i);
-            if (value >= 0 && label_node(e, snapshot, node)) kw_expose_value(e, (uint64_t)value);
+            if (value >= 0 && label_node(e, snapshot, node)) kw_exposition_value(e, (uint64_t)value);
         }
     }
-    kw_expose_family(e, "keyway_node_request_duration_seconds", KW_HISTOGRAM,
-                     "Time from sending a request to the Redis node until it replies.");
+    kw_exposition_family(e, "keyway_node_request_duration_seconds", KW_HISTOGRAM,
+                         "Time from sending a request to the Redis node until it replies.");
     for (unsigned node = 0; node < snapshot->node_count; node++) {
         const struct kw_histogram *times = &snapshot->nodes[node].times;
         bool serves = node_value(snapshot, node, SLOTS) > 0 || kw_histogram_count(times) > 0;
-        if (serves && label_node(e, snapshot, node)) kw_expose_histogram(e, times);
+        if (serves && label_node(e, snapshot, node)) kw_exposition_histogram(e, times);
     }
 }
 
-static void write_shards(struct kw_exposition *e, const struct kw_snapshot *snapshot) {
-    kw_expose_family(e, "keyway_shard_keys", KW_GAUGE, "Keys on the shard's primary.");
+static void write_shards(struct kw_exposition *e, const struct kw_admin_snapshot *snapshot) {
+    kw_exposition_family(e, "keyway_shard_keys", KW_GAUGE, "Keys on the shard's primary.");
     for (unsigned node = 0; node < snapshot->node_count; node++) {
         if (node_value(snapshot, node, SLOTS) == 0 || !snapshot->nodes[node].replied) continue;
-        kw_expose_label_number(e, "shard", snapshot->shards[node]);
-        kw_expose_value(e, (uint64_t)snapshot->nodes[node].info.keys);
+        kw_exposition_label_number(e, "shard", snapshot->shards[node]);
+        kw_exposition_value(e, (uint64_t)snapshot->nodes[node].info.keys);
     }
 }
 
-void kw_metrics_write(struct kw_exposition *e, const struct kw_snapshot *snapshot) {
+void kw_admin_metrics_write(struct kw_exposition *e, const struct kw_admin_snapshot *snapshot) {
     write_totals(e, snapshot);
     write_commands(e, &snapshot->stats);
     write_errors(e, &snapshot->stats);

@@ -25,7 +25,7 @@ struct node_log {
 };
 
 struct kw_node_slowlogs {
-    const struct kw_snapshot_options *cluster;
+    const struct kw_admin_snapshot_options *cluster;
     struct kw_table nodes;
     uv_timer_t poll, retry;
     bool closed;
@@ -36,21 +36,21 @@ static void send_polls(uv_timer_t *timer);
 /* Recovers the length of an argument that ends with "... (N more bytes)". */
 static struct kw_arg read_argument(const redisReply *arg) {
     size_t count_at = KW_EXECUTION_ARG_BYTES + strlen("... (");
-    if (!kw_redis_text(arg)) return kw_arg_of("");
+    if (!kw_redis_reply_text(arg)) return kw_arg_of("");
     return (struct kw_arg){
         arg->str, arg->len > count_at ? KW_EXECUTION_ARG_BYTES + strtoul(arg->str + count_at, NULL, 10) : arg->len};
 }
 
 static void read_entry(struct node_log *node, const redisReply *entry) {
-    long long id = kw_redis_int(kw_redis_at(entry, ENTRY_ID), 0),
-              time_s = kw_redis_int(kw_redis_at(entry, ENTRY_TIME), 0);
-    long long us = kw_redis_int(kw_redis_at(entry, ENTRY_DURATION), 0);
+    long long id = kw_redis_reply_int(kw_redis_reply_at(entry, ENTRY_ID), 0),
+              time_s = kw_redis_reply_int(kw_redis_reply_at(entry, ENTRY_TIME), 0);
+    long long us = kw_redis_reply_int(kw_redis_reply_at(entry, ENTRY_DURATION), 0);
     if (id <= node->last_id && time_s <= node->last_time_s) return;
     node->last_id = id;
     if (time_s > node->last_time_s) node->last_time_s = time_s;
     struct kw_arg argv[KW_EXECUTION_ARGS];
     size_t argc = 0;
-    KW_REDIS_FOREACH (arg, kw_redis_at(entry, ENTRY_ARGS)) {
+    KW_REDIS_REPLY_FOREACH (arg, kw_redis_reply_at(entry, ENTRY_ARGS)) {
         if (argc < KW_EXECUTION_ARGS) argv[argc++] = read_argument(arg);
     }
     if (argc > 0 && us >= KW_EXECUTION_MIN_US)
@@ -62,8 +62,8 @@ static void on_entries(void *ctx, const redisReply *reply) {
     struct node_log *node = ctx;
     node->pending = false;
     if (node->logs->closed) return;
-    for (size_t i = kw_redis_len(reply); i > 0; i--) read_entry(node, reply->element[i - 1]);
-    if (!kw_redis_is_error(reply, "BUSY ")) return;
+    for (size_t i = kw_redis_reply_len(reply); i > 0; i--) read_entry(node, reply->element[i - 1]);
+    if (!kw_redis_reply_is_error(reply, "BUSY ")) return;
     node->due = true;
     uv_timer_start(&node->logs->retry, send_polls, BUSY_RETRY_MS, 0);
 }
@@ -121,7 +121,7 @@ static void on_poll(uv_timer_t *timer) {
     send_warning(logs->cluster->server);
 }
 
-struct kw_node_slowlogs *kw_node_slowlogs_new(uv_loop_t *loop, const struct kw_snapshot_options *cluster) {
+struct kw_node_slowlogs *kw_node_slowlogs_new(uv_loop_t *loop, const struct kw_admin_snapshot_options *cluster) {
     struct kw_node_slowlogs *logs = kw_calloc(1, sizeof(*logs));
     logs->cluster = cluster;
     uv_timer_init(loop, &logs->poll);

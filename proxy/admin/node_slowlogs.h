@@ -4,12 +4,12 @@
  */
 #pragma once
 
-#include "proxy/admin/collect_stats.h"
+#include "proxy/admin/snapshot.h"
 
 struct kw_node_slowlogs;
 
 /* `cluster` is borrowed. Its owner keeps the server, the discovery and the topology in it up to date. */
-struct kw_node_slowlogs *kw_node_slowlogs_new(uv_loop_t *loop, const struct kw_snapshot_options *cluster);
+struct kw_node_slowlogs *kw_node_slowlogs_new(uv_loop_t *loop, const struct kw_admin_snapshot_options *cluster);
 void kw_node_slowlogs_close(struct kw_node_slowlogs *logs);
 /* Call it after the event loop has stopped. */
 void kw_node_slowlogs_free(struct kw_node_slowlogs *logs);

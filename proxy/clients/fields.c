@@ -9,6 +9,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/watch.h"
+#include "proxy/session/intake.h"
 #include "proxy/session/session.h"
 #include "proxy/session/transaction.h"
 #include "proxy/tracking/tracking.h"
@@ -131,8 +132,8 @@ static enum field find_field(struct kw_arg name) {
     return field;
 }
 
-const char *kw_client_field_text(const struct kw_session *session, const char *name,
-                                 char buffer[KW_ADDRESS_TEXT_SIZE]) {
+const char *kw_client_fields_text(const struct kw_session *session, const char *name,
+                                  char buffer[KW_ADDRESS_TEXT_SIZE]) {
     return field_text(session, find_field(kw_arg_of(name)), buffer);
 }
 

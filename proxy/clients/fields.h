@@ -31,4 +31,5 @@ void kw_client_fields_print(const struct kw_client_fields *fields, const struct 
                             struct kw_str *out);
 
 /* Returns the value of a field that is not a number, or NULL if it is empty. The result may be in `buffer`. */
-const char *kw_client_field_text(const struct kw_session *session, const char *name, char buffer[KW_ADDRESS_TEXT_SIZE]);
+const char *kw_client_fields_text(const struct kw_session *session, const char *name,
+                                  char buffer[KW_ADDRESS_TEXT_SIZE]);

@@ -252,7 +252,7 @@ static bool has_ip(const struct kw_session *session, const char *ip) {
 /* Compares the CLIENT LIST field of the keyword's name. A client has the flags if it has each of them. */
 static bool has_text(const struct kw_session *session, const struct keyword *keyword, const char *want) {
     char buffer[KW_ADDRESS_TEXT_SIZE];
-    const char *text = kw_client_field_text(session, keyword->name, buffer);
+    const char *text = kw_client_fields_text(session, keyword->name, buffer);
     return text && (keyword->value == FLAGS ? want[strspn(want, text)] == '\0' : strcmp(text, want) == 0);
 }
 

@@ -15,8 +15,9 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/meta/peer_task.h"
 #include "proxy/request/send.h"
-#include "proxy/session/input.h"
+#include "proxy/session/intake.h"
 #include "proxy/session/transaction.h"
 
 static uint64_t remaining_us(const struct kw_alert *alert) {
@@ -48,7 +49,7 @@ static void resume_session(struct kw_session *session) {
     session->wait_unpause = false;
     if (stream && stream->state == KW_REQ_NEW) {
         stream->start_us = kw_worker_now_us(session->worker);
-        kw_dispatch_new(&session->pipeline, stream, NULL, 0);
+        kw_request_send(&session->pipeline, stream, NULL, 0);
     } else {
         kw_session_resume(session);
     }
@@ -93,24 +94,24 @@ static void on_recheck(struct kw_worker *worker, void *ctx KW_UNUSED) {
 /* Returns true if EVAL or EVALSHA runs a script declared read-only. */
 static bool script_is_read_only(const struct kw_script *script) {
     return script && script->text.data && !script->is_function &&
-           kw_script_declares_no_writes(script->text.data, script->text.len);
+           kw_shebang_declares_no_writes(script->text.data, script->text.len);
 }
 
-bool kw_pause_may_write(const struct kw_call *call) {
+bool kw_client_pause_may_write(const struct kw_call *call) {
     if (call->cmd->traits & KW_TRAIT_EXEC)
         return kw_transaction_length(call->session) > 0 && call->session->queued_write;
     if (!(call->cmd->flags & (KW_CMD_WRITE | KW_CMD_MAY_REPLICATE))) return false;
     return !call->is_read_only_function && !script_is_read_only(call->script);
 }
 
-bool kw_pause_defer(const struct kw_call *call) {
+bool kw_client_pause_defer(const struct kw_call *call) {
     struct kw_session *session = call->session;
     struct kw_worker *worker = session->worker;
     struct kw_alert *alert = worker->alert;
     uint32_t kind = kw_alert_flags(alert) & KW_ALERT_PAUSE;
     /* A monitor is not paused, as in Redis. */
     if (!kind || session->monitor) return false;
-    if (!(kind & KW_ALERT_PAUSE_ALL) && !kw_pause_may_write(call)) return false;
+    if (!(kind & KW_ALERT_PAUSE_ALL) && !kw_client_pause_may_write(call)) return false;
     uint64_t us = remaining_us(alert);
     if (us == 0) {
         uv_mutex_lock(&alert->lock);
@@ -162,10 +163,10 @@ static void reply_ok(const struct kw_peer_task *task KW_UNUSED, int resp KW_UNUS
 const struct kw_peer_command kw_client_pause_command = {start_pausing, reply_ok, .changes = true};
 const struct kw_peer_command kw_client_unpause_command = {start_unpausing, reply_ok, .changes = true};
 
-void kw_cmd_client_pause(struct kw_command_call *call) {
-    if (!kw_command_too_many_args(call, 4)) kw_peers_run(call, &kw_client_pause_command);
+void kw_client_pause_cmd(struct kw_command_call *call) {
+    if (!kw_handler_too_many_args(call, 4)) kw_peer_task_run(call, &kw_client_pause_command);
 }
 
-void kw_cmd_client_unpause(struct kw_command_call *call) {
-    kw_peers_run(call, &kw_client_unpause_command);
+void kw_client_pause_cmd_unpause(struct kw_command_call *call) {
+    kw_peer_task_run(call, &kw_client_unpause_command);
 }

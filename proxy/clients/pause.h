@@ -5,11 +5,11 @@
  */
 #pragma once
 
-#include "proxy/meta/call.h"
+#include "proxy/meta/peer_task.h"
 
 extern const struct kw_peer_command kw_client_pause_command, kw_client_unpause_command;
 
 /* Returns true if CLIENT PAUSE WRITE delays the command. Scripts that are declared read-only are not delayed. */
-bool kw_pause_may_write(const struct kw_call *call);
+bool kw_client_pause_may_write(const struct kw_call *call);
 /* Returns true if the command must wait, and marks the session to resume when the pause ends. Worker thread only. */
-bool kw_pause_defer(const struct kw_call *call);
+bool kw_client_pause_defer(const struct kw_call *call);

@@ -1,20 +1,21 @@
 /*
- * CLIENT UNBLOCK. The client's proxy (meta/other_proxies.c) searches each worker for it. A command that is blocked on a
+ * CLIENT UNBLOCK. The client's proxy (meta/peer_task.c) searches each worker for it. A command that is blocked on a
  * node must be unblocked there, so that its reply has the right format: the worker sends CLIENT UNBLOCK with the
  * dedicated connection's client ID. A command that waits in the proxy, for its node or for a lock, is completed
  * locally. If a new connection has no client ID yet, the search retries on that worker.
  */
-#include "proxy/clients/command.h"
+#include "proxy/clients/cmd.h"
 
 #include "base/alloc.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/locks/lock.h"
-#include "proxy/request/complete.h"
-#include "proxy/txn/blocking_wait.h"
-#include "proxy/upstream/internal.h"
-#include "proxy/upstream/link.h"
+#include "proxy/locks/relay.h"
+#include "proxy/meta/peer_task.h"
+#include "proxy/request/reply_queue.h"
+#include "proxy/txn/wait.h"
+#include "proxy/upstream/internal_request.h"
+#include "proxy/upstream/link_internal.h"
 
 enum { RETRY_MS = 2 };
 
@@ -47,7 +48,7 @@ static void unblock_parked(struct kw_worker *worker, struct kw_request *req, boo
     }
     kw_request_reply_text(worker, req, reply.data, reply.len);
     kw_str_deinit(&reply);
-    kw_request_complete_active(worker, req);
+    kw_reply_queue_complete_active(worker, req);
 }
 
 static void search_continue(struct search *search);
@@ -63,7 +64,7 @@ static void on_node_reply(struct kw_internal_call *call, char *text, size_t len)
 /* Unblocks the request or asks its node to. Returns false if the client ID is unknown or the send is incomplete. */
 static bool try_unblock(struct search *search, struct kw_request *req) {
     struct kw_link *link = req->link;
-    if (kw_lock_unblock(kw_session_of(req->pipeline), search->error)) {
+    if (kw_lock_relay_unblock(kw_session_of(req->pipeline), search->error)) {
         search->done = true;
         return true;
     }
@@ -74,11 +75,11 @@ static bool try_unblock(struct search *search, struct kw_request *req) {
     }
     if (req->state != KW_REQ_INFLIGHT || !link || !link->node) return true;
     if (!link->node_client_id || kw_link_sent_offset(link) < req->link_end) return false;
-    struct kw_link *admin = kw_link_pick(link->node, KW_LINK_ADMIN, 0);
+    struct kw_link *admin = kw_link_pool_pick(link->node, KW_LINK_ADMIN, 0);
     req->unblock.by_proxy |= search->error;
-    search->on_node = admin && kw_link_call_command(admin, &search->node_call, "CLIENT UNBLOCK %llu %s",
-                                                    (unsigned long long)link->node_client_id,
-                                                    search->error ? "ERROR" : "TIMEOUT") == 0;
+    search->on_node = admin && kw_internal_request_call(admin, &search->node_call, "CLIENT UNBLOCK %llu %s",
+                                                        (unsigned long long)link->node_client_id,
+                                                        search->error ? "ERROR" : "TIMEOUT") == 0;
     if (!search->on_node) kw_peer_task_doubt(search->task, "the client's node is unreachable");
     return true;
 }
@@ -113,7 +114,7 @@ static void search_step(struct kw_worker *worker, void *ctx) {
         uv_timer_start(&search->retry_timer, on_retry, RETRY_MS, 0);
         return;
     }
-    if (!req) search->done = kw_txn_unblock(worker, search->id, search->error);
+    if (!req) search->done = kw_txn_wait_unblock(worker, search->id, search->error);
     search->next_worker++;
     if (!search->on_node) search_continue(search);
 }
@@ -155,6 +156,6 @@ static void reply_count(const struct kw_peer_task *task, int resp KW_UNUSED, str
 
 const struct kw_peer_command kw_client_unblock_command = {start_search, reply_count, .changes = true};
 
-void kw_cmd_client_unblock(struct kw_command_call *call) {
-    if (!kw_command_too_many_args(call, 4)) kw_peers_run(call, &kw_client_unblock_command);
+void kw_client_unblock_cmd(struct kw_command_call *call) {
+    if (!kw_handler_too_many_args(call, 4)) kw_peer_task_run(call, &kw_client_unblock_command);
 }

@@ -2,21 +2,21 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
-#include "base/server_dialect.h"
-#include "proxy/acl/access.h"
+#include "base/dialect.h"
+#include "proxy/acl/auth.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
-#include "proxy/request/complete.h"
+#include "proxy/request/reply_queue.h"
 #include "proxy/request/watch.h"
-#include "proxy/session/call.h"
+#include "proxy/session/handler.h"
 #include "proxy/session/session.h"
 #include "proxy/session/transaction.h"
 #include "proxy/tracking/tracking.h"
 
-void kw_cmd_ping(struct kw_command_call *call) {
+void kw_connection_cmd_ping(struct kw_command_call *call) {
     if (call->argc > 2) {
         kw_str_resp_error(call->out, "ERR wrong number of arguments for 'ping' command");
     } else if (call->session->subscribed && call->resp < 3) {
@@ -29,11 +29,11 @@ void kw_cmd_ping(struct kw_command_call *call) {
     }
 }
 
-void kw_cmd_echo(struct kw_command_call *call) {
+void kw_connection_cmd_echo(struct kw_command_call *call) {
     kw_str_resp_bulk(call->out, call->argv[1].data, call->argv[1].len);
 }
 
-void kw_cmd_time(struct kw_command_call *call) {
+void kw_connection_cmd_time(struct kw_command_call *call) {
     uint64_t now_us = kw_clock_wall_us();
     kw_str_resp_array(call->out, 2);
     kw_str_resp_count(call->out, now_us / 1000000);
@@ -41,9 +41,9 @@ void kw_cmd_time(struct kw_command_call *call) {
 }
 
 /* Handles SELECT outside a transaction. */
-void kw_cmd_select(struct kw_command_call *call) {
+void kw_connection_cmd_select(struct kw_command_call *call) {
     unsigned database;
-    if (!kw_database_number(call->session, &call->argv[1], &database, call->out)) return;
+    if (!kw_handler_database_arg(call->session, &call->argv[1], &database, call->out)) return;
     kw_session_select(call->session, database);
     kw_str_resp_simple(call->out, "OK");
 }
@@ -60,13 +60,13 @@ static bool check_name(struct kw_command_call *call, const struct kw_arg *name) 
     return false;
 }
 
-void kw_cmd_client_setname(struct kw_command_call *call) {
+void kw_connection_cmd_client_setname(struct kw_command_call *call) {
     if (!check_name(call, &call->argv[2])) return;
     set_text(&kw_session_cold(call->session)->name, &call->argv[2]);
     kw_str_resp_simple(call->out, "OK");
 }
 
-void kw_cmd_client_setinfo(struct kw_command_call *call) {
+void kw_connection_cmd_client_setinfo(struct kw_command_call *call) {
     const struct kw_arg *attr = &call->argv[2];
     struct kw_session_cold *cold = kw_session_cold(call->session);
     bool is_name = kw_arg_is(attr, "lib-name");
@@ -111,7 +111,7 @@ static bool hello_option(struct kw_command_call *call, size_t *i, const struct k
     const struct kw_arg *option = &call->argv[*i];
     size_t remaining = call->argc - 1 - *i;
     if (kw_arg_is(option, "auth") && remaining >= 2) {
-        if (!kw_access_login(call->session, call->argv, option + 1, option + 2, call->out)) return false;
+        if (!kw_auth_login(call->session, call->argv, option + 1, option + 2, call->out)) return false;
         *i += 2;
     } else if (kw_arg_is(option, "setname") && remaining >= 1) {
         if (!check_name(call, option + 1)) return false;
@@ -127,7 +127,7 @@ static bool hello_option(struct kw_command_call *call, size_t *i, const struct k
 }
 
 /* HELLO [protover [AUTH user password] [SETNAME name]] */
-void kw_cmd_hello(struct kw_command_call *call) {
+void kw_connection_cmd_hello(struct kw_command_call *call) {
     long long version = kw_session_resp(call->session);
     if (call->argc > 1 && !kw_arg_int(&call->argv[1], &version)) {
         kw_str_resp_error(call->out, "ERR Protocol version is not an integer or out of range");
@@ -156,7 +156,7 @@ void kw_cmd_hello(struct kw_command_call *call) {
     hello_reply(call);
 }
 
-void kw_cmd_reset(struct kw_command_call *call) {
+void kw_connection_cmd_reset(struct kw_command_call *call) {
     struct kw_session *session = call->session;
     kw_transaction_discard(session);
     kw_watch_release(&session->pipeline);
@@ -167,17 +167,17 @@ void kw_cmd_reset(struct kw_command_call *call) {
     session->pipeline.resp3 = session->pipeline.no_touch = false;
     if (kw_dialect_has(KW_DIALECT_RESET_NO_EVICT)) session->no_evict = false;
     kw_session_select(session, 0);
-    kw_session_login_default(session);
+    kw_session_user_login_default(session);
     kw_str_resp_simple(call->out, "RESET");
     kw_pubsub_reset(session, call->out);
 }
 
-void kw_cmd_quit(struct kw_command_call *call) {
+void kw_connection_cmd_quit(struct kw_command_call *call) {
     struct kw_session *session = call->session;
     struct kw_request *req = kw_request_new(session->worker);
     req->flags |= KW_REQF_LOCAL | KW_REQF_CLOSE;
-    kw_request_enqueue(&session->pipeline, req);
+    kw_reply_queue_add(&session->pipeline, req);
     session->pipeline.hold = true; /* do not read requests pipelined after QUIT */
     kw_request_reply_text(session->worker, req, "+OK\r\n", 5);
-    kw_request_complete(session->worker, req);
+    kw_reply_queue_complete(session->worker, req);
 }

@@ -524,7 +524,7 @@ void kw_info_merge_print(const struct kw_info_merge *merge, struct kw_str *out) 
     }
 }
 
-bool kw_info_has_section(const struct kw_arg *argv, size_t argc, const char *section) {
+bool kw_info_merge_wants_section(const struct kw_arg *argv, size_t argc, const char *section) {
     for (size_t i = 0; i < argc; i++) {
         if (kw_arg_is(&argv[i], section)) return true;
     }

@@ -39,4 +39,4 @@ void kw_info_merge_set_section(struct kw_info_merge *merge, const char *section,
 void kw_info_merge_print(const struct kw_info_merge *merge, struct kw_str *out);
 
 /* Returns true if the INFO arguments include `section`, ignoring case. */
-bool kw_info_has_section(const struct kw_arg *argv, size_t count, const char *section);
+bool kw_info_merge_wants_section(const struct kw_arg *argv, size_t count, const char *section);

@@ -12,16 +12,16 @@
 #include "base/clock.h"
 #include "base/resp/request_parser.h"
 #include "base/secret.h"
-#include "cluster/keyspace/key_name_positions.h"
-#include "cluster/keyspace/numbered_databases.h"
+#include "cluster/keyspace/name_rule.h"
+#include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/original_args.h"
 #include "proxy/core/alert.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/dispatch/run.h"
-#include "proxy/session/backpressure.h"
-#include "proxy/session/call.h"
-#include "proxy/session/input.h"
+#include "proxy/dispatch/dispatch.h"
+#include "proxy/session/flow_control.h"
+#include "proxy/session/handler.h"
+#include "proxy/session/intake.h"
 
 enum { BATCH_MAX = 64 * 1024 };
 
@@ -91,8 +91,8 @@ static void print_arg(struct kw_str *line, const struct kw_arg *arg, const struc
 }
 
 static void print_args(struct kw_str *line, const struct kw_command *cmd, const struct kw_arg *argv,
-                       const struct kw_request_parse *parse, const struct kw_big *bigs) {
-    size_t secret = 0, first = kw_fenced_skip_prefix(&cmd, argv, parse->argc_seen);
+                       const struct kw_request_parser *parse, const struct kw_big *bigs) {
+    size_t secret = 0, first = kw_name_rule_skip_fenced(&cmd, argv, parse->argc_seen);
     size_t next_big = 0;
     for (uint32_t i = 0; i < parse->argc_seen; i++) {
         if (secret == 0 && i > first) secret = kw_secret_args(cmd->name, &argv[i - 1], i - first);
@@ -111,7 +111,7 @@ static void print_args(struct kw_str *line, const struct kw_command *cmd, const 
 }
 
 void kw_monitor_format_line(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                            const struct kw_request_parse *parse, const struct kw_big *bigs, struct kw_str *line) {
+                            const struct kw_request_parser *parse, const struct kw_big *bigs, struct kw_str *line) {
     if (kw_alert_flags(session->worker->alert) < KW_ALERT_MONITOR || cmd->flags & KW_CMD_ADMIN) return;
     char peer[KW_ADDRESS_TEXT_SIZE];
     if (session->by_unix_socket) {
@@ -136,7 +136,7 @@ static void show_line(struct kw_session *session, const struct kw_str *line) {
 
 /* Shows a command whose large arguments, if it has any, are missing. */
 static void show_command(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                         const struct kw_request_parse *parse) {
+                         const struct kw_request_parser *parse) {
     struct kw_str line = {0};
     kw_monitor_format_line(session, cmd, argv, parse, NULL, &line);
     show_line(session, &line);
@@ -146,12 +146,12 @@ static void show_command(struct kw_session *session, const struct kw_command *cm
 void kw_monitor_show_queued(struct kw_session *session, const struct kw_str *frames) {
     if (kw_alert_flags(session->worker->alert) < KW_ALERT_MONITOR) return;
     struct kw_arg rest = {frames->data, frames->len}, *argv = NULL;
-    (void)kw_request_next_argv(&rest, &argv); /* MULTI */
-    for (size_t argc; (argc = kw_request_next_argv(&rest, &argv));) {
+    (void)kw_request_parser_next_argv(&rest, &argv); /* MULTI */
+    for (size_t argc; (argc = kw_request_parser_next_argv(&rest, &argv));) {
         struct kw_original_args original;
         kw_original_args_init(&original, session->worker->scripts.cache, session->pipeline.ns, argv, argc);
         const struct kw_command *cmd = kw_command_resolve(original.argv, original.argc);
-        const struct kw_request_parse parse = {.argc = (uint32_t)original.argc, .argc_seen = (uint32_t)original.argc};
+        const struct kw_request_parser parse = {.argc = (uint32_t)original.argc, .argc_seen = (uint32_t)original.argc};
         if (cmd) show_command(session, cmd, original.argv, &parse);
         kw_original_args_deinit(&original);
     }
@@ -173,7 +173,7 @@ static void deliver(struct kw_worker *worker, const struct kw_str *lines) {
             continue;
         }
         kw_session_push(session, &frame);
-        if (kw_flow_over_limit(session)) kw_session_close(session);
+        if (kw_flow_control_over_limit(session)) kw_session_close(session);
     }
     if (chunk) kw_chunk_unref(chunk);
 }
@@ -204,7 +204,7 @@ void kw_monitor_flush(struct kw_worker *worker) {
 /* ---- Command handler ---- */
 
 /* Runs when nothing is in flight, so that OK comes before the first line. A second MONITOR gets no reply. */
-void kw_cmd_monitor(struct kw_command_call *call) {
+void kw_monitor_cmd(struct kw_command_call *call) {
     if (call->session->monitor) return;
     kw_str_resp_simple(call->out, "OK");
     kw_monitor_start(call->session);
@@ -215,14 +215,14 @@ void kw_cmd_monitor(struct kw_command_call *call) {
 bool kw_monitor_run(struct kw_call *call) {
     struct kw_str line = {0};
     kw_monitor_format_line(call->session, call->cmd, call->argv, call->frame->parse, call->frame->bigs, &line);
-    bool taken = kw_command_continue(call);
+    bool taken = kw_dispatch_continue(call);
     if (taken && !call->is_queued && !call->session->is_replaying) show_line(call->session, &line);
     kw_str_deinit(&line);
     return taken;
 }
 
 void kw_monitor_show_streamed(struct kw_session *session, const struct kw_command *cmd,
-                              const struct kw_request_parse *parse) {
+                              const struct kw_request_parser *parse) {
     const struct kw_namespace *ns = kw_namespace_get(session->pipeline.ns);
     for (uint32_t i = 0; ns && i < parse->argc_seen; i++) {
         struct kw_arg *arg = &session->worker->argv[i];

@@ -11,7 +11,7 @@
 
 struct kw_big;
 struct kw_call;
-struct kw_request_parse;
+struct kw_request_parser;
 struct kw_session;
 struct kw_worker;
 
@@ -35,7 +35,7 @@ bool kw_monitor_rejects(const struct kw_session *session, const struct kw_comman
  * that have not arrived are only counted. Leaves `line` empty if the command is not shown.
  */
 void kw_monitor_format_line(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                            const struct kw_request_parse *parse, const struct kw_big *bigs, struct kw_str *line);
+                            const struct kw_request_parser *parse, const struct kw_big *bigs, struct kw_str *line);
 /* Sends a line for each queued command of a transaction. `frames` starts with MULTI. */
 void kw_monitor_show_queued(struct kw_session *session, const struct kw_str *frames);
 
@@ -46,4 +46,4 @@ void kw_monitor_flush(struct kw_worker *worker);
 bool kw_monitor_run(struct kw_call *call);
 /* Shows the command in worker->argv, whose large value is being uploaded. Monitors see only the size of that. */
 void kw_monitor_show_streamed(struct kw_session *session, const struct kw_command *cmd,
-                              const struct kw_request_parse *parse);
+                              const struct kw_request_parser *parse);

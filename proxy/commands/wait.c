@@ -19,21 +19,21 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/resp/command_writer.h"
-#include "base/server_dialect.h"
+#include "base/dialect.h"
+#include "base/resp/command.h"
 #include "proxy/core/request.h"
 #include "proxy/request/async.h"
-#include "proxy/request/complete.h"
 #include "proxy/request/fan_out.h"
-#include "proxy/session/all_shards.h"
-#include "proxy/session/call.h"
+#include "proxy/request/reply_queue.h"
+#include "proxy/session/gather.h"
+#include "proxy/session/handler.h"
 #include "proxy/session/session.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/upstream/link.h"
 
 enum { WAITAOF_COUNTS = 2 }; /* local fsyncs and replica fsyncs */
 
 struct wait {
-    struct kw_steps steps;
+    struct kw_async_steps steps;
     struct kw_pipeline *pipeline; /* borrowed; a merge runs only while the client is connected */
     struct kw_str frame;          /* owned; the barrier, and the command without its timeout */
     uint64_t until_us;            /* 0: no timeout */
@@ -117,8 +117,8 @@ static uint32_t add_slot_checks(const struct kw_node *node, const void *context,
 /* Returns true if the node has rejected a command before WAIT. The target of a redirect may not own any slot yet. */
 static bool has_failed_check(struct kw_worker *worker, const struct kw_request *part) {
     if (!(part->flags & KW_REQF_QUEUE_ERROR)) return false;
-    redisReply *reply = kw_reply_parse(&part->reply);
-    const char *addr = strrchr(kw_redis_error(reply, ""), ' ');
+    redisReply *reply = kw_gather_parse_reply(&part->reply);
+    const char *addr = strrchr(kw_redis_reply_error(reply, ""), ' ');
     struct kw_node *target = addr ? kw_node_find(worker, addr + 1, strlen(addr + 1)) : NULL;
     if (target) target->redirected_us = kw_worker_now_us(worker);
     if (reply) freeReplyObject(reply);
@@ -130,8 +130,8 @@ static bool has_failed_check(struct kw_worker *worker, const struct kw_request *
 /* Lowers `lowest` to the `count` numbers in a shard's reply. Returns false if the reply has another shape. */
 static bool merge_counts(const redisReply *reply, long long *lowest, size_t count) {
     for (size_t i = 0; i < count; i++) {
-        const redisReply *number = count == 1 ? reply : kw_redis_at_of(reply, i, REDIS_REPLY_INTEGER);
-        if (!kw_redis_is(number, REDIS_REPLY_INTEGER)) return false;
+        const redisReply *number = count == 1 ? reply : kw_redis_reply_at_of(reply, i, REDIS_REPLY_INTEGER);
+        if (!kw_redis_reply_is(number, REDIS_REPLY_INTEGER)) return false;
         if (number->integer < lowest[i]) lowest[i] = number->integer;
     }
     return true;
@@ -139,8 +139,8 @@ static bool merge_counts(const redisReply *reply, long long *lowest, size_t coun
 
 /* Reads `count` numbers, or writes an error. If a node rejected the barrier, its counts do not cover the writes. */
 static void read_part(const struct kw_request *part, long long *lowest, size_t count, struct kw_str *error) {
-    redisReply *reply = kw_reply_parse(&part->reply);
-    if (kw_redis_is(reply, REDIS_REPLY_ERROR)) {
+    redisReply *reply = kw_gather_parse_reply(&part->reply);
+    if (kw_redis_reply_is(reply, REDIS_REPLY_ERROR)) {
         kw_str_resp_error(error, "%s", reply->str);
     } else if (!reply || !merge_counts(reply, lowest, count)) {
         kw_str_resp_error(error, "ERR Unexpected reply from a node to '%s'", part->cmd->name);
@@ -152,7 +152,7 @@ static void count_everywhere(struct kw_worker *worker, struct kw_request *parent
 static void check_histories(struct kw_worker *worker, struct kw_request *parent);
 
 static bool merge(struct kw_worker *worker, struct kw_request *parent) {
-    struct kw_group *group = parent->group;
+    struct kw_request_group *group = parent->group;
     struct wait *wait = group->context;
     struct kw_str out = {0};
     bool has_moved = false;
@@ -164,10 +164,10 @@ static bool merge(struct kw_worker *worker, struct kw_request *parent) {
     for (uint32_t i = 0; i < group->part_count && wait->slots && !out.len; i++)
         has_moved |= has_failed_check(worker, group->parts[i]);
     wait->steps.next = has_moved ? count_everywhere : check_histories;
-    if (has_moved) return kw_steps_continue(worker, parent);
+    if (has_moved) return kw_async_steps_continue(worker, parent);
     for (uint32_t i = 0; i < group->part_count && !out.len; i++)
         read_part(group->parts[i], wait->lowest, wait->counted ? 0 : wait->count, &out);
-    if (!out.len && !wait->counted && wait->pipeline->written.ranges) return kw_steps_continue(worker, parent);
+    if (!out.len && !wait->counted && wait->pipeline->written.ranges) return kw_async_steps_continue(worker, parent);
     if (!out.len) {
         record_success(wait);
         if (wait->count > 1) kw_str_resp_array(&out, wait->count);
@@ -201,7 +201,7 @@ static void count_everywhere(struct kw_worker *worker, struct kw_request *parent
     wait->lowest[0] = wait->lowest[1] = INT64_MAX;
     kw_str_resp_count(&wait->frame, left_ms);
     struct kw_broadcast_options options = round_options(wait, left_ms * 1000);
-    kw_broadcast_again(parent, wait->frame.data, wait->frame.len, &options);
+    kw_fan_out_broadcast_again(parent, wait->frame.data, wait->frame.len, &options);
 }
 
 /* WAIT 0 returns immediately. A node that has become a replica rejects it, so it is retried on the new primary. */
@@ -210,10 +210,10 @@ static void check_histories(struct kw_worker *worker KW_UNUSED, struct kw_reques
     struct wait *wait = parent->group->context;
     wait->counted = true;
     struct kw_broadcast_options options = round_options(wait, 1);
-    kw_broadcast_again(parent, frame, sizeof(frame) - 1, &options);
+    kw_fan_out_broadcast_again(parent, frame, sizeof(frame) - 1, &options);
 }
 
-void kw_cmd_wait(struct kw_command_call *call) {
+void kw_wait_cmd(struct kw_command_call *call) {
     struct kw_pipeline *pipeline = &call->session->pipeline;
     const struct kw_arg *timeout = &call->argv[call->argc - 1];
     if (pipeline->writes_lost || (pipeline->written.loss_reported && !pipeline->written.ranges)) {
@@ -231,7 +231,7 @@ void kw_cmd_wait(struct kw_command_call *call) {
     if (timeout_ms) wait->until_us = kw_worker_now_us(pipeline->worker) + (uint64_t)timeout_ms * 1000;
     choose_slots(wait);
     if (kw_dialect_has(KW_DIALECT_WAIT_OWN_WRITES)) {
-        kw_confirm_append_barrier(&wait->frame);
+        kw_replica_acks_append_barrier(&wait->frame);
     } else {
         kw_resp_command(&wait->frame, "PING");
     }
@@ -241,17 +241,17 @@ void kw_cmd_wait(struct kw_command_call *call) {
     kw_str_append(&frame, wait->frame.data, wait->frame.len);
     kw_str_resp_bulk(&frame, timeout->data, timeout->len);
     struct kw_broadcast_options options = round_options(wait, (uint64_t)timeout_ms * 1000);
-    kw_broadcast(pipeline, call->cmd, frame.data, frame.len, &options);
+    kw_fan_out_broadcast(pipeline, call->cmd, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
 }
 
 void kw_wait_on_writes_lost(struct kw_worker *worker, uint64_t ranges) {
     for (struct kw_session *session = worker->sessions; session; session = session->next) {
         struct kw_pipeline *pipeline = &session->pipeline;
-        struct kw_group *group = pipeline->queue_tail ? pipeline->queue_tail->group : NULL;
+        struct kw_request_group *group = pipeline->queue_tail ? pipeline->queue_tail->group : NULL;
         if (pipeline->written.ranges & ranges) pipeline->writes_lost = true;
         /* The new primary may have no replica to wait for. */
-        if (pipeline->writes_lost && group && group->merge == merge) kw_group_cancel(group);
+        if (pipeline->writes_lost && group && group->merge == merge) kw_reply_queue_cancel_group(group);
     }
 }
 
@@ -259,13 +259,13 @@ bool kw_wait_may_have_lost(const struct kw_pipeline *pipeline) {
     bool lost = pipeline->writes_lost;
     for (const struct kw_node *node = pipeline->worker->nodes; node && pipeline->written.ranges; node = node->next) {
         if (node->serves_slots && node->history.disconnected)
-            lost = lost || pipeline->written.ranges & kw_node_slot_ranges(pipeline->worker, node);
+            lost = lost || pipeline->written.ranges & kw_node_history_slot_ranges(pipeline->worker, node);
     }
     return lost;
 }
 
 void kw_wait_watch_primaries(const struct kw_pipeline *pipeline) {
     for (struct kw_node *node = pipeline->worker->nodes; node && pipeline->written.ranges; node = node->next) {
-        if (node->serves_slots && !node->failed) (void)kw_link_pick(node, KW_LINK_SHARED, 0);
+        if (node->serves_slots && !node->failed) (void)kw_link_pool_pick(node, KW_LINK_SHARED, 0);
     }
 }

@@ -13,8 +13,8 @@
 #include "base/clock.h"
 #include "base/hash.h"
 #include "base/log.h"
-#include "cluster/keyspace/key_name_positions.h"
 #include "cluster/keyspace/key_prefix.h"
+#include "cluster/keyspace/name_rule.h"
 #include "cluster/slot.h"
 #include "cluster/topology/topology.h"
 #include "cluster/txn/program.h"
@@ -104,7 +104,7 @@ static struct kw_arg logged_part(struct kw_arg arg) {
 }
 
 static uint64_t hash_of(struct kw_arg arg) {
-    return (uint64_t)arg.len << 32 | kw_crc32(0, arg.data, logged_part(arg).len);
+    return (uint64_t)arg.len << 32 | kw_hash_crc32(0, arg.data, logged_part(arg).len);
 }
 
 static uint64_t hash_of_node(const char *address) {
@@ -122,9 +122,9 @@ static size_t first_key(const struct kw_command *cmd, const struct kw_arg *argv,
     if (kw_command_runs_script(cmd)) return argc > 3 && !kw_arg_equals(argv[2], "0") ? 3 : 0;
     if (cmd->first_key > 0) return (size_t)cmd->first_key < argc ? (size_t)cmd->first_key : 0;
     struct kw_key_positions keys;
-    kw_key_positions_init(&keys);
+    kw_command_keys_init(&keys);
     size_t first = argc < KW_EXECUTION_ARGS && kw_command_keys(cmd, argv, argc, &keys) > 0 ? keys.pos[0] : 0;
-    kw_key_positions_deinit(&keys);
+    kw_command_keys_deinit(&keys);
     return first;
 }
 
@@ -145,7 +145,7 @@ static struct kw_execution_id identify(struct origin *origin, const struct kw_ar
     bool is_script = kw_command_runs_script(cmd) && argc > 1;
     origin->operation = hash_of(is_script ? full[1] : kw_arg_of(cmd->name));
     if (is_script && cmd->traits & KW_TRAIT_SCRIPT_TEXT)
-        kw_script_title(argv[1].data, argv[1].len, origin->title);
+        kw_shebang_title(argv[1].data, argv[1].len, origin->title);
     else if (is_script)
         copy_name(origin->script, argv[1]);
     size_t key = first_key(cmd, argv, argc);
@@ -158,7 +158,7 @@ static struct kw_execution_id identify(struct origin *origin, const struct kw_ar
 /* Reads a line such as "$5\r\n" of a valid frame, which may be cut off. Returns 0 at its end. */
 static size_t read_length(struct kw_arg *frames) {
     struct kw_arg line = kw_arg_cut(frames, '\n');
-    return line.len > 2 ? (size_t)kw_signed_digits(line.data + 1, line.data + line.len) : 0;
+    return line.len > 2 ? (size_t)kw_arg_signed_digits(line.data + 1, line.data + line.len) : 0;
 }
 
 /* Reads the first arguments of the next command, and returns their number. */
@@ -191,7 +191,7 @@ static void remember(struct kw_worker *worker, const struct origin *origin, cons
         *row = (struct sender){hash, 0, any_prefix, *origin};
         if (script) copy_name(row->origin.script, kw_arg_of(script->name));
         if (script && !script->is_function && script->text.data)
-            kw_script_title(script->text.data, script->text.len, row->origin.title);
+            kw_shebang_title(script->text.data, script->text.len, row->origin.title);
     }
     row->at_us = kw_worker_now_us(worker);
     uv_mutex_unlock(&senders->lock);

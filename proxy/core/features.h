@@ -13,20 +13,20 @@ struct kw_call;
 struct kw_command;
 struct kw_command_call;
 struct kw_mapped_command;
-struct kw_mapping;
+struct kw_key_mapping;
 struct kw_node;
 struct kw_non_atomic;
 struct kw_plan;
-struct kw_request_parse;
+struct kw_request_parser;
 struct kw_session;
 
 /*
- * A stage takes over a command. It replies, sends requests, or hands the command back through dispatch/run.h. It
+ * A stage takes over a command. It replies, sends requests, or hands the command back through dispatch/dispatch.h. It
  * returns false if the command must wait, and the session then retries it.
  */
 typedef bool kw_stage(struct kw_call *call);
 
-/* Runs a command on the proxy: see session/call.h. */
+/* Runs a command on the proxy: see session/handler.h. */
 typedef void kw_command_handler(struct kw_command_call *call);
 
 struct kw_features {
@@ -44,14 +44,14 @@ struct kw_features {
     /* ---- It passes the stages that apply to it, in this order. */
     kw_stage *run_script; /* it has KW_CMD_NOSCRIPT, as scripting commands do */
     kw_stage *run_alert;  /* a flag of alert.h is set */
-    bool (*defers_stream)(struct kw_call *call, const struct kw_request_parse *parse); /* the same, for an upload */
+    bool (*defers_stream)(struct kw_call *call, const struct kw_request_parser *parse); /* the same, for an upload */
     bool (*replace_script)(struct kw_call *call, struct kw_mapped_command *out, struct kw_str *error);
     bool (*is_lock)(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                     size_t argc);
-    kw_stage *run_lock;                             /* is_lock() has returned true */
-    kw_stage *run_copy;                             /* MOVE or COPY, while key names are mapped */
-    bool (*map_family)(struct kw_mapping *mapping); /* any command, while there are key families */
-    bool (*map_script)(struct kw_mapping *mapping); /* a call of a script or function */
+    kw_stage *run_lock;                                 /* is_lock() has returned true */
+    kw_stage *run_copy;                                 /* MOVE or COPY, while key names are mapped */
+    bool (*map_family)(struct kw_key_mapping *mapping); /* any command, while there are key families */
+    bool (*map_script)(struct kw_key_mapping *mapping); /* a call of a script or function */
     kw_stage *run_fenced;
     bool (*queue)(struct kw_call *call); /* inside MULTI; returns false if the command must run now */
 
@@ -84,9 +84,9 @@ struct kw_features {
 
     /* ---- Its reply arrives. */
     void (*published)(struct kw_link *link, struct kw_request *req);
-    /* With req->fence: see locks/fence_gate.h. */
-    bool (*check_fence)(struct kw_link *link, struct kw_request *req);
-    bool (*unwrap_fence)(struct kw_request *req);
+    /* With req->fenced: see locks/token_gate.h. */
+    bool (*check_token)(struct kw_link *link, struct kw_request *req);
+    bool (*unwrap_fenced)(struct kw_request *req);
     /* Returns true if the error reply to a wrapped script has started a transaction, which completes `req`. */
     bool (*resume_script)(struct kw_request *req, const char *error, size_t len);
     /* Called before req->reply moves to the output of a client with CLIENT TRACKING, or with `restricted_scripts`. */

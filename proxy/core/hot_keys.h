@@ -54,7 +54,7 @@ static KW_INLINE void kw_hot_keys_observe_one(struct kw_hot_keys *hot, int slot,
 }
 
 /* Samples merged from all workers. Zero-initialize it. Not thread-safe. */
-struct kw_hot_ranking {
+struct kw_hot_keys_ranking {
     struct kw_table keys;
     uint64_t *slots; /* owned; the samples of each slot, or NULL if there are none */
     uint64_t samples;
@@ -62,8 +62,8 @@ struct kw_hot_ranking {
 };
 
 /* Adds a worker's samples. Call it on that worker's thread. */
-void kw_hot_ranking_add(struct kw_hot_ranking *ranking, const struct kw_hot_keys *hot);
+void kw_hot_keys_ranking_add(struct kw_hot_keys_ranking *ranking, const struct kw_hot_keys *hot);
 /* Writes the reply to KEYWAY HOTKEYS or HOTSLOTS: an array of at most `limit` maps, hottest first. */
-void kw_hot_ranking_print(const struct kw_hot_ranking *ranking, enum kw_hot_kind kind, size_t limit, int resp,
-                          struct kw_str *out);
-void kw_hot_ranking_deinit(struct kw_hot_ranking *ranking);
+void kw_hot_keys_ranking_print(const struct kw_hot_keys_ranking *ranking, enum kw_hot_kind kind, size_t limit, int resp,
+                               struct kw_str *out);
+void kw_hot_keys_ranking_deinit(struct kw_hot_keys_ranking *ranking);

@@ -7,8 +7,8 @@
  */
 #pragma once
 
-#include "base/buffer.h"
 #include "base/net/address.h"
+#include "base/outq.h"
 #include "base/str.h"
 #include "base/table.h"
 
@@ -31,7 +31,7 @@ struct kw_upload {
 
 enum { KW_WRITTEN_SLOTS = 16 };
 
-/* Where a client has written, for WAIT (commands/wait.c). request/active.h adds to it. */
+/* Where a client has written, for WAIT (commands/wait.c). request/active_list.h adds to it. */
 struct kw_written {
     uint64_t ranges;                  /* of slots, for detecting lost writes; see upstream/node_history.h */
     uint16_t slots[KW_WRITTEN_SLOTS]; /* distinct */
@@ -88,21 +88,21 @@ struct kw_pipeline {
     bool needs_pass : 1;      /* retry parked requests at the end of this loop iteration */
     bool has_retries : 1;     /* a parked request may have been sent before, so a later one can overtake it */
     bool hold : 1;            /* a request runs alone on a private link: later ones wait */
-    bool borrows : 1;         /* its requests use links of their own: see kw_link_borrow() */
-    bool blocked : 1;         /* it waits for keys of several slots: see txn/blocking_wait.h */
+    bool borrows : 1;         /* its requests use links of their own: see kw_link_pool_borrow() */
+    bool blocked : 1;         /* it waits for keys of several slots: see txn/wait.h */
     bool wait_idle : 1;       /* the next command waits for all earlier replies */
-    bool lacks_shards : 1;    /* the current command has not run, because no shard is known: see kw_broadcast() */
-    bool awaited_shards : 1;  /* it has already waited for one */
-    bool resp3 : 1;           /* the client speaks RESP3 */
-    bool reply_off : 1;       /* CLIENT REPLY OFF */
-    bool reply_skip : 1;      /* CLIENT REPLY SKIP applies to the current command */
-    bool tracking : 1;        /* CLIENT TRACKING is on */
-    bool caches : 1;          /* with `tracking`: it applies to the current command */
-    bool no_touch : 1;        /* CLIENT NO-TOUCH is on */
-    bool stalls_link : 1;     /* a link is paused until this client reads */
-    bool leaving : 1;         /* a drain closes it between requests; see kw_flow_is_leaving() */
-    bool writes_lost : 1;     /* one of its writes may be lost, and WAIT has not reported that yet */
-    bool has_outdated : 1;    /* the queue may have an outdated request; see families/remap_requests.h */
+    bool lacks_shards : 1; /* the current command has not run, because no shard is known: see kw_fan_out_broadcast() */
+    bool awaited_shards : 1; /* it has already waited for one */
+    bool resp3 : 1;          /* the client speaks RESP3 */
+    bool reply_off : 1;      /* CLIENT REPLY OFF */
+    bool reply_skip : 1;     /* CLIENT REPLY SKIP applies to the current command */
+    bool tracking : 1;       /* CLIENT TRACKING is on */
+    bool caches : 1;         /* with `tracking`: it applies to the current command */
+    bool no_touch : 1;       /* CLIENT NO-TOUCH is on */
+    bool stalls_link : 1;    /* a link is paused until this client reads */
+    bool leaving : 1;        /* a drain closes it between requests; see kw_flow_control_is_leaving() */
+    bool writes_lost : 1;    /* one of its writes may be lost, and WAIT has not reported that yet */
+    bool has_outdated : 1;   /* the queue may have an outdated request; see families/replay.h */
     bool close_after_reply : 1;
     bool input_closed : 1; /* no more input will be read */
     bool closing : 1;      /* no more output will be sent */
@@ -112,7 +112,7 @@ static inline bool kw_pipeline_is_cut_off(const struct kw_pipeline *pipeline) {
     return pipeline->cold && pipeline->cold->cut_off;
 }
 
-/* Callbacks from the lower layers into a client's session. The table is in session/client_connection.c. */
+/* Callbacks from the lower layers into a client's session. The table is in session/session.c. */
 struct kw_pipeline_client {
     /* Closes the client and drops its unsent replies. */
     void (*close)(struct kw_pipeline *pipeline);

@@ -7,9 +7,8 @@
 
 #include "base/alloc.h"
 #include "base/error.h"
-#include "base/resp/reply_scanner.h"
 #include "base/resp/request_parser.h"
-#include "base/resp/value_reader.h"
+#include "base/resp/resp.h"
 #include "base/sm.h"
 #include "base/str.h"
 #include "lua/client_scripts/script.h"
@@ -70,7 +69,7 @@ void kw_request_pool_deinit(struct kw_worker *worker) {
     worker->requests.park = NULL;
 }
 
-void kw_frame_clear(struct kw_worker *worker, struct kw_frame *frame) {
+void kw_request_frame_clear(struct kw_worker *worker, struct kw_frame *frame) {
     if (frame->chunk) kw_chunk_unref(frame->chunk);
     kw_outq_clear(&frame->rest, worker->pool);
     *frame = (struct kw_frame){0};
@@ -78,15 +77,15 @@ void kw_frame_clear(struct kw_worker *worker, struct kw_frame *frame) {
 
 /* Frees the things that few requests have. */
 static KW_NOINLINE void free_extras(struct kw_worker *worker, struct kw_request *req) {
-    if (req->fence && req->fence_query && worker->leader) kw_leader_cancel(worker->leader, req->fence_query);
+    if (req->fenced && req->token_query && worker->leader) kw_meta_client_cancel(worker->leader, req->token_query);
     kw_script_release(req->script);
     if (req->place) (req->is_txn ? kw_features.free_txn : kw_pipeline_client.free_place)(req);
     kw_outq_clear(&req->frame.rest, worker->pool);
-    if (req->group) kw_group_free(worker, req->group);
+    if (req->group) kw_request_group_free(worker, req->group);
 }
 
 KW_INLINE void kw_request_free(struct kw_worker *worker, struct kw_request *req) {
-    if (KW_UNLIKELY(req->fence || req->place || req->frame.rest.head || req->group || req->script))
+    if (KW_UNLIKELY(req->fenced || req->place || req->frame.rest.head || req->group || req->script))
         free_extras(worker, req);
     if (req->frame.chunk) kw_chunk_unref(req->frame.chunk);
     kw_outq_clear(&req->reply, worker->pool);
@@ -157,23 +156,23 @@ size_t kw_request_first_arg(const struct kw_request *req) {
 size_t kw_request_args(const struct kw_request *req, struct kw_arg **argv) {
     struct kw_arg frame = kw_frame_chunk(&req->frame);
     *argv = NULL;
-    return req->frame.rest.bytes ? 0 : kw_request_next_argv(&frame, argv);
+    return req->frame.rest.bytes ? 0 : kw_request_parser_next_argv(&frame, argv);
 }
 
 struct kw_arg kw_request_arg(const struct kw_request *req, unsigned nth) {
     struct kw_arg arg, head = kw_frame_head(&req->frame);
-    return head.data && kw_request_peek_arg(head.data, head.len, nth, &arg) ? arg : (struct kw_arg){0};
+    return head.data && kw_request_parser_peek_arg(head.data, head.len, nth, &arg) ? arg : (struct kw_arg){0};
 }
 
 bool kw_request_keys_init(struct kw_request_keys *parsed, const struct kw_request *req) {
-    kw_key_positions_init(&parsed->keys);
+    kw_command_keys_init(&parsed->keys);
     parsed->argc = kw_request_args(req, &parsed->argv);
     return parsed->argc && kw_command_keys(req->cmd, parsed->argv, parsed->argc, &parsed->keys) > 0;
 }
 
 void kw_request_keys_deinit(struct kw_request_keys *parsed) {
     kw_free(parsed->argv);
-    kw_key_positions_deinit(&parsed->keys);
+    kw_command_keys_deinit(&parsed->keys);
 }
 
 struct kw_node *kw_request_node(const struct kw_worker *worker, const struct kw_request *req) {
@@ -222,10 +221,10 @@ void kw_request_reply_error(struct kw_worker *worker, struct kw_request *req, co
     kw_str_deinit(&line);
 }
 
-struct kw_group *kw_group_new(uint32_t part_count, uint32_t key_count) {
+struct kw_request_group *kw_request_group_new(uint32_t part_count, uint32_t key_count) {
     KW_ASSERT(part_count > 0);
     size_t parts_bytes = part_count * sizeof(struct kw_request *);
-    struct kw_group *group = kw_calloc(1, sizeof(*group) + parts_bytes + key_count * sizeof(uint32_t));
+    struct kw_request_group *group = kw_calloc(1, sizeof(*group) + parts_bytes + key_count * sizeof(uint32_t));
     group->parts = (struct kw_request **)(group + 1);
     group->part_count = part_count;
     group->key_part = (uint32_t *)(group->parts + part_count);
@@ -234,45 +233,10 @@ struct kw_group *kw_group_new(uint32_t part_count, uint32_t key_count) {
     return group;
 }
 
-void kw_group_free(struct kw_worker *worker, struct kw_group *group) {
+void kw_request_group_free(struct kw_worker *worker, struct kw_request_group *group) {
     for (uint32_t i = 0; i < group->part_count; i++) {
         if (group->parts[i]) kw_request_free(worker, group->parts[i]);
     }
     if (group->free_context) group->free_context(group->context);
     kw_free(group);
-}
-
-/* ---- Elements of a reply */
-
-long long kw_take_header(struct kw_worker *worker, struct kw_outq *q, char type) {
-    if (!q->head) return -2;
-    char copied[32];
-    const char *line = q->head->chunk->data + q->head->off;
-    size_t len = q->head->len;
-    const char *end = memchr(line, '\n', len < sizeof(copied) ? len : sizeof(copied));
-    if (KW_UNLIKELY(!end)) {
-        /* The line spans two segments. */
-        len = kw_outq_peek(q, copied, sizeof(copied));
-        line = copied;
-        end = memchr(line, '\n', len);
-    }
-    if (!end || line[0] != type) return -2;
-    bool negative = line[1] == '-';
-    size_t value = kw_digits(line + 1 + negative, end);
-    kw_outq_consume(q, worker->pool, (size_t)(end - line) + 1);
-    if (value > INT64_MAX) return -2;
-    return negative ? -(long long)value : (long long)value;
-}
-
-size_t kw_element_bytes(const struct kw_outq *q) {
-    struct kw_reply_scan scan = {0};
-    size_t total = 0;
-    for (const struct kw_seg *seg = q->head; seg; seg = seg->next) {
-        size_t used;
-        enum kw_reply_result result = kw_reply_scan(&scan, seg->chunk->data + seg->off, seg->len, &used);
-        total += used;
-        if (result == KW_REPLY_DONE) return total;
-        if (result == KW_REPLY_ERROR) return 0;
-    }
-    return 0;
 }

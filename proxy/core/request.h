@@ -5,7 +5,7 @@
  *                       |          ^
  *                       +-> REPLICATING    (durable writes: see request/durable.h)
  *
- * A request that is withdrawn goes back from PARKED to NEW (families/remap_requests.h).
+ * A request that is withdrawn goes back from PARKED to NEW (families/replay.h).
  *
  * A hot read goes from NEW to COALESCED, and from there like a new request (request/coalesce.h).
  *
@@ -15,11 +15,11 @@
 #pragma once
 
 #include "base/arg.h"
-#include "base/buffer.h"
+#include "base/outq.h"
 #include "cluster/catalog/command.h"
 
 struct kw_blocked_place;
-struct kw_group;
+struct kw_request_group;
 struct kw_link;
 struct kw_meta_call;
 struct kw_node;
@@ -63,12 +63,12 @@ enum kw_request_flag {
     KW_REQF_CACHED = 1 << 16,      /* its client has CLIENT TRACKING, which applies to its reads */
     KW_REQF_UNCACHED = 1 << 17,    /* its client has CLIENT TRACKING, but has not opted in or has opted out */
     KW_REQF_EVALSHA = 1 << 18,     /* it calls a script by digest, or is a transaction with scripts */
-    KW_REQF_ABANDONED = 1 << 19,   /* its client disconnected while blocked; see request/blocking_cancel.h */
+    KW_REQF_ABANDONED = 1 << 19,   /* its client disconnected while blocked; see request/unblock.h */
     KW_REQF_IN_DOUBT = 1 << 20,    /* in doubt: the link failed after it was sent */
-    KW_REQF_ADMIN = 1 << 21,       /* uses a link of the admin user; see upstream/node_login.h */
+    KW_REQF_ADMIN = 1 << 21,       /* uses a link of the admin user; see upstream/link_login.h */
     KW_REQF_RUN = 1 << 22,         /* valid for one node process only; see upstream/node_history.h */
     KW_REQF_WATCH = 1 << 23,       /* WATCH or its EXEC; uses the watching link */
-    KW_REQF_PUBLISH = 1 << 24,     /* its reply counts subscribers: see count_replies.h */
+    KW_REQF_PUBLISH = 1 << 24,     /* its reply counts subscribers: see publish_count.h */
     KW_REQF_DURABLE = 1 << 25,     /* a write that replicas must have: see request/durable.h */
     KW_REQF_NAMES = 1 << 26,       /* its reply may contain key names: see request/reply_names.h */
     KW_REQF_FCALL = 1 << 27,       /* a transaction that calls functions */
@@ -89,7 +89,7 @@ enum kw_guard {
     KW_GUARD_SKIP_ONCE, /* send it once without the guard */
 };
 
-/* The payload of a fenced request, which determines the form of its reply: see locks/fence_gate.h. */
+/* The payload of a fenced request, which determines the form of its reply: see locks/token_gate.h. */
 enum kw_fenced { KW_FENCED_NO, KW_FENCED_COMMAND, KW_FENCED_TRANSACTION, KW_FENCED_GATE_ONLY };
 
 /* The bytes of a command: one contiguous piece, or a queue when it has large arguments. */
@@ -105,7 +105,7 @@ enum { KW_UNRESPONSIVE_US = 250 * 1000 };
 
 enum { KW_TRACKING_CLOCK_MASK = (1 << 30) - 1 };
 
-/* The state of a request with KW_REQF_TRACKING; see tracking/record_reads.c. */
+/* The state of a request with KW_REQF_TRACKING; see tracking/reads.c. */
 struct kw_request_tracking {
     uint32_t at : 30;     /* the low bits of worker->tracking_clock before it ran */
     uint32_t tracked : 1; /* it has run on a link with CLIENT TRACKING */
@@ -123,13 +123,13 @@ struct kw_request_lock {
 /* Who has sent CLIENT UNBLOCK for a request. */
 struct kw_request_unblock {
     bool by_proxy : 1;
-    bool by_restart : 1; /* see request/blocking_cancel.h */
+    bool by_restart : 1; /* see request/unblock.h */
 };
 
 /* In the frame of a request with `wrapped_script`, the client's own call starts at this argument. */
 enum { KW_WRAPPED_CALL_ARG = 6 };
 /* The start of a PUBLISH that avoids the cluster bus. A slot and the client's own call follow; see
- * pubsub/channel_routing.c. */
+ * pubsub/lane.c. */
 #define KW_LANE_CALL "*5\r\n$7\r\nKW.LANE\r\n"
 
 struct kw_request {
@@ -138,17 +138,17 @@ struct kw_request {
         struct {
             struct kw_request *active_prev, *active_next;
         };
-        struct { /* with KW_REQF_INTERNAL; see upstream/internal.h */
+        struct { /* with KW_REQF_INTERNAL; see upstream/internal_request.h */
             const struct kw_reply_handler *handler;
             void *context; /* borrowed; for the handler, or the hot read of a COALESCED request */
         };
     };
     struct kw_request *link_next;
-    struct kw_pipeline *pipeline; /* borrowed; NULL once the client is gone */
-    struct kw_request *parent;    /* borrowed; set for a part */
-    struct kw_group *group;       /* owned; set for a request that has parts */
-    struct kw_link *link;         /* borrowed; where it is in flight, or REPLICATING */
-    struct kw_node *target;       /* borrowed; the node chosen by a redirect or broadcast, or NULL */
+    struct kw_pipeline *pipeline;   /* borrowed; NULL once the client is gone */
+    struct kw_request *parent;      /* borrowed; set for a part */
+    struct kw_request_group *group; /* owned; set for a request that has parts */
+    struct kw_link *link;           /* borrowed; where it is in flight, or REPLICATING */
+    struct kw_node *target;         /* borrowed; the node chosen by a redirect or broadcast, or NULL */
     const struct kw_command *cmd;
     union {
         struct kw_blocked_place
@@ -164,14 +164,14 @@ struct kw_request {
     uint64_t link_end; /* offset of its end in the link's output stream */
     union {
         uint64_t until_us;                /* with KW_REQF_UNBOUNDED: its deadline; 0: unknown, UINT64_MAX: none */
-        struct kw_meta_call *fence_query; /* with `fence`: borrowed; set while the token is being verified */
+        struct kw_meta_call *token_query; /* with `fenced`: borrowed; set while the token is being verified */
     };
     uint32_t reply_bytes;
     uint32_t part_index; /* for a part, or a COALESCED request */
     uint32_t skip_total; /* replies to discard before the real one (MULTI and queued commands) */
     uint32_t skip;       /* how many of these are still to come */
     uint32_t flags;
-    uint32_t logical_time; /* of an EVALSHA (scripts.h); request/function_repair.c: a node index */
+    uint32_t logical_time; /* of an EVALSHA (script_registry.h); request/function_repair.c: a node index */
     uint32_t arrival;      /* worker->dispatch.arrivals when it became active */
     struct kw_request_tracking tracking;
     int16_t slot; /* -1: any primary will do */
@@ -185,22 +185,22 @@ struct kw_request {
     struct kw_request_lock lock;
     bool rejected : 1;       /* the module has rejected it, possibly only to keep it in order */
     bool wrapped_script : 1; /* it calls a script inside the hop script: see txn/cross_slot.h */
-    bool sets_seed : 1;      /* it runs a script that may call math.randomseed: see upstream/script_load.h */
+    bool sets_seed : 1;      /* it runs a script that may call math.randomseed: see upstream/script_preload.h */
     bool reads_time : 1;     /* it runs a script that may call TIME: see collect() in request/send.c */
     bool has_call : 1;       /* `frame` only holds the client's arguments, for SLOWLOG or to repeat a listing */
     bool is_txn : 1;         /* a cross-slot transaction, which stays parked until it has finished */
     char reply_type;         /* first byte of the reply */
-    uint8_t ns;              /* namespace of the frame's keys; see cluster/keyspace/numbered_databases.h */
+    uint8_t ns;              /* namespace of the frame's keys; see cluster/keyspace/namespace.h */
     uint8_t guard;           /* enum kw_guard */
     uint8_t replicas;        /* with KW_REQF_DURABLE: required acknowledgments */
-    uint8_t fence;           /* enum kw_fenced */
+    uint8_t fenced;          /* enum kw_fenced */
 };
 
 /*
  * The fan-out state of a request that was split by slot or broadcast. The parent request waits in pipeline->queue. When
  * the last part completes, `merge` builds the parent's reply. See request/fan_out.h.
  */
-struct kw_group {
+struct kw_request_group {
     struct kw_request **parts; /* allocated after this struct; NULL if freed with its client */
     uint32_t part_count;
     uint32_t pending;
@@ -220,8 +220,8 @@ struct kw_group {
 };
 
 /* Allocates a group for `part_count` parts and `key_count` keys. */
-struct kw_group *kw_group_new(uint32_t part_count, uint32_t key_count);
-void kw_group_free(struct kw_worker *worker, struct kw_group *group);
+struct kw_request_group *kw_request_group_new(uint32_t part_count, uint32_t key_count);
+void kw_request_group_free(struct kw_worker *worker, struct kw_request_group *group);
 /* Returns the RESP version of the reply: 2 or 3. */
 static inline int kw_request_resp(const struct kw_request *req) {
     return req->flags & KW_REQF_RESP3 ? 3 : 2;
@@ -313,7 +313,7 @@ int kw_request_copy_frame(struct kw_worker *worker, struct kw_request *req, cons
 /* Buffers a piece of the reply. Small replies are copied into a shared chunk, and large ones are referenced. */
 int kw_request_buffer_reply(struct kw_worker *worker, struct kw_request *req, struct kw_chunk *chunk, size_t off,
                             size_t len);
-void kw_frame_clear(struct kw_worker *worker, struct kw_frame *frame);
+void kw_request_frame_clear(struct kw_worker *worker, struct kw_frame *frame);
 
 /* Returns true for a command that reads the keyspace without naming a key, such as KEYS, SCAN, RANDOMKEY and DBSIZE. */
 static inline bool kw_command_is_listing(const struct kw_command *cmd) {
@@ -329,13 +329,3 @@ void kw_request_clear_reply(struct kw_worker *worker, struct kw_request *req);
 /* Replaces the reply with this text. */
 void kw_request_reply_text(struct kw_worker *worker, struct kw_request *req, const char *bytes, size_t len);
 void kw_request_reply_error(struct kw_worker *worker, struct kw_request *req, const char *fmt, ...) KW_PRINTF(3, 4);
-
-/* ---- Elements of a reply */
-
-/* Splits a queued RESP reply into its elements without decoding their values. */
-
-/* Consumes a header line ("*3\r\n", ":5\r\n") and returns its number, or -2 if there is none of this type. */
-long long kw_take_header(struct kw_worker *worker, struct kw_outq *q, char type);
-
-/* Returns the size of the first element, or 0 if it is incomplete. */
-size_t kw_element_bytes(const struct kw_outq *q);

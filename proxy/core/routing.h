@@ -7,7 +7,7 @@
 #include "base/table.h"
 #include "cluster/slot.h"
 
-/* How PUBLISH reaches the subscribers: see pubsub/channel_routing.c. */
+/* How PUBLISH reaches the subscribers: see pubsub/lane.c. */
 enum kw_channel_mode { KW_CHANNELS_BROADCAST, KW_CHANNELS_SPREAD, KW_CHANNELS_UNKNOWN };
 
 /* The routing table: the latest topology, corrected by redirects. request/routing_table.c maintains it. */

@@ -1,4 +1,4 @@
-/* The state that threads share: their mailboxes, and the broadcasts, walks and barriers over those. */
+/* The state that threads share, and the broadcasts, walks and barriers over their mailboxes. */
 #include "proxy/core/server.h"
 
 #include "base/alloc.h"
@@ -17,59 +17,8 @@ void kw_server_refresh_topology(struct kw_server *server) {
     if (!atomic_exchange(&server->refresh_requested, true)) uv_async_send(&server->mailbox.wakeup);
 }
 
-void kw_free_handle_data(uv_handle_t *handle) {
+void kw_server_free_handle_data(uv_handle_t *handle) {
     kw_free(handle->data);
-}
-
-/* ---- Mailboxes */
-
-/* A mutex-protected stack of messages. The owner detaches and reverses it, then runs the messages without the lock. */
-
-struct kw_message {
-    struct kw_message *next;
-    kw_thread_fn *fn;
-    void *ctx;
-};
-
-bool kw_mailbox_call(struct kw_mailbox *mailbox, kw_thread_fn *fn, void *ctx) {
-    KW_ASSERT(fn);
-    struct kw_message *message = kw_malloc(sizeof(*message));
-    uv_mutex_lock(&mailbox->lock);
-    bool open = !mailbox->closed;
-    if (open) {
-        *message = (struct kw_message){mailbox->newest, fn, ctx};
-        mailbox->newest = message;
-        uv_async_send(&mailbox->wakeup); /* under the lock, so that the handle cannot be closed during the call */
-    }
-    uv_mutex_unlock(&mailbox->lock);
-    if (!open) kw_free(message);
-    return open;
-}
-
-void kw_mailbox_run(struct kw_mailbox *mailbox, struct kw_worker *worker) {
-    KW_ASSERT(!worker || mailbox == &worker->mailbox);
-    uv_mutex_lock(&mailbox->lock);
-    struct kw_message *newest = mailbox->newest, *oldest = NULL, *next;
-    mailbox->newest = NULL;
-    uv_mutex_unlock(&mailbox->lock);
-    for (; newest; newest = next) {
-        next = newest->next;
-        newest->next = oldest;
-        oldest = newest;
-    }
-    for (; oldest; oldest = next) {
-        next = oldest->next;
-        oldest->fn(worker, oldest->ctx);
-        kw_free(oldest);
-    }
-}
-
-bool kw_mailbox_close_if_empty(struct kw_mailbox *mailbox) {
-    uv_mutex_lock(&mailbox->lock);
-    KW_ASSERT(!mailbox->closed);
-    bool empty = mailbox->closed = mailbox->newest == NULL;
-    uv_mutex_unlock(&mailbox->lock);
-    return empty;
 }
 
 void kw_server_broadcast(struct kw_server *server, kw_thread_fn *fn, void *ctx) {

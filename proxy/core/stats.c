@@ -35,7 +35,7 @@ KW_INLINE void kw_stats_command(struct kw_stats *stats, const struct kw_command 
 
 const char *kw_stats_family_name(unsigned family) {
     if (family == KW_STATS_FAMILY_OTHER) return "other";
-    return KW_STATS_FAMILY_BITS >> family & 1 ? kw_command_acl_category(family) : NULL;
+    return KW_STATS_FAMILY_BITS >> family & 1 ? kw_command_registry_category_name(family) : NULL;
 }
 
 struct kw_histogram kw_stats_all_times(const struct kw_stats *stats) {
@@ -134,7 +134,7 @@ void kw_stats_print_errors(const struct kw_stats *stats, struct kw_str *out) {
 enum { STEP_S = 5, STEP_US = STEP_S * 1000 * 1000, POINTS = 3600 / STEP_S };
 enum { COMMANDS, ERRORS, P50_US, P99_US, COLUMNS };
 
-struct kw_history {
+struct kw_stats_history {
     uv_mutex_t lock;
     uint64_t open_since_us;
     struct kw_traffic open;
@@ -142,19 +142,19 @@ struct kw_history {
     uint64_t points[POINTS][COLUMNS];
 };
 
-struct kw_history *kw_history_new(uint64_t now_us) {
-    struct kw_history *history = kw_calloc(1, sizeof(*history));
+struct kw_stats_history *kw_stats_history_new(uint64_t now_us) {
+    struct kw_stats_history *history = kw_calloc(1, sizeof(*history));
     uv_mutex_init(&history->lock);
     history->open_since_us = now_us;
     return history;
 }
 
-void kw_history_free(struct kw_history *history) {
+void kw_stats_history_free(struct kw_stats_history *history) {
     uv_mutex_destroy(&history->lock);
     kw_free(history);
 }
 
-static void advance(struct kw_history *history, uint64_t now_us) {
+static void advance(struct kw_stats_history *history, uint64_t now_us) {
     for (; history->open_since_us + STEP_US <= now_us; history->open_since_us += STEP_US) {
         uint64_t *point = history->points[history->closed++ % POINTS];
         point[COMMANDS] = history->open.commands;
@@ -165,7 +165,7 @@ static void advance(struct kw_history *history, uint64_t now_us) {
     }
 }
 
-void kw_history_record(struct kw_history *history, struct kw_stats *stats, uint64_t now_us) {
+void kw_stats_history_record(struct kw_stats_history *history, struct kw_stats *stats, uint64_t now_us) {
     struct kw_traffic *before = &stats->in_history;
     if (stats->requests == before->commands && stats->error_replies == before->errors) return;
     struct kw_traffic now = {stats->requests, stats->error_replies, kw_stats_all_times(stats)};
@@ -179,7 +179,7 @@ void kw_history_record(struct kw_history *history, struct kw_stats *stats, uint6
     *before = now;
 }
 
-void kw_history_print(struct kw_history *history, uint64_t now_us, struct kw_str *out) {
+void kw_stats_history_print(struct kw_stats_history *history, uint64_t now_us, struct kw_str *out) {
     kw_str_resp_map(out, 3, 2);
     kw_str_resp_named_int(out, "step", STEP_S);
     kw_str_resp_text(out, "points");

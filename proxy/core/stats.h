@@ -7,9 +7,9 @@
 #include "base/metrics/histogram.h"
 #include "base/str.h"
 #include "cluster/catalog/command.h"
-#include "cluster/keyspace/numbered_databases.h"
+#include "cluster/keyspace/namespace.h"
 
-struct kw_history;
+struct kw_stats_history;
 
 enum { KW_STATS_ERRORS_MAX = 128, KW_STATS_ERROR_NAME = 24 };
 
@@ -46,7 +46,7 @@ struct kw_stats {
     struct kw_error_stats errors[KW_STATS_ERRORS_MAX];
     unsigned error_count;
     struct kw_histogram times[KW_STATS_FAMILIES]; /* without commands that may block */
-    struct kw_traffic in_history;                 /* totals at the last kw_history_record() */
+    struct kw_traffic in_history;                 /* totals at the last kw_stats_history_record() */
     /* Every field from here on must be a uint64_t: kw_stats_add() sums them in a loop. */
     uint64_t error_replies; /* total of all errors */
     uint64_t requests;
@@ -101,11 +101,11 @@ void kw_stats_print_errors(const struct kw_stats *stats, struct kw_str *out);
  */
 
 /* All times are monotonic. */
-struct kw_history *kw_history_new(uint64_t now_us);
-void kw_history_free(struct kw_history *history);
+struct kw_stats_history *kw_stats_history_new(uint64_t now_us);
+void kw_stats_history_free(struct kw_stats_history *history);
 
 /* Records the change in `stats` since the last call. Call it on the thread that owns `stats`. */
-void kw_history_record(struct kw_history *history, struct kw_stats *stats, uint64_t now_us);
+void kw_stats_history_record(struct kw_stats_history *history, struct kw_stats *stats, uint64_t now_us);
 
 /* Writes a RESP3 map: `step` in seconds, and `points`, oldest first, each [commands, errors, p50, p99] of a step. */
-void kw_history_print(struct kw_history *history, uint64_t now_us, struct kw_str *out);
+void kw_stats_history_print(struct kw_stats_history *history, uint64_t now_us, struct kw_str *out);

@@ -1,8 +1,7 @@
-/* Manages a worker's clock, its reusable read and argument buffers, and its list of pipelines to flush. */
+/* Manages a worker's clock, and its reusable read and argument buffers. */
 #include "proxy/core/worker.h"
 
 #include "base/alloc.h"
-#include "proxy/core/pipeline.h"
 
 enum { READ_CHUNK = 64 * 1024, PAUSE_US = 500 * 1000 /* a worker reads the clock ten times per second */ };
 
@@ -37,11 +36,4 @@ KW_INLINE bool kw_worker_argv_reserve(struct kw_worker *worker, size_t argc) {
     worker->argv = grown;
     worker->argv_cap = argc * 2;
     return true;
-}
-
-KW_INLINE void kw_pipeline_wake(struct kw_pipeline *pipeline) {
-    if (pipeline->dirty) return;
-    pipeline->dirty = true;
-    pipeline->dirty_next = pipeline->worker->clients.dirty;
-    pipeline->worker->clients.dirty = pipeline;
 }

@@ -10,8 +10,8 @@
 #include <sys/queue.h>
 #include <uv.h>
 
-#include "base/buffer.h"
 #include "base/clock.h"
+#include "base/outq.h"
 #include "base/resp/request_parser.h"
 #include "base/str.h"
 #include "cluster/catalog/planner.h"
@@ -26,9 +26,9 @@ struct kw_worker_clients {
     size_t count;
     _Atomic size_t load;          /* `count` plus the clients still in the mailbox; the main thread reads it */
     struct kw_pipeline *dirty;    /* list of those with replies to write or requests to dispatch */
-    struct kw_session *lingerers; /* list; see session/client_connection.c */
+    struct kw_session *lingerers; /* list; see session/session.c */
     size_t lingerer_count;
-    _Atomic size_t bytes, largest_bytes; /* at the last tick; read by every worker; see session/backpressure.h */
+    _Atomic size_t bytes, largest_bytes; /* at the last tick; read by every worker; see session/flow_control.h */
 };
 
 /* The worker's backend connections, as a group. upstream/ maintains it. */
@@ -52,28 +52,28 @@ struct kw_request_pool {
 
 /* The state of scripting that the reply path and other features share. Pointers are owned. */
 struct kw_worker_scripts {
-    struct kw_script_registry *registry; /* always set; see scripting/registry.h */
-    struct kw_script_cache *cache;       /* always set */
-    unsigned writes;                     /* script bodies being written to the metadata service */
-    _Atomic unsigned long_scripts;       /* flags of those in flight; see upstream/long_scripts.h */
-    _Atomic unsigned long_running;       /* a bit for each enum kw_txn_script_state of its long-running scripts */
-    _Atomic bool kill_long_running;      /* any worker may set it */
+    struct kw_scripting_registry *registry; /* always set; see scripting/registry.h */
+    struct kw_script_cache *cache;          /* always set */
+    unsigned writes;                        /* script bodies being written to the metadata service */
+    _Atomic unsigned long_scripts;          /* flags of those in flight; see upstream/long_scripts.h */
+    _Atomic unsigned long_running;          /* a bit for each enum kw_txn_script_state of its long-running scripts */
+    _Atomic bool kill_long_running;         /* any worker may set it */
 };
 
 /* Key renaming state that keyspace/ shares with the reply path. Pointers are owned, and NULL until needed. */
 struct kw_worker_keyspace {
     struct kw_family_stats *family_uses;          /* reset when the families change */
-    uint64_t family_reported, family_reported_us; /* their last reported total, and when; see families/stats.c */
-    uint64_t families_polled_us;                  /* see families/apply_new_families.c */
+    uint64_t family_reported, family_reported_us; /* their last reported total, and when; see families/counters.c */
+    uint64_t families_polled_us;                  /* see families/switch.c */
     uint64_t families_serial;                     /* the nodes' serial of the current families; 0: they store none */
-    uint64_t families_digest;                     /* kw_patterns_digest() of their lines */
-    char renamed[1024];                           /* the current command; see kw_map_single_key() */
+    uint64_t families_digest;                     /* kw_family_patterns_digest() of their lines */
+    char renamed[1024];                           /* the current command; see kw_key_mapping_map_single() */
 };
 
-/* The worker's part in a hot restart. See restart/lanes.h. */
+/* The worker's part in a hot restart. See restart/transfer.h. */
 struct kw_worker_restart {
-    struct kw_sender *sender;           /* owned; NULL unless its clients are moving to a new process */
-    LIST_HEAD(, kw_receiver) receivers; /* owned; one for each lane from the old process */
+    struct kw_transfer_sender *sender;           /* owned; NULL unless its clients are moving to a new process */
+    LIST_HEAD(, kw_transfer_receiver) receivers; /* owned; one for each transfer channel from the old process */
 };
 
 /* Monotonic time, cached for one loop iteration. Read it with kw_worker_now_us(). */
@@ -91,19 +91,19 @@ struct kw_worker {
     struct kw_server *server; /* borrowed */
     struct kw_alert *alert;   /* borrowed from the server */
     uv_loop_t loop;
-    struct kw_worker_thread *thread; /* owned by loop.c */
+    struct kw_worker_thread *thread; /* owned by worker_loop.c */
     struct kw_mailbox mailbox;
     struct kw_worker_clock clock;
     struct kw_worker_drain *drain;    /* owned; NULL unless it is closing clients; see drain/clients.h */
     bool draining, stopping;          /* it exits after this drain; it is closing its handles */
     unsigned async_count;             /* requests that it must complete before it exits; see request/async.h */
-    uint32_t abandoned;               /* blocked requests of disconnected clients; see request/blocking_cancel.h */
-    LIST_HEAD(, kw_requeue) requeues; /* owned; see request/undelivered_pops.c */
+    uint32_t abandoned;               /* blocked requests of disconnected clients; see request/unblock.h */
+    LIST_HEAD(, kw_requeue) requeues; /* owned; see request/requeue.c */
 
     /* Reading and planning commands. */
     struct kw_pool *pool;
-    struct kw_chunk *rbuf;         /* the buffer that sockets are read into */
-    struct kw_request_parse parse; /* for frames that are entirely in rbuf */
+    struct kw_chunk *rbuf;          /* the buffer that sockets are read into */
+    struct kw_request_parser parse; /* for frames that are entirely in rbuf */
     struct kw_planner *planner;
     struct kw_arg *argv; /* owned; the arguments of the current command */
     size_t argv_cap;
@@ -124,13 +124,13 @@ struct kw_worker {
     struct kw_worker_keyspace keyspace;
     struct kw_worker_scripts scripts;
     struct kw_txn_scheduler *txn;  /* NULL until needed; see txn/scheduler.h */
-    struct kw_meta_client *leader; /* NULL until needed; see leader_client.h */
+    struct kw_meta_client *leader; /* NULL until needed; see worker_leader.h */
     struct kw_pubsub *pubsub;
     struct kw_tracking_state *tracking;
-    uint32_t tracking_clock; /* counts invalidations, and wraps; see tracking/record_reads.c */
+    uint32_t tracking_clock; /* counts invalidations, and wraps; see tracking/reads.c */
     struct kw_monitor_state *monitor;
     struct kw_users *users; /* see acl/user_store.h */
-    uint8_t serves_locks;   /* 1 if there is a lock-prefix; see locks/prefix_emulation.h */
+    uint8_t serves_locks;   /* 1 if there is a lock-prefix; see locks/prefix_relay.h */
     uv_timer_t unpause;     /* see clients/pause.h */
     struct kw_worker_restart restart;
     struct kw_hot_keys hot_keys;

@@ -1,5 +1,5 @@
 /* Runs the commands that the proxy handles itself. */
-#include "proxy/dispatch/run.h"
+#include "proxy/dispatch/dispatch.h"
 
 #include "base/clock.h"
 #include "proxy/core/server.h"
@@ -7,7 +7,7 @@
 #include "proxy/core/stats.h"
 #include "proxy/core/worker.h"
 
-void kw_command_run(const struct kw_call *call) {
+void kw_dispatch_local_run(const struct kw_call *call) {
     struct kw_session *session = call->session;
     const struct kw_command *cmd = call->cmd;
     struct kw_worker *worker = session->worker;
@@ -31,7 +31,7 @@ void kw_command_run(const struct kw_call *call) {
         if (timed) kw_slowlog_observe_call(&session->pipeline, cmd, call->argv, call->argc, total_us, failed);
         kw_stats_command(&worker->stats, cmd, 0, failed);
         if (failed) kw_stats_error(&worker->stats, out.data, out.len);
-        kw_command_send_reply(session, &out);
+        kw_handler_send_reply(session, &out);
     }
     if (serving->when == KW_WHEN_ALONE && session->pipeline.queue_head) session->pipeline.wait_idle = true;
     kw_str_deinit(&worker->scratch);

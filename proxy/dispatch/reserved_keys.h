@@ -9,7 +9,7 @@
 #include "base/arg.h"
 #include "base/str.h"
 #include "cluster/catalog/planner.h"
-#include "cluster/keyspace/numbered_databases.h"
+#include "cluster/keyspace/namespace.h"
 
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -17,41 +17,43 @@
 #include "proxy/settings/settings.h"
 
 /* Returns true and writes `error` if the name is reserved in database 0, regardless of the selected database. */
-bool kw_name_reserved(const struct kw_session *session, const struct kw_arg *name, struct kw_str *error);
+bool kw_reserved_keys_reject_name(const struct kw_session *session, const struct kw_arg *name, struct kw_str *error);
 
-/* Slow path of kw_names_reserved(). Call that function instead. */
-bool kw_names_reserved_slow(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                            size_t argc, const struct kw_plan *plan, struct kw_str *error);
+/* Slow path of kw_reserved_keys_reject(). Call that function instead. */
+bool kw_reserved_keys_reject_slow(const struct kw_session *session, const struct kw_command *cmd,
+                                  const struct kw_arg *argv, size_t argc, const struct kw_plan *plan,
+                                  struct kw_str *error);
 
-/* Like kw_names_reserved(), for a cross-slot command that has no plan. */
-bool kw_names_reserved_unplanned(const struct kw_session *session, const struct kw_command *cmd,
-                                 const struct kw_arg *argv, size_t argc, struct kw_str *error);
+/* Like kw_reserved_keys_reject(), for a cross-slot command that has no plan. */
+bool kw_reserved_keys_reject_unplanned(const struct kw_session *session, const struct kw_command *cmd,
+                                       const struct kw_arg *argv, size_t argc, struct kw_str *error);
 
-static KW_INLINE bool kw_name_may_be_internal(const struct kw_arg *name) {
+static KW_INLINE bool kw_reserved_keys_may_be_internal(const struct kw_arg *name) {
     static const char prefix[] = "keyway:";
     return name->len >= sizeof(prefix) && name->data && memcmp(name->data, prefix, sizeof(prefix) - 1) == 0;
 }
 
 /* A fast filter for the only key of a command. */
-static KW_INLINE bool kw_name_may_be_reserved(const struct kw_arg *name, int slot) {
-    return kw_namespace_may_use_slot(slot) || kw_name_may_be_internal(name);
+static KW_INLINE bool kw_reserved_keys_may_match_name(const struct kw_arg *name, int slot) {
+    return kw_namespace_may_use_slot(slot) || kw_reserved_keys_may_be_internal(name);
 }
 
 /* A fast filter that is false for nearly all scripts and commands with one key. */
-static KW_INLINE bool kw_names_may_be_reserved(const struct kw_command *cmd, const struct kw_arg *argv,
-                                               const struct kw_plan *plan) {
+static KW_INLINE bool kw_reserved_keys_may_match(const struct kw_command *cmd, const struct kw_arg *argv,
+                                                 const struct kw_plan *plan) {
     if (kw_namespace_may_use_slot(plan->slot)) return true;
-    if (!plan->keys) return plan->slot >= 0 && kw_name_may_be_internal(&argv[1]);
+    if (!plan->keys) return plan->slot >= 0 && kw_reserved_keys_may_be_internal(&argv[1]);
     if (plan->kind != KW_PLAN_FORWARD || !(cmd->flags & KW_CMD_NOSCRIPT)) return true;
     for (unsigned i = 0; i < plan->key_count; i++) {
-        if (kw_name_may_be_internal(&argv[plan->keys[i]])) return true;
+        if (kw_reserved_keys_may_be_internal(&argv[plan->keys[i]])) return true;
     }
     return false;
 }
 
 /* Returns true and writes `error` if the command uses a reserved key name. */
-static KW_INLINE bool kw_names_reserved(const struct kw_session *session, const struct kw_command *cmd,
-                                        const struct kw_arg *argv, size_t argc, const struct kw_plan *plan,
-                                        struct kw_str *error) {
-    return kw_names_may_be_reserved(cmd, argv, plan) && kw_names_reserved_slow(session, cmd, argv, argc, plan, error);
+static KW_INLINE bool kw_reserved_keys_reject(const struct kw_session *session, const struct kw_command *cmd,
+                                              const struct kw_arg *argv, size_t argc, const struct kw_plan *plan,
+                                              struct kw_str *error) {
+    return kw_reserved_keys_may_match(cmd, argv, plan) &&
+           kw_reserved_keys_reject_slow(session, cmd, argv, argc, plan, error);
 }

@@ -3,8 +3,6 @@
 
 #include "cluster/topology/seeds.h"
 
-struct kw_session;
-struct kw_str;
 struct kw_worker;
 
 struct kw_drain_plan {
@@ -16,14 +14,7 @@ struct kw_drain_plan {
 };
 
 /* Sends the worker a copy of the plan, which applies to the clients that it has by then. Thread-safe. */
-void kw_drain_post(struct kw_worker *worker, const struct kw_drain_plan *plan);
+void kw_drain_clients_post_plan(struct kw_worker *worker, const struct kw_drain_plan *plan);
 
 /* Advances the plan. Call it on every tick while worker->drain is set. Returns true when the worker may exit. */
-bool kw_drain_step(struct kw_worker *worker);
-
-/* ---- maintenance_notifications.c */
-
-/* Sends MOVING if the client has opted in and can follow it safely. Returns true if it did. */
-bool kw_moving_send(struct kw_session *session, const struct kw_drain_plan *plan);
-/* Call it before a command that adds connection state. After MOVING, it returns true and writes `error`. */
-bool kw_moving_rejects_state(const struct kw_session *session, struct kw_str *error);
+bool kw_drain_clients_step(struct kw_worker *worker);

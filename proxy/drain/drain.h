@@ -11,7 +11,7 @@
 #include <uv.h>
 
 #include "proxy/core/server.h"
-#include "proxy/session/call.h"
+#include "proxy/session/handler.h"
 
 enum kw_drain_exit {
     KW_DRAIN_GRACEFUL,  /* waits for drain-delay, and gives clients drain-timeout to move or finish a transaction */
@@ -25,7 +25,7 @@ enum kw_drain_exit {
 
 /*
  * `server` and `settings` are borrowed. `on_exit` runs once, when the closing phase of kw_drain_and_exit() has begun.
- * It must stop accepting clients and call kw_worker_exit_if_drained() on the workers.
+ * It must stop accepting clients and call kw_worker_loop_exit_if_drained() on the workers.
  */
 struct kw_drain *kw_drain_new(uv_loop_t *loop, struct kw_server *server, const struct kw_settings *settings,
                               void (*on_exit)(void *ctx, enum kw_drain_exit how), void *ctx);
@@ -43,4 +43,4 @@ bool kw_drain_is_final(const struct kw_drain *drain);
 void kw_drain_close(struct kw_drain *drain);
 
 /* KEYWAY DRAIN. These run on a worker. */
-kw_command_handler kw_cmd_keyway_drain_start, kw_cmd_keyway_drain_status, kw_cmd_keyway_drain_cancel;
+kw_command_handler kw_drain_cmd_start, kw_drain_cmd_status, kw_drain_cmd_cancel;

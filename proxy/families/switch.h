@@ -1,11 +1,11 @@
 /*
  * Switches the workers to new key families, while their clients keep running. Requests that were mapped with the old
- * ones are mapped again if the nodes reject them (proxy/families/remap_requests.h). Call on the main thread, unless
+ * ones are mapped again if the nodes reject them (proxy/families/replay.h). Call on the main thread, unless
  * noted.
  */
 #pragma once
 
-#include "proxy/meta/families.h"
+#include "proxy/meta/family_sync.h"
 
 struct kw_worker;
 

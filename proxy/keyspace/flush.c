@@ -17,21 +17,22 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/args.h"
 #include "base/hash.h"
-#include "base/resp/command_writer.h"
-#include "cluster/keyspace/numbered_databases.h"
-#include "cluster/migration/slot_set.h"
+#include "base/resp/command.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/redis_reply.h"
-#include "lua/rewrite/database_scripts.h"
+#include "cluster/slot_set.h"
+#include "lua/rewrite/db_script.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
-#include "proxy/keyspace/database.h"
+#include "proxy/keyspace/keyspace.h"
 #include "proxy/request/async.h"
 #include "proxy/request/fan_out.h"
-#include "proxy/session/all_shards.h"
+#include "proxy/session/gather.h"
 #include "proxy/session/session.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/upstream/link.h"
 
 enum { RESURVEY_US = 20 * 1000 };
 enum { CLAIM_ID, CLAIM_INCARNATION, CLAIM_EPOCH, CLAIM_ASSIGNED, CLAIM_OWNED, CLAIM_OPEN, CLAIM_TARGETS };
@@ -43,7 +44,7 @@ struct survey {
 };
 
 struct flush {
-    struct kw_steps steps;
+    struct kw_async_steps steps;
     struct kw_str command; /* owned; the frame for every node, or empty if the script deletes pages */
     unsigned database;
     int slot;                      /* the only slot with keys of the database, or -1 */
@@ -101,7 +102,7 @@ static struct kw_broadcast_options build_step(struct flush *flush, struct kw_wor
 static void send_step(struct kw_worker *worker, struct kw_request *parent) {
     struct kw_str frame = {0};
     struct kw_broadcast_options options = build_step(parent->group->context, worker, &frame);
-    kw_broadcast_again(parent, frame.data, frame.len, &options);
+    kw_fan_out_broadcast_again(parent, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
 }
 
@@ -109,8 +110,8 @@ static void send_step(struct kw_worker *worker, struct kw_request *parent) {
 
 /* Adds the slots in one field of a reply to `all`, and the node to their holders. */
 static void add_slots(struct survey *survey, struct kw_slot_set *all, const redisReply *reply, size_t field) {
-    const char *ranges = kw_redis_string(kw_redis_at(reply, field));
-    uint32_t process = kw_fnv1a_text(KW_FNV1A_INIT, kw_redis_string(kw_redis_at(reply, CLAIM_INCARNATION)));
+    const char *ranges = kw_redis_reply_string(kw_redis_reply_at(reply, field));
+    uint32_t process = kw_fnv1a_text(KW_FNV1A_INIT, kw_redis_reply_string(kw_redis_reply_at(reply, CLAIM_INCARNATION)));
     struct kw_slot_set slots = {0};
     if (!kw_slot_set_parse(&slots, ranges, ranges + strlen(ranges))) return;
     for (unsigned slot = kw_slot_set_next(&slots, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(&slots, slot + 1)) {
@@ -120,23 +121,23 @@ static void add_slots(struct survey *survey, struct kw_slot_set *all, const redi
 }
 
 /* Reads the nodes' replies. Returns false if a slot's owner or target is not among them. */
-static bool read_survey(struct kw_worker *worker, const struct kw_group *group, struct survey *survey) {
+static bool read_survey(struct kw_worker *worker, const struct kw_request_group *group, struct survey *survey) {
     struct flush *flush = group->context;
     struct kw_args ids = {0}, target_ids = {0};
     long long assigned = 0;
     kw_args_deinit(&flush->nodes);
     kw_args_deinit(&flush->targets);
     for (uint32_t i = 0; i < group->part_count; i++) {
-        redisReply *reply = kw_reply_parse(&group->parts[i]->reply);
-        long long known = kw_redis_int(kw_redis_at(reply, CLAIM_ASSIGNED), KW_SLOT_COUNT);
+        redisReply *reply = kw_gather_parse_reply(&group->parts[i]->reply);
+        long long known = kw_redis_reply_int(kw_redis_reply_at(reply, CLAIM_ASSIGNED), KW_SLOT_COUNT);
         if (known > assigned) assigned = known;
         add_slots(survey, &survey->owned, reply, CLAIM_OWNED);
         add_slots(survey, &survey->open, reply, CLAIM_OPEN);
-        survey->epochs += (uint64_t)kw_redis_int(kw_redis_at(reply, CLAIM_EPOCH), 0);
-        kw_args_add_text(&flush->nodes, kw_group_part_name(worker, group->parts[i]));
-        kw_args_add_text(&ids, kw_redis_string(kw_redis_at(reply, CLAIM_ID)));
-        const redisReply *targets = kw_redis_at(reply, CLAIM_TARGETS);
-        KW_REDIS_FOREACH (id, targets) kw_args_add_text(&target_ids, kw_redis_string(id));
+        survey->epochs += (uint64_t)kw_redis_reply_int(kw_redis_reply_at(reply, CLAIM_EPOCH), 0);
+        kw_args_add_text(&flush->nodes, kw_fan_out_part_name(worker, group->parts[i]));
+        kw_args_add_text(&ids, kw_redis_reply_string(kw_redis_reply_at(reply, CLAIM_ID)));
+        const redisReply *targets = kw_redis_reply_at(reply, CLAIM_TARGETS);
+        KW_REDIS_REPLY_FOREACH (id, targets) kw_args_add_text(&target_ids, kw_redis_reply_string(id));
         if (reply) freeReplyObject(reply);
     }
     bool is_complete = flush->slot < 0 ? kw_slot_set_count(&survey->owned) >= assigned
@@ -183,7 +184,7 @@ static bool survey_again(struct kw_worker *worker, struct kw_request *parent) {
                     "CLUSTERDOWN Some slots had no reachable owner within 'request-timeout'. The command did not run.");
     }
     kw_server_refresh_topology(worker->server);
-    return kw_steps_continue(worker, parent);
+    return kw_async_steps_continue(worker, parent);
 }
 
 static bool merge_survey(struct kw_worker *worker, struct kw_request *parent) {
@@ -202,7 +203,7 @@ static bool merge_survey(struct kw_worker *worker, struct kw_request *parent) {
     flush->is_surveying = false;
     flush->incomplete_us = 0;
     flush->next_node = 0;
-    return kw_steps_continue(worker, parent);
+    return kw_async_steps_continue(worker, parent);
 }
 
 /* ---- Passes */
@@ -218,14 +219,16 @@ static bool merge_step(struct kw_worker *worker, struct kw_request *parent) {
     }
     if (flush->is_surveying) return merge_survey(worker, parent);
     flush->has_run = true;
-    if (!flush->command.len && !kw_take_cursor(worker, &parent->group->parts[0]->reply, flush->cursor))
+    if (!flush->command.len &&
+        !kw_keyspace_database_take_cursor(worker, &parent->group->parts[0]->reply, flush->cursor))
         return fail(worker, parent, "ERR Unexpected reply from a node");
     flush->is_surveying =
         flush->command.len || (strcmp(flush->cursor, "0") == 0 && ++flush->next_node == flush->nodes.argc);
-    return kw_steps_continue(worker, parent);
+    return kw_async_steps_continue(worker, parent);
 }
 
-void kw_flush_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+void kw_keyspace_flush_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                           size_t argc) {
     struct kw_worker *worker = session->worker;
     struct flush *flush = kw_calloc(1, sizeof(*flush));
     const struct kw_namespace *ns = kw_namespace_get(session->pipeline.database);
@@ -241,7 +244,7 @@ void kw_flush_run(struct kw_session *session, const struct kw_command *cmd, cons
     struct kw_broadcast_options options = build_step(flush, worker, &frame);
     options.merge = merge_step;
     options.free_context = flush_free;
-    kw_broadcast(&session->pipeline, cmd, frame.data, frame.len, &options);
+    kw_fan_out_broadcast(&session->pipeline, cmd, frame.data, frame.len, &options);
     session->pipeline.wait_idle = session->pipeline.queue_head != NULL; /* later commands must see an empty database */
     kw_str_deinit(&frame);
 }

@@ -1,6 +1,6 @@
 /*
  * SCAN and KEYS across all shards, for database 0 and distributed databases. SCAN in a numbered database
- * that is stored in one slot is rewritten by dispatch/rewrite_key_names.c instead.
+ * that is stored in one slot is rewritten by dispatch/key_mapping.c instead.
  *
  * SCAN visits the shards in order of their lowest slot, which a failover does not change. It restarts a shard if its
  * process has changed, and all shards if slots have migrated (scan_cursor.h). Keys may repeat, but none is missed.
@@ -12,22 +12,22 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/dialect.h"
 #include "base/hash.h"
-#include "base/resp/command_writer.h"
-#include "base/server_dialect.h"
-#include "cluster/keyspace/family.h"
-#include "cluster/keyspace/numbered_databases.h"
+#include "base/resp/command.h"
+#include "cluster/keyspace/families.h"
+#include "cluster/keyspace/namespace.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/keyspace/database.h"
+#include "proxy/keyspace/keyspace.h"
 #include "proxy/keyspace/scan_cursor.h"
 #include "proxy/request/async.h"
-#include "proxy/request/complete.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/request/reply_names.h"
-#include "proxy/session/call.h"
+#include "proxy/request/reply_queue.h"
+#include "proxy/session/handler.h"
 #include "proxy/upstream/link.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/upstream/link_internal.h"
 
 enum {
     COUNT_DEFAULT = 10,
@@ -37,13 +37,13 @@ enum {
 
 /* One SCAN call. Redis returns about COUNT keys before the end, so a short final page continues on the next shard. */
 struct scan {
-    struct kw_steps steps;
+    struct kw_async_steps steps;
     struct kw_str options; /* owned; MATCH and other options in RESP, without COUNT */
     size_t option_argc;
-    struct kw_names_filter filter; /* owned; the MATCH pattern */
-    long long count;               /* the COUNT argument */
-    struct kw_scan_cursor cursor;  /* position of the current step */
-    size_t found;                  /* number of keys in the parent's reply */
+    struct kw_reply_names_filter filter; /* owned; the MATCH pattern */
+    long long count;                     /* the COUNT argument */
+    struct kw_scan_cursor cursor;        /* position of the current step */
+    size_t found;                        /* number of keys in the parent's reply */
     unsigned step_count;
 };
 
@@ -75,7 +75,7 @@ static const struct kw_topo_node *nth_primary(const struct kw_worker *worker, un
     return index < count ? &topology->nodes[seen[index]] : NULL;
 }
 
-struct kw_node *kw_nth_shard(struct kw_worker *worker, unsigned index, bool *more) {
+struct kw_node *kw_keyspace_scan_nth_shard(struct kw_worker *worker, unsigned index, bool *more) {
     const struct kw_topo_node *primary = nth_primary(worker, index, more);
     return primary ? kw_node_find(worker, primary->addr, strlen(primary->addr)) : NULL;
 }
@@ -149,7 +149,7 @@ static bool continue_scan(struct kw_worker *worker, struct kw_request *parent) {
     const struct scan *scan = parent->group->context;
     if ((long long)scan->found >= scan->count || scan->step_count == STEPS_MAX)
         return reply_scan(worker, parent, &scan->cursor);
-    return kw_steps_continue(worker, parent);
+    return kw_async_steps_continue(worker, parent);
 }
 
 /* Finishes the scan after the last shard, or starts another round if slots have migrated. */
@@ -193,9 +193,9 @@ static bool merge_scan(struct kw_worker *worker, struct kw_request *parent) {
     if (!kw_scan_cursor_is_valid(&scan->cursor, run)) {
         kw_outq_clear(&part->reply, worker->pool);
         scan->cursor.node = 0;
-        return kw_steps_continue(worker, parent);
+        return kw_async_steps_continue(worker, parent);
     }
-    scan->found += kw_names_filter_list(worker, &part->reply, count, &scan->filter);
+    scan->found += kw_reply_names_filter_list(worker, &part->reply, count, &scan->filter);
     kw_outq_splice(&parent->reply, &part->reply);
     scan->cursor.node = cursor;
     scan->cursor.run = run;
@@ -208,8 +208,8 @@ static bool merge_scan(struct kw_worker *worker, struct kw_request *parent) {
 /* Returns the cursor's shard, or the first shard if that one no longer exists. */
 static struct kw_node *next_node(struct kw_worker *worker, const struct scan *scan) {
     bool more;
-    struct kw_node *node = kw_nth_shard(worker, scan->cursor.shard, &more);
-    return node ? node : kw_nth_shard(worker, 0, &more);
+    struct kw_node *node = kw_keyspace_scan_nth_shard(worker, scan->cursor.shard, &more);
+    return node ? node : kw_keyspace_scan_nth_shard(worker, 0, &more);
 }
 
 /* Sends SCAN to the cursor's shard. */
@@ -220,7 +220,7 @@ static void send_scan(struct kw_worker *worker, struct kw_request *parent) {
     if (!options.only) {
         parent->pipeline->held_bytes += parent->reply.bytes;
         reply_scan(worker, parent, &scan->cursor);
-        kw_request_complete(worker, parent);
+        kw_reply_queue_complete(worker, parent);
         return;
     }
     struct kw_str frame = {0};
@@ -229,7 +229,7 @@ static void send_scan(struct kw_worker *worker, struct kw_request *parent) {
     kw_str_resp_text(&frame, "COUNT");
     kw_str_resp_count(&frame, (unsigned long long)(scan->count - (long long)scan->found));
     scan->step_count++;
-    kw_broadcast_more(parent, frame.data, frame.len, &options);
+    kw_fan_out_broadcast_more(parent, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
 }
 
@@ -271,7 +271,7 @@ static void parse_options(struct scan *scan, const struct kw_command_call *call)
     }
 }
 
-void kw_cmd_scan(struct kw_command_call *call) {
+void kw_keyspace_scan_cmd(struct kw_command_call *call) {
     unsigned long long cursor;
     if (!parse_cursor(&call->argv[1], &cursor)) {
         kw_str_resp_error(call->out, "ERR invalid cursor");
@@ -299,23 +299,26 @@ void kw_cmd_scan(struct kw_command_call *call) {
         .context = scan,
         .free_context = scan_free,
     };
-    kw_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &options);
+    kw_fan_out_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
 }
 
-bool kw_keys_try_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+bool kw_keyspace_scan_try_keys(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                               size_t argc) {
     unsigned ns = session->pipeline.ns;
     if (!ns || argc != 2 || strcmp(cmd->name, "keys") != 0) return false;
-    struct kw_names_filter *wanted = kw_malloc(sizeof(*wanted) + argv[1].len);
+    struct kw_reply_names_filter *wanted = kw_malloc(sizeof(*wanted) + argv[1].len);
     char *copy = (char *)(wanted + 1);
     if (argv[1].len) memcpy(copy, argv[1].data, argv[1].len);
-    *wanted = (struct kw_names_filter){ns, {copy, argv[1].len}};
+    *wanted = (struct kw_reply_names_filter){ns, {copy, argv[1].len}};
     struct kw_str frame = {0};
     kw_resp_command_start(&frame, 1, "KEYS");
     put_pattern(&frame, ns, &wanted->pattern);
-    struct kw_broadcast_options options = {
-        .merge = kw_merge_for(cmd, KW_SERVE_SHARDS), .needs_run_id = true, .context = wanted, .free_context = kw_free};
-    kw_broadcast(&session->pipeline, cmd, frame.data, frame.len, &options);
+    struct kw_broadcast_options options = {.merge = kw_fan_out_merge_for(cmd, KW_SERVE_SHARDS),
+                                           .needs_run_id = true,
+                                           .context = wanted,
+                                           .free_context = kw_free};
+    kw_fan_out_broadcast(&session->pipeline, cmd, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
     return true;
 }

@@ -4,24 +4,26 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/resp/command_writer.h"
-#include "cluster/catalog/node_user_permissions.h"
+#include "base/args.h"
+#include "base/resp/command.h"
+#include "cluster/catalog/client_user.h"
 #include "cluster/catalog/planner.h"
-#include "cluster/keyspace/key_name_positions.h"
+#include "cluster/keyspace/name_rule.h"
+#include "lua/client_scripts/functions.h"
 #include "lua/client_scripts/script.h"
 #include "lua/client_scripts/shebang.h"
-#include "lua/registry/calls.h"
+#include "lua/registry/script_calls.h"
 #include "lua/rewrite/original_args.h"
 #include "lua/scripts/embedded.h"
 #include "meta/locks/state/lock.h"
-#include "proxy/core/leader_client.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
+#include "proxy/core/worker_leader.h"
 #include "proxy/dispatch/key_mapping.h"
 #include "proxy/dispatch/reserved_keys.h"
-#include "proxy/locks/fence_gate.h"
+#include "proxy/locks/token_gate.h"
 #include "proxy/request/reply_names.h"
-#include "proxy/session/call.h"
+#include "proxy/session/handler.h"
 #include "proxy/session/transaction.h"
 #include "proxy/txn/cross_slot.h"
 
@@ -45,31 +47,31 @@ static void append_eval(struct rewrite *rewrite, struct kw_arg script, const str
     kw_resp_command_start(out, 2 + key_count + 1 + arg_count + 1, "EVAL");
     kw_str_resp_bulk(out, script.data, script.len); /* a client's script can be too long for KW_ARG() */
     kw_str_resp_count(out, key_count + 1);
-    kw_resp_args(out, keys, key_count);
+    kw_resp_command_append_args(out, keys, key_count);
     kw_str_resp_bulk(out, rewrite->record.data, rewrite->record.len);
-    kw_resp_args(out, args, arg_count);
+    kw_resp_command_append_args(out, args, arg_count);
     kw_str_resp_bulk(out, rewrite->token.data, rewrite->token.len);
 }
 
 static void append_command(struct rewrite *rewrite, const struct kw_command *cmd, const struct kw_arg *argv,
                            size_t argc) {
     struct kw_key_positions positions;
-    kw_key_positions_init(&positions);
+    kw_command_keys_init(&positions);
     (void)kw_command_keys(cmd, argv, argc, &positions); /* already validated to compute the slot */
     struct kw_arg *keys = kw_calloc(positions.count + 1, sizeof(*keys));
     for (unsigned i = 0; i < positions.count; i++) keys[i] = argv[positions.pos[i]];
-    const char *script = rewrite->session->pipeline.resp3 ? kw_lua_fence_command_resp3 : kw_lua_fence_command_resp2;
+    const char *script = rewrite->session->pipeline.resp3 ? kw_lua_fenced_command_resp3 : kw_lua_fenced_command_resp2;
     append_eval(rewrite, (struct kw_arg){script, strlen(script)}, keys, positions.count, argv, argc);
     kw_free(keys);
-    kw_key_positions_deinit(&positions);
+    kw_command_keys_deinit(&positions);
 }
 
 /* Returns the source of the called script or function. If it is unknown, returns a script that returns the error. */
 static struct kw_arg find_script(struct kw_script_cache *cache, const struct kw_command *cmd, struct kw_arg name) {
     if (cmd->traits & KW_TRAIT_SCRIPT_TEXT) return name;
     bool is_digest = cmd->traits & KW_TRAIT_SCRIPT_DIGEST;
-    const struct kw_script *script =
-        kw_script_runnable(cache, is_digest ? kw_script_of_digest(cache, name) : kw_script_of_function(cache, name));
+    const struct kw_script *script = kw_functions_as_script(cache, is_digest ? kw_script_of_digest(cache, name)
+                                                                             : kw_script_of_function(cache, name));
     return script ? script->text : kw_arg_of(is_digest ? KW_LUA_NO_SCRIPT : kw_lua_wrappers_no_function);
 }
 
@@ -80,9 +82,9 @@ static void append_script(struct rewrite *rewrite, const struct kw_command *cmd,
     struct kw_str checked = {0};
     long long key_count = 0;
     (void)kw_arg_int(&argv[2], &key_count);
-    size_t body = kw_script_skip_shebang(text.data, text.len);
+    size_t body = kw_shebang_skip(text.data, text.len);
     kw_str_append(&checked, text.data, body);
-    kw_str_printf(&checked, "%s ", kw_lua_fence_check);
+    kw_str_printf(&checked, "%s ", kw_lua_fenced_check);
     kw_str_append(&checked, text.data + body, text.len - body);
     append_eval(rewrite, (struct kw_arg){checked.data, checked.len}, argv + 3, (size_t)key_count, argv + 3 + key_count,
                 argc - 3 - (size_t)key_count);
@@ -97,20 +99,22 @@ static bool needs_check(const struct kw_command *cmd) {
 /* Returns why the command cannot be wrapped in the fencing check, or NULL if it can. */
 static const char *wrap_error(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
     if (kw_command_runs_script(cmd))
-        return kw_script_numkeys_is_valid(&argv[2], argc) ? NULL : "its number of keys is invalid";
+        return kw_script_calls_numkeys_is_valid(&argv[2], argc) ? NULL : "its number of keys is invalid";
     if (argc > ARGS_MAX) return "it has too many arguments";
     return cmd->flags & KW_CMD_NOSCRIPT || !kw_client_user_allows(cmd) ? "it is not allowed in scripts" : NULL;
 }
 
-bool kw_fenced_rewrite(struct kw_session *session, const struct kw_fence *fence, unsigned slot, struct kw_str *frames,
-                       struct kw_str *reason) {
-    struct rewrite rewrite = {.session = session, .token = {fence->token.data, fence->token.len}};
+bool kw_fenced_command_rewrite(struct kw_session *session, const struct kw_fencing_token *fencing_token, unsigned slot,
+                               struct kw_str *frames, struct kw_str *reason) {
+    struct rewrite rewrite = {.session = session, .token = {fencing_token->number.data, fencing_token->number.len}};
     struct kw_arg rest = {frames->data, frames->len}, *argv = NULL;
     size_t argc;
-    kw_fence_record_name(&rewrite.record, &(struct kw_arg){fence->lock.data, fence->lock.len}, slot);
-    kw_fence_begin_frames(&rewrite.out, &(struct kw_arg){rewrite.record.data, rewrite.record.len}, &rewrite.token);
-    (void)kw_request_next_argv(&rest, &argv); /* MULTI */
-    for (const char *from = rest.data; !reason->len && (argc = kw_request_next_argv(&rest, &argv)); from = rest.data) {
+    kw_token_gate_record_name(&rewrite.record, &(struct kw_arg){fencing_token->lock.data, fencing_token->lock.len},
+                              slot);
+    kw_token_gate_begin_frames(&rewrite.out, &(struct kw_arg){rewrite.record.data, rewrite.record.len}, &rewrite.token);
+    (void)kw_request_parser_next_argv(&rest, &argv); /* MULTI */
+    for (const char *from = rest.data; !reason->len && (argc = kw_request_parser_next_argv(&rest, &argv));
+         from = rest.data) {
         const struct kw_command *cmd = kw_command_resolve(argv, argc);
         KW_ASSERT(cmd); /* it was resolved when it was queued */
         const char *problem = wrap_error(cmd, argv, argc);
@@ -132,8 +136,8 @@ bool kw_fenced_rewrite(struct kw_session *session, const struct kw_fence *fence,
 /* Undoes append_eval() in place, and returns the command. `text` holds its new arguments. */
 static struct kw_arg *unwrap(struct kw_arg *argv, size_t *argc, struct kw_str *text) {
     long long key_count = 0;
-    size_t first = kw_fence_wrapped_command(argv, *argc), body = kw_script_skip_shebang(argv[1].data, argv[1].len);
-    size_t rest = body + strlen(kw_lua_fence_check) + 1;
+    size_t first = kw_original_args_fenced_start(argv, *argc), body = kw_shebang_skip(argv[1].data, argv[1].len);
+    size_t rest = body + strlen(kw_lua_fenced_check) + 1;
     *argc -= first ? first + 1 : 2;
     if (first) return argv + first;
     (void)kw_arg_int(&argv[2], &key_count);
@@ -147,13 +151,13 @@ static struct kw_arg *unwrap(struct kw_arg *argv, size_t *argc, struct kw_str *t
     return argv;
 }
 
-void kw_fenced_restore(const struct kw_request *req, struct kw_args *prefix, struct kw_str *frames) {
+void kw_fenced_command_restore(const struct kw_request *req, struct kw_args *prefix, struct kw_str *frames) {
     struct kw_arg words[KW_FENCED_PREFIX_ARGC] = {kw_arg_of("FENCED")}, *argv = NULL;
-    struct kw_arg rest = kw_fence_read(req, &words[1], &words[2]);
-    bool is_multi = req->fence != KW_FENCED_COMMAND;
+    struct kw_arg rest = kw_token_gate_read(req, &words[1], &words[2]);
+    bool is_multi = req->fenced != KW_FENCED_COMMAND;
     kw_args_add(prefix, words, KW_FENCED_PREFIX_ARGC);
     if (is_multi) kw_str_append_text(frames, KW_RESP_MULTI);
-    for (size_t argc; (argc = kw_request_next_argv(&rest, &argv)) && rest.len;) {
+    for (size_t argc; (argc = kw_request_parser_next_argv(&rest, &argv)) && rest.len;) {
         struct kw_str text = {0};
         const struct kw_arg *command = needs_check(kw_command_resolve(argv, argc)) ? unwrap(argv, &argc, &text) : argv;
         kw_resp_command_argv(frames, command, argc);
@@ -173,27 +177,27 @@ static const char *slot_error(const struct kw_call *call, const struct kw_plan *
     if (plan->kind != KW_PLAN_FORWARD || plan->slot < 0) return "it has no key";
     /* With a hash tag, a script's other keys are assumed to have the same tag. A learned tag promises nothing. */
     struct kw_arg first_key =
-        kw_command_runs_script(call->cmd) ? kw_patterns_strip_learned(call->argv[3]) : kw_arg_of("");
+        kw_command_runs_script(call->cmd) ? kw_family_patterns_strip_learned(call->argv[3]) : kw_arg_of("");
     if (!kw_slot_has_tag(first_key.data, first_key.len) && kw_cross_slot_may_leave_slot(call))
         return "it may use keys in other slots. Declare all its keys, and give them a common hash tag.";
     return kw_client_user_allows(call->cmd) ? NULL : "it is not allowed in scripts";
 }
 
-int kw_fenced_slot(const struct kw_call *call, struct kw_str *error) {
+int kw_fenced_command_slot(const struct kw_call *call, struct kw_str *error) {
     struct kw_plan plan;
     kw_planner_plan(call->session->worker->planner, call->cmd, call->argv, call->argc, &plan);
     if (plan.kind == KW_PLAN_ERROR && !plan.cross_slot) {
-        kw_names_clean(call->session->pipeline.ns, plan.error, error);
+        kw_reply_names_clean(call->session->pipeline.ns, plan.error, error);
         return -1;
     }
-    if (kw_names_reserved(call->session, call->cmd, call->argv, call->argc, &plan, error)) return -1;
+    if (kw_reserved_keys_reject(call->session, call->cmd, call->argv, call->argc, &plan, error)) return -1;
     const char *problem = slot_error(call, &plan);
     if (problem) kw_str_resp_error(error, "ERR '%s' cannot be fenced: %s", call->cmd->name, problem);
     return problem ? -1 : plan.slot;
 }
 
-const struct kw_command *kw_fenced_parse(struct kw_worker *worker, size_t argc, long long *token,
-                                         struct kw_str *error) {
+const struct kw_command *kw_fenced_command_parse(struct kw_worker *worker, size_t argc, long long *token,
+                                                 struct kw_str *error) {
     const struct kw_arg *argv = worker->argv, *inner_argv = argv + KW_FENCED_PREFIX_ARGC;
     size_t inner_argc = argc - KW_FENCED_PREFIX_ARGC;
     const struct kw_command *inner = kw_command_resolve(inner_argv, inner_argc);
@@ -213,16 +217,17 @@ const struct kw_command *kw_fenced_parse(struct kw_worker *worker, size_t argc, 
     return error->len ? NULL : inner;
 }
 
-bool kw_fenced_unwrap(struct kw_worker *worker, const struct kw_command *inner, const struct kw_frame_source *frame,
-                      size_t argc, struct kw_mapped_command *out, struct kw_str *error) {
+bool kw_fenced_command_unwrap(struct kw_worker *worker, const struct kw_command *inner,
+                              const struct kw_frame_source *frame, size_t argc, struct kw_mapped_command *out,
+                              struct kw_str *error) {
     KW_ASSERT(argc > KW_FENCED_PREFIX_ARGC);
-    struct kw_mapping mapping = {
+    struct kw_key_mapping mapping = {
         .worker = worker, .cmd = inner, .argv = worker->argv, .argc = argc, .frame = frame, .out = out, .error = error};
     struct kw_str text = {0};
     *out = (struct kw_mapped_command){0};
     kw_str_resp_array(&text, argc - KW_FENCED_PREFIX_ARGC);
-    kw_mapping_put_args(&mapping, KW_FENCED_PREFIX_ARGC, &text);
-    if (kw_mapping_replace(&mapping, inner, &text)) return true;
-    kw_mapped_command_deinit(out);
+    kw_key_mapping_put_args(&mapping, KW_FENCED_PREFIX_ARGC, &text);
+    if (kw_key_mapping_replace(&mapping, inner, &text)) return true;
+    kw_key_mapping_end(out);
     return false;
 }

@@ -1,7 +1,7 @@
-/* Sends the p99 of each sample to cluster/migration/throttle.h. Between migrations, only tracks the baseline. */
+/* Sends the p99 of each sample to cluster/migration/pace.h. Between migrations, only tracks the baseline. */
 #include "proxy/meta/migration_latency.h"
 
-#include "proxy/core/leader_client.h"
+#include "proxy/core/worker_leader.h"
 
 enum {
     SAMPLE_US = 250 * 1000,

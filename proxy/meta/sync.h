@@ -9,7 +9,7 @@
 
 #include "base/str.h"
 #include "meta/client/meta_watch.h"
-#include "proxy/meta/families.h"
+#include "proxy/meta/family_sync.h"
 
 struct kw_meta_sync;
 struct kw_discovery;
@@ -24,7 +24,7 @@ struct kw_meta_sync_hooks {
     void (*on_settings)(void *ctx); /* called each time the cluster-wide settings have been applied */
     void *settings_ctx;
     void (*on_users)(struct kw_user_store *store); /* called when the users may have changed */
-    /* Called with a question from another proxy, borrowed for the call. See kw_peers_answer(). */
+    /* Called with a question from another proxy, borrowed for the call. See kw_peer_task_answer(). */
     void (*on_question)(struct kw_server *server, uint64_t id, struct kw_arg question);
 };
 
@@ -70,7 +70,7 @@ bool kw_meta_sync_is_loaded(const struct kw_meta_sync *sync);
 void kw_meta_sync_stop_waiting(struct kw_meta_sync *sync);
 
 /*
- * Returns each node's shard ID, as kw_topology_shard_ids() does, from the last registry that the service has sent.
+ * Returns each node's shard ID, as kw_shard_ids_of_topology() does, from the last registry that the service has sent.
  * `sync` is NULL when no service is configured. Any thread.
  */
 unsigned *kw_meta_sync_shard_ids(struct kw_meta_sync *sync, const struct kw_topology *topology);

@@ -5,35 +5,35 @@
 #include "proxy/multi/multi.h"
 
 #include "base/alloc.h"
-#include "base/resp/command_writer.h"
-#include "base/server_dialect.h"
+#include "base/dialect.h"
+#include "base/resp/command.h"
 #include "base/str.h"
-#include "cluster/catalog/node_user_permissions.h"
-#include "cluster/keyspace/key_name_positions.h"
-#include "lua/client_scripts/key_analysis.h"
-#include "lua/registry/calls.h"
+#include "cluster/catalog/client_user.h"
+#include "cluster/keyspace/name_rule.h"
+#include "lua/client_scripts/script_facts.h"
+#include "lua/registry/script_calls.h"
 #include "lua/scripts/embedded.h"
-#include "proxy/acl/access.h"
+#include "proxy/acl/permission.h"
 #include "proxy/clients/pause.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/admission.h"
+#include "proxy/dispatch/dispatch.h"
 #include "proxy/dispatch/key_mapping.h"
+#include "proxy/dispatch/quirk.h"
 #include "proxy/dispatch/reserved_keys.h"
-#include "proxy/dispatch/run.h"
-#include "proxy/dispatch/server_quirks.h"
-#include "proxy/keyspace/database.h"
+#include "proxy/keyspace/keyspace.h"
 #include "proxy/locks/fenced_command.h"
 #include "proxy/multi/non_atomic.h"
-#include "proxy/pubsub/count_replies.h"
-#include "proxy/request/active.h"
-#include "proxy/request/complete.h"
+#include "proxy/pubsub/publish_count.h"
+#include "proxy/request/active_list.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/reply_names.h"
+#include "proxy/request/reply_queue.h"
 #include "proxy/request/watch.h"
-#include "proxy/session/input.h"
+#include "proxy/session/intake.h"
 #include "proxy/session/transaction.h"
 #include "proxy/txn/cross_slot.h"
 
@@ -77,7 +77,7 @@ static bool is_current_database(const struct kw_session *session, const struct k
 static void queue_select(struct kw_session *session, const struct kw_arg *number) {
     struct kw_str error = {0};
     unsigned database;
-    if (kw_database_number(session, number, &database, &error)) {
+    if (kw_handler_database_arg(session, number, &database, &error)) {
         session->transaction->spans_databases = true;
         kw_session_select(session, database);
     }
@@ -109,7 +109,7 @@ static bool slot_of(const struct kw_call *call, int *slot, struct kw_str *error)
     }
     kw_planner_plan(session->worker->planner, cmd, call->argv, call->argc, &plan);
     kw_hot_keys_observe(&session->worker->hot_keys, &plan, call->argv);
-    if (kw_names_reserved(session, cmd, call->argv, call->argc, &plan, error)) return false;
+    if (kw_reserved_keys_reject(session, cmd, call->argv, call->argc, &plan, error)) return false;
     switch (plan.kind) {
     case KW_PLAN_FORWARD:
     case KW_PLAN_EXCLUSIVE:
@@ -121,10 +121,11 @@ static bool slot_of(const struct kw_call *call, int *slot, struct kw_str *error)
         if (kw_client_user_allows(cmd)) return true;
         break;
     case KW_PLAN_ERROR:
-        if (plan.cross_slot && kw_names_reserved_unplanned(session, cmd, call->argv, call->argc, error)) return false;
+        if (plan.cross_slot && kw_reserved_keys_reject_unplanned(session, cmd, call->argv, call->argc, error))
+            return false;
         /* An MSET that lacks its last value is reported at EXEC. */
         if (plan.cross_slot || plan.serve == KW_SERVE_SPLIT_SET) return try_cross_slot(session, cmd, error);
-        kw_names_clean(session->pipeline.ns, plan.error, error);
+        kw_reply_names_clean(session->pipeline.ns, plan.error, error);
         return false;
     case KW_PLAN_SPLIT: return try_cross_slot(session, cmd, error);
     default: break;
@@ -140,7 +141,7 @@ static bool slot_of(const struct kw_call *call, int *slot, struct kw_str *error)
 static bool slot_of_copy(struct kw_session *session, const struct kw_arg *argv, size_t argc, int *slot,
                          struct kw_str *call, struct kw_str *exec_error, struct kw_str *error) {
     unsigned slots[2];
-    if (!kw_copy_as_script(session, argv, argc, call, slots, exec_error)) return true;
+    if (!kw_keyspace_copy_as_script(session, argv, argc, call, slots, exec_error)) return true;
     session->transaction->spans_databases = true;
     *slot = (int)slots[0];
     return slots[0] == slots[1] || try_cross_slot(session, kw_command_lookup("eval", 4), error);
@@ -148,8 +149,8 @@ static bool slot_of_copy(struct kw_session *session, const struct kw_arg *argv, 
 
 static void append_frame(struct kw_str *to, const struct kw_call *call) {
     const struct kw_frame_source *frame = call->frame;
-    if (KW_UNLIKELY(kw_script_wrap_wanted(call->cmd))) {
-        kw_script_wrap_encode(to, call->cmd, call->argv, call->argc);
+    if (KW_UNLIKELY(kw_quirk_script_wrap_wanted(call->cmd))) {
+        kw_quirk_script_wrap_encode(to, call->cmd, call->argv, call->argc);
         return;
     }
     if (frame->parse->is_inline) {
@@ -209,9 +210,9 @@ static void queue_implicit(const struct kw_call *call) {
     struct kw_transaction *txn = call->session->transaction;
     KW_ASSERT(txn->count == 0);
     struct kw_str error = {0};
-    int slot = kw_fenced_slot(call, &error);
+    int slot = kw_fenced_command_slot(call, &error);
     if (slot < 0) {
-        kw_command_reject(call->session, call->cmd, &error);
+        kw_admission_reject(call->session, call->cmd, &error);
     } else {
         record_call(txn, call, slot);
         append_frame(&txn->frames, call);
@@ -233,7 +234,7 @@ static bool queue(const struct kw_call *call) {
     struct kw_str reply = {0};
     if (nested || cmd->serving->how == KW_SERVE_WATCH) {
         reject_nested(session, cmd, "WATCH inside MULTI is not allowed", &reply);
-        kw_command_send_reply(session, &reply);
+        kw_handler_send_reply(session, &reply);
         kw_str_deinit(&reply);
         return true;
     }
@@ -241,10 +242,11 @@ static bool queue(const struct kw_call *call) {
     struct kw_str exec_error = {0}, copy = {0};
     bool selects = cmd->serving->handler == KW_HANDLER_select;
     bool non_atomic = selects || kw_non_atomic_supports(cmd);
-    bool copies = kw_copy_leaves_database(session, cmd, call->argv, call->argc);
+    bool copies = kw_keyspace_copy_leaves_database(session, cmd, call->argv, call->argc);
     const struct kw_command *sent = copies ? kw_command_lookup("eval", 4) : cmd;
     bool ok = copies ? slot_of_copy(session, call->argv, call->argc, &slot, &copy, &exec_error, &reply)
-                     : non_atomic || kw_cluster_rejects(session, cmd, &exec_error) || slot_of(call, &slot, &reply);
+                     : non_atomic || kw_handler_rejects_cluster_command(session, cmd, &exec_error) ||
+                           slot_of(call, &slot, &reply);
     if (ok && !non_atomic && txn->non_atomic) ok = kw_non_atomic_check_order(txn->non_atomic, cmd, &reply);
     bool crosses = slot >= 0 && txn->slot >= 0 && slot != txn->slot;
     if (ok && !non_atomic && (crosses || txn->cross_slot || kw_watch_spans_slots(&session->pipeline)))
@@ -270,7 +272,7 @@ static bool queue(const struct kw_call *call) {
         kw_stats_rejected(&session->worker->stats, cmd);
     }
     if (ok) kw_str_resp_simple(&reply, "QUEUED");
-    kw_command_send_reply(session, &reply);
+    kw_handler_send_reply(session, &reply);
     kw_str_deinit(&reply);
     kw_str_deinit(&exec_error);
     kw_str_deinit(&copy);
@@ -285,13 +287,14 @@ bool kw_multi_queue(struct kw_call *call) {
     struct kw_session *session = call->session;
     if (!queue(call)) return false;
     /* CLIENT PAUSE WRITE delays the EXEC of a transaction that writes. */
-    session->queued_write = (kw_transaction_length(session) > 1 && session->queued_write) || kw_pause_may_write(call);
+    session->queued_write =
+        (kw_transaction_length(session) > 1 && session->queued_write) || kw_client_pause_may_write(call);
     call->is_queued = true;
     return true;
 }
 
 /* Rewrites the frames of a fenced transaction. If that is impossible, sends the error and returns false. */
-static bool apply_fence(struct kw_session *session) {
+static bool add_token_checks(struct kw_session *session) {
     struct kw_transaction *txn = session->transaction;
     struct kw_str reason = {0}, error = {0};
     if (txn->slot < 0) {
@@ -301,14 +304,14 @@ static bool apply_fence(struct kw_session *session) {
                            "the keys of a fenced transaction must be in one slot. Give them a common hash tag.");
     } else if (txn->non_atomic) {
         kw_str_append_text(&reason, "commands that run on the proxy or on all shards cannot be fenced");
-    } else if (kw_fenced_rewrite(session, &txn->fence, (unsigned)txn->slot, &txn->frames, &reason)) {
+    } else if (kw_fenced_command_rewrite(session, &txn->fencing_token, (unsigned)txn->slot, &txn->frames, &reason)) {
         return true;
     }
     kw_str_resp_error(&error, "%s %s",
                       txn->implicit ? "ERR" : "EXECABORT Transaction discarded because of:", reason.data);
     kw_stats_error(&session->worker->stats, error.data, error.len);
     if (!txn->implicit) kw_watch_release(&session->pipeline);
-    kw_command_send_reply(session, &error);
+    kw_handler_send_reply(session, &error);
     kw_str_deinit(&error);
     kw_str_deinit(&reason);
     return false;
@@ -318,11 +321,11 @@ static void send_transaction(struct kw_session *session, const struct kw_command
     struct kw_transaction *txn = session->transaction;
     struct kw_worker *worker = session->worker;
     if (txn->has_script_source) {
-        kw_scripts_register_all(worker->server->scripts, txn->frames.data, txn->frames.len);
+        kw_script_calls_register(worker->server->scripts, txn->frames.data, txn->frames.len);
     }
     bool fenced = kw_transaction_is_fenced(session);
-    if (fenced && !apply_fence(session)) return;
-    if (txn->calls_scripts && !fenced) kw_scripts_inline(worker->server->scripts, &txn->frames);
+    if (fenced && !add_token_checks(session)) return;
+    if (txn->calls_scripts && !fenced) kw_script_calls_inline(worker->server->scripts, &txn->frames);
     bool watches = kw_watch_is_active(&session->pipeline) && !txn->implicit;
     if (watches) kw_cross_slot_await_watched(session, &txn->frames);
     kw_str_append_text(&txn->frames, KW_RESP_EXEC);
@@ -332,8 +335,8 @@ static void send_transaction(struct kw_session *session, const struct kw_command
     req->start_us = kw_worker_now_us(worker);
     req->flags |= KW_REQF_MULTIKEY;
     req->skip_total = txn->count + 1 + fenced;
-    if (fenced) req->fence = txn->implicit ? KW_FENCED_COMMAND : KW_FENCED_TRANSACTION;
-    if (session->pipeline.ns) kw_names_mark(req, session->pipeline.ns);
+    if (fenced) req->fenced = txn->implicit ? KW_FENCED_COMMAND : KW_FENCED_TRANSACTION;
+    if (session->pipeline.ns) kw_reply_names_mark(req, session->pipeline.ns);
     if (txn->calls_scripts || txn->has_script_source || txn->calls_functions) {
         req->flags |= KW_REQF_EVALSHA;
         req->sets_seed = txn->sets_seed;
@@ -345,14 +348,14 @@ static void send_transaction(struct kw_session *session, const struct kw_command
     if (txn->publishes) req->flags |= KW_REQF_PUBLISH;
     /* The channel's own node keeps the messages in order with those of a plain PUBLISH. */
     if (txn->publishes && req->slot < 0 && !watches)
-        req->slot = (int16_t)kw_publish_first_slot(worker, req, &txn->frames);
+        req->slot = (int16_t)kw_publish_count_first_slot(worker, req, &txn->frames);
     if (session->queued_write || fenced) kw_durable_mark(worker, req, txn->replicas); /* the gate may write */
     if (watches) {
         req->flags |= KW_REQF_EXCLUSIVE | KW_REQF_WATCH;
         session->pipeline.hold = true;
     }
-    kw_request_enqueue(&session->pipeline, req);
-    kw_command_send(session, req, &txn->frames);
+    kw_reply_queue_add(&session->pipeline, req);
+    kw_dispatch_send(session, req, &txn->frames);
 }
 
 /* Rechecks permissions. As in Redis, a command that is now denied fails individually and the rest run. */
@@ -361,9 +364,9 @@ static void recheck_permissions(struct kw_session *session) {
     struct kw_arg rest = {queued.data, queued.len}, *argv = NULL;
     size_t count;
     *frames = (struct kw_str){0};
-    for (const char *from = rest.data; (count = kw_request_next_argv(&rest, &argv)); from = rest.data) {
+    for (const char *from = rest.data; (count = kw_request_parser_next_argv(&rest, &argv)); from = rest.data) {
         kw_str_clear(&error);
-        if (from == queued.data || kw_access_allows_queued(session, argv, count, &error)) { /* the first is MULTI */
+        if (from == queued.data || kw_permission_allows_queued(session, argv, count, &error)) { /* the first is MULTI */
             kw_str_append(frames, from, (size_t)(rest.data - from));
         } else {
             append_error(frames, &error);
@@ -406,15 +409,15 @@ static void run_queued(struct kw_session *session, const struct kw_command *cmd)
         if (!session->is_replaying) report_queued(session);
         if (kw_transaction_is_cross_slot(session) && !kw_transaction_is_fenced(session)) {
             if (txn->has_script_source) {
-                kw_scripts_register_all(session->worker->server->scripts, txn->frames.data, txn->frames.len);
+                kw_script_calls_register(session->worker->server->scripts, txn->frames.data, txn->frames.len);
             }
             kw_cross_slot_exec(session, cmd, &txn->frames, txn->count, txn->replicas);
         } else {
             send_transaction(session, cmd);
         }
-        if (txn->is_outdated) kw_dispatch_mark_outdated(&session->pipeline);
+        if (txn->is_outdated) kw_active_list_mark_outdated(&session->pipeline);
     }
-    kw_command_send_reply(session, &reply);
+    kw_handler_send_reply(session, &reply);
     kw_str_deinit(&reply);
 }
 
@@ -445,29 +448,31 @@ bool kw_multi_exec_in_steps(struct kw_call *call) {
  * implicit transaction for one command. Writes `error` and returns false if the transaction has a different lock or
  * token.
  */
-static bool set_fence(struct kw_session *session, const struct kw_arg *lock, long long token, struct kw_str *error) {
+static bool set_token(struct kw_session *session, const struct kw_arg *lock, long long token, struct kw_str *error) {
     if (begin(session)) session->transaction->implicit = true;
-    struct kw_fence *fence = &session->transaction->fence;
-    if (!fence->lock.len && session->transaction->calls_functions) {
+    struct kw_fencing_token *fencing_token = &session->transaction->fencing_token;
+    if (!fencing_token->lock.len && session->transaction->calls_functions) {
         /* A fenced function runs as a script, and its code is fetched when it is queued. */
         kw_str_resp_error(error, "ERR FENCED cannot follow an unfenced FCALL in a transaction. Put FENCED in front of "
                                  "the first FCALL.");
         return false;
     }
-    if (!fence->lock.len && session->transaction->needs_guard) {
+    if (!fencing_token->lock.len && session->transaction->needs_guard) {
         /* A fenced transaction stays on one node, and a script gets the node guard when it is queued. */
         kw_str_resp_error(error, "ERR FENCED cannot follow an unfenced script that may need all shards. Put FENCED in "
                                  "front of the first script.");
         return false;
     }
-    if (!fence->lock.len) {
+    if (!fencing_token->lock.len) {
         requeue_noop_selects(session->transaction);
-        kw_str_append(&fence->lock, lock->data, lock->len);
-        kw_str_printf(&fence->token, "%lld", token);
+        kw_str_append(&fencing_token->lock, lock->data, lock->len);
+        kw_str_printf(&fencing_token->number, "%lld", token);
         return true;
     }
-    long long earlier = kw_signed_digits(fence->token.data, fence->token.data + fence->token.len);
-    if (earlier == token && kw_arg_same(*lock, (struct kw_arg){fence->lock.data, fence->lock.len})) return true;
+    long long earlier =
+        kw_arg_signed_digits(fencing_token->number.data, fencing_token->number.data + fencing_token->number.len);
+    if (earlier == token && kw_arg_same(*lock, (struct kw_arg){fencing_token->lock.data, fencing_token->lock.len}))
+        return true;
     kw_str_resp_error(error, "ERR All FENCED commands in a transaction must have the same lock and token");
     return false;
 }
@@ -481,13 +486,13 @@ bool kw_multi_run_fenced(struct kw_call *call) {
     long long token = 0;
     bool taken = true, implicit = !session->transaction;
     call->is_queued = !implicit;
-    const struct kw_command *inner = kw_fenced_parse(worker, call->argc, &token, &error);
-    if (inner && set_fence(session, &worker->argv[1], token, &error) &&
-        kw_fenced_unwrap(worker, inner, call->frame, call->argc, &unwrapped, &error)) {
-        taken = kw_command_run_wrapped(session, inner, &unwrapped.frame, unwrapped.argc);
-        kw_mapped_command_deinit(&unwrapped);
+    const struct kw_command *inner = kw_fenced_command_parse(worker, call->argc, &token, &error);
+    if (inner && set_token(session, &worker->argv[1], token, &error) &&
+        kw_fenced_command_unwrap(worker, inner, call->frame, call->argc, &unwrapped, &error)) {
+        taken = kw_dispatch_run_wrapped(session, inner, &unwrapped.frame, unwrapped.argc);
+        kw_key_mapping_end(&unwrapped);
     } else {
-        kw_command_reject(session, call->cmd, &error);
+        kw_admission_reject(session, call->cmd, &error);
     }
     if (implicit && session->transaction && session->transaction->count > 0) send_transaction(session, call->cmd);
     if (implicit) kw_transaction_discard(session);
@@ -497,7 +502,7 @@ bool kw_multi_run_fenced(struct kw_call *call) {
 
 /* ---- Command handlers */
 
-void kw_cmd_exec(struct kw_command_call *call) {
+void kw_multi_cmd_exec(struct kw_command_call *call) {
     if (!call->session->transaction) {
         kw_str_resp_error(call->out, "ERR EXEC without MULTI");
         return;
@@ -506,7 +511,7 @@ void kw_cmd_exec(struct kw_command_call *call) {
     kw_transaction_discard(call->session);
 }
 
-void kw_cmd_multi(struct kw_command_call *call) {
+void kw_multi_cmd(struct kw_command_call *call) {
     if (begin(call->session)) {
         kw_str_resp_simple(call->out, "OK");
     } else {
@@ -514,7 +519,7 @@ void kw_cmd_multi(struct kw_command_call *call) {
     }
 }
 
-void kw_cmd_discard(struct kw_command_call *call) {
+void kw_multi_cmd_discard(struct kw_command_call *call) {
     if (!call->session->transaction) {
         kw_str_resp_error(call->out, "ERR DISCARD without MULTI");
         return;
@@ -524,7 +529,7 @@ void kw_cmd_discard(struct kw_command_call *call) {
     kw_str_resp_simple(call->out, "OK");
 }
 
-void kw_cmd_unwatch(struct kw_command_call *call) {
+void kw_multi_cmd_unwatch(struct kw_command_call *call) {
     kw_watch_release(&call->session->pipeline);
     kw_str_resp_simple(call->out, "OK");
 }

@@ -5,7 +5,7 @@
  */
 #pragma once
 
-#include "proxy/session/call.h"
+#include "proxy/session/handler.h"
 
 /* Queues or rejects a command and sends the reply. Returns false if the command must run immediately. */
 bool kw_multi_queue(struct kw_call *call);

@@ -5,13 +5,14 @@
 
 #include "base/alloc.h"
 #include "base/resp/request_parser.h"
-#include "cluster/keyspace/key_name_positions.h"
+#include "cluster/keyspace/name_rule.h"
+#include "proxy/core/reply_element.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-#include "proxy/dispatch/run.h"
+#include "proxy/dispatch/dispatch.h"
 #include "proxy/request/watch.h"
-#include "proxy/session/call.h"
-#include "proxy/session/input.h"
+#include "proxy/session/handler.h"
+#include "proxy/session/intake.h"
 
 struct kw_non_atomic {
     struct kw_session *session;               /* borrowed */
@@ -104,19 +105,19 @@ static bool run_next(struct kw_non_atomic *queue) {
     KW_ASSERT(queue->done < queue->count);
     struct kw_session *session = queue->session;
     struct kw_transaction *transaction = session->transaction;
-    struct kw_request_parse parse;
+    struct kw_request_parser parse;
     struct kw_frame_source frame = {.parse = &parse, .base = queue->frames.data + queue->done_bytes};
-    kw_request_parse_init(&parse);
-    (void)kw_request_parse(&parse, &kw_request_unlimited, frame.base, queue->frames.len - queue->done_bytes);
+    kw_request_parser_init(&parse);
+    (void)kw_request_parser_feed(&parse, &kw_request_unlimited, frame.base, queue->frames.len - queue->done_bytes);
     frame.len = parse.frame_len;
     session->transaction = NULL;
-    bool taken = frame.len == 0 || kw_command_request(session, &frame);
+    bool taken = frame.len == 0 || kw_dispatch_command(session, &frame);
     struct kw_request *sent = session->pipeline.queue_head;
     if (sent && sent->cmd && sent->cmd->serving->how == KW_SERVE_ANY) sent->flags |= KW_REQF_NAMES; /* buffers it */
     session->transaction = transaction;
     queue->done += taken;
     queue->done_bytes += taken ? frame.len : 0;
-    kw_request_parse_deinit(&parse);
+    kw_request_parser_deinit(&parse);
     return taken;
 }
 
@@ -134,12 +135,13 @@ static bool merge_replies(struct kw_non_atomic *queue, struct kw_outq *out) {
         kw_outq_splice(out, &queue->atomic_reply);
         return true;
     }
-    unsigned total = (unsigned)kw_take_header(worker, &queue->atomic_reply, '*') + queue->count;
-    bool ok = kw_outq_copy_try(out, worker->pool, header, kw_resp_header(header, '*', total), sizeof(header));
+    unsigned total = (unsigned)kw_reply_element_take_header(worker, &queue->atomic_reply, '*') + queue->count;
+    bool ok =
+        kw_outq_copy_try(out, worker->pool, header, kw_str_format_resp_header(header, '*', total), sizeof(header));
     for (unsigned i = 0, next = 0; ok && i < total; i++) {
         bool is_non_atomic = next < queue->count && queue->positions[next] + next == i;
         struct kw_outq *from = is_non_atomic ? &queue->replies : &queue->atomic_reply;
-        size_t bytes = kw_element_bytes(from);
+        size_t bytes = kw_reply_element_bytes(from);
         next += is_non_atomic;
         ok = bytes && kw_outq_move_try(out, from, worker->pool, bytes) == 0;
     }
@@ -150,7 +152,7 @@ enum kw_non_atomic_status kw_non_atomic_resume(struct kw_non_atomic *queue) {
     struct kw_session *session = queue->session;
     struct kw_pipeline_cold *cold = &kw_session_cold(session)->pipeline;
     while (!session->pipeline.closing) {
-        if (kw_command_awaits_earlier(session)) return KW_NON_ATOMIC_WAIT;
+        if (kw_handler_awaits_earlier(session)) return KW_NON_ATOMIC_WAIT;
         if (!queue->atomic_started && queue->done == queue->early) {
             queue->atomic_started = true;
             cold->capture = &queue->atomic_reply;

@@ -61,10 +61,10 @@ static void release(struct kw_event_filter *filter, struct kw_arg keys) {
     struct kw_table migrated = {0}, frames = {0};
     size_t count = 0, used = 0;
     struct kw_arg key;
-    for (struct kw_arg rest = keys; kw_notify_take_counted(&rest, &key);) count++;
+    for (struct kw_arg rest = keys; kw_notification_take_counted(&rest, &key);) count++;
     for (const struct kw_notification *queued = filter->head; queued; queued = queued->next) count++;
     struct kw_table_node *nodes = kw_calloc(count + 1, sizeof(*nodes));
-    while (kw_notify_take_counted(&keys, &key)) {
+    while (kw_notification_take_counted(&keys, &key)) {
         if (!kw_table_find(&migrated, key.data, key.len)) kw_table_add(&migrated, &nodes[used++], key.data, key.len);
     }
     for (struct kw_notification *queued = filter->head; queued; queued = queued->next) {
@@ -124,10 +124,10 @@ void kw_event_filter_mark(struct kw_event_filter *filter, const struct kw_arg *m
  * A notification is dropped only if the node served its slot neither before nor after it. If the node gained the slot
  * in between, the notification may be a client's.
  */
-void kw_event_filter_set_slots(struct kw_event_filter *filter, const struct kw_topo_view *view) {
+void kw_event_filter_set_slots(struct kw_event_filter *filter, const struct kw_topology_view *view) {
     filter->foreign = (struct kw_slot_set){0};
     for (unsigned slot = 0; view && slot < KW_SLOT_COUNT; slot++) {
-        if (!kw_topo_view_self_serves(view, slot)) kw_slot_set_add(&filter->foreign, slot);
+        if (!kw_topology_view_self_serves(view, slot)) kw_slot_set_add(&filter->foreign, slot);
     }
     for (struct kw_notification *queued = filter->head; queued; queued = queued->next) {
         queued->dropped |= queued->awaits_slots && kw_slot_set_has(&filter->foreign, slot_of(queued));

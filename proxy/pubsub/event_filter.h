@@ -12,10 +12,10 @@
 
 #include "base/arg.h"
 #include "base/str.h"
-#include "cluster/migration/slot_set.h"
-#include "proxy/pubsub/keyspace_events.h"
+#include "cluster/slot_set.h"
+#include "proxy/pubsub/notification.h"
 
-struct kw_topo_view;
+struct kw_topology_view;
 
 /* Initialize with zeros. */
 struct kw_event_filter {
@@ -39,7 +39,7 @@ void kw_event_filter_add(struct kw_event_filter *filter, struct kw_notification 
 void kw_event_filter_mark(struct kw_event_filter *filter, const struct kw_arg *marker, uint64_t now_us);
 
 /* Applies the node's reply to CLUSTER NODES. If `view` is NULL, the node is assumed to serve all slots. */
-void kw_event_filter_set_slots(struct kw_event_filter *filter, const struct kw_topo_view *view);
+void kw_event_filter_set_slots(struct kw_event_filter *filter, const struct kw_topology_view *view);
 
 /* Cancels markers whose counterpart is overdue, because their sender has failed. */
 void kw_event_filter_tick(struct kw_event_filter *filter, uint64_t now_us);

@@ -2,8 +2,8 @@
  * Delivers lock events to clients that subscribe to __lock__:NAME or a pattern with that prefix. The metadata leader
  * pushes them to each worker that has had such a subscriber. They never pass through a Redis node.
  */
-#include "proxy/core/leader_client.h"
 #include "proxy/core/worker.h"
+#include "proxy/core/worker_leader.h"
 #include "proxy/pubsub/pubsub_internal.h"
 
 static const char lock_prefix[] = "__lock__:";
@@ -17,10 +17,10 @@ static void on_lock_event(void *ctx, const struct kw_arg *name, const struct kw_
     kw_str_deinit(&channel);
 }
 
-void kw_lock_subscribed(struct kw_worker *worker, const struct kw_arg *names, size_t count) {
+void kw_pubsub_lock_events_on_subscribe(struct kw_worker *worker, const struct kw_arg *names, size_t count) {
     for (size_t i = 0; i < count; i++) {
         if (!kw_starts_with(names[i].data, names[i].len, lock_prefix)) continue;
-        if (kw_worker_leader(worker)) kw_leader_subscribe(worker->leader, on_lock_event, worker);
+        if (kw_worker_leader(worker)) kw_meta_client_subscribe(worker->leader, on_lock_event, worker);
         return;
     }
 }

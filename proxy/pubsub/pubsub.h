@@ -4,7 +4,7 @@
  *
  *   client -- membership -- topic -- source -- feed -- node
  *
- * Channels and patterns use a home node, which depends on 'channels-spread' (see channel_routing.c). Messages are
+ * Channels and patterns use a home node, which depends on 'channels-spread' (see lane.c). Messages are
  * published there too, so ordering and receiver counts match a single Redis server. A name that may match keyspace
  * notifications is subscribed on every primary, because nodes do not forward those. A shard channel uses the owner of
  * its slot. After a failover, a slot migration or a lost connection, the worker resubscribes before it drops the old
@@ -62,9 +62,9 @@ void kw_pubsub_close(struct kw_session *session, kw_thread_fn *done, void *ctx);
 /* Moves the client's subscriptions to keyspace notifications after the key families have changed. */
 void kw_pubsub_rename(struct kw_session *session);
 /* Returns true if the nodes have confirmed the moved subscriptions. */
-bool kw_pubsub_is_renamed(const struct kw_pubsub *pubsub);
+bool kw_pubsub_feed_all_renamed(const struct kw_pubsub *pubsub);
 /* Returns true if a client may be subscribed to keyspace notifications. */
-bool kw_pubsub_relays_notifications(const struct kw_pubsub *pubsub);
+bool kw_pubsub_feed_any_notifies(const struct kw_pubsub *pubsub);
 
 /* Returns true if the user's ACL allows all of the session's subscriptions. */
 bool kw_pubsub_is_allowed(const struct kw_session *session, const struct kw_user *user);
@@ -77,21 +77,21 @@ size_t kw_pubsub_count(const struct kw_session *session, enum kw_topic_kind kind
  * channels' prefixes. Changing it, or leaving KW_CHANNELS_BROADCAST, closes the subscribers that would miss messages.
  * Main thread.
  */
-void kw_pubsub_set_mode(struct kw_server *server, enum kw_channel_mode mode, bool spreads_all);
+void kw_pubsub_lane_set_mode(struct kw_server *server, enum kw_channel_mode mode, bool spreads_all);
 
 /* Returns the slot whose owner serves a channel or shard channel, or -1 if there is none yet. */
-int kw_pubsub_slot(const struct kw_worker *worker, enum kw_topic_kind kind, struct kw_arg channel);
+int kw_pubsub_lane_slot(const struct kw_worker *worker, enum kw_topic_kind kind, struct kw_arg channel);
 /*
  * Sets the slot of a PUBLISH. Returns true if `frame` now has a command to send instead. In KW_CHANNELS_SPREAD, all
  * three arguments must be contiguous.
  */
-bool kw_pubsub_route(const struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv,
-                     struct kw_str *frame);
+bool kw_pubsub_lane_route(const struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv,
+                          struct kw_str *frame);
 
 /* Records that the slot's messages have gone to `from` so far, and that the next ones go to `to`. */
-void kw_pubsub_on_new_owner(struct kw_node *from, struct kw_node *to, unsigned slot);
+void kw_pubsub_home_on_new_owner(struct kw_node *from, struct kw_node *to, unsigned slot);
 /* Returns false while a request with KW_REQF_PUBLISH could overtake messages on the cluster bus. Call it repeatedly. */
-bool kw_pubsub_may_publish(struct kw_worker *worker, const struct kw_request *req);
+bool kw_pubsub_home_may_publish(struct kw_worker *worker, const struct kw_request *req);
 
 /* Resubscribes after slots have changed owners. */
 void kw_pubsub_on_topology(struct kw_worker *worker);
@@ -99,4 +99,4 @@ void kw_pubsub_on_topology(struct kw_worker *worker);
 void kw_pubsub_tick(struct kw_pubsub *pubsub);
 
 /* Requests lock events from the leader if any name starts with __lock__:. Call on (P)SUBSCRIBE. */
-void kw_lock_subscribed(struct kw_worker *worker, const struct kw_arg *names, size_t count);
+void kw_pubsub_lock_events_on_subscribe(struct kw_worker *worker, const struct kw_arg *names, size_t count);

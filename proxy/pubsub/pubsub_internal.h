@@ -1,36 +1,36 @@
-/* Private state shared by subscribe_and_deliver.c (clients), resubscribe_on_nodes.c, channel_routing.c and
- * message_order_on_slot_move.c (placement), and node_connections.c (connections). */
+/* Private state shared by pubsub.c (clients), topic.c, lane.c and
+ * home.c (placement), and feed.c (connections). */
 #pragma once
 
 #include <sys/queue.h>
 
-#include "base/buffer.h"
+#include "base/outq.h"
 #include "base/table.h"
 #include "proxy/pubsub/pubsub.h"
 
-struct kw_feed;
+struct kw_pubsub_feed;
 struct kw_node;
 struct kw_notification;
 
 enum { KW_LANES = 64 }; /* all proxies must agree on it */
 
-struct kw_lane_range {
+struct kw_pubsub_lane_range {
     unsigned first, end;
 };
 
 /* The subscription of a client to a topic. */
 struct kw_membership {
     struct kw_table_node node;       /* in the subscriber's table */
-    struct kw_topic *topic;          /* borrowed; exists while it has members */
+    struct kw_pubsub_topic *topic;   /* borrowed; exists while it has members */
     struct kw_session *session;      /* borrowed */
     LIST_ENTRY(kw_membership) entry; /* in the topic's list */
-    struct kw_cut *cut;              /* borrowed; set while the client moves between processes; see restart_cut.h */
+    struct kw_pubsub_cut *cut;       /* borrowed; set while the client moves between processes; see cut.h */
     uint64_t serial;                 /* of the command that makes the node count the client */
     bool pending;                    /* the client has no confirmation yet */
     bool is_companion;               /* it only receives notifications, so it is not counted as a client */
     bool is_retired;                 /* a companion that keeps the topic from before a change of the key families */
     uint64_t rename_serial;          /* each feed's notifications switch topics at the reply to this command; or 0 */
-    char *client_name;               /* owned; the client's name for the topic if different (keyspace_events.h) */
+    char *client_name;               /* owned; the client's name for the topic if different (notification.h) */
     /*
      * An owned list of further memberships, which are in no subscriber's table. For KW_NOTIFY_SPLIT, the first one
      * receives the notifications. The others are in the topic's carriers, and the last one may be retired.
@@ -40,30 +40,30 @@ struct kw_membership {
 
 /* The worker's subscription to a topic on one node. */
 struct kw_source {
-    struct kw_feed *feed;     /* borrowed */
-    uint64_t serial;          /* of its SUBSCRIBE command; 0 after the node has ended it */
-    uint64_t leave;           /* serial of the command after which the node sends no more messages, or 0 */
-    uint64_t sent, confirmed; /* serials of its last command, and of the last one that has a reply */
-    unsigned weight;          /* the number of clients that the node counts for it */
-    bool is_weighed;          /* the module has been told that number */
-    bool active;              /* the node has confirmed it */
+    struct kw_pubsub_feed *feed; /* borrowed */
+    uint64_t serial;             /* of its SUBSCRIBE command; 0 after the node has ended it */
+    uint64_t leave;              /* serial of the command after which the node sends no more messages, or 0 */
+    uint64_t sent, confirmed;    /* serials of its last command, and of the last one that has a reply */
+    unsigned weight;             /* the number of clients that the node counts for it */
+    bool is_weighed;             /* the module has been told that number */
+    bool active;                 /* the node has confirmed it */
     bool wanted;
 };
 
-struct kw_topic {
+struct kw_pubsub_topic {
     struct kw_table_node node;
     struct kw_pubsub *pubsub;
     enum kw_topic_kind kind;
     int slot;        /* for KW_TOPIC_SHARD, otherwise -1 */
     bool everywhere; /* may match keyspace notifications, so it needs every primary */
-    bool is_carrier; /* a shard channel that carries the messages of a channel or pattern; see channel_routing.c */
-    struct kw_lane_range lanes; /* empty for KW_TOPIC_SHARD */
+    bool is_carrier; /* a shard channel that carries the messages of a channel or pattern; see lane.c */
+    struct kw_pubsub_lane_range lanes; /* empty for KW_TOPIC_SHARD */
     LIST_HEAD(, kw_membership) members;
     unsigned weight;           /* members that are not companions */
     unsigned pending, active;  /* members without and with a confirmation */
     struct kw_source *sources; /* owned */
     unsigned source_count;
-    struct kw_feed *main; /* borrowed; the feed that delivers its messages, or those of its first lane */
+    struct kw_pubsub_feed *main; /* borrowed; the feed that delivers its messages, or those of its first lane */
     char name[];
 };
 
@@ -110,20 +110,20 @@ struct kw_stream_position {
     uint64_t markers;           /* kw_pubsub.markers at that point */
 };
 
-/* The switch of a lane to a new home; see message_order_on_slot_move.c. Each array has the old feed first. */
+/* The switch of a lane to a new home; see home.c. Each array has the old feed first. */
 struct kw_home_move {
-    struct kw_feed *to; /* borrowed; NULL if there is no move */
-    uint64_t marker;    /* the ID of the last one, or 0; the ID of its echo is one less */
-    uint64_t marker_us; /* when either was last sent or received */
-    uint64_t alive_us;  /* when the old node last delivered a marker, or could not be expected to */
+    struct kw_pubsub_feed *to; /* borrowed; NULL if there is no move */
+    uint64_t marker;           /* the ID of the last one, or 0; the ID of its echo is one less */
+    uint64_t marker_us;        /* when either was last sent or received */
+    uint64_t alive_us;         /* when the old node last delivered a marker, or could not be expected to */
     bool has_marker[2], has_echo[2], has_sent_echo;
     bool is_second_round;
     bool has_overflowed;      /* `unpaired` is incomplete, so the move must start over */
     struct kw_table unpaired; /* owned; the messages that only one feed has had since the first round's marker */
 };
 
-struct kw_lane {
-    struct kw_feed *home; /* borrowed; delivers the lane's ordinary messages, or NULL */
+struct kw_pubsub_lane {
+    struct kw_pubsub_feed *home; /* borrowed; delivers the lane's ordinary messages, or NULL */
     struct kw_home_move move;
     size_t topics;
 };
@@ -131,11 +131,11 @@ struct kw_lane {
 struct kw_pubsub {
     struct kw_worker *worker;
     struct kw_table topics[KW_TOPIC_KINDS]; /* owned */
-    LIST_HEAD(, kw_feed) feeds;             /* owned */
-    struct kw_lane lanes[KW_LANES];
+    LIST_HEAD(, kw_pubsub_feed) feeds;      /* owned */
+    struct kw_pubsub_lane lanes[KW_LANES];
     LIST_HEAD(, kw_bus_barrier) barriers; /* owned */
     LIST_HEAD(, kw_subscribe_wait) waits;
-    LIST_HEAD(, kw_cut) cuts;             /* borrowed */
+    LIST_HEAD(, kw_pubsub_cut) cuts;      /* borrowed */
     uint64_t markers;                     /* number of cut markers received */
     struct kw_stream_position delivering; /* of the message being delivered */
     uint64_t next_serial;
@@ -145,36 +145,38 @@ struct kw_pubsub {
     bool needs_placement;                   /* some topic is not subscribed where it should be */
 };
 
-/* ---- resubscribe_on_nodes.c */
-struct kw_topic *kw_topic_find(struct kw_pubsub *pubsub, enum kw_topic_kind kind, const void *name, size_t len);
-struct kw_topic *kw_topic_get(struct kw_pubsub *pubsub, enum kw_topic_kind kind, const char *name, size_t len);
+/* ---- topic.c */
+struct kw_pubsub_topic *kw_pubsub_topic_find(struct kw_pubsub *pubsub, enum kw_topic_kind kind, const void *name,
+                                             size_t len);
+struct kw_pubsub_topic *kw_pubsub_topic_get(struct kw_pubsub *pubsub, enum kw_topic_kind kind, const char *name,
+                                            size_t len);
 /* Returns the topic after `previous`, or the first one after NULL, in the order of their kinds. Ends with NULL. */
-struct kw_topic *kw_topic_next(const struct kw_pubsub *pubsub, const struct kw_topic *previous);
+struct kw_pubsub_topic *kw_pubsub_topic_next(const struct kw_pubsub *pubsub, const struct kw_pubsub_topic *previous);
 /* Call after the last member has left. */
-void kw_topic_free(struct kw_topic *topic);
+void kw_pubsub_topic_free(struct kw_pubsub_topic *topic);
 /* Subscribes and unsubscribes on nodes to match the current topology. */
-void kw_topic_place(struct kw_topic *topic);
-void kw_topic_place_all(struct kw_pubsub *pubsub);
+void kw_pubsub_topic_place(struct kw_pubsub_topic *topic);
+void kw_pubsub_topic_place_all(struct kw_pubsub *pubsub);
 /* Returns true if the feed's node has confirmed the subscription. */
-bool kw_topic_is_active(const struct kw_topic *topic, const struct kw_feed *feed);
-/* Call after a member has joined or left. Returns the serial for kw_topic_counts(). */
-uint64_t kw_topic_update(struct kw_topic *topic);
+bool kw_pubsub_topic_is_active(const struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed);
+/* Call after a member has joined or left. Returns the serial for kw_pubsub_topic_counts(). */
+uint64_t kw_pubsub_topic_update(struct kw_pubsub_topic *topic);
 /* Returns true if the node counts the members up to the one with this serial in all further messages. */
-bool kw_topic_counts(const struct kw_topic *topic, uint64_t serial);
+bool kw_pubsub_topic_counts(const struct kw_pubsub_topic *topic, uint64_t serial);
 /* Returns true if every reachable node that the topic needs has confirmed. */
-bool kw_topic_ready(const struct kw_topic *topic);
+bool kw_pubsub_topic_ready(const struct kw_pubsub_topic *topic);
 /* Records the node's reply to the command with this serial. */
-void kw_topic_confirmed(struct kw_topic *topic, const struct kw_feed *feed, uint64_t serial);
+void kw_pubsub_topic_confirmed(struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed, uint64_t serial);
 /* Record that the node has rejected or canceled the subscription, or that the feed is lost. */
-void kw_topic_source_ended(struct kw_topic *topic, const struct kw_feed *feed);
-void kw_topic_source_lost(struct kw_topic *topic, const struct kw_feed *feed);
+void kw_pubsub_topic_source_ended(struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed);
+void kw_pubsub_topic_source_lost(struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed);
 
-/* ---- node_connections.c */
+/* ---- feed.c */
 /* The names of the commands and pushes for each kind of topic. */
 extern const struct kw_topic_verbs { const char *subscribe, *unsubscribe, *message; } kw_topic_verbs[KW_TOPIC_KINDS];
 /* Returns the node's feed, and creates it if necessary. Returns NULL if the node is unreachable. */
-struct kw_feed *kw_feed_get(struct kw_pubsub *pubsub, struct kw_node *node);
-struct kw_node *kw_feed_node(const struct kw_feed *feed);
+struct kw_pubsub_feed *kw_pubsub_feed_get(struct kw_pubsub *pubsub, struct kw_node *node);
+struct kw_node *kw_pubsub_feed_node(const struct kw_pubsub_feed *feed);
 enum kw_feed_command {
     KW_FEED_SUBSCRIBE,
     KW_FEED_UNSUBSCRIBE,
@@ -183,72 +185,75 @@ enum kw_feed_command {
     KW_FEED_LEAVE
 };
 /* Sends a command for the topic. Returns its serial, or 0 if the feed is lost or the node cannot take weights. */
-uint64_t kw_feed_send(struct kw_feed *feed, const struct kw_topic *topic, enum kw_feed_command command);
+uint64_t kw_pubsub_feed_send(struct kw_pubsub_feed *feed, const struct kw_pubsub_topic *topic,
+                             enum kw_feed_command command);
 /* Adds `change` to the number of sources that use the feed. A feed without sources is closed. */
-void kw_feed_use(struct kw_feed *feed, int change);
+void kw_pubsub_feed_use(struct kw_pubsub_feed *feed, int change);
 /* Subscribes to the markers if necessary. Returns true once the node has confirmed that. */
-bool kw_feed_watch_markers(struct kw_feed *feed);
+bool kw_pubsub_feed_watch_markers(struct kw_pubsub_feed *feed);
 /* Returns true if the event filter still holds a notification that arrived before that many cut markers. */
-bool kw_feed_holds_before(const struct kw_feed *feed, uint64_t markers);
+bool kw_pubsub_feed_holds_before(const struct kw_pubsub_feed *feed, uint64_t markers);
 /* Closes feeds that have failed, or that no source uses. */
-void kw_feed_tick(struct kw_pubsub *pubsub);
+void kw_pubsub_feed_tick(struct kw_pubsub *pubsub);
 
-/* ---- channel_routing.c */
+/* ---- lane.c */
 /* Returns to a single lane if the mode allows it, and no topic uses the others. */
-void kw_lanes_merge(struct kw_pubsub *pubsub);
-unsigned kw_lane_of(const struct kw_worker *worker, struct kw_arg channel);
+void kw_pubsub_lane_merge_all(struct kw_pubsub *pubsub);
+unsigned kw_pubsub_lane_of(const struct kw_worker *worker, struct kw_arg channel);
 /* Returns the lanes in which a topic can have messages. */
-struct kw_lane_range kw_lanes_of(const struct kw_worker *worker, enum kw_topic_kind kind, struct kw_arg name);
+struct kw_pubsub_lane_range kw_pubsub_lane_range_of(const struct kw_worker *worker, enum kw_topic_kind kind,
+                                                    struct kw_arg name);
 /* Returns NULL if the lane's slot has no owner. */
-struct kw_node *kw_lane_owner(struct kw_worker *worker, unsigned lane);
+struct kw_node *kw_pubsub_lane_owner(struct kw_worker *worker, unsigned lane);
 /* Returns true if a channel or pattern has a carrier in each of its lanes. */
-bool kw_lane_uses_carriers(const struct kw_worker *worker, struct kw_arg name);
-void kw_lane_append_carrier(unsigned lane, enum kw_topic_kind kind, struct kw_arg name, struct kw_str *out);
-bool kw_lane_is_carrier(struct kw_arg name);
+bool kw_pubsub_lane_uses_carriers(const struct kw_worker *worker, struct kw_arg name);
+void kw_pubsub_lane_append_carrier(unsigned lane, enum kw_topic_kind kind, struct kw_arg name, struct kw_str *out);
+bool kw_pubsub_lane_is_carrier(struct kw_arg name);
 /*
  * Delivers the message in a carrier's push, and may free the topic. `head` is the start of `frame`, and has the payload
  * at offset `payload_at`. Returns false if it is too short or malformed.
  */
-bool kw_lane_deliver(struct kw_topic *carrier, struct kw_arg head, size_t payload_at, const struct kw_outq *frame);
+bool kw_pubsub_lane_deliver(struct kw_pubsub_topic *carrier, struct kw_arg head, size_t payload_at,
+                            const struct kw_outq *frame);
 
-/* ---- message_order_on_slot_move.c */
+/* ---- home.c */
 /* A move's marker is this prefix and its ID, on KW_EVENTS_CHANNEL. */
 #define KW_MOVE_MARKER "move "
 /* Starts or continues the moves that are due, and drops expired barriers. Call it on each tick and topology. */
-void kw_home_advance(struct kw_pubsub *pubsub);
+void kw_pubsub_home_advance(struct kw_pubsub *pubsub);
 /* Returns true if the old owner's messages for the slot may still be on the bus, and requests a marker if so. */
-bool kw_home_awaits_bus(struct kw_pubsub *pubsub, unsigned slot);
+bool kw_pubsub_home_awaits_bus(struct kw_pubsub *pubsub, unsigned slot);
 /* Frees the barriers. Call it after all feeds have closed. */
-void kw_home_deinit(struct kw_pubsub *pubsub);
+void kw_pubsub_home_deinit(struct kw_pubsub *pubsub);
 /* Frees the move's state, and starts a move to `to` unless that is NULL. */
-void kw_home_move_reset(struct kw_home_move *move, struct kw_feed *to, uint64_t alive_us);
-void kw_home_on_feed_lost(struct kw_pubsub *pubsub, const struct kw_feed *feed);
-void kw_home_on_marker(struct kw_pubsub *pubsub, const struct kw_feed *feed, struct kw_arg id);
+void kw_pubsub_home_reset_move(struct kw_home_move *move, struct kw_pubsub_feed *to, uint64_t alive_us);
+void kw_pubsub_home_on_feed_lost(struct kw_pubsub *pubsub, const struct kw_pubsub_feed *feed);
+void kw_pubsub_home_on_marker(struct kw_pubsub *pubsub, const struct kw_pubsub_feed *feed, struct kw_arg id);
 /* Call it during a move with each ordinary message of the lane, after its delivery. */
-void kw_home_on_message(struct kw_pubsub *pubsub, unsigned index, const struct kw_feed *feed,
-                        const struct kw_outq *frame);
+void kw_pubsub_home_on_message(struct kw_pubsub *pubsub, unsigned index, const struct kw_pubsub_feed *feed,
+                               const struct kw_outq *frame);
 
-/* ---- restart_cut.c */
+/* ---- cut.c */
 /* A cut's marker is this prefix and the cut's ID, on KW_EVENTS_CHANNEL. */
 #define KW_CUT_MARKER "cut "
-void kw_cut_on_marker(struct kw_pubsub *pubsub, const struct kw_node *node, struct kw_arg id);
+void kw_pubsub_cut_on_marker(struct kw_pubsub *pubsub, const struct kw_node *node, struct kw_arg id);
 /* Returns the session's queue for the message being delivered, or NULL if the other process delivers it. */
-struct kw_outq *kw_cut_route(const struct kw_cut *cut, struct kw_session *session);
+struct kw_outq *kw_pubsub_cut_route(const struct kw_pubsub_cut *cut, struct kw_session *session);
 /* Removes the subscriber from its cut, if it is in one. */
-void kw_cut_leave(struct kw_subscriber *sub);
+void kw_pubsub_cut_leave(struct kw_subscriber *sub);
 
-/* ---- subscribe_and_deliver.c */
-/* Iterates over a client's memberships like kw_topic_next(), without their companions. */
-struct kw_membership *kw_member_next(const struct kw_session *session, const struct kw_membership *previous);
+/* ---- pubsub.c */
+/* Iterates over a client's memberships like kw_pubsub_topic_next(), without their companions. */
+struct kw_membership *kw_pubsub_next_membership(const struct kw_session *session, const struct kw_membership *previous);
 /* Delivers a message to all subscribers. `frame` is a RESP3 push, or NULL to close them for lack of memory. */
-void kw_pubsub_deliver(struct kw_topic *topic, const struct kw_outq *frame);
+void kw_pubsub_deliver(struct kw_pubsub_topic *topic, const struct kw_outq *frame);
 /* Appends the frame from offset `skip` on. Large pieces are shared. Returns 0 or KW_ENOMEM. */
 int kw_pubsub_append_tail(struct kw_outq *to, struct kw_pool *pool, const struct kw_outq *frame, size_t skip);
 /* Delivers a notification to the subscribers whose own channel or pattern matches it. */
-void kw_pubsub_notify(struct kw_topic *topic, const struct kw_notification *notification);
+void kw_pubsub_notify(struct kw_pubsub_topic *topic, const struct kw_notification *notification);
 /* Delivers a message that the proxy generated to this worker's subscribers of the channel. */
 void kw_pubsub_publish_local(struct kw_worker *worker, const struct kw_arg *channel, const struct kw_arg *text);
 /* Counts one node command as finished. The last one completes the UNSUBSCRIBE. */
 void kw_pubsub_unsubscribing_step(struct kw_unsubscribing *unsubscribing);
 /* Replies to the clients that were waiting for the topic to become ready. */
-void kw_pubsub_ready(struct kw_topic *topic);
+void kw_pubsub_ready(struct kw_pubsub_topic *topic);

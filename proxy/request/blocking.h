@@ -8,7 +8,7 @@
 #include "proxy/core/request.h"
 
 /* Returns true if `req` may block until its own timeout. */
-bool kw_request_is_blocking(const struct kw_request *req);
+bool kw_blocking_applies(const struct kw_request *req);
 
 /* Starts the command's timeout before it is sent, or rewrites it to the remaining time for a retry. */
 void kw_blocking_begin(struct kw_worker *worker, struct kw_request *req);

@@ -25,7 +25,7 @@ static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 static struct kw_blocked_place *youngest;
 static atomic_uint length;
 
-bool kw_blocked_order_is_empty(void) {
+bool kw_blocking_order_is_empty(void) {
     return atomic_load_explicit(&length, memory_order_relaxed) == 0;
 }
 
@@ -37,8 +37,8 @@ static bool share_key(const struct kw_blocked_place *a, const struct kw_blocked_
     return a->slot == b->slot && a->keys & b->keys;
 }
 
-void kw_blocked_order_join(struct kw_request *req, uint64_t keys) {
-    KW_ASSERT(kw_request_is_blocking(req));
+void kw_blocking_order_join(struct kw_request *req, uint64_t keys) {
+    KW_ASSERT(kw_blocking_applies(req));
     if (!req->place) {
         req->place = kw_malloc(sizeof(*req->place));
         *req->place = (struct kw_blocked_place){.worker = req->pipeline->worker,
@@ -62,7 +62,7 @@ void kw_blocked_order_join(struct kw_request *req, uint64_t keys) {
     pthread_mutex_unlock(&mutex);
 }
 
-bool kw_blocked_order_is_next(const struct kw_request *req) {
+bool kw_blocking_order_is_next(const struct kw_request *req) {
     if (!req->place || !req->place->queued) return true;
     pthread_mutex_lock(&mutex);
     const struct kw_blocked_place *other = req->place->older;
@@ -85,7 +85,7 @@ static void wake(const struct kw_blocked_place *place) {
     if (!kw_mailbox_call(&place->worker->mailbox, on_wakeup, client_id)) kw_free(client_id);
 }
 
-void kw_blocked_order_leave(struct kw_request *req) {
+void kw_blocking_order_leave(struct kw_request *req) {
     struct kw_blocked_place *place = req->place;
     if (!place->queued) return;
     place->queued = false;
@@ -102,8 +102,8 @@ void kw_blocked_order_leave(struct kw_request *req) {
     pthread_mutex_unlock(&mutex);
 }
 
-void kw_blocked_order_free(struct kw_request *req) {
-    kw_blocked_order_leave(req);
+void kw_blocking_order_free(struct kw_request *req) {
+    kw_blocking_order_leave(req);
     kw_free(req->place);
     req->place = NULL;
 }

@@ -14,19 +14,19 @@
 struct kw_request;
 
 /* Returns true if no command is queued. Takes no lock. */
-bool kw_blocked_order_is_empty(void);
+bool kw_blocking_order_is_empty(void);
 
 /*
  * Queues the request unless it is queued already. `keys` is a Bloom filter of its keys. The first call allocates
  * req->place and fixes the request's age.
  */
-void kw_blocked_order_join(struct kw_request *req, uint64_t keys);
+void kw_blocking_order_join(struct kw_request *req, uint64_t keys);
 
 /* Returns true if no older command for one of the request's keys is queued. */
-bool kw_blocked_order_is_next(const struct kw_request *req);
+bool kw_blocking_order_is_next(const struct kw_request *req);
 
 /* Takes the request out of the queue, if it is there, and wakes the commands after it. Needs req->place. */
-void kw_blocked_order_leave(struct kw_request *req);
+void kw_blocking_order_leave(struct kw_request *req);
 
 /* Leaves the queue and frees req->place. */
-void kw_blocked_order_free(struct kw_request *req);
+void kw_blocking_order_free(struct kw_request *req);

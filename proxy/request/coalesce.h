@@ -83,5 +83,5 @@ static inline bool kw_coalesce_has_work(const struct kw_worker *worker) {
 /* Queues one request for each read that has members and none in flight. Call it before the links are flushed. */
 void kw_coalesce_flush(struct kw_worker *worker);
 
-/* Gives up on slow requests and forgets idle reads. Call it about ten times per second, before kw_upstream_tick(). */
+/* Gives up on slow requests and forgets idle reads. Call it about ten times per second, before kw_link_pool_tick(). */
 void kw_coalesce_tick(struct kw_worker *worker);

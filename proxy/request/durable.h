@@ -24,7 +24,8 @@ struct kw_link *kw_durable_begin(struct kw_pipeline *pipeline, struct kw_request
 /* Requires `replicas` acknowledgments for the write, or the `durable` setting if that is higher. */
 void kw_durable_mark(const struct kw_worker *worker, struct kw_request *req, unsigned replicas);
 
-/* Returns true if failovers protect a write that `replicas` replicas have: see kw_durability_weakest(). */
+/* Returns true if failovers protect a write that `replicas` replicas have: see kw_failover_policy_weakest_durability().
+ */
 static inline bool kw_durable_is_recorded(const struct kw_worker *worker, unsigned replicas) {
     unsigned recorded = worker->server->durable_recorded;
     return !worker->server->meta_sync || (recorded && recorded <= replicas);

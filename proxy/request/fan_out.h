@@ -8,13 +8,13 @@
 #include "proxy/core/request.h"
 
 /* Splits a command as planned and sends the parts. `bigs` holds its large values, by argument index. */
-void kw_split_request(struct kw_pipeline *pipeline, const struct kw_command *cmd, const struct kw_plan *plan,
+void kw_fan_out_split(struct kw_pipeline *pipeline, const struct kw_command *cmd, const struct kw_plan *plan,
                       const struct kw_arg *argv, struct kw_outq *bigs, uint8_t replicas);
 
 /* Replaces the command of a withdrawn part with `frame`, whose arguments are `argv`, and sends or splits it as planned.
  */
-void kw_split_again(struct kw_request *part, const struct kw_plan *plan, const struct kw_arg *argv,
-                    struct kw_arg frame);
+void kw_fan_out_split_again(struct kw_request *part, const struct kw_plan *plan, const struct kw_arg *argv,
+                            struct kw_arg frame);
 
 /* Which nodes get a broadcast. */
 enum kw_broadcast_to {
@@ -25,7 +25,7 @@ enum kw_broadcast_to {
 };
 
 struct kw_broadcast_options {
-    bool (*merge)(struct kw_worker *worker, struct kw_request *parent); /* see struct kw_group */
+    bool (*merge)(struct kw_worker *worker, struct kw_request *parent); /* see struct kw_request_group */
     enum kw_broadcast_to to;
     struct kw_node *only; /* borrowed; if set, send only to this primary's shard */
     bool by_slot;         /* send only to the owner of `slot` at send time */
@@ -61,26 +61,26 @@ struct kw_broadcast_options {
  * pipeline->lacks_shards, and the client's command runs again after a wait. It fails instead if the command has already
  * waited, or if options->wait_us is set.
  */
-void kw_broadcast(struct kw_pipeline *pipeline, const struct kw_command *cmd, const char *frame, size_t len,
-                  const struct kw_broadcast_options *options);
+void kw_fan_out_broadcast(struct kw_pipeline *pipeline, const struct kw_command *cmd, const char *frame, size_t len,
+                          const struct kw_broadcast_options *options);
 
 /*
  * Sends the next step of a single-node broadcast whose merge returned false, to options->only or a slot's owner. The
  * same merge runs again. Do not call it from a merge function. The client must still be connected.
  */
-void kw_broadcast_more(struct kw_request *parent, const char *frame, size_t len,
-                       const struct kw_broadcast_options *options);
+void kw_fan_out_broadcast_more(struct kw_request *parent, const char *frame, size_t len,
+                               const struct kw_broadcast_options *options);
 
 /*
  * Starts another round of a broadcast whose merge has returned false. Keeps the merge function and the context, and
  * takes everything else from `options`. Do not call it from a merge function. The client must still be connected.
  */
-void kw_broadcast_again(struct kw_request *parent, const char *frame, size_t len,
-                        const struct kw_broadcast_options *options);
+void kw_fan_out_broadcast_again(struct kw_request *parent, const char *frame, size_t len,
+                                const struct kw_broadcast_options *options);
 
 /* Returns the merge function that the command table specifies for `cmd`. */
 typedef bool (*kw_merge_fn)(struct kw_worker *worker, struct kw_request *parent);
-kw_merge_fn kw_merge_for(const struct kw_command *cmd, enum kw_serve serve);
+kw_merge_fn kw_fan_out_merge_for(const struct kw_command *cmd, enum kw_serve serve);
 
 /* Returns the address of a broadcast part's node. It is valid until the merge function returns. */
-const char *kw_group_part_name(const struct kw_worker *worker, const struct kw_request *part);
+const char *kw_fan_out_part_name(const struct kw_worker *worker, const struct kw_request *part);

@@ -9,13 +9,13 @@
 #include <string.h>
 
 #include "base/log.h"
-#include "base/resp/command_writer.h"
-#include "base/resp/value_reader.h"
+#include "base/resp/command.h"
+#include "base/resp/resp.h"
 #include "base/str.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/active.h"
-#include "proxy/upstream/link.h"
+#include "proxy/request/active_list.h"
+#include "proxy/upstream/link_internal.h"
 
 enum {
     WAIT_US = 1000 * 1000,
@@ -34,12 +34,12 @@ static void on_reply(struct kw_link *link, struct kw_request *req, const char *t
 /* Sends FUNCTION DUMP, or FUNCTION RESTORE if `dump`, a RESP bulk string, is not NULL. */
 static void send_command(struct kw_node *to, struct kw_node *subject, const struct kw_str *dump) {
     static const struct kw_reply_handler handler = {.reply = on_reply, .keeps_reply = true};
-    struct kw_link *link = kw_link_pick(to, KW_LINK_ADMIN, 0);
+    struct kw_link *link = kw_link_pool_pick(to, KW_LINK_ADMIN, 0);
     struct kw_resp_reader reader = kw_resp_reader_over(dump ? dump->data : "", dump ? dump->len : 0);
     struct kw_arg payload = kw_resp_take_string(&reader);
     if (!link) return;
-    int err = dump ? kw_link_send_command(link, &handler, "FUNCTION RESTORE %.*s REPLACE", KW_ARG(payload))
-                   : kw_link_send_command(link, &handler, "FUNCTION DUMP");
+    int err = dump ? kw_internal_request_send(link, &handler, "FUNCTION RESTORE %.*s REPLACE", KW_ARG(payload))
+                   : kw_internal_request_send(link, &handler, "FUNCTION DUMP");
     if (err) return;
     link->tail->logical_time = subject->index;
     subject->functions.pending++;
@@ -86,7 +86,7 @@ static void finish_check(struct kw_node *node) {
         for (struct kw_request *req = pipeline->active_head; req; req = req->active_next) {
             if (waits_for(req, node)) req->overtaken = !restored;
         }
-        kw_dispatch_retry_now(pipeline);
+        kw_active_list_retry_now(pipeline);
     }
 }
 
@@ -101,7 +101,7 @@ static void compare_dumps(struct kw_node *node) {
     if (functions->pending == 0) finish_check(node);
 }
 
-bool kw_functions_missing(struct kw_link *link, struct kw_request *req) {
+bool kw_function_repair_start(struct kw_link *link, struct kw_request *req) {
     struct kw_node *node = link->node;
     bool calls_function = req->flags & KW_REQF_SCRIPT && !req->skip_total && req->slot >= 0 &&
                           !(req->cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST));
@@ -111,11 +111,11 @@ bool kw_functions_missing(struct kw_link *link, struct kw_request *req) {
         start_check(node);
         if (!node->functions.pending) return false;
     }
-    kw_dispatch_park(req, WAIT_US);
+    kw_active_list_park(req, WAIT_US);
     return true;
 }
 
-bool kw_functions_ready(struct kw_node *node) {
+bool kw_function_repair_is_ready(struct kw_node *node) {
     if (node->functions.complete || was_just_checked(node)) return true;
     if (is_checking(node)) return false;
     if (node->functions.pending && node->functions.dump_bytes)

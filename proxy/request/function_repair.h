@@ -8,8 +8,8 @@
 #include "proxy/core/request.h"
 
 /* Handles "Function not found". Returns true if the request was parked, or false if the client gets the error. */
-bool kw_functions_missing(struct kw_link *link, struct kw_request *req);
+bool kw_function_repair_start(struct kw_link *link, struct kw_request *req);
 /*
  * Returns true if the node's libraries are known to be complete. If not, starts a check that retries parked requests.
  */
-bool kw_functions_ready(struct kw_node *node);
+bool kw_function_repair_is_ready(struct kw_node *node);

@@ -6,27 +6,28 @@
 
 #include "base/alloc.h"
 #include "base/error.h"
-#include "cluster/keyspace/numbered_databases.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/nodes/server_module.h"
 #include "proxy/core/contention.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/active.h"
+#include "proxy/request/active_list.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/blocking_order.h"
 #include "proxy/request/private_link.h"
+#include "proxy/request/redirect.h"
 #include "proxy/request/route.h"
 #include "proxy/request/routing_table.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
 #include "proxy/request/watch_renewal.h"
 #include "proxy/upstream/family_check.h"
-#include "proxy/upstream/link.h"
+#include "proxy/upstream/link_internal.h"
 
 enum {
     RECENT_US = 500 * 1000,
     PAUSE_CHECK_US = 100 * 1000,
-    PARKED_US = 1000 * 1000,     /* several sweeps; see proxy/txn/stale_lock_sweep.c */
+    PARKED_US = 1000 * 1000,     /* several sweeps; see proxy/txn/lock_sweep.c */
     PARKED_WAIT_US = 100 * 1000, /* in a parked slot, for the locks of other transactions */
 };
 
@@ -37,7 +38,7 @@ static const char evicted[] = "-UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
 /* ---- Sending */
 
-KW_INLINE bool kw_locked_is_possible(const struct kw_link *link, const struct kw_request *req) {
+KW_INLINE bool kw_lock_retry_may_reorder(const struct kw_link *link, const struct kw_request *req) {
     if (link->locks.module == KW_MODULE_ABSENT) return false;
     if (!req->ns || !kw_namespace_is_single_slot(kw_namespace_get(req->ns)) || req->flags & KW_REQF_PUBLISH)
         return true;
@@ -49,24 +50,24 @@ KW_INLINE bool kw_locked_is_possible(const struct kw_link *link, const struct kw
     return req->pipeline->writes > 0; /* including this request */
 }
 
-bool kw_locked_may_follow(const struct kw_link *link, const struct kw_request *req) {
-    if (!kw_locked_is_possible(link, req)) return true;
+bool kw_lock_retry_may_follow(const struct kw_link *link, const struct kw_request *req) {
+    if (!kw_lock_retry_may_reorder(link, req)) return true;
     /* Only a single command can carry the tag. A script with a guard is sent in a MULTI. */
     return kw_key_locks_enforced(&link->locks) && !req->skip_total && req->guard != KW_GUARD_WANTED;
 }
 
-int kw_locked_reserve(struct kw_link *link, const struct kw_request *req) {
+int kw_lock_retry_reserve(struct kw_link *link, const struct kw_request *req) {
     /* A flush needs a moment without any lock. It precedes all new transactions, until its next retry. */
     if (req->lock.waits && req->slot < 0 && req->cmd && strncmp(req->cmd->name, "flush", strlen("flush")) == 0)
-        return kw_link_send_command(link, &kw_ignore_reply, "KW.RESERVE NODE 1 20");
+        return kw_internal_request_send(link, &kw_ignore_reply, "KW.RESERVE NODE 1 20");
     return kw_key_locks_reserve(link, req->slot, req->start_us, req->lock.waits);
 }
 
 static int prepare_blocking(struct kw_link *link, struct kw_request *req) {
-    if (!kw_request_is_blocking(req)) return kw_key_locks_clear_blocking(link);
+    if (!kw_blocking_applies(req)) return kw_key_locks_clear_blocking(link);
     if (kw_wait_queue_prepare(link, req)) return KW_ENOMEM;
     /* The node reads both commands before it replies, so PONG without a second reply means that the client blocks. */
-    if (req->place && kw_link_send_command(link, &kw_ignore_reply, "PING")) return KW_ENOMEM;
+    if (req->place && kw_internal_request_send(link, &kw_ignore_reply, "PING")) return KW_ENOMEM;
     if (kw_key_locks_expected(link) == KW_MODULE_ABSENT) return 0;
     int lookups = kw_blocking_look_up_ids(link, req);
     /* If the node rejects a lookup, it must reject the command too. */
@@ -74,47 +75,47 @@ static int prepare_blocking(struct kw_link *link, struct kw_request *req) {
     return lookups < 0 ? KW_ENOMEM : kw_key_locks_declare_blocking(link, req);
 }
 
-int kw_locked_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len, bool follows) {
+int kw_lock_retry_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len, bool follows) {
     bool watching = false;
-    req->lock.follows = follows && kw_locked_is_possible(link, req);
+    req->lock.follows = follows && kw_lock_retry_may_reorder(link, req);
     if (!req->lock.follows) {
-        if (kw_locked_reserve(link, req)) return KW_ENOMEM;
+        if (kw_lock_retry_reserve(link, req)) return KW_ENOMEM;
         if (req->flags & KW_REQF_WATCH && kw_watch_renewal_prepare(link, req)) return KW_ENOMEM;
-        if (req->skip_total && kw_locked_is_possible(link, req) && kw_key_locks_watch(link, req->slot, &watching))
+        if (req->skip_total && kw_lock_retry_may_reorder(link, req) && kw_key_locks_watch(link, req->slot, &watching))
             return KW_ENOMEM;
         if (req->flags & KW_REQF_UNBOUNDED && prepare_blocking(link, req)) return KW_ENOMEM;
     }
     req->lock.is_watched = watching && !kw_watch_is_exec(req);
     if (req->lock.follows) return kw_key_locks_send_follower(link, req, bytes, len);
-    return kw_request_is_blocking(req) ? kw_wait_queue_send(link, req) : kw_family_check_send(link, req, bytes, len);
+    return kw_blocking_applies(req) ? kw_wait_queue_send(link, req) : kw_family_check_send(link, req, bytes, len);
 }
 
 /* XREAD takes nothing away from other clients, so its position does not matter. */
 static void join_blocked_order(struct kw_request *req) {
-    if (!kw_request_is_blocking(req) || req->flags & KW_REQF_READONLY) return;
-    kw_blocked_order_join(req, req->place ? 0 : kw_blocking_key_filter(req));
+    if (!kw_blocking_applies(req) || req->flags & KW_REQF_READONLY) return;
+    kw_blocking_order_join(req, req->place ? 0 : kw_blocking_key_filter(req));
 }
 
-bool kw_locked_waits_for_older(struct kw_worker *worker, struct kw_request *req) {
-    if (KW_LIKELY(kw_blocked_order_is_empty()) || !kw_request_is_blocking(req)) return false;
+bool kw_lock_retry_waits_for_older(struct kw_worker *worker, struct kw_request *req) {
+    if (KW_LIKELY(kw_blocking_order_is_empty()) || !kw_blocking_applies(req)) return false;
     /* Giving up the position is better than timing out because older clients are evicted again and again. */
     uint64_t now_us = kw_worker_now_us(worker);
     if (now_us - req->start_us >= kw_request_timeout_us(worker) / 2 || (req->until_us && now_us >= req->until_us))
         return false;
     join_blocked_order(req);
-    if (kw_blocked_order_is_next(req)) return false;
+    if (kw_blocking_order_is_next(req)) return false;
     if (!req->until_us) kw_blocking_begin(worker, req); /* its timeout runs while it waits here */
     return true;
 }
 
 /* ---- Parked transactions */
 
-void kw_locked_note_parked(struct kw_worker *worker, unsigned slot) {
+void kw_lock_retry_note_parked(struct kw_worker *worker, unsigned slot) {
     KW_ASSERT(slot < KW_SLOT_COUNT);
     parked_until_us[slot] = parked_until_us[KW_SLOT_COUNT] = kw_worker_now_us(worker) + PARKED_US;
 }
 
-unsigned kw_locked_count_parked(uint64_t now_us) {
+unsigned kw_lock_retry_count_parked(uint64_t now_us) {
     unsigned count = 0;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) count += now_us < parked_until_us[slot];
     return count;
@@ -129,19 +130,19 @@ static bool waits_for_parked(const struct kw_request *req, uint64_t now_us) {
 
 /* ---- Rejections */
 
-bool kw_locked_is_cause(const struct kw_link *link, const struct kw_request *req, const char *text, size_t len) {
+bool kw_lock_retry_applies(const struct kw_link *link, const struct kw_request *req, const char *text, size_t len) {
     if (kw_starts_with(text, len, evicted)) {
-        return kw_key_locks_enforced(&link->locks) && kw_request_is_blocking(req) && !req->unblock.by_proxy &&
+        return kw_key_locks_enforced(&link->locks) && kw_blocking_applies(req) && !req->unblock.by_proxy &&
                !(req->flags & KW_REQF_CLOSE);
     }
     /* Only a script can forge this error, and on a node without the module it is the script's own. */
     if (req->flags & KW_REQF_SCRIPT && link->locks.module == KW_MODULE_ABSENT && !kw_link_is_replica(link))
         return false;
-    /* Parts run only the proxy's own scripts (lua/rewrite/database_scripts.h), which are safe to repeat. */
-    return req->parent ? kw_reply_mentions_lock(text, len) : kw_reply_is_lock_rejection(text, len);
+    /* Parts run only the proxy's own scripts (lua/rewrite/db_script.h), which are safe to repeat. */
+    return req->parent ? kw_key_locks_caused_error(text, len) : kw_key_locks_is_rejection(text, len);
 }
 
-bool kw_locked_recently(const struct kw_node *node) {
+bool kw_lock_retry_is_recent(const struct kw_node *node) {
     return node->rejection_us && kw_worker_now_us(node->worker) - node->rejection_us < RECENT_US;
 }
 
@@ -158,11 +159,11 @@ static void check_family_pause(struct kw_node *node, uint64_t now_us) {
     if (now_us - node->pause.checked_us < PAUSE_CHECK_US) return;
     if (now_us - node->pause.checked_us >= RECENT_US) node->pause.has_paused_keys = false;
     node->pause.checked_us = now_us;
-    struct kw_link *link = kw_link_pick(node, KW_LINK_SHARED, 0);
-    if (link) (void)kw_link_send_command(link, &handler, "INFO keyway");
+    struct kw_link *link = kw_link_pool_pick(node, KW_LINK_SHARED, 0);
+    if (link) (void)kw_internal_request_send(link, &handler, "INFO keyway");
 }
 
-void kw_locked_reply_timeout(const struct kw_node *node, struct kw_request *req) {
+void kw_lock_retry_reply_timeout(const struct kw_node *node, struct kw_request *req) {
     static const char locked[] = "-TRYAGAIN A key was still locked after 'request-timeout'. The command did not run. "
                                  "Run `keyway-cli status` and `keyway-cli transactions list` to find the holder.\r\n";
     static const char paused[] = "-TRYAGAIN A key family was still changing after 'request-timeout'. The command did "
@@ -170,7 +171,7 @@ void kw_locked_reply_timeout(const struct kw_node *node, struct kw_request *req)
     struct kw_worker *worker = node->worker;
     bool is_paused = node->pause.has_paused_keys && kw_worker_now_us(worker) - node->pause.checked_us < RECENT_US;
     const char *text = is_paused ? paused : locked;
-    if (req->slot >= 0 && kw_slots_is_open(worker, (unsigned)req->slot))
+    if (req->slot >= 0 && kw_routing_table_is_open(worker, (unsigned)req->slot))
         kw_request_reply_error(worker, req, KW_STILL_MIGRATING, req->slot);
     else
         kw_request_reply_text(worker, req, text, strlen(text));
@@ -194,20 +195,21 @@ static uint64_t note_eviction(struct kw_request *req, uint64_t now_us) {
     return kw_key_locks_backoff_us(0);
 }
 
-bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
+bool kw_lock_retry_schedule(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
     KW_ASSERT(req->state == KW_REQ_INFLIGHT);
     struct kw_worker *worker = link->worker;
     uint64_t now_us = kw_worker_now_us(worker);
     kw_key_locks_note_rejection(link, text, len);
     kw_family_check_note_reply(link, text, len);
     link->node->rejection_us = now_us;
-    bool is_fenced = kw_reply_mentions_lock(text, len) && kw_node_outage_record(link->node, text, len);
-    if (is_fenced) kw_request_discount_stall(worker, req);
+    bool is_fenced = kw_key_locks_caused_error(text, len) && kw_node_outage_record(link->node, text, len);
+    if (is_fenced) kw_redirect_discount_stall(worker, req);
     if (kw_request_is_message(req)) kw_server_refresh_topology(worker->server); /* its slot is changing owners */
     if (kw_link_is_replica(link)) {
         req->attempts = 1; /* goes to the primary, because the replica may lag behind a key family move */
-    } else if (req->slot >= 0 && !kw_locked_is_possible(link, req)) {
-        kw_slots_open(worker, (unsigned)req->slot); /* these reads have no tags, so send them one at a time */
+    } else if (req->slot >= 0 && !kw_lock_retry_may_reorder(link, req)) {
+        kw_routing_table_mark_open(worker,
+                                   (unsigned)req->slot); /* these reads have no tags, so send them one at a time */
     }
     req->flags &= ~(uint32_t)KW_REQF_QUEUE_ERROR;
     if (kw_watch_is_exec(req)) {
@@ -215,7 +217,7 @@ bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *t
         return kw_watch_renewal_retry(link, req, true); /* EXEC has ended the client's WATCH */
     }
     if (req->flags & KW_REQF_STREAMED) {
-        kw_upload_take_back(link, req);
+        kw_private_link_upload_take_back(link, req);
         return true;
     }
     if (!is_fenced && waits_for_parked(req, now_us)) {
@@ -232,10 +234,10 @@ bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *t
     if (req->guard) req->guard = KW_GUARD_WANTED;
     if (!is_fenced && now_us - req->start_us >= kw_request_timeout_us(worker) / 2)
         check_family_pause(link->node, now_us);
-    if (!kw_route_reply_outage(worker, req)) kw_locked_reply_timeout(link->node, req);
-    if (req->flags & KW_REQF_EXCLUSIVE) kw_exclusive_finished(link, req);
-    /* After the deadline, the request stays parked until kw_dispatch_expire() fails it. */
+    if (!kw_route_reply_outage(worker, req)) kw_lock_retry_reply_timeout(link->node, req);
+    if (req->flags & KW_REQF_EXCLUSIVE) kw_private_link_finished(link, req);
+    /* After the deadline, the request stays parked until kw_request_send_expire() fails it. */
     bool late = req->lock.waits && now_us - req->start_us >= kw_request_timeout_us(worker);
-    kw_dispatch_park(req, late ? kw_request_timeout_us(worker) : delay_us);
+    kw_active_list_park(req, late ? kw_request_timeout_us(worker) : delay_us);
     return true;
 }

@@ -10,7 +10,7 @@
 #include "base/alloc.h"
 #include "base/resp/request_parser.h"
 #include "base/str.h"
-#include "lua/rewrite/database_scripts.h"
+#include "lua/rewrite/db_script.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/routing_table.h"
@@ -76,7 +76,7 @@ void kw_order_note_inflight(struct kw_worker *worker, const struct kw_request *r
         worker->pass.blocked[slot] = req->flags & KW_REQF_READONLY ? KW_PASS_READS : KW_PASS_BLOCKED;
     }
     /* A migrating slot's keys are on two nodes, so allow one request at a time. */
-    if (kw_slots_is_open(worker, (unsigned)slot)) worker->pass.blocked[slot] = KW_PASS_BLOCKED;
+    if (kw_routing_table_is_open(worker, (unsigned)slot)) worker->pass.blocked[slot] = KW_PASS_BLOCKED;
 }
 
 void kw_order_note_waiting(struct kw_worker *worker, const struct kw_request *req) {
@@ -158,10 +158,10 @@ static bool add_keys(struct key_set *set, const struct kw_arg *argv, size_t argc
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
     if (!cmd || spans_database(argv, argc)) return false;
     struct kw_key_positions keys;
-    kw_key_positions_init(&keys);
+    kw_command_keys_init(&keys);
     int count = kw_command_keys(cmd, argv, argc, &keys);
     for (unsigned i = 0; i < keys.count; i++) kw_str_append(&set->keys, &argv[keys.pos[i]], sizeof(*argv));
-    kw_key_positions_deinit(&keys);
+    kw_command_keys_deinit(&keys);
     bool uses_keys = cmd->key_spec_count > 0 || cmd->acl_categories & KW_ACL_KEYSPACE || cmd->flags & KW_CMD_WRITE;
     return count > 0 || (count == 0 && !uses_keys);
 }
@@ -176,7 +176,7 @@ static void key_set_init(struct key_set *set, const struct kw_request *req) {
     }
     set->is_unknown = rest.len == 0;
     while (rest.len > 0 && !set->is_unknown) {
-        size_t argc = kw_request_next_argv(&rest, &argv);
+        size_t argc = kw_request_parser_next_argv(&rest, &argv);
         size_t first = req->wrapped_script ? KW_WRAPPED_CALL_ARG : 0;
         set->is_unknown = argc <= first || !add_keys(set, argv + first, argc - first);
     }

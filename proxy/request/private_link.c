@@ -6,21 +6,21 @@
 #include "proxy/request/private_link.h"
 
 #include "base/error.h"
-#include "base/resp/command_writer.h"
+#include "base/resp/command.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/active.h"
+#include "proxy/request/active_list.h"
 #include "proxy/request/blocking.h"
-#include "proxy/request/complete.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/lock_retry.h"
-#include "proxy/request/redirects_and_retries.h"
+#include "proxy/request/redirect.h"
+#include "proxy/request/reply_queue.h"
 #include "proxy/request/route.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
 #include "proxy/request/watch_renewal.h"
 #include "proxy/upstream/family_check.h"
-#include "proxy/upstream/link.h"
+#include "proxy/upstream/link_internal.h"
 
 enum { LINK_QUEUE_MAX = 512 * 1024 };
 
@@ -35,16 +35,16 @@ static void on_probe_reply(struct kw_link *link, struct kw_request *probe KW_UNU
     struct kw_request *req = link->streaming;
     if (!req) return;
     /* An outdated name would be rejected forever, and only a complete command can be mapped again. */
-    if (text[0] == '-' && !(req->flags & KW_REQF_OUTDATED && kw_reply_is_lock_rejection(text, len))) {
+    if (text[0] == '-' && !(req->flags & KW_REQF_OUTDATED && kw_key_locks_is_rejection(text, len))) {
         /* Treat the error as the command's reply: a redirect parks it, and anything else completes it. */
         kw_request_reply_text(link->worker, req, text, len);
         req->flags &= ~(uint32_t)KW_REQF_STREAMED;
         bool parked = kw_redirect_handle(link, req, text, len);
         req->flags |= KW_REQF_STREAMED;
         if (parked) return;
-        kw_exclusive_finished(link, req);
-        kw_upload_cancel(req);
-        kw_request_complete_active(link->worker, req);
+        kw_private_link_finished(link, req);
+        kw_private_link_upload_cancel(req);
+        kw_reply_queue_complete_active(link->worker, req);
         return;
     }
     if (kw_link_send_asking(link, req)) {
@@ -63,31 +63,31 @@ static int send_probe(struct kw_link *link, struct kw_request *req) {
     static const struct kw_reply_handler handler = {.reply = on_probe_reply};
     KW_ASSERT(link->streaming == req);
     const struct kw_arg key = kw_frame_chunk(&req->frame);
-    if (kw_link_set_no_touch(link, req->pipeline->no_touch) || kw_locked_reserve(link, req) ||
+    if (kw_link_set_no_touch(link, req->pipeline->no_touch) || kw_lock_retry_reserve(link, req) ||
         kw_link_send_asking(link, req))
         return KW_ENOMEM;
     req->sent_us = kw_worker_now_us(link->worker);
-    return kw_link_send_command(link, &handler, "EXISTS %.*s", KW_ARG(key));
+    return kw_internal_request_send(link, &handler, "EXISTS %.*s", KW_ARG(key));
 }
 
 static struct kw_link *link_for(struct kw_worker *worker, const struct kw_request *req) {
     struct kw_link *watching = req->flags & KW_REQF_WATCH ? kw_watch_link(req->pipeline) : NULL;
     struct kw_node *node = watching ? watching->node : kw_route_node(worker, req);
     if (!node || (req->flags & KW_REQF_DURABLE && !kw_durable_may_send(req, node))) return NULL;
-    return watching ? watching : kw_link_get_private(node, kw_request_resp(req));
+    return watching ? watching : kw_link_pool_get_private(node, kw_request_resp(req));
 }
 
-bool kw_exclusive_fail_if_refused(struct kw_worker *worker, struct kw_request *req) {
+bool kw_private_link_fail_if_refused(struct kw_worker *worker, struct kw_request *req) {
     const struct kw_node *node = kw_request_node(worker, req);
-    const char *error = node ? kw_login_refusal(node, req->flags & KW_REQF_EXCLUSIVE) : NULL;
+    const char *error = node ? kw_link_login_refusal(node, req->flags & KW_REQF_EXCLUSIVE) : NULL;
     if (!error || (req->flags & KW_REQF_IN_DOUBT && !(req->flags & KW_REQF_READONLY))) return false;
     kw_request_reply_error(worker, req, "%s", error);
-    kw_upload_cancel(req);
-    kw_request_complete_active(worker, req);
+    kw_private_link_upload_cancel(req);
+    kw_reply_queue_complete_active(worker, req);
     return true;
 }
 
-bool kw_exclusive_start(struct kw_worker *worker, struct kw_request *req) {
+bool kw_private_link_start(struct kw_worker *worker, struct kw_request *req) {
     KW_ASSERT(req->flags & KW_REQF_EXCLUSIVE && req->state == KW_REQ_PARKED);
     const struct kw_link *watching = kw_watch_link(req->pipeline);
     if (kw_watch_is_exec(req) &&
@@ -95,23 +95,23 @@ bool kw_exclusive_start(struct kw_worker *worker, struct kw_request *req) {
         kw_watch_renewal_start(req);
         return false;
     }
-    if (kw_request_is_blocking(req) && !kw_wait_queue_admit(req)) return false;
-    if (!kw_wait_queue_has_ticket(req) && kw_locked_waits_for_older(worker, req)) return false;
+    if (kw_blocking_applies(req) && !kw_wait_queue_admit(req)) return false;
+    if (!kw_wait_queue_has_ticket(req) && kw_lock_retry_waits_for_older(worker, req)) return false;
     struct kw_link *link = link_for(worker, req);
-    if (link && kw_request_is_blocking(req)) kw_blocking_begin(worker, req);
+    if (link && kw_blocking_applies(req)) kw_blocking_begin(worker, req);
     if (!link) {
         req->retry_us = kw_worker_now_us(worker) + 10000;
         /* An EXEC has its link already, so the connection limit does not concern it. */
-        return !kw_watch_is_exec(req) && kw_exclusive_fail_if_refused(worker, req);
+        return !kw_watch_is_exec(req) && kw_private_link_fail_if_refused(worker, req);
     }
-    kw_dispatch_unpark(req);
+    kw_active_list_unpark(req);
     req->link = link;
     int err;
     if (req->flags & KW_REQF_STREAMED) {
         link->streaming = req;
         err = send_probe(link, req);
     } else {
-        err = kw_locked_send(link, req, NULL, 0, false);
+        err = kw_lock_retry_send(link, req, NULL, 0, false);
     }
     if (err) {
         kw_link_close(link, "out of memory");
@@ -125,7 +125,7 @@ static bool partially_sent(const struct kw_request *req) {
     return upload_of(req) != NULL && upload_of(req)->sent > 0;
 }
 
-void kw_upload_cancel(struct kw_request *req) {
+void kw_private_link_upload_cancel(struct kw_request *req) {
     struct kw_upload *upload = upload_of(req);
     if (!upload) return;
     upload->open = false;
@@ -133,7 +133,7 @@ void kw_upload_cancel(struct kw_request *req) {
     kw_pipeline_client.resume(req->pipeline);
 }
 
-void kw_exclusive_finished(struct kw_link *link, struct kw_request *req) {
+void kw_private_link_finished(struct kw_link *link, struct kw_request *req) {
     bool partial = partially_sent(req);
     link->streaming = NULL;
     struct kw_upload *upload = upload_of(req);
@@ -147,32 +147,32 @@ void kw_exclusive_finished(struct kw_link *link, struct kw_request *req) {
     } else if (req->flags & KW_REQF_WATCH) {
         kw_watch_on_reply(req, link);
     } else {
-        kw_link_put_private(link);
+        kw_link_pool_put_private(link);
     }
 }
 
-void kw_upload_lost(struct kw_link *link, struct kw_request *req, const char *why) {
+void kw_private_link_upload_lost(struct kw_link *link, struct kw_request *req, const char *why) {
     if (!partially_sent(req) && upload_of(req)) {
         upload_of(req)->open = false;
-        kw_dispatch_park(req, 0);
+        kw_active_list_park(req, 0);
         return;
     }
-    kw_upload_cancel(req);
+    kw_private_link_upload_cancel(req);
     kw_request_reply_error(
         link->worker, req,
         "TRYAGAIN The connection to node %s was lost (%s) while sending a large value. The command did not run.",
         link->node->addr, why);
-    kw_request_complete_active(link->worker, req);
+    kw_reply_queue_complete_active(link->worker, req);
 }
 
-bool kw_upload_ready(const struct kw_pipeline *pipeline) {
+bool kw_private_link_upload_ready(const struct kw_pipeline *pipeline) {
     const struct kw_upload *upload = pipeline->upload;
     if (!upload->request) return true; /* further bytes are dropped */
     const struct kw_link *link = upload->request->link;
     return upload->open && link && !link->stream.writing && link->out.bytes < LINK_QUEUE_MAX;
 }
 
-bool kw_upload_bytes(struct kw_pipeline *pipeline, struct kw_chunk *chunk, size_t off, size_t len) {
+bool kw_private_link_upload_bytes(struct kw_pipeline *pipeline, struct kw_chunk *chunk, size_t off, size_t len) {
     static const char tag[] = "$9\r\nKW.LARGE:\r\n";
     struct kw_upload *upload = pipeline->upload;
     if (!upload->request || len == 0) return upload->request != NULL;
@@ -190,21 +190,21 @@ static void on_returned(struct kw_link *link, struct kw_request *returned, const
                         size_t len KW_UNUSED) {
     struct kw_request *req = link->streaming;
     if (!req) return;
-    kw_frame_clear(link->worker, &req->frame); /* the key, for the probe */
+    kw_request_frame_clear(link->worker, &req->frame); /* the key, for the probe */
     kw_outq_splice(&req->frame.rest, &returned->reply);
     req->flags &= ~(uint32_t)KW_REQF_STREAMED;
     req->start_us = kw_worker_now_us(link->worker); /* the transfer does not count toward request-timeout */
-    (void)kw_locked_retry(link, req, "", 0);
+    (void)kw_lock_retry_schedule(link, req, "", 0);
 }
 
-void kw_upload_take_back(struct kw_link *link, struct kw_request *req) {
+void kw_private_link_upload_take_back(struct kw_link *link, struct kw_request *req) {
     static const struct kw_reply_handler handler = {.reply = on_returned, .keeps_reply = true};
     KW_ASSERT(req->flags & KW_REQF_STREAMED);
     link->streaming = req; /* as during the probe */
     if (kw_link_send_internal(link, &handler, "", 0)) kw_link_close(link, "out of memory");
 }
 
-void kw_upload_sent(struct kw_pipeline *pipeline) {
+void kw_private_link_upload_sent(struct kw_pipeline *pipeline) {
     struct kw_upload *upload = pipeline->upload;
     struct kw_request *req = upload->request;
     upload->request = NULL;

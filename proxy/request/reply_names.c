@@ -6,12 +6,13 @@
 #include "base/alloc.h"
 #include "base/glob.h"
 #include "base/resp/request_parser.h"
-#include "cluster/keyspace/key_name_positions.h"
-#include "cluster/keyspace/numbered_databases.h"
+#include "cluster/keyspace/name_rule.h"
+#include "cluster/keyspace/namespace.h"
 #include "lua/client_scripts/script.h"
-#include "lua/rewrite/database_scripts.h"
+#include "lua/rewrite/db_script.h"
 #include "lua/rewrite/original_args.h"
 #include "proxy/core/pipeline.h"
+#include "proxy/core/reply_element.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 
@@ -27,7 +28,7 @@ struct pass {
     bool failed;    /* out of memory, or the reply has an unexpected form */
 };
 
-void kw_names_mark(struct kw_request *req, unsigned ns) {
+void kw_reply_names_mark(struct kw_request *req, unsigned ns) {
     enum kw_name_rule rule = kw_name_rule(req->cmd);
     req->ns = (uint8_t)ns;
     /* One of Keyway's own scripts may return a list of names that must be matched against a pattern. */
@@ -54,7 +55,7 @@ static void move(struct pass *pass, size_t len) {
 }
 
 static void move_element(struct pass *pass) {
-    move(pass, kw_element_bytes(pass->from));
+    move(pass, kw_reply_element_bytes(pass->from));
 }
 
 static char next_type(const struct pass *pass) {
@@ -68,7 +69,7 @@ static long long move_header(struct pass *pass) {
     char type = next_type(pass);
     size_t len = kw_outq_peek(pass->from, line, sizeof(line));
     const char *end = memchr(line, '\n', len);
-    size_t count = end ? kw_digits(line + 1, end) : SIZE_MAX;
+    size_t count = end ? kw_arg_digits(line + 1, end) : SIZE_MAX;
     if ((type != '*' && type != '%' && type != '~') || count == SIZE_MAX) {
         move_element(pass);
         return -1;
@@ -81,7 +82,7 @@ static long long move_header(struct pass *pass) {
 
 /* Consumes the next bulk string, which is valid until the next call. Returns NULL data for any other element. */
 static struct kw_arg take_bulk(struct pass *pass) {
-    size_t len = next_type(pass) == '$' ? kw_element_bytes(pass->from) : 0;
+    size_t len = next_type(pass) == '$' ? kw_reply_element_bytes(pass->from) : 0;
     if (len == 0) return (struct kw_arg){NULL, 0};
     char *text = pass->name = kw_realloc(pass->name, 2 * len);
     pass->restored = text + len;
@@ -95,7 +96,7 @@ static struct kw_arg take_bulk(struct pass *pass) {
 
 static void put_bulk(struct pass *pass, const struct kw_arg *bytes) {
     char header[KW_RESP_HEADER_MAX];
-    put(pass, header, kw_resp_header(header, '$', bytes->len));
+    put(pass, header, kw_str_format_resp_header(header, '$', bytes->len));
     if (bytes->len) put(pass, bytes->data, bytes->len);
     put(pass, "\r\n", 2);
 }
@@ -112,7 +113,7 @@ static void map_name(struct pass *pass) {
 
 /* `script` is the command's first argument, if that is known. */
 static void map_error(struct pass *pass, struct kw_arg script) {
-    size_t len = kw_element_bytes(pass->from);
+    size_t len = kw_reply_element_bytes(pass->from);
     char *text = kw_malloc(len + 1);
     struct kw_str clean = {0}, restored = {0};
     kw_outq_peek(pass->from, text, len);
@@ -149,7 +150,7 @@ static void map_first(struct pass *pass) {
 
 /* Emits the matching names. They are buffered because the header needs their count. */
 static void match_names(struct pass *pass, const struct kw_arg *pattern) {
-    long long count = kw_take_header(pass->worker, pass->from, '*');
+    long long count = kw_reply_element_take_header(pass->worker, pass->from, '*');
     struct kw_outq before = pass->to;
     size_t left = 0;
     pass->to = (struct kw_outq){0};
@@ -164,7 +165,7 @@ static void match_names(struct pass *pass, const struct kw_arg *pattern) {
     struct kw_outq names = pass->to;
     char header[KW_RESP_HEADER_MAX];
     pass->to = before;
-    put(pass, header, kw_resp_header(header, '*', left));
+    put(pass, header, kw_str_format_resp_header(header, '*', left));
     kw_outq_splice(&pass->to, &names);
 }
 
@@ -207,12 +208,12 @@ static const struct kw_namespace *namespace_of_command(const struct kw_command *
                                                        size_t count, const struct kw_namespace *fallback) {
     const struct kw_namespace *ns = fallback;
     struct kw_key_positions keys;
-    kw_key_positions_init(&keys);
+    kw_command_keys_init(&keys);
     if (kw_command_keys(cmd, argv, count, &keys) > 0) {
         const struct kw_arg *key = &argv[keys.pos[0]];
         ns = kw_namespace_get(kw_namespace_number(kw_namespace_database_of(key->data, key->len)));
     }
-    kw_key_positions_deinit(&keys);
+    kw_command_keys_deinit(&keys);
     return ns;
 }
 
@@ -233,10 +234,10 @@ static void map_queued_reply(struct pass *pass, const struct kw_command *cmd, co
 static void map_transaction(struct pass *pass, struct kw_arg sent) {
     struct kw_arg *argv = NULL;
     long long count = move_header(pass);
-    (void)kw_request_next_argv(&sent, &argv); /* MULTI */
+    (void)kw_request_parser_next_argv(&sent, &argv); /* MULTI */
     for (long long i = 0; i < count && !pass->failed; i++) {
-        size_t argc = kw_request_next_argv(&sent, &argv);
-        size_t first = argc ? kw_fence_wrapped_command(argv, argc) : 0;
+        size_t argc = kw_request_parser_next_argv(&sent, &argv);
+        size_t first = argc ? kw_original_args_fenced_start(argv, argc) : 0;
         if (first) argc -= first + 1;
         map_queued_reply(pass, argc ? kw_command_resolve(argv + first, argc) : NULL, argv + first, argc);
     }
@@ -250,7 +251,7 @@ static void map_all(struct pass *pass, const struct kw_request *req) {
         map_transaction(pass, sent);
     } else if (kw_name_rule(req->cmd) != KW_NAMES_SCRIPT && kw_name_rule_maps_reply(kw_name_rule(req->cmd))) {
         map_reply(pass, req->cmd, NULL, 0);
-    } else if ((argc = kw_request_next_argv(&sent, &argv))) {
+    } else if ((argc = kw_request_parser_next_argv(&sent, &argv))) {
         map_reply(pass, kw_command_resolve(argv, argc), argv, argc);
     } else {
         move_element(pass);
@@ -266,7 +267,7 @@ static void replace_reply(struct kw_request *req, struct pass *pass, size_t befo
     if (req->pipeline) req->pipeline->held_bytes += req->reply.bytes - before;
 }
 
-bool kw_names_map_reply(struct kw_worker *worker, struct kw_request *req) {
+bool kw_reply_names_map(struct kw_worker *worker, struct kw_request *req) {
     if (!req->ns) return true; /* it was buffered only for multi/non_atomic.h */
     size_t before = req->reply.bytes;
     struct pass pass = {.worker = worker, .ns = kw_namespace_get(req->ns), .from = &req->reply};
@@ -275,16 +276,16 @@ bool kw_names_map_reply(struct kw_worker *worker, struct kw_request *req) {
     return !pass.failed;
 }
 
-void kw_names_map_error(struct kw_worker *worker, struct kw_request *req) {
+void kw_reply_names_map_error(struct kw_worker *worker, struct kw_request *req) {
     KW_ASSERT(req->ns);
     size_t before = req->reply.bytes;
     struct pass pass = {.worker = worker, .ns = kw_namespace_get(req->ns), .from = &req->reply};
-    if (kw_element_bytes(&req->reply) != before) return;
+    if (kw_reply_element_bytes(&req->reply) != before) return;
     map_error(&pass, kw_request_arg(req, 1));
     replace_reply(req, &pass, before);
 }
 
-void kw_names_clean(unsigned ns, const struct kw_str *error, struct kw_str *out) {
+void kw_reply_names_clean(unsigned ns, const struct kw_str *error, struct kw_str *out) {
     if (ns)
         kw_namespace_restore_text(kw_namespace_get(ns), error->data, error->len, out);
     else
@@ -333,8 +334,8 @@ static bool append_if_visible(struct pass *pass, const struct kw_arg *stored, co
     return shown;
 }
 
-size_t kw_names_filter_list(struct kw_worker *worker, struct kw_outq *names, size_t count,
-                            const struct kw_names_filter *filter) {
+size_t kw_reply_names_filter_list(struct kw_worker *worker, struct kw_outq *names, size_t count,
+                                  const struct kw_reply_names_filter *filter) {
     /* The families may have changed since the command was sent. */
     unsigned database = filter && filter->ns != KW_NAMESPACE_FAMILIES ? filter->ns : 0;
     const struct kw_namespace *ns = kw_namespace_get(kw_namespace_number(database));
@@ -353,10 +354,10 @@ size_t kw_names_filter_list(struct kw_worker *worker, struct kw_outq *names, siz
     return left;
 }
 
-char *kw_names_restore_args(const struct kw_command *cmd, struct kw_arg *argv, size_t argc) {
+char *kw_reply_names_restore_args(const struct kw_command *cmd, struct kw_arg *argv, size_t argc) {
     struct kw_key_positions keys;
     size_t bytes = 0;
-    kw_key_positions_init(&keys);
+    kw_command_keys_init(&keys);
     (void)kw_command_keys(cmd, argv, argc, &keys); /* keys that cannot be located were not renamed */
     for (unsigned i = 0; i < keys.count; i++) bytes += argv[keys.pos[i]].len;
     char *buf = kw_malloc(bytes + 1), *next = buf;
@@ -367,6 +368,6 @@ char *kw_names_restore_args(const struct kw_command *cmd, struct kw_arg *argv, s
         *key = kw_namespace_client_name(ns, *key, next);
         next += len;
     }
-    kw_key_positions_deinit(&keys);
+    kw_command_keys_deinit(&keys);
     return buf;
 }

@@ -14,17 +14,3 @@ struct kw_link *kw_route_link(struct kw_worker *worker, const struct kw_request 
 struct kw_node *kw_route_node(struct kw_worker *worker, const struct kw_request *req);
 /* Sets the reply of a request that did not run, and returns true, if its shard has no serving primary. */
 bool kw_route_reply_outage(struct kw_worker *worker, struct kw_request *req);
-
-/* ---- replica_reads.c */
-
-/* Returns a link to one of the primary's replicas, or to the primary itself. Returns NULL if the read must wait. */
-struct kw_link *kw_replica_read_link(struct kw_node *primary, const struct kw_request *req);
-
-/* Pings the nodes that are due, if `read-from` is nearest. Call it about ten times per second. */
-void kw_rtt_tick(struct kw_worker *worker);
-
-/*
- * Pings the node if it may have suspended a borrowed link. While it replies, the suspended command and its client's
- * later ones do not time out. Call it about ten times per second, with `request-timeout`.
- */
-void kw_rtt_extend_timeouts(struct kw_link *link, uint64_t now_us, uint64_t timeout_us);

@@ -7,7 +7,7 @@
 #include "base/alloc.h"
 #include "proxy/core/features.h"
 #include "proxy/request/send.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/upstream/link.h"
 
 enum { OPEN_MARK_US = 3 * 1000 * 1000 };
 
@@ -29,7 +29,7 @@ static void mark_node(struct kw_node *node, const struct kw_topo_node *from) {
     bool failed = from->fenced || from->suspect || (from->failed && !from->reachable);
     /* A primary may resume and finish the requests in flight, so they wait until it has a successor. */
     bool abandoned = from->fenced || (failed && !node->serves_slots);
-    if (abandoned && !node->abandoned) kw_node_close_links(node, replaced);
+    if (abandoned && !node->abandoned) kw_link_pool_close_node(node, replaced);
     node->failed = failed;
     node->abandoned = abandoned;
     node->role = (struct kw_node_role){.is_replica = !from->primary, .has_peers = from->has_peers};
@@ -103,7 +103,7 @@ static void mark_successors(struct kw_worker *worker, const struct kw_topology *
         if (!node || node->serves_slots || node->successor || served) continue;
         node->successor = by_index[now];
         /* The fence lasts only milliseconds, so this proxy may have missed it. A leaving node is only slow. */
-        if (!old->nodes[before].reachable && !was_leaving(node, old, slot)) kw_node_close_links(node, replaced);
+        if (!old->nodes[before].reachable && !was_leaving(node, old, slot)) kw_link_pool_close_node(node, replaced);
     }
 }
 
@@ -132,7 +132,7 @@ static void reset_open_slots(struct kw_worker *worker) {
         worker->routes.any_open |= worker->routes.open_slots[i] != 0;
 }
 
-void kw_slots_set_topology(struct kw_worker *worker, struct kw_topology *topology) {
+void kw_routing_table_set_topology(struct kw_worker *worker, struct kw_topology *topology) {
     struct kw_topology *old = worker->topology;
     worker->topology = kw_topology_ref(topology);
     worker->routes.topology_us = kw_worker_now_us(worker);
@@ -158,11 +158,11 @@ void kw_slots_set_topology(struct kw_worker *worker, struct kw_topology *topolog
     kw_features.topology_changed(worker);
     kw_node_sweep(worker);
     /* Parked requests may have a new node now, so skip their backoff. */
-    kw_dispatch_retry_all(worker);
-    kw_dispatch_run_passes(worker, KW_RUN_ALL);
+    kw_active_list_retry_all(worker);
+    kw_request_send_parked(worker, KW_RUN_ALL);
 }
 
-void kw_slots_moved(struct kw_worker *worker, unsigned slot, struct kw_node *node) {
+void kw_routing_table_on_moved(struct kw_worker *worker, unsigned slot, struct kw_node *node) {
     KW_ASSERT(slot < KW_SLOT_COUNT);
     struct kw_node *previous = kw_worker_owner(worker, slot);
     if (previous == node) return;
@@ -173,14 +173,14 @@ void kw_slots_moved(struct kw_worker *worker, unsigned slot, struct kw_node *nod
     worker->routes.seq++;
 }
 
-void kw_slots_open(struct kw_worker *worker, unsigned slot) {
+void kw_routing_table_mark_open(struct kw_worker *worker, unsigned slot) {
     KW_ASSERT(slot < KW_SLOT_COUNT);
     worker->routes.open_until_us = kw_worker_now_us(worker) + OPEN_MARK_US;
     worker->routes.open_slots[slot / 64] |= 1ULL << (slot % 64);
     worker->routes.any_open = true;
 }
 
-void kw_slots_expire_open(struct kw_worker *worker) {
+void kw_routing_table_expire_open(struct kw_worker *worker) {
     if (!worker->routes.open_until_us || kw_worker_now_us(worker) < worker->routes.open_until_us) return;
     worker->routes.open_until_us = 0;
     reset_open_slots(worker);

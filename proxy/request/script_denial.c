@@ -1,21 +1,23 @@
 /*
- * Explains which command a script called that the restricted user (upstream/node_login.h) may not run.
+ * Explains which command a script called that the restricted user (upstream/link_login.h) may not run.
  *
  * Valkey and newer Redis name it: "... to run the 'cluster|reset' command script: <sha1>, on @user_script:3." Redis 7.0
  * reports only the script and line, so the first denied call on that line is used.
  */
+
+#include "proxy/request/script_denial.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/digest.h"
-#include "cluster/catalog/node_user_permissions.h"
+#include "cluster/catalog/client_user.h"
 #include "lua/client_scripts/script.h"
 #include "lua/rewrite/acl_preamble.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/redirects_and_retries.h"
+#include "proxy/request/redirect.h"
 
 enum { LINE_BYTES = 512 };
 
@@ -26,7 +28,7 @@ static const struct kw_command *find_denied_command(struct kw_worker *worker, co
     if (!mark || strlen(mark + 8) < KW_SHA1_HEX) return NULL;
     struct kw_script *script =
         kw_script_of_digest(cache, kw_script_original(cache, (struct kw_arg){mark + 8, KW_SHA1_HEX}, true));
-    const struct kw_script_facts *facts = kw_script_is_loaded(cache, script) ? kw_script_facts_of(script) : NULL;
+    const struct kw_script_facts *facts = kw_script_is_loaded(cache, script) ? kw_script_get_facts(script) : NULL;
     for (size_t i = 0; facts && i < facts->call_count; i++) {
         const struct kw_command *cmd = facts->calls[i].cmd;
         if (facts->calls[i].line == line && cmd && !kw_client_user_allows(cmd)) return cmd;
@@ -34,7 +36,7 @@ static const struct kw_command *find_denied_command(struct kw_worker *worker, co
     return NULL;
 }
 
-void kw_script_noperm_explain(struct kw_worker *worker, struct kw_request *req, const char *text, size_t len) {
+void kw_script_denial_explain(struct kw_worker *worker, struct kw_request *req, const char *text, size_t len) {
     char error[LINE_BYTES], name[96] = "an administrative command";
     if (kw_acl_preamble_is_error(text, len)) return; /* denied by the caller's own permissions */
     snprintf(error, sizeof(error), "%.*s", (int)len, text);

@@ -8,26 +8,26 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/dialect.h"
 #include "base/error.h"
-#include "base/resp/command_writer.h"
-#include "base/resp/value_reader.h"
-#include "base/server_dialect.h"
-#include "cluster/keyspace/numbered_databases.h"
+#include "base/resp/command.h"
+#include "base/resp/resp.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
 #include "proxy/core/features.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/complete.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/lock_retry.h"
 #include "proxy/request/order.h"
 #include "proxy/request/private_link.h"
+#include "proxy/request/reply_queue.h"
 #include "proxy/request/route.h"
 #include "proxy/request/routing_table.h"
-#include "proxy/upstream/link.h"
-#include "proxy/upstream/script_load.h"
+#include "proxy/upstream/link_internal.h"
+#include "proxy/upstream/script_preload.h"
 
 enum { NODE_RETRY_US = 10 * 1000, BACKOFF_MIN_MS = 5, BACKOFF_MAX_MS = 100, RECENT_TIMEOUT_MS = 1000 };
 
@@ -71,12 +71,13 @@ static KW_INLINE bool can_send_now(struct kw_worker *worker, struct kw_pipeline 
     if (KW_UNLIKELY(pipeline->multikey > 0) && (req->guard == KW_GUARD_WANTED || held_by_multikey(pipeline, req)))
         return false;
     if (KW_UNLIKELY(kw_request_is_message(req)) && pipeline->writes > 0) return false;
-    return KW_LIKELY(!worker->routes.any_open) || req->slot < 0 || !kw_slots_is_open(worker, (unsigned)req->slot);
+    return KW_LIKELY(!worker->routes.any_open) || req->slot < 0 ||
+           !kw_routing_table_is_open(worker, (unsigned)req->slot);
 }
 
 static KW_NOINLINE void fail_out_of_memory(struct kw_worker *worker, struct kw_request *req) {
     kw_request_reply_error(worker, req, "ERR out of memory");
-    kw_request_complete_active(worker, req);
+    kw_reply_queue_complete_active(worker, req);
 }
 
 /* Sets an error that explains why no node was available in time. */
@@ -92,8 +93,8 @@ static void reply_unavailable(struct kw_worker *worker, struct kw_request *req) 
         kw_request_reply_error(worker, req,
                                "CLUSTERDOWN No shard has a serving primary. Run `keyway-cli status` for details. The "
                                "command did not run.");
-    } else if (kw_locked_recently(node)) {
-        kw_locked_reply_timeout(node, req);
+    } else if (kw_lock_retry_is_recent(node)) {
+        kw_lock_retry_reply_timeout(node, req);
     } else if (node->busy.since_us) {
         kw_request_reply_error(worker, req, "%s", node->busy.text);
     } else {
@@ -117,8 +118,8 @@ static KW_NOINLINE void expire_request(struct kw_worker *worker, struct kw_reque
         reply_unavailable(worker, req);
     }
     req->pipeline->last_timeout_ms = kw_worker_mark_ms(worker);
-    if (req->flags & KW_REQF_STREAMED) kw_upload_cancel(req);
-    kw_request_complete_active(worker, req);
+    if (req->flags & KW_REQF_STREAMED) kw_private_link_upload_cancel(req);
+    kw_reply_queue_complete_active(worker, req);
 }
 
 /*
@@ -138,8 +139,8 @@ static KW_NOINLINE bool timed_out_in_backlog(const struct kw_pipeline *pipeline,
 /* Returns true if a request that a lock could reorder has to go through a pass, which knows what is before it. */
 static bool held_by_locks(struct kw_pipeline *pipeline, const struct kw_link *link, const struct kw_request *req,
                           bool follows) {
-    if (!(req->flags & KW_REQF_ANY_SLOT)) return follows && req->slot >= 0 && !kw_locked_may_follow(link, req);
-    if (!kw_locked_is_possible(link, req)) return false;
+    if (!(req->flags & KW_REQF_ANY_SLOT)) return follows && req->slot >= 0 && !kw_lock_retry_may_follow(link, req);
+    if (!kw_lock_retry_may_reorder(link, req)) return false;
     /* FLUSHALL can be rejected too, so later requests must also go through a pass. */
     if (req->cmd->flags & KW_CMD_WRITE) pipeline->route_seq = pipeline->worker->routes.seq - 1;
     return pipeline->active_head->parent != req->parent;
@@ -148,7 +149,7 @@ static bool held_by_locks(struct kw_pipeline *pipeline, const struct kw_link *li
 /* Returns true if a new request needs nothing from lock_retry.h: it is one command, and no lock can reorder it. */
 static KW_INLINE bool ignores_locks(const struct kw_link *link, const struct kw_request *req, bool follows) {
     if (req->slot < 0 || req->skip_total) return false;
-    return KW_LIKELY(!follows) || (!(req->flags & KW_REQF_UNBOUNDED) && !kw_locked_is_possible(link, req));
+    return KW_LIKELY(!follows) || (!(req->flags & KW_REQF_UNBOUNDED) && !kw_lock_retry_may_reorder(link, req));
 }
 
 /* Sends a request that key locks may affect. Returns false if it has to go through a pass instead. */
@@ -156,7 +157,7 @@ static KW_NOINLINE bool send_around_locks(struct kw_link *link, struct kw_reques
                                           bool follows) {
     if (held_by_locks(req->pipeline, link, req, follows)) return false;
     kw_request_set_state(req, KW_REQ_INFLIGHT);
-    if (kw_locked_send(link, req, bytes, len, follows && req->slot >= 0)) fail_out_of_memory(link->worker, req);
+    if (kw_lock_retry_send(link, req, bytes, len, follows && req->slot >= 0)) fail_out_of_memory(link->worker, req);
     return true;
 }
 
@@ -171,13 +172,13 @@ static KW_NOINLINE void park_new(struct kw_pipeline *pipeline, struct kw_request
         fail_out_of_memory(worker, req);
         return;
     }
-    kw_dispatch_park(req, 0);
+    kw_active_list_park(req, 0);
 }
 
-KW_INLINE void kw_dispatch_new_inline(struct kw_pipeline *pipeline, struct kw_request *req, const char *bytes,
+KW_INLINE void kw_request_send_inline(struct kw_pipeline *pipeline, struct kw_request *req, const char *bytes,
                                       size_t len) {
     struct kw_worker *worker = pipeline->worker;
-    kw_dispatch_append(pipeline, req);
+    kw_active_list_append(pipeline, req);
     bool follows = note_arrival(worker, pipeline, req);
     struct kw_link *prefer = KW_UNLIKELY(kw_durable_is_active(worker)) ? kw_durable_begin(pipeline, req) : NULL;
     if (KW_LIKELY(can_send_now(worker, pipeline, req))) {
@@ -196,8 +197,8 @@ KW_INLINE void kw_dispatch_new_inline(struct kw_pipeline *pipeline, struct kw_re
     park_new(pipeline, req, bytes, len);
 }
 
-KW_NOINLINE void kw_dispatch_new(struct kw_pipeline *pipeline, struct kw_request *req, const char *bytes, size_t len) {
-    kw_dispatch_new_inline(pipeline, req, bytes, len);
+KW_NOINLINE void kw_request_send(struct kw_pipeline *pipeline, struct kw_request *req, const char *bytes, size_t len) {
+    kw_request_send_inline(pipeline, req, bytes, len);
 }
 
 /* ---- Bundles */
@@ -269,7 +270,7 @@ static unsigned collect(struct kw_request *first, struct kw_request *members[MAX
 /* Sends one member. Its script was loaded earlier, because SCRIPT LOAD must not appear inside the transaction. */
 static int send_member(struct kw_link *link, struct kw_request *req) {
     uint32_t calls = req->flags & KW_REQF_RUNS_SCRIPTS;
-    kw_dispatch_unpark(req);
+    kw_active_list_unpark(req);
     req->flags &= ~calls;
     req->lock.follows = false;
     int err = kw_link_is_closing(link) ? KW_ENOMEM : kw_link_send(link, req, NULL, 0);
@@ -297,13 +298,13 @@ static void wait_for_migration(struct kw_worker *worker, struct kw_request *req)
     kw_request_reply_error(worker, req,
                            "TRYAGAIN Slot %d was still migrating after 'request-timeout'. The script did not run.",
                            req->slot);
-    kw_dispatch_park(req, waited_us / 4 < MAX_BACKOFF_US ? waited_us / 4 : MAX_BACKOFF_US);
+    kw_active_list_park(req, waited_us / 4 < MAX_BACKOFF_US ? waited_us / 4 : MAX_BACKOFF_US);
 }
 
 /* `text` starts the reply to EXEC, or is the first error before it. The link's next requests are the members. */
 static void on_exec_reply(struct kw_link *link, struct kw_request *opener, const char *text, size_t len) {
     /* EXEC returns nil if the slot's locks have changed since they were watched. */
-    bool locked = text[0] == '_' || kw_starts_with(text, len, "*-") || kw_reply_is_lock_rejection(text, len);
+    bool locked = text[0] == '_' || kw_starts_with(text, len, "*-") || kw_key_locks_is_rejection(text, len);
     if (text[0] == '*' && !locked) {
         share_time(link, opener);
         return;
@@ -315,14 +316,14 @@ static void on_exec_reply(struct kw_link *link, struct kw_request *opener, const
             kw_request_free(link->worker, req); /* the guard, or its client has disconnected */
             continue;
         }
-        if (locked && kw_locked_retry(link, req, text, len)) continue;
+        if (locked && kw_lock_retry_schedule(link, req, text, len)) continue;
         if (req->attempts == 0) req->attempts++;
         if (req->guard && migrating) {
             wait_for_migration(link->worker, req);
             continue;
         }
         if (req->guard) req->guard = KW_GUARD_SKIP_ONCE; /* retry it alone to get the actual redirect */
-        kw_dispatch_park(req, 0);
+        kw_active_list_park(req, 0);
     }
 }
 
@@ -335,10 +336,12 @@ static struct kw_request *open_bundle(struct kw_link *link, struct kw_request *c
     for (unsigned i = 0; i < count; i++) {
         script |= members[i]->flags & KW_REQF_SCRIPT;
         guarded |= needs_guard(members[i]);
-        if (members[i]->flags & KW_REQF_RUNS_SCRIPTS) kw_script_prepare(link, members[i], NULL, 0);
+        if (members[i]->flags & KW_REQF_RUNS_SCRIPTS) kw_script_preload_prepare(link, members[i], NULL, 0);
     }
-    if (kw_link_set_no_touch(link, members[0]->pipeline->no_touch) || kw_locked_reserve(link, members[0])) return NULL;
-    if (kw_locked_is_possible(link, members[0]) && kw_key_locks_watch(link, members[0]->slot, &watching)) return NULL;
+    if (kw_link_set_no_touch(link, members[0]->pipeline->no_touch) || kw_lock_retry_reserve(link, members[0]))
+        return NULL;
+    if (kw_lock_retry_may_reorder(link, members[0]) && kw_key_locks_watch(link, members[0]->slot, &watching))
+        return NULL;
     if (kw_link_send_internal(link, &handler, KW_RESP_MULTI, strlen(KW_RESP_MULTI))) return NULL;
     struct kw_request *opener = link->tail;
     opener->flags |= script;
@@ -358,7 +361,7 @@ static bool send_bundle(struct kw_link *link, struct kw_request *first) {
     struct kw_request *members[MAX_MEMBERS];
     struct kw_pipeline *pipeline = first->pipeline;
     if (first->slot < 0 || pipeline->tracking) return false;
-    bool alone = first->flags & KW_REQF_READONLY || kw_slots_is_open(link->worker, (unsigned)first->slot);
+    bool alone = first->flags & KW_REQF_READONLY || kw_routing_table_is_open(link->worker, (unsigned)first->slot);
     unsigned count = alone ? 0 : collect(first, members), sent = 0;
     if (count >= 2) {
         pipeline->bundle_credits = BUNDLE_CREDITS;
@@ -374,7 +377,7 @@ static bool send_bundle(struct kw_link *link, struct kw_request *first) {
     if (sent < count || (opener->guard && send_guard(link, first->slot)) ||
         kw_link_send_untracked(link, KW_RESP_EXEC, strlen(KW_RESP_EXEC))) {
         /* Nothing runs without EXEC. Closing the link parks the members that were sent. */
-        if (sent < count) kw_dispatch_park(members[sent], 0);
+        if (sent < count) kw_active_list_park(members[sent], 0);
         kw_link_close(link, "out of memory");
         return true;
     }
@@ -386,7 +389,7 @@ static bool send_bundle(struct kw_link *link, struct kw_request *first) {
 
 /* Returns true if a parked request only holds its place, while the metadata service or a transaction works on it. */
 static bool is_delegated(const struct kw_request *req) {
-    return (req->fence && req->fence_query) || req->flags & KW_REQF_ASYNC;
+    return (req->fenced && req->token_query) || req->flags & KW_REQF_ASYNC;
 }
 
 /* An upload cannot be mapped again before it is complete, but it must not overtake a request that is withdrawn. */
@@ -398,20 +401,20 @@ static bool must_withdraw(const struct kw_pipeline *pipeline, const struct kw_re
 static bool try_send(struct kw_worker *worker, struct kw_request *req, struct kw_link *prefer) {
     KW_ASSERT(req->state == KW_REQ_PARKED);
     if (is_delegated(req)) return false;
-    if (req->flags & KW_REQF_EXCLUSIVE) return kw_exclusive_start(worker, req);
+    if (req->flags & KW_REQF_EXCLUSIVE) return kw_private_link_start(worker, req);
     struct kw_link *link = kw_route_link(worker, req, prefer);
     if (!link) {
         req->retry_us = kw_worker_now_us(worker) + NODE_RETRY_US;
-        return kw_exclusive_fail_if_refused(worker, req);
+        return kw_private_link_fail_if_refused(worker, req);
     }
     if (prefer && prefer != link) return false;
-    if (prefer && !kw_locked_may_follow(link, req)) return false;
+    if (prefer && !kw_lock_retry_may_follow(link, req)) return false;
     const uint32_t mask = KW_REQF_MULTIKEY | KW_REQF_READONLY;
     bool bundles = (req->flags & mask) == KW_REQF_MULTIKEY || req->guard;
-    if (bundles && !(prefer && kw_locked_is_possible(link, req)) && send_bundle(link, req)) return true;
-    kw_dispatch_unpark(req);
+    if (bundles && !(prefer && kw_lock_retry_may_reorder(link, req)) && send_bundle(link, req)) return true;
+    kw_active_list_unpark(req);
     if (req->start_us + 1000 < kw_worker_now_us(worker)) link->repeated++;
-    if (kw_locked_send(link, req, NULL, 0, prefer != NULL)) fail_out_of_memory(worker, req);
+    if (kw_lock_retry_send(link, req, NULL, 0, prefer != NULL)) fail_out_of_memory(worker, req);
     return true;
 }
 
@@ -446,12 +449,12 @@ static void pass(struct kw_pipeline *pipeline) {
         if (req->state != KW_REQ_PARKED) continue;
         if (req->overtaken) {
             /* Running it now would reverse the order, so the client gets the error that it has kept. */
-            kw_request_complete_active(worker, req);
+            kw_reply_queue_complete_active(worker, req);
             if (pipeline->closing) return;
             continue;
         }
         if (req->flags & KW_REQF_OUTDATED && must_withdraw(pipeline, req)) {
-            kw_dispatch_withdraw(req);
+            kw_active_list_withdraw(req);
             continue;
         }
         if (req->is_txn) {
@@ -484,10 +487,11 @@ static void pass(struct kw_pipeline *pipeline) {
     /* Requests may now be in flight on both kinds of link, so disable the fast path until they complete. */
     if (KW_UNLIKELY(worker->routes.durable)) pipeline->route_seq = worker->routes.seq - 1;
     schedule_next_pass(pipeline, sent, due_us);
-    if (awaiting_txn > 0 && awaiting_txn == pipeline->parked && !pipeline->needs_pass) kw_dispatch_await_txn(pipeline);
+    if (awaiting_txn > 0 && awaiting_txn == pipeline->parked && !pipeline->needs_pass)
+        kw_active_list_await_txn(pipeline);
 }
 
-void kw_dispatch_run_passes(struct kw_worker *worker, enum kw_run_passes which) {
+void kw_request_send_parked(struct kw_worker *worker, enum kw_run_passes which) {
     for (uint32_t at = worker->dispatch.waiting_count; at > 0; at--) {
         if (at > worker->dispatch.waiting_count) continue;
         struct kw_pipeline *pipeline = worker->dispatch.waiting[at - 1];
@@ -497,7 +501,7 @@ void kw_dispatch_run_passes(struct kw_worker *worker, enum kw_run_passes which) 
     }
 }
 
-void kw_dispatch_expire(struct kw_worker *worker) {
+void kw_request_send_expire(struct kw_worker *worker) {
     uint64_t now_us = kw_worker_now_us(worker);
     uint64_t timeout_us = kw_request_timeout_us(worker);
     bool stranded = !worker->topology && worker->server->stranded;

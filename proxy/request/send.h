@@ -5,22 +5,22 @@
  */
 #pragma once
 
-#include "proxy/request/active.h"
+#include "proxy/request/active_list.h"
 
 /*
  * Appends the request to pipeline->active, and sends or parks it. `bytes` is its frame in the read buffer, which is
  * copied once, or NULL if req->frame holds it.
  */
-void kw_dispatch_new(struct kw_pipeline *pipeline, struct kw_request *req, const char *bytes, size_t len);
+void kw_request_send(struct kw_pipeline *pipeline, struct kw_request *req, const char *bytes, size_t len);
 /* The same function, compiled into its caller. Use it only for the most common commands. */
-void kw_dispatch_new_inline(struct kw_pipeline *pipeline, struct kw_request *req, const char *bytes, size_t len);
+void kw_request_send_inline(struct kw_pipeline *pipeline, struct kw_request *req, const char *bytes, size_t len);
 
 enum kw_run_passes {
     KW_RUN_NEEDED, /* pipelines that requested a pass */
     KW_RUN_DUE,    /* also those whose backoff has expired */
     KW_RUN_ALL,    /* all pipelines, after a topology change */
 };
-void kw_dispatch_run_passes(struct kw_worker *worker, enum kw_run_passes which);
+void kw_request_send_parked(struct kw_worker *worker, enum kw_run_passes which);
 
 /* Fails the parked requests that have exceeded request-timeout. */
-void kw_dispatch_expire(struct kw_worker *worker);
+void kw_request_send_expire(struct kw_worker *worker);

@@ -21,18 +21,18 @@
 #include "base/alloc.h"
 #include "base/error.h"
 #include "base/random.h"
-#include "base/resp/command_writer.h"
-#include "base/resp/value_reader.h"
+#include "base/resp/command.h"
+#include "base/resp/resp.h"
 #include "base/table.h"
-#include "cluster/keyspace/numbered_databases.h"
+#include "cluster/keyspace/namespace.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/active.h"
+#include "proxy/request/active_list.h"
 #include "proxy/request/blocking.h"
-#include "proxy/request/blocking_cancel.h"
 #include "proxy/request/blocking_order.h"
-#include "proxy/request/complete.h"
-#include "proxy/upstream/link.h"
+#include "proxy/request/reply_queue.h"
+#include "proxy/request/unblock.h"
+#include "proxy/upstream/link_internal.h"
 
 enum {
     ADMITTED_MAX = 16,       /* also the most pops that a worker makes from a backlog in one round trip */
@@ -103,7 +103,7 @@ static void on_queue_reply(struct kw_link *link, struct kw_request *req KW_UNUSE
     if (link->owner == &link_owner)
         kw_link_close(link, "the node rejected KW.QUEUE");
     else
-        kw_link_retire(link);
+        kw_link_pool_retire(link);
 }
 
 static void set_joined(struct kw_waiter *waiter, bool joins) {
@@ -113,8 +113,9 @@ static void set_joined(struct kw_waiter *waiter, bool joins) {
     struct kw_arg name = {queue->name, sizeof(queue->name)};
     if (!link) return;
     waiter->has_joined = joins;
-    if (joins ? kw_link_send_command(link, &handler, "KW.QUEUE JOIN %" PRIu64 " 1 %.*s", waiter->ticket, KW_ARG(name))
-              : kw_link_send_command(link, &handler, "KW.QUEUE LEAVE %" PRIu64 " %.*s", waiter->ticket, KW_ARG(name)))
+    if (joins
+            ? kw_internal_request_send(link, &handler, "KW.QUEUE JOIN %" PRIu64 " 1 %.*s", waiter->ticket, KW_ARG(name))
+            : kw_internal_request_send(link, &handler, "KW.QUEUE LEAVE %" PRIu64 " %.*s", waiter->ticket, KW_ARG(name)))
         kw_link_close(link, "out of memory");
 }
 
@@ -125,7 +126,7 @@ static void join(struct queue *queue, struct kw_waiter *first) {
     struct kw_waiter *waiter;
     if (!queue->link) {
         if (!queue->is_ordered || !node || node->failed || node->module == KW_MODULE_ABSENT) return;
-        if (now_us(queue) < queue->join_us || !(queue->link = kw_link_get_private(node, 2))) return;
+        if (now_us(queue) < queue->join_us || !(queue->link = kw_link_pool_get_private(node, 2))) return;
         queue->link->owner = &link_owner;
         queue->link->owner_ref = queue;
         queue->join_us = now_us(queue) + REJOIN_US;
@@ -175,7 +176,7 @@ static void on_lookup(struct kw_link *link KW_UNUSED, struct kw_request *lookup,
     if (waiter->req && !kw_blocking_apply_lookup(waiter->req, lookup, text, len)) waiter->state = PASSED;
     if (--waiter->lookups > 0) return;
     if (waiter->req)
-        kw_dispatch_retry_now(waiter->req->pipeline);
+        kw_active_list_retry_now(waiter->req->pipeline);
     else
         kw_free(waiter);
 }
@@ -188,7 +189,7 @@ static void on_lookup_lost(struct kw_link *link, struct kw_request *lookup, bool
 static bool has_ids(struct kw_worker *worker, struct kw_waiter *waiter) {
     static const struct kw_reply_handler handler = {.reply = on_lookup, .lost = on_lookup_lost};
     struct kw_node *node = kw_request_node(worker, waiter->req);
-    struct kw_link *link = node && !node->failed ? kw_link_pick(node, KW_LINK_SHARED, 0) : NULL;
+    struct kw_link *link = node && !node->failed ? kw_link_pool_pick(node, KW_LINK_SHARED, 0) : NULL;
     return link && !kw_blocking_send_lookups(link, waiter->req, &handler, waiter, &waiter->lookups) && !waiter->lookups;
 }
 
@@ -207,13 +208,13 @@ static void enter(struct kw_worker *worker, struct kw_waiter *waiter) {
         waiter->state = ASLEEP;
         queue->is_contended = true;
         TAILQ_INSERT_TAIL(&queue->asleep, waiter, entry);
-        kw_dispatch_set_asleep(req->pipeline, true);
+        kw_active_list_set_asleep(req->pipeline, true);
         join(queue, waiter);
     }
 }
 
 bool kw_wait_queue_admit(struct kw_request *req) {
-    KW_ASSERT(req->state == KW_REQ_PARKED && kw_request_is_blocking(req));
+    KW_ASSERT(req->state == KW_REQ_PARKED && kw_blocking_applies(req));
     struct kw_pipeline *pipeline = req->pipeline;
     struct kw_worker *worker = pipeline->worker;
     if (!pipeline->waiter) {
@@ -253,9 +254,9 @@ static void admit_next(struct queue *queue) {
         add_admitted(queue, next);
         (void)has_moved_key(next->req);
         next->req->start_us = stranded_since_us(next);
-        kw_dispatch_set_asleep(next->req->pipeline, false);
+        kw_active_list_set_asleep(next->req->pipeline, false);
     } else if (queue->admitted_count == 0) {
-        if (queue->link) kw_link_put_private(queue->link);
+        if (queue->link) kw_link_pool_put_private(queue->link);
         kw_table_remove(&queue->worker->dispatch.wait_queues, &queue->node);
         kw_free(queue);
     }
@@ -304,7 +305,7 @@ static void on_turn(struct kw_link *link, struct kw_request *turn KW_UNUSED, con
     if (!is_error && (text[0] == '+' || text[0] == '-')) return;
     /* This CLIENT UNBLOCK was meant for the command, which has started now. */
     req->unblock.by_restart = true;
-    kw_unblock(link, is_error);
+    kw_unblock_link(link, is_error);
 }
 
 static const struct kw_reply_handler turn_handler = {.reply = on_turn};
@@ -327,11 +328,11 @@ int kw_wait_queue_prepare(struct kw_link *link, struct kw_request *req) {
     waiter->state = module >= KW_MODULE_LOADED && !queue->is_contended ? TAGGED : AWAITING_TURN;
     if (waiter->state == TAGGED) return 0;
     /* The reply still shows whether the command blocks. */
-    if (module == KW_MODULE_ABSENT) return kw_link_send_command(link, &turn_handler, "PING");
+    if (module == KW_MODULE_ABSENT) return kw_internal_request_send(link, &turn_handler, "PING");
     /* A transaction must not mistake this wait for the connection's previous command. */
     if (kw_key_locks_clear_blocking(link)) return KW_ENOMEM;
-    return kw_link_send_command(link, &turn_handler, "KW.QUEUE TURN %" PRIu64 " %.*s", waiter->ticket,
-                                (int)sizeof(queue->name), queue->name);
+    return kw_internal_request_send(link, &turn_handler, "KW.QUEUE TURN %" PRIu64 " %.*s", waiter->ticket,
+                                    (int)sizeof(queue->name), queue->name);
 }
 
 int kw_wait_queue_send(struct kw_link *link, struct kw_request *req) {
@@ -374,7 +375,7 @@ static struct queue *echoed_queue(const struct kw_link *link, const char *text, 
 }
 
 static void ping(struct kw_link *link, const struct queue *queue, const struct kw_reply_handler *handler) {
-    (void)kw_link_send_command(link, handler, "PING %.*s", (int)sizeof(queue->name), queue->name);
+    (void)kw_internal_request_send(link, handler, "PING %.*s", (int)sizeof(queue->name), queue->name);
 }
 
 static void on_second_ping(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
@@ -399,7 +400,7 @@ static void check_node(struct queue *queue) {
         return;
     }
     struct kw_node *node = kw_worker_owner(queue->worker, queue->slot);
-    struct kw_link *link = node ? kw_link_pick(node, KW_LINK_SHARED, 0) : NULL;
+    struct kw_link *link = node ? kw_link_pool_pick(node, KW_LINK_SHARED, 0) : NULL;
     queue->check_us = now_us(queue);
     if (link) ping(link, queue, &handler);
 }
@@ -413,12 +414,12 @@ static void tick_admitted(struct queue *queue, struct kw_waiter *waiter) {
     if (waiter->overdue_us && waiter->overdue_us <= queue->checked_us && queue->blocked_us < queue->checked_us)
         queue->blocked_us = queue->checked_us;
     bool awaits_turn = kw_wait_queue_awaits_turn(req->link);
-    if (awaits_turn && req->place) kw_blocked_order_leave(req);
+    if (awaits_turn && req->place) kw_blocking_order_leave(req);
     /* The node starts the command's timeout only at its turn. */
     bool is_delayed = awaits_turn || waiter->turn_us > waiter->sent_us + BLOCKED_US;
     if (!is_delayed || now < req->until_us || now - waiter->sent_us < TURN_US) return;
     req->unblock.by_restart = true;
-    kw_unblock(req->link, false);
+    kw_unblock_link(req->link, false);
 }
 
 static void tick_sleeper(struct queue *queue, struct kw_waiter *waiter) {
@@ -430,12 +431,12 @@ static void tick_sleeper(struct queue *queue, struct kw_waiter *waiter) {
         const char *null = kw_request_resp(req) == 3 ? "_\r\n" : "*-1\r\n";
         kw_wait_queue_leave(pipeline, req);
         kw_request_reply_text(queue->worker, req, null, strlen(null));
-        kw_request_complete_active(queue->worker, req);
+        kw_reply_queue_complete_active(queue->worker, req);
     } else if (has_moved_key(req) ||
                now_us(queue) - stranded_since_us(waiter) >= kw_request_timeout_us(queue->worker)) {
         req->start_us = stranded_since_us(waiter);
         kw_wait_queue_leave(pipeline, req);
-        kw_dispatch_set_asleep(pipeline, false); /* to be replayed or to expire, like any parked request */
+        kw_active_list_set_asleep(pipeline, false); /* to be replayed or to expire, like any parked request */
     }
 }
 

@@ -3,11 +3,11 @@
 
 #include <string.h>
 
-#include "base/resp/value_reader.h"
-#include "cluster/keyspace/numbered_databases.h"
+#include "base/resp/resp.h"
+#include "cluster/keyspace/namespace.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/upstream/link.h"
 #include "proxy/upstream/watch_set.h"
 
 int kw_watch_slot(const struct kw_pipeline *pipeline) {
@@ -112,7 +112,7 @@ void kw_watch_give_back(struct kw_pipeline *pipeline, struct kw_watch_set **set)
 
 void kw_watch_release(struct kw_pipeline *pipeline) {
     struct kw_link *link = detach(pipeline);
-    if (link && !kw_link_is_closing(link)) kw_watch_return_link(link, true);
+    if (link && !kw_link_is_closing(link)) kw_watch_set_return_link(link, true);
 }
 
 /* Assigns the link to the client. Later WATCH commands reuse it. */
@@ -152,12 +152,12 @@ void kw_watch_on_reply(struct kw_request *req, struct kw_link *link) {
         if (req->reply_type == '-') {
             kw_link_close(link, "no longer needed");
         } else {
-            kw_link_put_private(link);
+            kw_link_pool_put_private(link);
         }
     } else if (pipeline && req->reply_type != '-') {
         attach(pipeline, req->slot, link);
     } else if (!ours) {
-        kw_watch_return_link(link, req->lock.is_unchecked);
+        kw_watch_set_return_link(link, req->lock.is_unchecked);
     } else if (!req->lock.is_unchecked) {
         /* Rejected on a link that is already watching: the slot has migrated with the watched keys. */
         kw_link_close(link, "the watched slot migrated");

@@ -4,15 +4,15 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/resp/command_writer.h"
+#include "base/resp/command.h"
 #include "base/resp/request_parser.h"
-#include "base/resp/value_reader.h"
+#include "base/resp/resp.h"
 #include "proxy/core/pipeline.h"
-#include "proxy/request/active.h"
+#include "proxy/request/active_list.h"
 #include "proxy/request/async.h"
-#include "proxy/request/complete.h"
+#include "proxy/request/reply_queue.h"
 #include "proxy/request/watch.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/upstream/link.h"
 #include "proxy/upstream/watch_set.h"
 
 struct renewal {
@@ -35,7 +35,7 @@ static void on_exists(struct kw_link *link, struct kw_request *query KW_UNUSED, 
     struct kw_request *watch = request_after_query(link);
     if (!watch || kw_starts_with(text, len, ":0")) return;
     bool is_transient = text[0] == '-' && !kw_resp_is_error(text, len, "NOPERM");
-    if (is_transient && !kw_watch_is_overdue(link->worker, watch->start_us))
+    if (is_transient && !kw_watch_set_is_overdue(link->worker, watch->start_us))
         watch->lock.is_unchecked = true;
     else
         watch->pipeline->cold->watched_may_exist = true;
@@ -47,10 +47,10 @@ static int send_exists(struct kw_link *link, const struct kw_request *watch) {
     struct kw_arg first = kw_frame_chunk(&watch->frame), *argv = NULL;
     kw_str_append(&frame, first.data, first.len);
     kw_outq_append_to(&watch->frame.rest, 0, &frame);
-    size_t argc = kw_request_next_argv(&(struct kw_arg){frame.data, frame.len}, &argv);
+    size_t argc = kw_request_parser_next_argv(&(struct kw_arg){frame.data, frame.len}, &argv);
     KW_ASSERT(argc > 1);
     kw_resp_command_start(&query, argc - 1, "EXISTS");
-    kw_resp_args(&query, argv + 1, argc - 1);
+    kw_resp_command_append_args(&query, argv + 1, argc - 1);
     int err = kw_link_send_internal(link, &handler, query.data, query.len);
     kw_free(argv);
     kw_str_deinit(&frame);
@@ -76,7 +76,7 @@ int kw_watch_renewal_prepare(struct kw_link *link, struct kw_request *req) {
     static const struct kw_reply_handler handler = {.reply = on_client_info};
     req->lock.is_unchecked = false;
     if (req->pipeline->cold->watched_may_exist) return 0;
-    return kw_watch_is_exec(req) ? kw_link_send_command(link, &handler, "CLIENT INFO") : send_exists(link, req);
+    return kw_watch_is_exec(req) ? kw_internal_request_send(link, &handler, "CLIENT INFO") : send_exists(link, req);
 }
 
 /* ---- Renewing */
@@ -86,18 +86,18 @@ static void on_renewed(void *ctx, bool unchanged) {
     struct kw_request *exec = renewal.exec;
     struct kw_pipeline *pipeline = exec->pipeline;
     kw_free(ctx);
-    kw_request_end_async(renewal.worker, exec);
+    kw_async_end(renewal.worker, exec);
     if (!pipeline) {
         kw_request_free(renewal.worker, exec);
-    } else if (unchanged && !kw_watch_is_overdue(renewal.worker, exec->start_us)) {
+    } else if (unchanged && !kw_watch_set_is_overdue(renewal.worker, exec->start_us)) {
         kw_watch_narrow(pipeline); /* a transaction in one slot must not depend on cross-slot execution */
         pipeline->has_outdated = true;
-        kw_dispatch_withdraw(exec);
+        kw_active_list_withdraw(exec);
     } else {
         kw_watch_release(pipeline);
         kw_watch_reply_nil(renewal.worker, exec);
-        if (exec->state == KW_REQ_PARKED) kw_dispatch_remove(exec);
-        kw_request_complete(renewal.worker, exec);
+        if (exec->state == KW_REQ_PARKED) kw_active_list_remove(exec);
+        kw_reply_queue_complete(renewal.worker, exec);
     }
 }
 
@@ -107,7 +107,7 @@ void kw_watch_renewal_start(struct kw_request *req) {
     struct renewal *renewal = kw_malloc(sizeof(*renewal));
     *renewal = (struct renewal){pipeline->worker, req};
     pipeline->wait_idle = true;
-    kw_request_begin_async(pipeline->worker, req);
+    kw_async_begin(pipeline->worker, req);
     kw_watch_set_renew(kw_watch_widen(pipeline), req->start_us, on_renewed, renewal);
 }
 
@@ -118,10 +118,10 @@ bool kw_watch_renewal_retry(struct kw_link *link, struct kw_request *req, bool i
     }
     kw_request_clear_reply(link->worker, req);
     req->flags &= ~(uint32_t)KW_REQF_QUEUE_ERROR;
-    kw_dispatch_park(req, 0);
+    kw_active_list_park(req, 0);
     kw_watch_lose(link);
     if (is_reusable)
-        kw_watch_return_link(link, true);
+        kw_watch_set_return_link(link, true);
     else if (!kw_link_is_closing(link))
         kw_link_close(link, "no longer needed");
     kw_watch_renewal_start(req);

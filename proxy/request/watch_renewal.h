@@ -13,7 +13,7 @@ int kw_watch_renewal_prepare(struct kw_link *link, struct kw_request *req);
 
 /*
  * Takes over an EXEC that has certainly not run, and is new or parked. Renews the client's lost watches and has the
- * request replayed (families/remap_requests.h), or completes it with nil. Neither happens before this returns.
+ * request replayed (families/replay.h), or completes it with nil. Neither happens before this returns.
  */
 void kw_watch_renewal_start(struct kw_request *req);
 /*

@@ -1,12 +1,13 @@
 /*
  * Times in a record use the monotonic clock, which both processes share. Any new state of a session needs a field here,
- * or a condition in kw_client_can_move() or kw_client_settle().
+ * or a condition in kw_client_state_can_move() or kw_client_state_settle().
  */
 #include "proxy/restart/client_state.h"
 
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/args.h"
 #include "base/log.h"
 #include "cluster/slot.h"
 #include "proxy/commands/monitor.h"
@@ -14,19 +15,20 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/locks/lock.h"
+#include "proxy/locks/relay.h"
+#include "proxy/pubsub/cut.h"
 #include "proxy/pubsub/pubsub.h"
-#include "proxy/pubsub/restart_cut.h"
-#include "proxy/request/active.h"
+#include "proxy/request/active_list.h"
 #include "proxy/request/blocking.h"
-#include "proxy/request/blocking_cancel.h"
-#include "proxy/request/disconnect.h"
+#include "proxy/request/release.h"
+#include "proxy/request/unblock.h"
 #include "proxy/request/watch.h"
-#include "proxy/session/backpressure.h"
+#include "proxy/session/flow_control.h"
+#include "proxy/session/intake.h"
 #include "proxy/session/session.h"
 #include "proxy/tracking/tracking.h"
-#include "proxy/txn/blocking_wait.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/txn/wait.h"
+#include "proxy/upstream/link.h"
 
 /* X(field, member of struct kw_session) */
 #define FLAGS(X)                                                                                                       \
@@ -51,11 +53,11 @@ static const char *const topic_fields[KW_TOPIC_KINDS] = {"channel", "pattern", "
 
 /* ---- waiting until a session can move */
 
-bool kw_client_can_move(const struct kw_session *session) {
+bool kw_client_state_can_move(const struct kw_session *session) {
     /* The two ends of a REDIRECT cannot move at the same instant, and invalidations would be lost in between. */
     const struct kw_tracking_options *tracking = kw_tracking_options(session);
     if (session->stream.tls || session->drain_selected) return false;
-    return !(tracking && tracking->redirect) && !kw_tracking_is_target(session);
+    return !(tracking && tracking->redirect) && !kw_tracking_redirect_is_target(session);
 }
 
 /* Cancels the session's only request if it is blocked and has no result, and returns it to the input. */
@@ -68,9 +70,9 @@ static void rewind_blocked(struct kw_session *session, bool repeat_unblock) {
         if (!kw_txn_wait_rewind(session->worker, req, &command)) return;
     } else if (req->state == KW_REQ_PARKED) {
         kw_blocking_rewind(session->worker, req, &command);
-        kw_release_last(&session->pipeline);
+        kw_request_release_last(&session->pipeline);
     } else {
-        if (req->state == KW_REQ_INFLIGHT && (!req->unblock.by_restart || repeat_unblock)) kw_interrupt(req);
+        if (req->state == KW_REQ_INFLIGHT && (!req->unblock.by_restart || repeat_unblock)) kw_unblock_silently(req);
         return;
     }
     session->reply_skip_next = silent && !session->pipeline.reply_off;
@@ -79,17 +81,17 @@ static void rewind_blocked(struct kw_session *session, bool repeat_unblock) {
     kw_str_deinit(&command);
 }
 
-bool kw_client_settle(struct kw_session *session, const struct kw_settle_options *options) {
+bool kw_client_state_settle(struct kw_session *session, const struct kw_settle_options *options) {
     const struct kw_pipeline *pipeline = &session->pipeline;
-    if (kw_stream_fd(&session->stream) < 0 || pipeline->close_after_reply || kw_flow_is_mid_operation(session))
+    if (kw_stream_fd(&session->stream) < 0 || pipeline->close_after_reply || kw_flow_control_is_mid_operation(session))
         return false;
-    if (session->wait_unpause || session->wait_script || session->throttled || kw_delivery_pending(session))
+    if (session->wait_unpause || session->wait_script || session->throttled || kw_session_has_unconfirmed_pops(session))
         return false;
     /* A client with a WATCH keeps running commands, which a subscriber must not do while its streams are cut. */
     if (kw_watch_is_open(pipeline) && !kw_watch_is_lost(pipeline) && (session->subscribed || !options->impatient))
         return false;
-    if (kw_flow_unread(session) > KW_DEPARTING_BYTES_MAX || kw_cut_includes(session)) return false;
-    if (!kw_lock_rewind(session, options->impatient)) return false;
+    if (kw_flow_control_unread(session) > KW_DEPARTING_BYTES_MAX || kw_pubsub_cut_includes(session)) return false;
+    if (!kw_lock_relay_rewind(session, options->impatient)) return false;
     if (pipeline->inflight == 1) rewind_blocked(session, options->repeat_unblock);
     return pipeline->inflight == 0 && !pipeline->closing;
 }
@@ -105,7 +107,7 @@ static void put_address(struct kw_args *record, const char *field, const union k
     kw_record_put(record, field, (struct kw_arg){(const char *)&address->in6, sizeof(address->in6)});
 }
 
-void kw_client_save(const struct kw_session *session, struct kw_args *record) {
+void kw_client_state_save(const struct kw_session *session, struct kw_args *record) {
     kw_record_put_number(record, "id", session->pipeline.id);
     kw_record_put_number(record, "db", session->pipeline.database);
     kw_record_put_number(record, "created", session->created_s);
@@ -165,7 +167,7 @@ static void put_watch(struct kw_args *record, const struct kw_pipeline *pipeline
     kw_str_deinit(&names);
 }
 
-void kw_client_save_connection(const struct kw_session *session, struct kw_args *record) {
+void kw_client_state_save_connection(const struct kw_session *session, struct kw_args *record) {
     struct kw_str bytes = {0};
     if (session->moving_endpoint) kw_record_put_number(record, "moving-endpoint", session->moving_endpoint);
     kw_record_put_number(record, "active", session->last_s);
@@ -173,7 +175,7 @@ void kw_client_save_connection(const struct kw_session *session, struct kw_args 
     if (kw_watch_is_open(&session->pipeline)) put_watch(record, &session->pipeline);
     put_writes(record, &session->pipeline);
     put_tracking(record, session);
-    kw_lock_each_session(session, put_lease, record);
+    kw_lock_relay_each_session(session, put_lease, record);
     kw_intake_copy(session, &bytes);
     kw_record_put_bytes(record, "input", &bytes);
     kw_stream_copy_unsent(&session->stream, &bytes);
@@ -219,8 +221,8 @@ static void restore_details(struct kw_session *session, struct kw_record record)
 static const char *restore_access(struct kw_session *session, struct kw_record record) {
     const struct kw_arg *user = kw_record_find(record, "user");
     uint64_t database = kw_record_number(record, "db");
-    kw_session_logout(session);
-    if (user && !kw_session_restore_user(session, user)) return "its user no longer exists";
+    kw_session_user_logout(session);
+    if (user && !kw_session_user_restore(session, user)) return "its user no longer exists";
     if (database && database >= kw_server_limits(session->worker->server)->databases)
         return "its database no longer exists";
     kw_session_select(session, (unsigned)database);
@@ -232,7 +234,7 @@ static const char *restore_access(struct kw_session *session, struct kw_record r
     return kw_pubsub_is_allowed(session, session->user) ? NULL : "its user may no longer use one of its channels";
 }
 
-struct kw_session *kw_client_restore(struct kw_worker *worker, struct kw_record record) {
+struct kw_session *kw_client_state_restore(struct kw_worker *worker, struct kw_record record) {
     static struct kw_log_limit limit;
     atomic_fetch_add_explicit(&worker->clients.load, 1, memory_order_relaxed);
     struct kw_session *session = kw_session_new(worker, kw_record_number(record, "id"));
@@ -260,7 +262,7 @@ static void restore_tracking(struct kw_session *session, struct kw_record record
 
 static void restore_writes(struct kw_pipeline *pipeline, struct kw_record record) {
     pipeline->written.ranges = kw_record_number(record, "written");
-    if (pipeline->written.ranges) kw_written_add(&pipeline->written, -1);
+    if (pipeline->written.ranges) kw_active_list_note_write(&pipeline->written, -1);
     pipeline->writes_lost = kw_record_find(record, "writes-lost") != NULL;
     pipeline->written.loss_reported = kw_record_find(record, "loss-reported") != NULL;
     for (const struct kw_arg *addr; (addr = kw_record_next(&record, "importer"));) {
@@ -275,7 +277,7 @@ static void restore_lease(struct kw_session *session, struct kw_arg text) {
     if (!kw_arg_uint(kw_arg_cut(&text, ' '), UINT64_MAX, &id)) return;
     if (!kw_arg_uint(kw_arg_cut(&text, ' '), UINT64_MAX, &ttl_ms)) return;
     char *user = text.len ? kw_strndup(text.data, text.len) : NULL;
-    kw_lock_restore_session(session, &(struct kw_lock_session){id, ttl_ms, user});
+    kw_lock_relay_restore_session(session, &(struct kw_lock_session){id, ttl_ms, user});
     kw_free(user);
 }
 
@@ -287,7 +289,7 @@ static bool restore_output(struct kw_session *session, const struct kw_arg *outp
     return true;
 }
 
-void kw_client_attach(struct kw_session *session, int fd, struct kw_record record) {
+void kw_client_state_attach(struct kw_session *session, int fd, struct kw_record record) {
     struct kw_record rest = record;
     const struct kw_arg *input = kw_record_find(record, "input");
     if (!kw_session_open(session, fd, false)) return;

@@ -13,7 +13,7 @@
  *                                 old: COMMIT
  *   new: COMMITTED
  *
- * A lane connects a worker of the old process with one of the new process:
+ * A transfer channel, which LANE passes, connects a worker of the old process with one of the new process:
  *
  *   old: CLIENT* field value ...  new: ACK, before it uses the socket
  *   old: CUT id, SUBSCRIBER field value ... (for each), PUBLISH, ATTACH* (like CLIENT, for each), UNCUT

@@ -13,14 +13,15 @@
 
 #include "base/alloc.h"
 #include "base/arg.h"
+#include "base/args.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/net/channel.h"
 #include "base/net/listening.h"
-#include "base/resp/command_writer.h"
+#include "base/resp/command.h"
 #include "base/sm.h"
 #include "base/systemd.h"
-#include "lua/registry/scripts.h"
+#include "lua/registry/script_registry.h"
 #include "proxy/acl/user_store.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -28,8 +29,8 @@
 #include "proxy/meta/sync.h"
 #include "proxy/request/async.h"
 #include "proxy/restart/format.h"
-#include "proxy/restart/lanes.h"
-#include "proxy/restart/upgrade_command.h"
+#include "proxy/restart/transfer.h"
+#include "proxy/restart/trigger.h"
 
 enum { POLL_MS = 5, STALL_US = 5 * 1000 * 1000, WORKERS_MAX = 1024, ERRORS_BYTES = 4096 };
 enum { SKIPPED_CLIENT_IDS = 1 << 24 }; /* after a failure: more than the new process can have assigned */
@@ -38,8 +39,8 @@ enum state { IDLE, STARTING, MOVING, COMMITTING, COMMITTED, RETIRED, ABORTING };
 
 /* Who waits for the result. After a plain SIGUSR2, nobody does. */
 struct requester {
-    struct kw_job *job; /* owned until it is returned; NULL: none */
-    int fd;             /* owned; see upgrade_command.h; -1: none */
+    struct kw_async_job *job; /* owned until it is returned; NULL: none */
+    int fd;                   /* owned; see trigger.h; -1: none */
 };
 
 /* The new process. */
@@ -63,7 +64,7 @@ struct kw_restart {
     struct requester requester;
     struct successor successor;
     struct kw_str sent_settings; /* SETTING messages, in RESP */
-    struct kw_handover handover;
+    struct kw_client_transfer handover;
     struct kw_str failure; /* the result to report at the end of ABORTING */
 };
 
@@ -92,10 +93,10 @@ static void move(struct kw_restart *restart, enum state to) {
 
 static void reply_failure(struct requester *requester, const char *text) {
     kw_log(KW_LOG_WARNING, "Hot restart failed: %s", text);
-    if (requester->fd >= 0) kw_restart_request_reply(requester->fd, false, text);
+    if (requester->fd >= 0) kw_restart_trigger_reply(requester->fd, false, text);
     if (requester->job) {
         kw_str_resp_error(&requester->job->out, "ERR Hot restart failed: %s", text);
-        kw_job_return(requester->job);
+        kw_async_job_return(requester->job);
     }
     *requester = (struct requester){.fd = -1};
 }
@@ -108,21 +109,21 @@ static size_t count_clients(const struct kw_server *server) {
 
 static void reply_success(struct kw_restart *restart) {
     const struct successor *successor = &restart->successor;
-    struct kw_job *job = restart->requester.job;
+    struct kw_async_job *job = restart->requester.job;
     size_t moved = restart->handover.moved, remaining = count_clients(restart->server);
     char text[256];
     if (job && remaining) remaining--; /* the client that waits for this reply */
     snprintf(text, sizeof(text), "Process %d (version %s) has taken over. Clients handed over: %zu. Remaining: %zu.",
              (int)successor->pid, successor->version, moved, remaining);
     kw_log(KW_LOG_NOTICE, "Hot restart: %s", text);
-    if (restart->requester.fd >= 0) kw_restart_request_reply(restart->requester.fd, true, text);
+    if (restart->requester.fd >= 0) kw_restart_trigger_reply(restart->requester.fd, true, text);
     if (job) {
         kw_str_resp_map(&job->out, job->resp, 4);
         kw_str_resp_named_int(&job->out, "pid", successor->pid);
         kw_str_resp_named_text(&job->out, "version", successor->version);
         kw_str_resp_named_int(&job->out, "moved", (long long)moved);
         kw_str_resp_named_int(&job->out, "remaining", (long long)remaining);
-        kw_job_return(job);
+        kw_async_job_return(job);
     }
     restart->requester = (struct requester){.fd = -1};
 }
@@ -213,7 +214,8 @@ static void collect_setting(void *ctx, const char *name, const char *value, cons
 
 static bool settings_have_changed(const struct kw_restart *restart) {
     struct kw_str now = {0}, sent = restart->sent_settings;
-    kw_config_each_changed(restart->server->cfg, collect_setting, &(struct collector){restart->server, &now, NULL});
+    kw_config_runtime_each_changed(restart->server->cfg, collect_setting,
+                                   &(struct collector){restart->server, &now, NULL});
     bool same = kw_arg_same((struct kw_arg){now.data, now.len}, (struct kw_arg){sent.data, sent.len});
     kw_str_deinit(&now);
     return !same;
@@ -229,7 +231,7 @@ static void send_startup_state(struct kw_restart *restart) {
     kw_channel_command(control, -1, "FORMAT %d", KW_RESTART_FORMAT);
     kw_listening_each(send_listener, control);
     kw_str_clear(settings.messages);
-    kw_config_each_changed(restart->server->cfg, collect_setting, &settings);
+    kw_config_runtime_each_changed(restart->server->cfg, collect_setting, &settings);
     kw_channel_command(control, -1, "PREDECESSOR %s %zu %u", restart->server->info.stable_id,
                        count_clients(restart->server), restart->hooks.served_slots(restart->hooks.ctx));
     kw_channel_command(control, -1, "START");
@@ -246,7 +248,7 @@ static void send_users_and_scripts(struct kw_restart *restart) {
         kw_channel_command(control, -1, "USERS %s %s", configured.len ? configured.data : "", current.data);
     kw_str_deinit(&configured);
     kw_str_deinit(&current);
-    kw_scripts_each(restart->server->scripts, send_script, control);
+    kw_script_registry_each(restart->server->scripts, send_script, control);
 }
 
 /* ---- moving the clients */
@@ -255,8 +257,9 @@ static uint64_t timeout_us(const struct kw_restart *restart) {
     return (uint64_t)restart->settings->hot_restart_timeout_s * 1000000;
 }
 
-/* Opens `count` lanes and stores this process's ends in `fds`. Returns false, with errno set, if that fails. */
-static bool open_lanes(struct kw_restart *restart, int *fds, size_t count) {
+/* Opens `count` transfer channels and stores this process's ends in `fds`. Returns false, with errno set, if that
+ * fails. */
+static bool open_transfers(struct kw_restart *restart, int *fds, size_t count) {
     for (size_t i = 0; i < count; i++) {
         int pair[2];
         if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, pair) != 0) {
@@ -270,25 +273,26 @@ static bool open_lanes(struct kw_restart *restart, int *fds, size_t count) {
     return true;
 }
 
-/* Every worker of both processes gets a lane, so that the clients spread evenly if the number of workers changes. */
+/* Every worker of both processes gets a transfer channel, so that the clients spread evenly if the number of workers
+ * changes. */
 static void begin_moving(struct kw_restart *restart, size_t new_workers) {
     KW_ASSERT(restart->state == STARTING && restart->successor.pid);
     struct kw_server *server = restart->server;
-    struct kw_handover *handover = &restart->handover;
+    struct kw_client_transfer *handover = &restart->handover;
     size_t workers = server->worker_count, count = workers > new_workers ? workers : new_workers;
     relay_errors(&restart->successor, NULL);
     send_users_and_scripts(restart);
     restart->hooks.set_accepting(restart->hooks.ctx, false);
     kw_channel_command(restart->successor.control, -1, "ACCEPT %llu", (unsigned long long)server->next_client_id);
     int *fds = kw_calloc(count, sizeof(*fds));
-    if (open_lanes(restart, fds, count)) {
+    if (open_transfers(restart, fds, count)) {
         move(restart, MOVING);
         handover->impatient_us = kw_clock_us() + timeout_us(restart) / 2;
         handover->deadline_us = kw_clock_us() + timeout_us(restart);
         handover->stall_us = timeout_us(restart) < STALL_US ? timeout_us(restart) : STALL_US;
         for (size_t i = 0; i < workers; i++) {
             size_t first = i * count / workers, end = (i + 1) * count / workers;
-            kw_lanes_send(&server->workers[i], handover, fds + first, end - first);
+            kw_transfer_sender_start(&server->workers[i], handover, fds + first, end - first);
         }
     } else {
         abort_restart(restart, SIGKILL, "Cannot create a socket: %s. The old process keeps serving.", strerror(errno));
@@ -354,7 +358,7 @@ static void on_end(void *ctx) {
 
 static void on_poll(uv_timer_t *timer) {
     struct kw_restart *restart = timer->data;
-    const struct kw_handover *handover = &restart->handover;
+    const struct kw_client_transfer *handover = &restart->handover;
     unsigned workers = restart->server->worker_count;
     bool overdue = kw_clock_us() >= restart->deadline_us, settled = handover->settled == workers;
     if (restart->state == STARTING && overdue) {
@@ -383,7 +387,7 @@ static void on_poll(uv_timer_t *timer) {
 
 static struct kw_args arguments, environment; /* as this process was started */
 
-void kw_launch_remember(int argc, char **argv) {
+void kw_restart_remember_launch(int argc, char **argv) {
     KW_ASSERT(arguments.argc == 0);
     for (int i = 0; i < argc; i++) kw_args_add_text(&arguments, argv[i]);
     for (char **entry = environ; *entry; entry++) {
@@ -392,7 +396,7 @@ void kw_launch_remember(int argc, char **argv) {
     kw_args_add_text(&environment, KW_RESTART_VARIABLE "=1");
 }
 
-void kw_launch_forget(void) {
+void kw_restart_forget_launch(void) {
     kw_args_deinit(&arguments);
     kw_args_deinit(&environment);
 }
@@ -460,7 +464,7 @@ static const char *find_obstacle(const struct kw_restart *restart) {
     if (restart->settings->hot_restart_timeout_s == 0)
         return "It is disabled, because 'hot-restart-timeout' is 0. Restart the proxy, or replace its container.";
     if (getpid() == 1) return "The proxy is process 1, so its container would stop. Replace the container instead.";
-    if (!kw_config_is_repeatable(restart->server->cfg))
+    if (!kw_config_runtime_is_repeatable(restart->server->cfg))
         return "The configuration came from a pipe, and cannot be read again. Restart the proxy.";
     return current_obstacle(restart->server);
 }
@@ -474,7 +478,7 @@ static void begin(struct kw_restart *restart, struct requester requester) {
     kw_log(KW_LOG_NOTICE, "Hot restart: Starting %s.", program_path());
     move(restart, STARTING);
     restart->requester = requester;
-    restart->handover = (struct kw_handover){0};
+    restart->handover = (struct kw_client_transfer){0};
     restart->deadline_us = kw_clock_us() + timeout_us(restart);
     uv_timer_start(&restart->poll, on_poll, POLL_MS, POLL_MS);
     int err = launch(restart);
@@ -487,12 +491,12 @@ static void begin(struct kw_restart *restart, struct requester requester) {
 }
 
 static void on_signal(uv_signal_t *handle, int signum KW_UNUSED) {
-    begin(handle->data, (struct requester){.fd = kw_restart_request_connect()});
+    begin(handle->data, (struct requester){.fd = kw_restart_trigger_connect()});
 }
 
 static void on_command(struct kw_worker *worker, void *ctx) {
     KW_ASSERT(!worker);
-    struct kw_job *job = ctx;
+    struct kw_async_job *job = ctx;
     begin(job->home->server->restart, (struct requester){.job = job, .fd = -1});
 }
 

@@ -35,9 +35,9 @@ struct kw_restart_hooks {
 };
 
 /* Copies the arguments and the environment. Call it before the configuration is loaded, which erases their secrets. */
-void kw_launch_remember(int argc, char **argv);
+void kw_restart_remember_launch(int argc, char **argv);
 /* Frees the copies. */
-void kw_launch_forget(void);
+void kw_restart_forget_launch(void);
 
 /* Handles SIGUSR2 and sets server->upgrade. `server` and `settings` are borrowed. */
 struct kw_restart *kw_restart_new(uv_loop_t *loop, struct kw_server *server, const struct kw_settings *settings,

@@ -18,12 +18,12 @@
 #include "base/systemd.h"
 #include "base/version.h"
 #include "cluster/proxies/proxies.h"
-#include "lua/registry/scripts.h"
+#include "lua/registry/script_registry.h"
 #include "proxy/acl/user_store.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/restart/format.h"
-#include "proxy/restart/lanes.h"
+#include "proxy/restart/transfer.h"
 
 enum { POLL_MS = 5, SPARE_DESCRIPTORS = 256 };
 
@@ -36,7 +36,7 @@ struct kw_takeover {
     char stable_id[KW_PROXY_ID_LEN + 1];
     uint64_t served_slots; /* by the old process */
     bool accepting;
-    unsigned lanes;
+    unsigned transfers;
 };
 
 struct kw_takeover *kw_takeover_new(void) {
@@ -96,7 +96,7 @@ int kw_takeover_inherit(struct kw_takeover *takeover, struct kw_config *cfg) {
             reserve_descriptors(argv[2]);
             (void)kw_arg_uint(argv[3], UINT_MAX, &takeover->served_slots); /* otherwise any shard will do */
         } else if (kw_arg_equals(argv[0], "SETTING") && message->argc > 2 &&
-                   kw_config_restore(cfg, &argv[1], &argv[2], message->argc > 3 ? &argv[3] : NULL, &err)) {
+                   kw_config_runtime_restore(cfg, &argv[1], &argv[2], message->argc > 3 ? &argv[3] : NULL, &err)) {
             fprintf(stderr, "keyway-proxy: Cannot keep a setting of the running proxy: %s\n", err.text);
             return KW_EINVALID;
         }
@@ -147,13 +147,13 @@ static void on_message(void *ctx, struct kw_channel_message *message) {
     if (kw_arg_equals(argv[0], "USERS") && message->argc > 2) {
         if (!kw_user_store_inherit(server->user_store, &argv[1], &argv[2])) _exit(EXIT_FAILURE);
     } else if (kw_arg_equals(argv[0], "SCRIPT") && message->argc > 1) {
-        kw_scripts_register(server->scripts, argv[1].data, argv[1].len);
+        kw_script_registry_register(server->scripts, argv[1].data, argv[1].len);
     } else if (kw_arg_equals(argv[0], "ACCEPT") && message->argc > 1 && kw_arg_uint(argv[1], UINT64_MAX, &next_id)) {
         server->next_client_id = next_id;
         takeover->accepting = true;
         takeover->hooks.accept(takeover->hooks.ctx);
     } else if (kw_arg_equals(argv[0], "LANE") && message->fd >= 0) {
-        kw_lanes_receive(&server->workers[takeover->lanes++ % server->worker_count], message->fd);
+        kw_transfer_receiver_start(&server->workers[takeover->transfers++ % server->worker_count], message->fd);
         message->fd = -1;
     } else if (kw_arg_equals(argv[0], "COMMIT")) {
         commit(takeover);

@@ -26,14 +26,14 @@ enum kw_script_readiness {
  * Call before running a KW_CMD_NOSCRIPT command, with the client's original arguments. If the command calls a script or
  * function, sets call->script, call->variant and call->plan.
  */
-enum kw_script_readiness kw_script_registry_prepare(struct kw_call *call);
+enum kw_script_readiness kw_scripting_registry_prepare(struct kw_call *call);
 /* Resets the session's wait state after the command has run or been rejected. */
-void kw_script_registry_reset(struct kw_session *session);
+void kw_scripting_registry_reset(struct kw_session *session);
 
 /* Removes a closing session from the query that it is waiting for. */
-void kw_script_registry_cancel(struct kw_session *session);
+void kw_scripting_registry_cancel(struct kw_session *session);
 /* Periodically reports the scripts in use, so that the service retains them. Call about 10 times per second. */
-void kw_script_registry_tick(struct kw_worker *worker);
+void kw_scripting_registry_tick(struct kw_worker *worker);
 /* Create and free the worker's state, before its loop starts and after it has exited. */
-void kw_script_registry_init(struct kw_worker *worker);
-void kw_script_registry_deinit(struct kw_worker *worker);
+void kw_scripting_registry_init(struct kw_worker *worker);
+void kw_scripting_registry_deinit(struct kw_worker *worker);

@@ -3,24 +3,26 @@
 
 #include <string.h>
 
-#include "base/resp/command_writer.h"
-#include "base/server_dialect.h"
-#include "cluster/keyspace/family.h"
-#include "cluster/keyspace/key_name_positions.h"
-#include "cluster/keyspace/numbered_databases.h"
+#include "base/dialect.h"
+#include "base/resp/command.h"
+#include "cluster/keyspace/families.h"
+#include "cluster/keyspace/name_rule.h"
+#include "cluster/keyspace/namespace.h"
+#include "lua/client_scripts/functions.h"
 #include "lua/client_scripts/script.h"
 #include "lua/client_scripts/shebang.h"
 #include "lua/library/library.h"
-#include "lua/registry/calls.h"
+#include "lua/registry/script_calls.h"
 #include "lua/rewrite/acl_preamble.h"
 #include "lua/rewrite/keyspace_preamble.h"
 #include "lua/scripts/embedded.h"
-#include "proxy/acl/access.h"
+#include "proxy/acl/log.h"
+#include "proxy/core/reply_element.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/receivers.h"
-#include "proxy/session/call.h"
+#include "proxy/session/handler.h"
 
 enum { ERROR_MAX = 4096 };
 
@@ -37,20 +39,20 @@ static unsigned acl_database(const struct kw_session *session) {
 }
 
 static void emit_moved_keys(uint64_t moved, struct kw_str *out) {
-    const char *rest = kw_lua_append_until(out, kw_lua_unused_keys, "PROXY_POSITIONS");
+    const char *rest = kw_lua_embedded_append_until(out, kw_lua_unused_keys, "PROXY_POSITIONS");
     for (; moved; moved &= moved - 1) kw_str_printf(out, "%d,", __builtin_ctzll(moved) + 1);
     kw_str_printf(out, "%s;", rest);
 }
 
 /* Appends the key count and the keys, with the moved ones last. Returns the index of the next argument. */
-static size_t put_keys(const struct kw_mapping *mapping, uint64_t moved, struct kw_str *text) {
+static size_t put_keys(const struct kw_key_mapping *mapping, uint64_t moved, struct kw_str *text) {
     long long count = 0;
     (void)kw_arg_int(&mapping->argv[2], &count);
     KW_ASSERT(count <= KW_SCRIPT_POSITIONS_MAX && count > __builtin_popcountll(moved));
     kw_str_resp_count(text, (unsigned long long)(count - __builtin_popcountll(moved)));
     for (uint64_t is_moved = 0; is_moved < 2; is_moved++) {
         for (size_t i = 0; i < (size_t)count; i++)
-            if ((moved >> i & 1) == is_moved) kw_mapping_put_arg(mapping, 3 + i, text);
+            if ((moved >> i & 1) == is_moved) kw_key_mapping_put_arg(mapping, 3 + i, text);
     }
     return 3 + (size_t)count;
 }
@@ -58,8 +60,8 @@ static size_t put_keys(const struct kw_mapping *mapping, uint64_t moved, struct 
 /* The node guard comes first, so that the user's permissions are checked before it. */
 static void emit_guarded(struct kw_script *script, const void *context, struct kw_str *out) {
     const struct kw_call *call = context;
-    const struct kw_script_facts *facts = kw_script_facts_of(call->script);
-    size_t from = kw_script_skip_shebang(script->text.data, script->text.len);
+    const struct kw_script_facts *facts = kw_script_get_facts(call->script);
+    size_t from = kw_shebang_skip(script->text.data, script->text.len);
     struct kw_arg body = {script->text.data + from, script->text.len - from};
     kw_str_append(out, script->text.data, from);
     if (body.len == 0) return;
@@ -68,7 +70,7 @@ static void emit_guarded(struct kw_script *script, const void *context, struct k
     if (call->plan.checks_permissions)
         kw_acl_preamble_append(call->session->user, acl_database(call->session), facts, body, out);
     if (call->plan.protects_globals)
-        kw_script_append_protected(facts, script->text, from, out);
+        kw_script_facts_append_protected(facts, script->text, from, out);
     else
         kw_str_append(out, body.data, body.len);
 }
@@ -78,7 +80,7 @@ static struct kw_script *guarded_variant(const struct kw_call *call) {
     struct kw_script_cache *cache = call->session->worker->scripts.cache;
     const struct kw_script_plan *plan = &call->plan;
     struct kw_script *script = call->variant;
-    if (script && script->is_function) script = kw_script_runnable(cache, script);
+    if (script && script->is_function) script = kw_functions_as_script(cache, script);
     if (script) (void)kw_script_load(cache, script); /* EXEC finds only the variant */
     if (!script || !(plan->checks_permissions || plan->guards_node || plan->protects_globals || plan->moved_keys))
         return script;
@@ -92,18 +94,18 @@ static struct kw_script *guarded_variant(const struct kw_call *call) {
     return variant;
 }
 
-bool kw_restricted_script_begin(struct kw_call *call, struct kw_mapped_command *out, struct kw_str *error) {
+bool kw_scripting_rewrite_restricted(struct kw_call *call, struct kw_mapped_command *out, struct kw_str *error) {
     const struct kw_command *cmd = call->cmd;
     static const char *const calls[2][2] = {{"evalsha", "evalsha_ro"}, {"eval", "eval_ro"}};
     KW_ASSERT(call->plan.is_replaced && call->argc >= 3);
     struct kw_worker *worker = call->session->worker;
-    struct kw_mapping mapping = {.worker = worker,
-                                 .cmd = cmd,
-                                 .argv = worker->argv,
-                                 .argc = call->argc,
-                                 .frame = call->frame,
-                                 .out = out,
-                                 .error = error};
+    struct kw_key_mapping mapping = {.worker = worker,
+                                     .cmd = cmd,
+                                     .argv = worker->argv,
+                                     .argc = call->argc,
+                                     .frame = call->frame,
+                                     .out = out,
+                                     .error = error};
     struct kw_script *script = call->variant = guarded_variant(call);
     bool has_text = !script || cmd->traits & KW_TRAIT_SCRIPT_TEXT;
     const char *name = calls[has_text][!!(cmd->flags & KW_CMD_READONLY)];
@@ -117,10 +119,11 @@ bool kw_restricted_script_begin(struct kw_call *call, struct kw_mapped_command *
     kw_str_resp_array(&text, call->argc);
     kw_str_resp_text(&text, name);
     kw_str_resp_bulk(&text, first.data, first.len);
-    kw_mapping_put_args(&mapping, call->plan.moved_keys ? put_keys(&mapping, call->plan.moved_keys, &text) : 2, &text);
-    bool ok = kw_mapping_replace(&mapping, kw_command_lookup(name, strlen(name)), &text);
+    kw_key_mapping_put_args(&mapping, call->plan.moved_keys ? put_keys(&mapping, call->plan.moved_keys, &text) : 2,
+                            &text);
+    bool ok = kw_key_mapping_replace(&mapping, kw_command_lookup(name, strlen(name)), &text);
     out->frame.original_cmd = NULL; /* a retry must use the rewritten command */
-    if (!ok) kw_mapped_command_deinit(out);
+    if (!ok) kw_key_mapping_end(out);
     return ok;
 }
 
@@ -130,14 +133,14 @@ bool kw_restricted_script_begin(struct kw_call *call, struct kw_mapped_command *
 static bool move_reply(struct kw_session *session, struct kw_outq *to, struct kw_outq *from) {
     struct kw_pool *pool = session->worker->pool;
     char error[ERROR_MAX];
-    size_t len = kw_element_bytes(from);
+    size_t len = kw_reply_element_bytes(from);
     kw_outq_peek(from, error, 1);
     if (len == 0 || len > sizeof(error) || error[0] != '-') return len && kw_outq_move_try(to, from, pool, len) == 0;
     kw_outq_peek(from, error, len);
     kw_outq_consume(from, pool, len);
     struct kw_str object = {0}, restored = {0};
     enum kw_denial denial = kw_acl_preamble_take_denial(error, &len, &object);
-    if (denial) kw_acl_log(session, &(struct kw_verdict){denial, {object.data, object.len}, 0}, true);
+    if (denial) kw_acl_log_denial(session, &(struct kw_verdict){denial, {object.data, object.len}, 0}, true);
     kw_str_deinit(&object);
     kw_script_restore_error(session->worker->scripts.cache, (struct kw_arg){0}, (struct kw_arg){error, len}, &restored);
     bool ok = kw_outq_copy_try(to, pool, restored.data, restored.len, ERROR_MAX) != NULL;
@@ -145,7 +148,7 @@ static bool move_reply(struct kw_session *session, struct kw_outq *to, struct kw
     return ok;
 }
 
-void kw_restricted_script_reply(struct kw_pipeline *pipeline, struct kw_request *req) {
+void kw_scripting_rewrite_reply(struct kw_pipeline *pipeline, struct kw_request *req) {
     struct kw_pool *pool = pipeline->worker->pool;
     struct kw_outq translated = {0};
     char head[KW_RESP_HEADER_MAX];
@@ -165,8 +168,8 @@ void kw_restricted_script_reply(struct kw_pipeline *pipeline, struct kw_request 
 /* Maps EVAL, EVALSHA and FCALL: renames the declared keys and adds the preamble (lua/rewrite/keyspace_preamble.h). */
 
 /* Rejects the command. In a transaction, queues a script that returns the error at the command's position. */
-static bool fail_when_run(struct kw_mapping *mapping, const char *error) {
-    if (!mapping->session->transaction) return kw_mapping_fail(mapping, error);
+static bool fail_when_run(struct kw_key_mapping *mapping, const char *error) {
+    if (!mapping->session->transaction) return kw_key_mapping_fail(mapping, error);
     struct kw_str text = {0};
     bool single_slot = kw_namespace_is_single_slot(mapping->ns),
          keyless = !single_slot && kw_arg_is(&mapping->argv[2], "0");
@@ -176,21 +179,21 @@ static bool fail_when_run(struct kw_mapping *mapping, const char *error) {
     else if (!keyless)
         kw_namespace_append_bulk(mapping->ns, &mapping->argv[3], &text);
     kw_str_resp_text(&text, error);
-    return kw_mapping_replace(mapping, kw_command_lookup("eval", 4), &text);
+    return kw_key_mapping_replace(mapping, kw_command_lookup("eval", 4), &text);
 }
 
 static void emit_mapped(struct kw_script *script, const void *context, struct kw_str *out) {
-    const struct kw_mapping *mapping = context;
+    const struct kw_key_mapping *mapping = context;
     const struct kw_call *call = mapping->call;
-    const struct kw_script_facts *facts = kw_script_facts_of(call->script);
+    const struct kw_script_facts *facts = kw_script_get_facts(call->script);
     if (call->plan.names == KW_SCRIPT_NAMES_MODULE)
-        kw_keyspace_append_for_module(mapping->ns, facts, script->text, out);
+        kw_keyspace_preamble_append_for_module(mapping->ns, facts, script->text, out);
     else
-        kw_keyspace_append_for_lua(mapping->ns, facts, script->text, script != call->script, out);
+        kw_keyspace_preamble_append_for_lua(mapping->ns, facts, script->text, script != call->script, out);
 }
 
 /* Returns the variant with the preamble. */
-static struct kw_script *mapped_variant(const struct kw_mapping *mapping, struct kw_script *script) {
+static struct kw_script *mapped_variant(const struct kw_key_mapping *mapping, struct kw_script *script) {
     struct kw_script_cache *cache = mapping->worker->scripts.cache;
     const struct kw_families *families = mapping->ns->families;
     const uint64_t recipe[] = {mapping->call->plan.names, families ? kw_families_hash(families) + 1 : 0,
@@ -209,7 +212,7 @@ static void put_subscribers(void *out, enum kw_topic_kind kind, const struct kw_
 }
 
 /* Writes the argument with this proxy's subscriber counts, or nothing if the script has no use for it. */
-static void describe_subscribers(const struct kw_mapping *mapping, unsigned flags, struct kw_str *out) {
+static void describe_subscribers(const struct kw_key_mapping *mapping, unsigned flags, struct kw_str *out) {
     if (!(flags & KW_SCRIPT_COUNTS_SUBSCRIBERS)) return;
     bool publishes = flags & KW_SCRIPT_NAMES_PUBLISH;
     for (size_t i = 3; !publishes && i < mapping->argc; i++) publishes = kw_arg_is(&mapping->argv[i], "publish");
@@ -218,13 +221,13 @@ static void describe_subscribers(const struct kw_mapping *mapping, unsigned flag
     kw_receivers_sample(mapping->worker->server->receivers, mapping->argv + 3, mapping->argc - 3, put_subscribers, out);
 }
 
-static bool map_script(struct kw_mapping *mapping) {
+static bool map_script(struct kw_key_mapping *mapping) {
     /* A node rejects an invalid key count before it reads the script. */
-    if (!kw_script_numkeys_is_valid(&mapping->argv[2], mapping->argc)) return true;
+    if (!kw_script_calls_numkeys_is_valid(&mapping->argv[2], mapping->argc)) return true;
     struct kw_call *call = mapping->call;
     bool has_text = mapping->cmd->traits & KW_TRAIT_SCRIPT_TEXT;
     if (!call->variant && !has_text) return fail_when_run(mapping, KW_NOSCRIPT_ERROR);
-    if (call->plan.names < KW_SCRIPT_NAMES_MODULE) return kw_map_keys(mapping);
+    if (call->plan.names < KW_SCRIPT_NAMES_MODULE) return kw_key_mapping_map_declared(mapping);
     call->variant = mapped_variant(mapping, call->variant);
     struct kw_arg script = has_text ? call->variant->text : kw_arg_of(call->variant->name);
     long long key_count = 0;
@@ -237,17 +240,17 @@ static bool map_script(struct kw_mapping *mapping) {
     struct kw_str text = {0}, subscribers = {0};
     describe_subscribers(mapping, call->plan.flags, &subscribers);
     kw_str_resp_array(&text, mapping->argc + needs_tag_key + needs_prefix + names + (subscribers.len > 0));
-    kw_mapping_put_arg(mapping, 0, &text);
+    kw_key_mapping_put_arg(mapping, 0, &text);
     kw_str_resp_bulk(&text, script.data, script.len);
     kw_str_resp_count(&text, (unsigned long long)key_count + needs_tag_key);
     for (size_t i = 3; i < keys_end; i++) kw_namespace_append_bulk(mapping->ns, &mapping->argv[i], &text);
     if (needs_tag_key) kw_str_resp_bulk(&text, mapping->ns->tag, mapping->ns->tag_len);
-    kw_mapping_put_args(mapping, keys_end, &text);
+    kw_key_mapping_put_args(mapping, keys_end, &text);
     if (needs_prefix) kw_str_resp_bulk(&text, mapping->ns->tag, mapping->ns->tag_len);
-    for (size_t i = 0; i < names; i++) kw_mapping_put_arg(mapping, 3 + i, &text);
+    for (size_t i = 0; i < names; i++) kw_key_mapping_put_arg(mapping, 3 + i, &text);
     if (subscribers.len) kw_str_resp_bulk(&text, subscribers.data, subscribers.len);
     kw_str_deinit(&subscribers);
-    return kw_mapping_replace(mapping, mapping->cmd, &text);
+    return kw_key_mapping_replace(mapping, mapping->cmd, &text);
 }
 
 /* ---- Functions */
@@ -256,7 +259,7 @@ static bool map_script(struct kw_mapping *mapping) {
  * FCALL kw_fenced 2 key fence token command ... runs any command with `key` as its first argument. The other arguments
  * and the reply must not contain key names, because they would not be mapped.
  */
-static bool fences_one_key(const struct kw_mapping *mapping) {
+static bool fenced_call_has_one_key(const struct kw_key_mapping *mapping) {
     enum { COMMAND = 6 };
     if (mapping->argc <= COMMAND || !mapping->argv[COMMAND].data) return true; /* the function rejects it */
     const struct kw_command *cmd = kw_command_lookup(mapping->argv[COMMAND].data, mapping->argv[COMMAND].len);
@@ -264,10 +267,11 @@ static bool fences_one_key(const struct kw_mapping *mapping) {
 }
 
 /* Runs a function as a script, because only the keyspace preamble can map the key names that it computes. */
-static bool map_as_script(struct kw_mapping *mapping) {
+static bool map_as_script(struct kw_key_mapping *mapping) {
     struct kw_worker *worker = mapping->worker;
-    if (!kw_script_numkeys_is_valid(&mapping->argv[2], mapping->argc)) return true; /* the node reports the error */
-    struct kw_script *script = kw_script_runnable(worker->scripts.cache, mapping->call->script);
+    if (!kw_script_calls_numkeys_is_valid(&mapping->argv[2], mapping->argc))
+        return true; /* the node reports the error */
+    struct kw_script *script = kw_functions_as_script(worker->scripts.cache, mapping->call->script);
     const char *call = mapping->cmd->flags & KW_CMD_READONLY ? "evalsha_ro" : "evalsha";
     if (!script) return fail_when_run(mapping, "ERR Function not found");
     worker->argv[0] = (struct kw_arg){call, strlen(call)};
@@ -277,13 +281,13 @@ static bool map_as_script(struct kw_mapping *mapping) {
     return map_script(mapping);
 }
 
-bool kw_script_map(struct kw_mapping *mapping) {
+bool kw_scripting_rewrite_keys(struct kw_key_mapping *mapping) {
     const struct kw_arg *name = &mapping->argv[1];
     if (kw_name_rule(mapping->cmd) != KW_NAMES_FUNCTION) return map_script(mapping);
     if (!kw_library_has(name)) return map_as_script(mapping);
     /* Built-in functions use only their declared keys, so they need no preamble. */
-    if (kw_arg_is(name, "kw_fenced") && !fences_one_key(mapping)) {
-        return kw_mapping_fail(mapping, "ERR In databases 1 to 15, kw_fenced supports only single-key commands");
+    if (kw_arg_is(name, "kw_fenced") && !fenced_call_has_one_key(mapping)) {
+        return kw_key_mapping_fail(mapping, "ERR In databases 1 to 15, kw_fenced supports only single-key commands");
     }
-    return kw_map_keys(mapping);
+    return kw_key_mapping_map_declared(mapping);
 }

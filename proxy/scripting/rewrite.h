@@ -1,7 +1,8 @@
 /*
- * Replaces a script or function for which the plan requires it (lua/rewrite/plan.h): with a variant that enforces a
- * restricted user's ACL, that has the node guard, that protects the globals, or that gets unused keys as arguments. The
- * call then runs like any other. A call whose source is unknown never reaches a node. Call on the worker's thread.
+ * Replaces a script or function for which the plan requires it (lua/rewrite/script_plan.h): with a variant that
+ * enforces a restricted user's ACL, that has the node guard, that protects the globals, or that gets unused keys as
+ * arguments. The call then runs like any other. A call whose source is unknown never reaches a node. Call on the
+ * worker's thread.
  */
 #pragma once
 
@@ -11,11 +12,11 @@
 struct kw_pipeline;
 struct kw_request;
 
-/* Rewrites EVAL, EVALSHA, FCALL or an _RO variant. The contract is that of kw_mapped_command_init(). */
-bool kw_restricted_script_begin(struct kw_call *call, struct kw_mapped_command *out, struct kw_str *error);
+/* Rewrites EVAL, EVALSHA, FCALL or an _RO variant. The contract is that of kw_key_mapping_begin(). */
+bool kw_scripting_rewrite_restricted(struct kw_call *call, struct kw_mapped_command *out, struct kw_str *error);
 
 /* Converts the preamble's errors in an outgoing reply to those of Redis, and records the denials in ACL LOG. */
-void kw_restricted_script_reply(struct kw_pipeline *pipeline, struct kw_request *req);
+void kw_scripting_rewrite_reply(struct kw_pipeline *pipeline, struct kw_request *req);
 
 /* Maps the key names of a script or function call: see dispatch/key_mapping.h. */
-bool kw_script_map(struct kw_mapping *mapping);
+bool kw_scripting_rewrite_keys(struct kw_key_mapping *mapping);

@@ -1,17 +1,18 @@
 /*
  * KEYWAY SCRIPTS: lists the scripts and functions called through this proxy, sorted by the execution time of their slow
- * calls, and then by total latency. It merges the per-worker counters (lua/client_scripts/stats.h).
+ * calls, and then by total latency. It merges the per-worker counters (lua/client_scripts/script_stats.h).
  */
 #include <stdlib.h>
 
 #include "base/alloc.h"
-#include "base/resp/command_writer.h"
+#include "base/args.h"
+#include "base/resp/command.h"
 #include "lua/client_scripts/script.h"
 #include "lua/client_scripts/shebang.h"
 #include "proxy/core/executions.h"
 #include "proxy/request/async.h"
 #include "proxy/scripting/scripting.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/upstream/link.h"
 
 enum { DEFAULT_LIMIT = 50, SHARDS_MAX = 64 };
 
@@ -65,7 +66,7 @@ static void collect_stats(struct kw_worker *worker, void *context) {
         if (!script->stats.calls) continue;
         struct row *row = row_of(context, script);
         kw_script_stats_add(&row->stats, &script->stats);
-        if (script->text.data) kw_script_title(script->text.data, script->text.len, row->title);
+        if (script->text.data) kw_shebang_title(script->text.data, script->text.len, row->title);
         for (const struct kw_node *node = worker->nodes; node; node = node->next) {
             if (script->stats.shards >> (node->index % 64) & 1) add_shard(row, node->addr);
         }
@@ -94,7 +95,7 @@ static void print_row(const struct row *row, int resp, struct kw_str *out) {
     kw_str_resp_named_int(out, "max_us", (long long)stats->max_us);
     kw_str_resp_text(out, "shards");
     kw_str_resp_array(out, row->shards.argc);
-    kw_resp_args(out, row->shards.argv, row->shards.argc);
+    kw_resp_command_append_args(out, row->shards.argv, row->shards.argc);
 }
 
 static void write_reply(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
@@ -110,12 +111,13 @@ static void write_reply(struct kw_worker *worker, void *context, int resp, struc
 }
 
 /* KEYWAY SCRIPTS [count] */
-void kw_cmd_keyway_scripts(struct kw_command_call *call) {
+void kw_scripting_stats_cmd(struct kw_command_call *call) {
     size_t limit = DEFAULT_LIMIT;
-    if (!kw_command_count_arg(call, 2, &limit)) return;
+    if (!kw_handler_count_arg(call, 2, &limit)) return;
     struct list *list = kw_calloc(1, sizeof(*list));
     list->limit = limit;
-    struct kw_visit round = {.visit = collect_stats, .finish = write_reply, .free_context = list_free, .context = list};
-    struct kw_request *req = kw_request_new_async(&call->session->pipeline, call->cmd);
-    kw_visit_start(call->session->worker, req, &round);
+    struct kw_async_visit round = {
+        .visit = collect_stats, .finish = write_reply, .free_context = list_free, .context = list};
+    struct kw_request *req = kw_async_new(&call->session->pipeline, call->cmd);
+    kw_async_visit_start(call->session->worker, req, &round);
 }

@@ -5,12 +5,14 @@
 #include <sys/queue.h>
 
 #include "base/arg.h"
+#include "base/args.h"
 #include "base/config/config.h"
 #include "base/net/stream.h"
 #include "base/resp/request_parser.h"
 #include "base/str.h"
 #include "base/table.h"
 #include "cluster/proxies/proxies.h"
+#include "cluster/proxies/proxy_check.h"
 #include "cluster/proxies/proxy_watch.h"
 #include "proxy/sentinel/sentinel.h"
 
@@ -42,10 +44,10 @@ struct kw_sentinel_client {
     bool tls, authenticated, quitting;
     uint64_t throttled_until_ms; /* monotonic; after a failed login, the next one waits until then */
     struct kw_str in, out;
-    struct kw_request_parse parse;
+    struct kw_request_parser parse;
     struct kw_args topics[KW_SENTINEL_TOPIC_KINDS]; /* its subscriptions */
 
-    /* Its assignment; see choose_proxy.c. */
+    /* Its assignment; see placement.c. */
     struct kw_sentinel_proxy *own; /* owned; NULL if it uses the placement's proxy, or has not queried */
     unsigned turn;                 /* which of the ready proxies `own` is chosen from */
     bool queried;                  /* it has been told a proxy */
@@ -68,10 +70,10 @@ struct kw_sentinel_placement {
 };
 
 struct kw_sentinel {
-    struct kw_server *server;           /* borrowed */
-    const struct kw_settings *settings; /* borrowed */
-    const struct kw_status *status;     /* borrowed */
-    struct kw_sentinel_proxy *proxies;  /* owned; this proxy comes first */
+    struct kw_server *server;             /* borrowed */
+    const struct kw_settings *settings;   /* borrowed */
+    const struct kw_admin_status *status; /* borrowed */
+    struct kw_sentinel_proxy *proxies;    /* owned; this proxy comes first */
     size_t proxy_count;
     struct kw_table placements; /* owned; by IP address */
     LIST_HEAD(, kw_sentinel_client) clients;
@@ -101,7 +103,7 @@ struct kw_sentinel_address {
 
 /* Reads the next master name from `cursor`, which starts as the setting. Returns false at the end. */
 static inline bool kw_sentinel_next_name(const char **cursor, struct kw_arg *name) {
-    name->data = kw_config_list_next(cursor, &name->len);
+    name->data = kw_config_syntax_next_item(cursor, &name->len);
     return name->data != NULL;
 }
 
@@ -130,7 +132,7 @@ struct kw_sentinel_proxy *kw_sentinel_peers_list(const struct kw_sentinel *senti
 /* Appends this proxy's reply to SENTINEL PROXY. */
 void kw_sentinel_peers_describe_self(const struct kw_sentinel *sentinel, int resp, struct kw_str *out);
 
-/* ---- choose_proxy.c */
+/* ---- placement.c */
 
 /* Attaches a new connection to the placement of its IP address, or detaches a closed one. */
 void kw_sentinel_placement_join(struct kw_sentinel_client *client, const char *ip, bool moves_late);
@@ -147,37 +149,37 @@ void kw_sentinel_placement_restore(struct kw_sentinel_client *client, const stru
  * Replaces the list of proxies, taking ownership, and moves the clients of those that are no longer ready. Returns true
  * if that may have added events to the clients' output.
  */
-bool kw_sentinel_set_proxies(struct kw_sentinel *sentinel, struct kw_sentinel_proxy *proxies, size_t count);
+bool kw_sentinel_placement_set_proxies(struct kw_sentinel *sentinel, struct kw_sentinel_proxy *proxies, size_t count);
 
 /* Returns the proxy to report to the client, borrowed. It is not `ready` if no proxy is. */
-const struct kw_sentinel_proxy *kw_sentinel_master(struct kw_sentinel_client *client);
+const struct kw_sentinel_proxy *kw_sentinel_placement_master(struct kw_sentinel_client *client);
 
-/* Like kw_sentinel_master(), but takes no turn, so that monitoring does not affect how clients are spread. */
-const struct kw_sentinel_proxy *kw_sentinel_peek_master(struct kw_sentinel_client *client);
+/* Like kw_sentinel_placement_master(), but takes no turn, so that monitoring does not affect how clients are spread. */
+const struct kw_sentinel_proxy *kw_sentinel_placement_peek_master(struct kw_sentinel_client *client);
 
-/* Like kw_sentinel_master(), for SENTINEL MASTERS, which redis-py sends through a pool of connections. */
-const struct kw_sentinel_proxy *kw_sentinel_pooled_master(struct kw_sentinel_client *client);
+/* Like kw_sentinel_placement_master(), for SENTINEL MASTERS, which redis-py sends through a pool of connections. */
+const struct kw_sentinel_proxy *kw_sentinel_placement_pooled_master(struct kw_sentinel_client *client);
 
 /* Returns true if the client must not be told a proxy until a draining one has closed its connections. */
-bool kw_sentinel_awaits_drain(const struct kw_sentinel_client *client);
+bool kw_sentinel_placement_awaits_drain(const struct kw_sentinel_client *client);
 
 /* These record that the client has listed the other Sentinels or named its library, which show how it behaves. */
-void kw_sentinel_note_peer_list(struct kw_sentinel_client *client);
-void kw_sentinel_note_library(struct kw_sentinel_client *client, struct kw_arg name);
+void kw_sentinel_placement_note_peer_list(struct kw_sentinel_client *client);
+void kw_sentinel_placement_note_library(struct kw_sentinel_client *client, struct kw_arg name);
 
 /* These return a proxy's port for commands or its Sentinel port. A TLS client gets the TLS port if there is one. */
-struct kw_sentinel_address kw_sentinel_data_address(const struct kw_sentinel_client *client,
-                                                    const struct kw_sentinel_proxy *proxy);
-struct kw_sentinel_address kw_sentinel_peer_address(const struct kw_sentinel_client *client,
-                                                    const struct kw_sentinel_proxy *proxy);
+struct kw_sentinel_address kw_sentinel_placement_data_address(const struct kw_sentinel_client *client,
+                                                              const struct kw_sentinel_proxy *proxy);
+struct kw_sentinel_address kw_sentinel_placement_peer_address(const struct kw_sentinel_client *client,
+                                                              const struct kw_sentinel_proxy *proxy);
 
-/* ---- commands.c */
+/* ---- cmd.c */
 
-size_t kw_sentinel_subscription_count(const struct kw_sentinel_client *client);
+size_t kw_sentinel_cmd_subscription_count(const struct kw_sentinel_client *client);
 
 /* Appends an event to the client's output, once for each subscription that matches `channel`. */
-void kw_sentinel_publish(struct kw_sentinel_client *client, const char *channel, const char *format, ...)
+void kw_sentinel_cmd_publish(struct kw_sentinel_client *client, const char *channel, const char *format, ...)
     KW_PRINTF(3, 4);
 
 /* Runs a command and appends its reply to the client's output. Returns false if it must wait for the peers. */
-bool kw_sentinel_run(struct kw_sentinel_client *client, const struct kw_arg *argv, size_t argc);
+bool kw_sentinel_cmd_run(struct kw_sentinel_client *client, const struct kw_arg *argv, size_t argc);

@@ -9,8 +9,9 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/log.h"
-#include "base/resp/value_reader.h"
+#include "base/resp/resp.h"
 #include "base/warning.h"
+#include "cluster/proxies/proxy_check.h"
 #include "cluster/proxies/proxy_watch.h"
 #include "cluster/redis_reply.h"
 #include "proxy/core/server.h"
@@ -60,19 +61,20 @@ static void on_failure(struct kw_checked_proxy *checked, const char *why, bool w
 }
 
 static unsigned port_in(const redisReply *map, const char *field) {
-    long long port = kw_redis_map_int(map, field, 0);
+    long long port = kw_redis_reply_map_int(map, field, 0);
     return port > 0 && port <= UINT16_MAX ? (unsigned)port : 0;
 }
 
 /* Parses a reply to SENTINEL PROXY. Returns false if it is anything else. */
 static bool parse_proxy(const struct peer *peer, const redisReply *reply, struct kw_sentinel_proxy *out) {
-    const char *id = kw_redis_text(kw_redis_map_get(reply, "id"));
-    const char *host = kw_redis_text(kw_redis_map_get(reply, "announce-host"));
+    const char *id = kw_redis_reply_text(kw_redis_reply_map_get(reply, "id"));
+    const char *host = kw_redis_reply_text(kw_redis_reply_map_get(reply, "announce-host"));
     if (!id || !id[0] || !host) return false;
     *out = (struct kw_sentinel_proxy){.self = strcmp(id, owner_of(peer)->self.id) == 0, .reachable = true};
-    out->ready = kw_redis_text_is(kw_redis_map_get(reply, "ready"), "yes");
-    const redisReply *closes_in = kw_redis_map_get(reply, "closes-in-ms");
-    if (kw_redis_is(closes_in, REDIS_REPLY_INTEGER)) out->closing_ms = kw_clock_ms() + (uint64_t)closes_in->integer;
+    out->ready = kw_redis_reply_text_is(kw_redis_reply_map_get(reply, "ready"), "yes");
+    const redisReply *closes_in = kw_redis_reply_map_get(reply, "closes-in-ms");
+    if (kw_redis_reply_is(closes_in, REDIS_REPLY_INTEGER))
+        out->closing_ms = kw_clock_ms() + (uint64_t)closes_in->integer;
     snprintf(out->id, sizeof(out->id), "%s", id);
     snprintf(out->host, sizeof(out->host), "%s", host[0] ? host : peer->checked.address.host);
     for (int tls = 0; tls < 2; tls++) {
@@ -92,7 +94,7 @@ static bool on_polled(struct kw_checked_proxy *checked, const redisReply *reply)
         kw_warning("sentinel", 1,
                    "Cannot get the state of proxy %s:%u (%.60s). Make sure that this is a Sentinel port of Keyway, and "
                    "that every proxy has the same 'sentinel-username' and 'sentinel-password'.",
-                   checked->address.host, checked->address.port, kw_redis_error(reply, "unexpected reply"));
+                   checked->address.host, checked->address.port, kw_redis_reply_error(reply, "unexpected reply"));
     } else {
         if (peer->tried && !peer->proxy.reachable && !proxy.self) {
             kw_log(KW_LOG_NOTICE, "The Sentinel port of proxy %s:%u is reachable.", checked->address.host,
@@ -104,7 +106,7 @@ static bool on_polled(struct kw_checked_proxy *checked, const redisReply *reply)
     }
     peer->tried = true;
     kw_sentinel_refresh(owner_of(peer));
-    return valid || kw_redis_is_error(reply, "NOAUTH");
+    return valid || kw_redis_reply_is_error(reply, "NOAUTH");
 }
 
 /* ---- The list */
@@ -152,7 +154,7 @@ static void add_registered(struct kw_sentinel *sentinel, struct kw_resp_reader *
             (void)kw_resp_take_raw(reader);
     }
     struct kw_seed seed;
-    if (port > 0 && port <= UINT16_MAX && kw_seed_parse(address.data, address.len, &seed))
+    if (port > 0 && port <= UINT16_MAX && kw_seeds_parse_one(address.data, address.len, &seed))
         add_to_list(sentinel, seed.host, (unsigned)port);
 }
 

@@ -3,7 +3,7 @@
  * Sentinel-aware clients then find a proxy, and leave a failed one, without a load balancer.
  *
  * Any proxy can serve any client, so the proxies need not agree and there are no elections. Each checks the others
- * (peers.c) and assigns its own clients (choose_proxy.c). Main thread only, so the request path is not involved.
+ * (peers.c) and assigns its own clients (placement.c). Main thread only, so the request path is not involved.
  */
 #pragma once
 
@@ -16,14 +16,14 @@ struct kw_channel_message;
 struct kw_sentinel;
 struct kw_server;
 struct kw_settings;
-struct kw_status;
+struct kw_admin_status;
 
 /*
  * Returns NULL if no Sentinel port is configured, which the other functions accept. The arguments are borrowed.
  * `status` reports whether this proxy is ready for clients.
  */
 struct kw_sentinel *kw_sentinel_new(uv_loop_t *loop, struct kw_server *server, const struct kw_settings *settings,
-                                    const struct kw_status *status);
+                                    const struct kw_admin_status *status);
 
 /* Starts checking the other proxies. Call it when the listener starts accepting. Further calls do nothing. */
 void kw_sentinel_start(struct kw_sentinel *sentinel);

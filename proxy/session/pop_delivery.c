@@ -8,7 +8,8 @@
 
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/blocking_cancel.h"
+#include "proxy/request/requeue.h"
+#include "proxy/request/unblock.h"
 #include "proxy/session/session.h"
 
 static struct kw_request *add_copy(const struct kw_request *req) {
@@ -28,10 +29,10 @@ static struct kw_request *add_copy(const struct kw_request *req) {
     return copy;
 }
 
-void kw_delivery_piece(struct kw_request *req, struct kw_chunk *chunk, size_t off, size_t len, bool first) {
+void kw_pop_delivery_piece(struct kw_request *req, struct kw_chunk *chunk, size_t off, size_t len, bool first) {
     struct kw_session *session = kw_session_of(req->pipeline);
     if (first) {
-        session->tracks_delivery = req->reply_type != '-' && kw_abandoned_can_requeue(req) &&
+        session->tracks_delivery = req->reply_type != '-' && kw_unblock_can_requeue(req) &&
                                    (session->pipeline.input_closed || kw_session_is_disconnected(session));
         if (session->tracks_delivery) add_copy(req);
     }
@@ -41,7 +42,7 @@ void kw_delivery_piece(struct kw_request *req, struct kw_chunk *chunk, size_t of
     if (kw_outq_add_try(&copy->reply, session->worker->pool, chunk, off, len)) session->tracks_delivery = false;
 }
 
-bool kw_delivery_reclaim(struct kw_request *req) {
+bool kw_pop_delivery_reclaim(struct kw_request *req) {
     struct kw_session *session = kw_session_of(req->pipeline);
     /* A durable reply is copied only once it is complete. */
     if (req->flags & KW_REQF_DURABLE || !session->tracks_delivery) return !(req->flags & KW_REQF_REPLYING);
@@ -57,7 +58,7 @@ static bool all_acked(int fd) {
     return ioctl(fd, SIOCOUTQ, &bytes) == 0 && bytes == 0;
 }
 
-bool kw_delivery_is_known(const struct kw_session *session) {
+bool kw_pop_delivery_is_known(const struct kw_session *session) {
     int fd = kw_stream_fd(&session->stream);
     struct tcp_info info = {0};
     socklen_t size = sizeof(info);
@@ -74,7 +75,7 @@ static bool is_delivered(const struct kw_session *session) {
     return getsockopt(fd, SOL_SOCKET, SO_ERROR, &error, &size) == 0 && error == 0 && all_acked(fd);
 }
 
-void kw_delivery_settle(struct kw_session *session) {
+void kw_pop_delivery_settle(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
     bool delivered = is_delivered(session);
     struct kw_request *copy;
@@ -83,7 +84,7 @@ void kw_delivery_settle(struct kw_session *session) {
         copy->queue_next = NULL;
         KW_ASSERT(worker->abandoned > 0);
         worker->abandoned--;
-        if (!delivered && !worker->stopping) kw_abandoned_requeue(worker, copy, copy->ns);
+        if (!delivered && !worker->stopping) kw_requeue_popped(worker, copy, copy->ns);
         kw_request_free(worker, copy);
     }
 }

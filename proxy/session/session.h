@@ -5,9 +5,9 @@
 #pragma once
 
 #include "base/arg.h"
-#include "base/buffer.h"
 #include "base/net/proxy_protocol.h"
 #include "base/net/stream.h"
+#include "base/outq.h"
 #include "cluster/acl/users.h"
 #include "proxy/core/pipeline.h"
 
@@ -32,16 +32,16 @@ struct kw_session_cold {
     size_t free_bytes;                    /* error output that is exempt from max-bytes */
     uint64_t throttled_until_us;          /* end of the delay after a failed login */
     struct kw_request *unconfirmed;       /* owned; see pop_delivery.h */
-    struct kw_lock_call *lock;            /* owned; see locks/forward_lock_commands.c */
-    struct kw_lock_lease *leases;         /* owned; see locks/forward_lock_commands.c */
+    struct kw_lock_call *lock;            /* owned; see locks/relay.c */
+    struct kw_lock_lease *leases;         /* owned; see locks/relay.c */
     struct kw_script_query *script_query; /* borrowed; the next command waits for it; see scripting/registry.h */
     struct kw_session *script_next;       /* next session that waits for the same query */
     bool script_query_done;               /* the query has completed */
-    bool lock_rewound;                    /* a wait for a lock has been returned to the input; see kw_lock_rewind() */
-    const char *script_error;             /* static; the error to return, or NULL to run the command */
+    bool lock_rewound;        /* a wait for a lock has been returned to the input; see kw_lock_relay_rewind() */
+    const char *script_error; /* static; the error to return, or NULL to run the command */
 };
 
-/* Where MOVING may send a client; see drain/close_clients.c. */
+/* Where MOVING may send a client; see drain/clients.c. */
 enum kw_moving_endpoint {
     KW_MOVING_OFF,
     KW_MOVING_TO_ANY,  /* an IP address or a host name */
@@ -65,8 +65,8 @@ struct kw_session {
     uint32_t over_soft_s;               /* when output exceeded the soft limit; 0: below it */
     uint16_t last_command;              /* command ID + 1; 0: none yet */
     bool authenticated : 1;
-    bool ever_authenticated : 1;  /* stays set after RESET; until then, backpressure.c allows only small buffers */
-    bool checked : 1;             /* its user has restrictions or quotas; see acl/access.h */
+    bool ever_authenticated : 1;  /* stays set after RESET; until then, flow_control.c allows only small buffers */
+    bool checked : 1;             /* its user has restrictions or quotas; see acl/permission.h */
     bool permissions_changed : 1; /* since MULTI */
     bool is_replaying : 1;        /* monitors have seen the current command already */
     bool paused : 1;              /* not reading */
@@ -78,10 +78,10 @@ struct kw_session {
     bool subscribed : 1;          /* to a channel or a pattern */
     bool monitor : 1;
     bool has_probed : 1;      /* it has waited to learn whether the nodes have the module; see txn/cross_slot.h */
-    bool by_cluster_port : 1; /* a cluster client: see commands/cluster.c */
+    bool by_cluster_port : 1; /* a cluster client: see commands/cluster_cmd.c */
     bool by_unix_socket : 1;
     bool all_replied : 1;     /* all replies have been written */
-    bool lingering : 1;       /* it is closed, but its socket is not yet; see client_connection.c */
+    bool lingering : 1;       /* it is closed, but its socket is not yet; see session.c */
     bool quiet : 1;           /* no input since the last tick, while it lingers */
     bool tracks_delivery : 1; /* the current reply is being copied; see pop_delivery.h */
     bool no_evict : 1;
@@ -103,11 +103,11 @@ static inline struct kw_session *kw_session_of(struct kw_pipeline *pipeline) {
 }
 
 /* Returns true if the client may not have received some popped elements: see session/pop_delivery.h. */
-static inline bool kw_delivery_pending(const struct kw_session *session) {
+static inline bool kw_session_has_unconfirmed_pops(const struct kw_session *session) {
     return session->cold && session->cold->unconfirmed;
 }
 
-/* Callbacks from session/ into dispatch/. The table is in dispatch/run.c. */
+/* Callbacks from session/ into dispatch/. The table is in dispatch/dispatch.c. */
 struct kw_session_reader {
     /* Runs a complete command. Returns false if it must wait; the session records why and retries later. */
     bool (*frame)(struct kw_session *session, const struct kw_frame_source *frame);
@@ -145,9 +145,9 @@ void kw_session_resume(struct kw_session *session);
 void kw_session_tick(struct kw_session *session, struct kw_evict *evict);
 
 /* Closes the lingering connections that have expired. Call it about ten times per second. */
-void kw_linger_tick(struct kw_worker *worker);
+void kw_session_linger_tick(struct kw_worker *worker);
 /* Closes all lingering connections when the worker stops. */
-void kw_linger_stop(struct kw_worker *worker);
+void kw_session_linger_stop(struct kw_worker *worker);
 
 /* Returns the address that the client connected to, which may be a load balancer's. */
 union kw_address kw_session_local_address(const struct kw_session *session);
@@ -175,25 +175,12 @@ static inline int kw_session_resp(const struct kw_session *session) {
 }
 
 /* Adds the worker's counters, and its current clients, requests and links, to `sum`. */
-void kw_census_add(struct kw_stats *sum, const struct kw_worker *worker);
-
-/* Input parsing (parse_input.c). */
-void kw_intake_bytes(struct kw_session *session, struct kw_chunk *chunk, size_t off, size_t len);
-void kw_intake_resume(struct kw_session *session);
-void kw_intake_free(struct kw_session *session);
-bool kw_intake_waiting(const struct kw_session *session);
-/* Appends the input that has not run yet. The current frame must have no large argument. */
-void kw_intake_copy(const struct kw_session *session, struct kw_str *out);
-/* Inserts a copy of the bytes before the buffered input. No frame may be in progress. */
-void kw_intake_prepend(struct kw_session *session, const char *bytes, size_t len);
-/* Return the unparsed input bytes, and the total buffered input bytes. */
-size_t kw_intake_backlog(const struct kw_session *session);
-size_t kw_intake_bytes_held(const struct kw_session *session);
+void kw_session_add_census(struct kw_stats *sum, const struct kw_worker *worker);
 
 /* Returns the worker's session with this client ID, or NULL. Takes linear time. */
 struct kw_session *kw_session_find(const struct kw_worker *worker, uint64_t id);
 
-/* ---- Users (authenticate.c) */
+/* ---- Users (user.c) */
 
 /*
  * A session's ACL user, borrowed from its worker's user set. It is the default user until the client logs in. An
@@ -207,26 +194,26 @@ enum kw_login_result {
 };
 
 /* Logs the session in. On failure the session is unchanged, and nothing is sent or logged. */
-enum kw_login_result kw_session_login(struct kw_session *session, const struct kw_arg *name,
-                                      const struct kw_arg *password);
+enum kw_login_result kw_session_user_login(struct kw_session *session, const struct kw_arg *name,
+                                           const struct kw_arg *password);
 
 /* Returns the enabled user that the client's certificate names (tls-auth-clients-user), or NULL. */
-const struct kw_user *kw_session_certified_user(const struct kw_session *session);
+const struct kw_user *kw_session_user_from_certificate(const struct kw_session *session);
 
 /* Logs in as a new connection would: as the certificate's user, or as the default user if it has no password. */
-enum kw_login_result kw_session_login_default(struct kw_session *session);
+enum kw_login_result kw_session_user_login_default(struct kw_session *session);
 
 /* Logs in a session that another process has authenticated. Returns false if the user does not exist. */
-bool kw_session_restore_user(struct kw_session *session, const struct kw_arg *name);
+bool kw_session_user_restore(struct kw_session *session, const struct kw_arg *name);
 
 /* Reverts to the default user, unauthenticated. */
-void kw_session_logout(struct kw_session *session);
+void kw_session_user_logout(struct kw_session *session);
 
 /* Points the session at a new version of its user. */
-void kw_session_set_user(struct kw_session *session, const struct kw_user *user);
+void kw_session_user_set(struct kw_session *session, const struct kw_user *user);
 
 /* Charges requests or bytes to the user's quota. */
-void kw_session_charge(struct kw_session *session, enum kw_quota_kind kind, size_t amount);
+void kw_session_user_charge(struct kw_session *session, enum kw_quota_kind kind, size_t amount);
 
 /* Charges output bytes. Rejections are free, or a client that keeps retrying would never recover. */
-void kw_session_charge_output(struct kw_session *session, size_t bytes);
+void kw_session_user_charge_output(struct kw_session *session, size_t bytes);

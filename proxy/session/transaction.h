@@ -9,8 +9,8 @@
 struct kw_session;
 
 /* The lock and the token that protect a transaction. Both strings are owned, and empty if it is not fenced. */
-struct kw_fence {
-    struct kw_str lock, token;
+struct kw_fencing_token {
+    struct kw_str lock, number;
 };
 
 struct kw_transaction {
@@ -39,7 +39,7 @@ struct kw_transaction {
     bool executing;          /* EXEC has started the non-atomic commands */
     uint8_t exit_database;   /* database to select afterward; until EXEC, the one at MULTI */
     uint8_t mapped_database; /* last nonzero database of a command in `frames`, or 0 */
-    struct kw_fence fence;
+    struct kw_fencing_token fencing_token;
     bool implicit; /* a single FENCED command outside MULTI; ignores WATCH */
 };
 

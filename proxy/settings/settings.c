@@ -13,8 +13,8 @@
 #include "base/log.h"
 #include "base/net/proxy_protocol.h"
 #include "cluster/discovery/discovery.h"
-#include "cluster/keyspace/family.h"
-#include "cluster/keyspace/numbered_databases.h"
+#include "cluster/keyspace/families.h"
+#include "cluster/keyspace/namespace.h"
 
 static const char *const no_yes[] = {"no", "yes", NULL};
 static const char *const spread_names[] = {"no", "yes", "all", NULL};        /* enum kw_channels_spread */
@@ -101,7 +101,7 @@ static long long parse_memory_limit(const char *value) {
         unsigned long percent = strtoul(value, NULL, 10);
         return percent <= 100 ? (long long)(available_memory() / 100 * percent) : -1;
     }
-    return kw_config_parse_bytes(value, len, &bytes) ? bytes : -1;
+    return kw_config_syntax_parse_bytes(value, len, &bytes) ? bytes : -1;
 }
 static int valid_memory_limit(const char *value, char *why, size_t why_size) {
     if (parse_memory_limit(value) >= 0) return 0;
@@ -112,13 +112,38 @@ static int valid_memory_limit(const char *value, char *why, size_t why_size) {
                                           : "argument must be a memory or percent value");
 }
 
+/* A row needs a constant address, which a member of kw_settings_hooks is not. */
+static int apply_limits(void *process, char *why, size_t why_size) {
+    return kw_settings_hooks.apply_limits(process, why, why_size);
+}
+
+static int apply_cluster_username(void *process, char *why, size_t why_size) {
+    return kw_settings_hooks.apply_cluster_username(process, why, why_size);
+}
+
+static int apply_requirepass(void *process, char *why, size_t why_size) {
+    return kw_settings_hooks.apply_requirepass(process, why, why_size);
+}
+
+static int apply_channels_spread(void *process, char *why, size_t why_size) {
+    return kw_settings_hooks.apply_channels_spread(process, why, why_size);
+}
+
+static int apply_maxclients(void *process, char *why, size_t why_size) {
+    return kw_settings_hooks.apply_maxclients(process, why, why_size);
+}
+
+static int apply_log(void *process, char *why, size_t why_size) {
+    return kw_settings_hooks.apply_log(process, why, why_size);
+}
+
 #define S struct kw_settings
 #define INT(name, field, flags, value, min, max, unit, help, apply)                                                    \
     { name, KW_CONFIG_INT, flags, KW_CONFIG_NUMBER_AT(S, field), value, min, max, NULL, NULL, unit, help, NULL, apply }
 #define BYTES(name, field, value, min, max, help)                                                                      \
     {                                                                                                                  \
         name, KW_CONFIG_BYTES, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, field), value, min, max, NULL, NULL, "bytes", \
-            help, NULL, kw_apply_limits                                                                                \
+            help, NULL, apply_limits                                                                                   \
     }
 #define TEXT(name, type, field, flags, value, help, validate, apply)                                                   \
     { name, type, flags, KW_CONFIG_TEXT_AT(S, field), value, 0, 0, NULL, NULL, NULL, help, validate, apply }
@@ -135,20 +160,20 @@ const struct kw_config_row kw_settings_rows[] = {
     INT("cluster-port", cluster_port, 0, "0", 0, 65535, NULL, "TCP port for cluster-aware clients, on the 'bind' addresses. On this port, the proxies present themselves as the nodes of a Redis Cluster. 0 disables it", NULL),
     TEXT("unixsocket", KW_CONFIG_STRING, unix_socket, 0, "", "Path of a Unix socket for standalone clients on this host. If unset, the proxy listens only on TCP", NULL, NULL),
     INT("unixsocketperm", unix_socket_mode, KW_CONFIG_OCTAL, "0", 0, 0777, NULL, "Permissions of 'unixsocket' in octal, such as 770. Clients need write permission. With 0, the umask applies", NULL),
-    TEXT("proxy-protocol-from", KW_CONFIG_LIST, proxy_protocol_from, KW_CONFIG_MUTABLE, "", "IP addresses or networks, such as 10.0.1.0/24, of the load balancers that send the PROXY protocol (version 1 or 2). They can claim any client address. If unset, the protocol is not accepted", kw_network_check, NULL),
+    TEXT("proxy-protocol-from", KW_CONFIG_LIST, proxy_protocol_from, KW_CONFIG_MUTABLE, "", "IP addresses or networks, such as 10.0.1.0/24, of the load balancers that send the PROXY protocol (version 1 or 2). They can claim any client address. If unset, the protocol is not accepted", kw_address_check_network, NULL),
     ENUM("proxy-protocol", proxy_protocol, "required", kw_proxy_protocol_mode_names, "Whether connections from 'proxy-protocol-from' to the client ports start with a PROXY protocol header. Use 'optional' while you reconfigure the load balancer", NULL),
     INT("workers", workers, 0, "0", 0, 256, "threads", "Number of worker threads. 0 starts one per CPU core", NULL),
-    INT("maxclients", maxclients, KW_CONFIG_MUTABLE, "10000", 1, 1000000, "connections", "Maximum number of connected clients. Further connections receive an error and are closed. The value is reduced at startup if the file descriptor limit is too low", kw_apply_maxclients),
-    INT("timeout", timeout_s, KW_CONFIG_MUTABLE, "0", 0, INT_MAX, "seconds", "Close a client connection after it has been idle for this many seconds. 0 disables the timeout", kw_apply_limits),
-    INT("tcp-keepalive", tcp_keepalive_s, KW_CONFIG_MUTABLE, "300", 0, 100000, "seconds", "Send TCP keepalive probes after a client connection has been idle for this many seconds. 0 disables them", kw_apply_limits),
+    INT("maxclients", maxclients, KW_CONFIG_MUTABLE, "10000", 1, 1000000, "connections", "Maximum number of connected clients. Further connections receive an error and are closed. The value is reduced at startup if the file descriptor limit is too low", apply_maxclients),
+    INT("timeout", timeout_s, KW_CONFIG_MUTABLE, "0", 0, INT_MAX, "seconds", "Close a client connection after it has been idle for this many seconds. 0 disables the timeout", apply_limits),
+    INT("tcp-keepalive", tcp_keepalive_s, KW_CONFIG_MUTABLE, "300", 0, 100000, "seconds", "Send TCP keepalive probes after a client connection has been idle for this many seconds. 0 disables them", apply_limits),
     TEXT("meta-nodes", KW_CONFIG_LIST, meta_nodes, 0, "", "Addresses of the metadata nodes, as host:port. One reachable node is enough. If unset, the proxy runs without the metadata service", kw_discovery_seeds_check, NULL),
     TEXT("meta-secret", KW_CONFIG_SECRET, meta_secret, 0, "", "Secret for authenticating to the metadata service. Must be the same as on the metadata nodes", NULL, NULL),
     TEXT("lock-prefix", KW_CONFIG_STRING, lock_prefix, 0, "", "Key prefixes, such as 'lock:', for which the metadata service handles the commands of Redis lock libraries instead of a shard. Separate several prefixes with spaces and quote the list. Must be the same on every proxy. See docs/develop/locks.md", valid_prefix, NULL),
     TEXT("cluster-nodes", KW_CONFIG_LIST, cluster_nodes, 0, "127.0.0.1:7000", "Seed nodes for discovering the Redis Cluster, as host:port. One reachable node is enough. With 'meta-nodes', the default is ignored, and any nodes that you list are used in addition to the metadata service", kw_discovery_seeds_check, NULL),
-    TEXT("cluster-username", KW_CONFIG_STRING, cluster_username, KW_CONFIG_MUTABLE, "", "Username for authenticating to the Redis nodes. If unset, the proxy uses the default user", NULL, kw_apply_cluster_username),
-    TEXT("cluster-password", KW_CONFIG_SECRET, cluster_password, KW_CONFIG_MUTABLE, "", "Password for authenticating to the Redis nodes", NULL, kw_apply_limits),
+    TEXT("cluster-username", KW_CONFIG_STRING, cluster_username, KW_CONFIG_MUTABLE, "", "Username for authenticating to the Redis nodes. If unset, the proxy uses the default user", NULL, apply_cluster_username),
+    TEXT("cluster-password", KW_CONFIG_SECRET, cluster_password, KW_CONFIG_MUTABLE, "", "Password for authenticating to the Redis nodes", NULL, apply_limits),
     TEXT("cluster-client-username", KW_CONFIG_STRING, client_username, 0, "keyway-client", "ACL user that runs client commands on the Redis nodes. The proxy creates or resets this user, without administrative permissions, so it cannot be 'default' or 'cluster-username'. Set it to \"\" to run client commands as 'cluster-username'", valid_username, NULL),
-    TEXT("cluster-announce-proxies", KW_CONFIG_LIST, cluster_announce_proxies, KW_CONFIG_MUTABLE, "", "Cluster ports of all proxies, as the host:port that cluster clients connect to. The slots are divided evenly among them. Use the same list, in the same order, on every proxy. If unset, the proxy announces only itself, at the address that the client connected to", kw_discovery_seeds_check, kw_apply_limits),
+    TEXT("cluster-announce-proxies", KW_CONFIG_LIST, cluster_announce_proxies, KW_CONFIG_MUTABLE, "", "Cluster ports of all proxies, as the host:port that cluster clients connect to. The slots are divided evenly among them. Use the same list, in the same order, on every proxy. If unset, the proxy announces only itself, at the address that the client connected to", kw_discovery_seeds_check, apply_limits),
     INT("sentinel-port", sentinel.port, 0, "0", 0, 65535, NULL, "TCP port for Sentinel-aware clients, on the 'bind' addresses. On this port, the proxy acts as a Redis Sentinel that reports a live proxy as the master. 0 disables it. See docs/migrate/from-sentinel.md", NULL),
     INT("tls-sentinel-port", sentinel.tls_port, 0, "0", 0, 65535, NULL, "TCP port for Sentinel-aware clients that use TLS. They are directed to 'tls-port'. 0 disables it", NULL),
     TEXT("sentinel-master-names", KW_CONFIG_LIST, sentinel.master_names, KW_CONFIG_MUTABLE, "mymaster", "Master names that Sentinel clients can query. All names refer to the same data", valid_master_name, NULL),
@@ -158,50 +183,50 @@ const struct kw_config_row kw_settings_rows[] = {
     TEXT("sentinel-password", KW_CONFIG_SECRET, sentinel.password, KW_CONFIG_MUTABLE, "", "Password for the Sentinel ports. Must be the same on every proxy. If unset, those ports require no authentication, even with 'requirepass'", NULL, NULL),
     ENUM("sentinel-spread", sentinel.spread, "connection", sentinel_spread_names, "How Sentinel clients are spread over the proxies. With 'connection', clients that share an IP address take turns, unless their library is known to need one answer. With 'address', they all get the same proxy", NULL),
     INT("sentinel-down-after", sentinel.down_after_ms, 0, "2000", 100, 600000, "milliseconds", "Time without a reply after which Sentinel clients are directed away from another proxy. A proxy whose process has exited is detected immediately", NULL),
-    INT("request-timeout", request_timeout_ms, KW_CONFIG_MUTABLE, "20000", 10, 3600000, "milliseconds", "Maximum time for a request in milliseconds, from when the proxy reads it, including redirects and waiting for a busy node or a failover. The default outlasts the metadata service's 'busy-timeout'. Time during which the proxy itself is paused does not count. In a pipeline, the node has this long for each reply, and requests queued after a request to an unresponsive node fail with it. A cross-slot transaction's time restarts when an earlier one finishes. For blocking commands such as BLPOP and WAIT, only time without a usable node counts", kw_apply_limits),
-    ENUM("on-outage", closes_on_outage, "reply", on_outage_names, "What a client gets when its command fails because of an outage, as with CLUSTERDOWN, TIMEOUT or INDOUBT. With 'close', the proxy closes the connection instead of replying, for clients such as rsyslog that retry only after a lost connection. The ACL rules on-outage=close and on-outage=reply override it for a user. See docs/develop/connecting.md", kw_apply_limits),
-    INT("connect-timeout", connect_timeout_ms, KW_CONFIG_MUTABLE, "1000", 10, 60000, "milliseconds", "Maximum time to connect to a Redis node, in milliseconds", kw_apply_limits),
+    INT("request-timeout", request_timeout_ms, KW_CONFIG_MUTABLE, "20000", 10, 3600000, "milliseconds", "Maximum time for a request in milliseconds, from when the proxy reads it, including redirects and waiting for a busy node or a failover. The default outlasts the metadata service's 'busy-timeout'. Time during which the proxy itself is paused does not count. In a pipeline, the node has this long for each reply, and requests queued after a request to an unresponsive node fail with it. A cross-slot transaction's time restarts when an earlier one finishes. For blocking commands such as BLPOP and WAIT, only time without a usable node counts", apply_limits),
+    ENUM("on-outage", closes_on_outage, "reply", on_outage_names, "What a client gets when its command fails because of an outage, as with CLUSTERDOWN, TIMEOUT or INDOUBT. With 'close', the proxy closes the connection instead of replying, for clients such as rsyslog that retry only after a lost connection. The ACL rules on-outage=close and on-outage=reply override it for a user. See docs/develop/connecting.md", apply_limits),
+    INT("connect-timeout", connect_timeout_ms, KW_CONFIG_MUTABLE, "1000", 10, 60000, "milliseconds", "Maximum time to connect to a Redis node, in milliseconds", apply_limits),
     INT("topology-refresh", topology_refresh_ms, 0, "1000", 50, 60000, "milliseconds", "Interval for checking the Redis nodes while the cluster is stable, in milliseconds. Up to 8 nodes are also polled for topology changes, but only every tenth time while the metadata service manages the cluster", NULL),
-    ENUM("read-from", read_from, "primary", read_from_names, "Where to send read commands. 'nearest' selects the node with the lowest measured latency. Replicas can return stale data", kw_apply_limits),
-    ENUM("coalesce-reads", coalesce_reads, "yes", no_yes, "Send identical, concurrent reads of a hot key to the node as one request. Nothing is cached, so replies are never stale. See docs/develop/hot-reads.md", kw_apply_limits),
-    INT("durable", durable, KW_CONFIG_MUTABLE, "0", 0, 5, "replicas", "Number of replicas that must acknowledge a write before the client receives the reply, which protects the write in a failover and adds a round trip to the replicas. The write fails with INDOUBT if too few acknowledge it within 'request-timeout', and is rejected with NOREPLICAS if too few are available. 0 disables the wait", kw_apply_limits),
+    ENUM("read-from", read_from, "primary", read_from_names, "Where to send read commands. 'nearest' selects the node with the lowest measured latency. Replicas can return stale data", apply_limits),
+    ENUM("coalesce-reads", coalesce_reads, "yes", no_yes, "Send identical, concurrent reads of a hot key to the node as one request. Nothing is cached, so replies are never stale. See docs/develop/hot-reads.md", apply_limits),
+    INT("durable", durable, KW_CONFIG_MUTABLE, "0", 0, 5, "replicas", "Number of replicas that must acknowledge a write before the client receives the reply, which protects the write in a failover and adds a round trip to the replicas. The write fails with INDOUBT if too few acknowledge it within 'request-timeout', and is rejected with NOREPLICAS if too few are available. 0 disables the wait", apply_limits),
     BYTES("cross-slot-max-bytes", cross_slot_max_bytes, "10mb", 1024, LLONG_MAX, "Size above which a command such as SUNION locks a value to copy it to another slot in parts. Commands that write do so above 1 MB at the latest"),
-    INT("cross-slot-max-hops", cross_slot_max_hops, KW_CONFIG_MUTABLE, "10000", 0, INT_MAX, "hops", "Maximum number of times that a script can continue on another shard. Continuing at a key that it has not used yet counts one tenth. A script that exceeds it fails and releases its locks, and its earlier writes remain. 0 disables the limit", kw_apply_limits),
-    ENUM("family-learning", family_learning, "advise", learning_names, "Find key prefixes whose cross-slot operations would be faster in one slot. With 'auto', Keyway creates a key family for each job queue of a known library and moves its keys online, which changes their stored names. With 'advise', it only reports them. With 'off', it takes no samples. keyway-cli create and keyway-cli local set 'auto' for the whole cluster, so change it with KEYWAY CONFIG SET. See docs/develop/families.md", kw_apply_limits),
-    {"family-learning-deny", KW_CONFIG_STRING, KW_CONFIG_MUTABLE, KW_CONFIG_TEXT_AT(S, family_learning_deny), "", 0, 0, NULL, NULL, NULL, "Key prefixes that Keyway never moves into a learned family. Separate several prefixes with spaces and quote the list", valid_prefix, kw_apply_limits},
-    ENUM("mset-atomic", mset_atomic, "no", no_yes, "Make a cross-slot MSET or MGET atomic. With 'no', they are split by slot, which is much faster", kw_apply_limits),
-    ENUM("channels-spread", channels_spread, "no", spread_names, "Distribute pub/sub channels across the shards, so that PUBLISH does not reach every node. With 'yes', channels with the same prefix share a shard and stay in order. With 'all', each channel is placed separately. Clients that subscribe directly on a node miss the messages. Requires the Keyway module. It must be the same on every proxy, so only KEYWAY CONFIG SET can change it at run time. keyway-cli sets the cluster-wide value 'yes' when it creates a cluster, or attaches one that has had no subscribers. See docs/develop/pubsub.md", kw_apply_channels_spread),
+    INT("cross-slot-max-hops", cross_slot_max_hops, KW_CONFIG_MUTABLE, "10000", 0, INT_MAX, "hops", "Maximum number of times that a script can continue on another shard. Continuing at a key that it has not used yet counts one tenth. A script that exceeds it fails and releases its locks, and its earlier writes remain. 0 disables the limit", apply_limits),
+    ENUM("family-learning", family_learning, "advise", learning_names, "Find key prefixes whose cross-slot operations would be faster in one slot. With 'auto', Keyway creates a key family for each job queue of a known library and moves its keys online, which changes their stored names. With 'advise', it only reports them. With 'off', it takes no samples. keyway-cli create and keyway-cli local set 'auto' for the whole cluster, so change it with KEYWAY CONFIG SET. See docs/develop/families.md", apply_limits),
+    {"family-learning-deny", KW_CONFIG_STRING, KW_CONFIG_MUTABLE, KW_CONFIG_TEXT_AT(S, family_learning_deny), "", 0, 0, NULL, NULL, NULL, "Key prefixes that Keyway never moves into a learned family. Separate several prefixes with spaces and quote the list", valid_prefix, apply_limits},
+    ENUM("mset-atomic", mset_atomic, "no", no_yes, "Make a cross-slot MSET or MGET atomic. With 'no', they are split by slot, which is much faster", apply_limits),
+    ENUM("channels-spread", channels_spread, "no", spread_names, "Distribute pub/sub channels across the shards, so that PUBLISH does not reach every node. With 'yes', channels with the same prefix share a shard and stay in order. With 'all', each channel is placed separately. Clients that subscribe directly on a node miss the messages. Requires the Keyway module. It must be the same on every proxy, so only KEYWAY CONFIG SET can change it at run time. keyway-cli sets the cluster-wide value 'yes' when it creates a cluster, or attaches one that has had no subscribers. See docs/develop/pubsub.md", apply_channels_spread),
     INT("databases", databases, 0, "16", 1, 16, "databases", "Number of databases that clients can SELECT. Database 0 is distributed across all shards. Each other database is stored on a single shard, so a command can combine any of its keys", NULL),
     TEXT("databases-spread", KW_CONFIG_LIST, databases_spread, 0, "", "Databases from 1 to 15 to distribute across all shards like database 0, typically caches. Must be the same on every proxy. Set it before writing keys to those databases", valid_spread, NULL),
     TEXT("family", KW_CONFIG_TABLE, families, 0, "", "Define a key family, which keeps related keys of database 0 in one slot. The syntax is `NAME PATTERN [tag add|required|warn] [stream-maxlen N] [member-max BYTES] [script-budget MS] [durable N]`. For example, the pattern `limiter:{*}:*` stores the key `limiter:42:hour` as `limiter:{42}:hour`. With 'tag required', keys without the hash tag are rejected instead. Must be the same on every proxy, and set before writing matching keys. With the metadata service, you can use KEYWAY FAMILY SET instead. See docs/develop/families.md", valid_family, NULL),
-    TEXT("requirepass", KW_CONFIG_SECRET, requirepass, KW_CONFIG_MUTABLE, "", "Password that clients must send to authenticate as the default user", NULL, kw_apply_requirepass),
-    TEXT("requirepass-also", KW_CONFIG_SECRET, requirepass_also, KW_CONFIG_MUTABLE, "", "Second password to accept for the default user while you rotate 'requirepass'", NULL, kw_apply_limits),
+    TEXT("requirepass", KW_CONFIG_SECRET, requirepass, KW_CONFIG_MUTABLE, "", "Password that clients must send to authenticate as the default user", NULL, apply_requirepass),
+    TEXT("requirepass-also", KW_CONFIG_SECRET, requirepass_also, KW_CONFIG_MUTABLE, "", "Second password to accept for the default user while you rotate 'requirepass'", NULL, apply_limits),
 #include "base/tls/settings_table.inc"
-    ENUM("tls-auth-clients-user", tls_auth_clients_user, "off", certificate_fields, "With 'CN', authenticate a TLS client as the user whose name is the common name of its certificate, without a password. If no such user is enabled, the client is treated as the default user", kw_apply_limits),
+    ENUM("tls-auth-clients-user", tls_auth_clients_user, "off", certificate_fields, "With 'CN', authenticate a TLS client as the user whose name is the common name of its certificate, without a password. If no such user is enabled, the client is treated as the default user", apply_limits),
     INT("tls-cluster-port", tls_cluster_port, 0, "0", 0, 65535, NULL, "TCP port for cluster-aware clients that use TLS. See 'cluster-port'. 0 disables it", NULL),
     TEXT("user", KW_CONFIG_TABLE, users, KW_CONFIG_MASKED | KW_CONFIG_UNIQUE, "", "Define an ACL user, as a name followed by ACL SETUSER rules. With 'meta-nodes', these lines apply only until the metadata service has users. See docs/security/users.md", NULL, NULL),
     TEXT("aclfile", KW_CONFIG_STRING, aclfile, 0, "", "File of ACL users, used at startup and by ACL LOAD and ACL SAVE. Cannot be combined with 'user' lines", NULL, NULL),
     ENUM("acl-pubsub-default", acl_all_channels, "resetchannels", channel_defaults, "Initial pub/sub permissions of a new user: no channels ('resetchannels') or all channels ('allchannels')", NULL),
-    INT("acllog-max-len", acllog_max_len, KW_CONFIG_MUTABLE, "128", 0, LLONG_MAX, "entries", "Maximum number of entries in ACL LOG", kw_apply_limits),
-    {"client-output-buffer-limit", KW_CONFIG_TABLE, KW_CONFIG_MUTABLE, KW_CONFIG_TEXT_AT(S, output_limits), "normal 0 0 0\nreplica 268435456 67108864 60\npubsub 33554432 8388608 60", 0, 0, client_classes, "ebbd", NULL, "Close a client whose unread replies exceed a limit. As in Redis, the arguments are the client class, the hard limit, the soft limit, and the number of seconds for which the soft limit may be exceeded. 0 disables a limit", NULL, kw_apply_limits},
-    TEXT("maxmemory-clients", KW_CONFIG_STRING, clients_memory, KW_CONFIG_MUTABLE, "50%", "Maximum memory for all client buffers combined, as a size or as a percentage of the memory available to the process. Above it, the proxy closes the client that uses the most. 0 disables the limit", valid_memory_limit, kw_apply_limits),
+    INT("acllog-max-len", acllog_max_len, KW_CONFIG_MUTABLE, "128", 0, LLONG_MAX, "entries", "Maximum number of entries in ACL LOG", apply_limits),
+    {"client-output-buffer-limit", KW_CONFIG_TABLE, KW_CONFIG_MUTABLE, KW_CONFIG_TEXT_AT(S, output_limits), "normal 0 0 0\nreplica 268435456 67108864 60\npubsub 33554432 8388608 60", 0, 0, client_classes, "ebbd", NULL, "Close a client whose unread replies exceed a limit. As in Redis, the arguments are the client class, the hard limit, the soft limit, and the number of seconds for which the soft limit may be exceeded. 0 disables a limit", NULL, apply_limits},
+    TEXT("maxmemory-clients", KW_CONFIG_STRING, clients_memory, KW_CONFIG_MUTABLE, "50%", "Maximum memory for all client buffers combined, as a size or as a percentage of the memory available to the process. Above it, the proxy closes the client that uses the most. 0 disables the limit", valid_memory_limit, apply_limits),
     BYTES("client-query-buffer-limit", query_buffer_limit, "1gb", 1024 * 1024, LLONG_MAX, "Maximum size of one client's buffered requests, including partly received requests and those queued after a blocking command. A client that exceeds it is closed"),
     BYTES("proto-max-bulk-len", max_bulk_len, "512mb", 1024 * 1024, LLONG_MAX, "Maximum size of a single command argument"),
-    INT("slowlog-log-slower-than", slowlog_slower_us, KW_CONFIG_MUTABLE, "10000", -1, LLONG_MAX, "microseconds", "Record requests that take longer than this many microseconds in the slow log. -1 disables the slow log", kw_apply_limits),
-    INT("slowlog-max-len", slowlog_max_len, KW_CONFIG_MUTABLE, "128", 0, 1000000, "entries", "Maximum number of slow log entries per worker", kw_apply_limits),
-    INT("script-kill-after", script_kill_ms, KW_CONFIG_MUTABLE, "0", 0, INT_MAX, "milliseconds", "Kill a script or function that runs longer than this many milliseconds, as SCRIPT KILL does, unless it has already written. The node accepts the kill only after its own 'busy-reply-threshold'. 0 disables it", kw_apply_limits),
-    INT("busy-reply-threshold", busy_threshold_ms, KW_CONFIG_MUTABLE, "5000", 0, LLONG_MAX, "milliseconds", "Reject commands for a shard with BUSY once a script or function has blocked it for this many milliseconds. With any value other than the default, also reject commands without keys, such as PING and EXEC, as Redis does. 0 makes commands wait until 'request-timeout'. CONFIG also accepts the name 'lua-time-limit'", kw_apply_limits),
+    INT("slowlog-log-slower-than", slowlog_slower_us, KW_CONFIG_MUTABLE, "10000", -1, LLONG_MAX, "microseconds", "Record requests that take longer than this many microseconds in the slow log. -1 disables the slow log", apply_limits),
+    INT("slowlog-max-len", slowlog_max_len, KW_CONFIG_MUTABLE, "128", 0, 1000000, "entries", "Maximum number of slow log entries per worker", apply_limits),
+    INT("script-kill-after", script_kill_ms, KW_CONFIG_MUTABLE, "0", 0, INT_MAX, "milliseconds", "Kill a script or function that runs longer than this many milliseconds, as SCRIPT KILL does, unless it has already written. The node accepts the kill only after its own 'busy-reply-threshold'. 0 disables it", apply_limits),
+    INT("busy-reply-threshold", busy_threshold_ms, KW_CONFIG_MUTABLE, "5000", 0, LLONG_MAX, "milliseconds", "Reject commands for a shard with BUSY once a script or function has blocked it for this many milliseconds. With any value other than the default, also reject commands without keys, such as PING and EXEC, as Redis does. 0 makes commands wait until 'request-timeout'. CONFIG also accepts the name 'lua-time-limit'", apply_limits),
     INT("drain-delay", drain_delay_s, KW_CONFIG_MUTABLE, "0", 0, KW_DRAIN_MAX_S, "seconds", "Time in seconds between SIGTERM and closing the client connections. During it, /readyz fails but clients are still served. Set it longer than your load balancer needs to mark the proxy as down. SIGINT skips it", NULL),
     INT("drain-timeout", drain_timeout_s, KW_CONFIG_MUTABLE, "5", 0, KW_DRAIN_MAX_S, "seconds", "Maximum time in seconds that a drain waits for a client to finish its WATCH or MULTI, or to reconnect after a MOVING notification. SIGINT skips it", NULL),
     TEXT("drain-redirect", KW_CONFIG_STRING, drain_redirect, KW_CONFIG_MUTABLE, "", "Address to which a drain sends the clients that support maintenance notifications, as host or host:port. Clients keep using it afterward, so use a stable address such as your load balancer's. If unset, the connections are closed instead", valid_redirect, NULL),
     INT("hot-restart-timeout", hot_restart_timeout_s, KW_CONFIG_MUTABLE, "30", 0, 3600, "seconds", "Maximum time in seconds that a hot restart waits for the new process to become ready, and then for clients to finish a transaction so that they can move. The remaining clients are drained. 0 disables hot restart, for a supervisor that cannot follow the new process", NULL),
-    INT("shutdown-timeout", shutdown_timeout_s, KW_CONFIG_MUTABLE, "10", 0, 3600, "seconds", "Maximum time in seconds that a drain or shutdown waits for in-flight requests to finish and for elements popped for disconnected clients to be returned. Unfinished work is logged", kw_apply_limits),
+    INT("shutdown-timeout", shutdown_timeout_s, KW_CONFIG_MUTABLE, "10", 0, 3600, "seconds", "Maximum time in seconds that a drain or shutdown waits for in-flight requests to finish and for elements popped for disconnected clients to be returned. Unfinished work is logged", apply_limits),
     INT("metrics-port", metrics.port, 0, "9379", 0, 65535, NULL, "HTTP port for the status page, /metrics, /healthz and /readyz. 0 disables it. If you do not set this directive, the port is skipped when it is already in use, and serves only local clients unless a password is set", NULL),
     TEXT("metrics-bind", KW_CONFIG_LIST, metrics.bind, 0, "", "Addresses for 'metrics-port' to listen on. If unset, the 'bind' addresses are used", NULL, NULL),
     {"metrics-tls", KW_CONFIG_BOOL, 0, KW_CONFIG_BOOL_AT(S, metrics.tls), "no", 0, 0, NULL, NULL, NULL, "Serve 'metrics-port' over HTTPS, using 'tls-cert-file' and 'tls-auth-clients'", NULL, NULL},
     ENUM("metrics-proxy-protocol", metrics_proxy_protocol, "off", kw_proxy_protocol_mode_names, "Whether connections from 'proxy-protocol-from' to 'metrics-port' start with a PROXY protocol header. Some load balancers also send it in health checks", NULL),
-    ENUM("loglevel", daemon.loglevel, "notice", loglevel_names, "Minimum severity of the messages to log", kw_apply_log),
-    ENUM("log-format", daemon.log_format, "auto", kw_log_format_names, "Log format: 'text', 'json' (one object per line) or 'journald' (structured fields sent to the journal). 'auto' selects 'journald' when systemd captures the log, and 'text' otherwise", kw_apply_log),
+    ENUM("loglevel", daemon.loglevel, "notice", loglevel_names, "Minimum severity of the messages to log", apply_log),
+    ENUM("log-format", daemon.log_format, "auto", kw_log_format_names, "Log format: 'text', 'json' (one object per line) or 'journald' (structured fields sent to the journal). 'auto' selects 'journald' when systemd captures the log, and 'text' otherwise", apply_log),
     TEXT("logfile", KW_CONFIG_STRING, daemon.logfile, 0, "", "Path of the log file, which is reopened on SIGHUP. If unset, the log goes to standard output", NULL, NULL),
     TEXT("pidfile", KW_CONFIG_STRING, daemon.pidfile, 0, "", "Path of a file to write the process ID to", NULL, NULL),
 };
@@ -223,7 +248,7 @@ int kw_settings_validate(const struct kw_arg *pairs, size_t count, struct kw_con
     memcpy(rows, kw_settings_rows, kw_settings_row_count * sizeof(*rows));
     for (size_t i = 0; i < kw_settings_row_count; i++) rows[i].apply = NULL;
     struct kw_config *scratch = kw_config_new(rows, kw_settings_row_count, &settings);
-    int rc = kw_config_set_many(scratch, pairs, count, err);
+    int rc = kw_config_runtime_set_many(scratch, pairs, count, err);
     kw_config_free(scratch);
     kw_free(rows);
     return rc;
@@ -242,7 +267,7 @@ static int parse_output_limit(void *ctx, const struct kw_arg *argv, size_t count
     return 0;
 }
 
-struct kw_limits *kw_limits_new(const struct kw_settings *settings, struct kw_limits *older) {
+struct kw_limits *kw_settings_limits_new(const struct kw_settings *settings, struct kw_limits *older) {
     enum { DEFAULT_BUSY_THRESHOLD_MS = 5000 };
     uint64_t busy_ms = (uint64_t)settings->busy_threshold_ms;
     struct kw_limits *limits = kw_calloc(1, sizeof(*limits));
@@ -292,13 +317,13 @@ struct kw_limits *kw_limits_new(const struct kw_settings *settings, struct kw_li
                     strcmp(limits->cluster_password, older->cluster_password) == 0;
         limits->credentials_version = older->credentials_version + !same;
     }
-    kw_config_table_each(settings->output_limits, parse_output_limit, limits);
+    kw_config_syntax_each_entry(settings->output_limits, parse_output_limit, limits);
     int err = kw_proxies_parse(&limits->proxies, settings->cluster_announce_proxies);
     KW_ASSERT(err == 0); /* validated when it was set */
     return limits;
 }
 
-void kw_limits_free(struct kw_limits *limits) {
+void kw_settings_limits_free(struct kw_limits *limits) {
     while (limits) {
         struct kw_limits *older = limits->older;
         kw_free(limits->password);

@@ -151,13 +151,19 @@ extern const struct kw_config_row kw_settings_rows[];
 extern const size_t kw_settings_row_count;
 extern const struct kw_config_topic kw_settings_topics[];
 
-/* Apply a changed setting (process.c). `process` is the struct kw_process. Return 0, or an error with the reason. */
-int kw_apply_limits(void *process, char *why, size_t why_size);
-int kw_apply_cluster_username(void *process, char *why, size_t why_size);
-int kw_apply_requirepass(void *process, char *why, size_t why_size);
-int kw_apply_channels_spread(void *process, char *why, size_t why_size);
-int kw_apply_maxclients(void *process, char *why, size_t why_size);
-int kw_apply_log(void *process, char *why, size_t why_size);
+/*
+ * Callbacks that apply a changed setting. The table is in proxy/process.c, and `process` is its state. Each returns 0,
+ * or an error with the reason.
+ */
+struct kw_settings_hooks {
+    int (*apply_limits)(void *process, char *why, size_t why_size);
+    int (*apply_cluster_username)(void *process, char *why, size_t why_size);
+    int (*apply_requirepass)(void *process, char *why, size_t why_size);
+    int (*apply_channels_spread)(void *process, char *why, size_t why_size);
+    int (*apply_maxclients)(void *process, char *why, size_t why_size);
+    int (*apply_log)(void *process, char *why, size_t why_size);
+};
+extern const struct kw_settings_hooks kw_settings_hooks;
 
 /* Parses a value of drain-redirect. The port is 0 if there is none. Returns false if it is empty or invalid. */
 bool kw_settings_parse_redirect(struct kw_arg text, struct kw_seed *out);
@@ -167,10 +173,10 @@ int kw_settings_check_usernames(const struct kw_settings *settings, char *why, s
 
 /*
  * Validates name/value pairs against a scratch configuration, without applying them. Returns 0, or the error of
- * kw_config_set_many() with the reason in `err`. Thread-safe.
+ * kw_config_runtime_set_many() with the reason in `err`. Thread-safe.
  */
 int kw_settings_validate(const struct kw_arg *pairs, size_t count, struct kw_config_error *err);
 
 /* Returns a new copy of the current settings, which takes ownership of `older` (may be NULL). */
-struct kw_limits *kw_limits_new(const struct kw_settings *settings, struct kw_limits *older);
-void kw_limits_free(struct kw_limits *limits); /* also frees the older snapshots */
+struct kw_limits *kw_settings_limits_new(const struct kw_settings *settings, struct kw_limits *older);
+void kw_settings_limits_free(struct kw_limits *limits); /* also frees the older snapshots */

@@ -1,10 +1,10 @@
 /*
  * Private state of CLIENT TRACKING, shared by the files in this directory. Worker thread only.
  *
- *   send_invalidations.c   the tracking clients, and the messages to them
- *   node_connections.c     the connections on which the nodes report changes
- *   redirect_targets.c     the delivery of invalidations to REDIRECT targets
- *   record_reads.c         which client has read which key, and what each request means for that
+ *   tracking.c   the tracking clients, and the messages to them
+ *   feed.c     the connections on which the nodes report changes
+ *   redirect.c     the delivery of invalidations to REDIRECT targets
+ *   reads.c         which client has read which key, and what each request means for that
  *
  * Key names are stored names, until a message is written to a client.
  */
@@ -12,8 +12,9 @@
 
 #include <sys/queue.h>
 
+#include "base/args.h"
 #include "base/table.h"
-#include "proxy/meta/call.h"
+#include "proxy/meta/peer_task.h"
 #include "proxy/tracking/tracking.h"
 
 enum kw_tracking_feed_kind {
@@ -75,12 +76,12 @@ struct kw_tracking_state {
     struct kw_tracking_feed feeds[KW_FEED_KINDS][2]; /* RESP2 and RESP3 */
     bool denied;                                     /* a node has rejected CLIENT TRACKING */
 
-    /* redirect_targets.c */
+    /* redirect.c */
     struct kw_tracking_target *targets; /* owned array */
     size_t target_count;
     LIST_HEAD(, kw_tracking_outbox) outboxes; /* owned */
 
-    /* record_reads.c */
+    /* reads.c */
     struct kw_table keys, reads;
     TAILQ_HEAD(, kw_tracking_key) by_age; /* owned; the least recently read key is first */
     size_t bytes;                         /* of the keys and reads */
@@ -90,43 +91,44 @@ struct kw_tracking_state {
     } recent[KW_RECENT_BUCKETS];
 };
 
-/* ---- send_invalidations.c. None of these functions closes a client or frees a tracker. */
+/* ---- tracking.c. None of these functions closes a client or frees a tracker. */
 
 /* Returns the session's tracker, or NULL. */
-struct kw_tracker *kw_tracker_of(const struct kw_session *session);
+struct kw_tracker *kw_tracking_tracker_of(const struct kw_session *session);
 /* Returns true if the name starts with one of the prefixes. */
-bool kw_prefixes_match(const struct kw_args *prefixes, struct kw_arg name);
+bool kw_tracking_prefixes_match(const struct kw_args *prefixes, struct kw_arg name);
 /* Invalidates those of the keys that can concern the client, with one message unless some must wait for a reply. */
-void kw_tracker_invalidate(struct kw_tracker *tracker, const struct kw_arg *keys, size_t count);
+void kw_tracking_invalidate(struct kw_tracker *tracker, const struct kw_arg *keys, size_t count);
 /* Sends the held invalidations. */
-void kw_tracker_release(struct kw_tracker *tracker);
+void kw_tracking_release(struct kw_tracker *tracker);
 /* Tells the client, once, that its REDIRECT target has disconnected. */
-void kw_tracker_on_target_gone(struct kw_tracker *tracker);
+void kw_tracking_on_target_gone(struct kw_tracker *tracker);
 /* Invalidates the client's entire cache, and the replies to its pending reads. */
-void kw_tracker_flush(struct kw_tracker *tracker);
+void kw_tracking_flush(struct kw_tracker *tracker);
 /* Does that for every client that depends on the feed. */
-void kw_tracking_feed_flush(struct kw_tracking_feed *feed);
+void kw_tracking_flush_feed(struct kw_tracking_feed *feed);
 /* Distributes a feed's invalidation. `except` is a client to leave out, or NULL. */
 void kw_tracking_on_change(struct kw_tracking_feed *feed, const struct kw_arg *keys, size_t count,
                            const struct kw_tracker *except);
 /* Call when a node has confirmed a BCAST feed's prefixes. `after_gap`: it has not reported changes until now. */
 void kw_tracking_on_confirmed(struct kw_tracking_feed *feed, bool after_gap);
 
-/* ---- redirect_targets.c */
+/* ---- redirect.c */
 
 #define KW_INVALIDATE_HEAD ">2\r\n$10\r\ninvalidate\r\n"
 #define KW_FLUSH_FRAME     KW_INVALIDATE_HEAD "_\r\n"
 
 /* Makes the session a REDIRECT target, for a client of this proxy or of another one. */
-void kw_tracking_add_target(struct kw_session *session, bool is_remote);
+void kw_tracking_redirect_add_target(struct kw_session *session, bool is_remote);
 /* Does that for a client of another proxy. If it exists, the count is positive and the text has `redirect_proxy`. */
-void kw_tracking_add_remote_target(struct kw_worker *worker, uint64_t id, kw_peer_results_fn *on_results, void *ctx);
+void kw_tracking_redirect_add_remote_target(struct kw_worker *worker, uint64_t id, kw_peer_results_fn *on_results,
+                                            void *ctx);
 /* Sends a copy of `frame`, a RESP3 invalidation, to the client's REDIRECT target. Never closes a client. */
-void kw_tracking_forward(struct kw_tracker *tracker, struct kw_arg frame);
+void kw_tracking_redirect_forward(struct kw_tracker *tracker, struct kw_arg frame);
 /* Closes the targets that other proxies can no longer reach, so that their clients flush their caches. */
-void kw_tracking_check_targets(struct kw_worker *worker);
+void kw_tracking_redirect_check_targets(struct kw_worker *worker);
 
-/* ---- node_connections.c */
+/* ---- feed.c */
 
 static inline bool kw_tracking_feed_is_bcast(const struct kw_tracking_feed *feed) {
     return feed->kind >= KW_FEED_PREFIXES;
@@ -141,13 +143,13 @@ bool kw_tracking_feed_is_confirmed(const struct kw_tracking_feed *feed);
 /* Opens missing links, and closes those that are not needed, which is all of them unless `is_used`. */
 void kw_tracking_feed_tick(struct kw_tracking_feed *feed, bool is_used);
 
-/* ---- record_reads.c */
+/* ---- reads.c */
 
 /* Records that the key has changed, and invalidates it for the clients that have read it if `notifies`. */
-void kw_reads_on_change(struct kw_worker *worker, struct kw_arg key, bool notifies);
+void kw_tracking_reads_on_change(struct kw_worker *worker, struct kw_arg key, bool notifies);
 /* Returns true if the client's oldest request is a write across slots that has this key. Ignores large requests. */
-bool kw_reads_is_writing(const struct kw_tracker *tracker, struct kw_arg key);
+bool kw_tracking_reads_is_writing(const struct kw_tracker *tracker, struct kw_arg key);
 /* Forgets all of the client's reads. */
-void kw_reads_forget(struct kw_tracker *tracker);
+void kw_tracking_reads_forget(struct kw_tracker *tracker);
 /* Call when a feed's link has the reply to a request. `in_order`: that link has delivered all earlier invalidations. */
-void kw_reads_on_answer(struct kw_tracking_feed *feed, struct kw_request *req, bool in_order);
+void kw_tracking_reads_on_answer(struct kw_tracking_feed *feed, struct kw_request *req, bool in_order);

@@ -9,6 +9,7 @@
 #pragma once
 
 #include "base/arg.h"
+#include "base/args.h"
 #include "proxy/core/pipeline.h"
 
 struct kw_command;
@@ -60,14 +61,14 @@ void kw_tracking_next_command(struct kw_session *session, const struct kw_comman
 void kw_tracking_expect_any_key(struct kw_session *session);
 
 /* The steps of a tracking client's request. See core/features.h. */
-bool kw_tracking_route(const struct kw_request *req, struct kw_node *node, struct kw_link **link);
-int kw_tracking_on_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len);
-void kw_tracking_on_reply(struct kw_pipeline *pipeline, const struct kw_request *req);
+bool kw_tracking_reads_route(const struct kw_request *req, struct kw_node *node, struct kw_link **link);
+int kw_tracking_reads_on_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len);
+void kw_tracking_reads_on_reply(struct kw_pipeline *pipeline, const struct kw_request *req);
 
 /* Returns true if the nodes must track the reads of the cross-slot transaction for `client`, which may be NULL. */
-bool kw_tracking_covers_steps(const struct kw_request *client);
+bool kw_tracking_reads_covers_steps(const struct kw_request *client);
 /* Returns the link for such a step, borrowed, or NULL if it is not ready. `replicates`: a WAIT follows the step. */
-struct kw_link *kw_tracking_step_link(const struct kw_request *client, struct kw_node *node, bool replicates);
+struct kw_link *kw_tracking_reads_step_link(const struct kw_request *client, struct kw_node *node, bool replicates);
 
 /*
  * Invalidates the caches of all tracking clients after slots change owner. The new owners did not track earlier reads.
@@ -81,8 +82,8 @@ bool kw_tracking_has_clients(const struct kw_worker *worker);
 void kw_tracking_tick(struct kw_worker *worker);
 
 /* Removes the session as a REDIRECT target for other clients' invalidations, if it is one. */
-void kw_tracking_remove_target(struct kw_session *session);
-bool kw_tracking_is_target(const struct kw_session *session);
+void kw_tracking_redirect_remove_target(struct kw_session *session);
+bool kw_tracking_redirect_is_target(const struct kw_session *session);
 
-/* Delivers another proxy's invalidations to the REDIRECT targets on this one. See redirect_targets.c. */
+/* Delivers another proxy's invalidations to the REDIRECT targets on this one. See redirect.c. */
 extern const struct kw_peer_command kw_tracking_invalidate_command;

@@ -9,7 +9,7 @@
 #include <sys/param.h>
 
 #include "proxy/core/worker.h"
-#include "proxy/txn/scheduler_internal.h"
+#include "proxy/txn/internal.h"
 
 enum {
     STEPS_PER_COMMIT = 3,
@@ -39,8 +39,8 @@ static uint64_t idle_commit_us(const struct kw_txn_run *run) {
 }
 
 void kw_txn_commit_delay_record(const struct kw_txn_run *run) {
-    if (run->access != KW_TXN_LOCKS || run->is_large || kw_txn_program_of(run->txn)->needs_hops) return;
-    if (kw_txn_summary_of(run->txn)->attempts > 1) return; /* it may have waited for a lock, and not for the nodes */
+    if (run->access != KW_TXN_LOCKS || run->is_large || kw_txn_get_program(run->txn)->needs_hops) return;
+    if (kw_txn_get_summary(run->txn)->attempts > 1) return; /* it may have waited for a lock, and not for the nodes */
     struct kw_txn_pace *pace = entry_of(run);
     uint64_t sample_us = MIN(run->timing.elapsed_us, (uint64_t)KW_TXN_STALL_US);
     pace->idle_us = idle_commit_us(run);

@@ -1,5 +1,5 @@
 /*
- * Turns a client's commands into cross-slot transactions, which then wait in its pipeline (proxy/txn/pipelining.c).
+ * Turns a client's commands into cross-slot transactions, which then wait in its pipeline (proxy/txn/pipeline.c).
  * Call these functions on the worker's thread.
  */
 #pragma once
@@ -40,7 +40,7 @@ bool kw_cross_slot_resume_script(struct kw_request *req, const char *error, size
 /* Returns true if the command can be part of a transaction. Otherwise, writes the error. */
 bool kw_cross_slot_accepts(const struct kw_command *cmd, struct kw_str *error);
 
-/* Starts MOVE or COPY as the script call from kw_copy_as_script(). */
+/* Starts MOVE or COPY as the script call from kw_keyspace_copy_as_script(). */
 void kw_cross_slot_run_copy(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                             size_t argc, const struct kw_str *call, uint8_t replicas);
 

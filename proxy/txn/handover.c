@@ -10,11 +10,11 @@
  */
 #include "proxy/txn/handover.h"
 
-#include "cluster/failover/step_planner.h"
+#include "cluster/failover/plan.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/durable.h"
-#include "proxy/txn/scheduler_internal.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/txn/internal.h"
+#include "proxy/upstream/link.h"
 
 bool kw_txn_handover_is_active(const struct kw_txn_scheduler *scheduler) {
     return kw_worker_now_us(scheduler->worker) < scheduler->handover_until_us;

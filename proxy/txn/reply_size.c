@@ -9,7 +9,7 @@
 #include <sys/param.h>
 
 #include "base/hash.h"
-#include "proxy/txn/scheduler_internal.h"
+#include "proxy/txn/internal.h"
 
 enum {
     SHAPES = 4096,

@@ -8,7 +8,7 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "cluster/catalog/command.h"
-#include "cluster/keyspace/numbered_databases.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/nodes/server_module.h"
 #include "lua/client_scripts/script.h"
 #include "lua/scripts/embedded.h"
@@ -17,26 +17,26 @@
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/active.h"
+#include "proxy/request/active_list.h"
 #include "proxy/request/async.h"
 #include "proxy/request/watch.h"
 #include "proxy/request/watch_renewal.h"
-#include "proxy/txn/blocking_wait.h"
 #include "proxy/txn/handover.h"
-#include "proxy/txn/scheduler_internal.h"
+#include "proxy/txn/internal.h"
 #include "proxy/txn/script_strategy.h"
-#include "proxy/upstream/lock_rejections.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/txn/wait.h"
+#include "proxy/upstream/key_locks.h"
+#include "proxy/upstream/link.h"
 #include "proxy/upstream/watch_set.h"
 
 enum { LONG_SCRIPT_US = 1000 * 1000 }; /* minimum age for SCRIPT KILL of a cross-slot script */
 
-struct kw_txn_time kw_txn_now(struct kw_worker *worker) {
+struct kw_txn_time kw_txn_scheduler_now(struct kw_worker *worker) {
     return (struct kw_txn_time){kw_worker_now_us(worker), (long long)(kw_clock_wall_us() / 1000),
                                 worker->clock.paused_us, worker->txn && worker->txn->throttle};
 }
 
-uint64_t kw_txn_elapsed_us(struct kw_worker *worker, uint64_t since_us) {
+uint64_t kw_txn_scheduler_elapsed_us(struct kw_worker *worker, uint64_t since_us) {
     uint64_t now_us = kw_worker_now_us(worker);
     return now_us > since_us ? now_us - since_us : 0;
 }
@@ -109,15 +109,15 @@ void kw_txn_scheduler_new_name(struct kw_worker *worker, unsigned replicas, char
              (char)('0' + required_replicas(worker, replicas)));
 }
 
-struct kw_txn_options kw_txn_default_options(struct kw_worker *worker, unsigned replicas) {
+struct kw_txn_options kw_txn_scheduler_default_options(struct kw_worker *worker, unsigned replicas) {
     const struct kw_limits *limits = kw_server_limits(worker->server);
     struct kw_txn_options options = {.cluster = {shard_of, check_locking, on_conflict, worker},
-                                     .hop_script = kw_lua_hop_script(),
-                                     .read_script = kw_lua_read_script(),
+                                     .hop_script = kw_lua_embedded_hop_script(),
+                                     .read_script = kw_lua_embedded_read_script(),
                                      .timeout_us = limits->request_timeout_us,
                                      .max_bytes = limits->cross_slot_max_bytes,
                                      .max_hops = limits->cross_slot_max_hops,
-                                     .lacks_module = kw_worker_lacks_module(worker),
+                                     .lacks_module = kw_key_locks_lack_module(worker),
                                      .durable = required_replicas(worker, replicas) > 0};
     kw_txn_scheduler_new_name(worker, replicas, options.name);
     return options;
@@ -133,18 +133,19 @@ static uint16_t any_available_slot(struct kw_worker *worker) {
 
 /* ---- Runs */
 
-void kw_txn_run_wake(struct kw_txn_run *run) {
+void kw_txn_scheduler_wake_run(struct kw_txn_run *run) {
     if (run->due) return;
     run->due = true;
     STAILQ_INSERT_TAIL(&run->scheduler->due, run, due_entry);
 }
 
-uint64_t kw_txn_run_stalled_us(const struct kw_txn_run *run) {
+uint64_t kw_txn_scheduler_run_stalled_us(const struct kw_txn_run *run) {
     if (!run->start_us) return 0;
-    return kw_txn_elapsed_us(run->scheduler->worker, MAX(kw_txn_summary_of(run->txn)->overtaken_us, run->start_us));
+    return kw_txn_scheduler_elapsed_us(run->scheduler->worker,
+                                       MAX(kw_txn_get_summary(run->txn)->overtaken_us, run->start_us));
 }
 
-struct kw_txn_run *kw_txn_run_new(struct kw_txn_scheduler *scheduler, struct kw_txn *txn, unsigned replicas) {
+struct kw_txn_run *kw_txn_scheduler_new_run(struct kw_txn_scheduler *scheduler, struct kw_txn *txn, unsigned replicas) {
     struct kw_txn_run *run = kw_malloc(sizeof(*run));
     *run = (struct kw_txn_run){.scheduler = scheduler, .txn = txn};
     run->replicas = required_replicas(scheduler->worker, replicas);
@@ -154,7 +155,7 @@ struct kw_txn_run *kw_txn_run_new(struct kw_txn_scheduler *scheduler, struct kw_
 
 static void log_outcome(const struct kw_txn *txn) {
     static struct kw_log_limit limits[3];
-    const struct kw_txn_summary *summary = kw_txn_summary_of(txn);
+    const struct kw_txn_summary *summary = kw_txn_get_summary(txn);
     if (summary->fault) {
         kw_log_limited(&limits[0], KW_LOG_WARNING,
                        "Cannot finish cross-slot transaction %s: %.200s. Some of its writes may be missing.",
@@ -171,12 +172,12 @@ static void log_outcome(const struct kw_txn *txn) {
     }
 }
 
-void kw_txn_run_free(struct kw_txn_run *run) {
+void kw_txn_scheduler_free_run(struct kw_txn_run *run) {
     kw_txn_queue_leave(run);
     LIST_REMOVE(run, entry);
     log_outcome(run->txn);
     run->scheduler->worker->stats.txn_recoveries +=
-        kw_txn_summary_of(run->txn)->recovered && !kw_txn_summary_of(run->txn)->parked;
+        kw_txn_get_summary(run->txn)->recovered && !kw_txn_get_summary(run->txn)->parked;
     kw_watch_set_free(run->job.watches);
     kw_watch_set_free(run->read_watches);
     kw_txn_free(run->txn);
@@ -189,7 +190,7 @@ static void record_slow(struct kw_worker *worker, const struct kw_request *clien
                         uint64_t total_us) {
     uint64_t first_us = client->wrapped_script ? client->sent_us : client->start_us;
     uint64_t network_us = timing->rounds ? (timing->rounds - 1) * timing->round_trip_us : 0;
-    struct kw_slow_times times = {.node_us = timing->commands_us - network_us, .lock_us = timing->lock_us};
+    struct kw_slowlog_times times = {.node_us = timing->commands_us - network_us, .lock_us = timing->lock_us};
     uint64_t running_us = kw_worker_now_us(worker) - first_us;
     if (running_us > times.node_us + times.lock_us) times.hop_us = running_us - times.node_us - times.lock_us;
     kw_slowlog_observe_txn(worker, client, total_us, &times);
@@ -198,10 +199,10 @@ static void record_slow(struct kw_worker *worker, const struct kw_request *clien
 /* A step names only one of the slots that it writes to, and some steps can follow the reply. */
 static void record_writes(struct kw_pipeline *pipeline, const struct kw_txn_program *program) {
     if (!pipeline || !kw_txn_program_may_write(program)) return;
-    if (program->has_undeclared) kw_written_add(&pipeline->written, -1);
+    if (program->has_undeclared) kw_active_list_note_write(&pipeline->written, -1);
     for (size_t i = 0; i < program->key_count; i++) {
         pipeline->written.ranges |= kw_slot_range_bit(program->keys[i]->slot);
-        kw_written_add(&pipeline->written, program->keys[i]->slot);
+        kw_active_list_note_write(&pipeline->written, program->keys[i]->slot);
     }
 }
 
@@ -217,9 +218,9 @@ static void blame_outage(struct kw_worker *worker, const struct kw_txn_program *
     *reply = outage;
 }
 
-void kw_txn_finish_request(struct kw_worker *worker, const struct kw_txn_job *job, const struct kw_txn_program *program,
-                           const struct kw_txn_summary *summary, const struct kw_txn_timing *timing,
-                           struct kw_str *reply) {
+void kw_txn_scheduler_finish_request(struct kw_worker *worker, const struct kw_txn_job *job,
+                                     const struct kw_txn_program *program, const struct kw_txn_summary *summary,
+                                     const struct kw_txn_timing *timing, struct kw_str *reply) {
     struct kw_request *client = job->client;
     if (!summary->ran && kw_resp_is_error(reply->data, reply->len, "TIMEOUT")) blame_outage(worker, program, reply);
     worker->stats.txns++;
@@ -235,12 +236,12 @@ void kw_txn_finish_request(struct kw_worker *worker, const struct kw_txn_job *jo
     }
     if (client->is_txn && client->txn->may_merge && summary->ran)
         kw_txn_reply_size_record(client->txn->shape, reply->len);
-    if (client->state == KW_REQ_PARKED) kw_dispatch_remove(client); /* it has held its place in the pipeline */
+    if (client->state == KW_REQ_PARKED) kw_active_list_remove(client); /* it has held its place in the pipeline */
     uint64_t total_us = kw_worker_now_us(worker) - client->start_us;
     kw_stats_time(&worker->stats, client->cmd, total_us);
     record_slow(worker, client, timing, total_us);
     if (summary->ran) client->flags |= KW_REQF_SCRIPT_FAILED;
-    kw_request_finish_async(worker, client, reply);
+    kw_async_finish(worker, client, reply);
 }
 
 static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
@@ -248,8 +249,8 @@ static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
     run->job.client = NULL;
     /* Redis 7.0 tracks only a script's declared keys, and a step declares none. */
     if (!job.on_reply) job.client->tracking.tracked = kw_command_accepts_newer() && !run->used_watch_link;
-    kw_txn_finish_request(run->scheduler->worker, &job, kw_txn_program_of(run->txn), kw_txn_summary_of(run->txn),
-                          &run->timing, reply);
+    kw_txn_scheduler_finish_request(run->scheduler->worker, &job, kw_txn_get_program(run->txn),
+                                    kw_txn_get_summary(run->txn), &run->timing, reply);
 }
 
 /*
@@ -257,7 +258,7 @@ static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
  * forever, because its request is not mapped again.
  */
 static bool may_use_outdated_name(const struct kw_txn_run *run) {
-    const struct kw_txn_program *program = kw_txn_program_of(run->txn);
+    const struct kw_txn_program *program = kw_txn_get_program(run->txn);
     for (size_t i = 0; i < program->key_count; i++) {
         if (kw_namespace_is_outdated(program->keys[i]->name)) return true;
     }
@@ -284,9 +285,9 @@ static bool withdraws(struct kw_txn_run *run) {
     if (run->job.on_reply)
         deliver_reply(run, &nil);
     else
-        kw_request_withdraw_async(run->scheduler->worker, client);
+        kw_async_withdraw(run->scheduler->worker, client);
     kw_str_deinit(&nil);
-    kw_txn_run_free(run);
+    kw_txn_scheduler_free_run(run);
     return true;
 }
 
@@ -310,15 +311,15 @@ static void return_read_links(struct kw_txn_run *run) {
 static void drive(struct kw_txn_run *run) {
     KW_ASSERT(run->due);
     if (withdraws(run)) return;
-    struct kw_txn_time time = kw_txn_now(run->scheduler->worker);
-    const struct kw_txn_summary *summary = kw_txn_summary_of(run->txn);
+    struct kw_txn_time time = kw_txn_scheduler_now(run->scheduler->worker);
+    const struct kw_txn_summary *summary = kw_txn_get_summary(run->txn);
     if (!run->start_us) run->start_us = time.now_us;
     if (run->batch.first) kw_txn_batch_review(run);
     return_read_links(run);
     for (struct kw_txn_call *call; (call = kw_txn_next_call(run->txn, &time));) kw_txn_transfer_start(run, call);
     if (run->timing.locking_since_us) run->timing.lock_us += time.now_us - run->timing.locking_since_us;
     run->timing.locking_since_us = kw_txn_is_locking(run->txn) ? time.now_us : 0;
-    struct kw_str *reply = kw_txn_take_reply(run->txn, &time);
+    struct kw_str *reply = kw_txn_reply_take(run->txn, &time);
     run->timing.elapsed_us = time.now_us - run->start_us;
     if (reply && summary->ran) kw_txn_commit_delay_record(run);
     if (run->batch.first) kw_txn_batch_report(run, reply);
@@ -331,7 +332,7 @@ static void drive(struct kw_txn_run *run) {
     }
     run->due = false;
     if (kw_txn_is_finished(run->txn)) {
-        kw_txn_run_free(run);
+        kw_txn_scheduler_free_run(run);
     } else {
         arm_timer(run->scheduler, kw_txn_wake_us(run->txn));
     }
@@ -345,36 +346,36 @@ static bool choose_home(struct kw_txn_scheduler *scheduler, struct kw_txn_job *j
     struct kw_txn_program *program = &job->program;
     if (kw_txn_program_is_lone_script(program)) return kw_script_strategy_choose(scheduler->worker, job, options);
     if (program->needs_hops || job->watches) return false;
-    size_t hottest = kw_txn_hottest_key(scheduler->worker, program);
+    size_t hottest = kw_txn_queue_hottest_key(scheduler->worker, program);
     if (hottest != SIZE_MAX) program->home_key = hottest;
     return true;
 }
 
 void kw_txn_scheduler_start(struct kw_worker *worker, struct kw_txn_job *job) {
     struct kw_txn_scheduler *scheduler = kw_txn_scheduler_of(worker);
-    struct kw_txn_options options = kw_txn_default_options(worker, job->client->replicas);
-    struct kw_txn_time time = kw_txn_now(worker);
+    struct kw_txn_options options = kw_txn_scheduler_default_options(worker, job->client->replicas);
+    struct kw_txn_time time = kw_txn_scheduler_now(worker);
     options.default_slot = job->program.key_count ? 0 : any_available_slot(worker);
     /* The pop of a blocked client follows a wait of any length. */
-    if (!job->on_reply) options.waited_us = kw_txn_elapsed_us(worker, job->client->start_us);
+    if (!job->on_reply) options.waited_us = kw_txn_scheduler_elapsed_us(worker, job->client->start_us);
     options.takes_token = job->takes_token;
     options.token_levels = job->token_levels;
     options.expects_reads = job->expects_reads;
-    kw_request_begin_async(worker, job->client);
+    kw_async_begin(worker, job->client);
     if (kw_txn_program_may_write(&job->program)) kw_txn_queue_note_overlaps(scheduler, &job->program);
     bool spares_home = choose_home(scheduler, job, &options);
     options.client_watches = job->watches != NULL;
-    struct kw_txn *txn = job->resumed_id.data ? kw_txn_resume(&job->resumed_id, &job->program, &options, &time)
+    struct kw_txn *txn = job->resumed_id.data ? kw_txn_recovery_resume(&job->resumed_id, &job->program, &options, &time)
                                               : kw_txn_new(&job->program, &options, &time);
     KW_ASSERT(txn);
-    struct kw_txn_run *run = kw_txn_run_new(scheduler, txn, job->client->replicas);
+    struct kw_txn_run *run = kw_txn_scheduler_new_run(scheduler, txn, job->client->replicas);
     run->job = *job;
     run->job.resumed_id.data = NULL; /* it was borrowed */
     job->watches = NULL;
     job->embedded = NULL;
     run->spares_home = spares_home;
-    if (job->client->wrapped_script) kw_txn_run_time_step(run, job->client->sent_us, true); /* its first hop */
-    (job->resumed_id.data ? kw_txn_run_wake : kw_txn_queue_add)(run);
+    if (job->client->wrapped_script) kw_txn_transfer_time_step(run, job->client->sent_us, true); /* its first hop */
+    (job->resumed_id.data ? kw_txn_scheduler_wake_run : kw_txn_queue_add)(run);
 }
 
 /* ---- Event loop */
@@ -387,7 +388,7 @@ static void wake_due_runs(struct kw_txn_scheduler *scheduler) {
     for (struct kw_txn_run *run = LIST_FIRST(&scheduler->runs); run; run = LIST_NEXT(run, entry)) {
         uint64_t wake_us = kw_txn_wake_us(run->txn);
         if (wake_us <= now_us) {
-            kw_txn_run_wake(run);
+            kw_txn_scheduler_wake_run(run);
         } else if (wake_us < next_us) {
             next_us = wake_us;
         }
@@ -405,9 +406,9 @@ bool kw_txn_scheduler_has_work(const struct kw_worker *worker) {
 void kw_txn_scheduler_process(struct kw_worker *worker) {
     struct kw_txn_scheduler *scheduler = worker->txn;
     if (!kw_txn_scheduler_has_work(worker)) return;
-    kw_txn_transfers_collect(scheduler);
+    kw_txn_transfer_collect(scheduler);
     if (scheduler->timer_fired) wake_due_runs(scheduler);
-    if (scheduler->waits_due) arm_timer(scheduler, kw_txn_waits_drive(scheduler));
+    if (scheduler->waits_due) arm_timer(scheduler, kw_txn_wait_drive(scheduler));
     if (scheduler->pipelined.first) kw_txn_batch_submit(scheduler);
     uint64_t gathered_us = kw_txn_queue_end_gathering(scheduler);
     arm_timer(scheduler, MAX(gathered_us, kw_worker_now_us(worker) + 1000)); /* not worth polling the loop for */
@@ -460,26 +461,26 @@ bool kw_txn_scheduler_is_busy(const struct kw_worker *worker) {
 
 void kw_txn_scheduler_abandon(struct kw_worker *worker) {
     if (!kw_txn_scheduler_is_busy(worker)) return;
-    kw_txn_transfers_drop_held(worker->txn);
+    kw_txn_transfer_drop_held(worker->txn);
     while (!TAILQ_EMPTY(&worker->txn->queue)) kw_txn_queue_leave(TAILQ_FIRST(&worker->txn->queue));
     for (struct kw_txn_run *run = LIST_FIRST(&worker->txn->runs); run; run = LIST_NEXT(run, entry)) {
         kw_txn_queue_leave(run);
         kw_txn_abandon(run->txn);
-        kw_txn_run_wake(run);
+        kw_txn_scheduler_wake_run(run);
     }
-    for (struct kw_node *node = worker->nodes; node; node = node->next) kw_node_close_links(node, "shutting down");
+    for (struct kw_node *node = worker->nodes; node; node = node->next) kw_link_pool_close_node(node, "shutting down");
     kw_worker_wake(worker);
 }
 
 void kw_txn_scheduler_tick(struct kw_worker *worker) {
     bool sweeps = worker->index == 0 && worker->server->meta_sync && !worker->draining && !worker->stopping;
-    if (sweeps) kw_txn_recovery_sweep(kw_txn_scheduler_of(worker));
+    if (sweeps) kw_txn_lock_sweep_tick(kw_txn_scheduler_of(worker));
     if (!worker->txn) return;
     kw_txn_handover_update(worker);
     kw_txn_load_tick(worker->txn);
     kw_txn_queue_tick(worker->txn);
     check_long_scripts(worker);
-    kw_txn_waits_tick(worker->txn);
+    kw_txn_wait_tick(worker->txn);
     if (kw_txn_scheduler_has_work(worker)) kw_worker_wake(worker);
 }
 
@@ -491,7 +492,7 @@ void kw_txn_scheduler_deinit(struct kw_worker *worker) {
     struct kw_txn_scheduler *scheduler = worker->txn;
     if (!scheduler) return;
     KW_ASSERT(!kw_txn_scheduler_is_busy(worker)); /* runs count as asynchronous requests, which the worker waits for */
-    kw_txn_waits_deinit(scheduler);
+    kw_txn_wait_deinit(scheduler);
     kw_table_deinit(&scheduler->lines);
     kw_free(scheduler);
     worker->txn = NULL;

@@ -1,11 +1,11 @@
 /*
- * Runs a worker's cross-slot transactions. It sends the steps that their coordinators (cluster/txn/coordinator.h)
+ * Runs a worker's cross-slot transactions. It sends the steps that their coordinators (cluster/txn/txn.h)
  * request, and waits for replication where a step requires it. Transactions on one worker that need the same lock take
- * turns instead of competing for it (key_queue.c). Call these functions on the worker's thread unless noted.
+ * turns instead of competing for it (queue.c). Call these functions on the worker's thread unless noted.
  */
 #pragma once
 
-#include "cluster/txn/coordinator.h"
+#include "cluster/txn/txn.h"
 
 struct kw_request;
 struct kw_server;
@@ -29,16 +29,6 @@ struct kw_txn_job {
 
 /* Starts the transaction at the end of this loop iteration. Everything that `job` owns is moved out of it. */
 void kw_txn_scheduler_start(struct kw_worker *worker, struct kw_txn_job *job);
-
-/*
- * Likewise, once the earlier requests in its slots have completed. job->client must be the last request in its
- * pipeline. As for any request, only the order within each slot is kept, and a message follows all earlier writes.
- */
-void kw_txn_enqueue(struct kw_txn_job *job);
-
-/* These implement `pass_txn` and `free_txn` in core/features.h. */
-void kw_txn_pass(struct kw_request *req);
-void kw_txn_free_queued(struct kw_request *req);
 
 /*
  * Writes a transaction name that is unique across proxies. `replicas` is the durability that the transaction's key

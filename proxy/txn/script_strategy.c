@@ -1,12 +1,12 @@
 /*
  * Decides how a cross-slot script runs: on which home shard, whether on copies of its other keys, and whether in a
- * batch with other scripts (group_commit.c). The decisions follow the script's profile, which each call updates. A
+ * batch with other scripts (batch.c). The decisions follow the script's profile, which each call updates. A
  * wrong one only costs steps.
  */
 #include "proxy/txn/script_strategy.h"
 
 #include "lua/client_scripts/script.h"
-#include "lua/registry/scripts.h"
+#include "lua/registry/script_registry.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 
@@ -37,7 +37,7 @@ static void use_learned_home(struct kw_txn_program *program, const struct kw_scr
 bool kw_script_strategy_choose(struct kw_worker *worker, struct kw_txn_job *job, struct kw_txn_options *options) {
     struct kw_txn_program *program = &job->program;
     struct kw_script_profile *profile = profile_of(worker, program->sources);
-    size_t hottest = kw_txn_hottest_key(worker, program);
+    size_t hottest = kw_txn_queue_hottest_key(worker, program);
     options->copies_keys = may_copy(job) && kw_script_profile_tries_copies(profile);
     if (options->copies_keys && hottest != SIZE_MAX) {
         program->home_key = hottest;
@@ -55,7 +55,7 @@ bool kw_script_strategy_choose(struct kw_worker *worker, struct kw_txn_job *job,
 static bool had_outdated_home(struct kw_worker *worker, const struct kw_txn_program *program,
                               const struct kw_script_profile *profile, const struct kw_txn_summary *summary) {
     if (!summary->tried_copies || !summary->left_home) return false;
-    size_t hottest = kw_txn_hottest_key(worker, program);
+    size_t hottest = kw_txn_queue_hottest_key(worker, program);
     return summary->better_home == (hottest == SIZE_MAX ? profile->home_key : hottest);
 }
 
@@ -64,10 +64,10 @@ void kw_script_strategy_learn(struct kw_worker *worker, const struct kw_txn_prog
     for (size_t i = 0; i < program->source_count; i++) {
         const struct kw_txn_source *source = &program->sources[i];
         if (summary->invalid_script && program->source_count == 1)
-            kw_scripts_unregister(worker->server->scripts, source->text.data, source->text.len);
+            kw_script_registry_unregister(worker->server->scripts, source->text.data, source->text.len);
         struct kw_script_profile *profile = profile_of(worker, source);
-        kw_script_reach_record(kw_script_profile_reach(profile, kw_txn_program_first_key(program)), summary,
-                               kw_worker_now_us(worker));
+        kw_script_profile_record_reach(kw_script_profile_reach(profile, kw_txn_program_first_key(program)), summary,
+                                       kw_worker_now_us(worker));
         if (!summary->ran || !summary->distributed || program->is_multi) continue;
         if (!had_outdated_home(worker, program, profile, summary)) kw_script_profile_record(profile, summary);
     }
@@ -83,11 +83,12 @@ bool kw_script_strategy_try_merge(struct kw_worker *worker, struct kw_txn_job *j
     const unsigned locks_on_demand = KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_NAMES_SPUBLISH;
     struct kw_txn_program *program = &job->program;
     if (!kw_txn_program_is_lone_script(program) || !may_copy(job)) return false;
-    if (kw_script_facts_of(job->embedded)->flags & (shares_state | locks_on_demand)) return false;
+    if (kw_script_get_facts(job->embedded)->flags & (shares_state | locks_on_demand)) return false;
     const struct kw_script_profile *profile = profile_of(worker, program->sources);
     use_learned_home(program, profile);
     if (!spans_shards(worker, program)) return true;
-    bool avoids_locks = kw_script_profile_expects_home(profile) && kw_txn_hottest_key(worker, program) == SIZE_MAX;
+    bool avoids_locks =
+        kw_script_profile_expects_home(profile) && kw_txn_queue_hottest_key(worker, program) == SIZE_MAX;
     return kw_script_profile_trusts_copies(profile) && !avoids_locks;
 }
 
@@ -116,6 +117,6 @@ void kw_script_strategy_narrow_summary(const struct kw_txn *batch, struct kw_que
     summary->left_home &= kw_txn_has_skipped(batch, member->first_command + 1); /* only the last one can hop */
     if (!summary->left_home) summary->better_home = SIZE_MAX;
     if (summary->better_home == SIZE_MAX) return;
-    struct kw_arg home = kw_txn_program_of(batch)->keys[summary->better_home]->name;
+    struct kw_arg home = kw_txn_get_program(batch)->keys[summary->better_home]->name;
     summary->better_home = kw_txn_program_index_of(&member->job.program, home);
 }

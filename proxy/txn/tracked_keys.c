@@ -4,13 +4,13 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/resp/command_writer.h"
-#include "base/resp/value_reader.h"
+#include "base/resp/command.h"
+#include "base/resp/resp.h"
 #include "cluster/slot.h"
 #include "proxy/core/worker.h"
-#include "proxy/txn/scheduler_internal.h"
-#include "proxy/upstream/link.h"
-#include "proxy/upstream/lock_rejections.h"
+#include "proxy/txn/internal.h"
+#include "proxy/upstream/key_locks.h"
+#include "proxy/upstream/link_internal.h"
 
 enum {
     RECHECK_US = 5 * 1000 * 1000, /* in case a tracking connection has died silently */
@@ -18,8 +18,8 @@ enum {
 };
 
 /* A connection with CLIENT TRACKING, on which a node reports changed keys. */
-struct kw_tracker {
-    LIST_ENTRY(kw_tracker) entry;
+struct kw_tracked_keys_link {
+    LIST_ENTRY(kw_tracked_keys_link) entry;
     uint64_t id;
     struct kw_tracked_keys *keys;
     struct kw_link *link; /* borrowed until on_lost() */
@@ -43,7 +43,7 @@ static void schedule_query(struct kw_tracked_key *key) {
     key->keys->scheduler->waits_due = true;
 }
 
-static void schedule_all(const struct kw_tracker *tracker) {
+static void schedule_all(const struct kw_tracked_keys_link *tracker) {
     for (struct kw_tracked_key *key = LIST_FIRST(&tracker->keys->all); key; key = LIST_NEXT(key, entry)) {
         if (key->tracker_id == tracker->id) schedule_query(key);
     }
@@ -52,7 +52,7 @@ static void schedule_all(const struct kw_tracker *tracker) {
 /* Handles an invalidation message, which has an array of keys, or null after FLUSHALL. */
 static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
     static const char head[] = ">2\r\n$10\r\ninvalidate\r\n";
-    struct kw_tracker *tracker = link->owner_ref;
+    struct kw_tracked_keys_link *tracker = link->owner_ref;
     size_t len = frame->bytes;
     char *text = kw_malloc(len + 1);
     len = kw_outq_peek(frame, text, len);
@@ -69,35 +69,35 @@ static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
 }
 
 static void on_lost(struct kw_link *link) {
-    struct kw_tracker *tracker = link->owner_ref;
+    struct kw_tracked_keys_link *tracker = link->owner_ref;
     LIST_REMOVE(tracker, entry);
     schedule_all(tracker);
     kw_free(tracker);
 }
 
 /* Returns the tracker for the node that owns the key, or NULL if the node is unreachable. */
-static struct kw_tracker *tracker_of(const struct kw_tracked_key *key) {
+static struct kw_tracked_keys_link *tracker_of(const struct kw_tracked_key *key) {
     static const struct kw_link_owner owner = {.pushed = on_pushed, .lost = on_lost, .is_shared = true};
     struct kw_tracked_keys *keys = key->keys;
     struct kw_node *node = kw_worker_owner(keys->scheduler->worker, key->slot);
     if (!node || node->failed) return NULL;
-    struct kw_tracker *tracker = LIST_FIRST(&keys->trackers);
+    struct kw_tracked_keys_link *tracker = LIST_FIRST(&keys->trackers);
     while (tracker && tracker->link->node != node) tracker = LIST_NEXT(tracker, entry);
     if (tracker) return tracker;
-    struct kw_link *link = kw_link_new_owned(node, &owner, NULL);
+    struct kw_link *link = kw_link_pool_new_owned(node, &owner, NULL);
     if (!link) return NULL;
     tracker = kw_malloc(sizeof(*tracker));
-    *tracker = (struct kw_tracker){.id = ++keys->last_tracker_id, .keys = keys, .link = link};
+    *tracker = (struct kw_tracked_keys_link){.id = ++keys->last_tracker_id, .keys = keys, .link = link};
     LIST_INSERT_HEAD(&keys->trackers, tracker, entry);
     link->owner_ref = tracker;
-    if (!kw_link_set_protocol(link, 3) && !kw_link_send_command(link, &kw_setup_reply, "CLIENT TRACKING on"))
+    if (!kw_link_set_protocol(link, 3) && !kw_internal_request_send(link, &kw_setup_reply, "CLIENT TRACKING on"))
         return tracker;
     kw_link_close(link, "out of memory");
     return NULL;
 }
 
 struct kw_link *kw_tracked_keys_link(const struct kw_tracked_keys *keys, uint64_t tracker_id) {
-    const struct kw_tracker *tracker = LIST_FIRST(&keys->trackers);
+    const struct kw_tracked_keys_link *tracker = LIST_FIRST(&keys->trackers);
     while (tracker && tracker->id != tracker_id) tracker = LIST_NEXT(tracker, entry);
     return tracker ? tracker->link : NULL;
 }
@@ -126,7 +126,7 @@ static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
     KW_ASSERT(key->queries > 0);
     key->queries--;
     if (!text || text[0] != '+') {
-        if (text && node && kw_reply_is_lock_rejection(text, len))
+        if (text && node && kw_key_locks_is_rejection(text, len))
             node->rejection_rtt_us = kw_worker_now_us(scheduler->worker) - query->sent_us;
         if (text && node) (void)kw_node_outage_record(node, text, len);
         record_failure(key);
@@ -144,14 +144,14 @@ static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
 
 /* Returns false if the query could not be sent. */
 static bool send_query(struct kw_tracked_key *key, uint64_t now_us) {
-    struct kw_tracker *tracker = tracker_of(key);
+    struct kw_tracked_keys_link *tracker = tracker_of(key);
     key->sent = ++key->keys->last_query;
     key->due_us = now_us + RECHECK_US;
     key->tracker_id = tracker ? tracker->id : 0;
     if (!tracker || kw_key_locks_reserve(tracker->link, (int)key->slot, key->failed_us, key->failures)) return false;
     struct query *query = kw_malloc(sizeof(*query));
     *query = (struct query){{.on_reply = on_reply}, key, key->sent, now_us};
-    int err = kw_link_call_command(tracker->link, &query->call, "TYPE %.*s", KW_ARG(key->name));
+    int err = kw_internal_request_call(tracker->link, &query->call, "TYPE %.*s", KW_ARG(key->name));
     if (err) kw_free(query);
     key->queries += !err;
     return !err;
@@ -168,12 +168,12 @@ uint64_t kw_tracked_keys_query(struct kw_tracked_keys *keys) {
     return due_us;
 }
 
-bool kw_tracked_key_refresh(struct kw_tracked_key *key, uint64_t since) {
+bool kw_tracked_keys_refresh(struct kw_tracked_key *key, uint64_t since) {
     if (key->sent <= since && !key->failed_us) key->due_us = 0;
     return key->answered > since;
 }
 
-void kw_tracked_key_forget(struct kw_tracked_key *key) {
+void kw_tracked_keys_forget(struct kw_tracked_key *key) {
     key->type = KW_TRACKED_NONE;
     key->answered = key->length = 0;
     schedule_query(key);
@@ -181,7 +181,7 @@ void kw_tracked_key_forget(struct kw_tracked_key *key) {
 
 /* ---- Lifetime */
 
-struct kw_tracked_key *kw_tracked_key_get(struct kw_tracked_keys *keys, const struct kw_arg *name) {
+struct kw_tracked_key *kw_tracked_keys_get(struct kw_tracked_keys *keys, const struct kw_arg *name) {
     struct kw_tracked_key *key = find_key(keys, name);
     if (!key) {
         key = kw_calloc(1, sizeof(*key) + name->len);

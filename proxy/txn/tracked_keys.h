@@ -42,20 +42,20 @@ struct kw_tracked_key {
 struct kw_tracked_keys {
     struct kw_txn_scheduler *scheduler; /* each reply and each change sets its `waits_due` */
     struct kw_table index;
-    LIST_HEAD(, kw_tracked_key) all;  /* owned */
-    LIST_HEAD(, kw_tracker) trackers; /* owned */
+    LIST_HEAD(, kw_tracked_key) all;            /* owned */
+    LIST_HEAD(, kw_tracked_keys_link) trackers; /* owned */
     uint64_t last_query, last_tracker_id;
     uint64_t used_us;
 };
 
 /* Starts to track a key, and returns a reference to it. Decrement `users` to release that. */
-struct kw_tracked_key *kw_tracked_key_get(struct kw_tracked_keys *keys, const struct kw_arg *name);
+struct kw_tracked_key *kw_tracked_keys_get(struct kw_tracked_keys *keys, const struct kw_arg *name);
 
 /* Returns true if the key's answer is newer than query number `since`. Otherwise, makes sure that one will be. */
-bool kw_tracked_key_refresh(struct kw_tracked_key *key, uint64_t since);
+bool kw_tracked_keys_refresh(struct kw_tracked_key *key, uint64_t since);
 
 /* Discards the key's answer, and queries it again. */
-void kw_tracked_key_forget(struct kw_tracked_key *key);
+void kw_tracked_keys_forget(struct kw_tracked_key *key);
 
 /* Returns the connection with this ID, borrowed, or NULL if it has been closed. It uses RESP3. */
 struct kw_link *kw_tracked_keys_link(const struct kw_tracked_keys *keys, uint64_t tracker_id);

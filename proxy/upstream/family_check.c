@@ -8,14 +8,14 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "base/resp/command_writer.h"
-#include "base/resp/value_reader.h"
-#include "cluster/keyspace/family.h"
-#include "cluster/keyspace/numbered_databases.h"
+#include "base/resp/command.h"
+#include "base/resp/resp.h"
+#include "cluster/keyspace/families.h"
+#include "cluster/keyspace/namespace.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
-#include "proxy/upstream/link.h"
-#include "proxy/upstream/lock_rejections.h"
+#include "proxy/upstream/key_locks.h"
+#include "proxy/upstream/link_internal.h"
 
 #define KNOWN_TAG "KW.KNOWN:"
 
@@ -37,10 +37,10 @@ static bool is_listing(const struct kw_request *req) {
 
 /*
  * The tag has the families of the present, although the listing may have been mapped earlier. If they have changed
- * since, its reply is discarded (kw_dispatch_must_repeat()).
+ * since, its reply is discarded (kw_active_list_must_repeat()).
  */
 static int send_listing(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
-    if (link->families.is_unsupported || kw_worker_lacks_module(link->worker))
+    if (link->families.is_unsupported || kw_key_locks_lack_module(link->worker))
         return kw_link_send(link, req, bytes, len);
     char tag[TAG_SIZE], bulk[KW_LINK_PREFIX_MAX];
     format_tag(link->worker, tag);
@@ -109,7 +109,7 @@ bool kw_family_check_replica(struct kw_link *link) {
     if (link->families.checking_serial) return false;
     char tag[TAG_SIZE];
     format_tag(link->worker, tag);
-    if (kw_link_send_command(link, &handler, "%s PING", tag) == 0) link->families.checking_serial = serial;
+    if (kw_internal_request_send(link, &handler, "%s PING", tag) == 0) link->families.checking_serial = serial;
     return false;
 }
 
@@ -118,6 +118,6 @@ bool kw_family_check_replica(struct kw_link *link) {
 /* The step of a cross-slot transaction reports outdated names by its status. A false alarm only costs a query. */
 void kw_family_check_note_reply(struct kw_link *link, const char *text, size_t len) {
     bool is_paused_step = len < STEP_STATUS_MAX && memmem(text, len, "PAUSED", strlen("PAUSED"));
-    if (link->node && (is_paused_step || (len && text[0] == '-' && kw_reply_mentions_lock(text, len))))
+    if (link->node && (is_paused_step || (len && text[0] == '-' && kw_key_locks_caused_error(text, len))))
         link->node->may_have_newer_families = true;
 }

@@ -3,7 +3,7 @@
  * Every failure leads to kw_link_close(), which retries or fails the requests in flight. The close callback frees the
  * link.
  */
-#include "proxy/upstream/link.h"
+#include "proxy/upstream/link_internal.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -13,15 +13,16 @@
 #include "base/alloc.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "base/resp/value_reader.h"
+#include "base/resp/resp.h"
 #include "base/resp/wake.h"
 #include "base/sm.h"
-#include "base/tls/certificates.h"
+#include "base/tls/tls.h"
 #include "proxy/core/features.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/upstream/script_load.h"
+#include "proxy/upstream/script_preload.h"
+#include "proxy/upstream/script_seed.h"
 
 enum {
     OUT_CHUNK = 64 * 1024,
@@ -57,7 +58,7 @@ static void set_state(struct kw_link *link, enum kw_link_state state) {
 
 /*
  * Private links connect and log in a few at a time, in FIFO order. Otherwise, a burst could fill the node's reserve
- * before any of them has checked it (node_login.h). A TLS handshake also takes about 1 ms of the node's only thread, so
+ * before any of them has checked it (link_login.h). A TLS handshake also takes about 1 ms of the node's only thread, so
  * thousands at once could make it look dead. Shared links never wait. A finished handshake hands its permit to the
  * oldest waiter.
  */
@@ -140,7 +141,7 @@ static void set_connect_deadline(struct kw_link *link) {
 /* A queued link has no descriptor yet, and others may have taken the spare ones since it was created. */
 static void start_next_handshake(struct kw_link *link) {
     struct kw_link *next = release_permit(link);
-    while (next && kw_link_is_dedicated(next) && !kw_upstream_has_spare_fd(next->node)) {
+    while (next && kw_link_is_dedicated(next) && !kw_link_pool_has_spare_fd(next->node)) {
         struct kw_link *dropped = next;
         next = release_permit(dropped);
         dropped->unwanted = true;
@@ -171,7 +172,7 @@ static void close_link(struct kw_link *link, enum kw_link_state state, const cha
         kw_log_limited(&limit, KW_LOG_NOTICE, "Backend connection to node %s failed: %s.", node->addr, why);
     }
     start_next_handshake(link);
-    kw_upstream_remove_link(link);
+    kw_link_pool_remove(link);
     if (!node->all) { /* a restart would go unnoticed */
         node->module = KW_MODULE_UNKNOWN;
         node->history.disconnected = true;
@@ -208,18 +209,18 @@ static void on_end(struct kw_stream *stream, int err) {
     if (kw_link_is_closing(link)) return;
     link->node->module = KW_MODULE_UNKNOWN;
     link->node->history.disconnected = true;
-    kw_link_close(link, err == UV_EOF ? "the node closed the connection" : kw_stream_strerror(stream, err));
+    kw_link_close(link, err == UV_EOF ? "the node closed the connection" : kw_stream_tls_strerror(stream, err));
     kw_server_refresh_topology(link->worker->server);
 }
 
 static void on_read(struct kw_stream *stream, size_t len) {
     struct kw_link *link = KW_CONTAINER_OF(stream, struct kw_link, stream);
     if (kw_link_is_closing(link)) return;
-    if (KW_UNLIKELY(!link->last_read_us) && kw_login_is_refused(link, link->worker->rbuf->data, len)) return;
+    if (KW_UNLIKELY(!link->last_read_us) && kw_link_login_is_refused(link, link->worker->rbuf->data, len)) return;
     link->last_read_us = kw_worker_now_us(link->worker);
-    if (!kw_reply_is_node_busy(link->worker->rbuf->data, len)) link->node->busy.free_us = link->last_read_us;
+    if (!kw_node_busy_matches(link->worker->rbuf->data, len)) link->node->busy.free_us = link->last_read_us;
     if (KW_UNLIKELY(link->login != NULL)) {
-        kw_login_bytes(link, link->worker->rbuf->data, len);
+        kw_link_login_bytes(link, link->worker->rbuf->data, len);
         if (!link->login) start_next_handshake(link);
         return;
     }
@@ -254,7 +255,7 @@ static void on_connected(struct kw_stream *stream) {
     link->node->failures = 0;
     link->node->last_error[0] = '\0';
     link->node->memory.last_good = kw_stream_peer(&link->stream); /* fallback if name resolution fails later */
-    if (link->login) kw_login_start(link);
+    if (link->login) kw_link_login_start(link);
     if (!link->login || link->stream.tls) start_next_handshake(link); /* TLS alone paces the logins enough */
     if (link->out.bytes) kw_link_mark_dirty(link);
 }
@@ -268,7 +269,7 @@ static void on_dialed(void *ctx, int fd, int err) {
     if (err) {
         kw_link_close(link, uv_strerror(err));
         kw_server_refresh_topology(link->worker->server);
-    } else if (!kw_stream_in_handshake(&link->stream)) {
+    } else if (!kw_stream_tls_in_handshake(&link->stream)) {
         on_connected(&link->stream);
     }
 }
@@ -286,7 +287,7 @@ static void start_connect(struct kw_link *link) {
 }
 
 int kw_link_set_protocol(struct kw_link *link, int resp) {
-    int err = kw_link_send_command(link, NULL, "HELLO %d", resp);
+    int err = kw_internal_request_send(link, NULL, "HELLO %d", resp);
     if (!err) link->resp = (uint8_t)resp;
     return err;
 }
@@ -297,9 +298,9 @@ static const bool uses_resp3[] = {
 };
 
 static void on_client_id(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
-    kw_internal_check_reply(link, req, text, len);
+    kw_internal_request_check_reply(link, req, text, len);
     if (text[0] != ':') return;
-    link->node_client_id = kw_digits(text + 1, text + len);
+    link->node_client_id = kw_arg_digits(text + 1, text + len);
     if (link->kind == KW_LINK_PUSH && link->owner && link->owner->ready) link->owner->ready(link);
 }
 
@@ -307,10 +308,10 @@ static void on_client_id(struct kw_link *link, struct kw_request *req, const cha
 static void queue_handshake(struct kw_link *link) {
     static const struct kw_reply_handler id_handler = {.reply = on_client_id, .is_setup = true};
     bool readonly = kw_link_is_replica(link);
-    kw_login_new(link);
+    kw_link_login_new(link);
     if (uses_resp3[link->kind]) kw_link_set_protocol(link, 3);
-    if (readonly) kw_link_send_command(link, &kw_setup_reply, "READONLY");
-    if (link->kind >= KW_LINK_SHARED_KINDS) kw_link_send_command(link, &id_handler, "CLIENT ID");
+    if (readonly) kw_internal_request_send(link, &kw_setup_reply, "READONLY");
+    if (link->kind >= KW_LINK_SHARED_KINDS) kw_internal_request_send(link, &id_handler, "CLIENT ID");
     if (link->kind != KW_LINK_PUSH && !kw_link_is_admin(link)) kw_key_locks_restrict(link);
     if (readonly || link->kind == KW_LINK_PUSH || kw_link_is_admin(link)) {
         link->locks.module = KW_MODULE_ABSENT;
@@ -361,7 +362,7 @@ void kw_link_flush_all(struct kw_worker *worker) {
             continue;
         }
         if (link->state != KW_LINK_READY) continue;
-        if (KW_UNLIKELY(link->confirm.due_us | link->confirm.sent_us) && !kw_confirm_flush(link)) continue;
+        if (KW_UNLIKELY(link->confirm.due_us | link->confirm.sent_us) && !kw_replica_acks_flush(link)) continue;
         if (link->out.bytes && !link->stream.writing) link->needs_wake = false;
         int err = kw_stream_flush(&link->stream, &link->out, worker->pool);
         if (link->stream.writing && !link->blocked_since_us) link->blocked_since_us = kw_worker_now_us(worker);
@@ -428,7 +429,7 @@ static KW_INLINE void expect_reply(struct kw_link *link, struct kw_request *req)
 void kw_link_await(struct kw_link *link, struct kw_request *req) {
     KW_ASSERT(link->streaming == req);
     expect_reply(link, req);
-    req->link_end = UINT64_MAX; /* incomplete until kw_upload_sent() */
+    req->link_end = UINT64_MAX; /* incomplete until kw_private_link_upload_sent() */
     fifo_push(link, req);
 }
 
@@ -455,7 +456,7 @@ static KW_INLINE int end_send(struct kw_link *link, struct kw_request *req, size
 }
 
 int kw_link_send_internal(struct kw_link *link, const struct kw_reply_handler *handler, const char *bytes, size_t len) {
-    static const struct kw_reply_handler default_handler = {.reply = kw_internal_check_reply};
+    static const struct kw_reply_handler default_handler = {.reply = kw_internal_request_check_reply};
     const char *copy = len ? kw_outq_copy_try(&link->out, link->worker->pool, bytes, len, OUT_CHUNK) : bytes;
     if (!copy) return KW_ENOMEM;
     struct kw_request *req = kw_request_new(link->worker);
@@ -473,14 +474,14 @@ KW_NOINLINE int kw_link_send_asking(struct kw_link *link, const struct kw_reques
 
 /* A node that is running a long script rejects the switch. The next request then sends it again. */
 static void on_touch_reply(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
-    if (kw_reply_is_node_busy(text, len)) link->touch = KW_TOUCH_UNKNOWN;
+    if (kw_node_busy_matches(text, len)) link->touch = KW_TOUCH_UNKNOWN;
 }
 
 KW_NOINLINE int kw_link_set_no_touch(struct kw_link *link, bool no_touch) {
     static const struct kw_reply_handler handler = {.reply = on_touch_reply};
     uint8_t wanted = no_touch ? KW_TOUCH_DISABLED : KW_TOUCH_DEFAULT;
     if (link->touch == wanted) return 0;
-    int err = kw_link_send_command(link, &handler, "CLIENT NO-TOUCH %s", no_touch ? "ON" : "OFF");
+    int err = kw_internal_request_send(link, &handler, "CLIENT NO-TOUCH %s", no_touch ? "ON" : "OFF");
     if (!err) link->touch = wanted;
     return err;
 }
@@ -524,7 +525,7 @@ int kw_link_queue_prefixed(struct kw_link *link, const struct kw_frame *frame, c
     KW_ASSERT(bytes);
     size_t argc = 0, at = 1;
     for (; bytes[at] != '\r'; at++) argc = argc * 10 + (size_t)(bytes[at] - '0');
-    size_t skip = at + 2, len = kw_resp_header(head, '*', argc + 1);
+    size_t skip = at + 2, len = kw_str_format_resp_header(head, '*', argc + 1);
     KW_ASSERT(len + prefix->len <= sizeof(head));
     memcpy(head + len, prefix->data, prefix->len);
     len += prefix->len;
@@ -550,7 +551,7 @@ static void on_node_id(struct kw_link *link, struct kw_request *req KW_UNUSED, c
 
 static int identify_node(struct kw_link *link) {
     static const struct kw_reply_handler handler = {.reply = on_node_id};
-    return link->identity ? 0 : kw_link_send_command(link, &handler, "CLUSTER MYID");
+    return link->identity ? 0 : kw_internal_request_send(link, &handler, "CLUSTER MYID");
 }
 
 bool kw_link_reaches(struct kw_link *link, const char *node_id) {
@@ -562,14 +563,14 @@ bool kw_link_reaches(struct kw_link *link, const char *node_id) {
 /* Handles uncommon prerequisites: scripts, subscriber counts, CLIENT TRACKING and WAIT. Returns 0 or KW_ENOMEM. */
 static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     if (req->flags & KW_REQF_DURABLE && kw_node_history_begin_write(link)) return KW_ENOMEM;
-    if (req->flags & KW_REQF_RUNS_SCRIPTS) kw_script_prepare(link, req, bytes, len);
+    if (req->flags & KW_REQF_RUNS_SCRIPTS) kw_script_preload_prepare(link, req, bytes, len);
     if (req->flags & KW_REQF_PUBLISH && kw_features.publishing(link, req, bytes, len)) return KW_ENOMEM;
     bool probes = req->flags & KW_REQF_PROBE || (req->flags & KW_REQF_RUN && !link->run);
     if (probes && kw_node_history_probe(link)) return KW_ENOMEM;
     if (req->flags & KW_REQF_RUN && req->flags & KW_REQF_SHARD && identify_node(link)) return KW_ENOMEM;
     if (req->flags & KW_REQF_DURABLE && link->kind < KW_LINK_SHARED_KINDS)
-        kw_confirm_schedule(link, req->start_us, req->replicas);
-    /* A broadcast part (INFO) may time out before earlier requests; see can_stop_scan() in replies_and_lost_links.c. */
+        kw_replica_acks_schedule(link, req->start_us, req->replicas);
+    /* A broadcast part (INFO) may time out before earlier requests; see can_stop_scan() in link_events.c. */
     if (req->flags & KW_REQF_ANY_SLOT) link->repeated++;
     return req->flags & KW_REQF_TRACKING ? kw_features.tracking_send(link, req, bytes, len) : 0;
 }

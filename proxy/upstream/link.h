@@ -1,56 +1,344 @@
-/* Low-level link operations, for upstream/ and request/ only. The public interface is in upstream.h. */
+/*
+ * A worker's nodes and its backend connections to them (links). All of the worker's clients share a few pipelined links
+ * per node. A private link serves one client at a time, for commands such as BLPOP and WATCH. Requests can be queued on
+ * a new link immediately, and are sent once it connects.
+ */
 #pragma once
 
-#include "proxy/upstream/upstream.h"
+#include <sys/queue.h>
+#include <uv.h>
 
-/* Creates a link, starts connecting and queues its handshake. `borrower` is a client ID or 0. Never returns NULL. */
-struct kw_link *kw_link_new(struct kw_node *node, enum kw_link_kind kind, uint64_t borrower);
+#include "base/metrics/histogram.h"
+#include "base/net/dial.h"
+#include "base/net/stream.h"
+#include "base/outq.h"
+#include "base/resp/reply_scanner.h"
+#include "base/str.h"
+#include "base/table.h"
+#include "cluster/topology/topology.h"
+#include "lua/registry/script_set.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
+#include "proxy/upstream/internal_request.h"
+#include "proxy/upstream/key_locks.h"
+#include "proxy/upstream/link_login.h"
+#include "proxy/upstream/node.h"
+#include "proxy/upstream/node_busy.h"
+#include "proxy/upstream/node_errors.h"
+#include "proxy/upstream/node_history.h"
+#include "proxy/upstream/node_outage.h"
+#include "proxy/upstream/replica_acks.h"
 
-/* End the login: the first starts writing requests, and the second closes a link for which the node has no room. */
-void kw_link_logged_in(struct kw_link *link);
-void kw_link_refuse(struct kw_link *link, const char *why);
+struct kw_reply_counts;
 
-/* Sends HELLO to switch later replies to RESP version `resp`. Returns 0 or KW_ENOMEM. */
-int kw_link_set_protocol(struct kw_link *link, int resp);
+/* RESP2 and RESP3 replies differ, so each shared kind exists for both protocols. */
+enum kw_link_kind {
+    KW_LINK_SHARED,
+    KW_LINK_REPLICA,
+    KW_LINK_SHARED3,
+    KW_LINK_REPLICA3,
+    KW_LINK_ADMIN, /* logged in as cluster-username; see link_login.h */
+    KW_LINK_ADMIN3,
+    KW_LINK_DURABLE, /* for durable writes; see replica_acks.h */
+    KW_LINK_DURABLE3,
+    KW_LINK_TXN, /* for the steps of cross-slot transactions that a WAIT follows: see txn/replication.c */
+    KW_LINK_TXN3,
+    KW_LINK_SHARED_KINDS,
+    KW_LINK_PRIVATE = KW_LINK_SHARED_KINDS, /* for one client at a time */
+    KW_LINK_PUSH,                           /* RESP3; for messages and invalidations */
+};
 
-enum { KW_LINK_PREFIX_MAX = 80 }; /* bytes */
+enum { KW_LINKS_MAX = 16 }; /* shared links to a node, of each kind */
 
-/* Like kw_link_send(), but inserts `prefix`, a RESP bulk string, before the command's name. */
-int kw_link_send_prefixed(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len,
-                          const struct kw_arg *prefix);
-/* Queues only the bytes of such a command. Returns 0, or KW_ENOMEM after closing the link. */
-int kw_link_queue_prefixed(struct kw_link *link, const struct kw_frame *frame, const struct kw_arg *prefix);
-/* Like kw_link_send() without bytes, but sends `ending` instead of the last `replaced` bytes of the request's frame. */
-int kw_link_send_with_ending(struct kw_link *link, struct kw_request *req, size_t replaced, struct kw_arg ending);
+/* The check that a node has the other shards' functions; see request/function_repair.h. */
+struct kw_node_functions {
+    uint64_t started_us, checked_us; /* start and end of the last check; 0: never */
+    unsigned pending;                /* outstanding replies */
+    size_t dump_bytes;               /* size of this node's dump */
+    struct kw_str largest_dump;      /* owned; the largest dump of another shard */
+    bool restored;
+    bool complete; /* verified, and no link to the node has been lost since */
+};
 
-/* Returns true for a link that serves one client at a time. */
-static inline bool kw_link_is_dedicated(const struct kw_link *link) {
-    return link->borrower || (link->kind == KW_LINK_PRIVATE && !(link->owner && link->owner->is_shared));
+/* What is known about a node's script cache: see script_preload.c. */
+struct kw_node_scripts {
+    uint64_t has_room_until_us; /* until then, it counts as far from evicting anything */
+    uint64_t next_check_us;
+};
+
+/* Whether a family change has paused keys on a node. */
+struct kw_node_pause {
+    uint64_t checked_us; /* when the node was last asked */
+    bool has_paused_keys;
+};
+
+/* The node's links that are connecting, or waiting for their turn to: see link.c. */
+struct kw_handshakes {
+    TAILQ_HEAD(, kw_link) waiting; /* borrowed */
+    unsigned running;
+    uint64_t grace_until_us; /* queued links do not time out before this */
+};
+
+enum { KW_RTT_KEPT = 4 };
+
+/* Round-trip times, for `read-from nearest`: see request/rtt.c. */
+struct kw_rtt {
+    uint32_t us[KW_RTT_KEPT]; /* recent samples; 0: none */
+    unsigned next;
+    uint64_t last_reply_us; /* 0: no reply since the last connection failure */
+    uint64_t next_ping_us;
+};
+
+/* A node's place in its shard, according to the topology. A redirect can show a promotion sooner. */
+struct kw_node_role {
+    bool is_replica;
+    bool has_peers; /* see kw_topo_node */
+};
+
+struct kw_node {
+    struct kw_node *next;
+    struct kw_worker *worker;
+    char *host; /* owned */
+    unsigned port;
+    uint16_t index;                                            /* in worker->routes.node_table */
+    char *addr;                                                /* owned; host:port */
+    struct kw_link *links[KW_LINK_SHARED_KINDS][KW_LINKS_MAX]; /* owned; by kind, packed */
+    unsigned link_count[KW_LINK_SHARED_KINDS];
+    LIST_HEAD(, kw_link) lent[KW_LINK_SHARED_KINDS]; /* owned; by kind; see kw_link_pool_borrow() */
+    unsigned next_replica;
+    LIST_HEAD(, kw_link) idle_private; /* owned; pool of idle private links */
+    unsigned idle_private_count;
+    struct kw_link *all; /* every link that is not closed */
+    bool in_topology;
+    bool serves_slots;         /* a primary that owns slots */
+    bool imports;              /* a reachable primary with slots that are migrating key by key */
+    uint64_t redirected_us;    /* when a redirect or an import last pointed to it; 0: not since it owned slots */
+    struct kw_node *successor; /* borrowed; the replica that took over from this primary; NULL: none */
+    struct kw_node **replicas; /* owned array of borrowed nodes */
+    unsigned replica_count;
+    struct kw_dial_history memory;
+    bool failed;       /* it gets no requests, because the cluster or a failover considers it down */
+    bool abandoned;    /* its replies are no longer awaited either */
+    bool leaving;      /* a planned failover is replacing it; see topology.h */
+    bool replicas_lag; /* the last WAIT of a transaction has timed out; see txn/replication.c */
+    struct kw_node_role role;
+    struct kw_node_busy busy;
+    struct kw_node_outage outage;
+    struct kw_node_functions functions;
+    struct kw_node_scripts scripts;
+    struct kw_node_history history;
+    uint8_t module;            /* enum kw_module_state: the last probe's result, until the node may have restarted */
+    uint64_t rejection_us;     /* when a lock last rejected a request; 0: never */
+    uint64_t rejection_rtt_us; /* the round trip time of that request */
+    struct kw_node_pause pause;
+    bool may_have_newer_families; /* it has rejected something since it was last asked; see family_check.h */
+    enum kw_sync sync;            /* a replica's place in the in-sync set */
+    uint64_t identified_until_us; /* its primary's INFO should list its address: see txn/replication.c */
+    unsigned failures;            /* consecutive failed connects */
+    enum kw_client_user client_user;
+    unsigned credentials_version; /* credentials version when client_user was set */
+    uint64_t connect_not_before_us;
+    struct kw_refusal refusal;
+    struct kw_handshakes handshakes;
+    struct kw_rtt rtt; /* for read-from nearest */
+    char alias[300];   /* name:port in redirects, or "" */
+    char last_error[96];
+    struct kw_node_errors errors; /* not logged yet */
+    struct kw_histogram times;    /* from send to reply, excluding blocking commands */
+    struct kw_table_node entry;   /* in worker->routes.nodes_by_addr */
+};
+
+/* Callbacks for the owner of a private link. Each may be NULL. */
+struct kw_link_owner {
+    /* Receives a complete push frame, which is cleared on return. */
+    void (*pushed)(struct kw_link *link, struct kw_outq *frame);
+    /* Receives an error that belongs to no request in flight. */
+    void (*on_error)(struct kw_link *link, const char *text, size_t len);
+    /* Receives any other unsolicited reply, which is cleared on return. */
+    void (*replied)(struct kw_link *link, const struct kw_outq *reply);
+    /* Called when a KW_LINK_PUSH link has its CLIENT ID. */
+    void (*ready)(struct kw_link *link);
+    /* Called with a request whose final reply has arrived, if its client has CLIENT TRACKING or no longer waits. */
+    void (*answered)(struct kw_link *link, struct kw_request *req);
+    /* Called when the link closes. It is freed at the end of the loop iteration. */
+    void (*lost)(struct kw_link *link);
+    /* The link serves many clients, so it may use the node's reserve: see link_login.h. */
+    bool is_shared;
+};
+
+/* link.c has the transitions. The last two states are final, and the link is freed after this loop iteration. */
+enum kw_link_state {
+    KW_LINK_QUEUED,     /* it waits for other handshakes with its node to finish */
+    KW_LINK_CONNECTING, /* including the TLS handshake */
+    KW_LINK_LOGGING_IN, /* see link_login.h */
+    KW_LINK_READY,      /* requests are written */
+    KW_LINK_CLOSED,     /* the node may have run some requests */
+    KW_LINK_FAILED,     /* it never connected, or the node had no room for it */
+};
+
+enum kw_touch_mode { KW_TOUCH_DEFAULT, KW_TOUCH_DISABLED, KW_TOUCH_UNKNOWN };
+
+/* See family_check.h. */
+struct kw_link_families {
+    uint64_t serial;          /* the replica has at least these key families */
+    uint64_t checking_serial; /* of the check that is in flight, or 0 */
+    bool is_unsupported;      /* the node does not know the tags */
+};
+
+struct kw_link {
+    struct kw_stream stream;
+    struct kw_worker *worker;
+    struct kw_node *node;           /* borrowed; NULL when the node is gone */
+    struct kw_link *prev, *next;    /* node->all */
+    LIST_ENTRY(kw_link) pool_entry; /* in node->idle_private if idle_since_us is set, or node->lent if `borrower` is */
+    uint64_t borrower;              /* ID of the last client that borrowed it; 0: it is not for borrowing */
+    struct kw_link *dirty_next;
+    enum kw_link_kind kind;
+    enum kw_link_state state;
+    struct kw_login *login; /* owned; NULL once the login is complete */
+    struct kw_outq out;
+    struct kw_dial *dial;              /* while it connects */
+    struct kw_request *head, *tail;    /* in flight, in order of their replies */
+    struct kw_request *streaming;      /* borrowed; its bytes are still arriving from the client */
+    uint64_t enqueued;                 /* total bytes ever queued */
+    struct kw_request *rejected_setup; /* owned list of setup commands to resend to a busy node */
+    struct kw_reply_counts *counts; /* owned; for the next reply with subscriber counts: see pubsub/publish_count.c */
+    struct kw_replica_acks confirm;
+    struct kw_key_locks locks;
+    struct kw_reply_scanner scan;
+    const struct kw_link_owner *owner; /* NULL: none */
+    void *owner_ref;                   /* borrowed; the owner's context */
+    uint64_t killed_us;                /* when SCRIPT KILL was last sent; see upstream/long_scripts.c */
+    struct kw_script_set scripts;      /* scripts loaded through this link */
+    struct kw_outq push;               /* the pushed frame being received */
+    uint64_t node_client_id;           /* CLIENT ID on the node; 0: unknown */
+    uint32_t run;                      /* identifies the node's process; 0: unknown. See node_history.h */
+    uint32_t identity;                 /* the start of the ID of the node that has the address; 0: unknown */
+    struct kw_link_families families;
+    uint64_t connect_deadline_us;
+    TAILQ_ENTRY(kw_link) queued_entry; /* in node->handshakes.waiting while it is QUEUED */
+    uint64_t last_read_us;
+    uint64_t resumed_us; /* when a delay was last not the node's fault, such as a pause; 0: never */
+    uint64_t idle_since_us;
+    uint64_t blocked_since_us;    /* when the socket buffer filled up; 0: not full */
+    unsigned credentials_version; /* credentials version at login */
+    uint32_t repeated;            /* requests in flight that may time out before earlier ones */
+    uint8_t resp;                 /* RESP version for the next request */
+    uint8_t touch;                /* enum kw_touch_mode, for the next command */
+    bool has_permit;              /* it counts in node->handshakes.running */
+    bool set_up_late;             /* setup was rejected at first, so some requests ran without it */
+    bool retiring;                /* close it once nothing is in flight */
+    bool unwanted;                /* closed for a disconnect or a connection limit, not a node failure */
+    bool seeded;                  /* it has seeded the node's math.random: see upstream/script_seed.h */
+    bool needs_wake;              /* nothing has been written since the last read */
+    bool dirty;
+    bool paused; /* backpressure: the client whose reply is next is slow */
+    bool held;   /* blocked by a long-running script at its head */
+};
+
+static inline bool kw_link_is_closing(const struct kw_link *link) {
+    return link->state >= KW_LINK_CLOSED;
 }
 
-/* Returns false if a dedicated link would take a descriptor that shared links need, and then sets node->last_error. */
-bool kw_upstream_has_spare_fd(struct kw_node *node);
+/* Stays true after the link has closed. */
+static inline bool kw_link_has_connected(const struct kw_link *link) {
+    return link->state >= KW_LINK_LOGGING_IN && link->state <= KW_LINK_CLOSED;
+}
 
-/* Removes the link from all of its node's lists. */
-void kw_upstream_remove_link(struct kw_link *link);
+static inline bool kw_link_is_admin(const struct kw_link *link) {
+    return link->kind == KW_LINK_ADMIN || link->kind == KW_LINK_ADMIN3;
+}
 
-/* Dequeues the first request in flight, once its reply is complete or lost. */
-struct kw_request *kw_link_pop(struct kw_link *link);
+static inline bool kw_link_is_replica(const struct kw_link *link) {
+    return link->kind == KW_LINK_REPLICA || link->kind == KW_LINK_REPLICA3;
+}
+
+static inline bool kw_link_is_durable(const struct kw_link *link) {
+    return link->kind == KW_LINK_DURABLE || link->kind == KW_LINK_DURABLE3;
+}
+
+/* Callbacks from links into request/. The table is in request/link_events.c. */
+struct kw_link_user {
+    /* Processes bytes from the node. Returns false on a protocol error. */
+    bool (*received)(struct kw_link *link, struct kw_chunk *chunk, size_t len);
+    /* Retries or fails the requests in flight on a lost link. */
+    void (*lost)(struct kw_link *link, const char *why);
+    /* Reports that `count` replicas have the link's unconfirmed writes. `doubt` is why the count is unknown, or "". */
+    void (*confirmed)(struct kw_link *link, size_t count, const char *doubt);
+    /* Checks the deadlines of requests in flight, about ten times per second. */
+    void (*tick)(struct kw_link *link, uint64_t now_us, uint64_t timeout_us);
+};
+extern const struct kw_link_user kw_link_user;
+
+void kw_link_pool_close_node(struct kw_node *node, const char *why);
+
+/* Returns a shared link, or NULL while the node is unreachable (see node->last_error). */
+struct kw_link *kw_link_pool_pick(struct kw_node *node, enum kw_link_kind kind, uint64_t client_id);
+/* Opens another shared link, unless the node or the proxy has no room for it. */
+void kw_link_pool_add_spare(struct kw_node *node, enum kw_link_kind kind);
+/*
+ * Like kw_link_pool_pick(), but returns a link on which no other client has a request in flight. A command with
+ * KW_TRAIT_SUSPENDS would delay them all. Its client's later requests use the same link, so they stay pipelined and in
+ * order. If the node or the proxy has no room for another link, returns a shared one.
+ */
+struct kw_link *kw_link_pool_borrow(struct kw_node *node, enum kw_link_kind kind, const struct kw_request *req);
+/* Like kw_link_pool_pick(), for a client's request. Picks the kind that matches the request's protocol. */
+static KW_INLINE struct kw_link *kw_link_pool_pick_for(struct kw_node *node, const struct kw_request *req,
+                                                       enum kw_link_kind resp2, enum kw_link_kind resp3) {
+    uint64_t id = req->pipeline->id;
+    if (KW_UNLIKELY(req->pipeline->borrows))
+        return kw_link_pool_borrow(node, req->flags & KW_REQF_RESP3 ? resp3 : resp2, req);
+    return req->flags & KW_REQF_RESP3 ? kw_link_pool_pick(node, resp3, id) : kw_link_pool_pick(node, resp2, id);
+}
+/* Returns an idle or new private link that uses `resp`, or NULL. Release it with kw_link_pool_put_private(). */
+struct kw_link *kw_link_pool_get_private(struct kw_node *node, int resp);
+void kw_link_pool_put_private(struct kw_link *link);
+/* Opens a private link outside the pool, which the caller closes. Returns NULL while the node is unreachable. */
+struct kw_link *kw_link_pool_new_owned(struct kw_node *node, const struct kw_link_owner *owner, void *owner_ref);
+/* Opens a link for pushes, which the caller closes. Returns NULL while the node is unreachable. */
+struct kw_link *kw_link_pool_new_push(struct kw_node *node, const struct kw_link_owner *owner, void *owner_ref);
 
 /*
- * Returns the first request in flight, not counting the proxy's own commands in front of it, or NULL. A node holds back
- * the replies to those while a script that came with them runs.
+ * Queues a request and puts it in flight. `bytes` is a small frame, which is copied once and shared with the request,
+ * or NULL to send req->frame. Returns 0 or KW_ENOMEM.
  */
-const struct kw_request *kw_link_first_work(const struct kw_link *link);
-
-/* Returns true if the request is in flight on this link. */
-bool kw_link_awaits(const struct kw_link *link, const struct kw_request *req);
-
-/* Returns how many of the bytes ever queued on the link may have reached the node. */
-uint64_t kw_link_sent_offset(const struct kw_link *link);
-
+int kw_link_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len);
 /*
- * Returns true if the node with this ID is behind the link. A node can take over the address of another, and a command
- * without keys gets no redirect that would reveal it. Valid once a broadcast with `needs_run_id` has its reply.
+ * Queues CLIENT NO-TOUCH if the connection is in the other mode. Clients in both modes share a connection, so
+ * kw_link_send() does this for each request. Call it directly before a MULTI. Returns 0 or KW_ENOMEM.
  */
-bool kw_link_reaches(struct kw_link *link, const char *node_id);
+int kw_link_set_no_touch(struct kw_link *link, bool no_touch);
+/* Queues a copy of a RESP frame as an internal request: see internal_request.h. */
+int kw_link_send_internal(struct kw_link *link, const struct kw_reply_handler *handler, const char *bytes, size_t len);
+/* Queues ASKING if the request was redirected by -ASK. Returns 0 or KW_ENOMEM. */
+int kw_link_send_asking(struct kw_link *link, const struct kw_request *req);
+/* Queues bytes without a request to receive a reply. Returns 0 or KW_ENOMEM. */
+int kw_link_send_untracked(struct kw_link *link, const char *bytes, size_t len);
+/* Puts a streamed request in flight. Its bytes follow through kw_link_send_bytes(). */
+void kw_link_await(struct kw_link *link, struct kw_request *req);
+/* Queues more bytes of a streamed request. The caller marks the link as dirty. */
+int kw_link_send_bytes(struct kw_link *link, struct kw_chunk *chunk, size_t off, size_t len);
+
+/* Returns how long the node has sent nothing while a reply is due. A request must be in flight. */
+uint64_t kw_link_stalled_us(const struct kw_link *link, uint64_t now_us);
+
+void kw_link_mark_dirty(struct kw_link *link);
+void kw_link_flush_all(struct kw_worker *worker);
+/* Call periodically while replies are awaited: see base/resp/wake.h. Never closes the link. */
+void kw_link_wake(struct kw_link *link);
+
+/* Closes the link. Its requests in flight are retried or failed. */
+void kw_link_close(struct kw_link *link, const char *why);
+/* Closes a private link whose client has disconnected, without counting a node failure. */
+void kw_link_abandon(struct kw_link *link);
+
+/* Closes the link once nothing is in flight. */
+void kw_link_pool_retire(struct kw_link *link);
+
+/* Pauses or resumes reading. A link pauses while its only client is backlogged, unless it carries pushes. */
+void kw_link_check_pause(struct kw_link *link);
+void kw_link_pool_recheck_paused(struct kw_worker *worker);
+
+/* Checks connect and request deadlines. Call it about ten times per second. */
+void kw_link_pool_tick(struct kw_worker *worker);
+void kw_link_pool_close_all(struct kw_worker *worker);

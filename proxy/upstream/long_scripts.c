@@ -2,11 +2,11 @@
 #include "proxy/upstream/long_scripts.h"
 
 #include "base/log.h"
-#include "base/resp/value_reader.h"
+#include "base/resp/resp.h"
 #include "lua/client_scripts/script.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/upstream/link.h"
+#include "proxy/upstream/link_internal.h"
 
 enum { HELD_US = 200 * 1000 };
 
@@ -53,10 +53,10 @@ static void kill_if_too_long(struct kw_link *link, const struct kw_request *req,
     if (!limit_us || !(req->flags & KW_REQF_SCRIPT) || (!req->cmd && !is_txn_step(req))) return;
     if (now_us - link->killed_us < limit_us || now_us - req->sent_us < limit_us) return;
     if (occupied_us(link->node, now_us) < limit_us) return;
-    struct kw_link *admin = kw_link_pick(link->node, KW_LINK_ADMIN, 0);
+    struct kw_link *admin = kw_link_pool_pick(link->node, KW_LINK_ADMIN, 0);
     if (!admin || (admin->head && link->killed_us > req->sent_us)) return;
     link->killed_us = now_us;
-    kw_link_send_command(admin, &handler, "%s KILL", is_native_function(req) ? "FUNCTION" : "SCRIPT");
+    kw_internal_request_send(admin, &handler, "%s KILL", is_native_function(req) ? "FUNCTION" : "SCRIPT");
 }
 
 /* During a long script, new requests use another link, on which the node can report that it is busy. */

@@ -5,14 +5,14 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/resp/value_reader.h"
+#include "base/resp/resp.h"
 #include "proxy/core/features.h"
 #include "proxy/core/worker.h"
-#include "proxy/upstream/link.h"
+#include "proxy/upstream/link_internal.h"
 
 enum { RUN_DIGITS = 8, UNKNOWN_RUN = 1 };
 
-uint64_t kw_node_slot_ranges(const struct kw_worker *worker, const struct kw_node *node) {
+uint64_t kw_node_history_slot_ranges(const struct kw_worker *worker, const struct kw_node *node) {
     uint64_t ranges = 0;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         const struct kw_node *owner = kw_worker_owner(worker, slot);
@@ -32,7 +32,7 @@ static void report_loss(struct kw_worker *worker, const struct kw_node *node, bo
             if (req->pipeline && kw_request_is_write(req)) req->pipeline->writes_lost = true;
         }
     }
-    kw_features.writes_lost(worker, kw_node_slot_ranges(worker, node));
+    kw_features.writes_lost(worker, kw_node_history_slot_ranges(worker, node));
 }
 
 static void mark_demoted(struct kw_node *node) {
@@ -118,7 +118,7 @@ static void on_probe_reply(struct kw_link *link, struct kw_request *req, const c
 int kw_node_history_probe(struct kw_link *link) {
     static const struct kw_reply_handler handler = {
         .reply = on_probe_reply, .lost = on_probe_lost, .keeps_reply = true};
-    int err = kw_link_send_command(link, &handler, "INFO server persistence replication");
+    int err = kw_internal_request_send(link, &handler, "INFO server persistence replication");
     if (err) return err;
     link->node->history.probing = true;
     link->node->history.is_stale = false;

@@ -32,7 +32,7 @@ static inline uint64_t kw_slot_range_bit(unsigned slot) {
 }
 
 /* Returns the ranges in which the node, which may be NULL, owns a slot, or in which a slot has no owner. */
-uint64_t kw_node_slot_ranges(const struct kw_worker *worker, const struct kw_node *node);
+uint64_t kw_node_history_slot_ranges(const struct kw_worker *worker, const struct kw_node *node);
 
 /* Call before a slot's owner changes from `previous`, which may be NULL. `planned`: no write can have been lost. */
 void kw_node_history_on_new_owner(struct kw_node *node, struct kw_node *previous, bool planned);

@@ -4,11 +4,11 @@
 #include <stdio.h>
 
 #include "base/alloc.h"
-#include "base/resp/command_writer.h"
-#include "base/resp/value_reader.h"
+#include "base/resp/command.h"
+#include "base/resp/resp.h"
 #include "base/str.h"
 #include "proxy/core/worker.h"
-#include "proxy/upstream/link.h"
+#include "proxy/upstream/link_internal.h"
 
 /* WAIT gets the remainder of request-timeout, but at least a tenth of it. */
 enum { MIN_TIMEOUT_DIVISOR = 10, STUCK_US = 200 * 1000 };
@@ -23,7 +23,7 @@ enum {
 static const char barrier[] =
     "*3\r\n$8\r\nFUNCTION\r\n$7\r\nRESTORE\r\n$10\r\n\x0a\x00\x5d\x9b\x5c\x40\x0f\x7f\xa2\xda\r\n";
 
-void kw_confirm_schedule(struct kw_link *link, uint64_t since_us, unsigned replicas) {
+void kw_replica_acks_schedule(struct kw_link *link, uint64_t since_us, unsigned replicas) {
     if (!link->confirm.due_us) link->confirm.due_us = since_us;
     if (link->confirm.due < replicas) link->confirm.due = replicas;
     kw_link_mark_dirty(link);
@@ -36,14 +36,14 @@ static uint64_t timeout_ms(const struct kw_link *link, uint64_t now_us) {
     return (left_us > total_us / MIN_TIMEOUT_DIVISOR ? left_us : total_us / MIN_TIMEOUT_DIVISOR) / 1000;
 }
 
-void kw_confirm_append_barrier(struct kw_str *frame) {
+void kw_replica_acks_append_barrier(struct kw_str *frame) {
     kw_str_append(frame, barrier, sizeof(barrier) - 1);
 }
 
-int kw_confirm_send_wait(struct kw_link *link, const struct kw_reply_handler *handler, bool with_barrier,
-                         unsigned replicas, uint64_t limit_ms) {
+int kw_replica_acks_send_wait(struct kw_link *link, const struct kw_reply_handler *handler, bool with_barrier,
+                              unsigned replicas, uint64_t limit_ms) {
     struct kw_str frame = {0};
-    if (with_barrier) kw_confirm_append_barrier(&frame);
+    if (with_barrier) kw_replica_acks_append_barrier(&frame);
     kw_resp_command(&frame, "WAIT %u %llu", replicas, (unsigned long long)limit_ms);
     int err = kw_link_send_internal(link, handler, frame.data, frame.len);
     if (!err) link->tail->skip = with_barrier;
@@ -53,15 +53,15 @@ int kw_confirm_send_wait(struct kw_link *link, const struct kw_reply_handler *ha
 
 /* Keeps the replies waiting and compares offsets again, with more time for the replicas. */
 static void poll_again(struct kw_link *link) {
-    struct kw_confirm *confirm = &link->confirm;
+    struct kw_replica_acks *confirm = &link->confirm;
     confirm->poll_ms = confirm->poll_ms ? confirm->poll_ms * POLL_GROWTH : 1;
     confirm->sent_us = 0;
-    kw_confirm_schedule(link, kw_worker_now_us(link->worker), confirm->wanted);
+    kw_replica_acks_schedule(link, kw_worker_now_us(link->worker), confirm->wanted);
 }
 
 /* Reports the result of a check. `doubt` is why the count is unknown, or "". */
 static void finish_check(struct kw_link *link, size_t count, const char *doubt) {
-    struct kw_confirm *confirm = &link->confirm;
+    struct kw_replica_acks *confirm = &link->confirm;
     confirm->sent_us = 0;
     confirm->poll_ms = 0;
     /* Writes whose replies arrived after WAIT was sent also ran before it. */
@@ -98,14 +98,14 @@ static void on_offset(struct kw_link *link, struct kw_request *req, const char *
 }
 
 static void on_count(struct kw_link *link, struct kw_request *wait, const char *text, size_t len) {
-    link->confirm.count = (unsigned)kw_digits(text + 1, text + len);
+    link->confirm.count = (unsigned)kw_arg_digits(text + 1, text + len);
     link->confirm.barrier_failed = wait->flags & KW_REQF_QUEUE_ERROR;
     if (text[0] != ':') fail_check(link, text, len);
 }
 
 /* Takes the INFO after WAIT. */
 static void on_status(struct kw_link *link, struct kw_request *req, const char *head, size_t len) {
-    struct kw_confirm *confirm = &link->confirm;
+    struct kw_replica_acks *confirm = &link->confirm;
     struct kw_node_info info;
     char *text = kw_request_copy_reply(req);
     bool valid = kw_node_info_parse(&info, text, req->reply.bytes);
@@ -132,20 +132,20 @@ static int send_check(struct kw_link *link, uint64_t now_us) {
     static const struct kw_reply_handler offset = {.reply = on_offset, .keeps_reply = true};
     static const struct kw_reply_handler count = {.reply = on_count};
     static const struct kw_reply_handler status = {.reply = on_status, .keeps_reply = true};
-    const struct kw_confirm *confirm = &link->confirm;
+    const struct kw_replica_acks *confirm = &link->confirm;
     int err;
     if (confirm->poll_ms) {
-        err = kw_link_send_command(link, &offset, "INFO replication");
-        if (!err) err = kw_confirm_send_wait(link, &count, false, UNREACHABLE_COUNT, confirm->poll_ms);
+        err = kw_internal_request_send(link, &offset, "INFO replication");
+        if (!err) err = kw_replica_acks_send_wait(link, &count, false, UNREACHABLE_COUNT, confirm->poll_ms);
     } else {
-        err = kw_confirm_send_wait(link, &count, true, confirm->due, timeout_ms(link, now_us));
+        err = kw_replica_acks_send_wait(link, &count, true, confirm->due, timeout_ms(link, now_us));
     }
-    return err ? err : kw_link_send_command(link, &status, "INFO replication");
+    return err ? err : kw_internal_request_send(link, &status, "INFO replication");
 }
 
-bool kw_confirm_flush(struct kw_link *link) {
+bool kw_replica_acks_flush(struct kw_link *link) {
     KW_ASSERT(link->state == KW_LINK_READY);
-    struct kw_confirm *confirm = &link->confirm;
+    struct kw_replica_acks *confirm = &link->confirm;
     KW_ASSERT(confirm->due_us || confirm->sent_us);
     if (confirm->sent_us) return kw_link_sent_offset(link) < confirm->sent_end;
     uint64_t now_us = kw_worker_now_us(link->worker);
@@ -161,10 +161,10 @@ bool kw_confirm_flush(struct kw_link *link) {
     return true;
 }
 
-bool kw_confirm_is_stuck(struct kw_link *link, unsigned replicas) {
-    const struct kw_confirm *confirm = &link->confirm;
+bool kw_replica_acks_is_stuck(struct kw_link *link, unsigned replicas) {
+    const struct kw_replica_acks *confirm = &link->confirm;
     uint64_t now_us = kw_worker_now_us(link->worker);
     bool lacking = confirm->lacking && replicas >= confirm->lacking;
-    if (lacking && !confirm->sent_us) kw_confirm_schedule(link, now_us, replicas);
+    if (lacking && !confirm->sent_us) kw_replica_acks_schedule(link, now_us, replicas);
     return lacking || (confirm->sent_us && now_us - confirm->sent_us > STUCK_US);
 }

@@ -16,7 +16,7 @@
 
 #include "proxy/core/request.h"
 
-struct kw_confirm {
+struct kw_replica_acks {
     struct kw_request *unconfirmed; /* list of writes whose replies await WAIT; see request/durable.h */
     uint64_t due_us;                /* start of the oldest write that needs a WAIT; 0: none */
     uint64_t sent_us;               /* when the WAIT in flight was queued; 0: none */
@@ -32,23 +32,23 @@ struct kw_confirm {
 };
 
 /* Schedules a WAIT for the next flush. `since_us` is when the first write that it covers was received. */
-void kw_confirm_schedule(struct kw_link *link, uint64_t since_us, unsigned replicas);
+void kw_replica_acks_schedule(struct kw_link *link, uint64_t since_us, unsigned replicas);
 
 /* Queues WAIT before a flush, if due_us or sent_us is set. Returns false if the link must not write now. */
-bool kw_confirm_flush(struct kw_link *link);
+bool kw_replica_acks_flush(struct kw_link *link);
 
 /*
  * Queues WAIT, whose reply goes to `handler`. Its request has KW_REQF_QUEUE_ERROR if the node has rejected the barrier.
  * Returns 0 or KW_ENOMEM.
  */
-int kw_confirm_send_wait(struct kw_link *link, const struct kw_reply_handler *handler, bool with_barrier,
-                         unsigned replicas, uint64_t limit_ms);
+int kw_replica_acks_send_wait(struct kw_link *link, const struct kw_reply_handler *handler, bool with_barrier,
+                              unsigned replicas, uint64_t limit_ms);
 
 /* Appends the barrier command to a frame. It has one reply. */
-void kw_confirm_append_barrier(struct kw_str *frame);
+void kw_replica_acks_append_barrier(struct kw_str *frame);
 
 /*
  * Returns true if a write that needs this many replicas is likely to time out, because too few confirmed the last batch
  * or the current WAIT is slow. Schedules another check if needed.
  */
-bool kw_confirm_is_stuck(struct kw_link *link, unsigned replicas);
+bool kw_replica_acks_is_stuck(struct kw_link *link, unsigned replicas);

@@ -5,20 +5,21 @@
  * that it sends, but not those of other proxies. It assumes that they send one per millisecond, unless the node has
  * recently reported that its cache is far from full, as it is unless an application generates scripts.
  */
-#include "proxy/upstream/script_load.h"
+#include "proxy/upstream/script_preload.h"
 
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/dialect.h"
 #include "base/digest.h"
-#include "base/resp/command_writer.h"
+#include "base/resp/command.h"
 #include "base/resp/request_parser.h"
-#include "base/server_dialect.h"
-#include "lua/registry/calls.h"
-#include "lua/registry/scripts.h"
+#include "lua/registry/script_calls.h"
+#include "lua/registry/script_registry.h"
 #include "proxy/core/worker.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/upstream/link.h"
+#include "proxy/upstream/script_seed.h"
 
 enum {
     SAFE_SCRIPTS = 250, /* half of the node's cache */
@@ -27,15 +28,15 @@ enum {
     CHECK_LIFETIME_US = 60 * 1000 * 1000,
 };
 
-bool kw_script_send(struct kw_link *link, const char *sha1, size_t len, uint32_t logical_time) {
+bool kw_script_preload_send(struct kw_link *link, const char *sha1, size_t len, uint32_t logical_time) {
     struct kw_str text = {0};
-    bool known = kw_scripts_find(link->worker->server->scripts, sha1, len, logical_time, &text) &&
-                 kw_link_send_command(link, NULL, "SCRIPT LOAD %.*s", KW_ARG(text)) == 0;
+    bool known = kw_script_registry_find(link->worker->server->scripts, sha1, len, logical_time, &text) &&
+                 kw_internal_request_send(link, NULL, "SCRIPT LOAD %.*s", KW_ARG(text)) == 0;
     kw_str_deinit(&text);
     return known;
 }
 
-void kw_script_note_missing(struct kw_link *link) {
+void kw_script_preload_note_missing(struct kw_link *link) {
     link->node->scripts = (struct kw_node_scripts){0};
 }
 
@@ -52,13 +53,13 @@ static void on_cache_size(struct kw_link *link, struct kw_request *req, const ch
 static void check_cache_size(struct kw_link *link, uint64_t now_us) {
     static const struct kw_reply_handler handler = {.reply = on_cache_size, .keeps_reply = true};
     if (now_us < link->node->scripts.next_check_us) return;
-    if (kw_link_send_command(link, &handler, "INFO memory") == 0)
+    if (kw_internal_request_send(link, &handler, "INFO memory") == 0)
         link->node->scripts.next_check_us = now_us + CHECK_INTERVAL_US;
 }
 
 /* Counts this worker's EVAL calls, and the process's new scripts. */
 static uint64_t texts_sent(const struct kw_worker *worker) {
-    return worker->links.eval_calls + kw_scripts_sequence(worker->server->scripts);
+    return worker->links.eval_calls + kw_script_registry_sequence(worker->server->scripts);
 }
 
 static bool may_be_evicted(const struct kw_link *link, const struct kw_script_entry *entry, uint64_t now_us) {
@@ -69,7 +70,7 @@ static bool may_be_evicted(const struct kw_link *link, const struct kw_script_en
 static void ensure(struct kw_link *link, const char *sha1, size_t len, uint32_t logical_time, bool is_evictable) {
     if (len != KW_SHA1_HEX) return;
     struct kw_script_set *set = &link->scripts;
-    uint64_t generation = kw_scripts_generation(link->worker->server->scripts);
+    uint64_t generation = kw_script_registry_generation(link->worker->server->scripts);
     if (KW_UNLIKELY(set->generation != generation)) {
         kw_script_set_deinit(set);
         set->generation = generation;
@@ -78,7 +79,7 @@ static void ensure(struct kw_link *link, const char *sha1, size_t len, uint32_t 
     bool evicts = is_evictable && kw_dialect_has(KW_DIALECT_EVICTS_LOADED);
     uint64_t now_us = evicts ? kw_worker_now_us(link->worker) : 0;
     if (KW_UNLIKELY(!entry || (evicts && may_be_evicted(link, entry, now_us)))) {
-        if (!kw_script_send(link, sha1, len, logical_time)) return;
+        if (!kw_script_preload_send(link, sha1, len, logical_time)) return;
         if (!entry) entry = kw_script_set_add(set, sha1);
     }
     if (!evicts) return;
@@ -97,21 +98,21 @@ static void ensure_call(void *context, const struct kw_arg *sha1) {
     ensure(calls->link, sha1->data, sha1->len, calls->logical_time, true);
 }
 
-void kw_script_ensure(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len) {
+void kw_script_preload_ensure(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len) {
     struct kw_arg head = bytes ? (struct kw_arg){bytes, len} : kw_frame_head(&req->frame);
     if (!head.data) return;
     struct kw_arg sha1;
     if (req->skip_total > 0) {
         /* A transaction: the scripts that its own commands define are registered by now. */
-        struct calls calls = {link, kw_scripts_sequence(link->worker->server->scripts)};
-        kw_script_each_digest(head.data, head.len, ensure_call, &calls);
-    } else if (kw_request_peek_arg(head.data, head.len, 1, &sha1)) {
+        struct calls calls = {link, kw_script_registry_sequence(link->worker->server->scripts)};
+        kw_script_calls_each_digest(head.data, head.len, ensure_call, &calls);
+    } else if (kw_request_parser_peek_arg(head.data, head.len, 1, &sha1)) {
         ensure(link, sha1.data, sha1.len, req->logical_time, !req->wrapped_script); /* no EVAL brings a hop script */
     }
 }
 
-void kw_script_prepare(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len) {
+void kw_script_preload_prepare(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len) {
     kw_script_seed_prepare(link, req->sets_seed);
-    if (req->flags & KW_REQF_EVALSHA) kw_script_ensure(link, req, bytes, len);
+    if (req->flags & KW_REQF_EVALSHA) kw_script_preload_ensure(link, req, bytes, len);
     link->worker->links.eval_calls += req->flags & KW_REQF_EVALSHA ? req->skip_total : 1;
 }

@@ -7,7 +7,7 @@
  *
  * Each worker has its own node objects, so nodes are identified by an address hash.
  */
-#include "proxy/upstream/script_load.h"
+#include "proxy/upstream/script_seed.h"
 
 #include <stdatomic.h>
 #include <string.h>
@@ -16,23 +16,24 @@
 #include "base/random.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/core/worker.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/upstream/link.h"
+#include "proxy/upstream/script_preload.h"
 
 /* Never returns 0. */
 static uint64_t node_hash(const struct kw_node *node) {
     return kw_hash(node->addr, strlen(node->addr)) | 1ULL << 63;
 }
 
-/* If the node rejects the command, kw_internal_check_reply() clears link->seeded. */
+/* If the node rejects the command, kw_internal_request_check_reply() clears link->seeded. */
 static void send_seed(struct kw_link *link) {
     int seed = (int)(kw_random_u64() & INT32_MAX);
-    link->seeded = kw_link_send_command(link, NULL, "EVAL_RO %s 0 %d", kw_lua_seed, seed) == 0;
+    link->seeded = kw_internal_request_send(link, NULL, "EVAL_RO %s 0 %d", kw_lua_seed, seed) == 0;
 }
 
 static void reseed_node(struct kw_worker *worker, uint64_t hash) {
     struct kw_node *node = worker->nodes;
     while (node && node_hash(node) != hash) node = node->next;
-    struct kw_link *link = node && !node->failed ? kw_link_pick(node, KW_LINK_SHARED, 0) : NULL;
+    struct kw_link *link = node && !node->failed ? kw_link_pool_pick(node, KW_LINK_SHARED, 0) : NULL;
     if (link) send_seed(link);
 }
 

@@ -4,14 +4,14 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/resp/command_writer.h"
-#include "base/resp/value_reader.h"
-#include "cluster/keyspace/numbered_databases.h"
+#include "base/resp/command.h"
+#include "base/resp/resp.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/family_check.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/upstream/link.h"
 
 /* Redis compares each key of a WATCH with all that the client is watching, so a large read uses several links. */
 enum { KEYS_PER_LINK = 100 };
@@ -65,14 +65,14 @@ static void on_lost(struct kw_link *link) {
 
 static const struct kw_link_owner link_owner = {.lost = on_lost};
 
-void kw_watch_return_link(struct kw_link *link, bool is_watching) {
+void kw_watch_set_return_link(struct kw_link *link, bool is_watching) {
     static const char unwatch[] = "*1\r\n$7\r\nUNWATCH\r\n";
     link->owner = NULL;
     link->owner_ref = NULL;
     if (is_watching && kw_link_send_internal(link, NULL, unwatch, sizeof(unwatch) - 1)) {
         kw_link_close(link, "out of memory");
     } else {
-        kw_link_put_private(link);
+        kw_link_pool_put_private(link);
     }
 }
 
@@ -107,7 +107,7 @@ static void drop_unused_members(struct kw_watch_set *set) {
         if (member->link && kw_link_is_closing(member->link)) {
             member->link->owner = NULL;
         } else if (member->link) {
-            kw_watch_return_link(member->link, !set->is_spent || set->is_unsure);
+            kw_watch_set_return_link(member->link, !set->is_spent || set->is_unsure);
         }
         kw_free(member);
     }
@@ -123,14 +123,15 @@ static void drop_members(struct kw_watch_set *set) {
 /* Returns false if nothing was sent. */
 static bool send_command(struct kw_watch_set *set, const struct member *member, const struct kw_str *frame,
                          struct kw_internal_call *call) {
-    bool sent = member && member->link && kw_link_send_call(member->link, frame->data, frame->len, call) == 0;
+    bool sent =
+        member && member->link && kw_internal_request_call_frame(member->link, frame->data, frame->len, call) == 0;
     set->pending += sent;
     return sent;
 }
 
 static void consume_reply(struct kw_watch_set *set, char *text) {
     KW_ASSERT(set->pending > 0);
-    if (text && text[0] == '-' && !kw_reply_mentions_lock(text, strlen(text)))
+    if (text && text[0] == '-' && !kw_key_locks_caused_error(text, strlen(text)))
         kw_server_refresh_topology(set->worker->server);
     kw_free(text);
     set->pending--;
@@ -147,7 +148,7 @@ unsigned kw_watch_set_ping(struct kw_watch_set *set, const struct kw_node *node,
     unsigned count = 0;
     for (struct member *member = set->members; member; member = member->next) {
         if (!member->link || member->link->node != node || member->link == except) continue;
-        bool sent = kw_link_call_command(member->link, call, "PING") == 0;
+        bool sent = kw_internal_request_call(member->link, call, "PING") == 0;
         count += sent;
         set->has_conflict |= !sent;
     }
@@ -209,7 +210,7 @@ static void send_watch(struct key *key, const struct kw_arg *companion) {
     struct kw_node *node = kw_worker_owner(set->worker, key->slot);
     struct member *member = find_member(set, node);
     bool has_room = member && (!companion || member->key_count < KEYS_PER_LINK);
-    struct kw_link *link = !has_room && node && !node->failed ? kw_link_get_private(node, set->resp) : NULL;
+    struct kw_link *link = !has_room && node && !node->failed ? kw_link_pool_get_private(node, set->resp) : NULL;
     if (link) member = add_member(set, link);
     struct kw_str frame = {0};
     kw_resp_command_start(&frame, companion != NULL, "WATCH %.*s", KW_ARG(name_of(key)));
@@ -273,7 +274,7 @@ bool kw_watch_set_may_renew(const struct kw_watch_set *set) {
 
 /* ---- Establishing and renewing */
 
-bool kw_watch_is_overdue(struct kw_worker *worker, uint64_t start_us) {
+bool kw_watch_set_is_overdue(struct kw_worker *worker, uint64_t start_us) {
     return kw_worker_now_us(worker) - start_us >= kw_request_timeout_us(worker) / 4 * 3;
 }
 
@@ -316,10 +317,10 @@ static bool should_retry(const struct kw_watch_set *set) {
     for (const struct key *key = set->keys; key; key = key->next) {
         if (!needs_watch(key)) continue;
         const struct kw_node *node = kw_worker_owner(set->worker, key->slot);
-        if (key->is_new && node && kw_login_refusal(node, true)) return false;
+        if (key->is_new && node && kw_link_login_refusal(node, true)) return false;
         is_incomplete = true;
     }
-    return is_incomplete && kw_watch_set_may_renew(set) && !kw_watch_is_overdue(set->worker, set->start_us);
+    return is_incomplete && kw_watch_set_may_renew(set) && !kw_watch_set_is_overdue(set->worker, set->start_us);
 }
 
 static void free_timer(uv_handle_t *timer) {

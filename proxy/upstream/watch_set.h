@@ -42,7 +42,7 @@ unsigned kw_watch_set_ping(struct kw_watch_set *set, const struct kw_node *node,
 
 /*
  * Watches the added keys, and finds out which are missing. Retries for the request that began at `start_us` until
- * kw_watch_is_overdue(), and then calls `fn`. Only one callback can be pending.
+ * kw_watch_set_is_overdue(), and then calls `fn`. Only one callback can be pending.
  */
 void kw_watch_set_establish(struct kw_watch_set *set, uint64_t start_us, kw_watch_set_fn *fn, void *ctx);
 
@@ -69,7 +69,7 @@ bool kw_watch_set_append_names(const struct kw_watch_set *set, struct kw_str *ou
 bool kw_watch_set_has_changed(const struct kw_watch_set *set);
 
 /* Returns true if a WATCH or EXEC that began at `start_us` must stop retrying, so that it does not time out. */
-bool kw_watch_is_overdue(struct kw_worker *worker, uint64_t start_us);
+bool kw_watch_set_is_overdue(struct kw_worker *worker, uint64_t start_us);
 
 /* Returns a private link to its pool, after sending UNWATCH if `is_watching` is true. */
-void kw_watch_return_link(struct kw_link *link, bool is_watching);
+void kw_watch_set_return_link(struct kw_link *link, bool is_watching);

@@ -1,5 +1,5 @@
 /*
- * Mixes 8-byte words into four parallel lanes, so that hashing a page takes about 0.1 microseconds. Each step is
+ * Mixes 8-byte words into four accumulators, so that hashing a page takes about 0.1 microseconds. Each step is
  * invertible in both the word and the accumulator, so changing one word always changes the hash.
  */
 #include "raft/pages/hash.h"
@@ -12,7 +12,7 @@
 #define FACTOR_C UINT64_C(0x3c6ef372fe94f82b)
 #define FACTOR_D UINT64_C(0xa54ff53a5f1d36f1)
 
-enum { WORD = 8, LANES = 4, STRIPE = WORD * LANES };
+enum { WORD = 8, ACCUMULATORS = 4, STRIPE = WORD * ACCUMULATORS };
 
 static inline uint64_t rotate_left(uint64_t value, unsigned bits) {
     return (value << bits) | (value >> (64 - bits));
@@ -28,7 +28,7 @@ static uint64_t finish(uint64_t sum) {
     return sum ^ (sum >> 32);
 }
 
-uint64_t kw_hash64(const void *bytes, size_t len, uint64_t seed) {
+uint64_t kw_pages_hash(const void *bytes, size_t len, uint64_t seed) {
     const unsigned char *at = bytes;
     size_t left = len;
     uint64_t sum = (seed ^ FACTOR_D) + (uint64_t)len * FACTOR_B;

@@ -7,4 +7,4 @@
 
 #include "base/base.h"
 
-uint64_t kw_hash64(const void *bytes, size_t len, uint64_t seed);
+uint64_t kw_pages_hash(const void *bytes, size_t len, uint64_t seed);

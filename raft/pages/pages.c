@@ -73,7 +73,7 @@ static void page_unref(struct page *page) {
 
 static uint64_t page_checksum(const unsigned char *wire) {
     size_t len = kw_get32(wire);
-    return kw_hash64(wire + KW_PAGE_HEADER, len, PAGE_MAGIC);
+    return kw_pages_hash(wire + KW_PAGE_HEADER, len, PAGE_MAGIC);
 }
 
 /* ---- chunks ---- */

@@ -25,7 +25,7 @@ enum {
     LARGE_HEADER = 16, /* u64 version, u32 key length, u32 value length; key and value follow */
 };
 
-struct kw_ptable {
+struct kw_pages_table {
     struct kw_pages buckets; /* one page each */
     struct kw_pages large;   /* one page per record, unordered */
     size_t count;            /* records */
@@ -36,11 +36,11 @@ struct kw_ptable {
 
 /* One item of a bucket page. */
 struct item {
-    size_t size;                 /* on the page */
-    bool large;                  /* a reference to a large page */
-    uint64_t hash;               /* of the key, if large */
-    uint32_t number;             /* page number, if large */
-    struct kw_ptable_item plain; /* the record, if not large */
+    size_t size;                      /* on the page */
+    bool large;                       /* a reference to a large page */
+    uint64_t hash;                    /* of the key, if large */
+    uint32_t number;                  /* page number, if large */
+    struct kw_pages_table_item plain; /* the record, if not large */
 };
 
 enum {
@@ -56,8 +56,8 @@ struct position {
     bool found;
     size_t bucket, at; /* offset on its page */
     uint64_t hash;
-    struct item item;             /* when found */
-    struct kw_ptable_item record; /* when found */
+    struct item item;                  /* when found */
+    struct kw_pages_table_item record; /* when found */
 };
 
 /* ---- items ---- */
@@ -81,11 +81,12 @@ static bool item_read(struct item *item, const unsigned char *at, size_t len) {
 }
 
 /* Parses a large page. Returns false if its lengths are inconsistent. */
-static bool item_read_large(struct kw_ptable_item *item, const unsigned char *at, size_t len) {
+static bool item_read_large(struct kw_pages_table_item *item, const unsigned char *at, size_t len) {
     if (len < LARGE_HEADER) return false;
     size_t key_len = kw_get32(at + 8), value_len = kw_get32(at + 12);
-    *item = (struct kw_ptable_item){at + LARGE_HEADER, key_len, at + LARGE_HEADER + key_len, value_len, kw_get64(at)};
-    return key_len <= KW_PTABLE_KEY_MAX && value_len <= KW_PTABLE_VALUE_MAX &&
+    *item =
+        (struct kw_pages_table_item){at + LARGE_HEADER, key_len, at + LARGE_HEADER + key_len, value_len, kw_get64(at)};
+    return key_len <= KW_PAGES_TABLE_KEY_MAX && value_len <= KW_PAGES_TABLE_VALUE_MAX &&
            len == LARGE_HEADER + key_len + value_len;
 }
 
@@ -93,7 +94,7 @@ static void copy(unsigned char *to, const void *from, size_t len) {
     if (len > 0) memcpy(to, from, len);
 }
 
-static void write_small(unsigned char *at, const struct kw_ptable_item *item) {
+static void write_small(unsigned char *at, const struct kw_pages_table_item *item) {
     kw_put16(at, (uint16_t)item->key_len);
     kw_put16(at + 2, (uint16_t)item->value_len);
     kw_put64(at + 4, item->version);
@@ -101,7 +102,7 @@ static void write_small(unsigned char *at, const struct kw_ptable_item *item) {
     copy(at + ITEM_HEADER + item->key_len, item->value, item->value_len);
 }
 
-static void write_large(unsigned char *at, const struct kw_ptable_item *item) {
+static void write_large(unsigned char *at, const struct kw_pages_table_item *item) {
     kw_put64(at, item->version);
     kw_put32(at + 8, (uint32_t)item->key_len);
     kw_put32(at + 12, (uint32_t)item->value_len);
@@ -119,10 +120,10 @@ static void write_reference(unsigned char *at, uint64_t hash, uint32_t number) {
 /* ---- buckets ---- */
 
 static uint64_t key_hash(const void *key, size_t len) {
-    return kw_hash64(key, len, HASH_SEED);
+    return kw_pages_hash(key, len, HASH_SEED);
 }
 
-static size_t bucket_of(const struct kw_ptable *table, uint64_t hash) {
+static size_t bucket_of(const struct kw_pages_table *table, uint64_t hash) {
     uint64_t bucket = hash & table->mask;
     return (size_t)(bucket < table->buckets.count ? bucket : hash & (table->mask >> 1));
 }
@@ -134,9 +135,9 @@ static uint64_t mask_for(size_t buckets) {
 }
 
 /* Returns the record for an item of a valid page. */
-static struct kw_ptable_item item_record(const struct kw_ptable *table, const struct item *item) {
+static struct kw_pages_table_item item_record(const struct kw_pages_table *table, const struct item *item) {
     if (!item->large) return item->plain;
-    struct kw_ptable_item record;
+    struct kw_pages_table_item record;
     size_t len;
     const unsigned char *page = kw_pages_read(&table->large, item->number, &len);
     bool ok = item_read_large(&record, page, len);
@@ -148,14 +149,14 @@ static uint64_t item_hash(const struct item *item) {
     return item->large ? item->hash : key_hash(item->plain.key, item->plain.key_len);
 }
 
-static bool item_is(const struct kw_ptable *table, const struct item *item, const struct position *pos, const void *key,
-                    size_t key_len, struct kw_ptable_item *record) {
+static bool item_is(const struct kw_pages_table *table, const struct item *item, const struct position *pos,
+                    const void *key, size_t key_len, struct kw_pages_table_item *record) {
     if (item->large ? item->hash != pos->hash : item->plain.key_len != key_len) return false;
     *record = item_record(table, item);
     return record->key_len == key_len && (key_len == 0 || memcmp(record->key, key, key_len) == 0);
 }
 
-static void find(const struct kw_ptable *table, const void *key, size_t key_len, struct position *pos) {
+static void find(const struct kw_pages_table *table, const void *key, size_t key_len, struct position *pos) {
     pos->found = false;
     pos->hash = key_hash(key, key_len);
     pos->bucket = bucket_of(table, pos->hash);
@@ -170,7 +171,7 @@ static void find(const struct kw_ptable *table, const void *key, size_t key_len,
 }
 
 /* Splits the next bucket. Items keep their order. */
-static void split(struct kw_ptable *table) {
+static void split(struct kw_pages_table *table) {
     size_t fresh = table->buckets.count, len;
     table->mask = mask_for(fresh + 1);
     size_t from = fresh & (size_t)(table->mask >> 1);
@@ -193,7 +194,7 @@ static void split(struct kw_ptable *table) {
 }
 
 /* Merges the last bucket into the one that it was split from. */
-static void merge(struct kw_ptable *table) {
+static void merge(struct kw_pages_table *table) {
     size_t last = table->buckets.count - 1, to = last & (size_t)(table->mask >> 1), len, to_len;
     kw_pages_read(&table->buckets, to, &to_len);
     kw_pages_read(&table->buckets, last, &len);
@@ -204,7 +205,7 @@ static void merge(struct kw_ptable *table) {
     table->mask = mask_for(last);
 }
 
-static void balance(struct kw_ptable *table) {
+static void balance(struct kw_pages_table *table) {
     for (int step = 0; step < STEPS_MAX && table->bytes > table->buckets.count * FULL; step++) split(table);
     for (int step = 0; step < STEPS_MAX && table->buckets.count > 1 && table->bytes < table->buckets.count * SPARSE;
          step++) {
@@ -213,7 +214,7 @@ static void balance(struct kw_ptable *table) {
 }
 
 /* Resizes the item at `pos` to `size` bytes, or appends one if none was found. The caller fills and seals it. */
-static unsigned char *replace(struct kw_ptable *table, const struct position *pos, size_t size) {
+static unsigned char *replace(struct kw_pages_table *table, const struct position *pos, size_t size) {
     size_t old = pos->found ? pos->item.size : 0;
     table->bytes += size - old;
     return kw_pages_edit(&table->buckets, pos->bucket, pos->at, old, size);
@@ -222,8 +223,8 @@ static unsigned char *replace(struct kw_ptable *table, const struct position *po
 /* ---- large records ---- */
 
 /* Repoints the reference to large page `number` at page `new_number`. */
-static void renumber(struct kw_ptable *table, uint32_t number, uint32_t new_number) {
-    struct kw_ptable_item record = item_record(table, &(struct item){.large = true, .number = number});
+static void renumber(struct kw_pages_table *table, uint32_t number, uint32_t new_number) {
+    struct kw_pages_table_item record = item_record(table, &(struct item){.large = true, .number = number});
     struct position pos;
     find(table, record.key, record.key_len, &pos);
     KW_ASSERT(pos.found && pos.item.large && pos.item.number == number);
@@ -232,13 +233,14 @@ static void renumber(struct kw_ptable *table, uint32_t number, uint32_t new_numb
 }
 
 /* Removes a large page. The caller replaces the item that refers to it. */
-static void drop_large(struct kw_ptable *table, uint32_t number) {
+static void drop_large(struct kw_pages_table *table, uint32_t number) {
     uint32_t last = (uint32_t)(table->large.count - 1);
     if (number != last) renumber(table, last, number);
     kw_pages_drop(&table->large, number);
 }
 
-static void put_large(struct kw_ptable *table, const struct position *pos, const struct kw_ptable_item *item) {
+static void put_large(struct kw_pages_table *table, const struct position *pos,
+                      const struct kw_pages_table_item *item) {
     size_t size = LARGE_HEADER + item->key_len + item->value_len, old;
     if (pos->found && pos->item.large) {
         kw_pages_read(&table->large, pos->item.number, &old);
@@ -256,43 +258,44 @@ static void put_large(struct kw_ptable *table, const struct position *pos, const
 
 /* ---- public API ---- */
 
-struct kw_ptable *kw_ptable_new(void) {
-    struct kw_ptable *table = kw_calloc(1, sizeof(*table));
+struct kw_pages_table *kw_pages_table_new(void) {
+    struct kw_pages_table *table = kw_calloc(1, sizeof(*table));
     kw_pages_push(&table->buckets, 0);
     kw_pages_seal(&table->buckets, 0);
     return table;
 }
 
-void kw_ptable_free(struct kw_ptable *table) {
+void kw_pages_table_free(struct kw_pages_table *table) {
     if (!table) return;
     kw_pages_deinit(&table->buckets);
     kw_pages_deinit(&table->large);
     kw_free(table);
 }
 
-size_t kw_ptable_count(const struct kw_ptable *table) {
+size_t kw_pages_table_count(const struct kw_pages_table *table) {
     return table->count;
 }
 
-size_t kw_ptable_bytes(const struct kw_ptable *table) {
+size_t kw_pages_table_bytes(const struct kw_pages_table *table) {
     return sizeof(*table) + table->buckets.heap_bytes + table->large.heap_bytes;
 }
 
-uint64_t kw_ptable_newest(const struct kw_ptable *table) {
+uint64_t kw_pages_table_newest(const struct kw_pages_table *table) {
     return table->newest;
 }
 
-bool kw_ptable_get(const struct kw_ptable *table, const void *key, size_t key_len, struct kw_ptable_item *out) {
+bool kw_pages_table_get(const struct kw_pages_table *table, const void *key, size_t key_len,
+                        struct kw_pages_table_item *out) {
     struct position pos;
     find(table, key, key_len, &pos);
     if (pos.found) *out = pos.record;
     return pos.found;
 }
 
-bool kw_ptable_put(struct kw_ptable *table, const void *key, size_t key_len, const void *value, size_t value_len,
-                   uint64_t version) {
-    KW_ASSERT(key_len <= KW_PTABLE_KEY_MAX && value_len <= KW_PTABLE_VALUE_MAX);
-    const struct kw_ptable_item item = {key, key_len, value, value_len, version};
+bool kw_pages_table_put(struct kw_pages_table *table, const void *key, size_t key_len, const void *value,
+                        size_t value_len, uint64_t version) {
+    KW_ASSERT(key_len <= KW_PAGES_TABLE_KEY_MAX && value_len <= KW_PAGES_TABLE_VALUE_MAX);
+    const struct kw_pages_table_item item = {key, key_len, value, value_len, version};
     size_t size = ITEM_HEADER + key_len + value_len;
     struct position pos;
 
@@ -310,7 +313,7 @@ bool kw_ptable_put(struct kw_ptable *table, const void *key, size_t key_len, con
     return pos.found;
 }
 
-bool kw_ptable_delete(struct kw_ptable *table, const void *key, size_t key_len) {
+bool kw_pages_table_delete(struct kw_pages_table *table, const void *key, size_t key_len) {
     struct position pos;
     find(table, key, key_len, &pos);
     if (!pos.found) return false;
@@ -323,7 +326,7 @@ bool kw_ptable_delete(struct kw_ptable *table, const void *key, size_t key_len) 
 }
 
 /* The cursor counts items, not bytes, so that an untrusted cursor cannot point into the middle of an item. */
-bool kw_ptable_next(const struct kw_ptable *table, uint64_t *cursor, struct kw_ptable_item *out) {
+bool kw_pages_table_next(const struct kw_pages_table *table, uint64_t *cursor, struct kw_pages_table_item *out) {
     uint64_t nth = *cursor & ((UINT64_C(1) << CURSOR_NTH) - 1);
     for (uint64_t bucket = *cursor >> CURSOR_NTH; bucket < table->buckets.count; bucket++, nth = 0) {
         size_t len, at = 0;
@@ -349,13 +352,13 @@ bool kw_ptable_next(const struct kw_ptable *table, uint64_t *cursor, struct kw_p
 /* u32 magic, u32 format, u32 buckets, u32 large pages, u64 records, u64 newest version, u64 header checksum */
 enum { HEADER = 40, HEADER_SUMMED = 32, MAGIC = 0x4c42544b /* "KTBL" */, FORMAT = 1 };
 
-struct kw_ptable_image {
+struct kw_pages_table_image {
     unsigned char header[HEADER];
     struct kw_pages_image buckets, large;
 };
 
-struct kw_ptable_image *kw_ptable_freeze(struct kw_ptable *table) {
-    struct kw_ptable_image *image = kw_malloc(sizeof(*image));
+struct kw_pages_table_image *kw_pages_table_freeze(struct kw_pages_table *table) {
+    struct kw_pages_table_image *image = kw_malloc(sizeof(*image));
     KW_ASSERT(table->buckets.count <= UINT32_MAX);
     kw_put32(image->header, MAGIC);
     kw_put32(image->header + 4, FORMAT);
@@ -363,24 +366,24 @@ struct kw_ptable_image *kw_ptable_freeze(struct kw_ptable *table) {
     kw_put32(image->header + 12, (uint32_t)table->large.count);
     kw_put64(image->header + 16, table->count);
     kw_put64(image->header + 24, table->newest);
-    kw_put64(image->header + HEADER_SUMMED, kw_hash64(image->header, HEADER_SUMMED, MAGIC));
+    kw_put64(image->header + HEADER_SUMMED, kw_pages_hash(image->header, HEADER_SUMMED, MAGIC));
 
     kw_pages_freeze(&table->buckets, &image->buckets);
     kw_pages_freeze(&table->large, &image->large);
     return image;
 }
 
-size_t kw_ptable_image_count(const struct kw_ptable_image *image) {
+size_t kw_pages_table_image_count(const struct kw_pages_table_image *image) {
     return 1 + image->buckets.count + image->large.count;
 }
 
-void kw_ptable_image_pieces(const struct kw_ptable_image *image, struct kw_image_piece *pieces) {
+void kw_pages_table_image_pieces(const struct kw_pages_table_image *image, struct kw_image_piece *pieces) {
     pieces[0] = (struct kw_image_piece){image->header, HEADER};
     kw_pages_image_pieces(&image->buckets, pieces + 1);
     kw_pages_image_pieces(&image->large, pieces + 1 + image->buckets.count);
 }
 
-void kw_ptable_image_free(struct kw_ptable_image *image) {
+void kw_pages_table_image_free(struct kw_pages_table_image *image) {
     kw_pages_image_deinit(&image->buckets);
     kw_pages_image_deinit(&image->large);
     kw_free(image);
@@ -389,12 +392,12 @@ void kw_ptable_image_free(struct kw_ptable_image *image) {
 /* ---- loading ---- */
 
 struct loader {
-    struct kw_ptable *table;
+    struct kw_pages_table *table;
     unsigned char *referenced; /* owned; one flag per large page */
     size_t references;
     size_t items;
-    struct kw_ptable_item *records; /* owned; room for those of any one bucket */
-    const char *error;              /* the reason for a failure */
+    struct kw_pages_table_item *records; /* owned; room for those of any one bucket */
+    const char *error;                   /* the reason for a failure */
 };
 
 static bool reject(struct loader *l, const char *error) {
@@ -403,7 +406,7 @@ static bool reject(struct loader *l, const char *error) {
 }
 
 /* Validates an item of `bucket`, and returns its record. */
-static bool check_item(struct loader *l, size_t bucket, const struct item *item, struct kw_ptable_item *record) {
+static bool check_item(struct loader *l, size_t bucket, const struct item *item, struct kw_pages_table_item *record) {
     *record = item->plain;
     if (item->large) {
         size_t len;
@@ -424,8 +427,8 @@ static bool check_item(struct loader *l, size_t bucket, const struct item *item,
     return true;
 }
 
-int kw_ptable_compare_items(const void *a, const void *b) {
-    const struct kw_ptable_item *one = a, *other = b;
+int kw_pages_table_compare_items(const void *a, const void *b) {
+    const struct kw_pages_table_item *one = a, *other = b;
     return kw_bytes_compare(one->key, one->key_len, other->key, other->key_len);
 }
 
@@ -437,9 +440,9 @@ static bool check_bucket(struct loader *l, size_t bucket) {
         if (!item_read(&item, page + at, len - at)) return reject(l, "page with inconsistent record lengths");
         if (!check_item(l, bucket, &item, &l->records[count++])) return false;
     }
-    qsort(l->records, count, sizeof(*l->records), kw_ptable_compare_items);
+    qsort(l->records, count, sizeof(*l->records), kw_pages_table_compare_items);
     for (size_t i = 1; i < count; i++) {
-        if (kw_ptable_compare_items(&l->records[i - 1], &l->records[i]) == 0) return reject(l, "duplicate key");
+        if (kw_pages_table_compare_items(&l->records[i - 1], &l->records[i]) == 0) return reject(l, "duplicate key");
     }
     l->items += count;
     l->table->bytes += len;
@@ -466,11 +469,11 @@ static int check_records(struct loader *l) {
 
 /* Loads the header and pages. The records are validated afterward. */
 static int load_pages(struct loader *l, const unsigned char *bytes, size_t len, size_t *used) {
-    struct kw_ptable *table = l->table;
+    struct kw_pages_table *table = l->table;
     l->error = "truncated header";
     if (len < HEADER) return KW_EPROTOCOL;
     l->error = "corrupt header";
-    if (kw_get32(bytes) != MAGIC || kw_get64(bytes + HEADER_SUMMED) != kw_hash64(bytes, HEADER_SUMMED, MAGIC)) {
+    if (kw_get32(bytes) != MAGIC || kw_get64(bytes + HEADER_SUMMED) != kw_pages_hash(bytes, HEADER_SUMMED, MAGIC)) {
         return KW_EPROTOCOL;
     }
     l->error = "table has a newer format";
@@ -489,7 +492,8 @@ static int load_pages(struct loader *l, const unsigned char *bytes, size_t len, 
     return rc;
 }
 
-int kw_ptable_load(struct kw_ptable **out, const void *bytes, size_t len, size_t *used, char *why, size_t why_size) {
+int kw_pages_table_load(struct kw_pages_table **out, const void *bytes, size_t len, size_t *used, char *why,
+                        size_t why_size) {
     struct loader l = {.error = ""};
     l.table = kw_calloc_try(1, sizeof(*l.table));
     int rc = l.table ? load_pages(&l, bytes, len, used) : KW_ENOMEM;
@@ -497,7 +501,7 @@ int kw_ptable_load(struct kw_ptable **out, const void *bytes, size_t len, size_t
     kw_free(l.referenced);
     kw_free(l.records);
     if (rc != 0) {
-        kw_ptable_free(l.table);
+        kw_pages_table_free(l.table);
         return kw_error_explain(rc, why, why_size, "%s", rc == KW_ENOMEM ? kw_error_text(rc) : l.error);
     }
     *out = l.table;

@@ -10,20 +10,20 @@
 #include "cluster/acl/check.h"
 #include "cluster/acl/users.h"
 #include "lua/rewrite/acl_preamble.h"
-#include "lua/rewrite/plan.h"
+#include "lua/rewrite/script_plan.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 static void compare(const struct kw_user *user, const struct kw_user *copy, const struct kw_arg *line) {
     struct kw_str text = {0};
     size_t argc;
-    struct kw_arg *argv = kw_acl_split(line->data, line->len, &argc);
+    struct kw_arg *argv = kw_user_split_rules(line->data, line->len, &argc);
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
     KW_ASSERT(copy && strcmp(user->permissions_sha1, copy->permissions_sha1) == 0);
     if (cmd && kw_command_arity_ok(cmd, argc)) {
-        enum kw_denial denial = kw_user_check(user, 0, cmd, argv, argc).denial;
-        KW_ASSERT(denial == kw_user_check(copy, 0, cmd, argv, argc).denial);
-        KW_ASSERT(!denial || !kw_user_allows_early(user, cmd, argv, argc, argc));
+        enum kw_denial denial = kw_acl_check_command(user, 0, cmd, argv, argc).denial;
+        KW_ASSERT(denial == kw_acl_check_command(copy, 0, cmd, argv, argc).denial);
+        KW_ASSERT(!denial || !kw_acl_check_allows_early(user, cmd, argv, argc, argc));
     }
     struct kw_script_facts facts;
     kw_script_facts_init(&facts, *line, false);
@@ -32,7 +32,7 @@ static void compare(const struct kw_user *user, const struct kw_user *copy, cons
     (void)kw_script_plan(
         &(struct kw_script_context){.facts = &facts, .user = user, .args = argv, .key_count = argc, .arg_count = argc});
     kw_script_facts_deinit(&facts);
-    kw_user_reply(user, KW_FORM_REDIS_7_0, 3, &text);
+    kw_acl_format_getuser_reply(user, KW_FORM_REDIS_7_0, 3, &text);
     kw_str_deinit(&text);
     kw_free(argv);
 }

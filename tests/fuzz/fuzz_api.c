@@ -22,6 +22,7 @@
 #include "meta/machine/machine.h"
 #include "meta/server.h"
 #include "meta/settings/settings.h"
+#include "meta/state/entry.h"
 #include "meta/state/state.h"
 #include "raft/node.h"
 
@@ -56,72 +57,75 @@ static struct job *job_add(kw_raft_node_done *done, void *ctx) {
     return job;
 }
 
-static void store_result(void *ctx, unsigned nth, const struct kw_record_result *result) {
+static void store_result(void *ctx, unsigned nth, const struct kw_meta_record_result *result) {
     (void)nth;
-    *(struct kw_record_result *)ctx = *result;
+    *(struct kw_meta_record_result *)ctx = *result;
 }
 
 static void pump(struct kw_api *api) {
     while (fake.head) {
         struct job *job = fake.head;
-        struct kw_record_result result = {0};
+        struct kw_meta_record_result result = {0};
         fake.head = job->next;
         if (!fake.head) fake.tail = &fake.head;
         if (job->entry.len) {
             int err =
-                kw_meta_state_apply(fake.state, ++fake.index, job->entry.data, job->entry.len, store_result, &result);
+                kw_meta_machine_apply(fake.state, ++fake.index, job->entry.data, job->entry.len, store_result, &result);
             KW_ASSERT(err == 0);
         }
         if (job->done) job->done(job->ctx, 0, job->entry.len ? &result : NULL);
-        if (api && job->entry.len) kw_api_on_applied(api);
+        if (api && job->entry.len) kw_api_watch_on_applied(api);
         kw_str_deinit(&job->entry);
         kw_free(job);
     }
 }
 
-int __wrap_kw_raft_node_submit(struct kw_raft_node *r, const struct kw_record *record, kw_raft_node_done *done,
-                               void *ctx);
-int __wrap_kw_raft_node_submit(struct kw_raft_node *r, const struct kw_record *record, kw_raft_node_done *done,
-                               void *ctx) {
+int __wrap_kw_raft_node_requests_submit(struct kw_raft_node *r, const struct kw_meta_record *record,
+                                        kw_raft_node_done *done, void *ctx);
+int __wrap_kw_raft_node_requests_submit(struct kw_raft_node *r, const struct kw_meta_record *record,
+                                        kw_raft_node_done *done, void *ctx) {
     (void)r;
     if (!fake.leads) return KW_ENOTLEADER;
     struct job *job = job_add(done, ctx);
     /* The number of no-ops depends on fragmentation, so they must not consume a log index. */
-    if (record->type == KW_RECORD_NOP) return 0;
+    if (record->type == KW_META_RECORD_NOP) return 0;
     kw_entry_begin(&job->entry, 0);
-    kw_record_encode(&job->entry, record);
+    kw_meta_record_encode(&job->entry, record);
     kw_entry_end(&job->entry, 1);
     return 0;
 }
 
-int __wrap_kw_raft_node_read(struct kw_raft_node *raft_node, kw_raft_node_done *done, void *ctx);
-int __wrap_kw_raft_node_read(struct kw_raft_node *raft_node, kw_raft_node_done *done, void *ctx) {
+int __wrap_kw_raft_node_requests_read(struct kw_raft_node *raft_node, kw_raft_node_done *done, void *ctx);
+int __wrap_kw_raft_node_requests_read(struct kw_raft_node *raft_node, kw_raft_node_done *done, void *ctx) {
     (void)raft_node;
     if (!fake.leads) return KW_ENOTLEADER;
     job_add(done, ctx);
     return 0;
 }
 
-int __wrap_kw_raft_node_add(struct kw_raft_node *r, const struct kw_raft_peer *peer, kw_raft_node_done *done,
-                            void *ctx);
-int __wrap_kw_raft_node_add(struct kw_raft_node *r, const struct kw_raft_peer *peer, kw_raft_node_done *done,
-                            void *ctx) {
+int __wrap_kw_raft_node_members_add(struct kw_raft_node *r, const struct kw_raft_peer *peer, kw_raft_node_done *done,
+                                    void *ctx);
+int __wrap_kw_raft_node_members_add(struct kw_raft_node *r, const struct kw_raft_peer *peer, kw_raft_node_done *done,
+                                    void *ctx) {
     (void)r;
     if (peer->id == 1) return KW_EINVALID;
     job_add(done, ctx);
     return 0;
 }
 
-int __wrap_kw_raft_node_remove(struct kw_raft_node *raft_node, uint64_t id, kw_raft_node_done *done, void *ctx);
-int __wrap_kw_raft_node_remove(struct kw_raft_node *raft_node, uint64_t id, kw_raft_node_done *done, void *ctx) {
+int __wrap_kw_raft_node_members_remove(struct kw_raft_node *raft_node, uint64_t id, kw_raft_node_done *done, void *ctx);
+int __wrap_kw_raft_node_members_remove(struct kw_raft_node *raft_node, uint64_t id, kw_raft_node_done *done,
+                                       void *ctx) {
     (void)raft_node;
     (void)id;
     job_add(done, ctx);
     return 0;
 }
 
-int __wrap_kw_raft_node_transfer(struct kw_raft_node *raft_node, uint64_t id, kw_raft_node_done *done, void *ctx);
-int __wrap_kw_raft_node_transfer(struct kw_raft_node *raft_node, uint64_t id, kw_raft_node_done *done, void *ctx) {
+int __wrap_kw_raft_node_members_transfer_leadership(struct kw_raft_node *raft_node, uint64_t id,
+                                                    kw_raft_node_done *done, void *ctx);
+int __wrap_kw_raft_node_members_transfer_leadership(struct kw_raft_node *raft_node, uint64_t id,
+                                                    kw_raft_node_done *done, void *ctx) {
     (void)raft_node;
     (void)id;
     (void)done;
@@ -162,18 +166,18 @@ void __wrap_kw_raft_node_loop_stats_reset(struct kw_raft_node *raft_node KW_UNUS
 }
 
 /* The configuration hooks affect the server process, so stub them out. */
-int __wrap_kw_meta_apply_log(void *server, char *why, size_t why_size);
-int __wrap_kw_meta_apply_log(void *server KW_UNUSED, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
+int __wrap_kw_meta_server_apply_log(void *server, char *why, size_t why_size);
+int __wrap_kw_meta_server_apply_log(void *server KW_UNUSED, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
     return 0;
 }
 
-int __wrap_kw_meta_apply_maxclients(void *server, char *why, size_t why_size);
-int __wrap_kw_meta_apply_maxclients(void *server KW_UNUSED, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
+int __wrap_kw_meta_server_apply_maxclients(void *server, char *why, size_t why_size);
+int __wrap_kw_meta_server_apply_maxclients(void *server KW_UNUSED, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
     return 0;
 }
 
-int __wrap_kw_meta_apply_auth(void *server, char *why, size_t why_size);
-int __wrap_kw_meta_apply_auth(void *server KW_UNUSED, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
+int __wrap_kw_meta_server_apply_auth(void *server, char *why, size_t why_size);
+int __wrap_kw_meta_server_apply_auth(void *server KW_UNUSED, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
     return 0;
 }
 
@@ -245,7 +249,7 @@ static void run_session(const uint8_t *bytes, size_t len, unsigned flags, size_t
     struct kw_config *cfg = kw_config_new(kw_meta_settings_rows, kw_meta_settings_row_count, &settings);
     struct kw_config_error err;
     static const char with_secret[] = "secret longenough\n";
-    if (flags & WITH_SECRET) kw_config_load_text(cfg, "fuzz", with_secret, sizeof(with_secret) - 1, &err);
+    if (flags & WITH_SECRET) kw_config_file_load_text(cfg, "fuzz", with_secret, sizeof(with_secret) - 1, &err);
     uv_loop_t loop;
     int fds[2];
     char why[256];
@@ -285,11 +289,11 @@ static void run_session(const uint8_t *bytes, size_t len, unsigned flags, size_t
 }
 
 static void assert_valid_resp(const struct kw_str *replies) {
-    struct kw_reply_scan scan = {0};
+    struct kw_reply_scanner scan = {0};
     size_t at = 0;
     while (at < replies->len) {
         size_t used = 0;
-        enum kw_reply_result result = kw_reply_scan(&scan, replies->data + at, replies->len - at, &used);
+        enum kw_reply_result result = kw_reply_scanner_feed(&scan, replies->data + at, replies->len - at, &used);
         KW_ASSERT(result != KW_REPLY_ERROR);
         if (result == KW_REPLY_MORE) break;
         at += used;

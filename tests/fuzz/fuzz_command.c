@@ -56,7 +56,7 @@ static size_t put_name(const struct kw_command *cmd, struct kw_arg *argv) {
 static void check_early(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc, int full_count,
                         const struct kw_key_positions *keys) {
     struct kw_key_positions early;
-    kw_key_positions_init(&early);
+    kw_command_keys_init(&early);
     for (size_t prefix_len = 0; prefix_len <= argc; prefix_len++) {
         /* Copy only the prefix, so that AddressSanitizer catches reads past it. */
         struct kw_arg *prefix = malloc(prefix_len * sizeof(*prefix) + 1);
@@ -72,7 +72,7 @@ static void check_early(const struct kw_command *cmd, const struct kw_arg *argv,
         }
         if (prefix_len == argc) KW_ASSERT(known != 0);
     }
-    kw_key_positions_deinit(&early);
+    kw_command_keys_deinit(&early);
 }
 
 /* Returns the command that the input selects. Sets *used to the number of bytes consumed. */
@@ -94,7 +94,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     cmd = resolved;
 
     struct kw_key_positions keys;
-    kw_key_positions_init(&keys);
+    kw_command_keys_init(&keys);
     int count = kw_command_keys(cmd, argv, argc, &keys);
     KW_ASSERT(count < 0 ? keys.count == 0 : keys.count == (unsigned)count);
     for (unsigned i = 0; i < keys.count; i++) {
@@ -102,15 +102,15 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         KW_ASSERT(i == 0 || keys.pos[i] > keys.pos[i - 1]);
     }
     check_early(cmd, argv, argc, count, &keys);
-    kw_key_positions_deinit(&keys);
+    kw_command_keys_deinit(&keys);
 
     kw_command_by_full_name((const char *)data, size);
     struct kw_key_positions flags;
-    kw_key_positions_init(&keys);
-    kw_key_positions_init(&flags);
-    if (kw_command_has_keys(cmd) && kw_command_arity_ok(cmd, argc))
+    kw_command_keys_init(&keys);
+    kw_command_keys_init(&flags);
+    if (kw_command_keys_possible(cmd) && kw_command_arity_ok(cmd, argc))
         (void)kw_command_keys_as_server(cmd, argv, argc, &keys, &flags);
-    kw_key_positions_deinit(&keys);
-    kw_key_positions_deinit(&flags);
+    kw_command_keys_deinit(&keys);
+    kw_command_keys_deinit(&flags);
     return 0;
 }

@@ -53,7 +53,7 @@ static void set_from_get(void *ctx, const char *name, const char *value) {
     struct kw_config_error err = {""};
     if (strcmp(name, "limits") == 0 && value[0] == '\0') return;
     if (strcmp(name, "password") == 0) return; /* redacted */
-    KW_ASSERT(kw_config_set(ctx, name, value, &err) == 0);
+    KW_ASSERT(kw_config_runtime_set(ctx, name, value, &err) == 0);
 }
 
 static void check_get_set(const struct kw_config *cfg, const struct settings *expected) {
@@ -61,8 +61,8 @@ static void check_get_set(const struct kw_config *cfg, const struct settings *ex
     struct kw_config *other = kw_config_new(rows, KW_ARRAY_LEN(rows), &copy);
     struct kw_arg all = {"*", 1};
     struct kw_config_error err = {""};
-    KW_ASSERT(kw_config_get(cfg, &all, 1, set_from_get, other) == 0);
-    KW_ASSERT(kw_config_set(other, "password", expected->password, &err) == 0);
+    KW_ASSERT(kw_config_runtime_get(cfg, &all, 1, set_from_get, other) == 0);
+    KW_ASSERT(kw_config_runtime_set(other, "password", expected->password, &err) == 0);
     check_same(expected, &copy);
     kw_config_free(other);
 }
@@ -79,7 +79,7 @@ static void check_rewrite(struct kw_config *cfg, const struct settings *expected
 
     struct settings copy;
     struct kw_config *other = kw_config_new(rows, KW_ARRAY_LEN(rows), &copy);
-    KW_ASSERT(kw_config_load_text(other, "rewritten", text.data, text.len, &err) == 0);
+    KW_ASSERT(kw_config_file_load_text(other, "rewritten", text.data, text.len, &err) == 0);
     check_same(expected, &copy);
     KW_ASSERT(kw_config_rewrite_text(other, NULL, (struct kw_arg){text.data, text.len}, &again, &err) == 0);
     KW_ASSERT(again.len == text.len && memcmp(again.data, text.data, text.len) == 0);
@@ -97,11 +97,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     struct settings settings;
     struct kw_config_error err = {""};
     struct kw_config *cfg = kw_config_new(rows, KW_ARRAY_LEN(rows), &settings);
-    int rc = kw_config_load_text(cfg, "input", file, file_len, &err);
+    int rc = kw_config_file_load_text(cfg, "input", file, file_len, &err);
     KW_ASSERT((rc == 0) == (err.text[0] == '\0'));
     if (at) {
         const char *changes = at + sizeof(separator) - 1;
-        (void)kw_config_load_text(cfg, "changes", changes, size - (size_t)(changes - file), &err);
+        (void)kw_config_file_load_text(cfg, "changes", changes, size - (size_t)(changes - file), &err);
     }
     check_get_set(cfg, &settings);
     check_rewrite(cfg, &settings, file, rc == 0 ? file_len : 0);

@@ -18,7 +18,7 @@
 #include "proxy/pubsub/receivers.h"
 #include "proxy/session/session.h"
 #include "proxy/settings/settings.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/upstream/link.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 int LLVMFuzzerInitialize(int *argc, char ***argv);
@@ -33,14 +33,14 @@ static struct kw_node node = {.addr = node_addr, .in_topology = true, .serves_sl
 static struct kw_link feed_link;
 
 void __wrap_kw_server_refresh_topology(struct kw_server *server);
-struct kw_link *__wrap_kw_link_new_push(struct kw_node *at, const struct kw_link_owner *owner, void *owner_ref);
+struct kw_link *__wrap_kw_link_pool_new_push(struct kw_node *at, const struct kw_link_owner *owner, void *owner_ref);
 int __wrap_kw_link_send_untracked(struct kw_link *link, const char *bytes, size_t len);
 
 void __wrap_kw_server_refresh_topology(struct kw_server *target KW_UNUSED) {
 }
 
 /* Supports one connection. It is lost only at the end, when no topic can open another. */
-struct kw_link *__wrap_kw_link_new_push(struct kw_node *at, const struct kw_link_owner *owner, void *owner_ref) {
+struct kw_link *__wrap_kw_link_pool_new_push(struct kw_node *at, const struct kw_link_owner *owner, void *owner_ref) {
     KW_ASSERT(!feed_link.owner);
     feed_link = (struct kw_link){.worker = at->worker, .node = at, .kind = KW_LINK_PUSH, .state = KW_LINK_READY};
     feed_link.owner = owner;
@@ -68,10 +68,11 @@ static void subscribe(struct kw_session *session, unsigned nth) {
 
 /* Checks that the client's output consists of complete replies, then discards it. */
 static void drain_output(struct kw_worker *worker, struct kw_session *session) {
-    struct kw_reply_scan scan = {0};
+    struct kw_reply_scanner scan = {0};
     for (const struct kw_seg *seg = session->pipeline.out.head; seg; seg = seg->next) {
         for (size_t at = 0, used; at < seg->len; at += used) {
-            KW_ASSERT(kw_reply_scan(&scan, seg->chunk->data + seg->off + at, seg->len - at, &used) != KW_REPLY_ERROR);
+            KW_ASSERT(kw_reply_scanner_feed(&scan, seg->chunk->data + seg->off + at, seg->len - at, &used) !=
+                      KW_REPLY_ERROR);
         }
     }
     KW_ASSERT(scan.state == 0 && scan.pending == 0);

@@ -8,10 +8,10 @@
 #include <hiredis/hiredis.h>
 
 #include "base/base.h"
-#include "base/buffer.h"
+#include "base/outq.h"
 #include "base/resp/reply_scanner.h"
 #include "base/str.h"
-#include "proxy/session/all_shards.h"
+#include "proxy/session/gather.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -29,7 +29,7 @@ static struct redisReply *parse(struct kw_pool *pool, const char *bytes, size_t 
         kw_chunk_unref(chunk);
         at += piece;
     }
-    struct redisReply *reply = kw_reply_parse(&queue);
+    struct redisReply *reply = kw_gather_parse_reply(&queue);
     kw_outq_clear(&queue, pool);
     return reply;
 }
@@ -37,23 +37,23 @@ static struct redisReply *parse(struct kw_pool *pool, const char *bytes, size_t 
 /* Serializes the tree, reading every byte that it references. */
 static void print(const struct redisReply *reply, struct kw_str *out) {
     kw_str_printf(out, "%d %lld %zu ", reply->type, reply->type == REDIS_REPLY_INTEGER ? reply->integer : 0,
-                  kw_redis_len(reply));
+                  kw_redis_reply_len(reply));
     if (reply->type == REDIS_REPLY_STRING || reply->type == REDIS_REPLY_STATUS || reply->type == REDIS_REPLY_ERROR) {
         kw_str_append(out, reply->str, reply->len);
     }
-    for (size_t i = 0; i < kw_redis_len(reply); i++) {
-        KW_ASSERT(kw_redis_at_of(reply, i, reply->element[i]->type) == reply->element[i]);
+    for (size_t i = 0; i < kw_redis_reply_len(reply); i++) {
+        KW_ASSERT(kw_redis_reply_at_of(reply, i, reply->element[i]->type) == reply->element[i]);
         print(reply->element[i], out);
     }
-    KW_ASSERT(!kw_redis_at_of(reply, kw_redis_len(reply), REDIS_REPLY_STRING));
+    KW_ASSERT(!kw_redis_reply_at_of(reply, kw_redis_reply_len(reply), REDIS_REPLY_STRING));
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     if (size < 1) return 0;
     const char *bytes = (const char *)data + 1;
-    struct kw_reply_scan scan = {0};
+    struct kw_reply_scanner scan = {0};
     size_t len = 0;
-    if (kw_reply_scan(&scan, bytes, size - 1, &len) != KW_REPLY_DONE) return 0;
+    if (kw_reply_scanner_feed(&scan, bytes, size - 1, &len) != KW_REPLY_DONE) return 0;
     struct kw_pool *pool = kw_pool_new();
     struct kw_str texts[2] = {0};
     for (int i = 0; i < 2; i++) {

@@ -11,8 +11,8 @@
 
 #include "base/base.h"
 #include "base/digest.h"
+#include "raft/filter.h"
 #include "raft/handshake.h"
-#include "raft/transport_filter.h"
 
 enum { TO_ACCEPTOR, TO_DIALER, TO_FILTER, KINDS, FIX_PROOFS = 4, OUTPUT_MAX = 1024 };
 
@@ -63,7 +63,7 @@ static void fix_proof(struct kw_handshake *shake, bool dialer) {
     memcpy(transcript.hello, shake->hello, sizeof(transcript.hello));
     memcpy(transcript.challenge, shake->challenge, sizeof(transcript.challenge));
     memcpy(transcript.verdict, proof - sizeof(transcript.verdict), sizeof(transcript.verdict));
-    kw_hmac(secret, sizeof(secret) - 1, &transcript, sizeof(transcript), proof);
+    kw_digest_hmac(secret, sizeof(secret) - 1, &transcript, sizeof(transcript), proof);
 }
 
 static void run_handshake(struct outcome *outcome, unsigned kind, bool fix_proofs, const uint8_t *data, size_t size,
@@ -112,19 +112,19 @@ static void try_handshake(unsigned kind, bool fix_proofs, const uint8_t *data, s
 
 /* One message after the other, each in memory of its own, so that a read past its end is seen. */
 static void try_filter(const uint8_t *data, size_t size) {
-    while (size >= KW_FILTER_PREAMBLE) {
-        struct kw_filter filter;
-        if (!kw_filter_preamble(&filter, data)) return;
-        KW_ASSERT(filter.header_len > 0 && filter.header_len <= KW_FILTER_HEADER_MAX);
-        data += KW_FILTER_PREAMBLE;
-        size -= KW_FILTER_PREAMBLE;
+    while (size >= KW_RAFT_FILTER_PREAMBLE) {
+        struct kw_raft_filter filter;
+        if (!kw_raft_filter_preamble(&filter, data)) return;
+        KW_ASSERT(filter.header_len > 0 && filter.header_len <= KW_RAFT_FILTER_HEADER_MAX);
+        data += KW_RAFT_FILTER_PREAMBLE;
+        size -= KW_RAFT_FILTER_PREAMBLE;
         if (filter.header_len > size) return;
         unsigned char *header = malloc(filter.header_len);
         memcpy(header, data, filter.header_len);
-        bool passes = kw_filter_header(&filter, header);
+        bool passes = kw_raft_filter_header(&filter, header);
         free(header);
         if (!passes) return;
-        KW_ASSERT(filter.payload_len <= KW_FILTER_SNAPSHOT_BYTES_MAX);
+        KW_ASSERT(filter.payload_len <= KW_RAFT_FILTER_SNAPSHOT_BYTES_MAX);
         data += filter.header_len;
         size -= filter.header_len;
         if (filter.payload_len > size) return;

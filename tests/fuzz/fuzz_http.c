@@ -1,6 +1,6 @@
 /* Fuzzes HTTP header and credential parsing. More input must never change a final result. */
 #include "base/base.h"
-#include "base/http/server.h"
+#include "base/http/http.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     static struct kw_http_login login;

@@ -5,7 +5,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     struct kw_str json = {0};
     bool in_string = false;
     int depth = 0;
-    kw_json_append_resp(&json, (const char *)data, size);
+    kw_resp_json_append(&json, (const char *)data, size);
     for (size_t i = 0; i < json.len; i++) {
         unsigned char c = (unsigned char)json.data[i];
         KW_ASSERT(c >= ' ');

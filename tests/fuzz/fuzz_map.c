@@ -8,8 +8,8 @@
 
 #include "base/base.h"
 #include "base/str.h"
-#include "meta/state/slot_map.h"
-#include "meta/state/slot_map_internal.h"
+#include "meta/state/map.h"
+#include "meta/state/map_internal.h"
 #include "raft/pages/bytes.h"
 
 enum { DIFF_FROM_VERSION = 12, DIFF_FROM_SUM = 36, DIFF_HEAD = 52 };
@@ -18,11 +18,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 static void check_text(const struct kw_map *map) {
     struct kw_str text = {0};
-    struct kw_topo_view *view = NULL;
+    struct kw_topology_view *view = NULL;
     kw_map_nodes_text(&text, map, 0);
-    int rc = kw_topo_view_parse(&view, text.data ? text.data : "", text.len, "10.0.0.1");
+    int rc = kw_topology_view_parse(&view, text.data ? text.data : "", text.len, "10.0.0.1");
     KW_ASSERT((rc == 0) == (map->node_count > 0));
-    kw_topo_view_free(view);
+    kw_topology_view_free(view);
     kw_str_deinit(&text);
 }
 
@@ -30,12 +30,12 @@ static void check_text(const struct kw_map *map) {
 static struct kw_map *read_map(const uint8_t *data, size_t size) {
     struct kw_map *map = NULL;
     struct kw_str bytes = {0}, again = {0};
-    if (kw_map_decode(&map, data, size) == 0) kw_map_unref(map);
+    if (kw_map_codec_decode(&map, data, size) == 0) kw_map_unref(map);
     map = NULL;
     kw_str_append(&bytes, data, size < KW_MAP_CHECKSUM_SIZE ? 0 : size - KW_MAP_CHECKSUM_SIZE);
-    kw_map_seal(&bytes, 0);
-    if (kw_map_decode(&map, bytes.data, bytes.len) == 0) {
-        kw_map_encode(&again, map);
+    kw_map_codec_seal(&bytes, 0);
+    if (kw_map_codec_decode(&map, bytes.data, bytes.len) == 0) {
+        kw_map_codec_encode(&again, map);
         KW_ASSERT(again.len == bytes.len && memcmp(again.data, bytes.data, bytes.len) == 0);
         check_text(map);
     }
@@ -47,8 +47,8 @@ static struct kw_map *read_map(const uint8_t *data, size_t size) {
 static void check_diff(const struct kw_map *from, const struct kw_map *to) {
     struct kw_str diff = {0};
     struct kw_map *patched = NULL;
-    if (kw_map_diff(&diff, from, to)) {
-        KW_ASSERT(kw_map_patch(&patched, from, diff.data, diff.len) == 0);
+    if (kw_map_codec_diff(&diff, from, to)) {
+        KW_ASSERT(kw_map_codec_patch(&patched, from, diff.data, diff.len) == 0);
         KW_ASSERT(kw_map_equal(patched, to) && patched->version == to->version);
         KW_ASSERT(patched->highest_epoch == to->highest_epoch);
         kw_map_unref(patched);
@@ -60,15 +60,15 @@ static void check_diff(const struct kw_map *from, const struct kw_map *to) {
 static void try_patch(const struct kw_map *from, const uint8_t *data, size_t size) {
     struct kw_map *patched = NULL;
     struct kw_str bytes = {0}, encoded = {0};
-    if (kw_map_patch(&patched, from, data, size) == 0) kw_map_unref(patched);
-    kw_map_encode(&encoded, from);
+    if (kw_map_codec_patch(&patched, from, data, size) == 0) kw_map_unref(patched);
+    kw_map_codec_encode(&encoded, from);
     kw_str_append(&bytes, data, size < KW_MAP_CHECKSUM_SIZE ? 0 : size - KW_MAP_CHECKSUM_SIZE);
     if (bytes.len >= DIFF_HEAD) {
         kw_put64(bytes.data + DIFF_FROM_VERSION, from->version);
         kw_put64(bytes.data + DIFF_FROM_SUM, kw_get64(encoded.data + encoded.len - KW_MAP_CHECKSUM_SIZE));
     }
-    kw_map_seal(&bytes, 0);
-    if (kw_map_patch(&patched, from, bytes.data, bytes.len) == 0) {
+    kw_map_codec_seal(&bytes, 0);
+    if (kw_map_codec_patch(&patched, from, bytes.data, bytes.len) == 0) {
         KW_ASSERT(kw_map_valid(patched));
         kw_map_unref(patched);
     }

@@ -11,10 +11,10 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/resp/reply_scanner.h"
-#include "base/resp/value_reader.h"
+#include "base/resp/resp.h"
 #include "meta/client/meta_frame.h"
 #include "meta/client/meta_nodes.h"
-#include "meta/state/slot_map_internal.h"
+#include "meta/state/map_internal.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -34,8 +34,8 @@ static void assert_within(const struct value *value, const char *data, size_t le
 
 static void update_map(struct kw_map **map, const struct kw_meta_push *push) {
     struct kw_map *next = NULL;
-    int err = push->kind == KW_META_PUSH_MAP ? kw_map_decode(&next, push->bytes.data, push->bytes.len)
-              : *map                         ? kw_map_patch(&next, *map, push->bytes.data, push->bytes.len)
+    int err = push->kind == KW_META_PUSH_MAP ? kw_map_codec_decode(&next, push->bytes.data, push->bytes.len)
+              : *map                         ? kw_map_codec_patch(&next, *map, push->bytes.data, push->bytes.len)
                                              : KW_EINVALID;
     if (err) return;
     KW_ASSERT(next && kw_map_valid(next));
@@ -45,7 +45,7 @@ static void update_map(struct kw_map **map, const struct kw_meta_push *push) {
 
 static void read_push(const struct value *value, struct kw_map **map, struct kw_meta_nodes *nodes) {
     struct kw_meta_push push;
-    int err = kw_meta_push_parse(&push, value->data, value->len);
+    int err = kw_meta_frame_parse_push(&push, value->data, value->len);
     KW_ASSERT(err == 0 || err == KW_EPROTOCOL);
     if (err) return;
     assert_within(value, push.bytes.data, push.bytes.len);
@@ -65,17 +65,17 @@ static void on_member(void *ctx, const char *address, size_t len) {
 
 static void read_members(struct value *value, struct kw_meta_nodes *nodes) {
     struct kw_meta_node *from = nodes->list[nodes->count - 1];
-    kw_meta_members_each(value->data, value->len, on_member, value);
+    kw_meta_frame_each_member(value->data, value->len, on_member, value);
     kw_meta_nodes_set_members(from, value->data, value->len);
     KW_ASSERT(kw_meta_nodes_learn(nodes, kw_arg_of(from->address)) == from); /* it is never removed */
 }
 
 static void read_error(const struct value *value, struct kw_meta_nodes *nodes) {
     struct kw_arg address = {0};
-    if (!kw_meta_is_notleader(value->data, value->len, &address)) return;
-    struct kw_arg text = kw_meta_error_text(value->data, value->len);
+    if (!kw_meta_frame_is_notleader(value->data, value->len, &address)) return;
+    struct kw_arg text = kw_meta_frame_error_text(value->data, value->len);
     assert_within(value, text.data, text.len);
-    KW_ASSERT(kw_meta_rejection(value->data, value->len) == KW_ENOTLEADER);
+    KW_ASSERT(kw_meta_frame_rejection(value->data, value->len) == KW_ENOTLEADER);
     KW_ASSERT(kw_resp_is_error(value->data, value->len, "NOTLEADER"));
     KW_ASSERT(!kw_resp_is_error(value->data, value->len, "NOLEADER"));
     assert_within(value, address.data, address.len);
@@ -84,14 +84,14 @@ static void read_error(const struct value *value, struct kw_meta_nodes *nodes) {
 
 static void check_resp2_conversion(const struct value *value, bool complete) {
     struct kw_str once = {0}, twice = {0};
-    struct kw_reply_scan scan = {0};
+    struct kw_reply_scanner scan = {0};
     size_t used = 0;
-    int err = kw_meta_to_resp2(&once, value->data, value->len);
+    int err = kw_meta_frame_to_resp2(&once, value->data, value->len);
     KW_ASSERT(err == 0 || err == KW_EPROTOCOL);
     if (err == 0 && complete && once.len > 0) {
-        KW_ASSERT(kw_reply_scan(&scan, once.data, once.len, &used) == KW_REPLY_DONE && used == once.len);
+        KW_ASSERT(kw_reply_scanner_feed(&scan, once.data, once.len, &used) == KW_REPLY_DONE && used == once.len);
         KW_ASSERT(memchr("+-:$*", once.data[0], 5));
-        KW_ASSERT(kw_meta_to_resp2(&twice, once.data, once.len) == 0);
+        KW_ASSERT(kw_meta_frame_to_resp2(&twice, once.data, once.len) == 0);
         KW_ASSERT(twice.len == once.len && memcmp(once.data, twice.data, once.len) == 0);
     }
     kw_str_deinit(&once);
@@ -128,8 +128,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     if (size > INPUT_MAX) return 0;
     KW_ASSERT(kw_meta_nodes_init(&nodes, "10.0.0.1:7380, [::1]:7381", &(struct kw_meta_nodes_options){0}) == 0);
     for (size_t at = 0, used = 0; at < size; at += used) {
-        struct kw_reply_scan scan = {0};
-        bool complete = kw_reply_scan(&scan, bytes + at, size - at, &used) == KW_REPLY_DONE;
+        struct kw_reply_scanner scan = {0};
+        bool complete = kw_reply_scanner_feed(&scan, bytes + at, size - at, &used) == KW_REPLY_DONE;
         if (!complete) used = size - at;
         for (size_t len = 1; len < used && len < PREFIX_MAX; len++) read_value(bytes + at, len, false, &map, &nodes);
         read_value(bytes + at, used, complete, &map, &nodes);

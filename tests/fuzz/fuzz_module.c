@@ -24,14 +24,15 @@
 #include "module/filter/filter.h"
 #include "module/lease/fence.h"
 #include "module/lib/assert.h"
-#include "module/lib/resp.h"
-#include "module/server/arguments.h"
+#include "module/lib/reply.h"
+#include "module/server/argument.h"
 #include "module/server/atomic_migration.h"
-#include "module/server/calls.h"
-#include "module/server/clients.h"
-#include "module/txn/key_locks.h"
+#include "module/server/call.h"
+#include "module/server/client.h"
+#include "module/server/pause.h"
+#include "module/txn/lock_index.h"
 #include "module/txn/pending_commands.h"
-#include "module/txn/rejection_numbers.h"
+#include "module/txn/rejection.h"
 
 #define CHECK(condition)                                                                                               \
     do {                                                                                                               \
@@ -241,8 +242,8 @@ static void **client_entry(const void *key, size_t length) {
     uint64_t id;
     CHECK(length == sizeof id);
     memcpy(&id, key, length);
-    CHECK(id % KW_CLIENT_BUCKETS <= 1 && id / KW_CLIENT_BUCKETS <= CLIENTS);
-    return &server.clients[id / KW_CLIENT_BUCKETS];
+    CHECK(id % KW_PENDING_COMMANDS_BUCKETS <= 1 && id / KW_PENDING_COMMANDS_BUCKETS <= CLIENTS);
+    return &server.clients[id / KW_PENDING_COMMANDS_BUCKETS];
 }
 
 static rm_dict *fake_CreateDict(rm_context *c) {
@@ -251,7 +252,7 @@ static rm_dict *fake_CreateDict(rm_context *c) {
 
 static dict_entry **find_entry(rm_dict *dict, const void *key, size_t length) {
     dict_entry **at = &server.entries;
-    while (*at && ((*at)->dict != dict || !kw_text_equals(kw_text_of((*at)->key), (kw_text){key, length})))
+    while (*at && ((*at)->dict != dict || !kw_text_equals(kw_text_of((*at)->key), (struct kw_text){key, length})))
         at = &(*at)->next;
     return at;
 }
@@ -283,7 +284,7 @@ static int fake_DictDelC(rm_dict *dict, void *key, size_t length, void *old) {
 
 /* Some of the IDs share a bucket. */
 static uint64_t id_of(uint64_t client) {
-    return client * KW_CLIENT_BUCKETS + client % 2;
+    return client * KW_PENDING_COMMANDS_BUCKETS + client % 2;
 }
 
 static void run_command(rm_command *command);
@@ -334,10 +335,10 @@ static rm_reply *fake_Call(rm_context *c, const char *name, const char *format, 
     bool lists_commands = command.argc == 1 && strcmp(name, "COMMAND") == 0;
     run_command(&command);
     if (lists_commands) return (rm_reply *)list_commands();
-    kw_text rest = {next_reply(), 0}, reply;
-    rest.length = strlen(rest.bytes);
-    if (!kw_text_read_reply(&rest, &reply)) reply = KW_TEXT("$-1\r\n"); /* a server's replies are well-formed */
-    return server.is_full ? NULL : (rm_reply *)fake_CreateString(NULL, reply.bytes, reply.length);
+    struct kw_text rest = {next_reply(), 0}, reply;
+    rest.len = strlen(rest.data);
+    if (!kw_reply_read(&rest, &reply)) reply = KW_TEXT("$-1\r\n"); /* a server's replies are well-formed */
+    return server.is_full ? NULL : (rm_reply *)fake_CreateString(NULL, reply.data, reply.len);
 }
 
 static void fake_Log(rm_context *c, const char *level, const char *format, ...) {
@@ -444,12 +445,12 @@ static int look_up(const char *name, void *target) {
 
 /* Returns true if the key is certainly locked: keyway:{a}locks lists it. */
 static bool is_locked(const rm_string *name) {
-    int slot = kw_text_slot(kw_text_of(name));
-    if (!kw_atomic_slot_is_served(slot)) return false;
+    int slot = kw_key_slot(kw_text_of(name));
+    if (!kw_atomic_migration_slot_is_served(slot)) return false;
     for (rm_key *key = server.keys; key < server.keys + MAX_KEYS; key++)
         if (key->name && strcmp(key->name->bytes, "keyway:{a}locks") == 0 &&
             key->name->length == strlen(key->name->bytes))
-            return slot == kw_text_slot(kw_text_of(key->name)) &&
+            return slot == kw_key_slot(kw_text_of(key->name)) &&
                    kw_text_equals(kw_text_of(key->field), kw_text_of(name));
     return false;
 }
@@ -458,7 +459,7 @@ static bool has_rival_hash; /* another key name in the slot of keyway:{a}locks h
 
 /* Filters and runs the command, and frees its arguments. */
 static void run_command(rm_command *command) {
-    bool must_reject = !server.in_script && !kw_is_calling && !server.is_replica && !has_rival_hash &&
+    bool must_reject = !server.in_script && !kw_server_call_is_running && !server.is_replica && !has_rival_hash &&
                        command->argc == 2 && is(command->argv[0], "get") && is_locked(command->argv[1]);
     kw_filter_settle();
     uint64_t rejections = kw_rejection_last(KW_NO_SLOT);
@@ -479,7 +480,7 @@ static void run_command(rm_command *command) {
         if (!is(command->argv[0], server.commands[i].name)) continue;
         long outer = server.replies_due;
         bool returns = strncmp(server.commands[i].name, "kw.locked", 9) == 0 && command->argc > 2 &&
-                       !server.in_script && !kw_is_calling &&
+                       !server.in_script && !kw_server_call_is_running &&
                        kw_text_equals(kw_text_of(command->argv[1]), KW_TEXT(KW_LARGE_TAG));
         server.replies_due = 1 + returns;
         server.commands[i].run(&context, command->argv, command->argc);
@@ -491,8 +492,8 @@ static void run_command(rm_command *command) {
 
 static void change_key(rm_string **args, int count) {
     rm_key *key = find_key(args[1]);
-    if (kw_text_slot(kw_text_of(args[1])) == kw_text_slot((kw_text){"a", 1}) &&
-        !kw_text_equals(kw_text_of(args[1]), (kw_text){"keyway:{a}locks", 15}))
+    if (kw_key_slot(kw_text_of(args[1])) == kw_key_slot((struct kw_text){"a", 1}) &&
+        !kw_text_equals(kw_text_of(args[1]), (struct kw_text){"keyway:{a}locks", 15}))
         has_rival_hash = true;
     if (is(args[0], "hset") && count > 2) {
         for (int i = 0; i < MAX_KEYS && !key; i++)
@@ -534,7 +535,7 @@ static void run_step(char step, rm_string **args, int count) {
     } else if (step == 'k' && count > 1) {
         change_key(args, count);
     } else if (step == 'e' && count > 1 && number(args[0], MAX_EVENTS) != RM_EVENT_CLIENT) {
-        int first = (int)number(args[count - 1], 2 * KW_SLOTS) - 1;
+        int first = (int)number(args[count - 1], 2 * KW_SLOT_COUNT) - 1;
         server.has_migrated |= number(args[0], MAX_EVENTS) == RM_EVENT_VALKEY_MIGRATION;
         int range[2] = {first, first + 2};
         fire(number(args[0], MAX_EVENTS), number(args[1], 8), &(rm_migration_info){1, "", (void *)range, 1});
@@ -551,7 +552,7 @@ static void run_step(char step, rm_string **args, int count) {
         server.is_replica ^= is(args[0], "r");
         server.is_paused ^= is(args[0], "p");
         server.is_full ^= is(args[0], "m");
-        kw_fenced ^= is(args[0], "f");
+        kw_fence_is_rejecting ^= is(args[0], "f");
     }
     CHECK(server.open_keys == 0);
 }
@@ -588,7 +589,8 @@ static void run_line(const char *line, const char *end) {
 
 /* The module cannot be unloaded, so remove everything through its events. Nothing may stay allocated. */
 static void reset(void) {
-    server.in_script = server.is_replica = server.is_paused = server.is_full = has_rival_hash = kw_fenced = false;
+    server.in_script = server.is_replica = server.is_paused = server.is_full = has_rival_hash = kw_fence_is_rejecting =
+        false;
     server.now_us += 2000000;
     server.reply_count = 0;
     for (int i = 0; i < MAX_KEYS; i++) delete_key(&server.keys[i]);
@@ -604,7 +606,8 @@ static void reset(void) {
         if ((uintptr_t)entry->value == 1)
             fake_DictDelC(entry->dict, entry->key->bytes, entry->key->length, NULL); /* KW.RESTRICT */
     }
-    CHECK(kw_locked_slots == 0 && kw_tracked_clients == 0 && !kw_pause_has_postponed() && server.allocations == 0);
+    CHECK(kw_lock_index_slot_count == 0 && kw_pending_commands_clients == 0 && !kw_server_pause_has_postponed() &&
+          server.allocations == 0);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {

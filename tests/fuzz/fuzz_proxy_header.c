@@ -10,7 +10,7 @@ static enum kw_proxy_header_status parse(struct kw_proxy_header *header, const u
     char *copy = calloc(1, len ? len : 1);
     KW_ASSERT(copy);
     if (len) memcpy(copy, data, len);
-    enum kw_proxy_header_status status = kw_proxy_header_parse(header, copy, len);
+    enum kw_proxy_header_status status = kw_proxy_protocol_parse_header(header, copy, len);
     free(copy);
     return status;
 }

@@ -11,16 +11,18 @@
 #include "base/str.h"
 #include "meta/locks/state/lock.h"
 #include "meta/machine/machine.h"
+#include "meta/state/entry.h"
+#include "meta/state/snapshot.h"
 #include "meta/state/state.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 static void write_image(struct kw_str *out, struct kw_meta_state *meta) {
-    struct kw_meta_image *image = kw_meta_state_freeze(meta);
+    struct kw_meta_snapshot *image = kw_meta_snapshot_take(meta);
     size_t count;
-    const struct kw_image_piece *pieces = kw_meta_image_pieces(image, &count);
+    const struct kw_image_piece *pieces = kw_meta_snapshot_pieces(image, &count);
     for (size_t i = 0; i < count; i++) kw_str_append(out, pieces[i].base, pieces[i].len);
-    kw_meta_image_free(image);
+    kw_meta_snapshot_free(image);
 }
 
 static bool bytes_equal(const struct kw_str *str, const void *bytes, size_t len) {
@@ -32,7 +34,7 @@ static void check_snapshot(struct kw_meta_state *meta) {
     struct kw_meta_state *fresh = kw_meta_state_new();
     char why[128];
     write_image(&bytes, meta);
-    KW_ASSERT(kw_meta_state_load(fresh, bytes.data, bytes.len, why, sizeof(why)) == 0);
+    KW_ASSERT(kw_meta_machine_load(fresh, bytes.data, bytes.len, why, sizeof(why)) == 0);
     write_image(&again, fresh);
     KW_ASSERT(bytes_equal(&bytes, again.data, again.len));
     kw_meta_state_free(fresh);
@@ -42,40 +44,40 @@ static void check_snapshot(struct kw_meta_state *meta) {
 
 struct results {
     unsigned count;
-    struct kw_record_result row[KW_RECORD_BATCH_MAX];
+    struct kw_meta_record_result row[KW_META_RECORD_BATCH_MAX];
 };
 
-static void store_result(void *ctx, unsigned nth, const struct kw_record_result *result) {
+static void store_result(void *ctx, unsigned nth, const struct kw_meta_record_result *result) {
     struct results *results = ctx;
-    KW_ASSERT(nth == results->count && nth < KW_RECORD_BATCH_MAX);
+    KW_ASSERT(nth == results->count && nth < KW_META_RECORD_BATCH_MAX);
     results->row[results->count++] = *result;
 }
 
 /* Returns the number of consecutive valid records and stores their total size in *len. */
 static unsigned count_records(const uint8_t *data, size_t size, size_t *len) {
-    struct kw_record record;
+    struct kw_meta_record record;
     unsigned count = 0;
     size_t used;
-    for (*len = 0; count < KW_RECORD_BATCH_MAX && *len < size; *len += used, count++) {
-        if (kw_record_decode(&record, data + *len, size - *len, &used) != 0) break;
+    for (*len = 0; count < KW_META_RECORD_BATCH_MAX && *len < size; *len += used, count++) {
+        if (kw_meta_record_decode(&record, data + *len, size - *len, &used) != 0) break;
     }
     return count;
 }
 
 /* A repeated ACQUIRE reports the current state of its claims. A command that had to wait has not run yet. */
-static bool has_final_result(const struct kw_record *record, const struct kw_record_result *result) {
+static bool has_final_result(const struct kw_meta_record *record, const struct kw_meta_record_result *result) {
     struct kw_lock_request request;
-    if (record->type == KW_RECORD_EMULATION) return result->code != KW_ELIMIT;
-    return record->type != KW_RECORD_LOCK || !kw_lock_request_read(&request, record->value, record->value_len) ||
+    if (record->type == KW_META_RECORD_EMULATION) return result->code != KW_ELIMIT;
+    return record->type != KW_META_RECORD_LOCK || !kw_lock_request_read(&request, record->value, record->value_len) ||
            request.op != KW_LOCK_ACQUIRE;
 }
 
 /* No client reuses a request ID. An ACQUIRE that does can replace the cached result of another request. */
-static bool loses_request_id(struct kw_entry_reader rest, const struct kw_record *record) {
-    struct kw_record later;
+static bool loses_request_id(struct kw_entry_reader rest, const struct kw_meta_record *record) {
+    struct kw_meta_record later;
     while (kw_entry_next(&rest, &later) > 0) {
         if (memcmp(later.request_id, record->request_id, KW_REQUEST_ID_SIZE) == 0 &&
-            !has_final_result(&later, &(struct kw_record_result){0}))
+            !has_final_result(&later, &(struct kw_meta_record_result){0}))
             return true;
     }
     return false;
@@ -92,14 +94,14 @@ static void apply_records(const uint8_t *data, size_t size) {
     kw_str_append(&entry, data, len);
     kw_entry_end(&entry, count);
     KW_ASSERT(entry.len % 8 == 0);
-    KW_ASSERT(kw_meta_state_apply(meta, 3, entry.data, entry.len, store_result, &first) == 0 && first.count == count);
+    KW_ASSERT(kw_meta_machine_apply(meta, 3, entry.data, entry.len, store_result, &first) == 0 && first.count == count);
     KW_ASSERT(kw_meta_state_index(meta) == 3);
     check_snapshot(meta);
-    KW_ASSERT(kw_meta_state_apply(meta, 5, entry.data, entry.len, store_result, &again) == 0 && again.count == count);
+    KW_ASSERT(kw_meta_machine_apply(meta, 5, entry.data, entry.len, store_result, &again) == 0 && again.count == count);
     check_snapshot(meta);
 
     struct kw_entry_reader reader;
-    struct kw_record record;
+    struct kw_meta_record record;
     KW_ASSERT(kw_entry_open(&reader, entry.data, entry.len) == 0);
     for (unsigned i = 0; kw_entry_next(&reader, &record) > 0; i++) {
         static const unsigned char none[KW_REQUEST_ID_SIZE];
@@ -113,15 +115,15 @@ static void apply_records(const uint8_t *data, size_t size) {
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
-    struct kw_record record;
+    struct kw_meta_record record;
     struct kw_str bytes = {0};
     size_t used;
-    kw_format_simulate_level("2"); /* so that a LEVEL record can be valid */
-    if (kw_record_decode(&record, data, size, &used) == 0) {
+    kw_format_level_simulate("2"); /* so that a LEVEL record can be valid */
+    if (kw_meta_record_decode(&record, data, size, &used) == 0) {
         KW_ASSERT(used <= size);
-        kw_record_encode(&bytes, &record);
+        kw_meta_record_encode(&bytes, &record);
         KW_ASSERT(bytes_equal(&bytes, data, used));
-        (void)kw_record_check(&record);
+        (void)kw_meta_record_check(&record);
     }
     kw_str_deinit(&bytes);
 

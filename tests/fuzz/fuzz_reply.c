@@ -15,10 +15,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 enum { PREFIX_MAX = 128 }; /* longest reply whose prefixes are all tried */
 
 /* Scans an exactly sized copy, so that the sanitizer catches overreads. */
-static enum kw_reply_result scan_copy(struct kw_reply_scan *scan, const char *bytes, size_t len, size_t *used) {
+static enum kw_reply_result scan_copy(struct kw_reply_scanner *scan, const char *bytes, size_t len, size_t *used) {
     char *exact = kw_malloc(len);
     memcpy(exact, bytes, len);
-    enum kw_reply_result result = kw_reply_scan(scan, exact, len, used);
+    enum kw_reply_result result = kw_reply_scanner_feed(scan, exact, len, used);
     kw_free(exact);
     if (result == KW_REPLY_MORE) KW_ASSERT(*used == len);
     if (result == KW_REPLY_DONE) KW_ASSERT(*used <= len && scan->state == 0 && scan->pending == 0);
@@ -26,7 +26,7 @@ static enum kw_reply_result scan_copy(struct kw_reply_scan *scan, const char *by
 }
 
 static void scan_stream(const char *bytes, size_t len, size_t piece_max, uint32_t seed, struct kw_str *out) {
-    struct kw_reply_scan scan = {0};
+    struct kw_reply_scanner scan = {0};
     size_t at = 0;
     while (at < len) {
         seed = seed * 1664525 + 1013904223;
@@ -45,11 +45,11 @@ static void scan_stream(const char *bytes, size_t len, size_t piece_max, uint32_
 }
 
 static void check_prefixes(const char *bytes, size_t len) {
-    struct kw_reply_scan scan = {0};
+    struct kw_reply_scanner scan = {0};
     size_t end = 0;
     if (scan_copy(&scan, bytes, len, &end) != KW_REPLY_DONE || end > PREFIX_MAX) return;
     for (size_t cut = 0; cut <= end; cut++) {
-        struct kw_reply_scan alone = {0};
+        struct kw_reply_scanner alone = {0};
         size_t used = 0;
         enum kw_reply_result result = scan_copy(&alone, bytes, cut, &used);
         KW_ASSERT(result == (cut < end ? KW_REPLY_MORE : KW_REPLY_DONE));

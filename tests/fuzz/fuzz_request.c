@@ -25,7 +25,7 @@ struct stream {
     char *partial; /* owned; exactly partial_len bytes */
     size_t partial_len;
     struct kw_str bigs; /* the frame's large payloads, concatenated */
-    struct kw_request_parse parse;
+    struct kw_request_parser parse;
 };
 
 static void partial_resize(struct stream *s, size_t keep, size_t more) {
@@ -51,7 +51,7 @@ static enum kw_request_result feed(struct stream *s, const struct kw_request_lim
         consume_big(s, upto);
         if (s->big_left > 0) return KW_REQUEST_MORE;
         partial_resize(s, s->partial_len, upto - s->at);
-        enum kw_request_result result = kw_request_parse(&s->parse, limits, s->partial, s->partial_len);
+        enum kw_request_result result = kw_request_parser_feed(&s->parse, limits, s->partial, s->partial_len);
         KW_ASSERT(result != KW_REQUEST_MORE || s->parse.need >= 1);
         if (result != KW_REQUEST_BIG) return result;
         KW_ASSERT((size_t)s->parse.bulk_len >= limits->big_min);
@@ -63,7 +63,7 @@ static enum kw_request_result feed(struct stream *s, const struct kw_request_lim
 
 /* Describes the frame independently of where its bytes are stored. */
 static void describe(const struct stream *s, enum kw_request_result result, struct kw_str *out) {
-    const struct kw_request_parse *p = &s->parse;
+    const struct kw_request_parser *p = &s->parse;
     kw_str_printf(out, "result %d\n", (int)result);
     if (result == KW_REQUEST_ERROR) kw_str_printf(out, "%s\n", p->error);
     if (result != KW_REQUEST_COMPLETE) return;
@@ -87,7 +87,7 @@ static bool next_frame(struct stream *s, const struct kw_request_limits *limits,
                        struct kw_str *out) {
     enum kw_request_result result = KW_REQUEST_MORE;
     size_t upto = s->at;
-    kw_request_parse_reset(&s->parse);
+    kw_request_parser_reset(&s->parse);
     kw_str_clear(&s->bigs);
     partial_resize(s, 0, 0);
     while (result == KW_REQUEST_MORE && upto < s->len) {
@@ -107,10 +107,10 @@ static bool next_frame(struct stream *s, const struct kw_request_limits *limits,
 static void parse_stream(const char *bytes, size_t len, const struct kw_request_limits *limits, size_t piece_max,
                          uint32_t seed, struct kw_str *out) {
     struct stream s = {.bytes = bytes, .len = len};
-    kw_request_parse_init(&s.parse);
+    kw_request_parser_init(&s.parse);
     while (next_frame(&s, limits, piece_max, &seed, out)) {
     }
-    kw_request_parse_deinit(&s.parse);
+    kw_request_parser_deinit(&s.parse);
     kw_str_deinit(&s.bigs);
     kw_free(s.partial);
 }

@@ -40,27 +40,27 @@ static void check(const struct kw_topology *topo) {
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
-    struct kw_topo_view *views[VIEWS_MAX] = {NULL};
+    struct kw_topology_view *views[VIEWS_MAX] = {NULL};
     size_t count = 0;
 
     while (size > 0 && count < VIEWS_MAX) {
         const uint8_t *end = memchr(data, 0, size);
         size_t len = end ? (size_t)(end - data) : size;
-        if (kw_topo_view_parse(&views[count], (const char *)data, len, "10.0.0.1") == 0) {
-            KW_ASSERT(kw_topo_view_equal(views[count], views[count]));
+        if (kw_topology_view_parse(&views[count], (const char *)data, len, "10.0.0.1") == 0) {
+            KW_ASSERT(kw_topology_view_equal(views[count], views[count]));
             count++;
         }
         data += end ? len + 1 : len;
         size -= end ? len + 1 : len;
     }
-    struct kw_topology *topo = kw_topology_merge((const struct kw_topo_view *const *)views, count, NULL);
+    struct kw_topology *topo = kw_topology_merge((const struct kw_topology_view *const *)views, count, NULL);
     if (topo) {
         check(topo);
-        struct kw_topology *again = kw_topology_merge((const struct kw_topo_view *const *)views, count, topo);
+        struct kw_topology *again = kw_topology_merge((const struct kw_topology_view *const *)views, count, topo);
         check(again);
         kw_topology_unref(again);
     }
     kw_topology_unref(topo);
-    for (size_t i = 0; i < count; i++) kw_topo_view_free(views[i]);
+    for (size_t i = 0; i < count; i++) kw_topology_view_free(views[i]);
     return 0;
 }

@@ -1,5 +1,5 @@
 /*
- * Checks lua/client_scripts/tokens.c and lua/rewrite/keyspace_preamble.c against liblua. Used by fuzz_lua.c and by
+ * Checks lua/client_scripts/token.c and lua/rewrite/keyspace_preamble.c against liblua. Used by fuzz_lua.c and by
  * unit/lua/test_keyspace_preamble.c.
  *
  * A text is written again from its tokens, without comments and with the same line breaks. Both must compile to the
@@ -16,10 +16,10 @@
 
 #include "base/base.h"
 #include "base/str.h"
-#include "cluster/keyspace/family.h"
-#include "cluster/keyspace/numbered_databases.h"
-#include "lua/client_scripts/key_analysis.h"
-#include "lua/client_scripts/tokens.h"
+#include "cluster/keyspace/families.h"
+#include "cluster/keyspace/namespace.h"
+#include "lua/client_scripts/script_facts.h"
+#include "lua/client_scripts/token.h"
 #include "lua/rewrite/keyspace_preamble.h"
 
 static int append_bytecode(lua_State *lua, const void *bytes, size_t len, void *out) {
@@ -51,12 +51,12 @@ static bool rewrite(const char *text, size_t len, struct kw_str *out) {
     const char *copied = text;
     bool in_number = false; /* the tokenizer splits a number such as 1.e+5 */
     for (;;) {
-        struct kw_lua_token token = kw_lua_next(&scan);
-        if (kw_lua_is_ambiguous(&token)) return false;
+        struct kw_lua_token token = kw_lua_token_next(&scan);
+        if (kw_lua_token_is_ambiguous(&token)) return false;
         const char *start = token.data - (token.kind == KW_LUA_STRING ? delimiter_length(&token) : 0);
         for (const char *at = copied; at < start; at++) kw_str_append(out, *at == '\n' || *at == '\r' ? at : " ", 1);
         if (token.kind == KW_LUA_END) return true;
-        in_number = token.kind == KW_LUA_NUMBER || (in_number && start == copied && kw_lua_is(&token, ".")) ||
+        in_number = token.kind == KW_LUA_NUMBER || (in_number && start == copied && kw_lua_token_is(&token, ".")) ||
                     (in_number && start == copied && token.kind == KW_LUA_NAME && (*start | ' ') == 'e');
         const char *padding = token.kind == KW_LUA_STRING               ? " --[=======[]=======]"
                               : token.kind == KW_LUA_NAME && !in_number ? " "
@@ -79,9 +79,9 @@ static void check_preambles(const char *text, size_t len, const struct kw_namesp
     struct kw_script_facts facts;
     struct kw_str forms[2] = {0};
     kw_script_facts_init(&facts, (struct kw_arg){text, len}, false);
-    kw_keyspace_append_for_lua(ns, &facts, (struct kw_arg){text, len}, false, &forms[0]);
+    kw_keyspace_preamble_append_for_lua(ns, &facts, (struct kw_arg){text, len}, false, &forms[0]);
     if (!(facts.flags & KW_SCRIPT_COMPUTED_CALLS))
-        kw_keyspace_append_for_module(ns, &facts, (struct kw_arg){text, len}, &forms[1]);
+        kw_keyspace_preamble_append_for_module(ns, &facts, (struct kw_arg){text, len}, &forms[1]);
     for (size_t i = 0; i < KW_ARRAY_LEN(forms) && forms[i].len; i++) {
         KW_ASSERT(count_line_breaks(forms[i].data, forms[i].len) == count_line_breaks(text, len));
         /* A long script can be at the limit for local variables. */

@@ -104,7 +104,7 @@ active [9] proctype pair() {
            acknowledged = acknowledged | BIT(writes);
            writes++ }
     :: d_step { i == j && LEADS(i) -> follows[i] = i } /* takes over again */
-    /* The quorum of durable_write_proof.c admits only a candidate that has the acknowledged writes. */
+    /* The quorum of witness.c admits only a candidate that has the acknowledged writes. */
     :: d_step { i == j && candidate == NONE && map_term + 2 <= TERMS && IS_MEMBER(i) && COVERS(i, 0) && COVERS(i, 1) &&
                 COVERS(i, 2) && (acknowledged & ~data[i]) == 0 ->
            candidate = i;

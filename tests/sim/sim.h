@@ -16,7 +16,7 @@
 #include <stdint.h>
 
 #include "base/base.h"
-#include "raft/libraft_workarounds.h"
+#include "raft/guard.h"
 
 enum { SIM_SERVERS_MAX = 5, SIM_MS = 1000 }; /* virtual time is in microseconds */
 
@@ -85,7 +85,7 @@ struct sim_server {
     /* State of the current incarnation. `raft` is NULL while the node is down. */
     unsigned incarnation;
     struct raft *raft;
-    struct kw_guard *guard;
+    struct kw_raft_guard *guard;
     struct raft_io *io;
     struct sim_fsm *fsm;
     raft_io_tick_cb tick;

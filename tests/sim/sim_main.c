@@ -157,7 +157,7 @@ static int run_seeds(const struct scenario *scenario, uint64_t first, uint64_t c
 
 /* The rules that prevent data loss or memory corruption, each with a scenario that fails without it. */
 static const struct {
-    enum kw_guard_rule rule;
+    enum kw_raft_guard_rule rule;
     const char *what;
     struct scenario scenario;
 } MUTATIONS[] = {

@@ -53,7 +53,7 @@ static int io_start(struct raft_io *io, unsigned msecs, raft_io_tick_cb tick_cb,
 }
 
 static void end_incarnation(struct sim_server *server) {
-    for (unsigned i = 0; i < KW_GUARD_RULE_COUNT; i++) server->rule_hits[i] += kw_guard_count(server->guard, i);
+    for (unsigned i = 0; i < KW_GUARD_RULE_COUNT; i++) server->rule_hits[i] += kw_raft_guard_count(server->guard, i);
     sim_disk_crash(server);
     server->raft = NULL;
     server->receive = NULL;
@@ -64,7 +64,7 @@ unsigned long long sim_rule_hits(const struct sim *sim, unsigned rule_bit) {
     unsigned long long hits = 0;
     for (unsigned i = 0; i < sim->options.nodes; i++) {
         const struct sim_server *server = &sim->servers[i];
-        hits += server->rule_hits[rule_bit] + (server->raft ? kw_guard_count(server->guard, rule_bit) : 0);
+        hits += server->rule_hits[rule_bit] + (server->raft ? kw_raft_guard_count(server->guard, rule_bit) : 0);
     }
     return hits;
 }
@@ -190,12 +190,12 @@ void sim_server_start(struct sim_server *server) {
     server->fsm = kw_calloc(1, sizeof(*server->fsm));
     server->fsm->fsm = (struct raft_fsm){
         .version = 1, .data = server, .apply = fsm_apply, .snapshot = fsm_snapshot, .restore = fsm_restore};
-    struct kw_guard_options options = {
+    struct kw_raft_guard_options options = {
         .raft = server->raft, .rules = server->sim->options.rules, .on_disk_error = disk_error, .ctx = server};
-    server->guard = kw_guard_new(&options);
-    server->io = kw_guard_io(server->guard);
+    server->guard = kw_raft_guard_new(&options);
+    server->io = kw_raft_guard_io(server->guard);
     fill_io(server, server->io);
-    kw_guard_wrap(server->guard);
+    kw_raft_guard_wrap(server->guard);
     sim_poison_stack(server->sim);
     int rv = raft_init(server->raft, server->io, &server->fsm->fsm, server->id, server->address);
     KW_ASSERT(rv == 0);

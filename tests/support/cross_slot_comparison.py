@@ -9,7 +9,7 @@ from harness import slot_of, wait_until
 TRANSFER = "local from, to = KEYS[1], KEYS[2] redis.call('DECRBY', from, ARGV[1]) return redis.call('INCRBY', to, ARGV[1])"
 
 # A worker compiles a new script on every call, then embeds it in the runtime, and finally forwards it without a
-# coordinator. After this many calls, a script has gone through all stages. See lua/client_scripts/cross_slot_profile.h.
+# coordinator. After this many calls, a script has gone through all stages. See lua/client_scripts/script_profile.h.
 WARM_UP_CALLS = 10
 
 # One key on each shard. Messages about these keys follow all earlier messages from that shard.

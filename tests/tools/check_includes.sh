@@ -12,14 +12,15 @@ layers='
 base
 base/resp
 cluster/slot
+cluster/slot_set
 
 module/server/api
 module/lib
 module/server module/parts
 module/lease
 module/txn module/mover
-module/families module/migration_guards module/subscriber_counts module/blocked_client_order module/startup_settings_check module/used_databases
-module/script_key_names module/family_move
+module/families module/handover_guard module/migrate_ticket module/subscribers module/wait_queue module/startup_check module/used_databases
+module/script_keys module/family_move
 module/filter
 module
 
@@ -52,6 +53,12 @@ cli/command
 cli/inspect
 cli/manage
 cli/local cli/lock cli/doctor
+cli/import/state
+cli/import/servers
+cli/import/keys
+cli/import/rebuild
+cli/import/sync
+cli/import/phases
 cli/import
 cli/backup
 cli

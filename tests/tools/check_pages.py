@@ -35,7 +35,7 @@ BANNED = {
 
 _BANNED = [(re.compile(r"(?<![\w./-])(?:%s)(?![\w/-]|\.\w)" % p.replace(" ", r"\s+"), re.I), fix) for p, fix in BANNED.items()]
 _LINK = re.compile(r"\]\(([^)\s]+)\)|\bsrc=\"([^\"]+)\"")
-# A code span that holds a relative path, or the end of one: `proxy/request/split_and_broadcast.c`, `split.c`, `meta/leader/`.
+# A code span that holds a relative path, or the end of one: `proxy/request/fan_out.c`, `split.c`, `meta/leader/`.
 _FILE = re.compile(r"`((?:[\w-]+/)*(?:[\w-]+\.(?:c|h|inc|py|sh|md)|[\w-]+/))`")
 _IDENTIFIER = re.compile(r"\b(?:kw|KW)_\w+")
 _PAGE_PATH = re.compile(r"(?<![\w/])docs/[\w/-]+\.md\b")

@@ -1,8 +1,11 @@
 #!/usr/bin/python3
-"""Checks the limits for call cycles, structs and assertions. Pass -v to list what is closest to each limit.
+"""Checks the names of files and functions, and the limits for call cycles, structs and assertions.
+
+Pass -v to list what is closest to each limit.
 
 The check reads the sources as text, so it relies on their being formatted with clang-format.
 """
+import itertools
 import pathlib
 import re
 import sys
@@ -18,14 +21,18 @@ SETTINGS = re.compile(r"kw_\w*settings")
 CLOCK_FILES = ("base/clock.c", "module/server/clock.h", "module/server/api.h")
 RAW_CLOCK = re.compile(r"\b(?:CLOCK_MONOTONIC\w*|CLOCK_BOOTTIME|uv_now|uv_hrtime|uv_clock_gettime|MonotonicMicroseconds)\b")
 # A paused leader must not change a node, so the service sends only through meta/leader/authority.c. The other two files
-# send to metadata nodes. The service also runs address_changes.c.
-SENDING_FILES = ("meta/leader/authority.c", "meta/failover/vote_sender.c", "meta/status/proxy_reports.c")
-SERVICE = ("meta/", "cluster/discovery/address_changes.c")
-RAW_SEND = re.compile(r"\b(?:kw_control_link_command|kw_prober_command|kw_discovery_command|kw_round_send)\b")
+# send to metadata nodes. The service also runs locator.c.
+SENDING_FILES = ("meta/leader/authority.c", "meta/failover/vote_sender.c", "meta/status/reports.c")
+SERVICE = ("meta/", "cluster/discovery/locator.c")
+RAW_SEND = re.compile(r"\b(?:kw_control_link_command|kw_failure_detector_command|kw_discovery_command|kw_primaries_send)\b")
+# The C library or the server dictates these names, or they wrap the C function of the same name.
+DICTATED_NAME = re.compile(r"main|syscall|RedisModule_\w+|kw_(?:malloc|calloc|realloc|strn?dup|free)(?:_try)?")
 
 COMMENT_OR_LITERAL = re.compile(r"""/\*.*?\*/|//[^\n]*|"(?:\\.|[^"\\\n])*"|'(?:\\.|[^'\\\n])*'""", re.S)
 ATTRIBUTE = re.compile(r"(?:__attribute__\(\(.*?\)\)|KW_PRINTF\(.*?\)) ?")  # these look like function names
+WRAPPED_RETURN_TYPE = re.compile(r"^(\w[\w *]*)\n(?=\w+\()", re.M)
 PUBLIC_FUNCTION = re.compile(r"^(?!.*\bstatic\b)(?:\w[^\n;=(]*?[ *])?(\w+)\([^;{}]*\) \{$", re.M)
+DECLARED_FUNCTION = re.compile(r"^(?!static|typedef)\w[^\n;=(]*?(\w+)\([^;{}]*\)\s*;", re.M)
 STATIC_NAME = re.compile(r"^static\b[^;=(\[{]*?(\w+) ?[;=(\[]", re.M)
 STRUCT = re.compile(r"^struct (\w+) \{$(.*?)^\}", re.M | re.S)
 
@@ -37,8 +44,8 @@ def read_files():
 
 
 def code_of(text):
-    """Removes comments, literals and attributes."""
-    return ATTRIBUTE.sub("", COMMENT_OR_LITERAL.sub("", text))
+    """Removes comments, literals and attributes, and puts each function's name on the line of its return type."""
+    return WRAPPED_RETURN_TYPE.sub(r"\1 ", ATTRIBUTE.sub("", COMMENT_OR_LITERAL.sub("", text)))
 
 
 def call_graph(sources):
@@ -72,6 +79,57 @@ def count_fields(body):
     return len(re.findall(r"[^}];|,", body))
 
 
+def has_prefix(name, prefix):
+    return name == prefix or name.startswith(prefix + "_")
+
+
+def allowed_prefixes(path):
+    """For meta/locks/quota.c, returns kw_quota, kw_meta_quota, kw_locks_quota, kw_lock_quota and so on."""
+    *directories, noun = path.removesuffix(".c").split("/")
+    spellings = [("", directory, re.sub("ies$", "y", directory).removesuffix("s")) for directory in directories]
+    prefixes = {"_".join(filter(None, ("kw", *qualifiers, noun))) for qualifiers in itertools.product(*spellings)}
+    return sorted(prefixes, key=lambda prefix: (len(prefix), prefix))
+
+
+def is_header_of(header, path, prefix):
+    """Accepts the file's own header, and that of a component which spans several files and is named in the prefix.
+
+    For example, stream.h may declare kw_stream_tls_*(), and failover/internal.h may declare kw_failover_manual_*().
+    """
+    header, path = pathlib.PurePath(header), pathlib.PurePath(path)
+    if header.parent != path.parent:
+        return False
+    noun = header.stem.removesuffix("_internal")
+    if noun in ("internal", header.parent.name):
+        noun = re.sub("(?:ie)?s$", "", header.parent.name)
+        return "_" + noun in prefix
+    return has_prefix(path.stem, noun)
+
+
+def naming_problems(sources):
+    """Yields a message wherever a function's name does not lead to its file and its header. See CONTRIBUTING.md."""
+    header_of = {name: path for path, code in sources.items() if path.endswith(".h") for name in DECLARED_FUNCTION.findall(code)}
+    file_of_prefix, prefix_of_function = {}, {}
+    for path, code in sources.items():
+        names = [name for name in PUBLIC_FUNCTION.findall(code) if not DICTATED_NAME.fullmatch(name)]
+        if not path.endswith(".c") or not names:
+            continue
+        prefix = max(allowed_prefixes(path), key=lambda prefix: sum(has_prefix(name, prefix) for name in names))
+        if strays := [name for name in names if not has_prefix(name, prefix)]:
+            yield f"{path} exports {', '.join(strays)}. Use the prefix {prefix}, or rename the file."
+            continue
+        if file_of_prefix.setdefault(prefix, path) != path:
+            yield f"{path} shares the prefix {prefix} with {file_of_prefix[prefix]}. Add the directory to one of them."
+        prefix_of_function.update(dict.fromkeys(names, prefix))
+        for header in sorted({header_of[name] for name in names if name in header_of}):
+            if not is_header_of(header, path, prefix):
+                yield f"{path} is declared in {header}. Give it a header of the same name."
+    for name, prefix in prefix_of_function.items():
+        longest = max((other for other in file_of_prefix if has_prefix(name, other)), key=len)
+        if longest != prefix:
+            yield f"{file_of_prefix[prefix]} exports {name}, which a reader would look for in {file_of_prefix[longest]}."
+
+
 def main():
     files = read_files()
     lines = {path: text.count("\n") for path, text in files.items()}
@@ -93,8 +151,11 @@ def main():
             print(f"{path} uses {clock[0]}, which is near 0 after a boot. Use base/clock.h or module/server/clock.h.")
             failed = True
         if path.startswith(SERVICE) and path not in SENDING_FILES and (send := RAW_SEND.search(code)):
-            print(f"{path} uses {send[0]}, which also works on a former leader. Use kw_authority_send() or kw_node_query().")
+            print(f"{path} uses {send[0]}, which also works on a former leader. Use kw_authority_send() or kw_authority_query().")
             failed = True
+    for problem in naming_problems(sources):
+        print(problem)
+        failed = True
     assertions, total = sum(code.count("KW_ASSERT(") for code in sources.values()), sum(lines.values())
     too_few = assertions * 1000 < MIN_ASSERTIONS_PER_1000_LINES * total
     if too_few or verbose:

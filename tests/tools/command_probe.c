@@ -7,7 +7,7 @@
  *   HELLO 2|3                selects the protocol for subsequent replies
  *   KEYS command ...         returns the positions from kw_command_keys(), or an error
  *   VALKEY 0|1               hides or shows the commands and arities that only Valkey has
- *   LEARN reply              passes a raw COMMAND reply to kw_command_learn_reply(); returns the number added
+ *   LEARN reply              passes a raw COMMAND reply to kw_command_registry_learn_reply(); returns the number added
  */
 #include <hiredis/hiredis.h>
 #include <stdio.h>
@@ -123,7 +123,7 @@ static void append_key_specs(struct kw_str *out, int resp, const struct kw_comma
 
 static void append_categories(struct kw_str *out, int resp, uint64_t categories) {
     const char *names[KW_ACL_CATEGORIES_MAX];
-    for (unsigned bit = 0; bit < KW_ACL_CATEGORIES_MAX; bit++) names[bit] = kw_command_acl_category(bit);
+    for (unsigned bit = 0; bit < KW_ACL_CATEGORIES_MAX; bit++) names[bit] = kw_command_registry_category_name(bit);
     append_flags(out, resp, categories, names, KW_ACL_CATEGORIES_MAX, "@");
 }
 
@@ -166,7 +166,7 @@ static void reply_info(struct kw_str *out, int resp, const struct kw_arg *names,
 
 static const char *getkeys_error(const struct kw_command *cmd, size_t argc) {
     if (!cmd) return "ERR Invalid command specified";
-    if (!kw_command_has_keys(cmd)) return "ERR The command has no key arguments";
+    if (!kw_command_keys_possible(cmd)) return "ERR The command has no key arguments";
     if (!kw_command_arity_ok(cmd, argc)) return "ERR Invalid number of arguments specified for command";
     return NULL;
 }
@@ -194,8 +194,8 @@ static void reply_getkeys(struct kw_str *out, int resp, const struct kw_arg *arg
         return;
     }
     struct kw_key_positions keys, flags;
-    kw_key_positions_init(&keys);
-    kw_key_positions_init(&flags);
+    kw_command_keys_init(&keys);
+    kw_command_keys_init(&flags);
     int count = kw_command_keys_as_server(cmd, argv, argc, &keys, with_flags ? &flags : NULL);
     if (count == KW_ENOMEM) {
         kw_str_resp_error(out, "ERR out of memory");
@@ -204,8 +204,8 @@ static void reply_getkeys(struct kw_str *out, int resp, const struct kw_arg *arg
     } else {
         append_keys(out, resp, argv, &keys, with_flags ? &flags : NULL);
     }
-    kw_key_positions_deinit(&keys);
-    kw_key_positions_deinit(&flags);
+    kw_command_keys_deinit(&keys);
+    kw_command_keys_deinit(&flags);
 }
 
 /* ---- Requests. */
@@ -242,7 +242,7 @@ static void reply_positions(struct kw_str *out, const struct kw_arg *argv, size_
         return;
     }
     struct kw_key_positions keys;
-    kw_key_positions_init(&keys);
+    kw_command_keys_init(&keys);
     int count = kw_command_keys(cmd, argv, argc, &keys);
     if (count < 0) {
         kw_str_resp_error(out, "%s", kw_error_text(count));
@@ -250,7 +250,7 @@ static void reply_positions(struct kw_str *out, const struct kw_arg *argv, size_
         kw_str_resp_array(out, keys.count);
         for (unsigned i = 0; i < keys.count; i++) kw_str_resp_int(out, keys.pos[i]);
     }
-    kw_key_positions_deinit(&keys);
+    kw_command_keys_deinit(&keys);
 }
 
 static void reply_learn(struct kw_str *out, const struct kw_arg *text) {
@@ -258,7 +258,7 @@ static void reply_learn(struct kw_str *out, const struct kw_arg *text) {
     void *reply = NULL;
     redisReaderFeed(reader, text->data, text->len);
     if (redisReaderGetReply(reader, &reply) != REDIS_OK || !reply) exit(1);
-    kw_str_resp_int(out, kw_command_learn_reply(reply));
+    kw_str_resp_int(out, kw_command_registry_learn_reply(reply));
     freeReplyObject(reply);
     redisReaderFree(reader);
 }

@@ -31,7 +31,7 @@ static unsigned learned_replies;
 
 static int learn(void *ctx KW_UNUSED, const struct redisReply *reply) {
     learned_replies++;
-    return kw_command_learn_reply(reply);
+    return kw_command_registry_learn_reply(reply);
 }
 
 static void print_slots(struct kw_str *out, const struct kw_topology *topo, int node) {

@@ -72,7 +72,7 @@ function readMemoryScan(text) {
   }
 }
 
-// Parses `detail`: name=value fields, from>to:ranges transfers, then remarks. See cluster/migration/operation_record.c.
+// Parses `detail`: name=value fields, from>to:ranges transfers, then remarks. See cluster/migration/op.c.
 function readOperation({ kind, step, detail }, nodes) {
   const node = (id) => nodes.find((one) => one.id === id);
   const [head, ...remarks] = detail.split(/ (?:why|waits)=/);

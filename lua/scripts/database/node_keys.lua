@@ -134,7 +134,7 @@ local function node_keys()
     return names, reply[1]
   end
 
-  -- Keyway's own keys are not for clients. This must agree with cluster/keyspace/numbered_databases.h.
+  -- Keyway's own keys are not for clients. This must agree with cluster/keyspace/namespace.h.
   local function is_internal(name)
     return string.sub(name, 1, 8) == 'keyway:{' or string.sub(name, 1, 14) == 'keyway:fence:{'
   end

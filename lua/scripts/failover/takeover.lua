@@ -4,7 +4,7 @@
 --
 -- ARGV[1]  deadline
 -- ARGV[2]  the run ID that the node must still have
--- ARGV[3]  "STEP TARGET SLOT SLOT ...": the window of the migration in progress (meta/failover/migration_handover.h)
+-- ARGV[3]  "STEP TARGET SLOT SLOT ...": the window of the migration in progress (meta/failover/handover.h)
 -- ARGV[4]  "EPOCH COUNT ,RANGES ,RANGES ,IDS": the highest known epoch, the shard's slots, the slots of other shards,
 --          and the nodes whose claims cannot have changed those
 --#include ../deadline
@@ -62,7 +62,7 @@ local function find_missing_slots()
 end
 
 -- Marks the window as migrating again, unless a transaction has a lock in it. In that case, the target has never imported
--- the window (see cluster/migration/step_planner.c), and the lock holder may need any of its slots.
+-- the window (see cluster/migration/plan.c), and the lock holder may need any of its slots.
 local function reopen_window()
   local locked = false
   for slot in string.gmatch(window, '%d+') do

@@ -1,4 +1,4 @@
--- The rules of key families. They must agree with cluster/keyspace/family.c, and tests/unit/cluster/test_family.c checks that.
+-- The rules of key families. They must agree with cluster/keyspace/families.c, and tests/unit/cluster/test_family.c checks that.
 --
 -- A family's pattern is `before`, the tag, and `after`. `tag` is nil if any text up to `after` is the tag. `open` means that
 -- more may follow, `tags` that Keyway adds braces around the tag, and `first` that no earlier family can match its names.

@@ -1,9 +1,9 @@
 -- The start of the scripts that migrate a window of slots. ARGV[1] is always the deadline.
 --
--- The source keeps two records of the batch in flight (see docs/decisions/0022-migrate-fence.md):
+-- The source keeps two records of the batch in flight (see docs/decisions/0022-migrate-batch-locks.md):
 --
 --   keyway:{TAG}batch    A hash in each slot of the batch. The module rejects commands on the keys that are its fields.
---   keyway:fence:{TAG}   The backup, a hash in the window's first slot. A key's field is "?" while the source has the
+--   keyway:fence:{TAG}   The backup key, a hash in the window's first slot. A key's field is "?" while the source has the
 --                        key, and then "EXPIRETIME DUMP", or "EXPIRETIME COPY" for a key that was copied in parts. If the
 --                        target has no replica, only "EXPIRETIME" remains, and nothing for a key without one. The field
 --                        with the backup's own name is "locked" or "". A batch of small keys that were copied in advance has

@@ -8,7 +8,7 @@
 #pragma once
 
 #include "base/arg.h"
-#include "cluster/failover/operation_record.h"
+#include "cluster/failover/op.h"
 #include "meta/state/state.h"
 
 enum {
@@ -56,7 +56,7 @@ enum kw_event_type {
     KW_EVENT_META_RESTORED,        /* numbers: the recovery epoch */
     KW_EVENT_FAILBACK,             /* after: the value of KW_FAILBACK_KEY */
     KW_EVENT_PROXY_RESTARTED,      /* subject: its address; before, after: its versions */
-    KW_EVENT_HOST_DRAINED,         /* subject: the host; after: kw_drained_by_name() */
+    KW_EVENT_HOST_DRAINED,         /* subject: the host; after: kw_drained_hosts_cause_name() */
     KW_EVENT_HOST_RESUMED,         /* subject: the host */
     KW_EVENT_TYPES,
 };
@@ -79,14 +79,11 @@ bool kw_history_get(const struct kw_meta_state *state, uint64_t id, struct kw_ev
 enum { KW_FAILOVER_EXTERNAL = KW_FAILOVER_REASONS, KW_FAILOVER_ABORTED, KW_FAILOVER_OUTCOMES };
 uint64_t kw_history_failover_count(const struct kw_meta_state *state, unsigned shard, unsigned outcome);
 
-/* Reads the running failover. Returns false if there is none, or if `from` is set and it replaces another primary. */
-bool kw_meta_state_failover(const struct kw_meta_state *state, const char *from, struct kw_failover_op *op);
-
 /* Returns the shard ID of each node in the slot map, or 0, by node index. The caller frees the array. */
-unsigned *kw_meta_state_shard_ids(const struct kw_meta_state *state);
+unsigned *kw_history_map_shard_ids(const struct kw_meta_state *state);
 
 /*
  * Returns true if an operator has paused automatic failover, even if the pause has expired. Sets `*until_ms` to its end
  * as a Unix time, or to 0 if it has none.
  */
-bool kw_meta_state_failover_pause(const struct kw_meta_state *state, uint64_t *until_ms);
+bool kw_history_table_failover_pause(const struct kw_meta_state *state, uint64_t *until_ms);

@@ -15,8 +15,10 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/error.h"
-#include "base/resp/value_reader.h"
+#include "base/resp/resp.h"
+#include "meta/api/args.h"
 #include "meta/api/call.h"
+#include "meta/api/reply.h"
 #include "meta/failover/failover.h"
 #include "meta/locks/prefix/scheduler.h"
 #include "meta/locks/prefix/state/emulation.h"
@@ -50,7 +52,7 @@ static void emulation_call_free(void *data) {
 
 static void finish(struct kw_api_pending *pending) {
     struct emulation_call *call = pending->data;
-    kw_job_finish(&call->job);
+    kw_scheduler_finish(&call->job);
     kw_api_pending_done(pending);
 }
 
@@ -77,8 +79,8 @@ static void submit_internal(struct kw_api *api, enum kw_emulation_op op, const u
     request = (struct kw_emulation_request){.op = op, .now_ms = now_ms(api)};
     if (id) memcpy(request.id, id, sizeof(request.id));
     kw_emulation_request_write(&value, &request);
-    struct kw_record record = {.type = KW_RECORD_EMULATION, .value = value.data, .value_len = value.len};
-    kw_raft_node_submit(api->raft_node, &record, NULL, NULL);
+    struct kw_meta_record record = {.type = KW_META_RECORD_EMULATION, .value = value.data, .value_len = value.len};
+    kw_raft_node_requests_submit(api->raft_node, &record, NULL, NULL);
     kw_str_deinit(&value);
 }
 
@@ -95,7 +97,7 @@ static void publish(struct kw_api *api, const struct kw_emulation_reply *stored)
     struct kw_resp_cursor messages = {stored->messages.data, stored->messages.data + stored->messages.len};
     struct kw_resp_item channel, text;
     while (kw_resp_next(&messages, &channel) && kw_resp_next(&messages, &text)) {
-        kw_failover_publish(api->failover, &channel.at, &text.at);
+        kw_failover_node_publish(api->failover, &channel.at, &text.at);
     }
 }
 
@@ -106,7 +108,7 @@ static void append_reply(struct kw_str *out, const struct kw_arg *reply, int res
         if (!newline) return; /* only a damaged snapshot has an incomplete reply */
         const char *next = newline + 1;
         bool nil = at[0] == '$' && at[1] == '-';
-        if (at[0] == '$' && !nil) next += MIN((size_t)kw_digits(at + 1, end) + 2, (size_t)(end - next));
+        if (at[0] == '$' && !nil) next += MIN((size_t)kw_arg_digits(at + 1, end) + 2, (size_t)(end - next));
         if (nil && resp >= 3)
             kw_str_append_text(out, "_\r\n");
         else
@@ -117,7 +119,7 @@ static void append_reply(struct kw_str *out, const struct kw_arg *reply, int res
 
 static void submit(struct kw_api_pending *pending);
 
-static void on_submitted(void *ctx, int code, const struct kw_record_result *result) {
+static void on_submitted(void *ctx, int code, const struct kw_meta_record_result *result) {
     struct kw_api_pending *pending = ctx;
     struct emulation_call *call = pending->data;
     struct kw_emulation_reply stored;
@@ -126,11 +128,11 @@ static void on_submitted(void *ctx, int code, const struct kw_record_result *res
         submit(pending);
         return;
     }
-    if (!code) kw_job_charge(&call->job, result->work);
+    if (!code) kw_scheduler_charge(&call->job, result->work);
     if (code) {
-        kw_api_lock_error(api, &pending->reply, code);
+        kw_api_reply_lock_error(api, &pending->reply, code);
     } else if (result->code) {
-        kw_api_result_error(&pending->reply, result);
+        kw_api_reply_result_error(&pending->reply, result);
     } else if (!api->raft_node || !kw_emulation_reply(kw_api_state(api), result->version, &stored)) {
         kw_str_resp_error(&pending->reply, "INDOUBT the command was applied, but its reply is no longer stored");
     } else {
@@ -146,9 +148,10 @@ static void on_submitted(void *ctx, int code, const struct kw_record_result *res
 
 static void submit(struct kw_api_pending *pending) {
     struct emulation_call *call = pending->data;
-    struct kw_record record = {.type = KW_RECORD_EMULATION, .value = call->value.data, .value_len = call->value.len};
+    struct kw_meta_record record = {
+        .type = KW_META_RECORD_EMULATION, .value = call->value.data, .value_len = call->value.len};
     if (call->has_id) memcpy(record.request_id, call->id, sizeof(record.request_id));
-    kw_api_submit_for(pending, &record, on_submitted);
+    kw_api_call_submit_for(pending, &record, on_submitted);
 }
 
 /* Returns true, with the reply in `out`, if a trial run changes nothing. A repeated request needs its first reply. */
@@ -161,7 +164,7 @@ static bool is_noop(struct kw_api *api, struct emulation_call *call, struct kw_s
     KW_ASSERT(ok);
     request.now_ms = now_ms(api);
     bool idle = kw_emulation_dry_run(state, &request, out, &work);
-    kw_job_charge(&call->job, work);
+    kw_scheduler_charge(&call->job, work);
     return idle;
 }
 
@@ -180,16 +183,16 @@ static void run_confirmed(void *ctx) {
     kw_str_deinit(&reply);
 }
 
-static void on_confirmed(void *ctx, int code, const struct kw_record_result *result KW_UNUSED) {
+static void on_confirmed(void *ctx, int code, const struct kw_meta_record_result *result KW_UNUSED) {
     struct kw_api_pending *pending = ctx;
     struct emulation_call *call = pending->data;
     if (code) {
-        kw_api_lock_error(pending->api, &pending->reply, code == KW_ECLOSED ? KW_ENOTLEADER : code);
+        kw_api_reply_lock_error(pending->api, &pending->reply, code == KW_ECLOSED ? KW_ENOTLEADER : code);
         finish(pending);
         return;
     }
     call->job.run = run_confirmed;
-    kw_job_resume(&call->job);
+    kw_scheduler_resume(&call->job);
 }
 
 static void run_first(void *ctx) {
@@ -202,7 +205,7 @@ static void run_first(void *ctx) {
         submit(pending);
         return;
     }
-    int err = kw_raft_node_read(pending->api->raft_node, on_confirmed, pending);
+    int err = kw_raft_node_requests_read(pending->api->raft_node, on_confirmed, pending);
     if (err) on_confirmed(pending, err, NULL);
 }
 
@@ -220,7 +223,7 @@ static struct kw_arg strip_user(struct kw_api_call *call) {
 /* Parses the arguments into `request` and encodes it to `value`. Returns false after writing an error. */
 static bool read_request(struct kw_api_call *call, const struct kw_arg *user, struct kw_str *value) {
     uint64_t db;
-    if (!kw_api_u64(&call->args[0], &db) || db >= KW_EMULATION_DATABASES)
+    if (!kw_api_args_u64(&call->args[0], &db) || db >= KW_EMULATION_DATABASES)
         return KW_API_REJECT(call->out, "ERR DB index is out of range");
     request = (struct kw_emulation_request){.op = KW_EMULATION_RUN, .now_ms = now_ms(call->api), .db = (unsigned)db};
     request.user = *user;
@@ -250,9 +253,9 @@ static void handle_emulated_command(struct kw_api_call *call) {
     data->has_id = call->has_id;
     memcpy(data->id, call->request_id, sizeof(data->id));
     data->pipelined = call->session->head != NULL;
-    struct kw_api_pending *pending = kw_api_defer_with(call, data, emulation_call_free);
+    struct kw_api_pending *pending = kw_api_call_defer_with(call, data, emulation_call_free);
     data->job = (struct kw_job){.run = run_first, .ctx = pending, .bytes = value.len};
-    if (kw_job_add(&state_of(call->api)->scheduler, &data->job, &user)) return;
+    if (kw_scheduler_add(&state_of(call->api)->scheduler, &data->job, &user)) return;
     kw_str_resp_error(&pending->reply, "BUSY too many commands of this user are waiting on the lock prefix. No changes "
                                        "were made. Try again later");
     finish(pending);

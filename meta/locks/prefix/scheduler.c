@@ -111,7 +111,7 @@ static struct kw_job_queue *queue_of(struct kw_scheduler *scheduler, const struc
     return queue;
 }
 
-bool kw_job_add(struct kw_scheduler *scheduler, struct kw_job *job, const struct kw_arg *user) {
+bool kw_scheduler_add(struct kw_scheduler *scheduler, struct kw_job *job, const struct kw_arg *user) {
     KW_ASSERT(job->run && !job->queue);
     struct kw_job_queue *queue = queue_of(scheduler, user);
     if (queue->bytes >= QUEUE_BYTES_MAX) return false;
@@ -123,7 +123,7 @@ bool kw_job_add(struct kw_scheduler *scheduler, struct kw_job *job, const struct
     return true;
 }
 
-void kw_job_resume(struct kw_job *job) {
+void kw_scheduler_resume(struct kw_job *job) {
     struct kw_job_queue *queue = job->queue;
     KW_ASSERT(queue->in_progress > 0);
     STAILQ_INSERT_TAIL(&queue->resumed, job, link);
@@ -131,7 +131,7 @@ void kw_job_resume(struct kw_job *job) {
     run_jobs(queue->scheduler);
 }
 
-void kw_job_charge(struct kw_job *job, uint64_t work) {
+void kw_scheduler_charge(struct kw_job *job, uint64_t work) {
     struct kw_job_queue *queue = job->queue;
     KW_ASSERT(queue->in_progress > 0);
     queue->expected_work -= queue->expected_work / DECAY_DIVISOR;
@@ -140,7 +140,7 @@ void kw_job_charge(struct kw_job *job, uint64_t work) {
     wake(queue->scheduler);
 }
 
-void kw_job_finish(struct kw_job *job) {
+void kw_scheduler_finish(struct kw_job *job) {
     struct kw_job_queue *queue = job->queue;
     if (!queue) return;
     KW_ASSERT(queue->in_progress > 0 && queue->bytes >= job->bytes + JOB_OVERHEAD);

@@ -18,9 +18,10 @@
 
 struct kw_job_queue;
 
-/* Embedded in the caller's request, which must live until kw_job_finish. The caller sets `run`, `ctx` and `bytes`. */
+/* Embedded in the caller's request, which must live until kw_scheduler_finish. The caller sets `run`, `ctx` and
+ * `bytes`. */
 struct kw_job {
-    void (*run)(void *ctx); /* called once per kw_job_add or kw_job_resume, possibly before these return */
+    void (*run)(void *ctx); /* called once per kw_scheduler_add or kw_scheduler_resume, possibly before these return */
     void *ctx;
     size_t bytes; /* memory that the request holds */
     STAILQ_ENTRY(kw_job) link;
@@ -42,10 +43,10 @@ void kw_scheduler_drain(struct kw_scheduler *scheduler);
 void kw_scheduler_deinit(struct kw_scheduler *scheduler);
 
 /* Queues a job for `user`, which is copied. Returns false, and does nothing, if that user's queue is full. */
-bool kw_job_add(struct kw_scheduler *scheduler, struct kw_job *job, const struct kw_arg *user);
+bool kw_scheduler_add(struct kw_scheduler *scheduler, struct kw_job *job, const struct kw_arg *user);
 /* Queues a job that has run before and is still in progress, ahead of the user's new jobs. */
-void kw_job_resume(struct kw_job *job);
+void kw_scheduler_resume(struct kw_job *job);
 /* Records work units that were just spent on a job in progress. */
-void kw_job_charge(struct kw_job *job, uint64_t work);
+void kw_scheduler_charge(struct kw_job *job, uint64_t work);
 /* Ends a job in progress. Does nothing if the job was never added. Never runs another job before it returns. */
-void kw_job_finish(struct kw_job *job);
+void kw_scheduler_finish(struct kw_job *job);

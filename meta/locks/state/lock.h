@@ -8,7 +8,7 @@
  *
  * The fencing token of a grant is the state's version at that moment, so tokens always increase.
  *
- * The state has no clock. The lease tracker (meta/locks/lease_expiry.h) receives an event for each claim and expires it
+ * The state has no clock. The lease tracker (meta/locks/leases.h) receives an event for each claim and expires it
  * with an END record. That record carries the last version that the tracker saw, so a concurrent renewal wins.
  *
  * An *attempt* is one transmission of an ACQUIRE by a client; a retry with the same request ID is another attempt. A
@@ -147,21 +147,21 @@ bool kw_lock_session_allows(const struct kw_lock_session *session, uint64_t user
  * Returns the ID of an owner's claim on a lock, whether or not it exists. On a hash collision, which is practically
  * impossible by chance, the second claim is rejected with KW_EINVALID.
  */
-uint64_t kw_claim_id(const struct kw_arg *name, const struct kw_arg *owner);
+uint64_t kw_lock_store_claim_id(const struct kw_arg *name, const struct kw_arg *owner);
 /* These return false if the claim does not exist. */
-bool kw_claim_read(const struct kw_meta_state *state, uint64_t id, struct kw_claim *claim);
-bool kw_claim_find(const struct kw_meta_state *state, const struct kw_arg *name, const struct kw_arg *owner,
-                   struct kw_claim *claim);
+bool kw_lock_store_read_claim(const struct kw_meta_state *state, uint64_t id, struct kw_claim *claim);
+bool kw_lock_store_find_claim(const struct kw_meta_state *state, const struct kw_arg *name, const struct kw_arg *owner,
+                              struct kw_claim *claim);
 /* Returns false and zeroes `lock` if it has no claims. */
-bool kw_lock_read(const struct kw_meta_state *state, const struct kw_arg *name, struct kw_lock *lock);
-bool kw_lock_session_read(const struct kw_meta_state *state, uint64_t id, struct kw_lock_session *session);
+bool kw_lock_store_read(const struct kw_meta_state *state, const struct kw_arg *name, struct kw_lock *lock);
+bool kw_lock_store_read_session(const struct kw_meta_state *state, uint64_t id, struct kw_lock_session *session);
 
-/* Iterate over all claims, locks or sessions, like kw_ptable_next. */
-bool kw_claim_next(const struct kw_meta_state *state, uint64_t *cursor, struct kw_claim *claim);
+/* Iterate over all claims, locks or sessions, like kw_pages_table_next. */
+bool kw_lock_store_next_claim(const struct kw_meta_state *state, uint64_t *cursor, struct kw_claim *claim);
 /* `name` is borrowed until the next change. */
-bool kw_lock_next(const struct kw_meta_state *state, uint64_t *cursor, struct kw_arg *name, struct kw_lock *lock);
-bool kw_lock_session_next(const struct kw_meta_state *state, uint64_t *cursor, uint64_t *id,
-                          struct kw_lock_session *session);
+bool kw_lock_store_next(const struct kw_meta_state *state, uint64_t *cursor, struct kw_arg *name, struct kw_lock *lock);
+bool kw_lock_store_next_session(const struct kw_meta_state *state, uint64_t *cursor, uint64_t *id,
+                                struct kw_lock_session *session);
 
 /* Returns true if only LOCK records may write to the table. */
 bool kw_lock_owns_table(unsigned table);
@@ -169,16 +169,18 @@ bool kw_lock_owns_table(unsigned table);
 /* ---- for the state machine ---- */
 
 /* Applies a LOCK record. `result` must start out zeroed. A malformed request gets KW_EINVALID. */
-void kw_lock_apply(struct kw_meta_state *state, const struct kw_record *record, struct kw_record_result *result);
+void kw_lock_apply(struct kw_meta_state *state, const struct kw_meta_record *record,
+                   struct kw_meta_record_result *result);
 /* Handles a record whose request ID is cached. `result` holds the cached result, and is updated to what the owner has
  * now. Returns false if the request was rejected or withdrawn, and must be applied again. */
-bool kw_lock_apply_retry(struct kw_meta_state *state, const struct kw_record *record, struct kw_record_result *result);
+bool kw_lock_apply_retry(struct kw_meta_state *state, const struct kw_meta_record *record,
+                         struct kw_meta_record_result *result);
 /* Adds `delta` to the token and the version of every claim. The state's clock must have advanced by as much. */
-void kw_lock_reissue_tokens(struct kw_meta_state *state, uint64_t delta);
+void kw_lock_store_reissue_tokens(struct kw_meta_state *state, uint64_t delta);
 /* Notifies the listener that another state was loaded. */
 void kw_lock_notify_replaced(const struct kw_meta_state *state);
 /* Validates the lock state of a loaded snapshot. */
-bool kw_lock_state_valid(const struct kw_meta_state *state);
+bool kw_lock_store_is_valid(const struct kw_meta_state *state);
 
 /* ---- events ---- */
 

@@ -45,7 +45,7 @@ def test_every_change_has_a_dry_run_and_advice_for_ctrl_c():
     assert {"failover", "backup", "shard add", "local down"} <= set(changing_commands())
     for name, text in changing_commands().items():
         assert "--dry-run" in cli_reference.section(text, "Options") and cli_reference.section(text, "After Ctrl-C").strip(), (
-            "Give `%s` an `interrupted` text in the command table (cli/lib/dry_run.h), or add it to READ_ONLY." % name
+            "Give `%s` an `interrupted` text in the command table (cli/lib/change.h), or add it to READ_ONLY." % name
         )
 
 

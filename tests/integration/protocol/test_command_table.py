@@ -28,9 +28,9 @@ SEED = int(os.environ.get("KEYWAY_TEST_SEED", "0")) or random.SystemRandom().ran
 SAMPLES = 60  # generated requests per command
 
 SOURCES = ["tests/tools/command_probe.c", "cluster/catalog/command.c", "cluster/catalog/command_keys.c",
-           "cluster/catalog/command_learn.c", "cluster/catalog/serving.c", "cluster/redis_reply.c",
-           "base/alloc.c", "base/arg.c", "base/clock.c", "base/server_dialect.c", "base/error.c", "base/glob.c", "base/json.c",
-           "base/log.c", "base/random.c", "base/resp/command_writer.c", "base/resp/value_reader.c", "base/str.c", "base/version.c"]
+           "cluster/catalog/command_registry.c", "cluster/catalog/serving.c", "cluster/redis_reply.c",
+           "base/alloc.c", "base/arg.c", "base/clock.c", "base/dialect.c", "base/error.c", "base/glob.c", "base/json.c",
+           "base/log.c", "base/random.c", "base/resp/command.c", "base/resp/resp.c", "base/str.c", "base/version.c"]
 
 
 class ErrorReply(str):

@@ -59,7 +59,7 @@ class SlowReader(harness.ProxyTest):
 
         def limit_kb():
             """
-            The proxy lets a client that reads nothing leave 1 MB unread and doubles that every second (backpressure.c).
+            The proxy lets a client that reads nothing leave 1 MB unread and doubles that every second (flow_control.c).
             limit_mb covers the first three seconds. A busy host takes longer to get through the test.
             """
             return (limit_mb + readers * max(0, 2 ** int(time.monotonic() - start) - 8)) * 1024

@@ -102,7 +102,7 @@ static bool find_rejection(struct kw_planner *planner, const struct kw_command *
     static const char marker[] = "is not supported through Keyway";
     struct kw_arg argv[16];
     struct kw_plan plan;
-    if (cmd->serving->how != KW_SERVE_REJECTED && kw_command_has_keys(cmd)) return false;
+    if (cmd->serving->how != KW_SERVE_REJECTED && kw_command_keys_possible(cmd)) return false;
     size_t argc = (size_t)abs(cmd->arity);
     KW_ASSERT(argc <= KW_ARRAY_LEN(argv));
     for (size_t i = 0; i < argc; i++) argv[i] = (struct kw_arg){"x", 1};
@@ -138,7 +138,7 @@ static const char *describe_routing(const struct kw_command *cmd) {
         KW_ASSERT(serve < KW_ARRAY_LEN(routing_names)); /* rejected commands show a reason instead */
         return routing_names[serve];
     }
-    if (!kw_command_has_keys(cmd)) return routing_names[KW_SERVE_ANY];
+    if (!kw_command_keys_possible(cmd)) return routing_names[KW_SERVE_ANY];
     return cmd->keys_simple && cmd->first_key == cmd->last_key ? by_one_key : by_keys;
 }
 

@@ -13,8 +13,8 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/buffer.h"
 #include "base/error.h"
+#include "base/outq.h"
 #include "base/str.h"
 
 /* Checks the queue's invariants, and that it contains exactly `bytes`. */

@@ -173,7 +173,7 @@ static size_t files_in(const char *path) {
 
 static int load(struct fixture *f, const char *text) {
     f->err.text[0] = '\0';
-    return kw_config_load_text(f->cfg, "k.conf", text, strlen(text), &f->err);
+    return kw_config_file_load_text(f->cfg, "k.conf", text, strlen(text), &f->err);
 }
 
 static void keep_value(void *ctx, const char *name KW_UNUSED, const char *value) {
@@ -186,7 +186,7 @@ static const char *get(struct fixture *f, const char *name) {
     char *at = value[next++ % 4];
     struct kw_arg pattern = {name, strlen(name)};
     strcpy(at, "(none)");
-    assert_int_equal(kw_config_get(f->cfg, &pattern, 1, keep_value, at), 0);
+    assert_int_equal(kw_config_runtime_get(f->cfg, &pattern, 1, keep_value, at), 0);
     return at;
 }
 
@@ -256,16 +256,16 @@ static void test_bytes(void **state) {
     } good[] = {{"1024", 1024},  {"5k", 5000},     {"5kb", 5120},        {"5000b", 5000},
                 {"2M", 2000000}, {"2mB", 2 << 20}, {"3g", 3000000000LL}, {"3gb", 3LL << 30}};
     for (size_t i = 0; i < KW_ARRAY_LEN(good); i++) {
-        assert_int_equal(kw_config_set(f->cfg, "maxmemory", good[i].text, &f->err), 0);
+        assert_int_equal(kw_config_runtime_set(f->cfg, "maxmemory", good[i].text, &f->err), 0);
         assert_int_equal(f->set.memory, good[i].value);
     }
     assert_string_equal(get(f, "maxmemory"), "3221225472");
     static const char *const bad[] = {"-1", "1tb", "gb", "1 gb", "", "99999999999gb", "18446744073709551616"};
     for (size_t i = 0; i < KW_ARRAY_LEN(bad); i++) {
-        assert_int_equal(kw_config_set(f->cfg, "maxmemory", bad[i], &f->err), KW_EINVALID);
+        assert_int_equal(kw_config_runtime_set(f->cfg, "maxmemory", bad[i], &f->err), KW_EINVALID);
         assert_non_null(strstr(f->err.text, "argument must be a memory value"));
     }
-    assert_int_equal(kw_config_set(f->cfg, "maxmemory", "1023", &f->err), KW_ERANGE);
+    assert_int_equal(kw_config_runtime_set(f->cfg, "maxmemory", "1023", &f->err), KW_ERANGE);
     assert_int_equal(f->set.memory, 3LL << 30);
 }
 
@@ -286,7 +286,7 @@ static void test_string_and_hook(void **state) {
     char *long_value = malloc(KW_CONFIG_VALUE_MAX + 2);
     memset(long_value, 'v', KW_CONFIG_VALUE_MAX + 1);
     long_value[KW_CONFIG_VALUE_MAX + 1] = '\0';
-    assert_int_equal(kw_config_set(f->cfg, "logfile", long_value, &f->err), KW_ELIMIT);
+    assert_int_equal(kw_config_runtime_set(f->cfg, "logfile", long_value, &f->err), KW_ELIMIT);
     free(long_value);
     assert_string_equal(f->set.logfile, "/var/log/a b");
 }
@@ -297,7 +297,7 @@ static void test_list(void **state) {
     assert_string_equal(f->set.bind, "10.0.0.1 10.0.0.2 ::1 localhost");
     const char *cursor = f->set.bind;
     size_t len, count = 0;
-    while (kw_config_list_next(&cursor, &len)) count += len;
+    while (kw_config_syntax_next_item(&cursor, &len)) count += len;
     assert_int_equal(count, 8 + 8 + 3 + 9);
     assert_load_fails(f, "bind a,nowhere", KW_EINVALID,
                       "k.conf:1: invalid value 'a,nowhere' for 'bind': 'nowhere' is no address");
@@ -315,7 +315,7 @@ static void test_table(void **state) {
     struct fixture *f = *state;
     assert_int_equal(load(f, "client-output-buffer-limit PUBSUB 1mb 512kb 10"), 0);
     assert_string_equal(f->set.limits, "normal 0 0 0\npubsub 1048576 524288 10");
-    assert_int_equal(kw_config_set(f->cfg, "client-output-buffer-limit", "normal 1k 1k 1", &f->err), 0);
+    assert_int_equal(kw_config_runtime_set(f->cfg, "client-output-buffer-limit", "normal 1k 1k 1", &f->err), 0);
     assert_string_equal(get(f, "client-output-buffer-limit"), "normal 1000 1000 1 pubsub 1048576 524288 10");
     assert_load_fails(
         f, "client-output-buffer-limit normal 1 2", KW_EINVALID,
@@ -329,14 +329,14 @@ static void test_table(void **state) {
 
     assert_int_equal(load(f, "family a x:* 'tag needed'\nfamily b y\nfamily a z 'new line\"s\"'"), 0);
     char seen[256] = "";
-    assert_int_equal(kw_config_table_each(f->set.families, describe_entry, seen), 0);
+    assert_int_equal(kw_config_syntax_each_entry(f->set.families, describe_entry, seen), 0);
     assert_string_equal(seen, "3:new line\"s\";2:y;");
     assert_string_equal(f->set.saves, "3600 1\n300 100");
     assert_int_equal(load(f, "save 60 5\nsave 10 50"), 0); /* the first line replaces the default */
     assert_string_equal(f->set.saves, "60 5\n10 50");
-    assert_int_equal(kw_config_set(f->cfg, "save", "", &f->err), 0);
+    assert_int_equal(kw_config_runtime_set(f->cfg, "save", "", &f->err), 0);
     assert_string_equal(f->set.saves, "");
-    assert_int_equal(kw_config_set(f->cfg, "save", "1 1 2 2", &f->err), 0);
+    assert_int_equal(kw_config_runtime_set(f->cfg, "save", "1 1 2 2", &f->err), 0);
     assert_string_equal(f->set.saves, "1 1\n2 2");
 }
 
@@ -375,15 +375,15 @@ static void test_enforces_file_limits(void **state) {
     size_t size = KW_CONFIG_FILE_MAX + 1;
     char *text = malloc(size);
     memset(text, '\n', size);
-    assert_int_equal(kw_config_load_text(f->cfg, "k.conf", text, size, &f->err), KW_ELIMIT);
-    assert_int_equal(kw_config_load_text(f->cfg, "k.conf", text, size - 1, &f->err), 0);
+    assert_int_equal(kw_config_file_load_text(f->cfg, "k.conf", text, size, &f->err), KW_ELIMIT);
+    assert_int_equal(kw_config_file_load_text(f->cfg, "k.conf", text, size - 1, &f->err), 0);
     memset(text, 'x', KW_CONFIG_LINE_MAX + 1);
-    assert_int_equal(kw_config_load_text(f->cfg, "k.conf", text, size - 1, &f->err), KW_ELIMIT);
+    assert_int_equal(kw_config_file_load_text(f->cfg, "k.conf", text, size - 1, &f->err), KW_ELIMIT);
     assert_string_equal(f->err.text, "k.conf:1: line longer than 65536 bytes");
     free(text);
-    assert_int_equal(kw_config_load_file(f->cfg, "/dev/zero", &f->err), KW_ELIMIT);
-    assert_int_equal(kw_config_load_file(f->cfg, f->dir, &f->err), KW_EIO);
-    assert_int_equal(kw_config_load_file(f->cfg, path_in(f, "absent"), &f->err), KW_EIO);
+    assert_int_equal(kw_config_file_load(f->cfg, "/dev/zero", &f->err), KW_ELIMIT);
+    assert_int_equal(kw_config_file_load(f->cfg, f->dir, &f->err), KW_EIO);
+    assert_int_equal(kw_config_file_load(f->cfg, path_in(f, "absent"), &f->err), KW_EIO);
 }
 
 static void test_suggests_similar_directive(void **state) {
@@ -394,7 +394,7 @@ static void test_suggests_similar_directive(void **state) {
     assert_load_fails(f, "elephants 1", KW_EUNKNOWN, "k.conf:1: unknown directive 'elephants'");
     assert_load_fails(f, "bad\033name 1", KW_EUNKNOWN, "k.conf:1: unknown directive 'bad?name'");
     assert_int_equal(load(f, "\"port\\x00\" 1"), KW_EUNKNOWN);
-    assert_int_equal(kw_config_set(f->cfg, "time-out", "1", &f->err), KW_EUNKNOWN);
+    assert_int_equal(kw_config_runtime_set(f->cfg, "time-out", "1", &f->err), KW_EUNKNOWN);
     assert_string_equal(f->err.text, "Unknown option or number of arguments for CONFIG SET - 'time-out'; did you mean "
                                      "'timeout'?");
 }
@@ -405,18 +405,18 @@ static void test_include(void **state) {
     put_file(f, "b.conf", "timeout 2\n");
     const char *main_file =
         put_file(f, "main", "port 1\ninclude a.conf\nworkers 3\ninclude *.conf\ninclude none-*.cfg\n");
-    assert_int_equal(kw_config_load_file(f->cfg, main_file, &f->err), 0);
+    assert_int_equal(kw_config_file_load(f->cfg, main_file, &f->err), 0);
     assert_int_equal(f->set.port, 10);
     assert_int_equal(f->set.timeout, 2);
     assert_int_equal(f->set.workers, 3);
     assert_string_equal(kw_config_path(f->cfg), main_file);
 
     put_file(f, "b.conf", "\ntimeout x\n");
-    assert_int_equal(kw_config_load_file(f->cfg, main_file, &f->err), KW_EINVALID);
+    assert_int_equal(kw_config_file_load(f->cfg, main_file, &f->err), KW_EINVALID);
     assert_non_null(strstr(f->err.text, "/b.conf:2: invalid value 'x' for 'timeout'"));
 
     const char *absent = put_file(f, "absent", "include not-there\n");
-    assert_int_equal(kw_config_load_file(f->cfg, absent, &f->err), KW_EIO);
+    assert_int_equal(kw_config_file_load(f->cfg, absent, &f->err), KW_EIO);
     assert_non_null(strstr(f->err.text, "/absent:1: cannot include "));
     assert_load_fails(f, "include x", KW_EINVALID, "k.conf:1: 'include' is not allowed here");
 }
@@ -425,7 +425,7 @@ static void test_include_loop_and_depth(void **state) {
     struct fixture *f = *state;
     put_file(f, "l2", "include l1\n");
     const char *loop = put_file(f, "l1", "port 1\ninclude l2\n");
-    assert_int_equal(kw_config_load_file(f->cfg, loop, &f->err), KW_EINVALID);
+    assert_int_equal(kw_config_file_load(f->cfg, loop, &f->err), KW_EINVALID);
     assert_non_null(strstr(f->err.text, "/l2:1: cannot include "));
     assert_non_null(strstr(f->err.text, "the file includes itself"));
 
@@ -435,16 +435,16 @@ static void test_include_loop_and_depth(void **state) {
         snprintf(text, sizeof(text), i > KW_CONFIG_INCLUDE_DEPTH_MAX ? "timeout 9\n" : "include d%d\n", i + 1);
         put_file(f, name, text);
     }
-    assert_int_equal(kw_config_load_file(f->cfg, path_in(f, "d1"), &f->err), 0);
+    assert_int_equal(kw_config_file_load(f->cfg, path_in(f, "d1"), &f->err), 0);
     assert_int_equal(f->set.timeout, 9);
-    assert_int_equal(kw_config_load_file(f->cfg, path_in(f, "d0"), &f->err), KW_ELIMIT);
+    assert_int_equal(kw_config_file_load(f->cfg, path_in(f, "d0"), &f->err), KW_ELIMIT);
     assert_non_null(strstr(f->err.text, "nested more than 10 deep"));
 
     put_file(f, "leaf", "");
     FILE *wide = fopen(path_in(f, "wide"), "w");
     for (int i = 0; i < KW_CONFIG_INCLUDE_FILES_MAX; i++) fputs("include leaf\n", wide);
     fclose(wide);
-    assert_int_equal(kw_config_load_file(f->cfg, path_in(f, "wide"), &f->err), KW_ELIMIT);
+    assert_int_equal(kw_config_file_load(f->cfg, path_in(f, "wide"), &f->err), KW_ELIMIT);
     assert_non_null(strstr(f->err.text, "more than 256 files"));
 }
 
@@ -452,7 +452,7 @@ static void test_include_loop_and_depth(void **state) {
 
 #define ARGS(...) ((char *[]){(char *)"keyway", __VA_ARGS__})
 #define load_args(f, ...)                                                                                              \
-    kw_config_load_args((f)->cfg, (int)KW_ARRAY_LEN(ARGS(__VA_ARGS__)), ARGS(__VA_ARGS__), &(f)->err)
+    kw_config_args_load((f)->cfg, (int)KW_ARRAY_LEN(ARGS(__VA_ARGS__)), ARGS(__VA_ARGS__), &(f)->err)
 
 static void test_args(void **state) {
     struct fixture *f = *state;
@@ -472,7 +472,7 @@ static void test_args(void **state) {
     assert_string_equal(f->set.logfile, "--port=\"x");
     assert_true(f->set.daemonize);
     char *only[] = {(char *)"keyway", NULL};
-    assert_int_equal(kw_config_load_args(f->cfg, 1, only, &f->err), 0);
+    assert_int_equal(kw_config_args_load(f->cfg, 1, only, &f->err), 0);
 }
 
 #define assert_args_fail(f, code, message, ...)                                                                        \
@@ -503,9 +503,9 @@ static void test_bad_args(void **state) {
 
 static void test_unchanged_string_keeps_its_address(void **state) {
     struct fixture *f = *state;
-    assert_int_equal(kw_config_set(f->cfg, "requirepass", "secret", &f->err), 0);
+    assert_int_equal(kw_config_runtime_set(f->cfg, "requirepass", "secret", &f->err), 0);
     const char *borrowed = f->set.password;
-    assert_int_equal(kw_config_set(f->cfg, "requirepass", "secret", &f->err), 0);
+    assert_int_equal(kw_config_runtime_set(f->cfg, "requirepass", "secret", &f->err), 0);
     assert_ptr_equal(f->set.password, borrowed);
 }
 
@@ -514,7 +514,7 @@ static void test_unchanged_string_keeps_its_address(void **state) {
 static int set_many(struct fixture *f, size_t count, const char *const *texts) {
     struct kw_arg args[8];
     for (size_t i = 0; i < count; i++) args[i] = (struct kw_arg){texts[i], strlen(texts[i])};
-    return kw_config_set_many(f->cfg, args, count, &f->err);
+    return kw_config_runtime_set_many(f->cfg, args, count, &f->err);
 }
 
 #define SET(f, ...) set_many(f, sizeof((const char *[]){__VA_ARGS__}) / sizeof(char *), (const char *[]){__VA_ARGS__})
@@ -532,17 +532,17 @@ static void test_set(void **state) {
     assert_int_equal(f->calls.network, 2);
 
     struct kw_arg raw[2] = {{"timeoutXX", 7}, {"88YY", 2}}; /* command arguments are not NUL-terminated */
-    assert_int_equal(kw_config_set_many(f->cfg, raw, 2, &f->err), 0);
+    assert_int_equal(kw_config_runtime_set_many(f->cfg, raw, 2, &f->err), 0);
     assert_int_equal(f->set.timeout, 88);
     struct kw_arg nul[2] = {{"logfile", 7}, {"a\0b", 3}};
-    assert_int_equal(kw_config_set_many(f->cfg, nul, 2, &f->err), KW_EINVALID);
+    assert_int_equal(kw_config_runtime_set_many(f->cfg, nul, 2, &f->err), KW_EINVALID);
 
     assert_int_equal(SET(f, "port", "1"), KW_EINVALID);
     assert_string_equal(f->err.text, "CONFIG SET failed (possibly related to argument 'port') - can't set immutable "
                                      "config: changing it requires a restart");
     assert_int_equal(f->set.port, 7379);
     assert_int_equal(SET(f, "timeout"), KW_EINVALID);
-    assert_int_equal(kw_config_set_many(f->cfg, NULL, 0, &f->err), KW_EINVALID);
+    assert_int_equal(kw_config_runtime_set_many(f->cfg, NULL, 0, &f->err), KW_EINVALID);
 }
 
 static void test_set_is_atomic(void **state) {
@@ -587,7 +587,7 @@ static void test_get(void **state) {
     struct fixture *f = *state;
     char seen[512] = "";
     struct kw_arg patterns[] = {{"P*", 2}, {"*t-mode", 7}, {"[t]imeout", 9}, {"port", 4}};
-    assert_int_equal(kw_config_get(f->cfg, patterns, KW_ARRAY_LEN(patterns), append_name, seen), 0);
+    assert_int_equal(kw_config_runtime_get(f->cfg, patterns, KW_ARRAY_LEN(patterns), append_name, seen), 0);
     assert_string_equal(seen, "port=7379 protected-mode=yes timeout=0 "); /* each once */
     assert_string_equal(get(f, "nothing"), "(none)");
 }
@@ -635,7 +635,7 @@ static void test_masks_secret_arguments(void **state) {
                                 "--port", "--nosuch"};
     char *argv[KW_ARRAY_LEN(args)];
     for (size_t i = 0; i < KW_ARRAY_LEN(args); i++) argv[i] = args[i];
-    kw_config_hide_args(f->cfg, (int)KW_ARRAY_LEN(args), argv);
+    kw_config_args_hide(f->cfg, (int)KW_ARRAY_LEN(args), argv);
     for (size_t i = 0; i < KW_ARRAY_LEN(args); i++) assert_string_equal(argv[i], want[i]);
 }
 
@@ -645,7 +645,7 @@ static void test_masks_every_field_of_a_secret_entry(void **state KW_UNUSED) {
     struct kw_config *cfg = kw_config_new(with_user, KW_ARRAY_LEN(with_user), NULL);
     char name[] = "ann", password[] = ">hush", port[] = "5";
     char *argv[] = {"keyway", "--user", name, password, "--port", port};
-    kw_config_hide_args(cfg, (int)KW_ARRAY_LEN(argv), argv);
+    kw_config_args_hide(cfg, (int)KW_ARRAY_LEN(argv), argv);
     assert_string_equal(password, "*****");
     assert_string_equal(port, "5");
     kw_config_free(cfg);
@@ -709,7 +709,7 @@ static void test_rewrite_file(void **state) {
     chmod(path, 0640);
     assert_int_equal(kw_config_rewrite(f->cfg, NULL, &f->err), KW_EINVALID);
     assert_string_equal(f->err.text, "The server is running without a config file");
-    assert_int_equal(kw_config_load_file(f->cfg, path, &f->err), 0);
+    assert_int_equal(kw_config_file_load(f->cfg, path, &f->err), 0);
     assert_int_equal(SET(f, "timeout", "2", "maxmemory", "3gb"), 0);
     assert_int_equal(kw_config_rewrite(f->cfg, NULL, &f->err), 0);
     assert_string_equal(get_file(path), "# mine\ntimeout 2\n\n# Generated by CONFIG REWRITE\nmaxmemory 3gb\n");
@@ -735,26 +735,26 @@ static void test_reload(void **state) {
     struct fixture *f = *state;
     const char *path = put_file(f, "k.conf", "timeout 1\nport 7000\nmaxmemory 3gb\nunixsocketperm 700\n");
     char *argv[] = {"keyway-proxy", (char *)path, "--unixsocketperm", "750"};
-    assert_int_equal(kw_config_load_args(f->cfg, 4, argv, &f->err), 0);
+    assert_int_equal(kw_config_args_load(f->cfg, 4, argv, &f->err), 0);
     assert_int_equal(SET(f, "maxmemory", "2gb"), 0);
 
-    kw_config_reload(f->cfg); /* nothing has changed in the file */
+    kw_config_runtime_reload(f->cfg); /* nothing has changed in the file */
     assert_string_equal(get(f, "timeout"), "1");
     assert_string_equal(get(f, "maxmemory"), "2147483648");
 
     put_file(f, "k.conf", "timeout 5\nport 7001\nmaxmemory 3gb\nunixsocketperm 770\n");
-    kw_config_reload(f->cfg);
+    kw_config_runtime_reload(f->cfg);
     assert_string_equal(get(f, "timeout"), "5");
     assert_string_equal(get(f, "port"), "7000");            /* requires a restart */
     assert_string_equal(get(f, "maxmemory"), "2147483648"); /* its line is unchanged */
     assert_string_equal(get(f, "unixsocketperm"), "750");   /* the command line wins */
 
     put_file(f, "k.conf", "timeout 6\nnonsense 1\n");
-    kw_config_reload(f->cfg);
+    kw_config_runtime_reload(f->cfg);
     assert_string_equal(get(f, "timeout"), "5");
 
     put_file(f, "k.conf", "timeout 7\n"); /* a removed line restores the default */
-    kw_config_reload(f->cfg);
+    kw_config_runtime_reload(f->cfg);
     assert_string_equal(get(f, "timeout"), "7");
     assert_string_equal(get(f, "maxmemory"), "1073741824");
 }
@@ -763,7 +763,7 @@ static void test_rewrite_with_include(void **state) {
     struct fixture *f = *state;
     put_file(f, "inc", "timeout 2\nfamily a x\nfamily b y\n");
     const char *path = put_file(f, "k.conf", "timeout 1\ninclude inc\nport 5\n");
-    assert_int_equal(kw_config_load_file(f->cfg, path, &f->err), 0);
+    assert_int_equal(kw_config_file_load(f->cfg, path, &f->err), 0);
     assert_int_equal(kw_config_rewrite(f->cfg, NULL, &f->err), 0);
     assert_string_equal(get_file(path), "timeout 2\ninclude inc\nport 5\n");
     /* Values that the included file would override must come after it, even defaults. */
@@ -778,7 +778,7 @@ static void test_rewrite_with_include(void **state) {
 static void test_rewrite_errors(void **state) {
     struct fixture *f = *state;
     const char *path = put_file(f, "k.conf", "timeout 1\n");
-    assert_int_equal(kw_config_load_file(f->cfg, path, &f->err), 0);
+    assert_int_equal(kw_config_file_load(f->cfg, path, &f->err), 0);
     assert_int_equal(kw_config_rewrite(f->cfg, path_in(f, "absent/k.conf"), &f->err), KW_EIO);
     assert_non_null(strstr(f->err.text, "cannot create a temporary file next to"));
     /* Never use a real device here: if the check broke, the rename would replace it with a file. */
@@ -803,7 +803,7 @@ static void test_rewrite_on_full_disk(void **state) {
     char value[6000];
     memset(value, 'v', sizeof(value) - 1);
     value[sizeof(value) - 1] = '\0';
-    assert_int_equal(kw_config_load_file(f->cfg, path, &f->err), 0);
+    assert_int_equal(kw_config_file_load(f->cfg, path, &f->err), 0);
     assert_int_equal(SET(f, "logfile", value), 0);
     struct rlimit old, small;
     getrlimit(RLIMIT_FSIZE, &old);
@@ -836,7 +836,7 @@ static void test_out_of_memory_at_run_time(void **state) {
     char seen[512] = "";
     struct kw_arg all = {"*", 1};
     kw_alloc_fail_nth(2);
-    assert_int_equal(kw_config_get(f->cfg, &all, 1, append_name, seen), KW_ENOMEM);
+    assert_int_equal(kw_config_runtime_get(f->cfg, &all, 1, append_name, seen), KW_ENOMEM);
 }
 
 /* ---- generated documentation ---- */
@@ -846,7 +846,7 @@ static void test_generates_help_and_reference(void **state) {
     char *text;
     size_t len;
     FILE *to = open_memstream(&text, &len);
-    kw_config_help(f->cfg, to);
+    kw_config_help_print(f->cfg, to);
     fclose(to);
     assert_non_null(strstr(
         text, "  --port <integer, 1 to 65535>\n      TCP port.\n      (default: 7379; changes require a restart)\n"));

@@ -13,9 +13,9 @@
 
 static void check_digests(const void *data, size_t len, const char *sha1, const char *sha256) {
     char got[KW_SHA256_HEX + 1];
-    kw_sha1_hex(data, len, got);
+    kw_digest_sha1_hex(data, len, got);
     assert_string_equal(got, sha1);
-    kw_sha256_hex(data, len, got);
+    kw_digest_sha256_hex(data, len, got);
     assert_string_equal(got, sha256);
 }
 
@@ -34,7 +34,7 @@ static void test_published_digests(void **state) {
 static void test_script_digest_matches_redis(void **state) {
     (void)state;
     char got[KW_SHA1_HEX + 1];
-    kw_sha1_hex("return 1", 8, got);
+    kw_digest_sha1_hex("return 1", 8, got);
     assert_string_equal(got, "e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
 }
 
@@ -54,7 +54,7 @@ static void fill(struct vector *vector, int byte, size_t len) {
 static void check_vector(const struct vector *vector) {
     unsigned char mac[KW_HMAC_SIZE];
     char hex[2 * KW_HMAC_SIZE + 1];
-    kw_hmac(vector->key, vector->key_len, vector->data, vector->data_len, mac);
+    kw_digest_hmac(vector->key, vector->key_len, vector->data, vector->data_len, mac);
     for (size_t i = 0; i < sizeof(mac); i++) snprintf(hex + 2 * i, 3, "%02x", mac[i]);
     hex[strlen(vector->mac)] = 0;
     assert_string_equal(hex, vector->mac);
@@ -98,8 +98,8 @@ static void test_empty_key(void **state) {
     check_vector(
         &(struct vector){.data = "", .mac = "b613679a0814d9ec772f95d778c35fc5ff1697c493715653c6c712144292c5ad"});
     unsigned char mac[KW_HMAC_SIZE], same[KW_HMAC_SIZE];
-    kw_hmac(NULL, 0, "abc", 3, mac);
-    kw_hmac("", 0, "abc", 3, same);
+    kw_digest_hmac(NULL, 0, "abc", 3, mac);
+    kw_digest_hmac("", 0, "abc", 3, same);
     assert_memory_equal(mac, same, sizeof(mac));
 }
 

@@ -39,7 +39,7 @@ static void test_out_of_range_numbers(void **state KW_UNUSED) {
 
 static void assert_resp(const char *resp, size_t len, const char *expected) {
     struct kw_str text = {0};
-    kw_json_append_resp(&text, resp, len);
+    kw_resp_json_append(&text, resp, len);
     assert_string_equal(text.data, expected);
     kw_str_deinit(&text);
 }

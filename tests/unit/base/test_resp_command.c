@@ -8,8 +8,8 @@
 
 #include <cmocka.h>
 
-#include "base/resp/command_writer.h"
-#include "base/resp/value_reader.h"
+#include "base/resp/command.h"
+#include "base/resp/resp.h"
 
 static void assert_bytes(struct kw_str *out, const char *expected, size_t len) {
     assert_int_equal(out->len, len);
@@ -64,7 +64,7 @@ static void test_argument_vectors(void **state KW_UNUSED) {
     kw_resp_command_argv(&out, argv, 2);
     assert_frame(&out, "*2\r\n$1\r\na\r\n$2\r\n\0b\r\n");
     kw_resp_command_start(&out, 2, "DEL %d", 7);
-    kw_resp_args(&out, argv, 2);
+    kw_resp_command_append_args(&out, argv, 2);
     assert_frame(&out, "*4\r\n$3\r\nDEL\r\n$1\r\n7\r\n$1\r\na\r\n$2\r\n\0b\r\n");
 }
 

@@ -93,16 +93,16 @@ static const struct reply bad[] = {
 };
 
 /* Scans an exact-size copy, so that sanitizers catch overreads. */
-static enum kw_reply_result scan_exact(struct kw_reply_scan *scan, const char *bytes, size_t len, size_t *used) {
+static enum kw_reply_result scan_exact(struct kw_reply_scanner *scan, const char *bytes, size_t len, size_t *used) {
     char *exact = malloc(len + (len == 0));
     assert_non_null(exact);
     if (len) memcpy(exact, bytes, len);
-    enum kw_reply_result result = kw_reply_scan(scan, exact, len, used);
+    enum kw_reply_result result = kw_reply_scanner_feed(scan, exact, len, used);
     free(exact);
     return result;
 }
 
-static void assert_done(struct kw_reply_scan *scan, const struct reply *reply, size_t from) {
+static void assert_done(struct kw_reply_scanner *scan, const struct reply *reply, size_t from) {
     size_t used = 0;
     assert_int_equal(scan_exact(scan, reply->bytes + from, reply->len - from, &used), KW_REPLY_DONE);
     assert_int_equal(used, reply->len - from);
@@ -110,7 +110,7 @@ static void assert_done(struct kw_reply_scan *scan, const struct reply *reply, s
     assert_true(scan->state == 0 && scan->pending == 0);
 }
 
-static void assert_more(struct kw_reply_scan *scan, const char *bytes, size_t len) {
+static void assert_more(struct kw_reply_scanner *scan, const char *bytes, size_t len) {
     size_t used = SIZE_MAX;
     assert_int_equal(scan_exact(scan, bytes, len, &used), KW_REPLY_MORE);
     assert_int_equal(used, len);
@@ -118,7 +118,7 @@ static void assert_more(struct kw_reply_scan *scan, const char *bytes, size_t le
 
 static void test_finds_end_of_every_type(void **state KW_UNUSED) {
     for (size_t i = 0; i < KW_ARRAY_LEN(good); i++) {
-        struct kw_reply_scan scan = {0};
+        struct kw_reply_scanner scan = {0};
         assert_true(scan.state == 0 && scan.pending == 0);
         assert_done(&scan, &good[i], 0);
     }
@@ -127,12 +127,12 @@ static void test_finds_end_of_every_type(void **state KW_UNUSED) {
 static void test_split_input_gives_same_result(void **state KW_UNUSED) {
     for (size_t i = 0; i < KW_ARRAY_LEN(good); i++) {
         for (size_t cut = 0; cut < good[i].len; cut++) {
-            struct kw_reply_scan scan = {0};
+            struct kw_reply_scanner scan = {0};
             assert_more(&scan, good[i].bytes, cut);
             assert_int_equal(scan.state == 0 && scan.pending == 0, cut == 0);
             assert_done(&scan, &good[i], cut);
         }
-        struct kw_reply_scan scan = {0};
+        struct kw_reply_scanner scan = {0};
         for (size_t at = 0; at + 1 < good[i].len; at++) assert_more(&scan, good[i].bytes + at, 1);
         assert_done(&scan, &good[i], good[i].len - 1);
     }
@@ -143,12 +143,12 @@ static void test_scans_pipelined_replies(void **state KW_UNUSED) {
     for (int round = 0; round < 2; round++) {
         for (size_t i = 0; i < KW_ARRAY_LEN(good); i++) kw_str_append(&stream, good[i].bytes, good[i].len);
     }
-    struct kw_reply_scan scan = {0};
+    struct kw_reply_scanner scan = {0};
     size_t at = 0;
     for (size_t i = 0; i < 2 * KW_ARRAY_LEN(good); i++) {
         const struct reply *reply = &good[i % KW_ARRAY_LEN(good)];
         size_t used = 0;
-        assert_int_equal(kw_reply_scan(&scan, stream.data + at, stream.len - at, &used), KW_REPLY_DONE);
+        assert_int_equal(kw_reply_scanner_feed(&scan, stream.data + at, stream.len - at, &used), KW_REPLY_DONE);
         assert_int_equal(used, reply->len);
         assert_int_equal(scan.first, reply->bytes[0]);
         at += used;
@@ -159,7 +159,7 @@ static void test_scans_pipelined_replies(void **state KW_UNUSED) {
 
 /* Feeds the bytes one at a time. Returns the index of the rejected byte, or the length if none is. */
 static size_t rejected_at(const struct reply *reply) {
-    struct kw_reply_scan scan = {0};
+    struct kw_reply_scanner scan = {0};
     for (size_t at = 0; at < reply->len; at++) {
         size_t used;
         if (scan_exact(&scan, reply->bytes + at, 1, &used) == KW_REPLY_ERROR) return at;
@@ -172,7 +172,7 @@ static void test_rejects_invalid_resp(void **state KW_UNUSED) {
         size_t rejected = rejected_at(&bad[i]);
         assert_true(rejected < bad[i].len);
         for (size_t cut = 0; cut <= rejected; cut++) {
-            struct kw_reply_scan scan = {0};
+            struct kw_reply_scanner scan = {0};
             size_t used = 0;
             enum kw_reply_result first = scan_exact(&scan, bad[i].bytes, cut, &used);
             if (first == KW_REPLY_DONE) { /* the error follows a valid reply */
@@ -192,12 +192,12 @@ static void test_rejects_invalid_resp(void **state KW_UNUSED) {
 }
 
 static void test_rejects_huge_counts_before_overflow(void **state KW_UNUSED) {
-    struct kw_reply_scan scan = {0};
+    struct kw_reply_scanner scan = {0};
     static const char header[] = "%4294967295\r\n";
     uint64_t before = 0;
     for (int depth = 0;; depth++) {
         size_t used;
-        enum kw_reply_result result = kw_reply_scan(&scan, header, sizeof(header) - 1, &used);
+        enum kw_reply_result result = kw_reply_scanner_feed(&scan, header, sizeof(header) - 1, &used);
         if (result == KW_REPLY_ERROR) {
             assert_true(depth > 1);
             return;
@@ -210,7 +210,7 @@ static void test_rejects_huge_counts_before_overflow(void **state KW_UNUSED) {
 }
 
 static void test_handles_bulk_over_4_gib(void **state KW_UNUSED) {
-    struct kw_reply_scan scan = {0};
+    struct kw_reply_scanner scan = {0};
     assert_more(&scan, BYTES("$5000000000\r\n"));
     assert_true(scan.skip == 5000000002ULL);
     scan.skip = 3; /* only the last byte and CRLF remain */
@@ -225,9 +225,9 @@ static void test_handles_deep_nesting(void **state KW_UNUSED) {
     struct kw_str nested = {0};
     for (int i = 0; i < DEPTH; i++) kw_str_append_text(&nested, i % 2 ? "*1\r\n" : "*2\r\n");
     for (int i = 0; i < DEPTH / 2 + 1; i++) kw_str_append_text(&nested, ":1\r\n");
-    struct kw_reply_scan scan = {0};
+    struct kw_reply_scanner scan = {0};
     size_t used = 0;
-    assert_int_equal(kw_reply_scan(&scan, nested.data, nested.len, &used), KW_REPLY_DONE);
+    assert_int_equal(kw_reply_scanner_feed(&scan, nested.data, nested.len, &used), KW_REPLY_DONE);
     assert_int_equal(used, nested.len);
     kw_str_deinit(&nested);
 }
@@ -237,21 +237,21 @@ static void test_unwrapped_array_ends_after_header(void **state KW_UNUSED) {
     static const char text[] = "*12\r\n*1\r\n:1\r\n";
     static const char error[] = "-EXECABORT x\r\n:1\r\n";
     for (size_t cut = 0; cut <= 5; cut++) { /* the header arrives in two pieces */
-        struct kw_reply_scan scan = {0};
+        struct kw_reply_scanner scan = {0};
         size_t used = 0, more = 0;
-        kw_reply_scan_unwrap(&scan);
+        kw_reply_scanner_unwrap(&scan);
         assert_true(scan.pending == 0);
-        if (cut > 0 && cut < 5) assert_int_equal(kw_reply_scan(&scan, text, cut, &used), KW_REPLY_MORE);
-        assert_int_equal(kw_reply_scan(&scan, text + used, sizeof(text) - 1 - used, &more), KW_REPLY_DONE);
+        if (cut > 0 && cut < 5) assert_int_equal(kw_reply_scanner_feed(&scan, text, cut, &used), KW_REPLY_MORE);
+        assert_int_equal(kw_reply_scanner_feed(&scan, text + used, sizeof(text) - 1 - used, &more), KW_REPLY_DONE);
         assert_int_equal(used + more, 5);
         assert_int_equal(scan.first, '*');
-        assert_int_equal(kw_reply_scan(&scan, text + 5, sizeof(text) - 6, &used), KW_REPLY_DONE);
+        assert_int_equal(kw_reply_scanner_feed(&scan, text + 5, sizeof(text) - 6, &used), KW_REPLY_DONE);
         assert_int_equal(used, 8);
     }
-    struct kw_reply_scan scan = {0};
+    struct kw_reply_scanner scan = {0};
     size_t used = 0;
-    kw_reply_scan_unwrap(&scan);
-    assert_int_equal(kw_reply_scan(&scan, error, sizeof(error) - 1, &used), KW_REPLY_DONE);
+    kw_reply_scanner_unwrap(&scan);
+    assert_int_equal(kw_reply_scanner_feed(&scan, error, sizeof(error) - 1, &used), KW_REPLY_DONE);
     assert_int_equal(used, 14);
     assert_int_equal(scan.first, '-');
 }
@@ -265,7 +265,7 @@ static void test_header_accepts_only_canonical_lines(void **state KW_UNUSED) {
             char line[16] = {0}, canonical[32];
             memcpy(line, lines[i], size);
             line[change / 256] = (char)(change % 256);
-            size_t expected = kw_digits(line + 1, line + size), number = 0;
+            size_t expected = kw_arg_digits(line + 1, line + size), number = 0;
             size_t expected_len = (size_t)snprintf(canonical, sizeof(canonical), "$%zu\r\n", expected);
             for (size_t len = 0; len <= size; len++) {
                 const char *at = line;

@@ -34,7 +34,7 @@ struct outcome {
 
 /* A minimal client reader: buffers the frame without its large payloads, and records their offsets in the input. */
 struct feed {
-    struct kw_request_parse parse;
+    struct kw_request_parser parse;
     const char *input;
     size_t at;     /* next byte of the input */
     size_t left;   /* unread bytes of a large payload */
@@ -47,11 +47,11 @@ struct feed {
 
 static void feed_init(struct feed *feed, const char *input) {
     *feed = (struct feed){.input = input};
-    kw_request_parse_init(&feed->parse);
+    kw_request_parser_init(&feed->parse);
 }
 
 static void feed_deinit(struct feed *feed) {
-    kw_request_parse_deinit(&feed->parse);
+    kw_request_parser_deinit(&feed->parse);
     free(feed->partial);
 }
 
@@ -74,7 +74,7 @@ static enum kw_request_result feed_upto(struct feed *feed, const struct kw_reque
         feed->left -= skip;
         if (feed->left > 0) return KW_REQUEST_MORE;
         partial_resize(feed, feed->partial_len, upto - feed->at);
-        enum kw_request_result result = kw_request_parse(&feed->parse, limits, feed->partial, feed->partial_len);
+        enum kw_request_result result = kw_request_parser_feed(&feed->parse, limits, feed->partial, feed->partial_len);
         if (result == KW_REQUEST_MORE) {
             assert_true(feed->parse.need >= 1);
             feed->needed = feed->partial_len + feed->parse.need;
@@ -89,7 +89,7 @@ static enum kw_request_result feed_upto(struct feed *feed, const struct kw_reque
 }
 
 static void take_outcome(const struct feed *feed, enum kw_request_result result, struct outcome *out) {
-    const struct kw_request_parse *p = &feed->parse;
+    const struct kw_request_parser *p = &feed->parse;
     *out = (struct outcome){.result = result, .bigs = feed->bigs, .is_inline = p->is_inline};
     if (result == KW_REQUEST_ERROR) snprintf(out->error, sizeof(out->error), "%s", p->error);
     if (result != KW_REQUEST_COMPLETE && result != KW_REQUEST_EMPTY) return;
@@ -322,21 +322,22 @@ static void test_parses_pipelined_requests(void **state KW_UNUSED) {
             if (corpus[i].result == KW_REQUEST_COMPLETE) kw_str_append(&input, corpus[i].bytes, corpus[i].len);
         }
     }
-    struct kw_request_parse parse;
-    kw_request_parse_init(&parse);
+    struct kw_request_parser parse;
+    kw_request_parser_init(&parse);
     size_t at = 0, frames = 0;
     while (at < input.len) {
-        assert_int_equal(kw_request_parse(&parse, &open_limits, input.data + at, input.len - at), KW_REQUEST_COMPLETE);
+        assert_int_equal(kw_request_parser_feed(&parse, &open_limits, input.data + at, input.len - at),
+                         KW_REQUEST_COMPLETE);
         at += parse.frame_len;
         frames++;
-        kw_request_parse_reset(&parse);
+        kw_request_parser_reset(&parse);
         assert_false(parse.state != 0);
         assert_null(parse.unquoted);
     }
     size_t good = 0;
     for (size_t i = 0; i < KW_ARRAY_LEN(corpus); i++) good += corpus[i].result == KW_REQUEST_COMPLETE;
     assert_int_equal(frames, 3 * good);
-    kw_request_parse_deinit(&parse);
+    kw_request_parser_deinit(&parse);
     kw_str_deinit(&input);
 }
 
@@ -399,17 +400,17 @@ static void test_reset_frees_large_argument_array(void **state KW_UNUSED) {
     struct kw_str frame = {0};
     kw_str_resp_array(&frame, COUNT);
     for (int i = 0; i < COUNT; i++) kw_str_resp_bulk(&frame, "key", (size_t)(i % 4));
-    struct kw_request_parse parse;
-    kw_request_parse_init(&parse);
-    assert_int_equal(kw_request_parse(&parse, &open_limits, frame.data, frame.len), KW_REQUEST_COMPLETE);
+    struct kw_request_parser parse;
+    kw_request_parser_init(&parse);
+    assert_int_equal(kw_request_parser_feed(&parse, &open_limits, frame.data, frame.len), KW_REQUEST_COMPLETE);
     assert_int_equal(parse.argc, COUNT);
     for (uint32_t i = 0; i < COUNT; i++) {
         assert_int_equal(parse.args[i].len, i % 4);
         assert_memory_equal(frame.data + parse.args[i].off, "key", i % 4);
     }
-    kw_request_parse_reset(&parse);
+    kw_request_parser_reset(&parse);
     assert_null(parse.args);
-    kw_request_parse_deinit(&parse);
+    kw_request_parser_deinit(&parse);
     kw_str_deinit(&frame);
 }
 

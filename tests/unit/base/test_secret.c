@@ -16,7 +16,7 @@
 
 static void assert_agrees(const struct kw_config_row *rows, size_t count) {
     for (size_t i = 0; i < count; i++) {
-        if (kw_secret_name(rows[i].name, strlen(rows[i].name)) != kw_config_is_secret(&rows[i])) {
+        if (kw_secret_name(rows[i].name, strlen(rows[i].name)) != kw_config_value_is_secret(&rows[i])) {
             fail_msg("%s: its type and its name do not agree on whether it is a secret", rows[i].name);
         }
     }

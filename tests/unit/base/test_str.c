@@ -71,9 +71,9 @@ static void test_encodes_resp2_types(void **state KW_UNUSED) {
     kw_str_resp_nil(&str);
     kw_str_resp_simple(&str, "OK");
     kw_str_resp_error(&str, "ERR '%s' at %d", "x", 7);
-    struct kw_reply_scan scan = {0};
+    struct kw_reply_scanner scan = {0};
     size_t used = 0;
-    assert_int_equal(kw_reply_scan(&scan, str.data, str.len, &used), KW_REPLY_DONE);
+    assert_int_equal(kw_reply_scanner_feed(&scan, str.data, str.len, &used), KW_REPLY_DONE);
     assert_int_equal(used, str.len);
     assert_str(&str, "*6\r\n$3\r\na\0b\r\n$0\r\n\r\n:-9223372036854775808\r\n$-1\r\n+OK\r\n-ERR 'x' at 7\r\n");
 }
@@ -137,9 +137,9 @@ static void test_a_map_is_one_reply_in_either_protocol(void **state KW_UNUSED) {
         kw_str_resp_null_array(&str, resp);
         kw_str_resp_int(&str, 1);
         kw_str_resp_double(&str, resp, 2.25);
-        struct kw_reply_scan scan = {0};
+        struct kw_reply_scanner scan = {0};
         size_t used = 0;
-        assert_int_equal(kw_reply_scan(&scan, str.data, str.len, &used), KW_REPLY_DONE);
+        assert_int_equal(kw_reply_scanner_feed(&scan, str.data, str.len, &used), KW_REPLY_DONE);
         assert_int_equal(used, str.len);
         kw_str_deinit(&str);
     }

@@ -63,18 +63,18 @@ static void test_lock_is_exclusive(void **state) {
     pid_t holder = -1;
     pid_t child = fork();
     if (child == 0) {
-        if (kw_cli_local_lock(f->dir, &holder) < 0) _exit(1);
+        if (kw_cli_local_state_lock(f->dir, &holder) < 0) _exit(1);
         wait_for_release(f);
         _exit(0);
     }
     wait_ready(f);
-    assert_int_equal(kw_cli_local_lock(f->dir, &holder), KW_ELIMIT);
+    assert_int_equal(kw_cli_local_state_lock(f->dir, &holder), KW_ELIMIT);
     assert_int_equal(holder, child);
     release_children(f);
     int status;
     assert_int_equal(waitpid(child, &status, 0), child);
     assert_int_equal(status, 0);
-    int lock = kw_cli_local_lock(f->dir, &holder);
+    int lock = kw_cli_local_state_lock(f->dir, &holder);
     assert_true(lock >= 0);
     assert_int_equal(holder, 0);
     close(lock);
@@ -86,7 +86,7 @@ static void test_child_does_not_inherit_lock(void **state) {
     pid_t holder = -1;
     pid_t parent = fork();
     if (parent == 0) {
-        if (kw_cli_local_lock(f->dir, &holder) < 0) _exit(1);
+        if (kw_cli_local_state_lock(f->dir, &holder) < 0) _exit(1);
         if (fork() == 0) wait_for_release(f);
         _exit(0);
     }
@@ -94,7 +94,7 @@ static void test_child_does_not_inherit_lock(void **state) {
     assert_int_equal(waitpid(parent, &status, 0), parent);
     assert_int_equal(status, 0);
     wait_ready(f); /* the child is still running */
-    int lock = kw_cli_local_lock(f->dir, &holder);
+    int lock = kw_cli_local_state_lock(f->dir, &holder);
     assert_true(lock >= 0);
     close(lock);
     release_children(f);
@@ -102,7 +102,7 @@ static void test_child_does_not_inherit_lock(void **state) {
 
 static void test_missing_directory_fails(void **state KW_UNUSED) {
     pid_t holder = -1;
-    assert_int_equal(kw_cli_local_lock("/nowhere/at/all", &holder), KW_EIO);
+    assert_int_equal(kw_cli_local_state_lock("/nowhere/at/all", &holder), KW_EIO);
     assert_int_equal(holder, 0);
 }
 

@@ -13,9 +13,9 @@
 
 static enum kw_denial check_command(const struct kw_users *users, const char *name, const char *command) {
     size_t argc;
-    struct kw_arg *argv = kw_acl_split(command, strlen(command), &argc);
+    struct kw_arg *argv = kw_user_split_rules(command, strlen(command), &argc);
     const struct kw_user *user = kw_users_find(users, &(struct kw_arg){name, strlen(name)});
-    enum kw_denial denial = kw_user_check(user, 0, kw_command_resolve(argv, argc), argv, argc).denial;
+    enum kw_denial denial = kw_acl_check_command(user, 0, kw_command_resolve(argv, argc), argv, argc).denial;
     kw_free(argv);
     return denial;
 }
@@ -29,7 +29,7 @@ static void learn(const char *name, uint64_t flags, uint32_t categories) {
                               .first_key = 1,
                               .last_key = 1,
                               .key_step = 1};
-    assert_int_equal(kw_command_learn(&spec), 1);
+    assert_int_equal(kw_command_registry_learn(&spec), 1);
 }
 
 static void test_rules_apply_to_commands_learned_later(void **state) {

@@ -8,7 +8,7 @@
 #include <cmocka.h>
 
 #include "base/base.h"
-#include "cluster/catalog/node_user_permissions.h"
+#include "cluster/catalog/client_user.h"
 #include "cluster/catalog/planner.h"
 
 static void test_allows_forwarded_commands(void **state KW_UNUSED) {

@@ -53,7 +53,7 @@ static const char *keys_of(const char *line) {
     static char result_text[256];
     struct request *r = request(line);
     struct kw_key_positions keys;
-    kw_key_positions_init(&keys);
+    kw_command_keys_init(&keys);
     int count = kw_command_keys(kw_command_resolve(r->argv, r->argc), r->argv, r->argc, &keys);
     result_text[0] = '\0';
     if (count < 0)
@@ -64,7 +64,7 @@ static const char *keys_of(const char *line) {
         size_t len = strlen(result_text);
         snprintf(result_text + len, sizeof(result_text) - len, i ? " %u" : "%u", keys.pos[i]);
     }
-    kw_key_positions_deinit(&keys);
+    kw_command_keys_deinit(&keys);
     return result_text;
 }
 
@@ -73,7 +73,7 @@ static int args_needed(const char *line) {
     struct request *r = request(line);
     const struct kw_command *cmd = kw_command_resolve(r->argv, r->argc);
     struct kw_key_positions keys;
-    kw_key_positions_init(&keys);
+    kw_command_keys_init(&keys);
     int result = -1;
     for (size_t have = 0; have <= r->argc; have++) {
         int known = kw_command_keys_early(cmd, r->argv, r->argc, have, &keys);
@@ -81,7 +81,7 @@ static int args_needed(const char *line) {
         if (known > 0) result = (int)have;
         break;
     }
-    kw_key_positions_deinit(&keys);
+    kw_command_keys_deinit(&keys);
     return result;
 }
 
@@ -167,10 +167,10 @@ static void test_table_metadata(void **state) {
     assert_int_equal(lookup("waitaof")->origin, KW_COMMAND_VALKEY);
     assert_int_equal(get->origin, KW_COMMAND_REDIS);
     assert_true(get->acl_categories & KW_ACL_READ);
-    assert_string_equal(kw_command_acl_category(KW_ACL_BIT_SCRIPTING), "scripting");
-    assert_null(kw_command_acl_category(KW_ACL_BITS));
-    assert_int_equal(kw_command_acl_category_find("SortedSet", 9), KW_ACL_BIT_SORTEDSET);
-    assert_int_equal(kw_command_acl_category_find("sorted", 6), KW_EUNKNOWN);
+    assert_string_equal(kw_command_registry_category_name(KW_ACL_BIT_SCRIPTING), "scripting");
+    assert_null(kw_command_registry_category_name(KW_ACL_BITS));
+    assert_int_equal(kw_command_registry_find_category("SortedSet", 9), KW_ACL_BIT_SORTEDSET);
+    assert_int_equal(kw_command_registry_find_category("sorted", 6), KW_EUNKNOWN);
 }
 
 static void test_arity(void **state) {
@@ -276,11 +276,11 @@ static void test_early_keys_do_not_allocate(void **state) {
     (void)state;
     struct request *r = request("eval s 900000 a b");
     struct kw_key_positions keys;
-    kw_key_positions_init(&keys);
+    kw_command_keys_init(&keys);
     assert_int_equal(kw_command_keys_early(lookup("eval"), r->argv, 1000000, 5, &keys), 0);
     assert_int_equal(kw_command_keys_early(lookup("mget"), r->argv, 1000000, 5, &keys), 0);
     assert_ptr_equal(keys.pos, keys.inline_pos);
-    kw_key_positions_deinit(&keys);
+    kw_command_keys_deinit(&keys);
 }
 
 static void test_many_keys_out_of_memory(void **state) {
@@ -289,7 +289,7 @@ static void test_many_keys_out_of_memory(void **state) {
     struct kw_arg argv[COUNT + 1] = {{.data = "mget", .len = 4}};
     for (size_t i = 1; i <= COUNT; i++) argv[i] = (struct kw_arg){.data = "k", .len = 1};
     struct kw_key_positions keys;
-    kw_key_positions_init(&keys);
+    kw_command_keys_init(&keys);
     kw_alloc_fail_nth(1);
     assert_int_equal(kw_command_keys(lookup("mget"), argv, COUNT + 1, &keys), KW_ENOMEM);
     assert_int_equal(keys.count, 0);
@@ -299,7 +299,7 @@ static void test_many_keys_out_of_memory(void **state) {
         for (unsigned i = 0; i < COUNT; i++) assert_int_equal(keys.pos[i], i + 1);
         assert_int_equal(kw_command_keys(lookup("mget"), argv, 3, &keys), 2);
     }
-    kw_key_positions_deinit(&keys);
+    kw_command_keys_deinit(&keys);
 }
 
 static int learn_named(const char *name, int arity, bool container) {
@@ -310,7 +310,7 @@ static int learn_named(const char *name, int arity, bool container) {
                               .last_key = 1,
                               .key_step = 1,
                               .container = container};
-    return kw_command_learn(&spec);
+    return kw_command_registry_learn(&spec);
 }
 
 static void test_learn(void **state) {
@@ -365,7 +365,7 @@ static void test_learn_key_specs(void **state) {
                               .key_spec_count = 2,
                               .tips = tips,
                               .tip_count = 2};
-    assert_int_equal(kw_command_learn(&spec), 1);
+    assert_int_equal(kw_command_registry_learn(&spec), 1);
     assert_string_equal(keys_of("mod.merge 2 a b"), "2 3");
     assert_string_equal(keys_of("mod.merge 2 a b into c"), "2 3 5");
     assert_string_equal(keys_of("mod.merge x a"), "invalid value");
@@ -377,11 +377,11 @@ static void test_learn_key_specs(void **state) {
     spec.name = "mod.wrong";
     spec.key_specs = &bad;
     spec.key_spec_count = 1;
-    assert_int_equal(kw_command_learn(&spec), KW_EINVALID);
+    assert_int_equal(kw_command_registry_learn(&spec), KW_EINVALID);
 
     /* Movable keys that only the module can locate. */
     spec = (struct kw_command){.name = "mod.own", .name_len = 7, .arity = -2, .flags = KW_CMD_MOVABLEKEYS};
-    assert_int_equal(kw_command_learn(&spec), 1);
+    assert_int_equal(kw_command_registry_learn(&spec), 1);
     assert_string_equal(keys_of("mod.own a"), "invalid value");
 }
 
@@ -390,7 +390,7 @@ static int learn_text(const char *resp) {
     void *reply = NULL;
     redisReaderFeed(reader, resp, strlen(resp));
     assert_int_equal(redisReaderGetReply(reader, &reply), REDIS_OK);
-    int result = kw_command_learn_reply(reply);
+    int result = kw_command_registry_learn_reply(reply);
     freeReplyObject(reply);
     redisReaderFree(reader);
     return result;

@@ -107,8 +107,9 @@ static void test_merge_descriptions_match_the_proxy(void **state KW_UNUSED) {
     assert_true(count > 10);
     for (size_t i = 0; i < count; i++) {
         for (size_t k = 0; k < i; k++) {
-            bool same = kw_merge_for(all[i], KW_SERVE_SHARDS) == kw_merge_for(all[k], KW_SERVE_SHARDS) &&
-                        !((all[i]->traits ^ all[k]->traits) & KW_TRAIT_SCRIPT_LOAD); /* it needs only one shard */
+            bool same =
+                kw_fan_out_merge_for(all[i], KW_SERVE_SHARDS) == kw_fan_out_merge_for(all[k], KW_SERVE_SHARDS) &&
+                !((all[i]->traits ^ all[k]->traits) & KW_TRAIT_SCRIPT_LOAD); /* it needs only one shard */
             if (same != (strcmp(description_of(all[i]), description_of(all[k])) == 0)) {
                 assert_string_equal(all[i]->name, all[k]->name);
             }

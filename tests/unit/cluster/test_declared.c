@@ -128,7 +128,7 @@ static void learn(const struct row *row) {
         spec.key_spec_count++;
     }
     while (spec.tip_count < KW_ARRAY_LEN(row->tips) && row->tips[spec.tip_count]) spec.tip_count++;
-    assert_int_equal(kw_command_learn(&spec), 1);
+    assert_int_equal(kw_command_registry_learn(&spec), 1);
 }
 
 static struct kw_plan plan_line(const char *line) {

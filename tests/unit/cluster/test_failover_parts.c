@@ -11,21 +11,21 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "cluster/failover/in_sync_rules.h"
-#include "cluster/failover/lost_writes_estimate.h"
-#include "cluster/failover/operation_record.h"
-#include "cluster/failover/step_planner.h"
+#include "cluster/failover/in_sync.h"
+#include "cluster/failover/loss.h"
+#include "cluster/failover/op.h"
+#include "cluster/failover/plan.h"
 #include "cluster/nodes/node_info.h"
-#include "cluster/nodes/releases.h"
+#include "cluster/nodes/release.h"
 #include "meta/failover/votes.h"
-#include "meta/state/slot_map_internal.h"
+#include "meta/state/map_internal.h"
 
 #define ID_A "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"
 #define ID_B "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb"
 #define ID_C "cccccccccccccccccccccccccccccccccccccccc"
 #define ID_D "dddddddddddddddddddddddddddddddddddddddd"
 
-/* ---- plan.h */
+/* ---- script_plan.h */
 
 static void test_pause_covers_all_but_restarted_primaries(void **state) {
     (void)state;
@@ -38,7 +38,7 @@ static void test_pause_covers_all_but_restarted_primaries(void **state) {
          .info = &info,
          .info_ms = 2000,
          .sync = KW_SYNC_IN,
-         .history = kw_sync_history("")},
+         .history = kw_in_sync_history("")},
     };
     struct kw_failover_input input = {.now_ms = 2000, .nodes = nodes, .count = 2, .paused = true};
     struct kw_failover_next next;
@@ -57,7 +57,7 @@ static void test_failover_is_not_canceled_during_an_election(void **state) {
     struct kw_node_info info = {.role = "slave", .link = "up", .priority = 100};
     struct kw_failover_node nodes[] = {
         {.id = ID_A, .slots = KW_SLOT_COUNT, .health = KW_HEALTH_UP},
-        {.id = ID_B, .health = KW_HEALTH_UP, .info = &info, .sync = KW_SYNC_IN, .history = kw_sync_history("")},
+        {.id = ID_B, .health = KW_HEALTH_UP, .info = &info, .sync = KW_SYNC_IN, .history = kw_in_sync_history("")},
     };
     struct kw_failover_op op = {.reason = KW_FAILOVER_PLANNED, .step = KW_FAILOVER_PROMOTE, .from = ID_A, .to = ID_B};
     struct kw_failover_input input = {.now_ms = 4000, .nodes = nodes, .count = 2, .op = &op};
@@ -78,7 +78,7 @@ static void test_canceled_failover_resumes_a_busy_primary(void **state) {
     struct kw_node_info info = {.role = "slave", .link = "up", .priority = 100};
     struct kw_failover_node nodes[] = {
         {.id = ID_A, .slots = KW_SLOT_COUNT, .health = KW_HEALTH_UNRESPONSIVE, .health_ms = 1900},
-        {.id = ID_B, .health = KW_HEALTH_UP, .info = &info, .sync = KW_SYNC_IN, .history = kw_sync_history("")},
+        {.id = ID_B, .health = KW_HEALTH_UP, .info = &info, .sync = KW_SYNC_IN, .history = kw_in_sync_history("")},
     };
     struct kw_failover_op op = {.reason = KW_FAILOVER_PLANNED, .step = KW_FAILOVER_PROMOTE, .from = ID_A, .to = ID_B};
     struct kw_failover_input input = {.now_ms = 2000, .nodes = nodes, .count = 2, .op = &op};
@@ -273,7 +273,7 @@ static void test_later_patches_of_tested_releases_count(void **state) {
     }
 }
 
-/* ---- lost_writes_estimate.h */
+/* ---- loss.h */
 
 #define OLD       "313bf14303e61ed8997211cada1d87204d46d46d"
 #define NEW       "f6c5d0d1a1ce1b7f4c2dfd7c5ba3c2d9a1b0c3d4"
@@ -391,7 +391,7 @@ static void test_promotion_changes_one_shard(void **state) {
 }
 
 /*
- * A replica that missed a migration announces its slots in two steps (meta/failover/promotion_steps.c). The observer
+ * A replica that missed a migration announces its slots in two steps (meta/failover/step.c). The observer
  * can record the state in between, in which the old primary keeps some slots and its other replica.
  */
 static void test_promotion_completes_a_partly_observed_one(void **state) {
@@ -453,10 +453,10 @@ static void test_counts_votes(void **state) {
     struct kw_votes votes = {0};
     struct kw_vote_count counts[4] = {{0}};
     struct kw_str text = {0};
-    kw_vote_add(&text, ID_A, KW_HEALTH_GONE, false);
-    kw_vote_add(&text, ID_B, KW_HEALTH_UP, false);
-    kw_vote_add(&text, ID_C, KW_HEALTH_UNKNOWN, false);
-    kw_vote_add(&text, ID_D, KW_HEALTH_UNRESPONSIVE, false);
+    kw_votes_append_node(&text, ID_A, KW_HEALTH_GONE, false);
+    kw_votes_append_node(&text, ID_B, KW_HEALTH_UP, false);
+    kw_votes_append_node(&text, ID_C, KW_HEALTH_UNKNOWN, false);
+    kw_votes_append_node(&text, ID_D, KW_HEALTH_UNRESPONSIVE, false);
     assert_string_equal(text.data, "gone " ID_A " silent " ID_D " ");
     kw_votes_record(&votes, 7, text.data, text.len, 1000);
     kw_votes_count(&votes, 7, map, counts, 2000);

@@ -25,6 +25,8 @@
 #include "base/alloc.h"
 #include "base/log.h"
 #include "base/warning.h"
+#include "cluster/failover/restarted_primary.h"
+#include "cluster/failover/unrecorded_order.h"
 #include "cluster/proxies/lease.h"
 #include "meta/leader/confirmation.h"
 #include "meta/maintenance/maintenance.h"
@@ -113,8 +115,8 @@ void __wrap_kw_maintenance_tick(struct kw_maintenance *tender) {
     (void)tender;
 }
 
-void __wrap_kw_lost_writes_track(void *lost, const void *from, const void *to, const void *last);
-void __wrap_kw_lost_writes_track(void *lost, const void *from, const void *to, const void *last) {
+void __wrap_kw_failover_loss_report_track(void *lost, const void *from, const void *to, const void *last);
+void __wrap_kw_failover_loss_report_track(void *lost, const void *from, const void *to, const void *last) {
     (void)lost, (void)from, (void)to, (void)last;
 }
 
@@ -211,12 +213,12 @@ static const struct rule {
 
 static const struct rule *disabled_rule;
 
-bool __real_kw_failover_may_keep(const struct kw_failover_input *world, unsigned primary);
-bool __wrap_kw_failover_may_keep(const struct kw_failover_input *world, unsigned primary);
-bool __wrap_kw_failover_may_keep(const struct kw_failover_input *world, unsigned primary) {
+bool __real_kw_restarted_primary_may_serve(const struct kw_failover_input *world, unsigned primary);
+bool __wrap_kw_restarted_primary_may_serve(const struct kw_failover_input *world, unsigned primary);
+bool __wrap_kw_restarted_primary_may_serve(const struct kw_failover_input *world, unsigned primary) {
     struct kw_failover_input input = *world;
     input.durable = sim.durable;
-    return sim.defect == KEEPS_ANY_PRIMARY || __real_kw_failover_may_keep(&input, primary);
+    return sim.defect == KEEPS_ANY_PRIMARY || __real_kw_restarted_primary_may_serve(&input, primary);
 }
 
 bool __real_kw_confirmation_is_recent(const struct kw_confirmation *confirmation, uint64_t now_ms);
@@ -235,10 +237,10 @@ struct kw_map *__wrap_kw_map_abandon(const struct kw_map *map, unsigned to) {
     return fresh;
 }
 
-bool __real_kw_failover_find_order(struct kw_failover_next *next, const struct kw_failover_input *world);
-bool __wrap_kw_failover_find_order(struct kw_failover_next *next, const struct kw_failover_input *world);
-bool __wrap_kw_failover_find_order(struct kw_failover_next *next, const struct kw_failover_input *world) {
-    if (sim.defect == IGNORES_UNRECORDED || !__real_kw_failover_find_order(next, world)) return false;
+bool __real_kw_unrecorded_order_find(struct kw_failover_next *next, const struct kw_failover_input *world);
+bool __wrap_kw_unrecorded_order_find(struct kw_failover_next *next, const struct kw_failover_input *world);
+bool __wrap_kw_unrecorded_order_find(struct kw_failover_next *next, const struct kw_failover_input *world) {
+    if (sim.defect == IGNORES_UNRECORDED || !__real_kw_unrecorded_order_find(next, world)) return false;
     sim.accepted_orders |= 1U << node_index(world->nodes[next->node].id);
     return true;
 }
@@ -744,7 +746,7 @@ static void claim_unopposed(void) {
 static void stop_service_for_claim(int successor) {
     int old = node_index(sim.op.from);
     bool takes_epoch = sim_pick(2);
-    unsigned ms = KW_RULE_LEASE_MS + sim_pick(500);
+    unsigned ms = KW_LEASE_RULE_LEASE_MS + sim_pick(500);
     sim.reliable = false;
     sim_post(NONE, 0, on_stop_service, 0, 0, ms + 1000);
     if (takes_epoch) sim_post(NONE, ms, claim_once_replaced, old, sim_pick(2) ? RESTARTS : SERVES, 0);
@@ -820,7 +822,7 @@ static void pause_isolated_primary(void) {
     int nth = pick_primary();
     if (!is_running(nth) || sim.nodes[nth].script != NO_SCRIPT) return; /* CLIENT PAUSE would fail with BUSY */
     sim_trace("* node %d is paused", nth);
-    node_pause(nth, KW_RULE_LEASE_MS + sim_pick(3000), false);
+    node_pause(nth, KW_LEASE_RULE_LEASE_MS + sim_pick(3000), false);
     isolate_at_once(nth);
 }
 
@@ -1295,7 +1297,7 @@ static void test_orders_survive_a_boot(void **state KW_UNUSED) {
         boot(i);
         if (!sim.nodes[i].rule->order.term) sim_fail("a node has forgotten its first order");
     }
-    if (!kw_rule_leads(sim.nodes[sim.primary[0]].rule)) sim_fail("a node has forgotten its promotion");
+    if (!kw_lease_rule_leads(sim.nodes[sim.primary[0]].rule)) sim_fail("a node has forgotten its promotion");
     if (scenario_finish()) fail_msg("%s", sim.violation);
 }
 
@@ -1510,11 +1512,11 @@ static void test_stale_claim_is_harmless(void **state KW_UNUSED) {
 }
 
 static void on_script(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
-    node_start_script(nth, 3 * KW_RULE_LEASE_MS);
+    node_start_script(nth, 3 * KW_LEASE_RULE_LEASE_MS);
 }
 
 static void run_script_without_grant(int nth) {
-    sim_post(NONE, 0, on_stop_service, 0, 0, 3 * KW_RULE_LEASE_MS);
+    sim_post(NONE, 0, on_stop_service, 0, 0, 3 * KW_LEASE_RULE_LEASE_MS);
     sim_post(NONE, 3, on_script, nth, 0, 0);
 }
 
@@ -1537,10 +1539,10 @@ static void test_stale_claim_does_not_tear_a_script(void **state KW_UNUSED) {
                 if (i != successor) node_freeze(i);
             }
         }
-        sim_run(KW_RULE_LEASE_MS + 500);
+        sim_run(KW_LEASE_RULE_LEASE_MS + 500);
         if (sim.nodes[successor].script != LONG_SCRIPT) sim_fail("the script has not started");
         bus_claim_stale(old);
-        sim_run(2 * KW_RULE_LEASE_MS);
+        sim_run(2 * KW_LEASE_RULE_LEASE_MS);
         if (sim.nodes[successor].torn_scripts) sim_fail("the script was torn");
         if (scenario_finish()) fail_msg("seed %llu: %s", (unsigned long long)seed, sim.violation);
     }

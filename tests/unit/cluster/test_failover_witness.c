@@ -6,7 +6,7 @@
 
 #include <cmocka.h>
 
-#include "cluster/failover/in_sync_rules.h"
+#include "cluster/failover/in_sync.h"
 #include "cluster/failover/witness.h"
 
 /* Returns true if `candidate` may be promoted in a shard with one other replica. Both are members if there is a
@@ -16,7 +16,7 @@ static bool has_quorum(unsigned durable, const char *history, const struct kw_no
     struct kw_failover_node nodes[] = {{.slots = 1}, {.info = candidate, .info_ms = 1}, {.info = other, .info_ms = 1}};
     for (unsigned i = 1; history && i < 3; i++) {
         nodes[i].sync = KW_SYNC_IN;
-        nodes[i].history = kw_sync_history(history);
+        nodes[i].history = kw_in_sync_history(history);
     }
     const struct kw_failover_input world = {.nodes = nodes, .count = 3, .durable = durable};
     return kw_witness_has_quorum(&world, 0, 1, 1);

@@ -16,9 +16,9 @@
 
 #include "base/alloc.h"
 #include "base/glob.h"
-#include "cluster/keyspace/family.h"
-#include "cluster/keyspace/numbered_databases.h"
-#include "lua/client_scripts/key_analysis.h"
+#include "cluster/keyspace/families.h"
+#include "cluster/keyspace/namespace.h"
+#include "lua/client_scripts/script_facts.h"
 #include "lua/rewrite/keyspace_preamble.h"
 
 static struct kw_families *parse_families(const char *lines) {
@@ -337,8 +337,8 @@ static void test_scripts_use_the_same_mapping(void **state) {
                                   "redis.call = redis.pcall ");
         struct kw_script_facts facts;
         kw_script_facts_init(&facts, kw_arg_of(script), false);
-        kw_keyspace_append_for_lua(&(struct kw_namespace){.families = families}, &facts, kw_arg_of(script), false,
-                                   &text);
+        kw_keyspace_preamble_append_for_lua(&(struct kw_namespace){.families = families}, &facts, kw_arg_of(script),
+                                            false, &text);
         kw_script_facts_deinit(&facts);
         if (luaL_dostring(lua, text.data)) fail_msg("%s", lua_tostring(lua, -1));
         for (size_t i = 0; i < NAMES; i++) {
@@ -381,13 +381,13 @@ static void test_the_module_uses_the_same_mapping(void **state) {
             continue;
         }
         (void)kw_arg_cut(&rule, '*');
-        struct kw_patterns *patterns = calloc(1, kw_patterns_size(rule));
-        kw_patterns_init(patterns, rule);
+        struct kw_family_patterns *patterns = calloc(1, kw_family_patterns_size(rule));
+        kw_family_patterns_init(patterns, rule);
         for (size_t i = 0; i < NAMES; i++) {
             char name[MAX_NAME_LEN], stored[MAX_NAME_LEN + KW_PATTERN_GROWTH], buffer[3 * sizeof(stored)];
             size_t len = nth_name(i, name);
             enum kw_family_match fit = kw_families_classify(families, name, len);
-            struct kw_arg got = kw_patterns_store_checked(patterns, (struct kw_arg){name, len}, buffer);
+            struct kw_arg got = kw_family_patterns_store_checked(patterns, (struct kw_arg){name, len}, buffer);
             if (fit == KW_FAMILY_TAG_MISSING) continue; /* scripts may use untagged names */
             if (!got.data != (fit == KW_FAMILY_COLLISION) || (got.data && got.len != len) != (fit == KW_FAMILY_TAGGED))
                 fail_msg("%s: %.*s: %d", configs[s], (int)len, name, (int)fit);

@@ -10,7 +10,7 @@
 #include <cmocka.h>
 
 #include "base/family_patterns.h"
-#include "cluster/keyspace/family.h"
+#include "cluster/keyspace/families.h"
 #include "cluster/keyspace/family_change.h"
 
 static struct kw_families *parse_families(const char *lines) {
@@ -56,13 +56,13 @@ static void test_edit(void **state) {
         struct kw_arg words[8];
         struct kw_families *before = parse_families(edits[i].before);
         struct kw_families *after =
-            kw_families_edit(before, words, split(edits[i].words, words), reason, sizeof(reason));
+            kw_family_change_edit(before, words, split(edits[i].words, words), reason, sizeof(reason));
         assert_string_equal(after ? kw_families_text(after) : reason, edits[i].after);
         if (after) {
             /* The printed list must round-trip. */
             struct kw_families *again = parse_families(kw_families_text(after));
             assert_string_equal(kw_families_text(again), kw_families_text(after));
-            assert_true(kw_families_same_mapping(after, again));
+            assert_true(kw_family_change_keeps_mapping(after, again));
             kw_families_free(again);
         }
         kw_families_free(after);
@@ -84,7 +84,7 @@ static void test_difference(void **state) {
     for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
         struct kw_families *local = parse_families(rows[i][0]), *cluster = parse_families(rows[i][1]);
         struct kw_str text = {0};
-        kw_families_append_diff(local, cluster, &text);
+        kw_family_change_append_diff(local, cluster, &text);
         assert_string_equal(text.data ? text.data : "", rows[i][2]);
         kw_str_deinit(&text);
         kw_families_free(local);
@@ -92,9 +92,9 @@ static void test_difference(void **state) {
     }
 }
 
-static struct kw_patterns *index_patterns(const struct kw_families *families) {
-    struct kw_patterns *patterns = test_calloc(1, kw_patterns_size(kw_families_encoded(families)));
-    kw_patterns_init(patterns, kw_families_encoded(families));
+static struct kw_family_patterns *index_patterns(const struct kw_families *families) {
+    struct kw_family_patterns *patterns = test_calloc(1, kw_family_patterns_size(kw_families_encoded(families)));
+    kw_family_patterns_init(patterns, kw_families_encoded(families));
     return patterns;
 }
 
@@ -124,8 +124,8 @@ static void test_fate_of_keys(void **state) {
         char buffer[128];
         struct kw_arg moved;
         struct kw_families *from = parse_families(keys[i].from), *to = parse_families(keys[i].to);
-        struct kw_patterns *before = index_patterns(from), *after = index_patterns(to);
-        enum kw_key_fate fate = kw_patterns_fate(before, after, kw_arg_of(keys[i].stored), buffer, &moved);
+        struct kw_family_patterns *before = index_patterns(from), *after = index_patterns(to);
+        enum kw_key_fate fate = kw_family_patterns_fate(before, after, kw_arg_of(keys[i].stored), buffer, &moved);
         if (fate != keys[i].fate || (keys[i].moved && !kw_arg_equals(moved, keys[i].moved)))
             fail_msg("'%s' to '%s': %s has the fate %d", keys[i].from, keys[i].to, keys[i].stored, fate);
         test_free(before);

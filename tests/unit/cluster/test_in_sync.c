@@ -8,8 +8,9 @@
 #include <cmocka.h>
 
 #include "base/base.h"
-#include "cluster/failover/in_sync_rules.h"
-#include "cluster/failover/step_planner.h"
+#include "cluster/failover/in_sync.h"
+#include "cluster/failover/plan.h"
+#include "cluster/failover/restarted_primary.h"
 
 enum { START_MS = 10000, POLL_MS = 250, NEVER = 5000 };
 
@@ -24,7 +25,7 @@ static void test_replica_changes_its_place(void **state KW_UNUSED) {
     const struct kw_node_info *unlinked = REPLICA(.link = "down", .replid = "a", .offset = 100);
     const struct kw_node_info *foreign = REPLICA(.link = "up", .replid = "b", .offset = 100);
     const struct {
-        struct kw_sync_input input;
+        struct kw_in_sync_input input;
         enum kw_sync next;
         unsigned after_ms;
     } cases[] = {
@@ -73,16 +74,16 @@ static void test_replica_changes_its_place(void **state KW_UNUSED) {
          KW_SYNC_LAG_MS},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
-        struct kw_sync_input input = cases[i].input;
+        struct kw_in_sync_input input = cases[i].input;
         struct kw_node_info primary = {
             .replid = "a", .offset = 100, .lease = input.leased ? KW_LEASE_HELD : KW_LEASE_OFF};
-        struct kw_sync_watch watch = {0};
+        struct kw_in_sync_watch watch = {0};
         enum kw_sync next = input.sync;
         unsigned ms = 0;
         input.primary = &primary;
         for (; ms < NEVER; ms += POLL_MS) {
             input.now_ms = input.primary_ms = input.replica_ms = START_MS + ms;
-            next = kw_sync_next(&watch, &input).sync;
+            next = kw_in_sync_next(&watch, &input).sync;
             if (next != input.sync) break;
         }
         if (next != cases[i].next || ms != cases[i].after_ms) fail_msg("case %zu: %d after %u ms", i, (int)next, ms);
@@ -91,12 +92,12 @@ static void test_replica_changes_its_place(void **state KW_UNUSED) {
 
 static void test_silent_primary_keeps_its_set(void **state KW_UNUSED) {
     struct kw_node_info primary = {.replid = "a", .offset = 100};
-    struct kw_sync_input input = {.sync = KW_SYNC_IN, .primary = &primary, .primary_ms = START_MS};
-    struct kw_sync_watch watch = {0};
+    struct kw_in_sync_input input = {.sync = KW_SYNC_IN, .primary = &primary, .primary_ms = START_MS};
+    struct kw_in_sync_watch watch = {0};
     for (input.now_ms = START_MS; input.now_ms < START_MS + NEVER; input.now_ms += POLL_MS)
-        assert_int_equal(kw_sync_next(&watch, &input).sync, KW_SYNC_IN);
+        assert_int_equal(kw_in_sync_next(&watch, &input).sync, KW_SYNC_IN);
     input.primary_ms = input.now_ms;
-    assert_int_equal(kw_sync_next(&watch, &input).sync, KW_SYNC_IN);
+    assert_int_equal(kw_in_sync_next(&watch, &input).sync, KW_SYNC_IN);
 }
 
 static void test_restarted_primary_yields_to_better_copies(void **state KW_UNUSED) {
@@ -136,8 +137,8 @@ static void test_restarted_primary_yields_to_better_copies(void **state KW_UNUSE
         struct kw_failover_node nodes[] = {
             {.slots = 1, .health = KW_HEALTH_GONE, .restarted = true, .info = cases[i].primary}, cases[i].replica};
         struct kw_failover_input input = {.nodes = nodes, .count = 2, .paused = cases[i].paused};
-        nodes[1].history = kw_sync_history("a");
-        if (kw_failover_may_keep(&input, 0) != cases[i].kept) fail_msg("case %zu", i);
+        nodes[1].history = kw_in_sync_history("a");
+        if (kw_restarted_primary_may_serve(&input, 0) != cases[i].kept) fail_msg("case %zu", i);
     }
 }
 
@@ -151,12 +152,12 @@ static enum outcome plan_restart(struct kw_failover_input input, const struct kw
         {.id = ids[0], .slots = 1, .health = KW_HEALTH_GONE, .restarted = true, .info = primary}, replica};
     struct kw_failover_next next;
     nodes[1].id = ids[1];
-    nodes[1].history = replica.sync == KW_SYNC_IN ? kw_sync_history("a") : 0;
+    nodes[1].history = replica.sync == KW_SYNC_IN ? kw_in_sync_history("a") : 0;
     input.nodes = nodes;
     input.count = KW_ARRAY_LEN(nodes);
     kw_failover_plan(&next, &input);
     if (next.action == KW_DO_RECORD) return REPLACED;
-    return kw_failover_may_keep(&input, 0) ? KEPT : WAITS;
+    return kw_restarted_primary_may_serve(&input, 0) ? KEPT : WAITS;
 }
 
 #define RUNNING(place, report) ((struct kw_failover_node){.sync = (place), .health = KW_HEALTH_UP, .info = (report)})
@@ -167,9 +168,9 @@ static void test_a_kept_primary_may_lose_its_last_keys(void **state KW_UNUSED) {
     struct kw_failover_node nodes[] = {{.slots = 1, .health = KW_HEALTH_GONE, .restarted = true, .info = &emptied},
                                        RUNNING(KW_SYNC_OUT, LINKED(.keys = 5, .offset = 100))};
     const struct kw_failover_input input = {.nodes = nodes, .count = KW_ARRAY_LEN(nodes)};
-    assert_false(kw_failover_may_keep(&input, 0));
+    assert_false(kw_restarted_primary_may_serve(&input, 0));
     nodes[0].kept = true;
-    assert_true(kw_failover_may_keep(&input, 0));
+    assert_true(kw_restarted_primary_may_serve(&input, 0));
 }
 
 static void test_abandoned_candidate_returns_as_a_primary(void **state KW_UNUSED) {
@@ -331,7 +332,7 @@ static void test_source_of_a_handover_is_replaced_last(void **state KW_UNUSED) {
     for (int i = 0; i < 4; i++) {
         nodes[i].id = ids[i];
         nodes[i].primary_index = i % 2;
-        nodes[i].history = kw_sync_history("a");
+        nodes[i].history = kw_in_sync_history("a");
         nodes[i].info_ms = START_MS;
     }
     const struct kw_failover_input input = {.now_ms = START_MS, .nodes = nodes, .count = KW_ARRAY_LEN(nodes)};

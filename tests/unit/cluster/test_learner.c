@@ -50,7 +50,7 @@ static struct kw_sample sample_of(char *keys) {
         key += names[count++].len;
     }
     for (char *at = keys; (at = strchr(at, '+'));) *at = ' ';
-    kw_sample_set_keys(&sample, names, count);
+    kw_sampler_set_keys(&sample, names, count);
     return sample;
 }
 
@@ -513,7 +513,7 @@ static void test_prefixes(void **state KW_UNUSED) {
         char keys[64];
         snprintf(keys, sizeof(keys), "%s %s %s", cases[i][0], cases[i][1], cases[i][2]);
         struct kw_sample sample = sample_of(keys);
-        if (!kw_arg_equals(kw_sample_prefix(&sample), cases[i][3])) fail_msg("case %zu", i);
+        if (!kw_arg_equals(kw_sampler_common_prefix(&sample), cases[i][3])) fail_msg("case %zu", i);
     }
 }
 

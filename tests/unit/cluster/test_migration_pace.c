@@ -8,7 +8,7 @@
 
 #include "base/base.h"
 #include "base/metrics/histogram.h"
-#include "cluster/migration/throttle.h"
+#include "cluster/migration/pace.h"
 
 enum { SECOND_US = 1000 * 1000, KEY_US = 7 };
 

@@ -19,7 +19,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "cluster/migration/step_planner.h"
+#include "cluster/migration/plan.h"
 
 enum {
     SLOTS = 6,
@@ -205,7 +205,7 @@ static void copy(int shard) {
 static struct kw_migration_progress perform(enum kw_migration_action action) {
     struct kw_migration_progress after = world.progress;
     struct node_state *source = primary_of(SOURCE);
-    if (action >= KW_MIGRATION_BEGIN && action <= KW_MIGRATION_CONFIRM) kw_migration_advance(&after, action);
+    if (action >= KW_MIGRATION_BEGIN && action <= KW_MIGRATION_CONFIRM) kw_migration_plan_advance(&after, action);
     switch (action) {
     case KW_MIGRATION_MEASURE:
         world.fit = (struct kw_slot_set){0};
@@ -221,7 +221,7 @@ static struct kw_migration_progress perform(enum kw_migration_action action) {
         after.copy = KW_COPY_RUNNING;
         break;
     case KW_MIGRATION_COPY:
-        kw_migration_advance_copy(&after, action, copy_small_keys() ? KW_COPY_READY : KW_COPY_RUNNING);
+        kw_migration_plan_advance_copy(&after, action, copy_small_keys() ? KW_COPY_READY : KW_COPY_RUNNING);
         break;
     case KW_MIGRATION_UNSTAGE: after.unstaged = true; break;
     case KW_MIGRATION_BEGIN:
@@ -251,7 +251,7 @@ static struct kw_migration_progress perform(enum kw_migration_action action) {
         break;
     case KW_MIGRATION_CONFIRM:
         copy(SOURCE);
-        if (kw_migration_confirms_target(&world.progress)) copy(TARGET);
+        if (kw_migration_plan_confirms_target(&world.progress)) copy(TARGET);
         break;
     case KW_MIGRATION_CLEAR:
         after.cleared = is_source_empty();
@@ -331,7 +331,7 @@ static bool has_claimed(void) {
     return primary_of(TARGET)->owns[kw_slot_set_next(&world.op.window, 0)];
 }
 
-/* See meta/failover/migration_handover.h: the source's replica is not promoted until it knows of the new owner. */
+/* See meta/failover/handover.h: the source's replica is not promoted until it knows of the new owner. */
 static bool may_promote(int shard) {
     if (world.now_ms - world.shards[shard].dead_ms < FAILOVER_MS) return false;
     return shard == TARGET || world.op.step != KW_MIGRATION_CLAIM || has_claimed();
@@ -537,18 +537,18 @@ static void test_large_keys_leave_only_after_the_replicas_have_the_last_part(voi
     struct kw_migration_input seen = {.op = &op, .nodes_known = true, .source_up = true, .target_up = true};
     seen.progress = (struct kw_migration_progress){.begun = true, .marked = true, .opened = true};
     kw_slot_set_add(&kw_migration_op_add(&op, ID_A, ID_B)->slots, 0);
-    kw_migration_advance_copy(&seen.progress, KW_MIGRATION_LOCK, KW_COPY_RUNNING);
+    kw_migration_plan_advance_copy(&seen.progress, KW_MIGRATION_LOCK, KW_COPY_RUNNING);
     /* SEND has found another change in the second round. */
     for (int round = 0; round < 2; round++) {
         assert_int_equal(next_action(&seen), round ? KW_MIGRATION_SEND : KW_MIGRATION_COPY);
-        kw_migration_advance_copy(&seen.progress, next_action(&seen), KW_COPY_READY);
+        kw_migration_plan_advance_copy(&seen.progress, next_action(&seen), KW_COPY_READY);
         assert_int_equal(next_action(&seen), KW_MIGRATION_CONFIRM);
-        assert_true(kw_migration_confirms_target(&seen.progress));
-        kw_migration_advance(&seen.progress, KW_MIGRATION_CONFIRM);
+        assert_true(kw_migration_plan_confirms_target(&seen.progress));
+        kw_migration_plan_advance(&seen.progress, KW_MIGRATION_CONFIRM);
     }
-    kw_migration_advance_copy(&seen.progress, KW_MIGRATION_SEND, KW_COPY_NONE);
+    kw_migration_plan_advance_copy(&seen.progress, KW_MIGRATION_SEND, KW_COPY_NONE);
     assert_int_equal(next_action(&seen), KW_MIGRATION_CONFIRM);
-    kw_migration_advance(&seen.progress, KW_MIGRATION_CONFIRM);
+    kw_migration_plan_advance(&seen.progress, KW_MIGRATION_CONFIRM);
     assert_int_equal(next_action(&seen), KW_MIGRATION_FORGET);
     kw_migration_op_deinit(&op);
 }

@@ -9,8 +9,8 @@
 
 #include <cmocka.h>
 
-#include "cluster/keyspace/key_name_positions.h"
-#include "cluster/keyspace/numbered_databases.h"
+#include "cluster/keyspace/name_rule.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
 
 /* Deliberately duplicated here, because changing a tag would orphan the stored keys. */
@@ -112,7 +112,7 @@ static void test_commands_with_keys_have_rules(void **state) {
     }
 }
 
-/* kw_map_single_key() does not look at the rule. */
+/* kw_key_mapping_map_single() does not look at the rule. */
 static void test_single_key_commands_map_only_their_key(void **state) {
     (void)state;
     assert_true(kw_command_lookup("get", 3)->single_key);

@@ -10,7 +10,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "cluster/failover/failback_choice.h"
+#include "cluster/failover/placement.h"
 
 enum { NODES_MAX = 32 };
 

@@ -125,7 +125,7 @@ static void test_split_groups_by_slot_in_order_of_appearance(void **state KW_UNU
     assert_part(&plan, 1, "b", 1, (const uint32_t[]){1});
     assert_int_equal(plan.keys[2], 5); /* its index in argv */
 
-    /* Nodes have a single database. proxy/keyspace/move_between_databases.c handles COPY between numbered databases. */
+    /* Nodes have a single database. proxy/keyspace/copy.c handles COPY between numbered databases. */
     assert_route("COPY {t}a {t}b DB 0 REPLACE", KW_PLAN_FORWARD, slot_of("t"));
     assert_rejected("COPY {t}a {t}b replace db 1",
                     "-ERR Copying to another database is not allowed in cluster mode\r\n");

@@ -9,7 +9,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "cluster/migration/rebalance_planner.h"
+#include "cluster/migration/rebalance.h"
 #include "meta/state/record.h"
 
 #define ID_A "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"
@@ -90,11 +90,11 @@ static void test_parses_weights(void **state) {
     static const char *const bad[] = {"", ".5", "-1", "two", "1.x", "1x.5", "1000.5", "99999999999999999999"};
     unsigned weight;
     for (size_t i = 0; i < sizeof(good) / sizeof(*good); i++) {
-        assert_true(kw_weight_parse(good[i].text, strlen(good[i].text), &weight));
+        assert_true(kw_rebalance_parse_weight(good[i].text, strlen(good[i].text), &weight));
         assert_int_equal(weight, good[i].weight);
     }
     for (size_t i = 0; i < sizeof(bad) / sizeof(*bad); i++) {
-        if (kw_weight_parse(bad[i], strlen(bad[i]), &weight)) fail_msg("taken: %s", bad[i]);
+        if (kw_rebalance_parse_weight(bad[i], strlen(bad[i]), &weight)) fail_msg("taken: %s", bad[i]);
     }
 }
 
@@ -200,8 +200,9 @@ static unsigned run_plan(struct kw_migration_op *op) {
     struct kw_str text = {0};
     unsigned total = op->total;
     kw_migration_op_print(&text, op);
-    struct kw_record record = kw_record_set(KW_META_OPERATIONS, KW_MIGRATION_KEY, text.data, text.len, KW_EXPECT_ANY);
-    assert_int_equal(kw_record_check(&record), 0);
+    struct kw_meta_record record =
+        kw_meta_record_set(KW_META_OPERATIONS, KW_MIGRATION_KEY, text.data, text.len, KW_EXPECT_ANY);
+    assert_int_equal(kw_meta_record_check(&record), 0);
     check_one_way(op);
     apply(cluster.shards, cluster.count, op);
     kw_str_deinit(&text);
@@ -310,7 +311,7 @@ static void test_record_round_trips(void **state) {
     struct kw_rebalance_shard shards[] = {shard(ID_A, 0, 300), shard(ID_B, 300, 300)};
     struct kw_migration_op op = {0}, read;
     struct kw_str text = {0};
-    kw_reshard(&op, &shards[0], &shards[1], 100);
+    kw_rebalance_reshard(&op, &shards[0], &shards[1], 100);
     op.step = KW_MIGRATION_OPEN;
     op.keys = 77;
     for (unsigned slot = 200; slot < 210; slot += 3) kw_slot_set_add(&op.window, slot);

@@ -87,7 +87,7 @@ static int learn(const char *name) {
     void *reply = NULL;
     assert_int_equal(redisReaderGetReply(reader, &reply), REDIS_OK);
     assert_non_null(reply);
-    int added = kw_command_learn_reply(reply);
+    int added = kw_command_registry_learn_reply(reply);
     freeReplyObject(reply);
     redisReaderFree(reader);
     return added;

@@ -36,23 +36,23 @@ static void add_node(struct kw_str *out, char letter, const char *flags, char of
                   slots);
 }
 
-static struct kw_topo_view *parse_from(const char *text, const char *from) {
-    struct kw_topo_view *view = NULL;
-    assert_int_equal(kw_topo_view_parse(&view, text, strlen(text), from), 0);
+static struct kw_topology_view *parse_from(const char *text, const char *from) {
+    struct kw_topology_view *view = NULL;
+    assert_int_equal(kw_topology_view_parse(&view, text, strlen(text), from), 0);
     assert_non_null(view);
     return view;
 }
 
 /* Parses the accumulated lines and resets the string for the next view. */
-static struct kw_topo_view *view_of(struct kw_str *out) {
-    struct kw_topo_view *view = parse_from(out->data, "127.0.0.1");
+static struct kw_topology_view *view_of(struct kw_str *out) {
+    struct kw_topology_view *view = parse_from(out->data, "127.0.0.1");
     kw_str_deinit(out);
     return view;
 }
 
-static struct kw_topology *merge_free(struct kw_topo_view **views, size_t n, const struct kw_topology *current) {
-    struct kw_topology *topo = kw_topology_merge((const struct kw_topo_view *const *)views, n, current);
-    for (size_t i = 0; i < n; i++) kw_topo_view_free(views[i]);
+static struct kw_topology *merge_free(struct kw_topology_view **views, size_t n, const struct kw_topology *current) {
+    struct kw_topology *topo = kw_topology_merge((const struct kw_topology_view *const *)views, n, current);
+    for (size_t i = 0; i < n; i++) kw_topology_view_free(views[i]);
     return topo;
 }
 
@@ -66,7 +66,7 @@ static const struct kw_topo_node *node(const struct kw_topology *topo, char lett
 }
 
 /* Returns `self`'s view of primaries a, b and c (epochs 1 to 3) and a's replica d. `a_flag` is added to a's flags. */
-static struct kw_topo_view *healthy_view(char self, const char *a_flag) {
+static struct kw_topology_view *healthy_view(char self, const char *a_flag) {
     static const char *const slots[] = {"0-5460", "5461-10922", "10923-16383"};
     struct kw_str out = {0};
     for (char at = 'a'; at <= 'd'; at++) {
@@ -80,7 +80,7 @@ static struct kw_topo_view *healthy_view(char self, const char *a_flag) {
 }
 
 /* The same after d took over from a at epoch 4. */
-static struct kw_topo_view *failed_over_view(char self) {
+static struct kw_topology_view *failed_over_view(char self) {
     struct kw_str out = {0};
     add_node(&out, 'a', self == 'a' ? "myself,slave" : "master,fail", self == 'a' ? 'd' : 0, self == 'a' ? 4 : 1, "");
     add_node(&out, 'b', self == 'b' ? "myself,master" : "master", 0, 2, "5461-10922");
@@ -90,8 +90,8 @@ static struct kw_topo_view *failed_over_view(char self) {
 }
 
 static struct kw_topology *healthy_map(void) {
-    struct kw_topo_view *views[] = {healthy_view('a', ""), healthy_view('b', ""), healthy_view('c', ""),
-                                    healthy_view('d', "")};
+    struct kw_topology_view *views[] = {healthy_view('a', ""), healthy_view('b', ""), healthy_view('c', ""),
+                                        healthy_view('d', "")};
     return merge_free(views, 4, NULL);
 }
 
@@ -102,14 +102,14 @@ static void test_replicas_own_no_slots(void **state) {
     struct kw_str out = {0};
     add_node(&out, 'a', "master", 0, 1, "0-99");
     add_node(&out, 'b', "myself,slave", 'a', 1, "99-200");
-    struct kw_topo_view *view = view_of(&out);
+    struct kw_topology_view *view = view_of(&out);
     unsigned slots;
     uint64_t epoch;
-    kw_topo_view_self_claims(view, &slots, &epoch);
+    kw_topology_view_self_claims(view, &slots, &epoch);
     assert_int_equal(slots, 0);
-    assert_string_equal(kw_topo_view_owner(view, 99), id_of('a'));
-    assert_null(kw_topo_view_owner(view, 100));
-    kw_topo_view_free(view);
+    assert_string_equal(kw_topology_view_owner(view, 99), id_of('a'));
+    assert_null(kw_topology_view_owner(view, 100));
+    kw_topology_view_free(view);
 }
 
 static void test_parses_server_formats(void **state) {
@@ -125,10 +125,10 @@ static void test_parses_server_formats(void **state) {
     kw_str_printf(&text, "%s 10.0.0.9:7000@17000 handshake - 0 0 0 connected\n", id_of('f'));
     kw_str_printf(&text, "%s :7007@17007,named.example,shard-id=%s slave,nofailover %s 0 1 2 connected\n", id_of('g'),
                   id_of('f'), id_of('b'));
-    struct kw_topo_view *view = parse_from(text.data, "10.0.0.1");
+    struct kw_topology_view *view = parse_from(text.data, "10.0.0.1");
     kw_str_deinit(&text);
-    assert_string_equal(kw_topo_view_self_id(view), id_of('a'));
-    assert_true(kw_topo_view_self_primary(view));
+    assert_string_equal(kw_topology_view_self_id(view), id_of('a'));
+    assert_true(kw_topology_view_self_primary(view));
 
     struct kw_topology *topo = merge_free(&view, 1, NULL);
     assert_int_equal(topo->node_count, 5); /* without noaddr and handshake */
@@ -170,7 +170,7 @@ static void test_corrects_self_address(void **state) {
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
         struct kw_str text = {0};
         kw_str_printf(&text, "%s %s:7000@17000 myself,master - 0 0 0 connected\n", id_of('a'), cases[i].own);
-        struct kw_topo_view *view = parse_from(text.data, cases[i].from);
+        struct kw_topology_view *view = parse_from(text.data, cases[i].from);
         kw_str_deinit(&text);
         struct kw_topology *topo = merge_free(&view, 1, NULL);
         assert_string_equal(topo->nodes[0].addr, cases[i].expected);
@@ -214,8 +214,8 @@ static void test_rejects_malformed_views(void **state) {
     };
     (void)state;
     for (size_t i = 0; i < KW_ARRAY_LEN(texts); i++) {
-        struct kw_topo_view *view = NULL;
-        int rc = kw_topo_view_parse(&view, texts[i], strlen(texts[i]), "127.0.0.1");
+        struct kw_topology_view *view = NULL;
+        int rc = kw_topology_view_parse(&view, texts[i], strlen(texts[i]), "127.0.0.1");
         if (rc != KW_EPROTOCOL) print_error("case %zu\n", i);
         assert_int_equal(rc, KW_EPROTOCOL);
         assert_null(view);
@@ -226,9 +226,9 @@ static void test_host_length_is_bounded(void **state) {
     (void)state;
     for (int len = KW_TOPO_HOST_MAX - 1; len <= KW_TOPO_HOST_MAX + 1; len++) {
         struct kw_str text = {0};
-        struct kw_topo_view *view = NULL;
+        struct kw_topology_view *view = NULL;
         kw_str_printf(&text, "%s h%0*d:65535@17000 myself,master - 0 0 1 connected\n", id_of('a'), len - 1, 0);
-        int rc = kw_topo_view_parse(&view, text.data, text.len, "h");
+        int rc = kw_topology_view_parse(&view, text.data, text.len, "h");
         assert_int_equal(rc, len <= KW_TOPO_HOST_MAX ? 0 : KW_EPROTOCOL);
         if (rc == 0) {
             struct kw_topology *topo = merge_free(&view, 1, NULL);
@@ -241,12 +241,12 @@ static void test_host_length_is_bounded(void **state) {
 
 static void test_node_count_is_bounded(void **state) {
     struct kw_str text = {0};
-    struct kw_topo_view *view = NULL;
+    struct kw_topology_view *view = NULL;
     (void)state;
     for (int i = 0; i < KW_TOPO_NODES_MAX + 2; i++) {
         kw_str_printf(&text, "%040d 10.0.0.1:%d@1 %smaster - 0 0 1 connected\n", i, 1000 + i, i == 0 ? "myself," : "");
     }
-    assert_int_equal(kw_topo_view_parse(&view, text.data, text.len, "h"), KW_ELIMIT);
+    assert_int_equal(kw_topology_view_parse(&view, text.data, text.len, "h"), KW_ELIMIT);
     kw_str_deinit(&text);
 }
 
@@ -254,9 +254,9 @@ static void test_reports_out_of_memory(void **state) {
     const char *text = ID " 127.0.0.1:7000@17000 myself,master - 0 0 1 connected 1-5\n";
     (void)state;
     for (long nth = 1; nth <= 2; nth++) {
-        struct kw_topo_view *view = NULL;
+        struct kw_topology_view *view = NULL;
         kw_alloc_fail_nth(nth);
-        assert_int_equal(kw_topo_view_parse(&view, text, strlen(text), "h"), KW_ENOMEM);
+        assert_int_equal(kw_topology_view_parse(&view, text, strlen(text), "h"), KW_ENOMEM);
         assert_null(view);
     }
     kw_alloc_fail_nth(0);
@@ -268,36 +268,36 @@ static void test_truncated_input_is_safe(void **state) {
     add_node(&out, 'a', "myself,master", 0, 1, "0-5460 [7->-" ID_B "]");
     add_node(&out, 'b', "master", 0, 2, "5461-16383");
     for (size_t len = 0; len <= out.len; len++) {
-        struct kw_topo_view *view = NULL;
+        struct kw_topology_view *view = NULL;
         char *copy = kw_malloc(len); /* exact size, so that a sanitizer catches overreads */
         memcpy(copy, out.data, len);
-        if (kw_topo_view_parse(&view, copy, len, "h") == 0) kw_topo_view_free(view);
+        if (kw_topology_view_parse(&view, copy, len, "h") == 0) kw_topology_view_free(view);
         kw_free(copy);
     }
     kw_str_deinit(&out);
 }
 
 static void test_view_equality(void **state) {
-    struct kw_topo_view *a = healthy_view('a', ""), *again = healthy_view('a', "");
-    struct kw_topo_view *b = healthy_view('b', ""), *fail = healthy_view('b', ",fail");
+    struct kw_topology_view *a = healthy_view('a', ""), *again = healthy_view('a', "");
+    struct kw_topology_view *b = healthy_view('b', ""), *fail = healthy_view('b', ",fail");
     (void)state;
-    assert_true(kw_topo_view_equal(a, again));
-    assert_false(kw_topo_view_equal(a, b));
-    assert_false(kw_topo_view_equal(b, fail));
-    kw_topo_view_free(a);
-    kw_topo_view_free(again);
-    kw_topo_view_free(b);
-    kw_topo_view_free(fail);
+    assert_true(kw_topology_view_equal(a, again));
+    assert_false(kw_topology_view_equal(a, b));
+    assert_false(kw_topology_view_equal(b, fail));
+    kw_topology_view_free(a);
+    kw_topology_view_free(again);
+    kw_topology_view_free(b);
+    kw_topology_view_free(fail);
 }
 
 /* Returns `self`'s view of primaries a and b, which lists a at `a_host`. */
-static struct kw_topo_view *view_with_a_at(char self, const char *a_host, const char *from) {
+static struct kw_topology_view *view_with_a_at(char self, const char *a_host, const char *from) {
     struct kw_str text = {0};
     kw_str_printf(&text, "%s %s:7000@17000 %smaster - 0 0 1 connected 0-99\n", id_of('a'), a_host,
                   self == 'a' ? "myself," : "");
     kw_str_printf(&text, "%s 10.0.0.2:7000@17000 %smaster - 0 0 2 connected 100-16383\n", id_of('b'),
                   self == 'b' ? "myself," : "");
-    struct kw_topo_view *view = parse_from(text.data, from);
+    struct kw_topology_view *view = parse_from(text.data, from);
     kw_str_deinit(&text);
     return view;
 }
@@ -311,15 +311,15 @@ static void test_moved_node_reports_its_old_address(void **state) {
                  {"10.0.0.9", "10.0.0.1", "10.0.0.1"},
                  {"10.0.0.1", "10.0.0.9", "10.0.0.1"}};
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
-        struct kw_topo_view *views[] = {view_with_a_at('a', "10.0.0.1", cases[i].reached_at),
-                                        view_with_a_at('b', cases[i].listed, "10.0.0.2")};
+        struct kw_topology_view *views[] = {view_with_a_at('a', "10.0.0.1", cases[i].reached_at),
+                                            view_with_a_at('b', cases[i].listed, "10.0.0.2")};
         struct kw_topology *topo = merge_free(views, 2, NULL);
         assert_string_equal(node(topo, 'a')->host, cases[i].expected);
         kw_topology_unref(topo);
     }
 }
 
-static struct kw_topo_view *view_with_peer_at(const char *host) {
+static struct kw_topology_view *view_with_peer_at(const char *host) {
     struct kw_str text = {0};
     add_node(&text, 'a', "myself,master", 0, 1, "0-16383");
     kw_str_printf(&text, "%s %s:7001@17001 master - 0 0 2 connected\n", id_of('b'), host);
@@ -327,11 +327,11 @@ static struct kw_topo_view *view_with_peer_at(const char *host) {
 }
 
 static void test_unusable_address_differs_from_missing_address(void **state) {
-    struct kw_topo_view *missing = view_with_peer_at(""), *unusable = view_with_peer_at(id_of('c'));
+    struct kw_topology_view *missing = view_with_peer_at(""), *unusable = view_with_peer_at(id_of('c'));
     (void)state;
-    assert_false(kw_topo_view_equal(missing, unusable));
-    kw_topo_view_free(missing);
-    kw_topo_view_free(unusable);
+    assert_false(kw_topology_view_equal(missing, unusable));
+    kw_topology_view_free(missing);
+    kw_topology_view_free(unusable);
 }
 
 static void test_unusable_address_can_end_with_any_bytes(void **state) {
@@ -339,13 +339,13 @@ static void test_unusable_address_can_end_with_any_bytes(void **state) {
     for (int byte = 1; byte < 256; byte++) {
         char host[64];
         snprintf(host, sizeof(host), "%s%c7", id_of('c'), byte);
-        struct kw_topo_view *view = view_with_peer_at(host);
-        assert_string_equal(kw_topo_view_unusable_address(view, 0), id_of('b'));
-        kw_topo_view_free(view);
+        struct kw_topology_view *view = view_with_peer_at(host);
+        assert_string_equal(kw_topology_view_unusable_address(view, 0), id_of('b'));
+        kw_topology_view_free(view);
     }
-    struct kw_topo_view *named = view_with_peer_at("0123456789012345678901234567890123456789.example");
-    assert_null(kw_topo_view_unusable_address(named, 0));
-    kw_topo_view_free(named);
+    struct kw_topology_view *named = view_with_peer_at("0123456789012345678901234567890123456789.example");
+    assert_null(kw_topology_view_unusable_address(named, 0));
+    kw_topology_view_free(named);
 }
 
 /* ---- Merging ---- */
@@ -372,8 +372,8 @@ static void test_merges_healthy_cluster(void **state) {
 
 static void test_newest_epoch_wins(void **state) {
     /* b and c have stale views, and a still considers itself the primary. */
-    struct kw_topo_view *views[] = {healthy_view('a', ""), healthy_view('b', ""), healthy_view('c', ""),
-                                    failed_over_view('d')};
+    struct kw_topology_view *views[] = {healthy_view('a', ""), healthy_view('b', ""), healthy_view('c', ""),
+                                        failed_over_view('d')};
     struct kw_topology *topo = merge_free(views, 4, NULL);
     (void)state;
     assert_int_equal(owner(topo, 0), 'd');
@@ -385,14 +385,14 @@ static void test_newest_epoch_wins(void **state) {
 }
 
 static void test_stale_view_does_not_revert_failover(void **state) {
-    struct kw_topo_view *after[] = {failed_over_view('b'), failed_over_view('c'), failed_over_view('d')};
+    struct kw_topology_view *after[] = {failed_over_view('b'), failed_over_view('c'), failed_over_view('d')};
     struct kw_topology *map = merge_free(after, 3, NULL);
     (void)state;
     assert_int_equal(owner(map, 0), 'd');
     assert_true(node(map, 'a')->failed);
 
     /* Only the old primary, which was frozen, responds now. The map must not regress. */
-    struct kw_topo_view *stale = healthy_view('a', "");
+    struct kw_topology_view *stale = healthy_view('a', "");
     struct kw_topology *topo = merge_free(&stale, 1, map);
     assert_int_equal(owner(topo, 0), 'd');
     assert_true(node(topo, 'd')->primary);
@@ -409,7 +409,7 @@ static void test_stale_view_does_not_revert_failover(void **state) {
 }
 
 static void test_demoted_primary_becomes_replica(void **state) {
-    struct kw_topo_view *views[] = {failed_over_view('a'), failed_over_view('b'), failed_over_view('d')};
+    struct kw_topology_view *views[] = {failed_over_view('a'), failed_over_view('b'), failed_over_view('d')};
     struct kw_topology *topo = merge_free(views, 3, NULL);
     (void)state;
     assert_false(node(topo, 'a')->primary);
@@ -425,7 +425,7 @@ static void test_trusts_replica_role_at_lower_epoch(void **state) {
     add_node(&old, 'b', "master", 0, 9, "");
     add_node(&own, 'a', "master", 0, 1, "0-16383");
     add_node(&own, 'b', "myself,slave", 'a', 1, "");
-    struct kw_topo_view *views[] = {view_of(&old), view_of(&own)};
+    struct kw_topology_view *views[] = {view_of(&old), view_of(&own)};
     struct kw_topology *topo = merge_free(views, 2, NULL);
     assert_false(node(topo, 'b')->primary);
     kw_topology_unref(topo);
@@ -437,7 +437,7 @@ static void test_primary_without_lease_keeps_its_slots(void **state) {
     /* a dropped all of its slots, as a primary without a lease does. No node took them, and b has not noticed. */
     add_node(&out, 'a', "myself,master", 0, 1, "");
     add_node(&out, 'b', "master", 0, 2, "5461-16383");
-    struct kw_topo_view *views[2] = {view_of(&out), NULL};
+    struct kw_topology_view *views[2] = {view_of(&out), NULL};
     add_node(&out, 'a', "master", 0, 1, "0-5460");
     add_node(&out, 'b', "myself,master", 0, 2, "5461-16383");
     views[1] = view_of(&out);
@@ -452,7 +452,7 @@ static void test_self_report_beats_gossip(void **state) {
     /* a dropped slot 5460 without an epoch change. No node took it, and b has not noticed. */
     add_node(&out, 'a', "myself,master", 0, 1, "0-5459");
     add_node(&out, 'b', "master", 0, 2, "5461-16383");
-    struct kw_topo_view *views[2] = {view_of(&out), NULL};
+    struct kw_topology_view *views[2] = {view_of(&out), NULL};
     add_node(&out, 'a', "master", 0, 1, "0-5460");
     add_node(&out, 'b', "myself,master", 0, 2, "5461-16383");
     views[1] = view_of(&out);
@@ -465,7 +465,7 @@ static void test_self_report_beats_gossip(void **state) {
 
 static void test_breaks_ties_by_owner_then_votes_then_id(void **state) {
     struct kw_str out = {0};
-    struct kw_topo_view *views[3];
+    struct kw_topology_view *views[3];
     (void)state;
     /* Epoch collision: b claims slot 1 itself, while c only gossips that the unresponsive a owns it. */
     add_node(&out, 'a', "master", 0, 5, "1");
@@ -497,8 +497,8 @@ static void test_breaks_ties_by_owner_then_votes_then_id(void **state) {
 
 static void test_failed_needs_a_majority(void **state) {
     (void)state;
-    struct kw_topo_view *suspected[] = {healthy_view('b', ",fail?"), healthy_view('c', ",fail?"),
-                                        healthy_view('d', ",fail?")};
+    struct kw_topology_view *suspected[] = {healthy_view('b', ",fail?"), healthy_view('c', ",fail?"),
+                                            healthy_view('d', ",fail?")};
     struct kw_topology *topo = merge_free(suspected, 3, NULL);
     assert_false(node(topo, 'a')->failed);
     assert_false(node(topo, 'a')->reachable);
@@ -506,20 +506,20 @@ static void test_failed_needs_a_majority(void **state) {
     kw_topology_unref(topo);
 
     /* One of two voters flags a, but a responds to us. A replica's flag is not a vote. */
-    struct kw_topo_view *half[] = {healthy_view('a', ""), healthy_view('b', ",fail"), healthy_view('c', ""),
-                                   healthy_view('d', ",fail")};
+    struct kw_topology_view *half[] = {healthy_view('a', ""), healthy_view('b', ",fail"), healthy_view('c', ""),
+                                       healthy_view('d', ",fail")};
     topo = merge_free(half, 4, NULL);
     assert_false(node(topo, 'a')->failed);
     kw_topology_unref(topo);
 
     /* One of two voters flags a, and a does not respond to us either. */
-    struct kw_topo_view *unresponsive[] = {healthy_view('b', ",fail"), healthy_view('c', "")};
+    struct kw_topology_view *unresponsive[] = {healthy_view('b', ",fail"), healthy_view('c', "")};
     topo = merge_free(unresponsive, 2, NULL);
     assert_true(node(topo, 'a')->failed);
     kw_topology_unref(topo);
 
     /* All voters flag a although it responds to us, so it is partitioned from them. */
-    struct kw_topo_view *agreed[] = {healthy_view('a', ""), healthy_view('b', ",fail"), healthy_view('c', ",fail")};
+    struct kw_topology_view *agreed[] = {healthy_view('a', ""), healthy_view('b', ",fail"), healthy_view('c', ",fail")};
     topo = merge_free(agreed, 3, NULL);
     assert_true(node(topo, 'a')->failed);
     assert_true(node(topo, 'a')->reachable);
@@ -527,7 +527,7 @@ static void test_failed_needs_a_majority(void **state) {
     kw_topology_unref(topo);
 }
 
-static struct kw_topo_view *isolated_view(char self) {
+static struct kw_topology_view *isolated_view(char self) {
     struct kw_str out = {0};
     add_node(&out, self, "myself,master", 0, 0, "");
     return view_of(&out);
@@ -537,8 +537,8 @@ static void test_ignores_reset_nodes(void **state) {
     struct kw_topology *map = healthy_map();
     (void)state;
     /* a had a soft reset (same ID, no peers), and x had a hard reset (new ID). */
-    struct kw_topo_view *views[] = {isolated_view('a'), isolated_view('x'), healthy_view('b', ""),
-                                    healthy_view('c', "")};
+    struct kw_topology_view *views[] = {isolated_view('a'), isolated_view('x'), healthy_view('b', ""),
+                                        healthy_view('c', "")};
     struct kw_topology *topo = merge_free(views, 4, map);
     assert_int_equal(topo->node_count, 4);
     assert_null(node(topo, 'x'));
@@ -548,7 +548,7 @@ static void test_ignores_reset_nodes(void **state) {
     kw_topology_unref(map);
 }
 
-static struct kw_topo_view *foreign_view(char self) {
+static struct kw_topology_view *foreign_view(char self) {
     struct kw_str out = {0};
     add_node(&out, 'x', self == 'x' ? "myself,master" : "master", 0, 90, "0-16383");
     add_node(&out, 'y', self == 'y' ? "myself,slave" : "slave", 'x', 90, "");
@@ -558,14 +558,14 @@ static struct kw_topo_view *foreign_view(char self) {
 static void test_ignores_foreign_clusters(void **state) {
     struct kw_topology *map = healthy_map();
     (void)state;
-    struct kw_topo_view *views[] = {foreign_view('x'), foreign_view('y'), healthy_view('b', "")};
+    struct kw_topology_view *views[] = {foreign_view('x'), foreign_view('y'), healthy_view('b', "")};
     struct kw_topology *topo = merge_free(views, 3, map);
     assert_int_equal(topo->node_count, 4);
     assert_int_equal(owner(topo, 6000), 'b');
     kw_topology_unref(topo);
 
     /* If only foreign nodes respond, the cluster was replaced. */
-    struct kw_topo_view *only[] = {foreign_view('x'), foreign_view('y')};
+    struct kw_topology_view *only[] = {foreign_view('x'), foreign_view('y')};
     topo = merge_free(only, 2, map);
     assert_int_equal(topo->node_count, 2);
     assert_int_equal(owner(topo, 6000), 'x');
@@ -573,7 +573,7 @@ static void test_ignores_foreign_clusters(void **state) {
     kw_topology_unref(map);
 
     /* Without a previous map, the cluster with more slots wins. */
-    struct kw_topo_view *start[] = {isolated_view('z'), healthy_view('b', "")};
+    struct kw_topology_view *start[] = {isolated_view('z'), healthy_view('b', "")};
     topo = merge_free(start, 2, NULL);
     assert_int_equal(topo->node_count, 4);
     kw_topology_unref(topo);
@@ -586,7 +586,7 @@ static void test_drops_forgotten_nodes(void **state) {
     add_node(&out, 'a', "master", 0, 1, "1-5460");
     add_node(&out, 'b', "master", 0, 2, "5461-10922");
     add_node(&out, 'e', "myself,master", 0, 99, "0");
-    struct kw_topo_view *views[] = {healthy_view('a', ""), healthy_view('b', ""), view_of(&out)};
+    struct kw_topology_view *views[] = {healthy_view('a', ""), healthy_view('b', ""), view_of(&out)};
     struct kw_topology *topo = merge_free(views, 3, NULL);
     assert_null(node(topo, 'e'));
     assert_int_equal(owner(topo, 0), 'a');
@@ -594,8 +594,8 @@ static void test_drops_forgotten_nodes(void **state) {
 }
 
 static void test_duplicate_views_count_once(void **state) {
-    struct kw_topo_view *views[] = {healthy_view('b', ",fail"), healthy_view('b', ",fail"), healthy_view('b', ",fail"),
-                                    healthy_view('c', ""), healthy_view('a', "")};
+    struct kw_topology_view *views[] = {healthy_view('b', ",fail"), healthy_view('b', ",fail"),
+                                        healthy_view('b', ",fail"), healthy_view('c', ""), healthy_view('a', "")};
     struct kw_topology *topo = merge_free(views, 5, NULL);
     (void)state;
     assert_false(node(topo, 'a')->failed);
@@ -611,7 +611,7 @@ static void test_replica_of_a_replaced_primary_belongs_to_its_successor(void **s
     add_node(&sibling, 'a', "master", 0, 1, "0-16383");
     add_node(&sibling, 'b', "slave", 'a', 1, "");
     add_node(&sibling, 'c', "myself,slave", 'a', 1, "");
-    struct kw_topo_view *views[] = {view_of(&promoted), view_of(&sibling)};
+    struct kw_topology_view *views[] = {view_of(&promoted), view_of(&sibling)};
     struct kw_topology *topo = merge_free(views, 2, NULL);
     assert_int_equal(owner(topo, 0), 'b');
     assert_ptr_equal(&topo->nodes[node(topo, 'c')->primary_index], node(topo, 'b'));
@@ -627,7 +627,7 @@ static void test_chained_replica_resolves_to_primary(void **state) {
     add_node(&out, 'e', "slave", 'a', 1, "");
     add_node(&out, 'f', "slave", 'g', 1, "");
     add_node(&out, 'g', "slave", 'f', 1, "");
-    struct kw_topo_view *view = view_of(&out);
+    struct kw_topology_view *view = view_of(&out);
     struct kw_topology *topo = merge_free(&view, 1, NULL);
     int d = kw_topology_find_id(topo, id_of('d'));
     assert_int_equal(node(topo, 'e')->primary_index, d);
@@ -640,7 +640,7 @@ static void test_merging_no_views_returns_null(void **state) {
     (void)state;
     assert_null(kw_topology_merge(NULL, 0, NULL));
     kw_topology_unref(NULL);
-    kw_topo_view_free(NULL);
+    kw_topology_view_free(NULL);
 }
 
 static void test_parses_seeds(void **state) {
@@ -669,7 +669,7 @@ static void test_claim_of_a_replaced_primary_is_void(void **state) {
     (void)state;
     for (int replaced = 0; replaced < 2; replaced++) {
         struct kw_str out = {0};
-        struct kw_topo_view *views[3];
+        struct kw_topology_view *views[3];
         add_node(&out, 'a', replaced ? "slave,replaced" : "slave", 'd', 4, "");
         add_node(&out, 'b', "myself,master", 0, 2, "100-16383");
         add_node(&out, 'd', "master", 0, 4, "0-99");

@@ -40,15 +40,16 @@
 #include "base/base.h"
 #include "cluster/catalog/command.h"
 #include "cluster/slot.h"
-#include "cluster/txn/coordinator.h"
+#include "cluster/txn/txn.h"
 #include "lua/client_scripts/script.h"
-#include "lua/registry/scripts.h"
+#include "lua/registry/script_registry.h"
 #include "lua/scripts/embedded.h"
-#include "module/lib/resp.h"
-#include "module/lib/slots.h"
+#include "module/lib/key.h"
+#include "module/lib/reply.h"
 #include "module/server/api.h"
 #include "module/txn/eviction_guard.h"
-#include "module/txn/steps.h"
+#include "module/txn/hop.h"
+#include "module/txn/step.h"
 
 enum { SHARDS = 3, KEYS = 5, PROXIES = 2, TRANSACTIONS = 8, MAX_MEMBERS = 4, MAX_RUNS = 64, MAX_MESSAGES = 256 };
 enum { SEEDS = 150, MAX_MUTATION_SEEDS = 2000 };
@@ -143,15 +144,15 @@ static struct world {
     struct run runs[MAX_RUNS];
     struct message messages[MAX_MESSAGES];
     unsigned run_count;
-    kw_step_node nodes[SHARDS]; /* the current primaries */
-    kw_attempt_record files[SHARDS];
+    struct kw_step_node nodes[SHARDS]; /* the current primaries */
+    struct kw_attempt_record files[SHARDS];
     enum loops loops;
     unsigned max_hops;
     bool restarts;     /* a failed primary returns with its file, instead of being replaced */
     bool retries_once; /* the shards have had their replicas for long enough */
-    kw_hang_log hangs[SHARDS];
+    struct kw_hang_log hangs[SHARDS];
     bool has_volatile_keys, has_evictable_locks, evicts;
-    kw_guard guards[SHARDS];
+    struct kw_eviction_guard guards[SHARDS];
     unsigned processes;
     bool durable, hops_forever, fails_over, copies_keys;
     struct {
@@ -184,7 +185,7 @@ static enum sabotage {
     UNGUARDED_PROMOTION
 } sabotage;
 static lua_State *lua;
-static struct kw_scripts *scripts;
+static struct kw_script_registry *scripts;
 static struct kw_script_cache *cache;
 static unsigned used_slots[KEYS + 1]; /* of the keys and the tokens */
 static bool tracing;
@@ -245,38 +246,38 @@ static void log_and_abort(rm_context *context KW_UNUSED, const char *level KW_UN
 
 rm_api rm = {.Alloc = malloc, .Free = free, .Log = log_and_abort};
 static struct kw_str step_reply;
-static kw_step *paused_step;
-static kw_step_server server; /* see connect_server() */
-static kw_step_node *running_node;
+static struct kw_step *paused_step;
+static struct kw_step_server server; /* see connect_server() */
+static struct kw_step_node *running_node;
 static int64_t watched_hash; /* what the watchdog would have seen during the last write of a client */
 
-static kw_guard *running_guard(void) {
+static struct kw_eviction_guard *running_guard(void) {
     return &world.guards[running_node - world.nodes];
 }
 
-static kw_text server_call(kw_arena *arena, kw_list argv, unsigned flags KW_UNUSED) {
-    kw_text result;
+static struct kw_text server_call(struct kw_arena *arena, struct kw_text_list argv, unsigned flags KW_UNUSED) {
+    struct kw_text result;
     if (kw_text_is(argv.items[0], "append")) watched_hash = running_node->running;
     luaL_checkstack(lua, (int)argv.count + 1, NULL);
     lua_getglobal(lua, "server_call");
-    for (size_t i = 0; i < argv.count; i++) lua_pushlstring(lua, argv.items[i].bytes, argv.items[i].length);
+    for (size_t i = 0; i < argv.count; i++) lua_pushlstring(lua, argv.items[i].data, argv.items[i].len);
     lua_call(lua, (int)argv.count, 1);
-    result.bytes = lua_tolstring(lua, -1, &result.length);
+    result.data = lua_tolstring(lua, -1, &result.len);
     result = kw_arena_copy(arena, result);
     lua_pop(lua, 1);
-    if (kw_text_is(argv.items[0], "set")) kw_guard_on_change(running_guard(), argv.items[1]);
+    if (kw_text_is(argv.items[0], "set")) kw_eviction_guard_on_change(running_guard(), argv.items[1]);
     return result;
 }
 
-static long long call_for_integer(kw_list argv) {
-    kw_arena arena = {0};
+static long long call_for_integer(struct kw_text_list argv) {
+    struct kw_arena arena = {0};
     long long integer = kw_reply_head(server_call(&arena, argv, 0)).integer;
-    kw_arena_clear(&arena);
+    kw_arena_deinit(&arena);
     return integer;
 }
 
-static const kw_command_info *server_describe(kw_list argv) {
-    static const kw_command_info commands[] = {
+static const struct kw_server_command *server_describe(struct kw_text_list argv) {
+    static const struct kw_server_command commands[] = {
         {.name = {"get", 3}, .arity = 2, .first_key = 1, .last_key = 1, .key_step = 1},
         {.name = {"append", 6}, .arity = 3, .first_key = 1, .last_key = 1, .key_step = 1, .writes = true},
         {.name = {"xadd", 4}, .arity = -5, .first_key = 1, .last_key = 1, .key_step = 1, .writes = true},
@@ -287,45 +288,45 @@ static const kw_command_info *server_describe(kw_list argv) {
         {.name = {"srem", 4}, .arity = 3, .first_key = 1, .last_key = 1, .key_step = 1, .writes = true},
         {.name = {"rpush", 5}, .arity = 3, .first_key = 1, .last_key = 1, .key_step = 1, .writes = true},
         {.name = {"echo", 4}, .arity = 2}};
-    const kw_command_info *command = commands;
-    while (!kw_text_is(argv.items[0], command->name.bytes)) assert_true(++command < commands + KW_ARRAY_LEN(commands));
+    const struct kw_server_command *command = commands;
+    while (!kw_text_is(argv.items[0], command->name.data)) assert_true(++command < commands + KW_ARRAY_LEN(commands));
     return command;
 }
 
-static kw_text server_get_field(kw_arena *arena, kw_text hash, kw_text field) {
-    kw_token value = kw_reply_head(server_call(arena, KW_LIST(KW_TEXT("HGET"), hash, field), 0));
-    return value.type == '$' ? value.text : (kw_text){0};
+static struct kw_text server_get_field(struct kw_arena *arena, struct kw_text hash, struct kw_text field) {
+    struct kw_reply_token value = kw_reply_head(server_call(arena, KW_LIST(KW_TEXT("HGET"), hash, field), 0));
+    return value.type == '$' ? value.text : (struct kw_text){0};
 }
 
-static kw_list server_get_fields(kw_arena *arena, kw_text hash) {
+static struct kw_text_list server_get_fields(struct kw_arena *arena, struct kw_text hash) {
     return kw_reply_strings(arena, server_call(arena, KW_LIST(KW_TEXT("HGETALL"), hash), 0));
 }
 
 /* The model evicts pinned keys too. */
-static bool server_pin(kw_text key) {
+static bool server_pin(struct kw_text key) {
     return call_for_integer(KW_LIST(KW_TEXT("EXISTS"), key)) == 1;
 }
 
-static bool server_remove(kw_text key) {
-    kw_guard_on_removal(running_guard(), key);
+static bool server_remove(struct kw_text key) {
+    kw_eviction_guard_on_removal(running_guard(), key);
     return call_for_integer(KW_LIST(KW_TEXT("UNLINK"), key)) == 0;
 }
 
-static bool server_set_fields(kw_text hash, kw_list pairs) {
+static bool server_set_fields(struct kw_text hash, struct kw_text_list pairs) {
     bool is_new = world.evicts && !server_pin(hash);
-    for (const kw_text *pair = pairs.items; pair < pairs.items + pairs.count; pair += 2) {
-        (void)call_for_integer(pair[1].bytes ? KW_LIST(KW_TEXT("HSET"), hash, pair[0], pair[1])
-                                             : KW_LIST(KW_TEXT("HDEL"), hash, pair[0]));
+    for (const struct kw_text *pair = pairs.items; pair < pairs.items + pairs.count; pair += 2) {
+        (void)call_for_integer(pair[1].data ? KW_LIST(KW_TEXT("HSET"), hash, pair[0], pair[1])
+                                            : KW_LIST(KW_TEXT("HDEL"), hash, pair[0]));
     }
-    kw_guard_on_fields(running_guard(), hash, pairs, is_new);
+    kw_eviction_guard_on_fields(running_guard(), hash, pairs, is_new);
     return true;
 }
 
-static bool server_set_expiry(kw_text key, long long at_ms) {
-    kw_arena arena = {0};
-    kw_text command = at_ms == KW_NO_EXPIRY ? KW_TEXT("PERSIST") : KW_TEXT("PEXPIREAT");
+static bool server_set_expiry(struct kw_text key, long long at_ms) {
+    struct kw_arena arena = {0};
+    struct kw_text command = at_ms == KW_NO_EXPIRY ? KW_TEXT("PERSIST") : KW_TEXT("PEXPIREAT");
     (void)call_for_integer(KW_LIST(command, key, kw_arena_integer(&arena, at_ms)));
-    kw_arena_clear(&arena);
+    kw_arena_deinit(&arena);
     return true;
 }
 
@@ -337,88 +338,88 @@ static bool server_has_locks(int slot) {
 }
 
 /* clang-format off */
-static bool server_evict(kw_text key) { return call_for_integer(KW_LIST(KW_TEXT("EVICT"), key)) == 0; }
-static long long server_get_expiry(kw_text key) { return call_for_integer(KW_LIST(KW_TEXT("PEXPIRETIME"), key)); }
-static kw_text server_update_name(kw_arena *arena, kw_text key) {
+static bool server_evict(struct kw_text key) { return call_for_integer(KW_LIST(KW_TEXT("EVICT"), key)) == 0; }
+static long long server_get_expiry(struct kw_text key) { return call_for_integer(KW_LIST(KW_TEXT("PEXPIRETIME"), key)); }
+static struct kw_text server_update_name(struct kw_arena *arena, struct kw_text key) {
     (void)arena;
     return key;
 }
 
-static bool server_is_blocked(kw_text key, bool has_started) {
+static bool server_is_blocked(struct kw_text key, bool has_started) {
     (void)key, (void)has_started;
     return false;
 }
 
 static bool server_is_stable(int slot KW_UNUSED) { return false; }
-static bool server_unblock(kw_text key KW_UNUSED, bool as_destination KW_UNUSED) { return true; }
-static kw_text server_check_memory(kw_arena *arena KW_UNUSED, int slot KW_UNUSED) { return KW_TEXT(""); }
+static bool server_unblock(struct kw_text key KW_UNUSED, bool as_destination KW_UNUSED) { return true; }
+static struct kw_text server_check_memory(struct kw_arena *arena KW_UNUSED, int slot KW_UNUSED) { return KW_TEXT(""); }
 static bool server_has_evictable_locks(void) { return world.has_evictable_locks; }
 static const char *server_obstacle(bool reserved KW_UNUSED) { return NULL; }
 static void server_reserve(int slot KW_UNUSED, uint64_t since_ms KW_UNUSED, uint64_t ttl_ms KW_UNUSED) {}
 static bool server_is_reserved(int slot KW_UNUSED, uint64_t since_ms KW_UNUSED) { return false; }
 static long long server_now_ms(void) { return call_for_integer(KW_LIST(KW_TEXT("NOW"))); }
-static void server_reply(kw_text reply) { kw_str_append(&step_reply, reply.bytes, reply.length); }
-static void server_reply_string(kw_text text) { kw_str_resp_bulk(&step_reply, text.bytes, text.length); }
+static void server_reply(struct kw_text reply) { kw_str_append(&step_reply, reply.data, reply.len); }
+static void server_reply_string(struct kw_text text) { kw_str_resp_bulk(&step_reply, text.data, text.len); }
 /* clang-format on */
 
-static kw_attempt_record server_load_attempts(void) {
+static struct kw_attempt_record server_load_attempts(void) {
     return world.files[running_node - world.nodes];
 }
 
-static size_t server_collect_hangs(const kw_hang_log **logs) {
+static size_t server_collect_hangs(const struct kw_hang_log **logs) {
     *logs = world.hangs;
     return world.killer.effect == HANGS_AND_IS_REMOVED ? SHARDS - 1 : SHARDS;
 }
 
-static void server_save_attempts(kw_attempt_record record, bool must_sync KW_UNUSED) {
+static void server_save_attempts(struct kw_attempt_record record, bool must_sync KW_UNUSED) {
     if (sabotage == START_UNSAVED) record.last_started = 0;
     world.files[running_node - world.nodes] = record;
 }
 
 static void connect_server(unsigned shard) {
     running_node = &world.nodes[shard];
-    server = (kw_step_server){.node = running_node,
-                              .call = server_call,
-                              .describe = server_describe,
-                              .get_field = server_get_field,
-                              .get_fields = server_get_fields,
-                              .set_fields = server_set_fields,
-                              .remove = server_remove,
-                              .has_locks = server_has_locks,
-                              .is_stable = server_is_stable,
-                              .get_expiry = server_get_expiry,
-                              .set_expiry = server_set_expiry,
-                              .unblock = server_unblock,
-                              .check_memory = server_check_memory,
-                              .has_evictable_locks = server_has_evictable_locks,
-                              .is_evicting = server_has_evictable_locks,
-                              .pin = server_pin,
-                              .evict = server_evict,
-                              .obstacle = server_obstacle,
-                              .reserve = server_reserve,
-                              .is_reserved = server_is_reserved,
-                              .features.is_blocked = server_is_blocked,
-                              .features.update_name = server_update_name,
-                              .now_ms = server_now_ms,
-                              .load_attempts = server_load_attempts,
-                              .save_attempts = server_save_attempts,
-                              .collect_hangs = server_collect_hangs,
-                              .reply = server_reply,
-                              .reply_string = server_reply_string};
+    server = (struct kw_step_server){.node = running_node,
+                                     .call = server_call,
+                                     .describe = server_describe,
+                                     .get_field = server_get_field,
+                                     .get_fields = server_get_fields,
+                                     .set_fields = server_set_fields,
+                                     .remove = server_remove,
+                                     .has_locks = server_has_locks,
+                                     .is_stable = server_is_stable,
+                                     .get_expiry = server_get_expiry,
+                                     .set_expiry = server_set_expiry,
+                                     .unblock = server_unblock,
+                                     .check_memory = server_check_memory,
+                                     .has_evictable_locks = server_has_evictable_locks,
+                                     .is_evicting = server_has_evictable_locks,
+                                     .pin = server_pin,
+                                     .evict = server_evict,
+                                     .obstacle = server_obstacle,
+                                     .reserve = server_reserve,
+                                     .is_reserved = server_is_reserved,
+                                     .features.is_blocked = server_is_blocked,
+                                     .features.update_name = server_update_name,
+                                     .now_ms = server_now_ms,
+                                     .load_attempts = server_load_attempts,
+                                     .save_attempts = server_save_attempts,
+                                     .collect_hangs = server_collect_hangs,
+                                     .reply = server_reply,
+                                     .reply_string = server_reply_string};
 }
 
 /* Runs a command of a script or a coordinator in the module, and returns its reply in RESP. */
 static int lua_run_in_module(lua_State *state) {
-    kw_text argv[8];
+    struct kw_text argv[8];
     size_t argc = (size_t)lua_gettop(state) - 1;
     assert_in_range(argc, 2, KW_ARRAY_LEN(argv));
-    for (size_t i = 0; i < argc; i++) argv[i].bytes = lua_tolstring(state, (int)i + 2, &argv[i].length);
+    for (size_t i = 0; i < argc; i++) argv[i].data = lua_tolstring(state, (int)i + 2, &argv[i].len);
     if (!paused_step) {
         paused_step = kw_step_start(&server, argv[1], lua_toboolean(state, 1) ? KW_TEXT("secret") : KW_TEXT(""));
     } else if (kw_text_is(argv[1], "secret")) {
-        paused_step = kw_step_resume(paused_step, (kw_list){argv + 2, argc - 2});
+        paused_step = kw_step_resume(paused_step, (struct kw_text_list){argv + 2, argc - 2});
     } else {
-        kw_step_call(paused_step, (kw_list){argv, argc}, 2);
+        kw_hop_call(paused_step, (struct kw_text_list){argv, argc}, 2);
     }
     lua_pushlstring(state, step_reply.data, step_reply.len);
     kw_str_deinit(&step_reply);
@@ -463,7 +464,7 @@ static void open_model(const char *mutation) {
     lua_register(lua, "run_in_module", lua_run_in_module);
     if (luaL_dofile(lua, "tests/unit/cluster/txn_sim/model.lua")) fail_msg("%s", lua_tostring(lua, -1));
     call_model("intercept", "s", mutation);
-    call_model("load", "ss", kw_lua_hop_script()->sha1, kw_lua_hop_script()->text.data);
+    call_model("load", "ss", kw_lua_embedded_hop_script()->sha1, kw_lua_embedded_hop_script()->text.data);
     static const char *const sources[] = {WRITE_SCRIPT,         STREAM_SCRIPT, WITH_LOOP(MEMBER_LOOP),
                                           WITH_LOOP(LONG_LOOP), READ_SCRIPT,   HOME_READ_SCRIPT};
     for (size_t i = 0; i < KW_ARRAY_LEN(sources); i++) {
@@ -474,7 +475,7 @@ static void open_model(const char *mutation) {
 /* Returns the ID of a random lock holder in the slot, or NULL. It is valid until the next call of the model. */
 static const char *lock_holder(unsigned slot) {
     struct kw_str lock_hash = {0};
-    kw_txn_append_lock_hash(&lock_hash, slot);
+    kw_txn_step_append_lock_hash(&lock_hash, slot);
     call_model("holder", "su", lock_hash.data, random_below(100));
     kw_str_deinit(&lock_hash);
     return lua_tostring(lua, RESULT);
@@ -495,8 +496,8 @@ static enum kw_txn_locking locking(void *ctx, const char **reason) {
 
 static struct kw_txn_options new_options(void) {
     struct kw_txn_options options = {.cluster = {.shard_of = known_shard_of, .locking = locking},
-                                     .hop_script = kw_lua_hop_script(),
-                                     .read_script = kw_lua_read_script(),
+                                     .hop_script = kw_lua_embedded_hop_script(),
+                                     .read_script = kw_lua_embedded_read_script(),
                                      .timeout_us = TIMEOUT_US,
                                      .max_hops = world.max_hops,
                                      .durable = world.durable};
@@ -526,7 +527,7 @@ static void add_stream_script(struct kw_txn_program *program, const struct clien
     const struct kw_arg args[] = {arg_of("3"), arg_of(client->first), arg_of(client->second), arg_of(stream),
                                   arg_of(entry)};
     char sha1[KW_SHA1_HEX + 1];
-    kw_sha1_hex(source.data, source.len, sha1);
+    kw_digest_sha1_hex(source.data, source.len, sha1);
     kw_txn_program_add_script(program, kw_arg_of(sha1), &source, false, args, KW_ARRAY_LEN(args));
 }
 
@@ -538,7 +539,7 @@ static void add_script(struct kw_txn_program *program, const struct client *clie
     const struct kw_arg args[] = {arg_of(declares ? "2" : "1"), arg_of(client->first),
                                   arg_of(declares ? client->second : entry), arg_of(declares ? entry : client->second)};
     char sha1[KW_SHA1_HEX + 1];
-    kw_sha1_hex(source.data, source.len, sha1);
+    kw_digest_sha1_hex(source.data, source.len, sha1);
     kw_txn_program_add_script(program, kw_arg_of(sha1), &source, client->workload == READ, args, KW_ARRAY_LEN(args));
     /* A recovery never has the embedded script, so one transaction can use both runtimes. */
     if (random_below(2)) program->runtime = runtime_of(source.data);
@@ -594,7 +595,7 @@ static void start_client(struct client *client) {
     for (struct client *other = world.clients; other < world.clients + TRANSACTIONS && options.is_merged; other++) {
         if (!other->may_merge || other->start_us == UINT64_MAX || members == MAX_MEMBERS || random_below(2)) continue;
         struct kw_txn *later = new_txn(other, options);
-        other->first_command = kw_txn_program_of(txn)->command_count;
+        other->first_command = kw_txn_get_program(txn)->command_count;
         kw_txn_absorb(txn, later);
         kw_txn_free(later);
         members++;
@@ -606,7 +607,7 @@ static void start_client(struct client *client) {
 
 static void set_reply(struct client *client, const struct run *run, const struct kw_str *reply) {
     kw_str_append(&client->reply, reply->data, reply->len);
-    client->is_replicated = world.durable || kw_txn_summary_of(run->txn)->distributed;
+    client->is_replicated = world.durable || kw_txn_get_summary(run->txn)->distributed;
     client->replied_us = world.now_us;
 }
 
@@ -633,7 +634,7 @@ static void cancel_at_random(const struct run *run, unsigned percent) {
 
 /* Does what kw_txn_batch_report() does in a proxy. `batch_reply` can be NULL. */
 static void report_to_members(const struct run *run, const struct kw_str *batch_reply) {
-    if (kw_txn_summary_of(run->txn)->canceled) restart_members(run);
+    if (kw_txn_get_summary(run->txn)->canceled) restart_members(run);
     for (struct client *client = world.clients; client < world.clients + TRANSACTIONS; client++) {
         if (!is_member(client, run) || !(batch_reply || kw_txn_is_committed(run->txn))) continue;
         struct kw_str results = {0};
@@ -644,11 +645,11 @@ static void report_to_members(const struct run *run, const struct kw_str *batch_
             continue;
         }
         if (client->is_multi) kw_str_resp_array(&results, client->command_count);
-        bool ran = kw_txn_append_results(run->txn, client->first_command, client->command_count, &results);
+        bool ran = kw_txn_reply_append_results(run->txn, client->first_command, client->command_count, &results);
         if (ran || batch_reply) set_reply(client, run, ran ? &results : batch_reply);
         if (!ran && batch_reply && batch_reply->data[0] != '-') world.violation = "a client got the replies of others";
         totals.merged_scripts += ran && !client->is_multi && client->first_command > 0;
-        totals.early_replies += ran && !kw_txn_summary_of(run->txn)->ran;
+        totals.early_replies += ran && !kw_txn_get_summary(run->txn)->ran;
         kw_str_deinit(&results);
     }
 }
@@ -692,18 +693,18 @@ static void send_call(struct run *run, struct kw_txn_call *call) {
 static void drive(struct run *run) {
     struct kw_txn_time time = now();
     if (!run->crashed && world.now_us >= run->stalled_until_us) {
-        cancel_at_random(run, kw_txn_summary_of(run->txn)->refusals ? 20 : 1);
-        unsigned attempts = kw_txn_summary_of(run->txn)->attempts;
+        cancel_at_random(run, kw_txn_get_summary(run->txn)->refusals ? 20 : 1);
+        unsigned attempts = kw_txn_get_summary(run->txn)->attempts;
         for (struct kw_txn_call *call; (call = kw_txn_next_call(run->txn, &time));) send_call(run, call);
         if (kw_txn_is_committed(run->txn)) run->deadline_us = 0;
-        if (run->deadline_us && world.now_us > run->deadline_us && kw_txn_summary_of(run->txn)->attempts > attempts)
+        if (run->deadline_us && world.now_us > run->deadline_us && kw_txn_get_summary(run->txn)->attempts > attempts)
             world.violation = "an attempt has started after its request's deadline";
-        const struct kw_str *reply = kw_txn_take_reply(run->txn, &time);
+        const struct kw_str *reply = kw_txn_reply_take(run->txn, &time);
         if (reply && run->client) set_reply(run->client, run, reply);
         report_to_members(run, reply);
     }
     if (run->crashed ? run->outstanding == 0 : kw_txn_is_finished(run->txn)) {
-        const struct kw_txn_summary *summary = kw_txn_summary_of(run->txn);
+        const struct kw_txn_summary *summary = kw_txn_get_summary(run->txn);
         totals.recoveries += summary->recovered;
         *(summary->left_home ? &totals.left_copies : &totals.finished_on_copies) += summary->tried_copies;
         for (size_t i = 0; i < TRANSACTIONS; i++) {
@@ -728,11 +729,11 @@ static void run_step(unsigned shard, const char *sha1, const struct kw_str *args
     running_node->cluster_size = SHARDS;
     call_model("run", "usbs", shard, sha1, args, command);
     assert_null(paused_step);
-    kw_guard_refresh(running_guard(), false);
+    kw_eviction_guard_refresh(running_guard(), false);
 }
 
 static void run_operator_step(unsigned shard, const char *step, const char *id) {
-    struct kw_str request = kw_txn_node_request(step, id, NULL, 0);
+    struct kw_str request = kw_txn_step_node_request(step, id, NULL, 0);
     if (tracing) printf("%9.3f operator shard %u : %s %s\n", (double)world.now_us / MS, shard, step, id);
     run_step(shard, "", &request, "KW.STEP");
     kw_str_deinit(&request);
@@ -742,7 +743,7 @@ static void run_operator_step(unsigned shard, const char *step, const char *id) 
 static void resolve_parked(unsigned slot) {
     struct kw_str lock_hash = {0};
     char id[KW_TXN_ID_SIZE];
-    kw_txn_append_lock_hash(&lock_hash, slot);
+    kw_txn_step_append_lock_hash(&lock_hash, slot);
     call_model("parked", "s", lock_hash.data);
     kw_str_deinit(&lock_hash);
     if (!lua_toboolean(lua, RESULT)) return;
@@ -779,7 +780,7 @@ static bool sweep(void) {
         found |= id != NULL;
         if (!id || is_running(proxy, id)) continue;
         struct kw_txn_options options = new_options();
-        struct kw_txn *txn = kw_txn_recover(&(struct kw_arg){id, strlen(id)}, slot, &options, &time);
+        struct kw_txn *txn = kw_txn_recovery_start(&(struct kw_arg){id, strlen(id)}, slot, &options, &time);
         if (txn) add_run(txn, NULL, proxy);
     }
     return found;
@@ -794,14 +795,14 @@ static void free_message(struct message *message) {
 }
 
 static unsigned watcher_of(const struct run *run) {
-    return run->number << 16 | kw_txn_summary_of(run->txn)->attempts;
+    return run->number << 16 | kw_txn_get_summary(run->txn)->attempts;
 }
 
 static void watch_keys(const struct run *run, const struct kw_txn_call *call) {
     for (size_t i = 0; i < call->watch_count; i++) {
         struct kw_str key = {0}, lock_hash = {0};
         kw_str_append(&key, call->watch[i]->name.data, call->watch[i]->name.len);
-        kw_txn_append_lock_hash(&lock_hash, call->watch[i]->slot);
+        kw_txn_step_append_lock_hash(&lock_hash, call->watch[i]->slot);
         call_model("watch", "us", watcher_of(run), key.data);
         call_model("watch", "us", watcher_of(run), lock_hash.data);
         kw_str_deinit(&key);
@@ -821,20 +822,20 @@ static void trace(const char *label, const struct kw_str *resp) {
 static void restart_guard(unsigned shard) {
     if (!world.evicts) return;
     connect_server(shard);
-    kw_guard *guard = running_guard();
-    kw_guard_clear(guard);
-    *guard = (kw_guard){.server = &server};
+    struct kw_eviction_guard *guard = running_guard();
+    kw_eviction_guard_deinit(guard);
+    *guard = (struct kw_eviction_guard){.server = &server};
     call_model("begin_event", "u", shard);
     for (int i = 1; i <= (int)lua_objlen(lua, RESULT); i++) {
         lua_rawgeti(lua, RESULT, i);
-        kw_guard_on_change(guard, (kw_text){lua_tostring(lua, -1), lua_objlen(lua, -1)});
+        kw_eviction_guard_on_change(guard, (struct kw_text){lua_tostring(lua, -1), lua_objlen(lua, -1)});
         lua_pop(lua, 1);
     }
     if (sabotage == UNGUARDED_PROMOTION)
         guard->is_active = true;
     else
-        kw_guard_activate(guard);
-    kw_guard_refresh(guard, true);
+        kw_eviction_guard_activate(guard);
+    kw_eviction_guard_refresh(guard, true);
 }
 
 /* A failover loses all of this or none. For a replica that gets only the deletions, see model.check_eviction(). */
@@ -847,18 +848,18 @@ static void evict_keys(unsigned shard) {
         if (!lua_toboolean(lua, RESULT)) break;
         snprintf(name, sizeof(name), "%s", lua_tostring(lua, RESULT));
         if (tracing) printf("%9.3f shard %u evicts %s\n", (double)world.now_us / MS, shard, name);
-        totals.restored_keys += kw_guard_on_eviction(running_guard(), (kw_text){name, strlen(name)});
+        totals.restored_keys += kw_eviction_guard_on_eviction(running_guard(), (struct kw_text){name, strlen(name)});
         call_model("check_eviction", "");
     }
-    kw_guard_restore(running_guard());
+    kw_eviction_guard_restore(running_guard());
     call_model("end_event", "");
 }
 
 static void fail_over(unsigned shard, unsigned lost_steps) {
     if (tracing) printf("%9.3f shard %u fails over\n", (double)world.now_us / MS, shard);
     call_model("fail_over", "uu", shard, lost_steps);
-    if (!world.restarts) world.files[shard] = (kw_attempt_record){0};
-    world.nodes[shard] = (kw_step_node){.process = ++world.processes, .primary_since_ms = now().wall_ms + 1};
+    if (!world.restarts) world.files[shard] = (struct kw_attempt_record){0};
+    world.nodes[shard] = (struct kw_step_node){.process = ++world.processes, .primary_since_ms = now().wall_ms + 1};
     restart_guard(shard);
     for (struct message *message = world.messages; message < world.messages + MAX_MESSAGES; message++) {
         if (message->stage != REPLICATING || message->shard != shard) continue;
@@ -946,7 +947,7 @@ static void deliver(struct message *message) {
         kw_txn_on_outcome(run->txn, message->call, message->reply.len ? KW_TXN_REPLIED : lost,
                           &(struct kw_arg){message->reply.data, message->reply.len}, &time);
     }
-    if (kw_txn_summary_of(run->txn)->stale_topology) memcpy(world.known_owner, world.owner, sizeof(world.owner));
+    if (kw_txn_get_summary(run->txn)->stale_topology) memcpy(world.known_owner, world.owner, sizeof(world.owner));
     run->outstanding--;
     free_message(message);
 }
@@ -1017,7 +1018,7 @@ static void add_volatile_key(const char *key) {
     uint64_t at_us = world.clients[random_below(TRANSACTIONS)].start_us;
     at_us += random_below(random_below(2) ? 20 * MS : 500 * MS);
     struct kw_str lock_hash = {0};
-    kw_txn_append_lock_hash(&lock_hash, slot_of(key));
+    kw_txn_step_append_lock_hash(&lock_hash, slot_of(key));
     call_model("add_volatile_key", "ssu", key, lock_hash.data, (unsigned)(START_WALL_MS + at_us / MS));
     kw_str_deinit(&lock_hash);
 }
@@ -1070,7 +1071,7 @@ static void create_world(unsigned seed) {
 }
 
 static void destroy_world(void) {
-    for (unsigned shard = 0; shard < SHARDS; shard++) kw_guard_clear(&world.guards[shard]);
+    for (unsigned shard = 0; shard < SHARDS; shard++) kw_eviction_guard_deinit(&world.guards[shard]);
     for (size_t i = 0; i < TRANSACTIONS; i++) kw_str_deinit(&world.clients[i].reply);
 }
 
@@ -1247,10 +1248,10 @@ int main(int argc, char **argv) {
         cmocka_set_test_filter("test_transactions_*");
     }
     for (unsigned i = 0; i <= KEYS; i++) used_slots[i] = slot_of(i < KEYS ? keys[i] : "{@@@@}");
-    scripts = kw_scripts_new();
+    scripts = kw_script_registry_new();
     cache = kw_script_cache_new(scripts);
     int failures = cmocka_run_group_tests(tests, NULL, NULL);
     kw_script_cache_free(cache);
-    kw_scripts_free(scripts);
+    kw_script_registry_free(scripts);
     return failures;
 }

@@ -6,7 +6,8 @@
 
 #include <cmocka.h>
 
-#include "cluster/failover/step_planner.h"
+#include "cluster/failover/plan.h"
+#include "cluster/failover/unrecorded_order.h"
 
 /* The map has "a" as the primary of term 5. The node `reporter` is a replica that obeys "b" in `term`. */
 static void test_finds_orders_that_the_map_lacks(void **state) {
@@ -34,7 +35,7 @@ static void test_finds_orders_that_the_map_lacks(void **state) {
         struct kw_failover_next next = {0};
         nodes[cases[i].reporter].info = &info;
         nodes[cases[i].reporter].info_ms = 1;
-        assert_int_equal(kw_failover_find_order(&next, &input), cases[i].recorded_term != 0);
+        assert_int_equal(kw_unrecorded_order_find(&next, &input), cases[i].recorded_term != 0);
         assert_int_equal(next.term, cases[i].recorded_term);
         assert_int_equal(next.is_own_order, cases[i].is_own);
         assert_true(!next.term || (next.action == KW_DO_ACCEPT_ORDER && next.node == 1));

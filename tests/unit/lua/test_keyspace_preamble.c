@@ -7,8 +7,8 @@
 
 #include <cmocka.h>
 
-#include "cluster/keyspace/numbered_databases.h"
-#include "lua/client_scripts/tokens.h"
+#include "cluster/keyspace/namespace.h"
+#include "lua/client_scripts/token.h"
 #include "lua/rewrite/keyspace_preamble.h"
 #include "tests/fuzz/lua_oracle.h"
 
@@ -36,7 +36,7 @@ static void test_passes_the_rule_to_every_call(void **state) {
             if (*at != '@') kw_str_append(&want, at, 1);
         }
         kw_script_facts_init(&facts, (struct kw_arg){text.data, text.len}, false);
-        kw_keyspace_append_for_module(kw_namespace_get(3), &facts, (struct kw_arg){text.data, text.len}, &out);
+        kw_keyspace_preamble_append_for_module(kw_namespace_get(3), &facts, (struct kw_arg){text.data, text.len}, &out);
         assert_string_equal(out.data + out.len - want.len, want.data);
         assert_true(check_lua_text(text.data, text.len));
         kw_script_facts_deinit(&facts);
@@ -52,11 +52,11 @@ static void test_tokenizes_comments_and_strings(void **state) {
     static const char *const want[] = {"a", ".", "b1", "q\\'s", "l]=]ong", "12", "~", "=", "[", "x"};
     struct kw_lua_scan scan = {.at = text, .end = text + sizeof(text) - 1};
     for (size_t i = 0; i < sizeof(want) / sizeof(want[0]); i++) {
-        struct kw_lua_token token = kw_lua_next(&scan);
+        struct kw_lua_token token = kw_lua_token_next(&scan);
         assert_int_equal(token.len, strlen(want[i]));
         assert_memory_equal(token.data, want[i], token.len);
     }
-    assert_int_equal(kw_lua_next(&scan).kind, KW_LUA_END);
+    assert_int_equal(kw_lua_token_next(&scan).kind, KW_LUA_END);
 }
 
 /* A short, deterministic run of fuzz/fuzz_lua.c, with fragments that affect how the following text is tokenized. */

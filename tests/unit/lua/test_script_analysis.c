@@ -11,9 +11,9 @@
 #include <cmocka.h>
 
 #include "base/base.h"
-#include "base/resp/command_writer.h"
+#include "base/resp/command.h"
 #include "base/str.h"
-#include "lua/client_scripts/key_analysis.h"
+#include "lua/client_scripts/script_facts.h"
 
 enum { UNKNOWN = KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_USE_AFTER_DELETE, ANYTHING = UNKNOWN | KW_SCRIPT_NODE_WIDE };
 
@@ -148,7 +148,7 @@ static void test_protects_the_globals_that_wrappers_replace(void **state KW_UNUS
         struct kw_str out = {0};
         struct kw_script_facts facts;
         kw_script_facts_init(&facts, kw_arg_of(pairs[i][0]), false);
-        kw_script_append_protected(&facts, kw_arg_of(pairs[i][0]), 0, &out);
+        kw_script_facts_append_protected(&facts, kw_arg_of(pairs[i][0]), 0, &out);
         kw_script_facts_deinit(&facts);
         assert_string_equal(out.data, pairs[i][pairs[i][1] != NULL]);
         kw_str_deinit(&out);

@@ -9,21 +9,22 @@
 #include <cmocka.h>
 
 #include "base/base.h"
+#include "lua/client_scripts/functions.h"
 #include "lua/client_scripts/script.h"
 #include "lua/client_scripts/shebang.h"
-#include "lua/registry/scripts.h"
+#include "lua/registry/script_registry.h"
 
 enum { MANY = 5000 };
 
 static int open_cache(void **state) {
-    *state = kw_script_cache_new(kw_scripts_new());
+    *state = kw_script_cache_new(kw_script_registry_new());
     return 0;
 }
 
 static int close_cache(void **state) {
-    struct kw_scripts *registry = ((struct kw_script_cache *)*state)->registry;
+    struct kw_script_registry *registry = ((struct kw_script_cache *)*state)->registry;
     kw_script_cache_free(*state);
-    kw_scripts_free(registry);
+    kw_script_registry_free(registry);
     return 0;
 }
 
@@ -35,8 +36,8 @@ static void test_finds_a_script_by_text_and_by_digest(void **state) {
     assert_false(kw_script_is_loaded(cache, script));
     assert_true(kw_script_load(cache, script));
     assert_true(kw_script_is_loaded(cache, script));
-    kw_scripts_clear(cache->registry);
-    assert_null(kw_script_runnable(cache, script));
+    kw_script_registry_clear(cache->registry);
+    assert_null(kw_functions_as_script(cache, script));
     assert_ptr_not_equal(kw_script_of_function(cache, kw_arg_of(script->name)), script);
 }
 
@@ -51,7 +52,7 @@ static void test_finds_the_origin_of_a_variant(void **state) {
     struct kw_script *outer = kw_script_variant(cache, inner, kw_arg_of("a"), emit_with_prefix, "g()");
     assert_ptr_equal(kw_script_variant(cache, script, kw_arg_of("a"), NULL, NULL), inner);
     assert_string_equal(kw_script_original(cache, outer->text, false).data, "return 1");
-    assert_true(kw_script_facts_of(outer)->flags & KW_SCRIPT_GLOBALS);
+    assert_true(kw_script_get_facts(outer)->flags & KW_SCRIPT_GLOBALS);
     char error[80];
     snprintf(error, sizeof(error), "ERR x script: %s, on", outer->name);
     struct kw_str restored = {0};
@@ -107,11 +108,11 @@ static void test_titles(void **state KW_UNUSED) {
     };
     char title[KW_SCRIPT_TITLE_SIZE], line[200] = "-- name: ";
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
-        kw_script_title(cases[i][0], strlen(cases[i][0]), title);
+        kw_shebang_title(cases[i][0], strlen(cases[i][0]), title);
         assert_string_equal(title, cases[i][1]);
     }
     memset(line + 9, 'x', 150);
-    kw_script_title(line, 159, title);
+    kw_shebang_title(line, 159, title);
     assert_int_equal(strlen(title), KW_SCRIPT_TITLE_SIZE - 1);
 }
 

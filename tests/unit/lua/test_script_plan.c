@@ -9,9 +9,9 @@
 
 #include "base/base.h"
 #include "cluster/acl/users.h"
-#include "cluster/keyspace/family.h"
-#include "cluster/keyspace/numbered_databases.h"
-#include "lua/rewrite/plan.h"
+#include "cluster/keyspace/families.h"
+#include "cluster/keyspace/namespace.h"
+#include "lua/rewrite/script_plan.h"
 
 enum { NONE, KEYS, MODULE, LUA };
 

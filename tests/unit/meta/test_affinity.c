@@ -9,7 +9,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "meta/migration/slot_colocation.h"
+#include "meta/migration/affinity.h"
 
 enum { TTL_MS = 600 * 1000 };
 

@@ -16,11 +16,12 @@
 #include "base/error.h"
 #include "base/str.h"
 #include "meta/api/api_internal.h"
-#include "meta/locks/commands.h"
-#include "meta/locks/lease_expiry.h"
+#include "meta/locks/leases.h"
 #include "meta/locks/prefix/state/emulation.h"
 #include "meta/locks/state/lock.h"
 #include "meta/machine/machine.h"
+#include "meta/state/entry.h"
+#include "meta/state/snapshot.h"
 #include "raft/node.h"
 
 enum { SECOND = 1000, LEASE = 10 * SECOND };
@@ -79,23 +80,23 @@ bool __wrap_kw_raft_node_applying_local(const struct kw_raft_node *raft_node) {
     return !fixture.inherits;
 }
 
-int __wrap_kw_raft_node_submit(struct kw_raft_node *r, const struct kw_record *record, kw_raft_node_done *done,
-                               void *ctx);
-int __wrap_kw_raft_node_submit(struct kw_raft_node *r, const struct kw_record *record, kw_raft_node_done *done,
-                               void *ctx) {
+int __wrap_kw_raft_node_requests_submit(struct kw_raft_node *r, const struct kw_meta_record *record,
+                                        kw_raft_node_done *done, void *ctx);
+int __wrap_kw_raft_node_requests_submit(struct kw_raft_node *r, const struct kw_meta_record *record,
+                                        kw_raft_node_done *done, void *ctx) {
     (void)r, (void)ctx;
     fixture.on_applied = done;
     assert_true(fixture.leads);
     fixture.submitted++;
     if (fixture.mute) return 0;
-    kw_record_encode(&fixture.log, record);
+    kw_meta_record_encode(&fixture.log, record);
     fixture.log_count++;
     return 0;
 }
 
 /* ---- fixture ---- */
 
-static void store_result(void *ctx, unsigned nth, const struct kw_record_result *result) {
+static void store_result(void *ctx, unsigned nth, const struct kw_meta_record_result *result) {
     (void)nth;
     assert_int_equal(result->code, 0);
     *(uint64_t *)ctx = result->version & ~KW_LOCK_WAITS;
@@ -111,7 +112,7 @@ static uint64_t apply_log(void) {
     fixture.log_count = 0;
     kw_str_clear(&fixture.log);
     uint64_t index = kw_meta_state_index(fixture.state) + 1;
-    assert_int_equal(kw_meta_state_apply(fixture.state, index, entry.data, entry.len, store_result, &version), 0);
+    assert_int_equal(kw_meta_machine_apply(fixture.state, index, entry.data, entry.len, store_result, &version), 0);
     kw_str_deinit(&entry);
     return version;
 }
@@ -165,14 +166,14 @@ static struct kw_arg arg(const char *text) {
 
 static uint64_t claim_of(const char *owner, const char *name) {
     struct kw_arg owner_arg = arg(owner), name_arg = arg(name);
-    return kw_claim_id(&name_arg, &owner_arg);
+    return kw_lock_store_claim_id(&name_arg, &owner_arg);
 }
 
 static uint64_t apply_request(const struct kw_lock_request *request) {
     struct kw_str value = {0};
     kw_lock_request_write(&value, request);
-    struct kw_record record = {.type = KW_RECORD_LOCK, .value = value.data, .value_len = value.len};
-    kw_record_encode(&fixture.log, &record);
+    struct kw_meta_record record = {.type = KW_META_RECORD_LOCK, .value = value.data, .value_len = value.len};
+    kw_meta_record_encode(&fixture.log, &record);
     fixture.log_count++;
     kw_str_deinit(&value);
     return apply_log();
@@ -196,12 +197,12 @@ static uint64_t acquire_lock(const char *owner, const char *name) {
 
 static bool holds(const char *owner, const char *name) {
     struct kw_claim claim;
-    return kw_claim_read(fixture.state, claim_of(owner, name), &claim) && claim.token;
+    return kw_lock_store_read_claim(fixture.state, claim_of(owner, name), &claim) && claim.token;
 }
 
 static bool has_claim(const char *owner, const char *name) {
     struct kw_claim claim;
-    return kw_claim_read(fixture.state, claim_of(owner, name), &claim);
+    return kw_lock_store_read_claim(fixture.state, claim_of(owner, name), &claim);
 }
 
 struct client {
@@ -280,7 +281,7 @@ static void test_renewals_use_bounded_memory(void **state) {
 }
 
 static size_t claim_count(void) {
-    return kw_ptable_count(kw_meta_state_table(fixture.state, KW_META_CLAIMS));
+    return kw_pages_table_count(kw_meta_state_table(fixture.state, KW_META_CLAIMS));
 }
 
 /* Acquires groups of locks that all expire at once. Checks that at most one group is released per 5 ms. */
@@ -317,15 +318,15 @@ static void test_mass_expiry_is_paced(void **state) {
 static void test_leases_from_snapshot_expire(void **state) {
     (void)state;
     acquire_lock("ann", "l");
-    struct kw_meta_image *image = kw_meta_state_freeze(fixture.state);
+    struct kw_meta_snapshot *image = kw_meta_snapshot_take(fixture.state);
     struct kw_str bytes = {0};
     size_t count;
     char why[128];
-    const struct kw_image_piece *pieces = kw_meta_image_pieces(image, &count);
+    const struct kw_image_piece *pieces = kw_meta_snapshot_pieces(image, &count);
     for (size_t i = 0; i < count; i++) kw_str_append(&bytes, pieces[i].base, pieces[i].len);
-    kw_meta_image_free(image);
+    kw_meta_snapshot_free(image);
     advance_clock(LEASE / 2);
-    assert_int_equal(kw_meta_state_load(fixture.state, bytes.data, bytes.len, why, sizeof(why)), 0);
+    assert_int_equal(kw_meta_machine_load(fixture.state, bytes.data, bytes.len, why, sizeof(why)), 0);
     finish_iteration();
     advance_clock(LEASE);
     assert_true(holds("ann", "l"));
@@ -479,7 +480,7 @@ static void test_wait_outlives_its_connection_during_shutdown(void **state) {
     acquire_lock("ann", "l");
     call.command->run(&call);
     finish_iteration();
-    fixture.on_applied(call.pending, 0, &(struct kw_record_result){.version = KW_LOCK_WAITS});
+    fixture.on_applied(call.pending, 0, &(struct kw_meta_record_result){.version = KW_LOCK_WAITS});
     free_lock_call = call.pending->free_data;
     call.pending->free_data = count_freed_reply;
 
@@ -543,10 +544,10 @@ static struct kw_api_pending *start_command(const char *name, struct kw_arg *arg
 static void test_script_is_not_read_during_shutdown(void **state) {
     (void)state;
     struct kw_arg sha1 = arg("0123456789012345678901234567890123456789");
-    open_feature(&kw_scripts_feature);
+    open_feature(&kw_meta_script_cache_feature);
     struct kw_api_pending *pending = start_command("keyway|scripts|get", &sha1, 1);
     kw_api_stop_serving(&server.api);
-    fixture.on_applied(pending, 0, &(struct kw_record_result){0});
+    fixture.on_applied(pending, 0, &(struct kw_meta_record_result){0});
     assert_true(kw_starts_with(pending->reply.data, pending->reply.len, "-NOLEADER "));
     close_feature();
 }
@@ -558,14 +559,15 @@ static void test_damaged_stored_reply_is_not_overrun(void **state) {
         size_t sent;
     } cases[] = {{"$9\r\nx", 5}, {"+OK\r!", 0}};
     struct kw_arg args[] = {arg("0"), arg("SET"), arg("k"), arg("v"), arg("PX"), arg("1000")};
-    struct kw_record prefix = kw_record_set(KW_META_CONFIG, KW_EMULATION_PREFIX_SETTING, "k", 1, KW_EXPECT_ANY);
-    kw_record_encode(&fixture.log, &prefix);
+    struct kw_meta_record prefix =
+        kw_meta_record_set(KW_META_CONFIG, KW_EMULATION_PREFIX_SETTING, "k", 1, KW_EXPECT_ANY);
+    kw_meta_record_encode(&fixture.log, &prefix);
     fixture.log_count++;
     server.settings.prefix_user_quota = 1 << 20;
     open_feature(&kw_lock_emulation_feature);
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
         struct kw_api_pending *pending = start_command("keyway|recipe", args, KW_ARRAY_LEN(args));
-        struct kw_record_result result = {.version = apply_log()};
+        struct kw_meta_record_result result = {.version = apply_log()};
         struct kw_emulation_reply stored;
         assert_true(kw_emulation_reply(fixture.state, result.version, &stored));
         assert_true(kw_arg_equals(stored.reply, "+OK\r\n"));

@@ -18,7 +18,8 @@
 #include "base/error.h"
 #include "meta/locks/state/lock.h"
 #include "meta/machine/machine.h"
-#include "meta/state/request_deduplication.h"
+#include "meta/state/dedup.h"
+#include "meta/state/snapshot.h"
 #include "meta/state/state.h"
 #include "raft/pages/bytes.h"
 #include "tests/unit/meta/next_record.h"
@@ -43,24 +44,24 @@ static struct kw_lock_request request_of(enum kw_lock_op op, const char *owner, 
 }
 
 /* Applies a request with request ID `id` (0 for none). */
-static struct kw_record_result apply_with_id(struct kw_meta_state *meta, const struct kw_lock_request *request,
-                                             uint64_t id) {
+static struct kw_meta_record_result apply_with_id(struct kw_meta_state *meta, const struct kw_lock_request *request,
+                                                  uint64_t id) {
     struct kw_str value = {0};
     kw_lock_request_write(&value, request);
-    struct kw_record record = {.type = KW_RECORD_LOCK, .value = value.data, .value_len = value.len};
+    struct kw_meta_record record = {.type = KW_META_RECORD_LOCK, .value = value.data, .value_len = value.len};
     if (id) kw_put64(record.request_id, id);
-    struct kw_record_result result = next(meta, &record);
+    struct kw_meta_record_result result = next(meta, &record);
     kw_str_deinit(&value);
     return result;
 }
 
-static struct kw_record_result apply(struct kw_meta_state *meta, const struct kw_lock_request *request) {
+static struct kw_meta_record_result apply(struct kw_meta_state *meta, const struct kw_lock_request *request) {
     return apply_with_id(meta, request, 0);
 }
 
 /* Applies a request that must succeed, and returns the result's version. */
 static uint64_t apply_ok(struct kw_meta_state *meta, const struct kw_lock_request *request) {
-    struct kw_record_result result = apply(meta, request);
+    struct kw_meta_record_result result = apply(meta, request);
     assert_int_equal(result.code, 0);
     return result.version;
 }
@@ -90,24 +91,24 @@ static uint64_t wait_for(struct kw_meta_state *meta, const char *owner, const ch
 static uint64_t token_of(const struct kw_meta_state *meta, const char *owner, const char *name) {
     struct kw_claim claim;
     struct kw_arg owner_arg = arg(owner), name_arg = arg(name);
-    return kw_claim_find(meta, &name_arg, &owner_arg, &claim) ? claim.token : 0;
+    return kw_lock_store_find_claim(meta, &name_arg, &owner_arg, &claim) ? claim.token : 0;
 }
 
 static void assert_lock(const struct kw_meta_state *meta, const char *name, uint64_t holders, uint64_t waiters) {
     struct kw_lock lock;
     struct kw_arg name_arg = arg(name);
-    assert_int_equal(kw_lock_read(meta, &name_arg, &lock), holders + waiters > 0);
+    assert_int_equal(kw_lock_store_read(meta, &name_arg, &lock), holders + waiters > 0);
     assert_int_equal(lock.holders, holders);
     assert_int_equal(lock.waiters, waiters);
 }
 
 static void serialize(struct kw_str *out, struct kw_meta_state *meta) {
-    struct kw_meta_image *image = kw_meta_state_freeze(meta);
+    struct kw_meta_snapshot *image = kw_meta_snapshot_take(meta);
     size_t count;
-    const struct kw_image_piece *pieces = kw_meta_image_pieces(image, &count);
+    const struct kw_image_piece *pieces = kw_meta_snapshot_pieces(image, &count);
     kw_str_clear(out);
     for (size_t i = 0; i < count; i++) kw_str_append(out, pieces[i].base, pieces[i].len);
-    kw_meta_image_free(image);
+    kw_meta_snapshot_free(image);
 }
 
 /* Returns a copy of the state loaded from a snapshot, and asserts that it is identical. */
@@ -116,7 +117,7 @@ static struct kw_meta_state *reload(struct kw_meta_state *meta) {
     struct kw_meta_state *fresh = kw_meta_state_new();
     char why[128] = "";
     serialize(&bytes, meta);
-    if (kw_meta_state_load(fresh, bytes.data, bytes.len, why, sizeof(why)) != 0) fail_msg("%s", why);
+    if (kw_meta_machine_load(fresh, bytes.data, bytes.len, why, sizeof(why)) != 0) fail_msg("%s", why);
     serialize(&again, fresh);
     assert_int_equal(bytes.len, again.len);
     assert_memory_equal(bytes.data, again.data, bytes.len);
@@ -189,8 +190,8 @@ static void test_waiters_are_granted_in_order(void **state) {
     kw_meta_state_free(fresh);
 }
 
-static struct kw_record_result acquire_kind(struct kw_meta_state *meta, const char *owner, enum kw_lock_kind kind,
-                                            uint64_t limit, uint64_t wait_ms) {
+static struct kw_meta_record_result acquire_kind(struct kw_meta_state *meta, const char *owner, enum kw_lock_kind kind,
+                                                 uint64_t limit, uint64_t wait_ms) {
     struct kw_lock_request request = request_of(KW_LOCK_ACQUIRE, owner, "l");
     request.kind = kind;
     request.limit = limit;
@@ -290,7 +291,7 @@ static void test_cancel_leaves_all_queues(void **state) {
 static uint64_t expire_claim(struct kw_meta_state *meta, const char *owner, const char *name, uint64_t version) {
     struct kw_arg owner_arg = arg(owner), name_arg = arg(name);
     struct kw_lock_request request = {.op = KW_LOCK_END, .end_count = 1};
-    request.ends[0] = (struct kw_lock_end){kw_claim_id(&name_arg, &owner_arg), version, false};
+    request.ends[0] = (struct kw_lock_end){kw_lock_store_claim_id(&name_arg, &owner_arg), version, false};
     return apply_ok(meta, &request);
 }
 
@@ -305,7 +306,7 @@ static void test_renewal_overrides_stale_expiry(void **state) {
     assert_int_equal(token_of(meta, "ann", "l"), token);
     struct kw_claim claim;
     struct kw_arg owner_arg = arg("ann"), name_arg = arg("l");
-    assert_true(kw_claim_find(meta, &name_arg, &owner_arg, &claim));
+    assert_true(kw_lock_store_find_claim(meta, &name_arg, &owner_arg, &claim));
     assert_int_equal(expire_claim(meta, "ann", "l", claim.version), 1);
     assert_true(token_of(meta, "bob", "l") > token);
     assert_int_equal(lock_op(meta, KW_LOCK_RENEW, "ann", "l"), 0);
@@ -397,7 +398,7 @@ static uint64_t acquire_as(struct kw_meta_state *meta, const char *names, uint64
 static struct kw_claim claim_of_ann(const struct kw_meta_state *meta, const char *name) {
     struct kw_claim claim;
     struct kw_arg owner_arg = arg("ann"), name_arg = arg(name);
-    assert_true(kw_claim_find(meta, &name_arg, &owner_arg, &claim));
+    assert_true(kw_lock_store_find_claim(meta, &name_arg, &owner_arg, &claim));
     return claim;
 }
 
@@ -454,7 +455,7 @@ static void test_withdraw_undoes_one_reentrant_acquire(void **state KW_UNUSED) {
 static void evict_cached_results(struct kw_meta_state *meta) {
     static uint64_t id = 1000;
     struct kw_lock_request request = request_of(KW_LOCK_CANCEL, "bob", "other");
-    for (unsigned i = 0; i < KW_REQUESTS_MAX; i++) apply_with_id(meta, &request, id++);
+    for (unsigned i = 0; i < KW_DEDUP_MAX; i++) apply_with_id(meta, &request, id++);
 }
 
 static void test_retry_is_safe_after_result_eviction(void **state KW_UNUSED) {
@@ -506,7 +507,7 @@ static void test_full_queue_rejects_waiter(void **state) {
     acquire(meta, "0", "l");
     assert_int_equal(apply(meta, &request).code, 0);
     request.owner = arg("2");
-    struct kw_record_result result = apply(meta, &request);
+    struct kw_meta_record_result result = apply(meta, &request);
     assert_int_equal(result.code, KW_ELIMIT);
     assert_int_equal(result.version, 1);
     assert_lock(meta, "l", 1, 1);
@@ -553,15 +554,15 @@ static void test_rejects_invalid_requests(void **state) {
     kw_meta_state_free(meta);
 }
 
-static struct kw_record_result write_directly(struct kw_meta_state *meta, enum kw_record_type type,
-                                              enum kw_meta_table table) {
-    return next(meta, &(struct kw_record){.type = type,
-                                          .table = table,
-                                          .expect = KW_EXPECT_ANY,
-                                          .key = "l",
-                                          .key_len = 1,
-                                          .value = "mine",
-                                          .value_len = 4});
+static struct kw_meta_record_result write_directly(struct kw_meta_state *meta, enum kw_meta_record_type type,
+                                                   enum kw_meta_table table) {
+    return next(meta, &(struct kw_meta_record){.type = type,
+                                               .table = table,
+                                               .expect = KW_EXPECT_ANY,
+                                               .key = "l",
+                                               .key_len = 1,
+                                               .value = "mine",
+                                               .value_len = 4});
 }
 
 static void test_rejects_direct_writes_to_lock_tables(void **state) {
@@ -570,10 +571,10 @@ static void test_rejects_direct_writes_to_lock_tables(void **state) {
     assert_true(acquire(meta, "ann", "l") > 0);
     static const enum kw_meta_table tables[] = {KW_META_LOCKS, KW_META_CLAIMS, KW_META_SESSIONS};
     for (size_t i = 0; i < KW_ARRAY_LEN(tables); i++) {
-        assert_int_equal(write_directly(meta, KW_RECORD_PUT, tables[i]).code, KW_EINVALID);
-        assert_int_equal(write_directly(meta, KW_RECORD_DELETE, tables[i]).code, KW_EINVALID);
+        assert_int_equal(write_directly(meta, KW_META_RECORD_PUT, tables[i]).code, KW_EINVALID);
+        assert_int_equal(write_directly(meta, KW_META_RECORD_DELETE, tables[i]).code, KW_EINVALID);
     }
-    assert_int_equal(kw_ptable_count(kw_meta_state_table(meta, KW_META_SESSIONS)), 0);
+    assert_int_equal(kw_pages_table_count(kw_meta_state_table(meta, KW_META_SESSIONS)), 0);
     assert_lock(meta, "l", 1, 0);
     kw_meta_state_free(meta);
 }
@@ -586,14 +587,14 @@ static void test_tokens_increase_across_restore(void **state) {
     struct kw_meta_state *old = kw_meta_state_new(), *meta = kw_meta_state_new();
     uint64_t held = acquire(old, "ann", "l");
     struct kw_str backup = {0}, scratch = {0};
-    struct kw_record part;
+    struct kw_meta_record part;
     serialize(&backup, old);
     for (int i = 0; i < 1000; i++) {
         acquire(old, "bob", "m");
         release(old, "bob", "m");
     }
     uint64_t last = acquire(old, "bob", "m");
-    assert_true(kw_meta_restore_part(&part, &scratch, backup.data, backup.len, 0));
+    assert_true(kw_meta_machine_restore_part(&part, &scratch, backup.data, backup.len, 0));
     assert_int_equal(next(meta, &part).code, 0);
     uint64_t reissued = token_of(meta, "ann", "l");
     assert_true(reissued > held && reissued > last);
@@ -644,7 +645,7 @@ static void random_end(const struct kw_meta_state *meta, struct kw_lock_request 
     uint64_t cursor = 0;
     request->end_count = 1;
     request->ends[0] = (struct kw_lock_end){1, 1, false};
-    for (uint32_t i = pick(8); kw_claim_next(meta, &cursor, &claim) && i > 0; i--) {
+    for (uint32_t i = pick(8); kw_lock_store_next_claim(meta, &cursor, &claim) && i > 0; i--) {
         request->ends[0] = (struct kw_lock_end){claim.id, claim.version - !pick(4), false};
     }
 }
@@ -653,15 +654,15 @@ static void random_end(const struct kw_meta_state *meta, struct kw_lock_request 
 static void check_locks(const struct kw_meta_state *meta) {
     struct kw_arg name;
     struct kw_lock lock;
-    for (uint64_t cursor = 0; kw_lock_next(meta, &cursor, &name, &lock);) {
+    for (uint64_t cursor = 0; kw_lock_store_next(meta, &cursor, &name, &lock);) {
         assert_true(lock.holders < 2 || lock.kind != KW_LOCK_EXCLUSIVE);
         struct kw_claim first, sibling;
-        if (lock.holders || !kw_claim_read(meta, lock.first_waiter, &first)) continue;
+        if (lock.holders || !kw_lock_store_read_claim(meta, lock.first_waiter, &first)) continue;
         assert_true(first.sibling != 0); /* it must be waiting for another lock too */
         bool blocked = false;
-        for (sibling = first; kw_claim_read(meta, sibling.sibling, &sibling) && sibling.id != first.id;) {
+        for (sibling = first; kw_lock_store_read_claim(meta, sibling.sibling, &sibling) && sibling.id != first.id;) {
             struct kw_arg other = {sibling.name, sibling.name_len};
-            kw_lock_read(meta, &other, &lock);
+            kw_lock_store_read(meta, &other, &lock);
             blocked = blocked || lock.holders > 0 || lock.first_waiter != sibling.id;
         }
         assert_true(blocked);
@@ -671,7 +672,7 @@ static void check_locks(const struct kw_meta_state *meta) {
 static uint64_t highest_token(const struct kw_meta_state *meta) {
     struct kw_claim claim;
     uint64_t highest = 0;
-    for (uint64_t cursor = 0; kw_claim_next(meta, &cursor, &claim);) {
+    for (uint64_t cursor = 0; kw_lock_store_next_claim(meta, &cursor, &claim);) {
         if (claim.token > highest) highest = claim.token;
     }
     return highest;
@@ -686,7 +687,7 @@ static void test_random_requests_keep_invariants(void **state) {
         struct kw_lock_request request = random_request(sessions);
         if (request.op == KW_LOCK_END || request.op == KW_LOCK_WITHDRAW) random_end(meta, &request);
         uint64_t highest = highest_token(meta);
-        struct kw_record_result result = apply_with_id(meta, &request, pick(3) ? 0 : 1 + pick(3000));
+        struct kw_meta_record_result result = apply_with_id(meta, &request, pick(3) ? 0 : 1 + pick(3000));
         /* A reused request ID may return the cached result of another kind of request. */
         if (request.op == KW_SESSION_OPEN && result.code == 0 && !result.duplicate) sessions[pick(4)] = result.version;
         assert_true(result.code != KW_EINVALID || request.session == 0);

@@ -15,6 +15,7 @@
 #include "base/base.h"
 #include "meta/locks/prefix/state/emulation.h"
 #include "meta/machine/machine.h"
+#include "meta/state/snapshot.h"
 #include "raft/pages/bytes.h"
 #include "tests/unit/meta/next_record.h"
 
@@ -28,13 +29,13 @@ static struct kw_str reply;
 
 static struct kw_meta_state *new_state(const char *prefix) {
     struct kw_meta_state *meta = kw_meta_state_new();
-    struct kw_record record = {.type = KW_RECORD_PUT,
-                               .table = KW_META_CONFIG,
-                               .expect = KW_EXPECT_ANY,
-                               .key = KW_EMULATION_PREFIX_SETTING,
-                               .key_len = strlen(KW_EMULATION_PREFIX_SETTING),
-                               .value = prefix,
-                               .value_len = strlen(prefix)};
+    struct kw_meta_record record = {.type = KW_META_RECORD_PUT,
+                                    .table = KW_META_CONFIG,
+                                    .expect = KW_EXPECT_ANY,
+                                    .key = KW_EMULATION_PREFIX_SETTING,
+                                    .key_len = strlen(KW_EMULATION_PREFIX_SETTING),
+                                    .value = prefix,
+                                    .value_len = strlen(prefix)};
     assert_int_equal(next(meta, &record).code, 0);
     now_ms = START;
     return meta;
@@ -51,13 +52,13 @@ static void add_arg(const char *arg, size_t len) {
     request.argv[request.argc++] = (struct kw_arg){arg, len};
 }
 
-static struct kw_record_result submit(struct kw_meta_state *meta, uint64_t id) {
+static struct kw_meta_record_result submit(struct kw_meta_state *meta, uint64_t id) {
     struct kw_str value = {0};
     kw_emulation_request_write(&value, &request);
-    struct kw_record record = {.type = KW_RECORD_EMULATION, .value = value.data, .value_len = value.len};
+    struct kw_meta_record record = {.type = KW_META_RECORD_EMULATION, .value = value.data, .value_len = value.len};
     if (id) kw_put64(record.request_id, id);
-    assert_int_equal(kw_record_check(&record), 0);
-    struct kw_record_result result = next(meta, &record);
+    assert_int_equal(kw_meta_record_check(&record), 0);
+    struct kw_meta_record_result result = next(meta, &record);
     kw_str_deinit(&value);
     return result;
 }
@@ -65,7 +66,7 @@ static struct kw_record_result submit(struct kw_meta_state *meta, uint64_t id) {
 /* Applies the current request and returns its reply. */
 static const char *execute(struct kw_meta_state *meta, uint64_t id) {
     struct kw_emulation_reply cached;
-    struct kw_record_result result = submit(meta, id);
+    struct kw_meta_record_result result = submit(meta, id);
     kw_str_clear(&reply);
     if (!kw_emulation_reply(meta, result.version, &cached)) return "forgotten";
     kw_str_append(&reply, cached.reply.data, cached.reply.len);
@@ -115,7 +116,7 @@ static bool is_idle(struct kw_meta_state *meta, const char *command) {
 }
 
 static size_t key_count(const struct kw_meta_state *meta) {
-    return kw_ptable_count(kw_meta_state_table(meta, KW_META_EMULATION_KEYS));
+    return kw_pages_table_count(kw_meta_state_table(meta, KW_META_EMULATION_KEYS));
 }
 
 /* ---- names ---- */
@@ -315,7 +316,8 @@ static void test_unused_scripts_are_evicted(void **state KW_UNUSED) {
         snprintf(script, sizeof(script), "return %u", i);
         eval(meta, script, "k");
     }
-    assert_int_equal(kw_ptable_count(kw_meta_state_table(meta, KW_META_EMULATION_SCRIPTS)), KW_EMULATION_SCRIPTS_MAX);
+    assert_int_equal(kw_pages_table_count(kw_meta_state_table(meta, KW_META_EMULATION_SCRIPTS)),
+                     KW_EMULATION_SCRIPTS_MAX);
     assert_memory_equal(run(meta, "evalsha 06d9c2cd61dc5a3f0d8ca9f2b8e1e5d8f0a5a8b3 0"), "-NOSCRIPT ", 10);
     kw_meta_state_free(meta);
 }
@@ -323,12 +325,12 @@ static void test_unused_scripts_are_evicted(void **state KW_UNUSED) {
 /* ---- determinism ---- */
 
 static void serialize(struct kw_meta_state *meta, struct kw_str *out) {
-    struct kw_meta_image *image = kw_meta_state_freeze(meta);
+    struct kw_meta_snapshot *image = kw_meta_snapshot_take(meta);
     size_t count;
-    const struct kw_image_piece *pieces = kw_meta_image_pieces(image, &count);
+    const struct kw_image_piece *pieces = kw_meta_snapshot_pieces(image, &count);
     kw_str_clear(out);
     for (size_t i = 0; i < count; i++) kw_str_append(out, pieces[i].base, pieces[i].len);
-    kw_meta_image_free(image);
+    kw_meta_snapshot_free(image);
 }
 
 static const char *random_command(void) {
@@ -372,7 +374,7 @@ static void test_members_converge(void **state KW_UNUSED) {
         serialize(other, &again);
         assert_int_equal(image.len, again.len);
         assert_memory_equal(image.data, again.data, image.len);
-        assert_int_equal(kw_meta_state_load(other, image.data, image.len, why, sizeof(why)), 0);
+        assert_int_equal(kw_meta_machine_load(other, image.data, image.len, why, sizeof(why)), 0);
     }
     kw_str_deinit(&image);
     kw_str_deinit(&again);
@@ -384,8 +386,8 @@ static void test_damaged_undo_log_is_rejected(void **state KW_UNUSED) {
     /* The value's length, the key's length, the database, the value's type and the entry's length. */
     static const size_t offsets[] = {0, 3, 12, 13, 14, 16, 26, 29};
     struct kw_meta_state *meta = new_state("k"), *other = kw_meta_state_new();
-    struct kw_ptable *replies = (struct kw_ptable *)kw_meta_state_table(meta, KW_META_EMULATION_REPLIES);
-    struct kw_ptable_item item;
+    struct kw_pages_table *replies = (struct kw_pages_table *)kw_meta_state_table(meta, KW_META_EMULATION_REPLIES);
+    struct kw_pages_table_item item;
     unsigned char key[8], value[128];
     struct kw_str image = {0};
     char why[128];
@@ -393,14 +395,14 @@ static void test_damaged_undo_log_is_rejected(void **state KW_UNUSED) {
     now_ms += 20;
     parse_command("set k b nx px 10");
     kw_put64(key, submit(meta, ++last_id).version);
-    assert_true(kw_ptable_get(replies, key, sizeof(key), &item));
+    assert_true(kw_pages_table_get(replies, key, sizeof(key), &item));
     memcpy(value, item.value, item.value_len);
     unsigned char *undo = value + item.value_len - (30 + 20); /* the entries of the expiry and the write */
     for (size_t i = 0; i < 2 * KW_ARRAY_LEN(offsets); i++) {
         undo[offsets[i / 2]] ^= 0x20; /* the second time repairs it */
-        kw_ptable_put(replies, key, sizeof(key), value, item.value_len, item.version);
+        kw_pages_table_put(replies, key, sizeof(key), value, item.value_len, item.version);
         serialize(meta, &image);
-        assert_int_equal(kw_meta_state_load(other, image.data, image.len, why, sizeof(why)) == 0, i % 2);
+        assert_int_equal(kw_meta_machine_load(other, image.data, image.len, why, sizeof(why)) == 0, i % 2);
     }
     kw_str_deinit(&image);
     kw_meta_state_free(meta);

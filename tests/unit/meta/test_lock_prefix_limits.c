@@ -18,6 +18,8 @@
 #include "base/error.h"
 #include "meta/locks/prefix/state/emulation.h"
 #include "meta/machine/machine.h"
+#include "meta/state/entry.h"
+#include "meta/state/snapshot.h"
 #include "raft/pages/bytes.h"
 #include "tests/unit/meta/next_record.h"
 
@@ -28,30 +30,30 @@ static struct kw_str value, reply;
 
 static struct kw_meta_state *new_state(void) {
     struct kw_meta_state *meta = kw_meta_state_new();
-    struct kw_record record = {.type = KW_RECORD_PUT,
-                               .table = KW_META_CONFIG,
-                               .expect = KW_EXPECT_ANY,
-                               .key = KW_EMULATION_PREFIX_SETTING,
-                               .key_len = strlen(KW_EMULATION_PREFIX_SETTING),
-                               .value = "k",
-                               .value_len = 1};
+    struct kw_meta_record record = {.type = KW_META_RECORD_PUT,
+                                    .table = KW_META_CONFIG,
+                                    .expect = KW_EXPECT_ANY,
+                                    .key = KW_EMULATION_PREFIX_SETTING,
+                                    .key_len = strlen(KW_EMULATION_PREFIX_SETTING),
+                                    .value = "k",
+                                    .value_len = 1};
     assert_int_equal(next(meta, &record).code, 0);
     request = (struct kw_emulation_request){.op = KW_EMULATION_RUN, .now_ms = 1000, .quota = {TOTAL_QUOTA, USER_QUOTA}};
     return meta;
 }
 
 /* `args` is NULL-terminated. An empty user has no quota. */
-static struct kw_record record_of(const char *user, const char *const *args) {
+static struct kw_meta_record record_of(const char *user, const char *const *args) {
     request.user = (struct kw_arg){user, strlen(user)};
     for (request.argc = 0; *args; args++) request.argv[request.argc++] = (struct kw_arg){*args, strlen(*args)};
     kw_str_clear(&value);
     kw_emulation_request_write(&value, &request);
-    return (struct kw_record){.type = KW_RECORD_EMULATION, .value = value.data, .value_len = value.len};
+    return (struct kw_meta_record){.type = KW_META_RECORD_EMULATION, .value = value.data, .value_len = value.len};
 }
 
 static const char *run_args(struct kw_meta_state *meta, const char *user, const char *const *args) {
     struct kw_emulation_reply cached;
-    struct kw_record record = record_of(user, args);
+    struct kw_meta_record record = record_of(user, args);
     assert_true(kw_emulation_reply(meta, next(meta, &record).version, &cached));
     kw_str_clear(&reply);
     kw_str_append(&reply, cached.reply.data, cached.reply.len);
@@ -126,8 +128,8 @@ static int64_t work_of(struct kw_meta_state *meta, const char *code) {
     snprintf(script, sizeof(script),
              "local A, t = {s = ('x'):rep(%d), n = ('0'):rep(%d), z = ('\\0'):rep(%d)}, {('x'):rep(%d):byte(1, -1)} %s",
              TEXT_BYTES, TEXT_BYTES, TEXT_BYTES, LIST_ITEMS, code);
-    struct kw_record record = record_of("", (const char *const[]){"eval", script, "0", NULL});
-    struct kw_record_result result = next(meta, &record);
+    struct kw_meta_record record = record_of("", (const char *const[]){"eval", script, "0", NULL});
+    struct kw_meta_record_result result = next(meta, &record);
     struct kw_emulation_reply cached;
     assert_true(kw_emulation_reply(meta, result.version, &cached));
     if (cached.reply.data[0] == '-') fail_msg("%s: %.*s", code, (int)cached.reply.len, cached.reply.data);
@@ -184,7 +186,7 @@ static void test_work_does_not_depend_on_addresses(void **state KW_UNUSED) {
     static const char script[] = "local t, keys = {}, {} for i = 1, 150 do keys[i] = {} t[keys[i]] = 1 "
                                  "if i > 3 then t[keys[i - 3]] = nil end end";
     struct kw_meta_state *meta = new_state();
-    struct kw_record record = record_of("", (const char *const[]){"eval", script, "0", NULL});
+    struct kw_meta_record record = record_of("", (const char *const[]){"eval", script, "0", NULL});
     void *padding[BATCH];
     uint64_t work = next(meta, &record).work;
     for (unsigned i = 0; i < BATCH; i++) {
@@ -195,24 +197,24 @@ static void test_work_does_not_depend_on_addresses(void **state KW_UNUSED) {
     kw_meta_state_free(meta);
 }
 
-static void collect(void *ctx, unsigned nth, const struct kw_record_result *result) {
-    ((struct kw_record_result *)ctx)[nth] = *result;
+static void collect(void *ctx, unsigned nth, const struct kw_meta_record_result *result) {
+    ((struct kw_meta_record_result *)ctx)[nth] = *result;
 }
 
 static void test_entry_skips_commands_after_limit(void **state KW_UNUSED) {
     struct kw_meta_state *meta = new_state();
-    struct kw_record_result results[BATCH];
+    struct kw_meta_record_result results[BATCH];
     struct kw_str entry = {0};
-    struct kw_record record = record_of("", (const char *const[]){"eval", "for i = 1, 100000 do end", "0", NULL});
+    struct kw_meta_record record = record_of("", (const char *const[]){"eval", "for i = 1, 100000 do end", "0", NULL});
     kw_entry_begin(&entry, 0);
     for (unsigned i = 0; i < BATCH; i++) {
         kw_put64(record.request_id, i + 1);
-        kw_record_encode(&entry, &record);
+        kw_meta_record_encode(&entry, &record);
     }
     kw_entry_end(&entry, BATCH);
-    assert_int_equal(kw_meta_state_apply(meta, 10, entry.data, entry.len, collect, results), 0);
+    assert_int_equal(kw_meta_machine_apply(meta, 10, entry.data, entry.len, collect, results), 0);
     for (unsigned i = 0; i < BATCH; i++) assert_int_equal(results[i].code, i == 0 ? 0 : KW_ELIMIT);
-    struct kw_record_result again = next(meta, &record);
+    struct kw_meta_record_result again = next(meta, &record);
     assert_int_equal(again.code, 0);
     assert_false(again.duplicate);
     kw_str_deinit(&entry);
@@ -264,17 +266,17 @@ static void test_usage_survives_snapshot_until_expiry(void **state KW_UNUSED) {
     char why[128];
     size_t count;
     fill(meta, "ann");
-    uint64_t used = kw_emulation_largest_user(meta, &user);
-    struct kw_meta_image *image = kw_meta_state_freeze(meta);
-    const struct kw_image_piece *pieces = kw_meta_image_pieces(image, &count);
+    uint64_t used = kw_emulation_store_largest_user(meta, &user);
+    struct kw_meta_snapshot *image = kw_meta_snapshot_take(meta);
+    const struct kw_image_piece *pieces = kw_meta_snapshot_pieces(image, &count);
     for (size_t i = 0; i < count; i++) kw_str_append(&bytes, pieces[i].base, pieces[i].len);
-    kw_meta_image_free(image);
-    assert_int_equal(kw_meta_state_load(meta, bytes.data, bytes.len, why, sizeof(why)), 0);
-    assert_int_equal(kw_emulation_largest_user(meta, &user), used);
+    kw_meta_snapshot_free(image);
+    assert_int_equal(kw_meta_machine_load(meta, bytes.data, bytes.len, why, sizeof(why)), 0);
+    assert_int_equal(kw_emulation_store_largest_user(meta, &user), used);
     assert_true(kw_arg_is(&user, "ann"));
     request.now_ms += 6000;
     for (unsigned i = 0; i < 100; i++) RUN(meta, "ann", "exists", "k");
-    assert_int_equal(kw_emulation_largest_user(meta, &user), 0);
+    assert_int_equal(kw_emulation_store_largest_user(meta, &user), 0);
     assert_int_equal(kw_emulation_stored_bytes(meta), 0);
     kw_str_deinit(&bytes);
     kw_meta_state_free(meta);

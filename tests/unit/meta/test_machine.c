@@ -16,22 +16,24 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "meta/machine/machine.h"
-#include "meta/state/request_deduplication.h"
-#include "meta/state/slot_map_internal.h"
+#include "meta/state/dedup.h"
+#include "meta/state/entry.h"
+#include "meta/state/map_internal.h"
+#include "meta/state/snapshot.h"
 #include "meta/state/state.h"
 #include "raft/pages/bytes.h"
 #include "raft/pages/hash.h"
 
 /* ---- helpers ---- */
 
-enum { RESULTS_MAX = KW_RECORD_BATCH_MAX };
+enum { RESULTS_MAX = KW_META_RECORD_BATCH_MAX };
 
 struct results {
     unsigned count;
-    struct kw_record_result row[RESULTS_MAX];
+    struct kw_meta_record_result row[RESULTS_MAX];
 };
 
-static void store_result(void *ctx, unsigned nth, const struct kw_record_result *result) {
+static void store_result(void *ctx, unsigned nth, const struct kw_meta_record_result *result) {
     struct results *results = ctx;
     assert_int_equal(nth, results->count);
     results->row[results->count++] = *result;
@@ -39,13 +41,14 @@ static void store_result(void *ctx, unsigned nth, const struct kw_record_result 
 
 static uint64_t wall_clock_ms; /* the timestamp of the entries that apply() writes */
 
-static struct kw_record_result apply(struct kw_meta_state *meta, uint64_t index, const struct kw_record *record) {
+static struct kw_meta_record_result apply(struct kw_meta_state *meta, uint64_t index,
+                                          const struct kw_meta_record *record) {
     struct kw_str entry = {0};
     struct results results = {0};
     kw_entry_begin(&entry, wall_clock_ms);
-    kw_record_encode(&entry, record);
+    kw_meta_record_encode(&entry, record);
     kw_entry_end(&entry, 1);
-    assert_int_equal(kw_meta_state_apply(meta, index, entry.data, entry.len, store_result, &results), 0);
+    assert_int_equal(kw_meta_machine_apply(meta, index, entry.data, entry.len, store_result, &results), 0);
     assert_int_equal(results.count, 1);
     assert_true(kw_meta_state_index(meta) == index);
     kw_str_deinit(&entry);
@@ -53,43 +56,43 @@ static struct kw_record_result apply(struct kw_meta_state *meta, uint64_t index,
 }
 
 /* Applies at the next index. */
-static struct kw_record_result next(struct kw_meta_state *meta, const struct kw_record *record) {
+static struct kw_meta_record_result next(struct kw_meta_state *meta, const struct kw_meta_record *record) {
     return apply(meta, kw_meta_state_index(meta) + 1, record);
 }
 
-static void assert_result(struct kw_record_result result, int code, uint64_t version) {
+static void assert_result(struct kw_meta_record_result result, int code, uint64_t version) {
     if (result.code != code || result.version != version) {
         fail_msg("result %d, version %llu; expected %d, %llu", result.code, (unsigned long long)result.version, code,
                  (unsigned long long)version);
     }
 }
 
-static struct kw_record put_of(unsigned table, const char *key, const char *value, uint64_t expect) {
-    return (struct kw_record){.type = KW_RECORD_PUT,
-                              .table = table,
-                              .expect = expect,
-                              .key = key,
-                              .key_len = strlen(key),
-                              .value = value,
-                              .value_len = strlen(value)};
+static struct kw_meta_record put_of(unsigned table, const char *key, const char *value, uint64_t expect) {
+    return (struct kw_meta_record){.type = KW_META_RECORD_PUT,
+                                   .table = table,
+                                   .expect = expect,
+                                   .key = key,
+                                   .key_len = strlen(key),
+                                   .value = value,
+                                   .value_len = strlen(value)};
 }
 
-static struct kw_record_result put(struct kw_meta_state *meta, unsigned table, const char *key, const char *value,
-                                   uint64_t expect) {
-    struct kw_record record = put_of(table, key, value, expect);
+static struct kw_meta_record_result put(struct kw_meta_state *meta, unsigned table, const char *key, const char *value,
+                                        uint64_t expect) {
+    struct kw_meta_record record = put_of(table, key, value, expect);
     return next(meta, &record);
 }
 
-static struct kw_record_result del(struct kw_meta_state *meta, unsigned table, const char *key, uint64_t expect) {
-    struct kw_record record = put_of(table, key, "", expect);
-    record.type = KW_RECORD_DELETE;
+static struct kw_meta_record_result del(struct kw_meta_state *meta, unsigned table, const char *key, uint64_t expect) {
+    struct kw_meta_record record = put_of(table, key, "", expect);
+    record.type = KW_META_RECORD_DELETE;
     return next(meta, &record);
 }
 
 static void assert_value(const struct kw_meta_state *meta, enum kw_meta_table table, const char *key,
                          const char *value) {
-    struct kw_ptable_item item;
-    bool found = kw_ptable_get(kw_meta_state_table(meta, table), key, strlen(key), &item);
+    struct kw_pages_table_item item;
+    bool found = kw_pages_table_get(kw_meta_state_table(meta, table), key, strlen(key), &item);
     assert_int_equal(found, value != NULL);
     if (!value) return;
     assert_int_equal(item.value_len, strlen(value));
@@ -97,13 +100,13 @@ static void assert_value(const struct kw_meta_state *meta, enum kw_meta_table ta
 }
 
 static void serialize(struct kw_str *out, struct kw_meta_state *meta) {
-    struct kw_meta_image *image = kw_meta_state_freeze(meta);
+    struct kw_meta_snapshot *image = kw_meta_snapshot_take(meta);
     size_t count;
-    const struct kw_image_piece *pieces = kw_meta_image_pieces(image, &count);
+    const struct kw_image_piece *pieces = kw_meta_snapshot_pieces(image, &count);
     kw_str_clear(out);
     for (size_t i = 0; i < count; i++) kw_str_append(out, pieces[i].base, pieces[i].len);
-    assert_int_equal(out->len, kw_meta_image_bytes(image));
-    kw_meta_image_free(image);
+    assert_int_equal(out->len, kw_meta_snapshot_bytes(image));
+    kw_meta_snapshot_free(image);
 }
 
 static void assert_same_bytes(struct kw_meta_state *a, struct kw_meta_state *b) {
@@ -119,7 +122,7 @@ static void assert_same_bytes(struct kw_meta_state *a, struct kw_meta_state *b) 
 static int load(struct kw_meta_state *meta, const void *bytes, size_t len, char *why, size_t why_size) {
     unsigned char *exact = kw_malloc(len);
     memcpy(exact, bytes, len);
-    int rc = kw_meta_state_load(meta, exact, len, why, why_size);
+    int rc = kw_meta_machine_load(meta, exact, len, why, why_size);
     kw_free(exact);
     return rc;
 }
@@ -157,7 +160,7 @@ static void test_compare_and_set(void **state) {
     assert_result(del(meta, KW_META_CONFIG, "a", 5), 0, 9);
     assert_result(del(meta, KW_META_CONFIG, "a", 5), KW_ECONFLICT, 0);
     assert_result(del(meta, KW_META_CONFIG, "a", KW_EXPECT_ANY), KW_EUNKNOWN, 0);
-    assert_result(apply(meta, 50, &(struct kw_record){.type = KW_RECORD_NOP}), 0, 0);
+    assert_result(apply(meta, 50, &(struct kw_meta_record){.type = KW_META_RECORD_NOP}), 0, 0);
     assert_result(put(meta, KW_META_CONFIG, "a", "7", KW_EXPECT_ABSENT), 0, 51);
     kw_meta_state_free(meta);
 }
@@ -194,7 +197,7 @@ static void test_full_table_rejects_new_keys(void **state) {
     assert_result(put(meta, KW_META_NODE_CONFIG, "another table", "x", KW_EXPECT_ANY), 0, 1003);
     assert_result(del(meta, KW_META_OPERATIONS, "op 8", KW_EXPECT_ANY), 0, 1004);
     assert_result(put(meta, KW_META_OPERATIONS, "one more", "step", KW_EXPECT_ANY), 0, 1005);
-    assert_int_equal(kw_ptable_count(kw_meta_state_table(meta, KW_META_OPERATIONS)), 1000);
+    assert_int_equal(kw_pages_table_count(kw_meta_state_table(meta, KW_META_OPERATIONS)), 1000);
     kw_meta_state_free(meta);
 }
 
@@ -204,13 +207,13 @@ static void test_writes_in_one_entry_get_distinct_versions(void **state) {
     struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_str entry = {0};
     struct results results = {0};
-    struct kw_record first = put_of(KW_META_NODE_CONFIG, "k", "first", KW_EXPECT_ANY),
-                     second = put_of(KW_META_NODE_CONFIG, "k", "second", KW_EXPECT_ANY);
+    struct kw_meta_record first = put_of(KW_META_NODE_CONFIG, "k", "first", KW_EXPECT_ANY),
+                          second = put_of(KW_META_NODE_CONFIG, "k", "second", KW_EXPECT_ANY);
     kw_entry_begin(&entry, 0);
-    kw_record_encode(&entry, &first);
-    kw_record_encode(&entry, &second);
+    kw_meta_record_encode(&entry, &first);
+    kw_meta_record_encode(&entry, &second);
     kw_entry_end(&entry, 2);
-    assert_int_equal(kw_meta_state_apply(meta, 10, entry.data, entry.len, store_result, &results), 0);
+    assert_int_equal(kw_meta_machine_apply(meta, 10, entry.data, entry.len, store_result, &results), 0);
     assert_int_equal(results.count, 2);
     assert_result(results.row[0], 0, 10);
     assert_result(results.row[1], 0, 11);
@@ -227,7 +230,7 @@ static void test_unreadable_entries_change_nothing(void **state) {
     struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_str entry = {0}, before = {0}, after = {0};
     struct results results = {0};
-    struct kw_record record = put_of(KW_META_CONFIG, "a", "1", KW_EXPECT_ANY);
+    struct kw_meta_record record = put_of(KW_META_CONFIG, "a", "1", KW_EXPECT_ANY);
     next(meta, &record);
     serialize(&before, meta);
 
@@ -237,21 +240,21 @@ static void test_unreadable_entries_change_nothing(void **state) {
     } cases[] = {{99, 1, 2, KW_EUNKNOWN}, {1, 2, 2, KW_EUNKNOWN}, {0, 1, 2, KW_EPROTOCOL}, {1, 1, 3, KW_EPROTOCOL}};
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) { /* only the second record is invalid */
         kw_entry_begin(&entry, 0);
-        kw_record_encode(&entry, &record);
+        kw_meta_record_encode(&entry, &record);
         size_t second = entry.len;
-        kw_record_encode(&entry, &record);
+        kw_meta_record_encode(&entry, &record);
         entry.data[second] = (char)cases[i].type;
         entry.data[second + 1] = (char)cases[i].version;
         kw_entry_end(&entry, cases[i].count);
-        assert_int_equal(kw_meta_state_apply(meta, 9, entry.data, entry.len, store_result, &results), cases[i].code);
+        assert_int_equal(kw_meta_machine_apply(meta, 9, entry.data, entry.len, store_result, &results), cases[i].code);
     }
     kw_entry_begin(&entry, 0);
-    kw_record_encode(&entry, &record);
+    kw_meta_record_encode(&entry, &record);
     kw_entry_end(&entry, 1);
-    assert_int_equal(kw_meta_state_apply(meta, 1, entry.data, entry.len, store_result, &results), KW_ERANGE);
-    assert_int_equal(kw_meta_state_apply(meta, 0, entry.data, entry.len, store_result, &results), KW_ERANGE);
+    assert_int_equal(kw_meta_machine_apply(meta, 1, entry.data, entry.len, store_result, &results), KW_ERANGE);
+    assert_int_equal(kw_meta_machine_apply(meta, 0, entry.data, entry.len, store_result, &results), KW_ERANGE);
     entry.data[entry.len - 1] ^= 1;
-    assert_int_equal(kw_meta_state_apply(meta, 9, entry.data, entry.len, store_result, &results), KW_EPROTOCOL);
+    assert_int_equal(kw_meta_machine_apply(meta, 9, entry.data, entry.len, store_result, &results), KW_EPROTOCOL);
     assert_int_equal(results.count, 0);
     serialize(&after, meta);
     assert_int_equal(before.len, after.len);
@@ -280,13 +283,14 @@ static struct kw_map *sample_map(unsigned shards, uint64_t epoch) {
     return map;
 }
 
-static struct kw_record_result put_map(struct kw_meta_state *meta, unsigned shards, uint64_t epoch, uint64_t expect) {
+static struct kw_meta_record_result put_map(struct kw_meta_state *meta, unsigned shards, uint64_t epoch,
+                                            uint64_t expect) {
     struct kw_map *map = sample_map(shards, epoch);
     struct kw_str bytes = {0};
-    kw_map_encode(&bytes, map);
-    struct kw_record_result result =
-        next(meta,
-             &(struct kw_record){.type = KW_RECORD_MAP, .expect = expect, .value = bytes.data, .value_len = bytes.len});
+    kw_map_codec_encode(&bytes, map);
+    struct kw_meta_record_result result =
+        next(meta, &(struct kw_meta_record){
+                       .type = KW_META_RECORD_MAP, .expect = expect, .value = bytes.data, .value_len = bytes.len});
     kw_str_deinit(&bytes);
     kw_map_unref(map);
     return result;
@@ -306,11 +310,11 @@ static void test_map_updates_check_version(void **state) {
     assert_int_equal(kw_meta_state_map(meta)->version, 2);
     assert_int_equal(kw_meta_state_map(meta)->highest_epoch, 5); /* never decreases */
     assert_result(put_map(meta, 0, 0, 2), KW_EINVALID, 0);       /* an empty map requires DETACH */
-    struct kw_record garbage = {.type = KW_RECORD_MAP, .expect = 2, .value = "garbage", .value_len = 7};
+    struct kw_meta_record garbage = {.type = KW_META_RECORD_MAP, .expect = 2, .value = "garbage", .value_len = 7};
     assert_result(next(meta, &garbage), KW_EINVALID, 0);
     assert_int_equal(kw_meta_state_map(meta)->node_count, 2);
 
-    struct kw_record detach = {.type = KW_RECORD_DETACH, .expect = 1};
+    struct kw_meta_record detach = {.type = KW_META_RECORD_DETACH, .expect = 1};
     assert_result(next(meta, &detach), KW_ECONFLICT, 2);
     detach.expect = KW_EXPECT_ANY;
     assert_result(next(meta, &detach), 0, 3);
@@ -327,22 +331,23 @@ static void test_map_updates_check_version(void **state) {
 
 /* ---- levels and groups ---- */
 
-static struct kw_record_result raise_level(struct kw_meta_state *meta, unsigned level) {
+static struct kw_meta_record_result raise_level(struct kw_meta_state *meta, unsigned level) {
     unsigned char value[KW_LEVEL_VALUE];
-    struct kw_record record = kw_record_level(value, level);
+    struct kw_meta_record record = kw_meta_record_level(value, level);
     return next(meta, &record);
 }
 
-static struct kw_record group_of(struct kw_str *scratch, const struct kw_record *parts, size_t count) {
+static struct kw_meta_record group_of(struct kw_str *scratch, const struct kw_meta_record *parts, size_t count) {
     kw_str_clear(scratch);
-    for (size_t i = 0; i < count; i++) kw_record_encode(scratch, &parts[i]);
-    return (struct kw_record){.type = KW_RECORD_GROUP, .value = scratch->data, .value_len = scratch->len};
+    for (size_t i = 0; i < count; i++) kw_meta_record_encode(scratch, &parts[i]);
+    return (struct kw_meta_record){.type = KW_META_RECORD_GROUP, .value = scratch->data, .value_len = scratch->len};
 }
 
-static struct kw_record_result put_group(struct kw_meta_state *meta, const struct kw_record *parts, size_t count) {
+static struct kw_meta_record_result put_group(struct kw_meta_state *meta, const struct kw_meta_record *parts,
+                                              size_t count) {
     struct kw_str scratch = {0};
-    struct kw_record record = group_of(&scratch, parts, count);
-    struct kw_record_result result = next(meta, &record);
+    struct kw_meta_record record = group_of(&scratch, parts, count);
+    struct kw_meta_record_result result = next(meta, &record);
     kw_str_deinit(&scratch);
     return result;
 }
@@ -367,13 +372,13 @@ static void test_group_is_atomic(void **state) {
     struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_map *map = sample_map(2, 5);
     struct kw_str bytes = {0};
-    kw_map_encode(&bytes, map);
+    kw_map_codec_encode(&bytes, map);
     raise_level(meta, 2);
     put_map(meta, 3, 4, 0);
     assert_result(put(meta, KW_META_OPERATIONS, "failover 1", "takeover", KW_EXPECT_ABSENT), 0, 3);
 
-    struct kw_record parts[] = {
-        {.type = KW_RECORD_MAP, .expect = 1, .value = bytes.data, .value_len = bytes.len},
+    struct kw_meta_record parts[] = {
+        {.type = KW_META_RECORD_MAP, .expect = 1, .value = bytes.data, .value_len = bytes.len},
         put_of(KW_META_OPERATIONS, "failover 1", "mapped", 2),
         put_of(KW_META_CONFIG, "a", "1", KW_EXPECT_ABSENT),
     };
@@ -394,9 +399,9 @@ static void test_group_is_atomic(void **state) {
     parts[0].expect = 2;
     parts[0].value_len = 7; /* invalid map */
     assert_result(put_group(meta, parts, 1), KW_EINVALID, 0);
-    struct kw_record gone[] = {put_of(KW_META_CONFIG, "a", "2", KW_EXPECT_ANY),
-                               put_of(KW_META_CONFIG, "b", "", KW_EXPECT_ANY)};
-    gone[1].type = KW_RECORD_DELETE;
+    struct kw_meta_record gone[] = {put_of(KW_META_CONFIG, "a", "2", KW_EXPECT_ANY),
+                                    put_of(KW_META_CONFIG, "b", "", KW_EXPECT_ANY)};
+    gone[1].type = KW_META_RECORD_DELETE;
     assert_result(put_group(meta, gone, 2), KW_EUNKNOWN, 1);
     assert_value(meta, KW_META_CONFIG, "a", "1");
     kw_str_deinit(&bytes);
@@ -413,17 +418,17 @@ static void test_group_checks_total_capacity(void **state) {
         snprintf(key, sizeof(key), "op %u", i);
         put(meta, KW_META_OPERATIONS, key, "step", KW_EXPECT_ABSENT);
     }
-    struct kw_record parts[] = {put_of(KW_META_OPERATIONS, "one more", "x", KW_EXPECT_ANY),
-                                put_of(KW_META_OPERATIONS, "and one", "x", KW_EXPECT_ANY)};
+    struct kw_meta_record parts[] = {put_of(KW_META_OPERATIONS, "one more", "x", KW_EXPECT_ANY),
+                                     put_of(KW_META_OPERATIONS, "and one", "x", KW_EXPECT_ANY)};
     assert_result(put_group(meta, parts, 2), KW_ELIMIT, 0);
-    assert_int_equal(kw_ptable_count(kw_meta_state_table(meta, KW_META_OPERATIONS)), 999);
+    assert_int_equal(kw_pages_table_count(kw_meta_state_table(meta, KW_META_OPERATIONS)), 999);
     assert_result(put_group(meta, parts, 1), 0, 1002);
     kw_meta_state_free(meta);
 }
 
 /* ---- requests ---- */
 
-static void set_id(struct kw_record *record, uint64_t number) {
+static void set_id(struct kw_meta_record *record, uint64_t number) {
     kw_put64(record->request_id, number);
     record->request_id[KW_REQUEST_ID_SIZE - 1] = 1;
 }
@@ -431,7 +436,7 @@ static void set_id(struct kw_record *record, uint64_t number) {
 static void test_request_is_idempotent(void **state) {
     (void)state;
     struct kw_meta_state *meta = kw_meta_state_new();
-    struct kw_record record = put_of(KW_META_NODE_CONFIG, "k", "mine", KW_EXPECT_ABSENT);
+    struct kw_meta_record record = put_of(KW_META_NODE_CONFIG, "k", "mine", KW_EXPECT_ABSENT);
     set_id(&record, 1);
     assert_result(next(meta, &record), 0, 1);
     assert_result(del(meta, KW_META_NODE_CONFIG, "k", KW_EXPECT_ANY), 0, 2);
@@ -459,13 +464,13 @@ static void apply_ids(struct kw_meta_state *meta, uint64_t first, unsigned count
     results->count = 0;
     kw_entry_begin(&entry, 0);
     for (unsigned i = 0; i < count; i++) {
-        struct kw_record record = put_of(KW_META_NODE_CONFIG, "counter", "x", KW_EXPECT_ANY);
+        struct kw_meta_record record = put_of(KW_META_NODE_CONFIG, "counter", "x", KW_EXPECT_ANY);
         set_id(&record, first + i);
-        kw_record_encode(&entry, &record);
+        kw_meta_record_encode(&entry, &record);
     }
     kw_entry_end(&entry, count);
     uint64_t index = kw_meta_state_index(meta) + 1;
-    assert_int_equal(kw_meta_state_apply(meta, index, entry.data, entry.len, store_result, results), 0);
+    assert_int_equal(kw_meta_machine_apply(meta, index, entry.data, entry.len, store_result, results), 0);
     kw_str_deinit(&entry);
 }
 
@@ -474,10 +479,10 @@ static void test_group_is_idempotent(void **state) {
     (void)state;
     struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_str scratch = {0};
-    struct kw_record parts[] = {put_of(KW_META_CONFIG, "a", "1", KW_EXPECT_ABSENT),
-                                put_of(KW_META_CONFIG, "b", "1", KW_EXPECT_ABSENT)};
+    struct kw_meta_record parts[] = {put_of(KW_META_CONFIG, "a", "1", KW_EXPECT_ABSENT),
+                                     put_of(KW_META_CONFIG, "b", "1", KW_EXPECT_ABSENT)};
     raise_level(meta, 2);
-    struct kw_record record = group_of(&scratch, parts, 2);
+    struct kw_meta_record record = group_of(&scratch, parts, 2);
     set_id(&record, 1);
     assert_result(next(meta, &record), 0, 3);
     assert_result(next(meta, &record), 0, 3);
@@ -503,12 +508,12 @@ static void test_oldest_results_are_evicted(void **state) {
         if (i > 40) apply_ids(fresh, i * BATCH, BATCH, &results);
     }
     assert_same_bytes(meta, fresh);
-    uint64_t last = ROUNDS * BATCH - 1, oldest = last + 1 - KW_REQUESTS_MAX;
+    uint64_t last = ROUNDS * BATCH - 1, oldest = last + 1 - KW_DEDUP_MAX;
     for (uint64_t first = oldest; first < last; first += BATCH) { /* all still cached */
         apply_ids(meta, first, BATCH, &results);
         for (unsigned i = 0; i < BATCH; i++) assert_result(results.row[i], 0, first + i + 1);
     }
-    struct kw_record record = put_of(KW_META_NODE_CONFIG, "counter", "x", KW_EXPECT_ANY);
+    struct kw_meta_record record = put_of(KW_META_NODE_CONFIG, "counter", "x", KW_EXPECT_ANY);
     set_id(&record, last);
     assert_result(next(meta, &record), 0, last + 1);
     set_id(&record, oldest);
@@ -536,21 +541,23 @@ static void random_parts(struct kw_str *out) {
     for (unsigned i = pick(5); i > 0; i--) {
         char key[32];
         snprintf(key, sizeof(key), "key %u", pick(20));
-        struct kw_record part = put_of(pick(KW_META_TABLE_COUNT), key, "together", pick(3) ? KW_EXPECT_ANY : pick(100));
-        if (pick(4) == 0) part.type = pick(4) ? KW_RECORD_DELETE : KW_RECORD_DETACH;
-        kw_record_encode(out, &part);
+        struct kw_meta_record part =
+            put_of(pick(KW_META_TABLE_COUNT), key, "together", pick(3) ? KW_EXPECT_ANY : pick(100));
+        if (pick(4) == 0) part.type = pick(4) ? KW_META_RECORD_DELETE : KW_META_RECORD_DETACH;
+        kw_meta_record_encode(out, &part);
     }
 }
 
 /* Returns a random, possibly invalid record that points into `scratch`. */
-static struct kw_record random_record(struct kw_str *scratch, const struct kw_meta_state *meta) {
+static struct kw_meta_record random_record(struct kw_str *scratch, const struct kw_meta_state *meta) {
     static char value[70000];
-    struct kw_record record = {.type = (enum kw_record_type)(1 + pick(KW_RECORD_LEVEL)),
-                               .table = pick(KW_META_TABLE_COUNT + 1)};
+    struct kw_meta_record record = {.type = (enum kw_meta_record_type)(1 + pick(KW_META_RECORD_LEVEL)),
+                                    .table = pick(KW_META_TABLE_COUNT + 1)};
     uint64_t map_version = kw_meta_state_map(meta)->version;
-    if (pick(10) < 7) record.type = pick(3) ? KW_RECORD_PUT : KW_RECORD_DELETE;
+    if (pick(10) < 7) record.type = pick(3) ? KW_META_RECORD_PUT : KW_META_RECORD_DELETE;
     record.expect = pick(4) ? KW_EXPECT_ANY : pick(100);
-    if (record.type == KW_RECORD_MAP || record.type == KW_RECORD_DETACH) record.expect = map_version + !pick(3);
+    if (record.type == KW_META_RECORD_MAP || record.type == KW_META_RECORD_DETACH)
+        record.expect = map_version + !pick(3);
     if (pick(2)) set_id(&record, pick(4000));
     memset(value, (int)pick(256), 100);
     record.value = value;
@@ -558,17 +565,17 @@ static struct kw_record random_record(struct kw_str *scratch, const struct kw_me
     kw_str_clear(scratch);
     kw_str_printf(scratch, "key %u", pick(400));
     record.key_len = scratch->len;
-    if (record.type == KW_RECORD_MAP && pick(4)) {
+    if (record.type == KW_META_RECORD_MAP && pick(4)) {
         struct kw_map *map = sample_map(1 + pick(5), pick(50));
         size_t at = scratch->len;
-        kw_map_encode(scratch, map);
+        kw_map_codec_encode(scratch, map);
         record.value = scratch->data + at;
         record.value_len = scratch->len - at;
         kw_map_unref(map);
     }
     static unsigned char level[KW_LEVEL_VALUE];
-    if (record.type == KW_RECORD_LEVEL) record = kw_record_level(level, 2);
-    if (record.type == KW_RECORD_GROUP) {
+    if (record.type == KW_META_RECORD_LEVEL) record = kw_meta_record_level(level, 2);
+    if (record.type == KW_META_RECORD_GROUP) {
         size_t at = scratch->len;
         random_parts(scratch);
         record.value = scratch->data + at;
@@ -583,8 +590,8 @@ static void random_entry(struct kw_str *entry, const struct kw_meta_state *meta)
     unsigned count = pick(8);
     kw_entry_begin(entry, pick(1000));
     for (unsigned i = 0; i < count; i++) {
-        struct kw_record record = random_record(&scratch, meta);
-        kw_record_encode(entry, &record);
+        struct kw_meta_record record = random_record(&scratch, meta);
+        kw_meta_record_encode(entry, &record);
     }
     kw_entry_end(entry, count);
     kw_str_deinit(&scratch);
@@ -593,7 +600,7 @@ static void random_entry(struct kw_str *entry, const struct kw_meta_state *meta)
 /* Applies a random log to two members, one of which reloads from snapshots. Their states must stay identical. */
 static void replay(uint64_t log_seed, unsigned entries) {
     struct kw_meta_state *steady = kw_meta_state_new(), *reloading = kw_meta_state_new();
-    struct kw_meta_image *old = NULL;
+    struct kw_meta_snapshot *old = NULL;
     struct kw_str entry = {0}, bytes = {0};
     uint64_t index = 0;
     seed = log_seed;
@@ -601,8 +608,8 @@ static void replay(uint64_t log_seed, unsigned entries) {
         struct results a = {0}, b = {0};
         index += 1 + pick(3);
         random_entry(&entry, steady);
-        assert_int_equal(kw_meta_state_apply(steady, index, entry.data, entry.len, store_result, &a), 0);
-        assert_int_equal(kw_meta_state_apply(reloading, index, entry.data, entry.len, store_result, &b), 0);
+        assert_int_equal(kw_meta_machine_apply(steady, index, entry.data, entry.len, store_result, &a), 0);
+        assert_int_equal(kw_meta_machine_apply(reloading, index, entry.data, entry.len, store_result, &b), 0);
         assert_int_equal(a.count, b.count);
         for (unsigned n = 0; n < a.count; n++) assert_result(a.row[n], b.row[n].code, b.row[n].version);
         if (pick(200) == 0) {
@@ -612,14 +619,14 @@ static void replay(uint64_t log_seed, unsigned entries) {
             assert_same_bytes(steady, reloading);
         }
         if (pick(300) == 0) { /* hold a snapshot image across writes */
-            kw_meta_image_free(old);
-            old = kw_meta_state_freeze(steady);
+            kw_meta_snapshot_free(old);
+            old = kw_meta_snapshot_take(steady);
         }
     }
     assert_same_bytes(steady, reloading);
     serialize(&bytes, steady);
-    assert_true(kw_hash64(bytes.data, bytes.len, 0) != 0);
-    kw_meta_image_free(old);
+    assert_true(kw_pages_hash(bytes.data, bytes.len, 0) != 0);
+    kw_meta_snapshot_free(old);
     kw_meta_state_free(steady);
     kw_meta_state_free(reloading);
     kw_str_deinit(&entry);
@@ -638,7 +645,7 @@ static void test_replay_is_deterministic(void **state) {
 static struct kw_meta_state *sample_state(void) {
     struct kw_meta_state *meta = kw_meta_state_new();
     static char large[1500];
-    struct kw_record record = put_of(KW_META_CONFIG, "with an id", "x", KW_EXPECT_ANY);
+    struct kw_meta_record record = put_of(KW_META_CONFIG, "with an id", "x", KW_EXPECT_ANY);
     memset(large, 'l', sizeof(large) - 1);
     put(meta, KW_META_CONFIG, "a", "1", KW_EXPECT_ANY);
     put(meta, KW_META_SCRIPTS, "large", large, KW_EXPECT_ANY);
@@ -715,7 +722,7 @@ static void test_rejects_forged_headers(void **state) {
     for (size_t i = 0; i < KW_ARRAY_LEN(forgeries); i++) {
         serialize(&bytes, meta);
         kw_bytes_put(bytes.data + forgeries[i].at, forgeries[i].size, forgeries[i].value);
-        kw_put64(bytes.data + 72, kw_hash64(bytes.data, 72, 0x6d657461));
+        kw_put64(bytes.data + 72, kw_pages_hash(bytes.data, 72, 0x6d657461));
         int rc = load(other, bytes.data, bytes.len, why, sizeof(why));
         if (rc != forgeries[i].code || !strstr(why, forgeries[i].why)) fail_msg("case %zu: %d, %s", i, rc, why);
     }
@@ -761,13 +768,13 @@ static struct kw_meta_state *large_state(void) {
     return meta;
 }
 
-static struct kw_record_result restore_part(struct kw_meta_state *meta, const struct kw_str *image, unsigned nth,
-                                            uint64_t id) {
-    struct kw_record record;
+static struct kw_meta_record_result restore_part(struct kw_meta_state *meta, const struct kw_str *image, unsigned nth,
+                                                 uint64_t id) {
+    struct kw_meta_record record;
     struct kw_str scratch = {0};
-    assert_true(kw_meta_restore_part(&record, &scratch, image->data, image->len, nth));
+    assert_true(kw_meta_machine_restore_part(&record, &scratch, image->data, image->len, nth));
     if (id) set_id(&record, id);
-    struct kw_record_result result = next(meta, &record);
+    struct kw_meta_record_result result = next(meta, &record);
     kw_str_deinit(&scratch);
     return result;
 }
@@ -775,8 +782,9 @@ static struct kw_record_result restore_part(struct kw_meta_state *meta, const st
 static void assert_restored(const struct kw_meta_state *meta, struct kw_meta_state *from) {
     for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) {
         if (i == KW_META_PROXIES) continue;
-        assert_int_equal(kw_ptable_count(kw_meta_state_table(meta, (enum kw_meta_table)i)),
-                         kw_ptable_count(kw_meta_state_table(from, (enum kw_meta_table)i)) + (i == KW_META_EVENTS));
+        assert_int_equal(kw_pages_table_count(kw_meta_state_table(meta, (enum kw_meta_table)i)),
+                         kw_pages_table_count(kw_meta_state_table(from, (enum kw_meta_table)i)) +
+                             (i == KW_META_EVENTS));
     }
     assert_value(meta, KW_META_CONFIG, "a", "1");
     assert_true(kw_map_equal(kw_meta_state_map(meta), kw_meta_state_map(from)));
@@ -789,10 +797,10 @@ static void test_backup_round_trip(void **state) {
     (void)state;
     struct kw_meta_state *from = large_state(), *meta = kw_meta_state_new();
     struct kw_str image = {0}, scratch = {0};
-    struct kw_record none;
+    struct kw_meta_record none;
     serialize(&image, from);
     assert_in_range(image.len, 3 * 512 * 1024, 4 * 512 * 1024);
-    assert_false(kw_meta_restore_part(&none, &scratch, image.data, image.len, 4));
+    assert_false(kw_meta_machine_restore_part(&none, &scratch, image.data, image.len, 4));
 
     put(meta, KW_META_PROXIES, "p2", "10.0.0.2 1.1", KW_EXPECT_ANY); /* proxies can register before a restore */
     for (unsigned nth = 0; nth < 4; nth++) {
@@ -813,7 +821,7 @@ static void test_backup_round_trip(void **state) {
     for (unsigned nth = 0; nth < 3; nth++) assert_result(restore_part(meta, &image, nth, nth + 100), 0, 0);
     assert_result(restore_part(meta, &image, 3, 0), KW_ECONFLICT, 0); /* a new restore is rejected */
     assert_result(restore_part(meta, &image, 0, 0), KW_ECONFLICT, 0);
-    struct kw_record known = put_of(KW_META_CONFIG, "with an id", "y", KW_EXPECT_ANY);
+    struct kw_meta_record known = put_of(KW_META_CONFIG, "with an id", "y", KW_EXPECT_ANY);
     set_id(&known, 5); /* cached results are restored too */
     assert_result(next(meta, &known), 0, 5);
     assert_value(meta, KW_META_CONFIG, "with an id", "x");
@@ -892,10 +900,10 @@ static void test_versions_start_at_wall_clock(void **state) {
 }
 
 static void merge(struct kw_meta_state *meta, const struct kw_str *image) {
-    struct kw_record record;
+    struct kw_meta_record record;
     struct kw_str scratch = {0};
-    assert_true(kw_meta_restore_part(&record, &scratch, image->data, image->len, 0));
-    record.type = KW_RECORD_MERGE;
+    assert_true(kw_meta_machine_restore_part(&record, &scratch, image->data, image->len, 0));
+    record.type = KW_META_RECORD_MERGE;
     assert_int_equal(next(meta, &record).code, 0);
     kw_str_deinit(&scratch);
 }
@@ -905,7 +913,7 @@ static void test_merge_keeps_cluster_and_raises_versions(void **state) {
     (void)state;
     struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_str backup = {0};
-    struct kw_ptable_item item;
+    struct kw_pages_table_item item;
     wall_clock_ms = 1000;
     put_map(meta, 2, 5, 0);
     put(meta, KW_META_CONFIG, "b", "2", KW_EXPECT_ANY);
@@ -943,12 +951,12 @@ static void test_restore_requires_empty_state(void **state) {
     for (unsigned scenario = 0; scenario < 4; scenario++) {
         struct kw_meta_state *meta = kw_meta_state_new();
         assert_result(restore_part(meta, &image, 0, 0), 0, 0);
-        assert_result(next(meta, &(struct kw_record){.type = KW_RECORD_NOP}), 0, 0);  /* not a write */
+        assert_result(next(meta, &(struct kw_meta_record){.type = KW_META_RECORD_NOP}), 0, 0); /* not a write */
         assert_result(del(meta, KW_META_CONFIG, "k", KW_EXPECT_ANY), KW_EUNKNOWN, 0); /* nor is a failed delete */
         assert_result(restore_part(meta, &image, 1, 0), 0, 0);
         if (scenario == 0) put(meta, KW_META_CONFIG, "k", "v", KW_EXPECT_ANY);
         if (scenario == 1) put_map(meta, 2, 5, 0);
-        if (scenario == 2) next(meta, &(struct kw_record){.type = KW_RECORD_DETACH, .expect = 0});
+        if (scenario == 2) next(meta, &(struct kw_meta_record){.type = KW_META_RECORD_DETACH, .expect = 0});
         assert_result(restore_part(meta, &image, 2, 0), scenario == 3 ? 0 : KW_ECONFLICT, 0);
         assert_result(restore_part(meta, &image, 3, 0), scenario == 3 ? 0 : KW_ECONFLICT, scenario == 3);
         if (scenario == 0) assert_value(meta, KW_META_CONFIG, "k", "v");
@@ -991,7 +999,7 @@ static void test_corrupt_backup_leaves_state_empty(void **state) {
     for (unsigned nth = 0; nth < 4; nth++) {
         assert_result(restore_part(meta, &image, nth, 0), nth == 3 ? KW_EINVALID : 0, 0);
     }
-    for (unsigned i = 0; i < 4; i++) next(empty, &(struct kw_record){.type = KW_RECORD_NOP});
+    for (unsigned i = 0; i < 4; i++) next(empty, &(struct kw_meta_record){.type = KW_META_RECORD_NOP});
     assert_same_bytes(meta, empty);
     image.data[image.len / 2] ^= 1;
     for (unsigned nth = 0; nth < 4; nth++) assert_result(restore_part(meta, &image, nth, 0), 0, nth == 3);
@@ -1027,11 +1035,11 @@ static void test_rejects_invalid_restore_parts(void **state) {
         kw_str_append_number(&value, 4, bad_parts[i].parts);
         kw_str_append_number(&value, 8, bad_parts[i].total);
         kw_str_append(&value, "123456789", bad_parts[i].len);
-        struct kw_record record = {.type = KW_RECORD_RESTORE, .value = value.data, .value_len = value.len};
+        struct kw_meta_record record = {.type = KW_META_RECORD_RESTORE, .value = value.data, .value_len = value.len};
         assert_result(next(meta, &record), KW_EINVALID, 0);
     }
     for (size_t len = 0; len < 16; len++) {
-        struct kw_record record = {.type = KW_RECORD_RESTORE, .value = value.data, .value_len = len};
+        struct kw_meta_record record = {.type = KW_META_RECORD_RESTORE, .value = value.data, .value_len = len};
         assert_result(next(meta, &record), KW_EINVALID, 0);
     }
     kw_str_deinit(&value);
@@ -1052,7 +1060,7 @@ static void test_restore_with_request_id_in_backup(void **state) {
 }
 
 int main(void) {
-    kw_format_simulate_level("2"); /* so that the level can rise */
+    kw_format_level_simulate("2"); /* so that the level can rise */
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_compare_and_set),
         cmocka_unit_test(test_rejects_invalid_writes),

@@ -14,8 +14,10 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
+#include "meta/api/address.h"
+#include "meta/api/args.h"
 #include "meta/api/call.h"
-#include "meta/locks/commands.h"
+#include "meta/locks/args.h"
 #include "meta/server.h"
 #include "meta/settings/settings.h"
 #include "meta/status/status.h"
@@ -36,7 +38,7 @@ static struct kw_arg arg(const char *text) {
 
 static const struct kw_api_command *find(const char *text) {
     struct kw_arg args[16];
-    return kw_api_find(&commands, args, split_args(text, args));
+    return kw_api_dispatch_find(&commands, args, split_args(text, args));
 }
 
 /* ---- command table */
@@ -65,7 +67,7 @@ static void test_unknown_commands(void **state KW_UNUSED) {
     assert_string_equal(find("ping keyway")->name, "ping");
     assert_string_equal(find("command nosuch")->name, "command");
     struct kw_arg empty = {"", 0};
-    assert_null(kw_api_find(&commands, &empty, 1));
+    assert_null(kw_api_dispatch_find(&commands, &empty, 1));
 }
 
 static const char *resolve(const char *text, struct kw_api_call *call, bool *linear) {
@@ -73,7 +75,7 @@ static const char *resolve(const char *text, struct kw_api_call *call, bool *lin
     static struct kw_str out;
     kw_str_clear(&out);
     *call = (struct kw_api_call){.argv = args, .argc = split_args(text, args), .resp = 2, .out = &out};
-    return kw_api_resolve(&commands, call, linear) ? call->command->name : out.data;
+    return kw_api_dispatch_resolve(&commands, call, linear) ? call->command->name : out.data;
 }
 
 static void test_linear_and_id_prefixes(void **state KW_UNUSED) {
@@ -116,14 +118,14 @@ static void test_each_record_gets_unique_id(void **state KW_UNUSED) {
     struct kw_api_call call = {.has_id = true};
     unsigned char first[KW_REQUEST_ID_SIZE], other[KW_REQUEST_ID_SIZE], none[KW_REQUEST_ID_SIZE] = {0};
     memset(call.request_id, 7, sizeof(call.request_id));
-    kw_api_request_id(first, &call, 0);
+    kw_api_call_request_id(first, &call, 0);
     assert_memory_equal(first, call.request_id, sizeof(first));
-    kw_api_request_id(first, &call, 1);
-    kw_api_request_id(other, &call, 257);
+    kw_api_call_request_id(first, &call, 1);
+    kw_api_call_request_id(other, &call, 257);
     assert_memory_not_equal(first, call.request_id, sizeof(first));
     assert_memory_not_equal(first, other, sizeof(first));
     call.has_id = false;
-    kw_api_request_id(first, &call, 3);
+    kw_api_call_request_id(first, &call, 3);
     assert_memory_equal(first, none, sizeof(first));
 }
 
@@ -146,10 +148,10 @@ static void test_record_ids_avoid_sequential_request_ids(void **state KW_UNUSED)
     for (size_t s = 0; s < 2 * KW_ARRAY_LEN(starts); s++) {
         struct kw_api_call call = {.has_id = true};
         memcpy(call.request_id, starts[s / 2], sizeof(call.request_id));
-        for (unsigned nth = 0; nth < RECORDS; nth++) kw_api_request_id(ids[nth], &call, nth);
+        for (unsigned nth = 0; nth < RECORDS; nth++) kw_api_call_request_id(ids[nth], &call, nth);
         assert_memory_equal(ids[0], call.request_id, sizeof(call.request_id));
         for (unsigned nth = 0; nth < RECORDS; nth++) {
-            kw_api_request_id(again, &call, nth);
+            kw_api_call_request_id(again, &call, nth);
             assert_memory_equal(again, ids[nth], sizeof(again));
         }
         for (unsigned step = 0; step <= NEXT; step++) {
@@ -172,49 +174,49 @@ static void test_parses_integers(void **state KW_UNUSED) {
     long long i;
     for (size_t n = 0; n < KW_ARRAY_LEN(bad); n++) {
         struct kw_arg token = arg(bad[n]);
-        assert_false(kw_api_u64(&token, &u));
+        assert_false(kw_api_args_u64(&token, &u));
         assert_false(kw_arg_int(&token, &i));
     }
     struct kw_arg max = arg("18446744073709551615"), min = arg("-9223372036854775807"), zero = arg("0");
-    assert_true(kw_api_u64(&max, &u) && u == UINT64_MAX);
+    assert_true(kw_api_args_u64(&max, &u) && u == UINT64_MAX);
     assert_false(kw_arg_int(&max, &i));
     assert_true(kw_arg_int(&min, &i) && i == -INT64_MAX);
-    assert_true(kw_api_u64(&zero, &u) && u == 0);
+    assert_true(kw_api_args_u64(&zero, &u) && u == 0);
 }
 
 static void test_parses_expect(void **state KW_UNUSED) {
     struct kw_str out = {0};
     struct kw_arg args[16] = {0};
     uint64_t expect;
-    assert_true(kw_api_parse_expect(&out, args, 0, true, &expect));
+    assert_true(kw_api_args_parse_expect(&out, args, 0, true, &expect));
     assert_true(expect == KW_EXPECT_ANY);
-    assert_true(kw_api_parse_expect(&out, args, split_args("expect ABSENT", args), true, &expect));
+    assert_true(kw_api_args_parse_expect(&out, args, split_args("expect ABSENT", args), true, &expect));
     assert_true(expect == KW_EXPECT_ABSENT);
-    assert_true(kw_api_parse_expect(&out, args, split_args("EXPECT 17", args), false, &expect));
+    assert_true(kw_api_args_parse_expect(&out, args, split_args("EXPECT 17", args), false, &expect));
     assert_int_equal(expect, 17);
     assert_null(out.data);
     static const char *const bad[] = {"expect",    "17 expect", "expect x", "expect -1", "expect 18446744073709551615",
                                       "expect 1 2"};
     for (size_t n = 0; n < KW_ARRAY_LEN(bad); n++) {
         kw_str_clear(&out);
-        assert_false(kw_api_parse_expect(&out, args, split_args(bad[n], args), true, &expect));
+        assert_false(kw_api_args_parse_expect(&out, args, split_args(bad[n], args), true, &expect));
         assert_int_equal(out.data[0], '-');
     }
-    assert_false(kw_api_parse_expect(&out, args, split_args("expect absent", args), false, &expect));
+    assert_false(kw_api_args_parse_expect(&out, args, split_args("expect absent", args), false, &expect));
     kw_str_deinit(&out);
 }
 
 /* ---- LOCK ---- */
 
-static const char *parse_lock_args(enum kw_lock_op op, const char *text, struct kw_api_lock_args *parsed) {
+static const char *parse_lock_args(enum kw_lock_op op, const char *text, struct kw_lock_args *parsed) {
     static struct kw_arg args[32];
     static struct kw_str out;
     kw_str_clear(&out);
-    return kw_api_lock_parse(&out, op, args, split_args(text, args), parsed) ? "" : out.data;
+    return kw_lock_args_parse(&out, op, args, split_args(text, args), parsed) ? "" : out.data;
 }
 
 static void test_parses_lock_arguments(void **state KW_UNUSED) {
-    struct kw_api_lock_args parsed;
+    struct kw_lock_args parsed;
     struct kw_lock_request *request = &parsed.request;
     assert_string_equal(parse_lock_args(KW_LOCK_ACQUIRE, "owner b a pz Px 30 owner o wait 5 limit 2 req 7", &parsed),
                         "");
@@ -260,12 +262,12 @@ static void test_req_id_is_scoped_to_command(void **state KW_UNUSED) {
         {KW_LOCK_ACQUIRE, "l m OWNER p PX 9 REQ 1", false}, {KW_LOCK_ACQUIRE, "l m OWNER o PX 9", false},
     };
     unsigned char first[KW_REQUEST_ID_SIZE], other[KW_REQUEST_ID_SIZE];
-    struct kw_api_lock_args parsed;
+    struct kw_lock_args parsed;
     assert_string_equal(parse_lock_args(KW_LOCK_ACQUIRE, "l m OWNER o PX 5 REQ 1", &parsed), "");
-    kw_api_lock_id(first, &parsed);
+    kw_lock_args_request_id(first, &parsed);
     for (size_t i = 0; i < KW_ARRAY_LEN(others); i++) {
         assert_string_equal(parse_lock_args(others[i].op, others[i].text, &parsed), "");
-        kw_api_lock_id(other, &parsed);
+        kw_lock_args_request_id(other, &parsed);
         assert_int_equal(memcmp(first, other, sizeof(first)) == 0, others[i].same);
     }
 }
@@ -275,17 +277,17 @@ static void test_table_names_and_limits(void **state KW_UNUSED) {
     enum kw_meta_table table;
     struct kw_arg name = arg("LOCKS"), wrong = arg("lock"), key = arg("k"), none = arg("");
     static char big[5000];
-    assert_true(kw_api_table_find(&out, &name, &table));
+    assert_true(kw_api_args_find_table(&out, &name, &table));
     assert_int_equal(table, KW_META_LOCKS);
-    assert_true(kw_api_table_fits(&out, table, &key, &none));
+    assert_true(kw_api_args_fit_table(&out, table, &key, &none));
     assert_null(out.data);
     struct kw_arg value = {big, 4096}, long_value = {big, 4097}, long_key = {big, 1025};
-    assert_true(kw_api_table_fits(&out, table, &key, &value));
-    assert_false(kw_api_table_fits(&out, table, &key, &long_value));
-    assert_false(kw_api_table_fits(&out, table, &long_key, NULL));
-    assert_false(kw_api_table_fits(&out, table, &none, NULL));
+    assert_true(kw_api_args_fit_table(&out, table, &key, &value));
+    assert_false(kw_api_args_fit_table(&out, table, &key, &long_value));
+    assert_false(kw_api_args_fit_table(&out, table, &long_key, NULL));
+    assert_false(kw_api_args_fit_table(&out, table, &none, NULL));
     kw_str_clear(&out);
-    assert_false(kw_api_table_find(&out, &wrong, &table));
+    assert_false(kw_api_args_find_table(&out, &wrong, &table));
     assert_string_equal(
         out.data,
         "-ERR unknown table 'lock'. Valid tables: config scripts families proxies operations "
@@ -304,8 +306,8 @@ static void test_secrets(void **state KW_UNUSED) {
 }
 
 static void test_addresses(void **state KW_UNUSED) {
-    assert_string_equal(kw_api_host_port("10.0.0.1", 7380).text, "10.0.0.1:7380");
-    assert_string_equal(kw_api_host_port("::1", 7380).text, "[::1]:7380");
+    assert_string_equal(kw_api_address_format("10.0.0.1", 7380).text, "10.0.0.1:7380");
+    assert_string_equal(kw_api_address_format("::1", 7380).text, "[::1]:7380");
 }
 
 /* ---- maps */
@@ -327,11 +329,11 @@ static struct kw_topology *topology(unsigned split, const char *first_owner, uns
     char *line = a_is_primary ? text : strchr(text, '\n') + 1;
     char *end = strchr(line, '\n');
     snprintf(nodes_text, sizeof(nodes_text), "%.*s%s%s", (int)(end - text), text, slots, end);
-    struct kw_topo_view *view;
-    assert_int_equal(kw_topo_view_parse(&view, nodes_text, strlen(nodes_text), "127.0.0.1"), 0);
-    const struct kw_topo_view *views[] = {view};
+    struct kw_topology_view *view;
+    assert_int_equal(kw_topology_view_parse(&view, nodes_text, strlen(nodes_text), "127.0.0.1"), 0);
+    const struct kw_topology_view *views[] = {view};
     struct kw_topology *topo = kw_topology_merge(views, 1, NULL);
-    kw_topo_view_free(view);
+    kw_topology_view_free(view);
     assert_non_null(topo);
     return topo;
 }
@@ -404,7 +406,7 @@ static const char *check_settings(const char *text, struct kw_meta_identity *ide
     struct kw_config *cfg = kw_config_new(kw_meta_settings_rows, kw_meta_settings_row_count, &settings);
     why[0] = '\0';
     *identity = (struct kw_meta_identity){0};
-    if (kw_config_load_text(cfg, "test", text, strlen(text), &err)) {
+    if (kw_config_file_load_text(cfg, "test", text, strlen(text), &err)) {
         snprintf(why, sizeof(why), "%s", err.text);
     } else {
         kw_meta_settings_check(&settings, identity, why, sizeof(why));
@@ -517,6 +519,6 @@ int main(void) {
         cmocka_unit_test(test_ports_agree_with_peers),
         cmocka_unit_test(test_rejects_inconsistent_settings),
     };
-    kw_api_commands_init(&commands, kw_meta_features);
+    kw_api_dispatch_init(&commands, kw_meta_features);
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -41,13 +41,13 @@ static uv_loop_t loop;
 
 /* ---- maps ---- */
 
-static struct kw_topo_view *view_of(const char *text) {
-    struct kw_topo_view *view;
-    assert_int_equal(kw_topo_view_parse(&view, text, strlen(text), "10.0.0.1"), 0);
+static struct kw_topology_view *view_of(const char *text) {
+    struct kw_topology_view *view;
+    assert_int_equal(kw_topology_view_parse(&view, text, strlen(text), "10.0.0.1"), 0);
     return view;
 }
 
-static struct kw_topology *merged(const struct kw_topo_view *view) {
+static struct kw_topology *merged(const struct kw_topology_view *view) {
     return kw_topology_merge(&view, 1, NULL);
 }
 
@@ -58,12 +58,12 @@ static struct kw_map *new_map(uint64_t version, unsigned border) {
              ID_A " 10.0.0.1:7000@17000 myself,master - 0 0 1 connected 0-%u\n" ID_B
                   " 10.0.0.2:7000@17000 master - 0 0 2 connected %u-16383\n",
              border - 1, border);
-    struct kw_topo_view *view = view_of(text);
+    struct kw_topology_view *view = view_of(text);
     struct kw_topology *topo = merged(view);
     struct kw_map *map = kw_map_from_topology(topo);
     map->version = version;
     kw_topology_unref(topo);
-    kw_topo_view_free(view);
+    kw_topology_view_free(view);
     return map;
 }
 
@@ -101,7 +101,7 @@ struct conn {
     uv_tcp_t tcp;
     struct node *node;
     struct conn *next;
-    struct kw_request_parse parse;
+    struct kw_request_parser parse;
     struct kw_str in;
     bool watching;
     bool stuck;                /* a withheld reply blocks later ones */
@@ -113,7 +113,7 @@ static struct node nodes[NODES];
 
 static void on_conn_closed(uv_handle_t *handle) {
     struct conn *conn = handle->data;
-    kw_request_parse_deinit(&conn->parse);
+    kw_request_parser_deinit(&conn->parse);
     kw_str_deinit(&conn->in);
     kw_free(conn);
 }
@@ -160,14 +160,14 @@ static void push_map_bytes(struct conn *conn, uint64_t version, const char *how,
 
 static void push_map(struct conn *conn, const struct kw_map *map) {
     struct kw_str bytes = {0};
-    kw_map_encode(&bytes, map);
+    kw_map_codec_encode(&bytes, map);
     push_map_bytes(conn, map->version, "full", bytes.data, bytes.len);
     kw_str_deinit(&bytes);
 }
 
 static void push_diff(struct node *node, const struct kw_map *from, const struct kw_map *to) {
     struct kw_str bytes = {0};
-    assert_true(kw_map_diff(&bytes, from, to));
+    assert_true(kw_map_codec_diff(&bytes, from, to));
     for (struct conn *conn = node->conns; conn; conn = conn->next) {
         push_map_bytes(conn, to->version, "diff", bytes.data, bytes.len);
     }
@@ -313,11 +313,11 @@ static void on_conn_read(uv_stream_t *stream, ssize_t nread, const uv_buf_t *buf
         return;
     }
     kw_str_append(&conn->in, buf->base, (size_t)nread);
-    while (conn->in.len > 0 &&
-           kw_request_parse(&conn->parse, &kw_request_unlimited, conn->in.data, conn->in.len) == KW_REQUEST_COMPLETE) {
+    while (conn->in.len > 0 && kw_request_parser_feed(&conn->parse, &kw_request_unlimited, conn->in.data,
+                                                      conn->in.len) == KW_REQUEST_COMPLETE) {
         size_t used = conn->parse.frame_len;
         on_request(conn);
-        kw_request_parse_reset(&conn->parse);
+        kw_request_parser_reset(&conn->parse);
         memmove(conn->in.data, conn->in.data + used, conn->in.len - used);
         conn->in.len -= used;
     }
@@ -329,7 +329,7 @@ static void on_connection(uv_stream_t *server, int status) {
     assert_int_equal(status, 0);
     conn->node = node;
     conn->tcp.data = conn;
-    kw_request_parse_init(&conn->parse);
+    kw_request_parser_init(&conn->parse);
     uv_tcp_init(&loop, &conn->tcp);
     assert_int_equal(uv_accept(server, (uv_stream_t *)&conn->tcp), 0);
     uv_tcp_nodelay(&conn->tcp, 1);
@@ -1116,18 +1116,18 @@ static bool on_leader_reply(void *ctx, const char *reply, size_t len) {
 
 static void test_busy_leader_does_not_hide_an_earlier_attempt(void **state KW_UNUSED) {
     const struct kw_arg argv[] = {{"LOCK", 4}, {"RELEASE", 7}};
-    struct kw_leader_request request = {
+    struct kw_meta_client_call_request request = {
         .argv = argv, .argc = 2, .resp = 2, .timeout_ms = WAIT_MS * 10, .fn = on_leader_reply};
     struct kw_meta_client *leader = start_in_mode(KW_META_LEADER, 1);
     nodes[0].tagged_reply = "";
-    kw_leader_send(leader, &request);
+    kw_meta_client_call(leader, &request);
     RUN_UNTIL(nodes[0].requests == 1);
     nodes[0].tagged_reply = "-BUSY nothing was written\r\n";
     node_drop_conns(&nodes[0]);
     RUN_UNTIL(replies.count == 1);
     assert_int_equal(strncmp(replies.text.data, "-INDOUBT ", 9), 0);
     kw_str_clear(&replies.text);
-    kw_leader_send(leader, &request);
+    kw_meta_client_call(leader, &request);
     RUN_UNTIL(replies.count == 2);
     assert_string_equal(replies.text.data, nodes[0].tagged_reply);
     close_client(leader);
@@ -1238,14 +1238,14 @@ static void test_resp2_of_every_type(void **state KW_UNUSED) {
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
         struct kw_str out = {0};
         size_t len = strlen(cases[i].from);
-        assert_int_equal(kw_meta_to_resp2(&out, cases[i].from, len), 0);
+        assert_int_equal(kw_meta_frame_to_resp2(&out, cases[i].from, len), 0);
         assert_string_equal(out.data, cases[i].to);
         /* Truncated input must not cause an overread. */
         for (size_t cut = 0; cut < len; cut++) {
             kw_str_clear(&out);
             char *piece = kw_malloc(cut + 1);
             memcpy(piece, cases[i].from, cut);
-            (void)kw_meta_to_resp2(&out, piece, cut);
+            (void)kw_meta_frame_to_resp2(&out, piece, cut);
             kw_free(piece);
         }
         kw_str_deinit(&out);
@@ -1256,12 +1256,12 @@ static void test_parses_notleader_address(void **state KW_UNUSED) {
     struct kw_arg address;
     static const char named[] = "-NOTLEADER [::1]:7380\r\n", unnamed[] = "-NOTLEADER \r\n",
                       other[] = "-NOTLEADERX a:1\r\n";
-    assert_true(kw_meta_is_notleader(named, sizeof(named) - 1, &address));
+    assert_true(kw_meta_frame_is_notleader(named, sizeof(named) - 1, &address));
     assert_int_equal(address.len, 10);
     assert_memory_equal(address.data, "[::1]:7380", 10);
-    assert_true(kw_meta_is_notleader(unnamed, sizeof(unnamed) - 1, &address));
+    assert_true(kw_meta_frame_is_notleader(unnamed, sizeof(unnamed) - 1, &address));
     assert_int_equal(address.len, 0);
-    assert_false(kw_meta_is_notleader(other, sizeof(other) - 1, &address));
+    assert_false(kw_meta_frame_is_notleader(other, sizeof(other) - 1, &address));
 }
 
 static struct kw_meta_node *learn(struct kw_meta_nodes *list, const char *address) {
@@ -1301,15 +1301,15 @@ static void test_addresses_are_kept_and_dropped(void **state KW_UNUSED) {
 /* Merges a hint with the NULL-terminated node views and the current topology (both optional). */
 static struct kw_topology *merge_with_hint(const char *hint_text, const char *const *texts,
                                            const struct kw_topology *current) {
-    const struct kw_topo_view *all[8];
-    struct kw_topo_view *hint = view_of(hint_text);
+    const struct kw_topology_view *all[8];
+    struct kw_topology_view *hint = view_of(hint_text);
     unsigned count = 1;
     for (; texts && *texts; texts++) all[count++] = view_of(*texts);
-    size_t kept = kw_disc_hint_drop_removed(hint, all + 1, count - 1);
-    all[0] = kw_disc_hint_source(hint, true, all + 1, kept);
+    size_t kept = kw_discovery_hint_drop_removed(hint, all + 1, count - 1);
+    all[0] = kw_discovery_hint_source(hint, true, all + 1, kept);
     struct kw_topology *topo = kw_topology_merge(all, 1 + kept, current);
-    for (unsigned i = 0; i < count; i++) kw_topo_view_free((struct kw_topo_view *)all[i]);
-    kw_topo_view_free(hint);
+    for (unsigned i = 0; i < count; i++) kw_topology_view_free((struct kw_topology_view *)all[i]);
+    kw_topology_view_free(hint);
     return topo;
 }
 
@@ -1386,13 +1386,13 @@ static void test_hint_does_not_revive_removed_node(void **state KW_UNUSED) {
 
 static void test_stale_hint_does_not_revert_topology(void **state KW_UNUSED) {
     static const char now[] = NODE_A("myself,master", "1", "") NODE_B("master", "5", " 0-16383");
-    struct kw_topo_view *view = view_of(now);
+    struct kw_topology_view *view = view_of(now);
     struct kw_topology *current = merged(view);
     struct kw_topology *topo = merge_with_hint(both_shards, NULL, current);
     assert_string_equal(owner_of(topo, 0), ID_B);
     kw_topology_unref(topo);
     kw_topology_unref(current);
-    kw_topo_view_free(view);
+    kw_topology_view_free(view);
 }
 
 /* A was replaced by C and then forgotten. It wakes up, raises its epoch and claims its former slots. */
@@ -1414,20 +1414,20 @@ static void test_hint_does_not_bring_back_a_removed_node(void **state KW_UNUSED)
 
 static void test_detects_hint_from_other_cluster(void **state KW_UNUSED) {
     static const char other[] = ID_D " 10.0.9.1:7000@17000 myself,master - 0 0 1 connected 0-16383\n";
-    struct kw_topo_view *view = view_of(other), *of_a = view_of(both_shards);
+    struct kw_topology_view *view = view_of(other), *of_a = view_of(both_shards);
     struct kw_topology *topo = merged(view);
-    struct kw_topo_view *hint = view_of(both_shards);
-    const struct kw_topo_view *views[] = {view, of_a};
-    assert_true(kw_disc_hint_is_foreign(hint, topo));
-    assert_false(kw_disc_hint_is_confirmed(hint, views, 1));
-    assert_true(kw_disc_hint_is_confirmed(hint, views, 2));
+    struct kw_topology_view *hint = view_of(both_shards);
+    const struct kw_topology_view *views[] = {view, of_a};
+    assert_true(kw_discovery_hint_is_foreign(hint, topo));
+    assert_false(kw_discovery_hint_is_confirmed(hint, views, 1));
+    assert_true(kw_discovery_hint_is_confirmed(hint, views, 2));
     kw_topology_unref(topo);
     topo = merged(of_a);
-    assert_false(kw_disc_hint_is_foreign(hint, topo));
+    assert_false(kw_discovery_hint_is_foreign(hint, topo));
     kw_topology_unref(topo);
-    kw_topo_view_free(hint);
-    kw_topo_view_free(view);
-    kw_topo_view_free(of_a);
+    kw_topology_view_free(hint);
+    kw_topology_view_free(view);
+    kw_topology_view_free(of_a);
     /* Without a current topology, the hint identifies the cluster. */
     const char *const texts[] = {other, NULL};
     topo = merge_with_hint(both_shards, texts, NULL);

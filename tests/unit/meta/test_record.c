@@ -20,8 +20,10 @@
 #include "meta/locks/prefix/state/emulation.h"
 #include "meta/locks/state/lock.h"
 #include "meta/machine/machine.h"
+#include "meta/state/entry.h"
+#include "meta/state/map.h"
 #include "meta/state/record.h"
-#include "meta/state/slot_map.h"
+#include "meta/state/snapshot.h"
 #include "meta/state/state.h"
 #include "raft/pages/bytes.h"
 
@@ -29,18 +31,18 @@
 
 enum { PLAIN_TABLES = KW_META_SESSIONS }; /* the first tables, which accept any record */
 
-static const struct kw_record put_record = {.type = KW_RECORD_PUT,
-                                            .request_id = "sixteen bytes id",
-                                            .table = KW_META_LOCKS,
-                                            .expect = 42,
-                                            .key = "the key",
-                                            .key_len = 7,
-                                            .value = "the value",
-                                            .value_len = 9};
+static const struct kw_meta_record put_record = {.type = KW_META_RECORD_PUT,
+                                                 .request_id = "sixteen bytes id",
+                                                 .table = KW_META_LOCKS,
+                                                 .expect = 42,
+                                                 .key = "the key",
+                                                 .key_len = 7,
+                                                 .value = "the value",
+                                                 .value_len = 9};
 
 /* ---- one record ---- */
 
-static void assert_same_record(const struct kw_record *a, const struct kw_record *b) {
+static void assert_same_record(const struct kw_meta_record *a, const struct kw_meta_record *b) {
     assert_int_equal(a->type, b->type);
     assert_memory_equal(a->request_id, b->request_id, KW_REQUEST_ID_SIZE);
     assert_int_equal(a->table, b->table);
@@ -51,19 +53,19 @@ static void assert_same_record(const struct kw_record *a, const struct kw_record
     if (a->value_len) assert_memory_equal(a->value, b->value, a->value_len);
 }
 
-static void assert_round_trip(const struct kw_record *record) {
+static void assert_round_trip(const struct kw_meta_record *record) {
     struct kw_str bytes = {0};
-    struct kw_record read;
+    struct kw_meta_record read;
     size_t used = 0;
-    kw_record_encode(&bytes, record);
+    kw_meta_record_encode(&bytes, record);
     kw_str_append(&bytes, "more", 4);
-    assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), 0);
+    assert_int_equal(kw_meta_record_decode(&read, bytes.data, bytes.len, &used), 0);
     assert_int_equal(used, bytes.len - 4);
     assert_same_record(record, &read);
     for (size_t len = 0; len + 4 < bytes.len; len++) {
         unsigned char *exact = kw_malloc(len);
         memcpy(exact, bytes.data, len);
-        assert_int_equal(kw_record_decode(&read, exact, len, &used), KW_EPROTOCOL);
+        assert_int_equal(kw_meta_record_decode(&read, exact, len, &used), KW_EPROTOCOL);
         kw_free(exact);
     }
     kw_str_deinit(&bytes);
@@ -71,22 +73,24 @@ static void assert_round_trip(const struct kw_record *record) {
 
 static void test_record_round_trip(void **state) {
     (void)state;
-    struct kw_record record = put_record;
+    struct kw_meta_record record = put_record;
     assert_round_trip(&record);
     memset(record.request_id, 0, sizeof(record.request_id));
     assert_round_trip(&record);
     record.value = NULL;
     record.value_len = 0;
     assert_round_trip(&record);
-    assert_round_trip(&(struct kw_record){
-        .type = KW_RECORD_DELETE, .table = KW_META_CONFIG, .expect = KW_EXPECT_ANY, .key = "k", .key_len = 1});
-    assert_round_trip(&(struct kw_record){.type = KW_RECORD_MAP, .expect = 3, .value = "bytes", .value_len = 5});
-    assert_round_trip(&(struct kw_record){.type = KW_RECORD_DETACH, .expect = 3});
-    assert_round_trip(&(struct kw_record){.type = KW_RECORD_RESTORE, .value = "part", .value_len = 4});
-    assert_round_trip(&(struct kw_record){.type = KW_RECORD_NOP});
-    assert_round_trip(&(struct kw_record){.type = KW_RECORD_NOP, .value = "pad", .value_len = 3});
-    assert_round_trip(&(struct kw_record){.type = KW_RECORD_GROUP, .value = "checked later", .value_len = 13});
-    assert_round_trip(&(struct kw_record){.type = KW_RECORD_LOCK, .value = "checked later", .value_len = 13});
+    assert_round_trip(&(struct kw_meta_record){
+        .type = KW_META_RECORD_DELETE, .table = KW_META_CONFIG, .expect = KW_EXPECT_ANY, .key = "k", .key_len = 1});
+    assert_round_trip(
+        &(struct kw_meta_record){.type = KW_META_RECORD_MAP, .expect = 3, .value = "bytes", .value_len = 5});
+    assert_round_trip(&(struct kw_meta_record){.type = KW_META_RECORD_DETACH, .expect = 3});
+    assert_round_trip(&(struct kw_meta_record){.type = KW_META_RECORD_RESTORE, .value = "part", .value_len = 4});
+    assert_round_trip(&(struct kw_meta_record){.type = KW_META_RECORD_NOP});
+    assert_round_trip(&(struct kw_meta_record){.type = KW_META_RECORD_NOP, .value = "pad", .value_len = 3});
+    assert_round_trip(
+        &(struct kw_meta_record){.type = KW_META_RECORD_GROUP, .value = "checked later", .value_len = 13});
+    assert_round_trip(&(struct kw_meta_record){.type = KW_META_RECORD_LOCK, .value = "checked later", .value_len = 13});
 }
 
 /* Each case overwrites one byte of a valid record. */
@@ -106,24 +110,24 @@ static void test_rejects_invalid_records(void **state) {
         {7, 255, KW_EPROTOCOL}, {8 + 16 + 8 + 2, 200, KW_EPROTOCOL}, /* key exceeds the record */
     };
     struct kw_str bytes = {0};
-    struct kw_record read;
+    struct kw_meta_record read;
     size_t used;
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
         kw_str_clear(&bytes);
-        kw_record_encode(&bytes, &put_record);
+        kw_meta_record_encode(&bytes, &put_record);
         bytes.data[cases[i].at] = (char)cases[i].value;
-        assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), cases[i].code);
+        assert_int_equal(kw_meta_record_decode(&read, bytes.data, bytes.len, &used), cases[i].code);
     }
     kw_str_clear(&bytes);
-    kw_record_encode(&bytes, &put_record);
+    kw_meta_record_encode(&bytes, &put_record);
     memset(bytes.data + 8, 0, KW_REQUEST_ID_SIZE); /* all-zero request ID */
-    assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), KW_EPROTOCOL);
+    assert_int_equal(kw_meta_record_decode(&read, bytes.data, bytes.len, &used), KW_EPROTOCOL);
 
     kw_str_clear(&bytes);
-    kw_record_encode(&bytes, &(struct kw_record){.type = KW_RECORD_DETACH});
+    kw_meta_record_encode(&bytes, &(struct kw_meta_record){.type = KW_META_RECORD_DETACH});
     kw_put32(bytes.data + 4, kw_get32(bytes.data + 4) + 1); /* trailing byte */
     kw_str_append(&bytes, "x", 1);
-    assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), KW_EPROTOCOL);
+    assert_int_equal(kw_meta_record_decode(&read, bytes.data, bytes.len, &used), KW_EPROTOCOL);
     kw_str_deinit(&bytes);
 }
 
@@ -132,85 +136,86 @@ static void test_enforces_table_limits(void **state) {
     char *big = kw_calloc(5 * 1024 * 1024, 1);
     for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) {
         const struct kw_meta_table_limits *limits = &kw_meta_tables[i];
-        struct kw_record record = {.type = KW_RECORD_PUT, .table = i, .key = big, .value = big};
+        struct kw_meta_record record = {.type = KW_META_RECORD_PUT, .table = i, .key = big, .value = big};
         record.key_len = limits->key_max;
         record.value_len = limits->value_max;
-        assert_int_equal(kw_record_check(&record), 0);
+        assert_int_equal(kw_meta_record_check(&record), 0);
         record.key_len++;
-        assert_int_equal(kw_record_check(&record), KW_EINVALID);
+        assert_int_equal(kw_meta_record_check(&record), KW_EINVALID);
         record.key_len = 0;
-        assert_int_equal(kw_record_check(&record), KW_EINVALID);
+        assert_int_equal(kw_meta_record_check(&record), KW_EINVALID);
         record.key_len = 1;
         record.value_len++;
-        assert_int_equal(kw_record_check(&record), KW_EINVALID);
+        assert_int_equal(kw_meta_record_check(&record), KW_EINVALID);
         record.table = KW_META_TABLE_COUNT;
-        assert_int_equal(kw_record_check(&record), KW_EINVALID);
-        assert_int_equal(kw_meta_table_find(limits->name, strlen(limits->name)), i);
+        assert_int_equal(kw_meta_record_check(&record), KW_EINVALID);
+        assert_int_equal(kw_meta_record_find_table(limits->name, strlen(limits->name)), i);
     }
-    assert_int_equal(kw_record_check(&(struct kw_record){.type = (enum kw_record_type)99}), KW_EINVALID);
-    assert_int_equal(
-        kw_record_check(&(struct kw_record){.type = KW_RECORD_NOP, .value = big, .value_len = KW_RECORD_BYTES_MAX}),
-        KW_EINVALID);
-    assert_int_equal(kw_meta_table_find("LOCKS", 5), KW_META_LOCKS);
-    assert_int_equal(kw_meta_table_find("LOCKSX", 6), KW_META_TABLE_COUNT);
-    assert_int_equal(kw_meta_table_find("LOCK", 4), KW_META_TABLE_COUNT);
-    assert_int_equal(kw_meta_table_find("", 0), KW_META_TABLE_COUNT);
+    assert_int_equal(kw_meta_record_check(&(struct kw_meta_record){.type = (enum kw_meta_record_type)99}), KW_EINVALID);
+    assert_int_equal(kw_meta_record_check(&(struct kw_meta_record){
+                         .type = KW_META_RECORD_NOP, .value = big, .value_len = KW_META_RECORD_BYTES_MAX}),
+                     KW_EINVALID);
+    assert_int_equal(kw_meta_record_find_table("LOCKS", 5), KW_META_LOCKS);
+    assert_int_equal(kw_meta_record_find_table("LOCKSX", 6), KW_META_TABLE_COUNT);
+    assert_int_equal(kw_meta_record_find_table("LOCK", 4), KW_META_TABLE_COUNT);
+    assert_int_equal(kw_meta_record_find_table("", 0), KW_META_TABLE_COUNT);
     kw_free(big);
 }
 
 /* ---- groups and levels ---- */
 
-static void part_add(struct kw_str *group, enum kw_record_type type, unsigned table, const char *key) {
-    struct kw_record part = {.type = type, .table = table, .key = key, .key_len = strlen(key)};
-    kw_record_encode(group, &part);
+static void part_add(struct kw_str *group, enum kw_meta_record_type type, unsigned table, const char *key) {
+    struct kw_meta_record part = {.type = type, .table = table, .key = key, .key_len = strlen(key)};
+    kw_meta_record_encode(group, &part);
 }
 
 static int group_check(const struct kw_str *group) {
-    return kw_record_check(&(struct kw_record){.type = KW_RECORD_GROUP, .value = group->data, .value_len = group->len});
+    return kw_meta_record_check(
+        &(struct kw_meta_record){.type = KW_META_RECORD_GROUP, .value = group->data, .value_len = group->len});
 }
 
 static void test_group_requires_distinct_writes(void **state) {
     (void)state;
     static const struct {
-        enum kw_record_type type;
+        enum kw_meta_record_type type;
         unsigned table;
         const char *key;
         int code;
     } more[] = {
-        {KW_RECORD_PUT, KW_META_LOCKS, "k", 0},
-        {KW_RECORD_DELETE, KW_META_CONFIG, "l", 0},
-        {KW_RECORD_MAP, 0, "", 0},
-        {KW_RECORD_DELETE, KW_META_CONFIG, "k", KW_EINVALID}, /* duplicate key */
-        {KW_RECORD_PUT, KW_META_CONFIG, "", KW_EINVALID},     /* invalid on its own */
-        {KW_RECORD_PUT, KW_META_TABLE_COUNT, "k", KW_EINVALID},
-        {KW_RECORD_NOP, 0, "", KW_EINVALID}, /* not a write */
-        {KW_RECORD_RESTORE, 0, "", KW_EINVALID},
-        {KW_RECORD_GROUP, 0, "", KW_EINVALID},
+        {KW_META_RECORD_PUT, KW_META_LOCKS, "k", 0},
+        {KW_META_RECORD_DELETE, KW_META_CONFIG, "l", 0},
+        {KW_META_RECORD_MAP, 0, "", 0},
+        {KW_META_RECORD_DELETE, KW_META_CONFIG, "k", KW_EINVALID}, /* duplicate key */
+        {KW_META_RECORD_PUT, KW_META_CONFIG, "", KW_EINVALID},     /* invalid on its own */
+        {KW_META_RECORD_PUT, KW_META_TABLE_COUNT, "k", KW_EINVALID},
+        {KW_META_RECORD_NOP, 0, "", KW_EINVALID}, /* not a write */
+        {KW_META_RECORD_RESTORE, 0, "", KW_EINVALID},
+        {KW_META_RECORD_GROUP, 0, "", KW_EINVALID},
     };
     struct kw_str group = {0};
     assert_int_equal(group_check(&group), KW_EINVALID); /* empty group */
     for (size_t i = 0; i < KW_ARRAY_LEN(more); i++) {
         kw_str_clear(&group);
-        part_add(&group, KW_RECORD_PUT, KW_META_CONFIG, "k");
+        part_add(&group, KW_META_RECORD_PUT, KW_META_CONFIG, "k");
         part_add(&group, more[i].type, more[i].table, more[i].key);
         assert_int_equal(group_check(&group), more[i].code);
     }
     kw_str_clear(&group);
-    part_add(&group, KW_RECORD_MAP, 0, "");
-    part_add(&group, KW_RECORD_DETACH, 0, "");
+    part_add(&group, KW_META_RECORD_MAP, 0, "");
+    part_add(&group, KW_META_RECORD_DETACH, 0, "");
     assert_int_equal(group_check(&group), KW_EINVALID); /* two map writes */
     kw_str_clear(&group);
-    kw_record_encode(&group, &put_record);
+    kw_meta_record_encode(&group, &put_record);
     assert_int_equal(group_check(&group), KW_EINVALID); /* nested request ID */
     kw_str_clear(&group);
     for (unsigned i = 0; i <= KW_GROUP_MAX; i++) {
         char key[8];
         snprintf(key, sizeof(key), "%u", i);
-        part_add(&group, KW_RECORD_PUT, KW_META_CONFIG, key);
+        part_add(&group, KW_META_RECORD_PUT, KW_META_CONFIG, key);
         assert_int_equal(group_check(&group), i < KW_GROUP_MAX ? 0 : KW_EINVALID);
     }
     kw_str_clear(&group);
-    part_add(&group, KW_RECORD_PUT, KW_META_CONFIG, "k");
+    part_add(&group, KW_META_RECORD_PUT, KW_META_CONFIG, "k");
     group.len--;
     assert_int_equal(group_check(&group), KW_EINVALID);
     kw_str_deinit(&group);
@@ -219,9 +224,10 @@ static void test_group_requires_distinct_writes(void **state) {
 /* Encodes a group of one write, with that write's type overwritten by `type`. */
 static void group_with(struct kw_str *out, unsigned char type) {
     struct kw_str group = {0};
-    part_add(&group, KW_RECORD_PUT, KW_META_CONFIG, "k");
+    part_add(&group, KW_META_RECORD_PUT, KW_META_CONFIG, "k");
     group.data[0] = (char)type;
-    kw_record_encode(out, &(struct kw_record){.type = KW_RECORD_GROUP, .value = group.data, .value_len = group.len});
+    kw_meta_record_encode(
+        out, &(struct kw_meta_record){.type = KW_META_RECORD_GROUP, .value = group.data, .value_len = group.len});
     kw_str_deinit(&group);
 }
 
@@ -229,14 +235,14 @@ static void group_with(struct kw_str *out, unsigned char type) {
 static void test_group_with_unknown_record_is_unknown(void **state) {
     (void)state;
     struct kw_str bytes = {0};
-    struct kw_record read;
+    struct kw_meta_record read;
     size_t used;
     group_with(&bytes, 99);
-    assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), KW_EUNKNOWN);
+    assert_int_equal(kw_meta_record_decode(&read, bytes.data, bytes.len, &used), KW_EUNKNOWN);
     kw_str_clear(&bytes);
-    group_with(&bytes, KW_RECORD_GROUP); /* invalid in every version */
-    assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), 0);
-    assert_int_equal(kw_record_check(&read), KW_EINVALID);
+    group_with(&bytes, KW_META_RECORD_GROUP); /* invalid in every version */
+    assert_int_equal(kw_meta_record_decode(&read, bytes.data, bytes.len, &used), 0);
+    assert_int_equal(kw_meta_record_check(&read), KW_EINVALID);
     kw_str_deinit(&bytes);
 }
 
@@ -245,16 +251,16 @@ static void test_reports_required_version(void **state) {
     (void)state;
     unsigned char value[KW_LEVEL_VALUE];
     char advice[128];
-    struct kw_record level = kw_record_level(value, KW_FORMAT_LEVEL), read;
+    struct kw_meta_record level = kw_meta_record_level(value, KW_FORMAT_LEVEL), read;
     struct kw_str entry = {0};
     for (unsigned ahead = 0; ahead < 2; ahead++) {
         kw_put32(value, kw_format_level() + ahead);
         kw_put32(value + 4, 0x010203);
         kw_entry_begin(&entry, 1);
-        kw_record_encode(&entry, &put_record);
-        kw_record_encode(&entry, &level);
+        kw_meta_record_encode(&entry, &put_record);
+        kw_meta_record_encode(&entry, &level);
         size_t last = entry.len;
-        kw_record_encode(&entry, &put_record);
+        kw_meta_record_encode(&entry, &put_record);
         entry.data[last] = 99;
         kw_entry_end(&entry, 3);
         struct kw_entry_reader reader;
@@ -263,9 +269,9 @@ static void test_reports_required_version(void **state) {
         assert_int_equal(kw_entry_next(&reader, &read), ahead ? KW_EUNKNOWN : 1);
         assert_int_equal(kw_entry_since(entry.data, entry.len), ahead ? 0x010203 : 0);
     }
-    kw_format_advice(advice, sizeof(advice), 0x010203);
+    kw_format_level_advice(advice, sizeof(advice), 0x010203);
     assert_non_null(strstr(advice, "requires Keyway 1.2.3 or later on this node"));
-    kw_format_advice(advice, sizeof(advice), 0);
+    kw_format_level_advice(advice, sizeof(advice), 0);
     assert_non_null(strstr(advice, "this node must be upgraded"));
     kw_str_deinit(&entry);
 }
@@ -274,8 +280,8 @@ static void test_reports_required_version(void **state) {
 
 static void sample_entry(struct kw_str *entry) {
     kw_entry_begin(entry, UINT64_C(1700000000123));
-    kw_record_encode(entry, &put_record);
-    kw_record_encode(entry, &(struct kw_record){.type = KW_RECORD_NOP});
+    kw_meta_record_encode(entry, &put_record);
+    kw_meta_record_encode(entry, &(struct kw_meta_record){.type = KW_META_RECORD_NOP});
     kw_entry_end(entry, 2);
 }
 
@@ -283,13 +289,14 @@ static void test_entry_round_trip(void **state) {
     (void)state;
     struct kw_str entry = {0};
     struct kw_entry_reader reader;
-    struct kw_record record;
+    struct kw_meta_record record;
     kw_str_append(&entry, "left over", 9);
     for (unsigned extra = 0; extra < 20; extra++) { /* covers every padding length */
         kw_entry_begin(&entry, extra);
-        kw_record_encode(&entry, &put_record);
-        kw_record_encode(
-            &entry, &(struct kw_record){.type = KW_RECORD_NOP, .value = "12345678901234567890", .value_len = extra});
+        kw_meta_record_encode(&entry, &put_record);
+        kw_meta_record_encode(
+            &entry,
+            &(struct kw_meta_record){.type = KW_META_RECORD_NOP, .value = "12345678901234567890", .value_len = extra});
         kw_entry_end(&entry, 2);
         assert_int_equal(entry.len % 8, 0);
         assert_int_equal(kw_entry_open(&reader, entry.data, entry.len), 0);
@@ -335,11 +342,11 @@ static void test_rejects_wrong_record_count(void **state) {
     (void)state;
     struct kw_str entry = {0};
     struct kw_entry_reader reader;
-    struct kw_record record;
+    struct kw_meta_record record;
     for (unsigned count = 0; count < 4; count++) {
         kw_entry_begin(&entry, 1);
-        kw_record_encode(&entry, &put_record);
-        kw_record_encode(&entry, &put_record);
+        kw_meta_record_encode(&entry, &put_record);
+        kw_meta_record_encode(&entry, &put_record);
         kw_entry_end(&entry, count);
         assert_int_equal(kw_entry_open(&reader, entry.data, entry.len), 0);
         int rc = 1;
@@ -360,40 +367,40 @@ static struct kw_map *sample_map(uint64_t version, uint64_t epoch) {
                                "%040d node3.example:7003@17003 slave %040d 0 0 2 connected\n";
     char line[1024];
     int len = snprintf(line, sizeof(line), text, 1, (unsigned)epoch, 2, 3, 2);
-    struct kw_topo_view *view = NULL;
-    assert_int_equal(kw_topo_view_parse(&view, line, (size_t)len, "10.0.0.1"), 0);
-    struct kw_topology *topo = kw_topology_merge((const struct kw_topo_view *const *)&view, 1, NULL);
+    struct kw_topology_view *view = NULL;
+    assert_int_equal(kw_topology_view_parse(&view, line, (size_t)len, "10.0.0.1"), 0);
+    struct kw_topology *topo = kw_topology_merge((const struct kw_topology_view *const *)&view, 1, NULL);
     struct kw_map *map = kw_map_from_topology(topo);
     map->version = version;
     kw_topology_unref(topo);
-    kw_topo_view_free(view);
+    kw_topology_view_free(view);
     return map;
 }
 
 static void map_bytes(struct kw_str *out, uint64_t version, uint64_t epoch) {
     struct kw_map *map = sample_map(version, epoch);
-    kw_map_encode(out, map);
+    kw_map_codec_encode(out, map);
     kw_map_unref(map);
 }
 
 static void diff_bytes(struct kw_str *out) {
     struct kw_map *from = sample_map(4, 1), *to = sample_map(5, 9);
-    assert_true(kw_map_diff(out, from, to));
+    assert_true(kw_map_codec_diff(out, from, to));
     kw_map_unref(from);
     kw_map_unref(to);
 }
 
-static void apply_one(struct kw_meta_state *meta, uint64_t index, const struct kw_record *record) {
+static void apply_one(struct kw_meta_state *meta, uint64_t index, const struct kw_meta_record *record) {
     struct kw_str entry = {0};
     kw_entry_begin(&entry, 0);
-    kw_record_encode(&entry, record);
+    kw_meta_record_encode(&entry, record);
     kw_entry_end(&entry, 1);
-    assert_int_equal(kw_meta_state_apply(meta, index, entry.data, entry.len, NULL, NULL), 0);
+    assert_int_equal(kw_meta_machine_apply(meta, index, entry.data, entry.len, NULL, NULL), 0);
     kw_str_deinit(&entry);
 }
 
 /* Returns a request from `owner` for locks "l" and "m". The record points into `scratch`. */
-static struct kw_record lock_record(struct kw_str *scratch, const char *owner, uint64_t session) {
+static struct kw_meta_record lock_record(struct kw_str *scratch, const char *owner, uint64_t session) {
     const struct kw_lock_request request = {
         .op = KW_LOCK_ACQUIRE,
         .ttl_ms = 30000,
@@ -406,7 +413,7 @@ static struct kw_record lock_record(struct kw_str *scratch, const char *owner, u
     };
     kw_str_clear(scratch);
     kw_lock_request_write(scratch, &request);
-    return (struct kw_record){.type = KW_RECORD_LOCK, .value = scratch->data, .value_len = scratch->len};
+    return (struct kw_meta_record){.type = KW_META_RECORD_LOCK, .value = scratch->data, .value_len = scratch->len};
 }
 
 /* Adds a session, a holder and a waiter. Returns the next log index. */
@@ -414,7 +421,7 @@ static uint64_t add_locks(struct kw_meta_state *meta, uint64_t index) {
     const struct kw_lock_request open = {.op = KW_SESSION_OPEN, .ttl_ms = 30000};
     struct kw_str scratch = {0};
     kw_lock_request_write(&scratch, &open);
-    struct kw_record record = {.type = KW_RECORD_LOCK, .value = scratch.data, .value_len = scratch.len};
+    struct kw_meta_record record = {.type = KW_META_RECORD_LOCK, .value = scratch.data, .value_len = scratch.len};
     apply_one(meta, index, &record);
     record = lock_record(&scratch, "ann", index);
     apply_one(meta, index + 1, &record);
@@ -425,7 +432,7 @@ static uint64_t add_locks(struct kw_meta_state *meta, uint64_t index) {
 }
 
 /* Returns a typical acquire command from a lock library. */
-static struct kw_record emulation_record(struct kw_str *scratch) {
+static struct kw_meta_record emulation_record(struct kw_str *scratch) {
     static struct kw_emulation_request request = {
         .op = KW_EMULATION_RUN,
         .now_ms = UINT64_C(1700000000123),
@@ -435,21 +442,21 @@ static struct kw_record emulation_record(struct kw_str *scratch) {
     };
     kw_str_clear(scratch);
     kw_emulation_request_write(scratch, &request);
-    return (struct kw_record){.type = KW_RECORD_EMULATION, .value = scratch->data, .value_len = scratch->len};
+    return (struct kw_meta_record){.type = KW_META_RECORD_EMULATION, .value = scratch->data, .value_len = scratch->len};
 }
 
 /* Sets the lock prefix and adds one key. */
 static void add_emulated_lock(struct kw_meta_state *meta, uint64_t index) {
     struct kw_str scratch = {0};
     apply_one(meta, index,
-              &(struct kw_record){.type = KW_RECORD_PUT,
-                                  .table = KW_META_CONFIG,
-                                  .expect = KW_EXPECT_ANY,
-                                  .key = KW_EMULATION_PREFIX_SETTING,
-                                  .key_len = strlen(KW_EMULATION_PREFIX_SETTING),
-                                  .value = "lock:",
-                                  .value_len = 5});
-    struct kw_record record = emulation_record(&scratch);
+              &(struct kw_meta_record){.type = KW_META_RECORD_PUT,
+                                       .table = KW_META_CONFIG,
+                                       .expect = KW_EXPECT_ANY,
+                                       .key = KW_EMULATION_PREFIX_SETTING,
+                                       .key_len = strlen(KW_EMULATION_PREFIX_SETTING),
+                                       .value = "lock:",
+                                       .value_len = 5});
+    struct kw_meta_record record = emulation_record(&scratch);
     apply_one(meta, index + 1, &record);
     kw_str_deinit(&scratch);
 }
@@ -463,7 +470,7 @@ static void snapshot_bytes(struct kw_str *out) {
     for (unsigned i = 0; i < PLAIN_TABLES; i++) {
         for (unsigned k = 0; k < 20; k++) {
             char key[32], value[32];
-            struct kw_record record = {.type = KW_RECORD_PUT, .table = i, .expect = KW_EXPECT_ANY};
+            struct kw_meta_record record = {.type = KW_META_RECORD_PUT, .table = i, .expect = KW_EXPECT_ANY};
             record.key_len = (size_t)snprintf(key, sizeof(key), "key %u", k);
             record.value_len = (size_t)snprintf(value, sizeof(value), "value %u of %u", k, i);
             record.key = key;
@@ -475,74 +482,75 @@ static void snapshot_bytes(struct kw_str *out) {
     }
     memset(large, 'x', sizeof(large));
     apply_one(meta, index++,
-              &(struct kw_record){.type = KW_RECORD_PUT,
-                                  .table = KW_META_SCRIPTS,
-                                  .key = "large",
-                                  .key_len = 5,
-                                  .value = large,
-                                  .value_len = sizeof(large)});
+              &(struct kw_meta_record){.type = KW_META_RECORD_PUT,
+                                       .table = KW_META_SCRIPTS,
+                                       .key = "large",
+                                       .key_len = 5,
+                                       .value = large,
+                                       .value_len = sizeof(large)});
     map_bytes(&map, 0, 3);
-    apply_one(meta, index++, &(struct kw_record){.type = KW_RECORD_MAP, .value = map.data, .value_len = map.len});
+    apply_one(meta, index++,
+              &(struct kw_meta_record){.type = KW_META_RECORD_MAP, .value = map.data, .value_len = map.len});
     add_emulated_lock(meta, add_locks(meta, index));
-    struct kw_meta_image *image = kw_meta_state_freeze(meta);
+    struct kw_meta_snapshot *image = kw_meta_snapshot_take(meta);
     size_t count;
-    const struct kw_image_piece *pieces = kw_meta_image_pieces(image, &count);
+    const struct kw_image_piece *pieces = kw_meta_snapshot_pieces(image, &count);
     for (size_t i = 0; i < count; i++) kw_str_append(out, pieces[i].base, pieces[i].len);
-    kw_meta_image_free(image);
+    kw_meta_snapshot_free(image);
     kw_meta_state_free(meta);
     kw_str_deinit(&map);
 }
 
 /* Returns the sample record of a type. The record points into `scratch`. */
-static struct kw_record record_of(enum kw_record_type type, struct kw_str *scratch) {
-    struct kw_record record = {.type = type, .request_id = "and an id for it"};
+static struct kw_meta_record record_of(enum kw_meta_record_type type, struct kw_str *scratch) {
+    struct kw_meta_record record = {.type = type, .request_id = "and an id for it"};
     kw_str_clear(scratch);
     switch (type) {
-    case KW_RECORD_PUT: return put_record;
-    case KW_RECORD_DELETE:
+    case KW_META_RECORD_PUT: return put_record;
+    case KW_META_RECORD_DELETE:
         record.table = KW_META_FAMILIES;
         record.expect = KW_EXPECT_ANY;
         record.key = "limiter";
         record.key_len = 7;
         break;
-    case KW_RECORD_MAP:
+    case KW_META_RECORD_MAP:
         map_bytes(scratch, 0, 3);
         record.value = scratch->data;
         record.value_len = scratch->len;
         break;
-    case KW_RECORD_DETACH: record.expect = 1; break;
-    case KW_RECORD_RESTORE: {
+    case KW_META_RECORD_DETACH: record.expect = 1; break;
+    case KW_META_RECORD_RESTORE: {
         struct kw_str image = {0};
         snapshot_bytes(&image);
-        assert_true(kw_meta_restore_part(&record, scratch, image.data, image.len, 0));
+        assert_true(kw_meta_machine_restore_part(&record, scratch, image.data, image.len, 0));
         memcpy(record.request_id, "and an id for it", KW_REQUEST_ID_SIZE);
         kw_str_deinit(&image);
         break;
     }
-    case KW_RECORD_MERGE:
-    case KW_RECORD_NOP:
+    case KW_META_RECORD_MERGE:
+    case KW_META_RECORD_NOP:
         record.value = "nothing";
         record.value_len = 7;
         break;
-    case KW_RECORD_GROUP: {
-        struct kw_record put = put_record, detach = {.type = KW_RECORD_DETACH, .expect = 4};
+    case KW_META_RECORD_GROUP: {
+        struct kw_meta_record put = put_record, detach = {.type = KW_META_RECORD_DETACH, .expect = 4};
         memset(put.request_id, 0, sizeof(put.request_id));
-        kw_record_encode(scratch, &put);
-        kw_record_encode(scratch, &detach);
+        kw_meta_record_encode(scratch, &put);
+        kw_meta_record_encode(scratch, &detach);
         record.value = scratch->data;
         record.value_len = scratch->len;
         break;
     }
-    case KW_RECORD_LEVEL: {
+    case KW_META_RECORD_LEVEL: {
         static unsigned char value[KW_LEVEL_VALUE];
-        record = kw_record_level(value, 2);
+        record = kw_meta_record_level(value, 2);
         break;
     }
-    case KW_RECORD_LOCK:
+    case KW_META_RECORD_LOCK:
         record = lock_record(scratch, "ann", 7);
         memcpy(record.request_id, "and an id for it", KW_REQUEST_ID_SIZE);
         break;
-    case KW_RECORD_EMULATION:
+    case KW_META_RECORD_EMULATION:
         record = emulation_record(scratch);
         memcpy(record.request_id, "and an id for it", KW_REQUEST_ID_SIZE);
         break;
@@ -552,13 +560,13 @@ static struct kw_record record_of(enum kw_record_type type, struct kw_str *scrat
 
 /* One row per type and version. Keep old rows as long as their samples exist. */
 static const struct {
-    enum kw_record_type type;
+    enum kw_meta_record_type type;
     const char *file;
 } record_samples[] = {
-    {KW_RECORD_PUT, "put-1"},          {KW_RECORD_DELETE, "delete-1"},   {KW_RECORD_MAP, "map-1"},
-    {KW_RECORD_DETACH, "detach-1"},    {KW_RECORD_RESTORE, "restore-1"}, {KW_RECORD_NOP, "nop-1"},
-    {KW_RECORD_GROUP, "group-1"},      {KW_RECORD_LEVEL, "level-1"},     {KW_RECORD_LOCK, "lock-1"},
-    {KW_RECORD_EMULATION, "recipe-1"}, {KW_RECORD_MERGE, "merge-1"},
+    {KW_META_RECORD_PUT, "put-1"},          {KW_META_RECORD_DELETE, "delete-1"},   {KW_META_RECORD_MAP, "map-1"},
+    {KW_META_RECORD_DETACH, "detach-1"},    {KW_META_RECORD_RESTORE, "restore-1"}, {KW_META_RECORD_NOP, "nop-1"},
+    {KW_META_RECORD_GROUP, "group-1"},      {KW_META_RECORD_LEVEL, "level-1"},     {KW_META_RECORD_LOCK, "lock-1"},
+    {KW_META_RECORD_EMULATION, "recipe-1"}, {KW_META_RECORD_MERGE, "merge-1"},
 };
 
 static const struct {
@@ -570,10 +578,10 @@ static const struct {
     {"snapshot-1", snapshot_bytes},
 };
 
-static void sample_bytes(struct kw_str *out, enum kw_record_type type) {
+static void sample_bytes(struct kw_str *out, enum kw_meta_record_type type) {
     struct kw_str scratch = {0};
-    struct kw_record record = record_of(type, &scratch);
-    kw_record_encode(out, &record);
+    struct kw_meta_record record = record_of(type, &scratch);
+    kw_meta_record_encode(out, &record);
     kw_str_deinit(&scratch);
 }
 
@@ -590,11 +598,11 @@ static void test_reads_record_samples(void **state) {
     (void)state;
     struct kw_str bytes = {0}, scratch = {0};
     for (size_t i = 0; i < KW_ARRAY_LEN(record_samples); i++) {
-        struct kw_record read, expected = record_of(record_samples[i].type, &scratch);
+        struct kw_meta_record read, expected = record_of(record_samples[i].type, &scratch);
         size_t used = 0;
         kw_str_clear(&bytes);
         read_sample(&bytes, record_samples[i].file);
-        assert_int_equal(kw_record_decode(&read, bytes.data, bytes.len, &used), 0);
+        assert_int_equal(kw_meta_record_decode(&read, bytes.data, bytes.len, &used), 0);
         assert_int_equal(used, bytes.len);
         assert_same_record(&read, &expected);
     }
@@ -606,10 +614,10 @@ static void test_reads_record_samples(void **state) {
 static void test_current_formats_have_samples(void **state) {
     (void)state;
     struct kw_str bytes = {0}, committed = {0};
-    for (unsigned type = KW_RECORD_PUT; type <= KW_RECORD_MERGE; type++) {
+    for (unsigned type = KW_META_RECORD_PUT; type <= KW_META_RECORD_MERGE; type++) {
         bool found = false;
         kw_str_clear(&bytes);
-        sample_bytes(&bytes, (enum kw_record_type)type);
+        sample_bytes(&bytes, (enum kw_meta_record_type)type);
         for (size_t i = 0; i < KW_ARRAY_LEN(record_samples) && !found; i++) {
             kw_str_clear(&committed);
             read_sample(&committed, record_samples[i].file);
@@ -633,14 +641,14 @@ static void test_reads_entry_sample(void **state) {
     (void)state;
     struct kw_str bytes = {0};
     struct kw_entry_reader reader;
-    struct kw_record record;
+    struct kw_meta_record record;
     read_sample(&bytes, "entry-1");
     assert_int_equal(kw_entry_open(&reader, bytes.data, bytes.len), 0);
     assert_true(reader.time_ms == UINT64_C(1700000000123));
     assert_int_equal(kw_entry_next(&reader, &record), 1);
     assert_same_record(&record, &put_record);
     assert_int_equal(kw_entry_next(&reader, &record), 1);
-    assert_int_equal(record.type, KW_RECORD_NOP);
+    assert_int_equal(record.type, KW_META_RECORD_NOP);
     assert_int_equal(kw_entry_next(&reader, &record), 0);
     kw_str_deinit(&bytes);
 }
@@ -650,7 +658,7 @@ static void test_reads_map_samples(void **state) {
     struct kw_str bytes = {0};
     struct kw_map *map, *from = sample_map(4, 1), *to = sample_map(5, 9);
     read_sample(&bytes, "mapdiff-1");
-    assert_int_equal(kw_map_patch(&map, from, bytes.data, bytes.len), 0);
+    assert_int_equal(kw_map_codec_patch(&map, from, bytes.data, bytes.len), 0);
     assert_int_equal(map->version, 5);
     assert_true(kw_map_equal(map, to));
     kw_map_unref(map);
@@ -662,11 +670,12 @@ static void test_reads_map_samples(void **state) {
 /* Set `backup` if the state was restored from a backup, which omits the proxies. */
 static void check_snapshot_content(const struct kw_meta_state *meta, bool backup) {
     for (unsigned i = 0; i < PLAIN_TABLES; i++) {
-        const struct kw_ptable *table = kw_meta_state_table(meta, (enum kw_meta_table)i);
-        struct kw_ptable_item item;
+        const struct kw_pages_table *table = kw_meta_state_table(meta, (enum kw_meta_table)i);
+        struct kw_pages_table_item item;
         bool present = !backup || i != KW_META_PROXIES;
-        assert_int_equal(kw_ptable_count(table), present ? 20U + (i == KW_META_SCRIPTS || i == KW_META_CONFIG) : 0);
-        assert_int_equal(kw_ptable_get(table, "key 7", 5, &item), present);
+        assert_int_equal(kw_pages_table_count(table),
+                         present ? 20U + (i == KW_META_SCRIPTS || i == KW_META_CONFIG) : 0);
+        assert_int_equal(kw_pages_table_get(table, "key 7", 5, &item), present);
         if (!present) continue;
         char value[32];
         assert_int_equal(item.value_len, snprintf(value, sizeof(value), "value 7 of %u", i));
@@ -688,10 +697,10 @@ static void test_reads_locks_from_snapshot(void **state) {
     struct kw_arg name = {"m", 1}, ann = {"ann", 3}, bob = {"bob", 3};
     char why[128] = "";
     read_sample(&bytes, "snapshot-1");
-    assert_int_equal(kw_meta_state_load(meta, bytes.data, bytes.len, why, sizeof(why)), 0);
-    assert_true(kw_claim_find(meta, &name, &ann, &claim));
+    assert_int_equal(kw_meta_machine_load(meta, bytes.data, bytes.len, why, sizeof(why)), 0);
+    assert_true(kw_lock_store_find_claim(meta, &name, &ann, &claim));
     assert_true(claim.token == 104 && claim.session == 103);
-    assert_true(kw_claim_find(meta, &name, &bob, &claim));
+    assert_true(kw_lock_store_find_claim(meta, &name, &bob, &claim));
     assert_true(claim.token == 0 && claim.wait_ms == 1000);
     kw_meta_state_free(meta);
     kw_str_deinit(&bytes);
@@ -703,18 +712,18 @@ static void test_reads_snapshot_samples(void **state) {
     struct kw_str bytes = {0};
     char why[128] = "";
     read_sample(&bytes, "snapshot-1");
-    assert_int_equal(kw_meta_state_load(meta, bytes.data, bytes.len, why, sizeof(why)), 0);
+    assert_int_equal(kw_meta_machine_load(meta, bytes.data, bytes.len, why, sizeof(why)), 0);
     assert_int_equal(kw_meta_state_index(meta), 107);
     assert_int_equal(kw_meta_state_level(meta), 1);
     check_snapshot_content(meta, false);
     kw_meta_state_free(meta);
 
     meta = kw_meta_state_new(); /* the same content, restored from a backup */
-    struct kw_record record;
+    struct kw_meta_record record;
     size_t used;
     kw_str_clear(&bytes);
     read_sample(&bytes, "restore-1");
-    assert_int_equal(kw_record_decode(&record, bytes.data, bytes.len, &used), 0);
+    assert_int_equal(kw_meta_record_decode(&record, bytes.data, bytes.len, &used), 0);
     apply_one(meta, 3, &record);
     assert_int_equal(kw_meta_state_index(meta), 3);
     assert_int_equal(kw_meta_state_recovery_epoch(meta), 1);
@@ -751,7 +760,7 @@ static int write_samples(const char *dir) {
 }
 
 int main(int argc, char **argv) {
-    kw_format_simulate_level("2"); /* a LEVEL record is valid only above level 1 */
+    kw_format_level_simulate("2"); /* a LEVEL record is valid only above level 1 */
     if (argc > 1) return write_samples(argv[1]);
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_record_round_trip),

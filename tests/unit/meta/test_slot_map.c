@@ -16,8 +16,8 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "meta/state/slot_map.h"
-#include "meta/state/slot_map_internal.h"
+#include "meta/state/map.h"
+#include "meta/state/map_internal.h"
 #include "raft/pages/bytes.h"
 
 static uint64_t seed = 1;
@@ -128,7 +128,7 @@ static void assert_same(const struct kw_map *a, const struct kw_map *b) {
 static int decode(struct kw_map **out, const void *bytes, size_t len) {
     unsigned char *exact = kw_malloc(len);
     memcpy(exact, bytes, len);
-    int rc = kw_map_decode(out, exact, len);
+    int rc = kw_map_codec_decode(out, exact, len);
     kw_free(exact);
     return rc;
 }
@@ -136,7 +136,7 @@ static int decode(struct kw_map **out, const void *bytes, size_t len) {
 static int patch(struct kw_map **out, const struct kw_map *from, const void *bytes, size_t len) {
     unsigned char *exact = kw_malloc(len);
     memcpy(exact, bytes, len);
-    int rc = kw_map_patch(out, from, exact, len);
+    int rc = kw_map_codec_patch(out, from, exact, len);
     kw_free(exact);
     return rc;
 }
@@ -147,10 +147,10 @@ static void assert_round_trip(const struct kw_map *map) {
     struct kw_str bytes = {0}, again = {0};
     struct kw_map *read;
     kw_str_append(&bytes, "before", 6);
-    kw_map_encode(&bytes, map);
+    kw_map_codec_encode(&bytes, map);
     assert_int_equal(decode(&read, bytes.data + 6, bytes.len - 6), 0);
     assert_same(map, read);
-    kw_map_encode(&again, read);
+    kw_map_codec_encode(&again, read);
     assert_int_equal(again.len, bytes.len - 6);
     assert_memory_equal(again.data, bytes.data + 6, again.len);
     kw_map_unref(read);
@@ -180,7 +180,7 @@ static void test_rejects_truncation_and_bit_flips(void **state) {
     (void)state;
     struct kw_map *map = even_map(3, 7), *read = NULL;
     struct kw_str bytes = {0};
-    kw_map_encode(&bytes, map);
+    kw_map_codec_encode(&bytes, map);
     for (size_t len = 0; len < bytes.len; len++) assert_int_equal(decode(&read, bytes.data, len), KW_EPROTOCOL);
     for (size_t bit = 0; bit < bytes.len * 8; bit++) {
         bytes.data[bit / 8] = (char)(bytes.data[bit / 8] ^ (1 << bit % 8));
@@ -239,17 +239,17 @@ static void test_rejects_invalid_maps(void **state) {
     struct kw_str bytes = {0};
     for (size_t i = 0; i < KW_ARRAY_LEN(forgeries); i++) {
         kw_str_clear(&bytes);
-        kw_map_encode(&bytes, map);
+        kw_map_codec_encode(&bytes, map);
         bytes.len -= KW_MAP_CHECKSUM_SIZE;
         kw_bytes_put(bytes.data + forgeries[i].at, forgeries[i].size, forgeries[i].value);
-        kw_map_seal(&bytes, 0);
+        kw_map_codec_seal(&bytes, 0);
         int rc = decode(&read, bytes.data, bytes.len);
         if (rc != forgeries[i].code) fail_msg("case %zu: %d", i, rc);
     }
     kw_str_clear(&bytes);
-    kw_map_encode(&bytes, map);
+    kw_map_codec_encode(&bytes, map);
     kw_put64(bytes.data + bytes.len - KW_MAP_CHECKSUM_SIZE, 0); /* trailing data */
-    kw_map_seal(&bytes, 0);
+    kw_map_codec_seal(&bytes, 0);
     assert_int_equal(decode(&read, bytes.data, bytes.len), KW_EPROTOCOL);
     kw_str_deinit(&bytes);
     kw_map_unref(map);
@@ -262,8 +262,8 @@ static size_t assert_diff_applies(const struct kw_map *from, const struct kw_map
     struct kw_str diff = {0}, full = {0};
     struct kw_map *read = NULL;
     kw_str_append(&diff, "before", 6);
-    kw_map_encode(&full, to);
-    bool shorter = kw_map_diff(&diff, from, to);
+    kw_map_codec_encode(&full, to);
+    bool shorter = kw_map_codec_diff(&diff, from, to);
     size_t len = diff.len - 6;
     if (shorter) {
         assert_true(len < full.len);
@@ -339,7 +339,7 @@ static void test_diff_rejects_wrong_base(void **state) {
     struct kw_str diff = {0};
     to->nodes[2].failed = true;
     diverged->nodes[4].failed = true; /* same version, different content */
-    assert_true(kw_map_diff(&diff, from, to));
+    assert_true(kw_map_codec_diff(&diff, from, to));
     assert_int_equal(patch(&read, older, diff.data, diff.len), KW_EINVALID);
     assert_int_equal(patch(&read, diverged, diff.data, diff.len), KW_EINVALID);
     assert_int_equal(patch(&read, to, diff.data, diff.len), KW_EINVALID);
@@ -358,7 +358,7 @@ static void test_rejects_corrupt_diffs(void **state) {
     struct kw_str diff = {0};
     to->owner[3] = -1;
     to->nodes[1].failed = true;
-    assert_true(kw_map_diff(&diff, from, to));
+    assert_true(kw_map_codec_diff(&diff, from, to));
     for (size_t len = 0; len < diff.len; len++) {
         assert_int_equal(patch(&read, from, diff.data, len), KW_EPROTOCOL);
     }
@@ -368,7 +368,7 @@ static void test_rejects_corrupt_diffs(void **state) {
             kw_str_append(&bad, diff.data, diff.len);
             bad.data[i] = (char)(bad.data[i] ^ 1);
             if (sealed) bad.len -= KW_MAP_CHECKSUM_SIZE;
-            if (sealed) kw_map_seal(&bad, 0);
+            if (sealed) kw_map_codec_seal(&bad, 0);
             int rc = patch(&read, from, bad.data, bad.len);
             if (rc == 0) {
                 assert_true(sealed);
@@ -388,12 +388,12 @@ static void test_rejects_corrupt_diffs(void **state) {
 /* ---- topologies and text ---- */
 
 static struct kw_map *map_of_text(const char *text, size_t len) {
-    struct kw_topo_view *view;
-    assert_int_equal(kw_topo_view_parse(&view, text, len, "10.9.9.9"), 0);
-    struct kw_topology *topo = kw_topology_merge((const struct kw_topo_view *const *)&view, 1, NULL);
+    struct kw_topology_view *view;
+    assert_int_equal(kw_topology_view_parse(&view, text, len, "10.9.9.9"), 0);
+    struct kw_topology *topo = kw_topology_merge((const struct kw_topology_view *const *)&view, 1, NULL);
     struct kw_map *map = kw_map_from_topology(topo);
     kw_topology_unref(topo);
-    kw_topo_view_free(view);
+    kw_topology_view_free(view);
     return map;
 }
 
@@ -452,7 +452,7 @@ static void test_map_from_topology(void **state) {
     assert_int_equal(map->nodes[0].port, 6379);
     assert_int_equal(map->owner[16383], 0);
     assert_int_equal(atomic_load(&map->refs), 1);
-    kw_map_encode(&bytes, map);
+    kw_map_codec_encode(&bytes, map);
     assert_int_equal(decode(&read, bytes.data, bytes.len), 0);
     assert_true(kw_map_equal(map, read));
     kw_map_unref(read);
@@ -541,20 +541,20 @@ static void test_out_of_memory_leaks_nothing(void **state) {
     struct kw_map *from = even_map(3, 1), *to = even_map(3, 2), *read;
     struct kw_str bytes = {0}, diff = {0};
     to->nodes[0].failed = true;
-    kw_map_encode(&bytes, from);
-    assert_true(kw_map_diff(&diff, from, to));
+    kw_map_codec_encode(&bytes, from);
+    assert_true(kw_map_codec_diff(&diff, from, to));
     long decode_failures = 0, patch_failures = 0;
     int rc = KW_ENOMEM;
     for (long nth = 1; rc != 0; nth++, decode_failures++) {
         kw_alloc_fail_nth(nth);
-        rc = kw_map_decode(&read, bytes.data, bytes.len);
+        rc = kw_map_codec_decode(&read, bytes.data, bytes.len);
         assert_true(rc == 0 || rc == KW_ENOMEM);
     }
     kw_map_unref(read);
     rc = KW_ENOMEM;
     for (long nth = 1; rc != 0; nth++, patch_failures++) {
         kw_alloc_fail_nth(nth);
-        rc = kw_map_patch(&read, from, diff.data, diff.len);
+        rc = kw_map_codec_patch(&read, from, diff.data, diff.len);
         assert_true(rc == 0 || rc == KW_ENOMEM);
     }
     kw_alloc_fail_nth(0);
@@ -659,8 +659,8 @@ static void test_codec_checks_terms_and_replaced_nodes(void **state KW_UNUSED) {
         map->nodes[0].term = flaw == 1 ? -1 : INT64_MAX;
         map->nodes[2].term = flaw == 2;
         map->nodes[flaw == 3 ? 0 : 2].replaced = true;
-        kw_map_encode(&bytes, map);
-        assert_int_equal(kw_map_decode(&read, bytes.data, bytes.len) != 0, flaw != 0);
+        kw_map_codec_encode(&bytes, map);
+        assert_int_equal(kw_map_codec_decode(&read, bytes.data, bytes.len) != 0, flaw != 0);
         assert_true(flaw || (read->nodes[0].term == INT64_MAX && read->nodes[2].replaced));
         kw_str_deinit(&bytes);
         kw_map_unref(map);

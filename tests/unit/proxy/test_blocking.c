@@ -257,17 +257,17 @@ static void test_blocked_time_does_not_count_toward_timeout(void **state KW_UNUS
 static void test_identifies_blocking_requests(void **state KW_UNUSED) {
     struct kw_request parent = {0};
     struct kw_request *req = request_of("BLPOP k 9");
-    assert_true(kw_request_is_blocking(req));
+    assert_true(kw_blocking_applies(req));
     req->parent = &parent;
-    assert_false(kw_request_is_blocking(req));
+    assert_false(kw_blocking_applies(req));
     req->parent = NULL;
     req->flags &= ~(uint32_t)KW_REQF_UNBOUNDED; /* XREAD without BLOCK */
-    assert_false(kw_request_is_blocking(req));
+    assert_false(kw_blocking_applies(req));
     req->flags |= KW_REQF_UNBOUNDED;
     req->cmd = kw_command_lookup("eval", 4);
-    assert_false(kw_request_is_blocking(req));
+    assert_false(kw_blocking_applies(req));
     req->cmd = NULL;
-    assert_false(kw_request_is_blocking(req));
+    assert_false(kw_blocking_applies(req));
     release();
 }
 

@@ -13,10 +13,10 @@
 #include <hiredis/hiredis.h>
 
 #include "base/base.h"
-#include "base/buffer.h"
+#include "base/outq.h"
 #include "base/resp/reply_scanner.h"
 #include "base/str.h"
-#include "proxy/session/all_shards.h"
+#include "proxy/session/gather.h"
 
 static struct kw_pool *pool;
 
@@ -42,7 +42,7 @@ static redisReply *parse(const char *bytes, size_t len, size_t piece) {
         assert_int_equal(kw_outq_ref_try(&queue, pool, chunk, 0, part), 0);
         kw_chunk_unref(chunk);
     }
-    redisReply *reply = kw_reply_parse(&queue);
+    redisReply *reply = kw_gather_parse_reply(&queue);
     kw_outq_clear(&queue, pool);
     return reply;
 }
@@ -61,17 +61,17 @@ static void test_parses_fragmented_reply(void **state KW_UNUSED) {
     for (size_t piece = 1; piece <= sizeof(bytes); piece++) {
         redisReply *reply = parse(LITERAL(bytes), piece);
         assert_non_null(reply);
-        assert_int_equal(kw_redis_len(reply), 5);
-        const redisReply *text = kw_redis_at_of(reply, 0, REDIS_REPLY_STRING);
+        assert_int_equal(kw_redis_reply_len(reply), 5);
+        const redisReply *text = kw_redis_reply_at_of(reply, 0, REDIS_REPLY_STRING);
         assert_non_null(text);
         assert_int_equal(text->len, 4);
         assert_memory_equal(text->str, "a\0\r\n", 4);
-        assert_int_equal(kw_redis_at_of(reply, 1, REDIS_REPLY_INTEGER)->integer, INT64_MIN);
-        const redisReply *inner = kw_redis_at_of(reply, 2, REDIS_REPLY_ARRAY);
-        assert_string_equal(kw_redis_at_of(inner, 0, REDIS_REPLY_STATUS)->str, "OK");
-        assert_string_equal(kw_redis_at_of(inner, 1, REDIS_REPLY_ERROR)->str, "ERR no");
-        assert_non_null(kw_redis_at_of(reply, 3, REDIS_REPLY_NIL));
-        assert_non_null(kw_redis_at_of(reply, 4, REDIS_REPLY_NIL));
+        assert_int_equal(kw_redis_reply_at_of(reply, 1, REDIS_REPLY_INTEGER)->integer, INT64_MIN);
+        const redisReply *inner = kw_redis_reply_at_of(reply, 2, REDIS_REPLY_ARRAY);
+        assert_string_equal(kw_redis_reply_at_of(inner, 0, REDIS_REPLY_STATUS)->str, "OK");
+        assert_string_equal(kw_redis_reply_at_of(inner, 1, REDIS_REPLY_ERROR)->str, "ERR no");
+        assert_non_null(kw_redis_reply_at_of(reply, 3, REDIS_REPLY_NIL));
+        assert_non_null(kw_redis_reply_at_of(reply, 4, REDIS_REPLY_NIL));
         freeReplyObject(reply);
     }
 }
@@ -125,7 +125,7 @@ static void test_deep_nesting_is_safe(void **state KW_UNUSED) {
         if (depths[i] <= 7) assert_non_null(reply); /* deeper than any Redis reply */
         const redisReply *at = reply;
         unsigned depth = 0;
-        while (at && kw_redis_len(at) == 1) {
+        while (at && kw_redis_reply_len(at) == 1) {
             at = at->element[0];
             depth++;
         }
@@ -137,13 +137,13 @@ static void test_deep_nesting_is_safe(void **state KW_UNUSED) {
 
 static void test_accessors_check_index_and_type(void **state KW_UNUSED) {
     redisReply *reply = parse_text("*3\r\n:1\r\n$1\r\n2\r\n*0\r\n");
-    assert_non_null(kw_redis_at_of(reply, 0, REDIS_REPLY_INTEGER));
-    assert_null(kw_redis_at_of(reply, 0, REDIS_REPLY_STRING));
-    assert_null(kw_redis_at_of(reply, 3, REDIS_REPLY_INTEGER));
-    assert_null(kw_redis_at_of(reply, SIZE_MAX, REDIS_REPLY_INTEGER));
-    assert_int_equal(kw_redis_len(reply->element[2]), 0);
-    assert_int_equal(kw_redis_len(reply->element[1]), 0); /* a string is not an array */
-    assert_null(kw_redis_at_of(reply->element[1], 0, REDIS_REPLY_STRING));
+    assert_non_null(kw_redis_reply_at_of(reply, 0, REDIS_REPLY_INTEGER));
+    assert_null(kw_redis_reply_at_of(reply, 0, REDIS_REPLY_STRING));
+    assert_null(kw_redis_reply_at_of(reply, 3, REDIS_REPLY_INTEGER));
+    assert_null(kw_redis_reply_at_of(reply, SIZE_MAX, REDIS_REPLY_INTEGER));
+    assert_int_equal(kw_redis_reply_len(reply->element[2]), 0);
+    assert_int_equal(kw_redis_reply_len(reply->element[1]), 0); /* a string is not an array */
+    assert_null(kw_redis_reply_at_of(reply->element[1], 0, REDIS_REPLY_STRING));
     freeReplyObject(reply);
 }
 

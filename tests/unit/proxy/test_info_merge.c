@@ -192,11 +192,11 @@ static void test_tolerates_malformed_input(void **state KW_UNUSED) {
 
 static void test_matches_section_names(void **state KW_UNUSED) {
     const struct kw_arg argv[] = {{"Server", 6}, {"ALL", 3}};
-    assert_true(kw_info_has_section(argv, 2, "server"));
-    assert_true(kw_info_has_section(argv, 2, "all"));
-    assert_false(kw_info_has_section(argv, 1, "all"));
-    assert_false(kw_info_has_section(argv, 2, "serve"));
-    assert_false(kw_info_has_section(argv, 0, "server"));
+    assert_true(kw_info_merge_wants_section(argv, 2, "server"));
+    assert_true(kw_info_merge_wants_section(argv, 2, "all"));
+    assert_false(kw_info_merge_wants_section(argv, 1, "all"));
+    assert_false(kw_info_merge_wants_section(argv, 2, "serve"));
+    assert_false(kw_info_merge_wants_section(argv, 0, "server"));
 }
 
 int main(void) {

@@ -14,13 +14,13 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/buffer.h"
+#include "base/outq.h"
 #include "base/str.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/complete.h"
 #include "proxy/request/fan_out.h"
+#include "proxy/request/reply_queue.h"
 #include "proxy/session/session.h"
 
 static const char unexpected[] = "-ERR Unexpected reply from a node\r\n";
@@ -42,9 +42,9 @@ static void fixture_init(struct fixture *fixture, uint32_t parts, kw_merge_fn me
     fixture->pipeline = &session->pipeline;
     fixture->pipeline->worker = fixture->worker;
     fixture->parent = kw_request_new(fixture->worker);
-    fixture->parent->group = kw_group_new(parts, KEYS_MAX);
+    fixture->parent->group = kw_request_group_new(parts, KEYS_MAX);
     fixture->parent->group->merge = merge;
-    kw_request_enqueue(fixture->pipeline, fixture->parent);
+    kw_reply_queue_add(fixture->pipeline, fixture->parent);
     for (uint32_t i = 0; i < parts; i++) {
         struct kw_request *part = kw_request_new(fixture->worker);
         part->pipeline = fixture->pipeline;
@@ -55,7 +55,7 @@ static void fixture_init(struct fixture *fixture, uint32_t parts, kw_merge_fn me
 }
 
 static void set_key_parts(struct fixture *fixture, const uint32_t *key_part, uint32_t count) {
-    struct kw_group *group = fixture->parent->group;
+    struct kw_request_group *group = fixture->parent->group;
     group->key_count = count;
     assert_true(count <= KEYS_MAX);
     memcpy(group->key_part, key_part, count * sizeof(*key_part));
@@ -64,7 +64,7 @@ static void set_key_parts(struct fixture *fixture, const uint32_t *key_part, uin
 static void complete_part_bytes(struct fixture *fixture, uint32_t part, const char *reply, size_t len) {
     struct kw_request *req = fixture->parent->group->parts[part];
     kw_request_reply_text(fixture->worker, req, reply, len);
-    kw_request_complete(fixture->worker, req);
+    kw_reply_queue_complete(fixture->worker, req);
 }
 
 static void complete_part(struct fixture *fixture, uint32_t part, const char *reply) {
@@ -99,7 +99,7 @@ static void expect_text(struct fixture *fixture, const char *want) {
 static kw_merge_fn merge_for(const char *name, enum kw_serve serve) {
     const struct kw_command *cmd = kw_command_by_full_name(name, strlen(name));
     assert_non_null(cmd);
-    return kw_merge_for(cmd, serve);
+    return kw_fan_out_merge_for(cmd, serve);
 }
 
 static kw_merge_fn get_merge(void) {
@@ -134,7 +134,7 @@ static void complete_part_chunked(struct fixture *fixture, uint32_t part, const 
     }
     req->reply_type = reply->data[0];
     fixture->pipeline->held_bytes += reply->len;
-    kw_request_complete(fixture->worker, req);
+    kw_reply_queue_complete(fixture->worker, req);
 }
 
 static void append_value(struct kw_str *text, size_t len, char fill) {
@@ -205,7 +205,7 @@ static void test_out_of_memory_is_an_error(void **state KW_UNUSED) {
     /* Drain the pool's free chunks so that the merge must allocate, first for its header and then for a copy. */
     while (drained < KW_ARRAY_LEN(drain)) drain[drained++] = kw_chunk_new_try(fixture.worker->pool, 16384);
     kw_alloc_fail_nth(4);
-    kw_request_complete(fixture.worker, last);
+    kw_reply_queue_complete(fixture.worker, last);
     kw_alloc_fail_nth(0);
     while (drained > 0) kw_chunk_unref(drain[--drained]);
     char head[64] = "";

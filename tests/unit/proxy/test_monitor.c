@@ -19,7 +19,7 @@
 #include "proxy/commands/monitor.h"
 #include "proxy/core/alert.h"
 #include "proxy/core/worker.h"
-#include "proxy/session/input.h"
+#include "proxy/session/intake.h"
 #include "proxy/session/session.h"
 
 enum { ARGS_MAX = 16 };
@@ -48,7 +48,7 @@ static int tear_down(void **state KW_UNUSED) {
 }
 
 /* Formats a line, validates its prefix and appends the rest to `out`. Appends nothing for a hidden command. */
-static void print(const char *name, const struct kw_arg *argv, const struct kw_request_parse *parse,
+static void print(const char *name, const struct kw_arg *argv, const struct kw_request_parser *parse,
                   const struct kw_big *bigs, struct kw_str *out) {
     struct kw_str line = {0};
     const struct kw_command *cmd = kw_command_by_full_name(name, strlen(name));
@@ -67,7 +67,7 @@ static void print(const char *name, const struct kw_arg *argv, const struct kw_r
 
 static void assert_printed(const char *name, const struct kw_arg *argv, uint32_t argc, const char *want) {
     struct kw_request_arg args[ARGS_MAX] = {0};
-    struct kw_request_parse parse = {.args = args, .argc = argc, .argc_seen = argc};
+    struct kw_request_parser parse = {.args = args, .argc = argc, .argc_seen = argc};
     struct kw_str got = {0};
     print(name, argv, &parse, NULL, &got);
     assert_string_equal(got.data ? got.data : "", want);
@@ -97,7 +97,7 @@ static void test_escapes_bytes(void **state KW_UNUSED) {
         char byte = (char)c;
         struct kw_arg one[] = {{&byte, 1}};
         struct kw_request_arg args[1] = {0};
-        struct kw_request_parse parse = {.args = args, .argc = 1, .argc_seen = 1};
+        struct kw_request_parser parse = {.args = args, .argc = 1, .argc_seen = 1};
         struct kw_str got = {0};
         print("get", one, &parse, NULL, &got);
         for (size_t i = 0; i < got.len - 2; i++) assert_in_range(got.data[i], ' ', '~');
@@ -131,7 +131,7 @@ static void test_hidden_commands(void **state KW_UNUSED) {
 static void test_large_values(void **state KW_UNUSED) {
     struct kw_arg argv[] = {{"SET", 3}, {"key", 3}, {NULL, 5}};
     struct kw_request_arg args[3] = {{.len = 3}, {.len = 3}, {.len = 5, .big = true}};
-    struct kw_request_parse parse = {.args = args, .argc = 5, .argc_seen = 3};
+    struct kw_request_parser parse = {.args = args, .argc = 5, .argc_seen = 3};
     struct kw_big big = {0};
     struct kw_str got = {0};
     assert_non_null(kw_outq_copy_try(&big.data, worker->pool, "ab\"", 3, 64));
@@ -153,7 +153,7 @@ static void test_large_values(void **state KW_UNUSED) {
 static void test_redacts_large_secret(void **state KW_UNUSED) {
     struct kw_arg argv[] = {{"AUTH", 4}, {NULL, 70000}};
     struct kw_request_arg args[2] = {{.len = 4}, {.len = 70000, .big = true}};
-    struct kw_request_parse parse = {.args = args, .argc = 2, .argc_seen = 2};
+    struct kw_request_parser parse = {.args = args, .argc = 2, .argc_seen = 2};
     struct kw_str got = {0};
     print("auth", argv, &parse, NULL, &got);
     assert_string_equal(got.data, " \"AUTH\" \"(redacted)\"\r\n");

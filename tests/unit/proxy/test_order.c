@@ -25,7 +25,7 @@
 #include "proxy/request/order.h"
 #include "proxy/request/routing_table.h"
 #include "proxy/request/send.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/upstream/link.h"
 
 static struct kw_worker *worker;
 static struct kw_pipeline *pipeline;
@@ -148,7 +148,7 @@ static void test_waits_for_later_inflight_request(void **state KW_UNUSED) {
 
 static void test_migrating_slot_allows_one_at_a_time(void **state KW_UNUSED) {
     worker->routes.open_slots[5 / 64] |= 1ULL << 5;
-    assert_true(kw_slots_is_open(worker, 5));
+    assert_true(kw_routing_table_is_open(worker, 5));
     struct kw_request *first = add(5, NULL, 0);
     assert_pass(1, NULL);
     kw_request_set_state(first, KW_REQ_INFLIGHT);

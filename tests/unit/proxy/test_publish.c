@@ -18,9 +18,9 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/pubsub/count_replies.h"
+#include "proxy/pubsub/publish_count.h"
 #include "proxy/pubsub/receivers.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/upstream/link.h"
 
 static struct kw_server server;
 static struct kw_receivers *receivers;
@@ -42,7 +42,7 @@ int __wrap_kw_link_send_internal(struct kw_link *link, const struct kw_reply_han
 }
 
 static void send_request(void) {
-    assert_int_equal(kw_publish_query_counts(upstream, req, NULL, 0), 0);
+    assert_int_equal(kw_publish_count_query(upstream, req, NULL, 0), 0);
     query.handler->reply(upstream, &query, corrections, strlen(corrections));
 }
 
@@ -77,14 +77,14 @@ static int tear_down(void **state KW_UNUSED) {
 static void assert_reply(const char *reply, const char *want) {
     char got[512] = "";
     kw_request_reply_text(worker, req, reply, strlen(reply));
-    kw_publish_correct_count(upstream, req);
+    kw_publish_count_correct(upstream, req);
     assert_true(req->reply.bytes < sizeof(got));
     kw_outq_peek(&req->reply, got, sizeof(got) - 1);
     assert_string_equal(got, want);
 }
 
 static void assert_counted(const char *frame, const char *reply, const char *want) {
-    kw_frame_clear(worker, &req->frame);
+    kw_request_frame_clear(worker, &req->frame);
     assert_int_equal(kw_request_copy_frame(worker, req, frame, strlen(frame)), 0);
     send_request();
     assert_reply(reply, want);
@@ -227,7 +227,7 @@ static void test_fragmented_reply(void **state KW_UNUSED) {
         assert_int_equal(kw_outq_ref_try(&req->reply, worker->pool, chunk, 0, 1), 0);
         kw_chunk_unref(chunk);
     }
-    kw_publish_correct_count(upstream, req);
+    kw_publish_count_correct(upstream, req);
     kw_outq_peek(&req->reply, got, sizeof(got) - 1);
     assert_string_equal(got, "*2\r\n:1\r\n:3\r\n");
 }

@@ -14,28 +14,28 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/dialect.h"
 #include "base/digest.h"
 #include "base/resp/request_parser.h"
-#include "base/server_dialect.h"
 #include "base/str.h"
-#include "lua/registry/calls.h"
-#include "lua/registry/scripts.h"
+#include "lua/registry/script_calls.h"
+#include "lua/registry/script_registry.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/upstream/script_load.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/upstream/link.h"
+#include "proxy/upstream/script_preload.h"
 
 enum { SET_MAX = 8192, HALF_FULL = SET_MAX / 2 }; /* as in upstream/script_preload.c */
 
 static struct kw_server server;
-static struct kw_scripts *scripts;
+static struct kw_script_registry *scripts;
 static struct kw_worker *worker;
 static struct kw_link *upstream;
 
 static int set_up(void **state KW_UNUSED) {
     kw_dialect_select("redis", "7.2.0"); /* it never evicts scripts */
-    server.scripts = scripts = kw_scripts_new();
+    server.scripts = scripts = kw_script_registry_new();
     worker = kw_calloc(1, sizeof(*worker));
     worker->server = &server;
     worker->pool = kw_pool_new();
@@ -64,7 +64,7 @@ static int tear_down(void **state KW_UNUSED) {
     kw_pool_free(worker->pool);
     kw_free(upstream);
     kw_free(worker);
-    kw_scripts_free(scripts);
+    kw_script_registry_free(scripts);
     return 0;
 }
 
@@ -72,8 +72,8 @@ static int tear_down(void **state KW_UNUSED) {
 static void register_script(unsigned n, char sha1[KW_SHA1_HEX + 1]) {
     char text[64];
     int len = snprintf(text, sizeof(text), "return %u", n);
-    kw_scripts_register(scripts, text, (size_t)len);
-    kw_sha1_hex(text, (size_t)len, sha1);
+    kw_script_registry_register(scripts, text, (size_t)len);
+    kw_digest_sha1_hex(text, (size_t)len, sha1);
 }
 
 static void append_command(struct kw_str *frame, const char *name, const char *sha1) {
@@ -86,11 +86,11 @@ static void append_command(struct kw_str *frame, const char *name, const char *s
 
 /* Prepares the link for an EVALSHA of `sha1`. Returns the number of scripts sent. */
 static size_t ensure(const char *sha1) {
-    struct kw_request req = {.logical_time = kw_scripts_sequence(scripts)};
+    struct kw_request req = {.logical_time = kw_script_registry_sequence(scripts)};
     struct kw_str frame = {0};
     append_command(&frame, "EVALSHA", sha1);
     drain();
-    kw_script_ensure(upstream, &req, frame.data, frame.len);
+    kw_script_preload_ensure(upstream, &req, frame.data, frame.len);
     kw_str_deinit(&frame);
     return worker->links.awaited;
 }
@@ -162,7 +162,7 @@ static void test_digests_are_case_insensitive(void **state KW_UNUSED) {
 /* An unknown script is not marked as loaded, because it may be registered later. */
 static void test_unknown_script_is_looked_up_again(void **state KW_UNUSED) {
     char sha1[KW_SHA1_HEX + 1];
-    kw_sha1_hex("return 5", 8, sha1);
+    kw_digest_sha1_hex("return 5", 8, sha1);
     assert_int_equal(ensure(sha1), 0);
     assert_int_equal(upstream->scripts.count, 0);
     register_script(5, sha1);
@@ -172,13 +172,13 @@ static void test_unknown_script_is_looked_up_again(void **state KW_UNUSED) {
 /* Pipelines are read ahead, but an EVALSHA must not see a script that was registered after it. */
 static void test_ignores_scripts_registered_later(void **state KW_UNUSED) {
     char sha1[KW_SHA1_HEX + 1];
-    struct kw_request before = {.logical_time = kw_scripts_sequence(scripts)};
+    struct kw_request before = {.logical_time = kw_script_registry_sequence(scripts)};
     struct kw_str frame = {0};
     register_script(4, sha1);
     append_command(&frame, "EVALSHA", sha1);
-    kw_script_ensure(upstream, &before, frame.data, frame.len);
+    kw_script_preload_ensure(upstream, &before, frame.data, frame.len);
     assert_int_equal(worker->links.awaited, 0);
-    assert_false(kw_script_send(upstream, sha1, KW_SHA1_HEX, before.logical_time));
+    assert_false(kw_script_preload_send(upstream, sha1, KW_SHA1_HEX, before.logical_time));
     register_script(4, sha1); /* registering it again changes nothing */
     assert_int_equal(ensure(sha1), 1);
     kw_str_deinit(&frame);
@@ -194,10 +194,10 @@ static void test_registers_scripts_in_transaction(void **state KW_UNUSED) {
                                  "*3\r\n$4\r\nECHO\r\n$8\r\nreturn 5\r\n$1\r\n0\r\n"
                                  "*2\r\n$4\r\nEVAL\r\n$8\r\nreturn 6\r\n";
     static const bool kept[] = {false, true, true, false, false, false, false};
-    kw_scripts_register_all(scripts, frames, sizeof(frames) - 1);
+    kw_script_calls_register(scripts, frames, sizeof(frames) - 1);
     for (unsigned n = 0; n < KW_ARRAY_LEN(kept); n++) {
         char text[16], sha1[KW_SHA1_HEX + 1];
-        kw_sha1_hex(text, (size_t)snprintf(text, sizeof(text), "return %u", n), sha1);
+        kw_digest_sha1_hex(text, (size_t)snprintf(text, sizeof(text), "return %u", n), sha1);
         assert_int_equal(ensure(sha1), kept[n]);
     }
 }
@@ -217,7 +217,7 @@ static void test_flush_clears_digest_set(void **state KW_UNUSED) {
     char sha1[2][KW_SHA1_HEX + 1];
     for (unsigned n = 0; n < 2; n++) register_script(n, sha1[n]);
     assert_int_equal(ensure(sha1[0]) + ensure(sha1[1]), 2);
-    kw_scripts_clear(scripts);
+    kw_script_registry_clear(scripts);
     assert_int_equal(ensure(sha1[0]), 0); /* no longer registered */
     assert_int_equal(upstream->scripts.count, 0);
     register_script(0, sha1[0]);
@@ -264,15 +264,15 @@ static void test_loads_every_evalsha_in_transaction(void **state KW_UNUSED) {
     append_command(&frames, "EVALSHA_RO", sha1[2]);
     append_command(&frames, "EVALSHA", sha1[1]);
     kw_str_append_text(&frames, "*1\r\n$7\r\nEVALSHA\r\n*1\r\n$4\r\nEXEC\r\n");
-    kw_script_ensure(upstream, &req, frames.data, frames.len);
+    kw_script_preload_ensure(upstream, &req, frames.data, frames.len);
     assert_queued(LOAD("return 1") LOAD("return 2"));
     drain();
     /* Repeat with the frames retained in the request. */
     kw_script_set_deinit(&upstream->scripts);
     assert_int_equal(kw_request_copy_frame(worker, &req, frames.data, frames.len), 0);
-    kw_script_ensure(upstream, &req, NULL, 0);
+    kw_script_preload_ensure(upstream, &req, NULL, 0);
     assert_queued(LOAD("return 1") LOAD("return 2"));
-    kw_frame_clear(worker, &req.frame);
+    kw_request_frame_clear(worker, &req.frame);
     kw_str_deinit(&frames);
 }
 
@@ -284,7 +284,8 @@ static void test_truncated_frames(void **state KW_UNUSED) {
     append_command(&frame, "EVALSHA", sha1);
     size_t digest_end = (size_t)(strstr(frame.data, sha1) - frame.data) + KW_SHA1_HEX;
     for (int transaction = 0; transaction < 2; transaction++) {
-        struct kw_request req = {.skip_total = transaction ? 2 : 0, .logical_time = kw_scripts_sequence(scripts)};
+        struct kw_request req = {.skip_total = transaction ? 2 : 0,
+                                 .logical_time = kw_script_registry_sequence(scripts)};
         for (size_t len = 0; len < frame.len; len++) {
             char *exact = malloc(len + 1);
             assert_non_null(exact);
@@ -292,7 +293,7 @@ static void test_truncated_frames(void **state KW_UNUSED) {
             exact = realloc(exact, len ? len : 1); /* exact size, so that a sanitizer catches overreads */
             drain();
             kw_script_set_deinit(&upstream->scripts);
-            kw_script_ensure(upstream, &req, exact, len);
+            kw_script_preload_ensure(upstream, &req, exact, len);
             assert_int_equal(worker->links.awaited, !transaction && len >= digest_end);
             free(exact);
         }
@@ -303,7 +304,7 @@ static void test_truncated_frames(void **state KW_UNUSED) {
 static void test_finds_digest_in_retained_frame(void **state KW_UNUSED) {
     char sha1[KW_SHA1_HEX + 1];
     struct kw_str frame = {0};
-    struct kw_request req = {.logical_time = kw_scripts_sequence(scripts)};
+    struct kw_request req = {.logical_time = kw_script_registry_sequence(scripts)};
     register_script(1, sha1);
     append_command(&frame, "EVALSHA", sha1);
     assert_null(kw_request_arg(&req, 1).data);
@@ -312,10 +313,10 @@ static void test_finds_digest_in_retained_frame(void **state KW_UNUSED) {
     assert_non_null(kw_outq_copy_try(&req.frame.rest, worker->pool, "x", 1, 64));
     assert_true(kw_arg_equals(kw_request_arg(&req, 1), sha1));
     drain();
-    req.logical_time = kw_scripts_sequence(scripts);
-    kw_script_ensure(upstream, &req, NULL, 0);
+    req.logical_time = kw_script_registry_sequence(scripts);
+    kw_script_preload_ensure(upstream, &req, NULL, 0);
     assert_int_equal(worker->links.awaited, 1);
-    kw_frame_clear(worker, &req.frame);
+    kw_request_frame_clear(worker, &req.frame);
     kw_str_deinit(&frame);
 }
 

@@ -8,7 +8,7 @@
 #include <cmocka.h>
 
 #include "base/base.h"
-#include "proxy/dispatch/server_quirks.h"
+#include "proxy/dispatch/quirk.h"
 
 static const struct kw_command *learn(const char *name) {
     static const struct kw_key_spec pairs = {
@@ -19,18 +19,18 @@ static const struct kw_command *learn(const char *name) {
                               .flags = KW_CMD_WRITE | KW_CMD_MOVABLEKEYS,
                               .key_specs = &pairs,
                               .key_spec_count = 1};
-    assert_int_equal(kw_command_learn(&spec), 1);
+    assert_int_equal(kw_command_registry_learn(&spec), 1);
     return kw_command_lookup(name, strlen(name));
 }
 
 static void test_wrapper_declares_every_key(void **state KW_UNUSED) {
     const struct kw_arg argv[] = {{"MSETEX", 6}, {"2", 1}, {"a", 1}, {"1", 1}, {"b", 1}, {"2", 1}, {"NX", 2}};
     const struct kw_command *cmd = learn("msetex");
-    assert_true(kw_script_wrap_wanted(cmd));
-    assert_false(kw_script_wrap_wanted(learn("msetlike")));
-    assert_false(kw_script_wrap_wanted(kw_command_lookup("mset", 4)));
+    assert_true(kw_quirk_script_wrap_wanted(cmd));
+    assert_false(kw_quirk_script_wrap_wanted(learn("msetlike")));
+    assert_false(kw_quirk_script_wrap_wanted(kw_command_lookup("mset", 4)));
     struct kw_str out = {0};
-    kw_script_wrap_encode(&out, cmd, argv, KW_ARRAY_LEN(argv));
+    kw_quirk_script_wrap_encode(&out, cmd, argv, KW_ARRAY_LEN(argv));
     assert_string_equal(out.data,
                         "*12\r\n$4\r\nEVAL\r\n$41\r\n--keyway\nreturn redis.pcall(unpack(ARGV))\r\n$1\r\n2\r\n"
                         "$1\r\na\r\n$1\r\nb\r\n$6\r\nMSETEX\r\n$1\r\n2\r\n$1\r\na\r\n$1\r\n1\r\n"

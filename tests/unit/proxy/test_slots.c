@@ -22,8 +22,8 @@
 #include "proxy/settings/settings.h"
 #include "proxy/tracking/internal.h"
 #include "proxy/txn/handover.h"
-#include "proxy/txn/scheduler_internal.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/txn/internal.h"
+#include "proxy/upstream/link.h"
 
 static struct kw_limits limits;
 static struct kw_server server = {.limits = &limits};
@@ -53,12 +53,12 @@ static int tear_down(void **state KW_UNUSED) {
 
 /* Installs the topology in this CLUSTER NODES text, and frees the text. */
 static void install(struct kw_str *text) {
-    struct kw_topo_view *view;
-    assert_int_equal(kw_topo_view_parse(&view, text->data, text->len, "127.0.0.1"), 0);
-    struct kw_topology *merged = kw_topology_merge((const struct kw_topo_view *const *)&view, 1, NULL);
-    kw_slots_set_topology(worker, merged);
+    struct kw_topology_view *view;
+    assert_int_equal(kw_topology_view_parse(&view, text->data, text->len, "127.0.0.1"), 0);
+    struct kw_topology *merged = kw_topology_merge((const struct kw_topology_view *const *)&view, 1, NULL);
+    kw_routing_table_set_topology(worker, merged);
     kw_topology_unref(merged);
-    kw_topo_view_free(view);
+    kw_topology_view_free(view);
     kw_str_deinit(text);
 }
 
@@ -147,7 +147,7 @@ static void test_primaries_that_share_an_address(void **state KW_UNUSED) {
 
     struct kw_topology *fenced = kw_topology_clone(worker->topology);
     fenced->nodes[0].fenced = true;
-    kw_slots_set_topology(worker, fenced);
+    kw_routing_table_set_topology(worker, fenced);
     kw_topology_unref(fenced);
     assert_true(node('a')->failed);
 }
@@ -155,7 +155,7 @@ static void test_primaries_that_share_an_address(void **state KW_UNUSED) {
 static void announce_leaving(char letter) {
     struct kw_topology *next = kw_topology_clone(worker->topology);
     next->nodes[letter - 'a'].leaving = true;
-    kw_slots_set_topology(worker, next);
+    kw_routing_table_set_topology(worker, next);
     kw_topology_unref(next);
 }
 

@@ -103,7 +103,7 @@ static int tear_down(void **state KW_UNUSED) {
 }
 
 static void set_frame(struct kw_request *target, const void *bytes, size_t len) {
-    kw_frame_clear(worker, &target->frame);
+    kw_request_frame_clear(worker, &target->frame);
     assert_int_equal(kw_request_copy_frame(worker, target, bytes, len), 0);
 }
 
@@ -129,25 +129,25 @@ static void record(void) {
 }
 
 /* Copies the newest `max` entries, newest first, and returns their number. The caller deinitializes each. */
-static size_t copy_entries(struct kw_slow_entry *out, size_t max) {
-    struct kw_slow_list list = {0};
-    kw_slow_list_add(&list, worker->slowlog, max);
+static size_t copy_entries(struct kw_slowlog_entry *out, size_t max) {
+    struct kw_slowlog_list list = {0};
+    kw_slowlog_list_add(&list, worker->slowlog, max);
     for (size_t i = 0; i < list.count; i++) out[i] = list.entries[i];
     kw_free(list.entries);
     return list.count;
 }
 
 static size_t count_entries(void) {
-    struct kw_slow_list list = {0};
-    kw_slow_list_add(&list, worker->slowlog, SIZE_MAX);
+    struct kw_slowlog_list list = {0};
+    kw_slowlog_list_add(&list, worker->slowlog, SIZE_MAX);
     size_t count = list.count;
-    kw_slow_list_deinit(&list);
+    kw_slowlog_list_deinit(&list);
     return count;
 }
 
 /* Returns a copy of the newest entry. The caller deinitializes it. */
-static struct kw_slow_entry newest(void) {
-    struct kw_slow_entry entry = {0};
+static struct kw_slowlog_entry newest(void) {
+    struct kw_slowlog_entry entry = {0};
     assert_int_equal(copy_entries(&entry, 1), 1);
     return entry;
 }
@@ -155,11 +155,11 @@ static struct kw_slow_entry newest(void) {
 static void assert_args_str(struct kw_str *want) {
     struct kw_str got = {0};
     record();
-    struct kw_slow_entry entry = newest();
-    kw_slow_entry_print_args(&got, &entry);
+    struct kw_slowlog_entry entry = newest();
+    kw_slowlog_entry_print_args(&got, &entry);
     assert_int_equal(got.len, want->len);
     assert_memory_equal(got.data, want->data, want->len);
-    kw_slow_entry_deinit(&entry);
+    kw_slowlog_entry_deinit(&entry);
     kw_str_deinit(&got);
     kw_str_deinit(want);
 }
@@ -173,10 +173,10 @@ static void assert_args(const char *text) {
 static void assert_client(const char *text) {
     struct kw_str got = {0};
     record();
-    struct kw_slow_entry entry = newest();
-    kw_slow_entry_print_client(&got, &entry);
+    struct kw_slowlog_entry entry = newest();
+    kw_slowlog_entry_print_client(&got, &entry);
     assert_string_equal(got.data, text);
-    kw_slow_entry_deinit(&entry);
+    kw_slowlog_entry_deinit(&entry);
     kw_str_deinit(&got);
 }
 
@@ -259,7 +259,7 @@ static void test_unreadable_frame_shows_command_name(void **state KW_UNUSED) {
 }
 
 static void test_split_command_is_shown_by_its_first_part(void **state KW_UNUSED) {
-    struct kw_group *group = kw_group_new(2, 0);
+    struct kw_request_group *group = kw_request_group_new(2, 0);
     req->group = group;
     set_frame_text(req, "*1\r\n$5\r\nWHOLE\r\n");
     for (uint32_t i = 0; i < group->part_count; i++) {
@@ -269,9 +269,9 @@ static void test_split_command_is_shown_by_its_first_part(void **state KW_UNUSED
         set_frame_text(group->parts[i], i ? "*1\r\n$6\r\nSECOND\r\n" : "*1\r\n$5\r\nFIRST\r\n");
     }
     assert_args("*1\r\n$5\r\nFIRST\r\n");
-    struct kw_slow_entry entry = newest();
+    struct kw_slowlog_entry entry = newest();
     assert_int_equal(entry.times.node_us, 300);
-    kw_slow_entry_deinit(&entry);
+    kw_slowlog_entry_deinit(&entry);
 }
 
 /* ---- Client ---- */
@@ -306,12 +306,12 @@ static void test_names(void **state KW_UNUSED) {
     set_mget_frame(1, 1);
     assert_args("*2\r\n$4\r\nMGET\r\n$1\r\nw\r\n");
     /* The entry keeps the name that the client had at the time. */
-    struct kw_slow_entry entry = newest();
+    struct kw_slowlog_entry entry = newest();
     struct kw_str got = {0};
     cold.name = NULL;
-    kw_slow_entry_print_client(&got, &entry);
+    kw_slowlog_entry_print_client(&got, &entry);
     assert_string_equal(got.data, want);
-    kw_slow_entry_deinit(&entry);
+    kw_slowlog_entry_deinit(&entry);
     kw_str_deinit(&got);
 }
 
@@ -338,7 +338,7 @@ static void test_peer_address_is_cached(void **state KW_UNUSED) {
 
 /* Checks the entries, newest first. The size of its argument identifies each one. */
 static void assert_sizes(size_t newest_size, size_t oldest_size) {
-    struct kw_slow_entry entries[256];
+    struct kw_slowlog_entry entries[256];
     size_t count = newest_size - oldest_size + 1;
     assert_int_equal(count_entries(), count);
     assert_int_equal(copy_entries(entries, KW_ARRAY_LEN(entries)), count);
@@ -346,12 +346,12 @@ static void assert_sizes(size_t newest_size, size_t oldest_size) {
         struct kw_str got = {0}, want = {0};
         kw_str_append_text(&want, "*2\r\n$4\r\nMGET\r\n$");
         kw_str_printf(&want, "%zu\r\n", newest_size - i);
-        kw_slow_entry_print_args(&got, &entries[i]);
+        kw_slowlog_entry_print_args(&got, &entries[i]);
         assert_memory_equal(got.data, want.data, want.len);
         if (i) assert_true(entries[i].id < entries[i - 1].id);
         kw_str_deinit(&got);
         kw_str_deinit(&want);
-        kw_slow_entry_deinit(&entries[i]);
+        kw_slowlog_entry_deinit(&entries[i]);
     }
 }
 
@@ -383,7 +383,7 @@ static void test_keeps_newest_entries(void **state KW_UNUSED) {
     assert_sizes(121, 120);
     kw_slowlog_clear(worker->slowlog);
     assert_int_equal(count_entries(), 0);
-    struct kw_slow_entry none;
+    struct kw_slowlog_entry none;
     assert_int_equal(copy_entries(&none, 1), 0);
     limits.slowlog_max_len = 5;
     record_sizes(10, 20);
@@ -403,11 +403,11 @@ static void test_logs_only_slow_commands(void **state KW_UNUSED) {
     limits.slowlog_slower_us = SLOW_US;
     req->sent_us = NOW_US - 200;
     record();
-    struct kw_slow_entry entry = newest();
+    struct kw_slowlog_entry entry = newest();
     assert_int_equal(entry.total_us, SLOW_US);
     assert_int_equal(entry.times.node_us, 200);
     assert_int_equal(entry.wall_s, WALL_S);
-    kw_slow_entry_deinit(&entry);
+    kw_slowlog_entry_deinit(&entry);
 }
 
 static void test_full_ring_does_not_allocate(void **state KW_UNUSED) {

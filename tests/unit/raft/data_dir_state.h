@@ -25,7 +25,7 @@
 static uint32_t file_checksum(int fd) {
     static uint8_t block[65536];
     uint32_t sum = 0;
-    for (ssize_t got; (got = read(fd, block, sizeof(block))) > 0;) sum = kw_crc32(sum, block, (size_t)got);
+    for (ssize_t got; (got = read(fd, block, sizeof(block))) > 0;) sum = kw_hash_crc32(sum, block, (size_t)got);
     return sum;
 }
 

@@ -95,14 +95,15 @@ static void test_respects_length_limits(void **state KW_UNUSED) {
 static void test_parses_peers(void **state KW_UNUSED) {
     struct kw_raft_peer peers[KW_RAFT_PEERS_MAX];
     char why[256];
-    int count = kw_raft_peers_parse(peers, " 3=c:7380,1=a:7380:9000 \t2=[::1]:7380, ", why, sizeof(why));
+    int count = kw_raft_address_parse_peers(peers, " 3=c:7380,1=a:7380:9000 \t2=[::1]:7380, ", why, sizeof(why));
     assert_int_equal(count, 3);
     assert_int_equal(peers[0].id, 3);
     assert_string_equal(peers[1].address.host, "a");
     assert_int_equal(peers[1].address.raft_port, 9000);
     assert_string_equal(peers[2].address.host, "::1");
     assert_int_equal(
-        kw_raft_peers_parse(peers, "1=h:1,2=h:2,3=h:3,4=h:4,5=h:5,6=h:6,7=h:7,8=h:8,9=h:9", why, sizeof(why)), 9);
+        kw_raft_address_parse_peers(peers, "1=h:1,2=h:2,3=h:3,4=h:4,5=h:5,6=h:6,7=h:7,8=h:8,9=h:9", why, sizeof(why)),
+        9);
 }
 
 static void test_rejects_invalid_peers(void **state KW_UNUSED) {
@@ -127,7 +128,7 @@ static void test_rejects_invalid_peers(void **state KW_UNUSED) {
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
         struct kw_raft_peer peers[KW_RAFT_PEERS_MAX];
         char why[256] = "";
-        int code = kw_raft_peers_parse(peers, cases[i].text, why, sizeof(why));
+        int code = kw_raft_address_parse_peers(peers, cases[i].text, why, sizeof(why));
         if (code != KW_EINVALID || !strstr(why, cases[i].reason)) fail_msg("%s: %d %s", cases[i].text, code, why);
     }
 }

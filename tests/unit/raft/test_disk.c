@@ -456,10 +456,10 @@ static void sleep_ms(unsigned ms) {
 enum { LIMIT_MS = 800, BUSY_LIMIT_MS = 2000 };
 
 static void run_stalled(struct kw_disk *disk) {
-    kw_disk_watch_append(&disk->watch, true);
-    kw_disk_watch_append(&disk->watch, true);
-    if (kw_disk_watch(disk, LIMIT_MS) != 0) _exit(1);
-    kw_disk_watch_append(&disk->watch, false); /* completes only the older append */
+    kw_disk_watchdog_append(&disk->watch, true);
+    kw_disk_watchdog_append(&disk->watch, true);
+    if (kw_disk_watchdog_start(disk, LIMIT_MS) != 0) _exit(1);
+    kw_disk_watchdog_append(&disk->watch, false); /* completes only the older append */
     for (;;) pause();
 }
 
@@ -479,15 +479,15 @@ static void test_watchdog_exits_on_stall(void **state KW_UNUSED) {
 
 /* Keeps more appends in flight than the list's initial capacity, each finishing within the limit. */
 static void run_busy(struct kw_disk *disk) {
-    if (kw_disk_watch(disk, BUSY_LIMIT_MS) != 0) _exit(1);
-    for (unsigned i = 0; i < 40; i++) kw_disk_watch_append(&disk->watch, true);
+    if (kw_disk_watchdog_start(disk, BUSY_LIMIT_MS) != 0) _exit(1);
+    for (unsigned i = 0; i < 40; i++) kw_disk_watchdog_append(&disk->watch, true);
     uint64_t until_ms = kw_clock_ms() + 3U * BUSY_LIMIT_MS / 2;
     while (kw_clock_ms() < until_ms) {
-        for (unsigned i = 0; i < 20; i++) kw_disk_watch_append(&disk->watch, false);
-        for (unsigned i = 0; i < 20; i++) kw_disk_watch_append(&disk->watch, true);
+        for (unsigned i = 0; i < 20; i++) kw_disk_watchdog_append(&disk->watch, false);
+        for (unsigned i = 0; i < 20; i++) kw_disk_watchdog_append(&disk->watch, true);
         sleep_ms(20);
     }
-    for (unsigned i = 0; i < 40; i++) kw_disk_watch_append(&disk->watch, false);
+    for (unsigned i = 0; i < 40; i++) kw_disk_watchdog_append(&disk->watch, false);
     sleep_ms(3U * BUSY_LIMIT_MS / 2); /* idle */
     kw_disk_close(disk);
 }
@@ -503,10 +503,10 @@ static int to_parent[2], to_child[2];
 /* Starts an append, is suspended for longer than the limit, and completes the append when the parent signals. */
 static void run_stopped(struct kw_disk *disk) {
     char byte = 'x';
-    if (kw_disk_watch(disk, BUSY_LIMIT_MS) != 0) _exit(1);
-    kw_disk_watch_append(&disk->watch, true);
+    if (kw_disk_watchdog_start(disk, BUSY_LIMIT_MS) != 0) _exit(1);
+    kw_disk_watchdog_append(&disk->watch, true);
     if (write(to_parent[1], &byte, 1) != 1 || read(to_child[0], &byte, 1) != 1) _exit(2);
-    kw_disk_watch_append(&disk->watch, false);
+    kw_disk_watchdog_append(&disk->watch, false);
     sleep_ms(BUSY_LIMIT_MS / 2); /* two more watchdog checks */
     kw_disk_close(disk);
 }
@@ -537,8 +537,8 @@ static void test_watchdog_tolerates_sigstop(void **state KW_UNUSED) {
 /* The watchdog must still fire after the process is suspended and resumed. */
 static void run_stopped_then_stalled(struct kw_disk *disk) {
     char byte = 'x';
-    if (kw_disk_watch(disk, BUSY_LIMIT_MS) != 0) _exit(1); /* the parent must stop it before this expires */
-    kw_disk_watch_append(&disk->watch, true);
+    if (kw_disk_watchdog_start(disk, BUSY_LIMIT_MS) != 0) _exit(1); /* the parent must stop it before this expires */
+    kw_disk_watchdog_append(&disk->watch, true);
     if (write(to_parent[1], &byte, 1) != 1) _exit(2);
     for (;;) pause();
 }
@@ -567,12 +567,12 @@ static void test_crc32(void **state KW_UNUSED) {
     static const char text[] = "123456789";
     unsigned char bytes[67];
     /* The CRC-32/MPEG-2 check value uses an all-ones seed. Keyway seeds with zero. */
-    assert_int_equal(kw_crc32(0xffffffffU, text, 9), 0x0376e6e7U);
-    assert_int_equal(kw_crc32(0, text, 9), 0x89a1897fU);
+    assert_int_equal(kw_hash_crc32(0xffffffffU, text, 9), 0x0376e6e7U);
+    assert_int_equal(kw_hash_crc32(0, text, 9), 0x89a1897fU);
     for (size_t i = 0; i < sizeof(bytes); i++) bytes[i] = (unsigned char)(i * 37 + 11);
-    uint32_t expected = kw_crc32(0, bytes, sizeof(bytes));
+    uint32_t expected = kw_hash_crc32(0, bytes, sizeof(bytes));
     for (size_t cut = 0; cut <= sizeof(bytes); cut++) {
-        assert_int_equal(kw_crc32(kw_crc32(0, bytes, cut), bytes + cut, sizeof(bytes) - cut), expected);
+        assert_int_equal(kw_hash_crc32(kw_hash_crc32(0, bytes, cut), bytes + cut, sizeof(bytes) - cut), expected);
     }
 }
 

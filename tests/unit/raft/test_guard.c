@@ -12,13 +12,13 @@
 #include <cmocka.h>
 
 #include "base/base.h"
-#include "raft/libraft_workarounds.h"
+#include "raft/guard.h"
 
 /* The fixture. Records the most recent call of each kind. */
 static struct {
     struct raft raft;
     struct raft_fsm fsm;
-    struct kw_guard *guard;
+    struct kw_raft_guard *guard;
     struct raft_io *io;
     /* Backend side. */
     raft_io_recv_cb receive;
@@ -154,14 +154,14 @@ static void on_append(void *ctx, bool started) {
 
 static void start_guard_with_mute(unsigned rules, bool (*muted)(void *ctx)) {
     memset(&fixture, 0, sizeof(fixture));
-    struct kw_guard_options options = {.raft = &fixture.raft,
-                                       .rules = rules,
-                                       .on_disk_error = on_disk_error,
-                                       .on_append = on_append,
-                                       .suppress_appends = muted,
-                                       .ctx = &fixture};
-    fixture.guard = kw_guard_new(&options);
-    fixture.io = kw_guard_io(fixture.guard);
+    struct kw_raft_guard_options options = {.raft = &fixture.raft,
+                                            .rules = rules,
+                                            .on_disk_error = on_disk_error,
+                                            .on_append = on_append,
+                                            .suppress_appends = muted,
+                                            .ctx = &fixture};
+    fixture.guard = kw_raft_guard_new(&options);
+    fixture.io = kw_raft_guard_io(fixture.guard);
     fixture.io->version = 2;
     fixture.io->start = fake_start;
     fixture.io->close = fake_close;
@@ -174,7 +174,7 @@ static void start_guard_with_mute(unsigned rules, bool (*muted)(void *ctx)) {
     fixture.io->time = fake_time;
     fixture.io->snapshot_put = fake_put;
     fixture.io->snapshot_get = fake_get;
-    kw_guard_wrap(fixture.guard);
+    kw_raft_guard_wrap(fixture.guard);
     assert_int_equal(fixture.io->start(fixture.io, 50, libraft_tick, libraft_receive), 0);
 }
 
@@ -183,15 +183,15 @@ static void start_guard(unsigned rules) {
 }
 
 static void stop_guard(void) {
-    kw_guard_free(fixture.guard);
+    kw_raft_guard_free(fixture.guard);
 }
 
-static unsigned without(enum kw_guard_rule rule) {
+static unsigned without(enum kw_raft_guard_rule rule) {
     return KW_GUARD_ALL & ~(unsigned)rule;
 }
 
-static unsigned long long rule_count(enum kw_guard_rule rule) {
-    return kw_guard_count(fixture.guard, (unsigned)__builtin_ctz((unsigned)rule));
+static unsigned long long rule_count(enum kw_raft_guard_rule rule) {
+    return kw_raft_guard_count(fixture.guard, (unsigned)__builtin_ctz((unsigned)rule));
 }
 
 static struct raft_message append_message(raft_term term, raft_index prev, unsigned entries, raft_index commit) {
@@ -443,10 +443,10 @@ static void close_now(struct raft_io *io, raft_io_close_cb cb) {
 /* Starts a real single-node leader with match index 1. */
 static void become_leader(unsigned rules) {
     memset(&fixture, 0, sizeof(fixture));
-    struct kw_guard_options options = {
+    struct kw_raft_guard_options options = {
         .raft = &fixture.raft, .rules = rules, .on_disk_error = on_disk_error, .ctx = &fixture};
-    fixture.guard = kw_guard_new(&options);
-    fixture.io = kw_guard_io(fixture.guard);
+    fixture.guard = kw_raft_guard_new(&options);
+    fixture.io = kw_raft_guard_io(fixture.guard);
     *fixture.io = (struct raft_io){.version = 2,
                                    .init = no_init,
                                    .time = no_time,
@@ -461,7 +461,7 @@ static void become_leader(unsigned rules) {
                                    .send = fake_send,
                                    .snapshot_put = fake_put,
                                    .snapshot_get = fake_get};
-    kw_guard_wrap(fixture.guard);
+    kw_raft_guard_wrap(fixture.guard);
     fixture.fsm.version = 1;
     assert_int_equal(raft_init(&fixture.raft, fixture.io, &fixture.fsm, 1, "1"), 0);
     assert_int_equal(raft_start(&fixture.raft), 0);
@@ -718,10 +718,10 @@ static void test_failed_election_returns_to_pre_vote(void **state) {
         fixture.raft.candidate_state.randomized_election_timeout = 300;
         fixture.raft.election_timer_start = 701;
         fixture.tick(fixture.io);
-        assert_false(kw_guard_in_pre_vote(&fixture.raft));
+        assert_false(kw_raft_guard_in_pre_vote(&fixture.raft));
         fixture.raft.election_timer_start = 700;
         fixture.tick(fixture.io);
-        assert_int_equal(kw_guard_in_pre_vote(&fixture.raft), enabled);
+        assert_int_equal(kw_raft_guard_in_pre_vote(&fixture.raft), enabled);
         assert_int_equal(fixture.raft.candidate_state.disrupt_leader, !enabled);
         assert_int_equal(fixture.ticks, 2);
         stop_guard();
@@ -733,11 +733,11 @@ static void test_campaign_expires_the_timeout(void **state) {
     start_guard(KW_GUARD_ALL);
     fixture.raft.state = RAFT_FOLLOWER;
     fixture.raft.follower_state.randomized_election_timeout = 300;
-    kw_guard_campaign(fixture.guard);
+    kw_raft_guard_campaign(fixture.guard);
     assert_int_equal(fixture.raft.follower_state.randomized_election_timeout, 0);
     assert_int_equal(fixture.ticks, 1);
     fixture.io->close(fixture.io, NULL);
-    kw_guard_campaign(fixture.guard);
+    kw_raft_guard_campaign(fixture.guard);
     assert_int_equal(fixture.ticks, 1);
     stop_guard();
 }

@@ -23,6 +23,7 @@
 #include "base/log.h"
 #include "base/str.h"
 #include "meta/machine/machine.h"
+#include "meta/state/snapshot.h"
 #include "raft/disk_internal.h"
 #include "raft/node_internal.h"
 
@@ -66,10 +67,10 @@ uint64_t __wrap_kw_disk_free_bytes(const struct kw_disk *disk) {
 struct tally {
     unsigned completed, succeeded;
     int last;
-    struct kw_record_result result;
+    struct kw_meta_record_result result;
 };
 
-static void on_done(void *ctx, int code, const struct kw_record_result *result) {
+static void on_done(void *ctx, int code, const struct kw_meta_record_result *result) {
     struct tally *tally = ctx;
     tally->completed++;
     tally->last = code;
@@ -284,11 +285,11 @@ static bool is_matched(void *ctx) {
 }
 
 static void serialize(const struct node *node, struct kw_str *out) {
-    struct kw_meta_image *image = kw_meta_state_freeze(kw_raft_node_state(node->raft_node));
+    struct kw_meta_snapshot *image = kw_meta_snapshot_take(kw_raft_node_state(node->raft_node));
     size_t count = 0;
-    const struct kw_image_piece *pieces = kw_meta_image_pieces(image, &count);
+    const struct kw_image_piece *pieces = kw_meta_snapshot_pieces(image, &count);
     for (size_t i = 0; i < count; i++) kw_str_append(out, pieces[i].base, pieces[i].len);
-    kw_meta_image_free(image);
+    kw_meta_snapshot_free(image);
 }
 
 /* Waits for all running nodes to catch up and asserts that their states are identical. */
@@ -308,8 +309,8 @@ static void assert_converged(void) {
 }
 
 static int put(struct node *node, const char *key, const void *value, size_t len, const char *id, struct tally *tally) {
-    struct kw_record record = {
-        .type = KW_RECORD_PUT,
+    struct kw_meta_record record = {
+        .type = KW_META_RECORD_PUT,
         .table = KW_META_FAMILIES,
         .expect = KW_EXPECT_ANY,
         .key = key,
@@ -319,15 +320,15 @@ static int put(struct node *node, const char *key, const void *value, size_t len
     };
     if (id) snprintf((char *)record.request_id, sizeof(record.request_id), "%s", id);
     node->inside = true;
-    int code = kw_raft_node_submit(node->raft_node, &record, on_done, tally);
+    int code = kw_raft_node_requests_submit(node->raft_node, &record, on_done, tally);
     node->inside = false;
     return code;
 }
 
 static bool has(const struct node *node, const char *key, const char *value) {
-    struct kw_ptable_item item;
-    const struct kw_ptable *table = kw_meta_state_table(kw_raft_node_state(node->raft_node), KW_META_FAMILIES);
-    if (!kw_ptable_get(table, key, strlen(key), &item)) return false;
+    struct kw_pages_table_item item;
+    const struct kw_pages_table *table = kw_meta_state_table(kw_raft_node_state(node->raft_node), KW_META_FAMILIES);
+    if (!kw_pages_table_get(table, key, strlen(key), &item)) return false;
     return item.value_len == strlen(value) && memcmp(item.value, value, item.value_len) == 0;
 }
 
@@ -394,8 +395,8 @@ static void test_follower_rejects_requests(void **state KW_UNUSED) {
     struct node *other = follower();
     struct tally tally = {0};
     assert_int_equal(put(other, "k", "v", 1, NULL, &tally), KW_ENOTLEADER);
-    assert_int_equal(kw_raft_node_read(other->raft_node, on_done, &tally), KW_ENOTLEADER);
-    assert_int_equal(kw_raft_node_transfer(other->raft_node, 0, on_done, &tally), KW_ENOTLEADER);
+    assert_int_equal(kw_raft_node_requests_read(other->raft_node, on_done, &tally), KW_ENOTLEADER);
+    assert_int_equal(kw_raft_node_members_transfer_leadership(other->raft_node, 0, on_done, &tally), KW_ENOTLEADER);
     struct kw_raft_address address;
     assert_int_equal(kw_raft_node_leader(other->raft_node, &address), id_of(leader()));
     assert_int_equal(address.port, peer_of(id_of(leader())).address.port);
@@ -413,25 +414,27 @@ static void test_reads_share_quorum_rounds(void **state KW_UNUSED) {
         reads = (struct tally){0};
         before = stats_of(head).barriers;
         rounds = stats_of(head).rounds;
-        for (unsigned i = 0; i < 100; i++) assert_int_equal(kw_raft_node_read(head->raft_node, on_done, &reads), 0);
+        for (unsigned i = 0; i < 100; i++)
+            assert_int_equal(kw_raft_node_requests_read(head->raft_node, on_done, &reads), 0);
         await(&reads, 100);
         assert_int_equal(reads.succeeded, 100);
         shared = stats_of(head).rounds - rounds == 1 && stats_of(head).barriers == before;
     }
     assert_true(shared);
-    assert_int_equal(kw_raft_node_read(head->raft_node, on_done, &reads), 0);
+    assert_int_equal(kw_raft_node_requests_read(head->raft_node, on_done, &reads), 0);
     await(&reads, 101);
     assert_int_equal(reads.succeeded, 101);
 
     reads = (struct tally){0};
     head->raft_node->committed_term = 0; /* pretend that nothing is committed in this term, forcing a barrier */
-    for (unsigned i = 0; i < 100; i++) assert_int_equal(kw_raft_node_read(head->raft_node, on_done, &reads), 0);
+    for (unsigned i = 0; i < 100; i++)
+        assert_int_equal(kw_raft_node_requests_read(head->raft_node, on_done, &reads), 0);
     await(&reads, 100);
     assert_int_equal(reads.succeeded, 100);
     assert_int_equal(stats_of(head).barriers - before, 1); /* one barrier for all reads */
 
     assert_true(stats_of(head).rounds - rounds >= 2);
-    assert_int_equal(kw_raft_node_read(head->raft_node, on_done, &reads), 0);
+    assert_int_equal(kw_raft_node_requests_read(head->raft_node, on_done, &reads), 0);
     assert_int_equal(put(head, "k", "new", 3, NULL, &writes), 0);
     await(&reads, 101);
     assert_int_equal(writes.succeeded, 1);
@@ -448,7 +451,7 @@ static void test_read_fails_without_quorum(void **state KW_UNUSED) {
     }
     struct tally reads = {0}, writes = {0};
     if (kw_raft_node_role(head->raft_node) == KW_ROLE_LEADER) {
-        assert_int_equal(kw_raft_node_read(head->raft_node, on_done, &reads), 0);
+        assert_int_equal(kw_raft_node_requests_read(head->raft_node, on_done, &reads), 0);
         raft_set_election_timeout(&head->raft_node->raft, SHORT_ELECTION_MS);
         await(&reads, 1);
         assert_int_equal(reads.last, KW_ENOTLEADER);
@@ -594,8 +597,8 @@ static void test_large_snapshot(void **state KW_UNUSED) {
     start_three();
     settle();
     assert_converged();
-    const struct kw_ptable *table = kw_meta_state_table(kw_raft_node_state(leader()->raft_node), KW_META_FAMILIES);
-    assert_int_equal(kw_ptable_count(table), count);
+    const struct kw_pages_table *table = kw_meta_state_table(kw_raft_node_state(leader()->raft_node), KW_META_FAMILIES);
+    assert_int_equal(kw_pages_table_count(table), count);
 }
 
 static bool is_fatal(void *ctx) {
@@ -616,8 +619,8 @@ static void test_membership(void **state KW_UNUSED) {
     struct kw_raft_peer fourth = peer_of(4);
     struct tally tally = {0};
     start(4, 0);
-    assert_int_equal(kw_raft_node_add(head->raft_node, &fourth, on_done, &tally), 0);
-    assert_int_equal(kw_raft_node_add(head->raft_node, &fourth, on_done, &tally), KW_ELIMIT);
+    assert_int_equal(kw_raft_node_members_add(head->raft_node, &fourth, on_done, &tally), 0);
+    assert_int_equal(kw_raft_node_members_add(head->raft_node, &fourth, on_done, &tally), KW_ELIMIT);
     await(&tally, 1);
     assert_int_equal(tally.last, 0);
     struct kw_raft_node_stats stats = stats_of(head);
@@ -625,12 +628,13 @@ static void test_membership(void **state KW_UNUSED) {
     assert_true(member_of(&stats, 4)->voter);
     assert_converged();
     assert_true(has(&t.nodes[4], "key-19", "key-19"));
-    assert_int_equal(kw_raft_node_add(head->raft_node, &fourth, on_done, &tally), KW_EINVALID);
+    assert_int_equal(kw_raft_node_members_add(head->raft_node, &fourth, on_done, &tally), KW_EINVALID);
     fourth.id = 5;
-    assert_int_equal(kw_raft_node_add(head->raft_node, &fourth, on_done, &tally), KW_EINVALID); /* duplicate address */
-    assert_int_equal(kw_raft_node_remove(head->raft_node, 9, on_done, &tally), KW_EINVALID);
+    assert_int_equal(kw_raft_node_members_add(head->raft_node, &fourth, on_done, &tally),
+                     KW_EINVALID); /* duplicate address */
+    assert_int_equal(kw_raft_node_members_remove(head->raft_node, 9, on_done, &tally), KW_EINVALID);
 
-    assert_int_equal(kw_raft_node_remove(head->raft_node, 4, on_done, &tally), 0);
+    assert_int_equal(kw_raft_node_members_remove(head->raft_node, 4, on_done, &tally), 0);
     if (!wait_for(is_fatal, &t.nodes[4])) fail_msg("the removed node did not detect its removal");
     assert_int_equal(t.nodes[4].fatal_code, KW_EINVALID);
     assert_string_equal(t.nodes[4].why, "Node 4 was removed from the metadata service.");
@@ -653,10 +657,10 @@ static void test_removes_leader_and_dead_node(void **state KW_UNUSED) {
     uint64_t dead = id_of(follower()), old = id_of(head);
     struct tally tally = {0};
     stop(dead);
-    assert_int_equal(kw_raft_node_remove(head->raft_node, dead, on_done, &tally), 0);
+    assert_int_equal(kw_raft_node_members_remove(head->raft_node, dead, on_done, &tally), 0);
     await(&tally, 1);
     assert_int_equal(tally.last, 0);
-    assert_int_equal(kw_raft_node_remove(head->raft_node, old, on_done, &tally), 0);
+    assert_int_equal(kw_raft_node_members_remove(head->raft_node, old, on_done, &tally), 0);
     await(&tally, 2);
     assert_int_equal(tally.last, 0);
     if (!wait_for(is_fatal, head)) fail_msg("the removed leader did not detect its removal");
@@ -667,7 +671,7 @@ static void test_removes_leader_and_dead_node(void **state KW_UNUSED) {
     assert_int_equal(stats_of(head).member_count, 1);
     put_sequentially(0, 5);
     /* last member */
-    assert_int_equal(kw_raft_node_remove(head->raft_node, id_of(head), on_done, &tally), KW_EINVALID);
+    assert_int_equal(kw_raft_node_members_remove(head->raft_node, id_of(head), on_done, &tally), KW_EINVALID);
 }
 
 static void test_add_times_out_without_catch_up(void **state KW_UNUSED) {
@@ -676,7 +680,7 @@ static void test_add_times_out_without_catch_up(void **state KW_UNUSED) {
     struct kw_raft_peer fourth = peer_of(4); /* never started */
     struct tally tally = {0};
     raft_set_max_catch_up_round_duration(&head->raft_node->raft, 200);
-    assert_int_equal(kw_raft_node_add(head->raft_node, &fourth, on_done, &tally), 0);
+    assert_int_equal(kw_raft_node_members_add(head->raft_node, &fourth, on_done, &tally), 0);
     await(&tally, 1);
     assert_int_equal(tally.last, KW_ETIMEOUT);
     assert_int_equal(stats_of(head).member_count, 3);
@@ -689,7 +693,7 @@ static void test_add_succeeds_after_rollback(void **state KW_UNUSED) {
     struct kw_raft_peer fourth = peer_of(4); /* not started yet */
     struct tally tally = {0}, again = {0};
     raft_set_max_catch_up_round_duration(&head->raft_node->raft, WAIT_MS);
-    assert_int_equal(kw_raft_node_add(head->raft_node, &fourth, on_done, &tally), 0);
+    assert_int_equal(kw_raft_node_members_add(head->raft_node, &fourth, on_done, &tally), 0);
     put_sequentially(0, 5);
     assert_int_equal(tally.completed, 0);
     raft_set_max_catch_up_round_duration(&head->raft_node->raft, 100);
@@ -699,7 +703,7 @@ static void test_add_succeeds_after_rollback(void **state KW_UNUSED) {
     raft_set_max_inflight_entries(&head->raft_node->raft, 1);
     raft_set_max_catch_up_round_duration(&head->raft_node->raft, WAIT_MS);
     start(4, 0);
-    assert_int_equal(kw_raft_node_add(head->raft_node, &fourth, on_done, &again), 0);
+    assert_int_equal(kw_raft_node_members_add(head->raft_node, &fourth, on_done, &again), 0);
     await(&again, 1);
     assert_int_equal(again.last, 0);
     put_sequentially(10, 5);
@@ -716,8 +720,9 @@ static void test_transfers_leadership(void **state KW_UNUSED) {
     struct node *head = settle();
     uint64_t to = id_of(follower());
     struct tally tally = {0}, writes = {0};
-    assert_int_equal(kw_raft_node_transfer(head->raft_node, id_of(head), on_done, &tally), KW_EINVALID);
-    assert_int_equal(kw_raft_node_transfer(head->raft_node, to, on_done, &tally), 0);
+    assert_int_equal(kw_raft_node_members_transfer_leadership(head->raft_node, id_of(head), on_done, &tally),
+                     KW_EINVALID);
+    assert_int_equal(kw_raft_node_members_transfer_leadership(head->raft_node, to, on_done, &tally), 0);
     assert_int_equal(put(head, "k", "v", 1, NULL, &writes), 0); /* queued, then rejected without effect */
     await(&tally, 1);
     assert_int_equal(tally.last, 0);
@@ -732,7 +737,7 @@ static void test_close_completes_pending_requests(void **state KW_UNUSED) {
     struct tally writes = {0}, reads = {0};
     for (unsigned i = 0; i < 50; i++) {
         assert_int_equal(put(head, "k", "v", 1, NULL, &writes), 0);
-        assert_int_equal(kw_raft_node_read(head->raft_node, on_done, &reads), 0);
+        assert_int_equal(kw_raft_node_requests_read(head->raft_node, on_done, &reads), 0);
         if (i == 25) uv_run(&t.loop, UV_RUN_NOWAIT);
     }
     kw_raft_node_close(head->raft_node, on_closed, head);

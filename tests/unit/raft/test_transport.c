@@ -30,6 +30,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
+#include "raft/crash_hint.h"
 #include "raft/handshake.h"
 #include "raft/transport.h"
 
@@ -456,7 +457,7 @@ static void test_rejects_changed_incarnation(void **state) {
     UNTIL(a.disowned == 2);
     raft_configuration_init(&conf);
     assert_int_equal(raft_configuration_add(&conf, 1, a.address, RAFT_VOTER), 0);
-    kw_raft_transport_peers(b.transport, &conf);
+    kw_crash_hint_set_peers(b.transport, &conf);
     UNTIL(a.disowned == 4); /* reported on every attempt */
     raft_configuration_close(&conf);
     assert_int_equal(b.disowned, 0);
@@ -922,7 +923,7 @@ static void test_detects_killed_peer_immediately(void **state) {
     start_ticking();
     node_open(local, 1);
     peers_of(&conf, nodes, 3);
-    kw_raft_transport_peers(local->transport, &conf);
+    kw_crash_hint_set_peers(local->transport, &conf);
     pid_t third = process_start(&nodes[2]);
     for (unsigned round = 1; round <= 5; round++) {
         pid_t second = process_start(&nodes[1]);
@@ -939,9 +940,9 @@ static void test_detects_killed_peer_immediately(void **state) {
     assert_int_equal(local->ups[1], 0); /* never dials itself */
     assert_int_equal(stats_of(local).rejected, 0);
 
-    kw_raft_transport_peers(local->transport, &conf); /* idempotent */
+    kw_crash_hint_set_peers(local->transport, &conf); /* idempotent */
     peers_of(&conf, nodes, 2);
-    kw_raft_transport_peers(local->transport, &conf);
+    kw_crash_hint_set_peers(local->transport, &conf);
     process_kill(third);
     pid_t second = process_start(&nodes[1]);
     UNTIL(local->ups[2] == 6);
@@ -962,13 +963,13 @@ static void test_hints_both_ways(void **state) {
     node_open(&nodes[1], 2);
     peers_of(&conf, nodes, 2);
     unsigned files = open_files();
-    kw_raft_transport_peers(nodes[0].transport, &conf);
-    kw_raft_transport_peers(nodes[1].transport, &conf);
+    kw_crash_hint_set_peers(nodes[0].transport, &conf);
+    kw_crash_hint_set_peers(nodes[1].transport, &conf);
     UNTIL(nodes[0].ups[2] == 1 && nodes[1].ups[1] == 1);
     assert_int_equal(open_files(), files + 4);
     assert_int_equal(nodes[0].accepted_count, 0); /* hint connections are not handed to libraft */
     peers_of(&conf, nodes, 1);
-    kw_raft_transport_peers(nodes[0].transport, &conf);
+    kw_crash_hint_set_peers(nodes[0].transport, &conf);
     UNTIL(open_files() == files + 2); /* both ends closed */
     assert_int_equal(nodes[0].downs[2], 0);
     node_close(&nodes[0]);

@@ -11,7 +11,7 @@
 #include <raft.h>
 
 #include "base/base.h"
-#include "raft/transport_filter.h"
+#include "raft/filter.h"
 
 enum { SIZE = 2048 };
 
@@ -31,25 +31,25 @@ static void put_text(struct message *message, const char *text) {
     } while (*text++);
 }
 
-static bool preamble_passes(struct kw_filter *filter, unsigned type, unsigned version, uint64_t len) {
+static bool preamble_passes(struct kw_raft_filter *filter, unsigned type, unsigned version, uint64_t len) {
     struct message preamble = {.len = 0};
     put(&preamble, type, 1);
     put(&preamble, 0, 1);
     put(&preamble, version, 1);
     put(&preamble, 0, 5);
     put(&preamble, len, 8);
-    assert_int_equal(preamble.len, KW_FILTER_PREAMBLE);
-    return kw_filter_preamble(filter, preamble.bytes);
+    assert_int_equal(preamble.len, KW_RAFT_FILTER_PREAMBLE);
+    return kw_raft_filter_preamble(filter, preamble.bytes);
 }
 
 /* Checks the header in an exactly sized buffer, so that the sanitizer catches overreads. */
 static bool passes(const struct message *message, unsigned type, uint64_t payload) {
-    struct kw_filter filter;
+    struct kw_raft_filter filter;
     if (!preamble_passes(&filter, type, 0, message->len)) return false;
     assert_int_equal(filter.header_len, message->len);
     unsigned char *exact = malloc(message->len);
     memcpy(exact, message->bytes, message->len);
-    bool ok = kw_filter_header(&filter, exact);
+    bool ok = kw_raft_filter_header(&filter, exact);
     free(exact);
     if (ok) assert_int_equal(filter.payload_len, payload);
     return ok;
@@ -60,11 +60,11 @@ static void test_lengths_by_type(void **state) {
     static const unsigned min_len[] = {
         [RAFT_APPEND_ENTRIES] = 40,      [RAFT_APPEND_ENTRIES_RESULT] = 32, [RAFT_REQUEST_VOTE] = 40,
         [RAFT_REQUEST_VOTE_RESULT] = 24, [RAFT_INSTALL_SNAPSHOT] = 48,      [RAFT_TIMEOUT_NOW] = 24};
-    struct kw_filter filter;
+    struct kw_raft_filter filter;
     for (unsigned type = 0; type < 256; type++) {
         bool known = type < KW_ARRAY_LEN(min_len) && min_len[type];
         bool grows = type == RAFT_APPEND_ENTRIES || type == RAFT_INSTALL_SNAPSHOT;
-        unsigned max_len = !known ? 0 : grows ? KW_FILTER_HEADER_MAX : min_len[type] + 256;
+        unsigned max_len = !known ? 0 : grows ? KW_RAFT_FILTER_HEADER_MAX : min_len[type] + 256;
         if (known) assert_true(preamble_passes(&filter, type, 2, min_len[type]));
         if (known) assert_int_equal(filter.version, 2);
         if (known) assert_false(preamble_passes(&filter, type, 2, min_len[type] - 1));
@@ -188,7 +188,7 @@ static void test_snapshots(void **state) {
 
 static void test_limits_server_count(void **state) {
     (void)state;
-    for (unsigned count = KW_FILTER_SERVERS_MAX; count <= KW_FILTER_SERVERS_MAX + 1; count++) {
+    for (unsigned count = KW_RAFT_FILTER_SERVERS_MAX; count <= KW_RAFT_FILTER_SERVERS_MAX + 1; count++) {
         struct message message = {.len = 0};
         for (unsigned i = 0; i < 4; i++) put(&message, i, 8);
         put(&message, 1 + 8 + 12 * count, 8);
@@ -202,7 +202,7 @@ static void test_limits_server_count(void **state) {
         }
         put(&message, 8, 8);
         put(&message, 0, 8);
-        assert_int_equal(passes(&message, RAFT_INSTALL_SNAPSHOT, 8), count <= KW_FILTER_SERVERS_MAX);
+        assert_int_equal(passes(&message, RAFT_INSTALL_SNAPSHOT, 8), count <= KW_RAFT_FILTER_SERVERS_MAX);
     }
 }
 

@@ -26,7 +26,7 @@ enum {
     KW_EMULATION_CACHE_MAX = 65536,      /* cached replies */
     KW_EMULATION_SCRIPTS_MAX = 512,      /* cached scripts; evicted in LRU order */
     KW_EMULATION_DATABASES = 16,
-    KW_EMULATION_WORK_MAX = 4000000,   /* work units of one command (meter.c) */
+    KW_EMULATION_WORK_MAX = 4000000,   /* work units of one command (emulation_meter.c) */
     KW_EMULATION_BATCH_WORK = 2000000, /* work units after which a log entry starts no more commands */
     KW_EMULATION_USER_MAX = 255,       /* bytes of a user name that identify it for quotas */
     KW_EMULATION_RESERVE_DIVISOR = 8,  /* a command that releases a lock may exceed a quota by this fraction */
@@ -79,7 +79,7 @@ bool kw_emulation_dry_run(const struct kw_meta_state *state, const struct kw_emu
 /* Returns the bytes that count against the total quota. */
 uint64_t kw_emulation_stored_bytes(const struct kw_meta_state *state);
 /* Returns the bytes of the user who stores the most, or 0. `user` is borrowed until the next change. */
-uint64_t kw_emulation_largest_user(const struct kw_meta_state *state, struct kw_arg *user);
+uint64_t kw_emulation_store_largest_user(const struct kw_meta_state *state, struct kw_arg *user);
 
 /* ---- cached replies ---- */
 
@@ -88,7 +88,7 @@ struct kw_emulation_reply {
     struct kw_arg messages; /* published messages: alternating channel and payload bulk strings */
     unsigned message_count;
     bool revocable;     /* KW_EMULATION_ROLLBACK can undo the grant */
-    struct kw_arg undo; /* the undo log for that (store.c) */
+    struct kw_arg undo; /* the undo log for that (emulation_store.c) */
     uint64_t version;   /* of the keys that the command wrote */
 };
 
@@ -119,8 +119,9 @@ bool kw_emulation_owns_table(unsigned table);
 /* ---- for the state machine ---- */
 
 /* Applies an emulation record. */
-void kw_emulation_apply(struct kw_meta_state *state, const struct kw_record *record, struct kw_record_result *result);
+void kw_emulation_apply(struct kw_meta_state *state, const struct kw_meta_record *record,
+                        struct kw_meta_record_result *result);
 /* Returns true if an emulation record must be skipped because the current entry has reached its work limit. */
-bool kw_emulation_must_wait(const struct kw_meta_state *state, const struct kw_record *record);
+bool kw_emulation_must_wait(const struct kw_meta_state *state, const struct kw_meta_record *record);
 /* Validates the emulation tables of a loaded snapshot, and fills its empty `emulation_usage`. */
 bool kw_emulation_state_adopt(struct kw_meta_state *state);

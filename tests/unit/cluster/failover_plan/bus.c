@@ -1,6 +1,6 @@
 /*
- * The node tables and the cluster bus, modeled on cluster.c of Redis 7.0.15 with 'cluster-allow-replica-migration no'.
- * There are no elections and no failure reports.
+ * The node tables and the cluster bus, modeled on cluster_cmd.c of Redis 7.0.15 with 'cluster-allow-replica-migration
+ * no'. There are no elections and no failure reports.
  *
  * Each node opens a connection to every other one. It sends everything there, except that a pong returns on the
  * connection of its ping. A connection keeps the order of its packets, and holds them during a partition. A packet

@@ -25,7 +25,7 @@ void check_fence(int nth) {
 
 /* A restarted primary has no members, but no lease either. */
 void check_members(int shard) {
-    const kw_lease_rule *rule = sim.nodes[sim.primary[shard]].rule;
+    const struct kw_lease_rule *rule = sim.nodes[sim.primary[shard]].rule;
     if (rule->replica || !rule->started || sim.guarantees[shard].forced) return;
     for (int i = 0; i < (int)sim.nodes_count; i++) {
         bool listed = sim.nodes[i].shard != shard || !is_member(i);
@@ -95,7 +95,7 @@ void check_write(int nth) {
     const struct item *last = &sim.items[guarantee->last_write];
     check_exclusion(nth);
     note_skipped_replicas(nth);
-    uint64_t term = kw_rule_leads(node->rule) ? node->rule->order.term : 0; /* 0 while it steps down */
+    uint64_t term = kw_lease_rule_leads(node->rule) ? node->rule->order.term : 0; /* 0 while it steps down */
     bool same_term = term && guarantee->last_term == term;
     if (same_term && last->node != nth) sim_fail("two primaries ran writes in one term");
     if (same_term && guarantee->last_run == sim.processes[NODE(nth)].run &&

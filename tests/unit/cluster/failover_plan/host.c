@@ -180,7 +180,7 @@ static int api_GetClusterNodeInfo(rm_context *context KW_UNUSED, const char *id,
                                   int *port KW_UNUSED, int *flags) {
     int master = sim.nodes[current].table.masters[node_index(id)];
     *flags = master == NONE ? 0 : RM_NODE_REPLICA;
-    if (master != NONE) memcpy(primary, sim.nodes[master].id, RM_NODE_ID_LENGTH);
+    if (master != NONE) memcpy(primary, sim.nodes[master].id, RM_NODE_ID_LEN);
     return RM_OK;
 }
 
@@ -473,13 +473,14 @@ void host_print_info(int nth, struct kw_str *text) {
 }
 
 long long host_recorded_offset(int nth) {
-    kw_lease_record record;
+    struct kw_lease_record record;
     if (!hosts[nth].file.exists || hosts[nth].file.size != sizeof(record)) return INT64_MAX;
     memcpy(&record, hosts[nth].file.bytes, sizeof(record));
     return record.aof.is_outdated ? INT64_MAX : record.aof.offset;
 }
 
 bool host_lacks_lease(int nth) {
-    kw_rule_status status = kw_rule_status_at(sim.nodes[nth].rule, KW_CLOCK_START_MS + node_clock_ms(nth));
-    return status == KW_RULE_EXPIRED || status == KW_RULE_WAITING;
+    enum kw_lease_rule_status status =
+        kw_lease_rule_status_at(sim.nodes[nth].rule, KW_CLOCK_START_MS + node_clock_ms(nth));
+    return status == KW_LEASE_RULE_EXPIRED || status == KW_LEASE_RULE_WAITING;
 }

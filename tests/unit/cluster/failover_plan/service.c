@@ -3,7 +3,7 @@
  * clock. Entries are committed in a single order. A partitioned leader learns late that it was deposed, and its pending
  * entries may or may not have been committed.
  *
- * The failure detector is copied from cluster/nodes/detect_dead_or_busy.c.
+ * The failure detector is copied from cluster/nodes/failure_detector.c.
  */
 #include <hiredis/hiredis.h>
 #include <stdio.h>
@@ -19,7 +19,8 @@
 #include "meta/failover/failover.h"
 #include "meta/failover/vote_sender.h"
 #include "meta/machine/machine.h"
-#include "meta/state/slot_map_internal.h"
+#include "meta/state/entry.h"
+#include "meta/state/map_internal.h"
 #include "raft/node.h"
 #include "sim_events.h"
 
@@ -39,9 +40,9 @@ struct peer_state {
     uint64_t to_ms, from_ms; /* last delivery times, which keep messages in order */
 };
 
-struct kw_prober {
+struct kw_failure_detector {
     struct kw_raft_node *owner;
-    struct kw_prober_options options;
+    struct kw_failure_detector_options options;
     struct peer_state peer_states[NODES_MAX];
 };
 
@@ -57,7 +58,7 @@ struct kw_raft_node {
     struct kw_meta_state *state;
     unsigned applied;
     struct kw_failover *failover;
-    struct kw_prober prober;
+    struct kw_failure_detector prober;
     struct kw_str vote;
     uint64_t fenced[PROXIES]; /* operation version that each proxy has acknowledged */
     struct waiter reads[WAITERS_MAX];
@@ -75,7 +76,7 @@ struct batch {
     uint64_t term;
     struct kw_str entry;
     struct waiter waiters[WAITERS_MAX];
-    struct kw_record_result results[WAITERS_MAX];
+    struct kw_meta_record_result results[WAITERS_MAX];
 };
 
 static struct batch batches[BATCHES_MAX];
@@ -97,11 +98,11 @@ static uint64_t checked_version; /* 0: no failover */
  * because one entry can end a failover and begin the next.
  */
 static void check_transition(void *ctx KW_UNUSED, unsigned nth KW_UNUSED,
-                             const struct kw_record_result *result KW_UNUSED) {
-    struct kw_ptable_item item;
+                             const struct kw_meta_record_result *result KW_UNUSED) {
+    struct kw_pages_table_item item;
     struct kw_failover_op before = checked_op;
-    const struct kw_ptable *table = kw_meta_state_table(committed, KW_META_OPERATIONS);
-    bool exists = kw_ptable_get(table, KW_FAILOVER_KEY, sizeof(KW_FAILOVER_KEY) - 1, &item);
+    const struct kw_pages_table *table = kw_meta_state_table(committed, KW_META_OPERATIONS);
+    bool exists = kw_pages_table_get(table, KW_FAILOVER_KEY, sizeof(KW_FAILOVER_KEY) - 1, &item);
     uint64_t version = exists ? item.version : 0;
     if (version == checked_version) return;
     if (exists) KW_ASSERT(kw_failover_op_parse(&checked_op, item.value, item.value_len));
@@ -110,9 +111,9 @@ static void check_transition(void *ctx KW_UNUSED, unsigned nth KW_UNUSED,
 }
 
 static void note_op(void) {
-    struct kw_ptable_item item;
-    const struct kw_ptable *table = kw_meta_state_table(committed, KW_META_OPERATIONS);
-    bool exists = kw_ptable_get(table, KW_FAILOVER_KEY, sizeof(KW_FAILOVER_KEY) - 1, &item);
+    struct kw_pages_table_item item;
+    const struct kw_pages_table *table = kw_meta_state_table(committed, KW_META_OPERATIONS);
+    bool exists = kw_pages_table_get(table, KW_FAILOVER_KEY, sizeof(KW_FAILOVER_KEY) - 1, &item);
     uint64_t version = exists ? item.version : 0;
     if (version == sim.op_version) return;
     bool fresh = !sim.op_version;
@@ -137,7 +138,7 @@ static void note_map(void) {
 static void commit(const struct kw_str *entry) {
     KW_ASSERT(log_count < LOG_MAX);
     kw_str_append(&entries[log_count++], entry->data, entry->len);
-    KW_ASSERT(kw_meta_state_apply(committed, log_count, entry->data, entry->len, check_transition, NULL) == 0);
+    KW_ASSERT(kw_meta_machine_apply(committed, log_count, entry->data, entry->len, check_transition, NULL) == 0);
     uint64_t op = sim.op_version;
     const struct kw_map *map = sim.map;
     note_map();
@@ -146,7 +147,7 @@ static void commit(const struct kw_str *entry) {
     sim_fault_point();
 }
 
-static void store_result(void *ctx, unsigned nth, const struct kw_record_result *result) {
+static void store_result(void *ctx, unsigned nth, const struct kw_meta_record_result *result) {
     struct batch *batch = ctx;
     if (batch) batch->results[nth] = *result;
 }
@@ -157,8 +158,8 @@ static bool apply_to(struct kw_raft_node *raft_node, unsigned count, struct batc
     while (raft_node->applied < count) {
         const struct kw_str *entry = &entries[raft_node->applied++];
         struct batch *submitted = raft_node->applied == log_count ? batch : NULL;
-        KW_ASSERT(kw_meta_state_apply(raft_node->state, raft_node->applied, entry->data, entry->len, store_result,
-                                      submitted) == 0);
+        KW_ASSERT(kw_meta_machine_apply(raft_node->state, raft_node->applied, entry->data, entry->len, store_result,
+                                        submitted) == 0);
     }
     return changed;
 }
@@ -255,8 +256,10 @@ void leader_transfer(void) {
     sim_post(NONE, 0, elect, 0, 1, 0);
 }
 
-int __wrap_kw_raft_node_transfer(struct kw_raft_node *raft_node, uint64_t id, kw_raft_node_done *done, void *ctx);
-int __wrap_kw_raft_node_transfer(struct kw_raft_node *raft_node, uint64_t id, kw_raft_node_done *done, void *ctx) {
+int __wrap_kw_raft_node_members_transfer_leadership(struct kw_raft_node *raft_node, uint64_t id,
+                                                    kw_raft_node_done *done, void *ctx);
+int __wrap_kw_raft_node_members_transfer_leadership(struct kw_raft_node *raft_node, uint64_t id,
+                                                    kw_raft_node_done *done, void *ctx) {
     (void)raft_node, (void)done, (void)ctx;
     if (is_running((int)id - 1)) sim_post(NONE, sim_pick(10), elect, 0, 1, id);
     return 0;
@@ -290,15 +293,16 @@ void leader_request_failover(int from, int to, bool force) {
     if (sim.leader == NONE || !is_running(sim.leader)) return;
     sim_trace("* failover of %d to %d is requested%s", from, to, force ? ", forced" : "");
     sim.requested++;
-    kw_failover_request(metas[sim.leader].failover, sim.nodes[from].id, to == NONE ? NULL : sim.nodes[to].id, force,
-                        on_request_done, NULL);
+    kw_failover_manual_request(metas[sim.leader].failover, sim.nodes[from].id, to == NONE ? NULL : sim.nodes[to].id,
+                               force, on_request_done, NULL);
 }
 
 /* ---- Raft node API */
 
-int __wrap_kw_raft_node_submit(struct kw_raft_node *at, const struct kw_record *record, kw_raft_node_done *done,
-                               void *ctx);
-static int submit(struct kw_raft_node *raft_node, const struct kw_record *record, kw_raft_node_done *done, void *ctx) {
+int __wrap_kw_raft_node_requests_submit(struct kw_raft_node *at, const struct kw_meta_record *record,
+                                        kw_raft_node_done *done, void *ctx);
+static int submit(struct kw_raft_node *raft_node, const struct kw_meta_record *record, kw_raft_node_done *done,
+                  void *ctx) {
     struct batch *batch = batch_count ? &batches[batch_count - 1] : NULL;
     if (!raft_node->leads) return KW_ENOTLEADER;
     if (!batch || batch->state != OPEN || batch->meta != raft_node->nth) {
@@ -313,13 +317,13 @@ static int submit(struct kw_raft_node *raft_node, const struct kw_record *record
         sim_post(META(raft_node->nth), 0, send_batch, (int)batch_count++, 0, 0);
     }
     KW_ASSERT(batch->count < WAITERS_MAX);
-    kw_record_encode(&batch->entry, record);
+    kw_meta_record_encode(&batch->entry, record);
     batch->waiters[batch->count++] = (struct waiter){done, ctx};
     return 0;
 }
 
-int __wrap_kw_raft_node_submit(struct kw_raft_node *at, const struct kw_record *record, kw_raft_node_done *done,
-                               void *ctx) {
+int __wrap_kw_raft_node_requests_submit(struct kw_raft_node *at, const struct kw_meta_record *record,
+                                        kw_raft_node_done *done, void *ctx) {
     return submit(at, record, done, ctx);
 }
 
@@ -336,8 +340,8 @@ static void on_read(int nth, int round, uint64_t slot) {
     read.done(read.ctx, leads ? 0 : KW_ENOTLEADER, NULL);
 }
 
-int __wrap_kw_raft_node_read(struct kw_raft_node *raft_node, kw_raft_node_done *done, void *ctx);
-int __wrap_kw_raft_node_read(struct kw_raft_node *raft_node, kw_raft_node_done *done, void *ctx) {
+int __wrap_kw_raft_node_requests_read(struct kw_raft_node *raft_node, kw_raft_node_done *done, void *ctx);
+int __wrap_kw_raft_node_requests_read(struct kw_raft_node *raft_node, kw_raft_node_done *done, void *ctx) {
     unsigned slot = 0;
     if (!raft_node->leads) return KW_ENOTLEADER;
     while (slot < WAITERS_MAX && raft_node->reads[slot].done) slot++;
@@ -371,22 +375,24 @@ void __wrap_kw_raft_node_stats(struct kw_raft_node *raft_node, struct kw_raft_no
 
 static void on_vote(int voter, int leader, uint64_t b KW_UNUSED) {
     const struct kw_arg text = {metas[voter].vote.data, metas[voter].vote.len};
-    kw_failover_vote(metas[leader].failover, (uint64_t)voter + 1, text, 0, kw_arg_of(""));
+    kw_failover_health_record_vote(metas[leader].failover, (uint64_t)voter + 1, text, 0, kw_arg_of(""));
 }
 
-struct kw_reporter *__wrap_kw_reporter_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *secret);
-struct kw_reporter *__wrap_kw_reporter_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *secret) {
+struct kw_vote_sender *__wrap_kw_vote_sender_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *secret);
+struct kw_vote_sender *__wrap_kw_vote_sender_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *secret) {
     (void)loop, (void)secret;
     return (void *)raft_node;
 }
 
-void __wrap_kw_reporter_follow(struct kw_reporter *reporter);
-void __wrap_kw_reporter_follow(struct kw_reporter *reporter) {
+void __wrap_kw_vote_sender_follow(struct kw_vote_sender *reporter);
+void __wrap_kw_vote_sender_follow(struct kw_vote_sender *reporter) {
     (void)reporter;
 }
 
-void __wrap_kw_reporter_send(struct kw_reporter *to, const struct kw_str *vote, unsigned count, const char *problem);
-void __wrap_kw_reporter_send(struct kw_reporter *to, const struct kw_str *vote, unsigned count, const char *problem) {
+void __wrap_kw_vote_sender_send(struct kw_vote_sender *to, const struct kw_str *vote, unsigned count,
+                                const char *problem);
+void __wrap_kw_vote_sender_send(struct kw_vote_sender *to, const struct kw_str *vote, unsigned count,
+                                const char *problem) {
     struct kw_raft_node *raft_node = (void *)to;
     (void)count, (void)problem;
     kw_str_clear(&raft_node->vote);
@@ -395,8 +401,8 @@ void __wrap_kw_reporter_send(struct kw_reporter *to, const struct kw_str *vote, 
     sim_post(META(sim.leader), 1 + sim_delay_ms(), on_vote, raft_node->nth, sim.leader, 0);
 }
 
-void __wrap_kw_reporter_free(struct kw_reporter *reporter);
-void __wrap_kw_reporter_free(struct kw_reporter *reporter) {
+void __wrap_kw_vote_sender_free(struct kw_vote_sender *reporter);
+void __wrap_kw_vote_sender_free(struct kw_vote_sender *reporter) {
     (void)reporter;
 }
 
@@ -672,20 +678,24 @@ void service_notify(int node) {
 
 /* ---- Prober API */
 
-static int watched(const struct kw_prober *prober, const char *id) {
+static int watched(const struct kw_failure_detector *prober, const char *id) {
     int node = node_index(id);
     return node != NONE && prober->peer_states[node].watched ? node : NONE;
 }
 
-struct kw_prober *__wrap_kw_prober_new(uv_loop_t *loop, const struct kw_prober_options *options);
-struct kw_prober *__wrap_kw_prober_new(uv_loop_t *loop, const struct kw_prober_options *options) {
+struct kw_failure_detector *__wrap_kw_failure_detector_new(uv_loop_t *loop,
+                                                           const struct kw_failure_detector_options *options);
+struct kw_failure_detector *__wrap_kw_failure_detector_new(uv_loop_t *loop,
+                                                           const struct kw_failure_detector_options *options) {
     struct kw_raft_node *raft_node = (void *)loop;
-    raft_node->prober = (struct kw_prober){.owner = raft_node, .options = *options};
+    raft_node->prober = (struct kw_failure_detector){.owner = raft_node, .options = *options};
     return &raft_node->prober;
 }
 
-void __wrap_kw_prober_set_targets(struct kw_prober *prober, const struct kw_probe_target *targets, unsigned count);
-void __wrap_kw_prober_set_targets(struct kw_prober *prober, const struct kw_probe_target *targets, unsigned count) {
+void __wrap_kw_failure_detector_set_targets(struct kw_failure_detector *prober, const struct kw_probe_target *targets,
+                                            unsigned count);
+void __wrap_kw_failure_detector_set_targets(struct kw_failure_detector *prober, const struct kw_probe_target *targets,
+                                            unsigned count) {
     for (unsigned i = 0; i < count; i++) {
         int node = node_index(targets[i].id);
         struct peer_state *peer_state = &prober->peer_states[node];
@@ -699,14 +709,14 @@ void __wrap_kw_prober_set_targets(struct kw_prober *prober, const struct kw_prob
     }
 }
 
-const struct kw_probe *__wrap_kw_prober_find(const struct kw_prober *prober, const char *id);
-const struct kw_probe *__wrap_kw_prober_find(const struct kw_prober *prober, const char *id) {
+const struct kw_probe *__wrap_kw_failure_detector_find(const struct kw_failure_detector *prober, const char *id);
+const struct kw_probe *__wrap_kw_failure_detector_find(const struct kw_failure_detector *prober, const char *id) {
     int node = watched(prober, id);
     return node == NONE ? NULL : &prober->peer_states[node].probe;
 }
 
-void __wrap_kw_prober_query(struct kw_prober *prober, const char *id);
-void __wrap_kw_prober_query(struct kw_prober *prober, const char *id) {
+void __wrap_kw_failure_detector_query(struct kw_failure_detector *prober, const char *id);
+void __wrap_kw_failure_detector_query(struct kw_failure_detector *prober, const char *id) {
     int node = watched(prober, id);
     if (node == NONE || !prober->peer_states[node].linked) return;
     send_probe(prober->owner->nth, node)->wanted = true;
@@ -735,10 +745,10 @@ static void trace_command(int meta, int node, int argc, const char **argv) {
 }
 
 typedef kw_control_link_reply_fn reply_fn;
-int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn, void *ctx, int c, const char **v,
-                             const size_t *lens);
-int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn, void *ctx, int c, const char **v,
-                             const size_t *lens) {
+int __wrap_kw_failure_detector_command(struct kw_failure_detector *to, const char *id, reply_fn *fn, void *ctx, int c,
+                                       const char **v, const size_t *lens);
+int __wrap_kw_failure_detector_command(struct kw_failure_detector *to, const char *id, reply_fn *fn, void *ctx, int c,
+                                       const char **v, const size_t *lens) {
     (void)lens;
     int node = watched(to, id);
     if (node == NONE || !to->peer_states[node].linked || c < 2 || strcmp(v[0], "CONFIG") == 0) return KW_EUNREACHABLE;
@@ -756,8 +766,8 @@ int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn,
     return 0;
 }
 
-void __wrap_kw_prober_close(struct kw_prober *prober, void (*closed)(void *ctx), void *ctx);
-void __wrap_kw_prober_close(struct kw_prober *prober, void (*closed)(void *ctx), void *ctx) {
+void __wrap_kw_failure_detector_close(struct kw_failure_detector *prober, void (*closed)(void *ctx), void *ctx);
+void __wrap_kw_failure_detector_close(struct kw_failure_detector *prober, void (*closed)(void *ctx), void *ctx) {
     for (int i = 0; i < NODES_MAX; i++) prober->peer_states[i].watched = false;
     for (unsigned i = 0; i < CALLS_MAX; i++) {
         if (calls[i].used && calls[i].meta == prober->owner->nth) complete_call(&calls[i], true);
@@ -907,9 +917,9 @@ void service_observe(int a KW_UNUSED, int b KW_UNUSED, uint64_t c KW_UNUSED) {
     keep_decisions(fresh, map);
     if (!kw_map_equal(map, fresh)) {
         struct kw_str bytes = {0};
-        kw_map_encode(&bytes, fresh);
-        struct kw_record record = {
-            .type = KW_RECORD_MAP, .expect = map->version, .value = bytes.data, .value_len = bytes.len};
+        kw_map_codec_encode(&bytes, fresh);
+        struct kw_meta_record record = {
+            .type = KW_META_RECORD_MAP, .expect = map->version, .value = bytes.data, .value_len = bytes.len};
         submit(raft_node, &record, NULL, NULL);
         kw_str_deinit(&bytes);
     }
@@ -1042,10 +1052,10 @@ static void submit_first_map(void) {
     }
     map->highest_epoch = sim.shards;
     struct kw_str bytes = {0}, entry = {0};
-    kw_map_encode(&bytes, map);
-    struct kw_record record = {.type = KW_RECORD_MAP, .value = bytes.data, .value_len = bytes.len};
+    kw_map_codec_encode(&bytes, map);
+    struct kw_meta_record record = {.type = KW_META_RECORD_MAP, .value = bytes.data, .value_len = bytes.len};
     kw_entry_begin(&entry, 0);
-    kw_record_encode(&entry, &record);
+    kw_meta_record_encode(&entry, &record);
     kw_entry_end(&entry, 1);
     commit(&entry);
     kw_str_deinit(&bytes);

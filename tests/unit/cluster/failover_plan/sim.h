@@ -13,8 +13,8 @@
 
 #include "base/base.h"
 #include "base/str.h"
-#include "cluster/failover/step_planner.h"
-#include "meta/state/slot_map.h"
+#include "cluster/failover/plan.h"
+#include "meta/state/map.h"
 #include "tests/unit/cluster/failover_plan/module/entry.h"
 
 enum { SHARDS_MAX = 4, NODES_MAX = 16, METAS = 3, PROXIES = 2, ITEMS_MAX = 1 << 15, NONE = -1, DOWN_AFTER_MS = 1000 };
@@ -90,13 +90,13 @@ struct node {
     bool primary; /* it does not replicate, although its table may list it as a replica until its next timer */
     int master;   /* a replica's primary */
     struct node_table table;
-    const kw_lease_rule *rule; /* in its copy of the module */
-    int head;                  /* its newest item */
-    uint64_t unsaved_copy;     /* identifies the full sync that its append-only file lacks; or 0 */
-    int saved_head;            /* the newest item in that file then */
-    enum kw_sync sync;         /* in the committed map */
-    uint64_t awaited_ms;       /* when it last started to join the in-sync set */
-    int skipped_write;         /* the newest one that a transaction could commit without this replica */
+    const struct kw_lease_rule *rule; /* in its copy of the module */
+    int head;                         /* its newest item */
+    uint64_t unsaved_copy;            /* identifies the full sync that its append-only file lacks; or 0 */
+    int saved_head;                   /* the newest item in that file then */
+    enum kw_sync sync;                /* in the committed map */
+    uint64_t awaited_ms;              /* when it last started to join the in-sync set */
+    int skipped_write;                /* the newest one that a transaction could commit without this replica */
     unsigned lag_ms;
     unsigned replid, replid2, second_offset;
     unsigned link_replid; /* the one that it sends in PSYNC */

@@ -13,9 +13,10 @@
 #include "module/lease/lease.h"
 #include "module/lease/order.h"
 #include "module/lease/stall.h"
-#include "module/server/arguments.h"
-#include "module/server/calls.h"
-#include "module/server/clients.h"
+#include "module/server/argument.h"
+#include "module/server/call.h"
+#include "module/server/client.h"
+#include "module/server/pause.h"
 #include "module/server/stable_slots.h"
 
 static const struct sim_system *host;
@@ -69,7 +70,7 @@ FILE *__wrap_fopen(const char *path KW_UNUSED, const char *mode KW_UNUSED) {
 static void on_event(uint64_t event, uint64_t phase) {
     if (event == RM_EVENT_LOOP) {
         kw_lease_on_loop();
-        if (phase == RM_LOOP_AFTER_SLEEP) kw_pause_on_loop();
+        if (phase == RM_LOOP_AFTER_SLEEP) kw_server_pause_on_loop();
         kw_stall_on_loop(phase == RM_LOOP_AFTER_SLEEP);
         return;
     }
@@ -84,13 +85,13 @@ static void on_event(uint64_t event, uint64_t phase) {
 
 /* The clients send only SET and WAIT. */
 static void filter(rm_command *command) {
-    if (kw_is_calling) return;
-    kw_text name = kw_argument(command, 0);
+    if (kw_server_call_is_running) return;
+    struct kw_text name = kw_argument(command, 0);
     kw_lease_before_command(name);
-    if (rm.AvoidReplicaTraffic()) kw_pause_note_command();
+    if (rm.AvoidReplicaTraffic()) kw_server_pause_note_command();
     if (kw_text_is(name, "set")) {
         kw_stall_may_have_written = true;
-        if (kw_fenced) kw_argument_replace(command, 0, KW_TEXT("KW.LOCKED"));
+        if (kw_fence_is_rejecting) kw_argument_replace(command, 0, KW_TEXT("KW.LOCKED"));
     } else if (kw_text_is(name, "wait")) {
         kw_lease_on_wait();
         kw_aof_on_wait();
@@ -100,15 +101,15 @@ static void filter(rm_command *command) {
         kw_lease_on_replconf(command);
     } else if (kw_text_is(name, "config")) {
         (void)kw_divergence_check();
-    } else if (kw_text_is(name, "cluster") && !kw_order_rejects(command)) {
+    } else if (kw_text_is(name, "cluster") && !kw_lease_order_rejects(command)) {
         kw_stable_slots_on_command(kw_argument(command, 1));
     }
 }
 
 static int run_command(rm_context *context, rm_string **argv, int argc) {
-    kw_text name = kw_text_of(argv[0]);
+    struct kw_text name = kw_text_of(argv[0]);
     if (kw_text_is(name, "kw.lease")) return kw_lease_command(context, argv, argc);
-    if (kw_text_is(name, "kw.managed")) return kw_order_managed_command(context, argv, argc);
+    if (kw_text_is(name, "kw.managed")) return kw_lease_order_managed_command(context, argv, argc);
     if (kw_text_is(name, "kw.unleased")) return kw_fence_unleased_command(context, argv, argc);
     if (kw_text_is(name, "kw.locked")) return rm.ReplyWithError(context, "LOADING");
     return rm.ReplyWithSimpleString(context, "OK"); /* the commands of other features have nothing to do here */
@@ -120,5 +121,5 @@ struct sim_module sim_module_load(const rm_api *api, const struct sim_system *sy
     kw_context = context;
     host = system;
     kw_lease_init(context);
-    return (struct sim_module){on_event, filter, run_command, kw_lease_print_info, kw_lease, &kw_fenced};
+    return (struct sim_module){on_event, filter, run_command, kw_lease_print_info, kw_lease, &kw_fence_is_rejecting};
 }

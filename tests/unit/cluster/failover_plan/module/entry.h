@@ -24,7 +24,7 @@ struct sim_module {
     rm_filter_fn *filter;
     rm_command_fn *run_command;
     void (*print_info)(rm_info_context *info);
-    const kw_lease_rule *rule;
+    const struct kw_lease_rule *rule;
     const bool *is_fenced;
 };
 

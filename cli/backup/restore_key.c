@@ -1,0 +1,294 @@
+/*
+ * Most keys become one RESTORE, whose payload is the value's bytes from the file. A node does nothing else while it
+ * decodes a payload, and is failed over if that takes seconds. Large strings, lists, sets, hashes and sorted sets are
+ * therefore built with many short commands instead.
+ */
+#include "cli/backup/restore_key.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/resp/command.h"
+#include "cli/backup/restore_sender.h"
+
+enum {
+    LARGE_BYTES = 4 * 1024 * 1024,
+    LARGE_STRINGS = 50000,
+    COMMAND_BYTES = 256 * 1024, /* the target size of a command that adds elements */
+    COMMAND_ELEMENTS = 256,
+    PAYLOAD_EXTRA = 11, /* bytes around the value: its type, an RDB version and a checksum */
+    LIST_NODE_PLAIN = 1,
+    LISTPACK_HEADER = 6,
+    LISTPACK_END = 255,
+};
+
+struct load {
+    struct kw_rdb *rdb;
+    struct kw_restore_sender *sender;
+    struct kw_str *out; /* the sender's */
+    struct kw_arg key;
+    uint64_t crc;      /* of the payload so far */
+    uint64_t position; /* in a large string */
+};
+
+static bool is_large(const struct kw_rdb_entry *entry) {
+    return entry->type->elements != KW_RDB_OPAQUE &&
+           (entry->string_bytes > LARGE_BYTES || entry->strings > LARGE_STRINGS);
+}
+
+uint64_t kw_restore_key_largest_bytes(const struct kw_rdb_entry *entry) {
+    return is_large(entry) ? entry->longest_bytes : entry->value_bytes + PAYLOAD_EXTRA;
+}
+
+static bool is_working(const struct load *load) {
+    return !load->sender->failed && !load->sender->rejected && load->rdb->error[0] == '\0';
+}
+
+/* Starts a command with its name and the key. `more` arguments must follow. */
+static void begin(struct load *load, const char *name, uint64_t more) {
+    kw_resp_command_start(load->out, more, "%s %.*s", name, KW_ARG(load->key));
+}
+
+/* A read error can leave a command incomplete, so it must never count as sent. */
+static void end(struct load *load) {
+    if (load->rdb->error[0] == '\0') kw_restore_sender_end_command(load->sender, load->key);
+}
+
+static void begin_bulk(struct load *load, uint64_t len) {
+    char header[KW_RESP_HEADER_MAX];
+    kw_str_append(load->out, header, kw_str_format_resp_header(header, '$', len));
+}
+
+/* ---- RESTORE */
+
+static void write_payload(void *ctx, const void *bytes, size_t len) {
+    struct load *load = ctx;
+    load->crc = kw_rdb_crc64(load->crc, bytes, len);
+    kw_restore_sender_write(load->sender, bytes, len);
+}
+
+/* The payload states the oldest RDB version that has its type, so that older servers and other vendors accept it. */
+static void restore_value(struct load *load) {
+    const struct kw_rdb_entry *entry = &load->rdb->entry;
+    unsigned char version[2] = {entry->type->version, 0}, crc[8];
+    begin(load, "RESTORE", 4);
+    kw_str_resp_count(load->out, (unsigned long long)entry->expires_ms);
+    begin_bulk(load, entry->value_bytes + PAYLOAD_EXTRA);
+    write_payload(load, &entry->type->code, 1);
+    kw_rdb_copy(load->rdb, entry->value_bytes, write_payload, load);
+    write_payload(load, version, sizeof(version));
+    for (unsigned i = 0; i < sizeof(crc); i++) crc[i] = (unsigned char)(load->crc >> (8 * i));
+    kw_str_append(load->out, crc, sizeof(crc));
+    kw_str_append_text(load->out, "\r\n$7\r\nREPLACE\r\n$6\r\nABSTTL\r\n");
+    end(load);
+}
+
+/* ---- Large values */
+
+/* Returns the length of the next string without consuming it. */
+static uint64_t peek_length(struct kw_rdb *rdb) {
+    uint64_t at = rdb->offset, len = kw_rdb_string(rdb, NULL, NULL);
+    rdb->offset = at;
+    return len;
+}
+
+/* Sends the next string as an argument. */
+static void copy_string(struct load *load) {
+    begin_bulk(load, peek_length(load->rdb));
+    (void)kw_rdb_string(load->rdb, kw_restore_sender_write, load->sender);
+    kw_str_append_text(load->out, "\r\n");
+}
+
+static void set_range(void *ctx, const void *bytes, size_t len) {
+    struct load *load = ctx;
+    if (!is_working(load)) return;
+    begin(load, "SETRANGE", 2);
+    kw_str_resp_count(load->out, load->position);
+    kw_str_resp_bulk(load->out, bytes, len);
+    end(load);
+    load->position += len;
+}
+
+/* Writing the last byte first makes the node allocate the string only once. */
+static void build_string(struct load *load) {
+    load->position = load->rdb->entry.string_bytes - 1;
+    set_range(load, "", 1);
+    load->position = 0;
+    (void)kw_rdb_string(load->rdb, set_range, load);
+}
+
+static void copy_field(struct load *load) {
+    copy_string(load);
+    copy_string(load);
+}
+
+/* The file has the score after the member. 17 digits identify a double exactly. */
+static void copy_scored_member(struct load *load) {
+    struct kw_rdb *rdb = load->rdb;
+    char text[32];
+    double score;
+    uint64_t member_at = rdb->offset;
+    (void)kw_rdb_string(rdb, NULL, NULL);
+    uint64_t bits = kw_rdb_fixed(rdb, sizeof(bits)), next_at = rdb->offset;
+    memcpy(&score, &bits, sizeof(score));
+    (void)snprintf(text, sizeof(text), "%.17g", score);
+    kw_str_resp_text(load->out, text);
+    rdb->offset = member_at;
+    copy_string(load);
+    rdb->offset = next_at;
+}
+
+/* Sends the command `name` repeatedly, with as many elements as fit. `copy` sends the `arguments` of one element. */
+static void add_elements(struct load *load, const char *name, unsigned arguments, void (*copy)(struct load *load)) {
+    uint64_t left = kw_rdb_number(load->rdb), longest_bytes = load->rdb->entry.longest_bytes;
+    uint64_t batch =
+        longest_bytes < COMMAND_BYTES / COMMAND_ELEMENTS ? COMMAND_ELEMENTS : COMMAND_BYTES / longest_bytes + 1;
+    for (; left > 0 && is_working(load); left -= batch) {
+        if (batch > left) batch = left;
+        begin(load, name, batch * arguments);
+        for (uint64_t i = 0; i < batch; i++) copy(load);
+        end(load);
+    }
+}
+
+static void build_hash_with_ttls(struct load *load, bool is_valkey) {
+    struct kw_rdb *rdb = load->rdb;
+    uint64_t base_ms = is_valkey ? 0 : kw_rdb_fixed(rdb, 8);
+    for (uint64_t left = kw_rdb_number(rdb); left > 0 && is_working(load); left--) {
+        uint64_t relative_ms = is_valkey ? 0 : kw_rdb_number(rdb), field_at = rdb->offset;
+        begin(load, "HSET", 2);
+        copy_field(load);
+        end(load);
+        uint64_t expires_ms = is_valkey         ? kw_rdb_fixed(rdb, 8)
+                              : relative_ms > 0 ? base_ms + relative_ms - 1
+                                                : UINT64_MAX;
+        if (expires_ms == UINT64_MAX) continue;
+        uint64_t next_at = rdb->offset;
+        kw_resp_command_start(load->out, 1, "HPEXPIREAT %.*s %llu FIELDS 1", KW_ARG(load->key),
+                              (unsigned long long)expires_ms);
+        rdb->offset = field_at;
+        copy_string(load);
+        rdb->offset = next_at;
+        end(load);
+    }
+}
+
+/* ---- Lists */
+
+/* One entry of a listpack: a string, or else a number. */
+struct element {
+    struct kw_arg string;
+    long long number;
+};
+
+static uint64_t little_endian(const unsigned char *at, size_t bytes) {
+    uint64_t value = 0;
+    for (size_t i = 0; i < bytes; i++) value |= (uint64_t)at[i] << (8 * i);
+    return value;
+}
+
+static long long sign_extend(uint64_t value, size_t bits) {
+    KW_ASSERT(bits >= 1 && bits <= 64);
+    uint64_t sign = UINT64_C(1) << (bits - 1);
+    return (long long)((value ^ sign) - sign);
+}
+
+/* Returns the size of an entry's encoding, from its first byte, or 0 at the end of the listpack. */
+static size_t header_size(unsigned first) {
+    static const unsigned char wide[] = {5, 3, 4, 5, 9}; /* from 0xf0: a long string, then integers of 16 to 64 bits */
+    if (first < 0xf0) return first < 0xc0 ? 1 : 2;
+    return first - 0xf0 < sizeof(wide) ? wide[first - 0xf0] : 0;
+}
+
+/* Decodes the entry at `*offset` and advances past it. Returns false at the end, and for invalid data. */
+static bool next_element(const struct kw_str *listpack, size_t *offset, struct element *element) {
+    if (*offset >= listpack->len) return false;
+    const unsigned char *at = (const unsigned char *)listpack->data + *offset;
+    size_t left = listpack->len - *offset, header = header_size(at[0]), len = 0;
+    if (header == 0 || header > left) return false;
+    bool is_string = (at[0] >= 0x80 && at[0] < 0xc0) || (at[0] >= 0xe0 && at[0] <= 0xf0);
+    *element = (struct element){0};
+    if (is_string)
+        len = at[0] < 0xc0 ? at[0] & 63U : at[0] < 0xf0 ? (at[0] & 15U) << 8 | at[1] : little_endian(at + 1, 4);
+    else if (at[0] < 0xe0)
+        element->number = at[0] < 0x80 ? at[0] : sign_extend((at[0] & 31U) << 8 | at[1], 13);
+    else
+        element->number = sign_extend(little_endian(at + 1, header - 1), 8 * (header - 1));
+    if (len >= left - header) return false;
+    if (is_string) element->string = (struct kw_arg){(const char *)at + header, len};
+    /* The entry ends with its own size, in groups of 7 bits. Servers write a leading zero group for some sizes. */
+    size_t size = header + len;
+    *offset += size + (at[size] == 0);
+    for (; size > 0; size >>= 7) (*offset)++;
+    return true;
+}
+
+static void push_element(struct load *load, const struct element *element) {
+    char text[24];
+    struct kw_arg value = element->string;
+    if (value.data == NULL)
+        value = (struct kw_arg){text, (size_t)snprintf(text, sizeof(text), "%lld", element->number)};
+    begin_bulk(load, value.len);
+    for (size_t at = 0; at < value.len; at += COMMAND_BYTES)
+        kw_restore_sender_write(load->sender, value.data + at,
+                                value.len - at < COMMAND_BYTES ? value.len - at : COMMAND_BYTES);
+    kw_str_append_text(load->out, "\r\n");
+}
+
+static void push_listpack(struct load *load, const struct kw_str *listpack) {
+    struct element element;
+    size_t offset = LISTPACK_HEADER, count = 0;
+    while (next_element(listpack, &offset, &element)) count++;
+    if (offset + 1 != listpack->len || (unsigned char)listpack->data[offset] != LISTPACK_END)
+        kw_rdb_fail(load->rdb, "invalid list before byte %llu", (unsigned long long)load->rdb->offset);
+    if (count == 0 || !is_working(load)) return;
+    begin(load, "RPUSH", count);
+    for (offset = LISTPACK_HEADER; next_element(listpack, &offset, &element);) push_element(load, &element);
+    end(load);
+}
+
+static void build_list(struct load *load) {
+    struct kw_str listpack = {0};
+    for (uint64_t nodes = kw_rdb_number(load->rdb); nodes > 0 && is_working(load); nodes--) {
+        if (kw_rdb_number(load->rdb) == LIST_NODE_PLAIN) {
+            begin(load, "RPUSH", 1);
+            copy_string(load);
+            end(load);
+        } else {
+            kw_rdb_read_string(load->rdb, &listpack);
+            push_listpack(load, &listpack);
+        }
+    }
+    kw_str_deinit(&listpack);
+}
+
+/* ---- Keys */
+
+static void build_value(struct load *load) {
+    const struct kw_rdb_entry *entry = &load->rdb->entry;
+    begin(load, "UNLINK", 0);
+    end(load);
+    switch (entry->type->elements) {
+    case KW_RDB_STRING: build_string(load); break;
+    case KW_RDB_LIST: build_list(load); break;
+    case KW_RDB_SET: add_elements(load, "SADD", 1, copy_string); break;
+    case KW_RDB_HASH: add_elements(load, "HSET", 2, copy_field); break;
+    case KW_RDB_SORTED_SET: add_elements(load, "ZADD", 2, copy_scored_member); break;
+    default: build_hash_with_ttls(load, entry->type->elements == KW_RDB_VALKEY_HASH); break;
+    }
+    if (entry->expires_ms == 0) return;
+    begin(load, "PEXPIREAT", 1);
+    kw_str_resp_count(load->out, (unsigned long long)entry->expires_ms);
+    end(load);
+}
+
+void kw_restore_key_send(struct kw_rdb *rdb, struct kw_restore_sender *sender) {
+    KW_ASSERT(rdb->entry.type != NULL); /* not a library */
+    const struct kw_rdb_entry *entry = &rdb->entry;
+    struct load load = {.rdb = rdb, .sender = sender, .out = &sender->out, .key = {entry->name.data, entry->name.len}};
+    rdb->offset = entry->value_at;
+    if (is_large(entry))
+        build_value(&load);
+    else
+        restore_value(&load);
+}

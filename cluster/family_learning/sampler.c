@@ -1,0 +1,98 @@
+/* Summarizes the keys of an operation, and keeps a fair selection of such samples (Chao's weighted reservoir). */
+#include "cluster/family_learning/sampler.h"
+
+#include <ctype.h>
+#include <string.h>
+
+#include "base/hash.h"
+
+static uint32_t hash_bytes(uint32_t hash, struct kw_arg text) {
+    for (size_t i = 0; i < text.len; i++) hash = kw_fnv1a_step(hash, (unsigned char)text.data[i]);
+    return hash;
+}
+
+void kw_sampler_set_keys(struct kw_sample *sample, const struct kw_arg *names, size_t count) {
+    KW_ASSERT(count <= KW_SAMPLE_KEYS);
+    sample->key_count = (uint16_t)count;
+    for (size_t i = 0; i < count; i++) {
+        struct kw_arg name = names[i];
+        uint8_t len = name.len < KW_SAMPLE_NAME_MAX ? (uint8_t)name.len : KW_SAMPLE_NAME_MAX, same = 0;
+        sample->hashes[i] = hash_bytes(KW_FNV1A_INIT, name);
+        while (same < sample->common && same < len && name.data[same] == sample->names[0][same]) same++;
+        if (i < 2 || same < sample->common) {
+            memcpy(sample->names[i > 0], name.data, len);
+            sample->name_lens[i > 0] = len;
+        }
+        if (i + 1 == count) {
+            memcpy(sample->names[2], name.data, len);
+            sample->name_lens[2] = len;
+        }
+        sample->common = i == 0 ? len : same;
+        if (i == 0 || len < sample->shortest) sample->shortest = len;
+    }
+    (void)kw_queue_recognize(names, count, &sample->queue);
+}
+
+struct kw_arg kw_sampler_common_prefix(const struct kw_sample *sample) {
+    const char *name = sample->names[0];
+    size_t len = 0, at = 0;
+    for (; at < sample->common && at < KW_SAMPLE_PREFIX_MAX; at++) {
+        bool is_plain =
+            isalnum((unsigned char)name[at]) || (name[at] && strchr(at > 0 ? "_./@+-:=," : "_./@+", name[at]));
+        if (!is_plain) break;
+        if (name[at] == ':') len = at;
+    }
+    /* One key may be the prefix itself, like Laravel's queues:default next to queues:default:delayed. */
+    const char *longer = sample->names[sample->name_lens[0] <= at];
+    bool is_key = at == sample->shortest && longer[at] == ':';
+    return (struct kw_arg){name, is_key ? at : len};
+}
+
+/* ---- Reservoirs */
+
+/* Returns a number below `bound`, from Knuth's MMIX linear congruential generator. */
+static uint64_t random_below(struct kw_sampler *sampler, uint64_t bound) {
+    sampler->random = sampler->random * 6364136223846793005ULL + 1442695040888963407ULL;
+    return (sampler->random >> 24) % bound;
+}
+
+void kw_sampler_add(struct kw_sampler *sampler, const struct kw_sample *sample) {
+    struct kw_arg prefix = kw_sampler_common_prefix(sample);
+    struct kw_arg source = sample->queue.library ? kw_arg_of(sample->queue.prefix) : kw_arg_cut(&prefix, ':');
+    uint32_t hash = hash_bytes(kw_fnv1a_step(KW_FNV1A_INIT, sampler->round), source);
+    struct kw_reservoir *reservoir = &sampler->reservoirs[(hash >> 16) % KW_SAMPLER_RESERVOIRS];
+    reservoir->weight += sample->weight;
+    uint64_t index = reservoir->seen++;
+    if (index >= KW_SAMPLER_RESERVOIR_SIZE) {
+        if (random_below(sampler, reservoir->weight) / sample->weight >= KW_SAMPLER_RESERVOIR_SIZE) return;
+        index = random_below(sampler, KW_SAMPLER_RESERVOIR_SIZE);
+    }
+    reservoir->samples[index] = *sample;
+}
+
+bool kw_sampler_merge(struct kw_sampler *sampler, struct kw_arg bytes) {
+    struct kw_sample sample;
+    for (; bytes.len >= sizeof(sample); bytes.data += sizeof(sample), bytes.len -= sizeof(sample)) {
+        memcpy(&sample, bytes.data, sizeof(sample));
+        if (sample.weight == 0 || sample.name_lens[0] > KW_SAMPLE_NAME_MAX ||
+            sample.name_lens[1] > KW_SAMPLE_NAME_MAX || sample.name_lens[2] > KW_SAMPLE_NAME_MAX ||
+            sample.key_count > KW_SAMPLE_KEYS || (sample.queue.library && !kw_queue_is_valid(&sample.queue)))
+            return false;
+        kw_sampler_add(sampler, &sample);
+    }
+    return bytes.len == 0;
+}
+
+void kw_sampler_drain(struct kw_sampler *sampler, struct kw_str *out) {
+    enum { SIZE = KW_SAMPLER_RESERVOIR_SIZE };
+    for (unsigned i = 0; i < KW_SAMPLER_RESERVOIRS; i++) {
+        struct kw_reservoir *reservoir = &sampler->reservoirs[i];
+        for (unsigned n = 0; n < reservoir->seen && n < SIZE; n++) {
+            /* The survivors share the total weight equally. Adding `n` distributes the remainder. */
+            if (reservoir->seen > SIZE) reservoir->samples[n].weight = (uint32_t)((reservoir->weight + n) / SIZE);
+            kw_str_append(out, &reservoir->samples[n], sizeof(struct kw_sample));
+        }
+        reservoir->seen = reservoir->weight = 0;
+    }
+    sampler->round++;
+}

@@ -1,0 +1,563 @@
+/*
+ * The failure detector. One timer sends the PINGs for all nodes and compares each node's last reply time with the
+ * timeout. Time during which this process was stalled is not counted against the nodes.
+ */
+#include "cluster/nodes/failure_detector.h"
+
+#include <fcntl.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
+#include <stdio.h>
+#include <string.h>
+#include <sys/param.h>
+#include <unistd.h>
+
+#include "base/alloc.h"
+#include "base/clock.h"
+#include "base/error.h"
+#include "base/net/dial.h"
+#include "base/table.h"
+#include "cluster/redis_reply.h"
+
+enum {
+    TICK_MS = 50,
+    PING_MS = 100,
+    INFO_MS = 1000,
+    SAVE_POINTS_MS = 5000,
+    ACCESS_MS = 2000,
+    REJECTED_MS = 5000,   /* how long a rejection proves that a node is alive; longer than the reconnect backoff */
+    LATE_MS = 150,        /* a reply slower than this triggers a connect probe */
+    DIAL_MS = 250,        /* timeout of a connect probe */
+    KEEPALIVE_S = 1,      /* the shortest interval that the kernel supports */
+    DIAL_PAUSE_MS = 1000, /* between probes of a failed node; a frozen one queues each in its backlog */
+    SPARE_AFTER_MS = 500, /* of silence; each use of the spare link adds to the node's error statistics */
+    SPARE_LATE_MS = 750,
+    SPARE_TIMEOUT_MS = 3600 * 1000, /* the highest 'busy-timeout' */
+    STALL_MS = 3 * TICK_MS,
+    /* How long a restarted primary is still reported as GONE. Redis starts serving after two seconds. */
+    RESTARTED_MS = 1500,
+    CONNECT_BATCH = 64, /* new nodes to connect to per tick */
+    AOF_MARKS = 5,      /* one per INFO_MS; with appendfsync everysec, the oldest survives a power failure */
+};
+
+/* An append-only file of `size` bytes has every write up to `position`. */
+struct aof_mark {
+    struct kw_replication_position position;
+    long long size;
+};
+
+struct monitor {
+    struct kw_table_node node; /* keyed by node ID */
+    struct kw_probe probe;
+    struct kw_failure_detector *owner;
+    struct kw_control_link *link;  /* owned; NULL until it starts connecting */
+    struct kw_control_link *spare; /* owned; see ping_spare(); NULL until the node has been a primary */
+    struct kw_dial *dial;          /* connect probe in progress, or NULL */
+    int host_fd;                   /* owned; shows whether the host of a silent node responds; or -1 */
+    struct kw_dial_history memory;
+    uint64_t started_ms, last_reply_ms; /* last_reply_ms is 0 before the first reply */
+    uint64_t pending_ms;                /* send time of the pending PING or INFO; 0 if none */
+    uint64_t pinged_ms, info_sent_ms, saves_queried_ms;
+    uint64_t dialed_ms;
+    uint64_t spare_pending_ms, spare_reply_ms; /* of the pending PING and of the last late reply; 0 if none */
+    uint64_t restarted_ms;
+    uint64_t access_checked_ms;
+    struct aof_mark marks[AOF_MARKS]; /* newest first; cleared when a restarted primary has been compared with them */
+    uint64_t marked_ms;               /* when they were last shifted */
+    bool checking_access;
+    bool rejected; /* the node rejected the last connection attempt, so it is alive */
+    bool refused;
+    bool identified; /* the node's ID has been checked on the current connection */
+    bool displaced;  /* a node with another ID has responded at the address */
+    bool wanted;
+};
+
+/* An INFO request in flight. */
+struct info_request {
+    struct monitor *monitor;
+    uint64_t sent_ms;
+    bool wanted;
+};
+
+struct kw_failure_detector {
+    uv_loop_t *loop;
+    struct kw_failure_detector_options options;
+    uv_timer_t timer;
+    struct kw_table monitors;
+    uint64_t ticked_ms;
+    unsigned unconnected; /* monitors without a link */
+    void (*closed)(void *ctx);
+    void *closed_ctx;
+};
+
+static struct monitor *next_monitor(const struct kw_failure_detector *prober, const struct monitor *monitor) {
+    struct kw_table_node *node = kw_table_next(&prober->monitors, monitor ? &monitor->node : NULL);
+    return node ? KW_CONTAINER_OF(node, struct monitor, node) : NULL;
+}
+
+/* ---- health */
+
+static uint64_t silent_ms(const struct monitor *monitor, uint64_t now) {
+    return now - (monitor->last_reply_ms ? monitor->last_reply_ms : monitor->started_ms);
+}
+
+static enum kw_health health_of(const struct monitor *monitor, uint64_t now) {
+    uint64_t down_after = (uint64_t)*monitor->owner->options.down_after_ms;
+    if (monitor->refused || monitor->displaced) return KW_HEALTH_GONE;
+    if (monitor->restarted_ms && now - monitor->restarted_ms < RESTARTED_MS) return KW_HEALTH_GONE;
+    if (monitor->rejected && now - monitor->last_reply_ms < REJECTED_MS) return KW_HEALTH_UP;
+    if (silent_ms(monitor, now) >= down_after) return KW_HEALTH_UNRESPONSIVE;
+    return monitor->last_reply_ms ? KW_HEALTH_UP : KW_HEALTH_UNKNOWN;
+}
+
+static void close_host_connection(struct monitor *monitor) {
+    if (monitor->host_fd >= 0) close(monitor->host_fd);
+    monitor->host_fd = -1;
+}
+
+/* Returns true if the node's kernel acknowledges the keepalive probes, which go on while this process stalls. */
+static bool host_responds(struct monitor *monitor) {
+    struct tcp_info tcp;
+    socklen_t len = sizeof(tcp);
+    if (monitor->host_fd < 0) return false;
+    if (getsockopt(monitor->host_fd, IPPROTO_TCP, TCP_INFO, &tcp, &len) != 0 || tcp.tcpi_state != TCP_ESTABLISHED) {
+        monitor->dialed_ms = 0; /* the process may have exited */
+    } else if (tcp.tcpi_last_ack_recv < KEEPALIVE_S * 1000 + *monitor->owner->options.down_after_ms) {
+        return true;
+    }
+    close_host_connection(monitor);
+    return false;
+}
+
+/* A busy node's backlog may fill up before a connect probe gets in, so the link's own socket is kept open instead. */
+static void keep_link_socket(struct monitor *monitor) {
+    struct tcp_info tcp;
+    socklen_t len = sizeof(tcp);
+    int fd = monitor->host_fd < 0 ? kw_control_link_fd(monitor->link) : -1;
+    if (fd < 0 || getsockopt(fd, IPPROTO_TCP, TCP_INFO, &tcp, &len) != 0 || tcp.tcpi_unacked > 0) return;
+    kw_dial_set_keepalive(fd, KEEPALIVE_S);
+    monitor->host_fd = fcntl(fd, F_DUPFD_CLOEXEC, 0);
+}
+
+static void update_health(struct monitor *monitor) {
+    uint64_t now = kw_clock_ms();
+    enum kw_health health = health_of(monitor, now);
+    uint64_t blocked_ms = silent_ms(monitor, now);
+    if (monitor->spare_reply_ms) blocked_ms = MIN(blocked_ms, now - monitor->spare_reply_ms);
+    bool busy = health == KW_HEALTH_UNRESPONSIVE && blocked_ms < (uint64_t)*monitor->owner->options.busy_timeout_ms &&
+                host_responds(monitor);
+    if (health == monitor->probe.health && busy == monitor->probe.busy) return;
+    monitor->probe.health = health;
+    monitor->probe.busy = busy;
+    monitor->owner->options.on_update(monitor->owner->options.ctx, &monitor->probe);
+}
+
+static void record_reply(struct monitor *monitor) {
+    monitor->last_reply_ms = kw_clock_ms();
+    monitor->pending_ms = 0;
+    monitor->refused = false;
+    monitor->probe.never_replied = false;
+    close_host_connection(monitor);
+}
+
+/* ---- the spare link */
+
+static void open_spare(struct monitor *monitor) {
+    struct kw_control_link_options options = {.host = monitor->probe.host,
+                                              .port = monitor->probe.port,
+                                              .auth = monitor->owner->options.auth,
+                                              .command_timeout_ms = SPARE_TIMEOUT_MS};
+    monitor->spare = kw_control_link_new(monitor->owner->loop, &options);
+}
+
+/* A node that replies at once is not busy. It ignores new connections, and so cannot get a lease. */
+static void on_spare_pong(void *ctx, const redisReply *reply) {
+    struct monitor *monitor = ctx;
+    if (reply && kw_clock_ms() - monitor->spare_pending_ms >= SPARE_LATE_MS) monitor->spare_reply_ms = kw_clock_ms();
+    monitor->spare_pending_ms = 0;
+}
+
+/*
+ * Between slow commands, a node replies only on connections that it has already accepted. The main link has timed out
+ * by then, because a failover cannot wait for it. Without these replies, the commands would add up to 'busy-timeout'.
+ *
+ * A slow command also outlasts the lease, so the module pauses all clients. That would postpone a PING until the next
+ * slow command has run too. A paused server still checks the number of arguments at once, so this omits one.
+ */
+static void ping_spare(struct monitor *monitor) {
+    const char *argv[] = {"ECHO"};
+    if (!monitor->spare || monitor->spare_pending_ms || silent_ms(monitor, kw_clock_ms()) < SPARE_AFTER_MS) return;
+    if (kw_control_link_command(monitor->spare, on_spare_pong, monitor, 1, argv, NULL) == 0)
+        monitor->spare_pending_ms = kw_clock_ms();
+}
+
+/* ---- connect probes */
+
+static void on_dialed(void *ctx, int fd, int err) {
+    struct monitor *monitor = ctx;
+    KW_ASSERT(monitor->dial);
+    monitor->dial = NULL;
+    if (fd >= 0 && host_responds(monitor)) {
+        close(fd); /* the node's backlog may be full by now, so that only this side has a connection */
+    } else if (fd >= 0) {
+        monitor->host_fd = fd;
+    }
+    monitor->refused = err == UV_ECONNREFUSED;
+    if (monitor->refused) monitor->probe.info_ms = 0;
+    update_health(monitor);
+}
+
+static void dial_node(struct monitor *monitor) {
+    if (monitor->dial) return;
+    struct kw_dial_options options = {.host = monitor->probe.host,
+                                      .port = monitor->probe.port,
+                                      .keepalive_s = KEEPALIVE_S,
+                                      .address_timeout_ms = DIAL_MS,
+                                      .history = &monitor->memory};
+    monitor->dialed_ms = kw_clock_ms();
+    ping_spare(monitor);
+    monitor->dial = kw_dial_start(monitor->owner->loop, &options, on_dialed, monitor);
+}
+
+/* ---- queries */
+
+static void on_pong(void *ctx, const redisReply *reply) {
+    struct monitor *monitor = ctx;
+    if (!reply) return;
+    record_reply(monitor);
+    update_health(monitor);
+}
+
+/* Detects a restart, which loses the data that the old process had not saved. A node with a lease reports it itself. */
+static void detect_restart(struct monitor *monitor, const struct kw_node_info *info) {
+    const char *before = monitor->probe.info.run_id;
+    if (before[0] && strcmp(before, info->run_id) != 0) monitor->restarted_ms = kw_clock_ms();
+    if (kw_node_info_is_replica(info) || info->lease != KW_LEASE_OFF) monitor->restarted_ms = 0;
+}
+
+/* An append-only file stores no offset, so this relates its size to the offsets that the primary reports. */
+static void track_aof(struct monitor *monitor, const struct kw_node_info *info, uint64_t sent_ms) {
+    struct aof_mark *marks = monitor->marks;
+    bool waiting = info->lease == KW_LEASE_WAITING;
+    if (!waiting || strcmp(monitor->probe.info.run_id, info->run_id) != 0)
+        monitor->probe.recovered = (struct kw_replication_position){0};
+    if (info->loading) return;
+    if (waiting || !info->aof_enabled || kw_node_info_is_replica(info)) {
+        for (int i = AOF_MARKS - 1; i >= 0 && waiting; i--) {
+            if (marks[i].size && marks[i].size <= info->aof_size) monitor->probe.recovered = marks[i].position;
+        }
+        memset(monitor->marks, 0, sizeof(monitor->marks));
+    } else if (!info->aof_rewriting) {
+        if (sent_ms - monitor->marked_ms >= INFO_MS) {
+            memmove(marks + 1, marks, (AOF_MARKS - 1) * sizeof(*marks));
+            monitor->marked_ms = sent_ms;
+        }
+        *marks = (struct aof_mark){.position.offset = info->offset, .size = info->aof_size + info->aof_buffer};
+        memcpy(marks->position.replid, info->replid, sizeof(info->replid));
+    }
+}
+
+static void store_info(struct monitor *monitor, const struct kw_node_info *info, uint64_t sent_ms) {
+    struct kw_probe *probe = &monitor->probe;
+    bool unlinked = kw_node_info_is_replica(info) && strcmp(info->link, "up") != 0;
+    detect_restart(monitor, info);
+    track_aof(monitor, info, sent_ms);
+    if (!monitor->spare && !kw_node_info_is_replica(info)) open_spare(monitor);
+    if (!unlinked) {
+        probe->unlinked_ms = 0;
+    } else if (!probe->unlinked_ms) {
+        probe->unlinked_ms = sent_ms;
+    }
+    probe->info = *info;
+    probe->info_ms = sent_ms;
+    /* The node read its clock between the request and the reply. A slow exchange must not spoil a good estimate. */
+    long long lowest_us = info->time_us - (long long)kw_clock_us(),
+              highest_us = info->time_us - (long long)sent_ms * 1000;
+    if (probe->clock_ahead_us < lowest_us || probe->clock_ahead_us > highest_us) probe->clock_ahead_us = lowest_us;
+}
+
+static void check_id(struct monitor *monitor, const char *id) {
+    monitor->identified = true;
+    monitor->displaced = id && strncmp(id, monitor->probe.id, KW_RUN_ID_LEN) != 0;
+    if (monitor->displaced) monitor->probe.info_ms = 0;
+}
+
+static void on_info(void *ctx, const redisReply *reply) {
+    struct info_request *info_request = ctx;
+    struct monitor *monitor = info_request->monitor;
+    struct kw_node_info info;
+    if (info_request->wanted) monitor->probe.queried_ms = 0;
+    if (reply) record_reply(monitor);
+    /* A loading node rejects CLUSTER MYID, but would accept another node's lease grant. */
+    const char *id =
+        monitor->identified ? NULL : kw_redis_reply_info_find(kw_redis_reply_string(reply), "keyway_node_id");
+    if (id) check_id(monitor, id);
+    bool valid = reply && !monitor->displaced && reply->type == REDIS_REPLY_STRING &&
+                 kw_node_info_parse(&info, reply->str, reply->len);
+    bool notify = valid && (info_request->wanted || info.lease != monitor->probe.info.lease);
+    if (valid) store_info(monitor, &info, info_request->sent_ms);
+    if (reply) update_health(monitor);
+    if (notify) monitor->owner->options.on_update(monitor->owner->options.ctx, &monitor->probe);
+    kw_free(info_request);
+}
+
+/* A node that denies the command gets the benefit of the doubt. */
+static void on_id(void *ctx, const redisReply *reply) {
+    if (!reply || kw_redis_reply_is_error(reply, "LOADING ") || kw_redis_reply_is_error(reply, "BUSY ")) return;
+    check_id(ctx, reply->type == REDIS_REPLY_STRING ? reply->str : NULL);
+}
+
+static void send_info(struct monitor *monitor, bool wanted) {
+    const char *argv[] = {KW_NODE_INFO_COMMAND}, *id_argv[] = {"CLUSTER", "MYID"};
+    if (!monitor->identified) (void)kw_control_link_command(monitor->link, on_id, monitor, 2, id_argv, NULL);
+    struct info_request *info_request = kw_calloc(1, sizeof(*info_request));
+    *info_request = (struct info_request){monitor, kw_clock_ms(), wanted};
+    if (kw_control_link_command(monitor->link, on_info, info_request, KW_ARRAY_LEN(argv), argv, NULL)) {
+        kw_free(info_request);
+        return;
+    }
+    monitor->info_sent_ms = info_request->sent_ms;
+    if (wanted) monitor->probe.queried_ms = info_request->sent_ms;
+    if (!monitor->pending_ms) monitor->pending_ms = info_request->sent_ms;
+}
+
+/* INFO does not report whether save points are configured. */
+static void on_save_points(void *ctx, const redisReply *reply) {
+    struct monitor *monitor = ctx;
+    if (!reply || reply->type != REDIS_REPLY_ARRAY || reply->elements != 2) return;
+    if (reply->element[1]->type == REDIS_REPLY_STRING) monitor->probe.save_points = reply->element[1]->len ? 1 : -1;
+}
+
+static void query_save_points(struct monitor *monitor, uint64_t now) {
+    const char *argv[] = {"CONFIG", "GET", "save"};
+    monitor->saves_queried_ms = now;
+    (void)kw_control_link_command(monitor->link, on_save_points, monitor, 3, argv, NULL);
+}
+
+static void send_ping(struct monitor *monitor) {
+    const char *argv[] = {"PING"};
+    if (kw_control_link_command(monitor->link, on_pong, monitor, 1, argv, NULL)) return;
+    monitor->pinged_ms = kw_clock_ms();
+    monitor->pending_ms = monitor->pinged_ms;
+}
+
+static void on_access_checked(void *ctx, const struct kw_node_access *access) {
+    struct monitor *monitor = ctx;
+    struct kw_probe *probe = &monitor->probe;
+    KW_ASSERT(monitor->checking_access);
+    monitor->checking_access = false;
+    if (!access) return;
+    bool changed = probe->access_pending || access->denied != probe->access.denied ||
+                   strcmp(access->login_error, probe->access.login_error) != 0;
+    probe->access = *access;
+    probe->access_pending = false;
+    if (kw_node_access_denies(access, KW_CAN_MONITOR)) probe->info_ms = 0;
+    if (changed) monitor->owner->options.on_update(monitor->owner->options.ctx, probe);
+}
+
+static void check_access(struct monitor *monitor, uint64_t now) {
+    if (monitor->checking_access) return;
+    monitor->access_checked_ms = now;
+    monitor->checking_access =
+        kw_node_access_check(monitor->link, monitor->owner->options.auth, on_access_checked, monitor) == 0;
+}
+
+static void on_up(void *ctx) {
+    struct monitor *monitor = ctx;
+    monitor->rejected = monitor->identified = false;
+    monitor->probe.access.login_error[0] = '\0';
+    monitor->probe.access_pending = true;
+    record_reply(monitor);
+    check_access(monitor, kw_clock_ms());
+    send_info(monitor, false);
+    update_health(monitor);
+}
+
+/* A lost connection is the first sign of a crash. A refused connect probe confirms it. */
+static void on_down(void *ctx, int err, const char *why, bool was_up KW_UNUSED) {
+    struct monitor *monitor = ctx;
+    struct kw_probe *probe = &monitor->probe;
+    enum kw_control_link_failure failure = kw_control_link_failure(monitor->link);
+    if (failure == KW_LINK_REJECTED) {
+        record_reply(monitor);
+        monitor->rejected = true;
+        probe->info_ms = 0;
+        snprintf(probe->access.login_error, sizeof(probe->access.login_error), "%s", why);
+    } else if (failure == KW_LINK_LOST || err == KW_ETIMEOUT) {
+        /* Any other failure is a connection reset, which may have discarded the node's error reply. */
+        monitor->rejected = false;
+    }
+    probe->never_replied = failure == KW_LINK_NO_REPLY && !monitor->last_reply_ms;
+    monitor->pending_ms = 0;
+    dial_node(monitor);
+}
+
+/* ---- initial connection */
+
+static void connect_node(struct monitor *monitor) {
+    KW_ASSERT(!monitor->link);
+    struct kw_failure_detector *prober = monitor->owner;
+    struct kw_control_link_options options = {
+        .host = monitor->probe.host,
+        .port = monitor->probe.port,
+        .auth = prober->options.auth,
+        .command_timeout_ms = 2 * (unsigned)*prober->options.down_after_ms,
+        .redial_ms = PING_MS, /* a shard may have no failover until the leader sees its replica again */
+        .on_up = on_up,
+        .on_down = on_down,
+        .ctx = monitor,
+    };
+    monitor->started_ms = kw_clock_ms();
+    monitor->link = kw_control_link_new(prober->loop, &options);
+    kw_control_link_set_gate(monitor->link, prober->options.gate);
+}
+
+static void connect_batch(struct kw_failure_detector *prober) {
+    unsigned left = prober->unconnected < CONNECT_BATCH ? prober->unconnected : CONNECT_BATCH;
+    prober->unconnected -= left;
+    for (struct monitor *monitor = next_monitor(prober, NULL); monitor && left > 0;
+         monitor = next_monitor(prober, monitor)) {
+        if (monitor->link) continue;
+        connect_node(monitor);
+        left--;
+    }
+    KW_ASSERT(left == 0);
+}
+
+/* ---- the timer */
+
+static void tick_monitor(struct monitor *monitor, uint64_t now) {
+    bool up = kw_control_link_is_up(monitor->link);
+    if (up && !monitor->pending_ms) {
+        if (now - monitor->info_sent_ms >= INFO_MS) {
+            send_info(monitor, false);
+        } else if (now - monitor->pinged_ms >= PING_MS) {
+            send_ping(monitor);
+        }
+    }
+    if (up && now - monitor->saves_queried_ms >= SAVE_POINTS_MS) query_save_points(monitor, now);
+    uint64_t access_ms = monitor->probe.access_pending ? INFO_MS : ACCESS_MS;
+    if (up && now - monitor->access_checked_ms >= access_ms) check_access(monitor, now);
+    bool late = !up || (monitor->pending_ms && now - monitor->pending_ms >= LATE_MS);
+    bool known =
+        monitor->rejected || monitor->probe.health == KW_HEALTH_UNRESPONSIVE || monitor->probe.health == KW_HEALTH_GONE;
+    if (late) keep_link_socket(monitor);
+    /* Back off, because an overloaded node has to accept every probe, and logs each one if it uses TLS. */
+    uint64_t pause_ms = known ? DIAL_PAUSE_MS : MIN(silent_ms(monitor, now) / 3, DIAL_PAUSE_MS);
+    if (late && now - monitor->dialed_ms >= pause_ms) dial_node(monitor);
+    update_health(monitor);
+}
+
+static void on_timer(uv_timer_t *timer) {
+    struct kw_failure_detector *prober = timer->data;
+    uint64_t now = kw_clock_ms(), elapsed_ms = now - prober->ticked_ms;
+    connect_batch(prober);
+    for (struct monitor *monitor = next_monitor(prober, NULL); monitor; monitor = next_monitor(prober, monitor)) {
+        if (elapsed_ms >= STALL_MS) {
+            if (monitor->last_reply_ms) monitor->last_reply_ms = MIN(monitor->last_reply_ms + elapsed_ms, now);
+            if (monitor->pending_ms) monitor->pending_ms = MIN(monitor->pending_ms + elapsed_ms, now);
+            if (monitor->spare_reply_ms) monitor->spare_reply_ms = MIN(monitor->spare_reply_ms + elapsed_ms, now);
+            monitor->started_ms = MIN(monitor->started_ms + elapsed_ms, now);
+        }
+        if (monitor->link) tick_monitor(monitor, now);
+    }
+    prober->ticked_ms = now;
+}
+
+/* ---- monitored nodes */
+
+static struct monitor *find_monitor(const struct kw_failure_detector *prober, const char *id) {
+    struct kw_table_node *node = kw_table_find(&prober->monitors, id, strlen(id));
+    return node ? KW_CONTAINER_OF(node, struct monitor, node) : NULL;
+}
+
+static void add_monitor(struct kw_failure_detector *prober, const struct kw_probe_target *target) {
+    struct monitor *monitor = kw_malloc(sizeof(*monitor));
+    *monitor = (struct monitor){.probe.port = target->port, .owner = prober, .host_fd = -1, .wanted = true};
+    memcpy(monitor->probe.id, target->id, strnlen(target->id, KW_TOPO_ID_LEN));
+    memcpy(monitor->probe.host, target->host, strnlen(target->host, KW_TOPO_HOST_MAX));
+    kw_table_add(&prober->monitors, &monitor->node, monitor->probe.id, strlen(monitor->probe.id));
+    prober->unconnected++;
+}
+
+static void remove_monitor(struct monitor *monitor) {
+    kw_table_remove(&monitor->owner->monitors, &monitor->node);
+    if (monitor->dial) kw_dial_cancel(monitor->dial);
+    close_host_connection(monitor);
+    if (monitor->spare) kw_control_link_close(monitor->spare, NULL, NULL);
+    if (monitor->link) {
+        kw_control_link_close(monitor->link, kw_free, monitor);
+    } else {
+        KW_ASSERT(monitor->owner->unconnected > 0);
+        monitor->owner->unconnected--;
+        kw_free(monitor);
+    }
+}
+
+void kw_failure_detector_set_targets(struct kw_failure_detector *prober, const struct kw_probe_target *targets,
+                                     unsigned count) {
+    for (struct monitor *monitor = next_monitor(prober, NULL); monitor; monitor = next_monitor(prober, monitor)) {
+        monitor->wanted = false;
+    }
+    for (unsigned i = 0; i < count; i++) {
+        struct monitor *known = find_monitor(prober, targets[i].id);
+        bool same = known && known->probe.port == targets[i].port && strcmp(known->probe.host, targets[i].host) == 0;
+        if (same) {
+            known->wanted = true;
+        } else if (targets[i].port && targets[i].host[0]) {
+            if (known) remove_monitor(known); /* its address changed */
+            add_monitor(prober, &targets[i]);
+        }
+    }
+    struct monitor *next;
+    for (struct monitor *monitor = next_monitor(prober, NULL); monitor; monitor = next) {
+        next = next_monitor(prober, monitor);
+        if (!monitor->wanted) remove_monitor(monitor);
+    }
+    connect_batch(prober);
+}
+
+/* ---- public */
+
+const struct kw_probe *kw_failure_detector_find(const struct kw_failure_detector *prober, const char *id) {
+    const struct monitor *monitor = find_monitor(prober, id);
+    return monitor ? &monitor->probe : NULL;
+}
+
+void kw_failure_detector_query(struct kw_failure_detector *prober, const char *id) {
+    struct monitor *monitor = find_monitor(prober, id);
+    if (monitor && monitor->link) send_info(monitor, true);
+}
+
+int kw_failure_detector_command(struct kw_failure_detector *prober, const char *id, kw_control_link_reply_fn *fn,
+                                void *ctx, int argc, const char **argv, const size_t *argv_len) {
+    struct monitor *monitor = find_monitor(prober, id);
+    if (!monitor || !monitor->link || monitor->displaced) return KW_EUNREACHABLE;
+    return kw_control_link_command(monitor->link, fn, ctx, argc, argv, argv_len);
+}
+
+struct kw_failure_detector *kw_failure_detector_new(uv_loop_t *loop,
+                                                    const struct kw_failure_detector_options *options) {
+    KW_ASSERT(options->on_update && options->down_after_ms && options->busy_timeout_ms);
+    struct kw_failure_detector *prober = kw_malloc(sizeof(*prober));
+    *prober = (struct kw_failure_detector){.loop = loop, .options = *options, .ticked_ms = kw_clock_ms()};
+    uv_timer_init(loop, &prober->timer);
+    prober->timer.data = prober;
+    uv_timer_start(&prober->timer, on_timer, TICK_MS, TICK_MS);
+    return prober;
+}
+
+static void on_timer_closed(uv_handle_t *handle) {
+    struct kw_failure_detector *prober = handle->data;
+    KW_ASSERT(prober->monitors.count == 0 && prober->unconnected == 0);
+    kw_table_deinit(&prober->monitors);
+    if (prober->closed) prober->closed(prober->closed_ctx);
+    kw_free(prober);
+}
+
+void kw_failure_detector_close(struct kw_failure_detector *prober, void (*closed)(void *ctx), void *ctx) {
+    prober->closed = closed;
+    prober->closed_ctx = ctx;
+    kw_failure_detector_set_targets(prober, NULL, 0);
+    uv_close((uv_handle_t *)&prober->timer, on_timer_closed);
+}

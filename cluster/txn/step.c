@@ -1,0 +1,618 @@
+/* Writes the requests for the steps of each phase. module/txn/step.c and module/txn/hop.c read them. */
+#include <pthread.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/resp/command.h"
+#include "base/resp/request_parser.h"
+#include "cluster/catalog/client_user.h"
+#include "cluster/catalog/command.h"
+#include "cluster/keyspace/namespace.h"
+#include "cluster/slot.h"
+#include "cluster/txn/txn_internal.h"
+
+enum {
+    WINDOW_BYTES = 32 * 1024, /* of the commands that a hop gets after the current one */
+    ACQUIRE_RESERVE_MS = 20,
+    /* Before this, no other coordinator can have run a step, whose writes a plain WAIT would not cover. */
+    UNCONTESTED_US = KW_TXN_DEADLINE_MS * 1000 / 2,
+};
+
+/* The arguments common to all steps. */
+struct header {
+    const char *step, *id;
+    struct kw_str flags, keys;
+    uint16_t home_slot;
+    size_t key_count;
+    long long since_ms;
+    unsigned reserve_ms;
+    const struct kw_txn *repeated; /* NULL unless the step has that flag */
+    const struct kw_txn *copying;  /* likewise for `copies` */
+    struct kw_arg prefetch_prefix;
+    uint64_t written_keys;
+};
+
+/* ---- Building blocks */
+
+void kw_txn_step_append_lock_hash(struct kw_str *out, unsigned slot) {
+    kw_str_append_text(out, "keyway:{");
+    kw_str_append(out, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
+    kw_str_append_text(out, "}locks");
+}
+
+void kw_txn_step_free(struct kw_txn_step *step) {
+    kw_str_deinit(&step->call.request);
+    kw_str_deinit(&step->slots);
+    kw_str_deinit(&step->commands);
+    kw_free(step->call.watch);
+    kw_free(step);
+}
+
+static struct kw_txn_step *new_step(const struct kw_txn *txn, unsigned slot) {
+    struct kw_txn_step *step = kw_calloc(1, sizeof(*step));
+    step->call.slot = (uint16_t)slot;
+    step->call.command = "KW.STEP";
+    step->shard = kw_txn_shard(txn, slot);
+    return step;
+}
+
+/* Returns this phase's step for the slot's shard, and creates it if necessary. */
+static struct kw_txn_step *step_for(struct kw_txn *txn, unsigned slot) {
+    unsigned shard = kw_txn_shard(txn, slot);
+    struct kw_txn_step **at = &txn->unsent;
+    while (*at && (*at)->shard != shard) at = &(*at)->next;
+    if (!*at) *at = new_step(txn, slot);
+    return *at;
+}
+
+static void make_read_only(struct kw_txn_step *step) {
+    step->call.command = "KW.STEP_RO";
+    step->call.read_only = true;
+}
+
+static void add_slot(struct kw_txn_step *step, unsigned slot) {
+    KW_ASSERT(slot < KW_SLOT_COUNT);
+    uint16_t value = (uint16_t)slot;
+    kw_str_append(&step->slots, &value, sizeof(value));
+}
+
+static void put_bytes(struct kw_txn_step *step, const char *bytes, size_t len) {
+    kw_str_resp_bulk(&step->call.request, bytes, len);
+}
+
+static void put_text(struct kw_txn_step *step, const char *text) {
+    put_bytes(step, text, strlen(text));
+}
+
+static void put_number(struct kw_txn_step *step, unsigned long long number) {
+    kw_str_resp_count(&step->call.request, number);
+}
+
+/* `items` has `count` bulk strings. */
+static void put_list(struct kw_txn_step *step, const struct kw_str *items, size_t count) {
+    put_number(step, count);
+    if (count) kw_str_append(&step->call.request, items->data, items->len);
+}
+
+static struct header new_header(const struct kw_txn *txn, const char *step) {
+    return (struct header){.step = step, .id = txn->id, .home_slot = txn->home_slot, .since_ms = txn->since_ms};
+}
+
+static void set_flag(struct header *header, const char *name, bool value) {
+    if (!value) return;
+    kw_str_append_text(&header->flags, name);
+    kw_str_append(&header->flags, " ", 1);
+}
+
+static void add_key(struct header *header, struct kw_arg name) {
+    kw_str_resp_bulk(&header->keys, name.data, name.len);
+    header->key_count++;
+}
+
+/* Writes the header and the step's slots, and frees the header. */
+static void put_header(struct kw_txn_step *step, struct header *header, int resp) {
+    size_t slot_count = step->slots.len / sizeof(uint16_t);
+    set_flag(header, "repeated", header->repeated);
+    set_flag(header, "limits_prefetch", header->prefetch_prefix.len > 0);
+    set_flag(header, "lists_writes", header->written_keys);
+    set_flag(header, "copies", header->copying);
+    put_text(step, header->step);
+    put_text(step, header->id);
+    put_bytes(step, header->flags.data, header->flags.len);
+    put_number(step, (unsigned long long)header->since_ms);
+    put_number(step, header->reserve_ms);
+    put_number(step, (unsigned)resp);
+    put_number(step, header->home_slot);
+    put_list(step, &header->keys, header->key_count);
+    put_number(step, slot_count);
+    for (size_t i = 0; i < slot_count; i++) put_number(step, ((const uint16_t *)step->slots.data)[i]);
+    if (header->repeated) {
+        char ticket[KW_TXN_ID_SIZE];
+        snprintf(ticket, sizeof(ticket), "%s.%u", header->repeated->options.name, header->repeated->crash.ticket);
+        put_text(step, ticket);
+        put_number(step, header->repeated->hops.failures);
+    }
+    if (header->prefetch_prefix.len > 0) put_bytes(step, header->prefetch_prefix.data, header->prefetch_prefix.len);
+    if (header->written_keys) put_number(step, header->written_keys);
+    if (header->copying) put_list(step, &header->copying->hops.copies, header->copying->hops.copies_count);
+    kw_str_deinit(&header->flags);
+    kw_str_deinit(&header->keys);
+}
+
+static void add_token(const struct kw_txn *txn, struct kw_txn_step *step, struct header *header) {
+    struct kw_arg prefix = kw_txn_prefix_of_token(txn);
+    struct kw_str name = {0};
+    kw_str_append_text(&name, KW_TXN_TOKEN);
+    kw_str_append(&name, prefix.data, prefix.len);
+    add_key(header, (struct kw_arg){name.data, name.len});
+    add_slot(step, KW_TXN_TOKEN_SLOT);
+    kw_str_deinit(&name);
+}
+
+/* Adds the program's keys on the step's shard. */
+static void add_shard_keys(const struct kw_txn *txn, struct kw_txn_step *step, struct header *header, bool adds_slots) {
+    for (size_t i = 0; i < txn->program.key_count; i++) {
+        const struct kw_txn_key *key = txn->program.keys[i];
+        if (kw_txn_shard(txn, key->slot) != step->shard) continue;
+        add_key(header, key->name);
+        if (adds_slots && (i == 0 || txn->program.keys[i - 1]->slot != key->slot)) add_slot(step, key->slot);
+    }
+}
+
+/* Adds each slot that may have the transaction's locks to its shard's step. With `only`, skips the other shards. */
+static void add_locked_slots(struct kw_txn *txn, const struct kw_txn_step *only) {
+    for (unsigned word = 0; word < KW_ARRAY_LEN(txn->attempt.locked.bits); word++) {
+        for (uint64_t bits = txn->attempt.locked.bits[word]; bits; bits &= bits - 1) {
+            unsigned slot = word * 64 + (unsigned)__builtin_ctzll(bits);
+            if (!only || kw_txn_shard(txn, slot) == only->shard) add_slot(step_for(txn, slot), slot);
+        }
+    }
+}
+
+/* ---- Programs */
+
+static struct kw_str prefixes;
+
+static void list_prefixes(void) {
+    for (unsigned database = 1; database < KW_DATABASES_MAX; database++)
+        kw_str_append_text(&prefixes, kw_namespace_get(database)->tag);
+}
+
+/* Returns the prefixes of the stored names in databases 1 to 15, concatenated. They are constant after startup. */
+static const char *database_prefixes(void) {
+    static pthread_once_t once = PTHREAD_ONCE_INIT;
+    pthread_once(&once, list_prefixes);
+    return prefixes.data;
+}
+
+static void put_frame(struct kw_txn_step *step, const struct kw_txn_program *program, size_t index) {
+    KW_ASSERT(index < program->command_count);
+    put_bytes(step, program->frames.data + program->commands[index].offset, program->commands[index].len);
+}
+
+static unsigned slot_of_command(const struct kw_txn *txn, size_t index) {
+    int slot = txn->program.commands[index].slot;
+    return slot < 0 ? txn->home_slot : (unsigned)slot;
+}
+
+static bool is_pending_on(const struct kw_txn *txn, size_t index, unsigned shard) {
+    return !txn->replies[index].ran && kw_txn_shard(txn, slot_of_command(txn, index)) == shard;
+}
+
+static void choose_commands(const struct kw_txn *txn, struct kw_txn_step *step) {
+    for (size_t i = 0; i < txn->program.command_count; i++) {
+        if (is_pending_on(txn, i, step->shard)) kw_str_append(&step->commands, &i, sizeof(i));
+    }
+}
+
+/* Writes the commands of a batch that are to run on the step's shard. */
+static void put_batch(const struct kw_txn *txn, struct kw_txn_step *step) {
+    if (!step->commands.len) choose_commands(txn, step);
+    size_t count = step->commands.len / sizeof(size_t);
+    put_number(step, 2 * count);
+    for (size_t i = 0; i < count; i++) {
+        size_t index = ((const size_t *)step->commands.data)[i];
+        put_number(step, slot_of_command(txn, index));
+        put_frame(step, &txn->program, index);
+    }
+}
+
+static void put_remote_frames(const struct kw_txn *txn, struct kw_txn_step *step) {
+    struct kw_str frames = {0};
+    for (size_t i = 0; i < txn->program.command_count; i++) {
+        const struct kw_txn_command *command = &txn->program.commands[i];
+        if (!is_pending_on(txn, i, step->shard))
+            kw_str_append(&frames, txn->program.frames.data + command->offset, command->len);
+    }
+    put_bytes(step, frames.data, frames.len);
+    kw_str_deinit(&frames);
+}
+
+static bool is_single_slot(const struct kw_txn_command *command) {
+    return command->kind == KW_TXN_READ || command->kind == KW_TXN_WRITE;
+}
+
+/* Limits what each hop of a long MULTI must parse. Adjacent single-slot commands share a journal and stay together. */
+static size_t window_end(const struct kw_txn *txn) {
+    const struct kw_txn_command *commands = txn->program.commands;
+    size_t end = txn->hops.cursor + 1, bytes = 0;
+    for (; end < txn->program.command_count; end++) {
+        bytes += commands[end].len;
+        if (bytes > WINDOW_BYTES && !(is_single_slot(&commands[end - 1]) && is_single_slot(&commands[end]))) break;
+    }
+    return end < txn->program.command_count ? end : txn->program.command_count;
+}
+
+/* Writes the commands from txn->hops.cursor to `end`, their scripts, and the state of the first one. */
+static void put_hop(const struct kw_txn *txn, struct kw_txn_step *step, size_t end) {
+    const struct kw_txn_program *program = &txn->program;
+    KW_ASSERT(program->needs_hops);
+    KW_ASSERT(txn->hops.cursor <= end && end <= program->command_count);
+    struct kw_str kinds = {0};
+    if (program->source_count || program->needs_script)
+        step->call.script = program->runtime ? program->runtime : txn->options.hop_script;
+    if (!program->writes && !txn->hops.has_written) step->call.command = "KW.HOP";
+    put_number(step, (unsigned long long)txn->options.max_bytes);
+    put_text(step, database_prefixes());
+    for (size_t i = txn->hops.cursor; i < end; i++) {
+        kw_str_append(&kinds, &(char){(char)program->commands[i].kind}, 1);
+    }
+    put_bytes(step, kinds.data, kinds.len);
+    put_number(step, kinds.len);
+    for (size_t i = txn->hops.cursor; i < end; i++) put_frame(step, program, i);
+    /* The node has the embedded script. If the record is going to need its text, sending that is cheaper than asking.
+     */
+    bool omits_text = program->runtime && !(txn->phase == KW_PHASE_BEGINNING && txn->attempt.distributed);
+    put_number(step, 2 * program->source_count);
+    for (size_t i = 0; i < program->source_count; i++) {
+        put_text(step, program->sources[i].sha1);
+        put_bytes(step, program->sources[i].text.data, omits_text && i == 0 ? 0 : program->sources[i].text.len);
+    }
+    put_number(step, txn->hops.count);
+    put_text(step, txn->hops.nonce);
+    put_bytes(step, txn->hops.entry_key.data, txn->hops.deadlocked ? txn->hops.entry_key.len : 0);
+    put_list(step, &txn->hops.segments, txn->hops.segment_count);
+    kw_str_deinit(&kinds);
+}
+
+static struct header command_header(const struct kw_txn *txn, struct kw_txn_step *step, const char *name) {
+    struct header header = new_header(txn, name);
+    step->call.runs_commands = true;
+    header.repeated = txn->crash.is_possible ? txn : NULL;
+    header.prefetch_prefix = (struct kw_arg){txn->program.prefetch_prefix.data, txn->program.prefetch_prefix.len};
+    set_flag(&header, "can_lock", txn->attempt.can_lock);
+    set_flag(&header, "has_undeclared", txn->program.has_undeclared);
+    return header;
+}
+
+static unsigned entry_slot(const struct kw_txn *txn) {
+    return txn->hops.at_home ? txn->home_slot : kw_slot_of_key(txn->hops.entry_key.data, txn->hops.entry_key.len);
+}
+
+/* ---- Phases */
+
+static void watch_shard_keys(struct kw_txn *txn, struct kw_txn_step *step) {
+    step->call.watch = kw_calloc(txn->program.key_count + 1, sizeof(struct kw_txn_key *));
+    for (size_t i = 0; i < txn->program.key_count; i++) {
+        struct kw_txn_key *key = txn->program.keys[i];
+        if (key->watched || kw_txn_shard(txn, key->slot) != step->shard) continue;
+        key->watched = true;
+        step->call.watch[step->call.watch_count++] = key;
+    }
+}
+
+/* lua/scripts/txn/read.lua describes the request. */
+static void put_read_without_module(const struct kw_txn *txn, struct kw_txn_step *step) {
+    struct kw_arg *argv = NULL;
+    struct kw_key_positions keys;
+    size_t argc =
+        kw_request_parser_next_argv(&(struct kw_arg){txn->program.frames.data, txn->program.frames.len}, &argv);
+    put_number(step, (unsigned)txn->program.resp);
+    put_number(step, (unsigned long long)txn->options.max_bytes);
+    put_number(step, argc);
+    kw_resp_command_append_args(&step->call.request, argv, argc);
+    kw_command_keys_init(&keys);
+    (void)kw_command_keys(kw_command_resolve(argv, argc), argv, argc, &keys);
+    put_number(step, 2ULL * keys.count);
+    for (unsigned i = 0; i < keys.count; i++) {
+        unsigned slot = kw_slot_of_key(argv[keys.pos[i]].data, argv[keys.pos[i]].len);
+        put_number(step, keys.pos[i] + 1ULL);
+        put_bytes(step, kw_slot_tag(slot), kw_txn_shard(txn, slot) == step->shard ? KW_SLOT_TAG_LEN : 0);
+    }
+    put_list(step, &txn->hops.segments, txn->hops.segment_count);
+    step->call.script = txn->options.read_script;
+    step->call.runs_commands = true;
+    kw_command_keys_deinit(&keys);
+    kw_free(argv);
+}
+
+static void plan_read(struct kw_txn *txn) {
+    step_for(txn, entry_slot(txn));
+    for (size_t i = 0; i < txn->program.key_count && !txn->program.needs_hops; i++) {
+        step_for(txn, txn->program.keys[i]->slot);
+    }
+    for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
+        watch_shard_keys(txn, step);
+        if (txn->options.lacks_module) {
+            put_read_without_module(txn, step);
+            continue;
+        }
+        struct header header = command_header(txn, step, txn->program.needs_hops ? "watched" : "read");
+        add_shard_keys(txn, step, &header, false);
+        put_header(step, &header, txn->program.resp);
+        if (txn->program.needs_hops) {
+            put_hop(txn, step, window_end(txn)); /* it may need temporary keys, so it is not read-only */
+        } else {
+            put_batch(txn, step);
+            make_read_only(step);
+        }
+    }
+}
+
+static void plan_lock(struct kw_txn *txn) {
+    unsigned home = kw_txn_shard(txn, txn->home_slot);
+    for (size_t i = 0; i < txn->program.key_count; i++) {
+        unsigned slot = txn->program.keys[i]->slot;
+        if (txn->attempt.locks_home || kw_txn_shard(txn, slot) != home) step_for(txn, slot);
+    }
+    const struct kw_txn_step *token_step = txn->attempt.has_token ? step_for(txn, KW_TXN_TOKEN_SLOT) : NULL;
+    for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
+        struct header header = new_header(txn, "lock");
+        header.reserve_ms = txn->reserve_ms;
+        header.copying = txn->attempt.copies_keys ? txn : NULL;
+        if (txn->attempt.locks_home || step->shard != home) add_shard_keys(txn, step, &header, true);
+        set_flag(&header, "needs_memory", header.key_count && txn->program.needs_memory);
+        set_flag(&header, "has_token", step == token_step);
+        if (step == token_step) add_token(txn, step, &header);
+        put_header(step, &header, txn->program.resp);
+        step->call.replicate = true;
+    }
+}
+
+static void plan_begin(struct kw_txn *txn) {
+    const struct kw_txn_program *program = &txn->program;
+    struct kw_txn_step *step = step_for(txn, txn->home_slot);
+    struct header header = command_header(txn, step, program->needs_hops ? "first" : "begin");
+    bool will_lock = txn->attempt.distributed, may_write = kw_txn_program_may_write(program);
+    /* Transactions that lock nothing here would otherwise keep each other out, and never stop reserving. */
+    bool may_lock_home = program->needs_hops && !txn->attempt.copies_keys;
+    header.reserve_ms = may_lock_home || txn->wait.reserves_home ? txn->reserve_ms : 0;
+    header.copying = txn->attempt.copies_keys && will_lock ? txn : NULL;
+    add_shard_keys(txn, step, &header, (will_lock || txn->reserve_ms) && !txn->attempt.locks_home);
+    set_flag(&header, "distributed", txn->attempt.distributed);
+    set_flag(&header, "merged", txn->options.is_merged && program->needs_hops);
+    set_flag(&header, "tries_home", txn->tries_home);
+    set_flag(&header, "writes", program->writes);
+    /* The node applies its own maxmemory rule to a script outside MULTI, in whichever hop it first writes. */
+    bool is_lone_script = kw_txn_program_is_lone_script(program);
+    set_flag(&header, "needs_memory", program->needs_memory && (!is_lone_script || txn->summary.distributed));
+    set_flag(&header, "limits_memory", program->needs_memory && is_lone_script);
+    set_flag(&header, "may_move", program->key_count == 0 && !txn->has_moved);
+    set_flag(&header, "may_restart", !txn->options.takes_token || txn->tries_reads);
+    put_header(step, &header, program->resp);
+    if (program->needs_hops) {
+        put_hop(txn, step, program->command_count);
+    } else {
+        put_batch(txn, step);
+        put_remote_frames(txn, step);
+        if (!may_write && !txn->attempt.distributed) make_read_only(step);
+    }
+    step->call.replicate = will_lock || (txn->options.durable && may_write);
+    /* Creating the record counts as the first heartbeat. No recovery starts before the deadline either. */
+    txn->renew_us = txn->time.now_us + KW_TXN_RENEW_US;
+    txn->crash.alone_until_us =
+        MAX(txn->time.now_us + KW_TXN_HEARTBEAT_TIMEOUT_US, txn->attempt.started_us + txn->deadline_ms * 1000ULL);
+    if (txn->options.client_watches && !txn->watches_consumed) {
+        step->call.kind = KW_TXN_CALL_GUARDED_SCRIPT;
+        txn->watches_consumed = true;
+    }
+}
+
+static void plan_apply(struct kw_txn *txn) {
+    struct kw_slot_set pending = {0};
+    for (size_t i = 0; i < txn->program.command_count; i++) {
+        unsigned slot = slot_of_command(txn, i);
+        if (txn->replies[i].ran || kw_slot_set_has(&pending, slot)) continue;
+        kw_slot_set_add(&pending, slot);
+        add_slot(step_for(txn, slot), slot);
+    }
+    for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
+        struct header header = command_header(txn, step, "apply");
+        choose_commands(txn, step);
+        set_flag(&header, "recorded", kw_txn_first_reply(txn, step)->is_recorded);
+        for (size_t i = 0; i < txn->program.key_count; i++) {
+            const struct kw_txn_key *key = txn->program.keys[i];
+            if (!kw_slot_set_has(&pending, key->slot) || kw_txn_shard(txn, key->slot) != step->shard) continue;
+            kw_slot_set_remove(&pending, key->slot); /* a slot's locks are released together, so one key suffices */
+            add_key(&header, key->name);
+        }
+        put_header(step, &header, txn->program.resp);
+        put_batch(txn, step);
+        step->call.replicate = true;
+    }
+}
+
+static void plan_hop(struct kw_txn *txn) {
+    struct kw_txn_step *step = step_for(txn, entry_slot(txn));
+    struct header header = command_header(txn, step, "hop");
+    size_t end = window_end(txn);
+    if (!txn->hops.at_home) add_key(&header, kw_txn_entry_key(txn));
+    if (!txn->hops.locked_on_demand) add_locked_slots(txn, step);
+    header.written_keys = txn->hops.written_keys;
+    set_flag(&header, "distributed", true);
+    set_flag(&header, "at_home", txn->hops.at_home);
+    set_flag(&header, "has_written", txn->hops.has_written);
+    set_flag(&header, "limits_memory", txn->program.needs_memory && kw_txn_program_is_lone_script(&txn->program));
+    set_flag(&header, "has_more", end < txn->program.command_count);
+    set_flag(&header, "releases", !txn->hops.locked_on_demand);
+    set_flag(&header, "stops", txn->hops.is_stopping);
+    set_flag(&header, "deadlocked", txn->hops.deadlocked);
+    set_flag(&header, "takes_lock", txn->hops.takes_lock);
+    set_flag(&header, "recorded", kw_txn_first_reply(txn, step)->is_recorded);
+    put_header(step, &header, txn->program.resp);
+    put_hop(txn, step, end);
+    step->call.replicate = true;
+    step->call.needs_barrier = txn->hops.count == 0; /* this only fetches a result */
+}
+
+static struct kw_txn_step *add_part_step(struct kw_txn *txn, const char *name, const struct kw_str *key,
+                                         const struct kw_str *cursor) {
+    struct kw_txn_step *step = new_step(txn, kw_slot_of_key(key->data, key->len));
+    struct header header = new_header(txn, name);
+    header.written_keys = txn->hops.written_keys;
+    add_key(&header, (struct kw_arg){key->data, key->len});
+    put_header(step, &header, txn->program.resp);
+    put_bytes(step, cursor->data, cursor->len);
+    step->next = txn->unsent;
+    return txn->unsent = step;
+}
+
+/* Waiting for the replicas keeps the copy from running ahead of them, which would delay durable writes and the lease.
+ */
+static void plan_copy(struct kw_txn *txn) {
+    const struct kw_txn_copy *copy = txn->hops.copy;
+    if (!kw_txn_cursor_has_ended(&copy->to)) make_read_only(add_part_step(txn, "read-part", &copy->source, &copy->to));
+    if (!copy->has_part) return;
+    struct kw_txn_step *step = add_part_step(txn, "write-part", &copy->copy, &copy->from);
+    put_bytes(step, copy->to.data, copy->to.len);
+    put_bytes(step, copy->part.data, copy->part.len);
+    step->call.replicate = true;
+}
+
+/* A committed transaction has the highest priority, and holds a reservation while it waits. */
+static void plan_acquire(struct kw_txn *txn) {
+    struct kw_txn_step *step = step_for(txn, entry_slot(txn));
+    struct header header = new_header(txn, "acquire");
+    header.since_ms = 0;
+    header.reserve_ms = txn->retries ? ACQUIRE_RESERVE_MS : 0;
+    step->call.replicate = txn->recovering || txn->hops.was_lost;
+    set_flag(&header, "leaves_tombstone", step->call.replicate);
+    add_key(&header, kw_txn_entry_key(txn));
+    add_slot(step, entry_slot(txn));
+    put_header(step, &header, txn->program.resp);
+    snprintf(txn->hops.nonce, sizeof(txn->hops.nonce), "%s.%llx", txn->options.name, (unsigned long long)txn->random);
+    put_text(step, txn->hops.nonce);
+}
+
+/* A leading '!' tells other coordinators that this transaction has left its prefix. */
+static void put_renewal(const struct kw_txn *txn, struct kw_txn_step *step) {
+    char waits_for[KW_TXN_ID_SIZE + 1];
+    snprintf(waits_for, sizeof(waits_for), "%s%s", txn->wait.holder[0] && kw_txn_has_left_prefix(txn) ? "!" : "",
+             txn->wait.holder);
+    struct header header = new_header(txn, "renew");
+    header.repeated = txn->crash.is_possible ? txn : NULL;
+    put_header(step, &header, txn->program.resp);
+    put_number(step, txn->hops.count);
+    put_text(step, waits_for);
+}
+
+struct kw_txn_step *kw_txn_step_new_renewal(struct kw_txn *txn) {
+    KW_ASSERT(!txn->renewal && (txn->attempt.committed || txn->phase == KW_PHASE_BEGINNING));
+    struct kw_txn_step *step = new_step(txn, txn->home_slot);
+    put_renewal(txn, step);
+    return step;
+}
+
+static void plan_inspect(struct kw_txn *txn) {
+    struct kw_txn_id_fields other = kw_txn_parse_id(kw_arg_of(txn->wait.inspected));
+    if (!other.is_valid) return;
+    struct header header = new_header(txn, "inspect");
+    header.id = txn->wait.inspected;
+    header.home_slot = other.home_slot;
+    put_header(step_for(txn, other.home_slot), &header, txn->program.resp);
+}
+
+static void plan_resolve(struct kw_txn *txn) {
+    struct kw_txn_step *step = step_for(txn, txn->home_slot);
+    struct header header = new_header(txn, "resolve");
+    set_flag(&header, "take_over", txn->takes_over);
+    put_header(step, &header, txn->program.resp);
+    step->call.replicate = step->call.needs_barrier = true;
+}
+
+void kw_txn_step_plan_release(struct kw_txn *txn) {
+    bool home_first = txn->phase == KW_PHASE_RELEASING_HOME;
+    if (txn->phase == KW_PHASE_PURGING) {
+        add_slot(step_for(txn, txn->seen_slot), txn->seen_slot);
+    } else {
+        add_locked_slots(txn, home_first ? step_for(txn, txn->home_slot) : NULL);
+    }
+    for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
+        const char *name = txn->phase == KW_PHASE_PURGING   ? "purge"
+                           : txn->phase == KW_PHASE_PARKING ? "park"
+                                                            : "release";
+        struct header header = new_header(txn, name);
+        if (txn->attempt.retry_after_release) header.reserve_ms = txn->reserve_ms; /* zero drops the reservations */
+        set_flag(&header, "home_first", home_first);
+        set_flag(&header, "releases", txn->summary.ran);
+        set_flag(&header, "has_token", txn->attempt.has_token);
+        put_header(step, &header, txn->program.resp);
+        step->call.replicate = home_first;
+    }
+}
+
+void kw_txn_step_plan_phase(struct kw_txn *txn) {
+    KW_ASSERT(!txn->unsent && txn->outstanding == 0);
+    switch (txn->phase) {
+    case KW_PHASE_READING: plan_read(txn); break;
+    case KW_PHASE_CHECKING_READS: step_for(txn, txn->home_slot)->call.kind = KW_TXN_CALL_VALIDATE_READS; break;
+    case KW_PHASE_LOCKING: plan_lock(txn); break;
+    case KW_PHASE_CHECKING_CLIENT:
+        step_for(txn, txn->home_slot)->call.kind = KW_TXN_CALL_VALIDATE_CLIENT;
+        txn->watches_consumed = true;
+        break;
+    case KW_PHASE_BEGINNING: plan_begin(txn); break;
+    case KW_PHASE_RESOLVING: plan_resolve(txn); break;
+    case KW_PHASE_APPLYING: plan_apply(txn); break;
+    case KW_PHASE_HOPPING: plan_hop(txn); break;
+    case KW_PHASE_COPYING: plan_copy(txn); break;
+    case KW_PHASE_ACQUIRING: plan_acquire(txn); break;
+    case KW_PHASE_CONFIRMING: put_renewal(txn, step_for(txn, txn->home_slot)); break;
+    case KW_PHASE_INSPECTING: plan_inspect(txn); break;
+    case KW_PHASE_RELEASING_HOME:
+    case KW_PHASE_RELEASING:
+    case KW_PHASE_PARKING:
+    case KW_PHASE_PURGING: kw_txn_step_plan_release(txn); break;
+    case KW_PHASE_STARTING:
+    case KW_PHASE_FINISHED: break;
+    }
+    bool contested =
+        txn->crash.is_possible || txn->retries || txn->time.now_us - txn->attempt.started_us > UNCONTESTED_US;
+    for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
+        step->call.needs_barrier |= contested || txn->options.durable;
+    }
+}
+
+struct kw_str kw_txn_step_node_request(const char *step, const char *id, const uint16_t *slots, size_t count) {
+    struct kw_txn_step built = {.slots = {(char *)slots, count * sizeof(*slots), 0}};
+    put_header(&built, &(struct header){.step = step, .id = id}, 2);
+    return built.call.request;
+}
+
+void kw_txn_step_append_forwarded(struct kw_str *out, const struct kw_txn_forwarded *script) {
+    struct kw_txn_step step = {0};
+    struct header header = {.step = "forwarded", .id = script->name, .home_slot = (uint16_t)script->slot};
+    header.prefetch_prefix = script->prefetch_prefix;
+    set_flag(&header, "can_lock", script->can_lock);
+    set_flag(&header, "limits_memory", script->needs_memory);
+    set_flag(&header, "has_undeclared", true);
+    set_flag(&header, "read_only", script->read_only);
+    put_header(&step, &header, script->resp);
+    put_number(&step, (unsigned long long)script->max_bytes);
+    put_text(&step, database_prefixes());
+    /* The node's script supplies the frame and the text if a record needs them. The rest is as in put_hop(). */
+    const char *const program[] = {"s", "1", "", "2", script->sha1, "", "0", "", "", "0"};
+    for (size_t i = 0; i < KW_ARRAY_LEN(program); i++) put_text(&step, program[i]);
+    kw_str_append_text(&step.call.request, kw_client_user_secret());
+    kw_str_resp_bulk(out, step.call.request.data, step.call.request.len);
+    kw_str_resp_text(out, script->read_only ? "KW.STEP_RO" : "KW.HOP");
+    kw_str_deinit(&step.call.request);
+}
+
+struct kw_arg kw_txn_step_forwarded_name(struct kw_arg request) {
+    struct kw_resp_reader reader = kw_resp_reader_over(request.data, request.len);
+    (void)kw_resp_take_string(&reader);
+    return kw_resp_take_string(&reader);
+}

@@ -1,0 +1,303 @@
+/* The coordinator's state, shared by txn.c and recovery.c (decisions), step.c and outcome.c. */
+#pragma once
+
+#include <sys/param.h>
+
+#include "cluster/slot_set.h"
+#include "cluster/txn/txn.h"
+
+/*
+ * Scripts that lock undeclared keys wait for them after the commit point, so two of them could deadlock. They first
+ * lock a token, which is this name followed by a prefix of all their keys. It excludes wider and narrower tokens.
+ */
+#define KW_TXN_TOKEN      "keyway:{@@@@}token:"
+#define KW_TXN_TOKEN_SLOT kw_slot_of_key(KW_TXN_TOKEN, sizeof(KW_TXN_TOKEN) - 1)
+
+enum {
+    KW_TXN_MAX_DEADLINE_MS = 16000,
+    KW_TXN_RENEW_US = 100 * 1000,
+    KW_TXN_HEARTBEAT_TIMEOUT_US = 400 * 1000, /* without a heartbeat, before a recovery takes over */
+};
+
+enum kw_txn_phase {
+    KW_PHASE_STARTING,
+    KW_PHASE_READING,        /* reads optimistically, without locks */
+    KW_PHASE_CHECKING_READS, /* validates the keys that were read */
+    KW_PHASE_LOCKING,
+    KW_PHASE_CHECKING_CLIENT, /* validates the keys that the client watches */
+    KW_PHASE_BEGINNING,
+    KW_PHASE_RESOLVING,  /* determines whether BEGIN ran */
+    KW_PHASE_APPLYING,   /* applies the other shards' parts of a batch */
+    KW_PHASE_HOPPING,    /* runs one hop */
+    KW_PHASE_COPYING,    /* writes one part of a large value, and reads the next */
+    KW_PHASE_ACQUIRING,  /* locks an undeclared key */
+    KW_PHASE_CONFIRMING, /* confirms that the transaction is still running */
+    KW_PHASE_INSPECTING, /* finds what that key's holder is waiting for */
+    KW_PHASE_RELEASING_HOME,
+    KW_PHASE_RELEASING,
+    KW_PHASE_PURGING, /* releases one node's locks of a transaction that has no record */
+    KW_PHASE_PARKING, /* marks its locks, so that no recovery continues it */
+    KW_PHASE_FINISHED,
+};
+
+/* The result of a step. If a phase's steps differ, the highest value wins. */
+enum kw_txn_status {
+    KW_STATUS_OK,
+    KW_STATUS_COMMITTED,
+    KW_STATUS_ABORTED,
+    KW_STATUS_GONE, /* another coordinator has finished the transaction */
+    KW_STATUS_RESTART,
+    KW_STATUS_WRITE, /* an attempt without locks tried to write */
+    KW_STATUS_CONFLICT,
+    KW_STATUS_RESERVED,
+    KW_STATUS_PARKED,
+    KW_STATUS_RECORDED, /* the node has recorded the attempt, and runs the step when it gets it again */
+    KW_STATUS_QUEUED,   /* another attempt has the node's turn */
+    KW_STATUS_PAUSED,
+    KW_STATUS_LATE,
+    KW_STATUS_MOVED, /* or the node is unavailable; nothing ran */
+    KW_STATUS_LOST,
+    KW_STATUS_REPLACED, /* an uncommitted step got no reply, and its node has been replaced since */
+    KW_STATUS_NOMODULE,
+    KW_STATUS_EVICTING,
+    KW_STATUS_CHANGED, /* a watched key was touched */
+    KW_STATUS_ERROR,
+};
+
+struct kw_txn_step {
+    struct kw_txn_call call;
+    struct kw_txn_step *next; /* in the unsent list */
+    unsigned shard;
+    struct kw_str slots;    /* owned uint16_t array: the slots that it locks or releases */
+    struct kw_str commands; /* owned size_t array: the batch commands that it runs */
+};
+
+struct kw_txn_reply {
+    size_t offset, len; /* in `reply_bytes`; a length of 0 means that the reply was lost */
+    bool ran;
+    bool is_recorded; /* the step that starts with this command has just got KW_STATUS_RECORDED */
+};
+
+/* The locks and the commit state of one attempt. Each attempt starts with all zeros. */
+struct kw_txn_attempt {
+    uint64_t started_us, locking_us; /* when it started, and how long its locks took */
+    struct kw_slot_set locked;       /* slots where it may hold locks */
+    struct kw_slot_set unapplied;    /* slots with deferred writes that are not known to have run */
+    bool can_lock, has_token;
+    size_t token_len; /* of its token's prefix; SIZE_MAX if that is unknown */
+    bool distributed; /* it took locks before BEGIN */
+    bool locks_home;  /* also on the home shard */
+    bool copies_keys; /* see struct kw_txn_options */
+    bool committed;
+    bool retry_after_release;
+};
+
+/* Progress through a program that runs in hops. */
+struct kw_txn_hops {
+    size_t cursor;          /* the first unfinished command */
+    unsigned count;         /* finished hops */
+    struct kw_str segments; /* owned; journal of the command at `cursor`, as RESP strings */
+    size_t segment_count;
+    size_t revisits;         /* of those, the hops that ended at a key that the command had already used */
+    struct kw_str entry_key; /* owned; where the next hop starts, unless `at_home` */
+    struct kw_str copies;    /* owned; the bulk strings that its locks have returned for the first hop */
+    size_t copies_count;
+    struct kw_txn_copy *copy; /* owned; NULL unless the next hop waits for one */
+    char nonce[KW_TXN_ID_SIZE];
+    uint64_t written_keys; /* a Bloom filter that the nodes keep */
+    unsigned failures;     /* of the next hop, in case its node loses the count along with its data */
+    bool at_home, has_written, acquired, deadlocked;
+    bool owes_writes;      /* the script, or a merged one before it, has deferred writes that have not run yet */
+    bool is_stopping;      /* it has exceeded `max_hops`, and continues only for those writes */
+    bool used_copy;        /* the last hop has run a call on a copy */
+    bool locked_on_demand; /* so a stale coordinator could lock a key again after its release */
+    bool takes_lock;       /* the next hop locks `entry_key` itself, without ACQUIRING and CONFIRMING */
+    bool was_lost;         /* such a hop may still reach its node */
+};
+
+/* The copy of a large value that the next hop needs (module/txn/large_value.c). All strings are owned. */
+struct kw_txn_copy {
+    struct kw_str source, copy;   /* their names */
+    struct kw_str from, to, part; /* the part to write, and its cursors. The next read starts at `to`. */
+    bool has_part;
+    struct kw_str stored, next_to, next_part; /* the replies in this phase */
+};
+
+/* Returns true for the last cursor of a copy. */
+static inline bool kw_txn_cursor_has_ended(const struct kw_str *cursor) {
+    return cursor->len > 0 && cursor->data[0] != ',';
+}
+
+/* Conflicts, and deadlock detection while the transaction waits for an undeclared key. */
+struct kw_txn_wait {
+    uint64_t blocked_us;
+    char holder[KW_TXN_ID_SIZE];    /* the transaction that holds the key; empty if not waiting */
+    char inspected[KW_TXN_ID_SIZE]; /* the current position in the chain of waiting transactions */
+    unsigned chain_length;
+    bool is_victim;
+    bool reserves_home;          /* its BEGIN has last met a lock */
+    char winner[KW_TXN_ID_SIZE]; /* the holder that its last attempt has met */
+    bool holder_is_parked;
+};
+
+/* Steps that may have taken their node down. */
+struct kw_txn_crash {
+    bool is_possible;            /* so the nodes must check each step that runs commands */
+    unsigned unanswered, ticket; /* count such steps, and those among them whose attempts were recorded */
+    uint64_t alone_until_us;     /* its heartbeats have kept recoveries from sending steps until then */
+};
+
+struct kw_txn {
+    struct kw_txn_program program;
+    struct kw_txn_options options; /* with what its attempts have learned */
+    struct kw_txn_summary summary;
+    char id[KW_TXN_ID_SIZE];
+    long long since_ms; /* its start, which is its priority for reservations */
+    uint64_t random;
+    struct kw_txn_time time; /* of the latest call or outcome */
+
+    /* The current phase. */
+    enum kw_txn_phase phase;
+    bool planned;     /* its steps have been created */
+    uint64_t plan_us; /* they are not created before this time */
+    struct kw_txn_step *unsent;
+    unsigned outstanding, retries;
+    enum kw_txn_status status;
+    struct kw_str detail; /* owned; the lock holder, key or error that came with `status` */
+
+    /* State that carries over between attempts. */
+    uint16_t home_slot;
+    struct kw_arg prefix; /* common to all keys that it is known to use; points into the first one */
+    unsigned failed_reads, deadline_ms, reserve_ms;
+    long long skew_ms;        /* the home node's clock minus ours */
+    const char *lock_failure; /* static; why a node rejected the locks */
+    struct kw_str last_error; /* owned; from an unavailable node */
+    bool tries_home;          /* BEGIN runs without locks, and gives up before it would write or leave its shard */
+    bool tries_reads, token_failed, has_moved, watches_consumed;
+
+    struct kw_txn_attempt attempt;
+    struct kw_txn_hops hops;
+    struct kw_txn_wait wait;
+    struct kw_txn_crash crash;
+    struct kw_txn_reply *replies; /* owned; one per command, from the current attempt */
+    struct kw_str reply_bytes;    /* owned */
+
+    /* Recovery. */
+    bool recovering, takes_over;
+    uint16_t seen_slot;
+    long long heartbeat; /* last value seen, or -1 */
+
+    /* Liveness and the client. */
+    struct kw_txn_step *renewal; /* the outstanding heartbeat, if any */
+    uint64_t renew_us, progress_us, reply_us;
+    struct kw_str reply; /* owned; empty until it is known */
+    bool replied;
+    bool killed, abandoned; /* see kw_txn_kill() and kw_txn_abandon() */
+    bool is_outdated;       /* see kw_txn_withdraw() */
+};
+
+static inline unsigned kw_txn_shard(const struct kw_txn *txn, unsigned slot) {
+    return txn->options.cluster.shard_of(txn->options.cluster.ctx, slot);
+}
+
+static inline struct kw_arg kw_txn_entry_key(const struct kw_txn *txn) {
+    return (struct kw_arg){txn->hops.entry_key.data, txn->hops.entry_key.len};
+}
+
+/* Returns true in the phases that run commands after the commit point. */
+static inline bool kw_txn_counts_attempts(const struct kw_txn *txn) {
+    return txn->phase == KW_PHASE_APPLYING || txn->phase == KW_PHASE_HOPPING;
+}
+
+/* Returns the entry of the first command of a step in such a phase. */
+static inline struct kw_txn_reply *kw_txn_first_reply(const struct kw_txn *txn, const struct kw_txn_step *step) {
+    return &txn->replies[step->commands.len ? *(const size_t *)(const void *)step->commands.data : txn->hops.cursor];
+}
+
+/* Returns true if the attempt has a token, and has used a key outside that token's prefix. */
+static inline bool kw_txn_has_left_prefix(const struct kw_txn *txn) {
+    return txn->attempt.has_token && txn->prefix.len < txn->attempt.token_len;
+}
+
+/* Allocates a transaction in its first phase. `program` is moved into it. */
+struct kw_txn *kw_txn_create(struct kw_txn_program *program, const struct kw_txn_options *options,
+                             const struct kw_txn_time *time);
+
+/* Performs every phase transition. The phase's steps are created no earlier than `plan_us`. */
+void kw_txn_enter(struct kw_txn *txn, enum kw_txn_phase phase, uint64_t plan_us);
+
+void kw_txn_rewind_hops(struct kw_txn_hops *hops);
+
+/* Frees txn->hops.copy, if there is one. */
+void kw_txn_drop_copy(struct kw_txn *txn);
+
+/* Continues from the transaction record alone, without the reply to BEGIN. */
+void kw_txn_recovery_continue_from_record(struct kw_txn *txn);
+
+/* Ends a recovery's KW_PHASE_RESOLVING. */
+void kw_txn_recovery_end_check(struct kw_txn *txn);
+
+/* Writes the ID of a new attempt. module/txn/step_internal.h describes it. */
+void kw_txn_set_id(struct kw_txn *txn);
+
+/* Returns true if a key is neither on the home shard nor in one of the slots `except`. */
+bool kw_txn_has_remote_key(const struct kw_txn *txn, const struct kw_slot_set *except);
+
+/* Sets txn->prefix to the common prefix of the program's keys. */
+void kw_txn_prefix_find(struct kw_txn *txn);
+
+/* Shortens txn->prefix until it covers the key, which may also be a prefix. */
+void kw_txn_prefix_cover_key(struct kw_txn *txn, struct kw_arg key);
+
+/* Creates the steps of the current phase in txn->unsent. There may be none. */
+void kw_txn_step_plan_phase(struct kw_txn *txn);
+
+/* Creates the steps that release the locks that it is known to hold, in any phase. */
+void kw_txn_step_plan_release(struct kw_txn *txn);
+
+/* Returns a new step that renews the heartbeat. */
+struct kw_txn_step *kw_txn_step_new_renewal(struct kw_txn *txn);
+
+void kw_txn_step_free(struct kw_txn_step *step);
+
+/* Records a step's outcome in the state, and returns its status. The arguments are those of kw_txn_on_outcome(). */
+enum kw_txn_status kw_txn_outcome_record(struct kw_txn *txn, const struct kw_txn_step *step,
+                                         enum kw_txn_outcome outcome, const struct kw_arg *reply);
+
+/* Gives each command that was added to the program an empty entry in txn->replies, which has `count` so far. */
+void kw_txn_grow_replies(struct kw_txn *txn, size_t count);
+
+/* Gives the next attempt more time than the late one has taken. */
+void kw_txn_extend_deadline(struct kw_txn *txn);
+
+/* Returns true if a heartbeat has renewed the record, or has found none that a recovery could be timing. */
+bool kw_txn_outcome_delays_recovery(const struct kw_arg *reply);
+
+/* Returns a static message for the client that explains why a node with this status rejects locks. */
+const char *kw_txn_outcome_lock_failure(enum kw_txn_status status);
+
+/* The following functions set the client's reply, unless it already has one. */
+
+/* Replies with the commands' results, or like kw_txn_reply_lost() if one of them is missing. */
+void kw_txn_reply_results(struct kw_txn *txn);
+
+/* Replies with an error that consists of `prefix` and `text`. */
+void kw_txn_reply_error(struct kw_txn *txn, const char *prefix, const char *text);
+
+/* Replies with the node's error in txn->detail. */
+void kw_txn_reply_node_error(struct kw_txn *txn);
+
+/* Replies with EXEC's null. */
+void kw_txn_reply_watch_failed(struct kw_txn *txn);
+
+/* Replies with INDOUBT for a transaction that may have run. A read-only one gets no reply, so it can be retried. */
+void kw_txn_reply_unless_repeatable(struct kw_txn *txn);
+
+/* Likewise for a committed transaction whose results are lost. The caller must release the locks next. */
+void kw_txn_reply_lost(struct kw_txn *txn);
+
+/* Reports that this transaction has been parked, or else that wait.holder has. */
+void kw_txn_reply_parked(struct kw_txn *txn);
+
+/* Replies with the error for 'request-timeout', without waiting for the locks to be released. */
+void kw_txn_reply_timeout(struct kw_txn *txn);

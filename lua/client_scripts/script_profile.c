@@ -1,0 +1,62 @@
+/* The thresholds at which a script's past calls change how its next one runs. */
+#include "lua/client_scripts/script_profile.h"
+
+#include <limits.h>
+
+#include "cluster/slot.h"
+#include "cluster/txn/txn.h"
+
+enum { PROBATION_RUNS = 8 };
+
+/* A wrong guess costs one step and a right one saves at least two, so guessing pays off at a hit rate of one third. */
+enum { HOME_REWARD = 2, HOME_THRESHOLD = 4, MAX_HOME_SCORE = 8 };
+
+/* A call that does not finish with copies locks the contended key, and makes the concurrent ones start over. */
+enum { COPY_PENALTY = 4, COPY_THRESHOLD = 8, MAX_COPY_DOUBT = 16, COPY_SKIPS = 64 };
+
+static const uint64_t REMOTE_MEMORY_US = 600ULL * 1000 * 1000;
+
+struct kw_script_reach *kw_script_profile_reach(struct kw_script_profile *profile, struct kw_arg first_key) {
+    return kw_slot_has_tag(first_key.data, first_key.len) ? &profile->tagged : &profile->untagged;
+}
+
+bool kw_script_profile_needs_token(const struct kw_script_reach *reach, uint64_t now_us) {
+    return reach->runs < PROBATION_RUNS || (reach->remote_us && now_us - reach->remote_us < REMOTE_MEMORY_US);
+}
+
+unsigned kw_script_profile_token_levels(const struct kw_script_reach *reach) {
+    return reach->remote_runs < PROBATION_RUNS ? UINT_MAX : reach->levels;
+}
+
+void kw_script_profile_record_reach(struct kw_script_reach *reach, const struct kw_txn_summary *summary,
+                                    uint64_t now_us) {
+    if (summary->ran && reach->runs < PROBATION_RUNS) reach->runs++;
+    if (summary->ran && summary->used_remote && reach->remote_runs < PROBATION_RUNS) reach->remote_runs++;
+    if (summary->used_remote) reach->remote_us = now_us;
+    if (summary->levels > reach->levels) reach->levels = summary->levels;
+}
+
+bool kw_script_profile_expects_home(const struct kw_script_profile *profile) {
+    return profile->home_score >= HOME_THRESHOLD;
+}
+
+bool kw_script_profile_tries_copies(struct kw_script_profile *profile) {
+    if (profile->copy_skips == 0) return true;
+    profile->copy_skips--;
+    return false;
+}
+
+bool kw_script_profile_trusts_copies(const struct kw_script_profile *profile) {
+    return profile->copy_doubt < COPY_THRESHOLD;
+}
+
+void kw_script_profile_record(struct kw_script_profile *profile, const struct kw_txn_summary *summary) {
+    if (summary->tried_copies) {
+        if (!summary->left_home && profile->copy_doubt > 0) profile->copy_doubt--;
+        if (summary->left_home && profile->copy_doubt < MAX_COPY_DOUBT) profile->copy_doubt += COPY_PENALTY;
+        profile->copy_skips = !summary->left_home || kw_script_profile_trusts_copies(profile) ? 0 : COPY_SKIPS;
+    }
+    if (summary->read_at_home && profile->home_score < MAX_HOME_SCORE) profile->home_score += HOME_REWARD;
+    if (!summary->read_at_home && profile->home_score > 0) profile->home_score--;
+    if (summary->better_home != SIZE_MAX) profile->home_key = (unsigned)summary->better_home;
+}

@@ -1,0 +1,187 @@
+/* Each shortcut needs proof from the facts. Without it, a call takes the general path. */
+#include "lua/rewrite/script_plan.h"
+
+#include <string.h>
+
+#include "cluster/acl/check.h"
+#include "cluster/keyspace/families.h"
+#include "cluster/keyspace/namespace.h"
+#include "cluster/slot.h"
+#include "lua/rewrite/keyspace_preamble.h"
+
+enum { OPEN_CALLS = KW_SCRIPT_COMPUTED_CALLS | KW_SCRIPT_HIDDEN_CALLS };
+
+static const struct kw_command *first_command(const struct kw_script_facts *facts, uint64_t literals) {
+    KW_ASSERT(literals && (unsigned)__builtin_ctzll(literals) < facts->literal_count);
+    return facts->literals[__builtin_ctzll(literals)].cmd;
+}
+
+/* ---- Permissions */
+
+/* Returns true if the selector allows the command with any arguments other than its keys. Adds what those need. */
+static bool allows_command(const struct kw_script_context *context, const struct kw_selector *selector,
+                           const struct kw_command *cmd, unsigned *access) {
+    if (kw_command_keys_possible(cmd)) {
+        bool only_reads = cmd->flags & KW_CMD_READONLY && cmd->origin != KW_COMMAND_LEARNED;
+        *access |= only_reads ? KW_ACCESS_READ : KW_ACCESS_BOTH;
+        for (unsigned i = 0; i < cmd->key_spec_count; i++)
+            *access |= kw_acl_check_required_access(cmd->key_specs[i].flags);
+        if (cmd->key_spec_count == 0) return false;
+    }
+    return cmd->origin != KW_COMMAND_OWN && kw_selector_allows_command(selector, cmd, NULL) &&
+           kw_acl_check_allows_script_database(selector, context->database, cmd) &&
+           !(context->user->limits_databases && strcmp(cmd->name, "copy") == 0) &&
+           (selector->all_channels || !(cmd->flags & KW_CMD_PUBSUB));
+}
+
+/* Like the shortcut in acl_preamble.lua, leaves out every name that could belong to another database or to Keyway. */
+static bool is_ordinary_name(const struct kw_arg *key) {
+    return key->data && key->len > 0 && !kw_starts_with(key->data + 1, key->len - 1, "db") &&
+           !kw_starts_with(key->data, key->len, "keyway:");
+}
+
+static bool allows_every_call(const struct kw_script_context *context, const struct kw_selector *selector) {
+    unsigned access = 0;
+    for (uint64_t rest = context->facts->called; rest; rest &= rest - 1)
+        if (!allows_command(context, selector, first_command(context->facts, rest), &access)) return false;
+    for (size_t i = 0; i < context->key_count; i++)
+        if (!is_ordinary_name(&context->args[i]) || !kw_selector_allows_key(selector, &context->args[i], access))
+            return false;
+    return true;
+}
+
+/* Returns true if the call needs no ACL preamble. A node's copy of a function may be newer than the proxy's. */
+static bool is_approved(const struct kw_script_context *context) {
+    if (!context->facts || context->is_function ||
+        context->facts->flags & (OPEN_CALLS | KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_UNKNOWN_API))
+        return false;
+    for (size_t i = 0; i < context->user->selector_count; i++)
+        if (allows_every_call(context, &context->user->selectors[i])) return true;
+    return false;
+}
+
+/* ---- Key names */
+
+/* Returns true if it is enough to rename the keys of each call. A stream command's errors can contain a stored name. */
+static bool renames_only_arguments(const struct kw_script_facts *facts, const struct kw_namespace *ns) {
+    bool catches = facts->flags & KW_SCRIPT_CATCHES;
+    if (facts->flags & OPEN_CALLS) return false;
+    for (uint64_t rest = facts->called; rest; rest &= rest - 1) {
+        const struct kw_command *cmd = first_command(facts, rest);
+        if (kw_keyspace_preamble_needs_handler(ns, cmd, facts->flags & KW_SCRIPT_COUNTS_SUBSCRIBERS)) return false;
+        if (catches && (cmd->acl_categories & KW_ACL_STREAM || cmd->origin == KW_COMMAND_LEARNED)) return false;
+    }
+    return true;
+}
+
+static enum kw_script_names choose_names(const struct kw_script_context *context, const struct kw_script_plan *plan) {
+    const struct kw_families *families = context->ns->families;
+    if (!context->facts || context->is_function || !renames_only_arguments(context->facts, context->ns))
+        return KW_SCRIPT_NAMES_LUA;
+    if (plan->checks_permissions || plan->guards_node || plan->protects_globals) return KW_SCRIPT_NAMES_LUA;
+    if (!(plan->flags & KW_SCRIPT_READS_KEYS)) return KW_SCRIPT_NAMES_KEYS;
+    if (plan->moved_keys) return KW_SCRIPT_NAMES_LUA;
+    return context->has_module && (!families || kw_families_rule(families).data) ? KW_SCRIPT_NAMES_MODULE
+                                                                                 : KW_SCRIPT_NAMES_LUA;
+}
+
+/* Returns true if the client has written a hash tag in the first key. */
+static bool first_key_has_tag(const struct kw_script_context *context) {
+    return context->key_count > 0 && context->args->data && kw_slot_has_tag(context->args->data, context->args->len);
+}
+
+/* Returns false if the call can run as it would without the key families. */
+static bool needs_names(const struct kw_script_context *context, unsigned flags) {
+    const struct kw_families *families = context->ns->families;
+    if (!families) return true;
+    for (size_t i = 0; i < context->key_count && context->args[i].data; i++) {
+        int family;
+        enum kw_family_match match = kw_families_find(families, context->args[i].data, context->args[i].len, &family);
+        if (match == KW_FAMILY_TAGGED || (family >= 0 && kw_families_strictest(families)->stream_maxlen)) return true;
+    }
+    /* Without translation, a script could reach a family's key by a stored name that the user's patterns match. */
+    if (context->user->restricts_scripts && context->user->matches_braces) return true;
+    if (!(flags & KW_SCRIPT_UNDECLARED_KEYS) || context->is_built_in) return false;
+    if (kw_families_effect(families) != KW_EFFECT_LEARNED) return kw_families_effect(families) == KW_EFFECT_ANY;
+    /* The module renames the arguments, so only a script that may find a key's name in a reply must change. */
+    bool stays_in_tag = context->is_function && !(flags & KW_SCRIPT_NODE_WIDE) && first_key_has_tag(context);
+    return context->facts && !stays_in_tag && !renames_only_arguments(context->facts, context->ns);
+}
+
+/* ---- Slots */
+
+static bool is_single_slot(const struct kw_script_context *context) {
+    return context->ns && kw_namespace_is_single_slot(context->ns);
+}
+
+/* Without the module, a family's tag counts too, because a script that writes could not run across slots. */
+static bool is_confined_by_tag(const struct kw_script_context *context) {
+    const struct kw_arg *key = context->args;
+    const struct kw_families *families = context->ns && context->lacks_module ? context->ns->families : NULL;
+    return first_key_has_tag(context) || (families && context->key_count > 0 && key->data &&
+                                          kw_families_store(families, key->data, key->len, NULL) > key->len);
+}
+
+static bool spans_slots(const struct kw_script_context *context) {
+    struct kw_str stored = {0};
+    unsigned first = 0;
+    bool spans = false;
+    for (size_t i = 0; i < context->key_count && !spans; i++) {
+        struct kw_arg key = context->args[i];
+        if (context->ns) {
+            kw_str_clear(&stored);
+            kw_namespace_append_stored(context->ns, &key, &stored);
+            if (stored.len) key = (struct kw_arg){stored.data, stored.len};
+        }
+        unsigned slot = kw_slot_of_key(key.data, key.len);
+        if (i == 0) first = slot;
+        spans = slot != first;
+    }
+    kw_str_deinit(&stored);
+    return spans;
+}
+
+/* A call whose keys share a slot gains nothing from moving them, and runs unchanged. */
+static uint64_t choose_moved_keys(const struct kw_script_context *context) {
+    if (!context->facts || context->is_built_in || context->needs_keys) return 0;
+    uint64_t movable = kw_script_movable_keys(context->facts, context->key_count);
+    return movable && !is_single_slot(context) && spans_slots(context) ? movable : 0;
+}
+
+/* Returns true if the script names SPUBLISH, or may take that name from its arguments. */
+static bool may_call_spublish(const struct kw_script_context *context, unsigned flags) {
+    for (size_t i = 0; flags & KW_SCRIPT_COMPUTED_CALLS && i < context->arg_count; i++)
+        if (kw_arg_is(&context->args[i], "spublish")) return true;
+    return flags & KW_SCRIPT_NAMES_SPUBLISH;
+}
+
+static bool may_leave_slot(const struct kw_script_context *context, const struct kw_script_plan *plan) {
+    /* A shard channel keeps its name, so its slot is not that of the database or of a declared key. */
+    if (context->ns && may_call_spublish(context, plan->flags)) return true;
+    if (!(plan->flags & KW_SCRIPT_UNDECLARED_KEYS) || is_single_slot(context) || context->is_built_in) return false;
+    /* A transaction fails such a call. If the script is not in the service, the node may have it from a recent EVAL. */
+    if (!context->facts) return context->may_exist && !context->lacks_module && !plan->is_replaced && !plan->names;
+    if (!is_confined_by_tag(context)) return true;
+    /* Without the module, a hash tag means what it does on Redis Cluster. It does for a function's keys too. */
+    return !context->lacks_module && (!context->is_function || plan->flags & KW_SCRIPT_NODE_WIDE);
+}
+
+/* Returns true if the script stays on one node although its database spans several. */
+static bool is_confined(const struct kw_script_context *context) {
+    bool can_leave = !context->is_fenced && !context->lacks_module;
+    return !can_leave && !is_single_slot(context);
+}
+
+struct kw_script_plan kw_script_plan(const struct kw_script_context *context) {
+    const struct kw_script_facts *facts = context->facts;
+    struct kw_script_plan plan = {.flags = facts ? facts->flags : KW_SCRIPT_ANY_KEY};
+    plan.guards_node = plan.flags & KW_SCRIPT_NODE_WIDE && !context->is_built_in && is_confined(context);
+    /* A function's globals are protected when it is turned into a script. */
+    plan.protects_globals = facts && facts->protection_count > 0 && !context->is_function;
+    plan.checks_permissions = context->user->restricts_scripts && !is_approved(context);
+    plan.moved_keys = choose_moved_keys(context);
+    plan.is_replaced = context->user->restricts_scripts || plan.guards_node || plan.protects_globals || plan.moved_keys;
+    if (context->ns && needs_names(context, plan.flags)) plan.names = choose_names(context, &plan);
+    plan.may_leave_slot = may_leave_slot(context, &plan);
+    return plan;
+}

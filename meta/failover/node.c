@@ -1,0 +1,126 @@
+/* Gives access to the Redis nodes that this metadata node monitors, also for other features. */
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/clock.h"
+#include "base/error.h"
+#include "meta/failover/handover.h"
+#include "meta/failover/internal.h"
+
+const char *kw_failover_node_name(const struct kw_map_node *node) {
+    static char text[2][KW_TOPO_HOST_MAX + 16];
+    static unsigned next_buffer;
+    char *to = text[next_buffer++ % 2];
+    snprintf(to, sizeof(text[0]), "%s:%u", node->host, node->port);
+    return to;
+}
+
+bool kw_failover_node_has_restarted(const struct kw_failover *failover, unsigned index) {
+    const struct kw_probe *probe = kw_failover_node_probe_at(failover, index);
+    return failover->map->nodes[index].primary && probe && probe->info_ms && probe->info.lease == KW_LEASE_WAITING;
+}
+
+struct kw_maintenance *kw_failover_node_maintenance(const struct kw_failover *failover) {
+    return failover ? failover->maintenance : NULL;
+}
+
+const struct kw_control_link_auth *kw_failover_node_auth(const struct kw_failover *failover) {
+    return failover->options.auth;
+}
+
+const struct kw_probe *kw_failover_node_probe(const struct kw_failover *failover, const char *id) {
+    return failover && failover->prober ? kw_failure_detector_find(failover->prober, id) : NULL;
+}
+
+bool kw_failover_node_lacks_module(const struct kw_failover *failover, const char *id) {
+    const struct kw_probe *probe = kw_failover_node_probe(failover, id);
+    return probe && probe->info_ms && !probe->info.has_module;
+}
+
+bool kw_failover_node_products_differ(const struct kw_failover *failover, struct kw_str *out) {
+    const struct kw_probe *first = NULL;
+    for (unsigned i = 0; failover && i < failover->map->node_count; i++) {
+        const struct kw_probe *probe = kw_failover_node_probe(failover, failover->map->nodes[i].id);
+        if (!probe || !probe->info_ms || probe->health == KW_HEALTH_GONE) continue;
+        if (!first) first = probe;
+        if (!kw_node_info_products_differ(&probe->info, &first->info)) continue;
+        const struct kw_map_node *other = &failover->map->nodes[kw_map_find(failover->map, first->id)];
+        if (out)
+            kw_str_printf(out, KW_PRODUCT_CONFLICT, kw_failover_node_name(&failover->map->nodes[i]),
+                          kw_node_info_product(&probe->info), kw_failover_node_name(other),
+                          kw_node_info_product(&first->info));
+        return true;
+    }
+    return false;
+}
+
+void kw_failover_node_query(struct kw_failover *failover, const char *id) {
+    const struct kw_probe *probe = kw_failover_node_probe(failover, id);
+    if (probe && !probe->queried_ms) kw_failure_detector_query(failover->prober, id);
+}
+
+bool kw_failover_node_poll_position(struct kw_failover *failover, const char *id,
+                                    const struct kw_replication_position *at) {
+    const struct kw_probe *probe = kw_failover_node_probe(failover, id);
+    if (probe && strcmp(probe->info.replid, at->replid) == 0 && probe->info.offset >= at->offset) return true;
+    kw_failover_node_query(failover, id);
+    return false;
+}
+
+struct kw_authority *kw_failover_node_authority(const struct kw_failover *failover) {
+    KW_ASSERT(failover->authority);
+    return failover->authority;
+}
+
+static struct kw_node_route route_to(const struct kw_failover *failover, const char *id) {
+    return (struct kw_node_route){.prober = failover ? failover->prober : NULL, .id = id};
+}
+
+int kw_failover_node_command(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn,
+                             void *ctx, int argc, const char **argv) {
+    if (!failover || !failover->authority) return KW_EUNREACHABLE;
+    return kw_authority_send(failover->authority, route_to(failover, id), fn, ctx, argc, argv, NULL);
+}
+
+int kw_failover_node_read(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
+                          int argc, const char **argv) {
+    return kw_authority_query(route_to(failover, id), fn, ctx, argc, argv, NULL);
+}
+
+struct request {
+    struct kw_failover *failover;
+    kw_node_reply_fn *fn;
+    uint64_t sent_ms;
+    char id[KW_TOPO_ID_LEN + 1];
+};
+
+static void on_reply(void *ctx, const redisReply *reply) {
+    struct request *request = ctx;
+    int index = reply && !request->failover->task.closing ? kw_map_find(request->failover->map, request->id) : -1;
+    if (index >= 0) request->fn(request->failover, index, reply, request->sent_ms);
+    kw_free(request);
+}
+
+bool kw_failover_node_send(struct kw_failover *failover, const char *id, kw_node_reply_fn *fn, int argc,
+                           const char **argv) {
+    struct request *request = kw_malloc(sizeof(*request));
+    *request = (struct request){.failover = failover, .fn = fn, .sent_ms = kw_clock_ms()};
+    snprintf(request->id, sizeof(request->id), "%s", id);
+    bool sent = kw_failover_node_command(failover, id, on_reply, request, argc, argv) == 0;
+    if (!sent) kw_free(request);
+    return sent;
+}
+
+void kw_failover_node_publish(struct kw_failover *failover, const struct kw_arg *channel, const struct kw_arg *text) {
+    const char *argv[] = {"PUBLISH", channel->data, text->data};
+    const size_t argv_len[] = {strlen(argv[0]), channel->len, text->len};
+    if (!failover || !failover->prober) return;
+    /* A paused node postpones PUBLISH and the probes behind it, so it would look unresponsive. */
+    int pausing = kw_handover_pausing_primary(kw_failover_state(failover));
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
+        const char *id = failover->map->nodes[i].id;
+        if ((int)i == pausing) continue;
+        if (kw_authority_query(route_to(failover, id), NULL, NULL, KW_ARRAY_LEN(argv), argv, argv_len) == 0) return;
+    }
+}

@@ -1,0 +1,24 @@
+/* Reads the limits on automatic failover from the replicated state. */
+#include "meta/failover/policy.h"
+
+#include <stdio.h>
+
+#include "base/clock.h"
+#include "cluster/failover/witness.h"
+#include "meta/history/state/history.h"
+
+unsigned kw_failover_policy_weakest_durability(const struct kw_meta_state *state) {
+    for (unsigned level = 1; level <= KW_DURABLE_MAX; level++) {
+        char key[KW_DURABLE_KEY_SIZE];
+        snprintf(key, sizeof(key), KW_DURABLE_KEY_FORMAT, level);
+        if (kw_meta_state_version(state, KW_META_FAMILIES, key)) return level;
+    }
+    return 0;
+}
+
+long long kw_failover_policy_pause_left_ms(const struct kw_meta_state *state) {
+    uint64_t until_ms, now_ms = kw_clock_wall_us() / 1000;
+    if (!kw_history_table_failover_pause(state, &until_ms)) return 0;
+    if (until_ms == 0) return -1;
+    return until_ms > now_ms ? (long long)(until_ms - now_ms) : 0;
+}

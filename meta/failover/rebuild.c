@@ -1,0 +1,150 @@
+/*
+ * Rebuilds a replica with a full synchronization, on request or because it is stuck: its link is up, but its position
+ * can never match its primary's. A replica that merely lags is left alone, because a rebuild would slow it further.
+ *
+ * The replica first leaves the in-sync set. It then gives up its replication history, as in kw_lease_leave_history(),
+ * and the cluster's timer reconnects it. It keeps its keys until the primary has sent a snapshot.
+ */
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/clock.h"
+#include "base/error.h"
+#include "base/log.h"
+#include "meta/failover/internal.h"
+
+enum {
+    FRESH_MS = 2000,             /* older INFO is no evidence */
+    STUCK_MS = 5000,             /* for symptoms that a healthy replica can have for a moment */
+    EXCLUDE_MS = 1000,           /* outlasts the commit of the set, and INFO from before the rebuild */
+    INTERVAL_MS = 5 * 60 * 1000, /* a lasting cause must not keep the primary busy with full synchronizations */
+};
+
+/* Returns the node's INFO if it is up and has reported recently, and otherwise NULL. */
+static const struct kw_node_info *fresh_info(const struct kw_failover *failover, int index, uint64_t now) {
+    const struct kw_probe *probe = index < 0 ? NULL : kw_failover_node_probe_at(failover, (unsigned)index);
+    bool fresh = probe && probe->health == KW_HEALTH_UP && probe->info_ms && probe->info_ms + FRESH_MS > now;
+    return fresh && !probe->info.loading ? &probe->info : NULL;
+}
+
+/* Returns why the node must keep its data, or NULL. */
+static const char *find_obstacle(const struct kw_failover *failover, int index, uint64_t now) {
+    const struct kw_map_node *node = &failover->map->nodes[index];
+    if (node->primary || node->primary_index < 0) return "it is not a replica";
+    const struct kw_node_info *replica = fresh_info(failover, index, now),
+                              *primary = fresh_info(failover, node->primary_index, now);
+    if (failover->op_version) return "a failover is in progress. Try again in a moment";
+    if (!primary || kw_node_info_is_replica(primary) || kw_node_info_is_fenced(primary) ||
+        failover->node_states[node->primary_index].health != KW_HEALTH_UP)
+        return "its primary is not serving, so the replica may have the best data. Restore the shard first";
+    if (!replica || !kw_node_info_is_replica(replica) || replica->syncing)
+        return "it is unreachable, or is already loading or synchronizing";
+    if (primary->keys == 0 && replica->keys > 0)
+        return "its primary has no keys, so it may be the only copy. To discard it anyway, remove it and add it again";
+    if (!kw_node_info_reads_dumps(replica, primary))
+        return "it cannot read the snapshots of its primary's server release. Upgrade it";
+    return replica->diverged ? "it has rejected writes of its primary. Fix the cause, and restart it" : NULL;
+}
+
+/* ---- rebuilding */
+
+struct attempt {
+    char node[KW_TOPO_HOST_MAX + 16];
+    kw_failover_done *done; /* NULL for an automatic rebuild */
+    void *ctx;
+};
+
+/* The command always fails, because its invalid offset keeps this connection from becoming a replica's. */
+static void on_reply(void *ctx, const redisReply *reply) {
+    struct attempt *attempt = ctx;
+    const char *why = !reply || reply->type != REDIS_REPLY_ERROR ? "it did not respond" : reply->str;
+    if (strstr(why, "not an integer") || strstr(why, "pending output")) why = NULL;
+    if (attempt->done) {
+        attempt->done(attempt->ctx, why);
+    } else if (why) {
+        kw_log(KW_LOG_WARNING, "failover: Cannot rebuild replica %s: %.200s", attempt->node, why);
+    }
+    kw_free(attempt);
+}
+
+/* Keeps the replica out of the set, and rebuilds it if it has left. `done` gets the result either way. */
+static void advance(struct kw_failover *failover, int index, kw_failover_done *done, void *ctx) {
+    const struct kw_map_node *node = &failover->map->nodes[index];
+    struct kw_failover_rebuild *rebuild = &failover->node_states[index].rebuild;
+    rebuild->excluded_until_ms = kw_clock_ms() + EXCLUDE_MS;
+    if (node->sync != KW_SYNC_OUT) {
+        if (done) done(ctx, "");
+        return;
+    }
+    /* The node rejects the command if it has been promoted or has changed its history since. */
+    const char *argv[] = {"PSYNC", kw_failover_node_probe(failover, node->id)->info.replid, "none", "FAILOVER"};
+    struct attempt *attempt = kw_calloc(1, sizeof(*attempt));
+    *attempt = (struct attempt){.done = done, .ctx = ctx};
+    snprintf(attempt->node, sizeof(attempt->node), "%s:%u", node->host, node->port);
+    int err = kw_failover_node_command(failover, node->id, on_reply, attempt, KW_ARRAY_LEN(argv), argv);
+    if (err == KW_ENOTLEADER) { /* this does not count as an attempt */
+        kw_free(attempt);
+        if (done) done(ctx, "");
+        return;
+    }
+    *rebuild = (struct kw_failover_rebuild){.excluded_until_ms = rebuild->excluded_until_ms,
+                                            .next_ms = kw_clock_ms() + INTERVAL_MS};
+    kw_log(KW_LOG_WARNING, "failover: Rebuilding replica %s:%u with a full synchronization, %s.", node->host,
+           node->port, done ? "as requested" : "because it cannot catch up with its primary");
+    if (err) on_reply(attempt, NULL);
+    kw_failure_detector_query(failover->prober, node->id);
+}
+
+const char *kw_failover_rebuild_check(const struct kw_failover *failover, const char *id) {
+    int index = failover && failover->is_leader ? kw_map_find(failover->map, id) : -1;
+    if (index < 0) return "this metadata node is not the leader, or does not know it";
+    return find_obstacle(failover, index, kw_clock_ms());
+}
+
+void kw_failover_rebuild_start(struct kw_failover *failover, const char *id, kw_failover_done *done, void *ctx) {
+    KW_ASSERT(done && !kw_failover_rebuild_check(failover, id));
+    kw_task_schedule(&failover->task, 0);
+    advance(failover, kw_map_find(failover->map, id), done, ctx);
+}
+
+/* ---- finding stuck replicas */
+
+/*
+ * After a fallback to SYNC, a replica counts its offset from 0. Its backlog shows that until it wraps. From then on,
+ * the replica applies what its primary sends, but keeps returning to exactly the same distance.
+ */
+static bool is_stuck(struct kw_failover_rebuild *rebuild, enum kw_sync sync, const struct kw_node_info *replica,
+                     const struct kw_node_info *primary, uint64_t now) {
+    bool follows = strcmp(replica->replid, primary->replid) == 0;
+    long long gap = follows ? primary->offset - replica->offset : -1;
+    if (replica->used_sync || sync == KW_SYNC_IN || (follows && gap <= 0)) {
+        rebuild->gap = 0;
+        return replica->used_sync;
+    }
+    if (gap != rebuild->gap && (rebuild->gap == 0 || now - rebuild->seen_ms >= FRESH_MS)) {
+        rebuild->gap = gap;
+        rebuild->offset = replica->offset;
+        rebuild->since_ms = now;
+    }
+    if (gap != rebuild->gap) return rebuild->stuck;
+    rebuild->seen_ms = now;
+    return now - rebuild->since_ms >= STUCK_MS && (!follows || replica->offset > rebuild->offset);
+}
+
+void kw_failover_rebuild_if_stuck(struct kw_failover *failover, unsigned index, uint64_t now) {
+    const struct kw_map_node *node = &failover->map->nodes[index];
+    struct kw_failover_rebuild *rebuild = &failover->node_states[index].rebuild;
+    const struct kw_node_info *replica = node->primary ? NULL : fresh_info(failover, (int)index, now),
+                              *primary = fresh_info(failover, node->primary_index, now);
+    bool linked = replica && primary && strcmp(replica->link, "up") == 0;
+    if (!linked) rebuild->gap = 0;
+    rebuild->stuck = linked && is_stuck(rebuild, node->sync, replica, primary, now);
+    if (rebuild->stuck && now >= rebuild->next_ms && !find_obstacle(failover, (int)index, now))
+        advance(failover, (int)index, NULL, NULL);
+}
+
+bool kw_failover_rebuild_is_needed(const struct kw_failover *failover, const char *id) {
+    int index = failover ? kw_map_find(failover->map, id) : -1;
+    return index >= 0 && failover->node_states[index].rebuild.stuck;
+}

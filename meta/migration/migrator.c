@@ -1,0 +1,319 @@
+/*
+ * Runs an operation from several sources at once. Each transfer in progress has its own control loop (migration.c).
+ * This file assigns the transfers to them, keeps them out of each other's way, and combines their status.
+ *
+ * Windows overlap only if they use MIGRATE, and have the same target and different sources. Two targets would keep
+ * outbidding each other's epoch. An atomic window runs alone: Redis imports from one source at a time, the servers
+ * reject SETSLOT meanwhile, and a target that freezes in a handover would pause the writes of every source. All loops
+ * write one record with compare-and-swap, so each decision is based on the other windows as they are committed.
+ */
+#include "meta/migration/internal.h"
+
+#include <stdio.h>
+
+#include "base/alloc.h"
+#include "base/clock.h"
+#include "base/log.h"
+#include "meta/failover/handover.h"
+#include "meta/state/operations.h"
+
+enum { SOURCES = KW_MIGRATION_SOURCES_MAX, TURN_MS = 1, WINDOW_TURN_MS = 100, COACCESS_MS = 20 };
+enum { ACTIVE_MAX = 4 }; /* sources that migrate to one destination at once */
+
+static bool can_overlap(const struct kw_map *map, const struct kw_migration_transfer *one,
+                        const struct kw_migration_transfer *other) {
+    return kw_handover_primary(map, one->to) == kw_handover_primary(map, other->to) &&
+           kw_handover_primary(map, one->from) != kw_handover_primary(map, other->from);
+}
+
+/* ---- admission */
+
+static bool is_atomic(const struct kw_migration *mig) {
+    return mig->op.step == KW_MIGRATION_READY ? kw_migration_atomic_is_chosen(mig)
+                                              : mig->op.step == KW_MIGRATION_ATOMIC;
+}
+
+/* Returns true if MEASURE has set `fallback`. A reset in the middle of its last call leaves only `measured` set. */
+static bool has_chosen(const struct kw_migration *mig) {
+    return mig->progress.ready || mig->progress.measured;
+}
+
+/* Returns true if the source has a window or is choosing one. */
+static bool is_active(const struct kw_migration *mig) {
+    return mig->op.transfer_count > 0 && (kw_migration_op_has_window(&mig->op) || mig->busy || has_chosen(mig));
+}
+
+/* Further sources would add to the load that throttling reduces, so they join only at full speed. */
+static bool may_open_window(const struct kw_migration *mig) {
+    unsigned active = 0;
+    for (const struct kw_migration *other = mig->migrator->sources; other < mig->migrator->sources + SOURCES; other++) {
+        if (other == mig || !is_active(other)) continue;
+        if (!can_overlap(kw_migration_map(mig), mig->op.transfers, other->op.transfers)) return false;
+        if (is_atomic(other) || (has_chosen(mig) && kw_migration_atomic_is_chosen(mig))) return false;
+        active++;
+    }
+    return active == 0 || (active < ACTIVE_MAX && kw_migrator_pace(mig->migrator) == 100);
+}
+
+/* Returns true if the action sends keys to the target, or interferes with such a batch. */
+static bool uses_target(const struct kw_migration *mig, enum kw_migration_action action) {
+    return action == KW_MIGRATION_SEND || action == KW_MIGRATION_INSTALL ||
+           (action == KW_MIGRATION_ACCEPT && (mig->has_failed_batch || mig->sending.unreleased.len));
+}
+
+/* Proxies can hold back notifications for only one batch, and a repair closes all of the target's MIGRATE connections.
+ */
+static bool needs_target_alone(const struct kw_migration *mig, enum kw_migration_action action) {
+    return action == KW_MIGRATION_ACCEPT || !mig->sending.shares_target;
+}
+
+static bool may_use_target(const struct kw_migration *mig, enum kw_migration_action action) {
+    bool alone = needs_target_alone(mig, action);
+    for (const struct kw_migration *other = mig->migrator->sources; other < mig->migrator->sources + SOURCES; other++) {
+        if (other == mig) continue;
+        if (other->busy && uses_target(other, other->step.action) &&
+            (alone || needs_target_alone(other, other->step.action)))
+            return false;
+        if (!alone && other->sending.awaits_target) return false;
+        if (action == KW_MIGRATION_SEND && other->sending.unreleased.len && !other->alarm) return false;
+    }
+    return true;
+}
+
+/* A second record would fail its version check, and then wait longer. */
+static bool is_recording(const struct kw_migrator *migrator) {
+    for (const struct kw_migration *mig = migrator->sources; mig < migrator->sources + SOURCES; mig++) {
+        if (mig->busy && mig->step.action == KW_MIGRATION_RECORD) return true;
+    }
+    return false;
+}
+
+void kw_migrator_admit(struct kw_migration *mig, struct kw_migration_next *next) {
+    enum kw_migration_action action = next->action;
+    bool opens =
+        mig->op.step == KW_MIGRATION_READY && (action == KW_MIGRATION_MEASURE || action == KW_MIGRATION_RECORD);
+    unsigned wait_ms = 0;
+    if (action == KW_MIGRATION_FINISH && kw_migration_op_has_window(&mig->migrator->op)) {
+        wait_ms = WINDOW_TURN_MS;
+    } else if (opens && !may_open_window(mig)) {
+        mig->progress.ready = mig->progress.measured = false;
+        wait_ms = WINDOW_TURN_MS;
+    } else if (action == KW_MIGRATION_RECORD && is_recording(mig->migrator)) {
+        wait_ms = TURN_MS;
+    } else if (uses_target(mig, action) && !may_use_target(mig, action)) {
+        mig->sending.awaits_target = needs_target_alone(mig, action);
+        wait_ms = TURN_MS;
+    }
+    if (wait_ms) *next = (struct kw_migration_next){.action = KW_MIGRATION_WAIT, .wait_ms = wait_ms};
+}
+
+/* ---- assigning the transfers */
+
+/* For each source, the index of its transfer in the record, or -1. */
+struct assignment {
+    int transfers[SOURCES];
+    unsigned count;
+};
+
+static bool is_assigned(const struct assignment *assignment, unsigned transfer) {
+    for (unsigned i = 0; i < SOURCES; i++) {
+        if (assignment->transfers[i] == (int)transfer) return true;
+    }
+    return false;
+}
+
+/* A transfer is recognized by its slots, because its index and its node IDs change. Returns SOURCES if it is new. */
+static unsigned previous_source(const struct kw_migrator *migrator, unsigned transfer) {
+    unsigned slot = kw_slot_set_next(&migrator->op.transfers[transfer].slots, 0);
+    for (unsigned i = 0; slot < KW_SLOT_COUNT && i < SOURCES; i++) {
+        const struct kw_migration_op *op = &migrator->sources[i].op;
+        if (op->transfer_count > 0 && kw_slot_set_has(&op->transfers[0].slots, slot)) return i;
+    }
+    return SOURCES;
+}
+
+static bool fits(const struct kw_migrator *migrator, const struct assignment *assignment, unsigned transfer) {
+    const struct kw_migration_transfer *transfers = migrator->op.transfers;
+    for (unsigned i = 0; i < SOURCES; i++) {
+        int other = assignment->transfers[i];
+        if (other >= 0 && !can_overlap(kw_migration_map(migrator->sources), &transfers[transfer], &transfers[other]))
+            return false;
+    }
+    return assignment->count < ACTIVE_MAX;
+}
+
+/* Assigns the transfers that have a window, or else those that fit. `known` selects those that already had a source. */
+static void assign(const struct kw_migrator *migrator, struct assignment *assignment, bool with_window, bool known) {
+    const struct kw_migration_op *op = &migrator->op;
+    for (unsigned i = 0; i < op->transfer_count && assignment->count < SOURCES; i++) {
+        bool eligible = with_window ? kw_migration_op_step(op, i) != KW_MIGRATION_READY : fits(migrator, assignment, i);
+        if (!eligible || is_assigned(assignment, i)) continue;
+        unsigned source = known ? previous_source(migrator, i) : 0;
+        while (!known && assignment->transfers[source] >= 0) source++;
+        if (source == SOURCES || assignment->transfers[source] >= 0) continue;
+        assignment->transfers[source] = (int)i;
+        assignment->count++;
+    }
+}
+
+static void assign_transfers(struct kw_migrator *migrator) {
+    struct assignment assignment = {0};
+    for (unsigned i = 0; i < SOURCES; i++) assignment.transfers[i] = -1;
+    if (migrator->op.step != KW_MIGRATION_ENDED) {
+        assign(migrator, &assignment, true, true);
+        assign(migrator, &assignment, true, false);
+        assign(migrator, &assignment, false, true);
+        assign(migrator, &assignment, false, false);
+        if (assignment.count == 0) assignment.transfers[0] = 0; /* it records the end */
+    }
+    for (unsigned i = 0; i < SOURCES; i++) kw_migration_load(&migrator->sources[i], assignment.transfers[i]);
+}
+
+/* ---- committed operations */
+
+static void log_change(const struct kw_migration_op *op, enum kw_migration_step before) {
+    if (before == op->step) return;
+    if (op->step == KW_MIGRATION_ENDED) {
+        kw_log(KW_LOG_NOTICE, "migration: Finished after migrating %u of %u slot%s and %llu key%s%s%s.", op->moved,
+               op->total, op->total == 1 ? "" : "s", op->keys, op->keys == 1 ? "" : "s", op->why[0] ? ": " : "",
+               op->why);
+    } else if (before == KW_MIGRATION_ENDED) {
+        kw_log(KW_LOG_NOTICE, "migration: Migrating %u slot%s.", op->total, op->total == 1 ? "" : "s");
+    }
+}
+
+static void load_op(struct kw_migrator *migrator, bool is_leader) {
+    const struct kw_meta_state *state = kw_raft_node_state(migrator->sources->options.raft_node);
+    enum kw_migration_step before = migrator->op.step;
+    uint64_t version = kw_meta_state_version(state, KW_META_OPERATIONS, KW_MIGRATION_KEY);
+    if (version == migrator->op_version) return;
+    kw_migration_op_deinit(&migrator->op);
+    bool known = kw_operations_read_migration(&migrator->op, state);
+    if (!known) migrator->op.step = KW_MIGRATION_ENDED;
+    if (version && !known)
+        kw_log(KW_LOG_WARNING,
+               "migration: Ignoring an operation that this version does not support. Upgrade this metadata node.");
+    migrator->op_version = version;
+    if (is_leader) log_change(&migrator->op, before);
+    assign_transfers(migrator);
+}
+
+/* A new leader can still apply its predecessor's last record. Its own records only repeat its table. */
+static void load_affinity(struct kw_migrator *migrator, bool is_leader) {
+    const struct kw_meta_state *state = kw_migration_state(migrator->sources);
+    uint64_t version = kw_meta_state_version(state, KW_META_CLUSTER, KW_AFFINITY_KEY);
+    bool has_new_role = is_leader != migrator->sources->is_leader;
+    if (!has_new_role && version == migrator->affinity_version) return;
+    struct kw_arg record = kw_meta_state_value(state, KW_META_CLUSTER, KW_AFFINITY_KEY);
+    if (has_new_role || !kw_affinity_matches(&migrator->affinity, record))
+        kw_affinity_decode(&migrator->affinity, record, kw_clock_ms());
+    migrator->affinity_version = version;
+}
+
+void kw_migrator_update(struct kw_migrator *migrator) {
+    if (!migrator || migrator->sources->task.closing) return;
+    bool is_leader = kw_raft_node_role(migrator->sources->options.raft_node) == KW_ROLE_LEADER;
+    load_affinity(migrator, is_leader);
+    load_op(migrator, is_leader);
+    for (unsigned i = 0; i < SOURCES; i++) kw_migration_refresh(&migrator->sources[i], is_leader);
+}
+
+/* ---- status and reports */
+
+static bool needs_operator(const struct kw_migration *mig) {
+    return mig->alarm == mig->hold || (mig->alarm == mig->stall.reason && mig->stall.rejected);
+}
+
+/* Returns a source that is stalled, or NULL. Prefers one that needs an operator. */
+static const struct kw_migration *find_stalled(const struct kw_migrator *migrator) {
+    const struct kw_migration *found = NULL;
+    for (unsigned i = 0; migrator && i < SOURCES; i++) {
+        const struct kw_migration *mig = &migrator->sources[i];
+        if (!mig->is_leader || !mig->alarm || !mig->alarm[0]) continue;
+        if (!found || needs_operator(mig)) found = mig;
+    }
+    return found;
+}
+
+const char *kw_migrator_alarm(const struct kw_migrator *migrator) {
+    const struct kw_migration *mig = find_stalled(migrator);
+    return mig ? mig->alarm : NULL;
+}
+
+bool kw_migrator_is_failing(const struct kw_migrator *migrator) {
+    const struct kw_migration *mig = find_stalled(migrator);
+    return mig && needs_operator(mig);
+}
+
+unsigned long long kw_migrator_keys(const struct kw_migrator *migrator) {
+    unsigned long long keys = 0;
+    for (unsigned i = 0; migrator && i < SOURCES; i++) {
+        const struct kw_migration *mig = &migrator->sources[i];
+        if (mig->is_leader && mig->op.step == KW_MIGRATION_OPEN) keys += mig->keys;
+    }
+    return keys;
+}
+
+unsigned long long kw_migrator_copied_bytes(const struct kw_migrator *migrator) {
+    unsigned long long bytes = 0;
+    for (unsigned i = 0; migrator && i < SOURCES; i++) {
+        const struct kw_migration *mig = &migrator->sources[i];
+        if (mig->is_leader) bytes += mig->copied_bytes.committed + mig->copied_bytes.pending;
+    }
+    return bytes;
+}
+
+void kw_migrator_report_coaccess(struct kw_migrator *migrator, unsigned slot, unsigned anchor) {
+    struct kw_migration *mig = migrator ? migrator->sources : NULL;
+    if (!mig || !mig->is_leader || mig->options.settings->affinity_ttl_s == 0) return;
+    kw_affinity_record(&migrator->affinity, kw_migration_map(mig), slot, anchor, kw_clock_ms());
+    kw_task_schedule(&mig->task, COACCESS_MS); /* wait for related reports, which arrive together */
+}
+
+void kw_migrator_report_latency(struct kw_migrator *migrator, const struct kw_pace_report *report) {
+    for (unsigned i = 0; migrator && i < SOURCES; i++)
+        kw_pace_observe(&migrator->sources[i].pace, &migrator->sources->options.settings->migration, report,
+                        kw_clock_us());
+}
+
+/* All sources get the same reports, so their speeds differ only while one is starting. */
+unsigned kw_migrator_pace(const struct kw_migrator *migrator) {
+    unsigned speed = 0;
+    for (unsigned i = 0; migrator && i < SOURCES; i++) {
+        const struct kw_migration *mig = &migrator->sources[i];
+        unsigned own = kw_pace_speed(&mig->pace, &mig->options.settings->migration, kw_clock_us());
+        if (mig->op.step != KW_MIGRATION_ENDED && own > speed) speed = own;
+    }
+    return speed ? speed : 100;
+}
+
+void kw_migrator_colocated_slots(const struct kw_migrator *migrator, struct kw_slot_set *slots) {
+    if (migrator) kw_affinity_slots(&migrator->affinity, slots);
+}
+
+/* ---- lifecycle */
+
+struct kw_migrator *kw_migrator_new(uv_loop_t *loop, const struct kw_migration_options *options) {
+    struct kw_migrator *migrator = kw_calloc(1, sizeof(*migrator));
+    migrator->op.step = KW_MIGRATION_ENDED;
+    migrator->open_tasks = SOURCES;
+    for (unsigned i = 0; i < SOURCES; i++) kw_migration_init(&migrator->sources[i], loop, migrator, options);
+    return migrator;
+}
+
+void kw_migrator_close(struct kw_migrator *migrator) {
+    for (unsigned i = 0; i < SOURCES; i++) kw_migration_stop(&migrator->sources[i]);
+}
+
+/* A stale claim to exactly a shard's slots only demotes its primary. Any other claim makes the servers delete keys. */
+const char *kw_migrator_find_hold(char out[KW_MIGRATION_HOLD_SIZE], const struct kw_map *map,
+                                  const struct kw_migration_transfer *transfer) {
+    const struct kw_map_node *node = kw_map_find_replaced(map, kw_handover_primary(map, transfer->from));
+    if (!node) node = kw_map_find_replaced(map, kw_handover_primary(map, transfer->to));
+    if (!node) return NULL;
+    snprintf(out, KW_MIGRATION_HOLD_SIZE,
+             "the former primary %s:%u has not rejoined its shard. Start it, or make sure that it stays down and run "
+             "`keyway-cli node remove %s:%u`",
+             node->host, node->port, node->host, node->port);
+    return out;
+}

@@ -1,0 +1,32 @@
+/* Hash slots and their tags are those of cluster/slot.c. */
+#include "module/lib/key.h"
+
+#include <string.h>
+
+int kw_key_slot(struct kw_text key) {
+    return (int)kw_slot_of_key(key.data, key.len);
+}
+
+bool kw_key_list_shares_slot(struct kw_text_list keys) {
+    for (size_t i = 1; i < keys.count; i++)
+        if (kw_key_slot(keys.items[i]) != kw_key_slot(keys.items[0])) return false;
+    return true;
+}
+
+struct kw_text kw_key_internal_name(struct kw_arena *arena, int slot, const char *kind, struct kw_text id) {
+    size_t fixed = sizeof("keyway:{@@@@}") - 1, kind_length = strlen(kind);
+    char *name = kw_arena_alloc(arena, fixed + kind_length + id.len);
+    memcpy(name, "keyway:{@@@@}", fixed); /* NOLINT(bugprone-not-null-terminated-result) */
+    memcpy(name + strlen("keyway:{"), kw_slot_tag((unsigned)slot), KW_SLOT_TAG_LEN);
+    memcpy(mempcpy(name + fixed, kind, kind_length), id.data, id.len);
+    return (struct kw_text){name, fixed + kind_length + id.len};
+}
+
+bool kw_key_is_internal(struct kw_text key) {
+    return kw_text_skip(&key, "keyway:") && (kw_text_skip(&key, "{") || kw_text_skip(&key, "fence:{"));
+}
+
+bool kw_key_is_shard(struct kw_text key) {
+    return key.len == strlen("keyway:{@@@@}shard") && kw_text_skip(&key, "keyway:{") &&
+           kw_text_equals(kw_text_from(key, strlen("@@@@")), KW_TEXT("}shard"));
+}

@@ -1,0 +1,20 @@
+/* The order of the clients that wait in a proxy. A ticket identifies one of them among those of all proxies. */
+#pragma once
+
+#include "module/lib/text.h"
+#include "module/server/api.h"
+
+rm_command_fn kw_module_wait_queue_command;
+bool kw_module_wait_queue_exists(struct kw_text key);
+/* Call from the server's periodic timer. */
+void kw_module_wait_queue_tick(void);
+/* Removes all of the client's tickets. */
+void kw_module_wait_queue_forget_client(uint64_t client_id);
+/* Invalidates the versions of the keys that have not been peeked at recently, or of all keys. */
+void kw_module_wait_queue_expire_versions(bool all);
+/*
+ * Call before a step runs a client's command that may write. If that is LMPOP or ZMPOP and its last argument is
+ * KW.VERSION:<version>, removes the argument. It then returns false if the version is invalid, or if the pop needs an
+ * element that has been pushed to the list since.
+ */
+bool kw_module_wait_queue_admit_call(struct kw_text_list *argv);

@@ -1,0 +1,131 @@
+/*
+ * Compares and records the keyspace settings. All shards are read before and after the write, so if two proxies start
+ * at once with different settings, at least one detects the mismatch.
+ */
+#include "proxy/keyspace/fingerprint.h"
+
+#include <string.h>
+#include <strings.h>
+#include <unistd.h>
+
+#include "base/alloc.h"
+#include "base/log.h"
+#include "cluster/keyspace/families.h"
+#include "cluster/keyspace/namespace.h"
+#include "cluster/nodes/primaries.h"
+#include "cluster/redis_reply.h"
+#include "cluster/topology/topology.h"
+#include "lua/library/library.h"
+#include "lua/scripts/embedded.h"
+#include "proxy/settings/settings.h"
+
+#define LIBRARY KW_NAMES_LIBRARY
+
+struct kw_fingerprint {
+    struct kw_primaries *round; /* owned; NULL once the check has finished */
+    struct kw_str code;         /* owned; the library, with the settings in a trailing comment */
+    size_t settings_at;         /* their offset in `code` */
+    bool writes;                /* the settings are nondefault and not written yet */
+    int spread;                 /* enum kw_channels_spread; this proxy's, until a shard reports the cluster's */
+    kw_fingerprint_fn *agreed;
+    void *ctx;
+};
+
+static void print_settings(struct kw_str *out, const struct kw_settings *settings) {
+    if (settings->databases != KW_DATABASES_MAX) kw_str_printf(out, " databases %lld;", settings->databases);
+    if (settings->channels_spread)
+        kw_str_printf(out, " channels-spread %s;", settings->channels_spread == KW_CHANNELS_SPREAD_ALL ? "all" : "yes");
+    for (unsigned n = 1; n < KW_DATABASES_MAX; n++) {
+        if (kw_namespace_get(n)->spread) kw_str_printf(out, " databases-spread %u;", n);
+    }
+    for (const char *line = kw_families_text(kw_namespace_families()); *line;) {
+        size_t len = strcspn(line, "\r\n");
+        kw_str_printf(out, " family %.*s;", (int)len, line);
+        line += len + (line[len] != '\0');
+    }
+}
+
+static void on_loaded(void *ctx KW_UNUSED, const redisReply *reply) {
+    if (kw_redis_reply_is(reply, REDIS_REPLY_ERROR) && !strstr(reply->str, "Library '" LIBRARY "' already exists")) {
+        kw_log(KW_LOG_NOTICE, "Cannot record this proxy's key family and database settings on a shard: %.150s",
+               reply->str);
+    }
+}
+
+static const char *settings_in(const struct kw_fingerprint *check, const char *code) {
+    return strlen(code) > check->settings_at ? code + check->settings_at + 1 : "defaults";
+}
+
+/* Returns how much of `settings` to log: at most 300 bytes, without the final semicolon. */
+static int shown_len(const char *settings) {
+    size_t len = strnlen(settings, 300);
+    return (int)(len > 0 && settings[len - 1] == ';' ? len - 1 : len);
+}
+
+static void on_listed(void *ctx, const redisReply *reply) {
+    struct kw_fingerprint *check = ctx;
+    const redisReply *library = reply && reply->elements == 1 ? reply->element[0] : NULL;
+    const char *code = library && library->elements ? library->element[library->elements - 1]->str : NULL;
+    if (code && strcmp(code, check->code.data) != 0) {
+        const char *local = settings_in(check, check->code.data), *recorded = settings_in(check, code);
+        kw_log(KW_LOG_WARNING,
+               "Exiting: this proxy's key family and database settings differ from those recorded on the shards, so "
+               "clients would see different keys. This proxy has [%.*s] and the shards have [%.*s]. Correct the "
+               "configuration, or see docs/develop/families.md to change the recorded settings.",
+               shown_len(local), local, shown_len(recorded), recorded);
+        _exit(1);
+    }
+}
+
+static void on_info(void *ctx, const redisReply *reply) {
+    struct kw_fingerprint *check = ctx;
+    char value[8];
+    kw_redis_reply_info_text(kw_redis_reply_string(reply), "keyway_channels_spread", value, sizeof(value));
+    if (strcasecmp(value, "no") == 0) check->spread = KW_CHANNELS_SPREAD_NO;
+    if (strcasecmp(value, "yes") == 0) check->spread = KW_CHANNELS_SPREAD_YES;
+    if (strcasecmp(value, "all") == 0) check->spread = KW_CHANNELS_SPREAD_ALL;
+}
+
+/* Sends `first` to every shard, and then reads its settings. */
+static void compare_after(struct kw_fingerprint *check, struct kw_primaries_command first) {
+    const struct kw_primaries_command commands[] = {
+        first, {on_listed, {"FUNCTION", "LIST", "LIBRARYNAME", LIBRARY, "WITHCODE"}}};
+    kw_primaries_send(check->round, commands, KW_ARRAY_LEN(commands));
+}
+
+static void on_compared(void *ctx) {
+    struct kw_fingerprint *check = ctx;
+    if (check->writes) {
+        check->writes = false;
+        compare_after(check, (struct kw_primaries_command){on_loaded, {"FUNCTION", "LOAD", check->code.data}});
+        return;
+    }
+    kw_primaries_free(check->round);
+    check->round = NULL;
+    check->agreed(check->ctx, check->spread);
+}
+
+struct kw_fingerprint *kw_fingerprint_check(uv_loop_t *loop, const struct kw_topology *topology,
+                                            const struct kw_settings *settings, kw_fingerprint_fn *agreed, void *ctx) {
+    KW_ASSERT(agreed && topology->primary_count > 0);
+    const struct kw_control_link_auth auth = {settings->cluster_username, settings->cluster_password, 0};
+    struct kw_fingerprint *check = kw_calloc(1, sizeof(*check));
+    check->agreed = agreed;
+    check->spread = settings->channels_spread;
+    check->ctx = ctx;
+    kw_lua_embedded_append_state_library(&check->code, LIBRARY, LIBRARY);
+    kw_str_append_text(&check->code, "\n--");
+    check->settings_at = check->code.len;
+    print_settings(&check->code, settings);
+    check->writes = check->code.len > check->settings_at;
+    check->round = kw_primaries_new(loop, topology, &auth, on_compared, check);
+    compare_after(check, (struct kw_primaries_command){on_info, {"INFO", "keyway"}});
+    return check;
+}
+
+void kw_fingerprint_free(struct kw_fingerprint *check) {
+    if (!check) return;
+    kw_primaries_free(check->round);
+    kw_str_deinit(&check->code);
+    kw_free(check);
+}

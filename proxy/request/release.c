@@ -1,0 +1,109 @@
+/* Detaches requests from their pipeline. Each is freed now, or left to the link or the task that still refers to it. */
+#include "proxy/request/release.h"
+
+#include "proxy/core/pipeline.h"
+#include "proxy/core/worker.h"
+#include "proxy/request/active_list.h"
+#include "proxy/request/coalesce.h"
+#include "proxy/request/durable.h"
+#include "proxy/request/unblock.h"
+#include "proxy/request/wait_queue.h"
+#include "proxy/request/watch.h"
+#include "proxy/upstream/link_internal.h"
+
+/* Returns true if the request is waiting for its node or for replicas. */
+static bool has_link(const struct kw_request *req) {
+    return req->state == KW_REQ_INFLIGHT || req->state == KW_REQ_REPLICATING;
+}
+
+static void release_part(struct kw_worker *worker, struct kw_request *part) {
+    if (part->state == KW_REQ_REPLICATING) kw_durable_release(worker, part);
+    if (part->state == KW_REQ_COALESCED) kw_coalesce_leave(part);
+    if (part->state != KW_REQ_INFLIGHT) {
+        kw_request_free(worker, part);
+        return;
+    }
+    kw_outq_clear(&part->reply, worker->pool);
+    part->pipeline = NULL;
+    part->parent = NULL;
+}
+
+static void release_group(struct kw_worker *worker, struct kw_request *parent) {
+    for (uint32_t i = 0; i < parent->group->part_count; i++) {
+        struct kw_request *part = parent->group->parts[i];
+        parent->group->parts[i] = NULL;
+        if (!part) continue;
+        struct kw_link *link = part->flags & KW_REQF_EXCLUSIVE && has_link(part) ? part->link : NULL;
+        (part->group ? release_group : release_part)(worker, part);
+        if (link) kw_link_abandon(link);
+    }
+    kw_request_free(worker, parent);
+}
+
+/* Frees a disconnected client's request, now or when its reply arrives. */
+static void release_request(struct kw_worker *worker, struct kw_request *req) {
+    req->queue_next = NULL;
+    if (req->flags & KW_REQF_ASYNC) {
+        req->pipeline = NULL;
+        return;
+    }
+    if (req->group) {
+        release_group(worker, req);
+        return;
+    }
+    struct kw_link *link = has_link(req) ? req->link : NULL;
+    bool exclusive = req->flags & KW_REQF_EXCLUSIVE;
+    bool probing = exclusive && link && link->streaming == req && !kw_link_awaits(link, req);
+    if (exclusive && link && link->streaming == req) link->streaming = NULL;
+    bool blocks = exclusive && req->flags & KW_REQF_UNBOUNDED && req->state == KW_REQ_INFLIGHT;
+    if (blocks && link && kw_unblock_adopt_abandoned(link, req)) return;
+    if (probing) {
+        /* The link does not have the request yet, only the EXISTS before it. */
+        kw_request_free(worker, req);
+    } else {
+        release_part(worker, req);
+    }
+    /* Closing the connection cancels the command on the node. */
+    if (exclusive && link) kw_link_abandon(link);
+}
+
+void kw_request_release_all(struct kw_pipeline *pipeline) {
+    KW_ASSERT(pipeline->closing);
+    kw_active_list_drop(pipeline);
+    struct kw_request *req = pipeline->queue_head;
+    pipeline->queue_head = pipeline->queue_tail = NULL;
+    pipeline->active_head = pipeline->active_tail = NULL;
+    pipeline->inflight = 0;
+    pipeline->held_bytes = 0;
+    while (req) {
+        struct kw_request *next = req->queue_next;
+        kw_wait_queue_leave(pipeline, req);
+        release_request(pipeline->worker, req);
+        req = next;
+    }
+    kw_watch_release(pipeline);
+}
+
+static void deactivate(struct kw_pipeline *pipeline, struct kw_request *req) {
+    if (!req || !req->pipeline) return;
+    pipeline->held_bytes -= req->reply.bytes;
+    if (!req->group && (req->state == KW_REQ_PARKED || req->state == KW_REQ_INFLIGHT)) kw_active_list_remove(req);
+    for (uint32_t i = 0; req->group && i < req->group->part_count; i++) deactivate(pipeline, req->group->parts[i]);
+}
+
+void kw_request_release_unlinked(struct kw_pipeline *pipeline, struct kw_request *req) {
+    KW_ASSERT(req->pipeline == pipeline && pipeline->inflight > 0);
+    deactivate(pipeline, req);
+    pipeline->inflight--;
+    kw_wait_queue_leave(pipeline, req);
+    release_request(pipeline->worker, req);
+}
+
+void kw_request_release_last(struct kw_pipeline *pipeline) {
+    struct kw_request *last = pipeline->queue_tail, **at = &pipeline->queue_head;
+    pipeline->queue_tail = NULL;
+    for (; *at != last; at = &(*at)->queue_next) pipeline->queue_tail = *at;
+    *at = NULL;
+    pipeline->hold = false;
+    kw_request_release_unlinked(pipeline, last);
+}

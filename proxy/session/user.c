@@ -1,0 +1,97 @@
+/* Authenticates sessions by password or certificate, and accounts for their connections and traffic. */
+#include "proxy/session/session.h"
+
+#include <stdio.h>
+
+#include "cluster/acl/check.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+
+void kw_session_user_set(struct kw_session *session, const struct kw_user *user) {
+    session->user = user;
+    session->checked = user->restricted || user->limits[KW_QUOTA_REQUESTS] || user->limits[KW_QUOTA_BYTES] ||
+                       session->worker->users->state == KW_USERS_UNCONFIRMED;
+}
+
+void kw_session_user_logout(struct kw_session *session) {
+    if (session->authenticated) kw_quota_remove_connection(session->user->quota);
+    session->authenticated = false;
+    session->moving_endpoint = KW_MOVING_OFF; /* after MOVING, the client would be its configured user again */
+    kw_session_user_set(session, session->worker->users->default_user);
+}
+
+static bool may_select(const struct kw_user *user, unsigned database) {
+    char number[sizeof("255")];
+    const struct kw_arg argv[] = {kw_arg_of("select"),
+                                  {number, (size_t)snprintf(number, sizeof(number), "%u", database)}};
+    return !kw_acl_check_command(user, 0, kw_command_resolve(argv, KW_ARRAY_LEN(argv)), argv, KW_ARRAY_LEN(argv))
+                .denial;
+}
+
+static enum kw_login_result switch_user(struct kw_session *session, const struct kw_user *user) {
+    if (!user || !user->enabled || session->pipeline.closing) return KW_LOGIN_WRONG;
+    if (session->authenticated && session->user == user) return KW_LOGIN_DONE;
+    /* A SELECT that ran before the login has not been checked, and the client believes that it has succeeded. */
+    if (!session->authenticated && session->pipeline.database != 0 && !may_select(user, session->pipeline.database)) {
+        kw_session_close_after_reply(session);
+        return KW_LOGIN_WRONG;
+    }
+    if (!kw_quota_add_connection(user->quota, user->limits[KW_QUOTA_CONNECTIONS])) return KW_LOGIN_FULL;
+    kw_session_user_logout(session);
+    session->authenticated = session->ever_authenticated = true;
+    kw_session_user_set(session, user);
+    return KW_LOGIN_DONE;
+}
+
+/* Checks the newest user set, because CONFIG SET requirepass returns before the workers have received it. */
+enum kw_login_result kw_session_user_login(struct kw_session *session, const struct kw_arg *name,
+                                           const struct kw_arg *password) {
+    struct kw_server *server = session->worker->server;
+    const struct kw_user *user = kw_users_find(session->worker->users, name);
+    struct kw_users *newest = kw_server_users(server);
+    bool accepted = kw_user_check_password(user ? kw_users_find_same(newest, user) : NULL, password,
+                                           kw_server_limits(server)->password_also);
+    kw_users_unref(newest);
+    return accepted ? switch_user(session, user) : KW_LOGIN_WRONG;
+}
+
+/* As in Redis, disabling a user or lowering its connection limit does not affect existing connections. */
+bool kw_session_user_restore(struct kw_session *session, const struct kw_arg *name) {
+    const struct kw_user *user = kw_users_find(session->worker->users, name);
+    kw_session_user_logout(session);
+    if (!user || !kw_quota_add_connection(user->quota, 0)) return false;
+    session->authenticated = true;
+    kw_session_user_set(session, user);
+    return true;
+}
+
+const struct kw_user *kw_session_user_from_certificate(const struct kw_session *session) {
+    struct kw_str name = {0};
+    if (!kw_server_limits(session->worker->server)->certificate_names_user) return NULL;
+    if (!kw_stream_tls_peer_name(&session->stream, &name)) return NULL;
+    const struct kw_user *user = kw_users_find(session->worker->users, &(struct kw_arg){name.data, name.len});
+    kw_str_deinit(&name);
+    return user && user->enabled ? user : NULL;
+}
+
+enum kw_login_result kw_session_user_login_default(struct kw_session *session) {
+    const struct kw_user *certified = kw_session_user_from_certificate(session);
+    kw_session_user_logout(session);
+    if (certified) return switch_user(session, certified);
+    return session->user->nopass ? switch_user(session, session->user) : KW_LOGIN_WRONG;
+}
+
+void kw_session_user_charge(struct kw_session *session, enum kw_quota_kind kind, size_t amount) {
+    const struct kw_user *user = session->user;
+    if (!session->authenticated) return; /* anonymous clients must not drain the default user's quota */
+    kw_quota_spend(user->quota, kind, user->limits[kind], amount, kw_worker_now_us(session->worker));
+}
+
+void kw_session_user_charge_output(struct kw_session *session, size_t bytes) {
+    if (session->cold) {
+        size_t free_bytes = session->cold->free_bytes < bytes ? session->cold->free_bytes : bytes;
+        session->cold->free_bytes -= free_bytes;
+        bytes -= free_bytes;
+    }
+    kw_session_user_charge(session, KW_QUOTA_BYTES, bytes);
+}

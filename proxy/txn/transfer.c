@@ -1,0 +1,273 @@
+/*
+ * Sends the coordinators' calls to the nodes. Replies are queued on arrival and reported at the end of the loop
+ * iteration, so that no coordinator runs inside a link's read handler and many steps share one write.
+ *
+ * A step that must be replicated uses a separate kind of link, because the WAIT that follows it blocks the link (see
+ * replication.c).
+ */
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/resp/command.h"
+#include "base/resp/resp.h"
+#include "cluster/catalog/client_user.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/request/active_list.h"
+#include "proxy/request/durable.h"
+#include "proxy/tracking/tracking.h"
+#include "proxy/txn/internal.h"
+#include "proxy/upstream/link.h"
+#include "proxy/upstream/script_preload.h"
+#include "proxy/upstream/script_seed.h"
+#include "proxy/upstream/watch_set.h"
+
+void kw_txn_transfer_complete(struct kw_txn_transfer *transfer) {
+    struct kw_txn_scheduler *scheduler = transfer->run->scheduler;
+    transfer->next = NULL;
+    *scheduler->completed_tail = transfer;
+    scheduler->completed_tail = &transfer->next;
+}
+
+void kw_txn_transfer_time_step(struct kw_txn_run *run, uint64_t sent_us, bool runs_commands) {
+    uint64_t now_us = kw_worker_now_us(run->scheduler->worker);
+    if (!run->timing.round_trip_us || now_us - sent_us < run->timing.round_trip_us)
+        run->timing.round_trip_us = now_us - sent_us;
+    if (!runs_commands) return;
+    bool is_parallel = sent_us < run->timing.replied_us;
+    run->timing.commands_us += now_us - (is_parallel ? run->timing.replied_us : sent_us);
+    run->timing.rounds += !is_parallel;
+    run->timing.replied_us = now_us;
+}
+
+static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
+    struct kw_txn_transfer *transfer = KW_CONTAINER_OF(own, struct kw_txn_transfer, node_call);
+    KW_ASSERT(!transfer->reply);
+    if (transfer->pings > 0 && --transfer->pings > 0) {
+        kw_free(text);
+        return;
+    }
+    transfer->reply = text;
+    transfer->reply_len = len;
+    transfer->was_refused = !text && transfer->link && transfer->link->state == KW_LINK_FAILED;
+    transfer->met_outage = text && transfer->link && kw_txn_outcome_is_rejection(text, len) &&
+                           kw_node_outage_record(transfer->link->node, text, len);
+    /* A demotion closes the links that wait for replicas. That is no sign that the step has harmed the node. */
+    if (!text && transfer->link && (transfer->link->confirm.demoted || transfer->link->node->leaving))
+        own->was_sent = false;
+    if (text && transfer->sent_us)
+        kw_txn_transfer_time_step(transfer->run, transfer->sent_us, transfer->call->runs_commands);
+    if (transfer->state != KW_TRANSFER_REPLICATING) kw_txn_transfer_complete(transfer);
+}
+
+static void on_watch_set(void *ctx, bool unchanged) {
+    struct kw_txn_transfer *transfer = ctx;
+    KW_ASSERT(transfer->state == KW_TRANSFER_VALIDATING);
+    transfer->unchanged = unchanged;
+    kw_txn_transfer_complete(transfer);
+}
+
+/* ---- Sending */
+
+static bool load_script(struct kw_link *link, const struct kw_txn_script *script) {
+    return kw_internal_request_send(link, NULL, "SCRIPT LOAD %.*s", KW_ARG(script->text)) == 0;
+}
+
+/* Returns false if out of memory. */
+static bool send_step(struct kw_link *link, const struct kw_txn_call *call, struct kw_internal_call *own) {
+    bool guarded = call->kind == KW_TXN_CALL_GUARDED_SCRIPT;
+    struct kw_str frame = {0};
+    if (guarded && call->script && !load_script(link, call->script)) return false;
+    if (guarded) kw_str_append_text(&frame, KW_RESP_MULTI);
+    kw_str_resp_array(&frame, call->script ? 5 : 2);
+    kw_str_resp_text(&frame, call->script ? "EVALSHA" : call->command);
+    if (call->script) {
+        kw_str_resp_bulk(&frame, call->script->sha1, KW_SHA1_HEX);
+        kw_str_resp_count(&frame, 0);
+    }
+    const char *secret = call->script ? kw_client_user_secret() : "";
+    kw_str_printf(&frame, "$%zu\r\n", call->request.len + strlen(secret));
+    kw_str_append(&frame, call->request.data, call->request.len);
+    kw_str_append_text(&frame, secret);
+    kw_str_append_text(&frame, "\r\n");
+    if (call->script) kw_str_resp_text(&frame, call->command);
+    if (guarded) kw_str_append_text(&frame, KW_RESP_EXEC);
+    bool sent = kw_internal_request_call_frame(link, frame.data, frame.len, own) == 0;
+    if (sent && guarded) link->tail->skip = 2;
+    /* so that a slow script does not block other clients */
+    if (sent && call->script) link->tail->flags |= KW_REQF_SCRIPT;
+    kw_str_deinit(&frame);
+    return sent;
+}
+
+static void watch_keys(struct kw_txn_run *run, const struct kw_txn_call *call) {
+    struct kw_str lock_hash = {0};
+    if (run->read_attempt != kw_txn_get_summary(run->txn)->attempts) {
+        kw_watch_set_free(run->read_watches);
+        run->read_watches = kw_watch_set_new(run->scheduler->worker, kw_txn_get_program(run->txn)->resp);
+        run->read_attempt = kw_txn_get_summary(run->txn)->attempts;
+    }
+    for (size_t i = 0; i < call->watch_count; i++) {
+        const struct kw_txn_key *key = call->watch[i];
+        kw_str_clear(&lock_hash);
+        kw_txn_step_append_lock_hash(&lock_hash, key->slot);
+        kw_watch_set_add_read(run->read_watches, &key->name, &(struct kw_arg){lock_hash.data, lock_hash.len});
+    }
+    kw_str_deinit(&lock_hash);
+}
+
+/* Returns true if the step must use a link with CLIENT TRACKING, so that the node tracks its reads. */
+static bool is_tracked(const struct kw_txn_transfer *transfer) {
+    return transfer->call->runs_commands && kw_tracking_reads_covers_steps(transfer->run->job.client);
+}
+
+static struct kw_link *choose_link(const struct kw_txn_transfer *transfer, struct kw_node *node, bool replicates) {
+    const struct kw_txn_run *run = transfer->run;
+    if (transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT) return kw_watch_set_link(run->job.watches, node);
+    if (is_tracked(transfer)) return kw_tracking_reads_step_link(run->job.client, node, replicates);
+    struct kw_link *watching = transfer->call->watch ? kw_watch_set_link(run->read_watches, node) : NULL;
+    if (watching) return watching;
+    int resp = kw_txn_get_program(run->txn)->resp;
+    if (replicates) return kw_txn_replication_link(run, node, resp);
+    return kw_link_pool_pick(node, resp == 3 ? KW_LINK_SHARED3 : KW_LINK_SHARED, 0);
+}
+
+/* Returns false if nothing was sent. `error` then has the reason, if the client should get one. */
+static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
+    struct kw_txn_run *run = transfer->run;
+    struct kw_worker *worker = run->scheduler->worker;
+    struct kw_node *node = kw_worker_owner(worker, transfer->call->slot);
+    const struct kw_request write = {.slot = (int16_t)transfer->call->slot, .replicas = (uint8_t)run->replicas};
+    kw_txn_load_note_slot(run, transfer->call->slot);
+    if (!node || node->failed) {
+        (void)kw_node_outage_explain(worker, node, transfer->call->slot, error);
+        return false;
+    }
+    /* Only a redirect has shown this node's promotion so far, so the replicas that the step must reach are unknown. */
+    if (transfer->call->replicate && node->role.is_replica) return false;
+    bool durable = transfer->call->replicate && run->replicas;
+    if (durable && !kw_durable_may_send(&write, node)) {
+        if (!kw_node_outage_explain(worker, node, write.slot, error) && kw_durable_must_reject(worker, &write))
+            kw_str_resp_error(error,
+                              "NOREPLICAS Node %s has fewer than the %u replicas that 'durable' requires. "
+                              "Nothing was changed.",
+                              node->addr, run->replicas);
+        return false;
+    }
+    bool replicates = durable || (transfer->call->replicate && kw_txn_replication_may_have_members(node));
+    struct kw_link *link = choose_link(transfer, node, replicates);
+    const char *refusal = link ? NULL : kw_link_login_refusal(node, false);
+    if (refusal) kw_str_resp_error(error, "%s", refusal);
+    if (!link && !refusal) (void)kw_node_outage_explain(worker, node, write.slot, error);
+    if (link && replicates && kw_node_history_begin_write(link)) return false;
+    if (link && transfer->call->runs_commands && kw_txn_get_program(run->txn)->source_count > 0)
+        kw_script_seed_prepare(link, run->job.client && run->job.client->sets_seed);
+    bool no_touch = run->job.client && run->job.client->pipeline && run->job.client->pipeline->no_touch;
+    if (!link || kw_link_set_no_touch(link, no_touch) ||
+        (transfer->loads_script && !load_script(link, transfer->call->script)) ||
+        !send_step(link, transfer->call, &transfer->node_call)) {
+        return false;
+    }
+    run->used_watch_link |= transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT;
+    transfer->state = KW_TRANSFER_SENT;
+    transfer->link = link;
+    transfer->sent_us = kw_worker_now_us(worker);
+    if (replicates) kw_txn_replication_add(transfer, link);
+    return true;
+}
+
+static void finish(struct kw_txn_transfer *transfer, enum kw_txn_outcome outcome, const struct kw_arg *reply) {
+    struct kw_txn_run *run = transfer->run;
+    struct kw_pipeline *pipeline = run->job.client ? run->job.client->pipeline : NULL;
+    if (pipeline && outcome != KW_TXN_NOT_SENT && transfer->call->runs_commands && !transfer->call->read_only) {
+        pipeline->written.ranges |= kw_slot_range_bit(transfer->call->slot);
+        kw_active_list_note_write(&pipeline->written, transfer->call->slot);
+    }
+    struct kw_txn_time time = kw_txn_scheduler_now(run->scheduler->worker);
+    if (transfer->state == KW_TRANSFER_VALIDATING) outcome = transfer->unchanged ? KW_TXN_UNCHANGED : KW_TXN_CHANGED;
+    bool is_replicated = outcome == KW_TXN_REPLIED && transfer->call->replicate && transfer->call->runs_commands;
+    unsigned slot = transfer->call->slot;
+    kw_txn_on_outcome(run->txn, transfer->call, outcome, reply, &time);
+    /* A step that was turned away has no writes to wait for. */
+    if (is_replicated && kw_txn_is_committed(run->txn) && !kw_txn_get_summary(run->txn)->blocked_us)
+        kw_txn_commit_delay_record_step(run, slot, transfer->sent_us);
+    if (kw_txn_get_summary(run->txn)->stale_topology) kw_server_refresh_topology(run->scheduler->worker->server);
+    kw_txn_scheduler_wake_run(run);
+    kw_free(transfer->reply);
+    kw_free(transfer);
+}
+
+static void send_or_finish(struct kw_txn_transfer *transfer) {
+    struct kw_str error = {0};
+    if (kw_txn_handover_hold(transfer)) return;
+    if (!send_call(transfer, &error))
+        finish(transfer, KW_TXN_NOT_SENT, error.len ? &(struct kw_arg){error.data, error.len} : NULL);
+    kw_str_deinit(&error);
+}
+
+void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call) {
+    struct kw_txn_transfer *transfer = kw_malloc(sizeof(*transfer));
+    *transfer = (struct kw_txn_transfer){.node_call = {.on_reply = on_reply}, .run = run, .call = call};
+    if (call->kind == KW_TXN_CALL_VALIDATE_READS || call->kind == KW_TXN_CALL_VALIDATE_CLIENT) {
+        transfer->state = KW_TRANSFER_VALIDATING;
+        kw_watch_set_validate(call->kind == KW_TXN_CALL_VALIDATE_READS ? run->read_watches : run->job.watches,
+                              on_watch_set, transfer);
+        return;
+    }
+    if (call->kind == KW_TXN_CALL_GUARDED_SCRIPT && kw_watch_set_has_changed(run->job.watches)) {
+        finish(transfer, KW_TXN_REPLIED, &(struct kw_arg){"_\r\n", 3});
+        return;
+    }
+    if (call->watch) watch_keys(run, call);
+    struct kw_node *node = kw_worker_owner(run->scheduler->worker, call->slot);
+    if (call->watch_count) {
+        /* The step must wait until WATCH has taken effect on the links other than its own. */
+        const struct kw_link *own = is_tracked(transfer) ? NULL : kw_watch_set_link(run->read_watches, node);
+        transfer->pings = kw_watch_set_ping(run->read_watches, node, own, &transfer->node_call);
+    }
+    if (!transfer->pings) send_or_finish(transfer);
+}
+
+static void collect(struct kw_txn_transfer *transfer) {
+    struct kw_arg reply = {transfer->reply, transfer->reply_len};
+    bool lacks_script = reply.data && transfer->call->script && !transfer->loads_script &&
+                        kw_resp_is_error(reply.data, reply.len, "NOSCRIPT");
+    bool is_unsent = transfer->state == KW_TRANSFER_WATCHING || transfer->state == KW_TRANSFER_HELD;
+    if (is_unsent || lacks_script || transfer->was_refused) {
+        kw_free(transfer->reply);
+        transfer->reply = NULL;
+        transfer->loads_script = lacks_script;
+        transfer->node_call.was_sent = false;
+        send_or_finish(transfer);
+        return;
+    }
+    if (transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT) {
+        bool has_run = reply.data && strncmp(reply.data, "*1\r\n", 4) == 0;
+        bool is_nil = reply.data && !has_run && reply.data[0] != '-';
+        kw_watch_set_note_exec(transfer->run->job.watches, is_nil);
+        if (has_run) reply = (struct kw_arg){reply.data + 4, reply.len - 4};
+    }
+    enum kw_txn_outcome lost = transfer->node_call.was_sent ? KW_TXN_UNANSWERED : KW_TXN_LOST;
+    struct kw_worker *worker = transfer->run->scheduler->worker;
+    unsigned slot = transfer->call->slot;
+    struct kw_str outage = {0};
+    if (transfer->met_outage && kw_node_outage_explain(worker, kw_worker_owner(worker, slot), (int)slot, &outage))
+        reply = (struct kw_arg){outage.data, outage.len};
+    finish(transfer, reply.data ? KW_TXN_REPLIED : lost, &reply);
+    kw_str_deinit(&outage);
+}
+
+void kw_txn_transfer_drop_held(struct kw_txn_scheduler *scheduler) {
+    for (struct kw_txn_transfer *transfer; (transfer = kw_txn_handover_take(scheduler));)
+        finish(transfer, KW_TXN_NOT_SENT, NULL);
+}
+
+void kw_txn_transfer_collect(struct kw_txn_scheduler *scheduler) {
+    while (scheduler->completed) {
+        struct kw_txn_transfer *transfer = scheduler->completed;
+        scheduler->completed = transfer->next;
+        if (!scheduler->completed) scheduler->completed_tail = &scheduler->completed;
+        collect(transfer);
+    }
+}

@@ -1,0 +1,725 @@
+/*
+ * State machine for blocking pops and XREAD across slots. Node replies only change a waiter's state, and
+ * kw_txn_wait_drive() acts on it at the end of the loop iteration. An unreachable shard causes a TIMEOUT error.
+ *
+ *   WAITING -> PEEKED -> VERIFYING -> POPPING -> done
+ *
+ * A waiter peeks at the first of its keys that exists, to find out whether older clients leave it an element. It then
+ * verifies that the earlier keys are empty, and pops. It returns to WAITING if anything has changed. Stream readers
+ * alternate between WAITING and READING. docs/decisions/0015-cross-slot.md explains why the steps have this order.
+ *
+ * A waiter that has nothing to do sleeps. A key wakes only as many as its elements can serve. A periodic scan wakes all
+ * of them, to handle timeouts, disconnects and failures.
+ */
+#include "proxy/txn/wait.h"
+
+#include <stdio.h>
+#include <string.h>
+#include <sys/queue.h>
+
+#include "base/alloc.h"
+#include "base/args.h"
+#include "base/random.h"
+#include "base/resp/command.h"
+#include "base/resp/resp.h"
+#include "cluster/keyspace/namespace.h"
+#include "cluster/txn/xread.h"
+#include "meta/client/meta_frame.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/request/active_list.h"
+#include "proxy/request/async.h"
+#include "proxy/request/blocking.h"
+#include "proxy/request/requeue.h"
+#include "proxy/request/unblock.h"
+#include "proxy/txn/internal.h"
+#include "proxy/txn/tracked_keys.h"
+#include "proxy/upstream/key_locks.h"
+#include "proxy/upstream/link.h"
+
+enum {
+    POLL_US = 2000,        /* between queries while a node is unavailable, or other clients are first */
+    STALL_US = 100 * 1000, /* clients that make no progress for this long can be overtaken */
+    SCAN_US = 5,           /* between scans for timeouts, for each waiter */
+    MAX_FAILED_POPS = 3,   /* before a pop locks the earlier keys */
+};
+
+struct kw_wait_source {
+    TAILQ_ENTRY(kw_wait_source) entry; /* in key->sources */
+    struct wait *wait;
+    struct kw_tracked_key *key; /* a reference */
+    uint64_t tracker_id;        /* the connection that holds the ticket for the key's queue; 0 if it has not joined */
+};
+
+struct wait {
+    TAILQ_ENTRY(wait) entry, awake_entry;
+    struct kw_txn_scheduler *scheduler;
+    struct kw_request *client;
+    struct kw_txn_wait_spec spec; /* points into `args` */
+    struct kw_args args;          /* the keys, then the remaining arguments */
+    enum { WAITING, PEEKED, VERIFYING, POPPING, READING } state;
+    uint64_t ticket;
+    uint64_t since;      /* it needs newer answers than that of this query; see tracked_keys.h */
+    size_t chosen;       /* index of the key that it has last peeked at */
+    long long version;   /* of that key */
+    long long ahead;     /* the elements of that key that older clients want */
+    uint64_t stalled_us; /* since when it has yielded to them without progress, or 0 */
+    uint64_t retry_us;   /* when it may query a node again, or 0 */
+    uint64_t claim_us;   /* when to look for idle stream entries again, or 0 */
+    uint64_t failed_us;  /* since when a key that it needs has been unavailable, or 0 */
+    uint64_t attempt_us; /* when its last attempt to pop started */
+    unsigned pending;    /* its own queries in flight */
+    unsigned failed_pops;
+    bool is_awake;
+    bool saw_locks;   /* the chosen key's slot had locks at the peek */
+    bool takes_locks; /* its pop is a transaction on the chosen key and all earlier ones */
+    bool failed;      /* a key is unavailable */
+    bool queued;      /* it has found nothing to pop, and belongs in the nodes' queues */
+    bool tried;       /* it has found all keys empty or has been unblocked, so it may time out */
+    bool hung_up;     /* the client has closed its socket */
+    bool unblocked;   /* fails with the CLIENT UNBLOCK error */
+    struct kw_wait_source sources[];
+};
+
+struct query {
+    struct kw_internal_call call;
+    struct wait *wait;
+    size_t source;
+};
+
+struct kw_txn_waits {
+    TAILQ_HEAD(wait_list, wait) queue, awake; /* in arrival order */
+    size_t count;
+    uint64_t scan_us; /* when to wake all waiters */
+    struct kw_tracked_keys keys;
+    uint64_t last_ticket;
+};
+
+static uint64_t now_us(const struct wait *wait) {
+    return kw_worker_now_us(wait->scheduler->worker);
+}
+
+/* Ignores all answers that have been requested so far. */
+static void require_new_answers(struct wait *wait) {
+    wait->since = wait->scheduler->waits->keys.last_query;
+}
+
+/* Sends a command to the node that tracks the key. `on_reply` gets a lost reply if that is not possible. */
+static void send_query(struct wait *wait, size_t source, struct kw_str *frame,
+                       void (*on_reply)(struct kw_internal_call *own, char *text, size_t len)) {
+    KW_ASSERT(source < wait->spec.source_count);
+    struct kw_link *link = kw_tracked_keys_link(&wait->scheduler->waits->keys, wait->sources[source].key->tracker_id);
+    struct query *query = kw_malloc(sizeof(*query));
+    *query = (struct query){{.on_reply = on_reply}, wait, source};
+    wait->pending++;
+    if (!link || kw_internal_request_call_frame(link, frame->data, frame->len, &query->call))
+        on_reply(&query->call, NULL, 0);
+    kw_str_deinit(frame);
+}
+
+static void finish_query(struct query *query, char *text) {
+    KW_ASSERT(query->wait->pending > 0);
+    query->wait->scheduler->waits_due |= --query->wait->pending == 0;
+    kw_free(text);
+    kw_free(query);
+}
+
+/* ---- The module's wait queues, which order the clients of all workers and proxies */
+
+/* Joins or leaves the queues of all keys that use the same connection as this one. */
+static void send_queue_command(struct wait *wait, size_t first, bool joins) {
+    uint64_t tracker_id = joins ? wait->sources[first].key->tracker_id : wait->sources[first].tracker_id;
+    struct kw_link *link = kw_tracked_keys_link(&wait->scheduler->waits->keys, tracker_id);
+    struct kw_str names = {0}, frame = {0};
+    size_t count = 0;
+    for (struct kw_wait_source *source = wait->sources + first; source < wait->sources + wait->spec.source_count;
+         source++) {
+        if (joins ? source->tracker_id || source->key->tracker_id != tracker_id : source->tracker_id != tracker_id)
+            continue;
+        source->tracker_id = joins ? tracker_id : 0;
+        kw_str_resp_bulk(&names, source->key->name.data, source->key->name.len);
+        count++;
+    }
+    kw_resp_command_start(&frame, joins + count, "KW.QUEUE %s %llu", joins ? "JOIN" : "LEAVE",
+                          (unsigned long long)wait->ticket);
+    if (joins) kw_str_resp_count(&frame, wait->spec.wanted);
+    kw_str_append(&frame, names.data, names.len);
+    /* A closed connection has released its tickets. */
+    if (link && kw_link_send_internal(link, &kw_ignore_reply, frame.data, frame.len) != 0)
+        kw_link_close(link, "out of memory");
+    kw_str_deinit(&names);
+    kw_str_deinit(&frame);
+}
+
+/* Also follows keys whose slots have a new owner. */
+static void join_queues(struct wait *wait) {
+    for (size_t i = 0; i < wait->spec.source_count; i++) {
+        const struct kw_wait_source *source = &wait->sources[i];
+        if (source->tracker_id && source->tracker_id != source->key->tracker_id) send_queue_command(wait, i, false);
+    }
+    for (size_t i = 0; i < wait->spec.source_count; i++) {
+        if (wait->sources[i].tracker_id != wait->sources[i].key->tracker_id) send_queue_command(wait, i, true);
+    }
+}
+
+/* Moves are served one at a time once they have blocked, so that their elements keep their order. */
+static bool must_yield(const struct wait *wait, uint64_t length, uint64_t ahead) {
+    return ahead >= (wait->queued && !wait->spec.has_numkeys ? 1 : length);
+}
+
+static void on_peeked(struct kw_internal_call *own, char *text, size_t len) {
+    struct query *query = KW_CONTAINER_OF(own, struct query, call);
+    struct wait *wait = query->wait;
+    struct kw_tracked_key *key = wait->sources[query->source].key;
+    struct kw_resp_reader reply = kw_resp_reader_over(text ? text : "", text ? len : 0);
+    (void)kw_resp_take_array(&reply);
+    long long length = kw_resp_take_integer(&reply), ahead = kw_resp_take_integer(&reply);
+    wait->version = kw_resp_take_integer(&reply);
+    wait->saw_locks = kw_resp_take_integer(&reply) != 0;
+    if (ahead != wait->ahead || !wait->stalled_us) wait->stalled_us = now_us(wait);
+    wait->ahead = ahead;
+    if (reply.failed) {
+        wait->state = PEEKED; /* without a version, the pop takes locks and reports any error */
+    } else if (length == 0) {
+        kw_tracked_keys_forget(key);
+    } else if (must_yield(wait, (uint64_t)length, (uint64_t)ahead) && now_us(wait) - wait->stalled_us < STALL_US) {
+        wait->queued = true;
+        wait->retry_us = now_us(wait) + POLL_US;
+    } else {
+        wait->state = PEEKED;
+    }
+    if (length > 0) key->length = (uint64_t)length;
+    finish_query(query, text);
+}
+
+static void peek(struct wait *wait, size_t source) {
+    struct kw_str frame = {0};
+    if (source != wait->chosen) wait->stalled_us = 0;
+    wait->chosen = source;
+    kw_resp_command(&frame, "KW.QUEUE PEEK %llu %.*s", (unsigned long long)wait->ticket,
+                    KW_ARG(wait->spec.keys[source]));
+    send_query(wait, source, &frame, on_peeked);
+}
+
+/* ---- Completion */
+
+static bool is_disconnected(const struct wait *wait) {
+    return !wait->client->pipeline || wait->client->pipeline->input_closed || wait->hung_up;
+}
+
+/* Like is_disconnected(), but also polls the socket. */
+static bool poll_disconnected(struct wait *wait) {
+    wait->hung_up = !wait->client->pipeline || kw_pipeline_client.is_disconnected(wait->client->pipeline);
+    wait->scheduler->waits_due |= wait->hung_up;
+    return wait->hung_up;
+}
+
+/* Makes WAIT cover XREADGROUP. The scheduler does that for a pop. */
+static void record_group_reads(const struct wait *wait) {
+    struct kw_pipeline *pipeline = wait->client->pipeline;
+    if (!pipeline || !wait->spec.streams || !(wait->client->cmd->flags & KW_CMD_WRITE)) return;
+    for (size_t i = 0; i < wait->spec.source_count; i++) {
+        pipeline->written.ranges |= kw_slot_range_bit(wait->sources[i].key->slot);
+        kw_active_list_note_write(&pipeline->written, (int)wait->sources[i].key->slot);
+    }
+}
+
+/* Without a reply, the client's request is withdrawn. */
+static void finish_wait(struct wait *wait, struct kw_str *reply) {
+    struct kw_txn_scheduler *scheduler = wait->scheduler;
+    TAILQ_REMOVE(&scheduler->waits->queue, wait, entry);
+    if (wait->is_awake) TAILQ_REMOVE(&scheduler->waits->awake, wait, awake_entry);
+    KW_ASSERT(scheduler->waits->count > 0);
+    scheduler->waits->count--;
+    record_group_reads(wait);
+    if (wait->client->pipeline) wait->client->pipeline->blocked = false;
+    if (reply)
+        kw_async_finish(scheduler->worker, wait->client, reply);
+    else
+        kw_async_withdraw(scheduler->worker, wait->client);
+    for (size_t i = 0; i < wait->spec.source_count; i++) {
+        if (wait->sources[i].tracker_id) send_queue_command(wait, i, false);
+        TAILQ_REMOVE(&wait->sources[i].key->sources, &wait->sources[i], entry);
+        wait->sources[i].key->readers -= wait->spec.streams != NULL;
+        wait->sources[i].key->users--;
+    }
+    scheduler->waits_due = true; /* the next waiter gets any elements that are left */
+    kw_xread_free(wait->spec.streams);
+    kw_args_deinit(&wait->args);
+    kw_free(wait);
+}
+
+static void finish_empty(struct wait *wait) {
+    struct kw_str reply = {0};
+    if (wait->unblocked) {
+        kw_str_resp_error(&reply, "UNBLOCKED client unblocked via CLIENT UNBLOCK");
+    } else {
+        kw_str_resp_null_array(&reply, kw_request_resp(wait->client));
+    }
+    finish_wait(wait, &reply);
+    kw_str_deinit(&reply);
+}
+
+static void finish_unreachable(struct wait *wait) {
+    struct kw_str reply = {0};
+    struct kw_worker *worker = wait->scheduler->worker;
+    for (size_t i = 0; i < wait->spec.source_count && !reply.len; i++) {
+        unsigned slot = wait->sources[i].key->slot;
+        (void)kw_node_outage_explain(worker, kw_worker_owner(worker, slot), (int)slot, &reply);
+    }
+    if (!reply.len)
+        kw_str_resp_error(&reply,
+                          "TIMEOUT A shard that holds one of the keys did not respond within 'request-timeout'. "
+                          "No elements were removed.");
+    finish_wait(wait, &reply);
+    kw_str_deinit(&reply);
+}
+
+/* ---- Popping */
+
+static bool is_nil(const struct kw_str *reply) {
+    return reply->data[0] == '_' || strncmp(reply->data + 1, "-1\r\n", 4) == 0;
+}
+
+/* Finds the key in a reply of the form [key, ...]. Returns false for other replies. */
+static bool key_of(const struct kw_str *reply, struct kw_arg *key) {
+    struct kw_resp_reader reader = kw_resp_reader_over(reply->data, reply->len);
+    (void)kw_resp_take_array(&reader);
+    *key = kw_resp_take_string(&reader);
+    return !reader.failed;
+}
+
+/* Flattens the reply of LMPOP or ZMPOP to that of BLPOP or BZPOPMIN. */
+static void reshape(const struct wait *wait, struct kw_str *reply) {
+    bool has_score = wait->spec.shape == KW_SHAPE_MEMBER;
+    struct kw_arg key;
+    struct kw_str out = {0};
+    if (wait->spec.shape == KW_SHAPE_SAME || !key_of(reply, &key)) return;
+    const char *rest = key.data + key.len + strlen(has_score ? "\r\n*1\r\n*2\r\n" : "\r\n*1\r\n");
+    if (rest > reply->data + reply->len) return;
+    kw_str_resp_array(&out, has_score ? 3 : 2);
+    kw_str_resp_bulk(&out, key.data, key.len);
+    kw_str_append(&out, rest, (size_t)(reply->data + reply->len - rest));
+    kw_str_deinit(reply);
+    *reply = out;
+}
+
+/* Pushes back elements that were popped for a client that has disconnected. Returns false if there are none. */
+static bool push_back(const struct wait *wait, const struct kw_str *reply) {
+    struct kw_request *client = wait->client;
+    struct kw_worker *worker = wait->scheduler->worker;
+    struct kw_arg key;
+    if (!kw_unblock_can_requeue(client) || !key_of(reply, &key)) return false;
+    kw_request_reply_text(worker, client, reply->data, reply->len);
+    kw_requeue_popped(worker, client, 0);
+    kw_outq_clear(&client->reply, worker->pool);
+    return true;
+}
+
+/* The scheduler sees only the keys that a pop has used, but co-location must cover all of them. */
+static void record_affinity(const struct wait *wait) {
+    struct kw_txn_program program = {0};
+    struct kw_txn_summary summary = {.attempts = wait->failed_pops + 1, .ran = true};
+    for (size_t i = 0; i < wait->spec.source_count; i++) {
+        kw_txn_program_add_key(&program, wait->spec.keys[i])->declared = true;
+        summary.distributed |= wait->sources[i].key->tracker_id != wait->sources[0].key->tracker_id;
+    }
+    kw_txn_affinity_record(wait->scheduler, &program, &summary, now_us(wait) - wait->attempt_us);
+    kw_txn_program_deinit(&program);
+}
+
+static void on_popped(void *ctx, struct kw_str *reply) {
+    struct wait *wait = ctx;
+    struct kw_tracked_key *key = wait->sources[wait->chosen].key;
+    /* The key is probably empty now, so the next waiter need not peek at it. */
+    if (is_nil(reply) || key->length <= wait->spec.wanted) kw_tracked_keys_forget(key);
+    if (is_nil(reply)) {
+        wait->state = WAITING;
+        wait->failed_pops++;
+        wait->queued = true; /* so that it does not lose to a newer client again */
+        return;
+    }
+    reshape(wait, reply);
+    if (wait->spec.has_numkeys && !wait->takes_locks) record_affinity(wait);
+    if (poll_disconnected(wait) && push_back(wait, reply))
+        finish_empty(wait); /* a client that has closed only its sending side can still read a reply */
+    else
+        finish_wait(wait, reply);
+}
+
+/* Returns true if a key before the chosen one is in another slot, so that no single command covers both. */
+static bool skips_other_slots(const struct wait *wait) {
+    for (size_t i = 0; i < wait->chosen; i++) {
+        if (wait->sources[i].key->slot != wait->sources[wait->chosen].key->slot) return true;
+    }
+    return false;
+}
+
+/* Runs the nonblocking command on the chosen key alone if it is conditional, and otherwise on all keys up to it. */
+static void pop(struct wait *wait) {
+    const struct kw_txn_wait_spec *spec = &wait->spec;
+    struct kw_arg *argv = kw_calloc(3 + spec->key_count + spec->tail_count, sizeof(*argv));
+    struct kw_txn_job job = {
+        .program.resp = kw_request_resp(wait->client), .client = wait->client, .on_reply = on_popped, .ctx = wait};
+    size_t argc = 1 + spec->has_numkeys;
+    char count[24], condition[40];
+    size_t end = spec->has_numkeys ? wait->chosen + 1 : spec->key_count;
+    for (size_t i = wait->state == VERIFYING ? wait->chosen : 0; i < end; i++) argv[argc++] = spec->keys[i];
+    argv[0] = (struct kw_arg){spec->name, strlen(spec->name)};
+    if (spec->has_numkeys) argv[1] = (struct kw_arg){count, (size_t)snprintf(count, sizeof(count), "%zu", argc - 2)};
+    for (size_t i = 0; i < spec->tail_count; i++) argv[argc++] = spec->tail[i];
+    if (wait->state == VERIFYING)
+        argv[argc++] = (struct kw_arg){
+            condition, (size_t)snprintf(condition, sizeof(condition), "KW.VERSION:%lld", wait->version)};
+    kw_txn_program_add_command(&job.program, kw_command_resolve(argv, argc), argv, argc);
+    kw_free(argv);
+    if (wait->client->pipeline) wait->client->pipeline->blocked = false;
+    wait->state = POPPING;
+    wait->stalled_us = 0;
+    kw_txn_scheduler_start(wait->scheduler->worker, &job);
+}
+
+/* Returns true if each key in the range has a new enough answer. Otherwise, requests those that are missing. */
+static bool has_answers(struct wait *wait, size_t first, size_t end) {
+    bool complete = true;
+    for (size_t i = first; i < end; i++) {
+        complete &= kw_tracked_keys_refresh(wait->sources[i].key, wait->since);
+        wait->failed |= wait->sources[i].key->failed_us != 0;
+    }
+    return complete;
+}
+
+/* Handles a waiter none of whose keys is known to exist. */
+static void wait_for_elements(struct wait *wait, bool is_known) {
+    wait->stalled_us = 0;
+    if (!wait->tried && !has_answers(wait, 0, wait->spec.source_count)) return;
+    if (!wait->tried && !wait->failed_pops && wait->spec.shape == KW_SHAPE_SAME && wait->spec.tail_count > 0) {
+        wait->chosen = 0;
+        wait->takes_locks = false;
+        wait->attempt_us = now_us(wait);
+        pop(wait); /* so that a node validates the arguments */
+        return;
+    }
+    wait->queued = wait->tried = true;
+    if (is_known) wait->failed_pops = 0; /* a failed pop has discarded the answer for its key */
+}
+
+/* Returns true if a waiter that has peeked at its chosen key can pop from it now. */
+static bool is_verified(struct wait *wait) {
+    if (wait->state == PEEKED) {
+        bool skips = skips_other_slots(wait);
+        wait->takes_locks = skips && (!wait->version || wait->failed_pops >= MAX_FAILED_POPS);
+        if (!skips || wait->takes_locks) return true;
+        /* A script that still holds the chosen key may not have locked an earlier one yet. */
+        if (wait->saw_locks && !has_answers(wait, wait->chosen, wait->chosen + 1)) return false;
+        wait->state = VERIFYING;
+        require_new_answers(wait);
+    }
+    return has_answers(wait, 0, wait->chosen);
+}
+
+/* As in Redis, a key of the wrong type is an error for a new command, but does not wake a blocked client. */
+static bool is_ready(const struct wait *wait, const struct kw_tracked_key *key) {
+    if (!wait->tried) return key->type != KW_TRACKED_NONE;
+    return key->type == (strcmp(wait->spec.name, "ZMPOP") == 0 ? KW_TRACKED_ZSET : KW_TRACKED_LIST);
+}
+
+static void drive_pop(struct wait *wait) {
+    size_t first = 0;
+    bool is_known = true;
+    wait->failed = false;
+    for (; first < wait->spec.source_count && !is_ready(wait, wait->sources[first].key); first++) {
+        is_known &= wait->sources[first].key->answered != 0;
+        wait->failed |= wait->sources[first].key->failed_us != 0;
+    }
+    if (first != wait->chosen) wait->state = WAITING;
+    if (first == wait->spec.source_count) {
+        wait_for_elements(wait, is_known);
+        return;
+    }
+    struct kw_tracked_key *key = wait->sources[first].key;
+    if (wait->state != WAITING) {
+        if (is_verified(wait) && !poll_disconnected(wait)) pop(wait);
+    } else if (!is_known) {
+        return;
+    } else if (must_yield(wait, key->length, key->claimed)) {
+        wait->queued = true;
+    } else if (now_us(wait) >= wait->retry_us) {
+        wait->attempt_us = now_us(wait);
+        peek(wait, first);
+        require_new_answers(wait);
+    }
+    /* A waiter that is stuck on another key does not hold up the younger ones. */
+    if (!wait->failed_us || now_us(wait) - wait->failed_us < STALL_US) key->claimed += wait->spec.wanted;
+}
+
+/* ---- Streams */
+
+enum { CLAIM_POLL_US = 100000 };
+
+static void on_stream_reply(struct kw_internal_call *own, char *text, size_t len) {
+    struct query *query = KW_CONTAINER_OF(own, struct query, call);
+    struct wait *wait = query->wait;
+    wait->failed |= (text && kw_key_locks_is_rejection(text, len)) ||
+                    !kw_xread_on_reply(wait->spec.streams, query->source, text, len);
+    finish_query(query, text);
+}
+
+static void on_durable_reply(void *ctx, struct kw_str *reply) {
+    on_stream_reply(&((struct query *)ctx)->call, kw_strndup(reply->data, reply->len), reply->len);
+}
+
+/* With 'durable', a read for a consumer group runs as a transaction on its key, which waits for the replicas. */
+static void read_stream(struct wait *wait, size_t source) {
+    struct kw_worker *worker = wait->scheduler->worker;
+    struct kw_str frame = {0};
+    bool is_durable = wait->client->replicas || kw_server_limits(worker->server)->durable;
+    kw_xread_query(wait->spec.streams, source, &frame);
+    if (!is_durable || !kw_xread_round_writes(wait->spec.streams)) {
+        send_query(wait, source, &frame, on_stream_reply);
+        return;
+    }
+    struct query *query = kw_malloc(sizeof(*query));
+    *query = (struct query){.wait = wait, .source = source};
+    struct kw_txn_job job = {.program.resp = 3, .client = wait->client, .on_reply = on_durable_reply, .ctx = query};
+    struct kw_arg *argv = NULL;
+    size_t argc = kw_request_parser_next_argv(&(struct kw_arg){frame.data, frame.len}, &argv);
+    kw_txn_program_add_command(&job.program, wait->client->cmd, argv, argc);
+    wait->pending++;
+    kw_txn_scheduler_start(worker, &job);
+    kw_free(argv);
+    kw_str_deinit(&frame);
+}
+
+/* Ends a round of queries. Returns true if that has completed the command. */
+static bool finish_if_entries(struct wait *wait) {
+    struct kw_str reply = {0}, plain = {0};
+    int resp = kw_request_resp(wait->client);
+    enum kw_xread_end round = kw_xread_end(wait->spec.streams, resp, &reply);
+    wait->state = WAITING;
+    wait->tried |= round == KW_XREAD_EMPTY && !wait->failed;
+    if (round == KW_XREAD_AGAIN || wait->failed) wait->since = 0;
+    wait->retry_us = wait->failed ? now_us(wait) + POLL_US : 0;
+    wait->claim_us = kw_xread_claims(wait->spec.streams) ? now_us(wait) + CLAIM_POLL_US : 0;
+    if (round != KW_XREAD_REPLY) return false;
+    finish_wait(wait, resp == 2 && kw_meta_frame_to_resp2(&plain, reply.data, reply.len) == 0 ? &plain : &reply);
+    kw_str_deinit(&reply);
+    kw_str_deinit(&plain);
+    return true;
+}
+
+/* Starts a round whenever a key has been queried again, which happens after each change. */
+static void drive_streams(struct wait *wait) {
+    bool has_changed = wait->claim_us && now_us(wait) >= wait->claim_us;
+    for (size_t i = 0; i < wait->spec.source_count; i++) has_changed |= wait->sources[i].key->sent > wait->since;
+    if (!has_changed || now_us(wait) < wait->retry_us || poll_disconnected(wait)) return;
+    require_new_answers(wait);
+    wait->state = READING;
+    wait->failed = false;
+    for (size_t i = 0; i < wait->spec.source_count; i++) read_stream(wait, i);
+}
+
+/* ---- Event loop */
+
+/* Returns true if no reply is outstanding, so that the wait can end. */
+static bool is_idle(const struct wait *wait) {
+    return wait->pending == 0 && wait->state != POPPING && wait->state != READING;
+}
+
+/* Updates the client's request, so that its command continues this wait. */
+static void save_position(const struct wait *wait) {
+    /* Read from the same IDs. Resolving `$` again would skip the entries that are added in between. */
+    struct kw_arg *argv;
+    size_t first_id = kw_request_args(wait->client, &argv) - wait->spec.key_count;
+    kw_free(argv);
+    for (size_t i = 0; wait->spec.streams && i < wait->spec.key_count; i++)
+        kw_blocking_replace_arg(wait->scheduler->worker, wait->client, first_id + i,
+                                kw_xread_id(wait->spec.streams, i));
+    wait->client->until_us = wait->spec.deadline_us;
+}
+
+static bool is_outdated(const struct wait *wait) {
+    for (size_t i = 0; wait->client->flags & KW_REQF_OUTDATED && i < wait->spec.key_count; i++) {
+        if (kw_namespace_is_outdated(wait->spec.keys[i])) return true;
+    }
+    return false;
+}
+
+static void drive(struct wait *wait) {
+    if (wait->state == READING && wait->pending == 0 && finish_if_entries(wait)) return;
+    if (!is_idle(wait)) {
+        if (!wait->spec.streams) wait->sources[wait->chosen].key->claimed += wait->spec.wanted;
+        return;
+    }
+    if (!wait->failed || !wait->failed_us) wait->failed_us = wait->failed ? now_us(wait) : 0;
+    if (is_disconnected(wait) || (wait->tried && now_us(wait) >= wait->spec.deadline_us)) {
+        finish_empty(wait);
+    } else if (is_outdated(wait)) {
+        save_position(wait);
+        finish_wait(wait, NULL);
+    } else if (wait->failed && now_us(wait) - wait->failed_us > kw_request_timeout_us(wait->scheduler->worker)) {
+        finish_unreachable(wait);
+    } else if (wait->spec.streams) {
+        drive_streams(wait);
+    } else {
+        drive_pop(wait);
+        if (wait->queued) join_queues(wait);
+    }
+}
+
+static void wake(struct wait *wait) {
+    struct wait_list *awake = &wait->scheduler->waits->awake;
+    if (wait->is_awake) return;
+    wait->is_awake = true;
+    struct wait *older = TAILQ_LAST(awake, wait_list);
+    while (older && older->ticket > wait->ticket) older = TAILQ_PREV(older, wait_list, awake_entry);
+    if (older)
+        TAILQ_INSERT_AFTER(awake, older, wait, awake_entry);
+    else
+        TAILQ_INSERT_HEAD(awake, wait, awake_entry);
+}
+
+/* Wakes the readers of a stream that has changed, or the oldest clients that the key has elements for. */
+static void wake_for_key(struct kw_tracked_key *key) {
+    bool wakes_readers = key->readers > 0 && key->woken != key->sent;
+    uint64_t left = key->type == KW_TRACKED_LIST || key->type == KW_TRACKED_ZSET ? key->length : 0;
+    key->woken = key->sent;
+    for (struct kw_wait_source *at = TAILQ_FIRST(&key->sources); at && (wakes_readers || left);
+         at = TAILQ_NEXT(at, entry)) {
+        struct wait *wait = at->wait;
+        if (wait->spec.streams ? !wakes_readers : !left || !is_ready(wait, key)) continue;
+        wake(wait);
+        if (wait->spec.streams || wait->failed) continue;
+        left = wait->spec.has_numkeys && left > wait->spec.wanted ? left - wait->spec.wanted : 0;
+    }
+}
+
+static void wake_waiters(struct kw_txn_waits *waits, uint64_t now) {
+    for (struct kw_tracked_key *key = LIST_FIRST(&waits->keys.all); key; key = LIST_NEXT(key, entry)) {
+        /* They must join the queue on a new connection in their order. */
+        if (key->users > 1 && key->woken_tracker_id != key->tracker_id) waits->scan_us = 0;
+        key->woken_tracker_id = key->tracker_id;
+        wake_for_key(key);
+    }
+    if (now < waits->scan_us) return;
+    waits->scan_us = UINT64_MAX;
+    TAILQ_INIT(&waits->awake);
+    for (struct wait *wait = TAILQ_FIRST(&waits->queue); wait; wait = TAILQ_NEXT(wait, entry)) {
+        wait->is_awake = false;
+        wake(wait);
+    }
+}
+
+static void sleep_if_blocked(struct kw_txn_waits *waits, struct wait *wait) {
+    bool is_blocked = wait->tried && wait->state == WAITING && (wait->queued || wait->spec.streams);
+    if (!is_blocked || wait->failed || wait->failed_pops || wait->retry_us > now_us(wait) || is_disconnected(wait))
+        return;
+    TAILQ_REMOVE(&waits->awake, wait, awake_entry);
+    wait->is_awake = false;
+    uint64_t scan_us = now_us(wait) + waits->count * SCAN_US;
+    uint64_t due_us =
+        wait->claim_us && wait->claim_us < wait->spec.deadline_us ? wait->claim_us : wait->spec.deadline_us;
+    if (scan_us < due_us) scan_us = due_us;
+    if (scan_us < waits->scan_us) waits->scan_us = scan_us;
+}
+
+uint64_t kw_txn_wait_drive(struct kw_txn_scheduler *scheduler) {
+    struct kw_txn_waits *waits = scheduler->waits;
+    struct wait *next;
+    scheduler->waits_due = false;
+    if (!waits) return UINT64_MAX;
+    (void)kw_tracked_keys_query(&waits->keys); /* a node must track a stream before it is read */
+    wake_waiters(waits, kw_worker_now_us(scheduler->worker));
+    for (struct wait *wait = TAILQ_FIRST(&waits->awake); wait; wait = next) {
+        next = TAILQ_NEXT(wait, awake_entry);
+        drive(wait);
+    }
+    uint64_t due_us = kw_tracked_keys_query(&waits->keys);
+    for (struct wait *wait = TAILQ_FIRST(&waits->awake); wait; wait = next) {
+        next = TAILQ_NEXT(wait, awake_entry);
+        if (!is_idle(wait)) continue;
+        if (wait->tried && wait->client->pipeline) wait->client->pipeline->blocked = true;
+        if (wait->retry_us > now_us(wait) && wait->retry_us < due_us) due_us = wait->retry_us;
+        sleep_if_blocked(waits, wait);
+        if (wait->is_awake && wait->tried && wait->spec.deadline_us < due_us) due_us = wait->spec.deadline_us;
+    }
+    return waits->scan_us < due_us ? waits->scan_us : due_us;
+}
+
+bool kw_txn_wait_unblock(struct kw_worker *worker, uint64_t client_id, bool error) {
+    struct wait *wait = worker->txn && worker->txn->waits ? TAILQ_FIRST(&worker->txn->waits->queue) : NULL;
+    while (wait && !(wait->client->pipeline && wait->client->pipeline->id == client_id)) wait = TAILQ_NEXT(wait, entry);
+    if (!wait || wait->state == POPPING) return false;
+    wait->spec.deadline_us = 0;
+    wait->tried = true;
+    wait->unblocked = error;
+    wake(wait);
+    wait->scheduler->waits_due = true;
+    return true;
+}
+
+bool kw_txn_wait_rewind(struct kw_worker *worker, struct kw_request *client, struct kw_str *command) {
+    struct wait *wait = worker->txn && worker->txn->waits ? TAILQ_FIRST(&worker->txn->waits->queue) : NULL;
+    while (wait && wait->client != client) wait = TAILQ_NEXT(wait, entry);
+    if (!wait || !is_idle(wait) || !wait->tried || now_us(wait) >= wait->spec.deadline_us) return false;
+    save_position(wait);
+    client->flags |= KW_REQF_SILENT;
+    kw_blocking_rewind(worker, client, command);
+    finish_empty(wait);
+    return true;
+}
+
+void kw_txn_wait_tick(struct kw_txn_scheduler *scheduler) {
+    struct kw_txn_waits *waits = scheduler->waits;
+    if (!waits) return;
+    for (struct wait *wait = TAILQ_FIRST(&waits->queue); wait; wait = TAILQ_NEXT(wait, entry)) {
+        bool must_close = is_idle(wait) && wait->client->pipeline && wait->client->pipeline->leaving;
+        if (must_close) kw_pipeline_client.close(wait->client->pipeline);
+        scheduler->waits_due = true;
+    }
+    waits->scan_us = 0;
+    kw_tracked_keys_tick(&waits->keys);
+}
+
+/* ---- Setup */
+
+void kw_txn_wait_start(struct kw_worker *worker, struct kw_request *client, const struct kw_txn_wait_spec *spec) {
+    KW_ASSERT(client->flags & KW_REQF_ASYNC);
+    struct kw_txn_scheduler *scheduler = kw_txn_scheduler_of(worker);
+    struct wait *wait = kw_calloc(1, sizeof(*wait) + spec->source_count * sizeof(*wait->sources));
+    if (!scheduler->waits) {
+        scheduler->waits = kw_calloc(1, sizeof(*scheduler->waits));
+        scheduler->waits->keys.scheduler = scheduler;
+        scheduler->waits->last_ticket = kw_random_u64() >> 2;
+        TAILQ_INIT(&scheduler->waits->queue);
+        TAILQ_INIT(&scheduler->waits->awake);
+    }
+    wait->scheduler = scheduler;
+    wait->client = client;
+    wait->ticket = ++scheduler->waits->last_ticket;
+    kw_args_add(&wait->args, spec->keys, spec->key_count);
+    kw_args_add(&wait->args, spec->tail, spec->tail_count);
+    wait->spec = *spec;
+    wait->spec.keys = wait->args.argv;
+    wait->spec.tail = wait->args.argv + spec->key_count;
+    for (size_t i = 0; i < spec->source_count; i++) {
+        struct kw_tracked_key *key = kw_tracked_keys_get(&scheduler->waits->keys, &spec->keys[i]);
+        wait->sources[i] = (struct kw_wait_source){.wait = wait, .key = key};
+        TAILQ_INSERT_TAIL(&key->sources, &wait->sources[i], entry);
+        key->readers += spec->streams != NULL;
+    }
+    if (!spec->streams) require_new_answers(wait);
+    TAILQ_INSERT_TAIL(&scheduler->waits->queue, wait, entry);
+    scheduler->waits->count++;
+    wake(wait);
+    scheduler->waits_due = true;
+}
+
+void kw_txn_wait_deinit(struct kw_txn_scheduler *scheduler) {
+    if (!scheduler->waits) return;
+    KW_ASSERT(!TAILQ_FIRST(&scheduler->waits->queue));
+    kw_tracked_keys_deinit(&scheduler->waits->keys);
+    kw_free(scheduler->waits);
+}

@@ -1,0 +1,128 @@
+/* Parses blocking pops and XREAD across slots (also XREADGROUP with BLOCK), and passes them to wait.h. */
+#include <math.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/resp/command.h"
+#include "cluster/txn/xread.h"
+#include "proxy/core/worker.h"
+#include "proxy/request/async.h"
+#include "proxy/request/reply_names.h"
+#include "proxy/session/handler.h"
+#include "proxy/txn/wait.h"
+#include "proxy/upstream/key_locks.h"
+
+static const struct form {
+    const char *name, *nonblocking;
+    const char *where; /* the end to pop from; NULL if an argument specifies it */
+    enum kw_txn_reply_shape shape;
+} forms[] = {
+    {"blpop", "LMPOP", "LEFT", KW_SHAPE_ELEMENT},  {"brpop", "LMPOP", "RIGHT", KW_SHAPE_ELEMENT},
+    {"bzpopmin", "ZMPOP", "MIN", KW_SHAPE_MEMBER}, {"bzpopmax", "ZMPOP", "MAX", KW_SHAPE_MEMBER},
+    {"blmpop", "LMPOP", NULL, KW_SHAPE_SAME},      {"bzmpop", "ZMPOP", NULL, KW_SHAPE_SAME},
+    {"blmove", "LMOVE", NULL, KW_SHAPE_SAME},      {"brpoplpush", "RPOPLPUSH", NULL, KW_SHAPE_SAME},
+};
+
+static const struct form *find_form(const struct kw_command *cmd) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(forms); i++) {
+        if (strcmp(cmd->name, forms[i].name) == 0) return &forms[i];
+    }
+    return NULL;
+}
+
+/* Appends the same error as Redis if the timeout is invalid. */
+static void parse_timeout(const struct kw_arg *arg, uint64_t now_us, uint64_t *deadline_us, struct kw_str *error) {
+    char text[64], *end = text;
+    size_t len = arg->len < sizeof(text) ? arg->len : 0;
+    if (len) memcpy(text, arg->data, len);
+    text[len] = '\0';
+    double seconds = strtod(text, &end);
+    if (!len || end != text + len || text[0] == ' ' || isnan(seconds)) {
+        kw_str_resp_error(error, "ERR timeout is not a float or out of range");
+    } else if (seconds > 9e15) {
+        kw_str_resp_error(error, "ERR timeout is out of range");
+    } else if (seconds < 0) {
+        kw_str_resp_error(error, "ERR timeout is negative");
+    } else {
+        *deadline_us = seconds > 0 && seconds < 1e10 ? now_us + (uint64_t)(seconds * 1e6) : UINT64_MAX;
+    }
+}
+
+/* Fills in `spec` from the arguments of a pop. Returns false if its key count is invalid. */
+static bool parse_pop_args(const struct form *form, const struct kw_arg *argv, size_t argc, const struct kw_arg *where,
+                           struct kw_txn_wait_spec *spec) {
+    bool counted = strcmp(form->nonblocking, "LMPOP") == 0 || strcmp(form->nonblocking, "ZMPOP") == 0;
+    long long count = 2;
+    size_t first = 1;
+    if (form->where) {
+        count = (long long)argc - 2;
+    } else if (counted) {
+        first = 3;
+        if (!kw_arg_int(&argv[2], &count) || (size_t)count >= argc - first) return false;
+    }
+    spec->name = form->nonblocking;
+    spec->shape = form->shape;
+    spec->has_numkeys = counted;
+    spec->keys = argv + first;
+    spec->key_count = (size_t)count;
+    spec->source_count = counted ? spec->key_count : 1;
+    spec->tail = form->where ? where : argv + first + count;
+    spec->tail_count = form->where ? 1 : argc - first - (size_t)count - !counted;
+    bool has_count = counted && spec->tail_count == 3 && kw_arg_int(&spec->tail[2], &count) && count > 0;
+    spec->wanted = !has_count ? 1 : count < UINT32_MAX ? (uint32_t)count : UINT32_MAX;
+    return true;
+}
+
+/* Appends an error if the timeout is invalid. */
+static void parse_stream_args(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc, uint64_t now_us,
+                              struct kw_txn_wait_spec *spec, struct kw_str *error) {
+    struct kw_key_positions keys;
+    long long ms = 0;
+    kw_command_keys_init(&keys);
+    (void)kw_command_keys(cmd, argv, argc, &keys); /* already validated */
+    spec->key_count = spec->source_count = keys.count;
+    kw_command_keys_deinit(&keys);
+    spec->keys = argv + argc - 2 * spec->key_count;
+    spec->streams = kw_xread_new(argv, argc, spec->key_count, &ms, error);
+    spec->deadline_us = ms > 0 && ms < INT64_MAX / 1000 ? now_us + (uint64_t)ms * 1000 : UINT64_MAX;
+}
+
+bool kw_txn_wait_parser_try_start(const struct kw_call *call) {
+    struct kw_session *session = call->session;
+    const struct kw_command *cmd = call->cmd;
+    const struct kw_arg *argv = call->argv;
+    size_t argc = call->argc;
+    /* A write that cannot run is rejected at once, instead of when an element arrives. */
+    if (!kw_xread_command_blocks(cmd, argv, argc) ||
+        (cmd->flags & KW_CMD_WRITE && kw_key_locks_lack_module(session->worker)))
+        return false;
+    struct kw_pipeline *pipeline = &session->pipeline;
+    const struct form *form = find_form(cmd);
+    const struct kw_arg *timeout = cmd->serving->timeout == KW_TIMEOUT_FIRST ? &argv[1] : &argv[argc - 1];
+    uint64_t now_us = kw_worker_now_us(session->worker);
+    struct kw_txn_wait_spec spec = {0};
+    struct kw_str frame = {0};
+    const struct kw_arg where = kw_arg_of(form && form->where ? form->where : "");
+    if (form) {
+        if (!parse_pop_args(form, argv, argc, &where, &spec)) return false; /* a node reports the error */
+        parse_timeout(timeout, now_us, &spec.deadline_us, &frame);
+    } else if (cmd->serving->timeout == KW_TIMEOUT_AFTER_BLOCK) {
+        parse_stream_args(cmd, argv, argc, now_us, &spec, &frame);
+    } else {
+        kw_str_resp_error(&frame, "CROSSSLOT Cannot run '%s' across slots. Give the keys a common hash tag.",
+                          cmd->name);
+    }
+    if (frame.len == 0) {
+        struct kw_request *req = kw_async_new(pipeline, cmd);
+        req->replicas = call->replicas;
+        if (pipeline->ns) kw_reply_names_mark(req, pipeline->ns);
+        kw_resp_command_argv(&frame, argv, argc);
+        (void)kw_request_copy_frame(session->worker, req, frame.data, frame.len); /* needed to push elements back */
+        pipeline->wait_idle = true;
+        kw_txn_wait_start(session->worker, req, &spec);
+    } else {
+        kw_handler_send_reply(session, &frame);
+    }
+    kw_str_deinit(&frame);
+    return true;
+}

@@ -1,0 +1,309 @@
+/*
+ * Manages a worker's pools of links to each node. An unreachable node is retried with exponential backoff, and its
+ * requests wait until then.
+ */
+#include "proxy/upstream/link.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/upstream/link_internal.h"
+#include "proxy/upstream/long_scripts.h"
+
+enum { NO_FDS_BACKOFF_US = 50 * 1000 };
+
+/*
+ * The pool of private links is a stack without a size limit, so the links that the demand does not reach stay idle and
+ * expire. Most expire well within the default request-timeout, because other workers may need their descriptors.
+ */
+enum {
+    SURPLUS_IDLE_US = 3 * 1000 * 1000,
+    SPARE_IDLE_US = 30 * 1000 * 1000,
+    SPARE_LINKS = 32,
+    SPARE_LINKS_TLS = 256, /* a new TLS link costs a handshake */
+};
+
+void kw_link_pool_close_node(struct kw_node *node, const char *why) {
+    while (node->all) kw_link_close(node->all, why);
+}
+
+static bool may_connect(const struct kw_node *node) {
+    return kw_worker_now_us(node->worker) >= node->connect_not_before_us;
+}
+
+/* Returns true if the credentials have changed since the link logged in. */
+static bool is_outdated(const struct kw_link *link) {
+    return link->credentials_version != kw_server_limits(link->worker->server)->credentials_version;
+}
+
+static struct kw_link *add_link(struct kw_node *node, enum kw_link_kind kind) {
+    KW_ASSERT(kind < KW_LINK_SHARED_KINDS);
+    unsigned count = node->link_count[kind];
+    if (count >= KW_LINKS_MAX || !may_connect(node)) return NULL;
+    struct kw_link *link = kw_link_new(node, kind, 0);
+    node->links[kind][node->link_count[kind]++] = link;
+    /* A client's next request may now use a different link than those in flight. */
+    if (count > 0) node->worker->routes.seq++;
+    return link;
+}
+
+static KW_NOINLINE struct kw_link *pick_among_several(struct kw_node *node, enum kw_link_kind kind,
+                                                      uint64_t client_id) {
+    struct kw_link **links = node->links[kind];
+    if (node->link_count[kind] == 0) add_link(node, kind);
+    unsigned count = node->link_count[kind];
+    for (unsigned i = 0; i < count; i++) {
+        struct kw_link *link = links[(client_id + i) % count];
+        if (!link->paused && !link->held) return link;
+    }
+    /* Every link is waiting for a slow client or a long script, so open another. */
+    struct kw_link *more = add_link(node, kind);
+    if (more || count == 0) return more;
+    /* No link can be added, so a paused one must resume for the other clients. */
+    node->worker->links.recheck_paused = true;
+    return links[client_id % count];
+}
+
+/*
+ * The choice depends only on the client while routes.seq is unchanged. All of a client's requests for a node must share
+ * one link to stay in order.
+ */
+KW_INLINE struct kw_link *kw_link_pool_pick(struct kw_node *node, enum kw_link_kind kind, uint64_t client_id) {
+    struct kw_link *first = node->links[kind][0];
+    if (KW_LIKELY(node->link_count[kind] == 1 && !first->paused && !first->held)) return first;
+    return pick_among_several(node, kind, client_id);
+}
+
+/* Closes an extra link once it is idle. */
+static void drop_surplus(struct kw_node *node, enum kw_link_kind kind) {
+    unsigned count = node->link_count[kind];
+    if (count <= 1) return;
+    for (unsigned i = 0; i < count; i++) {
+        if (node->links[kind][i]->paused || node->links[kind][i]->held) return; /* still needed */
+    }
+    struct kw_link *last = node->links[kind][count - 1];
+    /* Transactions use several links in normal operation, and each is idle between two steps. */
+    bool is_for_steps = kind == KW_LINK_TXN || kind == KW_LINK_TXN3;
+    if (is_for_steps && kw_worker_now_us(node->worker) - last->last_read_us < SURPLUS_IDLE_US) return;
+    if (!last->head && kw_link_has_connected(last)) kw_link_close(last, "no longer needed");
+}
+
+bool kw_link_pool_has_spare_fd(struct kw_node *node) {
+    struct kw_worker *worker = node->worker;
+    uint64_t now_us = kw_worker_now_us(worker);
+    if (now_us < worker->links.no_fds_until_us) return false;
+    if (kw_client_limit_allows_link(worker->server, uv_backend_fd(&worker->loop))) return true;
+    worker->links.no_fds_until_us = now_us + NO_FDS_BACKOFF_US;
+    snprintf(node->last_error, sizeof(node->last_error), "no file descriptor available for a dedicated connection");
+    return false;
+}
+
+static void remove_from_idle(struct kw_link *link) {
+    KW_ASSERT(link->node->idle_private_count > 0);
+    LIST_REMOVE(link, pool_entry);
+    link->node->idle_private_count--;
+    link->idle_since_us = 0;
+}
+
+static bool may_add_dedicated(struct kw_node *node) {
+    return may_connect(node) && !kw_link_login_refusal(node, true) && kw_link_pool_has_spare_fd(node);
+}
+
+void kw_link_pool_add_spare(struct kw_node *node, enum kw_link_kind kind) {
+    if (may_add_dedicated(node)) add_link(node, kind);
+}
+
+static bool is_idle(const struct kw_link *link) {
+    return !link->head && !link->confirm.due_us;
+}
+
+/* A link is never returned: once it is idle, any client can take it. */
+struct kw_link *kw_link_pool_borrow(struct kw_node *node, enum kw_link_kind kind, const struct kw_request *req) {
+    struct kw_pipeline *pipeline = req->pipeline;
+    struct kw_link *link, *idle = NULL;
+    bool is_alone = pipeline->inflight == 1 && !req->active_prev && !req->active_next;
+    if (is_alone && !kw_request_may_suspend(req)) {
+        pipeline->borrows = false;
+        return kw_link_pool_pick(node, kind, pipeline->id);
+    }
+    LIST_FOREACH(link, &node->lent[kind], pool_entry) {
+        if (link->retiring) continue;
+        if (!is_idle(link) && link->borrower == pipeline->id) return link;
+        if (is_idle(link) && !idle) idle = link;
+    }
+    if (idle) {
+        idle->borrower = pipeline->id;
+        return idle;
+    }
+    if (!may_add_dedicated(node)) {
+        pipeline->route_seq = node->worker->routes.seq - 1; /* only a pass keeps requests on different links in order */
+        return kw_link_pool_pick(node, kind, pipeline->id);
+    }
+    link = kw_link_new(node, kind, pipeline->id);
+    LIST_INSERT_HEAD(&node->lent[kind], link, pool_entry);
+    return link;
+}
+
+struct kw_link *kw_link_pool_get_private(struct kw_node *node, int resp) {
+    struct kw_link *link;
+    while ((link = LIST_FIRST(&node->idle_private)) && is_outdated(link)) kw_link_close(link, "no longer needed");
+    if (link) {
+        remove_from_idle(link);
+        kw_internal_request_resend_setup(link); /* it would otherwise wait behind a blocking command */
+        if (kw_link_is_closing(link)) return NULL;
+    } else if (may_add_dedicated(node)) {
+        link = kw_link_new(node, KW_LINK_PRIVATE, 0);
+    }
+    if (link && link->resp != resp && kw_link_set_protocol(link, resp)) {
+        kw_link_close(link, "out of memory");
+        return NULL;
+    }
+    return link;
+}
+
+static struct kw_link *new_owned(struct kw_node *node, enum kw_link_kind kind, const struct kw_link_owner *owner,
+                                 void *owner_ref) {
+    if (!may_connect(node)) return NULL;
+    struct kw_link *link = kw_link_new(node, kind, 0);
+    link->owner = owner;
+    link->owner_ref = owner_ref;
+    return link;
+}
+
+struct kw_link *kw_link_pool_new_owned(struct kw_node *node, const struct kw_link_owner *owner, void *owner_ref) {
+    return new_owned(node, KW_LINK_PRIVATE, owner, owner_ref);
+}
+
+struct kw_link *kw_link_pool_new_push(struct kw_node *node, const struct kw_link_owner *owner, void *owner_ref) {
+    return new_owned(node, KW_LINK_PUSH, owner, owner_ref);
+}
+
+/* Returns true if a client's reply is outstanding. Internal requests (UNWATCH, HELLO) do not count. */
+static bool is_used(const struct kw_link *link) {
+    const struct kw_request *req = link->head;
+    while (req && req->flags & KW_REQF_INTERNAL) req = req->link_next;
+    return req != NULL;
+}
+
+void kw_link_pool_put_private(struct kw_link *link) {
+    struct kw_node *node = link->node;
+    if (kw_link_is_closing(link) || !node) return;
+    KW_ASSERT(link->kind == KW_LINK_PRIVATE);
+    link->owner = NULL;
+    link->owner_ref = NULL;
+    if (is_used(link)) {
+        kw_link_close(link, "no longer needed");
+        return;
+    }
+    KW_ASSERT(!link->idle_since_us);
+    link->idle_since_us = kw_worker_now_us(link->worker);
+    LIST_INSERT_HEAD(&node->idle_private, link, pool_entry);
+    node->idle_private_count++;
+}
+
+void kw_link_pool_retire(struct kw_link *link) {
+    link->retiring = true;
+    if (!link->head) kw_link_close(link, "no longer needed");
+}
+
+/* Removes the link from the shared pool, so that new requests use others. */
+static void remove_from_shared(struct kw_link *link) {
+    struct kw_node *node = link->node;
+    enum kw_link_kind kind = link->kind;
+    for (unsigned i = 0; kind < KW_LINK_SHARED_KINDS && i < node->link_count[kind]; i++) {
+        if (node->links[kind][i] != link) continue;
+        node->links[kind][i] = node->links[kind][--node->link_count[kind]];
+        node->links[kind][node->link_count[kind]] = NULL;
+    }
+    node->worker->routes.seq++;
+}
+
+void kw_link_pool_remove(struct kw_link *link) {
+    KW_ASSERT(kw_link_is_closing(link));
+    struct kw_node *node = link->node;
+    KW_ASSERT(link->prev || node->all == link);
+    remove_from_shared(link);
+    if (link->idle_since_us) remove_from_idle(link);
+    if (link->borrower) LIST_REMOVE(link, pool_entry);
+    if (link->prev) {
+        link->prev->next = link->next;
+    } else {
+        node->all = link->next;
+    }
+    if (link->next) link->next->prev = link->prev;
+}
+
+/* Returns NULL if the link stays open. */
+static const char *reason_to_close(const struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
+    bool is_surplus = link->borrower
+                          ? link != LIST_FIRST(&link->node->lent[link->kind])
+                          : link->node->idle_private_count > (link->stream.tls ? SPARE_LINKS_TLS : SPARE_LINKS);
+    uint64_t since_us = link->borrower && is_idle(link) ? link->last_read_us : link->idle_since_us;
+    if (since_us && now_us - since_us > (is_surplus ? SURPLUS_IDLE_US : SPARE_IDLE_US)) return "idle";
+    if (link->retiring && !link->head) return "no longer needed";
+    if (link->kind != KW_LINK_PRIVATE || !link->streaming) return NULL;
+    /* During an upload, the node must reply to the probe and then keep reading. */
+    bool is_silent = link->head && link->head->flags & KW_REQF_INTERNAL && now_us - link->head->sent_us > timeout_us;
+    bool is_stuck = link->blocked_since_us && now_us - link->blocked_since_us > timeout_us;
+    return is_silent || is_stuck ? "the node stopped reading" : NULL;
+}
+
+static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
+    if (!kw_link_has_connected(link)) {
+        /* A queued link waits for its turn. With TLS, the node must keep completing handshakes. */
+        bool may_wait = link->state == KW_LINK_QUEUED &&
+                        (!kw_tls_enabled_for(KW_TLS_NODES) || now_us < link->node->handshakes.grace_until_us);
+        if (now_us >= link->connect_deadline_us && !may_wait) kw_link_close(link, "connect timed out");
+        return;
+    }
+    if (link->state == KW_LINK_LOGGING_IN) kw_link_login_tick(link);
+    if (kw_link_is_closing(link)) return;
+    if (link->kind < KW_LINK_SHARED_KINDS && !link->retiring && is_outdated(link)) {
+        remove_from_shared(link);
+        link->retiring = true;
+        add_link(link->node, link->kind); /* immediately, to update the restricted user's password on the node */
+    }
+    const char *why = reason_to_close(link, now_us, timeout_us);
+    if (why) {
+        kw_link_close(link, why);
+        return;
+    }
+    kw_long_scripts_check_link(link, now_us);
+    kw_internal_request_resend_setup(link);
+    if (!kw_link_is_closing(link)) kw_node_history_tick(link);
+    if (link->head) kw_link_wake(link); /* a blocking command can be part of a pipeline too */
+    if (link->head) kw_link_user.tick(link, now_us, timeout_us);
+}
+
+void kw_link_pool_tick(struct kw_worker *worker) {
+    uint64_t now_us = kw_worker_now_us(worker);
+    uint64_t timeout_us = kw_request_timeout_us(worker);
+    for (struct kw_node *node = worker->nodes; node; node = node->next) {
+        struct kw_link *next;
+        for (struct kw_link *link = node->all; link; link = next) {
+            next = link->next;
+            tick_link(link, now_us, timeout_us);
+        }
+        for (int kind = 0; kind < KW_LINK_SHARED_KINDS; kind++) drop_surplus(node, (enum kw_link_kind)kind);
+        kw_node_errors_tick(node);
+    }
+}
+
+void kw_link_pool_recheck_paused(struct kw_worker *worker) {
+    worker->links.recheck_paused = false;
+    for (struct kw_node *node = worker->nodes; node; node = node->next) {
+        for (struct kw_link *link = node->all; link; link = link->next) {
+            if (link->paused) kw_link_check_pause(link);
+        }
+    }
+}
+
+void kw_link_pool_close_all(struct kw_worker *worker) {
+    for (struct kw_node *node = worker->nodes; node; node = node->next) {
+        kw_link_pool_close_node(node, "shutting down");
+        node->in_topology = false;
+    }
+}
