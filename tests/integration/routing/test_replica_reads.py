@@ -106,6 +106,15 @@ class ReplicaReads(harness.ProxyTest):
 
         harness.wait_until(in_sync, 10, "replication")
 
+    def kill_replica(self):
+        """After a restart, it serves the data in its AOF until it has resynchronized, so that file must be complete."""
+        def is_complete():
+            info = self.replica.info("persistence")
+            return all(info[name] == "0" for name in ("aof_rewrite_scheduled", "aof_rewrite_in_progress", "aof_buffer_length"))
+
+        harness.wait_until(is_complete, 30, "the replica to write its AOF")
+        self.replica.kill()
+
     def count_calls(self, proxy, run, *commands):
         """Calls run(client) and returns {command: (calls on the primary, calls on the replica)}."""
         before = {c: (self.primary.calls(c), self.replica.calls(c)) for c in commands}
@@ -181,8 +190,7 @@ class ReplicaReads(harness.ProxyTest):
         proxy = self.start_proxy({"read-from": "prefer-replica", "topology-refresh": 500})
         with proxy.client() as c:
             c.ok("GET", self.key)
-            self.replica("SAVE")  # Redis serves the saved data until it has resynced
-            self.replica.kill()
+            self.kill_replica()
             for _ in range(50):
                 self.assertEqual(c("GET", self.key), b"v")
             self.replica.start()
@@ -200,8 +208,7 @@ class ReplicaReads(harness.ProxyTest):
         proxy = self.start_proxy({"read-from": "replica", "topology-refresh": 500, "request-timeout": 30000})
         with proxy.client() as reader, proxy.client() as writer:
             reader.ok("GET", self.key)
-            self.replica("SAVE")
-            self.replica.kill()
+            self.kill_replica()
             reader.cmd("GET", self.key)
             self.assertEqual(writer("SET", self.key, "v"), b"OK")
             self.replica.start()
