@@ -1,6 +1,9 @@
 /*
- * Keeps a late MIGRATE from overwriting keys on the target of a slot migration. A source that was paused in the middle
- * of a batch can send it long after its successor has finished the migration.
+ * Keeps a late MIGRATE from overwriting keys on the target of a slot migration. Without tickets:
+ *
+ *   1. The source freezes in the middle of a batch, and is replaced.
+ *   2. Its successor finishes the migration, and clients write to those keys on the target.
+ *   3. The former source resumes and sends its batch, which replaces those writes with old values.
  *
  * MIGRATE selects its destination database before it sends any key, so Keyway passes a ticket as the database number.
  * The metadata leader issues a new ticket whenever it opens a window. Tickets are neither saved nor replicated.
@@ -17,7 +20,8 @@ static uint64_t tickets[KW_SLOT_COUNT]; /* by the first slot of the window, whic
 
 /* A ticket is at least 2^61 and less than 2^62. */
 static bool parse_ticket(const rm_string *string, uint64_t *ticket) {
-    return kw_string_to_number(string, INT64_MAX, ticket) && *ticket >> 61 == 1;
+    if (!kw_string_to_number(string, INT64_MAX, ticket)) return false;
+    return *ticket >> 61 == 1;
 }
 
 int kw_migrate_ticket_command(rm_context *context, rm_string **argv, int argc) {
@@ -39,10 +43,12 @@ void kw_migrate_ticket_revoke_all(void) {
 
 bool kw_migrate_ticket_filter_select(rm_command *command) {
     uint64_t ticket;
-    if (rm.CommandFilterArgsCount(command) != 2 || !parse_ticket(rm.CommandFilterArgGet(command, 1), &ticket))
-        return false;
-    /* After an error, the server would still run the commands that follow. */
-    if (tickets[ticket % KW_SLOT_COUNT] == ticket)
+    if (rm.CommandFilterArgsCount(command) != 2) return false;
+    if (!parse_ticket(rm.CommandFilterArgGet(command, 1), &ticket)) return false;
+
+    /* An old ticket closes the connection. After a mere error, the server would still restore the keys that follow. */
+    bool is_current = tickets[ticket % KW_SLOT_COUNT] == ticket;
+    if (is_current)
         kw_argument_replace(command, 1, KW_TEXT("0"));
     else
         kw_argument_replace(command, 0, KW_TEXT("QUIT"));

@@ -31,13 +31,24 @@ static bool needs_update, has_started_up;
 static bool expects_ack;        /* a client has sent WAIT since the last update */
 static int64_t recorded_offset; /* by this process, since it last loaded data */
 
+static bool has_primary(void) {
+    return kw_node_table_primary_id()[0] != '\0';
+}
+
+static int64_t read_boot_id(void) {
+    FILE *file = fopen("/proc/sys/kernel/random/boot_id", "re");
+    if (!file) return 0;
+
+    int64_t id; /* its first eight digits */
+    size_t count = fread(&id, sizeof(id), 1, file);
+    (void)fclose(file);
+    return count == 1 ? id : 0;
+}
+
 /* Returns a number that changes when the host boots, or 0 if there is none. */
 static int64_t boot_id(void) {
     static int64_t id = -1;
-    if (id >= 0) return id;
-    FILE *file = fopen("/proc/sys/kernel/random/boot_id", "re");
-    if (!file || fread(&id, sizeof(id), 1, file) != 1) id = 0; /* its first eight digits */
-    if (file) (void)fclose(file);
+    if (id < 0) id = read_boot_id();
     return id;
 }
 
@@ -45,32 +56,53 @@ static int64_t boot_id(void) {
  * A shortfall is stored, because the file can grow afterward, for example when keys expire. The offset that such a file
  * reaches is an upper bound, because the replication stream also carries pings and messages.
  */
-static void check_loaded_file(struct kw_aof_record *record) {
+static void record_shortfall(struct kw_aof_record *record) {
     struct kw_aof_info file = kw_server_info_aof();
-    int64_t size = file.size - (record->omits_base ? file.base_size : 0);
-    bool is_short = size < record->size && record->offset >= 0;
     if (record->is_outdated) {
         record->offset = -1;
-    } else if (is_short && record->is_final) {
-        /* The server had flushed the file, so an operator has repaired, replaced or deleted it. Nothing is proved. */
-        record->offset = record->size = 0;
-    } else if (is_short) {
-        int64_t reached = record->offset - (record->size - size);
-        record->offset = reached > 0 ? -reached : -1;
+        return;
     }
-    bool has_booted = !record->boot_id || record->boot_id != boot_id();
-    bool may_be_old = has_booted && !record->is_final;
-    loaded_offset = may_be_old && record->offset > 0 && !kw_lease->replica ? 0 : record->offset;
+    if (record->offset < 0) return; /* an earlier process has stored the shortfall */
+
+    int64_t size = file.size;
+    if (record->omits_base) size -= file.base_size;
+    if (size >= record->size) return;
+
+    if (record->is_final) {
+        /* The server had flushed the file, so an operator has repaired, replaced or deleted it. Nothing is proved. */
+        record->offset = 0;
+        record->size = 0;
+        return;
+    }
+
+    int64_t missing_bytes = record->size - size;
+    int64_t reached = record->offset - missing_bytes;
+    record->offset = reached > 0 ? -reached : -1;
+}
+
+/*
+ * Returns the value for `loaded_offset`. A power failure can lose both the end of the file and the latest records. The
+ * file then matches an older record, and a primary would pass for complete although it lacks confirmed writes.
+ */
+static int64_t proved_offset(const struct kw_aof_record *record) {
+    bool is_same_boot = record->boot_id && record->boot_id == boot_id();
+    bool is_latest_record = is_same_boot || record->is_final;
+    if (is_latest_record) return record->offset;
+
+    bool vouches_for_primary = record->offset > 0 && !kw_lease->replica;
+    return vouches_for_primary ? 0 : record->offset;
 }
 
 void kw_aof_on_loading(bool finished) {
     struct kw_aof_record record = kw_lease_file->aof;
     recorded_offset = 0;
     if (has_started_up) {
+        /* A later load, such as that of a full sync, replaces the data that the file describes. */
         record.is_outdated = true;
         loaded_offset = 0;
     } else if (finished) {
-        check_loaded_file(&record);
+        record_shortfall(&record);
+        loaded_offset = proved_offset(&record);
     }
     kw_lease_file_save_aof(record);
 }
@@ -86,29 +118,42 @@ void kw_aof_on_cron(void) {
  * as the leader may need it.
  */
 static bool update(void) {
-    needs_update = expects_ack = false;
+    needs_update = false;
+    expects_ack = false;
+
     int flags = rm.GetContextFlags(kw_context);
-    has_started_up |= !(flags & RM_IS_LOADING);
-    if (!kw_lease->started || flags & RM_IS_LOADING) return false;
+    if (flags & RM_IS_LOADING) return false;
+    has_started_up = true;
+    if (!kw_lease->started) return false;
+
     struct kw_aof_record record = {.is_outdated = true, .boot_id = boot_id()};
-    if (flags & RM_HAS_AOF) {
+    bool has_aof = flags & RM_HAS_AOF;
+    if (has_aof) {
         struct kw_aof_info file = kw_server_info_aof();
-        if ((kw_node_table_primary_id()[0] && !(flags & RM_IS_REPLICA)) || !file.has_synced) return false;
+        bool has_yet_to_replicate = has_primary() && !(flags & RM_IS_REPLICA);
+        if (has_yet_to_replicate) return false;
+        if (!file.has_synced) return false;
+
         record.offset = file.offset;
         record.is_outdated = kw_lease_file->aof.is_outdated && file.is_rewriting;
         record.size = file.size + file.buffered;
         record.omits_base = file.base_size == 0;
     }
+
     loaded_offset = 0;
     recorded_offset = record.offset;
     kw_lease_file_save_aof(record);
-    return flags & RM_HAS_AOF;
+    return has_aof;
 }
 
 /* A final record must be replaced before the first reply, or it would vouch for the file after a power failure. */
+static bool must_replace_final_record(void) {
+    if (!kw_lease_file->aof.is_final) return false;
+    return kw_lease->started && !kw_lease->replica;
+}
+
 void kw_aof_update(void) {
-    bool serves_again = kw_lease_file->aof.is_final && kw_lease->started && !kw_lease->replica;
-    if (needs_update || serves_again) (void)update();
+    if (needs_update || must_replace_final_record()) (void)update();
 }
 
 /*
@@ -116,8 +161,9 @@ void kw_aof_update(void) {
  * previous process. If a power failure has made that one worthless, it must not become a proof now.
  */
 void kw_aof_on_shutdown(void) {
-    if (!has_started_up || kw_node_table_primary_id()[0]) return;
+    if (!has_started_up || has_primary()) return;
     if (kw_server_info_aof().buffered > 0) return; /* the flush has failed, so this is no better than a crash */
+
     bool is_current = update();
     struct kw_aof_record record = kw_lease_file->aof;
     if (!is_current && record.offset > 0) record.offset = loaded_offset;
@@ -132,24 +178,41 @@ void kw_aof_on_wait(void) {
 
 /* An update now usually saves the one for the acknowledgment, so one INFO serves both purposes. */
 long long kw_aof_read_offset(void) {
-    return expects_ack && update() ? recorded_offset : kw_server_info_replication(false).offset;
+    if (expects_ack) {
+        bool is_current = update();
+        if (is_current) return recorded_offset;
+    }
+    return kw_server_info_replication(false).offset;
 }
 
 /*
- * A replica sends its ACK later in this iteration of the event loop. A primary releases WAIT as soon as it has run one,
- * so it cannot defer the update.
+ * A primary releases WAIT as soon as it has run an ACK. It therefore stores the record first, and voids the ACK if that
+ * fails. Otherwise:
+ *
+ *   1. The primary confirms a write that its replica has, and crashes before the write is in its own file.
+ *   2. The file matches the previous record, so the restarted primary passes for complete.
+ *   3. The replica copies it, and loses the write.
  */
-void kw_aof_on_replconf(rm_command *replconf) {
-    uint64_t offset;
-    if (!kw_replication_read_ack(replconf, &offset)) {
-        if (kw_replication_is_ack_request(replconf)) kw_server_info_expect_frequent_reads();
+static void on_ack(rm_command *replconf, int64_t offset) {
+    if (offset > recorded_offset) {
+        if (recorded_offset > 0) kw_server_info_expect_frequent_reads();
         needs_update = true;
-        return;
     }
-    if (recorded_offset > 0 && (int64_t)offset > recorded_offset) kw_server_info_expect_frequent_reads();
-    needs_update |= (int64_t)offset > recorded_offset;
+
     kw_aof_update();
     if (kw_lease_file_is_unsaved()) kw_replication_void_ack(replconf);
+}
+
+void kw_aof_on_replconf(rm_command *replconf) {
+    uint64_t offset;
+    if (kw_replication_read_ack(replconf, &offset)) {
+        on_ack(replconf, (int64_t)offset);
+        return;
+    }
+
+    /* A replica sends its ACK later in this iteration of the event loop, so its update can wait until then. */
+    if (kw_replication_is_ack_request(replconf)) kw_server_info_expect_frequent_reads();
+    needs_update = true;
 }
 
 void kw_aof_print_info(rm_info_context *info) {

@@ -66,14 +66,17 @@ bool kw_divergence_script_is_demoted;
 static void check_stream(const void *object) {
     const struct divergence *self = object;
     KW_MODULE_ASSERT((self->stream != STREAM_INTACT) == (kw_lease_file->is_diverged != 0));
-    KW_MODULE_ASSERT(self->stream != STREAM_LEFT || !kw_context_is_replica());
+    if (self->stream == STREAM_LEFT) KW_MODULE_ASSERT(!kw_context_is_replica());
 }
 
 static void check_script(const void *object) {
     const struct divergence *self = object;
     KW_MODULE_ASSERT(kw_divergence_script_is_demoted == (self->script == SCRIPT_DEMOTED));
-    KW_MODULE_ASSERT(self->script == SCRIPT_REPLICATED || kw_context_is_replica());
-    KW_MODULE_ASSERT(self->script != SCRIPT_DEMOTED || (kw_context_is_in_script() && !self->was_fenced));
+    if (self->script != SCRIPT_REPLICATED) KW_MODULE_ASSERT(kw_context_is_replica());
+    if (self->script == SCRIPT_DEMOTED) {
+        KW_MODULE_ASSERT(kw_context_is_in_script());
+        KW_MODULE_ASSERT(!self->was_fenced);
+    }
 }
 
 /* Only a full synchronization or a promotion leads back to STREAM_INTACT. */
@@ -113,7 +116,7 @@ static void follow_lease_file(void) {
 /* ---- Rejected writes */
 
 /* Returns true if the counter has changed to a value other than 0 since the last call. */
-static bool has_new_errors(void) {
+static bool take_new_errors(void) {
     long long errors = kw_server_info_rejected_replication();
     bool changed = errors > 0 && errors != divergence.known_errors;
     divergence.known_errors = errors;
@@ -123,38 +126,68 @@ static bool has_new_errors(void) {
 bool kw_divergence_check(void) {
     if (!kw_node_table_own_id()[0]) return false;
     follow_lease_file();
+
+    /* A primary reads the counter too, so that old errors do not count once it is a replica. */
     bool has_primary = kw_node_table_primary_id()[0] != '\0';
-    bool has_rejected = has_new_errors() && divergence.load != LOAD_REPLAY;
-    if (has_rejected && has_primary && divergence.stream == STREAM_INTACT) {
-        rm.Log(kw_context, "warning",
-               "This replica has rejected a write of its primary. It confirms no writes and is not promoted "
-               "automatically until a full synchronization. If the primary runs a newer release, upgrade this node.");
-        enter_stream(STREAM_REJECTED);
-    }
-    return has_primary && divergence.stream != STREAM_INTACT;
+    bool has_new_errors = take_new_errors();
+    if (!has_primary) return false;
+    if (divergence.stream != STREAM_INTACT) return true;
+
+    bool has_rejected_write = has_new_errors && divergence.load != LOAD_REPLAY;
+    if (!has_rejected_write) return false;
+
+    rm.Log(kw_context, "warning",
+           "This replica has rejected a write of its primary. It confirms no writes and is not promoted "
+           "automatically until a full synchronization. If the primary runs a newer release, upgrade this node.");
+    enter_stream(STREAM_REJECTED);
+    return true;
 }
 
-/* The request follows the rejected write in the stream. A reply would make that write durable without a copy. */
+/*
+ * A replica rejects a write, and then reads its primary's request for an acknowledgment. If it replied, the primary
+ * would confirm the write as durable, and a failover would lose it.
+ */
 void kw_divergence_on_replconf(rm_command *replconf) {
-    if (kw_replication_is_ack_request(replconf) && kw_divergence_check()) kw_replication_ignore_ack_request(replconf);
+    if (!kw_replication_is_ack_request(replconf)) return;
+
+    bool is_diverged = kw_divergence_check();
+    if (is_diverged) kw_replication_ignore_ack_request(replconf);
 }
 
 /* ---- Demoted scripts */
 
-/*
- * A script has served no write if the node is paused, as in a planned failover, or was fenced, as for rejoin.lua. A
- * full synchronization would then only cost the shard a copy of its data.
- */
-void kw_divergence_on_role_change(bool was_primary) {
-    bool may_have_written = kw_context_is_in_script() && !rm.AvoidReplicaTraffic();
-    if (kw_context_is_replica()) {
-        bool interrupts_script = may_have_written && was_primary && !divergence.was_fenced;
-        if (interrupts_script && divergence.script == SCRIPT_REPLICATED) enter_script(SCRIPT_DEMOTED);
-        return;
+/* A script has made no write if the node is paused, as in a planned failover. */
+static bool script_may_have_written(void) {
+    return kw_context_is_in_script() && !rm.AvoidReplicaTraffic();
+}
+
+/* A script without writes is ignored, because a full synchronization would only cost the shard a copy of its data. */
+static void on_demotion(void) {
+    if (!script_may_have_written()) return;
+    if (divergence.was_fenced) return; /* the filter has rejected any write; rejoin.lua runs like this */
+
+    if (divergence.script == SCRIPT_REPLICATED) enter_script(SCRIPT_DEMOTED);
+}
+
+static void on_promotion(void) {
+    switch (divergence.script) {
+    case SCRIPT_REPLICATED: break;
+    case SCRIPT_DEMOTED:
+        /* If the script is still running, it ends on a primary, which replicates it after all. */
+        if (script_may_have_written()) enter_script(SCRIPT_REPLICATED);
+        break;
+    case SCRIPT_UNREPLICATED:
+        /* The script's writes are part of the primary's data from now on. */
+        enter_script(SCRIPT_REPLICATED);
+        break;
     }
-    /* A primary replicates the running script after all. The writes of an earlier one are its data from now on. */
-    bool is_restored = divergence.script == SCRIPT_DEMOTED && may_have_written;
-    if (is_restored || divergence.script == SCRIPT_UNREPLICATED) enter_script(SCRIPT_REPLICATED);
+}
+
+void kw_divergence_on_role_change(bool was_primary) {
+    if (!kw_context_is_replica())
+        on_promotion();
+    else if (was_primary)
+        on_demotion();
 }
 
 /*
@@ -171,21 +204,27 @@ void kw_divergence_between_scripts(void) {
 
 /* ---- Repair */
 
-/* The cluster's timer makes the node replicate again. After a forced promotion, its data is the shard's data. */
 void kw_divergence_tick(void) {
     /* The link to the primary still has the former ID, so it would continue without a full synchronization. */
-    if (divergence.script == SCRIPT_UNREPLICATED && kw_lease->replica) kw_lease_leave_history();
-    if (!kw_divergence_check()) {
+    bool must_discard_script = divergence.script == SCRIPT_UNREPLICATED && kw_lease->replica;
+    if (must_discard_script) kw_lease_leave_history();
+
+    bool is_diverged_replica = kw_divergence_check();
+    if (!is_diverged_replica) {
+        /* After a forced promotion, this node's data is the shard's data. */
         if (divergence.stream != STREAM_INTACT) enter_stream(STREAM_INTACT);
         return;
     }
-    if (divergence.stream == STREAM_LEFT || !kw_context_is_replica()) return;
+    if (divergence.stream == STREAM_LEFT) return;
+    if (!kw_context_is_replica()) return;
+
+    /* If this succeeds, the server stops replicating until the cluster's timer connects it again. */
     kw_lease_leave_history();
     if (!kw_context_is_replica()) enter_stream(STREAM_LEFT);
 }
 
 static void on_copied(void) {
-    (void)has_new_errors(); /* they concern the data that was replaced */
+    (void)take_new_errors(); /* they concern the data that was replaced */
     follow_lease_file();
     if (divergence.script == SCRIPT_UNREPLICATED) enter_script(SCRIPT_REPLICATED);
     if (divergence.stream == STREAM_INTACT) return;
@@ -195,7 +234,8 @@ static void on_copied(void) {
 
 void kw_divergence_on_loading(uint64_t phase) {
     if (phase == RM_LOADING_ENDED && divergence.load == LOAD_COPY) on_copied();
-    if (divergence.load == LOAD_REPLAY) (void)has_new_errors();
+    if (divergence.load == LOAD_REPLAY) (void)take_new_errors();
+
     divergence.load = LOAD_OTHER;
     if (phase == RM_LOADING_FROM_AOF && kw_server_info_is_valkey()) divergence.load = LOAD_REPLAY;
     if (phase == RM_LOADING_FROM_PRIMARY) divergence.load = LOAD_COPY;
@@ -212,5 +252,6 @@ int kw_divergence_newest_source(void) {
 
 bool kw_divergence_may_copy(struct kw_text newest_source) {
     uint64_t newest;
-    return kw_text_to_number(newest_source, UINT16_MAX, &newest) && (int)newest >= own_release();
+    if (!kw_text_to_number(newest_source, UINT16_MAX, &newest)) return false;
+    return own_release() <= (int)newest;
 }

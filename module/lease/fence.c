@@ -1,22 +1,41 @@
 /*
- * Fences a primary that has no lease. It keeps its keys, but must neither serve them nor win its slots back:
+ * Fences a primary that has no lease (rule.h). Such a node cannot tell whether a successor has replaced it. It keeps
+ * its keys, because it may still have the best copy, but it must not do either of these things:
  *
- * - The filter rejects commands with keys. After a stall, clients are paused instead, because the lease usually returns
- *   within milliseconds.
- * - The node drops its slots. With the epoch that the leader knows, its claims lose to those of any successor, and make
- *   the server follow that successor with its data. The drop then waits a few seconds. With any other epoch, it happens
- *   at once, and the node closes its bus links, because the messages that it has queued there still claim the slots.
- * - Valkey ignores the cluster bus while a message could make it take a migrating slot from its successor. Its members
- *   then cannot renew the lease, so the leader decides: it removes them, or it ends the migrations of a replaced node.
+ * - Serve clients. The successor would lack the writes that this node acknowledges, and reads would be stale.
+ * - Claim its slots. Each heartbeat on the cluster bus claims the sender's slots, and the claim with the higher
+ *   configuration epoch wins. If this node wins all of the successor's slots, the successor is demoted (takeover.c
+ *   undoes that). If it wins only some, the successor deletes their keys.
  *
- * The lease file (lease_file.h) keeps that epoch and the dropped slots across a restart.
+ * Before and after each sleep of the event loop, lease.c calls kw_fence_apply() if the node has no lease, and
+ * kw_fence_lift() otherwise. For example, when a primary is cut off from its members and from the metadata leader:
+ *
+ *   1. The lease ends, and the command filter rejects commands with keys (FENCE_REJECTING). The node still claims its
+ *      slots. That is harmless while the leader knows its epoch, because a successor then gets a higher one. It is also
+ *      useful: a server that loses its slots to a claim becomes a replica of the winner by itself.
+ *   2. After DROP_AFTER_MS, the node drops its slots (FENCE_DROPPED). It records them in the lease file, which survives
+ *      a restart, and unassigns them in its own node table. That deletes no key, and ends its claims.
+ *   3. If the lease returns, the node takes the slots back and serves again. If it becomes a replica instead, it
+ *      forgets them. Either opens the fence (FENCE_OPEN).
+ *
+ * Four cases differ:
+ *
+ * - The process has stalled, for example in a slow command. The members usually renew the lease within milliseconds, so
+ *   step 1 pauses the clients instead (FENCE_PAUSED). Step 2 follows within KW_LEASE_RULE_WAKE_MS.
+ * - The leader does not know the node's epoch, so its claim could win. Step 2 happens at once: see
+ *   leader_knows_epoch().
+ * - Another client's pause has postponed commands that have passed the filter. Step 2 happens at once: see begin().
+ * - A slot is being migrated. The node may keep it, and Valkey may leave the bus: see drop_slots() and
+ *   guard_migrations().
+ *
+ * If a call to the server fails, the filter still rejects commands, and a later kw_fence_apply() tries again. The fence
+ * cannot stop a claim that leaves before the module runs again. Orders limit that harm (order.c).
  */
 #include "module/lease/fence.h"
 
 #include "base/module_version.h"
 #include "module/lease/lease.h"
 #include "module/lease/lease_file.h"
-#include "module/lib/key.h"
 #include "module/lib/sm.h"
 #include "module/server/atomic_migration.h"
 #include "module/server/call.h"
@@ -27,7 +46,14 @@
 #include "module/server/pause.h"
 #include "module/server/stable_slots.h"
 
-enum { DROP_AFTER_MS = 3000, RECHECK_MS = 1000 };
+enum {
+    DROP_AFTER_MS = 3000, /* from the start of the fence, if nothing requires an earlier drop */
+    RECHECK_MS = 1000,    /* between checks that the dropped slots have not returned */
+    /* The pause must not expire before the slots are dropped, or its postponed writes would run. */
+    CLIENT_PAUSE_MS = 2 * KW_LEASE_RULE_WAKE_MS,
+};
+
+enum { PAUSE_OWNER = 0 }; /* see server/pause.h */
 
 enum fence_state {
     FENCE_OPEN,      /* the node serves, or is a replica */
@@ -58,17 +84,33 @@ bool kw_fence_is_rejecting;
 
 #define STATE(name) KW_SM_BIT(FENCE_##name)
 
+static bool rejects_commands(enum fence_state state) {
+    return state == FENCE_REJECTING || state == FENCE_DROPPED;
+}
+
+/* The slots may have been dropped by the previous process. */
+static bool has_dropped_slots(void) {
+    return !kw_slot_set_is_empty(&kw_lease_file->dropped);
+}
+
 static void check_invariants(const void *object) {
     const struct fence *self = object;
-    bool is_open = self->state == FENCE_OPEN;
-    KW_MODULE_ASSERT(kw_fence_is_rejecting == (self->state == FENCE_REJECTING || self->state == FENCE_DROPPED));
-    KW_MODULE_ASSERT(is_open || (kw_lease->enabled && !kw_lease->replica && self->drop_ms));
-    /* An open fence leaves nothing behind, except an ignored bus if the server has refused to end that. */
-    KW_MODULE_ASSERT(!is_open || (kw_slot_set_is_empty(&kw_lease_file->dropped) && kw_slot_set_is_empty(&self->ceded)));
-    KW_MODULE_ASSERT(!is_open || self->bus != BUS_SILENT);
+    KW_MODULE_ASSERT(kw_fence_is_rejecting == rejects_commands(self->state));
+
+    if (self->state == FENCE_OPEN) {
+        /* An open fence leaves nothing behind, except an ignored bus if the server has refused to end that. */
+        KW_MODULE_ASSERT(!has_dropped_slots());
+        KW_MODULE_ASSERT(kw_slot_set_is_empty(&self->ceded));
+        KW_MODULE_ASSERT(self->bus != BUS_SILENT);
+        return;
+    }
+
+    KW_MODULE_ASSERT(kw_lease->enabled);
+    KW_MODULE_ASSERT(!kw_lease->replica);
+    KW_MODULE_ASSERT(self->drop_ms);
     /* The pause waits for the members' reports, which arrive on the bus. */
-    KW_MODULE_ASSERT(self->state != FENCE_PAUSED || self->bus == BUS_OPEN);
-    KW_MODULE_ASSERT(self->state != FENCE_DROPPED || self->dropped_ms);
+    if (self->state == FENCE_PAUSED) KW_MODULE_ASSERT(self->bus == BUS_OPEN);
+    if (self->state == FENCE_DROPPED) KW_MODULE_ASSERT(self->dropped_ms);
 }
 
 /* Only the return of the lease, or a new role, weakens the fence. */
@@ -81,17 +123,20 @@ static const struct kw_sm fence_sm = {
 };
 
 static void enter(enum fence_state state) {
-    bool was_paused = fence.state == FENCE_PAUSED, was_fenced = kw_fence_is_rejecting;
-    kw_fence_is_rejecting = state == FENCE_REJECTING || state == FENCE_DROPPED;
+    bool was_paused = fence.state == FENCE_PAUSED;
+    bool was_rejecting = kw_fence_is_rejecting;
+    kw_fence_is_rejecting = rejects_commands(state);
     KW_MODULE_SM_MOVE(&fence_sm, &fence, state, state);
-    if (kw_fence_is_rejecting && !was_fenced) {
+
+    if (kw_fence_is_rejecting && !was_rejecting) {
         fence.count++;
         rm.Log(kw_context, "warning",
                "This primary has no lease, so it rejects commands with keys. It needs its in-sync replicas or the "
                "metadata service. Run `keyway-cli status` for details.");
     }
+
     /* This leaves another client's pause alone. One can begin if this pause expires during a second stall. */
-    if (was_paused) (void)kw_server_pause_end(0);
+    if (was_paused) (void)kw_server_pause_end(PAUSE_OWNER);
 }
 
 bool kw_fence_is_pausing(void) {
@@ -109,138 +154,224 @@ long long kw_fence_restores(void) {
 /* ---- Slots */
 
 /*
- * A primary takes a new epoch and stalls before the other nodes hear of it. Its successor then takes the same one. When
- * the primary resumes, the server may resolve that collision by giving it the highest epoch, with its old data.
+ * Each grant tells the primary which epoch the leader has on record for it. Any other epoch is "new", and dangerous:
+ *
+ *   1. Primary A takes a new epoch, and stalls before the other nodes hear of it.
+ *   2. Replica B is promoted. It takes the same epoch, and acknowledges writes.
+ *   3. A resumes and reads B's claim. The server may resolve the collision by giving A the highest epoch.
+ *   4. A's next heartbeat wins the slots, although A lacks B's writes.
  */
-static bool has_new_epoch(const struct kw_node_table *table) {
-    return kw_lease_file->epoch && table->epoch != kw_lease_file->epoch;
+static bool leader_knows_epoch(const struct kw_node_table *table) {
+    return table->epoch == kw_lease_file->epoch;
+}
+
+/* Returns false if the lease file has no epoch to compare with, as between a promotion and the next grant. */
+static bool epoch_changed_since_grant(const struct kw_node_table *table) {
+    return kw_lease_file->epoch != 0 && !leader_knows_epoch(table);
 }
 
 /*
- * A migrating slot is kept, because a Valkey target would otherwise take it without the rest of its keys. With a new
- * epoch, Redis must drop it all the same. Valkey ignores the cluster bus instead.
+ * Unassigns the node's slots, normally except those that it is migrating to another shard. A Valkey target takes a slot
+ * as soon as the source stops claiming it, and would lack the keys that have not moved yet.
+ *
+ * If the epoch has changed, the claim to such a slot could win. Redis then drops that slot too. Valkey keeps it, and
+ * guard_migrations() silences the bus instead.
  */
 static void drop_slots(const struct kw_node_table *table) {
     static const struct kw_slot_set no_slots;
-    bool drops_migrating = has_new_epoch(table) && !kw_server_info_is_valkey();
+    bool drops_migrating = epoch_changed_since_grant(table) && !kw_server_info_is_valkey();
     const struct kw_slot_set *kept = drops_migrating ? &no_slots : &table->migrating;
+
     struct kw_slot_set dropped = table->own;
     kw_slot_set_subtract(&dropped, kept);
     if (kw_slot_set_is_empty(&dropped)) return;
+
     rm.Log(kw_context, "warning", "Dropping this node's slots until it has a lease again. Its keys are kept.");
-    kw_lease_file_add_dropped(&dropped); /* even if the write fails, the node must not win its slots back */
+    /* The file comes first, so that a new process knows which slots to take back. A failed write stops nothing. */
+    kw_lease_file_add_dropped(&dropped);
     (void)kw_node_table_change("DELSLOTSRANGE", &table->own, kept);
-    /* A heartbeat that was queued before a stall would still claim the slots, with the new epoch. */
-    fence.closes_links |= table->epoch != kw_lease_file->epoch;
+
+    /* A heartbeat that was queued before a stall would still claim the slots. Closing its link discards it. */
+    if (!leader_knows_epoch(table)) fence.closes_links = true;
 }
 
 /*
- * Any claim wins an unassigned slot, even that of the primary that this node has replaced. The node takes such slots
- * back, as it would have kept them. Those that were claimed with a later epoch stay there. Fills in `table`.
+ * Unassigns the dropped slots that a node with a lower epoch has claimed since. Otherwise:
+ *
+ *   1. Node B replaces primary A. Later, B loses its lease and drops its slots.
+ *   2. A stale claim of A arrives. B accepts it despite its lower epoch, because any claim wins an unassigned slot.
+ *   3. B's lease returns, but its table gives the slots to A, so B does not take them back.
+ *
+ * After KW.LEASE OFF, every claim stands. Fills in `table`, whose `assigned` has the slots of the claims that stand.
+ * Returns false on failure.
  */
 static bool undo_stale_claims(struct kw_node_table *table) {
-    if (!kw_node_table_read(table, 0, NULL) || (kw_lease->enabled && !kw_node_table_read(table, table->epoch, NULL)))
-        return false;
+    if (!kw_node_table_read(table, 0, NULL)) return false;
+    if (kw_lease->enabled) {
+        uint64_t own_epoch = table->epoch;
+        if (!kw_node_table_read(table, own_epoch, NULL)) return false;
+    }
+
     kw_slot_set_intersect(&table->outbid, &kw_lease_file->dropped);
     return kw_node_table_change("DELSLOTSRANGE", &table->outbid, &table->assigned);
 }
 
+/* Takes the dropped slots back, except those for which a claim stands. Returns false on failure. */
 static bool restore_slots(void) {
     struct kw_node_table table;
     if (!undo_stale_claims(&table)) return false;
-    kw_slot_set_add_all(&table.assigned, &fence.ceded);
-    return kw_node_table_change("ADDSLOTSRANGE", &kw_lease_file->dropped, &table.assigned) &&
-           kw_server_call_succeeded(rm.Call(kw_context, "CLUSTER", "c", "SAVECONFIG"), "save the node table");
+
+    struct kw_slot_set claimed = table.assigned;
+    kw_slot_set_add_all(&claimed, &fence.ceded);
+    bool has_added = kw_node_table_change("ADDSLOTSRANGE", &kw_lease_file->dropped, &claimed);
+    if (!has_added) return false;
+
+    /* The node table must be on disk before the caller removes the slots from the lease file. */
+    return kw_server_call_succeeded(rm.Call(kw_context, "CLUSTER", "c", "SAVECONFIG"), "save the node table");
 }
 
 /* ---- The cluster bus */
 
-static bool migrates_with_new_epoch(const struct kw_node_table *table) {
-    for (size_t i = 0; i < KW_ARRAY_LEN(table->own.bits) && has_new_epoch(table); i++)
-        if (table->own.bits[i] & table->migrating.bits[i]) return true;
-    return false;
+static bool owns_migrating_slot(const struct kw_node_table *table) {
+    struct kw_slot_set slots = table->own;
+    kw_slot_set_intersect(&slots, &table->migrating);
+    return !kw_slot_set_is_empty(&slots);
 }
 
-/* The server's timer opens new links, but they carry nothing before the next iteration of the event loop. */
+/*
+ * Closing the links again and again keeps a node silent. The server's timer opens new links, but they carry nothing
+ * before the next iteration of the event loop.
+ */
 void kw_fence_close_links(void) {
     if (fence.closes_links || fence.bus == BUS_SILENT) kw_cluster_bus_close_links(NULL);
     fence.closes_links = false;
 }
 
-/* Only Valkey leaves BUS_OPEN. If the server refuses a change, it keeps reading or ignoring the bus. */
-static void set_bus(enum bus_state wanted) {
-    bool ignores = wanted != BUS_OPEN;
-    if (ignores == (fence.bus != BUS_OPEN)) {
-        fence.bus = wanted;
-        return;
-    }
-    if (!kw_server_info_is_valkey() || !kw_cluster_bus_ignore(ignores)) {
-        fence.bus = ignores ? BUS_OPEN : BUS_IGNORED;
-        return;
+/* Only Valkey leaves BUS_OPEN. If the server refuses, it keeps reading the bus. */
+static void leave_bus(enum bus_state wanted) {
+    KW_MODULE_ASSERT(wanted != BUS_OPEN);
+    if (fence.bus == BUS_OPEN) {
+        if (!kw_server_info_is_valkey()) return;
+
+        bool is_ignoring = kw_cluster_bus_ignore(true);
+        if (!is_ignoring) return;
+        rm.Log(kw_context, "warning", "Ignoring the cluster bus while this node migrates slots without a lease.");
     }
     fence.bus = wanted;
-    if (ignores)
-        rm.Log(kw_context, "warning", "Ignoring the cluster bus while this node migrates slots without a lease.");
-    else
-        fence.closes_links = true; /* a node sends no ping while its last one is unanswered, except on a new link */
+}
+
+/* If the server refuses, it keeps ignoring the bus, but may send again. */
+static void rejoin_bus(void) {
+    if (fence.bus == BUS_OPEN) return;
+
+    bool is_reading = kw_cluster_bus_ignore(false);
+    if (!is_reading) {
+        fence.bus = BUS_IGNORED;
+        return;
+    }
+
+    fence.bus = BUS_OPEN;
+    fence.closes_links = true; /* a node sends no ping while its last one is unanswered, except on a new link */
 }
 
 /*
- * Valkey takes an importing slot with the highest epoch when it hears that the source no longer claims it. The mark
- * must stay nevertheless. The node may still be the primary, and a restart would delete the imported keys without it.
+ * Takes Valkey off the cluster bus while a migration could win it a slot. A source keeps its migrating slots, so it
+ * must send nothing if its epoch has changed. A target must receive nothing:
+ *
+ *   1. Target A stalls while it imports a slot. Its successor B finishes the migration, and acknowledges writes.
+ *   2. A resumes, and hears that the source no longer claims the slot.
+ *   3. Valkey makes A take the slot with the highest epoch, although A lacks B's writes.
+ *
+ * Clearing the slot's importing mark is no alternative. A may still be the primary, and a restart would then delete the
+ * imported keys.
+ *
+ * The members cannot renew the lease of a node that ignores the bus, so the leader decides. It removes the members, or
+ * it ends the migrations of a replaced node.
  */
 static void guard_migrations(const struct kw_node_table *table) {
-    if (migrates_with_new_epoch(table))
-        set_bus(BUS_SILENT);
+    if (epoch_changed_since_grant(table) && owns_migrating_slot(table))
+        leave_bus(BUS_SILENT);
+    else if (!kw_slot_set_is_empty(&table->importing))
+        leave_bus(BUS_IGNORED);
     else
-        set_bus(kw_slot_set_is_empty(&table->importing) ? BUS_OPEN : BUS_IGNORED);
+        rejoin_bus();
 }
 
 /* ---- Applying and lifting the fence */
 
-/* The pause outlasts the wait, so that this module ends it. Valkey does not support one during an import. */
+/* Returns false if it has not paused them. */
 static bool pause_clients(void) {
-    return fence.bus == BUS_OPEN && !kw_atomic_migration_is_importing() &&
-           kw_server_pause_begin(0, 2LL * KW_LEASE_RULE_WAKE_MS, "ALL");
+    if (fence.bus != BUS_OPEN) return false;              /* no report could renew the lease */
+    if (kw_atomic_migration_is_importing()) return false; /* Valkey does not support a pause then */
+    return kw_server_pause_begin(PAUSE_OWNER, CLIENT_PAUSE_MS, "ALL");
 }
 
 /*
- * Decides when the slots are dropped. A write passes the filter, and a pause postpones it. The lease then ends, and a
- * successor is promoted. When the pause ends, the write runs without the filter, and is acknowledged and lost. The
- * slots must therefore be gone by then. Another client's pause, such as that of a planned failover, may end at any
- * moment.
+ * Decides when the slots are dropped, and pauses the clients after a stall. The slots must be gone before any pause
+ * ends, because the filter alone does not stop this write:
+ *
+ *   1. A write passes the filter, and a pause postpones it.
+ *   2. The lease ends, and a successor is promoted.
+ *   3. The pause ends. Newer servers run the write without filtering it again, so it is acknowledged and lost.
+ *
+ * Without the slots, the server itself rejects it. The fence ends its own pause after the drop. Another client's pause,
+ * such as that of a planned failover, may end at any moment.
  */
 static void begin(bool after_stall, uint64_t now_ms) {
-    if (after_stall && pause_clients()) {
+    KW_MODULE_ASSERT(fence.state == FENCE_OPEN);
+    bool has_paused = false;
+    if (after_stall) has_paused = pause_clients();
+
+    if (has_paused) {
         fence.drop_ms = now_ms + KW_LEASE_RULE_WAKE_MS;
         enter(FENCE_PAUSED);
-        return;
+    } else if (kw_server_pause_has_postponed()) {
+        fence.drop_ms = now_ms;
+    } else {
+        fence.drop_ms = now_ms + DROP_AFTER_MS;
     }
-    fence.drop_ms = kw_server_pause_has_postponed() ? now_ms : now_ms + DROP_AFTER_MS;
 }
 
-/* After loading, the server takes back the dropped slots in which it has keys. They must not wait a second time. */
 static bool must_drop(const struct kw_node_table *table, uint64_t now_ms) {
-    bool has_dropped = !kw_slot_set_is_empty(&kw_lease_file->dropped);
-    return now_ms >= fence.drop_ms || table->epoch != kw_lease_file->epoch || has_dropped;
+    if (now_ms >= fence.drop_ms) return true;
+    if (!leader_knows_epoch(table)) return true;
+
+    /* After loading, the server takes back the dropped slots in which it has keys. They must not wait a second time. */
+    return has_dropped_slots();
+}
+
+/* Reads the node table, unless the slots were dropped recently. Returns false if it has no table. */
+static bool read_table_if_due(struct kw_node_table *table, uint64_t now_ms) {
+    bool has_just_dropped = fence.dropped_ms && now_ms - fence.dropped_ms < RECHECK_MS;
+    if (has_just_dropped) return false;
+    return kw_node_table_read(table, 0, NULL);
 }
 
 void kw_fence_apply(bool after_stall, uint64_t now_ms) {
+    /* A postponed command may be a SETSLOT that assigns a slot to this node. */
+    bool may_have_new_slots = fence.state == FENCE_OPEN || kw_server_pause_has_postponed();
+    if (may_have_new_slots) fence.dropped_ms = 0;
+
     struct kw_node_table table;
-    if (fence.state == FENCE_OPEN || kw_server_pause_has_postponed())
-        fence.dropped_ms = 0; /* a paused command may be SETSLOT */
-    bool is_due = !fence.dropped_ms || now_ms - fence.dropped_ms >= RECHECK_MS;
-    bool has_table = is_due && kw_node_table_read(&table, 0, NULL);
+    bool has_table = read_table_if_due(&table, now_ms);
     if (has_table) guard_migrations(&table);
+
     if (fence.state == FENCE_OPEN) begin(after_stall, now_ms);
+
+    /* The pause lasts only while a stall explains why the lease is missing. */
     if (fence.state == FENCE_PAUSED && !after_stall) fence.drop_ms = now_ms;
+
     if (has_table && must_drop(&table, now_ms)) {
-        fence.drop_ms = fence.dropped_ms = now_ms;
+        fence.drop_ms = now_ms;
+        fence.dropped_ms = now_ms;
         drop_slots(&table);
         enter(FENCE_DROPPED);
-    } else if (fence.state == FENCE_OPEN || (fence.state == FENCE_PAUSED && now_ms >= fence.drop_ms)) {
-        enter(FENCE_REJECTING);
+        return;
     }
+
+    /* A pause ends without a drop only if the node table could not be read. */
+    bool pause_is_over = fence.state == FENCE_PAUSED && now_ms >= fence.drop_ms;
+    if (fence.state == FENCE_OPEN || pause_is_over) enter(FENCE_REJECTING);
 }
 
 /*
@@ -248,64 +379,64 @@ void kw_fence_apply(bool after_stall, uint64_t now_ms) {
  * command then replicates a write.
  */
 void kw_fence_apply_if_epoch_is_new(uint64_t now_ms) {
+    if (kw_fence_is_rejecting) return;
+
     struct kw_node_table table;
-    if (!kw_fence_is_rejecting && kw_node_table_read(&table, 0, NULL) && table.epoch != kw_lease_file->epoch)
-        kw_fence_apply(false, now_ms);
+    if (!kw_node_table_read(&table, 0, NULL)) return;
+    if (!leader_knows_epoch(&table)) kw_fence_apply(false, now_ms);
+}
+
+/* A primary takes its dropped slots back, and a replica forgets them. Returns false on failure. */
+static bool settle_dropped_slots(bool replica) {
+    if (!has_dropped_slots()) return true;
+    if (replica) {
+        kw_lease_file_clear_dropped();
+        return true;
+    }
+
+    if (!restore_slots()) return false;
+    kw_lease_file_clear_dropped();
+    kw_stable_slots_update_settled_soon();
+    fence.restores++; /* unclaimed_slots.c tells the other nodes */
+    return true;
 }
 
 void kw_fence_lift(bool replica) {
     if (fence.state == FENCE_OPEN) return;
-    bool has_dropped = !kw_slot_set_is_empty(&kw_lease_file->dropped), restores = has_dropped && !replica;
-    if (restores && !restore_slots()) return; /* repeated in the next iteration of the event loop */
-    if (has_dropped) kw_lease_file_clear_dropped();
-    if (restores) kw_stable_slots_update_settled_soon();
-    fence.restores += restores;
+
+    bool is_settled = settle_dropped_slots(replica);
+    if (!is_settled) return; /* the next iteration of the event loop tries again */
     fence.ceded = (struct kw_slot_set){0};
+
     if (kw_fence_is_rejecting && !replica) rm.Log(kw_context, "notice", "This primary serves its slots again.");
-    set_bus(BUS_OPEN);
+    rejoin_bus();
     enter(FENCE_OPEN);
 }
 
 /* ---- Events */
 
 /*
- * A server marks the slots that their owner has stopped claiming, and gives them to the next claim of any epoch. The
- * marks stay if the owner claims exactly the same slots again. Before Redis 7.2.4, they even outlast a promotion or an
- * import, so a stale claim would take the slots from this node. Only a heartbeat that differs from the node table
- * clears them. This therefore unassigns some slots, and reconnects to get a heartbeat. Each node picks other slots. Two
- * are enough, although a migration may assign one again.
- */
-void kw_fence_on_peer_restore(const char *peer) {
-    enum { FIXED_VERSION = 0x070204, STRIDE = 6007 }; /* an odd stride visits every slot */
-    struct kw_node_table table;
-    if (rm.GetServerVersion() >= FIXED_VERSION || !kw_node_table_read(&table, 0, peer)) return;
-    rm.Log(kw_context, "notice", "Node %s has taken its slots back. Requesting its heartbeat.", peer);
-    long long start = kw_key_slot((struct kw_text){kw_node_table_own_id(), RM_NODE_ID_LEN});
-    for (long long i = 0, wanted = 2; i < KW_SLOT_COUNT && wanted > 0; i++) {
-        long long slot = (start + i * STRIDE) % KW_SLOT_COUNT;
-        if (!kw_slot_set_has(&table.of_peer, (unsigned)slot) || kw_slot_set_has(&table.importing, (unsigned)slot) ||
-            kw_slot_set_has(&kw_lease_file->dropped, (unsigned)slot))
-            continue;
-        (void)kw_server_call_succeeded(rm.Call(kw_context, "CLUSTER", "cl", "DELSLOTS", slot), "unassign a slot");
-        wanted--;
-    }
-    kw_cluster_bus_close_links(peer);
-}
-
-/*
- * After loading, the server takes the unassigned slots in which it has keys. They are dropped again at once, because a
- * former primary that loses only some of its slots deletes their keys, and it may have the better copy. Newer servers
- * also delete the keys of the slots that other nodes have, so no claim may remain in the table. Even one with a later
- * epoch can be stale. Only the leader can tell, so the node does not take such a slot back by itself.
+ * After loading, the server reconciles its keys with its node table. This node may have the best copy of the dropped
+ * slots, and could lose it in two ways:
+ *
+ * - The server takes the unassigned slots in which it has keys. If a claim then wins only some of them, it deletes
+ *   their keys. The next kw_fence_apply() therefore drops them again at once.
+ * - Newer servers delete the keys of the slots that the table gives to other nodes. This therefore unassigns every
+ *   dropped slot that another node has claimed. Even a claim with a later epoch can be stale, but only the leader can
+ *   tell. Such a slot is "ceded": the node keeps its keys, but does not take it back by itself.
  */
 void kw_fence_on_loading(void) {
-    struct kw_node_table table;
     fence.dropped_ms = 0;
-    if (kw_slot_set_is_empty(&kw_lease_file->dropped) || !undo_stale_claims(&table)) return;
-    kw_slot_set_intersect(&table.assigned, &kw_lease_file->dropped);
-    kw_slot_set_subtract(&table.assigned, &table.own);
-    kw_slot_set_add_all(&fence.ceded, &table.assigned);
-    (void)kw_node_table_change("DELSLOTSRANGE", &table.assigned, &table.own);
+    if (!has_dropped_slots()) return;
+
+    struct kw_node_table table;
+    if (!undo_stale_claims(&table)) return;
+
+    struct kw_slot_set claimed = table.assigned;
+    kw_slot_set_intersect(&claimed, &kw_lease_file->dropped);
+    kw_slot_set_subtract(&claimed, &table.own);
+    kw_slot_set_add_all(&fence.ceded, &claimed);
+    (void)kw_node_table_change("DELSLOTSRANGE", &claimed, &table.own);
 }
 
 int kw_fence_unleased_command(rm_context *context, rm_string **argv KW_UNUSED, int argc KW_UNUSED) {

@@ -20,8 +20,6 @@ void kw_fence_apply_if_epoch_is_new(uint64_t now_ms);
 void kw_fence_lift(bool replica);
 /* Closes the cluster bus links if the fence has asked for it. Never call it while the server handles a bus message. */
 void kw_fence_close_links(void);
-/* Handles the news that another node has taken its dropped slots back. It must have arrived on an inbound link. */
-void kw_fence_on_peer_restore(const char *peer);
 /* Protects the keys of the dropped slots, and makes the next kw_fence_apply() look for new claims. */
 void kw_fence_on_loading(void);
 /* KW.UNLEASED, the filter's replacement for PSYNC and SCAN. Replicas and proxies retry after its error. */

@@ -1,6 +1,12 @@
 /*
  * A replica names the primary of its order in its replication handshake. The node that it reaches closes the
  * connection unless that ID is its own. A diverged replica also names the newest release that it may copy.
+ *
+ * The servers themselves check only the address. Without this file:
+ *
+ *   1. A primary fails, and a node of another shard starts at its address.
+ *   2. The primary's replica reconnects to that address, and gets a full synchronization.
+ *   3. The replica replaces its keys, which may have been the shard's last copy.
  */
 #include "module/lease/identity.h"
 
@@ -23,10 +29,13 @@ void kw_identity_invalidate(void) {
 }
 
 void kw_identity_announce(void) {
-    if (!stale || !kw_node_table_own_id()[0]) return;
+    if (!stale) return;
+    if (!kw_node_table_own_id()[0]) return;
     stale = false;
+
     char note[RM_NODE_ID_LEN + 16];
-    if (kw_node_table_primary_id()[0] && kw_lease_file->is_diverged)
+    bool is_diverged_replica = kw_node_table_primary_id()[0] && kw_lease_file->is_diverged;
+    if (is_diverged_replica)
         snprintf(note, sizeof(note), "%s/%d", kw_lease_primary_id(), kw_divergence_newest_source());
     else
         snprintf(note, sizeof(note), "%s", kw_lease_primary_id());
@@ -42,10 +51,14 @@ static bool refuse(struct kw_text id, const char *why) {
     return false;
 }
 
+/* The note is "ID", or "ID/RELEASE" from a diverged replica. */
 static bool accepts(struct kw_text note) {
-    struct kw_text limit = kw_text_from(note, RM_NODE_ID_LEN);
-    if (memcmp(note.data, kw_node_table_own_id(), RM_NODE_ID_LEN) != 0) return refuse(note, "which is not this node");
-    if (kw_text_skip(&limit, "/") && !kw_divergence_may_copy(limit))
+    bool names_this_node = memcmp(note.data, kw_node_table_own_id(), RM_NODE_ID_LEN) == 0;
+    if (!names_this_node) return refuse(note, "which is not this node");
+
+    struct kw_text newest_source = kw_text_from(note, RM_NODE_ID_LEN);
+    bool is_diverged = kw_text_skip(&newest_source, "/");
+    if (is_diverged && !kw_divergence_may_copy(newest_source))
         return refuse(note, "because the replica has diverged. Run `keyway-cli status` for the fix");
     return true;
 }

@@ -8,8 +8,7 @@
 #include "module/server/call.h"
 #include "module/server/context.h"
 
-extern const struct kw_lease_rule
-    *const kw_lease; /* a primary that gossip has demoted against its order is no `replica` */
+extern const struct kw_lease_rule *const kw_lease; /* this node's state; only lease.c changes it */
 
 void kw_lease_init(rm_context *context);
 rm_command_fn kw_lease_command;
@@ -37,7 +36,12 @@ void kw_lease_print_info(rm_info_context *info);
 
 /* Call it from the filter for each command, except the module's own calls. */
 static inline void kw_lease_before_command(struct kw_text name) {
-    /* A busy script must not find itself on a replica. */
-    if (kw_lease_takeover_is_due && kw_context_is_in_script() && !kw_text_is(name, "replconf")) kw_lease_takeover_run();
-    if (kw_divergence_script_is_demoted && !kw_context_is_in_script()) kw_divergence_between_scripts();
+    if (kw_lease_takeover_is_due) {
+        /* A script's next call would fail on a replica. The takeover must not run during a replica's command. */
+        bool may_be_script_call = kw_context_is_in_script() && !kw_text_is(name, "replconf");
+        if (may_be_script_call) kw_lease_takeover_run();
+    }
+
+    bool demoted_script_has_ended = kw_divergence_script_is_demoted && !kw_context_is_in_script();
+    if (demoted_script_has_ended) kw_divergence_between_scripts();
 }

@@ -31,56 +31,100 @@ static uint64_t checksum(void) {
     return sum;
 }
 
+static bool write_record(int fd, bool durably) {
+    ssize_t length = write(fd, &saved, sizeof(saved));
+    if (length != sizeof(saved)) return false;
+    if (!durably) return true;
+    return fsync(fd) == 0;
+}
+
 /* The file is opened each time, because a descriptor would keep writing to a file that has been deleted or replaced. */
 static bool write_file(bool durably) {
-    durably |= write_failed; /* the write that failed may have been a durable one */
+    if (write_failed) durably = true; /* the write that failed may have been a durable one */
     saved.version = FILE_VERSION;
     saved.checksum = checksum();
+
+    bool written = false;
     int fd = open(file_name, O_WRONLY | O_CREAT | O_CLOEXEC, 0644);
-    bool written = fd >= 0 && write(fd, &saved, sizeof(saved)) == sizeof(saved) && (!durably || fsync(fd) == 0);
-    if (!written && !write_failed) rm.Log(kw_context, "warning", "Cannot write %s: %s.", file_name, strerror(errno));
-    write_failed = !written;
+    if (fd >= 0) written = write_record(fd, durably);
+
+    bool is_first_failure = !written && !write_failed;
+    if (is_first_failure) rm.Log(kw_context, "warning", "Cannot write %s: %s.", file_name, strerror(errno));
     if (fd >= 0) close(fd);
-    has_file |= written;
+
+    write_failed = !written;
+    if (written) has_file = true;
     return written;
 }
 
 /* The file of a disabled lease stays until the dropped slots are back. */
 static bool update_file(void) {
-    if (enabled || !kw_slot_set_is_empty(&saved.dropped)) return write_file(!has_file);
-    has_file = unlink(file_name) != 0 && errno != ENOENT;
-    return !has_file;
+    bool is_needed = enabled || !kw_slot_set_is_empty(&saved.dropped);
+    if (is_needed) return write_file(!has_file);
+
+    int result = unlink(file_name);
+    bool is_gone = result == 0 || errno == ENOENT;
+    has_file = !is_gone;
+    return is_gone;
 }
 
-/* A file that cannot be used still counts. Its epoch is then unknown, and the append-only file may be outdated. */
-bool kw_lease_file_load(void) {
+static void set_file_name(void) {
     static char node_table_path[KW_SETTING_SIZE];
     if (!node_table_path[0]) (void)kw_server_settings_get("cluster-config-file", node_table_path);
+
     const char *slash = strrchr(node_table_path, '/');
-    snprintf(file_name, sizeof(file_name), "%.*skeyway-%s.lease", slash ? (int)(slash + 1 - node_table_path) : 0,
-             node_table_path, kw_node_table_own_id());
+    int directory_length = slash ? (int)(slash + 1 - node_table_path) : 0;
+    snprintf(file_name, sizeof(file_name), "%.*skeyway-%s.lease", directory_length, node_table_path,
+             kw_node_table_own_id());
+}
+
+enum read_result { READ_OK, READ_NO_FILE, READ_UNUSABLE };
+
+static enum read_result read_file(void) {
     int fd = open(file_name, O_RDONLY | O_CLOEXEC);
-    enabled = has_file = fd >= 0 || errno != ENOENT;
-    if (fd < 0 || read(fd, &saved, sizeof(saved)) != sizeof(saved) || saved.version != FILE_VERSION ||
-        saved.checksum != checksum()) {
-        if (has_file)
-            rm.Log(kw_context, "warning",
-                   "%s is unreadable, damaged or from another version. Assuming that this node's data is outdated.",
-                   file_name);
-        memset(&saved, 0, sizeof(saved));
-        saved.aof.is_outdated = has_file;
+    if (fd < 0) return errno == ENOENT ? READ_NO_FILE : READ_UNUSABLE;
+
+    ssize_t length = read(fd, &saved, sizeof(saved));
+    close(fd);
+
+    if (length != sizeof(saved)) return READ_UNUSABLE;
+    if (saved.version != FILE_VERSION) return READ_UNUSABLE;
+    if (saved.checksum != checksum()) return READ_UNUSABLE;
+    return READ_OK;
+}
+
+/*
+ * A file that cannot be used still enables the lease, or a replaced primary would serve after its restart. The epoch is
+ * then unknown, and the append-only file may be outdated.
+ */
+bool kw_lease_file_load(void) {
+    set_file_name();
+    enum read_result result = read_file();
+    has_file = result != READ_NO_FILE;
+    enabled = has_file;
+
+    if (result != READ_OK) memset(&saved, 0, sizeof(saved));
+    if (result == READ_UNUSABLE) {
+        rm.Log(kw_context, "warning",
+               "%s is unreadable, damaged or from another version. Assuming that this node's data is outdated.",
+               file_name);
+        saved.aof.is_outdated = true;
     }
-    if (fd >= 0) close(fd);
-    if (kw_node_table_primary_id()[0]) saved.dropped = (struct kw_slot_set){0};
+
+    bool is_replica = kw_node_table_primary_id()[0] != '\0';
+    if (is_replica) saved.dropped = (struct kw_slot_set){0};
     return enabled;
 }
 
-/* An old epoch in the file only makes a restarted node drop its slots sooner. */
+/* It suffices that the file exists. An old epoch in it only makes a restarted node drop its slots sooner. */
 bool kw_lease_file_enable(uint64_t epoch) {
-    bool current = enabled && has_file && epoch == saved.epoch;
+    bool was_enabled = enabled && has_file;
+    if (was_enabled && epoch == saved.epoch) return true;
+
     saved.epoch = epoch;
-    if (!current) (void)write_file(!has_file);
-    return enabled = has_file;
+    (void)write_file(!has_file);
+    enabled = has_file;
+    return enabled;
 }
 
 static bool names_this_node(const struct kw_lease_order *order) {

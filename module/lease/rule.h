@@ -10,7 +10,7 @@
  *   - Every member has each write that is two seconds older than the primary's last one.
  *   - The lease needs no leader while the members are healthy, and never ends if there are none.
  *
- * The leader can stand in for a member that lags. It then keeps the first two promises itself.
+ * The leader can stand in for a member that lags. It is then responsible for the first two guarantees.
  *
  * A restarted process may have lost data, so only the leader starts its lease.
  *
@@ -58,9 +58,12 @@ struct kw_lease_rule_member {
 };
 
 struct kw_lease_rule {
-    bool enabled, started, replica; /* a restarted primary that waits for the leader has not `started` */
-    uint64_t serial;                /* changes with each grant, so that a delayed one has no effect */
-    uint64_t ran_ms, woke_ms;
+    bool enabled;     /* the metadata service manages the node */
+    bool started;     /* false while a restarted primary waits for the leader */
+    bool replica;     /* false for a `demoted` primary, although its server is a replica */
+    uint64_t serial;  /* changes with each grant, so that a delayed one has no effect */
+    uint64_t ran_ms;  /* of the last kw_lease_rule_run() */
+    uint64_t woke_ms; /* when the last stall ended, or 0 */
 
     struct kw_node_id self;
     struct kw_lease_order order;
@@ -80,8 +83,9 @@ struct kw_lease_rule {
     unsigned sample_count;
 
     /* As a replica. */
-    uint64_t stamp, stamp_ms; /* the last stamp, and when it arrived */
-    uint64_t promise_end_ms, revoked_until_ms;
+    uint64_t stamp, stamp_ms;  /* the last stamp, and when it arrived */
+    uint64_t promise_end_ms;   /* the replica must not be promoted before then */
+    uint64_t revoked_until_ms; /* it makes no new promise before then */
 };
 
 /*

@@ -43,8 +43,10 @@ static void check_invariants(const void *object) {
     KW_MODULE_ASSERT(kw_lease_takeover_is_due == (self->state == TAKEOVER_DUE));
     if (self->state == TAKEOVER_IDLE) return;
     /* Only the primary of an order takes over. That restores its role, and gives it no lease. */
-    KW_MODULE_ASSERT(kw_lease->demoted && kw_lease_rule_leads(kw_lease) && kw_lease->started);
-    KW_MODULE_ASSERT(kw_lease_order_is_peer(kw_node_table_primary_id()) || self->state == TAKEOVER_RUNNING);
+    KW_MODULE_ASSERT(kw_lease_rule_leads(kw_lease));
+    KW_MODULE_ASSERT(kw_lease->demoted);
+    KW_MODULE_ASSERT(kw_lease->started);
+    if (self->state == TAKEOVER_DUE) KW_MODULE_ASSERT(kw_lease_order_is_peer(kw_node_table_primary_id()));
     KW_MODULE_ASSERT(kw_context_is_replica());
 }
 
@@ -77,7 +79,8 @@ void kw_lease_takeover_on_prepare(void) {
 }
 
 void kw_lease_takeover_on_grant(void) {
-    takeover.awaits_grant &= kw_lease->replica;
+    /* A grant to a replica leaves the members of PREPARE in place. */
+    if (!kw_lease->replica) takeover.awaits_grant = false;
 }
 
 /*
@@ -86,24 +89,29 @@ void kw_lease_takeover_on_grant(void) {
  * successor is a member, or, after a forced failover, any node that has been a replica in this term.
  */
 static bool may_be_successor(const char *claimant) {
-    for (unsigned i = takeover.awaits_grant ? 1 : 0; i < kw_lease->member_count; i++)
+    unsigned first = takeover.awaits_grant ? 1 : 0; /* skips the former primary */
+    for (unsigned i = first; i < kw_lease->member_count; i++) {
         if (strcmp(kw_lease->members[i].id.bytes, claimant) == 0) return true;
-    return kw_name_map_get(&takeover.reported_terms, (struct kw_text){claimant, KW_LEASE_RULE_ID_LEN}) ==
-           kw_lease->order.term;
+    }
+
+    struct kw_text id = {claimant, KW_LEASE_RULE_ID_LEN};
+    return kw_name_map_get(&takeover.reported_terms, id) == kw_lease->order.term;
 }
 
 /*
- * A script can outlast the lease. Its next call would fail on a replica, and the leader would restore the node with
- * half of its writes. So it may take over without a lease, but only once: a node that claims again is likely a
- * successor.
+ * A node without a lease takes over only to keep a script atomic. Otherwise:
+ *
+ *   1. A script makes some writes, and outlasts the lease.
+ *   2. A former primary's claim demotes the node, so the script's next call fails.
+ *   3. The leader restores the node, which has half of the script's writes.
  */
-static bool may_outbid(const char *claimant, uint64_t now_ms) {
-    if (kw_lease_rule_status_at(kw_lease, now_ms) == KW_LEASE_RULE_HELD) return true;
-    if (may_be_successor(claimant) || !kw_context_is_in_script() || kw_fence_is_rejecting ||
-        takeover.has_tried_unleased)
-        return false;
-    takeover.has_tried_unleased = true;
-    return true;
+static bool may_outbid_without_lease(const char *claimant) {
+    if (may_be_successor(claimant)) return false;
+    if (!kw_context_is_in_script()) return false;
+    if (kw_fence_is_rejecting) return false;
+
+    /* A node that claims again during the same script is likely a successor. */
+    return !takeover.has_tried_unleased;
 }
 
 /* ---- Taking over */
@@ -115,13 +123,23 @@ static void on_wakeup(void *data KW_UNUSED) {
 
 void kw_lease_takeover_on_demotion(uint64_t now_ms) {
     const char *claimant = kw_node_table_primary_id();
-    if (!may_outbid(claimant, now_ms)) return;
+    bool has_lease = kw_lease_rule_status_at(kw_lease, now_ms) == KW_LEASE_RULE_HELD;
+    if (!has_lease) {
+        if (!may_outbid_without_lease(claimant)) return;
+        takeover.has_tried_unleased = true;
+    }
+
     /* A demotion erases the marks of a migration. Without them, clients would recreate keys that have already moved. */
     const struct kw_slot_set *slots = kw_stable_slots_settled();
+    if (!slots) return;
+
     /* A planned failover pauses the writes, and its order may arrive after its claim. */
     bool may_be_planned = rm.AvoidReplicaTraffic();
+    if (may_be_planned) return;
+
     /* A node of another shard demotes this one when it has imported all of its slots. It must keep them. */
-    if (!slots || may_be_planned || !kw_lease_order_is_peer(claimant)) return;
+    if (!kw_lease_order_is_peer(claimant)) return;
+
     takeover.lost_slots = *slots;
     enter(TAKEOVER_DUE);
     rm.EventLoopAddOneShot(on_wakeup, NULL);
@@ -130,18 +148,24 @@ void kw_lease_takeover_on_demotion(uint64_t now_ms) {
 /* A takeover wins all of the claimant's slots. If one has moved to another shard, that shard would delete its keys. */
 static bool restores_lost_slots(void) {
     struct kw_node_table table;
-    return kw_node_table_read(&table, 0, kw_node_table_primary_id()) &&
-           memcmp(&table.of_peer, &takeover.lost_slots, sizeof(takeover.lost_slots)) == 0;
+    if (!kw_node_table_read(&table, 0, kw_node_table_primary_id())) return false;
+    return memcmp(&table.of_peer, &takeover.lost_slots, sizeof(takeover.lost_slots)) == 0;
 }
 
-/* The order follows the claim, because a replica rejects CLUSTER REPLICATE for a node that it lists as a replica. */
 static void take_over(void) {
     enter(TAKEOVER_RUNNING);
     rm.Log(kw_context, "warning", "Node %s has claimed this primary's slots without an order. Taking over again.",
            kw_node_table_primary_id());
-    takeover.count +=
-        kw_server_call_succeeded(rm.Call(kw_context, "CLUSTER", "cc", "FAILOVER", "TAKEOVER"), "take over again");
+
+    rm_reply *reply = rm.Call(kw_context, "CLUSTER", "cc", "FAILOVER", "TAKEOVER");
+    bool is_promoted = kw_server_call_succeeded(reply, "take over again");
+    if (is_promoted) takeover.count++;
     kw_stable_slots_update_settled();
+
+    /*
+     * The order makes each replica run CLUSTER REPLICATE for this node. That fails while the replica lists this node as
+     * a replica, so the order must arrive after the claim that the takeover has just sent.
+     */
     kw_lease_order_repeat();
 }
 

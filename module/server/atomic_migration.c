@@ -30,14 +30,35 @@ static void on_redis_migration(rm_context *context, rm_event event KW_UNUSED, ui
         KW_ATOMIC_MIGRATION_EXPORTING, KW_ATOMIC_MIGRATION_FAILED, KW_ATOMIC_MIGRATION_COMPLETED}; /* by phase */
     const rm_redis_migration_info *info = data;
     if (phase >= KW_ARRAY_LEN(events) || info->slots->count == 0) return;
+
     struct kw_slot_set slots = {0};
     for (int32_t i = 0; i < info->slots->count; i++)
         kw_slot_set_add_range(&slots, info->slots->ranges[i].first, info->slots->ranges[i].last);
     kw_stable_slots_on_job(&slots, events[phase] == KW_ATOMIC_MIGRATION_EXPORTING);
     report_job(events[phase], info->task_id, info->slots->ranges[0].first, &slots);
-    if (phase != RM_IMPORT_STARTED && phase != RM_REDIS_IMPORT_COMPLETED) return;
+
+    bool completed = phase == RM_REDIS_IMPORT_COMPLETED;
+    if (phase != RM_IMPORT_STARTED && !completed) return;
     for (int32_t i = 0; i < info->slots->count; i++)
-        publish_import(context, phase != RM_IMPORT_STARTED, info->slots->ranges[i].first, info->slots->ranges[i].last);
+        publish_import(context, completed, info->slots->ranges[i].first, info->slots->ranges[i].last);
+}
+
+static void track_valkey_import(rm_context *context, uint64_t phase, const rm_migration_info *info,
+                                const struct kw_slot_set *slots) {
+    switch (phase) {
+    case RM_IMPORT_STARTED:
+        /* Only a running primary receives an import stream. A promoted replica does not resume the import. */
+        if (rm.GetContextFlags(context) & (RM_IS_REPLICA | RM_IS_LOADING)) return;
+        kw_slot_set_add_all(&importing, slots);
+        break;
+    case RM_IMPORT_COMPLETED:
+    case RM_IMPORT_ABORTED: kw_slot_set_subtract(&importing, slots); break;
+    default: return;
+    }
+
+    if (phase == RM_IMPORT_ABORTED) return;
+    for (uint32_t i = 0; i < info->range_count; i++)
+        publish_import(context, phase == RM_IMPORT_COMPLETED, info->ranges[i].first, info->ranges[i].last);
 }
 
 static void on_valkey_migration(rm_context *context, rm_event event KW_UNUSED, uint64_t phase, void *data) {
@@ -46,37 +67,40 @@ static void on_valkey_migration(rm_context *context, rm_event event KW_UNUSED, u
         KW_ATOMIC_MIGRATION_FAILED,    KW_ATOMIC_MIGRATION_COMPLETED, KW_ATOMIC_MIGRATION_COMPLETED}; /* by phase */
     const rm_migration_info *info = data;
     if (phase >= KW_ARRAY_LEN(events) || info->range_count == 0) return;
+
     struct kw_slot_set slots = {0};
     for (uint32_t i = 0; i < info->range_count; i++)
         kw_slot_set_add_range(&slots, info->ranges[i].first, info->ranges[i].last);
+
     kw_stable_slots_on_job(&slots, events[phase] == KW_ATOMIC_MIGRATION_EXPORTING);
     report_job(events[phase], info->job_name, info->ranges[0].first, &slots);
-    /* Only a running primary receives an import stream. A promoted replica does not resume the import. */
-    bool started = phase == RM_IMPORT_STARTED && !(rm.GetContextFlags(context) & (RM_IS_REPLICA | RM_IS_LOADING));
-    if (!started && phase != RM_IMPORT_ABORTED && phase != RM_IMPORT_COMPLETED) return;
-    if (started)
-        kw_slot_set_add_all(&importing, &slots);
-    else
-        kw_slot_set_subtract(&importing, &slots);
-    for (uint32_t i = 0; i < info->range_count && phase != RM_IMPORT_ABORTED; i++)
-        publish_import(context, !started, info->ranges[i].first, info->ranges[i].last);
+    track_valkey_import(context, phase, info, &slots);
+}
+
+/* Returns false unless the server is a Valkey with atomic migration. */
+static bool subscribe_on_valkey(rm_context *context) {
+    /* The numbers of the option and the event are specific to Valkey, so the product is checked first. */
+    if (!kw_server_api_has(context, "ValkeyModule_GetModuleOptionsAll")) return false;
+    if (!rm.GetModuleOptionsAll) return false;
+    if (!(rm.GetModuleOptionsAll() & RM_OPTION_VALKEY_MIGRATION)) return false;
+
+    return rm.SubscribeToServerEvent(context, (rm_event){RM_EVENT_VALKEY_MIGRATION, 1}, on_valkey_migration) == RM_OK;
 }
 
 bool kw_atomic_migration_init(rm_context *context, kw_atomic_migration_job_fn *on_job) {
     report_job = on_job;
-    /* The numbers of this option and this event are specific to Valkey. */
-    is_valkey =
-        kw_server_api_has(context, "ValkeyModule_GetModuleOptionsAll") && rm.GetModuleOptionsAll &&
-        (rm.GetModuleOptionsAll() & RM_OPTION_VALKEY_MIGRATION) &&
-        rm.SubscribeToServerEvent(context, (rm_event){RM_EVENT_VALKEY_MIGRATION, 1}, on_valkey_migration) == RM_OK;
-    if (!is_valkey && rm.ClusterCanAccessKeysInSlot)
+    is_valkey = subscribe_on_valkey(context);
+    if (is_valkey) return true;
+
+    bool has_redis_migration = rm.ClusterCanAccessKeysInSlot != NULL;
+    if (has_redis_migration)
         rm.SubscribeToServerEvent(context, (rm_event){RM_EVENT_REDIS_MIGRATION, 1}, on_redis_migration);
-    return is_valkey;
+    return false;
 }
 
 bool kw_atomic_migration_slot_is_served(int slot) {
-    return rm.ClusterCanAccessKeysInSlot ? rm.ClusterCanAccessKeysInSlot(slot)
-                                         : !kw_slot_set_has(&importing, (unsigned)slot);
+    if (rm.ClusterCanAccessKeysInSlot) return rm.ClusterCanAccessKeysInSlot(slot);
+    return !kw_slot_set_has(&importing, (unsigned)slot);
 }
 
 bool kw_atomic_migration_omits_writes_after_script(void) {
@@ -94,10 +118,14 @@ void kw_atomic_migration_on_role_change(void) {
 /* ---- Messages */
 
 enum kw_atomic_migration_message kw_atomic_migration_read_message(rm_command *command) {
-    if (!kw_argument_is(command, 0, "cluster") || !kw_argument_is(command, 1, "syncslots")) return KW_SYNC_OTHER;
-    if (kw_argument_is(command, 2, is_valkey ? "failover-granted" : "stream-eof")) return KW_SYNC_LAST;
+    bool is_syncslots = kw_argument_is(command, 0, "cluster") && kw_argument_is(command, 1, "syncslots");
+    if (!is_syncslots) return KW_SYNC_OTHER;
+
+    const char *last_message = is_valkey ? "failover-granted" : "stream-eof";
+    if (kw_argument_is(command, 2, last_message)) return KW_SYNC_LAST;
     if (kw_argument_is(command, 2, "request-pause")) return KW_SYNC_PAUSE_REQUEST;
-    return kw_argument_is(command, 2, "ack") ? KW_SYNC_ACK : KW_SYNC_OTHER;
+    if (kw_argument_is(command, 2, "ack")) return KW_SYNC_ACK;
+    return KW_SYNC_OTHER;
 }
 
 /* Redis pauses on an acknowledgment if the target is close enough, and ignores one with an unknown state. */
@@ -112,15 +140,23 @@ bool kw_atomic_migration_gate_pause(rm_command *command, bool allows_pause) {
 }
 
 void kw_atomic_migration_void_last_message(rm_command *command) {
-    kw_argument_replace(command, 2, is_valkey ? KW_TEXT("ACK") : KW_TEXT("FAIL"));
-    if (!is_valkey) rm.CommandFilterArgInsert(command, 3, kw_string_new(KW_TEXT("late")));
+    if (is_valkey) {
+        kw_argument_replace(command, 2, KW_TEXT("ACK"));
+        return;
+    }
+
+    kw_argument_replace(command, 2, KW_TEXT("FAIL"));
+    rm.CommandFilterArgInsert(command, 3, kw_string_new(KW_TEXT("late")));
 }
 
 /* ---- Jobs */
 
 void kw_atomic_migration_cancel_job(void) {
-    rm_reply *reply = is_valkey ? rm.Call(kw_context, "CLUSTER", "c", "CANCELSLOTMIGRATIONS")
-                                : rm.Call(kw_context, "CLUSTER", "ccc", "MIGRATION", "CANCEL", "ALL");
+    rm_reply *reply;
+    if (is_valkey)
+        reply = rm.Call(kw_context, "CLUSTER", "c", "CANCELSLOTMIGRATIONS");
+    else
+        reply = rm.Call(kw_context, "CLUSTER", "ccc", "MIGRATION", "CANCEL", "ALL");
     (void)kw_server_call_succeeded(reply, NULL);
 }
 
@@ -148,14 +184,22 @@ bool kw_atomic_migration_complete_on_replicas(rm_context *context, const char *j
 }
 
 /*
- * A Redis replica remembers its primary's last atomic migration. When it is promoted, it deletes the keys in that job's
- * slots unless it owns them, even if they have since been imported again. A failed export is a job that deletes
- * nothing.
+ * A Redis replica remembers its primary's last atomic migration, which can lose keys:
+ *
+ *   1. The shard exports a slot in an atomic migration.
+ *   2. A later migration starts to move the slot's keys back, one by one.
+ *   3. The replica is promoted. It deletes the keys in the old job's slots, because it does not own those yet.
+ *
+ * This makes the replicas remember a failed export instead, after which they delete nothing.
  */
 void kw_atomic_migration_replace_last_job(rm_context *context) {
-    char text[192];
-    const char *id = rm.ClusterEnableTrim ? rm.GetMyClusterID() : NULL;
+    bool has_redis_migration = rm.ClusterEnableTrim != NULL;
+    if (!has_redis_migration) return;
+
+    const char *id = rm.GetMyClusterID();
     if (!id || rm.AvoidReplicaTraffic()) return;
+
+    char text[192];
     snprintf(text, sizeof(text), "%.40s:%.40s:%.40s:migrate:failed:0-0", id, id, id);
     rm.Replicate(context, "CLUSTER", "Acccc", "SYNCSLOTS", "CONF", "ASM-TASK", text);
 }
