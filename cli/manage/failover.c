@@ -41,7 +41,7 @@ static const struct kw_cli_option options[] = {
 
 /* ---- Results */
 
-/* Suggested fixes, matched by a substring of the leader's error (cluster/failover/plan.c). */
+/* Suggested fixes, matched by a substring of the leader's error (cluster/failover/). */
 static const struct {
     const char *sign, *advice;
 } hints[] = {

@@ -1,151 +1,202 @@
-/* Decides which replicas of a shard may be promoted, and which of them is best. */
+/*
+ * Decides which replicas of a shard may be promoted, and which of them is best.
+ *
+ * After a promotion, the whole shard copies the candidate, so any write that it lacks is lost. A candidate must be able
+ * to work as a primary (check_ability), and must have the shard's data (check_data). Normally, that is a member that
+ * has not restarted. A forced failover and 'failover-max-loss' relax the second check.
+ */
 #include "cluster/failover/candidate.h"
 
-#include <stdlib.h>
 #include <string.h>
 
 #include "cluster/failover/in_sync.h"
+#include "cluster/failover/internal.h"
+#include "cluster/failover/lead.h"
 #include "cluster/failover/restarted_primary.h"
 #include "cluster/failover/witness.h"
 
+/* ---- accepted losses */
+
+/* Returns true if the record of a forced failover names this node. */
+static bool is_forced_to(const struct kw_failover_input *input, const struct kw_failover_node *node) {
+    return is_forced(input) && strcmp(input->op->to, node->id) == 0;
+}
+
+/* Returns true if the operator accepts the loss of the writes that this replica lacks. */
 static bool accepts_loss(const struct kw_failover_input *input, const struct kw_failover_node *replica) {
+    if (is_forced(input)) return true;
+    if (is_planned(input)) return false;
+
+    /* A replica that has restarted or rejected a write can lack writes of any age. */
     bool is_intact = kw_witness_is_valid(replica->info) && !replica->info->diverged;
-    return is_forced(input) ||
-           (kw_in_sync_allows_loss(input->max_loss_s, is_intact ? replica->behind_ms : -1) && !is_planned(input));
+    long long behind_ms = is_intact ? replica->behind_ms : -1;
+    return kw_in_sync_allows_loss(input->max_loss_s, behind_ms);
 }
 
-/* Returns true if the replica has neither copied a primary nor loaded any data. */
-static bool is_blank(const struct kw_node_info *replica) {
-    return !kw_witness_is_valid(replica) && replica->keys == 0 && llabs(replica->aof_offset) <= 1;
+/* Returns true if the operator gives up all of the shard's data, by forcing a failover while the primary is away. */
+static bool accepts_empty_shard(const struct kw_failover_input *input, const struct kw_failover_node *primary) {
+    if (!is_forced(input)) return false;
+    return !is_up(primary) && !primary->restarted;
 }
 
-/* Compares the replica with a restarted primary whose append-only file lacked confirmed writes. */
-static enum lead find_lead_over_short_file(const struct kw_failover_input *input,
-                                           const struct kw_failover_node *replica) {
-    const struct kw_node_info *info = replica->info, *primary = input->nodes[replica->primary_index].info;
-    bool running = kw_witness_is_valid(info), complete = info->aof_offset > 0;
-    bool ahead = !primary->aof_stale && (running ? info->offset : llabs(info->aof_offset)) > -primary->aof_offset;
-    if (replica->sync != KW_SYNC_IN) return ahead || (complete && input->durable) ? LEAD_POSSIBLE : LEAD_NONE;
-    if (!running && !complete && !ahead) return LEAD_NONE;
-    /* An operator may have removed a FLUSHALL from the primary's file. */
-    return !running && info->keys == 0 && primary->keys > 0 ? LEAD_POSSIBLE : LEAD_CERTAIN;
-}
+/* ---- eligibility */
 
-/*
- * A replica has confirmed a transaction, and then rejects another write. A power failure now costs the primary that
- * transaction. Each copy lacks something, so an operator must choose. Once the replica has left the set, the primary is
- * the only in-sync copy, and needs no more proof than beside any other replica.
- */
-static enum lead find_lead_of_diverged(const struct kw_failover_input *input, const struct kw_failover_node *replica) {
-    const struct kw_node_info *primary = input->nodes[replica->primary_index].info;
-    bool lacks_proof = replica->sync == KW_SYNC_IN && primary->aof_offset <= 0;
-    return lacks_proof || !kw_restarted_primary_has_its_data(input, primary) ? LEAD_POSSIBLE : LEAD_NONE;
-}
-
-enum lead kw_candidate_lead(const struct kw_failover_input *input, const struct kw_failover_node *replica) {
-    KW_ASSERT(replica->primary_index >= 0);
-    const struct kw_node_info *info = replica->info, *primary = input->nodes[replica->primary_index].info;
-    const struct kw_replication_position *recovered = &input->nodes[replica->primary_index].recovered;
-    if (primary->loading) return LEAD_POSSIBLE;
-    if (info->keys > 0 && kw_restarted_primary_may_be_emptied(primary)) return LEAD_CERTAIN;
-    if (info->diverged && !is_blank(info)) return find_lead_of_diverged(input, replica);
-    bool member = replica->sync == KW_SYNC_IN;
-    enum lead lead = primary->aof_offset < 0 ? find_lead_over_short_file(input, replica) : LEAD_NONE;
-    if (lead != LEAD_NONE) return lead;
-    if (info->keys > 0 && primary->aof_stale) return LEAD_POSSIBLE;
-    if (strcmp(info->replid, primary->replid2) == 0) /* it has loaded a snapshot of the same history */
-        return info->offset >= primary->second_offset ? LEAD_CERTAIN : LEAD_NONE;
-    bool stale =
-        recovered->replid[0] && strcmp(info->replid, recovered->replid) == 0 && info->offset <= recovered->offset;
-    if ((stale || primary->aof_offset > 0) && !member) return LEAD_NONE;
-    if (kw_witness_is_valid(info)) return !primary->aof_enabled || input->durable ? LEAD_POSSIBLE : LEAD_NONE;
-    if (primary->aof_enabled || info->keys == 0) return LEAD_NONE;
-    if (!member) return LEAD_POSSIBLE;
-    if (info->aof_enabled) return LEAD_CERTAIN;
-    if (replica->history != kw_in_sync_history(info->replid)) return LEAD_NONE;
-    /* The primary's snapshot predates its promotion, unless the record is out of date. Offsets continue across one. */
-    return info->offset >= primary->second_offset ? LEAD_CERTAIN : LEAD_POSSIBLE;
-}
-
-/*
- * A member that has restarted has only what it saved. That is enough if its primary has restarted with less. A
- * restarted primary may also have all of its data, so a failover that accepts a loss waives these checks only for a
- * replica that is known to have more, or that the operator has specified.
- */
-static const char *check_membership(const struct kw_failover_input *input, const struct kw_failover_node *node) {
+static const char *check_ability(const struct kw_failover_input *input, const struct kw_failover_node *node) {
     const struct kw_node_info *info = node->info;
-    bool restarted = input->nodes[node->primary_index].restarted;
-    enum lead lead = restarted ? kw_candidate_lead(input, node) : LEAD_NONE;
-    if (accepts_loss(input, node) && (!restarted || lead == LEAD_CERTAIN)) return NULL;
-    if (is_forced(input) && strcmp(input->op->to, node->id) == 0) return NULL;
-    if (info->diverged) return "its replicas have rejected writes of their primary, and lack them";
-    if (lead == LEAD_POSSIBLE && (node->sync != KW_SYNC_IN || !kw_witness_is_valid(info)))
-        return "the data of a replica may be newer or older than what the primary has loaded";
-    if (node->sync != KW_SYNC_IN) return "it has no in-sync replica, so a failover could lose acknowledged writes";
-    if (info->offset + 1 < node->owed_offset)
-        return "its replica has fallen behind, and may lack more than 2 seconds of writes";
-    if (!kw_witness_is_valid(info)) {
-        /* A member that restarts before the rewrite that follows a full sync loads data of any age. */
-        bool has_best_file = lead == LEAD_CERTAIN && !info->aof_stale;
-        return has_best_file ? NULL : "its in-sync replicas have restarted, and may have lost data";
-    }
-    /* Repeated takeovers outdate the recorded history. A full sync, perhaps from a foreign node, clears replid2. */
-    bool has_continued = info->replid2[strspn(info->replid2, "0")] != '\0';
-    if (has_continued && info->order.synced_term && info->order.synced_term == input->nodes[node->primary_index].term)
-        return NULL;
-    bool same = node->history == kw_in_sync_history(info->replid) || node->history == kw_in_sync_history(info->replid2);
-    return same ? NULL : "its replicas have copied another node";
-}
+    bool reports_replica_role = info && kw_node_info_is_replica(info);
+    if (!reports_replica_role || node->primary_index < 0) return "its replicas do not report the replica role";
 
-const char *kw_candidate_check(const struct kw_failover_input *input, const struct kw_failover_node *node) {
-    const struct kw_node_info *info = node->info;
-    if (!info || !kw_node_info_is_replica(info) || node->primary_index < 0)
-        return "its replicas do not report the replica role";
     if (node->restricted) return "its nodes deny commands that a safe failover needs";
     if (node->needs_module && !kw_node_info_runs_lease(info)) {
         return "its replicas have not loaded the Keyway module and would ignore cross-slot locks (add 'loadmodule' for "
                "keyway.so to their configuration and restart them)";
     }
-    if (kw_node_info_has_failed(info, KW_SAFETY_LEASE_FILE) && is_planned(input))
+
+    /* Such a node would confirm no writes. That is better than no primary, but worse than a healthy one. */
+    if (is_planned(input) && kw_node_info_has_failed(info, KW_SAFETY_LEASE_FILE))
         return "its replicas cannot update their lease files";
+
     if (info->priority == 0) return "its replicas have replica-priority 0";
     if (info->syncing || info->loading) return "its replicas are still loading data";
-    const struct kw_failover_node *primary = &input->nodes[node->primary_index];
-    bool abandons_data = is_forced(input) && primary->health != KW_HEALTH_UP && !primary->restarted;
-    if (is_blank(info) && !abandons_data) return "its replicas have never been in sync";
-    /* The replica of a full cache is always near its limit, on either side. */
-    bool too_small = info->maxmemory && info->used_memory - info->maxmemory > info->maxmemory / 4;
-    if (too_small && !info->never_evicts && !accepts_loss(input, node))
+    return NULL;
+}
+
+bool kw_candidate_is_blank(const struct kw_node_info *replica) {
+    if (kw_witness_is_valid(replica)) return false;
+    return replica->keys == 0 && !knows_file_offset(replica);
+}
+
+/* A replica ignores its maxmemory until it is promoted. That of a full cache is always near it, so there is a margin.
+ */
+static bool would_evict(const struct kw_node_info *replica) {
+    if (!replica->maxmemory || replica->never_evicts) return false;
+    return replica->used_memory - replica->maxmemory > replica->maxmemory / 4;
+}
+
+/*
+ * Returns true if the member's data comes from its own primary. If another node has taken that primary's address, a
+ * member may have copied it. Its promotion would replace the shard's keys with those of that node.
+ */
+static bool follows_shard_history(const struct kw_failover_node *member, const struct kw_failover_node *primary) {
+    const struct kw_node_info *info = member->info;
+    if (member->history == kw_in_sync_history(info->replid)) return true;
+    if (member->history == kw_in_sync_history(info->replid2)) return true;
+
+    /*
+     * Each takeover changes the replication ID, so the recorded one can be older than both. It is then enough that the
+     * member has copied the primary of the current term, unless its latest ID comes from a full sync. That may have
+     * been with a foreign node, and sets replid2 to zeros.
+     */
+    bool has_continued = info->replid2[strspn(info->replid2, "0")] != '\0';
+    if (!has_continued) return false;
+    return info->order.synced_term && info->order.synced_term == primary->term;
+}
+
+/* A member that has restarted has only what it saved. That is enough if its primary has restarted with less. */
+static const char *check_restarted_member(const struct kw_node_info *member, enum kw_lead lead) {
+    /* A member that restarts before the rewrite that follows a full sync loads data of any age. */
+    bool has_best_file = lead == KW_LEAD_CERTAIN && !member->aof_stale;
+    if (has_best_file) return NULL;
+    return "its in-sync replicas have restarted, and may have lost data";
+}
+
+/* Checks a replica for which no loss is accepted. `lead` is KW_LEAD_NONE unless the primary has restarted. */
+static const char *check_membership(const struct kw_failover_input *input, const struct kw_failover_node *node,
+                                    enum kw_lead lead) {
+    /* A replica skips a command that it cannot run, but still counts it in its offset. */
+    if (node->info->diverged) return "its replicas have rejected writes of their primary, and lack them";
+
+    bool is_running_member = is_member(node) && kw_witness_is_valid(node->info);
+    if (lead == KW_LEAD_POSSIBLE && !is_running_member)
+        return "the data of a replica may be newer or older than what the primary has loaded";
+
+    if (!is_member(node)) return "it has no in-sync replica, so a failover could lose acknowledged writes";
+    if (lacks_owed_writes(node)) return "its replica has fallen behind, and may lack more than 2 seconds of writes";
+    if (!is_running_member) return check_restarted_member(node->info, lead);
+    if (!follows_shard_history(node, primary_of(input, node))) return "its replicas have copied another node";
+    return NULL;
+}
+
+static const char *check_data(const struct kw_failover_input *input, const struct kw_failover_node *node) {
+    const struct kw_failover_node *primary = primary_of(input, node);
+    if (kw_candidate_is_blank(node->info) && !accepts_empty_shard(input, primary))
+        return "its replicas have never been in sync";
+    if (would_evict(node->info) && !accepts_loss(input, node))
         return "its replicas exceed their maxmemory and would evict keys if promoted";
-    return check_membership(input, node);
+    if (is_forced_to(input, node)) return NULL;
+
+    if (!primary->restarted) {
+        if (accepts_loss(input, node)) return NULL;
+        return check_membership(input, node, KW_LEAD_NONE);
+    }
+
+    /*
+     * A restarted primary may have all of its data, and would discard that to copy a stale replica. So an accepted loss
+     * covers only a replica that is known to have more.
+     */
+    enum kw_lead lead = kw_lead_find(input, node);
+    if (lead == KW_LEAD_CERTAIN && accepts_loss(input, node)) return NULL;
+    return check_membership(input, node, lead);
 }
 
-/*
- * Its history was checked before the promotion, which has shifted its replication IDs. The primary may have served
- * without a member that owes an offset. A process that has never copied a primary has only what it loaded.
- */
+const char *kw_candidate_check(const struct kw_failover_input *input, const struct kw_failover_node *node) {
+    const char *problem = check_ability(input, node);
+    if (problem) return problem;
+    return check_data(input, node);
+}
+
+/* ---- abandoned candidates */
+
+bool kw_candidate_is_abandoned(const struct kw_failover_node *node) {
+    if (!is_member(node) || !node->replaced) return false;
+    if (!node->info || node->info->loading) return false;
+    return !kw_node_info_is_replica(node->info) && kw_node_info_is_fenced(node->info);
+}
+
+/* The member's history was checked before its promotion. That has changed its replication IDs, so they are ignored. */
 bool kw_candidate_may_resume(const struct kw_failover_input *input, const struct kw_failover_node *node) {
-    if (!is_abandoned(node)) return false;
-    if (is_forced(input) && strcmp(input->op->to, node->id) == 0) return true;
-    return !node->owed_offset &&
-           (node->info->order.synced_term || kw_restarted_primary_has_its_data(input, node->info));
+    if (!kw_candidate_is_abandoned(node)) return false;
+    if (is_forced_to(input, node)) return true;
+
+    /* The leader has extended the old primary's lease, so that node may have taken writes without this member. */
+    if (node->owed_offset) return false;
+
+    /*
+     * A replica that restarts empty, and whose replication the module then stops, also looks like a fenced primary. It
+     * must not replace a primary that has its data.
+     */
+    bool has_copied_a_primary = node->info->order.synced_term != 0;
+    return has_copied_a_primary || kw_restarted_primary_has_its_data(input, node->info);
 }
 
-/*
- * The other replicas can follow an older release, but may reject the writes of a newer one. That comes first in a
- * planned failover, which waits for its replica to catch up.
- */
+/* ---- ranking */
+
+/* The first difference decides. */
 bool kw_candidate_is_better(const struct kw_failover_input *input, const struct kw_failover_node *one,
                             const struct kw_failover_node *than) {
+    bool is_intact = !one->info->diverged;
+    bool other_is_intact = !than->info->diverged;
+    if (is_intact != other_is_intact) return is_intact;
+
+    /*
+     * The other replicas can follow an older release, but may reject the writes of a newer one. That matters more than
+     * the offset in a planned failover, which waits for its candidate to catch up.
+     */
     long newer_by = kw_node_info_release(one->info) - kw_node_info_release(than->info);
-    if (!one->info->diverged != !than->info->diverged) return than->info->diverged;
     if (newer_by && is_planned(input)) return newer_by < 0;
+
     bool covers = kw_witness_covers(one, than);
-    if (covers != kw_witness_covers(than, one)) return covers;
+    bool is_covered = kw_witness_covers(than, one);
+    if (covers != is_covered) return covers;
     if (one->info->offset != than->info->offset) return one->info->offset > than->info->offset;
+
+    /* Neither has more data, so prefer the one that makes the better primary. */
     if (newer_by) return newer_by < 0;
-    bool other_is_unsaved = kw_node_info_has_failed(than->info, KW_SAFETY_LEASE_FILE);
-    if (kw_node_info_has_failed(one->info, KW_SAFETY_LEASE_FILE) != other_is_unsaved) return other_is_unsaved;
+
+    bool saves_lease = !kw_node_info_has_failed(one->info, KW_SAFETY_LEASE_FILE);
+    bool other_saves_lease = !kw_node_info_has_failed(than->info, KW_SAFETY_LEASE_FILE);
+    if (saves_lease != other_saves_lease) return saves_lease;
+
     if (one->info->aof_rewriting != than->info->aof_rewriting) return than->info->aof_rewriting;
     return one->info->priority < than->info->priority;
 }

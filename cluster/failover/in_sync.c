@@ -1,7 +1,17 @@
-/* Compares a replica with samples of its primary's offset. With a lease, the primary itself judges its members. */
+/*
+ * Moves a replica between the places OUT, JOINING and IN. in_sync.h explains what they guarantee.
+ *
+ *   OUT to JOINING  It has caught up. From now on, transactions and the primary's lease start to wait for it.
+ *   JOINING to IN   The lease depends on it, and it has every transaction that did not wait for it.
+ *   back to OUT     It lags while its primary runs, has rejected a write, or runs another product.
+ *
+ * Under load, a replica never has its primary's current offset. So the leader takes one sample of that offset as a
+ * target, and measures how long the replica needs to reach it. With a lease, the primary itself judges its members.
+ */
 #include "cluster/failover/in_sync.h"
 
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/hash.h"
 #include "cluster/proxies/lease.h"
@@ -17,56 +27,143 @@ uint64_t kw_in_sync_history(const char *replication_id) {
     return kw_fnv1a_text(KW_FNV1A_INIT, replication_id);
 }
 
+/* ---- observations */
+
+/* Returns true if the replica has reached an offset that its primary reported at `at_ms`. */
 static bool has_reached(const struct kw_in_sync_input *input, uint64_t at_ms, long long offset) {
     const struct kw_node_info *replica = input->replica;
-    return replica && input->replica_ms >= at_ms && kw_node_info_is_replica(replica) &&
-           strcmp(replica->link, "up") == 0 && strcmp(replica->replid, input->primary->replid) == 0 &&
-           replica->offset >= offset;
+    if (!replica || input->replica_ms < at_ms) return false;
+
+    bool is_linked = kw_node_info_is_replica(replica) && strcmp(replica->link, "up") == 0;
+    if (!is_linked) return false;
+    return strcmp(replica->replid, input->primary->replid) == 0 && replica->offset >= offset;
 }
 
-static void compare_offsets(struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
-    bool abandoned = input->sync == KW_SYNC_OUT && input->primary_ms - watch->target_ms >= CAUGHT_UP_MS;
+/* Returns true if the primary or this leader has stalled since the previous sample. */
+static bool follows_stall(const struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
+    return input->primary_ms - watch->primary_ms >= STALL_MS;
+}
+
+/* Notes since when the member has owed an offset. */
+static void track_lag(struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
+    if (!input->owed_offset) {
+        if (watch->lagging_ms) watch->may_cover = false; /* it has caught up with every extension */
+        watch->lagging_ms = 0;
+        return;
+    }
+    if (watch->lagging_ms) return;
+
+    /* An earlier leader may have just extended the lease, and may have let transactions go on. */
+    bool is_inherited = !watch->extended_ms;
+    if (is_inherited) watch->may_cover = true;
+    watch->lagging_ms = input->now_ms;
+    watch->extended_ms = input->now_ms;
+}
+
+/* Notes since when the primary has had no lease despite the extensions. Its own stall is not their fault. */
+static void track_expiry(struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
+    bool has_expired = input->owed_offset && input->primary->lease == KW_LEASE_EXPIRED;
+    if (!has_expired) {
+        watch->expired_ms = 0;
+    } else if (!watch->expired_ms || follows_stall(watch, input)) {
+        watch->expired_ms = input->primary_ms;
+    }
+}
+
+static bool needs_new_target(const struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
+    if (!watch->target_ms) return true;
+    if (follows_stall(watch, input)) return true;
+
+    /* An old target shows how far a member lags. It is of no use to a replica that must reach a recent one to join. */
+    return input->sync == KW_SYNC_OUT && input->primary_ms - watch->target_ms >= CAUGHT_UP_MS;
+}
+
+static void track_offsets(struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
     if (watch->target_ms && has_reached(input, watch->target_ms, watch->target_offset)) {
         watch->reached_ms = watch->target_ms;
         watch->target_ms = 0;
     }
-    if (!watch->target_ms || abandoned || input->primary_ms - watch->primary_ms >= STALL_MS) {
+    if (needs_new_target(watch, input)) {
         watch->target_ms = input->primary_ms;
         watch->target_offset = input->primary->offset;
     }
+
     if (has_reached(input, input->primary_ms, input->primary->offset)) watch->reached_ms = input->primary_ms;
     watch->primary_ms = input->primary_ms;
 }
 
-/* Transactions wait for each extension, so they must not have to wait until the member is overdue again. */
-static bool needs_extension(const struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
-    return input->overdue || (input->owed_offset && input->primary->awaits_replicas &&
-                              input->primary_ms >= watch->reached_ms + KW_SYNC_LAG_MS);
+/*
+ * Notes since when the primary's lease has depended on the replica. Only a grant that this leader has sent since the
+ * replica took its place counts. That voids any delayed grant, which could otherwise drop the replica from the lease.
+ */
+static void track_lease(struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
+    bool guards_lease = input->granted_ms >= watch->since_ms && input->confirmed;
+    if (!guards_lease) {
+        watch->guarding_ms = 0;
+    } else if (!watch->guarding_ms) {
+        watch->guarding_ms = input->primary_ms;
+    }
 }
 
-/* If the extensions do not arrive in time, as with a slow metadata service, the member must go after all. */
+/* ---- leaving the set */
+
+static bool needs_extension(const struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
+    if (input->overdue) return true;
+
+    /* Transactions wait for each extension, so they must not have to wait until the member is overdue again. */
+    bool holds_up_transactions = input->owed_offset && input->primary->awaits_replicas;
+    return holds_up_transactions && input->primary_ms >= watch->reached_ms + KW_SYNC_LAG_MS;
+}
+
+/* Returns true if the leader extends the lease for this replica, instead of removing it. */
 static bool may_lag(const struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
     if (input->sync != KW_SYNC_IN) return false;
-    if (watch->extended_info_ms == input->primary_ms) return true; /* the primary may have failed since */
+
+    /* The primary has not reported since the last extension. It may have failed, and then needs this member. */
+    if (watch->extended_info_ms == input->primary_ms) return true;
     if (!input->owed_offset) return input->may_lag_ms > 0;
-    bool failed = watch->expired_ms && input->primary_ms >= watch->expired_ms + KW_SYNC_LAG_MS;
-    return !failed && input->now_ms - watch->lagging_ms < input->may_lag_ms;
+
+    /* If the extensions do not arrive in time, as with a slow metadata service, the member must go after all. */
+    bool extensions_fail = watch->expired_ms && input->primary_ms >= watch->expired_ms + KW_SYNC_LAG_MS;
+    if (extensions_fail) return false;
+    return input->now_ms - watch->lagging_ms < input->may_lag_ms;
+}
+
+/*
+ * Returns true if both nodes have reported well after the replica lost its link. A primary's crash breaks the link too.
+ * If the replica's report were enough, the shard would lose its members just when it needs one.
+ */
+static bool stays_unlinked(const struct kw_in_sync_input *input) {
+    if (!input->unlinked_ms) return false;
+    uint64_t deadline_ms = input->unlinked_ms + KW_SYNC_LAG_MS;
+    return input->primary_ms >= deadline_ms && input->replica_ms >= deadline_ms;
 }
 
 static bool is_behind(const struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
     if (input->primary->lease == KW_LEASE_OFF) return input->primary_ms - watch->target_ms >= KW_SYNC_LAG_MS;
-    return (needs_extension(watch, input) && !may_lag(watch, input)) ||
-           (input->unlinked_ms && input->primary_ms >= input->unlinked_ms + KW_SYNC_LAG_MS &&
-            input->replica_ms >= input->unlinked_ms + KW_SYNC_LAG_MS);
+    if (stays_unlinked(input)) return true;
+    return needs_extension(watch, input) && !may_lag(watch, input);
 }
+
+/* Returns true if the replica must stay out of the set, whatever its offset. */
+static bool is_disqualified(const struct kw_in_sync_input *input) {
+    if (!input->replica) return false;
+    if (input->replica->diverged) return true;
+
+    /* Its promotion would mix the primaries, and a migration from Redis to Valkey can lose keys. */
+    return kw_node_info_products_differ(input->replica, input->primary);
+}
+
+/* ---- joining the set */
 
 /*
  * After a full sync, the append-only file has the earlier data until it is rewritten. A replica that restarts before
  * then must not pass for a complete copy. The module notes that in its lease file, so such a replica need not wait.
  */
 static bool would_notice_an_old_file(const struct kw_node_info *replica) {
-    if (!replica || kw_node_info_has_failed(replica, KW_SAFETY_LEASE_FILE)) return false;
-    return replica->lease == KW_LEASE_HELD || (!replica->aof_rewriting && !replica->aof_stale);
+    if (kw_node_info_has_failed(replica, KW_SAFETY_LEASE_FILE)) return false;
+    if (replica->lease == KW_LEASE_HELD) return true;
+    return !replica->aof_rewriting && !replica->aof_stale;
 }
 
 /*
@@ -79,82 +176,107 @@ static bool would_notice_an_old_file(const struct kw_node_info *replica) {
  */
 static bool has_every_transaction(const struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
     if (watch->reached_ms >= watch->since_ms + ANNOUNCE_MS) return true;
+
     bool is_known_pair = input->paired_ms && watch->reached_ms >= input->paired_ms + ANNOUNCE_MS;
-    return is_known_pair && watch->guarding_ms && watch->reached_ms > watch->guarding_ms;
+    if (!is_known_pair) return false;
+    return watch->guarding_ms && watch->reached_ms > watch->guarding_ms;
 }
 
-/* A grant from this leader has voided any delayed one that omits the replica. */
-static void track_lease(struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
-    bool guards_lease = input->granted_ms >= watch->since_ms && input->confirmed;
-    if (!guards_lease) {
-        watch->guarding_ms = 0;
-    } else if (!watch->guarding_ms) {
-        watch->guarding_ms = input->primary_ms;
-    }
+/* Both steps of joining need a replica that has caught up recently, and since it took its current place. */
+static bool is_ready(const struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
+    if (!input->replica) return false;
+    if (watch->reached_ms < watch->since_ms) return false;
+    if (input->now_ms - watch->reached_ms >= CAUGHT_UP_MS) return false;
+    return would_notice_an_old_file(input->replica);
 }
+
+static bool may_start_joining(const struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
+    if (!is_ready(watch, input)) return false;
+
+    /* The lease is about to depend on this replica. One that cannot renew it would stop the primary. */
+    if (input->leased) return input->replica->lease == KW_LEASE_HELD;
+    return true;
+}
+
+static bool may_become_member(const struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
+    if (!is_ready(watch, input)) return false;
+
+    /* A failover stops the primary through any one member. If the lease omitted that one, two primaries would serve. */
+    if (input->leased && !watch->guarding_ms) return false;
+    return has_every_transaction(watch, input);
+}
+
+/* ---- the decision */
 
 static enum kw_sync next_sync(const struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
-    if (input->replica && input->replica->diverged) return KW_SYNC_OUT;
-    /* Its promotion would mix the primaries, and a migration from Redis to Valkey can lose keys. */
-    if (input->replica && kw_node_info_products_differ(input->replica, input->primary)) return KW_SYNC_OUT;
-    bool caught_up = watch->reached_ms >= watch->since_ms && input->now_ms - watch->reached_ms < CAUGHT_UP_MS;
-    bool is_ready = caught_up && would_notice_an_old_file(input->replica);
-    if (input->sync == KW_SYNC_OUT) {
-        bool can_promise = !input->leased || (input->replica && input->replica->lease == KW_LEASE_HELD);
-        return is_ready && can_promise ? KW_SYNC_JOINING : KW_SYNC_OUT;
-    }
+    if (is_disqualified(input)) return KW_SYNC_OUT;
+    if (input->sync == KW_SYNC_OUT) return may_start_joining(watch, input) ? KW_SYNC_JOINING : KW_SYNC_OUT;
     if (is_behind(watch, input)) return KW_SYNC_OUT;
-    bool guards_lease = !input->leased || watch->guarding_ms;
-    return is_ready && guards_lease && has_every_transaction(watch, input) ? KW_SYNC_IN : input->sync;
+    if (may_become_member(watch, input)) return KW_SYNC_IN;
+    return input->sync;
 }
 
 /* A transaction waits for the primary's current offset. If none waits, the member may lack the last PINGs. */
 static long long offset_to_owe(const struct kw_in_sync_input *input, bool covers) {
     long long offset = kw_write_history_offset_at(input->writes, input->primary_ms);
     if (covers || offset < 0) offset = input->primary->offset;
-    return offset < input->owed_offset ? input->owed_offset : offset + 1;
+    return MAX(offset + 1, input->owed_offset);
 }
 
 long long kw_in_sync_owed_after_exit(const struct kw_in_sync_watch *watch, const struct kw_write_history *writes,
                                      long long owed_offset, uint64_t exited_ms) {
-    if (!watch->lagging_ms || watch->may_cover) return owed_offset;
+    if (!watch->lagging_ms) return owed_offset; /* this leader does not know what the extensions have allowed */
+    if (watch->may_cover) return owed_offset;   /* a transaction may have taken it for the member's acknowledgment */
+
     long long offset = kw_write_history_offset_at(writes, exited_ms - KW_SYNC_LOSS_S * 1000ULL);
-    return offset >= 0 && offset < owed_offset ? offset + 1 : owed_offset;
+    if (offset < 0) return owed_offset;
+    return MIN(offset + 1, owed_offset);
+}
+
+/*
+ * Extends the lease for a member that lags, and raises the offset that it owes. Without that offset, the member could
+ * stall, the primary could take writes for many seconds and then fail, and the member would be promoted without them.
+ */
+static struct kw_in_sync_place extend_lease(struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
+    KW_ASSERT(input->sync == KW_SYNC_IN);
+    bool covers = input->primary->awaits_replicas;
+    if (covers) watch->may_cover = true;
+    watch->extended_ms = input->now_ms;
+    watch->extended_info_ms = input->primary_ms;
+
+    return (struct kw_in_sync_place){
+        .sync = KW_SYNC_IN,
+        .owed_offset = offset_to_owe(input, covers),
+        .extends = true,
+        .covers = covers,
+    };
 }
 
 struct kw_in_sync_place kw_in_sync_next(struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
     if (watch->sync != input->sync) *watch = (struct kw_in_sync_watch){.sync = input->sync, .since_ms = input->now_ms};
-    if (!input->owed_offset) {
-        if (watch->lagging_ms) watch->may_cover = false; /* it has caught up with every extension */
-        watch->lagging_ms = 0;
-    } else if (!watch->lagging_ms) {
-        watch->may_cover |= !watch->extended_ms;
-        watch->lagging_ms = watch->extended_ms = input->now_ms; /* an earlier leader may have just extended the lease */
-    }
-    if (!input->owed_offset || input->primary->lease != KW_LEASE_EXPIRED) {
-        watch->expired_ms = 0;
-    } else if (!watch->expired_ms || input->primary_ms - watch->primary_ms >= STALL_MS) {
-        watch->expired_ms = input->primary_ms; /* the primary's own stall is no fault of the extensions */
-    }
-    compare_offsets(watch, input);
+    track_lag(watch, input);
+    track_expiry(watch, input); /* needs the time of the previous sample, which track_offsets() replaces */
+    track_offsets(watch, input);
     track_lease(watch, input);
+
     struct kw_in_sync_place place = {.sync = next_sync(watch, input)};
-    if (place.sync != KW_SYNC_IN || input->sync != KW_SYNC_IN) return place;
-    place.extends = needs_extension(watch, input) && watch->extended_info_ms != input->primary_ms;
-    if (place.extends) {
-        place.covers = input->primary->awaits_replicas;
-        watch->may_cover |= place.covers;
-        watch->extended_ms = input->now_ms;
-        watch->extended_info_ms = input->primary_ms;
-        place.owed_offset = offset_to_owe(input, place.covers);
-    } else if (watch->reached_ms < watch->extended_ms + KW_SYNC_EXTENSION_MS) {
-        place.owed_offset = input->owed_offset;
-    }
+    bool stays_member = input->sync == KW_SYNC_IN && place.sync == KW_SYNC_IN;
+    if (!stays_member) return place;
+
+    bool has_new_info = watch->extended_info_ms != input->primary_ms;
+    if (has_new_info && needs_extension(watch, input)) return extend_lease(watch, input);
+
+    /* The offset stays in the map until the member has every write that the last extension has allowed. */
+    bool has_caught_up = watch->reached_ms >= watch->extended_ms + KW_SYNC_EXTENSION_MS;
+    if (!has_caught_up) place.owed_offset = input->owed_offset;
     return place;
 }
 
-/* Such a replica may lack transactions, which a member never does. So the limit must be above that of a member. */
 bool kw_in_sync_allows_loss(long long max_loss_s, long long behind_ms) {
-    if (max_loss_s <= KW_SYNC_LOSS_S) return max_loss_s < 0;
-    return behind_ms >= 0 && behind_ms + KW_SYNC_LAG_MS <= max_loss_s * 1000;
+    if (max_loss_s < 0) return true; /* there is no limit */
+
+    /* A replica outside the set may lack transactions, which a member never does. So it needs a higher limit. */
+    if (max_loss_s <= KW_SYNC_LOSS_S) return false;
+    if (behind_ms < 0) return false; /* the age of its data is unknown */
+    return behind_ms + KW_SYNC_LAG_MS <= max_loss_s * 1000;
 }

@@ -13,9 +13,14 @@ static void set_loss(struct kw_loss *loss, enum kw_loss_kind accuracy, long long
     loss->accuracy = accuracy;
 }
 
+/* The replies to the writes that the old primary ran after its stall began had not left before the failover. */
 static void set_unacknowledged(struct kw_loss *loss, const struct kw_node_info *old) {
-    long long bytes = old->stall.ago_ms ? old->stream_offset - old->stall.offset : 0;
-    if (bytes >= MIN_WRITE_BYTES) loss->unacknowledged = loss->bytes - bytes < MIN_WRITE_BYTES ? loss->bytes : bytes;
+    if (!old->stall.ago_ms) return;
+    long long bytes = old->stream_offset - old->stall.offset;
+    if (bytes < MIN_WRITE_BYTES) return;
+
+    bool has_lost_earlier_write = loss->bytes - bytes >= MIN_WRITE_BYTES;
+    loss->unacknowledged = has_lost_earlier_write ? bytes : loss->bytes;
 }
 
 static bool equal(const char *one, const char *other) {
@@ -27,27 +32,40 @@ static long long aof_command_bytes(const struct kw_node_info *info) {
     return info->aof_size - info->aof_base_size + info->aof_buffer;
 }
 
+static void estimate_from_file(struct kw_loss *loss, const struct kw_node_info *last, const struct kw_node_info *now,
+                               const struct kw_node_info *successor) {
+    if (!last->aof_enabled || !now->aof_enabled) return;
+    long long grown = aof_command_bytes(now) - aof_command_bytes(last);
+    if (grown >= 0) set_loss(loss, KW_LOSS_APPROXIMATE, last->stream_offset + grown, successor);
+}
+
 bool kw_loss_estimate(struct kw_loss *loss, const struct kw_node_info *last, const struct kw_node_info *now,
                       const struct kw_node_info *successor) {
-    const char *history = successor->replid2;
-    bool last_in_history = equal(last->replid, history);
     *loss = (struct kw_loss){0};
     if (successor->second_offset <= 0) return false; /* not promoted yet */
+
+    /* Until the old primary returns, its last report gives a lower bound. */
+    const char *history = successor->replid2;
+    bool last_in_history = equal(last->replid, history);
     if (last_in_history) set_loss(loss, KW_LOSS_AT_LEAST, last->stream_offset, successor);
     if (!now->role[0]) return false;
+
+    /* It still has its offset, which is final once it takes no more writes. */
     if (equal(now->replid, history)) {
         set_loss(loss, KW_LOSS_EXACT, now->stream_offset, successor);
         set_unacknowledged(loss, now);
         return kw_node_info_is_replica(now) || kw_node_info_is_fenced(now);
     }
-    if (equal(now->replid, successor->replid)) { /* already resynchronized from the successor */
-        if (equal(now->replid2, history)) *loss = (struct kw_loss){.accuracy = KW_LOSS_EXACT};
+
+    /* It already follows its successor. A partial resynchronization proves that it had no other writes. */
+    if (equal(now->replid, successor->replid)) {
+        bool was_partial = equal(now->replid2, history);
+        if (was_partial) *loss = (struct kw_loss){.accuracy = KW_LOSS_EXACT};
         return true;
     }
+
+    /* It has restarted. */
     if (now->loading) return false;
-    long long grown = aof_command_bytes(now) - aof_command_bytes(last);
-    if (last_in_history && last->aof_enabled && now->aof_enabled && grown >= 0) {
-        set_loss(loss, KW_LOSS_APPROXIMATE, last->stream_offset + grown, successor);
-    }
+    if (last_in_history) estimate_from_file(loss, last, now, successor);
     return true;
 }

@@ -34,23 +34,45 @@ static const struct kw_sm failover_sm = {
 
 /* The invariant of a single record. The parser enforces it too, because clients can write the record. */
 static bool is_valid(const struct kw_failover_op *op) {
-    return op->step < KW_FAILOVER_STEPS && op->reason < KW_FAILOVER_REASONS && op->from[0] &&
-           (op->to[0] || op->step == KW_FAILOVER_FENCE);
+    if (op->step >= KW_FAILOVER_STEPS || op->reason >= KW_FAILOVER_REASONS) return false;
+    if (!op->from[0]) return false;
+    if (op->step == KW_FAILOVER_PROMOTE) return op->to[0] != '\0';
+    return true;
+}
+
+static bool may_start(const struct kw_failover_op *op) {
+    if (!kw_sm_allows(&failover_sm, IDLE, op->step)) return false;
+    if (op->prior_candidates) return false;
+
+    /* Only a dead primary needs no fence. */
+    return op->step == KW_FAILOVER_FENCE || op->reason == KW_FAILOVER_DEAD;
+}
+
+/* The new primary's epoch must exceed that of every earlier candidate, so each one must be counted. */
+static bool counts_candidates(const struct kw_failover_op *before, const struct kw_failover_op *after) {
+    unsigned expected = before->prior_candidates;
+    bool replaces_candidate = before->step == KW_FAILOVER_PROMOTE && strcmp(before->to, after->to) != 0;
+    if (replaces_candidate) expected++;
+    return after->prior_candidates == expected;
+}
+
+/* The reason changes only if the old primary of a planned failover fails to step down. */
+static bool may_reason_follow(enum kw_failover_reason before, enum kw_failover_reason after) {
+    if (after == before) return true;
+    return before == KW_FAILOVER_PLANNED && after == KW_FAILOVER_UNRESPONSIVE;
 }
 
 bool kw_failover_op_may_follow(const struct kw_failover_op *before, const struct kw_failover_op *after) {
     if (!after) return before != NULL;
-    if (!is_valid(after) || !kw_sm_allows(&failover_sm, before ? before->step : IDLE, after->step)) return false;
-    /* Only a dead primary needs no fence, and only a forced failover replaces one that is fencing. */
-    if (!before && after->step == KW_FAILOVER_PROMOTE && after->reason != KW_FAILOVER_DEAD) return false;
-    if (before && after->step == KW_FAILOVER_FENCE && after->reason != KW_FAILOVER_FORCED) return false;
-    if (before && strcmp(before->from, after->from) != 0) return false;
-    if (!before || after->step == KW_FAILOVER_FENCE) return after->prior_candidates == 0;
-    /* The new primary's epoch must exceed that of every earlier candidate, so each one must be counted. */
-    bool replaced = before->step == KW_FAILOVER_PROMOTE && strcmp(before->to, after->to) != 0;
-    bool escalated = before->reason == KW_FAILOVER_PLANNED && after->reason == KW_FAILOVER_UNRESPONSIVE;
-    return after->prior_candidates == before->prior_candidates + replaced &&
-           (after->reason == before->reason || escalated);
+    if (!is_valid(after)) return false;
+    if (!before) return may_start(after);
+
+    if (!kw_sm_allows(&failover_sm, before->step, after->step)) return false;
+    if (strcmp(before->from, after->from) != 0) return false;
+
+    /* Only a forced failover replaces one that is fencing. */
+    if (after->step == KW_FAILOVER_FENCE) return after->reason == KW_FAILOVER_FORCED && after->prior_candidates == 0;
+    return counts_candidates(before, after) && may_reason_follow(before->reason, after->reason);
 }
 
 const char *kw_failover_op_reason_text(enum kw_failover_reason reason) {
@@ -66,8 +88,10 @@ const char *kw_failover_op_reason_text(enum kw_failover_reason reason) {
 void kw_failover_op_print(struct kw_str *out, const struct kw_failover_op *op) {
     KW_ASSERT(is_valid(op)); /* otherwise the record could not be read back */
     kw_str_printf(out, "failover %s reason=%s from=%s", steps[op->step], reasons[op->reason], op->from);
-    if (op->to[0]) kw_str_printf(out, " to=%s", op->to);
-    if (op->to[0] && op->prior_candidates) kw_str_printf(out, " before=%u", op->prior_candidates);
+    if (!op->to[0]) return;
+
+    kw_str_printf(out, " to=%s", op->to);
+    if (op->prior_candidates) kw_str_printf(out, " before=%u", op->prior_candidates);
 }
 
 static int index_of(const char *const *names, int count, const char *name) {
@@ -81,10 +105,12 @@ bool kw_failover_op_parse(struct kw_failover_op *op, const char *text, size_t le
     if (len >= sizeof(line)) len = sizeof(line) - 1;
     memcpy(line, text, len);
     line[len] = '\0';
+
     *op = (struct kw_failover_op){0};
     int fields = sscanf(line, "failover %15s reason=%15s from=%40s to=%40s before=%u", step, reason, op->from, op->to,
                         &op->prior_candidates);
     if (fields < 3) return false;
+
     op->step = (enum kw_failover_step)index_of(steps, KW_FAILOVER_STEPS, step);
     op->reason = (enum kw_failover_reason)index_of(reasons, KW_FAILOVER_REASONS, reason);
     return is_valid(op);

@@ -15,14 +15,18 @@ struct load {
 bool kw_placement_zones_valid(const char *zones) {
     for (struct kw_arg rest = kw_arg_of(zones); rest.len > 0;) {
         struct kw_arg pattern = kw_arg_cut(&rest, ' ');
-        if (pattern.len > 0 && (kw_arg_cut(&pattern, '=').len == 0 || pattern.len == 0)) return false;
+        if (pattern.len == 0) continue;
+
+        struct kw_arg zone = kw_arg_cut(&pattern, '=');
+        if (zone.len == 0 || pattern.len == 0) return false;
     }
     return true;
 }
 
 static struct kw_arg zone_of(const char *host, const char *zones) {
     for (struct kw_arg rest = kw_arg_of(zones); rest.len > 0;) {
-        struct kw_arg pattern = kw_arg_cut(&rest, ' '), zone = kw_arg_cut(&pattern, '=');
+        struct kw_arg pattern = kw_arg_cut(&rest, ' ');
+        struct kw_arg zone = kw_arg_cut(&pattern, '=');
         if (kw_glob_match(pattern.data, pattern.len, host, strlen(host), true)) return zone;
     }
     return kw_arg_of("");
@@ -56,15 +60,24 @@ bool kw_placement_choose(struct kw_placement_move *move, const struct kw_placeme
         if (!nodes[i].eligible || nodes[i].primary < 0) continue;
         unsigned primary = (unsigned)nodes[i].primary;
         if (strcmp(nodes[i].host, nodes[primary].host) == 0) continue;
+
         const struct load *from = &loads[primary], *to = &loads[i];
         int host_gain = gain(from->on_host, to->on_host);
         int zone_gain = kw_arg_same(from->zone, to->zone) ? 0 : gain(from->in_zone, to->in_zone);
-        if (host_gain < best_hosts || (host_gain == best_hosts && zone_gain <= best_zones)) continue;
+        if (host_gain < best_hosts) continue;
+        if (host_gain == best_hosts && zone_gain <= best_zones) continue;
+
         best_hosts = host_gain;
         best_zones = zone_gain;
         found = true;
-        *move = host_gain > 0 ? (struct kw_placement_move){primary, i, false, from->on_host, to->on_host}
-                              : (struct kw_placement_move){primary, i, true, from->in_zone, to->in_zone};
+        *move = (struct kw_placement_move){.from = primary, .to = i, .for_zones = host_gain == 0};
+        if (move->for_zones) {
+            move->from_count = from->in_zone;
+            move->to_count = to->in_zone;
+        } else {
+            move->from_count = from->on_host;
+            move->to_count = to->on_host;
+        }
     }
     kw_free(loads);
     return found;

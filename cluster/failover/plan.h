@@ -2,6 +2,7 @@
  * The failover planner: a stateless function that maps the committed state and the observed nodes to the next action.
  * Actions are idempotent and may be lost, because the leader plans again until the failover completes. A new leader can
  * therefore resume at any point, and tests can drop any message (tests/unit/cluster/test_failover_plan.c).
+ * plan.c describes the steps of a failover.
  *
  * No clock or I/O. Times are in milliseconds on the leader's monotonic clock.
  */
@@ -26,8 +27,8 @@ struct kw_failover_node {
     uint64_t queried_ms;             /* send time of the pending INFO request; 0 if none */
     enum kw_sync sync;               /* a replica's place in the in-sync set */
     uint64_t history;                /* of a member; see kw_map_node */
-    long long owed_offset;           /* likewise */
-    uint64_t extended_ms;            /* with that: no leader has extended its primary's lease for it after this time */
+    long long owed_offset;           /* of a member that lags; see kw_map_node */
+    uint64_t extended_ms;            /* no leader has extended the lease for such a member after this time */
     long long behind_ms;             /* it lacks the writes of about this long before its primary failed; -1: unknown */
     bool restarted;                  /* a primary whose new process has no lease yet; its health is GONE */
     bool replaced;                   /* see kw_map_node */
@@ -56,16 +57,16 @@ enum {
 
 /* This leader's knowledge of the committed failover. Zeroed for a new leader or a new step. */
 struct kw_failover_progress {
-    uint64_t since_ms;           /* when this leader saw the step committed */
-    uint64_t paused_ms;          /* send time of the PAUSE that `from` confirmed; 0 if not paused */
-    uint64_t pause_confirmed_ms; /* when the confirmation arrived; writes are blocked from then on */
-    bool resumed;                /* RESUME was sent */
-    uint64_t takeover_ms;        /* when TAKEOVER was last sent to `to`; 0 if never */
-    bool electing;               /* `to` started an election instead, to get a new epoch */
-    uint64_t view_ms;            /* when `to` was queried for the fields below; reset by TAKEOVER and BUMP */
-    uint64_t first_view_ms;      /* when `to` first replied */
-    bool primary;
-    unsigned slots;
+    uint64_t since_ms;             /* when this leader saw the step committed */
+    uint64_t paused_ms;            /* send time of the PAUSE that `from` confirmed; 0 if not paused */
+    uint64_t pause_confirmed_ms;   /* when the confirmation arrived; writes are blocked from then on */
+    bool resumed;                  /* RESUME was sent */
+    uint64_t takeover_ms;          /* when TAKEOVER was last sent to `to`; 0 if never */
+    bool electing;                 /* `to` started an election instead, to get a new epoch */
+    uint64_t view_ms;              /* when `to` was queried for the fields below; reset by TAKEOVER and BUMP */
+    uint64_t first_view_ms;        /* when `to` first replied */
+    bool primary;                  /* `to` reports that role */
+    unsigned slots;                /* how many it reports as its own */
     uint64_t epoch, highest_epoch; /* its own epoch, and the highest that it has seen */
     uint64_t bumped_ms;            /* when BUMP was sent to `to` or another node */
     uint64_t fenced_ms;            /* when the proxies stopped sending to `from` (if planned: durable writes); or 0 */

@@ -5,7 +5,7 @@
 
 /*
  * Returns true if a restarted primary has an up-to-date append-only file. After a power failure, that cannot be proved,
- * and the file may lack the writes since the last fsync. Only durable writes rule that out.
+ * and the file may lack the writes since the last fsync. Such a file counts only if no proxy uses "durable".
  */
 bool kw_restarted_primary_has_its_data(const struct kw_failover_input *input, const struct kw_node_info *primary);
 

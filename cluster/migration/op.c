@@ -24,14 +24,14 @@ static const char *const steps[KW_MIGRATION_STEPS] = {
  * The invariant: a window has slots and a transfer. The parser enforces it too, because clients can write the record.
  */
 static bool is_valid(const struct kw_migration_op *op) {
-    return !kw_migration_op_has_window(op) ||
-           (op->transfer_count > 0 && kw_slot_set_next(&op->window, 0) < KW_SLOT_COUNT);
+    if (!kw_migration_op_has_window(op)) return true;
+    return op->transfer_count > 0 && kw_slot_set_next(&op->window, 0) < KW_SLOT_COUNT;
 }
 
 static void check_invariants(const void *object) {
     const struct kw_migration_op *op = object;
     KW_ASSERT(is_valid(op));
-    KW_ASSERT(op->step != KW_MIGRATION_ENDED || op->transfer_count == 0);
+    if (op->step == KW_MIGRATION_ENDED) KW_ASSERT(op->transfer_count == 0);
 }
 
 #define STEP(name) KW_SM_BIT(KW_MIGRATION_##name)
@@ -59,19 +59,23 @@ void kw_migration_op_transition(struct kw_migration_op *op, enum kw_migration_st
 /* Derived from the slot count and the last transfer (FNV-1a). */
 uint32_t kw_migration_op_id(const struct kw_migration_op *op) {
     KW_ASSERT(op->transfer_count > 0);
+    if (op->id) return op->id;
+
     const struct kw_migration_transfer *last = &op->transfers[op->transfer_count - 1];
     uint32_t hash = kw_fnv1a_text(kw_fnv1a_text(KW_FNV1A_INIT ^ op->total, last->from), last->to);
-    if (op->id) return op->id;
     return hash ? hash : 1;
 }
 
 /* Exchanges the operation's step and window with those that are stored in its first transfer. */
 static void swap_window(struct kw_migration_op *op) {
     KW_ASSERT(op->transfer_count > 0);
-    struct kw_migration_transfer *first = &op->transfers[0], stored = *first;
+    struct kw_migration_transfer *first = &op->transfers[0];
+    struct kw_migration_transfer stored = *first;
+
     first->step = op->step;
     first->window = op->window;
     first->large_bytes = op->large_bytes;
+
     op->step = stored.step;
     op->window = stored.window;
     op->large_bytes = stored.large_bytes;
@@ -151,12 +155,14 @@ void kw_migration_op_print(struct kw_str *out, const struct kw_migration_op *op)
     if (op->atomic) kw_str_append_text(out, " atomic=yes");
     if (op->fallback) kw_str_printf(out, " fallback=%u", (unsigned)op->fallback);
     if (op->id && op->transfer_count) kw_str_printf(out, " id=%u", (unsigned)op->id);
+
     if (op->window_id && op->step == KW_MIGRATION_ATOMIC) kw_str_printf(out, " window_id=%u", (unsigned)op->window_id);
     if (kw_migration_op_has_window(op)) {
         kw_str_append_text(out, " window=");
         kw_slot_set_print(out, &op->window);
     }
     if (op->large_bytes) kw_str_printf(out, " blocking=%llu", op->large_bytes);
+
     for (unsigned i = 0; i < op->transfer_count; i++) {
         const struct kw_migration_transfer *transfer = &op->transfers[i];
         kw_str_printf(out, " %s>%s:", transfer->from, transfer->to);
@@ -173,9 +179,13 @@ static bool parse_slots(struct kw_slot_set *set, struct kw_arg text) {
 }
 
 static bool parse_transfer(struct kw_migration_op *op, struct kw_arg field) {
-    struct kw_arg from = kw_arg_cut(&field, '>'), to = kw_arg_cut(&field, ':');
-    if (from.len != KW_TOPO_ID_LEN || to.len != KW_TOPO_ID_LEN || field.len == 0) return false;
-    return parse_slots(&kw_migration_op_add(op, from.data, to.data)->slots, field);
+    struct kw_arg from = kw_arg_cut(&field, '>');
+    struct kw_arg to = kw_arg_cut(&field, ':');
+    if (from.len != KW_TOPO_ID_LEN || to.len != KW_TOPO_ID_LEN) return false;
+    if (field.len == 0) return false;
+
+    struct kw_migration_transfer *transfer = kw_migration_op_add(op, from.data, to.data);
+    return parse_slots(&transfer->slots, field);
 }
 
 static bool parse_step(enum kw_migration_step *step, struct kw_arg name) {
@@ -189,16 +199,24 @@ static bool parse_step(enum kw_migration_step *step, struct kw_arg name) {
 static bool parse_other_window(struct kw_migration_op *op, struct kw_arg rest) {
     if (op->transfer_count < 2 || !kw_migration_op_has_window(op)) return false;
     struct kw_migration_transfer *transfer = &op->transfers[op->transfer_count - 1];
-    struct kw_arg step = kw_arg_cut(&rest, ':'), bytes = kw_arg_cut(&rest, ':');
-    if (rest.len == 0 || !parse_step(&transfer->step, step)) return false;
+
+    struct kw_arg step = kw_arg_cut(&rest, ':');
+    if (!parse_step(&transfer->step, step)) return false;
+    if (transfer->step == KW_MIGRATION_READY || transfer->step == KW_MIGRATION_ENDED) return false;
+
+    struct kw_arg bytes = kw_arg_cut(&rest, ':');
+    if (rest.len == 0) return false;
     transfer->large_bytes = kw_arg_digits(bytes.data, bytes.data + bytes.len);
-    return transfer->step != KW_MIGRATION_READY && transfer->step != KW_MIGRATION_ENDED &&
-           parse_slots(&transfer->window, rest) && kw_slot_set_count(&transfer->window) > 0;
+
+    if (!parse_slots(&transfer->window, rest)) return false;
+    return kw_slot_set_count(&transfer->window) > 0;
 }
 
 static bool parse_field(struct kw_migration_op *op, struct kw_arg field) {
-    struct kw_arg value = field, name = kw_arg_cut(&value, '=');
+    struct kw_arg value = field;
+    struct kw_arg name = kw_arg_cut(&value, '=');
     if (name.len == field.len) name.len = 0; /* it is not NAME=VALUE */
+
     size_t number = kw_arg_digits(value.data, value.data + value.len);
     if (kw_arg_equals(name, "keys")) op->keys = number;
     if (kw_arg_equals(name, "total")) op->total = (unsigned)number;
@@ -214,18 +232,26 @@ static bool parse_field(struct kw_migration_op *op, struct kw_arg field) {
     if (kw_arg_equals(name, "window_id")) op->window_id = (uint32_t)number;
     if (kw_arg_equals(name, "id")) op->id = (uint32_t)number;
     if (kw_arg_equals(name, "blocking")) op->large_bytes = number;
+
     if (kw_arg_equals(name, "also")) return parse_other_window(op, value);
     if (kw_arg_equals(name, "window")) return parse_slots(&op->window, value);
-    return !memchr(field.data, '>', field.len) || parse_transfer(op, field);
+    if (memchr(field.data, '>', field.len)) return parse_transfer(op, field);
+    return true;
 }
 
 static bool parse(struct kw_migration_op *op, struct kw_arg rest) {
-    if (!kw_arg_equals(kw_arg_cut(&rest, ' '), "move") || !parse_step(&op->step, kw_arg_cut(&rest, ' '))) return false;
+    struct kw_arg kind = kw_arg_cut(&rest, ' ');
+    if (!kw_arg_equals(kind, "move")) return false;
+    struct kw_arg step = kw_arg_cut(&rest, ' ');
+    if (!parse_step(&op->step, step)) return false;
+
     while (rest.len > 0 && !kw_starts_with(rest.data, rest.len, "why=")) {
-        if (!parse_field(op, kw_arg_cut(&rest, ' '))) return false;
+        struct kw_arg field = kw_arg_cut(&rest, ' ');
+        if (!parse_field(op, field)) return false;
     }
     (void)kw_arg_cut(&rest, '=');
     snprintf(op->why, sizeof(op->why), "%.*s", (int)rest.len, rest.data);
+
     if (!kw_migration_op_has_window(op)) { /* swap_window() must not pass these on */
         op->window = (struct kw_slot_set){0};
         op->large_bytes = 0;

@@ -1,10 +1,22 @@
 /*
- * Plans slot migrations. Each window goes through these actions:
+ * Plans slot migrations. Slots move in groups, called windows. The leader opens a window on both primaries, moves its
+ * keys in batches, and then lets the target claim the slots. plan.h describes each action, and meta/migration/ carries
+ * them out. Each window goes through these actions:
  *
  *   MEASURE - RECORD open - BEGIN - MARK* - ACCEPT* - batches - CLEAR - RECORD claim - TAKE - NOTIFY - SETTLE -
  *   RECORD ready
  *
- * A batch is LOCK* - SEND* - FORGET* - UNLOCK. CONFIRM follows each action with a star.
+ * A batch is LOCK* - SEND* - FORGET* - UNLOCK. CONFIRM follows each action with a star, and waits for the replicas.
+ * Either shard can fail over at any time, and a replica that had missed an action would do this harm:
+ *
+ *   LOCK    The source's replica serves a key that the target already has. A client deletes it, and the target's
+ *           copy brings it back.
+ *   SEND    The target's replica lacks the keys. FORGET has dropped the source's backup, so they are lost. The same
+ *           applies to the keys that ACCEPT has restored.
+ *   FORGET  The source's replica still has the backup. A client deletes a key on the target, and the repair after
+ *           the failover restores it.
+ *
+ * See docs/decisions/0022-migrate-batch-locks.md.
  *
  * A slot with large keys, or with many keys, has a window of its own, which starts with:
  *
@@ -40,6 +52,12 @@ static void finish(struct kw_migration_next *next, const char *why) {
     *next = (struct kw_migration_next){.action = KW_MIGRATION_FINISH, .why = why};
 }
 
+static bool are_both_up(const struct kw_migration_input *input) {
+    return input->source_up && input->target_up;
+}
+
+/* ---- step READY */
+
 /* Plans the next window while no slot is open. */
 static void plan_ready(struct kw_migration_next *next, const struct kw_migration_input *input) {
     if (input->op->transfer_count == 0) {
@@ -50,7 +68,7 @@ static void plan_ready(struct kw_migration_next *next, const struct kw_migration
         wait_for(next, RETRY_MS, NULL);
     } else if (!input->nodes_known) {
         finish(next, "the source or target shard has left the cluster");
-    } else if (!input->source_up || !input->target_up) {
+    } else if (!are_both_up(input)) {
         wait_for(next, RETRY_MS, "a primary is unreachable");
     } else if (input->hold && input->op->reason != KW_MIGRATION_REQUESTED) {
         finish(next, "a shard is waiting for a replica or its former primary");
@@ -65,65 +83,96 @@ static void plan_ready(struct kw_migration_next *next, const struct kw_migration
                      "server version first");
     } else if (input->target_full) {
         finish(next, "the target primary has less than 10% of its maxmemory free");
+    } else if (!input->progress.measured) {
+        next->action = KW_MIGRATION_MEASURE;
     } else {
-        next->action = input->progress.measured ? KW_MIGRATION_RECORD : KW_MIGRATION_MEASURE;
+        next->action = KW_MIGRATION_RECORD;
     }
+}
+
+/* ---- step STAGING */
+
+static bool must_discard(const struct kw_migration_input *input) {
+    if (input->progress.discarding) return true; /* some copies may be gone, even if the reason no longer applies */
+    if (input->op->cancelled || input->op->paused) return true;
+    return input->hold || input->target_full;
+}
+
+static enum kw_migration_action next_staging_action(const struct kw_migration_progress *progress) {
+    if (!progress->staged) return KW_MIGRATION_STAGE;
+    if (progress->copy == KW_COPY_RUNNING) return KW_MIGRATION_COPY;
+    if (!progress->unstaged) return KW_MIGRATION_UNSTAGE;
+    return KW_MIGRATION_RECORD;
 }
 
 /* Plans the copy of large keys before their slot opens. RECORD opens it only if the copies were not discarded. */
 static void plan_staging(struct kw_migration_next *next, const struct kw_migration_input *input) {
-    const struct kw_migration_progress *progress = &input->progress;
-    bool must_stop =
-        input->op->cancelled || input->op->paused || input->hold || input->target_full || progress->discarding;
-    if (!input->nodes_known || progress->discarded) {
+    if (!input->nodes_known || input->progress.discarded) {
         next->action = KW_MIGRATION_RECORD;
-    } else if (!input->target_up || (!input->source_up && !must_stop)) {
+    } else if (input->target_up && must_discard(input)) {
+        next->action = KW_MIGRATION_DISCARD; /* this does not need the source */
+    } else if (!are_both_up(input)) {
         wait_for(next, RETRY_MS, "a primary is unreachable");
-    } else if (must_stop) {
-        next->action = KW_MIGRATION_DISCARD;
-    } else if (!progress->staged) {
-        next->action = KW_MIGRATION_STAGE;
-    } else if (progress->copy == KW_COPY_RUNNING) {
-        next->action = KW_MIGRATION_COPY;
     } else {
-        next->action = progress->unstaged ? KW_MIGRATION_RECORD : KW_MIGRATION_UNSTAGE;
+        next->action = next_staging_action(&input->progress);
     }
 }
 
-/* Plans the transfer of the window's keys. */
+/* ---- step OPEN */
+
+static enum kw_migration_action next_action_in_batch(const struct kw_migration_progress *progress) {
+    if (progress->batch == KW_BATCH_FORGOTTEN) return KW_MIGRATION_UNLOCK;
+    if (progress->batch == KW_BATCH_SENT) return KW_MIGRATION_FORGET;
+    if (progress->batch == KW_BATCH_INSTALLED) return KW_MIGRATION_SEND;
+
+    KW_ASSERT(progress->batch == KW_BATCH_LOCKED);
+    if (progress->has_small_copies) return KW_MIGRATION_INSTALL;
+    if (progress->copy == KW_COPY_RUNNING) return KW_MIGRATION_COPY; /* the last changes from before the lock */
+    return KW_MIGRATION_SEND;
+}
+
+static enum kw_migration_action next_action_between_batches(const struct kw_migration_input *input) {
+    const struct kw_migration_progress *progress = &input->progress;
+    if (progress->has_small_copies) return KW_MIGRATION_LOCK;
+    if (progress->copy == KW_COPY_RUNNING) return KW_MIGRATION_COPY;
+
+    /* The next key blocks both primaries. A leader that did not know its size would take that for a failure. */
+    if (progress->large_bytes > input->op->large_bytes) return KW_MIGRATION_RECORD;
+
+    if (!progress->empty) return KW_MIGRATION_LOCK;
+    if (!progress->cleared) return KW_MIGRATION_CLEAR;
+    return KW_MIGRATION_RECORD;
+}
+
+static enum kw_migration_action next_open_action(const struct kw_migration_input *input) {
+    const struct kw_migration_progress *progress = &input->progress;
+    if (input->owned) return KW_MIGRATION_RECORD;
+    if (!progress->begun) return KW_MIGRATION_BEGIN;
+    if (!progress->marked) return KW_MIGRATION_MARK;
+
+    /* No action below runs until the replicas have the previous one. */
+    if (progress->unconfirmed) return KW_MIGRATION_CONFIRM;
+    if (!progress->opened) return KW_MIGRATION_ACCEPT;
+
+    if (progress->batch != KW_BATCH_NONE) return next_action_in_batch(progress);
+    return next_action_between_batches(input);
+}
+
+/* Plans the transfer of the window's keys. They are on two shards now, so this step ignores a request to stop. */
 static void plan_open(struct kw_migration_next *next, const struct kw_migration_input *input) {
     KW_ASSERT(input->op->transfer_count > 0);
-    const struct kw_migration_progress *progress = &input->progress;
-    if (!input->nodes_known || !input->source_up || !input->target_up) {
+    if (!input->nodes_known || !are_both_up(input)) {
         wait_for(next, RETRY_MS, "a primary is unreachable and some slots are partially migrated");
-    } else if (input->owned) {
-        next->action = KW_MIGRATION_RECORD;
-    } else if (!progress->begun) {
-        next->action = KW_MIGRATION_BEGIN;
-    } else if (!progress->marked) {
-        next->action = KW_MIGRATION_MARK;
-    } else if (progress->unconfirmed) {
-        next->action = KW_MIGRATION_CONFIRM;
-        next->why = KW_MIGRATION_REPLICA_REASON;
-    } else if (!progress->opened) {
-        next->action = KW_MIGRATION_ACCEPT;
-    } else if (progress->has_small_copies && progress->batch <= KW_BATCH_LOCKED) {
-        next->action = progress->batch == KW_BATCH_NONE ? KW_MIGRATION_LOCK : KW_MIGRATION_INSTALL;
-    } else if (progress->copy == KW_COPY_RUNNING && progress->batch <= KW_BATCH_LOCKED) {
-        next->action = KW_MIGRATION_COPY;
-    } else if (progress->batch == KW_BATCH_LOCKED || progress->batch == KW_BATCH_INSTALLED) {
-        next->action = KW_MIGRATION_SEND;
-    } else if (progress->batch != KW_BATCH_NONE) {
-        next->action = progress->batch == KW_BATCH_SENT ? KW_MIGRATION_FORGET : KW_MIGRATION_UNLOCK;
-    } else if (progress->large_bytes > input->op->large_bytes) {
-        next->action = KW_MIGRATION_RECORD;
-    } else if (!progress->empty) {
-        next->action = KW_MIGRATION_LOCK;
-    } else {
-        next->action = progress->cleared ? KW_MIGRATION_RECORD : KW_MIGRATION_CLEAR;
+        return;
     }
+
+    next->action = next_open_action(input);
+    if (next->action == KW_MIGRATION_CONFIRM) next->why = KW_MIGRATION_REPLICA_REASON;
 }
 
+/* ---- steps CLAIM and ATOMIC */
+
+/* The target has all of the keys, so TAKE needs only that node. The later actions need both shards. */
 static void plan_claim(struct kw_migration_next *next, const struct kw_migration_input *input) {
     KW_ASSERT(input->op->step == KW_MIGRATION_CLAIM || input->op->step == KW_MIGRATION_ATOMIC);
     const struct kw_migration_progress *progress = &input->progress;
@@ -137,8 +186,10 @@ static void plan_claim(struct kw_migration_next *next, const struct kw_migration
         wait_for(next, RETRY_MS, "a primary is unreachable");
     } else if (!progress->notified) {
         next->action = KW_MIGRATION_NOTIFY;
+    } else if (!progress->settled) {
+        next->action = KW_MIGRATION_SETTLE;
     } else {
-        next->action = progress->settled ? KW_MIGRATION_RECORD : KW_MIGRATION_SETTLE;
+        next->action = KW_MIGRATION_RECORD;
     }
 }
 
@@ -147,39 +198,70 @@ static void plan_claim(struct kw_migration_next *next, const struct kw_migration
  * continues during a failover, and with either node. RECORD abandons the window.
  */
 static void plan_atomic(struct kw_migration_next *next, const struct kw_migration_input *input) {
-    if (input->progress.atomic_failed || (!input->nodes_known && input->op->cancelled)) {
+    bool is_given_up = !input->nodes_known && input->op->cancelled;
+    if (input->progress.atomic_failed || is_given_up) {
         next->action = KW_MIGRATION_RECORD;
-    } else if (!input->nodes_known || (!input->source_up && !input->target_up)) {
-        wait_for(next, RETRY_MS, "a primary is unreachable");
-    } else {
-        next->action = KW_MIGRATION_POLL;
+        return;
     }
+
+    bool is_either_up = input->source_up || input->target_up;
+    if (input->nodes_known && is_either_up) {
+        next->action = KW_MIGRATION_POLL;
+    } else {
+        wait_for(next, RETRY_MS, "a primary is unreachable");
+    }
+}
+
+/* ---- all steps */
+
+/*
+ * A failover takes priority, except over a claim. The source's failover waits until its candidate has heard of TAKE
+ * (cluster/failover/promotion.c), so each would wait for the other.
+ */
+static bool yields_to_failover(const struct kw_migration_input *input) {
+    if (!input->failover) return false;
+    if (input->op->step == KW_MIGRATION_CLAIM) return input->target_failover;
+    return true;
+}
+
+static void plan_step(struct kw_migration_next *next, const struct kw_migration_input *input) {
+    enum kw_migration_step step = input->op->step;
+    if (step == KW_MIGRATION_ATOMIC && !input->progress.empty) {
+        plan_atomic(next, input);
+    } else if (yields_to_failover(input)) {
+        wait_for(next, RETRY_MS, NULL);
+    } else if (step == KW_MIGRATION_READY) {
+        plan_ready(next, input);
+    } else if (step == KW_MIGRATION_STAGING) {
+        plan_staging(next, input);
+    } else if (step == KW_MIGRATION_OPEN) {
+        plan_open(next, input);
+    } else {
+        plan_claim(next, input);
+    }
+}
+
+/* The throttle delays only new work for the source. A pause within a batch would keep clients waiting for its keys. */
+static bool is_throttled(enum kw_migration_action action, const struct kw_migration_progress *progress) {
+    if (action == KW_MIGRATION_COPY) return progress->batch == KW_BATCH_NONE;
+    return action == KW_MIGRATION_LOCK || action == KW_MIGRATION_MEASURE;
 }
 
 void kw_migration_plan(struct kw_migration_next *next, const struct kw_migration_input *input) {
     *next = (struct kw_migration_next){.action = KW_MIGRATION_WAIT};
     if (!input->op || input->op->step == KW_MIGRATION_ENDED) return;
-    bool may_continue = input->op->step == KW_MIGRATION_CLAIM && !input->target_failover;
+
+    /* An earlier command may still be in flight. It could change a node after this leader has inspected it. */
     if (input->now_ms < input->progress.quiet_ms) {
         wait_for(next, input->progress.quiet_ms - input->now_ms, NULL);
-    } else if (input->op->step == KW_MIGRATION_ATOMIC && !input->progress.empty) {
-        plan_atomic(next, input);
-    } else if (input->failover && !may_continue) {
-        wait_for(next, RETRY_MS, NULL); /* failover takes priority */
-    } else if (input->op->step == KW_MIGRATION_READY) {
-        plan_ready(next, input);
-    } else if (input->op->step == KW_MIGRATION_STAGING) {
-        plan_staging(next, input);
-    } else if (input->op->step == KW_MIGRATION_OPEN) {
-        plan_open(next, input);
-    } else {
-        plan_claim(next, input);
+        return;
     }
-    /* No keys are locked during a pause. */
-    bool blocks_source = next->action == KW_MIGRATION_LOCK || next->action == KW_MIGRATION_MEASURE ||
-                         (next->action == KW_MIGRATION_COPY && input->progress.batch == KW_BATCH_NONE);
-    if (blocks_source && input->pause_ms) wait_for(next, input->pause_ms, NULL);
+
+    plan_step(next, input);
+    if (input->pause_ms && is_throttled(next->action, &input->progress)) wait_for(next, input->pause_ms, NULL);
 }
+
+/* ---- progress */
 
 void kw_migration_plan_advance(struct kw_migration_progress *progress, enum kw_migration_action action) {
     KW_ASSERT(action >= KW_MIGRATION_BEGIN && action <= KW_MIGRATION_CONFIRM);
@@ -196,7 +278,8 @@ void kw_migration_plan_advance(struct kw_migration_progress *progress, enum kw_m
     case KW_MIGRATION_FORGET: progress->batch = KW_BATCH_FORGOTTEN; break;
     case KW_MIGRATION_UNLOCK:
         progress->batch = KW_BATCH_NONE;
-        progress->unconfirmed = progress->empty; /* nobody would remove a replica's locks once the slots have moved */
+        /* Only the last UNLOCK is confirmed, because no action removes a replica's locks once the slots have moved. */
+        progress->unconfirmed = progress->empty;
         break;
     default: break;
     }
@@ -207,12 +290,18 @@ void kw_migration_plan_advance_copy(struct kw_migration_progress *progress, enum
                                     enum kw_migration_copy outcome) {
     KW_ASSERT(action == KW_MIGRATION_COPY || action == KW_MIGRATION_LOCK || action == KW_MIGRATION_SEND);
     progress->copy = outcome;
-    if (action != KW_MIGRATION_LOCK && progress->batch != KW_BATCH_LOCKED) return;
+
+    bool is_in_batch = action == KW_MIGRATION_LOCK || progress->batch == KW_BATCH_LOCKED;
+    if (!is_in_batch) return;
+
     progress->batch = outcome == KW_COPY_NONE ? KW_BATCH_SENT : KW_BATCH_LOCKED;
     progress->unconfirmed = outcome != KW_COPY_RUNNING;
 }
 
 bool kw_migration_plan_confirms_target(const struct kw_migration_progress *progress) {
-    bool has_new_keys = progress->batch == KW_BATCH_INSTALLED || progress->batch == KW_BATCH_SENT;
-    return progress->opened && (progress->batch == KW_BATCH_NONE || has_new_keys || progress->copy == KW_COPY_READY);
+    if (!progress->opened) return false;              /* MARK changes only the source */
+    if (progress->copy == KW_COPY_READY) return true; /* SEND is about to delete the originals */
+
+    bool changed_only_source = progress->batch == KW_BATCH_LOCKED || progress->batch == KW_BATCH_FORGOTTEN;
+    return !changed_only_source;
 }

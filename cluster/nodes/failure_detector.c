@@ -1,6 +1,16 @@
 /*
- * The failure detector. One timer sends the PINGs for all nodes and compares each node's last reply time with the
- * timeout. Time during which this process was stalled is not counted against the nodes.
+ * The failure detector. Each metadata node runs one, and votes with its results (meta/failover/votes.c). A failover
+ * needs a majority of those votes (cluster/failover/plan.c).
+ *
+ * One timer sends PING and INFO to all nodes. When a reply is late or the link closes, a connect probe finds out why:
+ *
+ *   - The connection is refused. The process has exited, so the node is GONE at once.
+ *   - The host does not respond. The node is UNRESPONSIVE after 'down-after', and may still be serving other clients.
+ *   - The kernel responds, but the process does not. The node is UNRESPONSIVE too, but also busy, which delays its
+ *     failover until 'busy-timeout'. That is how a slow command or a throttled container looks.
+ *
+ * health_of() and update_health() make these decisions. The other functions collect the evidence, and the INFO that the
+ * failover planner needs.
  */
 #include "cluster/nodes/failure_detector.h"
 
@@ -65,18 +75,18 @@ struct monitor {
     struct aof_mark marks[AOF_MARKS]; /* newest first; cleared when a restarted primary has been compared with them */
     uint64_t marked_ms;               /* when they were last shifted */
     bool checking_access;
-    bool rejected; /* the node rejected the last connection attempt, so it is alive */
-    bool refused;
+    bool rejected;   /* the node rejected the last connection attempt, so it is alive */
+    bool refused;    /* the last connect probe was refused, and the node has not replied since */
     bool identified; /* the node's ID has been checked on the current connection */
     bool displaced;  /* a node with another ID has responded at the address */
-    bool wanted;
+    bool wanted;     /* it is among the latest targets */
 };
 
 /* An INFO request in flight. */
 struct info_request {
     struct monitor *monitor;
     uint64_t sent_ms;
-    bool wanted;
+    bool wanted; /* kw_failure_detector_query() has sent it, so its reply is always reported */
 };
 
 struct kw_failure_detector {
@@ -95,6 +105,11 @@ static struct monitor *next_monitor(const struct kw_failure_detector *prober, co
     return node ? KW_CONTAINER_OF(node, struct monitor, node) : NULL;
 }
 
+static void notify(const struct monitor *monitor) {
+    const struct kw_failure_detector_options *options = &monitor->owner->options;
+    options->on_update(options->ctx, &monitor->probe);
+}
+
 /* ---- health */
 
 static uint64_t silent_ms(const struct monitor *monitor, uint64_t now) {
@@ -102,12 +117,20 @@ static uint64_t silent_ms(const struct monitor *monitor, uint64_t now) {
 }
 
 static enum kw_health health_of(const struct monitor *monitor, uint64_t now) {
-    uint64_t down_after = (uint64_t)*monitor->owner->options.down_after_ms;
     if (monitor->refused || monitor->displaced) return KW_HEALTH_GONE;
-    if (monitor->restarted_ms && now - monitor->restarted_ms < RESTARTED_MS) return KW_HEALTH_GONE;
-    if (monitor->rejected && now - monitor->last_reply_ms < REJECTED_MS) return KW_HEALTH_UP;
-    if (silent_ms(monitor, now) >= down_after) return KW_HEALTH_UNRESPONSIVE;
-    return monitor->last_reply_ms ? KW_HEALTH_UP : KW_HEALTH_UNKNOWN;
+
+    /* A primary can restart between two probes. If it stayed UP, its replicas would copy it and lose writes. */
+    bool has_just_restarted = monitor->restarted_ms && now - monitor->restarted_ms < RESTARTED_MS;
+    if (has_just_restarted) return KW_HEALTH_GONE;
+
+    /* A wrong password or certificate must not make a running node look failed between the attempts to connect. */
+    bool has_just_rejected = monitor->rejected && now - monitor->last_reply_ms < REJECTED_MS;
+    if (has_just_rejected) return KW_HEALTH_UP;
+
+    uint64_t down_after_ms = (uint64_t)*monitor->owner->options.down_after_ms;
+    if (silent_ms(monitor, now) >= down_after_ms) return KW_HEALTH_UNRESPONSIVE;
+    if (!monitor->last_reply_ms) return KW_HEALTH_UNKNOWN;
+    return KW_HEALTH_UP;
 }
 
 static void close_host_connection(struct monitor *monitor) {
@@ -115,41 +138,62 @@ static void close_host_connection(struct monitor *monitor) {
     monitor->host_fd = -1;
 }
 
-/* Returns true if the node's kernel acknowledges the keepalive probes, which go on while this process stalls. */
-static bool host_responds(struct monitor *monitor) {
-    struct tcp_info tcp;
-    socklen_t len = sizeof(tcp);
+static bool read_tcp_info(int fd, struct tcp_info *tcp) {
+    socklen_t len = sizeof(*tcp);
+    return getsockopt(fd, IPPROTO_TCP, TCP_INFO, tcp, &len) == 0;
+}
+
+/*
+ * Returns true if the node's kernel acknowledges the keepalive probes, which go on while this process stalls.
+ * Otherwise, closes the connection.
+ */
+static bool check_host_connection(struct monitor *monitor) {
     if (monitor->host_fd < 0) return false;
-    if (getsockopt(monitor->host_fd, IPPROTO_TCP, TCP_INFO, &tcp, &len) != 0 || tcp.tcpi_state != TCP_ESTABLISHED) {
-        monitor->dialed_ms = 0; /* the process may have exited */
-    } else if (tcp.tcpi_last_ack_recv < KEEPALIVE_S * 1000 + *monitor->owner->options.down_after_ms) {
-        return true;
+
+    struct tcp_info tcp;
+    bool has_state = read_tcp_info(monitor->host_fd, &tcp);
+    if (!has_state || tcp.tcpi_state != TCP_ESTABLISHED) {
+        monitor->dialed_ms = 0; /* the process may have exited, so probe again at once */
+        close_host_connection(monitor);
+        return false;
     }
-    close_host_connection(monitor);
-    return false;
+
+    bool responds = tcp.tcpi_last_ack_recv < KEEPALIVE_S * 1000 + *monitor->owner->options.down_after_ms;
+    if (!responds) close_host_connection(monitor);
+    return responds;
 }
 
 /* A busy node's backlog may fill up before a connect probe gets in, so the link's own socket is kept open instead. */
 static void keep_link_socket(struct monitor *monitor) {
+    if (monitor->host_fd >= 0) return;
+    int fd = kw_control_link_fd(monitor->link);
+    if (fd < 0) return;
+
     struct tcp_info tcp;
-    socklen_t len = sizeof(tcp);
-    int fd = monitor->host_fd < 0 ? kw_control_link_fd(monitor->link) : -1;
-    if (fd < 0 || getsockopt(fd, IPPROTO_TCP, TCP_INFO, &tcp, &len) != 0 || tcp.tcpi_unacked > 0) return;
+    if (!read_tcp_info(fd, &tcp)) return;
+    if (tcp.tcpi_unacked > 0) return; /* the host has not acknowledged the last request */
+
     kw_dial_set_keepalive(fd, KEEPALIVE_S);
     monitor->host_fd = fcntl(fd, F_DUPFD_CLOEXEC, 0);
+}
+
+/* A late reply on the spare link shows that one slow command has ended, so the timeout starts over. */
+static bool is_within_busy_timeout(const struct monitor *monitor, uint64_t now) {
+    uint64_t blocked_ms = silent_ms(monitor, now);
+    if (monitor->spare_reply_ms) blocked_ms = MIN(blocked_ms, now - monitor->spare_reply_ms);
+    return blocked_ms < (uint64_t)*monitor->owner->options.busy_timeout_ms;
 }
 
 static void update_health(struct monitor *monitor) {
     uint64_t now = kw_clock_ms();
     enum kw_health health = health_of(monitor, now);
-    uint64_t blocked_ms = silent_ms(monitor, now);
-    if (monitor->spare_reply_ms) blocked_ms = MIN(blocked_ms, now - monitor->spare_reply_ms);
-    bool busy = health == KW_HEALTH_UNRESPONSIVE && blocked_ms < (uint64_t)*monitor->owner->options.busy_timeout_ms &&
-                host_responds(monitor);
+    bool busy = false;
+    if (health == KW_HEALTH_UNRESPONSIVE && is_within_busy_timeout(monitor, now)) busy = check_host_connection(monitor);
+
     if (health == monitor->probe.health && busy == monitor->probe.busy) return;
     monitor->probe.health = health;
     monitor->probe.busy = busy;
-    monitor->owner->options.on_update(monitor->owner->options.ctx, &monitor->probe);
+    notify(monitor);
 }
 
 static void record_reply(struct monitor *monitor) {
@@ -170,7 +214,10 @@ static void open_spare(struct monitor *monitor) {
     monitor->spare = kw_control_link_new(monitor->owner->loop, &options);
 }
 
-/* A node that replies at once is not busy. It ignores new connections, and so cannot get a lease. */
+/*
+ * Only a late reply counts. A node that replies here at once, but not on the main link, is not running a slow command.
+ * It ignores new connections, so it cannot get a lease, and its failover must not be delayed forever.
+ */
 static void on_spare_pong(void *ctx, const redisReply *reply) {
     struct monitor *monitor = ctx;
     if (reply && kw_clock_ms() - monitor->spare_pending_ms >= SPARE_LATE_MS) monitor->spare_reply_ms = kw_clock_ms();
@@ -182,26 +229,37 @@ static void on_spare_pong(void *ctx, const redisReply *reply) {
  * by then, because a failover cannot wait for it. Without these replies, the commands would add up to 'busy-timeout'.
  *
  * A slow command also outlasts the lease, so the module pauses all clients. That would postpone a PING until the next
- * slow command has run too. A paused server still checks the number of arguments at once, so this omits one.
+ * slow command has run too. A paused server still checks the number of arguments at once, so this sends ECHO
+ * without its argument.
  */
 static void ping_spare(struct monitor *monitor) {
+    if (!monitor->spare || monitor->spare_pending_ms) return;
+    if (silent_ms(monitor, kw_clock_ms()) < SPARE_AFTER_MS) return;
+
     const char *argv[] = {"ECHO"};
-    if (!monitor->spare || monitor->spare_pending_ms || silent_ms(monitor, kw_clock_ms()) < SPARE_AFTER_MS) return;
-    if (kw_control_link_command(monitor->spare, on_spare_pong, monitor, 1, argv, NULL) == 0)
-        monitor->spare_pending_ms = kw_clock_ms();
+    int err = kw_control_link_command(monitor->spare, on_spare_pong, monitor, 1, argv, NULL);
+    if (!err) monitor->spare_pending_ms = kw_clock_ms();
 }
 
 /* ---- connect probes */
+
+/* Prefers an earlier connection. The node's backlog may be full by now, so that only this side has the new one. */
+static void keep_probe_socket(struct monitor *monitor, int fd) {
+    bool has_connection = check_host_connection(monitor);
+    if (has_connection) {
+        close(fd);
+        return;
+    }
+    KW_ASSERT(monitor->host_fd < 0);
+    monitor->host_fd = fd;
+}
 
 static void on_dialed(void *ctx, int fd, int err) {
     struct monitor *monitor = ctx;
     KW_ASSERT(monitor->dial);
     monitor->dial = NULL;
-    if (fd >= 0 && host_responds(monitor)) {
-        close(fd); /* the node's backlog may be full by now, so that only this side has a connection */
-    } else if (fd >= 0) {
-        monitor->host_fd = fd;
-    }
+    if (fd >= 0) keep_probe_socket(monitor, fd);
+
     monitor->refused = err == UV_ECONNREFUSED;
     if (monitor->refused) monitor->probe.info_ms = 0;
     update_health(monitor);
@@ -235,45 +293,80 @@ static void detect_restart(struct monitor *monitor, const struct kw_node_info *i
     if (kw_node_info_is_replica(info) || info->lease != KW_LEASE_OFF) monitor->restarted_ms = 0;
 }
 
-/* An append-only file stores no offset, so this relates its size to the offsets that the primary reports. */
-static void track_aof(struct monitor *monitor, const struct kw_node_info *info, uint64_t sent_ms) {
+static void add_aof_mark(struct monitor *monitor, const struct kw_node_info *info, uint64_t sent_ms) {
     struct aof_mark *marks = monitor->marks;
-    bool waiting = info->lease == KW_LEASE_WAITING;
-    if (!waiting || strcmp(monitor->probe.info.run_id, info->run_id) != 0)
-        monitor->probe.recovered = (struct kw_replication_position){0};
+    if (sent_ms - monitor->marked_ms >= INFO_MS) {
+        memmove(marks + 1, marks, (AOF_MARKS - 1) * sizeof(*marks));
+        monitor->marked_ms = sent_ms;
+    }
+    marks[0] = (struct aof_mark){.position.offset = info->offset, .size = info->aof_size + info->aof_buffer};
+    memcpy(marks[0].position.replid, info->replid, sizeof(info->replid));
+}
+
+/* Returns the newest mark that a file of this size has reached, or NULL. */
+static const struct aof_mark *find_aof_mark(const struct monitor *monitor, long long size) {
+    for (int i = 0; i < AOF_MARKS; i++) {
+        const struct aof_mark *mark = &monitor->marks[i];
+        if (mark->size && mark->size <= size) return mark;
+    }
+    return NULL;
+}
+
+static void clear_aof_marks(struct monitor *monitor) {
+    memset(monitor->marks, 0, sizeof(monitor->marks));
+}
+
+/*
+ * An append-only file stores no offset, so this relates its size to the offsets that the primary reports. After a
+ * restart, the size then shows that a stale replica has nothing that the primary lacks (cluster/failover/lead.c).
+ */
+static void track_aof(struct monitor *monitor, const struct kw_node_info *info, uint64_t sent_ms) {
+    bool is_restarted_primary = info->lease == KW_LEASE_WAITING;
+    bool is_new_process = strcmp(monitor->probe.info.run_id, info->run_id) != 0;
+    if (!is_restarted_primary || is_new_process) monitor->probe.recovered = (struct kw_replication_position){0};
     if (info->loading) return;
-    if (waiting || !info->aof_enabled || kw_node_info_is_replica(info)) {
-        for (int i = AOF_MARKS - 1; i >= 0 && waiting; i--) {
-            if (marks[i].size && marks[i].size <= info->aof_size) monitor->probe.recovered = marks[i].position;
-        }
-        memset(monitor->marks, 0, sizeof(monitor->marks));
+
+    if (is_restarted_primary) {
+        const struct aof_mark *mark = find_aof_mark(monitor, info->aof_size);
+        if (mark) monitor->probe.recovered = mark->position;
+        clear_aof_marks(monitor); /* the file can grow from now on, for example when keys expire */
+    } else if (!info->aof_enabled || kw_node_info_is_replica(info)) {
+        clear_aof_marks(monitor);
     } else if (!info->aof_rewriting) {
-        if (sent_ms - monitor->marked_ms >= INFO_MS) {
-            memmove(marks + 1, marks, (AOF_MARKS - 1) * sizeof(*marks));
-            monitor->marked_ms = sent_ms;
-        }
-        *marks = (struct aof_mark){.position.offset = info->offset, .size = info->aof_size + info->aof_buffer};
-        memcpy(marks->position.replid, info->replid, sizeof(info->replid));
+        add_aof_mark(monitor, info, sent_ms);
     }
 }
 
-static void store_info(struct monitor *monitor, const struct kw_node_info *info, uint64_t sent_ms) {
-    struct kw_probe *probe = &monitor->probe;
+static void track_replication_link(struct kw_probe *probe, const struct kw_node_info *info, uint64_t sent_ms) {
     bool unlinked = kw_node_info_is_replica(info) && strcmp(info->link, "up") != 0;
-    detect_restart(monitor, info);
-    track_aof(monitor, info, sent_ms);
-    if (!monitor->spare && !kw_node_info_is_replica(info)) open_spare(monitor);
     if (!unlinked) {
         probe->unlinked_ms = 0;
     } else if (!probe->unlinked_ms) {
         probe->unlinked_ms = sent_ms;
     }
+}
+
+/*
+ * The node has read its clock between the request and the reply, which bounds the difference between the clocks. An
+ * estimate within those bounds stays, so that a slow exchange does not spoil it. Otherwise, the lower bound replaces
+ * it, because a command's deadline may come early, but not late.
+ */
+static void track_clock(struct kw_probe *probe, const struct kw_node_info *info, uint64_t sent_ms) {
+    long long lowest_us = info->time_us - (long long)kw_clock_us();
+    long long highest_us = info->time_us - (long long)sent_ms * 1000;
+    if (probe->clock_ahead_us < lowest_us || probe->clock_ahead_us > highest_us) probe->clock_ahead_us = lowest_us;
+}
+
+static void store_info(struct monitor *monitor, const struct kw_node_info *info, uint64_t sent_ms) {
+    struct kw_probe *probe = &monitor->probe;
+    detect_restart(monitor, info);
+    track_aof(monitor, info, sent_ms);
+    if (!monitor->spare && !kw_node_info_is_replica(info)) open_spare(monitor);
+    track_replication_link(probe, info, sent_ms);
+    track_clock(probe, info, sent_ms);
+
     probe->info = *info;
     probe->info_ms = sent_ms;
-    /* The node read its clock between the request and the reply. A slow exchange must not spoil a good estimate. */
-    long long lowest_us = info->time_us - (long long)kw_clock_us(),
-              highest_us = info->time_us - (long long)sent_ms * 1000;
-    if (probe->clock_ahead_us < lowest_us || probe->clock_ahead_us > highest_us) probe->clock_ahead_us = lowest_us;
 }
 
 static void check_id(struct monitor *monitor, const char *id) {
@@ -282,40 +375,63 @@ static void check_id(struct monitor *monitor, const char *id) {
     if (monitor->displaced) monitor->probe.info_ms = 0;
 }
 
-static void on_info(void *ctx, const redisReply *reply) {
-    struct info_request *info_request = ctx;
-    struct monitor *monitor = info_request->monitor;
-    struct kw_node_info info;
-    if (info_request->wanted) monitor->probe.queried_ms = 0;
-    if (reply) record_reply(monitor);
-    /* A loading node rejects CLUSTER MYID, but would accept another node's lease grant. */
-    const char *id =
-        monitor->identified ? NULL : kw_redis_reply_info_find(kw_redis_reply_string(reply), "keyway_node_id");
+/* A loading node rejects CLUSTER MYID, but would accept another node's lease grant. So INFO reports the ID too. */
+static void check_id_in_info(struct monitor *monitor, const redisReply *reply) {
+    if (monitor->identified) return;
+    const char *id = kw_redis_reply_info_find(kw_redis_reply_string(reply), "keyway_node_id");
     if (id) check_id(monitor, id);
-    bool valid = reply && !monitor->displaced && reply->type == REDIS_REPLY_STRING &&
-                 kw_node_info_parse(&info, reply->str, reply->len);
-    bool notify = valid && (info_request->wanted || info.lease != monitor->probe.info.lease);
-    if (valid) store_info(monitor, &info, info_request->sent_ms);
-    if (reply) update_health(monitor);
-    if (notify) monitor->owner->options.on_update(monitor->owner->options.ctx, &monitor->probe);
-    kw_free(info_request);
 }
 
-/* A node that denies the command gets the benefit of the doubt. */
+static bool parse_info(struct kw_node_info *info, const struct monitor *monitor, const redisReply *reply) {
+    if (monitor->displaced) return false; /* it describes another node */
+    if (reply->type != REDIS_REPLY_STRING) return false;
+    return kw_node_info_parse(info, reply->str, reply->len);
+}
+
+static void handle_info(const struct info_request *request, const redisReply *reply) {
+    struct monitor *monitor = request->monitor;
+    record_reply(monitor);
+    check_id_in_info(monitor, reply);
+
+    struct kw_node_info info;
+    if (!parse_info(&info, monitor, reply)) {
+        update_health(monitor); /* even an error shows that the process runs */
+        return;
+    }
+
+    bool has_lease_changed = info.lease != monitor->probe.info.lease;
+    store_info(monitor, &info, request->sent_ms);
+    update_health(monitor);
+    if (request->wanted || has_lease_changed) notify(monitor);
+}
+
+static void on_info(void *ctx, const redisReply *reply) {
+    struct info_request *request = ctx;
+    if (request->wanted) request->monitor->probe.queried_ms = 0;
+    if (reply) handle_info(request, reply);
+    kw_free(request);
+}
+
+/* A loading or busy node is queried again. One that denies the command is assumed to have the expected ID. */
 static void on_id(void *ctx, const redisReply *reply) {
-    if (!reply || kw_redis_reply_is_error(reply, "LOADING ") || kw_redis_reply_is_error(reply, "BUSY ")) return;
+    if (!reply) return;
+    if (kw_redis_reply_is_error(reply, "LOADING ") || kw_redis_reply_is_error(reply, "BUSY ")) return;
     check_id(ctx, reply->type == REDIS_REPLY_STRING ? reply->str : NULL);
 }
 
 static void send_info(struct monitor *monitor, bool wanted) {
-    const char *argv[] = {KW_NODE_INFO_COMMAND}, *id_argv[] = {"CLUSTER", "MYID"};
+    const char *argv[] = {KW_NODE_INFO_COMMAND};
+    const char *id_argv[] = {"CLUSTER", "MYID"};
     if (!monitor->identified) (void)kw_control_link_command(monitor->link, on_id, monitor, 2, id_argv, NULL);
+
     struct info_request *info_request = kw_calloc(1, sizeof(*info_request));
     *info_request = (struct info_request){monitor, kw_clock_ms(), wanted};
-    if (kw_control_link_command(monitor->link, on_info, info_request, KW_ARRAY_LEN(argv), argv, NULL)) {
+    int err = kw_control_link_command(monitor->link, on_info, info_request, KW_ARRAY_LEN(argv), argv, NULL);
+    if (err) {
         kw_free(info_request);
         return;
     }
+
     monitor->info_sent_ms = info_request->sent_ms;
     if (wanted) monitor->probe.queried_ms = info_request->sent_ms;
     if (!monitor->pending_ms) monitor->pending_ms = info_request->sent_ms;
@@ -324,8 +440,12 @@ static void send_info(struct monitor *monitor, bool wanted) {
 /* INFO does not report whether save points are configured. */
 static void on_save_points(void *ctx, const redisReply *reply) {
     struct monitor *monitor = ctx;
-    if (!reply || reply->type != REDIS_REPLY_ARRAY || reply->elements != 2) return;
-    if (reply->element[1]->type == REDIS_REPLY_STRING) monitor->probe.save_points = reply->element[1]->len ? 1 : -1;
+    if (!reply) return;
+    if (reply->type != REDIS_REPLY_ARRAY || reply->elements != 2) return;
+
+    const redisReply *value = reply->element[1];
+    if (value->type != REDIS_REPLY_STRING) return;
+    monitor->probe.save_points = value->len ? 1 : -1;
 }
 
 static void query_save_points(struct monitor *monitor, uint64_t now) {
@@ -336,9 +456,15 @@ static void query_save_points(struct monitor *monitor, uint64_t now) {
 
 static void send_ping(struct monitor *monitor) {
     const char *argv[] = {"PING"};
-    if (kw_control_link_command(monitor->link, on_pong, monitor, 1, argv, NULL)) return;
+    int err = kw_control_link_command(monitor->link, on_pong, monitor, 1, argv, NULL);
+    if (err) return;
+
     monitor->pinged_ms = kw_clock_ms();
     monitor->pending_ms = monitor->pinged_ms;
+}
+
+static bool is_same_access(const struct kw_node_access *one, const struct kw_node_access *other) {
+    return one->denied == other->denied && strcmp(one->login_error, other->login_error) == 0;
 }
 
 static void on_access_checked(void *ctx, const struct kw_node_access *access) {
@@ -347,12 +473,12 @@ static void on_access_checked(void *ctx, const struct kw_node_access *access) {
     KW_ASSERT(monitor->checking_access);
     monitor->checking_access = false;
     if (!access) return;
-    bool changed = probe->access_pending || access->denied != probe->access.denied ||
-                   strcmp(access->login_error, probe->access.login_error) != 0;
+
+    bool changed = probe->access_pending || !is_same_access(access, &probe->access);
     probe->access = *access;
     probe->access_pending = false;
     if (kw_node_access_denies(access, KW_CAN_MONITOR)) probe->info_ms = 0;
-    if (changed) monitor->owner->options.on_update(monitor->owner->options.ctx, probe);
+    if (changed) notify(monitor);
 }
 
 static void check_access(struct monitor *monitor, uint64_t now) {
@@ -413,7 +539,7 @@ static void connect_node(struct monitor *monitor) {
 }
 
 static void connect_batch(struct kw_failure_detector *prober) {
-    unsigned left = prober->unconnected < CONNECT_BATCH ? prober->unconnected : CONNECT_BATCH;
+    unsigned left = MIN(prober->unconnected, CONNECT_BATCH);
     prober->unconnected -= left;
     for (struct monitor *monitor = next_monitor(prober, NULL); monitor && left > 0;
          monitor = next_monitor(prober, monitor)) {
@@ -426,39 +552,61 @@ static void connect_batch(struct kw_failure_detector *prober) {
 
 /* ---- the timer */
 
-static void tick_monitor(struct monitor *monitor, uint64_t now) {
-    bool up = kw_control_link_is_up(monitor->link);
-    if (up && !monitor->pending_ms) {
-        if (now - monitor->info_sent_ms >= INFO_MS) {
-            send_info(monitor, false);
-        } else if (now - monitor->pinged_ms >= PING_MS) {
-            send_ping(monitor);
-        }
+static void send_heartbeat(struct monitor *monitor, uint64_t now) {
+    if (monitor->pending_ms) return;
+    if (now - monitor->info_sent_ms >= INFO_MS) {
+        send_info(monitor, false);
+    } else if (now - monitor->pinged_ms >= PING_MS) {
+        send_ping(monitor);
     }
-    if (up && now - monitor->saves_queried_ms >= SAVE_POINTS_MS) query_save_points(monitor, now);
+}
+
+static void send_due_queries(struct monitor *monitor, uint64_t now) {
+    send_heartbeat(monitor, now);
+    if (now - monitor->saves_queried_ms >= SAVE_POINTS_MS) query_save_points(monitor, now);
+
     uint64_t access_ms = monitor->probe.access_pending ? INFO_MS : ACCESS_MS;
-    if (up && now - monitor->access_checked_ms >= access_ms) check_access(monitor, now);
-    bool late = !up || (monitor->pending_ms && now - monitor->pending_ms >= LATE_MS);
-    bool known =
-        monitor->rejected || monitor->probe.health == KW_HEALTH_UNRESPONSIVE || monitor->probe.health == KW_HEALTH_GONE;
-    if (late) keep_link_socket(monitor);
-    /* Back off, because an overloaded node has to accept every probe, and logs each one if it uses TLS. */
-    uint64_t pause_ms = known ? DIAL_PAUSE_MS : MIN(silent_ms(monitor, now) / 3, DIAL_PAUSE_MS);
-    if (late && now - monitor->dialed_ms >= pause_ms) dial_node(monitor);
+    if (now - monitor->access_checked_ms >= access_ms) check_access(monitor, now);
+}
+
+/* Backs off, because an overloaded node has to accept every probe, and logs each one if it uses TLS. */
+static uint64_t dial_pause_ms(const struct monitor *monitor, uint64_t now) {
+    bool has_failed = monitor->probe.health == KW_HEALTH_UNRESPONSIVE || monitor->probe.health == KW_HEALTH_GONE;
+    if (has_failed || monitor->rejected) return DIAL_PAUSE_MS;
+    return MIN(silent_ms(monitor, now) / 3, DIAL_PAUSE_MS);
+}
+
+static void tick_monitor(struct monitor *monitor, uint64_t now) {
+    bool is_connected = kw_control_link_is_up(monitor->link);
+    if (is_connected) send_due_queries(monitor, now);
+
+    bool is_late = monitor->pending_ms && now - monitor->pending_ms >= LATE_MS;
+    if (!is_connected || is_late) {
+        keep_link_socket(monitor);
+        if (now - monitor->dialed_ms >= dial_pause_ms(monitor, now)) dial_node(monitor);
+    }
     update_health(monitor);
+}
+
+/*
+ * Does not count a stall of this process against the node. After one, the timer runs before the replies are read, so
+ * every node would seem to have been silent, and this process would vote to replace healthy primaries.
+ */
+static void discount_stall(struct monitor *monitor, uint64_t stall_ms, uint64_t now) {
+    if (monitor->last_reply_ms) monitor->last_reply_ms = MIN(monitor->last_reply_ms + stall_ms, now);
+    if (monitor->pending_ms) monitor->pending_ms = MIN(monitor->pending_ms + stall_ms, now);
+    if (monitor->spare_reply_ms) monitor->spare_reply_ms = MIN(monitor->spare_reply_ms + stall_ms, now);
+    monitor->started_ms = MIN(monitor->started_ms + stall_ms, now);
 }
 
 static void on_timer(uv_timer_t *timer) {
     struct kw_failure_detector *prober = timer->data;
-    uint64_t now = kw_clock_ms(), elapsed_ms = now - prober->ticked_ms;
+    uint64_t now = kw_clock_ms();
+    uint64_t elapsed_ms = now - prober->ticked_ms;
+
     connect_batch(prober);
     for (struct monitor *monitor = next_monitor(prober, NULL); monitor; monitor = next_monitor(prober, monitor)) {
-        if (elapsed_ms >= STALL_MS) {
-            if (monitor->last_reply_ms) monitor->last_reply_ms = MIN(monitor->last_reply_ms + elapsed_ms, now);
-            if (monitor->pending_ms) monitor->pending_ms = MIN(monitor->pending_ms + elapsed_ms, now);
-            if (monitor->spare_reply_ms) monitor->spare_reply_ms = MIN(monitor->spare_reply_ms + elapsed_ms, now);
-            monitor->started_ms = MIN(monitor->started_ms + elapsed_ms, now);
-        }
+        if (elapsed_ms >= STALL_MS) discount_stall(monitor, elapsed_ms, now);
         if (monitor->link) tick_monitor(monitor, now);
     }
     prober->ticked_ms = now;
@@ -494,21 +642,29 @@ static void remove_monitor(struct monitor *monitor) {
     }
 }
 
+static bool has_address_of(const struct kw_probe *probe, const struct kw_probe_target *target) {
+    return probe->port == target->port && strcmp(probe->host, target->host) == 0;
+}
+
+static void want_target(struct kw_failure_detector *prober, const struct kw_probe_target *target) {
+    struct monitor *known = find_monitor(prober, target->id);
+    if (known && has_address_of(&known->probe, target)) {
+        known->wanted = true;
+        return;
+    }
+    if (!target->port || !target->host[0]) return;
+
+    if (known) remove_monitor(known); /* its address changed */
+    add_monitor(prober, target);
+}
+
 void kw_failure_detector_set_targets(struct kw_failure_detector *prober, const struct kw_probe_target *targets,
                                      unsigned count) {
     for (struct monitor *monitor = next_monitor(prober, NULL); monitor; monitor = next_monitor(prober, monitor)) {
         monitor->wanted = false;
     }
-    for (unsigned i = 0; i < count; i++) {
-        struct monitor *known = find_monitor(prober, targets[i].id);
-        bool same = known && known->probe.port == targets[i].port && strcmp(known->probe.host, targets[i].host) == 0;
-        if (same) {
-            known->wanted = true;
-        } else if (targets[i].port && targets[i].host[0]) {
-            if (known) remove_monitor(known); /* its address changed */
-            add_monitor(prober, &targets[i]);
-        }
-    }
+    for (unsigned i = 0; i < count; i++) want_target(prober, &targets[i]);
+
     struct monitor *next;
     for (struct monitor *monitor = next_monitor(prober, NULL); monitor; monitor = next) {
         next = next_monitor(prober, monitor);
@@ -532,7 +688,8 @@ void kw_failure_detector_query(struct kw_failure_detector *prober, const char *i
 int kw_failure_detector_command(struct kw_failure_detector *prober, const char *id, kw_control_link_reply_fn *fn,
                                 void *ctx, int argc, const char **argv, const size_t *argv_len) {
     struct monitor *monitor = find_monitor(prober, id);
-    if (!monitor || !monitor->link || monitor->displaced) return KW_EUNREACHABLE;
+    if (!monitor || !monitor->link) return KW_EUNREACHABLE;
+    if (monitor->displaced) return KW_EUNREACHABLE; /* the command would change another node */
     return kw_control_link_command(monitor->link, fn, ctx, argc, argv, argv_len);
 }
 

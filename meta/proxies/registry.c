@@ -26,7 +26,7 @@
 
 enum { REGISTRATION_TTL_MS = KW_PROXY_EXPIRY_S * 1000, RECENT_MS = 7 * 1000, DELETES_PER_TICK = 256, TEXT_MAX = 256 };
 enum { LATE_MS = 1500, UNRESPONSIVE_MS = 3000 };
-enum { PLANNED_LATE_MS = 2500 }; /* below CONFIRM_MS in cluster/failover/plan.c */
+enum { PLANNED_LATE_MS = 2500 }; /* below CONFIRM_MS in cluster/failover/promotion.c */
 
 struct proxy_state {
     struct kw_table_node node;
