@@ -7,6 +7,15 @@
 
 enum { COOLDOWN_MS = 60 * 1000 };
 
+static bool has_owner(const struct kw_map *map, unsigned slot) {
+    return map->node_count > 0 && map->owner[slot] >= 0;
+}
+
+/* The arguments are indexes of primaries, or -1 if unknown. */
+static bool are_two_shards(int from, int to) {
+    return from >= 0 && to >= 0 && from != to;
+}
+
 static struct kw_colocated_slot *find_entry(struct kw_affinity_table *affinity, unsigned slot) {
     for (unsigned i = 0; i < affinity->count; i++) {
         if (affinity->entries[i].slot == slot) return &affinity->entries[i];
@@ -38,8 +47,12 @@ static bool join(struct kw_affinity_table *affinity, const struct kw_map *map, u
 void kw_affinity_record(struct kw_affinity_table *affinity, const struct kw_map *map, unsigned slot, unsigned anchor,
                         uint64_t now_ms) {
     KW_ASSERT(slot < KW_SLOT_COUNT && anchor < KW_SLOT_COUNT);
-    if (slot == anchor || map->node_count == 0 || map->owner[slot] < 0 || map->owner[anchor] < 0) return;
-    if (join(affinity, map, slot, anchor_of(affinity, anchor), now_ms)) return;
+    if (slot == anchor) return;
+    if (!has_owner(map, slot) || !has_owner(map, anchor)) return;
+
+    bool has_joined = join(affinity, map, slot, anchor_of(affinity, anchor), now_ms);
+    if (has_joined) return;
+
     /* Proxies cannot tell which slot has the large value, so `slot` may be the anchor here. */
     if (!find_entry(affinity, slot)) (void)join(affinity, map, anchor, slot, now_ms);
 }
@@ -60,7 +73,10 @@ void kw_affinity_note_large(struct kw_affinity_table *affinity, const struct kw_
     }
     /* If two large slots took turns as the anchor, the small slots of their group would migrate back and forth. */
     uint16_t former = entry->anchor;
-    if (is_large_anchor(affinity, former) || map->node_count == 0 || map->owner[former] < 0) return;
+    if (is_large_anchor(affinity, former)) return;
+    if (!has_owner(map, former)) return;
+
+    /* The large slot becomes the anchor of the group, and the former anchor takes over its entry. */
     *entry = (struct kw_colocated_slot){.slot = former, .anchor = former, .reported_ms = entry->reported_ms};
     memcpy(entry->home, map->nodes[map->owner[former]].id, sizeof(entry->home));
     for (entry = affinity->entries; entry < affinity->entries + affinity->count; entry++) {
@@ -86,7 +102,8 @@ static bool may_move(const struct kw_affinity_table *affinity, const struct kw_m
 /* An automatic migration must not remove a replica from the in-sync set, or leave keys with fewer copies. */
 static bool has_lagging_replica(const struct kw_map *map, int from, int to) {
     for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
-        if (node->primary || (node->primary_index != from && node->primary_index != to)) continue;
+        if (node->primary) continue;
+        if (node->primary_index != from && node->primary_index != to) continue;
         if (node->failed || node->sync != KW_SYNC_IN || node->owed_offset) return true;
     }
     return false;
@@ -105,8 +122,10 @@ static void plan_follow(const struct kw_affinity_table *affinity, struct kw_colo
                         const struct kw_map *map, uint64_t now_ms, struct kw_migration_op *op) {
     int from = map->owner[entry->slot], to = map->owner[entry->anchor];
     entry->is_returning = false;
-    if (from < 0 || to < 0 || from == to) return;
-    if (now_ms < entry->cooldown_until_ms || has_lagging_replica(map, from, to)) return;
+    if (!are_two_shards(from, to)) return;
+    if (now_ms < entry->cooldown_until_ms) return;
+    if (has_lagging_replica(map, from, to)) return;
+
     if (may_move(affinity, map, from, to, op->total + 1)) {
         if (!add_to_migration(op, map->nodes[from].id, map->nodes[to].id, entry->slot)) return;
         op->reason = KW_MIGRATION_TO_COLOCATE;
@@ -115,19 +134,23 @@ static void plan_follow(const struct kw_affinity_table *affinity, struct kw_colo
     entry->cooldown_until_ms = now_ms + COOLDOWN_MS;
 }
 
-/* Returns false if the slot is at home, or has no home. Until then, its entry stays, because a return can fail. */
-static bool plan_return(struct kw_colocated_slot *entry, const struct kw_map *map, uint64_t now_ms,
-                        struct kw_migration_op *op) {
+enum entry_fate { KEEP_ENTRY, DROP_ENTRY };
+
+/* A return can fail, so the entry stays until the slot is at home, or has no home. */
+static enum entry_fate plan_return(struct kw_colocated_slot *entry, const struct kw_map *map, uint64_t now_ms,
+                                   struct kw_migration_op *op) {
     int from = map->owner[entry->slot], to = kw_handover_primary(map, entry->home);
-    if (!entry->has_moved || from < 0 || to < 0 || from == to) return false;
-    if (!kw_map_owns_slots(map, to)) return false; /* that shard is about to be removed */
+    if (!entry->has_moved || !are_two_shards(from, to)) return DROP_ENTRY;
+    if (!kw_map_owns_slots(map, to)) return DROP_ENTRY; /* that shard is about to be removed */
+
     bool has_just_failed = entry->is_returning && now_ms < entry->cooldown_until_ms;
-    if (has_just_failed || has_lagging_replica(map, from, to)) return true;
-    if (!add_to_migration(op, map->nodes[from].id, map->nodes[to].id, entry->slot)) return true;
+    if (has_just_failed || has_lagging_replica(map, from, to)) return KEEP_ENTRY;
+    if (!add_to_migration(op, map->nodes[from].id, map->nodes[to].id, entry->slot)) return KEEP_ENTRY;
+
     if (op->reason != KW_MIGRATION_TO_COLOCATE) op->reason = KW_MIGRATION_TO_SEPARATE;
     entry->is_returning = true;
     entry->cooldown_until_ms = now_ms + COOLDOWN_MS;
-    return true;
+    return KEEP_ENTRY;
 }
 
 /* Identifies the home shard by its current primary, because a former one may leave the cluster. */
@@ -143,10 +166,12 @@ bool kw_affinity_plan(struct kw_affinity_table *affinity, const struct kw_map *m
     for (unsigned i = affinity->count; i-- > 0;) {
         struct kw_colocated_slot *entry = &affinity->entries[i];
         update_home(entry, map);
-        if (now_ms - entry->reported_ms < ttl_ms)
+        if (now_ms - entry->reported_ms < ttl_ms) {
             plan_follow(affinity, entry, map, now_ms, op);
-        else if (!plan_return(entry, map, now_ms, op))
-            *entry = affinity->entries[--affinity->count];
+            continue;
+        }
+        enum entry_fate fate = plan_return(entry, map, now_ms, op);
+        if (fate == DROP_ENTRY) *entry = affinity->entries[--affinity->count];
     }
     return op->total > 0;
 }
@@ -169,7 +194,8 @@ bool kw_affinity_matches(const struct kw_affinity_table *affinity, struct kw_arg
 static bool take_slot(struct kw_arg *rest, uint16_t *slot) {
     struct kw_arg word = kw_arg_cut(rest, ' ');
     long long number;
-    if (!kw_arg_int(&word, &number) || number < 0 || number >= KW_SLOT_COUNT) return false;
+    if (!kw_arg_int(&word, &number)) return false;
+    if (number < 0 || number >= KW_SLOT_COUNT) return false;
     *slot = (uint16_t)number;
     return true;
 }
@@ -178,7 +204,8 @@ void kw_affinity_decode(struct kw_affinity_table *affinity, struct kw_arg record
     affinity->count = 0;
     while (record.len > 0 && affinity->count < KW_AFFINITY_SLOTS_MAX) {
         struct kw_colocated_slot entry = {.has_moved = true, .reported_ms = now_ms};
-        if (!take_slot(&record, &entry.slot) || !take_slot(&record, &entry.anchor)) return;
+        if (!take_slot(&record, &entry.slot)) return;
+        if (!take_slot(&record, &entry.anchor)) return;
         struct kw_arg home = kw_arg_cut(&record, ' ');
         if (home.len != KW_TOPO_ID_LEN) return;
         memcpy(entry.home, home.data, home.len);

@@ -12,6 +12,7 @@
 
 #include "base/arg.h"
 #include "base/args.h"
+#include "cluster/migration/op.h"
 #include "cluster/nodes/node_info.h"
 #include "cluster/topology/topology.h"
 
@@ -75,11 +76,8 @@ void kw_migration_atomic_check(struct kw_migration *mig);
  * (module/handover_guard.c). A replica that has needed a full synchronization misses the first call.
  */
 void kw_migration_atomic_keep_imports(struct kw_migration *mig);
-/*
- * BEGIN, and the end of a job: gives a target without slots the source's function libraries. The proxies send FUNCTION
- * commands only to primaries that own slots or import them key by key.
- */
-void kw_migration_atomic_copy_libraries(struct kw_migration *mig);
+/* Makes the next window migrate key by key, unless `reason` is KW_FALLBACK_NONE. Keeps the first reason. */
+void kw_migration_atomic_fall_back(struct kw_migration *mig, enum kw_migration_fallback reason);
 /* POLL: starts, watches or cancels the window's job. */
 void kw_migration_atomic_poll(struct kw_migration *mig);
 /* Returns the delay before the next POLL. */

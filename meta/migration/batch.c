@@ -1,10 +1,22 @@
 /*
- * LOCK, SEND and UNLOCK: migrate one batch of the window's keys to the target.
+ * Moves the keys of an open window with MIGRATE, one batch at a time (decision 22). These steps run on the source:
  *
- * MIGRATE normally deletes a key once the target has it, so the key would be lost if the target died before replicating
- * it. Keys are therefore copied, and the source keeps each value in a hash, the spare, until a replica of the target
- * has it. The spare also lists the keys that are about to be sent. It is in the window's first slot, under a name that
- * SCAN hides from clients. lua/scripts/migration/prologue.lua describes its content.
+ *   LOCK     Chooses the keys, locks them against clients, and lists them in the backup key as unsent.
+ *   SEND     Copies them to the target, stores their values in the backup key, and deletes them.
+ *   FORGET   Empties the backup key.
+ *   UNLOCK   Unlocks the keys. Clients are now redirected to the target.
+ *   CLEAR    Follows the last batch. It verifies that the window is empty, and deletes the backup key.
+ *
+ * The backup key is a hash in the window's first slot, under a name that SCAN hides from clients.
+ * lua/scripts/migration/prologue.lua describes its content, and repair.c uses it after an interruption.
+ *
+ * CONFIRM waits for the in-sync replicas between the steps. This is what would happen without each wait:
+ *
+ *   After LOCK     The source copies a key and dies. Its successor has the key, but no record of the copy. A client
+ *                  deletes the key there, and the next read is redirected to the target, where it still exists.
+ *   After SEND     The source forgets a value, and the target dies before it has replicated the key. No node has it.
+ *   After FORGET   A client deletes an unlocked key on the target, and the source dies. Its successor still has the
+ *                  value in the backup key, so the repair brings the key back.
  *
  * For large values, compressing the dump (rdbcompression) takes most of the time for which the source is blocked. A
  * transaction therefore disables it around the batch, so other clients never see the change and no failure leaves it
@@ -19,6 +31,7 @@
  */
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/clock.h"
 #include "cluster/redis_reply.h"
@@ -36,9 +49,8 @@ enum {
 enum { NEXT_SLOT, BATCH_BYTES, TOO_LARGE, LARGEST, LOCKED_SLOTS, LOCKED_KEYS, NEEDS_PARTS, LOCKED_FIELDS };
 enum { SENT_KEYS, SENT_EXPIRIES, SENT_NAMES, SENT_FAILURE, SENT_FIELDS };
 
-static bool is_array(const redisReply *reply, size_t elements) {
-    return reply && reply->type == REDIS_REPLY_ARRAY && reply->elements == elements;
-}
+/* The reply of the transaction around send.lua. */
+enum { EXEC_COMPRESSION_OFF, EXEC_SENT, EXEC_COMPRESSION_ON, EXEC_FIELDS };
 
 static bool on_setting(struct kw_migration *mig, const redisReply *reply) {
     mig->sending.stops_compression = kw_redis_reply_text_is(kw_redis_reply_at(kw_redis_reply_at(reply, 0), 1), "yes");
@@ -53,6 +65,8 @@ void kw_migration_batch_prepare(struct kw_migration *mig) {
     kw_migration_step_command(mig, &mig->from, on_setting, "EXEC");
 }
 
+/* ---- expiry times */
+
 /* MIGRATE sends relative TTLs, which extends them by the transfer time. CONFIRM restores the absolute expiry times. */
 static void record_expiries(struct kw_migration *mig, const redisReply *expiries) {
     struct kw_migration_sending *sending = &mig->sending;
@@ -62,6 +76,7 @@ static void record_expiries(struct kw_migration *mig, const redisReply *expiries
         kw_node_command_arg(&sending->expiries, expiries->element[i]->str, expiries->element[i]->len);
 }
 
+/* Keeps the times for another attempt if the script was late, or may not have run. */
 static bool on_expiries_fixed(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_step_check_reply(mig, reply);
     if (reply && !mig->is_late) kw_node_command_deinit(&mig->sending.expiries);
@@ -75,6 +90,8 @@ void kw_migration_batch_fix_expiries(struct kw_migration *mig) {
     kw_migration_step_send_asking(mig, &call, on_expiries_fixed);
     mig->to.offset = 0; /* the replicas need this write too */
 }
+
+/* ---- keyspace notifications */
 
 static void publish_marker(struct kw_migration *mig, const char *verb, struct kw_arg names, kw_migration_reply_fn *fn) {
     struct kw_str marker = {0};
@@ -101,19 +118,26 @@ void kw_migration_batch_release_failed(struct kw_migration *mig) {
     if (!mig->step_halted) kw_str_clear(names);
 }
 
+/* ---- SEND */
+
 /* With a distant target, the round trips of many slots would block the source for too long. */
 static void adapt_slot_count(struct kw_migration *mig) {
-    bool slow = kw_clock_us() - mig->step_started_us > (uint64_t)mig->options.settings->migration.max_block_ms * 1000;
-    unsigned slots = slow ? (mig->sending.max_slots + 1) / 2 : mig->sending.max_slots * 2;
-    mig->sending.max_slots = slots < BATCH_SLOTS_MAX ? slots : BATCH_SLOTS_MAX;
+    uint64_t took_us = kw_clock_us() - mig->step_started_us;
+    bool is_slow = took_us > (uint64_t)mig->options.settings->migration.max_block_ms * 1000;
+    unsigned slots = is_slow ? (mig->sending.max_slots + 1) / 2 : mig->sending.max_slots * 2;
+    mig->sending.max_slots = MIN(slots, BATCH_SLOTS_MAX);
 }
 
 static void record_sent(struct kw_migration *mig, redisReply *const *sent) {
-    long long keys = sent[SENT_KEYS]->integer, weight = mig->sending.bytes / KW_MIGRATION_KEY_BYTES;
+    struct kw_migration_sending *sending = &mig->sending;
+    long long keys = sent[SENT_KEYS]->integer;
     if (keys > 0) mig->stall = (struct kw_migration_stall){0};
-    kw_migration_step_record_work(mig, (unsigned)(weight > keys ? weight : keys));
-    mig->sending.bytes = 0;
-    mig->confirmed = ++mig->sending.parts_sent == mig->sending.part_count;
+
+    kw_migration_step_record_work(mig, (unsigned)MAX(keys, sending->bytes / KW_MIGRATION_KEY_BYTES));
+    sending->bytes = 0; /* the first SEND accounts for the bytes of the whole batch */
+
+    sending->parts_sent++;
+    mig->step_achieved = sending->parts_sent == sending->part_count;
     adapt_slot_count(mig);
     release_notifications(mig, (struct kw_arg){sent[SENT_NAMES]->str, sent[SENT_NAMES]->len});
 }
@@ -122,7 +146,7 @@ static void record_sent(struct kw_migration *mig, redisReply *const *sent) {
 static void record_failure(struct kw_migration *mig, redisReply *const *sent) {
     kw_str_append(&mig->sending.unreleased, sent[SENT_NAMES]->str, sent[SENT_NAMES]->len);
     mig->sending.target_holds = false;
-    mig->confirmed = false;
+    mig->step_achieved = false;
     mig->sending.small = (struct kw_slot_set){0};
     mig->progress = (struct kw_migration_progress){.quiet_ms = mig->progress.quiet_ms};
     mig->sending.max_slots = 1; /* the source waits longer for each slot from now on */
@@ -130,26 +154,38 @@ static void record_failure(struct kw_migration *mig, redisReply *const *sent) {
 }
 
 static bool on_sent(struct kw_migration *mig, const redisReply *reply) {
-    bool ok = kw_migration_step_check_reply(mig, reply) && is_array(reply, SENT_FIELDS) &&
-              kw_migration_step_can_continue(mig, &mig->from) && kw_migration_step_can_continue(mig, &mig->to);
-    if (ok) mig->keys += (unsigned long long)reply->element[SENT_KEYS]->integer;
-    if (ok) record_expiries(mig, reply->element[SENT_EXPIRIES]);
-    if (!ok) {
+    bool is_valid = kw_migration_step_check_fields(mig, reply, SENT_FIELDS);
+    if (!is_valid || !kw_migration_step_can_continue_both(mig)) {
         release_notifications(mig, kw_arg_of(""));
-    } else if (kw_migration_step_check_reply(mig, reply->element[SENT_FAILURE])) {
+        return false;
+    }
+
+    /* Even if MIGRATE has failed in one slot, the keys of the earlier slots have moved. */
+    mig->keys += (unsigned long long)reply->element[SENT_KEYS]->integer;
+    record_expiries(mig, reply->element[SENT_EXPIRIES]);
+
+    bool has_sent_all = kw_migration_step_check_reply(mig, reply->element[SENT_FAILURE]);
+    if (has_sent_all) {
         record_sent(mig, reply->element);
     } else {
         record_failure(mig, reply->element);
     }
-    return ok;
+    return true;
 }
 
 static bool on_executed(struct kw_migration *mig, const redisReply *reply) {
-    if (is_array(reply, 3)) return on_sent(mig, reply->element[1]);
-    mig->sending.stops_compression = false; /* nothing has run */
+    bool has_run = kw_redis_reply_is(reply, REDIS_REPLY_ARRAY) && reply->elements == EXEC_FIELDS;
+    if (has_run) return on_sent(mig, reply->element[EXEC_SENT]);
+
+    /* A rejected transaction has done nothing, so SEND is repeated without one. A lost reply fails the step. */
+    mig->sending.stops_compression = false;
     release_notifications(mig, kw_arg_of(""));
-    mig->confirmed = false;
+    mig->step_achieved = false;
     return reply != NULL;
+}
+
+static bool is_set(const char *text) {
+    return text && text[0];
 }
 
 /* Appends the credentials that SEND uses on the target, padded so that SLOWLOG truncates them. */
@@ -157,16 +193,20 @@ static void append_login(struct kw_node_command *call, const struct kw_control_l
     enum { SLOWLOG_SHOWS = 128 };
     struct kw_str login = {0};
     kw_str_printf(&login, "%*s", SLOWLOG_SHOWS, "");
-    if (auth && auth->password && auth->password[0]) {
-        bool named = auth->user && auth->user[0];
-        kw_str_printf(&login, named ? "\nAUTH2\n%s\n%s" : "\nAUTH%s\n%s", named ? auth->user : "", auth->password);
+    if (auth && is_set(auth->password)) {
+        if (is_set(auth->user)) {
+            kw_str_printf(&login, "\nAUTH2\n%s\n%s", auth->user, auth->password);
+        } else {
+            kw_str_printf(&login, "\nAUTH\n%s", auth->password);
+        }
     }
     kw_node_command_arg(call, login.data, login.len);
     kw_str_deinit(&login);
 }
 
 /* Returns how long the source waits for the target. Its clients wait too, so this starts at 100 ms. */
-static unsigned migrate_ms(const struct kw_migration *mig) {
+static unsigned migrate_timeout_ms(const struct kw_migration *mig) {
+    if (mig->sending.largest_bytes > LARGE_BYTES) return kw_migration_block_ms(mig->op.large_bytes) / 2;
     return mig->expire_ms - KW_MIGRATION_EXPIRE_MS * 2 / 3;
 }
 
@@ -174,12 +214,12 @@ static unsigned migrate_ms(const struct kw_migration *mig) {
 static void send_batch(struct kw_migration *mig, kw_migration_reply_fn *fn) {
     const struct kw_migration_sending *sending = &mig->sending;
     const struct kw_probe *target = kw_migration_probe(mig, &mig->to);
-    bool is_large = sending->largest_bytes > LARGE_BYTES;
-    struct kw_node_command call = kw_migration_step_spare_script(mig, &mig->from, kw_lua_migration_send);
+
+    struct kw_node_command call = kw_migration_step_backup_script(mig, &mig->from, kw_lua_migration_send);
     kw_node_command_text(&call, target->host);
     kw_node_command_number(&call, target->port);
     append_login(&call, mig->options.auth);
-    kw_node_command_number(&call, is_large ? kw_migration_block_ms(mig->op.large_bytes) / 2 : migrate_ms(mig));
+    kw_node_command_number(&call, migrate_timeout_ms(mig));
     kw_node_command_number(&call, sending->keeps_values);
     kw_node_command_number(&call, sending->target_holds);
     kw_node_command_number(&call, sending->ticket);
@@ -204,13 +244,16 @@ static void send_to_source(struct kw_migration *mig) {
 }
 
 static bool on_held(struct kw_migration *mig, const redisReply *reply) {
-    bool ok = kw_migration_step_check_reply(mig, reply) && kw_migration_step_can_continue(mig, &mig->from) &&
-              kw_migration_step_can_continue(mig, &mig->to);
-    mig->sending.target_holds = reply && reply->integer == 1;
+    struct kw_migration_sending *sending = &mig->sending;
+    bool ok = kw_migration_step_check_reply(mig, reply);
+    if (!kw_migration_step_can_continue_both(mig)) ok = false;
+    sending->target_holds = reply && reply->integer == 1;
+
     /* A client has subscribed since the last batch. Another source's marker could end this hold, so wait for a turn. */
-    if (mig->sending.target_holds && mig->sending.shares_target) mig->confirmed = false;
-    mig->sending.shares_target = ok && !mig->sending.target_holds;
-    if (ok && mig->confirmed) {
+    if (sending->target_holds && sending->shares_target) mig->step_achieved = false;
+    sending->shares_target = ok && !sending->target_holds;
+
+    if (ok && mig->step_achieved) {
         mig->after_replies = send_to_source;
     } else {
         release_notifications(mig, kw_arg_of(""));
@@ -218,35 +261,60 @@ static bool on_held(struct kw_migration *mig, const redisReply *reply) {
     return ok;
 }
 
+/* The step continues in on_held(), send_to_source() and on_sent(). */
 void kw_migration_batch_send(struct kw_migration *mig) {
+    KW_ASSERT(mig->progress.opened && !mig->progress.unconfirmed);
     publish_marker(mig, "hold", kw_arg_of(""), on_held);
 }
 
-/* ---- LOCK and UNLOCK */
+/* ---- LOCK */
+
+/* Divides the batch into SENDs of `max_slots` slots. For each slot, `keys` has the number of keys and their names. */
+static void divide_batch(struct kw_migration_sending *sending, const redisReply *slots, const redisReply *keys) {
+    sending->batch = (struct kw_slot_set){0};
+    sending->part_count = 0;
+    sending->parts_sent = 0;
+
+    size_t at = 0;
+    for (size_t i = 0; i < slots->elements && at < keys->elements; i++) {
+        kw_slot_set_add(&sending->batch, (unsigned)slots->element[i]->integer % KW_SLOT_COUNT);
+
+        bool starts_part = i % sending->max_slots == 0 && sending->part_count < KW_MIGRATION_BATCH_PARTS;
+        if (starts_part) {
+            kw_node_command_deinit(&sending->parts[sending->part_count]);
+            sending->part_count++;
+        }
+
+        struct kw_node_command *part = &sending->parts[sending->part_count - 1];
+        size_t key_count = strtoul(keys->element[at]->str, NULL, 10);
+        size_t end = MIN(at + 1 + key_count, keys->elements);
+        for (; at < end; at++) kw_node_command_arg(part, keys->element[at]->str, keys->element[at]->len);
+    }
+}
 
 static bool on_locked(struct kw_migration *mig, const redisReply *reply) {
-    if (!kw_migration_step_check_reply(mig, reply) || !is_array(reply, LOCKED_FIELDS)) return false;
+    if (!kw_migration_step_check_fields(mig, reply, LOCKED_FIELDS)) return false;
     redisReply *const *locked = reply->element;
     struct kw_migration_sending *sending = &mig->sending;
-    const redisReply *slots = locked[LOCKED_SLOTS], *keys = locked[LOCKED_KEYS];
+
     sending->next_slot = (unsigned)locked[NEXT_SLOT]->integer;
     sending->bytes = locked[BATCH_BYTES]->integer;
     sending->largest_bytes = locked[LARGEST]->integer;
-    sending->batch = (struct kw_slot_set){0};
-    sending->part_count = sending->parts_sent = 0;
-    for (size_t i = 0, at = 0; i < slots->elements && at < keys->elements; i++) {
-        kw_slot_set_add(&sending->batch, (unsigned)slots->element[i]->integer % KW_SLOT_COUNT);
-        if (i % sending->max_slots == 0 && sending->part_count < KW_MIGRATION_BATCH_PARTS)
-            kw_node_command_deinit(&sending->parts[sending->part_count++]);
-        struct kw_node_command *part = &sending->parts[sending->part_count - 1];
-        for (size_t end = at + 1 + strtoul(keys->element[at]->str, NULL, 10); at < end && at < keys->elements; at++)
-            kw_node_command_arg(part, keys->element[at]->str, keys->element[at]->len);
-    }
-    mig->confirmed = sending->part_count > 0;
+    divide_batch(sending, locked[LOCKED_SLOTS], locked[LOCKED_KEYS]);
+    bool has_batch = sending->part_count > 0;
+    mig->step_achieved = has_batch;
+
+    /* The last UNLOCK needs a CONFIRM, because nothing would remove a replica's locks once the slots have moved. */
     mig->progress.empty = kw_slot_set_next(&mig->op.window, sending->next_slot) == KW_SLOT_COUNT;
-    mig->progress.unconfirmed = mig->progress.empty;                                /* covers the last UNLOCK */
-    mig->progress.large_bytes = 2 * (unsigned long long)locked[TOO_LARGE]->integer; /* room to grow */
-    if (!mig->confirmed && locked[NEEDS_PARTS]->integer) {
+    mig->progress.unconfirmed = mig->progress.empty;
+
+    /*
+     * A large key that moves whole blocks both primaries. Its size is recorded first, with room to grow, so that no
+     * leader mistakes their silence for a failure.
+     */
+    mig->progress.large_bytes = 2 * (unsigned long long)locked[TOO_LARGE]->integer;
+
+    if (!has_batch && locked[NEEDS_PARTS]->integer) {
         mig->parts.slot = (int)(sending->next_slot % KW_SLOT_COUNT);
         mig->parts.has_ack = false;
         mig->progress.copy = KW_COPY_RUNNING;
@@ -255,11 +323,14 @@ static bool on_locked(struct kw_migration *mig, const redisReply *reply) {
     return true;
 }
 
-/* The pacer aims far below 'move-max-block-ms', so its batches spend most of their time on round trips. */
+/*
+ * Returns the size of the next batch. The pacer aims far below 'move-max-block-ms', so its batches spend most of their
+ * time on round trips. A window that must hurry uses the whole limit instead.
+ */
 static long long batch_keys(const struct kw_migration *mig) {
     long long paced = kw_pace_keys(&mig->pace), allowed = kw_migration_max_bytes(mig) / KW_MIGRATION_KEY_BYTES;
     if (!kw_migration_window_must_hurry(mig) || allowed < paced) return paced;
-    return allowed < KW_PACE_KEYS_MAX ? allowed : KW_PACE_KEYS_MAX;
+    return MIN(allowed, KW_PACE_KEYS_MAX);
 }
 
 /* See lua/scripts/migration/lock.lua for the arguments. */
@@ -269,14 +340,16 @@ void kw_migration_batch_lock(struct kw_migration *mig) {
     long long max_bytes = kw_migration_max_bytes(mig) / 2; /* the last key may exceed the limit */
     bool sizes_valid = kw_clock_ms() - mig->phase_started_ms < SIZES_VALID_MS;
     if (sending->max_slots == 0) sending->max_slots = BATCH_SLOTS_FIRST;
-    struct kw_node_command call = kw_migration_step_spare_script(mig, &mig->from, kw_lua_migration_lock);
+
+    struct kw_node_command call = kw_migration_step_backup_script(mig, &mig->from, kw_lua_migration_lock);
     kw_node_command_number(&call, kw_migration_probe(mig, &mig->from)->info.has_module);
     kw_node_command_number(&call, keys);
-    kw_node_command_number(&call, bytes < max_bytes ? bytes : max_bytes);
-    kw_node_command_number(&call, mig->op.large_bytes > LARGE_BYTES ? (long long)mig->op.large_bytes : LARGE_BYTES);
+    kw_node_command_number(&call, MIN(bytes, max_bytes));
+    kw_node_command_number(&call, (long long)MAX(mig->op.large_bytes, LARGE_BYTES));
     kw_node_command_number(&call, kw_migration_max_bytes(mig));
     kw_node_command_number(&call, kw_migration_parts_are_supported(mig));
     kw_node_command_number(&call, (long long)sending->max_slots * KW_MIGRATION_BATCH_PARTS);
+
     unsigned slot = kw_slot_set_next(&mig->op.window, sending->next_slot);
     for (unsigned i = 0; i < BATCH_SLOTS_MAX * KW_MIGRATION_BATCH_PARTS && slot < KW_SLOT_COUNT; i++) {
         kw_node_command_number(&call, slot);
@@ -288,10 +361,35 @@ void kw_migration_batch_lock(struct kw_migration *mig) {
     kw_migration_parts_make_room(mig);
 }
 
+/* ---- FORGET, UNLOCK and CLEAR */
+
+void kw_migration_batch_forget(struct kw_migration *mig) {
+    KW_ASSERT(mig->progress.batch == KW_BATCH_SENT && !mig->progress.unconfirmed);
+    struct kw_node_command call = kw_migration_step_backup_script(mig, &mig->from, kw_lua_migration_forget);
+    kw_migration_step_send(mig, &mig->from, &call, kw_migration_step_check_reply);
+}
+
 void kw_migration_batch_unlock(struct kw_migration *mig) {
+    KW_ASSERT(mig->progress.batch == KW_BATCH_FORGOTTEN && !mig->progress.unconfirmed);
     const struct kw_slot_set *batch = &mig->sending.batch;
-    struct kw_node_command call = kw_migration_step_spare_script(mig, &mig->from, kw_lua_migration_unlock);
+    struct kw_node_command call = kw_migration_step_backup_script(mig, &mig->from, kw_lua_migration_unlock);
     for (unsigned slot = kw_slot_set_next(batch, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(batch, slot + 1))
         kw_node_command_arg(&call, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
     kw_migration_step_send(mig, &mig->from, &call, kw_migration_step_check_reply);
+}
+
+/* The reply is the number of keys left in the window. If there are any, the batches start over at its first slot. */
+static bool on_cleared(struct kw_migration *mig, const redisReply *reply) {
+    if (!kw_migration_step_check_type(mig, reply, REDIS_REPLY_INTEGER)) return false;
+    mig->progress.cleared = reply->integer == 0;
+    if (!mig->progress.cleared) mig->progress.empty = false;
+    mig->sending.next_slot = 0;
+    return true;
+}
+
+void kw_migration_batch_clear(struct kw_migration *mig) {
+    KW_ASSERT(mig->progress.batch == KW_BATCH_NONE);
+    struct kw_node_command call = kw_migration_step_backup_script(mig, &mig->from, kw_lua_migration_clear);
+    kw_migration_step_append_slots(&call, &mig->op.window);
+    kw_migration_step_send(mig, &mig->from, &call, on_cleared);
 }

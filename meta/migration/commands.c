@@ -72,9 +72,11 @@ static struct kw_rebalance_shard *find_shard(struct kw_api_call *call, struct pl
 
 /* A migration relies on the service's failover, so it needs those commands too. Appends the obstacle to `why`. */
 static bool is_denied(const struct kw_api *api, struct kw_str *why) {
-    if (!kw_failover_node_products_differ(api->failover, why) &&
-        !kw_failover_access_find_obstacle(api->failover, NULL, KW_CAN_FAIL_OVER | KW_CAN_MIGRATE, why))
-        return false;
+    bool has_obstacle = kw_failover_node_products_differ(api->failover, why);
+    if (!has_obstacle)
+        has_obstacle = kw_failover_access_find_obstacle(api->failover, NULL, KW_CAN_FAIL_OVER | KW_CAN_MIGRATE, why);
+    if (!has_obstacle) return false;
+
     kw_str_append_text(why, ", so slot migration is disabled. Run `keyway-cli status` for the fix");
     return true;
 }
@@ -86,9 +88,12 @@ static bool can_start(struct kw_api_call *call, struct plan *plan) {
     struct kw_str obstacle = {0};
     const char *why = NULL;
     plan->expect = kw_meta_state_version(state, KW_META_OPERATIONS, KW_MIGRATION_KEY);
-    bool ended = plan->expect == KW_EXPECT_ABSENT ||
-                 (kw_operations_read_migration(&last, state) && last.step == KW_MIGRATION_ENDED);
+
+    /* A record that this version cannot read counts as a running migration. */
+    bool ended = plan->expect == KW_EXPECT_ABSENT;
+    if (kw_operations_read_migration(&last, state)) ended = last.step == KW_MIGRATION_ENDED;
     kw_migration_op_deinit(&last);
+
     if (plan->map->node_count == 0) {
         why = "no cluster is attached";
     } else if (is_denied(call->api, &obstacle)) {
@@ -134,7 +139,9 @@ static bool can_migrate_atomically(struct kw_api_call *call, const struct plan *
 static bool has_modules(const struct kw_api *api, const struct kw_migration_transfer *transfer) {
     const struct kw_probe *source = kw_failover_node_probe(api->failover, transfer->from);
     const struct kw_probe *target = kw_failover_node_probe(api->failover, transfer->to);
-    return source && target && source->info.has_module && (!target->info_ms || target->info.has_module);
+    if (!source || !target) return false;
+    if (!source->info.has_module) return false;
+    return !target->info_ms || target->info.has_module;
 }
 
 /* Returns how large keys will move. An atomic migration can still fall back once the nodes are queried. */
@@ -234,7 +241,7 @@ static bool parse_weight(struct kw_api_call *call, struct plan *plan, const stru
     struct kw_rebalance_shard *shard = find_shard(call, plan, &args[0]);
     if (!shard) return false;
     if (kw_rebalance_parse_weight(args[1].data, args[1].len, &shard->weight)) {
-        shard->draining = shard->draining || shard->weight == 0;
+        if (shard->weight == 0) shard->draining = true;
         return true;
     }
     return KW_API_REJECT(call->out, "ERR invalid weight '%.*s'. Use a number up to 1000, such as 2 or 0.5",
@@ -283,9 +290,12 @@ static bool parse_source_target(struct kw_api_call *call, struct plan *plan, con
         return false;
     }
     *from = find_shard(call, plan, &args[1]);
-    *to = *from ? find_shard(call, plan, &args[3]) : NULL;
-    if (*to && *to == *from) kw_str_resp_error(call->out, "ERR the source and target nodes are in the same shard");
-    return *to && *to != *from;
+    if (!*from) return false;
+    *to = find_shard(call, plan, &args[3]);
+    if (!*to) return false;
+
+    if (*to == *from) return KW_API_REJECT(call->out, "ERR the source and target nodes are in the same shard");
+    return true;
 }
 
 /* Parses a slot count, and plans to migrate that many of the source's highest slots. */
@@ -304,7 +314,9 @@ static bool parse_slot_count(struct kw_api_call *call, struct plan *plan, const 
 static bool parse_slot_ranges(struct kw_api_call *call, struct plan *plan, const struct kw_arg *args) {
     struct kw_rebalance_shard *from, *to;
     struct kw_slot_set slots = {0}, others;
-    if (!parse_ranges(call, &args[1], &slots) || !parse_source_target(call, plan, args + 2, &from, &to)) return false;
+    if (!parse_ranges(call, &args[1], &slots)) return false;
+    if (!parse_source_target(call, plan, args + 2, &from, &to)) return false;
+
     others = slots;
     kw_slot_set_subtract(&others, &from->slots);
     if (kw_slot_set_count(&others)) {
@@ -356,15 +368,20 @@ static void handle_reshard(struct kw_api_call *call) {
             ok = kw_api_reply_syntax_error(call);
         }
     }
-    ok = ok && (named || parse_slot_count(call, &plan, call->args));
-    if (ok && check_direction(call, &plan.op) && can_start(call, &plan)) show_or_submit(call, &plan);
+
+    /* A count is planned last, because AVOID affects which slots it chooses. */
+    if (ok && !named) ok = parse_slot_count(call, &plan, call->args);
+    if (ok) ok = check_direction(call, &plan.op);
+    if (ok) ok = can_start(call, &plan);
+    if (ok) show_or_submit(call, &plan);
     plan_deinit(&plan);
 }
 
 /* TOGETHER slot anchor [has-queue] */
 static void handle_affinity(struct kw_api_call *call) {
     uint64_t slot, anchor, has_queue = 0;
-    if (!is_new_request(call) || !kw_api_args_parse_number(call, 0, KW_SLOT_COUNT - 1, &slot)) return;
+    if (!is_new_request(call)) return;
+    if (!kw_api_args_parse_number(call, 0, KW_SLOT_COUNT - 1, &slot)) return;
     if (!kw_api_args_parse_number(call, 1, KW_SLOT_COUNT - 1, &anchor)) return;
     if (call->arg_count > 2 && !kw_api_args_parse_number(call, 2, 1, &has_queue)) return;
     struct kw_str obstacle = {0};
@@ -378,11 +395,19 @@ static void handle_affinity(struct kw_api_call *call) {
 /* PACE p99-us quiet-us waiting-percent */
 static void handle_pace(struct kw_api_call *call) {
     struct kw_pace_report report;
-    if (!is_new_request(call) || !kw_api_args_parse_number(call, 0, UINT64_MAX, &report.p99_us)) return;
+    if (!is_new_request(call)) return;
+    if (!kw_api_args_parse_number(call, 0, UINT64_MAX, &report.p99_us)) return;
     if (!kw_api_args_parse_number(call, 1, UINT64_MAX, &report.baseline_us)) return;
     if (!kw_api_args_parse_number(call, 2, UINT64_MAX, &report.waiting_percent)) return;
     kw_migrator_report_latency(call->api->migration, &report);
     kw_str_resp_simple(call->out, "OK");
+}
+
+/* Reads the migration into `op`. Returns false unless it is running, and `name` refers to it. */
+static bool read_running(struct kw_migration_op *op, const struct kw_meta_state *state, const struct kw_arg *name) {
+    if (!kw_arg_is(name, KW_MIGRATION_KEY)) return false;
+    if (!kw_operations_read_migration(op, state)) return false;
+    return op->step != KW_MIGRATION_ENDED;
 }
 
 enum change { CANCEL, PAUSE, RESUME };
@@ -392,8 +417,8 @@ static void handle_control(struct kw_api_call *call) {
     struct kw_migration_op op = {0};
     const struct kw_meta_state *state = kw_api_state(call->api);
     if (!is_new_request(call)) return;
-    bool runs = kw_arg_is(&call->args[0], KW_MIGRATION_KEY) && kw_operations_read_migration(&op, state) &&
-                op.step != KW_MIGRATION_ENDED;
+
+    bool runs = read_running(&op, state, &call->args[0]);
     if (runs) {
         if (call->command->variant == CANCEL) {
             op.cancelled = true;

@@ -1,4 +1,4 @@
-/* The state and functions that the files in meta/migration share. */
+/* The state and functions that the files in meta/migration share. migration.c has the overview. Loop thread only. */
 #pragma once
 
 #include <hiredis/hiredis.h>
@@ -20,7 +20,12 @@
 
 #define KW_MIGRATION_QUORUM_REASON "the metadata leader keeps stalling, or the other metadata nodes respond too slowly"
 
+#define KW_MIGRATION_LOCKED_REASON                                                                                     \
+    "a cross-slot operation holds a lock in one of the slots (see `keyway-cli transactions list`)"
+
 enum { KW_MIGRATION_SETSLOT_CONNECTIONS = 32 };
+
+typedef void kw_migration_step_fn(struct kw_migration *mig);
 
 /* The source or target primary. */
 struct kw_migration_peer {
@@ -46,8 +51,7 @@ struct kw_migration_stall {
     char reason[KW_TOPO_HOST_MAX + 256];
 };
 
-/* A slot costs a round trip in SEND, so a batch of many small slots takes several, which share the waits for replicas.
- */
+/* Each slot costs a round trip in SEND. A batch of many slots takes up to this many SENDs, which share one CONFIRM. */
 enum { KW_MIGRATION_BATCH_PARTS = 4 };
 
 /* What SEND keeps between batches (batch.c). */
@@ -55,7 +59,7 @@ struct kw_migration_sending {
     unsigned next_slot;     /* earlier slots of the window have no keys left on the source */
     unsigned max_slots;     /* per SEND; 0 before the first */
     bool stops_compression; /* on the source, around each batch */
-    bool keeps_values;      /* the target has a replica, so the spare keeps each batch until it is confirmed */
+    bool keeps_values;      /* the target has a replica, so the backup key keeps the values until FORGET */
     bool target_holds;      /* proxies hold back the target's notifications until they learn the keys of this batch */
     bool shares_target;     /* no proxy did at the last batch, so other sources may send at the same time */
     bool awaits_target;     /* it needs the target to itself, and waits for the other sources' batches */
@@ -109,15 +113,22 @@ struct kw_migration {
     bool failover;                     /* one is running, and does not wait for us */
     struct kw_migration_peer from, to; /* of the first transfer */
     struct kw_migration_progress progress;
-    struct kw_migration_next step; /* the step in progress */
-    bool busy, step_ok;            /* step_ok: all of its replies so far were successful */
-    bool step_rejected;            /* a node has replied to this step with an error */
-    bool step_halted;              /* the leader has lacked its authority during this step, which sends nothing more */
-    bool is_late;                  /* the latest reply was from a script that missed its deadline */
-    unsigned waiting;              /* outstanding replies */
-    void (*after_replies)(struct kw_migration *mig); /* continues the step if all of them succeed; may be NULL */
-    uint64_t step_started_us, phase_started_ms;
-    unsigned expire_ms;      /* of its scripts; never shrinks during an operation */
+    uint64_t phase_started_ms; /* when the record entered its current phase, `op.step` */
+
+    /* The step in progress (step.c). */
+    struct kw_migration_next step;
+    bool busy;                           /* it has yet to end */
+    bool step_ok;                        /* all of its replies so far were successful */
+    bool step_achieved;                  /* no reply so far requires it to be repeated */
+    bool step_rejected;                  /* a node has replied to it with an error */
+    bool step_halted;                    /* the leader has lacked its authority, so the step sends nothing more */
+    bool is_late;                        /* the latest reply was from a script that missed its deadline */
+    unsigned waiting;                    /* outstanding replies */
+    kw_migration_step_fn *after_replies; /* continues the step if all of them succeed; may be NULL */
+    kw_migration_step_fn *on_step_end;
+    uint64_t step_started_us;
+
+    unsigned expire_ms;      /* the time until a script's deadline; never shrinks during an operation */
     unsigned long long keys; /* migrated so far in this window */
     unsigned slot_us;        /* how long TAKE blocks the target per slot, as a moving average; 0: unknown */
     unsigned timely_slots;   /* how many slots a window can have and still close in time; 0: unknown */
@@ -128,15 +139,14 @@ struct kw_migration {
         unsigned long long committed, pending;
     } copied_bytes; /* of this window's large keys */
     struct kw_migration_atomic_state atomic_state;
-    char spare[KW_MIGRATION_BACKUP_KEY_SIZE]; /* key name of this window's spare */
-    struct kw_node_command repairs;           /* owned; the arguments of REPAIR */
-    bool has_failed_batch;                    /* from BEGIN: a batch was interrupted */
-    struct kw_slot_set next_window, skipped;  /* from MEASURE: the next window, and the slots to skip */
-    unsigned measure_cursor, window_keys;     /* from MEASURE: next slot to measure; keys in the window */
-    enum kw_migration_fallback fallback;      /* from MEASURE: why a requested atomic migration cannot be used */
+    char backup_key[KW_MIGRATION_BACKUP_KEY_SIZE]; /* the name of this window's backup key; "" until it is used */
+    struct kw_node_command repairs;                /* owned; from BEGIN: the arguments of repair.lua */
+    bool has_failed_batch;                         /* from BEGIN: a batch was interrupted */
+    struct kw_slot_set next_window, skipped;       /* from MEASURE: the next window, and the slots to skip */
+    unsigned measure_cursor, window_keys;          /* from MEASURE: next slot to measure; keys in the window */
+    enum kw_migration_fallback fallback;           /* from MEASURE: why a requested atomic migration cannot be used */
     char why[KW_MIGRATION_WHY_SIZE];
     bool reconnected;                  /* a primary may have restarted since the last evaluation */
-    bool confirmed;                    /* the step has achieved its goal, and need not be repeated */
     uint64_t epoch;                    /* from SETTLE: the target's epoch */
     const char *alarm;                 /* static, `hold` or stall.reason; NULL: none */
     char hold[KW_MIGRATION_HOLD_SIZE]; /* see kw_migration_input */
@@ -199,6 +209,11 @@ static inline bool kw_migration_is_full(const struct kw_node_info *info) {
     return info->maxmemory && info->used_memory > info->maxmemory / 10 * 9;
 }
 
+/* Returns for how long steps have been repeated without progress, or 0. */
+static inline uint64_t kw_migration_stalled_ms(const struct kw_migration *mig) {
+    return mig->stall.first_ms ? mig->stall.last_ms - mig->stall.first_ms : 0;
+}
+
 /* ---- migration.c */
 
 void kw_migration_init(struct kw_migration *mig, uv_loop_t *loop, struct kw_migrator *migrator,
@@ -215,10 +230,19 @@ void kw_migration_finish_step(struct kw_migration *mig, unsigned pause_ms);
 /* Discards the progress. The window restarts once the commands in flight have expired. */
 void kw_migration_reset_progress(struct kw_migration *mig);
 
-/* ---- step.c: running a step, and helpers for the steps in other files */
+/* ---- dispatch.c */
 
 /* Sends the commands of `mig->step`. After all replies, records the progress and schedules the next evaluation. */
-void kw_migration_step_run(struct kw_migration *mig);
+void kw_migration_dispatch_step(struct kw_migration *mig);
+
+/* ---- step.c */
+
+/* Calls `send`, and then `on_end` after the last reply, which may be at once. A shutdown omits `on_end`. */
+void kw_migration_step_run(struct kw_migration *mig, kw_migration_step_fn *send, kw_migration_step_fn *on_end);
+/* Makes the step wait for a query on another connection. Its handler must end with kw_migration_step_reply_done(). */
+void kw_migration_step_expect_reply(struct kw_migration *mig);
+/* Counts a reply, and fails the step unless `ok` is set. During a shutdown, this may free `mig`. */
+void kw_migration_step_reply_done(struct kw_migration *mig, bool ok);
 
 /* Handles a reply, which is NULL if the connection was lost. Returns false to fail the step. */
 typedef bool kw_migration_reply_fn(struct kw_migration *mig, const redisReply *reply);
@@ -230,8 +254,8 @@ typedef bool kw_migration_reply_fn(struct kw_migration *mig, const redisReply *r
 struct kw_node_command kw_migration_step_script(struct kw_migration *mig, struct kw_migration_peer *peer,
                                                 const char *script, unsigned extra_ms);
 /* Starts a script call whose first argument is the name of the backup key. */
-struct kw_node_command kw_migration_step_spare_script(struct kw_migration *mig, struct kw_migration_peer *peer,
-                                                      const char *script);
+struct kw_node_command kw_migration_step_backup_script(struct kw_migration *mig, struct kw_migration_peer *peer,
+                                                       const char *script);
 void kw_migration_step_append_slots(struct kw_node_command *call, const struct kw_slot_set *slots);
 /* Sends a command as part of the step. */
 void kw_migration_step_send(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_node_command *call,
@@ -243,28 +267,35 @@ void kw_migration_step_command(struct kw_migration *mig, struct kw_migration_pee
 void kw_migration_step_send_asking(struct kw_migration *mig, struct kw_node_command *call, kw_migration_reply_fn *fn);
 /* Returns false if the reply is missing or an error, and records the error. */
 kw_migration_reply_fn kw_migration_step_check_reply;
+/* These two also require a hiredis reply type, or an array of `count` elements. */
+bool kw_migration_step_check_type(struct kw_migration *mig, const redisReply *reply, int type);
+bool kw_migration_step_check_fields(struct kw_migration *mig, const redisReply *reply, size_t count);
 /* Returns false only if the reply is missing. */
 kw_migration_reply_fn kw_migration_step_ignore_error;
 /* Returns true if a reply handler may send another command to this node. */
 bool kw_migration_step_can_continue(const struct kw_migration *mig, const struct kw_migration_peer *peer);
+bool kw_migration_step_can_continue_both(const struct kw_migration *mig);
+/* As kw_migration_step_can_continue(), but also fails the step if it returns false. */
+bool kw_migration_step_require_peer(struct kw_migration *mig, const struct kw_migration_peer *peer);
+/* Doubles `expire_ms`, up to KW_MIGRATION_EXPIRE_MAX_MS. */
+void kw_migration_step_extend_deadlines(struct kw_migration *mig);
 /* Reports to the pacer that the source was busy until now and sent `keys` keys. */
 void kw_migration_step_record_work(struct kw_migration *mig, unsigned keys);
 /* Notes why the step has to be repeated. `rejected` means that waiting will not help. */
 void kw_migration_step_record_stall(struct kw_migration *mig, bool rejected, const char *reason);
-/* Makes the target take the window. It must have all of the keys. */
-void kw_migration_step_claim_slots(struct kw_migration *mig);
-/* Returns the number of replicas in the map, or of those that a failover may promote now or soon. */
-long long kw_migration_step_count_replicas(const struct kw_migration *mig, const struct kw_migration_peer *peer,
-                                           bool only_members);
 /* Sends CLUSTER SETSLOT for each of the slots. On Valkey, later commands can overtake these. */
 void kw_migration_step_set_slots(struct kw_migration *mig, struct kw_migration_peer *peer,
                                  const struct kw_slot_set *slots, const char *state, const char *id);
+/* The same, with a handler for each reply. */
+void kw_migration_step_set_slots_with(struct kw_migration *mig, struct kw_migration_peer *peer,
+                                      const struct kw_slot_set *slots, const char *state, const char *id,
+                                      kw_migration_reply_fn *fn);
 /* Parses a CLUSTER NODES reply. The caller frees the view. Returns NULL if the reply is invalid. */
 struct kw_topology_view *kw_migration_step_parse_view(const redisReply *reply);
 
-/* ---- steps in other files */
+/* ---- window.c */
 
-/* MEASURE (window.c). */
+/* MEASURE: sets `next_window` and `skipped`, over several steps. */
 void kw_migration_window_measure(struct kw_migration *mig);
 /* Sizes the next window by how long this one took. Call it when the last key has left the source. */
 void kw_migration_window_adapt(struct kw_migration *mig);
@@ -272,23 +303,61 @@ void kw_migration_window_adapt(struct kw_migration *mig);
 long long kw_migration_window_crowded_keys(const struct kw_migration *mig);
 /* Returns true if the open window must not slow down for the clients' latency, because they are waiting for it. */
 bool kw_migration_window_must_hurry(const struct kw_migration *mig);
-/* LOCK, INSTALL and SEND while `progress.has_small_copies` is set (rename_batch.c). */
+
+/* ---- repair.c and mark.c: BEGIN, MARK and ACCEPT */
+
+void kw_migration_repair_begin_window(struct kw_migration *mig);
+void kw_migration_mark_window(struct kw_migration *mig);
+void kw_migration_repair_accept_window(struct kw_migration *mig);
+/* Tells the target who owns the window's slots, if it does not know. */
+void kw_migration_repair_unknown_slots(struct kw_migration *mig);
+
+/* ---- batch.c: LOCK, SEND, FORGET, UNLOCK and CLEAR */
+
+void kw_migration_batch_lock(struct kw_migration *mig);
+void kw_migration_batch_send(struct kw_migration *mig);
+void kw_migration_batch_forget(struct kw_migration *mig);
+void kw_migration_batch_unlock(struct kw_migration *mig);
+void kw_migration_batch_clear(struct kw_migration *mig);
+/* BEGIN: starts over at the window's first slot, and checks whether the source compresses its dumps. */
+void kw_migration_batch_prepare(struct kw_migration *mig);
+/* CONFIRM: restores the exact expiry times of the batch on the target. */
+void kw_migration_batch_fix_expiries(struct kw_migration *mig);
+/* ACCEPT: ends the hold on the target's notifications that a failed batch has left, if there is one. */
+void kw_migration_batch_release_failed(struct kw_migration *mig);
+
+/* ---- rename_batch.c: LOCK, INSTALL and SEND while `progress.has_small_copies` is set */
+
 void kw_migration_rename_batch_lock(struct kw_migration *mig);
 void kw_migration_rename_batch_install(struct kw_migration *mig);
 void kw_migration_rename_batch_commit(struct kw_migration *mig);
-/* LOCK, SEND and UNLOCK, and their parts of BEGIN and CONFIRM (batch.c). */
-void kw_migration_batch_lock(struct kw_migration *mig);
-void kw_migration_batch_send(struct kw_migration *mig);
-void kw_migration_batch_unlock(struct kw_migration *mig);
-void kw_migration_batch_prepare(struct kw_migration *mig);
-void kw_migration_batch_fix_expiries(struct kw_migration *mig);
-/* Ends the hold on the target's notifications that a failed batch has left, if there is one (batch.c). */
-void kw_migration_batch_release_failed(struct kw_migration *mig);
-/* BEGIN and ACCEPT (repair.c). */
-void kw_migration_repair_begin_window(struct kw_migration *mig);
-void kw_migration_repair_accept_window(struct kw_migration *mig);
-/* Tells the target who owns the window's slots, if it does not know (repair.c). */
-void kw_migration_repair_unknown_slots(struct kw_migration *mig);
+
+/* ---- replicas.c: CONFIRM */
+
+void kw_migration_replicas_confirm(struct kw_migration *mig);
+/* Returns the number of replicas that a failover may promote, now or soon. */
+long long kw_migration_replicas_count_in_sync(const struct kw_migration *mig, const struct kw_migration_peer *peer);
+/* Call the first before SETSLOT, and the second if that fails with NOREPLICAS. They do nothing on Redis. */
+void kw_migration_replicas_sample_traffic(struct kw_migration *mig, struct kw_migration_peer *peer);
+void kw_migration_replicas_disconnect_lost(struct kw_migration *mig, struct kw_migration_peer *peer);
+
+/* ---- claim.c: TAKE, NOTIFY and SETTLE. The target must have all of the window's keys. */
+
+void kw_migration_claim_take(struct kw_migration *mig);
+void kw_migration_claim_notify(struct kw_migration *mig);
+void kw_migration_claim_settle(struct kw_migration *mig);
+
+/* ---- libraries.c */
+
+/*
+ * BEGIN, and the end of an atomic job: gives a target without slots the source's function libraries. The proxies send
+ * FUNCTION commands only to primaries that own slots or import them key by key.
+ */
+void kw_migration_libraries_copy(struct kw_migration *mig);
+/* Falls back if an atomic job would overwrite a function library on the target with different code. */
+void kw_migration_libraries_compare(struct kw_migration *mig);
+/* Repeats changes to the libraries that the job's snapshot has undone on the target. */
+void kw_migration_libraries_repair(struct kw_migration *mig);
 
 /* ---- parts.c */
 
@@ -298,7 +367,7 @@ void kw_migration_parts_unstage(struct kw_migration *mig);
 void kw_migration_parts_discard(struct kw_migration *mig);
 /* Runs COPY, LOCK or SEND, which sets `parts.outcome`. */
 void kw_migration_parts_send(struct kw_migration *mig);
-/* Deletes what interrupted copies have left in the window. Clears `confirmed` if that takes another call. */
+/* Deletes what interrupted copies have left in the window. Clears `step_achieved` if that takes another call. */
 void kw_migration_parts_delete_copies(struct kw_migration *mig);
 /* Deletes some of those before a batch of MIGRATE. No copy may be in use, and no earlier batch may be locked. */
 void kw_migration_parts_make_room(struct kw_migration *mig);

@@ -1,15 +1,38 @@
 /*
- * The control loop of one source. evaluate() builds the planner's input, and execute_step() runs the chosen step: a
- * Raft record, or commands to the nodes (step.c). When all replies have arrived, the next evaluation follows.
+ * Migrates slots from one shard, the source, to another, the target. Start reading here.
  *
- * An error or a missing reply discards all unrecorded progress. Once the commands in flight have expired, the window
- * restarts from the state that the nodes report.
+ * An operation is a record in the replicated state (cluster/migration/op.h). It has a transfer for each pair of shards,
+ * and migrator.c gives each active transfer a control loop, which is this file. A transfer moves a few slots at a time,
+ * called a window. The leader records each phase of a window before it runs the steps of that phase:
+ *
+ *   Phase     Step               File       Effect
+ *   READY     MEASURE            window.c   Chooses the slots of the window.
+ *   STAGING   STAGE to UNSTAGE   parts.c    Only for large or many keys: builds hidden copies on the target.
+ *   OPEN      BEGIN              repair.c   Reads what an interrupted batch has left in the source's backup key.
+ *             MARK               mark.c     The source starts to redirect clients for the keys that it lacks.
+ *             ACCEPT             repair.c   The target starts to serve those clients, and repairs that batch.
+ *             LOCK to UNLOCK     batch.c    Moves one batch of keys. This repeats until the source has none left.
+ *             CLEAR              batch.c    Deletes the backup key.
+ *   CLAIM     TAKE to SETTLE     claim.c    The target takes the slots, and the other nodes learn of that.
+ *
+ * The next READY is recorded together with the new slot map. Between the steps of OPEN, CONFIRM waits for the replicas
+ * (replicas.c). A batch of keys that have hidden copies renames those instead of running MIGRATE (parts.c and
+ * rename_batch.c). On request, the phase ATOMIC replaces STAGING, OPEN and CLAIM (atomic.c).
+ *
+ * evaluate() describes the situation to the planner (cluster/migration/plan.c), which chooses one step. That is a wait,
+ * a record, or commands to the nodes (dispatch.c and step.c). The next evaluation follows when the step has ended.
+ *
+ * Progress within a phase is only in the leader's memory, and failures have one remedy. After an error, a lost reply, a
+ * failover or a change of the leader, kw_migration_reset_progress() discards it. The phase then starts over from what
+ * the nodes report. An open window has keys on both shards, so it is always completed, even after a cancellation.
+ * meta/failover/handover.h describes how a failover treats the window.
  */
 #include "base/args.h"
 #include "meta/migration/internal.h"
 
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
@@ -64,40 +87,73 @@ static void reconnect(struct kw_migration *mig, struct kw_migration_peer *peer) 
     peer->link = new_link(mig, &kw_migration_map(mig)->nodes[index], false);
 }
 
-/* Connects to the current address of the primary of the shard of `node`, or disconnects if that is unknown. */
-static void connect_peer(struct kw_migration *mig, struct kw_migration_peer *peer, const char *node) {
+static void forget_peer(struct kw_migration_peer *peer) {
+    disconnect(peer);
+    peer->address[0] = '\0';
+    peer->lagging_ms = 0;
+    peer->id[0] = '\0';
+}
+
+static bool needs_setslot_connections(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
+    if (peer->setslot_connections[0]) return false;
+    if (kw_migration_atomic_is_chosen(mig)) return false;
+    return mig->op.total >= KW_MIGRATION_SETSLOT_CONNECTIONS && kw_migration_is_valkey(mig, peer);
+}
+
+/* Connects to the current primary of the shard that the node `id` belongs to, or disconnects if that is unknown. */
+static void connect_peer(struct kw_migration *mig, struct kw_migration_peer *peer, const char *id) {
     const struct kw_map *map = kw_migration_map(mig);
-    int index = node ? kw_handover_primary(map, node) : -1;
-    const char *id = index >= 0 ? map->nodes[index].id : "";
-    char address[sizeof(peer->address)] = "";
-    if (index >= 0) snprintf(address, sizeof(address), "%s:%u", map->nodes[index].host, map->nodes[index].port);
-    if (strcmp(id, peer->id) != 0 || strcmp(address, peer->address) != 0) {
-        memcpy(peer->address, address, sizeof(address));
-        disconnect(peer);
-        peer->lagging_ms = 0;
-        snprintf(peer->id, sizeof(peer->id), "%s", id);
-        if (index >= 0) peer->link = new_link(mig, &map->nodes[index], false);
+    int index = kw_handover_primary(map, id);
+    if (index < 0) {
+        forget_peer(peer);
+        return;
     }
-    if (index < 0) return;
+
+    const struct kw_map_node *primary = &map->nodes[index];
+    char address[sizeof(peer->address)] = "";
+    snprintf(address, sizeof(address), "%s:%u", primary->host, primary->port);
+    bool has_changed = strcmp(primary->id, peer->id) != 0 || strcmp(address, peer->address) != 0;
+    if (has_changed) {
+        forget_peer(peer);
+        memcpy(peer->address, address, sizeof(address));
+        snprintf(peer->id, sizeof(peer->id), "%s", primary->id);
+        peer->link = new_link(mig, primary, false);
+    }
+
     /* A large key delays the replies, and a repair reads it from the source. */
     kw_control_link_set_limits(peer->link, COMMAND_TIMEOUT_MS + kw_migration_block_ms(mig->op.large_bytes),
                                REPLY_MAX + (size_t)mig->op.large_bytes);
-    if (peer->setslot_connections[0] || kw_migration_atomic_is_chosen(mig)) return;
-    if (mig->op.total < KW_MIGRATION_SETSLOT_CONNECTIONS || !kw_migration_is_valkey(mig, peer)) return;
+
+    if (!needs_setslot_connections(mig, peer)) return;
     for (unsigned i = 0; i < KW_MIGRATION_SETSLOT_CONNECTIONS; i++)
-        peer->setslot_connections[i] = new_link(mig, &map->nodes[index], true);
+        peer->setslot_connections[i] = new_link(mig, primary, true);
+}
+
+/* Returns true if the slot map had both shards at the last evaluation. */
+static bool knows_both_peers(const struct kw_migration *mig) {
+    return mig->from.link && mig->to.link;
 }
 
 static bool is_up(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
     const struct kw_probe *probe = kw_migration_probe(mig, peer);
-    return probe && probe->health == KW_HEALTH_UP && probe->info_ms && peer->link && kw_control_link_is_up(peer->link);
+    if (!probe || !probe->info_ms) return false;
+    if (probe->health != KW_HEALTH_UP) return false;
+    return peer->link && kw_control_link_is_up(peer->link);
 }
 
 /* ---- step completion */
 
+/*
+ * No step runs until the scripts in flight have passed their deadlines. Otherwise:
+ *
+ *   1. A SEND is delayed on its way to the source, and the leader starts the window over.
+ *   2. BEGIN reads from the backup key that the batch is unsent.
+ *   3. The SEND arrives, and moves the keys.
+ *   4. ACCEPT deletes them from the target as unsent copies, and FORGET drops their values. The keys are lost.
+ */
 void kw_migration_reset_progress(struct kw_migration *mig) {
-    uint64_t quiet_ms = kw_clock_ms() + mig->expire_ms;
-    if (quiet_ms < mig->progress.quiet_ms) quiet_ms = mig->progress.quiet_ms;
+    uint64_t expired_ms = kw_clock_ms() + mig->expire_ms;
+    uint64_t quiet_ms = MAX(expired_ms, mig->progress.quiet_ms);
     mig->progress = (struct kw_migration_progress){.quiet_ms = quiet_ms};
     mig->sending.small = (struct kw_slot_set){0};
 }
@@ -136,68 +192,95 @@ static void update_peer_ids(const struct kw_migration *mig, struct kw_migration_
         int target = kw_handover_primary(map, op->transfers[i].to);
         if (target >= 0) memcpy(op->transfers[i].to, map->nodes[target].id, sizeof(op->transfers[i].to));
     }
-    if (op->transfer_count == 0 || !mig->from.id[0] || !mig->to.id[0]) return;
+
+    if (op->transfer_count == 0) return;
+    if (!mig->from.id[0] || !mig->to.id[0]) return;
     memcpy(op->transfers[0].from, mig->from.id, sizeof(mig->from.id));
     memcpy(op->transfers[0].to, mig->to.id, sizeof(mig->to.id));
 }
 
-/* A slot that has filled the target is skipped, because its next copy would do so again. */
-static void end_staging(const struct kw_migration *mig, struct kw_migration_op *next) {
-    bool opens = !mig->progress.discarded && mig->from.link && mig->to.link;
-    kw_migration_op_transition(next, opens ? KW_MIGRATION_OPEN : KW_MIGRATION_READY);
-    if (!opens && mig->parts.lacks_memory) kw_migration_op_skip(next, &mig->op.window, KW_MIGRATION_NO_ROOM);
+/* Returns the phase in which the measured window starts, or READY if there is no window after all. */
+static enum kw_migration_step first_phase(const struct kw_migration *mig, const struct kw_migration_op *next) {
+    /* The window comes from a node's reply, so it may contain slots that no remaining transfer has. */
+    bool transfer_has_ended = next->transfer_count < mig->op.transfer_count || next->transfer_count == 0;
+    if (transfer_has_ended) return KW_MIGRATION_READY;
+    if (kw_slot_set_count(&next->window) == 0) return KW_MIGRATION_READY;
+
+    if (mig->parts.slot >= 0) return KW_MIGRATION_STAGING;
+    if (kw_migration_atomic_is_chosen(mig)) return KW_MIGRATION_ATOMIC;
+    return KW_MIGRATION_OPEN;
 }
 
+static void advance_ready(const struct kw_migration *mig, struct kw_migration_op *next) {
+    if (kw_slot_set_count(&mig->skipped)) {
+        kw_migration_op_skip(next, &mig->skipped, mig->why);
+        kw_log(KW_LOG_NOTICE, "migration: Leaving slots on their shard: %s.", next->why);
+    }
+
+    bool is_first_fallback = mig->fallback && !next->fallback;
+    if (next->atomic && is_first_fallback) {
+        next->fallback = mig->fallback;
+        kw_log(KW_LOG_NOTICE, "migration: Keys are migrated individually, because %s.",
+               kw_migration_op_fallback_text(next->fallback));
+    }
+
+    next->window = mig->next_window;
+    next->window_id = (uint32_t)kw_random_u64() | 1;
+    kw_migration_op_transition(next, first_phase(mig, next));
+}
+
+static void advance_staging(const struct kw_migration *mig, struct kw_migration_op *next) {
+    if (!mig->progress.discarded && knows_both_peers(mig)) {
+        kw_migration_op_transition(next, KW_MIGRATION_OPEN);
+        return;
+    }
+    kw_migration_op_transition(next, KW_MIGRATION_READY);
+
+    /* A slot that has filled the target is skipped, because its next copy would do so again. */
+    if (mig->parts.lacks_memory) kw_migration_op_skip(next, &mig->op.window, KW_MIGRATION_NO_ROOM);
+}
+
+static void advance_open(struct kw_migration *mig, struct kw_migration_op *next) {
+    bool announces_large_key = mig->progress.large_bytes > next->large_bytes;
+    if (announces_large_key) {
+        kw_migration_op_transition(next, KW_MIGRATION_OPEN);
+        next->large_bytes = mig->progress.large_bytes;
+        return;
+    }
+    kw_migration_window_adapt(mig);
+    kw_migration_op_transition(next, KW_MIGRATION_CLAIM);
+    next->keys += mig->keys;
+}
+
+/* Ends CLAIM or ATOMIC. Returns a reference to the new slot map, or NULL if an atomic window has not moved. */
+static struct kw_map *end_window(const struct kw_migration *mig, struct kw_migration_op *next) {
+    bool is_atomic = next->step == KW_MIGRATION_ATOMIC;
+    if (is_atomic && !mig->progress.settled) {
+        kw_migration_op_transition(next, KW_MIGRATION_READY);
+        return NULL;
+    }
+
+    KW_ASSERT(mig->progress.settled);
+    int target = kw_map_find(kw_migration_map(mig), mig->to.id);
+    struct kw_map *map = kw_map_move(kw_migration_map(mig), &next->window, (unsigned)target, mig->epoch);
+    kw_migration_op_finish_window(next, is_atomic ? mig->window_keys : 0); /* advance_open() counts the others */
+    return map;
+}
+
+/* RECORD: submits the next phase. It takes effect in kw_migration_load(), once it is committed. */
 static bool record_next(struct kw_migration *mig) {
     struct kw_migration_op next;
     struct kw_map *map = NULL;
-    int to = kw_map_find(kw_migration_map(mig), mig->to.id);
     kw_migration_op_copy(&next, &mig->op);
     update_peer_ids(mig, &next);
+
     switch (next.step) {
-    case KW_MIGRATION_READY:
-        if (kw_slot_set_count(&mig->skipped)) {
-            kw_migration_op_skip(&next, &mig->skipped, mig->why);
-            kw_log(KW_LOG_NOTICE, "migration: Leaving slots on their shard: %s.", next.why);
-        }
-        if (next.atomic && mig->fallback && !next.fallback) {
-            next.fallback = mig->fallback;
-            kw_log(KW_LOG_NOTICE, "migration: Keys are migrated individually, because %s.",
-                   kw_migration_op_fallback_text(next.fallback));
-        }
-        next.window = mig->next_window;
-        next.window_id = (uint32_t)kw_random_u64() | 1;
-        /* The window comes from a node's reply, so it may contain slots that no remaining transfer has. */
-        if (next.transfer_count < mig->op.transfer_count || next.transfer_count == 0 ||
-            kw_slot_set_count(&next.window) == 0) {
-            kw_migration_op_transition(&next, KW_MIGRATION_READY);
-        } else if (mig->parts.slot >= 0) {
-            kw_migration_op_transition(&next, KW_MIGRATION_STAGING);
-        } else {
-            kw_migration_op_transition(&next,
-                                       kw_migration_atomic_is_chosen(mig) ? KW_MIGRATION_ATOMIC : KW_MIGRATION_OPEN);
-        }
-        break;
-    case KW_MIGRATION_STAGING: end_staging(mig, &next); break;
-    case KW_MIGRATION_OPEN:
-        if (mig->progress.large_bytes > next.large_bytes) {
-            kw_migration_op_transition(&next, KW_MIGRATION_OPEN);
-            next.large_bytes = mig->progress.large_bytes;
-            break;
-        }
-        kw_migration_window_adapt(mig);
-        kw_migration_op_transition(&next, KW_MIGRATION_CLAIM);
-        next.keys += mig->keys;
-        break;
-    default:
-        if (next.step == KW_MIGRATION_ATOMIC && !mig->progress.settled) {
-            kw_migration_op_transition(&next, KW_MIGRATION_READY);
-            break;
-        }
-        map = kw_map_move(kw_migration_map(mig), &next.window, (unsigned)to, mig->epoch);
-        kw_migration_op_finish_window(&next, next.step == KW_MIGRATION_ATOMIC ? mig->window_keys : 0);
-        break;
+    case KW_MIGRATION_READY: advance_ready(mig, &next); break;
+    case KW_MIGRATION_STAGING: advance_staging(mig, &next); break;
+    case KW_MIGRATION_OPEN: advance_open(mig, &next); break;
+    default: map = end_window(mig, &next); break;
     }
+
     kw_migration_op_normalize(&next);
     bool sent = record(mig, &next, map);
     kw_map_unref(map);
@@ -214,31 +297,47 @@ static bool finish(struct kw_migration *mig, const char *why) {
     return sent;
 }
 
-/* ---- planning */
+/* ---- running the chosen step */
 
-/* Returns why steps are being repeated without progress, or NULL. A retry passes through steps that succeed. */
+/* Returns why steps are being repeated without progress, or NULL. */
 static const char *stall_reason(struct kw_migration *mig) {
-    struct kw_migration_stall *stall = &mig->stall;
-    /* In an open window, only progress ends a stall, because a slow node makes each retry long. */
-    if (mig->op.step != KW_MIGRATION_OPEN && kw_clock_ms() - stall->last_ms >= STALL_MEMORY_MS) stall->first_ms = 0;
-    return stall->first_ms && stall->last_ms - stall->first_ms >= STALL_GRACE_MS ? stall->reason : NULL;
+    /*
+     * A successful step does not end a stall, because each retry has some of those. A stall ends if it has not recurred
+     * for a while. In an open window, only progress ends it, because a slow node makes each retry long.
+     */
+    bool is_old = kw_clock_ms() - mig->stall.last_ms >= STALL_MEMORY_MS;
+    if (is_old && mig->op.step != KW_MIGRATION_OPEN) mig->stall.first_ms = 0;
+
+    if (kw_migration_stalled_ms(mig) < STALL_GRACE_MS) return NULL;
+    return mig->stall.reason;
 }
 
-/* A refused command would restart the window, so a step that goes to the nodes waits instead. */
+static bool sends_commands(enum kw_migration_action action) {
+    return action != KW_MIGRATION_WAIT && action != KW_MIGRATION_RECORD && action != KW_MIGRATION_FINISH;
+}
+
+/* Without a recent confirmation of its role, the leader cannot send. Trying would restart the window, so it waits. */
 static void await_authority(const struct kw_migration *mig, struct kw_migration_next *next) {
-    enum kw_migration_action action = next->action;
-    bool uses_nodes = action != KW_MIGRATION_WAIT && action != KW_MIGRATION_RECORD && action != KW_MIGRATION_FINISH;
-    if (uses_nodes && !kw_authority_is_held(kw_migration_authority(mig)))
-        *next = (struct kw_migration_next){
-            .action = KW_MIGRATION_WAIT, .wait_ms = AUTHORITY_WAIT_MS, .why = KW_MIGRATION_QUORUM_REASON};
+    if (!sends_commands(next->action)) return;
+    if (kw_authority_is_held(kw_migration_authority(mig))) return;
+    *next = (struct kw_migration_next){
+        .action = KW_MIGRATION_WAIT, .wait_ms = AUTHORITY_WAIT_MS, .why = KW_MIGRATION_QUORUM_REASON};
 }
 
-static void execute_step(struct kw_migration *mig, const struct kw_migration_next *next) {
-    bool waits = next->action == KW_MIGRATION_WAIT || (next->action == KW_MIGRATION_CONFIRM &&
-                                                       mig->step.action == KW_MIGRATION_CONFIRM && !mig->step_rejected);
-    mig->step = *next;
-    mig->step_started_us = kw_clock_us();
-    mig->alarm = waits && next->why ? next->why : stall_reason(mig);
+/* Returns true if the next step only waits. So does a CONFIRM that is repeated without an error. */
+static bool only_waits(const struct kw_migration *mig, const struct kw_migration_next *next) {
+    if (next->action == KW_MIGRATION_WAIT) return true;
+    if (next->action != KW_MIGRATION_CONFIRM) return false;
+    return mig->step.action == KW_MIGRATION_CONFIRM && !mig->step_rejected;
+}
+
+static void update_alarm(struct kw_migration *mig, const struct kw_migration_next *next) {
+    if (next->why && only_waits(mig, next)) {
+        mig->alarm = next->why;
+    } else {
+        mig->alarm = stall_reason(mig);
+    }
+
     const char *alarm = kw_migrator_alarm(mig->migrator);
     if (alarm) {
         kw_warning_ongoing("migration", ALARM_GRACE_MS,
@@ -246,36 +345,52 @@ static void execute_step(struct kw_migration *mig, const struct kw_migration_nex
     } else {
         kw_warning_clear("migration");
     }
+}
+
+static void execute_step(struct kw_migration *mig, const struct kw_migration_next *next) {
+    KW_ASSERT(!mig->busy);
+    mig->step_started_us = kw_clock_us();
+    update_alarm(mig, next);
+    mig->step = *next;
     if (next->action == KW_MIGRATION_WAIT) {
         if (next->wait_ms) kw_task_schedule(&mig->task, next->wait_ms);
         return;
     }
+
     mig->busy = true;
-    if (next->action == KW_MIGRATION_RECORD || next->action == KW_MIGRATION_FINISH) {
-        bool sent = next->action == KW_MIGRATION_RECORD ? record_next(mig) : finish(mig, next->why);
-        if (!sent) kw_migration_finish_step(mig, RETRY_MS);
-    } else {
-        kw_migration_step_run(mig);
+    if (sends_commands(next->action)) {
+        kw_migration_dispatch_step(mig);
+        return;
     }
+    bool sent = next->action == KW_MIGRATION_RECORD ? record_next(mig) : finish(mig, next->why);
+    if (!sent) kw_migration_finish_step(mig, RETRY_MS);
+}
+
+/* ---- what the planner needs to know */
+
+static bool has_transfer(const struct kw_migration *mig) {
+    return mig->op.step != KW_MIGRATION_ENDED && mig->op.transfer_count > 0;
 }
 
 static bool target_owns(const struct kw_migration *mig) {
     const struct kw_map *map = kw_migration_map(mig);
+    const struct kw_slot_set *window = &mig->op.window;
     int target = kw_map_find(map, mig->to.id);
-    unsigned slot = kw_slot_set_next(&mig->op.window, 0);
-    while (slot < KW_SLOT_COUNT && target >= 0 && map->owner[slot] == target) {
-        slot = kw_slot_set_next(&mig->op.window, slot + 1);
+    for (unsigned slot = kw_slot_set_next(window, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(window, slot + 1)) {
+        if (target < 0 || map->owner[slot] != target) return false;
     }
-    return slot == KW_SLOT_COUNT;
+    return true;
 }
 
 /* Returns the source. If it lost all slots in a failover that Keyway did not run, returns their current owner. */
 static const char *source_of(const struct kw_migration *mig) {
     const struct kw_map *map = kw_migration_map(mig);
     const struct kw_migration_transfer *transfer = &mig->op.transfers[0];
-    int source = kw_handover_primary(map, transfer->from), now = map->owner[kw_slot_set_next(&transfer->slots, 0)];
-    bool gone = !kw_map_owns_slots(map, source) && now >= 0 && now != kw_handover_primary(map, transfer->to);
-    return gone ? map->nodes[now].id : transfer->from;
+    if (kw_map_owns_slots(map, kw_handover_primary(map, transfer->from))) return transfer->from;
+
+    int owner = map->owner[kw_slot_set_next(&transfer->slots, 0)];
+    if (owner < 0 || owner == kw_handover_primary(map, transfer->to)) return transfer->from;
+    return map->nodes[owner].id;
 }
 
 /* Returns the probe of the current primary of the shard that the node `id` belongs to, or NULL. */
@@ -290,7 +405,8 @@ static bool formats_differ(const struct kw_migration *mig) {
     for (unsigned i = 0; i < mig->op.transfer_count; i++) {
         const struct kw_probe *source = primary_probe(mig, mig->op.transfers[i].from);
         const struct kw_probe *target = primary_probe(mig, mig->op.transfers[i].to);
-        if (source && target && !kw_node_info_reads_dumps(&target->info, &source->info)) return true;
+        if (!source || !target) continue;
+        if (!kw_node_info_reads_dumps(&target->info, &source->info)) return true;
     }
     return false;
 }
@@ -299,19 +415,80 @@ static bool formats_differ(const struct kw_migration *mig) {
 static bool has_hung_replica(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
     const struct kw_map *map = kw_migration_map(mig);
     int primary = kw_map_find(map, peer->id);
-    if (primary < 0 || (peer == &mig->from && !kw_migration_is_valkey(mig, peer))) return false;
+    if (primary < 0) return false;
+
+    /* A Redis source waits only for its in-sync set. Valkey's SETSLOT waits for every connected replica. */
+    if (peer == &mig->from && !kw_migration_is_valkey(mig, peer)) return false;
+
     for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
-        if (node->primary || node->primary_index != primary || node->failed) continue;
+        if (node->primary || node->primary_index != primary) continue;
+        if (node->failed) continue;
         const struct kw_probe *probe = kw_failover_node_probe(mig->options.failover, node->id);
         if (probe && probe->busy) return true;
     }
     return false;
 }
 
-/* A restore sends each key to the primary that owned its slot at the start. */
+/* Returns why no window may open now, or NULL. */
+static const char *find_hold(struct kw_migration *mig) {
+    const char *former_primary = kw_migrator_find_hold(mig->hold, kw_migration_map(mig), mig->op.transfers);
+    if (kw_failover_node_products_differ(mig->options.failover, NULL))
+        return "the cluster mixes Redis and Valkey. Run `keyway-cli status` for the fix";
+    if (former_primary) return former_primary;
+
+    /* Clients do not notice a wait between windows, so that is the time to wait for a hung replica. */
+    if (mig->op.step != KW_MIGRATION_READY) return NULL;
+    if (has_hung_replica(mig, &mig->from) || has_hung_replica(mig, &mig->to)) return KW_MIGRATION_REPLICA_REASON;
+    return NULL;
+}
+
+/*
+ * A Valkey target can take a slot from a Redis source before all of its keys have arrived. If a primary restarts as the
+ * other product, even an open window therefore waits, as if the primaries were down.
+ */
+static bool has_mixed_products(const struct kw_migration *mig) {
+    const struct kw_probe *source = kw_migration_probe(mig, &mig->from), *target = kw_migration_probe(mig, &mig->to);
+    if (!source || !target) return false;
+    return kw_node_info_products_differ(&source->info, &target->info);
+}
+
+static struct kw_migration_input build_input(struct kw_migration *mig) {
+    const struct kw_probe *target = kw_migration_probe(mig, &mig->to);
+    struct kw_migration_input input = {
+        .now_ms = kw_clock_ms(),
+        .op = &mig->op,
+        .nodes_known = knows_both_peers(mig),
+        .source_up = is_up(mig, &mig->from),
+        .target_up = is_up(mig, &mig->to),
+        .target_full = target && kw_migration_is_full(&target->info),
+        .target_lacks_module = kw_failover_node_lacks_module(mig->options.failover, mig->to.id),
+        .families_pending = kw_family_mover_record_delays_slots(kw_migration_state(mig), target),
+        .failover = mig->failover,
+        .target_failover = mig->failover && kw_migration_is_replaced(mig, &mig->to),
+        .pause_ms = kw_pace_wait_ms(&mig->pace, kw_clock_us()),
+        .progress = mig->progress,
+    };
+    if (!has_transfer(mig)) return input;
+
+    input.hold = find_hold(mig);
+    input.owned = target_owns(mig);
+    if (mig->op.step == KW_MIGRATION_READY) {
+        input.formats_differ = formats_differ(mig);
+    } else if (has_mixed_products(mig)) {
+        input.source_up = input.target_up = false;
+    }
+    return input;
+}
+
+/* ---- automatic migrations (affinity.h) */
+
 static bool may_start_automatic(const struct kw_migration *mig) {
+    if (mig->failover) return false;
+
+    /* A restore sends each key to the primary that owned its slot at the start. */
     bool is_restoring = kw_meta_state_version(kw_migration_state(mig), KW_META_FAMILIES, KW_RESTORE_KEY) != 0;
-    return !mig->failover && !is_restoring && !kw_family_mover_record_delays_slots(kw_migration_state(mig), NULL);
+    if (is_restoring) return false;
+    return !kw_family_mover_record_delays_slots(kw_migration_state(mig), NULL);
 }
 
 /* Submits the moved slots, atomically with the migration that moves more of them, unless `op` is NULL. */
@@ -343,9 +520,11 @@ static void plan_affinity(struct kw_migration *mig) {
     struct kw_arg recorded = kw_meta_state_value(kw_migration_state(mig), KW_META_CLUSTER, KW_AFFINITY_KEY);
     if (mig->migrator->affinity.count == 0 && recorded.len == 0) return;
     kw_task_schedule(&mig->task, AFFINITY_CHECK_MS);
-    if (now_ms - mig->phase_started_ms < AFFINITY_CHECK_MS || !may_start_automatic(mig)) return;
-    if (kw_affinity_plan(&mig->migrator->affinity, kw_migration_map(mig), ttl_ms, now_ms, &op) &&
-        !kw_migrator_find_hold(mig->hold, kw_migration_map(mig), op.transfers)) {
+    if (now_ms - mig->phase_started_ms < AFFINITY_CHECK_MS) return;
+    if (!may_start_automatic(mig)) return;
+
+    bool is_due = kw_affinity_plan(&mig->migrator->affinity, kw_migration_map(mig), ttl_ms, now_ms, &op);
+    if (is_due && !kw_migrator_find_hold(mig->hold, kw_migration_map(mig), op.transfers)) {
         kw_log(KW_LOG_NOTICE, "migration: Colocating slots that are often used together, or separating those that no "
                               "longer are ('move-together-for').");
         KW_ASSERT(!mig->busy && op.transfer_count > 0);
@@ -356,68 +535,71 @@ static void plan_affinity(struct kw_migration *mig) {
     kw_migration_op_deinit(&op);
 }
 
-/*
- * A Valkey target can take a slot from a Redis source before all of its keys have arrived. If a primary restarts as the
- * other product, even an open window therefore waits.
- */
-static bool has_mixed_peers(const struct kw_migration *mig) {
-    const struct kw_probe *source = kw_migration_probe(mig, &mig->from), *target = kw_migration_probe(mig, &mig->to);
-    return source && target && kw_node_info_products_differ(&source->info, &target->info);
-}
+/* ---- the control loop */
 
 static void evaluate(uv_timer_t *timer) {
     struct kw_migration *mig = timer->data;
     mig->sending.awaits_target = false;
-    if (!mig->is_leader || mig->busy || mig->task.closing) return;
-    const struct kw_migration_op *op = &mig->op;
-    bool runs = op->step != KW_MIGRATION_ENDED && op->transfer_count > 0;
-    struct kw_migration_next next;
-    if (mig->reconnected && (mig->progress.begun || mig->progress.staged)) kw_migration_reset_progress(mig);
+    if (!mig->is_leader || mig->task.closing) return;
+    if (mig->busy) return; /* the end of the step schedules another evaluation */
+
+    /* A new connection may mean that a primary has restarted, and has lost what the earlier steps did. */
+    bool has_prepared_nodes = mig->progress.begun || mig->progress.staged;
+    if (mig->reconnected && has_prepared_nodes) kw_migration_reset_progress(mig);
     mig->reconnected = false;
-    connect_peer(mig, &mig->from, runs ? source_of(mig) : NULL);
-    connect_peer(mig, &mig->to, runs ? op->transfers[0].to : NULL);
-    const struct kw_probe *target = kw_migration_probe(mig, &mig->to);
-    struct kw_migration_input world = {
-        .now_ms = kw_clock_ms(),
-        .op = op,
-        .nodes_known = mig->from.link && mig->to.link,
-        .source_up = is_up(mig, &mig->from),
-        .target_up = is_up(mig, &mig->to),
-        .target_full = target && kw_migration_is_full(&target->info),
-        .target_lacks_module = kw_failover_node_lacks_module(mig->options.failover, mig->to.id),
-        .families_pending = kw_family_mover_record_delays_slots(kw_migration_state(mig), target),
-        .formats_differ = runs && op->step == KW_MIGRATION_READY && formats_differ(mig),
-        .hold = runs ? kw_migrator_find_hold(mig->hold, kw_migration_map(mig), op->transfers) : NULL,
-        .owned = runs && target_owns(mig),
-        .failover = mig->failover,
-        .target_failover = mig->failover && kw_migration_is_replaced(mig, &mig->to),
-        .pause_ms = kw_pace_wait_ms(&mig->pace, kw_clock_us()),
-        .progress = mig->progress,
-    };
-    /* Clients do not notice a wait between windows. */
-    if (!world.hold && op->step == KW_MIGRATION_READY &&
-        (has_hung_replica(mig, &mig->from) || has_hung_replica(mig, &mig->to)))
-        world.hold = KW_MIGRATION_REPLICA_REASON;
-    if (runs && kw_failover_node_products_differ(mig->options.failover, NULL))
-        world.hold = "the cluster mixes Redis and Valkey. Run `keyway-cli status` for the fix";
-    if (op->step != KW_MIGRATION_READY && has_mixed_peers(mig)) world.source_up = world.target_up = false;
-    kw_migration_plan(&next, &world);
+
+    if (has_transfer(mig)) {
+        connect_peer(mig, &mig->from, source_of(mig));
+        connect_peer(mig, &mig->to, mig->op.transfers[0].to);
+    } else {
+        forget_peer(&mig->from);
+        forget_peer(&mig->to);
+    }
+
+    struct kw_migration_input input = build_input(mig);
+    struct kw_migration_next next;
+    kw_migration_plan(&next, &input);
     kw_migrator_admit(mig, &next);
     await_authority(mig, &next);
     execute_step(mig, &next);
-    const struct kw_migrator *migrator = mig->migrator;
-    if (mig == migrator->sources && migrator->op.step == KW_MIGRATION_ENDED) plan_affinity(mig);
+
+    bool is_first_loop = mig == mig->migrator->sources;
+    if (is_first_loop && mig->migrator->op.step == KW_MIGRATION_ENDED) plan_affinity(mig);
 }
 
 /* ---- committed operations */
 
-/* Returns true if only another source, or a cancellation, has changed the record. */
-static bool is_unaffected(const struct kw_migration *mig, const struct kw_migration_op *before) {
+/* Returns true if the progress is still valid, as when another source or a cancellation has changed the record. */
+static bool is_same_phase(const struct kw_migration *mig, const struct kw_migration_op *before) {
     const struct kw_migration_op *op = &mig->op;
-    if (before->step != op->step || before->transfer_count == 0 || op->transfer_count == 0) return false;
+    if (before->step != op->step) return false;
+    if (before->transfer_count == 0 || op->transfer_count == 0) return false;
     if (op->step != KW_MIGRATION_READY) return memcmp(&before->window, &op->window, sizeof(op->window)) == 0;
-    return before->paused == op->paused && !(mig->busy && mig->step.action == KW_MIGRATION_RECORD) &&
-           memcmp(&before->transfers[0].slots, &op->transfers[0].slots, sizeof(op->window)) == 0;
+
+    /* In READY, the progress is the measurement of the next window. */
+    if (before->paused != op->paused) return false;
+    bool is_recording = mig->busy && mig->step.action == KW_MIGRATION_RECORD;
+    if (is_recording) return false;
+    return memcmp(&before->transfers[0].slots, &op->transfers[0].slots, sizeof(op->window)) == 0;
+}
+
+static void enter_phase(struct kw_migration *mig) {
+    enum kw_migration_step phase = mig->op.step;
+    mig->progress = (struct kw_migration_progress){.quiet_ms = mig->progress.quiet_ms};
+    mig->phase_started_ms = kw_clock_ms();
+    mig->stall = (struct kw_migration_stall){0};
+    mig->atomic_state.window = (struct kw_migration_atomic_window){0};
+    mig->alarm = NULL;
+    mig->backup_key[0] = '\0';
+    mig->keys = 0;
+    mig->sending.has_renamed = false;
+    kw_str_clear(&mig->sending.unreleased);
+
+    /* OPEN continues the copy that STAGING has begun, and its size is reported until the window ends. */
+    if (phase == KW_MIGRATION_OPEN) return;
+    if (phase != KW_MIGRATION_CLAIM) mig->copied_bytes.committed = mig->copied_bytes.pending = 0;
+    mig->parts = (struct kw_migration_parts){.slot = -1, .ack = mig->parts.ack};
+    if (phase == KW_MIGRATION_STAGING) mig->parts.slot = (int)kw_slot_set_next(&mig->op.window, 0);
 }
 
 void kw_migration_load(struct kw_migration *mig, int transfer) {
@@ -427,59 +609,64 @@ void kw_migration_load(struct kw_migration *mig, int transfer) {
         kw_migration_op_copy(&mig->op, &mig->migrator->op);
         kw_migration_op_focus(&mig->op, (unsigned)transfer);
     }
+
     if (before.step == KW_MIGRATION_ENDED) kw_pace_begin(&mig->pace, kw_clock_us());
     if (mig->op.step == KW_MIGRATION_ENDED) {
         mig->atomic_state.failures = 0;
         mig->timely_slots = 0;
         mig->expire_ms = KW_MIGRATION_EXPIRE_MS;
     }
-    if (!is_unaffected(mig, &before)) {
-        mig->progress = (struct kw_migration_progress){.quiet_ms = mig->progress.quiet_ms};
-        mig->phase_started_ms = kw_clock_ms();
-        mig->stall = (struct kw_migration_stall){0};
-        mig->atomic_state.window = (struct kw_migration_atomic_window){0};
-        mig->alarm = NULL;
-        mig->spare[0] = '\0';
-        mig->keys = 0;
-        mig->sending.has_renamed = false;
-        if (mig->op.step != KW_MIGRATION_OPEN && mig->op.step != KW_MIGRATION_CLAIM)
-            mig->copied_bytes.committed = mig->copied_bytes.pending = 0;
-        if (mig->op.step != KW_MIGRATION_OPEN) mig->parts = (struct kw_migration_parts){-1, .ack = mig->parts.ack};
-        if (mig->op.step == KW_MIGRATION_STAGING) mig->parts.slot = (int)kw_slot_set_next(&mig->op.window, 0);
-        kw_str_clear(&mig->sending.unreleased);
-    }
+    if (!is_same_phase(mig, &before)) enter_phase(mig);
     kw_migration_op_deinit(&before);
+}
+
+/* A planned failover that waits for the window's handover does not count. The two would wait for each other. */
+static bool is_failover_running(const struct kw_meta_state *state) {
+    struct kw_pages_table_item item;
+    struct kw_failover_op op;
+    if (!kw_meta_state_get(state, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item)) return false;
+    if (!kw_failover_op_parse(&op, item.value, item.value_len)) return true;
+    return !kw_handover_blocks_failover(state, &op);
 }
 
 /* Resets the progress when a failover starts or ends, so that the nodes are queried again. */
 static void load_failover(struct kw_migration *mig) {
-    const struct kw_meta_state *state = kw_migration_state(mig);
-    struct kw_pages_table_item item;
-    struct kw_failover_op op;
-    bool exists = kw_meta_state_get(state, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item);
-    if (exists && kw_failover_op_parse(&op, item.value, item.value_len))
-        exists = !kw_handover_blocks_failover(state, &op);
-    if (exists != mig->failover) kw_migration_reset_progress(mig);
-    if (exists && !mig->failover && kw_migration_atomic_on_failover(mig)) reconnect(mig, &mig->from);
-    mig->failover = exists;
+    bool is_running = is_failover_running(kw_migration_state(mig));
+    if (is_running == mig->failover) return;
+
+    kw_migration_reset_progress(mig);
+    if (is_running) {
+        bool polls_failed_source = kw_migration_atomic_on_failover(mig);
+        if (polls_failed_source) reconnect(mig, &mig->from);
+    }
+    mig->failover = is_running;
+}
+
+static void change_role(struct kw_migration *mig, bool is_leader) {
+    mig->is_leader = is_leader;
+
+    /* This node may lead again before the replies arrive. They could then describe keys that have moved since. */
+    mig->step_ok = false;
+    mig->step_halted = true;
+    kw_node_command_deinit(&mig->sending.expiries);
+    kw_args_deinit(&mig->atomic_state.libraries);
+    kw_pace_begin(&mig->pace, kw_clock_us());
+
+    /* The previous leader may have scripts in flight, and may have extended their deadlines to the limit. */
+    kw_migration_reset_progress(mig);
+    mig->progress.quiet_ms = kw_clock_ms() + KW_MIGRATION_EXPIRE_MAX_MS;
+}
+
+static bool has_work(const struct kw_migration *mig) {
+    if (mig == mig->migrator->sources) return true; /* the first loop plans the automatic migrations */
+    if (mig->op.step != KW_MIGRATION_ENDED) return true;
+    return mig->from.link || mig->to.link; /* it has yet to disconnect */
 }
 
 void kw_migration_refresh(struct kw_migration *mig, bool is_leader) {
-    if (is_leader != mig->is_leader) {
-        mig->is_leader = is_leader;
-        /* This node may lead again before the replies arrive. They could then describe keys that have moved since. */
-        mig->step_ok = false;
-        mig->step_halted = true;
-        kw_node_command_deinit(&mig->sending.expiries);
-        kw_args_deinit(&mig->atomic_state.libraries);
-        kw_pace_begin(&mig->pace, kw_clock_us());
-        kw_migration_reset_progress(mig); /* the previous leader may have commands in flight */
-        mig->progress.quiet_ms = kw_clock_ms() + KW_MIGRATION_EXPIRE_MAX_MS;
-    }
+    if (is_leader != mig->is_leader) change_role(mig, is_leader);
     load_failover(mig);
-    /* The others have nothing to do without a transfer, except to disconnect. */
-    if (mig == mig->migrator->sources || mig->op.step != KW_MIGRATION_ENDED || mig->from.link || mig->to.link)
-        kw_task_schedule(&mig->task, 0);
+    if (has_work(mig)) kw_task_schedule(&mig->task, 0);
 }
 
 /* ---- lifecycle */
@@ -498,8 +685,10 @@ static void destroy(void *owner) {
     kw_args_deinit(&mig->atomic_state.libraries);
     kw_args_deinit(&mig->atomic_state.latest);
     kw_migration_op_deinit(&mig->op);
+
     KW_ASSERT(mig->migrator->open_tasks > 0);
-    if (--mig->migrator->open_tasks > 0) return;
+    mig->migrator->open_tasks--;
+    if (mig->migrator->open_tasks > 0) return;
     kw_migration_op_deinit(&mig->migrator->op);
     kw_free(mig->migrator);
 }
@@ -517,6 +706,6 @@ void kw_migration_init(struct kw_migration *mig, uv_loop_t *loop, struct kw_migr
 
 void kw_migration_stop(struct kw_migration *mig) {
     kw_task_close(&mig->task);
-    connect_peer(mig, &mig->from, NULL);
-    connect_peer(mig, &mig->to, NULL);
+    forget_peer(&mig->from);
+    forget_peer(&mig->to);
 }

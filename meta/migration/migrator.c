@@ -29,8 +29,8 @@ static bool can_overlap(const struct kw_map *map, const struct kw_migration_tran
 /* ---- admission */
 
 static bool is_atomic(const struct kw_migration *mig) {
-    return mig->op.step == KW_MIGRATION_READY ? kw_migration_atomic_is_chosen(mig)
-                                              : mig->op.step == KW_MIGRATION_ATOMIC;
+    if (mig->op.step == KW_MIGRATION_READY) return kw_migration_atomic_is_chosen(mig);
+    return mig->op.step == KW_MIGRATION_ATOMIC;
 }
 
 /* Returns true if MEASURE has set `fallback`. A reset in the middle of its last call leaves only `measured` set. */
@@ -40,42 +40,64 @@ static bool has_chosen(const struct kw_migration *mig) {
 
 /* Returns true if the source has a window or is choosing one. */
 static bool is_active(const struct kw_migration *mig) {
-    return mig->op.transfer_count > 0 && (kw_migration_op_has_window(&mig->op) || mig->busy || has_chosen(mig));
+    if (mig->op.transfer_count == 0) return false;
+    if (kw_migration_op_has_window(&mig->op)) return true;
+    return mig->busy || has_chosen(mig);
 }
 
-/* Further sources would add to the load that throttling reduces, so they join only at full speed. */
 static bool may_open_window(const struct kw_migration *mig) {
+    bool will_be_atomic = has_chosen(mig) && kw_migration_atomic_is_chosen(mig);
     unsigned active = 0;
     for (const struct kw_migration *other = mig->migrator->sources; other < mig->migrator->sources + SOURCES; other++) {
         if (other == mig || !is_active(other)) continue;
         if (!can_overlap(kw_migration_map(mig), mig->op.transfers, other->op.transfers)) return false;
-        if (is_atomic(other) || (has_chosen(mig) && kw_migration_atomic_is_chosen(mig))) return false;
+        if (will_be_atomic || is_atomic(other)) return false;
         active++;
     }
-    return active == 0 || (active < ACTIVE_MAX && kw_migrator_pace(mig->migrator) == 100);
+    if (active == 0) return true;
+    if (active >= ACTIVE_MAX) return false;
+
+    /* Further sources would add to the load that throttling reduces, so they join only at full speed. */
+    return kw_migrator_pace(mig->migrator) == 100;
 }
 
 /* Returns true if the action sends keys to the target, or interferes with such a batch. */
 static bool uses_target(const struct kw_migration *mig, enum kw_migration_action action) {
-    return action == KW_MIGRATION_SEND || action == KW_MIGRATION_INSTALL ||
-           (action == KW_MIGRATION_ACCEPT && (mig->has_failed_batch || mig->sending.unreleased.len));
+    switch (action) {
+    case KW_MIGRATION_SEND:
+    case KW_MIGRATION_INSTALL: return true;
+    case KW_MIGRATION_ACCEPT: return mig->has_failed_batch || mig->sending.unreleased.len;
+    default: return false;
+    }
 }
 
-/* Proxies can hold back notifications for only one batch, and a repair closes all of the target's MIGRATE connections.
- */
 static bool needs_target_alone(const struct kw_migration *mig, enum kw_migration_action action) {
-    return action == KW_MIGRATION_ACCEPT || !mig->sending.shares_target;
+    /* A repair closes all of the target's MIGRATE connections, including those of other sources. */
+    if (action == KW_MIGRATION_ACCEPT) return true;
+
+    /* Proxies can hold back the notifications of only one batch at a time. */
+    return !mig->sending.shares_target;
+}
+
+static bool must_yield_to(const struct kw_migration *mig, enum kw_migration_action action,
+                          const struct kw_migration *other) {
+    bool is_exclusive = needs_target_alone(mig, action);
+    if (other->busy && uses_target(other, other->step.action)) {
+        if (is_exclusive) return true;
+        if (needs_target_alone(other, other->step.action)) return true;
+    }
+
+    /* Sources that share the target could otherwise starve one that needs it to itself. */
+    if (!is_exclusive && other->sending.awaits_target) return true;
+
+    /* A marker would end the hold on the notifications of the other's failed batch. Wait, unless it is stalled. */
+    if (action != KW_MIGRATION_SEND) return false;
+    return other->sending.unreleased.len && !other->alarm;
 }
 
 static bool may_use_target(const struct kw_migration *mig, enum kw_migration_action action) {
-    bool alone = needs_target_alone(mig, action);
     for (const struct kw_migration *other = mig->migrator->sources; other < mig->migrator->sources + SOURCES; other++) {
-        if (other == mig) continue;
-        if (other->busy && uses_target(other, other->step.action) &&
-            (alone || needs_target_alone(other, other->step.action)))
-            return false;
-        if (!alone && other->sending.awaits_target) return false;
-        if (action == KW_MIGRATION_SEND && other->sending.unreleased.len && !other->alarm) return false;
+        if (other != mig && must_yield_to(mig, action, other)) return false;
     }
     return true;
 }
@@ -88,22 +110,32 @@ static bool is_recording(const struct kw_migrator *migrator) {
     return false;
 }
 
-void kw_migrator_admit(struct kw_migration *mig, struct kw_migration_next *next) {
-    enum kw_migration_action action = next->action;
-    bool opens =
-        mig->op.step == KW_MIGRATION_READY && (action == KW_MIGRATION_MEASURE || action == KW_MIGRATION_RECORD);
-    unsigned wait_ms = 0;
-    if (action == KW_MIGRATION_FINISH && kw_migration_op_has_window(&mig->migrator->op)) {
-        wait_ms = WINDOW_TURN_MS;
-    } else if (opens && !may_open_window(mig)) {
-        mig->progress.ready = mig->progress.measured = false;
-        wait_ms = WINDOW_TURN_MS;
-    } else if (action == KW_MIGRATION_RECORD && is_recording(mig->migrator)) {
-        wait_ms = TURN_MS;
-    } else if (uses_target(mig, action) && !may_use_target(mig, action)) {
+/* Returns how long the action must wait for other sources, in milliseconds, or 0 if it may run. */
+static unsigned request_turn(struct kw_migration *mig, enum kw_migration_action action) {
+    switch (action) {
+    case KW_MIGRATION_FINISH:
+        /* Another source's window must be completed first. */
+        return kw_migration_op_has_window(&mig->migrator->op) ? WINDOW_TURN_MS : 0;
+
+    case KW_MIGRATION_MEASURE:
+    case KW_MIGRATION_RECORD:
+        if (mig->op.step == KW_MIGRATION_READY && !may_open_window(mig)) {
+            mig->progress.ready = mig->progress.measured = false; /* so that it no longer counts as active */
+            return WINDOW_TURN_MS;
+        }
+        if (action == KW_MIGRATION_RECORD && is_recording(mig->migrator)) return TURN_MS;
+        return 0;
+
+    default:
+        if (!uses_target(mig, action)) return 0;
+        if (may_use_target(mig, action)) return 0;
         mig->sending.awaits_target = needs_target_alone(mig, action);
-        wait_ms = TURN_MS;
+        return TURN_MS;
     }
+}
+
+void kw_migrator_admit(struct kw_migration *mig, struct kw_migration_next *next) {
+    unsigned wait_ms = request_turn(mig, next->action);
     if (wait_ms) *next = (struct kw_migration_next){.action = KW_MIGRATION_WAIT, .wait_ms = wait_ms};
 }
 
@@ -142,14 +174,26 @@ static bool fits(const struct kw_migrator *migrator, const struct assignment *as
     return assignment->count < ACTIVE_MAX;
 }
 
-/* Assigns the transfers that have a window, or else those that fit. `known` selects those that already had a source. */
-static void assign(const struct kw_migrator *migrator, struct assignment *assignment, bool with_window, bool known) {
+static unsigned first_free_source(const struct assignment *assignment) {
+    KW_ASSERT(assignment->count < SOURCES);
+    unsigned source = 0;
+    while (assignment->transfers[source] >= 0) source++;
+    return source;
+}
+
+enum candidates { WITH_WINDOW, FITTING };
+enum placement { PREVIOUS_SOURCE, FREE_SOURCE };
+
+static void assign(const struct kw_migrator *migrator, struct assignment *assignment, enum candidates candidates,
+                   enum placement placement) {
     const struct kw_migration_op *op = &migrator->op;
     for (unsigned i = 0; i < op->transfer_count && assignment->count < SOURCES; i++) {
-        bool eligible = with_window ? kw_migration_op_step(op, i) != KW_MIGRATION_READY : fits(migrator, assignment, i);
-        if (!eligible || is_assigned(assignment, i)) continue;
-        unsigned source = known ? previous_source(migrator, i) : 0;
-        while (!known && assignment->transfers[source] >= 0) source++;
+        if (is_assigned(assignment, i)) continue;
+        bool has_window = kw_migration_op_step(op, i) != KW_MIGRATION_READY;
+        bool is_candidate = candidates == WITH_WINDOW ? has_window : fits(migrator, assignment, i);
+        if (!is_candidate) continue;
+
+        unsigned source = placement == PREVIOUS_SOURCE ? previous_source(migrator, i) : first_free_source(assignment);
         if (source == SOURCES || assignment->transfers[source] >= 0) continue;
         assignment->transfers[source] = (int)i;
         assignment->count++;
@@ -160,10 +204,11 @@ static void assign_transfers(struct kw_migrator *migrator) {
     struct assignment assignment = {0};
     for (unsigned i = 0; i < SOURCES; i++) assignment.transfers[i] = -1;
     if (migrator->op.step != KW_MIGRATION_ENDED) {
-        assign(migrator, &assignment, true, true);
-        assign(migrator, &assignment, true, false);
-        assign(migrator, &assignment, false, true);
-        assign(migrator, &assignment, false, false);
+        /* Windows must be completed, so they come first. A transfer stays with the loop that has its progress. */
+        assign(migrator, &assignment, WITH_WINDOW, PREVIOUS_SOURCE);
+        assign(migrator, &assignment, WITH_WINDOW, FREE_SOURCE);
+        assign(migrator, &assignment, FITTING, PREVIOUS_SOURCE);
+        assign(migrator, &assignment, FITTING, FREE_SOURCE);
         if (assignment.count == 0) assignment.transfers[0] = 0; /* it records the end */
     }
     for (unsigned i = 0; i < SOURCES; i++) kw_migration_load(&migrator->sources[i], assignment.transfers[i]);
@@ -198,7 +243,10 @@ static void load_op(struct kw_migrator *migrator, bool is_leader) {
     assign_transfers(migrator);
 }
 
-/* A new leader can still apply its predecessor's last record. Its own records only repeat its table. */
+/*
+ * Loads the table after a change of role, or if the record differs from it. A new leader may apply its predecessor's
+ * last record late. The leader's own records match its table, which keeps the entries that are only in memory.
+ */
 static void load_affinity(struct kw_migrator *migrator, bool is_leader) {
     const struct kw_meta_state *state = kw_migration_state(migrator->sources);
     uint64_t version = kw_meta_state_version(state, KW_META_CLUSTER, KW_AFFINITY_KEY);
@@ -221,7 +269,9 @@ void kw_migrator_update(struct kw_migrator *migrator) {
 /* ---- status and reports */
 
 static bool needs_operator(const struct kw_migration *mig) {
-    return mig->alarm == mig->hold || (mig->alarm == mig->stall.reason && mig->stall.rejected);
+    bool awaits_former_primary = mig->alarm == mig->hold;
+    bool is_rejected = mig->alarm == mig->stall.reason && mig->stall.rejected;
+    return awaits_former_primary || is_rejected;
 }
 
 /* Returns a source that is stalled, or NULL. Prefers one that needs an operator. */
@@ -229,7 +279,8 @@ static const struct kw_migration *find_stalled(const struct kw_migrator *migrato
     const struct kw_migration *found = NULL;
     for (unsigned i = 0; migrator && i < SOURCES; i++) {
         const struct kw_migration *mig = &migrator->sources[i];
-        if (!mig->is_leader || !mig->alarm || !mig->alarm[0]) continue;
+        if (!mig->is_leader) continue;
+        if (!mig->alarm || !mig->alarm[0]) continue;
         if (!found || needs_operator(mig)) found = mig;
     }
     return found;
@@ -264,8 +315,9 @@ unsigned long long kw_migrator_copied_bytes(const struct kw_migrator *migrator) 
 }
 
 void kw_migrator_report_coaccess(struct kw_migrator *migrator, unsigned slot, unsigned anchor) {
-    struct kw_migration *mig = migrator ? migrator->sources : NULL;
-    if (!mig || !mig->is_leader || mig->options.settings->affinity_ttl_s == 0) return;
+    if (!migrator) return;
+    struct kw_migration *mig = migrator->sources;
+    if (!mig->is_leader || mig->options.settings->affinity_ttl_s == 0) return;
     kw_affinity_record(&migrator->affinity, kw_migration_map(mig), slot, anchor, kw_clock_ms());
     kw_task_schedule(&mig->task, COACCESS_MS); /* wait for related reports, which arrive together */
 }
@@ -305,7 +357,11 @@ void kw_migrator_close(struct kw_migrator *migrator) {
     for (unsigned i = 0; i < SOURCES; i++) kw_migration_stop(&migrator->sources[i]);
 }
 
-/* A stale claim to exactly a shard's slots only demotes its primary. Any other claim makes the servers delete keys. */
+/*
+ * A shard keeps its slots as they are until its replaced primary has rejoined. That node may return with its old claim.
+ * If the claim wins and covers exactly the shard's slots, it only demotes the current primary. After a migration it
+ * would cover different slots, and a node that loses only some of its slots deletes their keys.
+ */
 const char *kw_migrator_find_hold(char out[KW_MIGRATION_HOLD_SIZE], const struct kw_map *map,
                                   const struct kw_migration_transfer *transfer) {
     const struct kw_map_node *node = kw_map_find_replaced(map, kw_handover_primary(map, transfer->from));

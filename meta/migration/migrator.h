@@ -1,7 +1,7 @@
 /*
  * Slot migration. The leader executes the steps that cluster/migration/plan.h chooses, and records them so that
  * a new leader can resume. A failover takes priority, and the migration continues afterward. An operation starts when
- * its record is written (meta/migration/commands.c).
+ * its record is written (commands.c). migration.c has the overview.
  *
  * Loop thread only.
  */

@@ -3,11 +3,16 @@
  * target, and the leader passes only the acknowledgments. docs/decisions/0029-copy-in-parts.md describes the protocol,
  * and module/mover/slot_copies.c has the nodes' side.
  *
+ * In each step, the source gets the target's latest acknowledgment and sends the next part (on_sent()). The target then
+ * applies it to a hidden copy (on_applied()). Clients keep using the keys, and later parts carry their changes. Once
+ * the copies have caught up and the slot is open, LOCK locks the keys and COPY sends the last changes. SEND deletes the
+ * keys on the source, and renames the copies on the target.
+ *
  * While there is more to read and no key is locked, the nodes work at the same time: the source reads a part, the
- * target applies the previous one, and its replicas apply earlier ones. After any surprise, the nodes take turns for a
- * step.
+ * target applies the previous one, and its replicas apply earlier ones. Otherwise, the nodes take turns.
  */
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/clock.h"
 #include "base/log.h"
@@ -20,21 +25,21 @@ enum { REPLICA_WAIT_MS = 100, UNCONFIRMED_MAX = 8, MISSES_MAX = 8 };
 enum { OVERHEAD_US = 250 }; /* what a part costs a node outside the module: the script, the sockets and the AOF */
 
 bool kw_migration_parts_are_supported(const struct kw_migration *mig) {
-    return kw_migration_probe(mig, &mig->from)->info.has_module && kw_migration_probe(mig, &mig->to)->info.has_module &&
-           !mig->parts.has_failed;
+    if (mig->parts.has_failed) return false;
+    return kw_migration_probe(mig, &mig->from)->info.has_module && kw_migration_probe(mig, &mig->to)->info.has_module;
 }
 
 static bool on_waited(struct kw_migration *mig, const redisReply *reply) {
     if (!reply || mig->task.closing) return false;
-    mig->confirmed &= kw_redis_reply_int(reply, 0) >= kw_migration_step_count_replicas(mig, &mig->to, true);
-    if (!mig->confirmed) mig->parts.unconfirmed = UNCONFIRMED_MAX - 1; /* the next part waits too */
+    mig->step_achieved &= kw_redis_reply_int(reply, 0) >= kw_migration_replicas_count_in_sync(mig, &mig->to);
+    if (!mig->step_achieved) mig->parts.unconfirmed = UNCONFIRMED_MAX - 1; /* the next part waits too */
     return true;
 }
 
 /* Keeps the copy from running ahead of the target's replicas, which durable writes and the lease depend on. */
 static void wait_for_replicas(struct kw_migration *mig) {
     kw_migration_step_command(mig, &mig->to, on_waited, "WAIT %lld %d",
-                              kw_migration_step_count_replicas(mig, &mig->to, true), REPLICA_WAIT_MS);
+                              kw_migration_replicas_count_in_sync(mig, &mig->to), REPLICA_WAIT_MS);
 }
 
 /* ---- before the window opens */
@@ -56,7 +61,7 @@ void kw_migration_parts_stage(struct kw_migration *mig) {
                               mig->parts.slot, mig->to.id);
 }
 
-/* No client may reach the target before ACCEPT. */
+/* Ends the import, because clients could otherwise follow ASK to the target between MARK and ACCEPT (see mark.c). */
 void kw_migration_parts_unstage(struct kw_migration *mig) {
     if (kw_migration_is_valkey(mig, &mig->to)) return;
     kw_migration_step_command(mig, &mig->to, kw_migration_step_check_reply, "CLUSTER SETSLOT %d STABLE",
@@ -64,7 +69,7 @@ void kw_migration_parts_unstage(struct kw_migration *mig) {
 }
 
 static bool on_discarded(struct kw_migration *mig, const redisReply *reply) {
-    mig->confirmed &= kw_redis_reply_int(reply, 0) == 1;
+    mig->step_achieved &= kw_redis_reply_int(reply, 0) == 1;
     return kw_migration_step_check_reply(mig, reply);
 }
 
@@ -89,7 +94,7 @@ void kw_migration_parts_make_room(struct kw_migration *mig) {
     if (kw_slot_set_count(&mig->op.window) == 1) send_discard(mig, kw_migration_step_ignore_error);
 }
 
-/* The source may be down. It stops following by itself. */
+/* The step does not wait for the source, which may be down. It eventually stops tracking the keys by itself. */
 void kw_migration_parts_discard(struct kw_migration *mig) {
     mig->parts.lacks_memory |= kw_migration_is_full(&kw_migration_probe(mig, &mig->to)->info);
     kw_migration_parts_delete_copies(mig);
@@ -109,7 +114,7 @@ void kw_migration_parts_discard(struct kw_migration *mig) {
  */
 static void record_work(struct kw_migration *mig, uint64_t target_us) {
     const struct kw_migration_part *part = &mig->parts.applying;
-    uint64_t busy_us = target_us > part->source_us ? target_us : part->source_us;
+    uint64_t busy_us = MAX(target_us, part->source_us);
     uint64_t change_us = busy_us * part->change_cost / (1ULL + part->cost + part->change_cost);
     struct kw_pace_work work = {part->cost / KW_MIGRATION_KEY_BYTES, mig->step_started_us + change_us,
                                 OVERHEAD_US + busy_us - change_us};
@@ -119,31 +124,48 @@ static void record_work(struct kw_migration *mig, uint64_t target_us) {
 
 static void send_apply(struct kw_migration *mig);
 
-/* A part can be repeated, so a busy node need not restart the window. */
+/* APPLY can overtake its part, which travels on the cluster bus. Repeating it is much cheaper than taking turns. */
+static bool may_repeat_apply(const struct kw_migration *mig) {
+    if (mig->parts.misses >= MISSES_MAX || mig->parts.slot < 0) return false;
+    return kw_migration_step_can_continue(mig, &mig->to);
+}
+
 static bool on_applied(struct kw_migration *mig, const redisReply *reply) {
     struct kw_migration_parts *parts = &mig->parts;
     const redisReply *ack = kw_redis_reply_at(reply, ACK);
-    if (!kw_migration_step_check_reply(mig, reply) || !kw_redis_reply_is(ack, REDIS_REPLY_STRING)) return mig->is_late;
-    /* This command can overtake its part on the cluster bus. Asking again is much cheaper than taking turns. */
+
+    /* A part can be repeated, so a late script does not fail the step. */
+    if (!kw_migration_step_check_reply(mig, reply)) return mig->is_late;
+    if (!kw_redis_reply_is(ack, REDIS_REPLY_STRING)) return false;
+
     bool is_missing = strncmp(ack->str, parts->applying.id, strlen(parts->applying.id)) != 0;
-    if (is_missing && ++parts->misses < MISSES_MAX && parts->slot >= 0 &&
-        kw_migration_step_can_continue(mig, &mig->to)) {
-        send_apply(mig);
-        return true;
+    if (is_missing) {
+        parts->misses++;
+        if (may_repeat_apply(mig)) {
+            send_apply(mig);
+            return true;
+        }
     }
+
     record_work(mig, (uint64_t)kw_redis_reply_int(kw_redis_reply_at(reply, TARGET_US), 0));
     kw_str_set(&parts->ack, ack->str, ack->len);
     parts->has_ack = true;
-    if (!parts->applying.id[0] || strcmp(ack->str, parts->applying.id) != 0) return true;
+
+    bool is_applied = parts->applying.id[0] && strcmp(ack->str, parts->applying.id) == 0;
+    if (!is_applied) return true;
     mig->stall = (struct kw_migration_stall){0};
     if (parts->applying.is_ready) parts->outcome = KW_COPY_READY;
     return true;
 }
 
+/* lua/scripts/migration/send_part.lua describes the modes. */
 static const char *mode_of(const struct kw_migration *mig) {
     if (mig->op.step == KW_MIGRATION_STAGING) return kw_migration_is_valkey(mig, &mig->to) ? "foreign" : "stage";
-    if (mig->step.action == KW_MIGRATION_COPY) return mig->progress.batch == KW_BATCH_LOCKED ? "finish" : "follow";
-    return mig->step.action == KW_MIGRATION_LOCK ? "lock" : "commit";
+    switch (mig->step.action) {
+    case KW_MIGRATION_COPY: return mig->progress.batch == KW_BATCH_LOCKED ? "finish" : "follow";
+    case KW_MIGRATION_LOCK: return "lock";
+    default: return "commit";
+    }
 }
 
 static void send_apply(struct kw_migration *mig) {
@@ -164,7 +186,7 @@ static void apply(struct kw_migration *mig, const struct kw_migration_part *part
     send_apply(mig);
 }
 
-/* The source has deleted the keys. If this is interrupted, ACCEPT does the same from the source's backup. */
+/* Renames the copies of the keys that the source has deleted. After a failure, ACCEPT does so from the backup key. */
 static void install(struct kw_migration *mig, const redisReply *reply) {
     struct kw_node_command call = kw_migration_step_script(mig, &mig->to, kw_lua_migration_repair, 0);
     for (size_t i = REPLY_FIELDS; i < reply->elements; i++)
@@ -184,23 +206,31 @@ static void take_part(struct kw_migration *mig, redisReply *const *fields) {
     };
     snprintf(part.id, sizeof(part.id), "%s", kw_redis_reply_string(fields[PART_ID]));
     mig->copied_bytes.pending = (unsigned long long)kw_redis_reply_int(fields[COPIED_BYTES], 0);
+
     bool is_unlocked = mig->step.action == KW_MIGRATION_COPY && mig->progress.batch == KW_BATCH_NONE;
-    if (is_unlocked && !part.is_ready && part.cost > 0)
+    bool has_more_to_read = !part.is_ready && part.cost > 0;
+    if (is_unlocked && has_more_to_read) {
         mig->parts.next = part;
-    else if (!mig->parts.reads_ahead)
+    } else if (!mig->parts.reads_ahead) {
         apply(mig, &part);
+    }
 }
 
 static bool on_sent(struct kw_migration *mig, const redisReply *reply) {
     struct kw_migration_parts *parts = &mig->parts;
     if (!kw_migration_step_can_continue(mig, &mig->to) || parts->slot < 0) return false;
-    if (!kw_migration_step_check_reply(mig, reply) || kw_redis_reply_len(reply) < REPLY_FIELDS)
-        return mig->is_late && mig->step.action != KW_MIGRATION_LOCK;
+
+    /* The next step makes up for a late script. A late LOCK must fail, because its keys would count as locked. */
+    if (!kw_migration_step_check_reply(mig, reply)) return mig->is_late && mig->step.action != KW_MIGRATION_LOCK;
+    if (kw_redis_reply_len(reply) < REPLY_FIELDS) return false;
+
     const redisReply *status = reply->element[STATUS];
     if (kw_redis_reply_text_is(status, "ready") || kw_redis_reply_text_is(status, "more")) {
         take_part(mig, reply->element);
         return true;
     }
+
+    /* Every other status ends the copy. */
     if (kw_redis_reply_text_is(status, "committed")) install(mig, reply);
     mig->copied_bytes.pending = 0;
     parts->has_failed = kw_redis_reply_text_is(status, "failed");
@@ -216,7 +246,7 @@ static bool on_sent(struct kw_migration *mig, const redisReply *reply) {
 static long long part_bytes(const struct kw_migration *mig) {
     long long keys = kw_migration_max_bytes(mig) / 4 / KW_MIGRATION_KEY_BYTES;
     if (keys < kw_pace_keys(&mig->pace)) keys = kw_pace_keys(&mig->pace);
-    return (keys < KW_PACE_KEYS_MAX ? keys : KW_PACE_KEYS_MAX) * KW_MIGRATION_KEY_BYTES;
+    return MIN(keys, KW_PACE_KEYS_MAX) * KW_MIGRATION_KEY_BYTES;
 }
 
 void kw_migration_parts_send(struct kw_migration *mig) {
@@ -228,12 +258,15 @@ void kw_migration_parts_send(struct kw_migration *mig) {
     parts->reads_ahead = parts->has_ack && next.id[0];
     mig->sending.batch = (struct kw_slot_set){0};
     kw_slot_set_add(&mig->sending.batch, (unsigned)parts->slot);
+
+    /* The source needs to know how far the target is. An APPLY without a part only returns that acknowledgment. */
     if (!parts->has_ack) {
         apply(mig, &none);
         return;
     }
     if (parts->reads_ahead) apply(mig, &next);
-    struct kw_node_command call = kw_migration_step_spare_script(mig, &mig->from, kw_lua_migration_send_part);
+
+    struct kw_node_command call = kw_migration_step_backup_script(mig, &mig->from, kw_lua_migration_send_part);
     kw_node_command_words(&call, "%s %s %d", mig->to.id, mode_of(mig), parts->slot);
     kw_node_command_arg(&call, kw_slot_tag((unsigned)parts->slot), KW_SLOT_TAG_LEN);
     kw_node_command_arg(&call, parts->ack.data, parts->ack.len);

@@ -1,9 +1,11 @@
 /*
  * LOCK, INSTALL and SEND for the small keys that were copied before their slot opened. The target renames the copies of
- * a locked batch, and the source deletes the keys once the target's replicas have them. Until then, the source's backup
+ * a locked batch, and the source deletes the keys once the target's replicas have them. Until then, the backup key
  * lists them as unsent, so an interrupted batch is repaired like any other. module/mover/small_keys.h has the nodes'
  * side.
  */
+#include <sys/param.h>
+
 #include "base/args.h"
 #include "cluster/redis_reply.h"
 #include "meta/migration/internal.h"
@@ -15,16 +17,17 @@ enum { SENT_KEPT, SENT_COUNT, SENT_FIELDS };
 static struct kw_node_command begin_call(struct kw_migration *mig, struct kw_migration_peer *peer, const char *verb) {
     struct kw_node_command call = kw_migration_step_script(mig, peer, kw_lua_migration_small_keys, 0);
     kw_node_command_words(&call, "%s %s %d", verb, peer == &mig->to ? mig->from.id : mig->to.id, mig->parts.slot);
-    if (peer == &mig->from) kw_node_command_text(&call, mig->spare);
+    if (peer == &mig->from) kw_node_command_text(&call, mig->backup_key);
     return call;
 }
 
+/* The reply is an ID and lists of keys, an empty array if no copy is left to rename, or 0 if LOCK must be repeated. */
 static bool on_locked(struct kw_migration *mig, const redisReply *reply) {
     if (!kw_migration_step_check_reply(mig, reply)) return false;
     kw_migration_step_record_work(mig, 0);
-    mig->confirmed = kw_redis_reply_len(reply) > LOCKED_FIRST_LIST;
+    mig->step_achieved = kw_redis_reply_len(reply) > LOCKED_FIRST_LIST;
     if (reply->type == REDIS_REPLY_ARRAY && reply->elements == 0) mig->progress.has_small_copies = false;
-    if (!mig->confirmed) return true;
+    if (!mig->step_achieved) return true;
     kw_args_deinit(&mig->sending.locked);
     KW_REDIS_REPLY_FOREACH (value, reply)
         kw_args_add(&mig->sending.locked, &(struct kw_arg){value->str, value->len}, 1);
@@ -35,13 +38,13 @@ static bool on_locked(struct kw_migration *mig, const redisReply *reply) {
 void kw_migration_rename_batch_lock(struct kw_migration *mig) {
     long long keys = mig->options.settings->migration.max_block_ms * KEYS_PER_MS;
     struct kw_node_command call = begin_call(mig, &mig->from, "LOCK");
-    kw_node_command_number(&call, keys < BATCH_KEYS_MAX ? keys : BATCH_KEYS_MAX);
+    kw_node_command_number(&call, MIN(keys, BATCH_KEYS_MAX));
     mig->sending.batch = mig->op.window;
     kw_migration_step_send(mig, &mig->from, &call, on_locked);
 }
 
 static bool on_installed(struct kw_migration *mig, const redisReply *reply) {
-    if (!kw_migration_step_check_reply(mig, reply) || reply->type != REDIS_REPLY_STRING) return false;
+    if (!kw_migration_step_check_type(mig, reply, REDIS_REPLY_STRING)) return false;
     kw_str_append(&mig->sending.installed, reply->str, reply->len);
     return true;
 }
@@ -61,22 +64,30 @@ void kw_migration_rename_batch_install(struct kw_migration *mig) {
     }
 }
 
-/* The source has committed, so a late script cannot repeat the step. ACCEPT then does the same from the backup. */
+/*
+ * The source has committed, so SEND cannot be repeated if this script is late. Clearing `is_late` restarts the window
+ * instead, and ACCEPT makes the same repair from the backup key.
+ */
 static bool on_repaired(struct kw_migration *mig, const redisReply *reply) {
     bool ok = kw_migration_step_check_reply(mig, reply);
     mig->is_late = false;
     return ok;
 }
 
-/* A key that stays on the source must not stay on the target. It would return there once a client has deleted it. */
+/*
+ * The source keeps the keys whose copies were outdated or missing, and the target must delete those before UNLOCK.
+ * Otherwise, a client could delete such a key on the source, and the next read would be redirected to the old copy.
+ */
 static bool on_committed(struct kw_migration *mig, const redisReply *reply) {
-    if (!kw_migration_step_check_reply(mig, reply) || kw_redis_reply_len(reply) != SENT_FIELDS ||
-        !kw_migration_step_can_continue(mig, &mig->to))
-        return false;
+    if (!kw_migration_step_check_reply(mig, reply)) return false;
+    if (kw_redis_reply_len(reply) != SENT_FIELDS) return false;
+    if (!kw_migration_step_can_continue(mig, &mig->to)) return false;
+
     mig->keys += (unsigned long long)kw_redis_reply_int(reply->element[SENT_COUNT], 0);
     mig->stall = (struct kw_migration_stall){0};
     kw_migration_step_record_work(mig, 0);
-    const redisReply *kept = reply->element[SENT_KEPT];
+
+    const redisReply *kept = reply->element[SENT_KEPT]; /* a string that holds a RESP array of names */
     if (kw_redis_reply_text_is(kept, "*0\r\n")) return true;
     struct kw_node_command call = kw_migration_step_script(mig, &mig->to, kw_lua_migration_repair, 0);
     kw_node_command_text(&call, "");

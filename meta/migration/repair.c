@@ -1,7 +1,13 @@
 /*
- * BEGIN and ACCEPT: open a window on the target, and repair what an interrupted attempt has left there. The source's
- * spare (batch.c) lists the keys that were not sent completely, which are deleted from the target, and has
- * the keys that a replaced target may have lost, which are restored. The others get their exact expiry times back.
+ * BEGIN and ACCEPT: open a window on the target, and repair what an interrupted batch has left there. Every attempt at
+ * a window runs both steps, with MARK between them.
+ *
+ * BEGIN reads the source's backup key (batch.c). If a batch is still locked, no client has used its keys since, so the
+ * backup key decides what the target must have. ACCEPT sets the slots to IMPORTING, and then repairs each key:
+ *
+ *   - An unsent key is still on the source. The target deletes any copy, and a later batch moves the key again.
+ *   - A sent key is restored if the target lacks it, as it may after a failover.
+ *   - Any other sent key gets its exact expiry time back.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -15,19 +21,25 @@ enum { LARGE_REPAIR_BYTES = 4 << 20 }; /* more than this may not arrive before t
 
 /* ---- BEGIN */
 
+/* The reply is the content of the backup key if a batch is still locked, and is otherwise empty. */
 static bool on_begun(struct kw_migration *mig, const redisReply *reply) {
-    bool ok = kw_migration_step_check_reply(mig, reply) && reply->type == REDIS_REPLY_ARRAY;
     kw_node_command_deinit(&mig->repairs);
-    mig->has_failed_batch = ok && reply->elements > 0;
-    if (ok && !mig->has_failed_batch) kw_node_command_deinit(&mig->sending.expiries);
-    mig->sending.batch = mig->op.window;
-    for (size_t i = 0; ok && i + 1 < reply->elements; i += 2) {
+    mig->has_failed_batch = false;
+    mig->sending.batch = mig->op.window; /* an interrupted batch may have locks in any slot */
+    if (!kw_migration_step_check_type(mig, reply, REDIS_REPLY_ARRAY)) return false;
+
+    /* Once a batch is unlocked, a client may have set a new expiry time, which a correction would undo. */
+    mig->has_failed_batch = reply->elements > 0;
+    if (!mig->has_failed_batch) kw_node_command_deinit(&mig->sending.expiries);
+
+    for (size_t i = 0; i + 1 < reply->elements; i += 2) {
         const redisReply *key = reply->element[i], *value = reply->element[i + 1];
-        if (kw_arg_equals((struct kw_arg){key->str, key->len}, mig->spare)) continue;
+        bool is_state_field = kw_arg_equals((struct kw_arg){key->str, key->len}, mig->backup_key);
+        if (is_state_field) continue;
         kw_node_command_arg(&mig->repairs, key->str, key->len);
         kw_node_command_arg(&mig->repairs, value->str, value->len);
     }
-    return ok;
+    return true;
 }
 
 static bool is_former_source(const struct kw_migration *mig, const char *id) {
@@ -40,11 +52,12 @@ static bool is_former_source(const struct kw_migration *mig, const char *id) {
  * is missing if the node has just joined, or once a former primary of the source returns as a replica.
  */
 static bool on_owners(struct kw_migration *mig, const redisReply *reply) {
-    struct kw_topology_view *view =
-        kw_migration_step_can_continue(mig, &mig->to) ? kw_migration_step_parse_view(reply) : NULL;
+    if (!kw_migration_step_can_continue(mig, &mig->to)) return false;
+    struct kw_topology_view *view = kw_migration_step_parse_view(reply);
+    if (!view) return false;
+
     const struct kw_slot_set *window = &mig->op.window;
     struct kw_slot_set unknown = {0};
-    if (!view) return false;
     for (unsigned slot = kw_slot_set_next(window, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(window, slot + 1)) {
         const char *owner = kw_topology_view_owner(view, slot);
         if (!owner || is_former_source(mig, owner)) kw_slot_set_add(&unknown, slot);
@@ -61,10 +74,10 @@ void kw_migration_repair_unknown_slots(struct kw_migration *mig) {
 void kw_migration_repair_begin_window(struct kw_migration *mig) {
     mig->parts.has_ack = false;
     kw_migration_repair_unknown_slots(mig);
-    struct kw_node_command call = kw_migration_step_spare_script(mig, &mig->from, kw_lua_migration_begin);
+    struct kw_node_command call = kw_migration_step_backup_script(mig, &mig->from, kw_lua_migration_begin);
     kw_migration_step_send(mig, &mig->from, &call, on_begun);
     kw_migration_batch_prepare(mig);
-    kw_migration_atomic_copy_libraries(mig);
+    kw_migration_libraries_copy(mig);
 }
 
 /* ---- ACCEPT */
@@ -83,54 +96,75 @@ static void repair(struct kw_migration *mig) {
 }
 
 /*
- * A script that is pipelined after the SETSLOT commands could miss its deadline every time. Without the module's locks,
- * however, only that keeps clients from running in between. Valkey serves them during each SETSLOT anyway.
+ * The repair normally waits for the replies to SETSLOT, because a script that is pipelined after many of them could
+ * miss its deadline every time. A source without the module cannot lock its batch, however, so a client could reach the
+ * target before the repair. Pipelining prevents that on Redis. Valkey serves clients during each SETSLOT anyway.
  */
 static void import_and_repair(struct kw_migration *mig) {
     const struct kw_probe *source = kw_migration_probe(mig, &mig->from);
     kw_migration_step_set_slots(mig, &mig->to, &mig->op.window, "IMPORTING", mig->from.id);
-    if ((source && source->info.has_module) || kw_migration_is_valkey(mig, &mig->to))
+
+    bool source_locks_batches = source && source->info.has_module;
+    if (source_locks_batches || kw_migration_is_valkey(mig, &mig->to)) {
         mig->after_replies = repair;
-    else
+    } else {
         repair(mig);
+    }
 }
 
-/* Returns true for a line of CLIENT LIST that describes a connection of MIGRATE, which starts with SELECT. */
-static bool is_migrate_connection(const char *line, size_t len) {
-    static const char restore[] = " cmd=restore-asking ", select[] = " cmd=select ", idle[] = " qbuf=0 ";
-    return memmem(line, len, restore, sizeof(restore) - 1) ||
-           (memmem(line, len, select, sizeof(select) - 1) && !memmem(line, len, idle, sizeof(idle) - 1));
+static bool contains(struct kw_arg line, const char *text) {
+    return memmem(line.data, line.len, text, strlen(text)) != NULL;
 }
 
-/* The rest of the failed batch may still be in the network. It would undo the repair, and overwrite later writes. */
+/* Returns true for a line of CLIENT LIST that describes a connection of MIGRATE. */
+static bool is_migrate_connection(struct kw_arg line) {
+    if (contains(line, " cmd=restore-asking ")) return true;
+
+    /* MIGRATE starts with SELECT, and its first key may have arrived only in part. */
+    bool has_pending_input = !contains(line, " qbuf=0 ");
+    return contains(line, " cmd=select ") && has_pending_input;
+}
+
 static bool on_clients(struct kw_migration *mig, const redisReply *reply) {
-    if (!kw_migration_step_check_reply(mig, reply) || reply->type != REDIS_REPLY_STRING ||
-        !kw_migration_step_can_continue(mig, &mig->to))
-        return false;
+    if (!kw_migration_step_check_type(mig, reply, REDIS_REPLY_STRING)) return false;
+    if (!kw_migration_step_can_continue(mig, &mig->to)) return false;
+
     kw_control_link_cork(mig->to.link, true);
     for (struct kw_arg rest = {reply->str, reply->len}; rest.len > 0;) {
         struct kw_arg line = kw_arg_cut(&rest, '\n');
-        if (is_migrate_connection(line.data, line.len))
-            kw_migration_step_command(mig, &mig->to, kw_migration_step_check_reply, "CLIENT KILL ID %llu",
-                                      strtoull(line.data + strlen("id="), NULL, 10));
+        if (!is_migrate_connection(line)) continue;
+        unsigned long long id = strtoull(line.data + strlen("id="), NULL, 10);
+        kw_migration_step_command(mig, &mig->to, kw_migration_step_check_reply, "CLIENT KILL ID %llu", id);
     }
     import_and_repair(mig);
     kw_control_link_cork(mig->to.link, false);
     return true;
 }
 
-/* Keeps out an earlier batch that has yet to connect (module/handover_guard.c). Then closes the connections of the
- * others.
+/* A ticket is a random number of exactly 62 bits. Modulo KW_SLOT_COUNT, it is the window's first slot. */
+static void issue_ticket(struct kw_migration *mig) {
+    long long unique = (long long)((kw_random_u64() >> 16) | 1ULL << 47);
+    mig->sending.ticket = unique * KW_SLOT_COUNT + kw_slot_set_next(&mig->op.window, 0);
+    kw_migration_step_command(mig, &mig->to, kw_migration_step_check_reply, "KW.IMPORT %lld", mig->sending.ticket);
+}
+
+/*
+ * No MIGRATE of an earlier attempt may reach the target from now on. Otherwise:
+ *
+ *   1. The source is paused in the middle of a batch, or the batch is delayed in the network.
+ *   2. The next attempt moves the same keys, and a client writes to one of them on the target.
+ *   3. The old batch arrives, and replaces that key with its former value.
+ *
+ * A new ticket keeps out a MIGRATE that has yet to connect (module/migrate_ticket.c). on_clients() then closes the
+ * connections of those that have already presented the old ticket.
  */
 void kw_migration_repair_accept_window(struct kw_migration *mig) {
     const struct kw_probe *target = kw_migration_probe(mig, &mig->to);
+    KW_ASSERT(mig->progress.marked && !mig->progress.unconfirmed);
     mig->sending.ticket = 0;
     kw_migration_atomic_keep_imports(mig);
-    if (target->info.has_module) {
-        long long unique = (long long)((kw_random_u64() >> 16) | 1ULL << 47);
-        mig->sending.ticket = unique * KW_SLOT_COUNT + kw_slot_set_next(&mig->op.window, 0);
-        kw_migration_step_command(mig, &mig->to, kw_migration_step_check_reply, "KW.IMPORT %lld", mig->sending.ticket);
-    }
+    if (target->info.has_module) issue_ticket(mig);
+
     if (mig->has_failed_batch) {
         kw_migration_step_command(mig, &mig->to, on_clients, "CLIENT LIST TYPE normal");
     } else {

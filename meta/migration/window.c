@@ -4,6 +4,7 @@
  */
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/clock.h"
 #include "cluster/keyspace/namespace.h"
@@ -29,6 +30,11 @@ enum {
     ATOMIC_CHUNK_SLOTS = 2048,
 };
 
+/* What measure.lua returns for each slot. */
+enum { ROW_SLOT, ROW_KEYS, ROW_LARGEST_BYTES, ROW_DATABASE_KEY, ROW_DIVISIBLE_BYTES, ROW_FIELDS };
+
+/* ---- the size of a window */
+
 /*
  * If an empty primary claims all slots of another at once, Redis takes that for a failover. The source and its replicas
  * would then replicate the target, even with 'cluster-allow-replica-migration no'.
@@ -43,19 +49,26 @@ static unsigned max_slots_at_once(const struct kw_migration *mig) {
 }
 
 static unsigned clamp(uint64_t value, unsigned min, unsigned max) {
-    return value < min ? min : value > max ? max : (unsigned)value;
+    KW_ASSERT(min <= max);
+    if (value < min) return min;
+    if (value > max) return max;
+    return (unsigned)value;
 }
 
 /* Windows grow gradually, because the speed of a busy host varies. */
 void kw_migration_window_adapt(struct kw_migration *mig) {
-    uint64_t slots = kw_slot_set_count(&mig->op.window), took_ms = kw_clock_ms() - mig->phase_started_ms + 1;
-    mig->timely_slots = clamp(slots * OPEN_GOAL_MS / took_ms, SLOTS_MIN, clamp(slots * 5 / 4, SLOTS_FIRST, SLOTS_MAX));
+    uint64_t slots = kw_slot_set_count(&mig->op.window);
+    uint64_t took_ms = kw_clock_ms() - mig->phase_started_ms + 1;
+    unsigned growth_limit = clamp(slots * 5 / 4, SLOTS_FIRST, SLOTS_MAX);
+    mig->timely_slots = clamp(slots * OPEN_GOAL_MS / took_ms, SLOTS_MIN, growth_limit);
 }
 
-/* Valkey cannot run RESTORE before the slot opens (see kw_migration_parts_stage()). */
 long long kw_migration_window_crowded_keys(const struct kw_migration *mig) {
-    bool has_probes = kw_migration_probe(mig, &mig->from) && kw_migration_probe(mig, &mig->to);
-    if (!has_probes || !kw_migration_parts_are_supported(mig) || kw_migration_is_valkey(mig, &mig->to)) return 0;
+    if (!kw_migration_probe(mig, &mig->from) || !kw_migration_probe(mig, &mig->to)) return 0;
+    if (!kw_migration_parts_are_supported(mig)) return 0;
+
+    /* Valkey cannot run RESTORE before the slot opens (see kw_migration_parts_stage()). */
+    if (kw_migration_is_valkey(mig, &mig->to)) return 0;
     return clamp((uint64_t)kw_migration_max_measured(mig), 1, KEYS_MAX);
 }
 
@@ -68,18 +81,25 @@ bool kw_migration_window_must_hurry(const struct kw_migration *mig) {
     return mig->sending.has_renamed || kw_clock_ms() - mig->phase_started_ms >= OPEN_GOAL_MS / 2;
 }
 
-/* A job cannot be throttled, so a lower 'move-share' means smaller windows, with pauses between them. */
+/* Returns how many SETSLOT commands one step may send without blocking a node for too long. */
+static unsigned max_setslot_commands(const struct kw_migration *mig) {
+    if (kw_migration_is_valkey(mig, &mig->to)) return SLOTS_VALKEY;
+    if (!mig->slot_us) return SLOTS_FIRST;
+
+    /* Redis runs a step's SETSLOT commands without a break. On 7.0, the module reads INFO twice for each of them. */
+    long long slots = mig->options.settings->migration.max_block_ms * 1000 / mig->slot_us;
+    return clamp((uint64_t)slots, SLOTS_FIRST, SLOTS_MAX);
+}
+
 static unsigned max_slots(const struct kw_migration *mig) {
-    unsigned share = (unsigned)mig->options.settings->migration.share_percent;
     if (kw_migration_atomic_is_chosen(mig)) {
+        /* A job cannot be throttled, so a lower 'move-share' means smaller windows, with pauses between them. */
+        unsigned share = (unsigned)mig->options.settings->migration.share_percent;
         unsigned limit = max_slots_at_once(mig);
-        return share * share < limit ? share * share : limit;
+        return MIN(share * share, limit);
     }
     if (!mig->timely_slots) return SLOTS_FIRST;
-    /* Redis runs a step's SETSLOT commands without a break. On 7.0, the module reads INFO twice for each of them. */
-    long long slots = mig->slot_us ? mig->options.settings->migration.max_block_ms * 1000 / mig->slot_us : 0;
-    if (kw_migration_is_valkey(mig, &mig->to)) slots = SLOTS_VALKEY;
-    return clamp(mig->timely_slots, SLOTS_MIN, clamp((uint64_t)slots, SLOTS_FIRST, SLOTS_MAX));
+    return clamp(mig->timely_slots, SLOTS_MIN, max_setslot_commands(mig));
 }
 
 /* Estimates from the source's average key how many keys fit in an atomic window, and in the target's free memory. */
@@ -89,68 +109,107 @@ static long long max_atomic_keys(const struct kw_migration *mig) {
     long long keys = is_small ? ATOMIC_KEYS_SMALL : ATOMIC_KEYS_MAX;
     long long bytes = ATOMIC_BYTES_MAX;
     if (!source || !target || source->info.keys <= 0) return keys;
-    long long spare_bytes = target->info.maxmemory / 10 * 9 - target->info.used_memory;
-    if (target->info.maxmemory && spare_bytes / 2 < bytes) bytes = spare_bytes / 2;
-    long long fitting = bytes / (source->info.used_memory / source->info.keys + 1);
-    return fitting < keys ? fitting : keys;
+
+    long long free_bytes = target->info.maxmemory / 10 * 9 - target->info.used_memory;
+    if (target->info.maxmemory) bytes = MIN(bytes, free_bytes / 2);
+    long long average_key_bytes = source->info.used_memory / source->info.keys + 1;
+    return MIN(bytes / average_key_bytes, keys);
 }
 
 /* Returns true if the window is full or has all remaining slots. */
 static bool is_window_complete(const struct kw_migration *mig) {
     if (!kw_migration_atomic_is_chosen(mig) && mig->window_keys >= KEYS_MAX) return true;
-    return kw_slot_set_count(&mig->next_window) >= max_slots(mig) ||
-           kw_slot_set_next(&mig->op.transfers[0].slots, mig->measure_cursor) == KW_SLOT_COUNT;
+    if (kw_slot_set_count(&mig->next_window) >= max_slots(mig)) return true;
+    return kw_slot_set_next(&mig->op.transfers[0].slots, mig->measure_cursor) == KW_SLOT_COUNT;
 }
 
-/* The sizes of the keys do not matter to an atomic migration. */
-static bool on_counted(struct kw_migration *mig, const redisReply *reply) {
-    bool ok = kw_migration_step_check_reply(mig, reply) && reply->type == REDIS_REPLY_ARRAY && !mig->task.closing;
-    bool full = false;
-    long long max_keys = ok ? max_atomic_keys(mig) : 0;
-    unsigned slots = kw_slot_set_count(&mig->next_window), slot_limit = ok ? max_slots(mig) : 0;
-    for (size_t i = 0; ok && i + 1 < reply->elements; i += 2) {
+/* ---- choosing the slots */
+
+/* Adds slots from count.lua to an atomic window, for which key sizes do not matter. Returns true if all of them fit. */
+static bool add_counted_slots(struct kw_migration *mig, const redisReply *reply) {
+    long long max_keys = max_atomic_keys(mig);
+    unsigned slots = kw_slot_set_count(&mig->next_window), slot_limit = max_slots(mig);
+    for (size_t i = 0; i + 1 < reply->elements; i += 2) {
+        unsigned slot = (unsigned)reply->element[i]->integer % KW_SLOT_COUNT;
         long long keys = reply->element[i + 1]->integer;
-        full = slots >= slot_limit || (mig->window_keys > 0 && mig->window_keys + keys > max_keys);
-        if (full) break;
-        mig->measure_cursor = (unsigned)reply->element[i]->integer % KW_SLOT_COUNT + 1;
+        if (slots >= slot_limit) return false;
+        if (mig->window_keys > 0 && mig->window_keys + keys > max_keys) return false;
+
+        mig->measure_cursor = slot + 1;
         mig->window_keys += (unsigned)keys;
-        kw_slot_set_add(&mig->next_window, mig->measure_cursor - 1);
+        kw_slot_set_add(&mig->next_window, slot);
         slots++;
     }
-    mig->progress.measured = ok && mig->op.transfer_count > 0 && (full || is_window_complete(mig));
-    return ok;
+    return true;
 }
 
-/* A copy cannot be abandoned once its slot is open. */
+static bool on_counted(struct kw_migration *mig, const redisReply *reply) {
+    mig->progress.measured = false;
+    if (!kw_migration_step_check_type(mig, reply, REDIS_REPLY_ARRAY)) return false;
+    if (mig->task.closing) return false;
+
+    bool is_full = !add_counted_slots(mig, reply);
+    if (mig->op.transfer_count > 0) mig->progress.measured = is_full || is_window_complete(mig);
+    return true;
+}
+
+/* Checks the target's memory in advance, because an open slot cannot be abandoned if its keys do not fit. */
 static bool has_room(const struct kw_migration *mig, long long bytes) {
     const struct kw_probe *target = kw_migration_probe(mig, &mig->to);
-    return !target || !kw_migration_is_full(&(struct kw_node_info){.maxmemory = target->info.maxmemory,
-                                                                   .used_memory = target->info.used_memory + bytes});
+    if (!target) return true;
+    struct kw_node_info after = {.maxmemory = target->info.maxmemory, .used_memory = target->info.used_memory + bytes};
+    return !kw_migration_is_full(&after);
 }
 
-/* Adds a slot to the window, skips it, or leaves it for the next window. `row` is from measure.lua. */
+/* Returns the bytes of the keys to copy in parts, plus those of the largest other key if that is large too. */
+static long long large_key_bytes(const struct kw_migration *mig, redisReply *const *row) {
+    long long bytes = row[ROW_DIVISIBLE_BYTES]->integer;
+    if (row[ROW_LARGEST_BYTES]->integer > kw_migration_max_bytes(mig)) bytes += row[ROW_LARGEST_BYTES]->integer;
+    return bytes;
+}
+
+/* Returns true if LOCK need not measure the slot's keys again. */
+static bool has_only_small_keys(const struct kw_migration *mig, redisReply *const *row) {
+    if (row[ROW_KEYS]->integer > kw_migration_max_measured(mig)) return false; /* some sizes are unknown */
+    if (large_key_bytes(mig, row)) return false;
+    return row[ROW_LARGEST_BYTES]->integer <= KW_MIGRATION_KEY_BYTES;
+}
+
+static bool may_move_automatically(const struct kw_migration *mig, redisReply *const *row) {
+    if (kw_namespace_database_of(row[ROW_DATABASE_KEY]->str, row[ROW_DATABASE_KEY]->len)) return false;
+    if (large_key_bytes(mig, row)) return false;
+    return row[ROW_KEYS]->integer <= AUTOMATIC_KEYS_MAX;
+}
+
+/* Returns true if the slot's keys are copied before it opens, because they are large or many. */
+static bool needs_staging(const struct kw_migration *mig, redisReply *const *row) {
+    if (row[ROW_DIVISIBLE_BYTES]->integer) return true;
+    long long crowded_keys = kw_migration_window_crowded_keys(mig);
+    return crowded_keys && row[ROW_KEYS]->integer >= crowded_keys;
+}
+
+/* Adds a slot to the window, skips it, or leaves it for a later window. */
 static void classify_slot(struct kw_migration *mig, unsigned slot, redisReply *const *row) {
-    long long keys = row[1]->integer, bytes = row[2]->integer, divisible_bytes = row[4]->integer;
-    long long large_bytes = divisible_bytes + (bytes > kw_migration_max_bytes(mig) ? bytes : 0);
-    unsigned database = kw_namespace_database_of(row[3]->str, row[3]->len);
-    bool all_sized = keys <= kw_migration_max_measured(mig);
-    if (all_sized && !large_bytes && bytes <= KW_MIGRATION_KEY_BYTES) kw_slot_set_add(&mig->sending.small, slot);
-    if (mig->op.reason != KW_MIGRATION_REQUESTED && (database || large_bytes || keys > AUTOMATIC_KEYS_MAX)) {
+    if (has_only_small_keys(mig, row)) kw_slot_set_add(&mig->sending.small, slot);
+
+    if (mig->op.reason != KW_MIGRATION_REQUESTED && !may_move_automatically(mig, row)) {
         kw_slot_set_add(&mig->skipped, slot);
         snprintf(mig->why, sizeof(mig->why), "slot %u holds too much data to be migrated automatically", slot);
         kw_affinity_note_large(&mig->migrator->affinity, kw_migration_map(mig), slot);
         return;
     }
+
+    long long large_bytes = large_key_bytes(mig, row);
     if (large_bytes && !has_room(mig, large_bytes)) {
         kw_slot_set_add(&mig->skipped, slot);
         snprintf(mig->why, sizeof(mig->why), "%s", KW_MIGRATION_NO_ROOM);
         return;
     }
-    long long crowded_keys = kw_migration_window_crowded_keys(mig);
-    bool is_staged = divisible_bytes || (crowded_keys && keys >= crowded_keys);
+
     /* A slow slot gets its own window, so that the scripts of other slots do not wait for it. */
-    if (is_staged || keys >= KEYS_MAX) {
-        mig->window_keys = KEYS_MAX;
+    bool is_staged = needs_staging(mig, row);
+    if (is_staged || row[ROW_KEYS]->integer >= KEYS_MAX) {
+        mig->window_keys = KEYS_MAX; /* completes the window, with or without this slot */
         if (kw_slot_set_count(&mig->next_window) > 0) return;
     }
     if (is_staged) mig->parts.slot = (int)slot;
@@ -158,21 +217,27 @@ static void classify_slot(struct kw_migration *mig, unsigned slot, redisReply *c
 }
 
 static bool on_measured(struct kw_migration *mig, const redisReply *reply) {
-    bool ok = kw_migration_step_check_reply(mig, reply) && reply->type == REDIS_REPLY_ARRAY && !mig->task.closing;
-    for (size_t i = 0; ok && mig->parts.slot < 0 && i + 4 < reply->elements; i += 5) {
+    mig->progress.measured = false;
+    if (!kw_migration_step_check_type(mig, reply, REDIS_REPLY_ARRAY)) return false;
+    if (mig->task.closing) return false;
+
+    for (size_t i = 0; i + ROW_FIELDS <= reply->elements; i += ROW_FIELDS) {
+        if (mig->parts.slot >= 0) break; /* a staged slot is alone in its window */
         redisReply *const *row = reply->element + i;
-        mig->measure_cursor = (unsigned)row[0]->integer % KW_SLOT_COUNT + 1;
-        mig->window_keys += (unsigned)row[1]->integer;
-        classify_slot(mig, mig->measure_cursor - 1, row);
+        unsigned slot = (unsigned)row[ROW_SLOT]->integer % KW_SLOT_COUNT;
+        mig->measure_cursor = slot + 1;
+        mig->window_keys += (unsigned)row[ROW_KEYS]->integer;
+        classify_slot(mig, slot, row);
     }
-    if (ok) kw_migration_step_record_work(mig, 0);
-    mig->progress.measured = ok && mig->op.transfer_count > 0 && is_window_complete(mig);
-    return ok;
+
+    kw_migration_step_record_work(mig, 0);
+    if (mig->op.transfer_count > 0) mig->progress.measured = is_window_complete(mig);
+    return true;
 }
 
 /* A node that has just joined rejects commands for a few seconds, including migrated keys. */
 static bool on_state(struct kw_migration *mig, const redisReply *reply) {
-    bool ok = kw_migration_step_check_reply(mig, reply) && reply->type == REDIS_REPLY_STRING;
+    bool ok = kw_migration_step_check_type(mig, reply, REDIS_REPLY_STRING);
     mig->progress.ready = ok && strstr(reply->str, "cluster_state:ok");
     return ok;
 }
@@ -185,42 +250,59 @@ static void begin(struct kw_migration *mig) {
     kw_migration_step_command(mig, &mig->to, on_state, "CLUSTER INFO");
 }
 
-/* Measures the next chunk of slots. Skips those that another tool has migrated since planning. */
-void kw_migration_window_measure(struct kw_migration *mig) {
-    if (!mig->progress.ready) {
-        begin(mig);
-        return;
-    }
+/* Sends the script with up to `chunk` further slots. Skips those that another tool has migrated since planning. */
+static void send_chunk(struct kw_migration *mig, struct kw_node_command *call, unsigned chunk,
+                       kw_migration_reply_fn *fn) {
     const struct kw_map *map = kw_migration_map(mig);
     const struct kw_slot_set *slots = &mig->op.transfers[0].slots;
     int from = kw_map_find(map, mig->from.id);
-    bool atomic = kw_migration_atomic_is_chosen(mig);
-    unsigned requested = 0, chunk = atomic ? ATOMIC_CHUNK_SLOTS : CHUNK_SLOTS;
-    struct kw_node_command call =
-        kw_migration_step_script(mig, &mig->from, atomic ? kw_lua_migration_count : kw_lua_migration_measure, 0);
-    if (!atomic) {
-        unsigned limit = max_slots(mig), chosen = kw_slot_set_count(&mig->next_window);
-        if (chosen + chunk > limit) chunk = chosen < limit ? limit - chosen : 0;
-        kw_node_command_number(&call, CHUNK_KEYS);
-        kw_node_command_number(&call, kw_migration_max_measured(mig));
-        kw_node_command_number(&call, kw_migration_max_bytes(mig));
-        kw_node_command_number(&call, kw_migration_parts_are_supported(mig));
-    }
-    for (unsigned slot = mig->measure_cursor;
-         requested < chunk && (slot = kw_slot_set_next(slots, slot)) < KW_SLOT_COUNT; slot++) {
+    unsigned requested = 0;
+
+    unsigned slot = kw_slot_set_next(slots, mig->measure_cursor);
+    while (slot < KW_SLOT_COUNT && requested < chunk) {
         if (map->owner[slot] == from) {
-            kw_node_command_number(&call, slot);
+            kw_node_command_number(call, slot);
             requested++;
         } else {
             kw_slot_set_add(&mig->skipped, slot);
             snprintf(mig->why, sizeof(mig->why), "slot %u now belongs to a different shard", slot);
         }
+        slot = kw_slot_set_next(slots, slot + 1);
     }
+
     if (requested) {
-        kw_migration_step_send(mig, &mig->from, &call, atomic ? on_counted : on_measured);
+        kw_migration_step_send(mig, &mig->from, call, fn);
     } else {
-        kw_node_command_deinit(&call);
+        kw_node_command_deinit(call);
         mig->measure_cursor = KW_SLOT_COUNT;
         mig->progress.measured = true;
+    }
+}
+
+static void count_chunk(struct kw_migration *mig) {
+    struct kw_node_command call = kw_migration_step_script(mig, &mig->from, kw_lua_migration_count, 0);
+    send_chunk(mig, &call, ATOMIC_CHUNK_SLOTS, on_counted);
+}
+
+static void measure_chunk(struct kw_migration *mig) {
+    struct kw_node_command call = kw_migration_step_script(mig, &mig->from, kw_lua_migration_measure, 0);
+    kw_node_command_number(&call, CHUNK_KEYS);
+    kw_node_command_number(&call, kw_migration_max_measured(mig));
+    kw_node_command_number(&call, kw_migration_max_bytes(mig));
+    kw_node_command_number(&call, kw_migration_parts_are_supported(mig));
+
+    unsigned limit = max_slots(mig), chosen = kw_slot_set_count(&mig->next_window);
+    unsigned room = chosen < limit ? limit - chosen : 0;
+    send_chunk(mig, &call, MIN(room, CHUNK_SLOTS), on_measured);
+}
+
+void kw_migration_window_measure(struct kw_migration *mig) {
+    KW_ASSERT(mig->op.step == KW_MIGRATION_READY);
+    if (!mig->progress.ready) {
+        begin(mig);
+    } else if (kw_migration_atomic_is_chosen(mig)) {
+        count_chunk(mig);
+    } else {
+        measure_chunk(mig);
     }
 }

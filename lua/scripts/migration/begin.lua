@@ -1,5 +1,5 @@
--- On the source: creates the backup. Returns the content of an earlier one if its batch is still locked.
--- ARGV: deadline, the backup's name.
+-- On the source: creates the backup key. Returns the content of an earlier one if its batch is still locked.
+-- ARGV: deadline, the backup key's name.
 --#include prologue
 
 local backup = ARGV[2]

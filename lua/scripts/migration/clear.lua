@@ -1,5 +1,5 @@
--- On the source: returns the number of keys left in the window, and deletes the backup if there are none.
--- ARGV: deadline, the backup's name, then the slots.
+-- On the source: returns the number of keys left in the window, and deletes the backup key if there are none.
+-- ARGV: deadline, the backup key's name, then the slots.
 --#include prologue
 
 local has_backup = redis.pcall('EXISTS', ARGV[2]) == 1

@@ -1,5 +1,5 @@
--- On the source: empties the backup, so that no repair can undo what clients do once the batch is unlocked.
--- ARGV: deadline, the backup's name.
+-- On the source: empties the backup key, so that no repair can undo what clients do once the batch is unlocked.
+-- ARGV: deadline, the backup key's name.
 --#include prologue
 
 local backup = ARGV[2]

@@ -1,4 +1,4 @@
--- On the source: chooses the keys of the next batch, locks them, and lists them in the backup.
+-- On the source: chooses the keys of the next batch, locks them, and lists them in the backup key.
 --
 -- Returns the slot to continue with, the bytes chosen, the size of a key that exceeds `allowed_bytes` or 0, the size of
 -- the largest key, the slots of the batch, and for each of those the number of its keys followed by their names. The
@@ -50,7 +50,7 @@ end
 local function add_slot(slot, lock_hash, are_small, limit)
   local candidates = redis.call('CLUSTER', 'GETKEYSINSLOT', slot, limit + 2)
   local keys = select_keys(candidates, lock_hash, are_small, limit)
-  -- A lock hash can be left if the backup was evicted. It is deleted when this batch is unlocked.
+  -- A lock hash can be left if the backup key was evicted. It is deleted when this batch is unlocked.
   if #keys == 0 and candidates[1] ~= lock_hash and candidates[2] ~= lock_hash then
     return
   end

@@ -11,7 +11,7 @@ end
 -- a flush has a higher priority.
 redis.pcall('KW.ENTER', 2, 100, unpack(slots))
 
--- In a slot that is already marked, a command on a missing key fails.
+-- In a slot that is already marked, a command on a missing key fails. That error reveals the mark.
 local locked, stuck, marked = {}, {}, {}
 for i = 3, #ARGV, 2 do
   local slot, prefix = tonumber(ARGV[i]), 'keyway:{' .. ARGV[i + 1]

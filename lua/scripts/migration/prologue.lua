@@ -1,17 +1,23 @@
--- The start of the scripts that migrate a window of slots. ARGV[1] is always the deadline.
+-- The start of the scripts that migrate a window of slots. meta/migration/migration.c has the overview. ARGV[1] is always
+-- the deadline.
 --
 -- The source keeps two records of the batch in flight (see docs/decisions/0022-migrate-batch-locks.md):
 --
---   keyway:{TAG}batch    A hash in each slot of the batch. The module rejects commands on the keys that are its fields.
---   keyway:fence:{TAG}   The backup key, a hash in the window's first slot. A key's field is "?" while the source has the
---                        key, and then "EXPIRETIME DUMP", or "EXPIRETIME COPY" for a key that was copied in parts. If the
---                        target has no replica, only "EXPIRETIME" remains, and nothing for a key without one. The field
---                        with the backup's own name is "locked" or "". A batch of small keys that were copied in advance has
---                        one field instead, with a RESP array of the names that would be "?".
+--   keyway:{TAG}batch    The lock hash, in each slot of the batch. The module rejects commands on the keys that are its fields.
+--   keyway:fence:{TAG}   The backup key, a hash in the window's first slot.
+--
+-- The backup key has a field for each key of the batch. Its value tells repair.lua what to do on the target:
+--
+--   ?                 The source still has the key. Delete any copy.
+--   EXPIRETIME DUMP   The key was sent. Restore it if it is missing, and otherwise correct its expiry time.
+--   EXPIRETIME COPY   The key was copied in parts. Rename the hidden key COPY.
+--   EXPIRETIME        The key was sent to a target without a replica. Correct its expiry time. If it has none, it has no field.
+--   *...              A RESP array of small keys that were copied in advance. This one field stands for a "?" for each.
+--
+-- One more field has the backup key's own name. It is "locked" from LOCK until UNLOCK, and "" between batches.
 --
 -- A node above maxmemory lets a script write once it has run a deleting command, even if that deleted nothing. Scripts
 -- therefore first delete the field "keyway:{}", which never exists.
--- Valkey does not allow SETSLOT in scripts, because it waits for the replicas.
 
 -- During a migration, Redis 7.4 and 8.0 look for a key in the slot of the previous command. A PING resets that slot.
 local native = redis
@@ -24,7 +30,9 @@ local function after_ping(call)
 end
 local redis = { call = after_ping(native.call), error_reply = native.error_reply }
 
--- The scripts take an error to mean that a key is missing. That is not so on a primary without a lease.
+-- In a migrating slot, a command on a missing key fails, so the scripts take an error to mean that the key is missing. A
+-- primary without a lease rejects commands on existing keys too, so those errors must stop the script. Otherwise, begin.lua
+-- would overlook an interrupted batch, for example.
 local try = after_ping(native.pcall)
 function redis.pcall(...)
   local reply = try(...)

@@ -1,11 +1,11 @@
--- On the target: applies the source's backup of a batch, whose keys no client has used here yet.
--- ARGV: deadline, then the name and the backup value of each key.
+-- On the target: applies the fields of the source's backup key. The batch is locked, so no client has used its keys here.
+-- ARGV: deadline, then the name and the value of each field. prologue.lua describes the values.
 --#include ../events
 
 return with_marker('mute', function()
   --#include prologue
 
-  -- A key that is due expires later, so that it has its event.
+  -- A time in the past would delete the key without an "expired" event, so such a key expires just after this script.
   local function set_expiry(key, expires_at)
     if expires_at ~= '-1' then
       redis.call('PEXPIREAT', key, string.format('%.0f', math.max(expires_at, now[1] * 1000 + now[2] / 1000 + 2)))

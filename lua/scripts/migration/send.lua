@@ -1,4 +1,7 @@
--- On the source: moves the keys of a locked batch to the target, and keeps their values in the backup.
+-- On the source: moves the keys of a locked batch to the target, and keeps their values in the backup key.
+--
+-- By itself, MIGRATE deletes a key once the target has it. The key would be lost if the target died before replicating it.
+-- This script therefore uses MIGRATE COPY, and then stores the value and deletes the key.
 --
 -- Returns the number of keys sent, a list of keys and their expiry times, the keys as "LENGTH:NAME" entries, and the
 -- error of MIGRATE or 0.

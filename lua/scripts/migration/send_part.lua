@@ -1,8 +1,13 @@
 -- On the source: sends the next part of a slot's large keys to the target. See docs/decisions/0029-copy-in-parts.md.
 --
--- The mode is "follow" while clients use the keys, or "foreign" if the target does not import the slot yet. It is "lock" to
--- lock them, "finish" while they are locked, and "commit" to delete them if the acknowledged part has made their copies equal.
--- "stage" is "follow" before the slot opens, and includes the small keys if the slot has `crowded_keys` or more.
+-- The modes, in the order of their use:
+--
+--   stage       The slot is not open yet. Also copies the small keys if the slot has `crowded_keys` or more.
+--   foreign     Replaces "stage" on Valkey, where the target does not import the slot yet. Copies only large keys.
+--   follow      The slot is open, and clients still use the keys.
+--   lock        Locks the keys.
+--   finish      Sends the remaining changes of the locked keys.
+--   commit      Deletes the keys if the acknowledged part has made their copies equal.
 --
 -- Returns a status, the ID of the part, the costs of its new elements and of its changes in bytes, the bytes that are copied
 -- so far, and the microseconds that the part took. The status is:
@@ -11,7 +16,7 @@
 --   ready       Continue with the next mode if the target acknowledges exactly this ID.
 --   none        No key is left to copy.
 --   failed      A key cannot be copied in parts, even while it is locked.
---   committed   The keys are deleted. The name and the backup value of each follow.
+--   committed   The keys are deleted. Their fields in the backup key follow, as names and values.
 --#include ../events
 --#include prologue
 --#include key_size

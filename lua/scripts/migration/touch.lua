@@ -1,5 +1,5 @@
 -- Makes a write that changes nothing, for WAIT. Returns INFO replication as it was before that write.
--- ARGV: deadline, the backup's name, "source" or "target".
+-- ARGV: deadline, the backup key's name, "source" or "target".
 --#include prologue
 
 local backup, info = ARGV[2], redis.call('INFO', 'replication')

@@ -1,4 +1,4 @@
--- On the source: unlocks a batch. ARGV: deadline, the backup's name, then the hash tag of each slot.
+-- On the source: unlocks a batch. ARGV: deadline, the backup key's name, then the hash tag of each slot.
 --#include prologue
 
 -- In a migrating slot, a command on a missing key fails.

@@ -94,8 +94,8 @@ class Throttling(harness.ProxyTest):
         self.target("ACL", "SETUSER", self.target.user, "-wait")
         self.addCleanup(self.target, "ACL", "SETUSER", self.target.user, "+wait")
         wait_until(lambda: self.target.error_count("NOPERM"), 30, "the confirmation to fail")
-        (spare,) = self.source("KEYS", "keyway:fence:*")
-        values = self.source("HVALS", spare)
+        (backup_key,) = self.source("KEYS", "keyway:fence:*")
+        values = self.source("HVALS", backup_key)
         if set(values) <= {b"locked", b"?"}:  # this batch has timed out, so its keys are still on the source
             left = self.source("DBSIZE")
             self.target("ACL", "SETUSER", self.target.user, "+wait")
