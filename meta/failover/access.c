@@ -29,7 +29,10 @@ static unsigned not_needed(const struct kw_failover *failover, const struct kw_p
 
 static bool prevents_failover(const struct kw_failover *failover, unsigned node) {
     const struct kw_probe *probe = kw_failover_node_probe_at(failover, node);
-    if (!probe || !probe->access.denied || (is_down(probe) && !failover->map->nodes[node].primary)) return false;
+    if (!probe || !probe->access.denied) return false;
+
+    bool is_absent_replica = is_down(probe) && !failover->map->nodes[node].primary;
+    if (is_absent_replica) return false;
     return kw_node_access_denies(&probe->access, KW_CAN_FAIL_OVER & ~not_needed(failover, probe));
 }
 
@@ -51,23 +54,37 @@ enum kw_failover_mode kw_failover_access_wanted_mode(void *ctx, const struct kw_
     int node = kw_map_find(failover->map, probe->id);
     if (node < 0 || probe->access_pending) return KW_FAILOVER_UNDECIDED;
     if (kw_node_access_denies(&probe->access, KW_CAN_CONFIGURE)) return KW_FAILOVER_UNDECIDED;
-    if (!failover->node_states[node].delegated && !prevents_failover(failover, (unsigned)node))
-        return KW_FAILOVER_BY_KEYWAY;
-    /* An election must not race with a promotion that is in flight. */
-    return failover->op_version ? KW_FAILOVER_UNDECIDED : KW_FAILOVER_BY_REDIS;
+
+    bool is_delegated = failover->node_states[node].delegated || prevents_failover(failover, (unsigned)node);
+    if (!is_delegated) return KW_FAILOVER_BY_KEYWAY;
+
+    /* Redis Cluster could elect one replica while the running failover promotes another. Both would take writes. */
+    if (failover->op_version) return KW_FAILOVER_UNDECIDED;
+    return KW_FAILOVER_BY_REDIS;
+}
+
+static bool withholds_info(const struct kw_probe *probe) {
+    if (probe->info_ms) return false;
+    return probe->access.login_error[0] || kw_node_access_denies(&probe->access, KW_CAN_MONITOR);
 }
 
 void kw_failover_access_restrict(const struct kw_failover *failover, unsigned index, struct kw_failover_node *node) {
     const struct kw_probe *probe = kw_failover_node_probe_at(failover, index);
     if (!probe || failover->map->nodes[index].primary) return;
-    enum kw_failover_reason reason = failover->op.reason;
-    bool manual = failover->op_version && (reason == KW_FAILOVER_PLANNED || reason == KW_FAILOVER_FORCED);
-    bool inaccessible = probe->access.login_error[0] || kw_node_access_denies(&probe->access, KW_CAN_MONITOR);
+
     /* The planner waits for INFO from a replica that is up, and this one will not provide it. */
-    if (inaccessible && !probe->info_ms && node->health == KW_HEALTH_UP) node->health = KW_HEALTH_UNKNOWN;
-    node->needs_module = !(manual && reason == KW_FAILOVER_FORCED);
-    node->restricted =
-        manual ? kw_node_access_denies(&probe->access, KW_CAN_PROMOTE) : failover->node_states[index].delegated;
+    if (node->health == KW_HEALTH_UP && withholds_info(probe)) node->health = KW_HEALTH_UNKNOWN;
+
+    bool is_forced = kw_failover_has_reason(failover, KW_FAILOVER_FORCED);
+    node->needs_module = !is_forced;
+
+    /* An operator may fail over a delegated shard, if the replica allows its own promotion. */
+    bool is_manual = is_forced || kw_failover_has_reason(failover, KW_FAILOVER_PLANNED);
+    if (is_manual) {
+        node->restricted = kw_node_access_denies(&probe->access, KW_CAN_PROMOTE);
+    } else {
+        node->restricted = failover->node_states[index].delegated;
+    }
 }
 
 /* ---- descriptions */
@@ -82,25 +99,40 @@ static void print_denial(struct kw_str *out, const struct kw_probe *probe, unsig
     kw_node_access_print_denied(out, &probe->access, capabilities);
 }
 
-bool kw_failover_access_find_obstacle(const struct kw_failover *failover, const char *id, unsigned capabilities,
-                                      struct kw_str *out) {
-    int first = !failover ? -1 : id ? kw_map_find(failover->map, id) : 0;
-    if (first < 0) return false;
-    unsigned end = id ? (unsigned)first + 1 : failover->map->node_count;
-    for (unsigned i = (unsigned)first; i < end; i++) {
-        const struct kw_probe *probe = kw_failover_node_probe_at(failover, i);
-        if (!probe || is_down(probe)) continue;
-        if (probe->access.login_error[0] && !probe->info_ms) {
-            print_node(out, probe);
-            kw_str_printf(out, " rejects the metadata service (%s)", probe->access.login_error);
-            return true;
-        }
-        if (kw_node_access_denies(&probe->access, capabilities & ~not_needed(failover, probe))) {
-            print_denial(out, probe, capabilities);
-            return true;
-        }
+static bool find_obstacle_at(const struct kw_failover *failover, unsigned index, unsigned capabilities,
+                             struct kw_str *out) {
+    const struct kw_probe *probe = kw_failover_node_probe_at(failover, index);
+    if (!probe || is_down(probe)) return false;
+
+    if (probe->access.login_error[0] && !probe->info_ms) {
+        print_node(out, probe);
+        kw_str_printf(out, " rejects the metadata service (%s)", probe->access.login_error);
+        return true;
+    }
+    if (kw_node_access_denies(&probe->access, capabilities & ~not_needed(failover, probe))) {
+        print_denial(out, probe, capabilities);
+        return true;
     }
     return false;
+}
+
+bool kw_failover_access_find_obstacle(const struct kw_failover *failover, const char *id, unsigned capabilities,
+                                      struct kw_str *out) {
+    if (!failover) return false;
+    if (id) {
+        int index = kw_map_find(failover->map, id);
+        if (index < 0) return false;
+        return find_obstacle_at(failover, (unsigned)index, capabilities, out);
+    }
+
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
+        if (find_obstacle_at(failover, i, capabilities, out)) return true;
+    }
+    return false;
+}
+
+static bool is_mute(const struct kw_probe *probe) {
+    return probe->health == KW_HEALTH_UNRESPONSIVE && probe->never_replied;
 }
 
 /* Returns a node that accepts connections but has never replied, if no node at all replies. TLS is the usual cause. */
@@ -108,8 +140,9 @@ static const struct kw_probe *find_protocol_mismatch(const struct kw_failover *f
     const struct kw_probe *found = NULL;
     for (unsigned i = 0; i < failover->map->node_count; i++) {
         const struct kw_probe *probe = kw_failover_node_probe_at(failover, i);
-        if (probe && probe->health == KW_HEALTH_UP) return NULL;
-        if (probe && probe->never_replied && probe->health == KW_HEALTH_UNRESPONSIVE) found = probe;
+        if (!probe) continue;
+        if (probe->health == KW_HEALTH_UP) return NULL;
+        if (is_mute(probe)) found = probe;
     }
     return found;
 }
@@ -122,11 +155,15 @@ bool kw_failover_access_is_down(const struct kw_failover *failover, const char *
 bool kw_failover_access_is_unavailable(const struct kw_failover *failover, const char *id) {
     const struct kw_probe *probe = kw_failover_node_probe(failover, id);
     if (!probe) return false;
-    int node = kw_map_find(failover->map, id);
-    if (node >= 0 && failover->map->nodes[node].primary && probe->info_ms && kw_node_info_is_fenced(&probe->info))
-        return true;
-    if (probe->health == KW_HEALTH_UNRESPONSIVE && probe->never_replied) return !find_protocol_mismatch(failover);
-    return is_down(probe) || (probe->info_ms && probe->info.loading);
+
+    bool is_primary = kw_failover_node_is_primary(failover, kw_map_find(failover->map, id));
+    bool is_fenced = probe->info_ms && kw_node_info_is_fenced(&probe->info);
+    if (is_primary && is_fenced) return true;
+
+    /* If this metadata node speaks the wrong protocol, the node may well be serving its clients. */
+    if (is_mute(probe)) return !find_protocol_mismatch(failover);
+    if (is_down(probe)) return true;
+    return probe->info_ms && probe->info.loading;
 }
 
 bool kw_failover_access_is_outage(const struct kw_failover *failover, const char *id) {
@@ -147,9 +184,11 @@ static struct survey take_survey(const struct kw_failover *failover) {
         if (is_down(probe)) {
             survey.down++;
         } else if (probe->access.login_error[0]) {
-            if (survey.rejections++ == 0) survey.rejecting = probe;
+            if (!survey.rejecting) survey.rejecting = probe;
+            survey.rejections++;
         } else if (kw_node_access_denies(&probe->access, KW_CAN_FAIL_OVER)) {
-            if (survey.denials++ == 0) survey.denying = probe;
+            if (!survey.denying) survey.denying = probe;
+            survey.denials++;
         } else if (kw_maintenance_problem_exists(failover->maintenance, probe->id, KW_PROBLEM_MANAGED_SETTINGS)) {
             survey.misconfigured = probe;
         }
@@ -200,13 +239,15 @@ void kw_failover_access_log(const struct kw_failover *failover) {
 /* Appends what the leader knows to be wrong with a follower. A follower that is down is reported elsewhere. */
 static void describe_follower(const struct kw_failover *failover, const struct kw_raft_node_member *member,
                               struct kw_str *out) {
-    const struct kw_vote *vote = kw_votes_find(&failover->votes, member->peer.id);
-    uint64_t last_vote_ms = vote && vote->at_ms > failover->leader_since_ms ? vote->at_ms : failover->leader_since_ms;
     if (!member->voter || member->level == 0) return;
-    if (kw_clock_ms() - last_vote_ms >= VOTE_OVERDUE_MS) {
+
+    const struct kw_vote *vote = kw_votes_find(&failover->votes, member->peer.id);
+    bool has_voted = vote && vote->at_ms >= failover->leader_since_ms;
+    uint64_t silent_since_ms = has_voted ? vote->at_ms : failover->leader_since_ms;
+    if (kw_clock_ms() - silent_since_ms >= VOTE_OVERDUE_MS) {
         kw_str_append_text(out, "is not reporting to the leader, so it does not count toward the majority that a "
                                 "failover needs. Check that it can reach the leader's client port.");
-    } else if (vote && vote->at_ms >= failover->leader_since_ms && vote->problem.len) {
+    } else if (has_voted && vote->problem.len) {
         kw_str_append(out, vote->problem.data, vote->problem.len);
     }
 }
@@ -225,8 +266,12 @@ unsigned kw_failover_access_problems(const struct kw_failover *failover, struct 
         } else if (failover->is_leader) {
             describe_follower(failover, &stats.members[i], &text);
         }
-        count += text.len > subject_len;
-        if (out && text.len > subject_len) kw_str_resp_text(out, text.data);
+
+        bool has_problem = text.len > subject_len;
+        if (has_problem) {
+            count++;
+            if (out) kw_str_resp_text(out, text.data);
+        }
         kw_str_deinit(&text);
     }
     return count;

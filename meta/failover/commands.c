@@ -19,12 +19,13 @@ static void handle_vote(struct kw_api_call *call) {
     uint64_t voter, inaccessible;
     if (!kw_api_args_u64(&call->args[0], &voter)) {
         kw_str_resp_error(call->out, "ERR the metadata node ID must be a positive integer");
-    } else if (kw_api_args_parse_number(call, 2, KW_TOPO_NODES_MAX, &inaccessible) &&
-               kw_api_call_require_leader(call)) {
-        kw_failover_health_record_vote(call->api->failover, voter, call->args[1], (unsigned)inaccessible,
-                                       call->args[3]);
-        kw_str_resp_simple(call->out, "OK");
+        return;
     }
+    if (!kw_api_args_parse_number(call, 2, KW_TOPO_NODES_MAX, &inaccessible)) return;
+    if (!kw_api_call_require_leader(call)) return;
+
+    kw_failover_health_record_vote(call->api->failover, voter, call->args[1], (unsigned)inaccessible, call->args[3]);
+    kw_str_resp_simple(call->out, "OK");
 }
 
 static void on_done(void *ctx, const char *why) {
@@ -52,32 +53,45 @@ static bool parse_options(struct kw_api_call *call, const struct kw_map *map, in
     return true;
 }
 
+static bool is_valid_target(const struct kw_map *map, int from, int to, bool force) {
+    if (from < 0) return false;
+    if (to < 0) return true; /* the planner chooses */
+    if (map->nodes[to].primary_index != from) return false;
+    if (to == from) return force; /* this keeps a restarted primary */
+    return true;
+}
+
 /* FAILOVER node [TO replica] [FORCE] */
 static void handle_failover(struct kw_api_call *call) {
     const struct kw_map *map = kw_api_slot_map(call->api);
-    int to = -1;
-    bool force = false;
     if (!kw_api_call_require_leader(call)) return;
     int node = kw_api_args_find_node(call, map, &call->args[0]);
-    if (node < 0 || !parse_options(call, map, &to, &force)) return;
+    if (node < 0) return;
+
+    int to = -1;
+    bool force = false;
+    if (!parse_options(call, map, &to, &force)) return;
+
     int from = map->nodes[node].primary_index;
-    if (to < 0 && from != node && call->arg_count == 1) to = node; /* naming a replica selects it as the target */
-    if (from < 0 || (to >= 0 && (map->nodes[to].primary_index != from || (to == from && !force)))) {
+    bool names_only_a_replica = call->arg_count == 1 && from != node;
+    if (names_only_a_replica) to = node;
+    if (!is_valid_target(map, from, to, force)) {
         kw_str_resp_error(call->out,
                           "ERR the TO node is not a replica in that shard. KEYWAY SHARDS lists the replicas");
         return;
     }
+
+    const char *to_id = to >= 0 ? map->nodes[to].id : NULL;
     struct kw_api_pending *pending = kw_api_call_defer(call);
-    kw_failover_manual_request(call->api->failover, map->nodes[from].id, to >= 0 ? map->nodes[to].id : NULL, force,
-                               on_done, pending);
+    kw_failover_manual_request(call->api->failover, map->nodes[from].id, to_id, force, on_done, pending);
 }
 
-static void on_rebuilding(void *ctx, const char *why) {
+static void on_rebuilding(void *ctx, enum kw_failover_rebuild_result result, const char *why) {
     struct kw_api_pending *pending = ctx;
-    if (why && why[0]) {
-        kw_str_resp_error(&pending->reply, "ERR %s", why);
-    } else {
-        kw_str_resp_int(&pending->reply, !why);
+    switch (result) {
+    case KW_REBUILD_STARTED: kw_str_resp_int(&pending->reply, 1); break;
+    case KW_REBUILD_RETRY: kw_str_resp_int(&pending->reply, 0); break;
+    case KW_REBUILD_FAILED: kw_str_resp_error(&pending->reply, "ERR %s", why); break;
     }
     kw_api_pending_done(pending);
 }
@@ -87,8 +101,10 @@ static void handle_rebuild(struct kw_api_call *call) {
     const struct kw_map *map = kw_api_slot_map(call->api);
     bool dry_run;
     if (!kw_api_args_parse_flag(call, 1, "dryrun", &dry_run)) return;
-    int node = kw_api_call_require_leader(call) ? kw_api_args_find_node(call, map, &call->args[0]) : -1;
+    if (!kw_api_call_require_leader(call)) return;
+    int node = kw_api_args_find_node(call, map, &call->args[0]);
     if (node < 0) return;
+
     const char *why = kw_failover_rebuild_check(call->api->failover, map->nodes[node].id);
     if (why) {
         kw_str_resp_error(call->out, "ERR %s", why);
@@ -101,25 +117,33 @@ static void handle_rebuild(struct kw_api_call *call) {
 
 /* ---- pausing */
 
+/* Parses [milliseconds]. Returns false after writing an error. */
+static bool parse_duration(struct kw_api_call *call, uint64_t *duration_ms) {
+    if (call->arg_count == 0) return true;
+    if (call->arg_count > 1) return kw_api_reply_syntax_error(call);
+
+    bool is_number = kw_arg_uint(call->args[0], PAUSE_MAX_MS, duration_ms);
+    if (is_number && *duration_ms > 0) return true;
+    kw_str_resp_error(call->out, "ERR the duration must be a positive number of milliseconds, up to 365 days");
+    return false;
+}
+
 /* FAILOVER PAUSE [milliseconds]. The end is a wall clock time, so that it survives a leader change. */
 static void handle_pause(struct kw_api_call *call) {
     uint64_t duration_ms = 0;
-    char until[24];
-    if (call->arg_count > 1) {
-        kw_api_reply_syntax_error(call);
-    } else if (call->arg_count == 1 && (!kw_arg_uint(call->args[0], PAUSE_MAX_MS, &duration_ms) || duration_ms == 0)) {
-        kw_str_resp_error(call->out, "ERR the duration must be a positive number of milliseconds, up to 365 days");
-    } else if (!kw_api_call_require_leader(call)) {
-        return;
-    } else if (kw_api_slot_map(call->api)->node_count == 0) {
+    if (!parse_duration(call, &duration_ms)) return;
+    if (!kw_api_call_require_leader(call)) return;
+    if (kw_api_slot_map(call->api)->node_count == 0) {
         kw_str_resp_error(call->out, "ERR no cluster is attached");
-    } else {
-        uint64_t until_ms = duration_ms ? kw_clock_wall_us() / 1000 + duration_ms : 0;
-        size_t len = (size_t)snprintf(until, sizeof(until), "%llu", (unsigned long long)until_ms);
-        struct kw_meta_record record =
-            kw_meta_record_set(KW_META_CLUSTER, KW_FAILOVER_PAUSE_KEY, until, len, KW_EXPECT_ANY);
-        kw_api_call_submit(call, &record, kw_api_reply_ok);
+        return;
     }
+
+    char until[24];
+    uint64_t until_ms = duration_ms ? kw_clock_wall_us() / 1000 + duration_ms : 0;
+    size_t len = (size_t)snprintf(until, sizeof(until), "%llu", (unsigned long long)until_ms);
+    struct kw_meta_record record =
+        kw_meta_record_set(KW_META_CLUSTER, KW_FAILOVER_PAUSE_KEY, until, len, KW_EXPECT_ANY);
+    kw_api_call_submit(call, &record, kw_api_reply_ok);
 }
 
 static void handle_resume(struct kw_api_call *call) {

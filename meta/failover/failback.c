@@ -28,25 +28,30 @@ enum { HOLD_INTERVALS = 60, HOLD_MAX_S = 3600 };
 /* Returns the index of the node's primary, or -1 if it is not in a shard with slots. */
 static int shard_of(const struct kw_failover *failover, unsigned index) {
     int primary = failover->map->nodes[index].primary_index;
-    return primary >= 0 && failover->node_states[primary].slots ? primary : -1;
+    if (primary < 0 || !failover->node_states[primary].slots) return -1;
+    return primary;
 }
 
-/* A follower is a backup or an export, which a failover would interrupt. */
+/* Returns true if the node is healthy, and is doing nothing that a failover would interrupt. */
 static bool is_node_idle(const struct kw_failover *failover, unsigned index) {
     const struct kw_map_node *node = &failover->map->nodes[index];
-    const struct kw_probe *probe = kw_failover_node_probe_at(failover, index);
-    return probe && probe->info_ms && probe->health == KW_HEALTH_UP && !probe->info.followers &&
-           !probe->info.aof_stale && !node->failed && !kw_failover_access_is_unavailable(failover, node->id) &&
-           (node->primary || node->sync == KW_SYNC_IN);
+    const struct kw_probe *probe = kw_failover_node_up_probe(failover, (int)index);
+    if (!probe || node->failed) return false;
+    if (probe->info.followers) return false; /* a backup or an export */
+    if (probe->info.aof_stale) return false;
+    if (kw_failover_access_is_unavailable(failover, node->id)) return false;
+    return node->primary || node->sync == KW_SYNC_IN;
 }
 
 /* Returns true if no shard is degraded, and no failover, migration, backup, restore or failover pause is active. */
 static bool is_idle(const struct kw_failover *failover) {
     const struct kw_meta_state *state = kw_failover_state(failover);
-    if (failover->op_version || kw_operations_is_migrating(state) || kw_failover_policy_pause_left_ms(state) != 0 ||
-        kw_meta_state_version(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE) ||
-        kw_meta_state_version(state, KW_META_FAMILIES, KW_RESTORE_KEY))
-        return false;
+    if (failover->op_version) return false;
+    if (kw_operations_is_migrating(state)) return false;
+    if (kw_failover_policy_pause_left_ms(state) != 0) return false;
+    if (kw_meta_state_version(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE)) return false;
+    if (kw_meta_state_version(state, KW_META_FAMILIES, KW_RESTORE_KEY)) return false;
+
     for (unsigned i = 0; i < failover->map->node_count; i++) {
         if (shard_of(failover, i) >= 0 && !is_node_idle(failover, i)) return false;
     }
@@ -55,8 +60,8 @@ static bool is_idle(const struct kw_failover *failover) {
 
 static bool follows_failback(const struct kw_meta_state *state, const struct kw_event *event) {
     struct kw_event before;
-    return kw_history_get(state, event->id - 1, &before) && before.type == KW_EVENT_FAILBACK &&
-           event->time_ms <= before.time_ms + REQUEST_MS;
+    if (!kw_history_get(state, event->id - 1, &before)) return false;
+    return before.type == KW_EVENT_FAILBACK && event->time_ms <= before.time_ms + REQUEST_MS;
 }
 
 static bool starts_hold(const struct kw_meta_state *state, const struct kw_event *event) {
@@ -84,18 +89,28 @@ static bool is_held(const struct kw_meta_state *state, uint64_t hold_ms) {
 
 /* ---- where */
 
-/* The rest of the shard must be able to replicate from the new primary, so it must not run a newer server. */
-static bool may_promote(const struct kw_failover *failover, unsigned replica, unsigned primary) {
-    const struct kw_probe *to = kw_failover_node_probe_at(failover, replica),
-                          *from = kw_failover_node_probe_at(failover, primary);
-    if (kw_drained_hosts_cause(kw_failover_state(failover), failover->map->nodes[replica].host)) return false;
+static bool denies(const struct kw_failover *failover, const struct kw_probe *probe, unsigned capabilities) {
     struct kw_str why = {0};
-    bool denied = kw_failover_access_find_obstacle(failover, from->id, KW_CAN_MONITOR | KW_CAN_PAUSE, &why) ||
-                  kw_failover_access_find_obstacle(failover, to->id, KW_CAN_MONITOR | KW_CAN_PROMOTE, &why);
+    bool denied = kw_failover_access_find_obstacle(failover, probe->id, capabilities, &why);
     kw_str_deinit(&why);
-    return !denied && to->info.priority != 0 && kw_node_info_runs_lease(&to->info) &&
-           kw_node_info_release(&to->info) <= kw_node_info_release(&from->info) &&
-           kw_node_info_reads_dumps(&from->info, &to->info);
+    return denied;
+}
+
+/* `primary` is the result of shard_of(). */
+static bool may_promote(const struct kw_failover *failover, unsigned index, int primary) {
+    if (primary < 0 || primary == (int)index) return false;
+    if (kw_drained_hosts_cause(kw_failover_state(failover), failover->map->nodes[index].host)) return false;
+
+    const struct kw_probe *to = kw_failover_node_probe_at(failover, index);
+    const struct kw_probe *from = kw_failover_node_probe_at(failover, (unsigned)primary);
+    if (denies(failover, from, KW_CAN_MONITOR | KW_CAN_PAUSE)) return false;
+    if (denies(failover, to, KW_CAN_MONITOR | KW_CAN_PROMOTE)) return false;
+    if (to->info.priority == 0) return false;
+    if (!kw_node_info_runs_lease(&to->info)) return false;
+
+    /* The rest of the shard must be able to replicate from the new primary, so it must not run a newer server. */
+    if (kw_node_info_release(&to->info) > kw_node_info_release(&from->info)) return false;
+    return kw_node_info_reads_dumps(&from->info, &to->info);
 }
 
 /* The cluster must be idle, so that every node of a shard has a probe. */
@@ -104,7 +119,7 @@ static bool choose(struct kw_placement_move *move, const struct kw_failover *fai
     struct kw_placement_node *nodes = kw_calloc(map->node_count + 1, sizeof(*nodes));
     for (unsigned i = 0; i < map->node_count; i++) {
         int primary = shard_of(failover, i);
-        bool eligible = primary >= 0 && primary != (int)i && may_promote(failover, i, (unsigned)primary);
+        bool eligible = may_promote(failover, i, primary);
         nodes[i] = (struct kw_placement_node){map->nodes[i].host, primary, eligible};
     }
     bool found = kw_placement_choose(move, nodes, map->node_count, zones);
@@ -146,10 +161,15 @@ void kw_failback_tick(struct kw_failover *failover) {
         failover->idle_since_ms = now_ms;
         return;
     }
-    if (!settings->interval_s || now_ms - failover->idle_since_ms < (uint64_t)settings->interval_s * 1000) return;
+
+    if (!settings->interval_s) return; /* failback is turned off */
+    if (now_ms - failover->idle_since_ms < (uint64_t)settings->interval_s * 1000) return;
     failover->idle_since_ms = now_ms;
+
+    bool has_move = choose(&move, failover, settings->zones);
+    if (!has_move) return;
+
     long long hold_s = HOLD_INTERVALS * settings->interval_s;
     if (hold_s > HOLD_MAX_S) hold_s = HOLD_MAX_S;
-    if (choose(&move, failover, settings->zones) && !is_held(kw_failover_state(failover), (uint64_t)hold_s * 1000))
-        request(failover, &move);
+    if (!is_held(kw_failover_state(failover), (uint64_t)hold_s * 1000)) request(failover, &move);
 }

@@ -1,6 +1,43 @@
 /*
- * The life of the failover task: follows the committed map and this node's role, and runs the periodic work of the
- * other files. On the leader, that work ends in the control loop. On a follower, it ends in a vote.
+ * The failover task. It follows the committed map and this node's role, and runs the work of the other files.
+ * cluster/failover/plan.c makes the decisions of a failover, and this directory carries them out.
+ *
+ * While a shard is healthy, the leader maintains three things (in_sync.c and lease.c):
+ *
+ * - The in-sync set lists the replicas that may be promoted automatically. They are called members.
+ * - The lease lets the primary serve only while every member keeps promising not to take over.
+ * - The order names the shard's primary for a term. A node obeys the latest term, whatever the cluster's gossip says.
+ *
+ * This is how replica R replaces primary P, which has stopped responding. loop.c asks the planner for each step, and
+ * step.c executes it.
+ *
+ *   1. A majority of the metadata nodes vote that P is down (health.c).
+ *   2. The leader commits the failover's record, at step FENCE. The proxies see it, and hold new requests for P.
+ *   3. REVOKE makes a member stop promising. Once its last promise has run out, P has no lease and rejects clients,
+ *      even if it is running and merely cut off.
+ *   4. The leader queries the replicas' offsets, which are now final. It commits its choice of R, at step PROMOTE, and
+ *      the proxies disconnect from P.
+ *   5. VIEW (CLUSTER NODES) shows that R is still a replica, and REVOKE that P still has no lease.
+ *   6. A quorum confirms the leadership. The leader gives R the next term and its first lease (lease.c), and sends the
+ *      script that runs CLUSTER FAILOVER TAKEOVER (takeover.c).
+ *   7. VIEW shows that R is a primary. One Raft entry records that in the map and deletes the failover's record. The
+ *      proxies now send to R, and a grant removes P from R's lease.
+ *   8. When P returns, the leader reports any writes that only P had (loss_report.c). P becomes R's replica (roles.c).
+ *
+ * If P's process has exited, it cannot acknowledge anything, so there is no FENCE and no REVOKE. In both cases,
+ * replication is asynchronous, and R can lack up to two seconds of writes that were not durable.
+ *
+ * A planned failover (manual.c) loses nothing. Instead of ending the lease, it pauses P's writes until R has caught up
+ * and P has become its replica. A forced one waits neither for the lease nor for R.
+ *
+ * What can fail:
+ *
+ * - A command or its reply is lost. Every step is safe to repeat, and the planner chooses it again.
+ * - The leader fails. Its successor loads the record (tracker.c), and asks R whether it has been promoted.
+ * - The leader is paused and replaced. It can then send nothing, and its scripts expire (meta/leader/authority.h).
+ * - R fails during its promotion. The leader skips R's term, and chooses again or cancels the failover (step.c).
+ * - No replica qualifies. The shard stays down, and the leader raises an alarm (loop.c).
+ * - P resumes and claims its slots. R wins them back (claims.c).
  */
 
 #include "base/alloc.h"
@@ -15,25 +52,35 @@ static void on_probe(void *ctx, const struct kw_probe *probe KW_UNUSED) {
     kw_task_schedule(&((struct kw_failover *)ctx)->task, 0);
 }
 
+/*
+ * The observer can record a primary whose last INFO still shows a replica of its predecessor. The planner would
+ * conclude that it has stepped down, and return the shard to that predecessor. `ended_ms` marks such INFO as out of
+ * date.
+ */
+static void on_became_primary(struct kw_failover *failover, struct kw_failover_node_state *node_state, const char *id) {
+    failover->ended_ms = kw_clock_ms();
+    node_state->watch = (struct kw_in_sync_watch){0};
+    node_state->writes = (struct kw_write_history){0};
+    kw_failover_node_query(failover, id); /* transactions wait for its first grant */
+}
+
+/* Switches to `map`, and moves each node's state to its new index. */
 static void remap_node_states(struct kw_failover *failover, struct kw_map *map) {
+    KW_ASSERT(failover->map);
     struct kw_failover_node_state *fresh = kw_calloc(map->node_count + 1, sizeof(*fresh));
-    for (unsigned i = 0; failover->map && i < failover->map->node_count; i++) {
-        int at = kw_map_find(map, failover->map->nodes[i].id);
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
+        const struct kw_map_node *before = &failover->map->nodes[i];
+        int at = kw_map_find(map, before->id);
         if (at < 0) continue;
+
         fresh[at] = failover->node_states[i];
-        /*
-         * The observer can record a primary whose last INFO shows a replica of its predecessor. The planner would
-         * conclude that it has stepped down, and return the shard to that predecessor.
-         */
-        if (!map->nodes[at].primary || failover->map->nodes[i].primary) continue;
-        failover->ended_ms = kw_clock_ms();
-        fresh[at].watch = (struct kw_in_sync_watch){0};
-        fresh[at].writes = (struct kw_write_history){0};
-        kw_failover_node_query(failover, map->nodes[at].id); /* transactions wait for its first grant */
+        if (map->nodes[at].primary && !before->primary) on_became_primary(failover, &fresh[at], map->nodes[at].id);
     }
+
     unsigned *slots = kw_map_slot_counts(map);
     for (unsigned i = 0; i < map->node_count; i++) fresh[i].slots = slots[i];
     kw_free(slots);
+
     kw_free(failover->node_states);
     kw_map_unref(failover->map);
     failover->node_states = fresh;
@@ -50,27 +97,41 @@ static void update_probe_targets(struct kw_failover *failover) {
     kw_free(targets);
 }
 
+static void start_prober(struct kw_failover *failover) {
+    if (failover->prober) return;
+
+    struct kw_failure_detector_options options = {
+        .auth = failover->options.auth,
+        .down_after_ms = &failover->options.settings->down_after_ms,
+        .busy_timeout_ms = &failover->options.settings->busy_timeout_ms,
+        .gate = kw_authority_gate(failover->authority),
+        .on_update = on_probe,
+        .ctx = failover,
+    };
+    failover->prober = kw_failure_detector_new(failover->loop, &options);
+}
+
+static void stop_prober(struct kw_failover *failover) {
+    if (!failover->prober) return;
+
+    failover->task.refs++;
+    kw_failure_detector_close(failover->prober, kw_task_unref, &failover->task);
+    failover->prober = NULL;
+}
+
 /* Starts monitoring the nodes of the committed map, if it has changed. */
 static void load_map(struct kw_failover *failover) {
     struct kw_map *map = kw_meta_state_map(kw_failover_state(failover));
     if (map == failover->map) return;
+
     remap_node_states(failover, map);
     kw_failover_loss_report_prune(failover, map);
-    bool wanted = map->node_count > 0;
-    if (wanted && !failover->prober) {
-        struct kw_failure_detector_options options = {.auth = failover->options.auth,
-                                                      .down_after_ms = &failover->options.settings->down_after_ms,
-                                                      .busy_timeout_ms = &failover->options.settings->busy_timeout_ms,
-                                                      .gate = kw_authority_gate(failover->authority),
-                                                      .on_update = on_probe,
-                                                      .ctx = failover};
-        failover->prober = kw_failure_detector_new(failover->loop, &options);
-    } else if (!wanted && failover->prober) {
-        failover->task.refs++;
-        kw_failure_detector_close(failover->prober, kw_task_unref, &failover->task);
-        failover->prober = NULL;
+    if (map->node_count > 0) {
+        start_prober(failover);
+        update_probe_targets(failover);
+    } else {
+        stop_prober(failover);
     }
-    if (failover->prober) update_probe_targets(failover);
     if (failover->is_leader) kw_maintenance_set_map(failover->maintenance, map);
 }
 
@@ -100,30 +161,44 @@ static void on_tick(uv_timer_t *timer) {
     on_probe(timer->data, NULL);
 }
 
+/*
+ * Forgets what this node has done and decided as a leader. Before it leads again, another leader may have resumed a
+ * primary that this one paused, or replaced a lease that this one granted.
+ */
+static void change_role(struct kw_failover *failover, bool is_leader) {
+    failover->is_leader = is_leader;
+    failover->leader_since_ms = kw_clock_ms();
+    failover->better_peer_ms = 0;
+    failover->transfer_ms = 0;
+    failover->ended_ms = kw_clock_ms();
+    failover->op_version = 0; /* the tracker reloads the record, and resets the progress */
+    failover->op_unsupported = false;
+
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
+        struct kw_failover_node_state *node_state = &failover->node_states[i];
+        *node_state = (struct kw_failover_node_state){
+            .slots = node_state->slots, .served_ms = node_state->served_ms, .writes = node_state->writes};
+    }
+
+    if (is_leader) {
+        kw_maintenance_set_map(failover->maintenance, failover->map);
+    } else {
+        kw_maintenance_set_map(failover->maintenance, NULL);
+        kw_failover_loss_report_prune(failover, NULL);
+        kw_failover_manual_complete(failover, NULL, 0,
+                                    "this node is no longer the leader. Check KEYWAY OPS on the new leader");
+    }
+}
+
 void kw_failover_update(struct kw_failover *failover) {
     if (!failover || failover->task.closing) return;
+
     bool is_leader = kw_raft_node_role(failover->options.raft_node) == KW_ROLE_LEADER;
     kw_authority_update(failover->authority);
     load_map(failover);
-    if (is_leader != failover->is_leader) {
-        failover->is_leader = is_leader;
-        failover->leader_since_ms = kw_clock_ms();
-        failover->better_peer_ms = failover->transfer_ms = 0;
-        failover->ended_ms = kw_clock_ms();
-        failover->op_version = 0; /* force a reload */
-        failover->op_unsupported = false;
-        for (unsigned i = 0; i < failover->map->node_count; i++) {
-            struct kw_failover_node_state *node_state = &failover->node_states[i];
-            *node_state = (struct kw_failover_node_state){
-                .slots = node_state->slots, .served_ms = node_state->served_ms, .writes = node_state->writes};
-        }
-        kw_maintenance_set_map(failover->maintenance, is_leader ? failover->map : NULL);
-        if (!is_leader) kw_failover_loss_report_prune(failover, NULL);
-        if (!is_leader)
-            kw_failover_manual_complete(failover, NULL, 0,
-                                        "this node is no longer the leader. Check KEYWAY OPS on the new leader");
-    }
-    kw_vote_sender_follow(failover->reporter);
+    if (is_leader != failover->is_leader) change_role(failover, is_leader);
+
+    kw_vote_sender_follow(failover->vote_sender);
     kw_failover_tracker_load_op(failover);
     kw_task_schedule(&failover->task, 0);
 }
@@ -150,7 +225,7 @@ struct kw_failover *kw_failover_new(uv_loop_t *loop, const struct kw_failover_op
     struct kw_failover *failover = kw_calloc(1, sizeof(*failover));
     failover->loop = loop;
     failover->options = *options;
-    failover->reporter = kw_vote_sender_new(loop, options->raft_node, options->settings->secret);
+    failover->vote_sender = kw_vote_sender_new(loop, options->raft_node, options->settings->secret);
     struct kw_authority_options authority = {.raft_node = options->raft_node,
                                              .election_ms = (unsigned)options->settings->election_timeout_ms,
                                              .on_gained = on_authority_gained,
@@ -177,15 +252,14 @@ static void on_timer_closed(uv_handle_t *handle) {
 }
 
 void kw_failover_close(struct kw_failover *failover) {
-    failover->task.refs += failover->prober ? 2 : 1; /* for the prober and for `tick` */
+    failover->task.refs++; /* for `tick` */
     kw_task_close(&failover->task);
     kw_failover_manual_complete(failover, NULL, 0,
                                 "this metadata node is stopping. Check KEYWAY OPS on the new leader");
-    if (failover->prober) kw_failure_detector_close(failover->prober, kw_task_unref, &failover->task);
-    failover->prober = NULL;
+    stop_prober(failover);
     kw_maintenance_free(failover->maintenance);
     failover->maintenance = NULL;
-    kw_vote_sender_free(failover->reporter);
+    kw_vote_sender_free(failover->vote_sender);
     kw_failover_loss_report_prune(failover, NULL);
     kw_authority_close(failover->authority);
     failover->authority = NULL;

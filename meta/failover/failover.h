@@ -1,7 +1,7 @@
 /*
  * Failover. Every metadata node monitors the Redis nodes and votes. The leader executes the steps that
  * cluster/failover/plan.h chooses, one at a time, and records them so that a new leader can resume. Redis
- * Cluster's own elections are disabled (meta/maintenance/).
+ * Cluster's own elections are disabled (meta/maintenance/). failover.c describes a promotion step by step.
  *
  * Loop thread only.
  */
@@ -112,11 +112,15 @@ long long kw_failover_data_age_ms(const struct kw_failover *failover, const char
 bool kw_failover_rebuild_is_needed(const struct kw_failover *failover, const char *id);
 /* Returns NULL if node `id` may be rebuilt now, and otherwise a static reason. */
 const char *kw_failover_rebuild_check(const struct kw_failover *failover, const char *id);
-/*
- * Starts a full synchronization of a replica that has passed that check. `done` may run before this returns. Its reason
- * is empty if the call must be repeated, as while the replica is still leaving the in-sync set.
- */
-void kw_failover_rebuild_start(struct kw_failover *failover, const char *id, kw_failover_done *done, void *ctx);
+
+enum kw_failover_rebuild_result {
+    KW_REBUILD_STARTED,
+    KW_REBUILD_RETRY,  /* repeat the call; the replica may still be leaving the in-sync set */
+    KW_REBUILD_FAILED, /* only this result has a `why`, which is borrowed for the call */
+};
+typedef void kw_failover_rebuild_done(void *ctx, enum kw_failover_rebuild_result result, const char *why);
+/* Starts a full synchronization of a replica that has passed that check. `done` may run before this returns. */
+void kw_failover_rebuild_start(struct kw_failover *failover, const char *id, kw_failover_rebuild_done *done, void *ctx);
 
 /* Returns the nth message about writes lost in the last hour, or NULL. Valid for this iteration. */
 const char *kw_failover_loss_report_message(const struct kw_failover *failover, unsigned nth);

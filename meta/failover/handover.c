@@ -13,8 +13,8 @@ int kw_handover_primary(const struct kw_map *map, const char *id) {
 /* Focuses the window whose source is this shard, if there is one. A shard is the source of one window at most. */
 static void focus_source(struct kw_migration_op *op, const struct kw_map *map, int shard) {
     for (unsigned i = 1; i < op->transfer_count; i++) {
-        if (op->transfers[i].step == KW_MIGRATION_READY || kw_handover_primary(map, op->transfers[i].from) != shard)
-            continue;
+        if (op->transfers[i].step == KW_MIGRATION_READY) continue;
+        if (kw_handover_primary(map, op->transfers[i].from) != shard) continue;
         kw_migration_op_focus(op, i);
         return;
     }
@@ -24,9 +24,20 @@ static bool involves(const struct kw_migration_transfer *transfer, const struct 
     return kw_handover_primary(map, transfer->from) == shard || kw_handover_primary(map, transfer->to) == shard;
 }
 
+/* Returns true if the window migrates key by key, so that both shards may have some of its keys. */
+static bool is_moving_keys(enum kw_migration_step step) {
+    return step == KW_MIGRATION_OPEN || step == KW_MIGRATION_CLAIM;
+}
+
+/* Returns the primary that owns the focused window in the map. */
+static int window_owner(const struct kw_migration_op *op, const struct kw_map *map) {
+    return map->owner[kw_slot_set_next(&op->window, 0)];
+}
+
+/* Returns true if the map still lists the source of an atomic migration, although the target may have taken over. */
 static bool is_undecided(const struct kw_migration_op *op, const struct kw_map *map) {
-    return op->step == KW_MIGRATION_ATOMIC &&
-           map->owner[kw_slot_set_next(&op->window, 0)] == kw_handover_primary(map, op->transfers[0].from);
+    if (op->step != KW_MIGRATION_ATOMIC) return false;
+    return window_owner(op, map) == kw_handover_primary(map, op->transfers[0].from);
 }
 
 static void append_slots(struct kw_str *out, const struct kw_slot_set *slots) {
@@ -34,15 +45,18 @@ static void append_slots(struct kw_str *out, const struct kw_slot_set *slots) {
         kw_str_printf(out, " %u", slot);
 }
 
-/* The leader corrects the source of each slot when it resumes. Returns false if the shard receives no keys. */
+/*
+ * Prints "accept", or returns false if the shard receives no keys. It names only the first source. The leader corrects
+ * the source of each slot when it resumes the migration.
+ */
 static bool print_incoming(struct kw_str *out, const struct kw_migration_op *op, const struct kw_map *map, int shard) {
     bool any = false;
     for (unsigned i = 0; i < op->transfer_count; i++) {
-        enum kw_migration_step step = kw_migration_op_step(op, i);
+        if (!is_moving_keys(kw_migration_op_step(op, i))) continue;
+        if (kw_handover_primary(map, op->transfers[i].to) != shard) continue;
         int source = kw_handover_primary(map, op->transfers[i].from);
-        if ((step != KW_MIGRATION_OPEN && step != KW_MIGRATION_CLAIM) || source < 0 ||
-            kw_handover_primary(map, op->transfers[i].to) != shard)
-            continue;
+        if (source < 0) continue;
+
         if (!any) kw_str_printf(out, "accept %s", map->nodes[source].id);
         append_slots(out, i == 0 ? &op->window : &op->transfers[i].window);
         any = true;
@@ -50,29 +64,55 @@ static bool print_incoming(struct kw_str *out, const struct kw_migration_op *op,
     return any;
 }
 
+/* Prints "import" or "export", or returns false if the shard has no part in the atomic window. */
+static bool print_atomic(struct kw_str *out, struct kw_slot_set *uncertain, const struct kw_migration_op *op,
+                         const struct kw_map *map, int shard) {
+    int target = kw_handover_primary(map, op->transfers[0].to);
+    if (window_owner(op, map) != target) *uncertain = op->window;
+    if (!involves(&op->transfers[0], map, shard)) return false;
+
+    unsigned window_id = 0;
+    if (target >= 0 && is_undecided(op, map)) window_id = (unsigned)op->window_id;
+    kw_str_printf(out, "%s %u", shard == target ? "import" : "export", window_id);
+    append_slots(out, &op->window);
+    return true;
+}
+
+/* Prints "claim" or "open", or returns false if the shard's replica needs neither. */
+static bool print_outgoing(struct kw_str *out, struct kw_slot_set *uncertain, const struct kw_migration_op *op,
+                           const struct kw_map *map, int shard, bool valkey) {
+    int source = kw_handover_primary(map, op->transfers[0].from);
+    int target = kw_handover_primary(map, op->transfers[0].to);
+    if (source < 0 || target < 0) return false;
+    if (source != shard) return false;
+
+    if (op->step == KW_MIGRATION_CLAIM) {
+        kw_str_printf(out, "claim %s", map->nodes[target].id);
+        *uncertain = op->window;
+    } else {
+        if (valkey) return false; /* its replicas know which slots are migrating */
+        kw_str_printf(out, "open %s", map->nodes[target].id);
+    }
+    append_slots(out, &op->window);
+    return true;
+}
+
 void kw_handover_print(struct kw_str *out, struct kw_slot_set *uncertain, const struct kw_meta_state *state,
                        const char *replica, bool valkey) {
     const struct kw_map *map = kw_meta_state_map(state);
-    struct kw_migration_op op = {0};
-    if (kw_operations_read_migration(&op, state)) focus_source(&op, map, kw_handover_primary(map, replica));
-    bool migrating = (op.step == KW_MIGRATION_OPEN || op.step == KW_MIGRATION_CLAIM);
-    bool atomic = op.step == KW_MIGRATION_ATOMIC; /* such a window is the only one */
-    int source = migrating ? kw_handover_primary(map, op.transfers[0].from) : -1;
-    int target = migrating || atomic ? kw_handover_primary(map, op.transfers[0].to) : -1;
-    *uncertain = (struct kw_slot_set){0};
-    if (atomic && map->owner[kw_slot_set_next(&op.window, 0)] != target) *uncertain = op.window;
     int shard = kw_handover_primary(map, replica);
-    if (atomic && (shard == target || shard == kw_handover_primary(map, op.transfers[0].from))) {
-        bool is_open = target >= 0 && is_undecided(&op, map);
-        kw_str_printf(out, "%s %u", shard == target ? "import" : "export", is_open ? (unsigned)op.window_id : 0);
-        append_slots(out, &op.window);
-    } else if (source >= 0 && target >= 0 && source == shard && (op.step == KW_MIGRATION_CLAIM || !valkey)) {
-        kw_str_printf(out, "%s %s", op.step == KW_MIGRATION_CLAIM ? "claim" : "open", map->nodes[target].id);
-        append_slots(out, &op.window);
-        if (op.step == KW_MIGRATION_CLAIM) *uncertain = op.window;
-    } else if (valkey || !print_incoming(out, &op, map, shard)) {
-        kw_str_append_text(out, "none - ");
+    struct kw_migration_op op = {0};
+    if (kw_operations_read_migration(&op, state)) focus_source(&op, map, shard);
+    *uncertain = (struct kw_slot_set){0};
+
+    bool printed = false;
+    if (op.step == KW_MIGRATION_ATOMIC) { /* such a window is the only one */
+        printed = print_atomic(out, uncertain, &op, map, shard);
+    } else if (is_moving_keys(op.step)) {
+        printed = print_outgoing(out, uncertain, &op, map, shard, valkey);
     }
+    if (!printed && !valkey) printed = print_incoming(out, &op, map, shard);
+    if (!printed) kw_str_append_text(out, "none - ");
     kw_migration_op_deinit(&op);
 }
 
@@ -114,26 +154,36 @@ bool kw_handover_blocks_failover(const struct kw_meta_state *state, const struct
 
 int kw_handover_pausing_primary(const struct kw_meta_state *state) {
     struct kw_migration_op op = {0};
-    bool atomic = kw_operations_read_migration(&op, state) && op.step == KW_MIGRATION_ATOMIC;
-    int source = atomic ? kw_handover_primary(kw_meta_state_map(state), op.transfers[0].from) : -1;
+    if (!kw_operations_read_migration(&op, state)) return -1;
+
+    int source = -1;
+    if (op.step == KW_MIGRATION_ATOMIC) source = kw_handover_primary(kw_meta_state_map(state), op.transfers[0].from);
     kw_migration_op_deinit(&op);
     return source;
+}
+
+static bool describe_handover(struct kw_handover *handover, const struct kw_migration_op *op, const struct kw_map *map,
+                              int shard) {
+    bool may_change_owner = op->step == KW_MIGRATION_ATOMIC || op->step == KW_MIGRATION_CLAIM;
+    if (!may_change_owner) return false;
+    if (kw_handover_primary(map, op->transfers[0].from) != shard) return false;
+
+    handover->target = kw_handover_primary(map, op->transfers[0].to);
+    handover->slots = op->window;
+    handover->undecided = is_undecided(op, map);
+    return handover->target >= 0 && handover->target != shard;
 }
 
 bool kw_handover_find(struct kw_handover *handover, const struct kw_meta_state *state, int shard) {
     const struct kw_map *map = kw_meta_state_map(state);
     struct kw_migration_op op = {0};
-    if (shard < 0 || !kw_operations_read_migration(&op, state)) return false;
+    if (shard < 0) return false;
+    if (!kw_operations_read_migration(&op, state)) return false;
+
     focus_source(&op, map, shard);
-    bool found = (op.step == KW_MIGRATION_ATOMIC || op.step == KW_MIGRATION_CLAIM) &&
-                 kw_handover_primary(map, op.transfers[0].from) == shard;
-    if (found) {
-        handover->target = kw_handover_primary(map, op.transfers[0].to);
-        handover->slots = op.window;
-        handover->undecided = is_undecided(&op, map);
-    }
+    bool found = describe_handover(handover, &op, map, shard);
     kw_migration_op_deinit(&op);
-    return found && handover->target >= 0 && handover->target != shard;
+    return found;
 }
 
 bool kw_handover_is_known(const struct kw_meta_state *state, int shard, const struct kw_topology_view *view) {

@@ -1,6 +1,6 @@
 /*
  * Coordinates a failover with a slot migration in the same shard. The promotion script
- * (meta/failover/step.c) passes the migrating slots to the new primary atomically.
+ * (meta/failover/takeover.c) passes the migrating slots to the new primary atomically.
  */
 #pragma once
 

@@ -4,6 +4,8 @@
  * leadership.
  */
 
+#include <sys/param.h>
+
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/log.h"
@@ -49,7 +51,7 @@ static void excuse_migration(struct kw_failover *failover, unsigned index, uint6
     struct kw_failover_node_state *node_state = &failover->node_states[index];
     if (node_state->health != KW_HEALTH_UNRESPONSIVE) return;
     uint64_t until_ms = node_state->health_ms + kw_handover_block_ms(kw_failover_state(failover), (int)index);
-    if (until_ms > now) node_state->excused_ms = until_ms < now + VOTE_LAG_MS ? until_ms : now + VOTE_LAG_MS;
+    if (until_ms > now) node_state->excused_ms = MIN(until_ms, now + VOTE_LAG_MS);
 }
 
 static void log_busy(const struct kw_failover *failover, unsigned index) {
@@ -60,45 +62,72 @@ static void log_busy(const struct kw_failover *failover, unsigned index) {
                    kw_failover_node_name(&failover->map->nodes[index]), failover->options.settings->busy_timeout_ms);
 }
 
-void kw_failover_health_update(struct kw_failover *failover, uint64_t now) {
+static enum kw_health find_health(const struct kw_failover *failover, unsigned index, const struct kw_vote_count *count,
+                                  unsigned voters) {
+    /* A primary can restart before any vote shows its exit. It responds, but the process that had its data is gone. */
+    if (kw_failover_node_has_restarted(failover, index)) return KW_HEALTH_GONE;
+
+    const struct kw_probe *probe = kw_failover_node_probe_at(failover, index);
+    return kw_votes_verdict(count, voters, probe ? probe->health : KW_HEALTH_UNKNOWN);
+}
+
+/* An unresponsive node is either busy, if its host still responds, or unreachable. */
+static void update_busy(struct kw_failover *failover, unsigned index, const struct kw_vote_count *count,
+                        unsigned voters) {
+    struct kw_failover_node_state *node_state = &failover->node_states[index];
+    bool was_known_busy = node_state->is_known_busy;
+    node_state->busy = false;
+    node_state->is_known_busy = false;
+    if (node_state->health != KW_HEALTH_UNRESPONSIVE) return;
+    if (!kw_votes_find_busy(count, voters)) {
+        node_state->was_unreachable = true;
+        return;
+    }
+
+    node_state->busy = true;
+    node_state->was_busy = true;
+    node_state->is_known_busy = count->busy * 2 > voters;
+
+    bool is_news = node_state->is_known_busy && !was_known_busy;
+    if (is_news && failover->map->nodes[index].primary) log_busy(failover, index);
+}
+
+static void set_health(struct kw_failover *failover, unsigned index, enum kw_health health, uint64_t now) {
     static const char *const names[] = {
         [KW_HEALTH_UNKNOWN] = "in an unknown state",
         [KW_HEALTH_UP] = "up",
         [KW_HEALTH_UNRESPONSIVE] = "unresponsive",
         [KW_HEALTH_GONE] = "down",
     };
+    struct kw_failover_node_state *node_state = &failover->node_states[index];
+    if (health == node_state->health) return;
+
+    node_state->health = health;
+    node_state->health_ms = now;
+    node_state->was_busy = false;
+    kw_log(KW_LOG_VERBOSE, "failover: Node %s is %s.", kw_failover_node_name(&failover->map->nodes[index]),
+           names[health]);
+}
+
+void kw_failover_health_update(struct kw_failover *failover, uint64_t now) {
     unsigned voters;
     struct kw_vote_count *counts = count_votes(failover, now, &voters);
     for (unsigned i = 0; i < failover->map->node_count; i++) {
-        const struct kw_probe *probe = kw_failover_node_probe_at(failover, i);
-        struct kw_failover_node_state *node_state = &failover->node_states[i];
-        enum kw_health health = kw_votes_verdict(&counts[i], voters, probe ? probe->health : KW_HEALTH_UNKNOWN);
-        if (kw_failover_node_has_restarted(failover, i)) health = KW_HEALTH_GONE;
-        bool busy = health == KW_HEALTH_UNRESPONSIVE && kw_votes_find_busy(&counts[i], voters);
-        bool is_known_busy = busy && counts[i].busy * 2 > voters;
-        if (is_known_busy && !node_state->is_known_busy && failover->map->nodes[i].primary) log_busy(failover, i);
-        node_state->is_known_busy = is_known_busy;
-        node_state->busy = busy;
-        node_state->was_unreachable |= health == KW_HEALTH_UNRESPONSIVE && !busy;
-        node_state->was_busy = busy || (node_state->was_busy && health == node_state->health);
-        if (health == node_state->health) continue;
-        node_state->health = health;
-        node_state->health_ms = now;
-        kw_log(KW_LOG_VERBOSE, "failover: Node %s is %s.", kw_failover_node_name(&failover->map->nodes[i]),
-               names[health]);
+        set_health(failover, i, find_health(failover, i, &counts[i], voters), now);
+        update_busy(failover, i, &counts[i], voters);
+        excuse_migration(failover, i, now);
     }
-    for (unsigned i = 0; i < failover->map->node_count; i++) excuse_migration(failover, i, now);
     kw_free(counts);
 }
 
 void kw_failover_health_send_vote(struct kw_failover *failover) {
     struct kw_str problem = {0}, text = {0};
     unsigned inaccessible = kw_failover_access_describe(failover, &problem);
-    for (unsigned i = 0; failover->prober && i < failover->map->node_count; i++) {
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
         const struct kw_probe *probe = kw_failover_node_probe_at(failover, i);
         if (probe) kw_votes_append_node(&text, probe->id, probe->health, probe->busy);
     }
-    kw_vote_sender_send(failover->reporter, &text, inaccessible, problem.len ? problem.data : "");
+    kw_vote_sender_send(failover->vote_sender, &text, inaccessible, problem.len ? problem.data : "");
     kw_str_deinit(&problem);
     kw_str_deinit(&text);
 }
@@ -115,28 +144,55 @@ static bool transfer_leadership(struct kw_failover *failover, uint64_t to, uint6
     return true;
 }
 
+/* A node that reaches fewer Redis nodes than this one would pass the leadership back. */
+static bool may_lead(const struct kw_failover *failover, const struct kw_raft_node_member *member, unsigned down,
+                     uint64_t now) {
+    if (!member->voter) return false;
+    if (kw_drained_hosts_cause(kw_failover_state(failover), member->peer.address.host)) return false;
+
+    int unreachable = kw_votes_unreachable(&failover->votes, member->peer.id, now);
+    if (unreachable < 0) return false; /* it has not voted recently */
+    return (unsigned)unreachable <= down;
+}
+
 /*
  * A node on a drained host still stands for election, because it may be the only one that can win. It then passes the
- * leadership on, but not to a node that reaches fewer Redis nodes, which would pass it back.
+ * leadership on. `down` is the number of Redis nodes that it cannot use.
  */
 static void leave_drained_host(struct kw_failover *failover, unsigned down, uint64_t now) {
     const struct kw_meta_state *state = kw_failover_state(failover);
-    struct kw_raft_node_stats stats;
     bool would_delay_failover = failover->op_version && !failover->alarm.len;
-    if (would_delay_failover || kw_drained_hosts_record(state).len == 0) return;
+    if (would_delay_failover) return;
+    if (kw_drained_hosts_record(state).len == 0) return;
+
+    struct kw_raft_node_stats stats;
     kw_raft_node_stats(failover->options.raft_node, &stats);
     if (!kw_drained_hosts_cause(state, stats.leader.host)) return;
+
     const struct kw_raft_node_member *best = NULL;
     for (unsigned i = 0; i < stats.member_count; i++) {
         const struct kw_raft_node_member *member = &stats.members[i];
-        int unreachable = kw_votes_unreachable(&failover->votes, member->peer.id, now);
-        if (!member->voter || kw_drained_hosts_cause(state, member->peer.address.host)) continue;
-        if (unreachable < 0 || (unsigned)unreachable > down) continue;
+        if (!may_lead(failover, member, down, now)) continue;
         if (!best || member->match_index > best->match_index) best = member;
     }
-    if (!best || !transfer_leadership(failover, best->peer.id, now)) return;
+    if (!best) return;
+
+    bool started = transfer_leadership(failover, best->peer.id, now);
+    if (!started) return;
     kw_log(KW_LOG_NOTICE, "failover: Transferring leadership to metadata node %llu, because this host is drained.",
            (unsigned long long)best->peer.id);
+}
+
+/* Returns the number of Redis nodes that are down for this metadata node, reject it, or deny it commands. */
+static unsigned count_unusable(const struct kw_failover *failover) {
+    struct kw_str problem = {0};
+    unsigned count = kw_failover_access_describe(failover, &problem);
+    kw_str_deinit(&problem);
+
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
+        if (kw_failover_access_is_down(failover, failover->map->nodes[i].id)) count++;
+    }
+    return count;
 }
 
 /*
@@ -144,24 +200,26 @@ static void leave_drained_host(struct kw_failover *failover, unsigned down, uint
  * that one should lead. If the transfer fails, it is retried later.
  */
 void kw_failover_health_check_reachability(struct kw_failover *failover) {
-    struct kw_str problem = {0};
-    unsigned down = kw_failover_access_describe(failover, &problem), fewer;
-    kw_str_deinit(&problem);
-    for (unsigned i = 0; i < failover->map->node_count; i++)
-        down += kw_failover_access_is_down(failover, failover->map->nodes[i].id);
-    uint64_t now = kw_clock_ms(), other = kw_votes_best(&failover->votes, now, &fewer);
-    if (!other || fewer >= down) {
+    unsigned down = count_unusable(failover);
+    uint64_t now = kw_clock_ms();
+    unsigned peer_down;
+    uint64_t peer = kw_votes_best(&failover->votes, now, &peer_down);
+
+    bool has_better_peer = peer && peer_down < down;
+    if (!has_better_peer) {
         failover->better_peer_ms = 0;
         leave_drained_host(failover, down, now);
         return;
     }
     if (!failover->better_peer_ms) failover->better_peer_ms = now;
     if (now - failover->better_peer_ms < BETTER_PEER_MS) return;
-    if (!transfer_leadership(failover, other, now)) return;
+
+    bool started = transfer_leadership(failover, peer, now);
+    if (!started) return;
     kw_log(KW_LOG_WARNING,
            "failover: Transferring leadership because of unreachable Redis nodes: %u from this node, but %u from "
            "metadata node %llu. Check the network between this host and the Redis nodes.",
-           down, fewer, (unsigned long long)other);
+           down, peer_down, (unsigned long long)peer);
 }
 
 void kw_failover_health_record_vote(struct kw_failover *failover, uint64_t voter, struct kw_arg text,

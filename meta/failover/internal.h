@@ -3,6 +3,7 @@
 
 #include <hiredis/hiredis.h>
 #include <stdio.h>
+#include <string.h>
 #include <sys/queue.h>
 
 #include "cluster/failover/in_sync.h"
@@ -72,7 +73,7 @@ struct kw_failover {
     struct kw_failover_options options;
     struct kw_authority *authority;     /* owned; NULL while closing */
     struct kw_failure_detector *prober; /* owned; NULL if no cluster is attached */
-    struct kw_vote_sender *reporter;
+    struct kw_vote_sender *vote_sender;
     LIST_HEAD(, loss_case) losses;      /* owned; newest first (loss_report.c) */
     struct kw_maintenance *maintenance; /* owned; NULL while closing */
     struct kw_votes votes;
@@ -89,9 +90,9 @@ struct kw_failover {
     struct kw_failover_next step; /* the step in progress */
     uint64_t step_started_ms;     /* when it started */
     uint64_t step_op_version;     /* the operation that it belongs to */
-    bool busy;
-    uint64_t ended_ms;  /* when a role or the leader last changed; earlier INFO may have old roles */
-    unsigned bump_turn; /* selects the next node that helps to break a tie of epochs */
+    bool busy;                    /* that step has not finished */
+    uint64_t ended_ms;            /* when a role or the leader last changed; earlier INFO may have old roles */
+    unsigned bump_turn;           /* selects the next node that helps to break a tie of epochs */
     LIST_HEAD(, kw_failover_waiter) waiters;
     const char *cancel_reason;         /* static; why the last operation was canceled */
     struct kw_str alarm;               /* owned; empty if there is none */
@@ -106,6 +107,31 @@ struct kw_failover {
 
 static inline const struct kw_meta_state *kw_failover_state(const struct kw_failover *failover) {
     return kw_raft_node_state(failover->options.raft_node);
+}
+
+/* `failover` may be NULL. */
+static inline bool kw_failover_is_leader(const struct kw_failover *failover) {
+    return failover && failover->is_leader;
+}
+
+/* Returns the committed record of the running failover, or NULL. */
+static inline const struct kw_failover_op *kw_failover_running_op(const struct kw_failover *failover) {
+    return failover->op_version ? &failover->op : NULL;
+}
+
+/* Returns true if a failover is running, and node `id` is its old primary. */
+static inline bool kw_failover_is_replacing(const struct kw_failover *failover, const char *id) {
+    return failover->op_version && strcmp(failover->op.from, id) == 0;
+}
+
+/* Returns true if a failover is running for this reason. */
+static inline bool kw_failover_has_reason(const struct kw_failover *failover, enum kw_failover_reason reason) {
+    return failover->op_version && failover->op.reason == reason;
+}
+
+/* Returns the node's index in the map, or -1 if it is unknown or `failover` is NULL. */
+static inline int kw_failover_node_index(const struct kw_failover *failover, const char *id) {
+    return failover ? kw_map_find(failover->map, id) : -1;
 }
 
 /* Returns the probe of the node at that index of the map, or NULL. Valid for this loop iteration. */
@@ -166,7 +192,22 @@ void kw_failover_loss_report_track(struct kw_failover *failover, const struct kw
 /* Stops tracking the nodes that are not in `map`, or all nodes if it is NULL. */
 void kw_failover_loss_report_prune(struct kw_failover *failover, const struct kw_map *map);
 
-/* ---- node.c */
+/* ---- node.c; probes and INFO are valid for this loop iteration */
+
+/* Returns the node's latest INFO, or NULL if its current process has sent none. */
+const struct kw_node_info *kw_failover_node_info(const struct kw_failover *failover, const char *id);
+/* Returns the probe of a node that has sent INFO and has not exited, or else NULL. `index` may be -1. */
+const struct kw_probe *kw_failover_node_running_probe(const struct kw_failover *failover, int index);
+/* The same, but the node must also be responding to this metadata node. */
+const struct kw_probe *kw_failover_node_up_probe(const struct kw_failover *failover, int index);
+/* Returns true if the node is up, reports the primary role, and is not fenced. */
+bool kw_failover_node_is_serving(const struct kw_failover *failover, int index);
+/* Returns true if the map lists the node as a primary. `index` may be -1. */
+bool kw_failover_node_is_primary(const struct kw_failover *failover, int index);
+/* Returns true if the map lists the node as a replica of a known primary. */
+bool kw_failover_node_is_replica(const struct kw_map_node *node);
+/* Returns true if a script has failed for another reason than a busy node or its deadline. */
+bool kw_failover_node_is_lasting_error(const redisReply *reply);
 
 /* Returns "host:port" in one of two static buffers, which alternate. */
 const char *kw_failover_node_name(const struct kw_map_node *node);
@@ -178,32 +219,30 @@ bool kw_failover_node_send(struct kw_failover *failover, const char *id, kw_node
 /* Returns true if the node is a primary in the map, and its new process has not had a lease yet. */
 bool kw_failover_node_has_restarted(const struct kw_failover *failover, unsigned index);
 
-/* ---- Redis nodes */
+/* ---- repairs between failovers (roles.c, claims.c and rebuild.c) */
+
+/* A script that repairs a role or a claim has no effect if it arrives later than this. */
+enum { KW_FAILOVER_REPAIR_EXPIRE_MS = 500 };
 
 /* Returns the nodes to the roles and slots that the map records (roles.c). */
 void kw_failover_roles_restore(struct kw_failover *failover, uint64_t now);
 /* Promotes a primary again that gossip has demoted. A quorum must have just confirmed the map. */
-void kw_failover_roles_restore_primary(struct kw_failover *failover, const struct kw_map_node *node);
-/* Checks whether the node at that index of the map is a stuck replica, and rebuilds it if that is safe
- * (rebuild.c). */
+void kw_failover_claims_restore_primary(struct kw_failover *failover, const struct kw_map_node *node);
+/* Undoes any stale claim of the node at that index of the map, and checks that its shard has its slots. */
+void kw_failover_claims_review(struct kw_failover *failover, unsigned index, uint64_t now);
+/* Checks whether the node at that index of the map is a stuck replica, and rebuilds it if that is safe. */
 void kw_failover_rebuild_if_stuck(struct kw_failover *failover, unsigned index, uint64_t now);
 
-/* ---- in-sync sets and leases (failover/in_sync.c) */
+/* ---- in_sync.c */
 
 /* Requests the INFO that the review needs. Call it four times per second. */
 void kw_failover_in_sync_poll(struct kw_failover *failover);
 /* Commits the changes to the sets, and brings the nodes' leases up to date. Leader only. */
 void kw_failover_in_sync_review(struct kw_failover *failover);
-/*
- * Gives the chosen replica its term, and the members of its lease. That includes the old primary, so a promotion that
- * the leader never records ends by itself. Call it just before the promotion.
- */
-void kw_failover_in_sync_prepare_lease(const struct kw_failover *failover);
 
-/* ---- access to the Redis nodes (failover/access.c) */
+/* ---- access.c */
 
-/* The `wanted_mode` of the maintenance, whose context is the failover. It depends on the access that the shard grants.
- */
+/* Returns who should fail over the node's shard, given the access that it grants. `ctx` is the failover. */
 enum kw_failover_mode kw_failover_access_wanted_mode(void *ctx, const struct kw_probe *probe);
 /* Updates `delegated` for every node. */
 void kw_failover_access_mark_delegated(struct kw_failover *failover);
@@ -233,21 +272,24 @@ bool kw_failover_step_record_op(struct kw_failover *failover, const struct kw_fa
 bool kw_failover_step_commit_promotion(struct kw_failover *failover, unsigned to);
 /* Commits the planner's KW_DO_ACCEPT_ORDER. */
 bool kw_failover_step_accept_order(struct kw_failover *failover, const struct kw_failover_next *next);
+/* Sends the command of that action to node `id`. */
+bool kw_failover_step_send(struct kw_failover *failover, const char *id, enum kw_failover_action action);
+/* Sends the current step, TAKEOVER, after a quorum read. */
+bool kw_failover_step_promote(struct kw_failover *failover);
+
+/* ---- takeover.c */
+
 /*
  * Promotes node `id`. An integer reply is the number of slots that it had missed. The script does nothing if it arrives
  * after KW_FAILOVER_EXPIRE_MS, or if the node has restarted and may have lost its data. Returns as
  * kw_failover_node_command() does.
  */
-int kw_failover_step_send_takeover(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn,
-                                   void *ctx);
+int kw_failover_takeover_send(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn,
+                              void *ctx);
 /* Appends the IDs, each after a comma, of the nodes whose claims take no slot from that primary's shard. */
-void kw_failover_step_print_outranked(struct kw_str *out, const struct kw_map *map, int shard);
+void kw_failover_takeover_print_outranked(struct kw_str *out, const struct kw_map *map, int shard);
 /* Gives the node the highest epoch. `fn` may be NULL, and gets `failover` as its context. */
-bool kw_failover_step_send_bump(struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn);
-/* Sends the command of that action to node `id`. */
-bool kw_failover_step_send(struct kw_failover *failover, const char *id, enum kw_failover_action action);
-/* Sends the current step, TAKEOVER, after a quorum read. */
-bool kw_failover_step_promote(struct kw_failover *failover);
+bool kw_failover_takeover_bump_epoch(struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn);
 
 /* ---- manual.c */
 

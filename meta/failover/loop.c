@@ -33,145 +33,222 @@ void kw_failover_loop_finish_step(struct kw_failover *failover, bool ok) {
     kw_task_schedule(&failover->task, ok ? 0 : RETRY_MS);
 }
 
+/* ---- the planner's input */
+
 /* Looks only at primaries that may be replaced, because it parses the migration's record. */
 static bool find_handover(struct kw_handover *handover, const struct kw_failover *failover, unsigned index) {
     const struct kw_map_node *node = &failover->map->nodes[index];
-    bool at_risk = failover->node_states[index].health != KW_HEALTH_UP ||
-                   (failover->op_version && strcmp(failover->op.from, node->id) == 0);
-    return node->primary && at_risk && kw_handover_find(handover, kw_failover_state(failover), (int)index);
+    if (!node->primary) return false;
+
+    bool is_at_risk =
+        failover->node_states[index].health != KW_HEALTH_UP || kw_failover_is_replacing(failover, node->id);
+    if (!is_at_risk) return false;
+    return kw_handover_find(handover, kw_failover_state(failover), (int)index);
 }
 
-/* Redis does not demote a primary without slots, so a planned failover of one is not possible. */
+/* Returns true if a primary needs a failover although it owns no slots, because keys are being migrated to it. */
 static bool is_importing_first_slots(const struct kw_failover *failover, unsigned index) {
-    bool planned = failover->op_version && failover->op.reason == KW_FAILOVER_PLANNED;
-    if (!failover->map->nodes[index].primary || failover->node_states[index].slots > 0) return false;
-    return (!planned || kw_failover_node_has_restarted(failover, index)) &&
-           kw_handover_is_target(kw_failover_state(failover), (int)index);
+    if (!failover->map->nodes[index].primary) return false;
+    if (failover->node_states[index].slots > 0) return false;
+
+    /* Redis does not demote a primary without slots, so a planned failover of one is not possible. */
+    bool is_planned = kw_failover_has_reason(failover, KW_FAILOVER_PLANNED);
+    if (is_planned && !kw_failover_node_has_restarted(failover, index)) return false;
+    return kw_handover_is_target(kw_failover_state(failover), (int)index);
 }
 
-/* A primary that has neither exited nor stalled may still be running writes. */
+/* Returns how many milliseconds of writes the promotion of a lagging replica would lose, or -1 if that is unknown. */
 static long long behind_ms(const struct kw_failover *failover, unsigned index) {
     const struct kw_map_node *node = &failover->map->nodes[index];
     if (!node->left_ms || node->primary_index < 0) return -1;
     uint64_t complete_ms = kw_failover_data_age_complete_until_ms(failover, index);
+
+    /* A primary that has neither exited nor stalled may only be cut off, and still be running writes. */
     const struct kw_failover_node_state *primary = &failover->node_states[node->primary_index];
-    uint64_t until_ms = kw_clock_wall_us() / 1000;
-    if (primary->health == KW_HEALTH_GONE || primary->was_busy) until_ms -= kw_clock_ms() - primary->health_ms;
-    return until_ms > complete_ms ? (long long)(until_ms - complete_ms) : 0;
+    bool has_stopped = primary->health == KW_HEALTH_GONE || primary->was_busy;
+    uint64_t last_write_ms = kw_clock_wall_us() / 1000;
+    if (has_stopped) last_write_ms -= kw_clock_ms() - primary->health_ms;
+
+    if (last_write_ms <= complete_ms) return 0;
+    return (long long)(last_write_ms - complete_ms);
 }
 
-/* A primary that has restarted may still have all of its writes, so the member does not get off with fewer. */
+/*
+ * Returns the first offset that a lagging member may lack at its promotion. The offset in the map allows for a primary
+ * that serves until its lease ends, so a lower one can be enough if the primary has exited before that.
+ */
 static long long owed_offset(const struct kw_failover *failover, unsigned index) {
     const struct kw_map_node *node = &failover->map->nodes[index];
     if (!node->owed_offset || node->primary_index < 0) return node->owed_offset;
+
     const struct kw_failover_node_state *primary = &failover->node_states[node->primary_index];
-    if (primary->health != KW_HEALTH_GONE || kw_failover_node_has_restarted(failover, (unsigned)node->primary_index))
-        return node->owed_offset;
+    if (primary->health != KW_HEALTH_GONE) return node->owed_offset;
+
+    /* A primary that has restarted may still have all of its writes, so there is no reason to accept fewer. */
+    if (kw_failover_node_has_restarted(failover, (unsigned)node->primary_index)) return node->owed_offset;
     return kw_in_sync_owed_after_exit(&failover->node_states[index].watch, &primary->writes, node->owed_offset,
                                       primary->health_ms);
+}
+
+/* A primary that is blocked by the migration of a large key has not failed (health.c). */
+static enum kw_health health_for_planner(const struct kw_failover_node_state *node_state) {
+    bool is_excused = node_state->health == KW_HEALTH_UNRESPONSIVE && kw_clock_ms() < node_state->excused_ms;
+    if (is_excused) return KW_HEALTH_UNKNOWN;
+    return node_state->health;
+}
+
+/* The previous leader may have extended a lease at any time until this one was elected. */
+static uint64_t last_extension_ms(const struct kw_failover *failover, const struct kw_failover_node_state *member) {
+    if (member->watch.extended_ms) return member->watch.extended_ms;
+    return failover->leader_since_ms;
+}
+
+static void fill_from_probe(struct kw_failover_node *node, const struct kw_probe *probe,
+                            const struct kw_failover_node_state *node_state) {
+    node->queried_ms = probe->queried_ms;
+    node->info_ms = probe->info_ms;
+    if (probe->info_ms) node->info = &probe->info;
+    node->recovered = probe->recovered;
+
+    /* The decision to keep a restarted primary does not cover a second restart, which may have lost more data. */
+    node->kept = node_state->kept && strcmp(node_state->kept_run_id, probe->info.run_id) == 0;
+
+    /* The last report counts here even if that process has exited. */
+    bool has_reported = probe->info.role[0] && !probe->info.loading;
+    if (!has_reported) return;
+    node->volatile_only = !probe->info.aof_enabled && probe->save_points < 0;
+    node->was_empty = probe->info.keys == 0;
 }
 
 static void fill_nodes(const struct kw_failover *failover, struct kw_failover_node *nodes) {
     const struct kw_map *map = failover->map;
     for (unsigned i = 0; i < map->node_count; i++) {
-        const struct kw_probe *probe = kw_failover_node_probe_at(failover, i);
         const struct kw_failover_node_state *node_state = &failover->node_states[i];
-        bool excused = node_state->health == KW_HEALTH_UNRESPONSIVE && kw_clock_ms() < node_state->excused_ms;
-        bool has_reported = probe && probe->info.role[0] && !probe->info.loading;
         nodes[i] = (struct kw_failover_node){
             .id = map->nodes[i].id,
             .primary_index = map->nodes[i].primary_index,
             .term = map->nodes[i].term,
             .slots = node_state->slots,
             .importing = is_importing_first_slots(failover, i),
-            .health = excused ? KW_HEALTH_UNKNOWN : node_state->health,
+            .health = health_for_planner(node_state),
             .health_ms = node_state->health_ms,
             .busy = node_state->busy,
             .was_busy = node_state->was_busy,
             .aborted_ms = node_state->aborted_ms,
-            .queried_ms = probe ? probe->queried_ms : 0,
-            .info = probe && probe->info_ms ? &probe->info : NULL,
-            .info_ms = probe ? probe->info_ms : 0,
             .sync = map->nodes[i].sync,
             .history = map->nodes[i].history,
             .owed_offset = owed_offset(failover, i),
-            .extended_ms = node_state->watch.extended_ms ? node_state->watch.extended_ms : failover->leader_since_ms,
+            .extended_ms = last_extension_ms(failover, node_state),
             .behind_ms = behind_ms(failover, i),
             .restarted = kw_failover_node_has_restarted(failover, i),
             .replaced = map->nodes[i].replaced,
-            .volatile_only = has_reported && !probe->info.aof_enabled && probe->save_points < 0,
-            .was_empty = has_reported && probe->info.keys == 0,
         };
-        if (probe) nodes[i].recovered = probe->recovered;
-        nodes[i].kept = probe && node_state->kept && strcmp(node_state->kept_run_id, probe->info.run_id) == 0;
+
+        const struct kw_probe *probe = kw_failover_node_probe_at(failover, i);
+        if (probe) fill_from_probe(&nodes[i], probe, node_state);
         kw_failover_access_restrict(failover, i, &nodes[i]);
+
         struct kw_handover handover;
         if (find_handover(&handover, failover, i)) nodes[i].handover_target = &nodes[handover.target];
     }
 }
 
-/* Decides which restarted primaries may serve again. in_sync.c then empties their sets and starts their leases.
+/* ---- restarted primaries */
+
+/*
+ * A restarted source waits for the outcome of its atomic migration:
+ *
+ *   1. The source lets the target take the slots, and crashes before the map shows that.
+ *   2. Its new process has forgotten the migration, and believes that it still owns the slots.
+ *   3. If it served, both shards would acknowledge writes to those slots, and one of them would later delete its keys.
  */
+static bool awaits_handover(const struct kw_failover *failover, unsigned index) {
+    struct kw_handover handover;
+    if (!find_handover(&handover, failover, index)) return false;
+    if (!handover.undecided) return false;
+
+    const struct kw_failover_node_state *node_state = &failover->node_states[index];
+    bool is_canceled_since_exit = node_state->canceled_ms > node_state->health_ms;
+    return !is_canceled_since_exit;
+}
+
+static bool may_keep(const struct kw_failover *failover, const struct kw_failover_input *world, unsigned index) {
+    if (!world->nodes[index].restarted) return false;
+    if (failover->node_states[index].forced) return true;
+    if (awaits_handover(failover, index)) return false;
+    return kw_restarted_primary_may_serve(world, index);
+}
+
+/* Decides which restarted primaries may serve again. in_sync.c then empties their sets, and lease.c sends a grant. */
 static void review_restarts(struct kw_failover *failover, const struct kw_failover_input *world) {
     for (unsigned i = 0; i < world->count; i++) {
         struct kw_failover_node_state *node_state = &failover->node_states[i];
         if (!world->nodes[i].restarted) node_state->forced = false;
-        /* The new process has forgotten any commit, and would serve slots that the target may have taken. */
-        struct kw_handover handover;
-        bool settled = !find_handover(&handover, failover, i) || !handover.undecided ||
-                       node_state->canceled_ms > node_state->health_ms;
-        bool kept =
-            world->nodes[i].restarted && (node_state->forced || (settled && kw_restarted_primary_may_serve(world, i)));
-        if (kept && !node_state->kept) {
-            kw_log(KW_LOG_WARNING,
-                   "failover: Primary %s has restarted, and stays the primary. Its replicas will copy it. Any writes "
-                   "that it had not saved to disk are lost.",
-                   kw_failover_node_name(&failover->map->nodes[i]));
-        }
-        node_state->kept = kept;
-        if (kept) memcpy(node_state->kept_run_id, world->nodes[i].info->run_id, sizeof(node_state->kept_run_id));
+
+        bool was_kept = node_state->kept;
+        node_state->kept = may_keep(failover, world, i);
+        if (!node_state->kept) continue;
+
+        KW_ASSERT(world->nodes[i].info); /* it has revealed the restart */
+        memcpy(node_state->kept_run_id, world->nodes[i].info->run_id, sizeof(node_state->kept_run_id));
+        if (was_kept) continue;
+        kw_log(KW_LOG_WARNING,
+               "failover: Primary %s has restarted, and stays the primary. Its replicas will copy it. Any writes "
+               "that it had not saved to disk are lost.",
+               kw_failover_node_name(&failover->map->nodes[i]));
     }
 }
 
 const char *kw_failover_loop_keep_primary(struct kw_failover *failover, const char *id) {
+    static const char nothing_to_do[] = "the node is already the primary";
     int index = kw_map_find(failover->map, id);
-    if (index >= 0 && kw_maintenance_problem_exists(failover->maintenance, id, KW_PROBLEM_SLOTS)) {
+    if (index < 0) return nothing_to_do;
+
+    /* The same request lets a primary take back slots whose keys it has lost (claims.c). */
+    if (kw_maintenance_problem_exists(failover->maintenance, id, KW_PROBLEM_SLOTS)) {
         failover->node_states[index].accepts_empty_slots = true;
         return NULL;
     }
-    if (index < 0 || !kw_failover_node_has_restarted(failover, (unsigned)index))
-        return "the node is already the primary";
-    if (failover->op_version && strcmp(failover->op.from, id) == 0) return "another failover is in progress";
+
+    if (!kw_failover_node_has_restarted(failover, (unsigned)index)) return nothing_to_do;
+    if (kw_failover_is_replacing(failover, id)) return "another failover is in progress";
     failover->node_states[index].forced = true;
     kw_task_schedule(&failover->task, 0);
     return NULL;
 }
 
+/* ---- the loop */
+
+static void raise_alarm(struct kw_failover *failover, const struct kw_map_node *node, const char *why) {
+    memcpy(failover->alarm_id, node->id, sizeof(failover->alarm_id));
+    kw_str_clear(&failover->alarm);
+    kw_str_printf(&failover->alarm, "Failover is blocked for %s: %s", kw_failover_node_name(node), why);
+    kw_warning_ongoing(
+        "failover", ALARM_GRACE_MS,
+        "Cannot fail over from %s: %s. The shard may be unavailable. Run `keyway-cli status` for details.",
+        kw_failover_node_name(node), why);
+}
+
+static void query_replicas(struct kw_failover *failover, unsigned primary) {
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
+        const struct kw_map_node *node = &failover->map->nodes[i];
+        if (node->primary_index == (int)primary && !node->primary)
+            kw_failure_detector_query(failover->prober, node->id);
+    }
+    kw_task_schedule(&failover->task, POLL_WAIT_MS);
+}
+
 static void execute_step(struct kw_failover *failover, const struct kw_failover_next *next) {
-    KW_ASSERT(failover->is_leader && !failover->busy);
+    KW_ASSERT(failover->is_leader);
+    KW_ASSERT(!failover->busy);
     const struct kw_map_node *node = &failover->map->nodes[next->node];
     failover->step = *next;
+
     switch (next->action) {
     case KW_DO_NOTHING: break;
-    case KW_DO_ALARM:
-        memcpy(failover->alarm_id, node->id, sizeof(failover->alarm_id));
-        kw_str_clear(&failover->alarm);
-        kw_str_printf(&failover->alarm, "Failover is blocked for %s: %s", kw_failover_node_name(node), next->why);
-        kw_warning_ongoing(
-            "failover", ALARM_GRACE_MS,
-            "Cannot fail over from %s: %s. The shard may be unavailable. Run `keyway-cli status` for details.",
-            kw_failover_node_name(node), next->why);
-        break;
+    case KW_DO_ALARM: raise_alarm(failover, node, next->why); break;
     case KW_DO_QUERY: kw_failure_detector_query(failover->prober, node->id); break;
-    case KW_DO_QUERY_REPLICAS:
-        for (unsigned i = 0; i < failover->map->node_count; i++) {
-            const struct kw_map_node *replica = &failover->map->nodes[i];
-            if (replica->primary_index == (int)next->node && !replica->primary) {
-                kw_failure_detector_query(failover->prober, replica->id);
-            }
-        }
-        kw_task_schedule(&failover->task, POLL_WAIT_MS);
-        break;
+    case KW_DO_QUERY_REPLICAS: query_replicas(failover, next->node); break;
     case KW_DO_RECORD: failover->busy = kw_failover_step_record_op(failover, &next->op); break;
     case KW_DO_FINISH: failover->busy = kw_failover_step_commit_promotion(failover, next->node); break;
     case KW_DO_ACCEPT_ORDER: failover->busy = kw_failover_step_accept_order(failover, next); break;
@@ -186,12 +263,14 @@ static void execute_step(struct kw_failover *failover, const struct kw_failover_
     case KW_DO_VIEW:
     case KW_DO_BUMP: failover->busy = kw_failover_step_send(failover, node->id, next->action); break;
     }
+
     if (next->wait_ms) kw_task_schedule(&failover->task, next->wait_ms);
 }
 
 /*
- * A fence spares the proxies' clients from writes in doubt. A slow proxy must not prolong an outage, but a planned
- * failover waits for every proxy that is alive.
+ * Notes when the proxies have stopped sending to the old primary. That only spares their clients from writes in doubt,
+ * because it is the lease that stops the primary. An unplanned failover therefore does not let a slow proxy prolong the
+ * outage. A planned one waits for every proxy that is alive.
  */
 static void check_fence(struct kw_failover *failover, uint64_t now) {
     struct kw_failover_progress *progress = &failover->progress;
@@ -201,31 +280,43 @@ static void check_fence(struct kw_failover *failover, uint64_t now) {
     if (acknowledged || is_overdue) progress->fenced_ms = now;
 }
 
+static bool may_plan(const struct kw_failover *failover) {
+    if (!failover->is_leader) return false;
+    if (!failover->prober) return false; /* no cluster is attached */
+    if (failover->busy) return false;
+    if (failover->op_unsupported) return false;
+
+    /* The indexes of a newer map would not match. kw_failover_update() is about to load it, and evaluates again. */
+    return failover->map == kw_meta_state_map(kw_failover_state(failover));
+}
+
 void kw_failover_loop_evaluate(struct kw_failover *failover) {
-    if (!failover->is_leader || !failover->prober || failover->busy || failover->op_unsupported) return;
-    /* The indexes would not match. kw_failover_update() is about to load the new map, and then evaluates again. */
-    if (failover->map != kw_meta_state_map(kw_failover_state(failover))) return;
-    struct kw_failover_next next;
+    if (!may_plan(failover)) return;
+
     uint64_t now = kw_clock_ms();
     kw_failover_health_update(failover, now);
     struct kw_failover_node *nodes = kw_calloc(failover->map->node_count, sizeof(*nodes));
     fill_nodes(failover, nodes);
     check_fence(failover, now);
+
+    const struct kw_meta_state *state = kw_failover_state(failover);
+    const struct kw_failover_op *op = kw_failover_running_op(failover);
     struct kw_failover_input world = {
         .now_ms = now,
         .ended_ms = failover->ended_ms,
         .highest_epoch = failover->map->highest_epoch,
         .nodes = nodes,
         .count = failover->map->node_count,
-        .durable = kw_failover_policy_weakest_durability(kw_failover_state(failover)),
-        .op = failover->op_version ? &failover->op : NULL,
-        .awaits_migration =
-            failover->op_version && kw_handover_blocks_failover(kw_failover_state(failover), &failover->op),
-        .paused = kw_failover_policy_pause_left_ms(kw_failover_state(failover)) != 0,
+        .durable = kw_failover_policy_weakest_durability(state),
+        .op = op,
+        .awaits_migration = op && kw_handover_blocks_failover(state, op),
+        .paused = kw_failover_policy_pause_left_ms(state) != 0,
         .max_loss_s = failover->options.settings->failover_max_loss_s,
         .progress = failover->progress,
     };
     review_restarts(failover, &world);
+
+    struct kw_failover_next next;
     kw_failover_plan(&next, &world);
     execute_step(failover, &next);
     if (next.action != KW_DO_ALARM) {
@@ -235,10 +326,14 @@ void kw_failover_loop_evaluate(struct kw_failover *failover) {
     kw_free(nodes);
 }
 
+/* ---- for other features */
+
 /* The offsets were sampled at different times, so this assumes that the replicas of one history are level. */
 const char *kw_failover_loop_forecast(const struct kw_failover *failover, const char *id) {
-    int primary = failover ? kw_map_find(failover->map, id) : -1;
+    int primary = kw_failover_node_index(failover, id);
     if (primary < 0) return NULL;
+
+    /* The planner's input has only this shard, with the primary at index 0. */
     const struct kw_map *map = failover->map;
     unsigned capacity = 1;
     for (unsigned i = 0; i < map->node_count; i++) capacity += map->nodes[i].primary_index == primary;
@@ -249,11 +344,12 @@ const char *kw_failover_loop_forecast(const struct kw_failover *failover, const 
     nodes[0].term = map->nodes[primary].term;
     for (unsigned i = 0; i < map->node_count; i++) {
         if (map->nodes[i].primary_index != primary || (int)i == primary) continue;
-        const struct kw_probe *probe = kw_failover_node_probe_at(failover, i);
+        const struct kw_probe *probe = kw_failover_node_up_probe(failover, (int)i);
         struct kw_node_info *info = &infos[shard.count];
         struct kw_failover_node *node = &nodes[shard.count++];
         *node = (struct kw_failover_node){.sync = map->nodes[i].sync, .history = map->nodes[i].history};
-        if (!probe || probe->health != KW_HEALTH_UP || !probe->info_ms) continue;
+        if (!probe) continue;
+
         *info = probe->info;
         info->offset = 0;
         node->info = info;
@@ -267,17 +363,20 @@ const char *kw_failover_loop_forecast(const struct kw_failover *failover, const 
 }
 
 void kw_failover_loop_report_canceled_handover(struct kw_failover *failover, const char *source) {
-    int index = failover && failover->map ? kw_map_find(failover->map, source) : -1;
+    int index = kw_failover_node_index(failover, source);
     if (index < 0) return;
+
     failover->node_states[index].canceled_ms = kw_clock_ms();
-    if (failover->op_version && strcmp(failover->op.from, source) == 0) failover->progress.handover_canceled = true;
+    if (kw_failover_is_replacing(failover, source)) failover->progress.handover_canceled = true;
     kw_task_schedule(&failover->task, 0);
 }
 
 const char *kw_failover_loop_alarm(const struct kw_failover *failover) {
-    if (!failover || !failover->is_leader || failover->alarm.len == 0) return NULL;
+    if (!kw_failover_is_leader(failover)) return NULL;
+    if (failover->alarm.len == 0) return NULL;
+
     /* A primary that is loading its data needs only time, so the status shows its progress instead. */
-    const struct kw_probe *probe = kw_failover_node_probe(failover, failover->alarm_id);
-    bool is_loading = probe && probe->health == KW_HEALTH_UP && probe->info_ms && probe->info.loading;
-    return is_loading ? NULL : failover->alarm.data;
+    const struct kw_probe *probe = kw_failover_node_up_probe(failover, kw_map_find(failover->map, failover->alarm_id));
+    if (probe && probe->info.loading) return NULL;
+    return failover->alarm.data;
 }

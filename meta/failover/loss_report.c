@@ -75,13 +75,24 @@ static void remove_case(struct loss_case *item) {
 
 /* ---- polling */
 
+static bool is_polling(const struct loss_case *item) {
+    return !item->finished && !item->preserving;
+}
+
+/* Returns true if `loss` is more accurate than the reported one, or corrects it. */
+static bool is_news(const struct kw_loss *loss, const struct kw_loss *reported) {
+    if (loss->bytes <= 0) return false;
+    if (loss->accuracy != reported->accuracy) return loss->accuracy > reported->accuracy;
+    return loss->bytes != reported->bytes;
+}
+
 static void report_loss(struct loss_case *item, const struct kw_loss *loss) {
     static const char *const qualifiers[] = {[KW_LOSS_UNKNOWN] = "",
                                              [KW_LOSS_AT_LEAST] = "at least ",
                                              [KW_LOSS_APPROXIMATE] = "about ",
                                              [KW_LOSS_EXACT] = ""};
-    bool changed = loss->bytes > 0 && (loss->bytes != item->loss.bytes || loss->accuracy != item->loss.accuracy);
-    if (!changed || loss->accuracy < item->loss.accuracy) return;
+    if (!is_news(loss, &item->loss)) return;
+
     item->loss = *loss;
     item->reported_ms = kw_clock_ms();
     if (loss->unacknowledged == loss->bytes) {
@@ -117,52 +128,79 @@ static void on_preserved(void *ctx, const redisReply *reply) {
     finish(item);
 }
 
+static bool should_preserve(const struct loss_case *item, const struct kw_loss *loss) {
+    if (!item->failover->options.settings->keep_lost) return false;
+    if (loss->bytes == 0) return false;
+
+    bool has_old_data_in_memory = loss->accuracy == KW_LOSS_EXACT;
+    return item->old.info.aof_enabled || has_old_data_in_memory;
+}
+
 /*
  * Preserves the old primary's data. A resync deletes the AOF unless garbage collection is disabled. A node without an
- * AOF writes one now, because dump.rdb would be overwritten. Returns false if there is nothing to preserve.
- * If the command is refused, the next poll sends it again.
+ * AOF writes one now, because dump.rdb would be overwritten. Returns as kw_authority_send() does.
  */
-static bool keep(struct loss_case *item, const struct kw_loss *loss) {
-    const char *disable_gc[] = {"CONFIG", "SET", "aof-disable-auto-gc", "yes"}, *save[] = {"BGREWRITEAOF"};
-    const struct kw_node_info *info = &item->old.info;
-    bool has_old_data = info->aof_enabled || loss->accuracy == KW_LOSS_EXACT;
-    if (!item->failover->options.settings->keep_lost || loss->bytes == 0 || !has_old_data) return false;
-    const char **argv = info->aof_enabled ? disable_gc : save;
-    int argc = info->aof_enabled ? KW_ARRAY_LEN(disable_gc) : KW_ARRAY_LEN(save);
+static int send_preserve(struct loss_case *item) {
+    const struct kw_authority *authority = item->failover->authority;
     struct kw_node_route route = {.link = item->old.link};
-    int err = kw_authority_send(item->failover->authority, route, on_preserved, item, argc, argv, NULL);
-    item->preserving = err == 0;
-    return item->preserving || err == KW_ENOTLEADER;
+    if (item->old.info.aof_enabled) {
+        const char *disable_gc[] = {"CONFIG", "SET", "aof-disable-auto-gc", "yes"};
+        return kw_authority_send(authority, route, on_preserved, item, KW_ARRAY_LEN(disable_gc), disable_gc, NULL);
+    }
+    const char *save[] = {"BGREWRITEAOF"};
+    return kw_authority_send(authority, route, on_preserved, item, KW_ARRAY_LEN(save), save, NULL);
+}
+
+static void conclude(struct loss_case *item, const struct kw_loss *loss) {
+    report_loss(item, loss);
+    if (should_preserve(item, loss)) {
+        int err = send_preserve(item);
+        item->preserving = err == 0;
+        if (item->preserving) return;     /* on_preserved() finishes the case */
+        if (err == KW_ENOTLEADER) return; /* the next poll sends the command again */
+    }
+    finish(item);
 }
 
 static void on_poll_timer(uv_timer_t *timer);
 
 static void evaluate(struct loss_case *item) {
-    KW_ASSERT(!item->finished && !item->preserving);
-    struct kw_loss loss;
+    KW_ASSERT(is_polling(item));
     if (!item->successor.info.role[0]) return;
-    bool final = kw_loss_estimate(&loss, &item->last, &item->old.info, &item->successor.info);
-    /* Do not report an interim count while the old primary may still accept writes. */
+
+    struct kw_loss loss;
+    bool is_final = kw_loss_estimate(&loss, &item->last, &item->old.info, &item->successor.info);
     if (loss.accuracy == KW_LOSS_EXACT) {
         item->exact = loss;
     } else if (item->exact.bytes) { /* it has resynced or restarted since the last poll */
         loss = item->exact;
         loss.accuracy = KW_LOSS_AT_LEAST;
     }
-    if (final || !item->old.info.role[0]) report_loss(item, &loss);
-    if (final && keep(item, &loss)) return;
-    if (final || item->polls++ >= POLLS_MAX) finish(item);
+    if (is_final) {
+        conclude(item, &loss);
+        return;
+    }
+
+    /* Do not report an interim count while the old primary is back and may still accept writes. */
+    bool has_returned = item->old.info.role[0] != '\0';
+    if (!has_returned) report_loss(item, &loss);
+
+    item->polls++;
+    if (item->polls > POLLS_MAX) finish(item);
 }
 
 static void on_info(void *ctx, const redisReply *reply) {
     struct peer *peer = ctx;
     struct loss_case *item = peer->owner;
-    if (item->finished || item->preserving || !reply) return;
-    if (reply->type != REDIS_REPLY_STRING || !kw_node_info_parse(&peer->info, reply->str, reply->len)) return;
+    if (!is_polling(item)) return;
+    if (!reply || reply->type != REDIS_REPLY_STRING) return;
+    if (!kw_node_info_parse(&peer->info, reply->str, reply->len)) return;
+
     /* A node that resumed before the failover was complete may have replied on connections that were still open. */
     if ((uint64_t)peer->info.stall.ago_ms > kw_clock_ms() - item->replaced_ms) peer->info.stall.ago_ms = 0;
     evaluate(item);
-    if (!item->finished && !item->preserving && peer == &item->old) {
+
+    if (is_polling(item) && peer == &item->old) {
         uv_update_time(item->failover->loop);
         uv_timer_start(&item->poll_timer, on_poll_timer, peer->info.loading ? LOADING_MS : POLL_MS, 0);
     }
@@ -226,10 +264,12 @@ void kw_failover_loss_report_prune(struct kw_failover *failover, const struct kw
 }
 
 const char *kw_failover_loss_report_message(const struct kw_failover *failover, unsigned nth) {
-    if (!failover || !failover->is_leader) return NULL;
+    if (!kw_failover_is_leader(failover)) return NULL;
     for (const struct loss_case *item = LIST_FIRST(&failover->losses); item; item = LIST_NEXT(item, entry)) {
         bool shown = item->reported_ms && kw_clock_ms() - item->reported_ms < REPORT_TTL_MS;
-        if (shown && nth-- == 0) return item->text;
+        if (!shown) continue;
+        if (nth == 0) return item->text;
+        nth--;
     }
     return NULL;
 }

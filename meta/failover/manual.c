@@ -45,27 +45,40 @@ static void on_request_committed(void *ctx, int code, const struct kw_meta_recor
     kw_task_unref(&failover->task);
 }
 
-/* Rejects the request, and returns true, if it is already known that one of its steps would fail. */
-static bool reject_if_denied(const struct kw_failover *failover, const char *from, const char *to, bool force,
-                             kw_failover_done *done, void *ctx) {
-    struct kw_str why = {0};
-    bool denied = (!force && kw_failover_access_find_obstacle(failover, from, KW_CAN_MONITOR | KW_CAN_PAUSE, &why)) ||
-                  (to && kw_failover_access_find_obstacle(failover, to, KW_CAN_MONITOR | KW_CAN_PROMOTE, &why));
-    if (denied) {
-        kw_str_append_text(&why, ". Run `keyway-cli status` for the fix");
-        done(ctx, why.data);
+/* Returns true, and appends the cause to `why`, if it is already known that a node would deny one of the steps. */
+static bool is_denied(const struct kw_failover *failover, const char *from, const char *to, bool force,
+                      struct kw_str *why) {
+    if (!force) {
+        bool cannot_pause = kw_failover_access_find_obstacle(failover, from, KW_CAN_MONITOR | KW_CAN_PAUSE, why);
+        if (cannot_pause) return true;
     }
-    kw_str_deinit(&why);
-    return denied;
+    if (!to) return false;
+    return kw_failover_access_find_obstacle(failover, to, KW_CAN_MONITOR | KW_CAN_PROMOTE, why);
 }
 
 /* Returns true if the running failover would promote this replica, but may be waiting for the outcome of a handover. */
 static bool awaits_handover(const struct kw_failover *failover, const char *from, const char *to) {
     const struct kw_failover_op *op = &failover->op;
+    if (!failover->is_leader) return false;
+    if (!kw_failover_is_replacing(failover, from)) return false;
+    if (op->step != KW_FAILOVER_PROMOTE) return false;
+    if (op->reason == KW_FAILOVER_PLANNED) return false;
+    if (to && strcmp(op->to, to) != 0) return false;
+
     const struct kw_meta_state *state = kw_failover_state(failover);
-    return failover->is_leader && failover->op_version && op->step == KW_FAILOVER_PROMOTE &&
-           op->reason != KW_FAILOVER_PLANNED && strcmp(op->from, from) == 0 && (!to || strcmp(op->to, to) == 0) &&
-           kw_handover_find(&(struct kw_handover){0}, state, kw_map_find(kw_meta_state_map(state), from));
+    struct kw_handover handover;
+    return kw_handover_find(&handover, state, kw_map_find(kw_meta_state_map(state), from));
+}
+
+/*
+ * Returns true if the failover of this primary is blocked, and has not chosen a replica. Once it has, that replica may
+ * have been promoted, and a new failover could promote a second one.
+ */
+static bool may_replace_op(const struct kw_failover *failover, const char *from) {
+    if (!kw_failover_is_replacing(failover, from)) return false;
+
+    bool is_blocked = failover->alarm.len > 0;
+    return is_blocked && failover->op.step == KW_FAILOVER_FENCE;
 }
 
 void kw_failover_manual_request(struct kw_failover *failover, const char *from, const char *to, bool force,
@@ -78,7 +91,16 @@ void kw_failover_manual_request(struct kw_failover *failover, const char *from, 
         done(ctx, kw_failover_loop_keep_primary(failover, from));
         return;
     }
-    if (reject_if_denied(failover, from, to, force, done, ctx)) return;
+
+    struct kw_str why = {0};
+    bool denied = is_denied(failover, from, to, force, &why);
+    if (denied) {
+        kw_str_append_text(&why, ". Run `keyway-cli status` for the fix");
+        done(ctx, why.data);
+    }
+    kw_str_deinit(&why);
+    if (denied) return;
+
     struct kw_failover_op op = {.reason = force ? KW_FAILOVER_FORCED : KW_FAILOVER_PLANNED, .step = KW_FAILOVER_FENCE};
     struct kw_failover_waiter *waiter = kw_calloc(1, sizeof(*waiter));
     snprintf(op.from, sizeof(op.from), "%s", from);
@@ -86,15 +108,17 @@ void kw_failover_manual_request(struct kw_failover *failover, const char *from, 
     *waiter = (struct kw_failover_waiter){.failover = failover, .done = done, .ctx = ctx};
     memcpy(waiter->from, op.from, sizeof(waiter->from));
     LIST_INSERT_HEAD(&failover->waiters, waiter, entry);
+
+    /* Such a request starts no failover. It lets the running one go on, and waits for its end. */
     if (force && awaits_handover(failover, from, to)) {
         failover->progress.handover_waived = true;
         waiter->version = failover->op_version;
         return;
     }
-    /* A forced failover replaces a blocked one of the same primary, as long as that has not chosen a replica. */
-    bool blocked =
-        failover->alarm.len && failover->op.step == KW_FAILOVER_FENCE && strcmp(failover->op.from, from) == 0;
-    const struct kw_failover_op *before = force && blocked && failover->op_version ? &failover->op : NULL;
+
+    /* Without `before`, the commit fails if any failover is running. */
+    const struct kw_failover_op *before = NULL;
+    if (force && may_replace_op(failover, from)) before = &failover->op;
     int err = kw_failover_step_transition(failover, before, &op, NULL, on_request_committed, waiter);
     if (err) complete_request(waiter, kw_error_text(err));
 }

@@ -5,6 +5,7 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/error.h"
+#include "cluster/redis_reply.h"
 #include "meta/failover/handover.h"
 #include "meta/failover/internal.h"
 
@@ -16,9 +17,21 @@ const char *kw_failover_node_name(const struct kw_map_node *node) {
     return to;
 }
 
+bool kw_failover_node_is_primary(const struct kw_failover *failover, int index) {
+    return index >= 0 && failover->map->nodes[index].primary;
+}
+
+bool kw_failover_node_is_replica(const struct kw_map_node *node) {
+    return !node->primary && node->primary_index >= 0;
+}
+
 bool kw_failover_node_has_restarted(const struct kw_failover *failover, unsigned index) {
-    const struct kw_probe *probe = kw_failover_node_probe_at(failover, index);
-    return failover->map->nodes[index].primary && probe && probe->info_ms && probe->info.lease == KW_LEASE_WAITING;
+    KW_ASSERT(index < failover->map->node_count);
+    const struct kw_map_node *node = &failover->map->nodes[index];
+    if (!node->primary) return false;
+
+    const struct kw_node_info *info = kw_failover_node_info(failover, node->id);
+    return info && info->lease == KW_LEASE_WAITING;
 }
 
 struct kw_maintenance *kw_failover_node_maintenance(const struct kw_failover *failover) {
@@ -30,19 +43,49 @@ const struct kw_control_link_auth *kw_failover_node_auth(const struct kw_failove
 }
 
 const struct kw_probe *kw_failover_node_probe(const struct kw_failover *failover, const char *id) {
-    return failover && failover->prober ? kw_failure_detector_find(failover->prober, id) : NULL;
+    if (!failover || !failover->prober) return NULL;
+    return kw_failure_detector_find(failover->prober, id);
+}
+
+const struct kw_node_info *kw_failover_node_info(const struct kw_failover *failover, const char *id) {
+    const struct kw_probe *probe = kw_failover_node_probe(failover, id);
+    if (!probe || !probe->info_ms) return NULL;
+    return &probe->info;
+}
+
+const struct kw_probe *kw_failover_node_running_probe(const struct kw_failover *failover, int index) {
+    if (index < 0) return NULL;
+
+    const struct kw_probe *probe = kw_failover_node_probe_at(failover, (unsigned)index);
+    if (!probe || !probe->info_ms) return NULL;
+    if (probe->health == KW_HEALTH_GONE) return NULL;
+    return probe;
+}
+
+const struct kw_probe *kw_failover_node_up_probe(const struct kw_failover *failover, int index) {
+    const struct kw_probe *probe = kw_failover_node_running_probe(failover, index);
+    if (!probe || probe->health != KW_HEALTH_UP) return NULL;
+    return probe;
+}
+
+bool kw_failover_node_is_serving(const struct kw_failover *failover, int index) {
+    const struct kw_probe *probe = kw_failover_node_up_probe(failover, index);
+    if (!probe) return false;
+    return !kw_node_info_is_replica(&probe->info) && !kw_node_info_is_fenced(&probe->info);
 }
 
 bool kw_failover_node_lacks_module(const struct kw_failover *failover, const char *id) {
-    const struct kw_probe *probe = kw_failover_node_probe(failover, id);
-    return probe && probe->info_ms && !probe->info.has_module;
+    const struct kw_node_info *info = kw_failover_node_info(failover, id);
+    return info && !info->has_module;
 }
 
 bool kw_failover_node_products_differ(const struct kw_failover *failover, struct kw_str *out) {
+    if (!failover) return false;
+
     const struct kw_probe *first = NULL;
-    for (unsigned i = 0; failover && i < failover->map->node_count; i++) {
-        const struct kw_probe *probe = kw_failover_node_probe(failover, failover->map->nodes[i].id);
-        if (!probe || !probe->info_ms || probe->health == KW_HEALTH_GONE) continue;
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
+        const struct kw_probe *probe = kw_failover_node_running_probe(failover, (int)i);
+        if (!probe) continue;
         if (!first) first = probe;
         if (!kw_node_info_products_differ(&probe->info, &first->info)) continue;
         const struct kw_map_node *other = &failover->map->nodes[kw_map_find(failover->map, first->id)];
@@ -63,7 +106,8 @@ void kw_failover_node_query(struct kw_failover *failover, const char *id) {
 bool kw_failover_node_poll_position(struct kw_failover *failover, const char *id,
                                     const struct kw_replication_position *at) {
     const struct kw_probe *probe = kw_failover_node_probe(failover, id);
-    if (probe && strcmp(probe->info.replid, at->replid) == 0 && probe->info.offset >= at->offset) return true;
+    bool has_same_history = probe && strcmp(probe->info.replid, at->replid) == 0;
+    if (has_same_history && probe->info.offset >= at->offset) return true;
     kw_failover_node_query(failover, id);
     return false;
 }
@@ -97,8 +141,11 @@ struct request {
 
 static void on_reply(void *ctx, const redisReply *reply) {
     struct request *request = ctx;
-    int index = reply && !request->failover->task.closing ? kw_map_find(request->failover->map, request->id) : -1;
-    if (index >= 0) request->fn(request->failover, index, reply, request->sent_ms);
+    struct kw_failover *failover = request->failover;
+    if (reply && !failover->task.closing) {
+        int index = kw_map_find(failover->map, request->id); /* the map may have changed since the request */
+        if (index >= 0) request->fn(failover, index, reply, request->sent_ms);
+    }
     kw_free(request);
 }
 
@@ -110,6 +157,11 @@ bool kw_failover_node_send(struct kw_failover *failover, const char *id, kw_node
     bool sent = kw_failover_node_command(failover, id, on_reply, request, argc, argv) == 0;
     if (!sent) kw_free(request);
     return sent;
+}
+
+bool kw_failover_node_is_lasting_error(const redisReply *reply) {
+    if (reply->type != REDIS_REPLY_ERROR) return false;
+    return !kw_redis_reply_is_error(reply, "BUSY ") && !kw_redis_reply_is_error(reply, "ERR too late");
 }
 
 void kw_failover_node_publish(struct kw_failover *failover, const struct kw_arg *channel, const struct kw_arg *text) {

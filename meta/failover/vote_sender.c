@@ -16,39 +16,45 @@ struct kw_vote_sender {
     char self_id[24]; /* in decimal */
 };
 
-void kw_vote_sender_follow(struct kw_vote_sender *reporter) {
-    struct kw_raft_address leader;
-    uint64_t id = kw_raft_node_leader(reporter->raft_node, &leader);
-    bool wanted = id && kw_raft_node_role(reporter->raft_node) != KW_ROLE_LEADER;
-    bool same = reporter->link && leader.port == reporter->to.port && strcmp(leader.host, reporter->to.host) == 0;
-    if (wanted && same) return;
-    kw_control_link_drop(&reporter->link);
-    if (!wanted) return;
-    reporter->to = leader;
-    struct kw_control_link_options options = {
-        .host = leader.host, .port = leader.port, .peer = KW_TLS_META, .auth = &reporter->auth};
-    reporter->link = kw_control_link_new(reporter->loop, &options);
+static bool has_link_to(const struct kw_vote_sender *sender, const struct kw_raft_address *address) {
+    if (!sender->link) return false;
+    return address->port == sender->to.port && strcmp(address->host, sender->to.host) == 0;
 }
 
-void kw_vote_sender_send(struct kw_vote_sender *reporter, const struct kw_str *vote, unsigned inaccessible,
+void kw_vote_sender_follow(struct kw_vote_sender *sender) {
+    struct kw_raft_address leader;
+    uint64_t leader_id = kw_raft_node_leader(sender->raft_node, &leader);
+    bool follows_leader = leader_id && kw_raft_node_role(sender->raft_node) != KW_ROLE_LEADER;
+    if (follows_leader && has_link_to(sender, &leader)) return;
+
+    kw_control_link_drop(&sender->link);
+    if (!follows_leader) return;
+
+    sender->to = leader;
+    struct kw_control_link_options options = {
+        .host = leader.host, .port = leader.port, .peer = KW_TLS_META, .auth = &sender->auth};
+    sender->link = kw_control_link_new(sender->loop, &options);
+}
+
+void kw_vote_sender_send(struct kw_vote_sender *sender, const struct kw_str *vote, unsigned inaccessible,
                          const char *problem) {
     char count[16];
     snprintf(count, sizeof(count), "%u", inaccessible);
-    const char *argv[] = {"KEYWAY", "VOTE", reporter->self_id, vote->len ? vote->data : " ", count, problem};
-    if (reporter->link) (void)kw_control_link_command(reporter->link, NULL, NULL, KW_ARRAY_LEN(argv), argv, NULL);
+    const char *argv[] = {"KEYWAY", "VOTE", sender->self_id, vote->len ? vote->data : " ", count, problem};
+    if (sender->link) (void)kw_control_link_command(sender->link, NULL, NULL, KW_ARRAY_LEN(argv), argv, NULL);
 }
 
 struct kw_vote_sender *kw_vote_sender_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *secret) {
-    struct kw_vote_sender *reporter = kw_calloc(1, sizeof(*reporter));
+    struct kw_vote_sender *sender = kw_calloc(1, sizeof(*sender));
     struct kw_raft_node_stats stats;
     kw_raft_node_stats(raft_node, &stats);
-    *reporter = (struct kw_vote_sender){.loop = loop, .raft_node = raft_node, .auth.password = secret};
-    snprintf(reporter->self_id, sizeof(reporter->self_id), "%llu", (unsigned long long)stats.id);
-    kw_vote_sender_follow(reporter);
-    return reporter;
+    *sender = (struct kw_vote_sender){.loop = loop, .raft_node = raft_node, .auth.password = secret};
+    snprintf(sender->self_id, sizeof(sender->self_id), "%llu", (unsigned long long)stats.id);
+    kw_vote_sender_follow(sender);
+    return sender;
 }
 
-void kw_vote_sender_free(struct kw_vote_sender *reporter) {
-    kw_control_link_drop(&reporter->link);
-    kw_free(reporter);
+void kw_vote_sender_free(struct kw_vote_sender *sender) {
+    kw_control_link_drop(&sender->link);
+    kw_free(sender);
 }

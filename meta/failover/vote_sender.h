@@ -15,12 +15,12 @@ struct kw_raft_node;
 /* `raft_node` and `secret` are borrowed until kw_vote_sender_free(). */
 struct kw_vote_sender *kw_vote_sender_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *secret);
 /* Connects to the current leader, unless that is this node. Call it after a leader change. */
-void kw_vote_sender_follow(struct kw_vote_sender *reporter);
+void kw_vote_sender_follow(struct kw_vote_sender *sender);
 /*
  * Sends the vote (votes.h), and what impairs this node's access to the Redis nodes, or "". It is dropped if the leader
  * is unreachable.
  */
-void kw_vote_sender_send(struct kw_vote_sender *reporter, const struct kw_str *vote, unsigned inaccessible,
+void kw_vote_sender_send(struct kw_vote_sender *sender, const struct kw_str *vote, unsigned inaccessible,
                          const char *problem);
 /* Commands in flight get a NULL reply before this returns. */
-void kw_vote_sender_free(struct kw_vote_sender *reporter);
+void kw_vote_sender_free(struct kw_vote_sender *sender);

@@ -6,8 +6,11 @@
 enum { VALID_MS = 1000 };
 
 void kw_votes_append_node(struct kw_str *text, const char *id, enum kw_health health, bool busy) {
-    if (health != KW_HEALTH_GONE && health != KW_HEALTH_UNRESPONSIVE) return;
-    kw_str_printf(text, "%s %s ", health == KW_HEALTH_GONE ? "gone" : busy ? "busy" : "silent", id);
+    if (health == KW_HEALTH_GONE) {
+        kw_str_printf(text, "gone %s ", id);
+    } else if (health == KW_HEALTH_UNRESPONSIVE) {
+        kw_str_printf(text, "%s %s ", busy ? "busy" : "silent", id);
+    }
 }
 
 /* Returns the voter's entry, or reuses the oldest one. */
@@ -55,9 +58,12 @@ static void count_text(const struct kw_str *text, const struct kw_map *map, stru
     while (at < end) {
         bool is_gone = kw_starts_with(at, (size_t)(end - at), "gone ");
         bool is_busy = kw_starts_with(at, (size_t)(end - at), "busy ");
-        const char *id = memchr(at, ' ', (size_t)(end - at));
+        const char *space = memchr(at, ' ', (size_t)(end - at));
+        if (!space) return;
+        const char *id = space + 1;
+        if (end - id <= KW_TOPO_ID_LEN) return;
+
         char copy[KW_TOPO_ID_LEN + 1] = "";
-        if (!id || end - ++id <= KW_TOPO_ID_LEN) return;
         memcpy(copy, id, KW_TOPO_ID_LEN);
         at = id + KW_TOPO_ID_LEN + 1;
         int index = kw_map_find(map, copy);
@@ -65,10 +71,16 @@ static void count_text(const struct kw_str *text, const struct kw_map *map, stru
     }
 }
 
+static const struct kw_vote *find_recent(const struct kw_votes *votes, uint64_t voter, uint64_t now_ms) {
+    const struct kw_vote *vote = kw_votes_find(votes, voter);
+    if (!vote || now_ms - vote->at_ms > VALID_MS) return NULL;
+    return vote;
+}
+
 void kw_votes_count(const struct kw_votes *votes, uint64_t voter, const struct kw_map *map,
                     struct kw_vote_count *counts, uint64_t now_ms) {
-    const struct kw_vote *vote = kw_votes_find(votes, voter);
-    if (vote && now_ms - vote->at_ms <= VALID_MS && vote->text.len) count_text(&vote->text, map, counts);
+    const struct kw_vote *vote = find_recent(votes, voter, now_ms);
+    if (vote && vote->text.len) count_text(&vote->text, map, counts);
 }
 
 /* Counts the down nodes in a vote, which has two tokens for each. */
@@ -79,8 +91,10 @@ static unsigned count_down(const struct kw_str *text) {
 }
 
 int kw_votes_unreachable(const struct kw_votes *votes, uint64_t voter, uint64_t now_ms) {
-    const struct kw_vote *vote = kw_votes_find(votes, voter);
-    if (!voter || !vote || now_ms - vote->at_ms > VALID_MS) return -1;
+    if (!voter) return -1; /* an unused entry */
+
+    const struct kw_vote *vote = find_recent(votes, voter, now_ms);
+    if (!vote) return -1;
     return (int)(count_down(&vote->text) + vote->inaccessible);
 }
 
@@ -89,19 +103,24 @@ uint64_t kw_votes_best(const struct kw_votes *votes, uint64_t now_ms, unsigned *
     for (unsigned i = 0; i < KW_ARRAY_LEN(votes->list); i++) {
         const struct kw_vote *vote = &votes->list[i];
         int total = kw_votes_unreachable(votes, vote->voter, now_ms);
-        if (total < 0 || (best && (unsigned)total >= *down)) continue;
+        if (total < 0) continue;
+        if (best && (unsigned)total >= *down) continue;
         best = vote->voter;
         *down = (unsigned)total;
     }
     return best;
 }
 
+static bool is_majority(unsigned count, unsigned voters) {
+    return count * 2 > voters;
+}
+
 enum kw_health kw_votes_verdict(const struct kw_vote_count *count, unsigned voters, enum kw_health local) {
-    if (count->gone * 2 > voters) return KW_HEALTH_GONE;
-    if (count->down * 2 > voters) return KW_HEALTH_UNRESPONSIVE;
+    if (is_majority(count->gone, voters)) return KW_HEALTH_GONE;
+    if (is_majority(count->down, voters)) return KW_HEALTH_UNRESPONSIVE;
     return local == KW_HEALTH_UP ? KW_HEALTH_UP : KW_HEALTH_UNKNOWN;
 }
 
 bool kw_votes_find_busy(const struct kw_vote_count *count, unsigned voters) {
-    return count->down * 2 > voters && (count->down - count->busy) * 2 <= voters;
+    return is_majority(count->down, voters) && !is_majority(count->down - count->busy, voters);
 }

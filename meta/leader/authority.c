@@ -74,8 +74,10 @@ static void renew(uv_timer_t *timer) {
     struct kw_authority *authority = timer->data;
     if (!authority->confirmation.since_ms) return;
     kw_task_schedule(&authority->task, kw_confirmation_renew_ms(&authority->confirmation));
-    if (authority->renewals < RENEWALS_MAX && kw_authority_confirm(authority, on_renewed, authority) == 0)
-        authority->renewals++;
+    if (authority->renewals >= RENEWALS_MAX) return;
+
+    int err = kw_authority_confirm(authority, on_renewed, authority);
+    if (!err) authority->renewals++;
 }
 
 void kw_authority_update(struct kw_authority *authority) {
@@ -88,7 +90,11 @@ void kw_authority_update(struct kw_authority *authority) {
     }
 }
 
-/* The clocks are read in this order, so that a pause between them makes the deadline earlier. */
+/*
+ * The deadline is the node's time now, plus the time that is left. The node's time must be estimated first. If this
+ * process is paused between the two, less time is left, and the deadline is earlier. In the other order, the pause
+ * would be added to the deadline, and a script could run after a successor has taken it for expired.
+ */
 long long kw_authority_deadline_us(const struct kw_authority *authority, const struct kw_probe *probe, unsigned ms) {
     if (!probe->info.time_us) return KW_CLOCK_LONG_AGO * 1000LL;
     long long node_now_us = probe->clock_ahead_us + (long long)kw_clock_ms() * 1000;
@@ -125,7 +131,8 @@ static bool is_query(int argc, const char **argv) {
     for (size_t i = 0; i < KW_ARRAY_LEN(queries); i++) {
         const char *name = queries[i][0], *subcommand = queries[i][1];
         if (strcmp(argv[0], name) != 0) continue;
-        if (!subcommand || (argc > 1 && strcmp(argv[1], subcommand) == 0)) return true;
+        if (!subcommand) return true;
+        if (argc > 1 && strcmp(argv[1], subcommand) == 0) return true;
     }
     return false;
 }

@@ -38,15 +38,14 @@ void kw_authority_close(struct kw_authority *authority);
  */
 bool kw_authority_is_held(const struct kw_authority *authority);
 
-/* Makes a quorum read as kw_raft_node_requests_read() does. Its success also renews the confirmation, before `done`
- * runs. */
+/* Makes a quorum read as kw_raft_node_requests_read() does. Success renews the confirmation before `done` runs. */
 int kw_authority_confirm(struct kw_authority *authority, kw_raft_node_done *done, void *ctx);
 
 /* The connection for a command: `link`, or else the prober's connection to node `id`. All are borrowed. */
 struct kw_node_route {
     struct kw_control_link *link;
-    struct kw_failure_detector
-        *prober; /* NULL if no cluster is attached; must have been created with kw_authority_gate() */
+    /* NULL if no cluster is attached. It must have been created with kw_authority_gate(). */
+    struct kw_failure_detector *prober;
     const char *id;
 };
 

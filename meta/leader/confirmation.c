@@ -29,7 +29,8 @@ unsigned kw_confirmation_renew_ms(const struct kw_confirmation *confirmation) {
 }
 
 void kw_confirmation_record(struct kw_confirmation *confirmation, uint64_t asked_ms) {
-    if (!confirmation->since_ms || asked_ms < confirmation->since_ms) return;
+    bool is_from_this_leadership = confirmation->since_ms && asked_ms >= confirmation->since_ms;
+    if (!is_from_this_leadership) return;
     if (asked_ms > confirmation->asked_ms) confirmation->asked_ms = asked_ms;
 }
 

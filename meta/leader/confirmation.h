@@ -2,7 +2,12 @@
  * The rule that keeps a former leader from changing the nodes: a leader acts only on a recent confirmation by a quorum.
  *
  * A confirmation proves that no successor had been elected when the leader asked for it. It therefore counts from the
- * request, and never from the reply, which may have waited in a socket while the process was paused.
+ * request, and never from the reply. Otherwise:
+ *
+ *   1. Leader A asks for a confirmation, and its process is paused. The followers' replies wait in its sockets.
+ *   2. Leader B is elected. It starts a planned failover, and pauses the writes of a primary.
+ *   3. A resumes, reads the replies, and takes them for recent. It sends that primary a CLIENT UNPAUSE that was due.
+ *   4. The primary acknowledges writes while B promotes its replica, and they are lost.
  *
  * No clock or I/O. Times are in milliseconds, on a clock that keeps running during a pause.
  */

@@ -13,7 +13,9 @@ void kw_node_command_deinit(struct kw_node_command *command) {
 }
 
 void kw_node_command_arg(struct kw_node_command *command, const void *arg, size_t len) {
-    if ((command->count & (command->count + 1)) == 0) { /* grow by doubling */
+    /* The array doubles whenever the new count is a power of two, so its capacity needs no field. */
+    bool must_grow = (command->count & (command->count + 1)) == 0;
+    if (must_grow) {
         command->lens = kw_realloc(command->lens, (2 * (size_t)command->count + 2) * sizeof(*command->lens));
     }
     kw_str_append(&command->bytes, arg, len);
@@ -41,7 +43,10 @@ void kw_node_command_number(struct kw_node_command *command, long long number) {
 
 void kw_node_command_append(struct kw_node_command *command, const struct kw_node_command *other) {
     const char *at = other->bytes.data;
-    for (unsigned i = 0; i < other->count; at += other->lens[i++]) kw_node_command_arg(command, at, other->lens[i]);
+    for (unsigned i = 0; i < other->count; i++) {
+        kw_node_command_arg(command, at, other->lens[i]);
+        at += other->lens[i];
+    }
 }
 
 int kw_node_command_send(struct kw_node_command *command, const struct kw_authority *authority,

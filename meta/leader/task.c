@@ -12,7 +12,8 @@ void kw_task_init(struct kw_task *task, uv_loop_t *loop, struct kw_raft_node *ra
 void kw_task_schedule(struct kw_task *task, uint64_t ms) {
     if (task->closing) return;
     uv_update_time(task->timer.loop);
-    if (uv_is_active((uv_handle_t *)&task->timer) && uv_timer_get_due_in(&task->timer) <= ms) return;
+    bool is_due_sooner = uv_is_active((uv_handle_t *)&task->timer) && uv_timer_get_due_in(&task->timer) <= ms;
+    if (is_due_sooner) return;
     uv_timer_start(&task->timer, task->run, ms, 0);
 }
 
@@ -36,7 +37,8 @@ int kw_task_submit(struct kw_task *task, const struct kw_meta_record *record, co
 void kw_task_unref(void *ctx) {
     struct kw_task *task = ctx;
     KW_ASSERT(task->refs > 0);
-    if (--task->refs > 0) return;
+    task->refs--;
+    if (task->refs > 0) return;
     KW_ASSERT(task->closing);
     task->destroy(task->timer.data);
 }

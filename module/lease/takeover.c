@@ -4,7 +4,7 @@
  * again, and order.c turns the replicas back.
  *
  * A primary takes over again by itself only if that restores exactly the slots that it had. In any other case, it
- * waits for the leader, which knows the slot map and the state of a migration (meta/failover/roles.c).
+ * waits for the leader, which knows the slot map and the state of a migration (meta/failover/claims.c).
  */
 #include "module/lease/takeover.h"
 

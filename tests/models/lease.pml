@@ -1,5 +1,5 @@
 /*
- * A model of the primary's lease (module/lease/rule.c) and of the leader's part in it (meta/failover/in_sync.c), for
+ * A model of the primary's lease (module/lease/rule.c) and of the leader's part in it (meta/failover/lease.c), for
  * spin. One shard has a primary and two replicas. tests/models/check.sh runs it.
  *
  * Each step is atomic, and any step may be postponed forever. That covers pauses, partitions, and delayed or lost

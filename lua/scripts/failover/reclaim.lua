@@ -10,6 +10,7 @@ local lease = redis.call('INFO', 'keyway'):match('keyway_lease:(%a+)')
 if not own_slots or lease == 'expired' or lease == 'waiting' then
   return
 elseif own_slots:gsub(' ', ',') ~= ',' .. ARGV[2] then
+  -- A slot is missing if it is unassigned, or belongs to a node whose claim is void. Any other owner keeps it.
   missing = set_of(ARGV[2])
   for line in nodes:gmatch('[^\n]+') do
     local keeps = line:find('myself') or not ARGV[3]:find(line:match('^%x+'), 1, true)
@@ -18,6 +19,9 @@ elseif own_slots:gsub(' ', ',') ~= ',' .. ARGV[2] then
     end)
   end
 end
+
+-- The claim may have made this node delete the keys of those slots. If it took them back empty, the leader would flush the
+-- claimant, which may have the only copy. So the node must still have keys outside its own slots.
 if next(missing) and needs_keys then
   local keys = tonumber(redis.call('INFO', 'keyspace'):match('db0:keys=(%d+)') or 0)
   for_each_slot(own_slots, function(slot)

@@ -30,9 +30,14 @@ if info:find('module:name=keyway,') then
   redis.pcall('KW.ENTER')
 end
 
--- If the successor has this node's entire history, it would allow a partial resynchronization, and the emptied node would
--- pass for a full copy. The offset must first grow past the successor's, through a FLUSHALL. A node with replicas must
--- not empty them, so it waits for its next replication PING instead. The caller tries again.
+-- The emptied node must get a full synchronization. Otherwise:
+--
+--   1. It asks to continue from an offset that is part of the successor's history, and the successor agrees.
+--   2. It reaches the successor's offset without the earlier keys, and joins the in-sync set.
+--   3. The next failover promotes it, and those keys are lost.
+--
+-- Its offset must therefore first pass the end of the shared history, and each FLUSHALL advances it. A node with replicas
+-- must not empty them, so it waits for its next replication PING instead. The caller tries again.
 local replication_id, offset = info:match('master_replid:(%x+).*master_repl_offset:(%d+)')
 if replication_id == ARGV[3] and tonumber(offset) < tonumber(ARGV[4]) then
   return info:find('connected_slaves:0') and redis.call('FLUSHALL', 'ASYNC')

@@ -2,6 +2,11 @@
 -- to be added, or the reply of CLUSTER FAILOVER if there were none. Returns the status ELECTION if it has started an
 -- election instead, in which case the caller runs it again until the node is a primary.
 --
+-- CLUSTER FAILOVER TAKEOVER needs no votes. The replica takes a new highest epoch, and claims every slot that its own node
+-- table lists under its primary. The other nodes accept that claim, and a primary that loses a slot deletes its keys. The
+-- script therefore corrects the table before any node hears the claim. Its five steps are at the end of this file, and
+-- meta/failover/takeover.c has the scenarios that they prevent.
+--
 -- ARGV[1]  deadline
 -- ARGV[2]  the run ID that the node must still have
 -- ARGV[3]  "STEP TARGET SLOT SLOT ...": the window of the migration in progress (meta/failover/handover.h)
@@ -10,6 +15,7 @@
 --#include ../deadline
 --#include slot_ranges
 
+-- The leader chose this replica for the data of one process. After a restart, the shard could copy an empty primary.
 if not redis.call('INFO', 'server'):find(ARGV[2], 1, true) then
   return redis.error_reply('ERR restarted')
 end
@@ -21,7 +27,9 @@ local state = redis.call('INFO', 'keyway')
 local ordered = state:match('keyway_order_primary:(%x+)')
 local is_stray = ordered and ordered ~= state:match('keyway_followed_primary:(%x+)') -- it follows a stale claim
 
--- Unassigns the slots that the promotion would take from other shards.
+-- Unassigns the slots that the promotion would take from other shards: a window that its target is claiming, and the slots
+-- that the map lists elsewhere. If the primary's epoch is later than any in the map, its slots are more recent than the map
+-- and stay, unless this node follows that primary against its order.
 local function forget_foreign_slots()
   unassign(set_of(step == 'claim' and window or ''))
   local nodes, claimed, foreign = '\n' .. redis.call('CLUSTER', 'NODES'), {}, {}
@@ -127,7 +135,9 @@ local function allow_yield(is_allowed)
 end
 
 allow_yield(false)
--- The replication stream may have reported an atomic takeover that this node has missed on the cluster bus.
+
+-- 1. Find the outcome of an atomic migration, for which `target` is the window's ID. The replication stream may have reported
+-- that the importing shard has taken the slots, although this node has missed that on the cluster bus.
 local is_taken = state:match('keyway_taken_window:(%d+)') == target
 local undecided = step == 'import' and redis.SERVER_NAME == 'valkey' and find_undecided_slots() or ''
 if step == 'import' and is_taken then
@@ -137,8 +147,12 @@ elseif step == 'export' and is_taken then
 elseif (step == 'import' or step == 'export') and undecided == '' then
   step = 'none'
 end
+
+-- 2. Drop the slots that this node must not claim.
 unassign(set_of(undecided))
 forget_foreign_slots()
+
+-- 3. Promote the node.
 if needs_election() then
   redis.call('CLUSTER', 'FAILOVER', 'FORCE') -- even without votes, this raises the highest epoch for the next TAKEOVER
   allow_yield(true)
@@ -150,9 +164,13 @@ unassign(missing) -- Valkey would delete their keys if its table gave them to an
 redis.set_repl(redis.REPL_NONE)
 local reply = redis.call('CLUSTER', 'FAILOVER', 'TAKEOVER')
 redis.set_repl(redis.REPL_ALL)
+
+-- 4. Correct the slots that it has ended up with.
 unassign(set_of(undecided))
 forget_foreign_slots() -- Valkey has taken those in which it has keys
 take(missing)
+
+-- 5. Restore the state of the migrating slots, which a Redis replica does not inherit.
 if step == 'open' then
   reopen_window()
 elseif step == 'accept' then

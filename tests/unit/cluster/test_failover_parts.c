@@ -391,7 +391,7 @@ static void test_promotion_changes_one_shard(void **state) {
 }
 
 /*
- * A replica that missed a migration announces its slots in two steps (meta/failover/step.c). The observer
+ * A replica that missed a migration announces its slots in two steps (meta/failover/takeover.c). The observer
  * can record the state in between, in which the old primary keeps some slots and its other replica.
  */
 static void test_promotion_completes_a_partly_observed_one(void **state) {
