@@ -7,8 +7,11 @@ primary, and costs are in instructions, so the host's speed matters little. The 
 results are medians. Counting instructions requires an idle host, or the nodes time out under callgrind. The exit status is 1
 if a row fails on Keyway.
 
+The `throughput` rows are the exception. They count writes per second without the relay, so they need an idle host.
+
   ./dev bench contention
   ./dev bench contention --quick --no-baseline --only board-rate,limiter
+  ./dev bench contention --no-baseline --only throughput --rounds 7
 """
 
 import argparse
@@ -25,6 +28,7 @@ from typing import Callable, NamedTuple
 import baseline
 import contention_crowd
 import contention_loops
+import generator
 import harness
 import lease
 import loop_scripts
@@ -57,6 +61,8 @@ redis.call('SET', KEYS[1], second)
 redis.call('SET', KEYS[2], first)
 return second
 """
+BOARD_ZADD = "ZADD BOARD __points__ __serial__"
+BOARD_MULTI = ("MULTI", "HSET user:__rand__ score __points__", "XADD history:__rand__ * score __points__", BOARD_ZADD, "EXEC")
 SERIAL = itertools.count(1)  # Every operation has its own user, and every sample has its own shared keys.
 
 # The options of System. The fourth counted node is the replica of the first shard.
@@ -319,6 +325,25 @@ def rate(new_workload):
     return sample
 
 
+def throughput(*commands):
+    """Each write adds one member to BOARD. It uses the C load generator, because Python clients cannot saturate a plain server."""
+
+    def sample(system):
+        board, seconds = "board:%d" % next(SERIAL), system.options.seconds
+        targets = ",".join("%s:%d" % (harness.HOST, port) for port in system.ports)
+        args = ["--workload", "command", "--connections", CLIENTS, "--pipeline", len(commands), "--keys", 10000, "--seconds", seconds]
+        for command in commands:
+            args += ["--command", command.replace("BOARD", board)]
+        result = generator.run(["--targets", targets], args, seconds)
+        if result["errors"]:
+            raise Failed(result["first_error"])
+        expect(system.client("ZCARD", board), result["requests"] // len(commands))
+        system.client.ok("DEL", board)
+        return result["per_second"] / len(commands)
+
+    return sample
+
+
 def read_latency(system):
     """Uses the mean. Several fast reads fit between two locks, so the median would hide the waits."""
     round_trip_s, board, times = system.round_trip_s(), Board(), []
@@ -537,6 +562,8 @@ ROWS = {
     "prefetch-tagged": Row("Loop over 100 tagged keys, node commands", NEAR, contention_loops.commands(loop_scripts.tagged_keys), BASELINE, at_most=1.05),
     "prefetch-branches": Row("Loop with branches, node commands", NEAR, contention_loops.commands(loop_scripts.branches), BASELINE, at_most=1.05),
     "prefetch-chase": Row("Pointer chase, node commands", NEAR, contention_loops.commands(loop_scripts.pointer_chase), BASELINE, at_most=1.05),
+    "throughput-multi": Row("Leaderboard `MULTI`, 50 clients, per second", NEAR, throughput(*BOARD_MULTI), PLAIN),
+    "throughput-zadd": Row("Its `ZADD` alone, 50 clients, per second", NEAR, throughput(BOARD_ZADD), PLAIN),
     "board-rate": Row("Leaderboard `MULTI`, 50 clients, per RT", DISTANT, rate(Board), BASELINE, at_least=0.9),
     "board-script": Row("Leaderboard script with `XADD`, 50 clients, per RT", DISTANT, rate(BoardScript), BASELINE, at_least=5),
     "board-cost": Row("Leaderboard `MULTI`, node instructions", COUNTED, load_instructions(Board, CLIENTS), PLAIN, at_most=3.5),

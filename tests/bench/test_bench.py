@@ -114,11 +114,11 @@ class Bench(unittest.TestCase):
         self.assertRegex(done.stdout, r"\| Laravel, no backlog \| jobs/s \| \d")
 
     def test_contention(self):
-        done = self.bench(RUN, "contention", "--quick", "--no-baseline", "--seconds", "0.5", "--only", "board-rate,board-read,several,limiter,multi,loop")
+        done = self.bench(RUN, "contention", "--quick", "--no-baseline", "--seconds", "0.5", "--only", "board-rate,board-read,several,limiter,multi,loop,throughput")
         self.assertNothingLeft()
         self.assertEqual(done.stderr, "")
         rows = table_rows(done.stdout, "Shared keys")
-        self.assertEqual(len(rows), 9)
+        self.assertEqual(len(rows), 11)
         for row in rows.values():
             self.assertRegex(row["Keyway"] + " " + row["Plain server"], r"^[\d.,]+ [\d.,]+$")
         self.assertEqual((rows["limiter"]["Target"], rows["limiter"]["Verdict"]), ("≥ 0.9 ×", "unknown"))
