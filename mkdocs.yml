@@ -1,4 +1,5 @@
 # The documentation site, which `./dev docs` builds. The hook derives the navigation from docs/README.md.
+# It also adds the version from CMakeLists.txt to the name, and provides the status page's icon as logo.svg.
 site_name: Keyway
 site_dir: build-docs
 strict: true
@@ -7,6 +8,10 @@ hooks:
   - tests/tools/site_hooks.py
 theme:
   name: material
+  logo: logo.svg
+  favicon: logo.svg
+  palette:
+    primary: white # The logo is blue.
   font: false # Web fonts need the network.
   features: [navigation.top, search.highlight]
 extra:

@@ -19,6 +19,7 @@ import check_pages  # noqa: E402
 from check_pages import docs  # noqa: E402
 
 INDEX = docs.DOCS / "README.md"
+LOGO = docs.REPO / "base/status/page/icon.svg"
 _LIST_ITEM = re.compile(r"(?:[-*]|\d+\.) +")
 _CALLOUT = re.compile(r"^( *)> \*\*(Warning|Note):\*\* (.*\n(?:\1>.*\n)*)", re.M)
 
@@ -104,21 +105,32 @@ def broken_links(site):
                 yield f"{page.relative_to(site)}: broken link {link}"
 
 
+def version():
+    return re.search(r"project\(keyway VERSION (\S+)", docs.read(docs.REPO / "CMakeLists.txt"))[1]
+
+
+def outside_file(source, path, config):
+    """Returns a file from outside docs/ that appears at `path` in the site."""
+    file = File(path, config["docs_dir"], config["site_dir"], config["use_directory_urls"])
+    file.abs_src_path = str(source)
+    return file
+
+
 def on_config(config):
+    config["site_name"] += " " + version()
     config["nav"] = navigation()
     config["mdx_configs"]["toc"]["slugify"] = lambda heading, _: check_pages.add_anchor(page_anchors, heading)
     return config
 
 
 def on_files(files, config):
+    files.append(outside_file(LOGO, config["theme"]["logo"], config))
     pending, added = sorted(docs.DOCS.rglob("*.md")), set()
     while pending:
         for _, _, target, _ in check_pages.links(pending.pop()):
             if target.is_file() and not target.is_relative_to(docs.DOCS) and target not in added:
                 added.add(target)
-                file = File(site_path(target), config["docs_dir"], config["site_dir"], config["use_directory_urls"])
-                file.abs_src_path = str(target)
-                files.append(file)
+                files.append(outside_file(target, site_path(target), config))
                 if target.suffix == ".md":
                     pending.append(target)
     return files

@@ -2,6 +2,7 @@
 
 import functools
 import http.server
+import re
 import shutil
 import subprocess
 import threading
@@ -21,7 +22,8 @@ def build(root, site):
 
 def build_page(root, markdown):
     """Builds a site whose only page, besides the index, has this text."""
-    for name in ("mkdocs.yml", "docs/site.css", "tests/tools/site_hooks.py", "tests/tools/check_pages.py", "tests/support/docs.py"):
+    tools = ("tests/tools/site_hooks.py", "tests/tools/check_pages.py", "tests/support/docs.py")
+    for name in ("mkdocs.yml", "CMakeLists.txt", "docs/site.css", "base/status/page/icon.svg", *tools):
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(docs.REPO / name, root / name)
     (root / "docs/README.md").write_text("# Index\n\n## Section\n\n- [Page](page.md)\n")
@@ -60,6 +62,9 @@ def test_search_and_navigation(browser, url):
     browser.call("Emulation.setFocusEmulationEnabled", enabled=True)
     browser.call("Page.navigate", url=url)
     browser.wait_text(".md-nav--primary", "Getting started", "Operations", "Reference")
+    version = re.search(r"\d+\.\d+\.\d+", subprocess.check_output([harness.bin_path("keyway-cli"), "--version"], text=True))[0]
+    browser.wait_text(".md-header", "Keyway " + version)
+    harness.wait_until(lambda: browser.run("document.querySelector('.md-logo img').naturalWidth"), 30, "the logo to load")
     # The theme loses its index if a query arrives while the search worker is starting.
     state = "document.querySelector('.md-search-result__meta').textContent.trim()"
     harness.wait_until(lambda: browser.run(state) == "Type to start searching", 120, "the search to be ready")
