@@ -9,6 +9,8 @@ all:
     keyway_requirepass: "{{ lookup('env', 'KEYWAY_REQUIREPASS') }}"
     # Optional virtual IP for applications. keepalived assigns it to a healthy proxy.
     # keyway_address: 10.0.0.10
+    # Optional directory with TLS certificates. Set it before the first run. See docs/deploy/ansible.md.
+    # keyway_tls: "{{ lookup('env', 'HOME') }}/keyway-tls"
 
   hosts:
     one: { ansible_host: 10.0.0.11 }
