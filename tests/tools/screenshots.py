@@ -1,9 +1,11 @@
 #!/usr/bin/python3
 """Usage: screenshots.py DIRECTORY [SECONDS]
 
-Starts a cluster, runs traffic for SECONDS (default: 300), adds locks and a slot migration, and takes screenshots of the
-status page: desktop and phone, light and dark, healthy and with a failed shard. readme.png is the source of
-docs/images/status-page.png.
+Takes screenshots of the status page. Run it on an idle host, because the page shows the latency.
+
+It starts a cluster and runs traffic for SECONDS (default: 320, which fills the charts). readme.png shows that healthy cluster, and
+is the source of docs/images/status-page.png. The others add locks, a slot migration and finally a failed shard. They cover
+desktop and phone, light and dark.
 """
 
 import math
@@ -29,13 +31,12 @@ def command():
 def traffic(proxy, seconds, stop):
     clients, end = [proxy.client() for _ in range(16)], time.monotonic() + seconds
     while (now := time.monotonic()) < end and not stop.is_set():
-        random.choice(clients).pipeline([command() for _ in range(int(30 + 10 * math.sin(now / 35) + 4 * math.sin(now / 9)))])
-        if now % 40 < 6:
-            clients[0]("INCR", "cart:4201")  # a burst of WRONGTYPE errors
+        batch = int(30 + 10 * math.sin(now / 35) + 4 * math.sin(now / 9))
+        random.choice(clients).pipeline([command() for _ in range(batch)])
         time.sleep(0.01)
 
 
-def main(directory, seconds="300"):
+def main(directory, seconds="320"):
     cluster, meta = harness.Cluster(3, 1), meta_harness.MetaCluster(3, start=False)
     for node in meta.nodes:
         node.directives |= {"metrics-port": harness.free_port()}
@@ -43,6 +44,7 @@ def main(directory, seconds="300"):
     meta.attach(cluster)
     port, settings = harness.free_port(), {"meta-nodes": meta.addresses(), "meta-secret": meta_harness.SECRET}
     proxy, other = (harness.Proxy(cluster, {**settings, "metrics-port": p}) for p in (port, 0))
+    proxy.client().ok("CONFIG", "SET", "maxmemory", "2gb")
     stop = threading.Event()
     traffic(other, 1, stop)
     browser = web.Browser()
@@ -50,24 +52,28 @@ def main(directory, seconds="300"):
     load = threading.Thread(target=traffic, args=(proxy, math.inf, stop), daemon=True)
     load.start()
     time.sleep(float(seconds))
+
+    def shoot(name, url="http://127.0.0.1:%d/" % port, height=None, **view):
+        browser.open(url, **view)
+        browser.wait_text("#hotKeys", "Share")
+        browser.run("document.querySelector('#spans button').click()")  # the last 5 minutes
+        browser.screenshot(os.path.join(directory, name + ".png"), height)
+        assert not browser.page_errors(), browser.page_errors()
+
+    shoot("readme", width=1200, height=972)
+    browser.wait_text("header", "Healthy")
+    assert b"total_error_replies:0\r\n" in proxy.client().ok("INFO", "stats"), "readme.png shows errors"
+
     clients = [proxy.client() for _ in range(8)]
     for i, c in enumerate(clients[:7]):
         c.cmd("LOCK", "ACQUIRE", ("invoice:2041", "cron:reports", "deploy")[i * i % 7 % 3], "OWNER", "worker-%d" % i, "PX", 600000, "WAIT", 600000)
     c = clients[-1]
     meta.leader().keyway("FAILOVER", cluster.primary_of(2).addr)
-    c.ok("CONFIG", "SET", "maxmemory", "2gb")
     c.ok("EVAL", "for i = 1, 5e6 do end", 1, "board:1")
     c.ok("KEYWAY", "RESHARD", 2000, "FROM", cluster.primary_of(0).addr, "TO", cluster.primary_of(1).addr)
     harness.wait_until(lambda: b"moved=0" not in c.ok("KEYWAY", "OPS")[0][-1])
     c.ok("KEYWAY", "PAUSE", "move")
 
-    def shoot(name, url="http://127.0.0.1:%d/" % port, height=None, **view):
-        browser.open(url, **view)
-        browser.wait_text("#hotKeys", "Share")
-        browser.screenshot(os.path.join(directory, name + ".png"), height)
-        assert not browser.page_errors(), browser.page_errors()
-
-    shoot("readme", width=1200, height=972)
     for scheme in ("light", "dark"):
         shoot("desktop-" + scheme, scheme=scheme)
         shoot("phone-" + scheme, scheme=scheme, width=390)
