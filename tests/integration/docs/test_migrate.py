@@ -48,7 +48,9 @@ class Migrate(harness.unittest.TestCase):
 
     def test_import_and_start_over(self):
         self.standalone("SET", "early", 1)
-        first = self.follow(docs.blocks(IMPORT, "sh", "1. Copy the data")[0])
+        dry_run, copy = docs.blocks(IMPORT, "sh", "1. Copy the data")
+        self.run_block(dry_run)
+        first = self.follow(copy)
         first.kill()
         first.wait()
         self.standalone("RENAME", "early", "later")
