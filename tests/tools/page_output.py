@@ -4,7 +4,7 @@
 Updates the output that the guides show, by running their commands on a real cluster. PAGE is relative to docs/ (default: all).
 
 An `output` block shows what the `sh` block before it prints. To add one, leave it empty, add its heading to the page's scenario
-below, and run this program. A block is kept if it differs only in what varies between runs, which shape() defines.
+below, and run this program. A page is kept if it differs only in what varies between runs, which shape() defines.
 """
 
 import contextlib
@@ -122,7 +122,7 @@ class Deployment:
         self.cluster = harness.Cluster(3, 1, config=self.NODE_SETTINGS, machines=[Loopback(n) for n in range(11, 17)])
         self.meta = MetaCluster(3, self.META_SETTINGS, machines=[Loopback(n) for n in (1, 2, 3)])
         self.meta.attach(self.cluster)
-        settings = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 2, "request-timeout": 60000}
+        settings = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 2, "request-timeout": 60000, "metrics-port": 0}
         self.proxies = [harness.Proxy(self.cluster, settings, machine=Loopback(n)) for n in (1, 2)]
         self.shown_ports = {node.port: 6379 for node in self.cluster.nodes}
         self.shown_ports |= {node.port: 7380 for node in self.meta.nodes}
@@ -187,10 +187,10 @@ class Deployment:
 
 
 class Page:
-    """Runs the examples of a page. `stale` maps each block that no longer matches to the actual output."""
+    """Runs the examples of a page. `outputs` maps each `output` block to the actual output."""
 
     def __init__(self, name, deployment):
-        self.deployment, self.stale = deployment, {}
+        self.deployment, self.outputs = deployment, {}
         blocks = docs.blocks(name)
         self.pending = [(commands, shown) for commands, shown in zip(blocks, blocks[1:]) if shown.language == "output"]
 
@@ -203,12 +203,13 @@ class Page:
             deadline = time.monotonic() + settle_s
             while True:
                 output = readable("".join(self.deployment.run(line, exit_codes) for line in commands.text.splitlines()))
-                if shape(output) == shape(shown.text):
-                    break
-                if time.monotonic() >= deadline:
-                    self.stale[shown] = output
+                if shape(output) == shape(shown.text) or time.monotonic() >= deadline:
                     break
                 time.sleep(0.5)
+            self.outputs[shown] = output
+
+    def stale_blocks(self):
+        return [block for block, output in self.outputs.items() if shape(output) != shape(block.text)]
 
     def observe(self, heading):
         """For commands that change nothing. They report samples and heartbeats, so this waits until those have arrived."""
@@ -277,24 +278,28 @@ SCENARIOS = {
 }
 
 
-def stale_blocks(name):
-    """Runs a page on a new deployment. Returns the actual output for each block that no longer matches."""
+def run_page(name):
+    """Runs all examples of a page on a new deployment."""
     with contextlib.closing(processes.Scope()) as scope, scope.active():
         deployment = Deployment()
         page = Page(name, deployment)
         SCENARIOS[name](page, deployment)
     assert not page.pending, f"the scenario of {name} does not run '{page.pending[0][1].heading}'"
-    return page.stale
+    return page
 
 
 def update(name):
+    """Replaces all blocks of a page or none, so that their numbers and times agree."""
     print(f"Running the examples of docs/{name}", flush=True)
-    stale, lines = stale_blocks(name), docs.read(name).splitlines(keepends=True)
-    for block in sorted(stale, key=lambda block: block.line, reverse=True):
+    page = run_page(name)
+    if not page.stale_blocks():
+        return
+    lines = docs.read(name).splitlines(keepends=True)
+    for block in sorted(page.outputs, key=lambda block: block.line, reverse=True):
         indent = lines[block.line - 1].partition("`")[0]
-        lines[block.line : block.line + block.text.count("\n")] = [textwrap.indent(stale[block], indent)]
-        print(f"  Updated the output under '{block.heading}'")
+        lines[block.line : block.line + block.text.count("\n")] = [textwrap.indent(page.outputs[block], indent)]
     (docs.DOCS / name).write_text("".join(lines), encoding="utf-8")
+    print("  Updated its output.")
 
 
 if __name__ == "__main__":

@@ -3,7 +3,7 @@
 import pytest
 
 import docs
-from page_output import SCENARIOS, readable, shape, stale_blocks
+from page_output import SCENARIOS, readable, run_page, shape
 
 pytestmark = [pytest.mark.release_only]
 
@@ -12,8 +12,8 @@ IN_CI = {"operate/backup.md": [pytest.mark.core, pytest.mark.long, pytest.mark.o
 
 @pytest.mark.parametrize("name", [pytest.param(name, marks=IN_CI.get(name, ())) for name in SCENARIOS])
 def test_output_matches(name):
-    stale = stale_blocks(name)
-    report = [f"docs/{name}:{block.line} shows:\n{block.text}\nThe output was:\n{output}" for block, output in stale.items()]
+    page = run_page(name)
+    report = [f"docs/{name}:{block.line} shows:\n{block.text}\nThe output was:\n{page.outputs[block]}" for block in page.stale_blocks()]
     assert not report, "\n".join(report) + "\nIf the change is intended, run ./dev docs."
 
 
