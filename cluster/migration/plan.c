@@ -36,7 +36,7 @@
  *     run then, so the target has no keys, and the slots can be unmarked until the transaction ends.
  *   - A large key that cannot be divided blocks both nodes. Its size is recorded first, so that no leader mistakes
  *     that for a failure.
- *   - The source dies. Its successor is promoted and marked as migrating atomically (meta/failover/step.c).
+ *   - The source dies. Its successor is promoted and marked as migrating atomically (meta/failover/takeover.c).
  *   - The source dies after TAKE. An uninformed successor would reclaim the slots, and the target would drop their
  *     keys, so the failover waits until the successor has heard of TAKE. A forced one unassigns the slots instead.
  */
