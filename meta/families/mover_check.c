@@ -25,33 +25,59 @@ uint64_t kw_family_mover_check_pause_limit_ms(const struct kw_family_mover *move
     return mover->request ? mover->request->fields.max_pause_ms : 0;
 }
 
+/* Returns the node's probe if the node is up and has reported its INFO, or else NULL. */
+static const struct kw_probe *live_probe(const struct kw_family_mover *mover, const struct kw_map_node *node) {
+    const struct kw_probe *probe = kw_failover_node_probe(mover->round.failover, node->id);
+    if (!probe || probe->health != KW_HEALTH_UP) return NULL;
+    return probe->info_ms ? probe : NULL;
+}
+
+static bool shard_has_in_sync_replica(const struct kw_map *map, const struct kw_map_node *replica) {
+    for (unsigned i = 0; i < map->node_count; i++)
+        if (map->nodes[i].primary_index == replica->primary_index && map->nodes[i].sync == KW_SYNC_IN) return true;
+    return false;
+}
+
+/* `probe` is the result of live_probe(). */
+static bool check_node(struct kw_family_mover *mover, const struct kw_map *map, const struct kw_map_node *node,
+                       const struct kw_probe *probe) {
+    if (probe && !probe->info.has_module)
+        return kw_family_mover_check_fail(mover, KW_FAMILY_FAILED,
+                                          "%s:%u has not loaded the Keyway module, so the families are static (see "
+                                          "docs/deploy/module.md)",
+                                          node->host, node->port);
+
+    /* The change would stall or pause the keys in vain, because it needs this replica's confirmation. */
+    bool is_starting_unforced = mover->state == KW_MOVER_CONNECTING && kw_family_mover_check_pause_limit_ms(mover);
+    if (node->owed_offset && is_starting_unforced)
+        return kw_family_mover_check_fail(mover, KW_FAMILY_BUSY, "replica %s:%u lags behind its primary", node->host,
+                                          node->port);
+
+    bool is_live_replica = probe && !node->primary;
+    if (is_live_replica && !shard_has_in_sync_replica(map, node))
+        return kw_family_mover_check_fail(mover, KW_FAMILY_BUSY, "the shard of %s:%u has no in-sync replica",
+                                          node->host, node->port);
+    return true;
+}
+
+static bool can_exchange_dumps(const struct kw_probe *a, const struct kw_probe *b) {
+    return kw_node_info_reads_dumps(&a->info, &b->info) && kw_node_info_reads_dumps(&b->info, &a->info);
+}
+
 static bool check_nodes(struct kw_family_mover *mover, const struct kw_map *map) {
-    const struct kw_probe *first = NULL;
     if (kw_failover_node_products_differ(mover->round.failover, NULL))
         return kw_family_mover_check_fail(mover, KW_FAMILY_BUSY,
                                           "the cluster mixes Redis and Valkey. Run `keyway-cli status`");
-    for (const struct kw_map_node *node = map->nodes; node && node < map->nodes + map->node_count; node++) {
-        const struct kw_probe *probe = kw_failover_node_probe(mover->round.failover, node->id);
-        bool is_up = probe && probe->health == KW_HEALTH_UP && probe->info_ms, is_protected = node->primary;
-        if (is_up && !probe->info.has_module) {
-            return kw_family_mover_check_fail(mover, KW_FAMILY_FAILED,
-                                              "%s:%u has not loaded the Keyway module, so the families are static (see "
-                                              "docs/deploy/module.md)",
-                                              node->host, node->port);
-        }
-        /* The change would stall or pause the keys in vain, because it needs this replica's confirmation. */
-        if (node->owed_offset && mover->step == KW_MOVER_CONNECTING && kw_family_mover_check_pause_limit_ms(mover))
-            return kw_family_mover_check_fail(mover, KW_FAMILY_BUSY, "replica %s:%u lags behind its primary",
-                                              node->host, node->port);
-        for (unsigned i = 0; i < map->node_count && !is_protected; i++)
-            is_protected = map->nodes[i].primary_index == node->primary_index && map->nodes[i].sync == KW_SYNC_IN;
-        if (!is_protected && is_up)
-            return kw_family_mover_check_fail(mover, KW_FAMILY_BUSY, "the shard of %s:%u has no in-sync replica",
-                                              node->host, node->port);
-        if (!is_up || !node->primary) continue;
-        if (!first) first = probe;
-        if (!kw_node_info_reads_dumps(&first->info, &probe->info) ||
-            !kw_node_info_reads_dumps(&probe->info, &first->info))
+
+    const struct kw_probe *first_primary = NULL;
+    for (unsigned i = 0; i < map->node_count; i++) {
+        const struct kw_map_node *node = &map->nodes[i];
+        const struct kw_probe *probe = live_probe(mover, node);
+        if (!check_node(mover, map, node, probe)) return false;
+        if (!probe || !node->primary) continue;
+
+        if (!first_primary) first_primary = probe;
+        if (!can_exchange_dumps(first_primary, probe))
             return kw_family_mover_check_fail(mover, KW_FAMILY_BUSY,
                                               "the shards have different DUMP formats. Finish the upgrade first");
     }
@@ -59,7 +85,7 @@ static bool check_nodes(struct kw_family_mover *mover, const struct kw_map *map)
 }
 
 bool kw_family_mover_check_cluster(struct kw_family_mover *mover) {
-    const struct kw_meta_state *state = kw_family_mover_state(mover);
+    const struct kw_meta_state *state = kw_family_mover_metadata(mover);
     if (kw_meta_state_map(state)->node_count == 0)
         return kw_family_mover_check_fail(mover, KW_FAMILY_FAILED,
                                           "no cluster is attached, so the families are static");
@@ -70,40 +96,54 @@ bool kw_family_mover_check_cluster(struct kw_family_mover *mover) {
     return check_nodes(mover, kw_meta_state_map(state));
 }
 
-/*
- * A shard keeps its originals until the end, and other writes can fill it too. One that is giving up keys may always
- * take a few copies, so that a family can leave a full shard in small steps.
- */
-static bool check_memory(struct kw_family_mover *mover, const struct kw_family_shard *shard) {
-    enum { PEAK_PERCENT = 95, FEW_PER_MILLE = 5 };
-    const struct kw_probe *probe = kw_failover_node_probe(mover->round.failover, shard->primary.id);
-    unsigned percent = mover->request->fields.max_memory_percent ? mover->request->fields.max_memory_percent : 90;
-    long long incoming = (long long)shard->incoming_bytes, gain = incoming - (long long)shard->progress.bytes;
-    long long limit = probe ? probe->info.maxmemory : 0;
-    if (!limit || (gain <= 0 && incoming <= limit / 1000 * FEW_PER_MILLE)) return true;
-    bool has_begun = mover->stage != KW_STAGE_PREPARE;
-    if (has_begun || gain <= 0 || probe->info.used_memory + gain <= limit / 100 * percent) {
-        percent = PEAK_PERCENT;
-        if ((has_begun ? shard->used_memory : probe->info.used_memory + incoming) <= limit / 100 * percent) return true;
-    }
+static bool check_usage(struct kw_family_mover *mover, const struct kw_family_shard *shard, long long used_bytes,
+                        long long maxmemory, unsigned max_percent) {
+    if (used_bytes <= maxmemory / 100 * max_percent) return true;
     return kw_family_mover_check_fail(mover, KW_FAMILY_TOO_LARGE,
                                       "%s:%u would have less than %u%% of its maxmemory free", shard->primary.host,
-                                      shard->primary.port, 100 - percent);
+                                      shard->primary.port, 100 - max_percent);
+}
+
+static bool check_memory(struct kw_family_mover *mover, const struct kw_family_shard *shard) {
+    enum { FINAL_PERCENT = 90, PEAK_PERCENT = 95, FEW_PER_MILLE = 5 };
+    const struct kw_probe *probe = kw_failover_node_probe(mover->round.failover, shard->primary.id);
+    if (!probe || !probe->info.maxmemory) return true;
+
+    long long maxmemory = probe->info.maxmemory;
+    long long incoming = (long long)shard->incoming_bytes;
+    long long gain = incoming - (long long)shard->progress.bytes;
+
+    /* A shard that gives up keys may always take a few copies, so that a family can leave it in small steps. */
+    if (gain <= 0 && incoming <= maxmemory / 1000 * FEW_PER_MILLE) return true;
+
+    /* During the copy, the measured usage counts, because other writes can fill the shard too. */
+    if (kw_family_mover_state_stage(mover->state) == KW_STAGE_COPY)
+        return check_usage(mover, shard, shard->used_memory, maxmemory, PEAK_PERCENT);
+
+    /* Before it, predict the usage after the change, and at the peak, when the shard has originals and copies. */
+    if (gain > 0) {
+        unsigned percent = mover->request->fields.max_memory_percent;
+        if (percent == 0) percent = FINAL_PERCENT;
+        if (!check_usage(mover, shard, probe->info.used_memory + gain, maxmemory, percent)) return false;
+    }
+    return check_usage(mover, shard, probe->info.used_memory + incoming, maxmemory, PEAK_PERCENT);
 }
 
 /* Checks whether the change is worth making, by the request's own measure. */
 static bool check_purpose(struct kw_family_mover *mover, const struct kw_family_progress *found) {
-    const struct kw_family_request *request = &mover->request->fields;
-    bool is_enough = !found->is_done || mover->phase != KW_NODES_SCANNING;
+    bool has_just_scanned = mover->state == KW_MOVER_SCANNING && found->is_done;
+    if (!has_just_scanned) return true;
+
     for (unsigned i = 0; i < mover->round.count; i++)
-        is_enough |= mover->round.shards[i].progress.bytes >= request->min_shard_bytes;
-    return is_enough || kw_family_mover_check_fail(mover, KW_FAMILY_FAILED,
-                                                   "they are too small to be the reason why a shard is filling up");
+        if (mover->round.shards[i].progress.bytes >= mover->request->fields.min_shard_bytes) return true;
+    return kw_family_mover_check_fail(mover, KW_FAMILY_FAILED,
+                                      "they are too small to be the reason why a shard is filling up");
 }
 
 bool kw_family_mover_check_overdue(const struct kw_family_mover *mover, const struct kw_family_progress *found) {
     enum { BASE_MS = 120 * 1000, BYTES_PER_MS = 100 }; /* a small fraction of the usual speed */
-    return mover->stage == KW_STAGE_COPY && kw_clock_ms() - mover->recorded_ms > BASE_MS + found->bytes / BYTES_PER_MS;
+    if (kw_family_mover_state_stage(mover->state) != KW_STAGE_COPY) return false;
+    return kw_clock_ms() - mover->recorded_ms > BASE_MS + found->bytes / BYTES_PER_MS;
 }
 
 bool kw_family_mover_check_keys(struct kw_family_mover *mover, const struct kw_family_progress *found) {
@@ -117,6 +157,8 @@ bool kw_family_mover_check_keys(struct kw_family_mover *mover, const struct kw_f
         return kw_family_mover_check_fail(mover, KW_FAMILY_TOO_LARGE,
                                           "a key that cannot be read in parts is larger than %d MB",
                                           WHOLE_BYTES_MAX >> 20);
+
+    /* The pause is only an estimate, so twice as much must fit into the limit. */
     if (limit_ms && found->pause_us / 1000 > limit_ms / 2) {
         mover->outcome.needs_force = true;
         return kw_family_mover_check_fail(

@@ -1,61 +1,101 @@
-/* Keeps the primaries' copy of the families current, or adopts it if it is newer than that of the service. */
-#include <sys/queue.h>
-
-#include "cluster/redis_reply.h"
+/* Builds the family mover's commands to the primaries from its state. module/family_move.c serves them. */
+#include "base/clock.h"
 #include "meta/families/mover_internal.h"
 
-/* The nodes know better than a metadata service that is new, or was restored from an older backup. */
-static void on_newer_families(void *ctx, const redisReply *reply) {
-    static const struct kw_arg none;
-    struct kw_family_shard *shard = ctx;
-    struct kw_family_mover *mover = KW_CONTAINER_OF(shard->round, struct kw_family_mover, round);
-    if (!kw_family_round_accept(shard, reply) || reply->elements != 3 || !kw_redis_reply_text(reply->element[2]))
-        return;
-    struct kw_arg active = kw_arg_of(kw_redis_reply_string(reply->element[1])),
-                  change = kw_arg_of(reply->element[2]->str);
-    kw_family_mover_record_write(mover, KW_MOVER_ADOPTING,
-                                 kw_arg_of("Adopted the key families that the Redis nodes store."), active,
-                                 change.len ? change : none);
+enum { ROUND_BYTES = 512 << 10 }; /* from all shards together, because one shard may receive all of it */
+
+static struct kw_node_command start_call(const struct kw_family_mover *mover, const char *action) {
+    struct kw_node_command call = {0};
+    kw_node_command_words(&call, "KW.MOVE %s %llu", action, (unsigned long long)kw_family_mover_record_serial(mover));
+    return call;
 }
 
-/* Returns the serial of the families that a primary stores, or -1 if it cannot store any now. */
-static long long serial_on(const struct kw_family_mover *mover, const struct kw_map_node *node) {
-    const struct kw_probe *probe = node->primary ? kw_failover_node_probe(mover->round.failover, node->id) : NULL;
-    bool is_ready = probe && probe->health == KW_HEALTH_UP && probe->info_ms && probe->info.has_module;
-    return is_ready ? probe->info.families_serial : -1;
+void kw_family_mover_nodes_set(struct kw_family_mover *mover, struct kw_family_shard *shard,
+                               const struct kw_families *to) {
+    const char *phase = kw_family_mover_state_phase(mover->state);
+    KW_ASSERT(phase);
+    const struct kw_families *from = kw_family_mover_state_is_changing(mover->state) ? mover->from : &kw_families_none;
+    const struct kw_arg fields[] = {
+        kw_arg_of(phase),
+        kw_families_encoded(from),
+        kw_families_encoded(to),
+        kw_family_mover_record_value(mover, KW_FAMILIES_ROW),
+        kw_family_mover_record_value(mover, KW_FAMILIES_CHANGE),
+    };
+
+    mover->sent_states++;
+    struct kw_node_command call = start_call(mover, "SET");
+    kw_node_command_number(&call, (long long)mover->sent_states);
+    for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) kw_node_command_arg(&call, fields[i].data, fields[i].len);
+
+    shard->has_failed = false;
+    kw_family_round_send(shard, &call, kw_family_mover_state_needs_replicas(mover->state), NULL);
 }
 
-bool kw_family_mover_nodes_reconcile(struct kw_family_mover *mover) {
-    const struct kw_map *map = kw_meta_state_map(kw_family_mover_state(mover));
-    uint64_t change = kw_family_mover_record_version(mover, KW_FAMILIES_CHANGE);
-    uint64_t version = change ? change : kw_family_mover_record_version(mover, KW_FAMILIES_ROW);
-    struct kw_arg lines = kw_family_mover_record_value(mover, KW_FAMILIES_ROW);
-    long long newest = -1;
-    bool differs = false;
-    for (unsigned i = 0; i < map->node_count; i++) {
-        long long serial = serial_on(mover, &map->nodes[i]);
-        differs |= serial >= (lines.len ? 0 : 1) && serial != (long long)version;
-        if (serial > newest) newest = serial;
+void kw_family_mover_nodes_enter(struct kw_family_mover *mover, enum kw_mover_state state) {
+    KW_ASSERT(kw_family_mover_state_runs_rounds(state));
+    kw_family_mover_state_enter(mover, state);
+
+    mover->round.command = KW_ROUND_SET;
+    mover->sent_ms = kw_clock_ms();
+    for (unsigned i = 0; i < mover->round.count; i++)
+        kw_family_mover_nodes_set(mover, &mover->round.shards[i], mover->to);
+}
+
+void kw_family_mover_nodes_start(struct kw_family_mover *mover) {
+    KW_ASSERT(kw_family_mover_state_sends_keys(mover->state));
+    struct kw_node_command owners = {0};
+    kw_family_round_append_owners(&mover->round, &owners);
+
+    mover->round.command = KW_ROUND_START;
+    for (unsigned i = 0; i < mover->round.count; i++) {
+        struct kw_node_command call = start_call(mover, "START");
+        kw_node_command_number(&call, (long long)mover->sent_states);
+        kw_node_command_append(&call, &owners);
+        kw_family_round_send(&mover->round.shards[i], &call, false, NULL);
     }
-    if (change && newest <= (long long)change) return newest < 0 && map->node_count > 0;
-    kw_family_round_connect(&mover->round, differs);
-    bool adopts = newest > (long long)version || (newest > 0 && newest != (long long)version &&
-                                                  !kw_family_mover_record_version(mover, KW_FAMILIES_EVENT));
-    struct kw_families *active =
-        differs && !adopts && STAILQ_EMPTY(&mover->queue) ? kw_family_mover_record_parse(lines) : NULL;
-    for (unsigned i = 0; i < mover->round.count && mover->step == KW_MOVER_IDLE; i++) {
-        struct kw_family_shard *shard = &mover->round.shards[i];
-        struct kw_node_command call = {0};
-        long long serial = serial_on(mover, &shard->primary);
-        if (serial < 0 || serial == (long long)version || !kw_control_link_is_up(shard->link)) continue;
-        if (active) kw_family_mover_send_state(mover, shard, KW_NODES_SETTLED, active);
-        kw_failover_node_query(mover->round.failover, shard->primary.id);
-        if (!adopts || serial != newest) continue;
-        mover->step = KW_MOVER_ADOPTING;
-        kw_node_command_words(&call, "KW.FAMILIES 0");
-        kw_family_round_send(shard, &call, false, on_newer_families);
+    kw_node_command_deinit(&owners);
+}
+
+/* Returns how much a shard may send. The `senders`, which still have much to send, share most of a round. */
+static unsigned budget_bytes(const struct kw_family_mover *mover, const struct kw_family_shard *shard,
+                             unsigned senders) {
+    if (!kw_family_mover_state_sends_keys(mover->state)) return 0;
+    if (senders == 0 || shard->progress.is_done) return ROUND_BYTES / mover->round.count;
+    return ROUND_BYTES / senders;
+}
+
+void kw_family_mover_nodes_next(struct kw_family_mover *mover, unsigned gap_ms) {
+    KW_ASSERT(kw_family_mover_state_runs_rounds(mover->state));
+    struct kw_family_round *round = &mover->round;
+    unsigned senders = 0;
+    for (unsigned i = 0; i < round->count; i++) senders += !round->shards[i].progress.is_done;
+
+    round->command = KW_ROUND_NEXT;
+    mover->sent_ms = kw_clock_ms();
+    for (unsigned i = 0; i < round->count; i++) {
+        struct kw_family_shard *shard = &round->shards[i];
+        bool may_lack_phase = shard->has_failed && kw_family_mover_state_is_deleting(mover->state);
+        if (may_lack_phase) kw_family_mover_nodes_set(mover, shard, mover->to);
+
+        struct kw_node_command call = start_call(mover, "NEXT");
+        kw_node_command_number(&call, budget_bytes(mover, shard, senders));
+        kw_node_command_arg(&call, shard->ack.data, shard->ack.len);
+        kw_family_round_send(shard, &call, kw_family_mover_state_needs_replicas(mover->state), NULL);
     }
-    if (mover->round.waiting) mover->round.gap_ms = KW_MOVER_RETRY_MS;
-    kw_families_free(active);
-    return adopts;
+    round->gap_ms = gap_ms;
+}
+
+void kw_family_mover_nodes_apply(struct kw_family_mover *mover, unsigned gap_ms) {
+    KW_ASSERT(mover->round.command == KW_ROUND_NEXT);
+    mover->round.command = KW_ROUND_APPLY;
+    struct kw_node_command prefix = start_call(mover, "APPLY");
+    kw_family_round_apply(&mover->round, &prefix);
+    kw_node_command_deinit(&prefix);
+
+    /* If no shard had anything to send, no reply will schedule the next step. */
+    if (mover->round.waiting)
+        mover->round.gap_ms = gap_ms;
+    else
+        kw_task_schedule(&mover->task, gap_ms ? gap_ms : 1);
 }

@@ -17,15 +17,18 @@
 
 #define SEPARATOR "\n->\n"
 
-static const char *const stage_names[] = {"prepare", "copy", "move", "clean", "discard"};
+static const char *const stage_names[] = {
+    [KW_STAGE_PREPARE] = "prepare", [KW_STAGE_COPY] = "copy",       [KW_STAGE_MOVE] = "move",
+    [KW_STAGE_CLEAN] = "clean",     [KW_STAGE_DISCARD] = "discard",
+};
 static const struct kw_arg none;
 
 uint64_t kw_family_mover_record_version(const struct kw_family_mover *mover, const char *key) {
-    return kw_meta_state_version(kw_family_mover_state(mover), KW_META_FAMILIES, key);
+    return kw_meta_state_version(kw_family_mover_metadata(mover), KW_META_FAMILIES, key);
 }
 
 struct kw_arg kw_family_mover_record_value(const struct kw_family_mover *mover, const char *key) {
-    return kw_meta_state_value(kw_family_mover_state(mover), KW_META_FAMILIES, key);
+    return kw_meta_state_value(kw_family_mover_metadata(mover), KW_META_FAMILIES, key);
 }
 
 struct kw_families *kw_family_mover_record_parse(struct kw_arg lines) {
@@ -35,11 +38,18 @@ struct kw_families *kw_family_mover_record_parse(struct kw_arg lines) {
     return families;
 }
 
+uint64_t kw_family_mover_record_serial(const struct kw_family_mover *mover) {
+    uint64_t change = kw_family_mover_record_version(mover, KW_FAMILIES_CHANGE);
+    return change ? change : kw_family_mover_record_version(mover, KW_FAMILIES_ROW);
+}
+
 bool kw_family_mover_record_delays_slots(const struct kw_meta_state *state, const struct kw_probe *target) {
-    uint64_t version = kw_meta_state_version(state, KW_META_FAMILIES, KW_FAMILIES_ROW);
+    if (kw_meta_state_version(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE)) return true;
+
     bool has_families = kw_meta_state_value(state, KW_META_FAMILIES, KW_FAMILIES_ROW).len > 0;
-    return kw_meta_state_version(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE) ||
-           (has_families && target && target->info.has_module && (uint64_t)target->info.families_serial != version);
+    if (!has_families) return false;
+    if (!target || !target->info.has_module) return false;
+    return (uint64_t)target->info.families_serial != kw_meta_state_version(state, KW_META_FAMILIES, KW_FAMILIES_ROW);
 }
 
 /* After a failure, the committed records decide how to go on, as they do for a new leader. */
@@ -53,8 +63,7 @@ static void on_recorded(void *ctx, int code, const struct kw_meta_record_result 
     if (code && !mover->task.closing) {
         kw_family_mover_check_fail(mover, KW_FAMILY_BUSY, "the metadata service cannot record the change (%s)",
                                    kw_error_text(code));
-        mover->outcome.in_doubt =
-            code == KW_EINDOUBT || mover->stage == KW_STAGE_MOVE || mover->stage == KW_STAGE_CLEAN;
+        mover->outcome.in_doubt = code == KW_EINDOUBT || kw_family_mover_state_must_complete(mover->state);
         mover->restarts = false;
         kw_family_mover_end_change(mover);
     }
@@ -67,7 +76,8 @@ void kw_family_mover_record_submit(struct kw_family_mover *mover, const struct k
     mover->is_recording = true;
     int err = kw_task_submit(&mover->task, record, NULL, 0, on_recorded, mover);
     if (!err) return;
-    mover->task.refs++;
+
+    mover->task.refs++; /* on_recorded() releases it */
     on_recorded(mover, err, NULL);
 }
 
@@ -77,13 +87,13 @@ static void add_write(struct kw_str *group, const struct kw_family_mover *mover,
     if (value.data || version) kw_meta_record_encode(group, &record);
 }
 
-void kw_family_mover_record_write(struct kw_family_mover *mover, enum kw_mover_step step, struct kw_arg event,
-                                  struct kw_arg active, struct kw_arg change) {
+void kw_family_mover_record_write(struct kw_family_mover *mover, struct kw_arg event, struct kw_arg active,
+                                  struct kw_arg change) {
     struct kw_str group = {0};
     if (event.data) add_write(&group, mover, KW_FAMILIES_EVENT, event);
     if (active.data) add_write(&group, mover, KW_FAMILIES_ROW, active);
     add_write(&group, mover, KW_FAMILIES_CHANGE, change);
-    mover->step = step;
+
     mover->deadline_ms = 0;
     kw_family_mover_record_submit(
         mover, &(struct kw_meta_record){.type = KW_META_RECORD_GROUP, .value = group.data, .value_len = group.len});
@@ -107,59 +117,106 @@ static struct kw_arg announce(struct kw_family_mover *mover) {
     return kw_arg_of(mover->description.data);
 }
 
-/*
- * While there are copies, the proxies reserve their names, which hides them. A proxy must not store its configured
- * families during a change, so the active ones always exist.
- */
-void kw_family_mover_record_change(struct kw_family_mover *mover, enum kw_mover_stage stage) {
-    struct kw_arg event = stage >= KW_STAGE_CLEAN && mover->stage < KW_STAGE_CLEAN ? announce(mover) : none;
-    struct kw_families *guard = stage == KW_STAGE_COPY ? kw_family_change_succeed(mover->to, mover->from) : NULL;
-    const struct kw_families *active = event.data                                               ? mover->to
-                                       : kw_family_mover_record_version(mover, KW_FAMILIES_ROW) ? guard
-                                                                                                : mover->from;
+/* Writes the change record of the current state, and the active families unless they are NULL. */
+static void write_change(struct kw_family_mover *mover, struct kw_arg event, const struct kw_families *active) {
+    enum kw_mover_stage stage = kw_family_mover_state_stage(mover->state);
+    KW_ASSERT(mover->state == kw_family_mover_state_first_of(stage));
+
     struct kw_str text = {0};
     kw_str_printf(&text, "%s %" PRIu64 " %s\n%s" SEPARATOR "%s", stage_names[stage], mover->largest,
                   mover->description.data, kw_families_text(mover->from), kw_families_text(mover->to));
-    mover->stage = stage;
-    kw_family_mover_record_write(mover, KW_MOVER_RECORDING, event, active ? kw_arg_of(kw_families_text(active)) : none,
-                                 (struct kw_arg){text.data, text.len});
+    struct kw_arg lines = active ? kw_arg_of(kw_families_text(active)) : none;
+    kw_family_mover_record_write(mover, event, lines, (struct kw_arg){text.data, text.len});
     kw_str_deinit(&text);
-    kw_families_free(guard);
+}
+
+void kw_family_mover_record_change(struct kw_family_mover *mover, enum kw_mover_state state) {
+    bool decides_outcome = kw_family_mover_state_is_deleting(state) && !kw_family_mover_state_is_deleting(mover->state);
+    struct kw_arg event = none;
+    if (decides_outcome) event = announce(mover);
+    kw_family_mover_state_enter(mover, state);
+
+    if (event.data) {
+        /* The change has succeeded. One atomic write activates the new families and condemns the originals. */
+        write_change(mover, event, mover->to);
+    } else if (!kw_family_mover_record_version(mover, KW_FAMILIES_ROW)) {
+        /* A proxy stores its configured families if none are recorded, which must not happen during a change. */
+        write_change(mover, none, mover->from);
+    } else if (state == KW_MOVER_RECORDING_COPY) {
+        /* The proxies keep the old families, but reserve the new names, which hides the copies. */
+        struct kw_families *reserving = kw_family_change_succeed(mover->to, mover->from);
+        write_change(mover, none, reserving);
+        kw_families_free(reserving);
+    } else {
+        write_change(mover, none, NULL);
+    }
 }
 
 void kw_family_mover_record_result(struct kw_family_mover *mover) {
-    struct kw_arg event = mover->stage < KW_STAGE_CLEAN ? announce(mover) : none;
-    kw_family_mover_record_write(mover, KW_MOVER_FINISHING, event,
-                                 kw_arg_of(kw_families_text(mover->outcome.error ? mover->from : mover->to)), none);
+    bool is_announced = kw_family_mover_state_is_deleting(mover->state);
+    struct kw_arg event = none;
+    if (!is_announced) event = announce(mover);
+
+    bool has_moved = mover->state == KW_MOVER_CLEANING;
+    kw_family_mover_state_enter(mover, has_moved ? KW_MOVER_RECORDING_MOVED : KW_MOVER_RECORDING_UNMOVED);
+
+    const struct kw_families *result = mover->outcome.error ? mover->from : mover->to;
+    kw_family_mover_record_write(mover, event, kw_arg_of(kw_families_text(result)), none);
 }
 
-/* Returns false if a newer version wrote the record. */
-static bool load_change(struct kw_family_mover *mover, struct kw_arg rest) {
-    struct kw_arg stage = kw_arg_cut(&rest, ' ');
-    for (mover->stage = KW_STAGE_PREPARE; !kw_arg_equals(stage, stage_names[mover->stage]); mover->stage++)
-        if (mover->stage == KW_STAGE_DISCARD) return false;
-    bool is_valid = kw_arg_uint(kw_arg_cut(&rest, ' '), UINT64_MAX, &mover->largest);
+/* Before the copy, any key under a new name belongs to a client, so the nodes must not discard anything. */
+void kw_family_mover_record_failure(struct kw_family_mover *mover) {
+    KW_ASSERT(mover->outcome.error);
+    if (kw_family_mover_state_stage(mover->state) == KW_STAGE_PREPARE)
+        kw_family_mover_record_result(mover);
+    else
+        kw_family_mover_record_change(mover, KW_MOVER_RECORDING_DISCARD);
+}
+
+static enum kw_mover_stage parse_stage(struct kw_arg name) {
+    for (unsigned stage = KW_STAGE_PREPARE; stage < KW_ARRAY_LEN(stage_names); stage++)
+        if (kw_arg_equals(name, stage_names[stage])) return (enum kw_mover_stage)stage;
+    return KW_STAGE_NONE;
+}
+
+/* Reads a change record into the mover. Returns its stage, or KW_STAGE_NONE if a newer version wrote it. */
+static enum kw_mover_stage load_change(struct kw_family_mover *mover, struct kw_arg rest) {
+    enum kw_mover_stage stage = parse_stage(kw_arg_cut(&rest, ' '));
+    if (stage == KW_STAGE_NONE) return KW_STAGE_NONE;
+
+    bool has_size = kw_arg_uint(kw_arg_cut(&rest, ' '), UINT64_MAX, &mover->largest);
     struct kw_arg description = kw_arg_cut(&rest, '\n');
     const char *separator = memmem(rest.data, rest.len, SEPARATOR, strlen(SEPARATOR));
-    if (!is_valid || !separator) return false;
-    size_t first = (size_t)(separator - rest.data), second = first + strlen(SEPARATOR);
+    if (!has_size || !separator) return KW_STAGE_NONE;
+
+    size_t from_len = (size_t)(separator - rest.data);
+    size_t to_offset = from_len + strlen(SEPARATOR);
     kw_str_append(&mover->description, description.data, description.len);
-    mover->from = kw_family_mover_record_parse((struct kw_arg){rest.data, first});
-    mover->to = kw_family_mover_record_parse((struct kw_arg){rest.data + second, rest.len - second});
-    return mover->from && mover->to;
+    mover->from = kw_family_mover_record_parse((struct kw_arg){rest.data, from_len});
+    mover->to = kw_family_mover_record_parse((struct kw_arg){rest.data + to_offset, rest.len - to_offset});
+    if (!mover->from || !mover->to) return KW_STAGE_NONE;
+    return stage;
 }
 
+/*
+ * Always writes a record, even if the stage stays the same. That raises the serial, so a node that has heard from this
+ * leader rejects any delayed command of the former one.
+ */
 void kw_family_mover_record_resume(struct kw_family_mover *mover, struct kw_arg change) {
-    if (!load_change(mover, change)) {
+    enum kw_mover_stage stage = load_change(mover, change);
+    if (stage == KW_STAGE_NONE) {
         kw_family_mover_end_change(mover);
-    } else if (mover->stage == KW_STAGE_MOVE || mover->stage == KW_STAGE_CLEAN) {
-        mover->paused_ms = mover->stage == KW_STAGE_MOVE ? kw_clock_ms() : 0;
-        kw_family_mover_record_change(mover, mover->stage);
+        return;
+    }
+
+    enum kw_mover_state recorded = kw_family_mover_state_first_of(stage);
+    if (kw_family_mover_state_must_complete(recorded)) {
+        if (recorded == KW_MOVER_RECORDING_MOVE) mover->paused_ms = kw_clock_ms();
+        kw_family_mover_state_enter(mover, recorded);
+        kw_family_mover_record_change(mover, recorded);
     } else {
         kw_family_mover_check_fail(mover, KW_FAMILY_BUSY, "the metadata leader changed");
-        if (mover->stage == KW_STAGE_PREPARE)
-            kw_family_mover_record_result(mover);
-        else
-            kw_family_mover_record_change(mover, KW_STAGE_DISCARD);
+        kw_family_mover_state_enter(mover, recorded);
+        kw_family_mover_record_failure(mover);
     }
 }

@@ -25,24 +25,26 @@ static void on_up(void *ctx) {
 }
 
 static bool takes_part(const struct kw_map *map, const struct kw_map_node *node) {
-    return node->primary && (!node->failed || kw_map_owns_slots(map, (int)(node - map->nodes)));
+    if (!node->primary) return false;
+    return !node->failed || kw_map_owns_slots(map, (int)(node - map->nodes));
+}
+
+static bool is_same_node(const struct kw_map_node *a, const struct kw_map_node *b) {
+    return strcmp(a->id, b->id) == 0 && strcmp(a->host, b->host) == 0 && a->port == b->port;
 }
 
 static bool has_same_primaries(const struct kw_family_round *round, const struct kw_map *map) {
     unsigned count = 0;
-    for (const struct kw_map_node *node = map->nodes; node && node < map->nodes + map->node_count; node++) {
-        if (!takes_part(map, node)) continue;
-        const struct kw_map_node *known = count < round->count ? &round->shards[count++].primary : NULL;
-        if (!known || strcmp(known->id, node->id) != 0 || strcmp(known->host, node->host) != 0 ||
-            known->port != node->port)
-            return false;
+    for (unsigned i = 0; i < map->node_count; i++) {
+        if (!takes_part(map, &map->nodes[i])) continue;
+        if (count == round->count) return false;
+        if (!is_same_node(&round->shards[count].primary, &map->nodes[i])) return false;
+        count++;
     }
     return count == round->count;
 }
 
-bool kw_family_round_connect(struct kw_family_round *round, bool wanted) {
-    const struct kw_map *map = wanted ? map_of(round) : NULL;
-    if (map ? has_same_primaries(round, map) : round->count == 0) return false;
+static void close_shards(struct kw_family_round *round) {
     for (unsigned i = 0; i < round->count; i++) {
         kw_control_link_close(round->shards[i].link, NULL, NULL);
         kw_str_deinit(&round->shards[i].round_id);
@@ -51,9 +53,15 @@ bool kw_family_round_connect(struct kw_family_round *round, bool wanted) {
         kw_str_deinit(&round->shards[i].next_ack);
     }
     kw_free(round->shards);
-    round->shards = map && map->node_count ? kw_calloc(map->node_count, sizeof(*round->shards)) : NULL;
+    round->shards = NULL;
     round->count = 0;
-    for (unsigned i = 0; round->shards && i < map->node_count; i++) {
+}
+
+static void open_shards(struct kw_family_round *round, const struct kw_map *map) {
+    if (map->node_count == 0) return;
+
+    round->shards = kw_calloc(map->node_count, sizeof(*round->shards));
+    for (unsigned i = 0; i < map->node_count; i++) {
         if (!takes_part(map, &map->nodes[i])) continue;
         struct kw_family_shard *shard = &round->shards[round->count++];
         struct kw_control_link_options options = {.host = map->nodes[i].host,
@@ -67,6 +75,20 @@ bool kw_family_round_connect(struct kw_family_round *round, bool wanted) {
         shard->primary = map->nodes[i];
         shard->link = kw_control_link_new(round->task->timer.loop, &options);
     }
+}
+
+bool kw_family_round_connect(struct kw_family_round *round, bool wanted) {
+    bool is_unchanged = wanted ? has_same_primaries(round, map_of(round)) : round->count == 0;
+    if (is_unchanged) return false;
+
+    close_shards(round);
+    if (wanted) open_shards(round, map_of(round));
+    return true;
+}
+
+bool kw_family_round_is_connected(const struct kw_family_round *round) {
+    for (unsigned i = 0; i < round->count; i++)
+        if (!kw_control_link_is_up(round->shards[i].link)) return false;
     return true;
 }
 
@@ -74,7 +96,9 @@ bool kw_family_round_connect(struct kw_family_round *round, bool wanted) {
 static struct kw_family_shard *owner_of(const struct kw_family_round *round, unsigned slot) {
     KW_ASSERT(slot < KW_SLOT_COUNT);
     const struct kw_map *map = map_of(round);
-    for (unsigned i = 0; i < round->count && map->owner[slot] >= 0; i++) {
+    if (map->owner[slot] < 0) return NULL;
+
+    for (unsigned i = 0; i < round->count; i++) {
         if (strcmp(round->shards[i].primary.id, map->nodes[map->owner[slot]].id) == 0) return &round->shards[i];
     }
     return NULL;
@@ -90,15 +114,24 @@ static void fail(struct kw_family_shard *shard, const char *why) {
              why);
 }
 
+void kw_family_round_forget_failure(struct kw_family_round *round) {
+    for (unsigned i = 0; i < round->count; i++) round->shards[i].unconfirmed.replid[0] = '\0';
+    round->error[0] = '\0';
+    round->is_lost = false;
+}
+
 bool kw_family_round_accept(struct kw_family_shard *shard, const redisReply *reply) {
     struct kw_family_round *round = shard->round;
     KW_ASSERT(round->waiting > 0);
-    if (--round->waiting == 0) {
+    round->waiting--;
+    if (round->waiting == 0) {
         kw_task_schedule(round->task, round->gap_ms);
         round->gap_ms = 0;
     }
     if (reply && reply->type != REDIS_REPLY_ERROR) return true;
-    round->is_lost |= kw_redis_reply_is_error(reply, "ERR");
+
+    /* The module replies with ERR if it cannot continue. Other errors, such as CLUSTERDOWN, may pass. */
+    if (kw_redis_reply_is_error(reply, "ERR")) round->is_lost = true;
     fail(shard, reply ? reply->str : "no reply");
     return false;
 }
@@ -115,7 +148,9 @@ static void add_incoming(struct kw_family_round *round, struct kw_arg sizes) {
 
 static void on_reply(void *ctx, const redisReply *reply) {
     struct kw_family_shard *shard = ctx;
-    if (!kw_family_round_accept(shard, reply) || reply->elements < PROGRESS_FIELDS) return;
+    if (!kw_family_round_accept(shard, reply)) return;
+    if (reply->elements < PROGRESS_FIELDS) return; /* START reports no progress */
+
     redisReply *const *fields = reply->element;
     shard->progress = (struct kw_family_progress){fields[DONE]->integer,
                                                   fields[BUSY]->integer,
@@ -136,8 +171,9 @@ static void on_position(void *ctx, const redisReply *reply) {
     struct kw_family_shard *shard = ctx;
     struct kw_node_info info;
     if (!kw_family_round_accept(shard, reply)) return;
-    if (!kw_redis_reply_text(reply) || !kw_node_info_parse(&info, reply->str, reply->len) ||
-        kw_node_info_is_replica(&info)) {
+
+    bool is_valid = kw_redis_reply_text(reply) && kw_node_info_parse(&info, reply->str, reply->len);
+    if (!is_valid || kw_node_info_is_replica(&info)) {
         fail(shard, "it is no longer a primary");
         return;
     }
@@ -178,28 +214,50 @@ static bool has_new_history(const struct kw_family_shard *shard) {
     return is_recent && strcmp(probe->info.replid, shard->unconfirmed.replid) != 0;
 }
 
-/* WAIT would also count the replicas that cannot be promoted. */
+/*
+ * Polls the shard's replicas that are in sync or joining. Returns true if all of them have reached its position. WAIT
+ * cannot do this, because it would also count the replicas that cannot be promoted.
+ */
+static bool poll_replicas(struct kw_family_shard *shard) {
+    const struct kw_map *map = map_of(shard->round);
+    int primary = kw_map_find(map, shard->primary.id);
+    if (primary < 0) return true;
+
+    bool have_reached = true;
+    for (unsigned i = 0; i < map->node_count; i++) {
+        const struct kw_map_node *node = &map->nodes[i];
+        bool is_its_replica = !node->primary && node->primary_index == primary;
+        if (!is_its_replica || node->sync < KW_SYNC_JOINING) continue;
+        have_reached &= kw_failover_node_poll_position(shard->round->failover, node->id, &shard->unconfirmed);
+    }
+    return have_reached;
+}
+
 bool kw_family_round_is_confirmed(struct kw_family_round *round) {
-    const struct kw_map *map = map_of(round);
     bool is_confirmed = true;
-    for (struct kw_family_shard *shard = round->shards; shard && shard < round->shards + round->count; shard++) {
-        int primary = shard->unconfirmed.replid[0] ? kw_map_find(map, shard->primary.id) : -1;
-        bool lags = false;
-        for (const struct kw_map_node *node = map->nodes; primary >= 0 && node < map->nodes + map->node_count; node++) {
-            if (node->primary || node->primary_index != primary || node->sync < KW_SYNC_JOINING) continue;
-            lags |= !kw_failover_node_poll_position(round->failover, node->id, &shard->unconfirmed);
+    for (unsigned i = 0; i < round->count; i++) {
+        struct kw_family_shard *shard = &round->shards[i];
+        if (!shard->unconfirmed.replid[0]) continue;
+
+        bool have_reached = poll_replicas(shard);
+        if (have_reached) {
+            shard->unconfirmed.replid[0] = '\0';
+            continue;
         }
-        bool is_lost = lags && has_new_history(shard);
-        if (is_lost) fail(shard, "its replication ID changed before its replicas had confirmed the last step");
-        if (!lags || is_lost) shard->unconfirmed.replid[0] = '\0';
-        is_confirmed &= !lags;
+
+        is_confirmed = false;
+        if (has_new_history(shard)) {
+            fail(shard, "its replication ID changed before its replicas had confirmed the last step");
+            shard->unconfirmed.replid[0] = '\0';
+        }
     }
     return is_confirmed;
 }
 
 struct kw_family_progress kw_family_round_progress(const struct kw_family_round *round) {
     struct kw_family_progress total = {.is_done = true, .is_copied = true};
-    for (const struct kw_family_shard *shard = round->shards; shard && shard < round->shards + round->count; shard++) {
+    for (unsigned i = 0; i < round->count; i++) {
+        const struct kw_family_shard *shard = &round->shards[i];
         total.is_done &= shard->progress.is_done;
         total.is_busy |= shard->progress.is_busy;
         total.is_copied &= shard->progress.is_copied;
@@ -231,8 +289,10 @@ static bool sends_to(const struct kw_family_shard *source, const struct kw_famil
     return index < source->targets.len && source->targets.data[index] == '1';
 }
 
+/* A source gets its acknowledgment only when all of its targets have applied their parts. */
 static void count_applied(struct kw_family_shard *source) {
-    if (--source->unapplied == 0) kw_str_set(&source->ack, source->next_ack.data, source->next_ack.len);
+    source->unapplied--;
+    if (source->unapplied == 0) kw_str_set(&source->ack, source->next_ack.data, source->next_ack.len);
 }
 
 /* A part that has not arrived yet leaves its source's acknowledgment as it is, so the round is repeated. */
@@ -255,7 +315,7 @@ void kw_family_round_apply(struct kw_family_round *round, const struct kw_node_c
     struct kw_family_shard *end = round->shards + round->count;
     for (struct kw_family_shard *source = round->shards; source < end; source++) {
         kw_str_set(&source->next_ack, source->round_id.data, source->round_id.len);
-        source->unapplied = 1;
+        source->unapplied = 1; /* counted below, which acknowledges a round without targets at once */
         for (const struct kw_family_shard *target = round->shards; target < end; target++)
             source->unapplied += sends_to(source, target);
         count_applied(source);
@@ -273,7 +333,12 @@ void kw_family_round_apply(struct kw_family_round *round, const struct kw_node_c
 }
 
 bool kw_family_round_is_applied(const struct kw_family_round *round) {
-    for (unsigned i = 0; i < round->count; i++)
-        if (round->shards[i].unapplied || round->shards[i].ack.len != round->shards[i].round_id.len) return false;
+    for (unsigned i = 0; i < round->count; i++) {
+        const struct kw_family_shard *source = &round->shards[i];
+        if (source->unapplied) return false;
+
+        /* After the round's ID, an acknowledgment lists the entries that have failed. */
+        if (source->ack.len != source->round_id.len) return false;
+    }
     return true;
 }

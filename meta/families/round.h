@@ -33,15 +33,24 @@ struct kw_family_shard {
     bool has_failed; /* a command; the mover clears it */
 };
 
+/* The subcommands of KW.MOVE (module/family_move.c). */
+enum kw_family_round_command {
+    KW_ROUND_SET,   /* gives the nodes a phase */
+    KW_ROUND_START, /* starts the copy; it follows a SET without waiting for its replies */
+    KW_ROUND_NEXT,  /* has them scan, send or delete some keys */
+    KW_ROUND_APPLY, /* has them apply the keys that NEXT has sent */
+};
+
 struct kw_family_round {
-    struct kw_task *task;           /* borrowed; scheduled when a link comes up or the last reply arrives */
-    struct kw_failover *failover;   /* borrowed */
-    struct kw_family_shard *shards; /* owned */
-    unsigned count, waiting;        /* shards, and replies that are outstanding */
-    unsigned gap_ms;                /* between the last reply and the next step; applies once */
-    char conflict[256];             /* a clause about a key that is in the way, or "" */
-    char error[384];                /* the first failure, or "" */
-    bool is_lost;                   /* after that failure, the copy cannot continue */
+    enum kw_family_round_command command; /* the last one of a change, which the replies belong to */
+    struct kw_task *task;                 /* borrowed; scheduled when a link comes up or the last reply arrives */
+    struct kw_failover *failover;         /* borrowed */
+    struct kw_family_shard *shards;       /* owned */
+    unsigned count, waiting;              /* shards, and replies that are outstanding */
+    unsigned gap_ms;                      /* between the last reply and the next step; applies once */
+    char conflict[256];                   /* a clause about a key that is in the way, or "" */
+    char error[384];                      /* the first failure, or "" */
+    bool is_lost;                         /* after that failure, the copy cannot continue */
 };
 
 /*
@@ -49,6 +58,10 @@ struct kw_family_round {
  * the shards, which discards their outstanding replies.
  */
 bool kw_family_round_connect(struct kw_family_round *round, bool wanted);
+/* Returns true if the connections to all shards are up. */
+bool kw_family_round_is_connected(const struct kw_family_round *round);
+/* Clears `error` and `is_lost`, and stops waiting for the replicas to confirm the last round. */
+void kw_family_round_forget_failure(struct kw_family_round *round);
 
 /*
  * Sends a command, and frees `call`. With `confirms`, kw_family_round_is_confirmed() waits for its effects. A failure
