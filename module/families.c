@@ -64,16 +64,24 @@ static struct kw_text text_of(struct kw_arg arg) {
 
 /* Keyway's own keys, and those of numbered databases (cluster/keyspace/namespace.c), belong to no family. */
 static bool is_exempt(struct kw_text name) {
-    uint64_t database;
     if (kw_key_is_internal(name)) return true;
-    return (kw_text_skip(&name, "{db") || kw_text_skip(&name, "<db")) && kw_text_read_number(&name, 15, &database) &&
-           name.len >= 2 && (name.data[1] == '}' || name.data[1] == '>');
+
+    bool has_prefix = kw_text_skip(&name, "{db") || kw_text_skip(&name, "<db");
+    if (!has_prefix) return false;
+
+    uint64_t database;
+    if (!kw_text_read_number(&name, 15, &database)) return false;
+    if (name.len < 2) return false;
+    return name.data[1] == '}' || name.data[1] == '>';
 }
 
+/* A fast filter. If it returns false, neither the old nor the new families affect the name. */
 static bool may_match(struct kw_text name) {
-    return (kw_family_patterns_may_match(state.to, arg_of(name)) ||
-            (kw_module_families_phase != KW_MOVE_SETTLED && kw_family_patterns_may_match(state.from, arg_of(name)))) &&
-           !is_exempt(name);
+    if (!kw_family_patterns_may_match(state.to, arg_of(name))) {
+        if (kw_module_families_phase == KW_MOVE_SETTLED) return false;
+        if (!kw_family_patterns_may_match(state.from, arg_of(name))) return false;
+    }
+    return !is_exempt(name);
 }
 
 static char *buffer_for(struct kw_text name, char inline_buffer[INLINE_BUFFER]) {
@@ -91,6 +99,7 @@ enum kw_key_fate kw_module_families_fate(struct kw_text name, struct kw_arena *a
     return fate;
 }
 
+/* Returns true if the families that are in force store no key under this name. */
 static bool is_outdated(struct kw_text name) {
     if (!may_match(name)) return false;
     char inline_buffer[INLINE_BUFFER], *buffer = buffer_for(name, inline_buffer);
@@ -104,17 +113,25 @@ static bool is_pausing(void) {
 }
 
 bool kw_module_families_hide(struct kw_text name) {
-    return kw_module_families_phase >= KW_MOVE_COPYING &&
-           kw_module_families_fate(name, NULL, NULL) ==
-               (kw_module_families_phase == KW_MOVE_CLEANING ? KW_KEY_MOVES : KW_KEY_ARRIVES);
+    if (kw_module_families_phase < KW_MOVE_COPYING) return false;
+
+    enum kw_key_fate fate = kw_module_families_fate(name, NULL, NULL);
+    if (kw_module_families_phase == KW_MOVE_CLEANING) return fate == KW_KEY_MOVES; /* an original */
+    return fate == KW_KEY_ARRIVES;                                                 /* a copy */
 }
 
 bool kw_module_families_block(struct kw_text key, bool has_started) {
     if (!kw_module_families_exist) return false;
-    if (has_started ? kw_module_families_phase == KW_MOVE_FROZEN : is_pausing())
-        return kw_key_is_shard(key) || kw_module_families_fate(key, NULL, NULL) != KW_KEY_STAYS;
-    return (kw_module_families_phase != KW_MOVE_CLEANING && kw_module_families_hide(key)) ||
-           (!has_started && is_outdated(key));
+
+    /* Draining stops only new work, so that the work that has started can finish before the freeze. */
+    bool is_paused = has_started ? kw_module_families_phase == KW_MOVE_FROZEN : is_pausing();
+    if (is_paused) return kw_key_is_shard(key) || kw_module_families_fate(key, NULL, NULL) != KW_KEY_STAYS;
+
+    /* A write to a copy would be lost when the original is sent again, or when the copies are discarded. */
+    bool is_hidden_copy = kw_module_families_phase != KW_MOVE_CLEANING && kw_module_families_hide(key);
+    if (is_hidden_copy) return true;
+
+    return !has_started && is_outdated(key);
 }
 
 struct kw_text kw_module_families_job_field(struct kw_text name) {
@@ -122,8 +139,9 @@ struct kw_text kw_module_families_job_field(struct kw_text name) {
 }
 
 bool kw_module_families_follow(struct kw_text rule) {
-    return kw_module_families_phase == KW_MOVE_SETTLED && rule.len &&
-           (rule.data[0] == '@' || kw_text_equals(kw_text_from(rule, 1), state.fields[TO]));
+    if (kw_module_families_phase != KW_MOVE_SETTLED || rule.len == 0) return false;
+    if (rule.data[0] == '@') return true; /* the rule defers to the node's families */
+    return kw_text_equals(kw_text_from(rule, 1), state.fields[TO]);
 }
 
 const struct kw_family_patterns *kw_module_families_patterns(void) {
@@ -140,7 +158,8 @@ struct kw_text kw_module_families_update(struct kw_arena *arena, struct kw_text 
 struct kw_text kw_module_families_client_name(struct kw_arena *arena, struct kw_text key) {
     if (!kw_module_families_exist || !may_match(key)) return key;
     struct kw_arg name = kw_family_patterns_restore(state.active, arg_of(key), kw_arena_alloc(arena, key.len));
-    return name.data && is_outdated(text_of(name)) ? text_of(name) : key;
+    if (!name.data) return key;
+    return is_outdated(text_of(name)) ? text_of(name) : key;
 }
 
 static void update_name(rm_command *command, int position) {
@@ -151,59 +170,88 @@ static void update_name(rm_command *command, int position) {
 
 /* ---- The filter */
 
-/* The replication stream must be applied. It has no reads. */
+/* A command from the primary or the AOF must never be rejected. A read on a replica can only come from a client. */
 static bool may_be_replicated(rm_command *command, int flags) {
     const struct kw_server_command *info = kw_server_catalog_find_at(command, 0);
-    return flags & RM_IS_LOADING || (flags & RM_IS_REPLICA && (!info || info->may_replicate));
+    if (flags & RM_IS_LOADING) return true;
+    if (!(flags & RM_IS_REPLICA)) return false;
+    return !info || info->may_replicate;
 }
 
-/* A flush could miss the keys that are in flight. */
 static bool is_flush(struct kw_text name) {
     return kw_text_is(name, "flushall") || kw_text_is(name, "flushdb");
 }
 
-/* The move can neither read nor write some keys of a migrating slot. */
+/* Recognizes CLUSTER SETSLOT slot MIGRATING on a primary. */
 static bool starts_migration(rm_command *command, int argc, int flags) {
-    return argc > 3 && !(flags & RM_IS_REPLICA) && kw_text_is(kw_argument(command, 0), "cluster") &&
-           kw_text_is(kw_argument(command, 3), "migrating");
+    if (argc <= 3 || flags & RM_IS_REPLICA) return false;
+    return kw_text_is(kw_argument(command, 0), "cluster") && kw_text_is(kw_argument(command, 3), "migrating");
+}
+
+/* Returns true for a command that names no keys, but must wait for the move. */
+static bool disturbs_move(rm_command *command, int argc, int flags) {
+    /* A flush could miss the keys that are in flight between two shards. */
+    if (kw_module_families_phase == KW_MOVE_FROZEN && is_flush(kw_argument(command, 0))) return true;
+
+    /* The move can neither read nor write some keys of a migrating slot. */
+    return kw_module_families_phase >= KW_MOVE_COPYING && starts_migration(command, argc, flags);
+}
+
+/* A running script may already have written, so its outdated names are translated instead of rejected. */
+static bool rejects_key(rm_command *command, int position, bool in_script) {
+    if (in_script && is_outdated(kw_argument(command, position))) update_name(command, position);
+    if (kw_step_server_is_in_hop) return false;
+    return kw_module_families_block(kw_argument(command, position), in_script);
 }
 
 static bool rejects_keys(rm_command *command, int argc, int *slot) {
-    struct kw_text name = kw_argument(command, 0);
-    int flags = rm.GetContextFlags(kw_context), count = 0;
-    bool in_script = flags & RM_IN_SCRIPT;
-    bool rejects = (kw_module_families_phase == KW_MOVE_FROZEN && is_flush(name)) ||
-                   (kw_module_families_phase >= KW_MOVE_COPYING && starts_migration(command, argc, flags));
+    int flags = rm.GetContextFlags(kw_context);
+    if (may_be_replicated(command, flags)) return false;
+
     /* A slot migration also copies the keys that no client can reach. */
-    if (may_be_replicated(command, flags) || kw_text_is(name, "migrate") || kw_text_is(name, "restore-asking"))
-        return false;
+    struct kw_text name = kw_argument(command, 0);
+    if (kw_text_is(name, "migrate") || kw_text_is(name, "restore-asking")) return false;
+
     rm_string **argv = rm.Calloc((size_t)argc, sizeof(rm_string *));
     for (int i = 0; i < argc; i++) argv[i] = rm.CommandFilterArgGet(command, i);
+    int count = 0;
     int *positions = kw_server_catalog_keys(argv, argc, &count);
-    rejects |= count == KW_UNKNOWN_KEYS && is_pausing();
+
+    bool may_use_paused_key = count == KW_UNKNOWN_KEYS && is_pausing();
+    bool rejects = may_use_paused_key || disturbs_move(command, argc, flags);
     for (int i = 0; positions && i < count && !rejects; i++) {
         if (positions[i] <= 0 || positions[i] >= argc) continue;
-        if (in_script && is_outdated(kw_argument(command, positions[i]))) update_name(command, positions[i]);
-        rejects = !kw_step_server_is_in_hop && kw_module_families_block(kw_argument(command, positions[i]), in_script);
+        rejects = rejects_key(command, positions[i], flags & RM_IN_SCRIPT);
         if (rejects) *slot = kw_key_slot(kw_argument(command, positions[i]));
     }
+
     if (positions) rm.Free(positions);
     rm.Free(argv);
     return rejects && !kw_step_server_is_in_hop;
 }
 
-/* Finding a command's keys costs more than testing every argument. */
+/* Returns false if the command can pass. Testing every argument costs less than finding the command's keys. */
+static bool is_suspect(rm_command *command, int argc) {
+    bool hides_keys = kw_module_families_phase >= KW_MOVE_COPYING;
+    if (hides_keys) {
+        if (is_pausing()) return true;
+        if (kw_argument_is(command, 0, "cluster")) return true;
+    }
+
+    for (int i = 1; i < argc; i++) {
+        struct kw_text text = kw_argument(command, i);
+        bool starts_like_family = text.len && state.active->first_bytes[(unsigned char)text.data[0]];
+        if (starts_like_family && is_outdated(text)) return true;
+        if (hides_keys && kw_module_families_hide(text)) return true;
+    }
+    return false;
+}
+
 bool kw_module_families_filter(rm_command *command, int *slot) {
     KW_MODULE_ASSERT(kw_module_families_exist && state.active);
     int argc = rm.CommandFilterArgsCount(command);
-    bool hides = kw_module_families_phase >= KW_MOVE_COPYING,
-         is_suspect = hides && (is_pausing() || kw_argument_is(command, 0, "cluster"));
-    for (int i = 1; i < argc && !is_suspect; i++) {
-        struct kw_text text = kw_argument(command, i);
-        is_suspect = (text.len && state.active->first_bytes[(unsigned char)text.data[0]] && is_outdated(text)) ||
-                     (hides && kw_module_families_hide(text));
-    }
-    return is_suspect && rejects_keys(command, argc, slot);
+    if (!is_suspect(command, argc)) return false;
+    return rejects_keys(command, argc, slot);
 }
 
 /*
@@ -217,7 +265,8 @@ bool kw_module_families_filter(rm_command *command, int *slot) {
 static bool knows_families(uint64_t serial, uint64_t digest) {
     if (kw_module_families_phase == KW_MOVE_FROZEN) return false;
     if (state.serial && digest == state.digest) return true;
-    return kw_context_is_replica() ? !serial && !state.serial : serial >= state.serial;
+    if (kw_context_is_replica()) return serial == 0 && state.serial == 0;
+    return serial >= state.serial;
 }
 
 /*
@@ -225,22 +274,33 @@ static bool knows_families(uint64_t serial, uint64_t digest) {
  * delete it. While the node is only draining, no other has accepted a new name yet, so a transaction can still finish.
  */
 static bool is_watch_lost(struct kw_text key) {
-    return kw_module_families_exist && (kw_module_families_block(key, true) || is_outdated(key));
+    if (!kw_module_families_exist) return false;
+    return kw_module_families_block(key, true) || is_outdated(key);
+}
+
+/* Checks and removes the keys that follow EXEC. */
+static enum kw_module_families_verdict check_watched_keys(rm_command *command) {
+    bool is_lost = false;
+    for (int i = rm.CommandFilterArgsCount(command) - 1; i > 1; i--) {
+        if (!is_lost) is_lost = is_watch_lost(kw_argument(command, i));
+        rm.CommandFilterArgDelete(command, i);
+    }
+    return is_lost ? KW_NAMES_OUTDATED : KW_NAMES_CURRENT;
+}
+
+static bool parse_known_tag(struct kw_text tag, uint64_t *serial, uint64_t *digest) {
+    if (!kw_text_skip(&tag, "KW.KNOWN:")) return false;
+    if (!kw_text_read_number(&tag, INT64_MAX, serial)) return false;
+    if (!kw_text_skip(&tag, ":")) return false;
+    return kw_text_to_number(tag, UINT64_MAX, digest);
 }
 
 enum kw_module_families_verdict kw_module_families_check_tag(rm_command *command, struct kw_text tag) {
+    if (kw_text_equals(tag, KW_TEXT("KW.WATCH:")) && kw_argument_is(command, 1, "exec"))
+        return check_watched_keys(command);
+
     uint64_t serial, digest;
-    if (kw_text_equals(tag, KW_TEXT("KW.WATCH:")) && kw_argument_is(command, 1, "exec")) {
-        bool is_lost = false;
-        for (int i = rm.CommandFilterArgsCount(command) - 1; i > 1; i--) {
-            is_lost = is_lost || is_watch_lost(kw_argument(command, i));
-            rm.CommandFilterArgDelete(command, i);
-        }
-        return is_lost ? KW_NAMES_OUTDATED : KW_NAMES_CURRENT;
-    }
-    bool is_valid = kw_text_skip(&tag, "KW.KNOWN:") && kw_text_read_number(&tag, INT64_MAX, &serial) &&
-                    kw_text_skip(&tag, ":") && kw_text_to_number(tag, UINT64_MAX, &digest);
-    if (!is_valid) return KW_NAMES_UNTAGGED;
+    if (!parse_known_tag(tag, &serial, &digest)) return KW_NAMES_UNTAGGED;
     return knows_families(serial, digest) ? KW_NAMES_CURRENT : KW_NAMES_OUTDATED;
 }
 
@@ -253,15 +313,25 @@ static const struct kw_family_patterns *index_patterns(struct kw_text encoded) {
     return patterns;
 }
 
+/*
+ * A state can arrive late, from a former leader or over a connection that the leader has replaced. If "copying" took
+ * effect after "frozen", a client could write to an original after its last changes were sent, and lose that write.
+ */
+static bool is_superseded(uint64_t serial, uint64_t step) {
+    if (serial != state.serial) return serial < state.serial;
+    return step < state.step;
+}
+
 /* Applies a state. Returns its serial, or 0 if it is invalid or the node has a later one. */
 static uint64_t apply(const struct kw_text fields[STATE_FIELDS]) {
     uint64_t serial, step;
     unsigned phase = 0;
     while (phase < PHASES && !kw_text_is(fields[PHASE], phase_names[phase])) phase++;
-    if (phase == PHASES || !kw_text_to_number(fields[SERIAL], INT64_MAX, &serial) ||
-        !kw_text_to_number(fields[STEP], INT64_MAX, &step) || serial == 0 || serial < state.serial ||
-        (serial == state.serial && step < state.step))
-        return 0;
+    if (phase == PHASES) return 0;
+    if (!kw_text_to_number(fields[SERIAL], INT64_MAX, &serial)) return 0;
+    if (!kw_text_to_number(fields[STEP], INT64_MAX, &step)) return 0;
+    if (serial == 0 || is_superseded(serial, step)) return 0;
+
     kw_module_families_phase = (enum kw_module_families_move_phase)phase;
     kw_arena_deinit(&state.arena);
     for (int i = 0; i < STATE_FIELDS; i++) state.fields[i] = kw_arena_copy(&state.arena, fields[i]);
@@ -275,7 +345,7 @@ static uint64_t apply(const struct kw_text fields[STATE_FIELDS]) {
     return serial;
 }
 
-/* Each byte is written as two letters. */
+/* Writes the state to the function library. Each byte becomes two letters, so that none can end the Lua comment. */
 static bool store(rm_context *context) {
     struct kw_arena arena = {0};
     struct kw_builder fields = {.arena = &arena}, code = {.arena = &arena};
@@ -293,7 +363,6 @@ static bool store(rm_context *context) {
 
 /* A client may have restored the function libraries of another cluster. */
 static bool is_of_this_cluster(struct kw_arena *arena, struct kw_text_list fields) {
-    if (fields.count != STATE_FIELDS) return false;
     struct kw_text author = kw_arena_copy(arena, fields.items[AUTHOR]); /* the server needs a terminated string */
     if (!(rm.GetContextFlags(kw_context) & RM_IS_CLUSTER)) return author.len == 0;
     return author.len == RM_NODE_ID_LEN &&
@@ -337,36 +406,56 @@ static void delete_foreign_library(void) {
     kw_server_settings_prevent_aof_delay(true);
 }
 
-/*
- * If a client has removed the library, the state stays in force, and the leader stores it again. So it does if an
- * atomic migration has brought another primary's copy, which would become invalid once its author leaves the cluster.
- */
-void kw_module_families_reload(void) {
-    if (!kw_module_families_are_stale || is_library_foreign || kw_context_is_busy()) return;
-    kw_module_families_are_stale = false; /* the filter also sees the call below */
-    struct kw_arena arena = {0};
-    struct kw_builder decoded = {.arena = &arena};
-    struct kw_text list = kw_server_call_copy(
-        &arena, rm.Call(kw_context, "FUNCTION", "cccc", "LIST", "LIBRARYNAME", LIBRARY, "WITHCODE"));
-    const char *at = memmem(list.data, list.len, LIBRARY_CODE, strlen(LIBRARY_CODE));
-    for (at = at ? at + strlen(LIBRARY_CODE) : ""; at[0] >= 'a' && at[1] >= 'a'; at += 2)
+/* Returns the fields that store() has written, or none if the library is missing. */
+static struct kw_text_list read_library(struct kw_arena *arena) {
+    struct kw_text list =
+        kw_server_call_copy(arena, rm.Call(kw_context, "FUNCTION", "cccc", "LIST", "LIBRARYNAME", LIBRARY, "WITHCODE"));
+    const char *code = memmem(list.data, list.len, LIBRARY_CODE, strlen(LIBRARY_CODE));
+    if (!code) return (struct kw_text_list){0};
+
+    struct kw_builder decoded = {.arena = arena};
+    for (const char *at = code + strlen(LIBRARY_CODE); at[0] >= 'a' && at[1] >= 'a'; at += 2)
         kw_builder_append(&decoded, (char[]){(char)((at[0] - 'a') << 4 | (at[1] - 'a'))}, 1);
-    struct kw_text_list fields = kw_reply_strings(&arena, kw_builder_contents(&decoded));
-    bool has_serial = fields.count == STATE_FIELDS && kw_text_equals(fields.items[SERIAL], state.fields[SERIAL]);
-    if (has_serial && !kw_text_equals(fields.items[AUTHOR], state.fields[AUTHOR]) && !kw_context_is_replica())
-        stored_serial = 0;
-    else if (has_serial && kw_text_equals(fields.items[STEP], state.fields[STEP]))
-        stored_serial = state.serial;
-    else
-        stored_serial = is_of_this_cluster(&arena, fields) ? apply(fields.items) : 0;
-    kw_module_families_are_stale =
-        kw_server_pause_has_postponed(); /* the command that changes the library may not have run */
+    return kw_reply_strings(arena, kw_builder_contents(&decoded));
+}
+
+/*
+ * Applies the library's state if it is new, and returns its serial. Returns 0 if the library is missing or unusable.
+ * The state in memory then stays in force, and the leader stores it again.
+ */
+static uint64_t load_library(struct kw_arena *arena) {
+    struct kw_text_list fields = read_library(arena);
+    if (fields.count != STATE_FIELDS) return 0;
+
+    if (kw_text_equals(fields.items[SERIAL], state.fields[SERIAL])) {
+        /* An atomic migration brings another primary's copy, which becomes invalid if that one leaves the cluster. */
+        bool has_other_author = !kw_text_equals(fields.items[AUTHOR], state.fields[AUTHOR]);
+        if (has_other_author && !kw_context_is_replica()) return 0;
+        if (kw_text_equals(fields.items[STEP], state.fields[STEP])) return state.serial;
+    }
+
+    if (!is_of_this_cluster(arena, fields)) return 0;
+    return apply(fields.items);
+}
+
+void kw_module_families_reload(void) {
+    if (!kw_module_families_are_stale) return;
+    if (is_library_foreign || kw_context_is_busy()) return;
+
+    kw_module_families_are_stale = false; /* the filter also sees the call that reads the library */
+    struct kw_arena arena = {0};
+    stored_serial = load_library(&arena);
     kw_arena_deinit(&arena);
+
+    /* The command that changes the library may not have run yet. */
+    kw_module_families_are_stale = kw_server_pause_has_postponed();
 }
 
 void kw_module_families_on_loop(bool after_sleep) {
     kw_server_settings_prevent_aof_delay(false);
-    if ((kw_module_families_may_be_reset || is_library_foreign) && !kw_context_is_busy()) {
+
+    bool has_pending_reset = kw_module_families_may_be_reset || is_library_foreign;
+    if (has_pending_reset && !kw_context_is_busy()) {
         kw_module_families_check_reset();
         kw_module_families_may_be_reset = false;
         if (!after_sleep) delete_foreign_library();
@@ -374,11 +463,15 @@ void kw_module_families_on_loop(bool after_sleep) {
     kw_module_families_reload();
 }
 
+/* Locks that belong to no transaction are those of a slot migration's batch. */
+static bool has_migration_batch(void) {
+    for (int slot = kw_lock_index_next_slot(0); slot < KW_SLOT_COUNT; slot = kw_lock_index_next_slot(slot + 1))
+        if (kw_lock_index_transaction_hash(slot).len == 0) return true;
+    return false;
+}
+
 void kw_module_families_print_info(rm_info_context *info) {
-    bool moves_keys = kw_module_families_phase == KW_MOVE_FROZEN;
-    for (int slot = kw_lock_index_next_slot(0); slot < KW_SLOT_COUNT && !moves_keys;
-         slot = kw_lock_index_next_slot(slot + 1))
-        moves_keys = kw_lock_index_transaction_hash(slot).len == 0; /* the batch of a slot migration */
+    bool moves_keys = kw_module_families_phase == KW_MOVE_FROZEN || has_migration_batch();
     if (stored_serial) rm.InfoAddFieldLongLong(info, "families_serial", (long long)stored_serial);
     rm.InfoAddFieldLongLong(info, "move_serial", (long long)state.serial);
     rm.InfoAddFieldLongLong(info, "moves_keys", moves_keys);
@@ -393,24 +486,38 @@ uint64_t kw_module_families_step(void) {
     return state.step;
 }
 
+static bool is_running_change(struct kw_text from, struct kw_text to) {
+    if (kw_module_families_phase == KW_MOVE_SETTLED) return false;
+    return kw_text_equals(from, state.fields[FROM]) && kw_text_equals(to, state.fields[TO]);
+}
+
 /*
- * A metadata service that was restored from a backup can ask for the end of a change that has long ended, and the other
- * way. A node therefore deletes keys only if it is in the middle of that change, and otherwise settles at once.
+ * Suppose that the metadata service is backed up during a copy. The change succeeds, and the originals are deleted.
+ * The service is then restored, finds the change unfinished, and asks the nodes to discard the copies, which are now
+ * the only keys. A node therefore deletes one side only in the middle of that same change, and never once it has begun
+ * to delete the other side, which it does in the phase `opposite`.
  */
+static bool may_delete(bool is_same_change, enum kw_module_families_move_phase opposite) {
+    if (!is_same_change || kw_module_families_phase < KW_MOVE_COPYING) return false;
+    return kw_module_families_phase != opposite;
+}
+
 const char *kw_module_families_set(rm_context *context, const struct kw_text *args, bool *is_same_change) {
     struct kw_text fields[STATE_FIELDS] = {[AUTHOR] = {kw_node_table_own_id(), strlen(kw_node_table_own_id())}};
     for (int i = 0; i < AUTHOR; i++) fields[i] = args[i];
-    *is_same_change = kw_module_families_phase != KW_MOVE_SETTLED && kw_text_equals(fields[FROM], state.fields[FROM]) &&
-                      kw_text_equals(fields[TO], state.fields[TO]);
-    bool discards = kw_text_is(fields[PHASE], "discarding"), cleans = kw_text_is(fields[PHASE], "cleaning");
-    bool may_delete = *is_same_change && kw_module_families_phase >= KW_MOVE_COPYING &&
-                      kw_module_families_phase != (discards ? KW_MOVE_CLEANING : KW_MOVE_DISCARDING);
-    if ((discards || cleans) && !may_delete) {
+    *is_same_change = is_running_change(fields[FROM], fields[TO]);
+
+    /* A node that must not delete keys settles at once, with the families that the leader wants. */
+    if (kw_text_is(fields[PHASE], "discarding") && !may_delete(*is_same_change, KW_MOVE_CLEANING)) {
         fields[PHASE] = KW_TEXT("settled");
-        fields[TO] = fields[discards ? FROM : TO];
+        fields[TO] = fields[FROM];
+    } else if (kw_text_is(fields[PHASE], "cleaning") && !may_delete(*is_same_change, KW_MOVE_DISCARDING)) {
+        fields[PHASE] = KW_TEXT("settled");
     }
+
     if (!apply(fields)) return KW_OTHER_FAMILIES;
-    return store(context) ? NULL : "ERR cannot store the key families";
+    if (!store(context)) return "ERR cannot store the key families";
+    return NULL;
 }
 
 /* ---- Commands */

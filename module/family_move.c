@@ -1,6 +1,14 @@
 /*
- * An original has its old name, and its copy has the new one. A large original is followed (mover/followed_keys.h). A
- * small one is sent whole, and again after it has changed. docs/decisions/0013-families.md describes the protocol.
+ * A primary's part in a change of the key families. The metadata leader (meta/families/mover.c) sets the phase, and
+ * asks for a few milliseconds of work at a time. families.c keeps clients away from the keys that they must not use.
+ *
+ * An original has its old name, and its copy has the new one. These are the two sides of a change. The node scans for
+ * both, and then sends each original to the owner of its new slot (mover/transfer.h). A large original is followed
+ * (mover/followed_keys.h). A small one is sent whole, and again after it has changed. In the end, the node deletes the
+ * side that is hidden: the originals after a success, or the copies after a failure.
+ *
+ * Everything here is in memory. After a restart or a flush, or if a copy is damaged, the node replies with ERR, and the
+ * leader starts over. docs/decisions/0013-families.md has the safety argument.
  *
  *   KW.MOVE SET serial step phase from to lines record   Stores the state, unless the node has a later one.
  *   KW.MOVE START serial step [node slots ...]           Names the primaries, each with a bitmap of its slots.
@@ -51,7 +59,10 @@ static struct {
     size_t other_keys;       /* see check_job() */
     struct kw_text conflict; /* a clause about a key that is in the way */
     const char *damage;      /* the error if the copies cannot be used, or NULL */
-    bool is_scanned, saw_no_multi, is_applying, has_expired_field;
+    bool is_scanned;
+    bool saw_no_multi;      /* at some point since the keys were blocked, no client was inside MULTI */
+    bool is_applying;       /* the current writes are the move's own */
+    bool has_expired_field; /* the previous event was the expiration of a hash field */
 } found;
 
 /* The first pass sends all originals. Each later one sends those that have changed. */
@@ -67,6 +78,19 @@ static struct {
     struct kw_followed_keys_status large;
     bool is_caught_up;
 } sending;
+
+static bool is_frozen(void) {
+    return kw_module_families_phase == KW_MOVE_FROZEN;
+}
+
+static bool is_deleting(void) {
+    return kw_module_families_phase > KW_MOVE_FROZEN;
+}
+
+/* Returns true if a change is running, and the node has not been told its outcome. */
+static bool is_undecided(void) {
+    return kw_module_families_phase != KW_MOVE_SETTLED && !is_deleting();
+}
 
 static void note_changed(struct kw_text name) {
     if (!kw_name_map_get(&sending.changed, name)) (void)kw_name_map_set(&sending.changed, name, 1);
@@ -111,10 +135,11 @@ static void note_written_keys(rm_command *command) {
 static void note_command(rm_command *command) {
     if (found.is_applying) return;
     const struct kw_server_command *info = kw_server_catalog_find_at(command, 0);
-    bool may_write = !info || (info->writes && !info->is_own);
-    if (may_write && (!info || info->is_from_module))
+    if (!kw_followed_keys_may_write(info)) return;
+
+    if (!info || info->is_from_module)
         note_arguments(command);
-    else if (may_write)
+    else
         note_written_keys(command);
 }
 
@@ -150,6 +175,10 @@ static int hidden_side(void) {
     return kw_module_families_phase == KW_MOVE_CLEANING ? ORIGINALS : COPIES;
 }
 
+static int visible_side(void) {
+    return hidden_side() == COPIES ? ORIGINALS : COPIES;
+}
+
 long long kw_family_move_count_hidden(void) {
     return kw_module_families_phase >= KW_MOVE_COPYING ? (long long)found.keys[hidden_side()].count : 0;
 }
@@ -163,53 +192,101 @@ static void note_conflict(struct kw_text name, struct kw_text why) {
     found.conflict = kw_arena_join(&found.arena, KW_LIST(KW_TEXT("the existing key '"), shown, KW_TEXT("' "), why));
 }
 
-/* Returns the key's side, or SIDES if it does not matter. */
+static int side_of(enum kw_key_fate fate) {
+    if (fate == KW_KEY_MOVES) return ORIGINALS;
+    if (fate == KW_KEY_ARRIVES) return COPIES;
+    return SIDES;
+}
+
+/* Before the copy starts, a key that has a new name can only be a client's. */
+static bool is_in_the_way(enum kw_key_fate fate) {
+    if (fate == KW_KEY_ARRIVES) return !is_sending();
+    return fate == KW_KEY_REJECTED;
+}
+
+/* Records whether a key exists. Returns its side, or SIDES if it does not matter. */
 static int note_key(struct kw_text name, bool exists) {
     enum kw_key_fate fate = kw_module_families_fate(name, NULL, NULL);
-    int side = fate == KW_KEY_MOVES ? ORIGINALS : fate == KW_KEY_ARRIVES ? COPIES : SIDES;
+    int side = side_of(fate);
+    if (is_deleting() && side != hidden_side()) return SIDES;
+
     struct kw_text rest = name;
-    if (kw_module_families_phase > KW_MOVE_FROZEN && side != hidden_side()) return SIDES;
-    if (kw_text_skip(&rest, "keyway:fence:{")) (void)kw_name_map_set(&found.tokens, name, exists);
-    if (exists && (fate == KW_KEY_REJECTED || (side == COPIES && !is_sending())))
-        note_conflict(name, KW_TEXT("would be replaced or become inaccessible"));
+    bool is_token_record = kw_text_skip(&rest, "keyway:fence:{");
+    if (is_token_record) (void)kw_name_map_set(&found.tokens, name, exists);
+
+    if (exists && is_in_the_way(fate)) note_conflict(name, KW_TEXT("would be replaced or become inaccessible"));
     if (side != SIDES) (void)kw_name_map_set(&found.keys[side], name, exists);
     return side;
 }
 
+/* `type` is the value of a tombstone, or 0 if there is none. */
 static struct kw_text event_name(uintptr_t type) {
-    return type == RM_ON_EVICTED ? KW_TEXT("evicted") : type ? KW_TEXT("expired") : KW_TEXT("");
+    if (type == 0) return KW_TEXT("");
+    return type == RM_ON_EVICTED ? KW_TEXT("evicted") : KW_TEXT("expired");
 }
 
-/* Fields expire in a copy as they do in its original. An eviction during the pause counts as that of the key. */
+/*
+ * A source sends a key again only if the original changes. If the target evicted the copy and the move went on, the
+ * source would delete the only value. Any unexpected event of a copy therefore fails the attempt.
+ */
 static void check_damage(struct kw_text name, int side, int type, const char *event) {
-    bool is_expiration = type == RM_ON_EXPIRED || (found.has_expired_field && strcmp(event, "del") == 0);
+    bool lost_last_field = found.has_expired_field && strcmp(event, "del") == 0;
     found.has_expired_field = strcmp(event, "hexpired") == 0;
-    if (is_expiration || found.has_expired_field || found.is_applying ||
-        (type == RM_ON_EVICTED && kw_module_families_phase == KW_MOVE_FROZEN))
-        return;
-    if (side == COPIES) found.damage = type == RM_ON_EVICTED ? COPY_IS_EVICTED : "ERR a copy was modified";
-    if (side == ORIGINALS && sending.owners[kw_key_slot(name)] != sending.self)
+
+    /* A copy and its fields expire as the original does. */
+    bool is_expiration = type == RM_ON_EXPIRED || found.has_expired_field || lost_last_field;
+    if (is_expiration) return;
+    if (found.is_applying) return;
+
+    /* While the keys are frozen, an eviction of either side counts as that of the key. */
+    if (type == RM_ON_EVICTED && is_frozen()) return;
+
+    if (side == COPIES)
+        found.damage = type == RM_ON_EVICTED ? COPY_IS_EVICTED : "ERR a copy was modified";
+    else if (sending.owners[kw_key_slot(name)] != sending.self)
         found.damage = "ERR a slot has migrated";
+}
+
+/* Tells the proxies to drop the notification that the server is about to publish. */
+static void suppress_notification(rm_context *context, struct kw_text name, int type) {
+    if (!(rm.GetNotifyKeyspaceEvents() & type)) return;
+
+    struct kw_arena arena = {0};
+    kw_event_markers_publish(context, kw_arena_join(&arena, KW_LIST(KW_TEXT("defer "), name)));
+    kw_arena_deinit(&arena);
+}
+
+/*
+ * A key can expire under both names, but clients must hear of it once. The node withholds the notification of a hidden
+ * or frozen key, and keeps a tombstone. Only the side that remains announces its tombstones.
+ */
+static void withhold_loss(rm_context *context, struct kw_text name, int side, int type) {
+    if (side != hidden_side() && !is_frozen()) return;
+
+    if (!is_deleting()) (void)kw_name_map_set(&found.tombstones[side], name, (uintptr_t)type);
+    suppress_notification(context, name, type);
 }
 
 /* The server calls this before it publishes the notification. */
 static int on_key_event(rm_context *context, int type, const char *event, rm_string *key) {
     if (!found.cursor) return RM_OK;
+
     struct kw_text name = kw_text_of(key);
     bool is_lost = strcmp(event, "expired") == 0 || type == RM_ON_EVICTED; /* Valkey has one type for keys and fields */
-    int side = note_key(name, !is_lost && strcmp(event, "del") != 0 && strcmp(event, "rename_from") != 0);
+    bool is_gone = is_lost || strcmp(event, "del") == 0 || strcmp(event, "rename_from") == 0;
+    int side = note_key(name, !is_gone);
     if (side == SIDES || kw_module_families_phase < KW_MOVE_COPYING) return RM_OK;
+
     if (is_sending()) check_damage(name, side, type, event);
-    if (is_sending() && side == ORIGINALS) note_changed(name);
-    sending.created += type == RM_ON_NEW && side == ORIGINALS;
-    bool is_internal = side == hidden_side() || (is_lost && kw_module_families_phase == KW_MOVE_FROZEN);
-    if (is_internal && is_lost && kw_module_families_phase <= KW_MOVE_FROZEN)
-        (void)kw_name_map_set(&found.tombstones[side], name, (uintptr_t)type);
-    if (is_internal && (is_lost || !found.is_applying) && rm.GetNotifyKeyspaceEvents() & type) {
-        struct kw_arena arena = {0};
-        kw_event_markers_publish(context, kw_arena_join(&arena, KW_LIST(KW_TEXT("defer "), name)));
-        kw_arena_deinit(&arena);
+    if (side == ORIGINALS) {
+        if (is_sending()) note_changed(name);
+        if (type == RM_ON_NEW) sending.created++;
     }
+
+    if (is_lost)
+        withhold_loss(context, name, side, type);
+    else if (side == hidden_side() && !found.is_applying) /* apply_rounds() has muted its own writes */
+        suppress_notification(context, name, type);
     return RM_OK;
 }
 
@@ -231,6 +308,13 @@ struct key_info {
     bool is_large, is_indivisible; /* at most one of them */
 };
 
+/* The first pass sends longer strings whole. A later pass sees only those that clients are changing. */
+static long long large_threshold_bytes(int type) {
+    if (type == RM_TYPE_STRING && sending.passes == 0) return WHOLE_BYTES_MAX;
+    return LARGE_BYTES;
+}
+
+/* Measures an original, and updates the totals of the indivisible ones. */
 static struct key_info inspect(rm_context *context, struct kw_part *part, struct kw_text name) {
     rm_string *string = kw_string_new(name);
     rm_key *key = rm.OpenKey(context, string, RM_OPEN_WRITE | RM_OPEN_NO_TOUCH); /* a read would count as a miss */
@@ -238,50 +322,66 @@ static struct key_info inspect(rm_context *context, struct kw_part *part, struct
     if (info.type != RM_TYPE_EMPTY) info.expiry_ms = rm.GetAbsExpire(key);
     rm.CloseKey(key);
     rm.FreeString(NULL, string);
-    info.bytes = info.type == RM_TYPE_EMPTY ? 0 : kw_part_value_size(part, name, 2LL * LARGE_BYTES);
-    info.is_large = info.bytes > (info.type == RM_TYPE_STRING && !sending.passes ? WHOLE_BYTES_MAX : LARGE_BYTES) &&
-                    kw_part_value_type_of(part, name);
+
+    if (info.type != RM_TYPE_EMPTY) info.bytes = kw_part_value_size(part, name, 2LL * LARGE_BYTES);
+    if (info.bytes > large_threshold_bytes(info.type)) info.is_large = kw_part_value_type_of(part, name) != NULL;
     info.is_indivisible = !info.is_large && info.bytes > WHOLE_BYTES_MAX;
+
     long long bytes = info.is_indivisible ? info.bytes : 0;
     found.indivisible_bytes += bytes - (long long)kw_name_map_set(&found.indivisible, name, (uintptr_t)bytes);
     if (bytes > found.largest) found.largest = bytes;
     return info;
 }
 
-/* Only a queue's few fixed keys have the same shape as its jobs, unless it shares its prefix. */
+/*
+ * A queue has a few fixed keys that are named like its jobs. Many such keys mean that other data shares the queue's
+ * prefix, and a learned family would move all of it to one slot.
+ */
 static void check_job(struct kw_part *part, struct kw_text name, int type) {
     struct kw_text field = kw_module_families_job_field(name);
     if (type == RM_TYPE_EMPTY || !field.data) return;
     struct kw_text_list query = KW_LIST(KW_TEXT("HEXISTS"), name, field);
     bool is_job = type == RM_TYPE_HASH && kw_reply_head(part->call(part->arena, query, 0)).integer != 0;
-    if (!is_job && ++found.other_keys > OTHER_KEYS_MAX)
+    if (is_job) return;
+
+    found.other_keys++;
+    if (found.other_keys > OTHER_KEYS_MAX)
         note_conflict(name, KW_TEXT("and many like it are named like jobs, but are not jobs"));
 }
 
 static void on_scanned(rm_context *context KW_UNUSED, rm_string *name, rm_key *key KW_UNUSED, void *originals) {
-    if (note_key(kw_text_of(name), true) == ORIGINALS && kw_module_families_phase == KW_MOVE_SCANNING)
+    int side = note_key(kw_text_of(name), true);
+    if (side == ORIGINALS && kw_module_families_phase == KW_MOVE_SCANNING)
         kw_builder_push(originals, kw_arena_copy(((struct kw_builder *)originals)->arena, kw_text_of(name)));
 }
 
-/* Appends the new slot and the size of each original to `sizes`, each followed by a space. */
+/* Appends the original's new slot and its size to `sizes`, each followed by a space. */
+static void measure_original(rm_context *context, struct kw_part *part, struct kw_text name, struct kw_builder *sizes) {
+    struct key_info info = inspect(context, part, name);
+    check_job(part, name, info.type);
+    found.bytes += info.bytes;
+    (void)kw_name_map_set(&found.large, name, info.is_large);
+
+    struct kw_text copy = name;
+    (void)kw_module_families_fate(name, sizes->arena, &copy);
+    char text[48];
+    int length = snprintf(text, sizeof(text), "%d %lld ", kw_key_slot(copy), info.bytes);
+    kw_builder_append(sizes, text, (size_t)length);
+}
+
+/* Continues the scan, unless it is complete. A node that has restarted or was promoted also scans in a later phase. */
 static void scan(rm_context *context, struct kw_builder *sizes) {
     struct kw_builder originals = {.arena = sizes->arena};
     struct kw_part part = kw_transfer_part(sizes->arena, 0);
     if (!found.cursor) found.cursor = rm.ScanCursorCreate();
-    for (uint64_t end_us = kw_server_clock_us() + STEP_US; !found.is_scanned && kw_server_clock_us() < end_us;
-         originals.len = 0) {
+
+    uint64_t end_us = kw_server_clock_us() + STEP_US;
+    while (!found.is_scanned && kw_server_clock_us() < end_us) {
+        originals.len = 0;
         found.is_scanned = !rm.Scan(context, found.cursor, on_scanned, &originals);
-        for (size_t i = 0; i < kw_builder_list(&originals).count; i++) {
-            struct kw_text name = kw_builder_list(&originals).items[i];
-            struct key_info info = inspect(context, &part, name);
-            check_job(&part, name, info.type);
-            found.bytes += info.bytes;
-            (void)kw_name_map_set(&found.large, name, info.is_large);
-            char text[48];
-            (void)kw_module_families_fate(name, sizes->arena, &name);
-            kw_builder_append(sizes, text,
-                              (size_t)snprintf(text, sizeof(text), "%d %lld ", kw_key_slot(name), info.bytes));
-        }
+
+        struct kw_text_list names = kw_builder_list(&originals);
+        for (size_t i = 0; i < names.count; i++) measure_original(context, &part, names.items[i], sizes);
     }
 }
 
@@ -290,9 +390,7 @@ static bool is_blocked(struct kw_text name) {
                                                        : kw_module_families_block(name, false);
 }
 
-/* Returns true if something that has passed the filter may still use a key that is now blocked. */
-static bool is_busy(rm_context *context, struct kw_arena *arena) {
-    if (kw_pending_commands_unblock_all(context, is_blocked) < 0 || kw_server_pause_has_postponed()) return true;
+static bool has_lock_on_blocked_key(rm_context *context, struct kw_arena *arena) {
     for (int slot = kw_lock_index_next_slot(0); slot < KW_SLOT_COUNT; slot = kw_lock_index_next_slot(slot + 1)) {
         struct kw_text hash = kw_lock_index_transaction_hash(slot);
         struct kw_text_list keys =
@@ -300,6 +398,21 @@ static bool is_busy(rm_context *context, struct kw_arena *arena) {
         for (size_t i = 0; i < keys.count; i++)
             if (is_blocked(keys.items[i])) return true;
     }
+    return false;
+}
+
+/*
+ * Returns true if something that has passed the filter may still use a key that is now blocked. For example, a client
+ * queues a write to an original inside MULTI, the node freezes and sends its last changes, and then EXEC runs. The copy
+ * would lack that write. Blocking commands, postponed commands and cross-slot transactions can write late too.
+ */
+static bool is_busy(rm_context *context, struct kw_arena *arena) {
+    bool has_unblocked_all = kw_pending_commands_unblock_all(context, is_blocked) >= 0;
+    if (!has_unblocked_all) return true;
+    if (kw_server_pause_has_postponed()) return true;
+    if (has_lock_on_blocked_key(context, arena)) return true;
+
+    /* One moment without a MULTI is enough, because the filter keeps the blocked keys out of later ones. */
     if (!found.saw_no_multi) found.saw_no_multi = !kw_server_client_list_may_have_multi();
     return !found.saw_no_multi;
 }
@@ -315,91 +428,156 @@ static bool is_locked(struct kw_text name) {
     return result;
 }
 
-/* Returns false if the key must be sent later. A key in another node's slot is a leftover. */
+/* Adds an entry that replaces the copy, or deletes it if the original is gone. Returns false if DUMP has failed. */
+static bool send_whole(struct kw_part *part, struct kw_text name, struct kw_text copy, size_t target,
+                       const struct key_info *info) {
+    struct kw_text payload = KW_TEXT("");
+    if (info->type != RM_TYPE_EMPTY) payload = kw_reply_string(kw_part_call(part, KW_LIST(KW_TEXT("DUMP"), name)));
+    if (part->error.len) return false;
+
+    struct kw_transfer_entry entry = {.copy = copy, .tag = KW_TEXT(""), .event = KW_TEXT("")};
+    part->steps.len = 0;
+    if (payload.len) {
+        bool expires = info->expiry_ms >= 0;
+        struct kw_text expiry = kw_arena_integer(part->arena, expires ? info->expiry_ms : 0);
+        kw_builder_strings(&part->steps,
+                           KW_LIST(KW_TEXT("RESTORE"), expiry, payload, KW_TEXT("REPLACE"), KW_TEXT("ABSTTL")));
+        /* RESTORE discards an expired value without an event, so the target needs this for its tombstone. */
+        if (expires) entry.event = event_name(RM_ON_EXPIRED);
+    } else {
+        kw_builder_strings(&part->steps, KW_LIST(KW_TEXT("UNLINK")));
+        entry.event = event_name(kw_name_map_get(&found.tombstones[ORIGINALS], name));
+    }
+
+    entry.steps = kw_builder_contents(&part->steps);
+    kw_transfer_add(target, &entry);
+    part->budget -= info->bytes;
+    return true;
+}
+
+/* Sends an original, or starts to follow it. Returns false if it must be sent later. */
 static bool send_key(rm_context *context, struct kw_part *part, struct kw_text name) {
-    if (sending.owners[kw_key_slot(name)] != sending.self || kw_followed_keys_contain(name)) return true;
-    struct kw_transfer_entry entry = {.tag = KW_TEXT("")};
+    bool is_leftover = sending.owners[kw_key_slot(name)] != sending.self; /* in another node's slot */
+    if (is_leftover || kw_followed_keys_contain(name)) return true;
+
     struct key_info info = inspect(context, part, name);
-    (void)kw_module_families_fate(name, part->arena, &entry.copy);
-    size_t target = sending.owners[kw_key_slot(entry.copy)];
+    struct kw_text copy = {0};
+    (void)kw_module_families_fate(name, part->arena, &copy);
+    size_t target = sending.owners[kw_key_slot(copy)];
     if (target == NO_OWNER) found.damage = "ERR no shard owns the new slot of a key";
+
     if (info.is_large) {
-        kw_followed_keys_add(name, entry.copy, target, info.bytes);
+        kw_followed_keys_add(name, copy, target, info.bytes);
         part->budget -= LARGE_BYTES / 4;
         sending.large.is_ready = false;
         sending.large.unread_bytes += info.bytes;
         return true;
     }
-    if (is_locked(name) || (info.is_indivisible && kw_module_families_phase != KW_MOVE_FROZEN)) return false;
-    struct kw_text payload =
-        kw_reply_string(info.type == RM_TYPE_EMPTY ? KW_TEXT("") : kw_part_call(part, KW_LIST(KW_TEXT("DUMP"), name)));
-    if (part->error.len) return false;
-    struct kw_text expiry = kw_arena_integer(part->arena, info.expiry_ms < 0 ? 0 : info.expiry_ms);
-    part->steps.len = 0;
-    kw_builder_strings(&part->steps,
-                       payload.len ? KW_LIST(KW_TEXT("RESTORE"), expiry, payload, KW_TEXT("REPLACE"), KW_TEXT("ABSTTL"))
-                                   : KW_LIST(KW_TEXT("UNLINK")));
-    /* RESTORE discards an expired value without an event. */
-    entry.event = event_name(!payload.len         ? kw_name_map_get(&found.tombstones[ORIGINALS], name)
-                             : info.expiry_ms < 0 ? 0
-                                                  : RM_ON_EXPIRED);
-    entry.steps = kw_builder_contents(&part->steps);
-    kw_transfer_add(target, &entry);
-    part->budget -= info.bytes;
-    return true;
+
+    if (is_locked(name)) return false;
+    if (info.is_indivisible && !is_frozen()) return false;
+    return send_whole(part, name, copy, target, &info);
+}
+
+/* A key stays marked while a command that names it may still be queued, because that write may send no event. */
+static void visit_key(rm_context *context, struct kw_part *part, struct kw_text name) {
+    part->budget -= KEY_BYTES;
+    bool is_sent = send_key(context, part, name);
+    if (!is_sent)
+        note_changed(name);
+    else if (kw_name_map_get(&sending.changed, name) <= kw_queued_commands_settled)
+        (void)kw_name_map_set(&sending.changed, name, 0);
+}
+
+/* A pass is futile if it had almost as much to send as the previous one. */
+static void end_pass(void) {
+    bool is_futile = sending.passes > 0 && sending.pass_cost > sending.last_cost / 4 * 3;
+    if (is_futile) sending.futile_passes++;
+
+    sending.passes++;
+    sending.last_cost = sending.pass_cost;
+    sending.pass_cost = 0;
 }
 
 /* Continues the pass, and returns true at its end. */
 static bool continue_pass(rm_context *context, struct kw_part *part) {
     const struct kw_name_map *names = sending.passes ? &sending.changed : &found.keys[ORIGINALS];
-    struct kw_text name = sending.position.data ? kw_arena_copy(part->arena, sending.position) : sending.position;
+    struct kw_text name = sending.position;
+    if (name.data) name = kw_arena_copy(part->arena, name);
+
+    long long budget = part->budget;
     bool has_ended = false;
-    sending.pass_cost += part->budget;
-    while (part->budget > 0 && !part->error.len && !(has_ended = !kw_name_map_next(names, part->arena, &name))) {
-        part->budget -= KEY_BYTES;
-        if (!send_key(context, part, name))
-            note_changed(name);
-        else if (kw_name_map_get(&sending.changed, name) <= kw_queued_commands_settled)
-            (void)kw_name_map_set(&sending.changed, name, 0);
+    while (part->budget > 0 && !part->error.len) {
+        has_ended = !kw_name_map_next(names, part->arena, &name);
+        if (has_ended) break;
+        visit_key(context, part, name);
     }
-    sending.pass_cost -= part->budget;
+    sending.pass_cost += budget - part->budget;
+
     kw_arena_reset(&sending.arena);
-    sending.position = has_ended || !name.data ? (struct kw_text){0} : kw_arena_copy(&sending.arena, name);
-    if (!has_ended) return false;
-    sending.futile_passes += sending.passes++ && sending.pass_cost > sending.last_cost / 4 * 3;
-    sending.last_cost = sending.pass_cost;
-    sending.pass_cost = 0;
-    return true;
+    sending.position = (struct kw_text){0};
+    if (has_ended)
+        end_pass();
+    else if (name.data)
+        sending.position = kw_arena_copy(&sending.arena, name);
+    return has_ended;
 }
 
-/* New large keys may never stop arriving. */
+/* Returns true if little but changes is left to send. Some bytes may be unread, because large keys can keep coming. */
 static bool is_copied(void) {
     return sending.passes > 0 && sending.large.unread_bytes <= WHOLE_BYTES_MAX;
 }
 
-/* New keys add to the budget, so that a pass gets ahead of them. */
-static void send_round(rm_context *context, struct kw_arena *arena, long long budget, struct kw_text ack) {
-    bool is_frozen = kw_module_families_phase == KW_MOVE_FROZEN;
-    long long bonus = 2LL * KEY_BYTES * (long long)sending.created;
-    struct kw_part part = kw_transfer_part(arena, budget);
-    sending.large = kw_followed_keys_read(
-        &part, ack, (struct kw_followed_keys_mode){.is_locked = is_frozen, .sets_expiry = is_frozen});
-    part.budget = (part.budget > budget / 2 ? part.budget : budget / 2) + (bonus < budget ? bonus : budget);
-    for (struct kw_text name; part.budget > 0 && kw_name_map_pop(&found.large, arena, &name); part.budget -= KEY_BYTES)
-        (void)send_key(context, &part, name);
-    sending.created = 0;
-    sending.is_caught_up = false;
-    for (bool has_budget = sending.epoch <= kw_queued_commands_settled; has_budget && !sending.is_caught_up;) {
-        bool is_whole_pass = sending.passes && !sending.position.data;
-        has_budget = continue_pass(context, &part);
-        sending.is_caught_up = has_budget && is_whole_pass;
+static void start_large_keys(rm_context *context, struct kw_part *part) {
+    while (part->budget > 0) {
+        struct kw_text name;
+        if (!kw_name_map_pop(&found.large, part->arena, &name)) return;
+        (void)send_key(context, part, name);
+        part->budget -= KEY_BYTES;
     }
-    if (sending.is_caught_up) sending.futile_passes = 0;
+}
+
+/* Returns true if a whole pass over the changed keys has fit into this round. */
+static bool run_passes(rm_context *context, struct kw_part *part) {
+    /* A command that was queued before the copy started has not marked its keys, so it must run first. */
+    if (sending.epoch > kw_queued_commands_settled) return false;
+
+    for (;;) {
+        bool is_whole_pass = sending.passes > 0 && !sending.position.data;
+        bool has_ended = continue_pass(context, part);
+        if (!has_ended) return false;
+        if (is_whole_pass) return true;
+    }
+}
+
+static bool has_caught_up(bool has_whole_pass) {
+    /* The leader commits the change on this answer, so nothing may be left. */
+    if (is_frozen()) return has_whole_pass && sending.large.is_ready && sending.changed.count == 0;
+
+    /* The leader only starts the pause, which is due when more passes would not shorten it. */
+    if (!is_copied()) return false;
+    return has_whole_pass || sending.futile_passes >= FUTILE_PASSES_MAX;
+}
+
+static void send_round(rm_context *context, struct kw_arena *arena, long long budget, struct kw_text ack) {
+    long long bonus = 2LL * KEY_BYTES * (long long)sending.created;
+    if (bonus > budget) bonus = budget;
+
+    struct kw_part part = kw_transfer_part(arena, budget);
+    struct kw_followed_keys_mode mode = {.is_locked = is_frozen(), .sets_expiry = is_frozen()};
+    sending.large = kw_followed_keys_read(&part, ack, mode);
+
+    /* The other keys get at least half of the budget. New keys add a bonus, so that a pass gets ahead of them. */
+    if (part.budget < budget / 2) part.budget = budget / 2;
+    part.budget += bonus;
+    start_large_keys(context, &part);
+    sending.created = 0;
+
+    bool has_whole_pass = run_passes(context, &part);
+    if (has_whole_pass) sending.futile_passes = 0;
+    sending.is_caught_up = has_caught_up(has_whole_pass);
+
     if (sending.large.has_failed || part.error.len) found.damage = "ERR a key cannot be read";
-    if (is_frozen)
-        sending.is_caught_up &= sending.large.is_ready && sending.changed.count == 0;
-    else
-        sending.is_caught_up = is_copied() && (sending.is_caught_up || sending.futile_passes >= FUTILE_PASSES_MAX);
     kw_transfer_send();
 }
 
@@ -419,7 +597,9 @@ static bool start_sending(struct kw_arena *arena, const struct kw_text *args, si
     for (struct kw_text name = {0}; kw_name_map_next(&found.tombstones[ORIGINALS], arena, &name);) note_changed(name);
     sending.epoch = kw_queued_commands_epoch;
     found.damage = NULL;
-    return sending.self < sending.node_count && kw_followed_keys_start(&follower, kw_builder_list(&nodes));
+
+    if (sending.self == sending.node_count) return false; /* this node is not among the primaries */
+    return kw_followed_keys_start(&follower, kw_builder_list(&nodes));
 }
 
 /* ---- Receiving and deleting */
@@ -427,10 +607,14 @@ static bool start_sending(struct kw_arena *arena, const struct kw_text *args, si
 static void apply_entry(rm_context *context KW_UNUSED, struct kw_part *part, const struct kw_transfer_entry *entry) {
     if (!kw_module_families_hide(entry->copy)) part->error = KW_TEXT("-ERR invalid part\r\n");
     kw_part_apply(part, entry->copy, entry->steps);
+
+    /* Whatever the source sends replaces the copy's tombstone. */
     uintptr_t type = kw_text_is(entry->event, "evicted") ? RM_ON_EVICTED : RM_ON_EXPIRED;
     bool is_lost = entry->event.len && !kw_name_map_get(&found.keys[COPIES], entry->copy);
-    if (kw_name_map_set(&found.tombstones[COPIES], entry->copy, is_lost ? type : 0) && entry->tag.len)
-        part->error = KW_TEXT("-ERR it has expired, or was evicted\r\n");
+    bool had_tombstone = kw_name_map_set(&found.tombstones[COPIES], entry->copy, is_lost ? type : 0) != 0;
+
+    /* A copy that is built in parts has lost the earlier ones, so its source must start it over. */
+    if (had_tombstone && entry->tag.len) part->error = KW_TEXT("-ERR it has expired, or was evicted\r\n");
 }
 
 /* The markers keep the copies out of the clients' keyspace notifications. */
@@ -446,35 +630,58 @@ static int apply_rounds(rm_context *context, const struct kw_text *args, size_t 
 
 /* Removes some names from the map, and with `deletes` their keys. Returns true if it is empty. */
 static bool drain(rm_context *context, struct kw_arena *arena, struct kw_name_map *names, bool deletes) {
-    struct kw_text name;
-    for (uint64_t end_us = kw_server_clock_us() + STEP_US;
-         kw_server_clock_us() < end_us && kw_name_map_pop(names, arena, &name);)
+    uint64_t end_us = kw_server_clock_us() + STEP_US;
+    while (kw_server_clock_us() < end_us) {
+        struct kw_text name;
+        if (!kw_name_map_pop(names, arena, &name)) break;
         if (deletes) kw_foreign_keys_unlink(context, name);
+    }
     return names->count == 0;
+}
+
+/* Deletes the hidden side, and then frees the names of the other, a few at a time. Returns true at the end. */
+static bool continue_deleting(rm_context *context, struct kw_arena *arena) {
+    bool are_deleted = drain(context, arena, &found.keys[hidden_side()], true);
+    if (!are_deleted) return false;
+    return drain(context, arena, &found.keys[visible_side()], false);
 }
 
 /* ---- The command */
 
+/* Returns true if clients' commands keep the change from advancing. */
+static bool awaits_clients(rm_context *context, struct kw_arena *arena) {
+    bool is_about_to_copy = kw_module_families_phase == KW_MOVE_COPYING && !is_sending();
+    bool is_paused = kw_module_families_phase == KW_MOVE_DRAINING || is_frozen();
+    if (is_about_to_copy || is_paused) return is_busy(context, arena);
+
+    bool has_open_multi = kw_queued_commands_epoch > kw_queued_commands_settled + 1;
+    return is_sending() && has_open_multi;
+}
+
+/* The pause has to send the keys that wait for it, and about as many changes as the last pass. */
+static long long estimate_pause_us(void) {
+    long long bytes = found.indivisible_bytes + sending.large.waiting_bytes;
+    if (sending.is_caught_up && kw_module_families_phase == KW_MOVE_COPYING) bytes += sending.last_cost;
+    return bytes / BYTES_PER_US;
+}
+
 /* meta/families/round.c reads these fields. */
 static int reply_with_progress(rm_context *context, struct kw_arena *arena, bool is_done, struct kw_text sizes) {
-    enum kw_module_families_move_phase phase = kw_module_families_phase;
-    bool awaits_clients =
-        phase == KW_MOVE_COPYING ? !is_sending() : phase == KW_MOVE_DRAINING || phase == KW_MOVE_FROZEN;
-    long long backlog = sending.is_caught_up && phase == KW_MOVE_COPYING ? sending.last_cost : 0;
+    bool is_waiting = awaits_clients(context, arena);
     const long long numbers[] = {is_done,
-                                 awaits_clients
-                                     ? is_busy(context, arena)
-                                     : is_sending() && kw_queued_commands_epoch > kw_queued_commands_settled + 1,
+                                 is_waiting,
                                  is_copied(),
                                  (long long)found.keys[ORIGINALS].count,
                                  (long long)found.keys[COPIES].count,
                                  found.bytes,
                                  found.largest,
-                                 (found.indivisible_bytes + sending.large.waiting_bytes + backlog) / BYTES_PER_US};
+                                 estimate_pause_us()};
+
     struct kw_builder targets = {.arena = arena};
     for (size_t i = 0; is_sending() && i < sending.node_count; i++)
         kw_builder_append(&targets, kw_transfer_has_entries(i) ? "1" : "0", 1);
     const struct kw_text texts[] = {found.conflict, sizes, kw_transfer_id(), kw_builder_contents(&targets)};
+
     rm.ReplyWithArray(context, (long)(KW_ARRAY_LEN(numbers) + KW_ARRAY_LEN(texts)));
     for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) rm.ReplyWithLongLong(context, numbers[i]);
     for (size_t i = 0; i < KW_ARRAY_LEN(texts); i++)
@@ -490,43 +697,82 @@ static bool has_migrating_slot(void) {
     return !kw_slot_set_is_empty(&table.migrating);
 }
 
+static bool announces_tombstones(enum kw_module_families_move_phase before, enum kw_module_families_move_phase phase) {
+    if (before < KW_MOVE_COPYING) return false; /* there are none yet */
+    if (phase == KW_MOVE_FROZEN) return false;  /* either side may remain */
+
+    /* If the node has been deleting keys, the tombstones that are left belong to the deleted side. */
+    if (phase == KW_MOVE_SETTLED) return before <= KW_MOVE_FROZEN;
+    return true;
+}
+
+static bool has_evicted_copy(struct kw_arena *arena) {
+    for (struct kw_text name = {0}; kw_name_map_next(&found.tombstones[COPIES], arena, &name);)
+        if (kw_name_map_get(&found.tombstones[COPIES], name) == RM_ON_EVICTED) return true;
+    return false;
+}
+
 static int set_state(rm_context *context, struct kw_arena *arena, const struct kw_text *args) {
     enum kw_module_families_move_phase before = kw_module_families_phase;
     bool is_same_change;
     const char *error = kw_module_families_set(context, args, &is_same_change);
-    enum kw_module_families_move_phase phase = kw_module_families_phase;
     if (error) return rm.ReplyWithError(context, error);
-    if (phase > KW_MOVE_FROZEN) stop_sending();
-    if (before >= KW_MOVE_COPYING && phase != KW_MOVE_FROZEN && (phase != KW_MOVE_SETTLED || before <= KW_MOVE_FROZEN))
-        announce_tombstones(context, arena, !hidden_side());
+    enum kw_module_families_move_phase phase = kw_module_families_phase;
+
+    if (is_deleting()) stop_sending();
+    if (announces_tombstones(before, phase)) announce_tombstones(context, arena, visible_side());
     if (!is_same_change || phase <= KW_MOVE_SCANNING) kw_family_move_reset();
-    for (struct kw_text name = {0};
-         before == KW_MOVE_FROZEN && phase < before && kw_name_map_next(&found.tombstones[COPIES], arena, &name);)
-        if (kw_name_map_get(&found.tombstones[COPIES], name) == RM_ON_EVICTED) found.damage = COPY_IS_EVICTED;
-    if (phase != before && before < KW_MOVE_DRAINING) found.saw_no_multi = false;
+
+    /* Clients can use the originals again, so the eviction of a copy can no longer count as that of its key. */
+    bool has_thawed = before == KW_MOVE_FROZEN && phase < KW_MOVE_FROZEN;
+    if (has_thawed && has_evicted_copy(arena)) found.damage = COPY_IS_EVICTED;
+
+    /* An open MULTI may have queued a command on a key that was allowed until now. */
+    bool may_block_more_keys = phase != before && before < KW_MOVE_DRAINING;
+    if (may_block_more_keys) found.saw_no_multi = false;
     sending.is_caught_up = false;
-    if (phase >= KW_MOVE_SCANNING && phase <= KW_MOVE_FROZEN && has_migrating_slot())
+
+    if (is_undecided() && has_migrating_slot())
         return rm.ReplyWithError(context, "ERR a slot migration is in progress");
     return reply_with_progress(context, arena, false, KW_TEXT(""));
 }
 
-/* A key's new slot may still list a token that its old slot knew to be stale. Without a record, tokens are verified. */
+/* Sends a new round if `ack` is that of the last one. Returns an error, or NULL. */
+static const char *continue_sending(rm_context *context, struct kw_arena *arena, long long budget, struct kw_text ack,
+                                    bool *is_done) {
+    if (!is_sending()) return COPY_IS_LOST;
+    if (!found.is_scanned) return NULL;
+
+    enum kw_transfer_round round = kw_transfer_advance(ack);
+    if (round == KW_TRANSFER_ROUND_LOST) return COPY_IS_LOST;
+    if (round == KW_TRANSFER_ROUND_NEW) send_round(context, arena, budget, ack);
+    if (found.damage) return found.damage;
+
+    /*
+     * A key's new slot may still list a fencing token that its old slot knew to be stale, and would accept a write from
+     * the lock's former owner. The records are therefore deleted. Without a record, each token is verified again.
+     */
+    bool must_delete_tokens = false;
+    if (is_frozen()) must_delete_tokens = !drain(context, arena, &found.tokens, true);
+
+    *is_done = sending.is_caught_up && !must_delete_tokens;
+    return NULL;
+}
+
+/* The leader gives a budget only if it has started the copy. */
 static int run_next(rm_context *context, struct kw_arena *arena, long long budget, struct kw_text ack) {
-    struct kw_builder sizes = {.arena = arena};
     if (kw_module_families_phase == KW_MOVE_SETTLED) return reply_with_progress(context, arena, true, KW_TEXT(""));
     if (!kw_followed_keys_subscribe(on_key_event)) return rm.ReplyWithError(context, "ERR cannot follow the keys");
+
+    struct kw_builder sizes = {.arena = arena};
     scan(context, &sizes);
+
     bool is_done = found.is_scanned;
-    if (kw_module_families_phase > KW_MOVE_FROZEN) {
-        is_done &= drain(context, arena, &found.keys[hidden_side()], true) &&
-                   drain(context, arena, &found.keys[!hidden_side()], false);
-    } else if (budget > 0 && (found.is_scanned || !is_sending())) {
-        enum kw_transfer_round round = is_sending() ? kw_transfer_advance(ack) : KW_TRANSFER_ROUND_LOST;
-        if (round == KW_TRANSFER_ROUND_LOST) return rm.ReplyWithError(context, COPY_IS_LOST);
-        if (round == KW_TRANSFER_ROUND_NEW) send_round(context, arena, budget, ack);
-        if (found.damage) return rm.ReplyWithError(context, found.damage);
-        is_done = (kw_module_families_phase != KW_MOVE_FROZEN || drain(context, arena, &found.tokens, true)) &&
-                  sending.is_caught_up;
+    if (is_deleting()) {
+        is_done &= continue_deleting(context, arena);
+    } else if (budget > 0) {
+        const char *error = continue_sending(context, arena, budget, ack, &is_done);
+        if (error) return rm.ReplyWithError(context, error);
     }
     return reply_with_progress(context, arena, is_done, kw_builder_contents(&sizes));
 }
@@ -540,28 +786,39 @@ static int run_start(rm_context *context, struct kw_arena *arena, uint64_t step,
                      size_t count) {
     if (step < kw_module_families_step()) return rm.ReplyWithError(context, KW_OTHER_FAMILIES);
     bool has_transfers = kw_module_families_phase >= KW_MOVE_COPYING && kw_module_families_phase <= KW_MOVE_FROZEN;
-    if (!has_transfers || !start_sending(arena, owners, count)) return rm.ReplyWithError(context, "ERR syntax error");
+    if (!has_transfers) return rm.ReplyWithError(context, "ERR syntax error");
+
+    bool has_started = start_sending(arena, owners, count);
+    if (!has_started) return rm.ReplyWithError(context, "ERR syntax error");
     return rm.ReplyWithSimpleString(context, "OK");
 }
 
 static int run_move(rm_context *context, struct kw_arena *arena, struct kw_text_list args) {
-    const struct kw_text *argv = args.items, action = argv[1];
+    const struct kw_text *argv = args.items;
+    struct kw_text action = argv[1];
     size_t argc = args.count;
-    uint64_t serial, budget, step;
     if (kw_text_is(action, "set") && argc == 2 + KW_MODULE_FAMILIES_ARGUMENTS)
         return set_state(context, arena, argv + 2);
-    if (!kw_text_to_number(argv[2], INT64_MAX, &serial) || serial != kw_module_families_serial())
-        return rm.ReplyWithError(context, KW_OTHER_FAMILIES);
+
+    /* Another serial means a command of an earlier stage or leader, or that this node has missed its state. */
+    uint64_t serial;
+    bool has_serial = kw_text_to_number(argv[2], INT64_MAX, &serial);
+    if (!has_serial || serial != kw_module_families_serial()) return rm.ReplyWithError(context, KW_OTHER_FAMILIES);
+
     /* The leader retries this error. A round would fail on its first key, and the change would start over in vain. */
-    if (kw_module_families_phase != KW_MOVE_SETTLED && kw_module_families_phase <= KW_MOVE_FROZEN &&
-        kw_node_table_is_cluster_down())
+    if (is_undecided() && kw_node_table_is_cluster_down())
         return rm.ReplyWithError(context, "CLUSTERDOWN the node does not serve its keys yet");
-    if (kw_text_is(action, "next") && argc == 5 && kw_text_to_number(argv[3], INT32_MAX, &budget))
-        return run_next(context, arena, (long long)budget, argv[4]);
-    if (kw_text_is(action, "apply"))
-        return is_sending() ? apply_rounds(context, argv + 3, argc - 3) : rm.ReplyWithError(context, COPY_IS_LOST);
-    if (kw_text_is(action, "start") && argc > 3 && kw_text_to_number(argv[3], INT64_MAX, &step))
-        return run_start(context, arena, step, argv + 4, argc - 4);
+
+    if (kw_text_is(action, "next") && argc == 5) {
+        uint64_t budget;
+        if (kw_text_to_number(argv[3], INT32_MAX, &budget)) return run_next(context, arena, (long long)budget, argv[4]);
+    } else if (kw_text_is(action, "apply")) {
+        if (!is_sending()) return rm.ReplyWithError(context, COPY_IS_LOST);
+        return apply_rounds(context, argv + 3, argc - 3);
+    } else if (kw_text_is(action, "start") && argc > 3) {
+        uint64_t step;
+        if (kw_text_to_number(argv[3], INT64_MAX, &step)) return run_start(context, arena, step, argv + 4, argc - 4);
+    }
     return rm.ReplyWithError(context, "ERR syntax error");
 }
 

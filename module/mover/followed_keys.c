@@ -1,6 +1,10 @@
 /*
- * Logs the events and the write commands of each key, and turns them into steps once per round. A change that cannot be
- * followed starts the key over. After three attempts, the key waits for its lock.
+ * Between two rounds, this file logs the events and the write commands of each followed key. A round turns the logs
+ * into steps that update the part of the copy that exists (module/parts/), and then reads the key's next elements.
+ *
+ * An attempt fails if a change cannot be followed, if a log overflows, or if the target reports an error. The copy is
+ * then deleted, and the key starts over. After three attempts, the key waits until it is locked. After six, the session
+ * reports a failure.
  */
 #include "module/mover/followed_keys.h"
 
@@ -77,28 +81,38 @@ static struct kw_text keep(struct change_log *log, struct kw_text text) {
     return kw_arena_copy(&log->arena, text);
 }
 
+/* `key_position` is that of the followed key, whose address find_cause() looks up. */
+static void log_command(struct change_log *log, rm_command *command, int argc, int key_position) {
+    struct kw_text *argv = kw_arena_alloc(&log->arena, (size_t)argc * sizeof(*argv));
+    for (int i = 0; i < argc; i++) argv[i] = keep(log, kw_argument(command, i));
+    struct kw_text_list arguments = {argv, (size_t)argc};
+    kw_builder_append(&log->items, &arguments, sizeof(arguments));
+
+    uintptr_t address = (uintptr_t)rm.CommandFilterArgGet(command, key_position);
+    struct logged_command *logged = kw_arena_map_put(
+        &log->by_address, &log->arena, (struct kw_text){(const char *)&address, sizeof(address)}, sizeof(*logged));
+    logged->argv = arguments;
+    logged->arrived_us = kw_server_clock_us();
+}
+
 void kw_followed_keys_note_command(rm_command *command) {
     if (kw_argument_is(command, 0, "multi")) kw_queued_commands_note_multi();
     if (kw_followed_keys_owner->on_command) kw_followed_keys_owner->on_command(command);
-    const struct kw_server_command *info = keys ? kw_server_catalog_find_at(command, 0) : NULL;
-    if (!keys || (info && (!info->writes || info->is_own))) return;
-    int argc = rm.CommandFilterArgsCount(command),
-        last_key = kw_server_catalog_last_written_key(kw_argument(command, 0));
+    if (!keys) return;
+
+    const struct kw_server_command *info = kw_server_catalog_find_at(command, 0);
+    if (!kw_followed_keys_may_write(info)) return;
+
+    int argc = rm.CommandFilterArgsCount(command);
+    int last_key = kw_server_catalog_last_written_key(kw_argument(command, 0));
     for (int at = 1; at < argc && at <= last_key; at++) {
         struct followed_key *key = find_key(kw_argument(command, at));
         if (!key) continue;
+
         struct change_log *log = &key->commands[kw_queued_commands_epoch % 2];
         log->epoch = kw_queued_commands_epoch;
-        log->is_incomplete |= info && info->is_from_module; /* it can write without an event */
-        if (log->is_incomplete) continue;
-        struct kw_text *argv = kw_arena_alloc(&log->arena, (size_t)argc * sizeof(*argv));
-        for (int i = 0; i < argc; i++) argv[i] = keep(log, kw_argument(command, i));
-        kw_builder_append(&log->items, &(struct kw_text_list){argv, (size_t)argc}, sizeof(struct kw_text_list));
-        uintptr_t address = (uintptr_t)rm.CommandFilterArgGet(command, at);
-        struct logged_command *logged = kw_arena_map_put(
-            &log->by_address, &log->arena, (struct kw_text){(const char *)&address, sizeof(address)}, sizeof(*logged));
-        logged->argv = (struct kw_text_list){argv, (size_t)argc};
-        logged->arrived_us = kw_server_clock_us();
+        if (info && info->is_from_module) log->is_incomplete = true; /* it can write without an event */
+        if (!log->is_incomplete) log_command(log, command, argc, at);
     }
 }
 
@@ -151,9 +165,12 @@ static struct kw_text record_steps(rm_context *context, struct followed_key *key
         rm.CloseKey(list);
     }
     const struct logged_command *cause = find_cause(key, key_name);
-    if (cause) event.command = cause->argv;
-    if (cause && (kw_text_is(name, "lrem") || kw_text_is(name, "linsert")))
-        charge_search(&key->events, cause, event.length);
+    if (cause) {
+        event.command = cause->argv;
+        bool has_searched = kw_text_is(name, "lrem") || kw_text_is(name, "linsert");
+        if (has_searched) charge_search(&key->events, cause, event.length);
+    }
+
     struct kw_arena arena = {0};
     struct kw_part part = {.arena = &arena, .steps.arena = &arena};
     if (!kw_part_sequence_record(&part, &key->value, &event)) key->events.is_incomplete = true;
@@ -162,13 +179,18 @@ static struct kw_text record_steps(rm_context *context, struct followed_key *key
     return steps;
 }
 
-/* The expiry time is read only at the end. */
 static int on_key_event(rm_context *context, int type, const char *name, rm_string *key_name) {
     if (other_listener) other_listener(context, type, name, key_name);
     if (kw_followed_keys_owner && kw_followed_keys_owner->on_event)
         kw_followed_keys_owner->on_event(kw_text_of(key_name));
-    struct followed_key *key = keys ? find_key(kw_text_of(key_name)) : NULL;
-    if (!key || strcmp(name, "expire") == 0 || strcmp(name, "persist") == 0) return RM_OK;
+    if (!keys) return RM_OK;
+
+    struct followed_key *key = find_key(kw_text_of(key_name));
+    if (!key) return RM_OK;
+
+    /* The expiry time is read only at the end, so its changes need no log. */
+    if (strcmp(name, "expire") == 0 || strcmp(name, "persist") == 0) return RM_OK;
+
     struct kw_part_event event = {.name = keep(&key->events, (struct kw_text){name, strlen(name)})};
     if (kw_part_sequence_needs_records(&key->value)) {
         key->events.is_incomplete |= type != RM_ON_LIST;
@@ -268,6 +290,7 @@ struct kw_text_list kw_followed_keys_list(struct kw_arena *arena) {
 
 /* ---- A round */
 
+/* Returns true if the acknowledgment lists the tag among those whose steps have failed on the target. */
 static bool is_reported(struct kw_text ack, long long tag) {
     uint64_t failed;
     for (const char *space; (space = memchr(ack.data, ' ', ack.len));) {
@@ -289,7 +312,15 @@ static bool follow(struct followed_key *key, struct kw_part *part) {
     const struct kw_part_changes changes = {
         (const struct kw_part_event *)(void *)events.items.data, events.items.len / sizeof(struct kw_part_event),
         (const struct kw_text_list *)(void *)commands.data, commands.len / sizeof(struct kw_text_list)};
-    bool succeeded = !key->value.type || (!events.is_incomplete && kw_part_value_follow(part, &key->value, &changes));
+
+    bool succeeded;
+    if (!key->value.type)
+        succeeded = true; /* there is no copy to update yet */
+    else if (events.is_incomplete)
+        succeeded = false;
+    else
+        succeeded = kw_part_value_follow(part, &key->value, &changes);
+
     clear_log(&events);
     for (int i = 0; i < 2; i++)
         if (key->commands[i].epoch <= kw_queued_commands_settled) clear_log(&key->commands[i]);
@@ -308,66 +339,134 @@ static void discard_copy(struct followed_key *key, struct kw_part *part) {
     kw_builder_strings(&part->steps, KW_LIST(KW_TEXT("UNLINK")));
 }
 
-/* A key that is replaced only now and then need not wait for its lock. */
+static void count_failure(struct followed_key *key, struct kw_followed_keys_mode mode) {
+    if (mode.is_locked) {
+        key->failures++;
+        return;
+    }
+
+    /* A key that is replaced only now and then need not wait for its lock. */
+    bool was_stable = key->complete_us && used_us - key->complete_us > STABLE_US;
+    if (was_stable) key->failures = 0;
+    if (key->failures < ATTEMPTS) key->failures++;
+}
+
 static void fail_attempt(struct followed_key *key, struct kw_part *part, struct kw_followed_keys_mode mode) {
     enum { LOGGED_BYTES = 256 << 10 };
-    if (!mode.is_locked && key->complete_us && used_us - key->complete_us > STABLE_US) key->failures = 0;
-    key->failures += mode.is_locked || key->failures < ATTEMPTS;
+    count_failure(key, mode);
     rm.Log(kw_context, key->bytes > LOGGED_BYTES ? "notice" : "verbose", "Cannot follow a change to a large key. %s",
            key->failures < ATTEMPTS ? "Starting over." : "Its writers will wait while it is copied.");
     discard_copy(key, part);
 }
 
+static bool needs_open_slot(const struct followed_key *key, struct kw_followed_keys_mode mode) {
+    return key->needs_commands && mode.is_foreign;
+}
+
+/* Returns true if the key cannot be copied in this mode. */
 static bool must_wait(const struct followed_key *key, struct kw_followed_keys_mode mode) {
-    return (key->failures >= ATTEMPTS && !mode.is_locked) || (key->needs_commands && mode.is_foreign);
+    bool needs_lock = key->failures >= ATTEMPTS && !mode.is_locked;
+    return needs_lock || needs_open_slot(key, mode);
+}
+
+static bool can_start(const struct followed_key *key, const struct kw_part *part, struct kw_followed_keys_mode mode) {
+    return part->budget > 0 && !must_wait(key, mode);
 }
 
 /* Starts an attempt if it is time. Returns false if the key no longer needs one. */
 static bool prepare(struct followed_key *key, struct kw_part *part, struct kw_followed_keys_mode mode) {
-    if (!key->was_deleted && (part->budget <= 0 || must_wait(key, mode))) return true;
+    if (!key->was_deleted && !can_start(key, part, mode)) return true;
+
+    long long large_bytes = kw_followed_keys_owner->large_bytes;
     const struct kw_part_value_type *type = kw_part_value_type_of(part, kw_text_of(key->name));
-    key->bytes = kw_part_value_size(part, kw_text_of(key->name),
-                                    2 * kw_followed_keys_owner->large_bytes); /* as in key_size.lua */
+    key->bytes = kw_part_value_size(part, kw_text_of(key->name), 2 * large_bytes); /* as in key_size.lua */
     key->was_deleted = false;
-    if (!type || key->bytes <= kw_followed_keys_owner->large_bytes / 2) return false;
+    if (!type || key->bytes <= large_bytes / 2) return false;
+
     key->needs_commands |= type->needs_commands;
-    if (part->budget <= 0 || must_wait(key, mode) || key->epoch > kw_queued_commands_settled) return true;
+    if (!can_start(key, part, mode)) return true;
+
+    /* A command that was queued before the key was added is not in the log, so the copy would miss its write. */
+    if (key->epoch > kw_queued_commands_settled) return true;
+
     discard_copy(key, part);
     key->value.type = type;
     return true;
 }
 
+/* Gives the copy its key's expiry time, or removes it again if the key was unlocked, because it may then change. */
 static void copy_expiry(struct followed_key *key, struct kw_part *part, bool is_wanted) {
     if (is_wanted == key->has_read_expiry) return;
-    struct kw_text_list query = KW_LIST(KW_TEXT("PEXPIRETIME"), key->value.name);
-    struct kw_reply_token at_ms = kw_reply_head(is_wanted ? kw_part_call(part, query) : KW_TEXT(""));
-    if (at_ms.integer > 0 || key->has_expiry)
-        kw_builder_strings(&part->steps,
-                           is_wanted ? KW_LIST(KW_TEXT("PEXPIREAT"), at_ms.text) : KW_LIST(KW_TEXT("PERSIST")));
     key->has_read_expiry = is_wanted;
-    key->has_expiry = at_ms.integer > 0;
+
+    if (is_wanted) {
+        struct kw_reply_token at_ms =
+            kw_reply_head(kw_part_call(part, KW_LIST(KW_TEXT("PEXPIRETIME"), key->value.name)));
+        key->has_expiry = at_ms.integer > 0;
+        if (key->has_expiry) kw_builder_strings(&part->steps, KW_LIST(KW_TEXT("PEXPIREAT"), at_ms.text));
+    } else if (key->has_expiry) {
+        kw_builder_strings(&part->steps, KW_LIST(KW_TEXT("PERSIST")));
+        key->has_expiry = false;
+    }
 }
 
 /* Returns false if the key is dropped. */
 static bool read_key(struct followed_key *key, struct kw_part *part, struct kw_text ack,
                      struct kw_followed_keys_mode mode) {
-    if (!follow(key, part) || (key->value.type && is_reported(ack, key->tag))) fail_attempt(key, part, mode);
-    if (!key->value.type && !prepare(key, part, mode)) return false;
-    if (!key->value.type) return true;
+    bool is_followed = follow(key, part);
+    bool has_failed_on_target = key->value.type && is_reported(ack, key->tag);
+    if (!is_followed || has_failed_on_target) fail_attempt(key, part, mode);
+
+    if (!key->value.type) {
+        bool stays = prepare(key, part, mode);
+        if (!key->value.type) return stays; /* no attempt has started */
+    }
+
     kw_part_value_read(part, &key->value);
     copy_expiry(key, part, mode.sets_expiry && key->value.is_complete);
     if (key->value.is_complete && !key->complete_us) key->complete_us = used_us;
     key->needs_commands |= key->value.has_expiring_fields;
     if (part->error.len)
         fail_attempt(key, part, mode);
-    else if (key->needs_commands && mode.is_foreign)
+    else if (needs_open_slot(key, mode))
         discard_copy(key, part);
     return true;
 }
 
+/* Returns true if more rounds in this mode would not bring the copy any further. */
 static bool is_ready(const struct followed_key *key, struct kw_followed_keys_mode mode) {
-    bool may_differ = key->value.is_inexact || key->commands[0].epoch || key->commands[1].epoch;
-    return key->value.type ? key->value.is_complete && !(mode.is_locked && may_differ) : must_wait(key, mode);
+    if (!key->value.type) return must_wait(key, mode);
+    if (!key->value.is_complete) return false;
+    if (!mode.is_locked) return true;
+
+    /* The copy is about to replace the key. A command that was queued before the lock could still write to the key. */
+    bool may_have_queued_write = key->commands[0].epoch || key->commands[1].epoch;
+    return !key->value.is_inexact && !may_have_queued_write;
+}
+
+/* Moves the part's steps, if any, to the round, and clears the part for the next key. */
+static void send_steps(const struct followed_key *key, struct kw_part *part) {
+    if (part->steps.len) {
+        struct kw_transfer_entry entry = {
+            .copy = kw_text_of(key->copy),
+            .tag = kw_arena_integer(part->arena, key->tag),
+            .event = key->has_expiry ? KW_TEXT("expired") : KW_TEXT(""),
+            .steps = kw_builder_contents(&part->steps),
+        };
+        kw_transfer_add(key->target, &entry);
+    }
+    part->error.len = part->steps.len = 0;
+}
+
+static void add_to_status(struct kw_followed_keys_status *status, const struct followed_key *key,
+                          struct kw_followed_keys_mode mode) {
+    if (!is_ready(key, mode)) {
+        status->is_ready = false;
+        status->unread_bytes += key->bytes;
+    }
+    if (must_wait(key, mode)) status->waiting_bytes += key->bytes;
+    if (key->failures >= 2 * ATTEMPTS) status->has_failed = true;
+    status->copied_bytes += (long long)((double)key->bytes * kw_part_value_progress(&key->value));
 }
 
 struct kw_followed_keys_status kw_followed_keys_read(struct kw_part *part, struct kw_text ack,
@@ -375,20 +474,16 @@ struct kw_followed_keys_status kw_followed_keys_read(struct kw_part *part, struc
     struct kw_followed_keys_status status = {.is_ready = true, .change_cost = (long long)logged_bytes / 2};
     used_us = kw_server_clock_us();
     kw_queued_commands_update(mode.closes_multi);
-    for (struct followed_key **link = &keys, *key; (key = *link); part->error.len = part->steps.len = 0) {
+
+    struct followed_key **link = &keys;
+    while (*link) {
+        struct followed_key *key = *link;
         status.change_cost += (long long)key->events.search_us * COST_PER_US;
         bool stays = read_key(key, part, ack, mode);
-        if (part->steps.len)
-            kw_transfer_add(key->target,
-                            &(struct kw_transfer_entry){kw_text_of(key->copy), kw_arena_integer(part->arena, key->tag),
-                                                        key->has_expiry ? KW_TEXT("expired") : KW_TEXT(""),
-                                                        kw_builder_contents(&part->steps)});
+        send_steps(key, part);
+
         if (stays) {
-            status.is_ready &= is_ready(key, mode);
-            status.unread_bytes += is_ready(key, mode) ? 0 : key->bytes;
-            status.copied_bytes += (long long)((double)key->bytes * kw_part_value_progress(&key->value));
-            status.has_failed |= key->failures >= 2 * ATTEMPTS;
-            status.waiting_bytes += must_wait(key, mode) ? key->bytes : 0;
+            add_to_status(&status, key, mode);
             link = &key->next;
         } else {
             if (kw_followed_keys_owner->on_drop) kw_followed_keys_owner->on_drop(kw_text_of(key->name));

@@ -1,5 +1,7 @@
-/* Each function does what one command does with the arguments that module/parts/ gives it. The replicas get the
- * command. */
+/*
+ * Emulates commands with the module API. Each function supports only the arguments that module/parts/ gives its
+ * command. The replicas get the command itself.
+ */
 #include "module/mover/foreign_keys.h"
 
 #include <stdlib.h>
@@ -31,36 +33,62 @@ static long long unlink_key(const struct request *r) {
     return -rm.UnlinkKey(r->key);
 }
 
-static long long write_elements(const struct request *r) {
-    bool has_pairs = kw_text_is(r->name, "zadd") || kw_text_is(r->name, "hset");
+static long long hset(const struct request *r) {
+    for (size_t i = 0; i + 1 < r->count; i += 2) rm.HashSet(r->key, 0, r->args[i], r->args[i + 1], NULL);
+    return 0;
+}
+
+static long long hdel(const struct request *r) {
+    for (size_t i = 0; i < r->count; i++) rm.HashSet(r->key, 0, r->args[i], RM_HASH_DELETE, NULL);
+    return 0;
+}
+
+static long long zadd(const struct request *r) {
     int failed = RM_OK;
-    for (rm_string **at = r->args; at + has_pairs < r->args + r->count; at += 1 + has_pairs) {
-        if (r->name.data[0] == 'H')
-            rm.HashSet(r->key, 0, at[0], has_pairs ? at[1] : RM_HASH_DELETE, NULL);
-        else if (has_pairs)
-            failed |= rm.ZsetAdd(r->key, strtod(kw_text_of(at[0]).data, NULL), at[1], NULL);
-        else
-            failed |= r->name.data[0] == 'Z' ? rm.ZsetRem(r->key, at[0], NULL)
-                                             : rm.ListPush(r->key, r->name.data[0] == 'R', at[0]);
+    for (size_t i = 0; i + 1 < r->count; i += 2) {
+        double score = strtod(kw_text_of(r->args[i]).data, NULL);
+        failed |= rm.ZsetAdd(r->key, score, r->args[i + 1], NULL);
     }
     return -failed;
 }
 
-static void seek_end(const struct request *r, bool is_top) {
-    (is_top ? rm.ZsetLastInScoreRange : rm.ZsetFirstInScoreRange)(r->key, -__builtin_inf(), __builtin_inf(), 0, 0);
+static long long zrem(const struct request *r) {
+    int failed = RM_OK;
+    for (size_t i = 0; i < r->count; i++) failed |= rm.ZsetRem(r->key, r->args[i], NULL);
+    return -failed;
 }
 
-/* The member is close to that end. */
+static long long push(const struct request *r) {
+    bool at_tail = kw_text_is(r->name, "rpush");
+    int failed = RM_OK;
+    for (size_t i = 0; i < r->count; i++) failed |= rm.ListPush(r->key, at_tail, r->args[i]);
+    return -failed;
+}
+
+static void seek_end(const struct request *r, bool is_top) {
+    if (is_top)
+        rm.ZsetLastInScoreRange(r->key, -__builtin_inf(), __builtin_inf(), 0, 0);
+    else
+        rm.ZsetFirstInScoreRange(r->key, -__builtin_inf(), __builtin_inf(), 0, 0);
+}
+
+/* A linear search is enough, because the member is close to the end from which its rank counts. */
 static long long rank(const struct request *r) {
-    bool is_top = kw_text_is(r->name, "zrevrank"), is_found = false;
-    long long passed = -1;
-    for (seek_end(r, is_top); !is_found && ++passed < r->length;
-         (is_top ? rm.ZsetRangePrev : rm.ZsetRangeNext)(r->key)) {
+    bool is_top = kw_text_is(r->name, "zrevrank");
+    seek_end(r, is_top);
+
+    for (long long passed = 0; passed < r->length; passed++) {
         rm_string *member = rm.ZsetRangeCurrentElement(r->key, NULL);
-        is_found = kw_text_equals(kw_text_of(member), kw_text_of(r->args[0]));
+        bool is_found = kw_text_equals(kw_text_of(member), kw_text_of(r->args[0]));
         rm.FreeString(calling, member);
+        if (is_found) return passed;
+
+        if (is_top)
+            rm.ZsetRangePrev(r->key);
+        else
+            rm.ZsetRangeNext(r->key);
     }
-    return is_found ? passed : -1;
+    return -1;
 }
 
 /* The range includes one end. */
@@ -131,16 +159,16 @@ static const struct command {
     bool writes;
 } commands[] = {
     {"UNLINK", unlink_key, 0, RM_TYPE_EMPTY, true},
-    {"ZADD", write_elements, 2, RM_TYPE_ZSET, true},
-    {"ZREM", write_elements, 1, RM_TYPE_ZSET, true},
+    {"ZADD", zadd, 2, RM_TYPE_ZSET, true},
+    {"ZREM", zrem, 1, RM_TYPE_ZSET, true},
     {"ZCARD", get_length, 0, RM_TYPE_ZSET, false},
     {"ZRANK", rank, 1, RM_TYPE_ZSET, false},
     {"ZREVRANK", rank, 1, RM_TYPE_ZSET, false},
     {"ZREMRANGEBYRANK", remove_ranks, 2, RM_TYPE_ZSET, true},
-    {"HSET", write_elements, 2, RM_TYPE_HASH, true},
-    {"HDEL", write_elements, 1, RM_TYPE_HASH, true},
-    {"LPUSH", write_elements, 1, RM_TYPE_LIST, true},
-    {"RPUSH", write_elements, 1, RM_TYPE_LIST, true},
+    {"HSET", hset, 2, RM_TYPE_HASH, true},
+    {"HDEL", hdel, 1, RM_TYPE_HASH, true},
+    {"LPUSH", push, 1, RM_TYPE_LIST, true},
+    {"RPUSH", push, 1, RM_TYPE_LIST, true},
     {"LTRIM", ltrim, 2, RM_TYPE_LIST, true},
     {"LSET", lset, 2, RM_TYPE_LIST, true},
     {"LINSERT", linsert, 3, RM_TYPE_LIST, true},
@@ -151,27 +179,49 @@ static const struct command {
     {0},
 };
 
-static struct kw_text call(struct kw_arena *arena, struct kw_text_list argv, unsigned flags KW_UNUSED) {
-    const struct command *command = commands;
-    while (command->name && !kw_text_is(argv.items[0], command->name)) command++;
-    if (!command->name || argv.count < 2 + command->min_count) return KW_TEXT("-ERR the slot is not open\r\n");
-    rm_string **strings = kw_arena_alloc(arena, argv.count * sizeof(rm_string *));
-    for (size_t i = 1; i < argv.count; i++) strings[i] = kw_string_new(argv.items[i]);
-    rm_key *key = rm.OpenKey(calling, strings[1], RM_OPEN_READ | RM_OPEN_WRITE);
+static const struct command *find_command(struct kw_text name) {
+    for (const struct command *command = commands; command->name; command++)
+        if (kw_text_is(name, command->name)) return command;
+    return NULL;
+}
+
+static bool accepts_type(const struct command *command, int type) {
+    return type == RM_TYPE_EMPTY || command->type == RM_TYPE_EMPTY || type == command->type;
+}
+
+/* Runs and replicates a command. `strings` has its key and its other arguments. Returns the reply, or -1 on failure. */
+static long long run_command(const struct command *command, rm_string **strings, size_t count) {
+    rm_key *key = rm.OpenKey(calling, strings[0], RM_OPEN_READ | RM_OPEN_WRITE);
     struct request r = {
-        key, {command->name, strlen(command->name)}, strings + 2, argv.count - 2, (long long)rm.ValueLength(key)};
+        key, {command->name, strlen(command->name)}, strings + 1, count - 1, (long long)rm.ValueLength(key)};
     int type = rm.KeyType(key);
-    long long result =
-        type == RM_TYPE_EMPTY || command->type == RM_TYPE_EMPTY || type == command->type ? command->run(&r) : -1;
-    if (command->writes && result >= 0 && (type != RM_TYPE_EMPTY || rm.KeyType(key) != RM_TYPE_EMPTY)) {
-        rm.Replicate(calling, command->name, "v", strings + 1, argv.count - 1);
-        rm.SignalModifiedKey(calling, strings[1]);
+
+    long long result = -1;
+    if (accepts_type(command, type)) result = command->run(&r);
+
+    bool may_have_written = command->writes && result >= 0;
+    bool is_still_missing = type == RM_TYPE_EMPTY && rm.KeyType(key) == RM_TYPE_EMPTY;
+    if (may_have_written && !is_still_missing) {
+        rm.Replicate(calling, command->name, "v", strings, count);
+        rm.SignalModifiedKey(calling, strings[0]);
     }
     rm.CloseKey(key);
+    return result;
+}
+
+static struct kw_text call(struct kw_arena *arena, struct kw_text_list argv, unsigned flags KW_UNUSED) {
+    const struct command *command = find_command(argv.items[0]);
+    if (!command || argv.count < 2 + command->min_count) return KW_TEXT("-ERR the slot is not open\r\n");
+
+    rm_string **strings = kw_arena_alloc(arena, argv.count * sizeof(rm_string *));
+    for (size_t i = 1; i < argv.count; i++) strings[i] = kw_string_new(argv.items[i]);
+    long long result = run_command(command, strings + 1, argv.count - 1);
     for (size_t i = 1; i < argv.count; i++) rm.FreeString(NULL, strings[i]);
+    if (result < 0) return KW_TEXT("-ERR the copy differs from the original\r\n");
+
     struct kw_builder reply = {.arena = arena};
     kw_builder_header(&reply, ':', result);
-    return result < 0 ? KW_TEXT("-ERR the copy differs from the original\r\n") : kw_builder_contents(&reply);
+    return kw_builder_contents(&reply);
 }
 
 void kw_foreign_keys_use_api(rm_context *context, struct kw_part *part) {

@@ -1,4 +1,7 @@
-/* An epoch ends with a list of the clients that are inside MULTI. Later transactions cannot keep it from settling. */
+/*
+ * When an epoch ends, this file lists the clients that are inside MULTI. The epoch is settled once each of them has
+ * been seen outside MULTI. Other clients' later transactions cannot keep it from settling.
+ */
 #include "module/mover/queued_commands.h"
 
 #include "module/server/call.h"
@@ -27,26 +30,44 @@ static void close_client(struct kw_text id) {
                                    "close a client");
 }
 
+static bool is_awaited(struct kw_text id) {
+    for (size_t i = 0; i < multis.clients.count; i++)
+        if (kw_text_equals(id, multis.clients.items[i])) return true;
+    return false;
+}
+
+/* Settles the previous epoch, and ends the current one. That one is settled too, unless clients are inside MULTI. */
+static void end_epoch(struct kw_text_list open_multis) {
+    multis.clients = open_multis;
+    multis.since_us = kw_server_clock_us();
+    kw_queued_commands_settled = open_multis.count ? kw_queued_commands_epoch - 1 : kw_queued_commands_epoch;
+    kw_queued_commands_epoch++;
+}
+
 void kw_queued_commands_update(bool closes) {
+    if (kw_server_pause_has_postponed()) return;
+
     struct kw_arena arena = {0};
     struct kw_builder listed = {.arena = &arena}, remaining = {.arena = &arena};
-    if (kw_server_pause_has_postponed() || (multis.may_exist && !kw_server_client_list_multis(&listed))) {
+    bool is_known = true;
+    if (multis.may_exist) is_known = kw_server_client_list_multis(&listed);
+    if (!is_known) {
         kw_arena_deinit(&arena);
         return;
     }
+
     struct kw_text_list current = kw_builder_list(&listed);
     for (size_t i = 0; i < current.count; i++) {
-        for (size_t known = 0; known < multis.clients.count; known++) {
-            if (!kw_text_equals(current.items[i], multis.clients.items[known])) continue;
-            kw_builder_push(&remaining, current.items[i]);
-            if (closes && kw_server_clock_us() - multis.since_us > MULTI_MAX_US) close_client(current.items[i]);
-        }
+        if (!is_awaited(current.items[i])) continue;
+        kw_builder_push(&remaining, current.items[i]);
+        if (closes && kw_server_clock_us() - multis.since_us > MULTI_MAX_US) close_client(current.items[i]);
     }
+
     kw_arena_deinit(&multis.arena);
     multis.arena = arena;
     multis.may_exist = current.count > 0;
-    multis.clients = remaining.len ? kw_builder_list(&remaining) : current;
-    if (remaining.len) return;
-    multis.since_us = kw_server_clock_us();
-    kw_queued_commands_settled = kw_queued_commands_epoch++ - multis.may_exist;
+    if (remaining.len)
+        multis.clients = kw_builder_list(&remaining);
+    else
+        end_epoch(current);
 }

@@ -1,4 +1,8 @@
 /*
+ * Copies the keys of a migrating slot to hidden names on its target, while clients use them. The leader alternates SEND
+ * on the source and APPLY on the target. If either node has lost its part of the session, SEND reports "lost", and the
+ * copy starts over. See docs/decisions/0029-copy-in-parts.md.
+ *
  * On the source (lua/scripts/migration/send_part.lua):
  *
  *   KW.PARTS START target slot large-bytes [name copy ...]   Without a size, it ends the session.
@@ -72,8 +76,16 @@ static int reply_with_strings(rm_context *context, struct kw_text_list strings, 
 }
 
 static bool has_session(struct kw_text target, int slot) {
-    return kw_followed_keys_owner == &sending.follower && sending.slot == slot &&
-           kw_text_equals(target, (struct kw_text){sending.target, sizeof(sending.target)});
+    if (kw_followed_keys_owner != &sending.follower) return false;
+    return sending.slot == slot && kw_text_equals(target, (struct kw_text){sending.target, sizeof(sending.target)});
+}
+
+static const char *status_name(const struct kw_followed_keys_status *status, bool has_keys, struct kw_text mode) {
+    if (status->has_failed) return "failed";
+    if (!has_keys) return "none";
+    if (!status->is_ready) return "more";
+    if (kw_text_is(mode, "commit") && !kw_transfer_has_entries(0)) return "unchanged";
+    return "ready";
 }
 
 static struct kw_followed_keys_status send_round(rm_context *context, struct kw_part *part, struct kw_text ack,
@@ -82,40 +94,63 @@ static struct kw_followed_keys_status send_round(rm_context *context, struct kw_
     bool has_small_keys = kw_small_keys_are_copying() && kw_text_is(mode, "stage");
     if (has_small_keys) status.is_ready &= kw_small_keys_send(context, part);
     bool has_keys = has_small_keys || kw_followed_keys_list(part->arena).count > 0;
-    bool is_unchanged = kw_text_is(mode, "commit") && !kw_transfer_has_entries(0);
-    sending.status = status.has_failed  ? "failed"
-                     : !has_keys        ? "none"
-                     : !status.is_ready ? "more"
-                     : is_unchanged     ? "unchanged"
-                                        : "ready";
+
+    sending.status = status_name(&status, has_keys, mode);
     sending.copied_bytes = status.copied_bytes;
     kw_transfer_send();
     return status;
 }
 
+static struct kw_followed_keys_mode parse_mode(struct kw_text name) {
+    bool is_foreign = kw_text_is(name, "foreign");
+    bool is_in_use = is_foreign || kw_text_is(name, "follow") || kw_text_is(name, "stage");
+    return (struct kw_followed_keys_mode){.is_locked = !is_in_use, .is_foreign = is_foreign, .closes_multi = true};
+}
+
+static enum kw_transfer_round next_round(struct kw_text ack, bool may_read_ahead) {
+    if (may_read_ahead) {
+        bool has_begun = kw_transfer_read_ahead(ack);
+        if (has_begun) return KW_TRANSFER_ROUND_NEW;
+    }
+    return kw_transfer_advance(ack);
+}
+
+/*
+ * A repeated round is "ready" only if it is the latest, and was read in the same mode. For example, a round that was
+ * read before the lock lacks the writes between that read and the lock.
+ */
+static bool is_still_ready(struct kw_followed_keys_mode mode, struct kw_text id) {
+    if (strcmp(sending.status, "ready") != 0) return false;
+    if (!kw_text_equals(id, kw_transfer_id())) return false;
+    return mode.is_locked == sending.mode.is_locked && mode.is_foreign == sending.mode.is_foreign;
+}
+
 static int send(rm_context *context, struct kw_arena *arena, struct kw_text_list args, int slot) {
     uint64_t began_us = kw_server_clock_us();
-    struct kw_text name = args.items[MODE], ack = args.items[ACK];
+    struct kw_text ack = args.items[ACK];
     long long bytes = 0, change_cost = 0;
     (void)kw_text_to_integer(args.items[BYTES], &bytes);
     struct kw_part part = kw_transfer_part(arena, bytes);
-    struct kw_followed_keys_mode mode = {.is_foreign = kw_text_is(name, "foreign"), .closes_multi = true};
-    mode.is_locked = !mode.is_foreign && !kw_text_is(name, "follow") && !kw_text_is(name, "stage");
+    struct kw_followed_keys_mode mode = parse_mode(args.items[MODE]);
+
     bool is_current = has_session(args.items[PEER], slot);
     bool may_read_ahead = !mode.is_locked && kw_text_is(args.items[READS_AHEAD], "1");
     enum kw_transfer_round round = KW_TRANSFER_ROUND_LOST;
-    if (is_current)
-        round = may_read_ahead && kw_transfer_read_ahead(ack) ? KW_TRANSFER_ROUND_NEW : kw_transfer_advance(ack);
-    struct kw_text id = round == KW_TRANSFER_ROUND_PENDING ? kw_transfer_next_id(ack) : kw_transfer_id();
-    if (round == KW_TRANSFER_ROUND_NEW) {
+    if (is_current) round = next_round(ack, may_read_ahead);
+
+    struct kw_text id = kw_transfer_id();
+    switch (round) {
+    case KW_TRANSFER_ROUND_NEW:
         sending.mode = mode;
-        change_cost = send_round(context, &part, ack, name).change_cost;
-    } else if (round == KW_TRANSFER_ROUND_LOST) {
-        sending.status = "lost";
-    } else if (strcmp(sending.status, "ready") != 0 || mode.is_locked != sending.mode.is_locked ||
-               mode.is_foreign != sending.mode.is_foreign || !kw_text_equals(id, kw_transfer_id())) {
-        sending.status = "more";
+        change_cost = send_round(context, &part, ack, args.items[MODE]).change_cost;
+        break;
+    case KW_TRANSFER_ROUND_PENDING:
+        id = kw_transfer_next_id(ack);
+        if (!is_still_ready(mode, id)) sending.status = "more";
+        break;
+    case KW_TRANSFER_ROUND_LOST: sending.status = "lost"; break;
     }
+
     reply_with_strings(context, KW_LIST({sending.status, strlen(sending.status)}, id), 4);
     rm.ReplyWithLongLong(context, bytes - part.budget);
     rm.ReplyWithLongLong(context, change_cost);
@@ -172,7 +207,9 @@ static void apply_entry(rm_context *context, struct kw_part *part, const struct 
     }
     kw_part_apply(part, entry->copy, entry->steps);
     /* MIGRATE moves a small key that has no copy, so its failure need not restart all the others. */
-    if (!entry->tag.len && (part->error.len || !entry->steps.len)) {
+    bool is_small = entry->tag.len == 0;
+    bool has_no_copy = part->error.len || entry->steps.len == 0;
+    if (is_small && has_no_copy) {
         part->error.len = 0;
         kw_foreign_keys_unlink(context, entry->copy);
         (void)kw_part_call(&index, KW_LIST(KW_TEXT("HDEL"), copies, entry->copy));
@@ -181,6 +218,36 @@ static void apply_entry(rm_context *context, struct kw_part *part, const struct 
     (void)kw_part_call(&index, KW_LIST(KW_TEXT("HSET"), copies, entry->copy, KW_TEXT("")));
 }
 
+static int apply_round(rm_context *context, struct kw_arena *arena, struct kw_text_list args, int slot) {
+    struct kw_text source = args.items[PEER], id = args.items[ACK];
+    applying.slot = slot;
+    applying.is_foreign = kw_text_is(args.items[MODE], "foreign");
+
+    /* The leader repeats a first round until the copies of an earlier attempt are gone. An empty ID applies nothing. */
+    if (kw_transfer_is_first(source, id)) {
+        bool is_clean = discard(context, arena, slot);
+        if (!is_clean) id = KW_TEXT("");
+    }
+
+    uint64_t began_us = kw_server_clock_us();
+    rm.ReplyWithArray(context, 2);
+    (void)kw_transfer_apply(context, source, id, apply_entry);
+    return rm.ReplyWithLongLong(context, (long long)(kw_server_clock_us() - began_us));
+}
+
+static int discard_slots(rm_context *context, struct kw_arena *arena, struct kw_text_list args) {
+    kw_transfer_forget(args.items[PEER]);
+
+    bool is_done = true;
+    for (size_t i = SLOT; i < args.count; i++) {
+        uint64_t slot;
+        if (!kw_text_to_number(args.items[i], KW_SLOT_COUNT - 1, &slot)) break;
+        is_done &= discard(context, arena, (int)slot);
+    }
+    return rm.ReplyWithLongLong(context, is_done);
+}
+
+/* "}cop" matches the copies and the hash that lists them. */
 void kw_slot_copies_on_eviction(struct kw_text name) {
     if (kw_key_is_internal(name) && kw_text_contains(name, "}cop")) kw_transfer_forget(KW_TEXT(""));
 }
@@ -254,7 +321,6 @@ static int run_small(rm_context *context, struct kw_part *part, struct kw_text_l
 
 static int run(rm_context *context, struct kw_arena *arena, struct kw_text_list args) {
     struct kw_text verb = args.items[VERB];
-    uint64_t slot;
     struct kw_part part = kw_transfer_part(arena, 0);
     if (kw_text_is(verb, "divides") && args.count == VERB + 2)
         return rm.ReplyWithLongLong(context, kw_part_value_type_of(&part, args.items[VERB + 1]) != NULL);
@@ -263,27 +329,19 @@ static int run(rm_context *context, struct kw_arena *arena, struct kw_text_list 
         kw_small_keys_abandon();
         return rm.ReplyWithSimpleString(context, "OK");
     }
-    if (args.count <= SLOT || args.items[PEER].len != RM_NODE_ID_LEN ||
-        !kw_text_to_number(args.items[SLOT], KW_SLOT_COUNT - 1, &slot))
+
+    /* The other verbs start with a node and a slot. */
+    if (args.count <= SLOT || args.items[PEER].len != RM_NODE_ID_LEN)
         return rm.ReplyWithError(context, "ERR syntax error");
-    if (kw_text_is(verb, "discard")) {
-        kw_transfer_forget(args.items[PEER]);
-        bool is_done = true;
-        for (size_t i = SLOT; i < args.count && kw_text_to_number(args.items[i], KW_SLOT_COUNT - 1, &slot); i++)
-            is_done &= discard(context, arena, (int)slot);
-        return rm.ReplyWithLongLong(context, is_done);
-    }
+    uint64_t slot;
+    if (!kw_text_to_number(args.items[SLOT], KW_SLOT_COUNT - 1, &slot))
+        return rm.ReplyWithError(context, "ERR syntax error");
+
+    if (kw_text_is(verb, "discard")) return discard_slots(context, arena, args);
     if (kw_text_is(verb, "start")) return start(context, args, (int)slot);
     if (kw_text_is(verb, "send") && args.count == READS_AHEAD + 1) return send(context, arena, args, (int)slot);
-    if (!kw_text_is(verb, "apply") || args.count != ACK + 1) return run_small(context, &part, args, (int)slot);
-    applying.slot = (int)slot;
-    applying.is_foreign = kw_text_is(args.items[MODE], "foreign");
-    /* The leader repeats a first round until the copies of an earlier attempt are gone. */
-    bool must_wait = kw_transfer_is_first(args.items[PEER], args.items[ACK]) && !discard(context, arena, (int)slot);
-    uint64_t began_us = kw_server_clock_us();
-    rm.ReplyWithArray(context, 2);
-    (void)kw_transfer_apply(context, args.items[PEER], must_wait ? KW_TEXT("") : args.items[ACK], apply_entry);
-    return rm.ReplyWithLongLong(context, (long long)(kw_server_clock_us() - began_us));
+    if (kw_text_is(verb, "apply") && args.count == ACK + 1) return apply_round(context, arena, args, (int)slot);
+    return run_small(context, &part, args, (int)slot);
 }
 
 int kw_slot_copies_command(rm_context *context, rm_string **argv, int argc) {

@@ -90,7 +90,8 @@ void kw_small_keys_note_change(struct kw_text name) {
 void kw_small_keys_note_command(rm_command *command) {
     if (small.phase == STOPPED || small.is_locking) return;
     const struct kw_server_command *info = kw_server_catalog_find_at(command, 0);
-    if (info && (!info->writes || info->is_own)) return;
+    if (!kw_followed_keys_may_write(info)) return;
+
     for (int i = 1; i < rm.CommandFilterArgsCount(command); i++)
         note_change(kw_argument(command, i), kw_queued_commands_epoch);
 }
@@ -120,23 +121,31 @@ static struct kw_text dump(struct kw_part *part, struct kw_text name, int type) 
     return payload.type == '$' ? payload.text : KW_TEXT("");
 }
 
-/* A key waits for a later pass while a command that names it may still be queued. */
 static void send_key(rm_context *context, struct kw_part *part, struct kw_text name) {
     part->budget -= KEY_COST;
-    if (!is_candidate(name) || kw_name_map_get(&small.changed, name) > kw_queued_commands_settled) return;
+    if (!is_candidate(name)) return;
+
+    /* A queued command may write without an event, and the copy would pass for current. A later pass sends the key. */
+    bool may_have_queued_write = kw_name_map_get(&small.changed, name) > kw_queued_commands_settled;
+    if (may_have_queued_write) return;
+
     (void)kw_name_map_set(&small.changed, name, 0);
     if (kw_followed_keys_contain(name)) return;
+
     rm_key *key = open_key(context, name);
     int type = rm.KeyType(key);
     uintptr_t stamp = stamp_of(key);
     long long expiry_ms = stamp ? rm.GetAbsExpire(key) : RM_NO_EXPIRY;
     rm.CloseKey(key);
 
-    struct kw_text payload = dump(part, name, type),
-                   expiry = kw_arena_integer(part->arena, expiry_ms < 0 ? 0 : expiry_ms);
-    struct kw_text_list restore = KW_LIST(KW_TEXT("RESTORE"), expiry, payload, KW_TEXT("REPLACE"), KW_TEXT("ABSTTL"));
+    /* Without a payload, the entry has no steps, which deletes any earlier copy. */
+    struct kw_text payload = dump(part, name, type);
     part->steps.len = 0;
-    if (payload.len) kw_builder_strings(&part->steps, restore);
+    if (payload.len) {
+        struct kw_text expiry = kw_arena_integer(part->arena, expiry_ms < 0 ? 0 : expiry_ms);
+        kw_builder_strings(&part->steps,
+                           KW_LIST(KW_TEXT("RESTORE"), expiry, payload, KW_TEXT("REPLACE"), KW_TEXT("ABSTTL")));
+    }
     kw_transfer_add(0, &(struct kw_transfer_entry){copy_name(part->arena, small.slot, name), KW_TEXT(""), KW_TEXT(""),
                                                    kw_builder_contents(&part->steps)});
     (void)kw_name_map_set(&small.current, name, payload.len ? stamp : 0);
@@ -170,11 +179,15 @@ static void list_keys(rm_context *context, struct kw_part *part) {
 }
 
 static void continue_first_pass(rm_context *context, struct kw_part *part) {
-    struct kw_text name;
-    while (part->budget > 0 && (small.unsent.len || !small.is_listed)) {
-        if (!small.unsent.len)
+    while (part->budget > 0) {
+        if (small.unsent.len == 0) {
+            if (small.is_listed) return;
             list_keys(context, part);
-        else if (kw_reply_read_bulk(&small.unsent, &name))
+            continue;
+        }
+
+        struct kw_text name;
+        if (kw_reply_read_bulk(&small.unsent, &name))
             send_key(context, part, name);
         else
             small.unsent.len = 0;
@@ -194,8 +207,10 @@ static void continue_later_pass(rm_context *context, struct kw_part *part) {
     kw_arena_reset(&small.arena);
     small.position = name.data ? kw_arena_copy(&small.arena, name) : name;
     if (small.pass_left > 0) return;
-    small.futile_passes += small.changed.count > small.pass_keys / 4 * 3;
-    small.is_caught_up |= small.changed.count <= FEW_KEYS || small.futile_passes >= FUTILE_PASSES_MAX;
+
+    bool is_futile = small.changed.count > small.pass_keys / 4 * 3;
+    if (is_futile) small.futile_passes++;
+    if (small.changed.count <= FEW_KEYS || small.futile_passes >= FUTILE_PASSES_MAX) small.is_caught_up = true;
 }
 
 bool kw_small_keys_send(rm_context *context, struct kw_part *part) {
@@ -213,7 +228,9 @@ static bool can_move(rm_context *context, const struct kw_part *part, struct kw_
     bool is_current = stamp_of(key) == stamp;
     long long expiry_ms = is_current ? rm.GetAbsExpire(key) : RM_NO_EXPIRY;
     rm.CloseKey(key);
-    return is_current && (expiry_ms == RM_NO_EXPIRY || expiry_ms > part->now_ms + EXPIRY_MARGIN_MS);
+
+    if (!is_current) return false;
+    return expiry_ms == RM_NO_EXPIRY || expiry_ms > part->now_ms + EXPIRY_MARGIN_MS;
 }
 
 /* No key is chosen twice, because an interrupted batch may have used up its copy. */
@@ -295,7 +312,8 @@ size_t kw_small_keys_commit(rm_context *context, struct kw_part *part, struct kw
         rm_key *key = open_key(context, name);
         uintptr_t stamp = kw_name_map_set(&small.current, name, 0);
         bool is_installed = installed.data[i] == '1';
-        if (is_installed && stamp && stamp == stamp_of(key)) {
+        bool is_unchanged = stamp && stamp == stamp_of(key);
+        if (is_installed && is_unchanged) {
             rm.UnlinkKey(key);
             deleted[count] = kw_string_new(name);
             rm.SignalModifiedKey(context, deleted[count++]);
@@ -315,7 +333,8 @@ size_t kw_small_keys_commit(rm_context *context, struct kw_part *part, struct kw
 /* In an importing slot, RENAME requires both keys. The replicas do not, so they never see the placeholder. */
 static bool rename_copy(rm_context *context, struct kw_part *part, struct kw_text copy, struct kw_text name) {
     rm_key *key = open_key(context, name);
-    bool is_placeholder = rm.KeyType(key) == RM_TYPE_EMPTY && rm.StringTruncate(key, 1) == RM_OK;
+    bool is_placeholder = false;
+    if (rm.KeyType(key) == RM_TYPE_EMPTY) is_placeholder = rm.StringTruncate(key, 1) == RM_OK;
     rm.CloseKey(key);
     if (!kw_reply_is_error(part->call(part->arena, KW_LIST(KW_TEXT("RENAME"), copy, name), 0))) return true;
     if (is_placeholder) kw_foreign_keys_unlink(context, name);

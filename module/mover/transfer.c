@@ -36,8 +36,8 @@ static struct {
     size_t count;
     char id[ID_LEN + 1], previous[ID_LEN + 1];
     rm_string *earlier; /* owned; the previous round's message if this one was read ahead, or NULL */
-    uint64_t sent_us,
-        resend_us; /* the delay doubles, because the bus buffers whatever a stalled target does not read */
+    uint64_t sent_us;
+    uint64_t resend_us; /* the delay doubles, because the bus buffers whatever a stalled target does not read */
 } outgoing;
 
 static struct kw_arena sources_arena;
@@ -154,11 +154,17 @@ static void on_message(rm_context *context KW_UNUSED, const char *sender, uint8_
 /* Returns true if the round is waiting to be applied. One that was read ahead also waits for its turn. */
 static bool open_round(const struct source_state *source, struct kw_text id, struct round_message *round) {
     if (!source || id.len != ID_LEN) return false;
-    struct kw_text applied = id_in(contents(source->ack));
+
     *round = parse_message(contents(source->message));
     if (!kw_text_equals(round->id, id)) *round = parse_message(contents(source->earlier));
-    if (round->ahead.len && !kw_text_equals(round->previous, applied)) return false;
-    return kw_text_equals(round->id, id) && !kw_text_equals(applied, id);
+    if (!kw_text_equals(round->id, id)) return false;
+
+    /* A source repeats a round whose acknowledgment is late. Applying it twice would duplicate a list's elements. */
+    struct kw_text applied = id_in(contents(source->ack));
+    if (kw_text_equals(applied, id)) return false;
+
+    if (round->ahead.len) return kw_text_equals(round->previous, applied);
+    return true;
 }
 
 bool kw_transfer_is_first(struct kw_text source, struct kw_text id) {
@@ -166,46 +172,83 @@ bool kw_transfer_is_first(struct kw_text source, struct kw_text id) {
     return open_round(kw_arena_map_get(&sources, source), id, &round) && round.previous.len == 0;
 }
 
-/* Returns the error of a whole value, or else adds the tags that have failed to `ack`. */
+static bool read_entry(struct kw_text *entries, struct kw_transfer_entry *entry) {
+    struct kw_text *fields[] = {&entry->copy, &entry->tag, &entry->event, &entry->steps};
+    for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++)
+        if (!kw_reply_read_bulk(entries, fields[i])) return false;
+    return true;
+}
+
+/*
+ * Adds the tags of the entries that fail to `ack`, so that the source starts those keys over. A whole value has no tag,
+ * so its failure ends the round. Returns that error, or an empty text.
+ */
 static struct kw_text apply_entries(rm_context *context, struct kw_text entries, kw_transfer_apply_fn *apply,
                                     struct kw_builder *ack) {
     struct kw_arena scratch = {0};
     struct kw_text fatal = KW_TEXT("");
-    for (struct kw_transfer_entry entry;
-         !fatal.len && kw_reply_read_bulk(&entries, &entry.copy) && kw_reply_read_bulk(&entries, &entry.tag) &&
-         kw_reply_read_bulk(&entries, &entry.event) && kw_reply_read_bulk(&entries, &entry.steps);
-         kw_arena_reset(&scratch)) {
+    while (!fatal.len) {
+        struct kw_transfer_entry entry;
+        if (!read_entry(&entries, &entry)) break;
+
         struct kw_part part = kw_transfer_part(&scratch, 0);
         apply(context, &part, &entry);
-        if (!part.error.len) continue;
-        struct kw_text error = kw_arena_copy(ack->arena, kw_reply_head(part.error).text);
-        rm.Log(context, "notice", "Discarding the copy of a key: %s", error.data);
-        kw_builder_text(ack, kw_arena_join(ack->arena, KW_LIST(KW_TEXT(" "), entry.tag)));
-        if (!entry.tag.len) fatal = error;
+        if (part.error.len) {
+            struct kw_text error = kw_arena_copy(ack->arena, kw_reply_head(part.error).text);
+            rm.Log(context, "notice", "Discarding the copy of a key: %s", error.data);
+            kw_builder_text(ack, kw_arena_join(ack->arena, KW_LIST(KW_TEXT(" "), entry.tag)));
+            if (!entry.tag.len) fatal = error;
+        }
+        kw_arena_reset(&scratch);
     }
     kw_arena_deinit(&scratch);
     return fatal;
 }
 
+/* Applies an open round, and updates the acknowledgment. Returns the error of a whole value, or an empty text. */
+static struct kw_text apply_round(rm_context *context, struct kw_arena *arena, struct source_state *source,
+                                  const struct round_message *round, kw_transfer_apply_fn *apply) {
+    /*
+     * If this node has restarted or was flushed since the previous round, its copies may lack earlier parts. An empty
+     * acknowledgment keeps the source from going on.
+     */
+    bool is_next = round->previous.len == 0 || kw_text_equals(round->previous, id_in(contents(source->ack)));
+    if (!is_next) {
+        replace(&source->ack, KW_TEXT(""));
+        return KW_TEXT("");
+    }
+
+    /*
+     * A source that reads ahead may never see the previous acknowledgment, and would then commit a copy that lacks a
+     * part. This one therefore repeats the tags that have failed.
+     */
+    struct kw_builder ack = {.arena = arena};
+    kw_builder_text(&ack, round->id);
+    if (round->ahead.len) kw_builder_text(&ack, kw_text_from(contents(source->ack), round->previous.len));
+
+    struct kw_text error = apply_entries(context, round->entries, apply, &ack);
+    replace(&source->ack, error.len ? KW_TEXT("") : kw_builder_contents(&ack));
+    return error;
+}
+
 int kw_transfer_apply(rm_context *context, struct kw_text node, struct kw_text id, kw_transfer_apply_fn *apply) {
-    struct kw_arena arena = {0};
-    struct kw_builder ack = {.arena = &arena};
-    struct round_message round;
-    struct kw_text error = KW_TEXT("");
     struct source_state *source = kw_arena_map_get(&sources, node);
+    if (!source) return rm.ReplyWithStringBuffer(context, "", 0);
+
+    struct kw_arena arena = {0};
+    struct kw_text error = KW_TEXT("");
+    struct round_message round;
     if (open_round(source, id, &round)) {
-        bool is_next = round.previous.len == 0 || kw_text_equals(round.previous, id_in(contents(source->ack)));
-        kw_builder_text(&ack, id);
-        /* The source may never see the previous acknowledgment, and would then commit a copy that lacks a part. */
-        if (round.ahead.len) kw_builder_text(&ack, kw_text_from(contents(source->ack), round.previous.len));
-        if (is_next) error = apply_entries(context, round.entries, apply, &ack);
-        replace(&source->ack, is_next && !error.len ? kw_builder_contents(&ack) : KW_TEXT(""));
+        error = apply_round(context, &arena, source, &round, apply);
+
+        /* Only a later round that was read ahead is still needed. */
         replace(&source->earlier, KW_TEXT(""));
         if (kw_text_equals(parse_message(contents(source->message)).id, id)) replace(&source->message, KW_TEXT(""));
     }
-    struct kw_text reply = contents(source ? source->ack : NULL);
+
+    struct kw_text ack = contents(source->ack);
     int result =
-        error.len ? rm.ReplyWithError(context, error.data) : rm.ReplyWithStringBuffer(context, reply.data, reply.len);
+        error.len ? rm.ReplyWithError(context, error.data) : rm.ReplyWithStringBuffer(context, ack.data, ack.len);
     kw_arena_deinit(&arena);
     return result;
 }
@@ -218,7 +261,9 @@ bool kw_transfer_is_applied(struct kw_text node, struct kw_text id) {
 void kw_transfer_forget(struct kw_text node) {
     for (size_t i = 0; i < sources.capacity; i++) {
         struct source_state *source = (struct source_state *)(void *)sources.cells[i];
-        if (!source || (node.len && !kw_text_equals(source->node, node))) continue;
+        if (!source) continue;
+        if (node.len && !kw_text_equals(source->node, node)) continue;
+
         replace(&source->message, KW_TEXT(""));
         replace(&source->earlier, KW_TEXT(""));
         replace(&source->ack, KW_TEXT(""));
@@ -256,8 +301,12 @@ void kw_transfer_send(void) {
         struct target_state *target = &outgoing.targets[i];
         struct kw_text message = kw_builder_contents(&target->message);
         bool is_local = kw_text_equals(target->node, text_of(kw_node_table_own_id()));
-        if (target->node.len != RM_NODE_ID_LEN || (!kw_transfer_has_entries(i) && (outgoing.count > 1 || is_local)))
-            continue;
+        if (target->node.len != RM_NODE_ID_LEN) continue;
+
+        /* The target of a slot migration acknowledges every round, even an empty one. */
+        bool gets_empty_rounds = outgoing.count == 1 && !is_local;
+        if (!kw_transfer_has_entries(i) && !gets_empty_rounds) continue;
+
         memcpy(target->previous, outgoing.id, sizeof(outgoing.id));
         outgoing.resend_us += message.len / BYTES_PER_US;
         if (is_local)
@@ -303,20 +352,32 @@ struct kw_text kw_transfer_next_id(struct kw_text ack) {
     return text_of(lacks_two_rounds(ack) ? outgoing.previous : outgoing.id);
 }
 
+/* Sends the rounds that follow `ack` again, because the cluster bus drops messages when a connection breaks. */
+static void resend(struct kw_text ack) {
+    outgoing.resend_us *= 2;
+    if (lacks_two_rounds(ack)) {
+        struct kw_text earlier = contents(outgoing.earlier);
+        rm.SendClusterMessage(kw_context, outgoing.targets[0].node.data, MESSAGE_PART, earlier.data,
+                              (uint32_t)earlier.len);
+    }
+    kw_transfer_send();
+}
+
+/* Returns true if the source still has every round that follows `ack`. */
+static bool can_resend(struct kw_text ack) {
+    if (!outgoing.previous[0]) return true; /* the first round depends on no other */
+    return lacks_one_round(ack) || lacks_two_rounds(ack);
+}
+
 enum kw_transfer_round kw_transfer_advance(struct kw_text ack) {
-    if (!outgoing.id[0] || kw_text_equals(id_in(ack), kw_transfer_id())) {
+    bool is_pending = outgoing.id[0] && !kw_text_equals(id_in(ack), kw_transfer_id());
+    if (!is_pending) {
         begin_round(false);
         return KW_TRANSFER_ROUND_NEW;
     }
-    if (outgoing.previous[0] && !lacks_one_round(ack) && !lacks_two_rounds(ack)) return KW_TRANSFER_ROUND_LOST;
-    if (kw_server_clock_us() - outgoing.sent_us >= outgoing.resend_us) {
-        outgoing.resend_us *= 2;
-        struct kw_text earlier = contents(outgoing.earlier);
-        if (lacks_two_rounds(ack))
-            rm.SendClusterMessage(kw_context, outgoing.targets[0].node.data, MESSAGE_PART, earlier.data,
-                                  (uint32_t)earlier.len);
-        kw_transfer_send();
-    }
+
+    if (!can_resend(ack)) return KW_TRANSFER_ROUND_LOST;
+    if (kw_server_clock_us() - outgoing.sent_us >= outgoing.resend_us) resend(ack);
     return KW_TRANSFER_ROUND_PENDING;
 }
 
