@@ -33,6 +33,7 @@
 
 #include <string.h>
 
+#include "base/safety_times.h"
 #include "module/lease/fence.h"
 #include "module/lib/assert.h"
 #include "module/lib/key.h"
@@ -47,13 +48,9 @@
 #include "module/server/script_access.h"
 #include "module/server/settings.h"
 
-enum { ID_LEN = RM_NODE_ID_LEN, MAX_PERMIT_MS = 5000 };
+enum { ID_LEN = RM_NODE_ID_LEN };
 enum { MESSAGE_PREPARED = 190, MESSAGE_COMMIT, MESSAGE_CONTINUE };
 #define BARRIER_KEY "keyway:{...}handover" /* the dots stand for a hash tag */
-enum {
-    HOLD_MS = 500,   /* the target waits this long for its replicas and COMMIT, and again for the takeover */
-    PAUSE_MS = 1500, /* the source waits this long for the takeover; Valkey would resume by itself after 2 seconds */
-};
 
 enum handover_stage {
     IDLE,
@@ -166,7 +163,7 @@ static void detect_pause(void) {
     if (!state.requested || !is_server_paused()) return;
 
     state.stage = PAUSED;
-    state.deadline_ms = now_ms() + PAUSE_MS;
+    state.deadline_ms = now_ms() + KW_HANDOVER_PAUSE_MS;
 }
 
 /*
@@ -281,7 +278,7 @@ static void begin_hold(rm_command *command) {
 
     state.stage = HOLDING;
     state.held_client = (long long)rm.CommandFilterGetClientId(command);
-    state.deadline_ms = now_ms() + HOLD_MS;
+    state.deadline_ms = now_ms() + KW_HANDOVER_HOLD_MS;
     state.offset = -1;
     rm.CreateTimer(kw_context, 0, complete_on_replicas, NULL);
 }
@@ -372,7 +369,7 @@ static void on_decision(const struct bus_message *message, bool committed) {
     if (message->barrier != state.message.barrier) return; /* the decision is about an earlier hold */
 
     if (committed && may_continue_handover()) {
-        state.deadline_ms = now_ms() + HOLD_MS;
+        state.deadline_ms = now_ms() + KW_HANDOVER_HOLD_MS;
         end_hold(TAKING);
     } else {
         abort_hold();
@@ -567,7 +564,7 @@ static bool read_permit(struct permit *permit, rm_string **argv) {
     if (!kw_string_to_number(argv[0], KW_SLOT_COUNT - 1, &permit->first_slot)) return false;
     permit->peer = kw_text_of(argv[1]);
     if (permit->peer.len != ID_LEN) return false;
-    if (!kw_string_to_number(argv[2], MAX_PERMIT_MS, &permit->duration_ms)) return false;
+    if (!kw_string_to_number(argv[2], KW_HANDOVER_PERMIT_MAX_MS, &permit->duration_ms)) return false;
     if (!kw_string_to_number(argv[3], INT32_MAX, &permit->replicas)) return false;
     return kw_string_to_number(argv[4], UINT32_MAX, &permit->window_id);
 }

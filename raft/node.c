@@ -15,11 +15,11 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "base/safety_times.h"
 #include "raft/aio.h"
 #include "raft/node_internal.h"
 
 enum {
-    HEARTBEAT_MS = 50,
     ELECTION_MS = 300,
     DISK_TIMEOUT_MS = 5000,
     DISK_RETRY_MS = 24 * 3600 * 1000, /* in effect never: libraft's retry dereferences NULL */
@@ -273,7 +273,7 @@ void kw_raft_node_loop_stats_reset(struct kw_raft_node *node) {
 static void options_copy(struct kw_raft_node_options *out, const struct kw_raft_node_options *in) {
     *out = *in;
     out->peers = NULL;
-    if (!out->heartbeat_ms) out->heartbeat_ms = HEARTBEAT_MS;
+    if (!out->heartbeat_ms) out->heartbeat_ms = KW_RAFT_HEARTBEAT_MS;
     if (!out->election_ms) out->election_ms = ELECTION_MS;
     if (!out->disk_timeout_ms) out->disk_timeout_ms = DISK_TIMEOUT_MS;
     if (!out->snapshot_entries) out->snapshot_entries = SNAPSHOT_ENTRIES;

@@ -10,6 +10,7 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "base/safety_times.h"
 #include "base/str.h"
 #include "cli/connect/link.h"
 #include "cli/connect/redis_node.h"

@@ -14,13 +14,11 @@
 #include <sys/param.h>
 
 #include "base/hash.h"
-#include "cluster/proxies/lease.h"
+#include "base/safety_times.h"
 
 enum {
     CAUGHT_UP_MS = KW_SYNC_LAG_MS / 2, /* less than the lag that removes it, so that a slow replica does not flap */
     STALL_MS = KW_SYNC_LAG_MS * 3 / 4, /* a longer gap between samples is not the replica's fault */
-    /* By then, every proxy either has the map or knows that it has lost the service. */
-    ANNOUNCE_MS = KW_HEARTBEAT_OVERDUE_MS,
 };
 
 uint64_t kw_in_sync_history(const char *replication_id) {
@@ -175,9 +173,9 @@ static bool would_notice_an_old_file(const struct kw_node_info *replica) {
  * primary after each step whether its lease has one (proxy/txn/replication.c).
  */
 static bool has_every_transaction(const struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
-    if (watch->reached_ms >= watch->since_ms + ANNOUNCE_MS) return true;
+    if (watch->reached_ms >= watch->since_ms + KW_SYNC_ANNOUNCE_MS) return true;
 
-    bool is_known_pair = input->paired_ms && watch->reached_ms >= input->paired_ms + ANNOUNCE_MS;
+    bool is_known_pair = input->paired_ms && watch->reached_ms >= input->paired_ms + KW_SYNC_ANNOUNCE_MS;
     if (!is_known_pair) return false;
     return watch->guarding_ms && watch->reached_ms > watch->guarding_ms;
 }

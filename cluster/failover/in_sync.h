@@ -22,10 +22,8 @@
 enum {
     KW_SYNC_MEMBERS_MAX = 15, /* a promoted replica's lease also lists the old primary */
     KW_SYNC_LAG_MS = 1000,
-    KW_SYNC_LOSS_S = 2, /* the most that a member lacks of its primary's writes */
     /* How long the last member may lag while its host does not respond. Transactions are slower until it has left. */
     KW_SYNC_UNREACHABLE_MS = 5000,
-    KW_SYNC_EXTENSION_MS = 1850, /* a lease (module/lease/rule.h), and a margin for the rates of the clocks */
 };
 
 /* What a leader remembers about a replica. Zeroed for a new leader. */

@@ -10,7 +10,6 @@ enum {
     REPLY_WAIT_MS = 100, /* how long to wait for a replica's offset before ignoring it */
     OFFSET_POLL_MS = 2,  /* between polls of a node that is catching up */
     GOSSIP_MS = 500,     /* for the last failover to propagate to all nodes */
-    GIVE_UP_MS = 5000,   /* before lifting a useless fence, or abandoning an unresponsive replica */
 };
 
 #define HANDOVER_UNKNOWN "it was handing slots over to another shard, which has not reported the outcome"

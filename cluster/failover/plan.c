@@ -39,6 +39,7 @@
 
 #include <string.h>
 
+#include "base/safety_times.h"
 #include "cluster/failover/candidate.h"
 #include "cluster/failover/internal.h"
 #include "cluster/failover/promotion.h"
@@ -110,7 +111,7 @@ static bool is_paused_for(const struct kw_failover_input *input, const struct kw
 /* A failover that gave up on a handover is retried after a delay, which is longer while the target is down. */
 static bool awaits_handover_retry(const struct kw_failover_input *input, const struct kw_failover_node *primary) {
     if (!primary->handover_target) return false;
-    unsigned delay_ms = is_up(primary->handover_target) ? GOSSIP_MS : GIVE_UP_MS;
+    unsigned delay_ms = is_up(primary->handover_target) ? GOSSIP_MS : KW_FAILOVER_GIVE_UP_MS;
     return is_recent(input, primary->aborted_ms, delay_ms);
 }
 
@@ -203,7 +204,7 @@ static bool ensure_stopped(struct kw_failover_next *next, const struct kw_failov
     enum kw_revocation revocation = kw_revocation_plan(next, input, (unsigned)revoker);
     if (revocation != KW_REVOCATION_PENDING) return true;
 
-    if (step_age_ms(input) >= GIVE_UP_MS)
+    if (step_age_ms(input) >= KW_FAILOVER_GIVE_UP_MS)
         set_action(next, KW_DO_CANCEL, from, "its replicas cannot confirm the end of its lease");
     return false;
 }
@@ -290,7 +291,7 @@ static void plan_requested_fence(struct kw_failover_next *next, const struct kw_
     }
     if (input->awaits_migration) {
         wait_for(next, REPLY_WAIT_MS);
-        if (step_age_ms(input) >= GIVE_UP_MS)
+        if (step_age_ms(input) >= KW_FAILOVER_GIVE_UP_MS)
             set_action(next, KW_DO_CANCEL, from, "some of its slots are still being migrated");
         return;
     }

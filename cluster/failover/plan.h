@@ -43,18 +43,6 @@ struct kw_failover_node {
     uint64_t aborted_ms; /* when its last failover was canceled; 0 if none */
 };
 
-enum {
-    /*
-     * How long a PAUSE blocks writes on `from` unless it is resumed. If the node is cut off, its lease ends before
-     * the pause does.
-     */
-    KW_FAILOVER_HOLD_MS = 7000,
-    /* How long proxies hold the steps of transactions for a planned failover, from its announcement. */
-    KW_FAILOVER_LEAVING_MS = 11500,
-    /* A TAKEOVER that arrives later than this has no effect. */
-    KW_FAILOVER_EXPIRE_MS = 300,
-};
-
 /* This leader's knowledge of the committed failover. Zeroed for a new leader or a new step. */
 struct kw_failover_progress {
     uint64_t since_ms;             /* when this leader saw the step committed */

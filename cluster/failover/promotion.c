@@ -20,6 +20,7 @@
 
 #include <string.h>
 
+#include "base/safety_times.h"
 #include "cluster/failover/candidate.h"
 #include "cluster/failover/internal.h"
 #include "cluster/failover/revocation.h"
@@ -27,18 +28,10 @@
 #include "cluster/failover/witness.h"
 
 enum {
-    RETRY_MS = 200,     /* before resending a TAKEOVER that had no effect */
-    VIEW_POLL_MS = 20,  /* between polls of the candidate's view of the cluster */
-    CONFIRM_MS = 3000,  /* a planned failover is canceled if the proxies have unconfirmed writes for this long */
-    CATCH_UP_MS = 1500, /* or if the replica then needs this long to catch up */
-    DEMOTE_MS = 4000,   /* for a slow old primary to step down, before the writes that wait on it are given up */
-    RESUME_MS = 2000,   /* for a busy primary to end its pause, while the failovers of other shards wait */
-    PAUSE_MS = 1000,    /* PAUSE is renewed after this, so that it outlasts a new TAKEOVER */
-    ELECTION_MS = 5000, /* Redis abandons the election of CLUSTER FAILOVER FORCE after this */
+    RETRY_MS = 200,    /* before resending a TAKEOVER that had no effect */
+    VIEW_POLL_MS = 20, /* between polls of the candidate's view of the cluster */
+    RESUME_MS = 2000,  /* for a busy primary to end its pause, while the failovers of other shards wait */
 };
-
-_Static_assert(KW_FAILOVER_LEAVING_MS >= CONFIRM_MS + CATCH_UP_MS + KW_FAILOVER_HOLD_MS,
-               "proxies must hold their steps until the latest possible PAUSE has expired");
 
 /* Returns the latest time at which this leader or the previous one may have sent TAKEOVER to the candidate. */
 static uint64_t last_takeover_ms(const struct kw_failover_input *input) {
@@ -108,7 +101,7 @@ static void cancel(struct kw_failover_next *next, const struct kw_failover_input
 static void cancel_when_safe(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from,
                              unsigned to, const char *why) {
     uint64_t expiry_ms = last_takeover_ms(input) + KW_FAILOVER_EXPIRE_MS;
-    if (input->progress.electing) expiry_ms += ELECTION_MS;
+    if (input->progress.electing) expiry_ms += KW_REDIS_ELECTION_MS;
 
     if (input->progress.view_ms > expiry_ms) {
         cancel(next, input, from, why);
@@ -184,8 +177,8 @@ static const char *check_planned(const struct kw_failover_input *input, unsigned
     if (!is_up(&input->nodes[from])) return "the primary became unreachable";
 
     if (progress->fenced_ms) {
-        if (age_ms(input, progress->fenced_ms) >= CATCH_UP_MS) return too_slow;
-    } else if (step_age_ms(input) >= CONFIRM_MS) {
+        if (age_ms(input, progress->fenced_ms) >= KW_FAILOVER_CATCH_UP_MS) return too_slow;
+    } else if (step_age_ms(input) >= KW_FAILOVER_CONFIRM_MS) {
         return "the replicas did not catch up with a proxy's pending writes in time";
     }
 
@@ -219,7 +212,7 @@ static bool ensure_paused(struct kw_failover_next *next, const struct kw_failove
         return false;
     }
 
-    if (is_recent(input, progress->paused_ms, PAUSE_MS)) return true;
+    if (is_recent(input, progress->paused_ms, KW_FAILOVER_RENEW_PAUSE_MS)) return true;
     set_action(next, KW_DO_PAUSE, from, NULL);
     return false;
 }
@@ -270,7 +263,7 @@ static bool ensure_handover_known(struct kw_failover_next *next, const struct kw
     if (progress->handover_canceled || progress->handover_known) return true;
     if (progress->handover_waived || is_forced(input)) return true;
 
-    bool may_still_hear = is_up(target) && step_age_ms(input) < GIVE_UP_MS;
+    bool may_still_hear = is_up(target) && step_age_ms(input) < KW_FAILOVER_GIVE_UP_MS;
     if (may_still_hear) {
         poll_view(next, input, to);
     } else {
@@ -376,7 +369,7 @@ static bool ensure_resumed(struct kw_failover_next *next, const struct kw_failov
     if (!may_be_paused(input)) return true;
     if (takeover_age_ms(input) >= KW_FAILOVER_HOLD_MS) return true; /* the pause has expired */
 
-    bool is_worth_waiting_for = old->busy && takeover_age_ms(input) < DEMOTE_MS;
+    bool is_worth_waiting_for = old->busy && takeover_age_ms(input) < KW_FAILOVER_DEMOTE_MS;
     if (!is_up(old) && !is_worth_waiting_for) return true;
 
     set_action(next, KW_DO_RESUME, from, NULL);
@@ -385,7 +378,7 @@ static bool ensure_resumed(struct kw_failover_next *next, const struct kw_failov
 
 static bool fails_to_step_down(const struct kw_failover_input *input, const struct kw_failover_node *old) {
     bool is_cut_off = old->health == KW_HEALTH_UNRESPONSIVE && !old->busy;
-    return is_cut_off || takeover_age_ms(input) >= DEMOTE_MS;
+    return is_cut_off || takeover_age_ms(input) >= KW_FAILOVER_DEMOTE_MS;
 }
 
 /*
@@ -460,7 +453,7 @@ static bool is_lost(const struct kw_failover_input *input, unsigned to) {
     if (health != KW_HEALTH_UNRESPONSIVE) return false;
 
     if (is_primary(input, to)) return true; /* it was promoted, and now needs a failover of its own */
-    return takeover_age_ms(input) >= GIVE_UP_MS;
+    return takeover_age_ms(input) >= KW_FAILOVER_GIVE_UP_MS;
 }
 
 /* The candidate may have taken over just before it failed. Waits for INFO that would show the demotion of `from`. */

@@ -13,13 +13,9 @@
 
 #include <sys/param.h>
 
+#include "base/safety_times.h"
 #include "cluster/failover/in_sync.h"
 #include "cluster/failover/internal.h"
-
-enum {
-    REVOKE_POLL_MS = 50, /* between polls of a promise that is running out */
-    REVOKED_MS = 500,    /* the end of a promise is this recent at a TAKEOVER; see kw_lease_rule_revoke() */
-};
 
 /*
  * While a member lags, the leader extends the lease in its place. The member's own promise can then have run out while
@@ -38,7 +34,7 @@ static bool has_promise_ended(const struct kw_failover_input *input, const struc
     if (progress->revoke_serial != member->info->lease_serial) return false;
 
     /* REVOKE also wears off by itself. It must still be in effect when a delayed TAKEOVER arrives. */
-    return is_recent(input, progress->revoke_ms, REVOKED_MS);
+    return is_recent(input, progress->revoke_ms, KW_FAILOVER_REVOKED_AGE_MS);
 }
 
 enum kw_revocation kw_revocation_plan(struct kw_failover_next *next, const struct kw_failover_input *input,
@@ -48,13 +44,13 @@ enum kw_revocation kw_revocation_plan(struct kw_failover_next *next, const struc
     if (!is_member(node) || node->info->lease == KW_LEASE_OFF) return KW_REVOCATION_IMPOSSIBLE;
 
     if (may_be_extended(input, node)) {
-        wait_for(next, REVOKE_POLL_MS);
+        wait_for(next, KW_FAILOVER_REVOKE_POLL_MS);
         return KW_REVOCATION_PENDING;
     }
     if (has_promise_ended(input, node)) return KW_REVOCATION_DONE;
 
-    if (is_recent(input, input->progress.revoke_ms, REVOKE_POLL_MS)) {
-        wait_for(next, REVOKE_POLL_MS);
+    if (is_recent(input, input->progress.revoke_ms, KW_FAILOVER_REVOKE_POLL_MS)) {
+        wait_for(next, KW_FAILOVER_REVOKE_POLL_MS);
     } else {
         set_action(next, KW_DO_REVOKE, replica, NULL);
     }

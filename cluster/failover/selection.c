@@ -4,6 +4,7 @@
  */
 #include "cluster/failover/selection.h"
 
+#include "base/safety_times.h"
 #include "cluster/failover/candidate.h"
 #include "cluster/failover/internal.h"
 #include "cluster/failover/witness.h"
@@ -101,7 +102,7 @@ void kw_selection_record(struct kw_failover_next *next, const struct kw_failover
     case KW_SELECTION_PENDING: break;
     case KW_SELECTION_CHOSEN: record_candidate(next, input->op, choice.id); break;
     case KW_SELECTION_BLOCKED:
-        if (step_age_ms(input) >= GIVE_UP_MS) cancel_for_alarm(next);
+        if (step_age_ms(input) >= KW_FAILOVER_GIVE_UP_MS) cancel_for_alarm(next);
         break;
     }
 }

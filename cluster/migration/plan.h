@@ -11,13 +11,6 @@
 
 #define KW_MIGRATION_REPLICA_REASON "the source or target shard has no replica with the latest keys yet"
 
-enum {
-    /* A command that arrives later than this has no effect, so nothing is in flight after this time. */
-    KW_MIGRATION_EXPIRE_MS = 300,
-    /* The limit to which that time grows if a busy node keeps missing it. A new leader must assume this one. */
-    KW_MIGRATION_EXPIRE_MAX_MS = 4 * KW_MIGRATION_EXPIRE_MS,
-};
-
 /* How far the batch in flight has come. Its keys are locked on the source until it is NONE again. */
 enum kw_migration_batch {
     KW_BATCH_NONE,

@@ -26,6 +26,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/net/dial.h"
+#include "base/safety_times.h"
 #include "base/table.h"
 #include "cluster/redis_reply.h"
 
@@ -44,8 +45,6 @@ enum {
     SPARE_LATE_MS = 750,
     SPARE_TIMEOUT_MS = 3600 * 1000, /* the highest 'busy-timeout' */
     STALL_MS = 3 * TICK_MS,
-    /* How long a restarted primary is still reported as GONE. Redis starts serving after two seconds. */
-    RESTARTED_MS = 1500,
     CONNECT_BATCH = 64, /* new nodes to connect to per tick */
     AOF_MARKS = 5,      /* one per INFO_MS; with appendfsync everysec, the oldest survives a power failure */
 };
@@ -120,7 +119,7 @@ static enum kw_health health_of(const struct monitor *monitor, uint64_t now) {
     if (monitor->refused || monitor->displaced) return KW_HEALTH_GONE;
 
     /* A primary can restart between two probes. If it stayed UP, its replicas would copy it and lose writes. */
-    bool has_just_restarted = monitor->restarted_ms && now - monitor->restarted_ms < RESTARTED_MS;
+    bool has_just_restarted = monitor->restarted_ms && now - monitor->restarted_ms < KW_FAILOVER_RESTARTED_MS;
     if (has_just_restarted) return KW_HEALTH_GONE;
 
     /* A wrong password or certificate must not make a running node look failed between the attempts to connect. */

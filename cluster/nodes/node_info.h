@@ -66,7 +66,7 @@ struct kw_node_info {
     long long syncing, loading;      /* 1 during a full sync, or while loading data */
     long long aof_rewriting;         /* 1 while a rewrite of the append-only file runs or awaits a retry */
     long long aof_stale;             /* 1 if the append-only file, or the one that a restarted primary loaded, is old */
-    long long aof_offset;            /* negative if that file lacked confirmed writes; see kw_aof_loaded_offset */
+    long long aof_offset;            /* negative if that file lacked confirmed writes; see module/lease/aof.c */
     long long diverged;        /* not 0 if a replica has rejected its primary's writes; see module/lease/divergence.c */
     long long rejected_writes; /* unexpected_error_replies */
     long long maxmemory, used_memory;

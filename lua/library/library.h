@@ -9,8 +9,8 @@
 #define KW_LIBRARY_NAME "keyway"
 
 /*
- * Libraries in which proxies keep state on the shards. See proxy/acl/marker.h, proxy/keyspace/fingerprint.h and
- * proxy/meta/family_epoch.h.
+ * Libraries in which Keyway keeps state on the shards. See proxy/acl/marker.h, proxy/keyspace/fingerprint.h and
+ * module/families.c.
  */
 #define KW_USERS_LIBRARY    "keyway_users"
 #define KW_NAMES_LIBRARY    "keyway_names"

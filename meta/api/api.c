@@ -15,8 +15,8 @@
 #include "base/log.h"
 #include "base/random.h"
 #include "base/warning.h"
-#include "cluster/proxies/lease.h"
 
+#include "base/safety_times.h"
 #include "meta/api/api_internal.h"
 
 enum { BACKLOG = 511, TICK_MS = 1000, LEADERLESS_MS = 3000 };

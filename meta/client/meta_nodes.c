@@ -21,8 +21,8 @@
 #include "base/resp/command.h"
 #include "base/resp/reply_scanner.h"
 #include "base/resp/resp.h"
+#include "base/safety_times.h"
 #include "base/secret.h"
-#include "cluster/proxies/lease.h"
 
 enum {
     BACKOFF_MIN_MS = 25,

@@ -11,6 +11,7 @@
  */
 #include "base/alloc.h"
 #include "base/log.h"
+#include "base/safety_times.h"
 #include "lua/scripts/embedded.h"
 #include "meta/failover/handover.h"
 #include "meta/failover/internal.h"

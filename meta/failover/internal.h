@@ -221,9 +221,6 @@ bool kw_failover_node_has_restarted(const struct kw_failover *failover, unsigned
 
 /* ---- repairs between failovers (roles.c, claims.c and rebuild.c) */
 
-/* A script that repairs a role or a claim has no effect if it arrives later than this. */
-enum { KW_FAILOVER_REPAIR_EXPIRE_MS = 500 };
-
 /* Returns the nodes to the roles and slots that the map records (roles.c). */
 void kw_failover_roles_restore(struct kw_failover *failover, uint64_t now);
 /* Promotes a primary again that gossip has demoted. A quorum must have just confirmed the map. */

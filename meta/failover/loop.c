@@ -24,7 +24,7 @@ enum {
     POLL_WAIT_MS = 100,
     RETRY_MS = 20,
     ALARM_GRACE_MS = 300,
-    FENCE_MS = 100, /* for the proxies to acknowledge a fence */
+    FENCE_ACK_MS = 100, /* for the proxies to acknowledge a fence */
 };
 
 void kw_failover_loop_finish_step(struct kw_failover *failover, bool ok) {
@@ -276,7 +276,7 @@ static void check_fence(struct kw_failover *failover, uint64_t now) {
     struct kw_failover_progress *progress = &failover->progress;
     if (!failover->op_version || progress->fenced_ms) return;
     bool acknowledged = failover->options.fenced(failover->options.ctx, failover->op_version);
-    bool is_overdue = failover->op.reason != KW_FAILOVER_PLANNED && now - progress->since_ms >= FENCE_MS;
+    bool is_overdue = failover->op.reason != KW_FAILOVER_PLANNED && now - progress->since_ms >= FENCE_ACK_MS;
     if (acknowledged || is_overdue) progress->fenced_ms = now;
 }
 

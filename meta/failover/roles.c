@@ -10,6 +10,7 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "base/safety_times.h"
 #include "cluster/nodes/server_module.h"
 #include "lua/scripts/embedded.h"
 #include "meta/failover/internal.h"

@@ -10,12 +10,11 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "base/safety_times.h"
 #include "cluster/nodes/server_module.h"
 #include "meta/failover/handover.h"
 #include "meta/failover/internal.h"
 #include "meta/failover/lease.h"
-
-enum { CONFIRM_TAKEOVER_MS = 100 }; /* the plan's input goes stale after this */
 
 /* ---- steps that commit a record */
 
@@ -314,7 +313,7 @@ static bool take_over_unless_stale(struct kw_failover *failover) {
      * The planner saw that the old primary was paused or had no lease, and both last only for a while. After a slow
      * read, that node could be acknowledging writes again, which the promotion would discard.
      */
-    if (kw_clock_ms() - failover->step_started_ms >= CONFIRM_TAKEOVER_MS) return false;
+    if (kw_clock_ms() - failover->step_started_ms >= KW_FAILOVER_QUORUM_READ_MS) return false;
     return kw_failover_step_send(failover, failover->op.to, KW_DO_TAKEOVER);
 }
 

@@ -12,6 +12,7 @@
  *   those keys again. The script marks the slot as migrating, so that clients are redirected (handover.h).
  */
 #include "base/error.h"
+#include "base/safety_times.h"
 #include "lua/scripts/embedded.h"
 #include "meta/failover/handover.h"
 #include "meta/failover/internal.h"

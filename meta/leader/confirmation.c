@@ -1,8 +1,9 @@
 /* Tracks the latest confirmation of a leadership. See confirmation.h. */
 #include "meta/leader/confirmation.h"
 
+#include "base/safety_times.h"
+
 enum {
-    HEARTBEAT_MS = 50, /* as in raft/node.c */
     RENEWALS_PER_WINDOW = 5,
     UNCONFIRMED_MS = -3600 * 1000, /* further in the past than any error in the estimate of a node's clock */
 };
@@ -12,8 +13,8 @@ enum {
  * confirmation. The window ends before that.
  */
 void kw_confirmation_begin(struct kw_confirmation *confirmation, uint64_t now_ms, unsigned election_ms) {
-    KW_ASSERT(now_ms > 0 && election_ms > HEARTBEAT_MS);
-    unsigned window_ms = election_ms - HEARTBEAT_MS;
+    KW_ASSERT(now_ms > 0 && election_ms > KW_RAFT_HEARTBEAT_MS);
+    unsigned window_ms = election_ms - KW_RAFT_HEARTBEAT_MS;
     if (window_ms > KW_CONFIRMATION_WINDOW_MAX_MS) window_ms = KW_CONFIRMATION_WINDOW_MAX_MS;
     *confirmation = (struct kw_confirmation){.since_ms = now_ms, .window_ms = window_ms};
 }

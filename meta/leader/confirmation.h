@@ -17,8 +17,6 @@
 
 enum {
     KW_CONFIRMATION_RENEW_MAX_MS = 50,
-    /* However long elections take, a leadership can be transferred at once. */
-    KW_CONFIRMATION_WINDOW_MAX_MS = 1000,
 };
 
 /* A zeroed one is that of a follower. */

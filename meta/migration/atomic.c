@@ -20,6 +20,7 @@
 
 #include "base/clock.h"
 #include "base/log.h"
+#include "base/safety_times.h"
 #include "cluster/nodes/release.h"
 #include "cluster/redis_reply.h"
 #include "lua/scripts/event_markers.h"
@@ -35,8 +36,6 @@ enum {
     BLOCKED_US = 10000,       /* about as long as the fork and the handover block the source */
     REPLICA_LAG_MAX_MS = 400, /* for a permit; the nodes stall during the handover until the replicas catch up */
     TAKEOVER_MS = 500,        /* after the commit */
-    SOURCE_PERMIT_MS = 300,
-    TARGET_PERMIT_MS = 1000, /* longer, so that a handover that has begun can finish */
 };
 
 /* The reply of atomic.lua. */
@@ -85,7 +84,7 @@ static struct kw_node_command build_action(struct kw_migration *mig, struct kw_m
     kw_node_command_text(&call, is_source ? "source" : "target");
     kw_node_command_text(&call, action);
     kw_node_command_text(&call, other_peer(mig, peer)->id);
-    kw_node_command_number(&call, is_source ? SOURCE_PERMIT_MS : TARGET_PERMIT_MS);
+    kw_node_command_number(&call, is_source ? KW_HANDOVER_SOURCE_PERMIT_MS : KW_HANDOVER_TARGET_PERMIT_MS);
     kw_node_command_number(&call, mig->atomic_state.window.replicas);
     kw_node_command_number(&call, mig->op.window_id);
     append_ranges(&call, &mig->op.window);

@@ -34,6 +34,7 @@
 #include <sys/param.h>
 
 #include "base/clock.h"
+#include "base/safety_times.h"
 #include "cluster/redis_reply.h"
 #include "meta/migration/internal.h"
 

@@ -4,7 +4,7 @@
  * In an atomic migration, the snapshot of a Redis source includes its libraries, which replace those with the same
  * names on the target. A job therefore starts only if they are equal. A client can still replace or delete one between
  * the fork and the arrival of the snapshot, so they are compared again afterward. Keyway's own libraries may differ,
- * because any shard's copy will do (see kw_families_reload() in the module).
+ * because any shard's copy will do (see kw_module_families_reload() in the module).
  *
  * A list of libraries is kept as NAME, CODE, NAME, CODE ...
  */

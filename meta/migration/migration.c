@@ -39,6 +39,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/random.h"
+#include "base/safety_times.h"
 #include "base/warning.h"
 #include "cluster/failover/op.h"
 #include "cluster/restore.h"

@@ -14,6 +14,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "base/safety_times.h"
 #include "base/secret.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"

@@ -12,6 +12,7 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
+#include "base/safety_times.h"
 #include "base/table.h"
 #include "cluster/failover/op.h"
 #include "cluster/proxies/lease.h"
@@ -26,7 +27,6 @@
 
 enum { REGISTRATION_TTL_MS = KW_PROXY_EXPIRY_S * 1000, RECENT_MS = 7 * 1000, DELETES_PER_TICK = 256, TEXT_MAX = 256 };
 enum { LATE_MS = 1500, UNRESPONSIVE_MS = 3000 };
-enum { PLANNED_LATE_MS = 2500 }; /* below CONFIRM_MS in cluster/failover/promotion.c */
 
 struct proxy_state {
     struct kw_table_node node;
@@ -128,7 +128,7 @@ static bool is_failover_planned(const struct kw_api *api) {
 /* Returns how long after its last report a proxy is still awaited. A planned failover can afford to be patient. */
 static uint64_t patience_ms(const struct kw_api *api, enum kw_proxy_ack ack) {
     if (ack == KW_PROXY_FLUSHED) return RECENT_MS;
-    return ack == KW_PROXY_FENCED && is_failover_planned(api) ? PLANNED_LATE_MS : LATE_MS;
+    return ack == KW_PROXY_FENCED && is_failover_planned(api) ? KW_FAILOVER_LATE_PROXY_MS : LATE_MS;
 }
 
 bool kw_proxy_registry_all_acknowledged(const struct kw_api *api, enum kw_proxy_ack ack, uint64_t version) {

@@ -9,6 +9,7 @@
 #include "base/log.h"
 #include "base/net/address.h"
 #include "base/net/bind.h"
+#include "base/safety_times.h"
 #include "base/secret.h"
 #include "cluster/discovery/discovery.h"
 
@@ -57,7 +58,7 @@ const struct kw_config_row kw_meta_settings_rows[] = {
     TEXT("cluster-name", KW_CONFIG_STRING, cluster_name, 0, "keyway", "Name of the metadata service. Metadata nodes with a different name are rejected", valid_name, NULL),
     TEXT("meta-secret", KW_CONFIG_SECRET, secret, KW_CONFIG_SHORT_NAME, "", "Shared secret that authenticates clients and other metadata nodes, at least 8 characters long. Required unless all bind addresses are loopback addresses", valid_secret, NULL),
     TEXT("meta-secret-also", KW_CONFIG_SECRET, alternate_secret, KW_CONFIG_SHORT_NAME, "", "Additional secret to accept while you rotate the secret one node at a time", valid_secret, NULL),
-    INT("election-timeout", election_timeout_ms, 0, "300", 100, 60000, "milliseconds", "Time without a heartbeat from the leader before a new election starts. The leader sends one every 50 ms"),
+    INT("election-timeout", election_timeout_ms, 0, "300", KW_RAFT_ELECTION_MIN_MS, 60000, "milliseconds", "Time without a heartbeat from the leader before a new election starts. The leader sends one every 50 ms"),
     INT("disk-timeout", disk_timeout_ms, 0, "5000", 100, 600000, "milliseconds", "Exit if a write to the Raft log takes longer than this. A leader with a stalled disk stops sending heartbeats earlier, after election-timeout, so that another node takes over"),
     INT("snapshot-entries", snapshot_entries, 0, "8192", 16, 10000000, "entries", "Number of Raft log entries between snapshots"),
     {"lock-prefix-user-quota", KW_CONFIG_BYTES, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, prefix_user_quota), "32mb", QUOTA_MIN, KW_PREFIX_QUOTA, NULL, NULL, "bytes", "Maximum storage for one ACL user's keys on the lock prefix, including the default user. The leader's value applies", NULL, NULL},

@@ -21,7 +21,7 @@
  * Four cases differ:
  *
  * - The process has stalled, for example in a slow command. The members usually renew the lease within milliseconds, so
- *   step 1 pauses the clients instead (FENCE_PAUSED). Step 2 follows within KW_LEASE_RULE_WAKE_MS.
+ *   step 1 pauses the clients instead (FENCE_PAUSED). Step 2 follows within KW_LEASE_WAKE_MS.
  * - The leader does not know the node's epoch, so its claim could win. Step 2 happens at once: see
  *   leader_knows_epoch().
  * - Another client's pause has postponed commands that have passed the filter. Step 2 happens at once: see begin().
@@ -34,6 +34,7 @@
 #include "module/lease/fence.h"
 
 #include "base/module_version.h"
+#include "base/safety_times.h"
 #include "module/lease/lease.h"
 #include "module/lease/lease_file.h"
 #include "module/lib/sm.h"
@@ -49,8 +50,6 @@
 enum {
     DROP_AFTER_MS = 3000, /* from the start of the fence, if nothing requires an earlier drop */
     RECHECK_MS = 1000,    /* between checks that the dropped slots have not returned */
-    /* The pause must not expire before the slots are dropped, or its postponed writes would run. */
-    CLIENT_PAUSE_MS = 2 * KW_LEASE_RULE_WAKE_MS,
 };
 
 enum { PAUSE_OWNER = 0 }; /* see server/pause.h */
@@ -303,7 +302,7 @@ static void guard_migrations(const struct kw_node_table *table) {
 static bool pause_clients(void) {
     if (fence.bus != BUS_OPEN) return false;              /* no report could renew the lease */
     if (kw_atomic_migration_is_importing()) return false; /* Valkey does not support a pause then */
-    return kw_server_pause_begin(PAUSE_OWNER, CLIENT_PAUSE_MS, "ALL");
+    return kw_server_pause_begin(PAUSE_OWNER, KW_LEASE_PAUSE_MS, "ALL");
 }
 
 /*
@@ -323,7 +322,7 @@ static void begin(bool after_stall, uint64_t now_ms) {
     if (after_stall) has_paused = pause_clients();
 
     if (has_paused) {
-        fence.drop_ms = now_ms + KW_LEASE_RULE_WAKE_MS;
+        fence.drop_ms = now_ms + KW_LEASE_WAKE_MS;
         enter(FENCE_PAUSED);
     } else if (kw_server_pause_has_postponed()) {
         fence.drop_ms = now_ms;

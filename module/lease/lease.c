@@ -36,6 +36,7 @@
 #include <endian.h>
 #include <string.h>
 
+#include "base/safety_times.h"
 #include "module/lease/aof.h"
 #include "module/lease/divergence.h"
 #include "module/lease/fence.h"
@@ -208,7 +209,7 @@ static void on_stamp(const struct kw_node_id *sender, const unsigned char *paylo
 
     uint64_t stamp;
     memcpy(&stamp, payload, sizeof(stamp));
-    bool after_silence = !rule.stamp || now - rule.stamp_ms >= KW_LEASE_RULE_WAKE_MS;
+    bool after_silence = !rule.stamp || now - rule.stamp_ms >= KW_LEASE_WAKE_MS;
     kw_lease_rule_on_stamp(&rule, le64toh(stamp), now);
 
     /* The first stamp after a silence is echoed at once, because the primary may be waiting for it. */
@@ -315,7 +316,7 @@ static bool was_reset(void) {
 
 static void on_tick(rm_context *context KW_UNUSED, void *data KW_UNUSED) {
     uint64_t now = refresh();
-    rm.CreateTimer(kw_context, KW_LEASE_RULE_TICK_MS, on_tick, NULL);
+    rm.CreateTimer(kw_context, KW_LEASE_TICK_MS, on_tick, NULL);
 
     /*
      * A restart has reset 'cluster-replica-no-failover'. Until a leader sets it again, Redis could elect this node,
@@ -569,7 +570,7 @@ static int revoke(rm_context *context, rm_string **argv, int argc, uint64_t now)
      * first lease after its promotion, so the replica reports a whole lease.
      */
     bool follows_other = rule.replica && strcmp(primary.bytes, kw_lease_primary_id()) != 0;
-    if (follows_other) return rm.ReplyWithLongLong(context, KW_LEASE_RULE_LEASE_MS);
+    if (follows_other) return rm.ReplyWithLongLong(context, KW_LEASE_MS);
 
     uint64_t remaining_ms = kw_lease_rule_revoke(&rule, now);
     return rm.ReplyWithLongLong(context, (long long)remaining_ms);
@@ -633,7 +634,7 @@ static void print_rule(rm_info_context *info) {
                                         [KW_LEASE_RULE_EXPIRED] = "expired",
                                         [KW_LEASE_RULE_WAITING] = "waiting"};
     uint64_t now = refresh();
-    bool awaits_replicas = waited_ms && now - waited_ms < KW_LEASE_RULE_LEASE_MS;
+    bool awaits_replicas = waited_ms && now - waited_ms < KW_LEASE_MS;
 
     unsigned member_count = rule.replica ? 0 : rule.member_count;
     long long confirmed = 0, overdue = 0;
@@ -674,5 +675,5 @@ void kw_lease_init(rm_context *context) {
     if (!is_cluster) return;
     for (int type = MESSAGE_REPORT; type <= KW_LEASE_ORDER_MESSAGE; type++)
         rm.RegisterClusterMessageReceiver(context, (uint8_t)type, on_message);
-    rm.CreateTimer(kw_context, KW_LEASE_RULE_TICK_MS, on_tick, NULL);
+    rm.CreateTimer(kw_context, KW_LEASE_TICK_MS, on_tick, NULL);
 }

@@ -3,16 +3,13 @@
 
 #include <string.h>
 
+#include "base/safety_times.h"
+
 enum {
-    PROMISE_MS = KW_LEASE_RULE_LEASE_MS + 50,      /* the margin covers clocks that run at different rates */
-    STALL_MS = 3 * KW_LEASE_RULE_TICK_MS,          /* a process that has not run for this long has stalled */
-    SAMPLE_GAP_MS = KW_LEASE_RULE_TICK_MS * 3 / 4, /* at least, so that the ring of samples spans a lease */
-    /* REVOKE prevents new promises for this long while the last one runs out. The leader repeats the command. */
-    REVOKE_MS = 500,
-    /* It prevents them for this long once the promise has ended. That is longer than a promotion can be delayed. */
-    FENCE_MS = 1000,
+    STALL_MS = 3 * KW_LEASE_TICK_MS,          /* a process that has not run for this long has stalled */
+    SAMPLE_GAP_MS = KW_LEASE_TICK_MS * 3 / 4, /* at least, so that the ring of samples spans a lease */
     /* A successor's claim usually demotes the node before this has passed, which spares it the fence. */
-    STEP_DOWN_MS = KW_LEASE_RULE_TICK_MS,
+    STEP_DOWN_MS = KW_LEASE_TICK_MS,
 };
 
 static uint64_t later(uint64_t a, uint64_t b) {
@@ -69,7 +66,7 @@ void kw_lease_rule_init(struct kw_lease_rule *rule, const struct kw_node_id *sel
          */
         rule->replica = true;
         rule->started = true;
-        rule->promise_end_ms = now_ms + PROMISE_MS;
+        rule->promise_end_ms = now_ms + KW_LEASE_PROMISE_MS;
         return;
     }
 
@@ -97,7 +94,7 @@ static void start_role(struct kw_lease_rule *rule, bool replica, uint64_t now_ms
 
     if (replica) {
         rule->member_count = 0;
-        rule->promise_end_ms = now_ms + PROMISE_MS;
+        rule->promise_end_ms = now_ms + KW_LEASE_PROMISE_MS;
         return;
     }
     for (unsigned i = 0; i < rule->member_count; i++) rule->members[i] = new_member(&rule->members[i].id, now_ms);
@@ -150,7 +147,7 @@ void kw_lease_rule_run(struct kw_lease_rule *rule, uint64_t now_ms) {
 
 bool kw_lease_rule_is_waking(const struct kw_lease_rule *rule, uint64_t now_ms) {
     if (has_stalled(rule, now_ms)) return true;
-    return rule->woke_ms && now_ms - rule->woke_ms < KW_LEASE_RULE_WAKE_MS;
+    return rule->woke_ms && now_ms - rule->woke_ms < KW_LEASE_WAKE_MS;
 }
 
 enum kw_lease_rule_status kw_lease_rule_status_at(const struct kw_lease_rule *rule, uint64_t now_ms) {
@@ -161,7 +158,7 @@ enum kw_lease_rule_status kw_lease_rule_status_at(const struct kw_lease_rule *ru
 
     /* Any member may be promoted, so the lease needs all of them. */
     for (unsigned i = 0; i < rule->member_count; i++) {
-        if (age_ms(&rule->members[i], now_ms) >= KW_LEASE_RULE_LEASE_MS) return KW_LEASE_RULE_EXPIRED;
+        if (age_ms(&rule->members[i], now_ms) >= KW_LEASE_MS) return KW_LEASE_RULE_EXPIRED;
     }
     return KW_LEASE_RULE_HELD;
 }
@@ -268,7 +265,7 @@ bool kw_lease_rule_prepare(struct kw_lease_rule *rule, uint64_t term, const stru
 }
 
 /*
- * A replica that has reported the end of its promise makes no new one for FENCE_MS. Otherwise:
+ * A replica that has reported the end of its promise makes no new one for KW_LEASE_REVOKED_MS. Otherwise:
  *
  *   1. The replica returns 0, and the leader sends the promotion.
  *   2. A stamp arrives first. The replica echoes it, which renews the primary's lease.
@@ -276,13 +273,13 @@ bool kw_lease_rule_prepare(struct kw_lease_rule *rule, uint64_t term, const stru
  */
 uint64_t kw_lease_rule_revoke(struct kw_lease_rule *rule, uint64_t now_ms) {
     if (now_ms >= rule->promise_end_ms) {
-        rule->revoked_until_ms = now_ms + FENCE_MS;
+        rule->revoked_until_ms = now_ms + KW_LEASE_REVOKED_MS;
         return 0;
     }
 
     /* While the primary is silent, the promise runs out by itself. If it returns in time, its lease continues. */
     bool hears_primary = rule->stamp && now_ms - rule->stamp_ms < STALL_MS;
-    if (hears_primary) rule->revoked_until_ms = now_ms + REVOKE_MS;
+    if (hears_primary) rule->revoked_until_ms = now_ms + KW_LEASE_REVOKING_MS;
     return rule->promise_end_ms - now_ms;
 }
 
@@ -349,7 +346,7 @@ void kw_lease_rule_on_report(struct kw_lease_rule *rule, const struct kw_node_id
 
 bool kw_lease_rule_is_overdue(const struct kw_lease_rule *rule, unsigned member, uint64_t now_ms) {
     if (kw_lease_rule_is_waking(rule, now_ms)) return false; /* the primary's own stall has delayed the reports */
-    return age_ms(&rule->members[member], now_ms) >= KW_LEASE_RULE_OVERDUE_MS;
+    return age_ms(&rule->members[member], now_ms) >= KW_LEASE_OVERDUE_MS;
 }
 
 bool kw_lease_rule_may_take_over(const struct kw_lease_rule *rule) {
@@ -367,7 +364,7 @@ bool kw_lease_rule_may_be_copied(const struct kw_lease_rule *rule, uint64_t now_
     if (is_replaced(rule)) return false;
 
     for (unsigned i = 0; i < rule->member_count; i++) {
-        if (now_ms - rule->members[i].promised_ms >= KW_LEASE_RULE_LEASE_MS) return false;
+        if (now_ms - rule->members[i].promised_ms >= KW_LEASE_MS) return false;
     }
     return true;
 }
@@ -384,6 +381,6 @@ uint64_t kw_lease_rule_promise(struct kw_lease_rule *rule, uint64_t now_ms) {
     if (!rule->replica || !rule->stamp) return 0;
     if (now_ms < rule->revoked_until_ms) return 0;
 
-    rule->promise_end_ms = later(rule->promise_end_ms, rule->stamp_ms + PROMISE_MS);
+    rule->promise_end_ms = later(rule->promise_end_ms, rule->stamp_ms + KW_LEASE_PROMISE_MS);
     return rule->stamp;
 }

@@ -25,10 +25,6 @@
 #include <stdint.h>
 
 enum {
-    KW_LEASE_RULE_LEASE_MS = 1800,
-    KW_LEASE_RULE_TICK_MS = 100,    /* between reports, and between samples of the primary's offset */
-    KW_LEASE_RULE_OVERDUE_MS = 900, /* leaves the leader time to remove the member before the lease ends */
-    KW_LEASE_RULE_WAKE_MS = 500,    /* how long the members have to catch up with a primary that was stalled */
     KW_LEASE_RULE_ID_LEN = 40,
     KW_LEASE_RULE_MEMBERS_MAX = 16,
     KW_LEASE_RULE_SAMPLES = 32,

@@ -14,6 +14,7 @@
 
 #include <string.h>
 
+#include "base/safety_times.h"
 #include "module/lease/fence.h"
 #include "module/lease/lease_file.h"
 #include "module/lib/key.h"
@@ -27,7 +28,7 @@ enum {
     FIXED_VERSION = 0x070204,
     SLOTS_TO_UNASSIGN = 2, /* a migration may assign one again before the heartbeat arrives */
     SLOT_STRIDE = 6007,    /* an odd stride visits every slot */
-    TICKS_PER_SECOND = 1000 / KW_LEASE_RULE_TICK_MS,
+    TICKS_PER_SECOND = 1000 / KW_LEASE_TICK_MS,
     TICKS_PER_MINUTE = 60 * TICKS_PER_SECOND,
 };
 

@@ -1,6 +1,6 @@
 /*
  * The servers' own atomic slot migration: its events, and the private messages of CLUSTER SYNCSLOTS. Redis and Valkey
- * have different protocols. meta/migration/atomic.c lists the tested releases.
+ * have different protocols. kw_release_migrates_atomically() knows the tested releases.
  */
 #pragma once
 

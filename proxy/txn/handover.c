@@ -10,6 +10,7 @@
  */
 #include "proxy/txn/handover.h"
 
+#include "base/safety_times.h"
 #include "cluster/failover/plan.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/durable.h"

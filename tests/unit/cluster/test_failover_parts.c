@@ -94,7 +94,7 @@ static void test_canceled_failover_resumes_a_busy_primary(void **state) {
     assert_int_equal(next.action, KW_DO_CANCEL);
 }
 
-/* ---- operation.h */
+/* ---- op.h */
 
 static bool parse(struct kw_failover_op *op, const char *text) {
     return kw_failover_op_parse(op, text, strlen(text));

@@ -24,10 +24,10 @@
 
 #include "base/alloc.h"
 #include "base/log.h"
+#include "base/safety_times.h"
 #include "base/warning.h"
 #include "cluster/failover/restarted_primary.h"
 #include "cluster/failover/unrecorded_order.h"
-#include "cluster/proxies/lease.h"
 #include "meta/leader/confirmation.h"
 #include "meta/maintenance/maintenance.h"
 #include "tests/unit/cluster/failover_plan/sim_events.h"
@@ -746,7 +746,7 @@ static void claim_unopposed(void) {
 static void stop_service_for_claim(int successor) {
     int old = node_index(sim.op.from);
     bool takes_epoch = sim_pick(2);
-    unsigned ms = KW_LEASE_RULE_LEASE_MS + sim_pick(500);
+    unsigned ms = KW_LEASE_MS + sim_pick(500);
     sim.reliable = false;
     sim_post(NONE, 0, on_stop_service, 0, 0, ms + 1000);
     if (takes_epoch) sim_post(NONE, ms, claim_once_replaced, old, sim_pick(2) ? RESTARTS : SERVES, 0);
@@ -822,7 +822,7 @@ static void pause_isolated_primary(void) {
     int nth = pick_primary();
     if (!is_running(nth) || sim.nodes[nth].script != NO_SCRIPT) return; /* CLIENT PAUSE would fail with BUSY */
     sim_trace("* node %d is paused", nth);
-    node_pause(nth, KW_LEASE_RULE_LEASE_MS + sim_pick(3000), false);
+    node_pause(nth, KW_LEASE_MS + sim_pick(3000), false);
     isolate_at_once(nth);
 }
 
@@ -1512,11 +1512,11 @@ static void test_stale_claim_is_harmless(void **state KW_UNUSED) {
 }
 
 static void on_script(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
-    node_start_script(nth, 3 * KW_LEASE_RULE_LEASE_MS);
+    node_start_script(nth, 3 * KW_LEASE_MS);
 }
 
 static void run_script_without_grant(int nth) {
-    sim_post(NONE, 0, on_stop_service, 0, 0, 3 * KW_LEASE_RULE_LEASE_MS);
+    sim_post(NONE, 0, on_stop_service, 0, 0, 3 * KW_LEASE_MS);
     sim_post(NONE, 3, on_script, nth, 0, 0);
 }
 
@@ -1539,10 +1539,10 @@ static void test_stale_claim_does_not_tear_a_script(void **state KW_UNUSED) {
                 if (i != successor) node_freeze(i);
             }
         }
-        sim_run(KW_LEASE_RULE_LEASE_MS + 500);
+        sim_run(KW_LEASE_MS + 500);
         if (sim.nodes[successor].script != LONG_SCRIPT) sim_fail("the script has not started");
         bus_claim_stale(old);
-        sim_run(2 * KW_LEASE_RULE_LEASE_MS);
+        sim_run(2 * KW_LEASE_MS);
         if (sim.nodes[successor].torn_scripts) sim_fail("the script was torn");
         if (scenario_finish()) fail_msg("seed %llu: %s", (unsigned long long)seed, sim.violation);
     }

@@ -19,6 +19,7 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "base/safety_times.h"
 #include "cluster/migration/plan.h"
 
 enum {

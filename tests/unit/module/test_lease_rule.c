@@ -7,9 +7,10 @@
 #include <cmocka.h>
 
 #include "base/base.h"
+#include "base/safety_times.h"
 #include "module/lease/rule.h"
 
-enum { START_MS = 10000, END_MS = START_MS + KW_LEASE_RULE_LEASE_MS, OFFSET = 100 };
+enum { START_MS = 10000, END_MS = START_MS + KW_LEASE_MS, OFFSET = 100 };
 
 static const struct kw_node_id ids[] = {{"a"}, {"b"}}, self = {"self"};
 static const struct kw_lease_order no_term = {0, {"self"}};
@@ -105,13 +106,13 @@ static void test_delayed_grant_has_no_effect(void **state KW_UNUSED) {
 static void test_stall_of_primary_makes_no_member_overdue(void **state KW_UNUSED) {
     struct kw_lease_rule rule = primary_with(1);
     uint64_t now = START_MS;
-    for (; now < START_MS + KW_LEASE_RULE_OVERDUE_MS; now += KW_LEASE_RULE_TICK_MS) {
+    for (; now < START_MS + KW_LEASE_OVERDUE_MS; now += KW_LEASE_TICK_MS) {
         kw_lease_rule_run(&rule, now);
         assert_false(kw_lease_rule_is_overdue(&rule, 0, now));
     }
     assert_true(kw_lease_rule_is_overdue(&rule, 0, now));
     uint64_t woke_ms = now + 5000;
-    for (now = woke_ms; now < woke_ms + KW_LEASE_RULE_WAKE_MS; now += KW_LEASE_RULE_TICK_MS) {
+    for (now = woke_ms; now < woke_ms + KW_LEASE_WAKE_MS; now += KW_LEASE_TICK_MS) {
         kw_lease_rule_run(&rule, now);
         assert_false(kw_lease_rule_is_overdue(&rule, 0, now));
     }
@@ -147,9 +148,9 @@ static void test_revoked_replica_makes_no_promise_for_a_second(void **state KW_U
     struct kw_lease_rule rule;
     uint64_t now = START_MS;
     kw_lease_rule_init(&rule, &self, &no_term, true, 1, now);
-    for (; kw_lease_rule_on_stamp(&rule, 42, now), kw_lease_rule_revoke(&rule, now) > 0; now += KW_LEASE_RULE_TICK_MS)
+    for (; kw_lease_rule_on_stamp(&rule, 42, now), kw_lease_rule_revoke(&rule, now) > 0; now += KW_LEASE_TICK_MS)
         assert_int_equal(kw_lease_rule_promise(&rule, now), 0);
-    assert_in_range(now, END_MS, END_MS + KW_LEASE_RULE_TICK_MS);
+    assert_in_range(now, END_MS, END_MS + KW_LEASE_TICK_MS);
     assert_int_equal(kw_lease_rule_promise(&rule, now + 999), 0);
     assert_int_equal(kw_lease_rule_promise(&rule, now + 1000), 42);
 }
@@ -170,7 +171,7 @@ static void test_order_starts_at_the_promotion_and_outlasts_a_demotion(void **st
     assert_lease_ends(&rule, END_MS);
     assert_true(kw_lease_rule_order(&rule, &(struct kw_lease_order){7, ids[0]}, START_MS + 600));
     assert_false(kw_lease_rule_may_be_copied(&rule, START_MS + 600));
-    assert_lease_ends(&rule, START_MS + 600 + KW_LEASE_RULE_TICK_MS);
+    assert_lease_ends(&rule, START_MS + 600 + KW_LEASE_TICK_MS);
 }
 
 static void test_stall_defers_the_step_down_once_and_within_the_lease(void **state KW_UNUSED) {
@@ -185,7 +186,7 @@ static void test_stall_defers_the_step_down_once_and_within_the_lease(void **sta
     assert_lease_ends(&late, END_MS);
     kw_lease_rule_run(&rule, START_MS + 500);
     kw_lease_rule_run(&rule, START_MS + 1000);
-    assert_lease_ends(&rule, START_MS + 500 + KW_LEASE_RULE_TICK_MS);
+    assert_lease_ends(&rule, START_MS + 500 + KW_LEASE_TICK_MS);
 }
 
 int main(void) {

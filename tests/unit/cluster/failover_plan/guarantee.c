@@ -1,7 +1,7 @@
 /* Checks the guarantee of the lease and the in-sync set (docs/concepts/consistency.md) while the simulation runs. */
 #include <string.h>
 
-#include "cluster/proxies/lease.h"
+#include "base/safety_times.h"
 #include "sim_events.h"
 
 enum { LOSS_MAX_MS = 2000 };
