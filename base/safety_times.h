@@ -32,7 +32,7 @@
 #define KW_LEASE_OVERDUE_MS 900
 /* How long the replicas have to catch up with a primary that was stalled. */
 #define KW_LEASE_WAKE_MS 500
-/* The length of the CLIENT PAUSE with which the fence starts. */
+/* The timeout of the fence's CLIENT PAUSE after a stall. The fence normally ends it within KW_LEASE_WAKE_MS. */
 #define KW_LEASE_PAUSE_MS 1000
 /* REVOKE prevents new promises for this long while the last one runs out. The leader repeats the command. */
 #define KW_LEASE_REVOKING_MS 500
@@ -139,7 +139,7 @@ _Static_assert(KW_FAILOVER_LEAVING_MS >= KW_FAILOVER_CONFIRM_MS + KW_FAILOVER_CA
 
 /* ---- Slot migration (meta/migration/migration.c) ---- */
 
-/* A command that arrives later than this has no effect, so nothing is in flight after this time. */
+/* A script that arrives later than this has no effect. Plain commands, such as Valkey's SETSLOT, have no deadline. */
 #define KW_MIGRATION_EXPIRE_MS 300
 /* That time doubles up to this limit if a busy node keeps missing it. A new leader must assume the limit. */
 #define KW_MIGRATION_EXPIRE_MAX_MS (KW_MIGRATION_EXPIRE_MS << 2)

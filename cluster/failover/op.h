@@ -11,7 +11,7 @@
 #define KW_FAILOVER_KEY "failover"
 
 enum kw_failover_reason {
-    KW_FAILOVER_DEAD,         /* the primary's process has exited */
+    KW_FAILOVER_DEAD,         /* the primary refuses connections, or has restarted */
     KW_FAILOVER_UNRESPONSIVE, /* the primary does not respond, but may recover at any time */
     KW_FAILOVER_PLANNED,      /* requested while the primary is healthy; must not lose writes */
     KW_FAILOVER_FORCED,       /* requested regardless of the primary's state */
@@ -19,7 +19,7 @@ enum kw_failover_reason {
 };
 
 enum kw_failover_step {
-    KW_FAILOVER_FENCE,   /* proxies hold new requests for the old primary, but stay connected to it */
+    KW_FAILOVER_FENCE,   /* the proxies' side of the fence: they hold new requests, but stay connected */
     KW_FAILOVER_PROMOTE, /* `to` is chosen; no other replica is promoted unless `to` fails */
     KW_FAILOVER_STEPS,
 };

@@ -18,7 +18,8 @@
  *
  * The other kinds of failover differ in how the old primary stops taking writes:
  *
- *   dead     Its process has exited, so steps 2 and 3 are unnecessary.
+ *   dead     It refuses connections or has restarted, so its process is taken to have exited, and steps 2 and 3 are
+ *            skipped. A firewall rule that rejects connections breaks that assumption.
  *   planned  It is healthy, and keeps its lease. After step 5, the proxies stay connected and finish their durable
  *            writes. The leader sends PAUSE, waits until the candidate has caught up, and promotes it. RESUME follows
  *            once the old primary has become a replica.

@@ -9,6 +9,8 @@
  * If two replicas of a shard take over, both acknowledge writes, and the loser's are discarded. The leader cannot
  * recall a TAKEOVER, and a missing reply does not mean that it has failed. But it expires after KW_FAILOVER_EXPIRE_MS.
  * Both ways to give up a candidate rely on that: cancel_when_safe() if it responds, and choose_again() if it does not.
+ * A TAKEOVER that has run unnoticed is voided by skipping its term (meta/failover/step.c). That node's first lease then
+ * ends by itself (meta/failover/lease.c).
  *
  * A replica that TAKEOVER would not give a new epoch starts an election instead (lua/scripts/failover/takeover.lua).
  * That counts as a TAKEOVER that takes effect later and expires later.

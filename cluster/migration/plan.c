@@ -18,7 +18,8 @@
  *
  * See docs/decisions/0022-migrate-batch-locks.md.
  *
- * A slot with large keys, or with many keys, has a window of its own, which starts with:
+ * Large keys are copied in advance, because MIGRATE would block both nodes. On Redis, so are many small keys, because
+ * scripts wait while their slot is open. Such a slot has a window of its own, which starts with:
  *
  *   MEASURE - RECORD staging - STAGE - COPY, COPY ... - UNSTAGE - RECORD open
  *

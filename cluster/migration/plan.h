@@ -40,7 +40,7 @@ struct kw_migration_progress {
     bool cleared;                     /* the source has no backup copies left */
     bool atomic_failed;               /* ATOMIC: the window has not moved, and no node has a job for it */
     bool claimed;                     /* CLAIM, and below: the target reports that it owns the window */
-    bool notified;                    /* the source and the other primaries were notified */
+    bool notified;                    /* the source has assigned the window to the target */
     bool settled;                     /* no node has a higher epoch */
     bool staged, unstaged, discarded; /* STAGING: the actions of those names have run */
     bool discarding;                  /* DISCARD has begun. It must finish, even if it has already made room. */
@@ -86,7 +86,7 @@ enum kw_migration_action {
     KW_MIGRATION_DISCARD, /* close it, and delete them */
     KW_MIGRATION_POLL,    /* start, watch or cancel the nodes' atomic migration */
     KW_MIGRATION_TAKE,    /* assign the window to the target */
-    KW_MIGRATION_NOTIFY,  /* notify the other nodes */
+    KW_MIGRATION_NOTIFY,  /* tell the source the new owner; the other nodes learn it by gossip */
     KW_MIGRATION_SETTLE,  /* give the target the highest epoch */
     KW_MIGRATION_RECORD,  /* commit the next step: READY to OPEN to CLAIM to READY with the new map */
     KW_MIGRATION_FINISH,  /* commit the end of the migration; `why` is NULL on success */

@@ -24,7 +24,7 @@
  *      proxies now send to R, and a grant removes P from R's lease.
  *   8. When P returns, the leader reports any writes that only P had (loss_report.c). P becomes R's replica (roles.c).
  *
- * If P's process has exited, it cannot acknowledge anything, so there is no FENCE and no REVOKE. In both cases,
+ * If P refuses connections, its process is taken to have exited, so there is no FENCE and no REVOKE. In both cases,
  * replication is asynchronous, and R can lack up to two seconds of writes that were not durable.
  *
  * A planned failover (manual.c) loses nothing. Instead of ending the lease, it pauses P's writes until R has caught up

@@ -170,7 +170,7 @@ static void note_view(struct kw_failover *failover, const redisReply *reply) {
     kw_topology_view_free(view);
 }
 
-/* REVOKE returns the milliseconds that are left of the replica's promise. After that, its primary has no lease. */
+/* REVOKE returns the milliseconds that are left of the replica's promise. The planner also waits out EXTEND. */
 static void note_revoke(struct kw_failover *failover, const redisReply *reply) {
     struct kw_failover_progress *progress = &failover->progress;
     progress->revoke_ms = failover->step_started_ms;

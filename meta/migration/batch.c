@@ -137,8 +137,8 @@ static void record_sent(struct kw_migration *mig, redisReply *const *sent) {
     kw_migration_step_record_work(mig, (unsigned)MAX(keys, sending->bytes / KW_MIGRATION_KEY_BYTES));
     sending->bytes = 0; /* the first SEND accounts for the bytes of the whole batch */
 
-    sending->parts_sent++;
-    mig->step_achieved = sending->parts_sent == sending->part_count;
+    sending->sends_done++;
+    mig->step_achieved = sending->sends_done == sending->send_count;
     adapt_slot_count(mig);
     release_notifications(mig, (struct kw_arg){sent[SENT_NAMES]->str, sent[SENT_NAMES]->len});
 }
@@ -224,7 +224,7 @@ static void send_batch(struct kw_migration *mig, kw_migration_reply_fn *fn) {
     kw_node_command_number(&call, sending->keeps_values);
     kw_node_command_number(&call, sending->target_holds);
     kw_node_command_number(&call, sending->ticket);
-    kw_node_command_append(&call, &sending->parts[sending->parts_sent]);
+    kw_node_command_append(&call, &sending->sends[sending->sends_done]);
     kw_migration_step_send(mig, &mig->from, &call, fn);
 }
 
@@ -273,20 +273,20 @@ void kw_migration_batch_send(struct kw_migration *mig) {
 /* Divides the batch into SENDs of `max_slots` slots. For each slot, `keys` has the number of keys and their names. */
 static void divide_batch(struct kw_migration_sending *sending, const redisReply *slots, const redisReply *keys) {
     sending->batch = (struct kw_slot_set){0};
-    sending->part_count = 0;
-    sending->parts_sent = 0;
+    sending->send_count = 0;
+    sending->sends_done = 0;
 
     size_t at = 0;
     for (size_t i = 0; i < slots->elements && at < keys->elements; i++) {
         kw_slot_set_add(&sending->batch, (unsigned)slots->element[i]->integer % KW_SLOT_COUNT);
 
-        bool starts_part = i % sending->max_slots == 0 && sending->part_count < KW_MIGRATION_BATCH_PARTS;
-        if (starts_part) {
-            kw_node_command_deinit(&sending->parts[sending->part_count]);
-            sending->part_count++;
+        bool starts_send = i % sending->max_slots == 0 && sending->send_count < KW_MIGRATION_BATCH_SENDS;
+        if (starts_send) {
+            kw_node_command_deinit(&sending->sends[sending->send_count]);
+            sending->send_count++;
         }
 
-        struct kw_node_command *part = &sending->parts[sending->part_count - 1];
+        struct kw_node_command *part = &sending->sends[sending->send_count - 1];
         size_t key_count = strtoul(keys->element[at]->str, NULL, 10);
         size_t end = MIN(at + 1 + key_count, keys->elements);
         for (; at < end; at++) kw_node_command_arg(part, keys->element[at]->str, keys->element[at]->len);
@@ -302,7 +302,7 @@ static bool on_locked(struct kw_migration *mig, const redisReply *reply) {
     sending->bytes = locked[BATCH_BYTES]->integer;
     sending->largest_bytes = locked[LARGEST]->integer;
     divide_batch(sending, locked[LOCKED_SLOTS], locked[LOCKED_KEYS]);
-    bool has_batch = sending->part_count > 0;
+    bool has_batch = sending->send_count > 0;
     mig->step_achieved = has_batch;
 
     /* The last UNLOCK needs a CONFIRM, because nothing would remove a replica's locks once the slots have moved. */
@@ -349,10 +349,10 @@ void kw_migration_batch_lock(struct kw_migration *mig) {
     kw_node_command_number(&call, (long long)MAX(mig->op.large_bytes, LARGE_BYTES));
     kw_node_command_number(&call, kw_migration_max_bytes(mig));
     kw_node_command_number(&call, kw_migration_parts_are_supported(mig));
-    kw_node_command_number(&call, (long long)sending->max_slots * KW_MIGRATION_BATCH_PARTS);
+    kw_node_command_number(&call, (long long)sending->max_slots * KW_MIGRATION_BATCH_SENDS);
 
     unsigned slot = kw_slot_set_next(&mig->op.window, sending->next_slot);
-    for (unsigned i = 0; i < BATCH_SLOTS_MAX * KW_MIGRATION_BATCH_PARTS && slot < KW_SLOT_COUNT; i++) {
+    for (unsigned i = 0; i < BATCH_SLOTS_MAX * KW_MIGRATION_BATCH_SENDS && slot < KW_SLOT_COUNT; i++) {
         kw_node_command_number(&call, slot);
         kw_node_command_arg(&call, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
         kw_node_command_number(&call, sizes_valid && kw_slot_set_has(&sending->small, slot));

@@ -52,7 +52,7 @@ struct kw_migration_stall {
 };
 
 /* Each slot costs a round trip in SEND. A batch of many slots takes up to this many SENDs, which share one CONFIRM. */
-enum { KW_MIGRATION_BATCH_PARTS = 4 };
+enum { KW_MIGRATION_BATCH_SENDS = 4 };
 
 /* What SEND keeps between batches (batch.c). */
 struct kw_migration_sending {
@@ -66,8 +66,8 @@ struct kw_migration_sending {
     long long ticket;       /* from ACCEPT: what the target's module expects as the database of MIGRATE, or 0 */
     long long bytes, largest_bytes; /* of the batch in flight, without slots whose keys are all small */
     /* Owned; the arguments of each SEND of that batch: for each slot, the number of keys and their names. */
-    struct kw_node_command parts[KW_MIGRATION_BATCH_PARTS];
-    unsigned part_count, parts_sent;
+    struct kw_node_command sends[KW_MIGRATION_BATCH_SENDS];
+    unsigned send_count, sends_done;
     /* Owned; each key of the batch whose expiry time has yet to be corrected, and that time. */
     struct kw_node_command expiries;
     long long max_shift_ms;   /* by how much MIGRATE may have changed those times */

@@ -678,7 +678,7 @@ static void destroy(void *owner) {
     kw_str_deinit(&mig->parts.ack);
     kw_str_deinit(&mig->from.traffic);
     kw_str_deinit(&mig->to.traffic);
-    for (unsigned i = 0; i < KW_MIGRATION_BATCH_PARTS; i++) kw_node_command_deinit(&mig->sending.parts[i]);
+    for (unsigned i = 0; i < KW_MIGRATION_BATCH_SENDS; i++) kw_node_command_deinit(&mig->sending.sends[i]);
     kw_node_command_deinit(&mig->sending.expiries);
     kw_args_deinit(&mig->sending.locked);
     kw_str_deinit(&mig->sending.installed);

@@ -22,5 +22,8 @@ void kw_fence_lift(bool replica);
 void kw_fence_close_links(void);
 /* Protects the keys of the dropped slots, and makes the next kw_fence_apply() look for new claims. */
 void kw_fence_on_loading(void);
-/* KW.UNLEASED, the filter's replacement for PSYNC and SCAN. Replicas and proxies retry after its error. */
+/*
+ * KW.UNLEASED replaces SCAN, KEYS, RANDOMKEY and DBSIZE on a fenced node, and a SYNC or PSYNC that the lease does not
+ * allow. Replicas and proxies retry after its error.
+ */
 rm_command_fn kw_fence_unleased_command;

@@ -25,7 +25,7 @@
  *   KW.LEASE GRANT serial tag epoch term primary count [peer ...]   INFO returns the serial and the tag
  *   KW.LEASE EXTEND serial stamp offset member     on behalf of a member that lags; INFO returns the stamp
  *   KW.LEASE PREPARE term count [peer ...]         before a promotion; the first member is the former primary
- *   KW.LEASE REVOKE primary                        returns the milliseconds until that primary has no lease
+ *   KW.LEASE REVOKE primary                        returns the milliseconds left of the promise to that primary
  *   KW.LEASE RECONNECT offset                      after a network outage; the offset is that of the primary
  *   KW.LEASE OFF
  *

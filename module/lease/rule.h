@@ -129,7 +129,7 @@ bool kw_lease_rule_extend(struct kw_lease_rule *rule, uint64_t serial, const str
 bool kw_lease_rule_prepare(struct kw_lease_rule *rule, uint64_t term, const struct kw_node_id *ids, unsigned count);
 /*
  * Stops the replica from renewing its promise for a short time, and returns the rest of the promise in milliseconds.
- * After a result of 0, the primary has no lease for at least one more second.
+ * After a result of 0, the primary has no lease for at least one more second, unless the leader has extended it.
  */
 uint64_t kw_lease_rule_revoke(struct kw_lease_rule *rule, uint64_t now_ms);
 void kw_lease_rule_disable(struct kw_lease_rule *rule, uint64_t now_ms);

@@ -9,7 +9,8 @@
 --
 -- ARGV[1]  deadline
 -- ARGV[2]  the run ID that the node must still have
--- ARGV[3]  "STEP TARGET SLOT SLOT ...": the window of the migration in progress (meta/failover/handover.h)
+-- ARGV[3]  "STEP TARGET SLOT SLOT ...": the window of the migration in progress (meta/failover/handover.h). TARGET is
+--          the other node of the migration, or the window's ID if the migration is atomic.
 -- ARGV[4]  "EPOCH COUNT ,RANGES ,RANGES ,IDS": the highest known epoch, the shard's slots, the slots of other shards,
 --          and the nodes whose claims cannot have changed those
 --#include ../deadline
