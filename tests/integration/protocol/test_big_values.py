@@ -51,6 +51,8 @@ def read_digest(client, size):
 class BigValues(harness.ProxyTest):
     PRIMARIES = 2
     DIRECTIVES = {"workers": 1, "request-timeout": 30000}
+    # A child process keeps the connections that Redis 7.0 kills open, and rewriting these values can take many seconds.
+    NODE_CONFIG = {"auto-aof-rewrite-percentage": 0}
     TEST_TIMEOUT = 300
 
     def setUp(self):
