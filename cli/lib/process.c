@@ -8,8 +8,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/pidfd.h>
 #include <sys/stat.h>
+#include <sys/syscall.h>
 #include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
@@ -83,10 +83,14 @@ void kw_process_follow_pidfile(struct kw_process *process, const char *pidfile, 
 
 bool kw_process_signal(const struct kw_process *process, int sig) {
     if (process->pid <= 0) return false;
-    int fd = pidfd_open(process->pid, 0);
+    /* glibc has no wrappers for the pidfd calls before version 2.36. */
+    int fd = (int)syscall(SYS_pidfd_open, process->pid, 0);
     if (fd < 0 && errno != ENOSYS && errno != EPERM) return false;
-    bool sent =
-        kw_process_alive(process) && (fd >= 0 ? pidfd_send_signal(fd, sig, NULL, 0) : kill(process->pid, sig)) == 0;
+    bool sent = false;
+    if (kw_process_alive(process)) {
+        long result = fd >= 0 ? syscall(SYS_pidfd_send_signal, fd, sig, NULL, 0) : kill(process->pid, sig);
+        sent = result == 0;
+    }
     if (fd >= 0) close(fd);
     return sent;
 }

@@ -265,7 +265,9 @@ static const struct kw_cli_option options[] = {
      .flag = &request.port_given, .number = &request.port, .max = UINT16_MAX, .actions = ON_UP},
     {"bind", "ADDRESSES", "Run the proxy on these addresses, which must include 127.0.0.1 or * (default: 127.0.0.1)",
      .string = &request.bind, .parse = check_bind, .actions = ON_UP},
-    {"server", "PROGRAM", "Run this Redis or Valkey server, given by name or path (default: redis-server)",
+    {"server", "PROGRAM",
+     "Run this Redis or Valkey server, given by name or path (default: redis-server, or valkey-server if that is "
+     "missing)",
      .string = &request.server, .actions = ON_UP},
     {"no-module", NULL, "Start the Redis nodes without the Keyway module, which requires --meta 0",
      .flag = &request.no_module, .actions = ON_UP},

@@ -41,11 +41,7 @@ static bool program_absolute(const char *path, char out[PATH_MAX]) {
  * Finds the server in PATH, as a shell would. Keeps a symlink, because Debian's redis-server links to a multi-call
  * binary.
  */
-static bool server_find(const char *name, char out[PATH_MAX]) {
-    if (strchr(name, '/') != NULL) {
-        if (program_usable(name) && program_absolute(name, out)) return true;
-        return kw_report_error("'%s' is not an executable file. Check the value of --server.", name);
-    }
+static bool server_find_in_path(const char *name, char out[PATH_MAX]) {
     const char *path = getenv("PATH");
     for (const char *at = path; at != NULL && *at != '\0';) {
         size_t len = strcspn(at, ":");
@@ -55,9 +51,22 @@ static bool server_find(const char *name, char out[PATH_MAX]) {
         }
         at += len + (at[len] == ':');
     }
-    return kw_report_error(
-        "Cannot find '%s' in PATH. Install it with `apt install %s`, or choose another server with --server.", name,
-        name);
+    return false;
+}
+
+/* Finds the program of --server. If `name` is NULL, takes Redis, or Valkey, which some distributions ship instead. */
+static bool server_find(const char *name, char out[PATH_MAX]) {
+    if (name == NULL) {
+        if (server_find_in_path("redis-server", out) || server_find_in_path("valkey-server", out)) return true;
+        return kw_report_error("Cannot find 'redis-server' or 'valkey-server' in PATH. Install one with `apt install "
+                               "redis-server` or `dnf install valkey`, or pass its path with --server.");
+    }
+    if (strchr(name, '/') != NULL) {
+        if (program_usable(name) && program_absolute(name, out)) return true;
+        return kw_report_error("'%s' is not an executable file. Check the value of --server.", name);
+    }
+    if (server_find_in_path(name, out)) return true;
+    return kw_report_error("Cannot find '%s' in PATH. Install it, or choose another server with --server.", name);
 }
 
 /* ---- Ports */
@@ -125,7 +134,7 @@ static bool create_state(struct kw_cli_local_state *state, const struct kw_cli_l
     state->meta_formed = false;
     state->meta_count = options->meta;
     memset(state->metas, 0, sizeof(state->metas));
-    if (!server_find(options->server != NULL ? options->server : "redis-server", state->server)) return false;
+    if (!server_find(options->server, state->server)) return false;
     state->proxy_port = options->port != 0 ? (uint16_t)options->port : kw_cli_local_port_find_any();
     if (state->proxy_port == 0) return kw_report_error("Cannot find a free port for the proxy.");
     return ports_assign(state, state->nodes, state->node_count, "Redis nodes") && meta_ports_choose(state) &&
