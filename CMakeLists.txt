@@ -15,7 +15,7 @@ set(CMAKE_RUNTIME_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR}/bin)
 option(KEYWAY_WERROR "Treat compiler warnings as errors" OFF)
 option(KEYWAY_TESTS "Build the tests (requires cmocka and libraft)" OFF)
 option(KEYWAY_LTO "Use link-time optimization with GCC (faster programs, slower link)" ON)
-option(KEYWAY_PORTABLE "Build for Debian packages: link hiredis and libraft statically" OFF)
+option(KEYWAY_PORTABLE "Build the packages, which need only glibc and OpenSSL (requires Debian)" OFF)
 option(KEYWAY_RELEASE "Omit the commit from the version, if CHANGELOG.md has its release date" OFF)
 option(KEYWAY_FUZZ "Build the fuzz targets (clang, libFuzzer)" OFF)
 set(KEYWAY_META AUTO CACHE STRING "Build keyway-meta: ON, OFF, or AUTO (if libraft is found)")
@@ -25,6 +25,9 @@ set(KEYWAY_SANITIZE "" CACHE STRING "Sanitizers: '', 'address,undefined' or 'thr
 include(cmake/version.cmake)
 include(cmake/compile.cmake)
 include(cmake/dependencies.cmake)
+if(KEYWAY_PORTABLE)
+  include(cmake/static_libraries.cmake)
+endif()
 
 # Each directory is a library, and may depend only on the directories listed before it.
 add_subdirectory(base)

@@ -1,7 +1,11 @@
-# The Debian packages that `./dev package` builds. Packages built on Debian 12 also run on Debian 13.
+# The archive and the Debian packages that `./dev package` builds. If built on Debian 12, they need glibc 2.34 and OpenSSL 3.
 
 # The default is a placeholder in a reserved domain, because the project has no contact address yet.
-set(KEYWAY_MAINTAINER "Keyway developers <keyway@example.org>" CACHE STRING "Maintainer of the Debian packages")
+set(KEYWAY_MAINTAINER "Keyway developers <keyway@example.org>" CACHE STRING "Maintainer of the packages")
+
+add_custom_target(archive VERBATIM
+  COMMAND sh ${KEYWAY_PACKAGE_FILES}/archive.sh ${PROJECT_BINARY_DIR} keyway-${KEYWAY_VERSION}-linux-${CMAKE_SYSTEM_PROCESSOR})
+install(FILES ${KEYWAY_PACKAGE_FILES}/sysusers.conf DESTINATION lib/sysusers.d RENAME keyway.conf COMPONENT archive)
 
 # kw_package_service(NAME CONFIG_FILE STATE_DIR)
 # Adds the maintainer scripts for a service. Purging the package removes STATE_DIR.
@@ -41,6 +45,25 @@ foreach(NAME ${CPACK_COMPONENTS_ALL})
   set(CPACK_DEBIAN_${upper}_PACKAGE_NAME ${NAME})
 endforeach()
 
+# The module contains no library. Container images often omit share/doc, which must not remove the notices.
+foreach(name keyway-proxy keyway-meta keyway-cli)
+  install(FILES ${PROJECT_BINARY_DIR}/THIRD-PARTY-NOTICES ${PROJECT_BINARY_DIR}/components.cdx.json
+    DESTINATION share/licenses/${name} COMPONENT ${name})
+endforeach()
+
+if(CMAKE_CROSSCOMPILING)
+  # dpkg-shlibdeps knows only the host's libraries. tests/tools/check_symbols.py verifies these versions.
+  string(REPLACE aarch64 arm64 CPACK_DEBIAN_PACKAGE_ARCHITECTURE ${CMAKE_SYSTEM_PROCESSOR})
+  set(libc "libc6 (>= 2.34)")
+  set(libssl "libssl3 (>= 3.0.0)")
+  set(CPACK_DEBIAN_KEYWAY-MODULE_PACKAGE_DEPENDS "${libc}")
+  set(CPACK_DEBIAN_KEYWAY-CLI_PACKAGE_DEPENDS "${libc}, ${libssl}")
+  string(APPEND CPACK_DEBIAN_KEYWAY-PROXY_PACKAGE_DEPENDS ", ${libc}, ${libssl}")
+  string(APPEND CPACK_DEBIAN_KEYWAY-META_PACKAGE_DEPENDS ", ${libc}, ${libssl}")
+else()
+  set(CPACK_DEBIAN_PACKAGE_SHLIBDEPS ON)
+endif()
+
 set(CPACK_GENERATOR DEB)
 set(CPACK_PACKAGE_VERSION ${KEYWAY_VERSION})
 set(CPACK_DEB_COMPONENT_INSTALL ON)
@@ -49,7 +72,6 @@ set(CPACK_PACKAGE_CONTACT "${KEYWAY_MAINTAINER}")
 set(CPACK_STRIP_FILES ON)
 set(CPACK_DEBIAN_FILE_NAME DEB-DEFAULT)
 set(CPACK_DEBIAN_PACKAGE_SECTION database)
-set(CPACK_DEBIAN_PACKAGE_SHLIBDEPS ON)
 set(CPACK_DEBIAN_PACKAGE_CONTROL_STRICT_PERMISSION ON)
 set(CPACK_DEBIAN_DEBUGINFO_PACKAGE OFF)
 # The first line of each description is the synopsis. An empty summary keeps CPack from inserting its own.
@@ -66,4 +88,5 @@ server, and diagnoses problems.")
 set(CPACK_DEBIAN_KEYWAY-MODULE_DESCRIPTION "Redis and Valkey module for Keyway's cross-slot transactions
 Enforces the key locks that let a transaction or script write to several
 shards atomically. Load it on every node of the cluster.")
+include(${CMAKE_CURRENT_LIST_DIR}/rpm.cmake)
 include(CPack)

@@ -1,11 +1,18 @@
 #!/bin/sh
 #
-# Usage: man.sh PROGRAM OUTPUT
+# Usage: man.sh PROGRAM OUTPUT [EMULATOR ...]
 # Generates a man page from the program's --help output. Needs only POSIX tools.
 set -eu
 program=$1
 output=$2
 name=${program##*/}
+shift 2
+emulator=$*
+
+run() {
+    # shellcheck disable=SC2086  # a command and its options
+    $emulator "$program" "$@"
+}
 
 # Escapes backslashes, hyphens, and leading characters that roff would interpret as a request.
 escape() {
@@ -14,7 +21,7 @@ escape() {
 
 # header SECTION SUMMARY
 header() {
-    version=$("$program" --version)
+    version=$(run --version)
     printf '.TH %s %s "" "%s" "Keyway Manual"\n' "$(echo "$name" | tr '[:lower:]' '[:upper:]')" "$1" "$version"
     printf '.ad l\n.nh\n.SH NAME\n%s \\- %s\n' "$name" "$2"
 }
@@ -22,7 +29,7 @@ header() {
 # The help of a service has free-form text with headings such as "Usage:", and then the options, each followed by an
 # indented description.
 service_help() {
-    help=$("$program" --help)
+    help=$(run --help)
     printf '%s\n' "$help" | escape | awk '
         BEGIN { print ".SH DESCRIPTION" }
         /^Options:$/ { next }
@@ -35,7 +42,7 @@ service_help() {
 
 # Prints the help of keyway-cli or one of its commands, keeping the line breaks and columns.
 cli_help() {
-    help=$("$program" "$@" --help)
+    help=$(run "$@" --help)
     printf '%s\n' "$help" | escape | awk '/^$/ { print ".PP"; next } { print; print ".br" }'
 }
 
@@ -59,10 +66,10 @@ page() {
             echo '.SH DESCRIPTION'
             cli_help
             echo '.SH COMMANDS'
-            for command in $("$program" --help | awk '/^Credentials file/ { exit } /^  [a-z][a-z]*  / && $1 != "help" { print $1 }'); do
+            for command in $(run --help | awk '/^Credentials file/ { exit } /^  [a-z][a-z]*  / && $1 != "help" { print $1 }'); do
                 echo ".SS $command"
                 cli_help "$command"
-                for action in $("$program" "$command" --help | sed -n '/^Actions:$/,/^$/s/^  \([a-z][a-z]*\) .*/\1/p'); do
+                for action in $(run "$command" --help | sed -n '/^Actions:$/,/^$/s/^  \([a-z][a-z]*\) .*/\1/p'); do
                     echo ".SS $command $action"
                     cli_help "$command" "$action"
                 done

@@ -69,6 +69,7 @@ def prepare():
         archive = os.path.join(STATE, "base.tar")
         source = "deb %s %s main" % (hosts.mirror()[0], RELEASE)
         slim = ["--dpkgopt=path-exclude=/usr/share/%s/*" % name for name in ("man", "locale", "doc")]
+        slim.append("--dpkgopt=path-include=/usr/share/doc/*/copyright")  # as in Debian's slim images
         subprocess.run(["mmdebstrap", "--quiet", "--mode=root", "--variant=minbase", *slim, RELEASE, archive, source], check=True)
         run("import", archive, BASE)
         os.remove(archive)

@@ -72,16 +72,31 @@ build_all() {
     build_configure "$@" && build_run "$1" ${build_targets:-}
 }
 
-# build_packages OPTION...: builds the Debian packages in build-package/packages/.
-build_packages() {
-    build_all build-package "${build_package_options[@]}" "$@" || return
-    rm -rf build-package/packages.new
-    if ! (cd build-package && cpack -B packages.new >packages.log 2>&1); then
-        tail -n 20 build-package/packages.log >&2
+# build_cpack DIRECTORY FORMAT OUTPUT: adds the packages of a finished build to the directory OUTPUT. FORMAT is DEB or RPM.
+build_cpack() {
+    local work=$1/cpack
+    rm -rf "$work"
+    if ! (umask 022 && cd "$1" && cpack -G "$2" -B cpack >cpack.log 2>&1); then
+        tail -n 20 "$1/cpack.log" >&2
         return 1
     fi
-    rm -rf build-package/packages.new/_CPack_Packages build-package/packages
-    mv build-package/packages.new build-package/packages
+    mkdir -p "$3" && mv "$work"/*."${2,,}" "$3" && rm -r "$work"
+}
+
+# build_pack DIRECTORY: replaces DIRECTORY/packages/ with the Debian packages and the archive of a finished build.
+build_pack() {
+    local new=$1/packages.new
+    rm -rf "$new"
+    build_cpack "$1" DEB "$new" || return
+    build_run "$1" archive || return
+    mv "$1"/archive/*.tar.gz "$new" || return
+    rm -rf "$1/packages"
+    mv "$new" "$1/packages"
+}
+
+# build_packages OPTION...: builds the Debian packages and the archive in build-package/packages/.
+build_packages() {
+    build_all build-package "${build_package_options[@]}" "$@" && build_pack build-package
 }
 
 # build_programs [OPTION ...]: builds only the programs, in build/. The tests use the same objects.

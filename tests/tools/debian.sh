@@ -18,9 +18,10 @@ debian_mirror() {
 
 # debian_unpack RELEASE DIRECTORY APT-ARGUMENT...: unpacks what apt-get downloads, unless the directory exists.
 # Pass "install --download-only PACKAGE..." to include all dependencies, or "download PACKAGE..." for none.
+# $debian_architecture selects another architecture than the host's. `dpkg-query --root DIRECTORY` shows the versions.
 debian_unpack() (
     set -euo pipefail
-    local release=$1 root=$2 uri keyring package suite
+    local release=$1 root=$2 uri keyring package suite link
     mkdir -p "${root%/*}"
     exec 9>"$root.lock"
     flock 9
@@ -37,10 +38,17 @@ debian_unpack() (
         -o "Dir::Cache=$root.part/apt/cache" -o "Dir::Etc::sourcelist=$root.part/apt/sources.list"
         -o "Dir::Etc::sourceparts=$root.part/apt/parts" -o "Dir::Etc::preferencesparts=$root.part/apt/parts"
         -o APT::Install-Recommends=false -o APT::Sandbox::User=)
+    [ -z "${debian_architecture:-}" ] || apt+=(-o "APT::Architecture=$debian_architecture" -o "APT::Architectures=$debian_architecture")
     cd "$root.part/apt/cache/archives"
     "${apt[@]}" update
     "${apt[@]}" "${@:3}"
-    for package in *.deb; do dpkg-deb --fsys-tarfile "$package" | tar -x -C "$root.part" --no-same-owner; done
+    mkdir -p "$root.part/var/lib/dpkg"
+    for package in *.deb; do
+        dpkg-deb --fsys-tarfile "$package" | tar -x -C "$root.part" --no-same-owner
+        printf '%s\nStatus: install ok unpacked\n\n' "$(dpkg-deb --field "$package")" >>"$root.part/var/lib/dpkg/status"
+    done
+    # An absolute link would lead to the host's file.
+    find "$root.part" -type l -lname '/*' | while read -r link; do ln -sfnr "$root.part$(readlink "$link")" "$link"; done
     rm -rf "$root.part/apt"
     mv "$root.part" "$root"
 )

@@ -13,10 +13,12 @@ packages_test=("${packages_run[@]}" libcmocka-dev python3-pytest python3-pytest-
 packages_format=(clang-format)
 packages_lint=("${packages_run[@]}" libcmocka-dev clang clang-tidy libclang-rt-dev)
 # CPack uses dpkg-shlibdeps and file to compute the packages' dependencies.
-packages_package=("${packages_run[@]}" dpkg-dev file)
+packages_package=("${packages_run[@]}" dpkg-dev file liblz4-dev)
+# For arm64, the RPMs and the apt repository.
+packages_portable=("${packages_package[@]}" gcc-aarch64-linux-gnu gpg gpg-agent qemu-user-static rpm)
 packages_charts=(python3-pygal)
 packages_docs=(mkdocs mkdocs-material)
-packages_release=("${packages_package[@]}" ansible-core git podman python3 runc)
+packages_release=("${packages_portable[@]}" ansible-core git podman python3 runc)
 packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}" git iproute2 lua-check mmdebstrap shellcheck
     valkey-server valkey-tools)
 packages_all_tests=("${packages_ci[@]}" "${packages_package[@]}" "${packages_charts[@]}" "${packages_docs[@]}" haproxy
@@ -312,6 +314,7 @@ packages_list() {
             format) packages+=("${packages_format[@]}") ;;
             lint) packages+=("${packages_lint[@]}") ;;
             package) packages+=("${packages_package[@]}") ;;
+            portable) packages+=("${packages_portable[@]}") ;;
             ci) packages+=("${packages_ci[@]}") ;;
             all_tests) packages+=("${packages_all_tests[@]}") ;;
             containers) packages+=("${packages_containers[@]}") ;;

@@ -13,15 +13,20 @@ root=$PWD
 
 usage() {
     cat <<'TEXT'
-Usage: ./dev release [--base IMAGE] [--podman PROGRAM] [--untested]
+Usage: ./dev release [--base IMAGE] [--podman PROGRAM] [--sign KEY] [--untested]
 
-Build the Debian packages, the container image, the Helm chart, the Ansible collection
-and SHA256SUMS from a clean clone of HEAD, in build-release/. The gate must have passed on
-these sources (see `./dev gate --help`). Until CHANGELOG.md has a release date for the version,
-the packages are versioned as a prerelease.
+Build a release from a clean clone of HEAD, in build-release/:
+
+  - For x86-64 and arm64: the archive, the Debian packages, the RPMs and the list of components
+  - An apt repository, the container image, the Helm chart, the Ansible collection and SHA256SUMS
+
+Run it on Debian 12 on x86-64. The gate must have passed on these sources (see
+`./dev gate --help`). Until CHANGELOG.md has a release date for the version, the packages are
+versioned as a prerelease.
 
   --base IMAGE      Build on this Debian 12 or 13 image (default: BASE in the Containerfile)
   --podman PROGRAM  Run this program to build and save the image (default: podman)
+  --sign KEY        Sign the apt repository and SHA256SUMS with this GnuPG key (default: unsigned)
   --untested        Build even if the gate has not passed. Do not publish the result
 TEXT
 }
@@ -33,16 +38,28 @@ expect_version() {
     [ "$found" = "$version" ] || packages_die "$1 has version '$found', but CMakeLists.txt has $version. Set the same version in both."
 }
 
+# collect DIRECTORY: checks the programs of one architecture, and adds its files to the release.
+collect() {
+    local name
+    tests/tools/check_symbols.py "$1/bin"
+    cp "$1"/packages/* "$output"
+    build_cpack "$1" RPM "$output"
+    name=$(basename "$1"/packages/*.tar.gz .tar.gz)
+    cp "$1/components.cdx.json" "$output/$name.cdx.json"
+}
+
 podman=podman
+key=
 untested=false
 image_options=(--build-arg PACKAGES=prebuilt)
 while [ $# -gt 0 ]; do
     case $1 in
         help | -h | --help) usage && exit ;;
-        --base=* | --podman=*) set -- "${1%%=*}" "${1#*=}" "${@:2}" && continue ;;
+        --base=* | --podman=* | --sign=*) set -- "${1%%=*}" "${1#*=}" "${@:2}" && continue ;;
         --untested) untested=true && shift && continue ;;
         --base) image_options+=(--build-arg "BASE=${2:-}") ;;
         --podman) podman=${2:-} ;;
+        --sign) key=${2:-} ;;
         *) packages_die "unknown option '$1'. See ./dev release --help." ;;
     esac
     [ -n "${2:-}" ] || packages_die "$1 requires a value"
@@ -64,7 +81,13 @@ expect_version CHANGELOG.md '## '
 command -v python3 >/dev/null || packages_ensure release
 $untested || tests/gate/run --check
 
+if ! packages_is_bookworm || [ "$(uname -m)" != x86_64 ]; then
+    packages_die "a release must be built on Debian 12 on x86-64. Programs built on a later version need a newer glibc than 2.34."
+fi
 packages_ensure release
+if [ -n "$key" ] && ! gpg --list-secret-keys "$key" >/dev/null 2>&1; then
+    packages_die "GnuPG has no secret key '$key'. Pass one that 'gpg --list-secret-keys' shows."
+fi
 helm=$(helm_path)
 
 work=$(mktemp -d)
@@ -80,16 +103,21 @@ echo "Building Keyway $version from commit $(git rev-parse --short HEAD)..."
 LC_ALL=C.UTF-8 ansible-galaxy collection build ansible --output-path "$output" </dev/null 2>&1 | cat
 # shellcheck source=tests/tools/build.sh
 . tests/tools/build.sh
-SOURCE_DATE_EPOCH=$(git log -1 --format=%ct) build_packages -DKEYWAY_RELEASE=ON
-cp build-package/packages/*.deb "$output"
+commit_time=$(git log -1 --format=%ct)
+SOURCE_DATE_EPOCH=$commit_time build_packages -DKEYWAY_RELEASE=ON
+collect build-package
+SOURCE_DATE_EPOCH=$commit_time tests/tools/arm64.sh package -DKEYWAY_RELEASE=ON
+collect build-arm64
 "$podman" build "${image_options[@]}" --tag "keyway:$version" .
 "$podman" save --output "$output/keyway-image_${version}_$(dpkg --print-architecture).tar" "keyway:$version"
 
 cd "$output"
 checksums=$(sha256sum -- *)
 echo "$checksums" >SHA256SUMS
+[ -z "$key" ] || gpg --local-user "$key" --armor --detach-sign SHA256SUMS
+"$work/source/tests/tools/apt_repository.sh" apt "$key" ./*.deb
 cd "$root"
 rm -rf build-release
 mv "$output" build-release
 echo "Built:"
-ls -1 build-release/*
+ls -1d build-release/*

@@ -1,0 +1,45 @@
+#!/usr/bin/env bash
+#
+# Builds for arm64 on a Debian 12 host, and runs the result under QEMU. The arm64 libraries and Redis are only unpacked, in
+# build-arm64/root/, so the host's packages do not change.
+#
+#   arm64.sh build [CMAKE-OPTION ...]     Build in build-arm64/
+#   arm64.sh package [CMAKE-OPTION ...]   Also put the archive and the Debian packages in build-arm64/packages/
+#   arm64.sh run COMMAND ...              Run a command that can execute arm64 programs
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+# shellcheck source=tests/tools/debian.sh
+. tests/tools/debian.sh
+# shellcheck source=tests/tools/build.sh
+. tests/tools/build.sh
+
+sysroot=$PWD/build-arm64/root
+
+build() {
+    packages_ensure portable
+    debian_architecture=arm64 debian_unpack bookworm-backports "$sysroot" install --download-only libc6-dev libuv1-dev \
+        libhiredis-dev libjemalloc-dev libssl-dev libjansson-dev libxxhash-dev liblua5.1-0-dev liblz4-dev libcmocka-dev \
+        libraft-dev/bookworm-backports redis-server
+    build_all build-arm64 --toolchain "$PWD/cmake/arm64.cmake" -DCMAKE_SYSROOT="$sysroot" -DKEYWAY_PORTABLE=ON "$@"
+}
+
+# The programs start each other, so the kernel must hand them to QEMU. Under systemd, qemu-user-static has arranged that.
+# Otherwise, register QEMU for this command only, in a user namespace, which requires Linux 6.7.
+run() {
+    export QEMU_LD_PREFIX=$sysroot
+    [ ! -e /proc/sys/fs/binfmt_misc/qemu-aarch64 ] || exec "$@"
+    exec unshare --map-root-user --mount sh -ec '
+        mount -t binfmt_misc none /proc/sys/fs/binfmt_misc
+        cat /usr/lib/binfmt.d/qemu-aarch64.conf >/proc/sys/fs/binfmt_misc/register
+        exec "$@"' sh "$@"
+}
+
+case ${1:-} in
+    build) build "${@:2}" ;;
+    package)
+        build "${@:2}"
+        build_pack build-arm64
+        ;;
+    run) run "${@:2}" ;;
+    *) packages_die "usage: arm64.sh build | package | run" ;;
+esac
