@@ -72,7 +72,7 @@ struct kw_process {
     struct kw_takeover *takeover;        /* borrowed; NULL unless this process has replaced another */
     bool paused;                         /* the other process of a hot restart accepts the clients */
     bool signaled, stopping;
-    _Atomic bool workers_done;
+    bool workers_done;
 };
 
 /* Publishes to the workers which of the announced proxies are unreachable. */
@@ -286,12 +286,17 @@ static void on_startup_timeout(uv_timer_t *timer) {
     accept_if_ready(process);
 }
 
+/* This message follows the last ones of the workers. */
+static void on_workers_done(struct kw_worker *worker KW_UNUSED, void *ctx) {
+    struct kw_process *process = ctx;
+    process->workers_done = true;
+}
+
 static void join_workers(void *arg) {
     struct kw_process *process = arg;
     KW_ASSERT(process->stopping);
     for (unsigned i = 0; i < process->server.worker_count; i++) kw_worker_loop_join(&process->server.workers[i]);
-    atomic_store(&process->workers_done, true);
-    uv_async_send(&process->server.mailbox.wakeup);
+    kw_mailbox_call(&process->server.mailbox, on_workers_done, process);
 }
 
 static void on_discovery_closed(void *ctx) {
@@ -306,14 +311,13 @@ static void on_meta_sync_closed(void *ctx) {
 
 static void on_wakeup(uv_async_t *handle) {
     struct kw_process *process = handle->data;
-    bool done = atomic_load(&process->workers_done); /* read first, so that their last messages are drained */
+    kw_mailbox_run(&process->server.mailbox, NULL); /* before the flag is read; see kw_server_refresh_topology() */
     if (atomic_exchange(&process->server.refresh_requested, false) && process->discovery && !process->stopping) {
         unsigned slot = atomic_exchange(&process->server.redirected_slot, 0);
         if (slot) kw_discovery_prefer_owner(process->discovery, slot - 1);
         kw_discovery_refresh_soon(process->discovery);
     }
-    kw_mailbox_run(&process->server.mailbox, NULL);
-    if (!done || uv_is_closing((uv_handle_t *)handle)) return;
+    if (!process->workers_done || uv_is_closing((uv_handle_t *)handle)) return;
     kw_admin_status_close(process->status);
     kw_user_store_close(process->server.user_store);
     if (process->server.meta_sync) {

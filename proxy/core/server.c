@@ -12,9 +12,17 @@ struct kw_users *kw_server_users(struct kw_server *server) {
     return users;
 }
 
+/*
+ * uv_async_send() returns early if a relaxed load shows a pending wakeup. On arm64, that load can overtake the store of
+ * the flag, so the main thread could end that wakeup without seeing the request. The mailbox's lock orders the two.
+ */
 void kw_server_refresh_topology(struct kw_server *server) {
     /* Coalesce wakeups until the main thread has cleared the flag. */
-    if (!atomic_exchange(&server->refresh_requested, true)) uv_async_send(&server->mailbox.wakeup);
+    if (atomic_exchange(&server->refresh_requested, true)) return;
+
+    uv_mutex_lock(&server->mailbox.lock);
+    uv_async_send(&server->mailbox.wakeup);
+    uv_mutex_unlock(&server->mailbox.lock);
 }
 
 void kw_server_free_handle_data(uv_handle_t *handle) {

@@ -80,11 +80,12 @@ static unsigned shard_of(void *ctx, unsigned slot) {
 
 static enum kw_txn_locking check_locking(void *ctx, const char **reason) {
     const struct kw_server *server = ((struct kw_worker *)ctx)->server;
+    bool is_known = server->may_lock_known; /* read first, because the main thread sets it after `may_lock` */
     if (server->may_lock) return KW_TXN_LOCKING_AVAILABLE;
     if (!server->meta_sync) {
         *reason =
             "Cross-slot writes require the metadata service: set 'meta-nodes', or give the keys a common hash tag.";
-    } else if (!server->may_lock_known) {
+    } else if (!is_known) {
         *reason = "The proxy has not reached the metadata service yet. Check it with `keyway-cli status`.";
         return KW_TXN_LOCKING_UNKNOWN;
     } else {
