@@ -89,8 +89,10 @@ _Static_assert(KW_RAFT_HEARTBEAT_MS < KW_RAFT_ELECTION_MIN_MS,
 #define KW_FAILOVER_EXPIRE_MS 300
 /* A bound on the time from planning a TAKEOVER to its execution. */
 #define KW_FAILOVER_TAKEOVER_DELAY_MS (KW_FAILOVER_QUORUM_READ_MS + KW_FAILOVER_EXPIRE_MS)
-/* The leader waits this long before it lifts a useless fence, or abandons an unresponsive replica. */
+/* The leader waits this long before it lifts a useless fence. */
 #define KW_FAILOVER_GIVE_UP_MS 5000
+/* It abandons an unresponsive replica this long after the last TAKEOVER. */
+#define KW_FAILOVER_ABANDON_MS 5500
 /* A script that repairs a role or a claim has no effect if it arrives later than this. */
 #define KW_FAILOVER_REPAIR_EXPIRE_MS 500
 /* How long the failure detector still reports a restarted primary as gone. */
@@ -102,8 +104,8 @@ _Static_assert(KW_FAILOVER_REVOKED_AGE_MS + KW_FAILOVER_TAKEOVER_DELAY_MS < KW_L
                "a replica must not renew the old primary's lease while a TAKEOVER is in flight");
 _Static_assert(KW_FAILOVER_QUORUM_READ_MS < KW_FAILOVER_EXPIRE_MS,
                "the deadline of a TAKEOVER counts from the start of the quorum read");
-_Static_assert(KW_FAILOVER_GIVE_UP_MS > KW_FAILOVER_TAKEOVER_DELAY_MS,
-               "one replica's TAKEOVER must have expired before the leader chooses another replica");
+_Static_assert(KW_FAILOVER_ABANDON_MS > KW_FAILOVER_TAKEOVER_DELAY_MS + KW_REDIS_ELECTION_MS,
+               "one replica's TAKEOVER or election must have expired before the leader chooses another replica");
 _Static_assert(KW_FAILOVER_GIVE_UP_MS > KW_SYNC_EXTENSION_MS, "the leader must not give up while it waits out a lease");
 _Static_assert(KW_FAILOVER_RESTARTED_MS < KW_REDIS_WRITABLE_DELAY_MS,
                "a restarted primary must not count as gone once it can accept writes");

@@ -416,7 +416,11 @@ static bool ensure_isolated(struct kw_failover_next *next, const struct kw_failo
     return false;
 }
 
-/* Raises an epoch that TAKEOVER has left too low (see ensure_epoch_known), but only early in the step. */
+/*
+ * Raises an epoch that TAKEOVER has left too low, but only early in the step. BUMP has no effect until the candidate
+ * hears of a higher epoch, so it would only prolong the outage once ensure_epoch_known() has waited for that in vain.
+ * meta/failover/claims.c then raises the epoch after the failover.
+ */
 static bool ensure_epoch_raised(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned to) {
     if (input->progress.epoch > highest_epoch(input)) return true;
     if (is_primary(input, to)) return true; /* the slot map already has the promotion */
@@ -447,7 +451,8 @@ static void complete(struct kw_failover_next *next, const struct kw_failover_inp
  *   2. The leader takes it for dead, and promotes a second replica.
  *
  * If the first one was promoted, its order reaches the slot map during the wait, through the nodes that obey it
- * (unrecorded_order.c). Otherwise, any TAKEOVER in its socket expires.
+ * (unrecorded_order.c). Otherwise, any TAKEOVER in its socket expires. So does an election, which the leader must
+ * assume, because the reply that reports it may have been lost.
  */
 static bool is_lost(const struct kw_failover_input *input, unsigned to) {
     enum kw_health health = input->nodes[to].health;
@@ -455,7 +460,7 @@ static bool is_lost(const struct kw_failover_input *input, unsigned to) {
     if (health != KW_HEALTH_UNRESPONSIVE) return false;
 
     if (is_primary(input, to)) return true; /* it was promoted, and now needs a failover of its own */
-    return takeover_age_ms(input) >= KW_FAILOVER_GIVE_UP_MS;
+    return takeover_age_ms(input) >= KW_FAILOVER_ABANDON_MS;
 }
 
 /* The candidate may have taken over just before it failed. Waits for INFO that would show the demotion of `from`. */

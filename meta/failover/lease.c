@@ -40,7 +40,8 @@ enum {
 struct grant {
     const char *argv[GRANT_ARGS + PEERS_MAX];
     int argc, members;
-    uint32_t tag; /* identifies the peers, the members and the epoch; never 0 */
+    int first_peer; /* an index of `argv` */
+    uint32_t tag;   /* identifies the peers, the members and the epoch; never 0 */
 };
 
 /* Appends the replicas of `primary` other than `except`. The members come first. */
@@ -54,14 +55,14 @@ static void add_peers(struct grant *grant, const struct kw_map *map, const struc
     }
 
     for (int i = shards->first[primary]; i >= 0; i = shards->next[i]) {
-        if (grant->argc >= PEERS_MAX) break;
+        if (grant->argc - grant->first_peer >= PEERS_MAX) break;
         if (i == except || map->nodes[i].sync != KW_SYNC_OUT) continue;
         grant->argv[grant->argc++] = map->nodes[i].id;
     }
 }
 
 static struct grant describe_grant(const struct kw_map *map, const struct kw_failover_shards *shards, int index) {
-    struct grant grant = {.argv = {KW_LEASE_COMMAND, "GRANT"}, .argc = GRANT_ARGS};
+    struct grant grant = {.argv = {KW_LEASE_COMMAND, "GRANT"}, .argc = GRANT_ARGS, .first_peer = GRANT_ARGS};
     add_peers(&grant, map, shards, index, -1);
 
     grant.tag = kw_fnv1a_step(KW_FNV1A_INIT, (uint32_t)map->nodes[index].config_epoch);
@@ -335,7 +336,7 @@ void kw_failover_lease_prepare(const struct kw_failover *failover) {
         return;
     }
 
-    struct grant grant = {.argv = {KW_LEASE_COMMAND, "PREPARE"}, .argc = PREPARE_ARGS};
+    struct grant grant = {.argv = {KW_LEASE_COMMAND, "PREPARE"}, .argc = PREPARE_ARGS, .first_peer = PREPARE_ARGS};
     grant.argv[grant.argc++] = failover->op.from;
     struct kw_failover_shards shards;
     kw_failover_shards_init(&shards, map);

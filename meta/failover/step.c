@@ -305,9 +305,9 @@ bool kw_failover_step_send(struct kw_failover *failover, const char *id, enum kw
 
 /* Returns true if TAKEOVER was sent. */
 static bool take_over_unless_stale(struct kw_failover *failover) {
-    uint64_t version = failover->op_version;
+    /* A record that was committed during the read may name another replica, which the planner has not checked. */
     kw_failover_tracker_load_op(failover);
-    if (version != failover->op_version) return false;
+    if (!is_step_current(failover)) return false;
 
     /*
      * The planner saw that the old primary was paused or had no lease, and both last only for a while. After a slow
@@ -339,6 +339,7 @@ bool kw_failover_step_promote(struct kw_failover *failover) {
     KW_ASSERT(failover->op.step == KW_FAILOVER_PROMOTE);
 
     failover->step_started_ms = kw_clock_ms();
+    failover->step_op_version = failover->op_version;
     int err = kw_authority_confirm(failover->authority, on_confirmed, failover);
     if (err) return false;
     failover->task.refs++;

@@ -84,7 +84,8 @@ local function reopen_window()
 end
 
 -- Marks the slots whose keys have begun to arrive as importing again. Redis 8.8 would hide them from SCAN and KEYS, and
--- from the count.
+-- from the count. Hidden copies count too, even if ACCEPT has not run (see docs/reference/known-issues.md). One of them may
+-- be all that is left of a large key, and only the mark protects it from a flush of another database.
 local function accept_window()
   for slot in string.gmatch(window, '%d+') do
     local is_marked = redis.pcall('CLUSTER', 'SETSLOT', slot, 'IMPORTING', target).ok

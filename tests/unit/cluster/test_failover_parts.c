@@ -73,6 +73,24 @@ static void test_failover_is_not_canceled_during_an_election(void **state) {
     assert_int_equal(next.action, KW_DO_RESUME);
 }
 
+static void test_unresponsive_candidate_is_kept_while_it_can_win_an_election(void **state) {
+    (void)state;
+    struct kw_node_info info = {.role = "master"};
+    struct kw_failover_node nodes[] = {
+        {.id = ID_A, .slots = KW_SLOT_COUNT, .health = KW_HEALTH_UP, .info = &info, .info_ms = 7000},
+        {.id = ID_B, .health = KW_HEALTH_UNRESPONSIVE, .health_ms = 3000},
+    };
+    struct kw_failover_op op = {.reason = KW_FAILOVER_PLANNED, .step = KW_FAILOVER_PROMOTE, .from = ID_A, .to = ID_B};
+    struct kw_failover_input input = {.now_ms = 7300, .nodes = nodes, .count = 2, .op = &op};
+    input.progress = (struct kw_failover_progress){.since_ms = 1000, .takeover_ms = 2000};
+    struct kw_failover_next next;
+    kw_failover_plan(&next, &input);
+    assert_int_equal(next.action, KW_DO_ALARM);
+    input.now_ms = 7500;
+    kw_failover_plan(&next, &input);
+    assert_int_equal(next.action, KW_DO_RESUME);
+}
+
 static void test_canceled_failover_resumes_a_busy_primary(void **state) {
     (void)state;
     struct kw_node_info info = {.role = "slave", .link = "up", .priority = 100};
@@ -538,6 +556,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_pause_covers_all_but_restarted_primaries),
         cmocka_unit_test(test_failover_is_not_canceled_during_an_election),
+        cmocka_unit_test(test_unresponsive_candidate_is_kept_while_it_can_win_an_election),
         cmocka_unit_test(test_canceled_failover_resumes_a_busy_primary),
         cmocka_unit_test(test_operation_round_trips),
         cmocka_unit_test(test_operation_ignores_unknown_fields),
