@@ -368,7 +368,10 @@ void kw_fence_apply(bool after_stall, uint64_t now_ms) {
         return;
     }
 
-    /* A pause ends without a drop only if the node table could not be read. */
+    /*
+     * A pause ends without a drop only if CLUSTER has been renamed, which the health checks report. A longer pause
+     * would not make that command work, and would block the leader too.
+     */
     bool pause_is_over = fence.state == FENCE_PAUSED && now_ms >= fence.drop_ms;
     if (fence.state == FENCE_OPEN || pause_is_over) enter(FENCE_REJECTING);
 }
@@ -401,7 +404,10 @@ static bool settle_dropped_slots(bool replica) {
 }
 
 void kw_fence_lift(bool replica) {
-    if (fence.state == FENCE_OPEN) return;
+    if (fence.state == FENCE_OPEN) {
+        rejoin_bus(); /* in case the server has refused that */
+        return;
+    }
 
     bool is_settled = settle_dropped_slots(replica);
     if (!is_settled) return; /* the next iteration of the event loop tries again */
