@@ -356,7 +356,7 @@ class Run(failover.Run):
             for key in node("KEYS", "*") if row["role"] == "primary" else []:
                 if key in seen:
                     found.append("%r is on both %s and %s" % (key, seen[key], node.addr))
-                elif key.startswith(b"keyway:") and (not key.startswith(b"keyway:{") or b"}cop" in key):
+                elif key.startswith(b"keyway:") and (not key.startswith(b"keyway:{") or b"}cop" in key or key.endswith(b"}backup")):
                     found.append("the internal key %r remains" % key)
                 seen[key] = node.addr
         return found

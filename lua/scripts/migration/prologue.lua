@@ -4,8 +4,7 @@
 -- The source keeps two records of the batch in flight (see docs/decisions/0022-migrate-batch-locks.md):
 --
 --   keyway:{TAG}batch    The lock hash, in each slot of the batch. The module rejects commands on the keys that are its fields.
---   keyway:fence:{TAG}   The backup key, a hash in the window's first slot. It borrows the reserved prefix of fencing
---                        tokens, which hides it from clients.
+--   keyway:{TAG}backup   The backup key, a hash in the window's first slot.
 --
 -- The backup key has a field for each key of the batch. Its value tells repair.lua what to do on the target:
 --

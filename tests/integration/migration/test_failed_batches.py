@@ -10,6 +10,7 @@ import pytest
 import harness
 import link_faults
 from harness import wait_until
+from held_transactions import ENTER_AND_CALL
 from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
 from migration_harness import UNCROWDED_KEYS, reserved, set_gossip
 from notifications import Subscriber
@@ -182,8 +183,8 @@ class FailedBatches(harness.ProxyTest):
         self.start_slowly("unconfirmed")
         self.deny(self.target, "wait")
         wait_until(lambda: self.target.error_count("NOPERM"), 30, "the confirmation to fail")
-        (backup,) = self.source("KEYS", "keyway:fence:*")
-        names = [name for name in self.source("HKEYS", backup) if name.startswith(b"{unconfirmed}")]
+        (backup,) = self.source("KEYS", "keyway:{*}backup")
+        names = [name for name in self.source("EVAL", ENTER_AND_CALL, 0, "HKEYS", backup) if name.startswith(b"{unconfirmed}")]
         self.send_and_wait(self.source, *(("DEL", name) for name in names))
         replica = self.wait_replicated(self.target)
         self.target.kill()

@@ -8,6 +8,7 @@ import shutil
 
 import harness
 from harness import wait_until
+from held_transactions import ENTER_AND_CALL
 from meta_harness import SECRET, MetaCluster, pairs
 
 KEYS = 30000
@@ -94,8 +95,8 @@ class Throttling(harness.ProxyTest):
         self.target("ACL", "SETUSER", self.target.user, "-wait")
         self.addCleanup(self.target, "ACL", "SETUSER", self.target.user, "+wait")
         wait_until(lambda: self.target.error_count("NOPERM"), 30, "the confirmation to fail")
-        (backup_key,) = self.source("KEYS", "keyway:fence:*")
-        values = self.source("HVALS", backup_key)
+        (backup_key,) = self.source("KEYS", "keyway:{*}backup")
+        values = self.source("EVAL", ENTER_AND_CALL, 0, "HVALS", backup_key)
         if set(values) <= {b"locked", b"?"}:  # this batch has timed out, so its keys are still on the source
             left = self.source("DBSIZE")
             self.target("ACL", "SETUSER", self.target.user, "+wait")
