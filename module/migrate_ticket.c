@@ -24,8 +24,19 @@ static bool parse_ticket(const rm_string *string, uint64_t *ticket) {
     return *ticket >> 61 == 1;
 }
 
+static bool is_current(uint64_t ticket) {
+    return tickets[ticket % KW_SLOT_COUNT] == ticket;
+}
+
+static int check_command(rm_context *context, const rm_string *text) {
+    uint64_t ticket;
+    if (!parse_ticket(text, &ticket)) return rm.ReplyWithError(context, "ERR invalid ticket");
+    return rm.ReplyWithLongLong(context, is_current(ticket));
+}
+
 int kw_migrate_ticket_command(rm_context *context, rm_string **argv, int argc) {
     uint64_t ticket;
+    if (argc == 3 && kw_text_is(kw_text_of(argv[1]), "check")) return check_command(context, argv[2]);
     if (argc != 2) return rm.WrongArity(context);
     if (kw_text_is(kw_text_of(argv[1]), "keep")) {
         kw_atomic_migration_replace_last_job(context);
@@ -47,8 +58,7 @@ bool kw_migrate_ticket_filter_select(rm_command *command) {
     if (!parse_ticket(rm.CommandFilterArgGet(command, 1), &ticket)) return false;
 
     /* An old ticket closes the connection. After a mere error, the server would still restore the keys that follow. */
-    bool is_current = tickets[ticket % KW_SLOT_COUNT] == ticket;
-    if (is_current)
+    if (is_current(ticket))
         kw_argument_replace(command, 1, KW_TEXT("0"));
     else
         kw_argument_replace(command, 0, KW_TEXT("QUIT"));

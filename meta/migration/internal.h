@@ -311,6 +311,8 @@ void kw_migration_mark_window(struct kw_migration *mig);
 void kw_migration_repair_accept_window(struct kw_migration *mig);
 /* Tells the target who owns the window's slots, if it does not know. */
 void kw_migration_repair_unknown_slots(struct kw_migration *mig);
+/* Starts a call of repair.lua on the target, with `extra_ms` added to its deadline. The caller appends the fields. */
+struct kw_node_command kw_migration_repair_script(struct kw_migration *mig, unsigned extra_ms);
 
 /* ---- batch.c: LOCK, SEND, FORGET, UNLOCK and CLEAR */
 

@@ -188,7 +188,7 @@ static void apply(struct kw_migration *mig, const struct kw_migration_part *part
 
 /* Renames the copies of the keys that the source has deleted. After a failure, ACCEPT does so from the backup key. */
 static void install(struct kw_migration *mig, const redisReply *reply) {
-    struct kw_node_command call = kw_migration_step_script(mig, &mig->to, kw_lua_migration_repair, 0);
+    struct kw_node_command call = kw_migration_repair_script(mig, 0);
     for (size_t i = REPLY_FIELDS; i < reply->elements; i++)
         kw_node_command_arg(&call, reply->element[i]->str, reply->element[i]->len);
     mig->keys += (reply->elements - REPLY_FIELDS) / 2;

@@ -89,7 +89,7 @@ static bool on_committed(struct kw_migration *mig, const redisReply *reply) {
 
     const redisReply *kept = reply->element[SENT_KEPT]; /* a string that holds a RESP array of names */
     if (kw_redis_reply_text_is(kept, "*0\r\n")) return true;
-    struct kw_node_command call = kw_migration_step_script(mig, &mig->to, kw_lua_migration_repair, 0);
+    struct kw_node_command call = kw_migration_repair_script(mig, 0);
     kw_node_command_text(&call, "");
     kw_node_command_arg(&call, kept->str, kept->len);
     kw_migration_step_send_asking(mig, &call, on_repaired);

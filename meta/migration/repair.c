@@ -82,13 +82,26 @@ void kw_migration_repair_begin_window(struct kw_migration *mig) {
 
 /* ---- ACCEPT */
 
+/*
+ * No leader waits out the extra time of a large repair, so the script also checks the attempt's ticket. Otherwise:
+ *
+ *   1. A repair lists a key as unsent, and is delayed on its way to the target.
+ *   2. The next attempt makes its own repair, and moves that key.
+ *   3. The first repair arrives before its deadline, and deletes the key.
+ */
+struct kw_node_command kw_migration_repair_script(struct kw_migration *mig, unsigned extra_ms) {
+    struct kw_node_command call = kw_migration_step_script(mig, &mig->to, kw_lua_migration_repair, extra_ms);
+    kw_node_command_number(&call, mig->sending.ticket);
+    return call;
+}
+
 static void repair(struct kw_migration *mig) {
     if (mig->repairs.count > 0) {
         unsigned transfer_ms =
             mig->repairs.bytes.len > LARGE_REPAIR_BYTES ? kw_migration_block_ms(mig->op.large_bytes) : 0;
         kw_log(KW_LOG_NOTICE, "migration: Repairing %u key%s that may be missing or incomplete on the target shard.",
                mig->repairs.count / 2, mig->repairs.count == 2 ? "" : "s");
-        struct kw_node_command call = kw_migration_step_script(mig, &mig->to, kw_lua_migration_repair, transfer_ms);
+        struct kw_node_command call = kw_migration_repair_script(mig, transfer_ms);
         kw_node_command_append(&call, &mig->repairs);
         kw_migration_step_send_asking(mig, &call, kw_migration_step_check_reply);
     }

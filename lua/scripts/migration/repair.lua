@@ -1,9 +1,13 @@
 -- On the target: applies the fields of the source's backup key. The batch is locked, so no client has used its keys here.
--- ARGV: deadline, then the name and the value of each field. prologue.lua describes the values.
+-- ARGV: deadline, the attempt's ticket or 0, then the name and the value of each field. prologue.lua describes the values.
 --#include ../events
 
 return with_marker('mute', function()
   --#include prologue
+
+  if ARGV[2] ~= '0' and redis.call('KW.IMPORT', 'CHECK', ARGV[2]) == 0 then
+    return redis.error_reply('ERR the ticket of this migration is no longer valid')
+  end
 
   -- A time in the past would delete the key without an "expired" event, so such a key expires just after this script.
   local function set_expiry(key, expires_at)
@@ -33,7 +37,7 @@ return with_marker('mute', function()
     end
   end
 
-  for i = 2, #ARGV, 2 do
+  for i = 3, #ARGV, 2 do
     local key, value = ARGV[i], ARGV[i + 1]
     local expires_at, copy = value:match('^%-?%d+'), value:match('^%S+ (keyway:{.*)')
     if value == '?' then

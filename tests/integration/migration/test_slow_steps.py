@@ -15,6 +15,7 @@ LATE_S = 1.4  # longer than any deadline of a script
 EXPIRES_AT = 4000000000000
 # The delimiters keep these from matching the permission check.
 RESTORE, IMPORT, FIX_EXPIRY = b"\nRESTORE-ASKING\r", b"\nIMPORTING\r", b"'PEXPIREAT'"
+REPAIR = b"'ABSTTL'"
 HOLD, TICKET, LIST_CLIENTS, LIST_NODES = b"\nhold \r", b"\nKW.IMPORT\r", b"\nnormal\r", b"\nNODES\r"
 
 
@@ -23,9 +24,12 @@ class StepRelay(DelayRelay):
 
     def __init__(self, port):
         self.delays = {}
+        self.last_repair = None
         super().__init__(port, 0)
 
     def delay_of(self, data):
+        if REPAIR in data:
+            self.last_repair = data
         return sum(next(delays, 0) for text, delays in self.delays.items() if text in data)
 
 
@@ -94,6 +98,23 @@ class SlowSteps(harness.ProxyTest):
         self.wait_finished()
         self.migrate("n", {})
         self.assertEqual(self.target("GET", "j"), b"kept")
+
+    def test_a_repair_of_an_earlier_attempt_deletes_nothing(self):
+        """A large repair has a deadline that outlasts the next attempt."""
+        repairs = []
+
+        def fail_two_batches():
+            yield LATE_S
+            repairs.append(self.relay.last_repair)
+            yield LATE_S
+
+        self.migrate("k23", {RESTORE: fail_two_batches()})
+        script = repairs[0][re.search(rb"\*\d+\r\n\$4\r\nEVAL\r", repairs[0]).start() :]
+        with self.target.client() as c:
+            c.send(re.sub(rb"\n\d{16}\r", b"\n%d\r" % (EXPIRES_AT * 1000), script))
+            reply = c.read()
+        self.assertEqual(self.target("GET", "k23"), b"kept")
+        self.assertError(reply, "ERR the ticket")
 
     def test_a_paused_leader_does_not_send_a_batch_that_its_successor_repairs(self):
         """The successor has read that the source still has the key, and is about to delete the target's copy."""
