@@ -58,6 +58,7 @@ def contents(server):
             values = c.pipeline([[key if word is None else word for word in command] for key, (command, _) in zip(keys, readers)])
             for key, (_, parse), value, ttl in zip(keys, readers, values, c.pipeline([("PEXPIRETIME", key) for key in keys])):
                 assert value is not None, "%r has vanished while it was read" % key
+                assert not isinstance(value, harness.ReplyError), "cannot read %r: %s" % (key, value)
                 found[number, key] = parse(value), ttl
     return found
 
