@@ -60,8 +60,10 @@ static void sweep(const struct kw_import_source *source, struct kw_import_key *c
         freeReplyObject(reply);
     }
     if (source->phase == KW_IMPORT_COMPARE_SWEEP) kw_import_suspects_find(missing, found);
-    for (unsigned i = 0; source->phase == KW_IMPORT_SWEEP && i < found; i++)
-        kw_import_tracking_invalidate(missing[i], false);
+    for (unsigned i = 0; source->phase == KW_IMPORT_SWEEP && i < found; i++) {
+        /* The stream deletes a tracked key. Queuing an emptied list would also queue those that it feeds. */
+        if (kw_import_tracking_find(missing[i]) == NULL) kw_import_tracking_invalidate(missing[i], false);
+    }
 }
 
 /* Returns the original of a key on the target. Deletes a copy whose name the mapping no longer allows. */

@@ -58,6 +58,7 @@ struct kw_rebuild {
     const struct kw_rebuild_type *type;
     struct kw_rebuild_stream *stream; /* owned; may be NULL */
     struct kw_rebuild_board *board;   /* likewise */
+    struct kw_import_key *feeder;     /* likewise; another list that moves its elements to the end of this one */
     struct kw_rebuild_list list;
     size_t size;             /* the key's memory usage in bytes */
     size_t position, length; /* elements copied so far, and in total if `in_parts`; bytes for a string */

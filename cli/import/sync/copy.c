@@ -290,11 +290,65 @@ static void show_parts(const struct kw_rebuild *job) {
                               (kw_clock_ms() - job->begun_ms) * (total - done) / done / 1000 + 1);
 }
 
+/* Queues the key again unless its copy is complete. */
+static void end_job(struct kw_rebuild *job) {
+    if (!job->done && job->only_groups) kw_import_tracking_queue(job->key, job->key->is_late);
+    if ((!job->done && !job->only_groups) || kw_import_job_failed(job->key->source->job)) requeue(job->key);
+    kw_import_key_free(job->feeder);
+    kw_str_deinit(&job->read);
+    freeReplyObject(job->saved);
+    kw_rebuild_stream_free(job->stream);
+    kw_rebuild_board_free(job->board);
+    struct kw_import_key *own = job->follow != NULL ? kw_import_tracking_find(job->key) : NULL;
+    if (own != NULL && own->rebuild == job) requeue(job->key); /* the copy is partial */
+}
+
+/* Takes the reply to MEMORY USAGE. */
+static size_t size_of(const redisReply *usage) {
+    return (size_t)kw_redis_reply_int(usage, kw_redis_reply_is(usage, REDIS_REPLY_NIL) ? 0 : UNKNOWN_BYTES);
+}
+
+/* Starts a job for the list's feeder, with a key that the caller frees. Returns false if one round cannot copy it. */
+static bool start_feeder(struct kw_rebuild *job, const struct kw_rebuild *list) {
+    const struct kw_import_key *key = list->feeder;
+    if (key == NULL || key->from != list->key->from) return false;
+    if (key->source->formats_differ) return false;
+
+    size_t size = size_of(kw_import_source_ask(key->source, key->from, "MEMORY USAGE %b", key->name, key->len));
+    if (size >= KW_REBUILD_PART_BYTES) return false;
+
+    *job = (struct kw_rebuild){.key = kw_import_key_duplicate(key), .size = size};
+    requeue(job->key);
+    kw_rebuild_value_start(job);
+    return true;
+}
+
+/*
+ * Copies a large list's feeder with each part, so that both are exact at the same offset after the last one. Otherwise:
+ *
+ *   1. A queue is complete, and the list of its active jobs is copied next.
+ *   2. Before that, LMOVE returns a job to the queue. The target lacks that element, so the queue is copied again.
+ *   3. During that copy, a job moves the other way, so the active jobs must be copied again too.
+ *
+ * `jobs` has room for one more job. Returns true if the batch needs another round.
+ */
+static bool run_round_with_feeder(struct kw_import_source *source, struct kw_rebuild *jobs, unsigned count) {
+    struct kw_rebuild *feeder = &jobs[count];
+    bool has_feeder = start_feeder(feeder, &jobs[0]);
+    if (!has_feeder) return run_round(source, jobs, count);
+
+    KW_ASSERT(count == 1); /* a large key has a batch of its own */
+    (void)run_round(source, jobs, count + 1);
+    end_job(feeder);
+    kw_import_key_free(feeder->key);
+    return !jobs[0].done;
+}
+
 /* Returns true if the batch is a large key whose parts were spoiled. */
 static bool copy_batch(struct kw_import_source *source, struct kw_import_key *const *keys, const size_t *sizes,
                        unsigned count, unsigned attempt) {
     KW_ASSERT(count > 0);
-    struct kw_rebuild *jobs = kw_calloc(count, sizeof(*jobs));
+    struct kw_rebuild *jobs = kw_calloc(count + 1, sizeof(*jobs));
     for (unsigned i = 0; i < count; i++) {
         jobs[i] = (struct kw_rebuild){.key = keys[i], .size = sizes[i], .begun_ms = kw_clock_ms()};
         jobs[i].only_groups = kw_import_tracking_find(keys[i]) != NULL;
@@ -304,37 +358,40 @@ static bool copy_batch(struct kw_import_source *source, struct kw_import_key *co
         kw_rebuild_value_start(&jobs[i]);
     }
     if (jobs[0].size >= KW_IMPORT_LARGE_BYTES && kw_import_job_may_continue(source->job)) announce_large_key(&jobs[0]);
-    while (kw_import_job_may_continue(source->job) && run_round(source, jobs, count)) show_parts(&jobs[0]);
-    for (struct kw_rebuild *job = jobs; job < jobs + count; job++) {
-        if (!job->done && job->only_groups) kw_import_tracking_queue(job->key, job->key->is_late);
-        if ((!job->done && !job->only_groups) || kw_import_job_failed(source->job)) requeue(job->key);
-        kw_str_deinit(&job->read);
-        freeReplyObject(job->saved);
-        kw_rebuild_stream_free(job->stream);
-        kw_rebuild_board_free(job->board);
-        struct kw_import_key *own = job->follow != NULL ? kw_import_tracking_find(job->key) : NULL;
-        if (own != NULL && own->rebuild == job) requeue(job->key); /* the copy is partial */
-    }
+    while (kw_import_job_may_continue(source->job) && run_round_with_feeder(source, jobs, count)) show_parts(&jobs[0]);
+    for (unsigned i = 0; i < count; i++) end_job(&jobs[i]);
     bool spoiled = jobs[0].spoiled;
     kw_free(jobs);
     return spoiled;
 }
 
+/* Returns true if an earlier batch of the page has already copied the key, as the feeder of a large list. */
+static bool is_copied_since(const struct kw_import_key *key, bool was_tracked) {
+    const struct kw_import_key *own = kw_import_tracking_find(key);
+    return !was_tracked && own != NULL && own->state == KW_IMPORT_EXACT;
+}
+
 void kw_import_copy_keys(struct kw_import_source *source, struct kw_import_key *const *keys, unsigned count) {
     size_t sizes[KW_IMPORT_PAGE];
+    bool was_tracked[KW_IMPORT_PAGE];
     KW_ASSERT(count <= KW_IMPORT_PAGE);
     for (unsigned i = 0; i < count; i++)
         (void)redisAppendCommand(keys[i]->from, "MEMORY USAGE %b", keys[i]->name, keys[i]->len);
     for (unsigned i = 0; i < count; i++) {
         redisReply *reply = kw_import_source_reply(keys[i]);
-        sizes[i] = (size_t)kw_redis_reply_int(reply, kw_redis_reply_is(reply, REDIS_REPLY_NIL) ? 0 : UNKNOWN_BYTES);
+        sizes[i] = size_of(reply);
+        was_tracked[i] = kw_import_tracking_find(keys[i]) != NULL;
         freeReplyObject(reply);
     }
     for (unsigned from = 0, to; from < count; from = to) {
-        size_t bytes = sizes[from];
-        for (to = from + 1;
-             to < count && keys[to]->from == keys[from]->from && bytes + sizes[to] <= KW_IMPORT_BATCH_BYTES; to++)
+        to = from + 1;
+        if (is_copied_since(keys[from], was_tracked[from])) continue;
+
+        for (size_t bytes = sizes[from]; to < count; to++) {
             bytes += sizes[to];
+            if (keys[to]->from != keys[from]->from || bytes > KW_IMPORT_BATCH_BYTES) break;
+            if (is_copied_since(keys[to], was_tracked[to])) break;
+        }
         /* The last resort reads the value with one command, which blocks the source. */
         for (unsigned attempt = 1; copy_batch(source, keys + from, sizes + from, to - from, attempt);) attempt++;
     }

@@ -202,6 +202,14 @@ static bool is_exact(struct kw_import_source *source, int database, struct kw_ar
     return key != NULL && key->state == KW_IMPORT_EXACT;
 }
 
+/* See run_round_with_feeder() in copy.c. */
+static void note_feeder(struct kw_rebuild *list, int database, struct kw_arg name) {
+    struct kw_import_source *source = list->key->source;
+    if (list->feeder != NULL) return;
+    if (kw_import_tracking_find_name(source, (unsigned)database, name) != NULL) return;
+    list->feeder = kw_import_key_new(source, (unsigned)database, name);
+}
+
 /* Splits LMOVE or RPOPLPUSH, because the lists may be in different slots. The target's reply supplies the element. */
 static void replay_list_move(struct kw_import_source *source, int database, const struct kw_arg *argv, size_t argc) {
     bool from_left = argc == 5 && kw_arg_is(&argv[3], "left"), to_left = argc != 5 || kw_arg_is(&argv[4], "left");
@@ -210,6 +218,7 @@ static void replay_list_move(struct kw_import_source *source, int database, cons
     struct kw_import_key *to = kw_import_tracking_find_name(source, (unsigned)database, argv[2]);
     bool is_partial = to != NULL && to->rebuild != NULL && to->rebuild->is_list;
     if (is_partial && !to_left) { /* a later part has the element */
+        note_feeder(to->rebuild, database, argv[1]);
         replay(source, database, pop, KW_ARRAY_LEN(pop), 1U << 1);
         replay(source, database, push, KW_ARRAY_LEN(push), 1U << 1);
     } else if (is_partial && is_exact(source, database, argv[1])) {
@@ -307,11 +316,25 @@ static void queue_if_hot(struct kw_import_source *source, int database, struct k
         kw_import_tracking_invalidate(key, kw_import_source_is_late(source));
 }
 
+static bool names_large_key(struct kw_import_source *source, int database, const struct kw_key_positions *keys,
+                            const struct kw_arg *argv) {
+    for (unsigned i = 0; i < keys->count; i++) {
+        const struct kw_import_key *key = kw_import_tracking_find_name(source, (unsigned)database, argv[keys->pos[i]]);
+        if (key != NULL && key->size >= KW_IMPORT_LARGE_BYTES) return true;
+    }
+    return false;
+}
+
 /* Returns false if the command cannot be replayed on any key. */
 static bool try_replay(struct kw_import_source *source, int database, const struct kw_command *command,
                        const struct kw_key_positions *keys, const struct kw_arg *argv, size_t argc) {
     if (database == KW_IMPORT_UNKNOWN) return false;
-    for (unsigned i = 0; source->is_behind && i < keys->count; i++) queue_if_hot(source, database, argv[keys->pos[i]]);
+
+    /* If a small list were queued, its next move to a large one would queue that too. */
+    if (source->is_behind && !names_large_key(source, database, keys, argv)) {
+        for (unsigned i = 0; i < keys->count; i++) queue_if_hot(source, database, argv[keys->pos[i]]);
+    }
+
     if (keys->count == 1 && command->flags & KW_CMD_WRITE &&
         kw_import_tracking_find_name(source, (unsigned)database, argv[keys->pos[0]]) == NULL) {
         queue_change(source, database, argv[keys->pos[0]]);

@@ -60,7 +60,17 @@ class BusyKeys(Transfer, harness.ProxyTest):
                 ("LSET", "queue", index % 500, n), ("LREM", "queue", n % 3, n - 5), ("LINSERT", "queue", "AFTER", old, n),
             ))  # fmt: skip
 
-        self.copy_during(lambda: [command() for _ in range(3)])
+        def batch():
+            # MEMORY USAGE samples the head of the list, so small elements there would hide that it is large.
+            is_measured = self.source.calls("llen") > 0
+            return [command() for _ in range(3)] if is_measured else [("PING",)]
+
+        self.copy_during(batch)
+
+    def test_queue_whose_jobs_keep_returning(self):
+        self.fill("'RPUSH', 'queue', i .. member", COUNT, PADDING)
+        self.source("RPUSH", "active", *range(10))
+        self.copy_during(lambda: [("LMOVE", "queue", "active", "LEFT", "RIGHT"), ("LMOVE", "active", "queue", "LEFT", "RIGHT")])
 
     def test_capped_list(self):
         self.fill("'RPUSH', 'log', member", COUNT, PADDING)
