@@ -14,7 +14,7 @@
 #include "proxy/meta/sync.h"
 
 enum { POLL_MS = 1000, BUSY_RETRY_MS = 50 };
-enum { ENTRY_ID, ENTRY_TIME, ENTRY_DURATION, ENTRY_ARGS };
+enum { ENTRY_ID, ENTRY_TIME, ENTRY_DURATION, ENTRY_ARGS, ENTRY_CLIENT };
 
 struct node_log {
     struct kw_table_node entry; /* by address */
@@ -41,6 +41,12 @@ static struct kw_arg read_argument(const redisReply *arg) {
         arg->str, arg->len > count_at ? KW_EXECUTION_ARG_BYTES + strtoul(arg->str + count_at, NULL, 10) : arg->len};
 }
 
+/* The client of a script or a module has no address, which older servers print as "?:0". */
+static bool is_nested(const redisReply *entry) {
+    const char *address = kw_redis_reply_string(kw_redis_reply_at(entry, ENTRY_CLIENT));
+    return address[0] == '\0' || address[0] == '?';
+}
+
 static void read_entry(struct node_log *node, const redisReply *entry) {
     long long id = kw_redis_reply_int(kw_redis_reply_at(entry, ENTRY_ID), 0),
               time_s = kw_redis_reply_int(kw_redis_reply_at(entry, ENTRY_TIME), 0);
@@ -55,7 +61,7 @@ static void read_entry(struct node_log *node, const redisReply *entry) {
     }
     if (argc > 0 && us >= KW_EXECUTION_MIN_US)
         kw_executions_add(node->logs->cluster->server->executions, node->address, (uint64_t)time_s, (uint64_t)us, argv,
-                          argc);
+                          argc, is_nested(entry));
 }
 
 static void on_entries(void *ctx, const redisReply *reply) {

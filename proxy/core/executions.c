@@ -15,11 +15,13 @@
 #include "base/log.h"
 #include "cluster/keyspace/key_prefix.h"
 #include "cluster/keyspace/name_rule.h"
+#include "cluster/nodes/write_probe.h"
 #include "cluster/slot.h"
 #include "cluster/topology/topology.h"
 #include "cluster/txn/program.h"
 #include "lua/client_scripts/script.h"
 #include "lua/client_scripts/shebang.h"
+#include "lua/scripts/embedded.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
@@ -31,6 +33,8 @@ enum { WINDOW_S = 60, SLOW_SCRIPT_US = 100 * 1000, QUEUED_COMMANDS_MAX = 16, SMA
 enum { WARNING_S = 15, WARNING_CALLS = 3, WARNING_PERCENT = 10, LONG_CALL_US = 2000 * 1000 };
 /* A node cannot run more slow commands in a second, so a flood of slow requests has mostly waited. */
 enum { QUOTAS = 128, QUOTA_PER_S = 1000 * 1000 / KW_EXECUTION_MIN_US };
+
+#define OWN_TITLE "keyway" /* as in KW_DB_SCRIPT_MARK */
 
 struct origin {
     uint64_t operation;           /* a hash of the script, or else of the command's name */
@@ -61,6 +65,7 @@ struct execution {
     uint32_t kind; /* includes the node, and is the same on every proxy */
     uint64_t wall_s, us;
     bool is_rechecked;
+    bool is_nested; /* a script or a module has called it */
     char node[KW_TOPO_ADDR_SIZE];
 };
 
@@ -128,6 +133,27 @@ static size_t first_key(const struct kw_command *cmd, const struct kw_arg *argv,
     return first;
 }
 
+/* Compares only the start, because the node truncates the text, and a migration joins two scripts. */
+static bool starts_like(struct kw_arg logged, const char *script) {
+    size_t len = strnlen(script, KW_EXECUTION_ARG_BYTES);
+    return logged.len >= len && memcmp(logged.data, script, len) == 0;
+}
+
+static bool is_maintenance_script(struct kw_arg logged) {
+    for (const char *const *script = kw_lua_maintenance_scripts; *script; script++) {
+        if (starts_like(logged, *script)) return true;
+    }
+    return starts_like(logged, kw_probe_script);
+}
+
+static void read_title(struct kw_arg logged, char title[NAME_SIZE]) {
+    if (is_maintenance_script(logged)) {
+        copy_name(title, kw_arg_of(OWN_TITLE));
+    } else {
+        kw_shebang_title(logged.data, logged.len, title);
+    }
+}
+
 /* Fills in what the arguments tell. Reads only those of their bytes that a node logs. */
 static struct kw_execution_id identify(struct origin *origin, const struct kw_arg *full, size_t argc) {
     KW_ASSERT(argc > 0 && argc <= KW_EXECUTION_ARGS);
@@ -145,7 +171,7 @@ static struct kw_execution_id identify(struct origin *origin, const struct kw_ar
     bool is_script = kw_command_runs_script(cmd) && argc > 1;
     origin->operation = hash_of(is_script ? full[1] : kw_arg_of(cmd->name));
     if (is_script && cmd->traits & KW_TRAIT_SCRIPT_TEXT)
-        kw_shebang_title(argv[1].data, argv[1].len, origin->title);
+        read_title(argv[1], origin->title);
     else if (is_script)
         copy_name(origin->script, argv[1]);
     size_t key = first_key(cmd, argv, argc);
@@ -203,6 +229,14 @@ static void mark_slot(struct kw_executions *all, int slot) {
     if (!(atomic_load(&all->slots[bit / 64]) & mask)) atomic_fetch_or(&all->slots[bit / 64], mask);
 }
 
+/* Keyway serves some commands with a script, such as KEYS in a numbered database. The client can change only its
+ * command. */
+static void name_client_command(struct origin *origin, const struct kw_request *req) {
+    if (strcmp(origin->title, OWN_TITLE) != 0 || !req->cmd || kw_command_runs_script(req->cmd)) return;
+    origin->cmd = req->cmd;
+    origin->title[0] = '\0';
+}
+
 static KW_NOINLINE struct kw_execution_id remember_commands(struct kw_worker *worker, const struct kw_request *req,
                                                             bool is_spread) {
     struct kw_execution_id id = {0};
@@ -214,6 +248,7 @@ static KW_NOINLINE struct kw_execution_id remember_commands(struct kw_worker *wo
         size_t argc = read_command(&frames, argv, i == req->skip_total);
         if (argc == 0) break;
         id = identify(&origin, argv, argc);
+        name_client_command(&origin, req);
         if (req->pipeline) copy_name(origin.user, kw_arg_of(kw_pipeline_client.user(req->pipeline)));
         remember(worker, &origin, req->script, false);
         if (!is_spread || !req->script || !req->script->runtime.text.len) continue;
@@ -298,8 +333,32 @@ static struct origin find_senders(struct kw_executions *all, const struct origin
 
 /* ---- Executions */
 
+/* `names` ends with NULL. A subcommand counts as its command. */
+static bool is_one_of(const struct origin *origin, const char *const *names) {
+    struct kw_arg name = {origin->cmd->name, strcspn(origin->cmd->name, "|")};
+    for (; *names; names++) {
+        if (kw_arg_equals(name, *names)) return true;
+    }
+    return false;
+}
+
+static bool copies_keys(const struct origin *origin) {
+    static const char *const names[] = {"dump", "migrate", "restore", "restore-asking", NULL};
+    return is_one_of(origin, names);
+}
+
+/* Returns true for Keyway's own scripts, and for the commands of migrations, backups and scans if no client sent them.
+ */
+static bool is_internal(const struct origin *origin) {
+    static const char *const names[] = {"bgrewriteaof", "bgsave", "memory", "object", "psync",
+                                        "scan",         "sync",   "unlink", NULL};
+    if (strcmp(origin->title, OWN_TITLE) == 0) return true;
+    if (origin->user[0]) return false;
+    return copies_keys(origin) || is_one_of(origin, names);
+}
+
 static const char *script_name(const struct origin *origin) {
-    if (strcmp(origin->title, "keyway") == 0) return "keyway-internal";
+    if (is_internal(origin)) return "keyway-internal";
     return origin->title[0] ? origin->title : origin->script;
 }
 
@@ -313,20 +372,17 @@ static void describe(const struct origin *origin, struct kw_str *out) {
 
 /* Keyway's own monitoring commands are slow only when the host is short of CPU, and must not get the blame for that. */
 static bool is_monitoring(const struct origin *origin) {
-    static const char *const names[] = {"acl",     "cluster", "command",  "config",  "info",
-                                        "latency", "ping",    "replconf", "slowlog", "time"};
-    struct kw_arg name = {origin->cmd->name, strcspn(origin->cmd->name, "|")};
-    for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) {
-        if (kw_arg_equals(name, names[i])) return true;
-    }
-    return kw_arg_equals(name, "eval_ro") && !origin->prefix[0] && !origin->user[0];
+    static const char *const names[] = {"acl",  "cluster",  "command", "config", "info", "latency",
+                                        "ping", "replconf", "slowlog", "time",   NULL};
+    if (is_one_of(origin, names)) return true;
+    return strcmp(origin->cmd->name, "eval_ro") == 0 && !origin->prefix[0] && !origin->user[0];
 }
 
 void kw_executions_add(struct kw_executions *all, const char *node, uint64_t wall_s, uint64_t us,
-                       const struct kw_arg *argv, size_t argc) {
+                       const struct kw_arg *argv, size_t argc, bool is_nested) {
     static struct kw_log_limit limit;
     struct origin logged;
-    struct execution run = {.id = identify(&logged, argv, argc), .wall_s = wall_s, .us = us};
+    struct execution run = {.id = identify(&logged, argv, argc), .wall_s = wall_s, .us = us, .is_nested = is_nested};
     if (wall_s + WINDOW_S <= kw_clock_wall_us() / 1000000) return;
     /* The module's commands only wrap others, which the node logs too. */
     if (!logged.cmd || kw_command_is_hidden(logged.cmd->name, logged.cmd->name_len)) return;
@@ -452,12 +508,28 @@ void kw_executions_print(struct kw_executions *all, size_t limit, int resp, stru
     kw_free(totals);
 }
 
+/*
+ * An operator cannot change Keyway's own work, so it gets no warning. A nested command without a sender is part of a
+ * script, which has its own entry, or of the module's work for a migration.
+ */
+static bool may_blame(const struct execution *run) {
+    if (is_internal(&run->origin)) return false;
+    return !run->is_nested || run->origin.user[0];
+}
+
+/* keyway-cli also copies keys through a proxy, like any client. */
+static const char *advice_for(const struct origin *origin) {
+    return copies_keys(origin) ? "This is expected during an import, an export or a restore."
+                               : "Do less work per call.";
+}
+
 static unsigned warn(struct kw_executions *all, unsigned window_s, uint64_t min_mean_us, struct kw_str *out) {
     size_t count;
     unsigned priority = 0;
     uv_mutex_lock(&all->lock);
     struct total *totals = rank(all, window_s, &count);
     for (const struct total *total = totals; total < totals + count && !priority; total++) {
+        if (!may_blame(total->example)) continue;
         unsigned percent = (unsigned)(total->us / 10000 / window_s);
         if (total->calls < (percent < 50 ? WARNING_CALLS : 2) || percent < WARNING_PERCENT) continue;
         if (total->us / total->calls < min_mean_us) continue;
@@ -466,8 +538,9 @@ static unsigned warn(struct kw_executions *all, unsigned window_s, uint64_t min_
         kw_str_printf(
             out,
             " ran %llu times in the last %us, for %llums on average. All other commands on that node wait for it. "
-            "Do less work per call. Run `keyway-cli top` for the full ranking.",
-            (unsigned long long)total->calls, window_s, (unsigned long long)(total->us / total->calls / 1000));
+            "%s Run `keyway-cli top` for the full ranking.",
+            (unsigned long long)total->calls, window_s, (unsigned long long)(total->us / total->calls / 1000),
+            advice_for(&total->example->origin));
         priority = total->example->origin.user[0] ? 2 * percent : percent; /* prefer the proxy that knows the sender */
     }
     uv_mutex_unlock(&all->lock);

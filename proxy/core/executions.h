@@ -31,10 +31,12 @@ void kw_executions_reset(struct kw_executions *all);
 struct kw_execution_id kw_executions_note(struct kw_worker *worker, const struct kw_request *req);
 /* Calls `fn` for each marked slot, and clears the marks. KW_SLOT_COUNT stands for all slots. */
 void kw_executions_take_slots(struct kw_executions *all, void (*fn)(void *ctx, unsigned slot), void *ctx);
-/* Adds an entry of a node's slow log. Each argument has its full length, but only KW_EXECUTION_ARG_BYTES of its data.
+/*
+ * Adds an entry of a node's slow log. Each argument has its full length, but only KW_EXECUTION_ARG_BYTES of its data.
+ * `is_nested` means that a script or a module has called the command.
  */
 void kw_executions_add(struct kw_executions *all, const char *node, uint64_t wall_s, uint64_t us,
-                       const struct kw_arg *argv, size_t argc);
+                       const struct kw_arg *argv, size_t argc, bool is_nested);
 
 /* Looks for missing senders again, because a log entry can arrive before its request has completed. */
 void kw_executions_recheck(struct kw_executions *all);

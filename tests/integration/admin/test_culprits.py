@@ -197,6 +197,39 @@ class Tools(Deployment):
         self.client().ok("EVAL", "--keyway\n" + harness.LUA_BUSY + "busy(0.1)", 0)
         wait_until(lambda: "keyway-internal" in str(self.client().ok("KEYWAY", "CULPRITS")))
 
+    def test_migration_is_not_blamed(self):
+        c, key = self.client(), self.cluster.key(0, "moved", 7)
+        source, target = (self.cluster.primary_of(shard) for shard in range(2))
+        self.addCleanup(c.ok, "DEL", key)
+        c.ok("SET", key, VALUE)
+        c.ok("CONFIG", "RESETSTAT")
+        for node in (source, target):
+            node("SLOWLOG", "RESET")
+
+        def stall_target():  # The source's script waits for the target.
+            target.freeze()
+            time.sleep(0.05)
+            target.thaw()
+
+        def migration_scripts():
+            with self.repeating(0.001, stall_target):
+                for old, new in ((source, target), (target, source)):
+                    self.cli("reshard", "--only", str(harness.slot_of(key)), "--from", old.addr, "--to", new.addr)
+            c.ok("EVAL", REPORT.replace("0.5", "0.05"), 1, self.key("poll"))  # makes the proxy read the node's log
+            ranking = rows(c.ok("KEYWAY", "CULPRITS", -1))
+            return {row["script"] for row in ranking if row["command"] in ("eval", "migrate") and row["script"] != "report"}
+
+        self.assertEqual(wait_until(migration_scripts, 90, "a slow step of a migration"), {"keyway-internal"})
+
+    def test_script_that_serves_a_command_is_named_as_that_command(self):
+        c, admin = self.billing(), self.client()
+        self.addCleanup(admin.ok, "FLUSHALL")
+        c.ok("SELECT", 3)
+        c.pipeline([("SET", "item:%d" % i, 1) for i in range(30000)])
+        with self.repeating(0.2, lambda: c.ok("KEYS", "*")):
+            ranking = lambda: [(row["command"], row["script"], row["user"]) for row in rows(admin.ok("KEYWAY", "CULPRITS", -1))]
+            wait_until(lambda: ("keys", "", "billing") in ranking(), 30, "KEYS to be ranked")
+
     def test_locate_follows_databases_and_families(self):
         c = self.client()
         c.ok("KEYWAY", "FAMILY", "SET", "jobs", "jobs:{*}:*")

@@ -9,6 +9,7 @@
 
 #include "base/alloc.h"
 #include "base/hash.h"
+#include "lua/scripts/embedded.h"
 #include "proxy/core/executions.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
@@ -28,7 +29,7 @@ static void test_empty_script_does_not_match_unknown_command(void **state KW_UNU
 
     (void)kw_executions_note(worker, &req);
     kw_executions_add(server.executions, "node:1", kw_clock_wall_us() / 1000000, KW_EXECUTION_MIN_US, logged,
-                      KW_ARRAY_LEN(logged));
+                      KW_ARRAY_LEN(logged), false);
     kw_executions_print(server.executions, 1, 2, &ranking);
     assert_non_null(strstr(ranking.data, "command\r\n$4\r\neval\r\n"));
 
@@ -67,7 +68,7 @@ static void test_flood_is_sampled_and_does_not_hide_other_requests(void **state 
     req.reply_bytes = 10;
     struct kw_execution_id id = kw_executions_note(worker, &req);
     id.node = kw_hash("node:1", strlen("node:1"));
-    kw_executions_add(server.executions, "node:1", now_s, KW_EXECUTION_MIN_US, argv, 2);
+    kw_executions_add(server.executions, "node:1", now_s, KW_EXECUTION_MIN_US, argv, 2, false);
     (void)kw_executions_explain(server.executions, &id, now_s, KW_EXECUTION_MIN_US, &blocker);
     assert_int_equal(blocker.len, 0);
 
@@ -77,8 +78,36 @@ static void test_flood_is_sampled_and_does_not_hide_other_requests(void **state 
     kw_executions_free(server.executions);
 }
 
+/* Returns true if a command that no proxy has sent gets a warning, after it has blocked a node for ten seconds. */
+static bool is_blamed(const char *command, const char *argument, bool is_nested) {
+    struct kw_executions *all = kw_executions_new(1);
+    const struct kw_arg argv[] = {kw_arg_of(command), kw_arg_of(argument), kw_arg_of("0")};
+    for (int i = 0; i < 10; i++)
+        kw_executions_add(all, "node:1", kw_clock_wall_us() / 1000000, 1000000, argv, KW_ARRAY_LEN(argv), is_nested);
+    struct kw_str warning = {0};
+    unsigned priority = kw_executions_warning(all, &warning);
+    kw_str_deinit(&warning);
+    kw_executions_free(all);
+    return priority > 0;
+}
+
+static void test_own_work_is_not_blamed(void **state) {
+    (void)state;
+    assert_true(is_blamed("EVAL", "return 1", false));
+    assert_true(is_blamed("KEYS", "*", false));
+    assert_true(is_blamed("DEL", "key", false));
+    assert_false(is_blamed("DEL", "key", true));
+    assert_false(is_blamed("RESTORE-ASKING", "key", false));
+    assert_false(is_blamed("MEMORY", "USAGE", false));
+    assert_false(is_blamed("EVAL", kw_lua_database_sizes, false));
+    assert_false(is_blamed("EVAL", kw_lua_migration_send, false));
+    for (const char *const *script = kw_lua_maintenance_scripts; *script; script++)
+        assert_false(is_blamed("EVAL", *script, false));
+}
+
 int main(void) {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_empty_script_does_not_match_unknown_command),
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_own_work_is_not_blamed),
+                                       cmocka_unit_test(test_empty_script_does_not_match_unknown_command),
                                        cmocka_unit_test(test_flood_is_sampled_and_does_not_hide_other_requests)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
