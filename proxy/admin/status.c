@@ -9,6 +9,7 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
+#include "base/net/bind.h"
 #include "base/resp/json.h"
 #include "base/status/site.h"
 #include "base/version.h"
@@ -83,6 +84,22 @@ static void await_snapshot(struct kw_admin_status *status, unsigned parts, kw_si
 
 /* ---- Snapshots as RESP3 maps, which base/status/page/model.js reads ---- */
 
+/* A wildcard address is the same on every host, so the host's name replaces it. */
+static void put_address(struct kw_str *out, const char *bound) {
+    const char *port = strrchr(bound, ':');
+    bool is_wildcard = port && kw_bind_is_wildcard(bound, (size_t)(port - bound));
+    char host[UV_MAXHOSTNAMESIZE];
+    size_t host_size = sizeof(host);
+    struct kw_str address = {0};
+    if (is_wildcard && uv_os_gethostname(host, &host_size) == 0) {
+        kw_str_printf(&address, "%s%s", host, port);
+    } else {
+        kw_str_append_text(&address, bound);
+    }
+    kw_str_resp_named_text(out, "address", address.data);
+    kw_str_deinit(&address);
+}
+
 /* Appends the proxy's traffic, slow commands and hot keys. The metadata service's page shows them for all proxies. */
 static void put_traffic(struct kw_str *out, const struct kw_admin_snapshot *snapshot) {
     const struct kw_server *server = snapshot->server;
@@ -92,7 +109,7 @@ static void put_traffic(struct kw_str *out, const struct kw_admin_snapshot *snap
     kw_str_resp_named_text(out, "warning", warning.len ? warning.data : "");
     kw_str_deinit(&warning);
     kw_str_resp_named_text(out, "id", server->info.run_id);
-    kw_str_resp_named_text(out, "address", server->address);
+    put_address(out, server->address);
     kw_str_resp_named_text(out, "version", kw_version);
     kw_str_resp_named_int(out, "workers", server->worker_count);
     kw_str_resp_named_int(out, "clients", (long long)snapshot->stats.clients);

@@ -40,8 +40,15 @@ function showVerdict(tone, text) {
   document.title = `${text} · Keyway`;
 }
 
+// Prefers the registered address, which the other tools show too.
+function proxyAddress() {
+  const [own] = model.reports;
+  const registered = model.service?.proxies.find(({ id }) => id === own.id);
+  return (registered ?? own).address;
+}
+
 function drawAll() {
-  const who = model.atProxy ? `Proxy ${model.reports[0].address}` : `Metadata node ${model.service.status.id}, all proxies`;
+  const who = model.atProxy ? `Proxy ${proxyAddress()}` : `Metadata node ${model.service.status.id}, all proxies`;
   const tone = model.problems[0]?.[0] ?? "good";
   find("#who").textContent = `${who} · version ${model.version} · up ${duration(model.now - model.started)}`;
   showVerdict(tone, { good: "Healthy", warn: counted(model.problems.length, "warning"), bad: model.unavailable ? "Down" : "Degraded" }[tone]);
