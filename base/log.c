@@ -25,6 +25,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/json.h"
+#include "base/log_tail.h"
 #include "base/version.h"
 #include "base/warning.h"
 
@@ -224,6 +225,7 @@ static bool write_nonblocking(const char *line, size_t len) {
 /* Formats and writes a line. `after_loss` prepends a newline, because the previous line may be incomplete. */
 static bool emit(const struct line *line, bool after_loss) {
     char bytes[1 + LINE_SIZE];
+    if (!after_loss) kw_log_tail_add(bytes, (size_t)as_text(bytes, line)); /* the tail has lost nothing */
     enum kw_log_format format = (enum kw_log_format)atomic_load(&log_format);
     if (format == KW_LOG_JOURNALD) {
         size_t len = (size_t)as_journal(bytes, line);

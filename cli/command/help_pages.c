@@ -47,9 +47,11 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                    "4  The cluster is down: some slots are unavailable"},
 
     {"debug-bundle", "Collect diagnostics in one archive",
-     .description = "Saves the status, events, settings, metrics and slow logs of every reachable process. The "
-                    "archive has no secrets, values or command arguments. It has addresses, user names and some "
-                    "key names.",
+     .description =
+         "Saves the status, events, settings, metrics, slow logs and latest log lines of every reachable "
+         "process. A Redis node's log is included only if it is a file on this host. Secrets, values and "
+         "command arguments are removed. The archive has addresses, user names, the log messages of scripts and some "
+         "key names.",
      .examples = "# Collect diagnostics for a bug report\n"
                  "keyway-cli debug-bundle"},
 

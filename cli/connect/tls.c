@@ -1,6 +1,7 @@
 /*
- * Runs the TLS relays on a separate thread, because the main thread blocks in hiredis. That thread lives until the
- * process exits. The main thread passes it one socket at a time, and waits until the relay is in place.
+ * Runs the TLS relays on a separate thread, because the main thread blocks in hiredis. That thread starts with the
+ * first connection, so a command can fork until then. It lives until the process exits. The main thread passes it one
+ * socket at a time, and waits until the relay is in place.
  */
 #include "cli/connect/tls.h"
 
@@ -35,6 +36,7 @@ static const struct profile *loaded; /* NULL if none */
 static struct kw_tls_uses uses = {.system_cas = true, .no_deadline = true};
 
 static struct {
+    pid_t owner; /* the process that has the thread; 0 until it has started */
     uv_loop_t loop;
     uv_async_t wakeup;
     uv_sem_t done;
@@ -61,9 +63,6 @@ static void on_wakeup(uv_async_t *wakeup) {
 }
 
 static void relays_run(void *unused KW_UNUSED) {
-    sigset_t all; /* Ctrl-C must interrupt the main thread */
-    (void)sigfillset(&all);
-    (void)pthread_sigmask(SIG_BLOCK, &all, NULL);
     (void)uv_run(&relays.loop, UV_RUN_DEFAULT);
 }
 
@@ -75,16 +74,23 @@ static void on_broken_pipe(int number) {
     errno = saved;
 }
 
-static bool relays_start(void) {
-    uv_thread_t thread;
-    (void)sigaction(SIGPIPE, &(struct sigaction){.sa_handler = on_broken_pipe}, NULL);
+/* Returns 0 or a libuv error. */
+static int relays_start(void) {
     int err = uv_loop_init(&relays.loop);
     if (err == 0) err = uv_async_init(&relays.loop, &relays.wakeup, on_wakeup);
     if (err == 0) err = uv_sem_init(&relays.done, 0);
     if (err == 0) err = uv_mutex_init(&relays.lock);
-    if (err == 0) err = uv_thread_create(&thread, relays_run, NULL);
-    if (err != 0) kw_report_error("Cannot start the TLS thread: %s.", uv_strerror(err));
-    return err == 0;
+    if (err != 0) return err;
+
+    /* The thread inherits this mask, so that Ctrl-C always interrupts the main thread. */
+    sigset_t all, previous;
+    (void)sigfillset(&all);
+    (void)pthread_sigmask(SIG_BLOCK, &all, &previous);
+    uv_thread_t thread;
+    err = uv_thread_create(&thread, relays_run, NULL);
+    (void)pthread_sigmask(SIG_SETMASK, &previous, NULL);
+    if (err == 0) relays.owner = getpid();
+    return err;
 }
 
 /* ---- Options */
@@ -123,15 +129,16 @@ static bool peers_parse(const char *list) {
 }
 
 static bool profile_load(const struct profile *profile) {
-    static bool started;
+    static bool handles_sigpipe;
     char why[512];
     loaded = NULL;
     uses.insecure = profile->insecure;
     if (kw_tls_start(&profile->settings, &uses, why, sizeof(why)) != 0)
         return kw_report_error("Cannot set up TLS: %s", why);
     loaded = profile;
-    started = started || relays_start();
-    return started;
+    if (!handles_sigpipe) (void)sigaction(SIGPIPE, &(struct sigaction){.sa_handler = on_broken_pipe}, NULL);
+    handles_sigpipe = true;
+    return true;
 }
 
 bool kw_cli_tls_start(void) {
@@ -197,6 +204,11 @@ bool kw_cli_tls_select(enum kw_tls_peer peer, const char **name) {
 
 int kw_cli_tls_secure(int fd, enum kw_tls_peer peer, const char *host) {
     if (!kw_cli_tls_select(peer, &host)) return UV_EINVAL;
+    if (relays.owner == 0) {
+        int err = relays_start();
+        if (err != 0) return err;
+    }
+    KW_ASSERT(relays.owner == getpid()); /* a forked child lacks the thread, and would wait for it forever */
     uv_mutex_lock(&relays.lock);
     relays.fd = fd;
     relays.host = host;

@@ -1,34 +1,53 @@
 /*
  * `keyway-cli debug-bundle`: writes what each process reports into a temporary directory, and has tar archive it. It
  * matters most during an outage, so a failure only adds a line to errors.txt.
+ *
+ * The logs are saved last, when the secrets of all processes are known and can be masked.
  */
 #include <errno.h>
 #include <fcntl.h>
 #include <ftw.h>
+#include <spawn.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
 #include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
+#include <uv.h>
 
 #include "base/file.h"
 #include "base/glob.h"
+#include "base/secret.h"
 #include "cli/command/command.h"
 #include "cli/connect/link.h"
+#include "cli/connect/options.h"
+#include "cli/inspect/log_excerpt.h"
 #include "cli/lib/format.h"
 #include "cli/lib/json.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cluster/redis_reply.h"
 
-enum { QUERY_MS = 5000, REPORT_S = 100 };
+enum { QUERY_MS = 5000, REPORT_S = 100, EXTRA_LOGS_MAX = 64 };
 enum { META = 1, PROXY = 2, NODE = 4, ALL = META | PROXY | NODE };
 
+#define LOG_FILE "log.txt"
+
 static const char *output;
+static const char *extra_logs[EXTRA_LOGS_MAX];
+static unsigned extra_log_count;
+
+static bool parse_log(const char *path) {
+    if (extra_log_count == EXTRA_LOGS_MAX) return kw_report_error("Pass --log at most %d times.", EXTRA_LOGS_MAX);
+    extra_logs[extra_log_count++] = path;
+    return true;
+}
 
 static const struct kw_cli_option options[] = {
     {"output", "FILE", "Write to FILE (default: keyway-debug-TIME.tar.gz)", .string = &output},
+    {"log", "FILE", "Redact and add the end of this log file. Can be repeated.", .parse = parse_log},
     KW_CLI_LOGIN_OPTION,
     {0},
 };
@@ -37,8 +56,17 @@ struct bundle {
     char parent[PATH_MAX], name[40]; /* the files are in PARENT/NAME */
     struct kw_str errors;            /* owned; one per line */
     struct kw_str visited;           /* owned; the directory of each process, and a slash */
+    json_t *logs;                    /* owned; maps a path in the archive to a log that is not redacted yet */
+    json_t *secrets;                 /* owned; an object whose keys are the secrets */
     unsigned reached;
     int write_errno;
+};
+
+/* A process that is being queried. Everything is borrowed. */
+struct process {
+    unsigned kind;
+    const char *address, *directory;
+    const redisContext *link;
 };
 
 /* ---- Redaction */
@@ -52,11 +80,31 @@ static bool is_secret(const char *name) {
     return false;
 }
 
+static void remember_secret(struct bundle *bundle, const char *secret) {
+    enum { MIN_BYTES = 4 }; /* some settings only have the name of a secret, and a value such as "no" */
+    if (secret == NULL || strlen(secret) < MIN_BYTES) return;
+    json_object_set_new_nocheck(bundle->secrets, secret, json_null());
+}
+
+static void remember_own_secrets(struct bundle *bundle, const struct kw_cli_context *cli) {
+    remember_secret(bundle, cli->login.password);
+    remember_secret(bundle, kw_cli_credentials()->proxy.password);
+    remember_secret(bundle, kw_connect_options_get(KW_CONNECT_KEY_PASSPHRASE));
+    if (cli->meta != NULL) remember_secret(bundle, cli->meta->target.secret);
+}
+
+static void remember_secret_settings(struct bundle *bundle, const redisReply *settings) {
+    for (size_t i = 0; i + 1 < kw_redis_reply_len(settings); i += 2) {
+        if (is_secret(kw_redis_reply_string(settings->element[i])))
+            remember_secret(bundle, kw_redis_reply_string(settings->element[i + 1]));
+    }
+}
+
 static json_t *redact_settings(const redisReply *reply) {
     json_t *settings = kw_cli_json_map(reply);
     for (void *at = json_object_iter(settings); at != NULL; at = json_object_iter_next(settings, at)) {
         if (is_secret(json_object_iter_key(at)) && json_string_length(json_object_iter_value(at)) > 0)
-            json_object_iter_set_new(settings, at, json_string("(redacted)"));
+            json_object_iter_set_new(settings, at, json_string(KW_SECRET_REDACTED));
     }
     return settings;
 }
@@ -82,6 +130,60 @@ static json_t *redact_node_slowlog(const redisReply *reply) {
     return entries;
 }
 
+/* ---- Logs */
+
+static void add_log(struct bundle *bundle, const char *name, const char *text) {
+    json_object_set_new_nocheck(bundle->logs, name, json_string_nocheck(text));
+}
+
+/* Returns false and sets errno on failure. */
+static bool add_open_log(struct bundle *bundle, const char *name, int fd) {
+    struct kw_str text = {0};
+    if (!kw_cli_log_excerpt_read(fd, &text)) return false;
+    if (text.len > 0) add_log(bundle, name, text.data);
+    kw_str_deinit(&text);
+    return true;
+}
+
+static void add_log_file(struct bundle *bundle, const char *name, const char *path) {
+    int fd = open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
+    if (fd < 0 || !add_open_log(bundle, name, fd))
+        kw_cli_format_line(&bundle->errors, "log %s: %s", path, strerror(errno));
+    if (fd >= 0) (void)close(fd);
+}
+
+static bool is_on_this_host(const redisContext *link) {
+    char peer[INET6_ADDRSTRLEN], own[INET6_ADDRSTRLEN];
+    if (!kw_cli_link_peer_host(link, peer, sizeof(peer))) return false;
+    if (kw_starts_with(peer, strlen(peer), "127.")) return true;
+    uv_interface_address_t *interfaces;
+    int count;
+    if (uv_interface_addresses(&interfaces, &count) != 0) return false;
+    bool found = false;
+    for (int i = 0; i < count && !found; i++) {
+        if (uv_ip_name((const struct sockaddr *)&interfaces[i].address, own, sizeof(own)) == 0)
+            found = strcmp(own, peer) == 0;
+    }
+    uv_free_interface_addresses(interfaces, count);
+    return found;
+}
+
+/* Redis has no command that returns its log. For a node on another host, the local file at its path is another node's.
+ */
+static void add_node_log(struct bundle *bundle, const struct process *node, const redisReply *settings) {
+    const char *file = kw_redis_reply_map_string(settings, "logfile");
+    const char *path = file[0] == '/' ? file : KW_CLI_TEXT("%s/%s", kw_redis_reply_map_string(settings, "dir"), file);
+    if (file[0] == '\0') {
+        kw_cli_format_line(&bundle->errors,
+                           "node %s: its log goes to standard output. Save it, and pass it with --log.", node->address);
+    } else if (!is_on_this_host(node->link)) {
+        kw_cli_format_line(&bundle->errors, "node %s: its log is on another host. Copy %s, and pass it with --log.",
+                           node->address, path);
+    } else {
+        add_log_file(bundle, KW_CLI_TEXT("%s" LOG_FILE, node->directory), path);
+    }
+}
+
 /* ---- Collecting */
 
 static const struct query {
@@ -90,6 +192,7 @@ static const struct query {
     json_t *(*to_json)(const redisReply *reply); /* NULL for a text */
 } queries[] = {
     {ALL, "settings.json", "CONFIG GET *", redact_settings},
+    {META | PROXY, LOG_FILE, "KEYWAY LOG", NULL},
     {META | PROXY, "metrics.txt", "KEYWAY METRICS", NULL},
     {META, "status.json", "KEYWAY STATUS", kw_cli_json_map},
     {META, "nodes.json", "KEYWAY NODES", kw_cli_json_maps},
@@ -106,9 +209,11 @@ static const struct query {
 /* Returns NULL after recording the error. `directory` is "", or ends with a slash. */
 static FILE *create_file(struct bundle *bundle, const char *directory, const char *name) {
     struct kw_str path = {0};
-    kw_str_printf(&path, "%s/%s/%s", bundle->parent, bundle->name, directory);
+    kw_str_printf(&path, "%s/%s/%s%s", bundle->parent, bundle->name, directory, name);
+    char *last_slash = strrchr(path.data, '/');
+    *last_slash = '\0';
     (void)kw_file_create_directories(path.data, 0700);
-    kw_str_append_text(&path, name);
+    *last_slash = '/';
     FILE *file = fopen(path.data, "we");
     if (file == NULL) bundle->write_errno = errno;
     kw_str_deinit(&path);
@@ -124,6 +229,29 @@ static void save(struct bundle *bundle, const char *directory, const char *name,
         if (fclose(file) != 0 || !ok) bundle->write_errno = errno;
     }
     json_decref(json);
+}
+
+static void save_logs(struct bundle *bundle) {
+    for (void *at = json_object_iter(bundle->logs); at != NULL; at = json_object_iter_next(bundle->logs, at)) {
+        struct kw_str text = {0};
+        kw_cli_log_excerpt_redact(json_string_value(json_object_iter_value(at)), bundle->secrets, &text);
+        save(bundle, "", json_object_iter_key(at), NULL, text.len > 0 ? text.data : "");
+        kw_str_deinit(&text);
+    }
+}
+
+static void take_reply(struct bundle *bundle, const struct process *process, const struct query *query,
+                       const redisReply *reply) {
+    if (strcmp(query->file, LOG_FILE) == 0) {
+        add_log(bundle, KW_CLI_TEXT("%s" LOG_FILE, process->directory), kw_redis_reply_string(reply));
+        return;
+    }
+    if (query->to_json == redact_settings) {
+        remember_secret_settings(bundle, reply);
+        if (process->kind == NODE) add_node_log(bundle, process, reply);
+    }
+    json_t *json = query->to_json != NULL ? query->to_json(reply) : NULL;
+    save(bundle, process->directory, query->file, json, kw_redis_reply_string(reply));
 }
 
 static void collect(struct bundle *bundle, unsigned kind, const char *address, const struct kw_cli_login *login) {
@@ -144,8 +272,7 @@ static void collect(struct bundle *bundle, unsigned kind, const char *address, c
             kw_cli_format_line(&bundle->errors, "%s %s: %s failed: %s", label, address, query->command,
                                reply != NULL ? reply->str : kw_cli_link_failure(link));
         } else {
-            save(bundle, directory, query->file, query->to_json ? query->to_json(reply) : NULL,
-                 kw_redis_reply_string(reply));
+            take_reply(bundle, &(struct process){kind, address, directory, link}, query, reply);
             has_replied = true;
         }
         freeReplyObject(reply);
@@ -206,14 +333,32 @@ static bool wait_for_children(void) {
     return ok;
 }
 
+/* Runs a program with `fd` as its standard output. Returns true if it has succeeded. No other child may be running. */
+static bool run_program(const char *const argv[], int fd) {
+    posix_spawn_file_actions_t actions;
+    pid_t pid;
+    (void)posix_spawn_file_actions_init(&actions);
+    (void)posix_spawn_file_actions_adddup2(&actions, fd, STDOUT_FILENO);
+    (void)posix_spawn_file_actions_addopen(&actions, STDERR_FILENO, "/dev/null", O_WRONLY, 0);
+    int err = posix_spawnp(&pid, argv[0], &actions, NULL, (char *const *)argv, environ);
+    (void)posix_spawn_file_actions_destroy(&actions);
+    return err == 0 && wait_for_children();
+}
+
+/* The journal also has the last lines of a process that has crashed. Many hosts have none, which is not an error. */
+static void collect_journal(struct bundle *bundle) {
+    static const char *const argv[] = {
+        "journalctl",         "--quiet", "--utc", "--output=short-iso-precise", "--lines=5000", "--unit=keyway-proxy",
+        "--unit=keyway-meta", NULL};
+    int fd = memfd_create("journal", MFD_CLOEXEC);
+    if (fd < 0) return;
+    if (run_program(argv, fd)) (void)add_open_log(bundle, "journal.txt", fd);
+    (void)close(fd);
+}
+
 static bool archive(const struct bundle *bundle, int fd) {
-    pid_t pid = fork();
-    if (pid == 0) {
-        (void)dup2(fd, STDOUT_FILENO);
-        (void)execlp("tar", "tar", "-czf", "-", "-C", bundle->parent, bundle->name, (char *)NULL);
-        _exit(KW_EXIT_FAILED);
-    }
-    return pid > 0 && wait_for_children();
+    const char *const argv[] = {"tar", "-czf", "-", "-C", bundle->parent, bundle->name, NULL};
+    return run_program(argv, fd);
 }
 
 static int remove_entry(const char *path, const struct stat *info KW_UNUSED, int type KW_UNUSED,
@@ -231,6 +376,11 @@ static bool write_bundle(struct bundle *bundle, struct kw_cli_context *cli, int 
     kw_cli_screen_catch_signals();
     collect_processes(bundle, cli);
     if (!wait_for_children()) kw_cli_format_line(&bundle->errors, "status, doctor or events did not finish");
+    collect_journal(bundle);
+    for (unsigned i = 0; i < extra_log_count; i++)
+        add_log_file(bundle, KW_CLI_TEXT("logs/%u-%s", i + 1, basename(extra_logs[i])), extra_logs[i]);
+    remember_own_secrets(bundle, cli);
+    save_logs(bundle);
     if (kw_cli_screen_interrupted()) kw_cli_format_line(&bundle->errors, "interrupted by a signal");
     if (bundle->errors.len > 0) {
         save(bundle, "", "errors.txt", NULL, bundle->errors.data);
@@ -245,7 +395,7 @@ static bool write_bundle(struct bundle *bundle, struct kw_cli_context *cli, int 
 }
 
 static int run(struct kw_cli_context *cli) {
-    struct bundle bundle = {0};
+    struct bundle bundle = {.logs = json_object(), .secrets = json_object()};
     struct tm utc;
     (void)strftime(bundle.name, sizeof(bundle.name), "keyway-debug-%Y%m%dT%H%M%SZ",
                    gmtime_r(&(time_t){time(NULL)}, &utc));
@@ -265,6 +415,8 @@ static int run(struct kw_cli_context *cli) {
         (void)printf("Wrote %s, with data from %u process%s.\n", path, bundle.reached, bundle.reached > 1 ? "es" : "");
     kw_str_deinit(&bundle.errors);
     kw_str_deinit(&bundle.visited);
+    json_decref(bundle.logs);
+    json_decref(bundle.secrets);
     return ok ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
 

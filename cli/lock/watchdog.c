@@ -18,7 +18,6 @@
 
 #include "base/clock.h"
 #include "cli/lib/process.h"
-#include "cli/lib/report.h"
 
 enum { STEP_MS = 20, SIGNAL_STATUS = 128 };
 
@@ -54,6 +53,18 @@ static void terminate_group(void) {
 
 /* ---- Children */
 
+/*
+ * keyway-cli has threads for TLS and name resolution by now. A lock that one of them holds during the fork stays locked
+ * in the child, so the children must not allocate, use stdio or translate messages.
+ */
+
+static void report_exec_failure(const char *program, int error) {
+    const char *reason = strerrordesc_np(error);
+    const char *parts[] = {"keyway-cli: Cannot run '", program, "': ", reason != NULL ? reason : "Unknown error",
+                           ".\n"};
+    for (size_t i = 0; i < KW_ARRAY_LEN(parts); i++) (void)!write(STDERR_FILENO, parts[i], strlen(parts[i]));
+}
+
 /* `parent_fd` reports end of file when keyway-cli dies. All signals are blocked. */
 KW_NORETURN static void watchdog_run(int parent_fd) {
     (void)setsid(); /* signals for keyway-cli's group or terminal must not reach it */
@@ -79,7 +90,7 @@ KW_NORETURN static void command_run(char *const argv[], const int go[2], const s
     (void)sigprocmask(SIG_SETMASK, mask, NULL);
     (void)execvp(argv[0], argv);
     int error = errno;
-    kw_report_error("Cannot run '%s': %s.", argv[0], strerror(error));
+    report_exec_failure(argv[0], error);
     _exit(error == ENOENT ? KW_CLI_WATCHDOG_NOT_FOUND : KW_CLI_WATCHDOG_NOT_EXECUTABLE);
 }
 

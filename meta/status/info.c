@@ -1,11 +1,13 @@
 /*
  * INFO in Redis's format: process details, client statistics and Raft counters. Every node serves it from local state.
+ * KEYWAY LOG returns its latest log lines.
  */
 #include <sys/utsname.h>
 #include <unistd.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
+#include "base/log_tail.h"
 #include "base/metrics/exposition.h"
 #include "base/tls/tls.h"
 #include "base/version.h"
@@ -149,9 +151,14 @@ static void handle_info(struct kw_api_call *call) {
     kw_str_deinit(&text);
 }
 
+static void handle_log(struct kw_api_call *call) {
+    kw_log_tail_reply(call->out, call->resp);
+}
+
 /* clang-format off */
 static const struct kw_api_command commands[] = {
     {"info", -1, KW_API_LOCAL, 0, handle_info, 0, NULL, NULL},
+    {"keyway|log", 2, KW_API_LOCAL, 0, handle_log, 0, "", "Return this node's latest log lines."},
 };
 /* clang-format on */
 const struct kw_api_feature kw_info_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

@@ -3,6 +3,7 @@
  * or change cluster-wide state, to the metadata service.
  */
 #include "base/alloc.h"
+#include "base/log_tail.h"
 #include "base/secret.h"
 #include "proxy/clients/cmd.h"
 #include "proxy/commands/commands.h"
@@ -20,7 +21,7 @@
 
 enum { NAME_SHOWN_BYTES = 64 };
 
-static kw_command_handler metrics, print_help, upgrade;
+static kw_command_handler metrics, print_help, print_log, upgrade;
 
 /* The subcommands, in HELP order. */
 static const struct subcommand {
@@ -58,6 +59,7 @@ static const struct subcommand {
      "Return the most used keys of the last minute, estimated by sampling (default: 10, -1 means all)."},
     {"hotslots", NULL, kw_hot_keys_cmd_rank_slots, false, 1, "[<count>]",
      "Return the most used slots of the last minute, estimated by sampling (default: 10, -1 means all)."},
+    {"log", NULL, print_log, false, 0, "", "Return this proxy's latest log lines."},
     {"metrics", NULL, metrics, false, 0, "", "Return this proxy's metrics in the Prometheus text format."},
     {"scripts", NULL, kw_scripting_stats_cmd, false, 1, "[<count>]",
      "Return call statistics for scripts and functions, by execution time (default: 50, -1 means all)."},
@@ -112,6 +114,10 @@ static void run_on_main_thread(struct kw_command_call *call, kw_thread_fn *run) 
 
 static void metrics(struct kw_command_call *call) {
     run_on_main_thread(call, call->session->worker->server->metrics);
+}
+
+static void print_log(struct kw_command_call *call) {
+    kw_log_tail_reply(call->out, call->resp);
 }
 
 static void upgrade(struct kw_command_call *call) {
