@@ -121,3 +121,12 @@ void kw_secret_mask_urls(char *text) {
         mask(word, bare_login_len(word));
     }
 }
+
+bool kw_secret_equals(const char *secret, const struct kw_arg *given) {
+    size_t len = strlen(secret);
+    unsigned char differ = len != given->len;
+    for (size_t i = 0; i < given->len; i++) {
+        differ |= (unsigned char)(given->data[i] ^ (len ? secret[i % len] : 0));
+    }
+    return differ == 0;
+}

@@ -9,6 +9,9 @@
 /* Replaces a secret in output, as in Redis. It is rejected as the value of a secret. */
 #define KW_SECRET_REDACTED "(redacted)"
 
+/* Compares a password with `secret`, in a time that does not depend on where they differ. */
+bool kw_secret_equals(const char *secret, const struct kw_arg *given);
+
 /* Returns true if the directive `name`, ignoring case, holds a secret. */
 bool kw_secret_name(const char *name, size_t len);
 

@@ -300,8 +300,9 @@ static void on_client(void *ctx, int fd, unsigned tag KW_UNUSED, const struct kw
     server->exchanges = exchange;
     server->refs++;
     kw_stream_init(&exchange->stream, server->sweep.loop, &callbacks);
+    enum kw_tls_role role = server->options.requires_certificate ? KW_TLS_SERVER_MUTUAL : KW_TLS_SERVER_ONE_WAY;
     if (kw_stream_open(&exchange->stream, fd) ||
-        (server->options.tls && kw_stream_tls_start(&exchange->stream, KW_TLS_SERVER, NULL))) {
+        (server->options.tls && kw_stream_tls_start(&exchange->stream, role, NULL))) {
         exchange_close(exchange);
         return;
     }

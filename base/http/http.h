@@ -53,7 +53,8 @@ struct kw_http_exchange;
 struct kw_http_options {
     const char *bind; /* see base/net/bind.h */
     unsigned port;
-    bool tls; /* uses the context from base/tls/tls.h */
+    bool tls;                  /* uses the context from base/tls/tls.h */
+    bool requires_certificate; /* from each client, if `tls` is set */
     /* Borrowed settings for base/net/proxy_protocol.h. NULL disables the protocol. */
     const int *proxy_protocol;
     char *const *proxy_protocol_from;

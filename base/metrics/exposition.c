@@ -140,7 +140,7 @@ static void expose_tls(struct kw_exposition *e) {
         const char *name;
         const uint64_t *handshakes;
         int64_t expires_s;
-    } roles[] = {{"server", tls.accepted, tls.server_expires_s}, {"client", tls.opened, tls.client_expires_s}};
+    } roles[] = {{"server", tls.accepted, tls.expiry.server_s}, {"client", tls.opened, tls.expiry.client_s}};
     kw_exposition_family(e, "keyway_tls_handshakes_total", KW_COUNTER,
                          "TLS handshakes by outcome: full, resumed or failed.");
     for (size_t i = 0; tls.enabled && i < KW_ARRAY_LEN(roles); i++) {
@@ -151,11 +151,15 @@ static void expose_tls(struct kw_exposition *e) {
         }
     }
     kw_exposition_family(e, "keyway_tls_certificate_expiry_timestamp_seconds", KW_GAUGE,
-                         "Unix time at which this process's certificate expires.");
+                         "Unix time at which this process's certificate, or that of its CA, expires.");
     for (size_t i = 0; i < KW_ARRAY_LEN(roles); i++) {
         if (roles[i].expires_s <= 0) continue;
         kw_exposition_label(e, "role", roles[i].name);
         kw_exposition_value(e, (uint64_t)roles[i].expires_s);
+    }
+    if (tls.expiry.ca_s > 0) {
+        kw_exposition_label(e, "role", "ca");
+        kw_exposition_value(e, (uint64_t)tls.expiry.ca_s);
     }
 }
 

@@ -55,6 +55,9 @@ bool kw_stream_tls_rejected(const struct kw_stream *stream);
 /* Appends the common name of the peer's verified certificate, as UTF-8. Returns false unless there is exactly one. */
 bool kw_stream_tls_peer_name(const struct kw_stream *stream, struct kw_str *out);
 
+/* Returns when the certificates of a dialed server expire. All times are 0 until it has presented them. */
+struct kw_tls_expiry kw_stream_tls_server_expiry(const struct kw_stream *stream);
+
 /* Opens a dialed socket, enables TLS if it is configured for this kind of peer, and starts reading. */
 int kw_stream_open_to(struct kw_stream *stream, int fd, enum kw_tls_peer peer, const char *host);
 

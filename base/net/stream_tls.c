@@ -399,6 +399,11 @@ bool kw_stream_tls_peer_name(const struct kw_stream *stream, struct kw_str *out)
     return valid;
 }
 
+struct kw_tls_expiry kw_stream_tls_server_expiry(const struct kw_stream *stream) {
+    if (!stream->tls) return (struct kw_tls_expiry){0};
+    return kw_tls_expiry_of_server(stream->tls->ssl);
+}
+
 void kw_stream_tls_notify_close(struct kw_stream *stream) {
     struct kw_stream_tls *tls = stream->tls;
     if (!tls || !tls->secured || tls->read_status == UV_EPROTO || SSL_get_shutdown(tls->ssl) & SSL_SENT_SHUTDOWN)

@@ -15,6 +15,7 @@
 #include "base/log.h"
 #include "base/net/address.h"
 #include "base/net/listening.h"
+#include "base/secret.h"
 #include "base/status/login_throttle.h"
 #include "base/status/page.h"
 #include "base/version.h"
@@ -34,6 +35,7 @@ static const char headers[] =
 
 struct kw_site {
     struct kw_http_server *http; /* owned */
+    const struct kw_site_settings *settings;
     const struct kw_site_source *source;
     void *ctx;
     bool local_only;    /* applies only while no password is required */
@@ -126,6 +128,8 @@ static const struct route routes[] = {
 
 /* ---- access ---- */
 
+static const struct kw_arg default_user = {"default", sizeof("default") - 1}, no_password = {"", 0};
+
 /*
  * Returns the reason to deny a request that needs no password, or NULL. A firewall may not cover a port that is open by
  * default. Also, a website can point its own name at 127.0.0.1 (DNS rebinding) to read the page through a local
@@ -160,22 +164,39 @@ static bool is_throttled(const struct call *call) {
     return call->request->authorization.data && !kw_login_throttle_allows(&call->site->logins, &peer, kw_clock_ms());
 }
 
-/* Checks the credentials. Sets `*by_password` if the user requires a password and it was correct. */
-static enum kw_site_auth authenticate(const struct call *call, bool *by_password) {
-    static const struct kw_arg default_user = {"default", sizeof("default") - 1}, none = {"", 0};
-    const struct kw_site_source *source = call->site->source;
-    void *ctx = call->site->ctx;
+/* Checks one login. Sets `*by_password` if it requires a password and that was correct. */
+static enum kw_site_auth check_login(const struct call *call, const struct kw_arg *user, const struct kw_arg *password,
+                                     bool *by_password) {
+    const struct kw_site *site = call->site;
+    const char *status_password = site->settings->status_password;
     enum kw_site_content content = call->route->content;
+    if (status_password[0] && kw_secret_equals(status_password, password)) {
+        *by_password = true;
+        return KW_SITE_ALLOWED;
+    }
+    enum kw_site_auth result = site->source->authorize(site->ctx, content, user, password);
+    if (result != KW_SITE_ALLOWED) return result;
+    if (site->source->authorize(site->ctx, content, user, &no_password) != KW_SITE_ALLOWED) {
+        *by_password = true;
+        return KW_SITE_ALLOWED;
+    }
+    /* An operator who sets 'status-password' expects it to protect the page, even if clients need no password. */
+    return status_password[0] && content == KW_SITE_PAGE ? KW_SITE_UNAUTHENTICATED : KW_SITE_ALLOWED;
+}
+
+/* Checks the request's credentials, and then whether it needs any. */
+static enum kw_site_auth authenticate(const struct call *call, bool *by_password) {
     enum kw_site_auth result = KW_SITE_UNAUTHENTICATED;
     struct kw_http_login login;
     if (kw_http_login(call->request, &login)) {
-        const struct kw_arg *user = login.user.len ? &login.user : &default_user;
-        result = source->authorize(ctx, content, user, &login.password);
-        *by_password = result == KW_SITE_ALLOWED && source->authorize(ctx, content, user, &none) != KW_SITE_ALLOWED;
+        result = check_login(call, login.user.len ? &login.user : &default_user, &login.password, by_password);
         explicit_bzero(&login, sizeof(login));
-        if (result == KW_SITE_UNAUTHENTICATED) record_failed_login(call);
+        /* Where a user without a password is let in, the response can still reveal a correct 'status-password'. */
+        bool is_wrong_guess = result == KW_SITE_ALLOWED && !*by_password && protected_mode_error(call);
+        if (result == KW_SITE_UNAUTHENTICATED || is_wrong_guess) record_failed_login(call);
     }
-    return source->authorize(ctx, content, &default_user, &none) == KW_SITE_ALLOWED ? KW_SITE_ALLOWED : result;
+    if (check_login(call, &default_user, &no_password, by_password) == KW_SITE_ALLOWED) return KW_SITE_ALLOWED;
+    return result;
 }
 
 /* Returns true if the request may proceed. Otherwise sends an error response. */
@@ -246,19 +267,22 @@ int kw_site_open(struct kw_site **out, uv_loop_t *loop, const struct kw_site_opt
     char reason[256];
     const struct kw_site_settings *settings = options->settings;
     bool given = kw_config_is_given(options->cfg, "metrics-port");
+    bool requires_certificate = settings->tls && settings->tls_auth_clients;
     *out = NULL;
     if (settings->port == 0) return 0;
     struct kw_site *site = kw_malloc(sizeof(*site));
     *site = (struct kw_site){
+        .settings = settings,
         .source = source,
         .ctx = options->ctx,
-        .local_only = !given || (options->tls_only && !settings->tls),
+        .local_only = !given || (options->tls_only && !requires_certificate),
         .started_s = kw_clock_wall_us() / 1000000,
     };
     struct kw_http_options http = {
         .bind = settings->bind[0] ? settings->bind : options->bind,
         .port = (unsigned)settings->port,
         .tls = settings->tls,
+        .requires_certificate = requires_certificate,
         .proxy_protocol = options->proxy_protocol,
         .proxy_protocol_from = options->proxy_protocol_from,
         .headers = headers,

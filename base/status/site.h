@@ -37,7 +37,7 @@ struct kw_site_source {
 };
 
 struct kw_site_options {
-    const struct kw_site_settings *settings;
+    const struct kw_site_settings *settings; /* borrowed until the site is closed */
     const struct kw_config *cfg;
     const char *bind;          /* the program's `bind` */
     bool tls_only;             /* there is no plaintext port, so certificates may be the only access control */

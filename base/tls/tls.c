@@ -226,19 +226,13 @@ static const char *find_missing_setting(const struct kw_tls_settings *settings) 
            "no'";
 }
 
-static int64_t expiry_of(const SSL_CTX *ctx) {
-    const X509 *cert = ctx ? SSL_CTX_get0_certificate(ctx) : NULL;
-    struct tm end;
-    return cert && ASN1_TIME_to_tm(X509_get0_notAfter(cert), &end) ? timegm(&end) : 0;
-}
-
 static void install(struct loaded fresh) {
+    struct kw_tls_expiry expiry = kw_tls_expiry_of_contexts(fresh.server, fresh.client);
     pthread_mutex_lock(&tls.lock);
     struct loaded old = tls.loaded;
     tls.loaded = fresh;
     tls.stats.enabled = fresh.server || fresh.client;
-    tls.stats.server_expires_s = expiry_of(fresh.server);
-    tls.stats.client_expires_s = expiry_of(fresh.client);
+    tls.stats.expiry = expiry;
     pthread_mutex_unlock(&tls.lock);
     SSL_CTX_free(old.server);
     SSL_CTX_free(old.client);
@@ -310,12 +304,17 @@ static bool set_client(SSL *ssl, const char *host, bool verify_host) {
 }
 
 static bool set_server(SSL *ssl, enum kw_tls_role role) {
-    static const unsigned char scope[] = "mutual";
+    static const unsigned char mutual[] = "mutual", one_way[] = "one-way";
     SSL_set_accept_state(ssl);
     if (role == KW_TLS_SERVER) return true;
+    /* Each role has its own sessions. Otherwise a client could resume one that started without a certificate on another
+     * port. */
+    if (role == KW_TLS_SERVER_ONE_WAY) {
+        SSL_set_verify(ssl, SSL_VERIFY_NONE, NULL);
+        return SSL_set_session_id_context(ssl, one_way, sizeof(one_way));
+    }
     SSL_set_verify(ssl, SSL_VERIFY_PEER | SSL_VERIFY_FAIL_IF_NO_PEER_CERT, NULL);
-    /* Prevent resumption of a session that started without a certificate on another port. */
-    return SSL_set_session_id_context(ssl, scope, sizeof(scope));
+    return SSL_set_session_id_context(ssl, mutual, sizeof(mutual));
 }
 
 SSL *kw_tls_connection_new(enum kw_tls_role role, const char *host, uint64_t *timeout_ms) {
@@ -363,7 +362,8 @@ void kw_tls_info(struct kw_str *out) {
     if (!stats.enabled) return;
     print_handshakes(out, "accepted", stats.accepted);
     print_handshakes(out, "opened", stats.opened);
-    print_expiry(out, "server", stats.server_expires_s);
-    print_expiry(out, "client", stats.client_expires_s);
+    print_expiry(out, "server", stats.expiry.server_s);
+    print_expiry(out, "client", stats.expiry.client_s);
+    print_expiry(out, "ca", stats.expiry.ca_s);
     kw_str_printf(out, "tls_reloads_failed:%" PRIu64 "\r\n", stats.reloads_failed);
 }

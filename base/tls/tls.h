@@ -7,6 +7,7 @@
 #include <openssl/types.h>
 
 #include "base/str.h"
+#include "base/tls/expiry.h"
 #include "base/tls/settings.h"
 
 /* The kinds of peer that a process connects to. An external one is an import's source or an export's target. */
@@ -31,8 +32,9 @@ struct kw_tls_uses {
 
 enum kw_tls_role {
     KW_TLS_CLIENT,
-    KW_TLS_SERVER,        /* requests a client certificate according to tls-auth-clients */
-    KW_TLS_SERVER_MUTUAL, /* always requires a client certificate */
+    KW_TLS_SERVER,         /* requests a client certificate according to tls-auth-clients */
+    KW_TLS_SERVER_MUTUAL,  /* always requires a client certificate */
+    KW_TLS_SERVER_ONE_WAY, /* never requests one */
 };
 
 /* ---- main thread only; these block on disk I/O ---- */
@@ -72,7 +74,7 @@ struct kw_tls_stats {
     bool enabled;
     uint64_t accepted[KW_TLS_OUTCOMES], opened[KW_TLS_OUTCOMES]; /* handshakes */
     uint64_t reloads_failed;
-    int64_t server_expires_s, client_expires_s; /* certificate expiry as Unix time; 0 if there is none */
+    struct kw_tls_expiry expiry;
 };
 struct kw_tls_stats kw_tls_stats(void);
 

@@ -396,6 +396,14 @@ const redisReply *kw_cli_meta_query(struct kw_cli_meta_link *link, const char *s
     return reply;
 }
 
+struct kw_tls_expiry kw_cli_meta_certificate_expiry(const redisReply *map) {
+    return (struct kw_tls_expiry){
+        .server_s = kw_redis_reply_map_int(map, "server_cert_expires_at", 0),
+        .client_s = kw_redis_reply_map_int(map, "client_cert_expires_at", 0),
+        .ca_s = kw_redis_reply_map_int(map, "ca_cert_expires_at", 0),
+    };
+}
+
 void kw_cli_meta_view_read(struct kw_cli_meta_view *view, const char *address, const char *secret) {
     *view = (struct kw_cli_meta_view){0};
     struct kw_cli_login login = {.password = secret, .peer = KW_TLS_META};
@@ -413,6 +421,7 @@ void kw_cli_meta_view_read(struct kw_cli_meta_view *view, const char *address, c
         long long id = kw_redis_reply_map_int(member, "id", -1);
         if (id >= 0 && id < 64) view->members |= UINT64_C(1) << id;
     }
+    view->certificates = kw_cli_meta_certificate_expiry(reply);
     view->attached = kw_redis_reply_map_int(reply, "attached", 0) != 0;
     view->impaired = kw_redis_reply_len(kw_redis_reply_map_get(reply, "problems")) > 0;
     freeReplyObject(reply);

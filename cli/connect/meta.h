@@ -7,6 +7,7 @@
 
 #include <hiredis/hiredis.h>
 
+#include "base/tls/expiry.h"
 #include "cli/connect/target.h"
 
 struct kw_cli_meta_link {
@@ -79,8 +80,12 @@ struct kw_cli_meta_view {
     long long leader; /* ID, or 0 if there is none */
     long long term, applied_index;
     uint64_t members; /* bit N is set if ID N is a member, for IDs below 64 */
+    struct kw_tls_expiry certificates;
     char error[128];
 };
+
+/* Reads the expiry times from a reply to KEYWAY STATUS, or a row of KEYWAY PROXIES. Missing ones are 0. */
+struct kw_tls_expiry kw_cli_meta_certificate_expiry(const redisReply *map);
 
 /* Queries the node at `address` on a new connection. Each step waits for at most one second. */
 void kw_cli_meta_view_read(struct kw_cli_meta_view *view, const char *address, const char *secret);

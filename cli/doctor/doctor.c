@@ -101,14 +101,18 @@ static void add_culprit(struct kw_cli_doctor *doctor, const char *warning) {
     if (warning[0] != '\0') kw_cli_doctor_findings_add(doctor, KW_FAULT_SLOW_COMMAND, warning, NULL, NULL);
 }
 
-/* Without the metadata service, only the proxy knows about slow commands. */
-static void check_proxy_culprit(struct kw_cli_doctor *doctor) {
+/* Without the metadata service, only the proxy knows about slow commands and its certificates. */
+static void check_lone_proxy(struct kw_cli_doctor *doctor) {
     char error[KW_CLI_LINK_ERROR_SIZE];
     if (doctor->pool->meta != NULL || doctor->pool->proxy[0] == '\0') return;
     redisReply *warning = kw_cli_link_ask(&kw_cli_credentials()->proxy, doctor->pool->proxy, KW_CLI_PROXY_TIMEOUT_MS,
                                           "KEYWAY CULPRITS WARNING", error);
     add_culprit(doctor, kw_redis_reply_string(warning));
     freeReplyObject(warning);
+    redisReply *info = kw_cli_link_ask(&kw_cli_credentials()->proxy, doctor->pool->proxy, KW_CLI_PROXY_TIMEOUT_MS,
+                                       "INFO keyway", error);
+    kw_cli_certificates_add_proxy(&doctor->certificates, doctor->pool->proxy, kw_redis_reply_string(info));
+    freeReplyObject(info);
 }
 
 /* Checks the metadata nodes and the proxies. */
@@ -135,12 +139,32 @@ static void check_meta_service(struct kw_cli_doctor *doctor) {
     KW_REDIS_REPLY_FOREACH (step, kw_redis_reply_map_get(status.status, "failed_safety_steps"))
         kw_cli_doctor_findings_add(doctor, KW_FAULT_SAFETY_STEP, kw_redis_reply_string(step), NULL, NULL);
     check_proxies(doctor, status.proxies);
+    kw_cli_status_list_certificates(&status, &doctor->certificates);
     doctor->status = status.status;
     status.status = NULL;
     check_hosts(doctor);
     check_in_sync_sets(doctor);
     check_restore(doctor);
     kw_cli_status_deinit(&status);
+}
+
+/* Adds a finding for each line of `text`, which it modifies. `text` may be NULL. */
+static void add_lines(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, char *text) {
+    while (text != NULL && *text != '\0') kw_cli_doctor_findings_add(doctor, fault, strsep(&text, "\n"), NULL, NULL);
+}
+
+/* Earlier checks have added the proxies and the metadata nodes. */
+static void check_certificates(struct kw_cli_doctor *doctor) {
+    struct kw_cli_certificates *certificates = &doctor->certificates;
+    for (unsigned i = 0; i < doctor->pool->count; i++)
+        kw_cli_certificates_add(certificates, KW_TLS_NODES, doctor->pool->nodes[i].topo->addr,
+                                (struct kw_tls_expiry){0});
+    kw_cli_certificates_check(certificates);
+    add_lines(doctor, KW_FAULT_CERTIFICATE_EXPIRED, certificates->expired.data);
+    add_lines(doctor, KW_FAULT_CERTIFICATE_EXPIRING, certificates->expiring.data);
+    if (certificates->unknown.len > 0)
+        kw_cli_format_line(&doctor->skipped, "The TLS certificate of %s, because the handshake failed.",
+                           certificates->unknown.data);
 }
 
 static void check_reachability(struct kw_cli_doctor *doctor) {
@@ -262,7 +286,7 @@ static void run_checks(struct kw_cli_doctor *doctor) {
     doctor->infos = kw_cli_node_pool_broadcast(pool, "INFO default keyway");
     doctor->samples = kw_calloc(pool->count + 1, sizeof(*doctor->samples));
     check_meta_service(doctor);
-    check_proxy_culprit(doctor);
+    check_lone_proxy(doctor);
     check_reachability(doctor);
     check_loading(doctor);
     check_availability(doctor);
@@ -272,6 +296,7 @@ static void run_checks(struct kw_cli_doctor *doctor) {
     check_safety_steps(doctor);
     check_parked(doctor);
     check_cross_slot(doctor);
+    check_certificates(doctor);
     kw_cli_doctor_shards_check_large_keys(doctor);
 }
 
@@ -282,6 +307,7 @@ static void doctor_deinit(struct kw_cli_doctor *doctor) {
     freeReplyObject(doctor->nodes);
     freeReplyObject(doctor->status);
     kw_free(doctor->samples);
+    kw_cli_certificates_deinit(&doctor->certificates);
     kw_str_deinit(&doctor->users);
     kw_str_deinit(&doctor->skipped);
 }

@@ -8,6 +8,7 @@
 
 #include "base/str.h"
 #include "cli/connect/node_pool.h"
+#include "cli/inspect/certificates.h"
 
 /* In the order of the report: faults that lose data or block clients come first. */
 enum kw_cli_fault {
@@ -20,6 +21,7 @@ enum kw_cli_fault {
     KW_FAULT_SAFETY_STEP,
     KW_FAULT_RESTART,
     KW_FAULT_PARKED,
+    KW_FAULT_CERTIFICATE_EXPIRED,
     KW_FAULT_METADATA,
     KW_FAULT_FAILOVER_PAUSED,
     KW_FAULT_NO_OWNER,
@@ -46,6 +48,7 @@ enum kw_cli_fault {
     KW_FAULT_EVICTS_WORK,
     KW_FAULT_CLIENTS,
     KW_FAULT_CLOCK,
+    KW_FAULT_CERTIFICATE_EXPIRING,
     KW_FAULT_SAME_HOST, /* this one and the rest are recommendations */
     KW_FAULT_HOST_DRAINED,
     KW_FAULT_CROSS_SLOT,
@@ -79,8 +82,9 @@ struct kw_cli_doctor {
     json_t *findings[KW_FAULTS];          /* owned; arrays that are sorted by subject, or NULL */
     struct kw_str skipped;                /* checks that could not run, one per line */
     unsigned long long keys, sampled;
-    redisReply *shards, *nodes; /* owned; the replies to KEYWAY SHARDS and KEYWAY NODES, or NULL */
-    redisReply *status;         /* owned; the reply to KEYWAY STATUS, or NULL */
+    redisReply *shards, *nodes;              /* owned; the replies to KEYWAY SHARDS and KEYWAY NODES, or NULL */
+    redisReply *status;                      /* owned; the reply to KEYWAY STATUS, or NULL */
+    struct kw_cli_certificates certificates; /* owned */
     unsigned proxies;
     struct kw_str users; /* that the proxies run client commands as, each terminated by NUL */
     unsigned unavailable_slots;

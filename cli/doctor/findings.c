@@ -39,6 +39,8 @@ static const struct fault_texts {
                          "have keys that a parked transaction has locked",
                          "A node failed twice while it ran that transaction. Commands on its keys, flushes and backups "
                          "fail until you retry or abort it."},
+    [KW_FAULT_CERTIFICATE_EXPIRED] = {"certificate-expired", "", "", KW_CLI_CERTIFICATE_ADVICE},
+    [KW_FAULT_CERTIFICATE_EXPIRING] = {"certificate-expiring", "", "", KW_CLI_CERTIFICATE_ADVICE},
     [KW_FAULT_METADATA] =
         {"metadata", "", "",
          "Automatic failover requires a majority of the metadata nodes, and each proxy must be able to reach them."},

@@ -13,6 +13,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/clock.h"
 #include "base/error.h"
 #include "cli/command/command.h"
 #include "cli/connect/cluster.h"
@@ -368,6 +369,58 @@ static int exit_code(const struct kw_cli_status *status) {
     return status->reasons.len == 0 ? KW_EXIT_OK : KW_EXIT_DEGRADED;
 }
 
+/* ---- Certificates */
+
+enum { CERTIFICATE_CHECK_MS = 30 * 1000 };
+
+/* --watch keeps these between refreshes, because a handshake takes CPU time from a Redis node. */
+static struct kw_cli_certificates checked_certificates;
+static uint64_t next_certificate_check_ms;
+
+void kw_cli_status_list_certificates(const struct kw_cli_status *status, struct kw_cli_certificates *certificates) {
+    kw_cli_certificates_add_list(certificates, KW_TLS_PROXIES, status->proxies);
+    const redisReply *members = kw_redis_reply_map_get(status->status, "members");
+    for (size_t i = 0; i < kw_redis_reply_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
+        const char *address = kw_redis_reply_map_string(kw_redis_reply_at(members, i), "address");
+        kw_cli_certificates_add(certificates, KW_TLS_META, address, status->members[i].certificates);
+    }
+}
+
+static struct kw_cli_certificates read_certificates(const struct kw_cli_status *status) {
+    struct kw_cli_certificates certificates = {0};
+    if (status->proxy_info != NULL) {
+        const char *info = status->proxy_info->str;
+        struct kw_cli_info_shard shard;
+        kw_cli_certificates_add_proxy(&certificates, status->proxy_address, info);
+        while (kw_cli_info_next_shard(&info, &shard))
+            kw_cli_certificates_add(&certificates, KW_TLS_NODES, shard.primary, (struct kw_tls_expiry){0});
+    } else {
+        kw_cli_status_list_certificates(status, &certificates);
+        kw_cli_certificates_add_list(&certificates, KW_TLS_NODES, status->nodes);
+    }
+    kw_cli_certificates_check(&certificates);
+    return certificates;
+}
+
+/* An expired certificate degrades the cluster: its connections work only until they are next opened. */
+static void check_certificates(struct kw_cli_status *status) {
+    struct kw_cli_certificates *certificates = &checked_certificates;
+    if (kw_clock_ms() >= next_certificate_check_ms) {
+        kw_cli_certificates_deinit(certificates);
+        *certificates = read_certificates(status);
+        next_certificate_check_ms = kw_clock_ms() + CERTIFICATE_CHECK_MS;
+    }
+    for (struct kw_arg rest = {certificates->expired.data, certificates->expired.len}; rest.len > 0;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n');
+        kw_cli_format_line(&status->reasons, "%.*s " KW_CLI_CERTIFICATE_ADVICE, (int)line.len, line.data);
+    }
+    for (struct kw_arg rest = {certificates->expiring.data, certificates->expiring.len}; rest.len > 0;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n');
+        const char *warning = KW_CLI_TEXT("%.*s " KW_CLI_CERTIFICATE_ADVICE, (int)line.len, line.data);
+        json_array_append_new(status->warnings, kw_json_text(warning));
+    }
+}
+
 /* ---- Output */
 
 #define REASON_MARK "  ! "
@@ -572,6 +625,7 @@ static void summary_print(const struct kw_cli_status *status, struct kw_str *out
                   nodes, KW_CLI_PLURAL(nodes), unavailable > 0 ? unavailable : kw_redis_reply_map_int(map, "slots", 0),
                   KW_SLOT_COUNT, unavailable > 0 ? "unavailable" : "assigned");
     data_print(status->nodes, out);
+    kw_cli_certificates_print(&checked_certificates, out);
     long long leader = kw_redis_reply_map_int(map, "leader", 0);
     size_t members = kw_redis_reply_len(kw_redis_reply_map_get(map, "members"));
     kw_str_printf(out, "metadata  %zu node%s, ", members, KW_CLI_PLURAL(members));
@@ -676,6 +730,7 @@ static int show_status(const struct kw_cli_context *cli) {
     struct kw_cli_status status;
     struct kw_str out = {0};
     read_status(&status, cli->meta);
+    if (status.reached) check_certificates(&status);
     if (cli->json) {
         kw_cli_json_print(status_json(&status));
     } else if (watch || status.reached) {

@@ -6,6 +6,7 @@
 
 #include "base/str.h"
 #include "cli/connect/meta.h"
+#include "cli/inspect/certificates.h"
 
 #define KW_CLI_LOADING_ADVICE "Wait for it to finish. Interrupting it starts the load over."
 
@@ -33,6 +34,9 @@ struct kw_cli_status {
 void kw_cli_status_read_members(struct kw_cli_status *status, struct kw_cli_meta_link *link);
 void kw_cli_status_read_service(struct kw_cli_status *status, struct kw_cli_meta_link *link);
 void kw_cli_status_deinit(struct kw_cli_status *status);
+
+/* Adds the metadata nodes and the proxies of `status` to `certificates`. */
+void kw_cli_status_list_certificates(const struct kw_cli_status *status, struct kw_cli_certificates *certificates);
 
 /* Returns true if one of the `host_notices` in a reply to KEYWAY STATUS reports the process at `address` as down. */
 bool kw_cli_status_host_explains(const redisReply *status, const char *address);

@@ -17,6 +17,7 @@
 #include "base/warning.h"
 
 #include "base/safety_times.h"
+#include "base/secret.h"
 #include "meta/api/api_internal.h"
 
 enum { BACKLOG = 511, TICK_MS = 1000, LEADERLESS_MS = 3000 };
@@ -34,21 +35,12 @@ bool kw_api_needs_secret(const struct kw_api *api) {
     return api->options.settings->secret[0] != '\0';
 }
 
-bool kw_api_secret_equals(const char *secret, const struct kw_arg *given) {
-    size_t len = strlen(secret);
-    unsigned char differ = len != given->len;
-    for (size_t i = 0; i < given->len; i++) {
-        differ |= (unsigned char)(given->data[i] ^ (len ? secret[i % len] : 0));
-    }
-    return differ == 0;
-}
-
 bool kw_api_check_credentials(const struct kw_api *api, const struct kw_arg *user, const struct kw_arg *password) {
     bool ok = kw_arg_equals(*user, "default");
     if (kw_api_needs_secret(api)) {
         const char *alternate = api->options.settings->alternate_secret;
-        bool other = alternate && alternate[0] && kw_api_secret_equals(alternate, password);
-        ok = (kw_api_secret_equals(api->options.settings->secret, password) || other) && ok;
+        bool other = alternate && alternate[0] && kw_secret_equals(alternate, password);
+        ok = (kw_secret_equals(api->options.settings->secret, password) || other) && ok;
     }
     return ok;
 }

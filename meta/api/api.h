@@ -273,8 +273,6 @@ void *kw_api_feature_state(const struct kw_api *api, const struct kw_api_feature
 /* Closes a handle and overwrites its `data`. Feature state stays allocated until libuv has released the handle. */
 void kw_api_close_handle(struct kw_api *api, uv_handle_t *handle);
 bool kw_api_needs_secret(const struct kw_api *api);
-/* Compares in constant time. */
-bool kw_api_secret_equals(const char *secret, const struct kw_arg *given);
 /* Returns true if AUTH accepts these credentials. */
 bool kw_api_check_credentials(const struct kw_api *api, const struct kw_arg *user, const struct kw_arg *password);
 

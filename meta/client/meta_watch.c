@@ -11,6 +11,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "base/tls/tls.h"
 
 enum {
     REGISTER_MS = 5000,
@@ -74,6 +75,14 @@ static void on_registered(void *ctx, int err, const char *reply, size_t len) {
            text.data);
 }
 
+/* Reads the expiry times for each registration, because a reload can replace the certificates. */
+static void append_certificates(struct kw_str *report) {
+    struct kw_tls_stats tls = kw_tls_stats();
+    if (!tls.enabled) return;
+    kw_str_printf(report, "certificates %lld,%lld,%lld;", (long long)tls.expiry.server_s,
+                  (long long)tls.expiry.client_s, (long long)tls.expiry.ca_s);
+}
+
 static void send_register(struct kw_meta_watch *watch) {
     char address[KW_META_ADDRESS_SIZE + 16], host[64] = "";
     watch->register_stale = watch->register_sent;
@@ -85,6 +94,7 @@ static void send_register(struct kw_meta_watch *watch) {
     if (watch->draining) kw_str_append_text(&report, "draining;");
     if (watch->durable) kw_str_printf(&report, "replicas %u;", watch->durable);
     if (watch->identity.len) kw_str_append_text(&report, watch->identity.data);
+    append_certificates(&report);
     if (watch->settings.len) kw_str_append_text(&report, watch->settings.data);
     send_internal(watch, on_registered,
                   report.len ? "KEYWAY PROXY REGISTER %s %s %s %u %llu %s" : "KEYWAY PROXY REGISTER %s %s %s %u %llu",

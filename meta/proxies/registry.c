@@ -1,8 +1,9 @@
 /*
  * KEYWAY PROXIES and PROXY: the proxy registry. A proxy registers every five seconds, but a record is written only on a
  * change: "address version workers map_version settings" (see config.c for settings, which may start with
- * "draining;", "sentinel PORT;", "replicas N;", "user NAME;" and "clients FIRST-ID;"). The leader tracks when it last
- * saw each proxy, in memory, and deletes the record after 30 seconds. A new leader counts from its election.
+ * "draining;", "sentinel PORT;", "replicas N;", "user NAME;", "clients FIRST-ID;" and "certificates SERVER,CLIENT,CA;"
+ * with their expiry times). The leader tracks when it last saw each proxy, in memory, and deletes the record after 30
+ * seconds. A new leader counts from its election.
  *
  * A proxy also reports every second that it is alive, so that a failover does not wait for one that is gone.
  */
@@ -14,6 +15,7 @@
 #include "base/clock.h"
 #include "base/safety_times.h"
 #include "base/table.h"
+#include "base/tls/expiry.h"
 #include "cluster/failover/op.h"
 #include "cluster/proxies/lease.h"
 #include "meta/api/address.h"
@@ -193,6 +195,15 @@ bool kw_proxy_registry_is_serving(const struct kw_api *api, const struct kw_page
     return !kw_starts_with(items.data, items.len, "draining;");
 }
 
+static struct kw_tls_expiry certificate_expiry(const struct kw_pages_table_item *proxy) {
+    struct kw_arg times = kw_proxy_record_item(proxy, "certificates");
+    struct kw_tls_expiry expiry;
+    expiry.server_s = number_of(kw_arg_cut(&times, ','));
+    expiry.client_s = number_of(kw_arg_cut(&times, ','));
+    expiry.ca_s = number_of(kw_arg_cut(&times, ','));
+    return expiry;
+}
+
 void kw_proxy_registry_reply(struct kw_api_call *call) {
     struct kw_api *api = call->api;
     const struct kw_pages_table *table = kw_api_table(api, KW_META_PROXIES);
@@ -204,7 +215,7 @@ void kw_proxy_registry_reply(struct kw_api_call *call) {
         struct kw_arg address = kw_arg_cut(&rest, ' '), version = kw_arg_cut(&rest, ' ');
         struct kw_arg workers = kw_arg_cut(&rest, ' '), map_version = kw_arg_cut(&rest, ' ');
         struct proxy_state *state = api->leading ? state_find(api, item.key, item.key_len) : NULL;
-        kw_str_resp_map(call->out, call->resp, 9);
+        kw_str_resp_map(call->out, call->resp, 9 + KW_TLS_EXPIRY_FIELDS);
         kw_api_reply_pair_bulk(call->out, "id", item.key, item.key_len);
         kw_api_reply_pair_bulk(call->out, "address", address.data, address.len);
         kw_api_reply_pair_bulk(call->out, "version", version.data, version.len);
@@ -215,6 +226,7 @@ void kw_proxy_registry_reply(struct kw_api_call *call) {
         kw_str_resp_named_int(call->out, "sentinel_port", number_of(kw_proxy_record_item(&item, "sentinel")));
         struct kw_arg user = kw_proxy_record_item(&item, "user");
         kw_api_reply_pair_bulk(call->out, "user", user.data, user.len);
+        kw_tls_expiry_print(certificate_expiry(&item), call->out);
     }
 }
 

@@ -79,7 +79,9 @@ const struct kw_config_row kw_meta_settings_rows[] = {
 #include "base/tls/settings_table.inc"
     INT("metrics-port", metrics.port, 0, "9380", 0, PORT_MAX, NULL, "HTTP port for the status page, /metrics, /healthz and /readyz. 0 disables it. If the default port is in use, the node starts without it"),
     TEXT("metrics-bind", KW_CONFIG_LIST, metrics.bind, 0, "", "Addresses that metrics-port listens on. If unset, the bind addresses are used", NULL, NULL),
-    {"metrics-tls", KW_CONFIG_BOOL, 0, KW_CONFIG_BOOL_AT(S, metrics.tls), "no", 0, 0, NULL, NULL, NULL, "Serve metrics-port over HTTPS, using tls-cert-file and tls-auth-clients", NULL, NULL},
+    {"metrics-tls", KW_CONFIG_BOOL, 0, KW_CONFIG_BOOL_AT(S, metrics.tls), "no", 0, 0, NULL, NULL, NULL, "Serve metrics-port over HTTPS, using tls-cert-file", NULL, NULL},
+    {"metrics-tls-auth-clients", KW_CONFIG_BOOL, 0, KW_CONFIG_BOOL_AT(S, metrics.tls_auth_clients), "no", 0, 0, NULL, NULL, NULL, "With 'metrics-tls', require a client certificate from a trusted CA on 'metrics-port', including from browsers and health checks. 'tls-auth-clients' does not apply to that port", NULL, NULL},
+    TEXT("status-password", KW_CONFIG_SECRET, metrics.status_password, KW_CONFIG_MUTABLE, "", "Password of the read-only login, which opens the status page and /metrics with any username, and cannot run commands. If it is set, the page always requires a password", NULL, NULL),
     TEXT("metrics-password", KW_CONFIG_SECRET, metrics_password, KW_CONFIG_MUTABLE, "", "Password that grants access to /metrics only, so that Prometheus does not need the secret", NULL, NULL),
     {"loglevel", KW_CONFIG_ENUM, KW_CONFIG_MUTABLE, KW_CONFIG_ENUM_AT(S, daemon.loglevel), "notice", 0, 0, loglevel_names, NULL, NULL, "Minimum severity of the messages to log", NULL, kw_meta_server_apply_log},
     {"log-format", KW_CONFIG_ENUM, KW_CONFIG_MUTABLE, KW_CONFIG_ENUM_AT(S, daemon.log_format), "auto", 0, 0, kw_log_format_names, NULL, NULL, "Log format: text, json (one object per line) or journald (structured fields). auto selects journald if systemd captures the log, and text otherwise", NULL, kw_meta_server_apply_log},
@@ -218,7 +220,8 @@ const struct kw_config_topic kw_meta_settings_topics[] = {
     {"TLS", "tls-port tls-cluster tls-replication tls-cert-file tls-key-file tls-key-file-pass tls-client-cert-file "
             "tls-client-key-file tls-ca-cert-file tls-ca-cert-dir tls-auth-clients tls-verify-host"},
     {"TLS protocols", "tls-protocols tls-ciphers tls-ciphersuites"},
-    {"Metrics and status page", "metrics-port metrics-bind metrics-tls metrics-password"},
+    {"Metrics and status page",
+     "metrics-port metrics-bind metrics-tls metrics-tls-auth-clients metrics-password status-password"},
     {"Logging", "loglevel log-format logfile"},
     {"Process", "pidfile"},
     {NULL, NULL},

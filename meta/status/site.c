@@ -4,6 +4,7 @@
  */
 #include "base/status/site.h"
 #include "base/resp/json.h"
+#include "base/secret.h"
 #include "meta/api/args.h"
 #include "meta/api/call.h"
 #include "meta/api/reply.h"
@@ -101,7 +102,7 @@ static enum kw_site_auth authorize(void *ctx, enum kw_site_content content, cons
     const struct kw_api *api = ctx;
     const char *for_metrics = api->options.settings->metrics_password;
     if (kw_api_check_credentials(api, user, password)) return KW_SITE_ALLOWED;
-    if (!for_metrics[0] || !kw_api_secret_equals(for_metrics, password)) return KW_SITE_UNAUTHENTICATED;
+    if (!for_metrics[0] || !kw_secret_equals(for_metrics, password)) return KW_SITE_UNAUTHENTICATED;
     return content == KW_SITE_METRICS ? KW_SITE_ALLOWED : KW_SITE_FORBIDDEN;
 }
 

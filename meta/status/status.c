@@ -5,6 +5,7 @@
 
 #include "meta/status/status.h"
 #include "base/alloc.h"
+#include "base/tls/tls.h"
 #include "meta/api/address.h"
 #include "meta/api/args.h"
 #include "meta/api/list.h"
@@ -118,7 +119,7 @@ static void status_cluster(struct kw_api_call *call) {
 void kw_status_reply(struct kw_api_call *call) {
     struct kw_raft_node_stats stats;
     kw_raft_node_stats(call->api->raft_node, &stats);
-    kw_str_resp_map(call->out, call->resp, 26);
+    kw_str_resp_map(call->out, call->resp, 26 + KW_TLS_EXPIRY_FIELDS);
     kw_str_resp_named_int(call->out, "id", (long long)stats.id);
     kw_str_resp_named_text(call->out, "role",
                            kw_raft_node_role_name(stats.role == KW_ROLE_STOPPED ? KW_ROLE_FOLLOWER : stats.role));
@@ -152,6 +153,7 @@ void kw_status_reply(struct kw_api_call *call) {
     kw_hosts_free(hosts);
     kw_api_list_write(&warnings, call->out);
     kw_str_resp_named_text(call->out, "culprit", kw_status_reports_culprit(call->api));
+    kw_tls_expiry_print(kw_tls_stats().expiry, call->out);
     kw_str_resp_text(call->out, "members");
     kw_status_write_members(&stats, call->out, call->resp);
 }

@@ -15,7 +15,7 @@ yaml = pytest.importorskip("yaml")  # Installed with ansible-core.
 ANSIBLE = pathlib.Path(__file__).resolve().parents[2] / "ansible"
 INPUTS = {"keyway_meta_secret", "keyway_cluster_password", "keyway_requirepass", "keyway_requirepass_also", "keyway_proxy_password"}
 INPUTS |= {"keyway_source_password", "old_meta_secret", "old_cluster_password", "keyway_proxy_settings", "keyway_meta_settings", "keyway_redis_settings"}
-INPUTS |= {"keyway_sentinel_password", "keyway_backup_rclone_config"}
+INPUTS |= {"keyway_sentinel_password", "keyway_status_password", "keyway_backup_rclone_config"}
 COMMANDS = ("command", "shell", "script", "raw")
 
 

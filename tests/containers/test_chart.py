@@ -62,6 +62,11 @@ class TestTemplates(unittest.TestCase):
         for line in ("mset-atomic yes", "durable 0", "maxclients 1000000", 'lock-prefix ""', "family a a:{*}", "family b b:{*}"):
             self.assertIn(line, lines)
 
+    def test_proxies_and_metadata_nodes_get_the_status_password(self):
+        output = helm(["template"], {}).stdout
+        self.assertEqual(len(re.findall(r"KEYWAY_STATUS_PASSWORD.*key: status-password, optional: true", output)), 2)
+        self.assertRegex(output, r'status-password"?: ?"?\w{32}')
+
     def test_programs_accept_their_configuration(self):
         output = helm(["template", "keyway"], {"proxy.sentinel.enabled": True}).stdout
         directory = harness.temp_dir("chart")

@@ -245,10 +245,10 @@ class MetaCluster:
 
         wait_until(active, 30, "the format level to rise")
 
-    def add_node(self, node_id=None, directives=None, env=None):
+    def add_node(self, node_id=None, directives=None, env=None, machine=LOCAL):
         """Starts an additional node with `join yes`. The caller must add it with META ADD."""
         node_id = node_id or max(node.id for node in self.nodes) + 1
-        node = self._node(node_id, env)
+        node = self._node(node_id, env, machine)
         node.directives.pop("peers", None)
         node.directives.update({"join": "yes", **(directives or {})})
         self.nodes.append(node)

@@ -17,11 +17,17 @@ def openssl(*args):
 
 
 class Certificate:
-    def __init__(self, name, ca, *options):
+    def __init__(self, name, ca, *options, days=365):
         directory = harness.temp_dir("cert")
         self.cert, self.key, self.ca = os.path.join(directory, "cert.pem"), os.path.join(directory, "key.pem"), ca
         key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-noenc", "-keyout", self.key]
-        openssl("req", "-x509", "-days", "2", "-subj", "/CN=" + name, "-out", self.cert, *key, *options)
+        openssl("req", "-x509", "-days", str(days), "-subj", "/CN=" + name, "-out", self.cert, *key, *options)
+
+    def sign_again(self, days):
+        """Replaces the file with a certificate without host names that expires in `days`. With 0, it has already expired."""
+        request = self.cert + ".request"
+        openssl("x509", "-x509toreq", "-in", self.cert, "-key", self.key, "-out", request)
+        openssl("x509", "-req", "-in", request, "-CA", self.ca.cert, "-CAkey", self.ca.key, "-days", str(days), "-out", self.cert)
 
     def directives(self):
         return {"tls-cert-file": self.cert, "tls-key-file": self.key, "tls-ca-cert-file": self.ca.cert}
@@ -34,12 +40,12 @@ class Certificate:
 
 
 class Authority(Certificate):
-    def __init__(self, name="authority"):
-        super().__init__(name, self, "-addext", "keyUsage=keyCertSign")
+    def __init__(self, name="authority", days=365):
+        super().__init__(name, self, "-addext", "keyUsage=keyCertSign", days=days)
 
-    def issue(self, name, hosts="IP:127.0.0.1,DNS:localhost"):
+    def issue(self, name, hosts="IP:127.0.0.1,DNS:localhost", days=365):
         extensions = ["-addext", "basicConstraints=CA:FALSE", "-addext", "subjectAltName=" + hosts]
-        return Certificate(name, self, "-CA", self.cert, "-CAkey", self.key, *extensions)
+        return Certificate(name, self, "-CA", self.cert, "-CAkey", self.key, *extensions, days=days)
 
     def client_context(self, certificate=None):
         """Returns a client SSLContext that trusts this authority and optionally presents a client certificate."""

@@ -27,6 +27,8 @@ auth:
   clusterPassword: ""
   metaSecret: ""
   metricsPassword: ""
+  # The read-only login for the status page. In an existing Secret, its key status-password is optional.
+  statusPassword: ""
   # To change passwords, upgrade three times: with "accept", with "switch", and with "".
   rotation: ""
 

@@ -192,7 +192,7 @@ class Tls(harness.ProxyTest):
         self.assertEqual(before("PING"), b"PONG")
         info = self.proxy.info("keyway")
         self.assertEqual(info["tls_reloads_failed"], "1")
-        self.assertAlmostEqual(int(info["tls_server_cert_expires_in_seconds"]), 2 * 86400, delta=3600)
+        self.assertAlmostEqual(int(info["tls_server_cert_expires_in_seconds"]), 365 * 86400, delta=3600)
 
     @pytest.mark.tsan
     def test_resumption_on_any_worker(self):

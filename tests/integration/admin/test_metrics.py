@@ -153,10 +153,23 @@ class Access(Base):
         self.assertEqual(get(self.port, "/metrics", source=outer[0]).status, 200)
         _, port = self.start_metrics_proxy({"port": 0, "tls-port": free_port(), **Authority().issue("proxy").directives()}, wait=False)
         self.assertEqual(wait_until(lambda: get(port, "/", source=outer[0])).status, 403, "client certificates must not be bypassed")
-
-    def test_https_requires_client_certificate(self):
         ca = Authority()
-        _, port = self.start_metrics_proxy({"metrics-tls": "yes", **ca.issue("proxy").directives()})
+        _, port = self.start_metrics_proxy({"port": 0, "tls-port": free_port(), "metrics-tls": "yes", **ca.issue("proxy").directives()}, wait=False)
+        self.assertEqual(wait_until(lambda: get(port, "/", source=outer[0], tls=ca.client_context())).status, 403)
+
+    def test_status_password_protects_the_page_of_an_open_proxy(self):
+        proxy, port = self.start_metrics_proxy({"status-password": "viewer"})
+        logins = {None: 401, "default:": 401, "default:wrong": 401, "ann:viewer": 200}
+        self.assertEqual({login: get(port, "/status.json", login).status for login in logins}, logins)
+        self.assertEqual(get(port, "/metrics").status, 200)
+        with proxy.client() as c:
+            c.ok("CONFIG", "SET", "status-password", "another")
+        self.assertEqual([get(port, "/", login).status for login in ("ann:viewer", "ann:another")], [401, 200])
+
+    def test_https_can_require_a_client_certificate(self):
+        ca = Authority()
+        settings = {"metrics-tls": "yes", "metrics-tls-auth-clients": "yes", "tls-auth-clients": "no"}
+        _, port = self.start_metrics_proxy({**settings, **ca.issue("proxy").directives()})
         self.assertRaises(OSError, get, port, "/metrics", tls=ca.client_context())
         text = get(port, "/metrics", tls=ca.client_context(ca.issue("prometheus"))).text
         self.assertIn('keyway_tls_handshakes_total{role="server",outcome="failed"} 1\n', text)

@@ -4,7 +4,10 @@
 import json
 import os
 import re
+import socket
+import ssl
 import subprocess
+import unittest
 import urllib.parse
 
 import docs
@@ -14,6 +17,7 @@ from harness import free_port, wait_until
 from meta_harness import SECRET
 from monitored import LOGIN, MonitoredTest, page_url, port_of
 from three_hosts import ThreeHosts
+from tls_harness import Authority, TlsOnly
 from web import Browser, Scrape, get
 
 REPO = harness.REPO
@@ -224,3 +228,51 @@ class Deployment(MonitoredTest):
             series = wait_until(lambda: api("query", query=query)["result"], 30, query)
             self.assertLessEqual(set(re.findall(r"{{(\w+)}}", target["legendFormat"])), set(series[0]["metric"]), query)
         wait_until(lambda: {rule["health"] for group in api("rules")["groups"] for rule in group["rules"]} == {"ok"})
+
+
+class OverTls(unittest.TestCase):
+    """Every other port requires a client certificate. Set SCREENSHOT_DIR to save pictures."""
+
+    @classmethod
+    def setUpClass(cls):
+        cls.ca = Authority()
+        cls.host = TlsOnly(cls.ca.issue("server"))
+        cls.site = {"metrics-tls": "yes", "status-password": "viewer"}
+        cls.cluster = harness.Cluster(2, 1, 60000, machines=[cls.host] * 4)
+        cls.addClassCleanup(cls.cluster.stop)
+        cls.meta = meta_harness.MetaCluster(1, {**cls.site, "metrics-port": free_port()}, machines=[cls.host])
+        cls.addClassCleanup(cls.meta.close)
+        cls.meta.attach(cls.cluster)
+        cls.port = free_port()
+        settings = {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "requirepass": SECRET, "bind": "*"}
+        cls.proxy = harness.Proxy(None, {**cls.site, **settings, "metrics-port": cls.port}, machine=cls.host)
+        cls.addClassCleanup(cls.proxy.stop)
+        cls.servers = {cls.port: cls.proxy, port_of(cls.meta.nodes[0]): cls.meta.nodes[0]}
+
+    def test_browser_needs_only_the_read_only_login(self):
+        page = Browser()
+        self.addCleanup(page.close)
+        page.call("Security.setIgnoreCertificateErrors", ignore=True)  # instead of installing the CA
+        for port, name in zip(self.servers, ("Proxy 127.0.0.1:%d" % self.proxy.port, "Metadata node 1")):
+            page.open("https://ann:viewer@127.0.0.1:%d/" % port)
+            page.wait_text("#who", name)
+            page.wait_text("#nodes", *self.cluster.addresses())
+            tops = [page.run("document.getElementById(%r).offsetTop" % section) for section in ("failover", "events", "culprits", "largeKeys")]
+            self.assertEqual(tops, sorted(tops))
+            self.assertEqual(page.page_errors(), [])
+            if "SCREENSHOT_DIR" in os.environ:
+                page.screenshot(os.path.join(os.environ["SCREENSHOT_DIR"], "tls-%s.png" % name.split()[0].lower()))
+
+    def test_wildcard_address_is_replaced_by_the_host_name(self):
+        status = json.loads(get(self.port, "/status.json", "ann:viewer", tls=self.ca.client_context()).text)
+        self.assertEqual(status["reports"][0]["address"], "%s:%d" % (socket.gethostname(), self.proxy.port))
+
+    def test_read_only_login_grants_nothing_else(self):
+        anonymous = self.ca.client_context()
+        anonymous.maximum_version = ssl.TLSVersion.TLSv1_2  # TLS 1.2 rejects a client during the handshake
+        for port, server in self.servers.items():
+            self.assertEqual([get(port, "/metrics", login, tls=anonymous).status for login in (None, "ann:wrong", "ann:viewer")], [401, 401, 200])
+            with harness.Client(server.port) as c:
+                self.assertIsInstance(c("AUTH", "viewer"), harness.ReplyError)
+            with harness.Client(port, tls=anonymous) as c:
+                self.assertRaises((ssl.SSLError, ConnectionError), harness.Client, server.port, tls=anonymous, session=c.sock.session)

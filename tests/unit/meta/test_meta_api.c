@@ -14,6 +14,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
+#include "base/secret.h"
 #include "meta/api/address.h"
 #include "meta/api/args.h"
 #include "meta/api/call.h"
@@ -297,12 +298,12 @@ static void test_table_names_and_limits(void **state KW_UNUSED) {
 
 static void test_secrets(void **state KW_UNUSED) {
     struct kw_arg right = arg("secret"), shorter = arg("secre"), longer = arg("secretsecret"), none = arg("");
-    assert_true(kw_api_secret_equals("secret", &right));
-    assert_false(kw_api_secret_equals("secret", &shorter));
-    assert_false(kw_api_secret_equals("secret", &longer));
-    assert_false(kw_api_secret_equals("secret", &none));
-    assert_true(kw_api_secret_equals("", &none));
-    assert_false(kw_api_secret_equals("", &right));
+    assert_true(kw_secret_equals("secret", &right));
+    assert_false(kw_secret_equals("secret", &shorter));
+    assert_false(kw_secret_equals("secret", &longer));
+    assert_false(kw_secret_equals("secret", &none));
+    assert_true(kw_secret_equals("", &none));
+    assert_false(kw_secret_equals("", &right));
 }
 
 static void test_addresses(void **state KW_UNUSED) {

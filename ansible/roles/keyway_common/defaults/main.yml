@@ -34,6 +34,11 @@ keyway_prometheus_host: ""
 # This password grants access only to the metrics.
 keyway_prometheus_password: "{{ ('prometheus ' ~ keyway_meta_secret) | hash('sha256') }}"
 
+# Password of the read-only login for the status pages of the proxies and the metadata nodes. If empty, there is none.
+keyway_status_password: ""
+# With keyway_tls, whether the status pages, the metrics and the health checks require a client certificate.
+keyway_metrics_client_certificates: false
+
 # ACL user that Keyway uses on the Redis nodes. The keyway_redis role creates it and disables the default user.
 keyway_cluster_username: keyway
 

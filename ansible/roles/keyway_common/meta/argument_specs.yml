@@ -71,3 +71,10 @@ argument_specs:
         type: str
         no_log: true
         description: Password with which Prometheus reads the metrics.
+      keyway_status_password:
+        type: str
+        no_log: true
+        description: Password of the read-only login for the status pages.
+      keyway_metrics_client_certificates:
+        type: bool
+        description: Whether the status pages, metrics and health checks require a client certificate.

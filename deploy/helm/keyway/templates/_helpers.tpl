@@ -115,7 +115,7 @@ spec:
         - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
         {{- range $name, $key := fromYaml (include "keyway.passwordVariables" $component) }}
-        {{- $mayLack := or $optional (hasSuffix "-also" $key) (and (eq $key "cluster-password") (not $.Values.shards.enabled)) }}
+        {{- $mayLack := or $optional (hasSuffix "-also" $key) (eq $key "status-password") (and (eq $key "cluster-password") (not $.Values.shards.enabled)) }}
         - {name: {{ $name }}, valueFrom: {secretKeyRef: {name: {{ include "keyway.secretName" $ }}, key: {{ $key }}, optional: {{ $mayLack }}}}}
         {{- end }}
         {{- if $.Values.shards.enabled }}

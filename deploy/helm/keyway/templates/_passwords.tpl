@@ -11,7 +11,7 @@ that the pods use, and KEY-also holds another one that they accept.
 {{- end -}}
 {{- $resolved := ternary dict $stored (empty $auth.existingSecret) -}}
 
-{{- $given := dict "requirepass" $auth.requirepass "cluster-password" $auth.clusterPassword "meta-secret" $auth.metaSecret "metrics-password" $auth.metricsPassword "checksum-salt" "" -}}
+{{- $given := dict "requirepass" $auth.requirepass "cluster-password" $auth.clusterPassword "meta-secret" $auth.metaSecret "metrics-password" $auth.metricsPassword "status-password" $auth.statusPassword "checksum-salt" "" -}}
 {{- range $key, $new := ternary $given dict (empty $auth.existingSecret) -}}
 {{- $used := get $stored $key -}}
 {{- $also := get $stored (print $key "-also") -}}
@@ -57,6 +57,9 @@ KEYWAY_REQUIREPASS_ALSO: requirepass-also
 {{- end }}
 {{- if eq $component "meta" }}
 KEYWAY_META_SECRET_ALSO: meta-secret-also
+{{- end }}
+{{- if has $component (list "proxy" "meta") }}
+KEYWAY_STATUS_PASSWORD: status-password
 {{- end }}
 {{- if and $.Values.podMonitor.enabled (has $component (list "meta" "setup")) }}
 KEYWAY_METRICS_PASSWORD: metrics-password
