@@ -21,6 +21,13 @@ POINTER = re.compile(r"Cluster options \(`|Actions:|Run `keyway-cli \w+ ACTION -
 COVERED = ("Credentials file", "The options --proxy", "An address is", "You can also set", "Environment:", "Examples:")
 
 
+def has_own_usage(pages, name):
+    """Returns False for a command that only groups its actions. `pages` is the result of help_pages()."""
+    actions = [other for other in pages if other.startswith(name + " ")]
+    usage = [line for line in section(pages[name], "Usage").splitlines() if line.startswith("  keyway-cli")]
+    return any(not line.startswith(tuple("  keyway-cli %s " % action for action in actions)) for line in usage)
+
+
 def help_pages(program):
     """Returns the help text by name: "" for the top level, then each command followed by its actions."""
 

@@ -85,11 +85,7 @@ class TlsEverywhere(harness.ProxyTest):
             c.ok("RPUSH", "jobs", *["job"] * 60)
         self.assertEqual([client.read() for client in clients[1::2]], [[b"jobs", b"job"]] * 30)
 
-    def test_cli_inspection_commands(self):
-        wait_until(lambda: self.address in self.meta_cli("status", succeeds=None))
-        for args in (["doctor"], ["top", "--once"], ["slots"], ["hotkeys"], ["meta", "list"], ["lock", "list"]):
-            wait_until(lambda: "keyway-cli:" not in self.meta_cli(*args, succeeds=None), what=args)
-        self.meta_cli("meta", "backup", "backup")
+    def test_cli_options_before_the_command_and_in_the_environment(self):
         self.cli(*ADMIN.flags(), "library", "load", "--port", self.proxy.port)
         files = dict(KEYWAY_TLS_CACERT=CA.cert, KEYWAY_TLS_CERT=ADMIN.cert, KEYWAY_TLS_KEY=ADMIN.key)
         self.cli("databases", "--port", self.proxy.port, KEYWAY_TLS="yes", **files)

@@ -32,13 +32,8 @@ def changing_commands():
     read_only = {name.strip() for name in READ_ONLY.split(",")}
     pages = cli_reference.help_pages(bin_path("keyway-cli"))
     assert read_only <= set(pages)
-
-    def has_own_usage(name):
-        actions = [other for other in pages if other.startswith(name + " ")]
-        usage = [line for line in cli_reference.section(pages[name], "Usage").splitlines() if line.startswith("  keyway-cli")]
-        return any(not line.startswith(tuple("  keyway-cli %s " % action for action in actions)) for line in usage)
-
-    return {name: text for name, text in pages.items() if name and has_own_usage(name) and name not in read_only and not name.startswith(JOBS)}
+    runnable = [name for name in pages if name and cli_reference.has_own_usage(pages, name)]
+    return {name: pages[name] for name in runnable if name not in read_only and not name.startswith(JOBS)}
 
 
 def test_every_change_has_a_dry_run_and_advice_for_ctrl_c():
