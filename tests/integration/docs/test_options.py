@@ -30,7 +30,7 @@ def options(text):
 
 def invocation_errors(program, arguments):
     known = options(help_text(program))
-    command = re.match(r" +([a-z]+)(?: +([a-z]+))?(?= |$)", arguments)
+    command = re.match(r" +([a-z][a-z-]*)(?: +([a-z]+))?(?= |$)", arguments)
     if program == "keyway-cli" and command and command[1] not in ("help", "version"):
         text = help_text(program, command[1])
         if text is None:
