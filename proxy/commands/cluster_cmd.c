@@ -8,8 +8,6 @@
  *
  * The configured proxy list is process-wide. If there is none, each call builds a temporary list.
  */
-#include "proxy/commands/cluster_cmd.h"
-
 #include <stdio.h>
 #include <string.h>
 #include <uv.h>
@@ -32,10 +30,16 @@ struct view {
     struct kw_proxies local_list;
 };
 
-void kw_cluster_cmd_local_address(struct kw_session *session, struct kw_local_address *address) {
+struct local_address {
+    char host[64];
+    unsigned port;
+};
+
+/* Gets the address that the client connected to. */
+static void get_local_address(struct kw_session *session, struct local_address *address) {
     const struct sockaddr_storage name = kw_stream_local(&session->stream);
     const union kw_address local = kw_address_of(&name);
-    *address = (struct kw_local_address){"127.0.0.1", session->worker->server->info.port};
+    *address = (struct local_address){"127.0.0.1", session->worker->server->info.port};
     if (uv_ip_name(&local.any, address->host, sizeof(address->host)) == 0) address->port = ntohs(local.in.sin_port);
 }
 
@@ -72,8 +76,8 @@ static void exclude_absent(struct kw_proxies *out, const struct kw_limits *limit
  */
 static void view_init(struct view *view, struct kw_session *session, bool is_slot_map) {
     const struct kw_limits *limits = kw_server_limits(session->worker->server);
-    struct kw_local_address local;
-    kw_cluster_cmd_local_address(session, &local);
+    struct local_address local;
+    get_local_address(session, &local);
     *view = (struct view){.proxies = &limits->proxies};
     /* The list has either TLS or plaintext ports, so it is useless to a client of the other kind. */
     if (limits->proxies.count == 0 || (session->stream.tls != NULL) != kw_tls_enabled_for(KW_TLS_PROXIES)) {

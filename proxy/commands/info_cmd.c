@@ -25,7 +25,6 @@
 #include "cluster/topology/shard_ids.h"
 #include "lua/rewrite/db_script.h"
 #include "lua/scripts/embedded.h"
-#include "proxy/commands/cluster_cmd.h"
 #include "proxy/commands/commands.h"
 #include "proxy/commands/info_merge.h"
 #include "proxy/core/reply_element.h"
@@ -54,7 +53,6 @@ struct info {
     struct kw_args sections;      /* the Redis sections that the client requested */
     struct kw_args fenced;        /* the addresses of the primaries that have no lease */
     bool shows_cluster;
-    struct kw_local_address address;
     bool with_sizes; /* the shards also report their database sizes */
     struct database_size {
         long long keys, expires;
@@ -324,7 +322,6 @@ static void finish(struct kw_worker *worker KW_UNUSED, void *context, int resp, 
     set_cpu(info);
     set_sections(info);
     /* A client that discovers replicas must not connect to a node. */
-    kw_info_merge_set_replica_address(&info->text, info->address.host, info->address.port);
     kw_info_merge_print(&info->text, &text);
     if (info->keyway) print_keyway(info, &text);
     if (info->metadata) print_metadata(info, &text);
@@ -485,7 +482,6 @@ void kw_info_cmd(struct kw_command_call *call) {
     struct kw_worker *worker = session->worker;
     struct info *info = kw_calloc(1, sizeof(*info));
     info->server = worker->server;
-    kw_cluster_cmd_local_address(session, &info->address);
     info->shows_cluster = session->by_cluster_port;
     info->topology = worker->topology ? kw_topology_ref(worker->topology) : NULL;
     parse_sections(info, call->argv + 1, call->argc - 1);

@@ -352,11 +352,16 @@ static void parse_field(struct kw_info_merge *merge, size_t section, struct kw_a
     if (name.len == 0 || name.len == line.len) return;
     snprintf(text, sizeof(text), "%.*s", (int)name.len, name.data);
     if ((is_numbered(text, "listener") && strcmp(text, "listener0") != 0) || is_other_database(text)) return;
+    /*
+     * Replicas are counted but not listed, because clients connect to the listed addresses. A node has only some of the
+     * keys. Given the proxy's own address, Nchan concludes that its primary was demoted, and reconnects forever.
+     */
     if (is_numbered(text, "slave")) {
         /* WAIT does not count a follower, or a replica that is still synchronizing. */
         if (!memmem(value.data, value.len, "state=online", strlen("state=online"))) return;
         if (kw_node_info_is_follower(line.data, line.len)) return;
-        name = (struct kw_arg){text, (size_t)snprintf(text, sizeof(text), "slave%u", (*replicas)++)};
+        (*replicas)++;
+        return;
     }
     if (merge->merged == 0) {
         insert(merge, merge->count, false, name, value);
@@ -374,23 +379,6 @@ static bool is_keyway_module_line(const char *line, size_t len) {
     return false;
 }
 
-/* Keeps at most `count` replicas, so that the result has as many as the shard with the fewest. */
-static void limit_replicas(struct kw_info_merge *merge, unsigned count) {
-    size_t kept = 0;
-    unsigned replicas = 0;
-    for (size_t i = 0; i < merge->count; i++) {
-        bool is_replica = is_numbered(merge->lines[i].name, "slave");
-        if (is_replica && replicas == count) {
-            line_free(&merge->lines[i]);
-        } else {
-            replicas += is_replica;
-            merge->lines[kept++] = merge->lines[i];
-        }
-    }
-    merge->count = kept;
-    kw_info_merge_set(merge, "connected_slaves", "%u", replicas);
-}
-
 void kw_info_merge_add(struct kw_info_merge *merge, const char *text, size_t len) {
     size_t section = merge->count;
     unsigned replicas = 0;
@@ -405,7 +393,8 @@ void kw_info_merge_add(struct kw_info_merge *merge, const char *text, size_t len
             parse_field(merge, section, line, &replicas);
         }
     }
-    limit_replicas(merge, replicas);
+    if (merge->merged == 0 || replicas < merge->replicas) merge->replicas = replicas;
+    kw_info_merge_set(merge, "connected_slaves", "%u", merge->replicas);
     merge->merged++;
 }
 
@@ -438,18 +427,6 @@ void kw_info_merge_set(struct kw_info_merge *merge, const char *field, const cha
     va_start(args, fmt);
     kw_str_vprintf(&line->value, fmt, args);
     va_end(args);
-}
-
-void kw_info_merge_set_replica_address(struct kw_info_merge *merge, const char *host, unsigned port) {
-    for (size_t i = 0; i < merge->count; i++) {
-        struct kw_info_line *line = &merge->lines[i];
-        if (!is_numbered(line->name, "slave")) continue;
-        const char *rest = strstr(line->value.data, ",state=");
-        struct kw_str value = {0};
-        kw_str_printf(&value, "ip=%s,port=%u%s", host, port, rest ? rest : "");
-        kw_str_deinit(&line->value);
-        line->value = value;
-    }
 }
 
 void kw_info_merge_set_section(struct kw_info_merge *merge, const char *section, const struct kw_str *lines) {

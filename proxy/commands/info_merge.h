@@ -14,7 +14,8 @@ struct kw_info_line;
 struct kw_info_merge {
     struct kw_info_line *lines; /* owned; headers and fields in output order */
     size_t count, cap;
-    unsigned merged; /* number of outputs merged */
+    unsigned merged;   /* number of outputs merged */
+    unsigned replicas; /* online replicas of the server that has the fewest */
 };
 
 /* Merges one server's INFO output: `len` bytes, without the RESP header. */
@@ -27,8 +28,6 @@ void kw_info_merge_deinit(struct kw_info_merge *merge);
 const char *kw_info_merge_get(const struct kw_info_merge *merge, const char *field);
 /* Sets a field's value. Does nothing if the servers do not have that field. */
 void kw_info_merge_set(struct kw_info_merge *merge, const char *field, const char *fmt, ...) KW_PRINTF(3, 4);
-/* Replaces the address in each slaveN line. */
-void kw_info_merge_set_replica_address(struct kw_info_merge *merge, const char *host, unsigned port);
 /*
  * Replaces the fields of a section, such as "Commandstats", with `lines` in the form "name:value\r\n". Does nothing if
  * the section is missing.

@@ -73,12 +73,11 @@ class ServerCommands(harness.ReferenceTest):
                     self.assertNotRegex(text, "^ERR unknown (sub)?command")
                     self.assertEqual("not supported through Keyway" in text, name in UNSUPPORTED, text)
 
-    def test_info_role_and_wait_agree(self):
+    def test_replicas_are_counted_for_wait_but_not_listed(self):
         wait_until(lambda: self.proxy.info("replication")["connected_slaves"] == "1", 30, "one replica per shard")
         info = self.proxy.info("replication")
-        self.assertRegex(info["slave0"], r"^ip=127\.0\.0\.1,port=%d,state=online,offset=\d+,lag=\d+" % self.proxy.port)
-        self.assertNotIn("slave1", info)
-        self.assertEqual([replica[:2] for replica in self.c("ROLE")[2]], [[b"127.0.0.1", b"%d" % self.proxy.port]])
+        self.assertNotIn("slave0", info, "clients such as Nchan connect to the listed replicas")
+        self.assertEqual(self.c("ROLE")[2], [])
         self.c.ok("MSET", self.keys[0], 1, self.keys[1], 1)
         self.assertEqual(self.c("WAIT", info["connected_slaves"], 0), 1)
 

@@ -153,9 +153,7 @@ static void test_online_replicas_and_one_listener(void **state KW_UNUSED) {
         "slave0:ip=::1,port=1,state=online,offset=5,lag=1\r\nslave1:ip=::1,port=2,state=online,offset=5,lag=0\r\n");
     add(&merge, "# Replication\r\nconnected_slaves:2\r\nslave0:ip=::1,port=3,state=wait_bgsave,offset=0,lag=9\r\n"
                 "slave1:ip=::1,port=4,state=online,offset=6,lag=1\r\n");
-    kw_info_merge_set_replica_address(&merge, "::2", 7);
-    assert_text(&merge, "# Server\r\nlistener0:name=tcp\r\n\r\n# Replication\r\nconnected_slaves:1\r\n"
-                        "slave0:ip=::2,port=7,state=online,offset=11,lag=1\r\n");
+    assert_text(&merge, "# Server\r\nlistener0:name=tcp\r\n\r\n# Replication\r\nconnected_slaves:1\r\n");
 }
 
 static void test_overrides_fields_and_sections(void **state KW_UNUSED) {
