@@ -76,6 +76,8 @@ static struct kw_families *edit_learn(void *ctx, const struct kw_families *from,
         struct kw_learned learned = {kw_arg_of(shapes), KW_SHARE_ALL, {0}};
         if (old && old->share == KW_SHARE_ALL)
             learned = *old;
+        else if (job->requested_tag)
+            memcpy(learned.hash_tag, job->requested_tag, KW_LEARNED_TAG_LEN);
         else
             memcpy(learned.hash_tag, kw_learning_placement_choose_tag(job->api, to ? to : from, queue->prefix),
                    KW_LEARNED_TAG_LEN);
@@ -141,28 +143,48 @@ static void on_free(struct kw_api *api) {
 
 /* ---- Commands */
 
-/* FAMILY LEARN library prefix [PAUSE ms] */
+struct learn_options {
+    uint64_t pause_ms, slot;
+    bool has_pause, has_slot;
+};
+
+/* Returns false after writing an error. */
+static bool parse_learn_options(struct kw_api_call *call, struct learn_options *options) {
+    if (call->arg_count % 2 != 0) return kw_api_reply_syntax_error(call);
+    for (size_t i = 2; i < call->arg_count; i += 2) {
+        if (kw_arg_is(&call->args[i], "pause")) {
+            options->has_pause = true;
+            if (!kw_api_args_parse_number(call, i + 1, UINT32_MAX, &options->pause_ms)) return false;
+        } else if (kw_arg_is(&call->args[i], "slot")) {
+            options->has_slot = true;
+            if (!kw_api_args_parse_number(call, i + 1, KW_SLOT_COUNT - 1, &options->slot)) return false;
+        } else {
+            return kw_api_reply_syntax_error(call);
+        }
+    }
+    return true;
+}
+
+/* FAMILY LEARN library prefix [PAUSE ms] [SLOT slot] */
 void kw_learning_handle_learn(struct kw_api_call *call) {
     struct kw_queue queue;
     struct kw_prefix_row row;
-    uint64_t pause_ms = KW_LEARNING_PAUSE_MS;
-    bool has_pause = call->arg_count == 4 && kw_arg_is(&call->args[2], "pause");
-    if (!kw_api_call_require_leader(call) || (call->arg_count != 2 && !has_pause && !kw_api_reply_syntax_error(call)))
-        return;
-    if (has_pause && !kw_api_args_parse_number(call, 3, UINT32_MAX, &pause_ms)) return;
+    struct learn_options options = {.pause_ms = KW_LEARNING_PAUSE_MS};
+    if (!kw_api_call_require_leader(call) || !parse_learn_options(call, &options)) return;
     struct kw_learner_policy policy = kw_learning_policy(call->api);
-    if (has_pause) policy = (struct kw_learner_policy){policy.families, .deny = ""};
-    if (pause_ms == 0) {
+    if (options.has_pause) policy = (struct kw_learner_policy){policy.families, .deny = ""};
+    if (options.pause_ms == 0) {
         kw_str_resp_error(call->out, "ERR PAUSE must be positive");
     } else if (!kw_queue_init(&queue, call->args[0], call->args[1])) {
         kw_str_resp_error(call->out, "ERR Unknown library or invalid prefix. See `keyway-cli families learn --help`.");
     } else if (kw_learner_check(&policy, &queue, &row) != KW_VERDICT_MOVE &&
-               !(has_pause && row.verdict == KW_VERDICT_DELETED)) {
+               !(options.has_pause && row.verdict == KW_VERDICT_DELETED)) {
         kw_str_resp_error(call->out, "ERR Cannot learn '%s'. %s", queue.prefix, row.reason);
     } else {
         struct kw_learning_job *job = kw_learning_job_new(call->api, kw_api_call_defer(call));
         job->queues[job->count++] = queue;
-        start_learning(job, pause_ms);
+        if (options.has_slot) job->requested_tag = kw_slot_tag((unsigned)options.slot);
+        start_learning(job, options.pause_ms);
     }
 }
 

@@ -20,8 +20,9 @@ struct kw_learning_job {
     size_t count;
     bool has_narrowed;
     char tags[KW_LEARNING_BATCH_MAX][KW_LEARNED_TAG_LEN]; /* that the families take from others, or zeros */
-    unsigned slot;                                        /* that FAMILY RELOCATE empties */
-    unsigned share, step; /* an undo takes `step` from the family's share, and deletes it if that is smaller */
+    const char *requested_tag; /* static; where a new family goes, or NULL to choose a shard */
+    unsigned slot;             /* that FAMILY RELOCATE empties */
+    unsigned share, step;      /* an undo takes `step` from the family's share, and deletes it if that is smaller */
 };
 
 struct kw_learning_state {

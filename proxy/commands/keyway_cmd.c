@@ -46,7 +46,7 @@ static const struct subcommand {
     {"drain", "cancel", kw_drain_cmd_cancel, false, 0, "", "Report this proxy as ready again."},
     {"family", "set", kw_family_cmd_change, false, SIZE_MAX / 2, "<name> <pattern> [<option> <value> ...] [FORCE]",
      "Define a key family, and move its keys while clients keep running. FORCE accepts a long pause."},
-    {"family", "learn", kw_family_cmd_change, false, 4, "<library> <prefix> [PAUSE <milliseconds>]",
+    {"family", "learn", kw_family_cmd_change, false, 6, "<library> <prefix> [PAUSE <milliseconds>] [SLOT <slot>]",
      "Learn the family of a job queue now. PAUSE overrides 'family-learning', and limits how long its keys pause."},
     {"family", "del", kw_family_cmd_change, false, 2, "<name> [FORCE]", "Delete a key family, and move its keys back."},
     {"family", "release", kw_family_cmd_change, false, 1, "<name>",

@@ -12,6 +12,7 @@
 #include "cli/import/phases/phase.h"
 #include "cli/import/phases/queues.h"
 #include "cli/import/servers/functions.h"
+#include "cli/import/servers/shards.h"
 #include "cli/import/servers/source.h"
 #include "cli/import/servers/target.h"
 #include "cli/inspect/memory.h"
@@ -31,7 +32,7 @@ struct list {
 
 static struct {
     struct kw_cli_naming naming;
-    unsigned long long *slot_bytes; /* owned; by slot of the target */
+    struct kw_import_shards shards;
     unsigned long long keys, bytes;
     struct list large, problems;
 } found;
@@ -76,7 +77,7 @@ static void add_key(const struct kw_import_key *key, const char *type, unsigned 
     if (bytes >= KW_CLI_LARGE_KEY_BYTES)
         list_add(&found.large, "%s: %s, %s%s", kw_import_key_format(key, name), type, kw_cli_format_bytes(size, bytes),
                  in_parts ? "" : ", copied with one command that blocks both servers");
-    found.slot_bytes[kw_slot_of_key(stored.len > 0 ? stored.data : "", stored.len)] += bytes;
+    kw_import_shards_add_key(&found.shards, &stored, (long long)bytes);
     found.bytes += bytes;
     found.keys++;
     kw_str_deinit(&stored);
@@ -145,33 +146,16 @@ static void check_permissions(struct kw_import_source *source, struct list *deni
     }
 }
 
-/* Returns the bytes in the slots of the primary at `address`, from lines such as "slots_0_5460:ADDRESS". */
-static unsigned long long shard_bytes(const char *info, const char *address, size_t len) {
-    unsigned long long bytes = 0;
-    for (char *at = strstr(info, "\nslots_"); at != NULL; at = strstr(at, "\nslots_")) {
-        unsigned long slot = strtoul(at + strlen("\nslots_"), &at, 10),
-                      last = *at == '_' ? strtoul(at + 1, &at, 10) : 0;
-        if (*at != ':' || strncmp(at + 1, address, len) != 0 || at[1 + len] != '\r') continue;
-        for (; slot <= last && slot < KW_SLOT_COUNT; slot++) bytes += found.slot_bytes[slot];
-    }
-    return bytes;
-}
-
-static void print_shards(struct kw_import_job *job) {
-    char needed[KW_CLI_AMOUNT_SIZE], used[KW_CLI_AMOUNT_SIZE], limit[KW_CLI_AMOUNT_SIZE];
-    const char *info = kw_redis_reply_string(kw_import_target_ask_control(job, "INFO shards"));
+static void print_shards(void) {
     (void)puts("\nMemory on each shard:");
-    for (const char *at = strstr(info, "# Shard "); at != NULL; at = strstr(at, "# Shard ")) {
-        at += strlen("# Shard ");
-        int len = (int)strcspn(at, "\r");
-        unsigned long long bytes = shard_bytes(info, at, (size_t)len);
-        unsigned long long used_bytes = (unsigned long long)kw_redis_reply_info_number(at, "used_memory");
-        unsigned long long max_bytes = (unsigned long long)kw_redis_reply_info_number(at, "maxmemory");
-        (void)printf("  %.*s: needs about %s more, uses %s, limit %s\n", len, at, kw_cli_format_bytes(needed, bytes),
-                     kw_cli_format_bytes(used, used_bytes),
-                     max_bytes > 0 ? kw_cli_format_bytes(limit, max_bytes) : "none");
-        if (max_bytes > 0 && used_bytes + bytes > max_bytes)
-            list_add(&found.problems, "Shard %.*s: its keys do not fit in its 'maxmemory'", len, at);
+    for (unsigned i = 0; i < found.shards.count; i++) {
+        const struct kw_import_shard *shard = &found.shards.list[i];
+        bool is_limited = shard->max_bytes > 0;
+        (void)printf("  %s: needs about %s more, uses %s, limit %s\n", shard->address,
+                     KW_CLI_BYTES(shard->needed_bytes), KW_CLI_BYTES(shard->used_bytes),
+                     is_limited ? KW_CLI_BYTES(shard->max_bytes) : "none");
+        if (is_limited && shard->used_bytes + shard->needed_bytes > shard->max_bytes)
+            list_add(&found.problems, "Shard %s: its keys do not fit in its 'maxmemory'", shard->address);
     }
 }
 
@@ -226,14 +210,14 @@ static void print_queues(const struct kw_import_queue *queues, unsigned count) {
 static void check_memory(struct kw_import_job *job) {
     char needed[KW_CLI_AMOUNT_SIZE], left[KW_CLI_AMOUNT_SIZE];
     long long bytes = kw_import_source_total_bytes(job), room = 0;
-    const redisReply *info = kw_import_target_ask_control(job, "INFO shards");
-    bool is_limited = kw_redis_reply_text(info) != NULL;
-    for (const char *at = kw_redis_reply_string(info); (at = strstr(at, "# Shard ")) != NULL; at++) {
-        long long limit = kw_redis_reply_info_number(at, "maxmemory"),
-                  used = kw_redis_reply_info_number(at, "used_memory");
-        is_limited = is_limited && limit > 0;
-        if (limit > used) room += limit - used;
+    struct kw_import_shards shards = kw_import_shards_read(job);
+    bool is_limited = shards.count > 0;
+    for (unsigned i = 0; i < shards.count; i++) {
+        const struct kw_import_shard *shard = &shards.list[i];
+        if (shard->max_bytes <= 0) is_limited = false;
+        if (shard->max_bytes > shard->used_bytes) room += shard->max_bytes - shard->used_bytes;
     }
+    kw_free(shards.list);
     if (is_limited && bytes > room)
         kw_report_progress("Warning: the source has about %s of data, but the shards have only %s free. The import "
                            "stops if one fills up. Raise their 'maxmemory'; --dry-run shows what each needs.",
@@ -261,17 +245,17 @@ void kw_import_preview_warn(struct kw_import_job *job) {
 int kw_import_preview_run(struct kw_import_job *job) {
     KW_ASSERT(job->options->inspect == kw_import_preview_page);
     char size[KW_CLI_AMOUNT_SIZE];
-    found.slot_bytes = kw_calloc(KW_SLOT_COUNT, sizeof(*found.slot_bytes));
     bool good = kw_import_target_control(job) != NULL && kw_cli_naming_read(&found.naming, job->control);
     if (good && job->options->flushes_target)
         good = kw_import_existing_keys_check(job) && kw_import_existing_keys_confirm_deletion(job);
     if (good) check_target(job);
+    if (good) found.shards = kw_import_shards_read(job);
     const struct kw_import_queue *queues = NULL;
     unsigned queue_count = good ? kw_import_queues_find(job, &queues) : 0;
     if (good && kw_import_phase_inspect_all(job, KW_IMPORT_COPY)) {
         (void)printf("The import would copy %llu key%s, about %s. Nothing has been changed.\n", found.keys,
                      KW_CLI_PLURAL(found.keys), kw_cli_format_bytes(size, found.bytes));
-        print_shards(job);
+        print_shards();
         print_queues(queues, queue_count);
         list_print(&found.large, "Large keys");
         print_source(&job->sources[0]);
@@ -279,7 +263,7 @@ int kw_import_preview_run(struct kw_import_job *job) {
     }
     if (kw_import_job_failed(job)) kw_report_error("%s", job->error);
     kw_cli_naming_deinit(&found.naming);
-    kw_free(found.slot_bytes);
+    kw_free(found.shards.list);
     return !good || kw_import_job_failed(job) ? KW_EXIT_FAILED
            : found.problems.count > 0         ? KW_EXIT_DEGRADED
                                               : KW_EXIT_OK;

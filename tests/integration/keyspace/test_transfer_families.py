@@ -276,6 +276,17 @@ class Import(TransferTest):
         self.assertGreater(max(node("DBSIZE") for node in self.cluster.nodes), 30000)
         self.assert_equal()
 
+    def test_a_queue_avoids_the_shards_that_will_be_full(self):
+        nodes = self.cluster.nodes
+        home = nodes.index(self.cluster.owner(harness.slot_of("bull:mail")))
+        full, free = (home, (home + 1) % 3), nodes[(home + 2) % 3]
+        self.write([self.QUEUES[0]] + [("SET", self.cluster.key(index, "large", 1), bytes(30 << 20)) for index in full])
+        self.fill(self.other, 1000)
+        listed = self.finish(self.start("import", "--dry-run")).split("Memory on each shard:\n")[1].splitlines()[:3]
+        self.assertEqual([line.split()[0] for line in listed], [node.addr + ":" for node in nodes])
+        self.finish(self.start("import", "--no-follow"))
+        self.assertGreater(free("DBSIZE"), 1000)
+
     def test_many_queues_share_a_family(self):
         self.write([("HSET", "bull:q%d:meta" % i, "opts.maxLenEvents", 1) for i in range(300)] + self.QUEUES[1:2])
         self.finish(self.start("import", "--no-follow"))
