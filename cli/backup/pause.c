@@ -89,9 +89,12 @@ static bool drain_transactions(struct kw_backup_shards *shards) {
 static bool have_no_new_operation(struct kw_backup_shards *shards) {
     struct kw_cli_meta_link *meta = shards->cli->meta;
     unsigned limit_ms = meta->limit_ms;
+    bool was_patient = meta->is_patient;
+    meta->is_patient = false; /* clients are waiting */
     meta->limit_ms = META_REPLY_MS;
     const redisReply *ops = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "OPS", NULL);
     meta->limit_ms = limit_ms;
+    meta->is_patient = was_patient;
     return (ops != NULL && kw_redis_reply_len(ops) == 0) ||
            kw_backup_shards_postpone(shards, "a slot migration or failover may have started");
 }

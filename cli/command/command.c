@@ -339,7 +339,8 @@ int kw_cli_command_print_proxy_list(const struct kw_cli_context *cli, void (*pri
     return ok ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
 
-static bool open_connections(struct kw_cli_context *cli, unsigned needs) {
+static bool open_connections(struct kw_cli_context *cli, const struct kw_cli_command *command) {
+    unsigned needs = command->needs;
     KW_ASSERT((needs & KW_CLI_DIRECT) == 0 || (needs & (KW_CLI_META | KW_CLI_CLUSTER)) != 0);
     KW_ASSERT((needs & KW_CLI_SERVICE_OPTIONAL) == 0 || (needs & KW_CLI_NODE_POOL) != 0);
     if (needs & KW_CLI_NODE_POOL) return kw_cli_command_open_node_pool(cli, (needs & KW_CLI_SERVICE_OPTIONAL) != 0);
@@ -347,6 +348,9 @@ static bool open_connections(struct kw_cli_context *cli, unsigned needs) {
     if ((needs & (KW_CLI_META | KW_CLI_CLUSTER)) == 0) return true;
     cli->meta = kw_cli_meta_open(&cli->meta_options, cli->timeout_s * 1000);
     if (cli->meta == NULL) return false;
+    /* A slow election must not leave a change half done. A command with a time limit of its own keeps to that. */
+    bool has_own_limit = command->timeout_s != 0 || cli->timeout_s != DEFAULT_TIMEOUT_S;
+    cli->meta->is_patient = command->interrupted != NULL && !has_own_limit;
     if ((needs & KW_CLI_DIRECT) != 0 && !kw_cli_meta_require_direct(cli->meta, cli->command)) return false;
     return (needs & KW_CLI_CLUSTER) == 0 || kw_cli_cluster_read(&cli->cluster, cli->meta, cli->command);
 }
@@ -355,7 +359,7 @@ int kw_cli_command_run_instead(const struct kw_cli_command *command) {
     KW_ASSERT(command->interrupted == NULL && kw_cli.arg_count == 0);
     (void)snprintf(kw_cli.command, sizeof(kw_cli.command), "%s", command->name);
     if (command->check != NULL && !run_check(command, &kw_cli)) return KW_EXIT_USAGE;
-    return open_connections(&kw_cli, command->needs) ? command->run(&kw_cli) : KW_EXIT_FAILED;
+    return open_connections(&kw_cli, command) ? command->run(&kw_cli) : KW_EXIT_FAILED;
 }
 
 int kw_cli_command_run(const struct kw_cli_command *command, int argc, char **argv) {
@@ -370,7 +374,7 @@ int kw_cli_command_run(const struct kw_cli_command *command, int argc, char **ar
     if (kw_cli.json) kw_report_reserve_output();
     const char *interrupted = parser.selected.interrupted;
     if (interrupted != NULL) kw_cli_change_begin_command(interrupted, kw_cli.dry_run, kw_cli.json);
-    code = open_connections(&kw_cli, parser.selected.needs) ? parser.selected.run(&kw_cli) : KW_EXIT_FAILED;
+    code = open_connections(&kw_cli, &parser.selected) ? parser.selected.run(&kw_cli) : KW_EXIT_FAILED;
     kw_cli_change_end_command(code == KW_EXIT_OK);
     kw_cli_cluster_deinit(&kw_cli.cluster);
     kw_cli_meta_close(kw_cli.meta);

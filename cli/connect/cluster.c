@@ -180,11 +180,13 @@ bool kw_cli_cluster_wait_in_sync(struct kw_cli_meta_link *link, const char *id) 
             kw_report_error("Warning: Replica %s is still rewriting its append-only file, and would lose its data in a "
                             "restart. Keep its primary running until `keyway-cli status` no longer shows it as saving.",
                             kw_redis_reply_map_string(behind, "address"));
+        else if (expired && nodes == NULL)
+            kw_report_error("Warning: Cannot check whether the replicas are in sync: %s", link->error);
         else if (!done && expired)
-            kw_report_error("Warning: %s %s is not in sync yet, so it cannot replace its primary automatically. Run "
-                            "`keyway-cli status` to follow its progress.",
-                            behind != NULL ? "Replica" : "A",
-                            behind != NULL ? kw_redis_reply_map_string(behind, "address") : "replica");
+            kw_report_error(
+                "Warning: Replica %s is not in sync yet, so it cannot replace its primary automatically. Run "
+                "`keyway-cli status` to follow its progress.",
+                kw_redis_reply_map_string(behind, "address"));
         if (done || expired) return done;
     }
 }

@@ -332,16 +332,34 @@ static redisReply *run_call(struct kw_cli_meta_link *link, struct call *call) {
     }
 }
 
+/* Returns true if the call has failed because of an outage, and cannot take effect twice. */
+static bool may_repeat(const struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode) {
+    if (link->code == KW_EUNREACHABLE || link->code == KW_ENOTLEADER) return true;
+    if (link->code != KW_EINDOUBT) return false;
+    if (mode == KW_CLI_META_WRITE) return !link->relayed; /* it keeps its request ID */
+    return mode != KW_CLI_META_ONCE;
+}
+
 const redisReply *kw_cli_meta_call_argv(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode, const char **argv,
                                         const size_t *lens, size_t count) {
     KW_ASSERT(mode != KW_CLI_META_WRITE || !kw_cli_change_is_dry_run());
     struct call call = {.mode = mode, .argv = argv, .lens = lens, .count = count};
     if (mode == KW_CLI_META_WRITE) kw_random_hex(call.id, sizeof(call.id));
-    uint64_t deadline_ms = kw_clock_ms() + (link->is_patient && link->connected ? PATIENCE_MS : 0);
-    redisReply *reply;
-    while ((reply = run_call(link, &call)) == NULL && kw_clock_ms() < deadline_ms &&
-           (link->code == KW_EUNREACHABLE || link->code == KW_ENOTLEADER))
+    uint64_t deadline_ms = kw_clock_ms() + (link->is_patient && link->has_met_leader ? PATIENCE_MS : 0);
+    bool was_in_doubt = false;
+    redisReply *reply = run_call(link, &call);
+    while (reply == NULL && may_repeat(link, mode)) {
+        /* An attempt that reaches no leader says nothing about an earlier one. */
+        was_in_doubt |= link->code == KW_EINDOUBT;
+        if (was_in_doubt) link->code = KW_EINDOUBT;
+        if (kw_clock_ms() >= deadline_ms) {
+            link->has_met_leader = false; /* later calls do not wait for the same outage again */
+            break;
+        }
         kw_report_progress("Waiting for the metadata service (%s).", link->error);
+        reply = run_call(link, &call);
+    }
+    if (reply != NULL && mode != KW_CLI_META_ANY) link->has_met_leader = true;
     freeReplyObject(link->reply); /* not earlier, because the arguments may be part of it */
     link->reply = reply;
     return reply;

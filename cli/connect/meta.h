@@ -12,17 +12,18 @@
 
 struct kw_cli_meta_link {
     struct kw_cli_target target;
-    unsigned limit_ms; /* for each call, including its retries; the caller may change it */
-    unsigned block_ms; /* extra time for a reply, which the caller sets around a blocking command */
-    bool is_patient;   /* set by a long operation, whose calls then wait up to a minute for an outage to end */
-    int code;          /* of the last call that returned NULL */
-    char error[512];   /* of that call */
+    unsigned limit_ms;                /* for each call, including its retries; the caller may change it */
+    unsigned block_ms;                /* extra time for a reply, which the caller sets around a blocking command */
+    bool is_patient;                  /* once a leader has responded, calls wait up to a minute for an outage to end */
+    int code;                         /* of the last call that returned NULL */
+    char error[512];                  /* of that call */
     char node[KW_SEED_HOST_MAX + 16]; /* "host:port" of the node that was tried last */
 
     bool relayed; /* commands go through a proxy, with the permissions of its user */
     bool absent;  /* the proxy has reported that it has no metadata service */
 
     /* Private. */
+    bool has_met_leader;           /* a call that needs the leader has succeeded */
     bool searched;                 /* the search for a direct connection is over */
     char direct_error[384];        /* why it failed */
     redisReply *reply;             /* owned; of the last call, or NULL */
@@ -32,7 +33,7 @@ struct kw_cli_meta_link {
 };
 
 enum kw_cli_meta_mode {
-    KW_CLI_META_ANY,    /* a read that any node may serve from its local state */
+    KW_CLI_META_ANY,    /* sent to any node, which may serve a read from its local state; may run twice */
     KW_CLI_META_LEADER, /* a linearizable read, sent as KEYWAY LINEAR */
     KW_CLI_META_WRITE,  /* a write with a request ID, which makes retries idempotent */
     KW_CLI_META_PLAIN,  /* sent without the KEYWAY prefix; may run twice */

@@ -109,7 +109,7 @@ static bool poll_events(const struct kw_cli_context *cli, struct position *last)
     if (rewound) {
         events = fetch_after(cli->meta, 0);
     } else if (first.id > last->id + 1) {
-        kw_report_error("Missed %lld events, which the history no longer holds.", first.id - last->id - 1);
+        kw_report_error("Warning: Missed %lld events, which the history no longer holds.", first.id - last->id - 1);
     }
     KW_REDIS_REPLY_FOREACH (event, events) {
         struct position at = position_of(event);
@@ -140,7 +140,8 @@ static const redisReply *fetch_history(struct kw_cli_meta_link *link) {
     const redisReply *events = kw_cli_meta_call(link, KW_CLI_META_LEADER, "HISTORY", "COUNT", count, NULL);
     if (events != NULL || link->code == KW_EPROTOCOL || link->code == KW_EINVALID) return events;
     events = kw_cli_meta_call(link, KW_CLI_META_ANY, "HISTORY", "COUNT", count, NULL);
-    if (events != NULL) kw_report_error("The metadata leader is unreachable, so the latest events may be missing.");
+    if (events != NULL)
+        kw_report_error("Warning: The metadata leader is unreachable, so the latest events may be missing.");
     return events;
 }
 

@@ -46,7 +46,7 @@ unsigned kw_cli_hot_samples_query(struct kw_cli_node_pool *pool, const char *pro
                                            KW_CLI_TEXT("KEYWAY %s %u", subcommand, limit), error);
         bool good = kw_redis_reply_is(rows, REDIS_REPLY_ARRAY);
         if (!good)
-            kw_report_error("The results do not include samples from proxy %s: %s", address,
+            kw_report_error("Warning: The results do not include samples from proxy %s: %s", address,
                             kw_redis_reply_error(rows, error));
         KW_REDIS_REPLY_FOREACH (row, rows) add(ctx, row);
         responded += good;

@@ -123,17 +123,26 @@ int kw_cli_attach_addresses(const struct kw_cli_context *cli, struct kw_seed **n
     return count < 0 ? -1 : count;
 }
 
-static void shards_show(struct kw_cli_meta_link *link, long long version) {
-    struct kw_str out = {0};
+/* Returns false after reporting an error. */
+static bool shards_show(struct kw_cli_meta_link *link, long long version) {
+    struct kw_cli_cluster cluster = {0};
     (void)kw_cli_cluster_wait_in_sync(link, NULL);
-    redisReply *shards = kw_cli_meta_keep(link, kw_cli_meta_call(link, KW_CLI_META_LEADER, "SHARDS", NULL));
-    const redisReply *nodes = kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL);
-    (void)printf("Attached the cluster: %zu shard%s, %zu node%s, slot map version %lld.\n\n",
-                 kw_redis_reply_len(shards), KW_CLI_PLURAL(kw_redis_reply_len(shards)), kw_redis_reply_len(nodes),
-                 KW_CLI_PLURAL(kw_redis_reply_len(nodes)), version);
-    kw_cli_status_shards_print(shards, nodes, &out);
-    kw_report_output(&out);
-    freeReplyObject(shards);
+    bool good = kw_cli_cluster_read(&cluster, link, kw_cli.command);
+    if (good) {
+        struct kw_str out = {0};
+        size_t shards = kw_redis_reply_len(cluster.shards);
+        size_t nodes = kw_redis_reply_len(cluster.nodes);
+        kw_str_printf(&out, "Attached the cluster: %zu shard%s, %zu node%s, slot map version %lld.\n\n", shards,
+                      KW_CLI_PLURAL(shards), nodes, KW_CLI_PLURAL(nodes), version);
+        kw_cli_status_shards_print(cluster.shards, cluster.nodes, &out);
+        kw_report_output(&out);
+    }
+    kw_cli_cluster_deinit(&cluster);
+    return good;
+}
+
+static int report_unfinished(void) {
+    return KW_FAIL(KW_EXIT_FAILED, "The cluster is attached, but may lack its default settings. " KW_CLI_RUN_AGAIN);
 }
 
 static int send_attach(struct kw_cli_meta_link *link, const struct kw_str *text, bool is_quiet) {
@@ -141,9 +150,9 @@ static int send_attach(struct kw_cli_meta_link *link, const struct kw_str *text,
     if (!kw_cli_change("attach the cluster%s", replace ? ", replacing any other that is attached" : ""))
         return KW_EXIT_OK;
     const redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "ATTACH", text->data, option, NULL);
-    if (reply == NULL) return kw_cli_meta_failed(link, "attach");
-    if (!is_quiet) shards_show(link, kw_redis_reply_int(reply, 0));
-    return KW_EXIT_OK;
+    if (reply == NULL) return kw_cli_meta_failed(link, kw_cli.command);
+    if (is_quiet || shards_show(link, kw_redis_reply_int(reply, 0))) return KW_EXIT_OK;
+    return report_unfinished();
 }
 
 /* Returns the addresses of the nodes. The caller frees them. */
@@ -187,32 +196,33 @@ static bool needs_no_broadcast(const struct kw_seed *node, const struct kw_cli_l
     return may_spread;
 }
 
-/* Returns true if it has set the value. */
-static bool set_if_absent(struct kw_cli_meta_link *link, const char *name, const char *value) {
+/* Prints `notice` if it has set the value. Returns false after reporting an error. */
+static bool set_if_absent(struct kw_cli_meta_link *link, const char *name, const char *value, const char *notice) {
     const redisReply *reply =
         kw_cli_meta_call(link, KW_CLI_META_WRITE, "PUT", "config", name, value, "EXPECT", "ABSENT", NULL);
-    if (reply == NULL && link->code != KW_ECONFLICT) {
-        kw_report_error("Cannot set '%s' for the cluster: %s. Run `KEYWAY CONFIG SET %s %s` on a proxy.", name,
-                        link->error, name, value);
-    }
-    return reply != NULL;
+    if (reply != NULL) (void)fputs(notice, stdout);
+    if (reply != NULL || link->code == KW_ECONFLICT) return true;
+    return kw_report_error("Cannot set '%s' for the cluster: %s.", name, link->error);
 }
 
-/* Direct subscribers would miss the messages of spread channels, so any sign of one keeps the broadcast. */
-static void set_defaults(struct kw_cli_meta_link *link, const struct kw_cli_node_list *all, bool is_new) {
+/*
+ * Direct subscribers would miss the messages of spread channels, so any sign of one keeps the broadcast. Returns false
+ * after reporting an error.
+ */
+static bool set_defaults(struct kw_cli_meta_link *link, const struct kw_cli_node_list *all, bool is_new) {
     bool spreads = all->count > 0;
     for (unsigned i = 0; i < all->count && spreads; i++)
         spreads = needs_no_broadcast(&all->seeds[i], all->login, is_new);
     if (is_new) {
-        if (spreads) set_if_absent(link, "channels-spread", "yes");
-        set_if_absent(link, KW_LEARNING_SETTING, "auto");
-    } else if (spreads &&
-               kw_cli_change("spread the pub/sub channels across the shards, unless 'channels-spread' is set") &&
-               set_if_absent(link, "channels-spread", "yes")) {
-        (void)printf("\nNo node has had a subscriber, so pub/sub channels are now spread across the shards.\n"
-                     "If clients will subscribe directly on the nodes, run `KEYWAY CONFIG SET channels-spread no` on a "
-                     "proxy.\n");
+        if (spreads && !set_if_absent(link, "channels-spread", "yes", "")) return false;
+        return set_if_absent(link, KW_LEARNING_SETTING, "auto", "");
     }
+    if (!spreads) return true;
+    if (!kw_cli_change("spread the pub/sub channels across the shards, unless 'channels-spread' is set")) return true;
+    return set_if_absent(link, "channels-spread", "yes",
+                         "\nNo node has had a subscriber, so pub/sub channels are now spread across the shards.\n"
+                         "If clients will subscribe directly on the nodes, run `KEYWAY CONFIG SET channels-spread no` "
+                         "on a proxy.\n");
 }
 
 int kw_cli_attach(struct kw_cli_meta_link *link, const struct kw_cli_node_list *nodes, unsigned flags) {
@@ -228,7 +238,8 @@ int kw_cli_attach(struct kw_cli_meta_link *link, const struct kw_cli_node_list *
         struct kw_seed *all = list_nodes(topo, &count); /* ATTACH rejects a list without nodes */
         if (is_new || count == 0 || kw_cli_access_check(link, "attach", all, count))
             code = send_attach(link, &text, (flags & KW_CLI_ATTACH_QUIET) != 0);
-        if (code == KW_EXIT_OK) set_defaults(link, &(struct kw_cli_node_list){all, count, nodes->login}, is_new);
+        struct kw_cli_node_list list = {all, count, nodes->login};
+        if (code == KW_EXIT_OK && !set_defaults(link, &list, is_new)) code = report_unfinished();
         kw_free(all);
     }
     kw_topology_unref(topo);

@@ -13,6 +13,7 @@
 #include "cli/connect/cluster.h"
 #include "cli/lib/format.h"
 #include "cli/lib/json.h"
+#include "cli/lib/process.h"
 #include "cli/lib/report.h"
 #include "cli/manage/offline_failover.h"
 #include "cluster/redis_reply.h"
@@ -120,6 +121,47 @@ static const redisReply *send_failover(struct kw_cli_meta_link *link, const redi
                             NULL);
 }
 
+/* Returns true if the request was cut off by a leader change, so that the failover may still happen. */
+static bool has_lost_leader(const struct kw_cli_meta_link *link) {
+    return link->code == KW_EINDOUBT || strstr(link->error, "on the new leader") != NULL;
+}
+
+/* Waits until the new leader has finished or abandoned the failover. Returns false if that remains unknown. */
+static bool wait_for_outcome(struct kw_cli_meta_link *link) {
+    enum { POLL_MS = 50 };
+    uint64_t deadline_ms = kw_clock_ms() + TIMEOUT_S * 1000ULL;
+    do {
+        const redisReply *ops = kw_cli_meta_call(link, KW_CLI_META_LEADER, "OPS", NULL);
+        if (ops != NULL && kw_redis_reply_find_map(ops, "kind", "failover") == NULL) return true;
+        kw_process_pause_ms(POLL_MS);
+    } while (kw_clock_ms() < deadline_ms);
+    return false;
+}
+
+/* Returns an enum kw_exit. After a leader change, it repeats the request only if the shard still has its primary. */
+static int request_failover(const struct kw_cli_context *cli, const redisReply *primary, const redisReply *to) {
+    enum { ATTEMPTS = 3 };
+    const char *old = kw_redis_reply_map_string(primary, "address");
+    for (unsigned attempt = 0; attempt < ATTEMPTS; attempt++) {
+        if (send_failover(cli->meta, primary, to, cli->force) != NULL) return KW_EXIT_OK;
+        if (!has_lost_leader(cli->meta))
+            return report_rejection(cli->meta, old, has_reachable_replica(&cli->cluster, primary));
+
+        kw_report_progress("Lost the metadata leader. Waiting for the result of the failover.");
+        struct kw_cli_cluster now = {0};
+        bool is_known = wait_for_outcome(cli->meta) && kw_cli_cluster_read(&now, cli->meta, cli->command);
+        const char *owner = kw_cli_cluster_owner(&now, kw_cli_cluster_first_slot(&cli->cluster, primary));
+        bool is_unchanged = strcmp(owner, old) == 0;
+        bool is_wanted = to != NULL ? strcmp(owner, kw_redis_reply_map_string(to, "address")) == 0 : owner[0] != '\0';
+        kw_cli_cluster_deinit(&now);
+        if (is_known && is_wanted && !is_unchanged) return KW_EXIT_OK;
+        /* A forced failover discards writes, so only the operator may repeat it. */
+        if (!is_known || !is_unchanged || cli->force) break;
+    }
+    return KW_FAIL(KW_EXIT_FAILED, "The failover may or may not have taken effect, because the metadata leader was "
+                                   "lost. Run `keyway-cli status` to check.");
+}
+
 static bool announce(const struct kw_cli_context *cli, const redisReply *primary, const redisReply *to) {
     const char *old = kw_redis_reply_map_string(primary, "address");
     if (to == primary) return kw_cli_change("keep %s as the primary and overwrite the data of its replicas", old);
@@ -135,9 +177,8 @@ static int fail_over(const struct kw_cli_context *cli, const redisReply *primary
         return KW_FAIL(KW_EXIT_FAILED, "Cannot replace %s: its shard has no reachable replica.", old);
     if (!announce(cli, primary, to)) return KW_EXIT_OK;
     uint64_t begun_ms = kw_clock_ms();
-    const redisReply *reply = send_failover(cli->meta, primary, to, cli->force);
+    if (request_failover(cli, primary, to) != KW_EXIT_OK) return KW_EXIT_FAILED;
     uint64_t took_ms = kw_clock_ms() - begun_ms;
-    if (reply == NULL) return report_rejection(cli->meta, old, has_reachable_replica(&cli->cluster, primary));
     int code = KW_EXIT_FAILED;
     if (kw_cli_cluster_read(&now, cli->meta, "failover")) {
         const char *promoted = kw_cli_cluster_owner(&now, kw_cli_cluster_first_slot(&cli->cluster, primary));

@@ -260,6 +260,8 @@ static int drain_host(struct kw_cli_context *cli, const char *host) {
 }
 
 static int drain(struct kw_cli_context *cli) {
+    /* If all hosts power off together, no leader returns, and waiting for one would only delay the shutdown. */
+    if (request.shuts_down) cli->meta->is_patient = false;
     return for_each_name(cli, drain_host);
 }
 

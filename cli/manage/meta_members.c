@@ -99,7 +99,7 @@ static int result_print(struct kw_cli_context *cli, size_t len) {
     (void)printf("Restored %zu bytes from %s.\n", len, cli->args[0]);
     const redisReply *status = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "STATUS", NULL);
     if (status == NULL) {
-        kw_report_error("The restore succeeded, but the summary is unavailable: %s", cli->meta->error);
+        kw_report_error("Warning: The restore succeeded, but the summary is unavailable: %s", cli->meta->error);
         return KW_EXIT_OK;
     }
     (void)printf("  cluster %s, recovery epoch %lld, index %lld\n", kw_redis_reply_map_string(status, "cluster"),

@@ -358,7 +358,6 @@ static bool announce(const struct addition *add) {
 int kw_cli_node_add(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options) {
     KW_ASSERT(!options->primary_is_planned || kw_cli_change_is_dry_run());
     struct addition add = {.options = options, .deadline_ms = kw_clock_ms() + options->timeout_s * 1000ULL};
-    link->is_patient = true;
     bool good = false;
     if (!kw_cli_cluster_read(&add.cluster, link, options->command)) goto out;
     if (options->replica_of != NULL && !options->primary_is_planned) {
@@ -470,11 +469,23 @@ static void wait_for_pubsub_to_leave(const char *address, const struct kw_cli_lo
     kw_cli_redis_node_close(&node);
 }
 
+/* Returns true if neither the metadata leader nor this host can reach the node. That is not an error in a removal. */
+static bool is_down(const redisReply *node, const struct kw_cli_login *login) {
+    char error[KW_CLI_LINK_ERROR_SIZE];
+    if (kw_redis_reply_map_int(node, "reachable", -1) == 1) return false;
+    redisReply *reply =
+        kw_cli_link_ask(login, kw_redis_reply_map_string(node, "address"), KW_CLI_NODE_ANSWER_MS, "PING", error);
+    bool responded = reply != NULL;
+    freeReplyObject(reply);
+    return !responded;
+}
+
 /* Sends CLUSTER FORGET to one node. Returns false if it is unreachable or rejects the command. */
 static bool forget_at(const redisReply *at, const struct kw_cli_login *login, const char *id) {
     KW_ASSERT(!kw_cli_change_is_dry_run());
     char error[256];
     struct kw_cli_redis_node node;
+    if (is_down(at, login)) return false;
     if (!open_node(&node, kw_redis_reply_map_string(at, "address"), login)) return false;
     bool good = kw_cli_link_succeeds(node.link, error, sizeof(error), "CLUSTER FORGET %s", id) ||
                 strstr(error, "Unknown node") != NULL;
@@ -542,7 +553,10 @@ static enum reset_result reset(const char *address, const char *id, const struct
 /* Resumes a removal that was interrupted after CLUSTER FORGET but before the reset. */
 static int resume_removal(const struct kw_cli_node_options *options, const struct kw_cli_cluster *cluster) {
     struct kw_cli_redis_node node;
-    if (!open_node(&node, options->address, &options->login)) return KW_EXIT_FAILED;
+    if (!open_node(&node, options->address, &options->login))
+        return KW_FAIL(KW_EXIT_FAILED,
+                       "The cluster has no node %s. If you have already removed it, nothing is left to do.",
+                       options->address);
     struct kw_topology *view = kw_cli_redis_node_topology(&node, NULL);
     bool ours = view != NULL && kw_cli_cluster_overlaps(cluster, view, node.self);
     const redisReply *listed = view != NULL ? kw_cli_cluster_by_id(cluster, view->nodes[node.self].id) : NULL;
@@ -570,7 +584,6 @@ static int resume_removal(const struct kw_cli_node_options *options, const struc
  */
 static bool wait_until_unlisted(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options,
                                 const char *id, enum reset_result *emptied) {
-    link->is_patient = true;
     uint64_t deadline_ms = kw_clock_ms() + options->timeout_s * 1000ULL;
     struct kw_cli_cluster now = {0};
     bool gone = false;
@@ -616,16 +629,16 @@ static int remove_node(struct kw_cli_meta_link *link, const struct kw_cli_node_o
     if (!kw_cli_change(KW_CLI_NODE_REMOVAL, address)) return KW_EXIT_OK;
     if (kw_redis_reply_map_int(node, "reachable", -1) != 0) wait_for_pubsub_to_leave(address, &options->login);
     unsigned missed = forget_everywhere(cluster, &options->login, id, false);
-    enum reset_result emptied = reset(address, id, &options->login);
+    enum reset_result emptied = is_down(node, &options->login) ? RESET_FAILED : reset(address, id, &options->login);
     if (!wait_until_unlisted(link, options, id, &emptied)) return KW_EXIT_FAILED;
     if (emptied != RESET_FAILED && !remove_if_rejoined(link, options, cluster, address)) return KW_EXIT_FAILED;
     if (emptied != RESET_FAILED)
         kw_report_progress("Removed node %s from the cluster and deleted its data. You can stop its process.", address);
     else
-        kw_report_progress("Removed node %s from the cluster, but could not reset it. Before you reuse it, empty its "
-                           "data directory, but only if the cluster configuration file there still has the ID %s as "
-                           "'myself'. Then run `keyway-cli detach --nodes %s` to restore its settings.",
-                           address, id, address);
+        kw_report_progress("Removed node %s from the cluster, but could not reset it. If its host is permanently gone, "
+                           "nothing is left to do. Otherwise, empty its data directory before you start it again, but "
+                           "only if the cluster configuration file there still has the ID %s as 'myself'.",
+                           address, id);
     if (emptied == RESET_FAILED)
         kw_report_error("Warning: Make sure that the removed node's process has exited. If it is a former primary that "
                         "is only frozen or cut off, it could claim its old slots later, which deletes their keys.");
@@ -687,7 +700,6 @@ static int rebuild(struct kw_cli_context *cli) {
     const char *address = kw_redis_reply_map_string(node, "address");
     const char *primary = kw_redis_reply_map_string(kw_cli_cluster_primary(&cli->cluster, node), "address");
     uint64_t deadline_ms = kw_clock_ms() + request.timeout_s * 1000ULL;
-    cli->meta->is_patient = true;
     if (cli->dry_run && !start_rebuild(cli, address, deadline_ms)) return KW_EXIT_FAILED;
     if (!kw_cli_change("replace the data of %s with a new copy from %s", address, primary)) return KW_EXIT_OK;
     if (!start_rebuild(cli, address, deadline_ms)) return KW_EXIT_FAILED;

@@ -100,7 +100,9 @@ static void on_released(void *ctx, const struct kw_str *failures) {
     struct kw_api_pending *pending = ctx;
     struct detach *detach = pending->data;
     struct kw_api *api = pending->api;
-    if (!failures || !api->raft_node) {
+    if (!api->leading) {
+        kw_api_reply_raft_error(api, &pending->reply, KW_ENOTLEADER); /* the client repeats it on the new leader */
+    } else if (!failures || !api->raft_node) {
         kw_str_resp_error(&pending->reply,
                           "ERR the leader changed, or another DETACH or REPLACE is running. Try again");
     } else if (detach->record.type == KW_META_RECORD_DETACH && is_migration_running(api)) {

@@ -217,7 +217,10 @@ class Nodes(FailoverTest):
         server = self.start_empty_node()
         self.assertSuccess(self.add(server))
         server.kill(signal.SIGKILL)
-        self.assertSuccess(self.remove(server), "from the cluster, but could not reset it")
+        wait_until(lambda: any(n["address"] == server.addr and not n["reachable"] for n in self.status()["nodes"]), what="the leader to notice")
+        result = self.remove(server)
+        self.assertSuccess(result, "from the cluster, but could not reset it")
+        self.assertNotRegex(result.stdout, "detach|keyway-cli: (?!Warning)")
         self.assertNotIn(server.addr, self.primary(1)[1])
 
     def test_remove_does_not_reset_another_node_at_same_address(self):
