@@ -43,18 +43,19 @@ const char *kw_cli_format_bytes(char out[KW_CLI_AMOUNT_SIZE], unsigned long long
     static const char *const units[] = {"B", "KB", "MB", "GB", "TB"};
     double amount = (double)bytes;
     size_t unit = 0;
-    for (; amount >= 1000 && unit + 1 < KW_ARRAY_LEN(units); unit++) amount /= 1024;
-    (void)snprintf(out, KW_CLI_AMOUNT_SIZE, unit == 0 || amount >= 100 ? "%.0f %s" : "%.1f %s", amount, units[unit]);
+    for (; amount >= 999.5 && unit + 1 < KW_ARRAY_LEN(units); unit++) amount /= 1024;
+    (void)snprintf(out, KW_CLI_AMOUNT_SIZE, unit == 0 || amount >= 99.95 ? "%.0f %s" : "%.1f %s", amount, units[unit]);
     return out;
 }
 
+/* The limits allow for rounding, so that 999.7 is "1.0ms" and not "1000us". */
 const char *kw_cli_format_time(char out[KW_CLI_AMOUNT_SIZE], double us) {
     if (us <= 0)
         out[0] = '\0';
-    else if (us < 1000)
+    else if (us < 999.5)
         (void)snprintf(out, KW_CLI_AMOUNT_SIZE, "%.0fus", us);
-    else if (us < 1000000)
-        (void)snprintf(out, KW_CLI_AMOUNT_SIZE, us < 10000 ? "%.1fms" : "%.0fms", us / 1000);
+    else if (us < 999500)
+        (void)snprintf(out, KW_CLI_AMOUNT_SIZE, us < 9950 ? "%.1fms" : "%.0fms", us / 1000);
     else
         (void)snprintf(out, KW_CLI_AMOUNT_SIZE, "%.1fs", us / 1000000);
     return out;
