@@ -220,7 +220,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
      .usage = "HOST:PORT [--replica HOST:PORT ...] [--empty]\n"
               "  [--atomic] [--yes] [options]",
      .description = "Joins the node at HOST:PORT to the cluster as a new primary, adds its replicas, and "
-                    "rebalances the slots evenly across all shards. The nodes must be empty and have "
+                    "balances all shards as `keyway-cli rebalance` does. The nodes must be empty and have "
                     "'cluster-enabled yes'.\n\n" MIGRATION,
      .examples = "# Add a shard with one replica\n"
                  "keyway-cli shard add 10.0.0.21:6379 --replica 10.0.0.22:6379",
@@ -252,12 +252,14 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                  "keyway-cli reshard --only 5461-5500,9021 --from 2 --to 3",
      .exit_codes = MIGRATION_EXIT_CODES},
 
-    {"rebalance", "Distribute slots evenly across the shards",
+    {"rebalance", "Even out the slots, memory and load of the shards",
      .usage = "[--by METRIC] [--weights NODE=N,...] [options]",
-     .description = "Migrates slots until every shard has an equal share of the slots, keys, bytes or load. "
-                    "Clients are served during the migration. Bytes are estimated from 10 keys per slot. Load "
-                    "is the rate of key accesses that the proxies have sampled in the last minute. Hot slots move "
-                    "first.\n\n" MIGRATION "\n\n" NODE_NAMES,
+     .description =
+         "By default, gives every shard an equal share of the slots. If a few heavy slots have much of the memory or "
+         "load, it also separates them, and reports what cannot be spread. The other metrics even out only one "
+         "thing.\n\n"
+         "Clients are served during the migration. Bytes are estimated from about 120 keys per slot. Load is the rate "
+         "of key accesses that the proxies have sampled in the last minute.\n\n" MIGRATION "\n\n" NODE_NAMES,
      .examples = "# Preview the plan\n"
                  "keyway-cli rebalance --dry-run\n\n"
                  "# Even out memory use\n"

@@ -9,6 +9,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/args.h"
 #include "base/clock.h"
 #include "base/error.h"
 #include "cli/connect/cluster.h"
@@ -42,6 +43,23 @@ void kw_cli_migration_add_arg(const char *arg) {
     kw_cli_migration.argv[kw_cli_migration.count++] = arg;
 }
 
+void kw_cli_migration_set_transfers(const struct kw_migration_op *op) {
+    static struct kw_args ranges; /* the request borrows them */
+    KW_ASSERT(op->transfer_count > 0);
+    kw_args_deinit(&ranges);
+    kw_cli_migration.count = 0;
+    kw_cli_migration_add_arg("RESHARD");
+    for (unsigned i = 0; i < op->transfer_count; i++) {
+        const struct kw_migration_transfer *leg = &op->transfers[i];
+        struct kw_str text = {0};
+        kw_slot_set_print(&text, &leg->slots);
+        kw_args_add_text(&ranges, text.data);
+        kw_str_deinit(&text);
+        const char *args[] = {"SLOTS", ranges.argv[i].data, "FROM", leg->from, "TO", leg->to};
+        for (size_t w = 0; w < KW_ARRAY_LEN(args); w++) kw_cli_migration_add_arg(args[w]);
+    }
+}
+
 /* Returns the number after "name=" in the text of an operation (cluster/migration/op.c), or 0. */
 static unsigned long long field(const char *text, const char *name) {
     const char *prefix = KW_CLI_TEXT("%s=", name);
@@ -53,26 +71,38 @@ static unsigned long long field(const char *text, const char *name) {
 static const redisReply *submit(struct kw_cli_meta_link *link, bool dry_run) {
     size_t count = kw_cli_migration.count;
     struct kw_str avoided = {0};
-    kw_slot_set_print(&avoided, &kw_cli_migration.avoided);
-    if (kw_slot_set_count(&kw_cli_migration.avoided) > 0) {
+    struct kw_slot_set last = kw_cli_migration.avoided;
+    kw_slot_set_add_all(&last, &kw_cli_migration.reserved);
+    kw_slot_set_print(&avoided, &last);
+    if (!kw_slot_set_is_empty(&last)) {
         kw_cli_migration_add_arg("AVOID");
         kw_cli_migration_add_arg(avoided.data);
     }
     if (kw_cli_migration.atomic) kw_cli_migration_add_arg("ATOMIC");
     if (dry_run) kw_cli_migration_add_arg("DRYRUN");
-    const redisReply *reply = kw_cli_meta_call_argv(link, dry_run ? KW_CLI_META_ONCE : KW_CLI_META_WRITE,
+    const redisReply *reply = kw_cli_meta_call_argv(link, dry_run ? KW_CLI_META_ANY : KW_CLI_META_WRITE,
                                                     kw_cli_migration.argv, NULL, kw_cli_migration.count);
     kw_cli_migration.count = count;
     kw_str_deinit(&avoided);
     return reply;
 }
 
+/* Shortens a list of slot ranges to fit in a table. --json has all of them. */
+static const char *abbreviate(char out[KW_CLI_TEXT_SIZE], const char *ranges) {
+    enum { WIDTH = 44 };
+    if (strlen(ranges) <= WIDTH) return ranges;
+    int len = WIDTH - (int)strlen(",...");
+    while (len > 0 && ranges[len] != ',') len--;
+    return kw_cli_format_text(out, "%.*s,...", len, ranges);
+}
+
 static void plan_print(const redisReply *plan) {
     struct kw_cli_table table = {.titles = {"FROM", "TO", ">SLOTS", "WHICH"}};
+    char ranges[KW_CLI_TEXT_SIZE];
     KW_REDIS_REPLY_FOREACH (leg, plan)
         KW_CLI_ROW(&table, kw_redis_reply_map_string(leg, "from"), kw_redis_reply_map_string(leg, "to"),
                    KW_CLI_NUMBER(kw_redis_reply_map_int(leg, "slot_count", 0)),
-                   kw_redis_reply_map_string(leg, "slots"));
+                   abbreviate(ranges, kw_redis_reply_map_string(leg, "slots")));
     kw_cli_table_output(&table, 0);
 }
 
@@ -90,7 +120,7 @@ static void plan_measure(const redisReply *plan) {
         source.address = kw_redis_reply_map_string(leg, "from");
         source.method = kw_redis_reply_map_string(leg, "method");
         source.large_key_bytes = (uint64_t)kw_redis_reply_map_int(leg, "large_key_bytes", 0);
-        kw_cli_migration_size_measure(&size, &source, slots);
+        (void)kw_cli_migration_size_measure(&size, &source, slots);
         kw_slot_set_subtract(&others, &slots);
     }
     kw_slot_set_subtract(&planned, &others);
@@ -150,6 +180,51 @@ static bool plan_is_accepted(const struct kw_cli_context *cli) {
     (void)fflush(stdout);
     if (fgets(answer, sizeof(answer), stdin) != NULL && (answer[0] == 'y' || answer[0] == 'Y')) return true;
     return kw_report_error("Canceled. No slots were migrated.");
+}
+
+/* ---- JSON results */
+
+static struct {
+    bool is_open;
+    json_t *result; /* owned; NULL before the first */
+} series;
+
+/* Adds up the counts of two outcomes, and keeps the latest reasons. */
+static void merge_outcome(json_t *sum, json_t *outcome) {
+    const char *name;
+    json_t *value;
+    json_object_foreach(outcome, name, value) {
+        json_t *total = json_object_get(sum, name);
+        if (json_is_integer(value))
+            (void)json_integer_set(total, json_integer_value(total) + json_integer_value(value));
+        else if (json_string_length(value) > 0)
+            (void)json_object_set(sum, name, value);
+    }
+}
+
+/* Takes ownership of a plan, which is an array, or of an outcome. */
+static void result_print(json_t *result) {
+    if (!series.is_open) {
+        kw_cli_json_print(result);
+    } else if (series.result == NULL) {
+        series.result = result;
+    } else {
+        if (json_is_array(result))
+            (void)json_array_extend(series.result, result);
+        else
+            merge_outcome(series.result, result);
+        json_decref(result);
+    }
+}
+
+void kw_cli_migration_begin_series(void) {
+    series.is_open = true;
+}
+
+void kw_cli_migration_end_series(void) {
+    if (series.result != NULL) kw_cli_json_print(series.result);
+    series.result = NULL;
+    series.is_open = false;
 }
 
 /* ---- Progress */
@@ -225,7 +300,7 @@ static void running_measure(struct kw_cli_meta_link *link, const struct kw_migra
             kw_cli_cluster_primary(&cluster, kw_cli_cluster_by_id(&cluster, op->transfers[i].from));
         struct kw_cli_migration_size_source from = {kw_redis_reply_map_string(source, "address"),
                                                     .total_slots = op->total - op->moved - op->skipped};
-        kw_cli_migration_size_measure(&size, &from, op->transfers[i].slots);
+        (void)kw_cli_migration_size_measure(&size, &from, op->transfers[i].slots);
     }
     kw_cli_cluster_deinit(&cluster);
 }
@@ -345,7 +420,7 @@ static int report_outcome(struct kw_cli_meta_link *link, bool json) {
     unsigned long long left = field(text, "left");
     why = why != NULL ? why + strlen(" why=") : "";
     if (json) {
-        kw_cli_json_print(outcome_json(text, why));
+        result_print(outcome_json(text, why));
     } else if (text[0] == '\0') {
         (void)printf("No slot migration is running.\n");
     } else {
@@ -419,7 +494,7 @@ int kw_cli_migration_wait_idle(struct kw_cli_meta_link *link, bool json) {
 
 int kw_cli_migration_report_none(const struct kw_cli_context *cli) {
     if (cli->json)
-        kw_cli_json_print(cli->dry_run ? json_array() : outcome_json("", ""));
+        result_print(cli->dry_run ? json_array() : outcome_json("", ""));
     else
         (void)puts("No slots need to be migrated.");
     return KW_EXIT_OK;
@@ -428,6 +503,19 @@ int kw_cli_migration_report_none(const struct kw_cli_context *cli) {
 bool kw_cli_migration_avoids_more(struct kw_cli_meta_link *link) {
     unsigned before = kw_slot_set_count(&kw_cli_migration.avoided);
     return plan_choose(link) != NULL && kw_slot_set_count(&kw_cli_migration.avoided) > before;
+}
+
+bool kw_cli_migration_find_delays(struct kw_cli_meta_link *link, struct kw_slot_set *slots) {
+    bool has_delays = false;
+    if (plan_choose(link) == NULL) return false;
+    for (unsigned slot = 0; (slot = kw_slot_set_next(&size.measured, slot)) < KW_SLOT_COUNT; slot++) {
+        struct kw_slot_set one = {0};
+        kw_slot_set_add(&one, slot);
+        if (!kw_cli_migration_size_has_delays(&size, &one)) continue;
+        kw_slot_set_add(slots, slot);
+        has_delays = true;
+    }
+    return has_delays;
 }
 
 /* Returns false after a failure that may pass. After any other, the queues migrate with their slot. */
@@ -440,8 +528,9 @@ static bool relocate_queues(struct kw_cli_meta_link *link, const redisReply *leg
         if (!size.slots[slot].has_queue) continue;
         const char *number = KW_CLI_NUMBER(slot);
         kw_report_progress("Moving the job queues of slot %u to %s. They keep running.", slot, target);
+        /* It is safe to repeat after a leader change, because queues that have moved are no longer in the slot. */
         link->block_ms = RELOCATE_MS;
-        const redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_ONCE, "FAMILY", "RELOCATE", number, target, NULL);
+        const redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_ANY, "FAMILY", "RELOCATE", number, target, NULL);
         link->block_ms = 0;
         if (reply != NULL)
             size.slots[slot] = (struct kw_cli_slot_size){0};
@@ -461,7 +550,7 @@ int kw_cli_migration_run(struct kw_cli_meta_link *link, const struct kw_cli_cont
     long long slots = 0;
     KW_REDIS_REPLY_FOREACH (leg, plan) slots += kw_redis_reply_map_int(leg, "slot_count", 0);
     if (legs > 0 && cli->json && cli->dry_run)
-        kw_cli_json_print(kw_cli_json_maps(plan));
+        result_print(kw_cli_json_maps(plan));
     else if (legs > 0 && !cli->json)
         plan_print(plan);
     if (!cli->json) {

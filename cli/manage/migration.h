@@ -4,6 +4,7 @@
 #include "base/str.h"
 #include "cli/command/command.h"
 #include "cli/connect/meta.h"
+#include "cluster/migration/op.h"
 #include "cluster/slot_set.h"
 
 /* Enough for any plan, because a transfer takes six arguments and has at least one slot. */
@@ -13,9 +14,10 @@ enum { KW_CLI_MIGRATION_ARGS_MAX = 6 * KW_SLOT_COUNT + 5 };
 struct kw_cli_migration_request {
     const char *argv[KW_CLI_MIGRATION_ARGS_MAX];
     size_t count;
-    struct kw_slot_set avoided; /* slots whose migration clients would notice, as far as they are known */
-    bool atomic;                /* use the servers' atomic migration */
-    bool no_watch;              /* do not wait for the migration to finish */
+    struct kw_slot_set avoided;  /* slots whose migration clients would notice, as far as they are known */
+    struct kw_slot_set reserved; /* more slots to choose last, because the caller places them itself */
+    bool atomic;                 /* use the servers' atomic migration */
+    bool no_watch;               /* do not wait for the migration to finish */
 };
 
 /* The request that this process builds. The options below are bound to it. */
@@ -42,6 +44,16 @@ extern struct kw_cli_migration_request kw_cli_migration;
 
 /* Appends a borrowed argument to the request. */
 void kw_cli_migration_add_arg(const char *arg);
+
+/* Replaces the request's arguments with a RESHARD of these transfers, of which there must be at least one. */
+void kw_cli_migration_set_transfers(const struct kw_migration_op *op);
+
+/* Adds the request's slots whose migration would make clients wait to `slots`. Returns true if there are any. */
+bool kw_cli_migration_find_delays(struct kw_cli_meta_link *link, struct kw_slot_set *slots);
+
+/* Between these calls, the JSON results of all migrations are combined. The second call prints them. */
+void kw_cli_migration_begin_series(void);
+void kw_cli_migration_end_series(void);
 
 /* Measures the slots of the request. Returns true if that has added some to `avoided`. */
 bool kw_cli_migration_avoids_more(struct kw_cli_meta_link *link);

@@ -26,6 +26,7 @@ enum {
     LARGE_BYTES = 8 * 1024 * 1024,
     NAME_BYTES = 60,
     TIMEOUT_MS = 1000,
+    THOROUGH_TIMEOUT_MS = 5000,
     KEYS_PER_MS = 15,       /* the speed of MIGRATE in one slot; see `./dev bench reshard --only scripts` */
     RENAMES_PER_MS = 50,    /* the same for keys that were copied before their slot opened */
     CROWDED_KEYS = 5000,    /* from which a slot gets such copies; see kw_migration_window_crowded_keys() */
@@ -110,6 +111,11 @@ static void predict_delays(struct kw_cli_migration_size *size, const struct kw_c
     slot->has_queue = slot->open_ms >= QUEUE_MS && learned > kw_redis_reply_len(sample->keys) / 2;
 }
 
+/* Other errors concern only one key, such as one that has just migrated. */
+static bool is_rejection(const redisReply *reply) {
+    return kw_redis_reply_is_error(reply, "NOPERM ") || kw_redis_reply_is_error(reply, "BUSY ");
+}
+
 /* Reads the sizes of a slot's sample. Its large keys say nothing about the keys that were not sampled. */
 static void read_sizes(struct kw_cli_migration_size *size, redisContext *link, struct sample *sample) {
     KW_ASSERT(sample->slot < KW_SLOT_COUNT);
@@ -120,6 +126,7 @@ static void read_sizes(struct kw_cli_migration_size *size, redisContext *link, s
     for (size_t i = 0; i < count; i++) {
         redisReply *reply = kw_cli_link_reply(link);
         uint64_t bytes = sample->bytes[i] = (uint64_t)kw_redis_reply_int(reply, 0);
+        size->rejections += is_rejection(reply);
         freeReplyObject(reply);
         slot->bytes += bytes;
         if (bytes >= LARGE_BYTES) {
@@ -129,6 +136,7 @@ static void read_sizes(struct kw_cli_migration_size *size, redisContext *link, s
             small++;
         }
     }
+    size->rejections += is_rejection(sample->count) || is_rejection(sample->keys);
     slot->keys = (uint64_t)kw_redis_reply_int(sample->count, 0);
     if (small > 0 && slot->keys > count) slot->bytes += small_bytes / small * (slot->keys - count);
 }
@@ -157,17 +165,19 @@ static void measure_batch(struct kw_cli_migration_size *size, const struct kw_cl
     }
 }
 
-void kw_cli_migration_size_measure(struct kw_cli_migration_size *size,
+bool kw_cli_migration_size_measure(struct kw_cli_migration_size *size,
                                    const struct kw_cli_migration_size_source *source, struct kw_slot_set slots) {
     char error[128];
     struct sample batch[BATCH_SLOTS_MAX];
     struct kw_cli_login login = kw_cli_credentials()->cluster;
     if (kw_cli.login.user != NULL) login.user = kw_cli.login.user;
     kw_slot_set_subtract(&slots, &size->measured);
-    if (kw_slot_set_count(&slots) == 0) return;
-    unsigned budget = may_delay(source) ? SAMPLED_KEYS_FOR_DELAYS : SAMPLED_KEYS;
+    if (kw_slot_set_count(&slots) == 0) return true;
+    unsigned budget = source->is_thorough || may_delay(source) ? SAMPLED_KEYS_FOR_DELAYS : SAMPLED_KEYS;
     unsigned keys_per_slot = source->total_slots > budget / BATCH_KEYS ? budget / source->total_slots : BATCH_KEYS;
-    redisContext *link = kw_cli_link_open_at(&login, source->address, TIMEOUT_MS, error, sizeof(error));
+    unsigned rejections_before = size->rejections;
+    unsigned timeout_ms = source->is_thorough ? THOROUGH_TIMEOUT_MS : TIMEOUT_MS;
+    redisContext *link = kw_cli_link_open_at(&login, source->address, timeout_ms, error, sizeof(error));
     long long keys = kw_cli_link_number(link, "DBSIZE", -1), expected = keys / kw_slot_set_count(&slots);
     if (expected > keys_per_slot) expected = keys_per_slot;
     for (unsigned slot = 0; (slot = kw_slot_set_next(&slots, slot)) < KW_SLOT_COUNT; slot++) {
@@ -181,7 +191,9 @@ void kw_cli_migration_size_measure(struct kw_cli_migration_size *size,
             batch[count++].slot = slot;
         measure_batch(size, source, link, batch, count, keys_per_slot);
     }
+    bool good = keys >= 0 && link->err == 0 && size->rejections == rejections_before;
     redisFree(link);
+    return good;
 }
 
 void kw_cli_migration_size_keep(struct kw_cli_migration_size *size, const struct kw_slot_set *slots) {

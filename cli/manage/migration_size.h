@@ -24,6 +24,7 @@ struct kw_cli_migration_size {
         bool has_queue;               /* most of its many keys belong to learned families */
     } slots[KW_SLOT_COUNT];
     struct kw_cli_large_key large_keys[KW_CLI_LARGE_KEYS_MAX]; /* largest first */
+    unsigned rejections;                                       /* queries that a node has denied, or was too busy for */
     struct kw_slot_set measured;
     struct kw_slot_set disruptive; /* the slots to keep in place if others can move instead */
 };
@@ -34,11 +35,14 @@ struct kw_cli_migration_size_source {
     const char *method; /* this and the next are from the leader's plan; 0 bytes if only the size matters */
     uint64_t large_key_bytes;
     unsigned total_slots; /* of the entire migration, which shares a budget of sampled keys */
+    bool is_thorough;     /* use the larger budget, even though only the size matters */
 };
 
-/* Measures the slots that are not measured yet. Those of a node that is unreachable or denies access stay at 0 bytes.
+/*
+ * Measures the slots that are not measured yet. Returns false if the node is unreachable or denies access, in which
+ * case they may stay at 0 bytes.
  */
-void kw_cli_migration_size_measure(struct kw_cli_migration_size *size,
+bool kw_cli_migration_size_measure(struct kw_cli_migration_size *size,
                                    const struct kw_cli_migration_size_source *source, struct kw_slot_set slots);
 /* Forgets all other slots. */
 void kw_cli_migration_size_keep(struct kw_cli_migration_size *size, const struct kw_slot_set *slots);

@@ -1,138 +1,59 @@
 /*
  * `keyway-cli rebalance`: evens out the shards. The metadata leader plans a rebalance by slot count. For other metrics,
- * this command measures each slot, builds the plan, and submits it with KEYWAY RESHARD SLOTS.
+ * this command measures each slot, builds the plan, and submits it with KEYWAY RESHARD SLOTS. The default, which
+ * combines the metrics, is in auto_balance.c.
  */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/args.h"
 #include "cli/command/command.h"
 #include "cli/connect/cluster.h"
 #include "cli/connect/node_pool.h"
-#include "cli/inspect/hot_samples.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/table.h"
 #include "cli/lib/url.h"
+#include "cli/manage/auto_balance.h"
 #include "cli/manage/migration.h"
+#include "cli/manage/slot_costs.h"
 #include "cluster/migration/rebalance.h"
 #include "cluster/redis_reply.h"
-#include "lua/scripts/embedded.h"
 
 /* ---- Measuring the slots */
 
-/*
- * Keys and bytes come from a script that runs on all primaries in parallel. Each call measures a small batch of slots,
- * so no node blocks for long.
- *
- * Load comes from the proxies' samples of key accesses. CLUSTER SLOT-STATS is no substitute: older servers lack it, and
- * it charges no CPU time for a script without a shebang (findings/slot-stats-miss-scripts.sh).
- */
+enum cost { COST_AUTO, COST_SLOTS, COST_KEYS, COST_BYTES, COST_LOAD, COSTS };
 
-enum cost { COST_SLOTS, COST_KEYS, COST_BYTES, COST_LOAD, COSTS };
-
-enum { BATCH = 64, SAMPLES_MIN = 100 };
 enum { SHARD_SAMPLES_PRECISE = 1600 }; /* with fewer per shard, the sampling error exceeds the tolerance of 10% */
 
-struct batch {
-    unsigned at, count;
-    unsigned slots[BATCH];
-};
-
-static bool batch_send(struct kw_cli_node_pool *pool, unsigned shard, struct batch *batch, const char *sample_size) {
-    KW_ASSERT(shard < pool->shard_count);
-    char numbers[BATCH][8];
-    const char *argv[BATCH + 4] = {"EVAL", kw_lua_checks_slot_costs, "0", sample_size};
-    struct kw_cli_pool_node *node = &pool->nodes[pool->primaries[shard]];
-    batch->count = 0;
-    if (node->link == NULL) return false;
-    for (; batch->at < KW_SLOT_COUNT && batch->count < BATCH; batch->at++) {
-        if (pool->topology->owner[batch->at] != (int)pool->primaries[shard]) continue;
-        (void)snprintf(numbers[batch->count], sizeof(numbers[0]), "%u", batch->at);
-        argv[4 + batch->count] = numbers[batch->count];
-        batch->slots[batch->count++] = batch->at;
-    }
-    if (batch->count == 0) return false;
-    (void)redisAppendCommandArgv(node->link, (int)(4 + batch->count), argv, NULL);
-    kw_cli_node_pool_flush(node);
-    return true;
-}
-
-static bool batch_read(struct kw_cli_node_pool *pool, unsigned shard, const struct batch *batch, uint64_t *costs) {
-    struct kw_cli_pool_node *node = &pool->nodes[pool->primaries[shard]];
-    redisReply *reply = kw_cli_node_pool_reply(node);
-    bool good = kw_redis_reply_len(reply) == batch->count;
-    for (unsigned i = 0; good && i < batch->count; i++)
-        costs[batch->slots[i]] = (uint64_t)kw_redis_reply_int(kw_redis_reply_at(reply, i), 0);
-    if (!good && reply != NULL)
-        kw_report_error("Cannot count the keys on node %s: %s", node->topo->addr,
-                        kw_redis_reply_error(reply, "unexpected reply"));
-    freeReplyObject(reply);
-    return good;
-}
-
-static bool measure_keys(struct kw_cli_node_pool *pool, const char *sample_size, uint64_t *costs) {
-    struct batch *batches = kw_calloc(pool->shard_count + 1, sizeof(*batches));
-    bool good = true;
-    for (bool more = true; more && good;) {
-        more = false;
-        for (unsigned i = 0; i < pool->shard_count; i++) more |= batch_send(pool, i, &batches[i], sample_size);
-        for (unsigned i = 0; i < pool->shard_count; i++)
-            good &= batches[i].count == 0 || batch_read(pool, i, &batches[i], costs);
-    }
-    kw_free(batches);
-    return good;
-}
-
-/* ---- Load */
-
-struct load {
-    struct kw_slot_costs *costs; /* borrowed; in accesses per 1,000 seconds */
-    double samples, total, variance;
-};
-
-/* The proxies report on periods of different lengths, so a sample of one that has just started weighs more. */
-static void add_load(void *ctx, const redisReply *row) {
-    struct load *load = ctx;
-    long long slot = kw_redis_reply_map_int(row, "slot", -1), uses = kw_redis_reply_map_int(row, "uses", 0);
-    long long samples = kw_redis_reply_map_int(row, "samples", 0),
-              period_ms = kw_redis_reply_map_int(row, "period_ms", 0);
-    if (slot < 0 || slot >= KW_SLOT_COUNT || uses <= 0 || samples <= 0 || period_ms <= 0) return;
-    double rate = (double)uses * 1e6 / (double)period_ms;
-    load->costs->slots[slot] += (uint64_t)rate;
-    load->samples += (double)samples;
-    load->total += rate;
-    load->variance += rate * rate / (double)samples;
-}
-
 static bool measure_load(struct kw_cli_node_pool *pool, struct kw_slot_costs *costs) {
-    struct load load = {.costs = costs};
-    unsigned missing,
-        responded = kw_cli_hot_samples_query(pool, NULL, "HOTSLOTS", KW_SLOT_COUNT, add_load, &load, &missing);
-    if (missing > 0 || responded == 0)
+    struct kw_cli_load_quality load = kw_cli_slot_costs_load(costs, pool);
+    if (!load.is_complete)
         return kw_report_error("Cannot rebalance by load: it needs the samples of every proxy. No slots were migrated. "
                                "Check the proxies with `keyway-cli status`. A dead proxy is listed for 30 seconds.");
-    if (load.samples < SAMPLES_MIN)
+    if (load.is_idle)
         return kw_report_error("Cannot rebalance by load: the proxies are almost idle. Try again under typical load, "
                                "or pass --by keys or --by bytes.");
     if (load.samples < (double)pool->shard_count * SHARD_SAMPLES_PRECISE)
         kw_report_progress("The proxies have only %.0f samples, so the plan corrects only large differences in load.",
                            load.samples);
-    costs->sample = (uint64_t)(load.variance / load.total);
     return true;
 }
 
-/*
- * Fills in the zeroed `costs`. Load is the rate of key accesses in the last minute, and bytes are estimated from a few
- * keys of each slot. Returns false after reporting an error, such as an unreachable primary or proxy.
- */
-static bool measure_costs(struct kw_cli_node_pool *pool, enum cost metric, struct kw_slot_costs *costs) {
-    KW_ASSERT(metric != COST_SLOTS); /* the metadata leader plans that */
-    bool good = metric == COST_LOAD ? measure_load(pool, costs)
-                                    : measure_keys(pool, metric == COST_BYTES ? "10" : "0", costs->slots);
-    return !kw_cli_node_pool_report_unreachable(pool) && good;
+/* Fills in the zeroed `costs`. Returns false after reporting an error, such as an unreachable primary or proxy. */
+static bool measure_costs(struct kw_cli_context *cli, enum cost metric, struct kw_slot_costs *costs) {
+    if (kw_cli_node_pool_report_unreachable(&cli->pool)) return false;
+    if (metric == COST_LOAD) return measure_load(&cli->pool, costs);
+
+    struct kw_cli_migration_size *size = kw_calloc(1, sizeof(*size));
+    const char *failed = kw_cli_slot_costs_sizes(size, &cli->cluster);
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++)
+        costs->slots[slot] = metric == COST_BYTES ? size->slots[slot].bytes : size->slots[slot].keys;
+    kw_free(size);
+    if (failed == NULL) return true;
+    return kw_report_error("Cannot measure the keys on node %s, so no slots were migrated. Run `keyway-cli doctor`.",
+                           failed);
 }
 
 /* ---- Command line */
@@ -144,10 +65,8 @@ static const struct {
     const char *title; /* column title */
     unsigned percent;  /* tolerated deviation from a shard's share, since measurements vary */
 } costs_table[COSTS] = {
-    [COST_SLOTS] = {"slots", ">SLOTS", 0},
-    [COST_KEYS] = {"keys", ">KEYS", 2},
-    [COST_BYTES] = {"bytes", ">BYTES", 2},
-    [COST_LOAD] = {"load", ">LOAD", 10},
+    [COST_AUTO] = {"auto", NULL, 0},       [COST_SLOTS] = {"slots", ">SLOTS", 0}, [COST_KEYS] = {"keys", ">KEYS", 2},
+    [COST_BYTES] = {"bytes", ">BYTES", 2}, [COST_LOAD] = {"load", ">LOAD", 10},
 };
 
 struct weight {
@@ -169,7 +88,7 @@ static bool parse_metric(const char *value) {
         request.by = (enum cost)i;
         return true;
     }
-    return kw_report_error("Invalid --by value '%s'. Use slots, keys, bytes or load.", value);
+    return kw_report_error("Invalid --by value '%s'. Use auto, slots, keys, bytes or load.", value);
 }
 
 static bool parse_weights(const char *value) {
@@ -194,7 +113,8 @@ static bool parse_weights(const char *value) {
 }
 
 static const struct kw_cli_option options[] = {
-    {"by", "METRIC", "Balance by slots, keys, bytes or load (default: slots)", .parse = parse_metric},
+    {"by", "METRIC", "Balance by auto, slots, keys, bytes or load (default: auto, or slots with --weights)",
+     .parse = parse_metric},
     {"weights", "NODE=N,...", "Give these shards N times the normal share (default: 1 for every shard)",
      .parse = parse_weights},
     KW_CLI_MIGRATION_OPTIONS,
@@ -223,32 +143,7 @@ struct plan {
     unsigned count;
     struct kw_slot_costs costs;
     struct kw_migration_op op; /* owned */
-    struct kw_args ranges;     /* owned; the slots of each transfer, which the request borrows */
 };
-
-/* Sorts the shards by their lowest slots, with those that have no slots last. */
-static int by_first_slot(const void *a, const void *b) {
-    const struct kw_rebalance_shard *one = a, *other = b;
-    int difference = (int)kw_slot_set_next(&one->slots, 0) - (int)kw_slot_set_next(&other->slots, 0);
-    return difference != 0 ? difference : strcmp(one->id, other->id);
-}
-
-static void collect_shards(struct plan *plan, const struct kw_cli_cluster *cluster,
-                           const struct kw_topology *topology) {
-    plan->shards = kw_calloc(kw_redis_reply_len(cluster->nodes) + 1, sizeof(*plan->shards));
-    KW_REDIS_REPLY_FOREACH (node, cluster->nodes) {
-        if (!kw_cli_cluster_is_primary(node) || kw_redis_reply_map_int(node, "failed", 0) != 0) continue;
-        struct kw_rebalance_shard *shard = &plan->shards[plan->count++];
-        shard->id = kw_redis_reply_map_string(node, "id");
-        int index = kw_topology_find_id(topology, shard->id);
-        for (unsigned slot = 0; slot < KW_SLOT_COUNT && index >= 0; slot++) {
-            if (topology->owner[slot] != index) continue;
-            kw_slot_set_add(&shard->slots, slot);
-            shard->count++;
-        }
-    }
-    qsort(plan->shards, plan->count, sizeof(*plan->shards), by_first_slot);
-}
 
 static bool apply_weights(struct plan *plan, const struct kw_cli_context *cli) {
     for (unsigned i = 0; i < request.weight_count; i++) {
@@ -263,24 +158,16 @@ static bool apply_weights(struct plan *plan, const struct kw_cli_context *cli) {
     return true;
 }
 
-static uint64_t cost_of(const struct plan *plan, const struct kw_slot_set *slots) {
-    uint64_t cost = 0;
-    unsigned slot = kw_slot_set_next(slots, 0);
-    for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1)) cost += plan->costs.slots[slot];
-    return cost;
-}
-
 /* Prints each shard's share of the total cost before and after the migration. */
 static void shares_print(const struct plan *plan, const struct kw_cli_cluster *cluster, const char *title) {
     struct kw_cli_table table = {.titles = {"#", "PRIMARY", title, ">AFTER"}};
-    uint64_t all = 0;
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) all += plan->costs.slots[slot];
+    uint64_t all = kw_cli_slot_costs_sum(&plan->costs, NULL);
     for (unsigned i = 0; i < plan->count; i++) {
-        uint64_t now = cost_of(plan, &plan->shards[i].slots), after = now;
+        uint64_t now = kw_cli_slot_costs_sum(&plan->costs, &plan->shards[i].slots), after = now;
         for (unsigned l = 0; l < plan->op.transfer_count; l++) {
             const struct kw_migration_transfer *leg = &plan->op.transfers[l];
-            if (strcmp(leg->to, plan->shards[i].id) == 0) after += cost_of(plan, &leg->slots);
-            if (strcmp(leg->from, plan->shards[i].id) == 0) after -= cost_of(plan, &leg->slots);
+            if (strcmp(leg->to, plan->shards[i].id) == 0) after += kw_cli_slot_costs_sum(&plan->costs, &leg->slots);
+            if (strcmp(leg->from, plan->shards[i].id) == 0) after -= kw_cli_slot_costs_sum(&plan->costs, &leg->slots);
         }
         const redisReply *primary = kw_cli_cluster_by_id(cluster, plan->shards[i].id);
         size_t number = kw_cli_cluster_shard_number(primary);
@@ -291,22 +178,6 @@ static void shares_print(const struct plan *plan, const struct kw_cli_cluster *c
     (void)puts("");
 }
 
-static void build_request(struct plan *plan) {
-    KW_ASSERT(plan->op.transfer_count > 0);
-    kw_args_deinit(&plan->ranges);
-    kw_cli_migration.count = 0;
-    kw_cli_migration_add_arg("RESHARD");
-    for (unsigned i = 0; i < plan->op.transfer_count; i++) {
-        const struct kw_migration_transfer *leg = &plan->op.transfers[i];
-        struct kw_str text = {0};
-        kw_slot_set_print(&text, &leg->slots);
-        kw_args_add_text(&plan->ranges, text.data);
-        kw_str_deinit(&text);
-        const char *args[] = {"SLOTS", plan->ranges.argv[i].data, "FROM", leg->from, "TO", leg->to};
-        for (size_t w = 0; w < KW_ARRAY_LEN(args); w++) kw_cli_migration_add_arg(args[w]);
-    }
-}
-
 /* Plans the next migration, and again if it has slots to avoid. Returns false if the shards are balanced. */
 static bool plan_next(struct kw_cli_meta_link *link, struct plan *plan) {
     kw_rebalance_apply(plan->shards, plan->count, &plan->op);
@@ -315,7 +186,7 @@ static bool plan_next(struct kw_cli_meta_link *link, struct plan *plan) {
         kw_migration_op_deinit(&plan->op);
         kw_rebalance_costs(&plan->op, plan->shards, plan->count, &plan->costs, costs_table[request.by].percent);
         if (plan->op.transfer_count == 0) return false;
-        build_request(plan);
+        kw_cli_migration_set_transfers(&plan->op);
     } while (kw_cli_migration_avoids_more(link));
     return true;
 }
@@ -333,15 +204,13 @@ static int run_migrations(struct kw_cli_meta_link *link, const struct kw_cli_con
     }
 }
 
-static int by_costs(struct kw_cli_node_pool *pool, const struct kw_cli_context *cli) {
+static int by_costs(struct kw_cli_context *cli) {
     struct plan *plan = kw_calloc(1, sizeof(*plan));
     int code = KW_EXIT_FAILED;
-    KW_ASSERT(pool->topology != NULL);
-    collect_shards(plan, &cli->cluster, pool->topology);
-    if (apply_weights(plan, cli) && measure_costs(pool, request.by, &plan->costs))
-        code = run_migrations(pool->meta, cli, plan);
+    plan->shards = kw_cli_slot_costs_shards(&cli->cluster, &plan->count);
+    if (apply_weights(plan, cli) && measure_costs(cli, request.by, &plan->costs))
+        code = run_migrations(cli->meta, cli, plan);
     kw_migration_op_deinit(&plan->op);
-    kw_args_deinit(&plan->ranges);
     kw_free(plan->shards);
     kw_free(plan);
     return code;
@@ -351,10 +220,12 @@ static int by_costs(struct kw_cli_node_pool *pool, const struct kw_cli_context *
 
 static int run(struct kw_cli_context *cli) {
     int code = KW_EXIT_FAILED;
-    if (request.by == COST_SLOTS)
+    if (request.by == COST_AUTO && request.weight_count == 0)
+        code = kw_cli_auto_balance(cli);
+    else if (request.by == COST_AUTO || request.by == COST_SLOTS)
         code = by_slots(cli->meta, cli);
     else if (kw_cli_command_open_node_pool(cli, false))
-        code = by_costs(&cli->pool, cli);
+        code = by_costs(cli);
     for (unsigned i = 0; i < request.weight_count; i++) kw_free(request.weights[i].name);
     return code;
 }

@@ -8,6 +8,7 @@
 #include "cli/inspect/status.h"
 #include "cli/lib/json.h"
 #include "cli/lib/report.h"
+#include "cli/manage/auto_balance.h"
 #include "cli/manage/migration.h"
 #include "cli/manage/node.h"
 #include "cluster/nodes/node_info.h"
@@ -45,12 +46,14 @@ static const struct kw_cli_option options_table[] = {
 
 /* ---- Adding */
 
-static int rebalance(const struct kw_cli_context *cli, const char *without) {
+/* Drains the shard of the primary `without`, or balances all shards if that is NULL. */
+static int rebalance(struct kw_cli_context *cli, const char *without) {
     int code = cli->dry_run ? KW_EXIT_OK : kw_cli_migration_wait_idle(cli->meta, cli->json);
     if (code != KW_EXIT_OK) return code;
+    if (without == NULL) return kw_cli_auto_balance(cli);
     kw_cli_migration_add_arg("REBALANCE");
-    if (without != NULL) kw_cli_migration_add_arg("WITHOUT");
-    if (without != NULL) kw_cli_migration_add_arg(without);
+    kw_cli_migration_add_arg("WITHOUT");
+    kw_cli_migration_add_arg(without);
     return kw_cli_migration_run(cli->meta, cli);
 }
 

@@ -13,8 +13,6 @@ lua_script(SECTIONS keyspace/module)
 lua_script(SECTIONS keyspace/preamble)
 lua_script(LINE keyspace/sort_command)
 
-lua_script(LINE checks/slot_costs)
-
 lua_script(LINE database/claims)
 lua_script(LINE database/copy)
 lua_script(LINE database/copy_read)

@@ -59,7 +59,7 @@ def readable(output):
         if _PROGRESS.match(line):
             continue
         if is_table_row(line):
-            lines.append(re.sub(r"((?:[\d-]+,){4})[\d,-]+$", r"\1...", line))
+            lines.append(re.sub(r"((?:[\d-]+,){3})(?:[\d-]+,)*\.\.\.$", r"\1...", line))
         else:
             indent = " " * len(re.match(r" *(?:[!-] )?", line)[0])
             lines.append(textwrap.fill(line, WIDTH, subsequent_indent=indent, break_on_hyphens=False, break_long_words=False))

@@ -1,0 +1,10 @@
+/* The default rebalance, for `keyway-cli shard add` and `keyway-cli rebalance`. Main thread. */
+#pragma once
+
+#include "cli/command/command.h"
+
+/*
+ * Evens out the slots, and also the memory and load if slots alone would not. Says what cannot be spread, which is not
+ * a failure. Reads `cli->cluster` again, and may open `cli->pool`. Reports errors, and returns an enum kw_exit.
+ */
+int kw_cli_auto_balance(struct kw_cli_context *cli);
