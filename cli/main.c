@@ -8,6 +8,7 @@
 #include "base/version.h"
 #include "cli/command/command.h"
 #include "cli/command/help.h"
+#include "cli/command/suggestion.h"
 #include "cli/connect/options.h"
 #include "cli/lib/args.h"
 #include "cli/lib/report.h"
@@ -83,7 +84,7 @@ static int print_completion(struct kw_cli_context *cli) {
                 "_keyway_cli() {\n"
                 "    local word=${COMP_WORDS[COMP_CWORD]} command=${COMP_WORDS[1]} action= words=\n"
                 "    if [ \"${COMP_WORDS[COMP_CWORD - 1]}\" = --by ]; then\n"
-                "        words='slots keys bytes load'\n"
+                "        words='auto slots keys bytes load'\n"
                 "    elif [ \"$COMP_CWORD\" -eq 1 ]; then\n"
                 "        words='",
                 stdout);
@@ -147,6 +148,8 @@ static const struct kw_cli_command *command_find(const char *name) {
     }
     /* A misplaced option may have a password. Any other word stays whole, so that its login is recognized. */
     int len = (int)strcspn(name, name[0] == '-' ? "=" : "");
+    const char *advice = kw_cli_suggestion_find(name);
+    if (advice != NULL) return KW_FAIL(NULL, "Unknown command '%.*s'. %s", len, name, advice);
     if (near != NULL) return KW_FAIL(NULL, "Unknown command '%.*s'. Did you mean '%s'?", len, name, near);
     return KW_FAIL(NULL, "Unknown command '%.*s'. Run `keyway-cli help` to list the commands.", len, name);
 }

@@ -624,6 +624,10 @@ class Invocation(CliTest):
             (["attach", "127.0.0.1:1", "--username", "u", "--credentials", os.devnull], "KEYWAY_CLUSTER_PASSWORD"),
             (["detach", "word"], "Unexpected argument 'word'"),
             (["shard", "add", "127.0.0.1:1"] + ["--replica", "127.0.0.1:2"] * 9, "--replica can be passed at most 8 times"),
+            (["bigkeys"], "`keyway-cli memory`"),
+            (["--bigkeys"], "`keyway-cli memory`"),
+            (["SLOWLOG", "GET"], "`keyway-cli top`"),
+            (["hgetall", "user:1"], "connect to a proxy with redis-cli"),
             (["statsu"], "Did you mean 'status'?"),
             (["help", "nothing"], "Unknown command 'nothing'"),
         ):
