@@ -20,7 +20,7 @@ from harness import ReplyError
 VALUES = {"CONFIG SET <key> <value>": "CONFIG SET timeout 0", "<count>": "2", "<number>": "1", "<ranges>": "0-1", "<version>": "1", "<cursor>": "0", "<n>": "5", "<name> <pattern>": "f f:{*}:*", "<option> <value>": "tag warn", "<table>": "config", "<32 hex digits>": "ab" * 16,
           "<host:port[:raftport]>": "127.0.0.1:1:2", "<address>": "127.0.0.1:1", "<workers>": "1", "<map_version>": "0",
           "<id>": "1", "<priority>": "1", "<client-id>": "0", "<question-id>": "1", "<token>": "1", "<host> <port>": "127.0.0.1 1", "<filter> <value>": "NAME x", "<write ...>": "CONFIG SET timeout 0", "<read ...>": "STATUS",
-          "<words> <PUT or DELETE ...>": "4 PUT config x 1", "<slot> <anchor>": "1 2", "<slot> <node>": "1 x", "<has-queue>": "0", "<library> <prefix>": "rq rq", "<p99-us> <quiet-us> <waiting-percent>": "2 1 50",
+          "<words> <PUT or DELETE ...>": "4 PUT config x 1", "<slot> <anchor>": "1 2", "<slot> <node>": "1 x", "SLOT <slot>": "SLOT 1", "<has-queue>": "0", "<library> <prefix>": "rq rq", "<p99-us> <quiet-us> <waiting-percent>": "2 1 50",
           "<host>[:<port>]": "lb.test[:7379]", "<seconds>": "600", "<milliseconds>": "600000",
           "<subcommand> [<arg> ...]": "STATUS"}  # fmt: skip
 # Matches syntax errors. Errors that depend on state (no such record, no quorum) are acceptable.
