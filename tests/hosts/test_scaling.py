@@ -1,6 +1,7 @@
 """
-scale_out.yml and scale_in.yml move a large, busy leaderboard, a stream and a queue from the three-host layout to a new
-shard and back. The hosts (hosts.py) run Debian's Redis. KEYWAY_BOARD_MEMBERS sets the size.
+A large, busy leaderboard, a stream and a queue share one slot in the three-host layout. scale_out.yml reports that it cannot
+spread them, `keyway-cli reshard` moves them to the new shard, and scale_in.yml moves them back.
+The hosts (hosts.py) run Debian's Redis. KEYWAY_BOARD_MEMBERS sets the size.
 """
 
 import itertools
@@ -12,12 +13,12 @@ import pytest
 
 import harness
 import hosts
-from playbooks import CLIENT_PASSWORD, ROOT, SETTINGS, new_hosts, play, run_step, save_inventory, status, under_load, wait_healthy
+from playbooks import CLIENT_PASSWORD, ROOT, SETTINGS, cli, new_hosts, play, run_step, save_inventory, status, under_load, wait_healthy
 
 pytestmark = [pytest.mark.packages, pytest.mark.slow, pytest.mark.timing, pytest.mark.release_only, pytest.mark.timeout(1800)]
 
 MEMBERS = int(os.environ.get("KEYWAY_BOARD_MEMBERS", "1000000"))
-SLOT = harness.SLOTS - 1  # a shard gives up its highest slots first
+SLOT = harness.SLOTS - 1
 H1, H4 = hosts.Host("h1"), hosts.Host("h4")
 LAYOUT = {"h1": [1, 3], "h2": [2, 1], "h3": [3, 2]}
 
@@ -34,15 +35,18 @@ def write_inventory(**shards):
 
 def owner():
     (shard,) = (shard for shard in status()["shards"] if str(SLOT) in str(shard["slots"]))
-    return shard["address"].split(":")[0]
+    return shard["address"]
 
 
 def scale_out_and_in():
     write_inventory(**LAYOUT, h4=[4], h5=[4])
-    assert "Large keys are copied in parts" in play("scale_out.yml")[1]
-    assert owner() == H4.address
+    assert "Slot %d alone has" % SLOT in play("scale_out.yml")[1]
+    (new,) = (shard["address"] for shard in status()["shards"] if shard["address"].startswith(H4.address + ":"))
+    if owner() != new:  # it moves only to get away from other hot slots
+        cli("reshard", "--only", SLOT, "--from", owner(), "--to", new)
+    assert owner() == new
     assert "Large keys are copied in parts" in play("scale_in.yml", "-e", "leave=h4,h5")[1]
-    assert owner() != H4.address
+    assert owner() != new
     wait_healthy()
 
 
