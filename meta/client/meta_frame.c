@@ -113,7 +113,7 @@ bool kw_meta_frame_is_notleader(const char *frame, size_t len, struct kw_arg *ad
     size_t code_len = sizeof(code) - 1;
     if (!kw_resp_is_error(frame, len, "NOTLEADER") || len <= code_len) return false;
     *address = (struct kw_arg){frame + code_len, 0};
-    while (code_len + address->len < len && address->data[address->len] > ' ') address->len++;
+    while (code_len + address->len < len && (unsigned char)address->data[address->len] > ' ') address->len++;
     return true;
 }
 
@@ -139,7 +139,7 @@ int kw_meta_frame_rejection(const char *frame, size_t len) {
 
 struct kw_arg kw_meta_frame_error_text(const char *frame, size_t len) {
     struct kw_arg text = {frame + 1, 0};
-    while (text.len < ERROR_TEXT_MAX && text.len + 1 < len && text.data[text.len] >= ' ') text.len++;
+    while (text.len < ERROR_TEXT_MAX && text.len + 1 < len && (unsigned char)text.data[text.len] >= ' ') text.len++;
     return text;
 }
 
