@@ -58,6 +58,11 @@ def test_the_gate_tests_the_packaged_program(name, tmp_path):
     assert len(dumps) == 1
 
 
+@pytest.mark.skipif("bookworm" not in pathlib.Path("/etc/os-release").read_text(), reason="releases are built on Debian 12")
+def test_programs_need_only_glibc_2_34_and_openssl_3():
+    subprocess.run([ROOT / "tests/tools/check_symbols.py", ROOT / "build-package/bin"], check=True)
+
+
 def test_lintian_reports_no_errors():
     command = ["lintian", "--no-cfg", "--no-override", "--fail-on", "none", *map(package, FILES)]
     result = subprocess.run(command, capture_output=True, text=True, check=False)

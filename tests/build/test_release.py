@@ -88,7 +88,11 @@ def test_release(tmp_path, monkeypatch):
     image = output / f"keyway-image_{VERSION}_{architecture}.tar"
     chart, collection = output / f"keyway-{VERSION}.tgz", output / f"keyway-keyway-{VERSION}.tar.gz"
     files = {*packages.values(), image, chart, collection}
-    assert set(output.iterdir()) == files | {output / "SHA256SUMS"}
+    files |= {output / f"{name}_{VERSION}_arm64.deb" for name in packages}
+    for machine in ("x86_64", "aarch64"):
+        files |= {output / f"{name}-{VERSION}-1.{machine}.rpm" for name in packages}
+        files |= {output / f"keyway-{VERSION}-linux-{machine}.{suffix}" for suffix in ("tar.gz", "cdx.json")}
+    assert set(output.iterdir()) == files | {output / "SHA256SUMS", output / "apt"}
     verified = subprocess.check_output(["sha256sum", "--check", "--strict", "SHA256SUMS"], cwd=output, text=True)
     assert set(verified.splitlines()) == {f"{file.name}: OK" for file in files}
 

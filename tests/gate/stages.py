@@ -30,7 +30,7 @@ INSTALLERS = ["ansible/", "deploy/", "Containerfile"]
 RELEASED = [":(exclude)" + path for path in NOT_PRODUCT]
 PRODUCT = RELEASED + [":(exclude)" + path for path in INSTALLERS]
 
-PACKAGING = ["cmake/package/", "cmake/package.cmake", "cmake/install.cmake", ":(exclude)*.md"]
+PACKAGING = ["cmake/package/", "cmake/package.cmake", "cmake/install.cmake", "cmake/static_libraries.cmake", ":(exclude)*.md"]
 ANSIBLE = [*PACKAGING, "ansible/", "tests/hosts/"]
 CONTAINERS = [*PACKAGING, "Containerfile", "deploy/", "tests/containers/"]
 
@@ -40,6 +40,8 @@ CHAOS = "tests/chaos/test_chaos.py"
 LINK_FAULTS = "tests/chaos/test_link_faults.py"
 PLANNED = "tests/integration/failover/test_planned_failover.py"
 IMAGE = "tests/containers/test_image.py"
+PORTABLE = "tests/build/test_portable.py"
+ARM64 = "tests/tools/arm64.sh"
 # The tests of atomic migration choose their own servers, so another server would only repeat them.
 MIGRATION = "tests/integration/migration --ignore tests/integration/migration/test_atomic_migration.py"
 RANDOMIZED = "$(grep -rlw --include='test_*.py' SIZE tests/integration)"
@@ -132,6 +134,8 @@ deployment("image", "The other variants of the image", CONTAINERS, f"{TEST} {IMA
 deployment("kubernetes", "The Helm chart on Kubernetes", CONTAINERS, f"{TEST} tests/containers/test_kubernetes.py", parts=4)
 deployment("install", "cmake --install and ./dev release", ["CMakeLists.txt", "cmake/", "Containerfile", "tests/tools/release.sh"],
            "./dev test tests/build/test_install.py tests/build/test_release.py -m slow")  # fmt: skip
+deployment("portable", "arm64 under QEMU, glibc 2.34, RPMs and apt", ["cmake/", ARM64, "tests/tools/apt_repository.sh", PORTABLE],
+           f"{ARM64} package -DKEYWAY_TESTS=ON -DKEYWAY_WERROR=ON", f"{ARM64} test", f"{TEST} {PORTABLE}")  # fmt: skip
 deployment("debian", "The README on Debian 13, with sudo", ["dev", "tests/tools/packages.sh", "tests/tools/build.sh", "tests/tools/fresh_debian.py"],
            "./dev test tests/build/test_fresh_debian.py -s")  # fmt: skip
 deployment("models", "The protocol models", ["tests/models/"], f"{TEST} models", strict=True)

@@ -5,6 +5,7 @@
 #
 #   arm64.sh build [CMAKE-OPTION ...]     Build in build-arm64/
 #   arm64.sh package [CMAKE-OPTION ...]   Also put the archive and the Debian packages in build-arm64/packages/
+#   arm64.sh test [CTEST-OPTION ...]      Run the unit tests and the simulators of a build with -DKEYWAY_TESTS=ON
 #   arm64.sh run COMMAND ...              Run a command that can execute arm64 programs
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
@@ -23,9 +24,18 @@ build() {
     build_all build-arm64 --toolchain "$PWD/cmake/arm64.cmake" -DCMAKE_SYSROOT="$sysroot" -DKEYWAY_PORTABLE=ON "$@"
 }
 
+preload_aio_shim() {
+    local source=tests/tools/aio_shim.c library=$PWD/build-arm64/aio_shim.so
+    if [ "$source" -nt "$library" ]; then
+        aarch64-linux-gnu-gcc --sysroot="$sysroot" -D_GNU_SOURCE -O2 -Wall -Wextra -shared -fPIC -o "$library" "$source"
+    fi
+    export QEMU_SET_ENV=LD_PRELOAD=$library
+}
+
 # The programs start each other, so the kernel must hand them to QEMU. Under systemd, qemu-user-static has arranged that.
 # Otherwise, register QEMU for this command only, in a user namespace, which requires Linux 6.7.
 run() {
+    preload_aio_shim
     export QEMU_LD_PREFIX=$sysroot
     [ ! -e /proc/sys/fs/binfmt_misc/qemu-aarch64 ] || exec "$@"
     exec unshare --map-root-user --mount sh -ec '
@@ -40,6 +50,7 @@ case ${1:-} in
         build "${@:2}"
         build_pack build-arm64
         ;;
+    test) run ctest --test-dir build-arm64 -L '^(unit|sim|corpus)$' --parallel "$(nproc)" --output-on-failure --no-tests=error "${@:2}" ;;
     run) run "${@:2}" ;;
-    *) packages_die "usage: arm64.sh build | package | run" ;;
+    *) packages_die "usage: arm64.sh build | package | test | run" ;;
 esac

@@ -109,7 +109,8 @@ packages_report_missing() {
     missing=$(for package in "$@"; do packages_probe "$package"; done | sed 's/^/  /')
     [ -z "$missing" ] || packages_die "the following dependencies are missing:
 $missing
-Install them with your package manager, then run this command again. See docs/getting-started/install.md."
+Install them with your package manager, then run this command again. Or use the portable archive, which needs no build.
+See docs/getting-started/install.md."
 }
 
 # ---- Debian and its derivatives

@@ -38,14 +38,14 @@ expect_version() {
     [ "$found" = "$version" ] || packages_die "$1 has version '$found', but CMakeLists.txt has $version. Set the same version in both."
 }
 
-# collect DIRECTORY: checks the programs of one architecture, and adds its files to the release.
+# collect DIRECTORY OUTPUT: checks the programs of one architecture, and adds its files to OUTPUT.
 collect() {
     local name
     tests/tools/check_symbols.py "$1/bin"
-    cp "$1"/packages/* "$output"
-    build_cpack "$1" RPM "$output"
+    cp "$1"/packages/* "$2"
+    build_cpack "$1" RPM "$2"
     name=$(basename "$1"/packages/*.tar.gz .tar.gz)
-    cp "$1/components.cdx.json" "$output/$name.cdx.json"
+    cp "$1/components.cdx.json" "$2/$name.cdx.json"
 }
 
 podman=podman
@@ -105,9 +105,9 @@ LC_ALL=C.UTF-8 ansible-galaxy collection build ansible --output-path "$output" <
 . tests/tools/build.sh
 commit_time=$(git log -1 --format=%ct)
 SOURCE_DATE_EPOCH=$commit_time build_packages -DKEYWAY_RELEASE=ON
-collect build-package
+collect build-package "$output"
 SOURCE_DATE_EPOCH=$commit_time tests/tools/arm64.sh package -DKEYWAY_RELEASE=ON
-collect build-arm64
+collect build-arm64 "$output"
 "$podman" build "${image_options[@]}" --tag "keyway:$version" .
 "$podman" save --output "$output/keyway-image_${version}_$(dpkg --print-architecture).tar" "keyway:$version"
 

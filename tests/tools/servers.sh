@@ -133,3 +133,13 @@ helm_path() {
     fi
     echo "$dir/bin/helm"
 }
+
+# Prints the library directory of glibc 2.34 for x86-64. Installs it from conda-forge into build-servers/glibc-2.34.
+oldest_glibc_path() {
+    local dir=$servers_dir/glibc-2.34
+    local libraries=$dir/x86_64-conda-linux-gnu/sysroot/lib64
+    if [ ! -e "$libraries/libc.so.6" ]; then
+        micromamba create -y -q -p "$dir" --override-channels -c conda-forge sysroot_linux-64=2.34 >&2 || return 2
+    fi
+    echo "$libraries"
+}
