@@ -61,10 +61,9 @@
             cmd: >-
               systemd-run --unit {{ keyway_import_unit }} --collect --service-type exec
               --property StandardOutput=truncate:{{ keyway_import_log }}
-              --setenv {{ keyway_cli_environment | join(' --setenv ') }}
+              --setenv {{ keyway_cli_environment.items() | map('join', '=') | map('quote') | join(' --setenv ') }}
               keyway-cli import {{ keyway_import_arguments }}
               {{ '--flush-target --yes' if flush_target | default(false) | bool else '' }} {{ keyway_import_force }}
-          environment: "{{ keyway_cli_environment }}"
           changed_when: true
 
         # Both messages mean that the import is waiting for the operator.

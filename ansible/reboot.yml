@@ -15,6 +15,12 @@
   roles:
     - role: keyway_common
   tasks:
+    - name: Check that the host can be patched
+      ansible.builtin.assert:
+        that: keyway_common_has_apt | bool or not patch | default(true) | bool
+        fail_msg: Cannot patch this host, because it has no apt. It was not rebooted. Upgrade its packages yourself, then pass `-e patch=no`.
+        quiet: true
+
     - name: Check cluster health
       ansible.builtin.include_role:
         name: keyway_cluster

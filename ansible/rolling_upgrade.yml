@@ -1,6 +1,6 @@
-# Upgrades the metadata nodes, then Redis and its module, then the proxies, one host at a time. Keyway's packages come
-# from keyway_packages, or from apt if that is empty. The playbook stops if the cluster is unhealthy. Fix the problem and
-# run it again to resume. See docs/operate/upgrades.md.
+# Upgrades the metadata nodes, then Redis and its module, then the proxies, one host at a time. The new version comes
+# from keyway_archive or keyway_packages, or from apt if both are empty. The playbook stops if the cluster is unhealthy. Fix
+# the problem and run it again to resume. See docs/operate/upgrades.md.
 - name: Upgrade the metadata nodes
   hosts: keyway_meta
   become: true

@@ -4,6 +4,17 @@
     install_recommends: false
     update_cache: true
     cache_valid_time: 3600
+  when: keyway_common_has_apt | bool
+  tags: [keyway_install]
+
+- name: Check that keepalived is installed
+  ansible.builtin.include_role:
+    name: keyway_common
+    tasks_from: require_programs
+    apply: { tags: [always] }
+  vars:
+    keyway_common_programs: "{{ ['keepalived'] + (['openssl'] if keyway_tls else []) }}"
+  when: not keyway_common_has_apt | bool
   tags: [keyway_install]
 
 - name: Find the network interface for the virtual IP

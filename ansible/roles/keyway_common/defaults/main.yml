@@ -7,6 +7,9 @@ keyway_ip: "{{ ansible_host | default(inventory_hostname) }}"
 # the repository. Set it to "" to install from an apt repository that you have configured on the hosts.
 keyway_packages: "{{ playbook_dir }}/../build-package/packages"
 
+# Path on the control node of the portable archive, keyway-VERSION-linux-ARCH.tar.gz. If set, keyway_packages is ignored.
+keyway_archive: ""
+
 # The server that the shards run: redis or valkey. It cannot change on a host that already has nodes.
 keyway_redis_server: redis
 

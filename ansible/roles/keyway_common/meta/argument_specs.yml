@@ -8,6 +8,9 @@ argument_specs:
       keyway_packages:
         type: str
         description: Directory on the control node that contains the .deb files. If empty, packages come from apt.
+      keyway_archive:
+        type: str
+        description: Path of the portable archive on the control node. If set, it is installed instead of the packages.
       keyway_meta_secret:
         type: str
         no_log: true

@@ -1,54 +1,6 @@
-# Installs the packages in keyway_common_install, from the control node or from apt. Changing a version requires
-# keyway_upgrades, which rolling_upgrade.yml sets for one host at a time. The packages then leave the restart to apply.yml.
-- name: Install the packages from an apt repository
-  ansible.builtin.apt:
-    name: "{{ keyway_common_install }}"
-    state: "{{ 'latest' if keyway_upgrades | default(false) else 'present' }}"
-    update_cache: true
-    cache_valid_time: "{{ 0 if keyway_upgrades | default(false) else 3600 }}"
-    policy_rc_d: "{{ 101 if keyway_upgrades | default(false) else omit }}"
-  when: keyway_packages | length == 0
-
-- name: Install the packages from local files
-  when: keyway_packages | length > 0
-  vars:
-    keyway_files: >-
-      {{ query('ansible.builtin.fileglob', keyway_packages ~ '/*.deb') | map('basename')
-         | select('match', '(' ~ keyway_common_install | join('|') ~ ')_') | list }}
-    keyway_there: "{{ keyway_common_versions.stdout_lines | map('split') | selectattr(0, 'eq', 'installed') | map('last') | list }}"
-    keyway_missing: "{{ keyway_files | difference(keyway_there) }}"
-  block:
-    - name: Read the installed package versions
-      ansible.builtin.command:
-        argv: "{{ ['dpkg-query', '-W', '-f', keyway_format] + keyway_common_install }}"
-      vars:
-        keyway_format: "${db:Status-Status} ${Package}_${Version}_${Architecture}.deb\n"
-      register: keyway_common_versions
-      changed_when: false
-      failed_when: false
-      check_mode: false
-
-    - name: Check the package versions
-      ansible.builtin.assert:
-        that:
-          - keyway_files | length == keyway_common_install | length
-          - keyway_upgrades | default(false) or keyway_there | difference(keyway_files) | length == 0
-        fail_msg: >-
-          The package files are missing or differ from the installed version. Found in {{ keyway_packages }}:
-          {{ keyway_files }}. Installed: {{ keyway_there }}. Run `./dev package` to build exactly one file per package,
-          and set 'keyway_packages' to their directory. To change the installed version, run rolling_upgrade.yml.
-        quiet: true
-
-    - name: Upload the packages
-      ansible.builtin.copy:
-        src: "{{ keyway_packages }}/{{ item }}"
-        dest: /var/cache/keyway/
-        mode: "0644"
-      loop: "{{ keyway_missing }}"
-
-    - name: Install the packages
-      ansible.builtin.apt:
-        deb: /var/cache/keyway/{{ item }}
-        policy_rc_d: "{{ 101 if keyway_upgrades | default(false) else omit }}"
-      loop: "{{ keyway_missing }}"
-      when: not ansible_check_mode
+# Installs the components in keyway_common_install. Changing a version requires keyway_upgrades, which
+# rolling_upgrade.yml sets for one host at a time. The restart is left to apply.yml.
+- name: Install from the archive or from packages
+  ansible.builtin.include_tasks:
+    file: install_{{ 'archive' if keyway_archive else 'packages' }}.yml
+    apply: { tags: [always] }

@@ -33,6 +33,11 @@ keyway_redis_layout: >-
   {%- endfor -%}
   {{ shards }}
 
+# What tasks/check_system.yml has found.
+keyway_common_has_archive: "{{ 'archive' in keyway_common_system.stdout.split() }}"
+keyway_common_has_apt: "{{ 'apt' in keyway_common_system.stdout.split() }}"
+keyway_common_apt_architecture: "{{ keyway_common_system.stdout.split() | last }}"
+
 # Exists on a proxy's host from the upgrade of a server until rolling_upgrade.yml has restarted that proxy.
 keyway_common_restart_marker: /var/cache/keyway-proxy.restart
 

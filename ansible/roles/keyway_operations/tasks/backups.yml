@@ -12,6 +12,15 @@
         install_recommends: false
         update_cache: true
         cache_valid_time: 3600
+      when: keyway_common_has_apt | bool
+
+    - name: Check that rclone is installed
+      ansible.builtin.include_role:
+        name: keyway_common
+        tasks_from: require_programs
+      vars:
+        keyway_common_programs: [rclone]
+      when: not keyway_common_has_apt | bool
 
     # Not in /etc/keyway, which the services can write: this file can make rclone run commands as root.
     - name: Write the configuration of rclone

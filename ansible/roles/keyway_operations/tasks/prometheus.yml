@@ -1,3 +1,9 @@
+- name: Check that Prometheus can be installed
+  ansible.builtin.assert:
+    that: keyway_common_has_apt | bool
+    fail_msg: Cannot install Prometheus, because this host has no apt. Unset 'keyway_prometheus_host', and follow docs/operate/monitoring.md.
+    quiet: true
+
 - name: Check that Prometheus has no other configuration
   ansible.builtin.shell: |
     file=/etc/prometheus/prometheus.yml

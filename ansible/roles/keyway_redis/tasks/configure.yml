@@ -1,6 +1,7 @@
 # Redis adds to its main file with CONFIG REWRITE, so that file is created only once.
-- name: Prepare the instances of the template unit
-  when: keyway_redis_shards | length > 0
+- name: Prepare the nodes that the server's package has not set up
+  vars:
+    keyway_redis_unpackaged: "{{ keyway_redis_own_nodes | selectattr('name') | list if keyway_common_has_apt | bool else keyway_redis_own_nodes }}"
   ignore_errors: "{{ ansible_check_mode }}" # The server is not installed before the first run.
   block:
     - name: Create the data directories
@@ -10,7 +11,7 @@
         owner: "{{ keyway_redis_server }}"
         group: "{{ keyway_redis_server }}"
         mode: "0750"
-      loop: "{{ keyway_redis_own_nodes | selectattr('name') | list }}"
+      loop: "{{ keyway_redis_unpackaged }}"
       loop_control: { loop_var: keyway_node, label: "{{ keyway_node.dir }}" }
 
     - name: Create the main configuration files
@@ -23,7 +24,7 @@
         owner: "{{ keyway_redis_server }}"
         group: "{{ keyway_redis_server }}"
         mode: "0640"
-      loop: "{{ keyway_redis_own_nodes | selectattr('name') | list }}"
+      loop: "{{ keyway_redis_unpackaged }}"
       loop_control: { loop_var: keyway_node, label: "{{ keyway_node.conf }}" }
 
 - name: Prepare the Keyway settings

@@ -14,7 +14,9 @@
         keyway_common_install: [keyway-cli, keyway-module]
 
     - name: Install the server
-      ansible.builtin.import_tasks: package.yml
+      ansible.builtin.include_tasks:
+        file: "{{ 'package' if keyway_common_has_apt | bool else 'preinstalled' }}.yml"
+        apply: { tags: [always] }
 
 - name: Configure the kernel
   ansible.builtin.import_tasks: kernel.yml

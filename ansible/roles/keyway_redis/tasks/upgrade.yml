@@ -7,7 +7,8 @@
     keyway_common_install: [keyway-cli, keyway-module]
 
 - name: Upgrade the server
-  ansible.builtin.import_tasks: package.yml
+  ansible.builtin.include_tasks: package.yml
+  when: keyway_common_has_apt | bool
 
 - name: Restart the nodes that have changed
   ansible.builtin.include_role:
