@@ -128,6 +128,7 @@ playbook_steps("playbook-faults", "Playbooks that fail or are killed", "tests/ho
 deployment("scaling", "Scaling out and in with large, busy keys", ANSIBLE, f"{TEST} tests/hosts/test_scaling.py")
 deployment("reboot", "Rolling reboots with TLS under load", [*ANSIBLE, "cli/manage/host.c", "meta/hosts/", "proxy/drain/"],
            f"{TEST} tests/hosts/test_reboot.py")  # fmt: skip
+deployment("lifecycle", "The archive, an upgrade and the routine playbooks, with TLS", ANSIBLE, f"{TEST} tests/hosts/test_lifecycle.py")
 deployment("manual-setup", "The guide to a setup with systemd", ["cmake/package/", "docs/deploy/systemd.md", "tests/hosts/test_manual_setup.py"],
            f"{TEST} tests/hosts/test_manual_setup.py -m slow")  # fmt: skip
 deployment("image", "The other variants of the image", CONTAINERS, f"{TEST} {IMAGE} -k 'not demo_cluster'")

@@ -6,6 +6,7 @@ import json
 import os
 import pathlib
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -65,6 +66,16 @@ def save_inventory(host_variables, groups):
     variables = {**hosts.connection(), **SECRETS, **SETTINGS}
     INVENTORY.write_text(json.dumps({"all": {"vars": variables, "hosts": host_variables, "children": groups}}, indent=1))
     PLANTED.update(SECRETS.values())
+
+
+def issue_certificates(directory, authority, members):
+    """Fills a directory for the variable keyway_tls."""
+    directory.mkdir(exist_ok=True)
+    shutil.copy(authority.cert, directory / "ca.crt")
+    for host in members:
+        certificate = authority.issue(host.name, "IP:%s,IP:%s" % (host.address, ADDRESS))
+        shutil.copy(certificate.cert, directory / (host.name + ".crt"))
+        shutil.copy(certificate.key, directory / (host.name + ".key"))
 
 
 def proxy_hosts():

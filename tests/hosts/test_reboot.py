@@ -7,7 +7,6 @@ connection closes, so a request that had already run would be counted twice. The
 import collections
 import contextlib
 import json
-import shutil
 import ssl
 import time
 
@@ -17,7 +16,7 @@ import harness
 import hosts
 import tls_harness
 from application_load import ApplicationLoad
-from playbooks import ADDRESS, CLIENT_PASSWORD, SECRETS, cli, new_hosts, play, redis, run_step, status, sudo, wait_for, wait_healthy
+from playbooks import ADDRESS, CLIENT_PASSWORD, SECRETS, cli, issue_certificates, new_hosts, play, redis, run_step, status, sudo, wait_for, wait_healthy
 from test_three_hosts import HOSTS, write_inventory
 
 pytestmark = [pytest.mark.packages, pytest.mark.slow, pytest.mark.timing, pytest.mark.release_only, pytest.mark.timeout(1200)]
@@ -179,13 +178,7 @@ def all_hosts_at_once():
 def completed_steps():
     harness.newer_server("arq-0.26")  # The hosts' network has no route to a package registry.
     with new_hosts(len(HOSTS), by_mitogen=["site.yml"]):
-        authority = tls_harness.Authority()
-        CERTIFICATES.mkdir(exist_ok=True)
-        shutil.copy(authority.cert, CA)
-        for host in HOSTS:
-            certificate = authority.issue(host.name, "IP:%s,IP:%s" % (host.address, ADDRESS))
-            shutil.copy(certificate.cert, CERTIFICATES / (host.name + ".crt"))
-            shutil.copy(certificate.key, CERTIFICATES / (host.name + ".key"))
+        issue_certificates(CERTIFICATES, tls_harness.Authority(), HOSTS)
         write_inventory(keyway_address=ADDRESS, keyway_tls=str(CERTIFICATES), keyway_packages=str(hosts.KEYWAY_PACKAGES))
         yield []
 
