@@ -164,7 +164,7 @@ def test_only_the_product_resets_a_result(repository):
 
 
 def test_a_stopped_run_resumes(repository):
-    repository.write("tests/two", "touch build/started; exec sleep 600")
+    repository.write("tests/two", ": >build/started; exec sleep 600")  # Bash drops a SIGINT that arrives as `touch` exits.
     repository.write("tests/checker", "exec sleep 600")
     with repository.start() as process:
         wait_until((repository.path / "build/started").exists, 60, "the second stage to start")
