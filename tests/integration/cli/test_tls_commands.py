@@ -77,6 +77,7 @@ def test_every_fork_is_known_to_be_safe_with_threads():
 class TlsTest(CliTest):
     TEST_TIMEOUT = 400
     primaries, replicas = 2, 0
+    node_config = None
 
     @classmethod
     def setUpClass(cls):
@@ -86,7 +87,7 @@ class TlsTest(CliTest):
         cls.addClassCleanup(cls.meta.close)
         if not cls.primaries:
             return
-        cls.cluster = harness.Cluster(cls.primaries, cls.replicas, 60000, machines=[cls.host] * 4)
+        cls.cluster = harness.Cluster(cls.primaries, cls.replicas, 60000, config=cls.node_config, machines=[cls.host] * 4)
         cls.addClassCleanup(cls.cluster.stop)
         cls.meta.attach(cls.cluster)
         cls.meta.wait_in_sync()
@@ -319,6 +320,8 @@ class Service(TlsTest):
 
 
 class Transactions(TlsTest):
+    # With `everysec` and a slow disk, a killed node without a replica can lose the transaction's lock, so nothing is parked.
+    node_config = {"appendfsync": "always"}
     # Runs until its node is killed, as long as the second key does not exist.
     SCRIPT = """redis.call('INCR', KEYS[1])
     if redis.call('INCR', KEYS[2]) == 1 then
