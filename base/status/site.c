@@ -175,13 +175,18 @@ static enum kw_site_auth check_login(const struct call *call, const struct kw_ar
         return KW_SITE_ALLOWED;
     }
     enum kw_site_auth result = site->source->authorize(site->ctx, content, user, password);
-    if (result != KW_SITE_ALLOWED) return result;
-    if (site->source->authorize(site->ctx, content, user, &no_password) != KW_SITE_ALLOWED) {
-        *by_password = true;
-        return KW_SITE_ALLOWED;
+    if (result == KW_SITE_UNAUTHENTICATED) return result;
+    bool has_password = site->source->authorize(site->ctx, content, user, &no_password) == KW_SITE_UNAUTHENTICATED;
+    if (has_password) {
+        if (result == KW_SITE_ALLOWED) *by_password = true;
+        return result;
     }
+    if (!status_password[0]) return result;
+
+    /* This user accepts any password. Unless a denial counts as a failed login, its name allows unlimited guesses. */
+    if (result == KW_SITE_FORBIDDEN) return KW_SITE_UNAUTHENTICATED;
     /* An operator who sets 'status-password' expects it to protect the page, even if clients need no password. */
-    return status_password[0] && content == KW_SITE_PAGE ? KW_SITE_UNAUTHENTICATED : KW_SITE_ALLOWED;
+    return content == KW_SITE_PAGE ? KW_SITE_UNAUTHENTICATED : KW_SITE_ALLOWED;
 }
 
 /* Checks the request's credentials, and then whether it needs any. */

@@ -166,6 +166,13 @@ class Access(Base):
             c.ok("CONFIG", "SET", "status-password", "another")
         self.assertEqual([get(port, "/", login).status for login in ("ann:viewer", "ann:another")], [401, 200])
 
+    def test_status_password_cannot_be_guessed_through_a_user_without_a_password(self):
+        proxy, port = self.start_metrics_proxy({"status-password": "viewer"})
+        with proxy.client() as c:
+            c.ok("ACL", "SETUSER", "default", "-@dangerous")
+        self.assertEqual([get(port, "/", login).status for login in ("default:viewer", "default:wrong")], [200, 401])
+        wait_until(lambda: get(port, "/metrics", "default:wrong").status == 429, what="the address to be throttled")
+
     def test_https_can_require_a_client_certificate(self):
         ca = Authority()
         settings = {"metrics-tls": "yes", "metrics-tls-auth-clients": "yes", "tls-auth-clients": "no"}
