@@ -518,6 +518,11 @@ bool kw_cli_migration_find_delays(struct kw_cli_meta_link *link, struct kw_slot_
     return has_delays;
 }
 
+static bool is_temporary_failure(const struct kw_cli_meta_link *link) {
+    bool is_outage = link->code == KW_EINDOUBT || link->code == KW_EUNREACHABLE || link->code == KW_ENOTLEADER;
+    return is_outage || strstr(link->error, "Try again") != NULL;
+}
+
 /* Returns false after a failure that may pass. After any other, the queues migrate with their slot. */
 static bool relocate_queues(struct kw_cli_meta_link *link, const redisReply *leg) {
     enum { RELOCATE_MS = 3600 * 1000 };
@@ -534,7 +539,7 @@ static bool relocate_queues(struct kw_cli_meta_link *link, const redisReply *leg
         link->block_ms = 0;
         if (reply != NULL)
             size.slots[slot] = (struct kw_cli_slot_size){0};
-        else if (link->code == KW_EINDOUBT || strstr(link->error, "Try again") != NULL)
+        else if (is_temporary_failure(link))
             return false;
         else
             kw_report_progress("They will migrate with their slot instead: %s", link->error);
