@@ -121,7 +121,6 @@ struct kw_migration_transfer *kw_migration_op_add(struct kw_migration_op *op, co
 }
 
 void kw_migration_op_backup_key(char out[KW_MIGRATION_BACKUP_KEY_SIZE], unsigned first_slot) {
-    /* Use the fencing token key of a lock with an empty name. */
     snprintf(out, KW_MIGRATION_BACKUP_KEY_SIZE, "keyway:{%.*s}backup", (int)KW_SLOT_TAG_LEN, kw_slot_tag(first_slot));
 }
 

@@ -2,7 +2,7 @@
 
 Generates calls of every command with keys that the server lists, and compares the replies through Keyway with those of
 a standalone server of the same version. Also sends each command to a node that does not own its slot. A node that runs
-it anyway would lose writes during a slot migration, so Keyway must guard that command (proxy/scripting/wrap.c).
+it anyway would lose writes during a slot migration, so Keyway must guard that command (proxy/dispatch/quirk.h).
 """
 
 import os
@@ -15,7 +15,7 @@ from command_comparison import Run, sample_payloads, specs_of
 
 STEPS = int(os.environ.get("KEYWAY_SERVERS_COMMANDS", "10000"))
 
-# Commands that a node runs even if it does not own the slot. Must match proxy/scripting/wrap.c.
+# Commands that a node runs even if it does not own the slot. Must match KW_TRAIT_SCRIPT_WRAP in serve_table.inc.
 GUARDED = {"msetex"}
 # Commands whose replies are random or server-specific. Module commands without argument docs are also skipped.
 NOT_COMPARED = {"watch", "memory|usage", "object|freq", "object|idletime", "object|refcount", "object|help", "xinfo|help", "memory|help",
