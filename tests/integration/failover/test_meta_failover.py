@@ -293,8 +293,8 @@ class Planned(Base):
         try:
             for _ in range(4):
                 self.assertEqual(self.failover(self.primary(0).addr), b"OK")
-                for writer in writers:
-                    writer.wait_more()
+                goals = [len(writer.good) + 50 for writer in writers]
+                wait_until(lambda: all(len(writer.good) >= goal for writer, goal in zip(writers, goals)), 20, "more writes")
         finally:
             stop.set()
             batch_writer.finish()
