@@ -3,7 +3,7 @@
 
 /*
  * Shown by MODULE LIST. Increase it only if the commands or the rules of the filter change incompatibly. For a rolling
- * upgrade, the programs of that release must then accept the previous version too.
+ * upgrade, the programs of that release and of the one before it must accept both versions (see CONTRIBUTING.md).
  *
  * Failover works with every version. KW.LEASE, the fields of INFO that it reads, the lease's messages on the cluster
  * bus and KW.HANDOVER's YIELD and NOYIELD may therefore only be extended.
