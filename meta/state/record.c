@@ -205,7 +205,8 @@ static bool can_be_part(const struct kw_meta_record *record) {
 
 static bool same_target(const struct kw_meta_record *a, const struct kw_meta_record *b) {
     if (is_map(a) || is_map(b)) return is_map(a) && is_map(b);
-    return a->table == b->table && a->key_len == b->key_len && memcmp(a->key, b->key, a->key_len) == 0;
+    if (a->table != b->table || a->key_len != b->key_len) return false;
+    return a->key_len == 0 || memcmp(a->key, b->key, a->key_len) == 0;
 }
 
 int kw_meta_record_group_read(struct kw_meta_record parts[KW_GROUP_MAX], unsigned *count,
