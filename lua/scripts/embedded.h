@@ -35,7 +35,7 @@ extern const char kw_lua_txn_hop[], kw_lua_txn_read[], kw_lua_txn_embedded[];
 extern const char kw_lua_wrappers_command[], kw_lua_wrappers_error[], kw_lua_wrappers_function[],
     kw_lua_wrappers_no_function[];
 
-/* The scripts of checks/, failover/ and migration/, which never run for a client. Ends with NULL. */
+/* The scripts of failover/ and migration/, which never run for a client. Ends with NULL. */
 extern const char *const kw_lua_maintenance_scripts[];
 
 /* Replaces a script that the proxy does not know. */
