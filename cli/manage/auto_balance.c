@@ -30,7 +30,7 @@ struct balance {
     struct kw_cli_migration_size size;
     struct kw_slot_costs costs[KW_RESOURCES]; /* all 0 for a resource that does not count */
     struct kw_cli_hot_samples hot_keys;
-    struct kw_slot_set pinned; /* heavy slots that should move, but would make clients wait */
+    struct kw_slot_set pinned; /* heavy slots that should move, but could make clients wait */
     struct kw_heavy_slots plan;
 };
 
@@ -78,25 +78,31 @@ static bool next_migration(const struct balance *balance, struct kw_rebalance_sh
     return op->transfer_count > 0;
 }
 
-/* Returns true if the plan moves slots that would make clients wait. A playbook must not cause that unasked. */
+/* A playbook must not make clients wait unasked. Returns false if a query of the leader fails. */
 static bool pin_delaying_slots(struct balance *balance) {
     struct kw_rebalance_shard *shards = copy_shards(balance);
     struct kw_migration_op op = {0};
-    bool has_delays = false;
-    while (next_migration(balance, shards, &op)) {
+    bool ok = true;
+    while (ok && next_migration(balance, shards, &op)) {
         kw_cli_migration_set_transfers(&op);
-        has_delays |= kw_cli_migration_find_delays(balance->cli->meta, &balance->pinned);
+        ok = kw_cli_migration_find_delays(balance->cli->meta, &balance->pinned);
     }
+    kw_migration_op_deinit(&op);
     kw_free(shards);
-    return has_delays;
+    return ok;
 }
 
-static void make_plan(struct balance *balance) {
+/* Plans again until no more slots get pinned. Returns false if a query of the leader fails. */
+static bool make_plan(struct balance *balance) {
+    unsigned pinned_before;
     do {
+        pinned_before = kw_slot_set_count(&balance->pinned);
         kw_heavy_slots_plan(&balance->plan, balance->shards, balance->count, balance->costs, &balance->pinned);
         for (unsigned i = 0; i < balance->plan.count; i++)
             kw_slot_set_add(&kw_cli_migration.reserved, balance->plan.list[i].slot);
-    } while (pin_delaying_slots(balance));
+        if (!pin_delaying_slots(balance)) return false;
+    } while (kw_slot_set_count(&balance->pinned) > pinned_before);
+    return true;
 }
 
 /* Returns the shards as they will be. The leader may choose other ordinary slots. The caller frees them. */
@@ -220,7 +226,7 @@ static void report_pinned(const struct balance *balance, const struct kw_rebalan
     kw_heavy_slots_plan(&rest, after, balance->count, balance->costs, &(struct kw_slot_set){0});
     for (const struct kw_heavy_slot *slot = rest.list; slot < rest.list + rest.count; slot++) {
         if (slot->from == slot->to || !kw_slot_set_has(&balance->pinned, slot->slot)) continue;
-        kw_report_progress("Slot %u stays, because its migration would make clients wait. To see for how long, run "
+        kw_report_progress("Slot %u stays, because its migration could make clients wait. To see for how long, run "
                            "`keyway-cli reshard --only %u --from %s --to %s --dry-run`.",
                            slot->slot, slot->slot, address_of(balance, slot->from), address_of(balance, slot->to));
     }
@@ -285,7 +291,7 @@ static int migrate(const struct balance *balance) {
 static int run(struct balance *balance) {
     if (balance->count == 0) return migrate_ordinary_slots(balance);
     if (!measure(balance)) return KW_EXIT_FAILED;
-    make_plan(balance);
+    if (!make_plan(balance)) return kw_cli_meta_failed(balance->cli->meta, "rebalance");
     struct kw_rebalance_shard *after = forecast(balance);
     if (balance->plan.is_needed && !balance->cli->json) {
         print_heavy_slots(balance);

@@ -506,16 +506,14 @@ bool kw_cli_migration_avoids_more(struct kw_cli_meta_link *link) {
 }
 
 bool kw_cli_migration_find_delays(struct kw_cli_meta_link *link, struct kw_slot_set *slots) {
-    bool has_delays = false;
     if (plan_choose(link) == NULL) return false;
+    kw_slot_set_add_all(slots, &size.unknown);
     for (unsigned slot = 0; (slot = kw_slot_set_next(&size.measured, slot)) < KW_SLOT_COUNT; slot++) {
         struct kw_slot_set one = {0};
         kw_slot_set_add(&one, slot);
-        if (!kw_cli_migration_size_has_delays(&size, &one)) continue;
-        kw_slot_set_add(slots, slot);
-        has_delays = true;
+        if (kw_cli_migration_size_has_delays(&size, &one)) kw_slot_set_add(slots, slot);
     }
-    return has_delays;
+    return true;
 }
 
 static bool is_temporary_failure(const struct kw_cli_meta_link *link) {

@@ -48,7 +48,10 @@ void kw_cli_migration_add_arg(const char *arg);
 /* Replaces the request's arguments with a RESHARD of these transfers, of which there must be at least one. */
 void kw_cli_migration_set_transfers(const struct kw_migration_op *op);
 
-/* Adds the request's slots whose migration would make clients wait to `slots`. Returns true if there are any. */
+/*
+ * Adds the request's slots whose migration would make clients wait to `slots`, and those that cannot be measured.
+ * Returns false if the leader does not accept the request. The error is then in `link`.
+ */
 bool kw_cli_migration_find_delays(struct kw_cli_meta_link *link, struct kw_slot_set *slots);
 
 /* Between these calls, the JSON results of all migrations are combined. The second call prints them. */

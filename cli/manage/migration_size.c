@@ -192,6 +192,7 @@ bool kw_cli_migration_size_measure(struct kw_cli_migration_size *size,
         measure_batch(size, source, link, batch, count, keys_per_slot);
     }
     bool good = keys >= 0 && link->err == 0 && size->rejections == rejections_before;
+    if (!good) kw_slot_set_add_all(&size->unknown, &slots);
     redisFree(link);
     return good;
 }
@@ -201,6 +202,7 @@ void kw_cli_migration_size_keep(struct kw_cli_migration_size *size, const struct
         if (kw_slot_set_has(slots, slot)) continue;
         size->slots[slot] = (struct kw_cli_slot_size){0};
         kw_slot_set_remove(&size->measured, slot);
+        kw_slot_set_remove(&size->unknown, slot);
     }
     for (size_t i = 0, kept = 0; i < KW_CLI_LARGE_KEYS_MAX; i++) {
         struct kw_cli_large_key key = size->large_keys[i];

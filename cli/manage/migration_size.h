@@ -26,6 +26,7 @@ struct kw_cli_migration_size {
     struct kw_cli_large_key large_keys[KW_CLI_LARGE_KEYS_MAX]; /* largest first */
     unsigned rejections;                                       /* queries that a node has denied, or was too busy for */
     struct kw_slot_set measured;
+    struct kw_slot_set unknown;    /* the measured slots whose node did not answer every query */
     struct kw_slot_set disruptive; /* the slots to keep in place if others can move instead */
 };
 

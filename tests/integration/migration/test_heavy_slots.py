@@ -1,15 +1,31 @@
 """`keyway-cli shard add` and `rebalance` spread memory and load when a few slots have most of them."""
 
+import contextlib
 import json
 
 import harness
-from cli_harness import CliTest
+from cli_harness import FAILED, CliTest
+from delay_relay import DelayRelay
 from harness import slot_of, wait_until
 from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
 
 NOTHING = "No slots need to be migrated"
 # An equal division of the slots leaves these on the first shard.
 KEYS = [key for key in ("board:%d" % i for i in range(100)) if slot_of(key) < 2000]
+
+
+class RejectedPlanRelay(DelayRelay):
+    """Makes the leader reject the first query for a plan."""
+
+    has_rejected = False
+
+    def send(self, target, chunks):
+        with contextlib.suppress(OSError):
+            for _, data in iter(chunks.get, (0, b"")):
+                if b"DRYRUN" in data and not self.has_rejected:
+                    self.has_rejected = True
+                    data = data.replace(b"DRYRUN", b"XXXXXX")
+                target.sendall(data)
 
 
 class HeavySlots(CliTest):
@@ -80,7 +96,12 @@ class HeavySlots(CliTest):
         for key in KEYS[:2]:
             self.write_keys("{" + key + "}%d", 52000, 150)
         result = self.cli("rebalance")
-        self.assertSuccess(result, NOTHING, "would make clients wait", "keyway-cli reshard --only")
+        self.assertSuccess(result, NOTHING, "could make clients wait", "keyway-cli reshard --only")
+
+        relay = RejectedPlanRelay(self.meta.nodes[0].port, 0)
+        self.addCleanup(relay.listener.close)
+        self.assertExit(self.cli("rebalance", meta=["%s:%d" % relay.listener.getsockname()]), FAILED, "syntax error")
+        self.assertEqual({self.owner(key) for key in KEYS[:2]}, {0})
 
     def test_a_queue_moves_to_the_new_shard(self):
         self.write_list(KEYS[0], 20)
