@@ -39,7 +39,8 @@
         tasks_from: check
       vars:
         # What remains of a host that is down, once its primaries have been replaced.
-        keyway_cluster_tolerated: Metadata node .* is unreachable|Redis replica |Shard .* has no in-sync replica|Proxy .* has not contacted
+        keyway_cluster_tolerated: >-
+          Host .* is (down|drained)|Metadata node .* is unreachable|Redis replica |Shard .* has no in-sync replica|Proxy .* has not contacted
 
     - name: Check that the metadata service keeps its quorum
       ansible.builtin.assert:

@@ -274,7 +274,7 @@ def first_metadata_host_down():
     if primary_and_replica()[0] is H1:
         cli("failover", H1.address + ":6379")
     H1.crash()
-    wait_for(lambda: "Redis replica" in str(status().get("reasons")), "the failure to be detected")
+    wait_for(lambda: "Host %s is down" % H1.address in str(status().get("reasons")), "the failure to be detected")
     assert "degraded" in play("status.yml")[1]
     shutil.rmtree(BACKUP, ignore_errors=True)
     play("backup.yml", "-e", "backup=%s" % BACKUP)
