@@ -90,3 +90,17 @@
         tasks_from: check
       vars:
         keyway_cluster_patience: "{{ keyway_restart_timeout }}"
+
+    # The cluster is already healthy, but the next host cannot be drained while a crash would lose these replicas' data.
+    - name: Wait for the replicas to save their data
+      ansible.builtin.command: keyway-cli status --json --meta {{ keyway_meta_nodes }}
+      environment: "{{ keyway_cli_environment }}"
+      register: keyway_reboot_status
+      changed_when: false
+      failed_when: keyway_reboot_status.rc not in [0, 3]
+      until: >-
+        keyway_reboot_status.rc in [0, 3] and
+        'saving' not in (keyway_reboot_status.stdout | from_json).nodes | map(attribute='sync') | list
+      retries: "{{ keyway_restart_timeout }}"
+      delay: 1
+      when: not ansible_check_mode
