@@ -92,6 +92,9 @@ def main(archive, *components):
         for file in files:
             if file.parent == tree / "bin":
                 check_program(file)
+        # Otherwise, the rollback of an interrupted upgrade would find the old archive's name, and keep the new files.
+        for component in components:
+            (RECORDS / f"{component}.archive").unlink(missing_ok=True)
         for file in files:
             install_file(tree, file)
 
