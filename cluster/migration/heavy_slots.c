@@ -42,7 +42,8 @@ struct planner {
 /* ---- Finding the heavy slots */
 
 static double size_of(const struct kw_heavy_slot *slot) {
-    return hypot(slot->shares[KW_RESOURCE_MEMORY], slot->shares[KW_RESOURCE_LOAD]);
+    double memory = slot->shares[KW_RESOURCE_MEMORY], load = slot->shares[KW_RESOURCE_LOAD];
+    return sqrt(memory * memory + load * load); /* hypot() would require glibc 2.35 */
 }
 
 static int heaviest_first(const void *a, const void *b) {
