@@ -40,6 +40,18 @@ static const char *login_hint(const struct kw_cli_redis_node *node, char out[HIN
     return out;
 }
 
+/*
+ * A TLS port closes or ignores a plaintext connection. Returns a sentence to append to `error` if that may have
+ * happened on the source of an import or the target of an export, and otherwise "".
+ */
+static const char *tls_hint(const struct kw_cli_redis_node *node, const char *error, char out[HINT_SIZE]) {
+    const char *role = node->login.role;
+    if (role == NULL || kw_tls_enabled_for(node->login.peer) || strstr(error, "no response") == NULL) return "";
+    (void)snprintf(out, HINT_SIZE, ". If the %s uses TLS, pass --%s-tls, and --%s-cacert for a private CA.", role, role,
+                   role);
+    return out;
+}
+
 int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const char *host, unsigned port,
                            const struct kw_cli_login *login, unsigned timeout_ms) {
     char error[256] = "the connection was closed", hint[HINT_SIZE];
@@ -49,7 +61,7 @@ int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const char *host, uns
     if (node->link != NULL && kw_cli_link_peer_host(node->link, node->host, sizeof(node->host))) return 0;
     bool denied = strstr(error, "WRONGPASS") != NULL;
     kw_report_error("Cannot connect to Redis node %s: %s%s%s", node->name, error, denied ? " Check " : "",
-                    denied ? login_hint(node, hint) : "");
+                    denied ? login_hint(node, hint) : tls_hint(node, error, hint));
     kw_cli_redis_node_close(node);
     return KW_EUNREACHABLE;
 }
@@ -92,7 +104,7 @@ const char *kw_cli_redis_node_text(struct kw_cli_redis_node *node, const char *c
         kw_report_error("%s failed on node %s: the node requires a password. Set %s", command, node->name,
                         login_hint(node, hint));
     else
-        kw_report_error("%s failed on node %s: %s", command, node->name, error);
+        kw_report_error("%s failed on node %s: %s%s", command, node->name, error, tls_hint(node, error, hint));
     return NULL;
 }
 

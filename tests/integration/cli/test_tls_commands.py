@@ -219,6 +219,12 @@ class Data(TlsTest):
                 self.ok(command + " verify", server.addr, "--proxy", self.address, *flags)
             self.assertEqual(target("GET", "traveler"), b"1")
 
+    def test_export_without_tls_names_the_missing_option(self):
+        with Server(machine=self.host) as target:
+            for address in (target.addr, "redis://:password@" + target.addr):
+                output = self.ok("export", address, "--proxy", self.address, "--no-follow", codes=(1,))
+                self.assertIn("If the target uses TLS, pass --target-tls", output)
+
 
 class Scaling(TlsTest):
     @covers("shard add", "shard list", "shard remove", "reshard", "rebalance")
