@@ -100,6 +100,7 @@ bool kw_cli_local_nodes_start(struct kw_cli_local_state *state, unsigned *starte
         if (!kw_cli_local_port_check_pair(port, (uint16_t)(port + KW_PORT_BUS_OFFSET), "Redis node")) return false;
     }
     unsigned version = kw_cli_node_config_version(state->server); /* a broken server fails below, with its log */
+    if (!kw_cli_node_config_check_version(state->server, version)) return false;
     for (unsigned i = 0; i < state->node_count; i++) {
         if (kw_process_alive(&state->nodes[i].process)) continue;
         if (!node_start(state, i, version)) return false;

@@ -20,6 +20,7 @@
 
 enum {
     VERSION_TIMEOUT_MS = 10000,
+    OLDEST_VERSION = 700,
     /* Older Redis lacks slot statistics, and Valkey 8 can crash with them. Redis 8.8 enables them only at startup. */
     SLOT_STATS_VERSION = 802,
 };
@@ -45,6 +46,13 @@ unsigned kw_cli_node_config_version(const char *program) {
     unsigned major, minor;
     const char *version = has_output ? strstr(text, " v=") : NULL;
     return version != NULL && sscanf(version, " v=%u.%u", &major, &minor) == 2 ? major * 100 + minor : 0;
+}
+
+bool kw_cli_node_config_check_version(const char *program, unsigned version) {
+    if (version == 0 || version >= OLDEST_VERSION) return true;
+    return kw_report_error("%s is version %u.%u, but Keyway requires Redis 7.0 or later, or Valkey 8.0 or later. "
+                           "Install one of those, and pass its name or path with --server.",
+                           program, version / 100, version % 100);
 }
 
 struct kw_cli_login kw_cli_node_config_login(void) {
@@ -124,6 +132,7 @@ int kw_cli_node_config_print(struct kw_cli_context *cli KW_UNUSED) {
                        "Cannot read the version from `%s --version`, and the settings depend on it. Install the "
                        "server, or pass its path with --server.",
                        server);
+    if (!kw_cli_node_config_check_version(server, request.version)) return KW_EXIT_FAILED;
     kw_cli_node_config_format(&out, &request);
     bool written = fputs(out.data, stdout) != EOF && fflush(stdout) == 0;
     kw_str_deinit(&out);

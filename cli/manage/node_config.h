@@ -26,6 +26,9 @@ int kw_cli_node_config_print(struct kw_cli_context *cli);
 /* Runs `program --version`, for up to 10 seconds. Returns 802 for version 8.2, or 0 on any failure. */
 unsigned kw_cli_node_config_version(const char *program);
 
+/* Returns false after reporting an error if `version` of `program` is too old. The caller must handle version 0. */
+bool kw_cli_node_config_check_version(const char *program, unsigned version);
+
 /* Returns the login that the settings create, from the environment. Both members are NULL if there is no password. */
 struct kw_cli_login kw_cli_node_config_login(void);
 

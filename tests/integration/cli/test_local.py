@@ -532,6 +532,14 @@ class Errors(LocalTest):
         self.assertFailure(local.run("up", env=empty), "apt install redis-server")
         self.assertFailure(local.run("up", "--server", "/nothing/here"), "/nothing/here")
 
+    def test_server_is_too_old(self):
+        local, old = self.new_cluster(), os.path.join(temp_dir("old"), "redis-server")
+        with open(old, "w") as file:
+            file.write("#!/bin/sh\necho Redis server v=6.0.16 sha=00000000:0\n")
+        os.chmod(old, 0o755)
+        self.assertFailure(local.up("--server", old), "is version 6.0, but Keyway requires Redis 7.0")
+        self.assertSuccess(local.up("--shards", 1, "--replicas", 0, "--meta", 1))
+
     def test_server_exits_immediately(self):
         local = self.new_cluster()
         self.assertFailure(local.up("--server", "/bin/false"), "exited")

@@ -58,8 +58,8 @@ def test_slot_statistics_depend_on_the_release(tmp_path, version, has_slot_stats
     assert ("cluster-slot-stats-enabled" in effective(node_config("--server", server))) == has_slot_stats
 
 
-def test_unknown_release_prints_no_settings(tmp_path):
-    for server in (tmp_path / "missing", script(tmp_path / "silent", "true")):
+def test_unknown_or_old_release_prints_no_settings(tmp_path):
+    for server in (tmp_path / "missing", script(tmp_path / "silent", "true"), script(tmp_path / "old", "echo Redis server v=6.2.6")):
         done = subprocess.run([bin_path("keyway-cli"), "node", "config", "--server", server], capture_output=True, text=True)
         assert (done.returncode, done.stdout) == (1, "") and "--server" in done.stderr
 
