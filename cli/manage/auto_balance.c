@@ -121,6 +121,27 @@ static struct kw_rebalance_shard *forecast(const struct balance *balance) {
 
 /* ---- Explaining */
 
+static void append_largest_key(struct kw_str *out, struct kw_cli_node_pool *pool, unsigned slot) {
+    enum { SAMPLED_KEYS = 200 };
+    int owner = pool->topology->owner[slot];
+    if (owner < 0) return;
+
+    redisReply *keys = kw_cli_node_pool_command(&pool->nodes[owner], "CLUSTER GETKEYSINSLOT %u %d", slot, SAMPLED_KEYS);
+    const redisReply *largest = NULL;
+    long long largest_bytes = 0;
+    KW_REDIS_REPLY_FOREACH (key, keys) {
+        redisReply *usage =
+            kw_cli_node_pool_command(&pool->nodes[owner], "MEMORY USAGE %b", key->str, (size_t)key->len);
+        long long bytes = kw_redis_reply_int(usage, 0);
+        freeReplyObject(usage);
+        if (bytes <= largest_bytes) continue;
+        largest = key;
+        largest_bytes = bytes;
+    }
+    if (largest != NULL) kw_cli_naming_format(out, largest->str, largest->len, NAME_BYTES);
+    freeReplyObject(keys);
+}
+
 /* Appends the name of the key that explains a heavy slot best, or nothing if it has no keys. */
 static void append_key(struct kw_str *out, const struct balance *balance, unsigned slot) {
     for (size_t i = 0; i < KW_CLI_LARGE_KEYS_MAX; i++) {
@@ -135,12 +156,7 @@ static void append_key(struct kw_str *out, const struct balance *balance, unsign
         kw_cli_naming_format(out, key->name, key->len, NAME_BYTES);
         return;
     }
-    struct kw_cli_node_pool *pool = &balance->cli->pool;
-    int owner = pool->topology->owner[slot];
-    if (owner < 0) return;
-    redisReply *keys = kw_cli_node_pool_command(&pool->nodes[owner], "CLUSTER GETKEYSINSLOT %u 1", slot);
-    KW_REDIS_REPLY_FOREACH (key, keys) kw_cli_naming_format(out, key->str, key->len, NAME_BYTES);
-    freeReplyObject(keys);
+    append_largest_key(out, &balance->cli->pool, slot);
 }
 
 struct share {

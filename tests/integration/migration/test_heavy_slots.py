@@ -70,6 +70,13 @@ class HeavySlots(CliTest):
         self.assertEqual((self.c("LLEN", medium), self.c("DBSIZE")), (10000, 2003))
         self.assertSuccess(self.cli("rebalance"), NOTHING, "Not balanced")
 
+    def test_the_example_is_the_largest_key_of_its_slot(self):
+        for key in KEYS[:3]:
+            self.c.pipeline([("SET", "{%s}%d" % (key, i), 1) for i in range(50)])
+            self.write_list("{%s}list" % key, 7)
+            self.c.pipeline([("SET", "{%s}%d" % (key, i), 1) for i in range(50, 100)])
+        self.assertSuccess(self.cli("rebalance", "--dry-run"), *("{%s}list" % key for key in KEYS[:3]))
+
     def test_json_covers_all_migrations(self):
         for key in KEYS[:3]:
             self.write_list(key, 7)
