@@ -244,3 +244,9 @@ def test_manual_backup_and_restore(setup_output):
     assert redis("MGET", *KEYS, "later") == KEYS
     assert "app" in redis("ACL", "USERS")
     assert int(redis("LOCK", "ACQUIRE", "job", "OWNER", "me", "PX", 1)[0]) > int(token)
+
+
+def test_reinstall_without_the_configuration_and_purge(setup_output):
+    shell(5, "systemctl stop keyway-proxy; rm /etc/keyway/proxy.conf; dpkg-reconfigure keyway-proxy")
+    shell(5, "apt-get purge -y keyway-proxy")
+    assert shell(5, "find /etc/systemd -name keyway-proxy.service") == b""

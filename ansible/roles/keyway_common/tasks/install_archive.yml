@@ -3,8 +3,10 @@
   ansible.builtin.shell: |
     die() { echo "$*" >&2; exit 1; }
     wanted={{ keyway_archive | basename | quote }}
-    if dpkg-query -S /usr/bin/keyway-cli >/dev/null 2>&1 || rpm -q keyway-cli >/dev/null 2>&1; then
+    if dpkg-query -S /usr/bin/keyway-cli >/dev/null 2>&1; then
       die "Keyway is installed from packages, which the archive would overwrite. Unset 'keyway_archive' for this host."
+    elif rpm -q keyway-cli >/dev/null 2>&1; then
+      die "Keyway is installed from RPMs, which the playbooks cannot manage. Remove the RPMs first."
     fi
     for component in {{ keyway_common_install | join(' ') }}; do
       installed=$(cat /usr/lib/keyway/$component.archive 2>/dev/null)
