@@ -40,13 +40,13 @@ struct parcel {
     struct kw_args record;
     int fd; /* owned */
     bool subscribed;
-    uint64_t sent_us;
 };
 
 struct transfer {
     struct kw_transfer_sender *sender;
     struct kw_channel *channel; /* owned; NULL once closed */
     STAILQ_HEAD(, parcel) unacked;
+    uint64_t waiting_us; /* when the wait for the next acknowledgment began */
 };
 
 struct kw_transfer_sender {
@@ -78,11 +78,11 @@ static bool send_client(struct transfer *transfer, struct kw_session *session) {
     int fd = kw_descriptors_copy(kw_stream_fd(&session->stream));
     if (fd < 0) return false;
     struct parcel *parcel = kw_malloc(sizeof(*parcel));
-    *parcel =
-        (struct parcel){.fd = fd, .subscribed = session->subscribed, .sent_us = kw_worker_now_us(session->worker)};
+    *parcel = (struct parcel){.fd = fd, .subscribed = session->subscribed};
     kw_client_state_save(session, &parcel->record);
     kw_client_state_save_connection(session, &parcel->record);
     kw_session_close(session);
+    if (STAILQ_EMPTY(&transfer->unacked)) transfer->waiting_us = kw_worker_now_us(transfer->sender->worker);
     STAILQ_INSERT_TAIL(&transfer->unacked, parcel, entry);
     transfer->sender->unacked++;
     kw_channel_record(transfer->channel, fd, parcel->subscribed ? "ATTACH" : "CLIENT", &parcel->record);
@@ -268,9 +268,12 @@ static void on_step(uv_timer_t *timer) {
     kw_session_flush_all(worker);
     kw_worker_wake(worker);
     for (size_t i = 0; i < sender->transfer_count; i++) {
-        const struct parcel *oldest = STAILQ_FIRST(&sender->transfers[i].unacked);
-        any_open |= sender->transfers[i].channel != NULL;
-        if (oldest && now_us - oldest->sent_us >= stall_us) sender->handover->broken = true;
+        const struct transfer *transfer = &sender->transfers[i];
+        any_open |= transfer->channel != NULL;
+
+        /* A new process that is only slow must not be killed, because its clients would lose their connections. */
+        bool is_stalled = !STAILQ_EMPTY(&transfer->unacked) && now_us - transfer->waiting_us >= stall_us;
+        if (is_stalled) sender->handover->broken = true;
     }
     if (sender->settled) uv_timer_set_repeat(timer, SLOW_STEP_MS);
     uint64_t last_us = sender->ended_us ? sender->ended_us : sender->deadline_us;
@@ -281,6 +284,7 @@ static void on_message(void *ctx, struct kw_channel_message *message) {
     struct transfer *transfer = ctx;
     if (!kw_arg_equals(message->argv[0], "ACK") || STAILQ_EMPTY(&transfer->unacked)) return;
     pop_parcel(transfer, false);
+    transfer->waiting_us = kw_worker_now_us(transfer->sender->worker);
     transfer->sender->handover->moved++;
 }
 

@@ -1,7 +1,8 @@
 #!/usr/bin/python3
 """
 Stands in for a new proxy that fails during the handover. It reports that it is ready, and receives one client without
-acknowledging it. It then exits, or hangs if a file named "hang" is next to it. See proxy/restart/format.h.
+acknowledging it. It then exits, or hangs if a file named "hang" is next to it. With a file named "slow", it acknowledges
+four clients per second instead, and exits before the commit. See proxy/restart/format.h.
 """
 
 import os
@@ -10,6 +11,7 @@ import signal
 import socket
 import struct
 import sys
+import time
 
 
 def send(sock, *args):
@@ -23,16 +25,25 @@ def receive(sock):
     return sock.recv(struct.unpack("I", head)[0], socket.MSG_WAITALL).split(b"\r\n")[2], fds
 
 
+def has_file(name):
+    return os.path.exists(os.path.join(os.path.dirname(sys.argv[0]), name))
+
+
 def main():
     control = socket.socket(fileno=3)
     send(control, b"HELLO", b"%d" % os.getpid(), b"fake")
     send(control, b"READY", b"1")
     socks, kind = [control], None
-    while kind != b"CLIENT":
-        kind, fds = receive(select.select(socks, [], [])[0][0])
+    last_kind = b"COMMIT" if has_file("slow") else b"CLIENT"
+    while kind != last_kind:
+        sock = select.select(socks, [], [])[0][0]
+        kind, fds = receive(sock)
         if kind == b"LANE":
             socks.append(socket.socket(fileno=fds[0]))
-    if os.path.exists(os.path.join(os.path.dirname(sys.argv[0]), "hang")):
+        elif kind == b"CLIENT" and has_file("slow"):
+            time.sleep(0.25)
+            send(sock, b"ACK")
+    if has_file("hang"):
         signal.pause()
 
 

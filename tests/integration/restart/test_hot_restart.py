@@ -635,6 +635,14 @@ class Failures(RestartTest):
         open(os.path.join(os.path.dirname(self.link), "hang"), "w").close()
         self.check_clients_are_taken_back("stopped responding")
 
+    def test_slow_new_process_is_not_killed(self):
+        self.start({"workers": 1})
+        for client in [self.client() for _ in range(28)]:
+            client.ok("PING")
+        open(os.path.join(os.path.dirname(self.link), "slow"), "w").close()
+        self.install(FAKE)
+        self.assertFails("The new process exited", "already taken over: 28")
+
     def test_configuration_from_a_pipe(self):
         port = free_port()
         reader, writer = os.pipe()
