@@ -101,6 +101,8 @@ if(KEYWAY_TESTS)
   set_target_properties(old_module PROPERTIES PREFIX "" LIBRARY_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR}/bin)
   add_executable(discovery_probe tools/discovery_probe.c)
   target_link_libraries(discovery_probe PRIVATE kw_cluster)
+  add_executable(command_probe tools/command_probe.c)
+  target_link_libraries(command_probe PRIVATE kw_cluster)
 endif()
 
 # The generator of the reference pages, for `./dev docs` and the tests that check that the pages are current.
@@ -134,7 +136,7 @@ endif()
 if(KEYWAY_TESTS)
   add_custom_target(end_to_end)
   foreach(target keyway-proxy keyway-meta keyway-cli keyway-module keyway-module-asan discovery_probe bench_load stale_proxy
-      disk_shim clock_shim names_shim old_module stale_module reference_page)
+      disk_shim clock_shim names_shim old_module stale_module reference_page command_probe)
     if(TARGET ${target})
       add_dependencies(end_to_end ${target})
     endif()

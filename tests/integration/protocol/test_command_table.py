@@ -5,18 +5,15 @@
 - COMMAND GETKEYS and GETKEYSANDFLAGS agree on generated and hand-picked requests for every command.
 - Commands learned at run time behave like their built-in equivalents.
 
-Keyway's side is tests/tools/command_probe.c, compiled with CC (default cc). KEYWAY_REDIS_SERVER and
-KEYWAY_VALKEY_SERVER select the servers. KEYWAY_TEST_SEED reproduces a run.
+Keyway's side is tests/tools/command_probe.c. KEYWAY_REDIS_SERVER and KEYWAY_VALKEY_SERVER select the servers.
+KEYWAY_TEST_SEED reproduces a run.
 """
 
 import os
 import random
-import shlex
-import shutil
 import socket
 import subprocess
 import sys
-import tempfile
 import unittest
 
 import gen_commands
@@ -26,11 +23,6 @@ REDIS = os.environ.get("KEYWAY_REDIS_SERVER", "redis-server")
 VALKEY = os.environ.get("KEYWAY_VALKEY_SERVER", "valkey-server")
 SEED = int(os.environ.get("KEYWAY_TEST_SEED", "0")) or random.SystemRandom().randrange(1, 1 << 31)
 SAMPLES = 60  # generated requests per command
-
-SOURCES = ["tests/tools/command_probe.c", "cluster/catalog/command.c", "cluster/catalog/command_keys.c",
-           "cluster/catalog/command_registry.c", "cluster/catalog/serving.c", "cluster/redis_reply.c",
-           "base/alloc.c", "base/arg.c", "base/clock.c", "base/dialect.c", "base/error.c", "base/glob.c", "base/json.c",
-           "base/log.c", "base/random.c", "base/resp/command.c", "base/resp/resp.c", "base/str.c", "base/version.c"]
 
 
 class ErrorReply(str):
@@ -106,17 +98,6 @@ def resp_text(value):
     return b"*%d\r\n" % len(value) + b"".join(resp_text(v) for v in value)
 
 
-def compile_probe(directory):
-    program = os.path.join(directory, "command_probe")
-    libraries = subprocess.check_output(["pkg-config", "--cflags", "--libs", "hiredis", "jansson", "libuv"], text=True)
-    command = shlex.split(os.environ.get("CC", "cc"))
-    command += ["-std=gnu11", "-D_GNU_SOURCE", "-O1", "-g", "-I", harness.REPO, "-o", program]
-    command += shlex.split(os.environ.get("KEYWAY_PROBE_CFLAGS", ""))
-    command += [os.path.join(harness.REPO, source) for source in SOURCES]
-    subprocess.run(command + shlex.split(libraries) + ["-lpthread"], check=True)
-    return program
-
-
 class Table(unittest.TestCase):
     def test_stored_table_is_current(self):
         generator = os.path.join(harness.REPO, "tests", "tools", "gen_commands.py")
@@ -129,12 +110,9 @@ class ComparisonBase(unittest.TestCase):
 
     @classmethod
     def setUpClass(cls):
-        cls.directory = tempfile.mkdtemp(prefix="keyway-probe-")
-        cls.addClassCleanup(shutil.rmtree, cls.directory)
-        program = compile_probe(cls.directory)
         cls.redis = cls.start_server(REDIS)
         cls.valkey = cls.start_server(VALKEY)
-        cls.probe_proc = subprocess.Popen([program], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        cls.probe_proc = subprocess.Popen([harness.bin_path("command_probe")], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         cls.addClassCleanup(cls.stop_probe)
         cls.ours = Peer(cls.probe_proc.stdout, cls.probe_proc.stdin)
 
