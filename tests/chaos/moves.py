@@ -218,7 +218,8 @@ class Run(failover.Run):
         return ["reshard", "--slots", str(slots), "--from", source["id"], "--to", target["id"]]
 
     def rebalance(self):
-        return ["rebalance"]
+        """By default, the busy slots stay or move in a second migration, which the fault would miss."""
+        return self.rng.choice((["rebalance"], ["rebalance", "--by", "slots"]))
 
     def cli(self, args):
         env = dict(os.environ, KEYWAY_META_SECRET=SECRET)
