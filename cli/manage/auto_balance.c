@@ -282,6 +282,15 @@ static bool changes_slot_counts(const struct balance *balance) {
     return false;
 }
 
+static unsigned count_migrations(const struct balance *balance) {
+    struct kw_rebalance_shard *shards = copy_shards(balance);
+    struct kw_migration_op op = {0};
+    unsigned count = changes_slot_counts(balance) ? 1 : 0;
+    while (next_migration(balance, shards, &op)) count++;
+    kw_free(shards);
+    return count;
+}
+
 static int migrate(const struct balance *balance) {
     const struct kw_cli_context *cli = balance->cli;
     struct kw_rebalance_shard *shards = copy_shards(balance);
@@ -312,6 +321,10 @@ static int run(struct balance *balance) {
     if (balance->plan.is_needed && !balance->cli->json) {
         print_heavy_slots(balance);
         print_shares(balance, after);
+        unsigned count = count_migrations(balance);
+        if (count > 1)
+            (void)printf("This takes %u migrations. If you press Ctrl-C, run `keyway-cli rebalance` for the rest.\n\n",
+                         count);
     }
     kw_cli_migration_begin_series();
     int code = migrate(balance);

@@ -65,7 +65,7 @@ class HeavySlots(CliTest):
         self.write_keys("user:%d", 2000, 10)
         self.c.pipeline([("EXISTS", *[key] * 100) for key in (large, medium, hot)] * 300)
         result = self.cli("shard", "add", self.fresh.addr)
-        self.assertSuccess(result, large, hot, "of the memory. Slot %d alone has" % slot_of(large))
+        self.assertSuccess(result, large, hot, "of the memory. Slot %d alone has" % slot_of(large), "`keyway-cli rebalance` for the rest")
         self.assertEqual((self.owner(large), {self.owner(medium), self.owner(hot)}), (0, {1, 2}))
         self.assertEqual((self.c("LLEN", medium), self.c("DBSIZE")), (10000, 2003))
         self.assertSuccess(self.cli("rebalance"), NOTHING, "Not balanced")
