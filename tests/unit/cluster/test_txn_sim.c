@@ -265,7 +265,7 @@ static struct kw_text server_call(struct kw_arena *arena, struct kw_text_list ar
     result.data = lua_tolstring(lua, -1, &result.len);
     result = kw_arena_copy(arena, result);
     lua_pop(lua, 1);
-    if (kw_text_is(argv.items[0], "set")) kw_eviction_guard_on_change(running_guard(), argv.items[1]);
+    if (argv.count > 1 && kw_text_is(argv.items[0], "set")) kw_eviction_guard_on_change(running_guard(), argv.items[1]);
     return result;
 }
 
