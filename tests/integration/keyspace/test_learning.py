@@ -387,6 +387,7 @@ class Control(QueueTest):
 
         self.c.ok("KEYWAY", "CONFIG", "SET", "family-learning", "auto")
         self.wait_states({"bull:mail:*": "colocated", **others})
+        self.wait_learned("bull:mail")  # The advice comes from the leader, which is ahead of the proxy.
         self.assertEqual(self.families(), {"bull:mail"})
 
         wait_until(lambda: self.c("KEYWAY", "FAMILY", "DEL", "bull:mail") == b"OK", LEARN_S, "any slot migration to end")
