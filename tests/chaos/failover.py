@@ -20,8 +20,10 @@ The run prints its seed, which determines the faults, and ends with "N passed, N
 """
 
 import argparse
+import collections
 import contextlib
 import glob
+import itertools
 import os
 import random
 import signal
@@ -56,33 +58,47 @@ HARMLESS = {"nothing", "planned", "pause", "move_slots"}  # these are not failur
 # Also returns the replication ID, which changes whenever a node becomes a primary.
 COUNT = "return {redis.call('INCR', KEYS[1]), redis.call('INFO', 'replication'):match('master_replid:(%x+)')}"
 
+Ack = collections.namedtuple("Ack", "value sent received")
+
+
+def fits_into(history, ack):
+    """Returns True if the increments in `history` have skipped the value of `ack`, at the time of `ack`."""
+    for other in history:
+        lower, higher = sorted((other, ack))
+        if lower.value == higher.value or higher.received < lower.sent:
+            return False
+    return True
+
 
 class FailoverChecker(data.Checker):
     def __init__(self, durable):
         super().__init__(durable)
         self.shared = [data.SharedCounter("shared counter %d" % tag) for tag in range(TAGS)]
-        self.acks = []  # since the last fault: (tag, replication ID, send time, reply time)
+        self.acks = collections.defaultdict(list)  # since the last fault, for each (tag, replication ID)
 
     def incremented(self, tag, reply, sent):
         value, node = reply
         with self.lock:
-            self.acks.append((tag, node.decode(), sent, time.monotonic()))
+            self.acks[tag, node.decode()].append(Ack(value, sent, time.monotonic()))
         self.shared[tag].incremented(self, value, sent)
 
     def check_split_brain(self):
-        """Fails if a node acknowledged a write between two writes that another node acknowledged."""
+        """Fails if a node acknowledged a write between two writes of another node, which did not receive that write.
+
+        A node does receive it if the slot migrates away and back, as a colocated slot can.
+        """
         overlap = 0 if self.durable else OVERLAP_S
         with self.lock:
-            acks, self.acks = self.acks, []
-        spans = {}
-        for tag, node, sent, received in acks:
-            first, last = spans.get((tag, node), (received, sent))
-            spans[tag, node] = (min(first, received), max(last, sent))
-        for tag, node, sent, received in acks:
-            for (other_tag, other), (first, last) in spans.items():
-                if other_tag == tag and other != node and first < sent and received + overlap < last:
-                    self.fail("split brain on counter %d: %s and %s both accepted writes" % (tag, node, other))
-                    return
+            acks, self.acks = self.acks, collections.defaultdict(list)
+        for (tag, node), (other_tag, other) in itertools.permutations(acks, 2):
+            if other_tag != tag:
+                continue
+            history = acks[tag, other]
+            first, last = min(ack.received for ack in history), max(ack.sent for ack in history)
+            between = [ack for ack in acks[tag, node] if first < ack.sent and ack.received + overlap < last]
+            if not all(fits_into(history, ack) for ack in between):
+                self.fail("split brain on counter %d: %s and %s both accepted writes" % (tag, node, other))
+                return
 
     def check_writers(self, c):
         super().check_writers(c)

@@ -213,7 +213,10 @@ class Faults:
         return "node %d isolated" % node.id
 
     def one_way(self):
-        a, b = self.rng.sample([node.id for node in self.cluster.nodes], 2)
+        """Cuts one direction of a link of the leader. Two followers send nothing to each other."""
+        leader = self.cluster.leader().id
+        follower = self.rng.choice([node.id for node in self.cluster.nodes if node.id != leader])
+        a, b = self.rng.sample([leader, follower], 2)
         self.relay.cut((a, b))
         return "partition from node %d to %d" % (a, b)
 
