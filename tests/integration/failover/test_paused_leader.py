@@ -102,6 +102,10 @@ class Replaced(Base):
         self.pause(leader)
 
         self.first("DEBUG", "DROP-CLUSTER-PACKET-FILTER", NO_PACKETS)
+        if "valkey_version" in self.first.info("server"):
+            # A node repeats a dropped ping only on a new link, which would take the whole node timeout.
+            for node in self.cluster.nodes[1:]:
+                self.first("DEBUG", "CLUSTERLINK", "KILL", "ALL", node.id)
         self.fail_back()
         self.stop_successor()
         self.second.freeze()

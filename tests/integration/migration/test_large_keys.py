@@ -124,9 +124,14 @@ class Following(MirroredSlot):
             self.both(("ZREMRANGEBYRANK", board, 500, 500), ("SORT", queue, "BY", "nosort", "STORE", queue))
             self.write()
 
-        self.start()
+        def waiting_keys():
+            return self.source.log_tail(10**6).count("Its writers will wait")
+
+        self.start_slowly()  # At full speed, a key can be copied between two writes.
+        while waiting_keys() < 3 and "move staging" in self.record():
+            write()
         self.finish(write)
-        self.assertEqual(self.source.log_tail(10**6).count("Its writers will wait"), 3)
+        self.assertEqual(waiting_keys(), 3)
 
     def test_readers_do_not_wait_for_a_locked_key(self):
         key = self.create(large_keys.Set, size=200000)

@@ -160,7 +160,14 @@ class Migration(harness.ProxyTest):
         return dict(arg.split("=", 1) for arg in text.split() if "=" in arg), text
 
     def wait_finished(self):
-        wait_until(lambda: self.meta.leader().keyway("OPS") == [], 60, "the slots to have moved")
+        """Fails if the migration stalls. On a busy host, Valkey can need minutes for a few thousand slots."""
+
+        def progress():
+            return bool(self.meta.leader().keyway("OPS")), self.last_moved()
+
+        seen = (True, None)
+        while seen[0]:
+            seen = wait_until(lambda: (now := progress()) != seen and now, 60, "more slots to move")
         return self.last()
 
     def new_node(self):
