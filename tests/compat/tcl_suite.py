@@ -38,6 +38,8 @@ UNITS = (
 TAGS = "-needs:debug -needs:pfdebug -needs:repl"
 # These expect the length of a key name with its hash tag, so they run on neither server either.
 NEED_HASH_TAGS = "/^(BZPOPMIN.BZPOPMAX|B?ZMPOP) readraw in RESP"
+# Some tests change a stream without waiting until its reader, on another connection, has blocked. They get that wait.
+UNAWAITED_READ = re.compile(rb"\$rd XREAD.* BLOCK 0 .*\n(?= +r (DEL|SET|MULTI|FLUSHALL|SWAPDB)\b)")
 # Wraps the suite's `test` command.
 DISCARD_UNREAD_REPLIES = """
 rename test wrapped_test
@@ -82,7 +84,8 @@ def unpack(archive):
     with tarfile.open(archive) as source:
         source.extractall(directory, [member for member in source if member.name.split("/")[1:2] == ["tests"]])
     for path in directory.rglob("*.tcl"):
-        path.write_bytes(re.sub(rb"\{[tk]\}", b"", path.read_bytes()))
+        text = re.sub(rb"\{[tk]\}", b"", path.read_bytes())
+        path.write_bytes(UNAWAITED_READ.sub(rb"\g<0>wait_for_blocked_client\n", text))
     with open(next(directory.glob("*/tests/support/test.tcl")), "a") as support:
         support.write(DISCARD_UNREAD_REPLIES)
     return next(directory.iterdir())
