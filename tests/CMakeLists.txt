@@ -122,10 +122,16 @@ if(KEYWAY_TESTS AND NOT KEYWAY_SANITIZE)
   kw_wrap(stale_proxy tools/stale_proxy.c)
 endif()
 
-# A module with a deliberate bug, which the random comparison of loops must find. It reuses the real module's objects.
+# A module with a deliberate bug, which the random comparison of loops must find.
 if(KEYWAY_TESTS AND NOT KEYWAY_SANITIZE)
-  add_library(stale_module MODULE tools/stale_module.c $<TARGET_OBJECTS:keyway-module>)
-  add_dependencies(stale_module keyway-module)
+  add_library(stale_module MODULE tools/stale_module.c)
+  if(lto_link_flags) # The linker cannot wrap a call between two LTO objects.
+    target_sources(stale_module PRIVATE $<TARGET_PROPERTY:keyway-module,SOURCES>)
+    target_compile_options(stale_module PRIVATE -O0 -fvisibility=hidden)
+  else()
+    target_sources(stale_module PRIVATE $<TARGET_OBJECTS:keyway-module>)
+    add_dependencies(stale_module keyway-module)
+  endif()
   target_include_directories(stale_module PRIVATE ${PROJECT_SOURCE_DIR})
   target_compile_definitions(stale_module PRIVATE _GNU_SOURCE)
   set_target_properties(stale_module PROPERTIES PREFIX "" LIBRARY_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR}/bin)
