@@ -7,7 +7,7 @@ import signal
 
 from cli_harness import DEGRADED, FAILED, CliTest
 from harness import Cluster, wait_until
-from meta_harness import MetaCluster
+from meta_harness import MetaCluster, pairs
 from node_settings import USER
 
 REBUILDING = "failover: Rebuilding replica"
@@ -128,6 +128,7 @@ class Command(Base):
 
     def test_it_repairs_a_member_with_wrong_data(self):
         self.primary("DEBUG", "REPLICATE", "SET", "data", "wrong")
+        wait_until(lambda: all(pairs(node)["key_count"] > 0 for node in self.meta.leader().keyway("NODES")), 30, "the leader to see the key")
         self.assertSuccess(self.rebuild("--dry-run"), "Would ")
         self.assertEqual(self.rebuilds(), 0)
         result = self.rebuild("--json")
