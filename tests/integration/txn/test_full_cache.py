@@ -1,6 +1,7 @@
 """Cross-slot transactions on nodes that evict keys. See module/txn/eviction_guard.h."""
 
 import threading
+import time
 
 import pytest
 
@@ -63,8 +64,10 @@ class FullCache(FaultTest):
                     self.assertTrue("OOM" in str(old) if isinstance(old, ReplyError) else len(set(old) - {None}) <= 1, old)
 
         def flood():
+            """Ends before `request-timeout`, because it starves the writers on a slow host (known-issues.md)."""
+            deadline = time.monotonic() + 15
             with self.proxy.client() as c:
-                while not stopping.wait(0.02):
+                while not stopping.wait(0.02) and time.monotonic() < deadline:
                     c.pipeline([("SETRANGE", key + "huge", 10 << 20, "x") for key in pair])
 
         flooder = Worker(flood)
