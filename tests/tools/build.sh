@@ -96,7 +96,10 @@ build_pack() {
 
 # build_packages OPTION...: builds the Debian packages and the archive in build-package/packages/.
 build_packages() {
-    build_all build-package "${build_package_options[@]}" "$@" && build_pack build-package
+    local options=("${build_package_options[@]}")
+    # In Debian 13, liblz4.a no longer contains xxHash, which must therefore follow it on the linker's command line.
+    packages_is_bookworm || options+=(-DCMAKE_C_STANDARD_LIBRARIES=-l:libxxhash.a)
+    build_all build-package "${options[@]}" "$@" && build_pack build-package
 }
 
 # build_programs [OPTION ...]: builds only the programs, in build/. The tests use the same objects.
