@@ -1,4 +1,4 @@
-"""The script with which Ansible installs the portable archive, with a temporary directory in place of /usr."""
+"""Tests the archive installer that Ansible runs, using a temporary directory instead of /usr."""
 
 import importlib.util
 import shutil
