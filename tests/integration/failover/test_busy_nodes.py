@@ -201,6 +201,7 @@ class BusyNodes(harness.ProxyTest):
 
     @pytest.mark.timing
     def test_slow_sequence_through_two_proxies(self):
+        """Sometimes fails because of a known issue: a script that waits for a new link runs in one batch with the next."""
         other = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 1})
         self.addCleanup(other.stop)
         self.check_slow_sequence(self.proxy_sender(), self.proxy_sender(other), rounds=3)
