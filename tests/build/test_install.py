@@ -10,6 +10,7 @@ import pytest
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 LIBRARIES = ["libuv", "hiredis", "openssl", "libssl", "libcrypto", "lua5.1", "jansson", "libxxhash", "jemalloc"]
+SERVER_UNITS = ["redis", "redis-server", "redis-server@", "valkey", "valkey-server", "valkey-server@"]
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -101,7 +102,9 @@ def test_build_and_install(tmp_path):
         "bin/keyway-proxy",
         "etc/keyway/proxy.conf",
         "lib/keyway/keyway.so",
+        "lib/systemd/system/keyway-host.service",
         "lib/systemd/system/keyway-proxy.service",
+        *(f"lib/systemd/system/{name}.service.d/keyway-node.conf" for name in SERVER_UNITS),
         "lib/sysusers.d/keyway.conf",
         "share/bash-completion/completions/keyway-cli",
         "share/keyway-proxy/alerts.yml",
@@ -115,6 +118,7 @@ def test_build_and_install(tmp_path):
     config = prefix / "etc/keyway/proxy.conf"
     unit = (prefix / "lib/systemd/system/keyway-proxy.service").read_text()
     assert f"ExecStart={prefix}/bin/keyway-proxy {config}\n" in unit
+    assert f"{prefix}/bin/keyway-cli " in (prefix / "lib/systemd/system/keyway-host.service").read_text()
     page = (prefix / "share/man/man8/keyway-proxy.8").read_text()
     assert r"\-\-cluster\-nodes" in page and str(config) in page
     assert ".SS import\n" in (prefix / "share/man/man1/keyway-cli.1").read_text()
