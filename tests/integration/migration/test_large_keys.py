@@ -1,7 +1,10 @@
 """Large keys migrate in parts while clients write to them. A plain server gets the same commands, and must agree."""
 
+import os
+import pathlib
 import random
 import re
+import signal
 import threading
 import time
 
@@ -326,6 +329,34 @@ class Interruptions(MirroredSlot):
         self.source.start()
         self.target("ACL", "SETUSER", self.target.user, "+rename")
         self.finish()
+
+    def test_an_operator_can_clear_the_mark_from_a_full_sync(self):
+        """Checks the repair for a known issue. On Valkey, the other tests that restart the source sometimes fail on it."""
+        if "valkey_version" not in self.source.info("server"):
+            self.skipTest("only Valkey's snapshots include the open slots")
+        (successor,) = self.cluster.replicas_of(self.source)
+        self.c.ok("SET", self.cluster.key(0), 1)
+        successor("CONFIG", "SET", "rdb-key-save-delay", 3 * 1000 * 1000)
+        self.stop_before_rename()
+        self.source.kill()
+        wait_until(lambda: successor("ROLE")[0] == b"master", 30, "the failover")
+        wait_until(lambda: b"[" in successor("CLUSTER", "NODES"), 30, "the slot to be open")
+        self.source.start()
+        wait_until(lambda: successor.info("persistence")["rdb_bgsave_in_progress"] == "1", 30, "the snapshot to start")
+
+        saver = int(pathlib.Path("/proc/{0}/task/{0}/children".format(successor.proc.pid)).read_text())
+        os.kill(saver, signal.SIGSTOP)
+        try:
+            self.target("ACL", "SETUSER", self.target.user, "+rename")
+            wait_until(lambda: self.record().startswith("move ended"), 30, "the end of the migration")
+            wait_until(lambda: b"[" not in self.source("CLUSTER", "NODES"), 30, "the replica to learn the new owner")
+        finally:
+            os.kill(saver, signal.SIGCONT)
+        self.meta.wait_in_sync()
+        self.assertIn(b"[%d->-" % SLOT, self.source("CLUSTER", "NODES"))
+
+        successor("CLUSTER", "SETSLOT", SLOT, "STABLE")
+        self.compare()
 
     def test_the_source_crashes_after_deleting_the_keys(self):
         self.stop_before_rename()
