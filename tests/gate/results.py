@@ -1,7 +1,7 @@
 """The results of the stages, which are kept in results.json, and the rules that decide whether a stage has passed.
 
-A result belongs to a hash of the stage's source files, not to a commit. The file keeps every run on the latest hash. A
-failure therefore stays visible until it has a diagnosis, however often the stage passes afterward.
+A stage has passed if its last run passed on its current files, and it has no failed seed. A seed that has failed stays in the
+file, whatever changes, until it passes. It can be retired against a known issue, for as long as that issue is listed.
 """
 
 import contextlib
@@ -14,27 +14,30 @@ import pathlib
 import re
 import subprocess
 
+from stages import CODE, GATE
+
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 PATH = ROOT / "tests/gate/results.json"
+KNOWN_ISSUES = "docs/reference/known-issues.md"
 
-# The outcomes of a run. These are also states of a stage.
-PASSED, FAILED, FINDING = "passed", "failed", "finding"
-# The other states: all failures have a diagnosis, or the stage has yet to run on these sources.
-DIAGNOSED, DUE = "diagnosed", "due"
+# The states of a stage. The first two are also the outcomes of a run.
+PASSED, FAILED, DUE = "passed", "failed", "due"
 
 # The lines in which tests/run repeats the tests that failed.
 FAILED_TEST = re.compile(r"^FAILED \(\S+\.xml\) (.*?):(?: |$)", re.M)
-# What tests/conftest.py, the process supervisor, ctest, the sanitizers and pytest-xdist print for a finding or a crash.
-FINDING_TEXT = re.compile(
-    r"A checker's finding|Sanitizer report|Unplanned exit|Crash report in|CRITICAL line in|\*\*\*Exception"
-    r"|(ERROR|WARNING): \w+Sanitizer|: runtime error: |crashed while running"
-)
+
+
+def _list_files(paths):
+    listing = subprocess.check_output(["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", "--", *paths], cwd=ROOT, text=True)
+    return set(listing.split("\0"))
 
 
 def files_of(paths):
     """Returns the files in the work tree that match git pathspecs, including new ones."""
-    listing = subprocess.check_output(["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", "--", *paths], cwd=ROOT, text=True)
-    return sorted(name for name in set(listing.split("\0")) if (ROOT / name).is_file())
+    # This takes two calls, because git 2.39 lists nothing for `cli/ :(exclude)*.md`.
+    exclusions = {path for path in paths if path.startswith(":(exclude)")}
+    names = _list_files(set(paths) - exclusions) & _list_files(exclusions)
+    return sorted(name for name in names if (ROOT / name).is_file())
 
 
 @functools.cache
@@ -46,25 +49,34 @@ def _hash_files(paths):
     return digest.hexdigest()[:16]
 
 
-def sources_hash(stage, refresh=False):
-    """Returns the hash of a stage's files. It is computed once, and again after a call with `refresh`."""
+def files_hash(paths, refresh=False):
+    """Returns the hash of the files that match git pathspecs. It is computed once, and again after a call with `refresh`."""
     if refresh:
         _hash_files.cache_clear()
-    return _hash_files(tuple(stage.paths))
+    return _hash_files(tuple(paths))
 
 
-def judge(stage, status, output):
-    """Returns the outcome of one of the stage's commands, and the names of the tests that failed."""
-    tests = FAILED_TEST.findall(output)
-    if status == 0:
-        return PASSED, []
-    # A command that fails without naming a test has not run to its end, so nothing is known about the remaining tests.
-    is_finding = stage.strict or not tests or FINDING_TEXT.search(output)
-    return FINDING if is_finding else FAILED, tests
+def release():
+    """Returns the version that the sources will be released as."""
+    return re.search(r"project\(keyway\s+VERSION ([\d.]+)", (ROOT / "CMakeLists.txt").read_text())[1]
+
+
+def known_issues():
+    """Returns the headings of the known issues."""
+    return re.findall(r"^### (.+)", (ROOT / KNOWN_ISSUES).read_text(), re.M)
+
+
+def tested_state(stage):
+    """Returns the fields of a run that say what it has tested."""
+    return {"release": release(), "sources": files_hash(stage.paths), "code": files_hash(CODE)}
 
 
 class Results:
-    """For each stage, the hash of its sources and a list of runs: time, commit, seed, minutes, outcome, tests, diagnosis."""
+    """The runs of each stage, oldest first: those of the latest release, and the older ones whose seed has yet to pass.
+
+    A run has a time, commit, seed, minutes and outcome, and the fields of tested_state(). A failed one can also have the tests
+    that failed, and the known_issue against which it was retired.
+    """
 
     def __init__(self):
         self.stages = self._read()
@@ -75,7 +87,7 @@ class Results:
 
     @contextlib.contextmanager
     def _update(self):
-        """Reads the file again before a change, so that a diagnosis that was recorded during a run is kept."""
+        """Reads the file again before a change, so that the changes of other processes are kept."""
         directory = os.open(PATH.parent, os.O_RDONLY)
         try:
             fcntl.flock(directory, fcntl.LOCK_EX)
@@ -87,41 +99,43 @@ class Results:
         finally:
             os.close(directory)
 
+    def runs(self, stage):
+        return self.stages.get(stage.name, [])
+
     def last_run(self, stage):
         """Returns the latest run on any sources, or None."""
-        return self.stages.get(stage.name, {"runs": [None]})["runs"][-1]
+        runs = self.runs(stage)
+        return runs[-1] if runs else None
 
-    def runs(self, stage):
-        """Returns the runs on the current sources."""
-        entry = self.stages.get(stage.name)
-        return entry["runs"] if entry and entry["sources"] == sources_hash(stage) else []
+    def _failures(self, stage):
+        """Returns the latest run of each seed that has not passed since it failed, including the retired ones."""
+        latest = {run["seed"]: run for run in self.runs(stage)}
+        return [run for run in latest.values() if run["outcome"] == FAILED]
 
-    def undiagnosed(self, stage):
-        return [run for run in self.runs(stage) if run["outcome"] != PASSED and "diagnosis" not in run]
+    def failed_seeds(self, stage):
+        """Returns the seeds that must run again, because a pass with another seed would say nothing about them."""
+        return [run["seed"] for run in self._failures(stage) if run.get("known_issue") not in known_issues()]
 
     def state(self, stage):
-        outcomes = {run["outcome"] for run in self.undiagnosed(stage)}
-        if outcomes:
-            return FINDING if FINDING in outcomes else FAILED
-        runs = self.runs(stage)
-        # A diagnosis alone never excuses a finding. If the test was at fault, the corrected test must pass.
-        if not runs or runs[-1]["outcome"] == FINDING:
+        last, failed_seeds = self.last_run(stage), self.failed_seeds(stage)
+        if not last:
             return DUE
-        return PASSED if runs[-1]["outcome"] == PASSED else DIAGNOSED
-
-    def is_done(self, stage):
-        return self.state(stage) in (PASSED, DIAGNOSED)
-
-    def seed_to_repeat(self, stage):
-        """Returns the seed of the last run if it failed, because a pass with another seed would say nothing about it."""
-        runs = self.runs(stage)
-        return runs[-1]["seed"] if runs and runs[-1]["outcome"] != PASSED else None
+        if last["outcome"] == FAILED:
+            # Repeating a failure on the same product and tests could only hide it.
+            awaits_fix = last["seed"] in failed_seeds and last.get("code") == files_hash(CODE)
+            return FAILED if awaits_fix else DUE
+        has_changed = last["sources"] != files_hash(stage.paths)
+        needs_full_run = stage.kind == GATE and last["release"] != release()
+        return DUE if failed_seeds or has_changed or needs_full_run else PASSED
 
     def add(self, stage, run):
         with self._update():
-            self.stages[stage.name] = {"sources": sources_hash(stage), "runs": [*self.runs(stage), run]}
+            failures = self._failures(stage)
+            kept = [old for old in self.runs(stage) if old["release"] == run["release"] or old in failures]
+            self.stages[stage.name] = [*kept, run]
 
-    def diagnose(self, stage, text):
+    def retire(self, stage, seed, heading):
         with self._update():
-            for run in self.undiagnosed(stage):
-                run["diagnosis"] = text
+            for run in self._failures(stage):
+                if run["seed"] == seed:
+                    run["known_issue"] = heading

@@ -15,20 +15,37 @@ class Stage:
     name: str
     kind: str
     about: str
-    paths: list  # Git pathspecs. A result belongs to a hash of these files.
+    paths: list  # Git pathspecs. The stage is due when one of these files changes.
     commands: list
-    strict: bool = False  # Every failure is a finding, because the stage runs only checkers or compilers.
     idle: bool = False  # The stage gets only CPU time that nothing else wants.
 
 
 # Lists of stages, in the order in which they run. The stages of one list run at the same time.
 GROUPS = []
 
+
+def without(*paths):
+    return [":(exclude)" + path for path in paths]
+
+
+# Everything that a fix can change.
+CODE = without("*.md", "tests/gate/results.json")
 # The product is whatever is not listed here, so a new directory cannot be forgotten.
-NOT_PRODUCT = ["tests/", "bench/", "docs/", "findings/", "*.md", ".*", "dev", "mkdocs.yml", "pytest.ini"]
-INSTALLERS = ["ansible/", "deploy/", "Containerfile"]
-RELEASED = [":(exclude)" + path for path in NOT_PRODUCT]
-PRODUCT = RELEASED + [":(exclude)" + path for path in INSTALLERS]
+PRODUCT = without("tests/", "bench/", "docs/", "findings/", "*.md", ".*", "dev", "mkdocs.yml", "pytest.ini", "ansible/", "deploy/", "Containerfile")
+
+# The areas of the product. A stage lists those that it is meant to test, not all that it runs.
+MODULE_CORE = [":(glob)module/*", "module/filter/", "module/lib/", "module/server/"]
+TRANSACTIONS = ["cluster/txn/", "module/txn/", "proxy/txn/"]
+SCRIPTS = ["lua/", "proxy/scripting/"]
+FAILOVER = ["cluster/failover/", "cluster/nodes/", "meta/failover/", "meta/leader/", "meta/maintenance/", "meta/topology/", "module/lease/"]
+SLOT_MOVES = ["cluster/migration/", "meta/migration/", "module/mover/", "module/parts/"]
+CONSENSUS = ["raft/", "meta/machine/", "meta/state/"]
+LOCKS = ["meta/locks/", "proxy/locks/"]
+ROUTING = ["cluster/discovery/", "cluster/topology/", "proxy/meta/", "proxy/request/", "proxy/upstream/"]
+COMMANDS = ["cluster/catalog/", "proxy/commands/", "proxy/dispatch/", "proxy/multi/"]
+THREADS = ["base/", "raft/", ":(glob)proxy/*", "proxy/core/", "proxy/restart/"]
+MEMORY = ["base/", "module/lib/", "proxy/core/", "proxy/request/", "proxy/session/", "proxy/upstream/"]
+NODE_CHANGES = [*FAILOVER, *SLOT_MOVES, *MODULE_CORE, "base/safety_times.h", "lua/scripts/"]
 
 PACKAGING = ["cmake/package/", "cmake/package.cmake", "cmake/install.cmake", "cmake/static_libraries.cmake", ":(exclude)*.md"]
 ANSIBLE = [*PACKAGING, "ansible/", "tests/hosts/"]
@@ -52,8 +69,19 @@ def link_faults(seconds):
     return [f"KEYWAY_TEST_SECONDS={seconds} {TEST} {server} {LINK_FAULTS} -s" for server in ("redis-7.0", "redis-8.8", "valkey-9.1")]
 
 
-def gate(name, about, *commands, paths=PRODUCT, **options):
-    return Stage(name, GATE, about, paths, commands, **options)
+def gate(name, about, paths, *commands, **options):
+    return Stage(name, GATE, about, [*paths, *without("*.md")], commands, **options)
+
+
+# The directories of tests/integration that have their own stage. The stage `ordinary` runs all other ordinary tests.
+SUITES = {"txn": ["txn", "scripting"], "nodes": ["failover", "migration"], "meta": ["meta", "locks"], "cli": ["cli", "backup", "docs"]}
+RUN_ORDINARY = f"{TEST} -n auto -m 'not core and {ORDINARY}'"
+OTHER_SUITES = " ".join(f"--ignore tests/integration/{name}" for names in SUITES.values() for name in names)
+
+
+def ordinary(suite, about, paths):
+    directories = " ".join(f"tests/integration/{name}" for name in SUITES[suite])
+    return gate(f"ordinary-{suite}", about, paths, f"{RUN_ORDINARY} {directories}")
 
 
 def together(*stages):
@@ -85,30 +113,46 @@ def rotation(name, about, *commands, **options):
 
 # ---- The gate. It may take two hours on two cores. If it grows longer, move a stage to the rotation.
 
-together(gate("unit", "Unit tests and static checks", f"{TEST} unit", strict=True))
+together(gate("unit", "Unit tests and static checks", PRODUCT, f"{TEST} unit"))
+together(gate("core", "The core tests", PRODUCT, f"{TEST} -n auto -m 'core and not slow'"))
 together(
-    *(gate(f"faults-{server}", "Every fault, with the default settings", f"{TEST} {CHAOS} -s -k 'test_every_fault and {server}'", strict=True)
+    *(gate(f"faults-{server}", "Every fault, with the default settings", [*NODE_CHANGES, *TRANSACTIONS, *CONSENSUS, *LOCKS, *ROUTING],
+           f"{TEST} {CHAOS} -s -k 'test_every_fault and {server}'")
       for server in ("default", "redis-8.8", "valkey-9.1")),
-    gate("sanitizer-builds", "ASan and TSan builds without warnings", "./dev test asan build", "./dev test tsan build", strict=True, idle=True),
+    gate("sanitizer-builds", "ASan and TSan builds without warnings", [*MEMORY, *THREADS], "./dev test asan build", "./dev test tsan build", idle=True),
 )  # fmt: skip
 together(
-    gate("ordinary", "All ordinary tests", f"{TEST} -n auto -m '{ORDINARY}'"),
-    gate("valkey", "Failover and migration on Valkey 9.1", f"{TEST} valkey-9.1 tests/integration/failover {MIGRATION} -n auto -m '{ORDINARY}'"),
-    gate("simulators", "Raft, failover, migration and transactions", f"{TEST} simulations", strict=True, idle=True),
+    gate("ordinary", "The ordinary tests that have no other stage", [*PRODUCT, *without(*TRANSACTIONS, *FAILOVER, *CONSENSUS, *LOCKS, "cli/")],
+         f"{RUN_ORDINARY} {OTHER_SUITES}"),
+    gate("valkey", "Failover and migration on Valkey 9.1", NODE_CHANGES,
+         f"{TEST} valkey-9.1 tests/integration/failover {MIGRATION} -n auto -m '{ORDINARY}'"),
+    gate("simulators", "Raft, failover, migration and transactions", ["raft/", *FAILOVER, *SLOT_MOVES, *TRANSACTIONS], f"{TEST} simulations", idle=True),
+)  # fmt: skip
+together(
+    ordinary("txn", "Transactions and scripts", [*TRANSACTIONS, *SCRIPTS, *MODULE_CORE, "module/parts/", "proxy/multi/"]),
+    ordinary("nodes", "Failover and migration", [*NODE_CHANGES, *ROUTING, "cli/manage/", "meta/status/"]),
 )
 together(
-    gate("asan", "The core tests on Valkey 9.1 under ASan", "./dev test asan valkey-9.1 core"),
-    gate("three-hosts", "The Ansible collection on three hosts", f"{TEST} tests/hosts/test_three_hosts.py", paths=RELEASED),
-    gate("demo-image", "The packages, and the image's demo", f"{TEST} tests/build/test_packages.py {IMAGE} -k 'test_packages or demo_cluster'", paths=RELEASED),
-    gate("tcl", "The Tcl test suite of Redis 7.0", f"{TEST} tcl", strict=True),
-    gate("link-faults", "Migrations and family changes with lost commands", *link_faults(150), strict=True),
+    ordinary("meta", "The metadata service and locks", ["meta/", *CONSENSUS, *LOCKS, "cli/lock/", "proxy/meta/"]),
+    ordinary("cli", "keyway-cli, backups and the docs", ["cli/"]),
 )
 together(
-    gate("tsan", "Tests with threads under TSan", "./dev test tsan unit", "./dev test tsan -n auto --dist=load -m 'tsan and not (release_only or slow)'"),
-    gate("sweep", "Every command across slots on Redis 8.8", f"{TEST} redis-8.8 sweep", strict=True),
-)
-together(gate("planned-failovers", "100 planned failovers under an application", f"{TEST} {PLANNED} -s -m slow", strict=True))
-together(gate("timing", "Upper bounds on elapsed time", f"{TEST} --ignore {CHAOS} -n 2 -m 'timing and not (slow or packages or releases)'"))
+    gate("asan", "The core tests on Valkey 9.1 under ASan", MEMORY, "./dev test asan valkey-9.1 core"),
+    gate("three-hosts", "The Ansible collection on three hosts", ANSIBLE, f"{TEST} tests/hosts/test_three_hosts.py"),
+    gate("demo-image", "The packages, and the image's demo", [*CONTAINERS, "cli/local/"],
+         f"{TEST} tests/build/test_packages.py {IMAGE} -k 'test_packages or demo_cluster'"),
+    gate("tcl", "The Tcl test suite of Redis 7.0", [*COMMANDS, *SCRIPTS, "proxy/request/"], f"{TEST} tcl"),
+    gate("link-faults", "Migrations and family changes with lost commands", [*NODE_CHANGES, "meta/families/", "proxy/families/"], *link_faults(150)),
+)  # fmt: skip
+together(
+    gate("tsan", "Tests with threads under TSan", THREADS,
+         "./dev test tsan unit", "./dev test tsan -n auto --dist=load -m 'tsan and not (release_only or slow)'"),
+    gate("sweep", "Every command across slots on Redis 8.8", [*TRANSACTIONS, *COMMANDS, *MODULE_CORE], f"{TEST} redis-8.8 sweep"),
+)  # fmt: skip
+together(gate("planned-failovers", "100 planned failovers under an application", [*FAILOVER, *ROUTING, *TRANSACTIONS, "proxy/multi/"],
+              f"{TEST} {PLANNED} -s -m slow"))  # fmt: skip
+together(gate("timing", "Upper bounds on elapsed time", [*FAILOVER, *ROUTING, *CONSENSUS],
+              f"{TEST} --ignore {CHAOS} -n 2 -m 'timing and not (slow or packages or releases)'"))  # fmt: skip
 
 # ---- The deployment tests, which run when their own files change.
 
@@ -139,8 +183,8 @@ deployment("portable", "arm64 under QEMU, glibc 2.34, RPMs and apt", ["cmake/", 
            f"{ARM64} package -DKEYWAY_TESTS=ON -DKEYWAY_WERROR=ON", f"{ARM64} test", f"{TEST} {PORTABLE}")  # fmt: skip
 deployment("debian", "The README on Debian 13, with sudo", ["dev", "tests/tools/packages.sh", "tests/tools/build.sh", "tests/tools/fresh_debian.py"],
            "./dev test tests/build/test_fresh_debian.py -s")  # fmt: skip
-deployment("models", "The protocol models", ["tests/models/"], f"{TEST} models", strict=True)
-deployment("tidy", "clang-tidy on all sources", [".clang-tidy"], "./dev lint", strict=True)
+deployment("models", "The protocol models", ["tests/models/"], f"{TEST} models")
+deployment("tidy", "clang-tidy on all sources", [".clang-tidy"], "./dev lint")
 
 # ---- The rotation, which blocks nothing.
 
@@ -153,6 +197,6 @@ rotation("redis-8.8", "The core and migration tests on Redis 8.8", f"{TEST} redi
 rotation("asan-marked", "Unit tests, long and marked tests under ASan", "./dev test asan unit",
          "./dev test asan -n auto -m '(asan or long and not (once or timing)) and not (release_only or slow)'")  # fmt: skip
 rotation("random", "Randomized tests with larger inputs", f"KEYWAY_TEST_SIZE=4 {TEST} {RANDOMIZED} -n auto -m '{ORDINARY}'", parts=2)
-rotation("fuzz", "One minute of each fuzz target", "./dev test fuzz", strict=True)
-rotation("durable", "Every fault during durable moves and transactions", f"{TEST} {CHAOS} -s -k test_durable_writes", strict=True)
-rotation("link-faults-long", "Migrations and family changes with lost commands", *link_faults(480), strict=True)
+rotation("fuzz", "One minute of each fuzz target", "./dev test fuzz")
+rotation("durable", "Every fault during durable moves and transactions", f"{TEST} {CHAOS} -s -k test_durable_writes")
+rotation("link-faults-long", "Migrations and family changes with lost commands", *link_faults(480))

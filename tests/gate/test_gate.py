@@ -27,8 +27,8 @@ STAND_INS = """
 GROUPS.clear()
 def command(name):
     return f"echo {name} $KEYWAY_TEST_SEED >>build/ran; test ! -e tests/{name} || . tests/{name}"
-together(gate("one", "", command("one")))
-together(gate("two", "", command("two")), gate("checker", "", command("checker"), strict=True, idle=True))
+together(gate("one", "", PRODUCT, command("one")))
+together(gate("two", "", ["proxy/"], command("two")), gate("checker", "", ["meta/"], command("checker"), idle=True))
 deployment("playbooks", "", ["ansible/"], command("playbooks"))
 rotation("first", "", command("first"))
 rotation("second", "", command("second"))
@@ -95,15 +95,17 @@ def test_the_product_is_everything_that_is_compiled():
     assert {path.split("/")[0] for path in results.files_of(stages.PRODUCT)} == {*directories, "cmake", "CMakeLists.txt"}
 
 
-def test_a_failed_checker_is_a_finding(tmp_path):
-    (tmp_path / "test_two.py").write_text("import pytest\n@pytest.mark.checker\ndef test_checker(): assert 0\ndef test_other(): assert 0\n")
-    for name, outcome in ("checker", results.FINDING), ("other", results.FAILED):
-        report = tmp_path / "report.xml"
-        argv = [sys.executable, "-m", "pytest", "-c", ROOT / "pytest.ini", "-p", "tests.conftest", f"--junitxml={report}", "-k", "test_" + name, tmp_path]
-        done = subprocess.run(argv, cwd=ROOT, env=os.environ | {"PYTHONPATH": str(ROOT / "tests/support")}, capture_output=True, text=True)
-        summary = subprocess.check_output([ROOT / "tests/tools/count_results.py", "--failures", report], text=True)
-        found, (test,) = results.judge(stages.gate("", ""), done.returncode, done.stdout + summary)
-        assert (found, test.split()[-1]) == (outcome, "test_" + name)
+def test_every_file_of_the_product_has_a_stage_besides_the_core_tests():
+    others = [stage for stage in ALL_STAGES if stage.kind == stages.GATE and stage.name not in ("unit", "core")]
+    assert set(results.files_of(stages.PRODUCT)) <= {path for stage in others for path in results.files_of(stage.paths)}
+
+
+def test_the_names_of_failed_tests_are_recognized(tmp_path):
+    (tmp_path / "test_two.py").write_text("def test_good(): pass\ndef test_bad(): assert 0\n")
+    report = tmp_path / "report.xml"
+    subprocess.run([sys.executable, "-m", "pytest", f"--junitxml={report}"], cwd=tmp_path, capture_output=True)
+    summary = subprocess.check_output([ROOT / "tests/tools/count_results.py", "--failures", report], text=True)
+    assert results.FAILED_TEST.findall(summary) == ["test_two test_bad"]
 
 
 class Repository:
@@ -113,6 +115,8 @@ class Repository:
         self.path = path
         self.write(".gitignore", "__pycache__/\n/build/\n")
         self.write("proxy/main.c")
+        self.set_version("0.1.0")
+        self.write(results.KNOWN_ISSUES, "## A section\n\n### A server can exit\n")
         self.write("tests/gate/stages.py", (HERE / "stages.py").read_text() + STAND_INS)
         self.write("tests/gate/prepare.sh", "#!/bin/sh\n")
         (path / "tests/gate/prepare.sh").chmod(0o755)
@@ -125,6 +129,9 @@ class Repository:
     def write(self, name, text=""):
         os.makedirs((self.path / name).parent, exist_ok=True)
         (self.path / name).write_text(text)
+
+    def set_version(self, version):
+        self.write("CMakeLists.txt", f"project(keyway VERSION {version})")
 
     def start(self, *arguments):
         self.write("build/ran")
@@ -147,7 +154,7 @@ def repository(tmp_path):
     return Repository(tmp_path)
 
 
-def test_only_the_product_resets_a_result(repository):
+def test_only_the_stages_for_the_changed_directories_are_due(repository):
     assert not repository.has_passed()
     assert repository.gate() == (0, GATE)
     seed = repository.seeds["one"]
@@ -156,11 +163,17 @@ def test_only_the_product_resets_a_result(repository):
         repository.write(path, "text")
     assert repository.has_passed()
     assert repository.gate() == (0, [])
-    for path in ("proxy/main.c", "new-directory/file.c"):
+    for path, due in ("proxy/main.c", ["one", "two"]), ("new-directory/file.c", ["one"]):
         repository.write(path, "code")
         assert not repository.has_passed()
-        assert repository.gate() == (0, GATE)
+        assert repository.gate() == (0, due)
         assert repository.seeds["one"] != seed
+
+
+def test_each_release_needs_a_full_run(repository):
+    assert repository.gate() == (0, GATE)
+    repository.set_version("0.1.1")
+    assert repository.gate() == (0, GATE)
 
 
 def test_a_stopped_run_resumes(repository):
@@ -181,39 +194,60 @@ def test_a_result_is_dropped_if_the_product_changes_during_the_run(repository):
     assert repository.gate() == (0, GATE)
 
 
-def test_a_diagnosis_during_a_run_is_kept(repository):
-    repository.write("tests/one", FAILED_TEST)
-    repository.write("tests/two", "tests/gate/run --diagnose one 'The test did not wait for its server.'")
-    assert repository.gate() == (0, GATE)
-
-
-def test_a_failure_needs_a_diagnosis_even_after_a_pass(repository):
-    repository.write("tests/one", FAILED_TEST)
-    assert repository.gate() == (1, GATE)
-    assert "tests.Class test_name" in repository.output
-    assert repository.gate() == (1, []), "a failed stage was retried"
+def test_a_failure_is_kept_if_the_product_changes_during_the_run(repository):
+    repository.write("tests/one", "echo code >proxy/main.c; exit 1")
+    assert repository.gate() == (1, ["one"])
+    seed = repository.seeds["one"]
     repository.write("tests/one")
-    assert repository.gate("one") == (1, ["one"])
+    assert repository.gate() == (0, GATE)
+    assert repository.seeds["one"] == seed
+
+
+def test_the_last_run_decides(repository):
+    assert repository.gate() == (0, GATE)
+    repository.write("tests/two", FAILED_TEST)
+    assert repository.gate("two") == (1, ["two"])
+    assert "tests.Class test_name" in repository.output
     assert not repository.has_passed()
-    assert repository.gate("--diagnose", "one", "The test did not wait for its server.") == (0, [])
+    repository.write("docs/README.md", "An excuse")
+    assert repository.gate() == (1, []), "a failed stage was retried without a fix"
+    repository.write("tests/two")
+    assert repository.gate() == (0, ["two"])
     assert repository.has_passed()
 
 
-@pytest.mark.parametrize("stage, script", [
-    ("checker", FAILED_TEST),
-    ("one", "echo 'Sanitizer report from process 1:'; " + FAILED_TEST),
-    ("one", "echo 'Unplanned exit: keyway-proxy'; " + FAILED_TEST),
-    ("one", "exit 1"),
-], ids=["checker", "sanitizer", "crash", "incomplete"])  # fmt: skip
-def test_a_diagnosis_does_not_excuse_a_finding(repository, stage, script):
-    repository.write("tests/" + stage, script)
+def test_a_failed_seed_is_kept_until_it_passes(repository):
+    repository.write("tests/checker", "test -e cli/fix.c")
     assert repository.gate() == (1, GATE)
-    seed = repository.seeds[stage]
-    assert repository.gate("--diagnose", stage, "The test was wrong.") == (0, [])
+    seed = repository.seeds["checker"]
+    repository.write("meta/main.c", "code")
+    repository.set_version("0.2.0")
+    assert repository.gate() == (1, GATE)
+    assert repository.seeds["checker"] == seed
+    repository.write("cli/fix.c")
+    assert repository.gate() == (0, ["checker", "one"])
+    assert repository.seeds["checker"] == seed
+    assert repository.gate("checker") == (0, ["checker"])
+    assert repository.seeds["checker"] != seed
+
+
+def test_a_seed_is_retired_only_while_its_known_issue_is_listed(repository):
+    repository.write("tests/two", "test -e build/lucky")
+    assert repository.gate() == (1, GATE)
+    seed = repository.seeds["two"]
+    for arguments in (seed, "x"), (seed, "A section"), ("0", "A server can exit"):
+        assert repository.gate("--retire", "two", *arguments) == (1, [])
+    assert repository.gate("--retire", "two", seed, "A server can exit") == (0, [])
     assert not repository.has_passed()
-    repository.write("tests/" + stage)
-    assert repository.gate() == (0, [stage])
-    assert repository.seeds[stage] == seed
+    repository.write("build/lucky")
+    assert repository.gate() == (0, ["two"])
+    assert repository.seeds["two"] != seed
+
+    repository.set_version("0.2.0")
+    assert repository.gate() == (0, GATE)
+    repository.write(results.KNOWN_ISSUES)
+    assert repository.gate() == (0, ["two"])
+    assert repository.seeds["two"] == seed
 
 
 def test_deployment_tests_run_when_their_own_files_change(repository):
