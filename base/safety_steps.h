@@ -16,6 +16,7 @@ enum kw_safety_step {
     KW_SAFETY_IDENTITY,
     KW_SAFETY_REPLAY,
     KW_SAFETY_REWRITE,
+    KW_SAFETY_ASSERTION,
     KW_SAFETY_STEPS
 };
 
@@ -55,6 +56,10 @@ static inline const char *kw_safety_describe(unsigned step) {
     case KW_SAFETY_REWRITE:
         return "cannot rewrite its append-only file after a full synchronization. It would lose its data in a restart. "
                "Check its log, its free disk space, and that it has enough memory to fork.";
+    case KW_SAFETY_ASSERTION:
+        return "has failed an assertion in Keyway's module. It keeps serving, but may not enforce its locks or its "
+               "lease correctly. Report the CRITICAL lines of its log as a bug, and restart the node. Fail over first "
+               "if it is a primary.";
     default: return "has failed a safety step of a newer module. Its data may be at risk. Check its log for the fix.";
     }
 }

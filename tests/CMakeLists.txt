@@ -149,9 +149,9 @@ if(KEYWAY_TESTS)
   endforeach()
 endif()
 
-# The module's assertions are on wherever a test compiles its files.
+# The module's slow assertions are on wherever a test compiles its files.
 file(GLOB_RECURSE module_sources CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/module/*.c)
-set_source_files_properties(${module_sources} PROPERTIES COMPILE_DEFINITIONS KW_MODULE_ASSERTIONS=1)
+set_source_files_properties(${module_sources} PROPERTIES COMPILE_DEFINITIONS KW_MODULE_SLOW_ASSERTIONS=1)
 
 # Fuzz targets: every fuzz/fuzz_NAME.c defines LLVMFuzzerTestOneInput. Test builds also link it with a driver that
 # replays the committed corpus, which turns every past crash into a regression test.

@@ -418,7 +418,7 @@ static KW_INLINE bool is_consistent(rm_command *command, struct kw_text name, in
         enum verdict result = stage(state);                                                                            \
         if (result == ACCEPT || result == REJECT) return result;                                                       \
         if (result == REWRITE) (state)->name = kw_argument((state)->command, 0);                                       \
-        KW_MODULE_ASSERT(is_consistent((state)->command, (state)->name, (state)->slot));                               \
+        KW_MODULE_SLOW_ASSERT(is_consistent((state)->command, (state)->name, (state)->slot));                          \
     } while (0)
 
 static KW_INLINE enum verdict run_first_stages(struct kw_filter_request *r) {

@@ -6,4 +6,8 @@
 
 /* Like KW_SM_MOVE(). The invariant must use KW_MODULE_ASSERT. */
 #define KW_MODULE_SM_MOVE(sm, object, field, to)                                                                       \
-    (KW_MODULE_ASSERT(kw_sm_allows(sm, (object)->field, to)), (object)->field = (to), kw_sm_check(sm, object))
+    do {                                                                                                               \
+        KW_MODULE_ASSERT(kw_sm_allows(sm, (object)->field, to));                                                       \
+        (object)->field = (to);                                                                                        \
+        kw_sm_check(sm, object);                                                                                       \
+    } while (0)

@@ -199,7 +199,8 @@ bool kw_lock_index_changed_since(int slot, uint64_t changes) {
 }
 
 bool kw_lock_index_has_key(int slot, rm_string *key) {
-    KW_MODULE_ASSERT(kw_lock_index_has_slot(slot) && !kw_context_is_in_script());
+    KW_MODULE_ASSERT(kw_lock_index_has_slot(slot));
+    KW_MODULE_SLOW_ASSERT(!kw_context_is_in_script());
     struct kw_text text = kw_text_of(key);
     if (kw_text_skip(&text, RECORD_PREFIX)) return true;
     /* A lookup could delete an expired hash, and a filter has no way to replicate that deletion. */

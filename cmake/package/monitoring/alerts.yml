@@ -215,7 +215,7 @@ groups:
         expr: max by (job) (keyway_meta_failed_safety_steps) > 0
         labels: {severity: critical}
         annotations:
-          summary: "A safety step has failed on a Redis node"
+          summary: "A safety step or an assertion has failed on a Redis node"
           description: >-
             Its shard could lose writes. Run `keyway-cli status` to see the node, the step, the impact and the fix.
 

@@ -466,6 +466,27 @@ class InSyncSets(HealthTest):
         wait_until(lambda: len(self.shard()["in_sync"]) == 2, 30, "both replicas to be in sync")
 
 
+class Assertions(HealthTest):
+    @pytest.mark.core
+    @pytest.mark.long
+    @pytest.mark.release_only
+    def test_a_failed_assertion_is_reported_without_flooding_the_log(self):
+        self.start_meta()
+        (node,) = self.start_cluster(1, 0, module=False, config={"loadmodule": os.path.abspath(harness.bin_path("stale_module.so"))})
+        self.attach_and_wait()
+        self.assertEqual(node.info("keyway")["keyway_failed_assertions"], "0")
+        node.expect_critical("fail-assertion")
+        for count in range(1, 151):
+            self.assertEqual(node("HINCRBY", "fail-assertion", "field", 1), count)
+        self.assertEqual(node.info("keyway")["keyway_failed_assertions"], "150")
+        self.assertEqual(node.log_tail(1000).count("An assertion has failed"), 3)
+
+        report = "Redis node %s has failed an assertion" % node.addr
+        self.wait_status(DEGRADED, report)
+        self.assertExit(self.cli("doctor", "--json"), DEGRADED, report)
+        self.assertEqual(metric(self.meta.leader(), "keyway_meta_failed_safety_steps"), 1)
+
+
 class SafetySteps(HealthTest):
     def setUp(self):
         super().setUp()
