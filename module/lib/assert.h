@@ -14,16 +14,17 @@
 #define KW_ASSERTION_FAILED "== CRITICAL == An assertion has failed at %s:%d: %s (failure %lld). Report this bug."
 
 /* The failures of all assertions since the node started. */
-extern long long kw_assert_failures;
+extern long long kw_module_assert_failures;
 
 /* Counts a failure, also in the assertion's own counter. Logs its 1st, 10th, 100th failure and so on. */
-__attribute__((cold)) void kw_assert_record(long long *failures, const char *file, int line, const char *condition);
+__attribute__((cold)) void kw_module_assert_record(long long *failures, const char *file, int line,
+                                                   const char *condition);
 
 /* Checks a condition in every build. */
 #define KW_MODULE_ASSERT(condition)                                                                                    \
     do {                                                                                                               \
         static long long assertion_failures;                                                                           \
-        if (!(condition)) kw_assert_record(&assertion_failures, __FILE__, __LINE__, #condition);                       \
+        if (!(condition)) kw_module_assert_record(&assertion_failures, __FILE__, __LINE__, #condition);                \
     } while (0)
 
 /* Checks a condition only in test builds. Use it where a call to the server would slow down ordinary commands. */

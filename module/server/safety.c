@@ -30,7 +30,7 @@ bool kw_safety_check_call(enum kw_safety_step step, rm_reply *reply) {
 
 void kw_safety_print_info(rm_info_context *info) {
     /* Nothing shows that the module's state is sound again, so only a restart clears this. */
-    kw_safety_report(KW_SAFETY_ASSERTION, kw_assert_failures > 0);
-    rm.InfoAddFieldLongLong(info, "failed_assertions", kw_assert_failures);
+    kw_safety_report(KW_SAFETY_ASSERTION, kw_module_assert_failures > 0);
+    rm.InfoAddFieldLongLong(info, "failed_assertions", kw_module_assert_failures);
     rm.InfoAddFieldLongLong(info, "failed_safety_steps", failed_steps);
 }
