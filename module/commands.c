@@ -9,6 +9,7 @@
 #include <string.h>
 
 #include "base/module_version.h"
+#include "module/creation_log.h"
 #include "module/families.h"
 #include "module/family_move.h"
 #include "module/filter/filter.h"
@@ -200,6 +201,7 @@ bool kw_module_commands_register(rm_context *context) {
         {"kw.lease", lease_command, "admin deny-script allow-stale allow-loading allow-busy"},
         {"kw.pause", pause_command, "admin deny-script allow-stale allow-loading"},
         {"kw.create", create_command, "write fast"},
+        {"kw.created", kw_creation_log_command, "deny-script allow-busy"},
         {"kw.parts", kw_slot_copies_command, "write admin no-slowlog"},
         {"kw.import", kw_migrate_ticket_command, "fast may-replicate"},
         {"kw.families", kw_module_families_command, "fast deny-script"},

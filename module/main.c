@@ -7,6 +7,7 @@
  */
 #include "base/module_version.h"
 #include "module/commands.h"
+#include "module/creation_log.h"
 #include "module/families.h"
 #include "module/family_move.h"
 #include "module/filter/filter.h"
@@ -124,6 +125,7 @@ static void on_loading(uint64_t phase) {
     kw_startup_check_allow_replay();
     kw_lease_on_loading(phase);
     kw_used_databases_on_loading();
+    kw_creation_log_restart();
     if (phase == RM_LOADING_FROM_PRIMARY) { /* the data that these steps should have protected is gone */
         kw_safety_report(KW_SAFETY_LEAVE_HISTORY, false);
         kw_safety_report(KW_SAFETY_REPLAY, false);
@@ -221,7 +223,7 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv KW_UNUSED, int argc
     int options = RM_OPTION_NO_IMPLICIT_SIGNAL | RM_OPTION_ASYNC_LOAD;
     if (!kw_handover_guard_init(context, &options)) return RM_ERROR;
     rm.SetModuleOptions(context, options);
-    bool ready = kw_module_commands_register(context) && subscribe(context) &&
+    bool ready = kw_module_commands_register(context) && subscribe(context) && kw_creation_log_init(context) &&
                  rm.RegisterCommandFilter(context, kw_filter_run, 0);
     return ready ? RM_OK : RM_ERROR;
 }

@@ -50,6 +50,7 @@ struct kw_pipeline_cold {
     int watch_slot;                 /* slot of the watched keys; -1: none */
     bool watch_lost;                /* the node may have missed a change, for example because the link was lost */
     bool watched_may_exist;         /* not all keys in `watched` are known to have been missing */
+    uint64_t watch_since_us;        /* when the first of the open watches began; 0: unknown */
     struct kw_watch_set *watch_set; /* owned; replaces watch_link when the keys span slots */
     struct kw_str watched;          /* owned; the watched keys in RESP, unless watch_set has them */
     struct kw_outq *capture;        /* borrowed; captures the replies; see multi/non_atomic.h */

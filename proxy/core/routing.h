@@ -26,6 +26,10 @@ struct kw_routes {
     uint32_t seq;     /* incremented whenever a request might take a different link than the previous one */
     unsigned durable; /* the highest replica count that any write needs; see request/durable.h */
     struct kw_table nodes_by_addr;
+    /* For upstream/creation_check.h. */
+    uint64_t keys_moved_us;    /* when a key may last have changed its node or its stored name */
+    uint64_t shard_drained_us; /* when shard_count last fell; 0: never */
+    unsigned shard_count;      /* in the last topology in which all slots had an owner */
 };
 
 /* The number of multi-key commands that are parked or in flight for one slot. */

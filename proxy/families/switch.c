@@ -38,6 +38,7 @@ static void activate(struct kw_worker *worker, const struct kw_family_version *v
     kw_namespace_set_families(version->families);
     worker->keyspace.families_serial = version->serial;
     worker->keyspace.families_digest = version->digest;
+    worker->routes.keys_moved_us = kw_clock_us();
 }
 
 /*

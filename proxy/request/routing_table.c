@@ -132,6 +132,13 @@ static void reset_open_slots(struct kw_worker *worker) {
         worker->routes.any_open |= worker->routes.open_slots[i] != 0;
 }
 
+/* A slot without an owner is more likely to be in a failover, so such a topology does not count. */
+static void count_shards(struct kw_routes *routes, const struct kw_topology *topology) {
+    if (topology->owned_slots < KW_SLOT_COUNT) return;
+    if (topology->primary_count < routes->shard_count) routes->shard_drained_us = routes->topology_us;
+    routes->shard_count = topology->primary_count;
+}
+
 void kw_routing_table_set_topology(struct kw_worker *worker, struct kw_topology *topology) {
     struct kw_topology *old = worker->topology;
     worker->topology = kw_topology_ref(topology);
@@ -146,8 +153,10 @@ void kw_routing_table_set_topology(struct kw_worker *worker, struct kw_topology 
         int at = topology->owner[slot];
         uint16_t owner = at >= 0 ? by_index[at]->index : 0;
         moved |= worker->routes.owner[slot] && worker->routes.owner[slot] != owner;
+        if (worker->routes.owner[slot] != owner) worker->routes.keys_moved_us = worker->routes.topology_us;
         worker->routes.owner[slot] = owner;
     }
+    count_shards(&worker->routes, topology);
     if (moved) kw_features.slots_moved(worker);
     int home = 0;
     while (home < KW_SLOT_COUNT && !worker->routes.owner[home]) home++;
@@ -169,6 +178,7 @@ void kw_routing_table_on_moved(struct kw_worker *worker, unsigned slot, struct k
     kw_node_history_on_new_owner(node, previous, previous && previous->leaving && !previous->failed);
     if (previous) kw_features.handed_over(previous, node, slot);
     worker->routes.owner[slot] = node->index;
+    worker->routes.keys_moved_us = kw_worker_now_us(worker);
     kw_features.slots_moved(worker);
     worker->routes.seq++;
 }
@@ -178,6 +188,7 @@ void kw_routing_table_mark_open(struct kw_worker *worker, unsigned slot) {
     worker->routes.open_until_us = kw_worker_now_us(worker) + OPEN_MARK_US;
     worker->routes.open_slots[slot / 64] |= 1ULL << (slot % 64);
     worker->routes.any_open = true;
+    worker->routes.keys_moved_us = kw_worker_now_us(worker);
 }
 
 void kw_routing_table_expire_open(struct kw_worker *worker) {

@@ -1,8 +1,6 @@
 /* Holds EXEC as an asynchronous request while the client's watch set (upstream/watch_set.h) watches its keys again. */
 #include "proxy/request/watch_renewal.h"
 
-#include <string.h>
-
 #include "base/alloc.h"
 #include "base/resp/command.h"
 #include "base/resp/request_parser.h"
@@ -22,7 +20,7 @@ struct renewal {
 
 /* ---- Finding out whether the keys are missing */
 
-/* Returns the WATCH or EXEC that follows a query on its private link, or NULL if the client no longer waits for it. */
+/* Returns the WATCH that follows a query on its private link, or NULL if the client no longer waits for it. */
 static struct kw_request *request_after_query(const struct kw_link *link) {
     struct kw_request *req = link->head;
     while (req && req->flags & KW_REQF_INTERNAL) req = req->link_next;
@@ -58,25 +56,11 @@ static int send_exists(struct kw_link *link, const struct kw_request *watch) {
     return err;
 }
 
-/*
- * A rejected EXEC ends the watch without reporting a change. Suppose that another worker has claimed a job, finished
- * it and deleted its claim, and that a lock then rejects this worker's claim. A renewal would find the key missing, and
- * the job would run twice. The flag "d" in CLIENT INFO shows that the node has seen a change.
- */
-static void on_client_info(struct kw_link *link, struct kw_request *query KW_UNUSED, const char *text, size_t len) {
-    static const char field[] = " flags=";
-    struct kw_request *exec = request_after_query(link);
-    const char *flags = memmem(text, len, field, strlen(field));
-    const char *end = flags ? memchr(flags + 1, ' ', len - (size_t)(flags + 1 - text)) : NULL;
-    bool is_untouched = end && !memchr(flags, 'd', (size_t)(end - flags));
-    if (exec && !is_untouched) exec->pipeline->cold->watched_may_exist = true;
-}
-
 int kw_watch_renewal_prepare(struct kw_link *link, struct kw_request *req) {
-    static const struct kw_reply_handler handler = {.reply = on_client_info};
+    struct kw_pipeline_cold *cold = req->pipeline->cold;
     req->lock.is_unchecked = false;
-    if (req->pipeline->cold->watched_may_exist) return 0;
-    return kw_watch_is_exec(req) ? kw_internal_request_send(link, &handler, "CLIENT INFO") : send_exists(link, req);
+    if (kw_key_locks_expected(link) == KW_MODULE_ABSENT) cold->watched_may_exist = true; /* a renewal needs its log */
+    return cold->watched_may_exist || kw_watch_is_exec(req) ? 0 : send_exists(link, req);
 }
 
 /* ---- Renewing */
@@ -108,7 +92,7 @@ void kw_watch_renewal_start(struct kw_request *req) {
     *renewal = (struct renewal){pipeline->worker, req};
     pipeline->wait_idle = true;
     kw_async_begin(pipeline->worker, req);
-    kw_watch_set_renew(kw_watch_widen(pipeline), req->start_us, on_renewed, renewal);
+    kw_watch_set_renew(kw_watch_widen(pipeline), pipeline->cold->watch_since_us, req->start_us, on_renewed, renewal);
 }
 
 bool kw_watch_renewal_retry(struct kw_link *link, struct kw_request *req, bool is_reusable) {

@@ -1,8 +1,11 @@
 /*
  * A job queue such as arq watches a new key, and takes nil from EXEC to mean that the job exists. A lost watch
  * (watch.h) would make it drop the job. EXISTS therefore accompanies each WATCH, and the watch of a missing key is
- * renewed: the proxy watches the key again, checks that it is still missing, and resends the transaction. That misses
- * only a key that was created and deleted. Worker thread only.
+ * renewed: the proxy watches the key again, checks that it is still missing, and resends the transaction.
+ *
+ * Suppose that another worker has claimed a job in between, finished it and deleted its claim. The key is missing
+ * again, and the job would run twice. A renewal therefore also needs proof that the key was never created
+ * (upstream/creation_check.h). Worker thread only.
  */
 #pragma once
 

@@ -28,6 +28,7 @@
 #include "proxy/session/session.h"
 #include "proxy/tracking/tracking.h"
 #include "proxy/txn/wait.h"
+#include "proxy/upstream/creation_check.h"
 #include "proxy/upstream/link.h"
 
 /* X(field, member of struct kw_session) */
@@ -163,6 +164,8 @@ static void put_watch(struct kw_args *record, const struct kw_pipeline *pipeline
     int slot = kw_watch_slot(pipeline);
     kw_record_put_number(record, "lost-watch", slot < 0 ? 0 : (unsigned)slot);
     kw_record_put_flag(record, "watched-missing", kw_watch_append_names(pipeline, &names));
+    uint64_t since_us = pipeline->cold->watch_since_us; /* both processes use the host's monotonic clock */
+    if (kw_creation_check_covers(pipeline->worker, since_us)) kw_record_put_number(record, "watched-since", since_us);
     kw_record_put(record, "watched", (struct kw_arg){names.data, names.len});
     kw_str_deinit(&names);
 }
@@ -306,6 +309,7 @@ void kw_client_state_attach(struct kw_session *session, int fd, struct kw_record
         cold->watch_slot = (int)(kw_record_number(record, "lost-watch") % KW_SLOT_COUNT);
         const struct kw_arg *names = kw_record_find(record, "watched");
         cold->watch_lost = true;
+        cold->watch_since_us = kw_record_number(record, "watched-since");
         cold->watched_may_exist = !names || !kw_record_find(record, "watched-missing");
         if (names)
             kw_str_append(&cold->watched, names->data, names->len);

@@ -378,6 +378,7 @@ void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd
 bool kw_cross_slot_record_watch(struct kw_session *session, const struct kw_arg *argv, size_t argc,
                                 const struct kw_plan *plan) {
     const struct kw_pipeline *pipeline = &session->pipeline;
+    if (!kw_watch_is_open(pipeline)) kw_session_cold(session)->pipeline.watch_since_us = kw_clock_us();
     if (plan->cross_slot || kw_watch_spans_slots(pipeline) ||
         (kw_watch_is_active(pipeline) && kw_watch_slot(pipeline) != plan->slot))
         return true;

@@ -10,6 +10,7 @@
 #include "cluster/slot.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/upstream/creation_check.h"
 #include "proxy/upstream/family_check.h"
 #include "proxy/upstream/link.h"
 
@@ -34,6 +35,7 @@ struct key {
     bool is_new;       /* the client's WATCH has not returned yet, so no change counts */
     bool is_unchecked; /* EXISTS has not succeeded since the last WATCH */
     bool was_missing;  /* when the client watched it */
+    bool is_unproven;  /* it is watched again, but may have been created and deleted before that */
 };
 
 struct kw_watch_set {
@@ -44,7 +46,9 @@ struct kw_watch_set {
     uv_timer_t *timer;             /* owned; only while a callback is pending */
     kw_watch_set_fn *fn;
     void *ctx;
-    uint64_t start_us; /* of the request that waits for the watches */
+    uint64_t start_us;               /* of the request that waits for the watches */
+    uint64_t since_us;               /* of the client's first WATCH; set only for a renewal */
+    struct kw_creation_check *proof; /* owned; for the unproven keys; NULL: not started */
     enum { IDLE, ESTABLISHING, RENEWING, VALIDATING } activity;
     unsigned pending; /* replies */
     int resp;
@@ -260,7 +264,7 @@ bool kw_watch_set_append_names(const struct kw_watch_set *set, struct kw_str *ou
 
 bool kw_watch_set_has_changed(const struct kw_watch_set *set) {
     for (const struct key *key = set->keys; key; key = key->next) {
-        if (is_lost(key)) return true;
+        if (is_lost(key) || key->is_unproven) return true;
     }
     return set->has_conflict;
 }
@@ -295,21 +299,32 @@ static void watch_and_check(struct key *key) {
         kw_str_clear(&text);
     }
     key->is_unchecked = true;
+    key->is_unproven = !key->is_new;
     send_watch(key, NULL);
     kw_resp_command(&text, "EXISTS %.*s", KW_ARG(name_of(key)));
     (void)send_command(key->set, key->member, &text, &key->exists_call);
     kw_str_deinit(&text);
 }
 
+static void drop_proof(struct kw_watch_set *set) {
+    kw_creation_check_free(set->proof);
+    set->proof = NULL;
+}
+
 static void send_watches(struct kw_watch_set *set) {
     KW_ASSERT(set->pending == 0);
-    set->pending++; /* a failure to send can deliver replies */
+    drop_proof(set); /* it would not cover the time until the new watches begin */
+    set->pending++;  /* a failure to send can deliver replies */
     if (set->is_spent) drop_members(set);
     for (struct key *key = set->keys; key; key = key->next) {
         if (needs_watch(key)) watch_and_check(key);
     }
     set->pending--;
     settle(set);
+}
+
+static bool may_continue(const struct kw_watch_set *set) {
+    return kw_watch_set_may_renew(set) && !kw_watch_set_is_overdue(set->worker, set->start_us);
 }
 
 static bool should_retry(const struct kw_watch_set *set) {
@@ -320,7 +335,38 @@ static bool should_retry(const struct kw_watch_set *set) {
         if (key->is_new && node && kw_link_login_refusal(node, true)) return false;
         is_incomplete = true;
     }
-    return is_incomplete && kw_watch_set_may_renew(set) && !kw_watch_set_is_overdue(set->worker, set->start_us);
+    return is_incomplete && may_continue(set);
+}
+
+static bool needs_proof(const struct kw_watch_set *set) {
+    for (const struct key *key = set->keys; key; key = key->next) {
+        if (key->is_unproven) return may_continue(set);
+    }
+    return false;
+}
+
+static void start_proof(struct kw_watch_set *set) {
+    struct kw_str names = {0};
+    size_t count = 0;
+    for (const struct key *key = set->keys; key; key = key->next) {
+        if (!key->is_unproven) continue;
+        kw_str_resp_bulk(&names, name_of(key).data, key->name.len);
+        count++;
+    }
+    set->proof = kw_creation_check_new(set->worker, &names, count, set->since_us);
+    kw_str_deinit(&names);
+}
+
+static void poll_proof(struct kw_watch_set *set) {
+    switch (kw_creation_check_verdict(set->proof)) {
+    case KW_CREATION_PENDING: return;
+    case KW_CREATION_NONE:
+        for (struct key *key = set->keys; key; key = key->next) key->is_unproven = false;
+        break;
+    case KW_CREATION_POSSIBLE: set->has_conflict = true; break;
+    case KW_CREATION_UNAVAILABLE: kw_server_refresh_topology(set->worker->server); break;
+    }
+    drop_proof(set);
 }
 
 static void free_timer(uv_handle_t *timer) {
@@ -340,6 +386,7 @@ static void finish(struct kw_watch_set *set) {
     bool unchanged = !set->freed && (set->activity == VALIDATING ? is_confirmed : !kw_watch_set_has_changed(set));
     if (set->timer) uv_close((uv_handle_t *)set->timer, free_timer);
     set->timer = NULL;
+    drop_proof(set);
     set->fn = NULL;
     set->activity = IDLE;
     if (set->freed) {
@@ -356,10 +403,15 @@ static void finish(struct kw_watch_set *set) {
 static void on_timer(uv_timer_t *timer) {
     struct kw_watch_set *set = timer->data;
     kw_worker_wake(set->worker); /* the loop would otherwise wait for I/O first */
-    if (should_retry(set))
+    if (set->proof) poll_proof(set);
+    if (should_retry(set)) {
         send_watches(set);
-    else
+    } else if (needs_proof(set)) {
+        if (!set->proof) start_proof(set);
+        settle(set);
+    } else {
         finish(set);
+    }
 }
 
 static void start_timer(struct kw_watch_set *set, uint64_t delay_ms) {
@@ -375,7 +427,10 @@ static void start_timer(struct kw_watch_set *set, uint64_t delay_ms) {
 static void settle(struct kw_watch_set *set) {
     if (set->pending > 0 || (set->activity == IDLE && !set->freed)) return;
     bool backs_off = !set->freed && (set->activity == RENEWING || (set->activity == ESTABLISHING && should_retry(set)));
-    if (backs_off) {
+    bool is_proof_next = backs_off && !set->proof && !should_retry(set) && needs_proof(set);
+    if (is_proof_next) {
+        start_timer(set, 0);
+    } else if (backs_off) {
         uint64_t delay_ms = 1 + (kw_worker_now_us(set->worker) - set->start_us) / 1000 / 16;
         start_timer(set, delay_ms < BACKOFF_MAX_MS ? delay_ms : BACKOFF_MAX_MS);
     } else {
@@ -396,9 +451,11 @@ void kw_watch_set_establish(struct kw_watch_set *set, uint64_t start_us, kw_watc
     send_watches(set);
 }
 
-void kw_watch_set_renew(struct kw_watch_set *set, uint64_t start_us, kw_watch_set_fn *fn, void *ctx) {
+void kw_watch_set_renew(struct kw_watch_set *set, uint64_t since_us, uint64_t start_us, kw_watch_set_fn *fn,
+                        void *ctx) {
     set_callback(set, fn, ctx);
     set->activity = RENEWING;
+    set->since_us = since_us;
     set->start_us = start_us;
     start_timer(set, 0);
 }

@@ -50,10 +50,11 @@ void kw_watch_set_establish(struct kw_watch_set *set, uint64_t start_us, kw_watc
 bool kw_watch_set_may_renew(const struct kw_watch_set *set);
 
 /*
- * Like kw_watch_set_establish(), for the keys whose watch is lost. They count as unchanged if they are still missing.
+ * Like kw_watch_set_establish(), for the keys whose watch is lost. They count as unchanged if they are still missing,
+ * and the nodes prove that they were not created after `since_us`.
  * Sends nothing before it returns. `fn` is called after a backoff, and may send if `unchanged` is true.
  */
-void kw_watch_set_renew(struct kw_watch_set *set, uint64_t start_us, kw_watch_set_fn *fn, void *ctx);
+void kw_watch_set_renew(struct kw_watch_set *set, uint64_t since_us, uint64_t start_us, kw_watch_set_fn *fn, void *ctx);
 
 /* Checks whether any key has changed, with an empty transaction on each link. That ends the watching. */
 void kw_watch_set_validate(struct kw_watch_set *set, kw_watch_set_fn *fn, void *ctx);

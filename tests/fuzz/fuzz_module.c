@@ -41,7 +41,7 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-enum { CLIENTS = 4, SCRIPT_CLIENT = CLIENTS, MAX_ARGS = 40, MAX_KEYS = 8, MAX_COMMANDS = 32, MAX_EVENTS = 32 };
+enum { CLIENTS = 4, SCRIPT_CLIENT = CLIENTS, MAX_ARGS = 40, MAX_KEYS = 8, MAX_COMMANDS = 48, MAX_EVENTS = 32 };
 enum { MAX_REPLIES = 8 };
 
 struct rm_context {
@@ -74,8 +74,8 @@ static struct {
     } commands[MAX_COMMANDS];
     int command_count;
     rm_filter_fn *filter;
-    rm_key_event_fn *on_key[3];
-    int key_types[3], subscribers;
+    rm_key_event_fn *on_key[4];
+    int key_types[4], subscribers;
     rm_event_fn *on_event[MAX_EVENTS];
     rm_key keys[MAX_KEYS];
     void *clients[CLIENTS + 1]; /* the module's first dictionary */

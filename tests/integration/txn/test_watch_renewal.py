@@ -1,4 +1,4 @@
-"""Planned events between WATCH and EXEC. If the watched keys are still missing, the transaction runs exactly once."""
+"""Planned events between WATCH and EXEC. If the watched keys were missing throughout, the transaction runs exactly once."""
 
 import itertools
 
@@ -26,11 +26,17 @@ class Renewal(MovesTest):
                 done = self.cli("reshard", "--only", only, "--from", source.addr, "--to", target.addr)
                 self.assertEqual(done.returncode, 0, done.stdout)
 
+    def create_and_delete(self, database, key):
+        self.assertEqual(self.c.pipeline([("SELECT", database), ("SET", key, 0), ("DEL", key), ("SELECT", 0)])[2], 1)
+
     def check(self, event, names, databases=(0, 1, 2)):
-        """Opens a transaction of each shape before the event, and executes it afterward. `names` are three key prefixes."""
+        """Opens a transaction of each shape before the event, and executes it afterward. `names` are three key prefixes.
+
+        The changes "early" and "late" create the watched key and delete it again, before or after the event.
+        """
         shapes = [([0], [0]), ([0], [0, 1]), ([0], [1]), ([0], []), ([0, 1, 2], [0]), ([1, 0], [1, 2])]  # watched, written
         cases = []
-        for n, (database, (watched, written), change) in enumerate(itertools.product(databases, shapes, (None, "SET", "DEL"))):
+        for n, (database, (watched, written), change) in enumerate(itertools.product(databases, shapes, (None, "SET", "DEL", "early", "late"))):
             keys, c = [name + str(n) for name in names], self.connect(0)
             c.pipeline([("HELLO", 2 + n % 2), ("SELECT", database), ("DEL", *keys)] + [("SET", keys[0], 0)] * (change == "DEL"))
             self.assertEqual({c("WATCH", keys[i]) for i in watched}, {b"OK"})
@@ -41,9 +47,13 @@ class Renewal(MovesTest):
             c.pipeline(commands[:queued])
             expected = None if change else [1] * len(written) + [b"OK"] * (n % 4 == 0)
             cases.append((c, database, keys[0], change, commands[queued:], [keys[i] for i in written], expected))
+            if change == "early":
+                self.create_and_delete(database, keys[0])
         event()
         for c, database, watched, change, commands, written, expected in cases:
-            if change:
+            if change == "late":
+                self.create_and_delete(database, watched)
+            elif change in ("SET", "DEL"):
                 self.c.pipeline([("SELECT", database), ("SET", watched, 0) if change == "SET" else ("DEL", watched), ("SELECT", 0)])
             replies = c.pipeline(commands + [("INCR", key) for key in written])[len(commands) - 1 :]
             self.assertEqual(replies, [expected] + [1 if change else 2] * len(written), (database, watched, change, commands))
@@ -111,6 +121,37 @@ class Renewal(MovesTest):
         self.c.pipeline([("SET", kept + "2", 1), ("DEL", kept + "2")])
         self.fail_over(0)
         self.assertEqual([c.pipeline(multi(("INCR", lost)))[-1] for c in (touched, existing)], [None, [1]])
+
+    def test_every_kind_of_creation_counts(self):
+        key, other, _ = self.tagged()
+        histories = [
+            lambda k: [("RPUSH", k, 1), ("LPOP", k)],
+            lambda k: [("SET", k, 1, "PX", 1)],
+            lambda k: [("SET", other, 1), ("RENAME", other, k), ("RENAME", k, other)],
+            lambda k: multi(("HSET", k, 1, 1), ("INCR", other), ("DEL", k)),
+            lambda k: [("EVAL", "for _, c in ipairs{'INCR', 'DEL'} do redis.call(c, KEYS[1]) redis.call(c, KEYS[2]) end", 2, k, other)],
+            lambda k: [("SADD", k, 1), ("FLUSHALL",)],
+        ]
+        clients = [self.connect(0) for _ in histories]
+        for n, (c, history) in enumerate(zip(clients, histories)):
+            c.ok("WATCH", key + str(n))
+            for command in history(key + str(n)):
+                self.c.ok(*command)
+        self.fail_over(0)
+        self.assertEqual([c.pipeline(multi(("INCR", key)))[-1] for c in clients], [None] * len(clients))
+
+    def test_a_creation_counts_after_the_log_has_lost_it(self):
+        key = self.tagged()[0]
+        node, c = self.cluster.primary_of(0), self.connect(0)
+        churn = ("EVAL", "for i = 1, 10000 do redis.call('INCR', KEYS[1]) redis.call('DEL', KEYS[1]) end", 1, key + "2")
+        for commands in [churn] * 53, [("DEBUG", "RELOAD")]:
+            c.ok("WATCH", key)
+            self.create_and_delete(0, key)
+            for command in commands:
+                node(*command)
+            node("CLIENT", "KILL", "USER", "keyway-client")
+            self.assertEqual(c("EXISTS", key), 0)
+            self.assertIsNone(c.pipeline(multi(("INCR", key)))[-1])
 
     def test_monitor_shows_a_renewed_transaction_once(self):
         key, other, _ = self.tagged()
