@@ -19,6 +19,14 @@ uint64_t kw_clock_us(void) {
     return KW_CLOCK_START_US + read_us(CLOCK_MONOTONIC);
 }
 
+uint64_t kw_clock_running_us(struct kw_running_clock *clock) {
+    enum { STEP_MAX_US = 250 * 1000 };
+    uint64_t now_us = kw_clock_us(), step_us = now_us - clock->read_us;
+    if (clock->read_us && step_us > STEP_MAX_US) clock->paused_us += step_us - STEP_MAX_US;
+    clock->read_us = now_us;
+    return now_us - clock->paused_us;
+}
+
 uint64_t kw_clock_ms(void) {
     return kw_clock_us() / 1000U;
 }

@@ -34,6 +34,18 @@ uint64_t kw_clock_loop_ms(const struct uv_loop_s *loop);
 /* Returns a monotonic time that also advances while the host is suspended. Do not compare it with kw_clock_ms(). */
 uint64_t kw_clock_with_suspend_ms(void);
 
+/* Measures a peer's silence without the pauses of this thread or its host. Zero-initialize it. Not thread-safe. */
+struct kw_running_clock {
+    uint64_t read_us;   /* kw_clock_us() at the last reading */
+    uint64_t paused_us; /* in total */
+};
+
+/*
+ * Returns kw_clock_us() minus the pauses since the first call. The time between two calls counts as 250 ms at most, so
+ * call it from a faster timer.
+ */
+uint64_t kw_clock_running_us(struct kw_running_clock *clock);
+
 /* Initializes a condition variable for kw_clock_cond_wait(). */
 void kw_clock_cond_init(pthread_cond_t *cond);
 

@@ -60,7 +60,8 @@ struct kw_restart {
     uv_signal_t signal;
     uv_timer_t poll;
     enum state state;
-    uint64_t deadline_us; /* of STARTING or COMMITTING */
+    struct kw_running_clock clock; /* a pause of this process is not the fault of the new one */
+    uint64_t deadline_us;          /* of STARTING or COMMITTING, on that clock */
     struct requester requester;
     struct successor successor;
     struct kw_str sent_settings; /* SETTING messages, in RESP */
@@ -287,8 +288,7 @@ static void begin_moving(struct kw_restart *restart, size_t new_workers) {
     int *fds = kw_calloc(count, sizeof(*fds));
     if (open_transfers(restart, fds, count)) {
         move(restart, MOVING);
-        handover->impatient_us = kw_clock_us() + timeout_us(restart) / 2;
-        handover->deadline_us = kw_clock_us() + timeout_us(restart);
+        handover->timeout_us = timeout_us(restart);
         handover->stall_us = timeout_us(restart) < STALL_US ? timeout_us(restart) : STALL_US;
         for (size_t i = 0; i < workers; i++) {
             size_t first = i * count / workers, end = (i + 1) * count / workers;
@@ -360,7 +360,8 @@ static void on_poll(uv_timer_t *timer) {
     struct kw_restart *restart = timer->data;
     const struct kw_client_transfer *handover = &restart->handover;
     unsigned workers = restart->server->worker_count;
-    bool overdue = kw_clock_us() >= restart->deadline_us, settled = handover->settled == workers;
+    bool overdue = kw_clock_running_us(&restart->clock) >= restart->deadline_us;
+    bool settled = handover->settled == workers;
     if (restart->state == STARTING && overdue) {
         abort_restart(restart, SIGKILL,
                       "The new process was not ready within 'hot-restart-timeout' (%s). The old process keeps serving.",
@@ -370,7 +371,7 @@ static void on_poll(uv_timer_t *timer) {
                       "The new process stopped responding during the handover. The old process keeps serving.");
     } else if (restart->state == MOVING && settled) {
         move(restart, COMMITTING);
-        restart->deadline_us = kw_clock_us() + handover->stall_us;
+        restart->deadline_us = kw_clock_running_us(&restart->clock) + handover->stall_us;
         restart->hooks.send_connections(restart->hooks.ctx, restart->successor.control);
         kw_channel_command(restart->successor.control, -1, "COMMIT");
     } else if (restart->state == ABORTING && handover->finished == workers) {
@@ -479,7 +480,7 @@ static void begin(struct kw_restart *restart, struct requester requester) {
     move(restart, STARTING);
     restart->requester = requester;
     restart->handover = (struct kw_client_transfer){0};
-    restart->deadline_us = kw_clock_us() + timeout_us(restart);
+    restart->deadline_us = kw_clock_running_us(&restart->clock) + timeout_us(restart);
     uv_timer_start(&restart->poll, on_poll, POLL_MS, POLL_MS);
     int err = launch(restart);
     if (err) {

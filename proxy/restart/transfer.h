@@ -11,11 +11,11 @@
 
 struct kw_worker;
 
-/* Shared by the old process's main thread and its workers. Times are monotonic. */
+/* Shared by the old process's main thread and its workers. */
 struct kw_client_transfer {
-    uint64_t impatient_us; /* from then on, a WATCH or a wait for a lock no longer delays its client */
-    uint64_t deadline_us;  /* clients that have not moved by then stay */
-    uint64_t stall_us;     /* a duration: the longest wait for an acknowledgment */
+    /* Clients that have not moved after this long stay. After half of it, a WATCH or a lock no longer delays them. */
+    uint64_t timeout_us;
+    uint64_t stall_us;     /* the longest wait for an acknowledgment */
     _Atomic bool canceled; /* set by the main thread: move no more clients */
     /* Set by the workers. */
     _Atomic unsigned settled;  /* workers that have moved every client that could move at once */

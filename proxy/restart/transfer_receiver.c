@@ -26,10 +26,11 @@ struct batch {
 struct kw_transfer_receiver {
     LIST_ENTRY(kw_transfer_receiver) entry;
     struct kw_worker *worker;
-    struct kw_channel *channel; /* owned; NULL once closed */
-    uv_timer_t timer;           /* runs while there are batches */
-    LIST_HEAD(, batch) batches; /* owned */
-    struct batch *open;         /* between CUT and UNCUT, otherwise NULL */
+    struct kw_channel *channel;    /* owned; NULL once closed */
+    uv_timer_t timer;              /* runs while there are batches */
+    struct kw_running_clock clock; /* for their deadlines */
+    LIST_HEAD(, batch) batches;    /* owned */
+    struct batch *open;            /* between CUT and UNCUT, otherwise NULL */
 };
 
 static void batch_free(struct batch *batch) {
@@ -48,7 +49,7 @@ static void free_if_done(struct kw_transfer_receiver *receiver) {
 
 static void on_step(uv_timer_t *timer) {
     struct kw_transfer_receiver *receiver = timer->data;
-    uint64_t now_us = kw_worker_now_us(receiver->worker);
+    uint64_t now_us = kw_clock_running_us(&receiver->clock);
     for (struct batch *batch = LIST_FIRST(&receiver->batches), *next; batch; batch = next) {
         next = LIST_NEXT(batch, entry);
         if (batch != receiver->open) {
@@ -68,7 +69,7 @@ static void end_batch(struct kw_transfer_receiver *receiver) {
     struct batch *batch = receiver->open;
     if (!batch) return;
     receiver->open = NULL;
-    batch->deadline_us = kw_worker_now_us(receiver->worker) + kw_request_timeout_us(receiver->worker);
+    batch->deadline_us = kw_clock_running_us(&receiver->clock) + kw_request_timeout_us(receiver->worker);
     for (struct kw_session *session = kw_pubsub_cut_next(batch->cut, NULL), *next; session; session = next) {
         next = kw_pubsub_cut_next(batch->cut, session);
         if (kw_stream_fd(&session->stream) < 0) kw_session_close(session);

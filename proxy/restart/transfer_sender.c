@@ -54,8 +54,10 @@ struct kw_transfer_sender {
     struct kw_client_transfer *handover; /* borrowed */
     uv_timer_t timer;
     unsigned steps;
-    uint64_t marked_us;   /* when a session was last marked */
-    uint64_t deadline_us; /* the handover's, or later while clients wait for cross-slot transactions */
+    struct kw_running_clock clock; /* for all times in this file, so that a pause does not end the handover */
+    uint64_t impatient_us;         /* from then on, a WATCH or a wait for a lock no longer delays its client */
+    uint64_t marked_us;            /* when a session was last marked */
+    uint64_t deadline_us;          /* the handover's, or later while clients wait for cross-slot transactions */
     size_t unacked;
     bool settled;
     uint64_t ended_us; /* when END was sent; 0: not yet */
@@ -82,7 +84,7 @@ static bool send_client(struct transfer *transfer, struct kw_session *session) {
     kw_client_state_save(session, &parcel->record);
     kw_client_state_save_connection(session, &parcel->record);
     kw_session_close(session);
-    if (STAILQ_EMPTY(&transfer->unacked)) transfer->waiting_us = kw_worker_now_us(transfer->sender->worker);
+    if (STAILQ_EMPTY(&transfer->unacked)) transfer->waiting_us = kw_clock_running_us(&transfer->sender->clock);
     STAILQ_INSERT_TAIL(&transfer->unacked, parcel, entry);
     transfer->sender->unacked++;
     kw_channel_record(transfer->channel, fd, parcel->subscribed ? "ATTACH" : "CLIENT", &parcel->record);
@@ -113,7 +115,7 @@ static void batch_add(struct kw_transfer_sender *sender, struct kw_session *sess
     if (!sender->batch.cut) {
         sender->batch.id = kw_random_u64();
         sender->batch.cut = kw_pubsub_cut_new(sender->worker, KW_CUT_SENDER, sender->batch.id);
-        sender->batch.deadline_us = kw_worker_now_us(sender->worker) + kw_request_timeout_us(sender->worker);
+        sender->batch.deadline_us = kw_clock_running_us(&sender->clock) + kw_request_timeout_us(sender->worker);
     }
     kw_pubsub_cut_add(sender->batch.cut, session);
 }
@@ -159,7 +161,7 @@ static void batch_step(struct kw_transfer_sender *sender) {
             if (unchanged) send_client(sender->batch.transfer, session);
         }
         batch_end(sender, true);
-    } else if (kw_worker_now_us(sender->worker) >= sender->batch.deadline_us) {
+    } else if (kw_clock_running_us(&sender->clock) >= sender->batch.deadline_us) {
         batch_end(sender,
                   kw_pubsub_cut_has_begun(cut)); /* otherwise nothing was missed, and a later batch tries again */
     } else if (!sender->batch.transfer && kw_pubsub_cut_prepare(cut)) {
@@ -178,9 +180,9 @@ static bool awaits_transaction(const struct kw_session *session) {
 
 /* Marks and sends sessions. Returns true if none that can move is left. */
 static bool move_sessions(struct kw_transfer_sender *sender) {
-    uint64_t now_us = kw_worker_now_us(sender->worker);
+    uint64_t now_us = kw_clock_running_us(&sender->clock);
     struct kw_settle_options options = {.repeat_unblock = ++sender->steps % UNBLOCK_STEPS == 0,
-                                        .impatient = now_us >= sender->handover->impatient_us};
+                                        .impatient = now_us >= sender->impatient_us};
     unsigned marks = sender->unacked < UNACKED_MAX ? MARKS_PER_STEP : 0;
     bool batch_is_open = sender->batch.cut != NULL, done = true;
     for (struct kw_session *session = sender->worker->sessions, *next; session; session = next) {
@@ -211,7 +213,7 @@ static bool move_sessions(struct kw_transfer_sender *sender) {
  * record. */
 static void end_transfers(struct kw_transfer_sender *sender) {
     if (sender->ended_us) return;
-    sender->ended_us = kw_worker_now_us(sender->worker);
+    sender->ended_us = kw_clock_running_us(&sender->clock);
     if (sender->batch.cut) batch_end(sender, kw_pubsub_cut_has_begun(sender->batch.cut));
     for (struct kw_session *session = sender->worker->sessions; session; session = session->next) {
         if (session->departing) kw_session_set_departing(session, false);
@@ -253,14 +255,14 @@ static void step_sending(struct kw_transfer_sender *sender, uint64_t now_us) {
     bool done = now_us >= sender->deadline_us || (move_sessions(sender) && LIST_EMPTY(&worker->restart.receivers));
     if (sender->batch.cut) batch_step(sender);
     if (sender->batch.cut || sender->unacked) return;
-    if (done || now_us - sender->marked_us >= SETTLE_US) mark_settled(sender);
+    if (done || now_us >= sender->marked_us + SETTLE_US) mark_settled(sender);
     if (done) end_transfers(sender);
 }
 
 static void on_step(uv_timer_t *timer) {
     struct kw_transfer_sender *sender = timer->data;
     struct kw_worker *worker = sender->worker;
-    uint64_t now_us = kw_worker_now_us(worker), stall_us = sender->handover->stall_us;
+    uint64_t now_us = kw_clock_running_us(&sender->clock), stall_us = sender->handover->stall_us;
     bool any_open = false;
     KW_ASSERT(worker->restart.sender == sender);
     if (!sender->ended_us) step_sending(sender, now_us);
@@ -272,7 +274,7 @@ static void on_step(uv_timer_t *timer) {
         any_open |= transfer->channel != NULL;
 
         /* A new process that is only slow must not be killed, because its clients would lose their connections. */
-        bool is_stalled = !STAILQ_EMPTY(&transfer->unacked) && now_us - transfer->waiting_us >= stall_us;
+        bool is_stalled = !STAILQ_EMPTY(&transfer->unacked) && now_us >= transfer->waiting_us + stall_us;
         if (is_stalled) sender->handover->broken = true;
     }
     if (sender->settled) uv_timer_set_repeat(timer, SLOW_STEP_MS);
@@ -284,7 +286,7 @@ static void on_message(void *ctx, struct kw_channel_message *message) {
     struct transfer *transfer = ctx;
     if (!kw_arg_equals(message->argv[0], "ACK") || STAILQ_EMPTY(&transfer->unacked)) return;
     pop_parcel(transfer, false);
-    transfer->waiting_us = kw_worker_now_us(transfer->sender->worker);
+    transfer->waiting_us = kw_clock_running_us(&transfer->sender->clock);
     transfer->sender->handover->moved++;
 }
 
@@ -303,7 +305,9 @@ static void start(struct kw_worker *worker, void *ctx) {
         struct transfer *transfer = &sender->transfers[i];
         kw_channel_start(transfer->channel, &worker->loop, &ops, transfer);
     }
-    sender->marked_us = kw_worker_now_us(worker);
+    sender->marked_us = kw_clock_running_us(&sender->clock);
+    sender->impatient_us = sender->marked_us + sender->handover->timeout_us / 2;
+    sender->deadline_us = sender->marked_us + sender->handover->timeout_us;
     uv_timer_init(&worker->loop, &sender->timer);
     sender->timer.data = sender;
     uv_timer_start(&sender->timer, on_step, STEP_MS, STEP_MS);
@@ -313,8 +317,7 @@ void kw_transfer_sender_start(struct kw_worker *worker, struct kw_client_transfe
                               size_t count) {
     KW_ASSERT(count > 0);
     struct kw_transfer_sender *sender = kw_calloc(1, sizeof(*sender) + count * sizeof(sender->transfers[0]));
-    *sender = (struct kw_transfer_sender){
-        .worker = worker, .handover = handover, .deadline_us = handover->deadline_us, .transfer_count = count};
+    *sender = (struct kw_transfer_sender){.worker = worker, .handover = handover, .transfer_count = count};
     for (size_t i = 0; i < count; i++) {
         sender->transfers[i] = (struct transfer){.sender = sender, .channel = kw_channel_new(fds[i])};
         STAILQ_INIT(&sender->transfers[i].unacked);

@@ -643,6 +643,17 @@ class Failures(RestartTest):
         self.install(FAKE)
         self.assertFails("The new process exited", "already taken over: 28")
 
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_pause_of_the_old_process_does_not_count_against_the_new_one(self):
+        self.start({"workers": 1, "hot-restart-timeout": 5})
+        for client in [self.client() for _ in range(2)]:
+            client.ok("PING")
+        for name in ("slow", "pause"):
+            open(os.path.join(os.path.dirname(self.link), name), "w").close()
+        self.install(FAKE)
+        self.assertFails("The new process exited", "already taken over: 2")
+
     def test_configuration_from_a_pipe(self):
         port = free_port()
         reader, writer = os.pipe()
