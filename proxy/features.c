@@ -27,6 +27,7 @@
 #include "proxy/txn/handover.h"
 #include "proxy/txn/pipeline.h"
 #include "proxy/txn/scheduler.h"
+#include "proxy/txn/wait.h"
 
 /* FENCED has a LOCAL row so that it is not sent to a node. It may have to wait, so a stage runs it. */
 #define kw_no_handler NULL
@@ -120,6 +121,7 @@ const struct kw_features kw_features = {
     .check_token = kw_token_gate_check_reply,
     .unwrap_fenced = kw_token_gate_unwrap_reply,
     .resume_script = kw_cross_slot_resume_script,
+    .resume_wait = kw_txn_wait_parser_resume,
     .tracking_reply = kw_tracking_reads_on_reply,
     .script_reply = kw_scripting_rewrite_reply,
 

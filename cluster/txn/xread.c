@@ -9,7 +9,7 @@
 #include "cluster/catalog/command.h"
 #include "cluster/txn/txn.h"
 
-/* Reading after this ID returns nothing, but still checks that the group exists. */
+/* Reading after this ID returns nothing, but still gets the command's errors. */
 static const char max_id[] = "18446744073709551615-0";
 static const char one_pair[] = "%1\r\n";
 
@@ -18,12 +18,15 @@ struct stream {
     struct kw_str reply_data; /* an error, or entries */
     bool checked;
     bool has_valid_id; /* otherwise, the first round lets the node reject it */
+    bool lacks_group;  /* XPENDING has failed, so the read itself must get the error */
 };
 
 struct kw_xread {
     struct kw_str head; /* the arguments up to STREAMS in RESP, without BLOCK */
     size_t head_count, count;
+    struct kw_str group_name;
     bool group, checked, claims;
+    bool has_blocked;
     struct stream each[];
 };
 
@@ -60,6 +63,7 @@ struct kw_xread *kw_xread_new(const struct kw_arg *argv, size_t argc, size_t cou
     streams->group = kw_arg_is(&argv[0], "xreadgroup");
     for (size_t at = 0, next = 1; at < keys && !error->len; at = next, next = next_option(argv, at)) {
         streams->claims |= kw_arg_is(&argv[at], "claim");
+        if (kw_arg_is(&argv[at], "group")) kw_str_set(&streams->group_name, argv[at + 1].data, argv[at + 1].len);
         if (!kw_arg_is(&argv[at], "block")) {
             for (; at < next && at < keys; at++, streams->head_count++) {
                 kw_str_resp_bulk(&streams->head, argv[at].data, argv[at].len);
@@ -88,6 +92,7 @@ void kw_xread_free(struct kw_xread *streams) {
         kw_str_deinit(&streams->each[i].reply_data);
     }
     kw_str_deinit(&streams->head);
+    kw_str_deinit(&streams->group_name);
     kw_free(streams);
 }
 
@@ -97,6 +102,15 @@ struct kw_arg kw_xread_id(const struct kw_xread *streams, size_t nth) {
 
 static bool wants_last(const struct kw_xread *streams, const struct stream *stream) {
     return !streams->group && stream->id.len == 1 && stream->id.data[0] == '$';
+}
+
+/* Even a read that delivers nothing can create its consumer, so none may succeed until every stream has the group. */
+static bool probes_group(const struct kw_xread *streams, const struct stream *stream) {
+    return streams->group && !streams->checked && stream->has_valid_id && !stream->lacks_group;
+}
+
+void kw_xread_set_blocked(struct kw_xread *streams) {
+    streams->has_blocked = true;
 }
 
 bool kw_xread_claims(const struct kw_xread *streams) {
@@ -111,6 +125,10 @@ void kw_xread_query(const struct kw_xread *streams, size_t nth, struct kw_str *o
     const struct stream *stream = &streams->each[nth];
     if (wants_last(streams, stream)) {
         kw_resp_command(out, "XREVRANGE %.*s + - COUNT 1", KW_ARG(stream->key));
+        return;
+    }
+    if (probes_group(streams, stream)) {
+        kw_resp_command(out, "XPENDING %.*s %.*s - + 1", KW_ARG(stream->key), KW_ARG(streams->group_name));
         return;
     }
     kw_str_resp_array(out, streams->head_count + 2);
@@ -131,7 +149,15 @@ static void resolve_last_id(struct stream *stream, const char *reply_data, size_
 bool kw_xread_on_reply(struct kw_xread *streams, size_t nth, const char *reply_data, size_t len) {
     struct stream *stream = &streams->each[nth];
     if (!reply_data || kw_txn_outcome_is_transient_error(reply_data, len)) return false;
-    if (reply_data[0] == '-' || (streams->checked && strncmp(reply_data, one_pair, strlen(one_pair)) == 0)) {
+    if (reply_data[0] == '-' && probes_group(streams, stream)) {
+        stream->lacks_group = true;
+        stream->checked = false;
+        return true;
+    }
+    /* As in Redis, a key of another type does not wake a blocked XREAD. It counts as an empty stream. */
+    if (streams->has_blocked && !streams->group && kw_resp_is_error(reply_data, len, "WRONGTYPE")) {
+        if (wants_last(streams, stream)) kw_str_set(&stream->id, "0", 1);
+    } else if (reply_data[0] == '-' || (streams->checked && strncmp(reply_data, one_pair, strlen(one_pair)) == 0)) {
         kw_str_append(&stream->reply_data, reply_data, len);
     } else if (wants_last(streams, stream)) {
         resolve_last_id(stream, reply_data, len);
@@ -140,7 +166,18 @@ bool kw_xread_on_reply(struct kw_xread *streams, size_t nth, const char *reply_d
     return true;
 }
 
+static bool awaits_group_error(const struct kw_xread *streams) {
+    for (size_t i = 0; i < streams->count; i++) {
+        if (streams->each[i].lacks_group && !streams->each[i].checked) return true;
+    }
+    return false;
+}
+
 enum kw_xread_end kw_xread_end(struct kw_xread *streams, int resp, struct kw_str *reply) {
+    if (awaits_group_error(streams)) {
+        for (size_t i = 0; i < streams->count; i++) kw_str_clear(&streams->each[i].reply_data);
+        return KW_XREAD_AGAIN;
+    }
     const struct kw_str *error = NULL;
     size_t full = 0, checked = 0;
     bool in_doubt = false;

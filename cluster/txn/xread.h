@@ -1,6 +1,6 @@
 /*
  * XREAD and XREADGROUP with BLOCK on streams in several slots. Each round sends one query per stream to that stream's
- * shard, and merges the replies. The first round consumes nothing: it validates the command and resolves the ID `$`.
+ * shard, and merges the replies. The first round changes nothing: it validates the command and resolves the ID `$`.
  * Does no I/O. Not thread-safe.
  */
 #pragma once
@@ -30,6 +30,9 @@ bool kw_xread_round_writes(const struct kw_xread *streams);
 
 /* Returns true if the read also takes idle entries, which become available although no stream changes. */
 bool kw_xread_claims(const struct kw_xread *streams);
+
+/* Records that the client has blocked, after which XREAD ignores keys of other types. */
+void kw_xread_set_blocked(struct kw_xread *streams);
 
 /* Appends this round's command for the nth stream. */
 void kw_xread_query(const struct kw_xread *streams, size_t nth, struct kw_str *out);

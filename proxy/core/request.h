@@ -120,8 +120,9 @@ struct kw_request_lock {
     bool is_unchecked : 1; /* OK for its WATCH is a rejection, because the EXISTS before it has failed */
 };
 
-/* Who has sent CLIENT UNBLOCK for a request. */
+/* Whether a blocking command has waited already, and who has sent CLIENT UNBLOCK for it. */
 struct kw_request_unblock {
+    bool has_blocked : 1; /* on a node or in a wait queue, before it was last sent */
     bool by_proxy : 1;
     bool by_restart : 1; /* see request/unblock.h */
 };

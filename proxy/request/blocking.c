@@ -105,6 +105,7 @@ void kw_blocking_rewind(struct kw_worker *worker, struct kw_request *req, struct
 }
 
 void kw_blocking_prepare_retry(struct kw_request *req, uint64_t now_us, uint64_t timeout_us) {
+    req->unblock.has_blocked |= now_us - req->sent_us >= KW_BLOCKED_US;
     /* A command with a short timeout still completes within request-timeout. */
     if (req->until_us && req->until_us < req->start_us + timeout_us / 2) return;
     req->start_us += now_us - req->sent_us;

@@ -7,6 +7,9 @@
 #include "base/str.h"
 #include "proxy/core/request.h"
 
+/* A command without a reply for this long may be blocked. */
+enum { KW_BLOCKED_US = 100 * 1000 };
+
 /* Returns true if `req` may block until its own timeout. */
 bool kw_blocking_applies(const struct kw_request *req);
 

@@ -497,6 +497,16 @@ static bool expire_inflight(struct kw_link *link, struct kw_request *req) {
     return keep_link;
 }
 
+/*
+ * Returns true if a command is blocked on a node that is frozen or cut off, and has not been replaced. The first
+ * request-timeout leaves time for a slow command or a failover. The second is what the client would wait after a crash.
+ */
+static bool is_stranded(const struct kw_link *link, const struct kw_request *req, uint64_t now_us,
+                        uint64_t timeout_us) {
+    if (!kw_blocking_applies(req) || !link->node) return false;
+    return kw_rtt_probe_silence_us(link->node, now_us) >= 2 * timeout_us && now_us - req->start_us >= timeout_us;
+}
+
 /* Returns true if the reply is overdue. The timeout restarts after backpressure, which is not the node's fault. */
 static bool is_overdue(const struct kw_link *link, const struct kw_request *req, uint64_t now_us, uint64_t timeout_us) {
     if (req->flags & KW_REQF_REPLYING) return false;
@@ -504,7 +514,7 @@ static bool is_overdue(const struct kw_link *link, const struct kw_request *req,
     if (link->resumed_us && now_us - link->resumed_us < timeout_us) return false;
     /* Only the handshake can precede a blocking command, so at the head it has reached the node. */
     if (req->flags & KW_REQF_UNBOUNDED && (link->head == req || kw_wait_queue_awaits_turn(link)))
-        return kw_blocking_is_overdue(req, now_us, timeout_us);
+        return kw_blocking_is_overdue(req, now_us, timeout_us) || is_stranded(link, req, now_us, timeout_us);
     /* The timeout of a streamed request starts at its last byte. */
     if (req->flags & KW_REQF_STREAMED) return req->link_end != UINT64_MAX && now_us - req->sent_us >= timeout_us;
     /* Give a recent retry a grace period, so that the client gets the rejection instead of a timeout. */

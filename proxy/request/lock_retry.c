@@ -192,6 +192,7 @@ static uint64_t note_rejection(struct kw_link *link, struct kw_request *req, uin
 static uint64_t note_eviction(struct kw_request *req, uint64_t now_us) {
     req->start_us = now_us;
     req->lock.waits = 0;
+    req->unblock.has_blocked = true;
     return kw_key_locks_backoff_us(0);
 }
 

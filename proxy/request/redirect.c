@@ -235,6 +235,7 @@ bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char
         return true;
     }
     if (req->unblock.by_restart && park_interrupted(link, req, text, len)) return true;
+    if (req->unblock.has_blocked && kw_features.resume_wait(link, req, text, len)) return true;
     if (req->wrapped_script && kw_features.resume_script(req, text, len)) return true;
     if (kw_lock_retry_applies(link, req, text, len)) return kw_lock_retry_schedule(link, req, text, len);
     const struct error_rule *row = find_rule(text, len);

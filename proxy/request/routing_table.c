@@ -24,7 +24,12 @@ static void mark_node(struct kw_node *node, const struct kw_topo_node *from) {
     }
     /* Reset the backoff, so that a promoted or recovered node is contacted immediately. */
     if (node->serves_slots || from->reachable) node->connect_not_before_us = 0;
-    if (from->reachable) node->failures = 0;
+    if (from->reachable) {
+        node->failures = 0;
+        node->outage.unreachable_us = 0;
+    } else if (!node->outage.unreachable_us) {
+        node->outage.unreachable_us = kw_worker_now_us(node->worker);
+    }
     /* A failed node that the proxy can reach has just recovered or is partitioned from its peers. Let it reply. */
     bool failed = from->fenced || from->suspect || (from->failed && !from->reachable);
     /* A primary may resume and finish the requests in flight, so they wait until it has a successor. */

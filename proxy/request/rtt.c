@@ -46,6 +46,15 @@ void kw_rtt_extend_timeouts(struct kw_link *link, uint64_t now_us, uint64_t time
     }
 }
 
+/* Discovery alone is not enough, because it also fails on a node that only rejects its connection. */
+uint64_t kw_rtt_probe_silence_us(struct kw_node *node, uint64_t now_us) {
+    uint64_t since_us = node->outage.unreachable_us;
+    if (!since_us) return 0;
+    if (now_us >= node->rtt.next_ping_us) send_ping(node, now_us);
+    if (since_us < node->rtt.last_reply_us) since_us = node->rtt.last_reply_us;
+    return now_us > since_us ? now_us - since_us : 0;
+}
+
 bool kw_rtt_get(const struct kw_node *node, uint64_t *us) {
     const struct kw_rtt *rtt = &node->rtt;
     if (!rtt->last_reply_us || kw_worker_now_us(node->worker) - rtt->last_reply_us > STALE_US) return false;

@@ -12,5 +12,11 @@ void kw_rtt_tick(struct kw_worker *worker);
  */
 void kw_rtt_extend_timeouts(struct kw_link *link, uint64_t now_us, uint64_t timeout_us);
 
+/*
+ * Returns for how long the node has been unreachable, or 0. A blocked connection cannot tell that, because it is silent
+ * anyway. Call it at least once per second while the result matters, so that it can ping the node.
+ */
+uint64_t kw_rtt_probe_silence_us(struct kw_node *node, uint64_t now_us);
+
 /* Sets *us to the node's round-trip time. Returns false if it has not replied recently. */
 bool kw_rtt_get(const struct kw_node *node, uint64_t *us);

@@ -31,14 +31,14 @@
 #include "proxy/request/blocking.h"
 #include "proxy/request/blocking_order.h"
 #include "proxy/request/reply_queue.h"
+#include "proxy/request/rtt.h"
 #include "proxy/request/unblock.h"
 #include "proxy/upstream/link_internal.h"
 
 enum {
-    ADMITTED_MAX = 16,       /* also the most pops that a worker makes from a backlog in one round trip */
-    BLOCKED_US = 100 * 1000, /* a command without a reply for this long may be blocked */
-    TURN_US = 250 * 1000,    /* a command may wait this long for its turn, because canceling it costs a connection */
-    REJOIN_US = 500 * 1000,  /* between signs of life to the module, and after it has rejected a ticket */
+    ADMITTED_MAX = 16,      /* also the most pops that a worker makes from a backlog in one round trip */
+    TURN_US = 250 * 1000,   /* a command may wait this long for its turn, because canceling it costs a connection */
+    REJOIN_US = 500 * 1000, /* between signs of life to the module, and after it has rejected a ticket */
 };
 
 enum waiter_state { NEW, ASLEEP, ADMITTED, TAGGED, AWAITING_TURN, PASSED };
@@ -52,7 +52,7 @@ struct kw_waiter {
     bool has_joined;  /* queue->link holds its ticket */
     uint64_t ticket;
     uint64_t sent_us, turn_us; /* when it was last sent, and when it then got its turn, or 0 */
-    uint64_t overdue_us;       /* when it was first seen without a reply for BLOCKED_US, or 0 */
+    uint64_t overdue_us;       /* when it was first seen without a reply for KW_BLOCKED_US, or 0 */
 };
 
 struct queue {
@@ -250,6 +250,7 @@ static void admit_next(struct queue *queue) {
     struct kw_waiter *next = TAILQ_FIRST(&queue->asleep);
     if (next) {
         KW_ASSERT(next->state == ASLEEP);
+        next->req->unblock.has_blocked |= kw_wait_queue_is_blocked(next->req->pipeline);
         TAILQ_REMOVE(&queue->asleep, next, entry);
         add_admitted(queue, next);
         (void)has_moved_key(next->req);
@@ -409,14 +410,14 @@ static void tick_admitted(struct queue *queue, struct kw_waiter *waiter) {
     struct kw_request *req = waiter->req;
     uint64_t now = now_us(queue);
     if (req->state != KW_REQ_INFLIGHT || req->link->state != KW_LINK_READY) return;
-    queue->alive_us = now;
-    if (!waiter->overdue_us && now - waiter->sent_us >= BLOCKED_US) waiter->overdue_us = now;
+    if (kw_rtt_probe_silence_us(req->link->node, now) < kw_request_timeout_us(queue->worker)) queue->alive_us = now;
+    if (!waiter->overdue_us && now - waiter->sent_us >= KW_BLOCKED_US) waiter->overdue_us = now;
     if (waiter->overdue_us && waiter->overdue_us <= queue->checked_us && queue->blocked_us < queue->checked_us)
         queue->blocked_us = queue->checked_us;
     bool awaits_turn = kw_wait_queue_awaits_turn(req->link);
     if (awaits_turn && req->place) kw_blocking_order_leave(req);
     /* The node starts the command's timeout only at its turn. */
-    bool is_delayed = awaits_turn || waiter->turn_us > waiter->sent_us + BLOCKED_US;
+    bool is_delayed = awaits_turn || waiter->turn_us > waiter->sent_us + KW_BLOCKED_US;
     if (!is_delayed || now < req->until_us || now - waiter->sent_us < TURN_US) return;
     req->unblock.by_restart = true;
     kw_unblock_link(req->link, false);

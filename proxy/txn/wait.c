@@ -164,9 +164,15 @@ static void join_queues(struct wait *wait) {
     }
 }
 
-/* Moves are served one at a time once they have blocked, so that their elements keep their order. */
+/*
+ * Returns true if the waiter must not pop at the same time as the older clients, which want `ahead` elements. Its pop
+ * may reach the node first, so it must leave enough for them. Moves and batches are served one at a time once they have
+ * blocked, so that their elements keep their order.
+ */
 static bool must_yield(const struct wait *wait, uint64_t length, uint64_t ahead) {
-    return ahead >= (wait->queued && !wait->spec.has_numkeys ? 1 : length);
+    if (ahead == 0) return false;
+    bool keeps_order = wait->queued && (!wait->spec.has_numkeys || wait->spec.wanted > 1);
+    return keeps_order || ahead + wait->spec.wanted > length;
 }
 
 static void on_peeked(struct kw_internal_call *own, char *text, size_t len) {
@@ -366,7 +372,10 @@ static void pop(struct wait *wait) {
     size_t argc = 1 + spec->has_numkeys;
     char count[24], condition[40];
     size_t end = spec->has_numkeys ? wait->chosen + 1 : spec->key_count;
-    for (size_t i = wait->state == VERIFYING ? wait->chosen : 0; i < end; i++) argv[argc++] = spec->keys[i];
+    for (size_t i = wait->state == VERIFYING ? wait->chosen : 0; i < end; i++) {
+        bool has_other_type = i < wait->chosen && wait->sources[i].key->type != KW_TRACKED_NONE;
+        if (!has_other_type) argv[argc++] = spec->keys[i];
+    }
     argv[0] = (struct kw_arg){spec->name, strlen(spec->name)};
     if (spec->has_numkeys) argv[1] = (struct kw_arg){count, (size_t)snprintf(count, sizeof(count), "%zu", argc - 2)};
     for (size_t i = 0; i < spec->tail_count; i++) argv[argc++] = spec->tail[i];
@@ -516,6 +525,7 @@ static void drive_streams(struct wait *wait) {
     for (size_t i = 0; i < wait->spec.source_count; i++) has_changed |= wait->sources[i].key->sent > wait->since;
     if (!has_changed || now_us(wait) < wait->retry_us || poll_disconnected(wait)) return;
     require_new_answers(wait);
+    if (wait->tried) kw_xread_set_blocked(wait->spec.streams);
     wait->state = READING;
     wait->failed = false;
     for (size_t i = 0; i < wait->spec.source_count; i++) read_stream(wait, i);
@@ -698,6 +708,7 @@ void kw_txn_wait_start(struct kw_worker *worker, struct kw_request *client, cons
     }
     wait->scheduler = scheduler;
     wait->client = client;
+    wait->tried = client->unblock.has_blocked;
     wait->ticket = ++scheduler->waits->last_ticket;
     kw_args_add(&wait->args, spec->keys, spec->key_count);
     kw_args_add(&wait->args, spec->tail, spec->tail_count);

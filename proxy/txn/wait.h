@@ -12,6 +12,7 @@
 #include "base/str.h"
 
 struct kw_call;
+struct kw_link;
 struct kw_txn_scheduler;
 struct kw_request;
 struct kw_worker;
@@ -37,6 +38,12 @@ struct kw_txn_wait_spec {
 
 /* Starts a cross-slot command if it blocks (wait_parser.c). Otherwise, returns false. */
 bool kw_txn_wait_parser_try_start(const struct kw_call *call);
+
+/*
+ * A client stays blocked when its key gets another type, but a node rejects the same command with WRONGTYPE if the
+ * proxy sends it late or again. If `error` is such a reply on `link`, continues the wait here and returns true.
+ */
+bool kw_txn_wait_parser_resume(struct kw_link *link, struct kw_request *req, const char *error, size_t len);
 
 /* Completes `client`, which has KW_REQF_ASYNC and a frame, when there is data or on timeout. Copies `spec`. */
 void kw_txn_wait_start(struct kw_worker *worker, struct kw_request *client, const struct kw_txn_wait_spec *spec);

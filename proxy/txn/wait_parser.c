@@ -3,14 +3,22 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/resp/command.h"
+#include "base/resp/resp.h"
 #include "cluster/txn/xread.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/active_list.h"
 #include "proxy/request/async.h"
+#include "proxy/request/blocking.h"
+#include "proxy/request/blocking_order.h"
+#include "proxy/request/private_link.h"
 #include "proxy/request/reply_names.h"
+#include "proxy/request/wait_queue.h"
 #include "proxy/session/handler.h"
 #include "proxy/txn/wait.h"
 #include "proxy/upstream/key_locks.h"
+#include "proxy/upstream/link.h"
 
 static const struct form {
     const char *name, *nonblocking;
@@ -87,6 +95,23 @@ static void parse_stream_args(const struct kw_command *cmd, const struct kw_arg 
     spec->deadline_us = ms > 0 && ms < INT64_MAX / 1000 ? now_us + (uint64_t)ms * 1000 : UINT64_MAX;
 }
 
+/* Fills in `spec`, which may point to `where`, or appends an error. Returns false if a node must report the error. */
+static bool parse(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc, uint64_t now_us,
+                  struct kw_arg *where, struct kw_txn_wait_spec *spec, struct kw_str *error) {
+    const struct form *form = find_form(cmd);
+    if (form) {
+        const struct kw_arg *timeout = cmd->serving->timeout == KW_TIMEOUT_FIRST ? &argv[1] : &argv[argc - 1];
+        *where = kw_arg_of(form->where ? form->where : "");
+        if (!parse_pop_args(form, argv, argc, where, spec)) return false;
+        parse_timeout(timeout, now_us, &spec->deadline_us, error);
+    } else if (cmd->serving->timeout == KW_TIMEOUT_AFTER_BLOCK) {
+        parse_stream_args(cmd, argv, argc, now_us, spec, error);
+    } else {
+        kw_str_resp_error(error, "CROSSSLOT Cannot run '%s' across slots. Give the keys a common hash tag.", cmd->name);
+    }
+    return true;
+}
+
 bool kw_txn_wait_parser_try_start(const struct kw_call *call) {
     struct kw_session *session = call->session;
     const struct kw_command *cmd = call->cmd;
@@ -97,21 +122,10 @@ bool kw_txn_wait_parser_try_start(const struct kw_call *call) {
         (cmd->flags & KW_CMD_WRITE && kw_key_locks_lack_module(session->worker)))
         return false;
     struct kw_pipeline *pipeline = &session->pipeline;
-    const struct form *form = find_form(cmd);
-    const struct kw_arg *timeout = cmd->serving->timeout == KW_TIMEOUT_FIRST ? &argv[1] : &argv[argc - 1];
-    uint64_t now_us = kw_worker_now_us(session->worker);
     struct kw_txn_wait_spec spec = {0};
     struct kw_str frame = {0};
-    const struct kw_arg where = kw_arg_of(form && form->where ? form->where : "");
-    if (form) {
-        if (!parse_pop_args(form, argv, argc, &where, &spec)) return false; /* a node reports the error */
-        parse_timeout(timeout, now_us, &spec.deadline_us, &frame);
-    } else if (cmd->serving->timeout == KW_TIMEOUT_AFTER_BLOCK) {
-        parse_stream_args(cmd, argv, argc, now_us, &spec, &frame);
-    } else {
-        kw_str_resp_error(&frame, "CROSSSLOT Cannot run '%s' across slots. Give the keys a common hash tag.",
-                          cmd->name);
-    }
+    struct kw_arg where;
+    if (!parse(cmd, argv, argc, kw_worker_now_us(session->worker), &where, &spec, &frame)) return false;
     if (frame.len == 0) {
         struct kw_request *req = kw_async_new(pipeline, cmd);
         req->replicas = call->replicas;
@@ -125,4 +139,43 @@ bool kw_txn_wait_parser_try_start(const struct kw_call *call) {
     }
     kw_str_deinit(&frame);
     return true;
+}
+
+/* Takes a request that a node has rejected off its link, and makes it like one of kw_txn_wait_parser_try_start(). */
+static void make_async(struct kw_link *link, struct kw_request *req) {
+    struct kw_pipeline *pipeline = req->pipeline;
+    kw_request_clear_reply(pipeline->worker, req);
+    kw_private_link_finished(link, req);
+    kw_active_list_park(req, 0);
+    kw_active_list_remove(req);
+    kw_request_set_state(req, KW_REQ_NEW);
+    kw_wait_queue_leave(pipeline, req);
+    if (req->place) kw_blocking_order_free(req);
+
+    req->flags &= ~(uint32_t)(KW_REQF_EXCLUSIVE | KW_REQF_UNBOUNDED | KW_REQF_DURABLE);
+    req->flags |= KW_REQF_LOCAL;
+    req->target = NULL;
+    kw_async_begin(pipeline->worker, req);
+    pipeline->hold = false;
+    pipeline->wait_idle = true;
+}
+
+bool kw_txn_wait_parser_resume(struct kw_link *link, struct kw_request *req, const char *error, size_t len) {
+    struct kw_worker *worker = link->worker;
+    if (!kw_resp_is_error(error, len, "WRONGTYPE") || !kw_blocking_can_rewind(req)) return false;
+    if (!kw_key_locks_enforced(&link->locks) || req->unblock.by_proxy) return false;
+
+    struct kw_txn_wait_spec spec = {0};
+    struct kw_str invalid = {0};
+    struct kw_arg where, *argv;
+    size_t argc = kw_request_args(req, &argv);
+    bool is_valid = parse(req->cmd, argv, argc, kw_worker_now_us(worker), &where, &spec, &invalid) && !invalid.len;
+    if (is_valid) {
+        if (req->until_us) spec.deadline_us = req->until_us;
+        make_async(link, req);
+        kw_txn_wait_start(worker, req, &spec);
+    }
+    kw_str_deinit(&invalid);
+    kw_free(argv);
+    return is_valid;
 }

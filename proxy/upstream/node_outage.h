@@ -7,7 +7,8 @@
 struct kw_node_outage {
     const char *cause; /* static; why the node last rejected a command, or NULL if not because of an outage */
     uint64_t seen_us;
-    uint64_t probed_us; /* when kw_node_outage_probe() last sent a command */
+    uint64_t unreachable_us; /* since when the topology has listed it as unreachable; 0: it is reachable */
+    uint64_t probed_us;      /* when kw_node_outage_probe() last sent a command */
 };
 
 /* Records why the node has rejected a command. Returns true if the error means that it serves no keys. */

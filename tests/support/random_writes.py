@@ -74,8 +74,6 @@ class Call:
         self.keys = []
         self.changes_database = False
         self.count = rng.randint(1, 3)  # of every argument that repeats, so that `numkeys` and the like are right
-        if name == "xreadgroup" and self.count > 1:
-            self.skipped.add(b"BLOCK")  # if it fails, it can still create its consumer (docs/reference/known-issues.md)
         if name in command_calls.CALLS and rng.random() < 0.5:
             self.argv = [self.fill_in(word) for word in rng.choice(command_calls.calls_of(self.spec))]
         else:

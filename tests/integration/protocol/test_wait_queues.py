@@ -124,6 +124,22 @@ class Sharing:
         node.freeze()
         self.assertIsNone(c("BLPOP", self.key, 0.01))
 
+    def test_no_client_waits_forever_on_a_frozen_node(self):
+        proxy, node = self.start_proxy(self.DIRECTIVES), self.node
+        clients = self.crowd(("BLPOP", self.key, 0), 10 * ADMITTED, proxy)
+        for keys in [self.other], [self.other, self.cluster.key(1)]:
+            clients += self.crowd(("XREAD", "BLOCK", 0, "STREAMS", *keys, *"0" * len(keys)), 1, proxy)
+        unaffected = self.crowd(("BLPOP", self.cluster.key(1, "jobs"), 0), 1, proxy)[0]
+        self.connect(proxy).ok("CONFIG", "SET", "request-timeout", 1000)
+        self.addCleanup(node.thaw)
+        node.freeze()
+        self.assertLessEqual({c.read().code for c in clients}, {"INDOUBT", "TIMEOUT", "CLUSTERDOWN"})
+        node.thaw()
+        self.c.ok("RPUSH", self.cluster.key(1, "jobs"), 1)
+        self.assertEqual(numbers(unaffected.read()), [1])
+        self.c.ok("RPUSH", self.key, 2)
+        self.assertEqual(numbers(self.c("BLPOP", self.key, 0)), [2], "a command that had failed kept an element")
+
     def test_a_crowd_does_not_delay_other_commands(self):
         clients = self.crowd(("BLPOP", self.key, 0))
         self.c.ok("RPUSH", self.other, 1)
@@ -184,6 +200,36 @@ class WithModule(Sharing, Base):
     @pytest.mark.core
     @pytest.mark.long
     @pytest.mark.asan
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_sleepers_stay_blocked_when_their_key_changes_its_type(self):
+        key, other = self.key, self.other
+        for database, command, fills in (
+            (0, ("BLPOP", key, other, "{}"), [("RPUSH", other, 7)]),
+            (1, ("BZPOPMIN", key, "{}"), [("DEL", key), ("ZADD", key, 1, 7)]),
+            (0, ("BLMOVE", key, other, "LEFT", "LEFT", "{}"), [("DEL", key), ("RPUSH", key, 7)]),
+            (1, ("XREAD", "BLOCK", "{}", "STREAMS", key, 0), [("DEL", key), ("XADD", key, "*", 7, 7)]),
+        ):
+            forever, briefly = ([timeout if word == "{}" else word for word in command] for timeout in (0, 1))
+            self.c.pipeline([("SELECT", database), ("DEL", key, other)])
+            clients = [self.client() for _ in range(ADMITTED + 2)]
+            for count, c in enumerate(clients, 1):
+                c.pipeline([("HELLO", 2 + (command[0] == "BLPOP")), ("SELECT", database)])
+                c.send(harness.encode(*forever) + harness.encode("ECHO", "next"))
+                self.wait_blocked(count)
+            self.assertIsNone(self.c(*briefly))  # the proxy now knows that the clients have blocked
+            self.c.ok("SET", key, "text")
+            rejections = self.cluster.errors("WRONGTYPE")
+            for c in clients[:ADMITTED]:
+                c.close()
+            wait_until(lambda: self.cluster.errors("WRONGTYPE") >= rejections + 2, what="the sleepers to reach the node")
+            self.wait_blocked(2)
+            self.assertError(self.c(*forever), "WRONGTYPE")
+            clients[-2].close()
+            self.wait_blocked(1)
+            self.c.pipeline(fills)
+            self.assertEqual((numbers(clients[-1].read()), clients[-1].read()), ([7], b"next"), command)
+
     def test_clients_can_leave_at_every_stage(self):
         """The clients of the first proxy are on the node or asleep. Those of the second wait for their turn."""
         second = self.start_proxy(self.DIRECTIVES)

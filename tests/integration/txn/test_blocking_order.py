@@ -73,6 +73,38 @@ class BlockingOrder(harness.ProxyTest):
         self.assertEqual([client.read() for client in first + second], elements * 2)
         self.assertEqual(self.c.ok("LRANGE", c, 0, -1), elements)
 
+    @pytest.mark.timing  # a client that makes no progress for 100 ms can be overtaken
+    def test_batches_are_served_in_arrival_order(self):
+        a, b, _ = self.keys
+        shapes = (("LEFT", 1), ("RIGHT", 10), ("LEFT", 2), ("LEFT", 10))
+        for _ in range(10):
+            clients = [self.block((self.second, self.proxy)[n % 2], b, "BLMPOP", 0, 2, a, b, end, "COUNT", count) for n, (end, count) in enumerate(shapes)]
+            self.c.pipeline([("MULTI",), ("RPUSH", a, *"123"), ("RPUSH", b, *"456"), ("EXEC",)])
+            self.assertEqual([b"".join(c.read()[1]) for c in clients], [b"1", b"32", b"45", b"6"])
+            wait_until(lambda: self.queue_length(b) == 0, what="the clients to leave the queue")
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_batch_waits_if_it_would_take_the_element_of_an_older_client(self):
+        a, b, _ = self.keys
+        with self.cluster.owner(harness.slot_of(b)).client() as node:
+            node.ok("KW.QUEUE", "JOIN", 1, 1, b)  # stands for a client that is slow to take its element
+            self.c.ok("RPUSH", b, 1, 2)
+            before = self.node_commands()
+            self.assertEqual(self.c("BLMPOP", 0, 2, a, b, "LEFT", "COUNT", 2), [b.encode(), [b"1", b"2"]])
+            self.assertGreater((self.node_commands() - before)["kw.queue"], 1)  # it has waited until the other one stalled
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_failed_group_read_creates_no_consumer(self):
+        a, b, c = self.keys
+        self.c.pipeline([("XGROUP", "CREATE", key, "g", 0, "MKSTREAM") for key in (a, b + "2")] + [("SET", c, 1)])
+        read = ("XREADGROUP", "GROUP", "g", "me", "BLOCK", 0, "STREAMS")
+        for key, last_id in (b, ">"), (c, ">"), (b + "2", "bad"):
+            self.assertEqual(self.c(*read, a, key, ">", last_id), self.c(*read, key, last_id))
+            self.assertEqual(self.c("XINFO", "CONSUMERS", a, "g"), [])
+        self.assertError(self.c(*read, b, a, ">", "bad"), "NOGROUP")
+
     def test_disconnected_clients_leave_queue(self):
         a, b, _ = self.keys
         self.block(self.proxy, a, "BLPOP", a, b, 0).close()
@@ -292,6 +324,16 @@ class BlockingOrder(harness.ProxyTest):
         self.assertIn("WRONGTYPE", str(self.c("BLPOP", b, a, 0)))
         self.c.ok("RPUSH", b, "job")
         self.assertEqual(lists.read(), [b.encode(), b"job"])
+
+    def test_a_transaction_that_changes_the_type_does_not_wake_a_client(self):
+        a, b, _ = self.keys
+        client, node = self.client(), self.cluster.primary_of(0)
+        client.cmd("BLPOP", a, 0)
+        wait_until(lambda: node.info("clients")["blocked_clients"] == "1", what="the client to block")
+        self.c.pipeline([("MULTI",), ("RPUSH", a, "gone"), ("RENAME", a, b), ("SET", a, "text"), ("EXEC",)])
+        wait_until(lambda: self.queue_length(a) or node.info("clients")["blocked_clients"] == "1", what="the client to block again")
+        self.c.pipeline([("DEL", a), ("RPUSH", a, "job")])
+        self.assertEqual(client.read(), [a.encode(), b"job"])
 
     def test_a_user_needs_only_the_blocking_command(self):
         a, b, _ = self.keys
