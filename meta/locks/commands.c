@@ -17,12 +17,20 @@
 #include "meta/api/call.h"
 #include "meta/api/reply.h"
 #include "meta/locks/args.h"
+#include "meta/locks/force.h"
 #include "meta/locks/leases.h"
 #include "meta/locks/quota.h"
 #include "raft/pages/bytes.h"
 #include "raft/pages/hash.h"
 
+/*
+ * One release can grant every shared waiter at once, each with up to 16 locks, and that continues through the queues
+ * of those locks. At 5 µs per grant, this limit keeps the record well below the election timeout.
+ */
+enum { GROUP_WAITS_MAX = 16384 };
+
 struct lock_state {
+    unsigned group_waits;  /* of all calls */
     uint64_t attempts;     /* ACQUIRE commands on connections that are not tagged */
     size_t bytes_reserved; /* of the lock quota, by requests that are not applied yet */
 };
@@ -39,10 +47,13 @@ struct lock_call {
     bool has_id;
     bool has_req; /* the client can retry it */
     enum kw_lock_op op;
-    bool tagged;      /* it came from a proxy */
-    uint64_t attempt; /* ACQUIRE: as in the request */
-    uint64_t claim;   /* ACQUIRE: claim ID of the first lock */
-    bool waits;       /* registered with kw_leases_await() */
+    bool tagged;          /* it came from a proxy */
+    uint64_t attempt;     /* ACQUIRE: as in the request */
+    uint64_t claim;       /* ACQUIRE: claim ID of the first lock */
+    uint64_t evicted;     /* FORCE: holders that were removed before its own record */
+    unsigned group_waits; /* ACQUIRE: its locks that count toward GROUP_WAITS_MAX */
+    bool must_not_wait;   /* because of that limit */
+    bool waits;           /* registered with kw_leases_await() */
 };
 
 static void lock_call_free(void *data) {
@@ -55,6 +66,13 @@ static void lock_call_free(void *data) {
 static void decode_request(const struct lock_call *lock, struct kw_lock_request *request) {
     bool ok = kw_lock_request_read(request, lock->value.data, lock->value.len);
     KW_ASSERT(ok);
+}
+
+static void finish_call(struct kw_api_pending *pending) {
+    const struct lock_call *lock = pending->data;
+    KW_ASSERT(state_of(pending->api)->group_waits >= lock->group_waits);
+    state_of(pending->api)->group_waits -= lock->group_waits;
+    kw_api_pending_done(pending);
 }
 
 /* ---- error replies ---- */
@@ -111,7 +129,7 @@ static void on_client_left(struct kw_api_pending *pending) {
     if (!pending->api->leases) return; /* shutting down: kw_leases_close() completes the wait */
     lock->waits = false;
     if (kw_leases_cancel_wait(pending->api->leases, lock->claim, pending)) abandon(pending);
-    kw_api_pending_done(pending);
+    finish_call(pending);
 }
 
 /* ---- replies ---- */
@@ -141,7 +159,7 @@ static void on_wait_done(void *ctx, int code) {
         bool found = kw_lock_store_read_claim(kw_api_state(pending->api), lock->claim, &claim);
         reply_token(pending, found && !depends_on_other_attempt(lock, &claim) ? claim.token : 0);
     }
-    kw_api_pending_done(pending);
+    finish_call(pending);
 }
 
 /* Returns true if the owner still holds the grant from the first execution of this request. */
@@ -186,15 +204,20 @@ static void on_submitted(void *ctx, int code, const struct kw_meta_record_result
     KW_ASSERT(state_of(pending->api)->bytes_reserved >= lock->reserved);
     state_of(pending->api)->bytes_reserved -= lock->reserved;
     if (code) {
-        kw_api_reply_lock_error(pending->api, &pending->reply, code);
+        kw_api_reply_lock_error(pending->api, &pending->reply, lock->evicted ? KW_EINDOUBT : code);
+    } else if (result->code == KW_ELIMIT && lock->must_not_wait) {
+        kw_str_resp_error(&pending->reply,
+                          "QUEUEFULL too many requests are waiting with SHARED, LIMIT or several locks (limit: %d "
+                          "locks). No changes were made. Retry with backoff",
+                          GROUP_WAITS_MAX);
     } else if (result->code) {
         reply_rejected(&pending->reply, result);
     } else if (lock->op != KW_LOCK_ACQUIRE) {
-        reply_count(pending, result->version);
+        reply_count(pending, lock->evicted + result->version);
     } else if (!reply_acquire(pending, result)) {
         return;
     }
-    kw_api_pending_done(pending);
+    finish_call(pending);
 }
 
 /* ---- submission ---- */
@@ -215,13 +238,38 @@ static bool reserve_quota(struct kw_api_pending *pending) {
 static void submit(struct kw_api_pending *pending) {
     struct lock_call *lock = pending->data;
     if (!reserve_quota(pending)) {
-        kw_api_pending_done(pending);
+        finish_call(pending);
         return;
     }
     struct kw_meta_record record = {
         .type = KW_META_RECORD_LOCK, .value = lock->value.data, .value_len = lock->value.len};
     memcpy(record.request_id, lock->id, sizeof(record.request_id));
     kw_api_call_submit_for(pending, &record, on_submitted);
+}
+
+/* Submits a FORCE once few enough of its holders are left. */
+static void continue_force(void *ctx, int code, uint64_t evicted) {
+    struct kw_api_pending *pending = ctx;
+    struct lock_call *lock = pending->data;
+    struct kw_lock_request request;
+    decode_request(lock, &request);
+    lock->evicted += evicted;
+    /* New holders could otherwise keep it running long after its client has given up. */
+    if (!pending->api->raft_node || kw_api_pending_is_abandoned(pending)) code = KW_ECLOSED;
+    if (code)
+        on_submitted(pending, code, NULL);
+    else if (!kw_lock_force_evict_part(pending->api, &request, continue_force, pending))
+        submit(pending);
+}
+
+/* At the limit, the request can still get free locks, or continue its owner's wait. */
+static void limit_group_waits(struct lock_state *state, struct lock_call *lock, struct kw_lock_request *request) {
+    bool is_single_grant = request->kind == KW_LOCK_EXCLUSIVE && request->name_count == 1;
+    if (request->wait_ms == 0 || is_single_grant) return;
+    lock->group_waits = request->name_count;
+    state->group_waits += lock->group_waits;
+    lock->must_not_wait = state->group_waits > GROUP_WAITS_MAX;
+    if (lock->must_not_wait) request->queue_max = 0;
 }
 
 /* Returns true if the request can be served without the log. A retry must get its original reply. */
@@ -246,7 +294,7 @@ static void on_confirmed(void *ctx, int code, const struct kw_meta_record_result
     } else {
         reply_count(pending, lock->op == KW_LOCK_CHECK ? kw_lock_token(kw_api_state(pending->api), &request) : 0);
     }
-    kw_api_pending_done(pending);
+    finish_call(pending);
 }
 
 /* Assigns the request ID. Idempotent operations such as renewals do not need one. */
@@ -279,6 +327,7 @@ static void handle_lock_command(struct kw_api_call *call) {
     if (!kw_lock_args_parse(call->out, op, call->args, call->arg_count, &parsed)) return;
     struct lock_call *lock = kw_calloc(1, sizeof(*lock));
     identify_sender(call, &parsed.request);
+    limit_group_waits(state_of(call->api), lock, &parsed.request);
     kw_lock_request_write(&lock->value, &parsed.request);
     set_id(lock, op, &parsed, call->session);
     lock->op = op;
@@ -288,6 +337,10 @@ static void handle_lock_command(struct kw_api_call *call) {
     bool noop = !call->session->head && is_noop(call->api, lock, &parsed.request);
     struct kw_api_pending *pending = kw_api_call_defer_with(call, lock, lock_call_free);
     pending->on_client_left = on_client_left;
+    if (op == KW_LOCK_FORCE) {
+        continue_force(pending, 0, 0);
+        return;
+    }
     if (!noop) {
         submit(pending);
         return;

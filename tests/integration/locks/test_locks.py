@@ -3,6 +3,8 @@
 import threading
 import time
 
+import pytest
+
 import harness
 from harness import ConnectionClosed, ReplyError, Worker, wait_until
 from meta_harness import MetaCluster, MetaNode, MetaTest, pairs
@@ -129,6 +131,33 @@ class Locks(LockTest):
         self.assertIsInstance(reconnected.read(), int)
         self.assertEqual(reconnected("LOCK", "RELEASE", "b", "OWNER", "bob"), 1)
         self.assertIsInstance(client.read(), int)
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_force_serves_other_clients_while_it_removes_many_holders(self):
+        names, owners = ["crowd:%d" % n for n in range(16)], 2000
+        self.c.pipeline([("LOCK", "ACQUIRE", *names, "OWNER", n, "PX", LONG, "SHARED") for n in range(owners)])
+        writer = self.waiter(names[0], "OWNER", "writer", "PX", LONG, "WAIT", LONG)
+        removed, between = self.c.pipeline([("LOCK", "FORCE", *names), ("LOCK", "ACQUIRE", "between", "OWNER", "ann", "PX", LONG)])
+        self.assertEqual(removed, len(names) * owners)
+        self.assertLess(between, writer.read())  # tokens show the order of the grants
+        self.assertEqual([self.info(name) for name in names[1:]], [None] * 15)
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_one_release_grants_a_limited_number_of_locks(self):
+        names, wait = ["group:%d" % n for n in range(16)], ("PX", LONG, "WAIT", LONG)
+        self.c.ok("LOCK", "ACQUIRE", *names, "OWNER", "ann", "PX", LONG)
+        readers = [self.raw(), self.raw()]
+        for n in range(1024):
+            readers[n % 2].cmd("LOCK", "ACQUIRE", *names, "OWNER", n, *wait, "SHARED")
+        wait_until(lambda: self.waiters(names[0]) == 1024, 60, "the readers to wait")
+        self.assertRejected(self.c("LOCK", "ACQUIRE", names[0], "OWNER", "bob", "PX", LONG, "WAIT", 1, "SHARED"), "QUEUEFULL")
+        self.assertIsInstance(self.c("LOCK", "ACQUIRE", "group:free", "OWNER", "bob", *wait, "SHARED"), int)
+        self.waiter(names[0], "OWNER", "writer", *wait)
+        self.c.ok("LOCK", "RELEASE", *names, "OWNER", "ann")
+        self.assertEqual({type(token) for reader in readers for token in reader.read_n(512)}, {int})
+        self.waiter(names[0], "OWNER", "bob", *wait, "SHARED")
 
     def test_a_full_queue(self):
         self.c.ok("LOCK", "ACQUIRE", "full", "OWNER", "ann", "PX", LONG)
