@@ -163,9 +163,11 @@ static redisReply *await_source(struct kw_import_source *source, bool *has_resta
             return reply;
         }
         freeReplyObject(reply);
-        kw_import_progress_status(
-            job, node != NULL ? "Waiting for primary %s to return or be replaced." : "Waiting for %s to return.",
-            source->address);
+        kw_import_progress_status(job,
+                                  node != NULL ? "Waiting for primary %s to return or be replaced."
+                                               : "Waiting for %s to return. If a replica has replaced it, start over "
+                                                 "with that address and --flush-target.",
+                                  source->address);
         kw_import_feed_watch_sources(job);
     }
     return NULL;

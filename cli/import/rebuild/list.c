@@ -10,6 +10,7 @@
 #include <sys/param.h>
 
 #include "cli/import/keys/pipeline.h"
+#include "cli/import/rebuild/gaps.h"
 #include "cli/import/rebuild/rebuild.h"
 #include "cluster/redis_reply.h"
 
@@ -128,10 +129,17 @@ static bool follow(struct kw_rebuild *job, const struct kw_arg *argv, size_t arg
 
 /* ---- Parts */
 
+/* All indexes and lengths in this file omit the gap at the head, except in the source's commands and replies. */
+static long long head_gap(const struct kw_rebuild *job) {
+    const struct kw_import_gaps *gaps = kw_import_gaps_find(job->key);
+    return gaps != NULL ? gaps->head : 0;
+}
+
 /* The earlier reply is the length. */
 static void on_part(struct kw_rebuild *job, const redisReply *part) {
     struct kw_rebuild_list *list = &job->list;
-    long long length = kw_redis_reply_int(job->earlier[0], KW_IMPORT_UNKNOWN);
+    long long gap = head_gap(job);
+    long long length = kw_redis_reply_int(job->earlier[0], KW_IMPORT_UNKNOWN) - gap;
     /* A replica hides a list that has expired by its own clock, which no command shows. */
     bool is_expected = length >= 0 && (list->length == KW_IMPORT_UNKNOWN || list->length == length);
     /* If the pops have reached the copied elements, all that follows the remaining ones was added since. */
@@ -141,7 +149,7 @@ static void on_part(struct kw_rebuild *job, const redisReply *part) {
         return;
     }
     kw_rebuild_replace(job);
-    long long skipped = position_of(job) - list->first;
+    long long skipped = gap + position_of(job) - list->first;
     if (skipped >= 0 && (size_t)skipped < kw_redis_reply_len(part)) {
         redisReply rest = *part;
         rest.element += skipped;
@@ -160,10 +168,11 @@ static void read_part(struct kw_rebuild *job) {
     struct kw_rebuild_list *list = &job->list;
     const struct kw_import_key *key = job->key;
     long long batch = (long long)job->batch, count = batch + MIN(list->added, EXTRA_PARTS_MAX * batch);
-    list->first = MAX(position_of(job) - list->overlap, 0);
+    long long next = head_gap(job) + position_of(job);
+    list->first = MAX(next - list->overlap, 0);
     kw_rebuild_read(job, on_part, "LLEN %b", key->name, key->len);
     kw_rebuild_read(job, on_part, "LRANGE %b %lld %lld", key->name, key->len, list->first,
-                    position_of(job) + count + list->overlap - 1);
+                    next + count + list->overlap - 1);
 }
 
 void kw_rebuild_list_start(struct kw_rebuild *job) {

@@ -65,15 +65,17 @@ struct kw_rebuild {
     size_t batch;            /* elements to request in the next part */
     unsigned repeats;        /* of the current read */
     uint64_t begun_ms;
-    bool is_exact;       /* no command has changed the key during the read. Only a board's handler runs otherwise. */
-    bool is_retry;       /* an earlier attempt was spoiled */
-    bool is_list;        /* and is copied in parts */
-    bool in_parts;       /* the value is read with many short commands */
-    bool only_groups;    /* the key is tracked, and only the counters of its groups are copied */
-    bool is_stream;      /* or of an unknown type, which may be a newer stream */
-    bool has_written;    /* the old copy has been replaced */
-    bool has_field_ttls; /* the target may expire fields, so no command can be replayed */
-    bool done, spoiled;  /* `spoiled`: it ended because a command could not be replayed on the parts */
+    bool is_exact;   /* no command has changed the key during the read. Only a board's handler runs otherwise. */
+    bool is_retry;   /* an earlier attempt was spoiled */
+    bool is_list;    /* and is copied in parts */
+    bool in_parts;   /* the value is read with many short commands */
+    bool is_repair;  /* the key is tracked, so only a list's gaps or the counters of a stream's groups are copied */
+    bool fills_gaps; /* it is the repair of a list */
+    struct kw_import_gaps unread; /* the outer parts of the gaps, which this repair leaves for the next */
+    bool is_stream;               /* or of an unknown type, which may be a newer stream */
+    bool has_written;             /* the old copy has been replaced */
+    bool has_field_ttls;          /* the target may expire fields, so no command can be replayed */
+    bool done, spoiled;           /* `spoiled`: it ended because a command could not be replayed on the parts */
 };
 
 /* Appends a command in the format of hiredis. */

@@ -10,6 +10,7 @@
 #include "base/resp/command.h"
 #include "cli/import/keys/pipeline.h"
 #include "cli/import/rebuild/board.h"
+#include "cli/import/rebuild/gaps.h"
 #include "cli/import/rebuild/list.h"
 #include "cli/import/rebuild/rebuild.h"
 #include "cli/import/rebuild/stream.h"
@@ -184,7 +185,9 @@ void kw_rebuild_value_start(struct kw_rebuild *job) {
     const struct kw_import_key *key = job->key;
     job->key->is_vector_set = false;
     job->batch = 1;
-    if (job->only_groups)
+    if (kw_import_gaps_find(key) != NULL)
+        kw_import_gaps_start_repair(job);
+    else if (job->is_repair)
         kw_rebuild_read(job, kw_rebuild_stream_on_groups, "XINFO GROUPS %b", key->name, key->len);
     else if (key->source->formats_differ || job->size >= KW_IMPORT_LARGE_BYTES)
         kw_rebuild_read(job, on_type, "TYPE %b", key->name, key->len);

@@ -3,5 +3,5 @@
 
 #include "cli/import/rebuild/rebuild.h"
 
-/* Prepares the first read. Set `key`, `size`, `in_parts`, `is_retry` and `only_groups`, and leave the rest zero. */
+/* Prepares the first read. Set `key`, `size`, `in_parts`, `is_retry` and `is_repair`, and leave the rest zero. */
 void kw_rebuild_value_start(struct kw_rebuild *job);

@@ -19,6 +19,7 @@
 enum { KW_IMPORT_PAGE = 500, KW_IMPORT_REPLID = 40, KW_IMPORT_UNKNOWN = -1, KW_IMPORT_SHOWN = 200 };
 enum { KW_IMPORT_BATCH_BYTES = 4 * 1024 * 1024 };       /* maximum size of one batch of keys */
 enum { KW_IMPORT_LARGE_BYTES = 32 * 1024 * 1024 };      /* a key of this size is copied in parts */
+enum { KW_IMPORT_SAMPLED_BYTES = 128 };                 /* MEMORY USAGE sees all elements of a smaller key */
 enum { KW_IMPORT_PIPELINE = 1024 };                     /* maximum number of writes in flight */
 enum { KW_IMPORT_READ_ONLY = 1000000 };                 /* a cutover adds this to 'min-replicas-to-write' */
 enum { KW_IMPORT_NO_TTL = -1, KW_IMPORT_MISSING = -2 }; /* replies to PEXPIRETIME and HPEXPIRETIME */
@@ -40,6 +41,12 @@ enum kw_import_doubt {
     KW_IMPORT_REDIRECTED,  /* it is on another source */
 };
 
+/* The elements at the ends of a list that its copy lacks; see cli/import/rebuild/gaps.h. */
+struct kw_import_gaps {
+    long long head, tail;
+    bool are_open; /* until a repair has checked the length, even if pops have emptied both */
+};
+
 /* A key to copy, track or compare. */
 struct kw_import_key {
     struct kw_table_node node; /* in kw_import_set.table */
@@ -52,11 +59,12 @@ struct kw_import_key {
     bool is_late;                    /* it was queued only for changes after the source's `target_offset` */
 
     /* For a tracked key. */
-    unsigned lagging; /* the commands that named it while the stream was behind */
-    bool is_volatile; /* it may have a TTL */
-    bool was_changed; /* set by every replayed command */
-    bool is_blocked;  /* one of its writes is held, so later ones must be too */
-    enum kw_import_copy_state state;
+    unsigned lagging;                /* the commands that named it while the stream was behind */
+    bool is_volatile;                /* it may have a TTL */
+    bool was_changed;                /* set by every replayed command */
+    bool is_blocked;                 /* one of its writes is held, so later ones must be too */
+    enum kw_import_copy_state state; /* of a list without its gaps */
+    struct kw_import_gaps gaps;
     struct kw_rebuild *rebuild; /* borrowed; the copy in progress if it follows commands itself, or NULL */
     size_t size;                /* bytes: its memory usage when it was copied, plus the commands since */
     size_t added;               /* at least as many as the elements that those commands have added to a list */
@@ -177,11 +185,11 @@ struct kw_import_source {
     uint64_t watched_ms;   /* when the source was last checked for harm */
     uint64_t resume_us;    /* when --share allows the next read */
 
-    struct kw_import_set changed;   /* queued for copying. For a tracked key, only its groups' counters are copied. */
-    struct kw_import_set rejected;  /* their latest copy failed permanently, so they are missing from the target */
-    struct kw_import_set postponed; /* streams whose copies lack records of XADD IDMPAUTO */
-    struct kw_import_set suspects;  /* they did not match their copies, and will be compared again */
-    struct kw_import_set busy;      /* they changed during every comparison, so they need a pause of writes */
+    struct kw_import_set changed;      /* queued for copying. A tracked key is only repaired (see kw_rebuild). */
+    struct kw_import_set rejected;     /* their latest copy failed permanently, so they are missing from the target */
+    struct kw_import_set postponed;    /* streams whose copies lack records of XADD IDMPAUTO */
+    struct kw_import_set suspects;     /* they did not match their copies, and will be compared again */
+    struct kw_import_set busy;         /* they changed during every comparison, so they need a pause of writes */
     struct kw_import_set unreplicated; /* streams and vector sets, which can change without replication */
     uint64_t functions;                /* hash of the libraries that were last copied, or 0 */
     long long min_replicas;            /* the source's 'min-replicas-to-write' when the cutover began */

@@ -17,6 +17,7 @@
 #include "cli/import/keys/key.h"
 #include "cli/import/keys/set.h"
 #include "cli/import/keys/tracking.h"
+#include "cli/import/rebuild/gaps.h"
 #include "cli/import/rebuild/rebuild.h"
 #include "cli/import/servers/link.h"
 #include "cli/import/servers/source.h"
@@ -87,6 +88,10 @@ static bool is_queued(const struct kw_import_key *key) {
     return kw_import_set_find(&key->source->changed, key) != NULL;
 }
 
+static bool is_outdated(const struct kw_import_key *key) {
+    return kw_import_gaps_find(key) != NULL || (is_queued(key) && kw_import_tracking_find(key) == NULL);
+}
+
 static void add_doubt(struct kw_import_key *key, enum kw_import_doubt doubt) {
     if (doubt > key->doubt) key->doubt = doubt;
 }
@@ -148,8 +153,7 @@ static void run_reads(void) {
         if (kw_import_job_failed(first->source->job) || kw_cli_screen_interrupted() || !read_source(first)) return;
     } while (was_changed(first) && repeats-- > 0);
     for (struct read *read = reads.list; read < end; read++) {
-        if (was_changed(read->key) || (is_queued(read->key) && kw_import_tracking_find(read->key) == NULL))
-            add_doubt(read->key, KW_IMPORT_CHANGING);
+        if (was_changed(read->key) || is_outdated(read->key)) add_doubt(read->key, KW_IMPORT_CHANGING);
         if (read->scanned != NULL) format_lookup(read);
         (void)redisAppendFormattedCommand(read->key->to, read->copy.data, read->copy.len);
     }
@@ -439,7 +443,13 @@ struct finding {
     char type[ID_SIZE];
     const char *difference;
     bool is_small, is_equal;
+    bool is_sampled; /* it may only look small */
 };
+
+/* Takes the replies to MEMORY USAGE. */
+static bool is_small(const struct pair *usage) {
+    return kw_redis_reply_int(usage->source, 0) + kw_redis_reply_int(usage->copy, 0) < 2LL * DUMP_BYTES;
+}
 
 /* Before Redis 7, TTLs are relative, and are read at different times. */
 static void receive_summary(struct kw_import_key *key, struct pair *pair, struct finding *finding) {
@@ -460,8 +470,8 @@ static void receive_summary(struct kw_import_key *key, struct pair *pair, struct
     if (a >= 0 && a < soon_ms) add_doubt(key, KW_IMPORT_CHANGING);
     if (a != b && !is_close && finding->difference == NULL) finding->difference = "its TTL differs";
     finding->is_small = receive(pair, key) && finding->difference == NULL && !is_missing &&
-                        strcmp(finding->type, "vectorset") != 0 &&
-                        kw_redis_reply_int(pair->source, 0) + kw_redis_reply_int(pair->copy, 0) < 2LL * DUMP_BYTES;
+                        strcmp(finding->type, "vectorset") != 0 && is_small(pair);
+    finding->is_sampled = finding->is_small && kw_redis_reply_int(pair->source, 0) >= KW_IMPORT_SAMPLED_BYTES;
 }
 
 void kw_import_compare(struct kw_import_key *const *keys, unsigned count) {
@@ -474,6 +484,12 @@ void kw_import_compare(struct kw_import_key *const *keys, unsigned count) {
         SEND(keys[i], "MEMORY USAGE %b", 0);
     }
     for (unsigned i = 0; i < count; i++) receive_summary(keys[i], &pair, &findings[i]);
+    for (unsigned i = 0; i < count; i++) {
+        if (findings[i].is_sampled) SEND(keys[i], "MEMORY USAGE %b SAMPLES 0", 0);
+    }
+    for (unsigned i = 0; i < count; i++) {
+        if (findings[i].is_sampled) findings[i].is_small = receive(&pair, keys[i]) && is_small(&pair);
+    }
     for (unsigned i = 0; i < count; i++) {
         if (findings[i].is_small) SEND(keys[i], "DUMP %b", 0);
     }

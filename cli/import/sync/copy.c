@@ -18,6 +18,7 @@
 #include "cli/import/keys/set.h"
 #include "cli/import/keys/tracking.h"
 #include "cli/import/rebuild/board.h"
+#include "cli/import/rebuild/gaps.h"
 #include "cli/import/rebuild/rebuild.h"
 #include "cli/import/rebuild/stream.h"
 #include "cli/import/rebuild/value.h"
@@ -32,6 +33,7 @@
 #include "cluster/redis_reply.h"
 
 enum { UNKNOWN_BYTES = 1024 * 1024, REPEATS_MAX = 10, ATTEMPTS_IN_PARTS = 3 };
+enum { GAP_BYTES = 256 * 1024 }; /* a guess at what the repair of a list reads */
 
 static void requeue(const struct kw_import_key *key) {
     kw_import_tracking_invalidate(key, key->is_late);
@@ -72,7 +74,7 @@ static void on_read_error(struct kw_rebuild *job, const char *error) {
     job->done = true;
     if (has_code(error, "MOVED ") || has_code(error, "ASK "))
         follow_redirect(key, error);
-    else if (is_locked && job->only_groups)
+    else if (is_locked && job->is_repair)
         kw_import_tracking_queue(key, key->is_late);
     else if (is_locked || has_code(error, "WRONGTYPE") || has_code(error, "ERR no such key"))
         requeue(key);
@@ -108,7 +110,7 @@ static void on_write_error(struct kw_rebuild *job) {
     if (strstr(error, "payload version") != NULL) {
         key->source->formats_differ = true;
         requeue(key);
-    } else if (kw_import_link_error_is_transient(error) || job->only_groups) {
+    } else if (kw_import_link_error_is_transient(error) || job->is_repair) {
         kw_import_progress_status(all, "Waiting for %s to accept writes: %s", all->options->target, error);
         requeue(key);
     } else if (has_code(error, "OOM") || has_code(error, "NO") || has_code(error, "READONLY")) {
@@ -180,11 +182,11 @@ static bool read_round(struct kw_import_source *source, struct kw_rebuild *jobs,
 /* Runs at the first offset. The reply includes every change that the key has been queued for until then. */
 static void watch(struct kw_rebuild *job) {
     struct kw_import_key *key = job->key, *own = kw_import_tracking_find(key);
-    if (job->only_groups ? own != NULL : !job->has_written) {
+    if (job->is_repair ? own != NULL : !job->has_written) {
         const struct kw_import_key *queued = kw_import_set_find(&key->source->changed, key);
         key->is_late = key->is_late && (queued == NULL || queued->is_late);
         kw_import_set_remove(&key->source->changed, key);
-        if (!job->only_groups) own = kw_import_tracking_start(key);
+        if (!job->is_repair) own = kw_import_tracking_start(key);
     }
     if (own != NULL) own->was_changed = false;
 }
@@ -199,9 +201,9 @@ static void handle_reply(struct kw_rebuild *job) {
         on_read_error(job, error);
         return;
     }
-    if (job->only_groups) {
+    if (job->is_repair) {
         if (own == NULL) requeue(key);
-        job->done = kw_import_set_find(&key->source->changed, key) != NULL;
+        job->done = !job->fills_gaps && kw_import_set_find(&key->source->changed, key) != NULL;
     } else if (own == NULL || (!job->is_exact && job->board == NULL)) {
         if ((own != NULL || !job->has_written) && job->repeats++ < REPEATS_MAX) return;
         if (own != NULL) kw_import_tracking_invalidate(key, kw_import_source_is_late(key->source));
@@ -220,10 +222,11 @@ static void handle_reply(struct kw_rebuild *job) {
 /* Runs once the target has acknowledged the entire key. */
 static void on_written(struct kw_rebuild *job) {
     struct kw_import_key *key = job->key, *own = kw_import_tracking_find(key);
+    if (job->fills_gaps) return;
     kw_import_set_remove(&key->source->unreplicated, key);
-    if (key->is_vector_set || (key->source->has_xdelex && (job->only_groups || job->is_stream)))
+    if (key->is_vector_set || (key->source->has_xdelex && (job->is_repair || job->is_stream)))
         (void)kw_import_set_add(&key->source->unreplicated, key);
-    if (job->only_groups) return;
+    if (job->is_repair) return;
     key->source->copied++;
     kw_import_set_remove(&key->source->rejected, key);
     if (own == NULL || job->has_field_ttls) {
@@ -292,8 +295,8 @@ static void show_parts(const struct kw_rebuild *job) {
 
 /* Queues the key again unless its copy is complete. */
 static void end_job(struct kw_rebuild *job) {
-    if (!job->done && job->only_groups) kw_import_tracking_queue(job->key, job->key->is_late);
-    if ((!job->done && !job->only_groups) || kw_import_job_failed(job->key->source->job)) requeue(job->key);
+    if (!job->done && job->is_repair) kw_import_tracking_queue(job->key, job->key->is_late);
+    if ((!job->done && !job->is_repair) || kw_import_job_failed(job->key->source->job)) requeue(job->key);
     kw_import_key_free(job->feeder);
     kw_str_deinit(&job->read);
     freeReplyObject(job->saved);
@@ -308,13 +311,46 @@ static size_t size_of(const redisReply *usage) {
     return (size_t)kw_redis_reply_int(usage, kw_redis_reply_is(usage, REDIS_REPLY_NIL) ? 0 : UNKNOWN_BYTES);
 }
 
+static bool may_be_larger(size_t estimate) {
+    return estimate >= KW_IMPORT_SAMPLED_BYTES && estimate < KW_IMPORT_LARGE_BYTES;
+}
+
+static size_t receive_size(const struct kw_import_key *key) {
+    redisReply *reply = kw_import_source_reply(key);
+    size_t size = size_of(reply);
+    freeReplyObject(reply);
+    return size;
+}
+
+/*
+ * Sets the keys' sizes in bytes. MEMORY USAGE samples five elements, so it can take a huge key for a small one. Its
+ * estimate does limit the number of elements, though, so measuring all of them costs less than the DUMP that follows.
+ */
+static void measure(struct kw_import_key *const *keys, unsigned count, size_t *sizes) {
+    for (unsigned i = 0; i < count; i++)
+        (void)redisAppendCommand(keys[i]->from, "MEMORY USAGE %b", keys[i]->name, keys[i]->len);
+    for (unsigned i = 0; i < count; i++) sizes[i] = receive_size(keys[i]);
+
+    for (unsigned from = 0, to = 0; from < count; from = to) {
+        for (size_t bytes = 0; to < count && bytes < KW_IMPORT_BATCH_BYTES; to++) {
+            if (!may_be_larger(sizes[to])) continue;
+            (void)redisAppendCommand(keys[to]->from, "MEMORY USAGE %b SAMPLES 0", keys[to]->name, keys[to]->len);
+            bytes += sizes[to];
+        }
+        for (unsigned i = from; i < to; i++) {
+            if (may_be_larger(sizes[i])) sizes[i] = receive_size(keys[i]);
+        }
+    }
+}
+
 /* Starts a job for the list's feeder, with a key that the caller frees. Returns false if one round cannot copy it. */
 static bool start_feeder(struct kw_rebuild *job, const struct kw_rebuild *list) {
     const struct kw_import_key *key = list->feeder;
     if (key == NULL || key->from != list->key->from) return false;
     if (key->source->formats_differ) return false;
 
-    size_t size = size_of(kw_import_source_ask(key->source, key->from, "MEMORY USAGE %b", key->name, key->len));
+    size_t size;
+    measure(&list->feeder, 1, &size);
     if (size >= KW_REBUILD_PART_BYTES) return false;
 
     *job = (struct kw_rebuild){.key = kw_import_key_duplicate(key), .size = size};
@@ -351,8 +387,8 @@ static bool copy_batch(struct kw_import_source *source, struct kw_import_key *co
     struct kw_rebuild *jobs = kw_calloc(count + 1, sizeof(*jobs));
     for (unsigned i = 0; i < count; i++) {
         jobs[i] = (struct kw_rebuild){.key = keys[i], .size = sizes[i], .begun_ms = kw_clock_ms()};
-        jobs[i].only_groups = kw_import_tracking_find(keys[i]) != NULL;
-        if (jobs[i].only_groups) jobs[i].size = 0;
+        jobs[i].is_repair = kw_import_tracking_find(keys[i]) != NULL;
+        if (jobs[i].is_repair) jobs[i].size = 0;
         jobs[i].is_retry = attempt > 1;
         jobs[i].in_parts = attempt <= ATTEMPTS_IN_PARTS && jobs[i].size >= KW_IMPORT_LARGE_BYTES;
         kw_rebuild_value_start(&jobs[i]);
@@ -371,24 +407,23 @@ static bool is_copied_since(const struct kw_import_key *key, bool was_tracked) {
     return !was_tracked && own != NULL && own->state == KW_IMPORT_EXACT;
 }
 
+/* Lists that exchange elements should share a batch, so that they become exact at the same offset. */
+static size_t bytes_to_read(const struct kw_import_key *key, size_t size) {
+    return kw_import_gaps_find(key) != NULL ? GAP_BYTES : size;
+}
+
 void kw_import_copy_keys(struct kw_import_source *source, struct kw_import_key *const *keys, unsigned count) {
     size_t sizes[KW_IMPORT_PAGE];
     bool was_tracked[KW_IMPORT_PAGE];
     KW_ASSERT(count <= KW_IMPORT_PAGE);
-    for (unsigned i = 0; i < count; i++)
-        (void)redisAppendCommand(keys[i]->from, "MEMORY USAGE %b", keys[i]->name, keys[i]->len);
-    for (unsigned i = 0; i < count; i++) {
-        redisReply *reply = kw_import_source_reply(keys[i]);
-        sizes[i] = size_of(reply);
-        was_tracked[i] = kw_import_tracking_find(keys[i]) != NULL;
-        freeReplyObject(reply);
-    }
+    measure(keys, count, sizes);
+    for (unsigned i = 0; i < count; i++) was_tracked[i] = kw_import_tracking_find(keys[i]) != NULL;
     for (unsigned from = 0, to; from < count; from = to) {
         to = from + 1;
         if (is_copied_since(keys[from], was_tracked[from])) continue;
 
-        for (size_t bytes = sizes[from]; to < count; to++) {
-            bytes += sizes[to];
+        for (size_t bytes = bytes_to_read(keys[from], sizes[from]); to < count; to++) {
+            bytes += bytes_to_read(keys[to], sizes[to]);
             if (keys[to]->from != keys[from]->from || bytes > KW_IMPORT_BATCH_BYTES) break;
             if (is_copied_since(keys[to], was_tracked[to])) break;
         }

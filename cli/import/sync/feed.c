@@ -24,6 +24,7 @@
 #include "cli/import/sync/replay.h"
 #include "cli/lib/format.h"
 #include "cli/lib/process.h"
+#include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cluster/nodes/node_info.h"
 #include "cluster/nodes/server_module.h"
@@ -39,10 +40,22 @@ static void feed_close(struct kw_import_source *source) {
     source->feed = NULL;
 }
 
+/* The copy stays valid, so the job continues. The operator must not find out only at the cutover. */
+static void report_demotion(const struct kw_import_source *source, const char *info) {
+    char host[KW_TOPO_ADDR_SIZE];
+    kw_redis_reply_info_text(info, "master_host", host, sizeof(host));
+    kw_import_progress_clear();
+    kw_report_error("%s has become a replica of %s:%lld. The import keeps copying from it, but cannot cut over. Fail "
+                    "back, or start over with the new primary's address and --flush-target.",
+                    source->address, host, kw_redis_reply_info_number(info, "master_port"));
+}
+
 static bool parse_offset(struct kw_import_source *source, const redisReply *info) {
     const char *text = kw_redis_reply_string(info);
     source->end_offset = (unsigned long long)kw_redis_reply_info_number(text, "master_repl_offset");
-    source->is_primary = kw_redis_reply_info_is(text, "role", "master");
+    bool is_demoted = source->is_primary && kw_redis_reply_info_is(text, "role", "slave");
+    if (is_demoted && source->job->topology == NULL) report_demotion(source, text);
+    if (text[0] != '\0') source->is_primary = kw_redis_reply_info_is(text, "role", "master");
     /* The offset belongs to another history. PSYNC finds out whether that continues the stream. */
     if (!kw_redis_reply_info_is(text, "master_replid", source->replid)) feed_close(source);
     if (text[0] != '\0' && !source->is_primary && source->job->topology != NULL)

@@ -13,6 +13,7 @@
 #include "cli/import/keys/pipeline.h"
 #include "cli/import/keys/set.h"
 #include "cli/import/keys/tracking.h"
+#include "cli/import/rebuild/gaps.h"
 #include "cli/import/rebuild/rebuild.h"
 #include "cli/import/servers/link.h"
 #include "cli/import/servers/source.h"
@@ -170,6 +171,12 @@ static void replay_as(enum kw_import_write_kind kind, struct kw_import_source *s
     struct kw_import_key *key = kw_import_tracking_find_name(source, (unsigned)database, name);
     bool is_set = kw_arg_is(&argv[0], "set");
     bool is_skipped = key != NULL && key->state == KW_IMPORT_PARTIAL && is_copied_with_last_part(argv, argc);
+    if (key != NULL && key->gaps.are_open && !is_skipped) {
+        enum kw_import_gap_effect effect = kw_import_gaps_follow(&key->gaps, argv, argc);
+        key->was_changed = true;
+        if (effect == KW_GAP_UNKNOWN) queue_change(source, database, name);
+        if (effect != KW_GAP_UNAFFECTED) return;
+    }
     if (key != NULL && key->rebuild != NULL && !is_skipped) {
         key->was_changed = true;
         if (!key->rebuild->follow(key->rebuild, argv, argc)) queue_change(source, database, name);
@@ -199,7 +206,21 @@ static void replay(struct kw_import_source *source, int database, const struct k
 
 static bool is_exact(struct kw_import_source *source, int database, struct kw_arg name) {
     const struct kw_import_key *key = kw_import_tracking_find_name(source, (unsigned)database, name);
-    return key != NULL && key->state == KW_IMPORT_EXACT;
+    return key != NULL && key->state == KW_IMPORT_EXACT && !key->gaps.are_open;
+}
+
+static bool is_partial_list(const struct kw_import_key *key) {
+    return key != NULL && key->rebuild != NULL && key->rebuild->is_list;
+}
+
+/* A small list costs less to copy again than to repair. */
+static void push_unknown_element(struct kw_import_source *source, int database, struct kw_arg name, bool at_head) {
+    struct kw_import_key *list = kw_import_tracking_find_name(source, (unsigned)database, name);
+    bool is_large = list != NULL && list->state == KW_IMPORT_EXACT && list->size >= KW_REBUILD_PART_BYTES;
+    if (is_large || is_partial_list(list))
+        kw_import_gaps_add(list, at_head);
+    else
+        queue_change(source, database, name);
 }
 
 /* See run_round_with_feeder() in copy.c. */
@@ -216,24 +237,24 @@ static void replay_list_move(struct kw_import_source *source, int database, cons
     const struct kw_arg pop[] = {kw_arg_of(from_left ? "LPOP" : "RPOP"), argv[1]};
     const struct kw_arg push[] = {kw_arg_of(to_left ? "LPUSH" : "RPUSH"), argv[2]};
     struct kw_import_key *to = kw_import_tracking_find_name(source, (unsigned)database, argv[2]);
-    bool is_partial = to != NULL && to->rebuild != NULL && to->rebuild->is_list;
+    bool is_partial = is_partial_list(to);
     if (is_partial && !to_left) { /* a later part has the element */
         note_feeder(to->rebuild, database, argv[1]);
         replay(source, database, pop, KW_ARRAY_LEN(pop), 1U << 1);
         replay(source, database, push, KW_ARRAY_LEN(push), 1U << 1);
-    } else if (is_partial && is_exact(source, database, argv[1])) {
+    } else if (is_partial && !to->gaps.are_open && is_exact(source, database, argv[1])) {
         replay(source, database, push, KW_ARRAY_LEN(push), 1U << 1); /* only counts the element */
         replay_as(KW_IMPORT_WRITE_POP, source, database, pop, KW_ARRAY_LEN(pop), 1U << 1);
         send_command(to, KW_IMPORT_WRITE_PUSH, push, KW_ARRAY_LEN(push), 1U << 1);
         kw_import_pipeline_flush(source->job); /* the next write to the parts would overtake the held push */
-    } else if (kw_arg_same(argv[1], argv[2])) {
+    } else if (kw_arg_same(argv[1], argv[2]) && is_exact(source, database, argv[1])) {
         replay(source, database, argv, argc, 1U << 1 | 1U << 2);
     } else if (is_exact(source, database, argv[1]) && is_exact(source, database, argv[2])) {
         replay_as(KW_IMPORT_WRITE_POP, source, database, pop, KW_ARRAY_LEN(pop), 1U << 1);
         replay_as(KW_IMPORT_WRITE_PUSH, source, database, push, KW_ARRAY_LEN(push), 1U << 1);
     } else {
         replay(source, database, pop, KW_ARRAY_LEN(pop), 1U << 1);
-        queue_change(source, database, argv[2]);
+        push_unknown_element(source, database, argv[2], to_left);
     }
 }
 

@@ -3,6 +3,8 @@
 import itertools
 import random
 
+import pytest
+
 import harness
 from import_harness import Transfer
 
@@ -60,12 +62,58 @@ class BusyKeys(Transfer, harness.ProxyTest):
                 ("LSET", "queue", index % 500, n), ("LREM", "queue", n % 3, n - 5), ("LINSERT", "queue", "AFTER", old, n),
             ))  # fmt: skip
 
+        self.copy_during(lambda: [command() for _ in range(3)])
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_key_whose_first_elements_are_small(self):
+        self.source("CONFIG", "SET", "list-max-listpack-size", 1)
+        self.source("RPUSH", "skewed", *range(10), *["x" * (1 << 20)] * 40)
+        self.assertIn("Copying the large key", self.follow().output())
+        self.assertEqual(self.source.calls("dump"), 0)
+        self.assert_equal()
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_queue_whose_workers_return_jobs_to_its_head(self):
+        self.fill("'RPUSH', 'queue', i .. member", COUNT, PADDING)
+
         def batch():
-            # MEMORY USAGE samples the head of the list, so small elements there would hide that it is large.
-            is_measured = self.source.calls("llen") > 0
-            return [command() for _ in range(3)] if is_measured else [("PING",)]
+            taker, giver = ("active:%d" % self.r.randrange(4) for _ in range(2))
+            return [("LPUSH", "queue", next(self.ids)), ("RPOPLPUSH", "queue", taker), ("RPOPLPUSH", giver, "queue")]
 
         self.copy_during(batch)
+
+    @pytest.mark.checker
+    def test_large_lists_that_exchange_elements(self):
+        for name in "ab":
+            self.fill("'RPUSH', '%s', i .. member" % name, COUNT, PADDING + name)
+
+        def command():
+            names, ends = self.r.choices("abc", k=2), self.r.choices(("LEFT", "RIGHT"), k=2)
+            return self.r.choice((("LMOVE", *names, *ends), (ends[0][0] + "PUSH", names[0], next(self.ids)), (ends[0][0] + "POP", names[0])))
+
+        self.copy_during(lambda: [command() for _ in range(5)], attempts=2)  # one for each list
+
+    def move_unknown_element(self, *commands):
+        """Runs the commands on a copied list right after an element has moved to its head. Returns how often it was copied."""
+        self.fill("'RPUSH', 'queue', i .. member", COUNT, PADDING)
+        follower = self.follow("--skip-verify")
+        with self.source.client() as c:
+            c.pipeline([("MULTI",), ("RPUSH", "new", "job"), ("RPOPLPUSH", "new", "queue"), *commands, ("EXEC",)])
+        self.wait_copied("marker")
+        self.wait_equal()
+        return follower.output().count("Copying the large key")
+
+    def test_many_pushes_follow_an_unknown_element(self):
+        self.assertEqual(self.move_unknown_element(("LPUSH", "queue", *range(2000)), ("LPOP", "queue", 3)), 1)
+
+    def test_pops_reach_an_unknown_element_from_the_other_end(self):
+        self.move_unknown_element(("RPOP", "queue", COUNT + 1), ("RPUSH", "queue", 1, 2), ("LPOP", "queue"))
+
+    @pytest.mark.xfail(strict=True, reason="known issue: An import can copy a large list several times")
+    def test_a_trim_follows_an_unknown_element(self):
+        self.assertEqual(self.move_unknown_element(("LTRIM", "queue", 0, COUNT - 1)), 1)
 
     def test_queue_whose_jobs_keep_returning(self):
         self.fill("'RPUSH', 'queue', i .. member", COUNT, PADDING)

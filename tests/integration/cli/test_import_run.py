@@ -648,6 +648,18 @@ class Source(ImportTest):
         self.assertIn("too few replicas", self.finish(follower, 1))
         self.assertError(self.source.client()("SET", "a", 1), "NOREPLICAS")
 
+    def test_a_failover_of_the_source_is_reported_at_once(self):
+        self.send("CONFIG SET repl-diskless-sync-delay 0")
+        with harness.Server() as other:
+            other("REPLICAOF", harness.HOST, self.source.port)
+            wait_until(lambda: other.info("replication")["master_link_status"] == "up")
+            follower = self.follow()
+            other("REPLICAOF", "NO", "ONE")
+            self.source("REPLICAOF", harness.HOST, other.port)
+            self.wait_output(follower, "has become a replica of " + other.addr)
+            other("SET", "later", 1)
+            wait_until(lambda: self.client()("GET", "later"), 30, "the import to continue")
+
     def test_sentinel_does_not_record_the_import(self):
         port, path = harness.free_port(), os.path.join(self.directory, "sentinel.conf")
         with open(path, "w") as file:
