@@ -42,6 +42,7 @@
 #include "proxy/keyspace/fingerprint.h"
 #include "proxy/listener.h"
 #include "proxy/meta/sync.h"
+#include "proxy/pubsub/mode_query.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/pubsub/receivers.h"
 #include "proxy/restart/restart.h"
@@ -56,7 +57,7 @@ struct kw_process {
     struct kw_server server; /* shared with the workers */
     uv_loop_t loop;
     struct kw_daemon_signals signals;
-    uv_timer_t tick; /* drives rate-limited logging */
+    uv_timer_t tick; /* drives rate-limited logging, and retries check_shards() */
     struct kw_listener *listener;
     struct kw_discovery *discovery;
     struct kw_admin_status *status; /* owned */
@@ -68,7 +69,9 @@ struct kw_process {
     uv_timer_t startup_timer;            /* bounds the wait for the first topology and the metadata */
     bool topology_known, families_known; /* also set when the wait times out */
     bool topology_timed_out;             /* the topology did not arrive in time */
-    struct kw_fingerprint *fingerprint;  /* owned; NULL with a metadata service or until a shard is known */
+    struct kw_fingerprint *fingerprint;  /* owned; set while it runs, which is only without a metadata service */
+    struct kw_mode_query *mode_query;    /* owned; set while it runs, which is only with one */
+    bool shards_checked;                 /* neither of the two needs to run again */
     struct kw_takeover *takeover;        /* borrowed; NULL unless this process has replaced another */
     bool paused;                         /* the other process of a hot restart accepts the clients */
     bool signaled, stopping;
@@ -125,20 +128,13 @@ static int apply_requirepass(void *process, char *why KW_UNUSED, size_t why_size
     return 0;
 }
 
-/* The workers switch in share_channel_mode(). */
+/* The workers switch in on_cluster_settings(). */
 static int apply_channels_spread(void *process, char *why, size_t why_size) {
     const struct kw_meta_sync *sync = ((struct kw_process *)process)->server.meta_sync;
     if (sync && kw_meta_sync_is_applying(sync)) return 0;
     return kw_error_explain(
         KW_EINVALID, why, why_size,
         "all proxies must use the same value. Run KEYWAY CONFIG SET, or see docs/develop/pubsub.md");
-}
-
-static void share_channel_mode(void *ctx) {
-    struct kw_process *process = ctx;
-    int spread = process->settings->channels_spread;
-    kw_pubsub_lane_set_mode(&process->server, spread ? KW_CHANNELS_SPREAD : KW_CHANNELS_BROADCAST,
-                            spread == KW_CHANNELS_SPREAD_ALL);
 }
 
 static int apply_maxclients(void *process, char *why, size_t why_size) {
@@ -171,6 +167,7 @@ static bool awaits_users(const struct kw_process *process) {
 /* Starts accepting clients once the slot owners, the key families and the ACL users are known. */
 static void accept_if_ready(struct kw_process *process) {
     if (!process->topology_known || !process->families_known || process->stopping || awaits_users(process)) return;
+    if (process->fingerprint || process->mode_query) return;
     uv_timer_stop(&process->startup_timer);
     if (!process->paused) kw_listener_start(process->listener);
     kw_admin_status_set_phase(process->status, KW_STATUS_SERVING);
@@ -184,27 +181,60 @@ static void on_families_known(void *ctx) {
     accept_if_ready(process);
 }
 
-/* This proxy would not learn of a later change, so it uses the mode that works with the most values. */
-static void on_fingerprint_agreed(void *ctx, int spread) {
-    struct kw_process *process = ctx;
-    if (spread != process->settings->channels_spread) {
-        kw_log(KW_LOG_WARNING,
-               "This proxy's 'channels-spread' differs from the cluster-wide value. It publishes on the cluster bus "
-               "and subscribes both ways, so PUBLISH and PUBSUB may count too few subscribers. Set 'meta-nodes', or "
-               "see docs/develop/pubsub.md.");
-        kw_pubsub_lane_set_mode(&process->server, KW_CHANNELS_UNKNOWN, spread == KW_CHANNELS_SPREAD_ALL);
-    }
-    on_families_known(process);
-}
-
-/* Sends the topology to the workers, but not before the ACL users are known. */
+/* Sends the topology to the workers, but not before the ACL users and the stored key names are known. */
 static void share_topology(void *ctx) {
     struct kw_process *process = ctx;
     if (!process->topology || !kw_user_store_is_ready(process->server.user_store)) return;
+    bool names_are_known = process->settings->meta_nodes[0] || process->shards_checked;
+    if (!names_are_known && process->topology->primary_count > 0) return;
     for (unsigned i = 0; i < process->server.worker_count; i++)
         kw_worker_loop_post_topology(&process->server.workers[i], process->topology);
     process->topology_known = true;
     accept_if_ready(process);
+}
+
+static void on_fingerprint_checked(void *ctx, bool is_agreed) {
+    struct kw_process *process = ctx;
+    kw_fingerprint_free(process->fingerprint);
+    process->fingerprint = NULL;
+    process->shards_checked = is_agreed;
+    if (!process->stopping) share_topology(process);
+    on_families_known(process);
+}
+
+static void end_mode_query(struct kw_process *process) {
+    kw_mode_query_free(process->mode_query);
+    process->mode_query = NULL;
+    accept_if_ready(process);
+}
+
+static void on_mode_queried(void *ctx, const enum kw_channels_spread *spread) {
+    struct kw_process *process = ctx;
+    process->shards_checked = spread != NULL;
+    if (spread) kw_pubsub_lane_assume_mode(&process->server, *spread);
+    end_mode_query(process);
+}
+
+static void on_cluster_settings(void *ctx) {
+    struct kw_process *process = ctx;
+    kw_pubsub_lane_set_mode(&process->server, (enum kw_channels_spread)process->settings->channels_spread);
+    process->shards_checked = true;
+    if (process->mode_query) end_mode_query(process);
+}
+
+/* Reads the settings that all proxies must share from the shards, unless the metadata service has provided them. */
+static void check_shards(struct kw_process *process) {
+    const struct kw_topology *topology = process->topology;
+    const struct kw_settings *settings = process->settings;
+    bool is_running = process->fingerprint || process->mode_query;
+    if (process->shards_checked || is_running || process->stopping) return;
+    if (!topology || topology->primary_count == 0) return;
+    if (settings->meta_nodes[0]) {
+        process->mode_query = kw_mode_query_new(&process->loop, topology, settings, on_mode_queried, process);
+    } else {
+        process->fingerprint =
+            kw_fingerprint_check(&process->loop, topology, settings, on_fingerprint_checked, process);
+    }
 }
 
 static void on_topology(void *ctx, struct kw_topology *topology) {
@@ -218,10 +248,7 @@ static void on_topology(void *ctx, struct kw_topology *topology) {
     const char *version = topology->server_version;
     kw_command_accept_newer(strcmp(topology->server_name, "redis") != 0 || strtod(version, NULL) > 7.05);
     kw_client_limit_set_nodes(&process->server.client_limit, process->settings, topology->node_count);
-    if (!process->settings->meta_nodes[0] && !process->fingerprint && topology->primary_count > 0) {
-        process->fingerprint =
-            kw_fingerprint_check(&process->loop, topology, process->settings, on_fingerprint_agreed, process);
-    }
+    check_shards(process);
     if (process->server.meta_sync) kw_meta_sync_on_topology(topology);
     kw_user_store_set_topology(process->server.user_store, topology);
     share_topology(process);
@@ -328,6 +355,8 @@ static void on_wakeup(uv_async_t *handle) {
     kw_proxy_watch_close(process->proxies);
     process->proxies = NULL;
     kw_fingerprint_free(process->fingerprint);
+    kw_mode_query_free(process->mode_query);
+    process->mode_query = NULL;
     kw_drain_close(process->server.drain);
     kw_restart_close(process->server.restart);
     uv_close((uv_handle_t *)&process->server.mailbox.wakeup, NULL);
@@ -440,7 +469,8 @@ static void on_takeover_commit(void *ctx) {
 
 /* ---- startup */
 
-static void on_tick(uv_timer_t *timer KW_UNUSED) {
+static void on_tick(uv_timer_t *timer) {
+    check_shards(KW_CONTAINER_OF(timer, struct kw_process, tick));
     kw_warning_tick();
     kw_log_tick();
 }
@@ -579,7 +609,7 @@ static int start_meta_sync(struct kw_process *process) {
         .hooks.families = {kw_family_switch_apply, on_families_known, process},
         .hooks.on_report = kw_admin_status_report,
         .hooks.report_ctx = process->status,
-        .hooks.on_settings = share_channel_mode,
+        .hooks.on_settings = on_cluster_settings,
         .hooks.settings_ctx = process,
         .hooks.on_users = kw_user_store_refresh,
         .hooks.on_question = kw_client_cmd_answer_peer,
@@ -673,10 +703,9 @@ int kw_proxy_process_run(struct kw_config *cfg, struct kw_settings *settings, st
     /* Start the workers last, because they read server.meta_sync from their first tick. */
     if (start_discovery(process) || start_meta_sync(process) || start_workers(process)) return 1;
     if (process->server.meta_sync) {
-        kw_pubsub_lane_set_mode(&process->server, KW_CHANNELS_UNKNOWN,
-                                settings->channels_spread == KW_CHANNELS_SPREAD_ALL);
+        kw_pubsub_lane_assume_mode(&process->server, (enum kw_channels_spread)settings->channels_spread);
     } else {
-        share_channel_mode(process);
+        kw_pubsub_lane_set_mode(&process->server, (enum kw_channels_spread)settings->channels_spread);
     }
     process->proxies = kw_proxy_watch_new(&process->loop, on_proxies, process);
     watch_proxies(process);

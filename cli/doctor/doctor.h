@@ -52,6 +52,7 @@ enum kw_cli_fault {
     KW_FAULT_SAME_HOST, /* this one and the rest are recommendations */
     KW_FAULT_HOST_DRAINED,
     KW_FAULT_CROSS_SLOT,
+    KW_FAULT_CHANNEL_ORDER,
     KW_FAULT_MODULE_ADVISED,
     KW_FAULT_EVICTS,
     KW_FAULT_NO_LIMIT,

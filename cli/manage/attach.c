@@ -176,7 +176,7 @@ static bool may_have_unmanaged_proxy(redisContext *link) {
     return found;
 }
 
-/* Returns true if the node has no client that would miss the messages of spread channels. */
+/* Returns true if the node has no client that would miss the messages that are not broadcast. */
 static bool needs_no_broadcast(const struct kw_seed *node, const struct kw_cli_login *login, bool is_new) {
     char error[256];
     redisContext *link = kw_cli_link_open(login, node->host, node->port, NODE_TIMEOUT_MS, error, sizeof(error));
@@ -186,9 +186,10 @@ static bool needs_no_broadcast(const struct kw_seed *node, const struct kw_cli_l
                      !strstr(info, "\ncmdstat_subscribe:") && !strstr(info, "\ncmdstat_psubscribe:");
     bool may_spread = info[0] != '\0' && (is_new || is_unused);
     if (may_spread && may_have_unmanaged_proxy(link)) {
-        (void)printf("\nThis command does not spread the pub/sub channels, because a proxy without 'meta-nodes' may be "
-                     "running.\nOnce all proxies have that setting, run `KEYWAY CONFIG SET channels-spread yes` on "
-                     "one.\n");
+        (void)printf(
+            "\nA proxy without 'meta-nodes' may be running. It keeps serving, but cannot restart until you add that "
+            "setting.\nPub/sub messages still reach every node. Once all proxies have 'meta-nodes', run "
+            "`KEYWAY CONFIG SET channels-spread one` on a proxy.\n");
         may_spread = false;
     }
     freeReplyObject(reply);
@@ -206,7 +207,7 @@ static bool set_if_absent(struct kw_cli_meta_link *link, const char *name, const
 }
 
 /*
- * Direct subscribers would miss the messages of spread channels, so any sign of one keeps the broadcast. Returns false
+ * Direct subscribers would miss the messages on other nodes, so any sign of one keeps the broadcast. Returns false
  * after reporting an error.
  */
 static bool set_defaults(struct kw_cli_meta_link *link, const struct kw_cli_node_list *all, bool is_new) {
@@ -214,13 +215,13 @@ static bool set_defaults(struct kw_cli_meta_link *link, const struct kw_cli_node
     for (unsigned i = 0; i < all->count && spreads; i++)
         spreads = needs_no_broadcast(&all->seeds[i], all->login, is_new);
     if (is_new) {
-        if (spreads && !set_if_absent(link, "channels-spread", "yes", "")) return false;
+        if (spreads && !set_if_absent(link, "channels-spread", "one", "")) return false;
         return set_if_absent(link, KW_LEARNING_SETTING, "auto", "");
     }
     if (!spreads) return true;
-    if (!kw_cli_change("spread the pub/sub channels across the shards, unless 'channels-spread' is set")) return true;
-    return set_if_absent(link, "channels-spread", "yes",
-                         "\nNo node has had a subscriber, so pub/sub channels are now spread across the shards.\n"
+    if (!kw_cli_change("let one shard carry the pub/sub channels, unless 'channels-spread' is set")) return true;
+    return set_if_absent(link, "channels-spread", "one",
+                         "\nNo node has had a subscriber, so one shard now carries the pub/sub channels.\n"
                          "If clients will subscribe directly on the nodes, run `KEYWAY CONFIG SET channels-spread no` "
                          "on a proxy.\n");
 }

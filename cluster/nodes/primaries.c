@@ -65,7 +65,8 @@ static void on_down(void *ctx, int err KW_UNUSED, const char *why KW_UNUSED, boo
 }
 
 struct kw_primaries *kw_primaries_new(uv_loop_t *loop, const struct kw_topology *topology,
-                                      const struct kw_control_link_auth *auth, void (*done)(void *ctx), void *ctx) {
+                                      const struct kw_control_link_auth *auth, unsigned timeout_ms,
+                                      void (*done)(void *ctx), void *ctx) {
     struct kw_primaries *round = kw_calloc(1, sizeof(*round) + topology->node_count * sizeof(round->primaries[0]));
     round->done = done;
     round->ctx = ctx;
@@ -78,6 +79,8 @@ struct kw_primaries *kw_primaries_new(uv_loop_t *loop, const struct kw_topology 
         struct kw_control_link_options options = {.host = node->host,
                                                   .port = node->port,
                                                   .auth = &round->auth,
+                                                  .connect_timeout_ms = timeout_ms,
+                                                  .command_timeout_ms = timeout_ms,
                                                   .on_up = on_up,
                                                   .on_down = on_down,
                                                   .ctx = primary};

@@ -119,8 +119,8 @@ bool kw_maintenance_record_outcome(struct kw_maintained_node *node, enum kw_node
 
 /* ---- choosing the next step */
 
-/* Tells the node's module the cluster-wide 'channels-spread', or none if `clears`, for the proxies that do not use the
- * service. */
+/* Tells the node's module the cluster-wide 'channels-spread', or none if `clears`, for the proxies that cannot reach
+ * the service. */
 static void share_spread(struct kw_maintained_node *node, const struct kw_probe *probe, bool clears) {
     const struct kw_maintenance_options *options = &node->maint->options;
     struct kw_pages_table_item item = {.value = ""};

@@ -70,8 +70,10 @@ static void clear_node_config(struct kw_api *api) {
 
 /* The next cluster may have direct clients, which would see key names change, or miss messages. */
 static void clear_new_cluster_defaults(struct kw_api *api) {
-    static const char *const defaults[][2] = {
-        {KW_LEARNING_SETTING, "auto"}, {"channels-spread", "yes"}, {"channels-spread", "all"}};
+    static const char *const defaults[][2] = {{KW_LEARNING_SETTING, "auto"},
+                                              {"channels-spread", "one"},
+                                              {"channels-spread", "yes"},
+                                              {"channels-spread", "all"}};
     for (size_t i = 0; i < KW_ARRAY_LEN(defaults); i++) {
         struct kw_pages_table_item item;
         kw_api_lookup(api, KW_META_CONFIG, defaults[i][0], &item);

@@ -88,7 +88,7 @@ static void on_timer(uv_timer_t *timer) {
     };
     KW_ASSERT(mark->task != NOTHING && !mark->round);
     mark->outcome = (struct outcome){0};
-    mark->round = kw_primaries_new(timer->loop, mark->topology, &auth, on_round_done, mark);
+    mark->round = kw_primaries_new(timer->loop, mark->topology, &auth, 0, on_round_done, mark);
     kw_primaries_send(mark->round, &commands[mark->task], 1);
 }
 

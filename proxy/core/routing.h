@@ -9,6 +9,8 @@
 
 /* How PUBLISH reaches the subscribers: see pubsub/lane.c. */
 enum kw_channel_mode { KW_CHANNELS_BROADCAST, KW_CHANNELS_SPREAD, KW_CHANNELS_UNKNOWN };
+/* Which channels share a lane, and therefore stay in order. */
+enum kw_lane_rule { KW_LANE_FOR_ALL, KW_LANE_PER_PREFIX, KW_LANE_PER_CHANNEL };
 
 /* The routing table: the latest topology, corrected by redirects. request/routing_table.c maintains it. */
 struct kw_routes {
@@ -21,10 +23,9 @@ struct kw_routes {
     bool any_open;
     int home_slot; /* lowest slot with an owner, whose node carries the channels; -1: none */
     enum kw_channel_mode channel_mode;
-    bool spreads_all; /* channels with one prefix can use different lanes */
-    bool has_lanes;   /* channels are divided into lanes; it outlasts the mode until all subscribers have left */
-    uint32_t seq;     /* incremented whenever a request might take a different link than the previous one */
-    unsigned durable; /* the highest replica count that any write needs; see request/durable.h */
+    enum kw_lane_rule lane_rule; /* it outlasts a change to broadcasts until all subscribers have left */
+    uint32_t seq;                /* incremented whenever a request might take a different link than the previous one */
+    unsigned durable;            /* the highest replica count that any write needs; see request/durable.h */
     struct kw_table nodes_by_addr;
     /* For upstream/creation_check.h. */
     uint64_t keys_moved_us;    /* when a key may last have changed its node or its stored name */

@@ -5,7 +5,6 @@
 #include "proxy/keyspace/fingerprint.h"
 
 #include <string.h>
-#include <strings.h>
 #include <unistd.h>
 
 #include "base/alloc.h"
@@ -21,20 +20,22 @@
 
 #define LIBRARY KW_NAMES_LIBRARY
 
+enum { SHARD_TIMEOUT_MS = 5000 };
+
 struct kw_fingerprint {
-    struct kw_primaries *round; /* owned; NULL once the check has finished */
+    struct kw_primaries *round; /* owned */
     struct kw_str code;         /* owned; the library, with the settings in a trailing comment */
     size_t settings_at;         /* their offset in `code` */
     bool writes;                /* the settings are nondefault and not written yet */
-    int spread;                 /* enum kw_channels_spread; this proxy's, until a shard reports the cluster's */
-    kw_fingerprint_fn *agreed;
+    bool has_reply;             /* from any primary */
+    kw_fingerprint_fn *done;
     void *ctx;
 };
 
 static void print_settings(struct kw_str *out, const struct kw_settings *settings) {
     if (settings->databases != KW_DATABASES_MAX) kw_str_printf(out, " databases %lld;", settings->databases);
     if (settings->channels_spread)
-        kw_str_printf(out, " channels-spread %s;", settings->channels_spread == KW_CHANNELS_SPREAD_ALL ? "all" : "yes");
+        kw_str_printf(out, " channels-spread %s;", kw_settings_spread_names[settings->channels_spread]);
     for (unsigned n = 1; n < KW_DATABASES_MAX; n++) {
         if (kw_namespace_get(n)->spread) kw_str_printf(out, " databases-spread %u;", n);
     }
@@ -62,8 +63,16 @@ static int shown_len(const char *settings) {
     return (int)(len > 0 && settings[len - 1] == ';' ? len - 1 : len);
 }
 
+/* Any other error is final. For example, a cluster that denies FUNCTION cannot have recorded settings. */
+static bool is_unavailable(const redisReply *reply) {
+    struct kw_arg error = kw_arg_of(kw_redis_reply_error(reply, ""));
+    return !reply || kw_starts_with(error.data, error.len, "BUSY ") ||
+           kw_starts_with(error.data, error.len, "LOADING ");
+}
+
 static void on_listed(void *ctx, const redisReply *reply) {
     struct kw_fingerprint *check = ctx;
+    check->has_reply |= !is_unavailable(reply);
     const redisReply *library = reply && reply->elements == 1 ? reply->element[0] : NULL;
     const char *code = library && library->elements ? library->element[library->elements - 1]->str : NULL;
     if (code && strcmp(code, check->code.data) != 0) {
@@ -77,13 +86,16 @@ static void on_listed(void *ctx, const redisReply *reply) {
     }
 }
 
-static void on_info(void *ctx, const redisReply *reply) {
-    struct kw_fingerprint *check = ctx;
-    char value[8];
-    kw_redis_reply_info_text(kw_redis_reply_string(reply), "keyway_channels_spread", value, sizeof(value));
-    if (strcasecmp(value, "no") == 0) check->spread = KW_CHANNELS_SPREAD_NO;
-    if (strcasecmp(value, "yes") == 0) check->spread = KW_CHANNELS_SPREAD_YES;
-    if (strcasecmp(value, "all") == 0) check->spread = KW_CHANNELS_SPREAD_ALL;
+/* Only a metadata leader enables the lease, and detaching the cluster disables it. */
+static void on_info(void *ctx KW_UNUSED, const redisReply *reply) {
+    char lease[16];
+    kw_redis_reply_info_text(kw_redis_reply_string(reply), "keyway_lease", lease, sizeof(lease));
+    if (lease[0] == '\0' || strcmp(lease, "off") == 0) return;
+    kw_log(KW_LOG_WARNING,
+           "Exiting: the cluster is attached to a metadata service, but this proxy has no 'meta-nodes'. Its clients "
+           "could see other keys and messages than those of the other proxies. Set 'meta-nodes' and 'meta-secret', "
+           "even if the service is down. If it is permanently gone, run `keyway-cli detach --nodes`.");
+    _exit(1);
 }
 
 /* Sends `first` to every shard, and then reads its settings. */
@@ -95,30 +107,27 @@ static void compare_after(struct kw_fingerprint *check, struct kw_primaries_comm
 
 static void on_compared(void *ctx) {
     struct kw_fingerprint *check = ctx;
-    if (check->writes) {
+    if (check->writes && check->has_reply) {
         check->writes = false;
         compare_after(check, (struct kw_primaries_command){on_loaded, {"FUNCTION", "LOAD", check->code.data}});
         return;
     }
-    kw_primaries_free(check->round);
-    check->round = NULL;
-    check->agreed(check->ctx, check->spread);
+    check->done(check->ctx, check->has_reply);
 }
 
 struct kw_fingerprint *kw_fingerprint_check(uv_loop_t *loop, const struct kw_topology *topology,
-                                            const struct kw_settings *settings, kw_fingerprint_fn *agreed, void *ctx) {
-    KW_ASSERT(agreed && topology->primary_count > 0);
+                                            const struct kw_settings *settings, kw_fingerprint_fn *done, void *ctx) {
+    KW_ASSERT(done && topology->primary_count > 0);
     const struct kw_control_link_auth auth = {settings->cluster_username, settings->cluster_password, 0};
     struct kw_fingerprint *check = kw_calloc(1, sizeof(*check));
-    check->agreed = agreed;
-    check->spread = settings->channels_spread;
+    check->done = done;
     check->ctx = ctx;
     kw_lua_embedded_append_state_library(&check->code, LIBRARY, LIBRARY);
     kw_str_append_text(&check->code, "\n--");
     check->settings_at = check->code.len;
     print_settings(&check->code, settings);
     check->writes = check->code.len > check->settings_at;
-    check->round = kw_primaries_new(loop, topology, &auth, on_compared, check);
+    check->round = kw_primaries_new(loop, topology, &auth, SHARD_TIMEOUT_MS, on_compared, check);
     compare_after(check, (struct kw_primaries_command){on_info, {"INFO", "keyway"}});
     return check;
 }

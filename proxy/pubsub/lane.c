@@ -1,13 +1,14 @@
 /*
  * Divides the channels into lanes, each of which is served by the owner of one slot. A broadcast needs one lane.
- * With 'channels-spread', there are KW_LANES, and PUBLISH avoids the cluster bus. The module then sends the message to
+ * Unless 'channels-spread' is 'no', PUBLISH avoids the cluster bus. The module then sends the message to
  * carriers, which are shard channels in the lane's slot: one for the channel, and one for each pattern that matches.
  *
  *   name      keyway:{TAG}c:CHANNEL or keyway:{TAG}p:PATTERN
  *   payload   LENGTH:CHANNEL, followed by the message
  *
- * Only the messages of one lane are ordered. Applications rely on the order across related channels, so a lane is
- * chosen by the channel's prefix, unless the channel has a hash tag or the setting is 'all'.
+ * Only the messages of one lane are ordered, and a name does not show which channels an application needs in order.
+ * With 'one', all channels therefore use the first lane. The other values use KW_LANES: 'yes' chooses a lane by the
+ * channel's hash tag or prefix, and 'all' by its hash tag or its whole name.
  *
  * Carriers change nodes like any shard channel. Scripts, transactions and direct clients still use the bus, so a worker
  * also has an ordinary subscription on the same connection, which keeps both kinds of messages in order.
@@ -47,7 +48,8 @@ bool kw_pubsub_lane_uses_carriers(const struct kw_worker *worker, struct kw_arg 
 
 /* Socket.IO promises the order of events across rooms, and each room has its own channel. */
 static bool stays_in_first_lane(const struct kw_worker *worker, struct kw_arg name) {
-    return !worker->routes.has_lanes || !can_be_carried(name) || kw_starts_with(name.data, name.len, "socket.io");
+    if (worker->routes.lane_rule == KW_LANE_FOR_ALL) return true;
+    return !can_be_carried(name) || kw_starts_with(name.data, name.len, "socket.io");
 }
 
 /* Returns the number of bytes before the first separator, or 0 if there is none. */
@@ -60,7 +62,7 @@ static size_t prefix_len(struct kw_arg channel) {
 
 unsigned kw_pubsub_lane_of(const struct kw_worker *worker, struct kw_arg channel) {
     if (stays_in_first_lane(worker, channel)) return 0;
-    bool is_whole = worker->routes.spreads_all || kw_slot_has_tag(channel.data, channel.len);
+    bool is_whole = worker->routes.lane_rule == KW_LANE_PER_CHANNEL || kw_slot_has_tag(channel.data, channel.len);
     return kw_slot_of_key(channel.data, is_whole ? channel.len : prefix_len(channel)) / LANE_SLOTS;
 }
 
@@ -104,8 +106,9 @@ bool kw_pubsub_lane_route(const struct kw_worker *worker, struct kw_request *req
 /* ---- Changing the mode */
 
 void kw_pubsub_lane_merge_all(struct kw_pubsub *pubsub) {
-    if (pubsub->topics[KW_TOPIC_CHANNEL].count + pubsub->topics[KW_TOPIC_PATTERN].count == 0)
-        pubsub->worker->routes.has_lanes = pubsub->worker->routes.channel_mode != KW_CHANNELS_BROADCAST;
+    struct kw_routes *routes = &pubsub->worker->routes;
+    bool has_subscribers = pubsub->topics[KW_TOPIC_CHANNEL].count + pubsub->topics[KW_TOPIC_PATTERN].count > 0;
+    if (routes->channel_mode == KW_CHANNELS_BROADCAST && !has_subscribers) routes->lane_rule = KW_LANE_FOR_ALL;
 }
 
 static void note_need(void *needs_carriers, enum kw_topic_kind kind, struct kw_arg name) {
@@ -114,13 +117,13 @@ static void note_need(void *needs_carriers, enum kw_topic_kind kind, struct kw_a
 
 struct mode_change {
     enum kw_channel_mode mode;
-    bool spreads_all;
+    enum kw_lane_rule lane_rule;
 };
 
 static void switch_worker(struct kw_worker *worker, void *ctx) {
     const struct mode_change *change = ctx;
     enum kw_channel_mode mode = change->mode;
-    bool regroups = mode != KW_CHANNELS_BROADCAST && change->spreads_all != worker->routes.spreads_all;
+    bool regroups = mode != KW_CHANNELS_BROADCAST && change->lane_rule != worker->routes.lane_rule;
     if (mode == worker->routes.channel_mode && !regroups) return;
     /* Other proxies may have switched already, so these subscribers cannot continue without a gap. */
     bool has_gap = regroups || worker->routes.channel_mode == KW_CHANNELS_BROADCAST;
@@ -132,20 +135,31 @@ static void switch_worker(struct kw_worker *worker, void *ctx) {
         if (needs_carriers) kw_session_close(session);
     }
     worker->routes.channel_mode = mode;
-    if (regroups) worker->routes.spreads_all = change->spreads_all;
-    worker->routes.has_lanes = true;
+    if (mode != KW_CHANNELS_BROADCAST) worker->routes.lane_rule = change->lane_rule;
     worker->pubsub->needs_placement = true;
     kw_pubsub_lane_merge_all(worker->pubsub);
 }
 
-void kw_pubsub_lane_set_mode(struct kw_server *server, enum kw_channel_mode mode, bool spreads_all) {
-    static struct mode_change changes[][2] = {
-        [KW_CHANNELS_BROADCAST] = {{KW_CHANNELS_BROADCAST, false}, {KW_CHANNELS_BROADCAST, true}},
-        [KW_CHANNELS_SPREAD] = {{KW_CHANNELS_SPREAD, false}, {KW_CHANNELS_SPREAD, true}},
-        [KW_CHANNELS_UNKNOWN] = {{KW_CHANNELS_UNKNOWN, false}, {KW_CHANNELS_UNKNOWN, true}},
+void kw_pubsub_lane_set_mode(struct kw_server *server, enum kw_channels_spread spread) {
+    static struct mode_change changes[] = {
+        [KW_CHANNELS_SPREAD_NO] = {KW_CHANNELS_BROADCAST, KW_LANE_FOR_ALL},
+        [KW_CHANNELS_SPREAD_ONE] = {KW_CHANNELS_SPREAD, KW_LANE_FOR_ALL},
+        [KW_CHANNELS_SPREAD_YES] = {KW_CHANNELS_SPREAD, KW_LANE_PER_PREFIX},
+        [KW_CHANNELS_SPREAD_ALL] = {KW_CHANNELS_SPREAD, KW_LANE_PER_CHANNEL},
     };
-    KW_ASSERT((size_t)mode < KW_ARRAY_LEN(changes));
-    kw_server_broadcast(server, switch_worker, &changes[mode][spreads_all]);
+    KW_ASSERT((size_t)spread < KW_ARRAY_LEN(changes));
+    kw_server_broadcast(server, switch_worker, &changes[spread]);
+}
+
+void kw_pubsub_lane_assume_mode(struct kw_server *server, enum kw_channels_spread spread) {
+    static struct mode_change changes[] = {
+        [KW_CHANNELS_SPREAD_NO] = {KW_CHANNELS_UNKNOWN, KW_LANE_FOR_ALL},
+        [KW_CHANNELS_SPREAD_ONE] = {KW_CHANNELS_UNKNOWN, KW_LANE_FOR_ALL},
+        [KW_CHANNELS_SPREAD_YES] = {KW_CHANNELS_UNKNOWN, KW_LANE_PER_PREFIX},
+        [KW_CHANNELS_SPREAD_ALL] = {KW_CHANNELS_UNKNOWN, KW_LANE_PER_CHANNEL},
+    };
+    KW_ASSERT((size_t)spread < KW_ARRAY_LEN(changes));
+    kw_server_broadcast(server, switch_worker, &changes[spread]);
 }
 
 /* ---- Carriers */

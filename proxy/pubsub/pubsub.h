@@ -17,6 +17,7 @@
 #include "proxy/core/routing.h"
 #include "proxy/core/server.h"
 #include "proxy/pubsub/receivers.h"
+#include "proxy/settings/settings.h"
 
 struct kw_node;
 struct kw_pubsub;
@@ -73,11 +74,12 @@ bool kw_pubsub_is_allowed(const struct kw_session *session, const struct kw_user
 size_t kw_pubsub_count(const struct kw_session *session, enum kw_topic_kind kind);
 
 /*
- * Switches all workers to the mode, before any client that is posted to them later. `spreads_all` ignores the
- * channels' prefixes. Changing it, or leaving KW_CHANNELS_BROADCAST, closes the subscribers that would miss messages.
- * Main thread.
+ * Switches all workers to this value of 'channels-spread', before any client that is posted to them later. Closes the
+ * subscribers that would miss messages. Main thread.
  */
-void kw_pubsub_lane_set_mode(struct kw_server *server, enum kw_channel_mode mode, bool spreads_all);
+void kw_pubsub_lane_set_mode(struct kw_server *server, enum kw_channels_spread spread);
+/* Does the same for a value that the metadata service has not confirmed. Messages then use the cluster bus. */
+void kw_pubsub_lane_assume_mode(struct kw_server *server, enum kw_channels_spread spread);
 
 /* Returns the slot whose owner serves a channel or shard channel, or -1 if there is none yet. */
 int kw_pubsub_lane_slot(const struct kw_worker *worker, enum kw_topic_kind kind, struct kw_arg channel);

@@ -14,7 +14,13 @@
 
 enum { KW_READ_PRIMARY, KW_READ_PREFER_REPLICA, KW_READ_REPLICA, KW_READ_NEAREST };
 
-enum kw_channels_spread { KW_CHANNELS_SPREAD_NO, KW_CHANNELS_SPREAD_YES, KW_CHANNELS_SPREAD_ALL };
+enum kw_channels_spread {
+    KW_CHANNELS_SPREAD_NO,
+    KW_CHANNELS_SPREAD_ONE,
+    KW_CHANNELS_SPREAD_YES,
+    KW_CHANNELS_SPREAD_ALL
+};
+extern const char *const kw_settings_spread_names[]; /* by enum kw_channels_spread; ends with NULL */
 
 /* Bits that identify a client port. 0 is `port`. KW_PORT_CLUSTER and KW_PORT_SENTINEL are never combined. */
 enum { KW_PORT_CLUSTER = 1, KW_PORT_TLS = 2, KW_PORT_SENTINEL = 4, KW_PORT_KINDS = 8 };

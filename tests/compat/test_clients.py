@@ -60,7 +60,7 @@ PROGRAMS = [
 ]
 # These repeat the cases of another program with a different version of the client, or a different protocol.
 SLOW = {"node_redis_5.js", "node_redis_6_resp2.js"}
-# Channels are spread, as in a cluster that Keyway has created. These programs also run with broadcasts.
+# One shard carries the channels, as in a cluster that Keyway has created. These programs also run with broadcasts.
 BROADCAST = ["socket_io.js", "redis_py_pubsub.py"]
 # These programs also run on the Node.js 18 of Debian 12. The others use packages that require MIN_NODE.
 ANY_NODE = {"ioredis.js", "ioredis_edges.js", "node_redis_4.js", "node_redis_5.js"}
@@ -146,7 +146,7 @@ def environment(cluster_pool, spread):
 
 @pytest.mark.parametrize(
     "program, spread",
-    [pytest.param(name, "yes", id=name, marks=[pytest.mark.slow] * (name in SLOW)) for name in PROGRAMS]
+    [pytest.param(name, "one", id=name, marks=[pytest.mark.slow] * (name in SLOW)) for name in PROGRAMS]
     + [pytest.param(name, "no", id=name + "-broadcast", marks=[pytest.mark.slow] * name.endswith(".js")) for name in BROADCAST],
 )
 def test_client(program, environment, tmp_path, record_property):

@@ -1188,6 +1188,11 @@ class Proxy:
             raise AssertionError("keyway-proxy exited with status %d after SIGTERM: %s" % (status, self.log()[-3000:]))
 
 
+def unreachable_service():
+    """Returns the directives of a proxy that is cut off from the metadata service, and relies on the Redis nodes alone."""
+    return {"meta-nodes": "%s:1" % HOST}
+
+
 def load_balancer(first, second):
     """
     Starts HAProxy in front of two proxies, and returns its port. Every third connection goes to the second proxy. With
@@ -1330,6 +1335,12 @@ class ProxyTest(unittest.TestCase):
         proxy = Proxy(nodes if nodes is not None else self.cluster, directives, **kw)
         self.addCleanup(proxy.stop)
         return proxy
+
+    def start_lone_proxy(self, directives=None, primaries=1):
+        """Starts a proxy without the metadata service, in front of another cluster, which is not attached."""
+        cluster = CLUSTER_POOL.acquire(primaries=primaries, node_timeout=15000)
+        self.addCleanup(CLUSTER_POOL.release, cluster)
+        return self.start_proxy(directives, cluster)
 
     def assertError(self, reply, code):
         """Asserts that the reply is an error that starts with `code`, which is a string or a tuple of strings."""

@@ -165,7 +165,7 @@ class Commands(TwoProxies):
 
     def test_tracking_never_redirects_to_another_client(self):
         """Both proxies are new, so they would assign the same IDs if each counted from 1. No metadata service is needed."""
-        tracker, listener = (self.connect(self.start_proxy({"workers": 1})) for _ in range(2))
+        tracker, listener = (self.connect(self.start_lone_proxy({"workers": 1})) for _ in range(2))
         self.assertError(tracker("CLIENT", "TRACKING", "ON", "REDIRECT", listener.id), "ERR The client ID you want redirect to")
         self.assertEqual(tracker("CLIENT", "KILL", "ID", listener.id, "SKIPME", "no"), 0)
 

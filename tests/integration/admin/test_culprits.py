@@ -117,7 +117,7 @@ class Tools(Deployment):
             wait_until(lambda: b"'report' on rare:*" in admin.ok("KEYWAY", "CULPRITS", "WARNING"), 60, "the warning")
 
     def test_slow_script_of_a_proxy_without_the_service(self):
-        proxy = self.start_proxy({"requirepass": SECRET})
+        proxy = self.start_lone_proxy({"requirepass": SECRET})
         with self.slow_script(proxy):
             for command in ("status", "doctor"):
                 self.wait_cli("'report' on order:* by user billing", command, "--proxy", "127.0.0.1:%d" % proxy.port)

@@ -286,7 +286,7 @@ class Metadata(LocalTest):
         proxies = [dict(zip(p[0::2], p[1::2])) for p in self.keyway(local, "PROXIES")]
         self.assertEqual([p[b"address"].decode().rsplit(":", 1)[1] for p in proxies], [str(local.port)])
         self.assertEqual(self.keyway(local, "GET", "config", "family-learning"), b"auto")
-        self.assertEqual(self.keyway(local, "GET", "config", "channels-spread"), b"yes")
+        self.assertEqual(self.keyway(local, "GET", "config", "channels-spread"), b"one")
 
     def test_metadata_survives_restart(self):
         local = self.start_small_cluster()

@@ -237,7 +237,7 @@ class Create(CliTest):
             self.assertIn(b"cluster_state:ok", node("CLUSTER", "INFO"))
         self.assertSuccess(self.cli("create", *addresses), "Attached the cluster: 3 shards, 3 nodes")  # idempotent
         self.assertEqual(self.meta.leader().keyway("GET", "config", "family-learning"), b"auto")
-        self.assertEqual(self.meta.leader().keyway("GET", "config", "channels-spread"), b"yes")
+        self.assertEqual(self.meta.leader().keyway("GET", "config", "channels-spread"), b"one")
         self.assertExit(self.cli("create", *addresses[:2]), FAILED, "belongs to a cluster with other nodes")
         with harness.Server() as single:
             self.assertExit(self.cli("create", single.addr), FAILED, single.addr)
@@ -246,16 +246,16 @@ class Create(CliTest):
         wait_until(lambda: all("keyway_channels_spread" in node.info("keyway") for node in nodes), what="the nodes to get the mode")
         self.assertSuccess(self.cli("detach", "--yes"))
         wait_until(lambda: not any("keyway_channels_spread" in node.info("keyway") for node in nodes), what="the nodes to forget it")
-        self.assertSuccess(self.cli("attach", addresses[0]), "channels are now spread")
+        self.assertSuccess(self.cli("attach", addresses[0]), "one shard now carries")
         self.assertIsNone(self.meta.leader().keyway("GET", "config", "family-learning"))
-        self.assertEqual(self.meta.leader().keyway("GET", "config", "channels-spread"), b"yes")
+        self.assertEqual(self.meta.leader().keyway("GET", "config", "channels-spread"), b"one")
 
         # An idle proxy without meta-nodes would not notice the change.
         self.assertSuccess(self.cli("detach", "--yes"))
         unmanaged = harness.Proxy(None, {"cluster-nodes": addresses[1]})
         self.addCleanup(unmanaged.stop)
         wait_until(lambda: b"name=keyway-proxy-without-meta-nodes" in nodes[1]("CLIENT", "LIST"), what="the proxy to connect")
-        self.assertSuccess(self.cli("attach", addresses[0]), "a proxy without 'meta-nodes' may be running")
+        self.assertSuccess(self.cli("attach", addresses[0]), "A proxy without 'meta-nodes' may be running")
         self.assertIsNone(self.meta.leader().keyway("GET", "config", "channels-spread"))
         unmanaged.stop()
 
@@ -311,6 +311,15 @@ class Tools(AttachedTest):
             self.assertSuccess(self.cli("doctor", self.second.addr, meta=False), "Not checked", "pass --meta instead")
         finally:
             self.configure(maxmemory="0")
+
+    def new_proxy(self):
+        return harness.Proxy(self.cluster, {"meta-nodes": self.meta.addresses(), "meta-secret": self.meta.secret})
+
+    def test_doctor_explains_channels_that_can_overtake_each_other(self):
+        leader = self.meta.leader()
+        for mode in ("yes", "one"):
+            leader.keyway("PUT", "config", "channels-spread", mode)
+            self.assertEqual("channel-order" in self.cli("doctor", "--json").stdout, mode == "yes")
 
     def test_doctor_reports_problems_and_fixes(self):
         first, second = self.first, self.second
@@ -433,7 +442,7 @@ class Tools(AttachedTest):
             self.cluster.flush()
 
     def test_top(self):
-        proxy = harness.Proxy(self.cluster.addresses())
+        proxy = self.new_proxy()
         self.addCleanup(proxy.stop)
         work = harness.Worker(self.generate_traffic, proxy)
         try:
@@ -477,7 +486,7 @@ class Tools(AttachedTest):
     @pytest.mark.long
     def test_import_from_live_server(self):
         """Source and destination end up identical despite a flush, a kill and continuous writes."""
-        source, proxy = harness.Server().start(), harness.Proxy(self.cluster.addresses())
+        source, proxy = harness.Server().start(), self.new_proxy()
         for process in (source.kill, proxy.stop, self.cluster.flush):
             self.addCleanup(process)
         args = ("import", source.addr, "--proxy", "127.0.0.1:%d" % proxy.port, "--flush-target", "--yes")
@@ -519,7 +528,7 @@ class Tools(AttachedTest):
 
     def test_import_from_redis_cluster(self):
         """The source receives writes and migrates a slot during the import."""
-        source, proxy = harness.Cluster(2, node_timeout=5000), harness.Proxy(self.cluster.addresses())
+        source, proxy = harness.Cluster(2, node_timeout=5000), self.new_proxy()
         source_proxy = harness.Proxy(source)
         for cleanup in (source.stop, source_proxy.stop, proxy.stop, self.cluster.flush):
             self.addCleanup(cleanup)
@@ -797,7 +806,7 @@ class Snapshot(CliTest):
         """A writer sets a counter on each shard in order, so the saved values may differ by at most one."""
         self.assertSuccess(self.attach())
         keys, stop = [self.cluster.key(shard, "turn") for shard in range(3)], threading.Event()
-        proxy = harness.Proxy([self.cluster.nodes[0].addr])
+        proxy = harness.Proxy([self.cluster.nodes[0].addr], harness.unreachable_service())
         self.addCleanup(proxy.stop)
         with proxy.client() as c:
 

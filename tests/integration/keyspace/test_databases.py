@@ -527,3 +527,24 @@ class Spread(harness.ProxyTest):
         self.zero.ok("FLUSHDB")
         self.assertEqual(self.zero("DBSIZE"), 0)
         self.assertEqual(len(self.c("KEYS", "*")), 30000)
+
+
+@pytest.mark.core
+@pytest.mark.long
+class StartupCheck(harness.ProxyTest):
+    PRIMARIES = 2
+
+    def setUp(self):
+        self.addCleanup(self.cluster.flush)
+        for node in self.cluster.nodes:
+            self.addCleanup(node, "FUNCTION", "FLUSH")
+
+    def test_it_waits_for_a_slow_shard(self):
+        self.start_proxy({"databases": 4}).stop()
+        prompt, slow = self.cluster.nodes
+        prompt("FUNCTION", "FLUSH")
+        slow("CLIENT", "PAUSE", 2500, "ALL")
+        proxy = harness.Proxy(self.cluster, wait=False)
+        self.addCleanup(proxy.kill)
+        self.assertEqual(proxy.wait(), 1)
+        self.assertIn("differ from those recorded", proxy.log())

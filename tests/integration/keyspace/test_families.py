@@ -288,7 +288,7 @@ class Live(harness.ProxyTest):
             (("DEL",), "ERR wrong number"),
         ):
             self.assertError(c("KEYWAY", "FAMILY", *argv), error)
-        self.assertError(self.start_proxy({"workers": 1}).client()("KEYWAY", "FAMILY", "DEL", "a"), "ERR Changing families at run time requires the metadata service")
+        self.assertError(self.start_lone_proxy().client()("KEYWAY", "FAMILY", "DEL", "a"), "ERR Changing families at run time requires the metadata service")
 
     def stats(self, name):
         return pairs(self.c.ok("KEYWAY", "FAMILY", "STATS", name)[0])

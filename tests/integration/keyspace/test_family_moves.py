@@ -411,7 +411,7 @@ class Moves(MovesTest):
         sleeper.cmd("INCR", "app:1:a")  # waits in the socket, so a worker sees it as soon as the process resumes
         frozen.proc.send_signal(signal.SIGCONT)
         self.assertEqual(sleeper.read(), 4)
-        with self.start_proxy({"databases-spread": 2}).client() as unmanaged:
+        with self.start_proxy({"databases-spread": 2, **harness.unreachable_service()}).client() as unmanaged:
             self.assertEqual(unmanaged("INCR", "app:1:a"), 5)
         self.assertEqual(self.stored(), ["app:{1}:a"])
         # It cannot remove its own registration, so the status would later report it as unresponsive.

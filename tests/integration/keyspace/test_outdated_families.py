@@ -20,9 +20,23 @@ CALL = "return redis.call(unpack(ARGV))"
 
 
 class OutdatedProxy(MovesTest):
+    def start_unmanaged(self, **directives):
+        """
+        Stands for a proxy without 'meta-nodes' that started before the cluster was attached, by hiding the lease from it.
+        Unlike one that is cut off from the service, it does not poll regularly, so it is certain to miss a change.
+        """
+        for node in self.cluster.live_nodes():
+            node("ACL", "SETUSER", "early", "on", ">" + node.password, "~*", "&*", "+@all", "-info", "+info|server")
+        proxy = self.start_proxy({**self.databases, "cluster-username": "early", "workers": 1, "request-timeout": 60000, **directives})
+        with proxy.client() as c:
+            c.ok("EXISTS", "missing")  # waits for the startup check
+        for node in self.cluster.live_nodes():
+            node("ACL", "SETUSER", "early", "+info")
+        return proxy
+
     @contextlib.contextmanager
     def unmanaged(self, **directives):
-        proxy = self.start_proxy({**self.databases, "workers": 1, "request-timeout": 60000, **directives})
+        proxy = self.start_unmanaged(**directives)
         with proxy.client() as c:
             yield c
         proxy.stop()
@@ -207,7 +221,7 @@ class OutdatedProxy(MovesTest):
     def test_a_hot_read_follows_a_change(self):
         """The node rejects the one request that the readers share."""
         self.c.ok("HSET", KEY, "data", 1)
-        proxy = self.start_proxy({**self.databases, "workers": 1, "request-timeout": 60000})
+        proxy = self.start_unmanaged()
         readers = [self.enterContext(proxy.client()) for _ in range(16)]
 
         def read_at_once():

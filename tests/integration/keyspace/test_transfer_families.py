@@ -313,7 +313,7 @@ class Import(TransferTest):
 
     def test_proxy_without_the_metadata_service(self):
         self.write(self.QUEUES[:1])
-        self.proxy = harness.Proxy(self.cluster)
+        self.proxy = harness.Proxy(self.cluster, harness.unreachable_service())
         self.addCleanup(self.proxy.stop)
         self.assertRegex(self.finish(self.start("import", "--no-follow")), "0 of 1 created. First error: .*metadata service")
         self.assert_equal()

@@ -622,7 +622,7 @@ class Migration(harness.ProxyTest):
                     self.assertEqual([writer("DEL", name), writer("RESTORE", name, 0, dump)], [1, b"OK"])
                     expected.update((name, event) for event in (b"del", b"new", b"restore"))
 
-        other = harness.Proxy(self.cluster)
+        other = harness.Proxy(self.cluster, harness.unreachable_service())
         self.addCleanup(other.stop)
         with Subscriber(self.proxy, patterns=["*"]) as by_key, Subscriber(other, patterns=["__keyevent@0__:*"]) as by_event:
             self.addCleanup(stop.set)

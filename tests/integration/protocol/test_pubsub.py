@@ -571,7 +571,7 @@ class Spread:
     DIRECTIVES = {"workers": 2, **SPREAD}
 
     def start_proxy(self, directives=None, **kw):
-        return super().start_proxy({**SPREAD, **(directives or {})}, **kw)
+        return super().start_proxy({"channels-spread": self.DIRECTIVES["channels-spread"], **(directives or {})}, **kw)
 
     @classmethod
     def tearDownClass(cls):
@@ -584,6 +584,10 @@ class SpreadMatchesRedis(Spread, MatchesRedis):
     pass
 
 
+class OneLaneMatchesRedis(Spread, MatchesRedis):
+    DIRECTIVES = {"workers": 2, "channels-spread": "one"}
+
+
 class SpreadNotifications(Spread, Notifications):
     pass
 
@@ -594,6 +598,12 @@ class SpreadFanout(Spread, Base):
     test_publish_is_ordered_after_earlier_write = Fanout.test_publish_is_ordered_after_earlier_write
     test_pipelined_subscribe_publish = Fanout.test_pipelined_subscribe_publish
     test_churn = Fanout.test_churn
+
+    def test_proxy_in_other_mode_exits(self):
+        proxy = harness.Proxy(self.cluster, wait=False)
+        self.addCleanup(proxy.kill)
+        self.assertEqual(proxy.wait(), 1)
+        self.assertIn("channels-spread", proxy.log())
 
     def test_channels_use_all_shards_and_not_the_bus(self):
         names = [b"app%d:news" % i for i in range(60)]

@@ -27,13 +27,15 @@ class HandoverBase(harness.ProxyTest):
         cls.addClassCleanup(cls.cluster.stop)
         cls.meta = MetaCluster(1)
         cls.addClassCleanup(cls.meta.close)
+        directives = {"workers": 1, "request-timeout": 15000, **cls.DIRECTIVES}
+        cls.polling = harness.Proxy(cls.cluster, directives)  # it could not start after the cluster is attached
+        cls.addClassCleanup(cls.polling.stop)
+        with cls.polling.client() as c:
+            c.ok("DBSIZE")
         cls.meta.attach(cls.cluster)
         for name, value in cls.DIRECTIVES.items():
             cls.meta.leader().keyway("PUT", "config", name, value)
-        directives = {"workers": 1, "request-timeout": 15000, **cls.DIRECTIVES}
         cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, **directives})
-        cls.polling = harness.Proxy(cls.cluster, directives)
-        cls.addClassCleanup(cls.polling.stop)
 
     def subscribe(self, *names, command, proxy):
         c = proxy.client()
@@ -184,7 +186,7 @@ class SlowBus(HandoverBase):
 
     def late_clients(self, count):
         """Their proxy learns of a new owner only from a redirect."""
-        proxy = self.start_proxy({"workers": 1, "request-timeout": 120000, "topology-refresh": 60000})
+        proxy = self.start_proxy({"workers": 1, "request-timeout": 120000, "topology-refresh": 60000, **harness.unreachable_service()})
         clients = [self.enterContext(proxy.client()) for _ in range(count)]
         clients[0].ok("DBSIZE")
         return clients
@@ -323,21 +325,37 @@ class Modes(HandoverBase):
                 stack.enter_context(proxy.client()).ok("PUBLISH", name, proxy.port)
                 self.assertEqual([int(c.read(20)[-1]) for c in subscribers], [proxy.port] * 4)
 
-    def test_proxy_without_access_to_the_service_loses_nothing(self):
-        cut_off = self.start_proxy({**self.directives, "meta-nodes": "%s:%d" % (harness.HOST, harness.free_port())})
-        for mode in ("yes", "no"):
-            self.set_mode(mode)
-            self.assert_exchanges_messages(cut_off, self.name + mode)
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_one_lane_keeps_all_channels_in_order(self):
+        self.set_mode("one")
+        names = [b"myapp-request#/#", b"myapp#/#room#", b"user.created", b"order.created", self.name.encode()]
+        other = self.start_proxy(self.directives)
+        subscribers = [self.subscribe(*map(bytes.decode, names), command="SUBSCRIBE", proxy=self.proxy),
+                       self.subscribe("*", command="PSUBSCRIBE", proxy=other)]
+        sent = [[names[i % len(names)], b"%d" % i] for i in range(500)]
+        broadcasts = sum(node.calls("publish") for node in self.cluster.nodes)
+        self.assertEqual(self.client().pipeline([("PUBLISH", *message) for message in sent]), [2] * len(sent))
+        for c in subscribers:
+            self.assertEqual([c.read(20)[-2:] for _ in sent], sent)
+        self.assertEqual(sum(node.calls("publish") for node in self.cluster.nodes), broadcasts)
 
-    def test_proxy_without_meta_nodes_loses_nothing(self):
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_proxy_without_meta_nodes_does_not_start(self):
+        proxy = harness.Proxy(self.cluster, wait=False)
+        self.addCleanup(proxy.kill)
+        self.assertEqual(proxy.wait(), 1)
+        self.assertIn("this proxy has no 'meta-nodes'", proxy.log())
+
+    def test_proxy_without_access_to_the_service_loses_nothing(self):
         def wait_until_reported(mode):
             wait_until(lambda: all(n.info("keyway").get("keyway_channels_spread") == mode for n in self.cluster.nodes), 30, "the nodes")
 
-        for mode in ("all", "yes"):
+        for mode in ("all", "one", "yes"):
             self.set_mode(mode)
             wait_until_reported(mode)
-            other = self.start_proxy({"workers": 1})
-            wait_until(lambda: "'channels-spread' differs" in other.log(), 30, "the warning")
+            other = self.start_proxy({"workers": 1, **harness.unreachable_service()})
             self.assert_exchanges_messages(other, "room:" + mode)
         self.set_mode("no")
         self.assert_exchanges_messages(other, "room:no")
@@ -408,12 +426,6 @@ class Removal(HandoverBase):
 class SpreadHandover(HandoverBase):
     DIRECTIVES = {"channels-spread": "yes"}
     SLOT = 256  # of the second lane
-
-    def test_proxy_in_other_mode_exits(self):
-        proxy = harness.Proxy(self.cluster, wait=False)
-        self.addCleanup(proxy.kill)
-        self.assertEqual(proxy.proc.wait(20 * harness.TIME_SCALE), 1)
-        self.assertIn("channels-spread", proxy.log())
 
     def test_no_message_is_lost(self):
         """Both proxies publish plain messages and have subscribers to the channel and a pattern. A script uses the bus."""

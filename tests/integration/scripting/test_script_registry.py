@@ -246,7 +246,7 @@ class Registry(TwoProxies):
         self.assertEqual(first("GET", keys[0]), b"3", "a function that ran was called again")
         self.assertEqual(self.count(second, "first")["calls"], 4)
         self.cluster.primary_of(1)("FUNCTION", "FLUSH")
-        with self.start_proxy({"workers": 1}).client() as c:
+        with self.start_proxy({"workers": 1, **harness.unreachable_service()}).client() as c:
             self.assertEqual(c.pipeline([("MULTI",), ("FCALL", "first", 1, keys[1]), ("EXEC",)])[-1], [3])
 
 

@@ -358,7 +358,7 @@ class Commands(ComparisonTest):
         expected = {"bull:%s:*" % queue: (1, "keyway-cli families learn bullmq 'bull:%s' --max-pause 10" % queue) for queue in "xyz"}
         self.assertEqual(rows, {**expected, "rq:*": (2, "keyway-cli families learn rq 'rq' --max-pause 10"), "*": (1, "")})
         self.c.ok("KEYWAY", "ADVICE", "RESET")
-        alone = self.start_proxy({})
+        alone = self.start_lone_proxy(primaries=3)
         with alone.client() as c:
             self.assertError(c("RPOPLPUSH", "bull:z:wait", "bull:z:active"), "CROSSSLOT")  # on different shards
         out = subprocess.check_output([harness.bin_path("keyway-cli"), "advice", "--port", str(alone.port)], text=True)

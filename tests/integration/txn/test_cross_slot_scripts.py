@@ -253,7 +253,7 @@ redis.register_function('raises', function() error('x') end)"""
         for node in self.cluster.nodes:
             self.configure(node, "busy-reply-threshold", 20)
         # A proxy retries BUSY for a while. Other proxies also keep these requests from queuing behind the script.
-        impatient, killer = self.start_proxy({**self.SHARED_SETTINGS, "request-timeout": 200}).client(), self.start_proxy(self.DIRECTIVES).client()
+        impatient, killer = self.start_proxy({**self.DIRECTIVES, "request-timeout": 200}).client(), self.start_proxy(self.DIRECTIVES).client()
         self.addCleanup(impatient.close)
         self.addCleanup(killer.close)
         self.addCleanup(killer, "SCRIPT", "KILL")
