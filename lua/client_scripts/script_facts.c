@@ -56,6 +56,7 @@ enum kind {
 struct value {
     enum kind kind;
     bool expands;       /* to any number of values of its kind, at the end of a list */
+    bool is_decoded;    /* it may be a function of a CODEC that decodes, or its result */
     unsigned function;  /* FUNCTION: its index in `variables` */
     struct kw_arg text; /* STRING */
     uint64_t literals;  /* COMMAND, or a STRING that names one: as in struct kw_script_call */
@@ -155,6 +156,55 @@ static uint64_t exclude_positions(const struct parser *p) {
     return is_integer && index >= 1 && index <= KW_SCRIPT_POSITIONS_MAX ? ~(UINT64_C(1) << (index - 1)) : 0;
 }
 
+/* ---- errors */
+
+/* How the errors begin from which the proxy concludes that a request has not run; see proxy/request/redirect.c. */
+static const char *const rejections[] = {
+    "ASK",
+    "BUSY",
+    "CLUSTERDOWN",
+    "EXECABORT",
+    "LOADING",
+    "LOCKED",
+    "MASTERDOWN",
+    "MISCONF",
+    "MOVED",
+    "NOAUTH",
+    "NOPERM",
+    "NOREPLICAS",
+    "NOSCRIPT",
+    "OOM",
+    "READONLY",
+    "TRYAGAIN",
+    "UNBLOCKED",
+    "ERR WAIT",
+    "ERR unknown command 'KW.",
+    "ERR wrong number of arguments for 'kw.",
+};
+
+/* Checks the expression that `scan` reads next, which is the text of an error. Only a leading literal can clear it. */
+static void check_error_text(struct parser *p, struct kw_lua_scan scan) {
+    struct kw_lua_token text = kw_lua_token_next_whole(&scan);
+    if (kw_lua_token_is(&text, "(")) text = kw_lua_token_next_whole(&scan);
+    struct kw_lua_token next = kw_lua_token_next_whole(&scan);
+    bool is_continued = kw_lua_token_is(&next, "..");
+    bool may_imitate = text.kind != KW_LUA_STRING || memchr(text.data, '\\', text.len);
+    may_imitate |= kw_starts_with(text.data, text.len, "-"); /* redis.error_reply() removes it */
+    for (size_t i = 0; i < KW_ARRAY_LEN(rejections) && !may_imitate; i++) {
+        bool may_complete_it = is_continued && strncmp(text.data, rejections[i], text.len) == 0;
+        may_imitate = may_complete_it || kw_starts_with(text.data, text.len, rejections[i]);
+    }
+    if (may_imitate) p->flags |= KW_SCRIPT_IMITATES_REJECTION;
+}
+
+/* Takes the name of a field. A script creates an error by setting `err`, or by calling `error_reply`. */
+static struct kw_arg take_field_name(struct parser *p) {
+    if (IS_AT(p, "error_reply")) check_error_text(p, p->scan);
+    struct kw_arg name = take_name(p);
+    if (kw_arg_equals(name, "err") && IS_AT(p, "=")) check_error_text(p, p->scan);
+    return name;
+}
+
 /* ---- values and variables */
 
 /* Returns the unknown value that replaces it. */
@@ -168,7 +218,7 @@ static struct value escape(struct parser *p, struct value value) {
     return unknown;
 }
 
-static struct value join(struct parser *p, struct value a, struct value b) {
+static struct value join_kinds(struct parser *p, struct value a, struct value b) {
     a.expands = b.expands = false;
     if (a.kind == NOTHING) return b;
     if (b.kind != NOTHING) a.excluded &= b.excluded;
@@ -180,11 +230,18 @@ static struct value join(struct parser *p, struct value a, struct value b) {
     return escape(p, b);
 }
 
+static struct value join(struct parser *p, struct value a, struct value b) {
+    struct value value = join_kinds(p, a, b);
+    value.is_decoded = a.is_decoded || b.is_decoded;
+    return value;
+}
+
 static void store(struct parser *p, unsigned variable, struct value value) {
     KW_ASSERT(variable < p->variable_capacity);
     struct value old = p->variables[variable].value;
     value = join(p, old, value);
     p->changed |= value.kind != old.kind || value.literals != old.literals || value.excluded != old.excluded;
+    p->changed |= value.is_decoded != old.is_decoded;
     p->variables[variable].value = value;
 }
 
@@ -240,6 +297,7 @@ static struct value read_field(struct parser *p, struct value table, struct valu
     if (table.kind == KEY_TABLE) return (struct value){.kind = KEY};
     if (key.kind != STRING || table.kind == KEY) return escape(p, table);
     struct value field = find_built_in(table.kind, key.text);
+    field.is_decoded = table.kind == CODEC && !kw_arg_equals(key.text, "encode") && !kw_arg_equals(key.text, "pack");
     if (table.kind != REDIS || kw_arg_equals(key.text, "call")) return field;
     struct kw_lua_token name = {KW_LUA_NAME, key.text.data, key.text.len};
     bool is_known = field.kind != UNKNOWN || kw_lua_token_is_one_of(&name, kw_script_harmless_fields);
@@ -367,6 +425,7 @@ static struct value call(struct parser *p, struct value callee, unsigned first) 
     KW_ASSERT(first <= p->value_count);
     struct value argument = nth_value(p, first, callee.kind == REGISTER);
     struct value result = {.kind = UNKNOWN, .expands = callee.kind != PURE && callee.kind != CALL};
+    result.is_decoded = callee.is_decoded;
     bool reads_table = callee.kind == UNPACK || callee.kind == PAIRS;
     if (callee.kind == NOTHING || (reads_table && argument.kind == NOTHING)) {
         result = nothing;
@@ -442,7 +501,7 @@ static struct value parse_table(struct parser *p, struct value *callback) {
             expect(p, "]");
             expect(p, "=");
         } else if (is_before(p, KW_LUA_NAME, "=")) {
-            is_callback = kw_arg_equals(take_name(p), "callback") && callback;
+            is_callback = kw_arg_equals(take_field_name(p), "callback") && callback;
             advance(p);
         }
         struct value value = parse_expression(p, false);
@@ -459,6 +518,8 @@ static struct value parse_table(struct parser *p, struct value *callback) {
 static struct value parse_string(struct parser *p) {
     struct value value = {.kind = STRING, .text = {p->token.data, p->token.len}};
     advance(p);
+    if (kw_arg_equals(value.text, "err") || kw_arg_equals(value.text, "error_reply"))
+        p->flags |= KW_SCRIPT_IMITATES_REJECTION; /* it can become the name of a field */
     for (size_t i = 0; i < value.text.len; i++) {
         if (strchr("\\\r\n", value.text.data[i])) return unknown; /* Lua changes these */
     }
@@ -510,7 +571,7 @@ static struct value parse_prefix(struct parser *p, struct target *target) {
     while (IS_AT(p, ".", "[", ":", "(", "{") || p->token.kind == KW_LUA_STRING) {
         *target = field_of(value);
         if (take(p, ".")) {
-            value = read_field(p, value, (struct value){.kind = STRING, .text = take_name(p)});
+            value = read_field(p, value, (struct value){.kind = STRING, .text = take_field_name(p)});
         } else if (take(p, "[")) {
             uint64_t excluded = value.kind == KEY_TABLE ? exclude_positions(p) : 0;
             value = read_field(p, value, parse_expression(p, false));
@@ -673,6 +734,8 @@ static void parse_statement(struct parser *p) {
     } else if (take(p, "return")) {
         p->after_return = p->token.data;
         if (!is_at_end_of_block(p) && !IS_AT(p, ";")) parse_list(p, false);
+        bool may_be_reply = p->level == 0 || p->is_library;
+        if (may_be_reply && nth_value(p, first, 0).is_decoded) p->flags |= KW_SCRIPT_IMITATES_REJECTION;
         escape_list(p, first);
     } else if (!take(p, "break") && !take(p, ";")) {
         parse_assignment(p, first, 0, false);
@@ -771,6 +834,7 @@ void kw_script_facts_init(struct kw_script_facts *facts, struct kw_arg text, boo
     } while (p->changed && !p->failed);
     facts->flags = p->flags | (p->failed ? KW_SCRIPT_ANY_CALL | KW_SCRIPT_GLOBALS | KW_SCRIPT_UNPARSED : 0);
     if (facts->flags & (KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_UNKNOWN_API)) facts->unused_keys = 0;
+    if (p->failed) facts->flags |= KW_SCRIPT_IMITATES_REJECTION;
     if (p->deleted && p->jumps) facts->flags |= KW_SCRIPT_USE_AFTER_DELETE;
     if (uses_reply_of_publish(facts)) facts->flags |= KW_SCRIPT_COUNTS_SUBSCRIBERS;
     if (memmem(text.data, text.len, "randomseed", strlen("randomseed"))) facts->flags |= KW_SCRIPT_RANDOMSEED;

@@ -172,6 +172,24 @@ static bool is_confined(const struct kw_script_context *context) {
     return !can_leave && !is_single_slot(context);
 }
 
+/* ---- Errors */
+
+/*
+ * A script increments a counter and returns "CLUSTERDOWN The cluster is down". Nothing in that reply shows that it has
+ * run, so the proxy would resend it until it times out. A function keeps running natively if it can, because it would
+ * lose its library's variables as a script.
+ */
+static void distinguish_errors(const struct kw_script_context *context, struct kw_script_plan *plan) {
+    if (!(plan->flags & KW_SCRIPT_IMITATES_REJECTION) || !context->may_be_resent || context->is_built_in) return;
+    bool runs_as_script = !context->is_function || plan->is_replaced || plan->names || plan->may_leave_slot;
+    if (!runs_as_script || plan->flags & KW_SCRIPT_UNPARSED) {
+        plan->needs_bundle = true;
+        return;
+    }
+    plan->marks_errors = plan->is_replaced = true;
+    if (plan->names == KW_SCRIPT_NAMES_MODULE) plan->names = KW_SCRIPT_NAMES_LUA; /* the calls are at other offsets */
+}
+
 struct kw_script_plan kw_script_plan(const struct kw_script_context *context) {
     const struct kw_script_facts *facts = context->facts;
     struct kw_script_plan plan = {.flags = facts ? facts->flags : KW_SCRIPT_ANY_KEY};
@@ -183,5 +201,6 @@ struct kw_script_plan kw_script_plan(const struct kw_script_context *context) {
     plan.is_replaced = context->user->restricts_scripts || plan.guards_node || plan.protects_globals || plan.moved_keys;
     if (context->ns && needs_names(context, plan.flags)) plan.names = choose_names(context, &plan);
     plan.may_leave_slot = may_leave_slot(context, &plan);
+    distinguish_errors(context, &plan);
     return plan;
 }

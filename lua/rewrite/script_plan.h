@@ -21,6 +21,7 @@ struct kw_script_context {
     unsigned database; /* whose rules apply to the user */
     bool is_function, is_built_in;
     bool is_fenced;
+    bool may_be_resent; /* after an error: it is neither inside a transaction nor on the lock prefix */
     bool needs_keys; /* even unused ones: one is on the lock prefix, or Redis 7.0 would track them all for the client */
     bool may_exist;  /* without facts: the metadata service or the nodes could not be asked for the script */
     bool has_module, lacks_module; /* neither is set while that is unknown */
@@ -37,13 +38,16 @@ enum kw_script_names {
 struct kw_script_plan {
     unsigned flags; /* those of the facts, or what must be assumed without them */
     enum kw_script_names names;
-    bool is_replaced;        /* the proxy's copy runs, with the four changes below. If it has none, the call fails. */
+    bool is_replaced;        /* the proxy's copy runs, with the five changes below. If it has none, the call fails. */
     bool checks_permissions; /* the ACL preamble */
     bool guards_node;        /* the node guard */
     bool protects_globals;   /* kw_script_facts_append_protected() */
+    bool marks_errors;       /* own_error.lua */
     /* Bit N is set if key N + 1 becomes an argument, so that it is neither locked nor routed by: unused_keys.lua. */
     uint64_t moved_keys;
     bool may_leave_slot; /* it runs as a cross-slot transaction, even if its declared keys share a slot */
+    /* Its errors need a mark, but its text cannot change. Inside MULTI, only a node's rejection precedes the result. */
+    bool needs_bundle;
 };
 
 /* Returns a call's unused keys, as in `moved_keys`. If all are unused, the first still selects the shard. */
@@ -55,7 +59,8 @@ static inline uint64_t kw_script_movable_keys(const struct kw_script_facts *fact
 
 /* Returns true if the script's plan has only its flags, for any unrestricted user whose keys keep their names. */
 static inline bool kw_script_needs_no_plan(const struct kw_script_facts *facts, size_t key_count) {
-    return !kw_script_movable_keys(facts, key_count) && !(facts->flags & KW_SCRIPT_UNDECLARED_KEYS) &&
+    return !kw_script_movable_keys(facts, key_count) &&
+           !(facts->flags & (KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_IMITATES_REJECTION)) &&
            facts->protection_count == 0 && !facts->stateful;
 }
 

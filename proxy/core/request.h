@@ -112,6 +112,13 @@ struct kw_request_tracking {
     uint32_t muted : 1;   /* NOLOOP: its client no longer gets the invalidations of its keys */
 };
 
+/* What a request's script or function needs, and whether it has run. */
+struct kw_request_lua {
+    bool sets_seed : 1;    /* it may call math.randomseed: see upstream/script_preload.h */
+    bool needs_bundle : 1; /* it is sent inside MULTI, even alone: see lua/rewrite/script_plan.h */
+    bool has_run : 1;      /* so its error is no rejection: see request/script_error.h */
+};
+
 /* How key locks have affected a request. */
 struct kw_request_lock {
     uint8_t waits;         /* how often the module has rejected it while it was first in its slot */
@@ -182,11 +189,11 @@ struct kw_request {
     bool overtaken;      /* a later request for the same key ran after this one was rejected */
     bool later_inflight; /* PARKED: a later request of its slot is still at a node */
     struct kw_request_unblock unblock;
+    struct kw_request_lua lua;
     /* See request/lock_retry.h. */
     struct kw_request_lock lock;
     bool rejected : 1;       /* the module has rejected it, possibly only to keep it in order */
     bool wrapped_script : 1; /* it calls a script inside the hop script: see txn/cross_slot.h */
-    bool sets_seed : 1;      /* it runs a script that may call math.randomseed: see upstream/script_preload.h */
     bool reads_time : 1;     /* it runs a script that may call TIME: see collect() in request/send.c */
     bool has_call : 1;       /* `frame` only holds the client's arguments, for SLOWLOG or to repeat a listing */
     bool is_txn : 1;         /* a cross-slot transaction, which stays parked until it has finished */
@@ -255,6 +262,11 @@ static inline bool kw_request_is_message(const struct kw_request *req) {
 /* Returns true for a write, which a later message must not overtake. */
 static inline bool kw_request_is_write(const struct kw_request *req) {
     return !(req->flags & KW_REQF_READONLY) && !kw_request_is_message(req);
+}
+
+/* Returns true for a script that is sent inside MULTI even if it is alone; see request/send.c. */
+static inline bool kw_request_wants_bundle(const struct kw_request *req) {
+    return req->guard == KW_GUARD_WANTED || req->lua.needs_bundle;
 }
 
 /* Returns true if the node may suspend the connection for the request, although it is not a blocking command. */

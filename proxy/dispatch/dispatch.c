@@ -94,12 +94,14 @@ static void prepare_script_call(const struct kw_call *call, struct kw_request *r
     bool migrating =
         worker->routes.any_open || worker->server->migration_id; /* slots may be migrating: see request/send.c */
     unsigned effects = req->script ? call->plan.flags : KW_SCRIPT_ANY_KEY;
-    req->sets_seed = effects & KW_SCRIPT_RANDOMSEED;
+    req->lua.sets_seed = effects & KW_SCRIPT_RANDOMSEED;
     req->reads_time = effects & KW_SCRIPT_NAMES_TIME;
     if (migrating && req->slot >= 0 && effects & KW_SCRIPT_USE_AFTER_DELETE) {
         req->guard = KW_GUARD_WANTED;
         req->flags |= KW_REQF_MULTIKEY;
     }
+    req->lua.needs_bundle = call->plan.needs_bundle && !(req->flags & KW_REQF_READONLY);
+    if (req->lua.needs_bundle) req->flags |= KW_REQF_MULTIKEY;
     if (!(req->cmd->traits & KW_TRAIT_SCRIPT_DIGEST)) return;
     req->flags |= KW_REQF_EVALSHA;
     req->logical_time = kw_script_registry_sequence(worker->server->scripts);

@@ -339,7 +339,7 @@ static void send_transaction(struct kw_session *session, const struct kw_command
     if (session->pipeline.ns) kw_reply_names_mark(req, session->pipeline.ns);
     if (txn->calls_scripts || txn->has_script_source || txn->calls_functions) {
         req->flags |= KW_REQF_EVALSHA;
-        req->sets_seed = txn->sets_seed;
+        req->lua.sets_seed = txn->sets_seed;
     }
     bool rewrites_reply = txn->non_atomic || (session->cold && session->pipeline.cold->restricted_scripts &&
                                               (txn->calls_scripts || txn->has_script_source));

@@ -139,6 +139,7 @@ void kw_active_list_park(struct kw_request *req, uint64_t delay_us) {
         req->state != KW_REQ_NEW || req->reply.bytes > 0 || (pipeline->has_retries && pipeline->parked > 0);
     kw_request_set_state(req, KW_REQ_PARKED);
     req->link = NULL;
+    req->lua.has_run = false;
     req->retry_us = delay_us ? kw_worker_now_us(pipeline->worker) + delay_us : 0;
     pipeline->parked++;
     set_waiting(pipeline, true);

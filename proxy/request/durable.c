@@ -151,7 +151,7 @@ bool kw_durable_needs_replicas(const struct kw_link *link, const struct kw_reque
     static const char *const rejections[] = {"OOM",  "NOPERM",  "NOAUTH",   "NOREPLICAS", "MISCONF",
                                              "BUSY", "LOADING", "NOSCRIPT", "EXECABORT",  "UNBLOCKED"};
     KW_ASSERT(req->flags & KW_REQF_DURABLE);
-    if (req->reply_type != '-') return true;
+    if (req->reply_type != '-' || req->lua.has_run) return true;
     if (link->streaming == req) return false; /* the node has not even received the full command */
     for (size_t i = 0; i < KW_ARRAY_LEN(rejections); i++) {
         if (kw_request_has_error(req, rejections[i])) return false;

@@ -52,8 +52,8 @@ KW_INLINE bool kw_lock_retry_may_reorder(const struct kw_link *link, const struc
 
 bool kw_lock_retry_may_follow(const struct kw_link *link, const struct kw_request *req) {
     if (!kw_lock_retry_may_reorder(link, req)) return true;
-    /* Only a single command can carry the tag. A script with a guard is sent in a MULTI. */
-    return kw_key_locks_enforced(&link->locks) && !req->skip_total && req->guard != KW_GUARD_WANTED;
+    /* Only a single command can carry the tag. */
+    return kw_key_locks_enforced(&link->locks) && !req->skip_total && !kw_request_wants_bundle(req);
 }
 
 int kw_lock_retry_reserve(struct kw_link *link, const struct kw_request *req) {

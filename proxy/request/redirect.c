@@ -26,6 +26,7 @@
 #include "proxy/request/route.h"
 #include "proxy/request/routing_table.h"
 #include "proxy/request/script_denial.h"
+#include "proxy/request/script_error.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
 #include "proxy/request/watch_renewal.h"
@@ -54,7 +55,10 @@ struct error_rule {
     unsigned delay_ms;
 };
 
-/* From Redis 7.0 and Valkey 8 (cluster_cmd.c, server.c). The prefixes are long because scripts can return any text. */
+/*
+ * From Redis 7.0 and Valkey 8 (cluster_cmd.c, server.c). Scripts can return any text, so every error that causes a
+ * retry also belongs in `rejections` in lua/client_scripts/script_facts.c.
+ */
 static const struct error_rule error_rules[] = {
     {"-MOVED ", ACT_MOVED, 0},
     {"-ASK ", ACT_ASK, 0},
@@ -237,7 +241,10 @@ bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char
     if (req->unblock.by_restart && park_interrupted(link, req, text, len)) return true;
     if (req->unblock.has_blocked && kw_features.resume_wait(link, req, text, len)) return true;
     if (req->wrapped_script && kw_features.resume_script(req, text, len)) return true;
-    if (kw_lock_retry_applies(link, req, text, len)) return kw_lock_retry_schedule(link, req, text, len);
+    bool is_own_error = kw_script_error_is_own(req);
+    req->lua.has_run |= is_own_error;
+    if (!req->lua.has_run && kw_lock_retry_applies(link, req, text, len))
+        return kw_lock_retry_schedule(link, req, text, len);
     const struct error_rule *row = find_rule(text, len);
     if (KW_LIKELY(!row)) return false;
     if (row->action == ACT_FORGET_SCRIPT) {
@@ -247,13 +254,16 @@ bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char
         return false;
     }
     if (row->action == ACT_DENIED) {
+        req->lua.has_run = true;
         kw_script_denial_explain(link->worker, req, text, len);
         return false;
     }
     /* An error from inside a script may follow side effects, so it must not be retried. */
-    if ((req->flags & KW_REQF_SCRIPT) && memmem(text, len, "script: ", 8)) return false;
+    if (is_own_error || (req->flags & KW_REQF_SCRIPT && memmem(text, len, "script: ", 8))) return false;
     if (row->action == ACT_LOAD_SCRIPT) return load_script(link, req);
     if (row->action == ACT_SHARE_FUNCTIONS) return kw_function_repair_start(link, req);
+    /* Inside the reply to EXEC, only a missing script or function is an error of the node. */
+    if (req->lua.has_run) return false;
     if (row->action == ACT_NOAUTH) {
         kw_request_reply_error(link->worker, req,
                                "ERR Node %s requires a password. Set 'cluster-password' on the proxy.",

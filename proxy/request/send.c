@@ -23,6 +23,7 @@
 #include "proxy/request/lock_retry.h"
 #include "proxy/request/order.h"
 #include "proxy/request/private_link.h"
+#include "proxy/request/redirect.h"
 #include "proxy/request/reply_queue.h"
 #include "proxy/request/route.h"
 #include "proxy/request/routing_table.h"
@@ -64,11 +65,11 @@ static KW_INLINE bool can_send_now(struct kw_worker *worker, struct kw_pipeline 
     if (pipeline->active_head == req) {
         pipeline->route_seq = worker->routes.seq;
         if (KW_LIKELY(!(req->flags & (KW_REQF_EXCLUSIVE | KW_REQF_MULTIKEY)))) return true;
-        return !(req->flags & KW_REQF_EXCLUSIVE) && !pipeline->bundle_credits && req->guard != KW_GUARD_WANTED;
+        return !(req->flags & KW_REQF_EXCLUSIVE) && !pipeline->bundle_credits && !kw_request_wants_bundle(req);
     }
     if (pipeline->parked > 0 || pipeline->route_seq != worker->routes.seq || (req->flags & KW_REQF_EXCLUSIVE))
         return false;
-    if (KW_UNLIKELY(pipeline->multikey > 0) && (req->guard == KW_GUARD_WANTED || held_by_multikey(pipeline, req)))
+    if (KW_UNLIKELY(pipeline->multikey > 0) && (kw_request_wants_bundle(req) || held_by_multikey(pipeline, req)))
         return false;
     if (KW_UNLIKELY(kw_request_is_message(req)) && pipeline->writes > 0) return false;
     return KW_LIKELY(!worker->routes.any_open) || req->slot < 0 ||
@@ -215,7 +216,10 @@ KW_NOINLINE void kw_request_send(struct kw_pipeline *pipeline, struct kw_request
  *
  * A script fails halfway if it touches a missing key in a migrating slot. Such a script (KW_GUARD_WANTED) is always
  * bundled, followed by a guard: a command on a key that never exists. In a migrating slot the node rejects the guard,
- * and thus the transaction, so the script waits for the migration to finish. Worker thread only.
+ * and thus the transaction, so the script waits for the migration to finish.
+ *
+ * A function that can return the text of a rejection (`needs_bundle`) is always bundled too. A real rejection then
+ * fails the transaction, and an error inside the reply to EXEC is the function's own. Worker thread only.
  */
 
 enum {
@@ -270,11 +274,14 @@ static unsigned collect(struct kw_request *first, struct kw_request *members[MAX
 /* Sends one member. Its script was loaded earlier, because SCRIPT LOAD must not appear inside the transaction. */
 static int send_member(struct kw_link *link, struct kw_request *req) {
     uint32_t calls = req->flags & KW_REQF_RUNS_SCRIPTS;
+    bool asking = req->asking; /* ASKING precedes MULTI too */
     kw_active_list_unpark(req);
+    req->asking = false;
     req->flags &= ~calls;
     req->lock.follows = false;
     int err = kw_link_is_closing(link) ? KW_ENOMEM : kw_link_send(link, req, NULL, 0);
     req->flags |= calls;
+    req->asking = asking;
     return err;
 }
 
@@ -301,12 +308,30 @@ static void wait_for_migration(struct kw_worker *worker, struct kw_request *req)
     kw_active_list_park(req, waited_us / 4 < MAX_BACKOFF_US ? waited_us / 4 : MAX_BACKOFF_US);
 }
 
+static void note_members_ran(struct kw_link *link, const struct kw_request *opener) {
+    struct kw_request *req = link->head;
+    for (uint32_t i = 0; i < opener->part_index; i++, req = req->link_next) req->lua.has_run = req->lua.needs_bundle;
+}
+
+/*
+ * Handles the rejection of a bundle as that of its only member. Returns false if the member must be sent without MULTI.
+ * For example, a node above maxmemory queues nothing, but still runs a function that only deletes.
+ */
+static bool retry_in_bundle(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
+    kw_request_reply_error(link->worker, req, "%.*s", (int)kw_resp_line_len(text, len) - 1, text + 1);
+    if (kw_redirect_handle(link, req, text, len)) return true;
+    kw_request_clear_reply(link->worker, req);
+    req->lua.needs_bundle = false;
+    return false;
+}
+
 /* `text` starts the reply to EXEC, or is the first error before it. The link's next requests are the members. */
 static void on_exec_reply(struct kw_link *link, struct kw_request *opener, const char *text, size_t len) {
     /* EXEC returns nil if the slot's locks have changed since they were watched. */
     bool locked = text[0] == '_' || kw_starts_with(text, len, "*-") || kw_key_locks_is_rejection(text, len);
     if (text[0] == '*' && !locked) {
         share_time(link, opener);
+        note_members_ran(link, opener);
         return;
     }
     bool migrating = kw_resp_is_error(text, len, "ASK") || kw_resp_is_error(text, len, "TRYAGAIN");
@@ -317,6 +342,8 @@ static void on_exec_reply(struct kw_link *link, struct kw_request *opener, const
             continue;
         }
         if (locked && kw_lock_retry_schedule(link, req, text, len)) continue;
+        bool is_alone = opener->part_index == 1 && !opener->guard;
+        if (is_alone && req->lua.needs_bundle && retry_in_bundle(link, req, text, len)) continue;
         if (req->attempts == 0) req->attempts++;
         if (req->guard && migrating) {
             wait_for_migration(link->worker, req);
@@ -342,6 +369,8 @@ static struct kw_request *open_bundle(struct kw_link *link, struct kw_request *c
         return NULL;
     if (kw_lock_retry_may_reorder(link, members[0]) && kw_key_locks_watch(link, members[0]->slot, &watching))
         return NULL;
+    if (members[0]->flags & KW_REQF_DURABLE && kw_node_history_begin_write(link)) return NULL; /* it can send INFO */
+    if (kw_link_send_asking(link, members[0])) return NULL;
     if (kw_link_send_internal(link, &handler, KW_RESP_MULTI, strlen(KW_RESP_MULTI))) return NULL;
     struct kw_request *opener = link->tail;
     opener->flags |= script;
@@ -360,14 +389,16 @@ static struct kw_request *open_bundle(struct kw_link *link, struct kw_request *c
 static bool send_bundle(struct kw_link *link, struct kw_request *first) {
     struct kw_request *members[MAX_MEMBERS];
     struct kw_pipeline *pipeline = first->pipeline;
-    if (first->slot < 0 || pipeline->tracking) return false;
-    bool alone = first->flags & KW_REQF_READONLY || kw_routing_table_is_open(link->worker, (unsigned)first->slot);
+    bool can_batch = first->slot >= 0 && !pipeline->tracking;
+    if (!can_batch && !first->lua.needs_bundle) return false;
+    bool alone =
+        !can_batch || first->flags & KW_REQF_READONLY || kw_routing_table_is_open(link->worker, (unsigned)first->slot);
     unsigned count = alone ? 0 : collect(first, members), sent = 0;
     if (count >= 2) {
         pipeline->bundle_credits = BUNDLE_CREDITS;
     } else {
         if (pipeline->bundle_credits > 0) pipeline->bundle_credits--;
-        if (!needs_guard(first)) return false;
+        if (!needs_guard(first) && !first->lua.needs_bundle) return false;
         members[0] = first;
         count = 1;
     }

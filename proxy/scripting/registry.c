@@ -354,6 +354,7 @@ static struct kw_script_plan plan_call(const struct kw_call *call, const struct 
     const struct kw_worker *worker = session->worker;
     const struct kw_arg *argv = call->argv;
     bool is_function = script && script->is_function;
+    bool is_lock = worker->serves_locks && kw_prefix_relay_applies(session, call->cmd, argv, call->argc);
     return kw_script_plan(&(struct kw_script_context){
         .facts = facts,
         .user = session->user,
@@ -365,8 +366,8 @@ static struct kw_script_plan plan_call(const struct kw_call *call, const struct 
         .is_function = is_function,
         .is_built_in = is_function && kw_library_has(&argv[1]),
         .is_fenced = kw_transaction_is_fenced(session),
-        .needs_keys = session->pipeline.tracking ||
-                      (worker->serves_locks && kw_prefix_relay_applies(session, call->cmd, argv, call->argc)),
+        .may_be_resent = !session->transaction && !is_lock,
+        .needs_keys = session->pipeline.tracking || is_lock,
         .may_exist = is_function ? !worker->scripts.registry->functions_us
                                  : script && !script->is_absent && worker->server->meta_sync,
         .has_module = kw_key_locks_have_module(worker),

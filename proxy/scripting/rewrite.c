@@ -22,6 +22,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/receivers.h"
+#include "proxy/request/script_error.h"
 #include "proxy/session/handler.h"
 
 enum { ERROR_MAX = 4096 };
@@ -30,7 +31,9 @@ enum { ERROR_MAX = 4096 };
 struct recipe {
     uint64_t moved_keys;
     char permissions[KW_SHA1_HEX];
-    uint32_t database, command_count, guards_node, protects_globals;
+    uint32_t database, command_count;
+    uint16_t guards_node, protects_globals;
+    uint32_t marks_errors;
 };
 
 /* Without database rules, one variant serves all databases. */
@@ -69,10 +72,13 @@ static void emit_guarded(struct kw_script *script, const void *context, struct k
     if (call->plan.guards_node) kw_str_printf(out, "%s;", kw_lua_node_guard);
     if (call->plan.checks_permissions)
         kw_acl_preamble_append(call->session->user, acl_database(call->session), facts, body, out);
+    const char *end =
+        call->plan.marks_errors ? kw_lua_embedded_append_until(out, kw_lua_own_error, "PROXY_CODE()") : NULL;
     if (call->plan.protects_globals)
         kw_script_facts_append_protected(facts, script->text, from, out);
     else
         kw_str_append(out, body.data, body.len);
+    if (end) kw_str_printf(out, "\n%s", end); /* the script may end with a comment */
 }
 
 /* Returns the script that the call must run, or NULL if there is none. */
@@ -82,11 +88,15 @@ static struct kw_script *guarded_variant(const struct kw_call *call) {
     struct kw_script *script = call->variant;
     if (script && script->is_function) script = kw_functions_as_script(cache, script);
     if (script) (void)kw_script_load(cache, script); /* EXEC finds only the variant */
-    if (!script || !(plan->checks_permissions || plan->guards_node || plan->protects_globals || plan->moved_keys))
-        return script;
-    struct recipe recipe = {
-        plan->moved_keys,      "", acl_database(call->session), kw_command_count(), plan->guards_node,
-        plan->protects_globals};
+    bool has_preamble = plan->checks_permissions || plan->guards_node || plan->moved_keys;
+    if (!script || !(has_preamble || plan->protects_globals || plan->marks_errors)) return script;
+    struct recipe recipe = {plan->moved_keys,
+                            "",
+                            acl_database(call->session),
+                            kw_command_count(),
+                            plan->guards_node,
+                            plan->protects_globals,
+                            plan->marks_errors};
     if (plan->checks_permissions) memcpy(recipe.permissions, call->session->user->permissions_sha1, KW_SHA1_HEX);
     struct kw_script *variant =
         kw_script_variant(cache, script, (struct kw_arg){(const char *)&recipe, sizeof(recipe)}, emit_guarded, call);
@@ -154,9 +164,10 @@ void kw_scripting_rewrite_reply(struct kw_pipeline *pipeline, struct kw_request 
     char head[KW_RESP_HEADER_MAX];
     size_t len = kw_outq_peek(&req->reply, head, sizeof(head));
     if (len == 0 || req->flags & KW_REQF_REPLYING) return;
+    bool ok = kw_script_error_remove_mark(pipeline->worker, req);
     const char *header_end = req->skip_total && head[0] == '*' ? memchr(head, '\n', len) : NULL;
     if (!header_end && head[0] != '-') return;
-    bool ok = !header_end || kw_outq_move_try(&translated, &req->reply, pool, (size_t)(header_end - head) + 1) == 0;
+    if (header_end) ok = kw_outq_move_try(&translated, &req->reply, pool, (size_t)(header_end - head) + 1) == 0;
     while (ok && req->reply.bytes) ok = move_reply(kw_session_of(pipeline), &translated, &req->reply);
     kw_outq_clear(&req->reply, pool);
     kw_outq_splice(&req->reply, &translated);

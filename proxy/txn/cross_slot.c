@@ -159,7 +159,7 @@ static void add_script(struct kw_worker *worker, struct kw_txn_job *job, struct 
     program->has_undeclared |= may_leave_slots;
     job->is_node_wide |= (flags & KW_SCRIPT_NODE_WIDE) != 0;
     job->may_publish |= (flags & (KW_SCRIPT_NAMES_PUBLISH | KW_SCRIPT_NAMES_SPUBLISH | KW_SCRIPT_COMPUTED_CALLS)) != 0;
-    job->client->sets_seed |= (flags & KW_SCRIPT_RANDOMSEED) != 0;
+    job->client->lua.sets_seed |= (flags & KW_SCRIPT_RANDOMSEED) != 0;
     program->needs_memory |= needs_memory(script, read_only);
     if (program->source_count == 0) {
         program->runtime = kw_script_runtime(worker->scripts.cache, script);
@@ -477,7 +477,7 @@ bool kw_cross_slot_run_leaving(const struct kw_call *call, int slot) {
     if (slot < 0 || !wrap_script(call, (unsigned)slot, frame)) return run(call, begin_command);
     struct kw_request *req = kw_dispatch_enqueue(session, call->cmd, slot);
     req->wrapped_script = true;
-    req->sets_seed = call->plan.flags & KW_SCRIPT_RANDOMSEED;
+    req->lua.sets_seed = call->plan.flags & KW_SCRIPT_RANDOMSEED;
     req->flags |= KW_REQF_EVALSHA;
     req->script = kw_script_retain(call->script);
     req->logical_time = kw_script_registry_sequence(worker->server->scripts);

@@ -162,7 +162,7 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
     if (!link && !refusal) (void)kw_node_outage_explain(worker, node, write.slot, error);
     if (link && replicates && kw_node_history_begin_write(link)) return false;
     if (link && transfer->call->runs_commands && kw_txn_get_program(run->txn)->source_count > 0)
-        kw_script_seed_prepare(link, run->job.client && run->job.client->sets_seed);
+        kw_script_seed_prepare(link, run->job.client && run->job.client->lua.sets_seed);
     bool no_touch = run->job.client && run->job.client->pipeline && run->job.client->pipeline->no_touch;
     if (!link || kw_link_set_no_touch(link, no_touch) ||
         (transfer->loads_script && !load_script(link, transfer->call->script)) ||

@@ -112,7 +112,7 @@ void kw_script_preload_ensure(struct kw_link *link, const struct kw_request *req
 }
 
 void kw_script_preload_prepare(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len) {
-    kw_script_seed_prepare(link, req->sets_seed);
+    kw_script_seed_prepare(link, req->lua.sets_seed);
     if (req->flags & KW_REQF_EVALSHA) kw_script_preload_ensure(link, req, bytes, len);
     link->worker->links.eval_calls += req->flags & KW_REQF_EVALSHA ? req->skip_total : 1;
 }

@@ -301,11 +301,36 @@ static void test_covers_every_call_of_generated_scripts(void **state KW_UNUSED) 
     for (size_t n = 0; n < KW_ARRAY_LEN(checked); n++) assert_true(ever_needed & checked[n]);
 }
 
+/* The other scripts must keep running unchanged. */
+static void test_finds_errors_that_can_imitate_a_rejection(void **state) {
+    (void)state;
+    static const struct {
+        bool can_imitate;
+        const char *text;
+    } errors[] = {
+        {false, "return redis.error_reply('ERR no such job: ' .. ARGV[1])"},
+        {false, "return {err = 'CLUSTER'}"},
+        {false,
+         "local ok, err = pcall(f) local reply = redis.pcall('GET', KEYS[1]) if reply.err then return reply end"},
+        {false, "local job = cmsgpack.unpack(ARGV[1]) return job[1] or cjson.encode(job)"},
+        {true, "return {err = 'CLUSTER' .. ARGV[1]}"},
+        {true, "return redis.error_reply '-MOVED 1 a:1'"},
+        {true, "return ARGV[2] or cmsgpack.unpack(ARGV[1])"},
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(errors); i++) {
+        struct kw_script_facts facts;
+        kw_script_facts_init(&facts, kw_arg_of(errors[i].text), false);
+        if (!!(facts.flags & KW_SCRIPT_IMITATES_REJECTION) != errors[i].can_imitate) fail_msg("%s", errors[i].text);
+        kw_script_facts_deinit(&facts);
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_classifies_key_use),
         cmocka_unit_test(test_finds_the_keys_that_commands_use),
         cmocka_unit_test(test_protects_the_globals_that_wrappers_replace),
+        cmocka_unit_test(test_finds_errors_that_can_imitate_a_rejection),
         cmocka_unit_test(test_handles_any_substring),
         cmocka_unit_test(test_limits_its_work),
         cmocka_unit_test(test_covers_every_call_of_generated_scripts),
