@@ -35,6 +35,7 @@
 #include "proxy/admin/status.h"
 #include "proxy/clients/cmd.h"
 #include "proxy/core/executions.h"
+#include "proxy/core/outage.h"
 #include "proxy/core/server.h"
 #include "proxy/core/stats.h"
 #include "proxy/drain/drain.h"
@@ -169,6 +170,7 @@ static void accept_if_ready(struct kw_process *process) {
     if (!process->topology_known || !process->families_known || process->stopping || awaits_users(process)) return;
     if (process->fingerprint || process->mode_query) return;
     uv_timer_stop(&process->startup_timer);
+    if (!process->topology) kw_outage_set_reachable(&process->server, false);
     if (!process->paused) kw_listener_start(process->listener);
     kw_admin_status_set_phase(process->status, KW_STATUS_SERVING);
     kw_sentinel_start(process->sentinel);
@@ -243,6 +245,7 @@ static void on_topology(void *ctx, struct kw_topology *topology) {
     kw_topology_unref(process->topology);
     process->topology = kw_topology_ref(topology);
     kw_admin_status_set_topology(process->status, process->discovery, topology);
+    kw_outage_set_reachable(&process->server, kw_topology_served_slots(topology) > 0);
     kw_dialect_select(topology->server_name, topology->server_version);
     /* Assume the newer commands exist unless the server is Redis 7.0 or older. */
     const char *version = topology->server_version;

@@ -5,6 +5,7 @@
 #include "base/dialect.h"
 #include "proxy/acl/auth.h"
 #include "proxy/commands/monitor.h"
+#include "proxy/core/outage.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -16,9 +17,19 @@
 #include "proxy/session/transaction.h"
 #include "proxy/tracking/tracking.h"
 
+/* A subscriber that reconnected because of an error would lose the subscriptions that the proxy is going to restore. */
+static bool must_report_outage(struct kw_session *session) {
+    struct kw_worker *worker = session->worker;
+    return !session->subscribed && kw_outage_fails_requests(worker->server, kw_worker_now_us(worker));
+}
+
 void kw_connection_cmd_ping(struct kw_command_call *call) {
     if (call->argc > 2) {
         kw_str_resp_error(call->out, "ERR wrong number of arguments for 'ping' command");
+    } else if (must_report_outage(call->session)) {
+        kw_str_resp_error(
+            call->out,
+            "CLUSTERDOWN This proxy cannot reach any shard, so commands fail. Run `keyway-cli status` for details.");
     } else if (call->session->subscribed && call->resp < 3) {
         kw_str_append_text(call->out, "*2\r\n$4\r\npong\r\n");
         kw_str_resp_bulk(call->out, call->argc == 2 ? call->argv[1].data : "", call->argc == 2 ? call->argv[1].len : 0);

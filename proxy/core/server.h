@@ -80,6 +80,7 @@ struct kw_server {
     _Atomic unsigned redirected_slot;  /* 1 + a slot whose owner it should poll; 0: none */
     _Atomic uint32_t migration_id;     /* ID of the running slot migration; 0: none */
     _Atomic bool stranded;             /* no seed is a Redis node, so waiting for a topology is pointless */
+    _Atomic uint64_t outage_since_us;  /* see core/outage.h */
     struct kw_mailbox mailbox;         /* of the main thread; never closed */
 };
 

@@ -12,6 +12,7 @@
 #include "base/resp/resp.h"
 #include "cluster/topology/topology.h"
 #include "proxy/core/features.h"
+#include "proxy/core/outage.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -493,6 +494,7 @@ static bool expire_inflight(struct kw_link *link, struct kw_request *req) {
             link->node->addr);
     }
     req->pipeline->last_timeout_ms = kw_worker_mark_ms(worker);
+    kw_outage_note_timeout(worker->server);
     kw_reply_queue_complete_active(worker, req);
     return keep_link;
 }

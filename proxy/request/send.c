@@ -15,6 +15,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
 #include "proxy/core/features.h"
+#include "proxy/core/outage.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -119,6 +120,7 @@ static KW_NOINLINE void expire_request(struct kw_worker *worker, struct kw_reque
         reply_unavailable(worker, req);
     }
     req->pipeline->last_timeout_ms = kw_worker_mark_ms(worker);
+    kw_outage_note_timeout(worker->server);
     if (req->flags & KW_REQF_STREAMED) kw_private_link_upload_cancel(req);
     kw_reply_queue_complete_active(worker, req);
 }

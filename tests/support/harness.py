@@ -1093,7 +1093,8 @@ class Proxy:
         if self.proc.poll() is not None:
             raise AssertionError("keyway-proxy exited with status %r: %s" % (self.proc.returncode, self.log()[-3000:]))
         with Client(self.port, self.machine.host, timeout=5, password=self.password) as c:
-            return c("PING") == b"PONG"
+            reply = c("PING")
+            return reply == b"PONG" or reply.code == "CLUSTERDOWN"
 
     @property
     def pid(self):

@@ -141,6 +141,6 @@ class Nodes(harness.ProxyTest):
                     self.assertIsInstance(reply, harness.ReplyError)
                     self.assertNotIn("nodesecret", reply.text)
                     self.assertNotEqual(reply.code, "INDOUBT")
-                    self.assertEqual(c("PING"), b"PONG")
+                    self.assertError(c("PING"), "CLUSTERDOWN")
                 pattern = harness.re.compile("WRONGPASS|NOAUTH|password|authent")
                 harness.wait_until(lambda: pattern.search(proxy.log()), 10, "the reason in the log")

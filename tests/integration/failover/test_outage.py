@@ -423,3 +423,31 @@ class Close(Base):
         self.assertClosesAfter(self.connect(user="close", password="pw"), [("GET", self.key)], b"")
         admin.ok("ACL", "SETUSER", "close", "on-outage=default")
         self.assertError(self.connect(user="close", password="pw")("GET", self.key), OUTAGE)
+
+
+@pytest.mark.core
+@pytest.mark.long
+class Ping(Base):
+    REPLICAS = 0
+
+    def test_it_fails_only_while_requests_fail_on_every_shard(self):
+        patient, idle = self.new_proxy({"request-timeout": 600000}), self.new_proxy()
+        c, subscriber, waiting = self.connect(), self.connect(), self.connect(patient)
+        subscriber.ok("HELLO", 3)
+        subscriber.ok("SUBSCRIBE", "news")
+        self.primary.kill()
+        self.assertError(c("GET", self.key), "CLUSTERDOWN")
+        self.assertEqual(c("PING"), b"PONG")
+
+        self.cluster.nodes[1].kill()
+        waiting.cmd("GET", self.key)
+        for client in (c, self.connect(idle)):
+            wait_until(lambda: client("PING") != b"PONG", 30, "PING to fail")
+            self.assertError(client("PING", "text"), "CLUSTERDOWN This proxy cannot reach any shard")
+        self.assertEqual([subscriber("PING"), self.connect(patient)("PING")], [b"PONG"] * 2)
+        argv = [harness.bin_path("keyway-cli"), "status", "--proxy", "%s:%d" % (harness.HOST, self.proxy.port)]
+        self.assertIn(self.primary.addr, subprocess.run(argv, capture_output=True, text=True, timeout=60).stdout)
+
+        self.primary.start()
+        self.assertIsNone(waiting.read(60))
+        wait_until(lambda: c("PING") == b"PONG", 30, "PING to succeed")
