@@ -10,6 +10,7 @@
 #include "base/alloc.h"
 #include "base/resp/request_parser.h"
 #include "base/str.h"
+#include "lua/client_scripts/script.h"
 #include "lua/rewrite/db_script.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
@@ -207,6 +208,15 @@ static bool may_be_overtaken(const struct kw_request *req, const struct kw_reque
     return !(req->flags & done->flags & KW_REQF_READONLY);
 }
 
+/*
+ * A node has evicted a script that writes a job, and has run the next command, which queues that job. Reloading the
+ * script would reverse the two. The client gets NOSCRIPT instead, as it would from a single server after an eviction.
+ */
+static bool awaits_evicted_script(const struct kw_request *req) {
+    bool is_clients_script = req->script && !req->script->is_function && !req->wrapped_script;
+    return is_clients_script && kw_request_has_error(req, "NOSCRIPT");
+}
+
 void kw_order_note_ran(struct kw_request *done) {
     struct kw_request *req = done->active_prev;
     while (req && !may_be_overtaken(req, done)) req = req->active_prev;
@@ -214,7 +224,8 @@ void kw_order_note_ran(struct kw_request *done) {
     struct key_set keys;
     key_set_init(&keys, done);
     for (; req; req = req->active_prev) {
-        if (!may_be_overtaken(req, done) || !shares_key(req, &keys)) continue;
+        if (!may_be_overtaken(req, done)) continue;
+        if (!awaits_evicted_script(req) && !shares_key(req, &keys)) continue;
         req->overtaken = true;
         if (!kw_request_has_error(req, "TRYAGAIN")) continue; /* any other error does not blame a timeout */
         kw_request_reply_error(req->pipeline->worker, req,

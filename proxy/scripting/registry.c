@@ -48,9 +48,8 @@ enum {
      */
     STORES_BURST = 200,
     STORE_INTERVAL_US = 50 * 1000,
-    FUNCTIONS_US = 100 * 1000,    /* TTL of the cached function list */
-    NATIVE_US = 10 * 1000 * 1000, /* TTL if it only confirms that a function uses declared keys */
-    CHANGING_US = 1000 * 1000,    /* the cache is bypassed for this long after a local change */
+    FUNCTIONS_US = 100 * 1000, /* TTL of the cached function list */
+    CHANGING_US = 1000 * 1000, /* the cache is bypassed for this long after a local change */
 };
 
 enum query_kind { QUERY_FETCH, QUERY_STORE, QUERY_FLUSH, QUERY_FUNCTIONS, QUERY_ABANDONED };
@@ -375,19 +374,19 @@ static struct kw_script_plan plan_call(const struct kw_call *call, const struct 
     });
 }
 
-/* Returns the maximum age of the function list, or 0 if it is not needed. It is short if the proxy's copy runs. */
-static uint64_t functions_max_age_us(const struct kw_call *call, const struct kw_script_plan *plan) {
+/*
+ * Returns true if the call depends on the list of functions. A native call does too, because another proxy can replace
+ * its library with one that must run as a script. Only a built-in function is known without the list.
+ */
+static bool needs_functions(const struct kw_call *call, const struct kw_script_plan *plan) {
     struct kw_session *session = call->session;
     const struct kw_namespace *ns = kw_namespace_get(session->pipeline.ns);
-    bool is_built_in = kw_library_has(&call->argv[1]);
-    if (plan->is_replaced || plan->may_leave_slot || (plan->names && !is_built_in) || kw_transaction_is_fenced(session))
-        return FUNCTIONS_US;
-    if (!(ns && kw_namespace_is_single_slot(ns))) {
-        struct kw_plan keys;
-        kw_planner_plan(session->worker->planner, call->cmd, call->argv, call->argc, &keys);
-        if (session->transaction || keys.cross_slot) return FUNCTIONS_US;
-    }
-    return is_built_in ? 0 : NATIVE_US;
+    if (!kw_library_has(&call->argv[1])) return true;
+    if (plan->is_replaced || plan->may_leave_slot || kw_transaction_is_fenced(session)) return true;
+    if (ns && kw_namespace_is_single_slot(ns)) return false;
+    struct kw_plan keys;
+    kw_planner_plan(session->worker->planner, call->cmd, call->argv, call->argc, &keys);
+    return session->transaction || keys.cross_slot;
 }
 
 /*
@@ -405,11 +404,11 @@ static bool awaits_functions(struct kw_call *call, const struct kw_script_plan *
     bool is_from_pause = pause && pause == registry->functions_pause;
     call->is_read_only_function = is_from_pause && kw_functions_is_read_only(worker->scripts.cache, name);
     if (was_queried(session)) return false;
+    if (!pause && !needs_functions(call, plan)) return false;
 
-    uint64_t max_age_us = pause ? FUNCTIONS_US : functions_max_age_us(call, plan);
-    bool is_fresh = kw_worker_now_us(worker) - registry->functions_us < max_age_us && (!pause || is_from_pause);
+    bool is_fresh = kw_worker_now_us(worker) - registry->functions_us < FUNCTIONS_US && (!pause || is_from_pause);
     is_known = is_known && registry->functions_us > worker->server->functions_changed_us + CHANGING_US;
-    if (!max_age_us || (is_known && is_fresh)) return false;
+    if (is_known && is_fresh) return false;
     if (kw_handler_awaits_earlier(session)) return true; /* FUNCTION LOAD may be in flight */
     session->pipeline.lacks_shards = worker->routes.home_slot < 0 && !session->pipeline.awaited_shards;
     if (kw_handler_awaits_shards(session)) return true;

@@ -9,6 +9,7 @@ import harness
 
 DRAW = "return {math.random(1000000000), math.random(1000000000)}"
 SEED = "math.randomseed(42) return math.random(1000000000)"
+FUNCTIONS_S = 0.15  # more than FUNCTIONS_US in proxy/scripting/registry.c
 IDLE_S = 0.3  # more than SAFE_IDLE_US in proxy/upstream/script_preload.c
 
 
@@ -90,6 +91,33 @@ class ScriptState(harness.ReferenceTest):
             direct.pipeline(others)
         time.sleep(IDLE_S)
         self.assertEqual(c.pipeline([call, ("INCR", self.keys[0])]), [3, 4])
+
+    @pytest.mark.long
+    def test_a_reloaded_script_does_not_run_after_a_later_command(self):
+        """The flush stands for an eviction that the proxy has missed."""
+        c, call = self.start_counter()
+        node, key = self.cluster.primary_of(0), self.keys[0]
+        for later in (("GET", key), ("INCR", key + ":other")):
+            node("SCRIPT", "FLUSH")
+            with node.client() as monitor:
+                monitor.ok("MONITOR")
+                reply = c.pipeline([call, later])[0]
+                first = next(line for line in iter(monitor.read, None) if b'"INCRBY"' in line or b'"%s"' % later[0].encode() in line)
+            if b'"INCRBY"' not in first:
+                self.assertError(reply, "NOSCRIPT")
+        node("SCRIPT", "FLUSH")
+        self.assertEqual(c.pipeline([("DEL", key), call, call, call])[1:], [1, 2, 3])
+
+    @pytest.mark.long
+    def test_another_proxy_notices_a_replaced_function(self):
+        c, other = self.client(), self.enterContext(self.start_proxy(self.DIRECTIVES).client())
+        library = "#!lua name=replaced\nredis.register_function{function_name = 'f', flags = {'no-writes'}, callback = function() return %s end}"
+        self.addCleanup(c, "FUNCTION", "FLUSH")
+        c.ok("MSET", *(word for key in self.keys for word in (key, 1)))
+        for result, expected in (("0", 0), ("#redis.call('KEYS', '*')", len(self.keys))):
+            c.ok("FUNCTION", "LOAD", "REPLACE", library % result)
+            time.sleep(FUNCTIONS_S)
+            self.assertEqual(other("FCALL", "f", 1, self.keys[0]), expected)
 
     def test_evalsha_with_a_large_argument_loads_its_script(self):
         c, text = self.client(), "return #ARGV[1]"
