@@ -123,7 +123,11 @@ static struct kw_serving without_keys(const struct kw_command *cmd) {
     if (cmd->request_policy != KW_REQ_DEFAULT) {
         return rejected("the server declares a special routing policy that Keyway does not implement");
     }
-    if (is_help || (cmd->flags & KW_CMD_READONLY && !(cmd->flags & KW_CMD_ADMIN))) return served(KW_SERVE_ANY);
+    if (is_help) return served(KW_SERVE_ANY);
+    if (cmd->flags & KW_CMD_READONLY && !(cmd->flags & KW_CMD_ADMIN)) {
+        /* Subcommands inherit the traits, but have their own routing. */
+        return (struct kw_serving){.how = KW_SERVE_ANY, .traits = cmd->container ? 0 : KW_TRAIT_UNROUTED};
+    }
     return rejected("it has no key, and the server does not declare which shards must run it");
 }
 

@@ -66,6 +66,7 @@
  *   SUSPENDS       a node may suspend the connection while a thread works on it, as it may for every module command; see
  *                  kw_link_pool_borrow()
  *   CAS            has the CAS option of VADD; see proxy/dispatch/quirk.h
+ *   UNROUTED       reads data without naming a key, so one node may return only a part; see proxy/dispatch/keyless.h
  *   CURSOR         iterates over one collection with a cursor; see proxy/request/link_events.c
  */
 #ifndef LOCAL
@@ -278,6 +279,8 @@ REJECTED("client|import-source", KW_TRAIT_NEWER, "use keyway-cli import to impor
 REJECTED("cluster", KW_TRAIT_CLUSTER,
         "use keyway-cli, or run it directly on a Redis node")
 REJECTED("cluster|slot-stats", 0, "run it directly on each Redis node (INFO keyway lists the primaries)")
+REJECTED("clusterscan", KW_TRAIT_UNROUTED | KW_TRAIT_NEWER,
+        "it returns the stored key names of all databases. Use SCAN, which covers all shards")
 REJECTED("debug", 0, "run it directly on the Redis node")
 REJECTED("failover", 0, "use keyway-cli failover, or in proxy-only mode, CLUSTER FAILOVER on the replica")
 REJECTED("himport", KW_TRAIT_STATE | KW_TRAIT_NEWER,

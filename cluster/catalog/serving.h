@@ -54,6 +54,7 @@ enum {
     KW_TRAIT_STATE = 1 << 18,
     KW_TRAIT_SUSPENDS = 1 << 19,
     KW_TRAIT_CAS = 1 << 20,
+    KW_TRAIT_UNROUTED = 1 << 21,
 };
 
 /* Handler IDs of the LOCAL rows. proxy/features.c maps them to the functions. */

@@ -406,6 +406,7 @@ static void call_command(struct parser *p, struct kw_script_call *call, unsigned
         if (name.kind == STRING) call->cmd = kw_command_resolve(words, second.kind == STRING ? 2 : 1);
         const struct kw_command *cmd = call->cmd ? call->cmd : literal->cmd;
         if (cmd->traits & KW_TRAIT_STATE && cmd->serving->how == KW_SERVE_REJECTED) p->facts->stateful = cmd;
+        if (cmd->traits & KW_TRAIT_UNROUTED) p->flags |= KW_SCRIPT_CALLS_UNROUTED;
         p->flags |= check_arguments(p, literal->cmd, first) | (follows_delete ? KW_SCRIPT_USE_AFTER_DELETE : 0);
         p->deleted |= deletes(literal->cmd);
     }

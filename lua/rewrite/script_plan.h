@@ -59,9 +59,9 @@ static inline uint64_t kw_script_movable_keys(const struct kw_script_facts *fact
 
 /* Returns true if the script's plan has only its flags, for any unrestricted user whose keys keep their names. */
 static inline bool kw_script_needs_no_plan(const struct kw_script_facts *facts, size_t key_count) {
-    return !kw_script_movable_keys(facts, key_count) &&
-           !(facts->flags & (KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_IMITATES_REJECTION)) &&
-           facts->protection_count == 0 && !facts->stateful;
+    const unsigned needs_plan = KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_IMITATES_REJECTION | KW_SCRIPT_CALLS_UNROUTED;
+    return !kw_script_movable_keys(facts, key_count) && !(facts->flags & needs_plan) && facts->protection_count == 0 &&
+           !facts->stateful;
 }
 
 struct kw_script_plan kw_script_plan(const struct kw_script_context *context);

@@ -22,6 +22,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/admission.h"
 #include "proxy/dispatch/key_mapping.h"
+#include "proxy/dispatch/keyless.h"
 #include "proxy/dispatch/quirk.h"
 #include "proxy/dispatch/reserved_keys.h"
 #include "proxy/request/coalesce.h"
@@ -311,9 +312,15 @@ KW_NOINLINE bool kw_dispatch_run_named(struct kw_call *call) {
     }
     if (KW_UNLIKELY(cmd->traits & KW_TRAIT_CAS) && kw_quirk_vadd_has_cas(call))
         return run_rewritten(call, kw_quirk_vadd_drop_cas, kw_dispatch_run_named);
+    enum kw_command_routing routing = KW_ROUTING_UNSET;
+    if (KW_UNLIKELY(cmd->traits & KW_TRAIT_UNROUTED)) {
+        routing = kw_keyless_route(worker, cmd, session->transaction != NULL, &error);
+        if (routing == KW_ROUTING_UNSET) return reject(session, cmd, &error);
+    }
     if (KW_UNLIKELY(session->transaction != NULL) && kw_features.queue(call)) return true;
     if (KW_UNLIKELY(cmd->traits & KW_TRAIT_SUSPENDS) && !begin_borrowing(session, cmd)) return false;
     kw_planner_plan(worker->planner, cmd, worker->argv, argc, &plan);
+    if (KW_UNLIKELY(routing == KW_ROUTING_ALL_SHARDS)) plan.kind = KW_PLAN_SHARDS;
     kw_hot_keys_observe(&worker->hot_keys, &plan, worker->argv);
     if (KW_UNLIKELY(plan.serve == KW_SERVE_WATCH)) {
         if (kw_features.rejects_state(session, &error)) return reject(session, cmd, &error);

@@ -90,6 +90,25 @@ static bool merge_max(struct kw_worker *worker, struct kw_request *parent) {
     return merge_numbers(worker, parent, KW_MERGE_MAX);
 }
 
+/* A module's query: adds up numbers, and concatenates arrays, sets or maps, whose elements can have any type. */
+static bool merge_by_type(struct kw_worker *worker, struct kw_request *parent) {
+    static const char mismatch[] =
+        "Cannot merge the shards' replies, because they are neither all lists nor all counts. "
+        "Correct this command's entry in 'command-routing'.";
+    struct kw_request_group *group = parent->group;
+    char type = group->parts[0]->reply_type;
+    if (type != ':' && type != '*' && type != '~' && type != '%') return fail(worker, parent, mismatch);
+    uint64_t total = 0;
+    for (uint32_t i = 0; i < group->part_count; i++) {
+        long long count = kw_reply_element_take_header(worker, &group->parts[i]->reply, type);
+        if (count < 0) return fail(worker, parent, mismatch);
+        total += (uint64_t)count;
+    }
+    set_header(worker, parent, type, total);
+    for (uint32_t i = 0; i < group->part_count; i++) kw_outq_splice(&parent->reply, &group->parts[i]->reply);
+    return true;
+}
+
 kw_merge_fn kw_fan_out_merge_for(const struct kw_command *cmd, enum kw_serve serve) {
     static const kw_merge_fn functions[] = {
         [KW_MERGE_FIRST] = merge_first, [KW_MERGE_SUM] = merge_sum,       [KW_MERGE_MIN] = merge_min,
@@ -98,5 +117,6 @@ kw_merge_fn kw_fan_out_merge_for(const struct kw_command *cmd, enum kw_serve ser
     if (serve == KW_SERVE_SPLIT_GET) return merge_values;
     if (serve == KW_SERVE_SPLIT_SUM) return merge_sum;
     if (serve == KW_SERVE_SPLIT_SET) return merge_first;
+    if (cmd->traits & KW_TRAIT_UNROUTED) return merge_by_type;
     return functions[cmd->serving->merge];
 }

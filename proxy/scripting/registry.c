@@ -21,6 +21,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/core/worker_leader.h"
+#include "proxy/dispatch/keyless.h"
 #include "proxy/keyspace/keyspace.h"
 #include "proxy/locks/prefix_relay.h"
 #include "proxy/meta/service_call.h"
@@ -442,16 +443,30 @@ static struct kw_script *take_text(const struct kw_session *session, const struc
     return script;
 }
 
-/* A script that continues on another shard would find another client's state there, or none. */
-static enum kw_script_readiness reject_stateful(struct kw_session *session, const struct kw_command *cmd) {
+/* Appends an error reply if the script calls a command whose result would depend on the node that runs it. */
+static void check_commands(const struct kw_worker *worker, const struct kw_script_facts *facts, struct kw_str *error) {
+    /* A script that continues on another shard would find another client's state there, or none. */
+    if (facts->stateful) {
+        kw_str_resp_error(error, "ERR The script calls '%s', which is not supported through Keyway: %s",
+                          facts->stateful->name, facts->stateful->serving->why);
+    }
+    if (!(facts->flags & KW_SCRIPT_CALLS_UNROUTED)) return;
+    for (size_t i = 0; i < facts->call_count && error->len == 0; i++) {
+        const struct kw_command *cmd = facts->calls[i].cmd;
+        if (cmd && cmd->traits & KW_TRAIT_UNROUTED) (void)kw_keyless_route(worker, cmd, true, error);
+    }
+}
+
+/* Returns true after sending that error. */
+static bool rejects_commands(struct kw_session *session, const struct kw_script_facts *facts) {
     struct kw_str error = {0};
-    kw_str_resp_error(&error, "ERR The script calls '%s', which is not supported through Keyway: %s", cmd->name,
-                      cmd->serving->why);
+    check_commands(session->worker, facts, &error);
+    if (error.len == 0) return false;
     kw_scripting_registry_reset(session);
     kw_transaction_mark_dirty(session);
     kw_handler_send_reply(session, &error);
     kw_str_deinit(&error);
-    return KW_SCRIPT_REJECTED;
+    return true;
 }
 
 /* A script without keys runs on any node, but is never resent. So a PING first finds a responsive one. */
@@ -488,7 +503,7 @@ static enum kw_script_readiness prepare_call(struct kw_call *call) {
         return wait_for(session, fetch(worker, script->name));
     struct kw_script_plan plan = plan_call(call, script, facts);
     if (script && script->is_function && awaits_functions(call, &plan, is_known)) return KW_SCRIPT_WAITING;
-    if (facts && facts->stateful) return reject_stateful(session, facts->stateful);
+    if (facts && rejects_commands(session, facts)) return KW_SCRIPT_REJECTED;
     if (is_known && plan.flags & KW_SCRIPT_UNDECLARED_KEYS && kw_cross_slot_awaits_probe(session))
         return KW_SCRIPT_WAITING;
     call->script = script;

@@ -71,6 +71,31 @@ static int valid_spread(const char *value, char *why, size_t why_size) {
     return kw_error_explain(KW_EINVALID, why, why_size, "argument must be a list of databases from 1 to 15");
 }
 
+/* Parses an entry such as "ts.mget=all-shards". Returns KW_ROUTING_UNSET if it is invalid. */
+static enum kw_command_routing parse_routing(struct kw_arg entry, struct kw_arg *name) {
+    *name = kw_arg_cut(&entry, '=');
+    if (name->len == 0) return KW_ROUTING_UNSET;
+    if (kw_arg_is(&entry, "any-shard")) return KW_ROUTING_ANY_SHARD;
+    return kw_arg_is(&entry, "all-shards") ? KW_ROUTING_ALL_SHARDS : KW_ROUTING_UNSET;
+}
+
+static int valid_routing(const char *value, char *why, size_t why_size) {
+    for (struct kw_arg rest = kw_arg_of(value), name; rest.len > 0;) {
+        if (parse_routing(kw_arg_cut(&rest, ' '), &name) != KW_ROUTING_UNSET) continue;
+        return kw_error_explain(KW_EINVALID, why, why_size,
+                                "each entry must be COMMAND=any-shard or COMMAND=all-shards");
+    }
+    return 0;
+}
+
+enum kw_command_routing kw_settings_command_routing(const struct kw_limits *limits, const char *name) {
+    for (struct kw_arg rest = kw_arg_of(limits->command_routing), listed; rest.len > 0;) {
+        enum kw_command_routing routing = parse_routing(kw_arg_cut(&rest, ' '), &listed);
+        if (kw_arg_is(&listed, name)) return routing;
+    }
+    return KW_ROUTING_UNSET;
+}
+
 bool kw_settings_parse_redirect(struct kw_arg text, struct kw_seed *out) {
     const char *colon = memchr(text.data, ':', text.len);
     size_t host_len = colon ? (size_t)(colon - text.data) : text.len;
@@ -190,6 +215,7 @@ const struct kw_config_row kw_settings_rows[] = {
     INT("topology-refresh", topology_refresh_ms, 0, "1000", 50, 60000, "milliseconds", "Interval for checking the Redis nodes while the cluster is stable, in milliseconds. Up to 8 nodes are also polled for topology changes, but only every tenth time while the metadata service manages the cluster", NULL),
     ENUM("read-from", read_from, "primary", read_from_names, "Where to send read commands. 'nearest' selects the node with the lowest measured latency. Replicas can return stale data", apply_limits),
     ENUM("coalesce-reads", coalesce_reads, "yes", no_yes, "Send identical, concurrent reads of a hot key to the node as one request. Nothing is cached, so replies are never stale. See docs/develop/hot-reads.md", apply_limits),
+    TEXT("command-routing", KW_CONFIG_LIST, command_routing, KW_CONFIG_MUTABLE, "", "Route the read commands of modules that have no key and declare no routing. With several shards, they are otherwise rejected. Use COMMAND=any-shard if any node returns the complete result. Use COMMAND=all-shards to query every shard, and to concatenate the lists or add up the numbers. Write a subcommand as COMMAND|SUBCOMMAND. See docs/reference/servers.md", valid_routing, apply_limits),
     INT("durable", durable, KW_CONFIG_MUTABLE, "0", 0, 5, "replicas", "Number of replicas that must acknowledge a write before the client receives the reply, which protects the write in a failover and adds a round trip to the replicas. The write fails with INDOUBT if too few acknowledge it within 'request-timeout', and is rejected with NOREPLICAS if too few are available. 0 disables the wait", apply_limits),
     BYTES("cross-slot-max-bytes", cross_slot_max_bytes, "10mb", 1024, LLONG_MAX, "Size above which a command such as SUNION locks a value to copy it to another slot in parts. Commands that write do so above 1 MB at the latest"),
     INT("cross-slot-max-hops", cross_slot_max_hops, KW_CONFIG_MUTABLE, "10000", 0, INT_MAX, "hops", "Maximum number of times that a script can continue on another shard. Continuing at a key that it has not used yet counts one tenth. A script that exceeds it fails and releases its locks, and its earlier writes remain. 0 disables the limit", apply_limits),
@@ -297,6 +323,7 @@ struct kw_limits *kw_settings_limits_new(const struct kw_settings *settings, str
         .databases = (unsigned)settings->databases,
         .family_learning = settings->family_learning,
         .family_learning_deny = kw_strdup(settings->family_learning_deny),
+        .command_routing = kw_strdup(settings->command_routing),
         .cross_slot_max_hops = (size_t)settings->cross_slot_max_hops,
         .cross_slot_max_bytes = settings->cross_slot_max_bytes,
         .certificate_names_user = settings->tls_auth_clients_user != 0,
@@ -335,6 +362,7 @@ void kw_settings_limits_free(struct kw_limits *limits) {
         kw_free(limits->cluster_password);
         kw_free(limits->client_username);
         kw_free(limits->family_learning_deny);
+        kw_free(limits->command_routing);
         kw_proxies_deinit(&limits->proxies);
         kw_free(limits);
         limits = older;
@@ -351,7 +379,7 @@ const struct kw_config_topic kw_settings_topics[] = {
     {"Redis nodes", "cluster-nodes cluster-username cluster-password cluster-client-username connect-timeout "
                     "request-timeout on-outage topology-refresh"},
     {"Metadata service and locks", "meta-nodes meta-secret lock-prefix"},
-    {"Reads and durability", "read-from coalesce-reads durable"},
+    {"Reads and durability", "read-from coalesce-reads command-routing durable"},
     {"Databases and key families", "databases databases-spread family"},
     {"Cross-slot operations",
      "cross-slot-max-bytes cross-slot-max-hops mset-atomic family-learning family-learning-deny"},

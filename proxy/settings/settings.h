@@ -79,6 +79,7 @@ struct kw_settings {
     long long cross_slot_max_hops;
     int family_learning; /* enum kw_learning */
     char *family_learning_deny;
+    char *command_routing;
     int mset_atomic;
     long long databases;
     char *databases_spread;
@@ -136,6 +137,7 @@ struct kw_limits {
     size_t cross_slot_max_hops;
     int family_learning;        /* enum kw_learning */
     char *family_learning_deny; /* owned */
+    char *command_routing;      /* owned */
     size_t acllog_max_len;
     struct kw_proxies proxies; /* owned; empty: only this proxy */
     /* A bitmap of the unreachable `proxies`. This is the only mutable field, and the main thread writes it. */
@@ -186,3 +188,8 @@ int kw_settings_validate(const struct kw_arg *pairs, size_t count, struct kw_con
 /* Returns a new copy of the current settings, which takes ownership of `older` (may be NULL). */
 struct kw_limits *kw_settings_limits_new(const struct kw_settings *settings, struct kw_limits *older);
 void kw_settings_limits_free(struct kw_limits *limits); /* also frees the older snapshots */
+
+enum kw_command_routing { KW_ROUTING_UNSET, KW_ROUTING_ANY_SHARD, KW_ROUTING_ALL_SHARDS };
+
+/* Returns what 'command-routing' specifies for the command with this full name. Thread-safe. */
+enum kw_command_routing kw_settings_command_routing(const struct kw_limits *limits, const char *name);

@@ -5,6 +5,8 @@
  *   SAMPLE.RESUME                       resumes all suspended connections
  *   SAMPLE.NOW key, JSON.GET key        reply OK at once
  *   SAMPLE.SEARCH                       does the same without a key
+ *   SAMPLE.COUNT                        returns the number of the node's keys
+ *   SAMPLE.LIST                         returns a map with that number as its only field and value
  *   HIMPORT PREPARE, SAMPLE.BULK OPEN   are declared like HIMPORT PREPARE in Redis 8.10, which keeps connection state
  *   HIMPORT SET key, SAMPLE.BULK ADD key
  */
@@ -22,6 +24,9 @@ static struct {
     int (*ReplyWithSimpleString)(void *ctx, const char *text);
     void *(*BlockClient)(void *ctx, command_fn *reply, command_fn *timeout, void *free_data, long long timeout_ms);
     int (*UnblockClient)(void *client, void *data);
+    int (*ReplyWithLongLong)(void *ctx, long long value);
+    int (*ReplyWithMap)(void *ctx, long count);
+    unsigned long long (*DbSize)(void *ctx);
 } api;
 
 static void *suspended[256];
@@ -30,6 +35,17 @@ static size_t suspended_count;
 static int reply_ok(void *ctx, void **argv, int argc) {
     (void)argv, (void)argc;
     return api.ReplyWithSimpleString(ctx, "OK");
+}
+
+static int count(void *ctx, void **argv, int argc) {
+    (void)argv, (void)argc;
+    return api.ReplyWithLongLong(ctx, (long long)api.DbSize(ctx));
+}
+
+static int list(void *ctx, void **argv, int argc) {
+    api.ReplyWithMap(ctx, 1);
+    count(ctx, argv, argc);
+    return count(ctx, argv, argc);
 }
 
 static int suspend(void *ctx, void **argv, int argc) {
@@ -72,7 +88,8 @@ int RedisModule_OnLoad(void *ctx) {
     int (*get_api)(const char *name, void *out) = *(int (**)(const char *, void *))ctx;
 #define LOAD(name) get_api("RedisModule_" #name, (void *)&api.name)
     if (LOAD(SetModuleAttribs) || LOAD(CreateCommand) || LOAD(CreateSubcommand) || LOAD(GetCommand) ||
-        LOAD(SetCommandInfo) || LOAD(ReplyWithSimpleString) || LOAD(BlockClient) || LOAD(UnblockClient))
+        LOAD(SetCommandInfo) || LOAD(ReplyWithSimpleString) || LOAD(BlockClient) || LOAD(UnblockClient) ||
+        LOAD(ReplyWithLongLong) || LOAD(ReplyWithMap) || LOAD(DbSize))
         return 1;
     api.SetModuleAttribs(ctx, "sample", 1, 1);
     if (!api.GetCommand(ctx, "himport") && add_container(ctx, "himport", "prepare", "himport|prepare", "set")) return 1;
@@ -82,5 +99,7 @@ int RedisModule_OnLoad(void *ctx) {
            api.CreateCommand(ctx, "sample.resume", resume, "admin", 0, 0, 0) ||
            api.CreateCommand(ctx, "sample.now", reply_ok, "readonly", 1, 1, 1) ||
            api.CreateCommand(ctx, "JSON.GET", reply_ok, "readonly", 1, 1, 1) ||
+           api.CreateCommand(ctx, "sample.count", count, "readonly", 0, 0, 0) ||
+           api.CreateCommand(ctx, "sample.list", list, "readonly", 0, 0, 0) ||
            api.CreateCommand(ctx, "sample.search", reply_ok, "readonly", 0, 0, 0);
 }

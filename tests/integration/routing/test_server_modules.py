@@ -6,6 +6,8 @@ import select
 import struct
 import subprocess
 
+import pytest
+
 import harness
 from harness import Push, Server, encode, newer_server, temp_dir, wait_until
 
@@ -76,6 +78,9 @@ class Suspension(ModuleTest):
                     server("SAMPLE.RESUME")
                     replies = (reply for reply in iter(client.read, None) if not isinstance(reply, Push))
                     self.assertEqual([next(replies) for _ in range(3)], [1, OK, 3])
+
+    def test_one_shard_needs_no_routing(self):
+        self.assertEqual(self.connect(self.proxy, ("SET", "k", 1))("SAMPLE.COUNT"), 1)
 
     def test_reads_still_go_to_replicas(self):
         proxy, replica = self.start_proxy({**self.DIRECTIVES, "read-from": "replica"}), self.cluster.replicas_of(self.node)[0]
@@ -184,10 +189,43 @@ class State(ModuleTest):
         self.assert_rejected(client("FCALL", "f", 0))
 
     def test_other_module_commands_work(self):
+        self.connect(self.proxy, ("CONFIG", "SET", "command-routing", "sample.search=any-shard"))
         for command in (("SAMPLE.NOW", "k"), ("SAMPLE.BULK", "ADD", "k"), ("SAMPLE.SEARCH",)):
             script = ("EVAL", "return redis.call('%s')" % "', '".join(command).replace("'k", "' .. KEYS[1] .. '"), 1, "k")
             calls = [command, script, ("MULTI",), command, ("EXEC",)]
             self.assertEqual(self.connect(self.proxy).pipeline(calls), self.connect(self.plain).pipeline(calls))
+
+
+@pytest.mark.core
+@pytest.mark.long
+class KeylessReads(ModuleTest):
+    PRIMARIES = 2
+
+    def assert_rejected_when_nested(self, c, command, reason):
+        script, _, queued, result = c.pipeline([("EVAL", "return redis.call('%s')" % "', '".join(command), 0), ("MULTI",), command, ("EXEC",)])
+        for reply in (script, queued):
+            self.assertIn(reason, str(reply))
+        self.assertError(result, "EXECABORT")
+
+    def test_they_need_a_routing(self):
+        c = self.connect(self.proxy, *[("SET", self.cluster.key(shard, name), 1) for shard, name in ((0, "a"), (1, "a"), (1, "b"))])
+        self.assertIn("'command-routing'", str(c("SAMPLE.COUNT")))
+        self.assert_rejected_when_nested(c, ("SAMPLE.COUNT",), "declares no routing")
+        self.assertError(c("CONFIG", "SET", "command-routing", "sample.count=everywhere"), "ERR")
+
+        c.ok("CONFIG", "SET", "command-routing", "SAMPLE.COUNT=all-shards sample.list=all-shards sample.search=all-shards")
+        self.assertEqual((c("SAMPLE.COUNT"), sorted(c("SAMPLE.LIST"))), (3, [1, 1, 2, 2]))
+        self.assertEqual(dict(self.connect(self.proxy, ("HELLO", 3))("SAMPLE.LIST")), {1: 1, 2: 2})
+        self.assertError(c("SAMPLE.SEARCH"), "ERR Cannot merge")
+        self.assertError(self.connect(self.proxy, ("SELECT", 3))("SAMPLE.COUNT"), "ERR")
+        self.assert_rejected_when_nested(c, ("SAMPLE.COUNT",), "sends it to all shards")
+
+    def test_clusterscan_is_rejected(self):
+        if self.node("COMMAND", "INFO", "clusterscan") == [None]:
+            self.skipTest("the server has no CLUSTERSCAN")
+        c = self.connect(self.proxy)
+        self.assertIn("Use SCAN", str(c("CLUSTERSCAN", 0)))
+        self.assert_rejected_when_nested(c, ("CLUSTERSCAN", "0"), "Use SCAN")
 
 
 class Redis8(harness.ProxyTest):

@@ -35,7 +35,7 @@ static const struct row {
     {"cluster|getslotmigrations", NULL, REJECTED},
     {"cluster|migrateslots slotsrange 1", NULL, REJECTED},
     {"cluster|syncslots x", NULL, REJECTED},
-    {"clusterscan 0-{06S}-0", "06S", 0},
+    {"clusterscan 0-{06S}-0", NULL, REJECTED},
     {"commandlog|get 10 slow", NULL, LOCAL},
     {"commandlog|help", NULL, ANY},
     {"commandlog|len slow", NULL, LOCAL},
