@@ -64,15 +64,7 @@ static struct kw_text text_of(struct kw_arg arg) {
 
 /* Keyway's own keys, and those of numbered databases (cluster/keyspace/namespace.c), belong to no family. */
 static bool is_exempt(struct kw_text name) {
-    if (kw_key_is_internal(name)) return true;
-
-    bool has_prefix = kw_text_skip(&name, "{db") || kw_text_skip(&name, "<db");
-    if (!has_prefix) return false;
-
-    uint64_t database;
-    if (!kw_text_read_number(&name, 15, &database)) return false;
-    if (name.len < 2) return false;
-    return name.data[1] == '}' || name.data[1] == '>';
+    return kw_key_is_internal(name) || kw_key_is_in_slot_database(name) || kw_key_is_in_spread_database(name);
 }
 
 /* A fast filter. If it returns false, neither the old nor the new families affect the name. */

@@ -358,10 +358,10 @@ static int message_slot(const struct kw_filter_request *r) {
     if (r->kind == SPUBLISH && r->argc == 3) return kw_key_slot(kw_text_of(r->argv[1]));
     if (r->kind == EXEC && r->multi && rm.AvoidReplicaTraffic()) return r->multi->message_slot;
     if (r->kind != WHOLE_SLOT || r->argc < 4 || !kw_subscribers_may_hold()) return KW_NO_SLOT;
-    struct kw_text name = kw_text_of(r->argv[0]), key = kw_text_of(r->argv[3]), rest = key;
+    struct kw_text name = kw_text_of(r->argv[0]), key = kw_text_of(r->argv[3]);
     bool is_script = kw_text_is(name, "evalsha") || kw_text_is(name, "eval") || kw_text_is(name, "fcall");
     /* The slot of a script in a numbered database is that of the database, and is unrelated to its channels. */
-    bool is_exempt = !is_script || kw_text_is(kw_text_of(r->argv[2]), "0") || kw_text_skip(&rest, "{db");
+    bool is_exempt = !is_script || kw_text_is(kw_text_of(r->argv[2]), "0") || kw_key_is_in_slot_database(key);
     return is_exempt ? KW_NO_SLOT : kw_key_slot(key);
 }
 

@@ -3,6 +3,8 @@
 
 #include <string.h>
 
+#include "base/database_tags.h"
+
 int kw_key_slot(struct kw_text key) {
     return (int)kw_slot_of_key(key.data, key.len);
 }
@@ -24,6 +26,29 @@ struct kw_text kw_key_internal_name(struct kw_arena *arena, int slot, const char
 
 bool kw_key_is_internal(struct kw_text key) {
     return kw_text_skip(&key, "keyway:") && (kw_text_skip(&key, "{") || kw_text_skip(&key, "fence:{"));
+}
+
+static bool has_database_prefix(struct kw_text key, const char *opening, const char *closing) {
+    static const char *const tags[] = {
+#define X(database, tag, slot) tag,
+        KW_DATABASE_TAGS(X)
+#undef X
+    };
+    if (!kw_text_skip(&key, opening)) return false;
+    struct kw_text rest = key;
+    if (!kw_text_skip(&rest, "db")) return false; /* a fast path for other hash tags */
+    for (size_t i = 0; i < KW_ARRAY_LEN(tags); i++) {
+        if (kw_text_skip(&key, tags[i])) return kw_text_skip(&key, closing);
+    }
+    return false;
+}
+
+bool kw_key_is_in_slot_database(struct kw_text key) {
+    return has_database_prefix(key, "{", "}");
+}
+
+bool kw_key_is_in_spread_database(struct kw_text key) {
+    return has_database_prefix(key, "<", ">");
 }
 
 bool kw_key_is_shard(struct kw_text key) {

@@ -464,3 +464,12 @@ class SpreadHandover(HandoverBase):
                 number, serial = map(int, c.read(20)[-1].split())
                 self.assertEqual((number, serial), (number, received[number]))
                 received[number] += 1
+
+
+@pytest.mark.core
+@pytest.mark.long
+def test_only_the_scripts_of_numbered_databases_run_while_subscribers_move():
+    with harness.SingleNode(module=True) as node, node.client() as c:
+        for key, runs in (("{db3q}a", True), ("{dbadmin}a", False), ("{db3x}a", False)):
+            reply = c.pipeline([("KW.PUBSUB", "LEAVE", "SHARD", key), ("EVAL", "return 1", 1, key)])[1]
+            assert (reply == 1) == runs, (key, reply)
