@@ -11,6 +11,7 @@
 #include "base/log.h"
 #include "cluster/keyspace/families.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/spread_check.h"
 #include "cluster/nodes/primaries.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/topology.h"
@@ -28,6 +29,8 @@ struct kw_fingerprint {
     size_t settings_at;         /* their offset in `code` */
     bool writes;                /* the settings are nondefault and not written yet */
     bool has_reply;             /* from any primary */
+    unsigned newly_spread;      /* bit mask of the distributed databases that may still have keys in one slot */
+    struct kw_spread_check spread;
     kw_fingerprint_fn *done;
     void *ctx;
 };
@@ -84,6 +87,24 @@ static void on_listed(void *ctx, const redisReply *reply) {
                shown_len(local), local, shown_len(recorded), recorded);
         _exit(1);
     }
+    if (code) check->newly_spread = 0;
+}
+
+static void on_slot_sampled(void *ctx, const redisReply *reply) {
+    const struct kw_fingerprint *check = ctx;
+    if (!kw_spread_check_finds_key(&check->spread, reply)) return;
+    kw_log(KW_LOG_WARNING,
+           "Exiting: database %u is new in 'databases-spread', but has keys, which would become inaccessible. Restore "
+           "the previous value, and empty the database before you add it.",
+           check->spread.database);
+    _exit(1);
+}
+
+static void sample_next_slot(struct kw_fingerprint *check) {
+    struct kw_primaries_command command = {.on_reply = on_slot_sampled};
+    kw_spread_check_init_next(&check->spread, &check->newly_spread);
+    for (size_t i = 0; i < KW_SPREAD_CHECK_ARGC; i++) command.argv[i] = check->spread.argv[i];
+    kw_primaries_send(check->round, &command, 1);
 }
 
 /* Only a metadata leader enables the lease, and detaching the cluster disables it. */
@@ -107,6 +128,10 @@ static void compare_after(struct kw_fingerprint *check, struct kw_primaries_comm
 
 static void on_compared(void *ctx) {
     struct kw_fingerprint *check = ctx;
+    if (check->newly_spread && check->has_reply) {
+        sample_next_slot(check);
+        return;
+    }
     if (check->writes && check->has_reply) {
         check->writes = false;
         compare_after(check, (struct kw_primaries_command){on_loaded, {"FUNCTION", "LOAD", check->code.data}});
@@ -122,6 +147,7 @@ struct kw_fingerprint *kw_fingerprint_check(uv_loop_t *loop, const struct kw_top
     struct kw_fingerprint *check = kw_calloc(1, sizeof(*check));
     check->done = done;
     check->ctx = ctx;
+    (void)kw_namespace_parse_spread(settings->databases_spread, &check->newly_spread); /* it has been validated */
     kw_lua_embedded_append_state_library(&check->code, LIBRARY, LIBRARY);
     kw_str_append_text(&check->code, "\n--");
     check->settings_at = check->code.len;

@@ -8,6 +8,7 @@ import subprocess
 import pytest
 
 import harness
+from cross_slot_comparison import ComparisonTest
 
 SLOT = 6232  # the slot of database 3
 BIG = b"x" * 3_000_000
@@ -548,3 +549,29 @@ class StartupCheck(harness.ProxyTest):
         self.addCleanup(proxy.kill)
         self.assertEqual(proxy.wait(), 1)
         self.assertIn("differ from those recorded", proxy.log())
+
+    def test_only_an_empty_database_can_be_distributed(self):
+        c = self.client()
+        self.assertNoErrors(c.pipeline([("SET", "in:the:slot:of:{db3q}", 1), ("SELECT", 3), ("SET", "a", 1)]))
+        proxy = harness.Proxy(self.cluster, {"databases-spread": "1,3"}, wait=False)
+        self.addCleanup(proxy.kill)
+        self.assertEqual(proxy.wait(), 1)
+        self.assertIn("database 3 is new in 'databases-spread'", proxy.log())
+        c.ok("FLUSHDB")
+        self.start_proxy({"databases-spread": "1,3"})
+
+
+@pytest.mark.core
+@pytest.mark.long
+class SpreadChange(ComparisonTest):
+    def test_the_service_distributes_only_an_empty_database(self):
+        leader, change = self.meta.leader(), ("PUT", "config", "databases-spread", "1,3")
+        self.assertNoErrors(self.c.pipeline([("SET", "in:the:slot:of:{db3q}", 1), ("SELECT", 3), ("SET", "a", 1)]))
+        with leader.raw() as admin:
+            self.assertError(admin("KEYWAY", *change), "ERR database 3 has keys")
+            self.assertError(admin("KEYWAY", "GROUP", 4, *change), "ERR a group cannot")
+        self.assertError(self.c("KEYWAY", "CONFIG", "SET", *change[2:]), "ERR")
+        self.assertIsNone(leader.keyway("GET", *change[1:3]))
+        self.c.ok("FLUSHDB")
+        leader.keyway(*change)
+        self.assertEqual(leader.keyway("GET", *change[1:3]), b"1,3")

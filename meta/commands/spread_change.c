@@ -1,0 +1,138 @@
+/* Checks one database at a time, on a connection of its own to the owner of its slot. No reply is a reason to reject.
+ */
+#include "meta/commands/spread_change.h"
+
+#include "base/alloc.h"
+#include "base/error.h"
+#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/spread_check.h"
+#include "cluster/redis_reply.h"
+#include "meta/api/call.h"
+#include "meta/api/reply.h"
+#include "meta/failover/failover.h"
+#include "meta/leader/authority.h"
+
+#define SETTING "databases-spread"
+
+enum { TIMEOUT_MS = 2000 };
+
+struct change {
+    struct kw_api_pending *pending; /* owns this struct */
+    struct kw_meta_record record;
+    char *value;        /* owned; of the record */
+    unsigned unchecked; /* bit mask of databases */
+    struct kw_spread_check check;
+    struct kw_control_link *link; /* owned; NULL once it is closing */
+};
+
+static unsigned parse_databases(const char *value, size_t len) {
+    unsigned databases;
+    char *text = kw_strndup(len ? value : "", len);
+    if (!kw_namespace_parse_spread(text, &databases)) databases = 0; /* no proxy can start with that value */
+    kw_free(text);
+    return databases;
+}
+
+unsigned kw_spread_change_added(struct kw_api *api, const struct kw_meta_record *record) {
+    if (record->table != KW_META_CONFIG || !kw_arg_equals((struct kw_arg){record->key, record->key_len}, SETTING))
+        return 0;
+    if (!api->failover || kw_api_slot_map(api)->node_count == 0) return 0;
+    struct kw_pages_table_item item;
+    unsigned current =
+        kw_api_lookup(api, KW_META_CONFIG, SETTING, &item) ? parse_databases(item.value, item.value_len) : 0;
+    return parse_databases(record->value, record->value_len) & ~current;
+}
+
+static void reply_unknown(struct change *change) {
+    kw_str_resp_error(&change->pending->reply,
+                      "ERR cannot check that database %u is empty, so '" SETTING "' was not changed. Run `keyway-cli "
+                      "status`, and try again when the cluster is healthy",
+                      change->check.database);
+}
+
+static void check_next(void *ctx);
+
+static void on_sampled(void *ctx, const redisReply *reply) {
+    struct change *change = ctx;
+    struct kw_control_link *link = change->link;
+    if (!link) return;
+    if (!kw_redis_reply_is(reply, REDIS_REPLY_ARRAY)) {
+        reply_unknown(change);
+    } else if (kw_spread_check_finds_key(&change->check, reply)) {
+        kw_str_resp_error(&change->pending->reply,
+                          "ERR database %u has keys, which would become inaccessible, so '" SETTING
+                          "' was not changed. "
+                          "Empty the database first",
+                          change->check.database);
+    }
+    change->link = NULL;
+    kw_control_link_close(link, check_next, change);
+}
+
+static void on_up(void *ctx) {
+    struct change *change = ctx;
+    struct kw_node_route route = {.link = change->link};
+    if (kw_authority_query(route, on_sampled, change, KW_SPREAD_CHECK_ARGC, change->check.argv, NULL) != 0)
+        on_sampled(change, NULL);
+}
+
+static void on_down(void *ctx, int err KW_UNUSED, const char *why KW_UNUSED, bool was_up KW_UNUSED) {
+    on_sampled(ctx, NULL);
+}
+
+static void connect_to_owner(struct change *change) {
+    struct kw_api *api = change->pending->api;
+    const struct kw_map *map = kw_api_slot_map(api);
+    int owner = map->owner[change->check.slot];
+    if (owner < 0) {
+        reply_unknown(change);
+        kw_api_pending_done(change->pending);
+        return;
+    }
+    struct kw_control_link_options options = {
+        .host = map->nodes[owner].host,
+        .port = map->nodes[owner].port,
+        .auth = kw_failover_node_auth(api->failover),
+        .connect_timeout_ms = TIMEOUT_MS,
+        .command_timeout_ms = TIMEOUT_MS,
+        .on_up = on_up,
+        .on_down = on_down,
+        .ctx = change,
+    };
+    change->link = kw_control_link_new(api->loop, &options);
+}
+
+static void check_next(void *ctx) {
+    struct change *change = ctx;
+    struct kw_api_pending *pending = change->pending;
+    KW_ASSERT(!change->link);
+    if (pending->reply.len > 0) {
+        kw_api_pending_done(pending);
+    } else if (!pending->api->raft_node) {
+        kw_api_call_on_submitted(pending, KW_ENOTLEADER, NULL);
+    } else if (change->unchecked) {
+        kw_spread_check_init_next(&change->check, &change->unchecked);
+        connect_to_owner(change);
+    } else {
+        kw_api_call_submit_for(pending, &change->record, kw_api_call_on_submitted);
+    }
+}
+
+static void change_free(void *data) {
+    struct change *change = data;
+    kw_free(change->value);
+    kw_free(change);
+}
+
+void kw_spread_change_submit(struct kw_api_call *call, const struct kw_meta_record *record) {
+    if (!kw_api_call_require_leader(call)) return;
+    struct change *change = kw_calloc(1, sizeof(*change));
+    change->unchecked = kw_spread_change_added(call->api, record);
+    change->value = kw_strndup(record->value, record->value_len);
+    struct kw_arg value = kw_arg_of(change->value);
+    change->record = kw_meta_record_write(KW_META_CONFIG, kw_arg_of(SETTING), &value, record->expect);
+    kw_api_call_request_id(change->record.request_id, call, 0);
+    change->pending = kw_api_call_defer_with(call, change, change_free);
+    change->pending->on_result = kw_api_reply_version;
+    check_next(change);
+}
