@@ -57,6 +57,7 @@ struct value {
     enum kind kind;
     bool expands;       /* to any number of values of its kind, at the end of a list */
     bool is_decoded;    /* it may be a function of a CODEC that decodes, or its result */
+    bool changes_table; /* table.insert or table.remove */
     unsigned function;  /* FUNCTION: its index in `variables` */
     struct kw_arg text; /* STRING */
     uint64_t literals;  /* COMMAND, or a STRING that names one: as in struct kw_script_call */
@@ -271,6 +272,13 @@ static const struct name *find_local(struct parser *p, struct kw_arg name) {
     return NULL;
 }
 
+/* Returns true if the current token is inside a function, and names a variable of the library's top level. */
+static bool is_at_library_variable(struct parser *p) {
+    if (!p->is_library || p->level == 0 || p->token.kind != KW_LUA_NAME) return false;
+    const struct name *local = find_local(p, (struct kw_arg){p->token.data, p->token.len});
+    return local && local->level == 0;
+}
+
 /* Returns a field of a built-in table. The globals are those of NOTHING. */
 static struct value find_built_in(enum kind table, struct kw_arg name) {
     /* clang-format off */
@@ -297,6 +305,8 @@ static struct value read_field(struct parser *p, struct value table, struct valu
     if (table.kind == KEY_TABLE) return (struct value){.kind = KEY};
     if (key.kind != STRING || table.kind == KEY) return escape(p, table);
     struct value field = find_built_in(table.kind, key.text);
+    field.changes_table =
+        table.kind == TABLE_LIBRARY && (kw_arg_equals(key.text, "insert") || kw_arg_equals(key.text, "remove"));
     field.is_decoded = table.kind == CODEC && !kw_arg_equals(key.text, "encode") && !kw_arg_equals(key.text, "pack");
     if (table.kind != REDIS || kw_arg_equals(key.text, "call")) return field;
     struct kw_lua_token name = {KW_LUA_NAME, key.text.data, key.text.len};
@@ -542,6 +552,7 @@ static struct value parse_call(struct parser *p, struct value callee, struct tar
     unsigned first = p->value_count;
     target->call = callee.kind == CALL ? add_call(p) : 0;
     bool has_parentheses = take(p, "(");
+    if (callee.changes_table && is_at_library_variable(p)) p->flags |= KW_SCRIPT_KEEPS_STATE;
     /* No argument can be inserted into these forms. */
     if (target->call && (!has_parentheses || IS_AT(p, ")"))) p->flags |= KW_SCRIPT_COMPUTED_CALLS;
     if (IS_AT(p, "{") && (!has_parentheses || callee.kind == REGISTER)) {
@@ -653,10 +664,12 @@ static void parse_declaration(struct parser *p, bool is_loop) {
 /* Parses a call, or the rest of an assignment from its nth target. Leaves the values on the stack. */
 static void parse_assignment(struct parser *p, unsigned first, unsigned nth, bool must_fail) {
     struct target target;
+    bool is_state = is_at_library_variable(p);
     (void)parse_prefix(p, &target);
     must_fail |= target.is_replaced;
     if (target.call) p->facts->calls[target.call - 1].is_statement = true;
     if (nth == 0 && !IS_AT(p, ",", "=")) return;
+    if (is_state) p->flags |= KW_SCRIPT_KEEPS_STATE;
     if (++p->depth > DEPTH_MAX) fail(p);
     if (take(p, ",")) {
         parse_assignment(p, first, nth + 1, must_fail);

@@ -10,6 +10,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/log.h"
 #include "base/resp/resp.h"
 #include "cluster/keyspace/name_rule.h"
 #include "cluster/keyspace/namespace.h"
@@ -512,12 +513,32 @@ static enum kw_script_readiness prepare_call(struct kw_call *call) {
     return KW_SCRIPT_READY;
 }
 
+/* A variable can be a harmless cache, so the library is not rejected. */
+static void warn_about_state(struct kw_arg library) {
+    enum { FIRST_LINE_MAX = 100 };
+    static struct kw_log_limit limit;
+    struct kw_script_facts facts;
+    kw_script_facts_init(&facts, library, true);
+    if (facts.flags & KW_SCRIPT_KEEPS_STATE) {
+        struct kw_arg first_line = kw_arg_cut(&library, '\n');
+        if (first_line.len > FIRST_LINE_MAX) first_line.len = FIRST_LINE_MAX;
+        kw_log_limited(
+            &limit, KW_LOG_WARNING,
+            "The function library '%.*s' changes its own variables. Each shard has separate values, and many "
+            "calls reset them, so a counter or flag there gives wrong results. Keep such state in keys. See "
+            "docs/develop/scripts.md.",
+            KW_ARG(first_line));
+    }
+    kw_script_facts_deinit(&facts);
+}
+
 /* Handles SCRIPT, FUNCTION and other commands that scripts cannot call. */
 static enum kw_script_readiness prepare_subcommand(struct kw_session *session, const struct kw_command *cmd,
                                                    const struct kw_arg *argv, size_t argc) {
     if (cmd->parent && cmd->flags & KW_CMD_WRITE) { /* FUNCTION LOAD, DELETE and similar */
         session->worker->server->functions_changed_us = kw_worker_now_us(session->worker);
     }
+    if (strcmp(cmd->name, "function|load") == 0 && argv[argc - 1].data) warn_about_state(argv[argc - 1]);
     if (cmd->traits & KW_TRAIT_SCRIPT_LOAD && argc == 3) return prepare_load(session, &argv[2]);
     if (kw_script_calls_is_flush(cmd, argv, argc)) return prepare_flush(session);
     if (cmd->serving->handler == KW_HANDLER_script_exists) return prepare_exists(session, argv + 2, argc - 2);

@@ -119,6 +119,18 @@ class ScriptState(harness.ReferenceTest):
             time.sleep(FUNCTIONS_S)
             self.assertEqual(other("FCALL", "f", 1, self.keys[0]), expected)
 
+    @pytest.mark.long
+    def test_a_library_with_state_causes_a_warning(self):
+        library = "#!lua name=state\nlocal n, seen = 0, {} n = 1 redis.register_function('state', function(keys) %s end)"
+        self.addCleanup(self.client(), "FUNCTION", "FLUSH")
+        for body, warns in (("n = n + 1", True), ("seen[keys[1]] = 1", True), ("table.insert(seen, 1)", True), ("local n = seen[n] n = 2", False)):
+            proxy = self.start_proxy(self.DIRECTIVES)
+            with proxy.client() as c:
+                harness.load_library(proxy)
+                c.ok("FUNCTION", "LOAD", "REPLACE", library % body)
+            proxy.stop()
+            self.assertEqual("changes its own variables" in proxy.log(), warns, body)
+
     def test_evalsha_with_a_large_argument_loads_its_script(self):
         c, text = self.client(), "return #ARGV[1]"
         c.ok("SCRIPT", "LOAD", text)
