@@ -66,12 +66,12 @@ static void restore_names(struct kw_original_args *args, const struct kw_script_
     memcpy(args->argv, argv + from, args->argc * sizeof(*argv));
     const struct kw_command *cmd = kw_command_resolve(args->argv, args->argc);
     bool is_wrapped = cmd && cmd->traits & KW_TRAIT_SCRIPT_WRAP;
-    if (!ns || (from && !is_wrapped) || has_client_names(cmd, args->argv, args->argc)) return;
     if (cmd && cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST) && argc > 3) {
         const struct kw_arg *last = &argv[argc - 1];
         size_t mark = sizeof(KW_SCRIPT_SUBSCRIBERS) - 1;
         if (last->data && last->len >= mark && memcmp(last->data, KW_SCRIPT_SUBSCRIBERS, mark) == 0) args->argc--;
     }
+    if (!ns || (from && !is_wrapped) || has_client_names(cmd, args->argv, args->argc)) return;
     if (!kw_namespace_is_single_slot(ns)) {
         if (cmd) restore_keys(args, cache, ns, cmd);
         return;

@@ -172,17 +172,37 @@ static bool is_confined(const struct kw_script_context *context) {
     return !can_leave && !is_single_slot(context);
 }
 
-/* ---- Errors */
+/* ---- Replies */
+
+/* A function keeps running natively if it can, because it would lose its library's variables as a script. */
+static bool can_rewrite(const struct kw_script_context *context, const struct kw_script_plan *plan) {
+    if (plan->flags & KW_SCRIPT_UNPARSED) return false;
+    return !context->is_function || plan->is_replaced || plan->names || plan->may_leave_slot;
+}
+
+static bool reads_reply_of_publish(const struct kw_script_facts *facts) {
+    for (size_t i = 0; i < facts->call_count; i++) {
+        const struct kw_script_call *call = &facts->calls[i];
+        if (call->cmd && !call->is_statement && strcmp(call->cmd->name, "publish") == 0) return true;
+    }
+    return false;
+}
+
+/* Only the channel's node has its subscribers. The keyspace preamble adds the proxy's counts by itself. */
+static bool needs_subscriber_counts(const struct kw_script_context *context, const struct kw_script_plan *plan) {
+    if (!(plan->flags & KW_SCRIPT_COUNTS_SUBSCRIBERS) || plan->names) return false;
+    if (context->is_lock || context->is_built_in) return false;
+    return can_rewrite(context, plan) && reads_reply_of_publish(context->facts);
+}
 
 /*
  * A script increments a counter and returns "CLUSTERDOWN The cluster is down". Nothing in that reply shows that it has
- * run, so the proxy would resend it until it times out. A function keeps running natively if it can, because it would
- * lose its library's variables as a script.
+ * run, so the proxy would resend it until it times out.
  */
 static void distinguish_errors(const struct kw_script_context *context, struct kw_script_plan *plan) {
-    if (!(plan->flags & KW_SCRIPT_IMITATES_REJECTION) || !context->may_be_resent || context->is_built_in) return;
-    bool runs_as_script = !context->is_function || plan->is_replaced || plan->names || plan->may_leave_slot;
-    if (!runs_as_script || plan->flags & KW_SCRIPT_UNPARSED) {
+    if (!(plan->flags & KW_SCRIPT_IMITATES_REJECTION) || context->is_built_in) return;
+    if (context->is_queued || context->is_lock) return; /* the proxy does not inspect their results */
+    if (!can_rewrite(context, plan)) {
         plan->needs_bundle = true;
         return;
     }
@@ -201,6 +221,8 @@ struct kw_script_plan kw_script_plan(const struct kw_script_context *context) {
     plan.is_replaced = context->user->restricts_scripts || plan.guards_node || plan.protects_globals || plan.moved_keys;
     if (context->ns && needs_names(context, plan.flags)) plan.names = choose_names(context, &plan);
     plan.may_leave_slot = may_leave_slot(context, &plan);
+    plan.counts_subscribers = needs_subscriber_counts(context, &plan);
+    plan.is_replaced |= plan.counts_subscribers;
     distinguish_errors(context, &plan);
     return plan;
 }

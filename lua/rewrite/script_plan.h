@@ -21,7 +21,8 @@ struct kw_script_context {
     unsigned database; /* whose rules apply to the user */
     bool is_function, is_built_in;
     bool is_fenced;
-    bool may_be_resent; /* after an error: it is neither inside a transaction nor on the lock prefix */
+    bool is_queued;  /* inside a transaction */
+    bool is_lock;    /* on the lock prefix, so the metadata service runs it */
     bool needs_keys; /* even unused ones: one is on the lock prefix, or Redis 7.0 would track them all for the client */
     bool may_exist;  /* without facts: the metadata service or the nodes could not be asked for the script */
     bool has_module, lacks_module; /* neither is set while that is unknown */
@@ -38,10 +39,11 @@ enum kw_script_names {
 struct kw_script_plan {
     unsigned flags; /* those of the facts, or what must be assumed without them */
     enum kw_script_names names;
-    bool is_replaced;        /* the proxy's copy runs, with the five changes below. If it has none, the call fails. */
+    bool is_replaced;        /* the proxy's copy runs, with the six changes below. If it has none, the call fails. */
     bool checks_permissions; /* the ACL preamble */
     bool guards_node;        /* the node guard */
     bool protects_globals;   /* kw_script_facts_append_protected() */
+    bool counts_subscribers; /* subscriber_counts.lua, and its argument */
     bool marks_errors;       /* own_error.lua */
     /* Bit N is set if key N + 1 becomes an argument, so that it is neither locked nor routed by: unused_keys.lua. */
     uint64_t moved_keys;
@@ -59,7 +61,8 @@ static inline uint64_t kw_script_movable_keys(const struct kw_script_facts *fact
 
 /* Returns true if the script's plan has only its flags, for any unrestricted user whose keys keep their names. */
 static inline bool kw_script_needs_no_plan(const struct kw_script_facts *facts, size_t key_count) {
-    const unsigned needs_plan = KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_IMITATES_REJECTION | KW_SCRIPT_CALLS_UNROUTED;
+    const unsigned needs_plan = KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_IMITATES_REJECTION | KW_SCRIPT_CALLS_UNROUTED |
+                                KW_SCRIPT_COUNTS_SUBSCRIBERS;
     return !kw_script_movable_keys(facts, key_count) && !(facts->flags & needs_plan) && facts->protection_count == 0 &&
            !facts->stateful;
 }

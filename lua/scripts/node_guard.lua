@@ -19,22 +19,7 @@ local redis = (function(native)
     return native_pcall(...)
   end
 
-  function api.call(...)
-    local reply = try(...)
-    if type(reply) ~= 'table' or not reply.err then
-      return reply
-    end
-    -- The server adds the line that raises the error. Substitute the caller's.
-    local _, location = pcall(error, '', 3)
-    local line = string.match(location, ':(%d+):')
-    error(setmetatable(reply, {
-      __newindex = function(failure, field, value)
-        rawset(failure, field, field == 'line' and line or value)
-      end,
-    }))
-  end
-
-  api.pcall = try
+  --#include api_calls
   return api
 end)(redis)
 local server = rawget(_G, 'server') and redis

@@ -190,8 +190,9 @@ static void describe_args(const struct kw_worker *worker, struct kw_slowlog_entr
     if (!req->has_call && req->group && req->group->part_count > 0 && req->group->parts[0]) req = req->group->parts[0];
     if (req->frame.chunk && !req->frame.rest.bytes && !(req->flags & KW_REQF_STREAMED)) {
         struct kw_arg frames = kw_frame_chunk(&req->frame);
-        entry->argc = req->ns && !req->has_call ? pack_original_args(worker, &entry->packed, req, &frames)
-                                                : pack_args(worker, &entry->packed, req);
+        bool is_rewritten = req->ns || req->script;
+        entry->argc = is_rewritten && !req->has_call ? pack_original_args(worker, &entry->packed, req, &frames)
+                                                     : pack_args(worker, &entry->packed, req);
     }
     if (entry->argc) return;
     entry->packed.len = before;

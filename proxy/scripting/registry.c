@@ -19,6 +19,7 @@
 #include "lua/library/library.h"
 #include "lua/registry/script_calls.h"
 #include "lua/registry/script_registry.h"
+#include "lua/scripts/embedded.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/core/worker_leader.h"
@@ -367,7 +368,8 @@ static struct kw_script_plan plan_call(const struct kw_call *call, const struct 
         .is_function = is_function,
         .is_built_in = is_function && kw_library_has(&argv[1]),
         .is_fenced = kw_transaction_is_fenced(session),
-        .may_be_resent = !session->transaction && !is_lock,
+        .is_queued = session->transaction != NULL,
+        .is_lock = is_lock,
         .needs_keys = session->pipeline.tracking || is_lock,
         .may_exist = is_function ? !worker->scripts.registry->functions_us
                                  : script && !script->is_absent && worker->server->meta_sync,
@@ -518,6 +520,7 @@ static void warn_about_state(struct kw_arg library) {
     enum { FIRST_LINE_MAX = 100 };
     static struct kw_log_limit limit;
     struct kw_script_facts facts;
+    if (kw_arg_equals(library, kw_lua_library)) return; /* the built-in one fills its tables only while it loads */
     kw_script_facts_init(&facts, library, true);
     if (facts.flags & KW_SCRIPT_KEEPS_STATE) {
         struct kw_arg first_line = kw_arg_cut(&library, '\n');

@@ -32,8 +32,7 @@ struct recipe {
     uint64_t moved_keys;
     char permissions[KW_SHA1_HEX];
     uint32_t database, command_count;
-    uint16_t guards_node, protects_globals;
-    uint32_t marks_errors;
+    uint16_t guards_node, protects_globals, counts_subscribers, marks_errors;
 };
 
 /* Without database rules, one variant serves all databases. */
@@ -70,6 +69,7 @@ static void emit_guarded(struct kw_script *script, const void *context, struct k
     if (body.len == 0) return;
     if (call->plan.moved_keys) emit_moved_keys(call->plan.moved_keys, out);
     if (call->plan.guards_node) kw_str_printf(out, "%s;", kw_lua_node_guard);
+    if (call->plan.counts_subscribers) kw_str_printf(out, "%s;", kw_lua_subscriber_counts);
     if (call->plan.checks_permissions)
         kw_acl_preamble_append(call->session->user, acl_database(call->session), facts, body, out);
     const char *end =
@@ -88,7 +88,7 @@ static struct kw_script *guarded_variant(const struct kw_call *call) {
     struct kw_script *script = call->variant;
     if (script && script->is_function) script = kw_functions_as_script(cache, script);
     if (script) (void)kw_script_load(cache, script); /* EXEC finds only the variant */
-    bool has_preamble = plan->checks_permissions || plan->guards_node || plan->moved_keys;
+    bool has_preamble = plan->checks_permissions || plan->guards_node || plan->moved_keys || plan->counts_subscribers;
     if (!script || !(has_preamble || plan->protects_globals || plan->marks_errors)) return script;
     struct recipe recipe = {plan->moved_keys,
                             "",
@@ -96,12 +96,28 @@ static struct kw_script *guarded_variant(const struct kw_call *call) {
                             kw_command_count(),
                             plan->guards_node,
                             plan->protects_globals,
+                            plan->counts_subscribers,
                             plan->marks_errors};
     if (plan->checks_permissions) memcpy(recipe.permissions, call->session->user->permissions_sha1, KW_SHA1_HEX);
     struct kw_script *variant =
         kw_script_variant(cache, script, (struct kw_arg){(const char *)&recipe, sizeof(recipe)}, emit_guarded, call);
     if (variant != script) variant->moved_keys = plan->moved_keys; /* an empty script is its own variant */
     return variant;
+}
+
+static void put_subscribers(void *out, enum kw_topic_kind kind, const struct kw_arg *name, long clients) {
+    kw_str_printf(out, "%c %ld %zu ", kind == KW_TOPIC_PATTERN ? 'p' : 'c', clients, name->len);
+    kw_str_append(out, name->data, name->len);
+}
+
+/* Writes the argument with this proxy's subscriber counts, or nothing if the script has no use for it. */
+static void describe_subscribers(const struct kw_key_mapping *mapping, unsigned flags, struct kw_str *out) {
+    if (!(flags & KW_SCRIPT_COUNTS_SUBSCRIBERS)) return;
+    bool publishes = flags & KW_SCRIPT_NAMES_PUBLISH;
+    for (size_t i = 3; !publishes && i < mapping->argc; i++) publishes = kw_arg_is(&mapping->argv[i], "publish");
+    if (!publishes) return;
+    kw_str_append(out, KW_SCRIPT_SUBSCRIBERS, sizeof(KW_SCRIPT_SUBSCRIBERS) - 1);
+    kw_receivers_sample(mapping->worker->server->receivers, mapping->argv + 3, mapping->argc - 3, put_subscribers, out);
 }
 
 bool kw_scripting_rewrite_restricted(struct kw_call *call, struct kw_mapped_command *out, struct kw_str *error) {
@@ -122,15 +138,19 @@ bool kw_scripting_rewrite_restricted(struct kw_call *call, struct kw_mapped_comm
     /* A script raises the error, so that it keeps its position in a transaction and argument errors come first. */
     const char *failure = cmd->traits & KW_TRAIT_SCRIPT_DIGEST ? KW_LUA_NO_SCRIPT : kw_lua_wrappers_no_function;
     struct kw_arg first = !script ? kw_arg_of(failure) : has_text ? script->text : kw_arg_of(script->name);
-    struct kw_str text = {0};
+    struct kw_str text = {0}, subscribers = {0};
     if (!script) call->plan = (struct kw_script_plan){.names = KW_SCRIPT_NAMES_KEYS};
     *out = (struct kw_mapped_command){0};
     kw_session_cold(call->session)->pipeline.restricted_scripts = true;
-    kw_str_resp_array(&text, call->argc);
+    if (call->plan.counts_subscribers && kw_script_calls_numkeys_is_valid(&mapping.argv[2], call->argc))
+        describe_subscribers(&mapping, call->plan.flags, &subscribers);
+    kw_str_resp_array(&text, call->argc + (subscribers.len > 0));
     kw_str_resp_text(&text, name);
     kw_str_resp_bulk(&text, first.data, first.len);
     kw_key_mapping_put_args(&mapping, call->plan.moved_keys ? put_keys(&mapping, call->plan.moved_keys, &text) : 2,
                             &text);
+    if (subscribers.len) kw_str_resp_bulk(&text, subscribers.data, subscribers.len);
+    kw_str_deinit(&subscribers);
     bool ok = kw_key_mapping_replace(&mapping, kw_command_lookup(name, strlen(name)), &text);
     out->frame.original_cmd = NULL; /* a retry must use the rewritten command */
     if (!ok) kw_key_mapping_end(out);
@@ -215,21 +235,6 @@ static struct kw_script *mapped_variant(const struct kw_key_mapping *mapping, st
     script->takes_names = families != NULL;
     script->moved_keys = mapping->call->plan.moved_keys;
     return script;
-}
-
-static void put_subscribers(void *out, enum kw_topic_kind kind, const struct kw_arg *name, long clients) {
-    kw_str_printf(out, "%c %ld %zu ", kind == KW_TOPIC_PATTERN ? 'p' : 'c', clients, name->len);
-    kw_str_append(out, name->data, name->len);
-}
-
-/* Writes the argument with this proxy's subscriber counts, or nothing if the script has no use for it. */
-static void describe_subscribers(const struct kw_key_mapping *mapping, unsigned flags, struct kw_str *out) {
-    if (!(flags & KW_SCRIPT_COUNTS_SUBSCRIBERS)) return;
-    bool publishes = flags & KW_SCRIPT_NAMES_PUBLISH;
-    for (size_t i = 3; !publishes && i < mapping->argc; i++) publishes = kw_arg_is(&mapping->argv[i], "publish");
-    if (!publishes) return;
-    kw_str_append(out, KW_SCRIPT_SUBSCRIBERS, sizeof(KW_SCRIPT_SUBSCRIBERS) - 1);
-    kw_receivers_sample(mapping->worker->server->receivers, mapping->argv + 3, mapping->argc - 3, put_subscribers, out);
 }
 
 static bool map_script(struct kw_key_mapping *mapping) {

@@ -136,9 +136,9 @@ class Differences(harness.ProxyTest):
         for s in subscribers:
             s.ok("SUBSCRIBE", "ch")
         self.assertEqual(c("PUBLISH", "ch", "1"), 4)
-        # PUBLISH in a script counts each worker once on the channel's shard, and 0 on the other shards.
+        # PUBLISH in a script counts this proxy's subscribers on every shard.
         counts = [c("EVAL", "return redis.call('publish', 'ch', '2')", 1, self.cluster.key(i)) for i in range(3)]
-        self.assertEqual(sorted(counts), [0, 0, 2])
+        self.assertEqual(counts, [4, 4, 4])
         for s in subscribers:
             self.assertEqual([s.read()[2] for _ in range(4)], [b"1", b"2", b"2", b"2"])
 

@@ -6,6 +6,7 @@ import time
 import pytest
 
 import harness
+from cross_slot_comparison import WARM_UP_CALLS, ComparisonTest, multi
 
 DRAW = "return {math.random(1000000000), math.random(1000000000)}"
 SEED = "math.randomseed(42) return math.random(1000000000)"
@@ -183,3 +184,33 @@ class Confined(harness.ReferenceTest):
         for name in ("GET", "INCR"):
             self.assertEqual(c("EVAL", text, 1, "{k}", name), plain("EVAL", text, 1, "{k}", name))
             self.assertEqual(c("EVALSHA", sha1(text), 1, "{k}", name), plain("EVAL", text, 1, "{k}", name))
+
+
+class SubscriberCounts(ComparisonTest):
+    PUBLISH = "redis.call('INCR', KEYS[1])\nreturn {redis.call('PUBLISH', ARGV[1], 'm'), #ARGV}"
+
+    def subscribe(self, proxy, *command):
+        for server in (proxy, self.reference):
+            self.enterContext(server.client()).ok(*command)
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_script_counts_them_on_every_shard(self):
+        for command in (("SUBSCRIBE", "news"), ("SUBSCRIBE", "news"), ("PSUBSCRIBE", "ne*")):
+            self.subscribe(self.proxy, *command)
+        calls = [("EVAL", self.PUBLISH, 1, key, channel) for key in "abc" for channel in ("news", "near", "none")]
+        calls += [("EVAL", "redis.call('INCR', KEYS[2]) " + self.PUBLISH, 2, "a", "c", "news")] * WARM_UP_CALLS
+        calls += [("EVAL", "redis.call('INCR', '{a}1') " + self.PUBLISH, 1, "a", "news")] * WARM_UP_CALLS
+        calls += [("EVAL", "return redis.call('PUBLISH', KEYS[2], redis.call('INCR', KEYS[1]))", 2, "a", "news")]
+        failures = [("EVAL", self.PUBLISH, 3, "a", "news"), "SET a text", calls[0]]
+        self.assertSameReplies(*calls, *multi(calls[0]), *multi(*calls[:9]), *failures)
+        self.assertSameReplies("ACL SETUSER counter on nopass ~a &news +@all", "AUTH counter any", calls[0])
+
+        self.configure(self.proxy, "slowlog-log-slower-than", 0)
+        self.c.ok(*calls[0])
+        self.assertIn([harness.to_bytes(word) for word in calls[0][1:]], [entry[3][1:] for entry in self.c("SLOWLOG", "GET")])
+
+    @pytest.mark.xfail(strict=True, reason="known issue: only the channel's shard knows the subscribers of other proxies")
+    def test_a_script_counts_those_of_other_proxies(self):
+        self.subscribe(self.start_proxy(self.DIRECTIVES), "SUBSCRIBE", "far")
+        self.assertSameReplies(("EVAL", self.PUBLISH, 1, "a", "far"))

@@ -231,6 +231,7 @@ DEVIATION("monitor", "Shows only the clients of this proxy, and only the size of
 DEVIATION("role", "Always reports `master`, and lists no replicas.")
 DEVIATION("slowlog|get", "Measures the time from request to reply on this proxy. Omits blocking commands, those that only waited for a slow command, and a CONFIG SET that fails.")
 DEVIATION("slowlog|len", "Counts the entries of this proxy.")
+DEVIATION("ping", "Returns `CLUSTERDOWN` while commands fail because no shard is reachable, except to subscribers.")
 DEVIATION("time", "Uses the proxy's clock, or the node's inside MULTI.")
 
 /* ---- Cluster. */
