@@ -218,6 +218,18 @@ class OutdatedProxy(MovesTest):
             wait_until(lambda: self.c.ok("HINCRBY", KEY, "data", 1) and not message.is_alive(), 30, "a notification")
             self.assertEqual(message.finish(), [b"message", channel, b"hincrby"])
 
+    @pytest.mark.xfail(strict=True, raises=AssertionError, reason="known issue: the name is valid before and after the change")
+    def test_a_name_that_has_become_the_stored_name_of_another_key(self):
+        self.c.ok("SET", "bull:mail:1", "own")
+        with self.missing(CHANGES[2]) as (c,):
+            self.assertNotEqual(c("GET", "bull:{mail}:1"), b"own")
+
+    @pytest.mark.xfail(strict=True, raises=AssertionError, reason="known issue: the node translates only the call's arguments")
+    def test_a_script_sees_no_stored_name_in_a_reply(self):
+        self.c.ok("XADD", "bull:mail:events", "*", "job", 1)
+        with self.missing(CHANGES[2]) as (c,):
+            self.assertEqual(c.ok("EVAL_RO", "return redis.call('XREAD', 'STREAMS', 'bull:mail:events', 0)[1][1]", 1, "{mail}"), b"bull:mail:events")
+
     def test_a_hot_read_follows_a_change(self):
         """The node rejects the one request that the readers share."""
         self.c.ok("HSET", KEY, "data", 1)

@@ -129,6 +129,13 @@ class Tokens(FencedTest):
                 self.assertError(self.c("FENCED", self.lock, token, "INCR", "k"), "STALETOKEN")
                 self.assertEqual(self.c(*current, "INCR", "k"), 2)
 
+    @pytest.mark.xfail(strict=True, raises=AssertionError, reason="known issue: the node cannot tell this script from the gate")
+    def test_a_fenced_script_cannot_write_a_record(self):
+        _, current = self.stale_and_current()
+        node, record = self.record()
+        self.c(*current, "EVAL", "return redis.call('SET', 'keyway:' .. ARGV[1], 'own')", 1, "{k}", record.removeprefix(b"keyway:"))
+        self.assertNotEqual(node("GET", record), b"own")
+
     def test_a_node_that_cannot_be_identified_rejects_fenced_writes(self):
         _, current = self.stale_and_current()
         node, _ = self.record()
