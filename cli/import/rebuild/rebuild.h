@@ -65,7 +65,7 @@ struct kw_rebuild {
     size_t batch;            /* elements to request in the next part */
     unsigned repeats;        /* of the current read */
     uint64_t begun_ms;
-    bool is_exact;   /* no command has changed the key during the read. Only a board's handler runs otherwise. */
+    bool is_exact;   /* no command has changed the key during the read. Otherwise, only boards and repairs proceed. */
     bool is_retry;   /* an earlier attempt was spoiled */
     bool is_list;    /* and is copied in parts */
     bool in_parts;   /* the value is read with many short commands */
