@@ -102,7 +102,7 @@ static void check_channel_order(struct kw_cli_doctor *doctor) {
         kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "GET", "config", "channels-spread", NULL);
     if (value == NULL)
         kw_cli_format_line(&doctor->skipped, "The pub/sub mode, because the metadata service did not respond.");
-    if (!kw_redis_reply_text_is(value, "yes")) return;
+    if (strcmp(kw_redis_reply_string(value), "yes") != 0) return;
     kw_cli_doctor_findings_add(
         doctor, KW_FAULT_CHANNEL_ORDER,
         "Messages on channels with different prefixes can overtake each other, because 'channels-spread' is 'yes'.",
