@@ -20,6 +20,7 @@
 #include "module/lib/key.h"
 #include "module/migrate_ticket.h"
 #include "module/mover/slot_copies.h"
+#include "module/progress.h"
 #include "module/script_keys.h"
 #include "module/server/argument.h"
 #include "module/server/atomic_migration.h"
@@ -164,6 +165,8 @@ static int slots_command(rm_context *context, rm_string **argv, int argc) {
 
 /* It can run while a hop's script is busy, and its calls are not that script's. */
 static int lease_command(rm_context *context, rm_string **argv, int argc) {
+    if (argc == 2 && kw_text_is(kw_text_of(argv[1]), "progress")) return kw_progress_subscribe(context);
+
     bool was_calling = kw_server_call_is_running;
     kw_server_call_is_running |= kw_step_server_is_in_hop;
     int result = kw_lease_command(context, argv, argc);

@@ -2,8 +2,8 @@
  * keyway.so, the server module. This file loads it, and passes the server's events to each feature. See
  * docs/internals/module.md.
  *
- * Everything except the watchdog in txn/hang_log.c runs on the server's main thread. The server's allocator aborts when
- * memory runs out, so allocations are not checked.
+ * Everything except the watchdogs in progress.c and txn/hang_log.c runs on the server's main thread. The server's
+ * allocator aborts when memory runs out, so allocations are not checked.
  */
 #include "base/module_version.h"
 #include "module/commands.h"
@@ -21,6 +21,7 @@
 #include "module/mover/followed_keys.h"
 #include "module/mover/slot_copies.h"
 #include "module/output_delay.h"
+#include "module/progress.h"
 #include "module/server/argument.h"
 #include "module/server/atomic_migration.h"
 #include "module/server/call.h"
@@ -49,6 +50,7 @@ static void on_loop(rm_context *context, bool after_sleep) {
     kw_startup_check_allow_replay();
     kw_lease_on_loop();
     if (after_sleep) {
+        kw_progress_on_loop();
         kw_step_server_check_script();
         kw_server_pause_on_loop();
         kw_filter_on_loop();
@@ -137,6 +139,7 @@ static void on_disconnect(const rm_client_info *client) {
     kw_pending_commands_forget(client->id);
     kw_module_wait_queue_forget_client(client->id);
     kw_subscribers_forget_client(client->id);
+    kw_progress_forget_client(client->id);
 }
 
 static void on_server_event(rm_context *context, rm_event event, uint64_t phase, void *data) {

@@ -524,6 +524,11 @@ int kw_control_link_fd(const struct kw_control_link *link) {
     return link->state == UP ? kw_stream_fd(&link->conn->stream) : -1;
 }
 
+void kw_control_link_stop_reading(struct kw_control_link *link) {
+    KW_ASSERT(link->state == UP && link->pending_count == 0);
+    kw_stream_read(&link->conn->stream, false);
+}
+
 bool kw_control_link_is_up(const struct kw_control_link *link) {
     return link->state == UP;
 }

@@ -94,6 +94,12 @@ bool kw_control_link_is_up(const struct kw_control_link *link);
 int kw_control_link_fd(const struct kw_control_link *link);
 
 /*
+ * Leaves all further input of the current connection to the caller, who reads it from kw_control_link_fd(). The link
+ * must be up, with no command in flight. It no longer notices a lost connection, so it can only be closed afterward.
+ */
+void kw_control_link_stop_reading(struct kw_control_link *link);
+
+/*
  * Closes the link permanently. Pending commands receive NULL before this returns, and on_down is not called. `closed`
  * (may be NULL) runs from the loop after the link is freed.
  */

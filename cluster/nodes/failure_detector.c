@@ -28,6 +28,7 @@
 #include "base/net/dial.h"
 #include "base/safety_times.h"
 #include "base/table.h"
+#include "cluster/nodes/progress_link.h"
 #include "cluster/redis_reply.h"
 
 enum {
@@ -41,9 +42,6 @@ enum {
     DIAL_MS = 250,        /* timeout of a connect probe */
     KEEPALIVE_S = 1,      /* the shortest interval that the kernel supports */
     DIAL_PAUSE_MS = 1000, /* between probes of a failed node; a frozen one queues each in its backlog */
-    SPARE_AFTER_MS = 500, /* of silence; each use of the spare link adds to the node's error statistics */
-    SPARE_LATE_MS = 750,
-    SPARE_TIMEOUT_MS = 3600 * 1000, /* the highest 'busy-timeout' */
     STALL_MS = 3 * TICK_MS,
     CONNECT_BATCH = 64, /* new nodes to connect to per tick */
     AOF_MARKS = 5,      /* one per INFO_MS; with appendfsync everysec, the oldest survives a power failure */
@@ -59,16 +57,16 @@ struct monitor {
     struct kw_table_node node; /* keyed by node ID */
     struct kw_probe probe;
     struct kw_failure_detector *owner;
-    struct kw_control_link *link;  /* owned; NULL until it starts connecting */
-    struct kw_control_link *spare; /* owned; see ping_spare(); NULL until the node has been a primary */
-    struct kw_dial *dial;          /* connect probe in progress, or NULL */
-    int host_fd;                   /* owned; shows whether the host of a silent node responds; or -1 */
+    struct kw_control_link *link;      /* owned; NULL until it starts connecting */
+    struct kw_progress_link *progress; /* owned; NULL until the node has been a primary */
+    struct kw_dial *dial;              /* connect probe in progress, or NULL */
+    int host_fd;                       /* owned; shows whether the host of a silent node responds; or -1 */
     struct kw_dial_history memory;
     uint64_t started_ms, last_reply_ms; /* last_reply_ms is 0 before the first reply */
     uint64_t pending_ms;                /* send time of the pending PING or INFO; 0 if none */
     uint64_t pinged_ms, info_sent_ms, saves_queried_ms;
     uint64_t dialed_ms;
-    uint64_t spare_pending_ms, spare_reply_ms; /* of the pending PING and of the last late reply; 0 if none */
+    uint64_t progress_ms; /* when the node last finished a slow command; 0 if never */
     uint64_t restarted_ms;
     uint64_t access_checked_ms;
     struct aof_mark marks[AOF_MARKS]; /* newest first; cleared when a restarted primary has been compared with them */
@@ -176,10 +174,10 @@ static void keep_link_socket(struct monitor *monitor) {
     monitor->host_fd = fcntl(fd, F_DUPFD_CLOEXEC, 0);
 }
 
-/* A late reply on the spare link shows that one slow command has ended, so the timeout starts over. */
+/* The timeout starts over whenever a slow command has ended. */
 static bool is_within_busy_timeout(const struct monitor *monitor, uint64_t now) {
     uint64_t blocked_ms = silent_ms(monitor, now);
-    if (monitor->spare_reply_ms) blocked_ms = MIN(blocked_ms, now - monitor->spare_reply_ms);
+    if (monitor->progress_ms) blocked_ms = MIN(blocked_ms, now - monitor->progress_ms);
     return blocked_ms < (uint64_t)*monitor->owner->options.busy_timeout_ms;
 }
 
@@ -201,43 +199,6 @@ static void record_reply(struct monitor *monitor) {
     monitor->refused = false;
     monitor->probe.never_replied = false;
     close_host_connection(monitor);
-}
-
-/* ---- the spare link */
-
-static void open_spare(struct monitor *monitor) {
-    struct kw_control_link_options options = {.host = monitor->probe.host,
-                                              .port = monitor->probe.port,
-                                              .auth = monitor->owner->options.auth,
-                                              .command_timeout_ms = SPARE_TIMEOUT_MS};
-    monitor->spare = kw_control_link_new(monitor->owner->loop, &options);
-}
-
-/*
- * Only a late reply counts. A node that replies here at once, but not on the main link, is not running a slow command.
- * It ignores new connections, so it cannot get a lease, and its failover must not be delayed forever.
- */
-static void on_spare_pong(void *ctx, const redisReply *reply) {
-    struct monitor *monitor = ctx;
-    if (reply && kw_clock_ms() - monitor->spare_pending_ms >= SPARE_LATE_MS) monitor->spare_reply_ms = kw_clock_ms();
-    monitor->spare_pending_ms = 0;
-}
-
-/*
- * Between slow commands, a node replies only on connections that it has already accepted. The main link has timed out
- * by then, because a failover cannot wait for it. Without these replies, the commands would add up to 'busy-timeout'.
- *
- * A slow command also outlasts the lease, so the module pauses all clients. That would postpone a PING until the next
- * slow command has run too. A paused server still checks the number of arguments at once, so this sends ECHO
- * without its argument.
- */
-static void ping_spare(struct monitor *monitor) {
-    if (!monitor->spare || monitor->spare_pending_ms) return;
-    if (silent_ms(monitor, kw_clock_ms()) < SPARE_AFTER_MS) return;
-
-    const char *argv[] = {"ECHO"};
-    int err = kw_control_link_command(monitor->spare, on_spare_pong, monitor, 1, argv, NULL);
-    if (!err) monitor->spare_pending_ms = kw_clock_ms();
 }
 
 /* ---- connect probes */
@@ -272,7 +233,6 @@ static void dial_node(struct monitor *monitor) {
                                       .address_timeout_ms = DIAL_MS,
                                       .history = &monitor->memory};
     monitor->dialed_ms = kw_clock_ms();
-    ping_spare(monitor);
     monitor->dial = kw_dial_start(monitor->owner->loop, &options, on_dialed, monitor);
 }
 
@@ -360,7 +320,10 @@ static void store_info(struct monitor *monitor, const struct kw_node_info *info,
     struct kw_probe *probe = &monitor->probe;
     detect_restart(monitor, info);
     track_aof(monitor, info, sent_ms);
-    if (!monitor->spare && !kw_node_info_is_replica(info)) open_spare(monitor);
+    if (!monitor->progress && !kw_node_info_is_replica(info)) {
+        const struct kw_failure_detector *prober = monitor->owner;
+        monitor->progress = kw_progress_link_new(prober->loop, probe->host, probe->port, prober->options.auth);
+    }
     track_replication_link(probe, info, sent_ms);
     track_clock(probe, info, sent_ms);
 
@@ -578,6 +541,8 @@ static uint64_t dial_pause_ms(const struct monitor *monitor, uint64_t now) {
 static void tick_monitor(struct monitor *monitor, uint64_t now) {
     bool is_connected = kw_control_link_is_up(monitor->link);
     if (is_connected) send_due_queries(monitor, now);
+    if (monitor->progress && kw_progress_link_poll(monitor->progress, silent_ms(monitor, now)))
+        monitor->progress_ms = now;
 
     bool is_late = monitor->pending_ms && now - monitor->pending_ms >= LATE_MS;
     if (!is_connected || is_late) {
@@ -594,7 +559,7 @@ static void tick_monitor(struct monitor *monitor, uint64_t now) {
 static void discount_stall(struct monitor *monitor, uint64_t stall_ms, uint64_t now) {
     if (monitor->last_reply_ms) monitor->last_reply_ms = MIN(monitor->last_reply_ms + stall_ms, now);
     if (monitor->pending_ms) monitor->pending_ms = MIN(monitor->pending_ms + stall_ms, now);
-    if (monitor->spare_reply_ms) monitor->spare_reply_ms = MIN(monitor->spare_reply_ms + stall_ms, now);
+    if (monitor->progress_ms) monitor->progress_ms = MIN(monitor->progress_ms + stall_ms, now);
     monitor->started_ms = MIN(monitor->started_ms + stall_ms, now);
 }
 
@@ -631,7 +596,7 @@ static void remove_monitor(struct monitor *monitor) {
     kw_table_remove(&monitor->owner->monitors, &monitor->node);
     if (monitor->dial) kw_dial_cancel(monitor->dial);
     close_host_connection(monitor);
-    if (monitor->spare) kw_control_link_close(monitor->spare, NULL, NULL);
+    kw_progress_link_free(monitor->progress);
     if (monitor->link) {
         kw_control_link_close(monitor->link, kw_free, monitor);
     } else {

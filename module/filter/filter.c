@@ -26,6 +26,7 @@
 #include "module/lib/key.h"
 #include "module/migrate_ticket.h"
 #include "module/mover/followed_keys.h"
+#include "module/progress.h"
 #include "module/script_keys.h"
 #include "module/server/argument.h"
 #include "module/server/call.h"
@@ -171,6 +172,7 @@ static KW_INLINE enum verdict read_name(struct kw_filter_request *r) {
 /* Notices what has happened since the previous command, for which the server has no event. */
 static KW_INLINE enum verdict catch_up(struct kw_filter_request *r) {
     kw_lease_before_command(r->name);
+    if (atomic_load_explicit(&kw_progress_is_blocked, memory_order_relaxed)) kw_progress_on_command();
     if (deferred.exists) kw_filter_settle();
     if (kw_handover_guard_is_unreplicated) kw_handover_guard_replicate();
     if (rm.AvoidReplicaTraffic()) kw_server_pause_note_command();

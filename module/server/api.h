@@ -184,6 +184,7 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
 /* NULL if the server lacks them. */
 #define RM_OPTIONAL_API(X)                                                                                             \
     X(unsigned long long, CommandFilterGetClientId, rm_command *) /* Redis 7.2 and later */                            \
+    X(long long, CachedMicroseconds, void)                        /* Redis 7.2 and later */                            \
     X(int, GetModuleOptionsAll, void)                             /* Redis 7.2 and later */                            \
     /* Every supported server has the next two, which are used only together with CommandFilterGetClientId. */         \
     X(void *, GetCommand, rm_context *, const char *)                                                                  \

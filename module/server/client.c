@@ -60,6 +60,15 @@ void kw_server_client_list_sockets(void (*visit)(int fd)) {
     kw_arena_deinit(&arena);
 }
 
+int kw_server_client_socket(uint64_t id) {
+    struct kw_arena arena = {0};
+    rm_reply *reply = rm.Call(kw_context, "CLIENT", "ccl", "LIST", "ID", (long long)id);
+    const char *field = strstr(kw_server_call_copy(&arena, reply).data, " fd=");
+    int fd = field ? (int)strtol(field + strlen(" fd="), NULL, 10) : -1;
+    kw_arena_deinit(&arena);
+    return fd;
+}
+
 /* A command waits inside MULTI, or blocks its client: during a pause, or while Valkey replicates a SETSLOT. */
 bool kw_server_client_list_may_delay_cluster_command(bool counts_multi) {
     if (!counts_multi && !kw_server_pause_has_postponed() && !kw_server_info_is_valkey()) return false;

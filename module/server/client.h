@@ -11,7 +11,9 @@ bool kw_server_client_list_may_have_multi(void);
 bool kw_server_client_list_multis(struct kw_builder *ids);
 /* Calls `visit` with the socket of each client and replica, or of none if CLIENT fails. Has the same cost. */
 void kw_server_client_list_sockets(void (*visit)(int fd));
-/* Returns false if every CLUSTER command that has passed the filter has run or failed. Has the same cost. */
+/* Returns the client's socket, which the server owns, or -1 if it has none or CLIENT fails. */
+int kw_server_client_socket(uint64_t id);
+/* Returns false if every CLUSTER command that has passed the filter has run or failed. Visits every client. */
 bool kw_server_client_list_may_delay_cluster_command(bool counts_multi); /* otherwise, only blocked clients count */
 /* Returns true if the command in the filter comes from the other node of an atomic slot migration. */
 bool kw_server_client_is_migration_peer(rm_command *command, bool is_valkey);

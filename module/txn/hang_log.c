@@ -9,7 +9,6 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <pthread.h>
-#include <signal.h>
 #include <stdio.h>
 #include <string.h>
 #include <unistd.h>
@@ -17,6 +16,7 @@
 #include "base/base.h"
 #include "module/server/clock.h"
 #include "module/server/node_table.h"
+#include "module/server/thread.h"
 
 enum { MESSAGE_QUERY = 195, MESSAGE_LOG, QUERY_US = 1000 * 1000, MAX_NODES = 1024 };
 enum { SAMPLE_US = 200 * 1000, HANG_SAMPLES = 5 };
@@ -96,12 +96,7 @@ static void *watch(void *unused KW_UNUSED) {
 void kw_hang_log_start(void) {
     if (file_name[0] || !kw_node_table_own_id()[0]) return;
     snprintf(file_name, sizeof(file_name), "keyway-%s.hangs", kw_node_table_own_id());
-    sigset_t all, before;
-    pthread_t thread;
-    sigfillset(&all);
-    pthread_sigmask(SIG_SETMASK, &all, &before); /* the server's handlers expect its own threads */
-    int error = pthread_create(&thread, NULL, watch, NULL);
-    pthread_sigmask(SIG_SETMASK, &before, NULL);
+    int error = kw_server_thread_start(watch);
     if (error) report_failure(error);
 }
 

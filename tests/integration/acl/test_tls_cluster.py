@@ -56,6 +56,16 @@ class TlsEverywhere(harness.ProxyTest):
         self.assertEqual(blocked.read(), [b"jobs", b"job"])
         self.assertIsInstance(c("LOCK", "ACQUIRE", "door", "OWNER", "ann", "PX", 1000), int)
 
+    def test_pipelined_slow_commands_cause_no_failover(self):
+        for node in self.meta.nodes:
+            self.addCleanup(node, "CONFIG", "SET", *node("CONFIG", "GET", "busy-timeout"))
+            node("CONFIG", "SET", "busy-timeout", 5000)
+        self.meta.wait_in_sync()
+        primary = self.cluster.owner(0)
+        with primary.client(timeout=60) as direct:
+            self.assertEqual(direct.pipeline([("DEBUG", "SLEEP", 2)] * 4), [b"OK"] * 4)
+        self.assertNotIn("%s is unresponsive" % primary.addr, self.meta.leader().log())
+
     def test_client_of_another_proxy(self):
         second = harness.Proxy(None, self.DIRECTIVES, machine=TLS_HOST)
         self.addCleanup(second.stop)

@@ -36,8 +36,13 @@ class BusyNodes(harness.ProxyTest):
     def tearDownClass(cls):
         pass
 
+    def shard_count(self):
+        if "node_timeout" in self.id():
+            return 3  # it takes a majority of the primaries to mark a node as failed
+        return 2 if "transactions" in self.id() or "slow_sequence" in self.id() else 1
+
     def setUp(self):
-        self.cluster = harness.Cluster(2 if "transactions" in self.id() or "slow_sequence" in self.id() else 1, 1, 15000)
+        self.cluster = harness.Cluster(self.shard_count(), 1, 15000)
         self.addCleanup(self.cluster.stop)
         self.meta = MetaCluster(1)
         self.addCleanup(self.meta.close)
@@ -153,6 +158,42 @@ class BusyNodes(harness.ProxyTest):
         self.assertEqual(self.c("INCR", "counter"), 1)
         self.assertNotIn("is unresponsive", self.meta.leader().log())
 
+    def assert_no_failover(self):
+        self.assertEqual(self.c("INCR", "counter"), 1)
+        self.assertNotIn("is unresponsive", self.meta.leader().log())
+        self.assertEqual(self.primary("ROLE")[0], b"master")
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_pipelined_slow_commands_do_not_add_up(self):
+        self.configure("busy-timeout", 5000)
+        with self.primary.client(timeout=60) as direct:
+            self.assertEqual(direct.pipeline([("DEBUG", "SLEEP", 2)] * 4), [b"OK"] * 4)
+        self.assert_no_failover()
+
+    def test_postponed_slow_commands_do_not_add_up(self):
+        """Newer servers do not filter them again when the pause ends."""
+        self.configure("busy-timeout", 5000)
+        clients = [self.enterContext(self.primary.client(timeout=60)) for _ in range(4)]
+        self.primary("CLIENT", "PAUSE", 500, "ALL")
+        for client in clients:
+            client.send(harness.encode("DEBUG", "SLEEP", 2))
+        self.assertEqual([client.read() for client in clients], [b"OK"] * 4)
+        self.assert_no_failover()
+
+    def test_batch_of_slow_commands_outlasts_the_node_timeout(self):
+        """The other nodes mark the primary as failed in the meantime."""
+        with self.primary.client(timeout=60) as direct:
+            self.assertEqual(direct.pipeline([("DEBUG", "SLEEP", 8)] * 3), [b"OK"] * 3)
+        self.assert_no_failover()
+
+    def test_one_command_of_a_batch_exceeds_the_timeout(self):
+        self.configure("busy-timeout", 3000)
+        with self.primary.client() as direct:
+            direct.send(harness.encode("DEBUG", "SLEEP", 1) + harness.encode("DEBUG", "SLEEP", 60))
+            self.wait_logged("Promoted %s" % self.replica.addr)
+        self.primary.kill()
+
     def check_slow_sequence(self, *senders, rounds=4):
         """Each sender runs a command of SLOW_S, and the next one after its reply. Two in a row would exceed both timeouts."""
         self.configure("busy-timeout", 1700 * SLOW_S)
@@ -201,7 +242,6 @@ class BusyNodes(harness.ProxyTest):
 
     @pytest.mark.timing
     def test_slow_sequence_through_two_proxies(self):
-        """Sometimes fails because of a known issue: a script that waits for a new link runs in one batch with the next."""
         other = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 1})
         self.addCleanup(other.stop)
         self.check_slow_sequence(self.proxy_sender(), self.proxy_sender(other), rounds=3)
@@ -237,14 +277,14 @@ class BusyNodes(harness.ProxyTest):
         self.assertEqual(self.primary.info("keyway")["keyway_lease_fences"], fences)
 
     def test_primary_that_serves_only_old_connections_is_replaced(self):
-        """The metadata node loses every connection but its spare one, which is idle."""
+        """The metadata node loses every connection but the idle one for the reports of progress."""
         self.configure("busy-timeout", 4000)
         with self.primary.client() as direct:
 
             def clients():
                 return [dict(field.split("=", 1) for field in line.split()) for line in direct("CLIENT", "LIST", "TYPE", "normal").decode().splitlines()]
 
-            wait_until(lambda: any(c["cmd"] == "ping" and int(c["idle"]) > 2 for c in clients()), 30, "an idle connection")
+            wait_until(lambda: any(c["cmd"] == "kw.lease" and int(c["idle"]) > 2 for c in clients()), 30, "an idle connection")
             resource.prlimit(self.primary.proc.pid, resource.RLIMIT_NOFILE, (3, 3))
             direct.pipeline([("CLIENT", "KILL", "ID", c["id"]) for c in clients() if int(c["idle"]) <= 2])
             self.wait_logged("is unresponsive")
