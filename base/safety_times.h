@@ -120,6 +120,8 @@ _Static_assert(KW_FAILOVER_RESTARTED_MS < KW_REDIS_WRITABLE_DELAY_MS,
 #define KW_FAILOVER_CATCH_UP_MS 1500
 /* A PAUSE blocks the old primary's writes for this long, unless the leader resumes them. */
 #define KW_FAILOVER_HOLD_MS 7000
+/* A PAUSE or a RESUME that arrives later than this has no effect. */
+#define KW_FAILOVER_PAUSE_EXPIRE_MS 500
 /* Before a TAKEOVER, the leader renews a PAUSE that is older than this. */
 #define KW_FAILOVER_RENEW_PAUSE_MS 1000
 /* A slow old primary has this long to step down. Then the writes that wait on it are given up. */
@@ -130,6 +132,8 @@ _Static_assert(KW_FAILOVER_RESTARTED_MS < KW_REDIS_WRITABLE_DELAY_MS,
 #define KW_FAILOVER_HOLD_LEFT_MS (KW_FAILOVER_HOLD_MS - KW_FAILOVER_RENEW_PAUSE_MS - KW_FAILOVER_TAKEOVER_DELAY_MS)
 
 _Static_assert(KW_FAILOVER_LATE_PROXY_MS < KW_FAILOVER_CONFIRM_MS, "a dead proxy must not cancel the failover");
+_Static_assert(KW_FAILOVER_PAUSE_EXPIRE_MS < KW_FAILOVER_CATCH_UP_MS,
+               "a new leader must have time to wait out an earlier RESUME");
 _Static_assert(KW_FAILOVER_HOLD_LEFT_MS > KW_LEASE_PROMISE_MS,
                "an old primary that is cut off must lose its lease before its pause ends");
 _Static_assert(KW_FAILOVER_HOLD_LEFT_MS > KW_FAILOVER_DEMOTE_MS,
@@ -141,7 +145,7 @@ _Static_assert(KW_FAILOVER_LEAVING_MS >= KW_FAILOVER_CONFIRM_MS + KW_FAILOVER_CA
 
 /* ---- Slot migration (meta/migration/migration.c) ---- */
 
-/* A script that arrives later than this has no effect. Plain commands, such as Valkey's SETSLOT, have no deadline. */
+/* A script or a SETSLOT that arrives later than this has no effect. */
 #define KW_MIGRATION_EXPIRE_MS 300
 /* That time doubles up to this limit if a busy node keeps missing it. A new leader must assume the limit. */
 #define KW_MIGRATION_EXPIRE_MAX_MS (KW_MIGRATION_EXPIRE_MS << 2)

@@ -174,6 +174,11 @@ static int lease_command(rm_context *context, rm_string **argv, int argc) {
     return result;
 }
 
+/* Replaces a command that has missed its deadline. The arguments stay, and may include a password. */
+static int late_command(rm_context *context, rm_string **argv KW_UNUSED, int argc KW_UNUSED) {
+    return rm.ReplyWithError(context, KW_TOO_LATE);
+}
+
 static int version_command(rm_context *context, rm_string **argv KW_UNUSED, int argc KW_UNUSED) {
     return rm.ReplyWithLongLong(context, KW_MODULE_VERSION);
 }
@@ -201,6 +206,7 @@ bool kw_module_commands_register(rm_context *context) {
         {"kw.collision", kw_script_keys_collision_command, "fast no-auth"},
         {"kw.unleased", kw_fence_unleased_command, "fast no-auth allow-stale allow-loading allow-busy"},
         {"kw.managed", kw_lease_order_managed_command, "fast no-auth allow-stale"},
+        {"kw.late", late_command, "fast no-auth no-slowlog no-monitor allow-stale allow-loading allow-busy"},
         {"kw.lease", lease_command, "admin deny-script allow-stale allow-loading allow-busy"},
         {"kw.pause", pause_command, "admin deny-script allow-stale allow-loading"},
         {"kw.create", create_command, "write fast"},

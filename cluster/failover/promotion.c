@@ -86,7 +86,9 @@ static bool may_respond_soon(const struct kw_failover_input *input, const struct
 /* Resumes the old primary first, because its writes would otherwise wait for the pause to expire. */
 static void cancel(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from,
                    const char *why) {
-    if (may_be_paused(input) && may_respond_soon(input, &input->nodes[from])) {
+    /* A primary that is always slow can miss the deadline of every RESUME. */
+    bool has_pause_expired = step_age_ms(input) >= KW_FAILOVER_LEAVING_MS;
+    if (may_be_paused(input) && !has_pause_expired && may_respond_soon(input, &input->nodes[from])) {
         set_action(next, KW_DO_RESUME, from, why);
     } else {
         set_action(next, KW_DO_CANCEL, from, why);

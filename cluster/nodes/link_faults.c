@@ -10,6 +10,7 @@
 #include "base/alloc.h"
 #include "base/arg.h"
 #include "base/log.h"
+#include "base/module_version.h"
 #include "base/str.h"
 
 enum kind { DELAY_COMMAND, DELAY_REPLY, LATE_COMMAND, LOSE_COMMAND, LOSE_REPLY, PAUSE, PAUSE_AFTER, KINDS };
@@ -178,6 +179,11 @@ void kw_link_faults_inject(struct kw_link_fault **current, struct kw_stream *str
     read_plan();
     bool is_eligible = plan.only[0] ? contains(argc, argv, argv_len, plan.only) : moves_keys;
     if (*current || !is_eligible) return;
+    if (kw_starts_with(argv[0], length_of(argv, argv_len, 0), KW_DEADLINE_TAG)) {
+        argc--;
+        argv++;
+        if (argv_len) argv_len++;
+    }
     unsigned command_class = class_of(argc, argv, argv_len);
     enum kind kind = choose_kind(command_class);
     if (kind == KINDS) return;

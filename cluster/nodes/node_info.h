@@ -43,6 +43,10 @@ struct kw_node_load {
     long long percent, left_s;
 };
 
+struct kw_node_removals {
+    long long evicted, expired; /* keys */
+};
+
 struct kw_node_lookups {
     long long hits, misses;
 };
@@ -74,13 +78,14 @@ struct kw_node_info {
     long long aof_size, aof_base_size, aof_buffer; /* AOF bytes: total, base snapshot, and buffered */
     long long time_us;                             /* the node's Unix time */
     long long keys;                                /* in database 0, the only one in a cluster */
-    long long evicted_keys, expired_keys;          /* since the node started, as are the lookups */
+    struct kw_node_removals removals;              /* since the node started, as are the lookups */
     struct kw_node_lookups lookups;                /* of keys */
     bool has_module;                               /* keyway.so is loaded, in this release's version */
     bool never_evicts;                             /* maxmemory-policy is noeviction */
     bool used_sync; /* a linked replica has fallen back from PSYNC to SYNC, so its offset is wrong */
     enum kw_lease_status lease;
     long long failed_safety_steps;            /* a mask; see base/safety_steps.h */
+    long long checks_deadlines;               /* 1 if the module knows KW_DEADLINE_TAG, which 0.1.0 does not */
     long long parked_slots;                   /* slots in which a parked cross-slot transaction holds locks */
     long long lease_serial, lease_tag;        /* identify the last grant; see module/lease/lease.c */
     long long lease_stamp;                    /* the time on the lease's clock */

@@ -33,7 +33,7 @@ static inline void kw_node_usage_print(const struct kw_node_info *info, struct k
     kw_str_resp_named_int(out, "memory", info ? info->used_memory : -1);
     kw_str_resp_named_int(out, "maxmemory", info ? info->maxmemory : -1);
     kw_str_resp_named_int(out, "key_count", info ? info->keys : -1);
-    kw_str_resp_named_int(out, "evicted_keys", info ? info->evicted_keys : -1);
+    kw_str_resp_named_int(out, "evicted_keys", info ? info->removals.evicted : -1);
     kw_str_resp_named_text(out, "server", !info ? "" : info->valkey[0] ? "Valkey" : "Redis");
     kw_str_resp_named_text(out, "version", !info ? "" : info->valkey[0] ? info->valkey : info->redis);
     kw_str_resp_named_text(out, "loading", kw_node_usage_loading(info).text);

@@ -168,6 +168,7 @@ static void on_tick(uv_timer_t *timer) {
 static void change_role(struct kw_failover *failover, bool is_leader) {
     failover->is_leader = is_leader;
     failover->leader_since_ms = kw_clock_ms();
+    failover->unanswered_resume_ms = failover->leader_since_ms;
     failover->better_peer_ms = 0;
     failover->transfer_ms = 0;
     failover->ended_ms = kw_clock_ms();

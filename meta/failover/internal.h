@@ -100,8 +100,9 @@ struct kw_failover {
     struct kw_str step_error;          /* owned; the running operation's last error reply, or empty */
     uint64_t step_error_ms;            /* when the first one arrived */
     uint64_t leader_since_ms;
-    bool saving_sets;       /* a change of the in-sync sets is in flight */
-    bool confirming_grants; /* so is the quorum read that precedes grants */
+    uint64_t unanswered_resume_ms; /* when a leader may last have sent a RESUME that has no reply */
+    bool saving_sets;              /* a change of the in-sync sets is in flight */
+    bool confirming_grants;        /* so is the quorum read that precedes grants */
     bool is_leader;
 };
 

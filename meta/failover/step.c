@@ -237,20 +237,38 @@ static void on_reply(void *ctx, const redisReply *reply) {
         note_success(failover, reply);
     } else if (reply) {
         note_error(failover, reply->str);
+    } else if (failover->step.action == KW_DO_RESUME) {
+        failover->unanswered_resume_ms = kw_clock_ms();
     }
     kw_failover_loop_finish_step(failover, ok);
 }
 
 /* ---- steps that send a command */
 
+static bool send_with_deadline(struct kw_failover *failover, const char *id, int argc, const char **argv) {
+    const struct kw_probe *probe = kw_failover_node_probe(failover, id);
+    struct kw_node_route route = {.prober = failover->prober, .id = id};
+    route.deadline_us = kw_authority_tag_deadline_us(failover->authority, probe, KW_FAILOVER_PAUSE_EXPIRE_MS);
+    return kw_authority_send(failover->authority, route, on_reply, failover, argc, argv, NULL) == 0;
+}
+
+/*
+ * No PAUSE is sent while an earlier RESUME can still arrive. Otherwise:
+ *
+ *   1. A leader starts to cancel a failover, and its RESUME is delayed.
+ *   2. Its successor pauses the primary, and sees that the replica has caught up.
+ *   3. The RESUME arrives, and the primary acknowledges writes that the promotion discards.
+ */
 static bool send_pause(struct kw_failover *failover, const char *id) {
+    if (kw_clock_ms() - failover->unanswered_resume_ms <= KW_FAILOVER_PAUSE_EXPIRE_MS) return false;
+
     const char *argv[] = {"CLIENT", "PAUSE", KW_DECIMAL(KW_FAILOVER_HOLD_MS), "WRITE"};
-    return kw_failover_node_command(failover, id, on_reply, failover, KW_ARRAY_LEN(argv), argv) == 0;
+    return send_with_deadline(failover, id, KW_ARRAY_LEN(argv), argv);
 }
 
 static bool send_resume(struct kw_failover *failover, const char *id) {
     const char *argv[] = {"CLIENT", "UNPAUSE"};
-    return kw_failover_node_command(failover, id, on_reply, failover, KW_ARRAY_LEN(argv), argv) == 0;
+    return send_with_deadline(failover, id, KW_ARRAY_LEN(argv), argv);
 }
 
 static bool send_view(struct kw_failover *failover, const char *id) {

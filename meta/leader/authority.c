@@ -4,11 +4,13 @@
  */
 #include "meta/leader/authority.h"
 
+#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/error.h"
+#include "base/module_version.h"
 #include "meta/leader/confirmation.h"
 #include "meta/leader/task.h"
 #include "meta/state/map.h"
@@ -101,6 +103,12 @@ long long kw_authority_deadline_us(const struct kw_authority *authority, const s
     return node_now_us + kw_confirmation_left_ms(&authority->confirmation, kw_clock_with_suspend_ms(), ms) * 1000;
 }
 
+long long kw_authority_tag_deadline_us(const struct kw_authority *authority, const struct kw_probe *probe,
+                                       unsigned ms) {
+    if (!probe || !probe->info.checks_deadlines) return 0;
+    return kw_authority_deadline_us(authority, probe, ms);
+}
+
 /* ---- sending */
 
 static bool is_gate_open(const void *authority) {
@@ -118,10 +126,29 @@ static int send_on(struct kw_node_route route, kw_control_link_reply_fn *fn, voi
     return KW_EUNREACHABLE;
 }
 
+static int send_tagged(struct kw_node_route route, kw_control_link_reply_fn *fn, void *ctx, int argc, const char **argv,
+                       const size_t *argv_len) {
+    char tag[sizeof(KW_DEADLINE_TAG "-9223372036854775808")];
+    const char **tagged = (const char **)kw_calloc((size_t)argc + 1, sizeof(*tagged));
+    size_t *lens = kw_calloc((size_t)argc + 1, sizeof(*lens));
+    tagged[0] = tag;
+    lens[0] = (size_t)snprintf(tag, sizeof(tag), KW_DEADLINE_TAG "%lld", route.deadline_us);
+    for (int i = 0; i < argc; i++) {
+        tagged[i + 1] = argv[i];
+        lens[i + 1] = argv_len ? argv_len[i] : strlen(argv[i]);
+    }
+
+    int err = send_on(route, fn, ctx, argc + 1, tagged, lens);
+    kw_free((void *)tagged);
+    kw_free(lens);
+    return err;
+}
+
 int kw_authority_send(const struct kw_authority *authority, struct kw_node_route route, kw_control_link_reply_fn *fn,
                       void *ctx, int argc, const char **argv, const size_t *argv_len) {
     if (!kw_authority_is_held(authority)) return KW_ENOTLEADER;
     if (route.link) kw_control_link_set_gate(route.link, kw_authority_gate(authority));
+    if (route.deadline_us) return send_tagged(route, fn, ctx, argc, argv, argv_len);
     return send_on(route, fn, ctx, argc, argv, argv_len);
 }
 

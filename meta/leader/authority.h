@@ -6,7 +6,7 @@
  *
  * A command can also be delayed after that check: by a pause just before the write, in the network, or in the socket of
  * a frozen node. Where the servers allow it, the command is therefore a script that checks kw_authority_deadline_us()
- * against the node's clock (lua/scripts/deadline.lua).
+ * against the node's clock (lua/scripts/deadline.lua). Other commands carry that deadline in a tag for the module.
  *
  * Loop thread only.
  */
@@ -47,6 +47,7 @@ struct kw_node_route {
     /* NULL if no cluster is attached. It must have been created with kw_authority_gate(). */
     struct kw_failure_detector *prober;
     const char *id;
+    long long deadline_us; /* from kw_authority_tag_deadline_us(); 0: none */
 };
 
 /*
@@ -71,3 +72,8 @@ struct kw_control_link_gate kw_authority_gate(const struct kw_authority *authori
  * replies are slow, and is in the past if its clock is unknown.
  */
 long long kw_authority_deadline_us(const struct kw_authority *authority, const struct kw_probe *probe, unsigned ms);
+/*
+ * Returns the same for a command that cannot be a script. If it arrives later, it fails with KW_TOO_LATE. Returns 0 if
+ * `probe` is NULL, or if the node's module cannot check deadlines.
+ */
+long long kw_authority_tag_deadline_us(const struct kw_authority *authority, const struct kw_probe *probe, unsigned ms);

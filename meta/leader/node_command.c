@@ -58,7 +58,7 @@ int kw_node_command_send(struct kw_node_command *command, const struct kw_author
         argv[i] = at;
         at += command->lens[i];
     }
-    struct kw_node_route route = {.link = link};
+    struct kw_node_route route = {.link = link, .deadline_us = command->deadline_us};
     int err = kw_authority_send(authority, route, fn, ctx, (int)command->count, argv, command->lens);
     kw_free((void *)argv);
     kw_node_command_deinit(command);

@@ -9,6 +9,7 @@ struct kw_node_command {
     struct kw_str bytes; /* owned; the concatenated arguments */
     size_t *lens;        /* owned */
     unsigned count;
+    long long deadline_us; /* as in struct kw_node_route */
 };
 
 void kw_node_command_deinit(struct kw_node_command *command);

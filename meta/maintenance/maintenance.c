@@ -18,6 +18,7 @@
 #include "base/log.h"
 #include "base/secret.h"
 #include "base/table.h"
+#include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 #include "meta/api/api.h"
 #include "meta/api/list.h"
@@ -77,8 +78,17 @@ void kw_maintenance_complete_command(struct kw_maintained_node *node) {
 
 void kw_maintenance_send_command(struct kw_maintained_node *node, kw_control_link_reply_fn *on_reply, int argc,
                                  const char **argv, const size_t *lens) {
+    const struct kw_authority *authority = node->maint->options.authority;
     struct kw_node_route route = {.link = node->link};
-    if (kw_authority_send(node->maint->options.authority, route, on_reply, node, argc, argv, lens) == 0) {
+
+    /* A late change could undo a newer setting, or turn off the lease of a cluster that has been attached again. */
+    bool may_change_settings = strcmp(argv[0], "CONFIG") == 0 || strcmp(argv[0], KW_LEASE_COMMAND) == 0;
+    if (may_change_settings) {
+        const struct kw_probe *probe = kw_maintenance_running_probe(node);
+        route.deadline_us = kw_authority_tag_deadline_us(authority, probe, KW_MAINTENANCE_TIMEOUT_MS);
+    }
+
+    if (kw_authority_send(authority, route, on_reply, node, argc, argv, lens) == 0) {
         node->pending++;
     } else {
         node->interrupted = true;
@@ -88,7 +98,8 @@ void kw_maintenance_send_command(struct kw_maintained_node *node, kw_control_lin
 bool kw_maintenance_check_reply(struct kw_maintained_node *node, const redisReply *reply) {
     if (reply && reply->type != REDIS_REPLY_ERROR) return true;
     if (kw_redis_reply_is_error(reply, "NOAUTH ")) node->reconnect = true; /* the password may have been corrected */
-    if (!reply || kw_redis_reply_is_error(reply, "BUSY ") || kw_redis_reply_is_error(reply, "LOADING ")) {
+    bool is_busy = kw_redis_reply_is_error(reply, "BUSY ") || kw_redis_reply_is_error(reply, "LOADING ");
+    if (!reply || is_busy || kw_redis_reply_is_error(reply, KW_TOO_LATE)) {
         node->interrupted = true;
     } else if (!node->error[0]) {
         snprintf(node->error, sizeof(node->error), "%.*s", (int)kw_secret_error_len(reply->str, reply->len),

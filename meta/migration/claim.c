@@ -44,7 +44,8 @@ static bool on_taken(struct kw_migration *mig, const redisReply *reply) {
  *   1. The target freezes with the command in its socket, and a failover promotes its replica.
  *   2. The former target wakes up, runs the command and outbids its successor, whose writes it lacks.
  *
- * Valkey forbids SETSLOT in scripts. There, a prompt reply to PING has to suffice as proof that the target is awake.
+ * Valkey forbids SETSLOT in scripts. There, the module checks the deadline. For the module of 0.1.0, which cannot, a
+ * prompt reply to PING has to suffice as proof that the target is awake.
  */
 void kw_migration_claim_take(struct kw_migration *mig) {
     if (kw_migration_is_valkey(mig, &mig->to)) {

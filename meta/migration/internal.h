@@ -122,7 +122,8 @@ struct kw_migration {
     bool step_achieved;                  /* no reply so far requires it to be repeated */
     bool step_rejected;                  /* a node has replied to it with an error */
     bool step_halted;                    /* the leader has lacked its authority, so the step sends nothing more */
-    bool is_late;                        /* the latest reply was from a script that missed its deadline */
+    bool is_late;                        /* the latest reply was from a command that missed its deadline */
+    unsigned timely_replies;             /* to native commands; only changes of this count matter */
     unsigned waiting;                    /* outstanding replies */
     kw_migration_step_fn *after_replies; /* continues the step if all of them succeed; may be NULL */
     kw_migration_step_fn *on_step_end;
@@ -260,6 +261,9 @@ void kw_migration_step_append_slots(struct kw_node_command *call, const struct k
 /* Sends a command as part of the step. */
 void kw_migration_step_send(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_node_command *call,
                             kw_migration_reply_fn *fn);
+/* The same with a deadline, for a change that is not a script. Later commands can overtake it if it is late. */
+void kw_migration_step_send_native(struct kw_migration *mig, struct kw_migration_peer *peer,
+                                   struct kw_node_command *call, kw_migration_reply_fn *fn);
 /* Sends a short command. Single spaces separate its arguments, which must not contain any. */
 void kw_migration_step_command(struct kw_migration *mig, struct kw_migration_peer *peer, kw_migration_reply_fn *fn,
                                const char *format, ...) KW_PRINTF(4, 5);
@@ -290,6 +294,8 @@ void kw_migration_step_set_slots(struct kw_migration *mig, struct kw_migration_p
 void kw_migration_step_set_slots_with(struct kw_migration *mig, struct kw_migration_peer *peer,
                                       const struct kw_slot_set *slots, const char *state, const char *id,
                                       kw_migration_reply_fn *fn);
+/* Sends CLUSTER SETSLOT STABLE. */
+void kw_migration_step_unmark(struct kw_migration *mig, struct kw_migration_peer *peer, unsigned slot);
 /* Parses a CLUSTER NODES reply. The caller frees the view. Returns NULL if the reply is invalid. */
 struct kw_topology_view *kw_migration_step_parse_view(const redisReply *reply);
 

@@ -11,6 +11,7 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "base/module_version.h"
 #include "cluster/redis_reply.h"
 #include "lua/library/library.h"
 #include "meta/migration/internal.h"
@@ -33,6 +34,11 @@ static void read_list(struct kw_args *list, const redisReply *reply) {
 
 /* ---- a new shard */
 
+static bool on_restored(struct kw_migration *mig, const redisReply *reply) {
+    if (kw_redis_reply_is_error(reply, KW_TOO_LATE)) return kw_migration_step_check_reply(mig, reply);
+    return reply != NULL;
+}
+
 /* Errors do not count: the nodes may deny FUNCTION, and a proxy also copies the libraries that a call misses. */
 static bool on_dump(struct kw_migration *mig, const redisReply *reply) {
     if (!reply) return false;
@@ -43,7 +49,7 @@ static bool on_dump(struct kw_migration *mig, const redisReply *reply) {
     kw_node_command_words(&call, "FUNCTION RESTORE");
     kw_node_command_arg(&call, reply->str, reply->len);
     kw_node_command_text(&call, "FLUSH");
-    kw_migration_step_send(mig, &mig->to, &call, kw_migration_step_ignore_error);
+    kw_migration_step_send_native(mig, &mig->to, &call, on_restored);
     return true;
 }
 
@@ -106,7 +112,7 @@ static void repair_library(struct kw_migration *mig, const char *name, const cha
         kw_node_command_words(&call, "FUNCTION DELETE");
         kw_node_command_text(&call, name);
     }
-    kw_migration_step_send(mig, &mig->to, &call, kw_migration_step_check_reply);
+    kw_migration_step_send_native(mig, &mig->to, &call, kw_migration_step_check_reply);
 }
 
 static bool on_target_after(struct kw_migration *mig, const redisReply *reply) {

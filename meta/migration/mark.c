@@ -35,8 +35,7 @@ static void send_mark_script(struct kw_migration *mig, const char *target, kw_mi
 
 static void unmark(struct kw_migration *mig, const redisReply *slots) {
     for (size_t i = 0; i < slots->elements; i++)
-        kw_migration_step_command(mig, &mig->from, kw_migration_step_check_reply, "CLUSTER SETSLOT %u STABLE",
-                                  (unsigned)slots->element[i]->integer);
+        kw_migration_step_unmark(mig, &mig->from, (unsigned)slots->element[i]->integer);
 }
 
 static bool on_empty_slots(struct kw_migration *mig, const redisReply *reply) {

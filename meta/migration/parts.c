@@ -57,15 +57,16 @@ void kw_migration_parts_stage(struct kw_migration *mig) {
     mig->parts.outcome = KW_COPY_RUNNING;
     kw_migration_repair_unknown_slots(mig);
     if (kw_migration_is_valkey(mig, &mig->to)) return;
-    kw_migration_step_command(mig, &mig->to, kw_migration_step_check_reply, "CLUSTER SETSLOT %d IMPORTING %s",
-                              mig->parts.slot, mig->to.id);
+
+    struct kw_node_command call = {0};
+    kw_node_command_words(&call, "CLUSTER SETSLOT %d IMPORTING %s", mig->parts.slot, mig->to.id);
+    kw_migration_step_send_native(mig, &mig->to, &call, kw_migration_step_check_reply);
 }
 
 /* Ends the import, because clients could otherwise follow ASK to the target between MARK and ACCEPT (see mark.c). */
 void kw_migration_parts_unstage(struct kw_migration *mig) {
     if (kw_migration_is_valkey(mig, &mig->to)) return;
-    kw_migration_step_command(mig, &mig->to, kw_migration_step_check_reply, "CLUSTER SETSLOT %d STABLE",
-                              mig->parts.slot);
+    kw_migration_step_unmark(mig, &mig->to, (unsigned)mig->parts.slot);
 }
 
 static bool on_discarded(struct kw_migration *mig, const redisReply *reply) {

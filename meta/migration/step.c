@@ -22,7 +22,8 @@
 
 enum {
     COMMAND_SIZE = 128,
-    ERROR_LEN_MAX = 200, /* bytes of an error reply */
+    TRANSFER_BYTES_PER_MS = 4096, /* the slowest rate at which a large command meets its deadline */
+    ERROR_LEN_MAX = 200,          /* bytes of an error reply */
 };
 
 /* ---- the start and the end of a step */
@@ -152,7 +153,7 @@ bool kw_migration_step_check_reply(struct kw_migration *mig, const redisReply *r
         return false;
     }
 
-    mig->is_late = kw_redis_reply_is_error(reply, "ERR too late");
+    mig->is_late = kw_redis_reply_is_error(reply, KW_TOO_LATE);
     if (mig->is_late || kw_redis_reply_is_error(reply, "IOERR")) kw_migration_step_extend_deadlines(mig);
     kw_log_limited(&limit, KW_LOG_NOTICE, "migration: A Redis node rejected a step: %.150s", reply->str);
     record_rejection(mig, reply, lacks_lease);
@@ -179,7 +180,15 @@ bool kw_migration_step_ignore_error(struct kw_migration *mig KW_UNUSED, const re
 struct sent_command {
     struct kw_migration_peer *peer;
     kw_migration_reply_fn *on_reply;
+
+    /* Only for a native command, which is one that has its deadline in a tag. */
+    struct kw_node_command copy;        /* owned */
+    struct kw_control_link *link;       /* borrowed; valid if there is a reply */
+    unsigned expire_ms, timely_replies; /* those of the migration when it was sent */
 };
+
+static void send_native_on(struct kw_control_link *link, struct kw_migration_peer *peer, struct kw_node_command *call,
+                           kw_migration_reply_fn *fn);
 
 /*
  * A late script has done nothing, so only its step is repeated. After a restart of the window, a busy node would have
@@ -202,6 +211,25 @@ static bool repeats_late_step(const struct kw_migration *mig) {
     }
 }
 
+/*
+ * A window's SETSLOT commands share one deadline, and each may wait for the disk or the replicas. If the step started
+ * over, the same ones could be late every time. A late one is therefore sent again, as long as others succeed or the
+ * deadline can grow. That must not reach a node that was late because it was frozen, and has been replaced.
+ */
+static bool resend_late_command(struct kw_migration *mig, struct sent_command *sent) {
+    if (!mig->step_ok || !kw_migration_step_can_continue(mig, sent->peer)) return false;
+
+    bool was_reset = mig->progress.quiet_ms * 1000 > mig->step_started_us; /* as at each start and end of a failover */
+    if (was_reset) return false;
+
+    if (mig->timely_replies == sent->timely_replies) {
+        if (sent->expire_ms == KW_MIGRATION_EXPIRE_MAX_MS) return false;
+        if (sent->expire_ms == mig->expire_ms) kw_migration_step_extend_deadlines(mig);
+    }
+    send_native_on(sent->link, sent->peer, &sent->copy, sent->on_reply);
+    return true;
+}
+
 static void on_command_reply(void *ctx, const redisReply *reply) {
     struct sent_command sent = *(struct sent_command *)ctx;
     kw_free(ctx);
@@ -209,7 +237,15 @@ static void on_command_reply(void *ctx, const redisReply *reply) {
     mig->replying = sent.peer;
     mig->is_late = false;
 
-    bool ok = sent.on_reply(mig, reply);
+    bool is_resent = false;
+    if (sent.copy.count > 0 && kw_redis_reply_is_error(reply, KW_TOO_LATE)) {
+        is_resent = resend_late_command(mig, &sent);
+    } else if (sent.copy.count > 0) {
+        mig->timely_replies++;
+    }
+    kw_node_command_deinit(&sent.copy);
+
+    bool ok = is_resent || sent.on_reply(mig, reply);
     if (!ok && repeats_late_step(mig)) {
         mig->step_achieved = false;
         ok = true;
@@ -232,12 +268,15 @@ static void send_on(struct kw_control_link *link, struct kw_migration_peer *peer
         return;
     }
     struct sent_command *sent = kw_calloc(1, sizeof(*sent));
-    *sent = (struct sent_command){peer, fn};
+    *sent = (struct sent_command){
+        .peer = peer, .on_reply = fn, .link = link, .expire_ms = mig->expire_ms, .timely_replies = mig->timely_replies};
+    if (call->deadline_us) kw_node_command_append(&sent->copy, call);
     int err = kw_node_command_send(call, kw_migration_authority(mig), link, on_command_reply, sent);
     if (err == 0) {
         kw_migration_step_expect_reply(mig);
         return;
     }
+    kw_node_command_deinit(&sent->copy);
     kw_free(sent);
     mig->step_ok = false;
     mig->step_halted = err == KW_ENOTLEADER;
@@ -247,6 +286,29 @@ void kw_migration_step_send(struct kw_migration *mig, struct kw_migration_peer *
                             kw_migration_reply_fn *fn) {
     KW_ASSERT(peer->migration == mig && fn);
     send_on(peer->link, peer, call, fn);
+}
+
+static void send_native_on(struct kw_control_link *link, struct kw_migration_peer *peer, struct kw_node_command *call,
+                           kw_migration_reply_fn *fn) {
+    const struct kw_migration *mig = peer->migration;
+    unsigned expire_ms = mig->expire_ms + (unsigned)(call->bytes.len / TRANSFER_BYTES_PER_MS);
+
+    /*
+     * Clients wait for ACCEPT, so its last attempt gets nearly all of the command's timeout. No leader waits out that
+     * extra time. The window must be completed anyway, and the target then rejects an import of its own slots.
+     */
+    bool is_last_accept = mig->step.action == KW_MIGRATION_ACCEPT && mig->expire_ms == KW_MIGRATION_EXPIRE_MAX_MS;
+    if (is_last_accept) expire_ms += KW_MIGRATION_EXPIRE_MAX_MS;
+
+    call->deadline_us =
+        kw_authority_tag_deadline_us(kw_migration_authority(mig), kw_migration_probe(mig, peer), expire_ms);
+    send_on(link, peer, call, fn);
+}
+
+void kw_migration_step_send_native(struct kw_migration *mig, struct kw_migration_peer *peer,
+                                   struct kw_node_command *call, kw_migration_reply_fn *fn) {
+    KW_ASSERT(peer->migration == mig && fn);
+    send_native_on(peer->link, peer, call, fn);
 }
 
 void kw_migration_step_send_asking(struct kw_migration *mig, struct kw_node_command *call, kw_migration_reply_fn *fn) {
@@ -288,7 +350,7 @@ void kw_migration_step_set_slots_with(struct kw_migration *mig, struct kw_migrat
 
         struct kw_node_command call = {0};
         kw_node_command_words(&call, "CLUSTER SETSLOT %u %s %s", slot, state, id);
-        send_on(link, peer, &call, fn);
+        send_native_on(link, peer, &call, fn);
     }
     if (is_parallel) cork_setslot_connections(peer, false);
 }
@@ -296,6 +358,12 @@ void kw_migration_step_set_slots_with(struct kw_migration *mig, struct kw_migrat
 void kw_migration_step_set_slots(struct kw_migration *mig, struct kw_migration_peer *peer,
                                  const struct kw_slot_set *slots, const char *state, const char *id) {
     kw_migration_step_set_slots_with(mig, peer, slots, state, id, kw_migration_step_check_reply);
+}
+
+void kw_migration_step_unmark(struct kw_migration *mig, struct kw_migration_peer *peer, unsigned slot) {
+    struct kw_node_command call = {0};
+    kw_node_command_words(&call, "CLUSTER SETSLOT %u STABLE", slot);
+    kw_migration_step_send_native(mig, peer, &call, kw_migration_step_check_reply);
 }
 
 struct kw_topology_view *kw_migration_step_parse_view(const redisReply *reply) {

@@ -12,6 +12,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/module_version.h"
 #include "module/families.h"
 #include "module/filter/conflict.h"
 #include "module/filter/omitted_writes.h"
@@ -203,7 +204,13 @@ static int parse_order_tag(struct kw_text tag, uint64_t *seen) {
     return is_valid ? (int)slot : KW_NO_SLOT;
 }
 
-/* Applies and removes a tag of the proxy. If a tag stays, the server rejects it as an unknown command. */
+static bool has_passed(struct kw_text deadline) {
+    uint64_t deadline_us;
+    if (!kw_text_to_number(deadline, INT64_MAX, &deadline_us)) return true;
+    return (uint64_t)rm.Milliseconds() >= deadline_us / 1000;
+}
+
+/* Applies and removes a tag. If a tag stays, the server rejects it as an unknown command. */
 static KW_INLINE enum verdict remove_proxy_tag(struct kw_filter_request *r) {
     if (r->name.len <= strlen("KW.NAMES") || r->name.data[strlen("KW.NAMES")] != ':') return PASS;
     struct kw_text tag = r->name;
@@ -216,6 +223,11 @@ static KW_INLINE enum verdict remove_proxy_tag(struct kw_filter_request *r) {
     enum kw_module_families_verdict names;
     if (kw_text_skip(&tag, "KW.FIRST:")) {
         if (!has_command || kw_module_wait_queue_exists(tag)) return REJECT; /* other clients wait in this queue */
+    } else if (has_command && kw_text_skip(&tag, KW_DEADLINE_TAG)) {
+        if (has_passed(tag)) {
+            kw_argument_replace(r->command, 0, KW_TEXT("KW.LATE"));
+            return REJECT;
+        }
     } else if (has_command && kw_text_equals(tag, KW_TEXT(KW_LARGE_TAG))) {
         r->is_large = true;
     } else if (has_command && (names = kw_module_families_check_tag(r->command, r->name)) != KW_NAMES_UNTAGGED) {

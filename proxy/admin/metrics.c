@@ -149,8 +149,8 @@ static long long node_value(const struct kw_admin_snapshot *snapshot, unsigned n
     case MAX_MEMORY: return info ? info->maxmemory : -1;
     case LINK_UP: return kw_admin_snapshot_link_up(snapshot, node);
     case LAG: return kw_admin_snapshot_lag(snapshot, node);
-    case EVICTED: return info ? info->evicted_keys : -1;
-    case EXPIRED: return info ? info->expired_keys : -1;
+    case EVICTED: return info ? info->removals.evicted : -1;
+    case EXPIRED: return info ? info->removals.expired : -1;
     case HITS: return info ? info->lookups.hits : -1;
     case MISSES: return info ? info->lookups.misses : -1;
     }

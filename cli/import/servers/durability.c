@@ -121,7 +121,7 @@ static bool survey_primary(struct survey *survey, struct kw_arg text) {
     if (replicas < survey->fewest) survey->fewest = replicas;
     if (replicas > survey->most) survey->most = replicas;
     survey->history += history_of(&node, text.data);
-    survey->evicted += (unsigned long long)node.evicted_keys;
+    survey->evicted += (unsigned long long)node.removals.evicted;
     return true;
 }
 

@@ -7,6 +7,7 @@ import time
 import pytest
 
 import harness
+import link_faults
 from harness import wait_until
 from meta_harness import FROZEN_IS_LOST, MetaCluster, pairs
 
@@ -31,7 +32,8 @@ class Base(harness.ProxyTest):
     def setUp(self):
         self.cluster = harness.Cluster(2, 1, 60000)
         self.addCleanup(self.cluster.stop)
-        self.meta = MetaCluster(self.NODES, self.DIRECTIVES)
+        self.plan = link_faults.Plan()
+        self.meta = MetaCluster(self.NODES, self.DIRECTIVES, env=self.plan.env)
         self.addCleanup(self.meta.close)
         self.meta.attach(self.cluster)
         self.first, self.other, self.second, _ = self.cluster.nodes
@@ -47,6 +49,44 @@ class Base(harness.ProxyTest):
 
     def owns_slots(self, node):
         return any(slots for _, flags, _, slots in self.cluster.node_table(node) if "myself" in flags)
+
+
+class LateCommands(Base):
+    """The leader is paused between its last check and a command that is not a script."""
+
+    DIRECTIVES = {}
+
+    def pause_at(self, command, *operation):
+        """Returns the paused leader once its successor has ended the operation."""
+        leader = self.meta.leader()
+        self.plan.set({"pause": 1000}, only=command)
+        self.enterContext(leader.raw()).cmd("KEYWAY", *operation)
+        wait_until(lambda: link_faults.has_paused(leader), 30, "the leader to pause")
+        self.plan.clear()
+        leader.stop()
+        wait_until(lambda: not self.meta.leader().keyway("OPS"), 60, "the successor to end the operation")
+        return leader
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_it_pauses_no_writes(self):
+        leader = self.pause_at("CLIENT PAUSE", "FAILOVER", self.first.id)
+        pauses, late = self.first.calls("client|pause"), self.first.calls("kw.late")
+        leader.cont()
+        wait_until(lambda: self.first.calls("client|pause") + self.first.calls("kw.late") > pauses + late, 30, "the command")
+        self.assertEqual(self.first.calls("client|pause"), pauses)
+
+    def test_it_assigns_no_slot_that_has_moved_on(self):
+        slot = harness.slot_of(self.key)
+        self.first("SET", self.key, "kept")
+        leader = self.pause_at("SETSLOT %d NODE" % slot, "RESHARD", "SLOTS", slot, "FROM", self.first.id, "TO", self.other.id)
+        self.meta.leader().keyway("RESHARD", "SLOTS", slot, "FROM", self.other.id, "TO", self.first.id)
+        wait_until(lambda: not self.meta.leader().keyway("OPS"), 60, "the slot to return")
+        calls = [node.calls("cluster|setslot") for node in self.cluster.nodes]
+        leader.cont()
+        wait_until(lambda: leader.status()["role"] != "leader", 30, "the leader to step down")
+        self.assertEqual([node.calls("cluster|setslot") for node in self.cluster.nodes], calls)
+        self.assertEqual(self.first("GET", self.key), b"kept")
 
 
 class Replaced(Base):

@@ -58,14 +58,13 @@ class Faults(unittest.TestCase):
 
     def test_failovers_just_before_the_slot_changes_its_owner(self):
         if harness.server_release().startswith("valkey"):
-            # Valkey's SETSLOT cannot have a deadline, so a target that freezes now runs it late (docs/reference/known-issues.md).
-            command, faults = "SETSLOT %d NODE" % harness.slot_of(handover.TAG), ["replace_source"]
+            command = "SETSLOT %d NODE" % harness.slot_of(handover.TAG)
         else:
-            command, faults = "'NODE',ARGV[2]", ["replace_source", "freeze_target"]  # lua/scripts/migration/take.lua
+            command = "'NODE',ARGV[2]"  # lua/scripts/migration/take.lua
         run = handover.Run()
         try:
             run.start_load()
-            for fault in faults:
+            for fault in ("replace_source", "freeze_target"):
                 run.fault_at(command, fault)
             run.final_check()
         finally:

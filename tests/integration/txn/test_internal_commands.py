@@ -13,7 +13,7 @@ LIBRARY = "#!lua name=any\nredis.register_function('any', function(_, args) retu
 VICTIM = "{b}victim"
 LOCK_STEP = module_steps.pack(*module_steps.request("lock", keys=[VICTIM], slots=[slot_of(VICTIM)]))
 # The filter puts these in the place of a rejected call. They only return an error.
-REPLACEMENTS = {b"kw.locked", b"kw.locked.default", b"kw.locked.multi", b"kw.locked.no-lease", b"kw.collision", b"kw.unleased", b"kw.managed"}
+REPLACEMENTS = {b"kw.locked", b"kw.locked.default", b"kw.locked.multi", b"kw.locked.no-lease", b"kw.collision", b"kw.unleased", b"kw.managed", b"kw.late"}
 # KEYS and SCAN call this from inside a client's script. It matches a name against the families, and reads no key.
 NAME_CHECK = b"kw.hides"
 
