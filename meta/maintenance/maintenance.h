@@ -26,7 +26,9 @@ enum kw_node_problem {
     KW_PROBLEM_SCRIPTS,
     KW_PROBLEM_REJOIN,
     KW_PROBLEM_SLOTS,
+    KW_PROBLEM_OPEN_SLOT,
     KW_PROBLEM_LEASE, /* this kind and the later ones make the cluster degraded */
+    KW_PROBLEM_ABANDONED_MARK,
     KW_PROBLEM_WRITES,
     KW_PROBLEM_KINDS,
 };

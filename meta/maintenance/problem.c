@@ -26,6 +26,13 @@ static const struct {
     [KW_PROBLEM_SLOTS] =
         {"cannot take back slots that a former primary has claimed",
          "They are unavailable. See 'A former primary has claimed slots' in docs/operate/troubleshooting.md."},
+    [KW_PROBLEM_OPEN_SLOT] = {"has a migrating slot that Keyway is not moving",
+                              "Multi-key commands and scripts in that slot can wait or fail. Unless another tool is "
+                              "still migrating it, run `keyway-cli doctor` for the fix."},
+    [KW_PROBLEM_ABANDONED_MARK] = {"has a slot that is still marked for an abandoned migration",
+                                   "Commands on that slot's missing keys and its cross-slot transactions can fail. "
+                                   "Keyway clears the mark within seconds, unless another shard may have some of the "
+                                   "keys. If this persists, run `keyway-cli doctor` for the fix."},
     [KW_PROBLEM_WRITES] = {"rejects writes", NULL},
 };
 

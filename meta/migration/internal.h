@@ -159,8 +159,10 @@ struct kw_migration {
 /* Distributes the transfers of the recorded operation among its migrations (migrator.c). */
 struct kw_migrator {
     struct kw_migration sources[KW_MIGRATION_SOURCES_MAX];
-    struct kw_migration_op op; /* owned; as recorded, or ENDED */
-    uint64_t op_version;       /* of its record; 0: none */
+    struct kw_migration_op op;        /* owned; as recorded, or ENDED */
+    uint64_t op_version;              /* of its record; 0: none */
+    bool op_unsupported;              /* a newer version has written the record, so `op` is ENDED */
+    struct kw_mark_sweep *mark_sweep; /* owned */
     struct kw_affinity_table affinity;
     uint64_t affinity_version; /* of the record that `affinity` is based on; 0: none */
     unsigned open_tasks;

@@ -15,6 +15,7 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "meta/failover/handover.h"
+#include "meta/migration/mark_sweep.h"
 #include "meta/state/operations.h"
 
 enum { SOURCES = KW_MIGRATION_SOURCES_MAX, TURN_MS = 1, WINDOW_TURN_MS = 100, COACCESS_MS = 20 };
@@ -235,7 +236,8 @@ static void load_op(struct kw_migrator *migrator, bool is_leader) {
     kw_migration_op_deinit(&migrator->op);
     bool known = kw_operations_read_migration(&migrator->op, state);
     if (!known) migrator->op.step = KW_MIGRATION_ENDED;
-    if (version && !known)
+    migrator->op_unsupported = version && !known;
+    if (migrator->op_unsupported)
         kw_log(KW_LOG_WARNING,
                "migration: Ignoring an operation that this version does not support. Upgrade this metadata node.");
     migrator->op_version = version;
@@ -350,10 +352,12 @@ struct kw_migrator *kw_migrator_new(uv_loop_t *loop, const struct kw_migration_o
     migrator->op.step = KW_MIGRATION_ENDED;
     migrator->open_tasks = SOURCES;
     for (unsigned i = 0; i < SOURCES; i++) kw_migration_init(&migrator->sources[i], loop, migrator, options);
+    migrator->mark_sweep = kw_mark_sweep_new(loop, migrator);
     return migrator;
 }
 
 void kw_migrator_close(struct kw_migrator *migrator) {
+    kw_mark_sweep_close(migrator->mark_sweep);
     for (unsigned i = 0; i < SOURCES; i++) kw_migration_stop(&migrator->sources[i]);
 }
 
