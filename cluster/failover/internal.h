@@ -145,5 +145,7 @@ static inline void record_candidate(struct kw_failover_next *next, const struct 
     memcpy(next->op.to, id, KW_TOPO_ID_LEN);
 
     bool replaces_candidate = op->step == KW_FAILOVER_PROMOTE && strcmp(op->to, id) != 0;
-    if (replaces_candidate) next->op.prior_candidates++;
+    if (!replaces_candidate) return;
+    next->op.prior_candidates++;
+    next->op.may_elect = false;
 }

@@ -1,6 +1,6 @@
 /*
- * Formats, parses and validates failover records: "failover STEP reason=WORD from=ID [to=ID [before=N]]". Trailing
- * fields from newer versions are ignored.
+ * Formats, parses and validates failover records: "failover STEP reason=WORD from=ID [to=ID [before=N] [election=1]]".
+ * Trailing fields from newer versions are ignored.
  */
 #include "cluster/failover/op.h"
 
@@ -72,6 +72,9 @@ bool kw_failover_op_may_follow(const struct kw_failover_op *before, const struct
 
     /* Only a forced failover replaces one that is fencing. */
     if (after->step == KW_FAILOVER_FENCE) return after->reason == KW_FAILOVER_FORCED && after->prior_candidates == 0;
+
+    bool forgets_election = before->may_elect && !after->may_elect && strcmp(before->to, after->to) == 0;
+    if (forgets_election) return false;
     return counts_candidates(before, after) && may_reason_follow(before->reason, after->reason);
 }
 
@@ -92,6 +95,7 @@ void kw_failover_op_print(struct kw_str *out, const struct kw_failover_op *op) {
 
     kw_str_printf(out, " to=%s", op->to);
     if (op->prior_candidates) kw_str_printf(out, " before=%u", op->prior_candidates);
+    if (op->may_elect) kw_str_append_text(out, " election=1");
 }
 
 static int index_of(const char *const *names, int count, const char *name) {
@@ -111,6 +115,7 @@ bool kw_failover_op_parse(struct kw_failover_op *op, const char *text, size_t le
                         &op->prior_candidates);
     if (fields < 3) return false;
 
+    op->may_elect = op->to[0] && strstr(line, " election=1");
     op->step = (enum kw_failover_step)index_of(steps, KW_FAILOVER_STEPS, step);
     op->reason = (enum kw_failover_reason)index_of(reasons, KW_FAILOVER_REASONS, reason);
     return is_valid(op);

@@ -30,6 +30,7 @@ struct kw_failover_op {
     char from[KW_TOPO_ID_LEN + 1]; /* the old primary */
     char to[KW_TOPO_ID_LEN + 1];   /* the replica to promote, or "" */
     unsigned prior_candidates;     /* replicas chosen before `to`, which may have been promoted */
+    bool may_elect;                /* a TAKEOVER may start an election, which can promote `to` seconds later */
 };
 
 void kw_failover_op_print(struct kw_str *out, const struct kw_failover_op *op);

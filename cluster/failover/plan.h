@@ -50,7 +50,7 @@ struct kw_failover_progress {
     uint64_t pause_confirmed_ms;   /* when the confirmation arrived; writes are blocked from then on */
     bool resumed;                  /* RESUME was sent */
     uint64_t takeover_ms;          /* when TAKEOVER was last sent to `to`; 0 if never */
-    bool electing;                 /* `to` started an election instead, to get a new epoch */
+    bool needs_election;           /* `to` has replied that only an election can give it a new epoch */
     uint64_t view_ms;              /* when `to` was queried for the fields below; reset by TAKEOVER and BUMP */
     uint64_t first_view_ms;        /* when `to` first replied */
     bool primary;                  /* `to` reports that role */

@@ -69,7 +69,7 @@ static void poll_view(struct kw_failover_next *next, const struct kw_failover_in
 /* Waits for up to `ms`. An election can promote the candidate at any time, so its role is polled during one. */
 static void wait_for_promotion(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned to,
                                unsigned ms) {
-    if (input->progress.electing) {
+    if (input->op->may_elect) {
         poll_view(next, input, to);
     } else {
         wait_for(next, ms);
@@ -105,7 +105,7 @@ static void cancel(struct kw_failover_next *next, const struct kw_failover_input
 static void cancel_when_safe(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from,
                              unsigned to, const char *why) {
     uint64_t expiry_ms = last_takeover_ms(input) + KW_FAILOVER_EXPIRE_MS;
-    if (input->progress.electing) expiry_ms += KW_REDIS_ELECTION_MS;
+    if (input->op->may_elect) expiry_ms += KW_REDIS_ELECTION_MS;
 
     if (input->progress.view_ms > expiry_ms) {
         cancel(next, input, from, why);
@@ -323,6 +323,17 @@ static bool ensure_durable_writes(struct kw_failover_next *next, const struct kw
 
 /* ---- TAKEOVER */
 
+/*
+ * The candidate starts an election only if the record allows it. Otherwise:
+ *
+ *   1. The candidate starts an election, and its reply is lost, or the leader changes.
+ *   2. The leader waits only until TAKEOVER has expired, and cancels the failover.
+ *   3. The old primary acknowledges writes, until the delayed votes promote a replica that lacks them.
+ */
+static bool must_record_election(const struct kw_failover_input *input) {
+    return input->progress.needs_election && !input->op->may_elect;
+}
+
 /* The only place that plans a TAKEOVER. A repeated one passes all of the checks again. */
 static void take_over(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from,
                       unsigned to) {
@@ -343,6 +354,11 @@ static void take_over(struct kw_failover_next *next, const struct kw_failover_in
         if (!ensure_durable_writes(next, input, from, to)) return;
     }
 
+    if (must_record_election(input)) {
+        record(next, input->op);
+        next->op.may_elect = true;
+        return;
+    }
     set_action(next, KW_DO_TAKEOVER, to, NULL);
 }
 
@@ -453,8 +469,8 @@ static void complete(struct kw_failover_next *next, const struct kw_failover_inp
  *   2. The leader takes it for dead, and promotes a second replica.
  *
  * If the first one was promoted, its order reaches the slot map during the wait, through the nodes that obey it
- * (unrecorded_order.c). Otherwise, any TAKEOVER in its socket expires. So does an election, which the leader must
- * assume, because the reply that reports it may have been lost.
+ * (unrecorded_order.c). Otherwise, any TAKEOVER in its socket expires. So does an election, which a leader of
+ * version 0.1.0 may have started without recording it.
  */
 static bool is_lost(const struct kw_failover_input *input, unsigned to) {
     enum kw_health health = input->nodes[to].health;
@@ -525,7 +541,7 @@ void kw_promotion_plan(struct kw_failover_next *next, const struct kw_failover_i
         set_action(next, KW_DO_VIEW, to, NULL);
     } else if (!is_primary(input, from)) {
         cancel_when_safe(next, input, from, to, "the node owns no slots, or the slot map lists a different primary");
-    } else if (is_recent(input, input->progress.takeover_ms, RETRY_MS)) {
+    } else if (is_recent(input, input->progress.takeover_ms, RETRY_MS) && !must_record_election(input)) {
         wait_for_promotion(next, input, to, RETRY_MS);
     } else {
         take_over(next, input, from, to);

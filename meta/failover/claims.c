@@ -37,7 +37,8 @@ void kw_failover_claims_restore_primary(struct kw_failover *failover, const stru
     kw_log_limited(&limit, KW_LOG_WARNING, "failover: A stale claim has demoted primary %s. Promoting it again.",
                    kw_failover_node_name(node));
 
-    (void)kw_failover_takeover_send(failover, node->id, NULL, NULL); /* repeated until the node reports its role */
+    /* This is repeated until the node reports its role. It may use an election, because nothing cancels it. */
+    (void)kw_failover_takeover_send(failover, node->id, true, NULL, NULL);
     kw_failure_detector_query(failover->prober, node->id);
 }
 

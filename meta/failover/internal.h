@@ -279,11 +279,11 @@ bool kw_failover_step_promote(struct kw_failover *failover);
 
 /*
  * Promotes node `id`. An integer reply is the number of slots that it had missed. The script does nothing if it arrives
- * after KW_FAILOVER_EXPIRE_MS, or if the node has restarted and may have lost its data. Returns as
- * kw_failover_node_command() does.
+ * after KW_FAILOVER_EXPIRE_MS, or if the node has restarted and may have lost its data. The status ELECTION means that
+ * the node needs one, which it starts only with `may_elect`. Returns as kw_failover_node_command() does.
  */
-int kw_failover_takeover_send(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn,
-                              void *ctx);
+int kw_failover_takeover_send(const struct kw_failover *failover, const char *id, bool may_elect,
+                              kw_control_link_reply_fn *fn, void *ctx);
 /* Appends the IDs, each after a comma, of the nodes whose claims take no slot from that primary's shard. */
 void kw_failover_takeover_print_outranked(struct kw_str *out, const struct kw_map *map, int shard);
 /* Gives the node the highest epoch. `fn` may be NULL, and gets `failover` as its context. */

@@ -186,7 +186,7 @@ static void note_revoke(struct kw_failover *failover, const redisReply *reply) {
 /* This reply does not complete the promotion. The planner relies on the VIEW that follows, as a new leader must. */
 static void note_takeover(struct kw_failover *failover, const redisReply *reply) {
     if (reply->type == REDIS_REPLY_STATUS && strcmp(reply->str, "ELECTION") == 0) {
-        failover->progress.electing = true;
+        failover->progress.needs_election = true;
     } else if (reply->type == REDIS_REPLY_INTEGER) {
         kw_log(KW_LOG_NOTICE, "failover: Assigned the new primary %lld slot%s of its shard that it did not know about.",
                reply->integer, reply->integer == 1 ? "" : "s");
@@ -302,7 +302,7 @@ static bool send_takeover(struct kw_failover *failover, const char *id) {
     failover->progress.view_ms = 0; /* the planner must query the role again */
 
     kw_failover_lease_prepare(failover);
-    return kw_failover_takeover_send(failover, id, on_reply, failover) == 0;
+    return kw_failover_takeover_send(failover, id, failover->op.may_elect, on_reply, failover) == 0;
 }
 
 bool kw_failover_step_send(struct kw_failover *failover, const char *id, enum kw_failover_action action) {

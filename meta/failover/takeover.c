@@ -59,8 +59,8 @@ static void print_expected(struct kw_str *out, const struct kw_map *map, int sha
  * - The run ID. The replica is chosen for its offset, and then restarts without its data. Once it was promoted, the
  *   rest of the shard would copy an empty node.
  */
-int kw_failover_takeover_send(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn,
-                              void *ctx) {
+int kw_failover_takeover_send(const struct kw_failover *failover, const char *id, bool may_elect,
+                              kw_control_link_reply_fn *fn, void *ctx) {
     const struct kw_probe *probe = kw_failover_node_probe(failover, id);
     if (!probe) return KW_EUNREACHABLE;
     const char *deadline = KW_DECIMAL(kw_authority_deadline_us(failover->authority, probe, KW_FAILOVER_EXPIRE_MS));
@@ -73,8 +73,9 @@ int kw_failover_takeover_send(const struct kw_failover *failover, const char *id
     kw_handover_print(&window, &uncertain, state, id, is_valkey);
     print_expected(&expected, map, kw_handover_primary(map, id), &uncertain);
 
+    const char *elect = may_elect ? "1" : "0";
     const char *run_id = probe->info.run_id;
-    const char *argv[] = {"EVAL", kw_lua_failover_takeover, "0", deadline, run_id, window.data, expected.data};
+    const char *argv[] = {"EVAL", kw_lua_failover_takeover, "0", deadline, run_id, window.data, expected.data, elect};
     int err = kw_failover_node_command(failover, id, fn, ctx, KW_ARRAY_LEN(argv), argv);
     kw_str_deinit(&window);
     kw_str_deinit(&expected);

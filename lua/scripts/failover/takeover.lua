@@ -1,5 +1,5 @@
 -- Promotes a replica, and corrects its slots if its view of the cluster is stale. Returns the number of slots that had
--- to be added, or the reply of CLUSTER FAILOVER if there were none. Returns the status ELECTION if it has started an
+-- to be added, or the reply of CLUSTER FAILOVER if there were none. Returns the status ELECTION if the node needs an
 -- election instead, in which case the caller runs it again until the node is a primary.
 --
 -- CLUSTER FAILOVER TAKEOVER needs no votes. The replica takes a new highest epoch, and claims every slot that its own node
@@ -13,6 +13,7 @@
 --          the other node of the migration, or the window's ID if the migration is atomic.
 -- ARGV[4]  "EPOCH COUNT ,RANGES ,RANGES ,IDS": the highest known epoch, the shard's slots, the slots of other shards,
 --          and the nodes whose claims cannot have changed those
+-- ARGV[5]  1 if the script may start that election
 --#include ../deadline
 --#include slot_ranges
 
@@ -156,7 +157,9 @@ forget_foreign_slots()
 
 -- 3. Promote the node.
 if needs_election() then
-  redis.call('CLUSTER', 'FAILOVER', 'FORCE') -- even without votes, this raises the highest epoch for the next TAKEOVER
+  if ARGV[5] == '1' then
+    redis.call('CLUSTER', 'FAILOVER', 'FORCE') -- even without votes, this raises the highest epoch for the next TAKEOVER
+  end
   allow_yield(true)
   return redis.status_reply('ELECTION')
 end

@@ -65,12 +65,39 @@ static void test_failover_is_not_canceled_during_an_election(void **state) {
     struct kw_failover_next next;
     kw_failover_plan(&next, &input);
     assert_int_equal(next.action, KW_DO_RESUME);
-    input.progress.electing = true;
+    op.may_elect = true;
     kw_failover_plan(&next, &input);
     assert_int_equal(next.action, KW_DO_VIEW);
     input.now_ms = input.progress.view_ms = 7400;
     kw_failover_plan(&next, &input);
     assert_int_equal(next.action, KW_DO_RESUME);
+}
+
+static void test_election_is_recorded_before_it_starts(void **state) {
+    (void)state;
+    struct kw_node_info info = {.role = "slave", .link = "up", .priority = 100};
+    struct kw_failover_node nodes[] = {
+        {.id = ID_A, .slots = KW_SLOT_COUNT, .health = KW_HEALTH_GONE},
+        {.id = ID_B, .health = KW_HEALTH_UP, .info = &info, .sync = KW_SYNC_IN, .history = kw_in_sync_history("")},
+    };
+    struct kw_failover_op op = {.reason = KW_FAILOVER_DEAD, .step = KW_FAILOVER_PROMOTE, .from = ID_A, .to = ID_B};
+    struct kw_failover_input input = {.now_ms = 2010, .nodes = nodes, .count = 2, .op = &op};
+    input.progress =
+        (struct kw_failover_progress){.since_ms = 1000, .takeover_ms = 2000, .view_ms = 2005, .needs_election = true};
+    struct kw_failover_next next;
+    kw_failover_plan(&next, &input);
+    assert_int_equal(next.action, KW_DO_RECORD);
+    assert_true(kw_failover_op_may_follow(&op, &next.op));
+    assert_false(kw_failover_op_may_follow(&next.op, &op));
+
+    struct kw_str text = {0};
+    kw_failover_op_print(&text, &next.op);
+    assert_true(kw_failover_op_parse(&op, text.data, text.len));
+    assert_true(op.may_elect);
+    kw_str_deinit(&text);
+    input.progress = (struct kw_failover_progress){.since_ms = 2006, .view_ms = 2008};
+    kw_failover_plan(&next, &input);
+    assert_int_equal(next.action, KW_DO_TAKEOVER);
 }
 
 static void test_unresponsive_candidate_is_kept_while_it_can_win_an_election(void **state) {
@@ -556,6 +583,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_pause_covers_all_but_restarted_primaries),
         cmocka_unit_test(test_failover_is_not_canceled_during_an_election),
+        cmocka_unit_test(test_election_is_recorded_before_it_starts),
         cmocka_unit_test(test_unresponsive_candidate_is_kept_while_it_can_win_an_election),
         cmocka_unit_test(test_canceled_failover_resumes_a_busy_primary),
         cmocka_unit_test(test_operation_round_trips),
