@@ -23,6 +23,11 @@ static struct kw_colocated_slot *find_entry(struct kw_affinity_table *affinity, 
     return NULL;
 }
 
+/* A slot that has moved, but is no longer reported, is its own anchor. It stays where it is, and may join any group. */
+static bool is_idle(const struct kw_colocated_slot *entry) {
+    return entry->anchor == entry->slot;
+}
+
 static unsigned anchor_of(struct kw_affinity_table *affinity, unsigned slot) {
     const struct kw_colocated_slot *entry = find_entry(affinity, slot);
     return entry ? entry->anchor : slot;
@@ -34,12 +39,15 @@ static bool join(struct kw_affinity_table *affinity, const struct kw_map *map, u
     struct kw_colocated_slot *entry = find_entry(affinity, slot);
     struct kw_slot_set taken = {0};
     kw_affinity_slots(affinity, &taken);
-    if (!kw_slot_set_has(&taken, slot) && affinity->count < KW_AFFINITY_SLOTS_MAX) {
+    bool is_free = !kw_slot_set_has(&taken, slot);
+    if (is_free && entry) {
+        entry->anchor = (uint16_t)anchor;
+    } else if (is_free && affinity->count < KW_AFFINITY_SLOTS_MAX) {
         entry = &affinity->entries[affinity->count++];
         *entry = (struct kw_colocated_slot){.slot = (uint16_t)slot, .anchor = (uint16_t)anchor};
         memcpy(entry->home, map->nodes[map->owner[slot]].id, sizeof(entry->home));
     }
-    if (!entry || entry->anchor != anchor) return false;
+    if (!entry || is_idle(entry) || entry->anchor != anchor) return false;
     entry->reported_ms = now_ms;
     return true;
 }
@@ -54,7 +62,7 @@ void kw_affinity_record(struct kw_affinity_table *affinity, const struct kw_map 
     if (has_joined) return;
 
     /* Proxies cannot tell which slot has the large value, so `slot` may be the anchor here. */
-    if (!find_entry(affinity, slot)) (void)join(affinity, map, anchor, slot, now_ms);
+    if (anchor_of(affinity, slot) == slot) (void)join(affinity, map, anchor, slot, now_ms);
 }
 
 static bool is_large_anchor(const struct kw_affinity_table *affinity, unsigned anchor) {
@@ -67,7 +75,7 @@ static bool is_large_anchor(const struct kw_affinity_table *affinity, unsigned a
 void kw_affinity_note_large(struct kw_affinity_table *affinity, const struct kw_map *map, unsigned slot) {
     struct kw_colocated_slot *entry = find_entry(affinity, slot);
     if (!entry) return;
-    if (entry->is_returning) { /* it has grown, and stays where it is */
+    if (is_idle(entry)) { /* it has grown, and stays where it is */
         *entry = affinity->entries[--affinity->count];
         return;
     }
@@ -76,9 +84,15 @@ void kw_affinity_note_large(struct kw_affinity_table *affinity, const struct kw_
     if (is_large_anchor(affinity, former)) return;
     if (!has_owner(map, former)) return;
 
-    /* The large slot becomes the anchor of the group, and the former anchor takes over its entry. */
-    *entry = (struct kw_colocated_slot){.slot = former, .anchor = former, .reported_ms = entry->reported_ms};
-    memcpy(entry->home, map->nodes[map->owner[former]].id, sizeof(entry->home));
+    /* The large slot becomes the anchor of the group, and loses its entry. The former anchor needs one instead. */
+    struct kw_colocated_slot *idle = find_entry(affinity, former);
+    if (idle) {
+        idle->reported_ms = entry->reported_ms;
+        *entry = affinity->entries[--affinity->count];
+    } else {
+        *entry = (struct kw_colocated_slot){.slot = former, .anchor = former, .reported_ms = entry->reported_ms};
+        memcpy(entry->home, map->nodes[map->owner[former]].id, sizeof(entry->home));
+    }
     for (entry = affinity->entries; entry < affinity->entries + affinity->count; entry++) {
         if (entry->anchor != former) continue;
         entry->anchor = (uint16_t)slot;
@@ -87,16 +101,34 @@ void kw_affinity_note_large(struct kw_affinity_table *affinity, const struct kw_
     }
 }
 
+/* Counts the slots that the shard has taken from others. */
+static unsigned count_guests(const struct kw_affinity_table *affinity, const struct kw_map *map, int shard) {
+    unsigned guests = 0;
+    for (unsigned i = 0; i < affinity->count; i++) {
+        const struct kw_colocated_slot *entry = &affinity->entries[i];
+        guests += map->owner[entry->slot] == shard && kw_handover_primary(map, entry->home) != shard;
+    }
+    return guests;
+}
+
 /* Returns true if `to` has room for `count` more co-located slots, and `from` keeps a slot for them to return to. */
 static bool may_move(const struct kw_affinity_table *affinity, const struct kw_map *map, int from, int to,
                      unsigned count) {
-    unsigned owned = 0, guests = 0;
+    unsigned owned = 0;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) owned += map->owner[slot] == from;
-    for (unsigned i = 0; i < affinity->count; i++) {
-        const struct kw_colocated_slot *entry = &affinity->entries[i];
-        guests += map->owner[entry->slot] == to && kw_handover_primary(map, entry->home) != to;
-    }
-    return count < owned && guests + count <= KW_AFFINITY_GUESTS_MAX;
+    return count < owned && count_guests(affinity, map, to) + count <= KW_AFFINITY_GUESTS_MAX;
+}
+
+/* Returns true if another slot is waiting for room, although `leaving` slots are about to return. */
+static bool lacks_room(const struct kw_affinity_table *affinity, const struct kw_map *map, int shard,
+                       unsigned leaving) {
+    if (affinity->count >= KW_AFFINITY_SLOTS_MAX + leaving) return true;
+
+    unsigned waiting = 0;
+    for (const struct kw_colocated_slot *entry = affinity->entries; entry < affinity->entries + affinity->count;
+         entry++)
+        waiting += map->owner[entry->anchor] == shard && map->owner[entry->slot] != shard;
+    return waiting > 0 && count_guests(affinity, map, shard) + waiting > KW_AFFINITY_GUESTS_MAX + leaving;
 }
 
 /* An automatic migration must not remove a replica from the in-sync set, or leave keys with fewer copies. */
@@ -134,23 +166,23 @@ static void plan_follow(const struct kw_affinity_table *affinity, struct kw_colo
     entry->cooldown_until_ms = now_ms + COOLDOWN_MS;
 }
 
-enum entry_fate { KEEP_ENTRY, DROP_ENTRY };
+/* Returns false if the slot is at home, or has no home. A return can fail, so its entry stays until then. */
+static bool can_return(const struct kw_colocated_slot *entry, const struct kw_map *map) {
+    int home = kw_handover_primary(map, entry->home);
+    if (!entry->has_moved || !are_two_shards(map->owner[entry->slot], home)) return false;
+    return kw_map_owns_slots(map, home); /* otherwise, that shard is about to be removed */
+}
 
-/* A return can fail, so the entry stays until the slot is at home, or has no home. */
-static enum entry_fate plan_return(struct kw_colocated_slot *entry, const struct kw_map *map, uint64_t now_ms,
-                                   struct kw_migration_op *op) {
+static void plan_return(struct kw_colocated_slot *entry, const struct kw_map *map, uint64_t now_ms,
+                        struct kw_migration_op *op) {
     int from = map->owner[entry->slot], to = kw_handover_primary(map, entry->home);
-    if (!entry->has_moved || !are_two_shards(from, to)) return DROP_ENTRY;
-    if (!kw_map_owns_slots(map, to)) return DROP_ENTRY; /* that shard is about to be removed */
-
     bool has_just_failed = entry->is_returning && now_ms < entry->cooldown_until_ms;
-    if (has_just_failed || has_lagging_replica(map, from, to)) return KEEP_ENTRY;
-    if (!add_to_migration(op, map->nodes[from].id, map->nodes[to].id, entry->slot)) return KEEP_ENTRY;
+    if (has_just_failed || has_lagging_replica(map, from, to)) return;
+    if (!add_to_migration(op, map->nodes[from].id, map->nodes[to].id, entry->slot)) return;
 
-    if (op->reason != KW_MIGRATION_TO_COLOCATE) op->reason = KW_MIGRATION_TO_SEPARATE;
+    op->reason = KW_MIGRATION_TO_SEPARATE;
     entry->is_returning = true;
     entry->cooldown_until_ms = now_ms + COOLDOWN_MS;
-    return KEEP_ENTRY;
 }
 
 /* Identifies the home shard by its current primary, because a former one may leave the cluster. */
@@ -159,19 +191,36 @@ static void update_home(struct kw_colocated_slot *entry, const struct kw_map *ma
     if (primary >= 0) memcpy(entry->home, map->nodes[primary].id, sizeof(entry->home));
 }
 
-bool kw_affinity_plan(struct kw_affinity_table *affinity, const struct kw_map *map, uint64_t ttl_ms, uint64_t now_ms,
-                      struct kw_migration_op *op) {
-    KW_ASSERT(op->transfer_count == 0);
+static void expire_entries(struct kw_affinity_table *affinity, const struct kw_map *map, uint64_t ttl_ms,
+                           uint64_t now_ms) {
     if (map->node_count == 0) affinity->count = 0;
     for (unsigned i = affinity->count; i-- > 0;) {
         struct kw_colocated_slot *entry = &affinity->entries[i];
         update_home(entry, map);
-        if (now_ms - entry->reported_ms < ttl_ms) {
-            plan_follow(affinity, entry, map, now_ms, op);
-            continue;
+        if (now_ms - entry->reported_ms >= ttl_ms) {
+            entry->anchor = entry->slot;
+            entry->has_large_anchor = false;
         }
-        enum entry_fate fate = plan_return(entry, map, now_ms, op);
-        if (fate == DROP_ENTRY) *entry = affinity->entries[--affinity->count];
+        if (is_idle(entry) && !can_return(entry, map)) *entry = affinity->entries[--affinity->count];
+    }
+}
+
+bool kw_affinity_plan(struct kw_affinity_table *affinity, const struct kw_map *map, uint64_t ttl_ms, uint64_t now_ms,
+                      struct kw_migration_op *op) {
+    KW_ASSERT(op->transfer_count == 0);
+    expire_entries(affinity, map, ttl_ms, now_ms);
+
+    struct kw_slot_set in_use = {0}; /* an idle slot can be the anchor of a new group */
+    kw_affinity_slots(affinity, &in_use);
+    for (struct kw_colocated_slot *entry = affinity->entries; entry < affinity->entries + affinity->count; entry++) {
+        if (kw_slot_set_has(&in_use, entry->slot)) continue;
+        if (ttl_ms == 0 || lacks_room(affinity, map, map->owner[entry->slot], op->total))
+            plan_return(entry, map, now_ms, op);
+    }
+    if (op->total > 0) return true;
+
+    for (unsigned i = affinity->count; i-- > 0;) {
+        if (!is_idle(&affinity->entries[i])) plan_follow(affinity, &affinity->entries[i], map, now_ms, op);
     }
     return op->total > 0;
 }
@@ -215,6 +264,7 @@ void kw_affinity_decode(struct kw_affinity_table *affinity, struct kw_arg record
 
 void kw_affinity_slots(const struct kw_affinity_table *affinity, struct kw_slot_set *slots) {
     for (unsigned i = 0; i < affinity->count; i++) {
+        if (is_idle(&affinity->entries[i])) continue;
         kw_slot_set_add(slots, affinity->entries[i].slot);
         kw_slot_set_add(slots, affinity->entries[i].anchor);
     }

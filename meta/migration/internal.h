@@ -165,6 +165,7 @@ struct kw_migrator {
     struct kw_mark_sweep *mark_sweep; /* owned */
     struct kw_affinity_table affinity;
     uint64_t affinity_version; /* of the record that `affinity` is based on; 0: none */
+    uint64_t affinity_due_ms;  /* without a new report, `affinity` is not planned again before this */
     unsigned open_tasks;
 };
 

@@ -521,9 +521,11 @@ static void plan_affinity(struct kw_migration *mig) {
     struct kw_arg recorded = kw_meta_state_value(kw_migration_state(mig), KW_META_CLUSTER, KW_AFFINITY_KEY);
     if (mig->migrator->affinity.count == 0 && recorded.len == 0) return;
     kw_task_schedule(&mig->task, AFFINITY_CHECK_MS);
+    if (now_ms < mig->migrator->affinity_due_ms) return; /* every Raft entry causes an evaluation */
     if (now_ms - mig->phase_started_ms < AFFINITY_CHECK_MS) return;
     if (!may_start_automatic(mig)) return;
 
+    mig->migrator->affinity_due_ms = now_ms + AFFINITY_CHECK_MS / 2; /* the timer may fire early */
     bool is_due = kw_affinity_plan(&mig->migrator->affinity, kw_migration_map(mig), ttl_ms, now_ms, &op);
     if (is_due && !kw_migrator_find_hold(mig->hold, kw_migration_map(mig), op.transfers)) {
         kw_log(KW_LOG_NOTICE, "migration: Colocating slots that are often used together, or separating those that no "

@@ -321,6 +321,7 @@ void kw_migrator_report_coaccess(struct kw_migrator *migrator, unsigned slot, un
     struct kw_migration *mig = migrator->sources;
     if (!mig->is_leader || mig->options.settings->affinity_ttl_s == 0) return;
     kw_affinity_record(&migrator->affinity, kw_migration_map(mig), slot, anchor, kw_clock_ms());
+    migrator->affinity_due_ms = 0;
     kw_task_schedule(&mig->task, COACCESS_MS); /* wait for related reports, which arrive together */
 }
 

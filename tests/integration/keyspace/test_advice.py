@@ -151,7 +151,7 @@ class SlotMoves(AdviceTest):
         former = self.meta.leader()
         former.kill()
         with self.meta.wait_leader(other_than=former).client() as leader:
-            leader.config_set("move-together-for", 1)
+            leader.config_set("move-together-for", 0)
         wait_until(lambda: self.owners(*keys) == homes, LEARN_S, "the counter to return")
         self.assertEqual(self.c.ok("LLEN", keys[0]), self.c.ok("LLEN", keys[1]) + 4000)
         former.start()

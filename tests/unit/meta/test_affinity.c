@@ -44,10 +44,10 @@ static void cluster_free(struct cluster *cluster) {
 }
 
 /* Runs all migrations that are due. Returns the number of slots that they move. */
-static unsigned migrate(struct cluster *cluster, uint64_t now_ms) {
+static unsigned migrate_with(struct cluster *cluster, uint64_t ttl_ms, uint64_t now_ms) {
     unsigned moved = 0;
     struct kw_migration_op op = {0};
-    while (kw_affinity_plan(&cluster->affinity, &cluster->map, TTL_MS, now_ms, &op)) {
+    while (kw_affinity_plan(&cluster->affinity, &cluster->map, ttl_ms, now_ms, &op)) {
         int target = kw_map_find(&cluster->map, op.transfers[0].to);
         for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
             if (!kw_slot_set_has(&op.transfers[0].slots, slot)) continue;
@@ -63,6 +63,14 @@ static unsigned migrate(struct cluster *cluster, uint64_t now_ms) {
     return moved;
 }
 
+static unsigned migrate(struct cluster *cluster, uint64_t now_ms) {
+    return migrate_with(cluster, TTL_MS, now_ms);
+}
+
+static unsigned turn_off(struct cluster *cluster, uint64_t now_ms) {
+    return migrate_with(cluster, 0, now_ms);
+}
+
 static const unsigned sizes[] = {3, 164, 500, 1000};
 
 static void test_slot_follows_its_anchor_and_returns(void **state KW_UNUSED) {
@@ -72,7 +80,8 @@ static void test_slot_follows_its_anchor_and_returns(void **state KW_UNUSED) {
         kw_affinity_record(&cluster->affinity, &cluster->map, slot, 0, 0);
         assert_int_equal(migrate(cluster, 0), 1);
         assert_int_equal(cluster->map.owner[slot], 0);
-        assert_int_equal(migrate(cluster, TTL_MS), 1);
+        assert_int_equal(migrate(cluster, TTL_MS), 0);
+        assert_int_equal(turn_off(cluster, TTL_MS), 1);
         assert_int_equal(cluster->map.owner[slot], 2);
         cluster_free(cluster);
     }
@@ -95,7 +104,7 @@ static void test_small_shard_keeps_a_slot(void **state KW_UNUSED) {
     for (unsigned slot = first; slot < first + count; slot++)
         kw_affinity_record(&cluster->affinity, &cluster->map, slot, 0, 0);
     assert_int_equal(migrate(cluster, 0), count - 1);
-    assert_int_equal(migrate(cluster, TTL_MS), count - 1);
+    assert_int_equal(turn_off(cluster, TTL_MS), count - 1);
     cluster_free(cluster);
 }
 
@@ -125,7 +134,7 @@ static void test_small_slots_follow_a_large_one_and_a_new_leader_returns_them(vo
         change_leader(cluster, 0);
         report_three(cluster, TTL_MS - 1);
         assert_int_equal(migrate(cluster, TTL_MS), 0);
-        assert_int_equal(migrate(cluster, 2ULL * TTL_MS), 2);
+        assert_int_equal(turn_off(cluster, 2ULL * TTL_MS), 2);
         for (unsigned i = 0; i < 3; i++) assert_int_equal(cluster->map.owner[slots[i]], i);
         assert_int_equal(cluster->affinity.count, 0);
         cluster_free(cluster);
@@ -150,18 +159,51 @@ static void test_failed_return_is_repeated_unless_the_slot_has_grown(void **stat
     struct kw_migration_op op = {0};
     report_three(cluster, 0);
     assert_int_equal(migrate(cluster, 0), 2);
-    while (kw_affinity_plan(&cluster->affinity, &cluster->map, TTL_MS, TTL_MS, &op)) kw_migration_op_deinit(&op);
+    while (kw_affinity_plan(&cluster->affinity, &cluster->map, 0, TTL_MS, &op)) kw_migration_op_deinit(&op);
     kw_slot_set_add(&cluster->large, HIGH);
-    assert_int_equal(migrate(cluster, 2ULL * TTL_MS), 1);
+    assert_int_equal(turn_off(cluster, 2ULL * TTL_MS), 1);
     assert_int_equal(cluster->map.owner[MIDDLE], 1);
     assert_int_equal(cluster->affinity.count, 0);
     cluster_free(cluster);
+}
+
+static void test_idle_slot_returns_only_to_make_room(void **state KW_UNUSED) {
+    struct cluster *cluster = cluster_new(3);
+    for (unsigned i = 0; i < KW_AFFINITY_GUESTS_MAX; i++)
+        kw_affinity_record(&cluster->affinity, &cluster->map, MIDDLE + i, LOW, 0);
+    assert_int_equal(migrate(cluster, 0), KW_AFFINITY_GUESTS_MAX);
+    assert_int_equal(migrate(cluster, TTL_MS), 0);
+    change_leader(cluster, TTL_MS);
+    kw_affinity_record(&cluster->affinity, &cluster->map, HIGH, LOW, TTL_MS);
+    assert_int_equal(migrate(cluster, TTL_MS), 2);
+    assert_int_equal(cluster->map.owner[HIGH], 0);
+    assert_int_equal(cluster->affinity.count, KW_AFFINITY_GUESTS_MAX);
+    cluster_free(cluster);
+}
+
+static void test_idle_slot_joins_another_group_and_keeps_its_home(void **state KW_UNUSED) {
+    static const unsigned reports[][2] = {{MIDDLE, HIGH}, {HIGH, MIDDLE}};
+    for (size_t i = 0; i < KW_ARRAY_LEN(reports); i++) {
+        struct cluster *cluster = cluster_new(3);
+        kw_slot_set_add(&cluster->large, HIGH);
+        kw_affinity_record(&cluster->affinity, &cluster->map, MIDDLE, LOW, 0);
+        assert_int_equal(migrate(cluster, 0), 1);
+        assert_int_equal(migrate(cluster, TTL_MS), 0);
+        kw_affinity_record(&cluster->affinity, &cluster->map, reports[i][0], reports[i][1], TTL_MS);
+        assert_int_equal(migrate(cluster, TTL_MS), 1);
+        assert_int_equal(cluster->map.owner[MIDDLE], 2);
+        assert_int_equal(turn_off(cluster, TTL_MS), 1);
+        assert_int_equal(cluster->map.owner[MIDDLE], 1);
+        cluster_free(cluster);
+    }
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_slot_follows_its_anchor_and_returns),
         cmocka_unit_test(test_shard_takes_the_same_number_of_slots_at_any_size),
+        cmocka_unit_test(test_idle_slot_returns_only_to_make_room),
+        cmocka_unit_test(test_idle_slot_joins_another_group_and_keeps_its_home),
         cmocka_unit_test(test_small_shard_keeps_a_slot),
         cmocka_unit_test(test_small_slots_follow_a_large_one_and_a_new_leader_returns_them),
         cmocka_unit_test(test_small_slot_does_not_oscillate_between_large_ones),
