@@ -154,7 +154,7 @@ static bool node_equal(const struct kw_topo_node *a, const struct kw_topo_node *
 
 bool kw_topology_equal(const struct kw_topology *a, const struct kw_topology *b) {
     if (a == b) return true;
-    if (a->node_count != b->node_count || a->cluster_epoch != b->cluster_epoch ||
+    if (a->node_count != b->node_count || a->cluster_epoch != b->cluster_epoch || a->omits_shard != b->omits_shard ||
         a->failover_disabled != b->failover_disabled || strcmp(a->server_name, b->server_name) != 0 ||
         strcmp(a->server_version, b->server_version) != 0 ||
         memcmp(&a->profile, &b->profile, sizeof(a->profile)) != 0 ||

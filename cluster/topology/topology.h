@@ -67,17 +67,18 @@ struct kw_topology {
     uint64_t version;       /* incremented for each published topology */
     uint64_t cluster_epoch; /* highest configuration epoch seen */
     unsigned node_count;
-    unsigned primary_count;                  /* number of shards: primaries that own at least one slot */
-    unsigned owned_slots;                    /* slots that have an owner */
-    bool failover_disabled;                  /* a primary has cluster-replica-no-failover, as when attached */
-    char server_name[16];                    /* "redis" or "valkey"; "" if unknown */
-    char server_version[32];                 /* lowest version among the nodes; "" if unknown */
-    struct kw_server_profile profile;        /* from a node with that version */
-    struct kw_topo_node *nodes;              /* owned; sorted by ID */
-    uint16_t *replicas;                      /* owned; node indexes, grouped by primary */
-    int16_t owner[KW_SLOT_COUNT];            /* node index of the primary, or -1 */
-    uint32_t layout_hash;                    /* hash of the slot ranges; unchanged by a failover */
-    uint32_t order_hash;                     /* hash of the shard order by lowest slot; likewise */
+    unsigned primary_count;           /* number of shards: primaries that own at least one slot */
+    unsigned owned_slots;             /* slots that have an owner */
+    bool omits_shard;                 /* no node knows the address of a primary, so its slots have no owner here */
+    bool failover_disabled;           /* a primary has cluster-replica-no-failover, as when attached */
+    char server_name[16];             /* "redis" or "valkey"; "" if unknown */
+    char server_version[32];          /* lowest version among the nodes; "" if unknown */
+    struct kw_server_profile profile; /* from a node with that version */
+    struct kw_topo_node *nodes;       /* owned; sorted by ID */
+    uint16_t *replicas;               /* owned; node indexes, grouped by primary */
+    int16_t owner[KW_SLOT_COUNT];     /* node index of the primary, or -1 */
+    uint32_t layout_hash;             /* hash of the slot ranges; unchanged by a failover */
+    uint32_t order_hash;              /* hash of the shard order by lowest slot; likewise */
     uint64_t open_slots[KW_SLOT_COUNT / 64]; /* bitmap of slots that are migrating or importing */
     _Atomic unsigned refs;                   /* used only by ref and unref; must be the last member */
 };

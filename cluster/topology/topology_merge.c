@@ -455,6 +455,7 @@ static void build_links(struct merge *m, struct kw_topology *topo) {
     for (unsigned i = 0; i < m->node_count; i++) {
         const struct merge_node *node = &m->nodes[i];
         if (node->out >= 0) topo->nodes[node->out].primary_index = primary_of(m, topo, node);
+        if (node->out < 0 && node->owns) topo->omits_shard = true;
     }
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (m->owner[slot] != NONE) topo->owner[slot] = (int16_t)m->nodes[m->owner[slot]].out;

@@ -178,6 +178,10 @@ static bool merge_scan(struct kw_worker *worker, struct kw_request *parent) {
         kw_request_reply_error(worker, parent, "ERR Unexpected reply from a node to SCAN");
         return true;
     }
+    if (worker->topology && worker->topology->omits_shard) {
+        kw_request_reply_error(worker, parent, "CLUSTERDOWN " KW_MISSED_SHARD);
+        return true;
+    }
     const struct kw_topo_node *primary = nth_primary(worker, scan->cursor.shard, &more);
     /* The cursor's shard no longer exists, so the round is over. A node was queried only to validate the options. */
     if (!primary) {

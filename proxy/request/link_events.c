@@ -21,6 +21,7 @@
 #include "proxy/request/blocking.h"
 #include "proxy/request/blocking_order.h"
 #include "proxy/request/durable.h"
+#include "proxy/request/fan_out.h"
 #include "proxy/request/lock_retry.h"
 #include "proxy/request/order.h"
 #include "proxy/request/private_link.h"
@@ -205,12 +206,17 @@ static KW_INLINE void forward_piece(struct kw_link *link, struct kw_request *req
     kw_pipeline_wake(pipeline);
 }
 
-/* Returns true if a part of a broadcast was meant for a primary whose address another node has taken over. */
-static bool missed_its_shard(struct kw_link *link, const struct kw_request *req) {
+static bool needs_every_shard(const struct kw_request *req) {
+    if (!(req->flags & KW_REQF_RUN) || !(req->flags & KW_REQF_SHARD)) return false;
+    return req->parent && !req->parent->group->tolerant;
+}
+
+/* Returns true if a broadcast has missed a primary whose address another node has taken over. */
+static bool missed_a_shard(struct kw_link *link, const struct kw_request *req) {
     const struct kw_topology *topology = link->worker->topology;
-    if (!(req->flags & KW_REQF_RUN) || !(req->flags & KW_REQF_SHARD) || !req->parent || req->parent->group->tolerant)
-        return false;
-    for (unsigned i = 0; topology && req->reply_type != '-' && i < topology->node_count; i++) {
+    if (!needs_every_shard(req) || !topology || req->reply_type == '-') return false;
+    if (topology->omits_shard) return true;
+    for (unsigned i = 0; i < topology->node_count; i++) {
         const struct kw_topo_node *node = &topology->nodes[i];
         if (node->slot_count > 0 && strcmp(node->addr, link->node->addr) == 0 && !kw_link_reaches(link, node->id))
             return true;
@@ -220,11 +226,9 @@ static bool missed_its_shard(struct kw_link *link, const struct kw_request *req)
 
 /* Rewrites a reply that was buffered completely. Returns false if the request has left the link. */
 static KW_NOINLINE bool rewrite_reply(struct kw_link *link, struct kw_request *req) {
-    if (missed_its_shard(link, req)) {
-        kw_request_reply_error(
-            link->worker, kw_link_pop(link),
-            "%s The command missed a shard, because another node now has its primary's address %s. Try again.",
-            req->cmd->flags & KW_CMD_WRITE ? "INDOUBT" : "CLUSTERDOWN", link->node->addr);
+    if (missed_a_shard(link, req)) {
+        kw_request_reply_error(link->worker, kw_link_pop(link), "%s " KW_MISSED_SHARD,
+                               req->cmd->flags & KW_CMD_WRITE ? "INDOUBT" : "CLUSTERDOWN");
         finish_failed(link, req);
         return false;
     }

@@ -220,6 +220,23 @@ class TestSwappedPrimaries(unittest.TestCase):
         wait_until(lambda: self.c("DBSIZE") == 3, 60, "all shards to serve")
         self.assertEqual(sorted(self.c.ok("KEYS", "*")), sorted(self.keys))
 
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_no_shard_is_skipped_without_the_service(self):
+        """The other nodes erase the address of the first primary when they find the second one there."""
+        self.meta.leader().keyway("DETACH")
+        self.meta.leader().kill()
+        _, b = self.stop_and_swap()
+        b.start()
+        survivor = self.cluster.nodes[2]
+        for node in (b, survivor):
+            wait_until(lambda node=node: b"noaddr" in node("CLUSTER", "NODES"), 60, "the address to be erased")
+        proxy = harness.Proxy(directives={"cluster-nodes": [b.addr, survivor.addr]})
+        self.addCleanup(proxy.stop)
+        with proxy.client() as c:
+            for command in (("DBSIZE",), ("KEYS", "*"), ("RANDOMKEY",), ("SCAN", 0)):
+                wait_until(lambda command=command: "missed a shard" in str(c(*command)), 20, "%s to fail" % command[0])
+
     def test_migration_follows_its_nodes(self):
         source, target = self.cluster.nodes[0], self.cluster.nodes[2]
         leader = self.meta.leader()
