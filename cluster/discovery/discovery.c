@@ -306,6 +306,24 @@ static bool is_following(const struct kw_discovery *d) {
     return true;
 }
 
+/*
+ * The nodes reply at different times. During a handover, the target's earlier view and the source's later one each give
+ * the slots to the other node. A loss of slots is therefore logged only if it lasts.
+ */
+static void log_owners(struct kw_discovery *d) {
+    enum { UNOWNED_GRACE_MS = 2000 };
+    if (d->logged == d->current) return;
+
+    bool has_lost_slots = d->logged && d->current->owned_slots < d->logged->owned_slots;
+    if (has_lost_slots && !d->unowned_ms) d->unowned_ms = kw_clock_ms();
+    if (has_lost_slots && kw_clock_ms() - d->unowned_ms < UNOWNED_GRACE_MS) return;
+
+    if (d->logged) kw_topology_log_moves(d->logged, d->current);
+    kw_topology_unref(d->logged);
+    d->logged = kw_topology_ref(d->current);
+    d->unowned_ms = 0;
+}
+
 static void on_round(uv_timer_t *timer) {
     struct kw_discovery *d = timer->data;
     uint64_t now = kw_clock_ms();
@@ -313,6 +331,7 @@ static void on_round(uv_timer_t *timer) {
     bool checks = now - d->checked_ms + SOON_MS / 2 >= d->opts.refresh_ms; /* the timer may fire early */
     bool full = d->soon || checks; /* a new primary announces itself to all nodes, so one can report a failover */
 
+    log_owners(d);
     d->round++;
     d->round_began_ms = now;
     d->soon = false;
@@ -420,6 +439,7 @@ static void publish(struct kw_discovery *d, struct kw_topology *topo) {
     topo->version = old ? old->version + 1 : 1;
     d->current = topo;
     kw_topology_log_change(old, topo);
+    log_owners(d);
     kw_topology_unref(old);
     if (d->opts.on_topology) d->opts.on_topology(d->opts.ctx, topo);
 }
@@ -603,6 +623,7 @@ static void on_timer_closed(uv_handle_t *handle) {
     void (*closed)(void *ctx) = d->closed;
     void *ctx = d->closed_ctx;
     kw_topology_unref(d->current);
+    kw_topology_unref(d->logged);
     kw_topology_view_free(d->hint);
     kw_free((void *)d->auth.user);
     kw_free((void *)d->auth.password);

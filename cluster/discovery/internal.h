@@ -63,6 +63,8 @@ struct kw_discovery {
     uv_timer_t round_timer;               /* starts the next round */
     uv_timer_t merge_timer;               /* starts the next merge when something has changed */
     struct kw_topology *current;          /* owned reference */
+    struct kw_topology *logged;           /* owned reference; the log describes the owners in this topology */
+    uint64_t unowned_ms;                  /* since when `current` has had fewer slots with an owner; or 0 */
     struct kw_topology_view *hint;        /* owned; may be NULL */
     struct kw_discovery_locator *locator; /* owned; NULL without `names` */
     char fenced[KW_TOPO_ID_LEN + 1];      /* ID of the fenced node, or "" */

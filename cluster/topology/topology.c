@@ -237,7 +237,7 @@ static void log_move(const struct kw_topology *old, const struct kw_topology *fr
 }
 
 /* Groups the changed slots by their old and new owner. */
-static void log_moves(const struct kw_topology *old, const struct kw_topology *fresh) {
+void kw_topology_log_moves(const struct kw_topology *old, const struct kw_topology *fresh) {
     struct move moves[MAX_LINES];
     unsigned count = 0;
     bool has_more = false;
@@ -290,7 +290,5 @@ void kw_topology_log_change(const struct kw_topology *old, const struct kw_topol
     kw_log(unchanged ? KW_LOG_VERBOSE : KW_LOG_NOTICE, "Topology version %llu: %u shard%s, %u node%s, %u slot%s.",
            (unsigned long long)fresh->version, fresh->primary_count, plural(fresh->primary_count), fresh->node_count,
            plural(fresh->node_count), fresh->owned_slots, plural(fresh->owned_slots));
-    if (!old) return;
-    log_moves(old, fresh);
-    log_nodes(old, fresh);
+    if (old) log_nodes(old, fresh);
 }

@@ -126,8 +126,10 @@ bool kw_topology_equal(const struct kw_topology *a, const struct kw_topology *b)
 /* Returns true if any slot is unassigned, or its owner is failed, fenced or unreachable. */
 bool kw_topology_is_degraded(const struct kw_topology *topo);
 
-/* Logs the differences between two published topologies. `old` may be NULL. */
+/* Logs the differences between two published topologies, except for the slots' owners. `old` may be NULL. */
 void kw_topology_log_change(const struct kw_topology *old, const struct kw_topology *fresh);
+/* Logs the slots whose owner differs. */
+void kw_topology_log_moves(const struct kw_topology *old, const struct kw_topology *fresh);
 
 /* One node's view of the cluster: a parsed `CLUSTER NODES` reply. */
 struct kw_topology_view;

@@ -463,3 +463,16 @@ class HostnameRedirects(harness.ProxyTest):
         self.assertEqual(c("SET", b"{half}new", "n"), b"OK")
         move.move_all().finish()
         self.assertEqual(c.pipeline([("GET", k) for k in keys]), keys)
+
+
+class UnownedSlot(harness.ProxyTest):
+    DIRECTIVES = {"topology-refresh": 100}
+
+    @pytest.mark.timing
+    def test_only_a_lasting_loss_is_a_warning(self):
+        owner = self.cluster.owner(0)
+        owner("CLUSTER", "DELSLOTS", 0)
+        self.addCleanup(owner, "CLUSTER", "ADDSLOTS", 0)
+        harness.wait_until(lambda: "16383 slots" in self.proxy.log(), 30, "the proxy to notice")
+        self.assertNotIn("No node serves", self.proxy.log())
+        harness.wait_until(lambda: "No node serves 1 slot" in self.proxy.log(), 30, "the warning")
