@@ -67,6 +67,7 @@ static void on_loop(rm_context *context, bool after_sleep) {
 static void forget_copies(void) {
     kw_family_move_reset();
     kw_followed_keys_stop();
+    kw_slot_copies_forget();
     kw_transfer_forget(KW_TEXT(""));
 }
 

@@ -15,6 +15,7 @@
 #include "base/database_tags.h"
 #include "module/lease/fence.h"
 #include "module/lib/reply.h"
+#include "module/mover/slot_copies.h"
 #include "module/server/atomic_migration.h"
 #include "module/server/call.h"
 #include "module/server/context.h"
@@ -83,5 +84,6 @@ void kw_used_databases_tick(void) {
 void kw_used_databases_print_info(rm_info_context *info, long long hidden_keys) {
     if (kw_fence_is_rejecting || rm.InfoAddSection(info, "databases") != RM_OK) return;
     if (hidden_keys >= 0) rm.InfoAddFieldLongLong(info, "hidden_keys", hidden_keys);
+    kw_slot_copies_print_info(info);
     rm.InfoAddFieldLongLong(info, "used_databases", used | searchable());
 }

@@ -216,6 +216,7 @@ bool kw_keyspace_database_try_run(const struct kw_call *call) {
         return true;
     }
     bool counts_all_keys = kw_server_limits(session->worker->server)->databases <= 1 && !session->pipeline.ns;
+    if (session->worker->server->migration_id) counts_all_keys = false; /* its target may have hidden copies */
     if (strcmp(cmd->name, "dbsize") != 0 || counts_all_keys) return false;
     struct kw_broadcast_options options = {.merge = kw_fan_out_merge_for(cmd, KW_SERVE_SHARDS), .needs_run_id = true};
     struct kw_str frame = {0};

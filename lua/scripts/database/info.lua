@@ -6,12 +6,13 @@
 local node = node_keys()
 local text = redis.call('INFO', 'keyway_databases', ARGV[3] or 'default', unpack(ARGV, 4))
 if node.skip_unused(text) then
-  local hidden = tonumber(string.match(text, '\nkeyway_hidden_keys:(%d+)'))
+  local hidden = node.count_hidden()
   local first, last = string.find(text, '\r\n# keyway_databases\r\n', 1, true)
   last = string.find(text, 'keyway_used_databases', last, true)
   text = string.sub(text, 1, first - 1) .. string.sub(text, string.find(text, '\n', last, true) + 1)
-  if hidden then
+  if hidden > 0 then
     text = string.gsub(text, '\ndb0:keys=(%d+),expires=(%d+)', function(keys, expires)
+      hidden = math.min(hidden, tonumber(keys))
       return string.format('\ndb0:keys=%d,expires=%d', keys - hidden, expires * (1 - hidden / keys))
     end)
   end

@@ -14,13 +14,26 @@ local function node_keys()
   local keys = { prefixes = prefixes }
   local used -- bit n is clear if database n has no keys in its slot; nil if that is unknown
   local hidden -- the number of keys that a change of the key families hides, or nil if there is no change
+  local copies = {} -- by slot, the number of hidden copies that a migration has made
 
   -- Takes a reply to INFO keyway_databases, in which the module tells which databases need no counting. Returns true if
   -- it does.
   function keys.skip_unused(info)
     used = type(info) == 'string' and tonumber(string.match(info, '\nkeyway_used_databases:(%d+)')) or nil
     hidden = used and tonumber(string.match(info, '\nkeyway_hidden_keys:(%d+)'))
+    for slot, count in string.gmatch(used and info or '', '\nkeyway_copies_in_slot_(%d+):(%d+)') do
+      copies[slot] = tonumber(count)
+    end
     return used ~= nil
+  end
+
+  -- Returns the number of keys that belong to no database, according to that reply.
+  function keys.count_hidden()
+    local count = hidden or 0
+    for _, in_slot in pairs(copies) do
+      count = count + in_slot
+    end
+    return count
   end
 
   -- Asks the module for the same. Returns the number of all keys on this node, or nil if it has not responded.
@@ -94,7 +107,8 @@ local function node_keys()
   function keys.size_of(database)
     if not keys.is_distributed(database) then
       local slot_size = may_use_slot(database) and slot_size_of(database) or 0
-      return slot_size > 0 and slot_keys(prefixes[database], slots[database], slot_size).count() or 0
+      local slot = slots[database]
+      return slot_size > 0 and slot_keys(prefixes[database], slot, slot_size).count(copies[slot]) or 0
     end
     distributed_sizes = distributed_sizes or count_distributed()
     return math.floor((distributed_sizes[database] or 0) + 0.5)
@@ -113,7 +127,7 @@ local function node_keys()
     if selected > 0 then
       return keys.size_of(selected)
     end
-    return math.max((node_size or redis.call('DBSIZE')) - size_of_numbered() - (hidden or 0), 0)
+    return math.max((node_size or redis.call('DBSIZE')) - size_of_numbered() - keys.count_hidden(), 0)
   end
 
   -- Returns true if database 0 is selected, and no other is known to have a key on this node.

@@ -23,9 +23,13 @@ local function slot_keys(prefix, slot, slot_size)
     return names
   end
 
-  -- The count for a large database is that of its slot, so that it takes constant time.
-  function keys.count()
-    return slot and slot_size > MAX_LISTED and slot_size or #keys.list(ALL)
+  -- The count for a large database is that of its slot, so that it takes constant time. `copies` is the number of a
+  -- migration's hidden copies in the slot, or nil.
+  function keys.count(copies)
+    if slot and slot_size > MAX_LISTED then
+      return math.max(slot_size - (copies or 0), 0)
+    end
+    return #keys.list(ALL)
   end
 
   -- A slot has no cursor. Every page starts at its first key, so the caller must delete a page to get the next one.

@@ -110,6 +110,22 @@ class Interruptions(Base):
         wait_until(lambda: self.target("DBSIZE") > KEYS * 0.6, 60, "the copies")
         self.service("CONFIG", "SET", "move-share", 1)
 
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_the_copies_are_not_counted(self):
+        def counts():
+            return self.c("DBSIZE"), self.proxy.info("keyspace")["db0"].split(",")[0]
+
+        expected = counts()
+        with reserved(self.source):  # so that no key moves between the replies of the two shards
+            self.start()
+            wait_until(lambda: self.target("DBSIZE") > KEYS * 0.6, 60, "the copies")
+            dbsize, keys = counts()
+            self.assertAlmostEqual(dbsize, expected[0], delta=2)  # each shard may have a backup key
+            self.assertAlmostEqual(int(keys.removeprefix("keys=")), expected[0], delta=2)
+        self.finish(lambda: time.sleep(0.01))
+        self.assertEqual(counts(), expected)
+
     def change_all(self):
         self.both(*(change(i, "new") if i % 7 else ("DEL", name(i)) for i in range(KEYS)))
 
