@@ -14,6 +14,9 @@
  */
 #include "module/families.h"
 
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "module/lib/assert.h"
@@ -26,12 +29,13 @@
 #include "module/server/context.h"
 #include "module/server/node_table.h"
 #include "module/server/pause.h"
-#include "module/server/settings.h"
+#include "module/server/reset_file.h"
 #include "module/txn/lock_index.h"
 #include "module/txn/step_server.h"
 
 #define LIBRARY      "keyway_families"
 #define LIBRARY_CODE "#!lua name=" LIBRARY "\nredis.register_function('" LIBRARY "', function() end)\n-- "
+#define RESET_FIELD  " reset=" /* follows the state if its author has been reset; see predates_reset() */
 
 enum { INLINE_BUFFER = 512, PHASES = KW_MOVE_DISCARDING + 1 };
 enum { SERIAL, STEP, PHASE, FROM, TO, LINES, RECORD, AUTHOR, STATE_FIELDS }; /* the author is the primary's node ID */
@@ -345,6 +349,11 @@ static bool store(rm_context *context) {
     kw_builder_text(&code, KW_TEXT(LIBRARY_CODE));
     for (const char *at = fields.data; at < fields.data + fields.len; at++)
         kw_builder_append(&code, (char[]){(char)('a' + ((unsigned char)*at >> 4)), (char)('a' + (*at & 15))}, 2);
+    uint64_t reset = kw_reset_file_read();
+    if (reset) {
+        char text[sizeof(RESET_FIELD "18446744073709551615")];
+        kw_builder_append(&code, text, (size_t)snprintf(text, sizeof(text), RESET_FIELD "%" PRIu64, reset));
+    }
     bool stored = kw_server_call_succeeded(
         rm.Call(context, "FUNCTION", "E!ccb", "LOAD", "REPLACE", code.data, code.len), "store the key families");
     stored_serial = stored ? state.serial : 0;
@@ -377,33 +386,31 @@ static bool is_in_no_cluster(void) {
  */
 void kw_module_families_check_reset(void) {
     if (!kw_module_families_may_be_reset || !state.serial || !is_in_no_cluster()) return;
+    kw_reset_file_write();
     is_library_foreign = stored_serial != 0;
     kw_module_families_phase = KW_MOVE_SETTLED;
     kw_module_families_exist = false;
     state.serial = stored_serial = state.fields[SERIAL].len = 0;
 }
 
-/*
- * Otherwise, a restart would bring the families back. A replica's libraries are replaced by those of its primary.
- *
- * The server has saved the reset already, so a crash must not lose the deletion. Call this before a sleep: the server
- * then writes its AOF and replies, and the setting is restored before it reads more commands.
- */
+/* Otherwise, a new replica would copy the families. A replica's libraries are replaced by those of its primary. */
 static void delete_foreign_library(void) {
     if (!is_library_foreign || rm.AvoidReplicaTraffic()) return;
     is_library_foreign = false;
     if (kw_context_is_replica()) return;
     (void)kw_server_call_succeeded(rm.Call(kw_context, "FUNCTION", "E!cc", "DELETE", LIBRARY),
                                    "delete the key families of the former cluster");
-    kw_server_settings_prevent_aof_delay(true);
 }
 
-/* Returns the fields that store() has written, or none if the library is missing. */
-static struct kw_text_list read_library(struct kw_arena *arena) {
+/* Returns the fields that store() has written, or none if the library is missing. Sets `reset` if it has one. */
+static struct kw_text_list read_library(struct kw_arena *arena, uint64_t *reset) {
     struct kw_text list =
         kw_server_call_copy(arena, rm.Call(kw_context, "FUNCTION", "cccc", "LIST", "LIBRARYNAME", LIBRARY, "WITHCODE"));
     const char *code = memmem(list.data, list.len, LIBRARY_CODE, strlen(LIBRARY_CODE));
     if (!code) return (struct kw_text_list){0};
+
+    const char *reset_field = strstr(code, RESET_FIELD);
+    if (reset_field) *reset = strtoull(reset_field + strlen(RESET_FIELD), NULL, 10);
 
     struct kw_builder decoded = {.arena = arena};
     for (const char *at = code + strlen(LIBRARY_CODE); at[0] >= 'a' && at[1] >= 'a'; at += 2)
@@ -412,11 +419,22 @@ static struct kw_text_list read_library(struct kw_arena *arena) {
 }
 
 /*
+ * A power failure can undo the deletion of the library, and so can an older RDB file. A reset makes the node forget all
+ * other authors, but after a soft one, it would still accept its own library.
+ */
+static bool predates_reset(struct kw_text author, uint64_t reset) {
+    if (!kw_text_is(author, kw_node_table_own_id())) return false;
+    uint64_t last_reset = kw_reset_file_read();
+    return last_reset && reset != last_reset;
+}
+
+/*
  * Applies the library's state if it is new, and returns its serial. Returns 0 if the library is missing or unusable.
  * The state in memory then stays in force, and the leader stores it again.
  */
 static uint64_t load_library(struct kw_arena *arena) {
-    struct kw_text_list fields = read_library(arena);
+    uint64_t reset = 0;
+    struct kw_text_list fields = read_library(arena, &reset);
     if (fields.count != STATE_FIELDS) return 0;
 
     if (kw_text_equals(fields.items[SERIAL], state.fields[SERIAL])) {
@@ -427,7 +445,8 @@ static uint64_t load_library(struct kw_arena *arena) {
     }
 
     if (!is_of_this_cluster(arena, fields)) return 0;
-    return apply(fields.items);
+    is_library_foreign = predates_reset(fields.items[AUTHOR], reset);
+    return is_library_foreign ? 0 : apply(fields.items);
 }
 
 void kw_module_families_reload(void) {
@@ -444,8 +463,6 @@ void kw_module_families_reload(void) {
 }
 
 void kw_module_families_on_loop(bool after_sleep) {
-    kw_server_settings_prevent_aof_delay(false);
-
     bool has_pending_reset = kw_module_families_may_be_reset || is_library_foreign;
     if (has_pending_reset && !kw_context_is_busy()) {
         kw_module_families_check_reset();

@@ -48,16 +48,6 @@ bool kw_server_settings_prevent_yield(bool on) {
     return is_set;
 }
 
-/* 'always' would write immediately too, but makes the server exit if its disk is full. */
-void kw_server_settings_prevent_aof_delay(bool on) {
-    static bool is_suspended;
-    char value[KW_SETTING_SIZE];
-    if (on == is_suspended) return;
-    if (on && !kw_text_is(kw_server_settings_get("appendfsync", value), "everysec")) return;
-    rm_reply *reply = rm.Call(kw_context, "CONFIG", "ccc", "SET", "appendfsync", on ? "no" : "everysec");
-    if (kw_server_call_succeeded(reply, "set 'appendfsync'")) is_suspended = on;
-}
-
 /* Returns the last value of 'appendonly' in the files that match `pattern` and those they include, or else `value`. */
 static int read_appendonly(const char *pattern, int value, int depth) {
     glob_t paths;

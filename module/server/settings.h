@@ -11,8 +11,6 @@ struct kw_text kw_server_settings_get(const char *name, char value[KW_SETTING_SI
 void kw_server_settings_prevent_elections(void);
 /* Raises 'busy-reply-threshold', so that the running script cannot yield, or restores it. Returns false on failure. */
 bool kw_server_settings_prevent_yield(bool on);
-/* Suspends 'appendfsync everysec', which postpones AOF writes during an fsync, or restores it. Logs a failure. */
-void kw_server_settings_prevent_aof_delay(bool on);
 /* Returns the last value of 'appendonly' in a configuration file and those that it includes, or KW_SETTING_UNSET. */
 int kw_server_settings_saved_appendonly(const char *path);
 /* Returns true if the default user is disabled, and lacks permissions for some commands or keys. */

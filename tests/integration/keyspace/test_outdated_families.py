@@ -2,6 +2,7 @@
 
 import contextlib
 import pathlib
+import shutil
 import signal
 import unittest
 from unittest import mock
@@ -456,6 +457,27 @@ class ReusedNode(MovesTest):
         self.assertEqual(node("CONFIG", "GET", "appendfsync")[1], b"everysec")
         node.restart()
         self.assertIsNone(node("KW.FAMILIES", 0))
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_restart_from_older_files_does_not_bring_them_back(self):
+        node = self.former_member(("PING",))
+        files, older = pathlib.Path(node.dir, "appendonlydir"), pathlib.Path(node.dir, "older")
+        node.kill(signal.SIGTERM)
+        shutil.copytree(files, older)
+        node.start()
+        node("CLUSTER", "RESET", "SOFT")
+        node("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+        node.kill()
+        shutil.copytree(older, files, dirs_exist_ok=True)
+        node.start()
+        self.assertIsNone(node("KW.FAMILIES", 0))
+        wait_until(lambda: not node("FUNCTION", "LIST"), 30, "the library to be deleted")
+
+        node("KW.MOVE", "SET", 7, 1, "settled", "", bytes([0, 3, 1, 5]) + b"new:", "new {new}:*", "")
+        node.kill(signal.SIGTERM)
+        node.start()
+        self.assertEqual(node("KW.FAMILIES", 0)[0], 7)
 
     def test_a_failed_reset_and_a_restart_keep_them(self):
         node = self.former_member(("SET", "key", 1), ("CLUSTER", "RESET"), ("PING",))
