@@ -29,6 +29,7 @@
 #include "proxy/request/fan_out.h"
 #include "proxy/request/reply_names.h"
 #include "proxy/request/reply_queue.h"
+#include "proxy/request/routing_table.h"
 #include "proxy/request/send.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/session.h"
@@ -92,12 +93,10 @@ void kw_dispatch_send(struct kw_session *session, struct kw_request *req, const 
 static void prepare_script_call(const struct kw_call *call, struct kw_request *req) {
     const struct kw_worker *worker = call->session->worker;
     req->script = kw_script_retain(call->script);
-    bool migrating =
-        worker->routes.any_open || worker->server->migration_id; /* slots may be migrating: see request/send.c */
     unsigned effects = req->script ? call->plan.flags : KW_SCRIPT_ANY_KEY;
     req->lua.sets_seed = effects & KW_SCRIPT_RANDOMSEED;
     req->reads_time = effects & KW_SCRIPT_NAMES_TIME;
-    if (migrating && req->slot >= 0 && effects & KW_SCRIPT_USE_AFTER_DELETE) {
+    if (effects & KW_SCRIPT_USE_AFTER_DELETE && req->slot >= 0 && kw_routing_table_may_migrate(worker)) {
         req->guard = KW_GUARD_WANTED;
         req->flags |= KW_REQF_MULTIKEY;
     }

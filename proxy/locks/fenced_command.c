@@ -23,6 +23,7 @@
 #include "proxy/dispatch/reserved_keys.h"
 #include "proxy/locks/token_gate.h"
 #include "proxy/request/reply_names.h"
+#include "proxy/request/routing_table.h"
 #include "proxy/session/handler.h"
 #include "proxy/session/transaction.h"
 #include "proxy/txn/cross_slot.h"
@@ -111,7 +112,9 @@ bool kw_fenced_command_rewrite(struct kw_session *session, const struct kw_fenci
     size_t argc;
     kw_token_gate_record_name(&rewrite.record, &(struct kw_arg){fencing_token->lock.data, fencing_token->lock.len},
                               slot);
-    kw_token_gate_begin_frames(&rewrite.out, &(struct kw_arg){rewrite.record.data, rewrite.record.len}, &rewrite.token);
+    bool needs_stable_slot = session->transaction->may_use_missing_key && kw_routing_table_may_migrate(session->worker);
+    kw_token_gate_begin_frames(&rewrite.out, &(struct kw_arg){rewrite.record.data, rewrite.record.len}, &rewrite.token,
+                               needs_stable_slot);
     (void)kw_request_parser_next_argv(&rest, &argv); /* MULTI */
     for (const char *from = rest.data; !reason->len && (argc = kw_request_parser_next_argv(&rest, &argv));
          from = rest.data) {

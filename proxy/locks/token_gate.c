@@ -22,7 +22,7 @@
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link_internal.h"
 
-enum { GATE_RECORD = 3, GATE_TOKEN, GATE_SEED, GATE_NONCE, GATE_HOLDERS, GATE_ARGC };
+enum { GATE_RECORD = 3, GATE_GUARD, GATE_TOKEN, GATE_SEED, GATE_NONCE, GATE_HOLDERS, GATE_ARGC };
 enum { VERDICT_MAX = 400 };
 
 /* The call of the gate in a request's frame, and what follows it. Borrowed from the frame. */
@@ -41,14 +41,22 @@ static void append_gate(struct kw_str *out, const struct kw_arg argv[GATE_ARGC])
     kw_resp_command_argv(out, argv, GATE_ARGC);
 }
 
-void kw_token_gate_begin_frames(struct kw_str *out, const struct kw_arg *record, const struct kw_arg *token) {
+void kw_token_gate_begin_frames(struct kw_str *out, const struct kw_arg *record, const struct kw_arg *token,
+                                bool needs_stable_slot) {
+    /* A migrating slot rejects the whole transaction if this name, which no key has, is declared as a key. */
+    struct kw_arg guard = {record->data, strlen(KW_TOKEN_GATE_PREFIX) + KW_SLOT_TAG_LEN + 1};
     char seed[24];
     size_t seed_len = (size_t)snprintf(seed, sizeof(seed), "%llu", (unsigned long long)kw_clock_us());
     const struct kw_arg argv[GATE_ARGC] = {
-        {"EVAL", 4}, {kw_lua_fenced_gate, strlen(kw_lua_fenced_gate)},
-        {"1", 1},    *record,
-        *token,      {seed, seed_len},
-        {"", 0},     {"", 0},
+        {"EVAL", 4},
+        {kw_lua_fenced_gate, strlen(kw_lua_fenced_gate)},
+        {needs_stable_slot ? "2" : "1", 1},
+        *record,
+        guard,
+        *token,
+        {seed, seed_len},
+        {"", 0},
+        {"", 0},
     };
     append_gate(out, argv);
 }

@@ -28,8 +28,9 @@ struct kw_request;
 /* Appends the name of the lock's record in `slot`, unencoded. */
 void kw_token_gate_record_name(struct kw_str *out, const struct kw_arg *lock, unsigned slot);
 
-/* Appends MULTI and the call of the gate, in RESP. */
-void kw_token_gate_begin_frames(struct kw_str *out, const struct kw_arg *record, const struct kw_arg *token);
+/* Appends MULTI and the call of the gate, in RESP. With `needs_stable_slot`, it waits for a migration. */
+void kw_token_gate_begin_frames(struct kw_str *out, const struct kw_arg *record, const struct kw_arg *token,
+                                bool needs_stable_slot);
 
 /* Reads the lock's name and the token, and returns the frames after the gate. All are borrowed from the request. */
 struct kw_arg kw_token_gate_read(const struct kw_request *req, struct kw_arg *lock, struct kw_arg *token);

@@ -187,6 +187,7 @@ static void record_command(struct kw_transaction *txn, const struct kw_command *
 
 static void record_call(struct kw_transaction *txn, const struct kw_call *call, int slot) {
     record_command(txn, call->cmd, slot);
+    txn->may_use_missing_key |= call->plan.flags & KW_SCRIPT_USE_AFTER_DELETE;
     txn->sets_seed |= call->plan.flags & KW_SCRIPT_RANDOMSEED;
     if (txn->replicas < call->replicas) txn->replicas = call->replicas;
 }

@@ -6,6 +6,7 @@
 
 #include "base/alloc.h"
 #include "proxy/core/features.h"
+#include "proxy/core/server.h"
 #include "proxy/request/send.h"
 #include "proxy/upstream/link.h"
 
@@ -194,6 +195,10 @@ void kw_routing_table_mark_open(struct kw_worker *worker, unsigned slot) {
     worker->routes.open_slots[slot / 64] |= 1ULL << (slot % 64);
     worker->routes.any_open = true;
     worker->routes.keys_moved_us = kw_worker_now_us(worker);
+}
+
+bool kw_routing_table_may_migrate(const struct kw_worker *worker) {
+    return worker->routes.any_open || worker->server->migration_id;
 }
 
 void kw_routing_table_expire_open(struct kw_worker *worker) {

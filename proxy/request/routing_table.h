@@ -15,3 +15,6 @@ void kw_routing_table_expire_open(struct kw_worker *worker);
 static inline bool kw_routing_table_is_open(const struct kw_worker *worker, unsigned slot) {
     return (worker->routes.open_slots[slot / 64] >> (slot % 64)) & 1U;
 }
+
+/* Returns true if some slot is migrating, or the metadata service may open one at any time. */
+bool kw_routing_table_may_migrate(const struct kw_worker *worker);

@@ -295,15 +295,10 @@ static void share_time(struct kw_link *link, const struct kw_request *opener) {
     for (uint32_t i = 0; i < opener->part_index; i++, req = req->link_next) req->sent_us = now_us - share_us;
 }
 
-/*
- * Parks a script while its slot migrates. A large slot can take long, so after half of request-timeout the script runs
- * unguarded, as for any cluster client. Scripts in a numbered database keep waiting, to match a single Redis.
- */
+/* Parks a script while its slot migrates. It never runs without the guard, even if that takes all of its time. */
 static void wait_for_migration(struct kw_worker *worker, struct kw_request *req) {
     enum { MAX_BACKOFF_US = 10 * 1000 };
     uint64_t waited_us = kw_worker_now_us(worker) - req->start_us;
-    bool database = req->ns && kw_namespace_is_single_slot(kw_namespace_get(req->ns));
-    if (!database && waited_us > kw_request_timeout_us(worker) / 2) req->guard = KW_GUARD_NONE;
     kw_request_reply_error(worker, req,
                            "TRYAGAIN Slot %d was still migrating after 'request-timeout'. The script did not run.",
                            req->slot);

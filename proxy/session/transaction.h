@@ -21,6 +21,7 @@ struct kw_transaction {
     bool dirty;
     bool is_outdated;                 /* the key families have changed since MULTI */
     bool cross_slot;                  /* the keys span several slots; see txn/cross_slot.h */
+    bool may_use_missing_key;         /* a queued script could fail halfway in a migrating slot */
     bool may_leave_slot;              /* a queued script may use undeclared keys */
     struct kw_str cross_slot_error;   /* owned; error for a command that cannot run across slots */
     struct kw_non_atomic *non_atomic; /* owned; may be NULL */

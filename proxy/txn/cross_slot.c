@@ -27,9 +27,11 @@
 #include "proxy/request/async.h"
 #include "proxy/request/reply_names.h"
 #include "proxy/request/reply_queue.h"
+#include "proxy/request/routing_table.h"
 #include "proxy/request/watch.h"
 #include "proxy/request/watch_renewal.h"
 #include "proxy/session/handler.h"
+#include "proxy/session/transaction.h"
 #include "proxy/txn/pipeline.h"
 #include "proxy/txn/scheduler.h"
 #include "proxy/txn/wait.h"
@@ -68,11 +70,30 @@ bool kw_cross_slot_awaits_probe(struct kw_session *session) {
     return session->pipeline.wait_idle = session->pipeline.queue_head != NULL;
 }
 
+/*
+ * A script fails halfway if it uses a missing key in a migrating slot. The guard in request/send.c cannot be added to a
+ * client's own MULTI, or with CLIENT TRACKING. A transaction's step waits for the migration too, so it takes its place.
+ */
+static bool needs_stable_slot(const struct kw_call *call) {
+    const struct kw_session *session = call->session;
+    if (!session->transaction && !session->pipeline.tracking) return false;
+    if (!(call->plan.flags & KW_SCRIPT_USE_AFTER_DELETE)) return false;
+    if (kw_transaction_is_fenced(session) || kw_key_locks_lack_module(session->worker)) return false;
+    if (!kw_routing_table_may_migrate(session->worker)) return false;
+
+    /* A step needs the text, which may be known only to the node. */
+    return call->cmd->traits & KW_TRAIT_SCRIPT_TEXT ||
+           kw_script_is_loaded(session->worker->scripts.cache, call->script);
+}
+
 bool kw_cross_slot_may_leave_slot(const struct kw_call *call) {
     const struct kw_session *session = call->session;
     const struct kw_worker *worker = session->worker;
     const struct kw_namespace *ns = kw_namespace_get(session->pipeline.ns);
-    if (call->script) return call->plan.may_leave_slot && kw_script_calls_numkeys_is_valid(&call->argv[2], call->argc);
+    if (call->script) {
+        bool needs_steps = call->plan.may_leave_slot || needs_stable_slot(call);
+        return needs_steps && kw_script_calls_numkeys_is_valid(&call->argv[2], call->argc);
+    }
     if (!worker->topology && !worker->server->meta_sync) return false;
     if (kw_command_has_sort_patterns(call->cmd, call->argv, call->argc)) return true;
     /* Where the proxy maps the names that it computes, a SORT with patterns has been rewritten as a script. */

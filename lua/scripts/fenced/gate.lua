@@ -5,7 +5,7 @@
 --#include record
 
 local key = KEYS[1]
-local token, seed, seen_nonce, holders = unpack(ARGV)
+local token, seed, seen_nonce, holders = unpack(ARGV, #ARGV - 3) -- the guard before them is a key only during a migration
 
 -- A record is never extended. It is replaced before it can expire in the middle of a transaction.
 local LIFETIME_MS, MARGIN_MS = 90000, 30000
