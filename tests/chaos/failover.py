@@ -369,14 +369,10 @@ class Run:
     @contextlib.contextmanager
     def between_windows(self):
         """A claim from inside a window can be partial, and only the fence stops that (known-issues.md)."""
-        leader = self.meta.leader()
-        colocation = leader("CONFIG", "GET", "move-together-for")[1]
-        assert leader("CONFIG", "SET", "move-together-for", 0) == b"OK"  # PAUSE does not stop a new automatic migration
         with self.meta.raw() as c:
             wait_until(lambda: c("KEYWAY", "PAUSE", "move") == b"OK" or not c("KEYWAY", "OPS"), 30, "the migration to pause")
             wait_until(lambda: "window=" not in repr(c("KEYWAY", "OPS")), 60, "its windows to close")
         yield
-        leader("CONFIG", "SET", "move-together-for", colocation)
         with self.meta.raw() as c:
             c("KEYWAY", "RESUME", "move")
 

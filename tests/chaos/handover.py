@@ -90,7 +90,8 @@ class LeaderPause:
 
 class Run(moves.Run):
     BUSY_TIMEOUT_S = 2
-    META_DIRECTIVES = {**moves.Run.META_DIRECTIVES, "election-timeout": 3000}  # a halted leader stays the leader
+    # A halted leader stays the leader. It must halt in the migration whose roles the fault is aimed at.
+    META_DIRECTIVES = {"election-timeout": 3000, "move-together-for": 0}
     ATOMIC = False
 
     def __init__(self):

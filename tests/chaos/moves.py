@@ -164,7 +164,6 @@ class Scanner(ErrorCheckingClient, data.Client):
 
 
 class Run(failover.Run):
-    META_DIRECTIVES = {"move-together-for": 0}  # otherwise, the transactions would start migrations of their own
     FAULTS = (*failover.Run.FAULTS, "nothing", "kill_command", "pause")
 
     def __init__(self, seed, durable, network=None):
@@ -182,7 +181,9 @@ class Run(failover.Run):
     def create_clients(self):
         clients = [Writer(self, i) for i in range(6)] + [Reader(self, 6), Scanner(self, 7)]
         tags = ["t%d" % tag for tag in range(data.TAGS)]
-        return clients + [RegisterWriter(self, 8, tags), TransactionWriter(self, 9, registers.Counters(tags[:6])), BoardWriter(self, 10, tags[:12])]
+        # The boards make the first counters' slots too large to move automatically, so they stay on several shards.
+        clients += [RegisterWriter(self, 8, tags), TransactionWriter(self, 9, registers.Counters(tags[:6])), BoardWriter(self, 10, tags[:12])]
+        return clients + [TransactionWriter(self, 11, registers.Counters(["small%d" % i for i in range(3)]))]
 
     def spare(self, name):
         directory = os.path.join(self.cluster.dir, name)
@@ -244,6 +245,9 @@ class Run(failover.Run):
         """Runs keyway-cli, and repeats an interrupted `shard` command as an operator would."""
         for attempt in range(10):
             code, text = self.cli(args)
+            while code != 0 and "already in progress" in text:  # an automatic migration
+                wait_until(lambda: not self.slots_moved(), COMMAND_TIMEOUT_S, "the other migration to finish")
+                code, text = self.cli(args)
             if code == 0:
                 return
             print("         exit code %d of `%s`: %s" % (code, " ".join(args), text.strip().rsplit("\n", 1)[-1]), flush=True)
