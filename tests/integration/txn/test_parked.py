@@ -336,6 +336,21 @@ class WithRestarts(ParkedTest):
         self.assertEqual((reply(), self.balances()), (b"done", [70, 230]))
 
 
+class TwoCrashes(ParkedTest):
+    shards = {"primaries": 2, "node_timeout": 60000}
+
+    @pytest.mark.xfail(strict=True, raises=pytest.fail.Exception, reason="known issue: Two crashes in a row can park a harmless transaction")
+    def test_a_transaction_that_has_caused_neither_finishes(self):
+        node = self.cluster.nodes[PARTICIPANT]
+        reply = self.send([("EVAL", SLOW_TRANSFER, 2, self.a, self.b)])
+        for _ in range(2):
+            self.kill_in_step(node)
+            self.restart(node)
+        if (outcome := reply()) != b"done":
+            self.wait_parked()
+            pytest.fail(repr(outcome))
+
+
 class WithoutPersistence(ParkedTest):
     shards = {"primaries": 2, "node_timeout": 60000, "config": {"appendonly": "no", "save": ""}}
 

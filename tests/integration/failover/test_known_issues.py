@@ -1,0 +1,83 @@
+"""Provokes the known issues of failover and slot migration. Only pytest.fail() counts as the expected failure."""
+
+import pytest
+
+import harness
+import stale_claims
+from harness import encode, wait_until
+from migration_harness import reserved
+from mirrored_slot import SLOT, TAG, MirroredSlot
+
+
+def known_issue(title):
+    return pytest.mark.xfail(strict=True, raises=pytest.fail.Exception, reason="known issue: " + title)
+
+
+def expect(actual, wanted):
+    if actual != wanted:
+        pytest.fail("%r instead of %r" % (actual, wanted))
+
+
+class KnownIssues(MirroredSlot):
+    def setUp(self):
+        super().setUp()
+        self.replica = self.cluster.nodes[2]
+        self.c.ok("SET", TAG, 1)
+
+    def wait_moved(self):
+        wait_until(lambda: self.record().startswith("move ended"), 120, "the slot to move")
+
+    @known_issue("A frozen primary can make the servers delete keys")
+    def test_a_claim_from_inside_a_window_deletes_no_key(self):
+        """The claim arrives as if the fence had been too late."""
+        with reserved(self.source):
+            self.start()
+            wait_until(lambda: b"[%d-<" % SLOT in self.target("CLUSTER", "NODES"), 30, "the slot to open")
+            heartbeat = stale_claims.capture_heartbeat(self.source)
+            self.service.stop()
+        self.source.kill()
+        self.service.cont()
+        self.wait_moved()
+        self.assertEqual(self.target("GET", TAG), b"1")
+        stale_claims.deliver(heartbeat, [self.target], 1 + stale_claims.current_epoch(self.target))
+        expect(self.target("KEYS", TAG), [TAG.encode()])
+
+    @known_issue("Atomic migration loses some state of consumer groups")
+    def test_an_atomic_migration_keeps_the_pending_entry_of_a_deleted_message(self):
+        if not harness.has_atomic_migration():
+            self.skipTest("the server has no atomic slot migration")
+        stream = TAG + "stream"
+        self.both(*(("XADD", stream, i, "field", "value") for i in range(1, 1001)), ("XGROUP", "CREATE", stream, "group", 0))
+        self.both(("XREADGROUP", "GROUP", "group", "worker", "COUNT", 2, "STREAMS", stream, ">"), ("XDEL", stream, 1))
+        self.service.keyway("RESHARD", "SLOTS", SLOT, "FROM", self.source.id, "TO", self.target.id, "ATOMIC")
+        self.wait_moved()
+        expect(self.c("XPENDING", stream, "group"), self.plain("XPENDING", stream, "group"))
+
+    @known_issue("Consecutive slow writes can interrupt a primary whose replica is slower")
+    def test_a_primary_keeps_serving_while_its_replica_runs_the_previous_slow_command(self):
+        fences = self.source.info("keyway")["keyway_lease_fences"]
+        self.enterContext(self.replica.client()).send(encode("DEBUG", "SLEEP", 6))
+        self.source("DEBUG", "SLEEP", 3)
+        self.assertEqual(self.c("INCR", TAG), 2)
+        expect(self.source.info("keyway")["keyway_lease_fences"], fences)
+
+    @pytest.mark.timing
+    @known_issue("A stall during a planned failover can cause INDOUBT")
+    def test_a_write_survives_a_stall_during_a_planned_failover(self):
+        self.replica("CLIENT", "PAUSE", 200, "WRITE")  # delays the promotion
+        pauses = self.source.calls("client|pause")
+        with self.source.client() as direct, self.service.raw() as leader:
+            leader.cmd("KEYWAY", "FAILOVER", self.source.id)
+            wait_until(lambda: self.replica.info("clients")["blocked_clients"] != "0", 30, "the promotion to wait")
+            self.assertGreater(self.source.calls("client|pause"), pauses)
+            direct.cmd("DEBUG", "SLEEP", 6)
+            expect(self.c("INCR", TAG), 2)
+
+    @known_issue("A script can time out while a very large slot migrates")
+    def test_a_script_outlasts_the_migration_of_a_very_large_slot(self):
+        """The slot, the batches and the timeout are scaled down."""
+        self.assertNoErrors(self.c.pipeline([("SET", "%s%d" % (TAG, i), i) for i in range(60000)]))
+        self.start()
+        wait_until(lambda: b"[%d->" % SLOT in self.source("CLUSTER", "NODES"), 120, "the slot to open")
+        self.c.ok("CONFIG", "SET", "request-timeout", 100)
+        expect(self.c("EVAL", "return redis.call('INCR', KEYS[1] .. 'new')", 1, TAG), 1)
