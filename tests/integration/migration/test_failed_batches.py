@@ -257,11 +257,14 @@ class FailedBatches(harness.ProxyTest):
 
     def test_a_replaced_source_cannot_send_its_batch(self):
         """A source that was paused in the middle of a batch continues its MIGRATE, on a new connection if necessary."""
+        source = self.cluster.owner(harness.slot_of("paused"))
+        self.addCleanup(source, "CONFIG", "SET", *source("CONFIG", "GET", "slowlog-*"))
+        source("CONFIG", "SET", "slowlog-log-slower-than", 0, "slowlog-max-len", 10000)  # a later batch may be the last one
+        source("SLOWLOG", "RESET")
         self.start_slowly("paused")
-        self.addCleanup(self.source, "CONFIG", "SET", *self.source("CONFIG", "GET", "slowlog-*"))
-        self.source("CONFIG", "SET", "slowlog-log-slower-than", 0, "slowlog-max-len", 1000)
         database = wait_until(lambda: next((args[4] for _, _, _, args, *_ in self.source("SLOWLOG", "GET", -1) if args[0] == b"MIGRATE"), None), 30, "a batch")
         self.meta.leader().kill()
+        self.assertLess(self.arrived(), len(self.names), "the migration was not interrupted")
         self.meta.heal()
         self.meta.wait_leader()
         self.hurry()

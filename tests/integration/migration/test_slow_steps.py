@@ -146,7 +146,9 @@ class SlowSteps(harness.ProxyTest):
         self.wait_moved("k7")
         (successor,) = [node for node in self.meta.nodes if node is not leader and node.status()["role"] == "leader"]
         self.wait_finished(successor)
-        successor.keyway("RESHARD", "SLOTS", slot, "FROM", self.target.id, "TO", self.source.id)
+        with successor.raw() as c:
+            command = ("KEYWAY", "RESHARD", "SLOTS", slot, "FROM", self.target.id, "TO", self.source.id)
+            wait_until(lambda: c(*command) == b"OK", 30, "the slot map to show the migration")
         self.wait_finished(successor)
         leader.proc.send_signal(signal.SIGCONT)
         self.migrate("k12", {})
