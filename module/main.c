@@ -5,6 +5,8 @@
  * Everything except the watchdogs in progress.c and txn/hang_log.c runs on the server's main thread. The server's
  * allocator aborts when memory runs out, so allocations are not checked.
  */
+#include <string.h>
+
 #include "base/module_version.h"
 #include "module/commands.h"
 #include "module/creation_log.h"
@@ -187,6 +189,7 @@ static void print_info(rm_info_context *info, int for_crash_report) {
 }
 
 static int on_key_event(rm_context *context, int type, const char *event, rm_string *key) {
+    if (type == RM_ON_GENERIC && strcmp(event, "del") == 0) kw_lease_on_deletion();
     if (type == RM_ON_EVICTED) kw_slot_copies_on_eviction(kw_text_of(key));
     if (kw_step_server_on_key_event(context, type, event, kw_text_of(key))) return RM_OK; /* its slot stays locked */
     return kw_lock_index_on_key_event(context, type, event, key);

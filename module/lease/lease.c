@@ -410,6 +410,15 @@ void kw_lease_on_loop(void) {
     kw_aof_update();
 }
 
+/*
+ * No client can delete a key during the fence's pause, so the server is deleting the keys of a slot that another node
+ * has won. It replicates that right after this event, which Redis does not support during a pause. The fence therefore
+ * stops waiting for the lease: it drops the remaining slots, and ends its pause.
+ */
+void kw_lease_on_deletion(void) {
+    if (kw_fence_is_pausing() && rm.AvoidReplicaTraffic()) kw_fence_apply(false, refresh());
+}
+
 void kw_lease_on_cron(void) {
     kw_lease_file_retry();
     kw_divergence_tick();

@@ -25,6 +25,8 @@ void kw_lease_leave_history(void);
 void kw_lease_on_loop(void);
 /* Call it from the server's periodic timer. */
 void kw_lease_on_cron(void);
+/* Call it from each keyspace event "del". */
+void kw_lease_on_deletion(void);
 void kw_lease_on_loading(uint64_t phase);
 void kw_lease_on_shutdown(void);
 /* Inspects a REPLCONF in the filter, and may rewrite it. */
