@@ -1,10 +1,12 @@
 /* Entry point of keyway-proxy: parses the configuration file and options, then runs the process. */
 #include <errno.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/config/config.h"
+#include "cluster/txn/shortcuts.h"
 #include "proxy/process.h"
 #include "proxy/restart/restart.h"
 #include "proxy/restart/takeover.h"
@@ -66,6 +68,7 @@ static int run(struct kw_config *cfg, struct kw_settings *settings, struct kw_ta
         fprintf(stderr, "keyway-proxy: Cannot open log file %s: %s\n", settings->daemon.logfile, strerror(errno));
         return EXIT_BAD_SETTING;
     }
+    if (!kw_shortcuts_disable(getenv("KEYWAY_TEST_WITHOUT"))) return EXIT_BAD_SETTING;
     kw_alloc_purge();
     return kw_proxy_process_run(cfg, settings, takeover);
 }

@@ -319,6 +319,10 @@ static enum kw_txn_status take_error(struct kw_txn *txn, const struct kw_arg *re
 
 static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_step *step, const struct kw_arg *reply) {
     static const char malformed[] = "-ERR A node returned an unexpected reply to a step of the transaction.\r\n";
+    if (step->needs_new_module && kw_arg_equals(*reply, "-ERR invalid step\r\n")) {
+        txn->has_old_module = true;
+        return KW_STATUS_PAUSED; /* nothing has run, so the transaction starts over */
+    }
     if (kw_starts_with(reply->data, reply->len, "-")) return take_error(txn, reply);
     if (kw_starts_with(reply->data, reply->len, "_") || kw_starts_with(reply->data, reply->len, "*-1"))
         return KW_STATUS_CHANGED;

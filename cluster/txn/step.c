@@ -11,6 +11,7 @@
 #include "cluster/catalog/command.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
+#include "cluster/txn/shortcuts.h"
 #include "cluster/txn/txn_internal.h"
 
 enum {
@@ -284,6 +285,8 @@ static struct header command_header(const struct kw_txn *txn, struct kw_txn_step
     header.prefetch_prefix = (struct kw_arg){txn->program.prefetch_prefix.data, txn->program.prefetch_prefix.len};
     set_flag(&header, "can_lock", txn->attempt.can_lock);
     set_flag(&header, "has_undeclared", txn->program.has_undeclared);
+    set_flag(&header, "no_prefetching", !kw_shortcuts_allow(KW_SHORTCUT_PREFETCHING));
+    set_flag(&header, "no_deferring", !kw_shortcuts_allow(KW_SHORTCUT_DEFERRED_WRITES));
     return header;
 }
 
@@ -365,6 +368,8 @@ static void plan_lock(struct kw_txn *txn) {
         if (txn->attempt.locks_home || step->shard != home) add_shard_keys(txn, step, &header, true);
         set_flag(&header, "needs_memory", header.key_count && txn->program.needs_memory);
         set_flag(&header, "has_token", step == token_step);
+        step->needs_new_module = txn->options.client_watches && !txn->has_old_module;
+        set_flag(&header, "watches", step->needs_new_module);
         if (step == token_step) add_token(txn, step, &header);
         put_header(step, &header, txn->program.resp);
         step->call.replicate = true;

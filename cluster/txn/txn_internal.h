@@ -70,6 +70,7 @@ struct kw_txn_step {
     unsigned shard;
     struct kw_str slots;    /* owned uint16_t array: the slots that it locks or releases */
     struct kw_str commands; /* owned size_t array: the batch commands that it runs */
+    bool needs_new_module;  /* it has a flag that the module of 0.1.0 rejects */
 };
 
 struct kw_txn_reply {
@@ -173,6 +174,7 @@ struct kw_txn {
     const char *lock_failure; /* static; why a node rejected the locks */
     struct kw_str last_error; /* owned; from an unavailable node */
     bool tries_home;          /* BEGIN runs without locks, and gives up before it would write or leave its shard */
+    bool has_old_module;      /* a node has rejected a flag that the module of 0.1.0 lacks, so no step has one now */
     bool tries_reads, token_failed, has_moved, watches_consumed;
 
     struct kw_txn_attempt attempt;

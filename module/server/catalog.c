@@ -97,7 +97,7 @@ static void raise_key_bound(const char *name, const struct catalog_entry *entry)
 }
 
 static void add_commands(struct kw_arena *arena, struct kw_text reply) {
-    enum { NAME, ARITY, FLAGS, FIRST_KEY, LAST_KEY, KEY_STEP, KEY_SPECS = 8, SUBCOMMANDS };
+    enum { NAME, ARITY, FLAGS, FIRST_KEY, LAST_KEY, KEY_STEP, CATEGORIES, KEY_SPECS = 8, SUBCOMMANDS };
     struct kw_text_list commands = kw_reply_elements(arena, reply);
     for (size_t i = 0; i < commands.count; i++) {
         struct kw_text_list fields = kw_reply_elements(arena, commands.items[i]);
@@ -118,6 +118,7 @@ static void add_commands(struct kw_arena *arena, struct kw_text reply) {
         command->denies_block_option = (kw_text_is(name, "xread") || kw_text_is(name, "xreadgroup")) &&
                                        rm.GetServerVersion && rm.GetServerVersion() < 0x070400;
         command->has_movable_keys = kw_text_contains(flags, "+movablekeys\r");
+        command->uses_hash = kw_text_contains(fields.items[CATEGORIES], "+@hash\r");
         command->is_from_module = kw_text_contains(flags, "+module\r");
         struct kw_text_list specs = kw_reply_elements(arena, fields.items[KEY_SPECS]);
         bool has_keys = specs.count || command->first_key || command->has_movable_keys;

@@ -13,6 +13,7 @@ struct kw_server_command {
     bool denies_oom, denies_scripts, has_movable_keys, has_subcommands, is_from_module;
     bool denies_block_option; /* a script may call it, but not with BLOCK */
     bool may_need_caller;     /* a script's call of it must not go through the module API */
+    bool uses_hash;           /* it is in the ACL category @hash */
     bool is_own;              /* a command of this module */
 };
 

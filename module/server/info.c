@@ -192,6 +192,13 @@ enum kw_eviction_policy kw_server_info_eviction_policy(void) {
     return is_ranked ? KW_EVICTS_COLDEST : KW_EVICTS_RANDOM;
 }
 
+/* Redis and Valkey have different names for the number of such hashes. An empty database has no line. */
+bool kw_server_info_may_have_field_ttls(void) {
+    char counts[256];
+    if (!read_string("keyspace", "db0", counts, sizeof(counts))) return false;
+    return !strstr(counts, ",subexpiry=0") && !strstr(counts, ",keys_with_volatile_items=0");
+}
+
 long long kw_server_info_maxmemory(void) {
     return read_number("memory", "maxmemory");
 }

@@ -52,6 +52,8 @@ enum kw_eviction_policy {
 };
 
 enum kw_eviction_policy kw_server_info_eviction_policy(void);
+/* Returns false if the server reports that no hash has a field with a TTL. */
+bool kw_server_info_may_have_field_ttls(void);
 /* In bytes, or 0 if there is no limit. */
 long long kw_server_info_maxmemory(void);
 

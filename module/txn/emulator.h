@@ -5,6 +5,7 @@
 #pragma once
 
 #include "module/txn/hop.h"
+#include "module/txn/notification.h"
 
 #define KW_OK_REPLY     TEXT("+OK\r\n")
 #define KW_SYNTAX_ERROR TEXT("-ERR syntax error\r\n")
@@ -24,6 +25,11 @@ struct kw_emulator {
 typedef struct kw_text kw_emulator_fn(struct kw_emulator *e);
 /* Does the part of a command that concerns one key, and returns a reply. */
 typedef struct kw_text kw_emulator_key_fn(struct kw_emulator *e, struct kw_text key, size_t index, const void *data);
+
+/* See kw_txn_notification_mark(). */
+static inline bool kw_emulator_mark(struct kw_emulator *e, struct kw_text marker) {
+    return kw_txn_notification_mark(e->hop->step->server, e->arena, marker);
+}
 
 /* ---- emulator.c */
 
@@ -58,9 +64,6 @@ kw_emulator_fn kw_emulator_database_keys, kw_emulator_database_scan, kw_emulator
     kw_emulator_database_randomkey, kw_emulator_database_flush;
 /* Returns the prefix of the numbered database that a stored name belongs to, or an empty text for database 0. */
 struct kw_text kw_emulator_database_of(const struct kw_emulator *e, struct kw_text name);
-/* Tells the proxies how to treat the next notifications (lua/scripts/event_markers.h). Returns true if "end" must
- * follow. */
-bool kw_emulator_database_publish_marker(struct kw_emulator *e, struct kw_text marker);
 
 /* ---- emulator_value.c */
 

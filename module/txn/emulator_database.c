@@ -6,8 +6,6 @@
 #include "base/glob.h"
 #include "module/txn/emulator.h"
 
-#define EVENTS_CHANNEL TEXT("__keyway__:events")
-
 enum {
     MAX_COUNTED_KEYS = 10000,
     RANDOM_ATTEMPTS = 100,
@@ -23,16 +21,6 @@ struct shard_range {
 
 static struct kw_text ask_node(struct kw_emulator *e, struct kw_text_list argv) {
     return e->hop->step->server->call(e->arena, argv, KW_CALL_LOCAL);
-}
-
-/* The cluster bus carries no markers unless a client has subscribed. */
-bool kw_emulator_database_publish_marker(struct kw_emulator *e, struct kw_text marker) {
-    struct kw_text_list subscribers =
-        kw_reply_elements(e->arena, ask_node(e, LIST(TEXT("PUBSUB"), TEXT("NUMSUB"), EVENTS_CHANNEL)));
-    if (subscribers.count != 2 || kw_reply_head(subscribers.items[1]).integer == 0) return false;
-    struct kw_text id = kw_reply_string(ask_node(e, LIST(TEXT("CLUSTER"), TEXT("MYID"))));
-    struct kw_text message = kw_arena_join(e->arena, LIST(id.len ? id : TEXT("-"), TEXT(" "), marker));
-    return !kw_reply_is_error(ask_node(e, LIST(TEXT("PUBLISH"), EVENTS_CHANNEL, message)));
 }
 
 /* Returns the length of a prefix such as "{db3x}" or "<db3x>" at the start of the text, or 0. */
@@ -407,13 +395,13 @@ static bool flush_at_once(struct kw_emulator *e) {
 static struct kw_text delete_page(struct kw_emulator *e, struct kw_text cursor) {
     struct kw_text_list names;
     struct kw_text error = scan_page(e, &cursor, &names);
-    bool is_muted = kw_emulator_database_publish_marker(e, TEXT("mute"));
+    bool is_muted = kw_emulator_mark(e, TEXT("mute"));
     for (size_t i = 0; i < names.count; i++) {
         struct kw_text name = names.items[i];
         if (is_hidden(e, name) || (!kw_text_is(e->name, "flushall") && kw_emulator_database_of(e, name).len)) continue;
         if (may_delete(e, name)) (void)kw_emulator_send(e, LIST(TEXT("UNLINK"), name), 0);
     }
-    if (is_muted) (void)kw_emulator_database_publish_marker(e, TEXT("end"));
+    if (is_muted) (void)kw_emulator_mark(e, TEXT("end"));
     return error.len ? error : cursor;
 }
 

@@ -191,9 +191,9 @@ static struct kw_text read_source(struct kw_emulator *e, long long *expiry_ms) {
 
 /* Like run_in(), after a marker for the command's notifications. */
 static struct kw_text run_marked(struct workspace *w, struct kw_text marker, struct kw_text_list argv) {
-    bool is_marked = kw_emulator_database_publish_marker(w->emulation, marker);
+    bool is_marked = kw_emulator_mark(w->emulation, marker);
     struct kw_text reply = run_in(w, argv);
-    if (is_marked) (void)kw_emulator_database_publish_marker(w->emulation, TEXT("end"));
+    if (is_marked) (void)kw_emulator_mark(w->emulation, TEXT("end"));
     return reply;
 }
 
@@ -207,9 +207,9 @@ static struct kw_text install_large(struct workspace *w, enum copy_kind kind, st
     (void)server->remove(destination);
     if (kind == RENAME) return run_in(w, rename);
     (void)run_marked(w, TEXT("mute"), rename);
-    bool is_marked = kind == MOVE && kw_emulator_database_publish_marker(w->emulation, TEXT("as move_to"));
+    bool is_marked = kind == MOVE && kw_emulator_mark(w->emulation, TEXT("as move_to"));
     server->notify(kind == MOVE ? "restore" : "copy_to", destination);
-    if (is_marked) (void)kw_emulator_database_publish_marker(w->emulation, TEXT("end"));
+    if (is_marked) (void)kw_emulator_mark(w->emulation, TEXT("end"));
     return TEXT(":1\r\n");
 }
 

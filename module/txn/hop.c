@@ -19,7 +19,7 @@
 #include "module/txn/parking.h"
 #include "module/txn/step_internal.h"
 
-enum { EXPIRY_HORIZON_MS = 60000, FORWARDED_DEADLINE_MS = 500, MAX_PREFIX_BYTES = 256, LARGE_JOURNAL_BYTES = 65536 };
+enum { FORWARDED_DEADLINE_MS = 500, MAX_PREFIX_BYTES = 256, LARGE_JOURNAL_BYTES = 65536 };
 enum { LOCK_BYTES = 256 }; /* what it takes to lock a key and to replicate that, apart from its name */
 
 /* ---- Keys */
@@ -28,21 +28,13 @@ struct kw_hop_key *kw_hop_get_key(struct kw_hop *h, struct kw_text name) {
     return kw_arena_map_put(&h->keys, &h->step->arena, name, sizeof(struct kw_hop_key));
 }
 
-static void set_expiry(struct kw_step *s, const struct kw_hop_key *key, long long at_ms) {
-    kw_step_require(s, s->error.len || s->server->set_expiry(key->name, at_ms));
-}
-
-/* A key whose expiration is suspended gets its expiry time back for this hop. Time stands still within a script. */
-static void resume_expiration(struct kw_step *s, struct kw_hop_key *key) {
-    struct kw_text detail = key->detail;
-    uint64_t expiry_ms;
-    if (!kw_text_skip(&detail, "@") || !kw_text_to_number(detail, INT64_MAX, &expiry_ms)) return;
-    long long soon_ms = s->server->now_ms() + 1;
-    key->expiry_ms = (long long)expiry_ms;
-    key->temporary_expiry_ms = key->expiry_ms < soon_ms ? soon_ms : 0;
-    set_expiry(s, key, key->expiry_ms < soon_ms ? soon_ms : key->expiry_ms);
-    key->detail = TEXT("");
-    kw_step_lock_set(s, key->name, key->detail);
+/* Takes up a key that an earlier step of the transaction has locked. */
+static void resume_key(struct kw_step *s, struct kw_hop_key *key, struct kw_text detail) {
+    key->detail = detail;
+    (void)kw_step_lock_skip_mark(&key->detail);
+    kw_expiry_fields_restore(&s->expiry, key->name);
+    if (kw_expiry_resume(&s->expiry, key->name, key->detail)) key->detail = TEXT("");
+    if (key->detail.len != detail.len) kw_step_lock_set(s, key->name, key->detail);
 }
 
 bool kw_hop_acquire(struct kw_hop *h, struct kw_hop_key *key) {
@@ -53,9 +45,7 @@ bool kw_hop_acquire(struct kw_hop *h, struct kw_hop_key *key) {
     if (s->server->features.is_blocked(key->name, true)) return false;
     struct kw_step_lock held = kw_step_lock_find(s, key->name);
     if (held.owner.len && !kw_text_equals(held.owner, s->id)) return false;
-    if (kw_step_lock_skip_mark(&held.detail)) kw_step_lock_set(s, key->name, held.detail);
-    if (held.owner.len) key->detail = held.detail;
-    resume_expiration(s, key);
+    if (held.owner.len) resume_key(s, key, held.detail);
     key->state = KW_KEY_AVAILABLE;
     *h->last_used = key;
     h->last_used = &key->next_used;
@@ -121,32 +111,29 @@ bool kw_hop_prepare_write(struct kw_hop *h, struct kw_text_list keys) {
     return h->has_written = true;
 }
 
-/* Returns the lock's detail. Until the next hop, the key must not expire. */
-static struct kw_text suspend_expiration(struct kw_step *s, const struct kw_hop_key *key) {
-    long long horizon_ms = s->hop->large.is_needed ? INT64_MAX : EXPIRY_HORIZON_MS;
-    long long at_ms = s->server->get_expiry(key->name);
-    if (at_ms < 0 || at_ms - s->server->now_ms() >= horizon_ms) return TEXT("");
-    kw_step_suspend_expiry(s, key->name, at_ms);
-    struct kw_text real = kw_arena_integer(&s->scratch, at_ms == key->temporary_expiry_ms ? key->expiry_ms : at_ms);
-    return kw_arena_join(&s->scratch, LIST(TEXT("@"), real));
-}
-
-static void undo_temporary_expiry(struct kw_step *s, const struct kw_hop_key *key) {
-    if (key->temporary_expiry_ms && s->server->get_expiry(key->name) == key->temporary_expiry_ms)
-        set_expiry(s, key, key->expiry_ms);
-}
-
 static void hold_key(struct kw_step *s, const struct kw_hop_key *key, struct kw_builder *slots, bool continues) {
-    struct kw_text detail = continues ? suspend_expiration(s, key) : TEXT("");
+    struct kw_text detail = continues ? kw_expiry_suspend(&s->expiry, key->name) : TEXT("");
     if (continues && s->hop->large.is_needed)
         detail =
             kw_arena_join(&s->scratch, LIST(s->written_keys & written_bits(key->name) ? TEXT("!") : TEXT("~"), detail));
-    undo_temporary_expiry(s, key);
     kw_builder_header(slots, ':', kw_key_slot(key->name));
     if (!key->detail.data)
         kw_step_lock_take(s, key->name, detail);
     else if (!kw_text_equals(key->detail, detail))
         kw_step_lock_set(s, key->name, detail);
+}
+
+static void save_used_fields(struct kw_hop *h) {
+    struct kw_step *s = h->step;
+    if (!kw_expiry_fields_collect(&s->expiry)) return;
+    for (const struct kw_hop_key *key = h->used; key; key = key->next_used) {
+        kw_expiry_fields_save(&s->expiry, key->name);
+        kw_arena_reset(&s->scratch);
+    }
+    for (const struct kw_hop_brief_key *brief = h->brief; brief; brief = brief->next) {
+        kw_expiry_fields_save(&s->expiry, (struct kw_text){brief->name, brief->length});
+        kw_arena_reset(&s->scratch);
+    }
 }
 
 /* Locks the keys that this hop has used. Until the next hop, their new elements must not reach a blocked client. */
@@ -245,6 +232,7 @@ static void store_reply(struct kw_hop *h, struct kw_builder *fields) {
 static void store_result(struct kw_hop *h, struct kw_builder *slots, struct kw_builder *fields, bool continues) {
     struct kw_step *s = h->step;
     kw_builder_header(slots, ':', h->entry_slot);
+    if (continues) save_used_fields(h);
     hold_used_keys(h, slots, continues);
     if (h->large.copy.data && !kw_step_lock_find(s, h->large.copy).owner.len)
         kw_step_lock_set(s, h->large.copy, TEXT(""));
@@ -325,7 +313,7 @@ struct kw_text_list kw_hop_upcoming_keys(struct kw_hop *h) {
 /* Has the script run the client's script. Returns false if the frame is invalid. */
 static bool start_script(struct kw_hop *h, struct kw_text frame) {
     struct kw_step *s = h->step;
-    struct kw_builder message = tell_script(h, "run", h->is_forwarded ? 0 : 4);
+    struct kw_builder message = tell_script(h, "run", h->is_forwarded ? 0 : 5);
     h->is_read_only = s->flags.read_only;
     if (!h->is_forwarded) {
         struct kw_text_list argv = kw_reply_strings(&s->scratch, frame), keys = script_keys(s, argv);
@@ -343,6 +331,7 @@ static bool start_script(struct kw_hop *h, struct kw_text frame) {
         kw_builder_bulk(&message, h->sources.items[at + 1]);
         kw_builder_strings(&message, keys);
         kw_builder_strings(&message, (struct kw_text_list){keys.items + keys.count, argv.count - 3 - keys.count});
+        kw_builder_header(&message, ':', h->journal.time.state == KW_TIME_DRY_RUN);
     }
     h->script_runs++;
     s->server->reply(kw_builder_contents(&message));
@@ -438,7 +427,10 @@ static bool run_program(struct kw_hop *h) {
         if (!kw_step_check_request(s, kw_journal_open(h)) || !kw_merged_scripts_run_owed_writes(h)) break;
         struct kw_builder replies = {.arena = &s->arena};
         kw_arena_reset(&s->scratch);
-        if (h->kinds.data[h->finished] == 's') return start_script(h, h->frames.items[h->finished]);
+        if (h->kinds.data[h->finished] == 's') {
+            kw_journal_open_time(h);
+            return start_script(h, h->frames.items[h->finished]);
+        }
         size_t count = run_commands(h, &replies);
         (void)end_commands(h, &replies, count);
     }
@@ -477,10 +469,14 @@ static struct kw_text run_call(struct kw_hop *h, struct kw_text_list argv) {
         return kw_arena_join(&s->scratch, LIST(TEXT("-ERR "), argv.items[0], reason));
     }
     h->journal.denies_oom = command->denies_oom;
-    if (!kw_key_list_shares_slot(keys.names) || kw_emulator_is_needed(argv, command))
+    if (!kw_key_list_shares_slot(keys.names) || kw_emulator_is_needed(argv, command)) {
+        kw_script_time_note_call(&h->journal.time, command->name, argv);
         return kw_emulator_run(h, argv, keys, command->writes, false);
-    return kw_journal_run_call(h, &(struct kw_journal_call){argv.items[0], keys.names, command->writes, argv},
-                               h->resp == 3 ? KW_CALL_RESP3 : 0);
+    }
+    const struct kw_journal_call call = {argv.items[0], keys.names, command->writes, argv};
+    struct kw_text reply = kw_journal_run_call(h, &call, h->resp == 3 ? KW_CALL_RESP3 : 0);
+    kw_script_time_note_call(&h->journal.time, command->name, h->is_suspended ? keys.names : argv);
+    return reply;
 }
 
 static bool is_learned_argument(struct kw_text_list argv, const struct kw_text *text) {
@@ -556,8 +552,6 @@ static void finish_first(struct kw_hop *h) {
         kw_merged_scripts_pass_on_writes(h);
         commit(h);
     }
-    if (h->is_storing) return;
-    for (const struct kw_hop_key *key = h->used; key; key = key->next_used) undo_temporary_expiry(h->step, key);
 }
 
 static bool open_first(struct kw_hop *h) {
@@ -582,7 +576,6 @@ static void finish_later(struct kw_hop *h) {
         store_result(h, &slots, &fields, continues);
         return;
     }
-    for (const struct kw_hop_key *key = h->used; key; key = key->next_used) undo_temporary_expiry(s, key);
     for (size_t i = 0; i < s->slot_count; i++) {
         if (!kw_step_is_local(s, s->slots[i])) continue;
         kw_step_release_slot(s, s->slots[i]);
@@ -632,8 +625,17 @@ static bool open_later(struct kw_hop *h, struct kw_text nonce, struct kw_text de
     return kw_step_check(s, is_held || may_lock, "GONE") && kw_parking_check_attempt(s, h->entry_slot);
 }
 
+/* WATCH does not notice a field that has expired, until the server gets around to deleting it. */
+static bool needs_locks_for_fields(struct kw_hop *h) {
+    struct kw_step *s = h->step;
+    if (!h->is_suspended || !s->flags.can_lock || !kw_expiry_fields_collect(&s->expiry)) return false;
+    for (const struct kw_hop_key *key = h->used; key; key = key->next_used)
+        if (kw_expiry_fields_expire_soon(&s->expiry, key->name)) return true;
+    return false;
+}
+
 static void finish_watched(struct kw_hop *h) {
-    reply_with_result(h, TEXT(""), TEXT(""));
+    if (kw_step_check(h->step, !needs_locks_for_fields(h), "WRITE")) reply_with_result(h, TEXT(""), TEXT(""));
 }
 
 static bool open_watched(struct kw_hop *h) {
@@ -737,7 +739,12 @@ static struct kw_text_list replace_item(struct kw_arena *arena, struct kw_text_l
 
 bool kw_hop_resume(struct kw_hop *h, struct kw_text_list args) {
     struct kw_step *s = h->step;
+    if (h->journal.time.state == KW_TIME_DRY_RUN) {
+        kw_journal_end_dry_run(h);
+        return start_script(h, h->frames.items[h->finished]);
+    }
     if (!h->is_storing) {
+        if (h->is_suspended) kw_journal_save_time(h);
         struct kw_builder reply = {.arena = &s->arena};
         kw_builder_header(&reply, ':', (long long)h->script_runs); /* stands for the script's result */
         if (h->is_forwarded && h->failure.len) s->error = h->failure;

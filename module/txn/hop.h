@@ -13,11 +13,10 @@ struct kw_hop_key {
     struct kw_hop_key *next_used;
     enum { KW_KEY_UNTRIED, KW_KEY_AVAILABLE, KW_KEY_UNAVAILABLE } state; /* in this hop */
     bool is_declared, is_watched, is_written;
-    struct kw_text detail;                    /* of the transaction's lock; without data if it has none */
-    long long expiry_ms, temporary_expiry_ms; /* if it would have expired between hops */
-    size_t last_use, last_write, last_push;   /* positions in the journal, or 0 */
-    long long length;                         /* of the list after `last_push` */
-    enum kw_point_scope write_scope;          /* of all writes after the position `scope_since` */
+    struct kw_text detail;                  /* of the transaction's lock; without data if it has none */
+    size_t last_use, last_write, last_push; /* positions in the journal, or 0 */
+    long long length;                       /* of the list after `last_push` */
+    enum kw_point_scope write_scope;        /* of all writes after the position `scope_since` */
     size_t scope_since;
 };
 
@@ -67,6 +66,7 @@ struct kw_hop {
     } large;
 
     struct kw_journal journal;
+    long long time_us; /* the last reply to TIME */
     int resp;          /* of the current script's calls */
     bool is_read_only; /* the current script is */
     bool is_forwarded, is_watched, has_full_id;

@@ -85,6 +85,11 @@ void kw_journal_add(struct kw_journal *journal, struct kw_text id, uint32_t tag,
     if (journal->log.data != old.data) kw_arena_release(old.arena, old.data, old.capacity);
 }
 
+void kw_journal_add_at(struct kw_journal *journal, size_t position, uint32_t tag, struct kw_text reply) {
+    const uint32_t id = htole32((uint32_t)position);
+    kw_journal_add(journal, (struct kw_text){(const char *)&id, sizeof(id)}, tag, reply);
+}
+
 const struct kw_journal_entry *kw_journal_at(const struct kw_journal *journal, size_t position) {
     const uint32_t id = htole32((uint32_t)position);
     return kw_arena_map_get(&journal->past, (struct kw_text){(const char *)&id, sizeof(id)});
@@ -92,7 +97,6 @@ const struct kw_journal_entry *kw_journal_at(const struct kw_journal *journal, s
 
 struct kw_text kw_journal_finish_call(struct kw_hop *h, struct kw_text reply) {
     struct kw_journal *journal = &h->journal;
-    const uint32_t id = htole32((uint32_t)journal->position);
     bool is_local = !journal->past.count && !h->step->flags.distributed && !h->is_watched;
     if (reply.len > journal->largest_reply) journal->largest_reply = reply.len;
     bool is_script = h->kinds.data[h->finished] == 's', has_many_locks = is_script && journal->lock_bytes > MAX_BYTES;
@@ -105,8 +109,78 @@ struct kw_text kw_journal_finish_call(struct kw_hop *h, struct kw_text reply) {
     if (has_many_locks && journal->is_full && h->can_lock && !kw_hop_is_at_last_command(h))
         kw_journal_fail(h, TOO_LARGE); /* the commands that follow would need all of those locks */
     if (!journal->is_full && (h->can_lock || h->is_watched))
-        kw_journal_add(journal, (struct kw_text){(const char *)&id, sizeof(id)}, journal->fingerprint, reply);
+        kw_journal_add_at(journal, journal->position, journal->fingerprint, reply);
     return reply;
+}
+
+/* ---- TIME */
+
+/* This entry has the digest of the calls since TIME, or an empty string once the time is fixed. No call has position 0.
+ */
+static const uint32_t DIGEST_POSITION = KW_PROMISE_BIT;
+
+/* The shards' clocks differ, but a script's time never goes back. */
+static struct kw_text advance_time(struct kw_hop *h, struct kw_text reply, long long min_us) {
+    struct kw_arena *arena = &h->step->scratch;
+    reply = kw_script_time_at_least(arena, reply, min_us > h->time_us ? min_us : h->time_us);
+    h->time_us = kw_script_time_parse(arena, reply);
+    return reply;
+}
+
+static struct kw_text digest_reply(struct kw_hop *h) {
+    const uint64_t digest = htole64(h->journal.time.digest);
+    struct kw_builder reply = {.arena = &h->step->scratch};
+    kw_builder_bulk(&reply, (struct kw_text){(const char *)&digest, sizeof(digest)});
+    return kw_builder_contents(&reply);
+}
+
+void kw_journal_open_time(struct kw_hop *h) {
+    struct kw_journal *journal = &h->journal;
+    const struct kw_journal_entry *saved = kw_journal_at(journal, DIGEST_POSITION);
+    if (saved) {
+        journal->time.state = kw_reply_string(saved->reply).len ? KW_TIME_DRY_RUN : KW_TIME_FIXED;
+        journal->dry_run_start = journal->log.len;
+    } else if (h->step->flags.has_undeclared || h->is_watched) {
+        journal->time.state = KW_TIME_TENTATIVE;
+    }
+}
+
+void kw_journal_save_time(struct kw_hop *h) {
+    if (h->journal.time.digest) kw_journal_add_at(&h->journal, DIGEST_POSITION, 0, digest_reply(h));
+}
+
+/* A dry run ends at the first call that the journal lacks. */
+static struct kw_text replay_with_new_time(struct kw_hop *h, const struct kw_journal_call *call) {
+    struct kw_step *s = h->step;
+    struct kw_journal *journal = &h->journal;
+    const struct kw_journal_entry *entry = kw_journal_at(journal, journal->position);
+    if (!entry || entry->tag != journal->fingerprint) {
+        h->is_suspended = true;
+        return KW_SUSPENDED;
+    }
+    if (!kw_text_is(call->name, "time")) return entry->reply;
+    struct kw_text reply = kw_step_call_for_client(s, call->argv, KW_CALL_READ);
+    reply = advance_time(h, reply, kw_script_time_parse(&s->scratch, entry->reply));
+    kw_journal_add_at(journal, journal->position, entry->tag, reply);
+    return reply;
+}
+
+void kw_journal_end_dry_run(struct kw_hop *h) {
+    struct kw_journal *journal = &h->journal;
+    bool has_replayed_all = h->is_suspended && journal->position > journal->last_recorded;
+    bool is_same = has_replayed_all && kw_text_equals(digest_reply(h), kw_journal_at(journal, DIGEST_POSITION)->reply);
+    if (is_same) {
+        /* The new entries replace the old ones, here and in later hops. */
+        struct kw_text times = kw_text_from(kw_builder_contents(&journal->log), journal->dry_run_start);
+        kw_step_require(h->step, load_segment(h, kw_arena_copy(&h->step->arena, times)));
+    } else {
+        journal->log.len = journal->dry_run_start;
+        kw_journal_add_at(journal, DIGEST_POSITION, 0, TEXT("$0\r\n\r\n"));
+    }
+    journal->time = (struct kw_script_time){.state = is_same ? KW_TIME_TENTATIVE : KW_TIME_FIXED};
+    journal->position = journal->last_flush = 0;
+    h->time_us = 0;
+    h->is_suspended = false;
 }
 
 /* ---- Calls */
@@ -166,6 +240,7 @@ static struct kw_text replay(struct kw_hop *h, const struct kw_journal_call *cal
     }
     for (size_t i = 0; i < call->keys.count; i++)
         kw_journal_note_use(h, call, kw_hop_get_key(h, call->keys.items[i]), entry->reply);
+    if (kw_text_is(call->name, "time")) h->time_us = kw_script_time_parse(&h->step->scratch, entry->reply);
     return entry->reply;
 }
 
@@ -178,6 +253,7 @@ static bool defer_push(struct kw_hop *h, const struct kw_journal_call *call, str
     struct kw_journal *journal = &h->journal;
     struct kw_builder length = {.arena = &h->step->scratch};
     bool is_known = journal->past.count && key->last_push == key->last_use && key->last_use > journal->last_flush;
+    if (h->step->flags.no_deferring) return false;
     if (!is_known || !is_push(call) || key->length > INT64_MAX / 2) return false;
     key->last_use = key->last_push = journal->position;
     key->length += (long long)call->argv.count - 2;
@@ -213,7 +289,7 @@ static struct kw_text handle_unavailable(struct kw_hop *h, const struct kw_journ
     }
     bool is_first = h->wanted.len == 0;
     kw_journal_want(h, key);
-    if (h->journal.loop && is_first) kw_loop_prefetch_run(h, key->name);
+    if (h->journal.loop && is_first && !h->step->flags.no_prefetching) kw_loop_prefetch_run(h, key->name);
     h->is_suspended = !h->journal.is_scattering;
     return KW_SUSPENDED;
 }
@@ -232,8 +308,12 @@ bool kw_journal_start_call(struct kw_hop *h, const struct kw_journal_call *call,
     *reply = KW_SUSPENDED;
     if (h->is_suspended) return false;
     journal->position++;
-    if (holds_back(h, call)) return false;
     journal->fingerprint = kw_text_hash(call->name) * 31 + (call->keys.count ? kw_text_hash(call->keys.items[0]) : 0);
+    if (journal->time.state == KW_TIME_DRY_RUN) {
+        *reply = replay_with_new_time(h, call);
+        return false;
+    }
+    if (holds_back(h, call)) return false;
     if (journal->loop && !journal->is_full && kw_loop_prefetch_intercept(h, call, reply)) return false;
     const struct kw_journal_entry *entry = kw_journal_at(journal, journal->position);
     if (entry) {
@@ -262,10 +342,10 @@ bool kw_journal_start_call(struct kw_hop *h, const struct kw_journal_call *call,
 struct kw_text kw_journal_run_call(struct kw_hop *h, const struct kw_journal_call *call, unsigned flags) {
     struct kw_text reply;
     if (!kw_journal_start_call(h, call, &reply)) return reply;
-    flags |= KW_CALL_CLIENT | (h->step->flags.read_only ? KW_CALL_READ : 0);
+    if (h->step->flags.read_only) flags |= KW_CALL_READ;
     struct kw_text_list argv = call->writes ? kw_key_copy_keep_stream_id(h, call->argv) : call->argv;
-    reply = h->step->server->call(&h->step->scratch, argv, flags);
-    if (h->step->flags.merged && kw_text_is(call->name, "time")) reply = kw_merged_scripts_advance_time(h, reply);
+    reply = kw_step_call_for_client(h->step, argv, flags);
+    if (kw_text_is(call->name, "time")) reply = advance_time(h, reply, h->merged.min_time_us);
     return kw_journal_finish_call(h, reply);
 }
 

@@ -3,6 +3,7 @@
 
 #include "module/lib/arena_map.h"
 #include "module/lib/builder.h"
+#include "module/txn/script_time.h"
 #include "module/txn/step_internal.h"
 
 struct kw_hop_key;
@@ -31,10 +32,12 @@ struct kw_journal {
     uint32_t fingerprint;          /* of the current call */
     struct kw_hop_key *deferred;   /* the first key with a write that a later hop must run */
     struct kw_loop_prefetch *loop; /* NULL unless this hop looks for a loop */
-    bool has_prefetched;           /* an earlier hop has */
-    bool is_scattering;            /* a call that must wait does not stop the later ones */
-    bool is_emulating;             /* the calls are not the script's own */
-    bool denies_oom;               /* the script's current call does */
+    struct kw_script_time time;
+    size_t dry_run_start; /* the length of `log` before a dry run, which adds only its replies to TIME */
+    bool has_prefetched;  /* an earlier hop has */
+    bool is_scattering;   /* a call that must wait does not stop the later ones */
+    bool is_emulating;    /* the calls are not the script's own */
+    bool denies_oom;      /* the script's current call does */
 };
 
 /* The reply to a call that must wait for another hop. lua/scripts/txn/redis_api.lua recognizes its code. */
@@ -65,8 +68,16 @@ struct kw_text kw_journal_run_call(struct kw_hop *h, const struct kw_journal_cal
 void kw_journal_begin_scatter(struct kw_hop *h);
 bool kw_journal_end_scatter(struct kw_hop *h);
 
+/* See script_time.h. Call this before a script starts. It can make that run a dry one. */
+void kw_journal_open_time(struct kw_hop *h);
+/* Keeps or drops the time of a dry run that has ended. The script must then run again. */
+void kw_journal_end_dry_run(struct kw_hop *h);
+/* Records what the next hop's dry run must repeat. Call it when a real run has been suspended. */
+void kw_journal_save_time(struct kw_hop *h);
+
 const struct kw_journal_entry *kw_journal_at(const struct kw_journal *journal, size_t position);
 void kw_journal_add(struct kw_journal *journal, struct kw_text id, uint32_t tag, struct kw_text reply);
+void kw_journal_add_at(struct kw_journal *journal, size_t position, uint32_t tag, struct kw_text reply);
 /* Returns true if the suspended command may have run a call, but not yet all of the writes before it. */
 bool kw_journal_owes_writes(const struct kw_journal *journal);
 void kw_journal_want(struct kw_hop *h, const struct kw_hop_key *key);

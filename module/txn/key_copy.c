@@ -13,7 +13,6 @@
  */
 #include "module/txn/key_copy.h"
 
-#include <endian.h>
 #include <string.h>
 
 #include "module/txn/hop.h"
@@ -74,18 +73,14 @@ static struct kw_text make_payload(struct kw_step *s, struct kw_text key, long l
     return stub_payload(s, kw_reply_string(kw_reply_field(description, "last-generated-id")));
 }
 
-void kw_key_copy_lock(struct kw_step *s, struct kw_text key) {
-    if (kw_step_lock_find(s, key).owner.len) return; /* locking it again would lose its expiry time */
+bool kw_key_copy_add_to_reply(struct kw_step *s, struct kw_text key) {
     long long expiry_ms = s->server->get_expiry(key);
     struct kw_text payload = make_payload(s, key, expiry_ms);
-    struct kw_text expiry = kw_arena_integer(&s->scratch, expiry_ms);
-    bool suspends = payload.data && expiry_ms >= 0;
-    kw_step_lock_take(s, key, suspends ? kw_arena_join(&s->scratch, LIST(TEXT("@"), expiry)) : TEXT(""));
-    if (suspends) kw_step_suspend_expiry(s, key, expiry_ms);
-    if (!payload.data) return;
+    if (!payload.data) return false;
     kw_builder_bulk(&s->reply, key);
-    kw_builder_bulk(&s->reply, expiry);
+    kw_builder_bulk(&s->reply, kw_arena_integer(&s->scratch, expiry_ms));
     kw_builder_bulk(&s->reply, payload);
+    return true;
 }
 
 /* ---- Stream IDs */
@@ -129,9 +124,7 @@ static uint32_t promise_position(const struct kw_hop *h) {
 }
 
 static void promise_stream_id(struct kw_hop *h, struct kw_text reply) {
-    const uint32_t position = htole32(promise_position(h));
-    kw_journal_add(&h->journal, (struct kw_text){(const char *)&position, sizeof(position)}, h->journal.fingerprint,
-                   reply);
+    kw_journal_add_at(&h->journal, promise_position(h), h->journal.fingerprint, reply);
 }
 
 struct kw_text_list kw_key_copy_keep_stream_id(struct kw_hop *h, struct kw_text_list argv) {

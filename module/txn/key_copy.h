@@ -3,8 +3,8 @@
 
 #include "module/txn/journal.h"
 
-/* Locks a key for a step with the flag `copies`, and adds a copy to the reply if the key is small or a stream. */
-void kw_key_copy_lock(struct kw_step *s, struct kw_text key);
+/* Adds a copy to the reply of a lock step if the key is small or a stream. Returns true if it did. */
+bool kw_key_copy_add_to_reply(struct kw_step *s, struct kw_text key);
 /* Returns the arguments of the current call. An XADD that has run on a copy gets the ID that it has returned there. */
 struct kw_text_list kw_key_copy_keep_stream_id(struct kw_hop *h, struct kw_text_list argv);
 /* Indexes the request's copies. Returns false if they are malformed. */

@@ -11,12 +11,10 @@
  */
 #include "module/txn/merged_scripts.h"
 
-#include <endian.h>
-
 #include "module/txn/hop.h"
 #include "module/txn/step_internal.h"
 
-enum { MAX_BUSY_MS = 100, MAX_REPLY_BYTES = 1 << 20, US_PER_SECOND = 1000 * 1000 };
+enum { MAX_BUSY_MS = 100, MAX_REPLY_BYTES = 1 << 20 };
 
 /*
  * This position in the journal holds the owed writes, and those below it mark the ones that have run. They all have
@@ -30,37 +28,19 @@ bool kw_merged_scripts_admit_next(struct kw_hop *h) {
     if (h->finished == 0) h->merged.started_ms = now_ms;
     h->merged.reply_bytes += h->journal.log.len + h->journal.largest_reply;
     h->merged.deferred_bytes = h->deferred.len;
-    h->merged.min_time_us = h->merged.time_us + 1;
+    /*
+     * After Redis 7.0, TIME stands still for the whole hop. A sliding window that uses it as a member would count all
+     * calls of a batch as one. Each script takes more than a microsecond, so this is never ahead of the clock.
+     */
+    h->merged.min_time_us = h->time_us + 1;
     h->copy_calls = 0;
     return now_ms - h->merged.started_ms < MAX_BUSY_MS && h->merged.reply_bytes < MAX_REPLY_BYTES;
 }
 
-/*
- * After Redis 7.0, TIME stands still for the whole hop. A sliding window that uses it as a member would count all calls
- * of a batch as one. Each script takes more than a microsecond, so the result is never ahead of the clock.
- */
-struct kw_text kw_merged_scripts_advance_time(struct kw_hop *h, struct kw_text reply) {
-    struct kw_arena *arena = &h->step->scratch;
-    struct kw_text_list parts = kw_reply_strings(arena, reply);
-    uint64_t seconds, microseconds;
-    if (parts.count != 2 || !kw_text_to_number(parts.items[0], UINT32_MAX, &seconds) ||
-        !kw_text_to_number(parts.items[1], US_PER_SECOND, &microseconds))
-        return reply;
-    long long time_us = (long long)seconds * US_PER_SECOND + (long long)microseconds;
-    if (time_us < h->merged.min_time_us) time_us = h->merged.min_time_us;
-    h->merged.time_us = time_us;
-    struct kw_builder advanced = {.arena = arena};
-    kw_builder_header(&advanced, '*', 2);
-    kw_builder_bulk(&advanced, kw_arena_integer(arena, time_us / US_PER_SECOND));
-    kw_builder_bulk(&advanced, kw_arena_integer(arena, time_us % US_PER_SECOND));
-    return kw_builder_contents(&advanced);
-}
-
 static void add_entry(struct kw_hop *h, uint32_t position, struct kw_text value) {
-    const uint32_t id = htole32(position);
     struct kw_builder reply = {.arena = &h->step->scratch};
     kw_builder_bulk(&reply, value);
-    kw_journal_add(&h->journal, (struct kw_text){(const char *)&id, sizeof(id)}, 0, kw_builder_contents(&reply));
+    kw_journal_add_at(&h->journal, position, 0, kw_builder_contents(&reply));
 }
 
 void kw_merged_scripts_pass_on_writes(struct kw_hop *h) {

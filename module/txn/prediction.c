@@ -12,7 +12,7 @@
 enum { MAX_MEMBER_BYTES = 16 << 20 }; /* per hop; further writes count as changes of the whole key */
 
 /* The first byte of a probe's ID. */
-enum { RESP2_READ = '2', RESP3_READ = '3', PERSISTENT_FIELD = 'p' };
+enum { RESP2_READ = '2', RESP3_READ = '3' };
 
 /* The script's last write to a member. */
 struct member_write {
@@ -43,7 +43,6 @@ struct kw_prediction_probe kw_prediction_probe_for(struct kw_hop *h, const struc
         return is_random ? (struct kw_prediction_probe){.id = TEXT("")} : new_probe(h, kind, argv, command);
     }
     if (!command || !command->probe) return (struct kw_prediction_probe){.id = TEXT("")};
-    if (command->scope == KW_HASH_MEMBER && command->reply == KW_SUM) kind = PERSISTENT_FIELD;
     const struct kw_text read[] = {
         {command->probe, strlen(command->probe)}, argv.items[1], argv.items[command->member]};
     return new_probe(h, kind, (struct kw_text_list){read, command->member ? 3 : 2}, command);
@@ -58,23 +57,8 @@ struct kw_prediction_probe kw_prediction_vary_probe(struct kw_hop *h, const stru
     return new_probe(h, model->id.data[0], argv, model->command);
 }
 
-static bool field_may_expire(struct kw_step *s, struct kw_text key, struct kw_text field) {
-    struct kw_text_list argv = LIST(TEXT("HPTTL"), key, TEXT("FIELDS"), TEXT("1"), field);
-    if (!s->server->describe(argv)) return false;
-    return !kw_text_equals(s->server->call(&s->scratch, argv, KW_CALL_READ), TEXT("*1\r\n:-1\r\n"));
-}
-
 size_t kw_prediction_prefetch(struct kw_hop *h, const struct kw_prediction_probe *probe, struct kw_text_list argv) {
-    struct kw_step *s = h->step;
-    char kind = probe->id.data[0];
-    struct kw_text reply =
-        s->server->call(&s->scratch, argv, KW_CALL_CLIENT | (kind == RESP3_READ ? KW_CALL_RESP3 : 0));
-    /*
-     * A lock suspends the expiration of a key, but not of a field. If a field of 5 expired before a deferred HINCRBY
-     * ran, the script would have seen 6, and the hash would have 1. After an error, the write is not deferred.
-     */
-    bool is_field = kind == PERSISTENT_FIELD && kw_reply_head(reply).type == '$';
-    if (is_field && field_may_expire(s, argv.items[1], probe->member)) reply = TEXT("-EXPIRES\r\n");
+    struct kw_text reply = kw_step_call_for_client(h->step, argv, probe->id.data[0] == RESP3_READ ? KW_CALL_RESP3 : 0);
     kw_journal_add(&h->journal, probe->id, (uint32_t)h->journal.position, reply);
     return probe->id.len + reply.len;
 }
@@ -139,6 +123,7 @@ static struct kw_text predict(struct kw_hop *h, const struct kw_journal_call *ca
     if (probe->id.len == 0) return TEXT("");
     const struct kw_journal_entry *prefetched = kw_prediction_find_prefetched(h, probe, key);
     if (!call->writes) return prefetched ? prefetched->reply : TEXT("");
+    if (h->step->flags.no_deferring) return TEXT("");
     if (!h->has_written) return TEXT(""); /* a script's first write fails if its node is above maxmemory */
     struct kw_arena *arena = &h->step->scratch;
     if (prefetched) return kw_point_command_predict(arena, probe->command, call->argv, prefetched->reply);
@@ -166,7 +151,7 @@ bool kw_prediction_intercept(struct kw_hop *h, const struct kw_journal_call *cal
     }
     if (call->writes && kw_hop_prepare_write(h, call->keys)) {
         /* Earlier hops have continued with the predicted reply. */
-        struct kw_text result = h->step->server->call(&h->step->scratch, call->argv, KW_CALL_CLIENT);
+        struct kw_text result = kw_step_call_for_client(h->step, call->argv, 0);
         if (kw_reply_is_error(result)) kw_journal_fail(h, result);
     }
     if (!h->is_suspended) *reply = kw_journal_finish_call(h, known);

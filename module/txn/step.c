@@ -196,18 +196,6 @@ void kw_step_lock_take(struct kw_step *s, struct kw_text key, struct kw_text det
     kw_step_lock_set(s, key, detail);
 }
 
-/*
- * Without an expiry time, the key is also safe from a volatile-* eviction policy. But an allkeys-* policy can evict the
- * lock, which has the only record of that time. A rate limiter's counter would then block its user forever. Such a node
- * only postpones the expiration. A longer transaction then loses the key, as it could through eviction anyway.
- */
-void kw_step_suspend_expiry(struct kw_step *s, struct kw_text key, long long at_ms) {
-    enum { POSTPONED_MS = 10 * 60 * 1000 };
-    bool postpones = s->server->has_evictable_locks();
-    long long later_ms = postpones ? s->server->now_ms() + POSTPONED_MS : KW_NO_EXPIRY;
-    if (!postpones || later_ms > at_ms) kw_step_require(s, s->error.len || s->server->set_expiry(key, later_ms));
-}
-
 static bool check_owner(struct kw_step *s, struct kw_text key, struct kw_step_lock held) {
     if (kw_step_check(s, held.owner.len == 0 || kw_text_equals(held.owner, s->id), "CONFLICT")) return true;
     kw_builder_bulk(&s->reply, held.owner);
@@ -263,74 +251,28 @@ bool kw_step_check_keys(struct kw_step *s) {
     return true;
 }
 
-/* A key that has expired or was evicted under its lock, and which the transaction still has to write. */
-struct overdue_key {
-    struct overdue_key *next;
-    struct kw_text name;
-    long long expiry_ms, temporary_expiry_ms;
-    bool must_evict; /* regardless of those times */
-};
-
-/* With a list in `overdue`, the key does not expire during this step. The caller must then call expire_overdue(). */
-static void restore_expiry(struct kw_step *s, struct kw_text key, long long at_ms, struct overdue_key **overdue) {
-    long long soon_ms = overdue ? s->server->now_ms() + 1 : 0;
-    /* If the key was evicted under its lock, a deferred INCR must not bring it back without an expiry time. */
-    bool is_evicted = overdue && s->server->get_expiry(key) == KW_NO_KEY;
-    if (is_evicted || (overdue && at_ms < soon_ms)) {
-        struct overdue_key *added = kw_arena_alloc(&s->arena, sizeof(*added));
-        *added = (struct overdue_key){*overdue, kw_arena_copy(&s->arena, key), at_ms,
-                                      is_evicted ? KW_NO_EXPIRY : soon_ms, false};
-        *overdue = added;
-        at_ms = soon_ms;
-    }
-    kw_step_require(s, s->server->set_expiry(key, at_ms));
-}
-
-/* Takes the name of a lock. See mark_if_locked() in eviction_guard.c. With `overdue`, expire_overdue() evicts the key.
- */
-static void evict_if_marked(struct kw_step *s, struct kw_text key, struct overdue_key **overdue) {
-    if (!kw_key_skip_tag(&key) || !kw_text_skip(&key, KW_EVICTED_KIND)) return;
-    if (!overdue) {
-        kw_step_require(s, s->server->evict(key));
-        return;
-    }
-    struct overdue_key *added = kw_arena_alloc(&s->arena, sizeof(*added));
-    *added = (struct overdue_key){*overdue, kw_arena_copy(&s->arena, key), .must_evict = true};
-    *overdue = added;
-}
-
-/*
- * Otherwise, the next transaction could lock the key within its extra millisecond, and extend it again. A rate
- * limiter's window would then last for as long as its calls keep coming.
- */
-static void expire_overdue(struct kw_step *s, const struct overdue_key *key) {
-    for (; key && !s->error.len; key = key->next) {
-        if (key->must_evict)
-            kw_step_require(s, s->server->evict(key->name));
-        else if (s->server->get_expiry(key->name) == key->temporary_expiry_ms)
-            kw_step_require(s, s->server->set_expiry(key->name, key->expiry_ms));
-    }
+/* Takes the name of a lock. See mark_if_locked() in eviction_guard.c. */
+static void evict_if_marked(struct kw_step *s, struct kw_text key) {
+    if (kw_key_skip_tag(&key) && kw_text_skip(&key, KW_EVICTED_KIND)) kw_expiry_evict_again(&s->expiry, key);
 }
 
 /*
  * `locks` is the slot's list. The state must go together with the locks, because a hop runs again if its key is still
  * locked but its result is gone.
  */
-static void release_listed(struct kw_step *s, int slot, struct kw_text_list locks, struct overdue_key **overdue) {
+static void release_listed(struct kw_step *s, int slot, struct kw_text_list locks) {
     struct kw_builder released = {.arena = &s->scratch};
     kw_step_require(s, s->error.len || s->server->remove(kw_key_internal_name(&s->scratch, slot, "txn:", s->id)));
     for (size_t i = 0; i < locks.count && !s->error.len; i += 2) {
         struct kw_text key = locks.items[i];
         struct kw_step_lock held = kw_step_lock_parse(locks.items[i + 1]);
-        uint64_t expiry_ms;
         if (!kw_text_equals(held.owner, s->id)) continue;
         kw_builder_push(&released, key);
         kw_builder_push(&released, (struct kw_text){0});
         if (kw_large_value_is_copy(key)) kw_step_require(s, s->server->remove(key));
-        evict_if_marked(s, key, overdue);
+        evict_if_marked(s, key);
         (void)kw_step_lock_skip_mark(&held.detail);
-        if (kw_text_skip(&held.detail, "@") && kw_text_to_number(held.detail, INT64_MAX, &expiry_ms))
-            restore_expiry(s, key, (long long)expiry_ms, overdue);
+        (void)kw_expiry_resume(&s->expiry, key, held.detail);
         if (is_token(&key)) s->server->reserve(token_reservation(key), s->since_ms, s->reserve_ms);
     }
     if (released.len == 0) return;
@@ -342,7 +284,14 @@ static void release_listed(struct kw_step *s, int slot, struct kw_text_list lock
 }
 
 void kw_step_release_slot(struct kw_step *s, int slot) {
-    release_listed(s, slot, kw_step_list_locks(s, slot), NULL);
+    release_listed(s, slot, kw_step_list_locks(s, slot));
+}
+
+/* For a key that the transaction sees before any of its commands runs here. */
+static void lock_and_keep(struct kw_step *s, struct kw_text key) {
+    if (s->error.len || kw_step_lock_find(s, key).owner.len) return; /* locking it again would lose its expiry time */
+    bool is_seen = s->flags.watches || kw_key_copy_add_to_reply(s, key);
+    kw_step_lock_take(s, key, is_seen ? kw_expiry_suspend(&s->expiry, key) : TEXT(""));
 }
 
 /* Before the commit point: locks all of the request's keys or none. */
@@ -353,8 +302,8 @@ static void step_lock(struct kw_step *s) {
         !kw_step_check_memory(s, kw_key_slot(s->keys.items[0])))
         return;
     for (size_t i = 0; i < s->keys.count; i++) {
-        if (s->flags.copies)
-            kw_key_copy_lock(s, s->keys.items[i]);
+        if (s->flags.copies || s->flags.watches)
+            lock_and_keep(s, s->keys.items[i]);
         else
             kw_step_lock_take(s, s->keys.items[i], TEXT(""));
     }
@@ -480,7 +429,7 @@ static void reply_with_program(struct kw_step *s) {
     kw_builder_bulk(&s->reply, record_field(s, TEXT("protocol")));
     kw_builder_bulk(&s->reply, record_field(s, TEXT("program")));
     for (size_t i = 0; i < fields.count; i += 2) {
-        if (fields.items[i].len != KW_SHA1_LEN) continue;
+        if (fields.items[i].len != KW_SHA1_LEN || kw_text_contains(fields.items[i], ":")) continue;
         kw_builder_bulk(&s->reply, fields.items[i]);
         kw_builder_bulk(&s->reply, fields.items[i + 1]);
     }
@@ -557,6 +506,13 @@ struct kw_step_keys kw_step_keys_of(struct kw_step *s, const struct kw_server_co
     return (struct kw_step_keys){{names, count}, positions, false};
 }
 
+struct kw_text kw_step_call_for_client(struct kw_step *s, struct kw_text_list argv, unsigned flags) {
+    struct kw_text reply = s->server->call(&s->scratch, argv, flags | KW_CALL_CLIENT);
+    const struct kw_server_command *command = s->hop ? s->server->describe(argv) : NULL;
+    if (command && command->uses_hash) kw_expiry_fields_note_call(&s->expiry, argv, reply);
+    return reply;
+}
+
 struct kw_text kw_step_run_command(struct kw_step *s, struct kw_text_list argv, bool writes) {
     const struct kw_server_command *command = argv.count ? s->server->describe(argv) : NULL;
     if (!command) return argv.count ? TEXT("-ERR unknown command\r\n") : TEXT("-ERR invalid frame\r\n");
@@ -565,8 +521,7 @@ struct kw_text kw_step_run_command(struct kw_step *s, struct kw_text_list argv, 
     if (keys.are_unknown) return KW_UNKNOWN_KEYS_ERROR;
     if (!kw_key_list_shares_slot(keys.names)) /* the servers handle this case differently */
         return TEXT("-CROSSSLOT Keys in request don't hash to the same slot\r\n");
-    unsigned flags = KW_CALL_CLIENT | (s->resp == 3 ? KW_CALL_RESP3 : 0) | (writes ? 0 : KW_CALL_READ);
-    return s->server->call(&s->scratch, argv, flags);
+    return kw_step_call_for_client(s, argv, (s->resp == 3 ? KW_CALL_RESP3 : 0) | (writes ? 0 : KW_CALL_READ));
 }
 
 /* ---- Batches. A request has the slot and the frame of each command. */
@@ -608,6 +563,14 @@ void kw_step_commit_batch(struct kw_step *s, struct kw_text frames) {
     for (size_t i = 0; i < s->slot_count && s->reserve_ms; i++) s->server->reserve(s->slots[i], s->since_ms, 0);
 }
 
+/* A batch holds locks on its home shard if its client watches keys. Its commands must see and change the real TTLs. */
+static void resume_home_keys(struct kw_step *s) {
+    for (size_t i = 0; i < s->keys.count; i++) {
+        struct kw_text key = s->keys.items[i];
+        if (kw_expiry_resume(&s->expiry, key, kw_step_lock_find(s, key).detail)) kw_step_lock_set(s, key, TEXT(""));
+    }
+}
+
 /* Runs the home shard's commands if none of their keys is locked, and commits if other shards hold locks. */
 static void step_begin(struct kw_step *s) {
     struct kw_text_list commands = take_commands(s);
@@ -620,7 +583,10 @@ static void step_begin(struct kw_step *s) {
         (distributed && !kw_step_check_deadline(s, s->home_slot)) || !kw_step_check_memory(s, s->home_slot) ||
         !kw_parking_check_uncommitted(s))
         return;
-    if (distributed) kw_step_commit_batch(s, others);
+    if (distributed) {
+        resume_home_keys(s);
+        kw_step_commit_batch(s, others);
+    }
     run_commands(s, commands, s->flags.writes, NULL);
 }
 
@@ -652,11 +618,9 @@ static void step_apply(struct kw_step *s) {
             lowest = slot;
     }
     if (lowest < KW_SLOT_COUNT && !kw_parking_check_attempt(s, lowest)) return;
-    struct overdue_key *overdue = NULL;
     s->flags.releases = true;
-    for (size_t i = 0; i < s->keys.count; i++) release_listed(s, kw_key_slot(s->keys.items[i]), locks[i], &overdue);
+    for (size_t i = 0; i < s->keys.count; i++) release_listed(s, kw_key_slot(s->keys.items[i]), locks[i]);
     run_commands(s, commands, true, &finished);
-    expire_overdue(s, overdue);
 }
 
 /* ---- Interface */
@@ -671,6 +635,8 @@ void kw_step_free(struct kw_step *s) {
 static struct kw_step *end_unless(struct kw_step *s, bool has_paused) {
     KW_MODULE_ASSERT(!has_paused || (s->hop && s->secret.len)); /* only a script can resume it */
     if (has_paused) return s;
+    kw_expiry_settle(&s->expiry);
+    kw_step_require(s, !s->expiry.has_failed);
     if (s->error.len)
         s->server->reply(s->error);
     else
@@ -707,6 +673,7 @@ struct kw_step *kw_step_start(const struct kw_step_server *server, struct kw_tex
     struct kw_arena arena = {0};
     struct kw_step *s = kw_arena_alloc(&arena, sizeof(*s));
     *s = (struct kw_step){.server = server, .arena = arena, .secret = secret, .reply.arena = &s->arena};
+    s->expiry = (struct kw_expiry){server, &s->arena, &s->scratch, &s->id, .hash_calls.arena = &s->arena};
     s->rest = secret.len ? kw_arena_copy(&s->arena, request) : request;
     struct kw_text name = kw_step_take(s);
     parse_header(s);

@@ -81,6 +81,8 @@ struct kw_step_server {
     /* A Unix time in milliseconds, or one of the constants above. Clients do not see a change as a write. */
     long long (*get_expiry)(struct kw_text key);
     bool (*set_expiry)(struct kw_text key, long long at_ms);
+    /* Returns false if no hash field on this node has a TTL. */
+    bool (*may_have_field_ttls)(void);
     /* Publishes a generic keyspace notification. */
     void (*notify)(const char *event, struct kw_text key);
     /* Unblocks the clients that wait on the key, or would push to it. */

@@ -6,7 +6,7 @@
  *   keyway:{TAG}locks      Hash from each locked key to "ID DETAIL". The filter enforces these locks.
  *   keyway:{TAG}txn:ID     Hash with the results of the hops that started in this slot, by hop number. In the home
  *                          slot, it is also the transaction record: program, protocol, heartbeat, waits_for, and the
- *                          text of each script under its SHA1. parking.c adds fields of its own.
+ *                          text of each script under its SHA1. parking.c and expiry_fields.c add their own fields.
  *   keyway:{TAG}ended:ID   Tombstone, which stops a delayed step from taking locks in this slot. It expires.
  *   keyway:{TAG}ended:     Sorted set of the tombstones that have no expiry, by the time when they can be deleted.
  *   keyway:{TAG}token:P    Is locked as the token of the key prefix P, in one fixed slot. The key never exists.
@@ -26,6 +26,7 @@
 #include "module/lib/key.h"
 #include "module/lib/reply.h"
 #include "module/parts/parts.h"
+#include "module/txn/expiry.h"
 #include "module/txn/lock_index.h"
 #include "module/txn/step.h"
 
@@ -64,6 +65,9 @@
     X(copies)           /* locks return copies of small keys, and the header ends with those for the first hop */      \
     X(merged)           /* the scripts are separate requests, so the first hop may skip the last ones */               \
     X(recorded)         /* the in-sync replicas have the record of this attempt */                                     \
+    X(watches)          /* the client watches keys, so the transaction has seen them before it locks them */           \
+    X(no_prefetching)   /* for tests: see cluster/txn/shortcuts.h */                                                   \
+    X(no_deferring)     /* likewise */                                                                                 \
     X(home_first)       /* nothing is released unless the transaction record is deleted too */
 
 #define KW_STEP_FLAG_FIELD(name) bool name;
@@ -106,6 +110,7 @@ struct kw_step {
     int probed[KW_PROBED_SLOTS]; /* a cache: one more than a slot, negated if it is not local */
     bool is_serving;             /* the node has accepted a key in this step */
     struct kw_hop *hop;          /* NULL for other steps */
+    struct kw_expiry expiry;
 };
 
 struct kw_step_lock {
@@ -149,8 +154,6 @@ struct kw_step_lock kw_step_lock_find(struct kw_step *s, struct kw_text key);
 void kw_step_lock_set(struct kw_step *s, struct kw_text key, struct kw_text detail);
 /* Like kw_step_lock_set(), for a client's key that the transaction does not hold yet. */
 void kw_step_lock_take(struct kw_step *s, struct kw_text key, struct kw_text detail);
-/* Keeps a key from expiring at `at_ms`. The caller must store that time in its lock. */
-void kw_step_suspend_expiry(struct kw_step *s, struct kw_text key, long long at_ms);
 /* Stores the record of a batch, whose commands on other shards are `frames`. This is the commit point. */
 void kw_step_commit_batch(struct kw_step *s, struct kw_text frames);
 /* Releases the transaction's locks in the slot, and deletes its record there. */
@@ -174,5 +177,7 @@ struct kw_step_keys {
 /* Returns no keys for invalid arguments, which the server rejects without looking at any slot. Uses `scratch`. */
 struct kw_step_keys kw_step_keys_of(struct kw_step *s, const struct kw_server_command *command,
                                     struct kw_text_list argv);
+/* Runs a client's call on its own keys, with these flags of kw_step_server.call. Returns the reply in `scratch`. */
+struct kw_text kw_step_call_for_client(struct kw_step *s, struct kw_text_list argv, unsigned flags);
 /* Runs a client's command on one slot, and returns its reply in `scratch`. `argv` is empty for an invalid frame. */
 struct kw_text kw_step_run_command(struct kw_step *s, struct kw_text_list argv, bool writes);

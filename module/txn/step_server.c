@@ -21,6 +21,7 @@
 #include "module/server/argument.h"
 #include "module/server/call.h"
 #include "module/server/clock.h"
+#include "module/server/info.h"
 #include "module/server/script_access.h"
 #include "module/server/stable_slots.h"
 #include "module/txn/eviction_guard.h"
@@ -268,6 +269,10 @@ static bool set_expiry(struct kw_text key, long long at_ms) {
     return changed || opened.type == RM_TYPE_EMPTY;
 }
 
+static bool may_have_field_ttls(void) {
+    return kw_server_catalog_find(KW_LIST(KW_TEXT("HPEXPIRETIME"))) && kw_server_info_may_have_field_ttls();
+}
+
 static void notify(const char *event, struct kw_text key) {
     rm_string *name = kw_string_new(key);
     rm.NotifyKeyspaceEvent(current.context, RM_ON_GENERIC, event, name);
@@ -358,6 +363,7 @@ static struct kw_step_server server = {
     .is_stable = kw_stable_slots_contain,
     .get_expiry = get_expiry,
     .set_expiry = set_expiry,
+    .may_have_field_ttls = may_have_field_ttls,
     .notify = notify,
     .unblock = unblock,
     .check_memory = check_memory,

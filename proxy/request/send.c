@@ -14,6 +14,7 @@
 #include "base/resp/resp.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
+#include "cluster/txn/shortcuts.h"
 #include "proxy/core/features.h"
 #include "proxy/core/outage.h"
 #include "proxy/core/pipeline.h"
@@ -236,6 +237,7 @@ static bool can_bundle(const struct kw_request *req) {
     const uint32_t alone = KW_REQF_ANY_SLOT | KW_REQF_EXCLUSIVE | KW_REQF_STREAMED | KW_REQF_ADMIN | KW_REQF_DURABLE |
                            KW_REQF_WATCH | KW_REQF_PUBLISH | KW_REQF_RUN;
     const struct kw_worker *worker = req->pipeline->worker;
+    if (!kw_shortcuts_allow(KW_SHORTCUT_BUNDLES)) return false;
     if (req->flags & alone || req->skip_total || req->parent || req->target || req->attempts) return false;
     if (req->wrapped_script) return false; /* it can take locks, which the rest of a MULTI would ignore */
     if (req->flags & KW_REQF_SCRIPT && kw_server_limits(worker->server)->script_kill_us) return false;

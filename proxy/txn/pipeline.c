@@ -6,6 +6,7 @@
 #include "proxy/txn/pipeline.h"
 
 #include "base/alloc.h"
+#include "cluster/txn/shortcuts.h"
 #include "lua/client_scripts/script.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
@@ -29,6 +30,11 @@ static bool runs_alone(const struct kw_txn_job *job) {
            job->program.frames.len > MAX_QUEUED_BYTES;
 }
 
+static bool try_merge(struct kw_worker *worker, struct kw_txn_job *job) {
+    if (!worker->server->may_lock || !kw_shortcuts_allow(KW_SHORTCUT_MERGING)) return false;
+    return !job->program.needs_hops || kw_script_strategy_try_merge(worker, job);
+}
+
 void kw_txn_pipeline_enqueue(struct kw_txn_job *job) {
     struct kw_request *req = job->client;
     struct kw_worker *worker = req->pipeline->worker;
@@ -40,8 +46,7 @@ void kw_txn_pipeline_enqueue(struct kw_txn_job *job) {
         return;
     }
     KW_ASSERT(!job->watches); /* EXEC has waited for the earlier requests */
-    bool may_merge =
-        !is_alone && worker->server->may_lock && (!program->needs_hops || kw_script_strategy_try_merge(worker, job));
+    bool may_merge = !is_alone && try_merge(worker, job);
     struct kw_queued_txn *queued = kw_malloc(sizeof(*queued));
     *queued = (struct kw_queued_txn){
         .job = *job,

@@ -5,6 +5,7 @@
  */
 #include "proxy/txn/script_strategy.h"
 
+#include "cluster/txn/shortcuts.h"
 #include "lua/client_scripts/script.h"
 #include "lua/registry/script_registry.h"
 #include "proxy/core/server.h"
@@ -15,6 +16,7 @@ enum { MAX_COPIED_KEYS = 16 };
 static bool may_copy(const struct kw_txn_job *job) {
     const struct kw_txn_program *program = &job->program;
     if (job->client->flags & KW_REQF_TRACKING) return false; /* a node tracks no reads of a copy */
+    if (!kw_shortcuts_allow(KW_SHORTCUT_COPIES)) return false;
     if (job->takes_token || job->resumed_id.data) return false;
     return program->script_writes && !job->expects_reads && program->key_count <= MAX_COPIED_KEYS;
 }

@@ -5,7 +5,7 @@
 -- ARGV is the request and the name of the module's command. That returns the step's reply, or an array with an action and
 -- the secret that resumes the step:
 --
---   run      Run a script. Its digest, text, keys and arguments follow.
+--   run      Run a script. Its digest, text, keys and arguments follow, and then 1 for a dry run, whose result is ignored.
 --   store    Supply what the transaction record needs.
 --   stored   The hop has run before. Its scripts' results follow.
 --
@@ -63,7 +63,7 @@ local function copy_arguments(first, last)
   return copy
 end
 
-local results = { false }
+local results, dry_runs = { false }, 0
 local reply = try(ARGV[2], ARGV[1])
 while reply[1] do
   local action, secret = reply[1], reply[2]
@@ -82,9 +82,10 @@ while reply[1] do
     else
       local script = reply[3] == EMBEDDED.sha1 and EMBEDDED or { sha1 = reply[3], source = reply[4] }
       results[#results + 1] = { run_script(script, reply[5], reply[6]) }
+      dry_runs = dry_runs + (reply[7] or 0)
     end
     reply = try(ARGV[2], secret)
-    if results[3] or reply[1] == 'run' then
+    if results[3 + dry_runs] or reply[1] == 'run' then
       redis.setresp(2) -- a lone script's choice still decides how the server converts its booleans
     end
   end

@@ -117,11 +117,11 @@ class InterruptedLoops(FaultTest):
         self.assertEqual(reply(), TOTAL)
         wait_until(lambda: not self.c("EXISTS", self.attempts), what="the key to expire")
 
-    def test_the_increment_of_a_field_that_expires_is_not_deferred(self):
+    def test_a_prefetched_field_expires_only_after_the_loop(self):
         at_ms = int(1000 * (time.time() + 3 * harness.TIME_SCALE))
         if self.c("HPEXPIREAT", self.attempts, at_ms, "FIELDS", 1, JOBS[50]) != [1]:
             self.skipTest("the server has no expiration of fields")
         reply = self.hold()
         self.wait_past(at_ms)
         self.open_gate()
-        self.assertEqual((reply(), self.c("HGET", self.attempts, JOBS[50])), (TOTAL - 5, b"1"))
+        self.assertEqual((reply(), self.c("HGET", self.attempts, JOBS[50])), (TOTAL, None))

@@ -12,6 +12,9 @@
  * In some worlds, keys expire. No key may do so in the middle of a transaction, or lose its expiry time. A step that is
  * repeated after a failover can then have another result, and the client must get the one that lasts.
  *
+ * Some clients in those worlds watch their keys, which must then last from the check until the writes. Scripts can also
+ * be limiters, whose hash fields must not expire between hops, and which must never find a time after their own TIME.
+ *
  * In some worlds, nodes evict locks, records, tombstones and clients' keys. Every transaction must still run exactly
  * once. No key may outlive its evicted lock, or return from an eviction before its lock is released.
  *
@@ -97,8 +100,20 @@ static const char stream[] = "p:{c}stream"; /* model.lua has the same name */
     "  redis.call('GET', second) "                                                                                     \
     "end"
 
-enum loops { NO_LOOPS, MEMBER_LOOPS, LONG_LOOPS };
-static const char *const write_scripts[] = {WRITE_SCRIPT, WITH_LOOP(MEMBER_LOOP), WITH_LOOP(LONG_LOOP)};
+#define LIMITER                                                                                                        \
+    "local count = redis.call('HINCRBY', first .. ':window', 'calls', 1) "                                             \
+    "if count == 1 then redis.call('HPEXPIREAT', first .. ':window', now + 3, 'FIELDS', 1, 'calls') end "              \
+    "local last = redis.call('HINCRBY', second .. ':bucket', 'time', 0) "                                              \
+    "if last > now then reply = {err = 'ERR a script found a later time'} end "                                        \
+    "redis.call('HINCRBY', second .. ':bucket', 'time', now - last) "                                                  \
+    "if redis.call('HINCRBY', first .. ':window', 'calls', 1) ~= count + 1 then "                                      \
+    "  reply = {err = 'ERR a field expired in the middle of a script'} "                                               \
+    "end"
+#define LIMITER_SCRIPT                                                                                                 \
+    "local time = redis.call('TIME') local now = time[1] * 1000 + math.floor(time[2] / 1000) " WITH_LOOP(LIMITER)
+
+enum loops { NO_LOOPS, MEMBER_LOOPS, LONG_LOOPS, LIMITERS };
+static const char *const write_scripts[] = {WRITE_SCRIPT, WITH_LOOP(MEMBER_LOOP), WITH_LOOP(LONG_LOOP), LIMITER_SCRIPT};
 
 enum workload { BATCH, DECLARED, UNDECLARED, UNDECLARED_WITH_TOKEN, READ, HOME_READ, WORKLOAD_COUNT };
 
@@ -109,7 +124,7 @@ struct client {
     struct kw_str reply;
     bool is_replicated, writes_stream;
     uint64_t sent_us, replied_us; /* the first is that of its first run */
-    bool is_multi, may_merge;
+    bool is_multi, may_merge, watches;
     unsigned run_number;                 /* of its latest run */
     size_t first_command, command_count; /* in that run's program */
 };
@@ -282,11 +297,25 @@ static const struct kw_server_command *server_describe(struct kw_text_list argv)
         {.name = {"append", 6}, .arity = 3, .first_key = 1, .last_key = 1, .key_step = 1, .writes = true},
         {.name = {"xadd", 4}, .arity = -5, .first_key = 1, .last_key = 1, .key_step = 1, .writes = true},
         {.name = {"lrange", 6}, .arity = 4, .first_key = 1, .last_key = 1, .key_step = 1},
-        {.name = {"hpttl", 5}, .arity = -5, .first_key = 1, .last_key = 1, .key_step = 1},
-        {.name = {"hincrby", 7}, .arity = 4, .first_key = 1, .last_key = 1, .key_step = 1, .writes = true},
+        {.name = {"hget", 4}, .arity = 3, .first_key = 1, .last_key = 1, .key_step = 1, .uses_hash = true},
+        {.name = {"hpexpireat", 10},
+         .arity = -6,
+         .first_key = 1,
+         .last_key = 1,
+         .key_step = 1,
+         .writes = true,
+         .uses_hash = true},
+        {.name = {"hincrby", 7},
+         .arity = 4,
+         .first_key = 1,
+         .last_key = 1,
+         .key_step = 1,
+         .writes = true,
+         .uses_hash = true},
         {.name = {"sadd", 4}, .arity = 3, .first_key = 1, .last_key = 1, .key_step = 1, .writes = true},
         {.name = {"srem", 4}, .arity = 3, .first_key = 1, .last_key = 1, .key_step = 1, .writes = true},
         {.name = {"rpush", 5}, .arity = 3, .first_key = 1, .last_key = 1, .key_step = 1, .writes = true},
+        {.name = {"time", 4}, .arity = 1},
         {.name = {"echo", 4}, .arity = 2}};
     const struct kw_server_command *command = commands;
     while (!kw_text_is(argv.items[0], command->name.data)) assert_true(++command < commands + KW_ARRAY_LEN(commands));
@@ -350,6 +379,7 @@ static bool server_is_blocked(struct kw_text key, bool has_started) {
     return false;
 }
 
+static bool server_may_have_field_ttls(void) { return world.loops == LIMITERS; }
 static bool server_is_stable(int slot KW_UNUSED) { return false; }
 static bool server_unblock(struct kw_text key KW_UNUSED, bool as_destination KW_UNUSED) { return true; }
 static struct kw_text server_check_memory(struct kw_arena *arena KW_UNUSED, int slot KW_UNUSED) { return KW_TEXT(""); }
@@ -389,6 +419,7 @@ static void connect_server(unsigned shard) {
                                      .is_stable = server_is_stable,
                                      .get_expiry = server_get_expiry,
                                      .set_expiry = server_set_expiry,
+                                     .may_have_field_ttls = server_may_have_field_ttls,
                                      .unblock = server_unblock,
                                      .check_memory = server_check_memory,
                                      .has_evictable_locks = server_has_evictable_locks,
@@ -410,9 +441,9 @@ static void connect_server(unsigned shard) {
 
 /* Runs a command of a script or a coordinator in the module, and returns its reply in RESP. */
 static int lua_run_in_module(lua_State *state) {
-    struct kw_text argv[8];
+    struct kw_text argv[8] = {0};
     size_t argc = (size_t)lua_gettop(state) - 1;
-    assert_in_range(argc, 2, KW_ARRAY_LEN(argv));
+    assert_in_range(argc, 1, KW_ARRAY_LEN(argv));
     for (size_t i = 0; i < argc; i++) argv[i].data = lua_tolstring(state, (int)i + 2, &argv[i].len);
     if (!paused_step) {
         paused_step = kw_step_start(&server, argv[1], lua_toboolean(state, 1) ? KW_TEXT("secret") : KW_TEXT(""));
@@ -465,8 +496,8 @@ static void open_model(const char *mutation) {
     if (luaL_dofile(lua, "tests/unit/cluster/txn_sim/model.lua")) fail_msg("%s", lua_tostring(lua, -1));
     call_model("intercept", "s", mutation);
     call_model("load", "ss", kw_lua_embedded_hop_script()->sha1, kw_lua_embedded_hop_script()->text.data);
-    static const char *const sources[] = {WRITE_SCRIPT,         STREAM_SCRIPT, WITH_LOOP(MEMBER_LOOP),
-                                          WITH_LOOP(LONG_LOOP), READ_SCRIPT,   HOME_READ_SCRIPT};
+    static const char *const sources[] = {WRITE_SCRIPT, STREAM_SCRIPT,    WITH_LOOP(MEMBER_LOOP), WITH_LOOP(LONG_LOOP),
+                                          READ_SCRIPT,  HOME_READ_SCRIPT, LIMITER_SCRIPT};
     for (size_t i = 0; i < KW_ARRAY_LEN(sources); i++) {
         call_model("load", "ss", runtime_of(sources[i])->sha1, runtime_of(sources[i])->text.data);
     }
@@ -541,6 +572,7 @@ static void add_script(struct kw_txn_program *program, const struct client *clie
     char sha1[KW_SHA1_HEX + 1];
     kw_digest_sha1_hex(source.data, source.len, sha1);
     kw_txn_program_add_script(program, kw_arg_of(sha1), &source, client->workload == READ, args, KW_ARRAY_LEN(args));
+    program->has_undeclared = world.loops == LIMITERS && !declares;
     /* A recovery never has the embedded script, so one transaction can use both runtimes. */
     if (random_below(2)) program->runtime = runtime_of(source.data);
 }
@@ -566,6 +598,7 @@ static struct kw_txn *new_txn(struct client *client, struct kw_txn_options optio
         add_script(&program, client, entry);
     }
     options.takes_token = client->workload == UNDECLARED_WITH_TOKEN;
+    options.client_watches = client->watches;
     options.token_levels = random_below(3); /* a script can leave the prefix of its token, and deadlock */
     options.expects_home = client->workload == HOME_READ || random_below(3) == 0;
     program.home_key = program.needs_hops && program.key_count == 2 && random_below(4) == 0;
@@ -897,6 +930,10 @@ static void execute(struct message *message) {
     if (call && call->kind == KW_TXN_CALL_VALIDATE_READS) {
         call_model("is_unchanged", "u", watcher_of(message->run));
         if (lua_toboolean(lua, RESULT)) kw_str_resp_simple(&message->reply, "OK");
+    } else if (call && call->kind == KW_TXN_CALL_VALIDATE_CLIENT) {
+        const struct client *client = message->run->client;
+        call_model("check_watches", "uss", (unsigned)(client - world.clients) + 1, client->first, client->second);
+        kw_str_resp_simple(&message->reply, "OK");
     } else {
         if (call) watch_keys(message->run, call);
         run_step(message->shard, message->sha1, &message->args, message->command);
@@ -939,7 +976,7 @@ static void deliver(struct message *message) {
         return;
     }
     if (!run->crashed) cancel_at_random(run, 3);
-    if (message->call->kind == KW_TXN_CALL_VALIDATE_READS) {
+    if (message->call->kind == KW_TXN_CALL_VALIDATE_READS || message->call->kind == KW_TXN_CALL_VALIDATE_CLIENT) {
         kw_txn_on_outcome(run->txn, message->call, message->reply.len ? KW_TXN_UNCHANGED : KW_TXN_CHANGED, NULL, &time);
     } else {
         enum kw_txn_outcome lost =
@@ -1052,6 +1089,7 @@ static void create_world(unsigned seed) {
     world.killer.effect = seed / 6 % EFFECT_COUNT;
     world.killer.early_requests = seed % 11 % 4;
     if (seed % 9 == 5) world.loops = seed / 9 % 2 ? LONG_LOOPS : MEMBER_LOOPS;
+    if (seed % 9 == 8) world.loops = LIMITERS;
     if (world.loops == LONG_LOOPS) world.max_hops = MIN_HOP_LIMIT + seed / 18 % 2; /* stops it on either shard */
     world.retries_once = seed % 13 > 2;
     world.restarts = seed % 5 < 2;
@@ -1066,6 +1104,8 @@ static void create_world(unsigned seed) {
     if (world.has_volatile_keys && world.copies_keys) add_volatile_key(stream);
     for (struct client *client = world.clients; client < world.clients + TRANSACTIONS && world.copies_keys; client++)
         client->writes_stream = client->workload == DECLARED && random_below(2);
+    for (struct client *client = world.clients; client < world.clients + TRANSACTIONS; client++)
+        client->watches = world.has_volatile_keys && seed % 2 == 0 && client->workload == BATCH && !client->may_merge;
     world.evicts = world.has_evictable_locks && !world.has_volatile_keys && !world.loops;
     for (unsigned shard = 0; shard < SHARDS; shard++) restart_guard(shard);
 }
@@ -1186,6 +1226,12 @@ static void test_every_rule_is_needed(void **state) {
          NONE},
         {"a copied key does not expire", "if step == 'lock' and name == 'PERSIST' then return 1 end", NONE},
         {"a key does not expire between hops", "if step ~= 'lock' and name == 'PERSIST' then return 1 end", NONE},
+        {"a watched key does not expire", "request[3] = request[3]:gsub('watches ', '')", NONE},
+        {"a hop puts back an expired field", "if name == 'HGET' and argument:find('^fields:') then return false end",
+         NONE},
+        {"a field that was put back expires",
+         "if name == 'HPEXPIREAT' and argument + 0 == now_ms() + 1 then return {1} end", NONE},
+        {"a hop refreshes the time", "if step == 'hop' and name == 'TIME' then return {'1', '0'} end", NONE},
         {"a release restores the expiry time", "if step == 'release' and name == 'PEXPIREAT' then return 1 end", NONE},
         {"a recovery restores the expiry time", "if step == 'purge' and name == 'PEXPIREAT' then return 1 end", NONE},
         {"the reply waits until the last step is replicated",

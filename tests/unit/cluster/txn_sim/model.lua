@@ -10,6 +10,8 @@ local data, versions, backlogs, watches, txns
 local expiries -- the expiry time of each key that has one now
 local lifetimes -- the expiry time with which a key was created; no transaction changes it
 local expired -- the last value of each key that has expired
+local field_expiries -- the expiry time of the only field of each hash that has a TTL
+local checked_keys -- for each transaction whose watches were checked, the keys that were yet to expire then
 local has_evictable_locks -- then no key may depend on its lock in order to expire
 local evicted -- for each of the clients' keys that was evicted, the values that it has lost, joined
 local doomed -- the name of the lock hash of each key that was evicted under a lock which still exists
@@ -75,6 +77,10 @@ local function delete(key)
 end
 
 local function expire_if_due(key)
+  if field_expiries[key] and field_expiries[key] < now_ms() then
+    change(field_expiries, key, nil)
+    delete(key)
+  end
   if expiries[key] and expiries[key] < now_ms() then
     change(expired, key, data[key])
     delete(key)
@@ -107,7 +113,7 @@ local function encode(value)
   return '*' .. #parts .. '\r\n' .. table.concat(parts)
 end
 
-local keyed = { DEL = delete, UNLINK = delete, HGET = read_field, HSET = write_field, HDEL = write_field }
+local keyed = { DEL = delete, UNLINK = delete, HGET = read_field, HSET = write_field }
 local keyless = {}
 
 local function try(name, ...)
@@ -234,8 +240,42 @@ function keyed.HINCRBY(key, field, amount)
   return sum
 end
 
-function keyed.HPTTL()
-  return { -1 }
+function keyed.TYPE(key)
+  return type(data[key]) == 'table' and 'hash' or 'string'
+end
+
+function keyed.HDEL(key, field)
+  if field_expiries[key] then
+    change(field_expiries, key, nil)
+  end
+  return write_field(key, field, nil)
+end
+
+function keyed.HMGET(key, ...)
+  local values = {}
+  for i, field in ipairs({ ... }) do
+    values[i] = read_field(key, field)
+  end
+  return values
+end
+
+-- The sample is empty, as it may as well be in a large hash.
+function keyed.HRANDFIELD()
+  return {}
+end
+
+function keyed.HPEXPIREAT(key, at_ms)
+  change(field_expiries, key, math.max(at_ms, now_ms()))
+  return { 1 }
+end
+
+-- As on Redis, a field seems to be missing in its last millisecond.
+function keyed.HPEXPIRETIME(key, _, _, ...)
+  local times = {}
+  for i, field in ipairs({ ... }) do
+    times[i] = read_field(key, field) and field_expiries[key] ~= now_ms() and (field_expiries[key] or -1) or -2
+  end
+  return times
 end
 
 function keyed.SADD(key, member)
@@ -254,6 +294,14 @@ end
 
 function keyless.NOW()
   return now_ms()
+end
+
+function keyless.TIME()
+  return { tostring(math.floor(now_ms() / 1000)), tostring(now_ms() % 1000 * 1000) }
+end
+
+function keyless.PUBSUB(_, channel)
+  return { channel, 0 }
 end
 
 function keyless.ECHO(text)
@@ -339,7 +387,7 @@ function model.reset(evictable_locks)
   data, versions, watches, packed, txns = {}, {}, {}, {}, {}
   backlogs, fatal = { [0] = {}, {}, {} }, nil
   expiries, lifetimes, expired, memory, step_violation = {}, {}, {}, {}, nil
-  evicted, doomed = {}, {}
+  evicted, doomed, field_expiries, checked_keys = {}, {}, {}, {}
   data[STREAM] = (now_ms() + 1500) .. '=old;'
 end
 
@@ -470,6 +518,14 @@ function model.is_unchanged(watcher)
   return true
 end
 
+-- The client of this transaction has seen the keys as they are now.
+function model.check_watches(number, ...)
+  checked_keys[number] = {}
+  for _, key in ipairs({ ... }) do
+    checked_keys[number][key] = not expired[key] and (expiries[key] or now_ms()) >= now_ms() or nil
+  end
+end
+
 -- Returns the ID of the transaction that holds a lock, which `choice` selects. Returns nil if there is none.
 function model.holder(lock_hash, choice)
   local ids = {}
@@ -596,6 +652,11 @@ local function check_write(number, txn)
   -- The reply to the last write is the length of the first key's value.
   local length = string.match(txn.reply, '^:(%d+)') or string.match(txn.reply, '^%*4\r\n:%d+\r\n:%d+\r\n:(%d+)')
   local second_length = string.match(txn.reply, '^%*4\r\n:%d+\r\n:(%d+)')
+  for key in pairs(ran and checked_keys[number] or {}) do
+    if expired[key] and count(expired[key], number) == 0 then
+      return 'a watched key expired after transaction ' .. number .. ' had checked it'
+    end
+  end
   if ran == nil then
     return 'transaction ' .. number .. ' ran in part or more than once'
   elseif count(expired[txn.first], number) + count(expired[txn.first], -number) == 1 then
@@ -643,6 +704,7 @@ end
 
 -- Describes the next transaction. One whose coordinator has crashed has an empty reply.
 function model.add_result(first, second, reply, writes, is_replicated, sent_us, replied_us)
+  reply = reply == '*-1\r\n' and '-CHANGED' or reply
   txns[#txns + 1] = {
     first = first,
     second = second,
@@ -664,7 +726,9 @@ function model.check()
   end
   histories = copy(expired)
   for key, value in pairs(data) do
-    if not string.find(key, '^keyway:') then
+    if string.find(key, ':window$') and not field_expiries[key] then
+      return key .. ' has lost its TTL'
+    elseif not string.find(key, '^keyway:') then
       histories[key] = type(value) == 'string' and with_expired_part(key, value) or nil
     elseif not string.find(key, '}ended:') then
       return key .. ' was left behind'

@@ -1,0 +1,25 @@
+/*
+ * The optimizations that must not change what a transaction or a pipeline does. Tests turn each of them off, and check
+ * the same invariants, with KEYWAY_TEST_WITHOUT in the proxy's environment.
+ */
+#pragma once
+
+#include <stdbool.h>
+
+enum kw_shortcut {
+    KW_SHORTCUT_COPIES,          /* module/txn/key_copy.c */
+    KW_SHORTCUT_MERGING,         /* proxy/txn/batch.c */
+    KW_SHORTCUT_BUNDLES,         /* proxy/request/send.c */
+    KW_SHORTCUT_PREFETCHING,     /* module/txn/loop_prefetch.c */
+    KW_SHORTCUT_DEFERRED_WRITES, /* module/txn/prediction.c */
+    KW_SHORTCUT_COUNT,
+};
+
+/*
+ * Turns off the shortcuts in a comma-separated list, which may be NULL, and logs a warning for each. Logs an error and
+ * returns false if a name is unknown. Call it before any thread starts.
+ */
+bool kw_shortcuts_disable(const char *list);
+
+/* Thread-safe. */
+bool kw_shortcuts_allow(enum kw_shortcut shortcut);
