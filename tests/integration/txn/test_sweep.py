@@ -27,7 +27,7 @@ NOT_IN_MULTI = {
     "bgrewriteaof": "it forks, and the reply depends on earlier forks",
 }
 # The commands that MULTI rejects (docs/reference/limitations.md), apart from those that administer a node.
-UNSUPPORTED_IN_MULTI = re.compile(r"[ps]?(un)?subscribe|client\|(reply|caching|import-source)|monitor|swapdb|restore-asking|migrate|trimslots")
+UNSUPPORTED_IN_MULTI = re.compile(r"[ps]?(un)?subscribe|client\|(reply|caching|import-source)|monitor|swapdb|restore-asking|migrate|trimslots|clusterscan")
 # Commands that Keyway does not let a script run, apart from those that administer a node. They must fail.
 DENIED_IN_SCRIPTS = re.compile(r"swapdb|restore-asking|migrate|move|trimslots")
 DENIAL = re.compile(rb"-(NOPERM|ERR .*(not allowed|can't run|no permissions|out of range))")
