@@ -9,7 +9,7 @@ import meta_harness
 
 ROOT = os.path.join(harness.REPO, "build-baseline")
 WITHOUT_IN_SYNC_SETS = ("997cb7a", "215912fe")
-WITH_META_SECRET = ("e99e8600",)
+WITH_META_SECRET = ("e99e8600", "2a195489")
 
 
 def meta_directives(bin_dir=None):

@@ -1,5 +1,5 @@
 """
-Measure cross-slot writes on a shared key, next to commit e99e8600 and a plain server.
+Measure cross-slot writes on a shared key, next to an earlier commit and a plain server.
 
 Keyway gets three shards, a metadata node, and two proxies with two workers each. Every primary has a replica and an
 append-only file. Slots are never co-located. Times are in round trips (RT) of a relay that adds 10 ms in front of each
@@ -37,7 +37,7 @@ import transaction_costs
 from delay_relay import DelayRelay
 from transactions import print_table, ratio
 
-KEYWAY, BASELINE, PLAIN = "Keyway", "e99e8600", "Plain server"
+KEYWAY, BASELINE, PLAIN = "Keyway", "Baseline", "Plain server"
 CLIENTS = 50
 IOREDIS = os.path.join(os.path.dirname(os.path.abspath(__file__)), "contention_ioredis.js")
 LIMITER = """
@@ -63,6 +63,7 @@ return second
 """
 BOARD_ZADD = "ZADD BOARD __points__ __serial__"
 BOARD_MULTI = ("MULTI", "HSET user:__rand__ score __points__", "XADD history:__rand__ * score __points__", BOARD_ZADD, "EXEC")
+EVENT_MULTI = ("MULTI", "HSET user:__rand__ score __points__", "XADD events MAXLEN ~ 10000 * score __points__", BOARD_ZADD, "EXEC")
 SERIAL = itertools.count(1)  # Every operation has its own user, and every sample has its own shared keys.
 
 # The options of System. The fourth counted node is the replica of the first shard.
@@ -344,6 +345,26 @@ def throughput(*commands):
     return sample
 
 
+def with_consumer(*commands):
+    """Returns the throughput while a consumer blocks on the stream `events`."""
+
+    def sample(system):
+        def consume():
+            with system.connect() as client:
+                while not stops:
+                    client.ok("XREAD", "COUNT", 1, "BLOCK", 100, "STREAMS", "events", "$")
+
+        stops = False
+        consumer = harness.Worker(consume)
+        try:
+            return throughput(*commands)(system)
+        finally:
+            stops = True
+            consumer.finish(300)
+
+    return sample
+
+
 def read_latency(system):
     """Uses the mean. Several fast reads fit between two locks, so the median would hide the waits."""
     round_trip_s, board, times = system.round_trip_s(), Board(), []
@@ -563,6 +584,7 @@ ROWS = {
     "prefetch-branches": Row("Loop with branches, node commands", NEAR, contention_loops.commands(loop_scripts.branches), BASELINE, at_most=1.05),
     "prefetch-chase": Row("Pointer chase, node commands", NEAR, contention_loops.commands(loop_scripts.pointer_chase), BASELINE, at_most=1.05),
     "throughput-multi": Row("Leaderboard `MULTI`, 50 clients, per second", NEAR, throughput(*BOARD_MULTI), PLAIN),
+    "throughput-consumer": Row("Leaderboard `MULTI` with a stream consumer, per second", NEAR, with_consumer(*EVENT_MULTI), BASELINE, at_least=0.9),
     "throughput-zadd": Row("Its `ZADD` alone, 50 clients, per second", NEAR, throughput(BOARD_ZADD), PLAIN),
     "board-rate": Row("Leaderboard `MULTI`, 50 clients, per RT", DISTANT, rate(Board), BASELINE, at_least=0.9),
     "board-script": Row("Leaderboard script with `XADD`, 50 clients, per RT", DISTANT, rate(BoardScript), BASELINE, at_least=5),
@@ -646,7 +668,7 @@ def cells_of(name, medians):
     row = ROWS[name]
     cells = ["-" if system not in medians else "failed" if medians[system] is None else figure(medians[system]) for system in (KEYWAY, BASELINE, PLAIN)]
     value = ratio(medians[KEYWAY], medians.get(row.relative_to)) if row.relative_to else medians[KEYWAY]
-    cells.append("%s × %s" % (figure(value), "plain" if row.relative_to == PLAIN else BASELINE) if row.relative_to and value is not None else "-")
+    cells.append("%s × %s" % (figure(value), "plain" if row.relative_to == PLAIN else "baseline") if row.relative_to and value is not None else "-")
     if row.at_least is None and row.at_most is None:
         return [row.title, "`%s`" % name, *cells, "-", "-"]
     if value is None:
@@ -665,7 +687,8 @@ def parse(args):
     parser.add_argument("--rounds", type=int, metavar="N", help="Run N rounds (default: 3)")
     parser.add_argument("--seconds", type=float, metavar="S", help="Measure each load for S seconds (default: 200 RT)")
     parser.add_argument("--round-trip", type=float, default=10, metavar="MS", help="Add this delay; raise it on a busy host (default: 10)")
-    parser.add_argument("--no-baseline", action="store_true", help="Do not build and run commit " + BASELINE)
+    parser.add_argument("--baseline", metavar="COMMIT", default="e99e8600", help="Compare with this commit (default: e99e8600; 0.1.0 is 2a195489)")
+    parser.add_argument("--no-baseline", action="store_true", help="Do not build and run that commit")
     options = parser.parse_args(args)
     options.rounds = options.rounds or (1 if options.quick else 3)
     options.seconds = options.seconds or (100 if options.quick else 200) * options.round_trip / 1000
@@ -683,13 +706,13 @@ def main(args):
     contention_crowd.allow_many_connections()
     builds = {KEYWAY: harness.bin_path(""), PLAIN: None}
     if not options.no_baseline:
-        builds[BASELINE] = baseline.build(BASELINE, ["keyway-proxy", "keyway-meta", "keyway-module"])
+        builds[BASELINE] = baseline.build(options.baseline, ["keyway-proxy", "keyway-meta", "keyway-module"])
     print("{date}, commit {commit}, Redis {redis}, {processors} CPUs ({processor})".format(**measure.host_info()), flush=True)
     results, notes = collections.defaultdict(dict), []
     try:
         measure_rows(builds, options, results, notes)
     finally:  # A system that fails to start must not discard the earlier rows.
-        header = ["Measurement", "ID", KEYWAY, BASELINE, PLAIN, "Ratio", "Target", "Verdict"]
+        header = ["Measurement", "ID", KEYWAY, options.baseline, PLAIN, "Ratio", "Target", "Verdict"]
         print_table("Shared keys", header, [cells_of(name, results[name]) for name in options.rows if results.get(name)])
         if notes:
             print("\nKeyway's counters follow. A slow host causes retries and cancels merged batches, which distorts the figures.\n", *notes, sep="\n")

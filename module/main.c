@@ -12,6 +12,7 @@
 #include "module/creation_log.h"
 #include "module/families.h"
 #include "module/family_move.h"
+#include "module/field_expiry.h"
 #include "module/filter/filter.h"
 #include "module/handover_guard.h"
 #include "module/lease/fence.h"
@@ -100,6 +101,7 @@ static void on_timer(rm_context *context) {
     kw_lease_on_cron();
     kw_step_server_on_cron();
     (void)kw_step_server_run_guard(context, true);
+    kw_field_expiry_tick(context);
     kw_used_databases_tick();
     kw_followed_keys_tick();
     recheck_keys(false);
@@ -190,6 +192,7 @@ static void print_info(rm_info_context *info, int for_crash_report) {
 
 static int on_key_event(rm_context *context, int type, const char *event, rm_string *key) {
     if (type == RM_ON_GENERIC && strcmp(event, "del") == 0) kw_lease_on_deletion();
+    kw_field_expiry_on_key_event(context, event, key);
     if (type == RM_ON_EVICTED) kw_slot_copies_on_eviction(kw_text_of(key));
     if (kw_step_server_on_key_event(context, type, event, kw_text_of(key))) return RM_OK; /* its slot stays locked */
     return kw_lock_index_on_key_event(context, type, event, key);
@@ -223,10 +226,12 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv KW_UNUSED, int argc
     kw_pending_commands_init();
     kw_subscribers_init(context);
     kw_transfer_init(context);
+    kw_field_expiry_init(context);
     kw_filter_init();
-    kw_step_server_init(&(struct kw_step_features){
-        kw_module_families_block, kw_module_families_hide, kw_family_move_count_hidden, kw_module_families_update,
-        kw_module_families_client_name, kw_module_families_patterns, kw_module_wait_queue_admit_call});
+    kw_step_server_init(&(struct kw_step_features){kw_module_families_block, kw_module_families_hide,
+                                                   kw_family_move_count_hidden, kw_module_families_update,
+                                                   kw_module_families_client_name, kw_module_families_patterns,
+                                                   kw_module_wait_queue_admit_call, kw_module_wait_queue_exists});
     /* Without the implicit signal, suspending an expiration leaves WATCH and client tracking alone. */
     int options = RM_OPTION_NO_IMPLICIT_SIGNAL | RM_OPTION_ASYNC_LOAD;
     if (!kw_handover_guard_init(context, &options)) return RM_ERROR;

@@ -46,6 +46,7 @@ static enum kw_txn_status parse_status(struct kw_arg token) {
         [KW_STATUS_WRITE] = "WRITE",
         [KW_STATUS_CONFLICT] = "CONFLICT",
         [KW_STATUS_RESERVED] = "RESERVED",
+        [KW_STATUS_AWAITED] = "AWAITED",
         [KW_STATUS_RECORDED] = "RECORDED",
         [KW_STATUS_QUEUED] = "QUEUED",
         [KW_STATUS_REPLACED] = "REPLACED",
@@ -321,7 +322,7 @@ static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_ste
     static const char malformed[] = "-ERR A node returned an unexpected reply to a step of the transaction.\r\n";
     if (step->needs_new_module && kw_arg_equals(*reply, "-ERR invalid step\r\n")) {
         txn->has_old_module = true;
-        return KW_STATUS_PAUSED; /* nothing has run, so the transaction starts over */
+        return KW_STATUS_OLD_MODULE;
     }
     if (kw_starts_with(reply->data, reply->len, "-")) return take_error(txn, reply);
     if (kw_starts_with(reply->data, reply->len, "_") || kw_starts_with(reply->data, reply->len, "*-1"))

@@ -10,6 +10,8 @@
 #include "cluster/slot.h"
 #include "cluster/txn/xread.h"
 
+static const struct kw_queue_use no_use;
+
 /* Reserves one more element in an array whose capacity is its count, rounded up to a power of two. */
 static void *grow(void *array, size_t count, size_t size) {
     return count & (count - 1) ? array : kw_realloc(array, (count ? 2 * count : 1) * size);
@@ -73,9 +75,11 @@ static void end_command(struct kw_txn_program *program, struct kw_txn_command *c
 }
 
 /* Returns true if the key is in the slot of the command's first key. */
-static bool declare_key(struct kw_txn_program *program, struct kw_txn_command *command, struct kw_arg name) {
+static bool declare_key(struct kw_txn_program *program, struct kw_txn_command *command, struct kw_arg name,
+                        struct kw_queue_use use) {
     struct kw_txn_key *key = kw_txn_program_add_key(program, name);
     key->declared = true;
+    kw_queue_use_add_command(&key->queue_use, use);
     if (command->slot < 0) command->slot = key->slot;
     return command->slot == key->slot;
 }
@@ -85,7 +89,7 @@ static void declare_channel(struct kw_txn_program *program, struct kw_txn_comman
                             const struct kw_arg *channel) {
     char name[] = "keyway:{....}channels";
     memcpy(strchr(name, '.'), kw_slot_tag(kw_slot_of_key(channel->data, channel->len)), KW_SLOT_TAG_LEN);
-    (void)declare_key(program, command, (struct kw_arg){name, sizeof(name) - 1});
+    (void)declare_key(program, command, (struct kw_arg){name, sizeof(name) - 1}, no_use);
 }
 
 static bool is_move(const struct kw_command *cmd) {
@@ -104,7 +108,8 @@ void kw_txn_program_add_command(struct kw_txn_program *program, const struct kw_
     if (argc > 1 && strcmp(cmd->name, "spublish") == 0) {
         declare_channel(program, command, &argv[1]);
     } else {
-        for (unsigned i = 0; i < keys.count; i++) emulated |= !declare_key(program, command, argv[keys.pos[i]]);
+        struct kw_queue_use use = kw_queue_use_of_command(cmd, argv, argc);
+        for (unsigned i = 0; i < keys.count; i++) emulated |= !declare_key(program, command, argv[keys.pos[i]], use);
     }
     kw_command_keys_deinit(&keys);
 
@@ -140,12 +145,17 @@ void kw_txn_program_add_script(struct kw_txn_program *program, struct kw_arg sha
     long long key_count = 0;
     if (source) add_source(program, &sha1, source); /* a record stores the sources separately */
     (void)kw_arg_int(&args[0], &key_count);
-    for (size_t i = 1; i < count && (long long)i <= key_count; i++) (void)declare_key(program, command, args[i]);
+    for (size_t i = 1; i < count && (long long)i <= key_count; i++)
+        (void)declare_key(program, command, args[i], no_use);
     program->script_writes |= !read_only;
     kw_str_resp_array(&program->frames, 2 + count);
     kw_str_resp_text(&program->frames, read_only ? "EVALSHA_RO" : "EVALSHA");
     kw_str_resp_bulk(&program->frames, sha1.data, sha1.len);
     end_command(program, command, args, count);
+}
+
+void kw_txn_program_note_queue_use(struct kw_txn_program *program, struct kw_arg name, struct kw_queue_use use) {
+    kw_queue_use_add_command(&kw_txn_program_add_key(program, name)->queue_use, use);
 }
 
 void kw_txn_program_add_reply(struct kw_txn_program *program, const struct kw_arg *reply) {
@@ -170,8 +180,11 @@ void kw_txn_program_append(struct kw_txn_program *program, const struct kw_txn_p
         command->offset += program->frames.len;
     }
     kw_str_append(&program->frames, other->frames.data, other->frames.len);
-    for (size_t i = 0; i < other->key_count; i++)
-        kw_txn_program_add_key(program, other->keys[i]->name)->declared = true;
+    for (size_t i = 0; i < other->key_count; i++) {
+        struct kw_txn_key *key = kw_txn_program_add_key(program, other->keys[i]->name);
+        key->declared = true;
+        kw_queue_use_merge(&key->queue_use, other->keys[i]->queue_use);
+    }
     program->needs_hops = other->needs_hops;
     program->writes |= other->writes;
     program->script_writes |= other->script_writes;

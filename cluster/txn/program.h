@@ -10,6 +10,7 @@
 #include "base/resp/resp.h"
 #include "base/str.h"
 #include "base/table.h"
+#include "cluster/catalog/queue_use.h"
 
 struct kw_command;
 
@@ -30,8 +31,9 @@ struct kw_txn_command {
 struct kw_txn_key {
     struct kw_table_node node;
     uint16_t slot;
-    bool declared;      /* by a command, so that every coordinator of the transaction knows it */
-    bool watched;       /* by the current attempt to read without locks */
+    bool declared; /* by a command, so that every coordinator of the transaction knows it */
+    bool watched;  /* by the current attempt to read without locks */
+    struct kw_queue_use queue_use;
     struct kw_arg name; /* allocated with this struct */
 };
 
@@ -97,6 +99,9 @@ void kw_txn_program_add_command(struct kw_txn_program *program, const struct kw_
 /* Appends a call of a script. `args` starts with numkeys, which must be valid. Everything is copied. */
 void kw_txn_program_add_script(struct kw_txn_program *program, struct kw_arg sha1, const struct kw_arg *source,
                                bool read_only, const struct kw_arg *args, size_t count);
+
+/* Records how a script uses one of its declared keys. */
+void kw_txn_program_note_queue_use(struct kw_txn_program *program, struct kw_arg name, struct kw_queue_use use);
 
 /* Appends a command that only replies. `reply` is one line of RESP: a status or an error. */
 void kw_txn_program_add_reply(struct kw_txn_program *program, const struct kw_arg *reply);

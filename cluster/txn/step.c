@@ -33,6 +33,8 @@ struct header {
     const struct kw_txn *copying;  /* likewise for `copies` */
     struct kw_arg prefetch_prefix;
     uint64_t written_keys;
+    struct kw_str queues; /* pairs of a key and its safe length */
+    size_t queue_count;
 };
 
 /* ---- Building blocks */
@@ -119,6 +121,7 @@ static void put_header(struct kw_txn_step *step, struct header *header, int resp
     set_flag(header, "limits_prefetch", header->prefetch_prefix.len > 0);
     set_flag(header, "lists_writes", header->written_keys);
     set_flag(header, "copies", header->copying);
+    set_flag(header, "checks_waiters", header->queue_count > 0);
     put_text(step, header->step);
     put_text(step, header->id);
     put_bytes(step, header->flags.data, header->flags.len);
@@ -137,9 +140,11 @@ static void put_header(struct kw_txn_step *step, struct header *header, int resp
     }
     if (header->prefetch_prefix.len > 0) put_bytes(step, header->prefetch_prefix.data, header->prefetch_prefix.len);
     if (header->written_keys) put_number(step, header->written_keys);
+    if (header->queue_count > 0) put_list(step, &header->queues, 2 * header->queue_count);
     if (header->copying) put_list(step, &header->copying->hops.copies, header->copying->hops.copies_count);
     kw_str_deinit(&header->flags);
     kw_str_deinit(&header->keys);
+    kw_str_deinit(&header->queues);
 }
 
 static void add_token(const struct kw_txn *txn, struct kw_txn_step *step, struct header *header) {
@@ -152,12 +157,26 @@ static void add_token(const struct kw_txn *txn, struct kw_txn_step *step, struct
     kw_str_deinit(&name);
 }
 
+/* Has the node refuse a merged transaction that could make a blocked client miss an element of this key. */
+static void add_waiter_check(const struct kw_txn *txn, struct kw_txn_step *step, struct header *header,
+                             const struct kw_txn_key *key) {
+    bool can_split = txn->options.is_merged && !txn->crash.is_possible; /* see cancel() in txn.c */
+    if (!can_split || txn->has_old_module) return;
+    uint32_t safe_length = kw_queue_use_safe_length(key->queue_use);
+    if (safe_length == 0) return;
+    kw_str_resp_bulk(&header->queues, key->name.data, key->name.len);
+    kw_str_resp_count(&header->queues, safe_length);
+    header->queue_count++;
+    step->needs_new_module = true;
+}
+
 /* Adds the program's keys on the step's shard. */
 static void add_shard_keys(const struct kw_txn *txn, struct kw_txn_step *step, struct header *header, bool adds_slots) {
     for (size_t i = 0; i < txn->program.key_count; i++) {
         const struct kw_txn_key *key = txn->program.keys[i];
         if (kw_txn_shard(txn, key->slot) != step->shard) continue;
         add_key(header, key->name);
+        add_waiter_check(txn, step, header, key);
         if (adds_slots && (i == 0 || txn->program.keys[i - 1]->slot != key->slot)) add_slot(step, key->slot);
     }
 }
@@ -368,8 +387,9 @@ static void plan_lock(struct kw_txn *txn) {
         if (txn->attempt.locks_home || step->shard != home) add_shard_keys(txn, step, &header, true);
         set_flag(&header, "needs_memory", header.key_count && txn->program.needs_memory);
         set_flag(&header, "has_token", step == token_step);
-        step->needs_new_module = txn->options.client_watches && !txn->has_old_module;
-        set_flag(&header, "watches", step->needs_new_module);
+        bool keeps_watched = txn->options.client_watches && !txn->has_old_module;
+        set_flag(&header, "watches", keeps_watched);
+        step->needs_new_module |= keeps_watched;
         if (step == token_step) add_token(txn, step, &header);
         put_header(step, &header, txn->program.resp);
         step->call.replicate = true;

@@ -271,7 +271,8 @@ static void abort_attempt(struct kw_txn *txn) {
         "the transaction, because it may have caused the failure.";
     bool is_refused = txn->status == KW_STATUS_PAUSED || txn->status == KW_STATUS_MOVED;
     bool is_transient = is_refused || txn->status == KW_STATUS_CONFLICT || txn->status == KW_STATUS_RESERVED ||
-                        txn->status == KW_STATUS_LATE || txn->status == KW_STATUS_LOST;
+                        txn->status == KW_STATUS_LATE || txn->status == KW_STATUS_LOST ||
+                        txn->status == KW_STATUS_OLD_MODULE;
     txn->summary.refusals += is_refused;
     /* Neither a garbled reply nor an error from inside the hop script shows that BEGIN has refused to run. */
     const struct kw_str *error = &txn->detail;

@@ -381,6 +381,13 @@ static bool deletes(const struct kw_command *cmd) {
     return false;
 }
 
+static void note_key_use(struct parser *p, const struct kw_command *cmd, uint64_t positions) {
+    uint8_t effects = kw_queue_use_of_command(cmd, NULL, 0).effects;
+    p->facts->unused_keys &= ~positions;
+    for (; positions; positions &= positions - 1, p->steps++)
+        p->facts->queue_effects[__builtin_ctzll(positions)] |= effects;
+}
+
 /* Returns the flags for a call of this command, whose name is at `first`. */
 static unsigned check_arguments(struct parser *p, const struct kw_command *cmd, unsigned first) {
     bool has_keys = kw_command_keys_possible(cmd) || cmd->key_spec_count > 0;
@@ -395,7 +402,7 @@ static unsigned check_arguments(struct parser *p, const struct kw_command *cmd, 
         bool is_key = has_keys && nth >= cmd->first_key && (cmd->last_key < 0 || nth <= cmd->last_key) &&
                       (nth - cmd->first_key) % cmd->key_step == 0;
         if (is_key && value.kind != KEY && value.kind != NOTHING) flags |= KW_SCRIPT_ANY_KEY;
-        if (is_key && value.kind == KEY) p->facts->unused_keys &= value.excluded;
+        if (is_key && value.kind == KEY) note_key_use(p, cmd, ~value.excluded);
         if (!is_key && value.kind == KEY) flags |= KW_SCRIPT_READS_KEYS;
     }
     return flags;

@@ -9,6 +9,7 @@
 
 #include "base/arg.h"
 #include "base/str.h"
+#include "cluster/catalog/queue_use.h"
 
 struct kw_command;
 
@@ -81,6 +82,7 @@ struct kw_script_facts {
     uint64_t called; /* the literals of all calls */
     /* Bit N is set if KEYS[N + 1] is never the key of a command. The script may still use it as a value. */
     uint64_t unused_keys;
+    uint8_t queue_effects[KW_SCRIPT_POSITIONS_MAX]; /* see kw_script_facts_queue_use() */
     /* A command that it calls and that Keyway rejects for keeping state on the connection, or NULL. */
     const struct kw_command *stateful;
     struct kw_script_literal *literals;
@@ -98,6 +100,13 @@ extern const char *const kw_script_harmless_fields[];
  */
 void kw_script_facts_init(struct kw_script_facts *facts, struct kw_arg text, bool is_library);
 void kw_script_facts_deinit(struct kw_script_facts *facts);
+
+/* Returns what the script may do to KEYS[index + 1]. */
+static inline struct kw_queue_use kw_script_facts_queue_use(const struct kw_script_facts *facts, size_t index) {
+    bool is_known = index < KW_SCRIPT_POSITIONS_MAX && !(facts->flags & KW_SCRIPT_UNDECLARED_KEYS);
+    uint8_t effects = is_known ? facts->queue_effects[index] : KW_QUEUE_FEEDS | KW_QUEUE_DEPENDS;
+    return (struct kw_queue_use){.effects = effects, .appended = 1};
+}
 
 /*
  * Appends the text from the offset `from` on, changed so that it cannot assign to `redis`, its fields, or the other

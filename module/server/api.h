@@ -94,10 +94,10 @@ enum { RM_EVENT_CRON = 8, RM_EVENT_MODULE = 9, RM_EVENT_LOOP = 15, RM_EVENT_CONF
 enum { RM_EVENT_PRIMARY_LINK = 7, RM_LINK_UP = 0 };
 enum { RM_EVENT_REDIS_MIGRATION = 18, RM_EVENT_VALKEY_MIGRATION = 19 };
 enum { RM_IMPORT_STARTED = 0, RM_IMPORT_ABORTED = 2, RM_IMPORT_COMPLETED = 4, RM_REDIS_IMPORT_COMPLETED = 2 };
-enum { RM_CLIENT_IN_MULTI = 1 << 5, RM_CLIENT_DISCONNECTED = 1, RM_LOOP_AFTER_SLEEP = 1 };
+enum { RM_CLIENT_BLOCKED = 1 << 2, RM_CLIENT_IN_MULTI = 1 << 5, RM_CLIENT_DISCONNECTED = 1, RM_LOOP_AFTER_SLEEP = 1 };
 enum { RM_LOADING_FROM_AOF = 1, RM_LOADING_FROM_PRIMARY = 2, RM_LOADING_ENDED = 3 };
 enum { RM_OPEN_READ = 1 << 0, RM_OPEN_WRITE = 1 << 1, RM_OPEN_NO_TOUCH = 1 << 16 };
-enum { RM_OPEN_NO_EVENT = 1 << 17, RM_OPEN_NO_STATS = 1 << 18 }; /* Redis 7.0 ignores these two */
+enum { RM_OPEN_NO_EVENT = 1 << 17, RM_OPEN_NO_STATS = 1 << 18, RM_OPEN_NO_EXPIRE = 1 << 19 }; /* Redis 7.2 and later */
 enum { RM_TYPE_EMPTY = 0, RM_TYPE_STRING = 1, RM_TYPE_LIST = 2, RM_TYPE_HASH = 3, RM_TYPE_ZSET = 5 };
 enum { RM_HASH_EXISTS = 1 << 3, RM_REPLY_INTEGER = 2, RM_NO_EXPIRY = -1 };
 enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_OPTION_VALKEY_MIGRATION = 1 << 5 };
@@ -186,6 +186,7 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(unsigned long long, CommandFilterGetClientId, rm_command *) /* Redis 7.2 and later */                            \
     X(long long, CachedMicroseconds, void)                        /* Redis 7.2 and later */                            \
     X(int, GetModuleOptionsAll, void)                             /* Redis 7.2 and later */                            \
+    X(long long, HashFieldMinExpire, rm_key *)                    /* Redis 8.0 and later */                            \
     /* Every supported server has the next two, which are used only together with CommandFilterGetClientId. */         \
     X(void *, GetCommand, rm_context *, const char *)                                                                  \
     X(int, SetCommandInfo, void *, const rm_command_details *)                                                         \

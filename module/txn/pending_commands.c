@@ -124,6 +124,17 @@ static bool uses_key(const struct client *c, struct kw_text key, bool as_destina
     return false;
 }
 
+static bool is_blocked(const struct client *c) {
+    rm_client_info info = {.version = 1};
+    return rm.GetClientInfoById(&info, c->id) == RM_OK && info.flags & RM_CLIENT_BLOCKED;
+}
+
+bool kw_pending_commands_has_waiter(struct kw_text key) {
+    for (const struct client *c = waiters[kw_key_slot(key)].newest; c; c = c->previous)
+        if (uses_key(c, key, false) && is_blocked(c)) return true;
+    return false;
+}
+
 /* Returns 1 if the client was blocked, 0 if it was not, and -1 on failure. May free the client. */
 static long long unblock_waiter(rm_context *context, struct client *c) {
     /* A client that is not blocked has been served, unless its command has yet to run: KW.BLOCKING arrives ahead of

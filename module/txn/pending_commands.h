@@ -31,6 +31,8 @@ struct kw_pending_multi *kw_pending_commands_find_multi(uint64_t id);
 void kw_pending_commands_begin_multi(uint64_t id);
 /* Replaces the client's blocking command with this one, and copies its keys. With argc 0, only forgets the old one. */
 void kw_pending_commands_set_blocking(uint64_t id, rm_string **argv, int argc);
+/* Returns true if a client is blocked on the key. */
+bool kw_pending_commands_has_waiter(struct kw_text key);
 /* Unblocks the clients that wait on the key, or would push to it. Returns their number, or -1 on failure. */
 long long kw_pending_commands_unblock(rm_context *context, struct kw_text key, bool as_destination);
 /* Likewise for all keys that pass the test. */

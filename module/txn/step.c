@@ -72,6 +72,7 @@ static void parse_header(struct kw_step *s) {
     }
     if (s->flags.limits_prefetch) s->prefetch_prefix = kw_step_take(s);
     if (s->flags.lists_writes) s->written_keys = to_number(s, kw_step_take(s), INT64_MAX >> KW_RESULT_FLAG_BITS);
+    if (s->flags.checks_waiters) s->queues = kw_step_take_list(s);
     if (s->flags.copies) s->copies = kw_step_take_list(s);
 }
 
@@ -242,13 +243,23 @@ static bool is_paused(struct kw_step *s, struct kw_text key) {
                                                           !kw_text_equals(kw_step_lock_find(s, key).owner, s->id));
 }
 
+/* Once a key is locked, no further client can block on it. */
+static bool check_waiters(struct kw_step *s) {
+    for (size_t i = 0; i + 1 < s->queues.count; i += 2) {
+        uint64_t safe_length = to_number(s, s->queues.items[i + 1], UINT32_MAX);
+        if (!kw_step_check_request(s, true)) return false;
+        if (!kw_step_check(s, !s->server->is_awaited(s->queues.items[i], safe_length), "AWAITED")) return false;
+    }
+    return true;
+}
+
 bool kw_step_check_keys(struct kw_step *s) {
     for (size_t i = 0; i < s->keys.count; i++) {
         struct kw_text key = s->keys.items[i];
         if (!kw_step_check_local(s, kw_key_slot(key)) || !kw_step_check(s, !is_paused(s, key), "PAUSED")) return false;
         if (is_token(&key) ? !check_token(s, key) : !check_owner(s, key, kw_step_lock_find(s, key))) return false;
     }
-    return true;
+    return check_waiters(s);
 }
 
 /* Takes the name of a lock. See mark_if_locked() in eviction_guard.c. */

@@ -53,6 +53,7 @@ struct kw_step_features {
     struct kw_text (*client_name)(struct kw_arena *arena, struct kw_text key);
     const struct kw_family_patterns *(*patterns)(void);
     bool (*admit_call)(struct kw_text_list *argv);
+    bool (*has_wait_queue)(struct kw_text key);
 };
 
 /* Results are allocated from the arena. The functions that change something return false if they could not. */
@@ -85,6 +86,8 @@ struct kw_step_server {
     bool (*may_have_field_ttls)(void);
     /* Publishes a generic keyspace notification. */
     void (*notify)(const char *event, struct kw_text key);
+    /* Returns true if a client waits for the key's next element, and the key has fewer elements than this. */
+    bool (*is_awaited)(struct kw_text key, uint64_t below_length);
     /* Unblocks the clients that wait on the key, or would push to it. */
     bool (*unblock)(struct kw_text key, bool as_destination);
 

@@ -66,6 +66,7 @@
     X(merged)           /* the scripts are separate requests, so the first hop may skip the last ones */               \
     X(recorded)         /* the in-sync replicas have the record of this attempt */                                     \
     X(watches)          /* the client watches keys, so the transaction has seen them before it locks them */           \
+    X(checks_waiters)   /* the header has `queues` */                                                                  \
     X(no_prefetching)   /* for tests: see cluster/txn/shortcuts.h */                                                   \
     X(no_deferring)     /* likewise */                                                                                 \
     X(home_first)       /* nothing is released unless the transaction record is deleted too */
@@ -101,6 +102,7 @@ struct kw_step {
     long long known_failures;       /* likewise: stands in for the node's count, if the node has lost its data */
     struct kw_text prefetch_prefix; /* empty unless the user's keys are restricted */
     uint64_t written_keys;          /* a Bloom filter of the keys that the hops have written */
+    struct kw_text_list queues;     /* pairs of a key and its safe length: see cluster/catalog/queue_use.h */
     struct kw_text_list copies;     /* three items for each key: see key_copy.c */
     struct kw_text rest;            /* the unread arguments */
     bool is_malformed;

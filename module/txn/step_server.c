@@ -299,6 +299,14 @@ static bool evict(struct kw_text key) {
     return true;
 }
 
+static bool is_awaited(struct kw_text key, uint64_t below_length) {
+    if (!kw_pending_commands_has_waiter(key) && !server.features.has_wait_queue(key)) return false;
+    struct open_key opened = open_named(key);
+    size_t length = rm.ValueLength(opened.key);
+    close_named(opened);
+    return length < below_length;
+}
+
 /* During a pause, CLIENT UNBLOCK would hit postponed commands. */
 static bool unblock(struct kw_text key, bool as_destination) {
     kw_server_call_is_running = true;
@@ -365,6 +373,7 @@ static struct kw_step_server server = {
     .set_expiry = set_expiry,
     .may_have_field_ttls = may_have_field_ttls,
     .notify = notify,
+    .is_awaited = is_awaited,
     .unblock = unblock,
     .check_memory = check_memory,
     .has_evictable_locks = kw_lock_index_is_evictable,

@@ -12,6 +12,7 @@
  *
  * - If a shard does not respond, they regroup into batches that need it and batches that do not.
  * - After an error, a refusal or a lasting conflict, they form smaller batches, until the culprit runs alone.
+ * - They also do that if a node must serve a blocked client between them (cluster/catalog/queue_use.h).
  *
  * A batch that is merely slow stays together, because its members would cost the slow node much more on their own.
  *

@@ -171,6 +171,15 @@ static void append_prefetch_prefix(const struct kw_session *session, struct kw_a
         kw_str_append_text(out, "keyway:{"); /* reserved, so no key is prefetched */
 }
 
+/* `args` starts with a valid numkeys. */
+static void note_queue_uses(struct kw_txn_program *program, const struct kw_script_facts *facts,
+                            const struct kw_arg *args) {
+    long long key_count = 0;
+    (void)kw_arg_int(&args[0], &key_count);
+    for (size_t i = 0; i < (size_t)key_count; i++)
+        kw_txn_program_note_queue_use(program, args[1 + i], kw_script_facts_queue_use(facts, i));
+}
+
 static void add_script(struct kw_worker *worker, struct kw_txn_job *job, struct kw_script *script, bool read_only,
                        const struct kw_arg *args, size_t count) {
     struct kw_txn_program *program = &job->program;
@@ -188,6 +197,7 @@ static void add_script(struct kw_worker *worker, struct kw_txn_job *job, struct 
     }
     kw_txn_program_add_script(program, (struct kw_arg){script->name, KW_SHA1_HEX}, &script->text, read_only, args,
                               count);
+    note_queue_uses(program, kw_script_get_facts(script), args);
     if (program->prefetch_prefix.len == 0)
         append_prefetch_prefix(kw_session_of(job->client->pipeline), kw_txn_program_first_key(program),
                                &program->prefetch_prefix);

@@ -155,6 +155,18 @@ class FieldsOnRedis(ExpiryTest):
         self.assertEqual(self.expire_between("'HGET', key, 'calls'", other_fields=20000), [b"5", 6])
         self.assertEqual(self.c("HGET", self.a, "calls"), None)
 
+    @pytest.mark.core
+    @pytest.mark.long
+    @pytest.mark.once
+    def test_expired_fields_in_many_slots_are_deleted(self):
+        """Redis alone would take more than two minutes. See module/field_expiry.c."""
+        keys = ["requests:%d" % n for n in range(5000)]
+        for field, ttl_ms in (("kept", 3000000), ("first", 10), ("second", 700)):
+            self.c.pipeline([("HSETEX", key, "PX", ttl_ms, "FIELDS", 1, field, 1) for key in keys])
+        wait_until(lambda: set(self.c.pipeline([("HLEN", key) for key in keys])) == {1}, 30, "the deletion of the fields")
+        self.c.pipeline([("HPEXPIRE", key, 10, "FIELDS", 1, "kept") for key in keys])
+        wait_until(lambda: not any(node("KEYS", "requests:*") for node in self.cluster.nodes), 30, "the deletion on all nodes")
+
     def test_checks_that_name_no_field(self):
         for check, other_fields in (("'EXISTS', key", 0), ("'HLEN', key", 100), ("'HKEYS', key", 2000), ("'HGETALL', key", 60000)):
             self.assertEqual(self.expire_between(check, other_fields=other_fields)[1], 6, check)

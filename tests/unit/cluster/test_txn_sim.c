@@ -182,7 +182,7 @@ static struct world {
 
 static struct {
     unsigned steps, recoveries, deadlocks, retries, automatic_retries, aborts;
-    unsigned early_replies, cancellations, orphaned_members; /* of merged batches */
+    unsigned early_replies, cancellations, orphaned_members, awaited; /* of merged batches */
     unsigned finished_on_copies, left_copies, merged_scripts, skipped_scripts;
     unsigned restored_keys;
 } totals;
@@ -392,6 +392,12 @@ static void server_reply(struct kw_text reply) { kw_str_append(&step_reply, repl
 static void server_reply_string(struct kw_text text) { kw_str_resp_bulk(&step_reply, text.data, text.len); }
 /* clang-format on */
 
+static bool server_is_awaited(struct kw_text key, uint64_t below_length KW_UNUSED) {
+    bool is_awaited = kw_text_is(key, keys[0]);
+    totals.awaited += is_awaited;
+    return is_awaited;
+}
+
 static struct kw_attempt_record server_load_attempts(void) {
     return world.files[running_node - world.nodes];
 }
@@ -420,6 +426,7 @@ static void connect_server(unsigned shard) {
                                      .get_expiry = server_get_expiry,
                                      .set_expiry = server_set_expiry,
                                      .may_have_field_ttls = server_may_have_field_ttls,
+                                     .is_awaited = server_is_awaited,
                                      .unblock = server_unblock,
                                      .check_memory = server_check_memory,
                                      .has_evictable_locks = server_has_evictable_locks,
@@ -597,6 +604,9 @@ static struct kw_txn *new_txn(struct client *client, struct kw_txn_options optio
     } else {
         add_script(&program, client, entry);
     }
+    /* Some batches cap a list on which a client may be blocked, so a node makes them split. */
+    const struct kw_queue_use capped_list = {.effects = KW_QUEUE_FEEDS | KW_QUEUE_DEPENDS};
+    if (world.run_count % 2) kw_txn_program_note_queue_use(&program, arg_of(client->first), capped_list);
     options.takes_token = client->workload == UNDECLARED_WITH_TOKEN;
     options.client_watches = client->watches;
     options.token_levels = random_below(3); /* a script can leave the prefix of its token, and deadlock */
@@ -1173,6 +1183,7 @@ static void test_transactions_are_atomic_and_isolated(void **state) {
     assert_true(totals.merged_scripts > 0 && totals.skipped_scripts > 0);
     assert_true(totals.recoveries > 0 && totals.deadlocks > 0 && totals.retries > 0 && totals.aborts > 0);
     assert_true(totals.early_replies > 0 && totals.cancellations > 0 && totals.orphaned_members > 0);
+    assert_true(totals.awaited > 0);
     assert_true(totals.automatic_retries > 0);
     assert_true(totals.finished_on_copies > 0 && totals.left_copies > 0);
 }
