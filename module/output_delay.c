@@ -5,8 +5,7 @@
  * if the output of that command leaves at once:
  *
  * - Its client sends the next slow command during the pause. The server runs all postponed commands before it replies
- *   to any of them, so the other clients wait a second time.
- *   Without a lease, a quick client can cause the same.
+ *   to any of them, so the other clients wait a second time. Without a lease, a quick client can cause the same.
  * - The replicas start to run a slow write, and cannot renew the lease until they have finished it.
  *
  * The module API cannot delay output, so this sets TCP_CORK. The kernel then holds the last partial segment for about

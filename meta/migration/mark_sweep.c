@@ -279,9 +279,8 @@ static void query_node(struct kw_mark_sweep *sweep, int node) {
 }
 
 static void count_peer_keys(struct kw_mark_sweep *sweep, struct suspect *suspect, int peer) {
-    enum {
-        REDIS_8 = 800
-    }; /* it can report 0 for a slot that it neither owns nor imports, although it has keys there */
+    /* Redis 8 can report 0 for a slot that it neither owns nor imports, although it has keys there. */
+    enum { REDIS_8 = 800 };
     const struct kw_probe *probe = responsive_probe(sweep, peer);
     suspect->peer_is_empty = false;
     if (!probe || suspect->mark.is_importing) return;

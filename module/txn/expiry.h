@@ -58,8 +58,7 @@ void kw_expiry_fields_note_call(struct kw_expiry *expiry, struct kw_text_list ar
 bool kw_expiry_fields_collect(struct kw_expiry *expiry);
 /* Saves the fields with a TTL that the transaction may have seen. The key can have any type, or be missing. */
 void kw_expiry_fields_save(struct kw_expiry *expiry, struct kw_text key);
-/* Returns true if one of those fields expires within a minute. This is for a hop without locks, which cannot save it.
- */
+/* Returns true if one of those fields expires within a minute. A hop without locks cannot save it. */
 bool kw_expiry_fields_expire_soon(struct kw_expiry *expiry, struct kw_text key);
 /* Puts back the saved fields that have expired. Call it before kw_expiry_resume(), because it can create the key. */
 void kw_expiry_fields_restore(struct kw_expiry *expiry, struct kw_text key);

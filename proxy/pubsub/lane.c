@@ -115,13 +115,21 @@ static void note_need(void *needs_carriers, enum kw_topic_kind kind, struct kw_a
     *(bool *)needs_carriers |= kind != KW_TOPIC_SHARD && can_be_carried(name);
 }
 
-struct mode_change {
+struct lane_mode {
     enum kw_channel_mode mode;
     enum kw_lane_rule lane_rule;
 };
 
+/* By the value of 'channels-spread'. Never modified. */
+static struct lane_mode modes[] = {
+    [KW_CHANNELS_SPREAD_NO] = {KW_CHANNELS_BROADCAST, KW_LANE_FOR_ALL},
+    [KW_CHANNELS_SPREAD_ONE] = {KW_CHANNELS_SPREAD, KW_LANE_FOR_ALL},
+    [KW_CHANNELS_SPREAD_YES] = {KW_CHANNELS_SPREAD, KW_LANE_PER_PREFIX},
+    [KW_CHANNELS_SPREAD_ALL] = {KW_CHANNELS_SPREAD, KW_LANE_PER_CHANNEL},
+};
+
 static void switch_worker(struct kw_worker *worker, void *ctx) {
-    const struct mode_change *change = ctx;
+    const struct lane_mode *change = ctx;
     enum kw_channel_mode mode = change->mode;
     bool regroups = mode != KW_CHANNELS_BROADCAST && change->lane_rule != worker->routes.lane_rule;
     if (mode == worker->routes.channel_mode && !regroups) return;
@@ -140,26 +148,19 @@ static void switch_worker(struct kw_worker *worker, void *ctx) {
     kw_pubsub_lane_merge_all(worker->pubsub);
 }
 
+static void switch_worker_tentatively(struct kw_worker *worker, void *ctx) {
+    const struct lane_mode *assumed = ctx;
+    switch_worker(worker, &(struct lane_mode){KW_CHANNELS_UNKNOWN, assumed->lane_rule});
+}
+
 void kw_pubsub_lane_set_mode(struct kw_server *server, enum kw_channels_spread spread) {
-    static struct mode_change changes[] = {
-        [KW_CHANNELS_SPREAD_NO] = {KW_CHANNELS_BROADCAST, KW_LANE_FOR_ALL},
-        [KW_CHANNELS_SPREAD_ONE] = {KW_CHANNELS_SPREAD, KW_LANE_FOR_ALL},
-        [KW_CHANNELS_SPREAD_YES] = {KW_CHANNELS_SPREAD, KW_LANE_PER_PREFIX},
-        [KW_CHANNELS_SPREAD_ALL] = {KW_CHANNELS_SPREAD, KW_LANE_PER_CHANNEL},
-    };
-    KW_ASSERT((size_t)spread < KW_ARRAY_LEN(changes));
-    kw_server_broadcast(server, switch_worker, &changes[spread]);
+    KW_ASSERT((size_t)spread < KW_ARRAY_LEN(modes));
+    kw_server_broadcast(server, switch_worker, &modes[spread]);
 }
 
 void kw_pubsub_lane_assume_mode(struct kw_server *server, enum kw_channels_spread spread) {
-    static struct mode_change changes[] = {
-        [KW_CHANNELS_SPREAD_NO] = {KW_CHANNELS_UNKNOWN, KW_LANE_FOR_ALL},
-        [KW_CHANNELS_SPREAD_ONE] = {KW_CHANNELS_UNKNOWN, KW_LANE_FOR_ALL},
-        [KW_CHANNELS_SPREAD_YES] = {KW_CHANNELS_UNKNOWN, KW_LANE_PER_PREFIX},
-        [KW_CHANNELS_SPREAD_ALL] = {KW_CHANNELS_UNKNOWN, KW_LANE_PER_CHANNEL},
-    };
-    KW_ASSERT((size_t)spread < KW_ARRAY_LEN(changes));
-    kw_server_broadcast(server, switch_worker, &changes[spread]);
+    KW_ASSERT((size_t)spread < KW_ARRAY_LEN(modes));
+    kw_server_broadcast(server, switch_worker_tentatively, &modes[spread]);
 }
 
 /* ---- Carriers */
