@@ -456,7 +456,7 @@ static void report_stuck(const struct progress *progress, const char *text) {
 }
 
 /* Waits for the migration to finish. Returns KW_EXIT_FAILED if it is stuck. */
-static int follow_progress(struct kw_cli_meta_link *link, bool json) {
+static int follow_progress(struct kw_cli_meta_link *link, bool is_quiet) {
     struct progress progress = {.begun_ms = kw_clock_ms(), .reported_ms = kw_clock_ms(), .advanced_ms = kw_clock_ms()};
     link->is_patient = true;
     for (bool active = true; active;) {
@@ -466,7 +466,7 @@ static int follow_progress(struct kw_cli_meta_link *link, bool json) {
         active = text[0] != '\0';
         bool stuck = active && is_stuck(&progress, text);
         if (stuck) report_stuck(&progress, text);
-        if (active && !stuck && !json) progress_show(link, &progress, text);
+        if (active && !stuck && !is_quiet) progress_show(link, &progress, text);
         freeReplyObject(reply);
         if (stuck) return KW_EXIT_FAILED;
         if (active) kw_process_pause_ms(POLL_MS);
@@ -545,6 +545,18 @@ static bool relocate_queues(struct kw_cli_meta_link *link, const redisReply *leg
     return true;
 }
 
+/* Returns an exit status, after reporting any error. */
+static int start_migration(struct kw_cli_meta_link *link) {
+    while (submit(link, false) == NULL) {
+        if (strstr(link->error, KW_MIGRATION_STOPPING) == NULL)
+            return kw_cli_meta_failed(link, kw_cli_migration.argv[0]);
+        kw_report_progress("Waiting for an automatic slot migration to stop.");
+        int code = follow_progress(link, true);
+        if (code != KW_EXIT_OK) return code;
+    }
+    return KW_EXIT_OK;
+}
+
 int kw_cli_migration_run(struct kw_cli_meta_link *link, const struct kw_cli_context *cli) {
     KW_ASSERT(kw_cli_migration.count > 0);
     const redisReply *plan = plan_choose(link);
@@ -568,7 +580,9 @@ int kw_cli_migration_run(struct kw_cli_meta_link *link, const struct kw_cli_cont
     bool is_ready = true;
     KW_REDIS_REPLY_FOREACH (leg, kept) is_ready = is_ready && relocate_queues(link, leg);
     freeReplyObject(kept);
-    if (!is_ready || submit(link, false) == NULL) return kw_cli_meta_failed(link, kw_cli_migration.argv[0]);
+    if (!is_ready) return kw_cli_meta_failed(link, kw_cli_migration.argv[0]);
+    int code = start_migration(link);
+    if (code != KW_EXIT_OK) return code;
     if (!cli->json)
         (void)printf("Started the slot migration. It keeps running if you press Ctrl-C.\n"
                      "Run `keyway-cli ops watch` to follow it, or `keyway-cli ops cancel` to cancel it.\n");

@@ -15,6 +15,9 @@
 /* Key of the record. */
 #define KW_MIGRATION_KEY "move"
 
+/* The words by which keyway-cli recognizes that a command can be repeated once the migration has ended. */
+#define KW_MIGRATION_STOPPING "an automatic slot migration is still stopping"
+
 enum kw_migration_step {
     KW_MIGRATION_READY,   /* no slot is open; the migration can stop here */
     KW_MIGRATION_STAGING, /* the window's one slot is not open yet, and its large keys are being copied in parts */

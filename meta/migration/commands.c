@@ -11,6 +11,7 @@
 #include "meta/api/address.h"
 #include "meta/api/args.h"
 #include "meta/api/call.h"
+#include "meta/api/preemption.h"
 #include "meta/api/reply.h"
 #include "meta/failover/failover.h"
 #include "meta/families/learning.h"
@@ -93,12 +94,13 @@ static bool can_start(struct kw_api_call *call, struct plan *plan) {
     bool ended = plan->expect == KW_EXPECT_ABSENT;
     if (kw_operations_read_migration(&last, state)) ended = last.step == KW_MIGRATION_ENDED;
     kw_migration_op_deinit(&last);
+    bool is_occupied = !ended && !kw_operations_is_migrating_automatically(state);
 
     if (plan->map->node_count == 0) {
         why = "no cluster is attached";
     } else if (is_denied(call->api, &obstacle)) {
         why = obstacle.data;
-    } else if (!ended && !plan->dry_run) {
+    } else if (is_occupied && !plan->dry_run) {
         why = "a slot migration is already in progress. Check it with KEYWAY OPS, or stop it with KEYWAY CANCEL move";
     }
     if (why) kw_str_resp_error(call->out, "ERR %s", why);
@@ -206,7 +208,7 @@ static void show_or_submit(struct kw_api_call *call, const struct plan *plan) {
         reply_plan(call, plan);
     } else if (plan->op.transfer_count == 0) {
         kw_str_resp_simple(call->out, "OK no slots to migrate");
-    } else {
+    } else if (!kw_api_preemption_start(call)) {
         submit(call, &plan->op, plan->expect);
     }
 }

@@ -10,6 +10,7 @@
 #include "cluster/nodes/node_info.h"
 #include "meta/api/args.h"
 #include "meta/api/call.h"
+#include "meta/api/preemption.h"
 #include "meta/api/reply.h"
 #include "meta/failover/failover.h"
 #include "meta/families/commands.h"
@@ -177,6 +178,7 @@ static void handle_attach(struct kw_api_call *call) {
 static void handle_detach(struct kw_api_call *call) {
     bool report;
     if (!kw_api_args_parse_flag(call, 0, "report", &report) || !kw_api_call_require_leader(call)) return;
+    if (kw_api_preemption_start(call)) return;
     if (kw_api_slot_map(call->api)->node_count == 0 && !call->has_id) {
         kw_str_resp_error(call->out, "ERR no cluster is attached");
     } else if (is_migration_running(call->api)) {
@@ -189,7 +191,7 @@ static void handle_detach(struct kw_api_call *call) {
 /* clang-format off */
 static const struct kw_api_command commands[] = {
     {"keyway|attach", -3, KW_API_WRITE, KW_API_RERUN, handle_attach, 0, "<text of CLUSTER NODES> [REPLACE]", "Attach an existing Redis Cluster. REPLACE replaces a different cluster that is already attached."},
-    {"keyway|detach", -2, KW_API_WRITE, 0, handle_detach, 0, "[REPORT]", "Detach the cluster from the metadata service. REPORT returns the nodes whose settings could not be restored."},
+    {"keyway|detach", -2, KW_API_WRITE, KW_API_RERUN, handle_detach, 0, "[REPORT]", "Detach the cluster from the metadata service. REPORT returns the nodes whose settings could not be restored."},
 };
 /* clang-format on */
 const struct kw_api_feature kw_attach_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

@@ -245,9 +245,6 @@ class Run(failover.Run):
         """Runs keyway-cli, and repeats an interrupted `shard` command as an operator would."""
         for attempt in range(10):
             code, text = self.cli(args)
-            while code != 0 and "already in progress" in text:  # an automatic migration
-                wait_until(lambda: not self.slots_moved(), COMMAND_TIMEOUT_S, "the other migration to finish")
-                code, text = self.cli(args)
             if code == 0:
                 return
             print("         exit code %d of `%s`: %s" % (code, " ".join(args), text.strip().rsplit("\n", 1)[-1]), flush=True)
