@@ -1,0 +1,188 @@
+"""
+Upgrades a cluster from the previous release under load. KEYWAY_PREVIOUS_BIN_DIR names a directory with that release's
+keyway-proxy, keyway-meta and keyway.so. No client may get an error, lose its connection or miss a message.
+"""
+
+import itertools
+import os
+import signal
+import threading
+import unittest
+import unittest.mock
+
+import harness
+import restart_harness
+from harness import slot_of, wait_until
+from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
+
+PREVIOUS = os.environ.get("KEYWAY_PREVIOUS_BIN_DIR")
+SHARDS = 3
+ROUNDS = 20  # of each client, after each step
+EXPIRY_MS = 4 * 10**12
+
+# A limiter whose windows end during its calls, and one that reads the time before it uses undeclared keys.
+WINDOW = """
+for _, key in ipairs(KEYS) do
+  if redis.call('EXISTS', key) == 0 then redis.call('SET', key, 0, 'PX', 5) end
+end
+for _, key in ipairs(KEYS) do
+  redis.call('INCR', key)
+  if redis.call('PTTL', key) == -1 then return 0 end
+end
+return 1"""
+BUCKET = """
+local now, counts = redis.call('TIME'), {}
+for i, key in ipairs(ARGV) do counts[i] = redis.call('HINCRBY', key, 'calls', 1) end
+for _, key in ipairs(ARGV) do redis.call('HSET', key, 'time', now[1] .. '.' .. now[2]) end
+return counts"""
+
+
+@unittest.skipUnless(PREVIOUS, "needs KEYWAY_PREVIOUS_BIN_DIR")
+class RollingUpgrade(unittest.TestCase):
+    TEST_TIMEOUT = 600
+
+    def setUp(self):
+        with unittest.mock.patch.dict(os.environ, KEYWAY_BIN_DIR=PREVIOUS):
+            self.cluster = harness.Cluster(SHARDS, 1, 60000)
+            self.addCleanup(self.cluster.stop)
+            self.meta = self.enterContext(MetaCluster(3, LONG_TIMEOUTS))
+        self.meta.attach(self.cluster)
+        self.meta.leader().keyway("PUT", "config", "channels-spread", "yes")
+        self.proxies = [self.start_previous_proxy() for _ in range(2)]
+        with self.proxies[0].client() as c:
+            for key in self.keys("large"):  # so that the slots stay on different shards
+                c.ok("SETRANGE", key, 600000, "x")
+            for key in self.keys("watched"):
+                c.ok("SET", key, 0, "PXAT", EXPIRY_MS)
+        self.stop, self.rounds, self.workers = threading.Event(), {}, []
+        self.addCleanup(self.stop_load)
+        for client, proxy in itertools.product((self.watch, self.window, self.bucket, self.publish), self.proxies):
+            self.rounds[client, proxy] = 0
+            self.workers.append(harness.Worker(self.run_client, client, proxy))
+        self.wait_for_load()
+
+    def start_previous_proxy(self):
+        program = os.path.join(harness.temp_dir("installed"), "keyway-proxy")
+        os.symlink(os.path.join(PREVIOUS, "keyway-proxy"), program)
+        directives = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 1, "request-timeout": 30000}
+        proxy = harness.Proxy(None, directives, program=program)
+        self.addCleanup(proxy.stop)
+        wait_until(lambda: proxy.info()["meta_cross_slot_writes"] == "enabled", 30, "cross-slot writes")
+        return proxy
+
+    def keys(self, name):
+        return [self.cluster.key(shard, name) for shard in range(SHARDS)]
+
+    # ---- the clients, which yield whether a round has succeeded
+
+    def watch(self, c, _):
+        keys = self.keys("watched")
+        while True:
+            c.ok("WATCH", *keys)
+            value = int(c.ok("GET", keys[0]))
+            commands = [(name, key) for key in keys for name in ("INCR", "PEXPIRETIME")]
+            reply = c.pipeline([("MULTI",), *commands, ("EXEC",)])[-1]
+            self.assertIn(reply, (None, [value + 1, EXPIRY_MS] * SHARDS))
+            yield reply is not None
+
+    def window(self, c, _):
+        while True:
+            self.assertEqual(c("EVAL", WINDOW, SHARDS, *self.keys("window")), 1, "a counter has lost its TTL")
+            yield True
+
+    def bucket(self, c, proxy):
+        for count in itertools.count(1):
+            self.assertEqual(c("EVAL", BUCKET, 0, *self.keys("bucket%d" % proxy.port)), [count] * SHARDS)
+            yield True
+
+    def publish(self, c, proxy):
+        channels = [b"%s:%d" % (prefix, proxy.port) for prefix in (b"a", b"b", b"c")]
+        (other,) = set(self.proxies) - {proxy}
+        with other.client() as subscriber:
+            subscriber.pipeline([("SUBSCRIBE", channel) for channel in channels])
+            for number, channel in enumerate(itertools.cycle(channels)):
+                c.ok("PUBLISH", channel, number)
+                self.assertEqual(subscriber.read(), [b"message", channel, b"%d" % number])
+                yield True
+
+    def run_client(self, client, proxy):
+        with proxy.client(timeout=60) as c:
+            for has_succeeded in client(c, proxy):
+                self.rounds[client, proxy] += has_succeeded
+                if self.stop.wait(0.01):
+                    return
+
+    def wait_for_load(self):
+        before = dict(self.rounds)
+
+        def has_failed():
+            return not all(worker.is_alive() for worker in self.workers)
+
+        wait_until(lambda: has_failed() or all(self.rounds[name] >= before[name] + ROUNDS for name in before), 90, "every client to make progress")
+        if has_failed():
+            self.stop_load()
+
+    def stop_load(self):
+        self.stop.set()
+        for worker in self.workers:
+            worker.finish()
+
+    # ---- the steps
+
+    def upgrade_metadata_nodes(self):
+        for node in self.meta.nodes:
+            node.terminate()
+            node.program = harness.bin_path("keyway-meta")
+            node.start()
+            self.meta.followers()
+            self.wait_for_load()
+
+    def restart_replica(self, node):
+        node.kill(signal.SIGTERM)
+        node.start()
+        wait_until(lambda: harness.replicas_online(self.cluster.nodes) == SHARDS, 60, "the replica to reconnect")
+        self.meta.wait_in_sync()
+
+    def upgrade_modules(self):
+        for shard in range(SHARDS):
+            self.migrate(shard)
+            primary = self.cluster.primary_of(shard)
+            self.restart_replica(*self.cluster.replicas_of(primary, at=primary))
+            wait_until(lambda: self.meta.leader().keyway("FAILOVER", primary.addr), 60, "a planned failover")
+            self.wait_for_load()
+            self.restart_replica(primary)
+
+    def migrate(self, shard):
+        """Moves the shard's busy slot to the previous shard, which may have another version, and back."""
+        nodes = [self.cluster.primary_of(shard), self.cluster.primary_of((shard - 1) % SHARDS)]
+        for source, target in (nodes, reversed(nodes)):
+            request = ("RESHARD", "SLOTS", slot_of(self.cluster.key(shard)), "FROM", source.id, "TO", target.id)
+            wait_until(lambda: self.meta.leader().keyway(*request), 30, "the migration to start")
+            wait_until(lambda: not self.meta.leader().keyway("OPS"), 60, "the migration to finish")
+
+    def upgrade_proxies(self):
+        for proxy in self.proxies:
+            os.remove(proxy.argv[0])
+            os.symlink(harness.bin_path("keyway-proxy"), proxy.argv[0])
+            restart_harness.upgrade(proxy).wait(60)
+            self.assertTrue(os.path.samefile("/proc/%d/exe" % proxy.pid, harness.bin_path("keyway-proxy")))
+            self.wait_for_load()
+
+    def check_commits(self):
+        self.stop_load()
+        commits = sum(self.rounds[self.watch, proxy] for proxy in self.proxies)
+        with self.proxies[0].client() as c:
+            self.assertEqual(c("MGET", *self.keys("watched")), [b"%d" % commits] * SHARDS)
+        print("%d rounds, of which %d were transactions with WATCH" % (sum(self.rounds.values()), commits))
+
+    def test_documented_order(self):
+        self.upgrade_metadata_nodes()
+        self.upgrade_modules()
+        self.upgrade_proxies()
+        self.check_commits()
+
+    def test_reverse_order(self):
+        self.upgrade_proxies()
+        self.upgrade_modules()
+        self.upgrade_metadata_nodes()
+        self.check_commits()
