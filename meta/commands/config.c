@@ -166,10 +166,32 @@ static void reply_use_proxy(struct kw_api_call *call) {
 }
 
 /* SET name value CHECKED. A proxy appends CHECKED after validating the value. */
+/*
+ * A proxy of 0.1 rejects 'channels-spread one', and keeps its lanes. Its subscribers would then miss the messages of
+ * the other proxies, without an error. Returns false after writing one here.
+ */
+static bool check_proxy_versions(struct kw_api_call *call, const struct kw_arg *name, const struct kw_arg *value) {
+    if (!kw_arg_is(name, "channels-spread") || !kw_arg_is(value, "one")) return true;
+
+    const struct kw_pages_table *proxies = kw_api_table(call->api, KW_META_PROXIES);
+    struct kw_pages_table_item proxy;
+    for (uint64_t cursor = 0; kw_pages_table_next(proxies, &cursor, &proxy);) {
+        struct kw_arg fields = {proxy.value, proxy.value_len};
+        struct kw_arg address = kw_arg_cut(&fields, ' '), version = kw_arg_cut(&fields, ' ');
+        if (!kw_starts_with(version.data, version.len, "0.1.")) continue;
+        return KW_API_REJECT(call->out,
+                             "ERR proxy %.*s runs Keyway %.*s, whose subscribers would miss messages with this value. "
+                             "'channels-spread' was not changed. Upgrade all proxies first",
+                             (int)address.len, address.data, (int)version.len, version.data);
+    }
+    return true;
+}
+
 static void handle_cluster_config_set(struct kw_api_call *call) {
     const struct kw_arg *name = &call->args[0], *value = &call->args[1];
     bool checked;
     if (!kw_api_args_parse_flag(call, 2, "checked", &checked)) return;
+    if (!check_proxy_versions(call, name, value)) return;
     if (!checked) {
         reply_use_proxy(call);
     } else if (kw_api_args_check_public_setting(call->out, name) &&

@@ -180,6 +180,8 @@ class RollingUpgrade(unittest.TestCase):
         self.upgrade_modules()
         self.upgrade_proxies()
         self.check_commits()
+        with self.proxies[0].client() as c:
+            c.ok("KEYWAY", "CONFIG", "SET", "channels-spread", "one")  # no old process is still registered
 
     def test_reverse_order(self):
         self.upgrade_proxies()
