@@ -1,5 +1,4 @@
-/* Checks one database at a time, on a connection of its own to the owner of its slot. No reply is a reason to reject.
- */
+/* Checks one database at a time, on a new connection to the owner of its slot. Without a reply, the change fails. */
 #include "meta/commands/spread_change.h"
 
 #include "base/alloc.h"
@@ -106,7 +105,7 @@ static void check_next(void *ctx) {
     struct change *change = ctx;
     struct kw_api_pending *pending = change->pending;
     KW_ASSERT(!change->link);
-    if (pending->reply.len > 0) {
+    if (pending->reply.len > 0 || !pending->session) { /* after a shutdown, the API is gone too */
         kw_api_pending_done(pending);
     } else if (!pending->api->raft_node) {
         kw_api_call_on_submitted(pending, KW_ENOTLEADER, NULL);
