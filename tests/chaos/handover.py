@@ -25,6 +25,7 @@ import harness
 import link_faults
 import registers
 from harness import wait_until
+from migration_harness import reserved
 
 TAG = "stepped"
 NAMES = [b"{%s}%d" % (TAG.encode(), i) for i in range(20)]  # one batch
@@ -90,8 +91,7 @@ class LeaderPause:
 
 class Run(moves.Run):
     BUSY_TIMEOUT_S = 2
-    # A halted leader stays the leader. It must halt in the migration whose roles the fault is aimed at.
-    META_DIRECTIVES = {"election-timeout": 3000, "move-together-for": 0}
+    META_DIRECTIVES = {"election-timeout": 3000}  # a halted leader stays the leader
     ATOMIC = False
 
     def __init__(self):
@@ -140,37 +140,46 @@ class Run(moves.Run):
             reply = leader.read()
         assert node.info("replication")["role"] == "slave", "the old primary did not step down: %r" % reply
 
-    def halt(self, point, roles):
-        """`point` is a part of one of the leader's commands."""
-        return LeaderPause(self.plan, roles.leader, point)
+    def start_migration(self, request, point, roles):
+        """Returns what halts a process at `point`, which is a part of one of the leader's commands."""
+
+        # An automatic migration has the same commands, so the pause is set only once the requested one is running.
+        def start():
+            with reserved(roles.source):
+                roles.leader.keyway(*request)
+                return LeaderPause(self.plan, roles.leader, point)
+
+        return wait_until(lambda: not roles.leader.keyway("OPS") and start(), 60, "the migration to start")
+
+    def owner_id(self, slot):
+        return next(place[2].decode() for first, last, place, *_ in self.meta.leader().keyway("SLOTS") if first <= slot <= last)
 
     def fault_at(self, point, fault):
         """Migrates the slot to the next shard, and injects the fault while a process is halted at that point."""
         self.checker.settle()
         leader, slot, (how, _, who) = self.meta.leader(), harness.slot_of(TAG), fault.partition("_")
-        owner = next(place[2].decode() for first, last, place, *_ in leader.keyway("SLOTS") if first <= slot <= last)
+        owner = self.owner_id(slot)
         shards = self.shards()
         at = [row["id"] for row in shards].index(owner)
         roles = Roles(self.node_of(shards[at]), self.node_of(shards[at - 1]), leader)
         injection = getattr(self, how)(getattr(roles, who), roles)
-        with leader.raw() as c:
-            halt = self.halt(point, roles)
-            try:
-                next(injection)
-                c.cmd("KEYWAY", "RESHARD", "SLOTS", slot, "FROM", owner, "TO", shards[at - 1]["id"], *["ATOMIC"] * self.ATOMIC)
-                wait_until(halt.reached, 60, "the migration to reach " + point)
-                if self.ATOMIC and who == "leader":
-                    leader.keyway("FAILOVER", "RESUME")
-                if how != "replace":
-                    self.checker.begin_fault()
-                next(injection)
-            finally:
-                halt.release()
-            if self.ATOMIC and who != "leader":
-                self.meta.leader().keyway("FAILOVER", "RESUME")
-            next(injection, None)
+        next(injection)
+        halt = self.start_migration(("RESHARD", "SLOTS", slot, "FROM", owner, "TO", shards[at - 1]["id"]), point, roles)
+        try:
+            wait_until(halt.reached, 60, "the migration to reach " + point)
+            if self.ATOMIC and who == "leader":
+                leader.keyway("FAILOVER", "RESUME")
+            if how != "replace":
+                self.checker.begin_fault()
+            next(injection)
+        finally:
+            halt.release()
+        if self.ATOMIC and who != "leader":
+            self.meta.leader().keyway("FAILOVER", "RESUME")
+        next(injection, None)
         self.recover(fault)
-        assert " moved=1 " in self.meta.leader().keyway("GET", "operations", "move").decode(), "the slot has not moved"
+        target = next(row for row, node in self.members() if node is roles.target)
+        assert self.owner_id(slot) in (target["id"], target["primary"]), "the slot has not moved"
         self.check_slots()
         self.check_keys()
         with self.proxies[0].client() as c:
@@ -192,22 +201,29 @@ class AtomicRun(Run):
             node("CONFIG", "SET", setting, self.PAUSE_TIMEOUT_S * 1000)
 
     def create_clients(self):
-        counters = registers.Counters([TAG] + [self.cluster.tag(shard) for shard in range(3)])
+        tags = [TAG] + [self.cluster.tag(shard) for shard in range(3)]
+        counters = registers.Counters(tags)
         clients = [moves.RegisterWriter(self, number, [TAG]) for number in range(2)]
         clients += [moves.TransactionWriter(self, 2 + number, counters) for number in range(2)]
         clients.append(moves.RegisterWriter(self, 4, [self.cluster.tag(shard, 1) for shard in range(3)]))
+        clients.append(moves.BoardWriter(self, 5, tags))  # large keys keep the counters' slots from moving automatically
         for client in clients:
             client.allowed_errors = client.allowed_errors | {"CLUSTERDOWN", "TIMEOUT"}  # some faults outlast request-timeout
         return clients
 
-    def halt(self, point, roles):
+    def start_migration(self, request, point, roles):
         """`point` is a key of PHASES."""
         who, functions = PHASES[point]
         node = getattr(roles, who)
         roles.leader.keyway("FAILOVER", "PAUSE")  # only the fault may cause a failover, not gdb
         halt = Breakpoint(node.proc, functions[harness.server_release().split("-")[0]])
-        node("PING")
-        self.wait_healthy()
+        try:
+            node("PING")
+            self.wait_healthy()
+            wait_until(lambda: roles.leader.keyway(*request, "ATOMIC"), 60, "the migration to start")
+        except BaseException:
+            halt.release()
+            raise
         return halt
 
     def stall(self, node, _):

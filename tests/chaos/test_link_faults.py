@@ -24,7 +24,7 @@ import large_keys
 import link_faults
 import random_writes
 from harness import ConnectionClosed, ReplyError, slot_of, to_bytes, wait_until
-from meta_harness import SECRET, MetaCluster
+from meta_harness import SECRET, MetaCluster, pairs
 
 SECONDS = int(os.environ.get("KEYWAY_TEST_SECONDS", 15))
 RESTART_EVERY = 24  # operations
@@ -245,7 +245,7 @@ class LinkFaults(unittest.TestCase):
         self.plan = link_faults.Plan()
         # No delay may cause a failover, which could lose writes. A key of 25 KB counts as large.
         directives = {"down-after": 60000, "busy-timeout": 60000, "election-timeout": 1000, "disk-timeout": 60000}
-        directives.update({"move-together-for": 0, "move-max-block-ms": 1, "move-max-p99-ms": 0})
+        directives.update({"move-max-block-ms": 1, "move-max-p99-ms": 0})
         self.meta = MetaCluster(3, directives, env=self.plan.env)
         self.addCleanup(self.meta.close)
         self.addCleanup(lambda: [node.cont() for node in self.meta.nodes])
@@ -344,7 +344,30 @@ class LinkFaults(unittest.TestCase):
         nodes = {node.id.encode(): node for node in self.cluster.nodes}
         return [nodes[owners[slot]] for slot in range(harness.SLOTS)]
 
+    def migration_events(self, after=0):
+        events = map(pairs, wait_until(lambda: [self.ask("HISTORY", "AFTER", after, "COUNT", 10**6)], FINISH_S, "the history")[0])
+        return [event for event in events if event["type"] in ("migration-started", "migration-finished")]
+
+    def wait_for_migrations(self):
+        """Waits until none is running. Returns the ID of the event that has ended the last one, or 0."""
+
+        def ended():
+            events = self.migration_events() or [{"id": 0, "type": "migration-finished"}]
+            return events[-1]["type"] == "migration-finished" and events[-1]
+
+        return wait_until(ended, TIMEOUT_S, "an automatic migration to finish")["id"]
+
     def compare(self, has_restarted=False):
+        """Starts over if an automatic migration moves keys during the comparison. No client writes, so a real difference stays."""
+        while True:
+            last_event = self.wait_for_migrations()
+            try:
+                return self.compare_all_nodes(has_restarted)
+            except Exception:
+                if not self.migration_events(last_event):
+                    raise
+
+    def compare_all_nodes(self, has_restarted):
         owners, expected = self.owners(), self.expected_data()
         for primary in self.primaries():
             (replica,) = self.cluster.replicas_of(primary, at=primary)
@@ -383,8 +406,8 @@ class LinkFaults(unittest.TestCase):
 
     # ---- the operations
 
-    def migrate(self, faults, space, is_atomic):
-        """Migrates the space's main slot to the other shard, with some other slots that have keys."""
+    def request_migration(self, space, is_atomic):
+        """Returns the slots and their target. Fails if an automatic migration has just taken one of them."""
         tag = self.stored_name(space.database, to_bytes(space.prefixes[0]))
         owners = self.owners()
         source = owners[slot_of(tag)]
@@ -393,14 +416,30 @@ class LinkFaults(unittest.TestCase):
         slots = sorted({slot_of(tag), *self.rng.sample(used, self.rng.randint(0, min(len(used), 10)))})
         self.note("Migrating %s from %s to %s%s" % (slots, source.addr, target.addr, " atomically" * is_atomic))
         request = ("RESHARD", "SLOTS", ",".join(map(str, slots)), "FROM", source.id, "TO", target.id, *["ATOMIC"] * is_atomic)
-        parts, renames = target.calls("kw.parts"), target.calls("rename")
-        faults.start(pauses=False)  # the request must get its reply
         self.meta.leader().keyway(*request)
+        return slots, target
+
+    def requested_outcome(self, after):
+        """Returns the event that has ended the first requested migration after the given event, or None."""
+        for start, end in itertools.pairwise(self.migration_events(after)):
+            if start["type"] == "migration-started" and "automatically" not in start["message"]:
+                return end
+        return None
+
+    def migrate(self, faults, space, is_atomic):
+        """Migrates the space's main slot to the other shard, with some other slots that have keys."""
+        last_event = max((event["id"] for event in self.migration_events()), default=0)
+        calls = {node: (node.calls("kw.parts"), node.calls("rename")) for node in self.primaries()}
+        faults.start(pauses=False)  # the request must get its reply
+        slots, target = wait_until(lambda: self.request_migration(space, is_atomic), TIMEOUT_S, "the migration to start")
         faults.start(pauses=True)
-        record = wait_until(lambda: re.match(rb"move ended.*", self.ask("GET", "operations", "move")), TIMEOUT_S, "the migration to finish")[0]
+        outcome = wait_until(lambda: self.requested_outcome(last_event), TIMEOUT_S, "the migration to finish")
+        self.assertIn("(slots: %d of %d," % (len(slots), len(slots)), outcome["message"])
         owners = self.owners()
-        self.assertEqual([slot for slot in slots if owners[slot] is not target], [], "these slots have not moved")
-        self.operations["atomic migration" if is_atomic and b"fallback=" not in record else "migration key by key"] += 1
+        if not self.migration_events(outcome["id"]):  # an automatic one can take slots back
+            self.assertEqual([slot for slot in slots if owners[slot] is not target], [], "these slots have not moved")
+        parts, renames = calls[target]
+        self.operations["atomic migration" if is_atomic and "individually" not in outcome["message"] else "migration key by key"] += 1
         self.operations["part of a large key"] += target.calls("kw.parts") - parts
         self.operations["batch of renamed copies"] += target.calls("rename") - renames >= 100
 
@@ -500,6 +539,7 @@ class LinkFaults(unittest.TestCase):
         self.compare(has_restarted=True)
 
         self.note("Operations: %s" % dict(self.operations))
+        self.note("Automatic migrations: %d" % sum("automatically," in event["message"] for event in self.migration_events()))
         self.note("Faults: %s" % dict(link_faults.injected(self.meta)))
         self.note("%d successful calls of %d write commands" % (self.succeeded.total(), len(self.catalog.specs)))
         self.note("Never succeeded: %s" % [name for name in self.catalog.specs if not self.succeeded[name]])
