@@ -77,6 +77,8 @@ static void plan_ready(struct kw_migration_next *next, const struct kw_migration
         wait_for(next, RETRY_MS, input->hold);
     } else if (input->target_lacks_module) {
         finish(next, "the target primary has not loaded the Keyway module (see docs/deploy/module.md)");
+    } else if (input->families_pending && input->op->reason != KW_MIGRATION_REQUESTED) {
+        finish(next, "the key families are being updated");
     } else if (input->families_pending) {
         wait_for(next, RETRY_MS, "the key families are being updated");
     } else if (input->formats_differ) {

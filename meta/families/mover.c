@@ -69,6 +69,7 @@ void kw_family_mover_end_change(struct kw_family_mover *mover) {
     mover->pauses = 0;
     mover->largest = 0;
     mover->deadline_ms = mover->paused_ms = mover->failing_ms = 0;
+    mover->ended_ms = kw_clock_ms();
     mover->round.is_lost = false;
     mover->round.conflict[0] = mover->round.error[0] = '\0';
 
@@ -142,9 +143,9 @@ static void run_idle(struct kw_family_mover *mover) {
         return;
     }
 
-    bool may_be_outdated = kw_family_mover_reconcile(mover);
+    bool must_wait = kw_family_mover_reconcile(mover);
     bool has_recorded_change = kw_family_mover_record_version(mover, KW_FAMILIES_CHANGE) != 0;
-    if (may_be_outdated) {
+    if (must_wait) {
         if (has_recorded_change) kw_task_schedule(&mover->task, KW_MOVER_RETRY_MS);
     } else if (has_recorded_change) {
         kw_family_mover_record_resume(mover, kw_family_mover_record_value(mover, KW_FAMILIES_CHANGE));

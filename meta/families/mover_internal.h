@@ -89,6 +89,7 @@ struct kw_family_mover {
     uint64_t paused_ms;   /* when the current pause of the keys began, or 0 */
     uint64_t resumed_ms;  /* when the last pause was given up */
     uint64_t failing_ms;  /* when the current series of failures began, or 0 */
+    uint64_t ended_ms;    /* when the previous change ended; 0: there was none */
     unsigned pauses;
     uint64_t largest; /* the bytes of the largest key that is copied whole */
     struct kw_family_outcome outcome;
@@ -195,7 +196,8 @@ void kw_family_mover_nodes_set(struct kw_family_mover *mover, struct kw_family_s
 /* ---- mover_reconcile.c */
 
 /*
- * Stores the families on the primaries that lack them. Returns true if the service must adopt theirs instead, or cannot
- * tell yet whether its change record is older than those. The mover must be idle.
+ * Stores the families on the primaries that lack them. Returns true if no change may begin or resume yet: the service
+ * must adopt their families instead, or cannot tell whether its change record is older than those, or a slot migration
+ * needs the update first. The mover must be idle.
  */
 bool kw_family_mover_reconcile(struct kw_family_mover *mover);

@@ -1,8 +1,10 @@
 /* Keeps the primaries' copy of the families current, or adopts it if it is newer than that of the service. */
 #include <sys/queue.h>
 
+#include "base/clock.h"
 #include "cluster/redis_reply.h"
 #include "meta/families/mover_internal.h"
+#include "meta/state/operations.h"
 
 static void on_newer_families(void *ctx, const redisReply *reply) {
     enum { SERIAL, LINES, RECORD, FIELDS };
@@ -84,10 +86,19 @@ static void adopt_newest(struct kw_family_mover *mover, const struct serials *se
     }
 }
 
-static void update_primaries(struct kw_family_mover *mover, const struct serials *serials) {
-    /* A queued request is about to begin, and needs the round for itself. */
+/*
+ * A queued request normally goes first, because it needs the round for itself, and updates the primaries anyway. But it
+ * waits for a slot migration, which in turn waits until its target is updated. A client that keeps retrying would stall
+ * both. The delay is limited, so that a primary that rejects the update cannot keep the request from getting a reply.
+ */
+static bool must_delay_requests(const struct kw_family_mover *mover, const struct serials *serials) {
+    if (!serials->differ || !kw_operations_is_migrating(kw_family_mover_metadata(mover))) return false;
+    return kw_clock_ms() - mover->ended_ms < KW_MOVER_BRIEF_WAIT_MS;
+}
+
+static void update_primaries(struct kw_family_mover *mover, const struct serials *serials, bool delays_requests) {
     struct kw_families *active = NULL;
-    if (STAILQ_EMPTY(&mover->queue))
+    if (delays_requests || STAILQ_EMPTY(&mover->queue))
         active = kw_family_mover_record_parse(kw_family_mover_record_value(mover, KW_FAMILIES_ROW));
 
     for (unsigned i = 0; i < mover->round.count; i++) {
@@ -114,11 +125,12 @@ bool kw_family_mover_reconcile(struct kw_family_mover *mover) {
 
     kw_family_round_connect(&mover->round, serials.differ);
     bool adopts = must_adopt(mover, &serials);
+    bool delays_requests = must_delay_requests(mover, &serials);
     if (adopts)
         adopt_newest(mover, &serials);
     else if (serials.differ)
-        update_primaries(mover, &serials);
+        update_primaries(mover, &serials, delays_requests);
 
     if (mover->round.waiting) mover->round.gap_ms = KW_MOVER_RETRY_MS;
-    return adopts;
+    return adopts || delays_requests;
 }

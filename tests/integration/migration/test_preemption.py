@@ -90,3 +90,23 @@ class Preemption(MetaTest):
         output = cli.communicate()[0]
         self.assertEqual(cli.returncode, 0, output)
         self.wait_resharded()
+
+    def test_family_change_outwaits_a_slow_window(self):
+        with self.meta.raw() as operator:
+            with reserved(self.source):
+                self.open_automatic_window()
+                operator.cmd("KEYWAY", "FAMILY", "SET", "app", "app:{*}:*", "FORCE")
+                self.assertRaises(TimeoutError, operator.read, 4 / harness.TIME_SCALE)  # longer than it waits for a requested one
+            self.assertEqual(operator.read(), b"OK")
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_waiting_family_changes_do_not_stall_a_migration(self):
+        """The changes wait for the migration, whose next window needs the current families on the target."""
+        wait_until(lambda: self.leader.ok("KEYWAY", "FAMILY", "SET", "app", "app:{*}:*", "FORCE"), 30, "the first family")
+        with reserved(self.source), self.meta.raw() as operator:
+            self.leader.ok("KEYWAY", "RESHARD", "SLOTS", slot_of(self.key), "FROM", self.source.id, "TO", self.target.id)
+            operator.send(harness.encode("KEYWAY", "FAMILY", "SET", "other", "other:{*}:*") * 100)
+            self.assertIn("a slot migration is in progress", operator.read().text)
+            self.target("FUNCTION", "FLUSH")
+            wait_until(lambda: self.target("FUNCTION", "LIST", "LIBRARYNAME", "keyway_families"), 30, "the target to get the families")
