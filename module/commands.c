@@ -12,6 +12,7 @@
 #include "module/creation_log.h"
 #include "module/families.h"
 #include "module/family_move.h"
+#include "module/filter/bundle.h"
 #include "module/filter/filter.h"
 #include "module/handover_guard.h"
 #include "module/lease/fence.h"
@@ -195,6 +196,7 @@ bool kw_module_commands_register(rm_context *context) {
         {"kw.enter", enter_command, "fast"},
         {"kw.reserve", reserve_command, "fast deny-script"},
         {"kw.blocking", blocking_command, "fast deny-script"},
+        {"kw.bundle", kw_filter_bundle_command, "fast deny-script no-monitor allow-stale allow-loading"},
         {"kw.queue", kw_module_wait_queue_command, "fast deny-script"},
         {"kw.pubsub", kw_subscribers_command, "fast deny-script allow-stale allow-loading allow-busy"},
         {"kw.lane", lane_command, "fast deny-script allow-stale allow-loading"},

@@ -80,7 +80,8 @@ static bool flush_conflicts(struct kw_filter_request *r) {
 }
 
 static bool exec_conflicts(struct kw_filter_request *r) {
-    if (!r->multi) return false;
+    /* Redis 7.0 does not tell whose EXEC this is. Unless a tag names the slot, the proxy watches the lock hash. */
+    if (!r->multi) return r->tag_slot != KW_NO_SLOT && kw_lock_index_has_slot(r->tag_slot);
     if (r->multi->slot != KW_NO_SLOT && kw_lock_index_changed_since(r->multi->slot, r->multi->lock_changes))
         r->slot = r->multi->slot;
     return r->slot != KW_NO_SLOT || (r->multi->needs_node && kw_lock_index_slot_count > 0);

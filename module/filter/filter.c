@@ -14,6 +14,7 @@
 
 #include "base/module_version.h"
 #include "module/families.h"
+#include "module/filter/bundle.h"
 #include "module/filter/conflict.h"
 #include "module/filter/omitted_writes.h"
 #include "module/filter/request.h"
@@ -196,11 +197,11 @@ static bool rejects_tag(rm_command *command, struct kw_text name) {
     return true;
 }
 
-/* Parses KW.AFTER:<slot>:<seq>. Returns its slot, or KW_NO_SLOT if it is not valid. */
-static int parse_order_tag(struct kw_text tag, uint64_t *seen) {
+/* Parses the <slot>:<number> of KW.AFTER or KW.CHAIN. Returns the slot, or KW_NO_SLOT if the text is not valid. */
+static int parse_order_tag(struct kw_text tag, uint64_t *number) {
     uint64_t slot;
-    bool is_valid = kw_text_skip(&tag, "KW.AFTER:") && kw_text_read_number(&tag, KW_SLOT_COUNT - 1, &slot) &&
-                    kw_text_skip(&tag, ":") && kw_text_to_number(tag, UINT64_MAX, seen);
+    bool is_valid = kw_text_read_number(&tag, KW_SLOT_COUNT - 1, &slot) && kw_text_skip(&tag, ":") &&
+                    kw_text_to_number(tag, UINT64_MAX, number);
     return is_valid ? (int)slot : KW_NO_SLOT;
 }
 
@@ -232,11 +233,18 @@ static KW_INLINE enum verdict remove_proxy_tag(struct kw_filter_request *r) {
         r->is_large = true;
     } else if (has_command && (names = kw_module_families_check_tag(r->command, r->name)) != KW_NAMES_UNTAGGED) {
         r->is_blocked = names == KW_NAMES_OUTDATED;
-    } else {
+    } else if (has_command && kw_text_skip(&tag, "KW.AFTER:")) {
         uint64_t seen = 0;
-        if (has_command) r->tag_slot = parse_order_tag(tag, &seen);
+        r->tag_slot = parse_order_tag(tag, &seen);
         if (r->tag_slot == KW_NO_SLOT) return PASS;
         r->overtakes = kw_rejection_last(r->tag_slot) > seen;
+    } else if (has_command && kw_text_skip(&tag, "KW.CHAIN:")) {
+        uint64_t client_id = 0;
+        r->tag_slot = parse_order_tag(tag, &client_id);
+        if (r->tag_slot == KW_NO_SLOT) return PASS;
+        r->overtakes = !kw_filter_bundle_admits(client_id, r->tag_slot);
+    } else {
+        return PASS;
     }
     rm.CommandFilterArgDelete(r->command, 0);
     return REWRITE;

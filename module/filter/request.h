@@ -41,7 +41,7 @@ struct kw_filter_request {
     struct kw_text name;
     enum kw_filter_command_kind kind;
     int slot;               /* the slot in which a conflict was found, or KW_NO_SLOT */
-    int tag_slot;           /* from KW.AFTER, or KW_NO_SLOT */
+    int tag_slot;           /* from KW.AFTER or KW.CHAIN, or KW_NO_SLOT */
     bool overtakes;         /* it follows a rejected command */
     bool is_blocked;        /* by the key families, or while subscribers move */
     bool is_large;          /* it had the KW.LARGE: tag, so the proxy has no copy of it */

@@ -122,7 +122,7 @@ struct kw_request_lua {
 /* How key locks have affected a request. */
 struct kw_request_lock {
     uint8_t waits;         /* how often the module has rejected it while it was first in its slot */
-    bool follows : 1;      /* it was last sent with a KW.AFTER tag */
+    bool follows : 1;      /* it was last sent with a KW.AFTER tag, or after another member of a bundle */
     bool is_watched : 1;   /* a nil reply to its EXEC is a rejection */
     bool is_unchecked : 1; /* OK for its WATCH is a rejection, because the EXISTS before it has failed */
 };
@@ -194,7 +194,7 @@ struct kw_request {
     struct kw_request_lock lock;
     bool rejected : 1;       /* the module has rejected it, possibly only to keep it in order */
     bool wrapped_script : 1; /* it calls a script inside the hop script: see txn/cross_slot.h */
-    bool reads_time : 1;     /* it runs a script that may call TIME: see collect() in request/send.c */
+    bool reads_time : 1;     /* it runs a script that may call TIME: see request/send.c */
     bool has_call : 1;       /* `frame` only holds the client's arguments, for SLOWLOG or to repeat a listing */
     bool is_txn : 1;         /* a cross-slot transaction, which stays parked until it has finished */
     char reply_type;         /* first byte of the reply */

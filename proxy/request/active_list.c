@@ -18,6 +18,12 @@ static KW_NOINLINE void count_multikey(struct kw_pipeline *pipeline, const struc
     if (!(req->flags & KW_REQF_READONLY)) use->writes += (uint32_t)delta;
 }
 
+void kw_active_list_mark_multikey(struct kw_request *req) {
+    if (req->flags & KW_REQF_MULTIKEY) return;
+    req->flags |= KW_REQF_MULTIKEY;
+    count_multikey(req->pipeline, req, 1);
+}
+
 KW_INLINE void kw_active_list_append(struct kw_pipeline *pipeline, struct kw_request *req) {
     if (KW_UNLIKELY(req->flags & KW_REQF_MULTIKEY)) count_multikey(pipeline, req, 1);
     if (kw_request_is_write(req)) pipeline->writes++;

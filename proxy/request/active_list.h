@@ -48,3 +48,6 @@ void kw_active_list_retry_all(struct kw_worker *worker);
 
 /* Makes the client's next WAIT cover the slot, or all slots if it is -1. */
 void kw_active_list_note_write(struct kw_written *written, int slot);
+
+/* Sets KW_REQF_MULTIKEY on a request that is already active, so that later requests for its slot wait for it. */
+void kw_active_list_mark_multikey(struct kw_request *req);

@@ -73,7 +73,7 @@ void kw_order_note_inflight(struct kw_worker *worker, const struct kw_request *r
         worker->pass.blocked[slot] = KW_PASS_BLOCKED;
     }
     /* See held_by_multikey in request/send.c. */
-    if (req->flags & KW_REQF_MULTIKEY && worker->pass.blocked[slot] == KW_PASS_FREE) {
+    if (req->flags & KW_REQF_MULTIKEY && worker->pass.blocked[slot] <= KW_PASS_READS) {
         worker->pass.blocked[slot] = req->flags & KW_REQF_READONLY ? KW_PASS_READS : KW_PASS_BLOCKED;
     }
     /* A migrating slot's keys are on two nodes, so allow one request at a time. */

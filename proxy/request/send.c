@@ -15,6 +15,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
 #include "cluster/txn/shortcuts.h"
+#include "lua/client_scripts/script.h"
 #include "proxy/core/features.h"
 #include "proxy/core/outage.h"
 #include "proxy/core/pipeline.h"
@@ -208,21 +209,13 @@ KW_NOINLINE void kw_request_send(struct kw_pipeline *pipeline, struct kw_request
 /* ---- Bundles */
 
 /*
- * Batches pipelined multi-key commands. During a slot migration, a node may reject one (TRYAGAIN) but run the next. So
- * commands that depend on each other are sent as one transaction, which the node accepts or rejects atomically. After a
- * rejection, each is retried alone.
+ * Keeps multi-key commands pipelined. During a slot migration, a node may reject one (TRYAGAIN) but run the next. So
+ * the requests for a slot are sent as a bundle, in which no member runs after one that the node has rejected.
  *
- *   MULTI command command ... EXEC        +OK +QUEUED +QUEUED ... *2 reply reply ...
- *
- * An internal request consumes everything up to the header of EXEC's reply. The commands then get their replies as
- * usual.
+ * A bundle is normally a chain, which the module enforces (module/filter/bundle.h). Without that, it needs MULTI.
  *
  * A script fails halfway if it touches a missing key in a migrating slot. Such a script (KW_GUARD_WANTED) is always
- * bundled, followed by a guard: a command on a key that never exists. In a migrating slot the node rejects the guard,
- * and thus the transaction, so the script waits for the migration to finish.
- *
- * A function that can return the text of a rejection (`needs_bundle`) is always bundled too. A real rejection then
- * fails the transaction, and an error inside the reply to EXEC is the function's own. Worker thread only.
+ * bundled, so that the node rejects it there, and it waits for the migration to finish. Worker thread only.
  */
 
 enum {
@@ -249,43 +242,42 @@ static bool needs_guard(const struct kw_request *req) {
     return req->guard == KW_GUARD_WANTED && !req->target;
 }
 
-static int send_guard(struct kw_link *link, int slot) {
-    /* Unlike EXISTS, this does not count as a miss. */
-    char text[64];
-    int len = snprintf(text, sizeof(text), "*3\r\n$6\r\nMEMORY\r\n$5\r\nUSAGE\r\n$13\r\nkeyway:{%.*s}\r\n",
-                       (int)KW_SLOT_TAG_LEN, kw_slot_tag((unsigned)slot));
-    return kw_link_send_internal(link, NULL, text, (size_t)len);
-}
-
 /* Collects the requests that can be bundled, in order, starting with `first`. */
 static unsigned collect(struct kw_request *first, struct kw_request *members[MAX_MEMBERS]) {
     unsigned count = 0, seen = 0;
     size_t bytes = 0;
-    bool reads_time = false;
     for (struct kw_request *req = first; req && count < MAX_MEMBERS && seen++ < MAX_LOOKAHEAD; req = req->active_next) {
         if (req->flags & (KW_REQF_ANY_SLOT | KW_REQF_EXCLUSIVE) || req->is_txn) break; /* it has other slots too */
         if (req->slot != first->slot) continue;
         bytes += kw_frame_bytes(&req->frame);
         if (req->state != KW_REQ_PARKED || req->overtaken || bytes > MAX_BYTES || !can_bundle(req)) break;
-        /* A sliding window that uses TIME as a member would count all calls of one MULTI as a single call. */
-        if (reads_time && req->reads_time && kw_dialect_has(KW_DIALECT_FREEZES_TIME)) break;
-        reads_time |= req->reads_time;
         members[count++] = req;
     }
     return count;
 }
 
-/* Sends one member. Its script was loaded earlier, because SCRIPT LOAD must not appear inside the transaction. */
-static int send_member(struct kw_link *link, struct kw_request *req) {
+/* Sends what the members need, such as SCRIPT LOAD, which must not come between them. Returns 0 or KW_ENOMEM. */
+static int prepare_members(struct kw_link *link, struct kw_request *const *members, unsigned count) {
+    KW_ASSERT(count > 0 && count <= MAX_MEMBERS);
+    for (unsigned i = 0; i < count; i++) {
+        if (members[i]->flags & KW_REQF_RUNS_SCRIPTS) kw_script_preload_prepare(link, members[i], NULL, 0);
+    }
+    link->repeated++; /* some members may have waited a long time */
+    return kw_link_set_no_touch(link, members[0]->pipeline->no_touch);
+}
+
+/* Sends one prepared member, with `tag` unless that is NULL. Returns 0, or KW_ENOMEM and leaves it parked. */
+static int send_member(struct kw_link *link, struct kw_request *req, const struct kw_arg *tag) {
+    if (kw_link_is_closing(link)) return KW_ENOMEM;
     uint32_t calls = req->flags & KW_REQF_RUNS_SCRIPTS;
     bool asking = req->asking; /* ASKING precedes MULTI too */
     kw_active_list_unpark(req);
     req->asking = false;
     req->flags &= ~calls;
-    req->lock.follows = false;
-    int err = kw_link_is_closing(link) ? KW_ENOMEM : kw_link_send(link, req, NULL, 0);
+    int err = tag ? kw_link_send_prefixed(link, req, NULL, 0, tag) : kw_link_send(link, req, NULL, 0);
     req->flags |= calls;
     req->asking = asking;
+    if (err) kw_active_list_park(req, 0);
     return err;
 }
 
@@ -295,6 +287,107 @@ static void share_time(struct kw_link *link, const struct kw_request *opener) {
     uint64_t now_us = kw_worker_now_us(link->worker), share_us = (now_us - opener->sent_us) / opener->part_index;
     struct kw_request *req = link->head;
     for (uint32_t i = 0; i < opener->part_index; i++, req = req->link_next) req->sent_us = now_us - share_us;
+}
+
+/* ---- Bundles as chains */
+
+/*
+ *   KW.BUNDLE, KW.CHAIN:<slot>:<id> command, KW.CHAIN:<slot>:<id> command ...        :<id> reply reply ...
+ *
+ * The members are ordinary commands, so the node serves blocked clients between them. It rejects them as a lock does.
+ */
+
+static void on_chain_opened(struct kw_link *link, struct kw_request *opener, const char *text, size_t len) {
+    kw_key_locks_note_bundle(link, text, len);
+    if (opener->part_index > 0) share_time(link, opener);
+}
+
+static int open_chain(struct kw_link *link) {
+    static const struct kw_reply_handler handler = {.reply = on_chain_opened};
+    static const char command[] = "*1\r\n$9\r\nKW.BUNDLE\r\n";
+    return kw_link_send_internal(link, &handler, command, sizeof(command) - 1);
+}
+
+/* Returns true if the link can carry chains. If that is not known yet, sends an empty one to find out. */
+static bool probe_chains(struct kw_link *link) {
+    if (link->locks.bundle_id) return true;
+    if (kw_key_locks_enforced(&link->locks) && !link->locks.refuses_bundles) (void)open_chain(link);
+    return false;
+}
+
+/* Returns false if nothing was sent. */
+static bool send_chain(struct kw_link *link, struct kw_request *const *members, unsigned count) {
+    if (prepare_members(link, members, count) || open_chain(link)) return false;
+    struct kw_request *opener = link->tail;
+    char buffer[KW_ORDER_TAG_MAX];
+    struct kw_arg tag = kw_key_locks_chain_tag(link, members[0]->slot, buffer);
+    for (unsigned i = 0; i < count; i++) {
+        if (send_member(link, members[i], &tag)) {
+            kw_link_close(link, "out of memory"); /* this parks the members that were queued */
+            return true;
+        }
+    }
+    opener->part_index = count;
+    return true;
+}
+
+/* ---- Bundles as transactions */
+
+/*
+ *   MULTI command command ... EXEC        +OK +QUEUED +QUEUED ... *2 reply reply ...
+ *
+ * An internal request consumes everything up to the header of EXEC's reply. The commands then get their replies as
+ * usual. After a rejection, each is retried alone.
+ *
+ * A transaction can end with a guard: a command on a key that never exists. In a migrating slot, the node rejects the
+ * guard, and thus the transaction.
+ *
+ * A function that can return the text of a rejection (`needs_bundle`) is always sent in this form. A real rejection
+ * then fails the transaction, and an error inside the reply to EXEC is the function's own.
+ */
+
+/* What keeps a transaction from running after a rejected one of its bundle. */
+enum multi_order {
+    MULTI_FIRST,   /* there is none before it */
+    MULTI_GUARDED, /* a migration that stops the earlier one also stops its guard; the node must have no locks */
+    MULTI_CHAINED, /* its EXEC is a member of a chain, which replaces both the guard and the watch of the locks */
+};
+
+static bool command_may_unblock(const struct kw_command *cmd) {
+    const uint64_t categories = KW_ACL_LIST | KW_ACL_SORTEDSET | KW_ACL_GEO | KW_ACL_STREAM | KW_ACL_KEYSPACE;
+    if (cmd->flags & KW_CMD_READONLY) return false;
+    return cmd->acl_categories & categories || cmd->origin == KW_COMMAND_LEARNED;
+}
+
+/* Returns true if the request may end the wait of a blocked client. */
+static bool may_unblock(const struct kw_request *req) {
+    if (!(req->cmd->acl_categories & KW_ACL_SCRIPTING)) return command_may_unblock(req->cmd);
+    if (!req->script || !req->script->text.data) return true;
+    const struct kw_script_facts *facts = kw_script_get_facts(req->script);
+    for (size_t i = 0; i < facts->literal_count; i++) {
+        if (command_may_unblock(facts->literals[i].cmd)) return true;
+    }
+    return facts->flags & (KW_SCRIPT_COMPUTED_CALLS | KW_SCRIPT_HIDDEN_CALLS);
+}
+
+/* Returns how many of the first members can share a MULTI, and still have the results of separate commands. */
+static unsigned multi_length(struct kw_request *const *members, unsigned count) {
+    for (unsigned length = 1; length < count; length++) {
+        const struct kw_request *last = members[length - 1];
+        /* A blocked worker would not get the job that this member pushes before the next member trims the list. */
+        if (may_unblock(last)) return length;
+        /* A sliding window that stores TIME would count all calls of one MULTI as a single call. */
+        if (last->reads_time && kw_dialect_has(KW_DIALECT_FREEZES_TIME)) return length;
+    }
+    return count;
+}
+
+static int send_guard(struct kw_link *link, int slot) {
+    /* Unlike EXISTS, this does not count as a miss. */
+    char text[64];
+    int len = snprintf(text, sizeof(text), "*3\r\n$6\r\nMEMORY\r\n$5\r\nUSAGE\r\n$13\r\nkeyway:{%.*s}\r\n",
+                       (int)KW_SLOT_TAG_LEN, kw_slot_tag((unsigned)slot));
+    return kw_link_send_internal(link, NULL, text, (size_t)len);
 }
 
 /* Parks a script while its slot migrates. It never runs without the guard, even if that takes all of its time. */
@@ -312,12 +405,21 @@ static void note_members_ran(struct kw_link *link, const struct kw_request *open
     for (uint32_t i = 0; i < opener->part_index; i++, req = req->link_next) req->lua.has_run = req->lua.needs_bundle;
 }
 
+/* Keeps the error that a rejected member gets if it cannot be retried in time or in order. */
+static void keep_rejection(struct kw_worker *worker, struct kw_request *req, const char *text, size_t len) {
+    if (kw_resp_is_error(text, len, "MOVED") || kw_resp_is_error(text, len, "ASK")) {
+        kw_request_reply_error(worker, req, KW_STILL_MIGRATING, req->slot);
+    } else {
+        kw_request_reply_error(worker, req, "%.*s", (int)kw_resp_line_len(text, len) - 1, text + 1);
+    }
+}
+
 /*
  * Handles the rejection of a bundle as that of its only member. Returns false if the member must be sent without MULTI.
  * For example, a node above maxmemory queues nothing, but still runs a function that only deletes.
  */
 static bool retry_in_bundle(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
-    kw_request_reply_error(link->worker, req, "%.*s", (int)kw_resp_line_len(text, len) - 1, text + 1);
+    keep_rejection(link->worker, req, text, len);
     if (kw_redirect_handle(link, req, text, len)) return true;
     kw_request_clear_reply(link->worker, req);
     req->lua.needs_bundle = false;
@@ -349,25 +451,24 @@ static void on_exec_reply(struct kw_link *link, struct kw_request *opener, const
             continue;
         }
         if (req->guard) req->guard = KW_GUARD_SKIP_ONCE; /* retry it alone to get the actual redirect */
+        if (!locked) keep_rejection(link->worker, req, text, len);
         kw_active_list_park(req, 0);
     }
 }
 
 /* Sends MULTI. The returned request represents the bundle in checks for long-running scripts. */
-static struct kw_request *open_bundle(struct kw_link *link, struct kw_request *const *members, unsigned count) {
+static struct kw_request *open_multi(struct kw_link *link, struct kw_request *const *members, unsigned count,
+                                     enum multi_order order) {
     static const struct kw_reply_handler handler = {.reply = on_exec_reply, .opens_bundle = true};
-    KW_ASSERT(count > 0 && count <= MAX_MEMBERS);
     uint32_t script = 0;
-    bool guarded = false, watching = false;
+    bool guarded = order == MULTI_GUARDED, watching = false;
     for (unsigned i = 0; i < count; i++) {
         script |= members[i]->flags & KW_REQF_SCRIPT;
-        guarded |= needs_guard(members[i]);
-        if (members[i]->flags & KW_REQF_RUNS_SCRIPTS) kw_script_preload_prepare(link, members[i], NULL, 0);
+        guarded |= order == MULTI_FIRST && needs_guard(members[i]);
     }
-    if (kw_link_set_no_touch(link, members[0]->pipeline->no_touch) || kw_lock_retry_reserve(link, members[0]))
-        return NULL;
-    if (kw_lock_retry_may_reorder(link, members[0]) && kw_key_locks_watch(link, members[0]->slot, &watching))
-        return NULL;
+    if (prepare_members(link, members, count) || kw_lock_retry_reserve(link, members[0])) return NULL;
+    bool needs_watch = order == MULTI_FIRST && kw_lock_retry_may_reorder(link, members[0]);
+    if (needs_watch && kw_key_locks_watch(link, members[0]->slot, &watching)) return NULL;
     if (members[0]->flags & KW_REQF_DURABLE && kw_node_history_begin_write(link)) return NULL; /* it can send INFO */
     if (kw_link_send_asking(link, members[0])) return NULL;
     if (kw_link_send_internal(link, &handler, KW_RESP_MULTI, strlen(KW_RESP_MULTI))) return NULL;
@@ -377,12 +478,63 @@ static struct kw_request *open_bundle(struct kw_link *link, struct kw_request *c
     opener->skip = 1 + count + guarded;
     opener->guard = guarded ? KW_GUARD_WANTED : KW_GUARD_NONE;
     if (count == 1) opener->cmd = members[0]->cmd;
-    link->repeated++; /* some members may have waited a long time */
     return opener;
 }
 
+static int send_exec(struct kw_link *link, int slot, enum multi_order order) {
+    if (order != MULTI_CHAINED) return kw_link_send_untracked(link, KW_RESP_EXEC, strlen(KW_RESP_EXEC));
+    char buffer[KW_ORDER_TAG_MAX], text[KW_ORDER_TAG_MAX + sizeof(KW_RESP_EXEC)];
+    struct kw_arg tag = kw_key_locks_chain_tag(link, slot, buffer);
+    int len = snprintf(text, sizeof(text), "*2\r\n%.*s$4\r\nEXEC\r\n", KW_ARG(tag));
+    return kw_link_send_untracked(link, text, (size_t)len);
+}
+
+/* Returns false if nothing was sent. */
+static bool send_multi(struct kw_link *link, struct kw_request *const *members, unsigned count,
+                       enum multi_order order) {
+    int slot = members[0]->slot;
+    struct kw_request *opener = open_multi(link, members, count, order);
+    if (!opener) return false;
+    unsigned sent = 0;
+    while (sent < count && send_member(link, members[sent], NULL) == 0) sent++;
+    if (sent < count || (opener->guard && send_guard(link, slot)) || send_exec(link, slot, order)) {
+        /* Nothing runs without EXEC. Closing the link parks the members that were sent. */
+        kw_link_close(link, "out of memory");
+        return true;
+    }
+    for (unsigned i = 0; i < count; i++) {
+        members[i]->link_end = link->enqueued;
+        /* The node can reject even a single-key member with its transaction, and run a later command on that key. */
+        if (order != MULTI_FIRST) kw_active_list_mark_multikey(members[i]);
+    }
+    return true;
+}
+
+/* Sends the members in as many transactions as they need. Returns false if nothing was sent. */
+static bool send_multis(struct kw_link *link, struct kw_request *const *members, unsigned count, bool can_chain) {
+    bool is_chain = can_chain && multi_length(members, count) < count;
+    if (is_chain && open_chain(link)) return false;
+    enum multi_order order = is_chain ? MULTI_CHAINED : MULTI_FIRST;
+    unsigned sent = 0;
+    do {
+        unsigned length = multi_length(members + sent, count - sent);
+        if (!send_multi(link, members + sent, length, order)) break;
+        if (!is_chain) order = MULTI_GUARDED;
+        sent += length;
+    } while (sent < count && !kw_link_is_closing(link));
+    return sent > 0;
+}
+
+/* ---- Choosing a bundle */
+
+static bool can_lead_others(const struct kw_worker *worker, const struct kw_request *req) {
+    /* A chain's rejection does not give its cause. Alone, the request gets its redirect, or waits for its lock. */
+    if (req->lock.waits > 0) return false;
+    return !(req->flags & KW_REQF_READONLY) && !kw_routing_table_is_open(worker, (unsigned)req->slot);
+}
+
 /*
- * Sends a parked request together with the later ones for its slot. Returns false, and sends nothing, if it must be
+ * Sends a parked request together with the later ones for its slot. Returns false, and leaves it parked, if it must be
  * sent alone.
  */
 static bool send_bundle(struct kw_link *link, struct kw_request *first) {
@@ -390,9 +542,10 @@ static bool send_bundle(struct kw_link *link, struct kw_request *first) {
     struct kw_pipeline *pipeline = first->pipeline;
     bool can_batch = first->slot >= 0 && !pipeline->tracking;
     if (!can_batch && !first->lua.needs_bundle) return false;
-    bool alone =
-        !can_batch || first->flags & KW_REQF_READONLY || kw_routing_table_is_open(link->worker, (unsigned)first->slot);
-    unsigned count = alone ? 0 : collect(first, members), sent = 0;
+    unsigned count = can_batch && can_lead_others(link->worker, first) ? collect(first, members) : 0;
+    bool can_chain = count >= 2 && probe_chains(link);
+    /* Outside a chain, a lock could stop one transaction, but not the next. */
+    if (!can_chain && kw_lock_retry_may_reorder(link, first)) count = multi_length(members, count);
     if (count >= 2) {
         pipeline->bundle_credits = BUNDLE_CREDITS;
     } else {
@@ -401,18 +554,12 @@ static bool send_bundle(struct kw_link *link, struct kw_request *first) {
         members[0] = first;
         count = 1;
     }
-    struct kw_request *opener = open_bundle(link, members, count);
-    if (!opener) return false;
-    while (sent < count && send_member(link, members[sent]) == 0) sent++;
-    if (sent < count || (opener->guard && send_guard(link, first->slot)) ||
-        kw_link_send_untracked(link, KW_RESP_EXEC, strlen(KW_RESP_EXEC))) {
-        /* Nothing runs without EXEC. Closing the link parks the members that were sent. */
-        if (sent < count) kw_active_list_park(members[sent], 0);
-        kw_link_close(link, "out of memory");
-        return true;
+    bool needs_multi = !can_chain;
+    for (unsigned i = 0; i < count; i++) {
+        members[i]->lock.follows = i > 0;
+        needs_multi |= members[i]->lua.needs_bundle;
     }
-    for (unsigned i = 0; i < count; i++) members[i]->link_end = link->enqueued;
-    return true;
+    return needs_multi ? send_multis(link, members, count, can_chain) : send_chain(link, members, count);
 }
 
 /* ---- Passes */

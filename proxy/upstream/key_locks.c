@@ -123,13 +123,27 @@ enum kw_module_state kw_key_locks_expected(const struct kw_link *link) {
     return link->locks.module != KW_MODULE_UNKNOWN ? link->locks.module : link->node->module;
 }
 
+void kw_key_locks_note_bundle(struct kw_link *link, const char *text, size_t len) {
+    if (kw_resp_is_error(text, len, "BUSY")) return;
+    link->locks.refuses_bundles = text[0] != ':';
+    link->locks.bundle_id = link->locks.refuses_bundles ? 0 : kw_arg_digits(text + 1, text + len);
+}
+
+/* Writes the tag as a RESP bulk string, and returns its length. */
+static uint8_t format_order_tag(char buffer[KW_ORDER_TAG_MAX], const char *name, int slot, uint64_t number) {
+    char tag[40];
+    int len = snprintf(tag, sizeof(tag), "%s:%05d:%" PRIu64, name, slot, number);
+    return (uint8_t)snprintf(buffer, KW_ORDER_TAG_MAX, "$%d\r\n%s\r\n", len, tag);
+}
+
+struct kw_arg kw_key_locks_chain_tag(const struct kw_link *link, int slot, char buffer[KW_ORDER_TAG_MAX]) {
+    KW_ASSERT(link->locks.bundle_id && slot >= 0);
+    return (struct kw_arg){buffer, format_order_tag(buffer, "KW.CHAIN", slot, link->locks.bundle_id)};
+}
+
 int kw_key_locks_send_follower(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     struct kw_key_locks *locks = &link->locks;
-    if (!locks->tag_len) {
-        char tag[40];
-        int tag_len = snprintf(tag, sizeof(tag), "KW.AFTER:00000:%llu", (unsigned long long)locks->sequence);
-        locks->tag_len = (uint8_t)snprintf(locks->tag, sizeof(locks->tag), "$%d\r\n%s\r\n", tag_len, tag);
-    }
+    if (!locks->tag_len) locks->tag_len = format_order_tag(locks->tag, "KW.AFTER", 0, locks->sequence);
     /* The slot has a fixed width, so that it can be overwritten. The tag's length always has two digits. */
     char *digit = locks->tag + strlen("$NN\r\nKW.AFTER:00000");
     for (int slot = req->slot, i = 0; i < 5; i++, slot /= 10) *--digit = (char)('0' + slot % 10);

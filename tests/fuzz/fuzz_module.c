@@ -322,7 +322,8 @@ static rm_string *list_commands(void) {
 
 static rm_reply *fake_Call(rm_context *c, const char *name, const char *format, ...) {
     bool reloads_families = server.is_replica && !server.in_script && strcmp(name, "FUNCTION") == 0;
-    CHECK((!server.in_filter || reloads_families) && !server.in_key_event);
+    bool probes_slot = !server.in_script && strcmp(name, "MEMORY") == 0;
+    CHECK((!server.in_filter || reloads_families || probes_slot) && !server.in_key_event);
     rm_command command = {{fake_CreateString(NULL, name, strlen(name))}, 1};
     if (strchr(format, 'v')) {
         va_list arguments;

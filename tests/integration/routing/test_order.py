@@ -181,7 +181,7 @@ class Order(harness.ProxyTest):
         self.assertGreaterEqual(self.seen("TRYAGAIN"), MOVES)
 
     def test_multi_key_writes(self):
-        """Dependent writes are sent as one transaction, so the node rejects them together during migration."""
+        """Dependent writes are sent as a bundle, so none runs after one that the node has rejected."""
         a, b = b"{%s}x" % TAG.encode(), b"{%s}y" % TAG.encode()
         both = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', KEYS[2])}"
 
@@ -193,12 +193,12 @@ class Order(harness.ProxyTest):
             return [("EVAL", both, 2, a, b), ("MSET", a, 3 * i + 1, b, 3 * i + 1), ("EVAL", both, 2, b, a), ("INCR", b),
                     ("MGET", a, b), ("INCR", a)]
 
-        before = sum(node.calls("exec") for node in self.cluster.nodes)
+        before = sum(node.calls("kw.bundle") for node in self.cluster.nodes)
         p = Pipeline(self.client(), build, check)
         (rounds,) = self.run_migrations([a, b], [p])
         self.assertEqual(self.client().ok("MGET", a, b), [b"%d" % (3 * rounds)] * 2)
         self.assertGreater(self.seen("TRYAGAIN"), 0, "the test saw no TRYAGAIN")
-        self.assertGreater(sum(node.calls("exec") for node in self.cluster.nodes), before, "no writes were batched")
+        self.assertGreater(sum(node.calls("kw.bundle") for node in self.cluster.nodes), before, "no writes were batched")
 
     def test_many_clients_and_split_command(self):
         """Four clients increment counters in the migrating slot, and one of them also reads from all shards."""
