@@ -2,6 +2,8 @@
  * Connects the planner's actions to the files that carry them out. send_commands() starts a step, and record_progress()
  * turns its result into the progress from which the planner chooses the next one.
  */
+#include "base/random.h"
+#include "base/safety_times.h"
 #include "meta/migration/internal.h"
 
 enum {
@@ -92,6 +94,15 @@ static unsigned record_progress(struct kw_migration *mig) {
     }
 }
 
+/*
+ * A late command fails when the node's stall ends. If the node stalls periodically, an attempt that follows after a
+ * fixed time could meet the next stall every time. Once the deadline cannot grow, the pause therefore has jitter.
+ */
+static unsigned retry_jitter_ms(const struct kw_migration *mig) {
+    if (mig->expire_ms < KW_MIGRATION_EXPIRE_MAX_MS) return 0;
+    return (unsigned)(kw_random_u64() % mig->expire_ms);
+}
+
 static void on_step_end(struct kw_migration *mig) {
     if (mig->step_ok) {
         unsigned pause_ms = record_progress(mig);
@@ -103,6 +114,7 @@ static void on_step_end(struct kw_migration *mig) {
     const char *reason = mig->step_halted ? KW_MIGRATION_QUORUM_REASON : "a primary did not respond as expected";
     if (!mig->step_rejected) kw_migration_step_record_stall(mig, false, reason);
     kw_migration_reset_progress(mig);
+    mig->progress.quiet_ms += retry_jitter_ms(mig);
     kw_migration_finish_step(mig, RETRY_MS);
 }
 

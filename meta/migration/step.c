@@ -199,6 +199,7 @@ static bool repeats_late_step(const struct kw_migration *mig) {
     if (mig->parts.is_active) return false; /* the handlers in parts.c decide this themselves */
 
     switch (mig->step.action) {
+    case KW_MIGRATION_MEASURE: return mig->progress.ready; /* its first round only chooses the method */
     case KW_MIGRATION_ACCEPT:
     case KW_MIGRATION_LOCK:
     case KW_MIGRATION_INSTALL:
