@@ -1080,9 +1080,9 @@ class OmittedWrites:
         messages = self.source.calls("cluster|syncslots")
 
         def has_declined():
-            """Valkey has had the request for the handover already, so it pauses and then does not commit."""
-            if self.is_valkey:
-                return self.jobs(self.target)[0] in (*MOVED, *ABORTED)
+            """Valkey pauses and then does not commit, if it had a permit for the first request. Otherwise, it ignores them too."""
+            if self.is_valkey and self.jobs(self.target)[0] in ABORTED:
+                return True
             return self.source.calls("cluster|syncslots") >= messages + 10 or self.jobs(self.target)[0] in MOVED
 
         wait_until(has_declined, 30, "the source to decide")
