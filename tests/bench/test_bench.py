@@ -118,7 +118,7 @@ class Bench(unittest.TestCase):
         self.assertNothingLeft()
         self.assertEqual(done.stderr, "")
         rows = table_rows(done.stdout, "Shared keys")
-        self.assertEqual(len(rows), 11)
+        self.assertEqual(len(rows), 12)
         for row in rows.values():
             self.assertRegex(row["Keyway"] + " " + row["Plain server"], r"^[\d.,]+ [\d.,]+$")
         self.assertEqual((rows["limiter"]["Target"], rows["limiter"]["Verdict"]), ("≥ 0.9 ×", "unknown"))
