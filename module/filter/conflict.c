@@ -158,10 +158,11 @@ bool kw_filter_conflict_reject(struct kw_filter_request *r) {
     const int slots[] = {r->slot, r->tag_slot, r->multi ? r->multi->slot : KW_NO_SLOT};
     if (rm.CommandFilterGetClientId) {
         r->effects.is_rejected = true;
+        r->effects.tag_connection = r->tag_connection;
         memcpy(r->effects.rejected_slots, slots, sizeof(slots));
     } else {
         /* Redis 7.0 reports the unknown command without checking the login. */
-        kw_rejection_count_in(slots, KW_ARRAY_LEN(slots));
+        kw_rejection_count_in(slots, KW_ARRAY_LEN(slots), r->tag_connection);
     }
     reject(r, flags & RM_IN_SCRIPT);
     return true;

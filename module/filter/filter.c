@@ -130,7 +130,7 @@ void kw_filter_on_loop(void) {
 /* ---- Effects */
 
 static void apply(const struct kw_filter_effects *e) {
-    if (e->is_rejected) kw_rejection_count_in(e->rejected_slots, KW_ARRAY_LEN(e->rejected_slots));
+    if (e->is_rejected) kw_rejection_count_in(e->rejected_slots, KW_ARRAY_LEN(e->rejected_slots), e->tag_connection);
     if (e->reserves) kw_reservation_set(e->reserved_slot, ADMIN_PRIORITY, ADMIN_RESERVATION_MS);
     if (e->sets_slot) kw_subscribers_on_setslot(e->set_slot, (struct kw_text){e->action, strlen(e->action)});
     /*
@@ -197,12 +197,20 @@ static bool rejects_tag(rm_command *command, struct kw_text name) {
     return true;
 }
 
-/* Parses the <slot>:<number> of KW.AFTER or KW.CHAIN. Returns the slot, or KW_NO_SLOT if the text is not valid. */
-static int parse_order_tag(struct kw_text tag, uint64_t *number) {
+/* The <slot>:<number>[@<connection>] of KW.AFTER or KW.CHAIN. */
+struct order_tag {
+    int slot; /* KW_NO_SLOT if the text is not valid */
+    uint64_t number, connection;
+};
+
+static struct order_tag parse_order_tag(struct kw_text text) {
+    struct order_tag tag = {.slot = KW_NO_SLOT};
     uint64_t slot;
-    bool is_valid = kw_text_read_number(&tag, KW_SLOT_COUNT - 1, &slot) && kw_text_skip(&tag, ":") &&
-                    kw_text_to_number(tag, UINT64_MAX, number);
-    return is_valid ? (int)slot : KW_NO_SLOT;
+    if (!kw_text_read_number(&text, KW_SLOT_COUNT - 1, &slot) || !kw_text_skip(&text, ":")) return tag;
+    if (!kw_text_read_number(&text, UINT64_MAX, &tag.number)) return tag;
+    if (kw_text_skip(&text, "@") && !kw_text_read_number(&text, UINT64_MAX, &tag.connection)) return tag;
+    if (text.len == 0) tag.slot = (int)slot;
+    return tag;
 }
 
 static bool has_passed(struct kw_text deadline) {
@@ -234,15 +242,16 @@ static KW_INLINE enum verdict remove_proxy_tag(struct kw_filter_request *r) {
     } else if (has_command && (names = kw_module_families_check_tag(r->command, r->name)) != KW_NAMES_UNTAGGED) {
         r->is_blocked = names == KW_NAMES_OUTDATED;
     } else if (has_command && kw_text_skip(&tag, "KW.AFTER:")) {
-        uint64_t seen = 0;
-        r->tag_slot = parse_order_tag(tag, &seen);
-        if (r->tag_slot == KW_NO_SLOT) return PASS;
-        r->overtakes = kw_rejection_last(r->tag_slot) > seen;
+        struct order_tag after = parse_order_tag(tag);
+        if (after.slot == KW_NO_SLOT) return PASS;
+        r->tag_slot = after.slot;
+        r->tag_connection = after.connection;
+        r->overtakes = kw_rejection_is_unread(after.slot, after.number, after.connection);
     } else if (has_command && kw_text_skip(&tag, "KW.CHAIN:")) {
-        uint64_t client_id = 0;
-        r->tag_slot = parse_order_tag(tag, &client_id);
-        if (r->tag_slot == KW_NO_SLOT) return PASS;
-        r->overtakes = !kw_filter_bundle_admits(client_id, r->tag_slot);
+        struct order_tag chain = parse_order_tag(tag);
+        if (chain.slot == KW_NO_SLOT) return PASS;
+        r->tag_slot = chain.slot;
+        r->overtakes = !kw_filter_bundle_admits(chain.number, chain.slot);
     } else {
         return PASS;
     }
@@ -491,7 +500,7 @@ void kw_filter_run(rm_command *command) {
     /* With this copy, a plain command does not pay for initializing the other fields. */
     if (run_first_stages(&r) == PASS)
         inspect((struct kw_filter_request){command, r.name, r.kind, r.slot, r.tag_slot, r.overtakes, r.is_blocked,
-                                           .is_large = r.is_large});
+                                           .is_large = r.is_large, .tag_connection = r.tag_connection});
     if (kw_followed_keys_owner) kw_followed_keys_note_command(command);
     if (kw_handover_guard_is_source) kw_omitted_writes_check_command(command);
 }

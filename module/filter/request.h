@@ -27,6 +27,7 @@ enum kw_filter_command_kind {
 struct kw_filter_effects {
     bool is_rejected;
     int rejected_slots[3]; /* any of them may be KW_NO_SLOT */
+    uint64_t tag_connection;
     bool reserves;
     int reserved_slot; /* KW_NO_SLOT for the node */
     bool sets_slot;    /* CLUSTER SETSLOT */
@@ -40,12 +41,13 @@ struct kw_filter_request {
     rm_command *command;
     struct kw_text name;
     enum kw_filter_command_kind kind;
-    int slot;               /* the slot in which a conflict was found, or KW_NO_SLOT */
-    int tag_slot;           /* from KW.AFTER or KW.CHAIN, or KW_NO_SLOT */
-    bool overtakes;         /* it follows a rejected command */
-    bool is_blocked;        /* by the key families, or while subscribers move */
-    bool is_large;          /* it had the KW.LARGE: tag, so the proxy has no copy of it */
-    bool has_current_names; /* KW.NAMES has renamed its keys by the node's own families; only for the first stages */
+    int slot;                /* the slot in which a conflict was found, or KW_NO_SLOT */
+    int tag_slot;            /* from KW.AFTER or KW.CHAIN, or KW_NO_SLOT */
+    bool overtakes;          /* it follows a rejected command */
+    bool is_blocked;         /* by the key families, or while subscribers move */
+    bool is_large;           /* it had the KW.LARGE: tag, so the proxy has no copy of it */
+    bool has_current_names;  /* KW.NAMES has renamed its keys by the node's own families; only for the first stages */
+    uint64_t tag_connection; /* from KW.AFTER, or 0 */
 
     /* Only for the later stages. */
     rm_string **argv; /* NULL until read_arguments() */

@@ -181,7 +181,10 @@ void kw_lock_retry_reply_timeout(const struct kw_node *node, struct kw_request *
 static uint64_t note_rejection(struct kw_link *link, struct kw_request *req, uint64_t now_us) {
     link->node->rejection_rtt_us = now_us - req->sent_us;
     /* A follower waits for the request before it anyway, and its own keys may not be locked at all. */
-    if (req->lock.follows && !(req->flags & KW_REQF_EXCLUSIVE)) return 0;
+    if (req->lock.follows && !(req->flags & KW_REQF_EXCLUSIVE)) {
+        kw_key_locks_identify(link); /* so that the rejections of its next followers do not concern other links */
+        return 0;
+    }
     if (req->slot >= 0 && !req->lock.waits)
         kw_contention_add((unsigned)req->slot, KW_CONTENTION_REJECTED, kw_worker_now_s(link->worker));
     if (req->lock.waits < UINT8_MAX) req->lock.waits++;

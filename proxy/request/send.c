@@ -310,9 +310,8 @@ static int open_chain(struct kw_link *link) {
 
 /* Returns true if the link can carry chains. If that is not known yet, sends an empty one to find out. */
 static bool probe_chains(struct kw_link *link) {
-    if (link->locks.bundle_id) return true;
-    if (kw_key_locks_enforced(&link->locks) && !link->locks.refuses_bundles) (void)open_chain(link);
-    return false;
+    kw_key_locks_identify(link);
+    return link->locks.connection_id && !link->locks.refuses_bundles;
 }
 
 /* Returns false if nothing was sent. */

@@ -126,24 +126,42 @@ enum kw_module_state kw_key_locks_expected(const struct kw_link *link) {
 void kw_key_locks_note_bundle(struct kw_link *link, const char *text, size_t len) {
     if (kw_resp_is_error(text, len, "BUSY")) return;
     link->locks.refuses_bundles = text[0] != ':';
-    link->locks.bundle_id = link->locks.refuses_bundles ? 0 : kw_arg_digits(text + 1, text + len);
+    if (link->locks.refuses_bundles || link->locks.connection_id) return;
+    link->locks.connection_id = kw_arg_digits(text + 1, text + len);
+    link->locks.tag_len = 0;
+}
+
+static void on_identified(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
+    link->locks.is_identifying = false;
+    kw_key_locks_note_bundle(link, text, len);
+}
+
+void kw_key_locks_identify(struct kw_link *link) {
+    static const struct kw_reply_handler handler = {.reply = on_identified};
+    struct kw_key_locks *locks = &link->locks;
+    if (locks->connection_id || locks->is_identifying || locks->refuses_bundles) return;
+    if (kw_key_locks_enforced(locks))
+        locks->is_identifying = kw_internal_request_send(link, &handler, "KW.BUNDLE") == 0;
 }
 
 /* Writes the tag as a RESP bulk string, and returns its length. */
-static uint8_t format_order_tag(char buffer[KW_ORDER_TAG_MAX], const char *name, int slot, uint64_t number) {
-    char tag[40];
+static uint8_t format_order_tag(char buffer[KW_ORDER_TAG_MAX], const char *name, int slot, uint64_t number,
+                                uint64_t connection_id) {
+    char tag[KW_ORDER_TAG_MAX - sizeof("$NN\r\n\r\n") + 1];
     int len = snprintf(tag, sizeof(tag), "%s:%05d:%" PRIu64, name, slot, number);
+    if (connection_id) len += snprintf(tag + len, sizeof(tag) - (size_t)len, "@%" PRIu64, connection_id);
     return (uint8_t)snprintf(buffer, KW_ORDER_TAG_MAX, "$%d\r\n%s\r\n", len, tag);
 }
 
 struct kw_arg kw_key_locks_chain_tag(const struct kw_link *link, int slot, char buffer[KW_ORDER_TAG_MAX]) {
-    KW_ASSERT(link->locks.bundle_id && slot >= 0);
-    return (struct kw_arg){buffer, format_order_tag(buffer, "KW.CHAIN", slot, link->locks.bundle_id)};
+    KW_ASSERT(link->locks.connection_id && slot >= 0);
+    return (struct kw_arg){buffer, format_order_tag(buffer, "KW.CHAIN", slot, link->locks.connection_id, 0)};
 }
 
 int kw_key_locks_send_follower(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     struct kw_key_locks *locks = &link->locks;
-    if (!locks->tag_len) locks->tag_len = format_order_tag(locks->tag, "KW.AFTER", 0, locks->sequence);
+    if (!locks->tag_len)
+        locks->tag_len = format_order_tag(locks->tag, "KW.AFTER", 0, locks->sequence, locks->connection_id);
     /* The slot has a fixed width, so that it can be overwritten. The tag's length always has two digits. */
     char *digit = locks->tag + strlen("$NN\r\nKW.AFTER:00000");
     for (int slot = req->slot, i = 0; i < 5; i++, slot /= 10) *--digit = (char)('0' + slot % 10);

@@ -13,11 +13,12 @@ enum kw_module_state {
     KW_MODULE_LOADED_7_0, /* Redis 7.0, where the module cannot tell clients apart */
 };
 
-enum { KW_ORDER_TAG_MAX = 48 };
+enum { KW_ORDER_TAG_MAX = 64 };
 
 struct kw_key_locks {
     uint64_t sequence;      /* of the last rejection that this connection has read */
-    uint64_t bundle_id;     /* the reply to KW.BUNDLE; 0 until the node has accepted that command */
+    uint64_t connection_id; /* the reply to KW.BUNDLE; 0 until the node has accepted that command */
+    bool is_identifying;    /* see kw_key_locks_identify() */
     bool refuses_bundles;   /* the module is too old for KW.BUNDLE, or the user may not run it */
     uint8_t module;         /* enum kw_module_state */
     bool blocking_declared; /* the node remembers a KW.BLOCKING for this connection */
@@ -50,9 +51,11 @@ enum kw_module_state kw_key_locks_expected(const struct kw_link *link);
 /* Records the sequence number of a rejection, if it has one. */
 void kw_key_locks_note_rejection(struct kw_link *link, const char *text, size_t len);
 
+/* Sends an empty bundle if the connection's ID is not known yet, and the node may have one. */
+void kw_key_locks_identify(struct kw_link *link);
 /* Records the reply to KW.BUNDLE. */
 void kw_key_locks_note_bundle(struct kw_link *link, const char *text, size_t len);
-/* Returns the tag for the members of a bundle, as a RESP bulk string in `buffer`. It requires locks.bundle_id. */
+/* Returns the tag for the members of a bundle, as a RESP bulk string in `buffer`. It requires locks.connection_id. */
 struct kw_arg kw_key_locks_chain_tag(const struct kw_link *link, int slot, char buffer[KW_ORDER_TAG_MAX]);
 
 /* Returns the delay before the next attempt of a command that has been rejected this many times. */

@@ -192,6 +192,21 @@ class Retries(LockTest):
         self.node.thaw()
         self.assertEqual(self.c.read_n(100), list(range(101, 201)))
 
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_two_proxies_stop_rejecting_each_others_pipelines(self):
+        def count_rejections():
+            before = error_replies(self.node)
+            for client in clients * 5:
+                replies = client.pipeline([("INCR", self.a)] * 50)
+                self.assertEqual(replies, list(range(replies[0], replies[0] + 50)))
+            return error_replies(self.node) - before
+
+        clients = [self.c, self.enterContext(self.start_proxy().client())]
+        self.through_lock(self.a, ("INCR", self.a))
+        self.assertGreater(count_rejections(), 0)
+        self.assertEqual(count_rejections(), 0)
+
     @pytest.mark.long
     def test_long_pipelines_in_a_hot_slot_finish_in_order(self):
         count, clients = 1500, [self.client() for _ in range(4)]
