@@ -195,6 +195,7 @@ bool kw_module_commands_register(rm_context *context) {
         {KW_MODULE_VERSION_COMMAND, version_command, "fast deny-script"},
         {"kw.enter", enter_command, "fast"},
         {"kw.reserve", reserve_command, "fast deny-script"},
+        {"kw.hold", kw_step_server_hold_command, "fast"},
         {"kw.blocking", blocking_command, "fast deny-script"},
         {"kw.bundle", kw_filter_bundle_command, "fast deny-script no-monitor allow-stale allow-loading"},
         {"kw.queue", kw_module_wait_queue_command, "fast deny-script"},

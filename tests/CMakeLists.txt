@@ -60,8 +60,8 @@ if(KEYWAY_TESTS)
   set_property(TEST ${long_tests} APPEND PROPERTY LABELS long)
   set_tests_properties(${long_tests} PROPERTIES COST 100)
   target_sources(test_txn_sim PRIVATE ${parts_sources})
-  foreach(name emulator emulator_database emulator_value eviction_guard expiry expiry_fields hop journal key_copy
-      large_value loop_prefetch merged_scripts notification parking point_command prediction script_time step)
+  foreach(name emulator emulator_database emulator_value eviction_guard expiry expiry_fields flush_hold hop journal
+      key_copy large_value loop_prefetch merged_scripts notification parking point_command prediction script_time step)
     target_sources(test_txn_sim PRIVATE ${PROJECT_SOURCE_DIR}/module/txn/${name}.c)
   endforeach()
 endif()

@@ -28,27 +28,33 @@ bool kw_key_is_internal(struct kw_text key) {
     return kw_text_skip(&key, "keyway:") && (kw_text_skip(&key, "{") || kw_text_skip(&key, "fence:{"));
 }
 
-static bool has_database_prefix(struct kw_text key, const char *opening, const char *closing) {
+/* Returns the number of the database whose tag starts the key in these brackets, or 0. */
+static int find_database(struct kw_text key, const char *opening, const char *closing) {
     static const char *const tags[] = {
 #define X(database, tag, slot) tag,
         KW_DATABASE_TAGS(X)
 #undef X
     };
-    if (!kw_text_skip(&key, opening)) return false;
+    if (!kw_text_skip(&key, opening)) return 0;
     struct kw_text rest = key;
-    if (!kw_text_skip(&rest, "db")) return false; /* a fast path for other hash tags */
+    if (!kw_text_skip(&rest, "db")) return 0; /* a fast path for other hash tags */
     for (size_t i = 0; i < KW_ARRAY_LEN(tags); i++) {
-        if (kw_text_skip(&key, tags[i])) return kw_text_skip(&key, closing);
+        if (kw_text_skip(&key, tags[i])) return kw_text_skip(&key, closing) ? (int)i + 1 : 0;
     }
-    return false;
+    return 0;
+}
+
+int kw_key_database(struct kw_text key) {
+    int database = find_database(key, "{", "}");
+    return database ? database : find_database(key, "<", ">");
 }
 
 bool kw_key_is_in_slot_database(struct kw_text key) {
-    return has_database_prefix(key, "{", "}");
+    return find_database(key, "{", "}") != 0;
 }
 
 bool kw_key_is_in_spread_database(struct kw_text key) {
-    return has_database_prefix(key, "<", ">");
+    return find_database(key, "<", ">") != 0;
 }
 
 bool kw_key_is_shard(struct kw_text key) {

@@ -13,6 +13,8 @@ bool kw_key_list_shares_slot(struct kw_text_list keys);
 struct kw_text kw_key_internal_name(struct kw_arena *arena, int slot, const char *kind, struct kw_text id);
 /* Returns true for a name that clients cannot use. */
 bool kw_key_is_internal(struct kw_text key);
+/* Returns the number of the database to which a stored name belongs. */
+int kw_key_database(struct kw_text key);
 /* Returns true for the stored name of a key in a numbered database that is kept in one slot, such as "{db3q}a". */
 bool kw_key_is_in_slot_database(struct kw_text key);
 /* Does the same for a distributed database, such as "<db3q>a". The node does not know which ones are distributed. */

@@ -5,6 +5,7 @@
 #include "base/family_patterns.h"
 #include "base/glob.h"
 #include "module/txn/emulator.h"
+#include "module/txn/parking.h"
 
 enum {
     MAX_COUNTED_KEYS = 10000,
@@ -330,7 +331,18 @@ struct kw_text kw_emulator_database_randomkey(struct kw_emulator *e) {
 
 /* ---- FLUSHDB and FLUSHALL */
 
-/* Returns true if the flush must keep keys of the numbered databases, or if finding out would take long. */
+/* In a distributed database, lua/scripts/keyspace/database.lua passes its prefix as the option. Returns that, or "". */
+static struct kw_text flushed_prefix(const struct kw_emulator *e) {
+    if (e->argv.count != 2 || !kw_text_is(e->name, "flushdb")) return TEXT("");
+    return kw_key_is_in_spread_database(e->argv.items[1]) ? kw_emulator_database_of(e, e->argv.items[1]) : TEXT("");
+}
+
+static bool is_flushed(const struct kw_emulator *e, struct kw_text name) {
+    if (is_hidden(e, name)) return false;
+    return kw_text_is(e->name, "flushall") || kw_text_equals(kw_emulator_database_of(e, name), flushed_prefix(e));
+}
+
+/* Returns true if the flush must keep keys of other databases, or if finding out would take long. */
 static bool may_have_other_databases(struct kw_emulator *e) {
     struct kw_text rest = kw_text_is(e->name, "flushall") ? TEXT("") : e->hop->database_prefixes;
     for (size_t length; (length = prefix_length(rest)); rest = kw_text_from(rest, length)) {
@@ -398,11 +410,56 @@ static struct kw_text delete_page(struct kw_emulator *e, struct kw_text cursor) 
     bool is_muted = kw_emulator_mark(e, TEXT("mute"));
     for (size_t i = 0; i < names.count; i++) {
         struct kw_text name = names.items[i];
-        if (is_hidden(e, name) || (!kw_text_is(e->name, "flushall") && kw_emulator_database_of(e, name).len)) continue;
-        if (may_delete(e, name)) (void)kw_emulator_send(e, LIST(TEXT("UNLINK"), name), 0);
+        if (is_flushed(e, name) && may_delete(e, name)) (void)kw_emulator_send(e, LIST(TEXT("UNLINK"), name), 0);
     }
     if (is_muted) (void)kw_emulator_mark(e, TEXT("end"));
     return error.len ? error : cursor;
+}
+
+/*
+ * Returns a key whose lock keeps the script's hold from being drained, or a missing text. A parked transaction is
+ * skipped, because the script would keep its own locks until an operator has resolved that.
+ */
+static struct kw_text find_awaited_lock(struct kw_step *s) {
+    const struct kw_flush_hold *hold = kw_flush_hold_find(&s->server->node->flush_holds, s->id);
+    for (int slot = 0; hold && slot < KW_SLOT_COUNT; slot++) {
+        if (!s->server->has_locks(slot) || !kw_step_is_local(s, slot)) continue;
+        struct kw_text_list locks = kw_step_list_locks(s, slot);
+        for (size_t i = 0; i < locks.count; i += 2) {
+            struct kw_text key = locks.items[i], owner = kw_step_lock_parse(locks.items[i + 1]).owner;
+            if (kw_text_equals(owner, s->id) || !kw_flush_hold_covers(hold, key)) continue;
+            if (!kw_parking_is_parked(s, slot, owner)) return kw_arena_copy(&s->arena, key);
+        }
+    }
+    return (struct kw_text){0};
+}
+
+/*
+ * Sets or renews the script's hold on this node, which lasts until the shard's key is released. Returns true if keys
+ * may be deleted now. A shard's first call deletes none, so that all shards have their holds before any does.
+ */
+static bool hold_transactions(struct kw_emulator *e, bool is_first_call) {
+    struct kw_hop *h = e->hop;
+    struct kw_step *s = h->step;
+    if (!h->can_lock || h->journal.is_full) return true; /* the flush cannot take another hop */
+    int database = kw_text_is(e->name, "flushall") ? KW_ALL_DATABASES : kw_key_database(flushed_prefix(e));
+    kw_hop_complete_id(h);
+    if (!kw_flush_hold_set(&s->server->node->flush_holds, s->id, database, s->server->now_ms(), KW_MAX_FLUSH_HOLD_MS))
+        return false;
+    return !is_first_call && !find_awaited_lock(s).data;
+}
+
+/* Makes a suspended flush drain this node first. It waits for a lock like any script, so deadlocks are detected. */
+static void wait_for_transactions(struct kw_hop *h) {
+    if (h->deadlocked) {
+        kw_journal_fail(h, TEXT("-DEADLOCK The script's flush and another script each waited for a key that the other "
+                                "had locked. The flush has not finished. Run it again.\r\n"));
+        return;
+    }
+    struct kw_text locked = find_awaited_lock(h->step);
+    if (!locked.data) return;
+    h->wanted.len = 0;
+    kw_journal_suspend(h, kw_hop_get_key(h, locked));
 }
 
 /*
@@ -414,6 +471,7 @@ static struct kw_text continue_flush(struct kw_emulator *e, struct kw_text shard
     struct kw_text process = kw_arena_integer(e->arena, kw_text_hash(e->hop->step->secret));
     struct kw_text prefix = kw_arena_join(e->arena, LIST(TEXT("+"), process, TEXT(" "))),
                    cursor = *(const struct kw_text *)previous;
+    if (!hold_transactions(e, cursor.len == 0)) return TEXT("+HELD\r\n");
     cursor = kw_text_skip(&cursor, prefix.data) ? (struct kw_text){cursor.data, cursor.len - 2} : TEXT("0");
     struct kw_arena arena = {0};
     struct kw_emulator page = *e;
@@ -429,8 +487,10 @@ static struct kw_text continue_flush(struct kw_emulator *e, struct kw_text shard
 struct kw_text kw_emulator_database_flush(struct kw_emulator *e) {
     struct kw_text option = e->argv.count > 1 ? e->argv.items[1] : TEXT("sync");
     struct kw_text_list replies;
-    if (e->argv.count > 2 || (!kw_text_is(option, "sync") && !kw_text_is(option, "async"))) return KW_SYNTAX_ERROR;
+    bool is_known_option = kw_text_is(option, "sync") || kw_text_is(option, "async") || flushed_prefix(e).len;
+    if (e->argv.count > 2 || !is_known_option) return KW_SYNTAX_ERROR;
     struct kw_text error = on_each_slot(e, continue_flush, &replies);
+    if (e->hop->is_suspended && e->hop->wanted.len) wait_for_transactions(e->hop);
     e->hop->journal.last_flush = e->hop->journal.position;
     return error.len ? error : KW_OK_REPLY;
 }

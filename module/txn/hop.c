@@ -103,6 +103,11 @@ bool kw_hop_prepare_write(struct kw_hop *h, struct kw_text_list keys) {
         kw_hop_refuse(h, "WRITE");
         return false;
     }
+    /* A forwarded script has not been admitted yet, because it commits only if it writes. */
+    if (h->is_forwarded && !h->has_written && !kw_flush_hold_admits_commit(h->step, keys)) {
+        kw_hop_refuse(h, "RESERVED");
+        return false;
+    }
     for (size_t i = 0; i < keys.count; i++) {
         struct kw_hop_key *key = kw_arena_map_get(&h->keys, keys.items[i]);
         if (key) key->is_written = true;
@@ -557,6 +562,7 @@ static void finish_first(struct kw_hop *h) {
 static bool open_first(struct kw_hop *h) {
     struct kw_step *s = h->step;
     h->obstacle = s->flags.can_lock ? kw_step_enter(s) : NULL;
+    if (!kw_flush_hold_admits_commit(s, s->keys)) h->obstacle = "RESERVED";
     h->can_lock = s->flags.can_lock && !h->obstacle;
     declare(h, s->keys);
     bool may_run = !h->obstacle || (!s->flags.distributed && strcmp(h->obstacle, "EVICTING") == 0);

@@ -281,6 +281,7 @@ static void release_listed(struct kw_step *s, int slot, struct kw_text_list lock
         kw_builder_push(&released, key);
         kw_builder_push(&released, (struct kw_text){0});
         if (kw_large_value_is_copy(key)) kw_step_require(s, s->server->remove(key));
+        if (kw_key_is_shard(key)) kw_flush_hold_remove(&s->server->node->flush_holds, s->id);
         evict_if_marked(s, key);
         (void)kw_step_lock_skip_mark(&held.detail);
         (void)kw_expiry_resume(&s->expiry, key, held.detail);
@@ -309,6 +310,7 @@ static void lock_and_keep(struct kw_step *s, struct kw_text key) {
 static void step_lock(struct kw_step *s) {
     if (!kw_step_check_request(s, s->keys.count > 0)) return;
     const char *obstacle = kw_step_enter(s);
+    if (!kw_flush_hold_admits_locks(s)) obstacle = "RESERVED";
     if (!kw_step_check(s, !obstacle, obstacle) || !kw_step_check_keys(s) ||
         !kw_step_check_memory(s, kw_key_slot(s->keys.items[0])))
         return;
@@ -589,6 +591,7 @@ static void step_begin(struct kw_step *s) {
     bool distributed = s->flags.distributed;
     if (!kw_step_check_request(s, true)) return;
     const char *obstacle = kw_step_enter(s);
+    if (!kw_flush_hold_admits_commit(s, s->keys)) obstacle = "RESERVED";
     if (!kw_step_check(s, !obstacle || (!distributed && strcmp(obstacle, "RESERVED") != 0), obstacle) ||
         !kw_step_check_local(s, s->home_slot) || !kw_step_check_keys(s) ||
         (distributed && !kw_step_check_deadline(s, s->home_slot)) || !kw_step_check_memory(s, s->home_slot) ||

@@ -16,6 +16,7 @@
 #include "module/lib/key.h"
 #include "module/server/catalog.h"
 #include "module/txn/attempt_file.h"
+#include "module/txn/flush_hold.h"
 #include "module/txn/hang_log.h"
 
 enum {
@@ -42,6 +43,7 @@ struct kw_step_node {
         long long misses, missed_ms; /* how often a live coordinator has recently come back too late, and when last */
     } turn;                          /* the recorded attempt that has not run yet */
     uint32_t holders[KW_SLOT_COUNT]; /* a Bloom filter of the transactions that have locked keys here; 0: unknown */
+    struct kw_flush_holds flush_holds;
 };
 
 /* What other features decide. See families.h, family_move.h and wait_queue.h in module/. */

@@ -600,3 +600,27 @@ int kw_step_server_call_command(rm_context *context, rm_string **argv, int argc)
     if (args != buffer) rm.Free(args);
     return RM_OK;
 }
+
+static bool has_transaction_locks(void) {
+    for (int slot = kw_lock_index_next_slot(0); slot < KW_SLOT_COUNT; slot = kw_lock_index_next_slot(slot + 1))
+        if (kw_lock_index_transaction_hash(slot).len) return true;
+    return false;
+}
+
+/* KW.HOLD id ttl_ms database|ALL. Returns the hold's serial, or 0 until it is drained. See flush_hold.h. */
+int kw_step_server_hold_command(rm_context *context, rm_string **argv, int argc) {
+    enum { LAST_DATABASE = 15 };
+    if (argc != 4) return rm.WrongArity(context);
+    uint64_t ttl_ms, database = 0;
+    bool covers_all = kw_text_is(kw_text_of(argv[3]), "all");
+    if (!kw_string_to_number(argv[2], KW_MAX_FLUSH_HOLD_MS, &ttl_ms)) return rm.ReplyWithError(context, KW_BAD_NUMBER);
+    if (!covers_all && !kw_string_to_number(argv[3], LAST_DATABASE, &database))
+        return rm.ReplyWithError(context, KW_BAD_NUMBER);
+
+    struct kw_flush_hold *hold =
+        kw_flush_hold_set(&node.flush_holds, kw_text_of(argv[1]), covers_all ? KW_ALL_DATABASES : (int)database,
+                          rm.Milliseconds(), (long long)ttl_ms);
+    if (!hold) return rm.ReplyWithLongLong(context, 0);
+    if (!hold->is_drained) hold->is_drained = !has_transaction_locks();
+    return rm.ReplyWithLongLong(context, hold->is_drained ? hold->serial : 0);
+}

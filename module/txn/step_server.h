@@ -15,6 +15,7 @@ void kw_step_server_on_new_term(void);
 void kw_step_server_on_cron(void);
 rm_command_fn kw_step_server_command;      /* KW.STEP, KW.STEP_RO and KW.HOP */
 rm_command_fn kw_step_server_call_command; /* KW.CALL and KW.CALL_RO */
+rm_command_fn kw_step_server_hold_command; /* KW.HOLD */
 /* For the filter. Returns true if the command is a call of the hop's script, which it may have rewritten. */
 bool kw_step_server_divert_call(rm_command *command);
 /* Drops the hop if its script has ended without finishing it, as after SCRIPT KILL. */

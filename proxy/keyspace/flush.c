@@ -12,6 +12,11 @@
  *
  * A node keeps all keys in one database, so with several databases, FLUSHDB runs a script on one page of one node at a
  * time. Keys that are written before the reply may or may not survive.
+ *
+ * A survey also holds back the database's cross-slot transactions (module/txn/flush_hold.h). If a hold has lapsed by
+ * the next survey, the pass may have cut a transaction in half, so the flush starts over. The holds are not renewed
+ * between pages until that has happened once. Transactions therefore keep running while most keys of a large database
+ * are deleted. A database in one slot needs no holds, because its last page deletes all remaining keys at once.
  */
 #include <hiredis/hiredis.h>
 #include <string.h>
@@ -19,6 +24,7 @@
 #include "base/alloc.h"
 #include "base/args.h"
 #include "base/hash.h"
+#include "base/random.h"
 #include "base/resp/command.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/redis_reply.h"
@@ -35,12 +41,18 @@
 #include "proxy/upstream/link.h"
 
 enum { RESURVEY_US = 20 * 1000 };
-enum { CLAIM_ID, CLAIM_INCARNATION, CLAIM_EPOCH, CLAIM_ASSIGNED, CLAIM_OWNED, CLAIM_OPEN, CLAIM_TARGETS };
+enum { HOLD_MS = 1000, HOLD_US = HOLD_MS * 1000, RENEW_US = HOLD_US / 4, MAX_LAPSES = 8 };
+enum { CLAIM_ID, CLAIM_INCARNATION, CLAIM_EPOCH, CLAIM_ASSIGNED, CLAIM_OWNED, CLAIM_OPEN, CLAIM_TARGETS, CLAIM_HOLD };
+
+/* RENEWING and RELEASING send a survey only for its effect on the holds. */
+enum phase { SURVEYING, DELETING, RENEWING, RELEASING };
 
 struct survey {
     uint32_t holders[KW_SLOT_COUNT]; /* a hash of the processes that own or import the slot */
     struct kw_slot_set owned, open;
-    uint64_t epochs; /* their sum */
+    uint64_t epochs;  /* their sum */
+    uint64_t holds;   /* a digest of their serials and processes */
+    bool is_draining; /* some node may still have a transaction */
 };
 
 struct flush {
@@ -51,7 +63,11 @@ struct flush {
     struct kw_args nodes, targets; /* owned; addresses of the surveyed nodes, and of the targets that they named */
     size_t next_node;              /* of a pass in pages */
     char cursor[KW_CURSOR_SIZE];
-    bool is_surveying, has_run;
+    enum phase phase;
+    bool has_run;
+    char hold_id[17];
+    uint64_t held_us; /* when the holds were last set */
+    unsigned lapses;
     uint64_t start_us, incomplete_us; /* the latter: since when surveys have missed a node, or 0 */
     struct survey last;               /* the last complete one */
     struct kw_slot_set done;
@@ -80,10 +96,25 @@ static bool is_flushed(const struct kw_node *node, const void *context) {
                               : kw_arg_equals(flush->nodes.argv[flush->next_node], node->addr);
 }
 
+static void build_survey(const struct flush *flush, struct kw_str *frame) {
+    /* While a shard is missing, the transactions of the others must not wait for it too. */
+    int ttl_ms = flush->phase == RELEASING || flush->incomplete_us ? 0 : HOLD_MS;
+    if (flush->slot >= 0) {
+        kw_resp_command(frame, "EVAL_RO %s 0 %d", kw_lua_database_claims, flush->slot);
+    } else if (flush->command.len) {
+        kw_resp_command(frame, "EVAL_RO %s 0 -1 %s %d ALL", kw_lua_database_claims, flush->hold_id, ttl_ms);
+    } else {
+        kw_resp_command(frame, "EVAL_RO %s 0 -1 %s %d %u", kw_lua_database_claims, flush->hold_id, ttl_ms,
+                        flush->database);
+    }
+}
+
 static struct kw_broadcast_options build_step(struct flush *flush, struct kw_worker *worker, struct kw_str *frame) {
     struct kw_broadcast_options options = {.selects = is_flushed, .needs_run_id = true, .context = flush};
-    if (flush->is_surveying) {
-        kw_resp_command(frame, "EVAL_RO %s 0 %d", kw_lua_database_claims, flush->slot);
+    if (flush->phase != DELETING) {
+        build_survey(flush, frame);
+        flush->held_us = kw_worker_now_us(worker);
+        if (flush->phase == RELEASING) options.wait_us = HOLD_US;
         options.selects = is_surveyed;
         options.admin = options.reads = options.tolerant = options.plain = true;
         options.delay_us = flush->incomplete_us ? RESURVEY_US : 0;
@@ -108,10 +139,20 @@ static void send_step(struct kw_worker *worker, struct kw_request *parent) {
 
 /* ---- Surveys */
 
+static uint32_t process_of(const redisReply *reply) {
+    return kw_fnv1a_text(KW_FNV1A_INIT, kw_redis_reply_string(kw_redis_reply_at(reply, CLAIM_INCARNATION)));
+}
+
+static void add_hold(struct survey *survey, const redisReply *reply) {
+    long long serial = kw_redis_reply_int(kw_redis_reply_at(reply, CLAIM_HOLD), 0);
+    if (serial > 0) survey->holds += (uint64_t)serial * (process_of(reply) | 1);
+    survey->is_draining |= serial == 0;
+}
+
 /* Adds the slots in one field of a reply to `all`, and the node to their holders. */
 static void add_slots(struct survey *survey, struct kw_slot_set *all, const redisReply *reply, size_t field) {
     const char *ranges = kw_redis_reply_string(kw_redis_reply_at(reply, field));
-    uint32_t process = kw_fnv1a_text(KW_FNV1A_INIT, kw_redis_reply_string(kw_redis_reply_at(reply, CLAIM_INCARNATION)));
+    uint32_t process = process_of(reply);
     struct kw_slot_set slots = {0};
     if (!kw_slot_set_parse(&slots, ranges, ranges + strlen(ranges))) return;
     for (unsigned slot = kw_slot_set_next(&slots, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(&slots, slot + 1)) {
@@ -133,6 +174,7 @@ static bool read_survey(struct kw_worker *worker, const struct kw_request_group 
         if (known > assigned) assigned = known;
         add_slots(survey, &survey->owned, reply, CLAIM_OWNED);
         add_slots(survey, &survey->open, reply, CLAIM_OPEN);
+        add_hold(survey, reply);
         survey->epochs += (uint64_t)kw_redis_reply_int(kw_redis_reply_at(reply, CLAIM_EPOCH), 0);
         kw_args_add_text(&flush->nodes, kw_fan_out_part_name(worker, group->parts[i]));
         kw_args_add_text(&ids, kw_redis_reply_string(kw_redis_reply_at(reply, CLAIM_ID)));
@@ -154,6 +196,12 @@ static bool read_survey(struct kw_worker *worker, const struct kw_request_group 
 
 /* Credits the pass between the last survey and this one. Returns true if no slot needs another. */
 static bool count_pass(struct flush *flush, const struct survey *survey) {
+    if (flush->last.is_draining || survey->holds != flush->last.holds) {
+        flush->lapses++;
+        flush->done = (struct kw_slot_set){0};
+        memset(flush->passes, 0, sizeof(flush->passes));
+        return false;
+    }
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         bool is_calm = survey->epochs == flush->last.epochs && !kw_slot_set_has(&survey->open, slot);
         flush->passes[slot] = survey->holders[slot] == flush->last.holders[slot] ? flush->passes[slot] + 1 : 0;
@@ -176,6 +224,13 @@ static bool fail(struct kw_worker *worker, struct kw_request *parent, const char
     return true;
 }
 
+static bool succeed(struct kw_worker *worker, struct kw_request *parent) {
+    const struct flush *flush = parent->group->context;
+    parent->start_us = flush->start_us;
+    kw_request_reply_text(worker, parent, "+OK\r\n", strlen("+OK\r\n"));
+    return true;
+}
+
 static bool survey_again(struct kw_worker *worker, struct kw_request *parent) {
     struct flush *flush = parent->group->context;
     if (!flush->incomplete_us) flush->incomplete_us = kw_worker_now_us(worker);
@@ -195,12 +250,11 @@ static bool merge_survey(struct kw_worker *worker, struct kw_request *parent) {
     if (is_complete) flush->last = *survey;
     kw_free(survey);
     if (!is_complete) return survey_again(worker, parent);
-    if (is_done) {
-        parent->start_us = flush->start_us;
-        kw_request_reply_text(worker, parent, "+OK\r\n", strlen("+OK\r\n"));
-        return true;
-    }
-    flush->is_surveying = false;
+    if (is_done && !flush->last.holds) return succeed(worker, parent);
+    if (flush->lapses > MAX_LAPSES)
+        return fail(worker, parent,
+                    "TRYAGAIN The nodes were too slow to keep cross-slot transactions out of the flush.");
+    flush->phase = is_done ? RELEASING : DELETING;
     flush->incomplete_us = 0;
     flush->next_node = 0;
     return kw_async_steps_continue(worker, parent);
@@ -208,8 +262,15 @@ static bool merge_survey(struct kw_worker *worker, struct kw_request *parent) {
 
 /* ---- Passes */
 
+static enum phase phase_after_page(struct flush *flush, uint64_t now_us) {
+    if (strcmp(flush->cursor, "0") == 0) flush->next_node++;
+    if (flush->next_node == flush->nodes.argc) return SURVEYING;
+    return flush->lapses > 0 && now_us - flush->held_us >= RENEW_US ? RENEWING : DELETING;
+}
+
 static bool merge_step(struct kw_worker *worker, struct kw_request *parent) {
     struct flush *flush = parent->group->context;
+    if (flush->phase == RELEASING) return succeed(worker, parent); /* a hold that was missed expires */
     char text[400];
     for (uint32_t i = 0; i < parent->group->part_count; i++) {
         if (parent->group->parts[i]->reply_type != '-') continue;
@@ -217,13 +278,16 @@ static bool merge_step(struct kw_worker *worker, struct kw_request *parent) {
         text[strcspn(text, "\r")] = '\0';
         return fail(worker, parent, text + 1);
     }
-    if (flush->is_surveying) return merge_survey(worker, parent);
+    if (flush->phase == SURVEYING) return merge_survey(worker, parent);
+    if (flush->phase == RENEWING) {
+        flush->phase = DELETING;
+        return kw_async_steps_continue(worker, parent);
+    }
     flush->has_run = true;
     if (!flush->command.len &&
         !kw_keyspace_database_take_cursor(worker, &parent->group->parts[0]->reply, flush->cursor))
         return fail(worker, parent, "ERR Unexpected reply from a node");
-    flush->is_surveying =
-        flush->command.len || (strcmp(flush->cursor, "0") == 0 && ++flush->next_node == flush->nodes.argc);
+    flush->phase = flush->command.len ? SURVEYING : phase_after_page(flush, kw_worker_now_us(worker));
     return kw_async_steps_continue(worker, parent);
 }
 
@@ -239,7 +303,8 @@ void kw_keyspace_flush_run(struct kw_session *session, const struct kw_command *
     flush->database = session->pipeline.database;
     flush->slot = !flush->command.len && flush->database && kw_namespace_is_single_slot(ns) ? (int)ns->slot : -1;
     flush->cursor[0] = '0';
-    flush->is_surveying = true;
+    flush->phase = SURVEYING;
+    kw_random_hex(flush->hold_id, sizeof(flush->hold_id));
     flush->start_us = kw_worker_now_us(worker);
     struct kw_broadcast_options options = build_step(flush, worker, &frame);
     options.merge = merge_step;

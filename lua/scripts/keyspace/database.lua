@@ -31,6 +31,11 @@ function handlers.flushdb(args)
   if args.n > 2 or args.n == 2 and option(args[2]) ~= 'SYNC' and option(args[2]) ~= 'ASYNC' then
     return { err = 'ERR syntax error' }
   end
+  -- The module flushes a distributed database without cutting a transaction in half. Before 0.2.0, it rejects this option.
+  local flushed = prefix:sub(1, 1) == '<' and try('FLUSHDB', prefix)
+  if flushed and flushed.err ~= 'ERR syntax error' then
+    return flushed
+  end
   local names = try('KEYS', prefix .. '*')
   names[1] = names[1] or prefix -- a read-only script must fail even if the database is empty
   for _, name in ipairs(names) do

@@ -89,9 +89,14 @@ class FlushTest(harness.ProxyTest):
     def hold_flush(self, command):
         """Sends a flush that runs on the target, but not yet on the source. Returns a function that lets it finish."""
         key = self.cluster.key(self.cluster.nodes.index(self.source))
-        self.source("EVAL", INSIDE, 0, "HSET", lock_hash(key), key, "owner")
-        before = self.target.calls(command.lower())
-        flush = self.send(0, [(command,)])
+        before, holds = self.target.calls(command.lower()), self.source.calls("kw.hold")
+        self.target.freeze()  # a lock that precedes the source's hold would keep all shards from flushing
+        try:
+            flush = self.send(0, [(command,)])
+            wait_until(lambda: self.source.calls("kw.hold") > holds, 30, "the source's hold")
+            self.source("EVAL", INSIDE, 0, "HSET", lock_hash(key), key, "owner")
+        finally:
+            self.target.thaw()
         wait_until(lambda: self.target.calls(command.lower()) > before, 30, "the target to flush")
 
         def release():

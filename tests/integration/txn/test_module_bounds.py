@@ -66,13 +66,15 @@ class Bounds(ComparisonTest):
         self.assertLess(max(pages), 1.1 * PAGE_KEYS)
         self.assertEqual(other("GET", "kept"), b"1")
 
-    def test_a_flush_keeps_the_locks_and_keys_of_other_transactions(self):
+    def test_a_flush_waits_for_the_locks_of_other_transactions(self):
         self.fill("c", 2000)
         node, enter = self.node_of("c"), "redis.call('KW.ENTER') return redis.call(unpack(ARGV))"
         node("EVAL", enter, 0, "HSET", harness.lock_hash("{c}1"), "{c}1", "owner")
-        reply = self.c("EVAL", "return redis.call('FLUSHDB')", 0)
+        self.c.cmd("EVAL", "return redis.call('FLUSHDB')", 0)
+        wait_until(lambda: node("KEYS", "keyway:{*}txn:*"), what="the flush to reach the node")
+        self.assertEqual(len(node("KEYS", "{c}*")), 2000)
         locks = node("EVAL", enter, 0, "HDEL", harness.lock_hash("{c}1"), "{c}1")
-        self.assertEqual((reply, locks, node("KEYS", "{c}*")), (b"OK", 1, [b"{c}1"]))
+        self.assertEqual((self.c.read(), locks, node("KEYS", "{c}*")), (b"OK", 1, []))
 
     def test_randomkey_finds_the_only_key_among_those_of_other_databases(self):
         other = self.client()

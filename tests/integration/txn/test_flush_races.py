@@ -1,0 +1,134 @@
+"""After a flush, the writes of a cross-slot transaction are all there or all gone. See module/txn/flush_hold.h."""
+
+import collections
+import itertools
+import threading
+
+import pytest
+
+from cross_slot_comparison import ComparisonTest
+from harness import Worker, wait_until
+from held_transactions import NEVER_MS, OTHER, FaultTest, blocked_clients, multi, send
+
+WRITERS = (
+    lambda first, second: multi(("SET", first, 1), ("SET", second, 1)),
+    lambda first, second: [("EVAL", "redis.call('SET', KEYS[1], 1) redis.call('SET', KEYS[2], 1)", 2, first, second)],
+    lambda first, second: [("EVAL", "redis.call('SET', KEYS[1], 1) redis.call('SET', ARGV[1], 1)", 1, first, second)],
+)
+
+
+def in_script(command):
+    return ("EVAL", "return redis.call('%s')" % command, 0)
+
+
+class UnderLoad(ComparisonTest):
+    SHARED_SETTINGS = {"databases-spread": 2}
+
+    def select(self, database):
+        c = self.client()
+        c.ok("SELECT", database)
+        return c
+
+    def fill(self, c, count):
+        for tag in "abc":
+            c.ok("MSET", *[word for i in range(count) for word in ("{%s}%d" % (tag, i), 1)])
+
+    def find_cut_pairs(self, database, flush, name="pair:%d", kinds=WRITERS):
+        c, stopping, ids, started = self.select(database), threading.Event(), itertools.count(), set()
+        self.fill(self.select(0 if database else 2), 1)  # these keys must stay, so FLUSHDB deletes in pages
+        self.fill(c, 11000)
+
+        def write(client, commands):
+            while not stopping.is_set():
+                n = next(ids)
+                self.assertNoErrors(client.pipeline(commands(name % n + ":first", name % n + ":second")))
+                started.add(commands)
+
+        writers = [Worker(lambda commands=commands: write(self.select(database), commands)) for commands in kinds]
+        try:
+            wait_until(lambda: len(started) == len(kinds), what="the writers to start")
+            c.ok(*flush)
+        finally:
+            stopping.set()
+            for writer in writers:
+                writer.finish()
+        sizes = collections.Counter(key.rpartition(b":")[0] for key in c.ok("KEYS", "*"))
+        return [pair for pair, size in sizes.items() if size != 2]
+
+    def assertCutsNothing(self, database, flush):
+        self.assertEqual(self.find_cut_pairs(database, flush), [])
+
+    @pytest.mark.xfail(strict=True, raises=pytest.fail.Exception, reason="known issue: A flush in batches can keep part of a transaction")
+    def test_transactions_within_one_slot(self):
+        """Newer servers scan slot by slot, so the keys share a large one."""
+        for _ in range(20):
+            if cut := self.find_cut_pairs(2, ("FLUSHDB",), "{c}:%d", WRITERS[:2]):
+                pytest.fail(repr(cut))
+
+    def test_flushall(self):
+        self.assertCutsNothing(0, ("FLUSHALL",))
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_flushdb(self):
+        for database in (0, 2, 3):
+            self.assertCutsNothing(database, ("FLUSHDB",))
+
+    def test_flushall_in_a_script(self):
+        self.assertCutsNothing(0, in_script("FLUSHALL"))
+
+    def test_flushdb_in_a_script(self):
+        for database, other in ((0, 2), (2, 0)):
+            self.assertCutsNothing(database, in_script("FLUSHDB"))
+            self.assertEqual(self.select(other)("GET", "{a}0"), b"1")
+
+    def test_concurrent_flushes_finish(self):
+        def repeat(commands):
+            c = self.client()
+            for _ in range(20):
+                self.assertNoErrors(c.pipeline(commands))
+
+        flushes = [[flush] for flush in (("FLUSHALL",), ("FLUSHDB",), in_script("FLUSHALL"), in_script("FLUSHDB"))]
+        for worker in [Worker(repeat, commands) for commands in flushes + [write("a", "b") for write in WRITERS]]:
+            worker.finish()
+
+    def test_a_hold_spares_other_databases(self):
+        node = self.node_of("a")
+        serial = node("KW.HOLD", "test", 10000, 2)
+        for commands in WRITERS:
+            self.assertNoErrors(self.c.pipeline(commands("a", "b")))
+        self.assertEqual(node("KW.HOLD", "test", 0, 2), serial)
+
+
+class WithFaults(FaultTest):
+    def test_a_flush_waits_for_a_transaction_that_has_yet_to_lock_a_key(self):
+        for flush in (("FLUSHALL",), ("FLUSHDB",)):
+            self.reset()
+            reply = self.hold_after_commit(self.transfers["undeclared key"])
+            retries = self.home.calls("kw.reserve")
+            flushed = send(self.c, [flush])
+            wait_until(lambda: self.home.calls("kw.reserve") > retries, what="the flush to wait")
+            self.thaw(self.home)
+            self.assertEqual((reply(), flushed()), (70, b"OK"))
+            self.assertEqual(self.c("MGET", self.a, self.b), [None, None])
+
+    def stall_flush(self, client):
+        """Starts a FLUSHALL that the third shard postpones."""
+        slow = self.cluster.primary_of(OTHER)
+        slow("CLIENT", "PAUSE", NEVER_MS, "WRITE")
+        self.addCleanup(slow, "CLIENT", "UNPAUSE")
+        flushed = send(client, [("FLUSHALL",)])
+        wait_until(lambda: blocked_clients(slow) and not self.home("DBSIZE") + self.participant("DBSIZE"), what="two shards to flush")
+        return slow, flushed
+
+    def test_a_flush_that_outlasts_its_holds_runs_again(self):
+        slow, flushed = self.stall_flush(self.coordinator_client())
+        self.assertEqual(self.c.pipeline(self.transfers["MULTI"])[-1], [-30, 30])
+        slow("CLIENT", "UNPAUSE")
+        self.assertEqual(flushed(), b"OK")
+        self.assertEqual(self.c("MGET", self.a, self.b), [None, None])
+
+    def test_the_holds_of_a_dead_proxy_expire(self):
+        self.stall_flush(self.coordinator_client())
+        self.kill_coordinator()
+        self.assertEqual(self.c.pipeline(self.transfers["MULTI"])[-1], [-30, 30])
