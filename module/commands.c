@@ -23,6 +23,7 @@
 #include "module/mover/slot_copies.h"
 #include "module/progress.h"
 #include "module/script_keys.h"
+#include "module/seals.h"
 #include "module/server/argument.h"
 #include "module/server/atomic_migration.h"
 #include "module/server/call.h"
@@ -219,6 +220,8 @@ bool kw_module_commands_register(rm_context *context) {
         {"kw.families", kw_module_families_command, "fast deny-script"},
         {"kw.hides", kw_module_families_hides_command, "fast no-auth no-monitor"},
         {"kw.move", kw_family_move_command, "write admin deny-script no-slowlog"},
+        {"kw.seal", kw_seals_command, "fast no-slowlog no-monitor"},
+        {"kw.sealed", kw_seals_command, "fast no-slowlog no-monitor"},
         {"kw.slots", slots_command, ""},
         {"kw.step", kw_step_server_command, "write"},
         {"kw.step_ro", kw_step_server_command, ""},
@@ -230,9 +233,10 @@ bool kw_module_commands_register(rm_context *context) {
     for (size_t i = 0; i < KW_ARRAY_LEN(commands); i++) {
         const char *name = commands[i].name, *flags = commands[i].flags;
         rm_command_fn *run = commands[i].run;
-        /* A step checks its caller itself. The filter puts the others in the place of a script's call. */
-        bool is_open = run == kw_step_server_command || run == kw_step_server_call_command || run == locked_command ||
-                       strstr(flags, "no-auth");
+        bool checks_caller = run == kw_step_server_command || run == kw_seals_command;
+        /* The filter puts these in the place of a script's call. */
+        bool replaces_call = run == kw_step_server_call_command || run == locked_command || strstr(flags, "no-auth");
+        bool is_open = checks_caller || replaces_call;
         if (is_open || strstr(flags, "deny-script") ? rm.CreateCommand(context, name, run, flags, 0, 0, 0) != RM_OK
                                                     : !kw_script_access_register(context, name, run, flags))
             return false;

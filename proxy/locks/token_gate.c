@@ -9,6 +9,7 @@
 #include "base/resp/command.h"
 #include "base/resp/request_parser.h"
 #include "base/resp/resp.h"
+#include "cluster/catalog/client_user.h"
 #include "cluster/slot.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/core/reply_element.h"
@@ -47,9 +48,12 @@ void kw_token_gate_begin_frames(struct kw_str *out, const struct kw_arg *record,
     struct kw_arg guard = {record->data, strlen(KW_TOKEN_GATE_PREFIX) + KW_SLOT_TAG_LEN + 1};
     char seed[24];
     size_t seed_len = (size_t)snprintf(seed, sizeof(seed), "%llu", (unsigned long long)kw_clock_us());
+    struct kw_str script = {0};
+    const char *rest = kw_lua_embedded_append_until(&script, kw_lua_fenced_gate, "PROXY_SECRET");
+    kw_str_printf(&script, "'%s'%s", kw_client_user_secret(), rest);
     const struct kw_arg argv[GATE_ARGC] = {
         {"EVAL", 4},
-        {kw_lua_fenced_gate, strlen(kw_lua_fenced_gate)},
+        {script.data, script.len},
         {needs_stable_slot ? "2" : "1", 1},
         *record,
         guard,
@@ -59,6 +63,7 @@ void kw_token_gate_begin_frames(struct kw_str *out, const struct kw_arg *record,
         {"", 0},
     };
     append_gate(out, argv);
+    kw_str_deinit(&script);
 }
 
 static struct gate read_gate(const struct kw_request *req) {

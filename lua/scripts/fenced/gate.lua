@@ -10,6 +10,9 @@ local token, seed, seen_nonce, holders = unpack(ARGV, #ARGV - 3) -- the guard be
 -- A record is never extended. It is replaced before it can expire in the middle of a transaction.
 local LIFETIME_MS, MARGIN_MS = 90000, 30000
 
+-- This is not an argument, because SLOWLOG shows the beginning of each.
+local SECRET = PROXY_SECRET
+
 -- Tokens are below 2^53, so they compare exactly as numbers. They are stored as the strings that they arrived as.
 local function new_view(floor, highest, tokens)
   return { floor = floor, highest = highest, tokens = tokens }
@@ -38,11 +41,21 @@ end
 
 local function write_record(nonce, view, expires_at)
   local body = table.concat({ nonce, view.floor, view.highest, view.tokens }, ':')
-  return redis.pcall('SET', key, checksum(key, expires_at, body) .. ':' .. body, 'PXAT', expires_at)
+  local sum = checksum(key, expires_at, body)
+  local written = redis.pcall('SET', key, sum .. ':' .. body, 'PXAT', expires_at)
+  if written.ok then
+    redis.pcall('KW.SEAL', SECRET, key, sum)
+  end
+  return written
 end
 
-local record, expires_at = read_record(key)
-if record and redis.call('PTTL', key) < MARGIN_MS then
+-- See module/seals.h. A module before 0.2.0 has no seals, and returns an error.
+local function may_be_forged(sum)
+  return redis.pcall('KW.SEALED', SECRET, key, sum) == 0
+end
+
+local record, expires_at, sum = read_record(key)
+if record and (redis.call('PTTL', key) < MARGIN_MS or may_be_forged(sum)) then
   redis.pcall('DEL', key)
   record = read_record(key)
 end

@@ -14,13 +14,14 @@ local function checksum(key, expires_at, body)
   return redis.sha1hex(table.concat({ node_id, expires_at, #key, key, body }, ':'))
 end
 
--- Returns the part of the record after the checksum, and its expiry time. Returns nil if it is missing or invalid.
+-- Returns the part of the record after the checksum, its expiry time and the checksum. Returns nil if it is missing or invalid.
 local function read_record(key)
   local value = redis.pcall('GET', key)
   if type(value) == 'string' then
     local body, expires_at = string.sub(value, 42), redis.call('PEXPIRETIME', key)
-    if string.sub(value, 1, 40) == checksum(key, expires_at, body) then
-      return body, expires_at
+    local sum = string.sub(value, 1, 40)
+    if sum == checksum(key, expires_at, body) then
+      return body, expires_at, sum
     end
   end
 end

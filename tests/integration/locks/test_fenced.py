@@ -129,12 +129,20 @@ class Tokens(FencedTest):
                 self.assertError(self.c("FENCED", self.lock, token, "INCR", "k"), "STALETOKEN")
                 self.assertEqual(self.c(*current, "INCR", "k"), 2)
 
-    @pytest.mark.xfail(strict=True, raises=AssertionError, reason="known issue: the node cannot tell this script from the gate")
-    def test_a_fenced_script_cannot_write_a_record(self):
-        _, current = self.stale_and_current()
+    def test_a_script_cannot_forge_a_record(self):
+        """It writes an exact copy of the version that listed the stale token, and tries to seal that."""
+        forge = """local name = 'keyway:' .. ARGV[1]
+            redis.call('SET', name, ARGV[2], 'PXAT', ARGV[3])
+            return _G.redis.pcall('KW.SEAL', string.rep('0', 32), name, ARGV[2]).err"""
+        stale = self.acquire("first")
+        self.c.ok(*stale, "SET", "k", 0)
         node, record = self.record()
-        self.c(*current, "EVAL", "return redis.call('SET', 'keyway:' .. ARGV[1], 'own')", 1, "{k}", record.removeprefix(b"keyway:"))
-        self.assertNotEqual(node("GET", record), b"own")
+        older = node("GET", record), node("PEXPIRETIME", record)
+        self.release("first")
+        current = self.acquire("second")
+        self.assertIn(b"Unknown", self.c.ok(*current, "EVAL", forge, 1, "{k}", record.removeprefix(b"keyway:"), *older))
+        self.assertError(self.c(*stale, "INCR", "k"), "STALETOKEN")
+        self.assertEqual(self.c(*current, "INCR", "k"), 1)
 
     def test_a_node_that_cannot_be_identified_rejects_fenced_writes(self):
         _, current = self.stale_and_current()
