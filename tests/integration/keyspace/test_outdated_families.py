@@ -225,11 +225,20 @@ class OutdatedProxy(MovesTest):
         with self.missing(CHANGES[2]) as (c,):
             self.assertNotEqual(c("GET", "bull:{mail}:1"), b"own")
 
-    @pytest.mark.xfail(strict=True, raises=AssertionError, reason="known issue: the node translates only the call's arguments")
+    @pytest.mark.core
+    @pytest.mark.long
     def test_a_script_sees_no_stored_name_in_a_reply(self):
-        self.c.ok("XADD", "bull:mail:events", "*", "job", 1)
-        with self.missing(CHANGES[2]) as (c,):
-            self.assertEqual(c.ok("EVAL_RO", "return redis.call('XREAD', 'STREAMS', 'bull:mail:events', 0)[1][1]", 1, "{mail}"), b"bull:mail:events")
+        stream, queue, value = b"bull:mail:events", b"bull:mail:wait", b"bull:{mail}:wait"
+        results = {
+            "return redis.call('XREAD', 'STREAMS', ARGV[1], ARGV[1], 0, 0)[2][1]": stream,
+            "redis.setresp(3) return (next(redis.call('XREAD', 'STREAMS', ARGV[1], 0).map))": stream,
+            "return redis.call('LMPOP', 1, ARGV[2], 'LEFT')": [queue, [value]],
+            "return redis.pcall('XPENDING', ARGV[1], 'group').err:match([['(.-)']])": stream,
+        }
+        self.c.ok("XADD", stream, "*", "job", 1)
+        self.c.ok("RPUSH", queue, value)
+        with self.missing(CHANGES[2], len(results)) as clients:
+            self.assertEqual({script: c("EVAL", script, 1, "{mail}", stream, queue) for c, script in zip(clients, results)}, results)
 
     def test_a_hot_read_follows_a_change(self):
         """The node rejects the one request that the readers share."""

@@ -438,6 +438,7 @@ static void connect_server(unsigned shard) {
                                      .is_reserved = server_is_reserved,
                                      .features.is_blocked = server_is_blocked,
                                      .features.update_name = server_update_name,
+                                     .features.client_name = server_update_name,
                                      .now_ms = server_now_ms,
                                      .load_attempts = server_load_attempts,
                                      .save_attempts = server_save_attempts,
