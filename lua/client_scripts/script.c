@@ -244,6 +244,7 @@ static void emit_runtime(struct kw_script *script, struct kw_str *out) {
     size_t body = kw_shebang_skip(text.data, text.len);
     unsigned flags = kw_script_get_facts(script)->flags;
     bool needs_all_guards = flags & (KW_SCRIPT_RANDOM | KW_SCRIPT_COROUTINES | KW_SCRIPT_GLOBALS);
+    bool needs_own_api = flags & (KW_SCRIPT_CATCHES | KW_SCRIPT_SETS_MODE);
     const char *rest = kw_lua_embedded_append_until(out, kw_lua_txn_embedded, "PROXY_CODE()");
     kw_str_append_text(out, body ? "\n" : " ");
     kw_str_append(out, text.data + body, text.len - body);
@@ -251,7 +252,7 @@ static void emit_runtime(struct kw_script *script, struct kw_str *out) {
     rest = kw_lua_embedded_append_until(out, rest, "PROXY_SHA1");
     kw_lua_append_string(out, script->name, KW_SHA1_HEX);
     rest = kw_lua_embedded_append_until(out, rest, "PROXY_GUARDS");
-    kw_str_append_text(out, needs_all_guards ? "2" : flags & KW_SCRIPT_CATCHES ? "1" : "0");
+    kw_str_append_text(out, needs_all_guards ? "2" : needs_own_api ? "1" : "0");
     rest = kw_lua_embedded_append_until(out, rest, "PROXY_SOURCE");
     kw_lua_append_string(out, text.data, text.len);
     kw_str_append_text(out, rest);

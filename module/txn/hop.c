@@ -318,7 +318,7 @@ struct kw_text_list kw_hop_upcoming_keys(struct kw_hop *h) {
 /* Has the script run the client's script. Returns false if the frame is invalid. */
 static bool start_script(struct kw_hop *h, struct kw_text frame) {
     struct kw_step *s = h->step;
-    struct kw_builder message = tell_script(h, "run", h->is_forwarded ? 0 : 5);
+    struct kw_builder message = tell_script(h, "run", h->is_forwarded ? 0 : 4);
     h->is_read_only = s->flags.read_only;
     if (!h->is_forwarded) {
         struct kw_text_list argv = kw_reply_strings(&s->scratch, frame), keys = script_keys(s, argv);
@@ -336,7 +336,6 @@ static bool start_script(struct kw_hop *h, struct kw_text frame) {
         kw_builder_bulk(&message, h->sources.items[at + 1]);
         kw_builder_strings(&message, keys);
         kw_builder_strings(&message, (struct kw_text_list){keys.items + keys.count, argv.count - 3 - keys.count});
-        kw_builder_header(&message, ':', h->journal.time.state == KW_TIME_DRY_RUN);
     }
     h->script_runs++;
     s->server->reply(kw_builder_contents(&message));

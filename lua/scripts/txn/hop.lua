@@ -5,7 +5,7 @@
 -- ARGV is the request and the name of the module's command. That returns the step's reply, or an array with an action and
 -- the secret that resumes the step:
 --
---   run      Run a script. Its digest, text, keys and arguments follow, and then 1 for a dry run, whose result is ignored.
+--   run      Run a script. Its digest, text, keys and arguments follow.
 --   store    Supply what the transaction record needs.
 --   stored   The hop has run before. Its scripts' results follow.
 --
@@ -19,6 +19,7 @@
 local EMBEDDED = {}
 
 local try, type, match = redis.pcall, type, string.match
+local uses_resp3 -- by the choice of the script that has run last
 
 -- The message handler for a script. Adds the line of the innermost Lua function to the error.
 local function locate_error(failure)
@@ -63,7 +64,7 @@ local function copy_arguments(first, last)
   return copy
 end
 
-local results, dry_runs = { false }, 0
+local results = { false }
 local reply = try(ARGV[2], ARGV[1])
 while reply[1] do
   local action, secret = reply[1], reply[2]
@@ -82,12 +83,14 @@ while reply[1] do
     else
       local script = reply[3] == EMBEDDED.sha1 and EMBEDDED or { sha1 = reply[3], source = reply[4] }
       results[#results + 1] = { run_script(script, reply[5], reply[6]) }
-      dry_runs = dry_runs + (reply[7] or 0)
+      if uses_resp3 then
+        results.in_resp3 = results.in_resp3 or {}
+        results.in_resp3[#results] = true
+        uses_resp3 = false
+        redis.setresp(2)
+      end
     end
     reply = try(ARGV[2], secret)
-    if results[3 + dry_runs] or reply[1] == 'run' then
-      redis.setresp(2) -- a lone script's choice still decides how the server converts its booleans
-    end
   end
 end
 
@@ -96,6 +99,8 @@ if reply.err then
   return is_unknown and { err = "ERR unknown command 'KW.HOP'" } or reply
 elseif KEYS[1] then
   return results[2][1]
+elseif results.in_resp3 then
+  --#include booleans
 end
 results[1] = reply
 return results

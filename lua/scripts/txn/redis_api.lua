@@ -36,6 +36,10 @@ end
 
 local api = read_only_view({
   call = redis.call,
+  setresp = function(...)
+    redis.setresp(...)
+    uses_resp3 = tonumber((...)) == 3
+  end,
   pcall = function(...)
     local reply = try(...)
     if type(reply) == 'table' and reply.err and is_suspension(reply) then

@@ -186,6 +186,19 @@ class Confined(harness.ReferenceTest):
             self.assertEqual(c("EVALSHA", sha1(text), 1, "{k}", name), plain("EVAL", text, 1, "{k}", name))
 
 
+class Protocols(ComparisonTest):
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_each_script_of_a_transaction_chooses_its_own(self):
+        body = "redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[#KEYS]) return "
+        steps = []
+        for result in ("true", "false", "{true, false, {false, {double = 1.5}}, {map = {a = false}}, redis.call('HGETALL', KEYS[1] .. 1)}"):
+            for keys in (("a",), ("a", "c")):
+                old, new = (("EVAL", choice + body + result, len(keys), *keys) for choice in ("", "redis.setresp(3) "))
+                steps += [new, *multi(new, "INCR b"), *multi(old, new, old, "INCR b"), *multi("INCR b", new, new)]
+        self.assertSameReplies(*steps)
+
+
 class SubscriberCounts(ComparisonTest):
     PUBLISH = "redis.call('INCR', KEYS[1])\nreturn {redis.call('PUBLISH', ARGV[1], 'm'), #ARGV}"
 
