@@ -148,11 +148,15 @@ static uint64_t choose_moved_keys(const struct kw_script_context *context) {
     return movable && !is_single_slot(context) && spans_slots(context) ? movable : 0;
 }
 
-/* Returns true if the script names SPUBLISH, or may take that name from its arguments. */
-static bool may_call_spublish(const struct kw_script_context *context, unsigned flags) {
+/* Returns true if the script may take this command's name from its arguments. */
+static bool is_passed_command(const struct kw_script_context *context, unsigned flags, const char *name) {
     for (size_t i = 0; flags & KW_SCRIPT_COMPUTED_CALLS && i < context->arg_count; i++)
-        if (kw_arg_is(&context->args[i], "spublish")) return true;
-    return flags & KW_SCRIPT_NAMES_SPUBLISH;
+        if (kw_arg_is(&context->args[i], name)) return true;
+    return false;
+}
+
+static bool may_call_spublish(const struct kw_script_context *context, unsigned flags) {
+    return flags & KW_SCRIPT_NAMES_SPUBLISH || is_passed_command(context, flags, "spublish");
 }
 
 static bool may_leave_slot(const struct kw_script_context *context, const struct kw_script_plan *plan) {
@@ -180,19 +184,12 @@ static bool can_rewrite(const struct kw_script_context *context, const struct kw
     return !context->is_function || plan->is_replaced || plan->names || plan->may_leave_slot;
 }
 
-static bool reads_reply_of_publish(const struct kw_script_facts *facts) {
-    for (size_t i = 0; i < facts->call_count; i++) {
-        const struct kw_script_call *call = &facts->calls[i];
-        if (call->cmd && !call->is_statement && strcmp(call->cmd->name, "publish") == 0) return true;
-    }
-    return false;
-}
-
 /* Only the channel's node has its subscribers. The keyspace preamble adds the proxy's counts by itself. */
 static bool needs_subscriber_counts(const struct kw_script_context *context, const struct kw_script_plan *plan) {
     if (!(plan->flags & KW_SCRIPT_COUNTS_SUBSCRIBERS) || plan->names) return false;
     if (context->is_lock || context->is_built_in) return false;
-    return can_rewrite(context, plan) && reads_reply_of_publish(context->facts);
+    bool may_publish = plan->flags & KW_SCRIPT_NAMES_PUBLISH || is_passed_command(context, plan->flags, "publish");
+    return may_publish && can_rewrite(context, plan);
 }
 
 /*

@@ -37,11 +37,16 @@ struct query {
     struct kw_str arguments;        /* of KW.PUBSUB COUNT */
 };
 
+/* Returns the list, which may have moved. */
+static struct kw_reply_counts *append_count(struct kw_reply_counts *counts, struct kw_count count, size_t position) {
+    counts = kw_realloc(counts, sizeof(*counts) + (counts->len + 1) * sizeof(struct reply_count));
+    counts->items[counts->len++] = (struct reply_count){count, position};
+    return counts;
+}
+
 static void add_count(struct query *query, enum kw_count_kind kind, struct kw_arg name, size_t position) {
-    size_t at = query->counts->len++;
-    query->counts = kw_realloc(query->counts, sizeof(*query->counts) + (at + 1) * sizeof(struct reply_count));
     struct kw_receivers *receivers = query->link->worker->server->receivers;
-    query->counts->items[at] = (struct reply_count){kw_receivers_of(receivers, kind, name), position};
+    query->counts = append_count(query->counts, kw_receivers_of(receivers, kind, name), position);
     kw_str_resp_text(&query->arguments, kw_count_names[kind]);
     kw_str_resp_bulk(&query->arguments, name.data, name.len);
 }
@@ -218,6 +223,22 @@ void kw_publish_count_correct(struct kw_link *link, struct kw_request *req) {
         kw_pubsub_home_on_new_owner(link->node, owner, (unsigned)req->slot);
     if (link->counts && !kw_request_uses_lane(req, kw_frame_head(&req->frame)))
         correct_reply(link->worker, req, link->counts);
+}
+
+void kw_publish_count_correct_cross_slot(const struct kw_worker *worker, const struct kw_request *req,
+                                         struct kw_str *reply) {
+    struct kw_reply_counts *counts = kw_calloc(1, sizeof(*counts));
+    struct messages at = {.frames = kw_frame_head(&req->frame), .position = req->skip_total};
+    while (at.frames.data && next_message(&at)) {
+        struct kw_count count = kw_receivers_of(worker->server->receivers, at.kind, at.argv[1]);
+        count.correction = 0; /* it is not known whether the node has counted this proxy's workers */
+        counts = append_count(counts, count, at.position);
+    }
+    struct kw_str out = {0};
+    if (counts->len > 0 && correct(counts, reply->data, reply->len, &out)) kw_str_set(reply, out.data, out.len);
+    kw_str_deinit(&out);
+    kw_free(at.argv);
+    kw_free(counts);
 }
 
 int kw_publish_count_first_slot(const struct kw_worker *worker, const struct kw_request *req,

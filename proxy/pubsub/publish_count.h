@@ -2,7 +2,7 @@
  * Corrects the subscriber counts in the replies to PUBLISH, SPUBLISH and PUBSUB, including inside MULTI. A node counts
  * each worker as one subscriber, however many clients it serves. A query in front of the request asks the node's module
  * for the difference. Another node than the channel's knows no subscribers, so a transaction there counts only this
- * proxy's clients. Counts inside scripts and cross-slot transactions are not corrected here. Worker thread only.
+ * proxy's clients. Counts inside scripts are not corrected here. Worker thread only.
  */
 #pragma once
 
@@ -19,6 +19,10 @@ int kw_publish_count_query(struct kw_link *link, const struct kw_request *req, c
 
 /* Corrects the reply, which must be complete in req->reply. Also notes a message that a slot's previous owner ran. */
 void kw_publish_count_correct(struct kw_link *link, struct kw_request *req);
+
+/* Raises the counts in `reply`, the results of the cross-slot EXEC `req`, to those of this proxy's clients. */
+void kw_publish_count_correct_cross_slot(const struct kw_worker *worker, const struct kw_request *req,
+                                         struct kw_str *reply);
 
 /* Returns the slot that serves the first message among an EXEC's commands, or -1. */
 int kw_publish_count_first_slot(const struct kw_worker *worker, const struct kw_request *req,

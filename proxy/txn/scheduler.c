@@ -17,6 +17,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
+#include "proxy/pubsub/publish_count.h"
 #include "proxy/request/active_list.h"
 #include "proxy/request/async.h"
 #include "proxy/request/watch.h"
@@ -242,6 +243,7 @@ void kw_txn_scheduler_finish_request(struct kw_worker *worker, const struct kw_t
     kw_stats_time(&worker->stats, client->cmd, total_us);
     record_slow(worker, client, timing, total_us);
     if (summary->ran) client->flags |= KW_REQF_SCRIPT_FAILED;
+    if (summary->ran && job->may_publish) kw_publish_count_correct_cross_slot(worker, client, reply);
     kw_async_finish(worker, client, reply);
 }
 

@@ -223,7 +223,16 @@ class SubscriberCounts(ComparisonTest):
         self.c.ok(*calls[0])
         self.assertIn([harness.to_bytes(word) for word in calls[0][1:]], [entry[3][1:] for entry in self.c("SLOWLOG", "GET")])
 
-    @pytest.mark.xfail(strict=True, reason="known issue: only the channel's shard knows the subscribers of other proxies")
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_cross_slot_transaction_and_a_computed_command_count_them(self):
+        for command in (("SUBSCRIBE", "jobs"), ("SUBSCRIBE", "jobs"), ("PSUBSCRIBE", "jo*")):
+            self.subscribe(self.proxy, *command)
+        for first, second in ("ab", "bc", "ca"):
+            transaction = multi(("INCR", first), "PUBLISH jobs m", ("INCR", second), "PUBLISH joke m", "PUBLISH other m")
+            self.assertSameReplies(*transaction, ("EVAL", "return redis.call(unpack(ARGV))", 1, first, "publish", "jobs", "m"))
+
+    @pytest.mark.xfail(strict=True, reason="limitation: only the channel's shard knows the subscribers of other proxies")
     def test_a_script_counts_those_of_other_proxies(self):
         self.subscribe(self.start_proxy(self.DIRECTIVES), "SUBSCRIBE", "far")
         self.assertSameReplies(("EVAL", self.PUBLISH, 1, "a", "far"))
