@@ -23,3 +23,22 @@
     X(13, "db13a", 15028)                                                                                              \
     X(14, "db14e", 9127)                                                                                               \
     X(15, "db15e", 4246)
+
+enum { KW_LAST_DATABASE = 15 };
+
+/* How a database's stored names begin if it is kept in one slot, which slot that is, and how they begin otherwise. */
+struct kw_database_tags {
+    const char *prefix;
+    int slot;
+    const char *spread_prefix;
+};
+
+/* `database` must be between 1 and KW_LAST_DATABASE. The result is static. */
+static inline const struct kw_database_tags *kw_database_tags_of(unsigned database) {
+    static const struct kw_database_tags all[KW_LAST_DATABASE + 1] = {
+#define X(number, tag, slot) [number] = {"{" tag "}", slot, "<" tag ">"},
+        KW_DATABASE_TAGS(X)
+#undef X
+    };
+    return &all[database];
+}

@@ -22,15 +22,7 @@
 
 enum { MAX_SEARCHED_KEYS = 10000 }; /* per slot */
 
-static const struct {
-    const char *prefix;
-    int slot;
-} databases[] = {
-#define X(database, tag, slot) [database] = {"{" tag "}", slot},
-    KW_DATABASE_TAGS(X)
-#undef X
-};
-enum { DATABASES = KW_ARRAY_LEN(databases) };
+enum { DATABASES = KW_LAST_DATABASE + 1 };
 
 /* Bit n stands for database n. */
 static unsigned used;
@@ -40,7 +32,8 @@ void kw_used_databases_note_name(struct kw_text name) {
     struct kw_text rest = name;
     uint64_t number;
     if (!kw_text_skip(&rest, "{db") || !kw_text_read_number(&rest, DATABASES - 1, &number) || number == 0) return;
-    if (!(used >> number & 1) && kw_text_skip(&name, databases[number].prefix)) used |= 1U << number;
+    if (!(used >> number & 1) && kw_text_skip(&name, kw_database_tags_of((unsigned)number)->prefix))
+        used |= 1U << number;
 }
 
 /* The commands in an append-only file bypass the filter and raise no event for a loaded key. */
@@ -52,19 +45,19 @@ void kw_used_databases_on_loading(void) {
 static unsigned searchable(void) {
     unsigned found = 0;
     for (unsigned number = 1; unsearched >> number; number++)
-        if (unsearched >> number & 1 && kw_atomic_migration_slot_is_served(databases[number].slot))
+        if (unsearched >> number & 1 && kw_atomic_migration_slot_is_served(kw_database_tags_of(number)->slot))
             found |= 1U << number;
     return found;
 }
 
 static bool may_have_keys(unsigned number) {
-    rm_reply *reply = rm.Call(kw_context, "CLUSTER", "cll", "GETKEYSINSLOT", (long long)databases[number].slot,
-                              (long long)MAX_SEARCHED_KEYS);
+    rm_reply *reply = rm.Call(kw_context, "CLUSTER", "cll", "GETKEYSINSLOT",
+                              (long long)kw_database_tags_of(number)->slot, (long long)MAX_SEARCHED_KEYS);
     struct kw_text names = kw_server_call_peek(reply);
     struct kw_reply_token head = kw_reply_head(names);
     bool is_complete = head.type == '*' && head.children < MAX_SEARCHED_KEYS;
     char line[16]; /* a name starts a line */
-    snprintf(line, sizeof(line), "\n%s", databases[number].prefix);
+    snprintf(line, sizeof(line), "\n%s", kw_database_tags_of(number)->prefix);
     bool found = !is_complete || kw_text_contains(names, line);
     if (reply) rm.FreeCallReply(reply);
     return found;

@@ -9,7 +9,7 @@
 struct kw_primaries;
 struct kw_topology;
 
-enum { KW_PRIMARIES_COMMANDS_MAX = 2, KW_PRIMARIES_ARGC_MAX = 5 };
+enum { KW_PRIMARIES_COMMANDS_MAX = 2, KW_PRIMARIES_ARGC_MAX = 6 };
 
 struct kw_primaries_command {
     kw_control_link_reply_fn *on_reply;          /* runs once per primary, and must not free the round */

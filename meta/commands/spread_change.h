@@ -1,10 +1,10 @@
-/* Keeps a database that has keys from being added to 'databases-spread', which would hide them. Loop thread only. */
+/* Keeps a database that has keys from entering or leaving 'databases-spread', which hides them. Loop thread only. */
 #pragma once
 
 #include "meta/api/api.h"
 
-/* Returns the bit mask of the databases that the record adds to 'databases-spread'. It is 0 without a cluster. */
-unsigned kw_spread_change_added(struct kw_api *api, const struct kw_meta_record *record);
+/* Returns true if a cluster is attached, and the record adds databases to 'databases-spread' or removes some. */
+bool kw_spread_change_needs_check(struct kw_api *api, const struct kw_meta_record *record);
 
 /*
  * Submits such a record, which is copied, once the nodes have confirmed that those databases are empty. Otherwise,

@@ -113,7 +113,7 @@ static void handle_write(struct kw_api_call *call) {
     struct kw_meta_record record;
     bool is_put = call->command->variant == KW_META_RECORD_PUT;
     if (!parse_record(call, is_put, call->args, call->arg_count, &record)) return;
-    if (kw_spread_change_added(call->api, &record)) {
+    if (kw_spread_change_needs_check(call->api, &record)) {
         kw_spread_change_submit(call, &record);
     } else {
         kw_api_call_submit(call, &record, is_put ? kw_api_reply_version : kw_api_reply_deleted);
@@ -158,8 +158,8 @@ static bool parse_group(struct kw_api_call *call, struct kw_str *group) {
         if (!kw_api_args_u64(&call->args[at++], &argc) || argc == 0 || argc > call->arg_count - at)
             return kw_api_reply_syntax_error(call);
         if (!parse_write(call, &call->args[at], (size_t)argc, &record)) return false;
-        if (kw_spread_change_added(call->api, &record))
-            return KW_API_REJECT(call->out, "ERR a group cannot add to 'databases-spread'. Use KEYWAY PUT");
+        if (kw_spread_change_needs_check(call->api, &record))
+            return KW_API_REJECT(call->out, "ERR a group cannot change 'databases-spread'. Use KEYWAY PUT");
         kw_meta_record_encode(group, &record);
         at += (size_t)argc;
     }

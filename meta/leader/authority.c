@@ -154,9 +154,13 @@ int kw_authority_send(const struct kw_authority *authority, struct kw_node_route
 
 /* PUBLISH only wakes the clients that wait for a lock. They ask the service again, so a stale message is harmless. */
 static bool is_query(int argc, const char **argv) {
-    static const char *const queries[][2] = {
-        {"INFO"},           {"CLUSTER", "NODES"}, {"CLUSTER", "GETKEYSINSLOT"}, {"CLUSTER", "COUNTKEYSINSLOT"},
-        {"CLIENT", "LIST"}, {"PUBLISH"}};
+    static const char *const queries[][2] = {{"INFO"},
+                                             {"CLUSTER", "NODES"},
+                                             {"CLUSTER", "GETKEYSINSLOT"},
+                                             {"CLUSTER", "COUNTKEYSINSLOT"},
+                                             {"CLIENT", "LIST"},
+                                             {"PUBLISH"},
+                                             {"SCAN"}};
     for (size_t i = 0; i < KW_ARRAY_LEN(queries); i++) {
         const char *name = queries[i][0], *subcommand = queries[i][1];
         if (strcmp(argv[0], name) != 0) continue;

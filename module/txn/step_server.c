@@ -12,6 +12,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/database_tags.h"
 #include "module/lease/fence.h"
 #include "module/lease/lease.h"
 #include "module/lib/assert.h"
@@ -609,12 +610,11 @@ static bool has_transaction_locks(void) {
 
 /* KW.HOLD id ttl_ms database|ALL. Returns the hold's serial, or 0 until it is drained. See flush_hold.h. */
 int kw_step_server_hold_command(rm_context *context, rm_string **argv, int argc) {
-    enum { LAST_DATABASE = 15 };
     if (argc != 4) return rm.WrongArity(context);
     uint64_t ttl_ms, database = 0;
     bool covers_all = kw_text_is(kw_text_of(argv[3]), "all");
     if (!kw_string_to_number(argv[2], KW_MAX_FLUSH_HOLD_MS, &ttl_ms)) return rm.ReplyWithError(context, KW_BAD_NUMBER);
-    if (!covers_all && !kw_string_to_number(argv[3], LAST_DATABASE, &database))
+    if (!covers_all && !kw_string_to_number(argv[3], KW_LAST_DATABASE, &database))
         return rm.ReplyWithError(context, KW_BAD_NUMBER);
 
     struct kw_flush_hold *hold =

@@ -30,6 +30,7 @@ struct kw_fingerprint {
     bool writes;                /* the settings are nondefault and not written yet */
     bool has_reply;             /* from any primary */
     unsigned newly_spread;      /* bit mask of the distributed databases that may still have keys in one slot */
+    unsigned formerly_spread;   /* bit mask of the others, which may still have distributed keys */
     struct kw_spread_check spread;
     kw_fingerprint_fn *done;
     void *ctx;
@@ -87,23 +88,39 @@ static void on_listed(void *ctx, const redisReply *reply) {
                shown_len(local), local, shown_len(recorded), recorded);
         _exit(1);
     }
-    if (code) check->newly_spread = 0;
+    if (code) check->newly_spread = check->formerly_spread = 0;
 }
 
-static void on_slot_sampled(void *ctx, const redisReply *reply) {
+static void on_sampled(void *ctx, const redisReply *reply) {
     const struct kw_fingerprint *check = ctx;
-    if (!kw_spread_check_finds_key(&check->spread, reply)) return;
-    kw_log(KW_LOG_WARNING,
-           "Exiting: database %u is new in 'databases-spread', but has keys, which would become inaccessible. Restore "
-           "the previous value, and empty the database before you add it.",
-           check->spread.database);
+    unsigned database = kw_spread_check_find_database(&check->spread, reply);
+    if (!database) return;
+    if (kw_namespace_get(database)->spread) {
+        kw_log(
+            KW_LOG_WARNING,
+            "Exiting: database %u is new in 'databases-spread', but has keys, which would become inaccessible. Restore "
+            "the previous value, and empty the database before you add it.",
+            database);
+    } else {
+        kw_log(KW_LOG_WARNING,
+               "Exiting: database %u is no longer in 'databases-spread', but has keys, which would become "
+               "inaccessible. Restore "
+               "the previous value, and empty the database before you remove it.",
+               database);
+    }
     _exit(1);
 }
 
-static void sample_next_slot(struct kw_fingerprint *check) {
-    struct kw_primaries_command command = {.on_reply = on_slot_sampled};
-    kw_spread_check_init_next(&check->spread, &check->newly_spread);
-    for (size_t i = 0; i < KW_SPREAD_CHECK_ARGC; i++) command.argv[i] = check->spread.argv[i];
+/* Default settings are never recorded, so this can run at every start. It therefore reads only one page of a scan. */
+static void send_next_sample(struct kw_fingerprint *check) {
+    struct kw_primaries_command command = {.on_reply = on_sampled};
+    if (check->newly_spread) {
+        kw_spread_check_init_added(&check->spread, &check->newly_spread);
+    } else {
+        kw_spread_check_init_removed(&check->spread, check->formerly_spread);
+        check->formerly_spread = 0;
+    }
+    for (int i = 0; i < check->spread.argc; i++) command.argv[i] = check->spread.argv[i];
     kw_primaries_send(check->round, &command, 1);
 }
 
@@ -128,8 +145,8 @@ static void compare_after(struct kw_fingerprint *check, struct kw_primaries_comm
 
 static void on_compared(void *ctx) {
     struct kw_fingerprint *check = ctx;
-    if (check->newly_spread && check->has_reply) {
-        sample_next_slot(check);
+    if ((check->newly_spread || check->formerly_spread) && check->has_reply) {
+        send_next_sample(check);
         return;
     }
     if (check->writes && check->has_reply) {
@@ -148,6 +165,8 @@ struct kw_fingerprint *kw_fingerprint_check(uv_loop_t *loop, const struct kw_top
     check->done = done;
     check->ctx = ctx;
     (void)kw_namespace_parse_spread(settings->databases_spread, &check->newly_spread); /* it has been validated */
+    unsigned numbered = (1U << settings->databases) - 2;
+    check->formerly_spread = numbered & ~check->newly_spread;
     kw_lua_embedded_append_state_library(&check->code, LIBRARY, LIBRARY);
     kw_str_append_text(&check->code, "\n--");
     check->settings_at = check->code.len;

@@ -558,7 +558,15 @@ class StartupCheck(harness.ProxyTest):
         self.assertEqual(proxy.wait(), 1)
         self.assertIn("database 3 is new in 'databases-spread'", proxy.log())
         c.ok("FLUSHDB")
-        self.start_proxy({"databases-spread": "1,3"})
+        c = self.enterContext(self.start_proxy({"databases-spread": "1,3"}).client())
+
+        self.assertNoErrors(c.pipeline([("SELECT", 3), ("SET", "a", 1), ("FUNCTION", "DELETE", "keyway_names")]))
+        proxy = harness.Proxy(self.cluster, wait=False)
+        self.addCleanup(proxy.kill)
+        self.assertEqual(proxy.wait(), 1)
+        self.assertIn("database 3 is no longer in 'databases-spread'", proxy.log())
+        c.ok("FLUSHDB")
+        self.start_proxy()
 
 
 @pytest.mark.core
@@ -575,3 +583,22 @@ class SpreadChange(ComparisonTest):
         self.c.ok("FLUSHDB")
         leader.keyway(*change)
         self.assertEqual(leader.keyway("GET", *change[1:3]), b"1,3")
+
+
+@pytest.mark.core
+@pytest.mark.long
+class SpreadRemoval(ComparisonTest):
+    SHARED_SETTINGS = {"databases-spread": "1,3"}
+
+    def test_the_service_removes_only_an_empty_database(self):
+        admin, row = self.enterContext(self.meta.leader().raw()), ("config", "databases-spread")
+        others = [word for i in range(30000) for word in ("{a}%d" % i, 1)]  # several pages
+        self.assertNoErrors(self.c.pipeline([("SELECT", 1), ("MSET", *others), ("SELECT", 3)]))
+        for key in "abc":
+            self.c.ok("SET", "{%s}" % key, 1)
+            self.assertError(admin("KEYWAY", "PUT", *row, 1), "ERR database 3 has keys")
+            self.c.ok("DEL", "{%s}" % key)
+        admin.ok("KEYWAY", "PUT", *row, 1)
+        self.assertError(admin("KEYWAY", "DELETE", *row), "ERR database 1 has keys")
+        self.c.ok("FLUSHALL")
+        self.assertEqual(admin("KEYWAY", "DELETE", *row), 1)
