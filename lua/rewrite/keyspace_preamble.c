@@ -3,6 +3,7 @@
 
 #include <string.h>
 
+#include "base/database_tags.h"
 #include "cluster/catalog/client_user.h"
 #include "cluster/catalog/command.h"
 #include "cluster/keyspace/families.h"
@@ -236,6 +237,10 @@ static void put_value(void *ctx, struct kw_arg name, struct kw_str *out) {
         kw_lua_append_string(out, rule.data, rule.len);
     } else if (kw_arg_equals(name, "RETURN_LINES")) {
         put_return_lines(preamble, out);
+    } else if (kw_arg_equals(name, "DATABASE_TAGS")) {
+#define X(database, tag, slot) tag " "
+        kw_str_append_text(out, "' " KW_DATABASE_TAGS(X) "'");
+#undef X
     } else if (kw_arg_equals(name, "FAMILIES")) {
         kw_str_append_text(out, kw_families_lua(preamble->ns->families));
     } else {

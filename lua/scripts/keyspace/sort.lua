@@ -28,6 +28,17 @@ local function parse_sort(args)
   return sort
 end
 
+--#if families
+-- Other databases and Keyway's own keys are not visible in database 0.
+local function is_reserved(name)
+  local tag = name:match('^{(db%w+)}') or name:match('^<(db%w+)>')
+  if tag then
+    return string.find(PROXY_DATABASE_TAGS, ' ' .. tag .. ' ', 1, true)
+  end
+  return name:find('^keyway:q?{') or name:find('^keyway:fence:{')
+end
+--#end
+
 -- Returns the values that a pattern selects for the elements, with false for those that are missing, or an error.
 local function look_up(pattern, elements)
   local head, tail = pattern:match('^([^*%z]*)%*(.*)')
@@ -37,8 +48,7 @@ local function look_up(pattern, elements)
     values[i] = pattern == '#' and element
     local name = head and head .. element .. (name_end or tail)
     --#if families
-    -- Other databases and Keyway's own keys are not visible in database 0.
-    name = name and not (name:find('^[{<]db%d+%l[}>]') or name:find('^keyway:q?{') or name:find('^keyway:fence:{')) and name
+    name = name and not is_reserved(name) and name
     --#end
     reads[#reads + 1] = name and { index = i, key = to_stored(name) } or nil
   end

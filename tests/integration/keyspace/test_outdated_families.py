@@ -350,6 +350,12 @@ class OutdatedProxy(MovesTest):
                     found = [c("EVAL", CALL, 0, "KEYS", pattern), c("FCALL", "list", 0, pattern), pages[0] + pages[1]]
                     self.assertEqual(found, [keys] * 3, (change, pattern))
 
+    def test_sort_hides_only_the_keys_of_other_databases(self):
+        self.c.ok(*SET, "FORCE")
+        self.assertNoErrors(self.c.pipeline([("SELECT", 3), ("SET", "a", 1), ("SELECT", 0), ("MSET", "{db3x}a", 2, "<db3q}a", 3)]))
+        self.c.ok("RPUSH", "names", "{db3q}a", "{db3x}a", "<db3q}a")
+        self.assertEqual(self.c("SORT", "names", "BY", "nosort", "GET", "*"), [None, b"2", b"3"])
+
     def test_scripts_restore_a_name_only_once(self):
         self.c.ok(*SET, "FORCE")
         names = [b"app:1:a", b"app:{1}:a"]
