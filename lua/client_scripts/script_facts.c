@@ -10,6 +10,7 @@
 #include "lua/client_scripts/script_facts.h"
 
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/alloc.h"
 #include "cluster/catalog/command.h"
@@ -53,10 +54,22 @@ enum kind {
     PURE, /* a function that returns one value, and neither changes nor keeps its arguments */
 };
 
+/*
+ * A script can also return an error without naming the field `err`. It can decode one, or compute the field's name.
+ * These say how a value could be such a table. Each allows less than the one before it.
+ */
+enum shape {
+    ANY_SHAPE,    /* it may have been decoded, or be one of the following */
+    STORED_TABLE, /* a variable has held it, so the script may have added a field */
+    NEW_TABLE,    /* straight from a command, or from a constructor without computed names */
+    SCALAR,
+    NUMERIC, /* or a boolean, so it cannot be the field's name either */
+};
+
 struct value {
     enum kind kind;
+    enum shape shape;   /* UNKNOWN; or PURE, for its result */
     bool expands;       /* to any number of values of its kind, at the end of a list */
-    bool is_decoded;    /* it may be a function of a CODEC that decodes, or its result */
     bool changes_table; /* table.insert or table.remove */
     unsigned function;  /* FUNCTION: its index in `variables` */
     struct kw_arg text; /* STRING */
@@ -66,7 +79,7 @@ struct value {
 
 /* A local variable. A function also has an entry, which its parameters follow. */
 struct variable {
-    struct value value;
+    struct value value; /* of a function: only the shape of its first result */
     unsigned parameter_count;
     bool escaped;
 };
@@ -81,6 +94,7 @@ struct target {
     const struct name *local; /* NULL unless it is a local variable */
     struct value table;       /* of a field; REDIS for a global, because Keyway's preambles may let it be replaced */
     bool is_replaced;         /* read-only on a server, but a variable or a plain table inside Keyway's wrappers */
+    bool may_be_err;          /* a field whose name is computed */
     size_t call;              /* if it is a command's call, its number, counted from 1 */
 };
 
@@ -89,7 +103,10 @@ struct parser {
     const char *text, *after_return;
     unsigned line;
     bool is_library, failed, changed;
-    bool deleted, jumps; /* so far in this pass: a call that may delete a key; a loop or a function */
+    bool deleted, jumps;           /* so far in this pass: a call that may delete a key; a loop or a function */
+    bool decodes, computes_fields; /* see enum shape */
+    enum shape reply;              /* of what the script, or any function of the library, returns */
+    unsigned function;             /* the innermost one, unless `level` is 0 */
     size_t steps;
     unsigned flags, depth, level;
     unsigned captures; /* counts the uses of upvalues that may lead to a key */
@@ -206,6 +223,31 @@ static struct kw_arg take_field_name(struct parser *p) {
     return name;
 }
 
+static enum shape shape_of(struct value value) {
+    switch (value.kind) {
+    case NOTHING: return NUMERIC;
+    case STRING:
+    case COMMAND: return SCALAR;
+    case UNKNOWN: return value.shape;
+    default: return ANY_SHAPE;
+    }
+}
+
+static struct value with_shape(enum shape shape) {
+    return (struct value){.kind = UNKNOWN, .shape = shape};
+}
+
+/* parse_string() checks the literals. */
+static bool may_compute_err(struct value name) {
+    return name.kind != STRING && shape_of(name) != NUMERIC;
+}
+
+static bool may_return_hidden_error(const struct parser *p) {
+    if (p->flags & KW_SCRIPT_GLOBALS) return true;
+    if (p->computes_fields) return p->reply <= STORED_TABLE;
+    return p->decodes && p->reply == ANY_SHAPE;
+}
+
 /* ---- values and variables */
 
 /* Returns the unknown value that replaces it. */
@@ -214,6 +256,7 @@ static struct value escape(struct parser *p, struct value value) {
     if (value.kind == KEY) p->flags |= KW_SCRIPT_READS_KEYS;
     if (value.kind == KEY_TABLE || value.kind == KEY_ITERATOR) p->flags |= KW_SCRIPT_ANY_KEY;
     if (value.kind >= REDIS && value.kind <= CODEC) p->flags |= KW_SCRIPT_ANY_CALL;
+    if (value.kind == CODEC || value.kind == REDIS) p->decodes = true; /* the latter has error_reply() */
     if (value.kind == FUNCTION && !p->variables[value.function].escaped)
         p->changed = p->variables[value.function].escaped = true;
     return unknown;
@@ -233,7 +276,7 @@ static struct value join_kinds(struct parser *p, struct value a, struct value b)
 
 static struct value join(struct parser *p, struct value a, struct value b) {
     struct value value = join_kinds(p, a, b);
-    value.is_decoded = a.is_decoded || b.is_decoded;
+    value.shape = MIN(shape_of(a), shape_of(b));
     return value;
 }
 
@@ -242,8 +285,16 @@ static void store(struct parser *p, unsigned variable, struct value value) {
     struct value old = p->variables[variable].value;
     value = join(p, old, value);
     p->changed |= value.kind != old.kind || value.literals != old.literals || value.excluded != old.excluded;
-    p->changed |= value.is_decoded != old.is_decoded;
+    if (value.shape == NEW_TABLE) value.shape = STORED_TABLE;
+    p->changed |= shape_of(value) != shape_of(old);
     p->variables[variable].value = value;
+}
+
+static void note_result(struct parser *p, enum shape shape) {
+    if (p->level == 0 || p->is_library) p->reply = MIN(p->reply, shape);
+    if (p->level == 0 || shape >= shape_of(p->variables[p->function].value)) return;
+    p->variables[p->function].value = with_shape(shape);
+    p->changed = true;
 }
 
 static unsigned add_variable(struct parser *p) {
@@ -294,7 +345,8 @@ static struct value find_built_in(enum kind table, struct kw_arg name) {
     };
     /* clang-format on */
     for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
-        if (rows[i].table == table && kw_arg_equals(name, rows[i].name)) return (struct value){.kind = rows[i].kind};
+        if (rows[i].table != table || !kw_arg_equals(name, rows[i].name)) continue;
+        return (struct value){.kind = rows[i].kind, .shape = kw_arg_equals(name, "decode") ? ANY_SHAPE : SCALAR};
     }
     return unknown;
 }
@@ -307,7 +359,7 @@ static struct value read_field(struct parser *p, struct value table, struct valu
     struct value field = find_built_in(table.kind, key.text);
     field.changes_table =
         table.kind == TABLE_LIBRARY && (kw_arg_equals(key.text, "insert") || kw_arg_equals(key.text, "remove"));
-    field.is_decoded = table.kind == CODEC && !kw_arg_equals(key.text, "encode") && !kw_arg_equals(key.text, "pack");
+    p->decodes |= table.kind == CODEC && !kw_arg_equals(key.text, "encode") && !kw_arg_equals(key.text, "pack");
     if (table.kind != REDIS || kw_arg_equals(key.text, "call")) return field;
     struct kw_lua_token name = {KW_LUA_NAME, key.text.data, key.text.len};
     bool is_known = field.kind != UNKNOWN || kw_lua_token_is_one_of(&name, kw_script_harmless_fields);
@@ -320,6 +372,9 @@ static struct value parse_variable(struct parser *p, struct target *target) {
     /* The names that scripts/acl_shadows.lua, scripts/keyspace/globals.lua and scripts/txn/redis_api.lua declare. */
     bool is_replaced = IS_AT(p, "redis", "server", "KEYS", "ARGV", "pcall", "xpcall", "math", "coroutine", "_G", "load",
                              "loadstring", "getfenv", "setfenv");
+    if (IS_AT(p, "rawset")) p->computes_fields = true;
+    if (IS_AT(p, "setmetatable", "getmetatable"))
+        p->flags |= KW_SCRIPT_IMITATES_REJECTION; /* operators can then return anything */
     struct kw_arg name = take_name(p);
     const struct name *local = find_local(p, name);
     *target = (struct target){.local = local, .table.kind = REDIS, .is_replaced = is_replaced && !local};
@@ -349,6 +404,7 @@ static void protect(struct parser *p, const char *at, const char *text) {
 
 /* A library's upvalues last from one call to the next, which has other keys. */
 static void assign(struct parser *p, const struct target *target, struct value value) {
+    p->computes_fields |= target->may_be_err;
     if (!target->local) escape(p, target->table);
     if (!target->local || (p->is_library && target->local->level < p->level)) value = escape(p, value);
     if (target->local) store(p, target->local->variable, value);
@@ -365,7 +421,10 @@ static void push(struct parser *p, struct value value) {
 
 static struct value nth_value(const struct parser *p, unsigned first, unsigned nth) {
     if (first + nth < p->value_count) return p->values[first + nth];
-    return first < p->value_count && p->values[p->value_count - 1].expands ? p->values[p->value_count - 1] : nothing;
+    if (first >= p->value_count || !p->values[p->value_count - 1].expands) return nothing;
+    struct value further = p->values[p->value_count - 1];
+    further.shape = ANY_SHAPE;
+    return further;
 }
 
 static void escape_list(struct parser *p, unsigned first) {
@@ -443,7 +502,9 @@ static struct value call(struct parser *p, struct value callee, unsigned first) 
     KW_ASSERT(first <= p->value_count);
     struct value argument = nth_value(p, first, callee.kind == REGISTER);
     struct value result = {.kind = UNKNOWN, .expands = callee.kind != PURE && callee.kind != CALL};
-    result.is_decoded = callee.is_decoded;
+    if (callee.kind == CALL) result.shape = NEW_TABLE;
+    if (callee.kind == PURE) result.shape = callee.shape;
+    if (callee.kind == FUNCTION) result.shape = shape_of(p->variables[callee.function].value);
     bool reads_table = callee.kind == UNPACK || callee.kind == PAIRS;
     if (callee.kind == NOTHING || (reads_table && argument.kind == NOTHING)) {
         result = nothing;
@@ -492,6 +553,8 @@ static struct value parse_function(struct parser *p, bool is_method) {
     struct value argument = p->variables[function].escaped ? unknown : nothing;
     p->jumps = true;
     p->level++;
+    unsigned outer = p->function;
+    p->function = function;
     if (is_method) declare(p, kw_arg_of("self"), argument);
     expect(p, "(");
     while (p->token.kind == KW_LUA_NAME) {
@@ -504,6 +567,7 @@ static struct value parse_function(struct parser *p, bool is_method) {
     parse_block(p);
     expect(p, "end");
     p->name_count = scope;
+    p->function = outer;
     if (--p->level > 0 && p->is_library && p->variables[function].escaped && p->captures > captures)
         p->flags |= KW_SCRIPT_ANY_KEY;
     return (struct value){.kind = FUNCTION, .function = function};
@@ -511,11 +575,17 @@ static struct value parse_function(struct parser *p, bool is_method) {
 
 /* With `callback`, stores the field of that name there instead of letting it escape. */
 static struct value parse_table(struct parser *p, struct value *callback) {
+    enum shape shape = NEW_TABLE;
     expect(p, "{");
     while (!IS_AT(p, "}")) {
         bool is_callback = false;
         if (take(p, "[")) {
-            escape(p, parse_expression(p, false));
+            struct value name = parse_expression(p, false);
+            if (may_compute_err(name)) {
+                p->computes_fields = true;
+                shape = STORED_TABLE;
+            }
+            escape(p, name);
             expect(p, "]");
             expect(p, "=");
         } else if (is_before(p, KW_LUA_NAME, "=")) {
@@ -530,7 +600,7 @@ static struct value parse_table(struct parser *p, struct value *callback) {
         if (!take(p, ",") && !take(p, ";")) break;
     }
     expect(p, "}");
-    return unknown;
+    return with_shape(shape);
 }
 
 static struct value parse_string(struct parser *p) {
@@ -593,7 +663,9 @@ static struct value parse_prefix(struct parser *p, struct target *target) {
             value = read_field(p, value, (struct value){.kind = STRING, .text = take_field_name(p)});
         } else if (take(p, "[")) {
             uint64_t excluded = value.kind == KEY_TABLE ? exclude_positions(p) : 0;
-            value = read_field(p, value, parse_expression(p, false));
+            struct value name = parse_expression(p, false);
+            target->may_be_err = may_compute_err(name);
+            value = read_field(p, value, name);
             value.excluded = excluded;
             expect(p, "]");
         } else if (take(p, ":")) {
@@ -615,12 +687,14 @@ static struct value parse_operand(struct parser *p) {
     if (take(p, "nil") || take(p, "false")) return nothing;
     if (p->token.kind != KW_LUA_NUMBER && !IS_AT(p, "true", "...")) return parse_prefix(p, &target);
     struct value value = {.kind = UNKNOWN, .expands = IS_AT(p, "...")};
+    if (!value.expands) value.shape = NUMERIC;
     advance(p);
     return value;
 }
 
 /* Parses operands with any operators but `and` and `or`. Their precedence does not matter, as the result is unknown. */
 static struct value parse_operation(struct parser *p) {
+    enum shape shape = NUMERIC;
     for (bool is_first = true;; is_first = false) {
         bool is_measured = false, is_plain = is_first;
         for (; IS_AT(p, "not", "#", "-"); advance(p), is_plain = false) is_measured = !IS_AT(p, "-");
@@ -628,7 +702,8 @@ static struct value parse_operation(struct parser *p) {
         bool continues = IS_AT(p, "..", "==", "~=", "+", "-", "*", "/", "%", "^", "<", "<=", ">", ">=");
         if (is_plain && !continues) return value;
         if (!is_measured || value.kind == KEY || IS_AT(p, "^")) escape(p, value); /* into a metamethod */
-        if (!continues) return unknown;
+        if (!continues) return with_shape(shape);
+        if (IS_AT(p, "..")) shape = SCALAR;
         advance(p);
     }
 }
@@ -657,10 +732,12 @@ static void parse_declaration(struct parser *p, bool is_loop) {
     do push(p, (struct value){.text = take_name(p)});
     while (take(p, ","));
     unsigned values = p->value_count;
+    bool counts = is_loop && IS_AT(p, "=");
     if (take(p, "=") || (is_loop && take(p, "in"))) parse_list(p, is_loop);
     enum kind iterator = nth_value(p, values, 0).kind;
     for (unsigned i = 0; i < values - first; i++) {
         struct value value = !is_loop ? nth_value(p, values, i) : iterator == NOTHING ? nothing : unknown;
+        if (counts) value.shape = NUMERIC;
         if (iterator == KEY_ITERATOR && i == 1) value.kind = KEY;
         declare(p, p->values[first + i].text, value);
     }
@@ -755,8 +832,7 @@ static void parse_statement(struct parser *p) {
     } else if (take(p, "return")) {
         p->after_return = p->token.data;
         if (!is_at_end_of_block(p) && !IS_AT(p, ";")) parse_list(p, false);
-        bool may_be_reply = p->level == 0 || p->is_library;
-        if (may_be_reply && nth_value(p, first, 0).is_decoded) p->flags |= KW_SCRIPT_IMITATES_REJECTION;
+        note_result(p, shape_of(nth_value(p, first, 0)));
         escape_list(p, first);
     } else if (!take(p, "break") && !take(p, ";")) {
         parse_assignment(p, first, 0, false);
@@ -836,6 +912,7 @@ void kw_script_facts_init(struct kw_script_facts *facts, struct kw_arg text, boo
     p->facts = facts;
     p->text = text.data;
     p->is_library = is_library;
+    p->reply = NUMERIC;
     p->flags = scan_tokens(facts, body);
     do {
         p->scan = body;
@@ -855,7 +932,7 @@ void kw_script_facts_init(struct kw_script_facts *facts, struct kw_arg text, boo
     } while (p->changed && !p->failed);
     facts->flags = p->flags | (p->failed ? KW_SCRIPT_ANY_CALL | KW_SCRIPT_GLOBALS | KW_SCRIPT_UNPARSED : 0);
     if (facts->flags & (KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_UNKNOWN_API)) facts->unused_keys = 0;
-    if (p->failed) facts->flags |= KW_SCRIPT_IMITATES_REJECTION;
+    if (p->failed || may_return_hidden_error(p)) facts->flags |= KW_SCRIPT_IMITATES_REJECTION;
     if (p->deleted && p->jumps) facts->flags |= KW_SCRIPT_USE_AFTER_DELETE;
     if (uses_reply_of_publish(facts)) facts->flags |= KW_SCRIPT_COUNTS_SUBSCRIBERS;
     if (memmem(text.data, text.len, "randomseed", strlen("randomseed"))) facts->flags |= KW_SCRIPT_RANDOMSEED;

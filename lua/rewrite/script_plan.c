@@ -180,7 +180,7 @@ static bool is_confined(const struct kw_script_context *context) {
 
 /* A function keeps running natively if it can, because it would lose its library's variables as a script. */
 static bool can_rewrite(const struct kw_script_context *context, const struct kw_script_plan *plan) {
-    if (plan->flags & KW_SCRIPT_UNPARSED) return false;
+    if (!context->facts || plan->flags & KW_SCRIPT_UNPARSED) return false;
     return !context->is_function || plan->is_replaced || plan->names || plan->may_leave_slot;
 }
 
@@ -197,14 +197,14 @@ static bool needs_subscriber_counts(const struct kw_script_context *context, con
  * run, so the proxy would resend it until it times out.
  */
 static void distinguish_errors(const struct kw_script_context *context, struct kw_script_plan *plan) {
-    if (!(plan->flags & KW_SCRIPT_IMITATES_REJECTION) || context->is_built_in) return;
+    bool may_imitate = !context->facts || plan->flags & KW_SCRIPT_IMITATES_REJECTION;
+    if (!may_imitate || context->is_built_in) return;
     if (context->is_queued || context->is_lock) return; /* the proxy does not inspect their results */
     if (!can_rewrite(context, plan)) {
         plan->needs_bundle = true;
         return;
     }
     plan->marks_errors = plan->is_replaced = true;
-    if (plan->names == KW_SCRIPT_NAMES_MODULE) plan->names = KW_SCRIPT_NAMES_LUA; /* the calls are at other offsets */
 }
 
 struct kw_script_plan kw_script_plan(const struct kw_script_context *context) {

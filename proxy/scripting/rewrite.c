@@ -217,8 +217,10 @@ static void emit_mapped(struct kw_script *script, const void *context, struct kw
     const struct kw_key_mapping *mapping = context;
     const struct kw_call *call = mapping->call;
     const struct kw_script_facts *facts = kw_script_get_facts(call->script);
-    if (call->plan.names == KW_SCRIPT_NAMES_MODULE)
-        kw_keyspace_preamble_append_for_module(mapping->ns, facts, script->text, out);
+    /* Inside own_error.lua, the calls are at other offsets, and the text can exceed the limits of the analysis. */
+    const struct kw_script_facts *own = call->plan.names == KW_SCRIPT_NAMES_MODULE ? kw_script_get_facts(script) : NULL;
+    if (own && !(own->flags & (KW_SCRIPT_COMPUTED_CALLS | KW_SCRIPT_HIDDEN_CALLS)))
+        kw_keyspace_preamble_append_for_module(mapping->ns, own, script->text, out);
     else
         kw_keyspace_preamble_append_for_lua(mapping->ns, facts, script->text, script != call->script, out);
 }

@@ -45,6 +45,9 @@ class OwnErrors(ComparisonTest):
         for setup in ((), ("SELECT 3",), ("CLIENT TRACKING ON",)):
             self.assertRunsOnce(COUNT + FAIL, setup=setup)
 
+    def test_computed_keys_in_a_numbered_database(self):
+        self.assertRunsOnce("redis.call('INCR', KEYS[1] .. '') " + FAIL, setup=("SELECT 3",))
+
     def test_across_slots(self):
         self.assertGreater(len(self.rejections()), WARM_UP_CALLS)
         self.assertRunsOnce(COUNT + "redis.call('INCR', KEYS[2]) " + FAIL, keys=("a", "b"))
@@ -57,6 +60,9 @@ class OwnErrors(ComparisonTest):
             "local reply = {} reply.err = ARGV[1] return reply",
             "local fail = redis.error_reply return fail(ARGV[1])",
             "local reply = cjson.decode(ARGV[2]) return reply",
+            "local function decode() return {cjson.decode(ARGV[2])} end return decode()[1]",
+            "return {[ARGV[2]:sub(3, 5)] = ARGV[1]}",
+            "local reply = {} reply['e' .. 'rr'] = ARGV[1] return reply",
             "error({err = ARGV[1] .. string.rep(' x', 400)})",
         ):
             self.c.ok("FUNCTION", "LOAD", "REPLACE", library(COUNT + ending))
@@ -82,16 +88,17 @@ class OwnErrors(ComparisonTest):
                 self.assertEqual(reply, ReplyError(DOWN + str(count)))
             self.assertNoErrors(locker.read_n(4))
 
-    @pytest.mark.xfail(strict=True, reason="known issue: the analysis does not find this error")
-    def test_a_computed_field_name(self):
-        self.c.ok("CONFIG", "SET", "request-timeout", 1000)
-        self.c("EVAL", COUNT + "return {[ARGV[2]] = ARGV[1]}", 1, "a", DOWN, "err")
-        self.assertEqual(self.node_of("a")("GET", "a"), b"1")
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_script_that_only_the_node_knows(self):
+        sha = self.node_of("a")("SCRIPT", "LOAD", COUNT + FAIL + " -- loaded directly")
+        self.assertEqual(self.c.pipeline([("EVALSHA", sha, 1, "a", DOWN)] * 3), [ReplyError(DOWN)] * 3)
+        self.assertEqual(self.c("GET", "a"), b"3")
 
 
 class WithoutModule(OwnErrors):
     ATTACHED = MODULE = False
-    test_across_slots = test_real_lock_rejections_are_retried_in_order = test_a_computed_field_name = None
+    test_across_slots = test_real_lock_rejections_are_retried_in_order = None
 
     def test_real_redirects_are_followed(self):
         self.c.ok("FUNCTION", "LOAD", library(COUNT + FAIL))
