@@ -1,7 +1,6 @@
 """Cross-slot transactions on nodes that evict keys. See module/txn/eviction_guard.h."""
 
 import threading
-import time
 
 import pytest
 
@@ -64,10 +63,8 @@ class FullCache(FaultTest):
                     self.assertTrue("OOM" in str(old) if isinstance(old, ReplyError) else len(set(old) - {None}) <= 1, old)
 
         def flood():
-            """Ends before `request-timeout`, because it starves the writers on a slow host (known-issues.md)."""
-            deadline = time.monotonic() + 15
             with self.proxy.client() as c:
-                while not stopping.wait(0.02) and time.monotonic() < deadline:
+                while not stopping.wait(0.02):
                     c.pipeline([("SETRANGE", key + "huge", 10 << 20, "x") for key in pair])
 
         flooder = Worker(flood)
@@ -79,6 +76,32 @@ class FullCache(FaultTest):
             flooder.finish()
         self.assertLessEqual(len(set(self.values()) - {None}), 1)
         wait_until(lambda: not any(map(has_locks, self.replicas.values())), what="the replicas to release the locks")
+
+    @pytest.mark.xfail(strict=True, raises=pytest.fail.Exception, reason="limitation: Slow commands delay a cross-slot transaction many times")
+    def test_a_flood_delays_a_transaction_no_more_than_a_command(self):
+        """The sleep stands for the time that an oversized write takes on a slow host."""
+        stopping, writes, flooded = threading.Event(), [], [self.home, self.participant] * 2
+        for node in self.replicas:
+            self.make_cache(node, room=8 << 20)
+
+        def flood(node):
+            with node.client() as c:
+                while not stopping.is_set():
+                    c.pipeline([("SETRANGE", (self.a if node is self.home else self.b) + "huge", 10 << 20, "x"), ("DEBUG", "SLEEP", 0.1)])
+                    writes.append(node)
+
+        flooders = [Worker(flood, node) for node in flooded]
+        try:
+            wait_until(lambda: len(set(writes)) == 2, what="the flood to start")
+            before = len(writes)
+            self.c.pipeline(self.transfers["undeclared key"] + self.transfers["script in hops"])
+            overtaking = len(writes) - before
+        finally:
+            stopping.set()
+            for flooder in flooders:
+                flooder.finish()
+        if overtaking > 2 * len(flooded):
+            pytest.fail("the transactions have waited for %d writes" % overtaking)
 
     def test_large_value_may_displace_only_a_little(self):
         self.participant("SETRANGE", self.cluster.key(PARTICIPANT, "ballast"), 60 << 20, "x")
