@@ -3,6 +3,7 @@
 import pytest
 
 import harness
+import large_keys
 import stale_claims
 from harness import encode, wait_until
 from migration_harness import reserved
@@ -41,6 +42,24 @@ class KnownIssues(MirroredSlot):
         self.assertEqual(self.target("GET", TAG), b"1")
         stale_claims.deliver(heartbeat, [self.target], 1 + stale_claims.current_epoch(self.target))
         expect(self.target("KEYS", TAG), [TAG.encode()])
+
+    @known_issue("Two failovers at the start of a large slot's migration can hide a new key")
+    def test_a_promoted_target_accepts_no_key_while_the_source_serves_the_slot_alone(self):
+        """A source that cannot mark the slot stands for a new primary with a lock, and ASKING for its predecessor's redirect."""
+        if "valkey_version" in self.source.info("server"):
+            self.skipTest("only Redis is affected")
+        self.create(large_keys.Hash)
+        self.start_slowly()
+        for user in self.source("ACL", "USERS"):
+            self.source("ACL", "SETUSER", user, "-cluster|setslot")
+        self.service("CONFIG", "SET", "move-share", 80)
+        wait_until(lambda: self.record().startswith("move open"), 60, "the slot to open")
+        (successor,) = self.cluster.replicas_of(self.target)
+        self.target.kill()
+        wait_until(lambda: successor("SET", self.cluster.key(1), 1), 30, "the failover")
+        with successor.client() as direct:
+            is_accepted = direct.pipeline([("ASKING",), ("SET", TAG + "new", 1)])[1] == b"OK"
+        expect(self.c.ok("EXISTS", TAG + "new"), int(is_accepted))
 
     @known_issue("Atomic migration loses some state of consumer groups")
     def test_an_atomic_migration_keeps_the_pending_entry_of_a_deleted_message(self):

@@ -352,7 +352,8 @@ class OutdatedProxy(MovesTest):
 
     def test_sort_hides_only_the_keys_of_other_databases(self):
         self.c.ok(*SET, "FORCE")
-        self.assertNoErrors(self.c.pipeline([("SELECT", 3), ("SET", "a", 1), ("SELECT", 0), ("MSET", "{db3x}a", 2, "<db3q}a", 3)]))
+        for command in (("SELECT", 3), ("SET", "a", 1), ("SELECT", 0), ("MSET", "{db3x}a", 2, "<db3q}a", 3)):
+            self.c.ok(*command)
         self.c.ok("RPUSH", "names", "{db3q}a", "{db3x}a", "<db3q}a")
         self.assertEqual(self.c("SORT", "names", "BY", "nosort", "GET", "*"), [None, b"2", b"3"])
 
@@ -385,19 +386,48 @@ class OutdatedProxy(MovesTest):
 class PausedReplica(MovesTest):
     meta_directives = {**MovesTest.meta_directives, "busy-timeout": 5000}
 
-    def test_postponed_read_finds_its_moved_key(self):
+    def proxy_directives(self):
+        return self.directives
+
+    def before_pause(self, reader):
+        pass
+
+    def read_during_change(self):
         """The change completes without the replica, which then applies it before it runs the read."""
         self.c.ok("HSET", KEY, "data", 1)
         (replica,) = self.cluster.replicas_of(self.cluster.owner(harness.slot_of(KEY)))
-        proxy = self.start_proxy({**self.directives, "workers": 1, "request-timeout": 60000, "read-from": "replica"})
+        proxy = self.start_proxy({**self.proxy_directives(), "workers": 1, "request-timeout": 60000, "read-from": "replica"})
         reader = self.enterContext(proxy.client(timeout=60))
         served = replica.calls("hget")
         wait_until(lambda: reader("HGET", KEY, "data") and replica.calls("hget") > served, 30, "a read from the replica")
+        self.before_pause(reader)
         replica("CLIENT", "PAUSE", 15000, "ALL")  # not even CLIENT UNPAUSE can end it
         self.assertEqual(self.c.pipeline([("HSET", KEY, "other", 1), ("WAIT", 1, 100)]), [1, 0])  # the stream is postponed first
         reader.cmd("HGET", KEY, "data")
         self.c.ok("KEYWAY", "FAMILY", *CHANGES[2])
-        self.assertEqual(reader.read(), b"1")
+        return reader.read()
+
+    def test_postponed_read_finds_its_moved_key(self):
+        self.assertEqual(self.read_during_change(), b"1")
+
+
+class PausedReplicaOfCutOffProxy(PausedReplica):
+    def proxy_directives(self):
+        """The proxy cannot poll the primaries either, which stands for a pause that ends before its next poll."""
+        return {**self.databases, **harness.unreachable_service(), "cluster-client-username": "cut-off"}
+
+    def before_pause(self, reader):
+        reader.ok("KEYS", "*")  # the first connection to a node resets the user
+        for node in self.primaries():
+            node("ACL", "SETUSER", "cut-off", "-kw.families")
+
+    @pytest.mark.xfail(strict=True, raises=pytest.fail.Exception, reason="known issue: A paused replica can report a moved key as missing")
+    def test_postponed_read_finds_its_moved_key(self):
+        if self.cluster.nodes[0].info("server")["redis_version"].startswith("7.0."):
+            self.skipTest("Redis 7.0 checks a postponed command again")
+        if (reply := self.read_during_change()) is None:
+            pytest.fail("the key seems to be missing")
+        self.assertEqual(reply, b"1")
 
 
 class WithoutModule(unittest.TestCase):

@@ -12,6 +12,7 @@ import subprocess
 import time
 
 import harness
+import module_steps
 import pytest
 import web
 from cli_harness import DEGRADED, FAILED, CliTest
@@ -159,7 +160,7 @@ class WithReplicas(ParkedTest):
         self.assertExit(self.cli("transactions", "retry", name), FAILED, "No transaction with this ID")
 
 
-class AutomaticRetry(ParkedTest):
+class RetryTest(ParkedTest):
     TEST_TIMEOUT = 400
     shards = {"primaries": 2, "replicas": 1, "node_timeout": 60000}
     script = """redis.call('INCR', KEYS[1])
@@ -193,6 +194,33 @@ class AutomaticRetry(ParkedTest):
     def states(self):
         return {t["shards"][0]["keys"][0].partition("}")[2]: (t["state"], t["attempts"]) for t in self.transactions() or []}
 
+
+class IncompleteRetry(RetryTest):
+    @pytest.mark.xfail(strict=True, raises=pytest.fail.Exception, reason="known issue: The automatic retry of a parked transaction can be incomplete")
+    def test_a_retry_that_reaches_only_one_primary_releases_all_locks(self):
+        """The test plays a proxy whose retry misses the home shard, and that stops once it has released the participant's locks."""
+        keys = self.park("harmless", 2)
+        words = module_steps.request("retry-once")
+        words[1] = self.wait_parked()
+        self.proxy.stop()
+        node = self.cluster.primary_of(PARTICIPANT)
+        node("EVAL", ENTER_AND_CALL, 0, "SET", keys[1], 10)
+
+        def is_retried():
+            self.assertEqual(module_steps.run(node, words), [b"OK"])
+            return node.info("keyway")["keyway_parked_slots"] == "0"
+
+        wait_until(is_retried, 120, "the retry to be due")
+        self.assertEqual(module_steps.run(node, ["purge", *words[1:]]), [b"OK"])
+        self.start_proxy()
+        try:
+            wait_until(lambda: self.transactions() == [], 20, "a recovery")
+        except harness.WaitTimeout:
+            self.assertFailsWith(self.c("GET", keys[0]), "PARKED")
+            pytest.fail("the home shard's lock is still parked")
+
+
+class AutomaticRetry(RetryTest):
     @pytest.mark.long
     def test_only_a_step_that_has_not_hung_is_retried_and_only_once(self):
         self.start_proxy()  # a second one
