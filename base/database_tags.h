@@ -35,10 +35,10 @@ struct kw_database_tags {
 
 /* `database` must be between 1 and KW_LAST_DATABASE. The result is static. */
 static inline const struct kw_database_tags *kw_database_tags_of(unsigned database) {
-    static const struct kw_database_tags all[KW_LAST_DATABASE + 1] = {
-#define X(number, tag, slot) [number] = {"{" tag "}", slot, "<" tag ">"},
+    static const struct kw_database_tags all[KW_LAST_DATABASE] = {
+#define X(number, tag, slot) {"{" tag "}", slot, "<" tag ">"},
         KW_DATABASE_TAGS(X)
 #undef X
     };
-    return &all[database];
+    return &all[database - 1];
 }
