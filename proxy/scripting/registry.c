@@ -14,6 +14,7 @@
 #include "base/resp/resp.h"
 #include "cluster/keyspace/name_rule.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/slot.h"
 #include "lua/client_scripts/functions.h"
 #include "lua/client_scripts/script.h"
 #include "lua/library/library.h"
@@ -52,6 +53,7 @@ enum {
     STORES_BURST = 200,
     STORE_INTERVAL_US = 50 * 1000,
     FUNCTIONS_US = 100 * 1000, /* TTL of the cached function list */
+    REFRESH_US = 80 * 1000,    /* a call that finds the list this old has it refreshed in the background */
     CHANGING_US = 1000 * 1000, /* the cache is bypassed for this long after a local change */
 };
 
@@ -64,9 +66,10 @@ struct kw_script_query {
     enum query_kind kind;
     uint64_t generation; /* registry generation when the query was sent */
     char sha1[KW_SHA1_HEX + 1];
-    /* QUERY_FUNCTIONS tries each shard in order until one has the function `name`. */
+    /* QUERY_FUNCTIONS tries the shard of `slot`, and then each shard in order, until one has the function `name`. */
     struct kw_internal_call call;
     struct kw_str name;      /* owned */
+    int slot;                /* of the call's first key, or -1 */
     unsigned shard;          /* the next one to try */
     uint64_t sent_us, pause; /* `pause` is from current_pause() */
 };
@@ -230,14 +233,45 @@ static uint64_t current_pause(struct kw_worker *worker) {
     return end_us > kw_worker_now_us(worker) ? end_us : 0;
 }
 
+static size_t count_keys(const struct kw_call *call) {
+    long long count;
+    return kw_arg_int(&call->argv[2], &count) && count > 0 && (size_t)count <= call->argc - 3 ? (size_t)count : 0;
+}
+
+/* Returns the slot of the call's first key, or -1. */
+static int first_slot(const struct kw_call *call) {
+    if (count_keys(call) == 0 || !call->argv[3].data) return -1;
+    struct kw_str stored = {0};
+    kw_namespace_append_stored(kw_namespace_get(call->session->pipeline.ns), &call->argv[3], &stored);
+    int slot = (int)kw_slot_of_key(stored.len ? stored.data : "", stored.len);
+    kw_str_deinit(&stored);
+    return slot;
+}
+
+static struct kw_node *owner_of(const struct kw_worker *worker, int slot) {
+    return slot < 0 ? NULL : kw_worker_owner(worker, (unsigned)slot);
+}
+
+/* Returns the node whose list the query is waiting for, or NULL. */
+static struct kw_node *queried_node(const struct kw_script_query *query) {
+    bool more;
+    if (query->shard == 0) return owner_of(query->worker, query->slot);
+    return kw_keyspace_scan_nth_shard(query->worker, query->shard - 1, &more);
+}
+
+/* Returns false if the node is NULL or unreachable. */
+static bool query_node(struct kw_script_query *query, struct kw_node *node) {
+    if (!node || node->failed || query->worker->stopping || kw_node_is_avoided(node)) return false;
+    struct kw_link *link = kw_link_pool_pick(node, KW_LINK_ADMIN, 0);
+    return link && kw_internal_request_call(link, &query->call, "FUNCTION LIST WITHCODE") == 0;
+}
+
 /* Returns false if no reachable shard is left. */
 static bool query_next_shard(struct kw_script_query *query) {
     struct kw_node *node;
     bool more;
     while (!query->worker->stopping && (node = kw_keyspace_scan_nth_shard(query->worker, query->shard++, &more))) {
-        struct kw_link *link =
-            node->failed || kw_node_is_avoided(node) ? NULL : kw_link_pool_pick(node, KW_LINK_ADMIN, 0);
-        if (link && kw_internal_request_call(link, &query->call, "FUNCTION LIST WITHCODE") == 0) return true;
+        if (query_node(query, node)) return true;
     }
     return false;
 }
@@ -259,14 +293,26 @@ static void on_listed(struct kw_internal_call *own, char *text, size_t len) {
     if (done) finish(query, NULL);
 }
 
-/* Returns NULL if no shard is reachable. */
-static struct kw_script_query *list_functions(struct kw_worker *worker, const struct kw_arg *name) {
+/* Returns a query in flight that has started with the same shard, or NULL. */
+static struct kw_script_query *find_listing(const struct kw_worker *worker, int slot) {
+    for (struct kw_script_query *query = worker->scripts.registry->queries; query; query = query->next) {
+        if (query->kind == QUERY_FUNCTIONS && owner_of(worker, query->slot) == owner_of(worker, slot)) return query;
+    }
+    return NULL;
+}
+
+/*
+ * Starts with the call's own shard. Otherwise, each slow command on one shard would delay the function calls of all
+ * shards. Returns NULL if no shard is reachable.
+ */
+static struct kw_script_query *list_functions(struct kw_worker *worker, const struct kw_arg *name, int slot) {
     struct kw_script_query *query = add_query(worker, QUERY_FUNCTIONS, "");
     query->call.on_reply = on_listed;
+    query->slot = slot;
     query->sent_us = kw_worker_now_us(worker);
     query->pause = current_pause(worker);
     kw_str_append(&query->name, name->data, name->len);
-    if (query_next_shard(query)) return query;
+    if (query_node(query, owner_of(worker, slot)) || query_next_shard(query)) return query;
     finish(query, NULL);
     return NULL;
 }
@@ -274,9 +320,7 @@ static struct kw_script_query *list_functions(struct kw_worker *worker, const st
 /* Stops waiting for the function lists of unresponsive shards. */
 static void abandon_stalled_queries(struct kw_worker *worker) {
     for (struct kw_script_query *query = worker->scripts.registry->queries; query; query = query->next) {
-        bool more;
-        struct kw_node *node =
-            query->kind == QUERY_FUNCTIONS ? kw_keyspace_scan_nth_shard(worker, query->shard - 1, &more) : NULL;
+        struct kw_node *node = query->kind == QUERY_FUNCTIONS ? queried_node(query) : NULL;
         if (!node || !kw_node_is_avoided(node)) continue;
         query->kind = QUERY_ABANDONED;
         resume_waiters(query, false, NULL);
@@ -345,11 +389,6 @@ static enum kw_script_readiness prepare_exists(struct kw_session *session, const
 }
 
 /* Returns 0 if the count is invalid. */
-static size_t count_keys(const struct kw_call *call) {
-    long long count;
-    return kw_arg_int(&call->argv[2], &count) && count > 0 && (size_t)count <= call->argc - 3 ? (size_t)count : 0;
-}
-
 static struct kw_script_plan plan_call(const struct kw_call *call, const struct kw_script *script,
                                        const struct kw_script_facts *facts) {
     const struct kw_session *session = call->session;
@@ -410,14 +449,20 @@ static bool awaits_functions(struct kw_call *call, const struct kw_script_plan *
     if (was_queried(session)) return false;
     if (!pause && !needs_functions(call, plan)) return false;
 
-    bool is_fresh = kw_worker_now_us(worker) - registry->functions_us < FUNCTIONS_US && (!pause || is_from_pause);
+    uint64_t age_us = kw_worker_now_us(worker) - registry->functions_us;
+    bool is_fresh = age_us < FUNCTIONS_US && (!pause || is_from_pause);
     is_known = is_known && registry->functions_us > worker->server->functions_changed_us + CHANGING_US;
-    if (is_known && is_fresh) return false;
+    if (is_known && is_fresh) {
+        bool needs_refresh = age_us >= REFRESH_US && !find_query(worker, QUERY_FUNCTIONS, "");
+        if (needs_refresh) (void)list_functions(worker, name, first_slot(call));
+        return false;
+    }
     if (kw_handler_awaits_earlier(session)) return true; /* FUNCTION LOAD may be in flight */
     session->pipeline.lacks_shards = worker->routes.home_slot < 0 && !session->pipeline.awaited_shards;
     if (kw_handler_awaits_shards(session)) return true;
-    struct kw_script_query *query = is_known ? find_query(worker, QUERY_FUNCTIONS, "") : NULL;
-    if (!query || (pause && query->pause != pause)) query = list_functions(worker, name);
+    int slot = first_slot(call);
+    struct kw_script_query *query = is_known ? find_listing(worker, slot) : NULL;
+    if (!query || (pause && query->pause != pause)) query = list_functions(worker, name, slot);
     return query && wait_for(session, query) == KW_SCRIPT_WAITING;
 }
 
