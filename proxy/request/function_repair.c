@@ -1,5 +1,6 @@
 /*
- * Runs FUNCTION DUMP on all shards, restores the largest dump on the affected node, and retries the calls.
+ * Runs FUNCTION LIST on all shards, copies the libraries of the longest list to the affected node, and retries the
+ * calls. The lists omit the code, because that of Keyway's own libraries differs between healthy shards.
  *
  * A function can return the same error text itself, so a call is retried only if the node had fewer libraries than
  * another. If a link is lost during the check, the calls are retried after WAIT_US and the check restarts.
@@ -8,6 +9,7 @@
 
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/log.h"
 #include "base/resp/command.h"
 #include "base/resp/resp.h"
@@ -31,15 +33,13 @@ static struct kw_node *checked_node(const struct kw_worker *worker, const struct
 
 static void on_reply(struct kw_link *link, struct kw_request *req, const char *text, size_t len);
 
-/* Sends FUNCTION DUMP, or FUNCTION RESTORE if `dump`, a RESP bulk string, is not NULL. */
-static void send_command(struct kw_node *to, struct kw_node *subject, const struct kw_str *dump) {
+/* Sends FUNCTION LIST, DUMP or RESTORE for the check of `subject`. `dump` is NULL except for the last. */
+static void send_command(struct kw_node *to, struct kw_node *subject, const char *action, const struct kw_arg *dump) {
     static const struct kw_reply_handler handler = {.reply = on_reply, .keeps_reply = true};
     struct kw_link *link = kw_link_pool_pick(to, KW_LINK_ADMIN, 0);
-    struct kw_resp_reader reader = kw_resp_reader_over(dump ? dump->data : "", dump ? dump->len : 0);
-    struct kw_arg payload = kw_resp_take_string(&reader);
     if (!link) return;
-    int err = dump ? kw_internal_request_send(link, &handler, "FUNCTION RESTORE %.*s REPLACE", KW_ARG(payload))
-                   : kw_internal_request_send(link, &handler, "FUNCTION DUMP");
+    int err = dump ? kw_internal_request_send(link, &handler, "FUNCTION %s %.*s REPLACE", action, KW_ARG(*dump))
+                   : kw_internal_request_send(link, &handler, "FUNCTION %s", action);
     if (err) return;
     link->tail->logical_time = subject->index;
     subject->functions.pending++;
@@ -51,10 +51,9 @@ static bool is_checking(const struct kw_node *node) {
 
 static void start_check(struct kw_node *node) {
     KW_ASSERT(!is_checking(node));
-    kw_str_deinit(&node->functions.largest_dump);
     node->functions = (struct kw_node_functions){.started_us = kw_worker_now_us(node->worker)};
     for (struct kw_node *at = node->worker->nodes; at; at = at->next) {
-        if (at == node || (at->serves_slots && !kw_node_is_avoided(at))) send_command(at, node, NULL);
+        if (at == node || (at->serves_slots && !kw_node_is_avoided(at))) send_command(at, node, "LIST", NULL);
     }
 }
 
@@ -77,7 +76,7 @@ static void finish_check(struct kw_node *node) {
     struct kw_worker *worker = node->worker;
     bool restored = node->functions.restored;
     node->functions.checked_us = kw_worker_now_us(worker);
-    node->functions.complete = node->functions.dump_bytes > 0;
+    node->functions.complete = node->functions.list_bytes > 0;
     if (restored) {
         kw_log(KW_LOG_NOTICE, "Copied missing function libraries to node %s from another shard.", node->addr);
     }
@@ -91,13 +90,14 @@ static void finish_check(struct kw_node *node) {
 }
 
 /* Continues without the replies that are still missing. */
-static void compare_dumps(struct kw_node *node) {
+static void compare_lists(struct kw_node *node) {
     struct kw_node_functions *functions = &node->functions;
     functions->pending = 0;
     functions->started_us = kw_worker_now_us(node->worker);
-    if (functions->dump_bytes && functions->largest_dump.len > functions->dump_bytes)
-        send_command(node, node, &functions->largest_dump);
-    kw_str_deinit(&functions->largest_dump);
+    bool lacks_functions = functions->list_bytes && functions->source_bytes > functions->list_bytes;
+    struct kw_node *source = lacks_functions ? node->worker->routes.node_table[functions->source_index] : NULL;
+    if (source) send_command(source, node, "DUMP", NULL);
+    functions->source_bytes = 0;
     if (functions->pending == 0) finish_check(node);
 }
 
@@ -118,14 +118,23 @@ bool kw_function_repair_start(struct kw_link *link, struct kw_request *req) {
 bool kw_function_repair_is_ready(struct kw_node *node) {
     if (node->functions.complete || was_just_checked(node)) return true;
     if (is_checking(node)) return false;
-    if (node->functions.pending && node->functions.dump_bytes)
-        compare_dumps(node); /* another shard has not replied */
+    if (node->functions.pending && node->functions.list_bytes)
+        compare_lists(node); /* another shard has not replied */
     else
         start_check(node);
     return !node->functions.pending;
 }
 
 /* ---- Replies */
+
+static void restore_dump(struct kw_node *node, struct kw_request *req) {
+    size_t bytes = req->reply.bytes;
+    char *reply = kw_request_copy_reply(req);
+    struct kw_resp_reader reader = kw_resp_reader_over(reply, bytes);
+    struct kw_arg dump = kw_resp_take_string(&reader);
+    send_command(node, node, "RESTORE", &dump);
+    kw_free(reply);
+}
 
 static void on_reply(struct kw_link *link, struct kw_request *req, const char *text, size_t len KW_UNUSED) {
     struct kw_node *node = checked_node(link->worker, req);
@@ -135,11 +144,13 @@ static void on_reply(struct kw_link *link, struct kw_request *req, const char *t
     functions->pending--;
     if (text[0] == '+') {
         functions->restored = true;
-    } else if (text[0] == '$' && link->node == node) {
-        functions->dump_bytes = bytes;
-    } else if (text[0] == '$' && bytes > functions->largest_dump.len) {
-        kw_str_deinit(&functions->largest_dump);
-        functions->largest_dump = (struct kw_str){kw_request_copy_reply(req), bytes, bytes + 1};
+    } else if (text[0] == '$') {
+        restore_dump(node, req);
+    } else if (text[0] == '*' && link->node == node) {
+        functions->list_bytes = bytes;
+    } else if (text[0] == '*' && link->node && bytes > functions->source_bytes) {
+        functions->source_bytes = bytes;
+        functions->source_index = link->node->index;
     }
-    if (functions->pending == 0) compare_dumps(node);
+    if (functions->pending == 0) compare_lists(node);
 }

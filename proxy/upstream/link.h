@@ -54,8 +54,9 @@ enum { KW_LINKS_MAX = 16 }; /* shared links to a node, of each kind */
 struct kw_node_functions {
     uint64_t started_us, checked_us; /* start and end of the last check; 0: never */
     unsigned pending;                /* outstanding replies */
-    size_t dump_bytes;               /* size of this node's dump */
-    struct kw_str largest_dump;      /* owned; the largest dump of another shard */
+    size_t list_bytes;               /* size of this node's list of functions */
+    size_t source_bytes;             /* that of the longest list of another shard */
+    unsigned source_index;           /* that shard's row in the node table */
     bool restored;
     bool complete; /* verified, and no link to the node has been lost since */
 };

@@ -117,7 +117,6 @@ void kw_node_sweep(struct kw_worker *worker) {
         worker->routes.node_table[node->index] = NULL;
         kw_table_remove(&worker->routes.nodes_by_addr, &node->entry);
         kw_free(node->replicas);
-        kw_str_deinit(&node->functions.largest_dump);
         kw_free(node->host);
         kw_free(node->addr);
         kw_free(node);

@@ -70,6 +70,16 @@ class OwnErrors(ComparisonTest):
                 self.assertError(self.c(*call, 1, "a", DOWN, '{"err": "%s"}' % DOWN), DOWN)
                 self.assertEqual(self.c("GETDEL", "a"), b"1", (call[0], ending))
 
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_libraries_with_different_code_are_not_taken_for_missing(self):
+        """The library that holds the key families differs like this, because it names its node."""
+        self.c.ok("FUNCTION", "LOAD", library(COUNT + FAIL))
+        self.node_of("b")("FUNCTION", "LOAD", "REPLACE", library(COUNT + FAIL + " -- with a longer text"))
+        c = self.enterContext(self.start_proxy(self.DIRECTIVES).client())  # it has not compared the libraries yet
+        self.assertError(c("FCALL", "own", 1, "a", "ERR Function not found"), "ERR Function not found")
+        self.assertEqual(c("GET", "a"), b"1")
+
     def test_a_function_keeps_its_variables_and_its_order(self):
         self.c.ok("FUNCTION", "LOAD", library("calls = calls + 1 return {err = ARGV[1] .. calls}", "local calls = 0"))
         self.assertEqual(self.c.pipeline([("FCALL", "own", 1, "a", DOWN)] * 200), [ReplyError(DOWN + str(n + 1)) for n in range(200)])
