@@ -6,7 +6,7 @@
  * This file keeps the hashes in the order of their first expiry times. When one is due, a read makes the server delete
  * its expired fields, with the usual replication and notifications. A replica keeps the schedule for its promotion.
  *
- * A hash that is beyond the limits below, or has had no new TTL since it was loaded, is left to the server.
+ * A hash that is beyond the limits below is left to the server.
  */
 #include "module/field_expiry.h"
 
@@ -62,7 +62,7 @@ static long long first_expiry_ms(rm_context *context, rm_string *name) {
 }
 
 static bool may_set_field_ttl(const char *event) {
-    static const char *const events[] = {"hexpire", "restore", "rename_to", "copy_to"};
+    static const char *const events[] = {"hexpire", "restore", "rename_to", "copy_to", "loaded"};
     for (size_t i = 0; i < KW_ARRAY_LEN(events); i++)
         if (strcmp(event, events[i]) == 0) return true;
     return false;
@@ -70,7 +70,10 @@ static bool may_set_field_ttl(const char *event) {
 
 void kw_field_expiry_on_key_event(rm_context *context, const char *event, rm_string *key) {
     if (!is_enabled || !may_set_field_ttl(event)) return;
-    long long at_ms = first_expiry_ms(context, key);
+    /* Opening a key retains its name, and that of a loaded key is on the server's stack. */
+    rm_string *name = kw_string_new(kw_text_of(key));
+    long long at_ms = first_expiry_ms(context, name);
+    rm.FreeString(NULL, name);
     if (at_ms == 0) return;
     long long due_ms = (long long)kw_name_map_get(&due_times, kw_text_of(key));
     if (due_ms ? at_ms < due_ms : due_times.count < MAX_HASHES) set_due_time(kw_text_of(key), at_ms);

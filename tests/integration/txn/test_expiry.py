@@ -167,6 +167,22 @@ class FieldsOnRedis(ExpiryTest):
         self.c.pipeline([("HPEXPIRE", key, 10, "FIELDS", 1, "kept") for key in keys])
         wait_until(lambda: not any(node("KEYS", "requests:*") for node in self.cluster.nodes), 30, "the deletion on all nodes")
 
+    @pytest.mark.core
+    @pytest.mark.long
+    @pytest.mark.once
+    def test_fields_are_deleted_after_a_restart(self):
+        cluster = harness.Cluster(1, 0, config={"appendonly": "no"}, program=self.PROGRAM)  # an AOF would repeat HSETEX
+        self.addCleanup(cluster.stop)
+        (node,) = cluster.nodes
+        keys = ["requests:%d" % n for n in range(2000)]
+        with node.client() as c:
+            c.pipeline([("SET", "string", 1), ("XADD", "stream", "*", "a", 1)] + [("HSET", key, "kept", 1) for key in keys])
+            self.assertNoErrors(c.pipeline([("HSETEX", key, "PX", 3000, "FIELDS", 1, "first", 1) for key in keys] + [("SAVE",)]))
+        node.restart()
+        cluster.wait_ok()
+        with node.client() as c:
+            wait_until(lambda: set(c.pipeline([("HLEN", key) for key in keys])) == {1}, 30, "the deletion of the fields")
+
     def test_checks_that_name_no_field(self):
         for check, other_fields in (("'EXISTS', key", 0), ("'HLEN', key", 100), ("'HKEYS', key", 2000), ("'HGETALL', key", 60000)):
             self.assertEqual(self.expire_between(check, other_fields=other_fields)[1], 6, check)
