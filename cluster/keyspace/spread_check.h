@@ -19,8 +19,7 @@ struct kw_spread_check {
     char number[24]; /* the slot or the cursor */
 };
 
-/* Prepares the check of the lowest added database in the bit mask, which must not be empty, and removes it from there.
- */
+/* Prepares the check of the lowest added database in the bit mask, which must not be empty, and clears its bit. */
 void kw_spread_check_init_added(struct kw_spread_check *check, unsigned *databases);
 /* Prepares the check of all removed databases in the bit mask. */
 void kw_spread_check_init_removed(struct kw_spread_check *check, unsigned databases);

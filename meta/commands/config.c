@@ -165,7 +165,6 @@ static void reply_use_proxy(struct kw_api_call *call) {
                       (int)address.len, address.data);
 }
 
-/* SET name value CHECKED. A proxy appends CHECKED after validating the value. */
 /*
  * A proxy of 0.1 rejects 'channels-spread one', and keeps its lanes. Its subscribers would then miss the messages of
  * the other proxies, without an error. Returns false after writing one here.
@@ -187,6 +186,7 @@ static bool check_proxy_versions(struct kw_api_call *call, const struct kw_arg *
     return true;
 }
 
+/* SET name value CHECKED. A proxy appends CHECKED after validating the value. */
 static void handle_cluster_config_set(struct kw_api_call *call) {
     const struct kw_arg *name = &call->args[0], *value = &call->args[1];
     bool checked;

@@ -104,8 +104,7 @@ static void on_sampled(void *ctx, const redisReply *reply) {
     } else {
         kw_log(KW_LOG_WARNING,
                "Exiting: database %u is no longer in 'databases-spread', but has keys, which would become "
-               "inaccessible. Restore "
-               "the previous value, and empty the database before you remove it.",
+               "inaccessible. Restore the previous value, and empty the database before you remove it.",
                database);
     }
     _exit(1);

@@ -35,6 +35,7 @@ local now, counts = redis.call('TIME'), {}
 for i, key in ipairs(ARGV) do counts[i] = redis.call('HINCRBY', key, 'calls', 1) end
 for _, key in ipairs(ARGV) do redis.call('HSET', key, 'time', now[1] .. '.' .. now[2]) end
 return counts"""
+CAPPED = "redis.call('LPUSH', KEYS[2], 1) redis.call('LTRIM', KEYS[2], 0, 2) return redis.call('INCR', KEYS[1])"
 
 
 @unittest.skipUnless(PREVIOUS, "needs KEYWAY_PREVIOUS_BIN_DIR")
@@ -54,9 +55,10 @@ class RollingUpgrade(unittest.TestCase):
                 c.ok("SETRANGE", key, 600000, "x")
             for key in self.keys("watched"):
                 c.ok("SET", key, 0, "PXAT", EXPIRY_MS)
+            self.token = c.ok("LOCK", "ACQUIRE", "job", "OWNER", "me", "PX", 3600000)
         self.stop, self.rounds, self.workers = threading.Event(), {}, []
         self.addCleanup(self.stop_load)
-        for client, proxy in itertools.product((self.watch, self.window, self.bucket, self.publish), self.proxies):
+        for client, proxy in itertools.product((self.watch, self.window, self.bucket, self.pipelines, self.fenced, self.publish), self.proxies):
             self.rounds[client, proxy] = 0
             self.workers.append(harness.Worker(self.run_client, client, proxy))
         self.wait_for_load()
@@ -93,6 +95,21 @@ class RollingUpgrade(unittest.TestCase):
     def bucket(self, c, proxy):
         for count in itertools.count(1):
             self.assertEqual(c("EVAL", BUCKET, 0, *self.keys("bucket%d" % proxy.port)), [count] * SHARDS)
+            yield True
+
+    def pipelines(self, c, proxy):
+        """These calls are merged or bundled."""
+        keys = self.keys("pipelined%d" % proxy.port)
+        for first in itertools.count(1, 16):
+            calls = [("EVAL", CAPPED, 2, keys[0], queue) for queue in (keys[1], keys[0] + "queue") for _ in range(8)]
+            self.assertEqual(c.pipeline(calls), list(range(first, first + 16)))
+            yield True
+
+    def fenced(self, c, proxy):
+        """Both proxies use the same fencing record."""
+        key = self.keys("fenced%d" % proxy.port)[0]
+        for first in itertools.count(1, 5):
+            self.assertEqual(c.pipeline([("FENCED", "job", self.token, "INCR", key)] * 5), list(range(first, first + 5)))
             yield True
 
     def publish(self, c, proxy):
