@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 
-from harness import encode, wait_until
+from harness import wait_until
 from held_transactions import HOME, PARTICIPANT, FaultTest, blocked_clients, multi
 
 SERIAL = itertools.count(1)
@@ -45,7 +45,7 @@ class MergedWaiters(FaultTest):
             self.c.pipeline([("XADD", self.queue, "*", "job", "old")] * backlog + [("XGROUP", "CREATE", self.queue, "workers", "$", "MKSTREAM")])
         workers = [self.client() for _ in JOBS]
         for worker in workers:
-            worker.send(encode(*fill(wait, self.queue)))
+            worker.cmd(*fill(wait, self.queue))
         wait_until(lambda: blocked_clients(node) == len(workers), what="the blocked workers")
         merged = self.push(form, commands)
         self.assertEqual(self.c("GET", self.counter), b"%d" % len(JOBS))
@@ -86,6 +86,18 @@ class MergedWaiters(FaultTest):
             self.assertEqual(self.deliver(form, [("LPUSH", QUEUE, JOB), ("EXPIRE", QUEUE, 600)], POP), len(JOBS))
             self.assertEqual(self.deliver(form, [("XADD", QUEUE, "MAXLEN", "~", 1000, "*", "job", JOB)], READ_GROUP, backlog=200), len(JOBS))
         self.assertEqual(self.deliver(as_multi, [("LPUSH", QUEUE, JOB), ("LTRIM", QUEUE, 0, len(JOBS) - 1)], POP), len(JOBS))
+
+    @pytest.mark.xfail(strict=True, raises=pytest.fail.Exception, reason="known issue: A capped list can drop jobs while many clients are blocked")
+    def test_workers_that_wait_in_the_proxy(self):
+        queue, workers = self.key(HOME), [self.client() for _ in range(100)]
+        for worker in workers:
+            worker.cmd(*fill(POP, queue))
+        wait_until(lambda: blocked_clients(self.proxy) == len(workers), what="the blocked workers")
+        self.c.pipeline([fill(command, queue, "job") for _ in workers for command in CAPPED_LIST])
+        self.c.ok("LPUSH", queue, *["missed"] * len(workers))
+        missed = [worker.read()[1] for worker in workers].count(b"missed")
+        if missed:
+            pytest.fail("%d workers got no job" % missed)
 
     def test_workers_that_have_been_served_do_not_prevent_merging(self):
         self.assertEqual(self.deliver(as_multi, CAPPED_LIST, POP), 0)
