@@ -308,7 +308,7 @@ class ShapesTest:
         for side in (self.reference, self.proxy):
             with side.client() as c:
                 for command in ("FLUSHALL", "MSET a 1 b 2 c 3", "SETEX e 1000 x", "RPUSH l 1", "NOSUCH", "SLOWLOG RESET",
-                                "CONFIG SET slowlog-log-slower-than 0", "GET a", "GET b", "CONFIG SET slowlog-log-slower-than 1000000"):  # fmt: skip
+                                "CONFIG SET slowlog-log-slower-than 0", "GET a", "GET b", "CONFIG SET slowlog-log-slower-than -1"):  # fmt: skip
                     c(*command.split())
         for server in [self.reference] + self.cluster.nodes:
             server("DEBUG", "SLEEP", "0.002")
