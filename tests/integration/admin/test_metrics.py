@@ -323,6 +323,15 @@ class Log(Base):
         open(path, "w").close()
         proxy, port = self.start_metrics_proxy({"aclfile": path})
         shutil.rmtree(os.path.dirname(path))  # every ACL SAVE now logs a warning
-        with proxy.client() as c:
-            wait_until(lambda: c.pipeline([("ACL", "SAVE")] * 2500) and "because of the rate limit" in proxy.log(), 60)
+        # A connection runs one at a time, which would stay below the limit on a busy host.
+        clients = [self.enterContext(proxy.client()) for _ in range(50)]
+
+        def exceeds_limit():
+            for c in clients:
+                c.send(harness.encode("ACL", "SAVE") * 50)
+            for c in clients:
+                c.read_n(50)
+            return "because of the rate limit" in proxy.log()
+
+        wait_until(exceeds_limit, 60)
         self.assertGreater(Scrape(port)("keyway_log_dropped_lines_total"), 0)

@@ -5,8 +5,10 @@ keyway-proxy, keyway-meta and keyway.so. No client may get an error, lose its co
 
 import itertools
 import os
+import random
 import signal
 import threading
+import time
 import unittest
 import unittest.mock
 
@@ -80,12 +82,15 @@ class RollingUpgrade(unittest.TestCase):
     def watch(self, c, _):
         keys = self.keys("watched")
         while True:
+            began = time.monotonic()
             c.ok("WATCH", *keys)
             value = int(c.ok("GET", keys[0]))
             commands = [(name, key) for key in keys for name in ("INCR", "PEXPIRETIME")]
             reply = c.pipeline([("MULTI",), *commands, ("EXEC",)])[-1]
             self.assertIn(reply, (None, [value + 1, EXPIRY_MS] * SHARDS))
             yield reply is not None
+            if reply is not None:
+                self.stop.wait(random.uniform(0, 4) * (time.monotonic() - began))  # otherwise, one client could always win
 
     def window(self, c, _):
         while True:
@@ -135,7 +140,8 @@ class RollingUpgrade(unittest.TestCase):
         def has_failed():
             return not all(worker.is_alive() for worker in self.workers)
 
-        wait_until(lambda: has_failed() or all(self.rounds[name] >= before[name] + ROUNDS for name in before), 90, "every client to make progress")
+        for (client, proxy), rounds in before.items():
+            wait_until(lambda: has_failed() or self.rounds[client, proxy] >= rounds + ROUNDS, 90, "progress of the client " + client.__name__)
         if has_failed():
             self.stop_load()
 
