@@ -102,6 +102,7 @@ def sanitizer_of(path):
 _CLI = bin_path("keyway-cli")  # benchmarks later switch KEYWAY_BIN_DIR to the builds of other commits
 SANITIZER = sanitizer_of(bin_path("keyway-proxy"))
 TIME_SCALE = float(os.environ.get("KEYWAY_TIME_SCALE", "5" if SANITIZER else "1"))
+PREVIOUS_BIN_DIR = os.environ.get("KEYWAY_PREVIOUS_BIN_DIR")  # the programs of the previous release
 BUSY_PROCESSES = int(os.environ.get("KEYWAY_TEST_BUSY", 0))
 SEED = int(os.environ.get("KEYWAY_TEST_SEED", "0")) or random.SystemRandom().randrange(1, 1 << 31)
 SIZE = int(os.environ.get("KEYWAY_TEST_SIZE", "1"))

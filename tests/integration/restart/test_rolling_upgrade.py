@@ -17,7 +17,7 @@ import restart_harness
 from harness import slot_of, wait_until
 from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
 
-PREVIOUS = os.environ.get("KEYWAY_PREVIOUS_BIN_DIR")
+PREVIOUS = harness.PREVIOUS_BIN_DIR
 SHARDS = 3
 ROUNDS = 20  # of each client, after each step
 EXPIRY_MS = 4 * 10**12
