@@ -213,27 +213,31 @@ static struct kw_text install_large(struct workspace *w, enum copy_kind kind, st
     return TEXT(":1\r\n");
 }
 
-/* Copies the first key to the second, with a command that sends the usual notification. */
+/* Stores a delivered payload without a TTL, with a command that sends the usual notification. */
+static struct kw_text install(struct workspace *w, enum copy_kind kind, struct kw_text payload,
+                              struct kw_text destination) {
+    if (kind == MOVE && !parse_large(w->emulation, payload).count)
+        return run_marked(w, TEXT("as move_to"),
+                          LIST(TEXT("RESTORE"), destination, TEXT("0"), kw_reply_string(payload)));
+    struct kw_text copy = add_temporary(w, payload);
+    if (w->copies.len && !w->error.len && w->emulation->hop->step->server->get_expiry(copy) != KW_NO_KEY)
+        return install_large(w, kind, copy, destination);
+    return run_in(w, kind == COPY ? LIST(TEXT("COPY"), copy, destination, TEXT("REPLACE"))
+                                  : LIST(TEXT("RENAME"), copy, destination));
+}
+
+/*
+ * Copies the first key to the second. Its expiry time may have passed since the transaction saw it. PEXPIREAT or
+ * RESTORE would then drop the copy, and a later INCR would create the key without a TTL.
+ */
 static struct kw_text copy_value(struct kw_emulator *e, enum copy_kind kind) {
-    const struct kw_step_server *server = e->hop->step->server;
-    long long expiry_ms = 0, soon_ms = server->now_ms() + 1;
+    long long expiry_ms = 0;
     struct kw_text payload = read_source(e, &expiry_ms), reply;
     if (kw_reply_is_error(payload)) return payload;
     if (!starts_on(e, &e->keys[1], true, &reply)) return reply;
     struct workspace w = open_workspace(e, e->keys[1], true);
-    struct kw_text expiry = kw_arena_integer(e->arena, expiry_ms < 0 ? 0 : expiry_ms > soon_ms ? expiry_ms : soon_ms);
-    if (kind == MOVE && !parse_large(e, payload).count) {
-        struct kw_text_list restore =
-            LIST(TEXT("RESTORE"), e->keys[1], expiry, kw_reply_string(payload), TEXT("ABSTTL"));
-        return kw_journal_finish_call(e->hop, run_marked(&w, TEXT("as move_to"), restore));
-    }
-    struct kw_text copy = add_temporary(&w, payload);
-    if (expiry_ms >= 0) run_in(&w, LIST(TEXT("PEXPIREAT"), copy, expiry));
-    if (w.copies.len && !w.error.len && server->get_expiry(copy) != KW_NO_KEY)
-        reply = install_large(&w, kind, copy, e->keys[1]);
-    else
-        reply = run_in(&w, kind == COPY ? LIST(TEXT("COPY"), copy, e->keys[1], TEXT("REPLACE"))
-                                        : LIST(TEXT("RENAME"), copy, e->keys[1]));
+    reply = install(&w, kind, payload, e->keys[1]);
+    if (expiry_ms >= 0 && !w.error.len) kw_expiry_set(&e->hop->step->expiry, e->keys[1], expiry_ms);
     return kw_journal_finish_call(e->hop, close_workspace(&w, reply));
 }
 

@@ -47,10 +47,8 @@ struct kw_text kw_expiry_suspend(struct kw_expiry *expiry, struct kw_text key) {
 }
 
 /* The server judges expiry by the time at which the step started, so one more millisecond lasts for all of it. */
-bool kw_expiry_resume(struct kw_expiry *expiry, struct kw_text key, struct kw_text detail) {
-    uint64_t number;
-    if (!kw_text_skip(&detail, "@") || !kw_text_to_number(detail, INT64_MAX, &number)) return false;
-    long long real_ms = (long long)number, soon_ms = expiry->server->now_ms() + 1;
+void kw_expiry_set(struct kw_expiry *expiry, struct kw_text key, long long real_ms) {
+    long long soon_ms = expiry->server->now_ms() + 1;
     long long wanted_ms = real_ms < soon_ms ? soon_ms : real_ms, at_ms = expiry->server->get_expiry(key);
     if (at_ms == KW_NO_KEY) {
         wanted_ms = KW_NO_EXPIRY; /* it was lost under its lock, and an INCR would create it without a TTL */
@@ -62,6 +60,12 @@ bool kw_expiry_resume(struct kw_expiry *expiry, struct kw_text key, struct kw_te
         overdue->expiry_ms = real_ms;
         overdue->temporary_ms = wanted_ms;
     }
+}
+
+bool kw_expiry_resume(struct kw_expiry *expiry, struct kw_text key, struct kw_text detail) {
+    uint64_t real_ms;
+    if (!kw_text_skip(&detail, "@") || !kw_text_to_number(detail, INT64_MAX, &real_ms)) return false;
+    kw_expiry_set(expiry, key, (long long)real_ms);
     return true;
 }
 

@@ -45,6 +45,8 @@ struct kw_expiry {
 struct kw_text kw_expiry_suspend(struct kw_expiry *expiry, struct kw_text key);
 /* Undoes that. Returns false if `detail` has no expiry time. Otherwise, the caller must clear or release the lock. */
 bool kw_expiry_resume(struct kw_expiry *expiry, struct kw_text key, struct kw_text detail);
+/* Gives a key an expiry time, a Unix time in milliseconds. Even if that has passed, the key lasts for this step. */
+void kw_expiry_set(struct kw_expiry *expiry, struct kw_text key, long long real_ms);
 /* Has the end of the step evict a key that was evicted under its lock, with whatever has been written to it since. */
 void kw_expiry_evict_again(struct kw_expiry *expiry, struct kw_text key);
 /* Lets the overdue keys and fields expire. Call it once, at the end of every step. */

@@ -78,6 +78,18 @@ class Keys(ExpiryTest):
         self.assertEqual(other.pipeline(multi(("INCR", self.a), ("INCR", self.b)))[-1], [102, 101])
         self.assertIn(self.c("TTL", self.b), range(1, 501))
 
+    def test_overdue_key_can_be_copied_to_another_slot(self):
+        """The set takes several milliseconds to restore, and Redis 7.0 judges a new expiry time by the real clock."""
+
+        def create_set():
+            self.c.pipeline([("SADD", self.a, *map(hex, range(20000))), ("PEXPIREAT", self.a, self.soon())])
+
+        for call, expected in (("'RENAME', key, KEYS[2] .. 'x'", b"OK"), ("'COPY', key, KEYS[2] .. 'x', 'REPLACE'", 1)):
+            finish = self.hold_between("'EXISTS', key", call, create_set)
+            self.wait_for_expiry()
+            self.assertEqual(finish(), [1, expected])
+            self.assertEqual(self.c("EXISTS", self.a, self.b + "x"), 0)
+
     @pytest.mark.core
     @pytest.mark.long
     def test_volatile_policy_evicts_no_key_in_a_script(self):
