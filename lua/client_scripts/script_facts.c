@@ -361,6 +361,7 @@ static struct value read_field(struct parser *p, struct value table, struct valu
         table.kind == TABLE_LIBRARY && (kw_arg_equals(key.text, "insert") || kw_arg_equals(key.text, "remove"));
     p->decodes |= table.kind == CODEC && !kw_arg_equals(key.text, "encode") && !kw_arg_equals(key.text, "pack");
     if (table.kind != REDIS || kw_arg_equals(key.text, "call")) return field;
+    p->decodes |= kw_arg_equals(key.text, "setresp"); /* in RESP3, a reply can contain a table of a hash's fields */
     struct kw_lua_token name = {KW_LUA_NAME, key.text.data, key.text.len};
     bool is_known = field.kind != UNKNOWN || kw_lua_token_is_one_of(&name, kw_script_harmless_fields);
     p->flags |= KW_SCRIPT_API | (field.kind == CALL ? KW_SCRIPT_CATCHES : 0) | (is_known ? 0 : KW_SCRIPT_UNKNOWN_API);

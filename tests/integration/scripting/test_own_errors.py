@@ -70,6 +70,12 @@ class OwnErrors(ComparisonTest):
                 self.assertError(self.c(*call, 1, "a", DOWN, '{"err": "%s"}' % DOWN), DOWN)
                 self.assertEqual(self.c("GETDEL", "a"), b"1", (call[0], ending))
 
+    def test_a_hash_with_a_field_named_err(self):
+        self.c.ok("HSET", "{a}result", "err", DOWN)
+        body = COUNT + "redis.setresp(3) return redis.call('HGETALL', KEYS[2]).map"
+        self.assertError(self.c("EVAL", body, 2, "a", "{a}result"), DOWN)
+        self.assertEqual(self.c("GET", "a"), b"1")
+
     @pytest.mark.core
     @pytest.mark.long
     def test_libraries_with_different_code_are_not_taken_for_missing(self):

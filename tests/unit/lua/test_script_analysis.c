@@ -318,6 +318,8 @@ static void test_finds_errors_that_can_imitate_a_rejection(void **state) {
         {true, "local job = cmsgpack.unpack(ARGV[1]) return job[1]"},
         {true, "local function f() return 1, cjson.decode(ARGV[1]) end local a, b = f() return b"},
         {true, "local function set(t) t['e' .. 'rr'] = ARGV[1] end local t = {} set(t) return t"},
+        {false, "redis.setresp(3) return redis.call('HGETALL', KEYS[1])"},
+        {true, "redis.setresp(3) return redis.call('HGETALL', KEYS[1]).map"},
         {true, "return rawset({}, ARGV[2], ARGV[1])"},
         {true, "return redis[ARGV[2]](ARGV[1])"},
         {true, "return {err = 'CLUSTER' .. ARGV[1]}"},
