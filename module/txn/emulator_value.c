@@ -179,13 +179,30 @@ static struct kw_text deliver(struct kw_emulator *e, struct kw_text payload, con
 
 /* ---- RENAME and COPY */
 
+/* What a copy needs besides its payload, because the key or its hash fields can expire on the way. */
+struct source_ttls {
+    long long expiry_ms;   /* negative if the key has no TTL */
+    struct kw_text fields; /* from kw_expiry_fields_export() */
+};
+
+/* Returns the key's payload, followed by its exported fields. */
+static struct kw_text dump_with_fields(struct kw_emulator *e, struct kw_text key) {
+    struct kw_expiry *expiry = &e->hop->step->expiry;
+    struct kw_text payload = dump(e, key);
+    if (kw_reply_is_error(payload) || !kw_expiry_fields_collect(expiry)) return payload;
+    struct kw_text fields = kw_expiry_fields_export(expiry, key);
+    return fields.len > 0 ? kw_arena_join(e->arena, LIST(payload, fields)) : payload;
+}
+
 /* Delivers the first key to the slot of the second. Returns its payload, or an error. */
-static struct kw_text read_source(struct kw_emulator *e, long long *expiry_ms) {
-    struct kw_text payload;
-    if (starts_on(e, e->keys, false, &payload)) payload = kw_journal_finish_call(e->hop, dump(e, e->keys[0]));
-    if (kw_reply_is_error(payload)) return payload;
+static struct kw_text read_source(struct kw_emulator *e, struct source_ttls *ttls) {
+    struct kw_text reply, payload;
+    if (starts_on(e, e->keys, false, &reply)) reply = kw_journal_finish_call(e->hop, dump_with_fields(e, e->keys[0]));
+    if (kw_reply_is_error(reply) || !kw_reply_read(&reply, &payload)) return reply;
+    const struct kw_journal_entry *replayed = kw_journal_at(&e->hop->journal, e->hop->journal.position);
+    ttls->fields = replayed ? replayed->trailer : reply;
     struct kw_text expiry = kw_emulator_call(e, false, LIST(TEXT("PEXPIRETIME"), e->keys[0]));
-    *expiry_ms = kw_reply_head(expiry).integer;
+    ttls->expiry_ms = kw_reply_head(expiry).integer;
     return kw_reply_is_error(expiry) ? expiry : deliver(e, payload, &e->keys[1]);
 }
 
@@ -214,12 +231,14 @@ static struct kw_text install_large(struct workspace *w, enum copy_kind kind, st
 }
 
 /* Stores a delivered payload without a TTL, with a command that sends the usual notification. */
-static struct kw_text install(struct workspace *w, enum copy_kind kind, struct kw_text payload,
+static struct kw_text install(struct workspace *w, enum copy_kind kind, struct kw_text payload, struct kw_text fields,
                               struct kw_text destination) {
     if (kind == MOVE && !parse_large(w->emulation, payload).count)
         return run_marked(w, TEXT("as move_to"),
                           LIST(TEXT("RESTORE"), destination, TEXT("0"), kw_reply_string(payload)));
     struct kw_text copy = add_temporary(w, payload);
+    /* If all of its fields have expired, the copy does not exist yet. */
+    if (!w->error.len) kw_expiry_fields_import(&w->emulation->hop->step->expiry, copy, fields);
     if (w->copies.len && !w->error.len && w->emulation->hop->step->server->get_expiry(copy) != KW_NO_KEY)
         return install_large(w, kind, copy, destination);
     return run_in(w, kind == COPY ? LIST(TEXT("COPY"), copy, destination, TEXT("REPLACE"))
@@ -231,13 +250,16 @@ static struct kw_text install(struct workspace *w, enum copy_kind kind, struct k
  * RESTORE would then drop the copy, and a later INCR would create the key without a TTL.
  */
 static struct kw_text copy_value(struct kw_emulator *e, enum copy_kind kind) {
-    long long expiry_ms = 0;
-    struct kw_text payload = read_source(e, &expiry_ms), reply;
+    struct source_ttls ttls = {0};
+    struct kw_text payload = read_source(e, &ttls), reply;
     if (kw_reply_is_error(payload)) return payload;
     if (!starts_on(e, &e->keys[1], true, &reply)) return reply;
     struct workspace w = open_workspace(e, e->keys[1], true);
-    reply = install(&w, kind, payload, e->keys[1]);
-    if (expiry_ms >= 0 && !w.error.len) kw_expiry_set(&e->hop->step->expiry, e->keys[1], expiry_ms);
+    reply = install(&w, kind, payload, ttls.fields, e->keys[1]);
+    if (!w.error.len) {
+        kw_expiry_fields_import(&e->hop->step->expiry, e->keys[1], ttls.fields);
+        if (ttls.expiry_ms >= 0) kw_expiry_set(&e->hop->step->expiry, e->keys[1], ttls.expiry_ms);
+    }
     return kw_journal_finish_call(e->hop, close_workspace(&w, reply));
 }
 

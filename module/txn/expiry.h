@@ -56,13 +56,17 @@ void kw_expiry_settle(struct kw_expiry *expiry);
 
 /* Records a hop's call of a hash command, whose first argument is its key. */
 void kw_expiry_fields_note_call(struct kw_expiry *expiry, struct kw_text_list argv, struct kw_text reply);
-/* Returns false if no field on this node has a TTL. Call it at the end of a hop, before the next two functions. */
+/* Returns false if no field on this node has a TTL. Call it before the next three functions. */
 bool kw_expiry_fields_collect(struct kw_expiry *expiry);
 /* Saves the fields with a TTL that the transaction may have seen. The key can have any type, or be missing. */
 void kw_expiry_fields_save(struct kw_expiry *expiry, struct kw_text key);
+/* Returns those fields in `scratch` instead, or an empty text if there are none. */
+struct kw_text kw_expiry_fields_export(struct kw_expiry *expiry, struct kw_text key);
 /* Returns true if one of those fields expires within a minute. A hop without locks cannot save it. */
 bool kw_expiry_fields_expire_soon(struct kw_expiry *expiry, struct kw_text key);
 /* Puts back the saved fields that have expired. Call it before kw_expiry_resume(), because it can create the key. */
 void kw_expiry_fields_restore(struct kw_expiry *expiry, struct kw_text key);
+/* Does the same with exported fields, for a copy of their hash. The transaction has then seen them in `key`. */
+void kw_expiry_fields_import(struct kw_expiry *expiry, struct kw_text key, struct kw_text saved);
 /* The part of kw_expiry_settle() for fields. */
 void kw_expiry_fields_settle(struct kw_expiry *expiry);

@@ -176,9 +176,9 @@ static void set_saved(struct kw_expiry *expiry, struct kw_text key, struct kw_te
         expiry->has_failed = true;
 }
 
-void kw_expiry_fields_save(struct kw_expiry *expiry, struct kw_text key) {
+struct kw_text kw_expiry_fields_export(struct kw_expiry *expiry, struct kw_text key) {
     const struct seen_hash *hash = add_sample(expiry, key);
-    if (!hash) return;
+    if (!hash) return KW_TEXT("");
     struct kw_builder names = {.arena = expiry->scratch}, values = names, real_times = names, saved = names;
     struct kw_text_list seen = kw_builder_list(&hash->names);
     const long long *times = read_expiry_times(expiry, key, seen);
@@ -190,11 +190,16 @@ void kw_expiry_fields_save(struct kw_expiry *expiry, struct kw_text key) {
         kw_builder_push(&values, kw_reply_string(read_hash(expiry, KW_LIST(KW_TEXT("HGET"), key, field->name))));
         kw_builder_push(&real_times, kw_arena_integer(expiry->scratch, is_overdue ? field->overdue_ms : times[i]));
     }
-    if (names.len == 0) return;
+    if (names.len == 0) return KW_TEXT("");
     kw_builder_strings(&saved, kw_builder_list(&names));
     kw_builder_strings(&saved, kw_builder_list(&values));
     kw_builder_strings(&saved, kw_builder_list(&real_times));
-    set_saved(expiry, key, kw_builder_contents(&saved));
+    return kw_builder_contents(&saved);
+}
+
+void kw_expiry_fields_save(struct kw_expiry *expiry, struct kw_text key) {
+    struct kw_text saved = kw_expiry_fields_export(expiry, key);
+    if (saved.len > 0) set_saved(expiry, key, saved);
 }
 
 static void put_back(struct kw_expiry *expiry, struct seen_hash *hash, struct seen_field *field, struct kw_text value,
@@ -209,10 +214,9 @@ static void put_back(struct kw_expiry *expiry, struct seen_hash *hash, struct se
     write_hash(expiry, KW_LIST(KW_TEXT("HPEXPIREAT"), hash->name, time, KW_TEXT("FIELDS"), KW_TEXT("1"), field->name));
 }
 
-void kw_expiry_fields_restore(struct kw_expiry *expiry, struct kw_text key) {
+void kw_expiry_fields_import(struct kw_expiry *expiry, struct kw_text key, struct kw_text saved) {
     const struct kw_step_server *server = expiry->server;
-    struct kw_text saved = server->get_field(expiry->scratch, record_name(expiry, key), record_field(expiry, key));
-    if (!saved.data) return;
+    if (saved.len == 0) return;
     struct kw_text_list names = kw_reply_read_strings(expiry->scratch, &saved);
     struct kw_text_list values = kw_reply_read_strings(expiry->scratch, &saved);
     struct kw_text_list real_times = kw_reply_read_strings(expiry->scratch, &saved);
@@ -232,6 +236,13 @@ void kw_expiry_fields_restore(struct kw_expiry *expiry, struct kw_text key) {
         put_back(expiry, hash, field, values.items[i], at_ms);
     }
     if (is_muted) (void)kw_txn_notification_mark(server, expiry->scratch, KW_TEXT("end"));
+}
+
+void kw_expiry_fields_restore(struct kw_expiry *expiry, struct kw_text key) {
+    const struct kw_step_server *server = expiry->server;
+    struct kw_text saved = server->get_field(expiry->scratch, record_name(expiry, key), record_field(expiry, key));
+    if (!saved.data) return;
+    kw_expiry_fields_import(expiry, key, saved);
     set_saved(expiry, key, (struct kw_text){0});
 }
 

@@ -60,6 +60,7 @@ static bool load_segment(struct kw_hop *h, struct kw_text segment) {
         if (!(position & KW_PROMISE_BIT) && position > h->journal.last_recorded) h->journal.last_recorded = position;
         entry->tag = tag;
         entry->reply = reply;
+        entry->trailer = rest;
     }
     return true;
 }

@@ -206,6 +206,13 @@ class FieldsOnRedis(ExpiryTest):
             self.assertEqual(self.c("HGET", self.a, "calls"), value)
             self.assertIn(self.c("TTL", self.a), range(1, 501))
 
+    def test_overdue_field_can_be_copied_to_another_slot(self):
+        copy = "KEYS[2] .. 'x'"
+        for command, other_fields in (("RENAME", 0), ("COPY", 1), ("RENAME", 2000)):
+            write = "'HINCRBY', redis.call('DEL', %s) and redis.call('%s', key, %s) and %s, 'calls', 1" % (copy, command, copy, copy)
+            self.assertEqual(self.expire_between("'HGET', key, 'calls'", write, other_fields), [b"5", 6], command)
+            wait_until(lambda: self.c("HGET", self.b + "x", "calls") is None, what="the field to expire")
+
     def test_subscribers_see_only_the_write_and_the_expiration(self):
         for shard in range(3):
             self.configure(self.cluster.primary_of(shard), "notify-keyspace-events", "KA")
