@@ -459,6 +459,11 @@ static struct kw_text run_call(struct kw_hop *h, struct kw_text_list argv) {
     const struct kw_server_command *command = s->server->describe(argv);
     if (h->is_suspended || h->is_storing) return KW_SUSPENDED;
     if (!command) return TEXT("-ERR Unknown Redis command called from script\r\n");
+    /* The proxy rejects this command too, but cannot see a name that the script computes. */
+    if (kw_text_is(command->name, "clusterscan")) {
+        return TEXT("-ERR 'clusterscan' is not supported through Keyway: it returns the stored key names of all "
+                    "databases. Use SCAN, which covers all shards\r\n");
+    }
     struct kw_step_keys keys = kw_step_keys_of(s, command, argv);
     if (keys.are_unknown) return KW_UNKNOWN_KEYS_ERROR;
     if (command->may_replicate && h->is_read_only)

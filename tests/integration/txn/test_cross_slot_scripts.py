@@ -318,3 +318,13 @@ redis.register_function('raises', function() error('x') end)"""
             ("EVAL", "return {KEYS, redis.call('LMPOP', 2, KEYS[1], KEYS[2], 'LEFT'), redis.call('DBSIZE')}", 2, "{a}l", "{c}l"),
             "XADD {a}s 1 f v", "XADD {b}s 1 f v", "XREAD STREAMS {a}s {b}s 0 0", "XREADGROUP GROUP g c STREAMS {a}s {b}s > >", "SELECT 0", "DBSIZE",
         )  # fmt: skip
+
+
+class ScriptsOnValkey(ComparisonTest):
+    @classmethod
+    def setUpClass(cls):
+        cls.PROGRAM = harness.newer_server("valkey-9.1")
+        super().setUpClass()
+
+    def test_clusterscan_is_rejected_even_if_its_name_is_computed(self):
+        self.assertIn("Use SCAN", str(self.c("EVAL", "return redis.call(ARGV[1], 0)", 0, "CLUSTERSCAN")))
