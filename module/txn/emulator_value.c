@@ -233,7 +233,7 @@ static struct kw_text install_large(struct workspace *w, enum copy_kind kind, st
 /* Stores a delivered payload without a TTL, with a command that sends the usual notification. */
 static struct kw_text install(struct workspace *w, enum copy_kind kind, struct kw_text payload, struct kw_text fields,
                               struct kw_text destination) {
-    if (kind == MOVE && !parse_large(w->emulation, payload).count)
+    if (kind == MOVE && kw_reply_string(payload).len > 0) /* the value is neither large nor missing */
         return run_marked(w, TEXT("as move_to"),
                           LIST(TEXT("RESTORE"), destination, TEXT("0"), kw_reply_string(payload)));
     struct kw_text copy = add_temporary(w, payload);

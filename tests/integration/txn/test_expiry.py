@@ -225,3 +225,12 @@ class FieldsOnRedis(ExpiryTest):
 
 class FieldsOnValkey(FieldsOnRedis):
     SERVER = "valkey-9.1"
+
+    def test_move_of_a_hash_whose_last_field_has_expired(self):
+        """Valkey reports that such a hash exists until its timer deletes it, which can happen between two hops."""
+        for node in self.cluster.nodes:
+            self.configure(node, "hz", 500)
+        self.addCleanup(self.c, "FLUSHALL")
+        for n in range(500):
+            key = "moved:%d" % n
+            self.assertIn(self.c.pipeline([("HSETEX", key, "PX", 1, "FIELDS", 1, "calls", 5), ("MOVE", key, 3)])[-1], (0, 1))
