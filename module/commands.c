@@ -197,6 +197,7 @@ bool kw_module_commands_register(rm_context *context) {
         {"kw.enter", enter_command, "fast"},
         {"kw.reserve", reserve_command, "fast deny-script"},
         {"kw.hold", kw_step_server_hold_command, "fast"},
+        {"kw.newkeys", kw_step_server_new_keys_command, "no-auth no-monitor"},
         {"kw.blocking", blocking_command, "fast deny-script"},
         {"kw.bundle", kw_filter_bundle_command, "fast deny-script no-monitor allow-stale allow-loading"},
         {"kw.queue", kw_module_wait_queue_command, "fast deny-script"},

@@ -40,23 +40,17 @@ static unsigned hash_name(const rm_string *key) {
     return hash;
 }
 
-static int on_new_key(rm_context *context KW_UNUSED, int type KW_UNUSED, const char *event KW_UNUSED, rm_string *key) {
+void kw_creation_log_add(const rm_string *key) {
     size_t at = ring.count % CAPACITY;
     if (ring.count >= CAPACITY) ring.start_us = ring.times_us[at];
     ring.hashes[at] = hash_name(key);
     ring.times_us[at] = kw_server_clock_us();
     ring.count++;
-    return RM_OK;
 }
 
 void kw_creation_log_restart(void) {
     ring.count = 0;
     ring.start_us = kw_server_clock_us();
-}
-
-bool kw_creation_log_init(rm_context *context) {
-    kw_creation_log_restart();
-    return rm.SubscribeToKeyspaceEvents(context, RM_ON_NEW, on_new_key) == RM_OK;
 }
 
 /* Returns the latest time at which one of the sorted hashes may have been created. Searches back to `from_us`. */

@@ -3,10 +3,13 @@
 
 #include "module/server/api.h"
 
-/* Starts the log. Returns false if the server rejects the subscription. */
-bool kw_creation_log_init(rm_context *context);
+/* Call it for each key that is created. */
+void kw_creation_log_add(const rm_string *key);
 
-/* Empties the log. Call it when a load starts or ends, because a snapshot omits the keys that came and went. */
+/*
+ * Empties the log. Call it at startup, and when a load starts or ends, because a snapshot omits the keys that came and
+ * went.
+ */
 void kw_creation_log_restart(void);
 
 /*

@@ -199,6 +199,12 @@ static int on_key_event(rm_context *context, int type, const char *event, rm_str
     return kw_lock_index_on_key_event(context, type, event, key);
 }
 
+static int on_new_key(rm_context *context KW_UNUSED, int type KW_UNUSED, const char *event KW_UNUSED, rm_string *key) {
+    kw_creation_log_add(key);
+    kw_step_server_on_new_key(key);
+    return RM_OK;
+}
+
 static bool subscribe(rm_context *context) {
     static const uint64_t events[] = {RM_EVENT_ROLE,   RM_EVENT_LOOP,        RM_EVENT_CLIENT, RM_EVENT_CONFIG,
                                       RM_EVENT_FLUSH,  RM_EVENT_LOADING,     RM_EVENT_CRON,   RM_EVENT_SHUTDOWN,
@@ -207,7 +213,8 @@ static bool subscribe(rm_context *context) {
         if (rm.SubscribeToServerEvent(context, (rm_event){events[i], 1}, on_server_event) != RM_OK) return false;
     if (rm.GetContextFlags(context) & RM_IS_CLUSTER && rm.RegisterInfoFunc) rm.RegisterInfoFunc(context, print_info);
     int types = RM_ON_GENERIC | RM_ON_HASH | RM_ON_EXPIRED | RM_ON_EVICTED | RM_ON_LOADED;
-    return rm.SubscribeToKeyspaceEvents(context, types, on_key_event) == RM_OK;
+    return rm.SubscribeToKeyspaceEvents(context, types, on_key_event) == RM_OK &&
+           rm.SubscribeToKeyspaceEvents(context, RM_ON_NEW, on_new_key) == RM_OK;
 }
 
 int RedisModule_OnLoad(rm_context *context, rm_string **argv KW_UNUSED, int argc KW_UNUSED) {
@@ -228,6 +235,7 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv KW_UNUSED, int argc
     kw_subscribers_init(context);
     kw_transfer_init(context);
     kw_field_expiry_init(context);
+    kw_creation_log_restart();
     kw_filter_init();
     kw_step_server_init(&(struct kw_step_features){kw_module_families_block, kw_module_families_hide,
                                                    kw_family_move_count_hidden, kw_module_families_update,
@@ -237,7 +245,7 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv KW_UNUSED, int argc
     int options = RM_OPTION_NO_IMPLICIT_SIGNAL | RM_OPTION_ASYNC_LOAD;
     if (!kw_handover_guard_init(context, &options)) return RM_ERROR;
     rm.SetModuleOptions(context, options);
-    bool ready = kw_module_commands_register(context) && subscribe(context) && kw_creation_log_init(context) &&
+    bool ready = kw_module_commands_register(context) && subscribe(context) &&
                  rm.RegisterCommandFilter(context, kw_filter_run, 0);
     return ready ? RM_OK : RM_ERROR;
 }

@@ -403,15 +403,30 @@ static bool flush_at_once(struct kw_emulator *e) {
     return true;
 }
 
-/* Returns the next cursor, or an error. */
-static struct kw_text delete_page(struct kw_emulator *e, struct kw_text cursor) {
-    struct kw_text_list names;
-    struct kw_text error = scan_page(e, &cursor, &names);
-    bool is_muted = kw_emulator_mark(e, TEXT("mute"));
+static void delete_keys(struct kw_emulator *e, struct kw_text_list names) {
     for (size_t i = 0; i < names.count; i++) {
         struct kw_text name = names.items[i];
         if (is_flushed(e, name) && may_delete(e, name)) (void)kw_emulator_send(e, LIST(TEXT("UNLINK"), name), 0);
     }
+}
+
+/*
+ * Deletes a page of the scan, and the keys that were created since the previous page. Returns the next cursor, or an
+ * error. A flush without a hold runs all pages in one hop, so no key is created between them.
+ */
+static struct kw_text delete_page(struct kw_emulator *e, struct kw_text cursor) {
+    struct kw_step *s = e->hop->step;
+    struct kw_flush_holds *holds = &s->server->node->flush_holds;
+    struct kw_flush_hold *hold = kw_flush_hold_find(holds, s->id);
+    struct kw_text_list names, created = {0};
+    if (hold && !kw_flush_hold_take_log(hold, s->server->now_ms(), e->arena, &created)) {
+        kw_flush_hold_start_log(holds, hold, s->server->now_ms());
+        cursor = TEXT("0");
+    }
+    struct kw_text error = scan_page(e, &cursor, &names);
+    bool is_muted = kw_emulator_mark(e, TEXT("mute"));
+    delete_keys(e, names);
+    delete_keys(e, created);
     if (is_muted) (void)kw_emulator_mark(e, TEXT("end"));
     return error.len ? error : cursor;
 }
@@ -477,6 +492,8 @@ static struct kw_text continue_flush(struct kw_emulator *e, struct kw_text shard
     struct kw_emulator page = *e;
     page.arena = &arena;
     cursor = flush_at_once(&page) ? TEXT("0") : delete_page(&page, cursor);
+    struct kw_flush_hold *hold = kw_flush_hold_find(&e->hop->step->server->node->flush_holds, e->hop->step->id);
+    if (hold && kw_text_is(cursor, "0")) kw_flush_hold_stop_log(hold);
     struct kw_text reply = kw_reply_is_error(cursor) ? kw_arena_copy(e->arena, cursor)
                            : kw_text_is(cursor, "0") ? KW_OK_REPLY
                                                      : kw_arena_join(e->arena, LIST(prefix, cursor, TEXT("\r\n")));

@@ -3,13 +3,22 @@
 
 #include "module/txn/step_internal.h"
 
-/* The second condition keeps a clock that was set back from prolonging a hold. */
-static bool has_expired(const struct kw_flush_hold *hold, long long now_ms) {
-    return hold->expires_ms <= now_ms || hold->expires_ms > now_ms + KW_MAX_FLUSH_HOLD_MS;
+/* About 200,000 short names. This also limits how long a page takes. */
+enum { MAX_LOG_BYTES = 8 << 20 };
+
+struct kw_flush_log_entry {
+    struct kw_flush_log_entry *older;
+    struct kw_text name;
+};
+
+/* The second condition keeps a clock that was set back from prolonging a hold or a log. */
+static bool has_expired(long long expires_ms, long long now_ms) {
+    return expires_ms <= now_ms || expires_ms > now_ms + KW_MAX_FLUSH_HOLD_MS;
 }
 
 static void forget(struct kw_flush_holds *holds, struct kw_flush_hold *hold) {
     KW_MODULE_ASSERT(hold >= holds->items && hold < holds->items + holds->count);
+    kw_flush_hold_stop_log(hold);
     *hold = holds->items[--holds->count];
 }
 
@@ -17,7 +26,7 @@ static void forget(struct kw_flush_holds *holds, struct kw_flush_hold *hold) {
 static bool make_room(struct kw_flush_holds *holds, long long now_ms) {
     struct kw_flush_hold *oldest = NULL;
     for (struct kw_flush_hold *hold = holds->items; hold < holds->items + holds->count; hold++) {
-        if (!has_expired(hold, now_ms)) continue;
+        if (!has_expired(hold->expires_ms, now_ms)) continue;
         if (!oldest || hold->expires_ms < oldest->expires_ms) oldest = hold;
     }
     if (oldest) forget(holds, oldest);
@@ -69,7 +78,7 @@ static bool admits(struct kw_step *s, unsigned databases) {
     struct kw_flush_holds *holds = &s->server->node->flush_holds;
     long long now_ms = s->server->now_ms();
     for (size_t i = 0; i < holds->count; i++)
-        if (mask_of(&holds->items[i]) & databases && !has_expired(&holds->items[i], now_ms)) return false;
+        if (mask_of(&holds->items[i]) & databases && !has_expired(holds->items[i].expires_ms, now_ms)) return false;
     for (size_t i = holds->count; i-- > 0;)
         if (mask_of(&holds->items[i]) & databases) forget(holds, &holds->items[i]);
     return true;
@@ -87,4 +96,56 @@ bool kw_flush_hold_admits_commit(struct kw_step *s, struct kw_text_list keys) {
 
 bool kw_flush_hold_covers(const struct kw_flush_hold *hold, struct kw_text key) {
     return (mask_of(hold) & databases_of(LIST(key))) != 0;
+}
+
+/* ---- The log of new keys */
+
+void kw_flush_hold_stop_log(struct kw_flush_hold *hold) {
+    kw_arena_deinit(&hold->log.arena);
+    hold->log = (struct kw_flush_log){0};
+}
+
+static void restart_log(struct kw_flush_hold *hold, long long now_ms) {
+    kw_flush_hold_stop_log(hold);
+    hold->log.expires_ms = now_ms + KW_MAX_FLUSH_HOLD_MS;
+}
+
+void kw_flush_hold_start_log(struct kw_flush_holds *holds, struct kw_flush_hold *hold, long long now_ms) {
+    restart_log(hold, now_ms);
+    holds->may_have_logs = true;
+}
+
+bool kw_flush_hold_take_log(struct kw_flush_hold *hold, long long now_ms, struct kw_arena *arena,
+                            struct kw_text_list *names) {
+    *names = (struct kw_text_list){0};
+    if (!hold->log.expires_ms) return false;
+    struct kw_builder list = {.arena = arena};
+    for (const struct kw_flush_log_entry *entry = hold->log.newest; entry; entry = entry->older)
+        kw_builder_push(&list, kw_arena_copy(arena, entry->name));
+    *names = kw_builder_list(&list);
+    restart_log(hold, now_ms);
+    return true;
+}
+
+void kw_flush_hold_log_key(struct kw_flush_hold *hold, struct kw_text key) {
+    struct kw_flush_log *log = &hold->log;
+    if (!log->expires_ms || !kw_flush_hold_covers(hold, key)) return;
+    log->bytes += sizeof(*log->newest) + key.len;
+    if (log->bytes > MAX_LOG_BYTES) {
+        kw_flush_hold_stop_log(hold);
+        return;
+    }
+    struct kw_flush_log_entry *entry = kw_arena_alloc(&log->arena, sizeof(*entry));
+    *entry = (struct kw_flush_log_entry){log->newest, kw_arena_copy(&log->arena, key)};
+    log->newest = entry;
+}
+
+void kw_flush_hold_expire_logs(struct kw_flush_holds *holds, long long now_ms) {
+    holds->may_have_logs = false;
+    for (struct kw_flush_hold *hold = holds->items; hold < holds->items + holds->count; hold++) {
+        if (has_expired(hold->log.expires_ms, now_ms))
+            kw_flush_hold_stop_log(hold);
+        else
+            holds->may_have_logs = true;
+    }
 }

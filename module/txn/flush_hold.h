@@ -6,7 +6,14 @@
  * a hold. The hold is drained once the earlier transactions have left the node, and the flush starts when all are.
  *
  * Holds expire, in case the flush has failed, and are not replicated. An expired hold is forgotten only when it admits
- * a transaction, so a flush that finds the same hold afterward knows that none has run. Main thread only.
+ * a transaction, so a flush that finds the same hold afterward knows that none has run.
+ *
+ * Transactions within one slot keep running. Suppose that one creates two keys between two pages of a FLUSHDB, and the
+ * scan has passed the place of only the first. That key would survive alone. While a flush scans a node, its hold
+ * therefore logs the keys that are created, and each page also deletes those. Any other key has existed since the scan
+ * began, so the scan finds it. The last page thus leaves the database empty on this node.
+ *
+ * Main thread only.
  */
 #pragma once
 
@@ -16,12 +23,21 @@ struct kw_step;
 
 enum { KW_ALL_DATABASES = -1, KW_MAX_FLUSH_HOLDS = 64, KW_MAX_FLUSH_HOLD_MS = 10000 };
 
+/* The keys that were created since a flush's previous page. All zero is a log that is not running. */
+struct kw_flush_log {
+    struct kw_arena arena; /* owns the entries */
+    struct kw_flush_log_entry *newest;
+    size_t bytes;
+    long long expires_ms; /* wall clock; 0 if it is not running */
+};
+
 struct kw_flush_hold {
     uint32_t owner;       /* a hash of the ID of the flush, or of its script's transaction */
     int database;         /* or KW_ALL_DATABASES */
     long long serial;     /* positive, and different for each hold of this process */
     long long expires_ms; /* wall clock */
     bool is_drained;      /* KW.HOLD has found the node without locks */
+    struct kw_flush_log log;
 };
 
 /* A node's holds. All zero is an empty table. A pointer into it is valid until the next call. */
@@ -29,6 +45,7 @@ struct kw_flush_holds {
     struct kw_flush_hold items[KW_MAX_FLUSH_HOLDS];
     size_t count;
     long long last_serial;
+    bool may_have_logs; /* false if no log is running */
 };
 
 /* Returns the hold with this ID, even if it has expired, or NULL. */
@@ -45,3 +62,20 @@ bool kw_flush_hold_admits_locks(struct kw_step *s);
 bool kw_flush_hold_admits_commit(struct kw_step *s, struct kw_text_list keys);
 /* Returns true for a client's key in a database of the hold. */
 bool kw_flush_hold_covers(const struct kw_flush_hold *hold, struct kw_text key);
+
+/* ---- The log of new keys. It stops by itself if it grows too large, or if no page runs for KW_MAX_FLUSH_HOLD_MS. */
+
+/* Starts an empty log. Call it in the step that runs the first page of a scan. */
+void kw_flush_hold_start_log(struct kw_flush_holds *holds, struct kw_flush_hold *hold, long long now_ms);
+/* Frees the log, if it is running. */
+void kw_flush_hold_stop_log(struct kw_flush_hold *hold);
+/*
+ * Moves the logged names to `arena`, and restarts the log. A name may repeat, and its key may no longer exist. Returns
+ * false if the log has stopped, in which case the scan must start over.
+ */
+bool kw_flush_hold_take_log(struct kw_flush_hold *hold, long long now_ms, struct kw_arena *arena,
+                            struct kw_text_list *names);
+/* Adds a copy of the name, if the log is running and the hold covers the key. */
+void kw_flush_hold_log_key(struct kw_flush_hold *hold, struct kw_text key);
+/* Stops the logs of flushes that have failed. Call it periodically. */
+void kw_flush_hold_expire_logs(struct kw_flush_holds *holds, long long now_ms);

@@ -20,6 +20,7 @@
 #include "module/lib/key.h"
 #include "module/lib/reply.h"
 #include "module/server/argument.h"
+#include "module/server/atomic_migration.h"
 #include "module/server/call.h"
 #include "module/server/clock.h"
 #include "module/server/info.h"
@@ -410,6 +411,7 @@ static bool has_in_sync_replica(void) {
 }
 
 void kw_step_server_on_cron(void) {
+    kw_flush_hold_expire_logs(&node.flush_holds, rm.Milliseconds());
     uint64_t now_us = kw_server_clock_us();
     if (!has_in_sync_replica()) unreplicated_us = now_us;
     node.replicated_ms = (long long)((now_us - unreplicated_us) / 1000);
@@ -623,4 +625,61 @@ int kw_step_server_hold_command(rm_context *context, rm_string **argv, int argc)
     if (!hold) return rm.ReplyWithLongLong(context, 0);
     if (!hold->is_drained) hold->is_drained = !has_transaction_locks();
     return rm.ReplyWithLongLong(context, hold->is_drained ? hold->serial : 0);
+}
+
+/* The keys of an atomic import are hidden until it ends. The slot then has a new owner, so the flush runs again. */
+void kw_step_server_on_new_key(const rm_string *key) {
+    if (!node.flush_holds.may_have_logs) return;
+    struct kw_text name = kw_text_of(key);
+    if (!kw_atomic_migration_slot_is_served(kw_key_slot(name))) return;
+    for (size_t i = 0; i < node.flush_holds.count; i++) kw_flush_hold_log_key(&node.flush_holds.items[i], name);
+}
+
+/* A logged key may have migrated, and the page could then never delete it. Opening it for writing counts no miss. */
+static bool is_stored_here(rm_context *context, struct kw_text name) {
+    if (!kw_atomic_migration_slot_is_served(kw_key_slot(name))) return false;
+    rm_string *string = kw_string_new(name);
+    rm_key *key = rm.OpenKey(context, string, RM_OPEN_WRITE);
+    bool exists = rm.KeyType(key) != RM_TYPE_EMPTY;
+    rm.CloseKey(key);
+    rm.FreeString(NULL, string);
+    return exists;
+}
+
+/* The keys stay in the log until they are gone, because the page may meet a lock and be repeated. */
+static int reply_with_new_keys(rm_context *context, struct kw_flush_hold *hold) {
+    struct kw_arena arena = {0};
+    struct kw_builder existing = {.arena = &arena};
+    struct kw_text_list names;
+    /* With another serial, the hold looks as if it had lapsed, so the proxy starts over. */
+    if (!kw_flush_hold_take_log(hold, rm.Milliseconds(), &arena, &names)) hold->serial = ++node.flush_holds.last_serial;
+    for (size_t i = 0; i < names.count; i++)
+        if (is_stored_here(context, names.items[i])) kw_builder_push(&existing, names.items[i]);
+    names = kw_builder_list(&existing);
+    rm.ReplyWithArray(context, (long)names.count);
+    for (size_t i = 0; i < names.count; i++) {
+        kw_flush_hold_log_key(hold, names.items[i]);
+        rm.ReplyWithStringBuffer(context, names.items[i].data, names.items[i].len);
+    }
+    kw_arena_deinit(&arena);
+    return RM_OK;
+}
+
+/*
+ * KW.NEWKEYS id START|LIST|STOP. A page runs with the permissions of its client, so the ID of a hold takes the place of
+ * the proxy's secret. Only KW.HOLD marks a hold as drained, so the ID of a script's transaction is not accepted.
+ */
+int kw_step_server_new_keys_command(rm_context *context, rm_string **argv, int argc) {
+    struct kw_flush_hold *hold = argc == 3 ? kw_flush_hold_find(&node.flush_holds, kw_text_of(argv[1])) : NULL;
+    if (!hold || !hold->is_drained || !kw_context_is_in_script())
+        return rm.ReplyWithError(context, "ERR this command is not allowed outside of a flush");
+    struct kw_text action = kw_text_of(argv[2]);
+    if (kw_text_is(action, "list")) return reply_with_new_keys(context, hold);
+    if (kw_text_is(action, "start"))
+        kw_flush_hold_start_log(&node.flush_holds, hold, rm.Milliseconds());
+    else if (kw_text_is(action, "stop"))
+        kw_flush_hold_stop_log(hold);
+    else
+        return rm.ReplyWithError(context, "ERR syntax error");
+    return rm.ReplyWithArray(context, 0);
 }

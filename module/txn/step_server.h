@@ -13,9 +13,12 @@ void kw_step_server_init(const struct kw_step_features *features);
 void kw_step_server_on_new_term(void);
 /* Call it from the server's periodic timer. */
 void kw_step_server_on_cron(void);
-rm_command_fn kw_step_server_command;      /* KW.STEP, KW.STEP_RO and KW.HOP */
-rm_command_fn kw_step_server_call_command; /* KW.CALL and KW.CALL_RO */
-rm_command_fn kw_step_server_hold_command; /* KW.HOLD */
+rm_command_fn kw_step_server_command;          /* KW.STEP, KW.STEP_RO and KW.HOP */
+rm_command_fn kw_step_server_call_command;     /* KW.CALL and KW.CALL_RO */
+rm_command_fn kw_step_server_hold_command;     /* KW.HOLD */
+rm_command_fn kw_step_server_new_keys_command; /* KW.NEWKEYS */
+/* Call it for each key that is created, so that a running flush deletes it (flush_hold.h). */
+void kw_step_server_on_new_key(const rm_string *key);
 /* For the filter. Returns true if the command is a call of the hop's script, which it may have rewritten. */
 bool kw_step_server_divert_call(rm_command *command);
 /* Drops the hop if its script has ended without finishing it, as after SCRIPT KILL. */

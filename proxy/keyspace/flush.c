@@ -11,7 +11,8 @@
  *   - A slot also needs two if an epoch has changed, because it may have left and returned.
  *
  * A node keeps all keys in one database, so with several databases, FLUSHDB runs a script on one page of one node at a
- * time. Keys that are written before the reply may or may not survive.
+ * time. Each page also deletes the keys that were created since the previous one, so that the last page leaves none of
+ * the database on its node. If the node has lost track of those keys, its hold counts as lapsed.
  *
  * A survey also holds back the database's cross-slot transactions (module/txn/flush_hold.h). If a hold has lapsed by
  * the next survey, the pass may have cut a transaction in half, so the flush starts over. The holds are not renewed
@@ -122,8 +123,9 @@ static struct kw_broadcast_options build_step(struct flush *flush, struct kw_wor
         kw_str_append(frame, flush->command.data, flush->command.len);
     } else {
         kw_db_script_start_node_call(frame, kw_lua_database_flushdb, kw_server_limits(worker->server)->databases,
-                                     flush->database, 1);
+                                     flush->database, 2);
         kw_str_resp_text(frame, flush->cursor);
+        kw_str_resp_text(frame, flush->last.holds ? flush->hold_id : "");
         options.tolerant = true; /* merge_step() knows whether an earlier page has run */
         options.asking = true;
     }
@@ -253,7 +255,7 @@ static bool merge_survey(struct kw_worker *worker, struct kw_request *parent) {
     if (is_done && !flush->last.holds) return succeed(worker, parent);
     if (flush->lapses > MAX_LAPSES)
         return fail(worker, parent,
-                    "TRYAGAIN The nodes were too slow to keep cross-slot transactions out of the flush.");
+                    "TRYAGAIN The nodes were too slow to keep concurrent transactions out of the flush.");
     flush->phase = is_done ? RELEASING : DELETING;
     flush->incomplete_us = 0;
     flush->next_node = 0;

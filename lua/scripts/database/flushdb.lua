@@ -1,6 +1,7 @@
 --keyway
--- FLUSHDB. Deletes one page of this node's keys, and returns the next cursor. ARGV[3] is the cursor. Inside MULTI, a
--- database in one slot is deleted at once: ARGV is then the command, and the reply is OK.
+-- FLUSHDB. Deletes one page of this node's keys, and returns the next cursor. ARGV[3] is the cursor, and ARGV[4]
+-- is the ID of the flush's hold, or empty. Inside MULTI, a database in one slot is deleted at once: ARGV is then the
+-- command, and the reply is OK.
 --#include selected
 --#include ../events
 
@@ -31,9 +32,17 @@ if slot_prefix then
   end) or redis.status_reply('OK')
 end
 
+-- Controls the log of the keys that are created during the scan (module/txn/flush_hold.h), and returns a list of names.
+-- The call fails if the node supports no holds, or if the hold has lapsed. The proxy's next survey notices a lapse.
+local function new_keys(action)
+  local names = ARGV[4] ~= '' and redis.pcall('KW.NEWKEYS', ARGV[4], action)
+  return names and not names.err and names or {}
+end
+
 -- A node that imports a slot may have the hidden copy of another database's key (../migration/send_part.lua).
 if database_keys.are_alone() and not tostring(redis.pcall('CLUSTER', 'NODES')):find('-<-', 1, true) then
   redis.call('FLUSHDB', 'ASYNC')
+  new_keys('STOP')
   return '0'
 end
 
@@ -79,6 +88,13 @@ local function unlink(...)
 end
 
 local names, cursor = (prefix and slot_keys(prefix) or database_keys).page(ARGV[3])
-return with_marker('mute', function()
+for _, name in ipairs(new_keys(ARGV[3] == '0' and 'START' or 'LIST')) do
+  names[#names + 1] = database_keys.is_selected(name) and name or nil
+end
+local failure = with_marker('mute', function()
   return for_batches(names, prefix and 1000 or 1, unlink)
-end) or cursor
+end)
+if not failure and cursor == '0' then
+  new_keys('STOP')
+end
+return failure or cursor

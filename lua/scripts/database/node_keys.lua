@@ -135,7 +135,7 @@ local function node_keys()
     return selected == 0 and not keys.is_estimated() and size_of_numbered() == 0
   end
 
-  local function is_selected(name)
+  function keys.is_selected(name)
     return keys.database_of(name) == selected and not (hidden and redis.call('KW.HIDES', name) == 1)
   end
 
@@ -143,7 +143,7 @@ local function node_keys()
     keys.ask_module()
     local reply, names = redis.call('SCAN', cursor, 'MATCH', (prefixes[selected] or '') .. '*', 'COUNT', 5000), {}
     for _, name in ipairs(reply[2]) do
-      names[#names + 1] = is_selected(name) and name or nil
+      names[#names + 1] = keys.is_selected(name) and name or nil
     end
     return names, reply[1]
   end
@@ -167,7 +167,7 @@ local function node_keys()
   function keys.random()
     for _ = 1, 100 do
       local name = redis.call('RANDOMKEY')
-      if not name or is_selected(name) and not is_internal(name) then
+      if not name or keys.is_selected(name) and not is_internal(name) then
         return name
       end
     end

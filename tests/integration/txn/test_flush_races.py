@@ -1,4 +1,4 @@
-"""After a flush, the writes of a cross-slot transaction are all there or all gone. See module/txn/flush_hold.h."""
+"""After a flush, the writes of a transaction are all there or all gone. See module/txn/flush_hold.h."""
 
 import collections
 import itertools
@@ -58,12 +58,45 @@ class UnderLoad(ComparisonTest):
     def assertCutsNothing(self, database, flush):
         self.assertEqual(self.find_cut_pairs(database, flush), [])
 
-    @pytest.mark.xfail(strict=True, raises=pytest.fail.Exception, reason="known issue: A flush in batches can keep part of a transaction")
     def test_transactions_within_one_slot(self):
         """Newer servers scan slot by slot, so the keys share a large one."""
         for _ in range(20):
-            if cut := self.find_cut_pairs(2, ("FLUSHDB",), "{c}:%d", WRITERS[:2]):
-                pytest.fail(repr(cut))
+            self.assertEqual(self.find_cut_pairs(2, ("FLUSHDB",), "{c}:%d", WRITERS[:2]), [])
+
+    def test_transactions_within_one_slot_of_database_0(self):
+        for _ in range(5):
+            self.assertEqual(self.find_cut_pairs(0, ("FLUSHDB",), "{c}:%d", WRITERS[:2]), [])
+
+    def test_transactions_within_one_slot_and_a_flush_in_a_script(self):
+        for database in (0, 2) * 5:
+            self.assertEqual(self.find_cut_pairs(database, in_script("FLUSHDB"), "{c}:%d", WRITERS[:2]), [])
+
+    def start_log(self, node):
+        """Returns the serial of a hold on database 0, and a function that lists its new keys."""
+        call = ("EVAL", "return redis.call('KW.NEWKEYS', 'log', ARGV[1])", 0)
+        serial = wait_until(lambda: node("KW.HOLD", "log", 0, 0), what="the hold to drain")
+        node(*call, "START")
+        self.addCleanup(node, *call, "STOP")
+        return serial, lambda: node(*call, "LIST")
+
+    def test_a_new_key_is_listed_until_it_is_deleted(self):
+        node = self.node_of("a")
+        self.c.ok("SET", "{a}old", 1)
+        serial, list_new_keys = self.start_log(node)
+        self.c.ok("MSET", "{a}old", 2, "{a}new", 2)
+        self.select(2).ok("SET", "{a}other", 1)
+        self.assertEqual([list_new_keys(), list_new_keys()], [[b"{a}new"]] * 2)
+        self.c.ok("DEL", "{a}new")
+        self.assertEqual(list_new_keys(), [])
+        self.assertEqual(node("KW.HOLD", "log", 0, 0), serial)
+
+    def test_too_many_new_keys_make_the_hold_lapse(self):
+        node = self.node_of("a")
+        serial, list_new_keys = self.start_log(node)
+        for i in range(90):
+            node("SET", "{a}%d" % i + "x" * 100000, 1)
+        self.assertEqual(list_new_keys(), [])
+        self.assertNotEqual(node("KW.HOLD", "log", 0, 0), serial)
 
     def test_flushall(self):
         self.assertCutsNothing(0, ("FLUSHALL",))
