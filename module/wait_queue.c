@@ -5,6 +5,9 @@
  *
  * A proxy pops from a key without locking the client's other keys. Versions let it make that pop conditional, so that
  * it does not take an element that may have been pushed after one on those keys.
+ *
+ * A server would give a new element to a blocked client before it runs the next command. A client in a proxy needs a
+ * round trip to pop it, so commands that could remove the element are rejected until then.
  */
 #include "module/wait_queue.h"
 
@@ -16,11 +19,16 @@
 #include "module/server/argument.h"
 #include "module/server/call.h"
 #include "module/server/clock.h"
+#include "module/server/context.h"
 #include "module/txn/lock_index.h"
 #include "module/txn/step_server.h"
 
 enum { BUCKETS = 1024, TICKET_BUCKETS = 16384, HISTORY_US = 5 * 1000 * 1000 };
 enum { SILENT_US = 2 * 1000 * 1000, CLOCK_STEP_MAX_US = 500 * 1000 };
+enum {
+    HOLD_US = 500 * 1000,         /* the longest that trims wait for one ticket */
+    TRIMMED_US = 5 * 1000 * 1000, /* after a trim, scripts on the key are expected to trim it too */
+};
 
 struct queue {
     LIST_ENTRY(queue) link;
@@ -28,6 +36,11 @@ struct queue {
     long long wanted;            /* by all entries */
     size_t blocked;              /* entries with a connection that waits for its turn */
     size_t passing;              /* connections that have got their turn, but have not run their next command yet */
+    struct entry *awaited;       /* the oldest entry for which trims may still wait, or NULL */
+    uint64_t last_serial;        /* of the newest entry */
+    uint64_t empty_serial;       /* last_serial when the key was last seen to be missing */
+    uint64_t held_until_us;      /* by clock_us: when trims stop waiting for `awaited`; 0 if none has waited */
+    uint64_t trimmed_until_us;   /* by clock_us: until when scripts count as trims */
     rm_string *key;
 };
 
@@ -46,6 +59,7 @@ struct entry {
     struct owner *owner;
     rm_blocked *blocked; /* the connection that waits for this ticket's turn, or NULL */
     uint64_t ticket;
+    uint64_t serial; /* increases along the queue */
     uint32_t wanted; /* elements */
 };
 
@@ -58,12 +72,13 @@ struct history {
     rm_string *key;
 };
 
+size_t kw_module_wait_queue_count;
+
 /* The first two are indexed by a hash of the key. */
 static LIST_HEAD(, queue) queues[BUCKETS];
 static LIST_HEAD(, history) histories[BUCKETS];
 static LIST_HEAD(, owner) owners[BUCKETS];
 static LIST_HEAD(, entry) tickets[TICKET_BUCKETS];
-static size_t queue_count;
 static uint64_t clock_us; /* stands still while the node is stalled, so that its own silence does not count */
 static size_t history_count;
 static uint64_t last_version;
@@ -74,7 +89,7 @@ static size_t hash_of(struct kw_text key) {
 }
 
 static struct queue *find_queue(struct kw_text key) {
-    struct queue *q = queue_count ? LIST_FIRST(&queues[hash_of(key)]) : NULL;
+    struct queue *q = kw_module_wait_queue_count ? LIST_FIRST(&queues[hash_of(key)]) : NULL;
     while (q && !kw_text_equals(kw_text_of(q->key), key)) q = LIST_NEXT(q, link);
     return q;
 }
@@ -112,6 +127,10 @@ static void remove_entry(struct entry *e) {
     unblock(e);
     disown(e);
     LIST_REMOVE(e, by_ticket);
+    if (e->queue->awaited == e) {
+        e->queue->awaited = TAILQ_NEXT(e, in_queue);
+        e->queue->held_until_us = 0;
+    }
     TAILQ_REMOVE(&e->queue->entries, e, in_queue);
     e->queue->wanted -= e->wanted;
     rm.Free(e);
@@ -127,15 +146,15 @@ static void settle(struct queue *q) {
             break;
     }
     if (TAILQ_FIRST(&q->entries) || q->passing > 0) return;
-    KW_MODULE_ASSERT(q->wanted == 0 && q->blocked == 0 && queue_count > 0);
+    KW_MODULE_ASSERT(q->wanted == 0 && q->blocked == 0 && kw_module_wait_queue_count > 0);
     LIST_REMOVE(q, link);
-    queue_count--;
+    kw_module_wait_queue_count--;
     rm.FreeString(NULL, q->key);
     rm.Free(q);
 }
 
 static void settle_all(void) {
-    for (size_t i = 0; i < BUCKETS && queue_count > 0; i++) {
+    for (size_t i = 0; i < BUCKETS && kw_module_wait_queue_count > 0; i++) {
         for (struct queue *q = LIST_FIRST(&queues[i]), *next; q; q = next) {
             next = LIST_NEXT(q, link);
             settle(q);
@@ -147,21 +166,22 @@ static void settle_all(void) {
  * Appends the ticket to the key's queue unless it is already there, and makes this connection its owner. Its client is
  * going to pop `wanted` elements.
  */
-static void join_queue(uint64_t client_id, uint64_t ticket, struct kw_text key, uint32_t wanted) {
+static struct queue *join_queue(uint64_t client_id, uint64_t ticket, struct kw_text key, uint32_t wanted) {
     struct queue *q = find_queue(key);
     if (!q) {
         q = rm.Calloc(1, sizeof(*q));
         TAILQ_INIT(&q->entries);
         q->key = kw_string_new(key);
         LIST_INSERT_HEAD(&queues[hash_of(key)], q, link);
-        queue_count++;
+        kw_module_wait_queue_count++;
     }
     struct entry *e = find_entry(q, ticket);
     if (e) {
         disown(e);
     } else {
         e = rm.Alloc(sizeof(*e));
-        *e = (struct entry){.queue = q, .ticket = ticket, .wanted = wanted};
+        *e = (struct entry){.queue = q, .ticket = ticket, .serial = ++q->last_serial, .wanted = wanted};
+        if (!q->awaited) q->awaited = e;
         TAILQ_INSERT_TAIL(&q->entries, e, in_queue);
         LIST_INSERT_HEAD(&tickets[ticket % TICKET_BUCKETS], e, by_ticket);
         q->wanted += wanted;
@@ -174,6 +194,7 @@ static void join_queue(uint64_t client_id, uint64_t ticket, struct kw_text key, 
     }
     e->owner->joined_us = clock_us;
     LIST_INSERT_HEAD(&e->owner->entries, e, of_owner);
+    return q;
 }
 
 bool kw_module_wait_queue_exists(struct kw_text key) {
@@ -345,6 +366,77 @@ bool kw_module_wait_queue_admit_call(struct kw_text_list *argv) {
     return version == h->newest || h->newest - version + count <= h->length;
 }
 
+/* ---- Trims */
+
+static bool is_deletion(struct kw_text name) {
+    return kw_text_is(name, "del") || kw_text_is(name, "unlink");
+}
+
+static bool is_trim(struct kw_text name) {
+    return kw_text_is(name, "ltrim") || kw_text_is(name, "zremrangebyrank") || kw_text_is(name, "zremrangebyscore") ||
+           kw_text_is(name, "zremrangebylex");
+}
+
+static bool is_script(struct kw_text name) {
+    return kw_text_is(name, "evalsha") || kw_text_is(name, "eval") || kw_text_is(name, "fcall");
+}
+
+/* An ordinary lookup could expire the key, and the filter cannot replicate that. */
+static bool key_exists(struct kw_text key) {
+    kw_server_call_is_running = true;
+    rm_reply *reply = rm.Call(kw_context, "MEMORY", "cbcc", "USAGE", key.data, key.len, "SAMPLES", "1");
+    kw_server_call_is_running = false;
+    return kw_server_call_integer(reply, 0) > 0;
+}
+
+/*
+ * Returns true if the key has elements for a client that has waited since it was empty. Later clients do not count.
+ * With a backlog, there are always some on their way to the node, and a trim would wait until the backlog is gone.
+ */
+static bool owes_element(struct queue *q) {
+    if (!q->awaited) return false;
+    if (!key_exists(kw_text_of(q->key))) {
+        q->empty_serial = q->last_serial;
+        return false;
+    }
+    if (q->awaited->serial > q->empty_serial) return false;
+    if (!q->held_until_us) q->held_until_us = clock_us + HOLD_US;
+    if (clock_us < q->held_until_us) return true;
+    /* A proxy is frozen, or its client cannot pop this type. Giving up on all tickets limits that to one delay. */
+    q->awaited = NULL;
+    q->held_until_us = 0;
+    return false;
+}
+
+int kw_module_wait_queue_filter(rm_command *command, struct kw_text name) {
+    int argc = rm.CommandFilterArgsCount(command), first = 1, end;
+    bool removes = true;
+    uint64_t key_count;
+    if (argc < 2) return KW_NO_SLOT;
+    if (is_trim(name)) {
+        end = 2;
+    } else if (is_deletion(name)) {
+        end = argc;
+    } else if (is_script(name) && argc > 3 &&
+               kw_text_to_number(kw_argument(command, 2), (uint64_t)argc - 3, &key_count)) {
+        removes = false;
+        first = 3;
+        end = first + (int)key_count;
+    } else {
+        return KW_NO_SLOT;
+    }
+    for (int i = first; i < end; i++) {
+        struct kw_text key = kw_argument(command, i);
+        struct queue *q = find_queue(key);
+        if (!q) continue;
+        if (removes) q->trimmed_until_us = clock_us + TRIMMED_US;
+        /* Half of a script has run by the time of its trim, so the next script must wait instead. */
+        bool can_reject = !kw_context_is_busy() && !kw_context_is_replica() && !kw_step_server_is_in_hop;
+        if (can_reject && clock_us < q->trimmed_until_us && owes_element(q)) return kw_key_slot(key);
+    }
+    return KW_NO_SLOT;
+}
+
 /* ---- The command */
 
 static int reply_with_position(rm_context *context, uint64_t ticket, rm_string *name) {
@@ -369,10 +461,12 @@ int kw_module_wait_queue_command(rm_context *context, rm_string **argv, int argc
     if (kw_text_is(action, "turn") && argc == 4) return await_turn(context, ticket, kw_text_of(argv[3]));
     if (!joins && !kw_text_is(action, "leave")) return rm.ReplyWithError(context, "ERR syntax error");
     for (int i = 3 + joins; i < argc; i++) {
-        if (joins)
-            join_queue(client_id, ticket, kw_text_of(argv[i]), (uint32_t)wanted);
-        else
+        if (joins) {
+            struct queue *q = join_queue(client_id, ticket, kw_text_of(argv[i]), (uint32_t)wanted);
+            if (length_of(context, argv[i]) == 0) q->empty_serial = q->last_serial;
+        } else {
             leave_queue(ticket, kw_text_of(argv[i]));
+        }
     }
     return rm.ReplyWithSimpleString(context, "OK");
 }

@@ -274,6 +274,16 @@ static KW_INLINE enum verdict note_databases(struct kw_filter_request *r) {
     return PASS;
 }
 
+/* Blocks a command that could remove an element before a client that waits in a proxy has popped it. */
+static KW_INLINE enum verdict hold_trims(struct kw_filter_request *r) {
+    if (!kw_module_wait_queue_count || r->is_blocked || r->overtakes) return PASS;
+    int slot = kw_module_wait_queue_filter(r->command, r->name);
+    if (slot == KW_NO_SLOT) return PASS;
+    r->is_blocked = true;
+    r->slot = slot;
+    return PASS;
+}
+
 static KW_INLINE enum verdict divert_hop_call(struct kw_filter_request *r) {
     return kw_step_server_is_in_hop && kw_step_server_divert_call(r->command) ? ACCEPT : PASS;
 }
@@ -458,6 +468,7 @@ static KW_INLINE enum verdict run_first_stages(struct kw_filter_request *r) {
     RUN(r, remove_proxy_tag);
     RUN(r, check_family_names);
     RUN(r, note_databases);
+    RUN(r, hold_trims);
     RUN(r, divert_hop_call);
     RUN(r, accept_plain_command);
     return PASS;

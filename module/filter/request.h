@@ -44,7 +44,7 @@ struct kw_filter_request {
     int slot;                /* the slot in which a conflict was found, or KW_NO_SLOT */
     int tag_slot;            /* from KW.AFTER or KW.CHAIN, or KW_NO_SLOT */
     bool overtakes;          /* it follows a rejected command */
-    bool is_blocked;         /* by the key families, or while subscribers move */
+    bool is_blocked;         /* by the key families or a wait queue, or while subscribers move */
     bool is_large;           /* it had the KW.LARGE: tag, so the proxy has no copy of it */
     bool has_current_names;  /* KW.NAMES has renamed its keys by the node's own families; only for the first stages */
     uint64_t tag_connection; /* from KW.AFTER, or 0 */

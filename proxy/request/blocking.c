@@ -216,6 +216,17 @@ bool kw_blocking_name(const struct kw_request *req, char name[KW_BLOCKING_NAME_L
     return count > 0;
 }
 
+size_t kw_blocking_popped_keys(const struct kw_request *req, struct kw_str *out) {
+    struct kw_request_keys parsed;
+    struct kw_str type = {0};
+    if (req->cmd->serving->timeout == KW_TIMEOUT_AFTER_BLOCK) return 0;
+    size_t count = kw_request_keys_init(&parsed, req) ? describe_pop(req, &parsed, &type) : 0;
+    if (count) kw_resp_command_append_args(out, parsed.argv + parsed.keys.pos[0], count);
+    kw_request_keys_deinit(&parsed);
+    kw_str_deinit(&type);
+    return count;
+}
+
 /* ---- The ID `$` */
 
 bool kw_blocking_apply_lookup(struct kw_request *req, const struct kw_request *lookup, const char *text, size_t len) {

@@ -43,6 +43,8 @@ enum { KW_BLOCKING_NAME_LEN = 24 };
  * would block too. Returns false if the command is invalid, or has options or a size that the proxy cannot judge.
  */
 bool kw_blocking_name(const struct kw_request *req, char name[KW_BLOCKING_NAME_LEN]);
+/* Appends the keys from which a command with a name pops, as bulk strings. Returns their number, or 0 for streams. */
+size_t kw_blocking_popped_keys(const struct kw_request *req, struct kw_str *out);
 
 /*
  * An XREAD that is sent again must not read from `$` again, or it would miss the entries added since. This queues a

@@ -11,6 +11,8 @@
  * A worker joins the module's queue in the order of its own, admitted clients first. If they waited for their turn
  * after one of its sleepers, nothing would ever wake that sleeper. XREAD takes nothing from other clients, and needs no
  * order.
+ *
+ * A ticket also joins the queue of each key, where it wants no elements. That makes the module hold back trims.
  */
 #include "proxy/request/wait_queue.h"
 
@@ -69,6 +71,8 @@ struct queue {
     uint64_t alive_us;    /* when one was last seen on its node */
     uint64_t check_us;    /* when the check in progress began, or 0; see check_node() */
     uint64_t checked_us;  /* when the last completed one began */
+    struct kw_str keys;   /* bulk strings from kw_blocking_popped_keys(); empty until a client sleeps */
+    size_t key_count;
     char name[KW_BLOCKING_NAME_LEN];
 };
 
@@ -106,17 +110,24 @@ static void on_queue_reply(struct kw_link *link, struct kw_request *req KW_UNUSE
         kw_link_pool_retire(link);
 }
 
-static void set_joined(struct kw_waiter *waiter, bool joins) {
+static int send_ticket(struct kw_link *link, uint64_t ticket, bool joins, int wanted, struct kw_arg name) {
     static const struct kw_reply_handler handler = {.reply = on_queue_reply};
+    if (!joins)
+        return kw_internal_request_send(link, &handler, "KW.QUEUE LEAVE %" PRIu64 " %.*s", ticket, KW_ARG(name));
+    return kw_internal_request_send(link, &handler, "KW.QUEUE JOIN %" PRIu64 " %d %.*s", ticket, wanted, KW_ARG(name));
+}
+
+static void set_joined(struct kw_waiter *waiter, bool joins) {
     struct queue *queue = waiter->queue;
     struct kw_link *link = queue->link;
     struct kw_arg name = {queue->name, sizeof(queue->name)};
     if (!link) return;
     waiter->has_joined = joins;
-    if (joins
-            ? kw_internal_request_send(link, &handler, "KW.QUEUE JOIN %" PRIu64 " 1 %.*s", waiter->ticket, KW_ARG(name))
-            : kw_internal_request_send(link, &handler, "KW.QUEUE LEAVE %" PRIu64 " %.*s", waiter->ticket, KW_ARG(name)))
-        kw_link_close(link, "out of memory");
+    int error = send_ticket(link, waiter->ticket, joins, 1, name);
+    struct kw_resp_reader keys = kw_resp_reader_over(queue->keys.data, queue->keys.len);
+    for (size_t i = 0; i < queue->key_count && !error; i++)
+        error = send_ticket(link, waiter->ticket, joins, 0, kw_resp_take_string(&keys));
+    if (error) kw_link_close(link, "out of memory");
 }
 
 /* Joins for the sleepers from `first` on, or for all of them on a new link. Without a link, only the local order holds.
@@ -206,6 +217,7 @@ static void enter(struct kw_worker *worker, struct kw_waiter *waiter) {
         if (!queue->is_ordered && !has_ids(worker, waiter)) return;
         waiter->queue = queue;
         waiter->state = ASLEEP;
+        if (!queue->key_count) queue->key_count = kw_blocking_popped_keys(req, &queue->keys);
         queue->is_contended = true;
         TAILQ_INSERT_TAIL(&queue->asleep, waiter, entry);
         kw_active_list_set_asleep(req->pipeline, true);
@@ -259,6 +271,7 @@ static void admit_next(struct queue *queue) {
     } else if (queue->admitted_count == 0) {
         if (queue->link) kw_link_pool_put_private(queue->link);
         kw_table_remove(&queue->worker->dispatch.wait_queues, &queue->node);
+        kw_str_deinit(&queue->keys);
         kw_free(queue);
     }
 }

@@ -29,6 +29,19 @@ def as_script(commands, counter, queue, job):
     return [("EVAL", "redis.call('INCR', KEYS[1]) %s -- %s" % (" ".join(calls), queue), 2, counter, queue, job)]
 
 
+def as_commands(commands, counter, queue, job):
+    return [fill(command, queue, job) for command in commands]
+
+
+def as_slot_multi(commands, counter, queue, job):
+    return multi(*as_commands(commands, counter, queue, job))
+
+
+def as_slot_script(commands, counter, queue, job):
+    name, script, *arguments = as_script(commands, queue, queue, job)[0]
+    return [(name, script.replace("redis.call('INCR', KEYS[1]) ", ""), *arguments)]
+
+
 class MergedWaiters(FaultTest):
     def key(self, shard):
         number = next(SERIAL)
@@ -87,17 +100,78 @@ class MergedWaiters(FaultTest):
             self.assertEqual(self.deliver(form, [("XADD", QUEUE, "MAXLEN", "~", 1000, "*", "job", JOB)], READ_GROUP, backlog=200), len(JOBS))
         self.assertEqual(self.deliver(as_multi, [("LPUSH", QUEUE, JOB), ("LTRIM", QUEUE, 0, len(JOBS) - 1)], POP), len(JOBS))
 
-    @pytest.mark.xfail(strict=True, raises=pytest.fail.Exception, reason="known issue: A capped list can drop jobs while many clients are blocked")
-    def test_workers_that_wait_in_the_proxy(self):
-        queue, workers = self.key(HOME), [self.client() for _ in range(100)]
+    def block_workers(self, wait, count=100):
+        workers = [self.client() for _ in range(count)]
         for worker in workers:
-            worker.cmd(*fill(POP, queue))
-        wait_until(lambda: blocked_clients(self.proxy) == len(workers), what="the blocked workers")
-        self.c.pipeline([fill(command, queue, "job") for _ in workers for command in CAPPED_LIST])
-        self.c.ok("LPUSH", queue, *["missed"] * len(workers))
-        missed = [worker.read()[1] for worker in workers].count(b"missed")
+            worker.cmd(*wait)
+        wait_until(lambda: blocked_clients(self.proxy) == count, what="the blocked workers")
+        return workers
+
+    def burst(self, form, commands, wait, counter=None):
+        """Sends one job for each of many workers, most of which wait in the proxy."""
+        queue = self.key(HOME)
+        workers = self.block_workers(fill(wait, queue))
+        jobs = ["job%d" % n for n in range(len(workers))]
+        self.c.pipeline([command for job in jobs for command in form(commands, counter, queue, job)])
+        if wait[0] == "BZPOPMIN":
+            self.c("ZADD", queue, *[word for job in jobs for word in (2, "missed" + job)])
+        else:
+            self.c("LPUSH", queue, *["missed"] * len(workers))
+        missed = repr([worker.read() for worker in workers]).count("missed")
         if missed:
             pytest.fail("%d workers got no job" % missed)
+
+    def burst_in_all_forms(self, commands, wait):
+        for form in (as_commands, as_slot_multi, as_slot_script):
+            with self.subTest(form=form.__name__):
+                self.burst(form, commands, wait)
+
+    def test_workers_that_wait_in_the_proxy(self):
+        self.burst_in_all_forms(CAPPED_LIST, POP)
+
+    def test_workers_that_wait_in_the_proxy_for_a_replaced_list(self):
+        self.burst_in_all_forms([("DEL", QUEUE), ("RPUSH", QUEUE, JOB)], POP)
+
+    def test_workers_that_wait_in_the_proxy_for_a_sorted_set(self):
+        self.burst_in_all_forms([("ZADD", QUEUE, 1, JOB), ("ZREMRANGEBYRANK", QUEUE, 3, -1)], ("BZPOPMIN", QUEUE, 0))
+
+    def test_workers_that_wait_for_several_slots(self):
+        self.burst_in_all_forms(CAPPED_LIST, ("BRPOP", self.key(PARTICIPANT), QUEUE, 0))
+
+    def test_workers_that_wait_in_the_proxy_for_cross_slot_requests(self):
+        for form in (as_multi, as_script):
+            self.burst(form, CAPPED_LIST, POP, counter=self.key(PARTICIPANT))
+
+    @pytest.mark.xfail(strict=True, raises=pytest.fail.Exception, reason="known issue: Some ways to cap a list can drop jobs while many clients are blocked")
+    def test_workers_that_wait_in_the_proxy_for_a_list_that_is_capped_by_pops(self):
+        script = "if redis.call('LPUSH', KEYS[1], ARGV[1]) > 3 then redis.call('RPOP', KEYS[1]) end"
+        self.burst(lambda commands, counter, queue, job: [("EVAL", script, 1, queue, job)], None, POP)
+
+    def hold_ticket(self, queue):
+        """Returns a connection to the node that stands for a proxy whose client never pops."""
+        node = self.home.client()
+        self.addCleanup(node.close)
+        node.ok("KW.QUEUE", "JOIN", 1, 0, queue)
+        return node
+
+    def test_ticket_that_is_never_used_delays_trims_only_once(self):
+        queue = self.key(HOME)
+        node = self.hold_ticket(queue)
+        self.c("RPUSH", queue, *JOBS)
+        self.assertIn("LOCKED", repr(node.pipeline([("LTRIM", queue, 0, 5)])))
+        self.assertEqual(self.c.pipeline([("LTRIM", queue, 0, 4), ("LLEN", queue)])[1], 5)
+        node.ok("LTRIM", queue, 0, 2)
+
+    def test_backlog_does_not_delay_trims(self):
+        queue = self.key(HOME)
+        self.c("RPUSH", queue, *JOBS)
+        self.hold_ticket(queue).ok("LTRIM", queue, 0, 2)
+
+    def test_scripts_that_trim_nothing_do_not_wait(self):
+        queue = self.key(HOME)
+        node = self.hold_ticket(queue)
+        for length in (1, 2):
+            self.assertEqual(node("EVAL", "return redis.call('LPUSH', KEYS[1], 'job')", 1, queue), length)
 
     def test_workers_that_have_been_served_do_not_prevent_merging(self):
         self.assertEqual(self.deliver(as_multi, CAPPED_LIST, POP), 0)
