@@ -195,6 +195,20 @@ class FieldsOnRedis(ExpiryTest):
         with node.client() as c:
             wait_until(lambda: set(c.pipeline([("HLEN", key) for key in keys])) == {1}, 30, "the deletion of the fields")
 
+    @pytest.mark.xfail(strict=True, raises=pytest.fail.Exception, reason="known issue: Redis can count expired hash fields for several minutes")
+    def test_fields_of_large_hashes_are_deleted_on_time(self):
+        if self.SERVER != FieldsOnRedis.SERVER:
+            self.skipTest("only Redis has this bug")
+        self.addCleanup(self.c, "FLUSHALL")
+        keys, kept = ["large:%d" % n for n in range(20)], [word for n in range(10001) for word in (n, 1)]
+        self.assertNoErrors(self.c.pipeline([("HSET", key, *kept) for key in keys]))
+        self.assertNoErrors(self.c.pipeline([("HSETEX", key, "PX", 10, "FIELDS", 1, "first", 1) for key in keys]))
+        # The module visits hashes in the order of their expiry times, so it has passed the large ones once this is gone.
+        self.c.ok("HSETEX", "small", "PX", 1000, "FIELDS", 1, "first", 1)
+        wait_until(lambda: self.c("EXISTS", "small") == 0, 30, "the deletion of the small hash")
+        if late := sum(length > 10001 for length in self.c.pipeline([("HLEN", key) for key in keys])):
+            pytest.fail("%d hashes still count their expired field" % late)
+
     def test_checks_that_name_no_field(self):
         for check, other_fields in (("'EXISTS', key", 0), ("'HLEN', key", 100), ("'HKEYS', key", 2000), ("'HGETALL', key", 60000)):
             self.assertEqual(self.expire_between(check, other_fields=other_fields)[1], 6, check)
