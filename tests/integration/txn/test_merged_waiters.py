@@ -1,6 +1,7 @@
 """Merging transactions does not make a blocked client miss what they add. See cluster/catalog/queue_use.h."""
 
 import itertools
+import re
 
 import pytest
 
@@ -9,6 +10,7 @@ from held_transactions import HOME, PARTICIPANT, FaultTest, blocked_clients, mul
 
 SERIAL = itertools.count(1)
 JOBS = [b"job%d" % n for n in range(8)]
+ADMITTED = 16  # the workers that block on the node
 QUEUE, JOB = "KEYS[2]", "ARGV[1]"  # placeholders in the commands below
 CAPPED_LIST = [("LPUSH", QUEUE, JOB), ("LTRIM", QUEUE, 0, 2)]
 POP = ("BRPOP", QUEUE, 0)
@@ -100,11 +102,21 @@ class MergedWaiters(FaultTest):
             self.assertEqual(self.deliver(form, [("XADD", QUEUE, "MAXLEN", "~", 1000, "*", "job", JOB)], READ_GROUP, backlog=200), len(JOBS))
         self.assertEqual(self.deliver(as_multi, [("LPUSH", QUEUE, JOB), ("LTRIM", QUEUE, 0, len(JOBS) - 1)], POP), len(JOBS))
 
+    def queue_calls(self):
+        return int(re.search(r"cmdstat_kw.queue:calls=(\d+)|$", str(self.home("INFO", "commandstats")), re.IGNORECASE).group(1) or 0)
+
     def block_workers(self, wait, count=100):
+        """Returns once the node knows of the workers. The proxy counts them before it has connected to the node."""
+        queue, calls = wait[-2], self.queue_calls()
         workers = [self.client() for _ in range(count)]
         for worker in workers:
             worker.cmd(*wait)
         wait_until(lambda: blocked_clients(self.proxy) == count, what="the blocked workers")
+        if len(wait) > 3:
+            wait_until(lambda: self.home("KW.QUEUE", "PEEK", 0, queue)[1] == count, what="the tickets")
+        else:
+            wait_until(lambda: blocked_clients(self.home) == ADMITTED, what="the admitted workers")
+            wait_until(lambda: self.queue_calls() - calls >= 2 * (count - ADMITTED), what="two tickets for each other worker")
         return workers
 
     def burst(self, form, commands, wait, counter=None):
