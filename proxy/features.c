@@ -109,7 +109,7 @@ const struct kw_features kw_features = {
     .run_exec_in_steps = kw_multi_exec_in_steps,
     .handlers = handlers,
 
-    .pass_txn = kw_txn_pipeline_pass,
+    .start_txn = kw_txn_pipeline_start,
     .free_txn = kw_txn_pipeline_free_queued,
     .route_publish = kw_pubsub_lane_route,
     .may_publish = kw_pubsub_home_may_publish,

@@ -27,6 +27,7 @@
 #include "proxy/meta/migration_latency.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/coalesce.h"
+#include "proxy/request/expiry.h"
 #include "proxy/request/requeue.h"
 #include "proxy/request/route.h"
 #include "proxy/request/routing_table.h"
@@ -78,8 +79,8 @@ static inline bool has_work(const struct kw_worker *worker) {
 
 static void on_retry(uv_timer_t *handle) {
     struct kw_worker *worker = handle->data;
-    kw_request_send_parked(worker, KW_RUN_DUE);
-    if (!kw_requeue_retry(worker) && !worker->dispatch.waiting_count) uv_timer_stop(handle);
+    kw_request_send_parked(worker, true);
+    if (!kw_requeue_retry(worker) && !worker->order.waiting_count) uv_timer_stop(handle);
     /* Timers run before the loop polls, so these requests would otherwise wait for the next event. */
     if (has_work(worker)) finish_iteration(worker);
 }
@@ -87,7 +88,7 @@ static void on_retry(uv_timer_t *handle) {
 static void finish_iteration(struct kw_worker *worker) {
     for (int round = 0; round < MAX_FLUSH_ROUNDS; round++) {
         if (KW_UNLIKELY(kw_coalesce_has_work(worker))) kw_coalesce_flush(worker);
-        kw_request_send_parked(worker, KW_RUN_NEEDED);
+        kw_request_send_parked(worker, false);
         if (KW_UNLIKELY(worker->monitor->lines.len > 0)) kw_monitor_flush(worker);
         if (KW_UNLIKELY(worker->txn != NULL)) kw_txn_scheduler_process(worker);
         kw_link_flush_all(worker);
@@ -97,10 +98,10 @@ static void finish_iteration(struct kw_worker *worker) {
         if (worker->links.recheck_paused) kw_link_pool_recheck_paused(worker);
         if (!has_work(worker)) break;
     }
-    if (worker->dispatch.retry_wanted && !uv_is_active((uv_handle_t *)&worker->thread->retry)) {
+    if (worker->order.needs_timer && !uv_is_active((uv_handle_t *)&worker->thread->retry)) {
         uv_timer_start(&worker->thread->retry, on_retry, RETRY_MS, RETRY_MS);
     }
-    worker->dispatch.retry_wanted = false;
+    worker->order.needs_timer = false;
     /* Work that is left over must not wait for the next event. */
     if (has_work(worker)) kw_worker_wake(worker);
 }
@@ -150,7 +151,7 @@ static void on_tick(uv_timer_t *handle) {
     kw_pubsub_tick(worker->pubsub);
     kw_tracking_tick(worker);
     kw_wait_queue_tick(worker);
-    kw_request_send_expire(worker);
+    kw_request_expiry_check_parked(worker);
     kw_routing_table_expire_open(worker);
     kw_migration_latency_tick(&worker->thread->migration_latency, worker, active);
     if (kw_worker_now_us(worker) >= worker->thread->trim_due_us) {
@@ -177,8 +178,8 @@ static void free_worker_state(struct kw_worker *worker) {
     kw_node_sweep(worker);
     kw_free(worker->routes.node_table);
     kw_table_deinit(&worker->routes.nodes_by_addr);
-    kw_free(worker->dispatch.waiting);
-    kw_table_deinit(&worker->dispatch.wait_queues);
+    kw_free(worker->order.waiting);
+    kw_table_deinit(&worker->wait_queues.by_name);
     kw_topology_unref(worker->topology);
     kw_request_parser_deinit(&worker->parse);
     kw_planner_free(worker->planner);
@@ -291,7 +292,10 @@ void kw_worker_loop_post_client(struct kw_worker *worker, int fd, unsigned port_
 }
 
 static void on_topology_message(struct kw_worker *worker, void *topology) {
-    if (!worker->stopping) kw_routing_table_set_topology(worker, topology);
+    if (!worker->stopping) {
+        kw_routing_table_set_topology(worker, topology);
+        kw_request_send_parked(worker, false);
+    }
     kw_topology_unref(topology);
 }
 

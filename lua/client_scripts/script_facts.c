@@ -176,7 +176,7 @@ static uint64_t exclude_positions(const struct parser *p) {
 
 /* ---- errors */
 
-/* How the errors begin from which the proxy concludes that a request has not run; see proxy/request/redirect.c. */
+/* How the errors begin from which the proxy concludes that a request has not run; see proxy/request/rejection.c. */
 static const char *const rejections[] = {
     "ASK",
     "BUSY",

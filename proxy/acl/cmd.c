@@ -17,6 +17,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/async.h"
+#include "proxy/request/enqueue.h"
 #include "proxy/session/handler.h"
 
 enum { GENPASS_DEFAULT_BITS = 256, GENPASS_MAX_BITS = 4096, NAME_SHOWN_BYTES = 128 };
@@ -200,7 +201,7 @@ static void submit_change(struct kw_command_call *call, edit_fn *edit) {
     struct acl_job *acl_job = kw_calloc(1, sizeof(*acl_job));
     acl_job->change = (struct kw_users_change){.edit = edit, .done = on_done};
     acl_job->has_database_rules = has_database_rules(call->session->worker->topology);
-    struct kw_request *req = kw_async_new(&call->session->pipeline, call->cmd);
+    struct kw_request *req = kw_request_enqueue_async(&call->session->pipeline, call->cmd);
     kw_async_job_submit(&acl_job->job, call->session->worker, req, call->argv, call->argc, on_main_thread);
 }
 
@@ -291,6 +292,6 @@ static void save(struct kw_server *server, const struct kw_arg *argv KW_UNUSED, 
 
 void kw_acl_cmd_save(struct kw_command_call *call) {
     if (!has_file(call)) return;
-    struct kw_request *req = kw_async_new(&call->session->pipeline, call->cmd);
+    struct kw_request *req = kw_request_enqueue_async(&call->session->pipeline, call->cmd);
     kw_async_job_start(call->session->worker, req, call->argv, call->argc, save);
 }

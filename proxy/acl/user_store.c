@@ -146,7 +146,7 @@ static struct kw_users *parse_configured(const struct kw_settings *settings, con
 /* Disconnects the client. A client that deleted its own user gets the reply first. */
 static void disconnect(struct kw_session *session) {
     const struct kw_request *req = session->pipeline.queue_head;
-    enum kw_handler waits_for = req && req->cmd ? req->cmd->serving->handler : KW_HANDLER_NONE;
+    enum kw_handler waits_for = req && req->plan.cmd ? req->plan.cmd->serving->handler : KW_HANDLER_NONE;
     kw_session_user_logout(session);
     if (waits_for == KW_HANDLER_acl_deluser || waits_for == KW_HANDLER_acl_load) {
         kw_session_close_after_reply(session);

@@ -9,7 +9,7 @@
 #include "base/clock.h"
 #include "proxy/admin/snapshot.h"
 #include "proxy/meta/sync.h"
-#include "proxy/request/lock_retry.h"
+#include "proxy/order/locks.h"
 
 static void write_totals(struct kw_exposition *e, const struct kw_admin_snapshot *snapshot) {
     struct kw_server *server = snapshot->server;
@@ -43,7 +43,7 @@ static void write_totals(struct kw_exposition *e, const struct kw_admin_snapshot
         {"keyway_cross_slot_errors_total", KW_COUNTER, stats->txn_errors, "Cross-slot transactions that returned an error."},
         {"keyway_cross_slot_retries_total", KW_COUNTER, stats->txn_retries, "Repeated attempts of cross-slot transactions, for example after a lock conflict."},
         {"keyway_cross_slot_recoveries_total", KW_COUNTER, stats->txn_recoveries, "Cross-slot transactions that this proxy finished for a coordinator that had stopped."},
-        {"keyway_cross_slot_parked_slots", KW_GAUGE, kw_lock_retry_count_parked(kw_clock_us()), "Slots in which a parked transaction holds locks."},
+        {"keyway_cross_slot_parked_slots", KW_GAUGE, kw_order_locks_count_parked_slots(kw_clock_us()), "Slots in which a parked transaction holds locks."},
         {"keyway_shards", KW_GAUGE, topology ? topology->primary_count : 0, "Primaries that own at least one slot."},
         {"keyway_slots_served", KW_GAUGE, kw_topology_served_slots(topology), "Slots whose primary is up, out of 16384."},
         {"keyway_topology_changes_total", KW_COUNTER, topology ? topology->version : 0, "Changes to the cluster's nodes, roles or slot map."},

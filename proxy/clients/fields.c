@@ -101,7 +101,7 @@ static long long field_number(const struct kw_session *session, enum field field
     case RESP: return kw_session_resp(session);
     case WORKER: return session->worker->index;
     case INFLIGHT: return pipeline->inflight;
-    case WAITING: return pipeline->parked;
+    case WAITING: return pipeline->order.parked;
     case HELD_MEM: return (long long)pipeline->held_bytes;
     default: return 0;
     }

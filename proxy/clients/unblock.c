@@ -35,7 +35,7 @@ static struct kw_request *blocked_request(struct kw_worker *worker, uint64_t id)
     const uint32_t blocking = KW_REQF_EXCLUSIVE | KW_REQF_UNBOUNDED;
     struct kw_session *session = kw_session_find(worker, id);
     struct kw_request *req = session ? session->pipeline.queue_head : NULL;
-    return req && (req->flags & blocking) == blocking ? req : NULL;
+    return req && (req->plan.flags & blocking) == blocking ? req : NULL;
 }
 
 /* Completes a command that is waiting for its node to become available. */
@@ -63,7 +63,7 @@ static void on_node_reply(struct kw_internal_call *call, char *text, size_t len)
 
 /* Unblocks the request or asks its node to. Returns false if the client ID is unknown or the send is incomplete. */
 static bool try_unblock(struct search *search, struct kw_request *req) {
-    struct kw_link *link = req->link;
+    struct kw_link *link = req->attempt.link;
     if (kw_lock_relay_unblock(kw_session_of(req->pipeline), search->error)) {
         search->done = true;
         return true;
@@ -74,9 +74,9 @@ static bool try_unblock(struct search *search, struct kw_request *req) {
         return true;
     }
     if (req->state != KW_REQ_INFLIGHT || !link || !link->node) return true;
-    if (!link->node_client_id || kw_link_sent_offset(link) < req->link_end) return false;
+    if (!link->node_client_id || kw_link_sent_offset(link) < req->attempt.link_end) return false;
     struct kw_link *admin = kw_link_pool_pick(link->node, KW_LINK_ADMIN, 0);
-    req->unblock.by_proxy |= search->error;
+    req->blocking.unblocked_by_proxy |= search->error;
     search->on_node = admin && kw_internal_request_call(admin, &search->node_call, "CLIENT UNBLOCK %llu %s",
                                                         (unsigned long long)link->node_client_id,
                                                         search->error ? "ERROR" : "TIMEOUT") == 0;

@@ -21,6 +21,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/meta/service_call.h"
 #include "proxy/request/async.h"
+#include "proxy/request/enqueue.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/session/gather.h"
 #include "proxy/upstream/link.h"
@@ -134,7 +135,8 @@ void kw_config_cmd_get(struct kw_command_call *call) {
     }
     struct kw_worker *worker = call->session->worker;
     if (!query_node || !worker->topology) {
-        kw_async_job_start(worker, kw_async_new(&call->session->pipeline, call->cmd), args->argv, args->argc, run_get);
+        kw_async_job_start(worker, kw_request_enqueue_async(&call->session->pipeline, call->cmd), args->argv,
+                           args->argc, run_get);
         args_free(args);
         return;
     }
@@ -335,8 +337,8 @@ void kw_config_cmd_set(struct kw_command_call *call) {
     const char *down = find_failed_node(worker);
     const struct kw_arg *placeholder = find_placeholder_secret(&node_args);
     if (node_args.argc == 0) {
-        kw_async_job_start(worker, kw_async_new(&call->session->pipeline, call->cmd), proxy_args.argv, proxy_args.argc,
-                           run_set);
+        kw_async_job_start(worker, kw_request_enqueue_async(&call->session->pipeline, call->cmd), proxy_args.argv,
+                           proxy_args.argc, run_set);
     } else if (proxy_args.argc && kw_settings_validate(proxy_args.argv, proxy_args.argc, &err)) {
         kw_str_resp_error(call->out, "ERR %s", err.text);
     } else if (placeholder) {
@@ -372,7 +374,8 @@ static void run_rewrite(struct kw_server *server, const struct kw_arg *argv KW_U
 }
 
 void kw_config_cmd_rewrite(struct kw_command_call *call) {
-    kw_async_job_start(call->session->worker, kw_async_new(&call->session->pipeline, call->cmd), NULL, 0, run_rewrite);
+    kw_async_job_start(call->session->worker, kw_request_enqueue_async(&call->session->pipeline, call->cmd), NULL, 0,
+                       run_rewrite);
 }
 
 /* ---- RESETSTAT: resets the counters on every node, then on every worker. */
@@ -408,7 +411,7 @@ static bool on_reset_replies(struct kw_worker *worker, struct kw_request *parent
 void kw_config_cmd_resetstat(struct kw_command_call *call) {
     struct kw_worker *worker = call->session->worker;
     if (!worker->topology) {
-        on_reset_replies(worker, kw_async_new(&call->session->pipeline, call->cmd));
+        on_reset_replies(worker, kw_request_enqueue_async(&call->session->pipeline, call->cmd));
         return;
     }
     struct kw_broadcast_options options = {

@@ -10,6 +10,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
+#include "proxy/request/enqueue.h"
 #include "proxy/request/reply_queue.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/handler.h"
@@ -186,8 +187,9 @@ void kw_connection_cmd_reset(struct kw_command_call *call) {
 void kw_connection_cmd_quit(struct kw_command_call *call) {
     struct kw_session *session = call->session;
     struct kw_request *req = kw_request_new(session->worker);
-    req->flags |= KW_REQF_LOCAL | KW_REQF_CLOSE;
-    kw_reply_queue_add(&session->pipeline, req);
+    req->plan.flags |= KW_REQF_LOCAL;
+    req->delivery.closes_client = true;
+    kw_request_enqueue(&session->pipeline, req);
     session->pipeline.hold = true; /* do not read requests pipelined after QUIT */
     kw_request_reply_text(session->worker, req, "+OK\r\n", 5);
     kw_reply_queue_complete(session->worker, req);

@@ -13,6 +13,7 @@
 #include "proxy/core/hot_keys.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/async.h"
+#include "proxy/request/enqueue.h"
 #include "proxy/session/gather.h"
 
 enum { DEFAULT_COUNT = 10 };
@@ -43,7 +44,7 @@ static void start_query(struct kw_command_call *call, enum kw_hot_kind kind) {
     struct query *query = kw_malloc(sizeof(*query));
     *query = (struct query){.kind = kind, .limit = count};
     struct kw_async_visit visit = {collect_samples, finish, query_free, query};
-    kw_async_visit_start(call->session->worker, kw_async_new(&call->session->pipeline, call->cmd), &visit);
+    kw_async_visit_start(call->session->worker, kw_request_enqueue_async(&call->session->pipeline, call->cmd), &visit);
 }
 
 void kw_hot_keys_cmd_rank_keys(struct kw_command_call *call) {

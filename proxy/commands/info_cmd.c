@@ -34,6 +34,7 @@
 #include "proxy/meta/sync.h"
 #include "proxy/pubsub/receivers.h"
 #include "proxy/request/async.h"
+#include "proxy/request/enqueue.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/upstream/link.h"
 
@@ -76,8 +77,8 @@ static unsigned long long count_orphans(const struct kw_worker *worker) {
     unsigned long long count = 0;
     for (const struct kw_node *node = worker->nodes; node; node = node->next) {
         for (const struct kw_link *link = node->all; link; link = link->next) {
-            for (const struct kw_request *req = link->head; req; req = req->link_next)
-                count += !req->pipeline && !req->handler && !(req->flags & (KW_REQF_INTERNAL | KW_REQF_READONLY));
+            for (const struct kw_request *req = link->head; req; req = req->attempt.link_next)
+                count += !req->pipeline && !(req->plan.flags & (KW_REQF_INTERNAL | KW_REQF_READONLY));
         }
     }
     return count;
@@ -486,7 +487,7 @@ void kw_info_cmd(struct kw_command_call *call) {
     info->topology = worker->topology ? kw_topology_ref(worker->topology) : NULL;
     parse_sections(info, call->argv + 1, call->argc - 1);
     if (!needs_shards(info) || !worker->topology) {
-        start_visit(worker, kw_async_new(&session->pipeline, call->cmd), info);
+        start_visit(worker, kw_request_enqueue_async(&session->pipeline, call->cmd), info);
         return;
     }
     struct kw_str query = {0};

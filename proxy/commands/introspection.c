@@ -127,7 +127,7 @@ static long long filter_reply(struct kw_worker *worker, struct kw_request *paren
     }
     if (count < 0) {
         kw_outq_clear(&kept, worker->pool);
-        kw_request_reply_error(worker, parent, "ERR Unexpected reply from a node to '%s'", parent->cmd->name);
+        kw_request_reply_error(worker, parent, "ERR Unexpected reply from a node to '%s'", parent->plan.cmd->name);
         return -1;
     }
     size_t elements = (size_t)count * (pairs && type != '%' ? 2 : 1);
@@ -137,7 +137,7 @@ static long long filter_reply(struct kw_worker *worker, struct kw_request *paren
 }
 
 static bool merge_commands(struct kw_worker *worker, struct kw_request *parent) {
-    filter_reply(worker, parent, is_visible_command, strcmp(parent->cmd->name, "command|docs") == 0);
+    filter_reply(worker, parent, is_visible_command, strcmp(parent->plan.cmd->name, "command|docs") == 0);
     return true;
 }
 

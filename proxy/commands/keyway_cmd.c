@@ -15,6 +15,7 @@
 #include "proxy/keyspace/keyspace.h"
 #include "proxy/meta/service_call.h"
 #include "proxy/request/async.h"
+#include "proxy/request/enqueue.h"
 #include "proxy/scripting/scripting.h"
 #include "proxy/session/handler.h"
 #include "proxy/txn/advice.h"
@@ -108,7 +109,7 @@ static const struct subcommand {
 };
 
 static void run_on_main_thread(struct kw_command_call *call, kw_thread_fn *run) {
-    struct kw_request *req = kw_async_new(&call->session->pipeline, call->cmd);
+    struct kw_request *req = kw_request_enqueue_async(&call->session->pipeline, call->cmd);
     kw_async_job_submit(kw_calloc(1, sizeof(struct kw_async_job)), call->session->worker, req, NULL, 0, run);
 }
 
@@ -204,7 +205,7 @@ void kw_keyway_cmd(struct kw_command_call *call) {
         bool is_set = call->argc == 5 && kw_arg_is(&argv[0], "config") && kw_arg_is(&argv[1], "set");
         if (is_set && !check_setting(call)) return;
         unsigned flags = (subcommand->mutates ? KW_KEYWAY_WRITE : 0U) | (is_set ? KW_KEYWAY_CHECKED : 0U);
-        struct kw_request *req = kw_async_new(&call->session->pipeline, call->cmd);
+        struct kw_request *req = kw_request_enqueue_async(&call->session->pipeline, call->cmd);
         kw_service_call_keyway(call->session->worker, req, call->argv, call->argc, flags, NULL);
     }
 }

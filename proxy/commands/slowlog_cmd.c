@@ -15,6 +15,7 @@
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/async.h"
+#include "proxy/request/enqueue.h"
 #include "proxy/session/gather.h"
 
 enum { DEFAULT_COUNT = 10 };
@@ -87,7 +88,7 @@ static void query_free(void *context) {
 static void start_query(struct kw_command_call *call, const struct query *initial) {
     struct query *q = kw_malloc(sizeof(*q));
     *q = *initial;
-    struct kw_request *req = kw_async_new(&call->session->pipeline, call->cmd);
+    struct kw_request *req = kw_request_enqueue_async(&call->session->pipeline, call->cmd);
     kw_async_visit_start(call->session->worker, req, &(struct kw_async_visit){collect_entries, finish, query_free, q});
 }
 

@@ -116,7 +116,7 @@ static uint32_t add_slot_checks(const struct kw_node *node, const void *context,
 
 /* Returns true if the node has rejected a command before WAIT. The target of a redirect may not own any slot yet. */
 static bool has_failed_check(struct kw_worker *worker, const struct kw_request *part) {
-    if (!(part->flags & KW_REQF_QUEUE_ERROR)) return false;
+    if (!part->attempt.has_queue_error) return false;
     redisReply *reply = kw_gather_parse_reply(&part->reply);
     const char *addr = strrchr(kw_redis_reply_error(reply, ""), ' ');
     struct kw_node *target = addr ? kw_node_find(worker, addr + 1, strlen(addr + 1)) : NULL;
@@ -143,7 +143,7 @@ static void read_part(const struct kw_request *part, long long *lowest, size_t c
     if (kw_redis_reply_is(reply, REDIS_REPLY_ERROR)) {
         kw_str_resp_error(error, "%s", reply->str);
     } else if (!reply || !merge_counts(reply, lowest, count)) {
-        kw_str_resp_error(error, "ERR Unexpected reply from a node to '%s'", part->cmd->name);
+        kw_str_resp_error(error, "ERR Unexpected reply from a node to '%s'", part->plan.cmd->name);
     }
     if (reply) freeReplyObject(reply);
 }
@@ -223,7 +223,7 @@ void kw_wait_cmd(struct kw_command_call *call) {
     pipeline->written.loss_reported = false;
     struct wait *wait = kw_malloc(sizeof(*wait));
     *wait = (struct wait){.pipeline = pipeline, .count = call->argc - 2, .lowest = {INT64_MAX, INT64_MAX}};
-    KW_ASSERT(wait->count <= WAITAOF_COUNTS && !pipeline->writes);
+    KW_ASSERT(wait->count <= WAITAOF_COUNTS && !pipeline->order.writes);
     /* A node rejects invalid counts, and a timeout that is invalid or too large. */
     for (size_t i = 0; i < wait->count; i++) (void)kw_arg_int(&call->argv[1 + i], &wait->wanted[i]);
     long long timeout_ms;

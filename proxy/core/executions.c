@@ -232,8 +232,8 @@ static void mark_slot(struct kw_executions *all, int slot) {
 /* Keyway serves some commands with a script, such as KEYS in a numbered database. The client can change only its
  * command. */
 static void name_client_command(struct origin *origin, const struct kw_request *req) {
-    if (strcmp(origin->title, OWN_TITLE) != 0 || !req->cmd || kw_command_runs_script(req->cmd)) return;
-    origin->cmd = req->cmd;
+    if (strcmp(origin->title, OWN_TITLE) != 0 || !req->plan.cmd || kw_command_runs_script(req->plan.cmd)) return;
+    origin->cmd = req->plan.cmd;
     origin->title[0] = '\0';
 }
 
@@ -243,17 +243,17 @@ static KW_NOINLINE struct kw_execution_id remember_commands(struct kw_worker *wo
     const struct kw_request *sent =
         !req->has_call && req->group && req->group->part_count && req->group->parts[0] ? req->group->parts[0] : req;
     struct kw_arg frames = kw_frame_head(&sent->frame), argv[KW_EXECUTION_ARGS];
-    for (unsigned i = 0; i <= req->skip_total && i <= QUEUED_COMMANDS_MAX && frames.len > 0; i++) {
+    for (unsigned i = 0; i <= req->plan.skipped_replies && i <= QUEUED_COMMANDS_MAX && frames.len > 0; i++) {
         struct origin origin;
-        size_t argc = read_command(&frames, argv, i == req->skip_total);
+        size_t argc = read_command(&frames, argv, i == req->plan.skipped_replies);
         if (argc == 0) break;
         id = identify(&origin, argv, argc);
         name_client_command(&origin, req);
         if (req->pipeline) copy_name(origin.user, kw_arg_of(kw_pipeline_client.user(req->pipeline)));
-        remember(worker, &origin, req->script, false);
-        if (!is_spread || !req->script || !req->script->runtime.text.len) continue;
-        origin.operation = hash_of(kw_arg_of(req->script->runtime.sha1)); /* the script that its hops run */
-        remember(worker, &origin, req->script, true);
+        remember(worker, &origin, req->plan.script, false);
+        if (!is_spread || !req->plan.script || !req->plan.script->runtime.text.len) continue;
+        origin.operation = hash_of(kw_arg_of(req->plan.script->runtime.sha1)); /* the script that its hops run */
+        remember(worker, &origin, req->plan.script, true);
     }
     return id;
 }
@@ -266,7 +266,7 @@ static KW_NOINLINE struct kw_execution_id remember_sample(struct kw_worker *work
                                                           bool is_spread, size_t bytes) {
     uint64_t second = kw_worker_now_us(worker) / 1000000;
     const char *user = req->pipeline ? kw_pipeline_client.user(req->pipeline) : NULL;
-    const uint64_t traits[] = {second, (uintptr_t)req->cmd, (uintptr_t)req->script, (uintptr_t)user,
+    const uint64_t traits[] = {second, (uintptr_t)req->plan.cmd, (uintptr_t)req->plan.script, (uintptr_t)user,
                                (uint64_t)__builtin_clzll(bytes / SMALL_BYTES + 1)};
     uint64_t hash = kw_hash(traits, sizeof(traits));
     struct quota *quota = &worker->server->executions->senders[worker->index].quotas[hash % QUOTAS];
@@ -279,17 +279,18 @@ static KW_NOINLINE struct kw_execution_id remember_sample(struct kw_worker *work
 
 /* Every request is slow on an overloaded proxy, so it must not spend time on those that can only have waited. */
 struct kw_execution_id kw_executions_note(struct kw_worker *worker, const struct kw_request *req) {
-    bool is_spread = req->group || req->flags & KW_REQF_LOCAL;
-    size_t bytes = kw_frame_bytes(&req->frame) + req->reply_bytes;
-    bool is_small_read = !is_spread && req->cmd && req->cmd->flags & KW_CMD_FAST && req->cmd->flags & KW_CMD_READONLY &&
-                         bytes < SMALL_BYTES;
+    bool is_spread = req->group || req->plan.flags & KW_REQF_LOCAL;
+    size_t bytes = kw_frame_bytes(&req->frame) + req->delivery.sent_bytes;
+    bool is_small_read = !is_spread && req->plan.cmd && req->plan.cmd->flags & KW_CMD_FAST &&
+                         req->plan.cmd->flags & KW_CMD_READONLY && bytes < SMALL_BYTES;
     struct kw_execution_id id =
         is_small_read ? (struct kw_execution_id){0} : remember_sample(worker, req, is_spread, bytes);
-    mark_slot(worker->server->executions, is_spread ? -1 : req->slot);
+    mark_slot(worker->server->executions, is_spread ? -1 : req->plan.slot);
     if (!id.operation && !is_small_read) return id; /* any entry of the node's log may be its own */
     const struct kw_topology *topology = worker->topology;
-    if (topology && !is_spread && !req->skip_total && req->slot >= 0 && topology->owner[req->slot] >= 0)
-        id.node = hash_of_node(topology->nodes[topology->owner[req->slot]].addr);
+    if (topology && !is_spread && !req->plan.skipped_replies && req->plan.slot >= 0 &&
+        topology->owner[req->plan.slot] >= 0)
+        id.node = hash_of_node(topology->nodes[topology->owner[req->plan.slot]].addr);
     return id;
 }
 

@@ -69,8 +69,8 @@ struct kw_features {
     kw_command_handler *const *handlers; /* by enum kw_handler */
 
     /* ---- A request is sent. */
-    /* With req->is_txn: a pass (request/order.h) has reached it, and may start it. It is freed. */
-    void (*pass_txn)(struct kw_request *req);
+    /* For a cross-slot transaction: carries out KW_ORDER_START, and returns true if it has started. Frees its state. */
+    bool (*start_txn)(struct kw_request *req);
     void (*free_txn)(struct kw_request *req);
     /* With KW_REQF_PUBLISH: choose its slot, make it wait, and precede it on its link. See pubsub/pubsub.h. */
     bool (*route_publish)(const struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv,

@@ -3,7 +3,7 @@
  * upstream/ have. It is embedded in struct kw_session. Worker thread only.
  *
  *   queue    all requests, in reply order
- *   active   the requests for nodes, in arrival order; request/order.c uses it to decide which may be sent
+ *   order    the requests for nodes, in arrival order; proxy/order/ uses it to decide which may be sent
  */
 #pragma once
 
@@ -11,6 +11,8 @@
 #include "base/outq.h"
 #include "base/str.h"
 #include "base/table.h"
+#include "proxy/core/written.h"
+#include "proxy/order/state.h"
 
 struct kw_link;
 struct kw_request;
@@ -27,20 +29,6 @@ struct kw_upload {
     bool open;                  /* the link accepts bytes now */
     bool needs_tag;             /* the next bytes start the command, which the node must return if it rejects it */
     size_t sent;                /* bytes of the command forwarded so far */
-};
-
-enum { KW_WRITTEN_SLOTS = 16 };
-
-/* Where a client has written, for WAIT (commands/wait.c). request/active_list.h adds to it. */
-struct kw_written {
-    uint64_t ranges;                  /* of slots, for detecting lost writes; see upstream/node_history.h */
-    uint16_t slots[KW_WRITTEN_SLOTS]; /* distinct */
-    uint16_t unconfirmed;             /* a bit for each of `slots` that was written since the last successful WAIT */
-    uint8_t count;                    /* of `slots` */
-    bool loss_reported : 1;           /* the last WAIT has reported that earlier writes may be lost */
-    bool unlisted : 1;                /* it has also written to other slots */
-    bool unlisted_unconfirmed : 1;    /* and has done so since the last successful WAIT */
-    uint8_t confirmed[3];             /* the result of that call: the count of WAIT, or the two of WAITAOF */
 };
 
 /* Rarely used fields. The session allocates them on first use. */
@@ -66,28 +54,17 @@ struct kw_pipeline {
     struct kw_waiter *waiter;       /* owned; set during a blocking command; see request/wait_queue.h */
     struct kw_outq out;             /* replies that are ready to write */
     struct kw_request *queue_head, *queue_tail;
-    struct kw_request *active_head, *active_tail;
+    struct kw_order_queue order;
     struct kw_written written;
     uint64_t id;              /* CLIENT ID */
     size_t held_bytes;        /* size of the replies that wait for earlier ones */
-    uint32_t waiting_index;   /* 1-based index in worker->dispatch.waiting; 0: nothing is parked */
-    uint32_t pass_due_ms;     /* latest time for the next retry of parked requests */
-    uint32_t route_seq;       /* worker->routes.seq when nothing was in flight */
     uint32_t inflight;        /* requests in `queue` */
-    uint32_t parked;          /* requests in `active` that wait to be sent */
-    uint32_t multikey;        /* requests in `active` with several keys: later ones of their slot may have to wait */
-    uint32_t writes;          /* writes in `active`; a later PUBLISH waits for them */
     uint32_t reply_avg;       /* moving average of the reply size; limits the requests in flight */
     uint32_t last_timeout_ms; /* when one of its requests last timed out */
-    uint16_t pass_backoff_ms; /* retry backoff; doubles while nothing can be sent */
     uint8_t caching;          /* enum kw_caching */
     uint8_t database;         /* set by SELECT */
-    uint8_t bundle_credits;   /* > 0: defer multi-key commands to the end of the iteration, to batch them */
     uint8_t ns;               /* namespace number of its keys; 0: names are stored unchanged */
-    uint8_t retry_window;     /* max retries in flight after a lock conflict */
     bool dirty : 1;           /* it is in worker->clients.dirty */
-    bool needs_pass : 1;      /* retry parked requests at the end of this loop iteration */
-    bool has_retries : 1;     /* a parked request may have been sent before, so a later one can overtake it */
     bool hold : 1;            /* a request runs alone on a private link: later ones wait */
     bool borrows : 1;         /* its requests use links of their own: see kw_link_pool_borrow() */
     bool blocked : 1;         /* it waits for keys of several slots: see txn/wait.h */

@@ -46,7 +46,7 @@ KW_INLINE struct kw_request *kw_request_new(struct kw_worker *worker) {
     } else {
         req = kw_calloc(1, sizeof(*req));
     }
-    req->slot = -1;
+    req->plan.slot = -1;
     return req;
 }
 
@@ -77,16 +77,22 @@ void kw_request_frame_clear(struct kw_worker *worker, struct kw_frame *frame) {
 
 /* Frees the things that few requests have. */
 static KW_NOINLINE void free_extras(struct kw_worker *worker, struct kw_request *req) {
-    if (req->fenced && req->token_query && worker->leader) kw_meta_client_cancel(worker->leader, req->token_query);
-    kw_script_release(req->script);
-    if (req->place) (req->is_txn ? kw_features.free_txn : kw_pipeline_client.free_place)(req);
+    if (req->fence.token_query && worker->leader) kw_meta_client_cancel(worker->leader, req->fence.token_query);
+    kw_script_release(req->plan.script);
+    if (req->blocking.place) kw_pipeline_client.free_place(req);
+    if (req->order.txn) kw_features.free_txn(req);
     kw_outq_clear(&req->frame.rest, worker->pool);
     if (req->group) kw_request_group_free(worker, req->group);
 }
 
+/* The bitwise operators save a branch for each pointer. */
+static KW_INLINE bool has_extras(const struct kw_request *req) {
+    return (uintptr_t)req->fence.token_query | (uintptr_t)req->plan.script | (uintptr_t)req->blocking.place |
+           (uintptr_t)req->order.txn | (uintptr_t)req->frame.rest.head | (uintptr_t)req->group;
+}
+
 KW_INLINE void kw_request_free(struct kw_worker *worker, struct kw_request *req) {
-    if (KW_UNLIKELY(req->fenced || req->place || req->frame.rest.head || req->group || req->script))
-        free_extras(worker, req);
+    if (KW_UNLIKELY(has_extras(req))) free_extras(worker, req);
     if (req->frame.chunk) kw_chunk_unref(req->frame.chunk);
     kw_outq_clear(&req->reply, worker->pool);
     if (KW_UNLIKELY(worker->requests.free_count >= FREE_REQUESTS_MAX)) {
@@ -145,11 +151,11 @@ KW_INLINE int kw_request_buffer_reply(struct kw_worker *worker, struct kw_reques
 }
 
 bool kw_request_uses_lane(const struct kw_request *req, struct kw_arg frame) {
-    return req->flags & KW_REQF_PUBLISH && frame.data && kw_starts_with(frame.data, frame.len, KW_LANE_CALL);
+    return req->plan.flags & KW_REQF_PUBLISH && frame.data && kw_starts_with(frame.data, frame.len, KW_LANE_CALL);
 }
 
 size_t kw_request_first_arg(const struct kw_request *req) {
-    if (req->wrapped_script) return KW_WRAPPED_CALL_ARG;
+    if (req->plan.flags & KW_REQF_WRAPPED_SCRIPT) return KW_WRAPPED_CALL_ARG;
     return kw_request_uses_lane(req, kw_frame_head(&req->frame)) ? 2 : 0;
 }
 
@@ -167,7 +173,7 @@ struct kw_arg kw_request_arg(const struct kw_request *req, unsigned nth) {
 bool kw_request_keys_init(struct kw_request_keys *parsed, const struct kw_request *req) {
     kw_command_keys_init(&parsed->keys);
     parsed->argc = kw_request_args(req, &parsed->argv);
-    return parsed->argc && kw_command_keys(req->cmd, parsed->argv, parsed->argc, &parsed->keys) > 0;
+    return parsed->argc && kw_command_keys(req->plan.cmd, parsed->argv, parsed->argc, &parsed->keys) > 0;
 }
 
 void kw_request_keys_deinit(struct kw_request_keys *parsed) {
@@ -176,7 +182,8 @@ void kw_request_keys_deinit(struct kw_request_keys *parsed) {
 }
 
 struct kw_node *kw_request_node(const struct kw_worker *worker, const struct kw_request *req) {
-    return req->target || req->slot < 0 ? req->target : kw_worker_owner(worker, (unsigned)req->slot);
+    return req->attempt.target || req->plan.slot < 0 ? req->attempt.target
+                                                     : kw_worker_owner(worker, (unsigned)req->plan.slot);
 }
 
 uint64_t kw_request_timeout_us(const struct kw_worker *worker) {
@@ -217,7 +224,7 @@ void kw_request_reply_error(struct kw_worker *worker, struct kw_request *req, co
     va_end(args);
     kw_str_resp_error(&line, "%s", plain);
     kw_request_reply_text(worker, req, line.data, line.len);
-    req->flags &= ~KW_REQF_SCRIPT_FAILED;
+    req->delivery.is_own_error = false;
     kw_str_deinit(&line);
 }
 

@@ -9,22 +9,25 @@
  *
  * A hot read goes from NEW to COALESCED, and from there like a new request (request/coalesce.h).
  *
- * A parked request is waiting to be sent or resent. pipeline->queue links a client's commands in reply order.
- * pipeline->active links the requests for nodes, including parts, in arrival order.
+ * A parked request is waiting to be sent or resent. pipeline->queue_head links a client's commands in reply order.
+ * pipeline->order links the requests for nodes, including parts, in arrival order: see order/order.h.
+ *
+ * The struct is divided by owner. tests/tools/check_structure.py lists the files that may change each part.
  */
 #pragma once
 
 #include "base/arg.h"
 #include "base/outq.h"
 #include "cluster/catalog/command.h"
+#include "proxy/order/state.h"
 
 struct kw_blocked_place;
 struct kw_request_group;
+struct kw_hot_read;
 struct kw_link;
 struct kw_meta_call;
 struct kw_node;
 struct kw_pipeline;
-struct kw_queued_txn;
 struct kw_reply_handler;
 struct kw_worker;
 
@@ -43,54 +46,129 @@ enum kw_request_state {
 #undef X
 };
 
+/* What a command is. */
 enum kw_request_flag {
-    KW_REQF_READONLY = 1 << 0,     /* safe to retry */
-    KW_REQF_INTERNAL = 1 << 1,     /* sent by the proxy (HELLO, ASKING); `handler` gets the reply */
-    KW_REQF_EXCLUSIVE = 1 << 2,    /* runs alone, on a private link */
-    KW_REQF_STREAMED = 1 << 3,     /* streamed without buffering: see request/private_link.h */
-    KW_REQF_REPLYING = 1 << 4,     /* part of the reply has been sent to the client */
-    KW_REQF_CLOSE = 1 << 5,        /* the client is closed after its reply */
-    KW_REQF_ANY_SLOT = 1 << 6,     /* a barrier: no later request of the client overtakes it */
-    KW_REQF_SCRIPT = 1 << 7,       /* runs a script or function, which may return any error */
-    KW_REQF_SHARD = 1 << 8,        /* addressed to the shard of `target`, even after a failover */
-    KW_REQF_LOCAL = 1 << 9,        /* the proxy generates the reply */
-    KW_REQF_UNBOUNDED = 1 << 10,   /* blocks until its own timeout; see request/blocking.h */
-    KW_REQF_ASYNC = 1 << 11,       /* completed asynchronously, even if the client disconnects */
-    KW_REQF_MULTIKEY = 1 << 12,    /* the node may reject it (TRYAGAIN) but run a later one */
-    KW_REQF_SILENT = 1 << 13,      /* the reply is dropped: CLIENT REPLY OFF or SKIP, or an unimportant error */
-    KW_REQF_QUEUE_ERROR = 1 << 14, /* a node rejected a queued command; `reply` holds the error */
-    KW_REQF_RESP3 = 1 << 15,       /* the node must reply in RESP3 */
-    KW_REQF_CACHED = 1 << 16,      /* its client has CLIENT TRACKING, which applies to its reads */
-    KW_REQF_UNCACHED = 1 << 17,    /* its client has CLIENT TRACKING, but has not opted in or has opted out */
-    KW_REQF_EVALSHA = 1 << 18,     /* it calls a script by digest, or is a transaction with scripts */
-    KW_REQF_ABANDONED = 1 << 19,   /* its client disconnected while blocked; see request/unblock.h */
-    KW_REQF_IN_DOUBT = 1 << 20,    /* in doubt: the link failed after it was sent */
-    KW_REQF_ADMIN = 1 << 21,       /* uses a link of the admin user; see upstream/link_login.h */
-    KW_REQF_RUN = 1 << 22,         /* valid for one node process only; see upstream/node_history.h */
-    KW_REQF_WATCH = 1 << 23,       /* WATCH or its EXEC; uses the watching link */
-    KW_REQF_PUBLISH = 1 << 24,     /* its reply counts subscribers: see publish_count.h */
-    KW_REQF_DURABLE = 1 << 25,     /* a write that replicas must have: see request/durable.h */
-    KW_REQF_NAMES = 1 << 26,       /* its reply may contain key names: see request/reply_names.h */
-    KW_REQF_FCALL = 1 << 27,       /* a transaction that calls functions */
-    KW_REQF_PROBE = 1 << 28,       /* kw_node_history_probe() precedes it */
-    KW_REQF_OUTDATED = 1 << 29,    /* its names were mapped before the key families last changed */
-    KW_REQF_WITHDRAWN = 1 << 30,   /* it is outdated, has not run, and waits to be mapped again */
-    KW_REQF_RUNS_SCRIPTS = KW_REQF_SCRIPT | KW_REQF_EVALSHA, /* a mask */
-    KW_REQF_TRACKING = KW_REQF_CACHED | KW_REQF_UNCACHED,    /* a mask */
+    /* Its effects. */
+    KW_REQF_READONLY = 1 << 0,       /* safe to repeat */
+    KW_REQF_MULTIKEY = 1 << 1,       /* the node may reject it (TRYAGAIN) but run a later one */
+    KW_REQF_ANY_SLOT = 1 << 2,       /* a barrier: no later request of the client overtakes it */
+    KW_REQF_UNBOUNDED = 1 << 3,      /* blocks until its own timeout; see request/blocking.h */
+    KW_REQF_PUBLISH = 1 << 4,        /* its reply counts subscribers: see pubsub/publish_count.h */
+    KW_REQF_NAMES = 1 << 5,          /* its reply may contain key names: see request/reply_names.h */
+    KW_REQF_SCRIPT = 1 << 6,         /* runs a script or function, which may return any error */
+    KW_REQF_EVALSHA = 1 << 7,        /* calls a script by digest, or is a transaction with scripts */
+    KW_REQF_FCALL = 1 << 8,          /* a transaction that calls functions */
+    KW_REQF_WRAPPED_SCRIPT = 1 << 9, /* calls a script inside the hop script, so it can become a transaction */
+    KW_REQF_READS_TIME = 1 << 10,    /* its script may call TIME: see order/bundle.c */
+    KW_REQF_SETS_SEED = 1 << 11,     /* its script may call math.randomseed: see upstream/script_seed.h */
+
+    /* Where it runs. */
+    KW_REQF_INTERNAL = 1 << 12,  /* sent by the proxy (HELLO, ASKING); see upstream/internal_request.h */
+    KW_REQF_LOCAL = 1 << 13,     /* the proxy generates the reply */
+    KW_REQF_EXCLUSIVE = 1 << 14, /* runs alone, on a private link */
+    KW_REQF_WATCH = 1 << 15,     /* WATCH or its EXEC; uses the watching link */
+    KW_REQF_ADMIN = 1 << 16,     /* uses a link of the admin user; see upstream/link_login.h */
+    KW_REQF_DURABLE = 1 << 17,   /* a write that replicas must have: see request/durable.h */
+    KW_REQF_SHARD = 1 << 18,     /* addressed to the shard of attempt.target, even after a failover */
+    KW_REQF_RUN = 1 << 19,       /* valid for one node process only; see upstream/node_history.h */
+    KW_REQF_PROBE = 1 << 20,     /* kw_node_history_probe() precedes it */
+
+    /* The state of its client when it arrived. */
+    KW_REQF_RESP3 = 1 << 21,    /* the node must reply in RESP3 */
+    KW_REQF_CACHED = 1 << 22,   /* CLIENT TRACKING applies to its reads */
+    KW_REQF_UNCACHED = 1 << 23, /* CLIENT TRACKING is on, but the client has not opted in or has opted out */
+
+    /* Masks. */
+    KW_REQF_RUNS_SCRIPTS = KW_REQF_SCRIPT | KW_REQF_EVALSHA,
+    KW_REQF_TRACKING = KW_REQF_CACHED | KW_REQF_UNCACHED,
 };
 
-/* Its error may be a script's own, so the code means nothing to the proxy. An enumerator cannot have this bit. */
-#define KW_REQF_SCRIPT_FAILED (1U << 31)
-
-/* Whether a script needs a node that holds its entire slot; see request/send.c. */
-enum kw_guard {
-    KW_GUARD_NONE,
-    KW_GUARD_WANTED,
-    KW_GUARD_SKIP_ONCE, /* send it once without the guard */
+/*
+ * What the command is. The code that creates the request fills this in. Sending, retrying and replying never change it.
+ * Only a feature that turns the request into another command plans it again, such as a script that becomes a
+ * transaction.
+ */
+struct kw_request_plan {
+    const struct kw_command *cmd;
+    struct kw_script *script; /* a reference, or NULL; the client's script or function */
+    uint32_t flags;           /* enum kw_request_flag */
+    uint32_t skipped_replies; /* that precede its own: those to MULTI and the queued commands */
+    uint32_t script_sequence; /* of an EVALSHA: see lua/registry/script_registry.h */
+    int16_t slot;             /* -1: any primary will do */
+    uint8_t ns;               /* namespace of the frame's keys; see cluster/keyspace/namespace.h */
+    uint8_t replicas;         /* with KW_REQF_DURABLE: required acknowledgments */
 };
 
-/* The payload of a fenced request, which determines the form of its reply: see locks/token_gate.h. */
+/* The current attempt to run the request on a node, or the next one while it is parked. */
+struct kw_request_attempt {
+    struct kw_link *link;         /* borrowed; where it is in flight, or REPLICATING */
+    struct kw_request *link_next; /* the next request in flight there */
+    struct kw_node *target;       /* borrowed; the node that a redirect or a broadcast has chosen, or NULL */
+    uint64_t sent_us;             /* when it was handed to the link; 0: never */
+    uint64_t link_end;            /* offset of its end in the link's output stream */
+    uint32_t skip;                /* how many of plan.skipped_replies are still to come */
+    bool asking;                  /* it goes to `target` after ASKING */
+    bool is_streamed : 1;         /* the proxy has no copy of the command: see request/private_link.h */
+    bool is_bundled : 1;          /* its bundle has sent the commands that must precede it */
+    bool has_queue_error : 1;     /* the node has rejected a queued command, and `reply` holds that error */
+    bool has_run : 1;             /* so its error is no rejection: see request/script_error.h */
+    bool has_not_run : 1;         /* the proxy has replaced a rejection with a reply that is no error */
+    bool nil_is_rejection : 1;    /* its EXEC depends on a watch of the slot's locks */
+    bool ok_is_rejection : 1;     /* the EXISTS before its WATCH has failed */
+};
+
+/* How the reply reaches the client: see request/reply_queue.h. */
+struct kw_request_delivery {
+    uint32_t sent_bytes;    /* of the reply, that are already in the client's output */
+    bool has_started : 1;   /* a large reply is being streamed, so the request can no longer fail or be resent */
+    bool is_silent : 1;     /* the reply is dropped: CLIENT REPLY OFF or SKIP, or an unimportant error */
+    bool is_buffered : 1;   /* a feature needs the entire reply in `reply` */
+    bool is_own_error : 1;  /* its error may be a script's own, so the code means nothing to the proxy */
+    bool closes_client : 1; /* after the reply */
+};
+
+/* A blocking command: see request/blocking.h. */
+struct kw_request_blocking {
+    uint64_t until_us;              /* its own deadline; 0: unknown, UINT64_MAX: none */
+    struct kw_blocked_place *place; /* owned; set after a lock conflict; see request/blocking_order.h */
+    bool has_blocked : 1;           /* on a node or in a wait queue, before it was last sent */
+    bool is_abandoned : 1;          /* its client has disconnected; see request/unblock.h */
+    bool unblocked_by_proxy : 1;    /* on behalf of a client's CLIENT UNBLOCK */
+    bool unblocked_by_restart : 1;  /* to be sent again; see request/unblock.h */
+};
+
+/* The payload of a fenced request, which determines the form of its reply. */
 enum kw_fenced { KW_FENCED_NO, KW_FENCED_COMMAND, KW_FENCED_TRANSACTION, KW_FENCED_GATE_ONLY };
+
+/* FENCED: see locks/token_gate.h. */
+struct kw_request_fence {
+    struct kw_meta_call *token_query; /* borrowed; set while the token is being verified */
+    enum kw_fenced kind;
+};
+
+/* A change of the key families: see families/replay.h. */
+struct kw_request_replay {
+    bool is_outdated : 1;  /* its names were mapped before the last change */
+    bool is_withdrawn : 1; /* it has not run, and waits to be mapped again */
+};
+
+/* A request with KW_REQF_INTERNAL: see upstream/internal_request.h. */
+struct kw_request_internal {
+    const struct kw_reply_handler *handler;
+    void *context;   /* borrowed; for the handler */
+    uint32_t number; /* likewise */
+};
+
+/* A request that is COALESCED: see request/coalesce.h. */
+struct kw_request_coalesced {
+    struct kw_hot_read *read; /* borrowed */
+    uint32_t index;           /* among its members */
+};
+
+/* A request that is REPLICATING, in the list of its link: see request/confirmation.h. */
+struct kw_request_unconfirmed {
+    struct kw_request *prev, *next;
+};
 
 /* The bytes of a command: one contiguous piece, or a queue when it has large arguments. */
 struct kw_frame {
@@ -112,96 +190,44 @@ struct kw_request_tracking {
     uint32_t muted : 1;   /* NOLOOP: its client no longer gets the invalidations of its keys */
 };
 
-/* What a request's script or function needs, and whether it has run. */
-struct kw_request_lua {
-    bool sets_seed : 1;    /* it may call math.randomseed: see upstream/script_preload.h */
-    bool needs_bundle : 1; /* it is sent inside MULTI, even alone: see lua/rewrite/script_plan.h */
-    bool has_run : 1;      /* so its error is no rejection: see request/script_error.h */
-};
-
-/* How key locks have affected a request. */
-struct kw_request_lock {
-    uint8_t waits;         /* how often the module has rejected it while it was first in its slot */
-    bool follows : 1;      /* it was last sent with a KW.AFTER tag, or after another member of a bundle */
-    bool is_watched : 1;   /* a nil reply to its EXEC is a rejection */
-    bool is_unchecked : 1; /* OK for its WATCH is a rejection, because the EXISTS before it has failed */
-};
-
-/* Whether a blocking command has waited already, and who has sent CLIENT UNBLOCK for it. */
-struct kw_request_unblock {
-    bool has_blocked : 1; /* on a node or in a wait queue, before it was last sent */
-    bool by_proxy : 1;
-    bool by_restart : 1; /* see request/unblock.h */
-};
-
-/* In the frame of a request with `wrapped_script`, the client's own call starts at this argument. */
+/* In the frame of a request with KW_REQF_WRAPPED_SCRIPT, the client's own call starts at this argument. */
 enum { KW_WRAPPED_CALL_ARG = 6 };
 /* The start of a PUBLISH that avoids the cluster bus. A slot and the client's own call follow; see
  * pubsub/lane.c. */
 #define KW_LANE_CALL "*5\r\n$7\r\nKW.LANE\r\n"
 
 struct kw_request {
+    /* Its place and its lifetime. */
     struct kw_request *queue_next;
-    union {
-        struct {
-            struct kw_request *active_prev, *active_next;
-        };
-        struct { /* with KW_REQF_INTERNAL; see upstream/internal_request.h */
-            const struct kw_reply_handler *handler;
-            void *context; /* borrowed; for the handler, or the hot read of a COALESCED request */
-        };
-    };
-    struct kw_request *link_next;
     struct kw_pipeline *pipeline;   /* borrowed; NULL once the client is gone */
     struct kw_request *parent;      /* borrowed; set for a part */
     struct kw_request_group *group; /* owned; set for a request that has parts */
-    struct kw_link *link;           /* borrowed; where it is in flight, or REPLICATING */
-    struct kw_node *target;         /* borrowed; the node chosen by a redirect or broadcast, or NULL */
-    const struct kw_command *cmd;
-    union {
-        struct kw_blocked_place
-            *place;                /* owned; set after a lock conflict while blocking; see request/blocking_order.h */
-        struct kw_queued_txn *txn; /* owned; instead, with `is_txn` */
-    };
-    struct kw_script *script; /* a reference, or NULL; the client's script or function, for its statistics */
+    uint64_t start_us;              /* when it was parsed, plus the waits that do not count: see order/deadline.h */
+    uint8_t state;                  /* enum kw_request_state */
+    bool is_async;                  /* other code completes it, even if the client disconnects: see request/async.h */
+
+    /* The command and its reply. */
+    bool has_call;   /* `frame` only holds the client's arguments, for SLOWLOG or to repeat a listing */
+    char reply_type; /* first byte of the reply */
+    struct kw_request_tracking tracking;
+    struct kw_request_plan plan;
     struct kw_frame frame;
     struct kw_outq reply;
-    uint64_t start_us; /* when it was parsed */
-    uint64_t sent_us;  /* when it was handed to the link */
-    uint64_t retry_us; /* PARKED: it is not sent before this time */
-    uint64_t link_end; /* offset of its end in the link's output stream */
-    union {
-        uint64_t until_us;                /* with KW_REQF_UNBOUNDED: its deadline; 0: unknown, UINT64_MAX: none */
-        struct kw_meta_call *token_query; /* with `fenced`: borrowed; set while the token is being verified */
+
+    /* Its way to a node and back. */
+    struct kw_order_entry order;
+    struct kw_request_attempt attempt;
+    struct kw_request_delivery delivery;
+
+    /* Features. */
+    struct kw_request_replay replay;
+    struct kw_request_blocking blocking;
+    struct kw_request_fence fence;
+    union { /* the flag or the state in each one's comment selects it */
+        struct kw_request_internal internal;
+        struct kw_request_coalesced coalesced;
+        struct kw_request_unconfirmed unconfirmed;
     };
-    uint32_t reply_bytes;
-    uint32_t part_index; /* for a part, or a COALESCED request */
-    uint32_t skip_total; /* replies to discard before the real one (MULTI and queued commands) */
-    uint32_t skip;       /* how many of these are still to come */
-    uint32_t flags;
-    uint32_t logical_time; /* of an EVALSHA (script_registry.h); request/function_repair.c: a node index */
-    uint32_t arrival;      /* worker->dispatch.arrivals when it became active */
-    struct kw_request_tracking tracking;
-    int16_t slot; /* -1: any primary will do */
-    uint8_t state;
-    uint8_t attempts;
-    bool asking;         /* send it to `target` after ASKING */
-    bool overtaken;      /* a later request for the same key ran after this one was rejected */
-    bool later_inflight; /* PARKED: a later request of its slot is still at a node */
-    struct kw_request_unblock unblock;
-    struct kw_request_lua lua;
-    /* See request/lock_retry.h. */
-    struct kw_request_lock lock;
-    bool rejected : 1;       /* the module has rejected it, possibly only to keep it in order */
-    bool wrapped_script : 1; /* it calls a script inside the hop script: see txn/cross_slot.h */
-    bool reads_time : 1;     /* it runs a script that may call TIME: see request/send.c */
-    bool has_call : 1;       /* `frame` only holds the client's arguments, for SLOWLOG or to repeat a listing */
-    bool is_txn : 1;         /* a cross-slot transaction, which stays parked until it has finished */
-    char reply_type;         /* first byte of the reply */
-    uint8_t ns;              /* namespace of the frame's keys; see cluster/keyspace/namespace.h */
-    uint8_t guard;           /* enum kw_guard */
-    uint8_t replicas;        /* with KW_REQF_DURABLE: required acknowledgments */
-    uint8_t fenced;          /* enum kw_fenced */
 };
 
 /*
@@ -232,7 +258,7 @@ struct kw_request_group *kw_request_group_new(uint32_t part_count, uint32_t key_
 void kw_request_group_free(struct kw_worker *worker, struct kw_request_group *group);
 /* Returns the RESP version of the reply: 2 or 3. */
 static inline int kw_request_resp(const struct kw_request *req) {
-    return req->flags & KW_REQF_RESP3 ? 3 : 2;
+    return req->plan.flags & KW_REQF_RESP3 ? 3 : 2;
 }
 
 /* Prefetches the next request, since a long pipeline does not fit in the CPU cache. Accepts NULL. */
@@ -254,24 +280,45 @@ void kw_request_free(struct kw_worker *worker, struct kw_request *req);
 /* Changes the request's state, asserting that the transition is allowed. */
 void kw_request_set_state(struct kw_request *req, enum kw_request_state state);
 
+static inline bool kw_request_is_read(const struct kw_request *req) {
+    return req->plan.flags & KW_REQF_READONLY;
+}
+
 /* Returns true for PUBLISH and SPUBLISH. They wait for earlier writes, which subscribers may read immediately. */
 static inline bool kw_request_is_message(const struct kw_request *req) {
-    return req->flags & KW_REQF_PUBLISH && req->skip_total == 0;
+    return req->plan.flags & KW_REQF_PUBLISH && req->plan.skipped_replies == 0;
 }
 
 /* Returns true for a write, which a later message must not overtake. */
 static inline bool kw_request_is_write(const struct kw_request *req) {
-    return !(req->flags & KW_REQF_READONLY) && !kw_request_is_message(req);
+    return !(req->plan.flags & KW_REQF_READONLY) && !kw_request_is_message(req);
 }
 
-/* Returns true for a script that is sent inside MULTI even if it is alone; see request/send.c. */
+/* Returns true for a script that is sent inside MULTI even if it is alone; see order/bundle.h. */
 static inline bool kw_request_wants_bundle(const struct kw_request *req) {
-    return req->guard == KW_GUARD_WANTED || req->lua.needs_bundle;
+    return req->order.guard == KW_GUARD_WANTED || req->order.needs_multi;
+}
+
+/* Returns true for a client's command that may block on its node until its own timeout. */
+static inline bool kw_request_is_blocking(const struct kw_request *req) {
+    if (KW_LIKELY(!(req->plan.flags & KW_REQF_UNBOUNDED)) || req->parent) return false;
+    return req->plan.cmd && req->plan.cmd->flags & KW_CMD_BLOCKING;
+}
+
+/* Returns true for the EXEC of a transaction with watched keys. */
+static inline bool kw_request_is_watched_exec(const struct kw_request *req) {
+    return req->plan.flags & KW_REQF_WATCH && req->plan.skipped_replies > 0;
+}
+
+/* Returns true if the entire reply must be in req->reply before any of it reaches the client. */
+static inline bool kw_request_needs_entire_reply(const struct kw_request *req) {
+    const uint32_t inspected = KW_REQF_PUBLISH | KW_REQF_RUN | KW_REQF_DURABLE | KW_REQF_NAMES;
+    return req->plan.flags & inspected || req->delivery.is_buffered;
 }
 
 /* Returns true if the node may suspend the connection for the request, although it is not a blocking command. */
 static inline bool kw_request_may_suspend(const struct kw_request *req) {
-    return req->cmd && req->cmd->traits & KW_TRAIT_SUSPENDS;
+    return req->plan.cmd && req->plan.cmd->traits & KW_TRAIT_SUSPENDS;
 }
 
 /* Returns the size of the command on the wire. */
@@ -331,6 +378,11 @@ void kw_request_frame_clear(struct kw_worker *worker, struct kw_frame *frame);
 /* Returns true for a command that reads the keyspace without naming a key, such as KEYS, SCAN, RANDOMKEY and DBSIZE. */
 static inline bool kw_command_is_listing(const struct kw_command *cmd) {
     return cmd->acl_categories & KW_ACL_KEYSPACE && cmd->key_spec_count == 0 && cmd->flags & KW_CMD_READONLY;
+}
+
+/* Returns true for such a command that runs in parts. It may miss keys that move between them, and then starts over. */
+static inline bool kw_request_is_listing(const struct kw_request *parent) {
+    return parent->has_call && kw_command_is_listing(parent->plan.cmd);
 }
 
 /* Returns a NUL-terminated copy of the reply, which the caller frees. */

@@ -1,11 +1,18 @@
-/*
- * The per-slot tables that a worker uses to route and order requests. They are embedded in struct kw_worker because
- * every request reads them. Only the worker's thread uses them.
- */
+/* A worker's routes. They are embedded in struct kw_worker because every request reads them. Worker thread only. */
 #pragma once
 
 #include "base/table.h"
 #include "cluster/slot.h"
+
+struct kw_worker;
+
+/* What a link knows about the Keyway module on its node. */
+enum kw_module_state {
+    KW_MODULE_UNKNOWN, /* the probe is still in flight */
+    KW_MODULE_ABSENT,  /* also for connections that carry no commands on a primary's keys */
+    KW_MODULE_LOADED,
+    KW_MODULE_LOADED_7_0, /* Redis 7.0, where the module cannot tell clients apart */
+};
 
 /* How PUBLISH reaches the subscribers: see pubsub/lane.c. */
 enum kw_channel_mode { KW_CHANNELS_BROADCAST, KW_CHANNELS_SPREAD, KW_CHANNELS_UNKNOWN };
@@ -33,44 +40,10 @@ struct kw_routes {
     unsigned shard_count;      /* in the last topology in which all slots had an owner */
 };
 
-/* The number of multi-key commands that are parked or in flight for one slot. */
-struct kw_slot_use {
-    uint32_t all;
-    uint32_t writes;
-};
+/* Returns true if the slot is known to be migrating. Accepts -1. */
+static inline bool kw_routing_is_open(const struct kw_routes *routes, int slot) {
+    return slot >= 0 && routes->open_slots[slot / 64] >> (slot % 64) & 1U;
+}
 
-/* The active requests of all the worker's clients. request/send.c maintains it. */
-struct kw_dispatch_state {
-    struct kw_slot_use multikey[KW_SLOT_COUNT];
-    uint32_t arrivals;                        /* counts the requests for nodes; wraps */
-    uint32_t last_arrival[KW_SLOT_COUNT + 1]; /* of the newest request for each slot, by slot + 1 */
-    struct kw_pipeline **waiting;             /* owned array of the pipelines with parked requests */
-    uint32_t waiting_count, waiting_cap;
-    bool retry_wanted;           /* start the retry timer at the end of this loop iteration */
-    struct kw_table wait_queues; /* owned; see request/wait_queue.h */
-    uint64_t last_ticket;
-};
-
-/* Which later requests of a slot may be sent in a dispatch pass. */
-enum kw_pass_rule {
-    KW_PASS_FREE,
-    KW_PASS_READS,
-    KW_PASS_MERGED, /* only transactions that join the batch that this pass is starting */
-    KW_PASS_BLOCKED,
-};
-
-/* Scratch space for one pass over a pipeline (request/order.c). A slot's row is valid if its stamp is `generation`. */
-struct kw_order_pass {
-    uint32_t generation;
-    uint32_t stamp[KW_SLOT_COUNT];
-    struct kw_link *link[KW_SLOT_COUNT];
-    uint8_t blocked[KW_SLOT_COUNT]; /* enum kw_pass_rule */
-    bool txn;                       /* an earlier request of the pass is a cross-slot transaction */
-    bool any_key;                   /* an earlier one may use keys that it has not declared */
-    unsigned reading_txns;          /* the earlier transactions that are reading, each on connections of its own */
-    bool write;                     /* an earlier request of the pass is a write */
-    bool barrier;                   /* no later request may be sent */
-    const struct kw_request *group; /* parent of the most recent parts that concern all slots */
-    bool group_free;                /* no request precedes the first of these parts */
-    const struct kw_request *seen;  /* the most recent request; NULL: none */
-};
+/* Records that a rejection has shown a slot to be migrating. The next topology, or a few seconds, clear the mark. */
+void kw_routing_mark_open(struct kw_worker *worker, unsigned slot);

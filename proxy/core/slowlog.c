@@ -145,7 +145,7 @@ static inline void pack_argv(struct kw_str *packed, const struct kw_command *cmd
 
 /* Adds the request's arguments that are shown. Returns how many it has, or 0 if its frame cannot be read. */
 static size_t pack_args(const struct kw_worker *worker, struct kw_str *packed, const struct kw_request *req) {
-    const struct kw_command *cmd = req->cmd;
+    const struct kw_command *cmd = req->plan.cmd;
     const char *at = req->frame.chunk->data + req->frame.off, *end = at + req->frame.len;
     size_t argc, len;
     if (!read_count(&at, end, '*', &argc)) return 0;
@@ -175,7 +175,7 @@ static size_t pack_original_args(const struct kw_worker *worker, struct kw_str *
     if (argc == 0) return 0;
     size_t first = kw_request_first_arg(req);
     struct kw_original_args original;
-    kw_original_args_init(&original, worker->scripts.cache, req->ns, argv + first, argc - first);
+    kw_original_args_init(&original, worker->scripts.cache, req->plan.ns, argv + first, argc - first);
     argc = original.argc;
     pack_argv(packed, kw_command_resolve(original.argv, argc), original.argv, argc);
     kw_original_args_deinit(&original);
@@ -188,16 +188,16 @@ static void describe_args(const struct kw_worker *worker, struct kw_slowlog_entr
     size_t before = entry->packed.len;
     /* Show a split command as its first part, and a streamed or very large one by name only. */
     if (!req->has_call && req->group && req->group->part_count > 0 && req->group->parts[0]) req = req->group->parts[0];
-    if (req->frame.chunk && !req->frame.rest.bytes && !(req->flags & KW_REQF_STREAMED)) {
+    if (req->frame.chunk && !req->frame.rest.bytes && !req->attempt.is_streamed) {
         struct kw_arg frames = kw_frame_chunk(&req->frame);
-        bool is_rewritten = req->ns || req->script;
+        bool is_rewritten = req->plan.ns || req->plan.script;
         entry->argc = is_rewritten && !req->has_call ? pack_original_args(worker, &entry->packed, req, &frames)
                                                      : pack_args(worker, &entry->packed, req);
     }
     if (entry->argc) return;
     entry->packed.len = before;
     entry->argc = 1;
-    pack(&entry->packed, req->cmd->name, req->cmd->name_len, ARG_BYTES_MAX);
+    pack(&entry->packed, req->plan.cmd->name, req->plan.cmd->name_len, ARG_BYTES_MAX);
 }
 
 /* Caches the address, because slow requests tend to come in bursts. */
@@ -231,11 +231,11 @@ static uint64_t node_time(const struct kw_request *req, uint64_t now_us, uint64_
         uint64_t first = UINT64_MAX;
         for (uint32_t i = 0; i < req->group->part_count; i++) {
             const struct kw_request *part = req->group->parts[i];
-            if (part && part->sent_us && part->sent_us < first) first = part->sent_us;
+            if (part && part->attempt.sent_us && part->attempt.sent_us < first) first = part->attempt.sent_us;
         }
         return first == UINT64_MAX ? 0 : now_us - first;
     }
-    uint64_t node_us = req->sent_us ? now_us - req->sent_us : 0;
+    uint64_t node_us = req->attempt.sent_us ? now_us - req->attempt.sent_us : 0;
     return node_us < total_us ? node_us : total_us;
 }
 
@@ -275,8 +275,8 @@ static struct kw_slowlog_entry *add_entry(struct kw_worker *worker, const struct
 /* Redis logs a transaction's commands instead of EXEC. Their own times are unknown, so each gets an equal share. */
 static bool add_queued_commands(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us,
                                 const struct kw_slowlog_times *times) {
-    if (req->skip_total < 2 || req->fenced || !req->frame.chunk) return false;
-    uint32_t count = req->skip_total - 1;
+    if (req->plan.skipped_replies < 2 || req->fence.kind || !req->frame.chunk) return false;
+    uint32_t count = req->plan.skipped_replies - 1;
     if (!is_slow(worker, total_us / count)) return false;
     struct kw_arg frames = kw_frame_chunk(&req->frame);
     struct kw_str multi = {0};
@@ -292,26 +292,26 @@ static bool add_queued_commands(struct kw_worker *worker, const struct kw_reques
 
 static void add_request(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us,
                         const struct kw_slowlog_times *times) {
-    if (may_leak_secret(req->cmd, req->reply_type == '-')) return;
-    if (req->flags & KW_REQF_UNBOUNDED) return;
+    if (may_leak_secret(req->plan.cmd, req->reply_type == '-')) return;
+    if (req->plan.flags & KW_REQF_UNBOUNDED) return;
     struct kw_execution_id execution = {0};
-    if (total_us >= KW_EXECUTION_MIN_US && (req->sent_us || times->node_us))
+    if (total_us >= KW_EXECUTION_MIN_US && (req->attempt.sent_us || times->node_us))
         execution = kw_executions_note(worker, req);
     if (add_queued_commands(worker, req, total_us, times)) return;
     struct kw_slowlog_entry *entry = add_entry(worker, req->pipeline, total_us);
     entry->times = *times;
     entry->execution = execution;
     describe_args(worker, entry, req);
-    if (req->script) describe_script(entry, req->script);
+    if (req->plan.script) describe_script(entry, req->plan.script);
 }
 
 /* A request that a lock has rejected was waiting for that lock until it was last sent. */
 static KW_NOINLINE void add_forwarded(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us) {
     uint64_t node_us = node_time(req, kw_worker_now_us(worker), total_us);
-    bool was_rejected = req->rejected;
+    bool was_rejected = req->order.was_rejected;
     for (uint32_t i = 0; req->group && i < req->group->part_count; i++) {
         const struct kw_request *part = req->group->parts[i];
-        if (!part || !part->rejected) continue;
+        if (!part || !part->order.was_rejected) continue;
         uint64_t part_us = node_time(part, kw_worker_now_us(worker), total_us);
         if (part_us < node_us) node_us = part_us;
         was_rejected = true;
@@ -339,13 +339,14 @@ void kw_slowlog_observe_call(const struct kw_pipeline *pipeline, const struct kw
 void kw_slowlog_attach_call(struct kw_pipeline *pipeline, const struct kw_request *previous, const struct kw_arg *argv,
                             size_t argc) {
     struct kw_request *req = pipeline->queue_tail;
-    if (!req || req == previous || !req->cmd || req->state == KW_REQ_DONE || req->frame.chunk || req->skip_total)
+    if (!req || req == previous || !req->plan.cmd || req->state == KW_REQ_DONE || req->frame.chunk ||
+        req->plan.skipped_replies)
         return;
     /* LOCK and SESSION wait by design. */
-    if (!req->group && (!(req->flags & KW_REQF_ASYNC) || req->cmd->origin == KW_COMMAND_OWN)) return;
+    if (!req->group && (!req->is_async || req->plan.cmd->origin == KW_COMMAND_OWN)) return;
     struct kw_str frame = {0};
     kw_str_resp_array(&frame, argc);
-    size_t kept = kw_command_is_listing(req->cmd) ? argc : ARGS_MAX; /* a listing may have to be repeated */
+    size_t kept = kw_command_is_listing(req->plan.cmd) ? argc : ARGS_MAX; /* a listing may have to be repeated */
     for (size_t i = 0; i < argc && i < kept; i++) kw_str_resp_bulk(&frame, argv[i].data, argv[i].len);
     req->has_call = kw_request_copy_frame(pipeline->worker, req, frame.data, frame.len) == 0;
     kw_str_deinit(&frame);

@@ -20,6 +20,7 @@
 #include "proxy/core/routing.h"
 #include "proxy/core/server.h"
 #include "proxy/core/stats.h"
+#include "proxy/order/state.h"
 
 /* The worker's clients, as a group. session/ maintains it. */
 struct kw_worker_clients {
@@ -76,6 +77,12 @@ struct kw_worker_restart {
     LIST_HEAD(, kw_transfer_receiver) receivers; /* owned; one for each transfer channel from the old process */
 };
 
+/* The blocked clients' queues. See request/wait_queue.h. */
+struct kw_wait_queues {
+    struct kw_table by_name; /* owned */
+    uint64_t last_ticket;
+};
+
 /* Monotonic time, cached for one loop iteration. Read it with kw_worker_now_us(). */
 struct kw_worker_clock {
     uint64_t received_us; /* when the current input arrived */
@@ -117,8 +124,7 @@ struct kw_worker {
     struct kw_node *nodes;        /* owned list */
     struct kw_worker_links links;
     struct kw_routes routes;
-    struct kw_dispatch_state dispatch;
-    struct kw_order_pass pass;
+    struct kw_order_tables order;
 
     /* Features. Each creates and frees its own state. */
     struct kw_worker_keyspace keyspace;
@@ -134,6 +140,7 @@ struct kw_worker {
     uv_timer_t unpause;     /* see clients/pause.h */
     struct kw_worker_restart restart;
     struct kw_hot_keys hot_keys;
+    struct kw_wait_queues wait_queues;
     struct kw_coalescer *coalescer; /* see request/coalesce.h */
     struct kw_slowlog *slowlog;
     struct kw_stats stats;

@@ -25,7 +25,9 @@
 #include "proxy/dispatch/keyless.h"
 #include "proxy/dispatch/quirk.h"
 #include "proxy/dispatch/reserved_keys.h"
+#include "proxy/order/bundle.h"
 #include "proxy/request/coalesce.h"
+#include "proxy/request/enqueue.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/request/reply_names.h"
 #include "proxy/request/reply_queue.h"
@@ -53,12 +55,12 @@ static KW_INLINE bool fill_argv(struct kw_worker *worker, const struct kw_reques
 
 KW_INLINE struct kw_request *kw_dispatch_enqueue(struct kw_session *session, const struct kw_command *cmd, int slot) {
     struct kw_request *req = kw_request_new(session->worker);
-    req->cmd = cmd;
-    req->slot = (int16_t)slot;
+    req->plan.cmd = cmd;
+    req->plan.slot = (int16_t)slot;
     req->start_us = kw_worker_now_us(session->worker);
-    if (cmd->flags & KW_CMD_READONLY) req->flags |= KW_REQF_READONLY;
-    if (cmd->flags & KW_CMD_NOSCRIPT && cmd->flags & KW_CMD_MOVABLEKEYS) req->flags |= KW_REQF_SCRIPT;
-    kw_reply_queue_add(&session->pipeline, req);
+    if (cmd->flags & KW_CMD_READONLY) req->plan.flags |= KW_REQF_READONLY;
+    if (cmd->flags & KW_CMD_NOSCRIPT && cmd->flags & KW_CMD_MOVABLEKEYS) req->plan.flags |= KW_REQF_SCRIPT;
+    kw_request_enqueue(&session->pipeline, req);
     return req;
 }
 
@@ -92,19 +94,20 @@ void kw_dispatch_send(struct kw_session *session, struct kw_request *req, const 
 /* Prepares a script call. An EVALSHA records which scripts are known now; see lua/registry/script_registry.h. */
 static void prepare_script_call(const struct kw_call *call, struct kw_request *req) {
     const struct kw_worker *worker = call->session->worker;
-    req->script = kw_script_retain(call->script);
-    unsigned effects = req->script ? call->plan.flags : KW_SCRIPT_ANY_KEY;
-    req->lua.sets_seed = effects & KW_SCRIPT_RANDOMSEED;
-    req->reads_time = effects & KW_SCRIPT_NAMES_TIME;
-    if (effects & KW_SCRIPT_USE_AFTER_DELETE && req->slot >= 0 && kw_routing_table_may_migrate(worker)) {
-        req->guard = KW_GUARD_WANTED;
-        req->flags |= KW_REQF_MULTIKEY;
+    req->plan.script = kw_script_retain(call->script);
+    unsigned effects = req->plan.script ? call->plan.flags : KW_SCRIPT_ANY_KEY;
+    if (effects & KW_SCRIPT_RANDOMSEED) req->plan.flags |= KW_REQF_SETS_SEED;
+    if (effects & KW_SCRIPT_NAMES_TIME) req->plan.flags |= KW_REQF_READS_TIME;
+    bool needs_guard =
+        effects & KW_SCRIPT_USE_AFTER_DELETE && req->plan.slot >= 0 && kw_routing_table_may_migrate(worker);
+    bool needs_multi = call->plan.needs_bundle && !kw_request_is_read(req);
+    if (needs_guard || needs_multi) {
+        req->plan.flags |= KW_REQF_MULTIKEY;
+        kw_order_bundle_require(req, needs_guard, needs_multi);
     }
-    req->lua.needs_bundle = call->plan.needs_bundle && !(req->flags & KW_REQF_READONLY);
-    if (req->lua.needs_bundle) req->flags |= KW_REQF_MULTIKEY;
-    if (!(req->cmd->traits & KW_TRAIT_SCRIPT_DIGEST)) return;
-    req->flags |= KW_REQF_EVALSHA;
-    req->logical_time = kw_script_registry_sequence(worker->server->scripts);
+    if (!(req->plan.cmd->traits & KW_TRAIT_SCRIPT_DIGEST)) return;
+    req->plan.flags |= KW_REQF_EVALSHA;
+    req->plan.script_sequence = kw_script_registry_sequence(worker->server->scripts);
 }
 
 static void forward(const struct kw_call *call, const struct kw_plan *plan) {
@@ -115,22 +118,23 @@ static void forward(const struct kw_call *call, const struct kw_plan *plan) {
     struct kw_request *req = kw_dispatch_enqueue(session, cmd, plan->slot);
     const char *bytes = frame->base;
     size_t len = frame->len;
-    req->replicas = call->replicas;
-    if (plan->key_count > 1) req->flags |= KW_REQF_MULTIKEY;
-    if (KW_UNLIKELY(plan->serve == KW_SERVE_ANY)) req->flags |= KW_REQF_READONLY;
-    if (plan->slot < 0 && !kw_client_user_allows(cmd)) req->flags |= KW_REQF_ADMIN;
-    if (KW_UNLIKELY(req->flags & KW_REQF_SCRIPT)) prepare_script_call(call, req);
+    req->plan.replicas = call->replicas;
+    if (plan->key_count > 1) req->plan.flags |= KW_REQF_MULTIKEY;
+    if (KW_UNLIKELY(plan->serve == KW_SERVE_ANY)) req->plan.flags |= KW_REQF_READONLY;
+    if (plan->slot < 0 && !kw_client_user_allows(cmd)) req->plan.flags |= KW_REQF_ADMIN;
+    if (KW_UNLIKELY(req->plan.flags & KW_REQF_SCRIPT)) prepare_script_call(call, req);
     if (KW_UNLIKELY(session->pipeline.ns)) {
         kw_reply_names_mark(req, session->pipeline.ns);
         if (frame->original_cmd) {
-            req->cmd = frame->original_cmd;
+            req->plan.cmd = frame->original_cmd;
             /* A migrating slot rejects a listing such as KEYS, but would run a later write that changes its result. */
-            if (kw_name_rule(req->cmd) == KW_NAMES_DATABASE && req->slot >= 0) req->flags |= KW_REQF_MULTIKEY;
+            if (kw_name_rule(req->plan.cmd) == KW_NAMES_DATABASE && req->plan.slot >= 0)
+                req->plan.flags |= KW_REQF_MULTIKEY;
         }
     }
-    if (KW_UNLIKELY(cmd->traits & KW_TRAIT_CURSOR)) req->flags |= KW_REQF_RUN;
+    if (KW_UNLIKELY(cmd->traits & KW_TRAIT_CURSOR)) req->plan.flags |= KW_REQF_RUN;
     if (KW_UNLIKELY(plan->serve == KW_SERVE_PUBLISH)) {
-        req->flags |= KW_REQF_PUBLISH;
+        req->plan.flags |= KW_REQF_PUBLISH;
         if (plan->slot < 0 && kw_features.route_publish(worker, req, call->argv, &worker->scratch)) {
             kw_dispatch_send(session, req, &worker->scratch);
             return;
@@ -139,8 +143,8 @@ static void forward(const struct kw_call *call, const struct kw_plan *plan) {
     if (KW_UNLIKELY(plan->kind == KW_PLAN_EXCLUSIVE)) {
         if (plan->serve == KW_SERVE_WATCH) kw_session_cold(session); /* the state of WATCH is kept there */
         /* WATCH is idempotent, so it can be retried. */
-        req->flags |= plan->serve == KW_SERVE_WATCH ? KW_REQF_EXCLUSIVE | KW_REQF_WATCH | KW_REQF_READONLY
-                                                    : KW_REQF_EXCLUSIVE | KW_REQF_UNBOUNDED;
+        req->plan.flags |= plan->serve == KW_SERVE_WATCH ? KW_REQF_EXCLUSIVE | KW_REQF_WATCH | KW_REQF_READONLY
+                                                         : KW_REQF_EXCLUSIVE | KW_REQF_UNBOUNDED;
         session->pipeline.hold = true;
     }
     bool guarded = kw_quirk_script_wrap_wanted(cmd);
@@ -414,7 +418,7 @@ static KW_INLINE bool try_single_key(struct kw_session *session, const struct kw
         rejects_reserved_key(session, cmd))
         return true;
     struct kw_request *req = kw_dispatch_enqueue(session, cmd, slot);
-    req->ns = session->pipeline.ns;
+    req->plan.ns = session->pipeline.ns;
     if (!kw_coalesce_try(worker, req, bytes.data, bytes.len))
         kw_request_send_inline(&session->pipeline, req, bytes.data, bytes.len);
     return true;
@@ -541,7 +545,8 @@ static bool run_streamed(struct kw_session *session, struct kw_intake *intake) {
     kw_admission_begin(session, cmd);
     struct kw_request *req = kw_dispatch_enqueue(session, cmd, slot);
     if (session->pipeline.ns) kw_reply_names_mark(req, session->pipeline.ns);
-    req->flags |= KW_REQF_EXCLUSIVE | KW_REQF_STREAMED;
+    req->plan.flags |= KW_REQF_EXCLUSIVE;
+    req->attempt.is_streamed = true;
     if (kw_request_copy_frame(worker, req, key->data, key->len)) {
         kw_reply_queue_fail_out_of_memory(session->worker, req);
         return true; /* an upload without a request is discarded; buffering it would produce a second reply */

@@ -63,7 +63,7 @@ static const struct kw_request *blocked_request(const struct kw_session *session
     const struct kw_request *req = session->pipeline.queue_head;
     if (!req || !session->pipeline.hold) return NULL;
     const struct kw_request *first = req->group ? req->group->parts[0] : req;
-    return first && first->flags & KW_REQF_UNBOUNDED ? req : NULL;
+    return first && first->plan.flags & KW_REQF_UNBOUNDED ? req : NULL;
 }
 
 /* Returns true if the client can be closed now. */

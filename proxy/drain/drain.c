@@ -12,6 +12,7 @@
 #include "proxy/drain/clients.h"
 #include "proxy/meta/sync.h"
 #include "proxy/request/async.h"
+#include "proxy/request/enqueue.h"
 
 enum {
     /* drain-delay defaults to 0 to keep SIGTERM fast, but a load balancer needs a few health checks to react. */
@@ -206,8 +207,8 @@ static void run_cancel(struct kw_server *server, const struct kw_arg *argv KW_UN
 
 static void submit(struct kw_command_call *call, kw_async_job_fn *run) {
     struct kw_session *session = call->session;
-    kw_async_job_start(session->worker, kw_async_new(&session->pipeline, call->cmd), call->argv + 3, call->argc - 3,
-                       run);
+    kw_async_job_start(session->worker, kw_request_enqueue_async(&session->pipeline, call->cmd), call->argv + 3,
+                       call->argc - 3, run);
 }
 
 void kw_drain_cmd_start(struct kw_command_call *call) {
@@ -256,5 +257,5 @@ void kw_drain_cmd_status(struct kw_command_call *call) {
     struct census *census = kw_malloc(sizeof(*census));
     *census = (struct census){atomic_load(&session->worker->server->drain_phase), session->pipeline.id, 0, 0};
     struct kw_async_visit visit = {count_clients, finish_status, kw_free, census};
-    kw_async_visit_start(session->worker, kw_async_new(&session->pipeline, call->cmd), &visit);
+    kw_async_visit_start(session->worker, kw_request_enqueue_async(&session->pipeline, call->cmd), &visit);
 }

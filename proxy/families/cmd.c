@@ -10,6 +10,7 @@
 #include "proxy/core/worker_leader.h"
 #include "proxy/meta/family_sync.h"
 #include "proxy/request/async.h"
+#include "proxy/request/enqueue.h"
 
 enum { CHANGE_TIMEOUT_MS = 3600 * 1000 }; /* the nodes search their keys slowly, so that clients do not notice */
 
@@ -73,7 +74,7 @@ void kw_family_cmd_change(struct kw_command_call *call) {
         return;
     }
     struct change *change = kw_malloc(sizeof(*change));
-    *change = (struct change){worker, kw_async_new(&call->session->pipeline, call->cmd)};
+    *change = (struct change){worker, kw_request_enqueue_async(&call->session->pipeline, call->cmd)};
     call->session->pipeline.wait_idle = true;
     kw_meta_client_call(kw_worker_leader(worker), &(struct kw_meta_client_call_request){.argv = call->argv,
                                                                                         .argc = call->argc,

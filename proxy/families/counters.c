@@ -15,6 +15,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/worker_leader.h"
 #include "proxy/meta/service_call.h"
+#include "proxy/request/enqueue.h"
 
 enum {
     REPORT_US = 2 * 1000 * 1000,
@@ -159,7 +160,7 @@ void kw_family_counters_cmd_stats(struct kw_command_call *call) {
     }
     struct kw_worker *home = call->session->worker;
     struct stats *stats = kw_calloc(1, sizeof(*stats));
-    struct kw_request *req = kw_async_new(&call->session->pipeline, call->cmd);
+    struct kw_request *req = kw_request_enqueue_async(&call->session->pipeline, call->cmd);
     *stats = (struct stats){home, req, families, kw_family_stats_new(kw_families_count(families)), only};
     kw_server_walk(home->server, &home->mailbox, collect_stats, on_collected, stats);
 }

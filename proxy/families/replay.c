@@ -12,7 +12,7 @@
 #include "proxy/dispatch/dispatch.h"
 #include "proxy/dispatch/key_mapping.h"
 #include "proxy/locks/fenced_command.h"
-#include "proxy/request/active_list.h"
+#include "proxy/order/queue.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/request/release.h"
@@ -49,7 +49,7 @@ static bool has_outdated_key(const struct kw_str *text) {
 
 /* A part has only keys and values, and may now need several slots. */
 static void resend_part(struct kw_worker *worker, struct kw_request *part) {
-    KW_ASSERT(part->flags & KW_REQF_WITHDRAWN);
+    KW_ASSERT(part->replay.is_withdrawn);
     struct kw_str frame = {0}, renamed = {0};
     struct kw_arg *argv = NULL;
     struct kw_plan plan;
@@ -59,17 +59,17 @@ static void resend_part(struct kw_worker *worker, struct kw_request *part) {
         size_t argc = kw_request_parser_next_argv(&rest, &argv);
         kw_str_resp_array(&renamed, argc);
         for (size_t i = 0; i < argc; i++) {
-            if (i == 0 || (i - 1) % (size_t)part->cmd->key_step)
+            if (i == 0 || (i - 1) % (size_t)part->plan.cmd->key_step)
                 kw_str_resp_bulk(&renamed, argv[i].data, argv[i].len);
             else
                 kw_namespace_append_current(argv[i], &renamed);
         }
         rest = (struct kw_arg){renamed.data, renamed.len};
         (void)kw_request_parser_next_argv(&rest, &argv);
-        kw_planner_plan(worker->planner, part->cmd, argv, argc, &plan);
+        kw_planner_plan(worker->planner, part->plan.cmd, argv, argc, &plan);
         kw_fan_out_split_again(part, &plan, argv, (struct kw_arg){renamed.data, renamed.len});
     } else {
-        kw_active_list_resume(part);
+        kw_order_queue_resume(part);
     }
     kw_free(argv);
     kw_str_deinit(&frame);
@@ -80,7 +80,7 @@ static void resend_part(struct kw_worker *worker, struct kw_request *part) {
 static void list_withdrawn(const struct kw_request_group *group, struct kw_str *out) {
     for (struct kw_request *const *part = group->parts; part < group->parts + group->part_count; part++) {
         if ((*part)->group) list_withdrawn((*part)->group, out);
-        if ((*part)->flags & KW_REQF_WITHDRAWN) kw_str_append(out, (const void *)part, sizeof(struct kw_request *));
+        if ((*part)->replay.is_withdrawn) kw_str_append(out, (const void *)part, sizeof(struct kw_request *));
     }
 }
 
@@ -94,11 +94,11 @@ struct sent {
 };
 
 static unsigned database_of(const struct kw_request *req) {
-    return req->group ? req->group->database : req->ns == KW_NAMESPACE_FAMILIES ? 0 : req->ns;
+    return req->group ? req->group->database : req->plan.ns == KW_NAMESPACE_FAMILIES ? 0 : req->plan.ns;
 }
 
 static bool has_own_deadline(const struct kw_request *req) {
-    return req->cmd->flags & KW_CMD_BLOCKING && !req->skip_total && req->until_us;
+    return req->plan.cmd->flags & KW_CMD_BLOCKING && !req->plan.skipped_replies && req->blocking.until_us;
 }
 
 /*
@@ -130,9 +130,9 @@ static unsigned database_of_queued(const struct kw_request *req, const struct kw
 /* Selects the database of a command, and returns the namespace of its names. A transaction can have several. */
 static unsigned select_database(struct kw_session *session, const struct kw_request *req, const struct kw_arg *argv,
                                 size_t argc) {
-    bool may_have_several = req->skip_total && database_of(req);
+    bool may_have_several = req->plan.skipped_replies && database_of(req);
     kw_session_select(session, may_have_several ? database_of_queued(req, argv, argc) : database_of(req));
-    return req->has_call ? 0 : database_of(req) ? session->pipeline.ns : req->ns;
+    return req->has_call ? 0 : database_of(req) ? session->pipeline.ns : req->plan.ns;
 }
 
 /* Runs a command that the client was already allowed to run. Returns false if it must wait. */
@@ -174,7 +174,7 @@ static bool run_frames(struct kw_session *session, const struct sent *sent) {
     struct kw_arg *argv = NULL;
     bool taken = true;
     for (size_t argc; taken && !session->pipeline.closing && (argc = kw_request_parser_next_argv(&frames, &argv));) {
-        session->pipeline.reply_off = frames.len > 0 || req->flags & KW_REQF_SILENT;
+        session->pipeline.reply_off = frames.len > 0 || req->delivery.is_silent;
         taken = run_original(session, sent, argv + first, argc - first);
     }
     kw_transaction_discard(session);
@@ -189,13 +189,13 @@ static bool run_as_before(struct kw_session *session, const struct sent *sent) {
     const struct kw_session now = *session;
     session->transaction = NULL;
     pipeline->reply_skip = false;
-    pipeline->caches = req->flags & KW_REQF_CACHED;
-    if (req->flags & KW_REQF_EXCLUSIVE) pipeline->hold = false;
+    pipeline->caches = req->plan.flags & KW_REQF_CACHED;
+    if (req->plan.flags & KW_REQF_EXCLUSIVE) pipeline->hold = false;
     session->is_replaying = true;
     bool taken = run_frames(session, sent);
     session->is_replaying = false;
     if (taken && now.cold && now.cold->pipeline.capture && pipeline->queue_head)
-        pipeline->queue_head->flags |= KW_REQF_NAMES; /* buffers the entire reply */
+        pipeline->queue_head->delivery.is_buffered = true;
     kw_session_select(session, now.pipeline.database);
     session->transaction = now.transaction;
     session->queued_write = now.queued_write;
@@ -220,7 +220,7 @@ static void replace_head(struct kw_session *session, const struct sent *sent) {
     KW_ASSERT(head == sent->req);
     pipeline->queue_head = pipeline->queue_tail = NULL;
     if (run_as_before(session, sent) && !pipeline->closing) {
-        bool blocks = head->flags & KW_REQF_UNBOUNDED || has_own_deadline(head);
+        bool blocks = head->plan.flags & KW_REQF_UNBOUNDED || has_own_deadline(head);
         if (pipeline->queue_tail && !blocks) inherit_start(pipeline->queue_tail, head->start_us);
         rest = head->queue_next;
         kw_request_release_unlinked(pipeline, head);
@@ -237,18 +237,18 @@ static void replace_head(struct kw_session *session, const struct sent *sent) {
 
 /* Returns true if the request must be mapped again. */
 static bool read_sent(struct kw_worker *worker, struct kw_request *req, struct sent *sent) {
-    if (req->fenced == KW_FENCED_GATE_ONLY || req->flags & KW_REQF_STREAMED) return false;
+    if (req->fence.kind == KW_FENCED_GATE_ONLY || req->attempt.is_streamed) return false;
     if (has_own_deadline(req)) kw_blocking_begin(worker, req); /* deducts the time that it has waited */
-    if (req->fenced)
+    if (req->fence.kind)
         kw_fenced_command_restore(req, &sent->fenced_prefix, &sent->frames);
     else
         copy_frame(req, &sent->frames);
-    bool is_cross_slot = req->flags & KW_REQF_LOCAL;
-    if (is_cross_slot && req->skip_total) kw_str_append_text(&sent->frames, KW_RESP_EXEC);
+    bool is_cross_slot = req->plan.flags & KW_REQF_LOCAL;
+    if (is_cross_slot && req->plan.skipped_replies) kw_str_append_text(&sent->frames, KW_RESP_EXEC);
     if (is_cross_slot || req->group) return true;
-    if (kw_watch_is_exec(req) && kw_watch_slot(req->pipeline) != req->slot) return true;
-    if (kw_watch_is_exec(req) && !(req->flags & KW_REQF_OUTDATED)) return false; /* only its watch was renewed */
-    return (database_of(req) == 0 && req->slot >= 0) || has_outdated_key(&sent->frames);
+    if (kw_request_is_watched_exec(req) && kw_watch_slot(req->pipeline) != req->plan.slot) return true;
+    if (kw_request_is_watched_exec(req) && !req->replay.is_outdated) return false; /* only its watch was renewed */
+    return (database_of(req) == 0 && req->plan.slot >= 0) || has_outdated_key(&sent->frames);
 }
 
 static void replay_head(struct kw_session *session, struct kw_request *head) {
@@ -256,7 +256,7 @@ static void replay_head(struct kw_session *session, struct kw_request *head) {
     if (read_sent(session->worker, head, &sent))
         replace_head(session, &sent);
     else
-        kw_active_list_resume(head);
+        kw_order_queue_resume(head);
     kw_str_deinit(&sent.frames);
     kw_args_deinit(&sent.fenced_prefix);
 }
@@ -268,7 +268,7 @@ void kw_family_replay_withdrawn(struct kw_session *session) {
     session->pipeline.has_outdated = head != NULL;
     if (!head || session->wait_script || session->wait_unpause) return;
     if (head->group) list_withdrawn(head->group, &parts);
-    if (head->flags & KW_REQF_WITHDRAWN || (parts.len && kw_active_list_must_repeat(head))) {
+    if (head->replay.is_withdrawn || (parts.len && kw_request_is_listing(head))) {
         replay_head(session, head);
     } else {
         for (size_t i = 0; i < parts.len / sizeof(struct kw_request *); i++)

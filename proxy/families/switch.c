@@ -12,8 +12,8 @@
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/queue.h"
 #include "proxy/pubsub/pubsub.h"
-#include "proxy/request/active_list.h"
 #include "proxy/session/session.h"
 #include "proxy/session/transaction.h"
 #include "proxy/tracking/tracking.h"
@@ -51,7 +51,7 @@ static void close_stalled_replica_links(struct kw_worker *worker) {
     for (struct kw_node *node = worker->nodes; node; node = node->next) {
         for (struct kw_link *link = node->all, *next; link; link = next) {
             next = link->next;
-            bool awaits_reply = link->head && !link->paused && !(link->head->flags & KW_REQF_REPLYING);
+            bool awaits_reply = link->head && !link->paused && !link->head->delivery.has_started;
             if (kw_link_is_replica(link) && awaits_reply && kw_link_stalled_us(link, now_us) >= KW_UNRESPONSIVE_US)
                 kw_link_close(link, "the key families changed while it was unresponsive");
         }
@@ -70,9 +70,9 @@ static void switch_worker(struct kw_worker *worker, void *ctx) {
         kw_session_select(session, session->pipeline.database);
         if (!renames) continue;
         if (session->transaction) session->transaction->is_outdated = true;
-        kw_active_list_mark_outdated(&session->pipeline);
+        kw_order_queue_mark_outdated(&session->pipeline);
         if (session->pipeline.written.ranges)
-            kw_active_list_note_write(&session->pipeline.written, -1); /* its keys have moved */
+            kw_written_add_slot(&session->pipeline.written, -1); /* its keys have moved */
         kw_pubsub_rename(session);
     }
     if (renames) kw_tracking_rename_all(worker);

@@ -187,7 +187,7 @@ static bool merge_sizes(struct kw_worker *worker, struct kw_request *parent) {
             const struct kw_node *owner = kw_worker_owner(worker, kw_namespace_get(n)->slot);
             usage->rows[0].keys -= size;
             usage->rows[n].keys += size;
-            if (!owner || owner != group->parts[i]->target) continue;
+            if (!owner || owner != group->parts[i]->attempt.target) continue;
             usage->rows[n].shard_keys = shard_total;
             snprintf(usage->rows[n].shard, sizeof(usage->rows[n].shard), "%s", owner->addr);
         }

@@ -189,11 +189,11 @@ static bool merge_scan(struct kw_worker *worker, struct kw_request *parent) {
         return end_round(worker, parent);
     }
     /* Another node has replied, for example from the primary's old address. The next call tries again. */
-    if (!kw_link_reaches(part->link, primary->id)) {
+    if (!kw_link_reaches(part->attempt.link, primary->id)) {
         kw_outq_clear(&part->reply, worker->pool);
         return reply_scan(worker, parent, &scan->cursor);
     }
-    uint32_t run = part->link->run;
+    uint32_t run = part->attempt.link->run;
     if (!kw_scan_cursor_is_valid(&scan->cursor, run)) {
         kw_outq_clear(&part->reply, worker->pool);
         scan->cursor.node = 0;

@@ -157,7 +157,7 @@ static struct kw_arg *unwrap(struct kw_arg *argv, size_t *argc, struct kw_str *t
 void kw_fenced_command_restore(const struct kw_request *req, struct kw_args *prefix, struct kw_str *frames) {
     struct kw_arg words[KW_FENCED_PREFIX_ARGC] = {kw_arg_of("FENCED")}, *argv = NULL;
     struct kw_arg rest = kw_token_gate_read(req, &words[1], &words[2]);
-    bool is_multi = req->fenced != KW_FENCED_COMMAND;
+    bool is_multi = req->fence.kind != KW_FENCED_COMMAND;
     kw_args_add(prefix, words, KW_FENCED_PREFIX_ARGC);
     if (is_multi) kw_str_append_text(frames, KW_RESP_MULTI);
     for (size_t argc; (argc = kw_request_parser_next_argv(&rest, &argv)) && rest.len;) {

@@ -26,6 +26,7 @@
 #include "proxy/locks/prefix_relay.h"
 #include "proxy/meta/service_call.h"
 #include "proxy/request/async.h"
+#include "proxy/request/enqueue.h"
 #include "proxy/session/handler.h"
 #include "proxy/session/intake.h"
 
@@ -97,7 +98,7 @@ static void send_request(struct kw_lock_call *lock, const struct kw_arg *argv, s
         .fn = fn,
         .ctx = lock,
     };
-    if (request.wait_at) lock->req->flags |= KW_REQF_UNBOUNDED;
+    if (request.wait_at) lock->req->plan.flags |= KW_REQF_UNBOUNDED;
     lock->call = kw_meta_client_call(worker->leader, &request);
 }
 
@@ -109,7 +110,7 @@ static void finish(struct kw_lock_call *lock, const struct kw_str *reply, bool d
     session->cold->lock = NULL;
     lock_free(lock);
     if (disconnected) kw_session_close(session);
-    req->flags |= KW_REQF_LOCAL;
+    req->plan.flags |= KW_REQF_LOCAL;
     kw_async_finish(worker, req, reply);
 }
 
@@ -130,7 +131,7 @@ static void rewind_wait(struct kw_lock_call *lock) {
     kw_str_resp_count(&command, remaining_wait_ms(lock));
     kw_resp_command_append_args(&command, args->argv + wait_at + 1, args->argc - wait_at - 1);
     kw_str_resp_null(&dropped, kw_request_resp(lock->req));
-    lock->req->flags |= KW_REQF_SILENT;
+    lock->req->delivery.is_silent = true;
     finish(lock, &dropped, false);
     kw_intake_prepend(session, command.data, command.len);
     kw_session_resume(session);
@@ -158,7 +159,7 @@ static bool on_reply(void *ctx, const char *reply, size_t len) {
 bool kw_lock_relay_unblock(struct kw_session *session, bool error) {
     struct kw_lock_call *lock = session->cold ? session->cold->lock : NULL;
     struct kw_str reply = {0};
-    if (!lock || !(lock->req->flags & KW_REQF_UNBOUNDED)) return false;
+    if (!lock || !(lock->req->plan.flags & KW_REQF_UNBOUNDED)) return false;
     if (error)
         kw_str_resp_error(&reply, "UNBLOCKED client unblocked via CLIENT UNBLOCK");
     else
@@ -209,9 +210,8 @@ bool kw_lock_relay_rewind(struct kw_session *session, bool may_lose_place) {
     struct kw_meta_client *leader = session->worker->leader;
     /* A cancellation that is resent after an election would also end the wait's next attempt. */
     if (!lock) return !(session->cold && session->cold->lock_rewound && kw_meta_client_is_canceling(leader));
-    bool waits = lock->req->flags & KW_REQF_UNBOUNDED && remaining_wait_ms(lock) > 0;
-    if (!waits || lock->wait.canceled || lock->req->flags & KW_REQF_SILENT || session->pipeline.inflight > 1)
-        return false;
+    bool waits = lock->req->plan.flags & KW_REQF_UNBOUNDED && remaining_wait_ms(lock) > 0;
+    if (!waits || lock->wait.canceled || lock->req->delivery.is_silent || session->pipeline.inflight > 1) return false;
     if (find_option(lock->wait.command.argv, lock->wait.command.argc, "req")) {
         kw_meta_client_cancel(leader, lock->call);
         session->cold->lock_rewound = true;
@@ -383,10 +383,10 @@ static struct kw_lock_call *begin_call(struct kw_command_call *call, bool grants
     struct kw_lock_call *lock = kw_calloc(1, sizeof(*lock));
     lock->session = session;
     lock->grants = grants;
-    lock->req = kw_async_new(&session->pipeline, call->cmd);
+    lock->req = kw_request_enqueue_async(&session->pipeline, call->cmd);
     /* Keep reading from the client, to detect a disconnect. */
-    lock->req->flags &= ~(uint32_t)KW_REQF_LOCAL;
-    lock->req->flags |= KW_REQF_EXCLUSIVE;
+    lock->req->plan.flags &= ~(uint32_t)KW_REQF_LOCAL;
+    lock->req->plan.flags |= KW_REQF_EXCLUSIVE;
     session->pipeline.hold = true;
     kw_session_cold(session)->lock = lock;
     return lock;

@@ -17,7 +17,8 @@
 #include "proxy/core/worker.h"
 #include "proxy/core/worker_leader.h"
 #include "proxy/meta/service_call.h"
-#include "proxy/request/active_list.h"
+#include "proxy/order/queue.h"
+#include "proxy/order/retry.h"
 #include "proxy/request/private_link.h"
 #include "proxy/request/reply_queue.h"
 #include "proxy/request/watch.h"
@@ -123,10 +124,10 @@ static bool write_holders(struct kw_worker *worker, struct kw_request *req, cons
 static bool on_holders(void *ctx, const char *reply, size_t len) {
     struct kw_request *req = ctx;
     struct kw_worker *worker = req->pipeline->worker;
-    req->token_query = NULL;
+    req->fence.token_query = NULL;
     if (req->state != KW_REQ_PARKED) return true; /* it timed out, and is waiting for earlier replies */
     if (reply[0] == '*' && write_holders(worker, req, reply, len)) {
-        kw_active_list_retry_now(req->pipeline);
+        kw_order_queue_retry_now(req->pipeline);
         return true;
     }
     if (reply[0] == '$') reply_stale(worker, req);
@@ -150,7 +151,7 @@ static void query_holders(struct kw_worker *worker, struct kw_request *req) {
                            "NOQUORUM The metadata service did not verify the fencing token in time. The command did "
                            "not run. Try again.");
     if (leader) {
-        req->token_query = kw_service_call_leader(leader, argv, KW_ARRAY_LEN(argv), timeout_ms, on_holders, req);
+        req->fence.token_query = kw_service_call_leader(leader, argv, KW_ARRAY_LEN(argv), timeout_ms, on_holders, req);
     } else {
         kw_reply_queue_complete_active(worker, req);
     }
@@ -162,9 +163,9 @@ static void query_holders(struct kw_worker *worker, struct kw_request *req) {
  */
 static void keep_only_gate(struct kw_request *req, struct gate *gate) {
     gate->rest = (struct kw_arg){KW_RESP_EXEC, strlen(KW_RESP_EXEC)};
-    req->flags &= ~(uint32_t)(KW_REQF_WATCH | KW_REQF_PUBLISH | KW_REQF_EVALSHA);
-    req->skip_total = 2;
-    req->fenced = KW_FENCED_GATE_ONLY;
+    req->plan.flags &= ~(uint32_t)(KW_REQF_WATCH | KW_REQF_PUBLISH | KW_REQF_EVALSHA);
+    req->plan.skipped_replies = 2;
+    req->fence.kind = KW_FENCED_GATE_ONLY;
 }
 
 static void begin_verification(struct kw_link *link, struct kw_request *req, struct kw_arg nonce) {
@@ -173,10 +174,9 @@ static void begin_verification(struct kw_link *link, struct kw_request *req, str
     gate.argv[GATE_NONCE] = nonce;
     gate.argv[GATE_HOLDERS].len = 0;
     kw_link_pop(link);
-    if (req->flags & KW_REQF_EXCLUSIVE) kw_private_link_finished(link, req);
-    if (req->flags & KW_REQF_WATCH) keep_only_gate(req, &gate);
-    if (req->attempts < UINT8_MAX) req->attempts++;
-    kw_active_list_park(req, 0);
+    if (req->plan.flags & KW_REQF_EXCLUSIVE) kw_private_link_finished(link, req);
+    if (req->plan.flags & KW_REQF_WATCH) keep_only_gate(req, &gate);
+    kw_order_retry_after_repair(req);
     if (write_gate(worker, req, &gate)) {
         query_holders(worker, req);
     } else {
@@ -211,7 +211,7 @@ bool kw_token_gate_unwrap_reply(struct kw_request *req) {
     struct kw_outq reply = {0};
     char header[KW_RESP_HEADER_MAX];
     if (kw_outq_peek(&req->reply, header, 2) < 2 || header[0] != '*' || header[1] == '-') return true;
-    if (req->fenced == KW_FENCED_GATE_ONLY) {
+    if (req->fence.kind == KW_FENCED_GATE_ONLY) {
         kw_watch_reply_nil(worker, req);
         return true;
     }
@@ -219,7 +219,7 @@ bool kw_token_gate_unwrap_reply(struct kw_request *req) {
     size_t count = (size_t)kw_reply_element_take_header(worker, &req->reply, '*') - 1;
     kw_outq_consume(&req->reply, worker->pool, kw_reply_element_bytes(&req->reply));
     bool ok =
-        req->fenced == KW_FENCED_COMMAND ||
+        req->fence.kind == KW_FENCED_COMMAND ||
         kw_outq_copy_try(&reply, worker->pool, header, kw_str_format_resp_header(header, '*', count), sizeof(header));
     kw_outq_splice(&reply, &req->reply);
     kw_outq_splice(&req->reply, &reply);

@@ -17,6 +17,7 @@
 #include "proxy/core/worker_leader.h"
 #include "proxy/meta/sync.h"
 #include "proxy/request/async.h"
+#include "proxy/request/enqueue.h"
 
 enum {
     ASK_TIMEOUT_MS = 4000, /* the leader gives up on a proxy after at most 3 seconds */
@@ -63,7 +64,7 @@ static void finish(struct kw_peer_task *task) {
         return;
     }
     struct kw_str out = {0};
-    const char *name = task->req->cmd->name;
+    const char *name = task->req->plan.cmd->name;
     bool in_doubt = is_in_doubt(task);
     if (in_doubt && task->command->changes) {
         kw_str_resp_error(&out,
@@ -156,7 +157,7 @@ void kw_peer_task_run(struct kw_command_call *call, const struct kw_peer_command
         task_free(task);
         return;
     }
-    task->req = kw_async_new(pipeline, call->cmd);
+    task->req = kw_request_enqueue_async(pipeline, call->cmd);
     pipeline->wait_idle = true; /* later commands must see the effect, which may be to close this connection */
 }
 

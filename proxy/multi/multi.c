@@ -27,9 +27,10 @@
 #include "proxy/keyspace/keyspace.h"
 #include "proxy/locks/fenced_command.h"
 #include "proxy/multi/non_atomic.h"
+#include "proxy/order/queue.h"
 #include "proxy/pubsub/publish_count.h"
-#include "proxy/request/active_list.h"
 #include "proxy/request/durable.h"
+#include "proxy/request/enqueue.h"
 #include "proxy/request/reply_names.h"
 #include "proxy/request/reply_queue.h"
 #include "proxy/request/watch.h"
@@ -331,31 +332,31 @@ static void send_transaction(struct kw_session *session, const struct kw_command
     if (watches) kw_cross_slot_await_watched(session, &txn->frames);
     kw_str_append_text(&txn->frames, KW_RESP_EXEC);
     struct kw_request *req = kw_request_new(worker);
-    req->cmd = cmd;
-    req->slot = (int16_t)txn->slot;
+    req->plan.cmd = cmd;
+    req->plan.slot = (int16_t)txn->slot;
     req->start_us = kw_worker_now_us(worker);
-    req->flags |= KW_REQF_MULTIKEY;
-    req->skip_total = txn->count + 1 + fenced;
-    if (fenced) req->fenced = txn->implicit ? KW_FENCED_COMMAND : KW_FENCED_TRANSACTION;
+    req->plan.flags |= KW_REQF_MULTIKEY;
+    req->plan.skipped_replies = txn->count + 1 + fenced;
+    if (fenced) req->fence.kind = txn->implicit ? KW_FENCED_COMMAND : KW_FENCED_TRANSACTION;
     if (session->pipeline.ns) kw_reply_names_mark(req, session->pipeline.ns);
     if (txn->calls_scripts || txn->has_script_source || txn->calls_functions) {
-        req->flags |= KW_REQF_EVALSHA;
-        req->lua.sets_seed = txn->sets_seed;
+        req->plan.flags |= KW_REQF_EVALSHA;
+        if (txn->sets_seed) req->plan.flags |= KW_REQF_SETS_SEED;
     }
     bool rewrites_reply = txn->non_atomic || (session->cold && session->pipeline.cold->restricted_scripts &&
                                               (txn->calls_scripts || txn->has_script_source));
-    if (rewrites_reply || fenced) req->flags |= KW_REQF_NAMES; /* buffer the entire reply */
-    if (txn->calls_functions) req->flags |= KW_REQF_FCALL;
-    if (txn->publishes) req->flags |= KW_REQF_PUBLISH;
+    if (rewrites_reply || fenced) req->plan.flags |= KW_REQF_NAMES; /* buffer the entire reply */
+    if (txn->calls_functions) req->plan.flags |= KW_REQF_FCALL;
+    if (txn->publishes) req->plan.flags |= KW_REQF_PUBLISH;
     /* The channel's own node keeps the messages in order with those of a plain PUBLISH. */
-    if (txn->publishes && req->slot < 0 && !watches)
-        req->slot = (int16_t)kw_publish_count_first_slot(worker, req, &txn->frames);
+    if (txn->publishes && req->plan.slot < 0 && !watches)
+        req->plan.slot = (int16_t)kw_publish_count_first_slot(worker, req, &txn->frames);
     if (session->queued_write || fenced) kw_durable_mark(worker, req, txn->replicas); /* the gate may write */
     if (watches) {
-        req->flags |= KW_REQF_EXCLUSIVE | KW_REQF_WATCH;
+        req->plan.flags |= KW_REQF_EXCLUSIVE | KW_REQF_WATCH;
         session->pipeline.hold = true;
     }
-    kw_reply_queue_add(&session->pipeline, req);
+    kw_request_enqueue(&session->pipeline, req);
     kw_dispatch_send(session, req, &txn->frames);
 }
 
@@ -416,7 +417,7 @@ static void run_queued(struct kw_session *session, const struct kw_command *cmd)
         } else {
             send_transaction(session, cmd);
         }
-        if (txn->is_outdated) kw_active_list_mark_outdated(&session->pipeline);
+        if (txn->is_outdated) kw_order_queue_mark_outdated(&session->pipeline);
     }
     kw_handler_send_reply(session, &reply);
     kw_str_deinit(&reply);

@@ -113,7 +113,7 @@ static bool run_next(struct kw_non_atomic *queue) {
     session->transaction = NULL;
     bool taken = frame.len == 0 || kw_dispatch_command(session, &frame);
     struct kw_request *sent = session->pipeline.queue_head;
-    if (sent && sent->cmd && sent->cmd->serving->how == KW_SERVE_ANY) sent->flags |= KW_REQF_NAMES; /* buffers it */
+    if (sent && sent->plan.cmd && sent->plan.cmd->serving->how == KW_SERVE_ANY) sent->delivery.is_buffered = true;
     session->transaction = transaction;
     queue->done += taken;
     queue->done_bytes += taken ? frame.len : 0;

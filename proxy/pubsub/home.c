@@ -99,7 +99,7 @@ bool kw_pubsub_home_awaits_bus(struct kw_pubsub *pubsub, unsigned slot) {
 }
 
 bool kw_pubsub_home_may_publish(struct kw_worker *worker, const struct kw_request *req) {
-    return req->slot < 0 || req->parent || !kw_pubsub_home_awaits_bus(worker->pubsub, (unsigned)req->slot);
+    return req->plan.slot < 0 || req->parent || !kw_pubsub_home_awaits_bus(worker->pubsub, (unsigned)req->plan.slot);
 }
 
 /* A barrier expires early enough to leave its requests time to run. */

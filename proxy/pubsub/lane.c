@@ -92,13 +92,13 @@ int kw_pubsub_lane_slot(const struct kw_worker *worker, enum kw_topic_kind kind,
 
 bool kw_pubsub_lane_route(const struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv,
                           struct kw_str *frame) {
-    req->slot = (int16_t)kw_pubsub_lane_slot(worker, KW_TOPIC_CHANNEL, argv[1]);
+    req->plan.slot = (int16_t)kw_pubsub_lane_slot(worker, KW_TOPIC_CHANNEL, argv[1]);
     if (worker->routes.channel_mode != KW_CHANNELS_SPREAD || !can_be_carried(argv[1])) return false;
-    const struct kw_node *owner = kw_worker_owner(worker, (unsigned)req->slot);
+    const struct kw_node *owner = kw_worker_owner(worker, (unsigned)req->plan.slot);
     if (owner && owner->module == KW_MODULE_ABSENT) return false; /* the bus reaches all subscribers too */
     kw_str_clear(frame);
     kw_str_append_text(frame, KW_LANE_CALL);
-    kw_str_resp_count(frame, (uint16_t)req->slot);
+    kw_str_resp_count(frame, (uint16_t)req->plan.slot);
     kw_resp_command_append_args(frame, argv, 3);
     return true;
 }

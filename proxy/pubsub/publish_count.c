@@ -84,7 +84,7 @@ static bool next_message(struct messages *at) {
 
 /* Parses "*N\r\n" and N integers. After an error, the counts stay as they are. */
 static void on_corrections(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
-    struct kw_reply_counts *counts = req->context;
+    struct kw_reply_counts *counts = req->internal.context;
     char *copy = req->reply.bytes > len ? kw_request_copy_reply(req) : NULL;
     const char *at = copy ? copy : text, *end = at + (copy ? req->reply.bytes : len);
     for (size_t i = 0; text[0] == '*' && i < counts->len && (at = memchr(at, ':', (size_t)(end - at))); i++) {
@@ -98,7 +98,7 @@ static void on_corrections(struct kw_link *link, struct kw_request *req, const c
 }
 
 static void on_query_lost(struct kw_link *link KW_UNUSED, struct kw_request *req, bool sent KW_UNUSED) {
-    kw_free(req->context);
+    kw_free(req->internal.context);
 }
 
 /* Takes ownership of `counts`. */
@@ -112,7 +112,7 @@ static int send_query(struct kw_link *link, struct kw_reply_counts *counts, cons
     if (err) {
         kw_free(counts);
     } else {
-        link->tail->context = counts;
+        link->tail->internal.context = counts;
     }
     return err;
 }
@@ -140,17 +140,17 @@ static int query_message(struct kw_link *link, enum kw_count_kind kind, struct k
 int kw_publish_count_query(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len) {
     struct kw_arg frame = bytes ? (struct kw_arg){bytes, len} : kw_frame_head(&req->frame), channel, *argv = NULL;
     if (kw_request_uses_lane(req, frame)) return 0; /* the module's reply is exact */
-    bool is_message = frame.data && !req->skip_total && !req->parent &&
+    bool is_message = frame.data && !req->plan.skipped_replies && !req->parent &&
                       kw_request_parser_peek_arg(frame.data, frame.len, 1, &channel);
-    enum kw_count_kind kind = is_message && req->cmd->first_key > 0 ? KW_COUNT_SHARD : KW_COUNT_MESSAGE;
+    enum kw_count_kind kind = is_message && req->plan.cmd->first_key > 0 ? KW_COUNT_SHARD : KW_COUNT_MESSAGE;
     if (is_message && channel.len <= SHORT_NAME_MAX) return query_message(link, kind, channel);
 
     struct query query = {.link = link, .counts = kw_calloc(1, sizeof(*query.counts))};
     size_t argc;
     if (is_message) {
         add_count(&query, kind, channel, 0);
-    } else if (req->skip_total) {
-        struct messages at = {.frames = frame, .position = req->skip_total};
+    } else if (req->plan.skipped_replies) {
+        struct messages at = {.frames = frame, .position = req->plan.skipped_replies};
         while (frame.data && next_message(&at)) add_count(&query, at.kind, at.argv[1], at.position);
         argv = at.argv;
     } else if (req->parent && frame.data && (argc = kw_request_parser_next_argv(&frame, &argv))) {
@@ -218,9 +218,10 @@ static void correct_reply(struct kw_worker *worker, struct kw_request *req, cons
 
 void kw_publish_count_correct(struct kw_link *link, struct kw_request *req) {
     /* The slot may have moved while the message was in flight, so an earlier barrier may not have covered it. */
-    struct kw_node *owner = req->slot < 0 || req->parent ? NULL : kw_worker_owner(link->worker, (unsigned)req->slot);
+    struct kw_node *owner =
+        req->plan.slot < 0 || req->parent ? NULL : kw_worker_owner(link->worker, (unsigned)req->plan.slot);
     if (owner && owner != link->node && req->reply_type != '-')
-        kw_pubsub_home_on_new_owner(link->node, owner, (unsigned)req->slot);
+        kw_pubsub_home_on_new_owner(link->node, owner, (unsigned)req->plan.slot);
     if (link->counts && !kw_request_uses_lane(req, kw_frame_head(&req->frame)))
         correct_reply(link->worker, req, link->counts);
 }
@@ -228,7 +229,7 @@ void kw_publish_count_correct(struct kw_link *link, struct kw_request *req) {
 void kw_publish_count_correct_cross_slot(const struct kw_worker *worker, const struct kw_request *req,
                                          struct kw_str *reply) {
     struct kw_reply_counts *counts = kw_calloc(1, sizeof(*counts));
-    struct messages at = {.frames = kw_frame_head(&req->frame), .position = req->skip_total};
+    struct messages at = {.frames = kw_frame_head(&req->frame), .position = req->plan.skipped_replies};
     while (at.frames.data && next_message(&at)) {
         struct kw_count count = kw_receivers_of(worker->server->receivers, at.kind, at.argv[1]);
         count.correction = 0; /* it is not known whether the node has counted this proxy's workers */
@@ -243,7 +244,7 @@ void kw_publish_count_correct_cross_slot(const struct kw_worker *worker, const s
 
 int kw_publish_count_first_slot(const struct kw_worker *worker, const struct kw_request *req,
                                 const struct kw_str *frames) {
-    struct messages at = {.frames = {frames->data, frames->len}, .position = req->skip_total};
+    struct messages at = {.frames = {frames->data, frames->len}, .position = req->plan.skipped_replies};
     int slot = next_message(&at) ? slot_of(worker, at.kind, at.argv[1]) : -1;
     kw_free(at.argv);
     return slot;

@@ -15,6 +15,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/notification.h"
 #include "proxy/pubsub/pubsub_internal.h"
+#include "proxy/request/enqueue.h"
 #include "proxy/request/reply_queue.h"
 #include "proxy/session/flow_control.h"
 #include "proxy/session/session.h"
@@ -322,7 +323,7 @@ static void finish(struct kw_subscribe_wait *wait) {
     update_subscribed(session);
     wait_free(wait);
     /* Sent even after CLIENT REPLY OFF, because these are pushes and not replies. */
-    req->flags &= ~(uint32_t)KW_REQF_SILENT;
+    req->delivery.is_silent = false;
     kw_request_reply_text(worker, req, out.data, out.len);
     kw_str_deinit(&out);
     kw_reply_queue_complete(worker, req);
@@ -376,8 +377,8 @@ void kw_pubsub_subscribe(struct kw_session *session, enum kw_topic_kind kind, co
     LIST_INSERT_HEAD(&pubsub->waits, wait, entry);
     subscriber_of(session)->wait = wait;
     wait->req = kw_request_new(worker);
-    wait->req->flags |= KW_REQF_LOCAL | KW_REQF_EXCLUSIVE;
-    kw_reply_queue_add(&session->pipeline, wait->req);
+    wait->req->plan.flags |= KW_REQF_LOCAL | KW_REQF_EXCLUSIVE;
+    kw_request_enqueue(&session->pipeline, wait->req);
     session->pipeline.hold = true;
     for (size_t i = 0; i < count; i++) wait->members[i] = member_get(session, kind, &names[i]);
     if (all_ready(wait)) finish(wait);
@@ -422,9 +423,9 @@ static void unsubscribing_end(struct kw_session *session, struct kw_str *out) {
     worker->pubsub->unsubscribing = NULL;
     if (unsubscribing->pending > 1) {
         struct kw_request *req = kw_request_new(worker);
-        req->flags |= KW_REQF_LOCAL | KW_REQF_EXCLUSIVE;
-        kw_reply_queue_add(&session->pipeline, req);
-        req->flags &= ~(uint32_t)KW_REQF_SILENT;
+        req->plan.flags |= KW_REQF_LOCAL | KW_REQF_EXCLUSIVE;
+        kw_request_enqueue(&session->pipeline, req);
+        req->delivery.is_silent = false;
         session->pipeline.hold = true;
         kw_request_reply_text(worker, req, out->data, out->len);
         kw_str_clear(out);

@@ -6,7 +6,7 @@
 #include "base/alloc.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/slowlog.h"
-#include "proxy/request/active_list.h"
+#include "proxy/order/queue.h"
 #include "proxy/request/reply_names.h"
 #include "proxy/request/reply_queue.h"
 #include "proxy/request/script_call.h"
@@ -17,37 +17,27 @@ struct walk {
 };
 
 void kw_async_begin(struct kw_worker *worker, struct kw_request *req) {
-    if (!(req->flags & KW_REQF_ASYNC)) worker->async_count++;
-    req->flags |= KW_REQF_ASYNC;
+    if (!req->is_async) worker->async_count++;
+    req->is_async = true;
 }
 
 void kw_async_end(struct kw_worker *worker, struct kw_request *req) {
-    KW_ASSERT(req->flags & KW_REQF_ASYNC && worker->async_count > 0);
-    req->flags &= ~(uint32_t)KW_REQF_ASYNC;
+    KW_ASSERT(req->is_async && worker->async_count > 0);
+    req->is_async = false;
     worker->async_count--;
-}
-
-struct kw_request *kw_async_new(struct kw_pipeline *pipeline, const struct kw_command *cmd) {
-    struct kw_request *req = kw_request_new(pipeline->worker);
-    req->cmd = cmd;
-    req->flags |= KW_REQF_LOCAL;
-    kw_async_begin(pipeline->worker, req);
-    req->start_us = kw_worker_now_us(pipeline->worker);
-    kw_reply_queue_add(pipeline, req);
-    return req;
 }
 
 void kw_async_finish(struct kw_worker *worker, struct kw_request *req, const struct kw_str *reply) {
     kw_async_end(worker, req);
-    kw_stats_command(&worker->stats, req->cmd, kw_worker_now_us(worker) - req->start_us, reply->data[0] == '-');
+    kw_stats_command(&worker->stats, req->plan.cmd, kw_worker_now_us(worker) - req->start_us, reply->data[0] == '-');
     if (reply->data[0] == '-') kw_stats_error(&worker->stats, reply->data, reply->len);
     kw_request_reply_text(worker, req, reply->data, reply->len);
-    if (req->has_call && req->flags & KW_REQF_LOCAL)
+    if (req->has_call && req->plan.flags & KW_REQF_LOCAL)
         kw_slowlog_observe(worker, req, kw_worker_now_us(worker) - req->start_us);
-    if (req->flags & KW_REQF_SCRIPT) kw_script_call_count(worker, req);
-    if (req->ns && reply->data[0] == '-') {
+    if (req->plan.flags & KW_REQF_SCRIPT) kw_script_call_count(worker, req);
+    if (req->plan.ns && reply->data[0] == '-') {
         kw_reply_names_map_error(worker, req);
-    } else if (req->flags & KW_REQF_NAMES && !kw_reply_names_map(worker, req)) {
+    } else if (req->plan.flags & KW_REQF_NAMES && !kw_reply_names_map(worker, req)) {
         kw_request_reply_error(worker, req, "ERR out of memory");
     }
     kw_reply_queue_complete(worker, req);
@@ -56,7 +46,7 @@ void kw_async_finish(struct kw_worker *worker, struct kw_request *req, const str
 void kw_async_withdraw(struct kw_worker *worker, struct kw_request *req) {
     kw_async_end(worker, req);
     if (req->pipeline)
-        kw_active_list_withdraw(req);
+        kw_order_queue_withdraw(req);
     else
         kw_request_free(worker, req);
 }
@@ -81,7 +71,7 @@ void kw_async_visit_start(struct kw_worker *home, struct kw_request *req, const 
     KW_ASSERT(round->visit && round->finish && round->free_context);
     struct walk *walk = kw_malloc(sizeof(*walk));
     *walk = (struct walk){*round, req};
-    req->flags |= KW_REQF_LOCAL;
+    req->plan.flags |= KW_REQF_LOCAL;
     kw_async_begin(home, req);
     kw_server_walk(home->server, &home->mailbox, walk_step, finish_walk, walk);
 }
@@ -96,7 +86,7 @@ void kw_async_job_submit(struct kw_async_job *job, struct kw_worker *home, struc
     job->argv = kw_calloc(argc, sizeof(*job->argv));
     for (size_t i = 0; i < argc; i++)
         job->argv[i] = (struct kw_arg){kw_strndup(argv[i].data, argv[i].len), argv[i].len};
-    req->flags |= KW_REQF_LOCAL;
+    req->plan.flags |= KW_REQF_LOCAL;
     kw_async_begin(home, req);
     kw_mailbox_call(&home->server->mailbox, run, job);
 }

@@ -20,14 +20,12 @@ struct kw_async_visit {
 };
 
 /*
- * Set and clear KW_REQF_ASYNC; nothing else may. While it is set, the request outlives its client and the worker does
+ * Set and clear req->is_async; nothing else may. While it is set, the request outlives its client and the worker does
  * not exit. Beginning twice has no further effect.
  */
 void kw_async_begin(struct kw_worker *worker, struct kw_request *req);
 void kw_async_end(struct kw_worker *worker, struct kw_request *req);
 
-/* Appends an asynchronous request to pipeline->queue. */
-struct kw_request *kw_async_new(struct kw_pipeline *pipeline, const struct kw_command *cmd);
 /* Completes an asynchronous request with a copy of `reply`. */
 void kw_async_finish(struct kw_worker *worker, struct kw_request *req, const struct kw_str *reply);
 

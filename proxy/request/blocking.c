@@ -18,10 +18,6 @@
 /* Timeouts above about 1,000 years count as infinite. */
 static const double MAX_TIMEOUT_US = 3e16;
 
-KW_INLINE bool kw_blocking_applies(const struct kw_request *req) {
-    return req->flags & KW_REQF_UNBOUNDED && req->cmd && req->cmd->flags & KW_CMD_BLOCKING && !req->parent;
-}
-
 /* Returns the index of the argument after BLOCK, or 0. Group, consumer and stream names may look like options. */
 static size_t find_block_arg(const struct kw_arg *argv, size_t argc) {
     for (size_t i = 1; i + 1 < argc; i++) {
@@ -36,7 +32,7 @@ static size_t find_block_arg(const struct kw_arg *argv, size_t argc) {
 
 /* Returns the index of the timeout argument, or 0. */
 static size_t find_timeout(const struct kw_request *req, const struct kw_arg *argv, size_t argc) {
-    switch (req->cmd->serving->timeout) {
+    switch (req->plan.cmd->serving->timeout) {
     case KW_TIMEOUT_LAST: return argc - 1;
     case KW_TIMEOUT_FIRST: return 1;
     case KW_TIMEOUT_AFTER_BLOCK: return find_block_arg(argv, argc);
@@ -76,44 +72,41 @@ void kw_blocking_begin(struct kw_worker *worker, struct kw_request *req) {
     struct kw_arg *argv;
     size_t argc = kw_request_args(req, &argv), at = find_timeout(req, argv, argc);
     bool found = at && at < argc && argv[at].len < sizeof(text);
-    bool in_ms = req->cmd->serving->timeout == KW_TIMEOUT_AFTER_BLOCK;
+    bool in_ms = req->plan.cmd->serving->timeout == KW_TIMEOUT_AFTER_BLOCK;
     uint64_t now_us = kw_worker_now_us(worker);
-    if (found && req->until_us == 0) {
+    if (found && req->blocking.until_us == 0) {
         memcpy(text, argv[at].data, argv[at].len);
         text[argv[at].len] = '\0';
-        req->until_us = parse_deadline(text, in_ms, now_us);
-    } else if (found && req->until_us != UINT64_MAX) {
-        format_remaining(text, sizeof(text), in_ms, req->until_us > now_us ? req->until_us - now_us : 0);
+        req->blocking.until_us = parse_deadline(text, in_ms, now_us);
+    } else if (found && req->blocking.until_us != UINT64_MAX) {
+        format_remaining(text, sizeof(text), in_ms,
+                         req->blocking.until_us > now_us ? req->blocking.until_us - now_us : 0);
         kw_blocking_replace_arg(worker, req, at, kw_arg_of(text));
     }
     kw_free(argv);
 }
 
 bool kw_blocking_can_rewind(const struct kw_request *req) {
-    bool blocks = req->cmd && req->cmd->flags & KW_CMD_BLOCKING && req->flags & (KW_REQF_UNBOUNDED | KW_REQF_ASYNC);
-    return blocks && !req->group && !req->skip_total && req->frame.chunk && !req->frame.rest.bytes;
+    if (!req->plan.cmd || !(req->plan.cmd->flags & KW_CMD_BLOCKING)) return false;
+    if (!(req->plan.flags & KW_REQF_UNBOUNDED) && !req->is_async) return false;
+    return !req->group && !req->plan.skipped_replies && req->frame.chunk && !req->frame.rest.bytes;
 }
 
 void kw_blocking_rewind(struct kw_worker *worker, struct kw_request *req, struct kw_str *command) {
     struct kw_arg *argv;
     kw_blocking_begin(worker, req);
     size_t argc = kw_request_args(req, &argv);
-    char *names = req->pipeline->ns ? kw_reply_names_restore_args(req->cmd, argv, argc) : NULL;
+    char *names = req->pipeline->ns ? kw_reply_names_restore_args(req->plan.cmd, argv, argc) : NULL;
     kw_resp_command_argv(command, argv, argc);
     kw_free(names);
     kw_free(argv);
 }
 
 void kw_blocking_prepare_retry(struct kw_request *req, uint64_t now_us, uint64_t timeout_us) {
-    req->unblock.has_blocked |= now_us - req->sent_us >= KW_BLOCKED_US;
+    req->blocking.has_blocked |= now_us - req->attempt.sent_us >= KW_BLOCKED_US;
     /* A command with a short timeout still completes within request-timeout. */
-    if (req->until_us && req->until_us < req->start_us + timeout_us / 2) return;
-    req->start_us += now_us - req->sent_us;
-}
-
-bool kw_blocking_is_overdue(const struct kw_request *req, uint64_t now_us, uint64_t timeout_us) {
-    if (req->until_us == 0 || req->until_us == UINT64_MAX) return false;
-    return now_us >= req->until_us + timeout_us / 2 && now_us >= req->start_us + timeout_us;
+    if (req->blocking.until_us && req->blocking.until_us < req->start_us + timeout_us / 2) return;
+    req->start_us += now_us - req->attempt.sent_us;
 }
 
 uint64_t kw_blocking_key_filter(const struct kw_request *req) {
@@ -153,11 +146,11 @@ static bool is_valid_timeout(const struct kw_arg *arg) {
 /* Appends the type that a pop waits for. Returns the number of keys that it waits on, or 0 if it is invalid. */
 static size_t describe_pop(const struct kw_request *req, const struct kw_request_keys *parsed, struct kw_str *out) {
     const struct kw_arg *argv = parsed->argv;
-    bool is_zset = req->cmd->serving->popped == KW_POPPED_MEMBERS;
+    bool is_zset = req->plan.cmd->serving->popped == KW_POPPED_MEMBERS;
     size_t timeout = find_timeout(req, argv, parsed->argc), at = parsed->keys.pos[0] + parsed->keys.count,
            end = timeout;
     if (!timeout || !is_valid_timeout(&argv[timeout])) return 0;
-    if (req->cmd->serving->timeout == KW_TIMEOUT_FIRST) {
+    if (req->plan.cmd->serving->timeout == KW_TIMEOUT_FIRST) {
         bool has_count = parsed->argc == at + 3 && kw_arg_is(&argv[at + 1], "count") && is_at_least(&argv[at + 2], 1);
         end = at + 1;
         if (parsed->argc != end && !has_count) return 0;
@@ -167,13 +160,13 @@ static size_t describe_pop(const struct kw_request *req, const struct kw_request
             return 0;
     }
     kw_str_resp_simple(out, is_zset ? "zset" : "list");
-    return req->cmd->serving->popped == KW_POPPED_NOTHING ? 1 : parsed->keys.count; /* a move has one source */
+    return req->plan.cmd->serving->popped == KW_POPPED_NOTHING ? 1 : parsed->keys.count; /* a move has one source */
 }
 
 /* Does the same for a stream read, which waits for a group or for entries after its IDs. */
 static size_t describe_read(const struct kw_request *req, const struct kw_request_keys *parsed, struct kw_str *out) {
     const struct kw_arg *argv = parsed->argv;
-    bool needs_group = !(req->flags & KW_REQF_READONLY);
+    bool needs_group = !kw_request_is_read(req);
     size_t first = parsed->keys.pos[0], count = parsed->keys.count, at = 1;
     if (parsed->argc != first + 2 * count) return 0;
     while (at + 1 < first) {
@@ -189,7 +182,7 @@ static size_t describe_read(const struct kw_request *req, const struct kw_reques
         }
     }
     if (at + 1 != first || (needs_group && out->len == 0)) return 0;
-    kw_str_resp_simple(out, req->cmd->name);
+    kw_str_resp_simple(out, req->plan.cmd->name);
     for (at = first + count; at < parsed->argc; at++) {
         if (needs_group && !kw_arg_is(&argv[at], ">")) return 0;
         kw_str_resp_bulk(out, argv[at].data, argv[at].len);
@@ -201,12 +194,12 @@ bool kw_blocking_name(const struct kw_request *req, char name[KW_BLOCKING_NAME_L
     struct kw_request_keys parsed;
     struct kw_str text = {0};
     char digest[KW_SHA1_HEX + 1];
-    bool is_read = req->cmd->serving->timeout == KW_TIMEOUT_AFTER_BLOCK;
+    bool is_read = req->plan.cmd->serving->timeout == KW_TIMEOUT_AFTER_BLOCK;
     size_t count =
         kw_request_keys_init(&parsed, req) ? (is_read ? describe_read : describe_pop)(req, &parsed, &text) : 0;
     if (count) {
         struct kw_arg *keys = parsed.argv + parsed.keys.pos[0];
-        if (!(req->flags & KW_REQF_READONLY)) qsort(keys, count, sizeof(*keys), compare_keys);
+        if (!kw_request_is_read(req)) qsort(keys, count, sizeof(*keys), compare_keys);
         kw_resp_command_append_args(&text, keys, count);
         kw_digest_sha1_hex(text.data, text.len, digest);
         memcpy(name, digest, KW_BLOCKING_NAME_LEN);
@@ -219,7 +212,7 @@ bool kw_blocking_name(const struct kw_request *req, char name[KW_BLOCKING_NAME_L
 size_t kw_blocking_popped_keys(const struct kw_request *req, struct kw_str *out) {
     struct kw_request_keys parsed;
     struct kw_str type = {0};
-    if (req->cmd->serving->timeout == KW_TIMEOUT_AFTER_BLOCK) return 0;
+    if (req->plan.cmd->serving->timeout == KW_TIMEOUT_AFTER_BLOCK) return 0;
     size_t count = kw_request_keys_init(&parsed, req) ? describe_pop(req, &parsed, &type) : 0;
     if (count) kw_resp_command_append_args(out, parsed.argv + parsed.keys.pos[0], count);
     kw_request_keys_deinit(&parsed);
@@ -234,13 +227,13 @@ bool kw_blocking_apply_lookup(struct kw_request *req, const struct kw_request *l
     if (text[0] != '*') return false;
     snprintf(head, sizeof(head), "%.*s", (int)(len < sizeof(head) ? len : sizeof(head)), text);
     if (head[1] != '0' && sscanf(head, "*1 *2 $%*u %47[0-9-]", id) != 1) return false;
-    kw_blocking_replace_arg(req->pipeline->worker, req, lookup->part_index, kw_arg_of(id));
+    kw_blocking_replace_arg(req->pipeline->worker, req, lookup->internal.number, kw_arg_of(id));
     return true;
 }
 
 int kw_blocking_send_lookups(struct kw_link *link, const struct kw_request *req, const struct kw_reply_handler *handler,
                              void *context, unsigned *count) {
-    if (req->asking || strcmp(req->cmd->name, "xread") != 0) return 0;
+    if (req->attempt.asking || strcmp(req->plan.cmd->name, "xread") != 0) return 0;
     struct kw_request_keys parsed;
     int err = 0;
     kw_request_keys_init(&parsed, req);
@@ -250,8 +243,8 @@ int kw_blocking_send_lookups(struct kw_link *link, const struct kw_request *req,
         err = kw_internal_request_send(link, handler, "XREVRANGE %.*s + - COUNT 1",
                                        KW_ARG(parsed.argv[parsed.keys.pos[i]]));
         if (err) break;
-        link->tail->part_index = position;
-        link->tail->context = context;
+        link->tail->internal.number = position;
+        link->tail->internal.context = context;
         ++*count;
     }
     kw_request_keys_deinit(&parsed);

@@ -10,9 +10,6 @@
 /* A command without a reply for this long may be blocked. */
 enum { KW_BLOCKED_US = 100 * 1000 };
 
-/* Returns true if `req` may block until its own timeout. */
-bool kw_blocking_applies(const struct kw_request *req);
-
 /* Starts the command's timeout before it is sent, or rewrites it to the remaining time for a retry. */
 void kw_blocking_begin(struct kw_worker *worker, struct kw_request *req);
 
@@ -26,12 +23,6 @@ void kw_blocking_rewind(struct kw_worker *worker, struct kw_request *req, struct
 
 /* Excludes the time spent blocked on a node from request-timeout, before the command is resent. */
 void kw_blocking_prepare_retry(struct kw_request *req, uint64_t now_us, uint64_t timeout_us);
-
-/*
- * Returns true if the reply is overdue: half of request-timeout after the command's own timeout, and at least
- * request-timeout after it started.
- */
-bool kw_blocking_is_overdue(const struct kw_request *req, uint64_t now_us, uint64_t timeout_us);
 
 /* Returns a 64-bit Bloom filter of the command's keys. */
 uint64_t kw_blocking_key_filter(const struct kw_request *req);

@@ -8,6 +8,7 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/queue.h"
 #include "proxy/request/blocking.h"
 
 struct kw_blocked_place {
@@ -38,17 +39,17 @@ static bool share_key(const struct kw_blocked_place *a, const struct kw_blocked_
 }
 
 void kw_blocking_order_join(struct kw_request *req, uint64_t keys) {
-    KW_ASSERT(kw_blocking_applies(req));
-    if (!req->place) {
-        req->place = kw_malloc(sizeof(*req->place));
-        *req->place = (struct kw_blocked_place){.worker = req->pipeline->worker,
-                                                .client_id = req->pipeline->id,
-                                                .since_us = req->start_us,
-                                                .keys = keys,
-                                                .arrival = req->arrival,
-                                                .slot = req->slot};
+    KW_ASSERT(kw_request_is_blocking(req));
+    if (!req->blocking.place) {
+        req->blocking.place = kw_malloc(sizeof(*req->blocking.place));
+        *req->blocking.place = (struct kw_blocked_place){.worker = req->pipeline->worker,
+                                                         .client_id = req->pipeline->id,
+                                                         .since_us = req->start_us,
+                                                         .keys = keys,
+                                                         .arrival = req->order.arrival,
+                                                         .slot = req->plan.slot};
     }
-    struct kw_blocked_place *place = req->place;
+    struct kw_blocked_place *place = req->blocking.place;
     if (place->queued) return;
     place->queued = true;
     pthread_mutex_lock(&mutex);
@@ -63,18 +64,18 @@ void kw_blocking_order_join(struct kw_request *req, uint64_t keys) {
 }
 
 bool kw_blocking_order_is_next(const struct kw_request *req) {
-    if (!req->place || !req->place->queued) return true;
+    if (!req->blocking.place || !req->blocking.place->queued) return true;
     pthread_mutex_lock(&mutex);
-    const struct kw_blocked_place *other = req->place->older;
-    while (other && !share_key(other, req->place)) other = other->older;
+    const struct kw_blocked_place *other = req->blocking.place->older;
+    while (other && !share_key(other, req->blocking.place)) other = other->older;
     pthread_mutex_unlock(&mutex);
     return !other;
 }
 
 static void on_wakeup(struct kw_worker *worker, void *ctx) {
     uint64_t *client_id = ctx;
-    for (uint32_t i = 0; i < worker->dispatch.waiting_count; i++) {
-        if (worker->dispatch.waiting[i]->id == *client_id) worker->dispatch.waiting[i]->needs_pass = true;
+    for (uint32_t i = 0; i < worker->order.waiting_count; i++) {
+        if (worker->order.waiting[i]->id == *client_id) kw_order_queue_schedule_pass(worker->order.waiting[i]);
     }
     kw_free(client_id);
 }
@@ -86,7 +87,7 @@ static void wake(const struct kw_blocked_place *place) {
 }
 
 void kw_blocking_order_leave(struct kw_request *req) {
-    struct kw_blocked_place *place = req->place;
+    struct kw_blocked_place *place = req->blocking.place;
     if (!place->queued) return;
     place->queued = false;
     pthread_mutex_lock(&mutex);
@@ -104,6 +105,6 @@ void kw_blocking_order_leave(struct kw_request *req) {
 
 void kw_blocking_order_free(struct kw_request *req) {
     kw_blocking_order_leave(req);
-    kw_free(req->place);
-    req->place = NULL;
+    kw_free(req->blocking.place);
+    req->blocking.place = NULL;
 }

@@ -14,7 +14,6 @@
 #include "proxy/core/server.h"
 #include "proxy/request/reply_queue.h"
 #include "proxy/request/route.h"
-#include "proxy/request/routing_table.h"
 #include "proxy/request/send.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"
@@ -46,8 +45,8 @@ static struct kw_hot_read *add_read(struct kw_worker *worker, const struct kw_re
     KW_ASSERT(read_count(worker->coalescer) < READS_MAX);
     struct kw_hot_read *read = kw_calloc(1, sizeof(*read) + len);
     memcpy(read->frame, bytes, len);
-    read->slot = req->slot;
-    read->resp3 = req->flags & KW_REQF_RESP3;
+    read->slot = req->plan.slot;
+    read->resp3 = req->plan.flags & KW_REQF_RESP3;
     kw_table_add(&worker->coalescer->reads[read->resp3], &read->node, read->frame, len);
     (*kw_coalesce_filter(worker->coalescer, read->slot, bytes, len))++;
     worker->hot_keys.signals |= KW_HOT_COALESCING;
@@ -97,8 +96,8 @@ static bool is_deterministic(const struct kw_command *cmd) {
 static bool is_in_flight(const struct kw_node *node, enum kw_link_kind kind, int slot, const char *bytes, size_t len) {
     for (unsigned i = 0; i < node->link_count[kind]; i++) {
         const struct kw_request *other = node->links[kind][i]->head;
-        for (unsigned depth = 0; other && depth < SEARCH_DEPTH; other = other->link_next, depth++) {
-            if (other->slot != slot || !other->pipeline) continue;
+        for (unsigned depth = 0; other && depth < SEARCH_DEPTH; other = other->attempt.link_next, depth++) {
+            if (other->plan.slot != slot || !other->pipeline) continue;
             if (other->pipeline->inflight > 1) break; /* a pipeline is using this slot, probably for many requests */
             if (other->frame.len == len && memcmp(kw_frame_chunk(&other->frame).data, bytes, len) == 0) return true;
         }
@@ -108,12 +107,13 @@ static bool is_in_flight(const struct kw_node *node, enum kw_link_kind kind, int
 
 /* Returns true if coalescing would have saved this request. */
 static bool has_duplicate(struct kw_worker *worker, const struct kw_request *req, const char *bytes, size_t len) {
-    const struct kw_node *primary = kw_worker_owner(worker, (unsigned)req->slot);
-    bool resp3 = req->flags & KW_REQF_RESP3;
+    const struct kw_node *primary = kw_worker_owner(worker, (unsigned)req->plan.slot);
+    bool resp3 = req->plan.flags & KW_REQF_RESP3;
     if (!primary) return false;
-    bool found = is_in_flight(primary, resp3 ? KW_LINK_SHARED3 : KW_LINK_SHARED, req->slot, bytes, len);
+    bool found = is_in_flight(primary, resp3 ? KW_LINK_SHARED3 : KW_LINK_SHARED, req->plan.slot, bytes, len);
     for (unsigned i = 0; !found && i < primary->replica_count; i++) {
-        found = is_in_flight(primary->replicas[i], resp3 ? KW_LINK_REPLICA3 : KW_LINK_REPLICA, req->slot, bytes, len);
+        found =
+            is_in_flight(primary->replicas[i], resp3 ? KW_LINK_REPLICA3 : KW_LINK_REPLICA, req->plan.slot, bytes, len);
     }
     return found;
 }
@@ -121,18 +121,17 @@ static bool has_duplicate(struct kw_worker *worker, const struct kw_request *req
 static bool is_hot(struct kw_worker *worker, const struct kw_request *req, const char *bytes, size_t len) {
     struct kw_coalescer *coalescer = worker->coalescer;
     if (coalescer->searches >= SEARCHES_PER_TICK || read_count(coalescer) >= READS_MAX) return false;
-    if (req->pipeline->reply_avg > REPLY_BYTES_MAX || kw_routing_table_is_open(worker, (unsigned)req->slot))
-        return false;
+    if (req->pipeline->reply_avg > REPLY_BYTES_MAX || kw_routing_is_open(&worker->routes, req->plan.slot)) return false;
     coalescer->searches++;
-    return is_deterministic(req->cmd) && has_duplicate(worker, req, bytes, len);
+    return is_deterministic(req->plan.cmd) && has_duplicate(worker, req, bytes, len);
 }
 
 /* ---- Members */
 
 /* Returns true for a plain read with keys. Any other flag means that the request needs special handling. */
 static bool is_plain_read(const struct kw_request *req, size_t len) {
-    const uint32_t harmless = KW_REQF_RESP3 | KW_REQF_SILENT | KW_REQF_MULTIKEY;
-    return (req->flags & ~harmless) == KW_REQF_READONLY && req->slot >= 0 && len <= FRAME_BYTES_MAX;
+    const uint32_t harmless = KW_REQF_RESP3 | KW_REQF_MULTIKEY;
+    return (req->plan.flags & ~harmless) == KW_REQF_READONLY && req->plan.slot >= 0 && len <= FRAME_BYTES_MAX;
 }
 
 /* Returns true if the client's reads depend on the state of its connection, or are part of a transaction. */
@@ -154,8 +153,7 @@ static void add_member(struct kw_hot_read *read, struct kw_request *req) {
         read->members =
             (struct kw_request **)kw_realloc((void *)read->members, read->capacity * sizeof(struct kw_request *));
     }
-    req->context = read;
-    req->part_index = read->count;
+    req->coalesced = (struct kw_request_coalesced){read, read->count};
     read->members[read->count++] = req;
 }
 
@@ -166,8 +164,8 @@ KW_NOINLINE bool kw_coalesce_join(struct kw_request *req, const char *bytes, siz
     worker->hot_keys.signals &= (uint8_t)~KW_HOT_SAMPLED;
     if (!kw_server_limits(worker->server)->coalesce_reads || !is_plain_read(req, len) || has_state(req->pipeline))
         return false;
-    const struct kw_table *table = &worker->coalescer->reads[!!(req->flags & KW_REQF_RESP3)];
-    bool known = *kw_coalesce_filter(worker->coalescer, req->slot, bytes, len);
+    const struct kw_table *table = &worker->coalescer->reads[!!(req->plan.flags & KW_REQF_RESP3)];
+    bool known = *kw_coalesce_filter(worker->coalescer, req->plan.slot, bytes, len);
     struct kw_table_node *node = known ? kw_table_find(table, bytes, len) : NULL;
     struct kw_hot_read *read = node ? KW_CONTAINER_OF(node, struct kw_hot_read, node) : NULL;
     if (!read && sampled && is_hot(worker, req, bytes, len)) read = add_read(worker, req, bytes, len);
@@ -182,21 +180,19 @@ KW_NOINLINE bool kw_coalesce_join(struct kw_request *req, const char *bytes, siz
 
 void kw_coalesce_leave(struct kw_request *req) {
     KW_ASSERT(req->state == KW_REQ_COALESCED);
-    struct kw_hot_read *read = req->context;
-    KW_ASSERT(read->members[req->part_index] == req);
-    read->members[req->part_index] = NULL;
+    struct kw_hot_read *read = req->coalesced.read;
+    KW_ASSERT(read->members[req->coalesced.index] == req);
+    read->members[req->coalesced.index] = NULL;
     while (read->count > read->sent && !read->members[read->count - 1]) read->count--;
-    req->context = NULL;
-    req->part_index = 0;
 }
 
 void kw_coalesce_send_alone(struct kw_request *req) {
     struct kw_pipeline *pipeline = req->pipeline;
     kw_coalesce_leave(req);
     kw_request_send(pipeline, req, NULL, 0); /* may free `req` */
-    /* It may time out before earlier requests on its link; see can_stop_scan() in link_events.c. */
-    const struct kw_request *sent = pipeline->active_head;
-    if (sent && sent->state == KW_REQ_INFLIGHT) sent->link->repeated++;
+    /* It may time out before earlier requests on its link; see can_stop_scan() in expiry.c. */
+    const struct kw_request *sent = pipeline->order.head;
+    if (sent && sent->state == KW_REQ_INFLIGHT) sent->attempt.link->repeated++;
 }
 
 /* Removes the first `count` members, and the gaps between the others. */
@@ -212,7 +208,7 @@ static void drop_members(struct kw_hot_read *read, uint32_t count) {
 
 /* Stops coalescing. The members are dispatched later, because a link may be in the middle of closing now. */
 static void cancel(struct kw_worker *worker, struct kw_hot_read *read) {
-    if (read->shared) read->shared->context = NULL;
+    if (read->shared) read->shared->internal.context = NULL;
     read->shared = NULL;
     read->canceled = true;
     schedule(worker, read);
@@ -226,14 +222,14 @@ static void deliver(struct kw_worker *worker, struct kw_request *req, const stru
     }
     req->pipeline->held_bytes += req->reply.bytes;
     req->reply_type = shared->reply_type;
-    req->sent_us = shared->sent_us;
+    req->attempt.sent_us = shared->attempt.sent_us;
     if (err) kw_request_reply_error(worker, req, "ERR out of memory");
     kw_reply_queue_complete(worker, req);
 }
 
 static void on_reply(struct kw_link *link, struct kw_request *shared, const char *text, size_t len) {
     struct kw_worker *worker = link->worker;
-    struct kw_hot_read *read = shared->context;
+    struct kw_hot_read *read = shared->internal.context;
     kw_key_locks_note_rejection(link, text, len);
     if (!read) return;
     KW_ASSERT(read->shared == shared);
@@ -242,7 +238,7 @@ static void on_reply(struct kw_link *link, struct kw_request *shared, const char
         cancel(worker, read);
         return;
     }
-    kw_histogram_observe(&link->node->times, kw_worker_now_us(worker) - shared->sent_us);
+    kw_histogram_observe(&link->node->times, kw_worker_now_us(worker) - shared->attempt.sent_us);
     uint32_t served = 0;
     for (uint32_t i = 0; i < read->sent; i++) {
         if (!read->members[i]) continue;
@@ -257,7 +253,7 @@ static void on_reply(struct kw_link *link, struct kw_request *shared, const char
 }
 
 static void on_lost(struct kw_link *link, struct kw_request *shared, bool sent KW_UNUSED) {
-    if (shared->context) cancel(link->worker, shared->context);
+    if (shared->internal.context) cancel(link->worker, shared->internal.context);
 }
 
 /* Queues one request for all current members, of which there is at least one. Returns false if that is impossible. */
@@ -274,7 +270,7 @@ static bool send_shared(struct kw_worker *worker, struct kw_hot_read *read) {
         kw_link_send_internal(link, &handler, read->frame, read->node.len))
         return false;
     read->shared = link->tail;
-    read->shared->context = read;
+    read->shared->internal.context = read;
     read->sent = read->count;
     read->owner = owner;
     read->oldest_us = oldest->start_us;

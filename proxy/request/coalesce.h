@@ -4,7 +4,7 @@
  * docs/decisions/0023-coalesce-hot-reads.md. Worker thread only.
  *
  * A member is a client's request in the state KW_REQ_COALESCED. It is that client's only request, and is in neither
- * pipeline->active nor a link. Whenever something unusual happens, it leaves and is dispatched like any other request.
+ * pipeline->order nor a link. Whenever something unusual happens, it leaves and is dispatched like any other request.
  */
 #pragma once
 
@@ -68,7 +68,7 @@ bool kw_coalesce_join(struct kw_request *req, const char *bytes, size_t len);
 static KW_INLINE bool kw_coalesce_try(struct kw_worker *worker, struct kw_request *req, const char *bytes, size_t len) {
     if (KW_LIKELY(!worker->hot_keys.signals) || req->pipeline->queue_head != req || !bytes) return false;
     bool sampled = worker->hot_keys.signals & KW_HOT_SAMPLED;
-    return (sampled || *kw_coalesce_filter(worker->coalescer, req->slot, bytes, len)) &&
+    return (sampled || *kw_coalesce_filter(worker->coalescer, req->plan.slot, bytes, len)) &&
            kw_coalesce_join(req, bytes, len);
 }
 

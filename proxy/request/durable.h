@@ -1,7 +1,6 @@
 /*
  * Durable writes. With `durable N`, set globally or for a key family, a write is acknowledged only after N replicas
- * have it. The request holds the node's reply in state REPLICATING until the WAIT after it returns (see
- * upstream/replica_acks.h). If too few replicas confirm in time, the reply becomes -INDOUBT. Worker thread only.
+ * have it. confirmation.h holds its reply until then. Worker thread only.
  */
 #pragma once
 
@@ -48,17 +47,3 @@ bool kw_durable_reply_noreplicas(struct kw_worker *worker, struct kw_request *re
  * replace the write. So a durable write follows only its second ASK, once the WAIT after the first has succeeded.
  */
 bool kw_durable_may_ask(struct kw_link *link, const struct kw_request *req);
-
-/*
- * Returns true if the node's reply to a durable write must wait for the replicas. That includes most errors: BUSYGROUP
- * reveals an earlier write, and a script can fail after it has written. Only rejections are independent of the data.
- */
-bool kw_durable_needs_replicas(const struct kw_link *link, const struct kw_request *req);
-/* Holds the node's reply until the replicas confirm. The request must have left pipeline->active. */
-void kw_durable_await_replicas(struct kw_link *link, struct kw_request *req);
-/* Completes the writes that wait for the link's replicas. See kw_link_user.confirmed. */
-void kw_durable_confirmed(struct kw_link *link, size_t count, const char *doubt);
-/* Fails the unconfirmed writes of a lost link with -INDOUBT. */
-void kw_durable_lost(struct kw_link *link, const char *why);
-/* Stops waiting because the client has disconnected. The caller still owns the request. */
-void kw_durable_release(struct kw_worker *worker, struct kw_request *req);

@@ -1,6 +1,7 @@
 /*
  * Splits commands by slot, or broadcasts them. fan_out_merge.c merges the replies. Each part is a separate request in
- * pipeline->active, and is ordered and redirected independently. Parts for one node still share a single write.
+ * the client's queue (order/queue.h), and is ordered and redirected independently. Parts for one node still share a
+ * single write.
  */
 #include "proxy/request/fan_out.h"
 
@@ -10,7 +11,9 @@
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/active_list.h"
+#include "proxy/order/queue.h"
+#include "proxy/order/retry.h"
+#include "proxy/request/enqueue.h"
 #include "proxy/request/reply_queue.h"
 #include "proxy/request/send.h"
 #include "proxy/upstream/link.h"
@@ -19,26 +22,25 @@ static struct kw_request *parent_new(struct kw_pipeline *pipeline, const struct 
                                      uint32_t key_count) {
     struct kw_worker *worker = pipeline->worker;
     struct kw_request *parent = kw_request_new(worker);
-    parent->cmd = cmd;
+    parent->plan.cmd = cmd;
     parent->start_us = kw_worker_now_us(worker);
     parent->group = kw_request_group_new(part_count, key_count);
     parent->group->database = pipeline->database;
-    kw_reply_queue_add(pipeline, parent);
+    kw_request_enqueue(pipeline, parent);
     return parent;
 }
 
 static struct kw_request *part_new(struct kw_pipeline *pipeline, struct kw_request *parent, uint32_t index, int slot) {
     struct kw_request *part = kw_request_new(pipeline->worker);
-    part->cmd = parent->cmd;
+    part->plan.cmd = parent->plan.cmd;
     part->pipeline = pipeline;
     part->parent = parent;
-    part->part_index = index;
     part->start_us = parent->start_us;
-    part->slot = (int16_t)slot;
-    part->replicas = parent->replicas;
-    part->flags |= parent->flags & (KW_REQF_RESP3 | KW_REQF_TRACKING);
+    part->plan.slot = (int16_t)slot;
+    part->plan.replicas = parent->plan.replicas;
+    part->plan.flags |= parent->plan.flags & (KW_REQF_RESP3 | KW_REQF_TRACKING);
     part->tracking.at = parent->tracking.at;
-    if (parent->cmd->flags & KW_CMD_READONLY) part->flags |= KW_REQF_READONLY;
+    if (parent->plan.cmd->flags & KW_CMD_READONLY) part->plan.flags |= KW_REQF_READONLY;
     parent->group->parts[index] = part;
     return part;
 }
@@ -76,14 +78,14 @@ static void send_parts(struct kw_request *parent, unsigned ns, const struct kw_p
                        struct kw_outq *bigs) {
     struct kw_pipeline *pipeline = parent->pipeline;
     struct kw_worker *worker = pipeline->worker;
-    const struct kw_command *cmd = parent->cmd;
+    const struct kw_command *cmd = parent->plan.cmd;
     struct kw_request_group *group = parent->group;
     uint32_t part_count = plan->part_count, in_order = keys_in_order(plan);
     bool pairs = plan->serve == KW_SERVE_SPLIT_SET;
     group->is_split = true;
     group->merge = kw_fan_out_merge_for(cmd, plan->serve);
     if (in_order) memcpy(group->key_part, plan->key_part, in_order * sizeof(uint32_t));
-    for (uint32_t p = 0; p < part_count; p++) part_new(pipeline, parent, p, plan->parts[p].slot)->ns = (uint8_t)ns;
+    for (uint32_t p = 0; p < part_count; p++) part_new(pipeline, parent, p, plan->parts[p].slot)->plan.ns = (uint8_t)ns;
     /* Borrow the buffer of worker->scratch. A part that fails during the loop allocates a new one. */
     struct kw_str text = worker->scratch;
     worker->scratch = (struct kw_str){0};
@@ -106,7 +108,7 @@ static void send_parts(struct kw_request *parent, unsigned ns, const struct kw_p
                 kw_str_append(&text, "\r\n", 2);
             }
         }
-        if (spec->key_count > 1) part->flags |= KW_REQF_MULTIKEY;
+        if (spec->key_count > 1) part->plan.flags |= KW_REQF_MULTIKEY;
         /* The last part may complete the parent, so neither can be used after this. */
         if (ok) {
             send_part(pipeline, part, text.data, text.len);
@@ -122,23 +124,23 @@ void kw_fan_out_split(struct kw_pipeline *pipeline, const struct kw_command *cmd
                       const struct kw_arg *argv, struct kw_outq *bigs, uint8_t replicas) {
     KW_ASSERT(plan->kind == KW_PLAN_SPLIT);
     struct kw_request *parent = parent_new(pipeline, cmd, plan->part_count, keys_in_order(plan));
-    parent->replicas = replicas;
+    parent->plan.replicas = replicas;
     send_parts(parent, pipeline->ns, plan, argv, bigs);
 }
 
 void kw_fan_out_split_again(struct kw_request *part, const struct kw_plan *plan, const struct kw_arg *argv,
                             struct kw_arg frame) {
-    KW_ASSERT(part->parent && part->flags & KW_REQF_WITHDRAWN);
+    KW_ASSERT(part->parent && part->replay.is_withdrawn);
     struct kw_pipeline *pipeline = part->pipeline;
     kw_request_clear_reply(pipeline->worker, part);
     kw_request_frame_clear(pipeline->worker, &part->frame);
-    part->flags &= ~(uint32_t)(KW_REQF_OUTDATED | KW_REQF_WITHDRAWN);
-    part->rejected = false;
+    part->replay.is_outdated = part->replay.is_withdrawn = false;
+    kw_order_retry_forget_rejection(part);
     if (plan->kind == KW_PLAN_SPLIT) {
         part->group = kw_request_group_new(plan->part_count, keys_in_order(plan));
         send_parts(part, KW_NAMESPACE_FAMILIES, plan, argv, NULL);
     } else {
-        part->slot = (int16_t)plan->slot;
+        part->plan.slot = (int16_t)plan->slot;
         send_part(pipeline, part, frame.data, frame.len);
     }
 }
@@ -171,22 +173,22 @@ static void broadcast_part(struct kw_pipeline *pipeline, struct kw_request *pare
     uint64_t timeout_us = kw_request_timeout_us(pipeline->worker);
     struct kw_request *part = part_new(pipeline, parent, index, options->by_slot ? options->slot : -1);
     /* KW_TO_ANY_SHARD picks its node at send time, to skip nodes that are down. */
-    part->target = options->to == KW_TO_ANY_SHARD ? NULL : node;
-    if (!options->by_slot) part->flags |= KW_REQF_ANY_SLOT;
-    if (options->only || options->to == KW_TO_SHARDS) part->flags |= KW_REQF_SHARD;
-    if (options->needs_run_id) part->flags |= KW_REQF_RUN;
-    if (options->counts) part->flags |= KW_REQF_PUBLISH;
-    if (options->probes) part->flags |= KW_REQF_PROBE;
-    if (options->private_links) part->flags |= KW_REQF_EXCLUSIVE;
-    if (options->admin || !kw_client_user_allows(part->cmd)) part->flags |= KW_REQF_ADMIN;
-    if (options->reads || options->needs_one || options->to == KW_TO_ANY_SHARD) part->flags |= KW_REQF_READONLY;
-    part->asking = options->asking;
+    part->attempt.target = options->to == KW_TO_ANY_SHARD ? NULL : node;
+    if (!options->by_slot) part->plan.flags |= KW_REQF_ANY_SLOT;
+    if (options->only || options->to == KW_TO_SHARDS) part->plan.flags |= KW_REQF_SHARD;
+    if (options->needs_run_id) part->plan.flags |= KW_REQF_RUN;
+    if (options->counts) part->plan.flags |= KW_REQF_PUBLISH;
+    if (options->probes) part->plan.flags |= KW_REQF_PROBE;
+    if (options->private_links) part->plan.flags |= KW_REQF_EXCLUSIVE;
+    if (options->admin || !kw_client_user_allows(part->plan.cmd)) part->plan.flags |= KW_REQF_ADMIN;
+    if (options->reads || options->needs_one || options->to == KW_TO_ANY_SHARD) part->plan.flags |= KW_REQF_READONLY;
+    part->attempt.asking = options->asking;
     if (options->blocks) {
-        part->flags |= KW_REQF_UNBOUNDED | KW_REQF_READONLY;
-        part->until_us = options->block_us ? part->start_us + options->block_us : UINT64_MAX;
+        part->plan.flags |= KW_REQF_UNBOUNDED | KW_REQF_READONLY;
+        part->blocking.until_us = options->block_us ? part->start_us + options->block_us : UINT64_MAX;
     }
-    part->skip_total = options->skip;
-    if (options->plain) part->flags &= ~(uint32_t)KW_REQF_RESP3;
+    part->plan.skipped_replies = options->skip;
+    if (options->plain) part->plan.flags &= ~(uint32_t)KW_REQF_RESP3;
     /* Backdate the part to shorten its timeout. */
     if (options->wait_us && options->wait_us < timeout_us) part->start_us -= timeout_us - options->wait_us;
 }
@@ -194,7 +196,7 @@ static void broadcast_part(struct kw_pipeline *pipeline, struct kw_request *pare
 const char *kw_fan_out_part_name(const struct kw_worker *worker, const struct kw_request *part) {
     /* The node may have left the cluster since, and been freed. */
     for (const struct kw_node *node = worker->nodes; node; node = node->next) {
-        if (node == part->target) return node->addr;
+        if (node == part->attempt.target) return node->addr;
     }
     return "(no longer in the cluster)";
 }
@@ -215,7 +217,7 @@ static void send_round(struct kw_request *parent, uint32_t count, const char *fr
         return;
     }
     if (options->blocks) {
-        parent->flags |= KW_REQF_EXCLUSIVE;
+        parent->plan.flags |= KW_REQF_EXCLUSIVE;
         pipeline->hold = true;
     }
     uint32_t index = 0;
@@ -231,13 +233,13 @@ static void send_round(struct kw_request *parent, uint32_t count, const char *fr
         struct kw_request *part = group->parts[i];
         if (options->prepend) {
             kw_str_clear(&text);
-            part->skip_total += options->prepend(part->target, options->context, &text);
+            part->plan.skipped_replies += options->prepend(part->attempt.target, options->context, &text);
             kw_str_append(&text, common.data, common.len);
         }
         const struct kw_str *sent = options->prepend ? &text : &common;
         if (options->delay_us && kw_request_copy_frame(worker, part, sent->data, sent->len) == 0) {
-            kw_active_list_append(pipeline, part);
-            kw_active_list_park(part, options->delay_us);
+            kw_order_queue_append(pipeline, part);
+            kw_order_queue_park(part, options->delay_us);
         } else {
             send_part(pipeline, part, sent->data, sent->len);
         }
@@ -257,7 +259,7 @@ void kw_fan_out_broadcast(struct kw_pipeline *pipeline, const struct kw_command 
     struct kw_request *parent = parent_new(pipeline, cmd, count ? count : 1, 0);
     /* If a move makes it start over, it must not see the client's later writes. */
     if (cmd && kw_command_is_listing(cmd) && !kw_key_locks_lack_module(pipeline->worker)) pipeline->wait_idle = true;
-    parent->replicas = options->replicas;
+    parent->plan.replicas = options->replicas;
     parent->group->merge = options->merge;
     parent->group->context = options->context;
     parent->group->free_context = options->free_context;

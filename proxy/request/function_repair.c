@@ -16,7 +16,8 @@
 #include "base/str.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/active_list.h"
+#include "proxy/order/queue.h"
+#include "proxy/order/retry.h"
 #include "proxy/upstream/link_internal.h"
 
 enum {
@@ -28,7 +29,8 @@ static const char missing[] = "-ERR Function not found";
 
 /* Returns the node being checked. If its table row was reused, the new node harmlessly gets the libraries. */
 static struct kw_node *checked_node(const struct kw_worker *worker, const struct kw_request *req) {
-    return req->logical_time < worker->routes.node_table_size ? worker->routes.node_table[req->logical_time] : NULL;
+    return req->internal.number < worker->routes.node_table_size ? worker->routes.node_table[req->internal.number]
+                                                                 : NULL;
 }
 
 static void on_reply(struct kw_link *link, struct kw_request *req, const char *text, size_t len);
@@ -41,7 +43,7 @@ static void send_command(struct kw_node *to, struct kw_node *subject, const char
     int err = dump ? kw_internal_request_send(link, &handler, "FUNCTION %s %.*s REPLACE", action, KW_ARG(*dump))
                    : kw_internal_request_send(link, &handler, "FUNCTION %s", action);
     if (err) return;
-    link->tail->logical_time = subject->index;
+    link->tail->internal.number = subject->index;
     subject->functions.pending++;
 }
 
@@ -65,8 +67,8 @@ static bool was_just_checked(const struct kw_node *node) {
 
 static bool waits_for(const struct kw_request *req, const struct kw_node *node) {
     char text[sizeof(missing) - 1];
-    return req->state == KW_REQ_PARKED && req->flags & KW_REQF_SCRIPT && req->slot >= 0 &&
-           kw_worker_owner(node->worker, (unsigned)req->slot) == node &&
+    return req->state == KW_REQ_PARKED && req->plan.flags & KW_REQF_SCRIPT && req->plan.slot >= 0 &&
+           kw_worker_owner(node->worker, (unsigned)req->plan.slot) == node &&
            kw_outq_peek(&req->reply, text, sizeof(text)) == sizeof(text) && memcmp(text, missing, sizeof(text)) == 0;
 }
 
@@ -80,12 +82,12 @@ static void finish_check(struct kw_node *node) {
     if (restored) {
         kw_log(KW_LOG_NOTICE, "Copied missing function libraries to node %s from another shard.", node->addr);
     }
-    for (uint32_t at = 0; at < worker->dispatch.waiting_count; at++) {
-        struct kw_pipeline *pipeline = worker->dispatch.waiting[at];
-        for (struct kw_request *req = pipeline->active_head; req; req = req->active_next) {
-            if (waits_for(req, node)) req->overtaken = !restored;
+    for (uint32_t at = 0; at < worker->order.waiting_count; at++) {
+        struct kw_pipeline *pipeline = worker->order.waiting[at];
+        for (struct kw_request *req = pipeline->order.head; req; req = req->order.next) {
+            if (waits_for(req, node)) kw_order_retry_set_futile(req, !restored);
         }
-        kw_active_list_retry_now(pipeline);
+        kw_order_queue_retry_now(pipeline);
     }
 }
 
@@ -103,15 +105,15 @@ static void compare_lists(struct kw_node *node) {
 
 bool kw_function_repair_start(struct kw_link *link, struct kw_request *req) {
     struct kw_node *node = link->node;
-    bool calls_function = req->flags & KW_REQF_SCRIPT && !req->skip_total && req->slot >= 0 &&
-                          !(req->cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST));
+    bool calls_function = req->plan.flags & KW_REQF_SCRIPT && !req->plan.skipped_replies && req->plan.slot >= 0 &&
+                          !(req->plan.cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST));
     if (!calls_function || !node || !node->serves_slots) return false;
     if (!is_checking(node)) {
         if (was_just_checked(node)) return false;
         start_check(node);
         if (!node->functions.pending) return false;
     }
-    kw_active_list_park(req, WAIT_US);
+    kw_order_queue_park(req, WAIT_US);
     return true;
 }
 

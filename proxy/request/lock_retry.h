@@ -1,31 +1,10 @@
 /*
- * Forwarded requests and the key locks of cross-slot transactions. A node rejects a command on a locked key, and the
- * proxy retries it until `request-timeout`. docs/decisions/0001-order.md explains how pipelines stay in order.
- *
- * A follower is a request that is sent while an earlier one of the same client and slot is outstanding.
- *
- * Call these functions on the worker's thread.
+ * Handles the requests that the key lock of a cross-slot transaction has rejected. order/locks.h decides when they are
+ * resent. Worker thread only.
  */
 #pragma once
 
 #include "proxy/core/request.h"
-
-#define KW_STILL_MIGRATING "TRYAGAIN Slot %d was still migrating after 'request-timeout'. The command did not run."
-
-/* Returns true if this active request needs protection from a lock that would reorder its pipeline. */
-bool kw_lock_retry_may_reorder(const struct kw_link *link, const struct kw_request *req);
-
-/* Returns true if a follower can be sent now. Otherwise it must wait for the requests before it. */
-bool kw_lock_retry_may_follow(const struct kw_link *link, const struct kw_request *req);
-
-/* Like kw_link_send(), but adds what the node's module needs. `follows` requires kw_lock_retry_may_follow(). */
-int kw_lock_retry_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len, bool follows);
-
-/* Queues a reservation of the request's slot if the request is starving. Returns 0 or KW_ENOMEM. */
-int kw_lock_retry_reserve(struct kw_link *link, const struct kw_request *req);
-
-/* Returns true if a blocking command must wait until older clients have blocked again. */
-bool kw_lock_retry_waits_for_older(struct kw_worker *worker, struct kw_request *req);
 
 /* Returns true if this error reply means that a lock rejected or evicted the request. */
 bool kw_lock_retry_applies(const struct kw_link *link, const struct kw_request *req, const char *text, size_t len);
@@ -36,10 +15,8 @@ bool kw_lock_retry_applies(const struct kw_link *link, const struct kw_request *
  */
 bool kw_lock_retry_schedule(struct kw_link *link, struct kw_request *req, const char *text, size_t len);
 
-/* Records that a parked transaction has locks in the slot. For a second, all workers then stop waiting for them. */
-void kw_lock_retry_note_parked(struct kw_worker *worker, unsigned slot);
-/* Returns the number of such slots. `now_us` is from kw_clock_us(). Thread-safe. */
-unsigned kw_lock_retry_count_parked(uint64_t now_us);
+/* Returns true if a blocking command must wait until older clients have blocked again. */
+bool kw_lock_retry_waits_for_older(struct kw_worker *worker, struct kw_request *req);
 
 /* Returns true if the node has just rejected something, so that a request that timed out was waiting for a lock. */
 bool kw_lock_retry_is_recent(const struct kw_node *node);

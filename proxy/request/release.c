@@ -3,9 +3,9 @@
 
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/active_list.h"
+#include "proxy/order/queue.h"
 #include "proxy/request/coalesce.h"
-#include "proxy/request/durable.h"
+#include "proxy/request/confirmation.h"
 #include "proxy/request/unblock.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
@@ -17,7 +17,7 @@ static bool has_link(const struct kw_request *req) {
 }
 
 static void release_part(struct kw_worker *worker, struct kw_request *part) {
-    if (part->state == KW_REQ_REPLICATING) kw_durable_release(worker, part);
+    if (part->state == KW_REQ_REPLICATING) kw_request_confirmation_release(worker, part);
     if (part->state == KW_REQ_COALESCED) kw_coalesce_leave(part);
     if (part->state != KW_REQ_INFLIGHT) {
         kw_request_free(worker, part);
@@ -33,7 +33,7 @@ static void release_group(struct kw_worker *worker, struct kw_request *parent) {
         struct kw_request *part = parent->group->parts[i];
         parent->group->parts[i] = NULL;
         if (!part) continue;
-        struct kw_link *link = part->flags & KW_REQF_EXCLUSIVE && has_link(part) ? part->link : NULL;
+        struct kw_link *link = part->plan.flags & KW_REQF_EXCLUSIVE && has_link(part) ? part->attempt.link : NULL;
         (part->group ? release_group : release_part)(worker, part);
         if (link) kw_link_abandon(link);
     }
@@ -43,7 +43,7 @@ static void release_group(struct kw_worker *worker, struct kw_request *parent) {
 /* Frees a disconnected client's request, now or when its reply arrives. */
 static void release_request(struct kw_worker *worker, struct kw_request *req) {
     req->queue_next = NULL;
-    if (req->flags & KW_REQF_ASYNC) {
+    if (req->is_async) {
         req->pipeline = NULL;
         return;
     }
@@ -51,11 +51,11 @@ static void release_request(struct kw_worker *worker, struct kw_request *req) {
         release_group(worker, req);
         return;
     }
-    struct kw_link *link = has_link(req) ? req->link : NULL;
-    bool exclusive = req->flags & KW_REQF_EXCLUSIVE;
+    struct kw_link *link = has_link(req) ? req->attempt.link : NULL;
+    bool exclusive = req->plan.flags & KW_REQF_EXCLUSIVE;
     bool probing = exclusive && link && link->streaming == req && !kw_link_awaits(link, req);
     if (exclusive && link && link->streaming == req) link->streaming = NULL;
-    bool blocks = exclusive && req->flags & KW_REQF_UNBOUNDED && req->state == KW_REQ_INFLIGHT;
+    bool blocks = exclusive && req->plan.flags & KW_REQF_UNBOUNDED && req->state == KW_REQ_INFLIGHT;
     if (blocks && link && kw_unblock_adopt_abandoned(link, req)) return;
     if (probing) {
         /* The link does not have the request yet, only the EXISTS before it. */
@@ -69,10 +69,9 @@ static void release_request(struct kw_worker *worker, struct kw_request *req) {
 
 void kw_request_release_all(struct kw_pipeline *pipeline) {
     KW_ASSERT(pipeline->closing);
-    kw_active_list_drop(pipeline);
+    kw_order_queue_drop(pipeline);
     struct kw_request *req = pipeline->queue_head;
     pipeline->queue_head = pipeline->queue_tail = NULL;
-    pipeline->active_head = pipeline->active_tail = NULL;
     pipeline->inflight = 0;
     pipeline->held_bytes = 0;
     while (req) {
@@ -87,7 +86,7 @@ void kw_request_release_all(struct kw_pipeline *pipeline) {
 static void deactivate(struct kw_pipeline *pipeline, struct kw_request *req) {
     if (!req || !req->pipeline) return;
     pipeline->held_bytes -= req->reply.bytes;
-    if (!req->group && (req->state == KW_REQ_PARKED || req->state == KW_REQ_INFLIGHT)) kw_active_list_remove(req);
+    if (!req->group && (req->state == KW_REQ_PARKED || req->state == KW_REQ_INFLIGHT)) kw_order_queue_remove(req);
     for (uint32_t i = 0; req->group && i < req->group->part_count; i++) deactivate(pipeline, req->group->parts[i]);
 }
 

@@ -32,11 +32,11 @@ static struct kw_node *pick_nearest(struct kw_node *primary) {
  * on every proxy, because their cursor is valid in only one process.
  */
 static struct kw_node *pick_replica(struct kw_node *primary, int read_from, const struct kw_request *req) {
-    KW_ASSERT(req->flags & KW_REQF_READONLY && req->slot >= 0);
-    bool sticky = req->flags & KW_REQF_RUN;
+    KW_ASSERT(kw_request_is_read(req) && req->plan.slot >= 0);
+    bool sticky = req->plan.flags & KW_REQF_RUN;
     if (read_from == KW_READ_NEAREST && !sticky) return pick_nearest(primary);
     for (unsigned i = 0; i < primary->replica_count; i++) {
-        unsigned at = ((sticky ? (unsigned)req->slot : primary->next_replica) + i) % primary->replica_count;
+        unsigned at = ((sticky ? (unsigned)req->plan.slot : primary->next_replica) + i) % primary->replica_count;
         struct kw_node *node = primary->replicas[at];
         if (!usable(node)) continue;
         if (!sticky) primary->next_replica = at + 1;

@@ -29,11 +29,11 @@ struct pass {
 };
 
 void kw_reply_names_mark(struct kw_request *req, unsigned ns) {
-    enum kw_name_rule rule = kw_name_rule(req->cmd);
-    req->ns = (uint8_t)ns;
+    enum kw_name_rule rule = kw_name_rule(req->plan.cmd);
+    req->plan.ns = (uint8_t)ns;
     /* One of Keyway's own scripts may return a list of names that must be matched against a pattern. */
     if (kw_name_rule_maps_reply(rule) || (rule == KW_NAMES_SCRIPT && kw_namespace_is_single_slot(kw_namespace_get(ns))))
-        req->flags |= KW_REQF_NAMES;
+        req->plan.flags |= KW_REQF_NAMES;
 }
 
 /* ---- Moving bytes */
@@ -247,10 +247,10 @@ static void map_transaction(struct pass *pass, struct kw_arg sent) {
 static void map_all(struct pass *pass, const struct kw_request *req) {
     struct kw_arg *argv = NULL, sent = kw_frame_chunk(&req->frame);
     size_t argc;
-    if (req->skip_total > 0) {
+    if (req->plan.skipped_replies > 0) {
         map_transaction(pass, sent);
-    } else if (kw_name_rule(req->cmd) != KW_NAMES_SCRIPT && kw_name_rule_maps_reply(kw_name_rule(req->cmd))) {
-        map_reply(pass, req->cmd, NULL, 0);
+    } else if (kw_name_rule(req->plan.cmd) != KW_NAMES_SCRIPT && kw_name_rule_maps_reply(kw_name_rule(req->plan.cmd))) {
+        map_reply(pass, req->plan.cmd, NULL, 0);
     } else if ((argc = kw_request_parser_next_argv(&sent, &argv))) {
         map_reply(pass, kw_command_resolve(argv, argc), argv, argc);
     } else {
@@ -268,18 +268,18 @@ static void replace_reply(struct kw_request *req, struct pass *pass, size_t befo
 }
 
 bool kw_reply_names_map(struct kw_worker *worker, struct kw_request *req) {
-    if (!req->ns) return true; /* it was buffered only for multi/non_atomic.h */
+    if (!req->plan.ns) return true; /* it was buffered only for multi/non_atomic.h */
     size_t before = req->reply.bytes;
-    struct pass pass = {.worker = worker, .ns = kw_namespace_get(req->ns), .from = &req->reply};
+    struct pass pass = {.worker = worker, .ns = kw_namespace_get(req->plan.ns), .from = &req->reply};
     map_all(&pass, req);
     replace_reply(req, &pass, before);
     return !pass.failed;
 }
 
 void kw_reply_names_map_error(struct kw_worker *worker, struct kw_request *req) {
-    KW_ASSERT(req->ns);
+    KW_ASSERT(req->plan.ns);
     size_t before = req->reply.bytes;
-    struct pass pass = {.worker = worker, .ns = kw_namespace_get(req->ns), .from = &req->reply};
+    struct pass pass = {.worker = worker, .ns = kw_namespace_get(req->plan.ns), .from = &req->reply};
     if (kw_reply_element_bytes(&req->reply) != before) return;
     map_error(&pass, kw_request_arg(req, 1));
     replace_reply(req, &pass, before);

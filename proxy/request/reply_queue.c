@@ -12,38 +12,12 @@
 #include "proxy/core/slowlog.h"
 #include "proxy/core/stats.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/active_list.h"
-#include "proxy/request/coalesce.h"
+#include "proxy/order/queue.h"
 #include "proxy/request/script_call.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
 
 enum { STREAM_OUT_FROM = 64 * 1024, COPY_OUT_MAX = 1024 };
-
-KW_INLINE void kw_reply_queue_add(struct kw_pipeline *pipeline, struct kw_request *req) {
-    req->pipeline = pipeline;
-    if (KW_UNLIKELY(pipeline->resp3 || pipeline->reply_off || pipeline->reply_skip || pipeline->tracking)) {
-        if (pipeline->resp3) req->flags |= KW_REQF_RESP3;
-        if (pipeline->reply_off || pipeline->reply_skip) req->flags |= KW_REQF_SILENT;
-        if (pipeline->tracking) {
-            req->flags |= pipeline->caches ? KW_REQF_CACHED : KW_REQF_UNCACHED;
-            req->tracking.at = pipeline->worker->tracking_clock & KW_TRACKING_CLOCK_MASK;
-        }
-    }
-    struct kw_request *last = pipeline->queue_tail;
-    if (last && KW_UNLIKELY(last->state == KW_REQ_COALESCED)) {
-        /* This request must not overtake a read that waits to be coalesced. */
-        kw_coalesce_send_alone(last);
-        last = pipeline->queue_tail;
-    }
-    if (last) {
-        last->queue_next = req;
-    } else {
-        pipeline->queue_head = req;
-    }
-    pipeline->queue_tail = req;
-    pipeline->inflight++;
-}
 
 /* ---- Parts */
 
@@ -65,7 +39,7 @@ static struct kw_request *failed_part(const struct kw_request_group *group) {
 /* Returns true if any part of a write has run. */
 static bool is_partially_applied(const struct kw_request *parent) {
     const struct kw_request_group *group = parent->group;
-    if (!parent->cmd || !(parent->cmd->flags & KW_CMD_WRITE)) return false;
+    if (!parent->plan.cmd || !(parent->plan.cmd->flags & KW_CMD_WRITE)) return false;
     for (uint32_t i = 0; i < group->part_count; i++) {
         if (group->parts[i]->reply_type != '-') return true;
     }
@@ -92,7 +66,7 @@ static void fail_parent(struct kw_worker *worker, struct kw_request *parent, str
 void kw_reply_queue_cancel_group(struct kw_request_group *group) {
     for (uint32_t i = 0; i < group->part_count; i++) {
         group->parts[i]->start_us = KW_CLOCK_LONG_AGO;
-        group->parts[i]->until_us = KW_CLOCK_LONG_AGO;
+        group->parts[i]->blocking.until_us = KW_CLOCK_LONG_AGO;
     }
 }
 
@@ -126,24 +100,24 @@ static KW_NOINLINE void complete_part(struct kw_worker *worker, struct kw_reques
     struct kw_request *parent = part->parent;
     struct kw_request_group *group = parent->group;
     KW_ASSERT(group->pending > 0);
-    if (KW_UNLIKELY(part->flags & KW_REQF_UNBOUNDED && part->reply_type == '-') && !group->cause) {
+    if (KW_UNLIKELY(part->plan.flags & KW_REQF_UNBOUNDED && part->reply_type == '-') && !group->cause) {
         group->cause = part;
         kw_reply_queue_cancel_group(group);
     }
     if (KW_UNLIKELY(group->needs_one) && !group->is_answered) note_answer(worker, group, part);
     if (--group->pending > 0) return;
     struct kw_pipeline *pipeline = parent->pipeline;
-    bool may_span_move = parent->flags & KW_REQF_OUTDATED;
+    bool may_span_move = parent->replay.is_outdated;
     for (uint32_t i = 0; i < group->part_count; i++) {
-        may_span_move |= group->parts[i]->rejected;
+        may_span_move |= group->parts[i]->order.was_rejected;
         if (pipeline) pipeline->held_bytes -= group->parts[i]->reply.bytes;
         group->parts[i]->pipeline = NULL;
     }
     if (group->needs_one) remove_failed_parts(worker, group);
     struct kw_request *failed = group->tolerant ? NULL : failed_part(group);
-    if (KW_UNLIKELY(may_span_move) && pipeline && !failed_part(group) && kw_active_list_must_repeat(parent)) {
+    if (KW_UNLIKELY(may_span_move) && pipeline && !failed_part(group) && kw_request_is_listing(parent)) {
         pipeline->has_outdated = pipeline->wait_idle = true;
-        kw_active_list_withdraw(parent);
+        kw_order_queue_withdraw(parent);
         return;
     }
     parent->pipeline = NULL; /* so that the reply's bytes are counted only once, below */
@@ -164,14 +138,14 @@ static KW_NOINLINE void record_error(struct kw_worker *worker, const struct kw_r
 }
 
 static KW_INLINE void record_stats(struct kw_worker *worker, struct kw_request *req) {
-    const struct kw_command *cmd = req->cmd;
-    if (KW_UNLIKELY(!cmd || (req->flags & KW_REQF_LOCAL))) return;
+    const struct kw_command *cmd = req->plan.cmd;
+    if (KW_UNLIKELY(!cmd || (req->plan.flags & KW_REQF_LOCAL))) return;
     uint64_t total_us = kw_worker_now_us(worker) - req->start_us;
     bool failed = req->reply_type == '-';
     kw_stats_time(&worker->stats, cmd, total_us);
     kw_stats_command(&worker->stats, cmd, total_us, failed);
     if (KW_UNLIKELY(failed)) record_error(worker, req);
-    if (KW_UNLIKELY(req->flags & KW_REQF_SCRIPT)) kw_script_call_count(worker, req);
+    if (KW_UNLIKELY(req->plan.flags & KW_REQF_SCRIPT)) kw_script_call_count(worker, req);
     kw_slowlog_observe(worker, req, total_us);
 }
 
@@ -195,7 +169,7 @@ KW_NOINLINE void kw_reply_queue_complete(struct kw_worker *worker, struct kw_req
 }
 
 void kw_reply_queue_complete_active(struct kw_worker *worker, struct kw_request *req) {
-    kw_active_list_remove(req);
+    kw_order_queue_remove(req);
     kw_reply_queue_complete(worker, req);
 }
 
@@ -210,16 +184,16 @@ static KW_INLINE void update_reply_avg(struct kw_pipeline *pipeline, uint32_t by
 static KW_NOINLINE void emit_special(struct kw_pipeline *pipeline, struct kw_request *req) {
     struct kw_pool *pool = pipeline->worker->pool;
     if (pipeline->tracking) kw_features.tracking_reply(pipeline, req);
-    if (req->flags & KW_REQF_SILENT) kw_outq_clear(&req->reply, pool);
+    if (req->delivery.is_silent) kw_outq_clear(&req->reply, pool);
     if (pipeline->cold && pipeline->cold->restricted_scripts) kw_features.script_reply(pipeline, req);
     if (pipeline->cold && pipeline->cold->capture) kw_outq_splice(pipeline->cold->capture, &req->reply);
     kw_outq_splice_or_copy(&pipeline->out, &req->reply, pool, COPY_OUT_MAX);
     if (pipeline->cold && !pipeline->cold->capture) kw_outq_splice(&pipeline->out, &pipeline->cold->pushes);
-    if (req->flags & KW_REQF_CLOSE) pipeline->close_after_reply = true;
-    if (req->flags & KW_REQF_EXCLUSIVE) pipeline->hold = false;
+    if (req->delivery.closes_client) pipeline->close_after_reply = true;
+    if (req->plan.flags & KW_REQF_EXCLUSIVE) pipeline->hold = false;
     if (pipeline->waiter) kw_wait_queue_leave(pipeline, req);
     /* EXEC clears the client's watches, whatever its outcome. */
-    if (req->flags & KW_REQF_WATCH && kw_watch_is_exec(req)) kw_watch_release(pipeline);
+    if (req->plan.flags & KW_REQF_WATCH && kw_request_is_watched_exec(req)) kw_watch_release(pipeline);
 }
 
 static KW_INLINE void dequeue(struct kw_pipeline *pipeline, const struct kw_request *req) {
@@ -228,22 +202,26 @@ static KW_INLINE void dequeue(struct kw_pipeline *pipeline, const struct kw_requ
     if (!pipeline->queue_head) pipeline->queue_tail = NULL;
     pipeline->inflight--;
     pipeline->held_bytes -= held;
-    update_reply_avg(pipeline, req->reply_bytes + (uint32_t)held);
+    update_reply_avg(pipeline, req->delivery.sent_bytes + (uint32_t)held);
 }
 
 static KW_NOINLINE bool cuts_off(struct kw_pipeline *pipeline, const struct kw_request *req) {
     char error[WHY_MAX];
     if (kw_pipeline_is_cut_off(pipeline)) return true;
-    return !(req->flags & (KW_REQF_SCRIPT_FAILED | KW_REQF_SILENT)) &&
-           kw_pipeline_client.cuts_off(pipeline, error, kw_outq_peek(&req->reply, error, sizeof(error)));
+    if (req->delivery.is_own_error || req->delivery.is_silent) return false;
+    return kw_pipeline_client.cuts_off(pipeline, error, kw_outq_peek(&req->reply, error, sizeof(error)));
+}
+
+static KW_INLINE bool is_special(const struct kw_pipeline *pipeline, const struct kw_request *req) {
+    if (req->delivery.is_silent || req->delivery.closes_client) return true;
+    return req->plan.flags & (KW_REQF_EXCLUSIVE | KW_REQF_WATCH) || pipeline->cold;
 }
 
 /* Returns false if the reply stays in the queue until its client is closed. */
 static KW_INLINE bool emit_request(struct kw_worker *worker, struct kw_pipeline *pipeline, struct kw_request *req) {
-    const uint32_t special = KW_REQF_SILENT | KW_REQF_CLOSE | KW_REQF_EXCLUSIVE | KW_REQF_WATCH;
     if (KW_UNLIKELY(req->reply_type == '-') && cuts_off(pipeline, req)) return false;
     dequeue(pipeline, req);
-    if (KW_UNLIKELY(req->flags & special || pipeline->cold)) {
+    if (KW_UNLIKELY(is_special(pipeline, req))) {
         emit_special(pipeline, req);
     } else {
         kw_outq_splice_or_copy(&pipeline->out, &req->reply, worker->pool, COPY_OUT_MAX);
@@ -259,11 +237,11 @@ KW_NOINLINE void kw_reply_queue_emit_ready(struct kw_pipeline *pipeline) {
     while (req && req->state == KW_REQ_DONE && emit_request(worker, pipeline, req)) req = pipeline->queue_head;
     /* Stream a large reply as it arrives once it is next in order. */
     if (req && KW_UNLIKELY(req->reply.bytes >= STREAM_OUT_FROM) && req->state == KW_REQ_INFLIGHT && !req->group &&
-        req->reply_type != '-' && !(req->flags & (KW_REQF_PUBLISH | KW_REQF_RUN | KW_REQF_DURABLE | KW_REQF_NAMES))) {
-        req->flags |= KW_REQF_REPLYING;
-        req->reply_bytes += (uint32_t)req->reply.bytes;
+        req->reply_type != '-' && !kw_request_needs_entire_reply(req)) {
+        req->delivery.has_started = true;
+        req->delivery.sent_bytes += (uint32_t)req->reply.bytes;
         pipeline->held_bytes -= req->reply.bytes;
-        if (req->flags & KW_REQF_SILENT) kw_outq_clear(&req->reply, pipeline->worker->pool);
+        if (req->delivery.is_silent) kw_outq_clear(&req->reply, pipeline->worker->pool);
         kw_outq_splice(&pipeline->out, &req->reply);
     }
     kw_pipeline_wake(pipeline);

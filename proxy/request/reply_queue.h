@@ -6,9 +6,6 @@
 
 #include "proxy/core/request.h"
 
-/* Appends the request to pipeline->queue, which determines the reply order. */
-void kw_reply_queue_add(struct kw_pipeline *pipeline, struct kw_request *req);
-
 /*
  * Completes a request that has its full reply. A part is merged into its parent. Any other reply is emitted after the
  * earlier ones. The request is freed now or later.
@@ -18,7 +15,7 @@ void kw_reply_queue_fail_out_of_memory(struct kw_worker *worker, struct kw_reque
 /* The same function, compiled into its caller. Use it only for the replies of nodes. */
 void kw_reply_queue_complete_inline(struct kw_worker *worker, struct kw_request *req);
 
-/* Like kw_reply_queue_complete(), for a request that is still in pipeline->active. */
+/* Like kw_reply_queue_complete(), for a request that is still active (order/queue.h). */
 void kw_reply_queue_complete_active(struct kw_worker *worker, struct kw_request *req);
 
 /* Cancels the parts of a blocking broadcast, by making them time out on the next tick. */

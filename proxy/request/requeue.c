@@ -18,6 +18,7 @@
 #include "cluster/slot.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/locks.h"
 #include "proxy/upstream/link.h"
 
 enum { NAME_SHOWN = 100 };
@@ -40,7 +41,7 @@ static const char *const transient_errors[] = {
 };
 
 static void remove_entry(struct kw_requeue *entry) {
-    if (entry->sent) entry->sent->context = NULL;
+    if (entry->sent) entry->sent->internal.context = NULL;
     LIST_REMOVE(entry, in_worker);
     kw_str_deinit(&entry->frame);
     kw_free(entry);
@@ -62,7 +63,7 @@ static bool is_transient(const char *text, size_t len) {
 
 static void on_reply(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
     struct kw_worker *worker = link->worker;
-    struct kw_requeue *entry = req->context;
+    struct kw_requeue *entry = req->internal.context;
     if (!entry) return;
     if (text[0] != '-') {
         remove_entry(entry);
@@ -70,8 +71,8 @@ static void on_reply(struct kw_link *link, struct kw_request *req, const char *t
         uint64_t now_us = kw_worker_now_us(worker);
         if (!entry->locked_since_us) entry->locked_since_us = now_us;
         entry->sent = NULL;
-        entry->retry_us = now_us + kw_key_locks_backoff_us(++entry->rejections);
-        worker->dispatch.retry_wanted = true;
+        entry->retry_us = now_us + kw_order_locks_backoff_us(++entry->rejections);
+        worker->order.needs_timer = true;
     } else if (is_transient(text, len)) {
         entry->sent = NULL;
         kw_server_refresh_topology(worker->server);
@@ -82,9 +83,9 @@ static void on_reply(struct kw_link *link, struct kw_request *req, const char *t
 
 static void on_lost(struct kw_link *link KW_UNUSED, struct kw_request *req, bool ran) {
     static const char doubt[] = "the connection to the node was lost before it confirmed their return";
-    struct kw_requeue *entry = req->context;
+    struct kw_requeue *entry = req->internal.context;
     if (!entry) return;
-    if (ran) {
+    if (ran) { /* as for a client's write: see order/outcome.c */
         drop_entry(entry, doubt, sizeof(doubt) - 1);
     } else {
         entry->sent = NULL;
@@ -120,7 +121,7 @@ static void try_send(struct kw_worker *worker, struct kw_requeue *entry) {
     if (!link || kw_key_locks_reserve(link, entry->slot, entry->locked_since_us, entry->rejections)) return;
     if (kw_link_send_internal(link, &handler, entry->frame.data, entry->frame.len)) return;
     entry->sent = link->tail;
-    entry->sent->context = entry;
+    entry->sent->internal.context = entry;
 }
 
 /* Returns an owned array of the reply's strings and numbers, flattened, with its length in *count. */
@@ -149,7 +150,7 @@ static bool from_right(const struct kw_request *req) {
 
 /* Returns the command that undoes the pop. */
 static const char *inverse_command(const struct kw_request *req) {
-    switch (req->cmd->serving->popped) {
+    switch (req->plan.cmd->serving->popped) {
     case KW_POPPED_HEAD: return "LPUSH";
     case KW_POPPED_TAIL: return "RPUSH";
     case KW_POPPED_ELEMENTS: return from_right(req) ? "RPUSH" : "LPUSH";
@@ -160,7 +161,7 @@ static const char *inverse_command(const struct kw_request *req) {
 /* `values` is the flattened reply, starting with the key. */
 static void requeue_elements(struct kw_worker *worker, const struct kw_request *req, const struct kw_arg *values,
                              size_t count) {
-    enum kw_popped taken = req->cmd->serving->popped;
+    enum kw_popped taken = req->plan.cmd->serving->popped;
     struct kw_requeue *entry = kw_calloc(1, sizeof(*entry));
     kw_resp_command_start(&entry->frame, count - 1, "%s %.*s", inverse_command(req), KW_ARG(values[0]));
     for (size_t i = 1; i < count; i++) {
@@ -176,12 +177,12 @@ static void requeue_elements(struct kw_worker *worker, const struct kw_request *
 }
 
 void kw_requeue_popped(struct kw_worker *worker, const struct kw_request *req, unsigned ns) {
-    KW_ASSERT(req->cmd && req->cmd->serving->popped != KW_POPPED_NOTHING);
+    KW_ASSERT(req->plan.cmd && req->plan.cmd->serving->popped != KW_POPPED_NOTHING);
     struct kw_str key = {0};
     size_t count = 0;
     char *text = kw_request_copy_reply(req);
     struct kw_arg *values = scalars(text, req->reply.bytes, &count);
-    bool pairs = req->cmd->serving->popped == KW_POPPED_MEMBERS;
+    bool pairs = req->plan.cmd->serving->popped == KW_POPPED_MEMBERS;
     if (count > 1 && (!pairs || count % 2 == 1)) {
         kw_namespace_append_stored(kw_namespace_get(ns), &values[0], &key);
         if (key.len) values[0] = (struct kw_arg){key.data, key.len};

@@ -11,8 +11,8 @@
 
 /* Returns true if a replica may serve the request. A read that a replica has rejected goes to the primary. */
 static inline bool replica_may_read(const struct kw_worker *worker, const struct kw_request *req) {
-    return KW_UNLIKELY(kw_server_limits(worker->server)->read_from != KW_READ_PRIMARY) && !req->target &&
-           (req->flags & KW_REQF_READONLY) && req->slot >= 0 && req->attempts == 0;
+    return KW_UNLIKELY(kw_server_limits(worker->server)->read_from != KW_READ_PRIMARY) && !req->attempt.target &&
+           (kw_request_is_read(req)) && req->plan.slot >= 0 && req->order.retries == 0;
 }
 
 /* Returns the first responsive primary, otherwise one that has not failed, preferably a connected one. */
@@ -33,17 +33,19 @@ bool kw_route_is_untested(struct kw_worker *worker) {
 
 /* A client's requests without a slot stay in order, because each follows the previous one while that is in flight. */
 static KW_NOINLINE struct kw_node *keyless_node(struct kw_worker *worker, const struct kw_request *req) {
-    const struct kw_request *previous = req->active_prev;
-    while (previous && previous->slot >= 0) previous = previous->active_prev;
-    bool follows = previous && !previous->target && previous->state == KW_REQ_INFLIGHT && previous->link->node;
-    return follows ? previous->link->node : any_primary(worker);
+    const struct kw_request *previous = req->order.prev;
+    while (previous && previous->plan.slot >= 0) previous = previous->order.prev;
+    bool follows =
+        previous && !previous->attempt.target && previous->state == KW_REQ_INFLIGHT && previous->attempt.link->node;
+    return follows ? previous->attempt.link->node : any_primary(worker);
 }
 
 static KW_INLINE struct kw_node *node_of(struct kw_worker *worker, const struct kw_request *req) {
-    struct kw_node *node = req->target;
+    struct kw_node *node = req->attempt.target;
     if (KW_LIKELY(!node)) {
-        node = KW_LIKELY(req->slot >= 0) ? kw_worker_owner(worker, (unsigned)req->slot) : keyless_node(worker, req);
-    } else if (req->flags & KW_REQF_SHARD) {
+        node = KW_LIKELY(req->plan.slot >= 0) ? kw_worker_owner(worker, (unsigned)req->plan.slot)
+                                              : keyless_node(worker, req);
+    } else if (req->plan.flags & KW_REQF_SHARD) {
         /* A request for a shard follows it to its new primary. */
         while (node->successor) node = node->successor;
     }
@@ -63,7 +65,7 @@ struct kw_node *kw_route_node(struct kw_worker *worker, const struct kw_request 
 bool kw_route_reply_outage(struct kw_worker *worker, struct kw_request *req) {
     struct kw_str error = {0};
     const struct kw_node *node = node_of(worker, req);
-    bool is_down = kw_node_outage_explain(worker, node ? node : kw_request_node(worker, req), req->slot, &error);
+    bool is_down = kw_node_outage_explain(worker, node ? node : kw_request_node(worker, req), req->plan.slot, &error);
     if (is_down) kw_request_reply_text(worker, req, error.data, error.len);
     kw_str_deinit(&error);
     return is_down;
@@ -75,7 +77,7 @@ static struct kw_link *durable_link(struct kw_node *node, const struct kw_reques
     if (!prefer || prefer->node != node || kw_link_is_closing(prefer) || !kw_link_is_durable(prefer)) {
         link = kw_link_pool_pick_for(node, req, KW_LINK_DURABLE, KW_LINK_DURABLE3);
     }
-    bool is_held = link && req->flags & KW_REQF_DURABLE && kw_replica_acks_is_stuck(link, req->replicas);
+    bool is_held = link && req->plan.flags & KW_REQF_DURABLE && kw_replica_acks_is_stuck(link, req->plan.replicas);
     if (!is_held) return link;
     kw_node_outage_probe(node);
     return NULL;
@@ -84,15 +86,16 @@ static struct kw_link *durable_link(struct kw_node *node, const struct kw_reques
 /* The slow path, for requests that cannot use just any shared or replica link. */
 static KW_NOINLINE struct kw_link *special_link(struct kw_node *node, const struct kw_request *req,
                                                 struct kw_link *prefer) {
-    if (req->flags & KW_REQF_DURABLE && !kw_durable_may_send(req, node)) return NULL;
-    if (req->flags & KW_REQF_FCALL && !kw_function_repair_is_ready(node)) return NULL;
-    if (req->flags & KW_REQF_PUBLISH && !kw_features.may_publish(node->worker, req)) return NULL;
-    if (req->flags & KW_REQF_ADMIN) {
+    if (req->plan.flags & KW_REQF_DURABLE && !kw_durable_may_send(req, node)) return NULL;
+    if (req->plan.flags & KW_REQF_FCALL && !kw_function_repair_is_ready(node)) return NULL;
+    if (req->plan.flags & KW_REQF_PUBLISH && !kw_features.may_publish(node->worker, req)) return NULL;
+    if (req->plan.flags & KW_REQF_ADMIN) {
         return kw_link_pool_pick_for(node, req, KW_LINK_ADMIN, KW_LINK_ADMIN3);
     }
     struct kw_link *link;
     if (req->pipeline->tracking && kw_features.tracking_route(req, node, &link)) return link;
-    if (req->flags & KW_REQF_DURABLE || (prefer && kw_link_is_durable(prefer))) return durable_link(node, req, prefer);
+    if (req->plan.flags & KW_REQF_DURABLE || (prefer && kw_link_is_durable(prefer)))
+        return durable_link(node, req, prefer);
     return prefer && prefer->node == node && !kw_link_is_closing(prefer) && !prefer->owner
                ? prefer
                : kw_link_pool_pick_for(node, req, KW_LINK_SHARED, KW_LINK_SHARED3);
@@ -104,7 +107,7 @@ KW_INLINE struct kw_link *kw_route_link(struct kw_worker *worker, const struct k
     if (KW_UNLIKELY(!node)) return NULL;
     if (must_wait(node, req) && !replica_may_read(worker, req)) return NULL;
     const uint32_t special = KW_REQF_ADMIN | KW_REQF_DURABLE | KW_REQF_FCALL | KW_REQF_PUBLISH;
-    if (KW_UNLIKELY(req->flags & special || req->pipeline->tracking || prefer)) {
+    if (KW_UNLIKELY(req->plan.flags & special || req->pipeline->tracking || prefer)) {
         return special_link(node, req, prefer);
     }
     return replica_may_read(worker, req) ? kw_replica_read_link(node, req)

@@ -1,4 +1,4 @@
-/* Updates a worker's routing table and nodes from a topology or redirect, then retries the parked requests. */
+/* Updates a worker's routing table and nodes from a topology or redirect. */
 #include "proxy/request/routing_table.h"
 
 #include <stdio.h>
@@ -7,10 +7,8 @@
 #include "base/alloc.h"
 #include "proxy/core/features.h"
 #include "proxy/core/server.h"
-#include "proxy/request/send.h"
+#include "proxy/order/queue.h"
 #include "proxy/upstream/link.h"
-
-enum { OPEN_MARK_US = 3 * 1000 * 1000 };
 
 static const char replaced[] = "the node has failed and is being replaced";
 
@@ -173,8 +171,7 @@ void kw_routing_table_set_topology(struct kw_worker *worker, struct kw_topology 
     kw_features.topology_changed(worker);
     kw_node_sweep(worker);
     /* Parked requests may have a new node now, so skip their backoff. */
-    kw_active_list_retry_all(worker);
-    kw_request_send_parked(worker, KW_RUN_ALL);
+    kw_order_queue_retry_all(worker);
 }
 
 void kw_routing_table_on_moved(struct kw_worker *worker, unsigned slot, struct kw_node *node) {
@@ -187,14 +184,6 @@ void kw_routing_table_on_moved(struct kw_worker *worker, unsigned slot, struct k
     worker->routes.keys_moved_us = kw_worker_now_us(worker);
     kw_features.slots_moved(worker);
     worker->routes.seq++;
-}
-
-void kw_routing_table_mark_open(struct kw_worker *worker, unsigned slot) {
-    KW_ASSERT(slot < KW_SLOT_COUNT);
-    worker->routes.open_until_us = kw_worker_now_us(worker) + OPEN_MARK_US;
-    worker->routes.open_slots[slot / 64] |= 1ULL << (slot % 64);
-    worker->routes.any_open = true;
-    worker->routes.keys_moved_us = kw_worker_now_us(worker);
 }
 
 bool kw_routing_table_may_migrate(const struct kw_worker *worker) {

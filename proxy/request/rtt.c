@@ -14,7 +14,7 @@ enum { PING_INTERVAL_US = 1000 * 1000, STALE_US = 3 * PING_INTERVAL_US, PINGS_PE
 static void on_pong(struct kw_link *link, struct kw_request *req, const char *text KW_UNUSED, size_t len KW_UNUSED) {
     struct kw_rtt *rtt = &link->node->rtt;
     rtt->last_reply_us = kw_worker_now_us(link->worker);
-    uint64_t spent_us = rtt->last_reply_us - req->sent_us;
+    uint64_t spent_us = rtt->last_reply_us - req->attempt.sent_us;
     rtt->us[rtt->next] = spent_us == 0 ? 1 : spent_us > UINT32_MAX ? UINT32_MAX : (uint32_t)spent_us;
     rtt->next = (rtt->next + 1) % KW_RTT_KEPT;
 }
@@ -41,7 +41,7 @@ void kw_rtt_extend_timeouts(struct kw_link *link, uint64_t now_us, uint64_t time
     if (!head || !head->pipeline || !kw_request_may_suspend(head)) return;
     if (link->resumed_us < link->node->rtt.last_reply_us) link->resumed_us = link->node->rtt.last_reply_us;
     if (kw_link_stalled_us(link, now_us) >= timeout_us / PINGS_PER_TIMEOUT) send_ping(link->node, now_us);
-    for (struct kw_request *req = head->active_next; req; req = req->active_next) {
+    for (struct kw_request *req = head->order.next; req; req = req->order.next) {
         if (req->state == KW_REQ_PARKED && req->start_us < link->resumed_us) req->start_us = link->resumed_us;
     }
 }

@@ -35,7 +35,7 @@ static void check_family_limit(struct kw_worker *worker, const struct kw_request
     uint64_t strictest_ms = (uint64_t)kw_families_strictest(families)->script_ms;
     char buf[512];
     int family;
-    if (!strictest_ms || us < strictest_ms * 1000 || !worker->keyspace.family_uses || req->skip_total) return;
+    if (!strictest_ms || us < strictest_ms * 1000 || !worker->keyspace.family_uses || req->plan.skipped_replies) return;
     struct kw_arg stored = kw_request_arg(req, 3); /* its first key */
     if (!stored.data || stored.len > sizeof(buf)) return;
     struct kw_arg key = kw_families_restore(families, stored.data, stored.len, buf);
@@ -49,14 +49,14 @@ static void check_family_limit(struct kw_worker *worker, const struct kw_request
 }
 
 void kw_script_call_count(struct kw_worker *worker, const struct kw_request *req) {
-    struct kw_script *script = req->script;
-    if (!script || !req->sent_us) return;
-    uint64_t us = kw_worker_now_us(worker) - req->sent_us;
-    const struct kw_node *node = req->slot >= 0 ? kw_worker_owner(worker, (unsigned)req->slot) : NULL;
+    struct kw_script *script = req->plan.script;
+    if (!script || !req->attempt.sent_us) return;
+    uint64_t us = kw_worker_now_us(worker) - req->attempt.sent_us;
+    const struct kw_node *node = req->plan.slot >= 0 ? kw_worker_owner(worker, (unsigned)req->plan.slot) : NULL;
     if (node) script->stats.shards |= UINT64_C(1) << (node->index % 64);
     kw_script_stats_record(&script->stats, us, req->reply_type == '-');
-    bool slow = us >= SLOW_US, families = req->ns == KW_NAMESPACE_FAMILIES;
+    bool slow = us >= SLOW_US, families = req->plan.ns == KW_NAMESPACE_FAMILIES;
     if (KW_LIKELY(!(slow | families))) return;
     if (families) check_family_limit(worker, req, script, us);
-    if (slow && req->flags & KW_REQF_LOCAL) log_slow_cross_slot(script, us);
+    if (slow && req->plan.flags & KW_REQF_LOCAL) log_slow_cross_slot(script, us);
 }

@@ -17,7 +17,6 @@
 #include "lua/rewrite/acl_preamble.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/redirect.h"
 
 enum { LINE_BYTES = 512 };
 

@@ -27,7 +27,7 @@ static bool is_raised(const struct kw_request *req) {
 }
 
 bool kw_script_error_is_own(const struct kw_request *req) {
-    return req->script && (find_mark(req) || is_raised(req));
+    return req->plan.script && (find_mark(req) || is_raised(req));
 }
 
 bool kw_script_error_remove_mark(struct kw_worker *worker, struct kw_request *req) {

@@ -15,12 +15,12 @@
 enum { UNRESPONSIVE_US = 500 * 1000 };
 
 static bool pops_elements(const struct kw_request *req) {
-    return req->cmd && req->cmd->serving->popped != KW_POPPED_NOTHING;
+    return req->plan.cmd && req->plan.cmd->serving->popped != KW_POPPED_NOTHING;
 }
 
 /* Returns true if the node has not replied recently, so more commands would only pile up. */
 static bool is_unresponsive(const struct kw_link *link) {
-    return link->head && kw_worker_now_us(link->worker) - link->head->sent_us > UNRESPONSIVE_US;
+    return link->head && kw_worker_now_us(link->worker) - link->head->attempt.sent_us > UNRESPONSIVE_US;
 }
 
 void kw_unblock_link(struct kw_link *link, bool error) {
@@ -31,13 +31,13 @@ void kw_unblock_link(struct kw_link *link, bool error) {
 }
 
 static bool unblock(const struct kw_request *req) {
-    if (!req || req->state != KW_REQ_INFLIGHT || !req->link) return false;
-    kw_unblock_link(req->link, true);
+    if (!req || req->state != KW_REQ_INFLIGHT || !req->attempt.link) return false;
+    kw_unblock_link(req->attempt.link, true);
     return true;
 }
 
 void kw_unblock_silently(struct kw_request *req) {
-    req->unblock.by_restart |= unblock(req);
+    req->blocking.unblocked_by_restart |= unblock(req);
 }
 
 bool kw_unblock_all(const struct kw_request *req) {
@@ -53,11 +53,11 @@ bool kw_unblock_can_requeue(const struct kw_request *req) {
 
 /* The rest of such a reply cannot be parsed without its start. */
 static bool has_partial_reply(const struct kw_request *req) {
-    return req->reply_type && !req->skip;
+    return req->reply_type && !req->attempt.skip;
 }
 
 bool kw_unblock_adopt_abandoned(struct kw_link *link, struct kw_request *req) {
-    KW_ASSERT(req->state == KW_REQ_INFLIGHT && req->link == link);
+    KW_ASSERT(req->state == KW_REQ_INFLIGHT && req->attempt.link == link);
     if (!pops_elements(req) || link->state != KW_LINK_READY || req->parent) return false;
     if (!has_partial_reply(req)) {
         kw_outq_clear(&req->reply, link->worker->pool);
@@ -65,10 +65,10 @@ bool kw_unblock_adopt_abandoned(struct kw_link *link, struct kw_request *req) {
         return false;
     }
     req->pipeline = NULL;
-    req->flags |= KW_REQF_ABANDONED;
+    req->blocking.is_abandoned = true;
     link->worker->abandoned++;
     /* The command may have blocked for hours. Its reply timeout starts now. */
-    req->sent_us = kw_worker_now_us(link->worker);
+    req->attempt.sent_us = kw_worker_now_us(link->worker);
     kw_unblock_link(link, false);
     return true;
 }
@@ -77,28 +77,28 @@ bool kw_unblock_replace_abandoned(struct kw_link *link, struct kw_request *place
     KW_ASSERT(!placeholder->pipeline && !placeholder->frame.chunk);
     if (!pops_elements(req) || req->parent || !req->frame.chunk || req->frame.rest.bytes) return false;
     if (has_partial_reply(req)) return false;
-    placeholder->cmd = req->cmd;
-    placeholder->slot = req->slot;
+    placeholder->plan.cmd = req->plan.cmd;
+    placeholder->plan.slot = req->plan.slot;
     placeholder->frame = req->frame;
     kw_chunk_ref(placeholder->frame.chunk);
-    placeholder->flags |= KW_REQF_ABANDONED;
-    placeholder->sent_us = kw_worker_now_us(link->worker);
+    placeholder->blocking.is_abandoned = true;
+    placeholder->attempt.sent_us = kw_worker_now_us(link->worker);
     link->worker->abandoned++;
     return true;
 }
 
 void kw_unblock_on_lost(struct kw_link *link, const struct kw_request *req, const char *why) {
     static struct kw_log_limit limit;
-    KW_ASSERT(req->flags & KW_REQF_ABANDONED && link->worker->abandoned > 0);
+    KW_ASSERT(req->blocking.is_abandoned && link->worker->abandoned > 0);
     link->worker->abandoned--;
     kw_log_limited(&limit, KW_LOG_NOTICE,
                    "Lost the connection to node %s (%s) while canceling %s for a disconnected client. An element may "
                    "have been lost.",
-                   link->node->addr, why, req->cmd->name);
+                   link->node->addr, why, req->plan.cmd->name);
 }
 
 void kw_unblock_on_reply(struct kw_link *link, struct kw_request *req) {
-    KW_ASSERT(req->flags & KW_REQF_ABANDONED && link->worker->abandoned > 0);
+    KW_ASSERT(req->blocking.is_abandoned && link->worker->abandoned > 0);
     link->worker->abandoned--;
     kw_requeue_popped(link->worker, req, 0);
 }

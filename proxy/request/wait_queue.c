@@ -29,7 +29,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/active_list.h"
+#include "proxy/order/queue.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/blocking_order.h"
 #include "proxy/request/reply_queue.h"
@@ -165,29 +165,29 @@ static void add_admitted(struct queue *queue, struct kw_waiter *waiter) {
 
 static struct queue *queue_of(struct kw_worker *worker, const struct kw_request *req) {
     char name[KW_BLOCKING_NAME_LEN];
-    if (req->slot < 0 || !kw_blocking_name(req, name)) return NULL;
-    struct kw_table_node *node = kw_table_find(&worker->dispatch.wait_queues, name, sizeof(name));
+    if (req->plan.slot < 0 || !kw_blocking_name(req, name)) return NULL;
+    struct kw_table_node *node = kw_table_find(&worker->wait_queues.by_name, name, sizeof(name));
     if (node) return KW_CONTAINER_OF(node, struct queue, node);
     struct queue *queue = kw_malloc(sizeof(*queue));
     *queue = (struct queue){.worker = worker,
-                            .slot = (unsigned)req->slot,
-                            .is_ordered = !(req->flags & KW_REQF_READONLY),
+                            .slot = (unsigned)req->plan.slot,
+                            .is_ordered = !kw_request_is_read(req),
                             .alive_us = kw_worker_now_us(worker)};
     TAILQ_INIT(&queue->admitted);
     TAILQ_INIT(&queue->asleep);
     memcpy(queue->name, name, sizeof(name));
-    kw_table_add(&worker->dispatch.wait_queues, &queue->node, queue->name, sizeof(name));
+    kw_table_add(&worker->wait_queues.by_name, &queue->node, queue->name, sizeof(name));
     return queue;
 }
 
 /* After a failed lookup, the command goes to the node by itself, where it gets the same error or redirect. */
 static void on_lookup(struct kw_link *link KW_UNUSED, struct kw_request *lookup, const char *text, size_t len) {
-    struct kw_waiter *waiter = lookup->context;
+    struct kw_waiter *waiter = lookup->internal.context;
     KW_ASSERT(waiter->lookups > 0);
     if (waiter->req && !kw_blocking_apply_lookup(waiter->req, lookup, text, len)) waiter->state = PASSED;
     if (--waiter->lookups > 0) return;
     if (waiter->req)
-        kw_active_list_retry_now(waiter->req->pipeline);
+        kw_order_queue_retry_now(waiter->req->pipeline);
     else
         kw_free(waiter);
 }
@@ -213,26 +213,26 @@ static void enter(struct kw_worker *worker, struct kw_waiter *waiter) {
         waiter->queue = queue;
         add_admitted(queue, waiter);
     } else {
-        if (!req->until_us) kw_blocking_begin(worker, req);
+        if (!req->blocking.until_us) kw_blocking_begin(worker, req);
         if (!queue->is_ordered && !has_ids(worker, waiter)) return;
         waiter->queue = queue;
         waiter->state = ASLEEP;
         if (!queue->key_count) queue->key_count = kw_blocking_popped_keys(req, &queue->keys);
         queue->is_contended = true;
         TAILQ_INSERT_TAIL(&queue->asleep, waiter, entry);
-        kw_active_list_set_asleep(req->pipeline, true);
+        kw_order_queue_set_asleep(req->pipeline, true);
         join(queue, waiter);
     }
 }
 
 bool kw_wait_queue_admit(struct kw_request *req) {
-    KW_ASSERT(req->state == KW_REQ_PARKED && kw_blocking_applies(req));
+    KW_ASSERT(req->state == KW_REQ_PARKED && kw_request_is_blocking(req));
     struct kw_pipeline *pipeline = req->pipeline;
     struct kw_worker *worker = pipeline->worker;
     if (!pipeline->waiter) {
-        if (!worker->dispatch.last_ticket) worker->dispatch.last_ticket = kw_random_u64() >> 2;
+        if (!worker->wait_queues.last_ticket) worker->wait_queues.last_ticket = kw_random_u64() >> 2;
         pipeline->waiter = kw_malloc(sizeof(*pipeline->waiter));
-        *pipeline->waiter = (struct kw_waiter){.req = req, .ticket = ++worker->dispatch.last_ticket};
+        *pipeline->waiter = (struct kw_waiter){.req = req, .ticket = ++worker->wait_queues.last_ticket};
     }
     struct kw_waiter *waiter = pipeline->waiter;
     KW_ASSERT(waiter->req == req);
@@ -244,12 +244,12 @@ bool kw_wait_queue_admit(struct kw_request *req) {
 static bool has_moved_key(struct kw_request *req) {
     struct kw_request_keys parsed;
     bool has_moved = false;
-    if (!(req->flags & KW_REQF_OUTDATED)) return false;
+    if (!req->replay.is_outdated) return false;
     kw_request_keys_init(&parsed, req);
     for (unsigned i = 0; i < parsed.keys.count; i++)
         has_moved |= kw_namespace_is_outdated(parsed.argv[parsed.keys.pos[i]]);
     kw_request_keys_deinit(&parsed);
-    if (!has_moved) req->flags &= ~(uint32_t)KW_REQF_OUTDATED;
+    if (!has_moved) req->replay.is_outdated = false;
     return has_moved;
 }
 
@@ -262,15 +262,15 @@ static void admit_next(struct queue *queue) {
     struct kw_waiter *next = TAILQ_FIRST(&queue->asleep);
     if (next) {
         KW_ASSERT(next->state == ASLEEP);
-        next->req->unblock.has_blocked |= kw_wait_queue_is_blocked(next->req->pipeline);
+        next->req->blocking.has_blocked |= kw_wait_queue_is_blocked(next->req->pipeline);
         TAILQ_REMOVE(&queue->asleep, next, entry);
         add_admitted(queue, next);
         (void)has_moved_key(next->req);
         next->req->start_us = stranded_since_us(next);
-        kw_active_list_set_asleep(next->req->pipeline, false);
+        kw_order_queue_set_asleep(next->req->pipeline, false);
     } else if (queue->admitted_count == 0) {
         if (queue->link) kw_link_pool_put_private(queue->link);
-        kw_table_remove(&queue->worker->dispatch.wait_queues, &queue->node);
+        kw_table_remove(&queue->worker->wait_queues.by_name, &queue->node);
         kw_str_deinit(&queue->keys);
         kw_free(queue);
     }
@@ -289,7 +289,7 @@ void kw_wait_queue_leave(struct kw_pipeline *pipeline, const struct kw_request *
         if (req->state == KW_REQ_DONE && req->reply_type != '-') {
             queue->alive_us = now_us(queue);
             /* A command that does not block replies together with its turn. */
-            if (waiter->turn_us && waiter->turn_us != now_us(queue) && !(req->flags & KW_REQF_DURABLE))
+            if (waiter->turn_us && waiter->turn_us != now_us(queue) && !(req->plan.flags & KW_REQF_DURABLE))
                 queue->blocked_us = now_us(queue);
         }
         TAILQ_REMOVE(&queue->admitted, waiter, entry);
@@ -313,19 +313,19 @@ static void on_turn(struct kw_link *link, struct kw_request *turn KW_UNUSED, con
     if (!waiter) return;
     struct kw_request *req = waiter->req;
     waiter->turn_us = now_us(waiter->queue);
-    req->start_us += waiter->turn_us - req->sent_us;
-    req->sent_us = waiter->turn_us;
+    req->start_us += waiter->turn_us - req->attempt.sent_us;
+    req->attempt.sent_us = waiter->turn_us;
     pass(waiter);
     if (!is_error && (text[0] == '+' || text[0] == '-')) return;
     /* This CLIENT UNBLOCK was meant for the command, which has started now. */
-    req->unblock.by_restart = true;
+    req->blocking.unblocked_by_restart = true;
     kw_unblock_link(link, is_error);
 }
 
 static const struct kw_reply_handler turn_handler = {.reply = on_turn};
 
 bool kw_wait_queue_awaits_turn(const struct kw_link *link) {
-    return link->head && link->head->flags & KW_REQF_INTERNAL && link->head->handler == &turn_handler;
+    return link->head && link->head->plan.flags & KW_REQF_INTERNAL && link->head->internal.handler == &turn_handler;
 }
 
 int kw_wait_queue_prepare(struct kw_link *link, struct kw_request *req) {
@@ -384,7 +384,7 @@ static struct queue *echoed_queue(const struct kw_link *link, const char *text, 
     struct kw_resp_reader reader = kw_resp_reader_over(text, len);
     struct kw_arg name = kw_resp_take_string(&reader);
     if (reader.failed) return NULL;
-    struct kw_table_node *node = kw_table_find(&link->worker->dispatch.wait_queues, name.data, name.len);
+    struct kw_table_node *node = kw_table_find(&link->worker->wait_queues.by_name, name.data, name.len);
     return node ? KW_CONTAINER_OF(node, struct queue, node) : NULL;
 }
 
@@ -422,18 +422,19 @@ static void check_node(struct queue *queue) {
 static void tick_admitted(struct queue *queue, struct kw_waiter *waiter) {
     struct kw_request *req = waiter->req;
     uint64_t now = now_us(queue);
-    if (req->state != KW_REQ_INFLIGHT || req->link->state != KW_LINK_READY) return;
-    if (kw_rtt_probe_silence_us(req->link->node, now) < kw_request_timeout_us(queue->worker)) queue->alive_us = now;
+    if (req->state != KW_REQ_INFLIGHT || req->attempt.link->state != KW_LINK_READY) return;
+    if (kw_rtt_probe_silence_us(req->attempt.link->node, now) < kw_request_timeout_us(queue->worker))
+        queue->alive_us = now;
     if (!waiter->overdue_us && now - waiter->sent_us >= KW_BLOCKED_US) waiter->overdue_us = now;
     if (waiter->overdue_us && waiter->overdue_us <= queue->checked_us && queue->blocked_us < queue->checked_us)
         queue->blocked_us = queue->checked_us;
-    bool awaits_turn = kw_wait_queue_awaits_turn(req->link);
-    if (awaits_turn && req->place) kw_blocking_order_leave(req);
+    bool awaits_turn = kw_wait_queue_awaits_turn(req->attempt.link);
+    if (awaits_turn && req->blocking.place) kw_blocking_order_leave(req);
     /* The node starts the command's timeout only at its turn. */
     bool is_delayed = awaits_turn || waiter->turn_us > waiter->sent_us + KW_BLOCKED_US;
-    if (!is_delayed || now < req->until_us || now - waiter->sent_us < TURN_US) return;
-    req->unblock.by_restart = true;
-    kw_unblock_link(req->link, false);
+    if (!is_delayed || now < req->blocking.until_us || now - waiter->sent_us < TURN_US) return;
+    req->blocking.unblocked_by_restart = true;
+    kw_unblock_link(req->attempt.link, false);
 }
 
 static void tick_sleeper(struct queue *queue, struct kw_waiter *waiter) {
@@ -441,7 +442,7 @@ static void tick_sleeper(struct queue *queue, struct kw_waiter *waiter) {
     struct kw_pipeline *pipeline = req->pipeline;
     if (req->state != KW_REQ_PARKED) return; /* it has been withdrawn */
     /* However short its timeout is, a client must not get a null during a backlog. */
-    if (now_us(queue) >= req->until_us && kw_wait_queue_is_blocked(pipeline)) {
+    if (now_us(queue) >= req->blocking.until_us && kw_wait_queue_is_blocked(pipeline)) {
         const char *null = kw_request_resp(req) == 3 ? "_\r\n" : "*-1\r\n";
         kw_wait_queue_leave(pipeline, req);
         kw_request_reply_text(queue->worker, req, null, strlen(null));
@@ -450,7 +451,7 @@ static void tick_sleeper(struct queue *queue, struct kw_waiter *waiter) {
                now_us(queue) - stranded_since_us(waiter) >= kw_request_timeout_us(queue->worker)) {
         req->start_us = stranded_since_us(waiter);
         kw_wait_queue_leave(pipeline, req);
-        kw_active_list_set_asleep(pipeline, false); /* to be replayed or to expire, like any parked request */
+        kw_order_queue_set_asleep(pipeline, false); /* to be replayed or to expire, like any parked request */
     }
 }
 
@@ -479,7 +480,7 @@ static void tick_queue(struct queue *queue) {
 }
 
 void kw_wait_queue_tick(struct kw_worker *worker) {
-    const struct kw_table *queues = &worker->dispatch.wait_queues;
+    const struct kw_table *queues = &worker->wait_queues.by_name;
     if (queues->count == 0) return;
     for (struct kw_table_node *node = kw_table_next(queues, NULL); node; node = kw_table_next(queues, node))
         tick_queue(KW_CONTAINER_OF(node, struct queue, node));

@@ -32,6 +32,6 @@ bool kw_wait_queue_is_blocked(const struct kw_pipeline *pipeline);
 void kw_wait_queue_leave(struct kw_pipeline *pipeline, const struct kw_request *req);
 
 /* Handles timeouts and changes of the topology. Call it about ten times per second, right before
- * kw_request_send_expire().
+ * kw_request_expiry_check_parked().
  */
 void kw_wait_queue_tick(struct kw_worker *worker);

@@ -55,10 +55,6 @@ bool kw_watch_append_names(const struct kw_pipeline *pipeline, struct kw_str *ou
     return kw_watch_may_renew(pipeline);
 }
 
-bool kw_watch_is_exec(const struct kw_request *req) {
-    return req->flags & KW_REQF_WATCH && req->skip_total > 0;
-}
-
 static void on_lost(struct kw_link *link) {
     struct kw_pipeline *pipeline = link->owner_ref;
     pipeline->cold->watch_link = NULL;
@@ -146,7 +142,7 @@ void kw_watch_on_reply(struct kw_request *req, struct kw_link *link) {
     KW_ASSERT(link);
     struct kw_pipeline *pipeline = req->pipeline;
     bool ours = pipeline && kw_watch_link(pipeline) == link;
-    if (kw_watch_is_exec(req)) {
+    if (kw_request_is_watched_exec(req)) {
         if (ours) detach(pipeline);
         /* After an error, the node may still be watching. */
         if (req->reply_type == '-') {
@@ -155,17 +151,18 @@ void kw_watch_on_reply(struct kw_request *req, struct kw_link *link) {
             kw_link_pool_put_private(link);
         }
     } else if (pipeline && req->reply_type != '-') {
-        attach(pipeline, req->slot, link);
+        attach(pipeline, req->plan.slot, link);
     } else if (!ours) {
-        kw_watch_set_return_link(link, req->lock.is_unchecked);
-    } else if (!req->lock.is_unchecked) {
+        kw_watch_set_return_link(link, req->attempt.ok_is_rejection);
+    } else if (!req->attempt.ok_is_rejection) {
         /* Rejected on a link that is already watching: the slot has migrated with the watched keys. */
         kw_link_close(link, "the watched slot migrated");
     }
 }
 
 void kw_watch_reply_nil(struct kw_worker *worker, struct kw_request *req) {
-    const char *nil = req->flags & KW_REQF_RESP3 ? "_\r\n" : "*-1\r\n";
-    req->flags &= ~(uint32_t)(KW_REQF_QUEUE_ERROR | KW_REQF_DURABLE); /* nothing has run */
+    const char *nil = req->plan.flags & KW_REQF_RESP3 ? "_\r\n" : "*-1\r\n";
+    req->attempt.has_queue_error = false;
+    req->attempt.has_not_run = true;
     kw_request_reply_text(worker, req, nil, strlen(nil));
 }

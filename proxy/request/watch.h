@@ -49,6 +49,3 @@ void kw_watch_on_reply(struct kw_request *req, struct kw_link *link);
 
 /* Sets the request's reply to nil. */
 void kw_watch_reply_nil(struct kw_worker *worker, struct kw_request *req);
-
-/* Returns true for the EXEC of a transaction with watched keys. */
-bool kw_watch_is_exec(const struct kw_request *req);

@@ -6,7 +6,7 @@
 #include "base/resp/request_parser.h"
 #include "base/resp/resp.h"
 #include "proxy/core/pipeline.h"
-#include "proxy/request/active_list.h"
+#include "proxy/order/queue.h"
 #include "proxy/request/async.h"
 #include "proxy/request/reply_queue.h"
 #include "proxy/request/watch.h"
@@ -23,7 +23,7 @@ struct renewal {
 /* Returns the WATCH that follows a query on its private link, or NULL if the client no longer waits for it. */
 static struct kw_request *request_after_query(const struct kw_link *link) {
     struct kw_request *req = link->head;
-    while (req && req->flags & KW_REQF_INTERNAL) req = req->link_next;
+    while (req && req->plan.flags & KW_REQF_INTERNAL) req = req->attempt.link_next;
     return req && req->pipeline ? req : NULL;
 }
 
@@ -34,7 +34,7 @@ static void on_exists(struct kw_link *link, struct kw_request *query KW_UNUSED, 
     if (!watch || kw_starts_with(text, len, ":0")) return;
     bool is_transient = text[0] == '-' && !kw_resp_is_error(text, len, "NOPERM");
     if (is_transient && !kw_watch_set_is_overdue(link->worker, watch->start_us))
-        watch->lock.is_unchecked = true;
+        watch->attempt.ok_is_rejection = true;
     else
         watch->pipeline->cold->watched_may_exist = true;
 }
@@ -58,9 +58,9 @@ static int send_exists(struct kw_link *link, const struct kw_request *watch) {
 
 int kw_watch_renewal_prepare(struct kw_link *link, struct kw_request *req) {
     struct kw_pipeline_cold *cold = req->pipeline->cold;
-    req->lock.is_unchecked = false;
+    req->attempt.ok_is_rejection = false;
     if (kw_key_locks_expected(link) == KW_MODULE_ABSENT) cold->watched_may_exist = true; /* a renewal needs its log */
-    return cold->watched_may_exist || kw_watch_is_exec(req) ? 0 : send_exists(link, req);
+    return cold->watched_may_exist || kw_request_is_watched_exec(req) ? 0 : send_exists(link, req);
 }
 
 /* ---- Renewing */
@@ -76,11 +76,11 @@ static void on_renewed(void *ctx, bool unchanged) {
     } else if (unchanged && !kw_watch_set_is_overdue(renewal.worker, exec->start_us)) {
         kw_watch_narrow(pipeline); /* a transaction in one slot must not depend on cross-slot execution */
         pipeline->has_outdated = true;
-        kw_active_list_withdraw(exec);
+        kw_order_queue_withdraw(exec);
     } else {
         kw_watch_release(pipeline);
         kw_watch_reply_nil(renewal.worker, exec);
-        if (exec->state == KW_REQ_PARKED) kw_active_list_remove(exec);
+        if (exec->state == KW_REQ_PARKED) kw_order_queue_remove(exec);
         kw_reply_queue_complete(renewal.worker, exec);
     }
 }
@@ -101,8 +101,8 @@ bool kw_watch_renewal_retry(struct kw_link *link, struct kw_request *req, bool i
         return false;
     }
     kw_request_clear_reply(link->worker, req);
-    req->flags &= ~(uint32_t)KW_REQF_QUEUE_ERROR;
-    kw_active_list_park(req, 0);
+    req->attempt.has_queue_error = false;
+    kw_order_queue_park(req, 0);
     kw_watch_lose(link);
     if (is_reusable)
         kw_watch_set_return_link(link, true);

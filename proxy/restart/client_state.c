@@ -16,9 +16,9 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/locks/relay.h"
+#include "proxy/order/queue.h"
 #include "proxy/pubsub/cut.h"
 #include "proxy/pubsub/pubsub.h"
-#include "proxy/request/active_list.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/release.h"
 #include "proxy/request/unblock.h"
@@ -65,15 +65,16 @@ bool kw_client_state_can_move(const struct kw_session *session) {
 static void rewind_blocked(struct kw_session *session, bool repeat_unblock) {
     struct kw_request *req = session->pipeline.queue_head;
     struct kw_str command = {0};
-    bool silent = req->flags & KW_REQF_SILENT;
+    bool silent = req->delivery.is_silent;
     if (!kw_blocking_can_rewind(req)) return;
-    if (req->flags & KW_REQF_ASYNC) {
+    if (req->is_async) {
         if (!kw_txn_wait_rewind(session->worker, req, &command)) return;
     } else if (req->state == KW_REQ_PARKED) {
         kw_blocking_rewind(session->worker, req, &command);
         kw_request_release_last(&session->pipeline);
     } else {
-        if (req->state == KW_REQ_INFLIGHT && (!req->unblock.by_restart || repeat_unblock)) kw_unblock_silently(req);
+        if (req->state == KW_REQ_INFLIGHT && (!req->blocking.unblocked_by_restart || repeat_unblock))
+            kw_unblock_silently(req);
         return;
     }
     session->reply_skip_next = silent && !session->pipeline.reply_off;
@@ -265,7 +266,7 @@ static void restore_tracking(struct kw_session *session, struct kw_record record
 
 static void restore_writes(struct kw_pipeline *pipeline, struct kw_record record) {
     pipeline->written.ranges = kw_record_number(record, "written");
-    if (pipeline->written.ranges) kw_active_list_note_write(&pipeline->written, -1);
+    if (pipeline->written.ranges) kw_written_add_slot(&pipeline->written, -1);
     pipeline->writes_lost = kw_record_find(record, "writes-lost") != NULL;
     pipeline->written.loss_reported = kw_record_find(record, "loss-reported") != NULL;
     for (const struct kw_arg *addr; (addr = kw_record_next(&record, "importer"));) {

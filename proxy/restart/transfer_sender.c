@@ -175,7 +175,7 @@ static void batch_step(struct kw_transfer_sender *sender) {
 static bool awaits_transaction(const struct kw_session *session) {
     const struct kw_request *req = session->pipeline.queue_head;
     if (!req || kw_watch_is_open(&session->pipeline)) return false; /* with a WATCH, it could add more forever */
-    return req->is_txn || (req->flags & KW_REQF_ASYNC && kw_txn_scheduler_is_busy(session->worker));
+    return req->order.txn || (req->is_async && kw_txn_scheduler_is_busy(session->worker));
 }
 
 /* Marks and sends sessions. Returns true if none that can move is left. */

@@ -183,15 +183,15 @@ void kw_scripting_rewrite_reply(struct kw_pipeline *pipeline, struct kw_request 
     struct kw_outq translated = {0};
     char head[KW_RESP_HEADER_MAX];
     size_t len = kw_outq_peek(&req->reply, head, sizeof(head));
-    if (len == 0 || req->flags & KW_REQF_REPLYING) return;
+    if (len == 0 || req->delivery.has_started) return;
     bool ok = kw_script_error_remove_mark(pipeline->worker, req);
-    const char *header_end = req->skip_total && head[0] == '*' ? memchr(head, '\n', len) : NULL;
+    const char *header_end = req->plan.skipped_replies && head[0] == '*' ? memchr(head, '\n', len) : NULL;
     if (!header_end && head[0] != '-') return;
     if (header_end) ok = kw_outq_move_try(&translated, &req->reply, pool, (size_t)(header_end - head) + 1) == 0;
     while (ok && req->reply.bytes) ok = move_reply(kw_session_of(pipeline), &translated, &req->reply);
     kw_outq_clear(&req->reply, pool);
     kw_outq_splice(&req->reply, &translated);
-    if (!ok) req->flags |= KW_REQF_CLOSE;
+    if (!ok) req->delivery.closes_client = true;
 }
 
 /* ---- Key names */

@@ -11,6 +11,7 @@
 #include "lua/client_scripts/shebang.h"
 #include "proxy/core/executions.h"
 #include "proxy/request/async.h"
+#include "proxy/request/enqueue.h"
 #include "proxy/scripting/scripting.h"
 #include "proxy/upstream/link.h"
 
@@ -118,6 +119,6 @@ void kw_scripting_stats_cmd(struct kw_command_call *call) {
     list->limit = limit;
     struct kw_async_visit round = {
         .visit = collect_stats, .finish = write_reply, .free_context = list_free, .context = list};
-    struct kw_request *req = kw_async_new(&call->session->pipeline, call->cmd);
+    struct kw_request *req = kw_request_enqueue_async(&call->session->pipeline, call->cmd);
     kw_async_visit_start(call->session->worker, req, &round);
 }

@@ -131,9 +131,9 @@ KW_INLINE bool kw_flow_control_is_full(const struct kw_session *session) {
 
 bool kw_flow_control_is_blocked(const struct kw_session *session) {
     const struct kw_request *last = session->pipeline.queue_tail;
-    const uint32_t excluded = KW_REQF_STREAMED | KW_REQF_WATCH | KW_REQF_LOCAL;
-    return session->wait_unpause ||
-           (session->pipeline.hold && last && last->flags & KW_REQF_EXCLUSIVE && !(last->flags & excluded));
+    const uint32_t excluded = KW_REQF_WATCH | KW_REQF_LOCAL;
+    return session->wait_unpause || (session->pipeline.hold && last && last->plan.flags & KW_REQF_EXCLUSIVE &&
+                                     !(last->plan.flags & excluded) && !last->attempt.is_streamed);
 }
 
 /* Keep reading while a node is unresponsive, so that request-timeout also starts for the next requests. */

@@ -46,7 +46,7 @@ static bool merge(struct kw_worker *worker, struct kw_request *parent) {
         .count = group->part_count,
         .is_partial = group->is_partial,
         .worker = worker,
-        .cmd = parent->cmd,
+        .cmd = parent->plan.cmd,
         .context = gather->context,
         .resp = kw_request_resp(parent),
         .out = &out,

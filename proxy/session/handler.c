@@ -7,6 +7,7 @@
 #include "base/resp/command.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/enqueue.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/request/reply_queue.h"
 #include "proxy/request/send.h"
@@ -17,7 +18,7 @@
  */
 static bool extend_last_status(struct kw_pipeline *pipeline, const struct kw_str *reply) {
     struct kw_request *last = pipeline->queue_tail;
-    if (!last || last->cmd || last->state != KW_REQ_DONE || last->reply_type != '+' || reply->data[0] != '+' ||
+    if (!last || last->plan.cmd || last->state != KW_REQ_DONE || last->reply_type != '+' || reply->data[0] != '+' ||
         pipeline->cold || !kw_outq_copy_try(&last->reply, pipeline->worker->pool, reply->data, reply->len, 256))
         return false;
     pipeline->held_bytes += reply->len;
@@ -38,8 +39,8 @@ void kw_handler_send_reply(struct kw_session *session, const struct kw_str *repl
     }
     if (extend_last_status(&session->pipeline, reply)) return;
     struct kw_request *req = kw_request_new(worker);
-    req->flags |= KW_REQF_LOCAL;
-    kw_reply_queue_add(&session->pipeline, req);
+    req->plan.flags |= KW_REQF_LOCAL;
+    kw_request_enqueue(&session->pipeline, req);
     kw_request_reply_text(worker, req, reply->data, reply->len);
     kw_reply_queue_complete(worker, req);
 }
@@ -55,11 +56,12 @@ void kw_handler_send_silent(struct kw_session *session, int slot, const char *na
     kw_resp_command_start(&frame, count, "%s", name);
     if (count) kw_str_append(&frame, args->data, args->len);
     struct kw_request *req = kw_request_new(session->worker);
-    req->cmd = kw_command_lookup(name, strlen(name));
-    req->slot = (int16_t)slot;
+    req->plan.cmd = kw_command_lookup(name, strlen(name));
+    req->plan.slot = (int16_t)slot;
     req->start_us = kw_worker_now_us(session->worker);
-    req->flags |= slot < 0 ? KW_REQF_SILENT | KW_REQF_READONLY : KW_REQF_SILENT;
-    kw_reply_queue_add(&session->pipeline, req);
+    if (slot < 0) req->plan.flags |= KW_REQF_READONLY;
+    req->delivery.is_silent = true;
+    kw_request_enqueue(&session->pipeline, req);
     kw_request_send(&session->pipeline, req, frame.data, frame.len);
     kw_str_deinit(&frame);
 }

@@ -12,6 +12,7 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/enqueue.h"
 #include "proxy/request/private_link.h"
 #include "proxy/request/reply_queue.h"
 #include "proxy/session/flow_control.h"
@@ -95,8 +96,9 @@ static void release_if_idle(struct kw_session *session) {
 static KW_NOINLINE void protocol_error(struct kw_session *session, const char *text) {
     struct kw_worker *worker = session->worker;
     struct kw_request *req = kw_request_new(worker);
-    req->flags |= KW_REQF_LOCAL | KW_REQF_CLOSE;
-    kw_reply_queue_add(&session->pipeline, req);
+    req->plan.flags |= KW_REQF_LOCAL;
+    req->delivery.closes_client = true;
+    kw_request_enqueue(&session->pipeline, req);
     kw_request_reply_error(worker, req, "ERR Protocol error: %s", text);
     kw_stats_error(&worker->stats, "-ERR", 4);
     kw_log(KW_LOG_VERBOSE, "Protocol error from client id=%llu: %s", (unsigned long long)session->pipeline.id, text);

@@ -16,8 +16,9 @@ static struct kw_request *add_copy(const struct kw_request *req) {
     struct kw_session *session = kw_session_of(req->pipeline);
     struct kw_worker *worker = session->worker;
     struct kw_request *copy = kw_request_new(worker);
-    copy->cmd = req->cmd;
-    if (req->state == KW_REQ_REPLICATING) copy->ns = req->ns; /* the reply already has the client's key name */
+    copy->plan.cmd = req->plan.cmd;
+    if (req->state == KW_REQ_REPLICATING)
+        copy->plan.ns = req->plan.ns; /* the reply already has the client's key name */
     if (req->frame.chunk && !req->frame.rest.bytes) {
         copy->frame = req->frame;
         kw_chunk_ref(copy->frame.chunk);
@@ -45,7 +46,7 @@ void kw_pop_delivery_piece(struct kw_request *req, struct kw_chunk *chunk, size_
 bool kw_pop_delivery_reclaim(struct kw_request *req) {
     struct kw_session *session = kw_session_of(req->pipeline);
     /* A durable reply is copied only once it is complete. */
-    if (req->flags & KW_REQF_DURABLE || !session->tracks_delivery) return !(req->flags & KW_REQF_REPLYING);
+    if (req->plan.flags & KW_REQF_DURABLE || !session->tracks_delivery) return !req->delivery.has_started;
     session->tracks_delivery = false;
     kw_outq_clear(&req->reply, session->worker->pool);
     kw_outq_splice(&req->reply, &session->cold->unconfirmed->reply);
@@ -84,7 +85,7 @@ void kw_pop_delivery_settle(struct kw_session *session) {
         copy->queue_next = NULL;
         KW_ASSERT(worker->abandoned > 0);
         worker->abandoned--;
-        if (!delivered && !worker->stopping) kw_requeue_popped(worker, copy, copy->ns);
+        if (!delivered && !worker->stopping) kw_requeue_popped(worker, copy, copy->plan.ns);
         kw_request_free(worker, copy);
     }
 }

@@ -128,7 +128,7 @@ static char *read_buffer(struct kw_stream *stream, size_t *size) {
 /* Returns true if the connection closes after the last queued command, so later input is ignored. */
 static bool ignores_input(const struct kw_session *session) {
     const struct kw_request *last = session->pipeline.queue_tail;
-    return session->pipeline.close_after_reply || (last && last->flags & KW_REQF_CLOSE);
+    return session->pipeline.close_after_reply || (last && last->delivery.closes_client);
 }
 
 static void stop_reading(struct kw_session *session) {
@@ -192,9 +192,9 @@ static void on_half_close(struct kw_session *session) {
 
 /* As in Redis, the commands that were received still run. Each later write fails too, which discards their replies. */
 static void on_broken(struct kw_session *session) {
-    bool has_unsent = session->pipeline.parked > 0 || kw_intake_waiting(session);
+    bool has_unsent = session->pipeline.order.parked > 0 || kw_intake_waiting(session);
     /* A write may have to be resent. On a borrowed link, it may instead be suspended forever. */
-    has_unsent |= session->pipeline.writes > 0 && !session->pipeline.borrows;
+    has_unsent |= session->pipeline.order.writes > 0 && !session->pipeline.borrows;
     bool is_blocked = session->throttled || kw_flow_control_is_blocked(session);
     if (has_unsent && !is_blocked && !session->pipeline.leaving && !kw_session_has_unconfirmed_pops(session)) {
         kw_outq_clear(&session->pipeline.out, session->worker->pool);
@@ -545,7 +545,7 @@ struct kw_session_cold *kw_session_cold(struct kw_session *session) {
 /* Returns true if a reply is partly written or collected, so a push must wait. */
 static bool in_reply(const struct kw_session *session) {
     const struct kw_request *head = session->pipeline.queue_head;
-    return (head && head->flags & KW_REQF_REPLYING) || (session->cold && session->pipeline.cold->capture);
+    return (head && head->delivery.has_started) || (session->cold && session->pipeline.cold->capture);
 }
 
 struct kw_outq *kw_session_push_queue(struct kw_session *session) {
@@ -569,7 +569,7 @@ void kw_session_add_census(struct kw_stats *sum, const struct kw_worker *worker)
     sum->pool_bytes += kw_pool_bytes(worker->pool);
     for (struct kw_session *s = worker->sessions; s; s = s->next) {
         sum->inflight += s->pipeline.inflight;
-        sum->parked += s->pipeline.parked;
+        sum->parked += s->pipeline.order.parked;
         sum->blocked += s->pipeline.hold || s->pipeline.blocked || s->wait_unpause;
         sum->tracking += s->pipeline.tracking;
         sum->subscribed += s->subscribed;

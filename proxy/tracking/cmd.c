@@ -9,6 +9,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/meta/peer_task.h"
 #include "proxy/request/async.h"
+#include "proxy/request/enqueue.h"
 #include "proxy/session/handler.h"
 #include "proxy/tracking/internal.h"
 
@@ -119,8 +120,8 @@ static void start_tracking(struct kw_session *session, struct kw_tracking_option
 
 /* Defers the reply. Later commands wait for it, because they must be tracked. */
 static struct kw_request *reply_later(struct kw_command_call *call) {
-    struct kw_request *req = kw_async_new(&call->session->pipeline, call->cmd);
-    req->flags |= KW_REQF_EXCLUSIVE;
+    struct kw_request *req = kw_request_enqueue_async(&call->session->pipeline, call->cmd);
+    req->plan.flags |= KW_REQF_EXCLUSIVE;
     call->session->pipeline.hold = true;
     return req;
 }

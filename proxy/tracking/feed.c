@@ -12,7 +12,7 @@
 #include "base/resp/command.h"
 #include "base/resp/resp.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/active_list.h"
+#include "proxy/order/queue.h"
 #include "proxy/tracking/internal.h"
 #include "proxy/upstream/link_internal.h"
 
@@ -160,7 +160,7 @@ static void open_data(struct kw_tracking_source *source) {
 
 /* The invalidation link has its client ID. */
 static void on_ready(struct kw_link *link) {
-    kw_active_list_retry_all(link->worker);
+    kw_order_queue_retry_all(link->worker);
     open_data(link->owner_ref);
 }
 

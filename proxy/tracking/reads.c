@@ -14,6 +14,7 @@
 #include "cluster/keyspace/name_rule.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/queue.h"
 #include "proxy/session/session.h"
 #include "proxy/tracking/internal.h"
 #include "proxy/upstream/link.h"
@@ -179,12 +180,14 @@ static bool has_key(const struct kw_request *req, struct kw_arg key) {
 bool kw_tracking_reads_is_writing(const struct kw_tracker *tracker, struct kw_arg key) {
     const struct kw_pipeline *pipeline = &tracker->session->pipeline;
     const struct kw_request *req = pipeline->queue_head;
-    if (!req || !req->cmd || !(req->group || req->flags & KW_REQF_ASYNC)) return false;
-    return !(req->cmd->flags & KW_CMD_READONLY) && !pipeline->blocked && !tracker->after_reply && has_key(req, key);
+    if (!req || !req->plan.cmd || !(req->group || req->is_async)) return false;
+    return !(req->plan.cmd->flags & KW_CMD_READONLY) && !pipeline->blocked && !tracker->after_reply &&
+           has_key(req, key);
 }
 
 static bool may_read(const struct kw_request *req) {
-    return req->cmd->flags & KW_CMD_READONLY || req->flags & KW_REQF_RUNS_SCRIPTS || req->skip_total;
+    return req->plan.cmd->flags & KW_CMD_READONLY || req->plan.flags & KW_REQF_RUNS_SCRIPTS ||
+           req->plan.skipped_replies;
 }
 
 /*
@@ -202,10 +205,10 @@ static enum proof proof_of_change(const struct kw_tracker *tracker, const struct
                                               "sadd", "setnx", "srem",   "unlink", "zadd",   "zrem"};
     if (!tracker->options.noloop || tracker->options.bcast || may_read(req) || req->frame.rest.bytes) return NO_PROOF;
     for (size_t i = 0; i < KW_ARRAY_LEN(always); i++) {
-        if (strcmp(req->cmd->name, always[i]) == 0) return ANY_REPLY;
+        if (strcmp(req->plan.cmd->name, always[i]) == 0) return ANY_REPLY;
     }
     for (size_t i = 0; i < KW_ARRAY_LEN(conditional); i++) {
-        if (strcmp(req->cmd->name, conditional[i]) == 0) return OK_OR_COUNT;
+        if (strcmp(req->plan.cmd->name, conditional[i]) == 0) return OK_OR_COUNT;
     }
     return NO_PROOF;
 }
@@ -228,12 +231,12 @@ static void finish_own_write(struct kw_tracker *tracker, const struct kw_request
 /* Returns NULL for a request that uses an ordinary link. */
 static struct kw_tracking_feed *feed_for(const struct kw_tracker *tracker, const struct kw_request *req) {
     struct kw_tracking_feed(*feeds)[2] = tracker->session->worker->tracking->feeds;
-    bool resp3 = req->flags & KW_REQF_RESP3, durable = req->flags & KW_REQF_DURABLE;
+    bool resp3 = req->plan.flags & KW_REQF_RESP3, durable = req->plan.flags & KW_REQF_DURABLE;
     if (req->pipeline->borrows && kw_request_may_suspend(req)) return NULL; /* clients share a feed's links */
     if (!tracker->options.bcast)
         return !durable ? &feeds[KW_FEED_READS][resp3] : may_read(req) ? &feeds[KW_FEED_REPLICATED][resp3] : NULL;
     /* The node would hide the request's writes from all listeners, so the proxy must know its keys. */
-    bool has_known_keys = req->slot >= 0 && !(req->flags & KW_REQF_RUNS_SCRIPTS) && !req->frame.rest.bytes &&
+    bool has_known_keys = req->plan.slot >= 0 && !(req->plan.flags & KW_REQF_RUNS_SCRIPTS) && !req->frame.rest.bytes &&
                           (!req->parent || req->parent->group->is_split);
     return tracker->options.noloop && has_known_keys && !durable ? tracker->feed : NULL;
 }
@@ -243,10 +246,10 @@ bool kw_tracking_reads_route(const struct kw_request *req, struct kw_node *node,
     const struct kw_tracker *tracker = kw_tracking_tracker_of(kw_session_of(pipeline));
     struct kw_tracking_feed *feed = feed_for(tracker, req);
     /* Only a pass keeps requests on different links in order. */
-    if (req->state != KW_REQ_NEW) pipeline->route_seq = pipeline->worker->routes.seq - 1;
-    bool needs_pass = req->state == KW_REQ_NEW && req->active_prev && feed_for(tracker, req->active_prev) != feed;
+    if (req->state != KW_REQ_NEW) kw_order_queue_close_fast_path(pipeline);
+    bool needs_pass = req->state == KW_REQ_NEW && req->order.prev && feed_for(tracker, req->order.prev) != feed;
     /* With BCAST, a read waits for a link that reports changes. The cache is flushed if that link is late or fails. */
-    bool waits = needs_pass || (tracker->options.bcast && req->slot >= 0 && may_read(req) &&
+    bool waits = needs_pass || (tracker->options.bcast && req->plan.slot >= 0 && may_read(req) &&
                                 !kw_tracking_feed_link(tracker->feed, node));
     *link = feed && !waits ? kw_tracking_feed_link(feed, node) : NULL;
     return feed || waits;
@@ -255,7 +258,7 @@ bool kw_tracking_reads_route(const struct kw_request *req, struct kw_node *node,
 bool kw_tracking_reads_covers_steps(const struct kw_request *client) {
     const struct kw_tracker *tracker =
         client && client->pipeline ? kw_tracking_tracker_of(kw_session_of(client->pipeline)) : NULL;
-    return tracker && !tracker->options.bcast && client->flags & KW_REQF_CACHED && may_read(client);
+    return tracker && !tracker->options.bcast && client->plan.flags & KW_REQF_CACHED && may_read(client);
 }
 
 struct kw_link *kw_tracking_reads_step_link(const struct kw_request *client, struct kw_node *node, bool replicates) {
@@ -273,18 +276,18 @@ int kw_tracking_reads_on_send(struct kw_link *link, struct kw_request *req, cons
         while (next_command(&at)) {
             for (size_t i = 0; i < at.key_count; i++) req->tracking.muted |= forget_read(tracker, at.keys[i]);
         }
-        if (proof == OK_OR_COUNT && !req->parent) req->flags |= KW_REQF_NAMES; /* buffers the reply */
+        if (proof == OK_OR_COUNT && !req->parent) req->delivery.is_buffered = true;
     }
     /* This only saves the node's memory. ASKING would use it up. */
-    bool opts_out = req->flags & KW_REQF_UNCACHED && req->flags & KW_REQF_READONLY && !req->asking && link->owner &&
-                    link->owner->answered;
+    bool opts_out = req->plan.flags & KW_REQF_UNCACHED && kw_request_is_read(req) && !req->attempt.asking &&
+                    link->owner && link->owner->answered;
     return opts_out ? kw_internal_request_send(link, &kw_ignore_reply, "CLIENT CACHING NO") : 0;
 }
 
 /* Reports the writes that the node hides from a NOLOOP feed to its other listeners. */
 static void report_writes(struct kw_tracking_feed *feed, const struct kw_request *req) {
     const struct kw_tracker *writer = req->pipeline ? kw_tracking_tracker_of(kw_session_of(req->pipeline)) : NULL;
-    bool has_unknown_keys = !req->cmd; /* it has timed out */
+    bool has_unknown_keys = !req->plan.cmd; /* it has timed out */
     for (struct commands at = {.rest = kw_frame_chunk(&req->frame)}; next_command(&at);) {
         if (at.cmd->flags & KW_CMD_WRITE || kw_command_runs_script(at.cmd))
             kw_tracking_on_change(feed, at.keys, at.key_count, writer);
@@ -293,7 +296,7 @@ static void report_writes(struct kw_tracking_feed *feed, const struct kw_request
 }
 
 void kw_tracking_reads_on_answer(struct kw_tracking_feed *feed, struct kw_request *req, bool in_order) {
-    if (feed->kind == KW_FEED_NOLOOP && !(req->flags & KW_REQF_READONLY)) report_writes(feed, req);
+    if (feed->kind == KW_FEED_NOLOOP && !kw_request_is_read(req)) report_writes(feed, req);
     const struct kw_tracker *tracker = req->pipeline ? kw_tracking_tracker_of(kw_session_of(req->pipeline)) : NULL;
     req->tracking.tracked = true;
     /* After a flush, the reply may come from a node that has lost the slot. */
@@ -317,7 +320,7 @@ static void finish_reads(struct kw_tracker *tracker, const struct kw_request *re
     struct commands at = {.rest = kw_frame_chunk(&req->frame)};
     struct kw_str whole = {0};
     tracker->flushed = false;
-    if (req->flags & KW_REQF_STREAMED) {
+    if (req->attempt.is_streamed) {
         finish_read(tracker, req, is_covered, at.rest); /* the frame has only the key */
         return;
     }
@@ -342,17 +345,17 @@ static void finish_reads(struct kw_tracker *tracker, const struct kw_request *re
 
 /* An error such as WRONGTYPE depends on the key. Only a link with tracking reports that a node has replied. */
 static bool may_have_run(const struct kw_request *req) {
-    return req->reply_type != '-' || req->tracking.tracked || req->flags & (KW_REQF_LOCAL | KW_REQF_EXCLUSIVE);
+    return req->reply_type != '-' || req->tracking.tracked || req->plan.flags & (KW_REQF_LOCAL | KW_REQF_EXCLUSIVE);
 }
 
 static void finish_request(struct kw_tracker *tracker, const struct kw_request *req) {
     for (uint32_t i = 0; req->group && req->group->is_split && i < req->group->part_count; i++)
         finish_request(tracker, req->group->parts[i]);
-    if (req->group || !req->cmd || req->has_call) return;
-    enum proof proof = req->flags & KW_REQF_STREAMED ? NO_PROOF : proof_of_change(tracker, req);
+    if (req->group || !req->plan.cmd || req->has_call) return;
+    enum proof proof = req->attempt.is_streamed ? NO_PROOF : proof_of_change(tracker, req);
     if (proof) {
         finish_own_write(tracker, req, proof);
-    } else if (req->flags & KW_REQF_CACHED && may_read(req) && may_have_run(req)) {
+    } else if (req->plan.flags & KW_REQF_CACHED && may_read(req) && may_have_run(req)) {
         finish_reads(tracker, req);
     }
 }

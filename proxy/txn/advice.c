@@ -14,6 +14,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/core/worker_leader.h"
 #include "proxy/request/async.h"
+#include "proxy/request/enqueue.h"
 
 enum { REPORT_MS = 1000, LATEST_TTL_MS = 10 * 1000, TIMEOUT_MS = 2000 };
 
@@ -251,7 +252,7 @@ void kw_txn_advice_cmd(struct kw_command_call *call) {
     pthread_mutex_lock(&advice->lock);
     if (kw_worker_leader(worker)) {
         struct query *query = kw_malloc(sizeof(*query));
-        *query = (struct query){worker, kw_async_new(&call->session->pipeline, call->cmd)};
+        *query = (struct query){worker, kw_request_enqueue_async(&call->session->pipeline, call->cmd)};
         send_samples(worker, resets ? "RESET" : "NOW",
                      (struct kw_meta_client_call_request){.resp = call->resp, .fn = on_advice, .ctx = query});
     } else if (resets) {

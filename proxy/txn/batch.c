@@ -25,7 +25,7 @@
 #include "base/alloc.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/active_list.h"
+#include "proxy/order/txn.h"
 #include "proxy/request/async.h"
 #include "proxy/txn/internal.h"
 #include "proxy/txn/script_strategy.h"
@@ -47,8 +47,8 @@ static struct kw_txn_batch batch_of(struct kw_queued_txn *queued) {
                                  .keys = queued->job.program.key_count,
                                  .bytes = queued->job.program.frames.len,
                                  .reply_bytes = kw_txn_reply_size_predict(queued->shape),
-                                 .oldest_us = queued->since_us,
-                                 .newest_us = queued->since_us};
+                                 .oldest_us = queued->order.since_us,
+                                 .newest_us = queued->order.since_us};
 }
 
 /* Returns the totals of both batches, without linking their members. */
@@ -116,15 +116,11 @@ static void finish_member(struct kw_worker *worker, void *ctx) {
         kw_txn_scheduler_finish_request(worker, &queued->job, &queued->job.program, &queued->summary, &queued->timing,
                                         &reply);
     } else {
-        queued->may_merge = queued->max_batch_count > 1;
-        queued->is_started = false;
-        /* A skipped script has only waited for its client's earlier ones, so its own time has not begun. */
-        if (!queued->summary.canceled && queued->follows_relative) queued->was_started = false;
+        queued->order.may_merge = queued->max_batch_count > 1;
         kw_async_end(worker, client);
-        if (client->pipeline)
-            kw_active_list_retry_now(client->pipeline);
-        else
-            kw_request_free(worker, client);
+        /* A skipped script has only waited for its client's earlier ones, so its own time has not begun. */
+        kw_order_txn_cancel_start(client, !queued->summary.canceled && queued->follows_relative);
+        if (!client->pipeline) kw_request_free(worker, client);
     }
     kw_str_deinit(&reply);
 }
@@ -221,15 +217,15 @@ static void find_relatives(struct kw_txn_scheduler *scheduler, const struct kw_q
     size_t at = 0, followed = 0;
     for (const struct kw_queued_txn *queued = first; queued; queued = queued->next, at++) {
         relatives[at].parent = at;
-        for (; queued->follows_all && followed < at; followed++) relate(relatives, followed, at);
-        for (size_t i = 0; i < queued->slot_count; i++) {
-            uint16_t *user = &scheduler->slot_users[queued->slots[i]];
+        for (; queued->order.follows_all && followed < at; followed++) relate(relatives, followed, at);
+        for (size_t i = 0; i < queued->order.slot_count; i++) {
+            uint16_t *user = &scheduler->slot_users[queued->order.slots[i]];
             if (*user) relate(relatives, *user - 1U, at);
             *user = (uint16_t)(at + 1);
         }
     }
     for (const struct kw_queued_txn *queued = first; queued; queued = queued->next) {
-        for (size_t i = 0; i < queued->slot_count; i++) scheduler->slot_users[queued->slots[i]] = 0;
+        for (size_t i = 0; i < queued->order.slot_count; i++) scheduler->slot_users[queued->order.slots[i]] = 0;
     }
 }
 
@@ -317,7 +313,7 @@ bool kw_txn_batch_regroup(struct kw_txn_run *run) {
     /* The members of one pipeline would otherwise form the same batch again. */
     for (struct kw_queued_txn *queued = run->batch.first; queued; queued = queued->next) {
         uint64_t shards = kw_txn_load_shards(scheduler->worker, &queued->job.program).bits;
-        queued->keeps_apart = (shards ^ first_shards) & scheduler->unresponsive_shards;
+        queued->order.keeps_apart = (shards ^ first_shards) & scheduler->unresponsive_shards;
     }
     run->regroups = true;
     return true;

@@ -23,8 +23,9 @@
 #include "proxy/dispatch/admission.h"
 #include "proxy/dispatch/dispatch.h"
 #include "proxy/dispatch/reserved_keys.h"
-#include "proxy/request/active_list.h"
+#include "proxy/order/queue.h"
 #include "proxy/request/async.h"
+#include "proxy/request/enqueue.h"
 #include "proxy/request/reply_names.h"
 #include "proxy/request/reply_queue.h"
 #include "proxy/request/routing_table.h"
@@ -71,7 +72,7 @@ bool kw_cross_slot_awaits_probe(struct kw_session *session) {
 }
 
 /*
- * A script fails halfway if it uses a missing key in a migrating slot. The guard in request/send.c cannot be added to a
+ * A script fails halfway if it uses a missing key in a migrating slot. The guard in order/bundle.h cannot be added to a
  * client's own MULTI, or with CLIENT TRACKING. A transaction's step waits for the migration too, so it takes its place.
  */
 static bool needs_stable_slot(const struct kw_call *call) {
@@ -189,7 +190,7 @@ static void add_script(struct kw_worker *worker, struct kw_txn_job *job, struct 
     program->has_undeclared |= may_leave_slots;
     job->is_node_wide |= (flags & KW_SCRIPT_NODE_WIDE) != 0;
     job->may_publish |= (flags & (KW_SCRIPT_NAMES_PUBLISH | KW_SCRIPT_NAMES_SPUBLISH | KW_SCRIPT_COMPUTED_CALLS)) != 0;
-    job->client->lua.sets_seed |= (flags & KW_SCRIPT_RANDOMSEED) != 0;
+    if (flags & KW_SCRIPT_RANDOMSEED) job->client->plan.flags |= KW_REQF_SETS_SEED;
     program->needs_memory |= needs_memory(script, read_only);
     if (program->source_count == 0) {
         program->runtime = kw_script_runtime(worker->scripts.cache, script);
@@ -210,7 +211,7 @@ static void add_script(struct kw_worker *worker, struct kw_txn_job *job, struct 
 
 /*
  * Wraps a script that may leave its slot but is not expected to. Writes the hop's call to `frame`, to be forwarded
- * like any other command with req->wrapped_script set. Returns false if the script needs a coordinator.
+ * like any other command with KW_REQF_WRAPPED_SCRIPT. Returns false if the script needs a coordinator.
  */
 static bool wrap_script(const struct kw_call *call, unsigned slot, struct kw_str *frame) {
     struct kw_session *session = call->session;
@@ -271,8 +272,8 @@ static void submit_to_scheduler(struct kw_request *req, struct kw_txn_job *job) 
     struct kw_worker *worker = req->pipeline->worker;
     req->pipeline->held_bytes -= req->reply.bytes;
     kw_outq_clear(&req->reply, worker->pool);
-    req->flags |= KW_REQF_LOCAL;
-    kw_active_list_park(req, 0);
+    req->plan.flags |= KW_REQF_LOCAL;
+    kw_order_queue_park(req, 0);
     kw_txn_scheduler_start(worker, job);
 }
 
@@ -329,11 +330,11 @@ static void add_command(struct kw_worker *worker, struct kw_txn_job *job, const 
 
 static struct kw_request *new_request(struct kw_session *session, const struct kw_command *cmd, uint8_t replicas) {
     struct kw_request *req = kw_request_new(session->worker);
-    req->cmd = cmd;
-    req->flags |= KW_REQF_LOCAL;
+    req->plan.cmd = cmd;
+    req->plan.flags |= KW_REQF_LOCAL;
     req->start_us = kw_worker_now_us(session->worker);
-    req->replicas = replicas;
-    kw_reply_queue_add(&session->pipeline, req);
+    req->plan.replicas = replicas;
+    kw_request_enqueue(&session->pipeline, req);
     if (session->pipeline.ns) kw_reply_names_mark(req, session->pipeline.ns);
     return req;
 }
@@ -342,7 +343,7 @@ static struct kw_request *new_request(struct kw_session *session, const struct k
 static void save_command(struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv, size_t argc) {
     struct kw_str frame = {0};
     kw_resp_command_argv(&frame, argv, argc);
-    if (kw_request_copy_frame(worker, req, frame.data, frame.len)) req->flags |= KW_REQF_CLOSE;
+    if (kw_request_copy_frame(worker, req, frame.data, frame.len)) req->delivery.closes_client = true;
     kw_str_deinit(&frame);
 }
 
@@ -355,10 +356,10 @@ static void begin_command(const struct kw_call *call) {
     save_command(session->worker, job.client, call->argv, call->argc);
     add_command(session->worker, &job, call->cmd, call->argv, call->argc);
     if (kw_command_runs_script(call->cmd)) { /* for KEYWAY SCRIPTS */
-        job.client->flags |= KW_REQF_SCRIPT;
-        job.client->script = kw_script_retain(call->script);
-        job.client->sent_us = job.client->start_us;
-        job.client->slot = (int16_t)job.program.commands[0].slot;
+        job.client->plan.flags |= KW_REQF_SCRIPT;
+        job.client->plan.script = kw_script_retain(call->script);
+        job.client->attempt.sent_us = job.client->start_us;
+        job.client->plan.slot = (int16_t)job.program.commands[0].slot;
     }
     kw_txn_pipeline_enqueue(&job);
 }
@@ -379,10 +380,10 @@ void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd
     struct kw_txn_job job = {.program = {.resp = kw_session_resp(session), .is_multi = true},
                              .client = new_request(session, cmd, replicas)};
     struct kw_arg rest = {frames->data, frames->len}, *argv = NULL;
-    job.client->skip_total = count + 1;
+    job.client->plan.skipped_replies = count + 1;
     /* Keep the commands, for a replay and to restore the key names in their replies. */
     if (kw_request_copy_frame(session->worker, job.client, frames->data, frames->len))
-        job.client->flags |= KW_REQF_CLOSE;
+        job.client->delivery.closes_client = true;
     if (kw_watch_is_lost(&session->pipeline)) {
         kw_watch_renewal_start(job.client);
         return;
@@ -507,12 +508,12 @@ bool kw_cross_slot_run_leaving(const struct kw_call *call, int slot) {
     kw_str_clear(frame);
     if (slot < 0 || !wrap_script(call, (unsigned)slot, frame)) return run(call, begin_command);
     struct kw_request *req = kw_dispatch_enqueue(session, call->cmd, slot);
-    req->wrapped_script = true;
-    req->lua.sets_seed = call->plan.flags & KW_SCRIPT_RANDOMSEED;
-    req->flags |= KW_REQF_EVALSHA;
-    req->script = kw_script_retain(call->script);
-    req->logical_time = kw_script_registry_sequence(worker->server->scripts);
-    req->replicas = call->replicas;
+    req->plan.flags |= KW_REQF_WRAPPED_SCRIPT;
+    if (call->plan.flags & KW_SCRIPT_RANDOMSEED) req->plan.flags |= KW_REQF_SETS_SEED;
+    req->plan.flags |= KW_REQF_EVALSHA;
+    req->plan.script = kw_script_retain(call->script);
+    req->plan.script_sequence = kw_script_registry_sequence(worker->server->scripts);
+    req->plan.replicas = call->replicas;
     if (session->pipeline.ns) kw_reply_names_mark(req, session->pipeline.ns);
     kw_dispatch_send(session, req, frame);
     return true;

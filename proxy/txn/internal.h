@@ -33,16 +33,9 @@ struct kw_queued_txn {
     struct kw_txn_job job;
     struct kw_worker *worker; /* the client's */
     uint64_t client_id;
-    uint16_t *slots; /* owned; those of its keys */
-    size_t slot_count;
-    unsigned replicas; /* the durability that its key families require */
-    bool may_merge;    /* it can share a batch with others */
-    bool only_reads;   /* it is expected to */
-    bool follows_all;  /* it must wait for all earlier requests, whatever their slots */
-    bool is_started, was_started;
-    bool is_in_front;          /* it has started when only members of its own batch were ahead of it */
-    uint64_t since_us;         /* of its first start, from which its timeout counts */
-    struct kw_txn_shape shape; /* with `may_merge` */
+    struct kw_order_txn order;
+    unsigned replicas;         /* the durability that its key families require */
+    struct kw_txn_shape shape; /* with order.may_merge */
 
     struct kw_queued_txn *next; /* in its batch */
     size_t first_command;       /* its position in the batch's program */
@@ -51,10 +44,14 @@ struct kw_queued_txn {
     struct kw_txn_summary summary;
     struct kw_txn_timing timing;
     size_t max_batch_count; /* SIZE_MAX until a batch of it is split */
-    bool keeps_apart;       /* for one pass, because it needs other unresponsive shards than its neighbors */
     bool follows_relative;  /* an earlier request of its client is in the same batch */
     bool was_merged;        /* its batch had other members */
 };
+
+/* The request must be a transaction in its client's pipeline. */
+static inline struct kw_queued_txn *kw_queued_txn_of(const struct kw_request *req) {
+    return KW_CONTAINER_OF(req->order.txn, struct kw_queued_txn, order);
+}
 
 /* Transactions that run as one program, in this order. An empty batch is all zeros. */
 struct kw_txn_batch {

@@ -12,8 +12,8 @@
 #include "base/resp/command.h"
 #include "cluster/failover/witness.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/locks.h"
 #include "proxy/request/durable.h"
-#include "proxy/request/lock_retry.h"
 #include "proxy/txn/internal.h"
 #include "proxy/upstream/link.h"
 
@@ -121,7 +121,7 @@ static size_t note_parked_slots(struct kw_worker *worker, struct kw_resp_reader 
     size_t others = 0;
     for (size_t i = 0; i < count; i++) {
         unsigned slot = (unsigned)kw_resp_take_integer(&reader);
-        if (slot >= KW_SLOT_COUNT) kw_lock_retry_note_parked(worker, slot % KW_SLOT_COUNT);
+        if (slot >= KW_SLOT_COUNT) kw_order_locks_note_parked_txn(worker, slot % KW_SLOT_COUNT);
         others += slot < KW_SLOT_COUNT;
     }
     return others;

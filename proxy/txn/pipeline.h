@@ -8,6 +8,6 @@
  * pipeline. As for any request, only the order within each slot is kept, and a message follows all earlier writes.
  */
 void kw_txn_pipeline_enqueue(struct kw_txn_job *job);
-/* These implement `pass_txn` and `free_txn` in core/features.h. */
-void kw_txn_pipeline_pass(struct kw_request *req);
+/* These implement `start_txn` and `free_txn` in core/features.h. */
+bool kw_txn_pipeline_start(struct kw_request *req);
 void kw_txn_pipeline_free_queued(struct kw_request *req);

@@ -162,20 +162,20 @@ static void abandon(struct kw_txn_replication *replication) {
 }
 
 static void on_lost(struct kw_link *link KW_UNUSED, struct kw_request *req, bool sent KW_UNUSED) {
-    abandon(req->context);
+    abandon(req->internal.context);
 }
 
 static void on_count(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
-    struct kw_txn_replication *replication = req->context;
+    struct kw_txn_replication *replication = req->internal.context;
     replication->count = text[0] == ':' ? (unsigned)kw_arg_digits(text + 1, text + len) : 0;
     link->node->replicas_lag = replication->count < replication->wanted;
-    replication->count_is_valid = !(req->flags & KW_REQF_QUEUE_ERROR);
+    replication->count_is_valid = !req->attempt.has_queue_error;
     link->confirm.demoted |= kw_starts_with(text, len, "-UNBLOCKED force unblock");
     if (text[0] != ':') finish_steps(&replication->covered, false);
 }
 
 static void on_status(struct kw_link *link, struct kw_request *req, const char *head KW_UNUSED, size_t len KW_UNUSED) {
-    struct kw_txn_replication *replication = req->context;
+    struct kw_txn_replication *replication = req->internal.context;
     const struct kw_node *node = link->node;
     struct kw_node_info status;
     char *text = kw_request_copy_reply(req);
@@ -228,9 +228,9 @@ static int send_round(struct kw_txn_replication *replication) {
     bool lags = link->node->replicas_lag || asks_primary;
     replication->reads_lease = lags;
     int err = kw_replica_acks_send_wait(link, &count, needs_barrier, wanted, lags ? LAGGING_ROUND_MS : ROUND_MS);
-    if (!err) link->tail->context = replication;
+    if (!err) link->tail->internal.context = replication;
     if (!err) err = kw_internal_request_send(link, &status, lags ? "INFO replication keyway" : "INFO replication");
-    if (!err) link->tail->context = replication;
+    if (!err) link->tail->internal.context = replication;
     return err;
 }
 

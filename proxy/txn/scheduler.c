@@ -17,8 +17,8 @@
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/queue.h"
 #include "proxy/pubsub/publish_count.h"
-#include "proxy/request/active_list.h"
 #include "proxy/request/async.h"
 #include "proxy/request/watch.h"
 #include "proxy/request/watch_renewal.h"
@@ -190,7 +190,7 @@ void kw_txn_scheduler_free_run(struct kw_txn_run *run) {
 /* The fastest step shows how much of each further round trip was spent in the network. */
 static void record_slow(struct kw_worker *worker, const struct kw_request *client, const struct kw_txn_timing *timing,
                         uint64_t total_us) {
-    uint64_t first_us = client->wrapped_script ? client->sent_us : client->start_us;
+    uint64_t first_us = client->plan.flags & KW_REQF_WRAPPED_SCRIPT ? client->attempt.sent_us : client->start_us;
     uint64_t network_us = timing->rounds ? (timing->rounds - 1) * timing->round_trip_us : 0;
     struct kw_slowlog_times times = {.node_us = timing->commands_us - network_us, .lock_us = timing->lock_us};
     uint64_t running_us = kw_worker_now_us(worker) - first_us;
@@ -201,10 +201,10 @@ static void record_slow(struct kw_worker *worker, const struct kw_request *clien
 /* A step names only one of the slots that it writes to, and some steps can follow the reply. */
 static void record_writes(struct kw_pipeline *pipeline, const struct kw_txn_program *program) {
     if (!pipeline || !kw_txn_program_may_write(program)) return;
-    if (program->has_undeclared) kw_active_list_note_write(&pipeline->written, -1);
+    if (program->has_undeclared) kw_written_add_slot(&pipeline->written, -1);
     for (size_t i = 0; i < program->key_count; i++) {
         pipeline->written.ranges |= kw_slot_range_bit(program->keys[i]->slot);
-        kw_active_list_note_write(&pipeline->written, program->keys[i]->slot);
+        kw_written_add_slot(&pipeline->written, program->keys[i]->slot);
     }
 }
 
@@ -236,13 +236,13 @@ void kw_txn_scheduler_finish_request(struct kw_worker *worker, const struct kw_t
         job->on_reply(job->ctx, reply);
         return;
     }
-    if (client->is_txn && client->txn->may_merge && summary->ran)
-        kw_txn_reply_size_record(client->txn->shape, reply->len);
-    if (client->state == KW_REQ_PARKED) kw_active_list_remove(client); /* it has held its place in the pipeline */
+    if (client->order.txn && client->order.txn->may_merge && summary->ran)
+        kw_txn_reply_size_record(kw_queued_txn_of(client)->shape, reply->len);
+    if (client->state == KW_REQ_PARKED) kw_order_queue_remove(client); /* it has held its place in the pipeline */
     uint64_t total_us = kw_worker_now_us(worker) - client->start_us;
-    kw_stats_time(&worker->stats, client->cmd, total_us);
+    kw_stats_time(&worker->stats, client->plan.cmd, total_us);
     record_slow(worker, client, timing, total_us);
-    if (summary->ran) client->flags |= KW_REQF_SCRIPT_FAILED;
+    if (summary->ran) client->delivery.is_own_error = true;
     if (summary->ran && job->may_publish) kw_publish_count_correct_cross_slot(worker, client, reply);
     kw_async_finish(worker, client, reply);
 }
@@ -266,7 +266,7 @@ static bool may_use_outdated_name(const struct kw_txn_run *run) {
         if (kw_namespace_is_outdated(program->keys[i]->name)) return true;
     }
     return program->needs_hops && !run->job.on_reply &&
-           (!run->job.client->ns || run->job.client->ns == KW_NAMESPACE_FAMILIES);
+           (!run->job.client->plan.ns || run->job.client->plan.ns == KW_NAMESPACE_FAMILIES);
 }
 
 /* A transaction that has waited long enough is left to time out, instead of being replayed forever. */
@@ -279,7 +279,7 @@ static bool is_overdue(const struct kw_txn_run *run) {
 /* Gives up a transaction whose keys have moved, so that its command is mapped again. Returns true if it did. */
 static bool withdraws(struct kw_txn_run *run) {
     struct kw_request *client = run->job.client;
-    if (!client || !(client->flags & KW_REQF_OUTDATED) || !may_use_outdated_name(run) || is_overdue(run) ||
+    if (!client || !client->replay.is_outdated || !may_use_outdated_name(run) || is_overdue(run) ||
         !kw_txn_withdraw(run->txn))
         return false;
     struct kw_str nil = {0};
@@ -356,7 +356,7 @@ static bool choose_home(struct kw_txn_scheduler *scheduler, struct kw_txn_job *j
 
 void kw_txn_scheduler_start(struct kw_worker *worker, struct kw_txn_job *job) {
     struct kw_txn_scheduler *scheduler = kw_txn_scheduler_of(worker);
-    struct kw_txn_options options = kw_txn_scheduler_default_options(worker, job->client->replicas);
+    struct kw_txn_options options = kw_txn_scheduler_default_options(worker, job->client->plan.replicas);
     struct kw_txn_time time = kw_txn_scheduler_now(worker);
     options.default_slot = job->program.key_count ? 0 : any_available_slot(worker);
     /* The pop of a blocked client follows a wait of any length. */
@@ -371,13 +371,14 @@ void kw_txn_scheduler_start(struct kw_worker *worker, struct kw_txn_job *job) {
     struct kw_txn *txn = job->resumed_id.data ? kw_txn_recovery_resume(&job->resumed_id, &job->program, &options, &time)
                                               : kw_txn_new(&job->program, &options, &time);
     KW_ASSERT(txn);
-    struct kw_txn_run *run = kw_txn_scheduler_new_run(scheduler, txn, job->client->replicas);
+    struct kw_txn_run *run = kw_txn_scheduler_new_run(scheduler, txn, job->client->plan.replicas);
     run->job = *job;
     run->job.resumed_id.data = NULL; /* it was borrowed */
     job->watches = NULL;
     job->embedded = NULL;
     run->spares_home = spares_home;
-    if (job->client->wrapped_script) kw_txn_transfer_time_step(run, job->client->sent_us, true); /* its first hop */
+    if (job->client->plan.flags & KW_REQF_WRAPPED_SCRIPT)
+        kw_txn_transfer_time_step(run, job->client->attempt.sent_us, true); /* its first hop */
     (job->resumed_id.data ? kw_txn_scheduler_wake_run : kw_txn_queue_add)(run);
 }
 

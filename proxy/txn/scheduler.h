@@ -14,9 +14,9 @@ struct kw_worker;
 
 struct kw_txn_job {
     struct kw_txn_program program;
-    struct kw_script *embedded;   /* a reference that keeps program.runtime alive, or NULL */
-    struct kw_request *client;    /* gets KW_REQF_ASYNC, so the transaction finishes even if the client disconnects */
-    struct kw_watch_set *watches; /* owned; the client's WATCH state, or NULL */
+    struct kw_script *embedded;      /* a reference that keeps program.runtime alive, or NULL */
+    struct kw_request *client;       /* gets `is_async`, so the transaction finishes even if the client disconnects */
+    struct kw_watch_set *watches;    /* owned; the client's WATCH state, or NULL */
     bool takes_token, expects_reads; /* see struct kw_txn_options */
     unsigned token_levels;           /* likewise */
     bool is_node_wide;               /* one of its scripts may call FLUSHDB or a similar command */

@@ -15,7 +15,7 @@ enum { MAX_COPIED_KEYS = 16 };
 
 static bool may_copy(const struct kw_txn_job *job) {
     const struct kw_txn_program *program = &job->program;
-    if (job->client->flags & KW_REQF_TRACKING) return false; /* a node tracks no reads of a copy */
+    if (job->client->plan.flags & KW_REQF_TRACKING) return false; /* a node tracks no reads of a copy */
     if (!kw_shortcuts_allow(KW_SHORTCUT_COPIES)) return false;
     if (job->takes_token || job->resumed_id.data) return false;
     return program->script_writes && !job->expects_reads && program->key_count <= MAX_COPIED_KEYS;

@@ -8,6 +8,7 @@
 #include "base/resp/resp.h"
 #include "cluster/slot.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/locks.h"
 #include "proxy/txn/internal.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/link_internal.h"
@@ -108,7 +109,7 @@ static void record_failure(struct kw_tracked_key *key) {
     uint64_t now_us = kw_worker_now_us(key->keys->scheduler->worker);
     if (!key->failed_us) key->failed_us = now_us;
     key->answered = 0;
-    key->due_us = now_us + kw_key_locks_backoff_us(key->failures++);
+    key->due_us = now_us + kw_order_locks_backoff_us(key->failures++);
     key->keys->scheduler->waits_due = true;
 }
 

@@ -14,7 +14,7 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/active_list.h"
+#include "proxy/order/queue.h"
 #include "proxy/request/durable.h"
 #include "proxy/tracking/tracking.h"
 #include "proxy/txn/internal.h"
@@ -94,9 +94,9 @@ static bool send_step(struct kw_link *link, const struct kw_txn_call *call, stru
     if (call->script) kw_str_resp_text(&frame, call->command);
     if (guarded) kw_str_append_text(&frame, KW_RESP_EXEC);
     bool sent = kw_internal_request_call_frame(link, frame.data, frame.len, own) == 0;
-    if (sent && guarded) link->tail->skip = 2;
+    if (sent && guarded) link->tail->attempt.skip = 2;
     /* so that a slow script does not block other clients */
-    if (sent && call->script) link->tail->flags |= KW_REQF_SCRIPT;
+    if (sent && call->script) link->tail->plan.flags |= KW_REQF_SCRIPT;
     kw_str_deinit(&frame);
     return sent;
 }
@@ -138,7 +138,8 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
     struct kw_txn_run *run = transfer->run;
     struct kw_worker *worker = run->scheduler->worker;
     struct kw_node *node = kw_worker_owner(worker, transfer->call->slot);
-    const struct kw_request write = {.slot = (int16_t)transfer->call->slot, .replicas = (uint8_t)run->replicas};
+    const struct kw_request write = {.plan.slot = (int16_t)transfer->call->slot,
+                                     .plan.replicas = (uint8_t)run->replicas};
     kw_txn_load_note_slot(run, transfer->call->slot);
     if (!node || node->failed) {
         (void)kw_node_outage_explain(worker, node, transfer->call->slot, error);
@@ -148,7 +149,7 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
     if (transfer->call->replicate && node->role.is_replica) return false;
     bool durable = transfer->call->replicate && run->replicas;
     if (durable && !kw_durable_may_send(&write, node)) {
-        if (!kw_node_outage_explain(worker, node, write.slot, error) && kw_durable_must_reject(worker, &write))
+        if (!kw_node_outage_explain(worker, node, write.plan.slot, error) && kw_durable_must_reject(worker, &write))
             kw_str_resp_error(error,
                               "NOREPLICAS Node %s has fewer than the %u replicas that 'durable' requires. "
                               "Nothing was changed.",
@@ -159,10 +160,10 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
     struct kw_link *link = choose_link(transfer, node, replicates);
     const char *refusal = link ? NULL : kw_link_login_refusal(node, false);
     if (refusal) kw_str_resp_error(error, "%s", refusal);
-    if (!link && !refusal) (void)kw_node_outage_explain(worker, node, write.slot, error);
+    if (!link && !refusal) (void)kw_node_outage_explain(worker, node, write.plan.slot, error);
     if (link && replicates && kw_node_history_begin_write(link)) return false;
     if (link && transfer->call->runs_commands && kw_txn_get_program(run->txn)->source_count > 0)
-        kw_script_seed_prepare(link, run->job.client && run->job.client->lua.sets_seed);
+        kw_script_seed_prepare(link, run->job.client && run->job.client->plan.flags & KW_REQF_SETS_SEED);
     bool no_touch = run->job.client && run->job.client->pipeline && run->job.client->pipeline->no_touch;
     if (!link || kw_link_set_no_touch(link, no_touch) ||
         (transfer->loads_script && !load_script(link, transfer->call->script)) ||
@@ -182,7 +183,7 @@ static void finish(struct kw_txn_transfer *transfer, enum kw_txn_outcome outcome
     struct kw_pipeline *pipeline = run->job.client ? run->job.client->pipeline : NULL;
     if (pipeline && outcome != KW_TXN_NOT_SENT && transfer->call->runs_commands && !transfer->call->read_only) {
         pipeline->written.ranges |= kw_slot_range_bit(transfer->call->slot);
-        kw_active_list_note_write(&pipeline->written, transfer->call->slot);
+        kw_written_add_slot(&pipeline->written, transfer->call->slot);
     }
     struct kw_txn_time time = kw_txn_scheduler_now(run->scheduler->worker);
     if (transfer->state == KW_TRANSFER_VALIDATING) outcome = transfer->unchanged ? KW_TXN_UNCHANGED : KW_TXN_CHANGED;

@@ -29,7 +29,7 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/active_list.h"
+#include "proxy/order/queue.h"
 #include "proxy/request/async.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/requeue.h"
@@ -225,10 +225,10 @@ static bool poll_disconnected(struct wait *wait) {
 /* Makes WAIT cover XREADGROUP. The scheduler does that for a pop. */
 static void record_group_reads(const struct wait *wait) {
     struct kw_pipeline *pipeline = wait->client->pipeline;
-    if (!pipeline || !wait->spec.streams || !(wait->client->cmd->flags & KW_CMD_WRITE)) return;
+    if (!pipeline || !wait->spec.streams || !(wait->client->plan.cmd->flags & KW_CMD_WRITE)) return;
     for (size_t i = 0; i < wait->spec.source_count; i++) {
         pipeline->written.ranges |= kw_slot_range_bit(wait->sources[i].key->slot);
-        kw_active_list_note_write(&pipeline->written, (int)wait->sources[i].key->slot);
+        kw_written_add_slot(&pipeline->written, (int)wait->sources[i].key->slot);
     }
 }
 
@@ -484,7 +484,7 @@ static void on_durable_reply(void *ctx, struct kw_str *reply) {
 static void read_stream(struct wait *wait, size_t source) {
     struct kw_worker *worker = wait->scheduler->worker;
     struct kw_str frame = {0};
-    bool is_durable = wait->client->replicas || kw_server_limits(worker->server)->durable;
+    bool is_durable = wait->client->plan.replicas || kw_server_limits(worker->server)->durable;
     kw_xread_query(wait->spec.streams, source, &frame);
     if (!is_durable || !kw_xread_round_writes(wait->spec.streams)) {
         send_query(wait, source, &frame, on_stream_reply);
@@ -495,7 +495,7 @@ static void read_stream(struct wait *wait, size_t source) {
     struct kw_txn_job job = {.program.resp = 3, .client = wait->client, .on_reply = on_durable_reply, .ctx = query};
     struct kw_arg *argv = NULL;
     size_t argc = kw_request_parser_next_argv(&(struct kw_arg){frame.data, frame.len}, &argv);
-    kw_txn_program_add_command(&job.program, wait->client->cmd, argv, argc);
+    kw_txn_program_add_command(&job.program, wait->client->plan.cmd, argv, argc);
     wait->pending++;
     kw_txn_scheduler_start(worker, &job);
     kw_free(argv);
@@ -547,11 +547,11 @@ static void save_position(const struct wait *wait) {
     for (size_t i = 0; wait->spec.streams && i < wait->spec.key_count; i++)
         kw_blocking_replace_arg(wait->scheduler->worker, wait->client, first_id + i,
                                 kw_xread_id(wait->spec.streams, i));
-    wait->client->until_us = wait->spec.deadline_us;
+    wait->client->blocking.until_us = wait->spec.deadline_us;
 }
 
 static bool is_outdated(const struct wait *wait) {
-    for (size_t i = 0; wait->client->flags & KW_REQF_OUTDATED && i < wait->spec.key_count; i++) {
+    for (size_t i = 0; wait->client->replay.is_outdated && i < wait->spec.key_count; i++) {
         if (kw_namespace_is_outdated(wait->spec.keys[i])) return true;
     }
     return false;
@@ -675,7 +675,7 @@ bool kw_txn_wait_rewind(struct kw_worker *worker, struct kw_request *client, str
     while (wait && wait->client != client) wait = TAILQ_NEXT(wait, entry);
     if (!wait || !is_idle(wait) || !wait->tried || now_us(wait) >= wait->spec.deadline_us) return false;
     save_position(wait);
-    client->flags |= KW_REQF_SILENT;
+    client->delivery.is_silent = true;
     kw_blocking_rewind(worker, client, command);
     finish_empty(wait);
     return true;
@@ -696,7 +696,7 @@ void kw_txn_wait_tick(struct kw_txn_scheduler *scheduler) {
 /* ---- Setup */
 
 void kw_txn_wait_start(struct kw_worker *worker, struct kw_request *client, const struct kw_txn_wait_spec *spec) {
-    KW_ASSERT(client->flags & KW_REQF_ASYNC);
+    KW_ASSERT(client->is_async);
     struct kw_txn_scheduler *scheduler = kw_txn_scheduler_of(worker);
     struct wait *wait = kw_calloc(1, sizeof(*wait) + spec->source_count * sizeof(*wait->sources));
     if (!scheduler->waits) {
@@ -708,7 +708,7 @@ void kw_txn_wait_start(struct kw_worker *worker, struct kw_request *client, cons
     }
     wait->scheduler = scheduler;
     wait->client = client;
-    wait->tried = client->unblock.has_blocked;
+    wait->tried = client->blocking.has_blocked;
     wait->ticket = ++scheduler->waits->last_ticket;
     kw_args_add(&wait->args, spec->keys, spec->key_count);
     kw_args_add(&wait->args, spec->tail, spec->tail_count);

@@ -45,7 +45,7 @@ bool kw_txn_wait_parser_try_start(const struct kw_call *call);
  */
 bool kw_txn_wait_parser_resume(struct kw_link *link, struct kw_request *req, const char *error, size_t len);
 
-/* Completes `client`, which has KW_REQF_ASYNC and a frame, when there is data or on timeout. Copies `spec`. */
+/* Completes `client`, which has `is_async` and a frame, when there is data or on timeout. Copies `spec`. */
 void kw_txn_wait_start(struct kw_worker *worker, struct kw_request *client, const struct kw_txn_wait_spec *spec);
 
 /* Implements CLIENT UNBLOCK. Returns false if the client is not waiting here, or if its pop is in progress. */

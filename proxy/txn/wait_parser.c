@@ -8,10 +8,11 @@
 #include "base/resp/resp.h"
 #include "cluster/txn/xread.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/active_list.h"
+#include "proxy/order/queue.h"
 #include "proxy/request/async.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/blocking_order.h"
+#include "proxy/request/enqueue.h"
 #include "proxy/request/private_link.h"
 #include "proxy/request/reply_names.h"
 #include "proxy/request/wait_queue.h"
@@ -127,8 +128,8 @@ bool kw_txn_wait_parser_try_start(const struct kw_call *call) {
     struct kw_arg where;
     if (!parse(cmd, argv, argc, kw_worker_now_us(session->worker), &where, &spec, &frame)) return false;
     if (frame.len == 0) {
-        struct kw_request *req = kw_async_new(pipeline, cmd);
-        req->replicas = call->replicas;
+        struct kw_request *req = kw_request_enqueue_async(pipeline, cmd);
+        req->plan.replicas = call->replicas;
         if (pipeline->ns) kw_reply_names_mark(req, pipeline->ns);
         kw_resp_command_argv(&frame, argv, argc);
         (void)kw_request_copy_frame(session->worker, req, frame.data, frame.len); /* needed to push elements back */
@@ -146,15 +147,15 @@ static void make_async(struct kw_link *link, struct kw_request *req) {
     struct kw_pipeline *pipeline = req->pipeline;
     kw_request_clear_reply(pipeline->worker, req);
     kw_private_link_finished(link, req);
-    kw_active_list_park(req, 0);
-    kw_active_list_remove(req);
+    kw_order_queue_park(req, 0);
+    kw_order_queue_remove(req);
     kw_request_set_state(req, KW_REQ_NEW);
     kw_wait_queue_leave(pipeline, req);
-    if (req->place) kw_blocking_order_free(req);
+    if (req->blocking.place) kw_blocking_order_free(req);
 
-    req->flags &= ~(uint32_t)(KW_REQF_EXCLUSIVE | KW_REQF_UNBOUNDED | KW_REQF_DURABLE);
-    req->flags |= KW_REQF_LOCAL;
-    req->target = NULL;
+    req->plan.flags &= ~(uint32_t)(KW_REQF_EXCLUSIVE | KW_REQF_UNBOUNDED | KW_REQF_DURABLE);
+    req->plan.flags |= KW_REQF_LOCAL;
+    req->attempt.target = NULL;
     kw_async_begin(pipeline->worker, req);
     pipeline->hold = false;
     pipeline->wait_idle = true;
@@ -163,15 +164,15 @@ static void make_async(struct kw_link *link, struct kw_request *req) {
 bool kw_txn_wait_parser_resume(struct kw_link *link, struct kw_request *req, const char *error, size_t len) {
     struct kw_worker *worker = link->worker;
     if (!kw_resp_is_error(error, len, "WRONGTYPE") || !kw_blocking_can_rewind(req)) return false;
-    if (!kw_key_locks_enforced(&link->locks) || req->unblock.by_proxy) return false;
+    if (!kw_key_locks_enforced(&link->locks) || req->blocking.unblocked_by_proxy) return false;
 
     struct kw_txn_wait_spec spec = {0};
     struct kw_str invalid = {0};
     struct kw_arg where, *argv;
     size_t argc = kw_request_args(req, &argv);
-    bool is_valid = parse(req->cmd, argv, argc, kw_worker_now_us(worker), &where, &spec, &invalid) && !invalid.len;
+    bool is_valid = parse(req->plan.cmd, argv, argc, kw_worker_now_us(worker), &where, &spec, &invalid) && !invalid.len;
     if (is_valid) {
-        if (req->until_us) spec.deadline_us = req->until_us;
+        if (req->blocking.until_us) spec.deadline_us = req->blocking.until_us;
         make_async(link, req);
         kw_txn_wait_start(worker, req, &spec);
     }

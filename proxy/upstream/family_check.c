@@ -32,12 +32,12 @@ static void format_tag(const struct kw_worker *worker, char tag[TAG_SIZE]) {
 
 /* The listing of a database in one slot names a key. No family applies to it. */
 static bool is_listing(const struct kw_request *req) {
-    return req->slot < 0 && req->cmd && kw_command_is_listing(req->cmd);
+    return req->plan.slot < 0 && req->plan.cmd && kw_command_is_listing(req->plan.cmd);
 }
 
 /*
  * The tag has the families of the present, although the listing may have been mapped earlier. If they have changed
- * since, its reply is discarded (kw_active_list_must_repeat()).
+ * since, its reply is discarded (kw_request_is_listing()).
  */
 static int send_listing(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     if (link->families.is_unsupported || kw_key_locks_lack_module(link->worker))
@@ -82,7 +82,7 @@ static int send_watched_transaction(struct kw_link *link, struct kw_request *req
 }
 
 int kw_family_check_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
-    if (req->flags & KW_REQF_WATCH && req->skip_total) {
+    if (req->plan.flags & KW_REQF_WATCH && req->plan.skipped_replies) {
         KW_ASSERT(!bytes); /* it was parked until it had its link */
         return send_watched_transaction(link, req);
     }

@@ -34,12 +34,12 @@ int kw_internal_request_send(struct kw_link *link, const struct kw_reply_handler
 
 static void on_call_reply(struct kw_link *link KW_UNUSED, struct kw_request *req, const char *text KW_UNUSED,
                           size_t len KW_UNUSED) {
-    struct kw_internal_call *call = req->context;
+    struct kw_internal_call *call = req->internal.context;
     call->on_reply(call, kw_request_copy_reply(req), req->reply.bytes);
 }
 
 static void on_call_lost(struct kw_link *link KW_UNUSED, struct kw_request *req, bool sent) {
-    struct kw_internal_call *call = req->context;
+    struct kw_internal_call *call = req->internal.context;
     call->was_sent = sent;
     call->on_reply(call, NULL, 0);
 }
@@ -47,7 +47,7 @@ static void on_call_lost(struct kw_link *link KW_UNUSED, struct kw_request *req,
 int kw_internal_request_call_frame(struct kw_link *link, const char *bytes, size_t len, struct kw_internal_call *call) {
     static const struct kw_reply_handler handler = {.reply = on_call_reply, .lost = on_call_lost, .keeps_reply = true};
     int err = kw_link_send_internal(link, &handler, bytes, len);
-    if (!err) link->tail->context = call;
+    if (!err) link->tail->internal.context = call;
     return err;
 }
 
@@ -64,21 +64,22 @@ int kw_internal_request_call(struct kw_link *link, struct kw_internal_call *call
 
 static void complete(struct kw_link *link, const char *text, size_t len) {
     struct kw_request *req = kw_link_pop(link);
-    if (req->handler->is_setup && (kw_resp_is_error(text, len, "BUSY") || kw_resp_is_error(text, len, "LOADING"))) {
+    if (req->internal.handler->is_setup &&
+        (kw_resp_is_error(text, len, "BUSY") || kw_resp_is_error(text, len, "LOADING"))) {
         struct kw_request **at = &link->rejected_setup;
         while (*at) at = &(*at)->queue_next;
         *at = req;
         return;
     }
     kw_family_check_note_reply(link, text, len);
-    if (req->handler->reply) req->handler->reply(link, req, text, len);
+    if (req->internal.handler->reply) req->internal.handler->reply(link, req, text, len);
     kw_request_free(link->worker, req);
 }
 
 void kw_internal_request_receive(struct kw_link *link, const char *bytes, size_t len, bool done) {
-    KW_ASSERT(link->head->flags & KW_REQF_INTERNAL);
+    KW_ASSERT(link->head->plan.flags & KW_REQF_INTERNAL);
     struct kw_outq *kept = &link->head->reply;
-    const struct kw_reply_handler *handler = link->head->handler;
+    const struct kw_reply_handler *handler = link->head->internal.handler;
     bool keeps_all = handler->keeps_reply && (!handler->kept_bytes_max || kept->bytes <= handler->kept_bytes_max);
     bool is_complete = done && kept->bytes == 0;
     size_t capacity = is_complete || kept->bytes >= READ_MAX ? 0 : READ_MAX - kept->bytes;
@@ -96,11 +97,12 @@ void kw_internal_request_receive(struct kw_link *link, const char *bytes, size_t
 void kw_internal_request_resend_setup(struct kw_link *link) {
     while (link->rejected_setup && !kw_link_is_closing(link)) {
         struct kw_request *req = link->rejected_setup;
-        KW_ASSERT(req->handler->is_setup);
+        KW_ASSERT(req->internal.handler->is_setup);
         struct kw_arg frame = kw_frame_chunk(&req->frame);
         link->rejected_setup = req->queue_next;
         link->set_up_late = true;
-        if (kw_link_send_internal(link, req->handler, frame.data, frame.len)) kw_link_close(link, "out of memory");
+        if (kw_link_send_internal(link, req->internal.handler, frame.data, frame.len))
+            kw_link_close(link, "out of memory");
         kw_request_free(link->worker, req);
     }
 }

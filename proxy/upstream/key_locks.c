@@ -14,12 +14,10 @@
 #include "cluster/slot.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/locks.h"
 #include "proxy/upstream/link_internal.h"
 
 enum {
-    BACKOFF_STEP_US = 500,
-    BACKOFF_MAX_US = 10 * 1000,
-    REJECTIONS_PER_STEP = 3,
     STARVING_US = 5 * 1000,
     RESERVATION_MARGIN_US = 3 * 1000, /* includes the granularity of the retry timer */
 };
@@ -164,20 +162,15 @@ int kw_key_locks_send_follower(struct kw_link *link, struct kw_request *req, con
         locks->tag_len = format_order_tag(locks->tag, "KW.AFTER", 0, locks->sequence, locks->connection_id);
     /* The slot has a fixed width, so that it can be overwritten. The tag's length always has two digits. */
     char *digit = locks->tag + strlen("$NN\r\nKW.AFTER:00000");
-    for (int slot = req->slot, i = 0; i < 5; i++, slot /= 10) *--digit = (char)('0' + slot % 10);
+    for (int slot = req->plan.slot, i = 0; i < 5; i++, slot /= 10) *--digit = (char)('0' + slot % 10);
     return kw_link_send_prefixed(link, req, bytes, len, &(struct kw_arg){locks->tag, locks->tag_len});
-}
-
-uint64_t kw_key_locks_backoff_us(unsigned rejections) {
-    uint64_t delay_us = (uint64_t)(1 + rejections / REJECTIONS_PER_STEP) * BACKOFF_STEP_US;
-    return delay_us < BACKOFF_MAX_US ? delay_us : BACKOFF_MAX_US;
 }
 
 int kw_key_locks_reserve(struct kw_link *link, int slot, uint64_t since_us, unsigned rejections) {
     if (rejections < 2 || slot < 0 || !kw_key_locks_enforced(&link->locks)) return 0;
     uint64_t waited_us = kw_worker_now_us(link->worker) - since_us;
     if (waited_us < STARVING_US) return 0;
-    uint64_t ttl_us = kw_key_locks_backoff_us(rejections + 1) + link->node->rejection_rtt_us + RESERVATION_MARGIN_US;
+    uint64_t ttl_us = kw_order_locks_backoff_us(rejections + 1) + link->node->rejection_rtt_us + RESERVATION_MARGIN_US;
     uint64_t since_ms = (kw_clock_wall_us() - waited_us) / 1000;
     return kw_internal_request_send(link, &kw_ignore_reply, "KW.RESERVE %d %" PRIu64 " %" PRIu64, slot, since_ms,
                                     (ttl_us + 999) / 1000);
@@ -201,7 +194,7 @@ int kw_key_locks_watch(struct kw_link *link, int slot, bool *watching) {
 
 int kw_key_locks_declare_blocking(struct kw_link *link, const struct kw_request *req) {
     static const char name[] = "$11\r\nKW.BLOCKING\r\n";
-    KW_ASSERT(req->flags & KW_REQF_UNBOUNDED);
+    KW_ASSERT(req->plan.flags & KW_REQF_UNBOUNDED);
     if (!needs_7_0_workaround(link)) return 0;
     link->locks.blocking_declared = true;
     if (kw_link_queue_prefixed(link, &req->frame, &(struct kw_arg){name, sizeof(name) - 1})) return KW_ENOMEM;

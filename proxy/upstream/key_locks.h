@@ -1,17 +1,11 @@
 /*
  * The protocol between a backend connection and the node's Keyway module (module/), which rejects commands on locked
- * keys. request/lock_retry.h decides when to retry. Call these functions on the worker's thread.
+ * keys. order/locks.h decides when to retry. Call these functions on the worker's thread.
  */
 #pragma once
 
 #include "proxy/core/request.h"
-
-enum kw_module_state {
-    KW_MODULE_UNKNOWN, /* the probe is still in flight */
-    KW_MODULE_ABSENT,  /* also for connections that carry no commands on a primary's keys */
-    KW_MODULE_LOADED,
-    KW_MODULE_LOADED_7_0, /* Redis 7.0, where the module cannot tell clients apart */
-};
+#include "proxy/core/routing.h"
 
 enum { KW_ORDER_TAG_MAX = 64 };
 
@@ -57,9 +51,6 @@ void kw_key_locks_identify(struct kw_link *link);
 void kw_key_locks_note_bundle(struct kw_link *link, const char *text, size_t len);
 /* Returns the tag for the members of a bundle, as a RESP bulk string in `buffer`. It requires locks.connection_id. */
 struct kw_arg kw_key_locks_chain_tag(const struct kw_link *link, int slot, char buffer[KW_ORDER_TAG_MAX]);
-
-/* Returns the delay before the next attempt of a command that has been rejected this many times. */
-uint64_t kw_key_locks_backoff_us(unsigned rejections);
 
 /* The functions below queue commands and return 0 or KW_ENOMEM. */
 

@@ -230,7 +230,7 @@ static void on_read(struct kw_stream *stream, size_t len) {
     }
     link->needs_wake = true;
     /* All further durable writes wait for this reply, so the next tick would be too late. */
-    if (link->head && link->head->link_end == link->confirm.sent_end) kw_link_wake(link);
+    if (link->head && link->head->attempt.link_end == link->confirm.sent_end) kw_link_wake(link);
     if (link->head && !kw_link_is_closing(link)) kw_link_check_pause(link);
     if (link->worker->rbuf->refs > 1) kw_pipeline_client.release_read_buffer(link->worker);
 }
@@ -375,7 +375,7 @@ void kw_link_flush_all(struct kw_worker *worker) {
 }
 
 void kw_link_wake(struct kw_link *link) {
-    bool is_uploading = link->tail && link->tail->link_end == UINT64_MAX;
+    bool is_uploading = link->tail && link->tail->attempt.link_end == UINT64_MAX;
     if (!link->needs_wake || link->state != KW_LINK_READY || link->stream.writing || is_uploading) return;
     if (!link->out.bytes || kw_link_sent_offset(link) == link->confirm.sent_end) {
         link->needs_wake = false;
@@ -393,27 +393,27 @@ uint64_t kw_link_sent_offset(const struct kw_link *link) {
 }
 
 static KW_INLINE void fifo_push(struct kw_link *link, struct kw_request *req) {
-    req->link = link;
-    req->link_next = NULL;
+    req->attempt.link = link;
+    req->attempt.link_next = NULL;
     if (link->tail) {
-        link->tail->link_next = req;
+        link->tail->attempt.link_next = req;
     } else {
         link->head = req;
     }
     link->tail = req;
     link->worker->links.awaited++;
-    req->sent_us = kw_worker_now_us(link->worker);
+    req->attempt.sent_us = kw_worker_now_us(link->worker);
 }
 
 KW_INLINE struct kw_request *kw_link_pop(struct kw_link *link) {
     struct kw_request *req = link->head;
-    link->head = req->link_next;
+    link->head = req->attempt.link_next;
     if (!link->head) {
         link->tail = NULL;
         link->repeated = 0;
     }
     link->worker->links.awaited--;
-    req->link_next = NULL;
+    req->attempt.link_next = NULL;
     kw_request_prefetch(link->head);
     return req;
 }
@@ -422,14 +422,14 @@ KW_INLINE struct kw_request *kw_link_pop(struct kw_link *link) {
 static KW_INLINE void expect_reply(struct kw_link *link, struct kw_request *req) {
     if (KW_UNLIKELY(req->reply.bytes > 0)) kw_request_clear_reply(link->worker, req);
     req->reply_type = 0;
-    req->skip = req->skip_total;
-    req->flags &= ~(uint32_t)KW_REQF_QUEUE_ERROR;
+    req->attempt.skip = req->plan.skipped_replies;
+    req->attempt.has_queue_error = false;
 }
 
 void kw_link_await(struct kw_link *link, struct kw_request *req) {
     KW_ASSERT(link->streaming == req);
     expect_reply(link, req);
-    req->link_end = UINT64_MAX; /* incomplete until kw_private_link_upload_sent() */
+    req->attempt.link_end = UINT64_MAX; /* incomplete until kw_private_link_upload_sent() */
     fifo_push(link, req);
 }
 
@@ -449,7 +449,7 @@ static KW_INLINE void share_frame(struct kw_link *link, struct kw_request *req, 
 /* Puts a request in flight whose last `len` bytes were just queued. Returns 0. */
 static KW_INLINE int end_send(struct kw_link *link, struct kw_request *req, size_t len) {
     link->enqueued += len;
-    req->link_end = link->enqueued;
+    req->attempt.link_end = link->enqueued;
     fifo_push(link, req);
     kw_link_mark_dirty(link);
     return 0;
@@ -460,16 +460,16 @@ int kw_link_send_internal(struct kw_link *link, const struct kw_reply_handler *h
     const char *copy = len ? kw_outq_copy_try(&link->out, link->worker->pool, bytes, len, OUT_CHUNK) : bytes;
     if (!copy) return KW_ENOMEM;
     struct kw_request *req = kw_request_new(link->worker);
-    req->flags = KW_REQF_INTERNAL;
-    req->handler = handler ? handler : &default_handler;
-    if (req->handler->is_setup) share_frame(link, req, copy, len);
+    req->plan.flags = KW_REQF_INTERNAL;
+    req->internal.handler = handler ? handler : &default_handler;
+    if (req->internal.handler->is_setup) share_frame(link, req, copy, len);
     kw_request_set_state(req, KW_REQ_INFLIGHT);
     return end_send(link, req, len);
 }
 
 KW_NOINLINE int kw_link_send_asking(struct kw_link *link, const struct kw_request *req) {
     static const char asking[] = "*1\r\n$6\r\nASKING\r\n";
-    return req->asking ? kw_link_send_internal(link, NULL, asking, sizeof(asking) - 1) : 0;
+    return req->attempt.asking ? kw_link_send_internal(link, NULL, asking, sizeof(asking) - 1) : 0;
 }
 
 /* A node that is running a long script rejects the switch. The next request then sends it again. */
@@ -562,17 +562,18 @@ bool kw_link_reaches(struct kw_link *link, const char *node_id) {
 
 /* Handles uncommon prerequisites: scripts, subscriber counts, CLIENT TRACKING and WAIT. Returns 0 or KW_ENOMEM. */
 static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
-    if (req->flags & KW_REQF_DURABLE && kw_node_history_begin_write(link)) return KW_ENOMEM;
-    if (req->flags & KW_REQF_RUNS_SCRIPTS) kw_script_preload_prepare(link, req, bytes, len);
-    if (req->flags & KW_REQF_PUBLISH && kw_features.publishing(link, req, bytes, len)) return KW_ENOMEM;
-    bool probes = req->flags & KW_REQF_PROBE || (req->flags & KW_REQF_RUN && !link->run);
+    if (req->plan.flags & KW_REQF_DURABLE && kw_node_history_begin_write(link)) return KW_ENOMEM;
+    if (req->plan.flags & KW_REQF_RUNS_SCRIPTS && !req->attempt.is_bundled)
+        kw_script_preload_prepare(link, req, bytes, len);
+    if (req->plan.flags & KW_REQF_PUBLISH && kw_features.publishing(link, req, bytes, len)) return KW_ENOMEM;
+    bool probes = req->plan.flags & KW_REQF_PROBE || (req->plan.flags & KW_REQF_RUN && !link->run);
     if (probes && kw_node_history_probe(link)) return KW_ENOMEM;
-    if (req->flags & KW_REQF_RUN && req->flags & KW_REQF_SHARD && identify_node(link)) return KW_ENOMEM;
-    if (req->flags & KW_REQF_DURABLE && link->kind < KW_LINK_SHARED_KINDS)
-        kw_replica_acks_schedule(link, req->start_us, req->replicas);
-    /* A broadcast part (INFO) may time out before earlier requests; see can_stop_scan() in link_events.c. */
-    if (req->flags & KW_REQF_ANY_SLOT) link->repeated++;
-    return req->flags & KW_REQF_TRACKING ? kw_features.tracking_send(link, req, bytes, len) : 0;
+    if (req->plan.flags & KW_REQF_RUN && req->plan.flags & KW_REQF_SHARD && identify_node(link)) return KW_ENOMEM;
+    if (req->plan.flags & KW_REQF_DURABLE && link->kind < KW_LINK_SHARED_KINDS)
+        kw_replica_acks_schedule(link, req->start_us, req->plan.replicas);
+    /* A broadcast part (INFO) may time out before earlier requests; see can_stop_scan() in request/expiry.c. */
+    if (req->plan.flags & KW_REQF_ANY_SLOT) link->repeated++;
+    return req->plan.flags & KW_REQF_TRACKING ? kw_features.tracking_send(link, req, bytes, len) : 0;
 }
 
 /* Queues the commands that go in front of a request. Returns 0 or KW_ENOMEM. */
@@ -582,8 +583,8 @@ static KW_INLINE int begin_send(struct kw_link *link, struct kw_request *req, co
     expect_reply(link, req);
     bool no_touch = req->pipeline && req->pipeline->no_touch;
     if (KW_UNLIKELY(no_touch || link->touch) && kw_link_set_no_touch(link, no_touch)) return KW_ENOMEM;
-    if (KW_UNLIKELY(req->flags & special) && prepare(link, req, bytes, len)) return KW_ENOMEM;
-    return KW_UNLIKELY(req->asking) ? kw_link_send_asking(link, req) : 0;
+    if (KW_UNLIKELY(req->plan.flags & special) && prepare(link, req, bytes, len)) return KW_ENOMEM;
+    return KW_UNLIKELY(req->attempt.asking) && !req->attempt.is_bundled ? kw_link_send_asking(link, req) : 0;
 }
 
 int kw_link_send_prefixed(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len,
@@ -631,7 +632,7 @@ int kw_link_send_bytes(struct kw_link *link, struct kw_chunk *chunk, size_t off,
 
 static bool only_one_client(const struct kw_link *link) {
     const struct kw_pipeline *pipeline = link->head->pipeline;
-    for (const struct kw_request *req = link->head; req; req = req->link_next) {
+    for (const struct kw_request *req = link->head; req; req = req->attempt.link_next) {
         if (req->pipeline != pipeline) return false;
     }
     return true;
@@ -645,7 +646,8 @@ static bool client_is_backlogged(const struct kw_link *link) {
     if (pipeline->queue_head == req) return kw_pipeline_client.is_backlogged(pipeline);
     /* This reply waits for earlier ones. They must use another link, or the pause would deadlock. */
     const struct kw_request *first = pipeline->queue_head;
-    return pipeline->held_bytes > PAUSE_ABOVE && first && !first->group && first->link && first->link != link;
+    return pipeline->held_bytes > PAUSE_ABOVE && first && !first->group && first->attempt.link &&
+           first->attempt.link != link;
 }
 
 void kw_link_check_pause(struct kw_link *link) {
@@ -662,19 +664,21 @@ void kw_link_check_pause(struct kw_link *link) {
 
 const struct kw_request *kw_link_first_work(const struct kw_link *link) {
     const struct kw_request *req = link->head;
-    while (req && (req->flags & (KW_REQF_INTERNAL | KW_REQF_SCRIPT)) == KW_REQF_INTERNAL) req = req->link_next;
+    while (req && (req->plan.flags & (KW_REQF_INTERNAL | KW_REQF_SCRIPT)) == KW_REQF_INTERNAL)
+        req = req->attempt.link_next;
     return req;
 }
 
 bool kw_link_awaits(const struct kw_link *link, const struct kw_request *req) {
     const struct kw_request *at = link->head;
-    while (at && at != req) at = at->link_next;
+    while (at && at != req) at = at->attempt.link_next;
     return at != NULL;
 }
 
 /* Measures from the last read, from when the first request was sent, or from `resumed_us`, whichever is latest. */
 uint64_t kw_link_stalled_us(const struct kw_link *link, uint64_t now_us) {
-    uint64_t since_us = link->last_read_us > link->head->sent_us ? link->last_read_us : link->head->sent_us;
+    uint64_t since_us =
+        link->last_read_us > link->head->attempt.sent_us ? link->last_read_us : link->head->attempt.sent_us;
     if (since_us < link->resumed_us) since_us = link->resumed_us;
     return now_us > since_us ? now_us - since_us : 0;
 }

@@ -288,8 +288,8 @@ static KW_INLINE struct kw_link *kw_link_pool_pick_for(struct kw_node *node, con
                                                        enum kw_link_kind resp2, enum kw_link_kind resp3) {
     uint64_t id = req->pipeline->id;
     if (KW_UNLIKELY(req->pipeline->borrows))
-        return kw_link_pool_borrow(node, req->flags & KW_REQF_RESP3 ? resp3 : resp2, req);
-    return req->flags & KW_REQF_RESP3 ? kw_link_pool_pick(node, resp3, id) : kw_link_pool_pick(node, resp2, id);
+        return kw_link_pool_borrow(node, req->plan.flags & KW_REQF_RESP3 ? resp3 : resp2, req);
+    return req->plan.flags & KW_REQF_RESP3 ? kw_link_pool_pick(node, resp3, id) : kw_link_pool_pick(node, resp2, id);
 }
 /* Returns an idle or new private link that uses `resp`, or NULL. Release it with kw_link_pool_put_private(). */
 struct kw_link *kw_link_pool_get_private(struct kw_node *node, int resp);

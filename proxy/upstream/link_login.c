@@ -203,7 +203,7 @@ static void log_denied(const struct kw_link *link) {
 
 static bool has_waiting_client(const struct kw_link *link) {
     const struct kw_request *req = link->head;
-    while (req && !req->pipeline) req = req->link_next;
+    while (req && !req->pipeline) req = req->attempt.link_next;
     return req || link->streaming;
 }
 

@@ -10,6 +10,7 @@
 #include "base/alloc.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/queue.h"
 #include "proxy/upstream/link_internal.h"
 #include "proxy/upstream/long_scripts.h"
 
@@ -124,7 +125,7 @@ static bool is_idle(const struct kw_link *link) {
 struct kw_link *kw_link_pool_borrow(struct kw_node *node, enum kw_link_kind kind, const struct kw_request *req) {
     struct kw_pipeline *pipeline = req->pipeline;
     struct kw_link *link, *idle = NULL;
-    bool is_alone = pipeline->inflight == 1 && !req->active_prev && !req->active_next;
+    bool is_alone = pipeline->inflight == 1 && !req->order.prev && !req->order.next;
     if (is_alone && !kw_request_may_suspend(req)) {
         pipeline->borrows = false;
         return kw_link_pool_pick(node, kind, pipeline->id);
@@ -139,7 +140,7 @@ struct kw_link *kw_link_pool_borrow(struct kw_node *node, enum kw_link_kind kind
         return idle;
     }
     if (!may_add_dedicated(node)) {
-        pipeline->route_seq = node->worker->routes.seq - 1; /* only a pass keeps requests on different links in order */
+        kw_order_queue_close_fast_path(pipeline); /* only a pass keeps requests on different links in order */
         return kw_link_pool_pick(node, kind, pipeline->id);
     }
     link = kw_link_new(node, kind, pipeline->id);
@@ -184,7 +185,7 @@ struct kw_link *kw_link_pool_new_push(struct kw_node *node, const struct kw_link
 /* Returns true if a client's reply is outstanding. Internal requests (UNWATCH, HELLO) do not count. */
 static bool is_used(const struct kw_link *link) {
     const struct kw_request *req = link->head;
-    while (req && req->flags & KW_REQF_INTERNAL) req = req->link_next;
+    while (req && req->plan.flags & KW_REQF_INTERNAL) req = req->attempt.link_next;
     return req != NULL;
 }
 
@@ -246,7 +247,8 @@ static const char *reason_to_close(const struct kw_link *link, uint64_t now_us, 
     if (link->retiring && !link->head) return "no longer needed";
     if (link->kind != KW_LINK_PRIVATE || !link->streaming) return NULL;
     /* During an upload, the node must reply to the probe and then keep reading. */
-    bool is_silent = link->head && link->head->flags & KW_REQF_INTERNAL && now_us - link->head->sent_us > timeout_us;
+    bool is_silent =
+        link->head && link->head->plan.flags & KW_REQF_INTERNAL && now_us - link->head->attempt.sent_us > timeout_us;
     bool is_stuck = link->blocked_since_us && now_us - link->blocked_since_us > timeout_us;
     return is_silent || is_stuck ? "the node stopped reading" : NULL;
 }

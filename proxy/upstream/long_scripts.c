@@ -13,16 +13,16 @@ enum { HELD_US = 200 * 1000 };
 /* Returns the link's first request if it runs a script or function, by itself or in a transaction. */
 static const struct kw_request *first_script(const struct kw_link *link) {
     const struct kw_request *req = kw_link_first_work(link);
-    return req && req->flags & (KW_REQF_RUNS_SCRIPTS | KW_REQF_FCALL) ? req : NULL;
+    return req && req->plan.flags & (KW_REQF_RUNS_SCRIPTS | KW_REQF_FCALL) ? req : NULL;
 }
 
 static bool is_txn_step(const struct kw_request *req) {
-    return req->flags & KW_REQF_INTERNAL && !req->handler->opens_bundle;
+    return req->plan.flags & KW_REQF_INTERNAL && !req->internal.handler->opens_bundle;
 }
 
 static bool is_native_function(const struct kw_request *req) {
-    if (!req->cmd || req->flags & (KW_REQF_INTERNAL | KW_REQF_EVALSHA)) return false;
-    return !(req->cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST));
+    if (!req->plan.cmd || req->plan.flags & (KW_REQF_INTERNAL | KW_REQF_EVALSHA)) return false;
+    return !(req->plan.cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST));
 }
 
 /* ---- script-kill-after */
@@ -50,11 +50,11 @@ static void on_reply(struct kw_link *link, struct kw_request *req KW_UNUSED, con
 static void kill_if_too_long(struct kw_link *link, const struct kw_request *req, uint64_t now_us) {
     static const struct kw_reply_handler handler = {.reply = on_reply};
     uint64_t limit_us = kw_server_limits(link->worker->server)->script_kill_us;
-    if (!limit_us || !(req->flags & KW_REQF_SCRIPT) || (!req->cmd && !is_txn_step(req))) return;
-    if (now_us - link->killed_us < limit_us || now_us - req->sent_us < limit_us) return;
+    if (!limit_us || !(req->plan.flags & KW_REQF_SCRIPT) || (!req->plan.cmd && !is_txn_step(req))) return;
+    if (now_us - link->killed_us < limit_us || now_us - req->attempt.sent_us < limit_us) return;
     if (occupied_us(link->node, now_us) < limit_us) return;
     struct kw_link *admin = kw_link_pool_pick(link->node, KW_LINK_ADMIN, 0);
-    if (!admin || (admin->head && link->killed_us > req->sent_us)) return;
+    if (!admin || (admin->head && link->killed_us > req->attempt.sent_us)) return;
     link->killed_us = now_us;
     kw_internal_request_send(admin, &handler, "%s KILL", is_native_function(req) ? "FUNCTION" : "SCRIPT");
 }
@@ -63,7 +63,7 @@ static void kill_if_too_long(struct kw_link *link, const struct kw_request *req,
 void kw_long_scripts_check_link(struct kw_link *link, uint64_t now_us) {
     uint64_t threshold_us = kw_server_limits(link->worker->server)->busy_threshold_us;
     const struct kw_request *req = first_script(link);
-    bool held = req && now_us - req->sent_us > (threshold_us < HELD_US ? threshold_us : HELD_US);
+    bool held = req && now_us - req->attempt.sent_us > (threshold_us < HELD_US ? threshold_us : HELD_US);
     if (held != link->held) link->worker->routes.seq++;
     link->held = held;
     if (req && !link->paused) kill_if_too_long(link, req, now_us); /* a paused link may have an unread reply */
@@ -75,7 +75,7 @@ static unsigned flags_of(const struct kw_link *link, uint64_t now_us) {
     const struct kw_limits *limits = kw_server_limits(link->worker->server);
     const struct kw_request *req = link->held && !link->paused ? first_script(link) : NULL;
     if (!req) return 0;
-    bool function = is_native_function(req) || (req->script && req->script->is_function);
+    bool function = is_native_function(req) || (req->plan.script && req->plan.script->is_function);
     /* A step does not show what it runs. */
     unsigned flags = is_txn_step(req) || (function && !is_native_function(req)) ? KW_LONG_FUNCTION_AS_SCRIPT : 0;
     if (limits->busy_rejects_keyless && kw_link_stalled_us(link, now_us) >= limits->busy_threshold_us)

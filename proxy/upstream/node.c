@@ -88,9 +88,9 @@ bool kw_node_may_have_keys(const struct kw_node *node) {
 }
 
 static bool is_request_target(struct kw_worker *worker, const struct kw_node *node) {
-    for (uint32_t at = 0; at < worker->dispatch.waiting_count; at++) {
-        for (struct kw_request *req = worker->dispatch.waiting[at]->active_head; req; req = req->active_next) {
-            if (req->target == node) return true;
+    for (uint32_t at = 0; at < worker->order.waiting_count; at++) {
+        for (struct kw_request *req = worker->order.waiting[at]->order.head; req; req = req->order.next) {
+            if (req->attempt.target == node) return true;
         }
     }
     return false;

@@ -31,7 +31,7 @@ bool kw_node_busy_record(struct kw_node *node, const struct kw_request *req, con
     uint64_t now_us = kw_worker_now_us(node->worker);
     if (!busy->since_us || now_us - busy->seen_us >= STALE_US) busy->since_us = now_us;
     /* The node was already busy before it reached its own threshold. */
-    if (req->sent_us && req->sent_us < busy->since_us) busy->since_us = req->sent_us;
+    if (req->attempt.sent_us && req->attempt.sent_us < busy->since_us) busy->since_us = req->attempt.sent_us;
     busy->seen_us = now_us;
     busy->try_us = now_us + PROBE_INTERVAL_US;
     snprintf(busy->text, sizeof(busy->text), "%.*s", (int)kw_resp_line_len(text, len) - 1, text + 1);
@@ -42,7 +42,7 @@ bool kw_node_busy_may_send(struct kw_node *node, const struct kw_request *req) {
     KW_ASSERT(node->busy.since_us);
     uint64_t now_us = kw_worker_now_us(node->worker);
     /* Commands such as SCRIPT KILL are allowed during a script. */
-    if ((req->cmd && req->cmd->flags & KW_CMD_ALLOW_BUSY) || lasts_too_long(node, now_us)) return true;
+    if ((req->plan.cmd && req->plan.cmd->flags & KW_CMD_ALLOW_BUSY) || lasts_too_long(node, now_us)) return true;
     if (now_us < node->busy.try_us) return false;
     node->busy.try_us = now_us + PROBE_INTERVAL_US;
     return true;

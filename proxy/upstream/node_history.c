@@ -28,7 +28,7 @@ uint64_t kw_node_history_slot_ranges(const struct kw_worker *worker, const struc
 static void report_loss(struct kw_worker *worker, const struct kw_node *node, bool restarted) {
     for (const struct kw_link *link = node ? node->all : NULL; link; link = link->next) {
         if (restarted && !link->paused) continue;
-        for (const struct kw_request *req = link->head; req; req = req->link_next) {
+        for (const struct kw_request *req = link->head; req; req = req->attempt.link_next) {
             if (req->pipeline && kw_request_is_write(req)) req->pipeline->writes_lost = true;
         }
     }
@@ -52,7 +52,7 @@ void kw_node_history_on_new_owner(struct kw_node *node, struct kw_node *previous
 static struct kw_link *find_waiting_link(const struct kw_node *node) {
     const uint32_t client_wait = KW_REQF_UNBOUNDED | KW_REQF_SHARD;
     struct kw_link *link = node->all;
-    while (link && !link->confirm.unconfirmed && !(link->tail && (link->tail->flags & client_wait) == client_wait))
+    while (link && !link->confirm.unconfirmed && !(link->tail && (link->tail->plan.flags & client_wait) == client_wait))
         link = link->next;
     return link;
 }

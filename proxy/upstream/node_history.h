@@ -12,8 +12,8 @@
 #pragma once
 
 #include "cluster/nodes/node_info.h"
-#include "cluster/slot.h"
 #include "proxy/core/request.h"
+#include "proxy/core/written.h"
 
 struct kw_node_history {
     char run_id[KW_RUN_ID_LEN + 1];  /* "": unknown */
@@ -25,11 +25,6 @@ struct kw_node_history {
     bool disconnected; /* it may have restarted since run_id was read */
     bool probing;      /* INFO is in flight */
 };
-
-/* A set of slots is approximated by 64 bits, each for a range. Returns the slot's bit. */
-static inline uint64_t kw_slot_range_bit(unsigned slot) {
-    return 1ULL << slot / (KW_SLOT_COUNT / 64);
-}
 
 /* Returns the ranges in which the node, which may be NULL, owns a slot, or in which a slot has no owner. */
 uint64_t kw_node_history_slot_ranges(const struct kw_worker *worker, const struct kw_node *node);

@@ -46,7 +46,7 @@ int kw_replica_acks_send_wait(struct kw_link *link, const struct kw_reply_handle
     if (with_barrier) kw_replica_acks_append_barrier(&frame);
     kw_resp_command(&frame, "WAIT %u %llu", replicas, (unsigned long long)limit_ms);
     int err = kw_link_send_internal(link, handler, frame.data, frame.len);
-    if (!err) link->tail->skip = with_barrier;
+    if (!err) link->tail->attempt.skip = with_barrier;
     kw_str_deinit(&frame);
     return err;
 }
@@ -99,7 +99,7 @@ static void on_offset(struct kw_link *link, struct kw_request *req, const char *
 
 static void on_count(struct kw_link *link, struct kw_request *wait, const char *text, size_t len) {
     link->confirm.count = (unsigned)kw_arg_digits(text + 1, text + len);
-    link->confirm.barrier_failed = wait->flags & KW_REQF_QUEUE_ERROR;
+    link->confirm.barrier_failed = wait->attempt.has_queue_error;
     if (text[0] != ':') fail_check(link, text, len);
 }
 

@@ -38,7 +38,7 @@ void kw_replica_acks_schedule(struct kw_link *link, uint64_t since_us, unsigned 
 bool kw_replica_acks_flush(struct kw_link *link);
 
 /*
- * Queues WAIT, whose reply goes to `handler`. Its request has KW_REQF_QUEUE_ERROR if the node has rejected the barrier.
+ * Queues WAIT, whose reply goes to `handler`. Its request has `has_queue_error` if the node has rejected the barrier.
  * Returns 0 or KW_ENOMEM.
  */
 int kw_replica_acks_send_wait(struct kw_link *link, const struct kw_reply_handler *handler, bool with_barrier,

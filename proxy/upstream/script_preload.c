@@ -102,17 +102,18 @@ void kw_script_preload_ensure(struct kw_link *link, const struct kw_request *req
     struct kw_arg head = bytes ? (struct kw_arg){bytes, len} : kw_frame_head(&req->frame);
     if (!head.data) return;
     struct kw_arg sha1;
-    if (req->skip_total > 0) {
+    if (req->plan.skipped_replies > 0) {
         /* A transaction: the scripts that its own commands define are registered by now. */
         struct calls calls = {link, kw_script_registry_sequence(link->worker->server->scripts)};
         kw_script_calls_each_digest(head.data, head.len, ensure_call, &calls);
     } else if (kw_request_parser_peek_arg(head.data, head.len, 1, &sha1)) {
-        ensure(link, sha1.data, sha1.len, req->logical_time, !req->wrapped_script); /* no EVAL brings a hop script */
+        ensure(link, sha1.data, sha1.len, req->plan.script_sequence,
+               !(req->plan.flags & KW_REQF_WRAPPED_SCRIPT)); /* no EVAL brings a hop script */
     }
 }
 
 void kw_script_preload_prepare(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len) {
-    kw_script_seed_prepare(link, req->lua.sets_seed);
-    if (req->flags & KW_REQF_EVALSHA) kw_script_preload_ensure(link, req, bytes, len);
-    link->worker->links.eval_calls += req->flags & KW_REQF_EVALSHA ? req->skip_total : 1;
+    kw_script_seed_prepare(link, req->plan.flags & KW_REQF_SETS_SEED);
+    if (req->plan.flags & KW_REQF_EVALSHA) kw_script_preload_ensure(link, req, bytes, len);
+    link->worker->links.eval_calls += req->plan.flags & KW_REQF_EVALSHA ? req->plan.skipped_replies : 1;
 }

@@ -41,10 +41,10 @@ FAILOVER = ["cluster/failover/", "cluster/nodes/", "meta/failover/", "meta/leade
 SLOT_MOVES = ["cluster/migration/", "meta/migration/", "module/mover/", "module/parts/"]
 CONSENSUS = ["raft/", "meta/machine/", "meta/state/"]
 LOCKS = ["meta/locks/", "proxy/locks/"]
-ROUTING = ["cluster/discovery/", "cluster/topology/", "proxy/meta/", "proxy/request/", "proxy/upstream/"]
+ROUTING = ["cluster/discovery/", "cluster/topology/", "proxy/meta/", "proxy/order/", "proxy/request/", "proxy/upstream/"]
 COMMANDS = ["cluster/catalog/", "proxy/commands/", "proxy/dispatch/", "proxy/multi/"]
 THREADS = ["base/", "raft/", ":(glob)proxy/*", "proxy/core/", "proxy/restart/"]
-MEMORY = ["base/", "module/lib/", "proxy/core/", "proxy/request/", "proxy/session/", "proxy/upstream/"]
+MEMORY = ["base/", "module/lib/", "proxy/core/", "proxy/order/", "proxy/request/", "proxy/session/", "proxy/upstream/"]
 NODE_CHANGES = [*FAILOVER, *SLOT_MOVES, *MODULE_CORE, "base/safety_times.h", "lua/scripts/"]
 
 PACKAGING = ["cmake/package/", "cmake/package.cmake", "cmake/install.cmake", "cmake/static_libraries.cmake", ":(exclude)*.md"]
@@ -141,7 +141,7 @@ together(
     gate("three-hosts", "The Ansible collection on three hosts", ANSIBLE, f"{TEST} tests/hosts/test_three_hosts.py"),
     gate("demo-image", "The packages, and the image's demo", [*CONTAINERS, "cli/local/"],
          f"{TEST} tests/build/test_packages.py {IMAGE} -k 'test_packages or demo_cluster'"),
-    gate("tcl", "The Tcl test suite of Redis 7.0", [*COMMANDS, *SCRIPTS, "proxy/request/"], f"{TEST} tcl"),
+    gate("tcl", "The Tcl test suite of Redis 7.0", [*COMMANDS, *SCRIPTS, "proxy/order/", "proxy/request/"], f"{TEST} tcl"),
     gate("link-faults", "Migrations and family changes with lost commands", [*NODE_CHANGES, "meta/families/", "proxy/families/"], *link_faults(150)),
 )  # fmt: skip
 together(

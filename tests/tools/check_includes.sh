@@ -75,8 +75,9 @@ meta/status
 meta/commands
 meta
 
-proxy/settings
+proxy/settings proxy/order/state
 proxy/core
+proxy/order
 proxy/upstream
 proxy/request
 proxy/session

@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Checks the names of files and functions, and the limits for call cycles, structs and assertions.
+"""Checks the names of files and functions, who changes a request, and the limits for call cycles, structs and assertions.
 
 Pass -v to list what is closest to each limit.
 
@@ -25,6 +25,20 @@ RAW_CLOCK = re.compile(r"\b(?:CLOCK_MONOTONIC\w*|CLOCK_BOOTTIME|uv_now|uv_hrtime
 SENDING_FILES = ("meta/leader/authority.c", "meta/failover/vote_sender.c", "meta/status/reports.c")
 SERVICE = ("meta/", "cluster/discovery/locator.c")
 RAW_SEND = re.compile(r"\b(?:kw_control_link_command|kw_failure_detector_command|kw_discovery_command|kw_primaries_send)\b")
+# The files that may change each part of struct kw_request, by the name and the type of that member. Paths are in proxy/.
+# The features create and plan requests. Of the code that sends them, only a few files do, for requests of their own.
+SENDING = r"order/|request/(?:send|transmit|exclusive|rejection|lock_retry|link_events|link_loss|reply_queue|confirmation)\."
+REQUEST_WRITERS = {
+    ("plan", "kw_request_plan"): rf"(?!{SENDING})",
+    ("order", "kw_order_entry"): r"order/",
+    ("attempt", "kw_request_attempt"): r"order/|upstream/|request/|dispatch/dispatch\.c|txn/",
+    ("replay", "kw_request_replay"): r"families/|dispatch/|multi/|txn/|order/queue\.c|request/(?:fan_out|wait_queue)\.c|core/request\.c",
+    ("blocking", "kw_request_blocking"): r"request/|clients/unblock\.c|txn/",
+    ("fence", "kw_request_fence"): r"locks/|multi/multi\.c",
+    ("tracking", "kw_request_tracking"): r"tracking/|request/(?:enqueue|fan_out)\.c|txn/",
+    ("coalesced", "kw_request_coalesced"): r"request/coalesce\.c",
+    ("unconfirmed", "kw_request_unconfirmed"): r"request/confirmation\.c",
+}
 # The C library or the server dictates these names, or they wrap the C function of the same name.
 DICTATED_NAME = re.compile(r"main|syscall|RedisModule_\w+|kw_(?:malloc|calloc|realloc|strn?dup|free)(?:_try)?")
 
@@ -130,6 +144,16 @@ def naming_problems(sources):
             yield f"{file_of_prefix[prefix]} exports {name}, which a reader would look for in {file_of_prefix[longest]}."
 
 
+def ownership_problems(sources, structs):
+    """Yields a message wherever a file changes a part of a request that belongs to other code."""
+    for (member, struct), writers in REQUEST_WRITERS.items():
+        fields = "|".join(re.findall(r"(\w+)(?: : \d+)?[,;]", dict(structs)[struct]))
+        change = re.compile(rf"->{member}\.(?:{fields}) *(?:[|&+-]?=(?!=)|\+\+|--)")
+        for path, code in sources.items():
+            if path.startswith("proxy/") and not re.match(writers, path.removeprefix("proxy/")) and change.search(code):
+                yield f"{path} changes req->{member}, which belongs to other code. Call a function of its owner."
+
+
 def main():
     files = read_files()
     lines = {path: text.count("\n") for path, text in files.items()}
@@ -153,7 +177,7 @@ def main():
         if path.startswith(SERVICE) and path not in SENDING_FILES and (send := RAW_SEND.search(code)):
             print(f"{path} uses {send[0]}, which also works on a former leader. Use kw_authority_send() or kw_authority_query().")
             failed = True
-    for problem in naming_problems(sources):
+    for problem in itertools.chain(naming_problems(sources), ownership_problems(sources, structs)):
         print(problem)
         failed = True
     assertions, total = sum(code.count("KW_ASSERT(") for code in sources.values()), sum(lines.values())

@@ -1,4 +1,4 @@
-"""Pipelined multi-key commands of one slot are bundled (proxy/request/send.c), but act like separate commands."""
+"""Pipelined multi-key commands of one slot are bundled (proxy/order/bundle.h), but act like separate commands."""
 
 import contextlib
 

@@ -16,6 +16,7 @@
 #include "base/str.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/deadline.h"
 #include "proxy/request/blocking.h"
 
 enum { PARSED_US = 10 * 1000 * 1000 };
@@ -59,9 +60,9 @@ static struct kw_request *request_of(const char *line) {
     struct kw_str frame = {0};
     struct kw_request *req = current = kw_request_new(worker);
     frame_of(&frame, line);
-    req->cmd = kw_command_lookup(line, strcspn(line, " "));
-    assert_non_null(req->cmd);
-    req->flags = KW_REQF_UNBOUNDED | KW_REQF_EXCLUSIVE;
+    req->plan.cmd = kw_command_lookup(line, strcspn(line, " "));
+    assert_non_null(req->plan.cmd);
+    req->plan.flags = KW_REQF_UNBOUNDED | KW_REQF_EXCLUSIVE;
     req->start_us = PARSED_US;
     assert_int_equal(kw_request_copy_frame(worker, req, frame.data, frame.len), 0);
     kw_str_deinit(&frame);
@@ -185,7 +186,7 @@ static void test_large_frames_are_unchanged(void **state KW_UNUSED) {
     assert_frame(req, "BLPOP k 9");
     release();
     req = current = kw_request_new(worker);
-    req->cmd = kw_command_lookup("blpop", 5);
+    req->plan.cmd = kw_command_lookup("blpop", 5);
     kw_blocking_begin(worker, req); /* no frame is retained */
     assert_null(req->frame.chunk);
     release();
@@ -216,7 +217,8 @@ static void test_out_of_memory_keeps_frame(void **state KW_UNUSED) {
 enum { TIMEOUT_US = 5 * 1000 * 1000 };
 
 static bool is_overdue_after(const struct kw_request *req, uint64_t passed_us) {
-    return kw_blocking_is_overdue(req, PARSED_US + passed_us, TIMEOUT_US);
+    return kw_order_deadline_is_overdue(req, &(struct kw_order_link_times){.is_blocked = true}, PARSED_US + passed_us,
+                                        TIMEOUT_US);
 }
 
 /* A reply is overdue after the client's timeout plus a grace period. */
@@ -246,8 +248,8 @@ static void test_blocked_time_does_not_count_toward_timeout(void **state KW_UNUS
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
         struct kw_request *req = sent_request_of(cases[i].line);
-        req->sent_us = PARSED_US + 1000;
-        uint64_t now_us = req->sent_us + 60 * 1000 * 1000;
+        req->attempt.sent_us = PARSED_US + 1000;
+        uint64_t now_us = req->attempt.sent_us + 60 * 1000 * 1000;
         kw_blocking_prepare_retry(req, now_us, TIMEOUT_US);
         assert_int_equal(now_us - req->start_us, cases[i].counted_us);
         release();
@@ -257,17 +259,17 @@ static void test_blocked_time_does_not_count_toward_timeout(void **state KW_UNUS
 static void test_identifies_blocking_requests(void **state KW_UNUSED) {
     struct kw_request parent = {0};
     struct kw_request *req = request_of("BLPOP k 9");
-    assert_true(kw_blocking_applies(req));
+    assert_true(kw_request_is_blocking(req));
     req->parent = &parent;
-    assert_false(kw_blocking_applies(req));
+    assert_false(kw_request_is_blocking(req));
     req->parent = NULL;
-    req->flags &= ~(uint32_t)KW_REQF_UNBOUNDED; /* XREAD without BLOCK */
-    assert_false(kw_blocking_applies(req));
-    req->flags |= KW_REQF_UNBOUNDED;
-    req->cmd = kw_command_lookup("eval", 4);
-    assert_false(kw_blocking_applies(req));
-    req->cmd = NULL;
-    assert_false(kw_blocking_applies(req));
+    req->plan.flags &= ~(uint32_t)KW_REQF_UNBOUNDED; /* XREAD without BLOCK */
+    assert_false(kw_request_is_blocking(req));
+    req->plan.flags |= KW_REQF_UNBOUNDED;
+    req->plan.cmd = kw_command_lookup("eval", 4);
+    assert_false(kw_request_is_blocking(req));
+    req->plan.cmd = NULL;
+    assert_false(kw_request_is_blocking(req));
     release();
 }
 

@@ -47,16 +47,16 @@ static void test_flood_is_sampled_and_does_not_hide_other_requests(void **state 
     struct kw_server server = {.executions = kw_executions_new(1)};
     struct kw_worker *worker = kw_calloc(1, sizeof(*worker));
     struct kw_pool *pool = kw_pool_new();
-    struct kw_request req = {.cmd = kw_command_resolve(argv, 2)};
+    struct kw_request req = {.plan.cmd = kw_command_resolve(argv, 2)};
     unsigned small = 0, large = 0;
     worker->server = &server;
     assert_non_null(kw_outq_copy_try(&req.frame.rest, pool, frame, strlen(frame), strlen(frame)));
 
     for (uint64_t second = 1; second <= SECONDS; second++) {
         worker->clock = (struct kw_worker_clock){.now_us = second * 1000000, .now_valid = true};
-        req.reply_bytes = 10;
+        req.delivery.sent_bytes = 10;
         for (unsigned i = 0; i < FLOOD; i++) small += kw_executions_note(worker, &req).key != 0;
-        req.reply_bytes = 1 << 20;
+        req.delivery.sent_bytes = 1 << 20;
         large += kw_executions_note(worker, &req).key != 0;
     }
     assert_int_equal(small, SECONDS * 200);
@@ -65,7 +65,7 @@ static void test_flood_is_sampled_and_does_not_hide_other_requests(void **state 
     /* A request beyond the quota did not wait for itself. */
     struct kw_str blocker = {0};
     uint64_t now_s = kw_clock_wall_us() / 1000000;
-    req.reply_bytes = 10;
+    req.delivery.sent_bytes = 10;
     struct kw_execution_id id = kw_executions_note(worker, &req);
     id.node = kw_hash("node:1", strlen("node:1"));
     kw_executions_add(server.executions, "node:1", now_s, KW_EXECUTION_MIN_US, argv, 2, false);

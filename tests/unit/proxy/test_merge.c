@@ -19,6 +19,7 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/enqueue.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/request/reply_queue.h"
 #include "proxy/session/session.h"
@@ -44,12 +45,12 @@ static void fixture_init(struct fixture *fixture, uint32_t parts, kw_merge_fn me
     fixture->parent = kw_request_new(fixture->worker);
     fixture->parent->group = kw_request_group_new(parts, KEYS_MAX);
     fixture->parent->group->merge = merge;
-    kw_reply_queue_add(fixture->pipeline, fixture->parent);
+    kw_request_enqueue(fixture->pipeline, fixture->parent);
     for (uint32_t i = 0; i < parts; i++) {
         struct kw_request *part = kw_request_new(fixture->worker);
         part->pipeline = fixture->pipeline;
         part->parent = fixture->parent;
-        part->part_index = i;
+        part->internal.number = i;
         fixture->parent->group->parts[i] = part;
     }
 }
@@ -305,8 +306,8 @@ static void test_partial_write_is_in_doubt(void **state KW_UNUSED) {
     struct fixture fixture;
     for (int all_failed = 0; all_failed < 2; all_failed++) {
         fixture_init(&fixture, 2, merge_for("mset", KW_SERVE_SPLIT_SET));
-        fixture.parent->cmd = kw_command_lookup("mset", 4);
-        fixture.parent->flags |= KW_REQF_LOCAL; /* skip statistics, which the stub worker lacks */
+        fixture.parent->plan.cmd = kw_command_lookup("mset", 4);
+        fixture.parent->plan.flags |= KW_REQF_LOCAL; /* skip statistics, which the stub worker lacks */
         complete_part(&fixture, 0, all_failed ? "-CLUSTERDOWN that neither\r\n" : "+OK\r\n");
         complete_part(&fixture, 1, "-CLUSTERDOWN No node. The command did not run.\r\n");
         expect_text(&fixture, all_failed ? "-CLUSTERDOWN that neither\r\n"

@@ -22,9 +22,7 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/order.h"
-#include "proxy/request/routing_table.h"
-#include "proxy/request/send.h"
+#include "proxy/order/order.h"
 #include "proxy/upstream/link.h"
 
 static struct kw_worker *worker;
@@ -41,9 +39,9 @@ static int set_up(void **state KW_UNUSED) {
 }
 
 static int tear_down(void **state KW_UNUSED) {
-    while (pipeline->active_head) {
-        struct kw_request *req = pipeline->active_head;
-        pipeline->active_head = req->active_next;
+    while (pipeline->order.head) {
+        struct kw_request *req = pipeline->order.head;
+        pipeline->order.head = req->order.next;
         kw_request_free(worker, req);
     }
     kw_request_pool_deinit(worker);
@@ -59,37 +57,32 @@ static int tear_down(void **state KW_UNUSED) {
 static struct kw_request *add(int slot, struct kw_link *link, unsigned flags) {
     struct kw_request *req = kw_request_new(worker);
     req->pipeline = pipeline;
-    req->slot = (int16_t)slot;
-    req->flags = (uint16_t)flags;
-    req->link = link;
+    req->plan.slot = (int16_t)slot;
+    req->plan.flags = (uint16_t)flags;
+    req->attempt.link = link;
     kw_request_set_state(req, KW_REQ_PARKED);
     if (link) kw_request_set_state(req, KW_REQ_INFLIGHT);
-    req->active_prev = pipeline->active_tail;
-    if (pipeline->active_tail) {
-        pipeline->active_tail->active_next = req;
+    req->order.prev = pipeline->order.tail;
+    if (pipeline->order.tail) {
+        pipeline->order.tail->order.next = req;
     } else {
-        pipeline->active_head = req;
+        pipeline->order.head = req;
     }
-    pipeline->active_tail = req;
+    pipeline->order.tail = req;
     return req;
 }
 
 /* Runs a dispatch pass. Returns how many parked requests may be sent, and the last one's link in *prefer. */
 static unsigned pass(struct kw_link **prefer) {
     unsigned sendable = 0;
-    kw_order_mark_later(pipeline);
-    kw_order_begin(worker);
-    for (struct kw_request *req = pipeline->active_head; req; req = req->active_next) {
-        struct kw_link *link = NULL;
-        if (req->state == KW_REQ_INFLIGHT) {
-            kw_order_note_inflight(worker, req);
-        } else if (kw_order_may_send(worker, req, &link)) {
-            sendable++;
-            *prefer = link;
-            kw_order_note_waiting(worker, req); /* stays parked, which is the strictest case */
-        } else {
-            kw_order_note_waiting(worker, req);
-        }
+    struct kw_order_pass pass;
+    struct kw_order_step step;
+    kw_order_pass_begin(&pass, pipeline);
+    while (kw_order_pass_next(&pass, &step)) {
+        assert_int_equal(step.action, KW_ORDER_SEND);
+        sendable++;
+        *prefer = step.link;
+        kw_order_pass_report(&pass, &step, KW_ORDER_HELD); /* it stays parked, which is the strictest case */
     }
     return sendable;
 }
@@ -137,22 +130,22 @@ static void test_waits_for_later_inflight_request(void **state KW_UNUSED) {
     struct kw_request *parked = add(5, NULL, 0);
     struct kw_request *later = add(5, links[0], 0);
     assert_pass(0, NULL);
-    assert_true(parked->later_inflight);
+    assert_true(parked->order.hold == KW_HOLD_LATER_INFLIGHT);
     kw_request_set_state(later, KW_REQ_DONE);
-    pipeline->active_tail = parked;
-    parked->active_next = NULL;
+    pipeline->order.tail = parked;
+    parked->order.next = NULL;
     kw_request_free(worker, later);
     assert_pass(1, NULL);
-    assert_false(parked->later_inflight);
+    assert_false(parked->order.hold == KW_HOLD_LATER_INFLIGHT);
 }
 
 static void test_migrating_slot_allows_one_at_a_time(void **state KW_UNUSED) {
     worker->routes.open_slots[5 / 64] |= 1ULL << 5;
-    assert_true(kw_routing_table_is_open(worker, 5));
+    assert_true(kw_routing_is_open(&worker->routes, 5));
     struct kw_request *first = add(5, NULL, 0);
     assert_pass(1, NULL);
     kw_request_set_state(first, KW_REQ_INFLIGHT);
-    first->link = links[0];
+    first->attempt.link = links[0];
     add(5, NULL, 0);
     add(6, NULL, 0);
     assert_pass(1, NULL); /* slot 6 */
@@ -180,15 +173,15 @@ static void test_parts_of_one_broadcast_do_not_wait_for_each_other(void **state 
 static void finish(struct kw_request *req) {
     if (req->state == KW_REQ_PARKED) kw_request_set_state(req, KW_REQ_INFLIGHT);
     kw_request_set_state(req, KW_REQ_DONE);
-    if (req->active_prev) {
-        req->active_prev->active_next = req->active_next;
+    if (req->order.prev) {
+        req->order.prev->order.next = req->order.next;
     } else {
-        pipeline->active_head = req->active_next;
+        pipeline->order.head = req->order.next;
     }
-    if (req->active_next) {
-        req->active_next->active_prev = req->active_prev;
+    if (req->order.next) {
+        req->order.next->order.prev = req->order.prev;
     } else {
-        pipeline->active_tail = req->active_prev;
+        pipeline->order.tail = req->order.prev;
     }
     kw_request_free(worker, req);
 }
@@ -206,7 +199,7 @@ static void test_broadcast_waits_for_parked_requests(void **state KW_UNUSED) {
     finish(first);
     assert_pass(1, links[1]); /* only the SET */
     kw_request_set_state(set, KW_REQ_INFLIGHT);
-    set->link = links[1];
+    set->attempt.link = links[1];
     assert_pass(0, NULL);
     finish(second);
     assert_pass(0, NULL);
@@ -218,13 +211,13 @@ static void test_broadcast_waits_for_parked_requests(void **state KW_UNUSED) {
 static void test_resent_part_precedes_later_requests(void **state KW_UNUSED) {
     struct kw_request dbsize = {0};
     add_parts(&dbsize, 2);
-    kw_request_set_state(pipeline->active_head, KW_REQ_INFLIGHT);
-    pipeline->active_head->link = links[0];
+    kw_request_set_state(pipeline->order.head, KW_REQ_INFLIGHT);
+    pipeline->order.head->attempt.link = links[0];
     add(5, NULL, 0);
     assert_pass(1, NULL); /* the second part */
-    finish(pipeline->active_tail->active_prev);
+    finish(pipeline->order.tail->order.prev);
     assert_pass(0, NULL);
-    finish(pipeline->active_head);
+    finish(pipeline->order.head);
     assert_pass(1, NULL); /* the single-slot request */
 }
 
@@ -234,8 +227,8 @@ static void test_request_between_two_broadcasts(void **state KW_UNUSED) {
     struct kw_request *set = add(5, NULL, 0);
     add_parts(&after, 2);
     assert_pass(2, NULL); /* the first broadcast's parts */
-    finish(pipeline->active_head);
-    finish(pipeline->active_head);
+    finish(pipeline->order.head);
+    finish(pipeline->order.head);
     assert_pass(1, NULL); /* the SET */
     finish(set);
     assert_pass(2, NULL);
@@ -258,18 +251,24 @@ static void test_stamps_survive_the_generation_wrapping(void **state KW_UNUSED) 
     add(5, links[0], 0);
     add(5, links[1], 0);
     add(5, NULL, 0);
-    worker->pass.generation = UINT32_MAX - 2;
+    worker->order.generation = UINT32_MAX - 2;
     for (int i = 0; i < 6; i++) assert_pass(0, NULL);
-    assert_true(worker->pass.generation > 0 && worker->pass.generation < 100);
+    assert_true(worker->order.generation > 0 && worker->order.generation < 100);
 }
 
 /* ---- Overtaking ---- */
 
 static void set_command(struct kw_request *req, const char *frame, const char *name) {
-    req->cmd = kw_command_lookup(name, strlen(name));
-    assert_non_null(req->cmd);
-    if (req->cmd->flags & KW_CMD_READONLY) req->flags |= KW_REQF_READONLY;
+    req->plan.cmd = kw_command_lookup(name, strlen(name));
+    assert_non_null(req->plan.cmd);
+    if (req->plan.cmd->flags & KW_CMD_READONLY) req->plan.flags |= KW_REQF_READONLY;
     assert_int_equal(kw_request_copy_frame(worker, req, frame, strlen(frame)), 0);
+}
+
+static void note_reply(struct kw_request *req) {
+    pipeline->order.parked = 1;
+    pipeline->order.has_retries = true;
+    kw_order_retry_note_reply(req);
 }
 
 #define SET_A   "*3\r\n$3\r\nSET\r\n$4\r\n{t}a\r\n$1\r\n1\r\n"
@@ -285,15 +284,15 @@ static bool overtaken(const char *rejected, const char *rejected_name, int slot,
     set_command(first, rejected, rejected_name);
     set_command(second, ran, ran_name);
     kw_request_reply_text(worker, first, "-MOVED 5 x:1\r\n", 14);
-    kw_order_note_ran(second);
-    bool result = first->overtaken;
-    assert_false(second->overtaken);
-    while (pipeline->active_head) {
-        struct kw_request *req = pipeline->active_head;
-        pipeline->active_head = req->active_next;
+    note_reply(second);
+    bool result = first->order.must_fail;
+    assert_false(second->order.must_fail);
+    while (pipeline->order.head) {
+        struct kw_request *req = pipeline->order.head;
+        pipeline->order.head = req->order.next;
         kw_request_free(worker, req);
     }
-    pipeline->active_tail = NULL;
+    pipeline->order.tail = NULL;
     return result;
 }
 
@@ -314,8 +313,8 @@ static void test_unsent_request_is_not_overtaken(void **state KW_UNUSED) {
     struct kw_request *second = add(5, links[0], 0);
     set_command(first, SET_A, "set");
     set_command(second, SET_A, "set");
-    kw_order_note_ran(second);
-    assert_false(first->overtaken);
+    note_reply(second);
+    assert_false(first->order.must_fail);
 }
 
 /* ---- State machine ---- */

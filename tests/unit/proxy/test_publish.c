@@ -36,14 +36,14 @@ int __wrap_kw_link_send_internal(struct kw_link *link, const struct kw_reply_han
 
 int __wrap_kw_link_send_internal(struct kw_link *link, const struct kw_reply_handler *handler,
                                  const char *bytes KW_UNUSED, size_t len KW_UNUSED) {
-    query.handler = handler;
+    query.internal.handler = handler;
     link->tail = &query;
     return 0;
 }
 
 static void send_request(void) {
     assert_int_equal(kw_publish_count_query(upstream, req, NULL, 0), 0);
-    query.handler->reply(upstream, &query, corrections, strlen(corrections));
+    query.internal.handler->reply(upstream, &query, corrections, strlen(corrections));
 }
 
 /* "news" has 3 clients that share one subscription on the node. The shard channel of that name has 5. */
@@ -91,8 +91,8 @@ static void assert_counted(const char *frame, const char *reply, const char *wan
 }
 
 static void set_command(const char *name) {
-    req->cmd = kw_command_lookup(name, strlen(name));
-    assert_non_null(req->cmd);
+    req->plan.cmd = kw_command_lookup(name, strlen(name));
+    assert_non_null(req->plan.cmd);
 }
 
 #define PUBLISH(name)  "*3\r\n$7\r\nPUBLISH\r\n$4\r\n" name "\r\n$2\r\nhi\r\n"
@@ -118,7 +118,7 @@ static void test_prefers_the_corrections_of_the_module(void **state KW_UNUSED) {
     assert_counted(PUBLISH("news"), ":1\r\n", ":100\r\n");
     assert_counted(long_name, ":1\r\n", ":100\r\n");
     set_command("exec");
-    req->skip_total = 4;
+    req->plan.skipped_replies = 4;
     corrections = "*2\r\n:10\r\n:-1\r\n";
     assert_counted(MULTI PUBLISH("news") INCR PUBLISH("none") EXEC, "*3\r\n:2\r\n:1\r\n:1\r\n",
                    "*3\r\n:12\r\n:1\r\n:0\r\n");
@@ -168,14 +168,14 @@ static void test_truncated_frame(void **state KW_UNUSED) {
 
 static void test_corrects_each_publish_in_transaction(void **state KW_UNUSED) {
     set_command("exec");
-    req->skip_total = 5;
+    req->plan.skipped_replies = 5;
     assert_counted(MULTI INCR PUBLISH("news") SPUBLISH("news") INCR EXEC, "*4\r\n:1\r\n:1\r\n:1\r\n:2\r\n",
                    "*4\r\n:1\r\n:3\r\n:5\r\n:2\r\n");
 }
 
 static void test_skips_other_elements(void **state KW_UNUSED) {
     set_command("exec");
-    req->skip_total = 5;
+    req->plan.skipped_replies = 5;
     assert_counted(MULTI INCR INCR PUBLISH("news") PUBLISH("news") EXEC,
                    "*4\r\n*2\r\n$3\r\n:\r\n\r\n*1\r\n:1\r\n%1\r\n+a\r\n_\r\n-ERR no\r\n:1\r\n",
                    "*4\r\n*2\r\n$3\r\n:\r\n\r\n*1\r\n:1\r\n%1\r\n+a\r\n_\r\n-ERR no\r\n:3\r\n");
@@ -183,7 +183,7 @@ static void test_skips_other_elements(void **state KW_UNUSED) {
 
 static void test_aborted_transaction_is_unchanged(void **state KW_UNUSED) {
     set_command("exec");
-    req->skip_total = 2;
+    req->plan.skipped_replies = 2;
     assert_counted(MULTI PUBLISH("news") EXEC, "*-1\r\n", "*-1\r\n");
     assert_counted(MULTI PUBLISH("news") EXEC, "_\r\n", "_\r\n");
     assert_counted(MULTI PUBLISH("news") EXEC, "-EXECABORT no\r\n", "-EXECABORT no\r\n");
@@ -193,7 +193,7 @@ static void test_aborted_transaction_is_unchanged(void **state KW_UNUSED) {
 static void test_mismatched_reply_is_unchanged(void **state KW_UNUSED) {
     static const char commands[] = MULTI PUBLISH("news") PUBLISH("news") EXEC, reply[] = "*2\r\n:1\r\n:1\r\n";
     set_command("exec");
-    req->skip_total = 3;
+    req->plan.skipped_replies = 3;
     assert_counted(commands, "*1\r\n:1\r\n", "*1\r\n:1\r\n");
     assert_counted(commands, "*0\r\n", "*0\r\n");
     for (size_t len = 1; len < sizeof(reply) - 1; len++) {
@@ -214,7 +214,7 @@ static void test_fragmented_reply(void **state KW_UNUSED) {
     static const char reply[] = "*2\r\n:1\r\n:1\r\n";
     char got[64] = "";
     set_command("exec");
-    req->skip_total = 3;
+    req->plan.skipped_replies = 3;
     assert_int_equal(
         kw_request_copy_frame(worker, req, MULTI INCR PUBLISH("news") EXEC, strlen(MULTI INCR PUBLISH("news") EXEC)),
         0);

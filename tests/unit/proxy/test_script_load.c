@@ -49,8 +49,8 @@ static void drain(void) {
     kw_outq_clear(&upstream->out, worker->pool);
     while (upstream->head) {
         struct kw_request *req = upstream->head;
-        upstream->head = req->link_next;
-        req->link_next = NULL;
+        upstream->head = req->attempt.link_next;
+        req->attempt.link_next = NULL;
         kw_request_free(worker, req);
     }
     upstream->tail = NULL;
@@ -86,7 +86,7 @@ static void append_command(struct kw_str *frame, const char *name, const char *s
 
 /* Prepares the link for an EVALSHA of `sha1`. Returns the number of scripts sent. */
 static size_t ensure(const char *sha1) {
-    struct kw_request req = {.logical_time = kw_script_registry_sequence(scripts)};
+    struct kw_request req = {.plan.script_sequence = kw_script_registry_sequence(scripts)};
     struct kw_str frame = {0};
     append_command(&frame, "EVALSHA", sha1);
     drain();
@@ -112,7 +112,7 @@ static void test_script_is_sent_once_per_link(void **state KW_UNUSED) {
     for (unsigned n = 0; n < 2; n++) register_script(n, sha1[n]);
     assert_int_equal(ensure(sha1[0]), 1);
     assert_queued(LOAD("return 0"));
-    assert_true(upstream->head->flags & KW_REQF_INTERNAL);
+    assert_true(upstream->head->plan.flags & KW_REQF_INTERNAL);
     assert_int_equal(ensure(sha1[0]), 0);
     assert_int_equal(ensure(sha1[1]), 1);
     assert_queued(LOAD("return 1"));
@@ -172,13 +172,13 @@ static void test_unknown_script_is_looked_up_again(void **state KW_UNUSED) {
 /* Pipelines are read ahead, but an EVALSHA must not see a script that was registered after it. */
 static void test_ignores_scripts_registered_later(void **state KW_UNUSED) {
     char sha1[KW_SHA1_HEX + 1];
-    struct kw_request before = {.logical_time = kw_script_registry_sequence(scripts)};
+    struct kw_request before = {.plan.script_sequence = kw_script_registry_sequence(scripts)};
     struct kw_str frame = {0};
     register_script(4, sha1);
     append_command(&frame, "EVALSHA", sha1);
     kw_script_preload_ensure(upstream, &before, frame.data, frame.len);
     assert_int_equal(worker->links.awaited, 0);
-    assert_false(kw_script_preload_send(upstream, sha1, KW_SHA1_HEX, before.logical_time));
+    assert_false(kw_script_preload_send(upstream, sha1, KW_SHA1_HEX, before.plan.script_sequence));
     register_script(4, sha1); /* registering it again changes nothing */
     assert_int_equal(ensure(sha1), 1);
     kw_str_deinit(&frame);
@@ -256,7 +256,7 @@ static void test_digest_set_is_bounded(void **state KW_UNUSED) {
 static void test_loads_every_evalsha_in_transaction(void **state KW_UNUSED) {
     char sha1[3][KW_SHA1_HEX + 1];
     struct kw_str frames = {0};
-    struct kw_request req = {.skip_total = 6};
+    struct kw_request req = {.plan.skipped_replies = 6};
     for (unsigned n = 0; n < 3; n++) register_script(n, sha1[n]);
     kw_str_append_text(&frames, "*1\r\n$5\r\nMULTI\r\n");
     append_command(&frames, "evalsha", sha1[1]);
@@ -284,8 +284,8 @@ static void test_truncated_frames(void **state KW_UNUSED) {
     append_command(&frame, "EVALSHA", sha1);
     size_t digest_end = (size_t)(strstr(frame.data, sha1) - frame.data) + KW_SHA1_HEX;
     for (int transaction = 0; transaction < 2; transaction++) {
-        struct kw_request req = {.skip_total = transaction ? 2 : 0,
-                                 .logical_time = kw_script_registry_sequence(scripts)};
+        struct kw_request req = {.plan.skipped_replies = transaction ? 2 : 0,
+                                 .plan.script_sequence = kw_script_registry_sequence(scripts)};
         for (size_t len = 0; len < frame.len; len++) {
             char *exact = malloc(len + 1);
             assert_non_null(exact);
@@ -304,7 +304,7 @@ static void test_truncated_frames(void **state KW_UNUSED) {
 static void test_finds_digest_in_retained_frame(void **state KW_UNUSED) {
     char sha1[KW_SHA1_HEX + 1];
     struct kw_str frame = {0};
-    struct kw_request req = {.logical_time = kw_script_registry_sequence(scripts)};
+    struct kw_request req = {.plan.script_sequence = kw_script_registry_sequence(scripts)};
     register_script(1, sha1);
     append_command(&frame, "EVALSHA", sha1);
     assert_null(kw_request_arg(&req, 1).data);
@@ -313,7 +313,7 @@ static void test_finds_digest_in_retained_frame(void **state KW_UNUSED) {
     assert_non_null(kw_outq_copy_try(&req.frame.rest, worker->pool, "x", 1, 64));
     assert_true(kw_arg_equals(kw_request_arg(&req, 1), sha1));
     drain();
-    req.logical_time = kw_script_registry_sequence(scripts);
+    req.plan.script_sequence = kw_script_registry_sequence(scripts);
     kw_script_preload_ensure(upstream, &req, NULL, 0);
     assert_int_equal(worker->links.awaited, 1);
     kw_request_frame_clear(worker, &req.frame);

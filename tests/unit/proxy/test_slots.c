@@ -86,7 +86,8 @@ static struct kw_node *node(char letter) {
 
 /* Returns the node that receives a broadcast part addressed to this primary's shard. */
 static struct kw_node *route_of(char letter) {
-    struct kw_request part = {.target = node(letter), .slot = -1, .flags = KW_REQF_ANY_SLOT | KW_REQF_SHARD};
+    struct kw_request part = {
+        .attempt.target = node(letter), .plan.slot = -1, .plan.flags = KW_REQF_ANY_SLOT | KW_REQF_SHARD};
     return kw_route_node(worker, &part);
 }
 

@@ -86,7 +86,7 @@ static int set_up(void **state KW_UNUSED) {
     session->cold = &cold;
     req = kw_request_new(worker);
     req->pipeline = &session->pipeline;
-    req->cmd = kw_command_by_full_name("mget", 4);
+    req->plan.cmd = kw_command_by_full_name("mget", 4);
     peer_text = "10.1.2.3";
     peer_lookups = clock_reads = allocations = 0;
     return 0;
@@ -251,9 +251,9 @@ static void test_unreadable_frame_shows_command_name(void **state KW_UNUSED) {
         assert_args(name);
     }
     set_mget_frame(1, 1);
-    req->flags |= KW_REQF_STREAMED;
+    req->attempt.is_streamed = true;
     assert_args(name);
-    req->flags = 0;
+    req->plan.flags = 0;
     assert_non_null(kw_outq_copy_try(&req->frame.rest, worker->pool, "x", 1, 64));
     assert_args(name);
 }
@@ -264,8 +264,8 @@ static void test_split_command_is_shown_by_its_first_part(void **state KW_UNUSED
     set_frame_text(req, "*1\r\n$5\r\nWHOLE\r\n");
     for (uint32_t i = 0; i < group->part_count; i++) {
         group->parts[i] = kw_request_new(worker);
-        group->parts[i]->cmd = req->cmd;
-        group->parts[i]->sent_us = NOW_US - 300 + i;
+        group->parts[i]->plan.cmd = req->plan.cmd;
+        group->parts[i]->attempt.sent_us = NOW_US - 300 + i;
         set_frame_text(group->parts[i], i ? "*1\r\n$6\r\nSECOND\r\n" : "*1\r\n$5\r\nFIRST\r\n");
     }
     assert_args("*1\r\n$5\r\nFIRST\r\n");
@@ -393,15 +393,15 @@ static void test_keeps_newest_entries(void **state KW_UNUSED) {
 static void test_logs_only_slow_commands(void **state KW_UNUSED) {
     kw_slowlog_observe(worker, req, SLOW_US - 1);
     assert_int_equal(count_entries(), 0);
-    req->flags = KW_REQF_UNBOUNDED;
+    req->plan.flags = KW_REQF_UNBOUNDED;
     record();
     assert_int_equal(count_entries(), 0);
-    req->flags = 0;
+    req->plan.flags = 0;
     limits.slowlog_slower_us = -1;
     record();
     assert_int_equal(count_entries(), 0);
     limits.slowlog_slower_us = SLOW_US;
-    req->sent_us = NOW_US - 200;
+    req->attempt.sent_us = NOW_US - 200;
     record();
     struct kw_slowlog_entry entry = newest();
     assert_int_equal(entry.total_us, SLOW_US);

@@ -1,0 +1,51 @@
+/*
+ * Decides when a client's request is sent, and whether it is sent again. This directory does no I/O, and knows links
+ * and nodes only by their addresses. proxy/request/ reports events to it and carries out its answers. The simulator in
+ * tests/unit/proxy/order_sim/ does the same with model nodes. All functions run on the client's worker thread.
+ *
+ * The problem is that a node can reject one command of a pipeline, and still run the next. A client sends SET k 1 and
+ * SET k 2. The first meets a lock, which is released before the second arrives. A simple retry would leave k at 1.
+ *
+ * Invariants
+ *
+ *   1. A write runs at most once. It is resent only if the node has rejected it, or has not received all of it. The one
+ *      exception is a blocking pop whose link is lost: see outcome.c.
+ *   2. A client's requests for one slot are sent in order, and those in flight share one link.
+ *   3. Its requests for one key take effect in order, unless both are reads. If a later one has run first, the earlier
+ *      one fails instead of being resent. A write that has failed with INDOUBT can take effect at any time.
+ *   4. A message follows all earlier writes. A request for all slots, such as FLUSHALL, follows and precedes all
+ * others.
+ *   5. Every request gets one reply, which is never a redirect. An error says that the command did not run only if that
+ *      is certain.
+ *
+ * Requests for different slots are otherwise independent. Replies are put back in order in request/reply_queue.c.
+ *
+ * A request is active from its arrival until its outcome is final. It is then in its client's queue (queue.h), and is
+ * either in flight or parked. Only a pass sends a parked request, whether for the first time or again.
+ *
+ *   Event                      Reported to                  Answer
+ *   -------------------------  ---------------------------  -------------------------------------------------------
+ *   A request arrives          arrival.h, the fast path     Send, or hold for a pass
+ *   The queue has changed      pass.h                       For each parked request: send, hold, fail or start
+ *     or a retry is due          bundle.h, txn.h              What is sent or started together with it
+ *   A reply arrives            retry.h                      Fail the rejected requests that it has overtaken
+ *   A lock rejects a request   outcome.h, then locks.h      Resend or fail, and the delay
+ *   A redirect arrives         outcome.h, then redirect.h   Resend or fail, the delay, and the node
+ *   A link is lost             outcome.h, then retry.h      Resend or fail
+ *   A timer fires              deadline.h, then outcome.h   Keep waiting, or fail
+ *
+ * `enum kw_order_hold` in state.h lists every reason why a request waits. The table in outcome.c says when it is
+ * resent. docs/decisions/0001-order.md has the node's side of the protocol, and the rejected alternatives.
+ */
+#pragma once
+
+#include "proxy/order/arrival.h"
+#include "proxy/order/bundle.h"
+#include "proxy/order/deadline.h"
+#include "proxy/order/locks.h"
+#include "proxy/order/outcome.h"
+#include "proxy/order/pass.h"
+#include "proxy/order/queue.h"
+#include "proxy/order/redirect.h"
+#include "proxy/order/retry.h"
+#include "proxy/order/txn.h"

@@ -1,0 +1,143 @@
+/*
+ * The state of this directory, which is embedded in the request, the pipeline and the worker. Start with order.h. Other
+ * code may read these structs, but changes them only through this directory's functions. All zeros is the initial
+ * state.
+ */
+#pragma once
+
+#include "base/base.h"
+#include "cluster/slot.h"
+
+struct kw_link;
+struct kw_pipeline;
+struct kw_request;
+
+/* Why the last pass has left a request parked. "Earlier" and "later" refer to active requests of the same client. */
+enum kw_order_hold {
+    KW_HOLD_NONE,
+
+    /* Because of requests for any slot. */
+    KW_HOLD_RUNS_ALONE,    /* it concerns all slots or needs a private link, and there is an earlier request */
+    KW_HOLD_BARRIER,       /* an earlier request is of that kind, or may use the keys of this transaction */
+    KW_HOLD_EARLIER_WRITE, /* it is a message, whose subscribers may read the earlier write at once */
+    KW_HOLD_EARLIER_TXN,   /* it may reach any slot and follows a transaction, or too many transactions are reading */
+
+    /* Because of requests for its own slot. */
+    KW_HOLD_LATER_INFLIGHT, /* it was rejected, and a later request may yet turn out to have overtaken it */
+    KW_HOLD_EARLIER_PARKED, /* an earlier request is waiting, or is a cross-slot transaction */
+    KW_HOLD_EARLIER_BATCH,  /* likewise, but another transaction can join the batch that this pass is starting */
+    KW_HOLD_EARLIER_SLOT,   /* it is a transaction, which waits for any earlier request for one of its slots */
+    KW_HOLD_TWO_LINKS,      /* earlier requests are in flight on different links */
+    KW_HOLD_MIGRATING,      /* the slot's keys are on two nodes, so only one request may be in flight */
+    KW_HOLD_MULTIKEY,       /* a node may reject an earlier multi-key write, and run this request: see bundle.h */
+    KW_HOLD_MULTIKEY_READ,  /* likewise for an earlier multi-key read, which holds only writes */
+    KW_HOLD_OTHER_LINK,     /* it needs another link than the earlier requests are on */
+    KW_HOLD_NO_TAG,         /* a lock could reject an earlier request, and this one cannot be tagged: see locks.h */
+
+    /* Because of the request itself. */
+    KW_HOLD_RETRY_WINDOW, /* a lock has rejected it, and enough such requests are in flight again */
+    KW_HOLD_BACKOFF,      /* its retry is not due yet */
+    KW_HOLD_DELEGATED,    /* it only keeps its place, while the metadata service or a transaction works on it */
+    KW_HOLD_NO_LINK,      /* its node is down or busy, or lacks the replicas that `durable` requires */
+    KW_HOLD_FEATURE,      /* it is next, but waits in a wait queue or for a batch, or its watch is being renewed */
+    KW_HOLD_COUNT,
+};
+
+/* Whether a script needs a node that has its entire slot. It would fail halfway on a key that has migrated. */
+enum kw_order_guard {
+    KW_GUARD_NONE,
+    KW_GUARD_WANTED,
+    KW_GUARD_SKIP_ONCE, /* it is sent once without the guard, to get the redirect that MULTI has hidden */
+};
+
+/* A cross-slot transaction. It is never in flight, but stays parked until it has finished. See txn.h. */
+struct kw_order_txn {
+    /* proxy/txn/ sets these. */
+    uint16_t *slots; /* owned; those of its keys */
+    size_t slot_count;
+    bool may_merge;   /* it can share a batch with others */
+    bool keeps_apart; /* for one pass, because it needs other unresponsive shards than its neighbors */
+    bool only_reads;  /* it is expected to */
+    bool follows_all; /* it must wait for all earlier requests, whatever their slots */
+
+    bool is_started;
+    bool has_deadline; /* it has started before, and `since_us` is final */
+    bool is_in_front;  /* only members of its own batch were ahead of it when it started */
+    uint64_t since_us; /* from when its timeout counts */
+};
+
+/* One request. */
+struct kw_order_entry {
+    struct kw_request *prev, *next; /* in its client's queue */
+    struct kw_order_txn *txn;       /* owned by proxy/txn/; NULL unless the request is a cross-slot transaction */
+    uint64_t retry_us;              /* while it is parked, it is not sent before this time */
+    uint32_t arrival;               /* kw_order_tables.arrivals when it became active */
+    uint8_t retries;                /* after redirects and lost links */
+    uint8_t lock_waits;             /* how often a lock has rejected it while it was first in its slot */
+    uint8_t hold;                   /* enum kw_order_hold */
+    uint8_t guard : 2;              /* enum kw_order_guard */
+    bool needs_multi : 1;           /* only MULTI tells its function's errors from rejections: see bundle.h */
+    bool is_multikey : 1;           /* a node may reject it, but run a later request */
+    bool is_follower : 1;           /* it was last sent with a tag, or after another member of a bundle */
+    bool was_rejected : 1;          /* by the module, possibly only to keep it in order */
+    bool must_fail : 1;             /* the next pass completes it with the error that it has kept */
+    bool is_in_doubt : 1;           /* an earlier attempt may have run */
+};
+
+/* One client's active requests, including the parts of split commands, in the order of their arrival. */
+struct kw_order_queue {
+    struct kw_request *head, *tail;
+    uint32_t parked;          /* counts of those requests */
+    uint32_t multikey;        /* with `is_multikey` */
+    uint32_t writes;          /* see kw_request_is_write() */
+    uint32_t route_seq;       /* the fast path is open while this equals worker->routes.seq */
+    uint32_t waiting_index;   /* 1-based index in kw_order_tables.waiting; 0: it is not there */
+    uint32_t pass_due_ms;     /* the latest time for its next pass */
+    uint16_t pass_backoff_ms; /* doubles while the passes send nothing */
+    uint8_t retry_window;     /* how many requests that a lock has rejected may be in flight */
+    uint8_t bundle_credits;   /* while positive, multi-key commands wait for a pass, which can bundle them */
+    bool needs_pass : 1;      /* at the end of this loop iteration */
+    bool has_retries : 1;     /* a parked request may have been sent before, so a later one can overtake it */
+};
+
+/* What a pass has found in one slot so far. */
+struct kw_order_slot {
+    struct kw_link *link; /* of the earlier requests in flight */
+    uint32_t generation;  /* of the pass; with any other value, there is no earlier request */
+    uint8_t hold;         /* enum kw_order_hold, for the later requests */
+};
+
+/* What a pass has found in the requests so far, whatever their slots. */
+struct kw_order_earlier {
+    bool has_request;
+    bool has_barrier;
+    bool has_write;
+    bool has_txn;
+    bool has_undeclared_keys;       /* a script may use any slot */
+    bool is_group_first;            /* no request precedes the parts of `group` */
+    const struct kw_request *group; /* the parent of the latest parts that concern all slots */
+    unsigned reading_txns;          /* started ones, each of which reads on connections of its own */
+    unsigned lock_retries;          /* requests in flight that a lock has rejected before */
+};
+
+/* The number of active multi-key requests for one slot. */
+struct kw_order_multikey {
+    uint32_t all;
+    uint32_t writes;
+};
+
+/* What all clients of a worker share. */
+struct kw_order_tables {
+    struct kw_order_multikey multikey[KW_SLOT_COUNT];
+    uint32_t arrivals;                        /* counts the active requests; wraps */
+    uint32_t last_arrival[KW_SLOT_COUNT + 1]; /* of the newest request for each slot, by slot + 1 */
+
+    struct kw_pipeline **waiting; /* owned array of the clients that need periodic passes */
+    uint32_t waiting_count, waiting_cap;
+    bool needs_timer; /* start the timer for those at the end of this loop iteration */
+
+    /* Scratch space for the current pass. The generation keeps a pass linear, with no allocation. */
+    uint32_t generation;
+    struct kw_order_earlier earlier;
+    struct kw_order_slot slots[KW_SLOT_COUNT];
+};

@@ -1,0 +1,102 @@
+/* Keeps a list of the requests that wait for a link's replicas. */
+#include "proxy/request/confirmation.h"
+
+#include <stdio.h>
+
+#include "proxy/core/pipeline.h"
+#include "proxy/core/worker.h"
+#include "proxy/request/private_link.h"
+#include "proxy/request/reply_queue.h"
+#include "proxy/request/requeue.h"
+#include "proxy/request/unblock.h"
+#include "proxy/upstream/link.h"
+
+enum { WHY_SHOWN = 160 };
+
+bool kw_request_confirmation_is_needed(const struct kw_link *link, const struct kw_request *req) {
+    static const char *const rejections[] = {"OOM",  "NOPERM",  "NOAUTH",   "NOREPLICAS", "MISCONF",
+                                             "BUSY", "LOADING", "NOSCRIPT", "EXECABORT",  "UNBLOCKED"};
+    KW_ASSERT(req->plan.flags & KW_REQF_DURABLE);
+    if (req->attempt.has_not_run) return false;
+    if (req->reply_type != '-' || req->attempt.has_run) return true;
+    if (link->streaming == req) return false; /* the node has not even received the full command */
+    for (size_t i = 0; i < KW_ARRAY_LEN(rejections); i++) {
+        if (kw_request_has_error(req, rejections[i])) return false;
+    }
+    return true;
+}
+
+void kw_request_confirmation_await(struct kw_link *link, struct kw_request *req) {
+    KW_ASSERT(req->plan.flags & KW_REQF_DURABLE && req->attempt.link == link);
+    struct kw_replica_acks *confirm = &link->confirm;
+    kw_request_set_state(req, KW_REQ_REPLICATING);
+    req->unconfirmed.prev = NULL;
+    req->unconfirmed.next = confirm->unconfirmed;
+    if (confirm->unconfirmed) confirm->unconfirmed->unconfirmed.prev = req;
+    confirm->unconfirmed = req;
+    /* On a private link, WAIT is sent after the reply, so that a rejection can free the link immediately. */
+    if (link->kind >= KW_LINK_SHARED_KINDS)
+        kw_replica_acks_schedule(link, kw_worker_now_us(link->worker), req->plan.replicas);
+}
+
+static void unlink_unconfirmed(struct kw_request *req) {
+    KW_ASSERT(req->state == KW_REQ_REPLICATING);
+    KW_ASSERT(req->unconfirmed.prev || req->attempt.link->confirm.unconfirmed == req);
+    if (req->unconfirmed.prev) {
+        req->unconfirmed.prev->unconfirmed.next = req->unconfirmed.next;
+    } else {
+        req->attempt.link->confirm.unconfirmed = req->unconfirmed.next;
+    }
+    if (req->unconfirmed.next) req->unconfirmed.next->unconfirmed.prev = req->unconfirmed.prev;
+    req->unconfirmed.prev = req->unconfirmed.next = NULL;
+}
+
+/* Requeues the elements that a blocking pop removed, because the client will not get them. */
+static void requeue_popped(struct kw_worker *worker, const struct kw_request *req) {
+    if (req->reply_type == '-' || worker->stopping) return;
+    if (kw_request_is_blocking(req) && kw_unblock_can_requeue(req)) kw_requeue_popped(worker, req, req->plan.ns);
+}
+
+/* The client may have disconnected since its element was popped; see session/pop_delivery.h. */
+static void track_delivery(struct kw_request *req) {
+    if (!kw_request_is_blocking(req) || req->reply_type == '-') return;
+    for (const struct kw_seg *seg = req->reply.head; seg; seg = seg->next) {
+        kw_pipeline_client.blocked_piece(req, seg->chunk, seg->off, seg->len, seg == req->reply.head);
+    }
+}
+
+void kw_request_confirmation_finish(struct kw_link *link, size_t count, const char *doubt) {
+    struct kw_worker *worker = link->worker;
+    struct kw_request *req;
+    while ((req = link->confirm.unconfirmed)) {
+        unlink_unconfirmed(req);
+        if (doubt[0]) {
+            requeue_popped(worker, req);
+            kw_request_reply_error(worker, req, "INDOUBT The command ran, but %s. A failover may lose the write.",
+                                   doubt);
+        } else if (count < req->plan.replicas) {
+            requeue_popped(worker, req);
+            kw_request_reply_error(
+                worker, req,
+                "INDOUBT The command ran, but only %zu of %u replicas confirmed it. A failover may lose the write.",
+                count, req->plan.replicas);
+        } else {
+            track_delivery(req);
+        }
+        if (req->plan.flags & KW_REQF_EXCLUSIVE && !kw_link_is_closing(link)) kw_private_link_finished(link, req);
+        kw_reply_queue_complete(worker, req);
+    }
+}
+
+void kw_request_confirmation_on_lost(struct kw_link *link, const char *why) {
+    char doubt[WHY_SHOWN + 400];
+    if (!link->confirm.unconfirmed) return;
+    snprintf(doubt, sizeof(doubt), "the connection to node %s was lost (%.*s) before its replicas confirmed it",
+             link->node->addr, WHY_SHOWN, why);
+    kw_request_confirmation_finish(link, 0, doubt);
+}
+
+void kw_request_confirmation_release(struct kw_worker *worker, struct kw_request *req) {
+    unlink_unconfirmed(req);
+    requeue_popped(worker, req);
+}
