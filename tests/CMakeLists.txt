@@ -59,6 +59,7 @@ if(KEYWAY_TESTS)
       unit.migration_plan unit.raft_node unit.script_analysis unit.txn_sim)
   set_property(TEST ${long_tests} APPEND PROPERTY LABELS long)
   set_tests_properties(${long_tests} PROPERTIES COST 100)
+  include(unit/proxy/order_sim/mutations.cmake)
   target_sources(test_txn_sim PRIVATE ${parts_sources})
   foreach(name emulator emulator_database emulator_value eviction_guard expiry expiry_fields flush_hold hop journal
       key_copy large_value loop_prefetch merged_scripts notification parking point_command prediction script_time step)

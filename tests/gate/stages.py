@@ -126,7 +126,7 @@ together(
          f"{RUN_ORDINARY} {OTHER_SUITES}"),
     gate("valkey", "Failover and migration on Valkey 9.1", NODE_CHANGES,
          f"{TEST} valkey-9.1 tests/integration/failover {MIGRATION} -n auto -m '{ORDINARY}'"),
-    gate("simulators", "Raft, failover, migration and transactions", ["raft/", *FAILOVER, *SLOT_MOVES, *TRANSACTIONS], f"{TEST} simulations", idle=True),
+    gate("simulators", "Raft, failover, migration, transactions and order", ["raft/", "proxy/order/", *FAILOVER, *SLOT_MOVES, *TRANSACTIONS], f"{TEST} simulations", idle=True),
 )  # fmt: skip
 together(
     ordinary("txn", "Transactions and scripts", [*TRANSACTIONS, *SCRIPTS, *MODULE_CORE, "module/parts/", "proxy/multi/"]),

@@ -1,0 +1,346 @@
+/* Each section has the same calls of proxy/order/ as the file in proxy/request/ that it names. */
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "tests/unit/proxy/order_sim/sim.h"
+
+static void complete(struct kw_request *req, uint64_t run) {
+    kw_order_queue_remove(req);
+    clients_complete(req, run);
+}
+
+static void fail(struct kw_request *req, enum kw_order_verdict verdict) {
+    sim_check(verdict == KW_VERDICT_FAIL || verdict == KW_VERDICT_IN_DOUBT, NULL, "a verdict does not apply");
+    coverage.in_doubt += verdict == KW_VERDICT_IN_DOUBT;
+    if (verdict == KW_VERDICT_IN_DOUBT)
+        kw_request_reply_error(sim.worker, req, "INDOUBT");
+    else if (req->reply.bytes == 0)
+        kw_request_reply_error(sim.worker, req, "TIMEOUT");
+    complete(req, 0);
+}
+
+/* ---- route.c */
+
+static struct link *open_link(int node, bool is_private) {
+    if (sim.link_count == MAX_LINKS) return NULL;
+    struct link *link = sim.links[sim.link_count++] = kw_malloc(sizeof(*link));
+    memset(link, 0, offsetof(struct link, packets));
+    link->node = node;
+    link->is_private = is_private;
+    return link;
+}
+
+static struct link *route(const struct kw_request *req, struct link *prefer) {
+    const struct node *target = (const struct node *)req->attempt.target;
+    int node = target ? (int)(target - sim.nodes) : sim.routes[req->plan.slot];
+    if (sim_now_us() < sim.nodes[node].unreachable_until_us) return NULL;
+    if (req->plan.flags & KW_REQF_EXCLUSIVE) return open_link(node, true);
+    if (prefer && prefer->node == node) return prefer;
+    struct link **shared = &sim.shared[node][(req->pipeline->id + sim.link_shift) % SHARED_LINKS];
+    if (!*shared) *shared = open_link(node, false);
+    return *shared;
+}
+
+void driver_refresh_topology(void) {
+    struct kw_routes *routes = &sim.worker->routes;
+    routes->open_slots[0] = 0;
+    for (int slot = 0; slot < SLOTS; slot++) {
+        sim.routes[slot] = sim.slots[slot].owner;
+        if (sim.slots[slot].target != NO_NODE) routes->open_slots[0] |= 1U << slot;
+    }
+    routes->any_open = routes->open_slots[0] != 0;
+    routes->seq++;
+    kw_order_queue_retry_all(sim.worker);
+}
+
+/* ---- transmit.c and bundle.c */
+
+static struct packet *add_packet(struct link *link, enum tag tag) {
+    KW_ASSERT(!link->is_lost && link->queued - link->read < MAX_PACKETS);
+    struct packet *packet = &link->packets[link->queued++ % MAX_PACKETS];
+    *packet = (struct packet){.tag = tag, .tag_rejection = link->last_rejection};
+    return packet;
+}
+
+/* Invariant 2. */
+static void check_slot_order(const struct link *link, const struct kw_request *req) {
+    bool is_earlier = true;
+    for (const struct kw_request *at = req->pipeline->order.head; at; at = at->order.next) {
+        if (at == req) is_earlier = false;
+        if (at == req || at->plan.slot != req->plan.slot || at->plan.slot < 0) continue;
+        bool is_inflight = at->state == KW_REQ_INFLIGHT;
+        sim_check(is_inflight == is_earlier, clients_op_of(req), "a request was sent out of its slot's order");
+        if (is_inflight)
+            sim_check(at->attempt.link == (struct kw_link *)link, clients_op_of(req), "a slot is using two links");
+    }
+}
+
+static void add_member(struct link *link, struct packet *packet, struct kw_request *req) {
+    struct op *op = clients_op_of(req);
+    sim_trace(op, "is sent to node %d with tag %d", link->node, packet->tag);
+    check_slot_order(link, req);
+    kw_request_clear_reply(sim.worker, req);
+    req->reply_type = 0;
+    req->attempt.link = (struct kw_link *)link;
+    req->attempt.sent_us = sim_now_us();
+    packet->members[packet->count++] = (struct member){.op = op, .req = req};
+    packet->asking = req->attempt.asking;
+    if (req->order.guard == KW_GUARD_WANTED) packet->needs_entire_slot = true;
+}
+
+static void transmit(struct link *link, struct kw_request *req) {
+    add_member(link, add_packet(link, req->order.is_follower ? TAG_AFTER : NO_TAG), req);
+}
+
+static void send_multis(struct link *link, const struct kw_order_bundle *bundle) {
+    for (struct kw_order_multi multi = {0}; kw_order_bundle_next_multi(bundle, &multi); coverage.multis++) {
+        struct packet *packet = add_packet(link, bundle->is_chain ? TAG_CHAIN : NO_TAG);
+        packet->is_bundle_multi = true;
+        packet->has_guard = multi.has_guard;
+        for (unsigned i = 0; i < multi.count; i++) {
+            kw_order_queue_unpark(multi.members[i]);
+            add_member(link, packet, multi.members[i]);
+        }
+        kw_order_bundle_note_multi_sent(&multi);
+    }
+}
+
+static bool send_bundle(struct link *link, struct kw_request *first) {
+    struct kw_order_bundle bundle;
+    if (!kw_order_bundle_collect(&bundle, first)) return false;
+    bool can_chain = bundle.count > 1 && link->module == KW_MODULE_LOADED && sim.module == MODULE;
+    if (!kw_order_bundle_plan(&bundle, link->module, can_chain)) return false;
+    if (bundle.is_chain) (void)add_packet(link, NO_TAG);
+    coverage.chains += bundle.is_chain;
+    if (bundle.uses_multi) {
+        send_multis(link, &bundle);
+        return true;
+    }
+    for (unsigned i = 0; i < bundle.count; i++) {
+        kw_order_queue_unpark(bundle.members[i]);
+        add_member(link, add_packet(link, TAG_CHAIN), bundle.members[i]);
+    }
+    return true;
+}
+
+/* ---- txn/pipeline.c and the features that take over a parked request */
+
+static bool start_txn(struct kw_request *req, const struct kw_request **batch_last) {
+    if (!kw_order_txn_may_start(req, *batch_last)) return false;
+    kw_order_txn_start(req);
+    bool may_merge = req->order.txn->may_merge;
+    clients_op_of(req)->batch = may_merge && *batch_last ? clients_op_of(*batch_last)->batch : ++sim.batches;
+    if (may_merge) *batch_last = req;
+    return true;
+}
+
+/* A batch runs its members in order, or is canceled as a whole. Different batches finish in any order. */
+static void finish_batch(int client, unsigned batch) {
+    bool is_canceled = sim_random(8) == 0;
+    for (struct op *op = sim.ops[client]; op < sim.ops[client] + sim.issued[client]; op++) {
+        if (!op->req || !op->txn.is_started || op->batch != batch) continue;
+        if (is_canceled)
+            kw_order_txn_cancel_start(op->req, false);
+        else
+            complete(op->req, nodes_apply(op, sim.slots[op->slot].owner));
+    }
+}
+
+void driver_finish_delegated(int client) {
+    if (sim.issued[client] == 0) return;
+    unsigned first = sim_random(sim.issued[client]);
+    for (unsigned i = 0; i < sim.issued[client]; i++) {
+        struct op *op = &sim.ops[client][(first + i) % sim.issued[client]];
+        if (!op->req) continue;
+        if (op->txn.is_started) {
+            finish_batch(client, op->batch);
+            return;
+        }
+        if (!op->req->is_async) continue;
+        op->req->is_async = false;
+        kw_order_queue_retry_now(op->req->pipeline);
+    }
+}
+
+/* ---- send.c and exclusive.c */
+
+void driver_send(struct kw_request *req) {
+    bool follows = kw_order_arrival_add(req->pipeline, req);
+    struct link *link = kw_order_arrival_is_ready(req->pipeline, req) ? route(req, NULL) : NULL;
+    if (link && kw_order_arrival_send(req, link->module, follows))
+        transmit(link, req);
+    else
+        kw_order_arrival_hold(req);
+}
+
+static enum kw_order_result send_parked(const struct kw_order_step *step) {
+    struct kw_request *req = step->req;
+    bool is_exclusive = req->plan.flags & KW_REQF_EXCLUSIVE;
+    if (is_exclusive && sim_random(4) == 0) {
+        req->is_async = true; /* as for the renewal of a watch */
+        return KW_ORDER_HELD;
+    }
+    struct link *link = route(req, (struct link *)step->link);
+    if (!link) {
+        kw_order_pass_await_link(req);
+        return KW_ORDER_HELD;
+    }
+    if (!is_exclusive) {
+        if (!kw_order_pass_accept_link(step, (struct kw_link *)link, link->module)) return KW_ORDER_HELD;
+        if (send_bundle(link, req)) return KW_ORDER_SENT;
+    }
+    kw_order_queue_unpark(req);
+    transmit(link, req);
+    return KW_ORDER_SENT;
+}
+
+static void run_pass(struct kw_pipeline *pipeline) {
+    const struct kw_request *batch_last = NULL;
+    struct kw_order_pass pass;
+    struct kw_order_step step;
+    kw_order_pass_begin(&pass, pipeline);
+    while (kw_order_pass_next(&pass, &step)) {
+        enum kw_order_result result = KW_ORDER_COMPLETED;
+        if (step.action == KW_ORDER_SEND) {
+            result = send_parked(&step);
+        } else if (step.action == KW_ORDER_START) {
+            result = start_txn(step.req, &batch_last) ? KW_ORDER_SENT : KW_ORDER_HELD;
+        } else {
+            coverage.overtaken++;
+            complete(step.req, 0);
+        }
+        kw_order_pass_report(&pass, &step, result);
+    }
+    for (const struct kw_request *req = pipeline->order.head; req; req = req->order.next) {
+        if (req->state == KW_REQ_PARKED) coverage.holds[req->order.hold]++;
+    }
+}
+
+void driver_run_passes(bool is_periodic) {
+    const struct kw_order_tables *tables = &sim.worker->order;
+    for (uint32_t at = tables->waiting_count; at > 0; at--) {
+        if (kw_order_pass_is_due(tables->waiting[at - 1], is_periodic)) run_pass(tables->waiting[at - 1]);
+    }
+}
+
+/* ---- link_events.c, lock_retry.c and rejection.c */
+
+static void expect_resend(const struct kw_request *req, enum kw_order_outcome outcome) {
+    sim_check(kw_order_outcome_judge(req, outcome) == KW_VERDICT_RESEND, clients_op_of(req),
+              "a rejected request is not resent");
+}
+
+static void on_locked(const struct link *link, struct kw_request *req) {
+    kw_order_locks_note_rejection(req, link->module, false);
+    expect_resend(req, KW_OUTCOME_LOCKED);
+    kw_request_reply_error(sim.worker, req, "TRYAGAIN A key was still locked");
+    kw_order_locks_resend(req, false);
+}
+
+static void on_redirected(const struct packet *packet, struct kw_request *req) {
+    static const char *const errors[] = {
+        [MOVED] = "-MOVED 1 host:1\r\n",
+        [ASK] = "-ASK 1 host:1\r\n",
+        [SPLIT] = "-TRYAGAIN Multiple keys request during rehashing of slot\r\n",
+        [UNAVAILABLE] = "-CLUSTERDOWN The cluster is down\r\n",
+    };
+    const char *text = errors[packet->result];
+    if (!packet->is_bundle_multi) {
+        kw_request_reply_text(sim.worker, req, text, strlen(text));
+    } else if (packet->count == 1 && !packet->has_guard && req->order.needs_multi) {
+        kw_order_redirect_keep_error(req, text, strlen(text));
+    } else {
+        kw_order_bundle_resend_member(req, text, strlen(text));
+        return;
+    }
+    struct kw_order_redirect redirect;
+    KW_ASSERT(kw_order_redirect_parse(text, strlen(text), &redirect));
+    expect_resend(req, KW_OUTCOME_REDIRECTED);
+    if (packet->result == MOVED || packet->result == ASK) redirect.to = (struct kw_node *)&sim.nodes[packet->to];
+    if (packet->result == MOVED) {
+        sim.routes[req->plan.slot] = packet->to;
+        sim.worker->routes.seq++;
+    }
+    kw_order_redirect_resend(req, &redirect);
+}
+
+void driver_read_reply(struct link *link) {
+    if (link->is_lost || link->read == link->executed) return;
+    const struct packet *packet = &link->packets[link->read++ % MAX_PACKETS];
+    /* The probe for the module precedes the link's first request. */
+    link->module = sim.module == NO_MODULE ? KW_MODULE_ABSENT : KW_MODULE_LOADED;
+    link->last_read_us = sim_now_us();
+    if (packet->result == LOCKED) link->last_rejection = packet->rejection;
+    for (const struct member *member = packet->members; member < packet->members + packet->count; member++) {
+        if (!member->req) continue;
+        if (packet->result != RAN) sim_trace(member->op, "is rejected with result %d", packet->result);
+        if (packet->result == RAN) {
+            member->req->reply_type = '+';
+            kw_order_retry_note_reply(member->req);
+            complete(member->req, member->run);
+        } else if (packet->result == LOCKED) {
+            on_locked(link, member->req);
+        } else {
+            on_redirected(packet, member->req);
+        }
+    }
+    if (link->is_private) driver_lose_link(link);
+}
+
+/* ---- link_loss.c */
+
+static void settle(struct kw_request *req, bool was_sent) {
+    sim_trace(clients_op_of(req), "has lost its link %s it was sent", was_sent ? "after" : "before");
+    enum kw_order_verdict verdict = kw_order_outcome_judge(req, was_sent ? KW_OUTCOME_LOST : KW_OUTCOME_UNSENT);
+    if (verdict == KW_VERDICT_RESEND)
+        kw_order_retry_after_loss(req, was_sent);
+    else
+        fail(req, verdict);
+}
+
+void driver_lose_link(struct link *link) {
+    if (link->is_lost) return;
+    link->is_lost = true;
+    for (int i = 0; i < SHARED_LINKS; i++) {
+        if (sim.shared[link->node][i] == link) sim.shared[link->node][i] = NULL;
+    }
+    for (; link->read < link->queued; link->read++) {
+        const struct packet *packet = &link->packets[link->read % MAX_PACKETS];
+        for (unsigned i = 0; i < packet->count; i++) {
+            if (packet->members[i].req) settle(packet->members[i].req, link->read < link->written);
+        }
+    }
+}
+
+/* ---- expiry.c */
+
+static void check_link(struct link *link, uint64_t timeout_us) {
+    const struct kw_order_link_times times = {.last_read_us = link->last_read_us};
+    for (unsigned at = link->read; at < link->queued; at++) {
+        struct packet *packet = &link->packets[at % MAX_PACKETS];
+        for (struct member *member = packet->members; member < packet->members + packet->count; member++) {
+            struct kw_request *req = member->req;
+            if (!req || !kw_order_deadline_is_overdue(req, &times, sim_now_us(), timeout_us)) continue;
+            bool is_unsent = link->is_private && at >= link->written;
+            member->req = NULL;
+            fail(req, kw_order_outcome_judge(req, is_unsent ? KW_OUTCOME_EXPIRED : KW_OUTCOME_TIMED_OUT));
+            if (link->is_private) driver_lose_link(link);
+        }
+    }
+}
+
+void driver_check_deadlines(void) {
+    const struct kw_order_tables *tables = &sim.worker->order;
+    uint64_t timeout_us = kw_request_timeout_us(sim.worker);
+    for (unsigned i = 0; i < sim.link_count; i++) check_link(sim.links[i], timeout_us);
+    for (uint32_t at = tables->waiting_count; at > 0; at--) {
+        for (struct kw_request *req = tables->waiting[at - 1]->order.head, *next; req; req = next) {
+            next = req->order.next;
+            if (!kw_order_deadline_applies(req) || !kw_order_deadline_has_expired(req, sim_now_us(), timeout_us))
+                continue;
+            coverage.expired++;
+            fail(req, kw_order_outcome_judge(req, KW_OUTCOME_EXPIRED));
+        }
+    }
+}

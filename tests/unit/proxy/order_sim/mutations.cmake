@@ -1,0 +1,31 @@
+# Builds the order simulator with one bug in a copy of a source file, and adds a test that requires a violation.
+function(kw_order_mutation name file correct wrong)
+  set(source ${PROJECT_SOURCE_DIR}/proxy/order/${file})
+  set(copy ${CMAKE_CURRENT_BINARY_DIR}/order_mutations/${name}.c)
+  set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${source})
+  file(READ ${source} text)
+  # If the code has changed, the copy has no bug, and the test fails.
+  string(REPLACE "${correct}" "${wrong}" text "${text}")
+  file(WRITE ${copy}.new "${text}")
+  configure_file(${copy}.new ${copy} COPYONLY)
+  add_executable(order_sim_${name} ${copy} $<TARGET_OBJECTS:order_sim_objects>)
+  target_link_libraries(order_sim_${name} PRIVATE kw_proxy_core PkgConfig::CMOCKA)
+  add_test(NAME unit.order_sim.${name} COMMAND order_sim_${name} 1-3000)
+  set_tests_properties(unit.order_sim.${name} PROPERTIES LABELS "unit;long" PASS_REGULAR_EXPRESSION "has a violation")
+endfunction()
+
+get_target_property(order_sim_sources test_order_sim SOURCES)
+add_library(order_sim_objects OBJECT ${order_sim_sources})
+target_link_libraries(order_sim_objects PRIVATE kw_proxy_core PkgConfig::CMOCKA)
+
+# Bugs that Keyway has had, with the commits that fixed them.
+kw_order_mutation(message_overtakes_write arrival.c "queue->writes > 0" "false") # 3ac413e5
+kw_order_mutation(flush_overtakes_itself retry.c "req->parent == done->parent" "false") # 949796ce
+kw_order_mutation(bundle_skips_transaction bundle.c "|| req->order.txn" "") # 714394a1
+kw_order_mutation(client_gets_redirect redirect.c "is_migrating || redirect->kind == KW_REDIRECT_MOVED" "false") # cd2eab00
+kw_order_mutation(database_has_no_tags locks.c "req->pipeline->order.writes > 0" "false") # ac7263b4
+
+# One broken rule for each of the first three invariants.
+kw_order_mutation(lost_write_is_resent outcome.c "if (is_read) return READ" "if (true) return READ")
+kw_order_mutation(new_link_overtakes arrival.c "queue->route_seq != routes->seq" "false")
+kw_order_mutation(overtaken_write_is_resent retry.c "queue->has_retries" "false")

@@ -1,0 +1,155 @@
+/* A node passes each packet through the module's filter, and then through the server's checks of the slot. */
+#include "tests/unit/proxy/order_sim/sim.h"
+
+enum { ALL_KEYS = (1U << SLOTS * KEYS_PER_SLOT) - 1, BRIEF_US = 4000 };
+
+static unsigned locked_keys(int node) {
+    unsigned keys = 0;
+    for (int key = 0; key < SLOTS * KEYS_PER_SLOT; key++) {
+        bool is_here = sim.slots[key / KEYS_PER_SLOT].owner == node;
+        if (is_here && sim_now_us() < sim.locked_until_us[key]) keys |= 1U << key;
+    }
+    return keys;
+}
+
+static void count_rejection(int node, int slot) {
+    sim.nodes[node].rejections++;
+    if (slot >= 0) sim.nodes[node].last_rejection[slot] = sim.nodes[node].rejections;
+}
+
+/* ---- Commands */
+
+/* A script conflicts with every lock in its slot, and a flush with every lock. */
+static unsigned conflicting_keys(const struct op *op) {
+    if (op->kind == FLUSH) return ALL_KEYS;
+    return op->kind == GUARDED_SCRIPT || op->kind == FUNCTION ? keys_of_slot(op->slot) : op->keys;
+}
+
+static bool filter_rejects(const struct link *link, const struct packet *packet, int slot) {
+    const struct node *node = &sim.nodes[link->node];
+    if (packet->tag == TAG_AFTER && node->last_rejection[slot] > packet->tag_rejection) return true;
+    if (packet->tag == TAG_CHAIN) {
+        bool has_entire_slot = sim.slots[slot].owner == link->node && sim.slots[slot].target == NO_NODE;
+        if (!has_entire_slot || node->last_rejection[slot] > link->chain_start) return true;
+    }
+    for (unsigned i = 0; i < packet->count; i++) {
+        if (conflicting_keys(packet->members[i].op) & locked_keys(link->node)) return true;
+    }
+    return false;
+}
+
+static void check_slot(int node, struct packet *packet, const struct slot *slot) {
+    unsigned keys = 0;
+    for (unsigned i = 0; i < packet->count; i++) keys |= packet->members[i].op->keys;
+    bool has_keys_on_source = keys & ~slot->migrated_keys;
+    bool has_keys_on_target = keys & slot->migrated_keys || packet->has_guard;
+    if (node == slot->target && packet->asking) {
+        if (has_keys_on_source) packet->result = SPLIT;
+    } else if (node != slot->owner) {
+        packet->result = MOVED;
+        packet->to = slot->owner;
+    } else if (slot->target != NO_NODE && has_keys_on_target) {
+        packet->result = has_keys_on_source ? SPLIT : ASK;
+        packet->to = slot->target;
+    }
+}
+
+uint64_t nodes_apply(struct op *op, int node) {
+    sim_trace(op, "runs on node %d", node);
+    op->runs[node]++;
+    return ++sim.effects;
+}
+
+void nodes_run_packet(struct link *link) {
+    struct node *node = &sim.nodes[link->node];
+    if (link->executed == link->written || sim_now_us() < node->stalled_until_us) return;
+    struct packet *packet = &link->packets[link->executed++ % MAX_PACKETS];
+    if (packet->count == 0) {
+        link->chain_start = node->rejections;
+        return;
+    }
+    int slot = packet->members[0].op->slot;
+    if (sim.module != NO_MODULE && filter_rejects(link, packet, slot)) {
+        count_rejection(link->node, slot);
+        packet->result = LOCKED;
+        packet->rejection = node->rejections;
+    } else if (sim_now_us() < node->unavailable_until_us) {
+        packet->result = UNAVAILABLE;
+    } else if (slot >= 0) {
+        check_slot(link->node, packet, &sim.slots[slot]);
+    }
+    if (packet->result != RAN) return;
+    if (packet->needs_entire_slot)
+        sim_check(sim.slots[slot].target == NO_NODE, packet->members[0].op, "a script has run in a migrating slot");
+    for (unsigned i = 0; i < packet->count; i++)
+        packet->members[i].run = nodes_apply(packet->members[i].op, link->node);
+}
+
+/* ---- Faults */
+
+/* The module counts CLUSTER SETSLOT as a rejection. */
+static void assign_slot(int slot, int owner, int target) {
+    sim_trace(NULL, "slot %d: owner %d, target %d", slot, owner, target);
+    count_rejection(sim.slots[slot].owner, slot);
+    count_rejection(target == NO_NODE ? owner : target, slot);
+    sim.slots[slot] = (struct slot){.owner = owner, .target = target};
+}
+
+static int other_node(int node) {
+    return (node + 1 + (int)sim_random(NODES - 1)) % NODES;
+}
+
+void nodes_advance_migration(int slot) {
+    struct slot *state = &sim.slots[slot];
+    if (state->target == NO_NODE) return;
+    if (state->migrated_keys == keys_of_slot(slot))
+        assign_slot(slot, state->target, NO_NODE);
+    else
+        state->migrated_keys |= 1U << ((unsigned)slot * KEYS_PER_SLOT + sim_random(KEYS_PER_SLOT));
+}
+
+/* Most faults are brief, but some outlast request-timeout. */
+static uint64_t fault_end_us(void) {
+    bool is_long = !sim.has_only_locks && sim_random(16) == 0;
+    return sim_now_us() + sim_random(is_long ? 3 * (unsigned)kw_request_timeout_us(sim.worker) : BRIEF_US);
+}
+
+/* The successor gets the node's slots, but does not serve at first. The failover of a crashed node also ends its links.
+ */
+static void fail_over(int node, bool has_crashed) {
+    int successor = other_node(node);
+    for (int slot = 0; slot < SLOTS; slot++) {
+        if (sim.slots[slot].owner == node) assign_slot(slot, successor, NO_NODE);
+    }
+    sim.nodes[successor].unavailable_until_us = fault_end_us();
+    if (!has_crashed) return;
+    sim.nodes[node].unreachable_until_us = fault_end_us();
+    for (unsigned i = 0; i < sim.link_count; i++) {
+        struct link *link = sim.links[i];
+        if (link->node != node) continue;
+        driver_lose_link(link);
+        link->written = link->executed;
+    }
+}
+
+void nodes_inject_fault(void) {
+    int node = (int)sim_random(NODES), slot = (int)sim_random(SLOTS);
+    unsigned choice = sim.has_only_locks ? sim_random(8) : sim_random(16);
+    if (choice < 7) {
+        sim.locked_until_us[sim_random(SLOTS * KEYS_PER_SLOT)] = fault_end_us();
+    } else if (choice == 7) { /* the pool has grown or shrunk */
+        sim.link_shift++;
+        sim.worker->routes.seq++;
+    } else if (choice < 11) {
+        if (sim.slots[slot].target == NO_NODE)
+            assign_slot(slot, sim.slots[slot].owner, other_node(sim.slots[slot].owner));
+    } else if (choice == 11) {
+        fail_over(node, sim_random(2));
+    } else if (choice == 12) {
+        sim.nodes[node].unavailable_until_us = fault_end_us();
+    } else if (choice == 13) {
+        sim.nodes[node].stalled_until_us = fault_end_us();
+    } else if (sim.link_count > 0) {
+        driver_lose_link(sim.links[sim_random(sim.link_count)]);
+    }
+}

@@ -1,0 +1,158 @@
+/*
+ * The order simulator: one worker runs the real proxy/order/ against model nodes, under a fake clock.
+ *
+ *   clients.c   generates commands, and checks the replies against what the nodes have run
+ *   driver.c    takes the place of proxy/request/: it reports events, and carries out the answers
+ *   nodes.c     the servers with their modules, and the faults
+ */
+#pragma once
+
+#include "proxy/core/pipeline.h"
+#include "proxy/core/worker.h"
+#include "proxy/order/order.h"
+
+enum { NODES = 3, SLOTS = 3, KEYS_PER_SLOT = 3, CLIENTS = 3, OPS_PER_CLIENT = 40 };
+enum { SHARED_LINKS = 2, MAX_LINKS = 512, MAX_PACKETS = 256, NO_NODE = -1 };
+
+/* A set of keys has one bit for each, slot by slot. */
+static inline unsigned keys_of_slot(int slot) {
+    return ((1U << KEYS_PER_SLOT) - 1) << slot * KEYS_PER_SLOT;
+}
+
+enum op_kind { GET, SET, MGET, MSET, LMOVE, MULTI, GUARDED_SCRIPT, FUNCTION, PUBLISH, FLUSH, POP, TXN, OP_KINDS };
+enum op_status { PENDING, SUCCEEDED, FAILED, IN_DOUBT };
+
+/* One command of a client. */
+struct op {
+    enum op_kind kind;
+    int client, slot;
+    unsigned keys;
+    struct kw_request *req;       /* until its reply; a flush has one part for each node instead */
+    unsigned pending_parts;       /* of a flush */
+    unsigned runs[NODES];         /* how often each node has run it */
+    uint64_t first_run, last_run; /* the range of sim.effects of the runs that its reply is from */
+    enum op_status status;
+
+    struct kw_order_txn txn;
+    uint16_t txn_slots[SLOTS];
+    unsigned batch; /* of a started transaction */
+};
+
+enum tag { NO_TAG, TAG_AFTER, TAG_CHAIN };
+
+/* One command or one MULTI on a link. Without members, it opens a chain. */
+struct packet {
+    struct member {
+        struct op *op;
+        struct kw_request *req; /* NULL once it has timed out */
+        uint64_t run;           /* sim.effects when it ran */
+    } members[OPS_PER_CLIENT];
+    unsigned count;
+    enum tag tag;
+    uint64_t tag_rejection;
+    bool is_bundle_multi, has_guard, asking;
+    bool needs_entire_slot; /* it is a script that must not run while its slot migrates */
+
+    /* The node's reply. */
+    enum { RAN, LOCKED, MOVED, ASK, SPLIT, UNAVAILABLE } result;
+    uint64_t rejection; /* for LOCKED */
+    int to;             /* for MOVED and ASK */
+};
+
+/* Its packets are numbered in the order in which they were queued. */
+struct link {
+    int node;
+    bool is_private;
+    bool is_lost; /* the node may still run what was written */
+    enum kw_module_state module;
+    uint64_t last_rejection; /* that the proxy has read */
+    uint64_t chain_start;    /* the node's last rejection when it opened the link's chain */
+    uint64_t last_read_us;
+    unsigned queued, written, executed, read;
+    struct packet packets[MAX_PACKETS];
+};
+
+struct node {
+    uint64_t rejections, last_rejection[SLOTS];
+    uint64_t unavailable_until_us, unreachable_until_us, stalled_until_us;
+};
+
+struct slot {
+    int owner, target;
+    unsigned migrated_keys;
+};
+
+struct sim {
+    uint64_t random;
+    bool traces;
+    const char *violation; /* the first */
+
+    /* The scenario. */
+    enum { NO_MODULE, MODULE_WITHOUT_CHAINS, MODULE } module;
+    bool has_only_locks;
+    bool has_database; /* slot 0 is that of a numbered database */
+
+    /* The clients. */
+    struct kw_pipeline pipelines[CLIENTS];
+    struct op ops[CLIENTS][OPS_PER_CLIENT];
+    unsigned issued[CLIENTS], replies;
+
+    /* The proxy. */
+    struct kw_worker *worker;
+    int routes[SLOTS];
+    unsigned link_shift; /* changes which shared link each client gets */
+    struct link *shared[NODES][SHARED_LINKS];
+    struct link *links[MAX_LINKS];
+    unsigned link_count, batches;
+
+    /* The cluster. */
+    struct node nodes[NODES];
+    struct slot slots[SLOTS];
+    uint64_t locked_until_us[SLOTS * KEYS_PER_SLOT];
+    uint64_t effects; /* counts the runs of commands */
+};
+
+/* What has occurred in all seeds so far. */
+struct coverage {
+    unsigned long holds[KW_HOLD_COUNT];
+    unsigned long chains, multis, overtaken, in_doubt, expired;
+};
+
+extern struct sim sim;
+extern struct coverage coverage;
+
+/* ---- test_order_sim.c */
+
+unsigned sim_random(unsigned below);
+uint64_t sim_now_us(void);
+void sim_trace(const struct op *op, const char *format, ...) KW_PRINTF(2, 3);
+/* Records a violation unless the condition holds. `op` may be NULL. */
+void sim_check(bool condition, const struct op *op, const char *violation);
+
+/* ---- clients.c */
+
+/* Lets a client pipeline a few more commands. */
+void clients_issue(int client);
+struct op *clients_op_of(const struct kw_request *req);
+/* Takes the final reply of a request that has left the queue. `run` is 0 for an error. */
+void clients_complete(struct kw_request *req, uint64_t run);
+void clients_check_history(void);
+
+/* ---- driver.c */
+
+void driver_send(struct kw_request *req);
+void driver_run_passes(bool is_periodic);
+void driver_read_reply(struct link *link);
+void driver_lose_link(struct link *link);
+void driver_check_deadlines(void);
+void driver_refresh_topology(void);
+/* Finishes a cross-slot transaction or other work that a request is delegated to, if the client has any. */
+void driver_finish_delegated(int client);
+
+/* ---- nodes.c */
+
+void nodes_run_packet(struct link *link);
+/* Records one run of the command, and returns its number. */
+uint64_t nodes_apply(struct op *op, int node);
+void nodes_inject_fault(void);
+void nodes_advance_migration(int slot);
