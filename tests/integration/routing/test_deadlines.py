@@ -79,6 +79,17 @@ class UnresponsiveShard(Base):
         wait_until(lambda: not re.search(r"multi=-1 qbuf=[1-9]\d{3}|argv-mem=[1-9]\d{3}", self.node("CLIENT", "LIST").decode()))
         self.assertEqual(self.node("EXISTS", key), 0)
 
+    def test_all_writes_of_a_killed_client_are_orphans(self):
+        proxy = self.start_proxy({"workers": 1, "request-timeout": 600000})
+        with proxy.client() as c, proxy.client() as admin:
+            client_id = c.ok("CLIENT", "ID")
+            c.ok("GET", self.key("k"))
+            self.node.freeze()
+            c.send(harness.encode("SET", self.key("k"), 1) * 10)
+            wait_until(lambda: b"cmd=set" in admin("CLIENT", "LIST", "ID", client_id), what="the writes to arrive")
+            self.assertEqual(admin("CLIENT", "KILL", "ID", client_id), 1)
+            self.assertGreaterEqual(int(proxy.info("keyway")["requests_orphaned"]), 10)  # the query of INFO times out too
+
     @pytest.mark.timing
     def test_blocking_commands_time_out(self):
         """A blocking pop that timed out may still take an element. It is requeued when the node recovers."""
