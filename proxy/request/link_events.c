@@ -149,28 +149,32 @@ static bool missed_a_shard(struct kw_link *link, const struct kw_request *req) {
     return false;
 }
 
+/* Rewrites a reply that is no error. Returns false if the request has left the link, to be sent again. */
+static bool rewrite_result(struct kw_link *link, struct kw_request *req) {
+    if (req->fence.kind && !kw_features.check_token(link, req)) return false;
+    if (req->plan.flags & KW_REQF_NAMES && !kw_reply_names_map(link->worker, req)) {
+        kw_pipeline_client.close(req->pipeline);
+        return true;
+    }
+    bool has_cursor = req->plan.flags & KW_REQF_RUN && !req->parent;
+    if (!has_cursor || kw_request_cursor_tag(link, req)) return true;
+    kw_order_queue_park(kw_link_pop(link), 0);
+    return false;
+}
+
 /* Rewrites a reply that was buffered completely. Returns false if the request has left the link. */
 static KW_NOINLINE bool rewrite_reply(struct kw_link *link, struct kw_request *req) {
+    struct kw_pipeline *pipeline = req->pipeline;
     if (missed_a_shard(link, req)) {
         kw_request_reply_error(link->worker, kw_link_pop(link), "%s " KW_MISSED_SHARD,
                                req->plan.cmd->flags & KW_CMD_WRITE ? "INDOUBT" : "CLUSTERDOWN");
         finish_failed(link, req);
         return false;
     }
-    if (req->fence.kind && req->reply_type != '-' && !kw_features.check_token(link, req)) return false;
-    if (req->plan.flags & KW_REQF_NAMES && req->reply_type != '-' && !kw_reply_names_map(link->worker, req)) {
-        kw_pipeline_client.close(req->pipeline);
-        return true;
-    }
-    if (req->plan.flags & KW_REQF_PUBLISH) {
-        kw_features.published(link, req);
-    } else if (req->plan.flags & KW_REQF_RUN && !req->parent && req->reply_type != '-' &&
-               !kw_request_cursor_tag(link, req)) {
-        kw_link_pop(link);
-        kw_order_queue_park(req, 0);
-        return false;
-    }
-    if (req->fence.kind && req->pipeline && !kw_features.unwrap_fenced(req)) kw_pipeline_client.close(req->pipeline);
+    if (req->reply_type != '-' && !rewrite_result(link, req)) return false;
+    if (pipeline->closing) return true;
+    if (req->plan.flags & KW_REQF_PUBLISH) kw_features.published(link, req);
+    if (req->fence.kind && !pipeline->closing && !kw_features.unwrap_fenced(req)) kw_pipeline_client.close(pipeline);
     return true;
 }
 
@@ -181,28 +185,35 @@ static bool completes_nil(const struct kw_request *req, size_t len) {
 }
 
 /* Returns true if the reply that a last piece of `len` bytes completes is no error, but counts as a lock rejection. */
-static bool hides_rejection(const struct kw_request *req, size_t len) {
+static KW_INLINE bool hides_rejection(const struct kw_request *req, size_t len) {
+    if (KW_LIKELY(!req->attempt.nil_is_rejection && !req->attempt.ok_is_rejection)) return false;
     return req->attempt.ok_is_rejection ? req->reply_type == '+' : completes_nil(req, len);
+}
+
+/* Returns true if a piece of the reply that is next for its client can go straight to the client's output. */
+static KW_INLINE bool can_forward(const struct kw_request *req, bool is_last) {
+    if (req->reply.bytes > 0 || req->reply_type == '-') return false;
+    /* The start of a reply is kept back, so that the request can still be resent if its link is lost. */
+    return is_last || req->delivery.has_started;
 }
 
 static KW_INLINE void data_piece(struct kw_link *link, struct kw_request *req, struct kw_chunk *chunk, size_t off,
                                  size_t len, bool done) {
     struct kw_pipeline *pipeline = req->pipeline;
     bool at_head = !req->parent && pipeline->queue_head == req;
-    if (KW_UNLIKELY(req->attempt.nil_is_rejection || req->attempt.ok_is_rejection) && done &&
-        hides_rejection(req, len)) {
+    if (KW_UNLIKELY(hides_rejection(req, len)) && done) {
         if (!kw_lock_retry_schedule(link, kw_link_pop(link), "", 0)) finish_failed(link, req);
         return;
     }
     if (KW_UNLIKELY(kw_request_needs_entire_reply(req))) {
         buffer_piece(link, req, chunk, off, len);
         if (done && !pipeline->closing && !rewrite_reply(link, req)) return;
-    } else if (at_head && req->reply.bytes == 0 && (done || (req->delivery.has_started)) && req->reply_type != '-') {
+    } else if (at_head && can_forward(req, done)) {
         forward_piece(link, req, chunk, off, len);
     } else {
         buffer_piece(link, req, chunk, off, len);
-        if (at_head && !done && req->reply.bytes >= STREAM_FROM && !pipeline->closing)
-            kw_reply_queue_emit_ready(pipeline);
+        bool is_large = !done && req->reply.bytes >= STREAM_FROM;
+        if (at_head && is_large && !pipeline->closing) kw_reply_queue_emit_ready(pipeline);
     }
     if (KW_UNLIKELY(!done || kw_link_is_closing(link))) return;
     if (KW_UNLIKELY(link->head != req)) return; /* it has already completed or timed out */

@@ -268,7 +268,7 @@ static void replace_reply(struct kw_request *req, struct pass *pass, size_t befo
 }
 
 bool kw_reply_names_map(struct kw_worker *worker, struct kw_request *req) {
-    if (!req->plan.ns) return true; /* it was buffered only for multi/non_atomic.h */
+    if (!req->plan.ns) return true; /* a fenced transaction has the flag in any database */
     size_t before = req->reply.bytes;
     struct pass pass = {.worker = worker, .ns = kw_namespace_get(req->plan.ns), .from = &req->reply};
     map_all(&pass, req);

@@ -85,7 +85,7 @@ static void on_lost(struct kw_link *link KW_UNUSED, struct kw_request *req, bool
     static const char doubt[] = "the connection to the node was lost before it confirmed their return";
     struct kw_requeue *entry = req->internal.context;
     if (!entry) return;
-    if (ran) { /* as for a client's write: see order/outcome.c */
+    if (ran) { /* the rule for any write: see order/outcome.c */
         drop_entry(entry, doubt, sizeof(doubt) - 1);
     } else {
         entry->sent = NULL;

@@ -11,8 +11,9 @@
 
 /* Returns true if a replica may serve the request. A read that a replica has rejected goes to the primary. */
 static inline bool replica_may_read(const struct kw_worker *worker, const struct kw_request *req) {
-    return KW_UNLIKELY(kw_server_limits(worker->server)->read_from != KW_READ_PRIMARY) && !req->attempt.target &&
-           (kw_request_is_read(req)) && req->plan.slot >= 0 && req->order.retries == 0;
+    if (KW_LIKELY(kw_server_limits(worker->server)->read_from == KW_READ_PRIMARY)) return false;
+    if (req->attempt.target || req->order.retries > 0) return false;
+    return kw_request_is_read(req) && req->plan.slot >= 0;
 }
 
 /* Returns the first responsive primary, otherwise one that has not failed, preferably a connected one. */
@@ -35,9 +36,9 @@ bool kw_route_is_untested(struct kw_worker *worker) {
 static KW_NOINLINE struct kw_node *keyless_node(struct kw_worker *worker, const struct kw_request *req) {
     const struct kw_request *previous = req->order.prev;
     while (previous && previous->plan.slot >= 0) previous = previous->order.prev;
-    bool follows =
-        previous && !previous->attempt.target && previous->state == KW_REQ_INFLIGHT && previous->attempt.link->node;
-    return follows ? previous->attempt.link->node : any_primary(worker);
+    if (!previous || previous->attempt.target || previous->state != KW_REQ_INFLIGHT) return any_primary(worker);
+    struct kw_node *node = previous->attempt.link->node;
+    return node ? node : any_primary(worker);
 }
 
 static KW_INLINE struct kw_node *node_of(struct kw_worker *worker, const struct kw_request *req) {
@@ -71,12 +72,15 @@ bool kw_route_reply_outage(struct kw_worker *worker, struct kw_request *req) {
     return is_down;
 }
 
+static bool is_open_to(const struct kw_link *link, const struct kw_node *node) {
+    return link && link->node == node && !kw_link_is_closing(link);
+}
+
 /* A read uses a durable link only after a durable write of the same client. */
 static struct kw_link *durable_link(struct kw_node *node, const struct kw_request *req, struct kw_link *prefer) {
     struct kw_link *link = prefer;
-    if (!prefer || prefer->node != node || kw_link_is_closing(prefer) || !kw_link_is_durable(prefer)) {
+    if (!is_open_to(prefer, node) || !kw_link_is_durable(prefer))
         link = kw_link_pool_pick_for(node, req, KW_LINK_DURABLE, KW_LINK_DURABLE3);
-    }
     bool is_held = link && req->plan.flags & KW_REQF_DURABLE && kw_replica_acks_is_stuck(link, req->plan.replicas);
     if (!is_held) return link;
     kw_node_outage_probe(node);
@@ -96,9 +100,8 @@ static KW_NOINLINE struct kw_link *special_link(struct kw_node *node, const stru
     if (req->pipeline->tracking && kw_features.tracking_route(req, node, &link)) return link;
     if (req->plan.flags & KW_REQF_DURABLE || (prefer && kw_link_is_durable(prefer)))
         return durable_link(node, req, prefer);
-    return prefer && prefer->node == node && !kw_link_is_closing(prefer) && !prefer->owner
-               ? prefer
-               : kw_link_pool_pick_for(node, req, KW_LINK_SHARED, KW_LINK_SHARED3);
+    if (is_open_to(prefer, node) && !prefer->owner) return prefer;
+    return kw_link_pool_pick_for(node, req, KW_LINK_SHARED, KW_LINK_SHARED3);
 }
 
 KW_INLINE struct kw_link *kw_route_link(struct kw_worker *worker, const struct kw_request *req,
