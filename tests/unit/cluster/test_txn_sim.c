@@ -25,6 +25,9 @@
  * these worlds allow the automatic retry, which adds one death, unless the write hangs its node.
  *
  *   test_txn_sim FIRST_SEED [COUNT]    runs only these seeds, and traces the steps if there is just one
+ *
+ * With these arguments, it also prints a digest of each seed's calls, replies and summaries. A change that keeps the
+ * coordinator's behavior must keep the digests.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -203,7 +206,8 @@ static lua_State *lua;
 static struct kw_script_registry *scripts;
 static struct kw_script_cache *cache;
 static unsigned used_slots[KEYS + 1]; /* of the keys and the tokens */
-static bool tracing;
+static bool tracing, prints_digests;
+static struct kw_str history; /* of the current seed, for its digest */
 
 static unsigned random_below(unsigned limit) {
     world.random = world.random * 6364136223846793005ULL + 1442695040888963407ULL;
@@ -712,7 +716,38 @@ static void send_late(const struct message *message, unsigned max_delay_us) {
     kw_str_append(&late->args, message->args.data, message->args.len);
 }
 
+static void record_call(const struct run *run, const struct kw_txn_call *call) {
+    if (!prints_digests) return;
+    kw_str_printf(&history, "%llu %u %d %u %s %d%d%d%d%d %zu ", (unsigned long long)world.now_us, run->number,
+                  call->kind, call->slot, call->command, call->script != NULL, call->read_only, call->runs_commands,
+                  call->replicate, call->needs_barrier, call->watch_count);
+    if (call->request.len) kw_str_append(&history, call->request.data, call->request.len);
+}
+
+/* `reply` is NULL unless the transaction has just returned one. */
+static void record_state(const struct run *run, const struct kw_str *reply) {
+    if (!prints_digests) return;
+    const struct kw_txn *txn = run->txn;
+    const struct kw_txn_summary *summary = kw_txn_get_summary(txn);
+    const unsigned long long values[] = {
+        kw_txn_wake_us(txn),      kw_txn_is_locking(txn), kw_txn_will_lock(txn), kw_txn_has_sent_releases(txn),
+        kw_txn_script_state(txn), summary->attempts,      summary->conflicts,    summary->refusals,
+        summary->distributed,     summary->used_remote,   summary->levels,       summary->read_at_home,
+        summary->better_home,     summary->ran,           summary->may_restart,  summary->stale_topology,
+        summary->fault != NULL,   summary->overtaken_us,  summary->blocked_us,   summary->late_us};
+    kw_str_append(&history, values, sizeof(values));
+    if (reply) kw_str_append(&history, reply->data, reply->len);
+}
+
+static void print_digest(unsigned seed) {
+    char digest[KW_SHA1_HEX + 1];
+    kw_digest_sha1_hex(history.data, history.len, digest);
+    print_message("Seed %u: %s\n", seed, digest);
+    kw_str_deinit(&history);
+}
+
 static void send_call(struct run *run, struct kw_txn_call *call) {
+    record_call(run, call);
     struct message *message = new_message();
     *message = (struct message){
         TO_NODE, after(2 * MS), run, call, .command = call->command, .shard = world.known_owner[call->slot]};
@@ -744,6 +779,7 @@ static void drive(struct run *run) {
         if (run->deadline_us && world.now_us > run->deadline_us && kw_txn_get_summary(run->txn)->attempts > attempts)
             world.violation = "an attempt has started after its request's deadline";
         const struct kw_str *reply = kw_txn_reply_take(run->txn, &time);
+        record_state(run, reply);
         if (reply && run->client) set_reply(run->client, run, reply);
         report_to_members(run, reply);
     }
@@ -1168,6 +1204,7 @@ static void test_transactions_are_atomic_and_isolated(void **state) {
     open_model("");
     for (unsigned seed = first_seed; seed < first_seed + seed_count; seed++) {
         const char *violation = simulate(seed);
+        if (prints_digests) print_digest(seed);
         if (violation) fail_msg("Seed %u: %s", seed, violation);
     }
     lua_close(lua);
@@ -1303,6 +1340,7 @@ int main(int argc, char **argv) {
         first_seed = (unsigned)strtoul(argv[1], NULL, 10);
         seed_count = argc > 2 ? (unsigned)strtoul(argv[2], NULL, 10) : 1;
         tracing = seed_count == 1;
+        prints_digests = true;
         cmocka_set_test_filter("test_transactions_*");
     }
     for (unsigned i = 0; i <= KEYS; i++) used_slots[i] = slot_of(i < KEYS ? keys[i] : "{@@@@}");
