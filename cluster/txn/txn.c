@@ -13,7 +13,7 @@
 #include "base/alloc.h"
 #include "base/sm.h"
 #include "cluster/slot.h"
-#include "cluster/txn/txn_internal.h"
+#include "cluster/txn/state/state.h"
 
 enum {
     MAX_FAILED_READS = 3,    /* before a read takes locks, if it can */

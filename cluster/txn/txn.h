@@ -21,7 +21,7 @@
 
 #include "base/arg.h"
 #include "base/str.h"
-#include "cluster/txn/program.h"
+#include "cluster/txn/program/program.h"
 
 enum {
     KW_TXN_NAME_SIZE = 40, /* bytes, with the terminator */

@@ -16,7 +16,7 @@
 #include "base/digest.h"
 #include "base/str.h"
 #include "base/table.h"
-#include "cluster/txn/program.h"
+#include "cluster/txn/program/program.h"
 #include "lua/client_scripts/script_facts.h"
 #include "lua/client_scripts/script_profile.h"
 #include "lua/client_scripts/script_stats.h"

@@ -5,7 +5,7 @@
 #include <pthread.h>
 #include <string.h>
 
-#include "cluster/txn/program.h"
+#include "cluster/txn/program/program.h"
 
 const char *kw_lua_embedded_append_until(struct kw_str *out, const char *script, const char *placeholder) {
     const char *found = strstr(script, placeholder);

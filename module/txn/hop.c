@@ -192,7 +192,7 @@ static bool ends_as_batch(const struct kw_hop *h) {
     return h->step->flags.copies && !h->is_suspended && (h->has_written || h->deferred.len > 0);
 }
 
-/* take_hop_result() in cluster/txn/outcome.c reads these fields. `locked` and `released` are slot numbers. */
+/* take_hop_result() in cluster/txn/steps/outcome.c reads these fields. `locked` and `released` are slot numbers. */
 static void reply_with_result(struct kw_hop *h, struct kw_text locked, struct kw_text released) {
     struct kw_builder *reply = &h->step->reply;
     struct kw_text_list wanted = kw_builder_list(&h->wanted);

@@ -18,7 +18,7 @@
 #include "cluster/nodes/write_probe.h"
 #include "cluster/slot.h"
 #include "cluster/topology/topology.h"
-#include "cluster/txn/program.h"
+#include "cluster/txn/program/program.h"
 #include "lua/client_scripts/script.h"
 #include "lua/client_scripts/shebang.h"
 #include "lua/scripts/embedded.h"

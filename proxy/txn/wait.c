@@ -23,7 +23,7 @@
 #include "base/resp/command.h"
 #include "base/resp/resp.h"
 #include "cluster/keyspace/namespace.h"
-#include "cluster/txn/xread.h"
+#include "cluster/txn/blocking/xread.h"
 #include "meta/client/meta_frame.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"

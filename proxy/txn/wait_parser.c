@@ -6,7 +6,7 @@
 #include "base/alloc.h"
 #include "base/resp/command.h"
 #include "base/resp/resp.h"
-#include "cluster/txn/xread.h"
+#include "cluster/txn/blocking/xread.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/queue.h"
 #include "proxy/request/async.h"

@@ -5,7 +5,7 @@
 #include "base/alloc.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/slot.h"
-#include "cluster/txn/txn_internal.h"
+#include "cluster/txn/state/state.h"
 
 /* They are recorded in the state. They are not trusted: a malformed one becomes KW_STATUS_ERROR. */
 

@@ -4,7 +4,7 @@
 
 #include "cluster/nodes/server_module.h"
 #include "cluster/slot.h"
-#include "cluster/txn/txn_internal.h"
+#include "cluster/txn/state/state.h"
 
 enum { RELEASE_WAIT_US = 100 * 1000 }; /* how long the reply waits for the locks to be released */
 

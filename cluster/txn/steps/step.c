@@ -12,7 +12,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
 #include "cluster/txn/shortcuts.h"
-#include "cluster/txn/txn_internal.h"
+#include "cluster/txn/state/state.h"
 
 enum {
     WINDOW_BYTES = 32 * 1024, /* of the commands that a hop gets after the current one */

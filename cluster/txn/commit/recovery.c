@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "cluster/slot.h"
-#include "cluster/txn/txn_internal.h"
+#include "cluster/txn/state/state.h"
 
 void kw_txn_recovery_continue_from_record(struct kw_txn *txn) {
     txn->attempt.committed = txn->attempt.can_lock = true;

@@ -1,5 +1,5 @@
 /* Builds transaction programs, classifies their commands, and reloads them from transaction records for recovery. */
-#include "cluster/txn/program.h"
+#include "cluster/txn/program/program.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -8,7 +8,7 @@
 #include "base/args.h"
 #include "cluster/catalog/command.h"
 #include "cluster/slot.h"
-#include "cluster/txn/xread.h"
+#include "cluster/txn/blocking/xread.h"
 
 static const struct kw_queue_use no_use;
 

@@ -2,7 +2,7 @@
 #include <string.h>
 
 #include "cluster/keyspace/namespace.h"
-#include "cluster/txn/txn_internal.h"
+#include "cluster/txn/state/state.h"
 
 enum { MAX_PREFIX_BYTES = 128 };
 

@@ -1,5 +1,5 @@
 /* Splits a blocking multi-stream read into one non-blocking query per stream, and merges the replies. */
-#include "cluster/txn/xread.h"
+#include "cluster/txn/blocking/xread.h"
 
 #include <string.h>
 
