@@ -90,7 +90,7 @@ static void read_slot(struct txn **list, struct kw_resp_reader *reader, unsigned
         txn->next = *list;
         *list = txn;
         memcpy(txn->id, id, sizeof(id));
-        txn->fields = kw_txn_parse_id(kw_arg_of(id));
+        txn->fields = kw_txn_id_parse(kw_arg_of(id));
     }
     struct part *part = &txn->parts[shard];
     if (!part->has_locks) part->keys = json_array();
@@ -387,7 +387,7 @@ static int run_abort(struct kw_cli_context *cli) {
 }
 
 static bool check_id(struct kw_cli_context *cli) {
-    bool is_valid = kw_txn_parse_id(kw_arg_of(cli->args[0])).is_valid && !strchr(cli->args[0], ' ');
+    bool is_valid = kw_txn_id_parse(kw_arg_of(cli->args[0])).is_valid && !strchr(cli->args[0], ' ');
     if (!is_valid) kw_report_error("The argument is not a transaction ID. " CHECK_LIST " to find one.");
     return is_valid;
 }

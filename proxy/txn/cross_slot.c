@@ -287,7 +287,7 @@ bool kw_cross_slot_resume_script(struct kw_request *req, const char *error, size
     struct kw_txn_job job = {.program.resp = kw_request_resp(req), .client = req};
     struct kw_arg name = kw_txn_step_forwarded_name(argv[WRAPPED_REQUEST_ARG]),
                   id = parse_handoff(line, "-KWSUSPENDED ", name);
-    bool restarts = parse_handoff(line, "-KWRESTART ", name).data, suspended = id.data && kw_txn_parse_id(id).is_valid;
+    bool restarts = parse_handoff(line, "-KWRESTART ", name).data, suspended = id.data && kw_txn_id_parse(id).is_valid;
     if (suspended) job.resumed_id = id;
     struct kw_script *script = kw_script_of_digest(worker->scripts.cache, call[1]); /* it may have been flushed */
     if (!script->text.data && !kw_script_is_loaded(worker->scripts.cache, script)) script = NULL;

@@ -48,10 +48,10 @@ static void recover(const struct sweep *sweep, const struct kw_arg *id, unsigned
     struct kw_txn_time time = kw_txn_scheduler_now(scheduler->worker);
     uint64_t grace_ms = GRACE_FACTOR * (time.now_us - sweep->start_us) / 1000;
     /* A long deadline is grace enough. A start in the future wraps around, and is left to kw_txn_recovery_start(). */
-    uint64_t age_ms = (uint64_t)(time.wall_ms - kw_txn_parse_id(*id).start_ms);
+    uint64_t age_ms = (uint64_t)(time.wall_ms - kw_txn_id_parse(*id).start_ms);
     if (age_ms < KW_TXN_DEADLINE_MS + grace_ms && age_ms < MAX_SPARED_AGE_MS) return;
     for (const struct kw_txn_run *run = LIST_FIRST(&scheduler->runs); run; run = LIST_NEXT(run, entry)) {
-        if (kw_arg_is(id, kw_txn_id(run->txn))) return;
+        if (kw_arg_is(id, kw_txn_get_id(run->txn))) return;
     }
     unsigned replicas = replicas_of_id(id);
     /* A proxy that has no durable writes of its own would never send a durable step. */

@@ -298,7 +298,7 @@ bool kw_txn_replication_is_pending(const struct kw_txn_scheduler *scheduler, con
 /* A rejected step has written nothing, and the node may have no replica that would confirm it. */
 static void finish_rejected(struct kw_txn_transfer **list) {
     for (struct kw_txn_transfer *transfer; (transfer = *list);) {
-        if (transfer->reply && kw_txn_outcome_is_rejection(transfer->reply, transfer->reply_len)) {
+        if (transfer->reply && kw_txn_error_is_rejection(transfer->reply, transfer->reply_len)) {
             *list = transfer->next;
             kw_txn_transfer_complete(transfer);
             kw_worker_wake(transfer->run->scheduler->worker);

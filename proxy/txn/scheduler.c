@@ -161,16 +161,16 @@ static void log_outcome(const struct kw_txn *txn) {
     if (summary->fault) {
         kw_log_limited(&limits[0], KW_LOG_WARNING,
                        "Cannot finish cross-slot transaction %s: %.200s. Some of its writes may be missing.",
-                       kw_txn_id(txn), summary->fault);
+                       kw_txn_get_id(txn), summary->fault);
     } else if (summary->parked) {
         kw_log_limited(
             &limits[2], KW_LOG_WARNING,
             "Parked cross-slot transaction %s, because a node failed twice while it ran the same step. Commands "
             "on its keys fail. " KW_PARKED_FIX,
-            kw_txn_id(txn));
+            kw_txn_get_id(txn));
     } else if (summary->recovered) {
         kw_log_limited(&limits[1], KW_LOG_NOTICE, "Recovered cross-slot transaction %s, whose coordinator had stopped.",
-                       kw_txn_id(txn));
+                       kw_txn_get_id(txn));
     }
 }
 

@@ -51,7 +51,7 @@ static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
     transfer->reply = text;
     transfer->reply_len = len;
     transfer->was_refused = !text && transfer->link && transfer->link->state == KW_LINK_FAILED;
-    transfer->met_outage = text && transfer->link && kw_txn_outcome_is_rejection(text, len) &&
+    transfer->met_outage = text && transfer->link && kw_txn_error_is_rejection(text, len) &&
                            kw_node_outage_record(transfer->link->node, text, len);
     /* A demotion closes the links that wait for replicas. That is no sign that the step has harmed the node. */
     if (!text && transfer->link && (transfer->link->confirm.demoted || transfer->link->node->leaving))

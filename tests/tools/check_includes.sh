@@ -37,6 +37,12 @@ cluster/topology cluster/family_learning
 cluster/nodes
 cluster/discovery cluster/proxies
 cluster/failover cluster/migration
+cluster/txn/wire cluster/txn/shortcuts
+cluster/txn/blocking
+cluster/txn/program
+cluster/txn/state
+cluster/txn/steps
+cluster/txn/commit
 cluster/txn
 lua/scripts
 lua/registry lua/library

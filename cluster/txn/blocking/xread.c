@@ -7,7 +7,7 @@
 #include "base/resp/command.h"
 #include "base/resp/resp.h"
 #include "cluster/catalog/command.h"
-#include "cluster/txn/txn.h"
+#include "cluster/txn/wire/error.h"
 
 /* Reading after this ID returns nothing, but still gets the command's errors. */
 static const char max_id[] = "18446744073709551615-0";
@@ -148,7 +148,7 @@ static void resolve_last_id(struct stream *stream, const char *reply_data, size_
 
 bool kw_xread_on_reply(struct kw_xread *streams, size_t nth, const char *reply_data, size_t len) {
     struct stream *stream = &streams->each[nth];
-    if (!reply_data || kw_txn_outcome_is_transient_error(reply_data, len)) return false;
+    if (!reply_data || kw_txn_error_is_transient(reply_data, len)) return false;
     if (reply_data[0] == '-' && probes_group(streams, stream)) {
         stream->lacks_group = true;
         stream->checked = false;

@@ -1,4 +1,6 @@
 /* Finds the common prefix of a transaction's keys, for its token. */
+#include "cluster/txn/state/prefix.h"
+
 #include <string.h>
 
 #include "cluster/keyspace/namespace.h"

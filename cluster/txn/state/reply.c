@@ -1,4 +1,6 @@
 /* Builds the client's reply: the commands' results, or an error that states whether the transaction has run. */
+#include "cluster/txn/state/reply.h"
+
 #include <stdio.h>
 #include <string.h>
 
@@ -10,7 +12,7 @@ enum { RELEASE_WAIT_US = 100 * 1000 }; /* how long the reply waits for the locks
 
 /* Returns the buffer for the reply, or NULL if the client already has one. */
 static struct kw_str *open_reply(struct kw_txn *txn) {
-    if (txn->reply.len || txn->replied) return NULL;
+    if (kw_txn_has_reply(txn)) return NULL;
     txn->reply_us = txn->time.now_us + RELEASE_WAIT_US;
     return &txn->reply;
 }
@@ -139,17 +141,21 @@ void kw_txn_reply_parked(struct kw_txn *txn) {
     }
 }
 
+/* Returns true if a BEGIN that can write has been sent, and its outcome is unknown. */
+static bool may_have_begun(const struct kw_txn *txn) {
+    if (txn->phase == KW_PHASE_BEGINNING) return txn->planned && !txn->tries_home;
+    return txn->phase == KW_PHASE_RESOLVING;
+}
+
 void kw_txn_reply_timeout(struct kw_txn *txn) {
-    bool began =
-        (txn->phase == KW_PHASE_BEGINNING && txn->planned && !txn->tries_home) || txn->phase == KW_PHASE_RESOLVING;
-    bool committed = txn->attempt.committed && !txn->attempt.retry_after_release,
-         may_write = kw_txn_program_may_write(&txn->program);
+    bool committed = txn->attempt.committed && !txn->attempt.retry_after_release;
+    bool may_write = kw_txn_program_may_write(&txn->program);
     if (may_write && committed && is_irrevocable(txn)) {
         kw_txn_reply_error(
             txn, "INDOUBT ",
             "The transaction was committed, but did not finish within 'request-timeout'. It will finish when "
             "its shards are available. Do not repeat it.");
-    } else if (may_write && (began || committed)) {
+    } else if (may_write && (committed || may_have_begun(txn))) {
         kw_txn_reply_error(txn, "INDOUBT ",
                            "A node did not respond within 'request-timeout'. The transaction may or may not have run.");
     } else if (txn->last_error.len) {
@@ -164,9 +170,9 @@ void kw_txn_reply_timeout(struct kw_txn *txn) {
 }
 
 struct kw_str *kw_txn_reply_take(struct kw_txn *txn, const struct kw_txn_time *time) {
+    if (txn->replied || !txn->reply.len) return NULL;
     /* Once the last releases have been sent, they are ahead of the client's next command. */
-    if (txn->replied || !txn->reply.len || (!kw_txn_has_sent_releases(txn) && time->now_us < txn->reply_us))
-        return NULL;
+    if (!kw_txn_state_has_sent_all(txn) && time->now_us < txn->reply_us) return NULL;
     txn->replied = true;
     return &txn->reply;
 }

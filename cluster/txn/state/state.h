@@ -1,10 +1,10 @@
-/* The coordinator's state, shared by txn.c and recovery.c (decisions), step.c and outcome.c. */
+/* The coordinator's state, and the conditions that several of its files need. It is private to cluster/txn/. */
 #pragma once
 
 #include <sys/param.h>
 
 #include "cluster/slot_set.h"
-#include "cluster/txn/txn.h"
+#include "cluster/txn/state/types.h"
 
 /*
  * Scripts that lock undeclared keys wait for them after the commit point, so two of them could deadlock. They first
@@ -12,6 +12,9 @@
  */
 #define KW_TXN_TOKEN      "keyway:{@@@@}token:"
 #define KW_TXN_TOKEN_SLOT kw_slot_of_key(KW_TXN_TOKEN, sizeof(KW_TXN_TOKEN) - 1)
+
+/* In a record, this precedes the ID that a transaction waits for if it has used a key outside its token's prefix. */
+#define KW_TXN_LEFT_PREFIX_MARK "!"
 
 enum {
     KW_TXN_MAX_DEADLINE_MS = 16000,
@@ -66,6 +69,16 @@ enum kw_txn_status {
     KW_STATUS_ERROR,
 };
 
+/* Returns true if another transaction holds or has reserved a key. */
+static inline bool kw_txn_status_is_contended(enum kw_txn_status status) {
+    return status == KW_STATUS_CONFLICT || status == KW_STATUS_RESERVED;
+}
+
+/* Returns true if a slot or a key is unavailable for now. */
+static inline bool kw_txn_status_is_refused(enum kw_txn_status status) {
+    return status == KW_STATUS_PAUSED || status == KW_STATUS_MOVED;
+}
+
 struct kw_txn_step {
     struct kw_txn_call call;
     struct kw_txn_step *next; /* in the unsent list */
@@ -74,6 +87,23 @@ struct kw_txn_step {
     struct kw_str commands; /* owned size_t array: the batch commands that it runs */
     bool needs_new_module;  /* it has a flag that the module of 0.1.0 rejects */
 };
+
+static inline size_t kw_txn_step_slot_count(const struct kw_txn_step *step) {
+    return step->slots.len / sizeof(uint16_t);
+}
+
+static inline unsigned kw_txn_step_slot(const struct kw_txn_step *step, size_t i) {
+    return ((const uint16_t *)(const void *)step->slots.data)[i];
+}
+
+static inline size_t kw_txn_step_command_count(const struct kw_txn_step *step) {
+    return step->commands.len / sizeof(size_t);
+}
+
+/* Returns an index in the program. */
+static inline size_t kw_txn_step_command(const struct kw_txn_step *step, size_t i) {
+    return ((const size_t *)(const void *)step->commands.data)[i];
+}
 
 struct kw_txn_reply {
     size_t offset, len; /* in `reply_bytes`; a length of 0 means that the reply was lost */
@@ -187,9 +217,11 @@ struct kw_txn {
     struct kw_str reply_bytes;    /* owned */
 
     /* Recovery. */
-    bool recovering, takes_over;
-    uint16_t seen_slot;
-    long long heartbeat; /* last value seen, or -1 */
+    bool recovering;
+    bool takes_over;    /* the heartbeat has stopped, so the next RESOLVE fetches the program */
+    uint16_t seen_slot; /* where the sweep has found one of its locks */
+    bool has_heartbeat;
+    long long heartbeat; /* the last value seen */
 
     /* Liveness and the client. */
     struct kw_txn_step *renewal; /* the outstanding heartbeat, if any */
@@ -215,7 +247,7 @@ static inline bool kw_txn_counts_attempts(const struct kw_txn *txn) {
 
 /* Returns the entry of the first command of a step in such a phase. */
 static inline struct kw_txn_reply *kw_txn_first_reply(const struct kw_txn *txn, const struct kw_txn_step *step) {
-    return &txn->replies[step->commands.len ? *(const size_t *)(const void *)step->commands.data : txn->hops.cursor];
+    return &txn->replies[step->commands.len ? kw_txn_step_command(step, 0) : txn->hops.cursor];
 }
 
 /* Returns true if the attempt has a token, and has used a key outside that token's prefix. */
@@ -223,85 +255,48 @@ static inline bool kw_txn_has_left_prefix(const struct kw_txn *txn) {
     return txn->attempt.has_token && txn->prefix.len < txn->attempt.token_len;
 }
 
+/* Returns true once the client's reply is decided, even if it has not been taken. A recovery starts that way. */
+static inline bool kw_txn_has_reply(const struct kw_txn *txn) {
+    return txn->replied || txn->reply.len > 0;
+}
+
+/* Returns true if no command will run anymore in this attempt. */
+static inline bool kw_txn_is_ending(const struct kw_txn *txn) {
+    return txn->phase >= KW_PHASE_RELEASING_HOME;
+}
+
+/* Returns true in the phases that wait for the lock of an undeclared key. */
+static inline bool kw_txn_awaits_key(const struct kw_txn *txn) {
+    return txn->phase == KW_PHASE_ACQUIRING || txn->phase == KW_PHASE_CONFIRMING || txn->phase == KW_PHASE_INSPECTING;
+}
+
+static inline uint64_t kw_txn_attempt_age_us(const struct kw_txn *txn) {
+    return txn->time.now_us - txn->attempt.started_us;
+}
+
+/* Returns when 'request-timeout' expires, unless the transaction makes progress before that. */
+static inline uint64_t kw_txn_due_us(const struct kw_txn *txn, const struct kw_txn_time *time) {
+    return txn->progress_us + txn->options.timeout_us + time->paused_us;
+}
+
 /* Allocates a transaction in its first phase. `program` is moved into it. */
-struct kw_txn *kw_txn_create(struct kw_txn_program *program, const struct kw_txn_options *options,
-                             const struct kw_txn_time *time);
-
-/* Performs every phase transition. The phase's steps are created no earlier than `plan_us`. */
-void kw_txn_enter(struct kw_txn *txn, enum kw_txn_phase phase, uint64_t plan_us);
-
-void kw_txn_rewind_hops(struct kw_txn_hops *hops);
-
-/* Frees txn->hops.copy, if there is one. */
-void kw_txn_drop_copy(struct kw_txn *txn);
-
-/* Continues from the transaction record alone, without the reply to BEGIN. */
-void kw_txn_recovery_continue_from_record(struct kw_txn *txn);
-
-/* Ends a recovery's KW_PHASE_RESOLVING. */
-void kw_txn_recovery_end_check(struct kw_txn *txn);
-
-/* Writes the ID of a new attempt. module/txn/step_internal.h describes it. */
-void kw_txn_set_id(struct kw_txn *txn);
-
-/* Returns true if a key is neither on the home shard nor in one of the slots `except`. */
-bool kw_txn_has_remote_key(const struct kw_txn *txn, const struct kw_slot_set *except);
-
-/* Sets txn->prefix to the common prefix of the program's keys. */
-void kw_txn_prefix_find(struct kw_txn *txn);
-
-/* Shortens txn->prefix until it covers the key, which may also be a prefix. */
-void kw_txn_prefix_cover_key(struct kw_txn *txn, struct kw_arg key);
-
-/* Creates the steps of the current phase in txn->unsent. There may be none. */
-void kw_txn_step_plan_phase(struct kw_txn *txn);
-
-/* Creates the steps that release the locks that it is known to hold, in any phase. */
-void kw_txn_step_plan_release(struct kw_txn *txn);
-
-/* Returns a new step that renews the heartbeat. */
-struct kw_txn_step *kw_txn_step_new_renewal(struct kw_txn *txn);
-
-void kw_txn_step_free(struct kw_txn_step *step);
-
-/* Records a step's outcome in the state, and returns its status. The arguments are those of kw_txn_on_outcome(). */
-enum kw_txn_status kw_txn_outcome_record(struct kw_txn *txn, const struct kw_txn_step *step,
-                                         enum kw_txn_outcome outcome, const struct kw_arg *reply);
+struct kw_txn *kw_txn_state_new(struct kw_txn_program *program, const struct kw_txn_options *options,
+                                const struct kw_txn_time *time);
 
 /* Gives each command that was added to the program an empty entry in txn->replies, which has `count` so far. */
-void kw_txn_grow_replies(struct kw_txn *txn, size_t count);
+void kw_txn_state_grow_replies(struct kw_txn *txn, size_t count);
 
-/* Gives the next attempt more time than the late one has taken. */
-void kw_txn_extend_deadline(struct kw_txn *txn);
+/* Returns a pseudorandom number, for backoff and nonces. */
+uint64_t kw_txn_state_random(struct kw_txn *txn);
 
-/* Returns true if a heartbeat has renewed the record, or has found none that a recovery could be timing. */
-bool kw_txn_outcome_delays_recovery(const struct kw_arg *reply);
+/* Returns to the program's first command, on the home shard. */
+void kw_txn_state_rewind_hops(struct kw_txn_hops *hops);
 
-/* Returns a static message for the client that explains why a node with this status rejects locks. */
-const char *kw_txn_outcome_lock_failure(enum kw_txn_status status);
+/* Frees txn->hops.copy, if there is one. */
+void kw_txn_state_drop_copy(struct kw_txn *txn);
 
-/* The following functions set the client's reply, unless it already has one. */
+/* Returns true if a key is neither on the home shard nor in one of the slots `except`, which may be NULL. */
+bool kw_txn_state_has_remote_key(const struct kw_txn *txn, const struct kw_slot_set *except);
 
-/* Replies with the commands' results, or like kw_txn_reply_lost() if one of them is missing. */
-void kw_txn_reply_results(struct kw_txn *txn);
-
-/* Replies with an error that consists of `prefix` and `text`. */
-void kw_txn_reply_error(struct kw_txn *txn, const char *prefix, const char *text);
-
-/* Replies with the node's error in txn->detail. */
-void kw_txn_reply_node_error(struct kw_txn *txn);
-
-/* Replies with EXEC's null. */
-void kw_txn_reply_watch_failed(struct kw_txn *txn);
-
-/* Replies with INDOUBT for a transaction that may have run. A read-only one gets no reply, so it can be retried. */
-void kw_txn_reply_unless_repeatable(struct kw_txn *txn);
-
-/* Likewise for a committed transaction whose results are lost. The caller must release the locks next. */
-void kw_txn_reply_lost(struct kw_txn *txn);
-
-/* Reports that this transaction has been parked, or else that wait.holder has. */
-void kw_txn_reply_parked(struct kw_txn *txn);
-
-/* Replies with the error for 'request-timeout', without waiting for the locks to be released. */
-void kw_txn_reply_timeout(struct kw_txn *txn);
+/* Returns true if no step of the transaction remains to be sent. */
+bool kw_txn_state_has_sent_all(const struct kw_txn *txn);

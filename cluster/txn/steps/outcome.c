@@ -1,13 +1,17 @@
-/* Records the outcomes of a transaction's steps, from the nodes' replies. It does not change the phase. */
+/*
+ * Records the outcomes of a transaction's steps in its state. It does not change the phase. The nodes' replies are not
+ * trusted: a malformed one becomes KW_STATUS_ERROR.
+ */
+#include "cluster/txn/steps/outcome.h"
+
 #include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/slot.h"
-#include "cluster/txn/state/state.h"
-
-/* They are recorded in the state. They are not trusted: a malformed one becomes KW_STATUS_ERROR. */
+#include "cluster/txn/state/prefix.h"
+#include "cluster/txn/wire/error.h"
 
 const char *kw_txn_outcome_lock_failure(enum kw_txn_status status) {
     return status == KW_STATUS_EVICTING
@@ -16,20 +20,6 @@ const char *kw_txn_outcome_lock_failure(enum kw_txn_status status) {
                  "common hash tag."
                : "This request may use keys in several slots, which requires the Keyway module on every node. Nothing "
                  "was changed. Add 'loadmodule' for keyway.so to the nodes, or give the keys a common hash tag.";
-}
-
-bool kw_txn_outcome_is_rejection(const char *reply, size_t len) {
-    return kw_starts_with(reply, len, "-") && !memmem(reply, len, "script: ", 8) &&
-           !kw_starts_with(reply, len, "-ERR A step ");
-}
-
-bool kw_txn_outcome_is_transient_error(const char *reply, size_t len) {
-    static const char *const prefixes[] = {"-BUSY ",       "-LOADING ",  "-READONLY ", "-CLUSTERDOWN ",
-                                           "-MASTERDOWN ", "-TRYAGAIN ", "-MOVED ",    "-ASK "};
-    for (size_t i = 0; i < KW_ARRAY_LEN(prefixes); i++) {
-        if (kw_starts_with(reply, len, prefixes[i])) return true;
-    }
-    return false;
 }
 
 static void set_text(struct kw_str *str, struct kw_arg text) {
@@ -62,8 +52,7 @@ static enum kw_txn_status parse_status(struct kw_arg token) {
     return KW_STATUS_ERROR;
 }
 
-/* Splits a node's reply into the step's own and the results of its scripts, each of which is an array of at most one.
- */
+/* A node's reply has the step's own fields, and then the results of its scripts. Each is an array of at most one. */
 struct step_reply {
     struct kw_resp_reader fields, results;
     long long skipped_results;
@@ -83,42 +72,57 @@ bool kw_txn_outcome_delays_recovery(const struct kw_arg *reply) {
     return status == KW_STATUS_OK || status == KW_STATUS_GONE;
 }
 
+/* Appends the script result with this number, counted from 1. The numbers in a reply increase. */
+static void take_script_result(struct kw_txn *txn, struct step_reply *parts, long long number) {
+    while (!parts->results.failed && ++parts->skipped_results < number) (void)kw_resp_take_raw(&parts->results);
+    if (kw_resp_take_array(&parts->results) == 0) {
+        kw_str_resp_null(&txn->reply_bytes, txn->program.resp);
+        return;
+    }
+    struct kw_arg bytes = kw_resp_take_raw(&parts->results);
+    kw_str_append(&txn->reply_bytes, bytes.data, bytes.len);
+}
+
 /* Stores one command's reply. That is a string of raw RESP, the number of a script's result, or 0 if it is lost. */
 static void take_command_reply(struct kw_txn *txn, size_t index, struct step_reply *parts) {
     KW_ASSERT(index < txn->program.command_count);
-    struct kw_arg bytes = {"", 0};
     size_t offset = txn->reply_bytes.len;
     long long number = kw_resp_peek(&parts->fields) == ':' ? kw_resp_take_integer(&parts->fields) : -1;
-    if (number < 0) bytes = kw_resp_take_string(&parts->fields);
-    while (!parts->results.failed && number > 0 && ++parts->skipped_results < number)
-        (void)kw_resp_take_raw(&parts->results);
-    if (number > 0 && kw_resp_take_array(&parts->results) > 0) {
-        bytes = kw_resp_take_raw(&parts->results);
-    } else if (number > 0) {
-        kw_str_resp_null(&txn->reply_bytes, txn->program.resp);
+    if (number > 0) {
+        take_script_result(txn, parts, number);
+    } else {
+        struct kw_arg bytes = number < 0 ? kw_resp_take_string(&parts->fields) : kw_arg_of("");
+        kw_str_append(&txn->reply_bytes, bytes.data, bytes.len);
     }
-    kw_str_append(&txn->reply_bytes, bytes.data, bytes.len);
     txn->replies[index] = (struct kw_txn_reply){offset, txn->reply_bytes.len - offset, .ran = true};
 }
 
-static void mark_step_slots(struct kw_txn *txn, const struct kw_txn_step *step, bool locked) {
-    for (size_t i = 0; i < step->slots.len / sizeof(uint16_t); i++) {
-        (locked ? kw_slot_set_add : kw_slot_set_remove)(&txn->attempt.locked, ((const uint16_t *)step->slots.data)[i]);
-    }
+static void add_step_slots(struct kw_slot_set *set, const struct kw_txn_step *step) {
+    for (size_t i = 0; i < kw_txn_step_slot_count(step); i++) kw_slot_set_add(set, kw_txn_step_slot(step, i));
+}
+
+static void remove_step_slots(struct kw_slot_set *set, const struct kw_txn_step *step) {
+    for (size_t i = 0; i < kw_txn_step_slot_count(step); i++) kw_slot_set_remove(set, kw_txn_step_slot(step, i));
 }
 
 static void take_batch_replies(struct kw_txn *txn, const struct kw_txn_step *step, struct step_reply *parts) {
-    for (size_t i = 0; i < step->commands.len / sizeof(size_t) && !parts->fields.failed; i++) {
-        take_command_reply(txn, ((const size_t *)step->commands.data)[i], parts);
+    for (size_t i = 0; i < kw_txn_step_command_count(step) && !parts->fields.failed; i++) {
+        take_command_reply(txn, kw_txn_step_command(step, i), parts);
     }
 }
 
-static void take_slot_list(struct kw_txn *txn, struct kw_resp_reader *reader, bool locked) {
-    struct kw_arg list = kw_resp_take_string(reader);
-    for (struct kw_resp_reader slots = kw_resp_reader_over(list.data, list.len); kw_resp_peek(&slots);) {
-        unsigned slot = (unsigned)kw_resp_take_integer(&slots) % KW_SLOT_COUNT;
-        (locked ? kw_slot_set_add : kw_slot_set_remove)(&txn->attempt.locked, slot);
-        txn->attempt.committed |= locked;
+/* ---- The result of a hop */
+
+/* Reads the slots that the hop has locked, and those that it has released. It locks only along with a record. */
+static void take_slot_lists(struct kw_txn *txn, struct kw_resp_reader *reader) {
+    struct kw_arg locked = kw_resp_take_string(reader);
+    for (struct kw_resp_reader slots = kw_resp_reader_over(locked.data, locked.len); kw_resp_peek(&slots);) {
+        kw_slot_set_add(&txn->attempt.locked, (unsigned)kw_resp_take_integer(&slots) % KW_SLOT_COUNT);
+        txn->attempt.committed = true;
+    }
+    struct kw_arg released = kw_resp_take_string(reader);
+    for (struct kw_resp_reader slots = kw_resp_reader_over(released.data, released.len); kw_resp_peek(&slots);) {
+        kw_slot_set_remove(&txn->attempt.locked, (unsigned)kw_resp_take_integer(&slots) % KW_SLOT_COUNT);
     }
 }
 
@@ -138,7 +142,7 @@ static void take_deferred(struct kw_txn *txn, struct kw_resp_reader *reader) {
     struct kw_arg frames = kw_resp_take_string(reader);
     if (reader->failed) return;
     reader->failed = !kw_txn_program_add_deferred(&txn->program, frames);
-    kw_txn_grow_replies(txn, scripts);
+    kw_txn_state_grow_replies(txn, scripts);
     for (size_t i = scripts; i < txn->program.command_count; i++) {
         int slot = txn->program.commands[i].slot;
         if (slot >= 0) kw_slot_set_add(&txn->attempt.unapplied, (unsigned)slot);
@@ -160,19 +164,63 @@ static void take_used_copy(struct kw_txn *txn, struct kw_resp_reader *reader, bo
     if (!writes) record_better_home(txn, key);
 }
 
-static void take_copies(struct kw_txn *txn, struct kw_resp_reader *reader) {
-    for (; kw_resp_peek(reader) == '$'; txn->hops.copies_count++) {
-        struct kw_arg field = kw_resp_take_string(reader);
-        kw_str_resp_bulk(&txn->hops.copies, field.data, field.len);
-    }
-}
-
 /* The list is empty, or has the common prefix of the keys that the hop has used, and then the first of those keys. */
 static void take_used_keys(struct kw_txn *txn, struct kw_resp_reader *reader) {
     size_t count = kw_resp_take_array(reader);
     if (count > 0) kw_txn_prefix_cover_key(txn, kw_resp_take_string(reader));
     for (size_t i = 1; i < count && !reader->failed; i++)
         kw_txn_program_note_use(&txn->program, kw_resp_take_string(reader));
+}
+
+static void take_finished_commands(struct kw_txn *txn, struct step_reply *parts) {
+    struct kw_resp_reader *reader = &parts->fields;
+    size_t finished = kw_resp_take_array(reader);
+    if (finished == 0) return;
+    reader->failed |= finished > txn->program.command_count - txn->hops.cursor;
+    for (size_t i = 0; i < finished && !reader->failed; i++) take_command_reply(txn, txn->hops.cursor++, parts);
+    kw_str_clear(&txn->hops.segments);
+    txn->hops.segment_count = 0;
+    txn->hops.revisits = 0;
+}
+
+/* Extends the journal of the suspended command. Returns false if that command has made no call in this hop. */
+static bool take_segment(struct kw_txn_hops *hops, struct kw_resp_reader *reader) {
+    struct kw_arg segment = kw_resp_take_string(reader);
+    if (segment.len == 0) return false;
+    kw_str_resp_bulk(&hops->segments, segment.data, segment.len);
+    hops->segment_count++;
+    if (hops->acquired) hops->revisits++;
+    return true;
+}
+
+static void take_large_value(struct kw_txn_hops *hops, struct kw_resp_reader *reader) {
+    if (kw_resp_take_array(reader) != 2) return;
+    hops->copy = kw_calloc(1, sizeof(*hops->copy));
+    set_text(&hops->copy->source, kw_resp_take_string(reader));
+    set_text(&hops->copy->copy, kw_resp_take_string(reader));
+}
+
+/* Reads the keys that the suspended command needs. The next hop starts at the first, or at home if there is none. */
+static void take_wanted_keys(struct kw_txn *txn, struct kw_resp_reader *reader, bool has_progressed) {
+    bool is_misplaced = txn->hops.count == 0 && (txn->attempt.copies_keys || !has_progressed);
+    txn->hops.at_home = kw_resp_peek(reader) != '$';
+    for (size_t i = 0; kw_resp_peek(reader) == '$'; i++) {
+        struct kw_arg key = kw_resp_take_string(reader);
+        if (i == 0) set_text(&txn->hops.entry_key, key);
+        if (i == 0 && is_misplaced) record_better_home(txn, key);
+        kw_txn_prefix_cover_key(txn, key);
+        if (txn->phase == KW_PHASE_READING) (void)kw_txn_program_add_key(&txn->program, key);
+    }
+}
+
+/* Clears what applies to only one hop. */
+static void count_hop(struct kw_txn_hops *hops) {
+    hops->count++;
+    hops->failures = 0;
+    hops->nonce[0] = '\0';
+    hops->deadlocked = false;
+    hops->takes_lock = false;
+    hops->was_lost = false;
 }
 
 /* Reads the fields of reply_with_result() in module/txn/hop.c. */
@@ -186,22 +234,11 @@ static void take_hop_result(struct kw_txn *txn, struct step_reply *parts) {
     txn->hops.written_keys = (uint64_t)flags >> FLAG_BITS;
     txn->hops.acquired = flags & HOLDS_WANTED_KEY;
     txn->hops.used_copy = flags & USED_COPY;
-    size_t finished = kw_resp_take_array(reader);
-    reader->failed |= finished > txn->program.command_count - txn->hops.cursor;
-    for (size_t i = 0; i < finished && !reader->failed; i++) take_command_reply(txn, txn->hops.cursor++, parts);
-    if (finished > 0) {
-        kw_str_clear(&txn->hops.segments);
-        txn->hops.segment_count = txn->hops.revisits = 0;
-    }
-    take_slot_list(txn, reader, true);
-    take_slot_list(txn, reader, false);
+
+    take_finished_commands(txn, parts);
+    take_slot_lists(txn, reader);
     take_used_keys(txn, reader);
-    struct kw_arg segment = kw_resp_take_string(reader);
-    if (segment.len > 0) {
-        kw_str_resp_bulk(&txn->hops.segments, segment.data, segment.len);
-        txn->hops.segment_count++;
-        txn->hops.revisits += txn->hops.acquired;
-    }
+    bool has_segment = take_segment(&txn->hops, reader);
     if (flags & SKIPS) take_skipped(txn, reader);
     if (flags & USED_COPY) take_used_copy(txn, reader, flags & DEFERS);
     if (txn->phase == KW_PHASE_BEGINNING) {
@@ -209,47 +246,64 @@ static void take_hop_result(struct kw_txn *txn, struct step_reply *parts) {
         txn->summary.left_home = txn->hops.cursor < txn->program.command_count;
     }
     if (flags & DEFERS) take_deferred(txn, reader);
-    kw_txn_drop_copy(txn);
-    if (flags & COPIES && kw_resp_take_array(reader) == 2) {
-        txn->hops.copy = kw_calloc(1, sizeof(*txn->hops.copy));
-        set_text(&txn->hops.copy->source, kw_resp_take_string(reader));
-        set_text(&txn->hops.copy->copy, kw_resp_take_string(reader));
+    kw_txn_state_drop_copy(txn);
+    if (flags & COPIES) take_large_value(&txn->hops, reader);
+    take_wanted_keys(txn, reader, has_segment || txn->hops.cursor > 0);
+    count_hop(&txn->hops);
+}
+
+/* ---- The replies of the other steps */
+
+static void take_copies(struct kw_txn *txn, struct kw_resp_reader *reader) {
+    for (; kw_resp_peek(reader) == '$'; txn->hops.copies_count++) {
+        struct kw_arg field = kw_resp_take_string(reader);
+        kw_str_resp_bulk(&txn->hops.copies, field.data, field.len);
     }
-    bool is_misplaced = txn->attempt.copies_keys || (txn->hops.cursor == 0 && segment.len == 0);
-    txn->hops.at_home = kw_resp_peek(reader) != '$';
-    for (size_t i = 0; kw_resp_peek(reader) == '$'; i++) {
-        struct kw_arg key = kw_resp_take_string(reader);
-        if (i == 0) set_text(&txn->hops.entry_key, key);
-        kw_txn_prefix_cover_key(txn, key);
-        if (i == 0 && txn->hops.count == 0 && is_misplaced) record_better_home(txn, key);
-        if (txn->phase == KW_PHASE_READING) (void)kw_txn_program_add_key(&txn->program, key);
+}
+
+static void take_part(struct kw_txn_copy *copy, const struct kw_txn_step *step, struct kw_resp_reader *reader) {
+    if (step->call.read_only) {
+        set_text(&copy->next_to, kw_resp_take_string(reader));
+        set_text(&copy->next_part, kw_resp_take_string(reader));
+    } else {
+        set_text(&copy->stored, kw_resp_take_string(reader));
     }
-    txn->hops.count++;
-    txn->hops.failures = 0;
-    txn->hops.nonce[0] = '\0';
-    txn->hops.deadlocked = txn->hops.takes_lock = txn->hops.was_lost = false;
 }
 
 static void take_id(char id[KW_TXN_ID_SIZE], struct kw_arg text) {
     snprintf(id, KW_TXN_ID_SIZE, "%.*s", (int)text.len, text.data);
 }
 
-/*
- * Returns true if this transaction, rather than wait.inspected, should be the victim of a deadlock between them. The
- * victim is the youngest transaction without a token, or else the youngest one that has left its prefix.
- */
+/* The victim of a deadlock is the youngest of the transactions with the lowest rank. */
+enum rank { WITHOUT_TOKEN, OUTSIDE_PREFIX, WITHIN_PREFIX };
+
+static enum rank rank_of(bool has_token, bool has_left_prefix) {
+    if (!has_token) return WITHOUT_TOKEN;
+    return has_left_prefix ? OUTSIDE_PREFIX : WITHIN_PREFIX;
+}
+
+/* Returns true if this transaction, rather than wait.inspected, should be the victim of a deadlock between them. */
 static bool yields(const struct kw_txn *txn, bool other_has_left_prefix) {
-    int own_rank = txn->attempt.has_token ? 2 - kw_txn_has_left_prefix(txn) : 0;
-    int other_rank = kw_txn_parse_id(kw_arg_of(txn->wait.inspected)).has_token ? 2 - other_has_left_prefix : 0;
-    return own_rank == other_rank ? strcmp(txn->wait.inspected, txn->id) < 0 : own_rank < other_rank;
+    enum rank own = rank_of(txn->attempt.has_token, kw_txn_has_left_prefix(txn));
+    enum rank other = rank_of(kw_txn_id_parse(kw_arg_of(txn->wait.inspected)).has_token, other_has_left_prefix);
+    if (own != other) return own < other;
+    return strcmp(txn->wait.inspected, txn->id) < 0;
+}
+
+/* Reads what put_renewal() has written for wait.inspected, and moves on to the transaction that it waits for. */
+static void take_awaited(struct kw_txn *txn, struct kw_resp_reader *reader) {
+    struct kw_arg text = kw_resp_take_string(reader);
+    bool has_left_prefix = kw_starts_with(text.data, text.len, KW_TXN_LEFT_PREFIX_MARK);
+    if (has_left_prefix) text = (struct kw_arg){text.data + 1, text.len - 1};
+    if (!yields(txn, has_left_prefix)) txn->wait.is_victim = false;
+    take_id(txn->wait.inspected, text);
 }
 
 static void take_success(struct kw_txn *txn, const struct kw_txn_step *step, struct step_reply *parts) {
     struct kw_resp_reader *reader = &parts->fields;
-    struct kw_arg text;
     switch (txn->phase) {
     case KW_PHASE_LOCKING:
-        mark_step_slots(txn, step, true);
+        add_step_slots(&txn->attempt.locked, step);
         take_copies(txn, reader);
         break;
     case KW_PHASE_READING:
@@ -263,33 +317,24 @@ static void take_success(struct kw_txn *txn, const struct kw_txn_step *step, str
         break;
     case KW_PHASE_APPLYING:
         take_batch_replies(txn, step, parts);
-        mark_step_slots(txn, step, false);
-        for (size_t i = 0; i < step->slots.len / sizeof(uint16_t); i++)
-            kw_slot_set_remove(&txn->attempt.unapplied, ((const uint16_t *)step->slots.data)[i]);
+        remove_step_slots(&txn->attempt.locked, step);
+        remove_step_slots(&txn->attempt.unapplied, step);
         break;
-    case KW_PHASE_COPYING:
-        set_text(step->call.read_only ? &txn->hops.copy->next_to : &txn->hops.copy->stored,
-                 kw_resp_take_string(reader));
-        if (step->call.read_only) set_text(&txn->hops.copy->next_part, kw_resp_take_string(reader));
-        break;
+    case KW_PHASE_COPYING: take_part(txn->hops.copy, step, reader); break;
     case KW_PHASE_ACQUIRING:
         take_id(txn->hops.nonce, kw_resp_take_string(reader));
-        mark_step_slots(txn, step, true);
+        add_step_slots(&txn->attempt.locked, step);
         break;
     case KW_PHASE_CONFIRMING:
         txn->hops.at_home = kw_resp_take_integer(reader) != 0;
         txn->hops.failures = (unsigned)kw_resp_take_integer(reader);
         break;
-    case KW_PHASE_INSPECTING:
-        text = kw_resp_take_string(reader);
-        bool has_left = kw_starts_with(text.data, text.len, "!"); /* see put_renewal() */
-        txn->wait.is_victim &= yields(txn, has_left);
-        take_id(txn->wait.inspected, (struct kw_arg){text.data + has_left, text.len - has_left});
-        break;
-    default: mark_step_slots(txn, step, false);
+    case KW_PHASE_INSPECTING: take_awaited(txn, reader); break;
+    default: remove_step_slots(&txn->attempt.locked, step);
     }
 }
 
+/* The first hop has stopped, without writing, at an undeclared key. The next attempt knows that key. */
 static void take_restart(struct kw_txn *txn, struct kw_resp_reader *reader) {
     struct kw_arg name = kw_resp_take_string(reader);
     bool touched_keys = kw_resp_take_integer(reader) > 0, had_keys = txn->program.key_count > 0;
@@ -306,16 +351,69 @@ static void take_restart(struct kw_txn *txn, struct kw_resp_reader *reader) {
     txn->summary.used_remote |= kw_txn_shard(txn, slot) != kw_txn_shard(txn, txn->home_slot);
 }
 
+/*
+ * After the commit point, every rejection is retried, even one such as OOM or NOPERM. Giving up would release the locks
+ * while only some shards have the transaction's writes.
+ */
+static bool is_retryable(const struct kw_txn *txn, const struct kw_arg *error) {
+    if (!kw_txn_error_is_rejection(error->data, error->len)) return false;
+    return txn->attempt.committed || kw_txn_error_is_transient(error->data, error->len);
+}
+
 static enum kw_txn_status take_error(struct kw_txn *txn, const struct kw_arg *reply) {
     if (!txn->attempt.committed && kw_starts_with(reply->data, reply->len, "-ERR unknown command 'KW."))
         return KW_STATUS_NOMODULE;
-    bool is_final = !kw_txn_outcome_is_rejection(reply->data, reply->len) ||
-                    (!txn->attempt.committed && !kw_txn_outcome_is_transient_error(reply->data, reply->len));
+    if (!is_retryable(txn, reply)) {
+        set_text(&txn->detail, *reply);
+        return KW_STATUS_ERROR;
+    }
     /* The client gets the last error at its deadline, and could not follow a redirect. */
-    bool is_redirect =
-        kw_starts_with(reply->data, reply->len, "-MOVED ") || kw_starts_with(reply->data, reply->len, "-ASK ");
-    if (is_final || !is_redirect) set_text(is_final ? &txn->detail : &txn->last_error, *reply);
-    return is_final ? KW_STATUS_ERROR : KW_STATUS_MOVED;
+    if (!kw_txn_error_is_redirect(reply->data, reply->len)) set_text(&txn->last_error, *reply);
+    return KW_STATUS_MOVED;
+}
+
+/* If several steps meet a lock, the client's error names a parked holder rather than another one. */
+static void take_holder(struct kw_txn_wait *wait, struct kw_resp_reader *reader) {
+    struct kw_arg holder = kw_resp_take_string(reader);
+    if (!wait->holder_is_parked) take_id(wait->holder, holder);
+    if (kw_resp_take_integer(reader) != 0) wait->holder_is_parked = true;
+}
+
+/* Reads the reply to a RESOLVE that has found the record. Returns KW_STATUS_CONFLICT if its coordinator is alive. */
+static enum kw_txn_status take_record(struct kw_txn *txn, struct kw_resp_reader *reader) {
+    long long heartbeat = kw_resp_take_integer(reader);
+    bool has_changed = txn->has_heartbeat && heartbeat != txn->heartbeat;
+    txn->heartbeat = heartbeat;
+    txn->has_heartbeat = heartbeat >= 0;
+    if (txn->takes_over) {
+        if (!kw_txn_program_load(&txn->program, reader)) reader->failed = true; /* this proxy cannot run it */
+        kw_txn_state_grow_replies(txn, 0);
+        return KW_STATUS_COMMITTED;
+    }
+    return txn->recovering && has_changed ? KW_STATUS_CONFLICT : KW_STATUS_COMMITTED;
+}
+
+/* Reads the status, and the fields that follow it. */
+static enum kw_txn_status take_fields(struct kw_txn *txn, const struct kw_txn_step *step, struct step_reply *parts) {
+    struct kw_resp_reader *reader = &parts->fields;
+    enum kw_txn_status status = parse_status(kw_resp_take_string(reader));
+    switch (status) {
+    case KW_STATUS_OK: take_success(txn, step, parts); break;
+    case KW_STATUS_COMMITTED: return take_record(txn, reader);
+    case KW_STATUS_CONFLICT: take_holder(&txn->wait, reader); break;
+    case KW_STATUS_LATE: txn->skew_ms = kw_resp_take_integer(reader) - txn->time.wall_ms; break;
+    case KW_STATUS_RESTART:
+        if (!txn->tries_home) take_restart(txn, reader);
+        break;
+    case KW_STATUS_RECORDED:
+        if (txn->program.needs_hops) txn->hops.failures = (unsigned)kw_resp_take_integer(reader);
+        break;
+    case KW_STATUS_QUEUED:
+        txn->crash.is_possible = true; /* another coordinator may have sent the step */
+        break;
+    default: break;
+    }
+    return status;
 }
 
 static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_step *step, const struct kw_arg *reply) {
@@ -328,59 +426,58 @@ static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_ste
     if (kw_starts_with(reply->data, reply->len, "_") || kw_starts_with(reply->data, reply->len, "*-1"))
         return KW_STATUS_CHANGED;
     struct step_reply parts = split_reply(reply);
-    struct kw_resp_reader *reader = &parts.fields;
-    struct kw_arg token = kw_resp_take_string(reader);
-    enum kw_txn_status status = parse_status(token);
-    if (status == KW_STATUS_OK) {
-        take_success(txn, step, &parts);
-    } else if (status == KW_STATUS_CONFLICT) {
-        token = kw_resp_take_string(reader);
-        if (!txn->wait.holder_is_parked) take_id(txn->wait.holder, token);
-        txn->wait.holder_is_parked |= kw_resp_take_integer(reader) != 0;
-    } else if (status == KW_STATUS_RECORDED && txn->program.needs_hops) {
-        txn->hops.failures = (unsigned)kw_resp_take_integer(reader);
-    } else if (status == KW_STATUS_QUEUED) {
-        txn->crash.is_possible = true; /* another coordinator may have sent the step */
-    } else if (status == KW_STATUS_LATE) {
-        txn->skew_ms = kw_resp_take_integer(reader) - txn->time.wall_ms;
-    } else if (status == KW_STATUS_RESTART && !txn->tries_home) {
-        take_restart(txn, reader);
-    } else if (status == KW_STATUS_COMMITTED) {
-        long long heartbeat = kw_resp_take_integer(reader);
-        if (txn->recovering && txn->heartbeat >= 0 && heartbeat != txn->heartbeat && !txn->takes_over) {
-            status = KW_STATUS_CONFLICT; /* its coordinator is alive */
-        } else if (txn->takes_over) {
-            if (!kw_txn_program_load(&txn->program, reader)) reader->failed = true; /* this proxy cannot run it */
-            kw_txn_grow_replies(txn, 0);
-        }
-        txn->heartbeat = heartbeat;
-    }
-    if (status != KW_STATUS_ERROR && !reader->failed && !parts.results.failed) return status;
+    enum kw_txn_status status = take_fields(txn, step, &parts);
+    if (status != KW_STATUS_ERROR && !parts.fields.failed && !parts.results.failed) return status;
     set_text(&txn->detail, kw_arg_of(malformed));
     return KW_STATUS_ERROR;
 }
 
+/* ---- Outcomes */
+
+/* A step without a reply may have run, so the release must cover the locks that it may have taken. */
 static void take_loss(struct kw_txn *txn, const struct kw_txn_step *step) {
-    if (txn->phase == KW_PHASE_LOCKING || txn->phase == KW_PHASE_ACQUIRING) mark_step_slots(txn, step, true);
+    if (txn->phase == KW_PHASE_LOCKING || txn->phase == KW_PHASE_ACQUIRING) add_step_slots(&txn->attempt.locked, step);
+    if (txn->phase != KW_PHASE_BEGINNING) return;
     /* If the batch turns out to have committed, these commands have run. */
-    for (size_t i = 0; i < step->commands.len / sizeof(size_t) && txn->phase == KW_PHASE_BEGINNING; i++) {
-        txn->replies[((const size_t *)step->commands.data)[i]].ran = true;
-    }
+    for (size_t i = 0; i < kw_txn_step_command_count(step); i++) txn->replies[kw_txn_step_command(step, i)].ran = true;
 }
 
 /* Like a read in one slot, a read without scripts is repeated after a failover, although only once. */
+static bool is_repeated_unchecked(const struct kw_txn *txn) {
+    if (kw_txn_program_may_write(&txn->program) || txn->program.source_count > 0) return false;
+    return !txn->attempt.committed && txn->crash.unanswered == 1;
+}
+
+/* The step may have killed its node. If it were sent again unchecked, it would kill each promoted replica in turn. */
 static void take_silence(struct kw_txn *txn, bool was_recorded) {
-    bool is_plain_read = !kw_txn_program_may_write(&txn->program) && txn->program.source_count == 0;
-    txn->crash.is_possible |= ++txn->crash.unanswered > 1 || !is_plain_read || txn->attempt.committed;
-    txn->crash.ticket += was_recorded;
-    txn->hops.failures += was_recorded && txn->program.needs_hops;
+    txn->crash.unanswered++;
+    if (!is_repeated_unchecked(txn)) txn->crash.is_possible = true;
+    if (!was_recorded) return;
+    txn->crash.ticket++;
+    if (txn->program.needs_hops) txn->hops.failures++;
+}
+
+static enum kw_txn_status take_outcome(struct kw_txn *txn, const struct kw_txn_step *step, enum kw_txn_outcome outcome,
+                                       const struct kw_arg *reply) {
+    switch (outcome) {
+    case KW_TXN_REPLIED: return take_reply(txn, step, reply);
+    case KW_TXN_NOT_SENT: return reply ? take_error(txn, reply) : KW_STATUS_MOVED;
+    case KW_TXN_UNCHANGED:
+    case KW_TXN_CHANGED:
+        KW_ASSERT(step->call.kind == KW_TXN_CALL_VALIDATE_READS || step->call.kind == KW_TXN_CALL_VALIDATE_CLIENT);
+        return outcome == KW_TXN_UNCHANGED ? KW_STATUS_OK : KW_STATUS_CHANGED;
+    case KW_TXN_LOST:
+    case KW_TXN_UNANSWERED: break;
+    }
+    take_loss(txn, step);
+    return KW_STATUS_LOST;
 }
 
 static void report_conflict(const struct kw_txn *txn, const struct kw_txn_step *step) {
     const struct kw_txn_cluster *cluster = &txn->options.cluster;
     if (!cluster->on_conflict || txn->summary.conflicts > 0 || txn->attempt.committed) return;
-    for (size_t i = 0; i < step->slots.len / sizeof(uint16_t); i++)
-        cluster->on_conflict(cluster->ctx, ((const uint16_t *)step->slots.data)[i]);
+    for (size_t i = 0; i < kw_txn_step_slot_count(step); i++)
+        cluster->on_conflict(cluster->ctx, kw_txn_step_slot(step, i));
 }
 
 enum kw_txn_status kw_txn_outcome_record(struct kw_txn *txn, const struct kw_txn_step *step,
@@ -388,22 +485,12 @@ enum kw_txn_status kw_txn_outcome_record(struct kw_txn *txn, const struct kw_txn
     bool counts_attempts = kw_txn_counts_attempts(txn);
     /* This is an index, because a reply with deferred writes reallocates the entries. */
     size_t first = counts_attempts ? (size_t)(kw_txn_first_reply(txn, step) - txn->replies) : 0;
-    enum kw_txn_status status = KW_STATUS_LOST;
     if (outcome == KW_TXN_UNANSWERED && step->call.runs_commands)
         take_silence(txn, counts_attempts && txn->replies[first].is_recorded);
-    if (outcome == KW_TXN_REPLIED) {
-        status = take_reply(txn, step, reply);
-    } else if (outcome == KW_TXN_NOT_SENT) {
-        status = reply ? take_error(txn, reply) : KW_STATUS_MOVED;
-    } else if (outcome == KW_TXN_UNCHANGED || outcome == KW_TXN_CHANGED) {
-        KW_ASSERT(step->call.kind == KW_TXN_CALL_VALIDATE_READS || step->call.kind == KW_TXN_CALL_VALIDATE_CLIENT);
-        status = outcome == KW_TXN_UNCHANGED ? KW_STATUS_OK : KW_STATUS_CHANGED;
-    } else {
-        take_loss(txn, step);
-    }
-    bool is_contended = status == KW_STATUS_CONFLICT || status == KW_STATUS_RESERVED;
-    if (is_contended) report_conflict(txn, step);
-    if (is_contended || status == KW_STATUS_PAUSED || status == KW_STATUS_MOVED)
+
+    enum kw_txn_status status = take_outcome(txn, step, outcome, reply);
+    if (kw_txn_status_is_contended(status)) report_conflict(txn, step);
+    if (kw_txn_status_is_contended(status) || kw_txn_status_is_refused(status))
         txn->summary.blocked_us = txn->time.now_us;
     if (counts_attempts) txn->replies[first].is_recorded = status == KW_STATUS_RECORDED;
     return status;

@@ -1,4 +1,6 @@
 /* Writes the requests for the steps of each phase. module/txn/step.c and module/txn/hop.c read them. */
+#include "cluster/txn/steps/step.h"
+
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -12,6 +14,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
 #include "cluster/txn/shortcuts.h"
+#include "cluster/txn/state/prefix.h"
 #include "cluster/txn/state/state.h"
 
 enum {
@@ -29,8 +32,9 @@ struct header {
     size_t key_count;
     long long since_ms;
     unsigned reserve_ms;
-    const struct kw_txn *repeated; /* NULL unless the step has that flag */
-    const struct kw_txn *copying;  /* likewise for `copies` */
+    const struct kw_txn *txn; /* NULL in a request without a coordinator */
+    bool is_repeated;         /* the node must check that the step has not taken it down before */
+    bool has_copies;          /* LOCK returns copies of its keys, and BEGIN gets them */
     struct kw_arg prefetch_prefix;
     uint64_t written_keys;
     struct kw_str queues; /* pairs of a key and its safe length */
@@ -100,7 +104,8 @@ static void put_list(struct kw_txn_step *step, const struct kw_str *items, size_
 }
 
 static struct header new_header(const struct kw_txn *txn, const char *step) {
-    return (struct header){.step = step, .id = txn->id, .home_slot = txn->home_slot, .since_ms = txn->since_ms};
+    return (struct header){
+        .txn = txn, .step = step, .id = txn->id, .home_slot = txn->home_slot, .since_ms = txn->since_ms};
 }
 
 static void set_flag(struct header *header, const char *name, bool value) {
@@ -116,11 +121,11 @@ static void add_key(struct header *header, struct kw_arg name) {
 
 /* Writes the header and the step's slots, and frees the header. */
 static void put_header(struct kw_txn_step *step, struct header *header, int resp) {
-    size_t slot_count = step->slots.len / sizeof(uint16_t);
-    set_flag(header, "repeated", header->repeated);
+    size_t slot_count = kw_txn_step_slot_count(step);
+    set_flag(header, "repeated", header->is_repeated);
     set_flag(header, "limits_prefetch", header->prefetch_prefix.len > 0);
     set_flag(header, "lists_writes", header->written_keys);
-    set_flag(header, "copies", header->copying);
+    set_flag(header, "copies", header->has_copies);
     set_flag(header, "checks_waiters", header->queue_count > 0);
     put_text(step, header->step);
     put_text(step, header->id);
@@ -131,17 +136,17 @@ static void put_header(struct kw_txn_step *step, struct header *header, int resp
     put_number(step, header->home_slot);
     put_list(step, &header->keys, header->key_count);
     put_number(step, slot_count);
-    for (size_t i = 0; i < slot_count; i++) put_number(step, ((const uint16_t *)step->slots.data)[i]);
-    if (header->repeated) {
+    for (size_t i = 0; i < slot_count; i++) put_number(step, kw_txn_step_slot(step, i));
+    if (header->is_repeated) {
         char ticket[KW_TXN_ID_SIZE];
-        snprintf(ticket, sizeof(ticket), "%s.%u", header->repeated->options.name, header->repeated->crash.ticket);
+        snprintf(ticket, sizeof(ticket), "%s.%u", header->txn->options.name, header->txn->crash.ticket);
         put_text(step, ticket);
-        put_number(step, header->repeated->hops.failures);
+        put_number(step, header->txn->hops.failures);
     }
     if (header->prefetch_prefix.len > 0) put_bytes(step, header->prefetch_prefix.data, header->prefetch_prefix.len);
     if (header->written_keys) put_number(step, header->written_keys);
     if (header->queue_count > 0) put_list(step, &header->queues, 2 * header->queue_count);
-    if (header->copying) put_list(step, &header->copying->hops.copies, header->copying->hops.copies_count);
+    if (header->has_copies) put_list(step, &header->txn->hops.copies, header->txn->hops.copies_count);
     kw_str_deinit(&header->flags);
     kw_str_deinit(&header->keys);
     kw_str_deinit(&header->queues);
@@ -160,7 +165,7 @@ static void add_token(const struct kw_txn *txn, struct kw_txn_step *step, struct
 /* Has the node refuse a merged transaction that could make a blocked client miss an element of this key. */
 static void add_waiter_check(const struct kw_txn *txn, struct kw_txn_step *step, struct header *header,
                              const struct kw_txn_key *key) {
-    bool can_split = txn->options.is_merged && !txn->crash.is_possible; /* see cancel() in txn.c */
+    bool can_split = txn->options.is_merged && !txn->crash.is_possible; /* see kw_txn_attempt_cancel() */
     if (!can_split || txn->has_old_module) return;
     uint32_t safe_length = kw_queue_use_safe_length(key->queue_use);
     if (safe_length == 0) return;
@@ -177,7 +182,8 @@ static void add_shard_keys(const struct kw_txn *txn, struct kw_txn_step *step, s
         if (kw_txn_shard(txn, key->slot) != step->shard) continue;
         add_key(header, key->name);
         add_waiter_check(txn, step, header, key);
-        if (adds_slots && (i == 0 || txn->program.keys[i - 1]->slot != key->slot)) add_slot(step, key->slot);
+        bool repeats_slot = i > 0 && txn->program.keys[i - 1]->slot == key->slot;
+        if (adds_slots && !repeats_slot) add_slot(step, key->slot);
     }
 }
 
@@ -230,10 +236,10 @@ static void choose_commands(const struct kw_txn *txn, struct kw_txn_step *step) 
 /* Writes the commands of a batch that are to run on the step's shard. */
 static void put_batch(const struct kw_txn *txn, struct kw_txn_step *step) {
     if (!step->commands.len) choose_commands(txn, step);
-    size_t count = step->commands.len / sizeof(size_t);
+    size_t count = kw_txn_step_command_count(step);
     put_number(step, 2 * count);
     for (size_t i = 0; i < count; i++) {
-        size_t index = ((const size_t *)step->commands.data)[i];
+        size_t index = kw_txn_step_command(step, i);
         put_number(step, slot_of_command(txn, index));
         put_frame(step, &txn->program, index);
     }
@@ -260,9 +266,23 @@ static size_t window_end(const struct kw_txn *txn) {
     size_t end = txn->hops.cursor + 1, bytes = 0;
     for (; end < txn->program.command_count; end++) {
         bytes += commands[end].len;
-        if (bytes > WINDOW_BYTES && !(is_single_slot(&commands[end - 1]) && is_single_slot(&commands[end]))) break;
+        bool shares_journal = is_single_slot(&commands[end - 1]) && is_single_slot(&commands[end]);
+        if (bytes > WINDOW_BYTES && !shares_journal) break;
     }
-    return end < txn->program.command_count ? end : txn->program.command_count;
+    return MIN(end, txn->program.command_count);
+}
+
+/* The node has the embedded script. If the record is going to need its text, sending that is cheaper than asking. */
+static void put_sources(const struct kw_txn *txn, struct kw_txn_step *step) {
+    const struct kw_txn_program *program = &txn->program;
+    bool writes_record = txn->phase == KW_PHASE_BEGINNING && txn->attempt.distributed;
+    put_number(step, 2 * program->source_count);
+    for (size_t i = 0; i < program->source_count; i++) {
+        const struct kw_txn_source *source = &program->sources[i];
+        bool is_embedded = program->runtime && i == 0;
+        put_text(step, source->sha1);
+        put_bytes(step, source->text.data, is_embedded && !writes_record ? 0 : source->text.len);
+    }
 }
 
 /* Writes the commands from txn->hops.cursor to `end`, their scripts, and the state of the first one. */
@@ -282,14 +302,7 @@ static void put_hop(const struct kw_txn *txn, struct kw_txn_step *step, size_t e
     put_bytes(step, kinds.data, kinds.len);
     put_number(step, kinds.len);
     for (size_t i = txn->hops.cursor; i < end; i++) put_frame(step, program, i);
-    /* The node has the embedded script. If the record is going to need its text, sending that is cheaper than asking.
-     */
-    bool omits_text = program->runtime && !(txn->phase == KW_PHASE_BEGINNING && txn->attempt.distributed);
-    put_number(step, 2 * program->source_count);
-    for (size_t i = 0; i < program->source_count; i++) {
-        put_text(step, program->sources[i].sha1);
-        put_bytes(step, program->sources[i].text.data, omits_text && i == 0 ? 0 : program->sources[i].text.len);
-    }
+    put_sources(txn, step);
     put_number(step, txn->hops.count);
     put_text(step, txn->hops.nonce);
     put_bytes(step, txn->hops.entry_key.data, txn->hops.deadlocked ? txn->hops.entry_key.len : 0);
@@ -300,7 +313,7 @@ static void put_hop(const struct kw_txn *txn, struct kw_txn_step *step, size_t e
 static struct header command_header(const struct kw_txn *txn, struct kw_txn_step *step, const char *name) {
     struct header header = new_header(txn, name);
     step->call.runs_commands = true;
-    header.repeated = txn->crash.is_possible ? txn : NULL;
+    header.is_repeated = txn->crash.is_possible;
     header.prefetch_prefix = (struct kw_arg){txn->program.prefetch_prefix.data, txn->program.prefetch_prefix.len};
     set_flag(&header, "can_lock", txn->attempt.can_lock);
     set_flag(&header, "has_undeclared", txn->program.has_undeclared);
@@ -373,50 +386,91 @@ static void plan_read(struct kw_txn *txn) {
     }
 }
 
-static void plan_lock(struct kw_txn *txn) {
-    unsigned home = kw_txn_shard(txn, txn->home_slot);
-    for (size_t i = 0; i < txn->program.key_count; i++) {
-        unsigned slot = txn->program.keys[i]->slot;
-        if (txn->attempt.locks_home || kw_txn_shard(txn, slot) != home) step_for(txn, slot);
-    }
-    const struct kw_txn_step *token_step = txn->attempt.has_token ? step_for(txn, KW_TXN_TOKEN_SLOT) : NULL;
-    for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
-        struct header header = new_header(txn, "lock");
-        header.reserve_ms = txn->reserve_ms;
-        header.copying = txn->attempt.copies_keys ? txn : NULL;
-        if (txn->attempt.locks_home || step->shard != home) add_shard_keys(txn, step, &header, true);
-        set_flag(&header, "needs_memory", header.key_count && txn->program.needs_memory);
-        set_flag(&header, "has_token", step == token_step);
-        bool keeps_watched = txn->options.client_watches && !txn->has_old_module;
-        set_flag(&header, "watches", keeps_watched);
-        step->needs_new_module |= keeps_watched;
-        if (step == token_step) add_token(txn, step, &header);
-        put_header(step, &header, txn->program.resp);
-        step->call.replicate = true;
-    }
+/* BEGIN normally checks and uses the keys on the home shard in one step, so they need no LOCK. */
+static bool locks_shard(const struct kw_txn *txn, unsigned shard) {
+    return txn->attempt.locks_home || shard != kw_txn_shard(txn, txn->home_slot);
 }
 
-static void plan_begin(struct kw_txn *txn) {
+/*
+ * The locks are replicated before the commit point. Otherwise, a failover could lose one, and another client could
+ * change that key between the transaction's writes on the home shard and those on this shard.
+ */
+static void put_lock(const struct kw_txn *txn, struct kw_txn_step *step, bool has_token) {
+    struct header header = new_header(txn, "lock");
+    header.reserve_ms = txn->reserve_ms;
+    header.has_copies = txn->attempt.copies_keys;
+    if (locks_shard(txn, step->shard)) add_shard_keys(txn, step, &header, true);
+    set_flag(&header, "needs_memory", header.key_count > 0 && txn->program.needs_memory);
+    set_flag(&header, "has_token", has_token);
+    if (txn->options.client_watches && !txn->has_old_module) {
+        set_flag(&header, "watches", true);
+        step->needs_new_module = true;
+    }
+    if (has_token) add_token(txn, step, &header);
+    put_header(step, &header, txn->program.resp);
+    step->call.replicate = true;
+}
+
+static void plan_lock(struct kw_txn *txn) {
+    for (size_t i = 0; i < txn->program.key_count; i++) {
+        unsigned slot = txn->program.keys[i]->slot;
+        if (locks_shard(txn, kw_txn_shard(txn, slot))) step_for(txn, slot);
+    }
+    const struct kw_txn_step *token_step = txn->attempt.has_token ? step_for(txn, KW_TXN_TOKEN_SLOT) : NULL;
+    for (struct kw_txn_step *step = txn->unsent; step; step = step->next) put_lock(txn, step, step == token_step);
+}
+
+/* Transactions that lock nothing on their home shard would otherwise keep each other out, and never stop reserving. */
+static bool reserves_home(const struct kw_txn *txn) {
+    bool may_lock_home = txn->program.needs_hops && !txn->attempt.copies_keys;
+    return may_lock_home || txn->wait.reserves_home;
+}
+
+static bool lists_home_slots(const struct kw_txn *txn) {
+    if (txn->attempt.locks_home) return false; /* LOCK has listed them */
+    return txn->attempt.distributed || txn->reserve_ms > 0;
+}
+
+/* The node applies its own maxmemory rule to a script outside MULTI, in whichever hop it first writes. */
+static void set_memory_flags(const struct kw_txn *txn, struct header *header) {
+    if (!txn->program.needs_memory) return;
+    bool is_lone_script = kw_txn_program_is_lone_script(&txn->program);
+    set_flag(header, "needs_memory", !is_lone_script || txn->summary.distributed);
+    set_flag(header, "limits_memory", is_lone_script);
+}
+
+static void put_begin_header(const struct kw_txn *txn, struct kw_txn_step *step) {
     const struct kw_txn_program *program = &txn->program;
-    struct kw_txn_step *step = step_for(txn, txn->home_slot);
     struct header header = command_header(txn, step, program->needs_hops ? "first" : "begin");
-    bool will_lock = txn->attempt.distributed, may_write = kw_txn_program_may_write(program);
-    /* Transactions that lock nothing here would otherwise keep each other out, and never stop reserving. */
-    bool may_lock_home = program->needs_hops && !txn->attempt.copies_keys;
-    header.reserve_ms = may_lock_home || txn->wait.reserves_home ? txn->reserve_ms : 0;
-    header.copying = txn->attempt.copies_keys && will_lock ? txn : NULL;
-    add_shard_keys(txn, step, &header, (will_lock || txn->reserve_ms) && !txn->attempt.locks_home);
+    if (reserves_home(txn)) header.reserve_ms = txn->reserve_ms;
+    header.has_copies = txn->attempt.copies_keys && txn->attempt.distributed;
+    add_shard_keys(txn, step, &header, lists_home_slots(txn));
     set_flag(&header, "distributed", txn->attempt.distributed);
     set_flag(&header, "merged", txn->options.is_merged && program->needs_hops);
     set_flag(&header, "tries_home", txn->tries_home);
     set_flag(&header, "writes", program->writes);
-    /* The node applies its own maxmemory rule to a script outside MULTI, in whichever hop it first writes. */
-    bool is_lone_script = kw_txn_program_is_lone_script(program);
-    set_flag(&header, "needs_memory", program->needs_memory && (!is_lone_script || txn->summary.distributed));
-    set_flag(&header, "limits_memory", program->needs_memory && is_lone_script);
+    set_memory_flags(txn, &header);
     set_flag(&header, "may_move", program->key_count == 0 && !txn->has_moved);
     set_flag(&header, "may_restart", !txn->options.takes_token || txn->tries_reads);
     put_header(step, &header, program->resp);
+}
+
+/* Creating the record counts as the first heartbeat. No recovery starts before the deadline either. */
+static void start_heartbeat(struct kw_txn *txn) {
+    uint64_t deadline_us = txn->attempt.started_us + txn->deadline_ms * 1000ULL;
+    txn->renew_us = txn->time.now_us + KW_TXN_RENEW_US;
+    txn->crash.alone_until_us = MAX(txn->time.now_us + KW_TXN_HEARTBEAT_TIMEOUT_US, deadline_us);
+}
+
+/*
+ * The record is replicated before any other shard writes. Otherwise, a failover could lose it along with the home
+ * shard's writes, and leave only the other half of the transaction.
+ */
+static void plan_begin(struct kw_txn *txn) {
+    const struct kw_txn_program *program = &txn->program;
+    struct kw_txn_step *step = step_for(txn, txn->home_slot);
+    bool may_write = kw_txn_program_may_write(program);
+    put_begin_header(txn, step);
     if (program->needs_hops) {
         put_hop(txn, step, program->command_count);
     } else {
@@ -424,11 +478,8 @@ static void plan_begin(struct kw_txn *txn) {
         put_remote_frames(txn, step);
         if (!may_write && !txn->attempt.distributed) make_read_only(step);
     }
-    step->call.replicate = will_lock || (txn->options.durable && may_write);
-    /* Creating the record counts as the first heartbeat. No recovery starts before the deadline either. */
-    txn->renew_us = txn->time.now_us + KW_TXN_RENEW_US;
-    txn->crash.alone_until_us =
-        MAX(txn->time.now_us + KW_TXN_HEARTBEAT_TIMEOUT_US, txn->attempt.started_us + txn->deadline_ms * 1000ULL);
+    step->call.replicate = txn->attempt.distributed || (txn->options.durable && may_write);
+    start_heartbeat(txn);
     if (txn->options.client_watches && !txn->watches_consumed) {
         step->call.kind = KW_TXN_CALL_GUARDED_SCRIPT;
         txn->watches_consumed = true;
@@ -494,8 +545,7 @@ static struct kw_txn_step *add_part_step(struct kw_txn *txn, const char *name, c
     return txn->unsent = step;
 }
 
-/* Waiting for the replicas keeps the copy from running ahead of them, which would delay durable writes and the lease.
- */
+/* A copy that ran ahead of the replicas would delay durable writes and the lease, so each part waits for them. */
 static void plan_copy(struct kw_txn *txn) {
     const struct kw_txn_copy *copy = txn->hops.copy;
     if (!kw_txn_cursor_has_ended(&copy->to)) make_read_only(add_part_step(txn, "read-part", &copy->source, &copy->to));
@@ -521,13 +571,12 @@ static void plan_acquire(struct kw_txn *txn) {
     put_text(step, txn->hops.nonce);
 }
 
-/* A leading '!' tells other coordinators that this transaction has left its prefix. */
 static void put_renewal(const struct kw_txn *txn, struct kw_txn_step *step) {
-    char waits_for[KW_TXN_ID_SIZE + 1];
-    snprintf(waits_for, sizeof(waits_for), "%s%s", txn->wait.holder[0] && kw_txn_has_left_prefix(txn) ? "!" : "",
-             txn->wait.holder);
+    char waits_for[KW_TXN_ID_SIZE + 1] = "";
+    const char *mark = kw_txn_has_left_prefix(txn) ? KW_TXN_LEFT_PREFIX_MARK : "";
+    if (txn->wait.holder[0]) snprintf(waits_for, sizeof(waits_for), "%s%s", mark, txn->wait.holder);
     struct header header = new_header(txn, "renew");
-    header.repeated = txn->crash.is_possible ? txn : NULL;
+    header.is_repeated = txn->crash.is_possible;
     put_header(step, &header, txn->program.resp);
     put_number(step, txn->hops.count);
     put_text(step, waits_for);
@@ -541,7 +590,7 @@ struct kw_txn_step *kw_txn_step_new_renewal(struct kw_txn *txn) {
 }
 
 static void plan_inspect(struct kw_txn *txn) {
-    struct kw_txn_id_fields other = kw_txn_parse_id(kw_arg_of(txn->wait.inspected));
+    struct kw_txn_id_fields other = kw_txn_id_parse(kw_arg_of(txn->wait.inspected));
     if (!other.is_valid) return;
     struct header header = new_header(txn, "inspect");
     header.id = txn->wait.inspected;
@@ -557,6 +606,14 @@ static void plan_resolve(struct kw_txn *txn) {
     step->call.replicate = step->call.needs_barrier = true;
 }
 
+static const char *release_name(enum kw_txn_phase phase) {
+    switch (phase) {
+    case KW_PHASE_PURGING: return "purge";
+    case KW_PHASE_PARKING: return "park";
+    default: return "release";
+    }
+}
+
 void kw_txn_step_plan_release(struct kw_txn *txn) {
     bool home_first = txn->phase == KW_PHASE_RELEASING_HOME;
     if (txn->phase == KW_PHASE_PURGING) {
@@ -565,10 +622,7 @@ void kw_txn_step_plan_release(struct kw_txn *txn) {
         add_locked_slots(txn, home_first ? step_for(txn, txn->home_slot) : NULL);
     }
     for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
-        const char *name = txn->phase == KW_PHASE_PURGING   ? "purge"
-                           : txn->phase == KW_PHASE_PARKING ? "park"
-                                                            : "release";
-        struct header header = new_header(txn, name);
+        struct header header = new_header(txn, release_name(txn->phase));
         if (txn->attempt.retry_after_release) header.reserve_ms = txn->reserve_ms; /* zero drops the reservations */
         set_flag(&header, "home_first", home_first);
         set_flag(&header, "releases", txn->summary.ran);
@@ -576,6 +630,19 @@ void kw_txn_step_plan_release(struct kw_txn *txn) {
         put_header(step, &header, txn->program.resp);
         step->call.replicate = home_first;
     }
+}
+
+/*
+ * WAIT covers only the writes of its own connection. Without a barrier:
+ *
+ *   1. An earlier try or another coordinator runs the step, and its writes are not replicated yet.
+ *   2. This step finds the stored result and writes nothing, so WAIT returns at once.
+ *   3. The client gets its reply, and a failover then loses the writes.
+ */
+static bool needs_barrier(const struct kw_txn *txn) {
+    if (txn->options.durable) return true;
+    if (txn->crash.is_possible || txn->retries > 0) return true;
+    return kw_txn_attempt_age_us(txn) > UNCONTESTED_US;
 }
 
 void kw_txn_step_plan_phase(struct kw_txn *txn) {
@@ -603,12 +670,11 @@ void kw_txn_step_plan_phase(struct kw_txn *txn) {
     case KW_PHASE_STARTING:
     case KW_PHASE_FINISHED: break;
     }
-    bool contested =
-        txn->crash.is_possible || txn->retries || txn->time.now_us - txn->attempt.started_us > UNCONTESTED_US;
-    for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
-        step->call.needs_barrier |= contested || txn->options.durable;
-    }
+    if (!needs_barrier(txn)) return;
+    for (struct kw_txn_step *step = txn->unsent; step; step = step->next) step->call.needs_barrier = true;
 }
+
+/* ---- Requests without a coordinator */
 
 struct kw_str kw_txn_step_node_request(const char *step, const char *id, const uint16_t *slots, size_t count) {
     struct kw_txn_step built = {.slots = {(char *)slots, count * sizeof(*slots), 0}};

@@ -798,7 +798,7 @@ static void drive(struct run *run) {
 
 static bool is_running(unsigned proxy, const char *id) {
     for (const struct run *run = world.runs; run < world.runs + MAX_RUNS; run++) {
-        if (run->txn && !run->crashed && run->proxy == proxy && strcmp(kw_txn_id(run->txn), id) == 0) return true;
+        if (run->txn && !run->crashed && run->proxy == proxy && strcmp(kw_txn_get_id(run->txn), id) == 0) return true;
     }
     return false;
 }
@@ -828,7 +828,7 @@ static void resolve_parked(unsigned slot) {
     kw_str_deinit(&lock_hash);
     if (!lua_toboolean(lua, RESULT)) return;
     snprintf(id, sizeof(id), "%s", lua_tostring(lua, RESULT));
-    struct kw_txn_id_fields fields = kw_txn_parse_id(kw_arg_of(id));
+    struct kw_txn_id_fields fields = kw_txn_id_parse(kw_arg_of(id));
     assert_true(fields.is_valid);
     bool is_killer = world.killer.exists && strstr(id, world.killer.name);
     bool gives_up = is_killer && world.killer.deaths > 2, aborts = gives_up && random_below(2);

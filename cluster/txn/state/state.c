@@ -1,0 +1,75 @@
+/* Creates the coordinator's state, and makes the changes to it that several phases need. */
+#include "cluster/txn/state/state.h"
+
+#include <string.h>
+
+#include "base/alloc.h"
+#include "cluster/txn/state/prefix.h"
+
+struct kw_txn *kw_txn_state_new(struct kw_txn_program *program, const struct kw_txn_options *options,
+                                const struct kw_txn_time *time) {
+    KW_ASSERT(options->cluster.shard_of && options->cluster.locking);
+    KW_ASSERT(options->hop_script && options->read_script);
+    struct kw_txn *txn = kw_calloc(1, sizeof(*txn));
+    txn->program = *program;
+    *program = (struct kw_txn_program){0};
+    txn->options = *options;
+    txn->time = *time;
+    txn->since_ms = time->wall_ms;
+    txn->attempt.started_us = time->now_us;
+    txn->progress_us = time->now_us - options->waited_us;
+    txn->renew_us = time->now_us + KW_TXN_RENEW_US;
+    txn->deadline_ms = KW_TXN_DEADLINE_MS;
+    txn->summary.better_home = SIZE_MAX;
+    txn->replies = kw_calloc(txn->program.command_count + 1, sizeof(*txn->replies));
+    kw_txn_prefix_find(txn);
+    txn->random = time->now_us | 1;
+    for (const char *at = options->name; *at; at++) txn->random = (txn->random * 31 + (unsigned char)*at) | 1;
+    return txn;
+}
+
+void kw_txn_state_grow_replies(struct kw_txn *txn, size_t count) {
+    txn->replies = kw_realloc(txn->replies, (txn->program.command_count + 1) * sizeof(*txn->replies));
+    memset(txn->replies + count, 0, (txn->program.command_count + 1 - count) * sizeof(*txn->replies));
+}
+
+/* This is xorshift64. */
+uint64_t kw_txn_state_random(struct kw_txn *txn) {
+    txn->random ^= txn->random << 13;
+    txn->random ^= txn->random >> 7;
+    return txn->random ^= txn->random << 17;
+}
+
+void kw_txn_state_rewind_hops(struct kw_txn_hops *hops) {
+    hops->cursor = hops->segment_count = hops->revisits = hops->count = 0;
+    hops->at_home = true;
+    hops->written_keys = 0;
+    kw_str_clear(&hops->segments);
+}
+
+void kw_txn_state_drop_copy(struct kw_txn *txn) {
+    struct kw_txn_copy *copy = txn->hops.copy;
+    if (!copy) return;
+    struct kw_str *strings[] = {&copy->source, &copy->copy,   &copy->from,    &copy->to,
+                                &copy->part,   &copy->stored, &copy->next_to, &copy->next_part};
+    for (size_t i = 0; i < KW_ARRAY_LEN(strings); i++) kw_str_deinit(strings[i]);
+    kw_free(copy);
+    txn->hops.copy = NULL;
+}
+
+bool kw_txn_state_has_remote_key(const struct kw_txn *txn, const struct kw_slot_set *except) {
+    unsigned home = kw_txn_shard(txn, txn->home_slot);
+    for (size_t i = 0; i < txn->program.key_count; i++) {
+        unsigned slot = txn->program.keys[i]->slot;
+        if (kw_txn_shard(txn, slot) == home) continue;
+        if (!except || !kw_slot_set_has(except, slot)) return true;
+    }
+    return false;
+}
+
+bool kw_txn_state_has_sent_all(const struct kw_txn *txn) {
+    if (txn->phase == KW_PHASE_FINISHED) return true;
+    /* Without a reply, another attempt follows the release. */
+    if (txn->phase != KW_PHASE_RELEASING || !kw_txn_has_reply(txn)) return false;
+    return txn->planned && !txn->unsent;
+}

@@ -1,0 +1,108 @@
+/* What a coordinator exchanges with its caller: options, calls, their outcomes and a summary. See cluster/txn/txn.h. */
+#pragma once
+
+#include "base/str.h"
+#include "cluster/txn/program/program.h"
+#include "cluster/txn/wire/id.h"
+
+/* A first attempt that starts in time gets at least this fraction of the timeout. */
+enum { KW_TXN_GRACE_FRACTION = 20 };
+
+struct kw_txn_time {
+    uint64_t now_us;    /* monotonic */
+    long long wall_ms;  /* affects only fairness and how soon a recovery starts */
+    uint64_t paused_us; /* extends the timeout, because this process has recently been paused for this long */
+    bool is_slow;       /* the nodes have recently missed deadlines, so a new attempt gets a long one */
+};
+
+enum kw_txn_locking { KW_TXN_LOCKING_UNKNOWN, KW_TXN_LOCKING_AVAILABLE, KW_TXN_LOCKING_UNAVAILABLE };
+
+/* The coordinator's view of the cluster, which can change at any time. */
+struct kw_txn_cluster {
+    /* Returns an identifier of the shard that owns the slot. */
+    unsigned (*shard_of)(void *ctx, unsigned slot);
+    /* If locks are unavailable, sets `*reason` to a static message that tells the client how to fix that. */
+    enum kw_txn_locking (*locking)(void *ctx, const char **reason);
+    /* Optional. Reports a slot that may have caused a transaction's first conflict. */
+    void (*on_conflict)(void *ctx, unsigned slot);
+    void *ctx;
+};
+
+struct kw_txn_options {
+    char name[KW_TXN_NAME_SIZE]; /* unique among all transactions of all proxies; no spaces */
+    struct kw_txn_cluster cluster;
+    const struct kw_txn_script *hop_script, *read_script; /* borrowed; see lua/scripts/embedded.h */
+    uint64_t timeout_us;                                  /* until the commit point, and then for each step */
+    uint64_t waited_us;                                   /* the part of it that the request has already used */
+    long long max_bytes;   /* size limit for a value that a command copies to another slot */
+    size_t max_hops;       /* hop limit per script; 0 means unlimited */
+    uint16_t default_slot; /* home slot of a program without keys */
+    unsigned token_levels; /* its token's prefix has this many parts less than the common prefix of its keys */
+    bool takes_token;      /* its scripts are expected to lock undeclared keys */
+    bool expects_reads;    /* its scripts are not expected to write, although they may */
+    bool expects_home;     /* its script is expected to only read, and only on the home shard */
+    bool copies_keys;      /* its one script, or its merged ones, run on copies of the keys on other shards */
+    bool is_merged;        /* it has several clients' commands, so it cancels itself instead of failing them all */
+    bool client_watches;   /* the client has watched keys, which are among the program's */
+    bool lacks_module;     /* a node is known to lack the module, so only a single read can run, in a script */
+    bool durable;          /* even a single shard's writes must be replicated before the reply */
+};
+
+enum kw_txn_call_kind {
+    KW_TXN_CALL_SCRIPT,
+    KW_TXN_CALL_GUARDED_SCRIPT, /* in a MULTI on the connection that has the client's watches; EXEC's null is a reply */
+    KW_TXN_CALL_VALIDATE_READS, /* checks this attempt's watches */
+    KW_TXN_CALL_VALIDATE_CLIENT, /* checks the client's watches */
+};
+
+/* A step for the primary that owns `slot`. It is valid until its outcome is reported. */
+struct kw_txn_call {
+    enum kw_txn_call_kind kind;
+    uint16_t slot;
+    const char *command;                /* static; the module's command that gets the request */
+    const struct kw_txn_script *script; /* if not NULL, this gets the request and that name as its arguments */
+    struct kw_str request;              /* a sequence of bulk strings */
+    bool read_only;
+    bool runs_commands;        /* runs client commands, so it can be slow and can read tracked keys */
+    bool replicate;            /* the outcome is final only once the in-sync replicas have its writes */
+    bool needs_barrier;        /* it may depend on writes of another connection, which must then be replicated too */
+    struct kw_txn_key **watch; /* keys to watch first, each with its slot's lock hash */
+    size_t watch_count;
+};
+
+enum kw_txn_outcome {
+    KW_TXN_REPLIED,
+    KW_TXN_NOT_SENT,   /* no node is available */
+    KW_TXN_LOST,       /* it may have run, and its writes may not survive a failover */
+    KW_TXN_UNANSWERED, /* likewise, and the node may have died while it ran the step */
+    KW_TXN_UNCHANGED,  /* a validation has this outcome or the next */
+    KW_TXN_CHANGED,    /* a watched key was or may have been modified */
+};
+
+/* Progress so far, for statistics and script profiling. */
+struct kw_txn_summary {
+    unsigned attempts;
+    unsigned conflicts;    /* the attempts that it has lost to others */
+    unsigned refusals;     /* those that have found a slot or a key unavailable */
+    bool distributed;      /* it involved several shards */
+    bool used_remote;      /* it needed an undeclared key on another shard */
+    unsigned levels;       /* the token_levels that would have covered the keys that it has used */
+    bool read_at_home;     /* it finished in its first hop, without writing or using a copy */
+    bool tried_copies;     /* its first hop ran with copies of keys */
+    bool left_home;        /* its first hop did not finish the program */
+    size_t better_home;    /* index of a key that would have saved steps as the home, or SIZE_MAX */
+    bool ran;              /* all commands ran, and all scripts compiled */
+    bool invalid_script;   /* a script did not compile */
+    bool recovered;        /* it finished another coordinator's transaction */
+    bool parked;           /* it stopped at a step that has failed too often */
+    bool canceled;         /* see kw_txn_cancel() */
+    bool may_restart;      /* its reply is the nil of a failed watch, and it has neither changed nor harmed a node */
+    bool stale_topology;   /* a node did not own a slot that was sent to it */
+    const char *fault;     /* why it stopped unfinished after its commit point, or NULL */
+    uint64_t overtaken_us; /* when it last yielded to a transaction that it had not met before, or 0; not a stall */
+    uint64_t blocked_us;   /* when a step last met a lock or an unavailable slot, or 0 */
+    uint64_t late_us;      /* when an attempt last missed a deadline that could be extended, or 0 */
+    uint64_t started_us;   /* when its first attempt started, or 0 */
+};
+
+struct kw_txn;

@@ -1,0 +1,14 @@
+/* Reads the nodes' replies to steps. */
+#pragma once
+
+#include "cluster/txn/state/state.h"
+
+/* Records a step's outcome in the state, and returns its status. The arguments are those of kw_txn_on_outcome(). */
+enum kw_txn_status kw_txn_outcome_record(struct kw_txn *txn, const struct kw_txn_step *step,
+                                         enum kw_txn_outcome outcome, const struct kw_arg *reply);
+
+/* Returns true if a heartbeat has renewed the record, or has found none that a recovery could be timing. */
+bool kw_txn_outcome_delays_recovery(const struct kw_arg *reply);
+
+/* Returns a static message for the client that explains why a node with this status rejects locks. */
+const char *kw_txn_outcome_lock_failure(enum kw_txn_status status);

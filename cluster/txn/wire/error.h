@@ -1,0 +1,14 @@
+/* Classifies the errors with which a node replies to a step. Each `reply` is RESP. Thread-safe. */
+#pragma once
+
+#include <stdbool.h>
+#include <stddef.h>
+
+/* Returns true for an error with which a node refused to start a step. Any other error may follow partial work. */
+bool kw_txn_error_is_rejection(const char *reply, size_t len);
+
+/* Returns true for an error that means that the node ran nothing and a retry may succeed. */
+bool kw_txn_error_is_transient(const char *reply, size_t len);
+
+/* Returns true for MOVED and ASK. */
+bool kw_txn_error_is_redirect(const char *reply, size_t len);

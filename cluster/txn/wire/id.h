@@ -1,0 +1,33 @@
+/*
+ * The ID of one attempt of a transaction. Each lock holds it, so it has all that a recovery needs to find the record:
+ *
+ *   DEADLINE-HOME_SLOT-TOKEN-NAME.ATTEMPT[+LENGTH]
+ *
+ * The nodes parse it too (module/txn/step_internal.h). Thread-safe.
+ */
+#pragma once
+
+#include <stdint.h>
+
+#include "base/arg.h"
+
+enum {
+    KW_TXN_NAME_SIZE = 40, /* bytes, with the terminator */
+    KW_TXN_ID_SIZE = 80,
+    KW_TXN_DEADLINE_MS = 500, /* from the start of an attempt until a recovery may abort it */
+};
+
+struct kw_txn_id_fields {
+    long long start_ms, deadline_ms; /* of the attempt, on the home node's wall clock */
+    uint16_t home_slot;
+    bool has_token;
+    bool excludes_all; /* its token covers all keys */
+    bool is_valid;
+};
+
+/* Writes the ID of an attempt of the transaction `name`. */
+void kw_txn_id_format(char id[KW_TXN_ID_SIZE], const struct kw_txn_id_fields *fields, const char *name,
+                      unsigned attempt);
+
+/* Returns the fields of an ID, which are all zero if it is malformed. */
+struct kw_txn_id_fields kw_txn_id_parse(struct kw_arg text);
