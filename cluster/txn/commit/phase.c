@@ -89,11 +89,11 @@ void kw_txn_phase_release(struct kw_txn *txn) {
 }
 
 /*
- * While the record exists, any coordinator may continue the transaction. If the other shards were released first:
+ * The record must be deleted before any other lock is released, because it confirms tentative locks. Otherwise:
  *
- *   1. The coordinator releases a key on another shard, and dies.
- *   2. A client changes that key.
- *   3. A recovery finds the record, locks the key again, and repeats a hop that has already run or was given up.
+ *   1. A recovery finishes the transaction, and releases an undeclared key while the record still exists.
+ *   2. The stalled coordinator resumes, locks that key again, and finds the record.
+ *   3. It repeats a hop that has already run.
  */
 void kw_txn_phase_release_home_first(struct kw_txn *txn) {
     bool holds_record = txn->attempt.committed && kw_slot_set_has(&txn->attempt.locked, txn->home_slot);
