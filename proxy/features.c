@@ -23,11 +23,11 @@
 #include "proxy/scripting/rewrite.h"
 #include "proxy/scripting/scripting.h"
 #include "proxy/tracking/tracking.h"
+#include "proxy/txn/blocking/wait.h"
 #include "proxy/txn/cross_slot.h"
-#include "proxy/txn/handover.h"
 #include "proxy/txn/pipeline.h"
 #include "proxy/txn/scheduler.h"
-#include "proxy/txn/wait.h"
+#include "proxy/txn/steps/handover.h"
 
 /* FENCED has a LOCAL row so that it is not sent to a node. It may have to wait, so a stage runs it. */
 #define kw_no_handler NULL

@@ -49,7 +49,7 @@
 #include "proxy/restart/restart.h"
 #include "proxy/restart/takeover.h"
 #include "proxy/sentinel/sentinel.h"
-#include "proxy/txn/advice.h"
+#include "proxy/txn/placement/advice.h"
 #include "proxy/worker_loop.h"
 
 enum { TOPOLOGY_TIMEOUT_MS = 500, METADATA_TIMEOUT_MS = 3000, TICK_MS = 1000 };

@@ -39,7 +39,7 @@
 #include "proxy/session/flow_control.h"
 #include "proxy/session/session.h"
 #include "proxy/tracking/tracking.h"
-#include "proxy/txn/advice.h"
+#include "proxy/txn/placement/advice.h"
 #include "proxy/txn/scheduler.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/long_scripts.h"

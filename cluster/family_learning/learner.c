@@ -454,7 +454,8 @@ static const char *family_obstacle(const struct kw_families *families, const str
     return is_taken ? "Another family has these keys or this name" : NULL;
 }
 
-/* Decides whether the keys belong in one slot. Slots migrate only for declared keys (proxy/txn/affinity.c). */
+/* Decides whether the keys belong in one slot. Slots migrate only for declared keys (proxy/txn/placement/affinity.c).
+ */
 static enum kw_verdict judge_keys(const struct workload *workload, bool has_prefix, bool moves_slots) {
     size_t samples = workload->samples;
     if (!script_obstacle(workload) && workload->cured > samples / 2) return KW_VERDICT_COLOCATED;

@@ -8,7 +8,7 @@
 
 enum kw_shortcut {
     KW_SHORTCUT_COPIES,          /* module/txn/key_copy.c */
-    KW_SHORTCUT_MERGING,         /* proxy/txn/batch.c */
+    KW_SHORTCUT_MERGING,         /* proxy/txn/jobs/batch.c */
     KW_SHORTCUT_BUNDLES,         /* proxy/order/bundle.c */
     KW_SHORTCUT_PREFETCHING,     /* module/txn/loop_prefetch.c */
     KW_SHORTCUT_DEFERRED_WRITES, /* module/txn/prediction.c */

@@ -1,8 +1,8 @@
 /*
  * Co-locates slots that are often accessed together, so that operations on them need no cross-shard locks. Proxies
- * report a slot and its anchor (proxy/txn/affinity.c). The slot follows its anchor, even if that migrates. When the
- * reports stop, it stays where it is, because every migration is a risk if a primary freezes. It returns to its home
- * shard only to make room for another slot, or when the operator turns co-location off.
+ * report a slot and its anchor (proxy/txn/placement/affinity.c). The slot follows its anchor, even if that migrates.
+ * When the reports stop, it stays where it is, because every migration is a risk if a primary freezes. It returns to
+ * its home shard only to make room for another slot, or when the operator turns co-location off.
  *
  * Proxies do not know the sizes of slots. If a slot turns out to be too large to migrate, it becomes the anchor of its
  * group, and the smaller slots follow it. That happens once per group. Otherwise, a slot keeps its anchor, and an

@@ -18,7 +18,7 @@
 #include "proxy/request/enqueue.h"
 #include "proxy/scripting/scripting.h"
 #include "proxy/session/handler.h"
-#include "proxy/txn/advice.h"
+#include "proxy/txn/placement/advice.h"
 
 enum { NAME_SHOWN_BYTES = 64 };
 

@@ -67,7 +67,7 @@ struct kw_pipeline {
     bool dirty : 1;           /* it is in worker->clients.dirty */
     bool hold : 1;            /* a request runs alone on a private link: later ones wait */
     bool borrows : 1;         /* its requests use links of their own: see kw_link_pool_borrow() */
-    bool blocked : 1;         /* it waits for keys of several slots: see txn/wait.h */
+    bool blocked : 1;         /* it waits for keys of several slots: see txn/blocking/wait.h */
     bool wait_idle : 1;       /* the next command waits for all earlier replies */
     bool lacks_shards : 1; /* the current command has not run, because no shard is known: see kw_fan_out_broadcast() */
     bool awaited_shards : 1; /* it has already waited for one */

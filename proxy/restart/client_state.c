@@ -27,7 +27,7 @@
 #include "proxy/session/intake.h"
 #include "proxy/session/session.h"
 #include "proxy/tracking/tracking.h"
-#include "proxy/txn/wait.h"
+#include "proxy/txn/blocking/wait.h"
 #include "proxy/upstream/creation_check.h"
 #include "proxy/upstream/link.h"
 

@@ -13,7 +13,7 @@
 #include "proxy/order/queue.h"
 #include "proxy/order/txn.h"
 #include "proxy/txn/internal.h"
-#include "proxy/txn/script_strategy.h"
+#include "proxy/txn/scripts/script_strategy.h"
 
 /* The commands after a larger transaction stay in the socket until it has finished. */
 enum { MAX_QUEUED_BYTES = 256 * 1024 };

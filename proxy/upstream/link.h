@@ -41,7 +41,7 @@ enum kw_link_kind {
     KW_LINK_ADMIN3,
     KW_LINK_DURABLE, /* for durable writes; see replica_acks.h */
     KW_LINK_DURABLE3,
-    KW_LINK_TXN, /* for the steps of cross-slot transactions that a WAIT follows: see txn/replication.c */
+    KW_LINK_TXN, /* for the steps of cross-slot transactions that a WAIT follows: see txn/steps/replication.c */
     KW_LINK_TXN3,
     KW_LINK_SHARED_KINDS,
     KW_LINK_PRIVATE = KW_LINK_SHARED_KINDS, /* for one client at a time */
@@ -121,7 +121,7 @@ struct kw_node {
     bool failed;       /* it gets no requests, because the cluster or a failover considers it down */
     bool abandoned;    /* its replies are no longer awaited either */
     bool leaving;      /* a planned failover is replacing it; see topology.h */
-    bool replicas_lag; /* the last WAIT of a transaction has timed out; see txn/replication.c */
+    bool replicas_lag; /* the last WAIT of a transaction has timed out; see txn/steps/replication.c */
     struct kw_node_role role;
     struct kw_node_busy busy;
     struct kw_node_outage outage;
@@ -134,7 +134,7 @@ struct kw_node {
     struct kw_node_pause pause;
     bool may_have_newer_families; /* it has rejected something since it was last asked; see family_check.h */
     enum kw_sync sync;            /* a replica's place in the in-sync set */
-    uint64_t identified_until_us; /* its primary's INFO should list its address: see txn/replication.c */
+    uint64_t identified_until_us; /* its primary's INFO should list its address: see txn/steps/replication.c */
     unsigned failures;            /* consecutive failed connects */
     enum kw_client_user client_user;
     unsigned credentials_version; /* credentials version when client_user was set */

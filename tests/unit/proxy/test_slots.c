@@ -21,8 +21,8 @@
 #include "proxy/request/routing_table.h"
 #include "proxy/settings/settings.h"
 #include "proxy/tracking/internal.h"
-#include "proxy/txn/handover.h"
 #include "proxy/txn/internal.h"
+#include "proxy/txn/steps/handover.h"
 #include "proxy/upstream/link.h"
 
 static struct kw_limits limits;

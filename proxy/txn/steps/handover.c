@@ -8,7 +8,7 @@
  *
  * A leader can fail without ending its failover. The hold therefore expires, like the pause on the node.
  */
-#include "proxy/txn/handover.h"
+#include "proxy/txn/steps/handover.h"
 
 #include "base/safety_times.h"
 #include "cluster/failover/plan.h"

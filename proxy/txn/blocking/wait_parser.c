@@ -17,7 +17,7 @@
 #include "proxy/request/reply_names.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/session/handler.h"
-#include "proxy/txn/wait.h"
+#include "proxy/txn/blocking/wait.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/link.h"
 

@@ -15,8 +15,8 @@
 #include "base/family_patterns.h"
 #include "proxy/core/worker.h"
 #include "proxy/core/worker_leader.h"
-#include "proxy/txn/advice.h"
 #include "proxy/txn/internal.h"
+#include "proxy/txn/placement/advice.h"
 
 enum {
     ROUND_US = 10 * 1000 * 1000, /* interval at which all costs are reset */

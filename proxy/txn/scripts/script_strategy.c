@@ -3,7 +3,7 @@
  * batch with other scripts (batch.c). The decisions follow the script's profile, which each call updates. A
  * wrong one only costs steps.
  */
-#include "proxy/txn/script_strategy.h"
+#include "proxy/txn/scripts/script_strategy.h"
 
 #include "cluster/txn/shortcuts.h"
 #include "lua/client_scripts/script.h"

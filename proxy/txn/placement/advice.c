@@ -1,5 +1,5 @@
 /* Collects the samples of all workers under a mutex, and reports them from the first worker. */
-#include "proxy/txn/advice.h"
+#include "proxy/txn/placement/advice.h"
 
 #include <pthread.h>
 #include <string.h>

@@ -28,7 +28,7 @@
 #include "proxy/order/txn.h"
 #include "proxy/request/async.h"
 #include "proxy/txn/internal.h"
-#include "proxy/txn/script_strategy.h"
+#include "proxy/txn/scripts/script_strategy.h"
 
 /* A node runs its part of a batch in one step, and serves nobody else meanwhile. */
 enum { MAX_KEYS = 1000, MAX_BYTES = 256 * 1024, MAX_REPLY_BYTES = 1024 * 1024 };

@@ -1,5 +1,5 @@
 /* Sends TYPE for each tracked key, which also makes the node report the key's next change. Retries with backoff. */
-#include "proxy/txn/tracked_keys.h"
+#include "proxy/txn/blocking/tracked_keys.h"
 
 #include <string.h>
 

@@ -11,7 +11,7 @@
  * A waiter that has nothing to do sleeps. A key wakes only as many as its elements can serve. A periodic scan wakes all
  * of them, to handle timeouts, disconnects and failures.
  */
-#include "proxy/txn/wait.h"
+#include "proxy/txn/blocking/wait.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -34,8 +34,8 @@
 #include "proxy/request/blocking.h"
 #include "proxy/request/requeue.h"
 #include "proxy/request/unblock.h"
+#include "proxy/txn/blocking/tracked_keys.h"
 #include "proxy/txn/internal.h"
-#include "proxy/txn/tracked_keys.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/link.h"
 
