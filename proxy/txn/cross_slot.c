@@ -34,8 +34,9 @@
 #include "proxy/session/handler.h"
 #include "proxy/session/transaction.h"
 #include "proxy/txn/blocking/wait.h"
+#include "proxy/txn/jobs/job.h"
+#include "proxy/txn/jobs/setup.h"
 #include "proxy/txn/pipeline.h"
-#include "proxy/txn/scheduler.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/watch_set.h"
@@ -231,7 +232,7 @@ static bool wrap_script(const struct kw_call *call, unsigned slot, struct kw_str
     if (!runtime) return false;
     bool read_only = is_read_only_call(call->cmd, script);
     const char *verb = read_only ? "EVALSHA_RO" : "EVALSHA";
-    kw_txn_scheduler_new_name(worker, call->replicas, name);
+    kw_txn_setup_name(worker, call->replicas, name);
     struct kw_str prefix = {0};
     append_prefetch_prefix(session, call->argv[3], &prefix);
     const struct kw_txn_forwarded request = {.name = name,
@@ -274,7 +275,7 @@ static void submit_to_scheduler(struct kw_request *req, struct kw_txn_job *job) 
     kw_outq_clear(&req->reply, worker->pool);
     req->plan.flags |= KW_REQF_LOCAL;
     kw_order_queue_park(req, 0);
-    kw_txn_scheduler_start(worker, job);
+    kw_txn_job_start(worker, job);
 }
 
 bool kw_cross_slot_resume_script(struct kw_request *req, const char *error, size_t len) {

@@ -4,6 +4,8 @@
  * node that cannot be queried is skipped until the next sweep. The sweep also starts the automatic retry of a parked
  * transaction, when its node reports that as due.
  */
+#include "proxy/txn/lock_sweep.h"
+
 #include <stdio.h>
 #include <string.h>
 
@@ -14,7 +16,9 @@
 #include "proxy/core/worker.h"
 #include "proxy/order/locks.h"
 #include "proxy/request/durable.h"
-#include "proxy/txn/internal.h"
+#include "proxy/txn/jobs/setup.h"
+#include "proxy/txn/runs/clock.h"
+#include "proxy/txn/steps/handover.h"
 #include "proxy/upstream/link.h"
 
 enum { SWEEP_US = 200 * 1000, IDLE_SWEEP_US = 5 * 1000 * 1000, MAX_SAMPLED_SLOTS = 64 };
@@ -45,7 +49,7 @@ static void recover(const struct sweep *sweep, const struct kw_arg *id, unsigned
     struct kw_txn_scheduler *scheduler = sweep->scheduler;
     /* A paused primary postpones the heartbeats of live coordinators, whose replies a recovery would lose. */
     if (kw_txn_handover_is_active(scheduler)) return;
-    struct kw_txn_time time = kw_txn_scheduler_now(scheduler->worker);
+    struct kw_txn_time time = kw_txn_clock_now(scheduler->worker);
     uint64_t grace_ms = GRACE_FACTOR * (time.now_us - sweep->start_us) / 1000;
     /* A long deadline is grace enough. A start in the future wraps around, and is left to kw_txn_recovery_start(). */
     uint64_t age_ms = (uint64_t)(time.wall_ms - kw_txn_id_parse(*id).start_ms);
@@ -56,9 +60,9 @@ static void recover(const struct sweep *sweep, const struct kw_arg *id, unsigned
     unsigned replicas = replicas_of_id(id);
     /* A proxy that has no durable writes of its own would never send a durable step. */
     if (scheduler->worker->server->may_lock_known && !kw_durable_is_recorded(scheduler->worker, replicas)) replicas = 0;
-    struct kw_txn_options options = kw_txn_scheduler_default_options(scheduler->worker, replicas);
+    struct kw_txn_options options = kw_txn_setup_options(scheduler->worker, replicas);
     struct kw_txn *txn = kw_txn_recovery_start(id, slot, &options, &time);
-    if (txn) kw_txn_scheduler_wake_run(kw_txn_scheduler_new_run(scheduler, txn, replicas));
+    if (txn) kw_txn_run_wake(kw_txn_run_new(scheduler, txn, replicas));
 }
 
 static void on_retried(struct kw_internal_call *call, char *text, size_t len KW_UNUSED) {

@@ -1,6 +1,6 @@
 /*
  * Puts a transaction in its client's queue (order/txn.h), and starts it when a pass allows that. The transactions that
- * one pass starts on the same slot become one batch (batch.c).
+ * one pass starts on the same slot become one batch (jobs/batch.c).
  */
 #include "proxy/txn/pipeline.h"
 
@@ -12,7 +12,11 @@
 #include "proxy/core/worker.h"
 #include "proxy/order/queue.h"
 #include "proxy/order/txn.h"
-#include "proxy/txn/internal.h"
+#include "proxy/txn/jobs/batch.h"
+#include "proxy/txn/jobs/job.h"
+#include "proxy/txn/jobs/setup.h"
+#include "proxy/txn/load/reply_size.h"
+#include "proxy/txn/runs/run.h"
 #include "proxy/txn/scripts/script_strategy.h"
 
 /* The commands after a larger transaction stay in the socket until it has finished. */
@@ -38,7 +42,7 @@ void kw_txn_pipeline_enqueue(struct kw_txn_job *job) {
     bool is_alone = runs_alone(job);
     req->pipeline->wait_idle |= is_alone;
     if (is_alone && req == req->pipeline->queue_head) {
-        kw_txn_scheduler_start(worker, job);
+        kw_txn_job_start(worker, job);
         return;
     }
     KW_ASSERT(!job->watches); /* EXEC has waited for the earlier requests */
@@ -66,7 +70,7 @@ void kw_txn_pipeline_enqueue(struct kw_txn_job *job) {
 
 bool kw_txn_pipeline_start(struct kw_request *req) {
     struct kw_queued_txn *queued = kw_queued_txn_of(req);
-    struct kw_txn_scheduler *scheduler = kw_txn_scheduler_of(queued->worker);
+    struct kw_txn_scheduler *scheduler = kw_txn_setup_scheduler(queued->worker);
     const struct kw_request *batch_last = scheduler->pipelined.last ? scheduler->pipelined.last->job.client : NULL;
     if (batch_last && batch_last->pipeline != req->pipeline) {
         kw_txn_batch_submit(scheduler);
@@ -81,7 +85,7 @@ bool kw_txn_pipeline_start(struct kw_request *req) {
     if (queued->order.may_merge)
         kw_txn_batch_add(scheduler, queued);
     else
-        kw_txn_scheduler_start(scheduler->worker, &queued->job);
+        kw_txn_job_start(scheduler->worker, &queued->job);
     return true;
 }
 

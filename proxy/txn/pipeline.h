@@ -1,10 +1,10 @@
 /* Orders a transaction among the other requests in its client's pipeline. Worker thread only. */
 #pragma once
 
-#include "proxy/txn/scheduler.h"
+#include "proxy/txn/runs/work.h"
 
 /*
- * Likewise, once the earlier requests in its slots have completed. job->client must be the last request in its
+ * Starts the job once the earlier requests in its slots have completed. job->client must be the last request in its
  * pipeline. As for any request, only the order within each slot is kept, and a message follows all earlier writes.
  */
 void kw_txn_pipeline_enqueue(struct kw_txn_job *job);

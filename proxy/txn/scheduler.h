@@ -1,40 +1,26 @@
 /*
- * Runs a worker's cross-slot transactions. It sends the steps that their coordinators (cluster/txn/txn.h)
- * request, and waits for replication where a step requires it. Transactions on one worker that need the same lock take
- * turns instead of competing for it (queue.c). Call these functions on the worker's thread unless noted.
+ * Runs a worker's cross-slot transactions. It sends the steps that their coordinators (cluster/txn/txn.h) request, and
+ * waits for replication where a step requires it. Call these functions on the worker's thread unless noted.
+ *
+ * A command enters through cross_slot.c, waits for its client's earlier requests (pipeline.c), and becomes a run
+ * (jobs/). The run waits for its turn (queue/), and scheduler.c then drives it until it has finished. Each directory
+ * uses only those above it in this list:
+ *
+ *   runs/       jobs, runs and the lists that they are on
+ *   load/       measurements and limits: the load on the nodes, commit times, reply sizes and contended keys
+ *   steps/      the protocol's I/O: sends steps, waits for replicas, and holds steps during a planned failover
+ *   scripts/    how a script runs: its home shard, copies of its keys, and merging
+ *   placement/  reports the keys and slots that belong together
+ *   queue/      turns on contended keys, and the merging of the batches that wait for them
+ *   jobs/       starts a job alone or in a batch, and completes its request
+ *   blocking/   blocking pops and XREAD across slots
  */
 #pragma once
 
 #include "cluster/txn/txn.h"
 
-struct kw_request;
 struct kw_server;
-struct kw_watch_set;
 struct kw_worker;
-
-struct kw_txn_job {
-    struct kw_txn_program program;
-    struct kw_script *embedded;      /* a reference that keeps program.runtime alive, or NULL */
-    struct kw_request *client;       /* gets `is_async`, so the transaction finishes even if the client disconnects */
-    struct kw_watch_set *watches;    /* owned; the client's WATCH state, or NULL */
-    bool takes_token, expects_reads; /* see struct kw_txn_options */
-    unsigned token_levels;           /* likewise */
-    bool is_node_wide;               /* one of its scripts may call FLUSHDB or a similar command */
-    bool may_publish;                /* one of its commands or scripts may send a message */
-    struct kw_arg resumed_id;        /* ID of a transaction that a forwarded script committed, or data == NULL */
-    /* If set, receives the reply once instead of the client, and may modify it. */
-    void (*on_reply)(void *ctx, struct kw_str *reply);
-    void *ctx;
-};
-
-/* Starts the transaction at the end of this loop iteration. Everything that `job` owns is moved out of it. */
-void kw_txn_scheduler_start(struct kw_worker *worker, struct kw_txn_job *job);
-
-/*
- * Writes a transaction name that is unique across proxies. `replicas` is the durability that the transaction's key
- * families require, or 0. The name carries the durability to any proxy that recovers the transaction.
- */
-void kw_txn_scheduler_new_name(struct kw_worker *worker, unsigned replicas, char name[KW_TXN_NAME_SIZE]);
 
 /* Handles this iteration's replies and sends the next steps. Call before flushing links, if worker->txn is set. */
 void kw_txn_scheduler_process(struct kw_worker *worker);

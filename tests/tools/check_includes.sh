@@ -90,6 +90,12 @@ proxy/session
 proxy/dispatch
 proxy/meta
 proxy/pubsub proxy/tracking
+proxy/txn/runs
+proxy/txn/load
+proxy/txn/steps proxy/txn/scripts proxy/txn/placement
+proxy/txn/queue
+proxy/txn/jobs
+proxy/txn/blocking
 proxy/txn
 proxy/locks proxy/drain
 proxy/families proxy/clients

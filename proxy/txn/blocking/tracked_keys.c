@@ -9,7 +9,7 @@
 #include "cluster/slot.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/locks.h"
-#include "proxy/txn/internal.h"
+#include "proxy/txn/runs/run.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/link_internal.h"
 

@@ -35,7 +35,10 @@
 #include "proxy/request/requeue.h"
 #include "proxy/request/unblock.h"
 #include "proxy/txn/blocking/tracked_keys.h"
-#include "proxy/txn/internal.h"
+#include "proxy/txn/jobs/job.h"
+#include "proxy/txn/jobs/setup.h"
+#include "proxy/txn/placement/affinity.h"
+#include "proxy/txn/runs/run.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/link.h"
 
@@ -387,7 +390,7 @@ static void pop(struct wait *wait) {
     if (wait->client->pipeline) wait->client->pipeline->blocked = false;
     wait->state = POPPING;
     wait->stalled_us = 0;
-    kw_txn_scheduler_start(wait->scheduler->worker, &job);
+    kw_txn_job_start(wait->scheduler->worker, &job);
 }
 
 /* Returns true if each key in the range has a new enough answer. Otherwise, requests those that are missing. */
@@ -497,7 +500,7 @@ static void read_stream(struct wait *wait, size_t source) {
     size_t argc = kw_request_parser_next_argv(&(struct kw_arg){frame.data, frame.len}, &argv);
     kw_txn_program_add_command(&job.program, wait->client->plan.cmd, argv, argc);
     wait->pending++;
-    kw_txn_scheduler_start(worker, &job);
+    kw_txn_job_start(worker, &job);
     kw_free(argv);
     kw_str_deinit(&frame);
 }
@@ -697,7 +700,7 @@ void kw_txn_wait_tick(struct kw_txn_scheduler *scheduler) {
 
 void kw_txn_wait_start(struct kw_worker *worker, struct kw_request *client, const struct kw_txn_wait_spec *spec) {
     KW_ASSERT(client->is_async);
-    struct kw_txn_scheduler *scheduler = kw_txn_scheduler_of(worker);
+    struct kw_txn_scheduler *scheduler = kw_txn_setup_scheduler(worker);
     struct wait *wait = kw_calloc(1, sizeof(*wait) + spec->source_count * sizeof(*wait->sources));
     if (!scheduler->waits) {
         scheduler->waits = kw_calloc(1, sizeof(*scheduler->waits));

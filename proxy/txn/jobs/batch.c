@@ -3,9 +3,7 @@
  * commands gives a valid serial order, so the nodes and a recovery see an ordinary transaction.
  *
  * A batch starts with the related transactions that one client has pipelined. If they use a contended key, it moves to
- * one worker that all clients share. When its turn comes (queue.c), it absorbs the queued batches that have a key
- * in common with it. It absorbs unrelated ones only if they use exactly the same shards. Otherwise, a stalled shard
- * would keep the keys of a transaction locked that needs only healthy ones.
+ * one worker that all clients share. When its turn comes, it absorbs other queued batches (queue/merge.c).
  *
  * Members must not suffer from each other. Each one gets its reply as soon as its own shards have run it. Before its
  * commit point, a batch is canceled if only some members may be at fault, and they go back to their pipelines:
@@ -19,7 +17,8 @@
  * A batch has either only scripts or none. Its node can skip the last scripts (module/txn/merged_scripts.c). Those form
  * smaller batches too, so that they neither starve nor keep locking their keys in vain.
  */
-#include <string.h>
+#include "proxy/txn/jobs/batch.h"
+
 #include <sys/param.h>
 
 #include "base/alloc.h"
@@ -27,83 +26,30 @@
 #include "proxy/core/worker.h"
 #include "proxy/order/txn.h"
 #include "proxy/request/async.h"
-#include "proxy/txn/internal.h"
+#include "proxy/txn/jobs/job.h"
+#include "proxy/txn/jobs/setup.h"
+#include "proxy/txn/load/hot_key.h"
+#include "proxy/txn/load/load.h"
+#include "proxy/txn/queue/merge.h"
+#include "proxy/txn/queue/queue.h"
+#include "proxy/txn/queue/shard_health.h"
+#include "proxy/txn/runs/clock.h"
 #include "proxy/txn/scripts/script_strategy.h"
 
-/* A node runs its part of a batch in one step, and serves nobody else meanwhile. */
-enum { MAX_KEYS = 1000, MAX_BYTES = 256 * 1024, MAX_REPLY_BYTES = 1024 * 1024 };
-enum {
-    MAX_UNRELATED_KEYS = 100, /* more would save little, and would collide with the batches of other workers */
-    SPLIT_PARTS = 8,
-};
-
-/* ---- Batches */
-
-static struct kw_txn_batch batch_of(struct kw_queued_txn *queued) {
-    return (struct kw_txn_batch){.first = queued,
-                                 .last = queued,
-                                 .count = 1,
-                                 .max_count = queued->max_batch_count,
-                                 .keys = queued->job.program.key_count,
-                                 .bytes = queued->job.program.frames.len,
-                                 .reply_bytes = kw_txn_reply_size_predict(queued->shape),
-                                 .oldest_us = queued->order.since_us,
-                                 .newest_us = queued->order.since_us};
-}
-
-/* Returns the totals of both batches, without linking their members. */
-static struct kw_txn_batch sum_of(struct kw_txn_batch batch, const struct kw_txn_batch *other) {
-    if (!batch.first) return *other;
-    batch.last = other->last;
-    batch.count += other->count;
-    batch.max_count = MIN(batch.max_count, other->max_count);
-    batch.keys += other->keys;
-    batch.bytes += other->bytes;
-    batch.oldest_us = MIN(batch.oldest_us, other->oldest_us);
-    batch.newest_us = MAX(batch.newest_us, other->newest_us);
-    /* The predictions may have improved while `other` was queued. */
-    const struct kw_queued_txn *queued = other->first;
-    for (size_t i = 0; i < other->count; i++, queued = queued->next) {
-        KW_ASSERT(queued);
-        batch.reply_bytes += kw_txn_reply_size_predict(queued->shape);
-    }
-    return batch;
-}
-
-static bool are_compatible(const struct kw_txn_program *a, const struct kw_txn_program *b) {
-    const struct kw_str *prefix = &a->prefetch_prefix;
-    if (a->resp != b->resp || a->needs_hops != b->needs_hops || prefix->len != b->prefetch_prefix.len) return false;
-    return prefix->len == 0 || memcmp(prefix->data, b->prefetch_prefix.data, prefix->len) == 0;
-}
-
-static bool can_append(const struct kw_worker *worker, const struct kw_txn_batch *batch,
-                       const struct kw_txn_batch *other) {
-    if (!are_compatible(&batch->first->job.program, &other->first->job.program) ||
-        batch->first->replicas != other->first->replicas)
-        return false;
-    struct kw_txn_batch sum = sum_of(*batch, other);
-    /* A batch times out with its newest member. */
-    bool has_one_deadline = sum.newest_us - sum.oldest_us <= kw_request_timeout_us(worker) / KW_TXN_GRACE_FRACTION;
-    return has_one_deadline && sum.count <= sum.max_count && sum.keys <= MAX_KEYS && sum.bytes <= MAX_BYTES &&
-           sum.reply_bytes <= MAX_REPLY_BYTES;
-}
-
-static void append(struct kw_txn_batch *batch, struct kw_txn_batch other) {
-    if (batch->first) batch->last->next = other.first;
-    *batch = sum_of(*batch, &other);
-}
+enum { SPLIT_PARTS = 8 };
 
 /* ---- On the client's worker */
 
 bool kw_txn_batch_has_room(const struct kw_txn_scheduler *scheduler, const struct kw_queued_txn *queued) {
-    const struct kw_txn_batch *batch = &scheduler->pipelined, other = batch_of((struct kw_queued_txn *)queued);
-    return !batch->first || can_append(scheduler->worker, batch, &other);
+    const struct kw_txn_batch *batch = &scheduler->pipelined,
+                              other = kw_txn_merge_batch_of((struct kw_queued_txn *)queued);
+    return !batch->first || kw_txn_merge_can_append(scheduler->worker, batch, &other);
 }
 
 void kw_txn_batch_add(struct kw_txn_scheduler *scheduler, struct kw_queued_txn *queued) {
     kw_async_begin(scheduler->worker, queued->job.client);
     queued->next = NULL;
-    append(&scheduler->pipelined, batch_of(queued));
+    kw_txn_merge_append(&scheduler->pipelined, kw_txn_merge_batch_of(queued));
 }
 
 static void finish_member(struct kw_worker *worker, void *ctx) {
@@ -113,8 +59,7 @@ static void finish_member(struct kw_worker *worker, void *ctx) {
     queued->reply = (struct kw_str){0};
     if (reply.len) {
         worker->stats.txns_merged += queued->was_merged;
-        kw_txn_scheduler_finish_request(worker, &queued->job, &queued->job.program, &queued->summary, &queued->timing,
-                                        &reply);
+        kw_txn_job_finish(worker, &queued->job, &queued->job.program, &queued->summary, &queued->timing, &reply);
     } else {
         queued->order.may_merge = queued->max_batch_count > 1;
         kw_async_end(worker, client);
@@ -128,12 +73,12 @@ static void finish_member(struct kw_worker *worker, void *ctx) {
 /* ---- On the batch's worker */
 
 static void start_batch(struct kw_worker *worker, void *ctx) {
-    struct kw_txn_scheduler *scheduler = kw_txn_scheduler_of(worker);
-    struct kw_txn_time time = kw_txn_scheduler_now(worker);
+    struct kw_txn_scheduler *scheduler = kw_txn_setup_scheduler(worker);
+    struct kw_txn_time time = kw_txn_clock_now(worker);
     struct kw_txn_batch batch = {0};
     struct kw_txn_program program = {.is_multi = true};
     for (struct kw_queued_txn *queued = ctx; queued; queued = queued->next) {
-        append(&batch, batch_of(queued));
+        kw_txn_merge_append(&batch, kw_txn_merge_batch_of(queued));
         queued->follows_relative = queued != batch.first;
         queued->arrived_us = time.now_us;
         queued->first_command = program.command_count;
@@ -142,32 +87,23 @@ static void start_batch(struct kw_worker *worker, void *ctx) {
     }
     KW_ASSERT(batch.first && program.key_count > 0);
     if (worker != batch.first->worker) kw_txn_queue_note_overlaps(scheduler, &program);
-    size_t hottest = kw_txn_queue_hottest_key(worker, &program);
+    size_t hottest = kw_txn_hot_key_find(worker, &program);
     program.home_key = hottest == SIZE_MAX ? 0 : hottest;
-    struct kw_txn_options options = kw_txn_scheduler_default_options(worker, batch.first->replicas);
+    struct kw_txn_options options = kw_txn_setup_options(worker, batch.first->replicas);
     options.is_merged = true;
-    options.waited_us = kw_txn_scheduler_elapsed_us(worker, batch.newest_us);
+    options.waited_us = kw_txn_clock_elapsed_us(worker, batch.newest_us);
     struct kw_script *embedded = NULL;
     if (program.needs_hops) {
         if (hottest == SIZE_MAX) program.home_key = kw_script_strategy_batch_home(&batch);
         options.copies_keys = true;
         embedded = kw_script_strategy_embed(worker, &program);
     }
-    struct kw_txn_run *run =
-        kw_txn_scheduler_new_run(scheduler, kw_txn_new(&program, &options, &time), batch.first->replicas);
+    struct kw_txn_run *run = kw_txn_run_new(scheduler, kw_txn_new(&program, &options, &time), batch.first->replicas);
     run->batch = batch;
     run->job.embedded = embedded;
     run->spares_home = true;
     run->has_hot_key = hottest != SIZE_MAX;
     kw_txn_queue_add(run);
-}
-
-static bool uses_shard(const struct kw_worker *worker, const struct kw_txn_program *program, unsigned slot,
-                       bool other) {
-    for (size_t i = 0; i < program->key_count; i++) {
-        if ((worker->routes.owner[program->keys[i]->slot] == worker->routes.owner[slot]) != other) return true;
-    }
-    return false;
 }
 
 /*
@@ -179,14 +115,14 @@ static void submit_related(struct kw_txn_scheduler *scheduler, struct kw_queued_
     bool is_contended = false, may_find_company = is_pipelined;
     for (const struct kw_queued_txn *queued = first; queued; queued = queued->next) {
         const struct kw_txn_program *program = &queued->job.program;
-        if (!uses_shard(worker, program, program->keys[0]->slot, true)) continue;
+        if (!kw_txn_load_spans_shards(worker, program)) continue;
         may_find_company |= kw_txn_load_is_busy(scheduler) && !kw_txn_load_is_large(program);
         if (!kw_txn_program_may_write(program)) continue;
         kw_txn_queue_note_overlaps(scheduler, program);
-        is_contended |= kw_txn_queue_hottest_key(worker, program) != SIZE_MAX;
+        is_contended |= kw_txn_hot_key_find(worker, program) != SIZE_MAX;
     }
     if (!is_contended && !may_find_company)
-        kw_txn_scheduler_start(worker, &first->job);
+        kw_txn_job_start(worker, &first->job);
     else if (!is_contended || worker == shared || !kw_mailbox_call(&shared->mailbox, start_batch, first))
         start_batch(worker, first);
 }
@@ -232,7 +168,7 @@ static void find_relatives(struct kw_txn_scheduler *scheduler, const struct kw_q
 void kw_txn_batch_submit(struct kw_txn_scheduler *scheduler) {
     struct kw_queued_txn *next = scheduler->pipelined.first;
     size_t count = scheduler->pipelined.count;
-    KW_ASSERT(next && count <= MAX_KEYS);
+    KW_ASSERT(next && count <= KW_TXN_MERGE_MAX_KEYS);
     scheduler->pipelined = (struct kw_txn_batch){0};
     if (count == 1) {
         submit_related(scheduler, next, false);
@@ -244,7 +180,7 @@ void kw_txn_batch_submit(struct kw_txn_scheduler *scheduler) {
         struct kw_queued_txn *queued = next;
         next = queued->next;
         queued->next = NULL;
-        append(&relatives[root_of(relatives, at)].batch, batch_of(queued));
+        kw_txn_merge_append(&relatives[root_of(relatives, at)].batch, kw_txn_merge_batch_of(queued));
     }
     for (size_t at = 0; at < count; at++) {
         if (relatives[at].batch.first) submit_related(scheduler, relatives[at].batch.first, true);
@@ -252,72 +188,7 @@ void kw_txn_batch_submit(struct kw_txn_scheduler *scheduler) {
     kw_free(relatives);
 }
 
-/* ---- Merging */
-
-/* Returns true if the runs would otherwise take turns on a key. */
-static bool competes_with(const struct kw_txn_run *run, const struct kw_txn_run *other) {
-    const struct kw_txn_program *program = kw_txn_get_program(run->txn), *later = kw_txn_get_program(other->txn);
-    for (size_t i = 0; i < later->key_count && run->access == KW_TXN_LOCKS; i++) {
-        if (kw_txn_program_find_key(program, later->keys[i]->name)) return true;
-    }
-    return false;
-}
-
-/* Returns true if an unresponsive shard delays some members of the batch, but not all. */
-static bool is_partly_delayed(const struct kw_txn_run *run) {
-    uint64_t some = 0, all = UINT64_MAX;
-    if (!kw_txn_run_delayed_by(run)) return false;
-    for (const struct kw_queued_txn *queued = run->batch.first; queued; queued = queued->next) {
-        uint64_t shards = kw_txn_load_shards(run->scheduler->worker, &queued->job.program).bits;
-        some |= shards;
-        all &= shards;
-    }
-    return some & ~all & run->scheduler->unresponsive_shards;
-}
-
-bool kw_txn_batch_attracts(const struct kw_txn_run *run, const struct kw_txn_run *other) {
-    const struct kw_worker *worker = run->scheduler->worker;
-    if (!other->batch.first || run->access != other->access || !can_append(worker, &run->batch, &other->batch))
-        return false;
-    if (kw_txn_run_delayed_by(run) != kw_txn_run_delayed_by(other) || is_partly_delayed(other)) return false;
-    /* A batch without a key on the home shard must not depend on that shard. */
-    if (!run->has_unrelated && competes_with(run, other))
-        return uses_shard(worker, kw_txn_get_program(other->txn), kw_txn_home_slot(run->txn), false);
-    /* The home of a script may have a key that is too large to copy. */
-    const uint16_t *owner = worker->routes.owner;
-    bool has_other_home = owner[kw_txn_home_slot(run->txn)] != owner[kw_txn_home_slot(other->txn)];
-    if (has_other_home && kw_txn_get_program(run->txn)->needs_hops) return false;
-    bool may_lock_hot_key = run->access == KW_TXN_LOCKS && (run->has_hot_key || other->has_hot_key);
-    return !may_lock_hot_key && run->shards.hash == other->shards.hash &&
-           run->batch.keys + other->batch.keys <= MAX_UNRELATED_KEYS;
-}
-
-void kw_txn_batch_absorb(struct kw_txn_run *run, struct kw_txn_run *other) {
-    run->has_unrelated = run->has_unrelated || !competes_with(run, other);
-    run->joins_clients |= run->has_unrelated && run->batch.first->client_id != other->batch.first->client_id;
-    run->shards.bits |= other->shards.bits;
-    if (run->shards.hash != other->shards.hash) run->shards.hash = 0; /* no unrelated batch matches all members now */
-    for (struct kw_queued_txn *queued = other->batch.first; queued; queued = queued->next)
-        queued->first_command += kw_txn_get_program(run->txn)->command_count;
-    kw_txn_absorb(run->txn, other->txn);
-    append(&run->batch, other->batch);
-    kw_txn_scheduler_free_run(other);
-}
-
 /* ---- Canceling */
-
-bool kw_txn_batch_regroup(struct kw_txn_run *run) {
-    if (!run->batch.first || !is_partly_delayed(run) || !kw_txn_cancel(run->txn)) return false;
-    const struct kw_txn_scheduler *scheduler = run->scheduler;
-    uint64_t first_shards = kw_txn_load_shards(scheduler->worker, &run->batch.first->job.program).bits;
-    /* The members of one pipeline would otherwise form the same batch again. */
-    for (struct kw_queued_txn *queued = run->batch.first; queued; queued = queued->next) {
-        uint64_t shards = kw_txn_load_shards(scheduler->worker, &queued->job.program).bits;
-        queued->order.keeps_apart = (shards ^ first_shards) & scheduler->unresponsive_shards;
-    }
-    run->regroups = true;
-    return true;
-}
 
 void kw_txn_batch_review(struct kw_txn_run *run) {
     const struct kw_txn_summary *summary = kw_txn_get_summary(run->txn);
@@ -326,11 +197,11 @@ void kw_txn_batch_review(struct kw_txn_run *run) {
     run->conflicts = summary->conflicts;
     /* A part of a split batch has probably met the same lock again, which must not cost the key another long turn. */
     if (met_lock && run->batch.max_count != SIZE_MAX) kw_txn_queue_leave_home(run);
-    bool is_impatient = run->has_unrelated || kw_txn_scheduler_run_stalled_us(run) >= KW_UNRESPONSIVE_US;
+    bool is_impatient = run->has_unrelated || kw_txn_run_stalled_us(run) >= KW_UNRESPONSIVE_US;
     if (!was_refused && !(met_lock && is_impatient && run->batch.count > 1)) return;
-    kw_txn_load_check_shards(run);
+    kw_txn_shard_health_check(run);
     if (kw_txn_run_delayed_by(run))
-        (void)kw_txn_batch_regroup(run);
+        (void)kw_txn_merge_regroup(run);
     else
         (void)kw_txn_cancel(run->txn);
 }

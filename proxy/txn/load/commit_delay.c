@@ -6,10 +6,13 @@
  * That time is better spent here, where it saves the nodes work. Otherwise, the network sets the pace, and the delay is
  * short. Each set of shards has its own times, so that a slow shard delays only its own clients.
  */
+#include "proxy/txn/load/commit_delay.h"
+
 #include <sys/param.h>
 
+#include "base/alloc.h"
 #include "proxy/core/worker.h"
-#include "proxy/txn/internal.h"
+#include "proxy/txn/load/load.h"
 
 enum {
     STEPS_PER_COMMIT = 3,
@@ -19,13 +22,29 @@ enum {
     FASTEST_DRIFT = 1024, /* each step raises the fastest time by this fraction, because the network can change */
 };
 
+struct kw_txn_commit_delay {
+    struct kw_txn_pace {
+        uint64_t shards_hash;
+        uint64_t usual_us, idle_us; /* of a small transaction on these shards: recently, and at best */
+    } paces[1024];
+    uint64_t fastest_step_us[64]; /* by shard, including the wait for its replicas; 0: unknown */
+};
+
+void kw_txn_commit_delay_init(struct kw_txn_scheduler *scheduler) {
+    scheduler->commit_delay = kw_calloc(1, sizeof(*scheduler->commit_delay));
+}
+
+void kw_txn_commit_delay_deinit(struct kw_txn_scheduler *scheduler) {
+    kw_free(scheduler->commit_delay);
+}
+
 static struct kw_txn_pace *entry_of(const struct kw_txn_run *run) {
-    return &run->scheduler->paces[run->shards.hash % KW_ARRAY_LEN(run->scheduler->paces)];
+    return &run->scheduler->commit_delay->paces[run->shards.hash % KW_ARRAY_LEN(run->scheduler->commit_delay->paces)];
 }
 
 void kw_txn_commit_delay_record_step(const struct kw_txn_run *run, unsigned slot, uint64_t sent_us) {
     struct kw_worker *worker = run->scheduler->worker;
-    uint64_t *fastest_us = &run->scheduler->fastest_step_us[worker->routes.owner[slot] % 64];
+    uint64_t *fastest_us = &run->scheduler->commit_delay->fastest_step_us[worker->routes.owner[slot] % 64];
     uint64_t sample_us = kw_worker_now_us(worker) - sent_us;
     *fastest_us = *fastest_us ? MIN(sample_us, *fastest_us + *fastest_us / FASTEST_DRIFT + 1) : sample_us;
 }
@@ -34,7 +53,7 @@ void kw_txn_commit_delay_record_step(const struct kw_txn_run *run, unsigned slot
 static uint64_t idle_commit_us(const struct kw_txn_run *run) {
     uint64_t step_us = 0;
     for (uint64_t bits = run->shards.bits; bits; bits &= bits - 1)
-        step_us = MAX(step_us, run->scheduler->fastest_step_us[__builtin_ctzll(bits)]);
+        step_us = MAX(step_us, run->scheduler->commit_delay->fastest_step_us[__builtin_ctzll(bits)]);
     return STEPS_PER_COMMIT * step_us;
 }
 
@@ -49,7 +68,7 @@ void kw_txn_commit_delay_record(const struct kw_txn_run *run) {
     /* It falls faster than it rises, so that a stall is soon forgotten. */
     uint64_t weight = sample_us < pace->usual_us ? 2 : 4;
     pace->usual_us = ((weight - 1) * pace->usual_us + sample_us) / weight;
-    if (run->joins_clients) run->scheduler->busy_until_us = kw_worker_now_us(run->scheduler->worker) + sample_us;
+    if (run->joins_clients) kw_txn_load_expect_more(run->scheduler, sample_us);
 }
 
 bool kw_txn_commit_delay_is_saturated(const struct kw_txn_run *run) {

@@ -1,26 +1,40 @@
 /*
- * Limits the load that a proxy's runs put on the nodes, and finds the shards that do not respond.
+ * Limits the load that a proxy's runs put on the nodes.
  *
  * If all runs started at once, they would miss their deadlines and start over, and other clients' commands would wait
  * behind their steps. Small and large runs are limited separately, so that a small one does not wait for a queue of
  * large ones. So are the reads without locks, and the runs that need an unresponsive shard. A run that is merely slow
  * keeps its turn, because starting more would make all of them slower.
  */
-#include <stdatomic.h>
+#include "proxy/txn/load/load.h"
 
+#include <stdatomic.h>
+#include <sys/param.h>
+
+#include "base/alloc.h"
 #include "base/hash.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/txn/internal.h"
-#include "proxy/upstream/link.h"
-#include "proxy/upstream/watch_set.h"
 
 /* The unit of load is the work of locking one key. */
 enum { BASE_LOAD = 4, LARGE_LOAD = 40, LOAD_PER_SHARD = 1000, COMMANDS_PER_LOAD = 8, BYTES_PER_LOAD = 2048 };
 enum { BUSY_LOAD = 16, WATCH_LINKS_PER_SHARD = 16 };
 enum { OVERLOAD_US = 500 * 1000, MAX_THROTTLE = 950, RECOVERY_PER_TICK = 3 };
 
-static atomic_size_t total_load[KW_LOAD_CLASSES]; /* the sums of the schedulers' `load` */
+static atomic_size_t total_load[KW_LOAD_CLASSES]; /* the sums of the workers' loads */
+
+struct kw_txn_load {
+    size_t by_class[KW_LOAD_CLASSES]; /* of the runs whose turn it is */
+    uint64_t busy_until_us;
+};
+
+void kw_txn_load_init(struct kw_txn_scheduler *scheduler) {
+    scheduler->load = kw_calloc(1, sizeof(*scheduler->load));
+}
+
+void kw_txn_load_deinit(struct kw_txn_scheduler *scheduler) {
+    kw_free(scheduler->load);
+}
 
 /* ---- Shards */
 
@@ -39,29 +53,15 @@ struct kw_txn_shards kw_txn_load_shards(const struct kw_worker *worker, const st
     return shards;
 }
 
+bool kw_txn_load_spans_shards(const struct kw_worker *worker, const struct kw_txn_program *program) {
+    for (size_t i = 1; i < program->key_count; i++) {
+        if (worker->routes.owner[program->keys[i]->slot] != worker->routes.owner[program->keys[0]->slot]) return true;
+    }
+    return false;
+}
+
 void kw_txn_load_note_slot(struct kw_txn_run *run, unsigned slot) {
     run->shards.bits |= 1ULL << run->scheduler->worker->routes.owner[slot] % 64;
-}
-
-static bool is_unresponsive(const struct kw_txn_scheduler *scheduler, const struct kw_node *node) {
-    uint64_t now_us = kw_worker_now_us(scheduler->worker);
-    bool rejects = node->outage.cause && now_us - node->outage.seen_us < KW_UNRESPONSIVE_US;
-    return rejects || !kw_node_is_responsive(node) || kw_txn_replication_is_stalled(scheduler, node);
-}
-
-/* A read has links of its own, so the node's shared links may show nothing. */
-static bool delays_read(const struct kw_txn_run *run, const struct kw_node *node) {
-    const struct kw_link *link = run->read_watches ? kw_watch_set_link(run->read_watches, node) : NULL;
-    return link && link->head && kw_link_stalled_us(link, kw_worker_now_us(node->worker)) >= KW_UNRESPONSIVE_US;
-}
-
-void kw_txn_load_check_shards(const struct kw_txn_run *run) {
-    struct kw_txn_scheduler *scheduler = run->scheduler;
-    for (const struct kw_node *node = scheduler->worker->nodes; node; node = node->next) {
-        uint64_t bit = 1ULL << node->index % 64;
-        if (!node->serves_slots || !(run->shards.bits & ~scheduler->unresponsive_shards & bit)) continue;
-        if (is_unresponsive(scheduler, node) || delays_read(run, node)) scheduler->unresponsive_shards |= bit;
-    }
 }
 
 /* ---- Limits */
@@ -97,60 +97,58 @@ unsigned kw_txn_load_class(const struct kw_txn_run *run) {
 bool kw_txn_load_has_room(const struct kw_txn_scheduler *scheduler, unsigned load_class) {
     const struct kw_topology *topology = scheduler->worker->topology;
     size_t limit = topology ? (size_t)topology->primary_count * (LOAD_PER_SHARD - scheduler->throttle) : SIZE_MAX;
-    if (scheduler->load[load_class] * scheduler->worker->server->worker_count <= limit) return true;
+    if (scheduler->load->by_class[load_class] * scheduler->worker->server->worker_count <= limit) return true;
     return !(load_class & KW_LOAD_READS) && atomic_load(&total_load[load_class]) < limit;
 }
 
 bool kw_txn_load_is_busy(const struct kw_txn_scheduler *scheduler) {
-    if (kw_worker_now_us(scheduler->worker) < scheduler->busy_until_us) return true;
+    if (kw_worker_now_us(scheduler->worker) < scheduler->load->busy_until_us) return true;
     size_t load = 0;
     for (unsigned load_class = 0; load_class < KW_LOAD_CLASSES; load_class++) {
-        if (!(load_class & KW_LOAD_LARGE)) load += scheduler->load[load_class];
+        if (!(load_class & KW_LOAD_LARGE)) load += scheduler->load->by_class[load_class];
     }
     return load >= BUSY_LOAD;
+}
+
+void kw_txn_load_expect_more(struct kw_txn_scheduler *scheduler, uint64_t duration_us) {
+    scheduler->load->busy_until_us = kw_worker_now_us(scheduler->worker) + duration_us;
 }
 
 void kw_txn_load_add(struct kw_txn_run *run) {
     KW_ASSERT(run->load == 0);
     run->load = load_of(run);
     run->load_class = kw_txn_load_class(run);
-    run->scheduler->load[run->load_class] += run->load;
+    run->scheduler->load->by_class[run->load_class] += run->load;
     if (run->load) atomic_fetch_add(&total_load[run->load_class], run->load);
 }
 
 void kw_txn_load_remove(struct kw_txn_run *run) {
     if (!run->load) return;
-    run->scheduler->load[run->load_class] -= run->load;
+    run->scheduler->load->by_class[run->load_class] -= run->load;
     atomic_fetch_sub(&total_load[run->load_class], run->load);
     run->load = 0;
-    run->scheduler->queue_due |= !TAILQ_EMPTY(&run->scheduler->queue);
+    run->scheduler->queue_due |= !TAILQ_EMPTY(&run->scheduler->queued);
+}
+
+/* As in TCP, the limit falls multiplicatively while runs miss their deadlines, and then rises additively. */
+static void adjust_throttle(struct kw_txn_scheduler *scheduler, bool is_overloaded) {
+    if (is_overloaded) {
+        scheduler->throttle += (MAX_THROTTLE - scheduler->throttle) / 4;
+    } else if (LIST_EMPTY(&scheduler->runs)) {
+        scheduler->throttle = 0;
+    } else {
+        scheduler->throttle -= MIN(scheduler->throttle, (size_t)RECOVERY_PER_TICK);
+    }
 }
 
 void kw_txn_load_tick(struct kw_txn_scheduler *scheduler) {
     uint64_t now_us = kw_worker_now_us(scheduler->worker);
-    struct kw_txn_run *first = LIST_FIRST(&scheduler->runs);
     bool is_overloaded = false;
-    scheduler->unresponsive_shards = 0;
-    for (const struct kw_node *node = scheduler->worker->nodes; node; node = node->next) {
-        if (node->serves_slots && is_unresponsive(scheduler, node))
-            scheduler->unresponsive_shards |= 1ULL << node->index % 64;
-    }
-    for (const struct kw_txn_run *run = first; run; run = LIST_NEXT(run, entry)) {
-        uint64_t stalled_us = kw_txn_scheduler_run_stalled_us(run);
-        if (run->read_watches && stalled_us >= KW_UNRESPONSIVE_US) kw_txn_load_check_shards(run);
-        if (run->load && stalled_us >= KW_TXN_STALL_US) scheduler->stalled_shards |= run->shards.bits;
+    for (struct kw_txn_run *run = LIST_FIRST(&scheduler->runs); run; run = LIST_NEXT(run, entry)) {
         is_overloaded |= now_us - kw_txn_get_summary(run->txn)->late_us < OVERLOAD_US;
-    }
-    scheduler->stalled_shards &= scheduler->unresponsive_shards;
-    for (struct kw_txn_run *run = first; run; run = LIST_NEXT(run, entry)) {
         if (!run->load || run->load_class == kw_txn_load_class(run)) continue;
         kw_txn_load_remove(run);
         kw_txn_load_add(run);
     }
-    /* As in TCP, the limit falls multiplicatively while runs miss their deadlines, and then rises additively. */
-    if (is_overloaded)
-        scheduler->throttle += (MAX_THROTTLE - scheduler->throttle) / 4;
-    else
-        scheduler->throttle -=
-            first && scheduler->throttle > RECOVERY_PER_TICK ? RECOVERY_PER_TICK : scheduler->throttle;
+    adjust_throttle(scheduler, is_overloaded);
 }

@@ -5,11 +5,12 @@
  * Transactions with the same command names and scripts have the same shape. The prediction is the largest recent reply
  * of that shape. All workers share the table, and may overwrite each other's updates.
  */
+#include "proxy/txn/load/reply_size.h"
+
 #include <stdatomic.h>
 #include <sys/param.h>
 
 #include "base/hash.h"
-#include "proxy/txn/internal.h"
 
 enum {
     SHAPES = 4096,

@@ -10,12 +10,14 @@
  * steady workload qualifies within seconds even at a low rate. All workloads share that time, so it does not help a
  * pair that is one of many.
  */
+#include "proxy/txn/placement/affinity.h"
+
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/family_patterns.h"
 #include "proxy/core/worker.h"
 #include "proxy/core/worker_leader.h"
-#include "proxy/txn/internal.h"
 #include "proxy/txn/placement/advice.h"
 
 enum {
@@ -28,9 +30,29 @@ enum {
     OTHER_ANCHOR_WEIGHT = 4,
 };
 
+struct kw_txn_affinity {
+    struct kw_txn_partner {
+        uint16_t anchor;
+        bool has_queue; /* a key of one that the leader may learn */
+        uint32_t cost_us;
+        uint32_t uses, last_use; /* transactions in this round, and the value of `recorded` at the last one */
+    } partners[KW_SLOT_COUNT];
+    uint32_t recorded;
+    uint64_t round_us, distributed_us;
+    uint64_t charged_us; /* when the last transaction on several declared slots ended */
+};
+
+void kw_txn_affinity_init(struct kw_txn_scheduler *scheduler) {
+    scheduler->affinity = kw_calloc(1, sizeof(*scheduler->affinity));
+}
+
+void kw_txn_affinity_deinit(struct kw_txn_scheduler *scheduler) {
+    kw_free(scheduler->affinity);
+}
+
 static void vote(struct kw_txn_scheduler *scheduler, uint16_t slot, uint16_t anchor, uint32_t cost_us) {
     KW_ASSERT(slot != anchor && anchor < KW_SLOT_COUNT);
-    struct kw_txn_partner *partner = &scheduler->partners[slot];
+    struct kw_txn_partner *partner = &scheduler->affinity->partners[slot];
     if (partner->cost_us >= THRESHOLD_US) return;
     if (partner->anchor == anchor) {
         partner->cost_us += cost_us;
@@ -51,12 +73,12 @@ static uint64_t clamp(uint64_t value, uint64_t min, uint64_t max) {
 
 /* Returns a transaction's cost. Co-located slots are charged the distributed average, so that they stay together. */
 static uint32_t cost_of(struct kw_txn_scheduler *scheduler, bool distributed, uint64_t elapsed_us) {
-    uint64_t now_us = kw_worker_now_us(scheduler->worker), interval_us = now_us - scheduler->charged_us;
-    scheduler->charged_us = now_us;
+    uint64_t now_us = kw_worker_now_us(scheduler->worker), interval_us = now_us - scheduler->affinity->charged_us;
+    scheduler->affinity->charged_us = now_us;
     uint64_t min_us = clamp(interval_us / INTERVAL_DIVISOR, MIN_COST_US, MAX_COST_US);
     uint64_t max_us = clamp(interval_us, MAX_COST_US, MAX_SERIAL_COST_US);
-    uint64_t cost_us = clamp(distributed ? elapsed_us : scheduler->distributed_us, min_us, max_us);
-    if (distributed) scheduler->distributed_us = (3 * scheduler->distributed_us + cost_us) / 4;
+    uint64_t cost_us = clamp(distributed ? elapsed_us : scheduler->affinity->distributed_us, min_us, max_us);
+    if (distributed) scheduler->affinity->distributed_us = (3 * scheduler->affinity->distributed_us + cost_us) / 4;
     return (uint32_t)cost_us;
 }
 
@@ -65,17 +87,17 @@ static uint16_t choose_anchor(struct kw_txn_scheduler *scheduler, const struct k
     uint32_t max_uses = 0;
     uint16_t anchor = KW_SLOT_COUNT;
     unsigned slot_count = 0;
-    scheduler->recorded++;
+    scheduler->affinity->recorded++;
     for (size_t i = 0; i < program->key_count; i++) {
-        struct kw_txn_partner *partner = &scheduler->partners[program->keys[i]->slot];
-        if (!program->keys[i]->declared || partner->last_use == scheduler->recorded) continue;
-        partner->last_use = scheduler->recorded;
+        struct kw_txn_partner *partner = &scheduler->affinity->partners[program->keys[i]->slot];
+        if (!program->keys[i]->declared || partner->last_use == scheduler->affinity->recorded) continue;
+        partner->last_use = scheduler->affinity->recorded;
         slot_count++;
         if (++partner->uses > max_uses) max_uses = partner->uses;
     }
     for (size_t i = 0; i < program->key_count && slot_count > 1; i++) {
         const struct kw_txn_key *key = program->keys[i];
-        bool is_frequent = scheduler->partners[key->slot].uses >= max_uses - max_uses / 8;
+        bool is_frequent = scheduler->affinity->partners[key->slot].uses >= max_uses - max_uses / 8;
         if (key->declared && is_frequent && key->slot < anchor) anchor = key->slot;
     }
     return anchor;
@@ -85,16 +107,16 @@ static void mark_queue_slots(struct kw_txn_scheduler *scheduler, const struct kw
     for (size_t i = 0; i < program->key_count; i++) {
         const struct kw_txn_key *key = program->keys[i];
         struct kw_arg name = kw_family_patterns_strip_learned(key->name);
-        scheduler->partners[key->slot].has_queue |= !kw_slot_has_tag(name.data, name.len);
+        scheduler->affinity->partners[key->slot].has_queue |= !kw_slot_has_tag(name.data, name.len);
     }
 }
 
 void kw_txn_affinity_record(struct kw_txn_scheduler *scheduler, const struct kw_txn_program *program,
                             const struct kw_txn_summary *summary, uint64_t elapsed_us) {
     uint64_t now_us = kw_worker_now_us(scheduler->worker);
-    if (now_us - scheduler->round_us > ROUND_US) {
-        memset(scheduler->partners, 0, sizeof(scheduler->partners));
-        scheduler->round_us = now_us;
+    if (now_us - scheduler->affinity->round_us > ROUND_US) {
+        memset(scheduler->affinity->partners, 0, sizeof(scheduler->affinity->partners));
+        scheduler->affinity->round_us = now_us;
     }
     if (kw_txn_advice_sample(scheduler->worker->server, program, summary, elapsed_us))
         mark_queue_slots(scheduler, program);

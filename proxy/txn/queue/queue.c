@@ -4,19 +4,24 @@
  *
  * A run claims its keys when it starts. Runs that do not lock a key, because it is on their home shard, can share it.
  * Batches take turns on such a key too, but only until their commit point. The ones that have queued up in the meantime
- * then start as one (batch.c).
+ * then start as one (merge.c).
  *
  * Each queued run waits in one line: that of a key, or else that of the similar runs on the same shards. Only the
- * first run of a line is examined, and only when a claim on its key ends or the nodes have room (load.c). The cost
+ * first run of a line is examined, and only when a claim on its key ends or the nodes have room (load/load.c). The cost
  * of a turn therefore does not depend on the length of the queue.
  */
+#include "proxy/txn/queue/queue.h"
+
 #include <sys/param.h>
 
 #include "base/alloc.h"
 #include "base/hash.h"
 #include "proxy/core/contention.h"
 #include "proxy/core/worker.h"
-#include "proxy/txn/internal.h"
+#include "proxy/txn/load/commit_delay.h"
+#include "proxy/txn/load/load.h"
+#include "proxy/txn/queue/merge.h"
+#include "proxy/txn/runs/clock.h"
 
 enum {
     CONFLICTS_PER_TURN = 8,
@@ -24,6 +29,16 @@ enum {
 };
 
 enum use { LOCKED, AT_HOME, AT_HOME_OF_BATCH, USE_COUNT };
+
+TAILQ_HEAD(kw_txn_lines, kw_txn_line);
+
+struct kw_txn_queue {
+    struct kw_table lines;                              /* owned; by their hashes */
+    struct kw_txn_lines due_lines;                      /* their first run must be examined */
+    struct kw_txn_lines crowded_lines[KW_LOAD_CLASSES]; /* it waits for room in this class */
+    struct kw_txn_lines gathering_lines;                /* it waits for more members */
+    uint64_t gathered_us;                               /* when the first of those is due */
+};
 
 /* The runs that use or wait for the keys with one hash. It is freed when there are none. */
 struct kw_txn_line {
@@ -50,7 +65,7 @@ struct hold {
 /* ---- Lines */
 
 static struct kw_txn_line *find_line(const struct kw_txn_scheduler *scheduler, uint64_t hash) {
-    struct kw_table_node *node = kw_table_find(&scheduler->lines, &hash, sizeof(hash));
+    struct kw_table_node *node = kw_table_find(&scheduler->queue->lines, &hash, sizeof(hash));
     return node ? KW_CONTAINER_OF(node, struct kw_txn_line, node) : NULL;
 }
 
@@ -60,7 +75,7 @@ static struct kw_txn_line *get_line(struct kw_txn_scheduler *scheduler, uint64_t
     line = kw_malloc(sizeof(*line));
     *line = (struct kw_txn_line){.hash = hash};
     TAILQ_INIT(&line->waiters);
-    kw_table_add(&scheduler->lines, &line->node, &line->hash, sizeof(hash));
+    kw_table_add(&scheduler->queue->lines, &line->node, &line->hash, sizeof(hash));
     return line;
 }
 
@@ -74,13 +89,13 @@ static void set_list(struct kw_txn_line *line, struct kw_txn_lines *list) {
 /* Has the line's first run examined again, or frees an unused line. */
 static void update_line(struct kw_txn_scheduler *scheduler, struct kw_txn_line *line) {
     if (!TAILQ_EMPTY(&line->waiters)) {
-        if (!line->list) set_list(line, &scheduler->due_lines);
+        if (!line->list) set_list(line, &scheduler->queue->due_lines);
         scheduler->queue_due = true;
         return;
     }
     set_list(line, NULL);
     if (line->holders[LOCKED] || line->holders[AT_HOME] || line->holders[AT_HOME_OF_BATCH]) return;
-    kw_table_remove(&scheduler->lines, &line->node);
+    kw_table_remove(&scheduler->queue->lines, &line->node);
     kw_free(line);
 }
 
@@ -97,7 +112,7 @@ static void move_to(struct kw_txn_run *run, struct kw_txn_line *line) {
 
 static void make_due(struct kw_txn_scheduler *scheduler, struct kw_txn_lines *list) {
     scheduler->queue_due |= !TAILQ_EMPTY(list);
-    while (!TAILQ_EMPTY(list)) set_list(TAILQ_FIRST(list), &scheduler->due_lines);
+    while (!TAILQ_EMPTY(list)) set_list(TAILQ_FIRST(list), &scheduler->queue->due_lines);
 }
 
 /* ---- Claims */
@@ -168,40 +183,31 @@ static void drop_claims(struct kw_txn_run *run, bool keeps_locked) {
     }
     run->claims.len = kept * sizeof(*holds);
     /* The oldest run can be in another line than that of the key that it needs. */
-    run->scheduler->queue_due |= kept < count && !TAILQ_EMPTY(&run->scheduler->queue);
+    run->scheduler->queue_due |= kept < count && !TAILQ_EMPTY(&run->scheduler->queued);
 }
 
 /* ---- Contention */
 
 void kw_txn_queue_note_overlaps(struct kw_txn_scheduler *scheduler, const struct kw_txn_program *program) {
-    for (size_t i = 0; i < program->key_count && scheduler->lines.count > 0; i++) {
+    for (size_t i = 0; i < program->key_count && scheduler->queue->lines.count > 0; i++) {
         const struct kw_txn_key *key = program->keys[i];
         if (find_line(scheduler, key->node.hash))
             kw_contention_add(key->slot, KW_CONTENDED, kw_worker_now_s(scheduler->worker));
     }
 }
 
-/* Among similar keys, the lowest slot wins. Proxies that chose different homes would lock each other's. */
-size_t kw_txn_queue_hottest_key(struct kw_worker *worker, const struct kw_txn_program *program) {
-    uint32_t now_s = kw_worker_now_s(worker);
-    unsigned highest = 0;
-    size_t hottest = SIZE_MAX;
-    for (size_t i = 0; i < program->key_count; i++)
-        highest = MAX(kw_contention_of(program->keys[i]->slot, now_s), highest);
-    for (size_t i = 0; i < program->key_count && highest >= KW_CONTENDED; i++) {
-        bool is_lower = hottest == SIZE_MAX || program->keys[i]->slot < program->keys[hottest]->slot;
-        if (is_lower && kw_contention_of(program->keys[i]->slot, now_s) > highest / 2) hottest = i;
-    }
-    return hottest;
-}
-
 /* ---- Arrival */
 
 void kw_txn_queue_init(struct kw_txn_scheduler *scheduler) {
-    TAILQ_INIT(&scheduler->queue);
-    TAILQ_INIT(&scheduler->due_lines);
-    TAILQ_INIT(&scheduler->gathering_lines);
-    for (unsigned i = 0; i < KW_LOAD_CLASSES; i++) TAILQ_INIT(&scheduler->crowded_lines[i]);
+    scheduler->queue = kw_calloc(1, sizeof(*scheduler->queue));
+    TAILQ_INIT(&scheduler->queue->due_lines);
+    TAILQ_INIT(&scheduler->queue->gathering_lines);
+    for (unsigned i = 0; i < KW_LOAD_CLASSES; i++) TAILQ_INIT(&scheduler->queue->crowded_lines[i]);
+}
+
+void kw_txn_queue_deinit(struct kw_txn_scheduler *scheduler) {
+    kw_table_deinit(&scheduler->queue->lines);
+    kw_free(scheduler->queue);
 }
 
 /* Returns the hash of the line in which the run meets those that it can merge with. */
@@ -230,31 +236,31 @@ static void await_company(struct kw_txn_run *run) {
     if (!delay_us) return;
     line->ripe_us = now_us + delay_us / 2;
     line->due_us = now_us + delay_us;
-    scheduler->gathered_us = MIN(scheduler->gathered_us, line->due_us);
-    set_list(line, &scheduler->gathering_lines);
+    scheduler->queue->gathered_us = MIN(scheduler->queue->gathered_us, line->due_us);
+    set_list(line, &scheduler->queue->gathering_lines);
 }
 
 /* Batches that start together share their waits for replicas. */
 uint64_t kw_txn_queue_end_gathering(struct kw_txn_scheduler *scheduler) {
     uint64_t now_us = kw_worker_now_us(scheduler->worker);
-    if (now_us < scheduler->gathered_us) return scheduler->gathered_us;
-    scheduler->gathered_us = UINT64_MAX;
-    for (struct kw_txn_line *line = TAILQ_FIRST(&scheduler->gathering_lines), *next; line; line = next) {
+    if (now_us < scheduler->queue->gathered_us) return scheduler->queue->gathered_us;
+    scheduler->queue->gathered_us = UINT64_MAX;
+    for (struct kw_txn_line *line = TAILQ_FIRST(&scheduler->queue->gathering_lines), *next; line; line = next) {
         next = TAILQ_NEXT(line, entry);
         if (now_us >= line->ripe_us) {
-            set_list(line, &scheduler->due_lines);
+            set_list(line, &scheduler->queue->due_lines);
             scheduler->queue_due = true;
         } else {
-            scheduler->gathered_us = MIN(scheduler->gathered_us, line->due_us);
+            scheduler->queue->gathered_us = MIN(scheduler->queue->gathered_us, line->due_us);
         }
     }
-    return scheduler->gathered_us;
+    return scheduler->queue->gathered_us;
 }
 
 static void take_turn(struct kw_txn_run *run) {
     take_claims(run, false);
     kw_txn_load_add(run);
-    kw_txn_scheduler_wake_run(run);
+    kw_txn_run_wake(run);
 }
 
 /* A batch waits at least for the end of the loop iteration, because others may arrive in the same one. */
@@ -274,7 +280,7 @@ void kw_txn_queue_add(struct kw_txn_run *run) {
     }
     run->timing.locking_since_us = kw_worker_now_us(scheduler->worker);
     LIST_REMOVE(run, entry);
-    TAILQ_INSERT_TAIL(&scheduler->queue, run, queue_entry);
+    TAILQ_INSERT_TAIL(&scheduler->queued, run, queue_entry);
     join_meeting_line(run);
     await_company(run);
 }
@@ -284,7 +290,7 @@ void kw_txn_queue_add(struct kw_txn_run *run) {
 static void dequeue(struct kw_txn_run *run) {
     if (!run->line) return;
     move_to(run, NULL);
-    TAILQ_REMOVE(&run->scheduler->queue, run, queue_entry);
+    TAILQ_REMOVE(&run->scheduler->queued, run, queue_entry);
     LIST_INSERT_HEAD(&run->scheduler->runs, run, entry);
 }
 
@@ -303,7 +309,7 @@ void kw_txn_queue_leave_home(struct kw_txn_run *run) {
 /* Ends the wait of a run that will send no step. */
 static void dismiss(struct kw_txn_run *run) {
     kw_txn_queue_leave(run);
-    kw_txn_scheduler_wake_run(run);
+    kw_txn_run_wake(run);
 }
 
 /* Adds the batches of one line that could start with `run`, from `other` on. */
@@ -311,8 +317,10 @@ static void gather_from(struct kw_txn_run *run, struct kw_txn_run *other) {
     struct kw_txn_run *next;
     for (size_t skips = SKIPS_PER_MEMBER; other && skips > 0; other = next) {
         next = TAILQ_NEXT(other, line_entry);
-        if (kw_txn_batch_attracts(run, other) && !find_obstacle(run, other->txn)) {
-            kw_txn_batch_absorb(run, other);
+        if (kw_txn_merge_attracts(run, other) && !find_obstacle(run, other->txn)) {
+            kw_txn_merge_absorb(run, other);
+            kw_txn_queue_leave(other);
+            kw_txn_run_free(other);
             skips += SKIPS_PER_MEMBER;
         } else {
             skips--;
@@ -327,8 +335,8 @@ static void gather_line(struct kw_txn_run *run, uint64_t hash) {
 
 static void start(struct kw_txn_run *run) {
     struct kw_txn_run *follower = TAILQ_NEXT(run, line_entry);
-    struct kw_txn_time time = kw_txn_scheduler_now(run->scheduler->worker);
-    if (kw_txn_is_overdue(run->txn, &time) || kw_txn_batch_regroup(run)) {
+    struct kw_txn_time time = kw_txn_clock_now(run->scheduler->worker);
+    if (kw_txn_is_overdue(run->txn, &time) || kw_txn_merge_regroup(run)) {
         dismiss(run);
         return;
     }
@@ -355,14 +363,14 @@ static void advance(struct kw_txn_line *line) {
     } else if (load_class & KW_LOAD_STALLED && line->hash != meeting_hash(run)) {
         join_meeting_line(run); /* the others in this line may not need that shard */
     } else {
-        set_list(line, &run->scheduler->crowded_lines[load_class]);
+        set_list(line, &run->scheduler->queue->crowded_lines[load_class]);
     }
 }
 
 /* The oldest run keeps later ones away from the keys that it will lock, so that it cannot starve. */
 static void admit_oldest(struct kw_txn_scheduler *scheduler) {
-    for (struct kw_txn_run *run; (run = TAILQ_FIRST(&scheduler->queue));) {
-        if (run->line->list == &scheduler->gathering_lines) return;
+    for (struct kw_txn_run *run; (run = TAILQ_FIRST(&scheduler->queued));) {
+        if (run->line->list == &scheduler->queue->gathering_lines) return;
         drop_claims(run, false);
         if (!has_room(run) || find_obstacle(run, run->txn)) {
             if (!(kw_txn_load_class(run) & KW_LOAD_STALLED)) take_claims(run, true);
@@ -375,10 +383,10 @@ static void admit_oldest(struct kw_txn_scheduler *scheduler) {
 void kw_txn_queue_admit(struct kw_txn_scheduler *scheduler) {
     admit_oldest(scheduler);
     for (unsigned load_class = 0; load_class < KW_LOAD_CLASSES; load_class++) {
-        const struct kw_txn_lines *crowded = &scheduler->crowded_lines[load_class];
+        const struct kw_txn_lines *crowded = &scheduler->queue->crowded_lines[load_class];
         while (!TAILQ_EMPTY(crowded) && kw_txn_load_has_room(scheduler, load_class)) advance(TAILQ_FIRST(crowded));
     }
-    while (!TAILQ_EMPTY(&scheduler->due_lines)) advance(TAILQ_FIRST(&scheduler->due_lines));
+    while (!TAILQ_EMPTY(&scheduler->queue->due_lines)) advance(TAILQ_FIRST(&scheduler->queue->due_lines));
     scheduler->queue_due = false;
 }
 
@@ -388,11 +396,11 @@ void kw_txn_queue_admit(struct kw_txn_scheduler *scheduler) {
 static void check_stall(struct kw_txn_run *run) {
     struct kw_worker *worker = run->scheduler->worker;
     const struct kw_txn_summary *summary = kw_txn_get_summary(run->txn);
-    uint64_t stalled_us = kw_txn_scheduler_run_stalled_us(run), since_us = kw_worker_now_us(worker) - stalled_us;
+    uint64_t stalled_us = kw_txn_run_stalled_us(run), since_us = kw_worker_now_us(worker) - stalled_us;
     /* Unlike a time limit, a count of lost attempts adapts to the speed of the nodes. */
     if (summary->conflicts >= CONFLICTS_PER_TURN) kw_txn_load_remove(run);
     if (stalled_us < KW_UNRESPONSIVE_US) return;
-    if (kw_txn_batch_regroup(run)) kw_txn_scheduler_wake_run(run);
+    if (kw_txn_merge_regroup(run)) kw_txn_run_wake(run);
     kw_txn_queue_leave_home(run);
     if (stalled_us < KW_TXN_STALL_US) return;
     drop_claims(run, false);
@@ -402,13 +410,13 @@ static void check_stall(struct kw_txn_run *run) {
 }
 
 void kw_txn_queue_tick(struct kw_txn_scheduler *scheduler) {
-    struct kw_txn_time time = kw_txn_scheduler_now(scheduler->worker);
+    struct kw_txn_time time = kw_txn_clock_now(scheduler->worker);
     for (struct kw_txn_run *run = LIST_FIRST(&scheduler->runs); run; run = LIST_NEXT(run, entry)) check_stall(run);
-    for (struct kw_txn_run *run = TAILQ_FIRST(&scheduler->queue), *next; run; run = next) {
+    for (struct kw_txn_run *run = TAILQ_FIRST(&scheduler->queued), *next; run; run = next) {
         next = TAILQ_NEXT(run, queue_entry);
         if (kw_txn_is_overdue(run->txn, &time)) dismiss(run);
     }
     /* A line's first run may be in another class by now. */
-    for (unsigned i = 0; i < KW_LOAD_CLASSES; i++) make_due(scheduler, &scheduler->crowded_lines[i]);
-    scheduler->queue_due |= !TAILQ_EMPTY(&scheduler->queue);
+    for (unsigned i = 0; i < KW_LOAD_CLASSES; i++) make_due(scheduler, &scheduler->queue->crowded_lines[i]);
+    scheduler->queue_due |= !TAILQ_EMPTY(&scheduler->queued);
 }

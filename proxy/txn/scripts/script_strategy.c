@@ -1,6 +1,6 @@
 /*
  * Decides how a cross-slot script runs: on which home shard, whether on copies of its other keys, and whether in a
- * batch with other scripts (batch.c). The decisions follow the script's profile, which each call updates. A
+ * batch with other scripts (jobs/batch.c). The decisions follow the script's profile, which each call updates. A
  * wrong one only costs steps.
  */
 #include "proxy/txn/scripts/script_strategy.h"
@@ -10,6 +10,8 @@
 #include "lua/registry/script_registry.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/txn/load/hot_key.h"
+#include "proxy/txn/load/load.h"
 
 enum { MAX_COPIED_KEYS = 16 };
 
@@ -19,13 +21,6 @@ static bool may_copy(const struct kw_txn_job *job) {
     if (!kw_shortcuts_allow(KW_SHORTCUT_COPIES)) return false;
     if (job->takes_token || job->resumed_id.data) return false;
     return program->script_writes && !job->expects_reads && program->key_count <= MAX_COPIED_KEYS;
-}
-
-static bool spans_shards(const struct kw_worker *worker, const struct kw_txn_program *program) {
-    for (size_t i = 1; i < program->key_count; i++) {
-        if (worker->routes.owner[program->keys[i]->slot] != worker->routes.owner[program->keys[0]->slot]) return true;
-    }
-    return false;
 }
 
 static struct kw_script_profile *profile_of(struct kw_worker *worker, const struct kw_txn_source *source) {
@@ -39,7 +34,7 @@ static void use_learned_home(struct kw_txn_program *program, const struct kw_scr
 bool kw_script_strategy_choose(struct kw_worker *worker, struct kw_txn_job *job, struct kw_txn_options *options) {
     struct kw_txn_program *program = &job->program;
     struct kw_script_profile *profile = profile_of(worker, program->sources);
-    size_t hottest = kw_txn_queue_hottest_key(worker, program);
+    size_t hottest = kw_txn_hot_key_find(worker, program);
     options->copies_keys = may_copy(job) && kw_script_profile_tries_copies(profile);
     if (options->copies_keys && hottest != SIZE_MAX) {
         program->home_key = hottest;
@@ -57,7 +52,7 @@ bool kw_script_strategy_choose(struct kw_worker *worker, struct kw_txn_job *job,
 static bool had_outdated_home(struct kw_worker *worker, const struct kw_txn_program *program,
                               const struct kw_script_profile *profile, const struct kw_txn_summary *summary) {
     if (!summary->tried_copies || !summary->left_home) return false;
-    size_t hottest = kw_txn_queue_hottest_key(worker, program);
+    size_t hottest = kw_txn_hot_key_find(worker, program);
     return summary->better_home == (hottest == SIZE_MAX ? profile->home_key : hottest);
 }
 
@@ -88,9 +83,8 @@ bool kw_script_strategy_try_merge(struct kw_worker *worker, struct kw_txn_job *j
     if (kw_script_get_facts(job->embedded)->flags & (shares_state | locks_on_demand)) return false;
     const struct kw_script_profile *profile = profile_of(worker, program->sources);
     use_learned_home(program, profile);
-    if (!spans_shards(worker, program)) return true;
-    bool avoids_locks =
-        kw_script_profile_expects_home(profile) && kw_txn_queue_hottest_key(worker, program) == SIZE_MAX;
+    if (!kw_txn_load_spans_shards(worker, program)) return true;
+    bool avoids_locks = kw_script_profile_expects_home(profile) && kw_txn_hot_key_find(worker, program) == SIZE_MAX;
     return kw_script_profile_trusts_copies(profile) && !avoids_locks;
 }
 

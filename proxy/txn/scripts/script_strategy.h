@@ -1,7 +1,9 @@
 /* How a cross-slot script runs. Call these functions on the thread of `worker`, or else on that of the batch. */
 #pragma once
 
-#include "proxy/txn/internal.h"
+#include "proxy/txn/runs/work.h"
+
+struct kw_worker;
 
 /*
  * Sets the home key and the options of a job that consists of one script, and runs alone. Returns true if it is

@@ -14,11 +14,13 @@
 #include "cluster/failover/plan.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/durable.h"
-#include "proxy/txn/internal.h"
+#include "proxy/txn/runs/run.h"
+#include "proxy/txn/steps/in_flight.h"
+#include "proxy/txn/steps/replication.h"
 #include "proxy/upstream/link.h"
 
 bool kw_txn_handover_is_active(const struct kw_txn_scheduler *scheduler) {
-    return kw_worker_now_us(scheduler->worker) < scheduler->handover_until_us;
+    return kw_worker_now_us(scheduler->worker) < scheduler->in_flight->handover_until_us;
 }
 
 /*
@@ -38,15 +40,15 @@ bool kw_txn_handover_hold(struct kw_txn_transfer *transfer) {
     if (!must_wait(transfer)) return false;
     transfer->state = KW_TRANSFER_HELD;
     transfer->call->needs_barrier = true; /* a recovery may run the step in the meantime */
-    STAILQ_INSERT_TAIL(&transfer->run->scheduler->held, transfer, held_entry);
+    STAILQ_INSERT_TAIL(&transfer->run->scheduler->in_flight->held, transfer, held_entry);
     return true;
 }
 
 struct kw_txn_transfer *kw_txn_handover_take(struct kw_txn_scheduler *scheduler) {
-    struct kw_txn_transfer *transfer = STAILQ_FIRST(&scheduler->held);
+    struct kw_txn_transfer *transfer = STAILQ_FIRST(&scheduler->in_flight->held);
     if (!transfer) return NULL;
     KW_ASSERT(transfer->state == KW_TRANSFER_HELD);
-    STAILQ_REMOVE_HEAD(&scheduler->held, held_entry);
+    STAILQ_REMOVE_HEAD(&scheduler->in_flight->held, held_entry);
     return transfer;
 }
 
@@ -55,13 +57,14 @@ void kw_txn_handover_update(struct kw_worker *worker) {
     if (!scheduler) return;
     const struct kw_node *leaving = kw_durable_leaving_node(worker);
     unsigned index = leaving ? leaving->index : 0;
-    if (index != scheduler->leaving_index)
-        scheduler->handover_until_us = leaving ? kw_worker_now_us(worker) + KW_FAILOVER_LEAVING_MS * 1000ULL : 0;
-    scheduler->leaving_index = index;
-    if (STAILQ_EMPTY(&scheduler->held)) return;
+    if (index != scheduler->in_flight->leaving_index)
+        scheduler->in_flight->handover_until_us =
+            leaving ? kw_worker_now_us(worker) + KW_FAILOVER_LEAVING_MS * 1000ULL : 0;
+    scheduler->in_flight->leaving_index = index;
+    if (STAILQ_EMPTY(&scheduler->in_flight->held)) return;
     /* Each step is routed again, and returns here if it must still wait. */
     for (struct kw_txn_transfer *transfer; (transfer = kw_txn_handover_take(scheduler));)
-        kw_txn_transfer_complete(transfer);
+        kw_txn_in_flight_complete(transfer);
     kw_worker_wake(worker);
 }
 

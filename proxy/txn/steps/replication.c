@@ -13,10 +13,13 @@
  * member first. That lets a shard's only replica join without waiting for the proxies
  * (cluster/failover/in_sync.c).
  */
+#include "proxy/txn/steps/replication.h"
+
 #include "base/alloc.h"
 #include "cluster/redis_reply.h"
 #include "proxy/core/worker.h"
-#include "proxy/txn/internal.h"
+#include "proxy/txn/load/commit_delay.h"
+#include "proxy/txn/steps/in_flight.h"
 #include "proxy/upstream/link.h"
 
 enum {
@@ -134,7 +137,7 @@ static void finish_steps(struct kw_txn_transfer **list, bool confirmed) {
             kw_free(transfer->reply);
             transfer->reply = NULL;
         }
-        kw_txn_transfer_complete(transfer);
+        kw_txn_in_flight_complete(transfer);
     }
 }
 
@@ -146,13 +149,13 @@ static struct kw_txn_replication **find(struct kw_txn_replication **at, const st
 
 static void end_round(struct kw_txn_replication *replication) {
     struct kw_txn_scheduler *scheduler = replication->scheduler;
-    *find(&scheduler->confirming, replication->link) = replication->next;
+    *find(&scheduler->in_flight->confirming, replication->link) = replication->next;
     if (!replication->covered && !replication->later) {
         kw_free(replication);
         return;
     }
-    replication->next = scheduler->replications;
-    scheduler->replications = replication;
+    replication->next = scheduler->in_flight->replications;
+    scheduler->in_flight->replications = replication;
 }
 
 static void abandon(struct kw_txn_replication *replication) {
@@ -247,8 +250,8 @@ struct kw_link *kw_txn_replication_link(const struct kw_txn_run *run, struct kw_
         struct kw_link *link = node->links[kind][i];
         is_connecting |= link->state != KW_LINK_READY;
         if (link->state != KW_LINK_READY || link->paused || link->held) continue;
-        const struct kw_txn_replication *round = *find(&scheduler->confirming, link);
-        if (!round) round = *find(&scheduler->replications, link);
+        const struct kw_txn_replication *round = *find(&scheduler->in_flight->confirming, link);
+        if (!round) round = *find(&scheduler->in_flight->replications, link);
         if (round && !round->covered && round->later) return link; /* the step can share a round that starts now */
         if (!round && !unblocked) unblocked = link;
         if (round && (!oldest || round->start_us < oldest->start_us)) oldest = round;
@@ -263,8 +266,8 @@ struct kw_link *kw_txn_replication_link(const struct kw_txn_run *run, struct kw_
 void kw_txn_replication_add(struct kw_txn_transfer *transfer, struct kw_link *link) {
     KW_ASSERT(transfer->state == KW_TRANSFER_SENT && transfer->link == link);
     struct kw_txn_scheduler *scheduler = transfer->run->scheduler;
-    struct kw_txn_replication **at = find(&scheduler->confirming, link);
-    if (!*at) at = find(&scheduler->replications, link);
+    struct kw_txn_replication **at = find(&scheduler->in_flight->confirming, link);
+    if (!*at) at = find(&scheduler->in_flight->replications, link);
     if (!*at) {
         *at = kw_malloc(sizeof(**at));
         **at = (struct kw_txn_replication){.scheduler = scheduler, .link = link};
@@ -276,7 +279,8 @@ void kw_txn_replication_add(struct kw_txn_transfer *transfer, struct kw_link *li
 
 bool kw_txn_replication_is_stalled(const struct kw_txn_scheduler *scheduler, const struct kw_node *node) {
     uint64_t now_us = kw_worker_now_us(scheduler->worker);
-    const struct kw_txn_replication *const lists[] = {scheduler->confirming, scheduler->replications};
+    const struct kw_txn_replication *const lists[] = {scheduler->in_flight->confirming,
+                                                      scheduler->in_flight->replications};
     for (size_t i = 0; i < KW_ARRAY_LEN(lists); i++) {
         for (const struct kw_txn_replication *at = lists[i]; at; at = at->next) {
             if (at->link->node == node && at->covered && now_us - at->start_us >= KW_UNRESPONSIVE_US) return true;
@@ -286,7 +290,8 @@ bool kw_txn_replication_is_stalled(const struct kw_txn_scheduler *scheduler, con
 }
 
 bool kw_txn_replication_is_pending(const struct kw_txn_scheduler *scheduler, const struct kw_node *node) {
-    const struct kw_txn_replication *const lists[] = {scheduler->confirming, scheduler->replications};
+    const struct kw_txn_replication *const lists[] = {scheduler->in_flight->confirming,
+                                                      scheduler->in_flight->replications};
     for (size_t i = 0; i < KW_ARRAY_LEN(lists); i++) {
         for (const struct kw_txn_replication *at = lists[i]; at; at = at->next) {
             if (at->link->node == node) return true;
@@ -300,7 +305,7 @@ static void finish_rejected(struct kw_txn_transfer **list) {
     for (struct kw_txn_transfer *transfer; (transfer = *list);) {
         if (transfer->reply && kw_txn_error_is_rejection(transfer->reply, transfer->reply_len)) {
             *list = transfer->next;
-            kw_txn_transfer_complete(transfer);
+            kw_txn_in_flight_complete(transfer);
             kw_worker_wake(transfer->run->scheduler->worker);
         } else {
             list = &transfer->next;
@@ -309,11 +314,11 @@ static void finish_rejected(struct kw_txn_transfer **list) {
 }
 
 void kw_txn_replication_flush(struct kw_txn_scheduler *scheduler) {
-    while (scheduler->replications) {
-        struct kw_txn_replication *replication = scheduler->replications;
-        scheduler->replications = replication->next;
-        replication->next = scheduler->confirming;
-        scheduler->confirming = replication;
+    while (scheduler->in_flight->replications) {
+        struct kw_txn_replication *replication = scheduler->in_flight->replications;
+        scheduler->in_flight->replications = replication->next;
+        replication->next = scheduler->in_flight->confirming;
+        scheduler->in_flight->confirming = replication;
         finish_rejected(&replication->covered);
         finish_rejected(&replication->later);
         if (!replication->covered && !replication->later) {

@@ -5,6 +5,8 @@
  * A step that must be replicated uses a separate kind of link, because the WAIT that follows it blocks the link (see
  * replication.c).
  */
+#include "proxy/txn/steps/transfer.h"
+
 #include <string.h>
 
 #include "base/alloc.h"
@@ -17,29 +19,16 @@
 #include "proxy/order/queue.h"
 #include "proxy/request/durable.h"
 #include "proxy/tracking/tracking.h"
-#include "proxy/txn/internal.h"
+#include "proxy/txn/load/commit_delay.h"
+#include "proxy/txn/load/load.h"
+#include "proxy/txn/runs/clock.h"
+#include "proxy/txn/steps/handover.h"
+#include "proxy/txn/steps/in_flight.h"
+#include "proxy/txn/steps/replication.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/script_preload.h"
 #include "proxy/upstream/script_seed.h"
 #include "proxy/upstream/watch_set.h"
-
-void kw_txn_transfer_complete(struct kw_txn_transfer *transfer) {
-    struct kw_txn_scheduler *scheduler = transfer->run->scheduler;
-    transfer->next = NULL;
-    *scheduler->completed_tail = transfer;
-    scheduler->completed_tail = &transfer->next;
-}
-
-void kw_txn_transfer_time_step(struct kw_txn_run *run, uint64_t sent_us, bool runs_commands) {
-    uint64_t now_us = kw_worker_now_us(run->scheduler->worker);
-    if (!run->timing.round_trip_us || now_us - sent_us < run->timing.round_trip_us)
-        run->timing.round_trip_us = now_us - sent_us;
-    if (!runs_commands) return;
-    bool is_parallel = sent_us < run->timing.replied_us;
-    run->timing.commands_us += now_us - (is_parallel ? run->timing.replied_us : sent_us);
-    run->timing.rounds += !is_parallel;
-    run->timing.replied_us = now_us;
-}
 
 static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
     struct kw_txn_transfer *transfer = KW_CONTAINER_OF(own, struct kw_txn_transfer, node_call);
@@ -57,15 +46,15 @@ static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
     if (!text && transfer->link && (transfer->link->confirm.demoted || transfer->link->node->leaving))
         own->was_sent = false;
     if (text && transfer->sent_us)
-        kw_txn_transfer_time_step(transfer->run, transfer->sent_us, transfer->call->runs_commands);
-    if (transfer->state != KW_TRANSFER_REPLICATING) kw_txn_transfer_complete(transfer);
+        kw_txn_run_time_step(transfer->run, transfer->sent_us, transfer->call->runs_commands);
+    if (transfer->state != KW_TRANSFER_REPLICATING) kw_txn_in_flight_complete(transfer);
 }
 
 static void on_watch_set(void *ctx, bool unchanged) {
     struct kw_txn_transfer *transfer = ctx;
     KW_ASSERT(transfer->state == KW_TRANSFER_VALIDATING);
     transfer->unchanged = unchanged;
-    kw_txn_transfer_complete(transfer);
+    kw_txn_in_flight_complete(transfer);
 }
 
 /* ---- Sending */
@@ -185,7 +174,7 @@ static void finish(struct kw_txn_transfer *transfer, enum kw_txn_outcome outcome
         pipeline->written.ranges |= kw_slot_range_bit(transfer->call->slot);
         kw_written_add_slot(&pipeline->written, transfer->call->slot);
     }
-    struct kw_txn_time time = kw_txn_scheduler_now(run->scheduler->worker);
+    struct kw_txn_time time = kw_txn_clock_now(run->scheduler->worker);
     if (transfer->state == KW_TRANSFER_VALIDATING) outcome = transfer->unchanged ? KW_TXN_UNCHANGED : KW_TXN_CHANGED;
     bool is_replicated = outcome == KW_TXN_REPLIED && transfer->call->replicate && transfer->call->runs_commands;
     unsigned slot = transfer->call->slot;
@@ -194,7 +183,7 @@ static void finish(struct kw_txn_transfer *transfer, enum kw_txn_outcome outcome
     if (is_replicated && kw_txn_is_committed(run->txn) && !kw_txn_get_summary(run->txn)->blocked_us)
         kw_txn_commit_delay_record_step(run, slot, transfer->sent_us);
     if (kw_txn_get_summary(run->txn)->stale_topology) kw_server_refresh_topology(run->scheduler->worker->server);
-    kw_txn_scheduler_wake_run(run);
+    kw_txn_run_wake(run);
     kw_free(transfer->reply);
     kw_free(transfer);
 }
@@ -265,10 +254,5 @@ void kw_txn_transfer_drop_held(struct kw_txn_scheduler *scheduler) {
 }
 
 void kw_txn_transfer_collect(struct kw_txn_scheduler *scheduler) {
-    while (scheduler->completed) {
-        struct kw_txn_transfer *transfer = scheduler->completed;
-        scheduler->completed = transfer->next;
-        if (!scheduler->completed) scheduler->completed_tail = &scheduler->completed;
-        collect(transfer);
-    }
+    for (struct kw_txn_transfer *transfer; (transfer = kw_txn_in_flight_take_completed(scheduler));) collect(transfer);
 }

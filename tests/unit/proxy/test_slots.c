@@ -21,8 +21,8 @@
 #include "proxy/request/routing_table.h"
 #include "proxy/settings/settings.h"
 #include "proxy/tracking/internal.h"
-#include "proxy/txn/internal.h"
 #include "proxy/txn/steps/handover.h"
+#include "proxy/txn/steps/in_flight.h"
 #include "proxy/upstream/link.h"
 
 static struct kw_limits limits;
@@ -185,7 +185,9 @@ static void test_slow_leaving_primary_keeps_its_links(void **state KW_UNUSED) {
 
 static void spend_in_planned_failover(uint64_t elapsed_ms) {
     static struct kw_txn_scheduler scheduler;
-    scheduler = (struct kw_txn_scheduler){.worker = worker};
+    static struct kw_txn_in_flight in_flight;
+    in_flight = (struct kw_txn_in_flight){0};
+    scheduler = (struct kw_txn_scheduler){.worker = worker, .in_flight = &in_flight};
     topology("abc", "d", 1);
     announce_leaving('b');
     worker->txn = &scheduler;

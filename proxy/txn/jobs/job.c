@@ -1,0 +1,129 @@
+/* Turns a job into a run of its own, and turns the reply of a run or a batch into that of the client's request. */
+#include "proxy/txn/jobs/job.h"
+
+#include "proxy/core/pipeline.h"
+#include "proxy/core/slowlog.h"
+#include "proxy/core/worker.h"
+#include "proxy/order/queue.h"
+#include "proxy/pubsub/publish_count.h"
+#include "proxy/request/async.h"
+#include "proxy/txn/jobs/setup.h"
+#include "proxy/txn/load/hot_key.h"
+#include "proxy/txn/load/reply_size.h"
+#include "proxy/txn/placement/affinity.h"
+#include "proxy/txn/queue/queue.h"
+#include "proxy/txn/runs/clock.h"
+#include "proxy/txn/scripts/script_strategy.h"
+#include "proxy/upstream/link.h"
+
+/* ---- Starting */
+
+static uint16_t any_available_slot(struct kw_worker *worker) {
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        const struct kw_node *node = kw_worker_owner(worker, slot);
+        if (node && !node->failed) return (uint16_t)slot;
+    }
+    return 0;
+}
+
+/*
+ * Makes the most contended key the home if BEGIN can then finish with it. Returns true if the transaction is expected
+ * not to lock the keys on its home shard.
+ */
+static bool choose_home(struct kw_txn_scheduler *scheduler, struct kw_txn_job *job, struct kw_txn_options *options) {
+    struct kw_txn_program *program = &job->program;
+    if (kw_txn_program_is_lone_script(program)) return kw_script_strategy_choose(scheduler->worker, job, options);
+    if (program->needs_hops || job->watches) return false;
+    size_t hottest = kw_txn_hot_key_find(scheduler->worker, program);
+    if (hottest != SIZE_MAX) program->home_key = hottest;
+    return true;
+}
+
+void kw_txn_job_start(struct kw_worker *worker, struct kw_txn_job *job) {
+    struct kw_txn_scheduler *scheduler = kw_txn_setup_scheduler(worker);
+    struct kw_txn_options options = kw_txn_setup_options(worker, job->client->plan.replicas);
+    struct kw_txn_time time = kw_txn_clock_now(worker);
+    options.default_slot = job->program.key_count ? 0 : any_available_slot(worker);
+    /* The pop of a blocked client follows a wait of any length. */
+    if (!job->on_reply) options.waited_us = kw_txn_clock_elapsed_us(worker, job->client->start_us);
+    options.takes_token = job->takes_token;
+    options.token_levels = job->token_levels;
+    options.expects_reads = job->expects_reads;
+    kw_async_begin(worker, job->client);
+    if (kw_txn_program_may_write(&job->program)) kw_txn_queue_note_overlaps(scheduler, &job->program);
+    bool spares_home = choose_home(scheduler, job, &options);
+    options.client_watches = job->watches != NULL;
+    struct kw_txn *txn = job->resumed_id.data ? kw_txn_recovery_resume(&job->resumed_id, &job->program, &options, &time)
+                                              : kw_txn_new(&job->program, &options, &time);
+    KW_ASSERT(txn);
+    struct kw_txn_run *run = kw_txn_run_new(scheduler, txn, job->client->plan.replicas);
+    run->job = *job;
+    run->job.resumed_id.data = NULL; /* it was borrowed */
+    job->watches = NULL;
+    job->embedded = NULL;
+    run->spares_home = spares_home;
+    if (job->client->plan.flags & KW_REQF_WRAPPED_SCRIPT)
+        kw_txn_run_time_step(run, job->client->attempt.sent_us, true); /* its first hop */
+    (job->resumed_id.data ? kw_txn_run_wake : kw_txn_queue_add)(run);
+}
+
+/* ---- Finishing */
+
+/* The fastest step shows how much of each further round trip was spent in the network. */
+static void record_slow(struct kw_worker *worker, const struct kw_request *client, const struct kw_txn_timing *timing,
+                        uint64_t total_us) {
+    uint64_t first_us = client->plan.flags & KW_REQF_WRAPPED_SCRIPT ? client->attempt.sent_us : client->start_us;
+    uint64_t network_us = timing->rounds ? (timing->rounds - 1) * timing->round_trip_us : 0;
+    struct kw_slowlog_times times = {.node_us = timing->commands_us - network_us, .lock_us = timing->lock_us};
+    uint64_t running_us = kw_worker_now_us(worker) - first_us;
+    if (running_us > times.node_us + times.lock_us) times.hop_us = running_us - times.node_us - times.lock_us;
+    kw_slowlog_observe_txn(worker, client, total_us, &times);
+}
+
+/* A step names only one of the slots that it writes to, and some steps can follow the reply. */
+static void record_writes(struct kw_pipeline *pipeline, const struct kw_txn_program *program) {
+    if (!pipeline || !kw_txn_program_may_write(program)) return;
+    if (program->has_undeclared) kw_written_add_slot(&pipeline->written, -1);
+    for (size_t i = 0; i < program->key_count; i++) {
+        pipeline->written.ranges |= kw_slot_range_bit(program->keys[i]->slot);
+        kw_written_add_slot(&pipeline->written, program->keys[i]->slot);
+    }
+}
+
+/* A transaction can time out without reaching the shard that is down, because it waits for others that need it. */
+static void blame_outage(struct kw_worker *worker, const struct kw_txn_program *program, struct kw_str *reply) {
+    struct kw_str outage = {0};
+    for (size_t i = 0; i < program->key_count && !outage.len; i++) {
+        unsigned slot = program->keys[i]->slot;
+        (void)kw_node_outage_explain(worker, kw_worker_owner(worker, slot), (int)slot, &outage);
+    }
+    if (!outage.len) return;
+    kw_str_deinit(reply);
+    *reply = outage;
+}
+
+void kw_txn_job_finish(struct kw_worker *worker, const struct kw_txn_job *job, const struct kw_txn_program *program,
+                       const struct kw_txn_summary *summary, const struct kw_txn_timing *timing, struct kw_str *reply) {
+    struct kw_request *client = job->client;
+    if (!summary->ran && kw_resp_is_error(reply->data, reply->len, "TIMEOUT")) blame_outage(worker, program, reply);
+    worker->stats.txns++;
+    worker->stats.txns_distributed += summary->distributed;
+    worker->stats.txn_errors += reply->len > 0 && reply->data[0] == '-';
+    if (summary->attempts > 1) worker->stats.txn_retries += summary->attempts - 1;
+    kw_script_strategy_learn(worker, program, summary);
+    record_writes(client->pipeline, program);
+    kw_txn_affinity_record(worker->txn, program, summary, timing->elapsed_us);
+    if (job->on_reply) {
+        job->on_reply(job->ctx, reply);
+        return;
+    }
+    if (client->order.txn && client->order.txn->may_merge && summary->ran)
+        kw_txn_reply_size_record(kw_queued_txn_of(client)->shape, reply->len);
+    if (client->state == KW_REQ_PARKED) kw_order_queue_remove(client); /* it has held its place in the pipeline */
+    uint64_t total_us = kw_worker_now_us(worker) - client->start_us;
+    kw_stats_time(&worker->stats, client->plan.cmd, total_us);
+    record_slow(worker, client, timing, total_us);
+    if (summary->ran) client->delivery.is_own_error = true;
+    if (summary->ran && job->may_publish) kw_publish_count_correct_cross_slot(worker, client, reply);
+    kw_async_finish(worker, client, reply);
+}
