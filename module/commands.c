@@ -9,6 +9,7 @@
 #include <string.h>
 
 #include "base/module_version.h"
+#include "cluster/locked_slot.h"
 #include "module/creation_log.h"
 #include "module/families.h"
 #include "module/family_move.h"
@@ -145,23 +146,23 @@ static int create_command(rm_context *context, rm_string **argv, int argc) {
     return rm.ReplyWithLongLong(context, is_new);
 }
 
-/* KW.SLOTS min_age_ms. Parked slots come last, with KW_SLOT_COUNT added, and do not count toward the limit. */
+/* KW.SLOTS min_age_ms. Parked slots come last, and do not count toward the limit. */
 static int slots_command(rm_context *context, rm_string **argv, int argc) {
     if (argc != 2) return rm.WrongArity(context);
     uint64_t min_age_ms;
     if (!kw_string_to_number(argv[1], INT64_MAX, &min_age_ms)) return rm.ReplyWithError(context, KW_BAD_NUMBER);
-    static uint16_t found[KW_SLOT_COUNT];
+    static struct kw_locked_slot found[KW_SLOT_COUNT];
     int count = 0;
     int first = rm.GetContextFlags(context) & RM_IS_REPLICA ? KW_SLOT_COUNT : kw_lock_index_next_slot(0);
     for (int slot = first; slot < KW_SLOT_COUNT && count < MAX_LISTED_SLOTS; slot = kw_lock_index_next_slot(slot + 1))
         if (kw_lock_index_transaction_hash(slot).len && kw_lock_index_age_ms(slot) >= min_age_ms &&
             kw_atomic_migration_slot_is_served(slot) && !kw_lock_index_is_parked(slot))
-            found[count++] = (uint16_t)slot;
+            found[count++] = (struct kw_locked_slot){.slot = (uint16_t)slot};
     for (int slot = first; slot < KW_SLOT_COUNT; slot = kw_lock_index_next_slot(slot + 1))
         if (kw_lock_index_is_parked(slot) && kw_atomic_migration_slot_is_served(slot))
-            found[count++] = (uint16_t)(KW_SLOT_COUNT + slot);
+            found[count++] = (struct kw_locked_slot){.slot = (uint16_t)slot, .is_parked = true};
     rm.ReplyWithArray(context, count);
-    for (int i = 0; i < count; i++) rm.ReplyWithLongLong(context, found[i]);
+    for (int i = 0; i < count; i++) rm.ReplyWithLongLong(context, kw_locked_slot_encode(found[i]));
     return RM_OK;
 }
 

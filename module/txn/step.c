@@ -1,6 +1,7 @@
 /* A step parses its request, checks everything that could make it refuse, and only then writes. */
 #include <string.h>
 
+#include "cluster/locked_slot.h"
 #include "module/server/info.h"
 #include "module/txn/hop.h"
 #include "module/txn/key_copy.h"
@@ -468,7 +469,7 @@ static void step_resolve(struct kw_step *s) {
 
 /*
  * Samples the locks of the request's slots, and returns the ID and a slot of each holder. A parked one is listed only
- * if its automatic retry is due, with KW_SLOT_COUNT added to the slot.
+ * if its automatic retry is due.
  */
 static void step_sample(struct kw_step *s) {
     struct kw_arena_map holders = {0};
@@ -484,7 +485,8 @@ static void step_sample(struct kw_step *s) {
             if (is_parked && !kw_parking_is_retry_due(s, s->slots[i], owner)) continue;
             (void)kw_arena_map_put(&holders, &s->arena, owner, sizeof(owner));
             kw_builder_bulk(&s->reply, owner);
-            kw_builder_header(&s->reply, ':', s->slots[i] + (is_parked ? KW_SLOT_COUNT : 0));
+            struct kw_locked_slot locked = {.slot = (uint16_t)s->slots[i], .is_parked = is_parked};
+            kw_builder_header(&s->reply, ':', kw_locked_slot_encode(locked));
         }
     }
 }

@@ -13,6 +13,7 @@
 #include "base/log.h"
 #include "base/resp/command.h"
 #include "cluster/failover/witness.h"
+#include "cluster/locked_slot.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/locks.h"
 #include "proxy/request/durable.h"
@@ -96,12 +97,12 @@ static void on_holders(struct kw_internal_call *own, char *text, size_t len) {
     (void)kw_resp_take_string(&reader);
     while (kw_resp_peek(&reader) && !sweep->scheduler->worker->draining) {
         struct kw_arg id = kw_resp_take_string(&reader);
-        unsigned slot = (unsigned)kw_resp_take_integer(&reader);
+        struct kw_locked_slot locked = kw_locked_slot_decode(kw_resp_take_integer(&reader));
         if (reader.failed) break;
-        if (slot < KW_SLOT_COUNT) {
-            recover(sweep, &id, slot);
-        } else {
+        if (locked.is_parked) { /* the node lists it only if its retry is due */
             snprintf(sweep->due_id, sizeof(sweep->due_id), "%.*s", KW_ARG(id));
+        } else {
+            recover(sweep, &id, locked.slot);
         }
     }
     kw_free(text);
@@ -124,9 +125,12 @@ static void sample_locks(struct kw_worker *worker, void *ctx) {
 static size_t note_parked_slots(struct kw_worker *worker, struct kw_resp_reader reader, size_t count) {
     size_t others = 0;
     for (size_t i = 0; i < count; i++) {
-        unsigned slot = (unsigned)kw_resp_take_integer(&reader);
-        if (slot >= KW_SLOT_COUNT) kw_order_locks_note_parked_txn(worker, slot % KW_SLOT_COUNT);
-        others += slot < KW_SLOT_COUNT;
+        struct kw_locked_slot locked = kw_locked_slot_decode(kw_resp_take_integer(&reader));
+        if (locked.is_parked) {
+            kw_order_locks_note_parked_txn(worker, locked.slot);
+        } else {
+            others++;
+        }
     }
     return others;
 }
@@ -142,7 +146,7 @@ static void on_slots(struct kw_internal_call *own, char *text, size_t len) {
     if (others > 0 && sweep->scheduler->sweeps % 2) count = others;
     size_t first = count > MAX_SAMPLED_SLOTS ? sweep->scheduler->sweep_us % (count - MAX_SAMPLED_SLOTS + 1) : 0;
     for (size_t i = 0; i < count && sweep->slot_count < MAX_SAMPLED_SLOTS; i++) {
-        uint16_t slot = (uint16_t)((unsigned)kw_resp_take_integer(&reader) % KW_SLOT_COUNT);
+        uint16_t slot = kw_locked_slot_decode(kw_resp_take_integer(&reader)).slot;
         if (i >= first) sweep->slots[sweep->slot_count++] = slot;
     }
     kw_free(text);

@@ -12,7 +12,7 @@ layers='
 base
 base/resp
 cluster/slot
-cluster/slot_set
+cluster/slot_set cluster/locked_slot
 
 module/server/api
 module/lib

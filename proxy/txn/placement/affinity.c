@@ -82,10 +82,9 @@ static uint32_t cost_of(struct kw_txn_scheduler *scheduler, bool distributed, ui
     return (uint32_t)cost_us;
 }
 
-/* Counts a use of each declared key's slot. Returns the anchor, or KW_SLOT_COUNT if there is only one slot. */
-static uint16_t choose_anchor(struct kw_txn_scheduler *scheduler, const struct kw_txn_program *program) {
+/* Counts a use of each declared key's slot. Returns false, and chooses no anchor, unless there are several slots. */
+static bool choose_anchor(struct kw_txn_scheduler *scheduler, const struct kw_txn_program *program, uint16_t *anchor) {
     uint32_t max_uses = 0;
-    uint16_t anchor = KW_SLOT_COUNT;
     unsigned slot_count = 0;
     scheduler->affinity->recorded++;
     for (size_t i = 0; i < program->key_count; i++) {
@@ -95,12 +94,15 @@ static uint16_t choose_anchor(struct kw_txn_scheduler *scheduler, const struct k
         slot_count++;
         if (++partner->uses > max_uses) max_uses = partner->uses;
     }
-    for (size_t i = 0; i < program->key_count && slot_count > 1; i++) {
+    if (slot_count < 2) return false;
+
+    *anchor = UINT16_MAX;
+    for (size_t i = 0; i < program->key_count; i++) {
         const struct kw_txn_key *key = program->keys[i];
         bool is_frequent = scheduler->affinity->partners[key->slot].uses >= max_uses - max_uses / 8;
-        if (key->declared && is_frequent && key->slot < anchor) anchor = key->slot;
+        if (key->declared && is_frequent && key->slot < *anchor) *anchor = key->slot;
     }
-    return anchor;
+    return true;
 }
 
 static void mark_queue_slots(struct kw_txn_scheduler *scheduler, const struct kw_txn_program *program) {
@@ -120,8 +122,8 @@ void kw_txn_affinity_record(struct kw_txn_scheduler *scheduler, const struct kw_
     }
     if (kw_txn_advice_sample(scheduler->worker->server, program, summary, elapsed_us))
         mark_queue_slots(scheduler, program);
-    uint16_t anchor = choose_anchor(scheduler, program);
-    if (anchor == KW_SLOT_COUNT) return;
+    uint16_t anchor;
+    if (!choose_anchor(scheduler, program, &anchor)) return;
     uint32_t cost_us = cost_of(scheduler, summary->distributed, elapsed_us);
     for (size_t i = 0; i < program->key_count && summary->ran; i++) {
         const struct kw_txn_key *key = program->keys[i];
