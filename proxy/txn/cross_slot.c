@@ -50,9 +50,8 @@ static bool is_no_op(const struct kw_command *cmd) {
 
 bool kw_cross_slot_accepts(const struct kw_command *cmd, struct kw_str *error) {
     bool blocks = cmd->serving->how == KW_SERVE_BLOCKING;
-    if (kw_command_runs_script(cmd) || is_no_op(cmd) ||
-        (kw_client_user_allows(cmd) && (blocks || !(cmd->flags & KW_CMD_NOSCRIPT))))
-        return true;
+    if (kw_command_runs_script(cmd) || is_no_op(cmd)) return true;
+    if (kw_client_user_allows(cmd) && (blocks || !(cmd->flags & KW_CMD_NOSCRIPT))) return true;
     kw_str_resp_error(error,
                       "CROSSSLOT Keys in request don't hash to the same slot, and '%s' cannot run in a cross-slot "
                       "transaction. Give the keys a common hash tag.",
@@ -99,9 +98,8 @@ bool kw_cross_slot_may_leave_slot(const struct kw_call *call) {
     if (!worker->topology && !worker->server->meta_sync) return false;
     if (kw_command_has_sort_patterns(call->cmd, call->argv, call->argc)) return true;
     /* Where the proxy maps the names that it computes, a SORT with patterns has been rewritten as a script. */
-    size_t at = ns && kw_command_runs_script(call->cmd) && !kw_namespace_is_single_slot(ns)
-                    ? kw_db_script_args_start(call->argv, call->argc)
-                    : 0;
+    if (!ns || !kw_command_runs_script(call->cmd) || kw_namespace_is_single_slot(ns)) return false;
+    size_t at = kw_db_script_args_start(call->argv, call->argc);
     return at && (kw_arg_is(&call->argv[at], "sort") || kw_arg_is(&call->argv[at], "sort_ro"));
 }
 
@@ -119,22 +117,32 @@ static bool is_read_only_call(const struct kw_command *cmd, const struct kw_scri
     return cmd->flags & KW_CMD_READONLY || kw_shebang_declares_no_writes(script->text.data, script->text.len);
 }
 
-/* Writes the error, if any, that Redis would return before running the script. */
+static const char *numkeys_problem(const struct kw_arg *numkeys, bool is_function) {
+    long long count = 0;
+    if (!kw_arg_int(numkeys, &count))
+        return is_function ? "Bad number of keys provided" : "value is not an integer or out of range";
+    if (count < 0) return "Number of keys can't be negative";
+    return "Number of keys can't be greater than number of args";
+}
+
+/* Returns true if the script has a shebang, and that lacks the flag no-writes. */
+static bool declares_writes(const struct kw_arg *text) {
+    return kw_shebang_skip(text->data, text->len) && !kw_shebang_declares_no_writes(text->data, text->len);
+}
+
+/* Writes the error, if any, that Redis would return before running the script. The checks have the same order. */
 static void check_call(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
                        const struct kw_script *script, struct kw_str *error) {
-    long long count = 0;
     bool is_function = kw_name_rule(cmd) == KW_NAMES_FUNCTION;
-    const char *not_a_number = is_function ? "Bad number of keys provided" : "value is not an integer or out of range";
-    if (!kw_script_calls_numkeys_is_valid(&argv[2], argc) && (script || !is_function)) {
-        kw_str_resp_error(error, "ERR %s",
-                          !kw_arg_int(&argv[2], &count) ? not_a_number
-                          : count < 0                   ? "Number of keys can't be negative"
-                                                        : "Number of keys can't be greater than number of args");
+    if (is_function && !script) {
+        kw_str_resp_error(error, "ERR Function not found");
+    } else if (!kw_script_calls_numkeys_is_valid(&argv[2], argc)) {
+        kw_str_resp_error(error, "ERR %s", numkeys_problem(&argv[2], is_function));
     } else if (!script) {
-        kw_str_resp_error(error, "%s", is_function ? "ERR Function not found" : KW_NOSCRIPT_ERROR);
-    } else if (kw_shebang_check(script->text.data, script->text.len, error) &&
-               kw_shebang_skip(script->text.data, script->text.len) && cmd->flags & KW_CMD_READONLY &&
-               !kw_shebang_declares_no_writes(script->text.data, script->text.len)) {
+        kw_str_resp_error(error, "%s", KW_NOSCRIPT_ERROR);
+    } else if (!kw_shebang_check(script->text.data, script->text.len, error)) {
+        return;
+    } else if (cmd->flags & KW_CMD_READONLY && declares_writes(&script->text)) {
         kw_str_resp_error(error, "ERR Can not execute a script with write flag using *_ro command.");
     }
 }
@@ -150,6 +158,18 @@ static struct kw_arg readable_prefix(const struct kw_acl_item *pattern) {
     return (struct kw_arg){pattern->text, is_prefix ? len : 0};
 }
 
+/* Returns the prefix of a readable pattern that covers `key`, or else of the first one, or else nothing. */
+static struct kw_arg choose_prefix(const struct kw_acl_list *patterns, struct kw_arg key) {
+    struct kw_arg best = {0};
+    for (size_t i = 0; i < patterns->count; i++) {
+        struct kw_arg prefix = readable_prefix(&patterns->items[i]);
+        if (prefix.len == 0) continue;
+        bool covers_key = key.len >= prefix.len && memcmp(key.data, prefix.data, prefix.len) == 0;
+        if (covers_key || best.len == 0) best = prefix;
+    }
+    return best;
+}
+
 /*
  * A loop locks and reads the keys that it expects next, and the node does not know the user. Appends a prefix of stored
  * names that the user may all read, preferably one of the script's first key. Appends nothing if any key is allowed.
@@ -159,14 +179,10 @@ static void append_prefetch_prefix(const struct kw_session *session, struct kw_a
     if (!user->restricts_scripts || (user->selectors[0].all_keys && !user->limits_databases)) return;
     const struct kw_namespace *ns = kw_namespace_get(session->pipeline.database);
     size_t tag_len = ns ? ns->tag_len : 0;
-    const struct kw_acl_list *patterns = &user->selectors[0].keys;
-    struct kw_arg best = {0};
-    for (size_t i = 0; i < patterns->count; i++) {
-        struct kw_arg prefix = readable_prefix(&patterns->items[i]);
-        bool has_first_key = prefix.len > 0 && first_key.data && first_key.len >= tag_len + prefix.len &&
-                             memcmp(first_key.data + tag_len, prefix.data, prefix.len) == 0;
-        if (has_first_key || best.len == 0) best = prefix;
-    }
+    struct kw_arg name = {0}; /* without the tag of its database */
+    if (first_key.data && first_key.len > tag_len)
+        name = (struct kw_arg){first_key.data + tag_len, first_key.len - tag_len};
+    struct kw_arg best = choose_prefix(&user->selectors[0].keys, name);
     if (best.len > 0)
         kw_namespace_append_stored(ns, &best, out);
     else
@@ -217,12 +233,11 @@ static void add_script(struct kw_worker *worker, struct kw_txn_job *job, struct 
 static bool wrap_script(const struct kw_call *call, unsigned slot, struct kw_str *frame) {
     struct kw_session *session = call->session;
     struct kw_worker *worker = session->worker;
-    struct kw_script *script =
-        kw_command_runs_script(call->cmd) ? script_of_call(worker->scripts.cache, call->cmd, call->argv[1]) : NULL;
-    char name[KW_TXN_NAME_SIZE];
-    if (!script || kw_script_profile_needs_token(kw_script_profile_reach(&script->profile, call->argv[3]),
-                                                 kw_worker_now_us(worker)))
-        return false;
+    if (!kw_command_runs_script(call->cmd)) return false;
+    struct kw_script *script = script_of_call(worker->scripts.cache, call->cmd, call->argv[1]);
+    if (!script) return false;
+    const struct kw_script_reach *reach = kw_script_profile_reach(&script->profile, call->argv[3]);
+    if (kw_script_profile_needs_token(reach, kw_worker_now_us(worker))) return false;
     if (kw_key_locks_lack_module(worker)) return false;
     if (!worker->server->may_lock_known) return false; /* a coordinator waits for that before the first write */
     if (session->pipeline.tracking && !kw_command_accepts_newer()) return false; /* it would track only the first key */
@@ -232,6 +247,7 @@ static bool wrap_script(const struct kw_call *call, unsigned slot, struct kw_str
     if (!runtime) return false;
     bool read_only = is_read_only_call(call->cmd, script);
     const char *verb = read_only ? "EVALSHA_RO" : "EVALSHA";
+    char name[KW_TXN_NAME_SIZE];
     kw_txn_setup_name(worker, call->replicas, name);
     struct kw_str prefix = {0};
     append_prefetch_prefix(session, call->argv[3], &prefix);
@@ -278,32 +294,42 @@ static void submit_to_scheduler(struct kw_request *req, struct kw_txn_job *job) 
     kw_txn_job_start(worker, job);
 }
 
+/* How a wrapped script has asked for a coordinator: after it has committed, or before it has changed anything. */
+enum handoff { NO_HANDOFF, SUSPENDED, RESTARTS };
+
+/* Sets `*id` only for a suspended script. */
+static enum handoff read_handoff(struct kw_arg line, struct kw_arg name, struct kw_arg *id) {
+    if (parse_handoff(line, "-KWRESTART ", name).data) return RESTARTS;
+    struct kw_arg rest = parse_handoff(line, "-KWSUSPENDED ", name);
+    if (!rest.data || !kw_txn_id_parse(rest).is_valid) return NO_HANDOFF;
+    *id = rest;
+    return SUSPENDED;
+}
+
 bool kw_cross_slot_resume_script(struct kw_request *req, const char *error, size_t len) {
     struct kw_worker *worker = req->pipeline->worker;
-    struct kw_arg line = {error, len > 2 ? len - 2 : 0}, *argv = NULL;
     if (len < 4 || memcmp(error, "-KW", 3) != 0) return false;
+    struct kw_arg line = {error, len - 2}, *argv = NULL;
     struct kw_arg frame = {req->frame.chunk->data + req->frame.off, req->frame.len};
     size_t argc = kw_request_parser_next_argv(&frame, &argv);
     const struct kw_arg *call = argv + KW_WRAPPED_CALL_ARG;
     struct kw_txn_job job = {.program.resp = kw_request_resp(req), .client = req};
-    struct kw_arg name = kw_txn_step_forwarded_name(argv[WRAPPED_REQUEST_ARG]),
-                  id = parse_handoff(line, "-KWSUSPENDED ", name);
-    bool restarts = parse_handoff(line, "-KWRESTART ", name).data, suspended = id.data && kw_txn_id_parse(id).is_valid;
-    if (suspended) job.resumed_id = id;
+    enum handoff handoff = read_handoff(line, kw_txn_step_forwarded_name(argv[WRAPPED_REQUEST_ARG]), &job.resumed_id);
     struct kw_script *script = kw_script_of_digest(worker->scripts.cache, call[1]); /* it may have been flushed */
     if (!script->text.data && !kw_script_is_loaded(worker->scripts.cache, script)) script = NULL;
-    if (script && (restarts || suspended)) {
+    bool resumes = script && handoff != NO_HANDOFF;
+    if (resumes) {
         add_script(worker, &job, script, kw_arg_is(&call[0], "EVALSHA_RO"), call + 2, argc - KW_WRAPPED_CALL_ARG - 2);
         submit_to_scheduler(req, &job);
-    } else if (restarts) {
+    } else if (handoff == RESTARTS) {
         kw_request_reply_error(worker, req, "%s", KW_NOSCRIPT_ERROR);
-    } else if (suspended) {
+    } else if (handoff == SUSPENDED) {
         kw_request_reply_error(worker, req,
                                "INDOUBT The script was flushed while it was running. It will finish, but its reply is "
                                "lost. Do not repeat it.");
     }
     kw_free(argv);
-    return script && (restarts || suspended);
+    return resumes;
 }
 
 /* ---- Commands and transactions */

@@ -69,8 +69,8 @@ static bool may_use_outdated_name(const struct kw_txn_run *run) {
     for (size_t i = 0; i < program->key_count; i++) {
         if (kw_namespace_is_outdated(program->keys[i]->name)) return true;
     }
-    return program->needs_hops && !run->job.on_reply &&
-           (!run->job.client->plan.ns || run->job.client->plan.ns == KW_NAMESPACE_FAMILIES);
+    if (!program->needs_hops || run->job.on_reply) return false;
+    return !run->job.client->plan.ns || run->job.client->plan.ns == KW_NAMESPACE_FAMILIES;
 }
 
 /* A transaction that has waited long enough is left to time out, instead of being replayed forever. */
@@ -83,9 +83,10 @@ static bool is_overdue(const struct kw_txn_run *run) {
 /* Gives up a transaction whose keys have moved, so that its command is mapped again. Returns true if it did. */
 static bool withdraws(struct kw_txn_run *run) {
     struct kw_request *client = run->job.client;
-    if (!client || !client->replay.is_outdated || !may_use_outdated_name(run) || is_overdue(run) ||
-        !kw_txn_withdraw(run->txn))
-        return false;
+    if (!client || !client->replay.is_outdated) return false;
+    if (!may_use_outdated_name(run) || is_overdue(run)) return false;
+    if (!kw_txn_withdraw(run->txn)) return false;
+
     struct kw_str nil = {0};
     kw_str_resp_null_array(&nil, kw_request_resp(client));
     if (run->job.watches && client->pipeline) kw_watch_give_back(client->pipeline, &run->job.watches);
@@ -101,7 +102,8 @@ static bool withdraws(struct kw_txn_run *run) {
 /* Takes the client away from a transaction that has only lost its watches. The run still releases its locks. */
 static void try_watch_renewal(struct kw_txn_run *run) {
     struct kw_request *client = run->job.client;
-    if (!client || !client->pipeline || !run->job.watches || !kw_watch_set_may_renew(run->job.watches)) return;
+    if (!client || !client->pipeline) return;
+    if (!run->job.watches || !kw_watch_set_may_renew(run->job.watches)) return;
     run->job.client = NULL;
     kw_watch_give_back(client->pipeline, &run->job.watches);
     kw_watch_renewal_start(client);
@@ -115,28 +117,45 @@ static void return_read_links(struct kw_txn_run *run) {
     kw_txn_load_remove(run);
 }
 
-static void drive(struct kw_txn_run *run) {
-    KW_ASSERT(run->due);
-    if (withdraws(run)) return;
-    struct kw_txn_time time = kw_txn_clock_now(run->scheduler->worker);
+static void update_timing(struct kw_txn_run *run, uint64_t now_us) {
+    struct kw_txn_timing *timing = &run->timing;
+    if (timing->locking_since_us) timing->lock_us += now_us - timing->locking_since_us;
+    timing->locking_since_us = kw_txn_is_locking(run->txn) ? now_us : 0;
+    timing->elapsed_us = now_us - run->start_us;
+}
+
+/* The members of a batch can have their replies before the batch has its own. */
+static void deliver_due_replies(struct kw_txn_run *run, const struct kw_txn_time *time) {
     const struct kw_txn_summary *summary = kw_txn_get_summary(run->txn);
-    if (!run->start_us) run->start_us = time.now_us;
-    if (run->batch.first) kw_txn_batch_review(run);
-    return_read_links(run);
-    for (struct kw_txn_call *call; (call = kw_txn_next_call(run->txn, &time));) kw_txn_transfer_start(run, call);
-    if (run->timing.locking_since_us) run->timing.lock_us += time.now_us - run->timing.locking_since_us;
-    run->timing.locking_since_us = kw_txn_is_locking(run->txn) ? time.now_us : 0;
-    struct kw_str *reply = kw_txn_reply_take(run->txn, &time);
-    run->timing.elapsed_us = time.now_us - run->start_us;
+    struct kw_str *reply = kw_txn_reply_take(run->txn, time);
     if (reply && summary->ran) kw_txn_commit_delay_record(run);
     if (run->batch.first) kw_txn_batch_report(run, reply);
-    if (reply && summary->may_restart) try_watch_renewal(run);
-    if (reply && run->job.client) deliver_reply(run, reply);
-    if (kw_txn_has_sent_releases(run->txn) || summary->canceled) {
+    if (!reply) return;
+    if (summary->may_restart) try_watch_renewal(run);
+    if (run->job.client) deliver_reply(run, reply);
+}
+
+static void pass_on_turns(struct kw_txn_run *run) {
+    if (kw_txn_has_sent_releases(run->txn) || kw_txn_get_summary(run->txn)->canceled) {
         kw_txn_queue_leave(run);
     } else if (kw_txn_is_committed(run->txn)) {
         kw_txn_queue_leave_home(run);
     }
+}
+
+static void drive(struct kw_txn_run *run) {
+    KW_ASSERT(run->due);
+    if (withdraws(run)) return;
+    struct kw_txn_time time = kw_txn_clock_now(run->scheduler->worker);
+    if (!run->start_us) run->start_us = time.now_us;
+    if (run->batch.first) kw_txn_batch_review(run);
+    return_read_links(run);
+
+    for (struct kw_txn_call *call; (call = kw_txn_next_call(run->txn, &time));) kw_txn_transfer_start(run, call);
+    update_timing(run, time.now_us);
+    deliver_due_replies(run, &time);
+    pass_on_turns(run);
+
     run->due = false;
     if (kw_txn_is_finished(run->txn)) {
         free_run(run);
@@ -202,7 +221,9 @@ static void check_long_scripts(struct kw_worker *worker) {
         uint64_t age_us = kw_worker_now_us(worker) - run->start_us;
         bool is_long = age_us >= LONG_SCRIPT_US;
         if (state == KW_TXN_NO_SCRIPT) continue;
-        if (state == KW_TXN_SCRIPT_KILLABLE && ((requested && is_long) || (kill_us && age_us >= kill_us))) {
+        bool is_requested = requested && is_long;
+        bool has_expired = kill_us > 0 && age_us >= kill_us;
+        if (state == KW_TXN_SCRIPT_KILLABLE && (is_requested || has_expired)) {
             kw_txn_kill(run->txn);
         } else if (is_long) {
             states |= 1U << state;

@@ -15,6 +15,7 @@
 
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/queue.h>
 
 #include "base/alloc.h"
@@ -131,39 +132,58 @@ static void finish_query(struct query *query, char *text) {
 
 /* ---- The module's wait queues, which order the clients of all workers and proxies */
 
-/* Joins or leaves the queues of all keys that use the same connection as this one. */
-static void send_queue_command(struct wait *wait, size_t first, bool joins) {
-    uint64_t tracker_id = joins ? wait->sources[first].key->tracker_id : wait->sources[first].tracker_id;
+/* Sends a KW.QUEUE command that ends with the keys in `names`, and frees both strings. */
+static void send_queue_command(struct wait *wait, uint64_t tracker_id, struct kw_str *frame, struct kw_str *names) {
     struct kw_link *link = kw_tracked_keys_link(&wait->scheduler->waits->keys, tracker_id);
+    kw_str_append(frame, names->data, names->len);
+    /* A closed connection has released its tickets. */
+    if (link && kw_link_send_internal(link, &kw_ignore_reply, frame->data, frame->len) != 0)
+        kw_link_close(link, "out of memory");
+    kw_str_deinit(names);
+    kw_str_deinit(frame);
+}
+
+/* Joins the queues of all keys that use the same connection as this one. */
+static void join_node_queues(struct wait *wait, size_t first) {
+    uint64_t tracker_id = wait->sources[first].key->tracker_id;
     struct kw_str names = {0}, frame = {0};
     size_t count = 0;
-    for (struct kw_wait_source *source = wait->sources + first; source < wait->sources + wait->spec.source_count;
-         source++) {
-        if (joins ? source->tracker_id || source->key->tracker_id != tracker_id : source->tracker_id != tracker_id)
-            continue;
-        source->tracker_id = joins ? tracker_id : 0;
+    for (size_t i = first; i < wait->spec.source_count; i++) {
+        struct kw_wait_source *source = &wait->sources[i];
+        if (source->tracker_id || source->key->tracker_id != tracker_id) continue;
+        source->tracker_id = tracker_id;
         kw_str_resp_bulk(&names, source->key->name.data, source->key->name.len);
         count++;
     }
-    kw_resp_command_start(&frame, joins + count, "KW.QUEUE %s %llu", joins ? "JOIN" : "LEAVE",
-                          (unsigned long long)wait->ticket);
-    if (joins) kw_str_resp_count(&frame, wait->spec.wanted);
-    kw_str_append(&frame, names.data, names.len);
-    /* A closed connection has released its tickets. */
-    if (link && kw_link_send_internal(link, &kw_ignore_reply, frame.data, frame.len) != 0)
-        kw_link_close(link, "out of memory");
-    kw_str_deinit(&names);
-    kw_str_deinit(&frame);
+    kw_resp_command_start(&frame, 1 + count, "KW.QUEUE JOIN %llu", (unsigned long long)wait->ticket);
+    kw_str_resp_count(&frame, wait->spec.wanted);
+    send_queue_command(wait, tracker_id, &frame, &names);
+}
+
+/* Leaves all queues that it has joined on the same connection as that of this key. */
+static void leave_node_queues(struct wait *wait, size_t first) {
+    uint64_t tracker_id = wait->sources[first].tracker_id;
+    struct kw_str names = {0}, frame = {0};
+    size_t count = 0;
+    for (size_t i = first; i < wait->spec.source_count; i++) {
+        struct kw_wait_source *source = &wait->sources[i];
+        if (source->tracker_id != tracker_id) continue;
+        source->tracker_id = 0;
+        kw_str_resp_bulk(&names, source->key->name.data, source->key->name.len);
+        count++;
+    }
+    kw_resp_command_start(&frame, count, "KW.QUEUE LEAVE %llu", (unsigned long long)wait->ticket);
+    send_queue_command(wait, tracker_id, &frame, &names);
 }
 
 /* Also follows keys whose slots have a new owner. */
 static void join_queues(struct wait *wait) {
     for (size_t i = 0; i < wait->spec.source_count; i++) {
         const struct kw_wait_source *source = &wait->sources[i];
-        if (source->tracker_id && source->tracker_id != source->key->tracker_id) send_queue_command(wait, i, false);
+        if (source->tracker_id && source->tracker_id != source->key->tracker_id) leave_node_queues(wait, i);
     }
     for (size_t i = 0; i < wait->spec.source_count; i++) {
-        if (wait->sources[i].tracker_id != wait->sources[i].key->tracker_id) send_queue_command(wait, i, true);
+        if (wait->sources[i].tracker_id != wait->sources[i].key->tracker_id) join_node_queues(wait, i);
     }
 }
 
@@ -249,7 +269,7 @@ static void finish_wait(struct wait *wait, struct kw_str *reply) {
     else
         kw_async_withdraw(scheduler->worker, wait->client);
     for (size_t i = 0; i < wait->spec.source_count; i++) {
-        if (wait->sources[i].tracker_id) send_queue_command(wait, i, false);
+        if (wait->sources[i].tracker_id) leave_node_queues(wait, i);
         TAILQ_REMOVE(&wait->sources[i].key->sources, &wait->sources[i], entry);
         wait->sources[i].key->readers -= wait->spec.streams != NULL;
         wait->sources[i].key->users--;
@@ -403,11 +423,17 @@ static bool has_answers(struct wait *wait, size_t first, size_t end) {
     return complete;
 }
 
+/* Returns true for a new command with arguments that only a node can check, such as the directions of BLMOVE. */
+static bool has_unchecked_arguments(const struct wait *wait) {
+    if (wait->tried || wait->failed_pops > 0) return false;
+    return wait->spec.shape == KW_SHAPE_SAME && wait->spec.tail_count > 0;
+}
+
 /* Handles a waiter none of whose keys is known to exist. */
 static void wait_for_elements(struct wait *wait, bool is_known) {
     wait->stalled_us = 0;
     if (!wait->tried && !has_answers(wait, 0, wait->spec.source_count)) return;
-    if (!wait->tried && !wait->failed_pops && wait->spec.shape == KW_SHAPE_SAME && wait->spec.tail_count > 0) {
+    if (has_unchecked_arguments(wait)) {
         wait->chosen = 0;
         wait->takes_locks = false;
         wait->attempt_us = now_us(wait);
@@ -511,9 +537,14 @@ static bool finish_if_entries(struct wait *wait) {
     int resp = kw_request_resp(wait->client);
     enum kw_xread_end round = kw_xread_end(wait->spec.streams, resp, &reply);
     wait->state = WAITING;
-    wait->tried |= round == KW_XREAD_EMPTY && !wait->failed;
-    if (round == KW_XREAD_AGAIN || wait->failed) wait->since = 0;
-    wait->retry_us = wait->failed ? now_us(wait) + POLL_US : 0;
+    if (wait->failed) {
+        wait->since = 0; /* so that another round starts without a change */
+        wait->retry_us = now_us(wait) + POLL_US;
+    } else {
+        if (round == KW_XREAD_EMPTY) wait->tried = true;
+        if (round == KW_XREAD_AGAIN) wait->since = 0;
+        wait->retry_us = 0;
+    }
     wait->claim_us = kw_xread_claims(wait->spec.streams) ? now_us(wait) + CLAIM_POLL_US : 0;
     if (round != KW_XREAD_REPLY) return false;
     finish_wait(wait, resp == 2 && kw_meta_frame_to_resp2(&plain, reply.data, reply.len) == 0 ? &plain : &reply);
@@ -566,7 +597,12 @@ static void drive(struct wait *wait) {
         if (!wait->spec.streams) wait->sources[wait->chosen].key->claimed += wait->spec.wanted;
         return;
     }
-    if (!wait->failed || !wait->failed_us) wait->failed_us = wait->failed ? now_us(wait) : 0;
+    if (!wait->failed) {
+        wait->failed_us = 0;
+    } else if (!wait->failed_us) {
+        wait->failed_us = now_us(wait);
+    }
+
     if (is_disconnected(wait) || (wait->tried && now_us(wait) >= wait->spec.deadline_us)) {
         finish_empty(wait);
     } else if (is_outdated(wait)) {
@@ -594,18 +630,27 @@ static void wake(struct wait *wait) {
         TAILQ_INSERT_HEAD(awake, wait, awake_entry);
 }
 
+/* Wakes a client that pops. Returns how many of the key's `length` elements that leaves for the younger ones. */
+static uint64_t wake_for_elements(struct wait *wait, uint64_t length) {
+    wake(wait);
+    if (wait->failed) return length;       /* it is stuck on another key */
+    if (!wait->spec.has_numkeys) return 0; /* moves are served one at a time */
+    return length - MIN(length, wait->spec.wanted);
+}
+
 /* Wakes the readers of a stream that has changed, or the oldest clients that the key has elements for. */
 static void wake_for_key(struct kw_tracked_key *key) {
     bool wakes_readers = key->readers > 0 && key->woken != key->sent;
-    uint64_t left = key->type == KW_TRACKED_LIST || key->type == KW_TRACKED_ZSET ? key->length : 0;
+    bool can_pop = key->type == KW_TRACKED_LIST || key->type == KW_TRACKED_ZSET;
+    uint64_t left = can_pop ? key->length : 0;
     key->woken = key->sent;
-    for (struct kw_wait_source *at = TAILQ_FIRST(&key->sources); at && (wakes_readers || left);
-         at = TAILQ_NEXT(at, entry)) {
-        struct wait *wait = at->wait;
-        if (wait->spec.streams ? !wakes_readers : !left || !is_ready(wait, key)) continue;
-        wake(wait);
-        if (wait->spec.streams || wait->failed) continue;
-        left = wait->spec.has_numkeys && left > wait->spec.wanted ? left - wait->spec.wanted : 0;
+    for (struct kw_wait_source *at = TAILQ_FIRST(&key->sources); at; at = TAILQ_NEXT(at, entry)) {
+        if (!wakes_readers && left == 0) return;
+        if (at->wait->spec.streams) {
+            if (wakes_readers) wake(at->wait);
+        } else if (left > 0 && is_ready(at->wait, key)) {
+            left = wake_for_elements(at->wait, left);
+        }
     }
 }
 
@@ -625,17 +670,22 @@ static void wake_waiters(struct kw_txn_waits *waits, uint64_t now) {
     }
 }
 
-static void sleep_if_blocked(struct kw_txn_waits *waits, struct wait *wait) {
-    bool is_blocked = wait->tried && wait->state == WAITING && (wait->queued || wait->spec.streams);
-    if (!is_blocked || wait->failed || wait->failed_pops || wait->retry_us > now_us(wait) || is_disconnected(wait))
-        return;
+/* Returns true if only a change of one of its keys, or a deadline, can give the waiter something to do. */
+static bool can_sleep(const struct wait *wait) {
+    if (!wait->tried || wait->state != WAITING) return false;
+    if (!wait->queued && !wait->spec.streams) return false;
+    bool is_retrying = wait->failed || wait->failed_pops > 0 || wait->retry_us > now_us(wait);
+    return !is_retrying && !is_disconnected(wait);
+}
+
+static void put_to_sleep(struct kw_txn_waits *waits, struct wait *wait) {
     TAILQ_REMOVE(&waits->awake, wait, awake_entry);
     wait->is_awake = false;
-    uint64_t scan_us = now_us(wait) + waits->count * SCAN_US;
-    uint64_t due_us =
-        wait->claim_us && wait->claim_us < wait->spec.deadline_us ? wait->claim_us : wait->spec.deadline_us;
-    if (scan_us < due_us) scan_us = due_us;
-    if (scan_us < waits->scan_us) waits->scan_us = scan_us;
+    uint64_t due_us = wait->spec.deadline_us;
+    if (wait->claim_us) due_us = MIN(due_us, wait->claim_us);
+    /* A scan visits every waiter, so scans become rarer as their number grows. */
+    uint64_t earliest_us = now_us(wait) + waits->count * SCAN_US;
+    waits->scan_us = MIN(waits->scan_us, MAX(due_us, earliest_us));
 }
 
 uint64_t kw_txn_wait_drive(struct kw_txn_scheduler *scheduler) {
@@ -654,15 +704,23 @@ uint64_t kw_txn_wait_drive(struct kw_txn_scheduler *scheduler) {
         next = TAILQ_NEXT(wait, awake_entry);
         if (!is_idle(wait)) continue;
         if (wait->tried && wait->client->pipeline) wait->client->pipeline->blocked = true;
-        if (wait->retry_us > now_us(wait) && wait->retry_us < due_us) due_us = wait->retry_us;
-        sleep_if_blocked(waits, wait);
-        if (wait->is_awake && wait->tried && wait->spec.deadline_us < due_us) due_us = wait->spec.deadline_us;
+        if (wait->retry_us > now_us(wait)) due_us = MIN(due_us, wait->retry_us);
+        if (can_sleep(wait)) {
+            put_to_sleep(waits, wait);
+        } else if (wait->tried) {
+            due_us = MIN(due_us, wait->spec.deadline_us);
+        }
     }
-    return waits->scan_us < due_us ? waits->scan_us : due_us;
+    return MIN(waits->scan_us, due_us);
+}
+
+static struct wait *oldest_wait(const struct kw_worker *worker) {
+    if (!worker->txn || !worker->txn->waits) return NULL;
+    return TAILQ_FIRST(&worker->txn->waits->queue);
 }
 
 bool kw_txn_wait_unblock(struct kw_worker *worker, uint64_t client_id, bool error) {
-    struct wait *wait = worker->txn && worker->txn->waits ? TAILQ_FIRST(&worker->txn->waits->queue) : NULL;
+    struct wait *wait = oldest_wait(worker);
     while (wait && !(wait->client->pipeline && wait->client->pipeline->id == client_id)) wait = TAILQ_NEXT(wait, entry);
     if (!wait || wait->state == POPPING) return false;
     wait->spec.deadline_us = 0;
@@ -674,7 +732,7 @@ bool kw_txn_wait_unblock(struct kw_worker *worker, uint64_t client_id, bool erro
 }
 
 bool kw_txn_wait_rewind(struct kw_worker *worker, struct kw_request *client, struct kw_str *command) {
-    struct wait *wait = worker->txn && worker->txn->waits ? TAILQ_FIRST(&worker->txn->waits->queue) : NULL;
+    struct wait *wait = oldest_wait(worker);
     while (wait && wait->client != client) wait = TAILQ_NEXT(wait, entry);
     if (!wait || !is_idle(wait) || !wait->tried || now_us(wait) >= wait->spec.deadline_us) return false;
     save_position(wait);

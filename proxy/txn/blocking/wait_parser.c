@@ -2,6 +2,7 @@
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/alloc.h"
 #include "base/resp/command.h"
@@ -57,28 +58,53 @@ static void parse_timeout(const struct kw_arg *arg, uint64_t now_us, uint64_t *d
     }
 }
 
+/* BLPOP key [key ...] timeout, and similar commands. Their name says which end to pop from. */
+static void parse_simple_pop(const struct kw_arg *argv, size_t argc, const struct kw_arg *where,
+                             struct kw_txn_wait_spec *spec) {
+    spec->has_numkeys = true;
+    spec->keys = argv + 1;
+    spec->key_count = spec->source_count = argc - 2;
+    spec->tail = where;
+    spec->tail_count = 1;
+}
+
+/* BLMPOP or BZMPOP timeout numkeys key [key ...] where [COUNT count]. Returns false if numkeys is invalid. */
+static bool parse_multi_pop(const struct kw_arg *argv, size_t argc, struct kw_txn_wait_spec *spec) {
+    long long numkeys = 0, count = 0;
+    if (!kw_arg_int(&argv[2], &numkeys) || (size_t)numkeys >= argc - 3) return false;
+    spec->has_numkeys = true;
+    spec->keys = argv + 3;
+    spec->key_count = spec->source_count = (size_t)numkeys;
+    spec->tail = spec->keys + spec->key_count;
+    spec->tail_count = argc - 3 - spec->key_count;
+    bool has_count = spec->tail_count == 3 && kw_arg_int(&spec->tail[2], &count);
+    if (has_count && count > 0) spec->wanted = (uint32_t)MIN(count, (long long)UINT32_MAX);
+    return true;
+}
+
+/* BLMOVE source destination from to timeout, or BRPOPLPUSH source destination timeout. */
+static void parse_move(const struct kw_arg *argv, size_t argc, struct kw_txn_wait_spec *spec) {
+    spec->has_numkeys = false;
+    spec->keys = argv + 1;
+    spec->key_count = 2;
+    spec->source_count = 1;
+    spec->tail = argv + 3;
+    spec->tail_count = argc - 4;
+}
+
 /* Fills in `spec` from the arguments of a pop. Returns false if its key count is invalid. */
 static bool parse_pop_args(const struct form *form, const struct kw_arg *argv, size_t argc, const struct kw_arg *where,
                            struct kw_txn_wait_spec *spec) {
-    bool counted = strcmp(form->nonblocking, "LMPOP") == 0 || strcmp(form->nonblocking, "ZMPOP") == 0;
-    long long count = 2;
-    size_t first = 1;
-    if (form->where) {
-        count = (long long)argc - 2;
-    } else if (counted) {
-        first = 3;
-        if (!kw_arg_int(&argv[2], &count) || (size_t)count >= argc - first) return false;
-    }
     spec->name = form->nonblocking;
     spec->shape = form->shape;
-    spec->has_numkeys = counted;
-    spec->keys = argv + first;
-    spec->key_count = (size_t)count;
-    spec->source_count = counted ? spec->key_count : 1;
-    spec->tail = form->where ? where : argv + first + count;
-    spec->tail_count = form->where ? 1 : argc - first - (size_t)count - !counted;
-    bool has_count = counted && spec->tail_count == 3 && kw_arg_int(&spec->tail[2], &count) && count > 0;
-    spec->wanted = !has_count ? 1 : count < UINT32_MAX ? (uint32_t)count : UINT32_MAX;
+    spec->wanted = 1;
+    if (form->where) {
+        parse_simple_pop(argv, argc, where, spec);
+        return true;
+    }
+    if (strcmp(form->nonblocking, "LMPOP") == 0 || strcmp(form->nonblocking, "ZMPOP") == 0)
+        return parse_multi_pop(argv, argc, spec);
+    parse_move(argv, argc, spec);
     return true;
 }
 

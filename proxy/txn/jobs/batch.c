@@ -121,10 +121,12 @@ static void submit_related(struct kw_txn_scheduler *scheduler, struct kw_queued_
         kw_txn_queue_note_overlaps(scheduler, program);
         is_contended |= kw_txn_hot_key_find(worker, program) != SIZE_MAX;
     }
-    if (!is_contended && !may_find_company)
+    if (!is_contended && !may_find_company) {
         kw_txn_job_start(worker, &first->job);
-    else if (!is_contended || worker == shared || !kw_mailbox_call(&shared->mailbox, start_batch, first))
-        start_batch(worker, first);
+        return;
+    }
+    if (is_contended && worker != shared && kw_mailbox_call(&shared->mailbox, start_batch, first)) return;
+    start_batch(worker, first);
 }
 
 /* A member's node in a disjoint-set forest. Each root is the earliest member of its set. */
@@ -190,6 +192,12 @@ void kw_txn_batch_submit(struct kw_txn_scheduler *scheduler) {
 
 /* ---- Canceling */
 
+/* Returns true if the lock that the batch has met may concern only some members, and has cost the others enough. */
+static bool is_worth_splitting(const struct kw_txn_run *run) {
+    if (run->batch.count <= 1) return false;
+    return run->has_unrelated || kw_txn_run_stalled_us(run) >= KW_UNRESPONSIVE_US;
+}
+
 void kw_txn_batch_review(struct kw_txn_run *run) {
     const struct kw_txn_summary *summary = kw_txn_get_summary(run->txn);
     bool was_refused = summary->refusals > run->refusals, met_lock = summary->conflicts > run->conflicts;
@@ -197,8 +205,9 @@ void kw_txn_batch_review(struct kw_txn_run *run) {
     run->conflicts = summary->conflicts;
     /* A part of a split batch has probably met the same lock again, which must not cost the key another long turn. */
     if (met_lock && run->batch.max_count != SIZE_MAX) kw_txn_queue_leave_home(run);
-    bool is_impatient = run->has_unrelated || kw_txn_run_stalled_us(run) >= KW_UNRESPONSIVE_US;
-    if (!was_refused && !(met_lock && is_impatient && run->batch.count > 1)) return;
+    bool splits = met_lock && is_worth_splitting(run);
+    if (!was_refused && !splits) return;
+
     kw_txn_shard_health_check(run);
     if (kw_txn_run_delayed_by(run))
         (void)kw_txn_merge_regroup(run);

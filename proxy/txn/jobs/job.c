@@ -64,7 +64,11 @@ void kw_txn_job_start(struct kw_worker *worker, struct kw_txn_job *job) {
     run->spares_home = spares_home;
     if (job->client->plan.flags & KW_REQF_WRAPPED_SCRIPT)
         kw_txn_run_time_step(run, job->client->attempt.sent_us, true); /* its first hop */
-    (job->resumed_id.data ? kw_txn_run_wake : kw_txn_queue_add)(run);
+    if (job->resumed_id.data) {
+        kw_txn_run_wake(run); /* it already holds locks, for which the runs ahead of it in the queue may be waiting */
+    } else {
+        kw_txn_queue_add(run);
+    }
 }
 
 /* ---- Finishing */

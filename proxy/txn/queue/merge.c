@@ -102,22 +102,27 @@ static bool is_partly_delayed(const struct kw_txn_run *run) {
     return some & ~all & run->scheduler->unresponsive_shards;
 }
 
-bool kw_txn_merge_attracts(const struct kw_txn_run *run, const struct kw_txn_run *other) {
-    const struct kw_worker *worker = run->scheduler->worker;
-    if (!other->batch.first || run->access != other->access ||
-        !kw_txn_merge_can_append(worker, &run->batch, &other->batch))
-        return false;
-    if (kw_txn_run_delayed_by(run) != kw_txn_run_delayed_by(other) || is_partly_delayed(other)) return false;
-    /* A batch without a key on the home shard must not depend on that shard. */
-    if (!run->has_unrelated && competes_with(run, other))
-        return has_key_on_shard_of(worker, kw_txn_get_program(other->txn), kw_txn_home_slot(run->txn));
+/* Returns true if batches without a common key can share their steps without delaying each other. */
+static bool suits_unrelated(const struct kw_txn_run *run, const struct kw_txn_run *other) {
+    if (run->shards.hash != other->shards.hash) return false;
+    if (run->batch.keys + other->batch.keys > MAX_UNRELATED_KEYS) return false;
     /* The home of a script may have a key that is too large to copy. */
-    const uint16_t *owner = worker->routes.owner;
+    const uint16_t *owner = run->scheduler->worker->routes.owner;
     bool has_other_home = owner[kw_txn_home_slot(run->txn)] != owner[kw_txn_home_slot(other->txn)];
     if (has_other_home && kw_txn_get_program(run->txn)->needs_hops) return false;
-    bool may_lock_hot_key = run->access == KW_TXN_LOCKS && (run->has_hot_key || other->has_hot_key);
-    return !may_lock_hot_key && run->shards.hash == other->shards.hash &&
-           run->batch.keys + other->batch.keys <= MAX_UNRELATED_KEYS;
+    /* A contended key could end up outside the home shard, and be locked. */
+    if (run->access != KW_TXN_LOCKS) return true;
+    return !run->has_hot_key && !other->has_hot_key;
+}
+
+bool kw_txn_merge_attracts(const struct kw_txn_run *run, const struct kw_txn_run *other) {
+    const struct kw_worker *worker = run->scheduler->worker;
+    if (!other->batch.first || run->access != other->access) return false;
+    if (!kw_txn_merge_can_append(worker, &run->batch, &other->batch)) return false;
+    if (kw_txn_run_delayed_by(run) != kw_txn_run_delayed_by(other) || is_partly_delayed(other)) return false;
+    if (run->has_unrelated || !competes_with(run, other)) return suits_unrelated(run, other);
+    /* A batch without a key on the home shard must not depend on that shard. */
+    return has_key_on_shard_of(worker, kw_txn_get_program(other->txn), kw_txn_home_slot(run->txn));
 }
 
 void kw_txn_merge_absorb(struct kw_txn_run *run, struct kw_txn_run *other) {

@@ -145,7 +145,8 @@ static bool claim_at(const struct kw_txn_run *run, const struct kw_txn *txn, siz
 static bool is_available(const struct kw_txn_line *line, enum use use) {
     if (line->holders[LOCKED]) return false;
     if (use == AT_HOME) return true;
-    return !line->holders[AT_HOME_OF_BATCH] && (use == AT_HOME_OF_BATCH || !line->holders[AT_HOME]);
+    if (line->holders[AT_HOME_OF_BATCH]) return false;
+    return use == AT_HOME_OF_BATCH || !line->holders[AT_HOME];
 }
 
 /* Returns a line whose holders keep `run` from using the keys of `txn`, preferably its current one, or NULL. */
@@ -263,18 +264,27 @@ static void take_turn(struct kw_txn_run *run) {
     kw_txn_run_wake(run);
 }
 
-/* A batch waits at least for the end of the loop iteration, because others may arrive in the same one. */
+static enum kw_txn_access access_of(const struct kw_txn_run *run) {
+    if (kw_txn_will_lock(run->txn)) return KW_TXN_LOCKS;
+    if (run->shards.count > 1 && !kw_txn_get_program(run->txn)->writes) return KW_TXN_WATCHES;
+    return KW_TXN_ONE_STEP;
+}
+
+static bool may_skip_queue(const struct kw_txn_run *run) {
+    /* A batch waits at least for the end of the loop iteration, because others may arrive in the same one. */
+    if (run->batch.first) return false;
+    bool would_overtake = run->scheduler->queue_due && run->access != KW_TXN_ONE_STEP;
+    if (would_overtake) return false;
+    return has_room(run) && !find_obstacle(run, run->txn);
+}
+
 void kw_txn_queue_add(struct kw_txn_run *run) {
     struct kw_txn_scheduler *scheduler = run->scheduler;
     const struct kw_txn_program *program = kw_txn_get_program(run->txn);
     run->shards = kw_txn_load_shards(scheduler->worker, program);
     run->is_large = kw_txn_load_is_large(program);
-    if (kw_txn_will_lock(run->txn))
-        run->access = KW_TXN_LOCKS;
-    else if (run->shards.count > 1 && !program->writes)
-        run->access = KW_TXN_WATCHES;
-    bool would_overtake = scheduler->queue_due && run->access != KW_TXN_ONE_STEP;
-    if (!run->batch.first && !would_overtake && has_room(run) && !find_obstacle(run, run->txn)) {
+    run->access = access_of(run);
+    if (may_skip_queue(run)) {
         take_turn(run);
         return;
     }

@@ -32,7 +32,8 @@ static bool must_wait(const struct kw_txn_transfer *transfer) {
     if (!transfer->call->replicate || !kw_txn_handover_is_active(scheduler)) return false;
     const struct kw_node *leaving = kw_durable_leaving_node(scheduler->worker);
     const struct kw_node *owner = kw_worker_owner(scheduler->worker, transfer->call->slot);
-    return leaving && owner && (owner == leaving || owner == leaving->successor || !owner->serves_slots);
+    if (!leaving || !owner) return false;
+    return owner == leaving || owner == leaving->successor || !owner->serves_slots;
 }
 
 bool kw_txn_handover_hold(struct kw_txn_transfer *transfer) {

@@ -97,8 +97,11 @@ static bool members_have(const struct kw_node *node, struct kw_arg info, uint64_
         struct kw_node *replica = node->replicas[i];
         struct kw_online_replica online;
         bool listed = find_online(info, replica, &online), has_writes = listed && online.offset >= offset;
-        if (listed || replica->identified_until_us == UINT64_MAX)
-            replica->identified_until_us = listed ? UINT64_MAX : now_us + UNLISTED_US;
+        if (listed) {
+            replica->identified_until_us = UINT64_MAX;
+        } else if (replica->identified_until_us == UINT64_MAX) {
+            replica->identified_until_us = now_us + UNLISTED_US;
+        }
         unidentified -= has_writes;
         if (now_us >= replica->identified_until_us) {
             member_is_unlisted |= is_awaited(replica);
@@ -110,8 +113,7 @@ static bool members_have(const struct kw_node *node, struct kw_arg info, uint64_
     return !member_is_unlisted || unidentified >= unlisted;
 }
 
-/* Returns true if the last member lags, but is not promoted without the writes up to `offset`
- * (module/lease/rule.h). */
+/* Returns true if the last member lags, but is not promoted without the writes up to `offset` (module/lease/rule.h). */
 static bool is_covered(const char *info, uint64_t offset) {
     long long covered = kw_redis_reply_info_number(info, "keyway_covered_offset");
     return covered > 0 && (uint64_t)covered >= offset;
@@ -177,29 +179,62 @@ static void on_count(struct kw_link *link, struct kw_request *req, const char *t
     if (text[0] != ':') finish_steps(&replication->covered, false);
 }
 
+/*
+ * Returns false if the node may have lost its role. Its replica may then have replaced it without these writes, and its
+ * list of replicas would be obsolete too.
+ */
+static bool is_still_primary(const struct kw_txn_replication *replication) {
+    const struct kw_node *node = replication->link->node;
+    return !replication->doubtful && !node->failed && node->history.role == KW_HISTORY_PRIMARY;
+}
+
+enum verdict { CONFIRMED, PENDING, IN_DOUBT };
+
+static bool is_confirmed(const struct kw_txn_replication *replication, struct kw_arg info) {
+    if (kw_node_info_replicas_at(info, replication->offset) < replication->durable) return false;
+    if (!is_replicated(replication, info)) return false;
+    /* A node without slots may have been replaced, so an empty in-sync set proves nothing. */
+    return replication->link->node->serves_slots || replication->count > 0;
+}
+
+/* Decides the steps in `covered`, from the INFO of a primary. */
+static enum verdict judge_round(const struct kw_txn_replication *replication, struct kw_arg info) {
+    const struct kw_link *link = replication->link;
+    if (!is_still_primary(replication)) return IN_DOUBT;
+    if (is_confirmed(replication, info)) return CONFIRMED;
+    if (!link->node->serves_slots) return IN_DOUBT;
+    uint64_t waited_us = kw_worker_now_us(link->worker) - replication->start_us;
+    return waited_us < kw_request_timeout_us(link->worker) ? PENDING : IN_DOUBT;
+}
+
 static void on_status(struct kw_link *link, struct kw_request *req, const char *head KW_UNUSED, size_t len KW_UNUSED) {
     struct kw_txn_replication *replication = req->internal.context;
-    const struct kw_node *node = link->node;
     struct kw_node_info status;
     char *text = kw_request_copy_reply(req);
     struct kw_arg info = {text, req->reply.bytes};
     bool is_primary = kw_node_info_parse(&status, info.data, info.len) && kw_node_history_verify(link, &status);
-    /* Its replica may have replaced it, without these writes. Its list of replicas would then be obsolete too. */
-    bool usable = is_primary && !replication->doubtful && !node->failed && node->history.role == KW_HISTORY_PRIMARY;
     if ((uint64_t)status.stream_offset < replication->offset) replication->offset = (uint64_t)status.stream_offset;
     lower_offset(replication, info);
-    if (usable && kw_node_info_replicas_at(info, replication->offset) >= replication->durable &&
-        is_replicated(replication, info) && (node->serves_slots || replication->count > 0)) {
-        finish_steps(&replication->covered, true);
-    } else if (!usable || !node->serves_slots ||
-               kw_worker_now_us(link->worker) - replication->start_us >= kw_request_timeout_us(link->worker)) {
-        finish_steps(&replication->covered, false);
-    }
+    enum verdict verdict = is_primary ? judge_round(replication, info) : IN_DOUBT;
+    if (verdict != PENDING) finish_steps(&replication->covered, verdict == CONFIRMED);
     /* This link may never be idle, so only its next round inherits the doubt. */
     replication->doubtful = link->confirm.demoted;
     if (link->kind < KW_LINK_SHARED_KINDS) link->confirm.demoted = false;
     kw_free(text);
     end_round(replication);
+}
+
+static void cover_later_steps(struct kw_txn_replication *replication) {
+    replication->start_us = kw_worker_now_us(replication->link->worker);
+    replication->durable = 0;
+    replication->offset = UINT64_MAX;
+    while (replication->later) {
+        struct kw_txn_transfer *transfer = replication->later;
+        replication->later = transfer->next;
+        transfer->next = replication->covered;
+        replication->covered = transfer;
+        if (replication->durable < transfer->run->replicas) replication->durable = transfer->run->replicas;
+    }
 }
 
 static int send_round(struct kw_txn_replication *replication) {
@@ -211,16 +246,7 @@ static int send_round(struct kw_txn_replication *replication) {
     bool asks_primary = wanted == 0;
     bool needs_barrier = false;
     if (!replication->covered) {
-        replication->start_us = kw_worker_now_us(link->worker);
-        replication->durable = 0;
-        replication->offset = UINT64_MAX;
-        while (replication->later) {
-            struct kw_txn_transfer *transfer = replication->later;
-            replication->later = transfer->next;
-            transfer->next = replication->covered;
-            replication->covered = transfer;
-            if (replication->durable < transfer->run->replicas) replication->durable = transfer->run->replicas;
-        }
+        cover_later_steps(replication);
     } else if (wanted <= replication->count) {
         wanted = replication->count + 1; /* WAIT would return at once again */
     }
@@ -240,8 +266,7 @@ static int send_round(struct kw_txn_replication *replication) {
 struct kw_link *kw_txn_replication_link(const struct kw_txn_run *run, struct kw_node *node, int resp) {
     struct kw_txn_scheduler *scheduler = run->scheduler;
     enum kw_link_kind kind = resp == 3 ? KW_LINK_TXN3 : KW_LINK_TXN;
-    /* A round costs a node more than a step, so saturated nodes are faster if the steps share the rounds of one link.
-     */
+    /* A round costs a node more than a step, so the steps for a saturated node share the rounds of one link. */
     if (kw_txn_commit_delay_is_saturated(run)) return kw_link_pool_pick(node, kind, 0);
     const struct kw_txn_replication *oldest = NULL;
     struct kw_link *unblocked = NULL;
@@ -252,9 +277,12 @@ struct kw_link *kw_txn_replication_link(const struct kw_txn_run *run, struct kw_
         if (link->state != KW_LINK_READY || link->paused || link->held) continue;
         const struct kw_txn_replication *round = *find(&scheduler->in_flight->confirming, link);
         if (!round) round = *find(&scheduler->in_flight->replications, link);
-        if (round && !round->covered && round->later) return link; /* the step can share a round that starts now */
-        if (!round && !unblocked) unblocked = link;
-        if (round && (!oldest || round->start_us < oldest->start_us)) oldest = round;
+        if (!round) {
+            if (!unblocked) unblocked = link;
+            continue;
+        }
+        if (!round->covered && round->later) return link; /* the step can share a round that starts now */
+        if (!oldest || round->start_us < oldest->start_us) oldest = round;
     }
     if (unblocked) return unblocked;
     if (!oldest) return kw_link_pool_pick(node, kind, 0);

@@ -30,6 +30,20 @@
 #include "proxy/upstream/script_seed.h"
 #include "proxy/upstream/watch_set.h"
 
+/* Records why a step that was queued on a link has no reply. */
+static void note_loss(struct kw_txn_transfer *transfer) {
+    const struct kw_link *link = transfer->link;
+    transfer->was_refused = link->state == KW_LINK_FAILED;
+    /* A demotion closes the links that wait for replicas. That is no sign that the step has harmed the node. */
+    if (link->confirm.demoted || link->node->leaving) transfer->node_call.was_sent = false;
+}
+
+static void note_reply(struct kw_txn_transfer *transfer) {
+    if (kw_txn_error_is_rejection(transfer->reply, transfer->reply_len))
+        transfer->met_outage = kw_node_outage_record(transfer->link->node, transfer->reply, transfer->reply_len);
+    kw_txn_run_time_step(transfer->run, transfer->sent_us, transfer->call->runs_commands);
+}
+
 static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
     struct kw_txn_transfer *transfer = KW_CONTAINER_OF(own, struct kw_txn_transfer, node_call);
     KW_ASSERT(!transfer->reply);
@@ -39,14 +53,15 @@ static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
     }
     transfer->reply = text;
     transfer->reply_len = len;
-    transfer->was_refused = !text && transfer->link && transfer->link->state == KW_LINK_FAILED;
-    transfer->met_outage = text && transfer->link && kw_txn_error_is_rejection(text, len) &&
-                           kw_node_outage_record(transfer->link->node, text, len);
-    /* A demotion closes the links that wait for replicas. That is no sign that the step has harmed the node. */
-    if (!text && transfer->link && (transfer->link->confirm.demoted || transfer->link->node->leaving))
-        own->was_sent = false;
-    if (text && transfer->sent_us)
-        kw_txn_run_time_step(transfer->run, transfer->sent_us, transfer->call->runs_commands);
+    transfer->was_refused = false;
+    transfer->met_outage = false;
+    if (transfer->link) { /* otherwise, this is the last of its pings */
+        if (text) {
+            note_reply(transfer);
+        } else {
+            note_loss(transfer);
+        }
+    }
     if (transfer->state != KW_TRANSFER_REPLICATING) kw_txn_in_flight_complete(transfer);
 }
 
@@ -59,8 +74,33 @@ static void on_watch_set(void *ctx, bool unchanged) {
 
 /* ---- Sending */
 
+/* Returns NULL if the run has no client of its own, or if that client has disconnected. */
+static struct kw_pipeline *pipeline_of(const struct kw_txn_run *run) {
+    return run->job.client ? run->job.client->pipeline : NULL;
+}
+
 static bool load_script(struct kw_link *link, const struct kw_txn_script *script) {
     return kw_internal_request_send(link, NULL, "SCRIPT LOAD %.*s", KW_ARG(script->text)) == 0;
+}
+
+/* Writes the module's command, or the call of a script that passes the request on to that command. */
+static void append_command(struct kw_str *frame, const struct kw_txn_call *call) {
+    if (!call->script) {
+        kw_str_resp_array(frame, 2);
+        kw_str_resp_text(frame, call->command);
+        kw_str_resp_bulk(frame, call->request.data, call->request.len);
+        return;
+    }
+    const char *secret = kw_client_user_secret();
+    kw_str_resp_array(frame, 5);
+    kw_str_resp_text(frame, "EVALSHA");
+    kw_str_resp_bulk(frame, call->script->sha1, KW_SHA1_HEX);
+    kw_str_resp_count(frame, 0);
+    kw_str_printf(frame, "$%zu\r\n", call->request.len + strlen(secret));
+    kw_str_append(frame, call->request.data, call->request.len);
+    kw_str_append_text(frame, secret);
+    kw_str_append_text(frame, "\r\n");
+    kw_str_resp_text(frame, call->command);
 }
 
 /* Returns false if out of memory. */
@@ -69,18 +109,7 @@ static bool send_step(struct kw_link *link, const struct kw_txn_call *call, stru
     struct kw_str frame = {0};
     if (guarded && call->script && !load_script(link, call->script)) return false;
     if (guarded) kw_str_append_text(&frame, KW_RESP_MULTI);
-    kw_str_resp_array(&frame, call->script ? 5 : 2);
-    kw_str_resp_text(&frame, call->script ? "EVALSHA" : call->command);
-    if (call->script) {
-        kw_str_resp_bulk(&frame, call->script->sha1, KW_SHA1_HEX);
-        kw_str_resp_count(&frame, 0);
-    }
-    const char *secret = call->script ? kw_client_user_secret() : "";
-    kw_str_printf(&frame, "$%zu\r\n", call->request.len + strlen(secret));
-    kw_str_append(&frame, call->request.data, call->request.len);
-    kw_str_append_text(&frame, secret);
-    kw_str_append_text(&frame, "\r\n");
-    if (call->script) kw_str_resp_text(&frame, call->command);
+    append_command(&frame, call);
     if (guarded) kw_str_append_text(&frame, KW_RESP_EXEC);
     bool sent = kw_internal_request_call_frame(link, frame.data, frame.len, own) == 0;
     if (sent && guarded) link->tail->attempt.skip = 2;
@@ -122,58 +151,103 @@ static struct kw_link *choose_link(const struct kw_txn_transfer *transfer, struc
     return kw_link_pool_pick(node, resp == 3 ? KW_LINK_SHARED3 : KW_LINK_SHARED, 0);
 }
 
-/* Returns false if nothing was sent. `error` then has the reason, if the client should get one. */
-static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
-    struct kw_txn_run *run = transfer->run;
+/* Returns true if the node has the replicas that a durable step needs. Otherwise, may append an error. */
+static bool ensure_durable(const struct kw_txn_transfer *transfer, struct kw_node *node, struct kw_str *error) {
+    const struct kw_txn_run *run = transfer->run;
     struct kw_worker *worker = run->scheduler->worker;
-    struct kw_node *node = kw_worker_owner(worker, transfer->call->slot);
     const struct kw_request write = {.plan.slot = (int16_t)transfer->call->slot,
                                      .plan.replicas = (uint8_t)run->replicas};
-    kw_txn_load_note_slot(run, transfer->call->slot);
+    if (kw_durable_may_send(&write, node)) return true;
+    if (kw_node_outage_explain(worker, node, transfer->call->slot, error)) return false;
+    if (kw_durable_must_reject(worker, &write))
+        kw_str_resp_error(error,
+                          "NOREPLICAS Node %s has fewer than the %u replicas that 'durable' requires. "
+                          "Nothing was changed.",
+                          node->addr, run->replicas);
+    return false;
+}
+
+static void explain_missing_link(const struct kw_txn_transfer *transfer, struct kw_node *node, struct kw_str *error) {
+    const char *refusal = kw_link_login_refusal(node, false);
+    if (refusal) {
+        kw_str_resp_error(error, "%s", refusal);
+    } else {
+        (void)kw_node_outage_explain(transfer->run->scheduler->worker, node, transfer->call->slot, error);
+    }
+}
+
+/* Queues the commands that must precede the step on its link. Returns false if out of memory. */
+static bool prepare_link(const struct kw_txn_transfer *transfer, struct kw_link *link) {
+    const struct kw_txn_run *run = transfer->run;
+    const struct kw_request *client = run->job.client;
+    if (transfer->call->runs_commands && kw_txn_get_program(run->txn)->source_count > 0)
+        kw_script_seed_prepare(link, client && client->plan.flags & KW_REQF_SETS_SEED);
+    const struct kw_pipeline *pipeline = pipeline_of(run);
+    if (kw_link_set_no_touch(link, pipeline && pipeline->no_touch)) return false;
+    return !transfer->loads_script || load_script(link, transfer->call->script);
+}
+
+/* Returns true if the step's outcome must wait for replicas of this node. */
+static bool needs_replicas(const struct kw_txn_transfer *transfer, const struct kw_node *node) {
+    if (!transfer->call->replicate) return false;
+    return transfer->run->replicas > 0 || kw_txn_replication_may_have_members(node);
+}
+
+/* Returns the node that can take the step now, or NULL. `error` then has the reason, if the client should get one. */
+static struct kw_node *choose_node(const struct kw_txn_transfer *transfer, struct kw_str *error) {
+    struct kw_worker *worker = transfer->run->scheduler->worker;
+    struct kw_node *node = kw_worker_owner(worker, transfer->call->slot);
     if (!node || node->failed) {
         (void)kw_node_outage_explain(worker, node, transfer->call->slot, error);
-        return false;
+        return NULL;
     }
-    /* Only a redirect has shown this node's promotion so far, so the replicas that the step must reach are unknown. */
-    if (transfer->call->replicate && node->role.is_replica) return false;
-    bool durable = transfer->call->replicate && run->replicas;
-    if (durable && !kw_durable_may_send(&write, node)) {
-        if (!kw_node_outage_explain(worker, node, write.plan.slot, error) && kw_durable_must_reject(worker, &write))
-            kw_str_resp_error(error,
-                              "NOREPLICAS Node %s has fewer than the %u replicas that 'durable' requires. "
-                              "Nothing was changed.",
-                              node->addr, run->replicas);
-        return false;
-    }
-    bool replicates = durable || (transfer->call->replicate && kw_txn_replication_may_have_members(node));
+    if (!transfer->call->replicate) return node;
+    /*
+     * Only a redirect has shown this node's promotion so far, so its replicas are unknown. The step would seem to have
+     * none to wait for, and the next failover could lose it.
+     */
+    if (node->role.is_replica) return NULL;
+    if (transfer->run->replicas > 0 && !ensure_durable(transfer, node, error)) return NULL;
+    return node;
+}
+
+/* Returns false if nothing was sent. `error` is then as for choose_node(). */
+static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
+    struct kw_txn_run *run = transfer->run;
+    kw_txn_load_note_slot(run, transfer->call->slot);
+    struct kw_node *node = choose_node(transfer, error);
+    if (!node) return false;
+
+    bool replicates = needs_replicas(transfer, node);
     struct kw_link *link = choose_link(transfer, node, replicates);
-    const char *refusal = link ? NULL : kw_link_login_refusal(node, false);
-    if (refusal) kw_str_resp_error(error, "%s", refusal);
-    if (!link && !refusal) (void)kw_node_outage_explain(worker, node, write.plan.slot, error);
-    if (link && replicates && kw_node_history_begin_write(link)) return false;
-    if (link && transfer->call->runs_commands && kw_txn_get_program(run->txn)->source_count > 0)
-        kw_script_seed_prepare(link, run->job.client && run->job.client->plan.flags & KW_REQF_SETS_SEED);
-    bool no_touch = run->job.client && run->job.client->pipeline && run->job.client->pipeline->no_touch;
-    if (!link || kw_link_set_no_touch(link, no_touch) ||
-        (transfer->loads_script && !load_script(link, transfer->call->script)) ||
-        !send_step(link, transfer->call, &transfer->node_call)) {
+    if (!link) {
+        explain_missing_link(transfer, node, error);
         return false;
     }
+    if (replicates && kw_node_history_begin_write(link)) return false;
+    if (!prepare_link(transfer, link)) return false;
+    if (!send_step(link, transfer->call, &transfer->node_call)) return false;
+
     run->used_watch_link |= transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT;
     transfer->state = KW_TRANSFER_SENT;
     transfer->link = link;
-    transfer->sent_us = kw_worker_now_us(worker);
+    transfer->sent_us = kw_worker_now_us(run->scheduler->worker);
     if (replicates) kw_txn_replication_add(transfer, link);
     return true;
 }
 
+/* Makes the client's WAIT cover the step. */
+static void record_write(const struct kw_txn_transfer *transfer) {
+    if (!transfer->call->runs_commands || transfer->call->read_only) return;
+    struct kw_pipeline *pipeline = pipeline_of(transfer->run);
+    if (!pipeline) return;
+    pipeline->written.ranges |= kw_slot_range_bit(transfer->call->slot);
+    kw_written_add_slot(&pipeline->written, transfer->call->slot);
+}
+
 static void finish(struct kw_txn_transfer *transfer, enum kw_txn_outcome outcome, const struct kw_arg *reply) {
     struct kw_txn_run *run = transfer->run;
-    struct kw_pipeline *pipeline = run->job.client ? run->job.client->pipeline : NULL;
-    if (pipeline && outcome != KW_TXN_NOT_SENT && transfer->call->runs_commands && !transfer->call->read_only) {
-        pipeline->written.ranges |= kw_slot_range_bit(transfer->call->slot);
-        kw_written_add_slot(&pipeline->written, transfer->call->slot);
-    }
+    if (outcome != KW_TXN_NOT_SENT) record_write(transfer);
     struct kw_txn_time time = kw_txn_clock_now(run->scheduler->worker);
     if (transfer->state == KW_TRANSFER_VALIDATING) outcome = transfer->unchanged ? KW_TXN_UNCHANGED : KW_TXN_CHANGED;
     bool is_replicated = outcome == KW_TXN_REPLIED && transfer->call->replicate && transfer->call->runs_commands;
@@ -219,25 +293,39 @@ void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call) {
     if (!transfer->pings) send_or_finish(transfer);
 }
 
+static bool lacks_script(const struct kw_txn_transfer *transfer) {
+    if (!transfer->reply || !transfer->call->script || transfer->loads_script) return false;
+    return kw_resp_is_error(transfer->reply, transfer->reply_len, "NOSCRIPT");
+}
+
+/* Returns true if the step is certain not to have run, and can be sent without asking its coordinator. */
+static bool awaits_sending(const struct kw_txn_transfer *transfer) {
+    if (transfer->state == KW_TRANSFER_WATCHING || transfer->state == KW_TRANSFER_HELD) return true;
+    return transfer->was_refused || lacks_script(transfer);
+}
+
+/* Returns the step's own reply if EXEC has run it. Otherwise, returns EXEC's null or error. */
+static struct kw_arg unwrap_exec(struct kw_watch_set *watches, struct kw_arg reply) {
+    if (reply.data && strncmp(reply.data, "*1\r\n", 4) == 0) {
+        kw_watch_set_note_exec(watches, false);
+        return (struct kw_arg){reply.data + 4, reply.len - 4};
+    }
+    bool is_nil = reply.data && reply.data[0] != '-';
+    kw_watch_set_note_exec(watches, is_nil);
+    return reply;
+}
+
 static void collect(struct kw_txn_transfer *transfer) {
-    struct kw_arg reply = {transfer->reply, transfer->reply_len};
-    bool lacks_script = reply.data && transfer->call->script && !transfer->loads_script &&
-                        kw_resp_is_error(reply.data, reply.len, "NOSCRIPT");
-    bool is_unsent = transfer->state == KW_TRANSFER_WATCHING || transfer->state == KW_TRANSFER_HELD;
-    if (is_unsent || lacks_script || transfer->was_refused) {
+    if (awaits_sending(transfer)) {
+        transfer->loads_script = lacks_script(transfer);
         kw_free(transfer->reply);
         transfer->reply = NULL;
-        transfer->loads_script = lacks_script;
         transfer->node_call.was_sent = false;
         send_or_finish(transfer);
         return;
     }
-    if (transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT) {
-        bool has_run = reply.data && strncmp(reply.data, "*1\r\n", 4) == 0;
-        bool is_nil = reply.data && !has_run && reply.data[0] != '-';
-        kw_watch_set_note_exec(transfer->run->job.watches, is_nil);
-        if (has_run) reply = (struct kw_arg){reply.data + 4, reply.len - 4};
-    }
+    struct kw_arg reply = {transfer->reply, transfer->reply_len};
+    if (transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT) reply = unwrap_exec(transfer->run->job.watches, reply);
     enum kw_txn_outcome lost = transfer->node_call.was_sent ? KW_TXN_UNANSWERED : KW_TXN_LOST;
     struct kw_worker *worker = transfer->run->scheduler->worker;
     unsigned slot = transfer->call->slot;
