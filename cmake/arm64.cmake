@@ -1,4 +1,4 @@
-# The toolchain file for cross-compiling to arm64. CMAKE_SYSROOT must have the libraries: see tests/tools/arm64.sh.
+# The toolchain file for cross-compiling to arm64. CMAKE_SYSROOT must have the libraries: see tools/arm64.sh.
 set(CMAKE_SYSTEM_NAME Linux)
 set(CMAKE_SYSTEM_PROCESSOR aarch64)
 set(CMAKE_C_COMPILER aarch64-linux-gnu-gcc)

@@ -1,5 +1,5 @@
 # Finds the libraries, and reports all missing ones in a single error. Keep the versions in sync with
-# tests/tools/packages.sh and docs/getting-started/install.md.
+# tools/packages.sh and docs/getting-started/install.md.
 find_package(Threads REQUIRED)
 find_package(PkgConfig QUIET)
 

@@ -1,4 +1,4 @@
-"""The archives, the RPMs and the apt repository. Run `./dev package` and `tests/tools/arm64.sh package` first."""
+"""The archives, the RPMs and the apt repository. Run `./dev package` and `tools/arm64.sh package` first."""
 
 import json
 import os
@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.packages, pytest.mark.slow, pytest.mark.skipif(os.gete
 
 ROOT = Path(__file__).resolve().parents[2]
 X86_64, ARM64 = ROOT / "build-package", ROOT / "build-arm64"
-EMULATED = [ROOT / "tests/tools/arm64.sh", "run"]
+EMULATED = [ROOT / "tools/arm64.sh", "run"]
 PROGRAMS = ("keyway-proxy", "keyway-meta", "keyway-cli")
 
 
@@ -29,8 +29,8 @@ def run(*argv, **options):
 
 
 def shell_function(script, *argv):
-    """Calls a function of a script in tests/tools/, and returns its output."""
-    return subprocess.check_output(["bash", "-c", f'. tests/tools/{script} && "$@"', "bash", *argv], cwd=ROOT, text=True).strip()
+    """Calls a function of a script, and returns its output."""
+    return subprocess.check_output(["bash", "-c", f'. {script} && "$@"', "bash", *argv], cwd=ROOT, text=True).strip()
 
 
 def unpack(build, directory):
@@ -91,13 +91,13 @@ def check_transactions_across_a_failover(cluster, *options):
 
 
 def test_cluster_in_a_root_with_only_glibc_2_34_and_openssl(tmp_path):
-    glibc = Path(shell_function("servers.sh", "oldest_glibc_path"))
+    glibc = Path(shell_function("tests/tools/servers.sh", "oldest_glibc_path"))
     tree = unpack(X86_64, tmp_path)
     for name in ("ld-linux-x86-64.so.2", "libc.so.6", "libm.so.6", "libdl.so.2", "libpthread.so.0", "librt.so.1"):
         copy(glibc / name, tmp_path / "lib64" / name)
     for name in ("libssl.so.3", "libcrypto.so.3"):
         copy(Path("/usr/lib/x86_64-linux-gnu", name), tmp_path / "lib64" / name)
-    copy(shell_function("servers.sh", "server_path", "valkey-9.1"), tmp_path / "usr/bin/valkey-server")
+    copy(shell_function("tests/tools/servers.sh", "server_path", "valkey-9.1"), tmp_path / "usr/bin/valkey-server")
 
     script = 'for name in dev proc; do mount --mkdir --rbind /$name "$0/$name"; done; LC_ALL=C exec chroot "$0" "$@"'
     inside = ["unshare", "--mount", "sh", "-ec", script, tmp_path]
@@ -139,7 +139,7 @@ def test_every_component_has_a_notice(build, tmp_path):
 
 def test_rpm_install_upgrade_and_removal(tmp_path):
     """Runs rpm in a root that has this host's tools, and a systemctl that only records its arguments."""
-    shell_function("build.sh", "build_cpack", X86_64, "RPM", tmp_path)
+    shell_function("tools/build.sh", "build_cpack", X86_64, "RPM", tmp_path)
     packages = list(tmp_path.glob("*.rpm"))
     root = tmp_path / "root"
     for program in map(Path, ("/bin/sh", "/usr/bin/getent", "/usr/bin/openssl", "/usr/sbin/useradd", "/usr/sbin/groupadd")):
@@ -188,7 +188,7 @@ def signing_key(monkeypatch):
 
 
 def create_repository(directory, key):
-    run(ROOT / "tests/tools/apt_repository.sh", directory, key, *X86_64.glob("packages/*.deb"), *ARM64.glob("packages/*.deb"))
+    run(ROOT / "tools/apt_repository.sh", directory, key, *X86_64.glob("packages/*.deb"), *ARM64.glob("packages/*.deb"))
     return directory
 
 

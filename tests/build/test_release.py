@@ -27,7 +27,7 @@ def commit(tree):
 
 def commit_scripts(tree):
     """Creates a repository with only the files that a release reads before it builds."""
-    scripts = ("dev", "tests/gate/run", "tests/gate/results.py", "tests/gate/stages.py", *ROOT.glob("tests/tools/*.sh"))
+    scripts = ("dev", "tests/gate/run", "tests/gate/results.py", "tests/gate/stages.py", "tests/tools/servers.sh", *ROOT.glob("tools/*.sh"))
     for name in (".gitignore", "CMakeLists.txt", "CHANGELOG.md", "ansible/galaxy.yml", CHART, *scripts):
         copy = tree / (ROOT / name).relative_to(ROOT)
         copy.parent.mkdir(parents=True, exist_ok=True)

@@ -75,7 +75,7 @@ class System:
         script = f"""
             set -euo pipefail
             exec 2>>"$HOME/log"
-            . "{ROOT}/tests/tools/packages.sh"
+            . "{ROOT}/tools/packages.sh"
             . "{ROOT}/tests/tools/servers.sh"
             packages_os_release=$HOME/os-release
             packages_backports_file=$HOME/backports.sources

@@ -46,7 +46,7 @@ def debian(release, name, *apt_arguments, wrap=()):
     """Returns a directory with packages of another Debian release, and a script for each program in `wrap`."""
     root = os.path.join(harness.REPO, "build-servers", name)
     for command in (["debian_unpack", release, root, *apt_arguments], ["debian_wrap", root, *wrap]):
-        subprocess.run(["bash", "-c", '. tests/tools/debian.sh && "$@"', "bash", *command], cwd=harness.REPO, check=True)
+        subprocess.run(["bash", "-c", '. tools/debian.sh && "$@"', "bash", *command], cwd=harness.REPO, check=True)
     return root
 
 

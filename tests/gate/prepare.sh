@@ -4,8 +4,8 @@
 # themselves on a host that cannot run them. That must not count as a pass, so this script fails on such a host.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-# shellcheck source=tests/tools/packages.sh
-. tests/tools/packages.sh
+# shellcheck source=tools/packages.sh
+. tools/packages.sh
 # shellcheck source=tests/tools/servers.sh
 . tests/tools/servers.sh
 

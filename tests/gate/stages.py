@@ -31,7 +31,8 @@ def without(*paths):
 # Everything that a fix can change.
 CODE = without("*.md", "tests/gate/results.json")
 # The product is whatever is not listed here, so a new directory cannot be forgotten.
-PRODUCT = without("tests/", "bench/", "docs/", "findings/", "*.md", ".*", "dev", "mkdocs.yml", "pytest.ini", "ansible/", "deploy/", "Containerfile")
+PRODUCT = without("tests/", "tools/", "bench/", "docs/", "findings/", "*.md", ".*", "dev", "mkdocs.yml", "pytest.ini",
+                  "ansible/", "deploy/", "Containerfile")  # fmt: skip
 
 # The areas of the product. A stage lists those that it is meant to test, not all that it runs.
 MODULE_CORE = [":(glob)module/*", "module/filter/", "module/lib/", "module/server/"]
@@ -58,7 +59,7 @@ LINK_FAULTS = "tests/chaos/test_link_faults.py"
 PLANNED = "tests/integration/failover/test_planned_failover.py"
 IMAGE = "tests/containers/test_image.py"
 PORTABLE = "tests/build/test_portable.py"
-ARM64 = "tests/tools/arm64.sh"
+ARM64 = "tools/arm64.sh"
 # The tests of atomic migration choose their own servers, so another server would only repeat them.
 MIGRATION = "tests/integration/migration --ignore tests/integration/migration/test_atomic_migration.py"
 RANDOMIZED = "$(grep -rlw --include='test_*.py' SIZE tests/integration)"
@@ -177,11 +178,11 @@ deployment("manual-setup", "The guide to a setup with systemd", ["cmake/package/
            f"{TEST} tests/hosts/test_manual_setup.py -m slow")  # fmt: skip
 deployment("image", "The other variants of the image", CONTAINERS, f"{TEST} {IMAGE} -k 'not demo_cluster'")
 deployment("kubernetes", "The Helm chart on Kubernetes", CONTAINERS, f"{TEST} tests/containers/test_kubernetes.py", parts=4)
-deployment("install", "cmake --install and ./dev release", ["CMakeLists.txt", "cmake/", "Containerfile", "tests/tools/release.sh"],
+deployment("install", "cmake --install and ./dev release", ["CMakeLists.txt", "cmake/", "Containerfile", "tools/release.sh"],
            "./dev test tests/build/test_install.py tests/build/test_release.py -m slow")  # fmt: skip
-deployment("portable", "arm64 under QEMU, glibc 2.34, RPMs and apt", ["cmake/", ARM64, "tests/tools/apt_repository.sh", PORTABLE],
+deployment("portable", "arm64 under QEMU, glibc 2.34, RPMs and apt", ["cmake/", ARM64, "tools/apt_repository.sh", PORTABLE],
            f"{ARM64} package -DKEYWAY_TESTS=ON -DKEYWAY_WERROR=ON", f"{ARM64} test", f"{TEST} {PORTABLE}")  # fmt: skip
-deployment("debian", "The README on Debian 13, with sudo", ["dev", "tests/tools/packages.sh", "tests/tools/build.sh", "tests/tools/fresh_debian.py"],
+deployment("debian", "The README on Debian 13, with sudo", ["dev", "tools/packages.sh", "tools/build.sh", "tests/tools/fresh_debian.py"],
            "./dev test tests/build/test_fresh_debian.py -s")  # fmt: skip
 deployment("models", "The protocol models", ["tests/models/"], f"{TEST} models")
 deployment("tidy", "clang-tidy on all sources", [".clang-tidy"], "./dev lint")

@@ -3,8 +3,8 @@
 # check.sh NAME: runs one static check for ctest. Exits with status 77 (skipped) if the check's tool is not installed.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-# shellcheck source=tests/tools/build.sh
-. tests/tools/build.sh
+# shellcheck source=tools/build.sh
+. tools/build.sh
 # shellcheck source=tests/tools/servers.sh
 . tests/tools/servers.sh
 
@@ -33,7 +33,7 @@ case $1 in
         ;;
     shell)
         require shellcheck
-        shellcheck -x dev .ci/run tests/run tests/{containers,gate,models,tools}/*.sh deploy/*.sh deploy/helm/keyway/scripts/*.sh
+        shellcheck -x dev .ci/run tests/run tools/*.sh tests/{containers,gate,models,tools}/*.sh deploy/*.sh deploy/helm/keyway/scripts/*.sh
         ;;
     ansible)
         linter=$(server_path ansible-lint-26.3) || exit $(($? == 1 ? 77 : 1))

@@ -60,7 +60,7 @@ server_from_debian() (
     if ! path=$(command -v "$2") || ! server_has_version "$path" "$1"; then
         cd "$servers_root" || return 2
         # shellcheck source=/dev/null
-        . tests/tools/debian.sh
+        . tools/debian.sh
         # In a condition, bash would ignore the errors inside this function.
         debian_unpack "$3" "$servers_dir/$1" install --download-only "$2" >&2 &
         wait $! && debian_wrap "$servers_dir/$1" "$2" "${2%-*}-check-aof"

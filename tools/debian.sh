@@ -2,8 +2,8 @@
 #
 # Unpacks packages of other Debian releases, without installing them. Source it from the top of the repository.
 
-# shellcheck source=tests/tools/packages.sh
-. tests/tools/packages.sh
+# shellcheck source=tools/packages.sh
+. tools/packages.sh
 
 # Prints the URI and the keyring of the Debian mirror that the host's apt uses.
 debian_mirror() {

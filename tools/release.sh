@@ -4,10 +4,10 @@
 # cannot end up in a release. build-release/ is replaced only after every step has succeeded.
 set -euo pipefail
 caller_dir=$PWD
-cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
 root=$PWD
-# shellcheck source=tests/tools/packages.sh
-. tests/tools/packages.sh
+# shellcheck source=tools/packages.sh
+. tools/packages.sh
 # shellcheck source=tests/tools/servers.sh
 . tests/tools/servers.sh
 
@@ -101,12 +101,12 @@ echo "Building Keyway $version from commit $(git rev-parse --short HEAD)..."
 "$helm" package deploy/helm/keyway --destination "$output" >/dev/null
 # Ansible requires a UTF-8 locale and blocking standard streams.
 LC_ALL=C.UTF-8 ansible-galaxy collection build ansible --output-path "$output" </dev/null 2>&1 | cat
-# shellcheck source=tests/tools/build.sh
-. tests/tools/build.sh
+# shellcheck source=tools/build.sh
+. tools/build.sh
 commit_time=$(git log -1 --format=%ct)
 SOURCE_DATE_EPOCH=$commit_time build_packages -DKEYWAY_RELEASE=ON
 collect build-package "$output"
-SOURCE_DATE_EPOCH=$commit_time tests/tools/arm64.sh package -DKEYWAY_RELEASE=ON
+SOURCE_DATE_EPOCH=$commit_time tools/arm64.sh package -DKEYWAY_RELEASE=ON
 collect build-arm64 "$output"
 "$podman" build "${image_options[@]}" --tag "keyway:$version" .
 "$podman" save --output "$output/keyway-image_${version}_$(dpkg --print-architecture).tar" "keyway:$version"
@@ -115,7 +115,7 @@ cd "$output"
 checksums=$(sha256sum -- *)
 echo "$checksums" >SHA256SUMS
 [ -z "$key" ] || gpg --local-user "$key" --armor --detach-sign SHA256SUMS
-"$work/source/tests/tools/apt_repository.sh" apt "$key" ./*.deb
+"$work/source/tools/apt_repository.sh" apt "$key" ./*.deb
 cd "$root"
 rm -rf build-release
 mv "$output" build-release

@@ -8,11 +8,11 @@
 #   arm64.sh test [CTEST-OPTION ...]      Run the unit tests and the simulators of a build with -DKEYWAY_TESTS=ON
 #   arm64.sh run COMMAND ...              Run a command that can execute arm64 programs
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-# shellcheck source=tests/tools/debian.sh
-. tests/tools/debian.sh
-# shellcheck source=tests/tools/build.sh
-. tests/tools/build.sh
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+# shellcheck source=tools/debian.sh
+. tools/debian.sh
+# shellcheck source=tools/build.sh
+. tools/build.sh
 
 sysroot=$PWD/build-arm64/root
 
