@@ -66,6 +66,11 @@ if(KEYWAY_SANITIZE)
   endif()
 endif()
 
+# libFuzzer needs coverage instrumentation in the libraries as well as in the fuzz targets.
+if(KEYWAY_FUZZ)
+  string(APPEND CMAKE_C_FLAGS " -fsanitize=fuzzer-no-link")
+endif()
+
 # kw_library(NAME [SOURCES pattern...] [DEPENDS library...])
 # Defines a static library from the files that match the patterns, by default every C file under the current directory.
 # main.c is always left out.

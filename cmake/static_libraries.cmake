@@ -37,6 +37,8 @@ kw_link_statically(LZ4 LZ4 BSD-2-Clause liblz4-dev liblz4.a)
 kw_link_statically(XXHASH xxHash BSD-2-Clause libxxhash-dev libxxhash.a)
 
 target_link_libraries(PkgConfig::RAFT INTERFACE PkgConfig::LZ4 PkgConfig::UV)
+# In Debian 13, liblz4.a no longer contains xxHash, which must therefore follow it on the linker's command line.
+target_link_libraries(PkgConfig::LZ4 INTERFACE PkgConfig::XXHASH)
 target_link_libraries(PkgConfig::LUA INTERFACE m)
 add_library(kw_no_unwinder STATIC ${CMAKE_CURRENT_LIST_DIR}/package/no_unwinder.c)
 target_link_libraries(kw_no_unwinder PRIVATE kw_flags)

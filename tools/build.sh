@@ -1,7 +1,8 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2034,SC2054  # the callers use the arrays, and the commas are part of the sanitizer names
 #
-# The build directories and their CMake options. Sourced by ./dev and tests/run.
+# The build directories and their CMake options. Sourced by ./dev and tests/run. Compiler and linker flags belong in cmake/,
+# so that a build without these scripts gets them too.
 
 # Let ccache share objects between build directories and between clones, whatever the locale. In depend mode, a miss does
 # not run the preprocessor twice.
@@ -14,8 +15,7 @@ build_optimized_options=("${build_gcc_options[@]}" -DKEYWAY_WERROR=ON)
 build_clang_options=(-DCMAKE_C_COMPILER=clang -DKEYWAY_WERROR=ON -DKEYWAY_TESTS=ON)
 build_asan_options=("${build_clang_options[@]}" -DKEYWAY_SANITIZE=address,undefined)
 build_tsan_options=("${build_clang_options[@]}" -DKEYWAY_SANITIZE=thread)
-# libFuzzer needs coverage instrumentation in the libraries as well as in the fuzz targets.
-build_fuzz_options=("${build_asan_options[@]}" -DKEYWAY_TESTS=OFF -DKEYWAY_FUZZ=ON -DCMAKE_C_FLAGS=-fsanitize=fuzzer-no-link)
+build_fuzz_options=("${build_asan_options[@]}" -DKEYWAY_TESTS=OFF -DKEYWAY_FUZZ=ON)
 build_package_options=(-DCMAKE_C_COMPILER=gcc -DKEYWAY_PORTABLE=ON)
 
 # Versions of clang-format disagree in details. The sources follow the version in Debian 12.
@@ -96,10 +96,7 @@ build_pack() {
 
 # build_packages OPTION...: builds the Debian packages and the archive in build-package/packages/.
 build_packages() {
-    local options=("${build_package_options[@]}")
-    # In Debian 13, liblz4.a no longer contains xxHash, which must therefore follow it on the linker's command line.
-    packages_is_bookworm || options+=(-DCMAKE_C_STANDARD_LIBRARIES=-l:libxxhash.a)
-    build_all build-package "${options[@]}" "$@" && build_pack build-package
+    build_all build-package "${build_package_options[@]}" "$@" && build_pack build-package
 }
 
 # build_programs [OPTION ...]: builds only the programs, in build/. The tests use the same objects.
