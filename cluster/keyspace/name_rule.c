@@ -4,6 +4,9 @@
  */
 #include "cluster/keyspace/name_rule.h"
 
+#include "base/alloc.h"
+#include "cluster/keyspace/namespace.h"
+
 #include <stdatomic.h>
 #include <string.h>
 
@@ -88,4 +91,22 @@ size_t kw_name_rule_skip_fenced(const struct kw_command **cmd, const struct kw_a
         first = next;
     }
     return first;
+}
+
+char *kw_name_rule_restore_keys(const struct kw_command *cmd, struct kw_arg *argv, size_t argc) {
+    struct kw_key_positions keys;
+    size_t bytes = 0;
+    kw_command_keys_init(&keys);
+    (void)kw_command_keys(cmd, argv, argc, &keys); /* keys that cannot be located were not renamed */
+    for (unsigned i = 0; i < keys.count; i++) bytes += argv[keys.pos[i]].len;
+    char *buf = kw_malloc(bytes + 1), *next = buf;
+    for (unsigned i = 0; i < keys.count; i++) {
+        struct kw_arg *key = &argv[keys.pos[i]];
+        const struct kw_namespace *ns = kw_namespace_of_stored(key->data, key->len);
+        size_t len = key->len;
+        *key = kw_namespace_client_name(ns, *key, next);
+        next += len;
+    }
+    kw_command_keys_deinit(&keys);
+    return buf;
 }

@@ -31,6 +31,12 @@ enum { KW_FENCED_PREFIX_ARGC = 3 }; /* "FENCED name token" precedes the wrapped 
  */
 size_t kw_name_rule_skip_fenced(const struct kw_command **cmd, const struct kw_arg *argv, size_t argc);
 
+/*
+ * Restores the client's key names in `argv`. A transaction can span databases, so each stored name determines its own
+ * namespace. Returns the buffer that holds the names, which the caller frees.
+ */
+char *kw_name_rule_restore_keys(const struct kw_command *cmd, struct kw_arg *argv, size_t argc);
+
 /* Returns the rule of any command in the catalog, including learned ones. Thread-safe. */
 enum kw_name_rule kw_name_rule(const struct kw_command *cmd);
 

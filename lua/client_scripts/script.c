@@ -274,21 +274,24 @@ struct kw_txn_script *kw_script_runtime(struct kw_script_cache *cache, struct kw
     return runtime;
 }
 
-const struct kw_script *kw_script_find(const struct kw_script_cache *cache, struct kw_arg variant, bool is_digest) {
+/* Returns the script with this text or digest, or NULL if it is not cached. */
+static const struct kw_script *find_variant(const struct kw_script_cache *cache, struct kw_arg variant,
+                                            bool is_digest) {
     return is_digest ? find_name(&cache->digests, variant.data, variant.len) : find_text(cache, variant);
 }
 
 /* A variant is longer than its origin, so there are no cycles. */
 struct kw_arg kw_script_original(const struct kw_script_cache *cache, struct kw_arg variant, bool is_digest) {
-    const struct kw_script *script = kw_script_find(cache, variant, is_digest);
+    const struct kw_script *script = find_variant(cache, variant, is_digest);
     while (script && script->origin[0] && (script = find_name(&cache->digests, script->origin, KW_SHA1_HEX))) {
         if (is_digest || script->text.data) variant = is_digest ? kw_arg_of(script->name) : script->text;
     }
     return variant;
 }
 
-const char *kw_script_function_of(const struct kw_script_cache *cache, struct kw_arg variant, bool is_digest) {
-    const struct kw_script *script = kw_script_find(cache, kw_script_original(cache, variant, is_digest), is_digest);
+/* Returns the name of the function that a variant runs, borrowed, or NULL. */
+static const char *function_of(const struct kw_script_cache *cache, struct kw_arg variant, bool is_digest) {
+    const struct kw_script *script = find_variant(cache, kw_script_original(cache, variant, is_digest), is_digest);
     return script ? script->function : NULL;
 }
 
@@ -310,7 +313,7 @@ void kw_script_restore_error(const struct kw_script_cache *cache, struct kw_arg 
     while (copy_until(&error, " script: ", &text)) {
         size_t len = error.len > KW_SHA1_HEX && error.data[KW_SHA1_HEX] == ',' ? KW_SHA1_HEX : 0;
         struct kw_arg digest = len ? (struct kw_arg){error.data, len} : sent;
-        function = digest.data ? kw_script_function_of(cache, digest, digest.len == KW_SHA1_HEX) : NULL;
+        function = digest.data ? function_of(cache, digest, digest.len == KW_SHA1_HEX) : NULL;
         kw_str_append_text(&text, " script: ");
         if (len) digest = function ? kw_arg_of(function) : kw_script_original(cache, digest, true);
         if (len) kw_str_append(&text, digest.data, digest.len);

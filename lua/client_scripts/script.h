@@ -27,8 +27,6 @@ struct kw_script_registry;
 struct kw_script {
     struct kw_arg text; /* owned; a function has its library's. Its data is NULL while it is unknown. */
     bool is_function;
-    bool takes_names;        /* its calls end with the client's names of their keys; see keyspace_preamble.h */
-    uint64_t moved_keys;     /* its calls have these keys as their first arguments; see rewrite/script_plan.h */
     bool is_absent;          /* the metadata service did not have it when it was last fetched */
     uint64_t fetch_after_us; /* it is not fetched again before then */
     struct kw_script_profile profile;
@@ -102,10 +100,6 @@ struct kw_txn_script *kw_script_runtime(struct kw_script_cache *cache, struct kw
 
 /* Returns the client's form of a variant's text or digest, borrowed. Returns any other argument unchanged. */
 struct kw_arg kw_script_original(const struct kw_script_cache *cache, struct kw_arg variant, bool is_digest);
-/* Returns the script with this text or digest, or NULL if it is not cached. */
-const struct kw_script *kw_script_find(const struct kw_script_cache *cache, struct kw_arg variant, bool is_digest);
-/* Returns the name of the function that a variant runs, borrowed, or NULL. */
-const char *kw_script_function_of(const struct kw_script_cache *cache, struct kw_arg variant, bool is_digest);
 /*
  * Appends a node's error message, with the digest or the function's name that the client knows instead of a variant's
  * digest. Some servers leave the digest out, so pass the text or digest that was `sent`, if it is at hand.

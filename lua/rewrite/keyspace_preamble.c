@@ -264,17 +264,9 @@ bool kw_keyspace_preamble_needs_handler(const struct kw_namespace *ns, const str
     return handler_of(&preamble, cmd, &preamble.sections) || (!has_keys(cmd) && cmd->first_key > 0);
 }
 
-#define PREAMBLE_MARK "--[[names]]"
-
-bool kw_keyspace_preamble_is_present(struct kw_arg text) {
-    size_t from = kw_shebang_skip(text.data, text.len);
-    return kw_starts_with(text.data + from, text.len - from, PREAMBLE_MARK);
-}
-
 static void put_preamble(struct preamble *preamble, const char *text, struct kw_str *out) {
     if (preamble->sections & SECTION_PUBLISH || (preamble->sections & SECTION_DATABASE && preamble->ns->families))
         preamble->sections |= SECTION_GLOB;
-    kw_str_append_text(out, PREAMBLE_MARK);
     kw_lua_embedded_expand(&(struct kw_lua_template){text, has_section, put_value}, preamble, out);
     kw_str_append_text(out, ";");
 }

@@ -33,9 +33,6 @@ struct kw_script_facts;
 bool kw_keyspace_preamble_needs_handler(const struct kw_namespace *ns, const struct kw_command *cmd,
                                         bool counts_subscribers);
 
-/* Returns true if the script is in one of the two forms. */
-bool kw_keyspace_preamble_is_present(struct kw_arg text);
-
 /* Appends the script in the form for the module. `facts` are those of `text`, and must show every command. */
 void kw_keyspace_preamble_append_for_module(const struct kw_namespace *ns, const struct kw_script_facts *facts,
                                             struct kw_arg text, struct kw_str *out);

@@ -13,7 +13,6 @@
 #include "proxy/acl/rate_limit.h"
 #include "proxy/core/worker.h"
 #include "proxy/locks/prefix_relay.h"
-#include "proxy/request/reply_names.h"
 #include "proxy/session/session.h"
 #include "proxy/session/transaction.h"
 
@@ -53,7 +52,7 @@ static void reject(struct kw_session *session, const struct kw_verdict *verdict,
 
 bool kw_permission_allows_queued(struct kw_session *session, struct kw_arg *argv, size_t argc, struct kw_str *error) {
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
-    char *names = session->pipeline.ns ? kw_reply_names_restore_args(cmd, argv, argc) : NULL;
+    char *names = session->pipeline.ns ? kw_name_rule_restore_keys(cmd, argv, argc) : NULL;
     struct kw_verdict verdict = {KW_DENIED_COMMAND, {cmd->name, cmd->name_len}, 0};
     /* A queued script has the old permissions in its ACL preamble, so it stays denied. */
     if (!session->user->restricts_scripts || !kw_command_runs_script(cmd)) {

@@ -14,14 +14,15 @@
 #include "base/secret.h"
 #include "cluster/keyspace/name_rule.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/rewrite/original_args.h"
 #include "proxy/core/alert.h"
+#include "proxy/core/client_command.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/dispatch.h"
 #include "proxy/session/flow_control.h"
 #include "proxy/session/handler.h"
 #include "proxy/session/intake.h"
+#include "proxy/session/transaction.h"
 
 enum { BATCH_MAX = 64 * 1024 };
 
@@ -143,19 +144,26 @@ static void show_command(struct kw_session *session, const struct kw_command *cm
     kw_str_deinit(&line);
 }
 
-void kw_monitor_show_queued(struct kw_session *session, const struct kw_str *frames) {
+void kw_monitor_show_queued(struct kw_session *session) {
     if (kw_alert_flags(session->worker->alert) < KW_ALERT_MONITOR) return;
-    struct kw_arg rest = {frames->data, frames->len}, *argv = NULL;
-    (void)kw_request_parser_next_argv(&rest, &argv); /* MULTI */
-    for (size_t argc; (argc = kw_request_parser_next_argv(&rest, &argv));) {
-        struct kw_original_args original;
-        kw_original_args_init(&original, session->worker->scripts.cache, session->pipeline.ns, argv, argc);
-        const struct kw_command *cmd = kw_command_resolve(original.argv, original.argc);
-        const struct kw_request_parser parse = {.argc = (uint32_t)original.argc, .argc_seen = (uint32_t)original.argc};
-        if (cmd) show_command(session, cmd, original.argv, &parse);
-        kw_original_args_deinit(&original);
+    const struct kw_transaction *txn = session->transaction;
+    struct kw_str joined = {0};
+    struct kw_arg rest = {txn->frames.data, txn->frames.len}, *argv = NULL;
+    if (txn->kept.bytes > 0) rest = kw_client_command_bytes(&txn->kept, &joined);
+    unsigned selected = session->pipeline.database, database = 0;
+    (void)kw_client_command_next(&rest, &database, &argv); /* MULTI */
+    for (size_t argc; (argc = kw_client_command_next(&rest, &database, &argv));) {
+        const struct kw_command *cmd = kw_command_resolve(argv, argc);
+        if (!cmd) continue;
+        size_t first = kw_name_rule_skip_fenced(&cmd, argv, argc);
+        const struct kw_request_parser parse = {.argc = (uint32_t)(argc - first),
+                                                .argc_seen = (uint32_t)(argc - first)};
+        kw_session_select(session, database);
+        show_command(session, cmd, argv + first, &parse);
     }
+    kw_session_select(session, selected);
     kw_free(argv);
+    kw_str_deinit(&joined);
 }
 
 /* Sends the lines to every monitor of the worker, by reference to one chunk. */

@@ -36,8 +36,8 @@ bool kw_monitor_rejects(const struct kw_session *session, const struct kw_comman
  */
 void kw_monitor_format_line(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                             const struct kw_request_parser *parse, const struct kw_big *bigs, struct kw_str *line);
-/* Sends a line for each queued command of a transaction. `frames` starts with MULTI. */
-void kw_monitor_show_queued(struct kw_session *session, const struct kw_str *frames);
+/* Sends a line for each queued command of the session's transaction, as the client sent it. */
+void kw_monitor_show_queued(struct kw_session *session);
 
 /* Sends the batched lines. Call at the end of a loop iteration, before replies are sent. */
 void kw_monitor_flush(struct kw_worker *worker);

@@ -82,13 +82,15 @@ static KW_NOINLINE void free_extras(struct kw_worker *worker, struct kw_request 
     if (req->blocking.place) kw_pipeline_client.free_place(req);
     if (req->order.txn) kw_features.free_txn(req);
     kw_outq_clear(&req->frame.rest, worker->pool);
+    kw_outq_clear(&req->replay.command, worker->pool);
     if (req->group) kw_request_group_free(worker, req->group);
 }
 
 /* The bitwise operators save a branch for each pointer. */
 static KW_INLINE bool has_extras(const struct kw_request *req) {
     return (uintptr_t)req->fence.token_query | (uintptr_t)req->plan.script | (uintptr_t)req->blocking.place |
-           (uintptr_t)req->order.txn | (uintptr_t)req->frame.rest.head | (uintptr_t)req->group;
+           (uintptr_t)req->order.txn | (uintptr_t)req->frame.rest.head | (uintptr_t)req->replay.command.head |
+           (uintptr_t)req->group;
 }
 
 KW_INLINE void kw_request_free(struct kw_worker *worker, struct kw_request *req) {
@@ -138,6 +140,12 @@ int kw_request_copy_frame(struct kw_worker *worker, struct kw_request *req, cons
     req->frame.off = off;
     req->frame.len = len;
     return 0;
+}
+
+int kw_request_append_copy(struct kw_worker *worker, struct kw_outq *queue, const void *bytes, size_t len) {
+    size_t off;
+    struct kw_chunk *chunk = park(worker, bytes, len, &off);
+    return chunk ? kw_outq_ref_try(queue, worker->pool, chunk, off, len) : KW_ENOMEM;
 }
 
 KW_INLINE int kw_request_buffer_reply(struct kw_worker *worker, struct kw_request *req, struct kw_chunk *chunk,

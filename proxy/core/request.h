@@ -18,6 +18,7 @@
 
 #include "base/arg.h"
 #include "base/outq.h"
+#include "base/str.h"
 #include "cluster/catalog/command.h"
 #include "proxy/order/state.h"
 
@@ -148,8 +149,11 @@ struct kw_request_fence {
 
 /* A change of the key families: see families/replay.h. */
 struct kw_request_replay {
-    bool is_outdated : 1;  /* its names were mapped before the last change */
-    bool is_withdrawn : 1; /* it has not run, and waits to be mapped again */
+    struct kw_outq command; /* owned; the client's own, if `frame` is a rewrite of it: see client_command.h */
+    uint32_t last_key;      /* of an upload: the argument at which `command` ends so far */
+    uint8_t database;       /* in which `command` starts; 0 for a transaction */
+    bool is_outdated : 1;   /* its names were mapped before the last change */
+    bool is_withdrawn : 1;  /* it has not run, and waits to be mapped again */
 };
 
 /* A request with KW_REQF_INTERNAL: see upstream/internal_request.h. */
@@ -331,6 +335,13 @@ static inline struct kw_arg kw_frame_chunk(const struct kw_frame *frame) {
     return frame->chunk ? (struct kw_arg){frame->chunk->data + frame->off, frame->len} : (struct kw_arg){"", 0};
 }
 
+/* Appends a copy of the whole frame to `out`. */
+static inline void kw_frame_append_to(const struct kw_frame *frame, struct kw_str *out) {
+    struct kw_arg first = kw_frame_chunk(frame);
+    kw_str_append(out, first.data, first.len);
+    kw_outq_append_to(&frame->rest, 0, out);
+}
+
 /* Returns the frame up to its first large argument. `data` is NULL if the frame was not kept. */
 static inline struct kw_arg kw_frame_head(const struct kw_frame *frame) {
     const struct kw_seg *first = frame->rest.head;
@@ -370,6 +381,8 @@ uint64_t kw_request_timeout_us(const struct kw_worker *worker);
 
 /* Copies a small command into the request's frame. Returns 0 or KW_ENOMEM. */
 int kw_request_copy_frame(struct kw_worker *worker, struct kw_request *req, const void *bytes, size_t len);
+/* Appends a copy of a few bytes to `queue`, in a chunk that requests share. Returns 0 or KW_ENOMEM. */
+int kw_request_append_copy(struct kw_worker *worker, struct kw_outq *queue, const void *bytes, size_t len);
 /* Buffers a piece of the reply. Small replies are copied into a shared chunk, and large ones are referenced. */
 int kw_request_buffer_reply(struct kw_worker *worker, struct kw_request *req, struct kw_chunk *chunk, size_t off,
                             size_t len);

@@ -16,7 +16,7 @@
 #include "base/secret.h"
 #include "cluster/keyspace/name_rule.h"
 #include "lua/client_scripts/script.h"
-#include "lua/rewrite/original_args.h"
+#include "proxy/core/client_command.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -144,7 +144,7 @@ static inline void pack_argv(struct kw_str *packed, const struct kw_command *cmd
 }
 
 /* Adds the request's arguments that are shown. Returns how many it has, or 0 if its frame cannot be read. */
-static size_t pack_args(const struct kw_worker *worker, struct kw_str *packed, const struct kw_request *req) {
+static size_t pack_args(struct kw_str *packed, const struct kw_request *req) {
     const struct kw_command *cmd = req->plan.cmd;
     const char *at = req->frame.chunk->data + req->frame.off, *end = at + req->frame.len;
     size_t argc, len;
@@ -159,40 +159,51 @@ static size_t pack_args(const struct kw_worker *worker, struct kw_str *packed, c
         if (!read_count(&at, end, '$', &len) || end - at < 2 || (size_t)(end - at) - 2 < len) return 0;
         argv[i] = (struct kw_arg){at, len};
     }
-    char key_count[KW_KEY_COUNT_SIZE];
-    kw_original_args_restore_script(worker->scripts.cache, cmd, argv, shown, key_count);
     /* Every command that takes a secret has one of these flags, so the others skip the search. */
     bool may_have_secret = cmd->flags & KW_CMD_NOSCRIPT || cmd->acl_categories & KW_ACL_DANGEROUS;
     pack_argv(packed, may_have_secret ? cmd : NULL, argv, argc);
     return argc;
 }
 
-/* Like pack_args(), but restores the client's key names. Reads one command of `req` from `frames` and advances it. */
-static size_t pack_original_args(const struct kw_worker *worker, struct kw_str *packed, const struct kw_request *req,
-                                 struct kw_arg *frames) {
+/* Returns the commands that the request keeps, or else its frame. The caller deinitializes `joined`. */
+static struct kw_arg commands_of(const struct kw_request *req, struct kw_str *joined) {
+    return kw_client_command_is_kept(req) ? kw_client_command_bytes(&req->replay.command, joined)
+                                          : kw_frame_chunk(&req->frame);
+}
+
+/* Like pack_args(), for the next command in `rest`, which comes from commands_of(). Advances `rest`. */
+static size_t pack_next_command(struct kw_str *packed, const struct kw_request *req, struct kw_arg *rest) {
     struct kw_arg *argv = NULL;
-    size_t argc = kw_request_parser_next_argv(frames, &argv);
+    unsigned database;
+    size_t argc = kw_client_command_next(rest, &database, &argv);
     if (argc == 0) return 0;
-    size_t first = kw_request_first_arg(req);
-    struct kw_original_args original;
-    kw_original_args_init(&original, worker->scripts.cache, req->plan.ns, argv + first, argc - first);
-    argc = original.argc;
-    pack_argv(packed, kw_command_resolve(original.argv, argc), original.argv, argc);
-    kw_original_args_deinit(&original);
+    bool is_kept = kw_client_command_is_kept(req);
+    size_t first = is_kept ? 0 : kw_request_first_arg(req);
+    argc -= first;
+    const struct kw_command *cmd = kw_command_resolve(argv + first, argc);
+    bool has_stored_names = cmd && req->plan.ns && !is_kept; /* the two exceptions in client_command.h */
+    char *names = has_stored_names ? kw_name_rule_restore_keys(cmd, argv + first, argc) : NULL;
+    pack_argv(packed, cmd, argv + first, argc);
+    kw_free(names);
     kw_free(argv);
     return argc;
 }
 
-static void describe_args(const struct kw_worker *worker, struct kw_slowlog_entry *entry,
-                          const struct kw_request *req) {
+static size_t pack_client_args(struct kw_str *packed, const struct kw_request *req) {
+    struct kw_str joined = {0};
+    struct kw_arg commands = commands_of(req, &joined);
+    size_t argc = pack_next_command(packed, req, &commands);
+    kw_str_deinit(&joined);
+    return argc;
+}
+
+static void describe_args(struct kw_slowlog_entry *entry, const struct kw_request *req) {
     size_t before = entry->packed.len;
     /* Show a split command as its first part, and a streamed or very large one by name only. */
     if (!req->has_call && req->group && req->group->part_count > 0 && req->group->parts[0]) req = req->group->parts[0];
     if (req->frame.chunk && !req->frame.rest.bytes && !req->attempt.is_streamed) {
-        struct kw_arg frames = kw_frame_chunk(&req->frame);
-        bool is_rewritten = req->plan.ns || req->plan.script;
-        entry->argc = is_rewritten && !req->has_call ? pack_original_args(worker, &entry->packed, req, &frames)
-                                                     : pack_args(worker, &entry->packed, req);
+        bool may_be_rewritten = (req->plan.ns || kw_client_command_is_kept(req)) && !req->has_call;
+        entry->argc = may_be_rewritten ? pack_client_args(&entry->packed, req) : pack_args(&entry->packed, req);
     }
     if (entry->argc) return;
     entry->packed.len = before;
@@ -278,15 +289,16 @@ static bool add_queued_commands(struct kw_worker *worker, const struct kw_reques
     if (req->plan.skipped_replies < 2 || req->fence.kind || !req->frame.chunk) return false;
     uint32_t count = req->plan.skipped_replies - 1;
     if (!is_slow(worker, total_us / count)) return false;
-    struct kw_arg frames = kw_frame_chunk(&req->frame);
-    struct kw_str multi = {0};
-    (void)pack_original_args(worker, &multi, req, &frames);
+    struct kw_str joined = {0}, multi = {0};
+    struct kw_arg commands = commands_of(req, &joined);
+    (void)pack_next_command(&multi, req, &commands);
     kw_str_deinit(&multi);
     for (uint32_t i = 0; i < count; i++) {
         struct kw_slowlog_entry *entry = add_entry(worker, req->pipeline, total_us / count);
         entry->times = (struct kw_slowlog_times){times->node_us / count, times->lock_us / count, times->hop_us / count};
-        entry->argc = pack_original_args(worker, &entry->packed, req, &frames);
+        entry->argc = pack_next_command(&entry->packed, req, &commands);
     }
+    kw_str_deinit(&joined);
     return true;
 }
 
@@ -301,7 +313,7 @@ static void add_request(struct kw_worker *worker, const struct kw_request *req, 
     struct kw_slowlog_entry *entry = add_entry(worker, req->pipeline, total_us);
     entry->times = *times;
     entry->execution = execution;
-    describe_args(worker, entry, req);
+    describe_args(entry, req);
     if (req->plan.script) describe_script(entry, req->plan.script);
 }
 

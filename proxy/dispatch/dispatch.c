@@ -16,6 +16,7 @@
 #include "lua/registry/script_calls.h"
 #include "lua/registry/script_registry.h"
 #include "proxy/core/alert.h"
+#include "proxy/core/client_command.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
@@ -62,6 +63,15 @@ KW_INLINE struct kw_request *kw_dispatch_enqueue(struct kw_session *session, con
     if (cmd->flags & KW_CMD_NOSCRIPT && cmd->flags & KW_CMD_MOVABLEKEYS) req->plan.flags |= KW_REQF_SCRIPT;
     kw_request_enqueue(&session->pipeline, req);
     return req;
+}
+
+static KW_NOINLINE void keep_command(const struct kw_call *call, struct kw_request *req) {
+    req->replay.database = call->session->pipeline.database;
+    kw_intake_keep_client_frame(call->frame, call->session->worker, &req->replay.command);
+}
+
+KW_INLINE void kw_dispatch_keep_if_rewritten(const struct kw_call *call, struct kw_request *req) {
+    if (KW_UNLIKELY(call->frame->original != NULL)) keep_command(call, req);
 }
 
 /* Takes the request's bytes by reference, with large arguments in their places. */
@@ -118,6 +128,8 @@ static void forward(const struct kw_call *call, const struct kw_plan *plan) {
     struct kw_request *req = kw_dispatch_enqueue(session, cmd, plan->slot);
     const char *bytes = frame->base;
     size_t len = frame->len;
+    bool guarded = kw_quirk_script_wrap_wanted(cmd);
+    if (KW_UNLIKELY(frame->original || guarded)) keep_command(call, req);
     req->plan.replicas = call->replicas;
     if (plan->key_count > 1) req->plan.flags |= KW_REQF_MULTIKEY;
     if (KW_UNLIKELY(plan->serve == KW_SERVE_ANY)) req->plan.flags |= KW_REQF_READONLY;
@@ -147,7 +159,6 @@ static void forward(const struct kw_call *call, const struct kw_plan *plan) {
                                                          : KW_REQF_EXCLUSIVE | KW_REQF_UNBOUNDED;
         session->pipeline.hold = true;
     }
-    bool guarded = kw_quirk_script_wrap_wanted(cmd);
     if (KW_UNLIKELY(frame->parse->is_inline || guarded)) {
         kw_str_clear(&worker->scratch);
         if (guarded) {
@@ -291,6 +302,7 @@ static KW_INLINE bool run_rewritten(struct kw_call *call,
     struct kw_mapped_command mapped;
     struct kw_str error = {0};
     if (!rewrite(call, &mapped, &error)) return reject(call->session, call->cmd, &error);
+    if (mapped.chunk) mapped.frame.original = kw_intake_client_frame(call->frame);
     struct kw_call rewritten = *call;
     rewritten.cmd = mapped.cmd;
     rewritten.frame = &mapped.frame;
@@ -522,6 +534,7 @@ static bool run_streamed(struct kw_session *session, struct kw_intake *intake) {
         kw_quirk_script_wrap_wanted(cmd) || cmd->traits & KW_TRAIT_CAS || may_reply_twice(cmd, parse->argc) ||
         session->monitor)
         return false;
+    struct kw_arg received = {intake->partial->data, intake->partial->len}; /* the caller keeps these bytes alive */
     if (session->pipeline.ns) {
         if (!kw_key_mapping_map_streamed(session, cmd, intake)) return false;
         (void)fill_argv(worker, parse, intake->partial->data, intake->big_count); /* argv is already large enough */
@@ -537,6 +550,7 @@ static bool run_streamed(struct kw_session *session, struct kw_intake *intake) {
         if (!name->data || kw_namespace_database_of(name->data, name->len) || kw_namespace_is_reserved(*name))
             key = NULL;
     }
+    uint32_t last_key = known ? keys.pos[keys.count - 1] : 0;
     kw_command_keys_deinit(&keys);
     if (!key || key->len >= KW_REF_MIN) return false;
     if (worker->serves_locks && kw_features.is_lock(session, cmd, worker->argv, argc_seen)) return false;
@@ -544,7 +558,10 @@ static bool run_streamed(struct kw_session *session, struct kw_intake *intake) {
     session->reply_skip_next = false;
     kw_admission_begin(session, cmd);
     struct kw_request *req = kw_dispatch_enqueue(session, cmd, slot);
-    if (session->pipeline.ns) kw_reply_names_mark(req, session->pipeline.ns);
+    if (session->pipeline.ns) {
+        kw_reply_names_mark(req, session->pipeline.ns);
+        kw_client_command_begin_upload(worker, req, received, last_key);
+    }
     req->plan.flags |= KW_REQF_EXCLUSIVE;
     req->attempt.is_streamed = true;
     if (kw_request_copy_frame(worker, req, key->data, key->len)) {

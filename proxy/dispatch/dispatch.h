@@ -23,5 +23,7 @@ kw_stage kw_dispatch_run_named;   /* queues the command, or plans and runs it */
 
 /* Creates a request for the command, and appends it to the session's queue. */
 struct kw_request *kw_dispatch_enqueue(struct kw_session *session, const struct kw_command *cmd, int slot);
+/* Makes a new request keep the client's command, if a stage has rewritten it: see core/client_command.h. */
+void kw_dispatch_keep_if_rewritten(const struct kw_call *call, struct kw_request *req);
 /* Sends `req`, which is in the session's queue, with a copy of `frame`. Fails it if memory is exhausted. */
 void kw_dispatch_send(struct kw_session *session, struct kw_request *req, const struct kw_str *frame);

@@ -4,7 +4,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/args.h"
 #include "base/resp/command.h"
 #include "cluster/catalog/client_user.h"
 #include "cluster/catalog/planner.h"
@@ -13,10 +12,8 @@
 #include "lua/client_scripts/script.h"
 #include "lua/client_scripts/shebang.h"
 #include "lua/registry/script_calls.h"
-#include "lua/rewrite/original_args.h"
 #include "lua/scripts/embedded.h"
 #include "meta/locks/state/lock.h"
-#include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/core/worker_leader.h"
 #include "proxy/dispatch/key_mapping.h"
@@ -134,40 +131,6 @@ bool kw_fenced_command_rewrite(struct kw_session *session, const struct kw_fenci
     kw_str_deinit(frames);
     *frames = rewrite.out;
     return reason->len == 0;
-}
-
-/* Undoes append_eval() in place, and returns the command. `text` holds its new arguments. */
-static struct kw_arg *unwrap(struct kw_arg *argv, size_t *argc, struct kw_str *text) {
-    long long key_count = 0;
-    size_t first = kw_original_args_fenced_start(argv, *argc), body = kw_shebang_skip(argv[1].data, argv[1].len);
-    size_t rest = body + strlen(kw_lua_fenced_check) + 1;
-    *argc -= first ? first + 1 : 2;
-    if (first) return argv + first;
-    (void)kw_arg_int(&argv[2], &key_count);
-    kw_str_append(text, argv[1].data, body);
-    kw_str_append(text, argv[1].data + rest, argv[1].len - rest);
-    size_t script_len = text->len, record = 2 + (size_t)key_count;
-    kw_str_printf(text, "%lld", key_count - 1);
-    argv[1] = (struct kw_arg){text->data, script_len};
-    argv[2] = (struct kw_arg){text->data + script_len, text->len - script_len};
-    memmove(argv + record, argv + record + 1, (*argc - record) * sizeof(*argv));
-    return argv;
-}
-
-void kw_fenced_command_restore(const struct kw_request *req, struct kw_args *prefix, struct kw_str *frames) {
-    struct kw_arg words[KW_FENCED_PREFIX_ARGC] = {kw_arg_of("FENCED")}, *argv = NULL;
-    struct kw_arg rest = kw_token_gate_read(req, &words[1], &words[2]);
-    bool is_multi = req->fence.kind != KW_FENCED_COMMAND;
-    kw_args_add(prefix, words, KW_FENCED_PREFIX_ARGC);
-    if (is_multi) kw_str_append_text(frames, KW_RESP_MULTI);
-    for (size_t argc; (argc = kw_request_parser_next_argv(&rest, &argv)) && rest.len;) {
-        struct kw_str text = {0};
-        const struct kw_arg *command = needs_check(kw_command_resolve(argv, argc)) ? unwrap(argv, &argc, &text) : argv;
-        kw_resp_command_argv(frames, command, argc);
-        kw_str_deinit(&text);
-    }
-    if (is_multi) kw_str_append_text(frames, KW_RESP_EXEC);
-    kw_free(argv);
 }
 
 /* ---- The command */

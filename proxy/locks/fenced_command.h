@@ -8,7 +8,6 @@
 #pragma once
 
 #include "base/arg.h"
-#include "base/args.h"
 #include "base/str.h"
 
 struct kw_call;
@@ -16,7 +15,6 @@ struct kw_command;
 struct kw_fencing_token;
 struct kw_frame_source;
 struct kw_mapped_command;
-struct kw_request;
 struct kw_session;
 struct kw_worker;
 
@@ -41,7 +39,3 @@ int kw_fenced_command_slot(const struct kw_call *call, struct kw_str *error);
  */
 bool kw_fenced_command_rewrite(struct kw_session *session, const struct kw_fencing_token *fencing_token, unsigned slot,
                                struct kw_str *frames, struct kw_str *reason);
-
-/* Undoes kw_fenced_command_rewrite(): adds "FENCED lock token" to `prefix`, and appends the request's unfenced
- * commands. */
-void kw_fenced_command_restore(const struct kw_request *req, struct kw_args *prefix, struct kw_str *frames);

@@ -78,12 +78,12 @@ static struct gate read_gate(const struct kw_request *req) {
     return gate;
 }
 
-struct kw_arg kw_token_gate_read(const struct kw_request *req, struct kw_arg *lock, struct kw_arg *token) {
+/* Reads the lock's name and the token, which are borrowed from the request. */
+static void read_lock(const struct kw_request *req, struct kw_arg *lock, struct kw_arg *token) {
     const size_t prefix_len = strlen(KW_TOKEN_GATE_PREFIX) + KW_SLOT_TAG_LEN + 1;
     struct gate gate = read_gate(req);
     *lock = (struct kw_arg){gate.argv[GATE_RECORD].data + prefix_len, gate.argv[GATE_RECORD].len - prefix_len};
     *token = gate.argv[GATE_TOKEN];
-    return gate.rest;
 }
 
 /* Replaces the request's frame, which invalidates `gate`. On failure, sets the reply and returns false. */
@@ -144,7 +144,7 @@ static bool on_holders(void *ctx, const char *reply, size_t len) {
 static void query_holders(struct kw_worker *worker, struct kw_request *req) {
     struct kw_meta_client *leader = kw_worker_leader(worker);
     struct kw_arg argv[4] = {{"KEYWAY", 6}, {"HOLDERS", 7}};
-    (void)kw_token_gate_read(req, &argv[2], &argv[3]);
+    read_lock(req, &argv[2], &argv[3]);
     unsigned timeout_ms = (unsigned)(kw_request_timeout_us(worker) / 1000);
     /* The client gets this reply if the query fails or the request times out. */
     kw_request_reply_error(worker, req,

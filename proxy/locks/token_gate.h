@@ -32,9 +32,6 @@ void kw_token_gate_record_name(struct kw_str *out, const struct kw_arg *lock, un
 void kw_token_gate_begin_frames(struct kw_str *out, const struct kw_arg *record, const struct kw_arg *token,
                                 bool needs_stable_slot);
 
-/* Reads the lock's name and the token, and returns the frames after the gate. All are borrowed from the request. */
-struct kw_arg kw_token_gate_read(const struct kw_request *req, struct kw_arg *lock, struct kw_arg *token);
-
 /*
  * Acts on the gate's verdict when req->reply is the complete reply to EXEC. If the token was rejected, the reply
  * becomes an error. Returns false if the request was taken off the link and parked to verify the token.

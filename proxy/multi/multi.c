@@ -16,6 +16,7 @@
 #include "proxy/acl/permission.h"
 #include "proxy/clients/pause.h"
 #include "proxy/commands/monitor.h"
+#include "proxy/core/client_command.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -167,9 +168,14 @@ static void append_frame(struct kw_str *to, const struct kw_call *call) {
     kw_str_append(to, frame->base + done, frame->len - done);
 }
 
+/* Returns an error reply without "-" and CRLF. */
+static struct kw_arg error_text(const struct kw_str *error) {
+    return (struct kw_arg){error->data + 1, error->len - 3};
+}
+
 /* Appends a script that returns this error when the transaction runs. CLUSTER must fail at EXEC and not earlier. */
 static void append_error(struct kw_str *to, const struct kw_str *error) {
-    struct kw_arg text = {error->data + 1, error->len - 3}; /* without "-" and CRLF */
+    struct kw_arg text = error_text(error);
     kw_resp_command(to, "EVAL %s 0 %.*s", kw_lua_wrappers_error, KW_ARG(text));
 }
 
@@ -193,6 +199,14 @@ static void record_call(struct kw_transaction *txn, const struct kw_call *call, 
     if (txn->replicas < call->replicas) txn->replicas = call->replicas;
 }
 
+/* Call before a command is added to the frames. `is_replaced` is true if they get another command instead. */
+static void keep_call(const struct kw_call *call, bool is_replaced) {
+    struct kw_session *session = call->session;
+    bool is_rewritten = is_replaced || call->frame->original || kw_quirk_script_wrap_wanted(call->cmd);
+    if (is_rewritten || session->pipeline.database || session->transaction->kept.bytes > 0)
+        kw_intake_keep_client_frame(call->frame, session->worker, kw_transaction_keep_next(session));
+}
+
 /* A fenced transaction cannot have non-atomic commands, so a no-op SELECT runs on the node. */
 static void queue_noop_select(struct kw_transaction *txn) {
     record_command(txn, kw_command_lookup("select", 6), -1);
@@ -200,9 +214,16 @@ static void queue_noop_select(struct kw_transaction *txn) {
 }
 
 /* Does the same for the SELECTs before the first FENCED, if nothing else has been queued. */
-static void requeue_noop_selects(struct kw_transaction *txn) {
+static void requeue_noop_selects(struct kw_session *session) {
+    struct kw_transaction *txn = session->transaction;
     if (txn->count > 0 || txn->noop_selects != txn->non_atomic_count) return;
-    for (unsigned i = 0; i < txn->noop_selects; i++) queue_noop_select(txn);
+    for (unsigned i = 0; i < txn->noop_selects; i++) {
+        struct kw_str select = {0};
+        kw_resp_command(&select, "SELECT %u", (unsigned)session->pipeline.database);
+        kw_client_command_append(kw_transaction_keep_next(session), session->worker, select.data, select.len);
+        kw_str_deinit(&select);
+        queue_noop_select(txn);
+    }
     kw_non_atomic_free(txn->non_atomic);
     txn->non_atomic = NULL;
     txn->spans_databases = false;
@@ -217,6 +238,7 @@ static void queue_implicit(const struct kw_call *call) {
         kw_admission_reject(call->session, call->cmd, &error);
     } else {
         record_call(txn, call, slot);
+        keep_call(call, false);
         append_frame(&txn->frames, call);
     }
     kw_str_deinit(&error);
@@ -255,6 +277,7 @@ static bool queue(const struct kw_call *call) {
         ok = try_cross_slot(session, sent, &reply);
     bool noop_select = selects && is_current_database(session, &call->argv[1]);
     if (noop_select && kw_transaction_is_fenced(session)) {
+        keep_call(call, true);
         queue_noop_select(txn);
     } else if (non_atomic) {
         kw_non_atomic_add(&txn->non_atomic, session, txn->count, call->argv, call->argc);
@@ -265,6 +288,7 @@ static bool queue(const struct kw_call *call) {
         if (!txn->cross_slot_error.len) (void)kw_cross_slot_accepts(sent, &txn->cross_slot_error);
         if (session->pipeline.database) txn->mapped_database = session->pipeline.database;
         record_call(txn, call, slot);
+        if (!txn->dirty) keep_call(call, exec_error.len || copy.len);
         if (!txn->dirty && exec_error.len) append_error(&txn->frames, &exec_error);
         if (!txn->dirty && copy.len) kw_str_append(&txn->frames, copy.data, copy.len);
         if (!txn->dirty && !exec_error.len && !copy.len) append_frame(&txn->frames, call);
@@ -356,26 +380,71 @@ static void send_transaction(struct kw_session *session, const struct kw_command
         req->plan.flags |= KW_REQF_EXCLUSIVE | KW_REQF_WATCH;
         session->pipeline.hold = true;
     }
+    kw_transaction_move_kept(session, req);
     kw_request_enqueue(&session->pipeline, req);
     kw_dispatch_send(session, req, &txn->frames);
 }
 
+/*
+ * Appends what a replay queues instead of a denied command. A replay checks no permissions, so it must not get the
+ * client's command. That may have been the only one with FENCED, and the others would then run without the token.
+ */
+static void append_kept_denial(const struct kw_fencing_token *token, const struct kw_str *error, struct kw_str *to) {
+    if (!token->lock.len) {
+        append_error(to, error);
+        return;
+    }
+    struct kw_arg text = error_text(error);
+    kw_resp_command(to, "FENCED %.*s %.*s EVAL %s 0 %.*s", KW_ARG(token->lock), KW_ARG(token->number),
+                    kw_lua_wrappers_error, KW_ARG(text));
+}
+
+/* Replaces the kept commands that are denied. `errors` has an element for each command, which is empty if it may run.
+ */
+static void deny_kept(struct kw_session *session, const struct kw_str *errors) {
+    struct kw_transaction *txn = session->transaction;
+    struct kw_worker *worker = session->worker;
+    struct kw_outq kept = {0};
+    struct kw_str joined = {0}, command = {0};
+    struct kw_arg rest = kw_client_command_bytes(&txn->kept, &joined), *argv = NULL;
+    unsigned database = 0, previous = 0;
+    for (size_t argc; (argc = kw_client_command_next(&rest, &database, &argv)); errors++, previous = database) {
+        kw_str_clear(&command);
+        if (errors->len) {
+            append_kept_denial(&txn->fencing_token, errors, &command);
+        } else {
+            kw_resp_command_argv(&command, argv, argc);
+        }
+        if (database != previous) kw_client_command_select(&kept, worker, database);
+        kw_client_command_append(&kept, worker, command.data, command.len);
+    }
+    kw_outq_clear(&txn->kept, worker->pool);
+    txn->kept = kept;
+    kw_free(argv);
+    kw_str_deinit(&command);
+    kw_str_deinit(&joined);
+}
+
 /* Rechecks permissions. As in Redis, a command that is now denied fails individually and the rest run. */
 static void recheck_permissions(struct kw_session *session) {
-    struct kw_str queued = session->transaction->frames, *frames = &session->transaction->frames, error = {0};
+    struct kw_transaction *txn = session->transaction;
+    struct kw_str queued = txn->frames;
+    struct kw_str *errors = kw_calloc(txn->count + 1, sizeof(*errors)); /* the first is that of MULTI */
     struct kw_arg rest = {queued.data, queued.len}, *argv = NULL;
-    size_t count;
-    *frames = (struct kw_str){0};
-    for (const char *from = rest.data; (count = kw_request_parser_next_argv(&rest, &argv)); from = rest.data) {
-        kw_str_clear(&error);
-        if (from == queued.data || kw_permission_allows_queued(session, argv, count, &error)) { /* the first is MULTI */
-            kw_str_append(frames, from, (size_t)(rest.data - from));
+    txn->frames = (struct kw_str){0};
+    for (unsigned i = 0; i <= txn->count; i++) {
+        const char *from = rest.data;
+        size_t argc = kw_request_parser_next_argv(&rest, &argv);
+        if (i == 0 || kw_permission_allows_queued(session, argv, argc, &errors[i])) {
+            kw_str_append(&txn->frames, from, (size_t)(rest.data - from));
         } else {
-            append_error(frames, &error);
+            append_error(&txn->frames, &errors[i]);
         }
     }
+    if (txn->kept.bytes > 0) deny_kept(session, errors);
+    for (unsigned i = 0; i <= txn->count; i++) kw_str_deinit(&errors[i]);
+    kw_free(errors);
     kw_free(argv);
-    kw_str_deinit(&error);
     kw_str_deinit(&queued);
 }
 
@@ -390,7 +459,7 @@ static void report_queued(struct kw_session *session) {
     const struct kw_transaction *txn = session->transaction;
     for (unsigned i = 0; i < txn->count; i++) /* their own times are not known */
         kw_stats_command(&session->worker->stats, kw_command_by_id(txn->commands[i]), 0, false);
-    kw_monitor_show_queued(session, &txn->frames);
+    kw_monitor_show_queued(session);
 }
 
 static void run_queued(struct kw_session *session, const struct kw_command *cmd) {
@@ -466,7 +535,7 @@ static bool set_token(struct kw_session *session, const struct kw_arg *lock, lon
         return false;
     }
     if (!fencing_token->lock.len) {
-        requeue_noop_selects(session->transaction);
+        requeue_noop_selects(session);
         kw_str_append(&fencing_token->lock, lock->data, lock->len);
         kw_str_printf(&fencing_token->number, "%lld", token);
         return true;
@@ -491,6 +560,7 @@ bool kw_multi_run_fenced(struct kw_call *call) {
     const struct kw_command *inner = kw_fenced_command_parse(worker, call->argc, &token, &error);
     if (inner && set_token(session, &worker->argv[1], token, &error) &&
         kw_fenced_command_unwrap(worker, inner, call->frame, call->argc, &unwrapped, &error)) {
+        unwrapped.frame.original = kw_intake_client_frame(call->frame);
         taken = kw_dispatch_run_wrapped(session, inner, &unwrapped.frame, unwrapped.argc);
         kw_key_mapping_end(&unwrapped);
     } else {

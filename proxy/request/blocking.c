@@ -11,8 +11,8 @@
 #include "base/alloc.h"
 #include "base/digest.h"
 #include "base/resp/command.h"
+#include "proxy/core/client_command.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/reply_names.h"
 #include "proxy/upstream/link.h"
 
 /* Timeouts above about 1,000 years count as infinite. */
@@ -59,7 +59,10 @@ void kw_blocking_replace_arg(struct kw_worker *worker, struct kw_request *req, s
     struct kw_str frame = {0};
     struct kw_arg *argv;
     size_t argc = kw_request_args(req, &argv);
-    if (at < argc) argv[at] = value;
+    if (at < argc) {
+        argv[at] = value;
+        kw_client_command_replace_arg(worker, req, at, value); /* renaming keys moves no argument */
+    }
     kw_resp_command_argv(&frame, argv, argc);
     struct kw_chunk *old = req->frame.chunk;
     if (argc && kw_request_copy_frame(worker, req, frame.data, frame.len) == 0) kw_chunk_unref(old);
@@ -93,13 +96,8 @@ bool kw_blocking_can_rewind(const struct kw_request *req) {
 }
 
 void kw_blocking_rewind(struct kw_worker *worker, struct kw_request *req, struct kw_str *command) {
-    struct kw_arg *argv;
     kw_blocking_begin(worker, req);
-    size_t argc = kw_request_args(req, &argv);
-    char *names = req->pipeline->ns ? kw_reply_names_restore_args(req->plan.cmd, argv, argc) : NULL;
-    kw_resp_command_argv(command, argv, argc);
-    kw_free(names);
-    kw_free(argv);
+    kw_client_command_copy(req, command);
 }
 
 void kw_blocking_prepare_retry(struct kw_request *req, uint64_t now_us, uint64_t timeout_us) {

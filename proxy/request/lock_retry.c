@@ -8,6 +8,7 @@
 
 #include "base/alloc.h"
 #include "cluster/nodes/server_module.h"
+#include "proxy/core/client_command.h"
 #include "proxy/core/contention.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -104,6 +105,7 @@ static void on_upload_returned(struct kw_link *link, struct kw_request *returned
     if (!req) return;
     kw_request_frame_clear(link->worker, &req->frame); /* the key, for the probe */
     kw_outq_splice(&req->frame.rest, &returned->reply);
+    kw_client_command_end_upload(link->worker, req);
     req->attempt.is_streamed = false;
     req->start_us = kw_worker_now_us(link->worker); /* the transfer does not count toward request-timeout */
     (void)kw_lock_retry_schedule(link, req, "", 0);

@@ -10,7 +10,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "lua/client_scripts/script.h"
 #include "lua/rewrite/db_script.h"
-#include "lua/rewrite/original_args.h"
+#include "lua/rewrite/fenced_call.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/reply_element.h"
 #include "proxy/core/server.h"
@@ -237,7 +237,7 @@ static void map_transaction(struct pass *pass, struct kw_arg sent) {
     (void)kw_request_parser_next_argv(&sent, &argv); /* MULTI */
     for (long long i = 0; i < count && !pass->failed; i++) {
         size_t argc = kw_request_parser_next_argv(&sent, &argv);
-        size_t first = argc ? kw_original_args_fenced_start(argv, argc) : 0;
+        size_t first = argc ? kw_fenced_call_args_start(argv, argc) : 0;
         if (first) argc -= first + 1;
         map_queued_reply(pass, argc ? kw_command_resolve(argv + first, argc) : NULL, argv + first, argc);
     }
@@ -352,22 +352,4 @@ size_t kw_reply_names_filter_list(struct kw_worker *worker, struct kw_outq *name
     kw_outq_splice(names, &pass.to);
     kw_free(pass.name);
     return left;
-}
-
-char *kw_reply_names_restore_args(const struct kw_command *cmd, struct kw_arg *argv, size_t argc) {
-    struct kw_key_positions keys;
-    size_t bytes = 0;
-    kw_command_keys_init(&keys);
-    (void)kw_command_keys(cmd, argv, argc, &keys); /* keys that cannot be located were not renamed */
-    for (unsigned i = 0; i < keys.count; i++) bytes += argv[keys.pos[i]].len;
-    char *buf = kw_malloc(bytes + 1), *next = buf;
-    for (unsigned i = 0; i < keys.count; i++) {
-        struct kw_arg *key = &argv[keys.pos[i]];
-        const struct kw_namespace *ns = kw_namespace_of_stored(key->data, key->len);
-        size_t len = key->len;
-        *key = kw_namespace_client_name(ns, *key, next);
-        next += len;
-    }
-    kw_command_keys_deinit(&keys);
-    return buf;
 }

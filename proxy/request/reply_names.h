@@ -18,12 +18,6 @@ void kw_reply_names_map_error(struct kw_worker *worker, struct kw_request *req);
 /* Appends one of the proxy's own errors, with key names as the client knows them in this namespace. */
 void kw_reply_names_clean(unsigned ns, const struct kw_str *error, struct kw_str *out);
 
-/*
- * Restores the client's key names in `argv`. A transaction can span databases, so each stored name determines its own
- * namespace. Returns the buffer that holds the names, which the caller frees.
- */
-char *kw_reply_names_restore_args(const struct kw_command *cmd, struct kw_arg *argv, size_t argc);
-
 /* Selects which of a shard's keys a client sees. */
 struct kw_reply_names_filter {
     unsigned ns;           /* namespace number of the client's database */

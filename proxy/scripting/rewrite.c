@@ -99,10 +99,7 @@ static struct kw_script *guarded_variant(const struct kw_call *call) {
                             plan->counts_subscribers,
                             plan->marks_errors};
     if (plan->checks_permissions) memcpy(recipe.permissions, call->session->user->permissions_sha1, KW_SHA1_HEX);
-    struct kw_script *variant =
-        kw_script_variant(cache, script, (struct kw_arg){(const char *)&recipe, sizeof(recipe)}, emit_guarded, call);
-    if (variant != script) variant->moved_keys = plan->moved_keys; /* an empty script is its own variant */
-    return variant;
+    return kw_script_variant(cache, script, (struct kw_arg){(const char *)&recipe, sizeof(recipe)}, emit_guarded, call);
 }
 
 static void put_subscribers(void *out, enum kw_topic_kind kind, const struct kw_arg *name, long clients) {
@@ -232,11 +229,8 @@ static struct kw_script *mapped_variant(const struct kw_key_mapping *mapping, st
     const uint64_t recipe[] = {mapping->call->plan.names, families ? kw_families_hash(families) + 1 : 0,
                                mapping->ns->spread, kw_command_count()};
     (void)kw_script_load(cache, script); /* EXEC finds only the variant */
-    script =
-        kw_script_variant(cache, script, (struct kw_arg){(const char *)recipe, sizeof(recipe)}, emit_mapped, mapping);
-    script->takes_names = families != NULL;
-    script->moved_keys = mapping->call->plan.moved_keys;
-    return script;
+    return kw_script_variant(cache, script, (struct kw_arg){(const char *)recipe, sizeof(recipe)}, emit_mapped,
+                             mapping);
 }
 
 static bool map_script(struct kw_key_mapping *mapping) {

@@ -9,6 +9,7 @@
 
 #include "base/alloc.h"
 #include "base/log.h"
+#include "proxy/core/client_command.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -85,6 +86,46 @@ size_t kw_intake_bytes_held(const struct kw_session *session) {
     const struct kw_intake *intake = session->intake;
     if (!intake) return 0;
     return (intake->partial ? intake->partial->len : 0) + intake->big_bytes + intake->backlog.bytes;
+}
+
+/* A short range is copied, because a reference would pin the whole read buffer. */
+static void keep_range(const struct kw_frame_source *frame, size_t from, size_t upto, struct kw_worker *worker,
+                       struct kw_outq *kept) {
+    if (frame->chunk && upto - from >= KW_REF_MIN) {
+        kw_client_command_share(kept, worker, frame->chunk, frame->off + from, upto - from);
+    } else {
+        kw_client_command_append(kept, worker, frame->base + from, upto - from);
+    }
+}
+
+static void keep_inline(const struct kw_request_parser *parse, struct kw_worker *worker, struct kw_outq *kept) {
+    struct kw_str text = {0};
+    kw_str_resp_array(&text, parse->argc_seen);
+    for (uint32_t i = 0; i < parse->argc_seen; i++)
+        kw_str_resp_bulk(&text, parse->unquoted + parse->args[i].off, parse->args[i].len);
+    kw_client_command_append(kept, worker, text.data, text.len);
+    kw_str_deinit(&text);
+}
+
+void kw_intake_keep_client_frame(const struct kw_frame_source *frame, struct kw_worker *worker, struct kw_outq *kept) {
+    frame = kw_intake_client_frame(frame);
+    const struct kw_request_parser *parse = frame->parse;
+    if (parse->is_inline) {
+        keep_inline(parse, worker, kept);
+        return;
+    }
+    /* The offsets come from the parser, because those in frame->bigs refer to the rewritten frame by now. */
+    size_t done = 0;
+    for (uint32_t i = 0, nth = 0; nth < frame->big_count; i++) {
+        if (!parse->args[i].big) continue;
+        const struct kw_outq *payload = &frame->bigs[nth++].data;
+        KW_ASSERT(payload->bytes == parse->args[i].len);
+        keep_range(frame, done, parse->args[i].off, worker, kept);
+        done = parse->args[i].off;
+        for (const struct kw_seg *seg = payload->head; seg; seg = seg->next)
+            kw_client_command_share(kept, worker, seg->chunk, seg->off, seg->len);
+    }
+    keep_range(frame, done, frame->len, worker, kept);
 }
 
 /* An idle connection holds no input buffers. */

@@ -39,8 +39,19 @@ struct kw_frame_source {
     size_t len;
     struct kw_big *bigs;
     unsigned big_count;
-    const struct kw_command *original_cmd; /* the client's command if another is sent instead, or NULL */
+    const struct kw_command *original_cmd;  /* the client's command if another is sent instead, or NULL */
+    const struct kw_frame_source *original; /* the frame that the client sent, if this is a rewrite of it; or NULL */
 };
+
+/* Returns the frame that the client sent. */
+static inline const struct kw_frame_source *kw_intake_client_frame(const struct kw_frame_source *frame) {
+    return frame->original ? frame->original : frame;
+}
+
+/*
+ * Appends the client's frame to `kept`: see core/client_command.h. Call it before a request takes the large arguments.
+ */
+void kw_intake_keep_client_frame(const struct kw_frame_source *frame, struct kw_worker *worker, struct kw_outq *kept);
 
 void kw_intake_bytes(struct kw_session *session, struct kw_chunk *chunk, size_t off, size_t len);
 void kw_intake_resume(struct kw_session *session);

@@ -2,7 +2,10 @@
 #include "proxy/session/transaction.h"
 
 #include "base/alloc.h"
+#include "base/resp/command.h"
+#include "proxy/core/client_command.h"
 #include "proxy/core/features.h"
+#include "proxy/core/worker.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/session.h"
 
@@ -14,6 +17,7 @@ void kw_transaction_discard(struct kw_session *session) {
     if (!session->transaction) return;
     kw_session_select(session, session->transaction->exit_database);
     kw_str_deinit(&session->transaction->frames);
+    kw_outq_clear(&session->transaction->kept, session->worker->pool);
     kw_str_deinit(&session->transaction->digests);
     kw_str_deinit(&session->transaction->cross_slot_error);
     kw_str_deinit(&session->transaction->fencing_token.lock);
@@ -51,4 +55,25 @@ bool kw_transaction_is_fenced(const struct kw_session *session) {
 bool kw_transaction_has_non_atomic(const struct kw_session *session) {
     return session->transaction && session->transaction->non_atomic && !session->transaction->dirty &&
            !kw_transaction_is_fenced(session);
+}
+
+struct kw_outq *kw_transaction_keep_next(struct kw_session *session) {
+    struct kw_transaction *txn = session->transaction;
+    struct kw_worker *worker = session->worker;
+    if (txn->kept.bytes == 0 && !txn->implicit)
+        kw_client_command_append(&txn->kept, worker, txn->frames.data, txn->frames.len);
+    if (txn->kept_database != session->pipeline.database) {
+        txn->kept_database = session->pipeline.database;
+        kw_client_command_select(&txn->kept, worker, txn->kept_database);
+    }
+    return &txn->kept;
+}
+
+void kw_transaction_move_kept(struct kw_session *session, struct kw_request *req) {
+    struct kw_transaction *txn = session->transaction;
+    if (txn->kept.bytes == 0) return;
+    if (!txn->implicit)
+        kw_client_command_append(kw_transaction_keep_next(session), session->worker, KW_RESP_EXEC,
+                                 sizeof(KW_RESP_EXEC) - 1);
+    kw_outq_splice(&req->replay.command, &txn->kept);
 }

@@ -2,10 +2,12 @@
 #pragma once
 
 #include "base/arg.h"
+#include "base/outq.h"
 #include "base/resp/request_parser.h"
 #include "base/str.h"
 #include "cluster/catalog/command.h"
 
+struct kw_request;
 struct kw_session;
 
 /* The lock and the token that protect a transaction. Both strings are owned, and empty if it is not fenced. */
@@ -16,6 +18,9 @@ struct kw_fencing_token {
 struct kw_transaction {
     struct kw_str frames;  /* owned; MULTI and the queued commands, as sent to the node */
     struct kw_str digests; /* owned; of the scripts whose text has been queued, one after the other */
+    /* Owned; the client's own form of each command in `frames`. Empty while they are the same and in database 0. */
+    struct kw_outq kept;
+    uint8_t kept_database; /* of the last command in `kept` */
     unsigned count;
     int slot; /* -1 while no command has a key */
     bool dirty;
@@ -65,3 +70,11 @@ bool kw_transaction_is_fenced(const struct kw_session *session);
 
 /* Returns true if EXEC must run in steps, because commands are queued that no single node can run. */
 bool kw_transaction_has_non_atomic(const struct kw_session *session);
+
+/*
+ * Returns the queue to which the caller must append the client's form of the next command (core/client_command.h).
+ * Call it before adding that command to `frames`.
+ */
+struct kw_outq *kw_transaction_keep_next(struct kw_session *session);
+/* Ends the kept commands, if there are any, and moves them to the request that runs the transaction. */
+void kw_transaction_move_kept(struct kw_session *session, struct kw_request *req);

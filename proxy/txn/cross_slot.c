@@ -381,6 +381,7 @@ static void begin_command(const struct kw_call *call) {
     struct kw_txn_job job = {.program.resp = kw_session_resp(session),
                              .client = new_request(session, call->cmd, call->replicas)};
     save_command(session->worker, job.client, call->argv, call->argc);
+    kw_dispatch_keep_if_rewritten(call, job.client);
     add_command(session->worker, &job, call->cmd, call->argv, call->argc);
     if (kw_command_runs_script(call->cmd)) { /* for KEYWAY SCRIPTS */
         job.client->plan.flags |= KW_REQF_SCRIPT;
@@ -408,6 +409,7 @@ void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd
                              .client = new_request(session, cmd, replicas)};
     struct kw_arg rest = {frames->data, frames->len}, *argv = NULL;
     job.client->plan.skipped_replies = count + 1;
+    kw_transaction_move_kept(session, job.client);
     /* Keep the commands, for a replay and to restore the key names in their replies. */
     if (kw_request_copy_frame(session->worker, job.client, frames->data, frames->len))
         job.client->delivery.closes_client = true;
@@ -535,6 +537,7 @@ bool kw_cross_slot_run_leaving(const struct kw_call *call, int slot) {
     kw_str_clear(frame);
     if (slot < 0 || !wrap_script(call, (unsigned)slot, frame)) return run(call, begin_command);
     struct kw_request *req = kw_dispatch_enqueue(session, call->cmd, slot);
+    kw_dispatch_keep_if_rewritten(call, req);
     req->plan.flags |= KW_REQF_WRAPPED_SCRIPT;
     if (call->plan.flags & KW_SCRIPT_RANDOMSEED) req->plan.flags |= KW_REQF_SETS_SEED;
     req->plan.flags |= KW_REQF_EVALSHA;

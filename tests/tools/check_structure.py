@@ -32,7 +32,7 @@ REQUEST_WRITERS = {
     ("plan", "kw_request_plan"): rf"(?!{SENDING})",
     ("order", "kw_order_entry"): r"order/",
     ("attempt", "kw_request_attempt"): r"order/|upstream/|request/|dispatch/dispatch\.c|txn/",
-    ("replay", "kw_request_replay"): r"families/|dispatch/|multi/|txn/|order/queue\.c|request/(?:fan_out|wait_queue)\.c|core/request\.c",
+    ("replay", "kw_request_replay"): r"families/|dispatch/|multi/|txn/|order/queue\.c|request/(?:fan_out|wait_queue)\.c|core/(?:request|client_command)\.c",
     ("blocking", "kw_request_blocking"): r"request/|clients/unblock\.c|txn/",
     ("fence", "kw_request_fence"): r"locks/|multi/multi\.c",
     ("tracking", "kw_request_tracking"): r"tracking/|request/(?:enqueue|fan_out)\.c|txn/",

@@ -9,6 +9,7 @@
 #include "base/resp/resp.h"
 #include "cluster/txn/blocking/xread.h"
 #include "proxy/core/worker.h"
+#include "proxy/dispatch/dispatch.h"
 #include "proxy/order/queue.h"
 #include "proxy/request/async.h"
 #include "proxy/request/blocking.h"
@@ -155,6 +156,7 @@ bool kw_txn_wait_parser_try_start(const struct kw_call *call) {
     if (!parse(cmd, argv, argc, kw_worker_now_us(session->worker), &where, &spec, &frame)) return false;
     if (frame.len == 0) {
         struct kw_request *req = kw_request_enqueue_async(pipeline, cmd);
+        kw_dispatch_keep_if_rewritten(call, req);
         req->plan.replicas = call->replicas;
         if (pipeline->ns) kw_reply_names_mark(req, pipeline->ns);
         kw_resp_command_argv(&frame, argv, argc);

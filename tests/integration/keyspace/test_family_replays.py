@@ -1,8 +1,8 @@
 """
 Commands that wait for a change of the key families, and that the proxy then maps again.
 
-The proxy recovers the client's command from what it has sent. If it mistakes a stored name for a client's name, it maps that
-name twice. A change between two patterns shows this, because the old stored names are valid names in the new family.
+The proxy must dispatch the client's own command. If it mistakes a stored name for a client's name, it maps that name
+twice. A change between two patterns shows this, because the old stored names are valid names in the new family.
 """
 
 import functools
@@ -132,8 +132,8 @@ class Replays(MovesTest):
             pipelines.append([("MULTI",), ("INCR", key), *keyless, ("SELECT", second), ("INCR", key), ("EXEC",)])
         self.assert_like_plain_server(pipelines)
 
-    def test_script_that_the_proxy_has_forgotten_does_not_run(self):
-        """The proxy has only its rewritten form, which would translate the names that the new form translates again."""
+    def test_script_that_the_proxy_has_forgotten(self):
+        """Its rewritten form must not run again, because it would translate the names that the new form translates too."""
 
         def fill_cache(c):
             c.pipeline([("EVAL", "return %d" % number, 1, "other") for number in range(2 * CACHED_SCRIPTS)])
@@ -143,8 +143,48 @@ class Replays(MovesTest):
         with self.proxy.client() as c:
             c.ok(*by_digest[:4], "GET", "app:1:a")
         replies = self.run_across_change([[by_text], [by_digest], [("MULTI",), ("INCR", "app:2:a"), by_text, ("EXEC",)]], fill_cache)
+        self.assertIn(codes(replies[1]), ([b"OK"], ["NOSCRIPT"]))  # the second if the registry has dropped it too
+        self.assertEqual([replies[0][0], replies[2][-1]], [b"OK", [1, b"OK"]])
+        self.plain.pipeline([by_text, ("INCR", "app:2:a")])
         self.assert_same_keys()
-        self.assertIn(codes(replies[1]), (["TRYAGAIN"], ["NOSCRIPT"]))  # the second if the registry has dropped it too
-        self.assertEqual(codes([replies[0][0], replies[2][-1]]), ["TRYAGAIN", "EXECABORT"])
-        with self.proxy.client() as c:
-            self.assertEqual([c(*by_text), c("GET", "app:1:a")], [b"OK", b"1"])
+
+    def test_large_arguments(self):
+        """The proxy copies a short value, refers to its input for a longer one, and keeps the longest in pieces."""
+        pipelines = []
+        for size in (1000, 20000, 100000):
+            key, first, second = "app:1:%d" % size, b"a" * size, b"b" * (size + 1)
+            pipelines += [
+                [("SET", key, first, "GET")],
+                [("MSET", key + ":a", first, key + ":b", second)],
+                [("MSETNX", key + ":c", first, "app:2:%d" % size, second)],
+                [("EVAL", CALL, 1, key + ":d", "SET", key + ":d", first)],
+                [("SET", key + "k" * size, second)],
+                [("MULTI",), ("SET", "plain:%d" % size, first), ("SET", key + ":e", second), ("GET", key + ":e"), ("EXEC",)],
+            ]
+        self.assert_like_plain_server(pipelines)
+
+    def test_fenced_transaction_with_select(self):
+        fence = ("FENCED", "gate", self.c.ok("LOCK", "ACQUIRE", "gate", "OWNER", "ann", "PX", 60000))
+        select, write = ("SELECT", 0), ("INCR", "app:1:a")
+        replies = self.run_across_change([[("MULTI",), select, fence + write, select, write, ("EXEC",)]])
+        self.assertEqual(replies[0][-1], [b"OK", 1, b"OK", 2])
+        self.plain.pipeline([write, write])
+        self.assert_same_keys()
+
+    def test_command_that_exec_denies_stays_denied(self):
+        """A replay checks no permissions, so it must not get the command that the client has queued."""
+        self.c.ok("ACL", "SETUSER", "ann", "reset", "on", ">secret", "~*", "+@all")
+        self.addCleanup(self.c.ok, "ACL", "DELUSER", "ann")
+        c, probe = (self.enterContext(self.proxy.client(timeout=60)) for _ in range(2))
+        harness.wait_until(lambda: all(client("AUTH", "ann", "secret") == b"OK" for client in (c, probe)), 30, "the user")
+        c.pipeline(commands_of("MULTI; INCR app:1:a; SELECT 3; APPEND denied x; INCR three; SELECT 0; APPEND app:1:denied x; INCR app:1:a"))
+        self.c.ok("ACL", "SETUSER", "ann", "-append")
+        harness.wait_until(lambda: codes(probe("ACL", "DRYRUN", "ann", "APPEND", "a", "b")) != b"OK", 30, "the new rules")
+        change = self.start_stalled_change(*CHANGE)
+        c.send(harness.encode("EXEC"))
+        probe.ok("GET", "other")  # the worker has read EXEC
+        self.allow_moves()
+        self.assertEqual(change.finish(), b"OK")
+        self.assertEqual(codes(c.read_n(1)[0]), [1, b"OK", "NOPERM", 1, b"OK", "NOPERM", 2])
+        self.plain.pipeline(commands_of("INCRBY app:1:a 2; SELECT 3; INCR three"))
+        self.assert_same_keys()
