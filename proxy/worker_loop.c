@@ -91,7 +91,7 @@ static void finish_iteration(struct kw_worker *worker) {
         kw_request_send_parked(worker, false);
         if (KW_UNLIKELY(worker->monitor->lines.len > 0)) kw_monitor_flush(worker);
         if (KW_UNLIKELY(worker->txn != NULL)) kw_txn_scheduler_process(worker);
-        kw_link_flush_all(worker);
+        kw_link_io_flush_all(worker);
         /* A client that has the reply to a long script must not get BUSY for it afterward. */
         if (KW_UNLIKELY(worker->scripts.long_scripts)) kw_long_scripts_publish(worker);
         kw_session_flush_all(worker);

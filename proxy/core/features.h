@@ -79,7 +79,8 @@ struct kw_features {
     int (*publishing)(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len);
     /* With CLIENT TRACKING: returns false for an ordinary link. Otherwise sets `*link`, to NULL if `req` must wait. */
     bool (*tracking_route)(const struct kw_request *req, struct kw_node *node, struct kw_link **link);
-    /* With CLIENT TRACKING: called before `req` is queued, with the arguments and the result of kw_link_send(). */
+    /* With CLIENT TRACKING: called before `req` is queued, with the arguments and the result of kw_link_request_send().
+     */
     int (*tracking_send)(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len);
 
     /* ---- Its reply arrives. */

@@ -189,7 +189,7 @@ static bool merge_scan(struct kw_worker *worker, struct kw_request *parent) {
         return end_round(worker, parent);
     }
     /* Another node has replied, for example from the primary's old address. The next call tries again. */
-    if (!kw_link_reaches(part->attempt.link, primary->id)) {
+    if (!kw_link_request_reaches(part->attempt.link, primary->id)) {
         kw_outq_clear(&part->reply, worker->pool);
         return reply_scan(worker, parent, &scan->cursor);
     }

@@ -38,7 +38,7 @@ static int send_member(struct kw_link *link, struct kw_request *req, const struc
     if (kw_link_is_closing(link)) return KW_ENOMEM;
     kw_order_queue_unpark(req);
     req->attempt.is_bundled = true;
-    int err = tag ? kw_link_send_prefixed(link, req, NULL, 0, tag) : kw_link_send(link, req, NULL, 0);
+    int err = tag ? kw_link_request_send_prefixed(link, req, NULL, 0, tag) : kw_link_request_send(link, req, NULL, 0);
     if (err) kw_order_queue_park(req, 0);
     return err;
 }

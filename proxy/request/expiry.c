@@ -212,7 +212,7 @@ static void expire(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
         }
         if (req->plan.flags & KW_REQF_EXCLUSIVE) {
             /* The placeholder is installed before the link closes, so the request completes only once. */
-            if (!expire_inflight(link, req) && !kw_link_is_closing(link)) kw_link_abandon(link);
+            if (!expire_inflight(link, req) && !kw_link_is_closing(link)) kw_link_close_abandoned(link);
             return;
         }
         expire_inflight(link, req);

@@ -24,6 +24,7 @@
 #include "proxy/request/reply_names.h"
 #include "proxy/request/reply_queue.h"
 #include "proxy/request/unblock.h"
+#include "proxy/upstream/internal_reply.h"
 #include "proxy/upstream/link_internal.h"
 
 enum { STREAM_FROM = 64 * 1024, ERROR_READ_MAX = 512, INTERNAL_READ_MAX = 1024 };
@@ -143,7 +144,8 @@ static bool missed_a_shard(struct kw_link *link, const struct kw_request *req) {
     if (topology->omits_shard) return true;
     for (unsigned i = 0; i < topology->node_count; i++) {
         const struct kw_topo_node *node = &topology->nodes[i];
-        if (node->slot_count > 0 && strcmp(node->addr, link->node->addr) == 0 && !kw_link_reaches(link, node->id))
+        if (node->slot_count > 0 && strcmp(node->addr, link->node->addr) == 0 &&
+            !kw_link_request_reaches(link, node->id))
             return true;
     }
     return false;
@@ -290,7 +292,7 @@ static KW_INLINE void reply_piece(struct kw_link *link, struct kw_request *req, 
     if (KW_UNLIKELY(req->attempt.skip > 0)) {
         queued_piece(link, req, chunk, off, len, done);
     } else if (KW_UNLIKELY(req->plan.flags & KW_REQF_INTERNAL)) {
-        kw_internal_request_receive(link, chunk->data + off, len, done);
+        kw_internal_reply_receive(link, chunk->data + off, len, done);
     } else if (KW_UNLIKELY(!req->pipeline)) {
         orphaned_piece(link, req, chunk, off, len, done);
     } else {

@@ -62,7 +62,7 @@ bool kw_private_link_upload_bytes(struct kw_pipeline *pipeline, struct kw_chunk 
     if (!upload->request || len == 0) return upload->request != NULL;
     struct kw_link *link = upload->request->attempt.link;
     const struct kw_frame start = {.chunk = chunk, .off = off, .len = len};
-    int err = upload->needs_tag ? kw_link_queue_prefixed(link, &start, &(struct kw_arg){tag, sizeof(tag) - 1})
+    int err = upload->needs_tag ? kw_link_frame_queue_prefixed(link, &start, &(struct kw_arg){tag, sizeof(tag) - 1})
                                 : kw_link_send_bytes(link, chunk, off, len);
     upload->needs_tag = false;
     kw_link_mark_dirty(link);

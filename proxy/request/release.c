@@ -35,7 +35,7 @@ static void release_group(struct kw_worker *worker, struct kw_request *parent) {
         if (!part) continue;
         struct kw_link *link = part->plan.flags & KW_REQF_EXCLUSIVE && has_link(part) ? part->attempt.link : NULL;
         (part->group ? release_group : release_part)(worker, part);
-        if (link) kw_link_abandon(link);
+        if (link) kw_link_close_abandoned(link);
     }
     kw_request_free(worker, parent);
 }
@@ -64,7 +64,7 @@ static void release_request(struct kw_worker *worker, struct kw_request *req) {
         release_part(worker, req);
     }
     /* Closing the connection cancels the command on the node. */
-    if (exclusive && link) kw_link_abandon(link);
+    if (exclusive && link) kw_link_close_abandoned(link);
 }
 
 void kw_request_release_all(struct kw_pipeline *pipeline) {

@@ -36,7 +36,8 @@ static KW_NOINLINE void hold_new(struct kw_worker *worker, struct kw_request *re
 /* Most requests are one command that needs nothing from kw_request_transmit(). */
 static KW_INLINE int write_new(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     bool is_plain = req->plan.slot >= 0 && !req->plan.skipped_replies && !req->order.is_follower;
-    return KW_LIKELY(is_plain) ? kw_link_send(link, req, bytes, len) : kw_request_transmit(link, req, bytes, len);
+    return KW_LIKELY(is_plain) ? kw_link_request_send(link, req, bytes, len)
+                               : kw_request_transmit(link, req, bytes, len);
 }
 
 KW_INLINE void kw_request_send_inline(struct kw_pipeline *pipeline, struct kw_request *req, const char *bytes,

@@ -30,7 +30,7 @@ static int send_blocking(struct kw_link *link, struct kw_request *req) {
     int lookups = kw_blocking_look_up_ids(link, req);
     if (lookups < 0 || kw_key_locks_declare_blocking(link, req)) return KW_ENOMEM;
     /* If the node rejects a lookup, it must reject the command too. */
-    if (lookups > 0 && kw_key_locks_enforced(&link->locks)) return kw_key_locks_send_follower(link, req, NULL, 0);
+    if (lookups > 0 && kw_key_locks_enforced(&link->locks)) return kw_link_request_send_follower(link, req, NULL, 0);
     return kw_wait_queue_send(link, req);
 }
 
@@ -45,7 +45,7 @@ static int watch_locks(struct kw_link *link, struct kw_request *req) {
 
 KW_NOINLINE int kw_request_transmit(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     req->attempt.nil_is_rejection = false;
-    if (req->order.is_follower) return kw_key_locks_send_follower(link, req, bytes, len);
+    if (req->order.is_follower) return kw_link_request_send_follower(link, req, bytes, len);
     if (kw_request_transmit_reservation(link, req)) return KW_ENOMEM;
     if (kw_request_is_blocking(req)) return send_blocking(link, req);
     if (req->plan.flags & KW_REQF_WATCH && kw_watch_renewal_prepare(link, req)) return KW_ENOMEM;

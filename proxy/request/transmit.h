@@ -3,7 +3,7 @@
 
 #include "proxy/core/request.h"
 
-/* Like kw_link_send(), but adds the tag of a follower, or the commands that precede any other request. */
+/* Like kw_link_request_send(), but adds the tag of a follower, or the commands that precede any other request. */
 int kw_request_transmit(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len);
 
 /* Queues a reservation of the request's slot if locks are starving the request. Returns 0 or KW_ENOMEM. */

@@ -17,7 +17,7 @@ bool kw_wait_queue_has_ticket(const struct kw_request *req);
 
 /* Queues what an admitted command needs to wait for its turn. Call it first. Returns 0 or KW_ENOMEM. */
 int kw_wait_queue_prepare(struct kw_link *link, struct kw_request *req);
-/* Like kw_link_send() with the request's frame. Call it after kw_wait_queue_prepare(). */
+/* Like kw_link_request_send() with the request's frame. Call it after kw_wait_queue_prepare(). */
 int kw_wait_queue_send(struct kw_link *link, struct kw_request *req);
 
 /* Returns true if this error means that older clients wait in a proxy. The request has not run, and must be resent. */

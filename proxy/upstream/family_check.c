@@ -41,11 +41,11 @@ static bool is_listing(const struct kw_request *req) {
  */
 static int send_listing(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     if (link->families.is_unsupported || kw_key_locks_lack_module(link->worker))
-        return kw_link_send(link, req, bytes, len);
+        return kw_link_request_send(link, req, bytes, len);
     char tag[TAG_SIZE], bulk[KW_LINK_PREFIX_MAX];
     format_tag(link->worker, tag);
     int bulk_len = snprintf(bulk, sizeof(bulk), "$%zu\r\n%s\r\n", strlen(tag), tag);
-    return kw_link_send_prefixed(link, req, bytes, len, &(struct kw_arg){bulk, (size_t)bulk_len});
+    return kw_link_request_send_prefixed(link, req, bytes, len, &(struct kw_arg){bulk, (size_t)bulk_len});
 }
 
 bool kw_family_check_is_unsupported(struct kw_link *link, const struct kw_request *req, const char *text, size_t len) {
@@ -76,7 +76,7 @@ void kw_family_check_append_exec(const struct kw_link *link, const struct kw_str
 static int send_watched_transaction(struct kw_link *link, struct kw_request *req) {
     struct kw_str exec = {0};
     kw_family_check_append_exec(link, &req->pipeline->cold->watched, &exec);
-    int err = kw_link_send_with_ending(link, req, strlen(KW_RESP_EXEC), (struct kw_arg){exec.data, exec.len});
+    int err = kw_link_request_send_with_ending(link, req, strlen(KW_RESP_EXEC), (struct kw_arg){exec.data, exec.len});
     kw_str_deinit(&exec);
     return err;
 }
@@ -86,7 +86,7 @@ int kw_family_check_send(struct kw_link *link, struct kw_request *req, const cha
         KW_ASSERT(!bytes); /* it was parked until it had its link */
         return send_watched_transaction(link, req);
     }
-    return is_listing(req) ? send_listing(link, req, bytes, len) : kw_link_send(link, req, bytes, len);
+    return is_listing(req) ? send_listing(link, req, bytes, len) : kw_link_request_send(link, req, bytes, len);
 }
 
 /* ---- Replicas */

@@ -9,8 +9,8 @@
 #include "proxy/core/request.h"
 
 /*
- * Like kw_link_send(). Adds the worker's families to a listing, and the watched keys to EXEC. Every request without a
- * slot and every transaction is sent this way. Any other names all the keys that it depends on.
+ * Like kw_link_request_send(). Adds the worker's families to a listing, and the watched keys to EXEC. Every request
+ * without a slot and every transaction is sent this way. Any other names all the keys that it depends on.
  */
 int kw_family_check_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len);
 

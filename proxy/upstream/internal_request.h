@@ -46,9 +46,3 @@ int kw_internal_request_call_frame(struct kw_link *link, const char *bytes, size
 /* Does the same for the command that kw_resp_command() builds from `format`. */
 int kw_internal_request_call(struct kw_link *link, struct kw_internal_call *call, const char *format, ...)
     KW_PRINTF(3, 4);
-
-/* Takes the next piece of the reply to link->head, an internal request. `done` is true for the last piece. */
-void kw_internal_request_receive(struct kw_link *link, const char *bytes, size_t len, bool done);
-
-/* Resends the setup commands that a busy node rejected. */
-void kw_internal_request_resend_setup(struct kw_link *link);

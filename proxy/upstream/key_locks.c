@@ -156,14 +156,14 @@ struct kw_arg kw_key_locks_chain_tag(const struct kw_link *link, int slot, char 
     return (struct kw_arg){buffer, format_order_tag(buffer, "KW.CHAIN", slot, link->locks.connection_id, 0)};
 }
 
-int kw_key_locks_send_follower(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
+struct kw_arg kw_key_locks_follower_tag(struct kw_link *link, int slot) {
     struct kw_key_locks *locks = &link->locks;
     if (!locks->tag_len)
         locks->tag_len = format_order_tag(locks->tag, "KW.AFTER", 0, locks->sequence, locks->connection_id);
     /* The slot has a fixed width, so that it can be overwritten. The tag's length always has two digits. */
     char *digit = locks->tag + strlen("$NN\r\nKW.AFTER:00000");
-    for (int slot = req->plan.slot, i = 0; i < 5; i++, slot /= 10) *--digit = (char)('0' + slot % 10);
-    return kw_link_send_prefixed(link, req, bytes, len, &(struct kw_arg){locks->tag, locks->tag_len});
+    for (int i = 0; i < 5; i++, slot /= 10) *--digit = (char)('0' + slot % 10);
+    return (struct kw_arg){locks->tag, locks->tag_len};
 }
 
 int kw_key_locks_reserve(struct kw_link *link, int slot, uint64_t since_us, unsigned rejections) {
@@ -197,7 +197,7 @@ int kw_key_locks_declare_blocking(struct kw_link *link, const struct kw_request 
     KW_ASSERT(req->plan.flags & KW_REQF_UNBOUNDED);
     if (!needs_7_0_workaround(link)) return 0;
     link->locks.blocking_declared = true;
-    if (kw_link_queue_prefixed(link, &req->frame, &(struct kw_arg){name, sizeof(name) - 1})) return KW_ENOMEM;
+    if (kw_link_frame_queue_prefixed(link, &req->frame, &(struct kw_arg){name, sizeof(name) - 1})) return KW_ENOMEM;
     return kw_link_send_internal(link, &kw_ignore_reply, "", 0); /* takes the reply */
 }
 

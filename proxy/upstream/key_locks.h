@@ -52,13 +52,14 @@ void kw_key_locks_note_bundle(struct kw_link *link, const char *text, size_t len
 /* Returns the tag for the members of a bundle, as a RESP bulk string in `buffer`. It requires locks.connection_id. */
 struct kw_arg kw_key_locks_chain_tag(const struct kw_link *link, int slot, char buffer[KW_ORDER_TAG_MAX]);
 
+/* Returns the prefix of a follower: see kw_link_request_send_follower(). It is valid until the next call. */
+struct kw_arg kw_key_locks_follower_tag(struct kw_link *link, int slot);
+
 /* The functions below queue commands and return 0 or KW_ENOMEM. */
 
 /* Keeps the restricted user's scripts from calling the module's commands. Call it before the link's first request. */
 void kw_key_locks_restrict(struct kw_link *link);
 
-/* Like kw_link_send(), but the node rejects the request if it has rejected one in that slot that is still unread. */
-int kw_key_locks_send_follower(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len);
 /* If a command that started at `since_us` is starving, keeps newer transactions off its slot until its next retry. */
 int kw_key_locks_reserve(struct kw_link *link, int slot, uint64_t since_us, unsigned rejections);
 /* Call before MULTI. If the node needs it, watches the slot's locks so that a change makes EXEC return nil. */

@@ -73,7 +73,7 @@ struct kw_node_pause {
     bool has_paused_keys;
 };
 
-/* The node's links that are connecting, or waiting for their turn to: see link.c. */
+/* The node's links that are connecting, or waiting for their turn to: see link_connect.c. */
 struct kw_handshakes {
     TAILQ_HEAD(, kw_link) waiting; /* borrowed */
     unsigned running;
@@ -303,10 +303,12 @@ struct kw_link *kw_link_pool_new_push(struct kw_node *node, const struct kw_link
  * Queues a request and puts it in flight. `bytes` is a small frame, which is copied once and shared with the request,
  * or NULL to send req->frame. Returns 0 or KW_ENOMEM.
  */
-int kw_link_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len);
+int kw_link_request_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len);
+/* Does the same, but the node rejects the request if it has rejected one in that slot that is still unread. */
+int kw_link_request_send_follower(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len);
 /*
  * Queues CLIENT NO-TOUCH if the connection is in the other mode. Clients in both modes share a connection, so
- * kw_link_send() does this for each request. Call it directly before a MULTI. Returns 0 or KW_ENOMEM.
+ * kw_link_request_send() does this for each request. Call it directly before a MULTI. Returns 0 or KW_ENOMEM.
  */
 int kw_link_set_no_touch(struct kw_link *link, bool no_touch);
 /* Queues a copy of a RESP frame as an internal request: see internal_request.h. */
@@ -324,14 +326,14 @@ int kw_link_send_bytes(struct kw_link *link, struct kw_chunk *chunk, size_t off,
 uint64_t kw_link_stalled_us(const struct kw_link *link, uint64_t now_us);
 
 void kw_link_mark_dirty(struct kw_link *link);
-void kw_link_flush_all(struct kw_worker *worker);
+void kw_link_io_flush_all(struct kw_worker *worker);
 /* Call periodically while replies are awaited: see base/resp/wake.h. Never closes the link. */
 void kw_link_wake(struct kw_link *link);
 
 /* Closes the link. Its requests in flight are retried or failed. */
 void kw_link_close(struct kw_link *link, const char *why);
 /* Closes a private link whose client has disconnected, without counting a node failure. */
-void kw_link_abandon(struct kw_link *link);
+void kw_link_close_abandoned(struct kw_link *link);
 
 /* Closes the link once nothing is in flight. */
 void kw_link_pool_retire(struct kw_link *link);

@@ -109,7 +109,7 @@ static void refuse(struct kw_link *link, bool is_total) {
     node->refusal.is_total = is_total;
     if (is_total) node->connect_not_before_us = node->refusal.until_us;
     snprintf(node->last_error, sizeof(node->last_error), "its 'maxclients' allows no more connections");
-    kw_link_refuse(link, node->last_error);
+    kw_link_close_refused(link, node->last_error);
 }
 
 bool kw_link_login_is_refused(struct kw_link *link, const char *bytes, size_t len) {

@@ -4,7 +4,6 @@
  */
 #include "proxy/upstream/link.h"
 
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -13,8 +12,6 @@
 #include "proxy/order/queue.h"
 #include "proxy/upstream/link_internal.h"
 #include "proxy/upstream/long_scripts.h"
-
-enum { NO_FDS_BACKOFF_US = 50 * 1000 };
 
 /*
  * The pool of private links is a stack without a size limit, so the links that the demand does not reach stay idle and
@@ -44,7 +41,7 @@ static struct kw_link *add_link(struct kw_node *node, enum kw_link_kind kind) {
     KW_ASSERT(kind < KW_LINK_SHARED_KINDS);
     unsigned count = node->link_count[kind];
     if (count >= KW_LINKS_MAX || !may_connect(node)) return NULL;
-    struct kw_link *link = kw_link_new(node, kind, 0);
+    struct kw_link *link = kw_link_open(node, kind, 0);
     node->links[kind][node->link_count[kind]++] = link;
     /* A client's next request may now use a different link than those in flight. */
     if (count > 0) node->worker->routes.seq++;
@@ -92,25 +89,8 @@ static void drop_surplus(struct kw_node *node, enum kw_link_kind kind) {
     if (!last->head && kw_link_has_connected(last)) kw_link_close(last, "no longer needed");
 }
 
-bool kw_link_pool_has_spare_fd(struct kw_node *node) {
-    struct kw_worker *worker = node->worker;
-    uint64_t now_us = kw_worker_now_us(worker);
-    if (now_us < worker->links.no_fds_until_us) return false;
-    if (kw_client_limit_allows_link(worker->server, uv_backend_fd(&worker->loop))) return true;
-    worker->links.no_fds_until_us = now_us + NO_FDS_BACKOFF_US;
-    snprintf(node->last_error, sizeof(node->last_error), "no file descriptor available for a dedicated connection");
-    return false;
-}
-
-static void remove_from_idle(struct kw_link *link) {
-    KW_ASSERT(link->node->idle_private_count > 0);
-    LIST_REMOVE(link, pool_entry);
-    link->node->idle_private_count--;
-    link->idle_since_us = 0;
-}
-
 static bool may_add_dedicated(struct kw_node *node) {
-    return may_connect(node) && !kw_link_login_refusal(node, true) && kw_link_pool_has_spare_fd(node);
+    return may_connect(node) && !kw_link_login_refusal(node, true) && kw_link_connect_has_spare_fd(node);
 }
 
 void kw_link_pool_add_spare(struct kw_node *node, enum kw_link_kind kind) {
@@ -143,7 +123,7 @@ struct kw_link *kw_link_pool_borrow(struct kw_node *node, enum kw_link_kind kind
         kw_order_queue_close_fast_path(pipeline); /* only a pass keeps requests on different links in order */
         return kw_link_pool_pick(node, kind, pipeline->id);
     }
-    link = kw_link_new(node, kind, pipeline->id);
+    link = kw_link_open(node, kind, pipeline->id);
     LIST_INSERT_HEAD(&node->lent[kind], link, pool_entry);
     return link;
 }
@@ -152,11 +132,11 @@ struct kw_link *kw_link_pool_get_private(struct kw_node *node, int resp) {
     struct kw_link *link;
     while ((link = LIST_FIRST(&node->idle_private)) && is_outdated(link)) kw_link_close(link, "no longer needed");
     if (link) {
-        remove_from_idle(link);
-        kw_internal_request_resend_setup(link); /* it would otherwise wait behind a blocking command */
+        kw_link_list_remove_idle(link);
+        kw_link_open_resend_setup(link); /* it would otherwise wait behind a blocking command */
         if (kw_link_is_closing(link)) return NULL;
     } else if (may_add_dedicated(node)) {
-        link = kw_link_new(node, KW_LINK_PRIVATE, 0);
+        link = kw_link_open(node, KW_LINK_PRIVATE, 0);
     }
     if (link && link->resp != resp && kw_link_set_protocol(link, resp)) {
         kw_link_close(link, "out of memory");
@@ -168,7 +148,7 @@ struct kw_link *kw_link_pool_get_private(struct kw_node *node, int resp) {
 static struct kw_link *new_owned(struct kw_node *node, enum kw_link_kind kind, const struct kw_link_owner *owner,
                                  void *owner_ref) {
     if (!may_connect(node)) return NULL;
-    struct kw_link *link = kw_link_new(node, kind, 0);
+    struct kw_link *link = kw_link_open(node, kind, 0);
     link->owner = owner;
     link->owner_ref = owner_ref;
     return link;
@@ -210,33 +190,6 @@ void kw_link_pool_retire(struct kw_link *link) {
     if (!link->head) kw_link_close(link, "no longer needed");
 }
 
-/* Removes the link from the shared pool, so that new requests use others. */
-static void remove_from_shared(struct kw_link *link) {
-    struct kw_node *node = link->node;
-    enum kw_link_kind kind = link->kind;
-    for (unsigned i = 0; kind < KW_LINK_SHARED_KINDS && i < node->link_count[kind]; i++) {
-        if (node->links[kind][i] != link) continue;
-        node->links[kind][i] = node->links[kind][--node->link_count[kind]];
-        node->links[kind][node->link_count[kind]] = NULL;
-    }
-    node->worker->routes.seq++;
-}
-
-void kw_link_pool_remove(struct kw_link *link) {
-    KW_ASSERT(kw_link_is_closing(link));
-    struct kw_node *node = link->node;
-    KW_ASSERT(link->prev || node->all == link);
-    remove_from_shared(link);
-    if (link->idle_since_us) remove_from_idle(link);
-    if (link->borrower) LIST_REMOVE(link, pool_entry);
-    if (link->prev) {
-        link->prev->next = link->next;
-    } else {
-        node->all = link->next;
-    }
-    if (link->next) link->next->prev = link->prev;
-}
-
 /* Returns NULL if the link stays open. */
 static const char *reason_to_close(const struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
     bool is_surplus = link->borrower
@@ -264,7 +217,7 @@ static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us
     if (link->state == KW_LINK_LOGGING_IN) kw_link_login_tick(link);
     if (kw_link_is_closing(link)) return;
     if (link->kind < KW_LINK_SHARED_KINDS && !link->retiring && is_outdated(link)) {
-        remove_from_shared(link);
+        kw_link_list_remove_shared(link);
         link->retiring = true;
         add_link(link->node, link->kind); /* immediately, to update the restricted user's password on the node */
     }
@@ -274,7 +227,7 @@ static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us
         return;
     }
     kw_long_scripts_check_link(link, now_us);
-    kw_internal_request_resend_setup(link);
+    kw_link_open_resend_setup(link);
     if (!kw_link_is_closing(link)) kw_node_history_tick(link);
     if (link->head) kw_link_wake(link); /* a blocking command can be part of a pipeline too */
     if (link->head) kw_link_user.tick(link, now_us, timeout_us);

@@ -1,10 +1,12 @@
 /* Creates a node when it is first named, and frees it once it has left the topology and nothing refers to it. */
 #include "proxy/upstream/node.h"
 
+#include <stdatomic.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/hash.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 
@@ -121,4 +123,13 @@ void kw_node_sweep(struct kw_worker *worker) {
         kw_free(node->addr);
         kw_free(node);
     }
+}
+
+uint64_t kw_node_hash(const struct kw_node *node) {
+    return kw_hash(node->addr, strlen(node->addr)) | 1ULL << 63;
+}
+
+void kw_node_forget_seed(const struct kw_node *node) {
+    uint64_t hash = kw_node_hash(node);
+    atomic_compare_exchange_strong(&node->worker->server->seeded_node, &hash, 0);
 }

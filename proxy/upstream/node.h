@@ -19,3 +19,8 @@ bool kw_node_is_idle(const struct kw_node *node);
 bool kw_node_is_avoided(const struct kw_node *node);
 /* Frees nodes that left the topology and have no link. */
 void kw_node_sweep(struct kw_worker *worker);
+
+/* Identifies the node across workers, by its address. Never returns 0. */
+uint64_t kw_node_hash(const struct kw_node *node);
+/* Call when the worker has lost its last connection to the node, which may mean a restart: see script_seed.c. */
+void kw_node_forget_seed(const struct kw_node *node);

@@ -10,19 +10,12 @@
 #include "proxy/upstream/script_seed.h"
 
 #include <stdatomic.h>
-#include <string.h>
 
-#include "base/hash.h"
 #include "base/random.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/script_preload.h"
-
-/* Never returns 0. */
-static uint64_t node_hash(const struct kw_node *node) {
-    return kw_hash(node->addr, strlen(node->addr)) | 1ULL << 63;
-}
 
 /* If the node rejects the command, kw_internal_request_check_reply() clears link->seeded. */
 static void send_seed(struct kw_link *link) {
@@ -32,7 +25,7 @@ static void send_seed(struct kw_link *link) {
 
 static void reseed_node(struct kw_worker *worker, uint64_t hash) {
     struct kw_node *node = worker->nodes;
-    while (node && node_hash(node) != hash) node = node->next;
+    while (node && kw_node_hash(node) != hash) node = node->next;
     struct kw_link *link = node && !node->failed ? kw_link_pool_pick(node, KW_LINK_SHARED, 0) : NULL;
     if (link) send_seed(link);
 }
@@ -40,14 +33,9 @@ static void reseed_node(struct kw_worker *worker, uint64_t hash) {
 void kw_script_seed_prepare(struct kw_link *link, bool sets_seed) {
     if (KW_LIKELY(link->seeded && !sets_seed)) return;
     _Atomic uint64_t *seeded_node = &link->worker->server->seeded_node;
-    uint64_t hash = node_hash(link->node);
+    uint64_t hash = kw_node_hash(link->node);
     uint64_t previous = sets_seed ? atomic_exchange(seeded_node, hash) : atomic_load(seeded_node);
     if (previous == hash) return;
     if (!link->seeded) send_seed(link);
     if (sets_seed && previous) reseed_node(link->worker, previous);
-}
-
-void kw_script_seed_forget(const struct kw_node *node) {
-    uint64_t hash = node_hash(node);
-    atomic_compare_exchange_strong(&node->worker->server->seeded_node, &hash, 0);
 }

@@ -5,6 +5,3 @@
 
 /* Call before queuing a client's script on the link. `sets_seed` is true if the script may call math.randomseed. */
 void kw_script_seed_prepare(struct kw_link *link, bool sets_seed);
-
-/* Call when the worker has lost its last connection to the node, which may mean a restart. */
-void kw_script_seed_forget(const struct kw_node *node);
