@@ -150,7 +150,7 @@ _Static_assert(KW_FAILOVER_LEAVING_MS >= KW_FAILOVER_CONFIRM_MS + KW_FAILOVER_CA
 /* That time doubles up to this limit if a busy node keeps missing it. A new leader must assume the limit. */
 #define KW_MIGRATION_EXPIRE_MAX_MS (KW_MIGRATION_EXPIRE_MS << 2)
 
-/* ---- The handover of an atomic migration (module/handover_guard.c) ---- */
+/* ---- The handover of an atomic migration (module/migration/handover_guard.c) ---- */
 
 /* How long the leader's permit lets each node take part in a handover. */
 #define KW_HANDOVER_SOURCE_PERMIT_MS 300

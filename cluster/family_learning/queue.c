@@ -1,7 +1,7 @@
 /*
  * Under its default prefix, a library is recognized by any two of its keys. Under another prefix, which the rest of the
  * application may share, it takes an operation on several keys with the library's own words. The nodes then also check
- * that the keys which look like jobs are jobs (module/family_move.c).
+ * that the keys which look like jobs are jobs (module/families/family_move.c).
  */
 #include "cluster/family_learning/queue.h"
 

@@ -114,7 +114,8 @@ void kw_families_restore_text(const struct kw_families *families, const char *te
 /* What the families mean for the key names that a script or a SORT computes. */
 enum kw_family_effect {
     KW_EFFECT_NONE,
-    KW_EFFECT_LEARNED, /* only learned families change them, and the module does that by itself (module/families.c) */
+    KW_EFFECT_LEARNED, /* only learned families change them, and the module does that by itself
+                          (module/families/families.c) */
     KW_EFFECT_ANY,     /* the calls must be translated, also on nodes that lack the families */
 };
 
@@ -128,8 +129,8 @@ const char *kw_families_lua(const struct kw_families *families);
 struct kw_arg kw_families_encoded(const struct kw_families *families);
 
 /*
- * Returns the rule for the calls of a script (module/script_keys.h), borrowed. Its data is NULL if there are many
- * or learned families, or if their prefixes overlap, unless the nodes store them.
+ * Returns the rule for the calls of a script (module/families/script_keys.h), borrowed. Its data is NULL if there are
+ * many or learned families, or if their prefixes overlap, unless the nodes store them.
  */
 struct kw_arg kw_families_rule(const struct kw_families *families);
 /* Declares that the nodes store these families. Call it before sharing them. */

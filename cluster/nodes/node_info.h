@@ -93,9 +93,9 @@ struct kw_node_info {
     long long lease_confirmed, lease_overdue; /* masks with a bit for each member of that grant */
     struct kw_node_stall stall;
     struct kw_node_load load;
-    long long families_serial; /* identifies the key families that it stores; see module/families.c */
+    long long families_serial; /* identifies the key families that it stores; see module/families/families.c */
     struct kw_node_order order;
-    long long taken_window; /* the window_id of a completed handover, or 0; see module/handover_guard.c */
+    long long taken_window; /* the window_id of a completed handover, or 0; see module/migration/handover_guard.c */
 };
 
 /* A position in a primary's replication stream. */

@@ -1,6 +1,6 @@
 /*
- * The link subscribes to the reports of the node's module (module/progress.c). If the module is missing or too old, it
- * keeps a request waiting on the silent node instead. That shows only the end of each batch of commands.
+ * The link subscribes to the reports of the node's module (module/health/progress.c). If the module is missing or too
+ * old, it keeps a request waiting on the silent node instead. That shows only the end of each batch of commands.
  */
 #include "cluster/nodes/progress_link.h"
 

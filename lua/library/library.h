@@ -10,7 +10,7 @@
 
 /*
  * Libraries in which Keyway keeps state on the shards. See proxy/acl/marker.h, proxy/keyspace/fingerprint.h and
- * module/families.c.
+ * module/families/families.c.
  */
 #define KW_USERS_LIBRARY    "keyway_users"
 #define KW_NAMES_LIBRARY    "keyway_names"

@@ -5,7 +5,7 @@
  * The planner (lua/rewrite/script_plan.h) chooses between two forms:
  *
  *   For the module   Each call gets the rule as an additional first argument, which the filter removes
- *                    (module/script_keys.h). redis.call('GET', id) becomes redis.call(__keyspace,'GET', id).
+ *                    (module/families/script_keys.h). redis.call('GET', id) becomes redis.call(__keyspace,'GET', id).
  *   For Lua          `redis` is shadowed with a table whose call() and pcall() translate commands and replies.
  *
  * The preamble is prepended to the script's first line, so line numbers do not change. It depends only on the kind of

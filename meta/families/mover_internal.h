@@ -115,7 +115,8 @@ void kw_family_mover_state_enter(struct kw_family_mover *mover, enum kw_mover_st
 enum kw_mover_stage kw_family_mover_state_stage(enum kw_mover_state state);
 /* Returns the RECORDING state with which a stage starts. */
 enum kw_mover_state kw_family_mover_state_first_of(enum kw_mover_stage stage);
-/* Returns the phase that the nodes get in this state (module/families.h), or NULL if they keep the one they have. */
+/* Returns the phase that the nodes get in this state (module/families/families.h), or NULL if they keep the one they
+ * have. */
 const char *kw_family_mover_state_phase(enum kw_mover_state state);
 /* Returns true from CONNECTING until the mover starts to record the result. */
 bool kw_family_mover_state_is_changing(enum kw_mover_state state);

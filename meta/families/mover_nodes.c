@@ -1,4 +1,4 @@
-/* Builds the family mover's commands to the primaries from its state. module/family_move.c serves them. */
+/* Builds the family mover's commands to the primaries from its state. module/families/family_move.c serves them. */
 #include "base/clock.h"
 #include "meta/families/mover_internal.h"
 

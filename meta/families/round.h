@@ -33,7 +33,7 @@ struct kw_family_shard {
     bool has_failed; /* a command; the mover clears it */
 };
 
-/* The subcommands of KW.MOVE (module/family_move.c). */
+/* The subcommands of KW.MOVE (module/families/family_move.c). */
 enum kw_family_round_command {
     KW_ROUND_SET,   /* gives the nodes a phase */
     KW_ROUND_START, /* starts the copy; it follows a SET without waiting for its replies */

@@ -4,8 +4,8 @@
  *
  *   1. start_job() makes the module guard the window on both nodes, and starts the servers' job.
  *   2. supervise_job() renews a short permit on both nodes for as long as the target's replicas keep up.
- *   3. With those permits, the nodes hand over by themselves (module/handover_guard.c). The source pauses its writes,
- *      the target waits for its replicas, the source commits, and the target takes the slots.
+ *   3. With those permits, the nodes hand over by themselves (module/migration/handover_guard.c). The source pauses its
+ * writes, the target waits for its replicas, the source commits, and the target takes the slots.
  *   4. finish_job() waits until the source's shard has deleted the keys. SETTLE follows (claim.c).
  *
  * After a failure before the commit, cancel_job() ends the job on both nodes. The window is then tried again, and

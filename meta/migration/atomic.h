@@ -73,7 +73,7 @@ bool kw_migration_atomic_is_chosen(const struct kw_migration *mig);
 void kw_migration_atomic_check(struct kw_migration *mig);
 /*
  * ACCEPT and CONFIRM: keeps an earlier job from deleting the imported keys when a replica of the target is promoted
- * (module/handover_guard.c). A replica that has needed a full synchronization misses the first call.
+ * (module/migration/handover_guard.c). A replica that has needed a full synchronization misses the first call.
  */
 void kw_migration_atomic_keep_imports(struct kw_migration *mig);
 /* Makes the next window migrate key by key, unless `reason` is KW_FALLBACK_NONE. Keeps the first reason. */

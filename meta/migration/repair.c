@@ -168,8 +168,8 @@ static void issue_ticket(struct kw_migration *mig) {
  *   2. The next attempt moves the same keys, and a client writes to one of them on the target.
  *   3. The old batch arrives, and replaces that key with its former value.
  *
- * A new ticket keeps out a MIGRATE that has yet to connect (module/migrate_ticket.c). on_clients() then closes the
- * connections of those that have already presented the old ticket.
+ * A new ticket keeps out a MIGRATE that has yet to connect (module/migration/migrate_ticket.c). on_clients() then
+ * closes the connections of those that have already presented the old ticket.
  */
 void kw_migration_repair_accept_window(struct kw_migration *mig) {
     const struct kw_probe *target = kw_migration_probe(mig, &mig->to);

@@ -1,7 +1,7 @@
 /*
  * Detects the writes that a server leaves out of the stream of an atomic slot migration, so that the source does not
- * hand over their slot (module/handover_guard.c). The server acknowledges and replicates such a write, but does not
- * know its slot, so the target never gets it. findings/atomic-migration-omits-writes.sh shows both cases:
+ * hand over their slot (module/migration/handover_guard.c). The server acknowledges and replicates such a write, but
+ * does not know its slot, so the target never gets it. findings/atomic-migration-omits-writes.sh shows both cases:
  *
  *   - MSETEX, on Redis and on Valkey.
  *   - On Valkey, any write that follows a script in the same MULTI. The script's first call clears the transaction's
@@ -13,8 +13,8 @@
 #include "module/filter/omitted_writes.h"
 
 #include "module/filter/request.h"
-#include "module/handover_guard.h"
 #include "module/lib/key.h"
+#include "module/migration/handover_guard.h"
 #include "module/server/argument.h"
 #include "module/server/atomic_migration.h"
 #include "module/server/catalog.h"

@@ -1,4 +1,4 @@
-/* Translates between the two servers' protocols and the terms of module/handover_guard.c. */
+/* Translates between the two servers' protocols and the terms of module/migration/handover_guard.c. */
 #include "module/server/atomic_migration.h"
 
 #include <stdio.h>

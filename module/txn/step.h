@@ -46,7 +46,7 @@ struct kw_step_node {
     struct kw_flush_holds flush_holds;
 };
 
-/* What other features decide. See families.h, family_move.h and wait_queue.h in module/. */
+/* What other features decide. See module/families/ and module/proxies/wait_queue.h. */
 struct kw_step_features {
     bool (*is_blocked)(struct kw_text key, bool has_started);
     bool (*is_hidden)(struct kw_text key);

@@ -1,6 +1,6 @@
 /*
  * Follows the key families (cluster/keyspace/families.h) of the metadata service. A proxy with outdated families is
- * safe, because the nodes reject its commands (module/families.c).
+ * safe, because the nodes reject its commands (module/families/families.c).
  *
  * A starting proxy exits if its configured families differ from the cluster's. If it has none, it adopts the cluster's.
  * Call on the main thread.

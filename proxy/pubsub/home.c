@@ -4,7 +4,7 @@
  * earlier messages on the bus. If the old node has failed or gets no markers, they continue without it.
  *
  * Publishers: a message for the new owner could overtake those that are still on the bus, and the old owner's
- * announcement of its subscribers (module/subscribers.c). A barrier holds it until a marker has made the same
+ * announcement of its subscribers (module/proxies/subscribers.c). A barrier holds it until a marker has made the same
  * trip. After a failover, shard channels wait for the same barrier before they switch to the new owner.
  *
  * Subscribers: the worker subscribes on both nodes, and delivers the old node's messages until both streams have had

@@ -1,6 +1,6 @@
 /*
- * Proves that no client has created some keys since a given time, from the nodes' logs (module/creation_log.h). A key
- * that was missing then has therefore not changed. Worker thread only.
+ * Proves that no client has created some keys since a given time, from the nodes' logs
+ * (module/keyspace/creation_log.h). A key that was missing then has therefore not changed. Worker thread only.
  */
 #pragma once
 

@@ -1,7 +1,7 @@
 /*
- * Lets the nodes decide whether a request's key names are current (module/families.c). The proxy never decides that. It
- * only adds what a node cannot see in the command itself, and reports the nodes that have rejected something, so that
- * families/switch.c asks them for their families. Worker thread only.
+ * Lets the nodes decide whether a request's key names are current (module/families/families.c). The proxy never decides
+ * that. It only adds what a node cannot see in the command itself, and reports the nodes that have rejected something,
+ * so that families/switch.c asks them for their families. Worker thread only.
  */
 #pragma once
 

@@ -19,8 +19,7 @@ module/lib
 module/server module/parts
 module/lease
 module/txn module/mover
-module/families module/handover_guard module/migrate_ticket module/progress module/subscribers module/wait_queue module/startup_check module/used_databases
-module/script_keys module/family_move
+module/families module/health module/keyspace module/migration module/proxies
 module/filter
 module
 

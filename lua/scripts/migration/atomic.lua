@@ -1,5 +1,5 @@
 -- Reports or changes the server's own migration of a window, in the same way on Redis and Valkey. It is read-only, so it
--- also runs while the source has paused its writes. module/handover_guard.c guards the handover.
+-- also runs while the source has paused its writes. module/migration/handover_guard.c guards the handover.
 --
 -- ARGV: deadline, "source" or "target", the action, the other node's ID, the length of a permit in milliseconds, the
 -- number of the target's replicas, the window's ID, then the first and the last slot of each range.

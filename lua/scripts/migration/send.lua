@@ -7,7 +7,7 @@
 -- error of MIGRATE or 0.
 --#include ../events
 
--- Copies keys to the target, and returns the reply or the error. `ticket` is described in module/migrate_ticket.c.
+-- Copies keys to the target, and returns the reply or the error. `ticket` is described in module/migration/migrate_ticket.c.
 -- ARGV[3] to ARGV[6] are the host, the port, the AUTH arguments with a newline before each, and the timeout.
 local function migrate(keys, ticket)
   local command = { 'MIGRATE', ARGV[3], ARGV[4], '', ticket, ARGV[6], 'COPY', 'REPLACE' }

@@ -1,4 +1,4 @@
-"""INFO, DBSIZE and RANDOMKEY skip the numbered databases that a node does not have (module/used_databases.c), and stay exact."""
+"""INFO, DBSIZE and RANDOMKEY skip the numbered databases that a node does not have (module/keyspace/used_databases.c), and stay exact."""
 
 import re
 

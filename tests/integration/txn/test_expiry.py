@@ -171,7 +171,7 @@ class FieldsOnRedis(ExpiryTest):
     @pytest.mark.long
     @pytest.mark.once
     def test_expired_fields_in_many_slots_are_deleted(self):
-        """Redis alone would take more than two minutes. See module/field_expiry.c."""
+        """Redis alone would take more than two minutes. See module/keyspace/field_expiry.c."""
         keys = ["requests:%d" % n for n in range(5000)]
         for field, ttl_ms in (("kept", 3000000), ("first", 10), ("second", 700)):
             self.c.pipeline([("HSETEX", key, "PX", ttl_ms, "FIELDS", 1, field, 1) for key in keys])

@@ -8,7 +8,7 @@
  * thread writes straight to the socket, because only the main thread may use the server's buffers and TLS state. The
  * bytes have no content, and can only delay a failover. They never renew the lease.
  */
-#include "module/progress.h"
+#include "module/health/progress.h"
 
 #include <fcntl.h>
 #include <pthread.h>

@@ -2,7 +2,7 @@
  * Guards against settings that lose data when the server starts: a default user that may not replay the append-only
  * file, and an 'appendonly' that was changed only at runtime. cluster/nodes/restart_risk.h reports what remains.
  */
-#include "module/startup_check.h"
+#include "module/health/startup_check.h"
 
 #include <limits.h>
 

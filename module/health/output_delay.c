@@ -12,7 +12,7 @@
  * 200 ms at most, even if the server blocks again. The cluster bus is not affected. Safety does not depend on any of
  * this, so a socket that does not support the option is left as it is.
  */
-#include "module/output_delay.h"
+#include "module/health/output_delay.h"
 
 #include <netinet/in.h>
 #include <netinet/tcp.h>

@@ -12,7 +12,7 @@
  * The state is a comment in a function library. It is therefore saved and replicated in order with the keys, and a
  * flush or an eviction does not remove it.
  */
-#include "module/families.h"
+#include "module/families/families.h"
 
 #include <inttypes.h>
 #include <stdio.h>

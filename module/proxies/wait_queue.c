@@ -9,7 +9,7 @@
  * A server would give a new element to a blocked client before it runs the next command. A client in a proxy needs a
  * round trip to pop it, so commands that could remove the element are rejected until then.
  */
-#include "module/wait_queue.h"
+#include "module/proxies/wait_queue.h"
 
 #include <string.h>
 #include <sys/queue.h>

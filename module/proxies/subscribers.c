@@ -13,7 +13,7 @@
  *
  * The proxies retry a rejected message. Every hold has a time limit, because a worker or a node may be stuck.
  */
-#include "module/subscribers.h"
+#include "module/proxies/subscribers.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -1,10 +1,10 @@
 /* A script can pass any rule, so no rule is trusted, and none affects another command. */
-#include "module/script_keys.h"
+#include "module/families/script_keys.h"
 
 #include <string.h>
 
 #include "base/family_patterns.h"
-#include "module/families.h"
+#include "module/families/families.h"
 #include "module/lib/reply.h"
 #include "module/server/argument.h"
 #include "module/server/catalog.h"

@@ -8,7 +8,7 @@
  * MIGRATE selects its destination database before it sends any key, so Keyway passes a ticket as the database number.
  * The metadata leader issues a new ticket whenever it opens a window. Tickets are neither saved nor replicated.
  */
-#include "module/migrate_ticket.h"
+#include "module/migration/migrate_ticket.h"
 
 #include <string.h>
 

@@ -8,7 +8,7 @@
  *
  * A hash that is beyond the limits below is left to the server.
  */
-#include "module/field_expiry.h"
+#include "module/keyspace/field_expiry.h"
 
 #include <endian.h>
 #include <string.h>

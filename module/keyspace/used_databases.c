@@ -8,7 +8,7 @@
  * The filter sees a command before it is queued or blocked, so it may run at any later time. A database therefore
  * counts as used until the process exits.
  */
-#include "module/used_databases.h"
+#include "module/keyspace/used_databases.h"
 
 #include <stdio.h>
 

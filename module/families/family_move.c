@@ -15,11 +15,11 @@
  *   KW.MOVE NEXT serial bytes ack                        Continues to scan, to send or to delete, by the phase.
  *   KW.MOVE APPLY serial [node id ...]                   Applies those nodes' rounds, and returns the acknowledgments.
  */
-#include "module/family_move.h"
+#include "module/families/family_move.h"
 
 #include <stdio.h>
 
-#include "module/families.h"
+#include "module/families/families.h"
 #include "module/lib/reply.h"
 #include "module/mover/followed_keys.h"
 #include "module/mover/foreign_keys.h"

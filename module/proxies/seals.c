@@ -3,7 +3,7 @@
  * are a cache in memory. If one is lost, the proxy replaces the record, and verifies the token with the metadata
  * service.
  */
-#include "module/seals.h"
+#include "module/proxies/seals.h"
 
 #include <string.h>
 

@@ -8,7 +8,7 @@
  * - Two names can have the same hash.
  * - Any key may have been created just before the log begins.
  */
-#include "module/creation_log.h"
+#include "module/keyspace/creation_log.h"
 
 #include <stdlib.h>
 

@@ -29,7 +29,7 @@
  *
  * That switch and the messages are private to the servers, so server/atomic_migration.c handles them.
  */
-#include "module/handover_guard.h"
+#include "module/migration/handover_guard.h"
 
 #include <string.h>
 
