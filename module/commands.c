@@ -33,11 +33,11 @@
 #include "module/server/client.h"
 #include "module/server/pause.h"
 #include "module/server/script_access.h"
-#include "module/txn/lock_index.h"
-#include "module/txn/pending_commands.h"
-#include "module/txn/rejection.h"
-#include "module/txn/reservation.h"
-#include "module/txn/step_server.h"
+#include "module/txn/node/lock_index.h"
+#include "module/txn/node/pending_commands.h"
+#include "module/txn/node/rejection.h"
+#include "module/txn/node/reservation.h"
+#include "module/txn/server/step_server.h"
 
 enum { MAX_LISTED_SLOTS = 1000 };
 

@@ -40,9 +40,9 @@
 #include "module/server/safety.h"
 #include "module/server/settings.h"
 #include "module/server/stable_slots.h"
-#include "module/txn/lock_index.h"
-#include "module/txn/pending_commands.h"
-#include "module/txn/step_server.h"
+#include "module/txn/node/lock_index.h"
+#include "module/txn/node/pending_commands.h"
+#include "module/txn/server/step_server.h"
 
 enum { API_VERSION = 1 };
 

@@ -60,11 +60,10 @@ if(KEYWAY_TESTS)
   set_property(TEST ${long_tests} APPEND PROPERTY LABELS long)
   set_tests_properties(${long_tests} PROPERTIES COST 100)
   include(unit/proxy/order_sim/mutations.cmake)
-  target_sources(test_txn_sim PRIVATE ${parts_sources})
-  foreach(name emulator emulator_database emulator_value eviction_guard expiry expiry_fields flush_hold hop journal
-      key_copy large_value loop_prefetch merged_scripts notification parking point_command prediction script_time step)
-    target_sources(test_txn_sim PRIVATE ${PROJECT_SOURCE_DIR}/module/txn/${name}.c)
-  endforeach()
+  # The transaction simulator replaces the server, and with it all of a node's own state except the holds of flushes.
+  file(GLOB_RECURSE step_sources CONFIGURE_DEPENDS ../module/txn/*.c)
+  list(FILTER step_sources EXCLUDE REGEX "/module/txn/(node|server)/")
+  target_sources(test_txn_sim PRIVATE ${parts_sources} ${step_sources} ${PROJECT_SOURCE_DIR}/module/txn/node/flush_hold.c)
 endif()
 
 # The Raft simulator. It links libraft statically because it calls a function that the shared library does not export.

@@ -1,6 +1,6 @@
 /*
  * `keyway-cli transactions`: lists the cross-slot transactions that hold locks, and retries or aborts a parked one. It
- * sends steps to the primaries (module/txn/parking.c). They only record the decision, and the proxies' recovery
+ * sends steps to the primaries (module/txn/locks/parking.c). They only record the decision, and the proxies' recovery
  * does the rest, with the usual replication.
  */
 #include <stdio.h>
@@ -77,7 +77,7 @@ static struct txn *find(struct txn *list, const char *id) {
     return list;
 }
 
-/* Reads the fields of reply_with_holder() in module/txn/parking.c. The list is sorted by ID, and therefore by
+/* Reads the fields of reply_with_holder() in module/txn/locks/parking.c. The list is sorted by ID, and therefore by
  * age. */
 static void read_slot(struct txn **list, struct kw_resp_reader *reader, unsigned shard, unsigned shard_count) {
     char id[KW_TXN_ID_SIZE];

@@ -11,7 +11,7 @@
  *
  * The keys on the home shard are not locked if BEGIN finishes with them. That is always so in a batch. A script can
  * finish in BEGIN too, if LOCK has returned copies of its other keys. Its writes to those then become a batch.
- * Several scripts can share such a BEGIN (module/txn/merged_scripts.c).
+ * Several scripts can share such a BEGIN (module/txn/hop/merged_scripts.c).
  *
  * A step that has taken its node down twice is not sent again. Its transaction is parked, and keeps its locks.
  *

@@ -30,8 +30,8 @@
 #include "module/server/node_table.h"
 #include "module/server/pause.h"
 #include "module/server/reset_file.h"
-#include "module/txn/lock_index.h"
-#include "module/txn/step_server.h"
+#include "module/txn/node/lock_index.h"
+#include "module/txn/server/step_server.h"
 
 #define LIBRARY      "keyway_families"
 #define LIBRARY_CODE "#!lua name=" LIBRARY "\nredis.register_function('" LIBRARY "', function() end)\n-- "

@@ -33,8 +33,8 @@
 #include "module/server/name_map.h"
 #include "module/server/node_table.h"
 #include "module/server/pause.h"
-#include "module/txn/lock_index.h"
-#include "module/txn/pending_commands.h"
+#include "module/txn/node/lock_index.h"
+#include "module/txn/node/pending_commands.h"
 
 #define COPY_IS_LOST    "ERR the node has been flushed or restarted"
 #define COPY_IS_EVICTED "ERR the node has evicted a copy"

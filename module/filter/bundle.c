@@ -10,7 +10,7 @@
 #include "module/server/call.h"
 #include "module/server/context.h"
 #include "module/server/stable_slots.h"
-#include "module/txn/rejection.h"
+#include "module/txn/node/rejection.h"
 
 enum { MAX_BUNDLES = 1024 };
 

@@ -19,8 +19,8 @@
 #include "module/server/catalog.h"
 #include "module/server/client.h"
 #include "module/server/context.h"
-#include "module/txn/lock_index.h"
-#include "module/txn/rejection.h"
+#include "module/txn/node/lock_index.h"
+#include "module/txn/node/rejection.h"
 
 /* ---- Conflicts */
 

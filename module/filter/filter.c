@@ -43,10 +43,10 @@
 #include "module/server/pause.h"
 #include "module/server/replication.h"
 #include "module/server/stable_slots.h"
-#include "module/txn/lock_index.h"
-#include "module/txn/rejection.h"
-#include "module/txn/reservation.h"
-#include "module/txn/step_server.h"
+#include "module/txn/node/lock_index.h"
+#include "module/txn/node/rejection.h"
+#include "module/txn/node/reservation.h"
+#include "module/txn/server/step_server.h"
 
 enum { ADMIN_PRIORITY = 1, ADMIN_RESERVATION_MS = 100, MULTI_CHECK_US = 100 * 1000 };
 

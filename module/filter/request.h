@@ -1,7 +1,7 @@
 /* What the filter knows about the command that it is inspecting. Only the files of this directory use it. */
 #pragma once
 
-#include "module/txn/pending_commands.h"
+#include "module/txn/node/pending_commands.h"
 
 enum kw_filter_command_kind {
     ORDINARY,

@@ -20,8 +20,8 @@
 #include "module/server/call.h"
 #include "module/server/clock.h"
 #include "module/server/context.h"
-#include "module/txn/lock_index.h"
-#include "module/txn/step_server.h"
+#include "module/txn/node/lock_index.h"
+#include "module/txn/server/step_server.h"
 
 enum { BUCKETS = 1024, TICKET_BUCKETS = 16384, HISTORY_US = 5 * 1000 * 1000 };
 enum { SILENT_US = 2 * 1000 * 1000, CLOCK_STEP_MAX_US = 500 * 1000 };

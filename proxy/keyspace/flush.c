@@ -14,8 +14,8 @@
  * time. Each page also deletes the keys that were created since the previous one, so that the last page leaves none of
  * the database on its node. If the node has lost track of those keys, its hold counts as lapsed.
  *
- * A survey also holds back the database's cross-slot transactions (module/txn/flush_hold.h). If a hold has lapsed by
- * the next survey, the pass may have cut a transaction in half, so the flush starts over. The holds are not renewed
+ * A survey also holds back the database's cross-slot transactions (module/txn/node/flush_hold.h). If a hold has lapsed
+ * by the next survey, the pass may have cut a transaction in half, so the flush starts over. The holds are not renewed
  * between pages until that has happened once. Transactions therefore keep running while most keys of a large database
  * are deleted. A database in one slot needs no holds, because its last page deletes all remaining keys at once.
  */

@@ -30,9 +30,9 @@
 #include "module/server/call.h"
 #include "module/server/client.h"
 #include "module/server/pause.h"
-#include "module/txn/lock_index.h"
-#include "module/txn/pending_commands.h"
-#include "module/txn/rejection.h"
+#include "module/txn/node/lock_index.h"
+#include "module/txn/node/pending_commands.h"
+#include "module/txn/node/rejection.h"
 
 #define CHECK(condition)                                                                                               \
     do {                                                                                                               \

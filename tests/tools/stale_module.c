@@ -6,7 +6,7 @@
  */
 #include "module/lib/assert.h"
 #include "module/server/argument.h"
-#include "module/txn/point_command.h"
+#include "module/txn/hop/point_command.h"
 
 const struct kw_point_command *__real_kw_point_command_find(struct kw_text_list argv);
 const struct kw_point_command *__wrap_kw_point_command_find(struct kw_text_list argv);

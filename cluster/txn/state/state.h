@@ -148,7 +148,7 @@ struct kw_txn_hops {
     bool was_lost;         /* such a hop may still reach its node */
 };
 
-/* The copy of a large value that the next hop needs (module/txn/large_value.c). All strings are owned. */
+/* The copy of a large value that the next hop needs (module/txn/emulator/large_value.c). All strings are owned. */
 struct kw_txn_copy {
     struct kw_str source, copy;   /* their names */
     struct kw_str from, to, part; /* the part to write, and its cursors. The next read starts at `to`. */

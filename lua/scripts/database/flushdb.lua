@@ -32,7 +32,7 @@ if slot_prefix then
   end) or redis.status_reply('OK')
 end
 
--- Controls the log of the keys that are created during the scan (module/txn/flush_hold.h), and returns a list of names.
+-- Controls the log of the keys that are created during the scan (module/txn/node/flush_hold.h), and returns a list of names.
 -- The call fails if the node supports no holds, or if the hold has lapsed. The proxy's next survey notices a lapse.
 local function new_keys(action)
   local names = ARGV[4] ~= '' and redis.pcall('KW.NEWKEYS', ARGV[4], action)

@@ -14,8 +14,8 @@
  *
  * A batch that is merely slow stays together, because its members would cost the slow node much more on their own.
  *
- * A batch has either only scripts or none. Its node can skip the last scripts (module/txn/merged_scripts.c). Those form
- * smaller batches too, so that they neither starve nor keep locking their keys in vain.
+ * A batch has either only scripts or none. Its node can skip the last scripts (module/txn/hop/merged_scripts.c). Those
+ * form smaller batches too, so that they neither starve nor keep locking their keys in vain.
  */
 #include "proxy/txn/jobs/batch.h"
 

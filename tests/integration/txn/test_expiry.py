@@ -1,4 +1,4 @@
-"""Time stands still in a transaction. Each test holds one after its commit point. See module/txn/expiry.h."""
+"""Time stands still in a transaction. Each test holds one after its commit point. See module/txn/step/expiry.h."""
 
 import time
 

@@ -1,4 +1,4 @@
-"""After a flush, the writes of a transaction are all there or all gone. See module/txn/flush_hold.h."""
+"""After a flush, the writes of a transaction are all there or all gone. See module/txn/node/flush_hold.h."""
 
 import collections
 import itertools

@@ -1,4 +1,4 @@
-"""Cross-slot transactions on nodes that evict keys. See module/txn/eviction_guard.h."""
+"""Cross-slot transactions on nodes that evict keys. See module/txn/locks/eviction_guard.h."""
 
 import threading
 

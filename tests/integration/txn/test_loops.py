@@ -1,4 +1,4 @@
-"""A script that walks keys or members on several shards behaves as on one plain server, and takes few hops (module/txn/loop_prefetch.c)."""
+"""A script that walks keys or members on several shards behaves as on one plain server, and takes few hops (module/txn/hop/loop_prefetch.c)."""
 
 import random
 

@@ -53,9 +53,9 @@
 #include "module/lib/key.h"
 #include "module/lib/reply.h"
 #include "module/server/api.h"
-#include "module/txn/eviction_guard.h"
-#include "module/txn/hop.h"
-#include "module/txn/step.h"
+#include "module/txn/hop/hop.h"
+#include "module/txn/locks/eviction_guard.h"
+#include "module/txn/step/server_table.h"
 
 enum { SHARDS = 3, KEYS = 5, PROXIES = 2, TRANSACTIONS = 8, MAX_MEMBERS = 4, MAX_RUNS = 64, MAX_MESSAGES = 256 };
 enum { SEEDS = 150, MAX_MUTATION_SEEDS = 2000 };
