@@ -18,7 +18,14 @@ module/server/api
 module/lib
 module/server module/parts
 module/lease
-module/txn module/mover
+module/txn/node module/mover
+module/txn/step
+module/txn/locks
+module/txn/hop
+module/txn/emulator
+module/txn/program
+module/txn/protocol
+module/txn/server
 module/families module/health module/keyspace module/migration module/proxies
 module/filter
 module

@@ -6,6 +6,7 @@
 #include "base/glob.h"
 #include "module/txn/emulator/emulator.h"
 #include "module/txn/locks/parking.h"
+#include "module/txn/locks/step_lock.h"
 
 enum {
     MAX_COUNTED_KEYS = 10000,
@@ -49,7 +50,7 @@ struct kw_text kw_emulator_database_of(const struct kw_emulator *e, struct kw_te
  */
 static struct kw_text find_shards(struct kw_emulator *e, struct kw_text_list *shards) {
     struct kw_text reply;
-    if (kw_journal_start_call(e->hop, &(struct kw_journal_call){.name = TEXT("CLUSTER")}, &reply)) {
+    if (kw_journal_call_start(e->hop, &(struct kw_journal_call){.name = TEXT("CLUSTER")}, &reply)) {
         struct kw_text_list ranges = kw_reply_elements(e->arena, ask_node(e, LIST(TEXT("CLUSTER"), TEXT("SLOTS"))));
         struct kw_builder ids = {.arena = e->arena}, keys = {.arena = e->arena};
         struct kw_arena_map seen = {0};
@@ -70,7 +71,7 @@ static struct kw_text find_shards(struct kw_emulator *e, struct kw_text_list *sh
             const struct shard_range *largest = kw_arena_map_get(&seen, kw_builder_list(&ids).items[i]);
             kw_builder_push(&keys, kw_key_internal_name(e->arena, largest->middle, "shard", TEXT("")));
         }
-        reply = kw_journal_finish_call(e->hop, kw_emulator_array_reply(e, kw_builder_list(&keys)));
+        reply = kw_journal_record(e->hop, kw_emulator_array_reply(e, kw_builder_list(&keys)));
     }
     *shards = kw_reply_strings(e->arena, reply);
     return shards->count ? TEXT("") : TEXT("-ERR Cannot list the shards, because CLUSTER SLOTS has failed\r\n");
@@ -139,9 +140,9 @@ static struct kw_text finish_visit(struct kw_emulator *e, struct visit v, const 
             for (int slot = 0; slot < KW_SLOT_COUNT; slot++) covered[slot] |= !missed[slot];
             return v.previous;
         }
-        if (*v.has_run && h->can_lock && !h->journal.is_full) kw_journal_suspend(h, kw_hop_get_key(h, *shard));
-        if (kw_journal_start_call(h, &(struct kw_journal_call){e->name, {shard, 1}, e->writes, {0}}, &reply))
-            reply = kw_journal_finish_call(h, act_and_list_slots(e, *shard, 0, &v));
+        if (*v.has_run && kw_hop_can_continue_later(h)) kw_journal_suspend(h, kw_hop_key_get(h, *shard));
+        if (kw_journal_call_start(h, &(struct kw_journal_call){e->name, {shard, 1}, e->writes, {0}}, &reply))
+            reply = kw_journal_record(h, act_and_list_slots(e, *shard, 0, &v));
     }
     return reply;
 }
@@ -252,7 +253,7 @@ struct kw_text kw_emulator_database_scan(struct kw_emulator *e) {
         return TEXT("-ERR invalid cursor\r\n");
     if ((reply = find_shards(e, &shards)).len) return reply;
     size_t shard = cursor % shards.count;
-    if (!kw_journal_start_call(e->hop, &(struct kw_journal_call){.name = e->name, .keys = {shards.items + shard, 1}},
+    if (!kw_journal_call_start(e->hop, &(struct kw_journal_call){.name = e->name, .keys = {shards.items + shard, 1}},
                                &reply))
         return reply;
     struct kw_text *argv = kw_arena_copy_list(e->arena, e->argv);
@@ -262,13 +263,13 @@ struct kw_text kw_emulator_database_scan(struct kw_emulator *e) {
     reply = kw_emulator_send(e, (struct kw_text_list){argv, e->argv.count}, 0);
     struct kw_text_list page = kw_reply_elements(e->arena, reply);
     if (page.count != 2 || !kw_text_to_number(kw_reply_string(page.items[0]), UINT64_MAX, &next))
-        return kw_journal_finish_call(e->hop, reply);
+        return kw_journal_record(e->hop, reply);
     struct kw_builder result = {.arena = e->arena};
     kw_builder_header(&result, '*', 2);
     kw_builder_bulk(&result, kw_arena_integer(e->arena, (long long)(next ? next * shards.count + shard
                                                                          : (shard + 1) % shards.count)));
     kw_builder_strings(&result, visible_names(e, kw_reply_strings(e->arena, page.items[1]), pattern));
-    return kw_journal_finish_call(e->hop, kw_builder_contents(&result));
+    return kw_journal_record(e->hop, kw_builder_contents(&result));
 }
 
 /* On a large shard, the count is an estimate that takes constant time. */
@@ -321,12 +322,12 @@ struct kw_text kw_emulator_database_randomkey(struct kw_emulator *e) {
     if (reply.len) return reply;
     names = join_names(e, names);
     if (!names.count) return kw_emulator_null_reply(e, false);
-    if (!kw_journal_start_call(e->hop, &(struct kw_journal_call){.name = e->name}, &reply)) return reply;
+    if (!kw_journal_call_start(e->hop, &(struct kw_journal_call){.name = e->name}, &reply)) return reply;
     struct kw_text entropy = kw_arena_join(
         e->arena, LIST(e->hop->step->id, kw_arena_integer(e->arena, (long long)e->hop->journal.position)));
     struct kw_builder chosen = {.arena = e->arena};
     kw_builder_bulk(&chosen, names.items[(kw_text_hash(entropy) >> 8) % names.count]);
-    return kw_journal_finish_call(e->hop, kw_builder_contents(&chosen));
+    return kw_journal_record(e->hop, kw_builder_contents(&chosen));
 }
 
 /* ---- FLUSHDB and FLUSHALL */
@@ -363,7 +364,7 @@ static bool may_delete(struct kw_emulator *e, struct kw_text name) {
     struct kw_step *s = e->hop->step;
     struct kw_text owner = kw_step_lock_find(s, name).owner;
     return !owner.len ||
-           (kw_text_equals(owner, s->id) && (kw_key_is_internal(name) || kw_hop_use(e->hop, name, false)));
+           (kw_text_equals(owner, s->id) && (kw_key_is_internal(name) || kw_hop_key_use(e->hop, name, false)));
 }
 
 /* Adds the names of the transaction's locks and records. Returns false if the node has any other lock. */
@@ -439,7 +440,7 @@ static struct kw_text find_awaited_lock(struct kw_step *s) {
     const struct kw_flush_hold *hold = kw_flush_hold_find(&s->server->node->flush_holds, s->id);
     for (int slot = 0; hold && slot < KW_SLOT_COUNT; slot++) {
         if (!s->server->has_locks(slot) || !kw_step_is_local(s, slot)) continue;
-        struct kw_text_list locks = kw_step_list_locks(s, slot);
+        struct kw_text_list locks = kw_step_lock_list(s, slot);
         for (size_t i = 0; i < locks.count; i += 2) {
             struct kw_text key = locks.items[i], owner = kw_step_lock_parse(locks.items[i + 1]).owner;
             if (kw_text_equals(owner, s->id) || !kw_flush_hold_covers(hold, key)) continue;
@@ -456,7 +457,7 @@ static struct kw_text find_awaited_lock(struct kw_step *s) {
 static bool hold_transactions(struct kw_emulator *e, bool is_first_call) {
     struct kw_hop *h = e->hop;
     struct kw_step *s = h->step;
-    if (!h->can_lock || h->journal.is_full) return true; /* the flush cannot take another hop */
+    if (!kw_hop_can_continue_later(h)) return true; /* the flush cannot take another hop */
     int database = kw_text_is(e->name, "flushall") ? KW_ALL_DATABASES : kw_key_database(flushed_prefix(e));
     kw_hop_complete_id(h);
     if (!kw_flush_hold_set(&s->server->node->flush_holds, s->id, database, s->server->now_ms(), KW_MAX_FLUSH_HOLD_MS))
@@ -474,7 +475,7 @@ static void wait_for_transactions(struct kw_hop *h) {
     struct kw_text locked = find_awaited_lock(h->step);
     if (!locked.data) return;
     h->wanted.len = 0;
-    kw_journal_suspend(h, kw_hop_get_key(h, locked));
+    kw_journal_suspend(h, kw_hop_key_get(h, locked));
 }
 
 /*

@@ -5,6 +5,8 @@
 #pragma once
 
 #include "module/txn/hop/hop.h"
+#include "module/txn/hop/journal_call.h"
+#include "module/txn/step/command.h"
 #include "module/txn/step/notification.h"
 
 #define KW_OK_REPLY     TEXT("+OK\r\n")
@@ -19,7 +21,7 @@ struct kw_emulator {
     const size_t *positions;
     size_t key_count;
     bool writes, is_top_level, is_resp3;
-    bool has_visited_keys; /* see visit_keys() in emulator_value.c */
+    bool has_visited_keys; /* see visit_keys() in value.c */
 };
 
 typedef struct kw_text kw_emulator_fn(struct kw_emulator *e);
@@ -31,13 +33,15 @@ static inline bool kw_emulator_mark(struct kw_emulator *e, struct kw_text marker
     return kw_txn_notification_mark(e->hop->step->server, e->arena, marker);
 }
 
-/* ---- emulator.c */
+/* ---- command.c */
 
 /* Returns true if a node would reject or misinterpret the command although its keys share a slot. */
-bool kw_emulator_is_needed(struct kw_text_list argv, const struct kw_server_command *command);
+bool kw_emulator_command_is_needed(struct kw_text_list argv, const struct kw_server_command *command);
 /* Runs a command as journaled calls, and returns its reply. `is_top_level` is false for the call of a script. */
-struct kw_text kw_emulator_run(struct kw_hop *h, struct kw_text_list argv, struct kw_step_keys keys, bool writes,
-                               bool is_top_level);
+struct kw_text kw_emulator_command_run(struct kw_hop *h, struct kw_text_list argv, struct kw_step_keys keys,
+                                       bool writes, bool is_top_level);
+
+/* ---- emulator.c */
 
 /* Runs a command on this node, as part of a call that has started. */
 struct kw_text kw_emulator_send(struct kw_emulator *e, struct kw_text_list argv, unsigned flags);
@@ -46,6 +50,8 @@ struct kw_text kw_emulator_call(struct kw_emulator *e, bool writes, struct kw_te
 /* Makes one call for each key, in any order. Returns the first error or an empty text. `replies` may be NULL. */
 struct kw_text kw_emulator_each(struct kw_emulator *e, struct kw_text_list keys, bool writes,
                                 kw_emulator_key_fn *action, const void *data, struct kw_text **replies);
+/* An action that runs the command in `data`, a string, on the key. */
+kw_emulator_key_fn kw_emulator_run_on_key;
 /* Returns the items of `first`, followed by those of `second`. */
 struct kw_text_list kw_emulator_concat(const struct kw_emulator *e, struct kw_text_list first,
                                        struct kw_text_list second);
@@ -58,14 +64,14 @@ long long kw_emulator_sum(const struct kw_text *replies, size_t count);
 /* Sets the types of the first two keys, and returns like kw_emulator_each(). Either shard can make progress. */
 struct kw_text kw_emulator_find_types(struct kw_emulator *e, struct kw_text *source, struct kw_text *destination);
 
-/* ---- emulator_database.c */
+/* ---- database.c */
 
 kw_emulator_fn kw_emulator_database_keys, kw_emulator_database_scan, kw_emulator_database_dbsize,
     kw_emulator_database_randomkey, kw_emulator_database_flush;
 /* Returns the prefix of the numbered database that a stored name belongs to, or an empty text for database 0. */
 struct kw_text kw_emulator_database_of(const struct kw_emulator *e, struct kw_text name);
 
-/* ---- emulator_value.c */
+/* ---- value.c */
 
 kw_emulator_fn kw_emulator_value_rename, kw_emulator_value_copy, kw_emulator_value_store_range, kw_emulator_value_sort,
     kw_emulator_value_run_on_copies;

@@ -12,6 +12,7 @@
 #include <stdio.h>
 
 #include "module/txn/hop/hop.h"
+#include "module/txn/locks/step_lock.h"
 #include "module/txn/step/step.h"
 
 #define NO_ROOM                                                                                                        \
@@ -45,14 +46,14 @@ struct kw_text kw_large_value_await(struct kw_hop *h, struct kw_text source, lon
     struct kw_step *s = h->step;
     struct kw_text cursor = cursor_in(s, copy, kw_step_lock_find(s, copy).detail);
     if (has_ended(cursor)) return kw_reply_is_error(cursor) ? cursor : TEXT("+OK\r\n");
-    if (!h->can_lock || h->journal.is_full)
+    if (!kw_hop_can_continue_later(h))
         return TEXT("-ERR The script has read too much data to copy a large value to another slot\r\n");
     /* A copy that fills the node would make it reject the writes of all clients, or evict their keys. */
     bool may_give_up = !s->written_keys && !cursor.len;
     if (may_give_up && !s->server->has_room(bytes)) return NO_ROOM;
     h->large.source = kw_arena_copy(&s->arena, source);
     h->large.copy = copy;
-    kw_journal_suspend(h, kw_hop_get_key(h, neighbor));
+    kw_journal_suspend(h, kw_hop_key_get(h, neighbor));
     return KW_SUSPENDED;
 }
 
@@ -105,7 +106,7 @@ static struct kw_text apply(struct kw_step *s, struct kw_text copy, struct kw_te
 void kw_large_value_write_part(struct kw_step *s) {
     struct kw_text from = kw_step_take(s), next = kw_step_take(s), steps = kw_step_take(s), cursor, rest = next, reply;
     s->is_malformed |= kw_reply_is_error(next) && !(kw_reply_read(&rest, &reply) && rest.len == 0);
-    if (!check_lock(s, &cursor) || !kw_step_check_request(s, kw_large_value_is_copy(s->keys.items[0]))) return;
+    if (!check_lock(s, &cursor) || !kw_step_check_request(s, kw_stored_keys_is_large_copy(s->keys.items[0]))) return;
     const char *obstacle = s->server->obstacle(false);
     if (!kw_step_check(s, !obstacle || strcmp(obstacle, "PAUSED") != 0, obstacle)) return;
     struct kw_text copy = s->keys.items[0];

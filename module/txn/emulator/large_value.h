@@ -1,6 +1,7 @@
 /* Copies a large value to another slot in parts, under the transaction's locks. */
 #pragma once
 
+#include "module/parts/parts.h"
 #include "module/txn/step/step.h"
 
 /* Returns a new part in `scratch`, whose commands run with these flags of kw_step_server.call. */
@@ -13,7 +14,3 @@ struct kw_text kw_large_value_await(struct kw_hop *h, struct kw_text source, lon
                                     struct kw_text neighbor);
 void kw_large_value_read_part(struct kw_step *s);
 void kw_large_value_write_part(struct kw_step *s);
-
-static inline bool kw_large_value_is_copy(struct kw_text key) {
-    return kw_key_skip_tag(&key) && kw_text_skip(&key, KW_LARGE_KIND);
-}

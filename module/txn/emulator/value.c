@@ -9,6 +9,7 @@
 
 #include "module/txn/emulator/emulator.h"
 #include "module/txn/emulator/large_value.h"
+#include "module/txn/locks/step_lock.h"
 
 enum { WHOLE_BYTES_MAX = 1 << 20 }; /* DUMP and RESTORE block a node for about 10 ms each */
 enum { SMALL_BYTES = 16 << 10 };    /* the limit once a hop has copied that much */
@@ -78,7 +79,7 @@ static struct kw_text close_workspace(struct workspace *w, struct kw_text reply)
 }
 
 static bool starts_on(struct kw_emulator *e, const struct kw_text *key, bool writes, struct kw_text *reply) {
-    return kw_journal_start_call(e->hop, &(struct kw_journal_call){e->name, {key, 1}, writes, {0}}, reply);
+    return kw_journal_call_start(e->hop, &(struct kw_journal_call){e->name, {key, 1}, writes, {0}}, reply);
 }
 
 struct kw_text kw_emulator_value_check_arguments(struct kw_emulator *e, struct kw_text otherwise) {
@@ -87,8 +88,7 @@ struct kw_text kw_emulator_value_check_arguments(struct kw_emulator *e, struct k
         struct workspace w = open_workspace(e, e->keys[0], false);
         struct kw_text *argv = kw_arena_copy_list(e->arena, e->argv), key = add_temporary(&w, TEXT(""));
         for (size_t i = 0; i < e->key_count; i++) argv[e->positions[i]] = key;
-        reply =
-            kw_journal_finish_call(e->hop, close_workspace(&w, run_in(&w, (struct kw_text_list){argv, e->argv.count})));
+        reply = kw_journal_record(e->hop, close_workspace(&w, run_in(&w, (struct kw_text_list){argv, e->argv.count})));
     }
     return kw_reply_is_error(reply) ? reply : otherwise;
 }
@@ -101,7 +101,7 @@ static struct kw_text size_of(struct kw_emulator *e, struct kw_text key, size_t 
 /* ---- Payloads */
 
 static bool can_copy_in_parts(const struct kw_emulator *e) {
-    return e->hop->can_lock && !e->hop->journal.is_full && !e->hop->step->flags.read_only;
+    return kw_hop_can_continue_later(e->hop) && !e->hop->step->flags.read_only;
 }
 
 /* Returns the payload of a large value. A temporary key must outlast this hop, which then can no longer give up. */
@@ -113,7 +113,7 @@ static struct kw_text describe_large(struct kw_emulator *e, struct kw_text key, 
     h->large.is_needed = true;
     kw_hop_complete_id(h);
     if (!kw_key_is_internal(key)) return kw_emulator_array_reply(e, LIST(key, token, size));
-    if (!h->entry && !kw_hop_prepare_write(h, (struct kw_text_list){0})) return KW_SUSPENDED;
+    if (!h->entry && !kw_hop_key_prepare_write(h, (struct kw_text_list){0})) return KW_SUSPENDED;
     struct kw_text kept =
         kw_large_value_name(h->step, kw_key_slot(key), kw_arena_join(e->arena, LIST(token, TEXT(".result"))));
     struct kw_text reply = kw_emulator_send(e, LIST(TEXT("RENAME"), key, kept), 0);
@@ -131,8 +131,8 @@ static struct kw_text dump(struct kw_emulator *e, struct kw_text key) {
     long long write_limit = h->large.dumped_bytes > WHOLE_BYTES_MAX ? SMALL_BYTES : WHOLE_BYTES_MAX;
     bool is_large = (size > limit || (e->writes && size > write_limit)) && kw_part_value_type_of(&part, key);
     if (is_large && can_copy_in_parts(e)) return describe_large(e, key, kw_arena_integer(e->arena, size));
-    if (is_large && (h->step->flags.read_only || (h->is_watched && h->step->flags.can_lock))) {
-        kw_hop_refuse(h, h->is_watched ? "WRITE" : "RESTART");
+    if (is_large && (h->step->flags.read_only || (h->kind == KW_HOP_WATCHED && h->step->flags.can_lock))) {
+        kw_hop_refuse(h, h->kind == KW_HOP_WATCHED ? "WRITE" : "RESTART");
         return KW_SUSPENDED;
     }
     h->large.dumped_bytes += size;
@@ -154,8 +154,8 @@ static struct kw_text visit_keys(struct kw_emulator *e) {
     struct kw_text upcoming;
     if (e->has_visited_keys) return TEXT("");
     e->has_visited_keys = true;
-    if (kw_journal_start_call(e->hop, &(struct kw_journal_call){.name = e->name}, &upcoming))
-        upcoming = kw_journal_finish_call(e->hop, kw_emulator_array_reply(e, kw_hop_upcoming_keys(e->hop)));
+    if (kw_journal_call_start(e->hop, &(struct kw_journal_call){.name = e->name}, &upcoming))
+        upcoming = kw_journal_record(e->hop, kw_emulator_array_reply(e, kw_hop_key_declare_upcoming(e->hop)));
     struct kw_text_list keys =
         kw_emulator_concat(e, (struct kw_text_list){e->keys, e->key_count}, kw_reply_strings(e->arena, upcoming));
     return kw_emulator_each(e, keys, false, do_nothing, NULL, NULL);
@@ -172,7 +172,7 @@ static struct kw_text deliver(struct kw_emulator *e, struct kw_text payload, con
         long long bytes = 0;
         (void)kw_text_to_integer(large.items[2], &bytes);
         reply = kw_large_value_await(e->hop, large.items[0], bytes, copy, *neighbor);
-        if (!e->hop->is_suspended) (void)kw_journal_finish_call(e->hop, reply);
+        if (!e->hop->is_suspended) (void)kw_journal_record(e->hop, reply);
     }
     return kw_reply_is_error(reply) ? reply : payload;
 }
@@ -197,7 +197,7 @@ static struct kw_text dump_with_fields(struct kw_emulator *e, struct kw_text key
 /* Delivers the first key to the slot of the second. Returns its payload, or an error. */
 static struct kw_text read_source(struct kw_emulator *e, struct source_ttls *ttls) {
     struct kw_text reply, payload;
-    if (starts_on(e, e->keys, false, &reply)) reply = kw_journal_finish_call(e->hop, dump_with_fields(e, e->keys[0]));
+    if (starts_on(e, e->keys, false, &reply)) reply = kw_journal_record(e->hop, dump_with_fields(e, e->keys[0]));
     if (kw_reply_is_error(reply) || !kw_reply_read(&reply, &payload)) return reply;
     const struct kw_journal_entry *replayed = kw_journal_at(&e->hop->journal, e->hop->journal.position);
     ttls->fields = replayed ? replayed->trailer : reply;
@@ -260,7 +260,7 @@ static struct kw_text copy_value(struct kw_emulator *e, enum copy_kind kind) {
         kw_expiry_fields_import(&e->hop->step->expiry, e->keys[1], ttls.fields);
         if (ttls.expiry_ms >= 0) kw_expiry_set(&e->hop->step->expiry, e->keys[1], ttls.expiry_ms);
     }
-    return kw_journal_finish_call(e->hop, close_workspace(&w, reply));
+    return kw_journal_record(e->hop, close_workspace(&w, reply));
 }
 
 /* The source is removed last, because RESTORE fails if the destination runs an older server version. */
@@ -278,7 +278,7 @@ struct kw_text kw_emulator_value_rename(struct kw_emulator *e) {
         struct workspace w = open_workspace(e, e->keys[0], true);
         reply = is_move ? run_marked(&w, TEXT("as move_from"), LIST(TEXT("UNLINK"), e->keys[0]))
                         : run_in(&w, LIST(TEXT("RENAME"), e->keys[0], add_temporary(&w, TEXT(""))));
-        reply = kw_journal_finish_call(e->hop, close_workspace(&w, reply));
+        reply = kw_journal_record(e->hop, close_workspace(&w, reply));
     }
     return only_if_new && !kw_reply_is_error(reply) ? TEXT(":1\r\n") : reply;
 }
@@ -309,7 +309,7 @@ struct kw_text kw_emulator_value_store_range(struct kw_emulator *e) {
         struct kw_text *argv = kw_arena_copy_list(e->arena, e->argv), result = add_temporary(&w, TEXT(""));
         argv[e->positions[destination]] = result;
         run_in(&w, (struct kw_text_list){argv, e->argv.count});
-        payload = kw_journal_finish_call(e->hop, close_workspace(&w, dump(e, result)));
+        payload = kw_journal_record(e->hop, close_workspace(&w, dump(e, result)));
     }
     payload = deliver(e, payload, &e->keys[destination]);
     if (kw_reply_is_error(payload)) return payload;
@@ -319,7 +319,7 @@ struct kw_text kw_emulator_value_store_range(struct kw_emulator *e) {
     reply =
         run_in(&w, is_sort ? LIST(TEXT("SORT"), copy, TEXT("BY"), TEXT("nosort"), TEXT("STORE"), e->keys[destination])
                            : LIST(TEXT("ZRANGESTORE"), e->keys[destination], copy, TEXT("0"), TEXT("-1")));
-    return kw_journal_finish_call(e->hop, close_workspace(&w, reply));
+    return kw_journal_record(e->hop, close_workspace(&w, reply));
 }
 
 static struct kw_text_list written_keys(struct kw_emulator *e) {
@@ -388,7 +388,7 @@ static struct kw_text fetch_inputs(struct kw_emulator *e, struct kw_text_list ke
         kw_builder_push(&remote, in->name);
     }
     if (needs_bound && starts_on(e, &keys.items[chosen], false, &bound))
-        bound = kw_journal_finish_call(e->hop, dump(e, keys.items[chosen]));
+        bound = kw_journal_record(e->hop, dump(e, keys.items[chosen]));
     struct kw_text_list names = kw_builder_list(&remote);
     for (size_t i = 0; i < names.count; i++)
         if (((struct input *)kw_arena_map_get(inputs, names.items[i]))->is_large)
@@ -423,7 +423,7 @@ struct kw_text kw_emulator_value_run_on_copies(struct kw_emulator *e) {
     if (reply.len) return reply;
     for (size_t i = 0; i < e->key_count; i++)
         if (!kw_arena_map_get(&inputs, e->keys[i])) kw_builder_push(&local, e->keys[i]);
-    if (!kw_journal_start_call(e->hop, &(struct kw_journal_call){e->name, kw_builder_list(&local), e->writes, {0}},
+    if (!kw_journal_call_start(e->hop, &(struct kw_journal_call){e->name, kw_builder_list(&local), e->writes, {0}},
                                &reply))
         return reply;
     struct workspace w = open_workspace(e, *anchor, e->writes);
@@ -436,7 +436,7 @@ struct kw_text kw_emulator_value_run_on_copies(struct kw_emulator *e) {
     if (!w.error.len && command && command->is_from_module && !e->hop->step->secret.len) w.error = KW_NEEDS_SCRIPT;
     w.flags |= e->is_resp3 ? KW_CALL_RESP3 : 0;
     reply = run_in(&w, (struct kw_text_list){argv, e->argv.count});
-    return kw_journal_finish_call(e->hop, close_workspace(&w, reply));
+    return kw_journal_record(e->hop, close_workspace(&w, reply));
 }
 
 /* ---- SORT */
@@ -581,7 +581,7 @@ static struct kw_text store_list(struct kw_emulator *e, struct kw_text destinati
     for (size_t i = 0; i < values.count; i++) kw_builder_push(&push, values.items[i].data ? values.items[i] : TEXT(""));
     if (values.count) run_in(&w, kw_builder_list(&push));
     reply = run_in(&w, LIST(TEXT("SORT"), list, TEXT("BY"), TEXT("nosort"), TEXT("STORE"), destination));
-    return kw_journal_finish_call(e->hop, close_workspace(&w, reply));
+    return kw_journal_record(e->hop, close_workspace(&w, reply));
 }
 
 struct kw_text kw_emulator_value_sort(struct kw_emulator *e) {

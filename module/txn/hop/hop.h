@@ -1,54 +1,52 @@
-/* A hop: the step that runs a transaction's program as far as one node can. */
+/* The state of a hop: the step that runs a transaction's program as far as one node can. */
 #pragma once
 
 #include "module/lib/arena_map.h"
 #include "module/lib/builder.h"
+#include "module/txn/hop/hop_key.h"
 #include "module/txn/hop/journal.h"
 #include "module/txn/hop/merged_scripts.h"
-#include "module/txn/hop/point_command.h"
 #include "module/txn/step/step.h"
 
-struct kw_hop_key {
-    struct kw_text name;
-    struct kw_hop_key *next_used;
-    enum { KW_KEY_UNTRIED, KW_KEY_AVAILABLE, KW_KEY_UNAVAILABLE } state; /* in this hop */
-    bool is_declared, is_watched, is_written;
-    struct kw_text detail;                  /* of the transaction's lock; without data if it has none */
-    size_t last_use, last_write, last_push; /* positions in the journal, or 0 */
-    long long length;                       /* of the list after `last_push` */
-    enum kw_point_scope write_scope;        /* of all writes after the position `scope_since` */
-    size_t scope_since;
+enum kw_hop_kind {
+    KW_HOP_FIRST,     /* commits, unless the program finishes here and no other shard holds locks for it */
+    KW_HOP_LATER,     /* continues a committed transaction at a key that it has locked, or at its record */
+    KW_HOP_WATCHED,   /* reads without locks, and only the request's keys, which the coordinator is watching */
+    KW_HOP_FORWARDED, /* runs one script without a coordinator, and starts a transaction only if it needs another shard
+                       */
 };
 
-/* A free key that a hop has used after many others, and of which it keeps only what is needed to lock it. */
-struct kw_hop_brief_key {
-    struct kw_hop_brief_key *next;
-    uint32_t length;
-    bool is_written;
-    char name[];
+enum kw_hop_state {
+    KW_HOP_RUNNING,   /* runs the program, or has paused while hop.lua runs a client's script */
+    KW_HOP_STORING,   /* the program has stopped, and the hop has asked hop.lua for what the record needs */
+    KW_HOP_REPEATING, /* it has run before, and has paused to pass its stored results to hop.lua */
 };
+
+/* The letters of enum kw_txn_kind in a request. A command with any other letter is emulated. */
+enum { KW_HOP_READ = 'r', KW_HOP_WRITE = 'w', KW_HOP_SCRIPT = 's' };
 
 struct kw_hop {
     struct kw_step *step;
-    void (*finish)(struct kw_hop *h);
+    enum kw_hop_kind kind;
+    enum kw_hop_state state;
     struct kw_text number, max_bytes, database_prefixes;
-    int entry_slot;
+    int entry_slot;       /* where it stores its result */
     const char *obstacle; /* why the first hop cannot take locks, or NULL */
 
-    /* The program. A kind is a letter of enum kw_txn_kind. `sources` alternates digests and texts. */
+    /* The program. `kinds` has a letter for each frame. `sources` alternates digests and texts. */
     struct kw_text kinds;
     struct kw_text_list frames, sources, segments;
     size_t finished;           /* commands */
     struct kw_builder replies; /* theirs */
     size_t script_runs;        /* in this hop */
     bool has_results;          /* some script has finished */
-    bool is_storing;           /* it has paused to get what the record needs from the script */
     struct kw_text packed_results;
 
     struct kw_arena_map keys; /* of kw_hop_key */
     struct kw_hop_key *used, **last_used;
     struct kw_hop_brief_key *brief; /* a list, which may repeat a key */
-    struct kw_hop_key *entry, *deadlocked;
+    struct kw_hop_key *entry;       /* where a later hop starts; NULL in any other */
+    struct kw_hop_key *deadlocked;  /* NULL, or the key whose calls must fail in order to break a deadlock */
     struct kw_builder wanted; /* the names of the keys that it could not use; the next hop starts at the first one */
     bool holds_wanted;
 
@@ -69,7 +67,7 @@ struct kw_hop {
     long long time_us; /* the last reply to TIME */
     int resp;          /* of the current script's calls */
     bool is_read_only; /* the current script is */
-    bool is_forwarded, is_watched, has_full_id;
+    bool has_full_id;
     bool can_lock;          /* locks can protect the keys that it has written */
     bool has_written;       /* the transaction has changed something, in this hop or before */
     bool is_suspended;      /* the current command cannot make more calls */
@@ -77,28 +75,21 @@ struct kw_hop {
     struct kw_text failure; /* the error that ends the current command */
 };
 
-/* These return true if the step has paused and replied. */
-bool kw_hop_start(struct kw_step *s, struct kw_text name);
-bool kw_hop_resume(struct kw_hop *h, struct kw_text_list args);
+/* Returns true if the current command, which must exist, is a script. */
+static inline bool kw_hop_is_at_script(const struct kw_hop *h) {
+    return h->kinds.data[h->finished] == KW_HOP_SCRIPT;
+}
 
-/* Handles a call of the client's script, in the protocol version that the script has chosen. */
-void kw_hop_call(struct kw_step *step, struct kw_text_list argv, int resp);
-
-/* Returns true if the server must count this call as a write, after which the script cannot be killed. */
-bool kw_hop_call_writes(const struct kw_step *step, const struct kw_server_command *command);
-
-struct kw_hop_key *kw_hop_get_key(struct kw_hop *h, struct kw_text name);
-/* Returns true if this hop can use the key. It is then locked when the hop leaves locks behind. */
-bool kw_hop_acquire(struct kw_hop *h, struct kw_hop_key *key);
-/* Like kw_hop_acquire(), but needs little or no memory once the hop knows many keys. */
-bool kw_hop_use(struct kw_hop *h, struct kw_text name, bool writes);
 /* Returns true if no command of the program follows the current one. */
 bool kw_hop_is_at_last_command(const struct kw_hop *h);
-/* Returns false, and suspends the command, if the hop must not write. */
-bool kw_hop_prepare_write(struct kw_hop *h, struct kw_text_list keys);
+/* Returns true if the current command can stop here, and continue under its locks in another hop. */
+bool kw_hop_can_continue_later(const struct kw_hop *h);
 /* A forwarded hop's request has only the unique part of the ID. Call this before anything stores the ID. */
 void kw_hop_complete_id(struct kw_hop *h);
-/* Returns some of the keys that the current and the following commands declare, in `scratch`. */
-struct kw_text_list kw_hop_upcoming_keys(struct kw_hop *h);
 /* Ends the step with this status. */
 void kw_hop_refuse(struct kw_hop *h, const char *status);
+/* Returns the keys in the arguments of a script's frame. If those are invalid, the step fails and there are none. */
+struct kw_text_list kw_hop_script_keys(struct kw_hop *h, struct kw_text_list argv);
+/* Starts a reply to lua/scripts/txn/hop.lua, which describes the actions, in `scratch`. `count` elements must follow.
+ */
+struct kw_builder kw_hop_start_message(struct kw_hop *h, const char *action, size_t count);

@@ -44,6 +44,10 @@ struct kw_journal {
 /* The reply to a call that must wait for another hop. lua/scripts/txn/redis_api.lua recognizes its code. */
 #define KW_SUSPENDED TEXT("-KWSTOP The script continues on another shard\r\n")
 
+#define KW_JOURNAL_FULL_ERROR                                                                                          \
+    TEXT("-ERR The script has read too much data or used too many keys to continue on another shard. Its earlier "     \
+         "writes remain. Do less per call, or give the keys a common hash tag.\r\n")
+
 struct kw_journal_call {
     struct kw_text name;
     struct kw_text_list keys; /* it runs on the node that has them all */
@@ -51,36 +55,27 @@ struct kw_journal_call {
     struct kw_text_list argv; /* empty unless the call consists of this one command */
 };
 
-/* Starts the journal of the next command. Returns false if the request's segments are malformed. */
-bool kw_journal_open(struct kw_hop *h);
-/*
- * Makes the next call. Returns true if the caller must run it now, and pass the reply to kw_journal_finish_call(),
- * which returns it. Otherwise, sets `*reply` to the recorded reply or to an error.
- */
-bool kw_journal_start_call(struct kw_hop *h, const struct kw_journal_call *call, struct kw_text *reply);
-struct kw_text kw_journal_finish_call(struct kw_hop *h, struct kw_text reply);
+/* Adds the entries of an earlier hop to `past`. They borrow from the segment. Returns false if it is malformed. */
+bool kw_journal_load(struct kw_hop *h, struct kw_text segment);
+/* Records the reply to the current call, which has run, and returns it. A script's limits can suspend or fail it. */
+struct kw_text kw_journal_record(struct kw_hop *h, struct kw_text reply);
 /* Records that the current call has used the key, with a reply that was known in advance. */
 void kw_journal_note_use(struct kw_hop *h, const struct kw_journal_call *call, struct kw_hop_key *key,
                          struct kw_text reply);
-/* Makes a call that has `argv`, with these flags of kw_step_server.call, and returns its reply. */
-struct kw_text kw_journal_run_call(struct kw_hop *h, const struct kw_journal_call *call, unsigned flags);
-/* The calls between these two may run in any order, so they take one hop per shard. The second returns false to wait.
- */
+bool kw_journal_is_push(const struct kw_journal_call *call);
+
+/* The calls between these two may run in any order, so they take one hop per shard. */
 void kw_journal_begin_scatter(struct kw_hop *h);
-bool kw_journal_end_scatter(struct kw_hop *h);
+bool kw_journal_end_scatter(struct kw_hop *h); /* returns false if some of them must wait */
 
-/* See script_time.h. Call this before a script starts. It can make that run a dry one. */
-void kw_journal_open_time(struct kw_hop *h);
-/* Keeps or drops the time of a dry run that has ended. The script must then run again. */
-void kw_journal_end_dry_run(struct kw_hop *h);
-/* Records what the next hop's dry run must repeat. Call it when a real run has been suspended. */
-void kw_journal_save_time(struct kw_hop *h);
-
+/* Returns what an earlier hop has recorded at this position, or NULL. */
 const struct kw_journal_entry *kw_journal_at(const struct kw_journal *journal, size_t position);
+/* These copy an entry to `log`. */
 void kw_journal_add(struct kw_journal *journal, struct kw_text id, uint32_t tag, struct kw_text reply);
 void kw_journal_add_at(struct kw_journal *journal, size_t position, uint32_t tag, struct kw_text reply);
 /* Returns true if the suspended command may have run a call, but not yet all of the writes before it. */
 bool kw_journal_owes_writes(const struct kw_journal *journal);
+/* Asks for another hop at this key. */
 void kw_journal_want(struct kw_hop *h, const struct kw_hop_key *key);
 void kw_journal_suspend(struct kw_hop *h, const struct kw_hop_key *key); /* also stops the current command */
 /* Ends the current command with this error. */

@@ -16,6 +16,7 @@
 #include <string.h>
 
 #include "module/txn/hop/hop.h"
+#include "module/txn/step/command.h"
 #include "module/txn/step/step.h"
 
 /* The payload of a stub is this prefix and the last ID. That of DUMP starts with a type, which is a small number. */
@@ -261,7 +262,7 @@ bool kw_key_copy_intercept(struct kw_hop *h, const struct kw_journal_call *call,
     long long restored_ms = copy->expiry_ms < 0 ? copy->expiry_ms : s->server->get_expiry(temporary);
     struct kw_text *argv = kw_arena_copy_list(&s->scratch, call->argv);
     argv[1] = temporary;
-    unsigned flags = KW_CALL_CLIENT | KW_CALL_LOCAL | (h->resp == 3 ? KW_CALL_RESP3 : 0);
+    unsigned flags = KW_CALL_CLIENT | KW_CALL_LOCAL | (kw_step_command_resp_flag(h->resp));
     *reply = s->server->call(&s->scratch, (struct kw_text_list){argv, call->argv.count},
                              flags | (call->writes ? 0 : KW_CALL_READ));
     bool fails = kw_reply_is_error(*reply);
@@ -270,7 +271,7 @@ bool kw_key_copy_intercept(struct kw_hop *h, const struct kw_journal_call *call,
         update_expiry(s, copy, temporary, restored_ms);
         defer(h, copy, call->argv, temporary, *reply);
     } else if (!names_copy) {
-        (void)kw_journal_finish_call(h, *reply);
+        (void)kw_journal_record(h, *reply);
     }
     (void)write_locally(s, LIST(TEXT("UNLINK"), temporary));
     return !names_copy;

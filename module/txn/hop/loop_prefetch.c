@@ -48,7 +48,7 @@ struct kw_loop_prefetch {
 
 /* Once a hop has a loop, so have all later ones, which may depend on what it has prefetched. */
 struct kw_loop_prefetch *kw_loop_prefetch_new(struct kw_hop *h, size_t hops) {
-    if (hops < (h->kinds.data[h->finished] == 's' ? 1 : LOOP_HOPS)) return NULL;
+    if (hops < (kw_hop_is_at_script(h) ? 1 : LOOP_HOPS)) return NULL;
     struct kw_loop_prefetch *loop = memset(kw_arena_alloc(&h->step->arena, sizeof(*loop)), 0, sizeof(*loop));
     loop->needs_evidence = hops < LOOP_HOPS;
     return loop;
@@ -66,7 +66,7 @@ static size_t oldest_position(const struct kw_hop *h) {
 
 static void remember_call(struct kw_hop *h, const struct kw_journal_call *call, struct kw_prediction_probe probe) {
     struct recent_call *recent = call_at(h, h->journal.position);
-    struct kw_text key = call->keys.count ? kw_hop_get_key(h, call->keys.items[0])->name : TEXT("");
+    struct kw_text key = call->keys.count ? kw_hop_key_get(h, call->keys.items[0])->name : TEXT("");
     struct kw_builder storage = {&h->step->arena, recent->storage.data, 0, recent->storage.capacity};
     if (probe.id.len > MAX_PROBE_BYTES) probe = (struct kw_prediction_probe){.id = TEXT("")};
     kw_builder_text(&storage, probe.id);
@@ -265,9 +265,9 @@ static void prefetch_keys(struct kw_hop *h, const struct kw_prediction_probe *mo
         if (!element.data) continue;
         argv[1] = name_for(h, pattern, element);
         if (!may_prefetch(h, argv[1])) continue;
-        struct kw_hop_key *key = kw_hop_get_key(h, argv[1]);
-        if (h->is_watched && !key->is_watched) kw_journal_want(h, key);
-        if (!kw_hop_acquire(h, key)) continue;
+        struct kw_hop_key *key = kw_hop_key_get(h, argv[1]);
+        if (h->kind == KW_HOP_WATCHED && !key->is_watched) kw_journal_want(h, key);
+        if (!kw_hop_key_acquire(h, key)) continue;
         for (size_t i = 2; i < read.count; i++)
             if (kw_text_equals(original.items[i], previous)) argv[i] = element;
         struct kw_prediction_probe probe = kw_prediction_vary_probe(h, model, read);
@@ -287,8 +287,8 @@ static bool is_worth_prefetching(struct kw_hop *h, const struct kw_prediction_pr
 /* Repeats a probe of the last iteration for the members of this one and the next ones, if its key is local. */
 static void prefetch_members(struct kw_hop *h, const struct recent_call *call, struct name_pattern pattern,
                              const struct guess *loop) {
-    struct kw_hop_key *key = kw_hop_get_key(h, call->key);
-    if (!kw_hop_acquire(h, key)) return;
+    struct kw_hop_key *key = kw_hop_key_get(h, call->key);
+    if (!kw_hop_key_acquire(h, key)) return;
     struct kw_text_list read = kw_prediction_probe_argv(h, &call->probe);
     struct kw_text *argv = kw_arena_copy_list(&h->step->scratch, read);
     read.items = argv;
@@ -311,7 +311,7 @@ static bool varies_member(struct kw_hop *h, const struct recent_call *call, cons
     struct kw_arena *arena = &h->step->scratch;
     if (!call->probe.member.data) return false;
     /* A declared key such as board:1 contains the player 1 by chance. */
-    if (!kw_hop_get_key(h, call->key)->is_declared && split_name(arena, call->key, loop, pattern)) return false;
+    if (!kw_hop_key_get(h, call->key)->is_declared && split_name(arena, call->key, loop, pattern)) return false;
     return split_name(arena, call->probe.member, loop, pattern);
 }
 
@@ -337,7 +337,7 @@ static bool repeats_probe(const struct kw_hop *h, size_t position) {
 void kw_loop_prefetch_run(struct kw_hop *h, struct kw_text key) {
     const struct kw_prediction_probe *current = &call_at(h, h->journal.position)->probe;
     if (current->id.len == 0) return;
-    bool may_walk_members = current->member.data && kw_hop_get_key(h, key)->last_use;
+    bool may_walk_members = current->member.data && kw_hop_key_get(h, key)->last_use;
     struct guess loop = may_walk_members ? find_loop(h, IN_MEMBER) : (struct guess){0};
     if (!loop.stride) loop = find_loop(h, IN_KEY);
     if (!loop.stride) return;

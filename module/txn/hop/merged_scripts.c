@@ -12,6 +12,7 @@
 #include "module/txn/hop/merged_scripts.h"
 
 #include "module/txn/hop/hop.h"
+#include "module/txn/step/command.h"
 #include "module/txn/step/step.h"
 
 enum { MAX_BUSY_MS = 100, MAX_REPLY_BYTES = 1 << 20 };
@@ -61,12 +62,12 @@ bool kw_merged_scripts_run_owed_writes(struct kw_hop *h) {
         struct kw_text_list argv = kw_reply_read_strings(&s->scratch, &frames);
         if (!kw_step_check_request(s, argv.count >= 2)) return false;
         if (kw_journal_at(&h->journal, position)) continue;
-        struct kw_hop_key *key = kw_hop_get_key(h, argv.items[1]);
-        if (!kw_hop_acquire(h, key)) {
+        struct kw_hop_key *key = kw_hop_key_get(h, argv.items[1]);
+        if (!kw_hop_key_acquire(h, key)) {
             if (!h->is_suspended) kw_journal_suspend(h, key);
             h->merged.owes_writes = true;
-        } else if (kw_hop_prepare_write(h, LIST(key->name))) {
-            (void)kw_step_run_command(s, argv, true);
+        } else if (kw_hop_key_prepare_write(h, LIST(key->name))) {
+            (void)kw_step_command_run(s, argv, true);
             add_entry(h, position, TEXT(""));
         }
     }

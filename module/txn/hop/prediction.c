@@ -7,6 +7,8 @@
  */
 #include "module/txn/hop/prediction.h"
 
+#include "module/txn/step/command.h"
+
 #include <string.h>
 
 enum { MAX_MEMBER_BYTES = 16 << 20 }; /* per hop; further writes count as changes of the whole key */
@@ -58,7 +60,7 @@ struct kw_prediction_probe kw_prediction_vary_probe(struct kw_hop *h, const stru
 }
 
 size_t kw_prediction_prefetch(struct kw_hop *h, const struct kw_prediction_probe *probe, struct kw_text_list argv) {
-    struct kw_text reply = kw_step_call_for_client(h->step, argv, probe->id.data[0] == RESP3_READ ? KW_CALL_RESP3 : 0);
+    struct kw_text reply = kw_step_command_call(h->step, argv, probe->id.data[0] == RESP3_READ ? KW_CALL_RESP3 : 0);
     kw_journal_add(&h->journal, probe->id, (uint32_t)h->journal.position, reply);
     return probe->id.len + reply.len;
 }
@@ -137,23 +139,23 @@ bool kw_prediction_intercept(struct kw_hop *h, const struct kw_journal_call *cal
                              const struct kw_prediction_probe *probe, struct kw_text *reply) {
     struct kw_journal *journal = &h->journal;
     if (call->keys.count == 0) return false;
-    struct kw_hop_key *key = kw_hop_get_key(h, call->keys.items[0]);
+    struct kw_hop_key *key = kw_hop_key_get(h, call->keys.items[0]);
     const struct kw_journal_entry *recorded = kw_journal_at(journal, journal->position);
     struct kw_text known = recorded ? recorded->reply : predict(h, call, probe, key);
     for (size_t i = 0; call->writes && i < call->keys.count; i++)
-        note_write(h, probe, kw_hop_get_key(h, call->keys.items[i]), known);
+        note_write(h, probe, kw_hop_key_get(h, call->keys.items[i]), known);
     if (recorded || known.len == 0) return false;
     kw_journal_note_use(h, call, key, known);
-    if (call->writes && !kw_hop_acquire(h, key)) {
+    if (call->writes && !kw_hop_key_acquire(h, key)) {
         if (!journal->deferred) journal->deferred = key;
         *reply = known;
         return true;
     }
-    if (call->writes && kw_hop_prepare_write(h, call->keys)) {
+    if (call->writes && kw_hop_key_prepare_write(h, call->keys)) {
         /* Earlier hops have continued with the predicted reply. */
-        struct kw_text result = kw_step_call_for_client(h->step, call->argv, 0);
+        struct kw_text result = kw_step_command_call(h->step, call->argv, 0);
         if (kw_reply_is_error(result)) kw_journal_fail(h, result);
     }
-    if (!h->is_suspended) *reply = kw_journal_finish_call(h, known);
+    if (!h->is_suspended) *reply = kw_journal_record(h, known);
     return true;
 }

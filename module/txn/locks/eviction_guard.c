@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "module/server/api.h"
+#include "module/txn/locks/step_lock.h"
 #include "module/txn/step/step.h"
 
 enum { LOG_SLACK_BYTES = 4096 };

@@ -23,6 +23,8 @@
 
 #include <stdio.h>
 
+#include "module/txn/locks/step_lock.h"
+#include "module/txn/node/lock_index.h"
 #include "module/txn/step/step.h"
 
 enum {
@@ -191,7 +193,7 @@ bool kw_parking_is_parked(struct kw_step *s, int slot, struct kw_text id) {
 
 /* A token protects no data, and would keep other scripts from running, so it is released. */
 void kw_parking_mark(struct kw_step *s, int slot) {
-    struct kw_text_list locks = kw_step_list_locks(s, slot);
+    struct kw_text_list locks = kw_step_lock_list(s, slot);
     bool holds_key = false;
     for (size_t i = 0; i < locks.count; i += 2) {
         struct kw_text rest = locks.items[i];
@@ -305,7 +307,7 @@ static void reply_with_holder(struct kw_step *s, int slot, const struct holder *
 }
 
 void kw_parking_list_holders(struct kw_step *s, int slot) {
-    struct kw_text_list locks = kw_step_list_locks(s, slot);
+    struct kw_text_list locks = kw_step_lock_list(s, slot);
     struct kw_arena_map holders = {0};
     struct holder *first = NULL;
     for (size_t i = 0; i < locks.count; i += 2) {

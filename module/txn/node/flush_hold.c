@@ -1,7 +1,9 @@
-/* A client's flush sets its holds with KW.HOLD (proxy/keyspace/flush.c), and a script's in emulator_database.c. */
+/* A client's flush sets its holds with KW.HOLD (proxy/keyspace/flush.c), and a script's in emulator/database.c. */
 #include "module/txn/node/flush_hold.h"
 
-#include "module/txn/step/step.h"
+#include "module/lib/assert.h"
+#include "module/lib/builder.h"
+#include "module/lib/key.h"
 
 /* About 200,000 short names. This also limits how long a page takes. */
 enum { MAX_LOG_BYTES = 8 << 20 };
@@ -74,9 +76,7 @@ static unsigned databases_of(struct kw_text_list keys) {
     return databases;
 }
 
-static bool admits(struct kw_step *s, unsigned databases) {
-    struct kw_flush_holds *holds = &s->server->node->flush_holds;
-    long long now_ms = s->server->now_ms();
+static bool admits(struct kw_flush_holds *holds, unsigned databases, long long now_ms) {
     for (size_t i = 0; i < holds->count; i++)
         if (mask_of(&holds->items[i]) & databases && !has_expired(holds->items[i].expires_ms, now_ms)) return false;
     for (size_t i = holds->count; i-- > 0;)
@@ -84,18 +84,17 @@ static bool admits(struct kw_step *s, unsigned databases) {
     return true;
 }
 
-bool kw_flush_hold_admits_locks(struct kw_step *s) {
-    return s->server->node->flush_holds.count == 0 || admits(s, databases_of(s->keys));
+bool kw_flush_hold_admits_locks(struct kw_flush_holds *holds, struct kw_text_list keys, long long now_ms) {
+    return admits(holds, databases_of(keys), now_ms);
 }
 
-bool kw_flush_hold_admits_commit(struct kw_step *s, struct kw_text_list keys) {
-    if (s->server->node->flush_holds.count == 0) return true;
+bool kw_flush_hold_admits_commit(struct kw_flush_holds *holds, struct kw_text_list keys, long long now_ms) {
     unsigned databases = databases_of(keys);
-    return admits(s, databases ? databases : ~0U);
+    return admits(holds, databases ? databases : ~0U, now_ms);
 }
 
 bool kw_flush_hold_covers(const struct kw_flush_hold *hold, struct kw_text key) {
-    return (mask_of(hold) & databases_of(LIST(key))) != 0;
+    return (mask_of(hold) & databases_of(KW_LIST(key))) != 0;
 }
 
 /* ---- The log of new keys */

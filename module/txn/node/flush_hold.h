@@ -19,8 +19,6 @@
 
 #include "module/lib/arena.h"
 
-struct kw_step;
-
 enum { KW_ALL_DATABASES = -1, KW_MAX_FLUSH_HOLDS = 64, KW_MAX_FLUSH_HOLD_MS = 10000 };
 
 /* The keys that were created since a flush's previous page. All zero is a log that is not running. */
@@ -56,10 +54,10 @@ struct kw_flush_hold *kw_flush_hold_set(struct kw_flush_holds *holds, struct kw_
 /* Removes the hold with this ID, if there is one. */
 void kw_flush_hold_remove(struct kw_flush_holds *holds, struct kw_text id);
 
-/* Returns true if the step, whose transaction has not committed, may lock its keys. */
-bool kw_flush_hold_admits_locks(struct kw_step *s);
+/* Returns true if a transaction that has not committed may lock these keys. */
+bool kw_flush_hold_admits_locks(struct kw_flush_holds *holds, struct kw_text_list keys, long long now_ms);
 /* Returns true if it may commit or write. If `keys` has no client's key, the holds of all databases apply. */
-bool kw_flush_hold_admits_commit(struct kw_step *s, struct kw_text_list keys);
+bool kw_flush_hold_admits_commit(struct kw_flush_holds *holds, struct kw_text_list keys, long long now_ms);
 /* Returns true for a client's key in a database of the hold. */
 bool kw_flush_hold_covers(const struct kw_flush_hold *hold, struct kw_text key);
 

@@ -2,7 +2,6 @@
 #include "module/txn/node/reservation.h"
 
 #include "module/lib/assert.h"
-#include "module/lib/key.h"
 #include "module/server/clock.h"
 
 enum { MAX_RESERVATION_MS = 1000 };
@@ -12,14 +11,14 @@ struct reservation {
     uint64_t expires_us;
 };
 
-static struct reservation slot_reservations[2 * KW_SLOT_COUNT], node_reservation;
+static struct reservation slot_reservations[KW_RESERVATION_COUNT], node_reservation;
 
 static bool is_older(const struct reservation *held, uint64_t since_ms) {
     return held->since_ms < since_ms && held->expires_us > kw_server_clock_us();
 }
 
 void kw_reservation_set(int slot, uint64_t since_ms, uint64_t ttl_ms) {
-    KW_MODULE_ASSERT(slot >= KW_NO_SLOT && slot < 2 * KW_SLOT_COUNT);
+    KW_MODULE_ASSERT(slot >= KW_NO_SLOT && slot < KW_RESERVATION_COUNT);
     struct reservation *held = slot == KW_NO_SLOT ? &node_reservation : &slot_reservations[slot];
     if (ttl_ms > MAX_RESERVATION_MS) ttl_ms = MAX_RESERVATION_MS;
     if (ttl_ms == 0 && held->since_ms == since_ms) held->expires_us = 0;

@@ -1,6 +1,6 @@
 /*
- * Runs the steps (step.h) on this server: the functions through which they reach it, the commands that start and
- * resume a step, and the diversion of a script's calls.
+ * Runs the steps (protocol/step_dispatch.h) on this server: the functions through which they reach it, the commands
+ * that start and resume a step, and the diversion of a script's calls.
  *
  * A filter cannot see replies. It therefore renames each call of a hop's script to KW.CALL, which runs the original
  * command. While a script is busy, other clients' commands pass the filter too. The server rejects them as busy under
@@ -26,12 +26,13 @@
 #include "module/server/info.h"
 #include "module/server/script_access.h"
 #include "module/server/stable_slots.h"
-#include "module/txn/hop/hop.h"
 #include "module/txn/locks/eviction_guard.h"
 #include "module/txn/node/lock_index.h"
 #include "module/txn/node/pending_commands.h"
 #include "module/txn/node/rejection.h"
 #include "module/txn/node/reservation.h"
+#include "module/txn/program/hop_call.h"
+#include "module/txn/protocol/step_dispatch.h"
 
 enum { SECRET_BYTES = 12 };
 
@@ -533,9 +534,10 @@ int kw_step_server_command(rm_context *context, rm_string **argv, int argc) {
     if (current.may_replicate && !(is_read_only && in_script)) kw_eviction_guard_restore(&guard);
     if (is_read_only) current.may_replicate = false;
     if (paused)
-        set_paused(kw_step_resume(paused, (struct kw_text_list){args + 2, (size_t)argc - 2}));
+        set_paused(kw_step_dispatch_resume(paused, (struct kw_text_list){args + 2, (size_t)argc - 2}));
     else if (kw_server_catalog_load())
-        set_paused(kw_step_start(&server, args[1], (struct kw_text){secret, in_script ? sizeof(secret) - 1 : 0}));
+        set_paused(
+            kw_step_dispatch_start(&server, args[1], (struct kw_text){secret, in_script ? sizeof(secret) - 1 : 0}));
     else
         rm.ReplyWithError(context, "ERR Cannot run a step, because COMMAND has failed. Do not rename that command.");
     kw_eviction_guard_refresh(&guard, false);

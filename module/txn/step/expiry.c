@@ -1,6 +1,8 @@
 /* Suspends and resumes the expiration of locked keys. expiry.h states the rule. */
 #include "module/txn/step/expiry.h"
 
+#include "module/txn/node/stored_keys.h"
+
 enum { POSTPONED_MS = 10 * 60 * 1000 };
 
 struct overdue_key {
@@ -43,7 +45,8 @@ struct kw_text kw_expiry_suspend(struct kw_expiry *expiry, struct kw_text key) {
     } else {
         set_expiry(expiry, key, KW_NO_EXPIRY);
     }
-    return kw_arena_join(expiry->scratch, KW_LIST(KW_TEXT("@"), kw_arena_integer(expiry->scratch, real_ms)));
+    return kw_arena_join(expiry->scratch,
+                         KW_LIST(KW_TEXT(KW_DETAIL_EXPIRY), kw_arena_integer(expiry->scratch, real_ms)));
 }
 
 /* The server judges expiry by the time at which the step started, so one more millisecond lasts for all of it. */
@@ -64,7 +67,7 @@ void kw_expiry_set(struct kw_expiry *expiry, struct kw_text key, long long real_
 
 bool kw_expiry_resume(struct kw_expiry *expiry, struct kw_text key, struct kw_text detail) {
     uint64_t real_ms;
-    if (!kw_text_skip(&detail, "@") || !kw_text_to_number(detail, INT64_MAX, &real_ms)) return false;
+    if (!kw_text_skip(&detail, KW_DETAIL_EXPIRY) || !kw_text_to_number(detail, INT64_MAX, &real_ms)) return false;
     kw_expiry_set(expiry, key, (long long)real_ms);
     return true;
 }

@@ -39,8 +39,8 @@ struct kw_expiry {
 /* ---- expiry.c. Each key must be in a local slot. */
 
 /*
- * Keeps a key from expiring after this step. Returns the detail that its lock must get, in `scratch`: "@" and a Unix
- * time in milliseconds, or an empty text if the key has no TTL.
+ * Keeps a key from expiring after this step. Returns the detail that its lock must get, in `scratch`. That is empty
+ * if the key has no TTL.
  */
 struct kw_text kw_expiry_suspend(struct kw_expiry *expiry, struct kw_text key);
 /* Undoes that. Returns false if `detail` has no expiry time. Otherwise, the caller must clear or release the lock. */

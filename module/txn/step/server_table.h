@@ -1,12 +1,6 @@
 /*
- * The steps of a cross-slot transaction on a node. docs/decisions/0015-cross-slot.md describes the protocol,
- * cluster/txn/steps/step.c writes the requests, and cluster/txn/steps/outcome.c reads the replies.
- *
- * A step that runs a client's script is itself called from a script, lua/scripts/txn/hop.lua. It pauses while that
- * runs the client's code, whose calls it then receives. It keeps nothing once it has ended.
- *
- * The steps reach the server only through a table of functions. The simulator (tests/unit/cluster/test_txn_sim.c)
- * supplies its own. Main thread only.
+ * The table of functions through which the steps reach the server. server/step_server.c fills it for a real one, and
+ * the simulator (tests/unit/cluster/test_txn_sim.c) supplies its own. Main thread only.
  */
 #pragma once
 
@@ -120,17 +114,3 @@ struct kw_step_server {
     void (*reply)(struct kw_text reply);
     void (*reply_string)(struct kw_text string);
 };
-
-struct kw_step;
-
-/*
- * Runs a step. `request` is a sequence of bulk strings, and is not trusted. `secret` is empty unless the caller is a
- * script, which gets it in order to resume the step. Returns the step if it has paused, and otherwise NULL.
- */
-struct kw_step *kw_step_start(const struct kw_step_server *server, struct kw_text request, struct kw_text secret);
-
-/* Continues a paused step with the script's arguments after the secret. Returns like kw_step_start(). */
-struct kw_step *kw_step_resume(struct kw_step *step, struct kw_text_list args);
-
-/* Drops a paused step without a reply. */
-void kw_step_free(struct kw_step *step);

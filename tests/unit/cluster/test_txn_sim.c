@@ -53,9 +53,9 @@
 #include "module/lib/key.h"
 #include "module/lib/reply.h"
 #include "module/server/api.h"
-#include "module/txn/hop/hop.h"
 #include "module/txn/locks/eviction_guard.h"
-#include "module/txn/step/server_table.h"
+#include "module/txn/program/hop_call.h"
+#include "module/txn/protocol/step_dispatch.h"
 
 enum { SHARDS = 3, KEYS = 5, PROXIES = 2, TRANSACTIONS = 8, MAX_MEMBERS = 4, MAX_RUNS = 64, MAX_MESSAGES = 256 };
 enum { SEEDS = 150, MAX_MUTATION_SEEDS = 2000 };
@@ -458,9 +458,10 @@ static int lua_run_in_module(lua_State *state) {
     assert_in_range(argc, 1, KW_ARRAY_LEN(argv));
     for (size_t i = 0; i < argc; i++) argv[i].data = lua_tolstring(state, (int)i + 2, &argv[i].len);
     if (!paused_step) {
-        paused_step = kw_step_start(&server, argv[1], lua_toboolean(state, 1) ? KW_TEXT("secret") : KW_TEXT(""));
+        paused_step =
+            kw_step_dispatch_start(&server, argv[1], lua_toboolean(state, 1) ? KW_TEXT("secret") : KW_TEXT(""));
     } else if (kw_text_is(argv[1], "secret")) {
-        paused_step = kw_step_resume(paused_step, (struct kw_text_list){argv + 2, argc - 2});
+        paused_step = kw_step_dispatch_resume(paused_step, (struct kw_text_list){argv + 2, argc - 2});
     } else {
         kw_hop_call(paused_step, (struct kw_text_list){argv, argc}, 2);
     }

@@ -1,0 +1,83 @@
+/*
+ * A step is refused while another transaction has locked or reserved its keys, a change of the families or a flush is
+ * in progress, or a blocked client must be served first. The coordinator then tries again.
+ */
+#include "module/txn/locks/admission.h"
+
+#include "module/txn/locks/parking.h"
+#include "module/txn/locks/step_token.h"
+
+const char *kw_lock_admission_enter(struct kw_step *s) {
+    bool is_reserved = false;
+    for (size_t i = 0; i < s->slot_count; i++) {
+        /* All tokens share a slot, so each has its own reservation instead. */
+        bool is_for_token = s->flags.has_token && s->slots[i] == kw_step_token_slot();
+        if (!is_for_token) s->server->reserve(s->slots[i], s->since_ms, s->reserve_ms);
+        if (!is_reserved) is_reserved = s->server->is_reserved(s->slots[i], s->since_ms);
+    }
+    return s->server->obstacle(is_reserved);
+}
+
+bool kw_lock_admission_check_owner(struct kw_step *s, struct kw_text key, struct kw_step_lock held) {
+    if (kw_step_lock_is_free(held) || kw_step_lock_is_own(s, held)) return true;
+    kw_step_status(s, "CONFLICT");
+    kw_builder_bulk(&s->reply, held.owner);
+    kw_builder_header(&s->reply, ':', kw_parking_is_parked(s, kw_key_slot(key), held.owner));
+    return false;
+}
+
+/* A token excludes the tokens of all wider and narrower prefixes. */
+static bool check_token(struct kw_step *s, struct kw_text prefix) {
+    s->server->reserve(kw_step_token_reservation(prefix), s->since_ms, s->reserve_ms);
+    if (kw_step_token_is_reserved(s, prefix)) return kw_step_refuse(s, "RESERVED");
+
+    struct kw_text_list locks = kw_step_lock_list(s, kw_step_token_slot());
+    for (size_t i = 0; i < locks.count; i += 2) {
+        struct kw_text other = locks.items[i];
+        if (!kw_step_token_to_prefix(&other)) continue;
+        if (!kw_step_token_covers(prefix, other) && !kw_step_token_covers(other, prefix)) continue;
+        if (!kw_lock_admission_check_owner(s, locks.items[i], kw_step_lock_parse(locks.items[i + 1]))) return false;
+    }
+    return true;
+}
+
+/* A change of the families waits for a transaction's locks, so one that may have checked its watches can finish. */
+static bool is_paused(struct kw_step *s, struct kw_text key) {
+    if (!s->server->features.is_blocked(key, false)) return false;
+    if (s->server->features.is_blocked(key, true)) return true;
+    return !kw_step_lock_is_own(s, kw_step_lock_find(s, key));
+}
+
+static bool check_key(struct kw_step *s, struct kw_text key) {
+    if (!kw_step_check_local(s, kw_key_slot(key))) return false;
+    if (is_paused(s, key)) return kw_step_refuse(s, "PAUSED");
+    if (kw_step_token_to_prefix(&key)) return check_token(s, key);
+    return kw_lock_admission_check_owner(s, key, kw_step_lock_find(s, key));
+}
+
+/* Once a key is locked, no further client can block on it. */
+static bool check_waiters(struct kw_step *s) {
+    for (size_t i = 0; i + 1 < s->queues.count; i += 2) {
+        uint64_t safe_length = kw_step_to_number(s, s->queues.items[i + 1], UINT32_MAX);
+        if (!kw_step_check_request(s, true)) return false;
+        if (!kw_step_check(s, !s->server->is_awaited(s->queues.items[i], safe_length), "AWAITED")) return false;
+    }
+    return true;
+}
+
+bool kw_lock_admission_check_keys(struct kw_step *s) {
+    KW_MODULE_ASSERT(s->id.len > 0); /* an empty ID would own every free key */
+    for (size_t i = 0; i < s->keys.count; i++)
+        if (!check_key(s, s->keys.items[i])) return false;
+    return check_waiters(s);
+}
+
+bool kw_lock_admission_flush_blocks_locks(struct kw_step *s) {
+    struct kw_flush_holds *holds = &s->server->node->flush_holds;
+    return holds->count > 0 && !kw_flush_hold_admits_locks(holds, s->keys, s->server->now_ms());
+}
+
+bool kw_lock_admission_flush_blocks_commit(struct kw_step *s, struct kw_text_list keys) {
+    struct kw_flush_holds *holds = &s->server->node->flush_holds;
+    return holds->count > 0 && !kw_flush_hold_admits_commit(holds, keys, s->server->now_ms());
+}

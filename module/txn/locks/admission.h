@@ -1,0 +1,15 @@
+/* Decides whether a step may use or lock its keys. A failed check sets the step's reply, as in step/step.h. */
+#pragma once
+
+#include "module/txn/locks/step_lock.h"
+
+/* Reserves the request's slots, or drops its reservations. Returns why the step cannot take locks, or NULL. */
+const char *kw_lock_admission_enter(struct kw_step *s);
+/* Checks that the request's keys are local, and that no other transaction has locked them. */
+bool kw_lock_admission_check_keys(struct kw_step *s);
+/* Checks that `held`, the key's lock, is free or the transaction's own. */
+bool kw_lock_admission_check_owner(struct kw_step *s, struct kw_text key, struct kw_step_lock held);
+/* Returns true if a flush keeps the step, whose transaction has not committed, from locking its keys. */
+bool kw_lock_admission_flush_blocks_locks(struct kw_step *s);
+/* Returns true if a flush keeps it from committing or writing. Without a client's key in `keys`, any flush does. */
+bool kw_lock_admission_flush_blocks_commit(struct kw_step *s, struct kw_text_list keys);

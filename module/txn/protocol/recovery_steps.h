@@ -1,0 +1,17 @@
+/* The steps that show whether a transaction is alive, and what has become of it. Each one sets the step's reply. */
+#pragma once
+
+#include "module/txn/step/step.h"
+
+/*
+ * Shows that the coordinator is alive, and records which transaction it is waiting for, if any. Also reports whether
+ * the given hop has already run in the home slot, which happens when another coordinator has broken a deadlock,
+ * and how often it is known to have failed.
+ */
+void kw_recovery_steps_renew(struct kw_step *s);
+/* Returns the transaction that this one is waiting for, or an empty string. */
+void kw_recovery_steps_inspect(struct kw_step *s);
+/* Reports whether the transaction has committed. If it has not, it never will. */
+void kw_recovery_steps_resolve(struct kw_step *s);
+/* Samples the locks of the request's slots, and returns the ID and a slot of each holder. */
+void kw_recovery_steps_sample(struct kw_step *s);
