@@ -52,37 +52,53 @@ static struct kw_text set_key(struct kw_emulator *e, struct kw_text key, size_t 
     return kw_emulator_send(e, kw_emulator_concat(e, set, *(const struct kw_text_list *)data), 0);
 }
 
-/* MSET, MSETNX and MSETEX. SET accepts more options than MSETEX, so the server must check them first. */
+/* SET accepts more options than MSETEX, so the server must check them first. Returns an error or an empty text. */
+static struct kw_text check_set_options(struct kw_emulator *e, size_t start) {
+    if (start == e->argv.count) return TEXT("");
+    struct kw_emulator one_pair = *e;
+    one_pair.argv = with_arguments(e, LIST(e->name, TEXT("1"), e->keys[0], TEXT("")), start, e->argv.count);
+    one_pair.key_count = 1;
+    return kw_emulator_value_check_arguments(&one_pair, TEXT(""));
+}
+
+enum set_condition { SET_ALWAYS, SET_IF_NONE_EXIST, SET_IF_ALL_EXIST };
+
+/* Returns the reply if the keys must not be set, or else an empty text. */
+static struct kw_text check_set_condition(struct kw_emulator *e, enum set_condition condition) {
+    if (condition == SET_ALWAYS) return TEXT("");
+    struct kw_text *exists, error = kw_emulator_each(e, keys_of(e), false, kw_emulator_run_on_key, "EXISTS", &exists);
+    if (error.len) return error;
+    long long required = condition == SET_IF_ALL_EXIST ? (long long)e->key_count : 0;
+    return kw_emulator_sum(exists, e->key_count) == required ? TEXT("") : TEXT(":0\r\n");
+}
+
+/* MSET, MSETNX and MSETEX. */
 static struct kw_text mset(struct kw_emulator *e) {
     size_t end = e->positions[e->key_count - 1] + 2;
-    long long required = kw_text_is(e->name, "msetnx") ? 0 : -1; /* the number of keys that must exist */
-    struct kw_builder options = {.arena = e->arena};
     if (end > e->argv.count)
         return kw_arena_join(e->arena,
                              LIST(TEXT("-ERR wrong number of arguments for '"), e->name, TEXT("' command\r\n")));
-    if (end < e->argv.count) {
-        struct kw_emulator one_pair = *e;
-        one_pair.argv = with_arguments(e, LIST(e->name, TEXT("1"), e->keys[0], TEXT("")), end, e->argv.count);
-        one_pair.key_count = 1;
-        struct kw_text invalid = kw_emulator_value_check_arguments(&one_pair, TEXT(""));
-        if (invalid.len) return invalid;
-    }
+    struct kw_text reply = check_set_options(e, end);
+    if (reply.len) return reply;
+
+    enum set_condition condition = kw_text_is(e->name, "msetnx") ? SET_IF_NONE_EXIST : SET_ALWAYS;
+    struct kw_builder options = {.arena = e->arena};
     for (size_t i = end; i < e->argv.count; i++) {
         struct kw_text word = e->argv.items[i];
-        long long wanted = kw_text_is(word, "nx") ? 0 : kw_text_is(word, "xx") ? (long long)e->key_count : -1;
-        if (wanted < 0)
-            kw_builder_push(&options, word);
+        if (kw_text_is(word, "nx"))
+            condition = SET_IF_NONE_EXIST;
+        else if (kw_text_is(word, "xx"))
+            condition = SET_IF_ALL_EXIST;
         else
-            required = wanted;
+            kw_builder_push(&options, word);
     }
-    struct kw_text *exists,
-        error =
-            required < 0 ? TEXT("") : kw_emulator_each(e, keys_of(e), false, kw_emulator_run_on_key, "EXISTS", &exists);
-    if (error.len) return error;
-    if (required >= 0 && kw_emulator_sum(exists, e->key_count) != required) return TEXT(":0\r\n");
+    reply = check_set_condition(e, condition);
+    if (reply.len) return reply;
+
     struct kw_text_list set_options = kw_builder_list(&options);
-    error = kw_emulator_each(e, keys_of(e), true, set_key, &set_options, NULL);
-    return error.len ? error : kw_text_is(e->name, "mset") ? KW_OK_REPLY : TEXT(":1\r\n");
+    reply = kw_emulator_each(e, keys_of(e), true, set_key, &set_options, NULL);
+    if (reply.len) return reply;
+    return kw_text_is(e->name, "mset") ? KW_OK_REPLY : TEXT(":1\r\n");
 }
 
 /* ---- Lists, sets and sorted sets */
@@ -96,14 +112,19 @@ static struct kw_text check_move(struct kw_emulator *e, const char *type, struct
     return fits ? TEXT("") : WRONG_TYPE;
 }
 
+static bool is_side(struct kw_text word) {
+    return kw_text_is(word, "left") || kw_text_is(word, "right");
+}
+
 /* LMOVE and RPOPLPUSH. The push comes last, so that clients that are blocked on the destination keep their places. */
 static struct kw_text lmove(struct kw_emulator *e) {
-    struct kw_text from = e->argv.count > 4 ? e->argv.items[3] : TEXT("right"),
-                   to = e->argv.count > 4 ? e->argv.items[4] : TEXT("left");
     if (kw_key_list_shares_slot(keys_of(e))) return finish_with(e, keys_of(e), e->argv);
-    if (!(kw_text_is(from, "left") || kw_text_is(from, "right")) ||
-        !(kw_text_is(to, "left") || kw_text_is(to, "right")))
-        return KW_SYNTAX_ERROR;
+    struct kw_text from = TEXT("right"), to = TEXT("left");
+    if (e->argv.count > 4) {
+        from = e->argv.items[3];
+        to = e->argv.items[4];
+    }
+    if (!is_side(from) || !is_side(to)) return KW_SYNTAX_ERROR;
     struct kw_text reply = check_move(e, "list", kw_emulator_null_reply(e, false));
     if (reply.len) return reply;
     reply = kw_emulator_call(e, true, LIST(kw_text_is(from, "left") ? TEXT("LPOP") : TEXT("RPOP"), e->keys[0]));
@@ -142,36 +163,52 @@ static struct kw_text pop_many(struct kw_emulator *e) {
     return finish_with(e, (struct kw_text_list){key, 1}, argv);
 }
 
+static struct kw_text scored_member_reply(struct kw_emulator *e, struct kw_text key, struct kw_text member,
+                                          struct kw_text score) {
+    struct kw_builder reply = {.arena = e->arena};
+    kw_builder_header(&reply, '*', 3);
+    kw_builder_bulk(&reply, key);
+    kw_builder_bulk(&reply, member);
+    if (e->is_resp3) return kw_arena_join(e->arena, LIST(kw_builder_contents(&reply), TEXT(","), score, TEXT("\r\n")));
+    kw_builder_bulk(&reply, score);
+    return kw_builder_contents(&reply);
+}
+
 /* BLPOP, BRPOP, BZPOPMIN and BZPOPMAX, without the "B". */
 static struct kw_text pop_first(struct kw_emulator *e) {
     const struct kw_text *key;
     struct kw_text error = find_first_existing(e, &key);
-    struct kw_text popped = error.len ? error : kw_emulator_call(e, true, LIST(e->name, *key));
-    struct kw_text_list pair = kw_reply_strings(e->arena, popped);
-    struct kw_builder reply = {.arena = e->arena};
+    if (error.len) return error;
+    struct kw_text popped = kw_emulator_call(e, true, LIST(e->name, *key));
     if (kw_reply_is_error(popped)) return popped;
-    if (pair.count != 2 && kw_reply_head(popped).type != '$') return kw_emulator_null_reply(e, true);
-    kw_builder_header(&reply, '*', pair.count ? 3 : 2);
-    kw_builder_bulk(&reply, *key);
-    kw_builder_bulk(&reply, pair.count ? pair.items[0] : kw_reply_string(popped));
-    if (pair.count && e->is_resp3)
-        return kw_arena_join(e->arena, LIST(kw_builder_contents(&reply), TEXT(","), pair.items[1], TEXT("\r\n")));
-    if (pair.count) kw_builder_bulk(&reply, pair.items[1]);
-    return kw_builder_contents(&reply);
+    if (kw_reply_head(popped).type == '$') return kw_emulator_array_reply(e, LIST(*key, kw_reply_string(popped)));
+    struct kw_text_list pair = kw_reply_strings(e->arena, popped);
+    if (pair.count != 2) return kw_emulator_null_reply(e, true);
+    return scored_member_reply(e, *key, pair.items[0], pair.items[1]);
+}
+
+/* Returns an error or an empty text. */
+static struct kw_text check_timeout(struct kw_emulator *e, struct kw_text argument) {
+    struct kw_text timeout = kw_arena_copy(e->arena, argument);
+    char *end;
+    double seconds = strtod(timeout.data, &end);
+    bool is_number = timeout.len > 0 && !isspace((unsigned char)timeout.data[0]) && end == timeout.data + timeout.len;
+    if (!is_number || isnan(seconds)) return TEXT("-ERR timeout is not a float or out of range\r\n");
+    if (seconds > 9e15) return TEXT("-ERR timeout is out of range\r\n");
+    if (seconds < 0) return TEXT("-ERR timeout is negative\r\n");
+    return TEXT("");
 }
 
 /* A blocking command does not block in a transaction or a script. Turns it into the plain one, or returns an error. */
 static struct kw_text remove_timeout(struct kw_emulator *e) {
     size_t at = kw_text_contains(e->name, "mpop") ? 1 : e->argv.count - 1;
-    struct kw_text timeout = kw_arena_copy(e->arena, e->argv.items[at]);
-    char *end;
-    double seconds = strtod(timeout.data, &end);
-    if (!timeout.len || isspace((unsigned char)timeout.data[0]) || end != timeout.data + timeout.len || isnan(seconds))
-        return TEXT("-ERR timeout is not a float or out of range\r\n");
-    if (seconds > 9e15) return TEXT("-ERR timeout is out of range\r\n");
-    if (seconds < 0) return TEXT("-ERR timeout is negative\r\n");
+    struct kw_text error = check_timeout(e, e->argv.items[at]);
+    if (error.len) return error;
     e->name = kw_text_from(e->name, 1);
-    e->argv = with_arguments(e, LIST(e->name), at == 1 ? 2 : 1, at == 1 ? e->argv.count : at);
+    if (at == 1)
+        e->argv = with_arguments(e, LIST(e->name), 2, e->argv.count);
+    else
+        e->argv = with_arguments(e, LIST(e->name), 1, at);
     return TEXT("");
 }
 
@@ -192,15 +229,31 @@ static struct kw_text read_stream(struct kw_emulator *e, struct kw_text key, siz
     return kw_emulator_send(e, argv, e->is_resp3 ? KW_CALL_RESP3 : 0);
 }
 
+/* Accepts MS and MS-SEQUENCE. */
+static bool is_stream_id(struct kw_text id) {
+    uint64_t part;
+    if (!kw_text_read_number(&id, UINT64_MAX, &part)) return false;
+    if (id.len == 0) return true;
+    return kw_text_skip(&id, "-") && kw_text_to_number(id, UINT64_MAX, &part);
+}
+
 /* Returns the error that XREADGROUP would return for the stream, in which case that changes nothing. */
 static struct kw_text check_stream(struct kw_emulator *e, struct kw_text key, size_t index, const void *data) {
-    struct kw_text id = stream_id(e, index), rest = id, group = ((const struct stream_read *)data)->group;
-    uint64_t part;
-    bool is_new = kw_text_is(id, ">"), is_valid = kw_text_read_number(&rest, UINT64_MAX, &part);
-    is_valid = is_valid && (rest.len == 0 || (kw_text_skip(&rest, "-") && kw_text_to_number(rest, UINT64_MAX, &part)));
-    struct kw_text_list probe = LIST(TEXT("XPENDING"), key, group, is_new ? TEXT("-") : id, TEXT("+"), TEXT("1"));
-    return (is_new || is_valid) && !kw_reply_is_error(kw_emulator_send(e, probe, 0)) ? KW_OK_REPLY
-                                                                                     : read_stream(e, key, index, data);
+    const struct stream_read *read = data;
+    struct kw_text start = stream_id(e, index);
+    if (kw_text_is(start, ">"))
+        start = TEXT("-");
+    else if (!is_stream_id(start))
+        return read_stream(e, key, index, data);
+    struct kw_text pending =
+        kw_emulator_send(e, LIST(TEXT("XPENDING"), key, read->group, start, TEXT("+"), TEXT("1")), 0);
+    return kw_reply_is_error(pending) ? read_stream(e, key, index, data) : KW_OK_REPLY;
+}
+
+/* Returns the number of arguments of an option of XREAD or XREADGROUP, including its name. */
+static size_t option_length(struct kw_text name) {
+    if (kw_text_is(name, "group")) return 3;
+    return kw_text_is(name, "noack") ? 1 : 2;
 }
 
 /* Returns an error or an empty text. */
@@ -210,8 +263,8 @@ static struct kw_text parse_stream_read(struct kw_emulator *e, struct stream_rea
     long long timeout_ms;
     for (size_t at = 1, next; at < end; at = next) {
         struct kw_text word = e->argv.items[at], value = e->argv.items[at + 1];
-        next = at + (kw_text_is(word, "group") ? 3 : kw_text_is(word, "noack") ? 1 : 2);
-        next = next < end ? next : end;
+        next = at + option_length(word);
+        if (next > end) next = end;
         if (kw_text_is(word, "group")) read->group = value;
         if (!kw_text_is(word, "block"))
             kw_builder_append(&options, e->argv.items + at, (next - at) * sizeof(word));
@@ -301,23 +354,45 @@ static const struct handler *find_handler(struct kw_text name) {
     return NULL;
 }
 
-bool kw_emulator_command_is_needed(struct kw_text_list argv, const struct kw_server_command *command) {
-    const struct handler *found =
-        command->first_key == 0 || command->has_movable_keys ? find_handler(command->name) : NULL;
-    for (size_t i = 2; found && found->run == kw_emulator_value_sort && i + 1 < argv.count; i++)
+static bool sorts_by_other_keys(struct kw_text_list argv) {
+    for (size_t i = 2; i + 1 < argv.count; i++)
         if (kw_text_is(argv.items[i], "by") || kw_text_is(argv.items[i], "get")) return true;
-    return found && found->min_keys == 0;
+    return false;
+}
+
+bool kw_emulator_command_is_needed(struct kw_text_list argv, const struct kw_server_command *command) {
+    if (command->first_key != 0 && !command->has_movable_keys) return false;
+    const struct handler *found = find_handler(command->name);
+    if (!found) return false;
+    if (found->run == kw_emulator_value_sort) return sorts_by_other_keys(argv);
+    return found->min_keys == 0;
+}
+
+/* The result is null-terminated. */
+static struct kw_text to_lowercase(struct kw_arena *arena, struct kw_text text) {
+    char *lower = kw_arena_alloc(arena, text.len + 1);
+    for (size_t i = 0; i < text.len; i++) lower[i] = (char)tolower((unsigned char)text.data[i]);
+    lower[text.len] = '\0';
+    return (struct kw_text){lower, text.len};
+}
+
+static struct kw_text run_handler(struct kw_emulator *e) {
+    const struct handler *found = find_handler(e->name);
+    if (!found) return kw_emulator_value_run_on_copies(e);
+    if (e->key_count < found->min_keys) return KW_SYNTAX_ERROR;
+    if (found->blocks) {
+        struct kw_text error = remove_timeout(e);
+        if (error.len) return error;
+    }
+    return found->run(e);
 }
 
 struct kw_text kw_emulator_command_run(struct kw_hop *h, struct kw_text_list argv, struct kw_step_keys keys,
                                        bool writes, bool is_top_level) {
     struct kw_arena *arena = &h->step->scratch;
-    char *name = kw_arena_alloc(arena, argv.items[0].len + 1);
-    for (size_t i = 0; i <= argv.items[0].len; i++)
-        name[i] = i < argv.items[0].len ? (char)tolower((unsigned char)argv.items[0].data[i]) : '\0';
     struct kw_emulator e = {.hop = h,
                             .arena = arena,
-                            .name = {name, argv.items[0].len},
+                            .name = to_lowercase(arena, argv.items[0]),
                             .argv = argv,
                             .keys = keys.names.items,
                             .positions = keys.positions,
@@ -325,12 +400,8 @@ struct kw_text kw_emulator_command_run(struct kw_hop *h, struct kw_text_list arg
                             .writes = writes,
                             .is_top_level = is_top_level,
                             .is_resp3 = (is_top_level ? h->step->resp : h->resp) == 3};
-    const struct handler *found = find_handler(e.name);
-    struct kw_text reply = found && e.key_count < found->min_keys ? KW_SYNTAX_ERROR
-                           : found && found->blocks               ? remove_timeout(&e)
-                                                                  : TEXT("");
     h->journal.is_emulating = true;
-    if (!reply.len) reply = found ? found->run(&e) : kw_emulator_value_run_on_copies(&e);
+    struct kw_text reply = run_handler(&e);
     h->journal.is_emulating = false;
     return h->is_suspended ? KW_SUSPENDED : reply;
 }

@@ -362,9 +362,10 @@ static bool may_have_other_databases(struct kw_emulator *e) {
 /* Returns true if the transaction may delete the key. Keys that another transaction has locked are left to that. */
 static bool may_delete(struct kw_emulator *e, struct kw_text name) {
     struct kw_step *s = e->hop->step;
-    struct kw_text owner = kw_step_lock_find(s, name).owner;
-    return !owner.len ||
-           (kw_text_equals(owner, s->id) && (kw_key_is_internal(name) || kw_hop_key_use(e->hop, name, false)));
+    struct kw_step_lock held = kw_step_lock_find(s, name);
+    if (kw_step_lock_is_free(held)) return true;
+    if (!kw_step_lock_is_own(s, held)) return false;
+    return kw_key_is_internal(name) || kw_hop_key_use(e->hop, name, false);
 }
 
 /* Adds the names of the transaction's locks and records. Returns false if the node has any other lock. */
@@ -383,6 +384,11 @@ static bool find_own_hashes(struct kw_emulator *e, struct kw_builder *names) {
     return true;
 }
 
+static bool may_be_migrating(struct kw_emulator *e) {
+    struct kw_text nodes = ask_node(e, LIST(TEXT("CLUSTER"), TEXT("NODES")));
+    return kw_reply_is_error(nodes) || kw_text_contains(nodes, "->-") || kw_text_contains(nodes, "-<-");
+}
+
 /*
  * Runs the node's own flush, which takes constant time, and puts the transaction's state back. Like a client's flush,
  * it also deletes tombstones and the records of fencing tokens. Returns false if the node has anything else to keep.
@@ -390,11 +396,10 @@ static bool find_own_hashes(struct kw_emulator *e, struct kw_builder *names) {
 static bool flush_at_once(struct kw_emulator *e) {
     struct kw_step *s = e->hop->step;
     struct kw_builder own = {.arena = e->arena};
-    if (kw_reply_head(ask_node(e, LIST(TEXT("DBSIZE")))).integer < MIN_FLUSHED_KEYS || !find_own_hashes(e, &own) ||
-        may_have_other_databases(e))
-        return false;
-    struct kw_text nodes = ask_node(e, LIST(TEXT("CLUSTER"), TEXT("NODES")));
-    if (kw_reply_is_error(nodes) || kw_text_contains(nodes, "->-") || kw_text_contains(nodes, "-<-")) return false;
+    if (kw_reply_head(ask_node(e, LIST(TEXT("DBSIZE")))).integer < MIN_FLUSHED_KEYS) return false;
+    if (!find_own_hashes(e, &own)) return false;
+    if (may_have_other_databases(e) || may_be_migrating(e)) return false;
+
     struct kw_text_list names = kw_builder_list(&own),
                         *fields = kw_arena_alloc(e->arena, names.count * sizeof(*fields));
     for (size_t i = 0; i < names.count; i++) fields[i] = s->server->get_fields(e->arena, names.items[i]);
@@ -495,9 +500,11 @@ static struct kw_text continue_flush(struct kw_emulator *e, struct kw_text shard
     cursor = flush_at_once(&page) ? TEXT("0") : delete_page(&page, cursor);
     struct kw_flush_hold *hold = kw_flush_hold_find(&e->hop->step->server->node->flush_holds, e->hop->step->id);
     if (hold && kw_text_is(cursor, "0")) kw_flush_hold_stop_log(hold);
-    struct kw_text reply = kw_reply_is_error(cursor) ? kw_arena_copy(e->arena, cursor)
-                           : kw_text_is(cursor, "0") ? KW_OK_REPLY
-                                                     : kw_arena_join(e->arena, LIST(prefix, cursor, TEXT("\r\n")));
+    struct kw_text reply = KW_OK_REPLY;
+    if (kw_reply_is_error(cursor))
+        reply = kw_arena_copy(e->arena, cursor);
+    else if (!kw_text_is(cursor, "0"))
+        reply = kw_arena_join(e->arena, LIST(prefix, cursor, TEXT("\r\n")));
     kw_arena_deinit(&arena);
     return reply;
 }

@@ -2,9 +2,9 @@
  * Copies a large value to another slot in parts, under the transaction's locks. A hop locks the name of a hidden copy,
  * and suspends its command. The coordinator then passes the parts from the step "read-part" to the step "write-part".
  *
- * The detail of the copy's lock is a cursor, with a "+" in front if the copy must exist. It is replicated with the
+ * The detail of the copy's lock is a cursor, after MUST_EXIST once the copy has been created. It is replicated with the
  * copy, and a part applies only at the cursor at which it was read. Any number of coordinators can therefore repeat the
- * steps. A cursor is empty at first, and in the end it is "done" or an error reply.
+ * steps. A cursor is empty at first, and in the end it is DONE or an error reply.
  */
 #include "module/txn/emulator/large_value.h"
 
@@ -19,6 +19,9 @@
     TEXT("-OOM Cannot copy a large value to another slot, because its shard has no room below 'maxmemory'. The "       \
          "command changed nothing. Raise the limit, or give the keys a common hash tag.\r\n")
 
+#define MUST_EXIST "+"
+#define DONE       "done"
+
 enum { PART_BYTES = 256 << 10 };
 
 struct kw_part kw_large_value_part(struct kw_step *s, unsigned flags) {
@@ -27,11 +30,13 @@ struct kw_part kw_large_value_part(struct kw_step *s, unsigned flags) {
 }
 
 static bool has_ended(struct kw_text cursor) {
-    return kw_text_is(cursor, "done") || kw_reply_is_error(cursor);
+    return kw_text_is(cursor, DONE) || kw_reply_is_error(cursor);
 }
 
+/* Returns the cursor in the detail of the copy's lock, or an error if the copy has been evicted. */
 static struct kw_text cursor_in(struct kw_step *s, struct kw_text copy, struct kw_text detail) {
-    return kw_text_skip(&detail, "+") && s->server->get_expiry(copy) == KW_NO_KEY ? NO_ROOM : detail;
+    if (kw_text_skip(&detail, MUST_EXIST) && s->server->get_expiry(copy) == KW_NO_KEY) return NO_ROOM;
+    return detail;
 }
 
 /* ---- In a hop */
@@ -60,11 +65,32 @@ struct kw_text kw_large_value_await(struct kw_hop *h, struct kw_text source, lon
 /* ---- The steps. The request's only key is the original or the copy. */
 
 static bool check_lock(struct kw_step *s, struct kw_text *detail) {
-    if (!kw_step_check_request(s, s->keys.count == 1) || !kw_step_check_local(s, kw_key_slot(s->keys.items[0])))
-        return false;
+    if (!kw_step_check_request(s, s->keys.count == 1)) return false;
+    if (!kw_step_check_local(s, kw_key_slot(s->keys.items[0]))) return false;
     struct kw_step_lock held = kw_step_lock_find(s, s->keys.items[0]);
     *detail = held.detail;
-    return kw_step_check(s, kw_text_equals(held.owner, s->id), "GONE");
+    return kw_step_check(s, kw_step_lock_is_own(s, held), "GONE");
+}
+
+/* A scan's position means nothing to a promoted replica or after a reload, so a cursor names who has read it. */
+static uint64_t reader_id(const struct kw_step *s) {
+    return (uint64_t)(s->server->node->process ^ s->server->node->primary_since_ms);
+}
+
+/* A cursor has five numbers, each after a comma. Returns the first, which is its reader. */
+static uint64_t parse_cursor(struct kw_text cursor, struct kw_part_value_cursor *at) {
+    uint64_t reader = 0;
+    uint64_t *const numbers[] = {&reader, &at->position, &at->chunk, &at->last.ms, &at->last.sequence};
+    for (size_t i = 0; i < KW_ARRAY_LEN(numbers) && kw_text_skip(&cursor, ","); i++)
+        (void)kw_text_read_number(&cursor, UINT64_MAX, numbers[i]);
+    return reader;
+}
+
+static void reply_with_cursor(struct kw_step *s, const struct kw_part_value_cursor *at) {
+    char next[128];
+    int length = snprintf(next, sizeof(next), ",%" PRIu64 ",%" PRIu64 ",%" PRIu64 ",%" PRIu64 ",%" PRIu64, reader_id(s),
+                          at->position, at->chunk, at->last.ms, at->last.sequence);
+    kw_builder_bulk(&s->reply, (struct kw_text){next, (size_t)length});
 }
 
 /* Takes a cursor. Returns the next cursor and the part. */
@@ -73,24 +99,25 @@ void kw_large_value_read_part(struct kw_step *s) {
     if (!check_lock(s, &detail)) return;
     struct kw_part part = kw_large_value_part(s, KW_CALL_READ);
     struct kw_part_value value = {s->keys.items[0], .type = kw_part_value_type_of(&part, s->keys.items[0])};
-    struct kw_part_value_cursor *at = &value.cursor;
-    uint64_t process = (uint64_t)(s->server->node->process ^ s->server->node->primary_since_ms), reader = 0;
-    uint64_t *const numbers[] = {&reader, &at->position, &at->chunk, &at->last.ms, &at->last.sequence};
-    for (size_t i = 0; i < KW_ARRAY_LEN(numbers) && kw_text_skip(&cursor, ","); i++)
-        (void)kw_text_read_number(&cursor, UINT64_MAX, numbers[i]);
-    if (value.type && value.type->is_scanned && reader != process) at->position = 0;
-    if (value.type)
+    if (value.type) {
+        uint64_t reader = parse_cursor(cursor, &value.cursor);
+        if (value.type->is_scanned && reader != reader_id(s)) value.cursor.position = 0;
         kw_part_value_read(&part, &value);
-    else
+    } else {
         part.error = TEXT("-ERR A large value was evicted while it was being copied to another slot\r\n");
+    }
     kw_arena_deinit(&value.arena);
-    char next[128];
-    int length = snprintf(next, sizeof(next), ",%" PRIu64 ",%" PRIu64 ",%" PRIu64 ",%" PRIu64 ",%" PRIu64, process,
-                          at->position, at->chunk, at->last.ms, at->last.sequence);
-    kw_builder_bulk(&s->reply, part.error.len      ? part.error
-                               : value.is_complete ? TEXT("done")
-                                                   : (struct kw_text){next, (size_t)length});
-    kw_builder_bulk(&s->reply, part.error.len ? TEXT("") : kw_builder_contents(&part.steps));
+
+    if (part.error.len) {
+        kw_builder_bulk(&s->reply, part.error);
+        kw_builder_bulk(&s->reply, TEXT(""));
+        return;
+    }
+    if (value.is_complete)
+        kw_builder_bulk(&s->reply, TEXT(DONE));
+    else
+        reply_with_cursor(s, &value.cursor);
+    kw_builder_bulk(&s->reply, kw_builder_contents(&part.steps));
 }
 
 /* Returns `next`, or an error. As on a plain server, a transaction that has written continues above maxmemory. */
@@ -102,19 +129,37 @@ static struct kw_text apply(struct kw_step *s, struct kw_text copy, struct kw_te
     return part.error.len ? part.error : next;
 }
 
+/* A cursor that is an error becomes the client's reply, so it must be exactly one. */
+static bool is_valid_cursor(struct kw_text cursor) {
+    struct kw_text reply;
+    if (!kw_reply_is_error(cursor)) return true;
+    return kw_reply_read(&cursor, &reply) && cursor.len == 0;
+}
+
+/* A part with TTLs of hash fields may leave no copy, because all of its fields can expire at once. */
+static bool creates_copy(struct kw_text steps) {
+    return steps.len > 0 && !kw_text_contains(steps, "HPEXPIREAT");
+}
+
 /* Takes the cursors before and after a part, and the part. Returns the cursor of the copy. */
 void kw_large_value_write_part(struct kw_step *s) {
-    struct kw_text from = kw_step_take(s), next = kw_step_take(s), steps = kw_step_take(s), cursor, rest = next, reply;
-    s->is_malformed |= kw_reply_is_error(next) && !(kw_reply_read(&rest, &reply) && rest.len == 0);
-    if (!check_lock(s, &cursor) || !kw_step_check_request(s, kw_stored_keys_is_large_copy(s->keys.items[0]))) return;
-    const char *obstacle = s->server->obstacle(false);
-    if (!kw_step_check(s, !obstacle || strcmp(obstacle, "PAUSED") != 0, obstacle)) return;
+    struct kw_text from = kw_step_take(s);
+    struct kw_text next = kw_step_take(s);
+    struct kw_text steps = kw_step_take(s);
+    struct kw_text detail;
+    s->is_malformed |= !is_valid_cursor(next);
+    if (!check_lock(s, &detail)) return;
     struct kw_text copy = s->keys.items[0];
-    bool must_exist = (cursor.len && cursor.data[0] == '+') || (steps.len && !kw_text_contains(steps, "HPEXPIREAT"));
-    cursor = cursor_in(s, copy, cursor);
+    if (!kw_step_check_request(s, kw_stored_keys_is_large_copy(copy))) return;
+    const char *obstacle = s->server->obstacle(false);
+    if (!kw_step_check_not_paused(s, obstacle)) return;
+
+    /* Two coordinators can send the same part. An RPUSH must not run twice, so only the first one fits the cursor. */
+    struct kw_text cursor = cursor_in(s, copy, detail);
     if (!has_ended(cursor) && kw_text_equals(cursor, from)) {
-        cursor = apply(s, copy, steps, next, obstacle);
-        struct kw_text mark = must_exist && !kw_reply_is_error(cursor) ? TEXT("+") : TEXT("");
+        cursor = apply(s, copy, steps, next, obstacle != NULL);
+        bool must_exist = kw_text_skip(&detail, MUST_EXIST) || creates_copy(steps);
+        struct kw_text mark = must_exist && !kw_reply_is_error(cursor) ? TEXT(MUST_EXIST) : TEXT("");
         kw_step_lock_set(s, copy, kw_arena_join(&s->scratch, LIST(mark, cursor)));
     }
     kw_builder_bulk(&s->reply, cursor);

@@ -113,7 +113,7 @@ static struct kw_text describe_large(struct kw_emulator *e, struct kw_text key, 
     h->large.is_needed = true;
     kw_hop_complete_id(h);
     if (!kw_key_is_internal(key)) return kw_emulator_array_reply(e, LIST(key, token, size));
-    if (!h->entry && !kw_hop_key_prepare_write(h, (struct kw_text_list){0})) return KW_SUSPENDED;
+    if (h->kind != KW_HOP_LATER && !kw_hop_key_prepare_write(h, (struct kw_text_list){0})) return KW_SUSPENDED;
     struct kw_text kept =
         kw_large_value_name(h->step, kw_key_slot(key), kw_arena_join(e->arena, LIST(token, TEXT(".result"))));
     struct kw_text reply = kw_emulator_send(e, LIST(TEXT("RENAME"), key, kept), 0);
@@ -121,19 +121,33 @@ static struct kw_text describe_large(struct kw_emulator *e, struct kw_text key, 
     return kw_reply_is_error(reply) ? reply : kw_emulator_array_reply(e, LIST(kept, token, size));
 }
 
-/* Returns the key's payload. Parts need locks, so a command that only reads avoids them up to 'cross-slot-max-bytes'.
- */
+/* Parts need locks, so a command that only reads avoids them up to 'cross-slot-max-bytes'. */
+static bool needs_parts(const struct kw_emulator *e, long long size) {
+    long long limit = 0;
+    (void)kw_text_to_integer(e->hop->max_bytes, &limit);
+    if (size > limit) return true;
+    long long write_limit = e->hop->large.dumped_bytes > WHOLE_BYTES_MAX ? SMALL_BYTES : WHOLE_BYTES_MAX;
+    return e->writes && size > write_limit;
+}
+
+/* Returns the status that makes the proxy run the command again with locks, or NULL if it could take none either. */
+static const char *status_for_locks(const struct kw_hop *h) {
+    if (h->kind != KW_HOP_WATCHED) return h->step->flags.read_only ? "RESTART" : NULL;
+    return h->step->flags.can_lock || h->step->flags.read_only ? "WRITE" : NULL;
+}
+
 static struct kw_text dump(struct kw_emulator *e, struct kw_text key) {
     struct kw_hop *h = e->hop;
     struct kw_part part = kw_large_value_part(h->step, KW_CALL_READ);
-    long long size = kw_part_value_size(&part, key, WHOLE_BYTES_MAX), limit = 0;
-    (void)kw_text_to_integer(h->max_bytes, &limit);
-    long long write_limit = h->large.dumped_bytes > WHOLE_BYTES_MAX ? SMALL_BYTES : WHOLE_BYTES_MAX;
-    bool is_large = (size > limit || (e->writes && size > write_limit)) && kw_part_value_type_of(&part, key);
-    if (is_large && can_copy_in_parts(e)) return describe_large(e, key, kw_arena_integer(e->arena, size));
-    if (is_large && (h->step->flags.read_only || (h->kind == KW_HOP_WATCHED && h->step->flags.can_lock))) {
-        kw_hop_refuse(h, h->kind == KW_HOP_WATCHED ? "WRITE" : "RESTART");
-        return KW_SUSPENDED;
+    long long size = kw_part_value_size(&part, key, WHOLE_BYTES_MAX);
+    bool is_large = needs_parts(e, size) && kw_part_value_type_of(&part, key);
+    if (is_large) {
+        if (can_copy_in_parts(e)) return describe_large(e, key, kw_arena_integer(e->arena, size));
+        const char *status = status_for_locks(h);
+        if (status) {
+            kw_hop_refuse(h, status);
+            return KW_SUSPENDED;
+        }
     }
     h->large.dumped_bytes += size;
     if (!is_large || e->writes) return kw_emulator_send(e, LIST(TEXT("DUMP"), key), 0);
@@ -286,15 +300,19 @@ struct kw_text kw_emulator_value_rename(struct kw_emulator *e) {
 struct kw_text kw_emulator_value_copy(struct kw_emulator *e) {
     bool replaces = false;
     for (size_t i = 3; i < e->argv.count; i++) {
-        if (kw_text_is(e->argv.items[i], "replace"))
+        const struct kw_text *words = e->argv.items + i;
+        if (kw_text_is(words[0], "replace"))
             replaces = true;
-        else if (!kw_text_is(e->argv.items[i], "db") || ++i == e->argv.count || !kw_text_is(e->argv.items[i], "0"))
+        else if (kw_text_is(words[0], "db") && i + 1 < e->argv.count && kw_text_is(words[1], "0"))
+            i++;
+        else
             return kw_emulator_value_check_arguments(e, KW_SYNTAX_ERROR);
     }
     struct kw_text source, destination, error = kw_emulator_find_types(e, &source, &destination);
     if (error.len) return error;
-    return kw_text_is(source, "none") || (!replaces && !kw_text_is(destination, "none")) ? TEXT(":0\r\n")
-                                                                                         : copy_value(e, COPY);
+    if (kw_text_is(source, "none")) return TEXT(":0\r\n");
+    if (!replaces && !kw_text_is(destination, "none")) return TEXT(":0\r\n");
+    return copy_value(e, COPY);
 }
 
 /* ---- Commands that combine values */
@@ -433,7 +451,8 @@ struct kw_text kw_emulator_value_run_on_copies(struct kw_emulator *e) {
         if (in) argv[e->positions[i]] = add_temporary(&w, in->payload);
     }
     const struct kw_server_command *command = e->hop->step->server->describe(e->argv);
-    if (!w.error.len && command && command->is_from_module && !e->hop->step->secret.len) w.error = KW_NEEDS_SCRIPT;
+    if (!w.error.len && command && command->is_from_module && !kw_step_is_in_script(e->hop->step))
+        w.error = KW_NEEDS_SCRIPT;
     w.flags |= e->is_resp3 ? KW_CALL_RESP3 : 0;
     reply = run_in(&w, (struct kw_text_list){argv, e->argv.count});
     return kw_journal_record(e->hop, close_workspace(&w, reply));
@@ -449,15 +468,30 @@ struct sort_options {
     long long offset, count;
 };
 
+/* Returns the number of arguments of an option, including its name. */
+static size_t option_length(const struct kw_emulator *e, struct kw_text name) {
+    if (kw_text_is(name, "limit")) return 3;
+    if (kw_text_is(name, "by") || kw_text_is(name, "get")) return 2;
+    if (kw_text_is(name, "store") && kw_text_is(e->name, "sort")) return 2;
+    return 1;
+}
+
+/* The server gets these options too, and rejects the invalid ones. */
+static void add_plain_option(struct sort_options *sort, const struct kw_text *words, size_t count) {
+    kw_builder_append(&sort->plain, words, count * sizeof(*words));
+    if (kw_text_is(words[0], "alpha")) sort->is_alphabetical = true;
+    if (kw_text_is(words[0], "desc")) sort->is_descending = true;
+    if (kw_text_is(words[0], "asc")) sort->is_descending = false;
+    if (kw_text_is(words[0], "limit") && kw_text_to_integer(words[1], &sort->offset))
+        (void)kw_text_to_integer(words[2], &sort->count);
+}
+
 static bool parse_sort(struct kw_emulator *e, struct sort_options *sort) {
     for (size_t at = 2, count; at < e->argv.count; at += count) {
         const struct kw_text *words = e->argv.items + at;
-        bool is_store = kw_text_is(words[0], "store") && kw_text_is(e->name, "sort");
-        count = kw_text_is(words[0], "limit")                                           ? 3
-                : is_store || kw_text_is(words[0], "by") || kw_text_is(words[0], "get") ? 2
-                                                                                        : 1;
+        count = option_length(e, words[0]);
         if (at + count > e->argv.count) return false;
-        if (is_store) {
+        if (kw_text_is(words[0], "store") && count == 2) {
             sort->destination = words[1];
         } else if (kw_text_is(words[0], "get")) {
             kw_builder_push(&sort->patterns, words[1]);
@@ -465,11 +499,7 @@ static bool parse_sort(struct kw_emulator *e, struct sort_options *sort) {
             sort->by = words[1];
             sort->is_unsorted |= !memchr(words[1].data, '*', words[1].len);
         } else {
-            kw_builder_append(&sort->plain, words, count * sizeof(*words));
-            sort->is_alphabetical |= kw_text_is(words[0], "alpha");
-            sort->is_descending = kw_text_is(words[0], "desc") || (sort->is_descending && !kw_text_is(words[0], "asc"));
-            if (count == 3)
-                (void)(kw_text_to_integer(words[1], &sort->offset) && kw_text_to_integer(words[2], &sort->count));
+            add_plain_option(sort, words, count);
         }
     }
     return true;
@@ -490,9 +520,11 @@ static struct kw_text look_up(struct kw_emulator *e, struct kw_text pattern, str
                               struct kw_text **values) {
     const char *star = memchr(pattern.data, '*', pattern.len);
     struct kw_text *names = *values = kw_arena_alloc(e->arena, elements.count * sizeof(*names)), field = {0};
-    for (size_t i = 0; !star && i < elements.count; i++)
-        names[i] = kw_text_is(pattern, "#") ? elements.items[i] : field;
-    if (!star) return TEXT("");
+    if (!star) {
+        for (size_t i = 0; i < elements.count; i++)
+            names[i] = kw_text_is(pattern, "#") ? elements.items[i] : (struct kw_text){0};
+        return TEXT("");
+    }
     struct kw_text before = {pattern.data, (size_t)(star - pattern.data)},
                    after = kw_text_from(pattern, before.len + 1);
     const char *arrow = memmem(after.data, after.len, "->", 2);
@@ -517,15 +549,29 @@ struct sort_item {
     double score;
 };
 
+/* A missing weight comes first. */
+static int compare_weights(struct kw_text a, struct kw_text b) {
+    if (a.data && b.data) return strcoll(a.data, b.data);
+    return (a.data != NULL) - (b.data != NULL);
+}
+
+static int compare_elements(struct kw_text a, struct kw_text b) {
+    int order = memcmp(a.data, b.data, a.len < b.len ? a.len : b.len);
+    if (order) return order;
+    return (a.len > b.len) - (a.len < b.len);
+}
+
+static int compare_ascending(const struct sort_options *sort, const struct sort_item *a, const struct sort_item *b) {
+    int order =
+        sort->is_alphabetical ? compare_weights(a->weight, b->weight) : (a->score > b->score) - (a->score < b->score);
+    if (order) return order;
+    return compare_elements(a->element, b->element);
+}
+
 static int compare_items(const void *first, const void *second, void *options) {
     const struct sort_options *sort = options;
-    const struct sort_item *a = sort->is_descending ? second : first, *b = sort->is_descending ? first : second;
-    int order = (a->score > b->score) - (a->score < b->score);
-    if (sort->is_alphabetical && a->weight.data && b->weight.data) order = strcoll(a->weight.data, b->weight.data);
-    if (sort->is_alphabetical && !order) order = !b->weight.data - !a->weight.data;
-    size_t a_length = a->element.len, b_length = b->element.len;
-    if (!order) order = memcmp(a->element.data, b->element.data, a_length < b_length ? a_length : b_length);
-    return order ? order : (a_length > b_length) - (a_length < b_length);
+    if (sort->is_descending) return compare_ascending(sort, second, first);
+    return compare_ascending(sort, first, second);
 }
 
 /* Replaces the elements with those in the range of LIMIT, sorted by their weights. Returns any error. */
@@ -566,7 +612,8 @@ static struct kw_text sort_elements(struct kw_emulator *e, struct sort_options *
     struct kw_text reply = kw_emulator_call(
         e, false, kw_emulator_concat(e, LIST(TEXT("SORT_RO"), e->keys[0]), kw_builder_list(&sort->plain)));
     *elements = kw_reply_strings(e->arena, reply);
-    return kw_reply_is_error(reply) ? reply : by_pattern ? sort_by_pattern(e, sort, elements) : TEXT("");
+    if (kw_reply_is_error(reply)) return reply;
+    return by_pattern ? sort_by_pattern(e, sort, elements) : TEXT("");
 }
 
 /* A SORT of a temporary list makes the server send the usual notification. */

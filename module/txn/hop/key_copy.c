@@ -202,11 +202,16 @@ static bool create_stub(struct kw_step *s, const struct key_copy *copy, struct k
     return write_locally(s, LIST(TEXT("XADD"), name, last_id, TEXT(""), TEXT("")));
 }
 
-/* A copy that is about to expire gets a relative, positive TTL, because time stands still for the keys of a script. */
+/* Returns 0 if the copy has no TTL. Time stands still for the keys of a script, so it is otherwise positive. */
+static long long remaining_ms(const struct key_copy *copy, long long now_ms) {
+    if (copy->expiry_ms < 0) return 0;
+    return copy->expiry_ms > now_ms ? copy->expiry_ms - now_ms : 1;
+}
+
+/* Creates the temporary key `name`. A copy that is about to expire gets a relative TTL. */
 static bool restore(struct kw_step *s, const struct key_copy *copy, struct kw_text name) {
     if (copy->payload.len == 0) return true;
-    long long now_ms = s->server->now_ms();
-    long long ttl_ms = copy->expiry_ms < 0 ? 0 : copy->expiry_ms > now_ms ? copy->expiry_ms - now_ms : 1;
+    long long ttl_ms = remaining_ms(copy, s->server->now_ms());
     bool is_absolute = ttl_ms > MIN_ABSOLUTE_TTL_MS;
     struct kw_text ttl = kw_arena_integer(&s->scratch, is_absolute ? copy->expiry_ms : ttl_ms);
     if (is_stub(copy)) {
@@ -217,7 +222,7 @@ static bool restore(struct kw_step *s, const struct key_copy *copy, struct kw_te
         }
     } else {
         struct kw_text_list argv = LIST(TEXT("RESTORE"), name, ttl, copy->payload, TEXT("REPLACE"), TEXT("ABSTTL"));
-        argv.count -= !is_absolute;
+        if (!is_absolute) argv.count--;
         if (!write_locally(s, argv)) return false;
     }
     /* The clock of Redis 7.0 runs on within a command, which then deletes a key instead of giving it a short TTL. */
@@ -250,22 +255,37 @@ static void defer(struct kw_hop *h, struct key_copy *copy, struct kw_text_list a
     if (copy->payload.data) copy->payload = kw_arena_copy(&s->arena, copy->payload);
 }
 
+/* Returns the copy on which the call can run, or NULL. Its only key must be its first argument. */
+static struct key_copy *find_copy(struct kw_hop *h, const struct kw_journal_call *call) {
+    if (h->journal.is_emulating) return NULL;
+    if (call->keys.count != 1 || call->argv.count < 2) return NULL;
+    if (call->argv.items[1].data != call->keys.items[0].data) return NULL;
+    struct key_copy *copy = kw_arena_map_get(&h->copies, call->keys.items[0]);
+    return copy && can_run_on(copy, call) ? copy : NULL;
+}
+
+static struct kw_text run_on(struct kw_hop *h, const struct kw_journal_call *call, struct kw_text temporary) {
+    struct kw_step *s = h->step;
+    struct kw_text *argv = kw_arena_copy_list(&s->scratch, call->argv);
+    argv[1] = temporary;
+    unsigned flags = KW_CALL_CLIENT | KW_CALL_LOCAL | kw_step_command_resp_flag(h->resp);
+    if (!call->writes) flags |= KW_CALL_READ;
+    return s->server->call(&s->scratch, (struct kw_text_list){argv, call->argv.count}, flags);
+}
+
 /* The temporary key exists only during one call, so a script that is killed leaves nothing behind. */
 bool kw_key_copy_intercept(struct kw_hop *h, const struct kw_journal_call *call, struct kw_text *reply) {
     struct kw_step *s = h->step;
-    if (h->journal.is_emulating || call->keys.count != 1 || call->argv.count < 2 ||
-        call->argv.items[1].data != call->keys.items[0].data)
-        return false;
-    struct key_copy *copy = kw_arena_map_get(&h->copies, call->keys.items[0]);
+    struct key_copy *copy = find_copy(h, call);
+    if (!copy) return false;
+    if (++h->copy_calls > MAX_CALLS) return false;
     struct kw_text temporary = kw_key_internal_name(&s->scratch, h->entry_slot, "tmp:1", TEXT(""));
-    if (!copy || !can_run_on(copy, call) || ++h->copy_calls > MAX_CALLS || !restore(s, copy, temporary)) return false;
+    if (!restore(s, copy, temporary)) return false;
     long long restored_ms = copy->expiry_ms < 0 ? copy->expiry_ms : s->server->get_expiry(temporary);
-    struct kw_text *argv = kw_arena_copy_list(&s->scratch, call->argv);
-    argv[1] = temporary;
-    unsigned flags = KW_CALL_CLIENT | KW_CALL_LOCAL | (kw_step_command_resp_flag(h->resp));
-    *reply = s->server->call(&s->scratch, (struct kw_text_list){argv, call->argv.count},
-                             flags | (call->writes ? 0 : KW_CALL_READ));
+
+    *reply = run_on(h, call, temporary);
     bool fails = kw_reply_is_error(*reply);
+    /* The script must not see the temporary name in an error, so such a call runs again on the real key. */
     bool names_copy = fails && memmem(reply->data, reply->len, temporary.data, temporary.len);
     if (call->writes && !fails) {
         update_expiry(s, copy, temporary, restored_ms);

@@ -108,7 +108,8 @@ struct guess {
 
 static size_t lookahead(const struct kw_hop *h) {
     size_t count = LOOKAHEAD * h->journal.position;
-    return count < MIN_LOOKAHEAD ? MIN_LOOKAHEAD : count < MAX_LOOKAHEAD ? count : MAX_LOOKAHEAD;
+    if (count < MIN_LOOKAHEAD) return MIN_LOOKAHEAD;
+    return count < MAX_LOOKAHEAD ? count : MAX_LOOKAHEAD;
 }
 
 /* Returns no bytes if the call has no such argument. */
@@ -134,11 +135,14 @@ static void match_element(const struct kw_hop *h, struct kw_text_list list, size
                           struct guess *best) {
     static const int strides[] = {-1, 2, 1}; /* the last one that fits wins */
     struct kw_text element = list.items[index], name = name_at(h, h->journal.position, place);
-    bool is_longer = element.len > (best->stride ? best->list.items[best->index].len : 0);
-    const char *start = is_longer ? memmem(name.data, name.len, element.data, element.len) : NULL;
-    for (size_t i = 0; start && i < KW_ARRAY_LEN(strides); i++) {
+    size_t best_length = best->stride ? best->list.items[best->index].len : 0;
+    if (element.len <= best_length) return;
+    const char *start = memmem(name.data, name.len, element.data, element.len);
+    if (!start) return;
+
+    struct name_pattern pattern = pattern_around(name, start, element.len);
+    for (size_t i = 0; i < KW_ARRAY_LEN(strides); i++) {
         size_t previous = index - (size_t)strides[i];
-        struct name_pattern pattern = pattern_around(name, start, element.len);
         if (previous >= list.count || !list.items[previous].data) continue;
         for (size_t at = oldest_position(h); at < h->journal.position; at++)
             if (matches(name_at(h, at, place), pattern, list.items[previous]))
@@ -161,21 +165,31 @@ static struct guess match_reply(const struct kw_hop *h, struct kw_text reply, en
     return best;
 }
 
-static struct guess match_counter(const struct kw_hop *h, enum element_place place) {
-    struct kw_text name = name_at(h, h->journal.position, place);
-    size_t end = name.len, start;
-    long long number;
-    struct guess found = {0};
+/* Returns the last sequence of digits in the name, which may be empty. */
+static struct kw_text last_number(struct kw_text name) {
+    size_t end = name.len;
     while (end > 0 && !isdigit((unsigned char)name.data[end - 1])) end--;
-    for (start = end; start > 0 && isdigit((unsigned char)name.data[start - 1]);) start--;
-    if (end - start > MAX_DIGITS || !kw_text_to_integer((struct kw_text){name.data + start, end - start}, &number))
-        return found;
-    struct kw_text *numbers = kw_arena_alloc(&h->step->scratch, (lookahead(h) + 2) * sizeof(*numbers));
-    for (size_t i = 0; i < lookahead(h) + 2 && (i < 2 || found.stride); i++) {
-        numbers[i] = kw_arena_integer(&h->step->scratch, number - 1 + (long long)i);
-        if (i == 1) match_element(h, (struct kw_text_list){numbers, 2}, 1, place, &found);
-        found.list.count = i + 1;
-    }
+    size_t start = end;
+    while (start > 0 && isdigit((unsigned char)name.data[start - 1])) start--;
+    return (struct kw_text){name.data + start, end - start};
+}
+
+/* The guess is a list of the previous number, the current one and those of the next iterations. */
+static struct guess match_counter(const struct kw_hop *h, enum element_place place) {
+    struct kw_arena *arena = &h->step->scratch;
+    struct kw_text digits = last_number(name_at(h, h->journal.position, place));
+    struct guess found = {0};
+    long long number;
+    if (digits.len > MAX_DIGITS || !kw_text_to_integer(digits, &number)) return found;
+
+    size_t count = lookahead(h) + 2;
+    struct kw_text *numbers = kw_arena_alloc(arena, count * sizeof(*numbers));
+    numbers[0] = kw_arena_integer(arena, number - 1);
+    numbers[1] = kw_arena_integer(arena, number);
+    match_element(h, (struct kw_text_list){numbers, 2}, 1, place, &found);
+    if (!found.stride) return found;
+    for (size_t i = 2; i < count; i++) numbers[i] = kw_arena_integer(arena, number - 1 + (long long)i);
+    found.list.count = count;
     return found;
 }
 

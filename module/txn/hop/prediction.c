@@ -135,6 +135,13 @@ static struct kw_text predict(struct kw_hop *h, const struct kw_journal_call *ca
     return kw_point_command_predict(arena, probe->command, call->argv, presence);
 }
 
+/* Earlier hops have continued with the predicted reply, so a write that fails after all ends the script. */
+static void run_predicted_write(struct kw_hop *h, const struct kw_journal_call *call) {
+    if (!kw_hop_key_prepare_write(h, call->keys)) return;
+    struct kw_text result = kw_step_command_call(h->step, call->argv, 0);
+    if (kw_reply_is_error(result)) kw_journal_fail(h, result);
+}
+
 bool kw_prediction_intercept(struct kw_hop *h, const struct kw_journal_call *call,
                              const struct kw_prediction_probe *probe, struct kw_text *reply) {
     struct kw_journal *journal = &h->journal;
@@ -142,19 +149,20 @@ bool kw_prediction_intercept(struct kw_hop *h, const struct kw_journal_call *cal
     struct kw_hop_key *key = kw_hop_key_get(h, call->keys.items[0]);
     const struct kw_journal_entry *recorded = kw_journal_at(journal, journal->position);
     struct kw_text known = recorded ? recorded->reply : predict(h, call, probe, key);
-    for (size_t i = 0; call->writes && i < call->keys.count; i++)
-        note_write(h, probe, kw_hop_key_get(h, call->keys.items[i]), known);
-    if (recorded || known.len == 0) return false;
-    kw_journal_note_use(h, call, key, known);
-    if (call->writes && !kw_hop_key_acquire(h, key)) {
-        if (!journal->deferred) journal->deferred = key;
-        *reply = known;
-        return true;
+    if (call->writes) {
+        for (size_t i = 0; i < call->keys.count; i++)
+            note_write(h, probe, kw_hop_key_get(h, call->keys.items[i]), known);
     }
-    if (call->writes && kw_hop_key_prepare_write(h, call->keys)) {
-        /* Earlier hops have continued with the predicted reply. */
-        struct kw_text result = kw_step_command_call(h->step, call->argv, 0);
-        if (kw_reply_is_error(result)) kw_journal_fail(h, result);
+    if (recorded || known.len == 0) return false;
+
+    kw_journal_note_use(h, call, key, known);
+    if (call->writes) {
+        if (!kw_hop_key_acquire(h, key)) {
+            if (!journal->deferred) journal->deferred = key;
+            *reply = known;
+            return true;
+        }
+        run_predicted_write(h, call);
     }
     if (!h->is_suspended) *reply = kw_journal_record(h, known);
     return true;

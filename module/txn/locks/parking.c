@@ -1,5 +1,5 @@
 /*
- * Keeps a step that takes its node down from running forever. docs/decisions/0015-cross-slot.md explains the rules.
+ * Keeps a step that takes its node down from running forever. docs/internals/transactions.md explains the rules.
  *
  * A node that dies in a step keeps nothing of it. So before a step is repeated, its attempt is recorded and replicated,
  * and running the step deletes that record. A process that finds the attempt of another process counts it as failed.
@@ -29,6 +29,7 @@
 
 enum {
     MAX_FAILURES = 2,
+    NO_COUNT = -1,          /* the slot has no field `failures` */
     TURN_MS = 1000,         /* for a coordinator to replicate its attempt and send the step */
     NEW_PRIMARY_MS = 30000, /* so long, a primary records repeated steps even if the clocks suggest that it need not */
     RETRY_AFTER_MS = 60000, /* with an in-sync replica, which takes over if the automatic retry kills the node */
@@ -45,30 +46,45 @@ static bool node_is_newer(const struct kw_step *s) {
     return (uint64_t)s->server->node->primary_since_ms > s->since_ms;
 }
 
+/*
+ * Suppose that a step before the commit point has killed its node, and a replica has taken over. Repeating the step
+ * would kill that node too. The transaction has not committed, so it can simply fail.
+ */
 bool kw_parking_check_uncommitted(struct kw_step *s) {
-    return kw_step_check(s, !s->flags.repeated || !node_is_newer(s), "REPLACED");
+    if (s->flags.repeated && node_is_newer(s)) return kw_step_refuse(s, "REPLACED");
+    return true;
 }
 
 static struct kw_text text_of(const char *string) {
     return (struct kw_text){string, strlen(string)};
 }
 
+/* Each missed turn makes the next ones longer. Otherwise, slow coordinators would take each other's forever. */
+static void count_missed_turns(const struct kw_step *s, long long now_ms) {
+    struct kw_step_node *node = s->server->node;
+    if (now_ms - node->turn.missed_ms >= NEW_PRIMARY_MS) node->turn.misses = 0;
+    if (!s->flags.recorded) return;
+    /* The coordinator has come back to run its attempt, but the record is gone. */
+    node->turn.misses++;
+    node->turn.missed_ms = now_ms;
+}
+
 /* A node has one recorded attempt at a time, so that its death counts against only one transaction. */
 static bool take_turn(struct kw_step *s, int slot) {
     struct kw_step_node *node = s->server->node;
-    long long now = s->server->now_ms();
-    /* Each missed turn makes the next ones longer. Otherwise, slow coordinators would take each other's forever. */
-    node->turn.misses = (now - node->turn.missed_ms < NEW_PRIMARY_MS ? node->turn.misses : 0) + s->flags.recorded;
-    if (s->flags.recorded) node->turn.missed_ms = now;
-    if (node->turn.ticket[0] && !kw_text_equals(text_of(node->turn.ticket), s->ticket)) {
-        if ((uint64_t)(now - node->turn.since_ms) < (uint64_t)(1 + node->turn.misses) * TURN_MS) return false;
+    long long now_ms = s->server->now_ms();
+    count_missed_turns(s, now_ms);
+    bool has_other_attempt = node->turn.ticket[0] && !kw_text_equals(text_of(node->turn.ticket), s->ticket);
+    if (has_other_attempt) {
+        uint64_t turn_ms = (uint64_t)(1 + node->turn.misses) * TURN_MS;
+        if ((uint64_t)(now_ms - node->turn.since_ms) < turn_ms) return false;
         if (kw_step_is_local(s, node->turn.slot))
             kw_step_set_fields(s, state_of(s, node->turn.slot, text_of(node->turn.id)), LIST(TEXT("attempt"), {0}));
     }
     snprintf(node->turn.id, sizeof(node->turn.id), "%.*s", (int)s->id.len, s->id.data);
     snprintf(node->turn.ticket, sizeof(node->turn.ticket), "%.*s", (int)s->ticket.len, s->ticket.data);
     node->turn.slot = slot;
-    node->turn.since_ms = now;
+    node->turn.since_ms = now_ms;
     return true;
 }
 
@@ -131,40 +147,66 @@ static void save_state(struct kw_step *s, struct kw_text state, long long failur
         LIST(TEXT("failures"), count, TEXT("attempt"), attempt, TEXT("started"), started, TEXT("nodes"), nodes));
 }
 
+/* The first attempt has no record. It counts if this node has replaced the one that may have received it. */
+static long long infer_failures(const struct kw_step *s) {
+    if (s->known_failures > 0) return s->known_failures;
+    return node_is_newer(s) ? 1 : 0;
+}
+
+/*
+ * A power failure can lose the node's count. The coordinator's count then includes the attempt on the earlier process,
+ * which would park the transaction although that process is known to have died of something else.
+ */
+static bool includes_harmless_attempt(const struct kw_step *s, long long inferred) {
+    return inferred == MAX_FAILURES && earlier_was_successor(s) && earlier_died_elsewhere(s);
+}
+
+/* The step's writes are replicated together with this deletion, so the record remains only if the node dies. */
+static bool start_attempt(struct kw_step *s, struct kw_text state) {
+    s->server->node->turn.ticket[0] = '\0';
+    save_last_started(s, hash_of_id(s->id));
+    kw_step_set_fields(s, state, LIST(TEXT("attempt"), {0}, TEXT("failures"), {0}, TEXT("limit"), {0}));
+    return !kw_step_has_failed(s);
+}
+
+/* Replies with PARKED, QUEUED or RECORDED. After RECORDED, the coordinator waits for the replicas and comes back. */
+static void record_attempt(struct kw_step *s, int slot, struct kw_text state, long long failures, struct kw_text own) {
+    if (failures >= kw_step_get_count(s, state, TEXT("limit"), MAX_FAILURES)) {
+        save_state(s, state, failures, TEXT(""));
+        kw_step_status(s, "PARKED");
+    } else if (!take_turn(s, slot)) {
+        kw_step_status(s, "QUEUED");
+    } else {
+        save_state(s, state, failures, own);
+        kw_step_status(s, "RECORDED");
+        kw_builder_header(&s->reply, ':', failures);
+    }
+}
+
 bool kw_parking_check_attempt(struct kw_step *s, int slot) {
     struct kw_step_node *node = s->server->node;
     atomic_store_explicit(&node->running, hash_of_id(s->id), memory_order_relaxed);
     if (!s->flags.repeated && !node_is_newer(s)) return true;
-    struct kw_text state = state_of(s, slot, s->id),
-                   attempt = s->server->get_field(&s->scratch, state, TEXT("attempt"));
-    long long failures = kw_step_get_count(s, state, TEXT("failures"), -1);
-    if (!s->flags.repeated) return kw_step_check(s, failures < 0, "QUEUED");
-    bool lacks_count = failures < 0;
-    if (lacks_count) {
-        /* The first attempt has no record. It counts if this node has replaced the one that may have received it. */
-        failures = s->known_failures > node_is_newer(s) ? s->known_failures : node_is_newer(s);
+
+    struct kw_text state = state_of(s, slot, s->id);
+    struct kw_text attempt = s->server->get_field(&s->scratch, state, TEXT("attempt"));
+    long long failures = kw_step_get_count(s, state, TEXT("failures"), NO_COUNT);
+    /* Once another coordinator has the attempts counted, a step without the flag must not get past the count. */
+    if (!s->flags.repeated) return kw_step_check(s, failures == NO_COUNT, "QUEUED");
+
+    bool is_inferred = failures == NO_COUNT;
+    if (is_inferred) {
+        failures = infer_failures(s);
         if (failures == 0 && s->server->now_ms() - node->primary_since_ms > NEW_PRIMARY_MS) return true;
     }
     open_record(s);
-    /* A power failure can lose the count. The coordinator's then includes the attempt on the earlier process. */
-    if (lacks_count && failures == MAX_FAILURES && earlier_was_successor(s) && earlier_died_elsewhere(s)) failures--;
+    if (is_inferred && includes_harmless_attempt(s, failures)) failures--;
+
     struct kw_text own =
         kw_arena_join(&s->scratch, LIST(kw_arena_integer(&s->scratch, node->process), TEXT(" "), s->ticket));
-    if (s->flags.recorded && kw_text_equals(attempt, own)) {
-        node->turn.ticket[0] = '\0';
-        save_last_started(s, hash_of_id(s->id));
-        kw_step_set_fields(s, state, LIST(TEXT("attempt"), {0}, TEXT("failures"), {0}, TEXT("limit"), {0}));
-        return !s->error.len;
-    }
-    failures += has_failed(s, attempt);
-    if (failures >= kw_step_get_count(s, state, TEXT("limit"), MAX_FAILURES)) {
-        save_state(s, state, failures, TEXT(""));
-        return kw_step_check(s, false, "PARKED");
-    }
-    if (!kw_step_check(s, take_turn(s, slot), "QUEUED")) return false;
-    save_state(s, state, failures, own);
-    kw_step_status(s, "RECORDED");
-    kw_builder_header(&s->reply, ':', failures);
+    if (s->flags.recorded && kw_text_equals(attempt, own)) return start_attempt(s, state);
+    if (has_failed(s, attempt)) failures++;
+    record_attempt(s, slot, state, failures, own);
     return false;
 }
 
@@ -197,7 +239,7 @@ void kw_parking_mark(struct kw_step *s, int slot) {
     bool holds_key = false;
     for (size_t i = 0; i < locks.count; i += 2) {
         struct kw_text rest = locks.items[i];
-        if (!kw_text_equals(kw_step_lock_parse(locks.items[i + 1]).owner, s->id)) continue;
+        if (!kw_step_lock_is_own(s, kw_step_lock_parse(locks.items[i + 1]))) continue;
         if (kw_text_skip(&rest, KW_TOKEN_PREFIX))
             kw_step_set_fields(s, kw_step_lock_hash(s, slot), LIST(locks.items[i], {0}));
         else
@@ -279,11 +321,11 @@ struct holder {
 static bool has_written(struct kw_step *s, struct kw_text state) {
     struct kw_text_list fields = s->server->get_fields(&s->scratch, state);
     for (size_t i = 0; i < fields.count; i += 2) {
-        struct kw_text result = kw_reply_string(fields.items[i + 1]), status;
         uint64_t hop;
-        if (kw_text_to_number(fields.items[i], UINT32_MAX, &hop) && kw_reply_read_bulk(&result, &status) &&
-            kw_reply_head(result).integer & KW_RESULT_WROTE)
-            return true;
+        if (!kw_text_to_number(fields.items[i], UINT32_MAX, &hop)) continue;
+        struct kw_text result = kw_reply_string(fields.items[i + 1]), status;
+        if (!kw_reply_read_bulk(&result, &status)) continue;
+        if (kw_reply_head(result).integer & KW_RESULT_WROTE) return true;
     }
     return false;
 }

@@ -20,6 +20,7 @@
 #include "module/server/context.h"
 #include "module/server/info.h"
 #include "module/server/pause.h"
+#include "module/txn/node/stored_keys.h"
 
 #define RECORD_PREFIX "keyway:{"
 
@@ -263,6 +264,16 @@ static struct kw_text extent_of(struct kw_text key, struct kw_key_use use) {
     return key;
 }
 
+/* `value` is that of the key's lock, and is null-terminated. */
+static bool allows_read(const char *value, struct kw_key_use use) {
+    const char *mark = strstr(value, " " KW_MARK_READABLE);
+    if (!mark) return false;
+    struct kw_text detail = kw_text_from((struct kw_text){mark, strlen(mark)}, strlen(" " KW_MARK_READABLE));
+    if (!kw_text_skip(&detail, KW_DETAIL_EXPIRY)) return true;
+    /* The key's expiration is suspended. A client would see no TTL, or a key that should be gone. */
+    return !use.reads_ttl && strtoll(detail.data, NULL, 10) > rm.Milliseconds();
+}
+
 bool kw_lock_index_tolerates(int slot, struct kw_text key, struct kw_key_use use) {
     struct kw_text rest = key;
     if (!kw_lock_index_transaction_hash(slot).len || kw_text_skip(&rest, RECORD_PREFIX)) return false;
@@ -272,9 +283,7 @@ bool kw_lock_index_tolerates(int slot, struct kw_text key, struct kw_key_use use
     struct kw_text_list pairs = kw_builder_list(&listing->pairs);
     for (size_t i = 0; i < pairs.count; i += 2) {
         if (!kw_text_equals(extent_of(pairs.items[i], use), extent_of(key, use))) continue;
-        const char *mark = use.only_reads ? strstr(pairs.items[i + 1].data, " ~") : NULL;
-        if (!mark || (mark[2] == '@' && (use.reads_ttl || strtoll(mark + 3, NULL, 10) <= rm.Milliseconds())))
-            return false;
+        if (!use.only_reads || !allows_read(pairs.items[i + 1].data, use)) return false;
     }
     return true;
 }

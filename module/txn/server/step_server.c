@@ -114,44 +114,59 @@ static struct kw_text keep_reply(struct kw_arena *arena, rm_reply *reply) {
     return kw_arena_copy(arena, text);
 }
 
-/* Returns the position of a string's new value if it is an integer, and otherwise 0. */
-static size_t find_integer_value(struct kw_text_list argv) {
-    struct kw_text name = argv.items[0];
-    long long integer;
-    size_t at = kw_text_is(name, "set") || kw_text_is(name, "setnx") || kw_text_is(name, "getset") ? 2
-                : kw_text_is(name, "setex") || kw_text_is(name, "psetex")                          ? 3
-                                                                                                   : 0;
-    return at && at < argv.count && kw_text_to_integer(argv.items[at], &integer) ? at : 0;
+/* Returns the position of the value in a command that sets a string, and otherwise 0. */
+static size_t value_position(struct kw_text name) {
+    if (kw_text_is(name, "set") || kw_text_is(name, "setnx") || kw_text_is(name, "getset")) return 2;
+    if (kw_text_is(name, "setex") || kw_text_is(name, "psetex")) return 3;
+    return 0;
 }
 
-/*
- * The server does not compact a value that it shares with the module, so an integer is passed as bytes.
- *
- * In the format of rm.Call(), E returns errors, 3 selects RESP3, C applies the caller's ACL, S the rules for scripts, W
- * rejects writes, and ! replicates.
- */
+/* Returns the position of a string's new value if it is an integer, and otherwise 0. */
+static size_t find_integer_value(struct kw_text_list argv) {
+    size_t at = value_position(argv.items[0]);
+    if (at == 0 || at >= argv.count) return 0;
+    long long integer;
+    return kw_text_to_integer(argv.items[at], &integer) ? at : 0;
+}
+
+/* Writes the options of a format of rm.Call(), at most five, and returns their end. */
+static char *write_call_options(char *at, unsigned flags, bool may_write) {
+    *at++ = 'E'; /* returns errors */
+    if (flags & KW_CALL_RESP3) *at++ = '3';
+    if (flags & KW_CALL_CLIENT) {
+        *at++ = 'C'; /* applies the caller's ACL */
+        *at++ = 'S'; /* applies the rules for scripts */
+    }
+    if (!may_write)
+        *at++ = 'W'; /* rejects writes */
+    else if (!(flags & KW_CALL_LOCAL))
+        *at++ = '!'; /* replicates */
+    return at;
+}
+
+/* The server does not compact a value that it shares with the module, so an integer is passed as bytes. */
 static struct kw_text call(struct kw_arena *arena, struct kw_text_list argv, unsigned flags) {
-    char format[12] = "E", *at = format + 1;
     bool may_write = current.may_replicate && !(flags & KW_CALL_READ);
     if (may_write && flags & KW_CALL_CLIENT && !server.features.admit_call(&argv)) return KW_TEXT("*-1\r\n");
     if (argv.count > 1 && kw_text_is(argv.items[0], "cluster")) kw_stable_slots_on_command(argv.items[1]);
-    if (flags & KW_CALL_RESP3) *at++ = '3';
-    if (flags & KW_CALL_CLIENT) at = mempcpy(at, "CS", 2);
-    if (!may_write || !(flags & KW_CALL_LOCAL)) *at++ = may_write ? '!' : 'W';
+
+    char format[12] = "";
     size_t value = may_write ? find_integer_value(argv) : 0;
-    memcpy(at, "vbv", value ? 3 : 1);
+    memcpy(write_call_options(format, flags, may_write), "vbv", value ? 3 : 1);
     KW_MODULE_ASSERT(current.context && !kw_server_call_is_running);
     struct kw_text name = kw_arena_copy(arena, argv.items[0]);
     struct kw_text_list args = {argv.items + 1, argv.count - 1};
-    rm_string *buffer[KW_INLINE_ARGUMENTS],
-        **strings = argv.items == current.argv ? current.strings + 1 : to_strings(args, buffer);
+    bool is_current = argv.items == current.argv;
+    rm_string *buffer[KW_INLINE_ARGUMENTS];
+    rm_string **strings = is_current ? current.strings + 1 : to_strings(args, buffer);
+
     kw_server_call_is_running = true;
     rm_reply *result = value ? rm.Call(current.context, name.data, format, strings, value - 1, argv.items[value].data,
                                        argv.items[value].len, strings + value, args.count - value)
                              : rm.Call(current.context, name.data, format, strings, args.count);
     struct kw_text reply = keep_reply(arena, result);
     kw_server_call_is_running = false;
-    if (argv.items != current.argv) free_strings(strings, args.count);
+    if (!is_current) free_strings(strings, args.count);
     return reply;
 }
 
@@ -216,26 +231,45 @@ static struct kw_text_list get_fields(struct kw_arena *arena, struct kw_text has
     return kw_builder_list(&pairs);
 }
 
-/* All pairs either set or delete their fields. */
+/* The next two change an open hash and replicate that. They return the name of the keyspace event. */
+static const char *store_pairs(struct open_key hash, struct kw_text_list pairs) {
+    rm_string *buffer[KW_INLINE_ARGUMENTS] = {0};
+    rm_string **args = to_strings(pairs, buffer);
+    for (size_t i = 0; i < pairs.count; i += 2) rm.HashSet(hash.key, 0, args[i], args[i + 1], NULL);
+    rm.Replicate(current.context, "HSET", "sv", hash.name, args, pairs.count);
+    free_strings(args, pairs.count);
+    return "hset";
+}
+
+static const char *delete_fields(struct open_key hash, struct kw_text_list pairs) {
+    size_t count = pairs.count / 2;
+    rm_string *buffer[KW_INLINE_ARGUMENTS] = {0};
+    rm_string **fields = count > KW_INLINE_ARGUMENTS ? rm.Calloc(count, sizeof(rm_string *)) : buffer;
+    for (size_t i = 0; i < count; i++) {
+        fields[i] = kw_string_new(pairs.items[2 * i]);
+        rm.HashSet(hash.key, 0, fields[i], RM_HASH_DELETE, NULL);
+    }
+    rm.Replicate(current.context, "HDEL", "sv", hash.name, fields, count);
+    free_strings(fields, count);
+    return "hdel";
+}
+
+/* All pairs either set or delete their fields. There must be at least one. */
 static bool set_fields(struct kw_text hash, struct kw_text_list pairs) {
     struct open_key opened = open_named(hash);
-    bool deletes = !pairs.items[1].data, is_valid = opened.type == RM_TYPE_HASH || opened.type == RM_TYPE_EMPTY;
-    size_t count = is_valid && current.may_replicate ? pairs.count / (deletes ? 2 : 1) : 0;
-    rm_string *buffer[KW_INLINE_ARGUMENTS] = {0},
-              **args = count > KW_INLINE_ARGUMENTS ? rm.Calloc(count, sizeof(rm_string *)) : buffer;
-    for (size_t i = 0; i < count; i++) args[i] = kw_string_new(pairs.items[deletes ? 2 * i : i]);
-    for (size_t i = 0; i < count; i += deletes ? 1 : 2)
-        rm.HashSet(opened.key, 0, args[i], deletes ? RM_HASH_DELETE : args[i + 1], NULL);
-    if (count) {
-        rm.Replicate(current.context, deletes ? "HDEL" : "HSET", "sv", opened.name, args, count);
-        rm.SignalModifiedKey(current.context, opened.name);
-        bool is_gone = rm.KeyType(opened.key) == RM_TYPE_EMPTY;
-        kw_lock_index_on_step_write(current.context, is_gone ? "del" : deletes ? "hdel" : "hset", opened.name, pairs);
+    bool is_new = opened.type == RM_TYPE_EMPTY;
+    bool is_hash = is_new || opened.type == RM_TYPE_HASH;
+    if (!is_hash || !current.may_replicate) {
+        close_named(opened);
+        return false;
     }
-    free_strings(args, count);
+    const char *event = pairs.items[1].data ? store_pairs(opened, pairs) : delete_fields(opened, pairs);
+    rm.SignalModifiedKey(current.context, opened.name);
+    if (rm.KeyType(opened.key) == RM_TYPE_EMPTY) event = "del";
+    kw_lock_index_on_step_write(current.context, event, opened.name, pairs);
     close_named(opened);
-    if (count) kw_eviction_guard_on_fields(&guard, hash, pairs, opened.type == RM_TYPE_EMPTY);
-    return count > 0;
+    kw_eviction_guard_on_fields(&guard, hash, pairs, is_new);
+    return true;
 }
 
 static bool remove_key(struct kw_text key) {
@@ -451,7 +485,10 @@ bool kw_step_server_run_guard(rm_context *context, bool pins_all) {
     if (!has_work || kw_server_call_is_running || !begin_event(context)) return !guard.has_evicted;
     if (current.may_replicate && !kw_fence_is_rejecting) kw_eviction_guard_restore(&guard);
     if (is_guard_outdated && !guard.has_evicted) {
-        (kw_lock_index_is_evictable() ? kw_eviction_guard_activate : kw_eviction_guard_deactivate)(&guard);
+        if (kw_lock_index_is_evictable())
+            kw_eviction_guard_activate(&guard);
+        else
+            kw_eviction_guard_deactivate(&guard);
         is_guard_outdated = false;
     }
     kw_eviction_guard_refresh(&guard, pins_all);
@@ -466,8 +503,10 @@ bool kw_step_server_on_key_event(rm_context *context, int type, const char *even
         end_command();
         return will_restore;
     }
-    (kw_lock_index_is_removal_event(type, event) ? kw_eviction_guard_on_removal : kw_eviction_guard_on_change)(&guard,
-                                                                                                               key);
+    if (kw_lock_index_is_removal_event(type, event))
+        kw_eviction_guard_on_removal(&guard, key);
+    else
+        kw_eviction_guard_on_change(&guard, key);
     return false;
 }
 
@@ -519,9 +558,11 @@ int kw_step_server_command(rm_context *context, rm_string **argv, int argc) {
     bool in_script = flags & RM_IN_SCRIPT;
     if (kw_server_call_is_running || (paused && !is_secret(args[1])))
         return rm.ReplyWithError(context, "ERR steps cannot be nested");
-    if (!paused && argc != 2) return rm.WrongArity(context);
-    if (!paused && in_script && !kw_script_access_admit(context, remove_proxy_secret(&args[1]))) return RM_OK;
-    if (!paused && kw_fence_is_rejecting) return kw_fence_unleased_command(context, argv, argc);
+    if (!paused) {
+        if (argc != 2) return rm.WrongArity(context);
+        if (in_script && !kw_script_access_admit(context, remove_proxy_secret(&args[1]))) return RM_OK;
+        if (kw_fence_is_rejecting) return kw_fence_unleased_command(context, argv, argc);
+    }
     KW_MODULE_ASSERT(!current.context);
     current.context = context;
     current.may_replicate = !(flags & RM_IS_REPLICA) && !rm.AvoidReplicaTraffic();
@@ -545,21 +586,34 @@ int kw_step_server_command(rm_context *context, rm_string **argv, int argc) {
     return RM_OK;
 }
 
+static bool is_in_range(rm_command *command, int index, long long min, long long max) {
+    long long number;
+    if (!kw_text_to_integer(kw_argument(command, index), &number)) return false;
+    return number >= min && number <= max;
+}
+
 /*
  * Returns the reply to a valid call that counts the copies of a client's writes, or else an empty text. A node knows
  * nothing about that client, so it can confirm none. Its own count could also change from one hop to the next.
  */
 static struct kw_text confirm_nothing(rm_command *command, struct kw_text name, int argc) {
-    bool counts_files = kw_text_is(name, "waitaof"), is_valid = counts_files || kw_text_is(name, "wait");
-    long long has_file = (rm.GetContextFlags(kw_context) & RM_HAS_AOF) != 0, number;
-    for (int i = 1; i < argc && is_valid; i++) {
-        long long min = i == 1 && !counts_files ? INT64_MIN : 0,
-                  max = i == 1 && counts_files ? has_file : INT64_MAX / 2;
-        is_valid = kw_text_to_integer(kw_argument(command, i), &number) && number >= min && number <= max;
-    }
-    return !is_valid ? KW_TEXT("") : counts_files ? KW_TEXT("*2\r\n:0\r\n:0\r\n") : KW_TEXT(":0\r\n");
+    const long long max_count = INT64_MAX / 2;
+    if (argc < 2) return KW_TEXT("");
+    for (int i = 2; i < argc; i++)
+        if (!is_in_range(command, i, 0, max_count)) return KW_TEXT("");
+    if (kw_text_is(name, "wait") && is_in_range(command, 1, INT64_MIN, max_count)) return KW_TEXT(":0\r\n");
+    long long local_files = (rm.GetContextFlags(kw_context) & RM_HAS_AOF) != 0;
+    if (kw_text_is(name, "waitaof") && is_in_range(command, 1, 0, local_files)) return KW_TEXT("*2\r\n:0\r\n:0\r\n");
+    return KW_TEXT("");
 }
 
+static void divert(rm_command *command, struct kw_text name, const struct kw_server_command *found) {
+    diverted.length = name.len;
+    memcpy(diverted.bytes, name.data, name.len);
+    kw_argument_replace(command, 0, kw_hop_call_writes(paused, found) ? KW_TEXT("KW.CALL") : KW_TEXT("KW.CALL_RO"));
+}
+
+/* A call that is not diverted fails with the server's own error, which is the right one for it. */
 bool kw_step_server_divert_call(rm_command *command) {
     KW_MODULE_ASSERT(paused && !kw_server_call_is_running);
     int argc = rm.CommandFilterArgsCount(command);
@@ -567,19 +621,20 @@ bool kw_step_server_divert_call(rm_command *command) {
     const struct kw_text words[] = {name, argc > 1 ? kw_argument(command, 1) : name};
     const struct kw_server_command *found = kw_server_catalog_find((struct kw_text_list){words, argc > 1 ? 2 : 1});
     diverted.info = found;
-    if (found && found->is_own && is_secret(words[1])) return true;
-    /* The server's own errors are the right ones for these. */
-    if (!found && kw_server_catalog_find((struct kw_text_list){words, 1})) return false; /* an unknown subcommand */
-    if (found && (found->denies_scripts || !kw_server_catalog_accepts_argc(found, argc))) return false;
-    bool may_need_caller = found && found->may_need_caller;
-    diverted.reply = may_need_caller ? confirm_nothing(command, name, argc) : KW_TEXT("");
-    if (may_need_caller && !diverted.reply.len) return false;
-    diverted.length = found ? name.len : 0;
-    memcpy(diverted.bytes, name.data, diverted.length);
-    struct kw_text replacement = !found                              ? KW_TEXT("")
-                                 : kw_hop_call_writes(paused, found) ? KW_TEXT("KW.CALL")
-                                                                     : KW_TEXT("KW.CALL_RO");
-    kw_argument_replace(command, 0, replacement);
+    diverted.reply = KW_TEXT("");
+    if (!found) {
+        if (kw_server_catalog_find((struct kw_text_list){words, 1})) return false; /* an unknown subcommand */
+        diverted.length = 0;
+        kw_argument_replace(command, 0, KW_TEXT("")); /* which the server does not know either */
+        return true;
+    }
+    if (found->is_own && is_secret(words[1])) return true;
+    if (found->denies_scripts || !kw_server_catalog_accepts_argc(found, argc)) return false;
+    if (found->may_need_caller) {
+        diverted.reply = confirm_nothing(command, name, argc);
+        if (!diverted.reply.len) return false;
+    }
+    divert(command, name, found);
     return true;
 }
 
