@@ -2,12 +2,13 @@
  * Runs a command whose keys are in several slots: chooses its handler, and has those for strings, lists, sets and
  * streams. None of these copies a value.
  */
-#include "module/txn/emulator/emulator.h"
-
 #include <ctype.h>
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
+
+#include "module/txn/emulator/emulator.h"
+#include "module/txn/emulator/workspace.h"
 
 #define WRONG_TYPE TEXT("-WRONGTYPE Operation against a key holding the wrong kind of value\r\n")
 
@@ -58,7 +59,7 @@ static struct kw_text check_set_options(struct kw_emulator *e, size_t start) {
     struct kw_emulator one_pair = *e;
     one_pair.argv = with_arguments(e, LIST(e->name, TEXT("1"), e->keys[0], TEXT("")), start, e->argv.count);
     one_pair.key_count = 1;
-    return kw_emulator_value_check_arguments(&one_pair, TEXT(""));
+    return kw_workspace_check_arguments(&one_pair, TEXT(""));
 }
 
 enum set_condition { SET_ALWAYS, SET_IF_NONE_EXIST, SET_IF_ALL_EXIST };
@@ -330,21 +331,21 @@ static const struct handler handlers[] = {
     {"bzpopmax", pop_first, 1, true},
     {"xread", xread, 1, false},
     {"xreadgroup", xread, 1, false},
-    {"rename", kw_emulator_value_rename, 2, false},
-    {"renamenx", kw_emulator_value_rename, 2, false},
-    {"copy", kw_emulator_value_copy, 2, false},
-    {"zrangestore", kw_emulator_value_store_range, 2, false},
-    {"geosearchstore", kw_emulator_value_store_range, 2, false},
-    {"georadius", kw_emulator_value_store_range, 2, false},
-    {"georadiusbymember", kw_emulator_value_store_range, 2, false},
-    {"sort", kw_emulator_value_sort, 1, false},
-    {"sort_ro", kw_emulator_value_sort, 1, false},
+    {"rename", kw_emulator_transfer_rename, 2, false},
+    {"renamenx", kw_emulator_transfer_rename, 2, false},
+    {"copy", kw_emulator_transfer_copy, 2, false},
+    {"zrangestore", kw_emulator_combine_store_range, 2, false},
+    {"geosearchstore", kw_emulator_combine_store_range, 2, false},
+    {"georadius", kw_emulator_combine_store_range, 2, false},
+    {"georadiusbymember", kw_emulator_combine_store_range, 2, false},
+    {"sort", kw_emulator_sort, 1, false},
+    {"sort_ro", kw_emulator_sort, 1, false},
     {"keys", kw_emulator_database_keys, 0, false},
     {"scan", kw_emulator_database_scan, 0, false},
     {"dbsize", kw_emulator_database_dbsize, 0, false},
     {"randomkey", kw_emulator_database_randomkey, 0, false},
-    {"flushdb", kw_emulator_database_flush, 0, false},
-    {"flushall", kw_emulator_database_flush, 0, false},
+    {"flushdb", kw_emulator_flush, 0, false},
+    {"flushall", kw_emulator_flush, 0, false},
 };
 
 static const struct handler *find_handler(struct kw_text name) {
@@ -364,7 +365,7 @@ bool kw_emulator_command_is_needed(struct kw_text_list argv, const struct kw_ser
     if (command->first_key != 0 && !command->has_movable_keys) return false;
     const struct handler *found = find_handler(command->name);
     if (!found) return false;
-    if (found->run == kw_emulator_value_sort) return sorts_by_other_keys(argv);
+    if (found->run == kw_emulator_sort) return sorts_by_other_keys(argv);
     return found->min_keys == 0;
 }
 
@@ -378,7 +379,7 @@ static struct kw_text to_lowercase(struct kw_arena *arena, struct kw_text text) 
 
 static struct kw_text run_handler(struct kw_emulator *e) {
     const struct handler *found = find_handler(e->name);
-    if (!found) return kw_emulator_value_run_on_copies(e);
+    if (!found) return kw_emulator_combine_on_copies(e);
     if (e->key_count < found->min_keys) return KW_SYNTAX_ERROR;
     if (found->blocks) {
         struct kw_text error = remove_timeout(e);

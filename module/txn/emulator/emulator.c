@@ -8,6 +8,14 @@ struct kw_text kw_emulator_send(struct kw_emulator *e, struct kw_text_list argv,
     return s->server->call(e->arena, argv, flags | KW_CALL_CLIENT | (s->flags.read_only ? KW_CALL_READ : 0));
 }
 
+struct kw_text kw_emulator_query_node(struct kw_emulator *e, struct kw_text_list argv) {
+    return e->hop->step->server->call(e->arena, argv, KW_CALL_LOCAL);
+}
+
+bool kw_emulator_start_on(struct kw_emulator *e, const struct kw_text *key, bool writes, struct kw_text *reply) {
+    return kw_journal_call_start(e->hop, &(struct kw_journal_call){e->name, {key, 1}, writes, {0}}, reply);
+}
+
 struct kw_text kw_emulator_call(struct kw_emulator *e, bool writes, struct kw_text_list argv) {
     return kw_journal_call_run(e->hop, &(struct kw_journal_call){argv.items[0], {argv.items + 1, 1}, writes, argv}, 0);
 }

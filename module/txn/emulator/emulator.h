@@ -21,7 +21,7 @@ struct kw_emulator {
     const size_t *positions;
     size_t key_count;
     bool writes, is_top_level, is_resp3;
-    bool has_visited_keys; /* see visit_keys() in value.c */
+    bool has_visited_keys; /* see visit_keys() in payload.c */
 };
 
 typedef struct kw_text kw_emulator_fn(struct kw_emulator *e);
@@ -45,6 +45,10 @@ struct kw_text kw_emulator_command_run(struct kw_hop *h, struct kw_text_list arg
 
 /* Runs a command on this node, as part of a call that has started. */
 struct kw_text kw_emulator_send(struct kw_emulator *e, struct kw_text_list argv, unsigned flags);
+/* Runs one of the module's own reads on this node, without the client's permissions or the journal. */
+struct kw_text kw_emulator_query_node(struct kw_emulator *e, struct kw_text_list argv);
+/* Starts a call on one key. Returns like kw_journal_call_start(). */
+bool kw_emulator_start_on(struct kw_emulator *e, const struct kw_text *key, bool writes, struct kw_text *reply);
 /* Makes one call of the command, whose key is its first argument. */
 struct kw_text kw_emulator_call(struct kw_emulator *e, bool writes, struct kw_text_list argv);
 /* Makes one call for each key, in any order. Returns the first error or an empty text. `replies` may be NULL. */
@@ -66,14 +70,23 @@ struct kw_text kw_emulator_find_types(struct kw_emulator *e, struct kw_text *sou
 
 /* ---- database.c */
 
-kw_emulator_fn kw_emulator_database_keys, kw_emulator_database_scan, kw_emulator_database_dbsize,
-    kw_emulator_database_randomkey, kw_emulator_database_flush;
+enum { KW_EMULATOR_PAGE_KEYS = 10000 };
+
 /* Returns the prefix of the numbered database that a stored name belongs to, or an empty text for database 0. */
 struct kw_text kw_emulator_database_of(const struct kw_emulator *e, struct kw_text name);
+/* Returns the length of a prefix such as "{db3x}" or "<db3x>" at the start of the text, or 0. */
+size_t kw_emulator_database_prefix_length(struct kw_text text);
+/* Returns true for a stored key that no client may see. */
+bool kw_emulator_database_is_hidden(const struct kw_emulator *e, struct kw_text name);
+/* Sets the node's next names, and advances the cursor. Returns an error or an empty text. */
+struct kw_text kw_emulator_database_scan_page(struct kw_emulator *e, struct kw_text *cursor,
+                                              struct kw_text_list *names);
 
-/* ---- value.c */
+/* ---- The handlers that are not in command.c */
 
-kw_emulator_fn kw_emulator_value_rename, kw_emulator_value_copy, kw_emulator_value_store_range, kw_emulator_value_sort,
-    kw_emulator_value_run_on_copies;
-/* Runs the command on a temporary key instead of all its keys. Returns the server's error, or else `otherwise`. */
-struct kw_text kw_emulator_value_check_arguments(struct kw_emulator *e, struct kw_text otherwise);
+kw_emulator_fn kw_emulator_database_keys, kw_emulator_database_scan, kw_emulator_database_dbsize,
+    kw_emulator_database_randomkey;
+kw_emulator_fn kw_emulator_flush;
+kw_emulator_fn kw_emulator_transfer_rename, kw_emulator_transfer_copy;
+kw_emulator_fn kw_emulator_combine_store_range, kw_emulator_combine_on_copies;
+kw_emulator_fn kw_emulator_sort;

@@ -1,4 +1,4 @@
-/* A client's flush sets its holds with KW.HOLD (proxy/keyspace/flush.c), and a script's in emulator/database.c. */
+/* A client's flush sets its holds with KW.HOLD (proxy/keyspace/flush.c), and a script's in emulator/flush.c. */
 #include "module/txn/node/flush_hold.h"
 
 #include "module/lib/assert.h"
