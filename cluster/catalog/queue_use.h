@@ -4,7 +4,8 @@
  * A server serves its blocked clients after each request, but only once after a merged transaction. Suppose that eight
  * workers are blocked, and that eight requests each push a job and cap the list at three. One server delivers all jobs,
  * and the merged transaction would drop five. So requests may not be merged if one of them can wake a client, and a
- * later one can remove or see that data. Only the node knows whether a client is blocked (module/txn/step/step.c).
+ * later one can remove or see that data. Only the node knows whether a client is blocked
+ * (module/txn/locks/admission.c).
  *
  * Requests that only append stay merged. To the blocked client, that is as if it had arrived just after them.
  *

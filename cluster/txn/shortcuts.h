@@ -7,11 +7,11 @@
 #include <stdbool.h>
 
 enum kw_shortcut {
-    KW_SHORTCUT_COPIES,          /* module/txn/key_copy.c */
+    KW_SHORTCUT_COPIES,          /* module/txn/hop/key_copy.c */
     KW_SHORTCUT_MERGING,         /* proxy/txn/jobs/batch.c */
     KW_SHORTCUT_BUNDLES,         /* proxy/order/bundle.c */
-    KW_SHORTCUT_PREFETCHING,     /* module/txn/loop_prefetch.c */
-    KW_SHORTCUT_DEFERRED_WRITES, /* module/txn/prediction.c */
+    KW_SHORTCUT_PREFETCHING,     /* module/txn/hop/loop_prefetch.c */
+    KW_SHORTCUT_DEFERRED_WRITES, /* module/txn/hop/prediction.c */
     KW_SHORTCUT_COUNT,
 };
 

@@ -1,6 +1,6 @@
 /*
  * The coordinator of one cross-slot transaction: a state machine that decides which step to run on which shard, and
- * consumes the replies. It has no I/O or clock. docs/decisions/0015-cross-slot.md describes the protocol.
+ * consumes the replies. It has no I/O or clock. docs/internals/transactions.md describes the protocol.
  *
  *   LOCK the other shards -> BEGIN on the home shard (the commit point) -> APPLY or HOP ... -> RELEASE
  *

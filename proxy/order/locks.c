@@ -1,4 +1,4 @@
-/* The proxy's side of go-back-N. module/txn/rejection.h has the node's side, and upstream/key_locks.h the tags. */
+/* The proxy's side of go-back-N. module/txn/node/rejection.h has the node's side, and upstream/key_locks.h the tags. */
 #include "proxy/order/locks.h"
 
 #include <sys/param.h>

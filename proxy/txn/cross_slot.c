@@ -1,4 +1,4 @@
-/* Builds jobs from cross-slot commands, scripts, EXEC and WATCH. Wrapped scripts: see module/txn/hop/hop.c. */
+/* Builds jobs from cross-slot commands, scripts, EXEC and WATCH. Wrapped scripts: see module/txn/hop/hop.h. */
 #include "proxy/txn/cross_slot.h"
 
 #include <limits.h>

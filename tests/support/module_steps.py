@@ -1,4 +1,4 @@
-"""Sends the steps of cross-slot transactions directly to a node's module. See module/txn/step/step.h."""
+"""Sends the steps of cross-slot transactions directly to a node's module. See module/txn/protocol/."""
 
 import itertools
 

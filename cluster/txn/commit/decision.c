@@ -17,7 +17,7 @@
 #include "cluster/txn/commit/recovery.h"
 #include "cluster/txn/state/reply.h"
 
-enum { TOMBSTONE_US = 20 * 1000 * 1000 }; /* less than TOMBSTONE_MS in module/txn/step.c */
+enum { TOMBSTONE_US = 20 * 1000 * 1000 }; /* less than TOMBSTONE_MS in module/txn/locks/step_record.c */
 
 /*
  * The keys on the home shard are not locked before BEGIN, so one of their slots can migrate after LOCK. The transaction

@@ -84,7 +84,7 @@ static bool declare_key(struct kw_txn_program *program, struct kw_txn_command *c
     return command->slot == key->slot;
 }
 
-/* A shard channel is not a key, so no family applies to it. module/txn/step/step.c locks the same name in its place. */
+/* A shard channel is not a key, so no family applies to it. module/txn/step/command.c locks the same name instead. */
 static void declare_channel(struct kw_txn_program *program, struct kw_txn_command *command,
                             const struct kw_arg *channel) {
     char name[] = "keyway:{....}channels";

@@ -14,7 +14,7 @@
 
 struct kw_command;
 
-/* How a node runs a command. module/txn/hop/hop.c uses the same letters. */
+/* How a node runs a command. module/txn/hop/hop.h has the same letters. */
 enum kw_txn_kind {
     KW_TXN_READ = 'r',     /* natively, in one slot or without keys */
     KW_TXN_WRITE = 'w',    /* likewise */

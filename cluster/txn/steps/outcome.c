@@ -223,7 +223,7 @@ static void count_hop(struct kw_txn_hops *hops) {
     hops->was_lost = false;
 }
 
-/* Reads the fields of reply_with_result() in module/txn/hop.c. */
+/* Reads the fields of kw_hop_result_reply() in module/txn/protocol/hop_result.c. */
 static void take_hop_result(struct kw_txn *txn, struct step_reply *parts) {
     enum { WROTE = 1, HOLDS_WANTED_KEY = 2, DEFERS = 4, COPIES = 8 };
     enum { SKIPS = 16, OWES_WRITES = 32, USED_COPY = 64, FLAG_BITS = 7 };

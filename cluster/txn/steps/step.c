@@ -1,4 +1,4 @@
-/* Writes the requests for the steps of each phase. module/txn/step.c and module/txn/hop.c read them. */
+/* Writes the requests for the steps of each phase. module/txn/protocol/ reads them. */
 #include "cluster/txn/steps/step.h"
 
 #include <pthread.h>

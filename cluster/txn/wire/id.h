@@ -3,7 +3,7 @@
  *
  *   DEADLINE-HOME_SLOT-TOKEN-NAME.ATTEMPT[+LENGTH]
  *
- * The nodes parse it too (module/txn/step_internal.h). Thread-safe.
+ * The nodes parse it too (module/txn/node/stored_keys.h). Thread-safe.
  */
 #pragma once
 

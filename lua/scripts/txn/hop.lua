@@ -1,4 +1,4 @@
--- Runs the client's scripts for a hop of a cross-slot transaction. The module does the rest (module/txn/hop/hop.c), and gets
+-- Runs the client's scripts for a hop of a cross-slot transaction. The module does the rest (module/txn/program/), and gets
 -- each of their calls through its command filter. It cannot run a script itself, because the server would then keep
 -- serving the connection that is waiting for the step.
 --

@@ -26,7 +26,7 @@
 
 enum { LONG_LOCK_MS = 5, LISTED_LOCKS_MAX = 256 };
 
-/* The keys of a lock hash and the values of their locks, in turns. step_internal.h describes the values. */
+/* The keys of a lock hash and the values of their locks, in turns. stored_keys.h describes the values. */
 struct listing {
     struct kw_arena arena;
     struct kw_builder pairs;

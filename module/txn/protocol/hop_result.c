@@ -58,7 +58,7 @@ static int result_flags(const struct kw_hop *h) {
     return flags;
 }
 
-/* take_hop_result() in cluster/txn/outcome.c reads these fields. */
+/* take_hop_result() in cluster/txn/steps/outcome.c reads these fields. */
 void kw_hop_result_reply(struct kw_hop *h, struct kw_text locked, struct kw_text released) {
     const struct kw_text_list none = {0};
     struct kw_builder *reply = &h->step->reply;

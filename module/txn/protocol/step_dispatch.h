@@ -1,6 +1,6 @@
 /*
  * The entry point of the steps of a cross-slot transaction on a node. docs/internals/transactions.md describes the
- * protocol, cluster/txn/step.c writes the requests, and cluster/txn/outcome.c reads the replies.
+ * protocol, cluster/txn/steps/step.c writes the requests, and cluster/txn/steps/outcome.c reads the replies.
  *
  * A step that runs a client's script is itself called from a script, lua/scripts/txn/hop.lua. It pauses while that
  * runs the client's code, whose calls it then receives (program/hop_call.h). It keeps nothing once it has ended.

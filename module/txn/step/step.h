@@ -17,7 +17,7 @@
 #define TEXT KW_TEXT
 #define LIST KW_LIST
 
-/* The flags of a request. cluster/txn/step.c decides when each one is set. */
+/* The flags of a request. cluster/txn/steps/step.c decides when each one is set. */
 #define KW_STEP_FLAGS(X)                                                                                               \
     X(distributed)      /* other shards hold locks */                                                                  \
     X(can_lock)         /* the transaction may take locks */                                                           \

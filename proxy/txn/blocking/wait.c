@@ -6,7 +6,7 @@
  *
  * A waiter peeks at the first of its keys that exists, to find out whether older clients leave it an element. It then
  * verifies that the earlier keys are empty, and pops. It returns to WAITING if anything has changed. Stream readers
- * alternate between WAITING and READING. docs/decisions/0015-cross-slot.md explains why the steps have this order.
+ * alternate between WAITING and READING. docs/internals/transactions.md explains why the steps have this order.
  *
  * A waiter that has nothing to do sleeps. A key wakes only as many as its elements can serve. A periodic scan wakes all
  * of them, to handle timeouts, disconnects and failures.

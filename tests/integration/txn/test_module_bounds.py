@@ -14,7 +14,7 @@ redis.call('SET', KEYS[2], 'before')
 local reply = redis.call(ARGV[1], 'ASYNC')
 redis.call('SET', KEYS[1], 'after')
 return {reply, redis.call('GET', KEYS[2]), redis.call('INCR', KEYS[2]), redis.call('DBSIZE')}"""
-PAGE_KEYS = 10000  # in module/txn/emulator/database.c
+PAGE_KEYS = 10000  # in module/txn/emulator/emulator.h
 
 
 class Bounds(ComparisonTest):
