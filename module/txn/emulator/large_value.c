@@ -13,7 +13,6 @@
 
 #include "module/txn/hop/hop.h"
 #include "module/txn/locks/step_lock.h"
-#include "module/txn/step/step.h"
 
 #define NO_ROOM                                                                                                        \
     TEXT("-OOM Cannot copy a large value to another slot, because its shard has no room below 'maxmemory'. The "       \

@@ -8,7 +8,8 @@
 struct kw_part kw_large_value_part(struct kw_step *s, unsigned flags);
 /* Returns the name of a hidden value in the slot. `token` is unique within the transaction. */
 struct kw_text kw_large_value_name(struct kw_step *s, int slot, struct kw_text token);
-/* Returns OK if the copy is complete, an error, or KW_SUSPENDED. `neighbor` is a key in its slot that the hop has used.
+/*
+ * Returns OK if the copy is complete, an error, or KW_SUSPENDED. `neighbor` is a key in its slot that the hop has used.
  */
 struct kw_text kw_large_value_await(struct kw_hop *h, struct kw_text source, long long bytes, struct kw_text copy,
                                     struct kw_text neighbor);

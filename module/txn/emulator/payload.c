@@ -74,7 +74,8 @@ static struct kw_text do_nothing(struct kw_emulator *e, struct kw_text key, size
     return KW_OK_REPLY;
 }
 
-/* Before a long copy, a hop uses each key of this and the next commands, which lets clients read it. Returns any error.
+/*
+ * Before a long copy, a hop uses each key of this and the next commands, which lets clients read it. Returns any error.
  */
 static struct kw_text visit_keys(struct kw_emulator *e) {
     struct kw_text upcoming;

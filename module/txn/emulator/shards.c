@@ -9,7 +9,7 @@ struct shard_range {
     uint64_t size;
 };
 
-/* A call would wait while its key's slot migrates, so that is the middle of the shard's largest range. */
+/* A call would wait while its key's slot migrates, so the key is in the middle of the shard's largest range. */
 struct kw_text kw_emulator_shards_find(struct kw_emulator *e, struct kw_text_list *shards) {
     struct kw_text reply;
     if (kw_journal_call_start(e->hop, &(struct kw_journal_call){.name = TEXT("CLUSTER")}, &reply)) {
@@ -48,7 +48,8 @@ struct kw_text kw_emulator_shards_call_each(struct kw_emulator *e, kw_emulator_k
     return error;
 }
 
-/* An action that replies with a status other than OK has more to do. It is called again, with that reply as its data.
+/*
+ * An action that replies with a status other than OK has more to do. It is called again, with that reply as its data.
  */
 struct visit {
     kw_emulator_key_fn *action;

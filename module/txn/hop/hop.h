@@ -90,6 +90,7 @@ void kw_hop_complete_id(struct kw_hop *h);
 void kw_hop_refuse(struct kw_hop *h, const char *status);
 /* Returns the keys in the arguments of a script's frame. If those are invalid, the step fails and there are none. */
 struct kw_text_list kw_hop_script_keys(struct kw_hop *h, struct kw_text_list argv);
-/* Starts a reply to lua/scripts/txn/hop.lua, which describes the actions, in `scratch`. `count` elements must follow.
+/*
+ * Starts a reply to lua/scripts/txn/hop.lua, which describes the actions, in `scratch`. `count` elements must follow.
  */
 struct kw_builder kw_hop_start_message(struct kw_hop *h, const char *action, size_t count);

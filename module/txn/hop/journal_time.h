@@ -5,7 +5,8 @@
 
 /* Call this before a script starts. It can make that run a dry one. */
 void kw_journal_time_open(struct kw_hop *h);
-/* Takes the server's reply to TIME. Returns it, or one in `scratch` with the script's last time or `min_us` if later.
+/*
+ * Takes the server's reply to TIME. Returns it, or one in `scratch` with the script's last time or `min_us` if later.
  */
 struct kw_text kw_journal_time_advance(struct kw_hop *h, struct kw_text reply, long long min_us);
 /* Records what the next hop's dry run must repeat. Call it when a real run has been suspended. */

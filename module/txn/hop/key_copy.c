@@ -17,7 +17,6 @@
 
 #include "module/txn/hop/hop.h"
 #include "module/txn/step/command.h"
-#include "module/txn/step/step.h"
 
 /* The payload of a stub is this prefix and the last ID. That of DUMP starts with a type, which is a small number. */
 #define STUB_PREFIX "stream:"

@@ -245,8 +245,10 @@ static bool split_name(struct kw_arena *arena, struct kw_text name, const struct
     return start && (pattern->after.len == 0 || !isalnum((unsigned char)pattern->after.data[0]));
 }
 
-/* A guess bypasses the check of the user's permissions, which is part of the script. The proxy has checked declared
- * keys. */
+/*
+ * A guess bypasses the check of the user's permissions, which is part of the script. The proxy has checked declared
+ * keys.
+ */
 static bool may_prefetch(const struct kw_hop *h, struct kw_text name) {
     const struct kw_hop_key *known = kw_arena_map_get(&h->keys, name);
     struct kw_text prefix = h->step->prefetch_prefix;

@@ -13,7 +13,6 @@
 
 #include "module/txn/hop/hop.h"
 #include "module/txn/step/command.h"
-#include "module/txn/step/step.h"
 
 enum { MAX_BUSY_MS = 100, MAX_REPLY_BYTES = 1 << 20 };
 

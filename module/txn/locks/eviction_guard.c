@@ -8,7 +8,6 @@
 
 #include "module/server/api.h"
 #include "module/txn/locks/step_lock.h"
-#include "module/txn/step/step.h"
 
 enum { LOG_SLACK_BYTES = 4096 };
 /* A larger record is only pinned. If it did not fit, the node would evict and replicate it again for every command. */

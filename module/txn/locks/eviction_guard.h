@@ -40,7 +40,8 @@ void kw_eviction_guard_activate(struct kw_eviction_guard *guard);
 /* Call this after kw_step_server.set_fields. `is_new` means that it has created the hash. */
 void kw_eviction_guard_on_fields(struct kw_eviction_guard *guard, struct kw_text name, struct kw_text_list pairs,
                                  bool is_new);
-/* Pins and backs up the keys that commands have changed. With `pins_all`, also pins the others again, because they age.
+/*
+ * Pins and backs up the keys that commands have changed. With `pins_all`, also pins the others again, because they age.
  */
 void kw_eviction_guard_refresh(struct kw_eviction_guard *guard, bool pins_all);
 

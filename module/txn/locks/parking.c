@@ -25,7 +25,6 @@
 
 #include "module/txn/locks/step_lock.h"
 #include "module/txn/node/lock_index.h"
-#include "module/txn/step/step.h"
 
 enum {
     MAX_FAILURES = 2,

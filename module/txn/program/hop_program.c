@@ -63,7 +63,8 @@ static void declare_script_keys(struct kw_hop *h, struct kw_text_list names) {
     }
 }
 
-/* Adds the digest, the text, the keys and the arguments of the current script. Returns false if its frame is invalid.
+/*
+ * Adds the digest, the text, the keys and the arguments of the current script. Returns false if its frame is invalid.
  */
 static bool describe_script(struct kw_hop *h, struct kw_builder *message) {
     struct kw_step *s = h->step;

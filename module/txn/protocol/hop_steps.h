@@ -3,7 +3,8 @@
 
 #include "module/txn/step/step.h"
 
-/* These return true if the hop has paused, and has replied to hop.lua. Otherwise, the step has its reply or its error.
+/*
+ * These return true if the hop has paused, and has replied to hop.lua. Otherwise, the step has its reply or its error.
  */
 bool kw_hop_steps_start(struct kw_step *s);
 /* `args` is what hop.lua has passed after the secret. */

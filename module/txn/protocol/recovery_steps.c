@@ -1,4 +1,5 @@
-/* A coordinator renews the heartbeat in its record. A sweeper samples the locks, and a recovery resolves each old one.
+/*
+ * A coordinator renews the heartbeat in its record. A sweeper samples the locks, and a recovery resolves each old one.
  */
 #include "module/txn/protocol/recovery_steps.h"
 

@@ -4,8 +4,10 @@
 #include "module/server/api.h"
 #include "module/txn/step/server_table.h"
 
-/* The running script is part of a hop, so its calls must pass kw_step_server_divert_call(). Only step_server.c changes
- * it. */
+/*
+ * The running script is part of a hop, so its calls must pass kw_step_server_divert_call(). Only step_server.c changes
+ * it.
+ */
 extern bool kw_step_server_is_in_hop;
 
 void kw_step_server_init(const struct kw_step_features *features);

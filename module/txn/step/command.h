@@ -26,7 +26,8 @@ static inline unsigned kw_step_command_resp_flag(int resp) {
     return resp == 3 ? KW_CALL_RESP3 : 0;
 }
 
-/* Returns no keys for invalid arguments, which the server rejects without looking at any slot. `command` may be NULL.
+/*
+ * Returns no keys for invalid arguments, which the server rejects without looking at any slot. `command` may be NULL.
  */
 struct kw_step_keys kw_step_command_keys(struct kw_step *s, const struct kw_server_command *command,
                                          struct kw_text_list argv);

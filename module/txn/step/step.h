@@ -100,7 +100,8 @@ struct kw_step {
     struct kw_expiry expiry;
 };
 
-/* Parses the header of an untrusted request, and sets `is_malformed` if that fails. The step starts with the status OK.
+/*
+ * Parses the header of an untrusted request, and sets `is_malformed` if that fails. The step starts with the status OK.
  */
 struct kw_step *kw_step_new(const struct kw_step_server *server, struct kw_text request, struct kw_text secret);
 /* Frees the step and its arenas, without a reply. */
