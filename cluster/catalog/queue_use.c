@@ -44,11 +44,15 @@ static struct kw_queue_use stream_trim(const struct kw_arg *argv, size_t argc) {
     return with_effects(0);
 }
 
-/* A TTL that is not positive deletes the key. A script's unknown TTL is taken for a real one. */
+static bool sets_ttl(const struct kw_command *cmd) {
+    return is_named(cmd, "expire") || is_named(cmd, "pexpire");
+}
+
+/* A TTL that is not positive deletes the key. */
 static struct kw_queue_use relative_expiration(const struct kw_arg *argv, size_t argc) {
     long long ttl;
-    bool deletes = argc > 2 && kw_arg_int(&argv[2], &ttl) && ttl <= 0;
-    return with_effects(deletes ? KW_QUEUE_DEPENDS : 0);
+    bool keeps_key = argc > 2 && kw_arg_int(&argv[2], &ttl) && ttl > 0;
+    return with_effects(keeps_key ? 0 : KW_QUEUE_DEPENDS);
 }
 
 struct kw_queue_use kw_queue_use_of_command(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
@@ -68,9 +72,14 @@ struct kw_queue_use kw_queue_use_of_command(const struct kw_command *cmd, const 
         return (struct kw_queue_use){.effects = KW_QUEUE_FEEDS, .appended = argc > 2 ? (uint32_t)argc - 2 : 1};
     if (is_named(cmd, "ltrim")) return list_trim(argv, argc);
     if (is_named(cmd, "xtrim")) return stream_trim(argv, argc);
-    if (is_named(cmd, "expire") || is_named(cmd, "pexpire")) return relative_expiration(argv, argc);
+    if (sets_ttl(cmd)) return relative_expiration(argv, argc);
     if (is_named(cmd, "xack")) return with_effects(0);
     return with_effects(KW_QUEUE_FEEDS | KW_QUEUE_DEPENDS);
+}
+
+uint8_t kw_queue_use_effects_in_script(const struct kw_command *cmd, bool is_second_arg_positive) {
+    if (sets_ttl(cmd) && is_second_arg_positive) return 0;
+    return kw_queue_use_of_command(cmd, NULL, 0).effects;
 }
 
 void kw_queue_use_add_command(struct kw_queue_use *use, struct kw_queue_use command) {

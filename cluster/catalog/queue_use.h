@@ -37,6 +37,9 @@ struct kw_queue_use {
 /* Returns a command's use of each of its keys. `argc` is 0 if the arguments are unknown. */
 struct kw_queue_use kw_queue_use_of_command(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
+/* Returns the effects of a script's call. Of its arguments, at most the sign of the one after the key is known. */
+uint8_t kw_queue_use_effects_in_script(const struct kw_command *cmd, bool is_second_arg_positive);
+
 /* Adds another command of the same request. */
 void kw_queue_use_add_command(struct kw_queue_use *use, struct kw_queue_use command);
 

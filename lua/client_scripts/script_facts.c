@@ -63,7 +63,8 @@ enum shape {
     STORED_TABLE, /* a variable has held it, so the script may have added a field */
     NEW_TABLE,    /* straight from a command, or from a constructor without computed names */
     SCALAR,
-    NUMERIC, /* or a boolean, so it cannot be the field's name either */
+    NUMERIC,  /* or a boolean, so it cannot be the field's name either */
+    POSITIVE, /* a literal integer above zero, or nil. As a TTL, it cannot delete a key. */
 };
 
 struct value {
@@ -166,6 +167,12 @@ static bool is_before(const struct parser *p, enum kw_lua_kind kind, const char 
     return p->token.kind == kind && kw_lua_token_is(&next, symbol);
 }
 
+static bool is_at_positive_integer(const struct parser *p) {
+    long long number;
+    return p->token.kind == KW_LUA_NUMBER && kw_arg_int(&(struct kw_arg){p->token.data, p->token.len}, &number) &&
+           number > 0;
+}
+
 /* Returns the positions in KEYS that the index at the current token cannot be. Only a lone integer excludes any. */
 static uint64_t exclude_positions(const struct parser *p) {
     long long index;
@@ -225,7 +232,7 @@ static struct kw_arg take_field_name(struct parser *p) {
 
 static enum shape shape_of(struct value value) {
     switch (value.kind) {
-    case NOTHING: return NUMERIC;
+    case NOTHING: return POSITIVE;
     case STRING:
     case COMMAND: return SCALAR;
     case UNKNOWN: return value.shape;
@@ -239,7 +246,7 @@ static struct value with_shape(enum shape shape) {
 
 /* parse_string() checks the literals. */
 static bool may_compute_err(struct value name) {
-    return name.kind != STRING && shape_of(name) != NUMERIC;
+    return name.kind != STRING && shape_of(name) < NUMERIC;
 }
 
 static bool may_return_hidden_error(const struct parser *p) {
@@ -441,8 +448,9 @@ static bool deletes(const struct kw_command *cmd) {
     return false;
 }
 
-static void note_key_use(struct parser *p, const struct kw_command *cmd, uint64_t positions) {
-    uint8_t effects = kw_queue_use_of_command(cmd, NULL, 0).effects;
+/* The command's name is at `first`. */
+static void note_key_use(struct parser *p, const struct kw_command *cmd, unsigned first, uint64_t positions) {
+    uint8_t effects = kw_queue_use_effects_in_script(cmd, shape_of(nth_value(p, first, 2)) == POSITIVE);
     p->facts->unused_keys &= ~positions;
     for (; positions; positions &= positions - 1, p->steps++)
         p->facts->queue_effects[__builtin_ctzll(positions)] |= effects;
@@ -462,7 +470,7 @@ static unsigned check_arguments(struct parser *p, const struct kw_command *cmd, 
         bool is_key = has_keys && nth >= cmd->first_key && (cmd->last_key < 0 || nth <= cmd->last_key) &&
                       (nth - cmd->first_key) % cmd->key_step == 0;
         if (is_key && value.kind != KEY && value.kind != NOTHING) flags |= KW_SCRIPT_ANY_KEY;
-        if (is_key && value.kind == KEY) note_key_use(p, cmd, ~value.excluded);
+        if (is_key && value.kind == KEY) note_key_use(p, cmd, first, ~value.excluded);
         if (!is_key && value.kind == KEY) flags |= KW_SCRIPT_READS_KEYS;
     }
     return flags;
@@ -688,7 +696,7 @@ static struct value parse_operand(struct parser *p) {
     if (take(p, "nil") || take(p, "false")) return nothing;
     if (p->token.kind != KW_LUA_NUMBER && !IS_AT(p, "true", "...")) return parse_prefix(p, &target);
     struct value value = {.kind = UNKNOWN, .expands = IS_AT(p, "...")};
-    if (!value.expands) value.shape = NUMERIC;
+    if (!value.expands) value.shape = is_at_positive_integer(p) ? POSITIVE : NUMERIC;
     advance(p);
     return value;
 }

@@ -87,6 +87,13 @@ class MergedWaiters(FaultTest):
     def test_replaced_list(self):
         self.deliver_in_all_forms([("DEL", QUEUE), ("RPUSH", QUEUE, JOB)], POP)
 
+    def test_list_that_is_replaced_with_a_ttl_of_zero(self):
+        self.deliver_in_all_forms([("PEXPIRE", QUEUE, 0), ("RPUSH", QUEUE, JOB)], POP)
+        for ttl in ("ARGV[2]", "1 - 1", "-1", "ttl"):
+            script = "local ttl = 600 ttl = 0 redis.call('INCR', KEYS[1]) redis.call('PEXPIRE', KEYS[2], %s) redis.call('RPUSH', KEYS[2], ARGV[1])" % ttl
+            with self.subTest(ttl=ttl):
+                self.deliver(lambda commands, counter, queue, job: [("EVAL", script, 2, counter, queue, job, 0)], None, POP)
+
     def test_capped_sorted_set(self):
         self.deliver_in_all_forms([("ZADD", QUEUE, 1, JOB), ("ZREMRANGEBYRANK", QUEUE, 3, -1)], ("BZPOPMIN", QUEUE, 0))
 
