@@ -6,7 +6,7 @@ import pytest
 
 import harness
 from harness import wait_until
-from held_transactions import FaultTest, blocked_clients, has_record, multi, send
+from held_transactions import HOME, FaultTest, blocked_clients, has_record, multi, send
 from notifications import Subscriber
 
 
@@ -200,12 +200,12 @@ class FieldsOnRedis(ExpiryTest):
         if self.SERVER != FieldsOnRedis.SERVER:
             self.skipTest("only Redis has this bug")
         self.addCleanup(self.c, "FLUSHALL")
-        keys, kept = ["large:%d" % n for n in range(20)], [word for n in range(10001) for word in (n, 1)]
-        self.assertNoErrors(self.c.pipeline([("HSET", key, *kept) for key in keys]))
+        keys = [self.cluster.key(HOME, "large", n) for n in range(200)]  # Redis needs 20 seconds for that many slots
+        self.assertNoErrors(self.c.pipeline([("EVAL", "for n = 1, 10001 do redis.call('HSET', KEYS[1], n, 1) end", 1, key) for key in keys]))
         self.assertNoErrors(self.c.pipeline([("HSETEX", key, "PX", 10, "FIELDS", 1, "first", 1) for key in keys]))
         # The module visits hashes in the order of their expiry times, so it has passed the large ones once this is gone.
-        self.c.ok("HSETEX", "small", "PX", 1000, "FIELDS", 1, "first", 1)
-        wait_until(lambda: self.c("EXISTS", "small") == 0, 30, "the deletion of the small hash")
+        self.c.ok("HSETEX", small := self.cluster.key(HOME, "small"), "PX", 1000, "FIELDS", 1, "first", 1)
+        wait_until(lambda: self.c("EXISTS", small) == 0, 30, "the deletion of the small hash")
         if late := sum(length > 10001 for length in self.c.pipeline([("HLEN", key) for key in keys])):
             pytest.fail("%d hashes still count their expired field" % late)
 
