@@ -127,14 +127,24 @@ static void note_conflict(struct kw_link *link, const struct kw_request *req) {
     }
 }
 
+static void reply_parked(struct kw_worker *worker, struct kw_request *req) {
+    if (kw_order_outcome_judge(req, KW_OUTCOME_EXPIRED) == KW_VERDICT_IN_DOUBT) {
+        kw_request_reply_error(worker, req,
+                               "INDOUBT The node was lost while the command was blocked, and a parked transaction now "
+                               "holds a lock that it needs. The command may or may not have run. " KW_PARKED_FIX);
+    } else {
+        kw_request_reply_error(worker, req,
+                               "PARKED A parked transaction holds a lock that this command needs. The "
+                               "command did not run. " KW_PARKED_FIX);
+    }
+}
+
 /* `is_fenced` means that the cause is no lock, but a primary without a lease. */
 static bool resend(struct kw_link *link, struct kw_request *req, bool was_evicted, bool is_fenced) {
     struct kw_worker *worker = link->worker;
     uint64_t now_us = kw_worker_now_us(worker);
     if (!is_fenced && kw_order_locks_is_futile(req)) {
-        kw_request_reply_error(worker, req,
-                               "PARKED A parked transaction holds a lock that this command needs. The "
-                               "command did not run. " KW_PARKED_FIX);
+        reply_parked(worker, req);
         return false;
     }
     join_blocked_order(req);

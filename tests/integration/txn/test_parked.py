@@ -120,6 +120,8 @@ class WithReplicas(ParkedTest):
     def test_step_that_kills_both_nodes_is_parked_reported_and_retried(self):
         primary = self.cluster.primary_of(PARTICIPANT)
         replica = self.cluster.replicas_of(primary)[0]
+        blocked_reply = self.send([("BLMOVE", self.cluster.key(PARTICIPANT, "empty"), self.b, "LEFT", "LEFT", 0)])
+        wait_until(lambda: primary.info("clients")["blocked_clients"] == "1", what="the blocked client")
         reply = self.send([("EVAL", SLOW_TRANSFER, 2, self.a, self.b)])
         self.kill_in_step(primary)
         # The promotion is a script too, and can be slow.
@@ -131,6 +133,7 @@ class WithReplicas(ParkedTest):
         name = self.wait_parked()
         self.assertEqual([shard["keys"] for shard in self.transactions()[0]["shards"]], [[self.a], [self.b]])
         self.assertSuccess(self.cli("transactions"), "keyway-cli transactions retry " + name)
+        self.assertFailsWith(blocked_reply(), "INDOUBT")  # it may have moved an element on the node that was lost
 
         free = [self.cluster.key(shard, "free") for shard in range(2)]  # in the same slots
         self.assertEqual(self.c.pipeline(multi(("INCR", free[0]), ("INCR", free[1])))[-1], [1, 1])
