@@ -29,9 +29,9 @@ void kw_order_retry_after_repair(struct kw_request *req) {
     kw_order_queue_park(req, 0);
 }
 
-void kw_order_retry_set_futile(struct kw_request *req, bool is_futile) {
+void kw_order_retry_give_up(struct kw_request *req) {
     KW_ASSERT(req->state == KW_REQ_PARKED && req->reply.bytes > 0);
-    req->order.must_fail = is_futile;
+    req->order.must_fail = true;
 }
 
 void kw_order_retry_forget_rejection(struct kw_request *req) {

@@ -17,8 +17,8 @@ void kw_order_retry_note_reply(struct kw_request *req);
 void kw_order_retry_after_loss(struct kw_request *req, bool was_sent);
 /* Counts a retry and parks the request, after a rejection that the caller has remedied, such as NOSCRIPT. */
 void kw_order_retry_after_repair(struct kw_request *req);
-/* Sets whether the next pass fails a parked request with the error that it has kept, instead of resending it. */
-void kw_order_retry_set_futile(struct kw_request *req, bool is_futile);
+/* Makes the next pass fail a parked request with the error that it has kept. Nothing can undo that. */
+void kw_order_retry_give_up(struct kw_request *req);
 /* Makes a withdrawn part start like a new one, because it has new keys. */
 void kw_order_retry_forget_rejection(struct kw_request *req);
 

@@ -85,7 +85,7 @@ static void finish_check(struct kw_node *node) {
     for (uint32_t at = 0; at < worker->order.waiting_count; at++) {
         struct kw_pipeline *pipeline = worker->order.waiting[at];
         for (struct kw_request *req = pipeline->order.head; req; req = req->order.next) {
-            if (waits_for(req, node)) kw_order_retry_set_futile(req, !restored);
+            if (!restored && waits_for(req, node)) kw_order_retry_give_up(req);
         }
         kw_order_queue_retry_now(pipeline);
     }
