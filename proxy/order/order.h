@@ -13,8 +13,8 @@
  *   2. A client's requests for one slot are sent in order, and those in flight share one link.
  *   3. Its requests for one key take effect in order, unless both are reads. If a later one has run first, the earlier
  *      one fails instead of being resent. A write that has failed with INDOUBT can take effect at any time.
- *   4. A message follows all earlier writes. A request for all slots, such as FLUSHALL, follows and precedes all
- * others.
+ *   4. A message follows all earlier writes. A request for all slots, such as FLUSHALL, keeps its place among all
+ *      other requests.
  *   5. Every request gets one reply, which is never a redirect. An error says that the command did not run only if that
  *      is certain.
  *
@@ -34,8 +34,14 @@
  *   A link is lost             outcome.h, then retry.h      Resend or fail
  *   A timer fires              deadline.h, then outcome.h   Keep waiting, or fail
  *
- * `enum kw_order_hold` in state.h lists every reason why a request waits. The table in outcome.c says when it is
- * resent. docs/decisions/0001-order.md has the node's side of the protocol, and the rejected alternatives.
+ * `enum kw_order_hold` in state.h lists every reason why an active request waits. Before that, the proxy can stop
+ * reading a client's input, for example until its earlier requests have completed: see proxy/core/pipeline.h.
+ *
+ * The table in outcome.c says when a request is resent. A feature can also resend one that has not run after it has
+ * removed the cause, such as a missing script or function: see kw_order_retry_after_repair(). A request fails before
+ * its timeout if waiting cannot help, for example after a refused login.
+ *
+ * docs/decisions/0001-order.md has the node's side of the protocol, and the rejected alternatives.
  */
 #pragma once
 

@@ -3,11 +3,12 @@
  *
  * - A read is harmless to repeat.
  * - A write is repeated only if it has certainly not run.
- * - A blocking pop has most likely popped nothing when its link is lost. It therefore resumes on the new primary, so
- * that an idle worker does not notice a failover. It stays in doubt, though, in case it fails later.
+ * - A blocking pop has most likely popped nothing when its link is lost. It therefore resumes on the new primary,
+ *   so that an idle worker does not notice a failover. It stays in doubt, though, in case it fails later.
  * - Watches belong to a connection, and end with EXEC. Simply resending a watched EXEC would run it without them.
  * - The proxy has no copy of an upload, which is a command with a large value that it streams to the node. Only the
- *   module can return one. An upload that has not begun is probed for, and counts as a read or a write.
+ *   module can return one. An upload that has not begun is probed for, and counts as a read or a write. One that was
+ *   sent completely gets INDOUBT even if it only reads, because the other errors would say that it did not run.
  */
 #include "proxy/order/outcome.h"
 

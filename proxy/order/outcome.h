@@ -17,9 +17,9 @@ enum kw_order_verdict {
     KW_VERDICT_RESEND,      /* park it, through locks.h, redirect.h or retry.h */
     KW_VERDICT_RENEW_WATCH, /* resend it if its watches can be renewed, or reply nil: see request/watch_renewal.h */
     KW_VERDICT_TAKE_BACK,   /* the node returns the streamed command, which is then resent as a buffered one */
-    KW_VERDICT_FAIL,        /* it has changed nothing */
+    KW_VERDICT_FAIL,        /* it has changed nothing, and gets the kept rejection, TRYAGAIN, TIMEOUT or CLUSTERDOWN */
     KW_VERDICT_IN_DOUBT,    /* fail it with INDOUBT */
 };
 
-/* Changes nothing. Part of the request's reply must not have reached the client. */
+/* Changes nothing. No part of the request's reply may have reached the client. */
 enum kw_order_verdict kw_order_outcome_judge(const struct kw_request *req, enum kw_order_outcome outcome);

@@ -28,7 +28,7 @@ enum kw_order_hold {
     KW_HOLD_EARLIER_BATCH,  /* likewise, but another transaction can join the batch that this pass is starting */
     KW_HOLD_EARLIER_SLOT,   /* it is a transaction, which waits for any earlier request for one of its slots */
     KW_HOLD_TWO_LINKS,      /* earlier requests are in flight on different links */
-    KW_HOLD_MIGRATING,      /* the slot's keys are on two nodes, so only one request may be in flight */
+    KW_HOLD_MIGRATING,      /* the routes have the slot on two nodes, so only one request may be in flight */
     KW_HOLD_MULTIKEY,       /* a node may reject an earlier multi-key write, and run this request: see bundle.h */
     KW_HOLD_MULTIKEY_READ,  /* likewise for an earlier multi-key read, which holds only writes */
     KW_HOLD_OTHER_LINK,     /* it needs another link than the earlier requests are on */
@@ -37,9 +37,9 @@ enum kw_order_hold {
     /* Because of the request itself. */
     KW_HOLD_RETRY_WINDOW, /* a lock has rejected it, and enough such requests are in flight again */
     KW_HOLD_BACKOFF,      /* its retry is not due yet */
-    KW_HOLD_DELEGATED,    /* it only keeps its place, while the metadata service or a transaction works on it */
+    KW_HOLD_DELEGATED,    /* it only keeps its place until the metadata service or a transaction completes it */
     KW_HOLD_NO_LINK,      /* its node is down or busy, or lacks the replicas that `durable` requires */
-    KW_HOLD_FEATURE,      /* it is next, but waits in a wait queue or for a batch, or its watch is being renewed */
+    KW_HOLD_FEATURE,      /* it is next, but it waits for its turn in a wait queue, or for a new watch */
     KW_HOLD_COUNT,
 };
 
@@ -72,7 +72,7 @@ struct kw_order_entry {
     struct kw_order_txn *txn;       /* owned by proxy/txn/; NULL unless the request is a cross-slot transaction */
     uint64_t retry_us;              /* while it is parked, it is not sent before this time */
     uint32_t arrival;               /* kw_order_tables.arrivals when it became active */
-    uint8_t retries;                /* after redirects and lost links */
+    uint8_t retries;                /* redirects, lost links and repairs; if set, it avoids replicas and bundles */
     uint8_t lock_waits;             /* how often a lock has rejected it while it was first in its slot */
     uint8_t hold;                   /* enum kw_order_hold */
     uint8_t guard : 2;              /* enum kw_order_guard */

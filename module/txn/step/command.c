@@ -37,7 +37,7 @@ struct kw_step_keys kw_step_command_keys(struct kw_step *s, const struct kw_serv
 
     struct kw_text *names = kw_arena_alloc(&s->scratch, count * sizeof(*names));
     for (size_t i = 0; i < count; i++) names[i] = argv.items[positions[i]];
-    /* A shard channel is not a key, so no family applies to it. cluster/txn/program/program.c declares the same name. */
+    /* A shard channel is not a key, so no family applies to it. The coordinator declares the same name. */
     if (count == 1 && kw_text_is(argv.items[0], "spublish"))
         names[0] = kw_key_internal_name(&s->scratch, kw_key_slot(names[0]), "channels", TEXT(""));
     return (struct kw_step_keys){{names, count}, positions, false};
