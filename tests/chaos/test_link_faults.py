@@ -22,6 +22,7 @@ import pytest
 import harness
 import large_keys
 import link_faults
+import processes
 import random_writes
 from harness import ConnectionClosed, ReplyError, slot_of, to_bytes, wait_until
 from meta_harness import SECRET, MetaCluster, pairs
@@ -295,6 +296,9 @@ class LinkFaults(unittest.TestCase):
         self.note("FAILED with the family %s, after these faults: %s" % (self.pattern, dict(link_faults.injected(self.meta))))
         logs = {"metadata node %d" % node.id: node.log() for node in self.meta.nodes}  # each may have been the leader
         logs.update({"proxy %d" % number: proxy.log() for number, proxy in enumerate(self.proxies)})
+        for node in self.cluster.nodes:
+            if not node.alive():
+                logs["%s, which has exited with %s" % (node.addr, node.proc.returncode)] = processes.read_logs([node.log_path])
         for name, log in logs.items():
             print("\n".join(["The end of the log of %s:" % name, *log.splitlines()[-60:]]))
         for node in self.cluster.nodes:
