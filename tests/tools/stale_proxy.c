@@ -9,7 +9,7 @@ bool __wrap_kw_coalesce_join(struct kw_request *req, const char *bytes, size_t l
 
 bool __wrap_kw_coalesce_join(struct kw_request *req, const char *bytes, size_t len) {
     if (!__real_kw_coalesce_join(req, bytes, len)) return false;
-    struct kw_hot_read *read = req->internal.context;
+    struct kw_hot_read *read = req->coalesced.read;
     if (read->shared) read->sent = read->count;
     return true;
 }
