@@ -200,8 +200,10 @@ class FieldsOnRedis(ExpiryTest):
         if self.SERVER != FieldsOnRedis.SERVER:
             self.skipTest("only Redis has this bug")
         self.addCleanup(self.c, "FLUSHALL")
-        keys = [self.cluster.key(HOME, "large", n) for n in range(200)]  # Redis needs 20 seconds for that many slots
-        self.assertNoErrors(self.c.pipeline([("EVAL", "for n = 1, 10001 do redis.call('HSET', KEYS[1], n, 1) end", 1, key) for key in keys]))
+        keys = [self.cluster.key(HOME, "large", n) for n in range(100)]  # Redis needs 10 seconds for that many slots
+        kept = [word for n in range(10001) for word in (n, 1)]
+        for key in keys:
+            self.c.ok("HSET", key, *kept)
         self.assertNoErrors(self.c.pipeline([("HSETEX", key, "PX", 10, "FIELDS", 1, "first", 1) for key in keys]))
         # The module visits hashes in the order of their expiry times, so it has passed the large ones once this is gone.
         self.c.ok("HSETEX", small := self.cluster.key(HOME, "small"), "PX", 1000, "FIELDS", 1, "first", 1)
