@@ -13,7 +13,7 @@ import sys
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 PRODUCT = ("base", "cluster", "lua", "raft", "meta", "proxy", "cli", "module")
 MIN_ASSERTIONS_PER_1000_LINES = 5
-MAX_FILES_PER_CYCLE = 12
+MAX_FILES_PER_CYCLE = 9
 MAX_FIELDS_PER_STRUCT = 50
 # These have one field for each configuration directive.
 SETTINGS = re.compile(r"kw_\w*settings")
