@@ -121,6 +121,7 @@ const struct kw_features kw_features = {
     .check_token = kw_token_gate_check_reply,
     .unwrap_fenced = kw_token_gate_unwrap_reply,
     .resume_script = kw_cross_slot_resume_script,
+    .forget_script = kw_scripting_registry_forget,
     .resume_wait = kw_txn_wait_parser_resume,
     .tracking_reply = kw_tracking_reads_on_reply,
     .script_reply = kw_scripting_rewrite_reply,

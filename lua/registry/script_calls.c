@@ -53,14 +53,13 @@ void kw_script_calls_register(struct kw_script_registry *scripts, const char *by
     kw_request_parser_deinit(&walk.parse);
 }
 
-void kw_script_calls_unregister(struct kw_script_registry *scripts, const char *bytes, size_t len) {
+struct kw_arg kw_script_calls_first_text(const char *bytes, size_t len) {
     struct walk walk = {.at = bytes, .left = len};
+    struct kw_arg text = {0};
     kw_request_parser_init(&walk.parse);
-    if (walk_next(&walk)) {
-        const struct kw_arg *text = kw_arg_is(&walk.name, "script") ? &walk.arg2 : &walk.arg1;
-        kw_script_registry_unregister(scripts, text->data, text->len);
-    }
+    if (walk_next(&walk)) text = kw_arg_is(&walk.name, "script") ? walk.arg2 : walk.arg1;
     kw_request_parser_deinit(&walk.parse);
+    return text;
 }
 
 void kw_script_calls_each_digest(const char *bytes, size_t len, void (*each)(void *context, const struct kw_arg *sha1),

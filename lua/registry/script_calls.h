@@ -16,8 +16,8 @@ bool kw_script_calls_is_flush(const struct kw_command *cmd, const struct kw_arg 
 /* Stores the script of each EVAL and EVAL_RO among the commands. Call it before they run. */
 void kw_script_calls_register(struct kw_script_registry *scripts, const char *bytes, size_t len);
 
-/* Unregisters the script of an EVAL or SCRIPT LOAD that failed to compile, so that SCRIPT EXISTS does not report it. */
-void kw_script_calls_unregister(struct kw_script_registry *scripts, const char *bytes, size_t len);
+/* Returns the script of an EVAL or SCRIPT LOAD, which points into `bytes`. Its data is NULL without a whole command. */
+struct kw_arg kw_script_calls_first_text(const char *bytes, size_t len);
 
 /* Calls `each` with the SHA-1 of every EVALSHA and EVALSHA_RO among the commands. */
 void kw_script_calls_each_digest(const char *bytes, size_t len, void (*each)(void *context, const struct kw_arg *sha1),

@@ -146,13 +146,15 @@ void kw_script_registry_register(struct kw_script_registry *scripts, const char 
     if (!known) kw_script_registry_add(scripts, text, len, sha1);
 }
 
-void kw_script_registry_unregister(struct kw_script_registry *scripts, const char *text, size_t len) {
+bool kw_script_registry_unregister(struct kw_script_registry *scripts, const char *text, size_t len) {
     char sha1[KW_SHA1_HEX + 1];
     kw_digest_sha1_hex(text, len, sha1);
     uv_mutex_lock(&scripts->lock);
     struct script *script = find(scripts, sha1);
+    bool was_shared = script && script->shared;
     if (script) drop(scripts, script);
     uv_mutex_unlock(&scripts->lock);
+    return was_shared;
 }
 
 void kw_script_registry_set_shared(struct kw_script_registry *scripts, const char *sha1, bool shared) {

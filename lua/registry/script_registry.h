@@ -38,8 +38,8 @@ bool kw_script_registry_touch(struct kw_script_registry *scripts, const char *sh
 /* Returns a nonzero counter that increases whenever a script is removed. */
 uint64_t kw_script_registry_changes(const struct kw_script_registry *scripts);
 
-/* Removes a script that a node could not compile. */
-void kw_script_registry_unregister(struct kw_script_registry *scripts, const char *text, size_t len);
+/* Removes a script that a node could not compile. Returns true if it was marked as shared. */
+bool kw_script_registry_unregister(struct kw_script_registry *scripts, const char *text, size_t len);
 
 /* Returns a sequence number that increases with each new script. */
 uint32_t kw_script_registry_sequence(const struct kw_script_registry *scripts);

@@ -90,6 +90,7 @@ struct kw_features {
     bool (*unwrap_fenced)(struct kw_request *req);
     /* Returns true if the error reply to a wrapped script has started a transaction, which completes `req`. */
     bool (*resume_script)(struct kw_request *req, const char *error, size_t len);
+    void (*forget_script)(struct kw_worker *worker, struct kw_arg text); /* a node could not compile it */
     /* After a command has blocked: returns true if its client keeps waiting instead of getting this error. */
     bool (*resume_wait)(struct kw_link *link, struct kw_request *req, const char *error, size_t len);
     /* Called before req->reply moves to the output of a client with CLIENT TRACKING, or with `restricted_scripts`. */

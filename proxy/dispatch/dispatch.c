@@ -26,6 +26,7 @@
 #include "proxy/dispatch/keyless.h"
 #include "proxy/dispatch/quirk.h"
 #include "proxy/dispatch/reserved_keys.h"
+#include "proxy/dispatch/script_broadcast.h"
 #include "proxy/order/bundle.h"
 #include "proxy/request/coalesce.h"
 #include "proxy/request/enqueue.h"
@@ -238,11 +239,13 @@ static void split(const struct kw_call *call, const struct kw_plan *plan) {
 static void run_on_all_shards(const struct kw_call *call) {
     const struct kw_command *cmd = call->cmd;
     if (kw_features.try_database(call)) return;
+    if (cmd->traits & KW_TRAIT_SCRIPT_LOAD) {
+        kw_script_broadcast_load(call);
+        return;
+    }
     struct kw_str frame = {0};
     kw_resp_command_argv(&frame, call->argv, call->argc);
     struct kw_broadcast_options options = {.merge = kw_fan_out_merge_for(cmd, KW_SERVE_SHARDS),
-                                           .needs_one =
-                                               cmd->traits & KW_TRAIT_SCRIPT_LOAD, /* the others load it on demand */
                                            .needs_run_id = (cmd->acl_categories & KW_ACL_KEYSPACE) != 0};
     if (cmd->origin == KW_COMMAND_LEARNED && cmd->request_policy == KW_REQ_ALL_NODES) options.to = KW_TO_LIVE_NODES;
     kw_fan_out_broadcast(&call->session->pipeline, cmd, frame.data, frame.len, &options);

@@ -15,6 +15,7 @@
 #include <string.h>
 
 #include "base/resp/resp.h"
+#include "lua/client_scripts/script.h"
 #include "lua/registry/script_calls.h"
 #include "proxy/core/features.h"
 #include "proxy/core/server.h"
@@ -155,13 +156,17 @@ static bool is_denied_call(const char *text, size_t len) {
 
 static void forget_script(struct kw_worker *worker, const struct kw_request *req) {
     struct kw_arg frame = kw_frame_chunk(&req->frame);
-    if (frame.len && !req->frame.rest.bytes) kw_script_calls_unregister(worker->server->scripts, frame.data, frame.len);
+    if (frame.len == 0 || req->frame.rest.bytes) return;
+    struct kw_arg text = kw_script_calls_first_text(frame.data, frame.len);
+    if (text.data) kw_features.forget_script(worker, text);
 }
 
 /* Loads the script on the node and retries the request. Returns false if the proxy does not have the script. */
 static bool load_script(struct kw_link *link, struct kw_request *req) {
     bool has_digest = req->plan.cmd->traits & KW_TRAIT_SCRIPT_DIGEST || req->plan.flags & KW_REQF_WRAPPED_SCRIPT;
     if (!has_digest || req->order.retries >= LOADS_MAX) return false;
+    /* If the script is unknown, the client is about to load it, possibly through another proxy. */
+    if (req->plan.script && req->plan.script->is_absent) req->plan.script->fetch_after_us = 0;
     struct kw_arg sha1 = kw_request_arg(req, 1);
     if (!sha1.data || !kw_script_preload_send(link, sha1.data, sha1.len, req->plan.script_sequence)) return false;
     kw_script_preload_note_missing(link);

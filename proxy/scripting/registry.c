@@ -182,6 +182,13 @@ static struct kw_script_query *store(struct kw_worker *worker, const char *sha1,
     return send_query(worker, QUERY_STORE, sha1, argv, KW_ARRAY_LEN(argv), STORE_MS, on_stored);
 }
 
+void kw_scripting_registry_forget(struct kw_worker *worker, struct kw_arg text) {
+    char sha1[KW_SHA1_HEX + 1];
+    kw_digest_sha1_hex(text.data, text.len, sha1);
+    bool was_shared = kw_script_registry_unregister(scripts_of(worker), text.data, text.len);
+    if (kw_worker_leader(worker) && (was_shared || find_query(worker, QUERY_STORE, sha1))) remove_script(worker, sha1);
+}
+
 static bool may_share(struct kw_worker *worker, const struct kw_arg *text) {
     return text->len <= SHARED_MAX && kw_worker_leader(worker);
 }

@@ -12,6 +12,8 @@
  */
 #pragma once
 
+#include "base/arg.h"
+
 struct kw_call;
 struct kw_session;
 struct kw_worker;
@@ -32,6 +34,9 @@ void kw_scripting_registry_reset(struct kw_session *session);
 
 /* Removes a closing session from the query that it is waiting for. */
 void kw_scripting_registry_cancel(struct kw_session *session);
+/* Removes a script that a node could not compile, also from the service, so that SCRIPT EXISTS does not report it. */
+void kw_scripting_registry_forget(struct kw_worker *worker, struct kw_arg text);
+
 /* Periodically reports the scripts in use, so that the service retains them. Call about 10 times per second. */
 void kw_scripting_registry_tick(struct kw_worker *worker);
 /* Create and free the worker's state, before its loop starts and after it has exited. */

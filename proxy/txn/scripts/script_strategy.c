@@ -7,8 +7,7 @@
 
 #include "cluster/txn/shortcuts.h"
 #include "lua/client_scripts/script.h"
-#include "lua/registry/script_registry.h"
-#include "proxy/core/server.h"
+#include "proxy/core/features.h"
 #include "proxy/core/worker.h"
 #include "proxy/txn/load/hot_key.h"
 #include "proxy/txn/load/load.h"
@@ -61,7 +60,7 @@ void kw_script_strategy_learn(struct kw_worker *worker, const struct kw_txn_prog
     for (size_t i = 0; i < program->source_count; i++) {
         const struct kw_txn_source *source = &program->sources[i];
         if (summary->invalid_script && program->source_count == 1)
-            kw_script_registry_unregister(worker->server->scripts, source->text.data, source->text.len);
+            kw_features.forget_script(worker, (struct kw_arg){source->text.data, source->text.len});
         struct kw_script_profile *profile = profile_of(worker, source);
         kw_script_profile_record_reach(kw_script_profile_reach(profile, kw_txn_program_first_key(program)), summary,
                                        kw_worker_now_us(worker));

@@ -78,6 +78,26 @@ class Registry(TwoProxies):
         self.assertEqual(self.run_on_each_shard(second, digest), [b"loaded"] * 2)
         self.assertEqual(self.run_on_each_shard(first, digest), [b"loaded"] * 2)
 
+    def test_script_that_another_proxy_has_just_loaded_does_not_fail_halfway(self):
+        """The second proxy has just learned that the service does not have the script."""
+        first, second, keys = self.client(), self.connect(), (self.cluster.key(0, "loaded"), self.cluster.key(1, "loaded"))
+        wait_until(lambda: self.other.info()["meta_cross_slot_writes"] == "enabled", 30, "cross-slot writes to be enabled")
+        for n in range(1, 21):
+            text = "redis.call('INCR', KEYS[1]) return redis.call('INCR', ARGV[1]) -- %d" % n
+            self.assertError(second("EVALSHA", sha1(text), 1, *keys), "NOSCRIPT")
+            self.assertEqual(first("SCRIPT", "LOAD", text), sha1(text).encode())
+            self.assertEqual(second("EVALSHA", sha1(text), 1, *keys), n)
+            # An EVALSHA that is already on its way must not find the script either.
+            self.assertEqual([self.cluster.primary_of(shard)("SCRIPT", "EXISTS", sha1(text)) for shard in range(2)], [[0], [0]])
+
+    def test_script_that_does_not_compile_is_not_shared(self):
+        c, leader = self.client(), self.meta.leader()
+        for text in ("redis.call('GET', ARGV[1]) if", "break"):
+            with self.cluster.primary_of(0).client() as node:
+                self.assertEqual(c("SCRIPT", "LOAD", text).text, node("SCRIPT", "LOAD", text).text)
+            wait_until(lambda text=text: leader.keyway("SCRIPTS", "GET", sha1(text)) is None, what="the script to be removed")
+            self.assertEqual(c("SCRIPT", "EXISTS", sha1(text)), [0])
+
     @pytest.mark.core
     def test_evaluated_script_runs_on_other_proxy(self):
         """EVAL shares its script in the background. It then runs on another proxy and shard, and in a transaction."""
