@@ -58,7 +58,7 @@ def directive_errors(configuration):
 
 @functools.cache
 def known_variables():
-    sources = ["dev", "CMakeLists.txt", "cmake/*.cmake", "tests/run", "tests/*/run", "tests/*/*.py", "tests/*/*.sh", "ansible/**/*.yml"]
+    sources = ["dev", "CMakeLists.txt", "cmake/*.cmake", "tools/*.sh", "tests/run", "tests/*/run", "tests/*/*.py", "tests/*/*.sh", "ansible/**/*.yml"]
     sources += [f"{part}/**/*.[ch]" for part in ("base", "cli", "proxy", "raft", "meta")] + ["base/**/*.inc", "deploy/*.sh"]
     text = "".join(path.read_text(errors="replace") for pattern in sources for path in docs.REPO.glob(pattern))
     # The servers derive a variable from the name of each directive.
