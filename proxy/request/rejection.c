@@ -225,7 +225,10 @@ bool kw_request_rejection_handle(struct kw_link *link, struct kw_request *req, c
         return false;
     }
     if (is_own_error || (req->plan.flags & KW_REQF_SCRIPT && memmem(text, len, "script: ", 8))) return false;
-    if (kw_starts_with(text, len, "-NOSCRIPT No matching script")) return load_script(link, req);
+    if (kw_starts_with(text, len, "-NOSCRIPT No matching script")) {
+        req->attempt.has_run = false; /* even inside EXEC, so the reply waits for no replica */
+        return load_script(link, req);
+    }
     if (kw_starts_with(text, len, "-ERR Function not found\r")) return kw_function_repair_start(link, req);
     /* Inside the reply to EXEC, only a missing script or function is an error of the node. */
     if (req->attempt.has_run) return false;
