@@ -12,6 +12,7 @@
 #include "cluster/txn/commit/hops.h"
 #include "cluster/txn/commit/phase.h"
 #include "cluster/txn/commit/prepare.h"
+#include "cluster/txn/commit/verification.h"
 #include "cluster/txn/steps/outcome.h"
 
 enum { RETRY_GRACE_US = 500 * 1000 }; /* covers two rounds of WAIT on the step's connection */
@@ -122,6 +123,7 @@ static void end_phase(struct kw_txn *txn) {
     case KW_PHASE_ACQUIRING: kw_txn_acquisition_end_acquiring(txn); break;
     case KW_PHASE_CONFIRMING: kw_txn_acquisition_end_confirming(txn); break;
     case KW_PHASE_INSPECTING: kw_txn_acquisition_end_inspecting(txn); break;
+    case KW_PHASE_VERIFYING: kw_txn_verification_end(txn); break;
     case KW_PHASE_RELEASING_HOME:
     case KW_PHASE_RELEASING: kw_txn_attempt_end_releasing(txn); break;
     case KW_PHASE_PURGING:

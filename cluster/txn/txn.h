@@ -51,7 +51,10 @@ void kw_txn_free(struct kw_txn *txn);
 /* Returns the next call to make now, or NULL. Also handles timeouts, so call it at kw_txn_wake_us() at the latest. */
 struct kw_txn_call *kw_txn_next_call(struct kw_txn *txn, const struct kw_txn_time *time);
 
-/* Reports a call's outcome, exactly once. `reply` is the node's reply, or an optional error with KW_TXN_NOT_SENT. */
+/*
+ * Reports a call's outcome, exactly once. `reply` is the node's reply with KW_TXN_REPLIED and KW_TXN_UNCONFIRMED, and
+ * an optional error with KW_TXN_NOT_SENT. A node must run a call at most once.
+ */
 void kw_txn_on_outcome(struct kw_txn *txn, struct kw_txn_call *call, enum kw_txn_outcome outcome,
                        const struct kw_arg *reply, const struct kw_txn_time *time);
 

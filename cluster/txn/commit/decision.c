@@ -16,6 +16,7 @@
 #include "cluster/txn/commit/phase.h"
 #include "cluster/txn/commit/recovery.h"
 #include "cluster/txn/state/reply.h"
+#include "cluster/txn/steps/outcome.h"
 
 enum { TOMBSTONE_US = 20 * 1000 * 1000 }; /* less than TOMBSTONE_MS in module/txn/locks/step_record.c */
 
@@ -86,7 +87,11 @@ void kw_txn_decision_end_resolving(struct kw_txn *txn) {
         return;
     }
     switch (txn->status) {
-    case KW_STATUS_COMMITTED: kw_txn_recovery_continue_from_record(txn); break;
+    case KW_STATUS_COMMITTED:
+        /* An attempt sends one BEGIN, and no recovery sends any. So the run that wrote the record is the kept one. */
+        kw_txn_outcome_use_kept(txn);
+        kw_txn_recovery_continue_from_record(txn);
+        break;
     case KW_STATUS_GONE:
         kw_txn_reply_lost(txn);
         kw_txn_phase_release(txn);
@@ -99,8 +104,21 @@ void kw_txn_decision_end_resolving(struct kw_txn *txn) {
     }
 }
 
+/* Returns true if the client still waits for a command whose only reply is unconfirmed. */
+static bool needs_kept_reply(const struct kw_txn *txn) {
+    if (kw_txn_has_reply(txn)) return false;
+    for (size_t i = 0; i < txn->program.command_count - txn->program.deferred_count; i++) {
+        if (txn->replies[i].len == 0 && kw_txn_kept_is_only_run(&txn->replies[i].kept)) return true;
+    }
+    return false;
+}
+
 void kw_txn_decision_end_applying(struct kw_txn *txn) {
     if (!kw_txn_phase_ensure_success(txn)) return;
+    if (needs_kept_reply(txn)) {
+        kw_txn_phase_advance(txn, KW_PHASE_VERIFYING);
+        return;
+    }
     kw_txn_reply_results(txn);
     kw_txn_phase_release(txn);
 }

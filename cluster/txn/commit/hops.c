@@ -113,12 +113,21 @@ static bool may_have_lost_lock(const struct kw_txn *txn) {
     return txn->status == KW_STATUS_GONE && txn->hops.locked_on_demand && !txn->hops.at_home;
 }
 
+/* The last hop also replies GONE if it has run before. The client may then get that run's reply (verification.c). */
+static bool needs_kept_reply(const struct kw_txn *txn) {
+    return txn->status == KW_STATUS_GONE && kw_txn_kept_is_only_run(&txn->hops.kept) && !kw_txn_has_reply(txn);
+}
+
 void kw_txn_hops_end_hopping(struct kw_txn *txn) {
     bool may_arrive_late = txn->status == KW_STATUS_LOST && txn->hops.takes_lock; /* see may_lock_in_hop() */
     if (may_arrive_late) txn->hops.was_lost = true;
     if (may_arrive_late || may_have_lost_lock(txn)) {
         txn->hops.takes_lock = false;
         kw_txn_phase_advance(txn, KW_PHASE_ACQUIRING);
+        return;
+    }
+    if (needs_kept_reply(txn)) {
+        kw_txn_phase_advance(txn, KW_PHASE_VERIFYING);
         return;
     }
     if (!kw_txn_phase_ensure_success(txn)) return;

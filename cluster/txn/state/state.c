@@ -44,6 +44,8 @@ void kw_txn_state_rewind_hops(struct kw_txn_hops *hops) {
     hops->cursor = hops->segment_count = hops->revisits = hops->count = 0;
     hops->at_home = true;
     hops->written_keys = 0;
+    hops->kept = (struct kw_txn_kept){0};
+    hops->kept_releases_home = false;
     kw_str_clear(&hops->segments);
 }
 

@@ -36,6 +36,7 @@ enum kw_txn_phase {
     KW_PHASE_ACQUIRING,  /* locks an undeclared key */
     KW_PHASE_CONFIRMING, /* confirms that the transaction is still running */
     KW_PHASE_INSPECTING, /* finds what that key's holder is waiting for */
+    KW_PHASE_VERIFYING,  /* checks that no recovery has taken over, so that a kept reply counts */
     KW_PHASE_RELEASING_HOME,
     KW_PHASE_RELEASING,
     KW_PHASE_PURGING, /* releases one node's locks of a transaction that has no record */
@@ -85,7 +86,7 @@ struct kw_txn_step {
     unsigned shard;
     struct kw_str slots;    /* owned uint16_t array: the slots that it locks or releases */
     struct kw_str commands; /* owned size_t array: the batch commands that it runs */
-    bool needs_new_module;  /* it has a flag that the module of 0.1.0 rejects */
+    bool needs_new_module;  /* it has a name or a flag that the module of 0.1.0 rejects */
 };
 
 static inline size_t kw_txn_step_slot_count(const struct kw_txn_step *step) {
@@ -105,8 +106,20 @@ static inline size_t kw_txn_step_command(const struct kw_txn_step *step, size_t 
     return ((const size_t *)(const void *)step->commands.data)[i];
 }
 
+/* What the coordinator knows about its own runs of a command or a hop that a failover may or may not have lost. */
+struct kw_txn_kept {
+    size_t offset, len; /* of an unconfirmed reply in `reply_bytes`; a length of 0 means that there is none */
+    unsigned runs;      /* counts the steps that may have run it, with or without a reply */
+};
+
+/* Returns true if there is a reply, and none of the coordinator's other steps can have produced a different one. */
+static inline bool kw_txn_kept_is_only_run(const struct kw_txn_kept *kept) {
+    return kept->len > 0 && kept->runs == 1;
+}
+
 struct kw_txn_reply {
     size_t offset, len; /* in `reply_bytes`; a length of 0 means that the reply was lost */
+    struct kw_txn_kept kept;
     bool ran;
     bool is_recorded; /* the step that starts with this command has just got KW_STATUS_RECORDED */
 };
@@ -137,8 +150,10 @@ struct kw_txn_hops {
     size_t copies_count;
     struct kw_txn_copy *copy; /* owned; NULL unless the next hop waits for one */
     char nonce[KW_TXN_ID_SIZE];
-    uint64_t written_keys; /* a Bloom filter that the nodes keep */
-    unsigned failures;     /* of the next hop, in case its node loses the count along with its data */
+    uint64_t written_keys;   /* a Bloom filter that the nodes keep */
+    unsigned failures;       /* of the next hop, in case its node loses the count along with its data */
+    struct kw_txn_kept kept; /* for the next hop; it has a reply only if that hop is the last, and stores no result */
+    bool kept_releases_home; /* that reply's run has deleted the record */
     bool at_home, has_written, acquired, deadlocked;
     bool owes_writes;      /* the script, or a merged one before it, has deferred writes that have not run yet */
     bool is_stopping;      /* it has exceeded `max_hops`, and continues only for those writes */

@@ -72,11 +72,12 @@ struct kw_txn_call {
 
 enum kw_txn_outcome {
     KW_TXN_REPLIED,
-    KW_TXN_NOT_SENT,   /* no node is available */
-    KW_TXN_LOST,       /* it may have run, and its writes may not survive a failover */
-    KW_TXN_UNANSWERED, /* likewise, and the node may have died while it ran the step */
-    KW_TXN_UNCHANGED,  /* a validation has this outcome or the next */
-    KW_TXN_CHANGED,    /* a watched key was or may have been modified */
+    KW_TXN_NOT_SENT,    /* no node is available */
+    KW_TXN_UNCONFIRMED, /* it has a reply, but its writes may not survive a failover */
+    KW_TXN_LOST,        /* it may have run, and its writes may not survive a failover */
+    KW_TXN_UNANSWERED,  /* likewise, and the node may have died while it ran the step */
+    KW_TXN_UNCHANGED,   /* a validation has this outcome or the next */
+    KW_TXN_CHANGED,     /* a watched key was or may have been modified */
 };
 
 /* Progress so far, for statistics and script profiling. */

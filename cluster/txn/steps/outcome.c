@@ -94,7 +94,8 @@ static void take_command_reply(struct kw_txn *txn, size_t index, struct step_rep
         struct kw_arg bytes = number < 0 ? kw_resp_take_string(&parts->fields) : kw_arg_of("");
         kw_str_append(&txn->reply_bytes, bytes.data, bytes.len);
     }
-    txn->replies[index] = (struct kw_txn_reply){offset, txn->reply_bytes.len - offset, .ran = true};
+    struct kw_txn_reply *own = &txn->replies[index];
+    *own = (struct kw_txn_reply){offset, txn->reply_bytes.len - offset, own->kept, .ran = true};
 }
 
 static void add_step_slots(struct kw_slot_set *set, const struct kw_txn_step *step) {
@@ -221,6 +222,7 @@ static void count_hop(struct kw_txn_hops *hops) {
     hops->deadlocked = false;
     hops->takes_lock = false;
     hops->was_lost = false;
+    hops->kept = (struct kw_txn_kept){0};
 }
 
 /* Reads the fields of kw_hop_result_reply() in module/txn/protocol/hop_result.c. */
@@ -330,6 +332,7 @@ static void take_success(struct kw_txn *txn, const struct kw_txn_step *step, str
         txn->hops.failures = (unsigned)kw_resp_take_integer(reader);
         break;
     case KW_PHASE_INSPECTING: take_awaited(txn, reader); break;
+    case KW_PHASE_VERIFYING: break;
     default: remove_step_slots(&txn->attempt.locked, step);
     }
 }
@@ -399,7 +402,7 @@ static enum kw_txn_status take_fields(struct kw_txn *txn, const struct kw_txn_st
     enum kw_txn_status status = parse_status(kw_resp_take_string(reader));
     switch (status) {
     case KW_STATUS_OK: take_success(txn, step, parts); break;
-    case KW_STATUS_COMMITTED: return take_record(txn, reader);
+    case KW_STATUS_COMMITTED: return txn->phase == KW_PHASE_RESOLVING ? take_record(txn, reader) : status;
     case KW_STATUS_CONFLICT: take_holder(&txn->wait, reader); break;
     case KW_STATUS_LATE: txn->skew_ms = kw_resp_take_integer(reader) - txn->time.wall_ms; break;
     case KW_STATUS_RESTART:
@@ -432,10 +435,86 @@ static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_ste
     return KW_STATUS_ERROR;
 }
 
+/* ---- Replies that the replicas have not confirmed. commit/verification.c explains when they count. */
+
+/* Counts a step that may have run a command or a hop. `reply` is empty if that run has none. */
+static void keep_run(struct kw_txn *txn, struct kw_txn_kept *kept, struct kw_arg reply) {
+    *kept = (struct kw_txn_kept){txn->reply_bytes.len, reply.len, kept->runs + 1};
+    if (reply.len > 0) kw_str_append(&txn->reply_bytes, reply.data, reply.len);
+}
+
+/* `reader` has the fields of the step's reply. It is in the failed state if there is no reply. */
+static void keep_batch_replies(struct kw_txn *txn, const struct kw_txn_step *step, struct kw_resp_reader *reader) {
+    for (size_t i = 0; i < kw_txn_step_command_count(step); i++) {
+        if (!reader->failed && kw_resp_peek(reader) == ':') {
+            (void)kw_resp_take_integer(reader); /* the command had already run */
+            continue;
+        }
+        struct kw_arg reply = kw_resp_take_string(reader);
+        keep_run(txn, &txn->replies[kw_txn_step_command(step, i)].kept, reader->failed ? kw_arg_of("") : reply);
+    }
+}
+
+/* Returns the list of slots that a hop has released, and changes nothing. Only the last hop releases any. */
+static struct kw_arg find_released_slots(struct kw_resp_reader fields) {
+    (void)kw_resp_take_integer(&fields); /* the flags */
+    for (size_t replies = kw_resp_take_array(&fields); replies > 0 && !fields.failed; replies--)
+        (void)kw_resp_take_raw(&fields);
+    (void)kw_resp_take_string(&fields); /* the locked slots */
+    struct kw_arg released = kw_resp_take_string(&fields);
+    return fields.failed ? kw_arg_of("") : released;
+}
+
+static bool lists_slot(struct kw_arg list, unsigned slot) {
+    for (struct kw_resp_reader slots = kw_resp_reader_over(list.data, list.len); kw_resp_peek(&slots);) {
+        if (kw_resp_take_integer(&slots) == (long long)slot) return true;
+    }
+    return false;
+}
+
+/* Any hop but the last stores its result, so repeating it returns the reply of the run that has survived. */
+static void keep_hop_reply(struct kw_txn *txn, struct kw_arg reply, struct kw_resp_reader fields) {
+    struct kw_arg released = find_released_slots(fields);
+    keep_run(txn, &txn->hops.kept, released.len > 0 ? reply : kw_arg_of(""));
+    txn->hops.kept_releases_home = lists_slot(released, txn->home_slot);
+}
+
+/* `reply` is empty if the step has none. */
+static void keep_replies(struct kw_txn *txn, const struct kw_txn_step *step, struct kw_arg reply) {
+    struct step_reply parts = split_reply(&reply);
+    enum kw_txn_status status = parse_status(kw_resp_take_string(&parts.fields));
+    if (status != KW_STATUS_OK && status != KW_STATUS_ERROR) return; /* the node has refused the step */
+    parts.fields.failed |= status == KW_STATUS_ERROR;
+    if (txn->phase == KW_PHASE_HOPPING) {
+        keep_hop_reply(txn, reply, parts.fields);
+    } else if (txn->phase == KW_PHASE_BEGINNING || txn->phase == KW_PHASE_APPLYING) {
+        keep_batch_replies(txn, step, &parts.fields);
+    }
+}
+
+static void use_kept_hop(struct kw_txn *txn) {
+    struct kw_str copy = {0}; /* because reading it appends to `reply_bytes` */
+    kw_str_append(&copy, txn->reply_bytes.data + txn->hops.kept.offset, txn->hops.kept.len);
+    struct step_reply parts = split_reply(&(struct kw_arg){copy.data, copy.len});
+    (void)kw_resp_take_string(&parts.fields); /* the status */
+    take_hop_result(txn, &parts);
+    kw_str_deinit(&copy);
+}
+
+void kw_txn_outcome_use_kept(struct kw_txn *txn) {
+    if (kw_txn_kept_is_only_run(&txn->hops.kept)) use_kept_hop(txn);
+    for (struct kw_txn_reply *own = txn->replies; own < txn->replies + txn->program.command_count; own++) {
+        if (own->len > 0 || !kw_txn_kept_is_only_run(&own->kept)) continue;
+        own->offset = own->kept.offset;
+        own->len = own->kept.len;
+    }
+}
+
 /* ---- Outcomes */
 
-/* A step without a reply may have run, so the release must cover the locks that it may have taken. */
-static void take_loss(struct kw_txn *txn, const struct kw_txn_step *step) {
+/* The step may have run and survived, so the release must cover the locks that it may have taken. */
+static void take_loss(struct kw_txn *txn, const struct kw_txn_step *step, struct kw_arg unconfirmed) {
+    keep_replies(txn, step, unconfirmed);
     if (txn->phase == KW_PHASE_LOCKING || txn->phase == KW_PHASE_ACQUIRING) add_step_slots(&txn->attempt.locked, step);
     if (txn->phase != KW_PHASE_BEGINNING) return;
     /* If the batch turns out to have committed, these commands have run. */
@@ -466,10 +545,10 @@ static enum kw_txn_status take_outcome(struct kw_txn *txn, const struct kw_txn_s
     case KW_TXN_CHANGED:
         KW_ASSERT(step->call.kind == KW_TXN_CALL_VALIDATE_READS || step->call.kind == KW_TXN_CALL_VALIDATE_CLIENT);
         return outcome == KW_TXN_UNCHANGED ? KW_STATUS_OK : KW_STATUS_CHANGED;
+    case KW_TXN_UNCONFIRMED: take_loss(txn, step, *reply); break;
     case KW_TXN_LOST:
-    case KW_TXN_UNANSWERED: break;
+    case KW_TXN_UNANSWERED: take_loss(txn, step, kw_arg_of("")); break;
     }
-    take_loss(txn, step);
     return KW_STATUS_LOST;
 }
 

@@ -12,3 +12,6 @@ bool kw_txn_outcome_delays_recovery(const struct kw_arg *reply);
 
 /* Returns a static message for the client that explains why a node with this status rejects locks. */
 const char *kw_txn_outcome_lock_failure(enum kw_txn_status status);
+
+/* Uses each kept reply that has no other run as its command's reply. The caller has the proof that they survived. */
+void kw_txn_outcome_use_kept(struct kw_txn *txn);

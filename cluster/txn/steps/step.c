@@ -606,6 +606,15 @@ static void plan_resolve(struct kw_txn *txn) {
     step->call.replicate = step->call.needs_barrier = true;
 }
 
+/* It waits for the replicas, because a primary that has been replaced would not have a recovery's tombstone. */
+static void plan_verify(struct kw_txn *txn) {
+    struct kw_txn_step *step = step_for(txn, txn->home_slot);
+    struct header header = new_header(txn, "verify");
+    put_header(step, &header, txn->program.resp);
+    step->call.replicate = step->call.needs_barrier = true;
+    step->needs_new_module = true;
+}
+
 static const char *release_name(enum kw_txn_phase phase) {
     switch (phase) {
     case KW_PHASE_PURGING: return "purge";
@@ -663,6 +672,7 @@ void kw_txn_step_plan_phase(struct kw_txn *txn) {
     case KW_PHASE_ACQUIRING: plan_acquire(txn); break;
     case KW_PHASE_CONFIRMING: put_renewal(txn, step_for(txn, txn->home_slot)); break;
     case KW_PHASE_INSPECTING: plan_inspect(txn); break;
+    case KW_PHASE_VERIFYING: plan_verify(txn); break;
     case KW_PHASE_RELEASING_HOME:
     case KW_PHASE_RELEASING:
     case KW_PHASE_PARKING:

@@ -89,3 +89,9 @@ void kw_step_record_leave_tombstone(struct kw_step *s, int slot, struct kw_text 
 struct kw_text kw_step_record_read_tombstone(struct kw_step *s) {
     return kw_reply_string(kw_step_call(s, LIST(TEXT("GET"), tombstone_name(s, &s->arena, s->home_slot))));
 }
+
+/* Half of the tombstone's lifetime is left as a margin, because an earlier primary's clock may have been ahead. */
+bool kw_step_record_may_be_taken_over(struct kw_step *s) {
+    bool may_have_expired = s->server->now_ms() > deadline_ms(s) + TOMBSTONE_MS / 2;
+    return may_have_expired || kw_text_is(kw_step_record_read_tombstone(s), "GONE");
+}

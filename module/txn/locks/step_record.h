@@ -18,3 +18,5 @@ bool kw_step_record_check_deadline(struct kw_step *s, int slot);
 void kw_step_record_leave_tombstone(struct kw_step *s, int slot, struct kw_text outcome);
 /* Returns the outcome in the tombstone of the home slot, or an empty text if there is none. */
 struct kw_text kw_step_record_read_tombstone(struct kw_step *s);
+/* Returns true if that tombstone shows that a recovery has taken over, or if such a tombstone may have expired. */
+bool kw_step_record_may_be_taken_over(struct kw_step *s);

@@ -63,6 +63,12 @@ void kw_recovery_steps_resolve(struct kw_step *s) {
     if (s->flags.take_over) reply_with_program(s);
 }
 
+void kw_recovery_steps_verify(struct kw_step *s) {
+    if (!check_home(s)) return;
+    if (!kw_step_check(s, !kw_step_record_may_be_taken_over(s), "GONE")) return;
+    if (kw_step_record_exists(s)) kw_step_status(s, "COMMITTED");
+}
+
 /* `listed` has the IDs that are already in the reply. A parked holder is listed only if its automatic retry is due. */
 static void sample_slot(struct kw_step *s, int slot, struct kw_arena_map *listed) {
     struct kw_text_list argv = LIST(TEXT("HRANDFIELD"), kw_step_lock_hash(s, slot), TEXT("16"), TEXT("WITHVALUES"));

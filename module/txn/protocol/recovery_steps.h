@@ -13,5 +13,7 @@ void kw_recovery_steps_renew(struct kw_step *s);
 void kw_recovery_steps_inspect(struct kw_step *s);
 /* Reports whether the transaction has committed. If it has not, it never will. */
 void kw_recovery_steps_resolve(struct kw_step *s);
+/* Replies GONE if a recovery may have taken over. Otherwise, replies COMMITTED if the record exists, or else OK. */
+void kw_recovery_steps_verify(struct kw_step *s);
 /* Samples the locks of the request's slots, and returns the ID and a slot of each holder. */
 void kw_recovery_steps_sample(struct kw_step *s);

@@ -28,6 +28,7 @@ static const struct step_type step_types[] = {
     {"renew", .run = kw_recovery_steps_renew},
     {"inspect", .run = kw_recovery_steps_inspect},
     {"resolve", .run = kw_recovery_steps_resolve},
+    {"verify", .run = kw_recovery_steps_verify},
     {"sample", .run = kw_recovery_steps_sample},
     {"read-part", .run = kw_large_value_read_part},
     {"write-part", .run = kw_large_value_write_part},

@@ -129,16 +129,12 @@ static bool is_replicated(const struct kw_txn_replication *replication, struct k
 
 /* ---- Rounds */
 
-/* An unconfirmed step counts as lost, unless the node has rejected it. */
 static void finish_steps(struct kw_txn_transfer **list, bool confirmed) {
     while (*list) {
         struct kw_txn_transfer *transfer = *list;
         KW_ASSERT(transfer->state == KW_TRANSFER_REPLICATING);
         *list = transfer->next;
-        if (!confirmed && transfer->reply && transfer->reply[0] != '-') {
-            kw_free(transfer->reply);
-            transfer->reply = NULL;
-        }
+        transfer->is_unconfirmed = !confirmed;
         kw_txn_in_flight_complete(transfer);
     }
 }

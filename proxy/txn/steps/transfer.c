@@ -315,24 +315,30 @@ static struct kw_arg unwrap_exec(struct kw_watch_set *watches, struct kw_arg rep
     return reply;
 }
 
+static enum kw_txn_outcome outcome_of(const struct kw_txn_transfer *transfer) {
+    if (!transfer->reply) return transfer->node_call.was_sent ? KW_TXN_UNANSWERED : KW_TXN_LOST;
+    bool is_error = transfer->reply[0] == '-'; /* which needs no confirmation */
+    return transfer->is_unconfirmed && !is_error ? KW_TXN_UNCONFIRMED : KW_TXN_REPLIED;
+}
+
 static void collect(struct kw_txn_transfer *transfer) {
     if (awaits_sending(transfer)) {
         transfer->loads_script = lacks_script(transfer);
         kw_free(transfer->reply);
         transfer->reply = NULL;
         transfer->node_call.was_sent = false;
+        transfer->is_unconfirmed = false;
         send_or_finish(transfer);
         return;
     }
     struct kw_arg reply = {transfer->reply, transfer->reply_len};
     if (transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT) reply = unwrap_exec(transfer->run->job.watches, reply);
-    enum kw_txn_outcome lost = transfer->node_call.was_sent ? KW_TXN_UNANSWERED : KW_TXN_LOST;
     struct kw_worker *worker = transfer->run->scheduler->worker;
     unsigned slot = transfer->call->slot;
     struct kw_str outage = {0};
     if (transfer->met_outage && kw_node_outage_explain(worker, kw_worker_owner(worker, slot), (int)slot, &outage))
         reply = (struct kw_arg){outage.data, outage.len};
-    finish(transfer, reply.data ? KW_TXN_REPLIED : lost, &reply);
+    finish(transfer, outcome_of(transfer), &reply);
     kw_str_deinit(&outage);
 }
 

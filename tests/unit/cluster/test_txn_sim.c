@@ -5,6 +5,8 @@
  * serializable order, and leave nothing behind. Each mutation removes one rule of the protocol, and must cause a
  * violation.
  *
+ * Each write's reply names the run of the step that produced it, and a client must get only those of surviving runs.
+ *
  * In some worlds, batches are merged, and are canceled at any moment. Their members then merge again, or run alone. In
  * others, scripts run on copies of their keys, alone or merged. A node skips merged scripts after one that hops or
  * seems slow.
@@ -58,7 +60,7 @@
 #include "module/txn/protocol/step_dispatch.h"
 
 enum { SHARDS = 3, KEYS = 5, PROXIES = 2, TRANSACTIONS = 8, MAX_MEMBERS = 4, MAX_RUNS = 64, MAX_MESSAGES = 256 };
-enum { SEEDS = 150, MAX_MUTATION_SEEDS = 2000 };
+enum { SEEDS = 300, MAX_MUTATION_SEEDS = 2000 };
 enum { MAX_STEP_BYTES = 3072 }; /* only the journal of a script that hops forever makes a step larger */
 enum { MAX_LOOP_STEP_BYTES = 8192, MIN_HOP_LIMIT = 5 };
 enum { MS = 1000, SWEEP_US = 200 * MS, FAULTS_END_US = 3000 * MS, END_US = 15000 * MS, START_WALL_MS = 1000000 };
@@ -138,7 +140,7 @@ struct run {
     unsigned number, proxy, outstanding;
     uint64_t stalled_until_us;
     uint64_t deadline_us; /* after which it must not start an attempt; 0 once it has committed, and in a recovery */
-    bool crashed;
+    bool crashed, has_verified;
 };
 
 enum stage { UNUSED, TO_NODE, REPLICATING, TO_PROXY };
@@ -152,7 +154,7 @@ struct message {
     const char *command;
     struct kw_str args, reply; /* an empty reply means that it was lost */
     unsigned shard;
-    bool is_unconfirmed; /* the reply was lost only after it had reached the proxy */
+    bool is_unconfirmed; /* the reply has reached the proxy, but the replica has not confirmed the step */
 };
 
 static struct world {
@@ -172,6 +174,8 @@ static struct world {
     bool has_volatile_keys, has_evictable_locks, evicts;
     struct kw_eviction_guard guards[SHARDS];
     unsigned processes;
+    bool loses_last_steps; /* often, and has few other faults */
+    bool has_old_module;   /* some nodes do not know the step `verify` */
     bool durable, hops_forever, fails_over, copies_keys;
     struct {
         char name[KW_TXN_NAME_SIZE + 2]; /* the part of its IDs that all attempts share */
@@ -188,6 +192,7 @@ static struct {
     unsigned early_replies, cancellations, orphaned_members, awaited; /* of merged batches */
     unsigned finished_on_copies, left_copies, merged_scripts, skipped_scripts;
     unsigned restored_keys;
+    unsigned verified_batches, verified_scripts; /* that got their replies after the step `verify` */
 } totals;
 /* Protocol rules that the test breaks while delivering calls. */
 static enum sabotage {
@@ -200,7 +205,10 @@ static enum sabotage {
     TIMEOUT_RESTARTED,
     START_UNSAVED,
     HANG_UNLOGGED,
-    UNGUARDED_PROMOTION
+    UNGUARDED_PROMOTION,
+    UNVERIFIED,
+    RUN_UNCOUNTED,
+    UNCONFIRMED_TRUSTED
 } sabotage;
 static lua_State *lua;
 static struct kw_script_registry *scripts;
@@ -214,8 +222,12 @@ static unsigned random_below(unsigned limit) {
     return (unsigned)(world.random >> 33) % limit;
 }
 
-static bool fault_occurs(unsigned percent) {
+static bool occurs(unsigned percent) {
     return world.now_us < FAULTS_END_US && random_below(100) < percent;
+}
+
+static bool fault_occurs(unsigned percent) {
+    return occurs(world.loses_last_steps ? percent / 10 : percent);
 }
 
 static uint64_t after(unsigned max_delay_us) {
@@ -747,6 +759,18 @@ static void print_digest(unsigned seed) {
     kw_str_deinit(&history);
 }
 
+static bool is_step(const struct message *message, const char *name) {
+    struct kw_resp_reader reader = kw_resp_reader_over(message->args.data, message->args.len);
+    return kw_arg_equals(kw_resp_take_string(&reader), name);
+}
+
+/* A last step has the most ways to get a wrong reply: its key can expire, and another run can replace it. */
+static bool loses_last_step(const struct message *message) {
+    bool may_be_last = is_step(message, "apply") || (is_step(message, "hop") && strstr(message->args.data, "releases"));
+    if (!may_be_last || !world.fails_over) return false;
+    return world.loses_last_steps ? occurs(40) : world.has_volatile_keys && occurs(25);
+}
+
 static void send_call(struct run *run, struct kw_txn_call *call) {
     record_call(run, call);
     struct message *message = new_message();
@@ -755,10 +779,17 @@ static void send_call(struct run *run, struct kw_txn_call *call) {
     if (call->script) memcpy(message->sha1, call->script->sha1, sizeof(message->sha1));
     kw_str_append(&message->args, call->request.data ? call->request.data : "", call->request.len);
     run->outstanding++;
+    run->has_verified |= is_step(message, "verify");
     world.hops_forever |= call->request.len > (world.loops ? MAX_LOOP_STEP_BYTES : MAX_STEP_BYTES);
     if (sabotage == HOME_RELEASED_LAST && strstr(message->args.data, "home_first")) {
         send_late(message, 1500 * MS);
         kw_str_resp_text(&message->reply, "$2\r\nOK\r\n");
+        message->stage = TO_PROXY;
+    } else if (is_step(message, "verify") && sabotage == UNVERIFIED) {
+        kw_str_resp_text(&message->reply, "$9\r\nCOMMITTED\r\n");
+        message->stage = TO_PROXY;
+    } else if (is_step(message, "verify") && world.has_old_module && random_below(2)) {
+        kw_str_resp_error(&message->reply, "ERR invalid step");
         message->stage = TO_PROXY;
     } else if (strstr(message->args.data, "takes_lock") && fault_occurs(10)) {
         send_late(message, 200 * MS); /* before the deadline, so that only a tombstone can stop it */
@@ -787,6 +818,8 @@ static void drive(struct run *run) {
     if (run->crashed ? run->outstanding == 0 : kw_txn_is_finished(run->txn)) {
         const struct kw_txn_summary *summary = kw_txn_get_summary(run->txn);
         totals.recoveries += summary->recovered;
+        if (run->has_verified && summary->ran)
+            ++*(kw_txn_get_program(run->txn)->needs_hops ? &totals.verified_scripts : &totals.verified_batches);
         *(summary->left_home ? &totals.left_copies : &totals.finished_on_copies) += summary->tried_copies;
         for (size_t i = 0; i < TRANSACTIONS; i++) {
             totals.orphaned_members += is_member(&world.clients[i], run);
@@ -944,7 +977,6 @@ static void fail_over(unsigned shard, unsigned lost_steps) {
     restart_guard(shard);
     for (struct message *message = world.messages; message < world.messages + MAX_MESSAGES; message++) {
         if (message->stage != REPLICATING || message->shard != shard) continue;
-        kw_str_clear(&message->reply);
         message->is_unconfirmed = true;
         message->stage = TO_PROXY;
     }
@@ -1003,13 +1035,24 @@ static void execute(struct message *message) {
             return;
         }
     }
-    if (fault_occurs(5)) {
-        kw_str_clear(&message->reply); /* the connection breaks after the step has run */
+    if (fault_occurs(5) || (world.loses_last_steps && loses_last_step(message) && random_below(2))) {
+        /* The connection breaks after the step has run, and possibly after its reply. */
+        message->is_unconfirmed = waits && random_below(2);
+        if (!message->is_unconfirmed) kw_str_clear(&message->reply);
         waits = false;
     }
     message->stage = waits ? REPLICATING : TO_PROXY;
     message->due_us = after(2 * MS);
     if (!call) free_message(message);
+}
+
+static enum kw_txn_outcome outcome_of(const struct message *message) {
+    if (message->reply.len == 0) {
+        if (sabotage == RUN_UNCOUNTED && is_step(message, "apply") && !world.killer.exists) return KW_TXN_NOT_SENT;
+        return sabotage == SILENCE_IGNORED ? KW_TXN_LOST : KW_TXN_UNANSWERED;
+    }
+    bool is_trusted = message->reply.data[0] == '-' || sabotage == UNCONFIRMED_TRUSTED;
+    return message->is_unconfirmed && !is_trusted ? KW_TXN_UNCONFIRMED : KW_TXN_REPLIED;
 }
 
 static void deliver(struct message *message) {
@@ -1018,6 +1061,8 @@ static void deliver(struct message *message) {
     if (!run->crashed && world.now_us >= run->stalled_until_us) {
         run->crashed = fault_occurs(2);
         if (fault_occurs(message->reply.len ? 3 : 30)) run->stalled_until_us = after(2000 * MS);
+        /* The record then still exists when the first coordinator resumes. */
+        run->crashed |= world.loses_last_steps && kw_txn_get_summary(run->txn)->recovered && occurs(30);
     }
     if (world.now_us < run->stalled_until_us) {
         message->due_us = run->stalled_until_us;
@@ -1027,10 +1072,8 @@ static void deliver(struct message *message) {
     if (message->call->kind == KW_TXN_CALL_VALIDATE_READS || message->call->kind == KW_TXN_CALL_VALIDATE_CLIENT) {
         kw_txn_on_outcome(run->txn, message->call, message->reply.len ? KW_TXN_UNCHANGED : KW_TXN_CHANGED, NULL, &time);
     } else {
-        enum kw_txn_outcome lost =
-            message->is_unconfirmed || sabotage == SILENCE_IGNORED ? KW_TXN_LOST : KW_TXN_UNANSWERED;
-        kw_txn_on_outcome(run->txn, message->call, message->reply.len ? KW_TXN_REPLIED : lost,
-                          &(struct kw_arg){message->reply.data, message->reply.len}, &time);
+        const struct kw_arg reply = {message->reply.data, message->reply.len};
+        kw_txn_on_outcome(run->txn, message->call, outcome_of(message), reply.len ? &reply : NULL, &time);
     }
     if (kw_txn_get_summary(run->txn)->stale_topology) memcpy(world.known_owner, world.owner, sizeof(world.owner));
     run->outstanding--;
@@ -1046,16 +1089,13 @@ static void migrate(unsigned slot, unsigned target) {
     if (random_below(2)) world.known_owner[slot] = (uint8_t)target;
 }
 
-/* A key rarely expires between a last step and its repetition, unless that step is lost more often than others. */
-static bool loses_last_step(const struct message *message) {
-    return world.has_volatile_keys && world.fails_over && strstr(message->args.data, "apply") && fault_occurs(25);
-}
-
 static void advance_message(struct message *message) {
     if (message->stage == TO_NODE) {
         execute(message);
     } else if (message->stage == REPLICATING && loses_last_step(message)) {
-        fail_over(message->shard, MAX_MESSAGES);
+        fail_over(message->shard, random_below(4) ? MAX_MESSAGES : 0);
+        /* This is long enough for a recovery, but not for the request's timeout. */
+        if (world.loses_last_steps && occurs(30)) message->run->stalled_until_us = after(500 * MS) + 1200 * MS;
     } else if (message->stage == REPLICATING) {
         call_model("replicate", "u", message->shard);
         /* The home slot has no locks yet, so it can join the keys that were just copied. */
@@ -1141,10 +1181,15 @@ static void create_world(unsigned seed) {
     if (world.loops == LONG_LOOPS) world.max_hops = MIN_HOP_LIMIT + seed / 18 % 2; /* stops it on either shard */
     world.retries_once = seed % 13 > 2;
     world.restarts = seed % 5 < 2;
+    world.loses_last_steps = seed % 12 == 11;
+    world.has_old_module = seed % 23 < 4;
     world.fails_over = seed % 6 != 1;
     if (world.killer.exists) world.clients[0].workload %= READ;
     for (size_t i = 0; i < TRANSACTIONS && !world.fails_over; i++) world.clients[i].start_us = after(5 * MS);
     for (unsigned shard = 0; shard < SHARDS; shard++) world.nodes[shard].process = ++world.processes;
+    for (size_t i = 0; i < TRANSACTIONS && world.loses_last_steps; i++) {
+        if (!world.clients[i].may_merge) world.clients[i].workload = random_below(2) ? BATCH : DECLARED;
+    }
     world.has_evictable_locks = seed % 19 % 3 == 0;
     call_model("reset", "u", (unsigned)world.has_evictable_locks);
     world.has_volatile_keys = seed % 17 % 2 == 1;
@@ -1217,7 +1262,9 @@ static void test_transactions_are_atomic_and_isolated(void **state) {
     print_message("Merged scripts: %u ran after another, %u were skipped\n", totals.merged_scripts,
                   totals.skipped_scripts);
     print_message("%u evicted locks, records and tombstones were restored\n", totals.restored_keys);
+    print_message("Kept replies: %u batches, %u scripts\n", totals.verified_batches, totals.verified_scripts);
     if (seed_count < SEEDS) return;
+    assert_true(totals.verified_batches > 0 && totals.verified_scripts > 0);
     assert_true(totals.restored_keys > 0);
     assert_true(totals.merged_scripts > 0 && totals.skipped_scripts > 0);
     assert_true(totals.recoveries > 0 && totals.deadlocks > 0 && totals.retries > 0 && totals.aborts > 0);
@@ -1315,6 +1362,11 @@ static void test_every_rule_is_needed(void **state) {
         {"each step is replicated before the next one", "", NO_WAIT},
         {"a repeated step waits for the first one's writes", "", NO_BARRIER},
         {"a step without a reply is suspect", "", SILENCE_IGNORED},
+        {"an unconfirmed reply needs a proof", "", UNCONFIRMED_TRUSTED},
+        {"a kept reply is verified", "", UNVERIFIED},
+        {"a kept reply counts only without a takeover", "if step == 'verify' and name == 'GET' then return false end",
+         NONE},
+        {"a kept reply counts only without another run", "", RUN_UNCOUNTED},
         {"a node saves which attempt it starts", "", START_UNSAVED},
         {"a node logs which step hangs it", "", HANG_UNLOGGED},
     };

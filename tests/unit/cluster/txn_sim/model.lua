@@ -16,6 +16,8 @@ local has_evictable_locks -- then no key may depend on its lock in order to expi
 local evicted -- for each of the clients' keys that was evicted, the values that it has lost, joined
 local doomed -- the name of the lock hash of each key that was evicted under a lock which still exists
 local evicted_locks -- the contents of the key that was evicted last, if that was a lock hash
+local run_count -- of the steps that have run
+local survivors -- has the number of each run that has appended to a key, unless a failover has undone it
 local step_violation -- the first one that a step has caused
 local packed -- the values that cmsgpack.pack() has returned a handle for
 local scripts = {}
@@ -24,6 +26,8 @@ local fatal, has_died -- the write that kills its node, and whether the running 
 
 -- A key with an expiry time starts with this value, so a reply shows whether the key had expired.
 local VOLATILE = '    '
+-- APPEND returns the length plus this multiple of the run's number, so that no two runs of a step have the same reply.
+local RUN_FACTOR = 1000
 -- The only stream. Its value has "ID=VALUE;" for each entry.
 local STREAM = 'p:{c}stream'
 
@@ -157,7 +161,8 @@ end
 function keyed.APPEND(key, value)
   has_died = has_died or fatal == key .. value
   write(key, (data[key] or '') .. value)
-  return #data[key]
+  change(survivors, run_count, true)
+  return #data[key] + RUN_FACTOR * run_count
 end
 
 function keyed.MEMORY(_, key)
@@ -388,6 +393,7 @@ function model.reset(evictable_locks)
   backlogs, fatal = { [0] = {}, {}, {} }, nil
   expiries, lifetimes, expired, memory, step_violation = {}, {}, {}, {}, nil
   evicted, doomed, field_expiries, checked_keys = {}, {}, {}, {}
+  run_count, survivors = 0, {}
   data[STREAM] = (now_ms() + 1500) .. '=old;'
 end
 
@@ -477,6 +483,7 @@ end
 -- Runs a step on a shard, in a script unless `sha1` is empty. Returns its reply in RESP, and whether it has written.
 function model.run(target, sha1, args, command)
   shard, undo, request, has_died = target, {}, parse_array(args), false
+  run_count = run_count + 1
   intercept(request, 'START')
   args = string.match(encode(request), '^.-\n(.*)')
   globals.ARGV = { args, command }
@@ -642,9 +649,18 @@ end
 -- Returns true if the key has had a value of this length that ends with the pattern, or if the length is unknown.
 local function has_had(key, length, pattern)
   local function matches(value)
-    return value and #value >= tonumber(length) and string.find(string.sub(value, 1, length), pattern .. '$')
+    local bytes = length % RUN_FACTOR
+    return value and #value >= bytes and string.find(string.sub(value, 1, bytes), pattern .. '$')
   end
   return not length or evicted[key] or matches(data[key]) or matches(expired[key])
+end
+
+local function check_runs(number, txn)
+  for reply in string.gmatch(txn.is_replicated and string.match(txn.reply, '^[*:].*') or '', ':(%d+)') do
+    if not survivors[math.floor(reply / RUN_FACTOR)] then
+      return 'transaction ' .. number .. ' got the reply of a run that did not survive'
+    end
+  end
 end
 
 local function check_write(number, txn)
@@ -740,6 +756,7 @@ function model.check()
   for number, txn in ipairs(txns) do
     local violation = string.find(txn.reply, '^%-ERR') and txn.reply
       or check_loops(number, txn)
+      or (txn.writes and check_runs(number, txn))
       or (txn.writes and check_write(number, txn) or not txn.writes and check_read(txn))
       or (txn.writes_stream and check_stream(number, txn))
     if violation then
