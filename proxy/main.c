@@ -54,7 +54,8 @@ static int run(struct kw_config *cfg, struct kw_settings *settings, struct kw_ta
     struct kw_config_error err;
     bool only_check = kw_daemon_take_check_option(&argc, argv);
     if (kw_config_args_load(cfg, argc, argv, &err) ||
-        kw_settings_check_usernames(settings, err.text, sizeof(err.text))) {
+        kw_settings_check_usernames(settings, err.text, sizeof(err.text)) ||
+        kw_settings_check_durable(settings, err.text, sizeof(err.text))) {
         fprintf(stderr, "keyway-proxy: %s\n", err.text);
         return EXIT_BAD_SETTING;
     }

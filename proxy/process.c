@@ -109,7 +109,14 @@ static void settings_changed(struct kw_process *process) {
 }
 
 static int apply_limits(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) {
+    settings_changed(process);
+    return 0;
+}
+
+static int apply_durable(void *process, char *why, size_t why_size) {
     struct kw_process *self = process;
+    int err = kw_settings_check_durable(self->settings, why, why_size);
+    if (err) return err;
     settings_changed(self);
     if (self->server.meta_sync) kw_meta_sync_record_durable(self->server.meta_sync);
     return 0;
@@ -150,6 +157,7 @@ static int apply_log(void *process, char *why KW_UNUSED, size_t why_size KW_UNUS
 
 const struct kw_settings_hooks kw_settings_hooks = {
     .apply_limits = apply_limits,
+    .apply_durable = apply_durable,
     .apply_cluster_username = apply_cluster_username,
     .apply_requirepass = apply_requirepass,
     .apply_channels_spread = apply_channels_spread,

@@ -139,7 +139,11 @@ static void append_limits(const struct kw_user *user, struct kw_str *out) {
         unsigned long long limit = user->limits[kind];
         if (limit) kw_str_printf(out, " %s=%llu", kw_quota_names[kind], limit);
     }
-    if (user->on_outage) kw_str_printf(out, " %s", kw_on_outage_rules[user->on_outage]);
+    for (size_t option = 0; option < KW_USER_OPTIONS; option++) {
+        const struct kw_user_option_syntax *syntax = &kw_user_options[option];
+        uint8_t value = user->options[option];
+        if (value) kw_str_printf(out, " %s=%s", syntax->name, syntax->values[value]);
+    }
 }
 
 void kw_acl_format_selectors(const struct kw_user *user, enum kw_acl_form form, struct kw_str *out) {

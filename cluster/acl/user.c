@@ -147,13 +147,26 @@ static bool apply_number(struct kw_user *user, const struct kw_arg *rule, const 
     return field != NULL;
 }
 
-const char *const kw_on_outage_rules[KW_ON_OUTAGE_VALUES] = {"on-outage=default", "on-outage=reply", "on-outage=close"};
+static const char *const on_outage_values[] = {"default", "reply", "close", NULL};
 
-static bool apply_on_outage(struct kw_user *user, const struct kw_arg *rule) {
-    enum kw_on_outage value = 0;
-    while (value < KW_ON_OUTAGE_VALUES && !kw_arg_is(rule, kw_on_outage_rules[value])) value++;
-    if (value < KW_ON_OUTAGE_VALUES) user->on_outage = value;
-    return value < KW_ON_OUTAGE_VALUES;
+const struct kw_user_option_syntax kw_user_options[KW_USER_OPTIONS] = {
+    [KW_USER_ON_OUTAGE] = {"on-outage", on_outage_values},
+    [KW_USER_DURABLE] = {"durable", kw_durability_names},
+};
+
+/* Applies a rule that chooses the value of an option. Returns false if the rule is not one. */
+static bool apply_option(struct kw_user *user, const struct kw_arg *rule) {
+    struct kw_arg value = *rule, name = kw_arg_cut(&value, '=');
+    for (size_t option = 0; option < KW_USER_OPTIONS; option++) {
+        const struct kw_user_option_syntax *syntax = &kw_user_options[option];
+        if (!kw_arg_is(&name, syntax->name)) continue;
+        for (uint8_t i = 0; syntax->values[i]; i++) {
+            if (!kw_arg_is(&value, syntax->values[i])) continue;
+            user->options[option] = i;
+            return true;
+        }
+    }
+    return false;
 }
 
 static void reset(struct kw_user *user, const struct kw_acl_context *context) {
@@ -161,7 +174,7 @@ static void reset(struct kw_user *user, const struct kw_acl_context *context) {
     truncate_selectors(user, 0);
     add_selector(user, context);
     memset(user->limits, 0, sizeof(user->limits));
-    user->on_outage = KW_ON_OUTAGE_DEFAULT;
+    memset(user->options, 0, sizeof(user->options));
     user->enabled = false;
     user->payload = sanitize;
 }
@@ -182,7 +195,7 @@ static const char *apply_rule(struct kw_user *user, const struct kw_arg *rule, c
         truncate_selectors(user, 1);
     } else if (kw_arg_is(rule, "reset")) {
         reset(user, context);
-    } else if (!apply_number(user, rule, context) && !apply_on_outage(user, rule)) {
+    } else if (!apply_number(user, rule, context) && !apply_option(user, rule)) {
         return apply_to_selector(&user->selectors[0], rule, context);
     }
     return NULL;

@@ -8,6 +8,7 @@
 #include "base/str.h"
 #include "cluster/acl/quota.h"
 #include "cluster/acl/selector.h"
+#include "cluster/durability.h"
 
 #define KW_DEFAULT_USER "default"
 
@@ -21,21 +22,33 @@ struct kw_acl_context {
 };
 
 /* What a client gets when its command fails because of an outage. The default is the proxy's setting. */
-enum kw_on_outage { KW_ON_OUTAGE_DEFAULT, KW_ON_OUTAGE_REPLY, KW_ON_OUTAGE_CLOSE, KW_ON_OUTAGE_VALUES };
-extern const char *const kw_on_outage_rules[KW_ON_OUTAGE_VALUES];
+enum kw_on_outage { KW_ON_OUTAGE_DEFAULT, KW_ON_OUTAGE_REPLY, KW_ON_OUTAGE_CLOSE };
+
+/* The settings that a rule of the form name=value chooses for a user. Each comment names the type of the value. */
+enum kw_user_option {
+    KW_USER_ON_OUTAGE, /* enum kw_on_outage */
+    KW_USER_DURABLE,   /* for kw_durability_of_index() */
+    KW_USER_OPTIONS,
+};
+
+struct kw_user_option_syntax {
+    const char *name;
+    const char *const *values; /* NULL-terminated; the first one is the default, which ACL LIST omits */
+};
+extern const struct kw_user_option_syntax kw_user_options[KW_USER_OPTIONS];
 
 struct kw_user {
     char *name;  /* owned */
     uint64_t id; /* distinguishes it from a deleted user of the same name; 0 for the default user */
     bool enabled, nopass;
-    bool by_requirepass;             /* the password is each proxy's requirepass setting */
-    const char *payload;             /* static RESTORE flag, for display only; may be NULL */
-    struct kw_acl_list passwords;    /* SHA-256 digests in hex */
-    struct kw_selector *selectors;   /* owned; the first holds the rules outside parentheses */
-    size_t selector_count;           /* at least 1 */
-    uint64_t limits[KW_QUOTA_KINDS]; /* 0 means unlimited */
-    enum kw_on_outage on_outage;
-    struct kw_quota *quota; /* owned reference */
+    bool by_requirepass;              /* the password is each proxy's requirepass setting */
+    const char *payload;              /* static RESTORE flag, for display only; may be NULL */
+    struct kw_acl_list passwords;     /* SHA-256 digests in hex */
+    struct kw_selector *selectors;    /* owned; the first holds the rules outside parentheses */
+    size_t selector_count;            /* at least 1 */
+    uint64_t limits[KW_QUOTA_KINDS];  /* 0 means unlimited */
+    uint8_t options[KW_USER_OPTIONS]; /* indexes into the values in kw_user_options */
+    struct kw_quota *quota;           /* owned reference */
     /* Derived from the rules. */
     bool restricted;                        /* at least one operation is denied */
     bool restricts_scripts;                 /* a script could perform a denied operation */
@@ -63,6 +76,11 @@ bool kw_user_apply(struct kw_user *user, const struct kw_arg *rules, size_t coun
  * The comparison runs in constant time. `user` may be NULL.
  */
 bool kw_user_check_password(const struct kw_user *user, const struct kw_arg *password, const char *alternate);
+
+/* Returns the durability that the user's writes need, whatever the proxy and the key families require. */
+static inline struct kw_durability kw_user_durability(const struct kw_user *user) {
+    return kw_durability_of_index(user->options[KW_USER_DURABLE]);
+}
 
 static inline bool kw_user_is_default(const struct kw_user *user) {
     return user->id == 0;

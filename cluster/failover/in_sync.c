@@ -170,7 +170,7 @@ static bool would_notice_an_old_file(const struct kw_node_info *replica) {
  * without that step, and the transaction is torn.
  *
  * A shard's only replica need not wait for the map to reach the proxies. A proxy that knows of no member asks the
- * primary after each step whether its lease has one (proxy/txn/steps/replication.c).
+ * primary after each write whether its lease has one (acks.h).
  */
 static bool has_every_transaction(const struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
     if (watch->reached_ms >= watch->since_ms + KW_SYNC_ANNOUNCE_MS) return true;

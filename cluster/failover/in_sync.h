@@ -1,6 +1,7 @@
 /*
  * Decides which replicas belong to a shard's in-sync set, as in Kafka. Only members are promoted automatically, and
- * cross-slot transactions wait for them. The set is stored in the slot map (enum kw_sync).
+ * cross-slot transactions wait for them (acks.h). So do the writes of "durable in-sync", which count as transactions
+ * here. The set is stored in the slot map (enum kw_sync).
  *
  * A replica is removed only on evidence from its primary: that node still takes writes, and the replica has not had
  * them for about a second, or has rejected one. The failure of a primary therefore never shrinks its set. A replica

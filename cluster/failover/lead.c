@@ -71,11 +71,18 @@ static bool file_covers(const struct kw_failover_node *primary, const struct kw_
 }
 
 /* The replica has kept running, but its offset cannot be compared with the primary's data. */
-static enum kw_lead lead_of_running(const struct kw_failover_input *input, const struct kw_node_info *primary) {
+static enum kw_lead lead_of_running(const struct kw_failover_input *input, const struct kw_failover_node *replica,
+                                    const struct kw_node_info *primary) {
     if (!primary->aof_enabled) return KW_LEAD_POSSIBLE;
 
     /* Any replica can confirm a durable write, and a power failure can then cut that write off the primary's file. */
     if (input->durable) return KW_LEAD_POSSIBLE;
+
+    /*
+     * The same goes for a member with "durable in-sync". It usually replaces the primary anyway. But if failover is
+     * paused, or the member cannot be promoted, the primary would serve, and the member would discard the write.
+     */
+    if (input->durable_in_sync && is_member(replica) && !has_complete_file(primary)) return KW_LEAD_POSSIBLE;
     return KW_LEAD_NONE;
 }
 
@@ -114,6 +121,6 @@ enum kw_lead kw_lead_find(const struct kw_failover_input *input, const struct kw
     if (shares_snapshot_history) return is_ahead_of_snapshot(info, primary) ? KW_LEAD_CERTAIN : KW_LEAD_NONE;
     if (!is_member(replica) && file_covers(primary_of(input, replica), info)) return KW_LEAD_NONE;
 
-    if (kw_witness_is_valid(info)) return lead_of_running(input, primary);
+    if (kw_witness_is_valid(info)) return lead_of_running(input, replica, primary);
     return lead_of_restarted(replica, primary);
 }

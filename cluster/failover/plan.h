@@ -72,7 +72,8 @@ struct kw_failover_input {
     uint64_t highest_epoch;
     const struct kw_failover_node *nodes;
     unsigned count;
-    unsigned durable;                /* lowest "durable" level that any proxy uses; 0 if none */
+    unsigned durable;                /* lowest number for "durable" that any proxy uses; 0 if none */
+    bool durable_in_sync;            /* a proxy uses "durable in-sync", so the members have every such write */
     const struct kw_failover_op *op; /* NULL if no failover is running */
     bool awaits_migration;           /* a planned failover is waiting for a slot migration */
     bool paused;                     /* an operator has paused automatic failover */

@@ -28,7 +28,7 @@ bool kw_restarted_primary_has_its_data(const struct kw_failover_input *input, co
     if (has_complete_file(primary)) return true;
 
     /* Nothing is proved, as after a power failure. The writes since the last fsync may be missing. */
-    if (input->durable) return false;
+    if (input->durable || input->durable_in_sync) return false;
     return primary->keys > 0;
 }
 
@@ -54,7 +54,7 @@ static bool may_have_old_data(const struct kw_node_info *primary) {
 
 /* ---- the replicas */
 
-/* Transactions wait for the members. A durable write counts the confirmation of any replica. */
+/* Transactions and "durable in-sync" wait for the members. A number for "durable" counts any replica. */
 static bool may_have_confirmed_writes(const struct kw_failover_input *input, const struct kw_failover_node *replica) {
     return is_member(replica) || input->durable;
 }

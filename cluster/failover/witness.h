@@ -6,11 +6,13 @@
  */
 #pragma once
 
+#include "cluster/durability.h"
 #include "cluster/failover/plan.h"
 
-/* Key of the record, in the metadata table "families", that a proxy writes before it uses a level of "durable". */
-#define KW_DURABLE_KEY_FORMAT "durable-%u"
-enum { KW_DURABLE_KEY_SIZE = 24, KW_DURABLE_MAX = 5 };
+/* Keys of the records, in the metadata table "families", that exist before a proxy uses a value of "durable". */
+#define KW_DURABLE_KEY_FORMAT  "durable-%u"
+#define KW_DURABLE_IN_SYNC_KEY "durable-in-sync"
+enum { KW_DURABLE_KEY_SIZE = 24 };
 
 /* Returns false if the replica has restarted or is resynchronizing. */
 bool kw_witness_is_valid(const struct kw_node_info *replica);

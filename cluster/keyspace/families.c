@@ -287,7 +287,7 @@ static void encode_for_nodes(struct kw_families *families) {
 static void update_strictest(struct kw_family_rules *strictest, const struct kw_family_rules *rules) {
     if (rules->stream_maxlen && (!strictest->stream_maxlen || rules->stream_maxlen < strictest->stream_maxlen))
         strictest->stream_maxlen = rules->stream_maxlen;
-    if (rules->durable > strictest->durable) strictest->durable = rules->durable;
+    strictest->durable = kw_durability_combine(strictest->durable, rules->durable);
     if (rules->script_ms && (!strictest->script_ms || rules->script_ms < strictest->script_ms))
         strictest->script_ms = rules->script_ms;
 }

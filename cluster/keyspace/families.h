@@ -21,6 +21,7 @@
 #include "base/args.h"
 #include "base/family_patterns.h"
 #include "base/str.h"
+#include "cluster/durability.h"
 
 /* Records of the metadata service's `families` table. One record has all families, because their order matters. */
 #define KW_FAMILIES_ROW    "of-all-proxies"
@@ -40,10 +41,10 @@ enum kw_family_match {
 
 /* Optional rules for a family's keys. 0 disables a rule. */
 struct kw_family_rules {
-    long long stream_maxlen; /* XADD trims streams to about this many entries */
-    long long member_max;    /* sorted set members longer than this many bytes are counted */
-    long long script_ms;     /* scripts slower than this are counted */
-    long long durable;       /* replicas that must confirm a write */
+    long long stream_maxlen;      /* XADD trims streams to about this many entries */
+    long long member_max;         /* sorted set members longer than this many bytes are counted */
+    long long script_ms;          /* scripts slower than this are counted */
+    struct kw_durability durable; /* the replicas that must confirm a write */
 };
 
 /*

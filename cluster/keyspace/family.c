@@ -77,7 +77,6 @@ static const struct number {
     {"stream-maxlen", offsetof(struct kw_family_rules, stream_maxlen), 1000LL * 1000 * 1000 * 1000},
     {"member-max", offsetof(struct kw_family_rules, member_max), 512LL * 1024 * 1024},
     {"script-budget", offsetof(struct kw_family_rules, script_ms), 3600LL * 1000},
-    {"durable", offsetof(struct kw_family_rules, durable), 5},
 };
 
 static long long *number_at(struct kw_family_rules *rules, const struct number *number) {
@@ -100,6 +99,7 @@ void kw_family_append_line(struct kw_str *out, const struct kw_family *family) {
         long long value = *number_at(&rules, &numbers[i]);
         if (value) kw_str_printf(out, " %s %lld", numbers[i].name, value);
     }
+    if (kw_durability_is_set(rules.durable)) kw_str_printf(out, " durable %s", kw_durability_name(rules.durable));
     if (!family->shapes) return;
     kw_str_printf(out, " shapes %s hash-tag %.*s", family->shapes, KW_LEARNED_TAG_LEN, learned->hash_tag);
     if (learned->share < KW_SHARE_ALL) kw_str_printf(out, " share %u", learned->share);
@@ -160,6 +160,12 @@ static const char *parse_number(struct kw_family *family, const struct kw_arg *n
     return "unknown option (expected tag, stream-maxlen, member-max, script-budget or durable)";
 }
 
+static const char *parse_durable(struct kw_family *family, const struct kw_arg *value) {
+    struct kw_durability *durable = &family->rules.durable;
+    if (kw_durability_parse(value, durable) && kw_durability_is_set(*durable)) return NULL;
+    return "'durable' must be in-sync, or a number of replicas from 1 to 5";
+}
+
 static const char *parse_tag(struct kw_family *family, const struct kw_arg *mode) {
     for (size_t i = 0; i < KW_ARRAY_LEN(tag_modes); i++) {
         if (!kw_arg_is(mode, tag_modes[i].name)) continue;
@@ -205,6 +211,8 @@ const char *kw_family_parse(struct kw_family *family, const struct kw_arg *args,
         if (kw_arg_is(&args[i], "tag")) {
             has_tag_option = true;
             error = parse_tag(family, &args[i + 1]);
+        } else if (kw_arg_is(&args[i], "durable")) {
+            error = parse_durable(family, &args[i + 1]);
         } else {
             error = parse_number(family, &args[i], &args[i + 1]);
         }

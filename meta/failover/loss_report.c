@@ -107,7 +107,7 @@ static void report_loss(struct loss_case *item, const struct kw_loss *loss) {
             snprintf(rest, sizeof(rest), " The last %lld bytes were never acknowledged.", loss->unacknowledged);
         snprintf(item->text, sizeof(item->text),
                  "Writes were lost: %s had %s%lld bytes in its replication stream that %s never received. They were "
-                 "made around the failover at %s.%s To prevent this, set 'durable' on the proxies.",
+                 "made around the failover at %s.%s To prevent this, set 'durable in-sync' on the proxies.",
                  item->from, qualifiers[loss->accuracy], loss->bytes, item->to, item->replaced_at, rest);
     }
     kw_log(KW_LOG_WARNING, "failover: %s", item->text);

@@ -4,6 +4,7 @@
 #include <stdio.h>
 
 #include "base/clock.h"
+#include "base/safety_times.h"
 #include "cluster/failover/witness.h"
 #include "meta/history/state/history.h"
 
@@ -14,6 +15,14 @@ unsigned kw_failover_policy_weakest_durability(const struct kw_meta_state *state
         if (kw_meta_state_version(state, KW_META_FAMILIES, key)) return level;
     }
     return 0;
+}
+
+bool kw_failover_policy_promises_in_sync(const struct kw_meta_state *state) {
+    return kw_meta_state_version(state, KW_META_FAMILIES, KW_DURABLE_IN_SYNC_KEY) != 0;
+}
+
+long long kw_failover_policy_max_loss_s(const struct kw_meta_state *state, long long setting) {
+    return kw_failover_policy_promises_in_sync(state) ? KW_SYNC_LOSS_S : setting;
 }
 
 long long kw_failover_policy_pause_left_ms(const struct kw_meta_state *state) {

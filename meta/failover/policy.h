@@ -10,6 +10,15 @@
  */
 unsigned kw_failover_policy_weakest_durability(const struct kw_meta_state *state);
 
+/* Returns true if clients have been promised `durable in-sync`. That has a record of the same kind. */
+bool kw_failover_policy_promises_in_sync(const struct kw_meta_state *state);
+
+/*
+ * Returns the 'failover-max-loss' that applies, in seconds. A higher `setting` would promote a replica outside the
+ * in-sync set, for which no write of `durable in-sync` has waited. So that promise overrides it.
+ */
+long long kw_failover_policy_max_loss_s(const struct kw_meta_state *state, long long setting);
+
 /*
  * Returns the milliseconds until automatic failover resumes, by this node's wall clock: 0 if it is not paused, or -1 if
  * the pause has no end.

@@ -17,12 +17,14 @@
 #include "base/table.h"
 #include "base/tls/expiry.h"
 #include "cluster/failover/op.h"
+#include "cluster/failover/witness.h"
 #include "cluster/proxies/lease.h"
 #include "meta/api/address.h"
 #include "meta/api/args.h"
 #include "meta/api/call.h"
 #include "meta/api/reply.h"
 #include "meta/failover/failover.h"
+#include "meta/failover/policy.h"
 #include "meta/proxies/relay.h"
 #include "meta/state/proxy_record.h"
 #include "raft/pages/bytes.h"
@@ -293,12 +295,32 @@ static void handle_proxy_remove(struct kw_api_call *call) {
     kw_api_call_submit(call, &record, kw_api_reply_deleted);
 }
 
+/* ---- PROXY PROMISE */
+
+/* PROMISE in-sync: see kw_failover_policy_promises_in_sync(). */
+static void handle_proxy_promise(struct kw_api_call *call) {
+    if (!kw_arg_is(&call->args[0], "in-sync")) {
+        kw_api_reply_syntax_error(call);
+        return;
+    }
+    if (!kw_api_call_require_leader(call)) return;
+    const struct kw_arg value = kw_arg_of("promised");
+    if (kw_failover_policy_promises_in_sync(kw_api_state(call->api))) {
+        kw_str_resp_simple(call->out, "OK");
+        return;
+    }
+    struct kw_meta_record record =
+        kw_meta_record_write(KW_META_FAMILIES, kw_arg_of(KW_DURABLE_IN_SYNC_KEY), &value, KW_EXPECT_ANY);
+    kw_api_call_submit(call, &record, kw_api_reply_ok);
+}
+
 /* clang-format off */
 static const struct kw_api_command commands[] = {
     {"keyway|proxies", 2, KW_API_READ, 0, kw_proxy_registry_reply, 0, "", "List the registered proxies."},
     {"keyway|proxy", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
     {"keyway|proxy|alive", 5, KW_API_WRITE, KW_API_NO_ID, handle_proxy_alive, 0, "<id> <version>", "Report that a proxy is running, and the version of its key families."},
     {"keyway|proxy|fenced", 5, KW_API_WRITE, KW_API_NO_ID, handle_proxy_fenced, 0, "<id> <version>", "Report that a proxy has stopped sending commands to the primary that a failover is replacing."},
+    {"keyway|proxy|promise", 4, KW_API_WRITE, 0, handle_proxy_promise, 0, "in-sync", "Record that a proxy uses 'durable in-sync', so that failovers protect such writes."},
     {"keyway|proxy|register", -8, KW_API_WRITE, 0, handle_proxy_register, 0, "<id> <address> <version> <workers> <map_version> [<settings>]", "Register a proxy or renew its registration."},
     {"keyway|proxy|remove", 4, KW_API_WRITE, 0, handle_proxy_remove, 0, "<id>", "Remove a proxy's registration."},
 };

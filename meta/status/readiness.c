@@ -91,7 +91,9 @@ void kw_readiness_describe_exposure(const struct kw_api *api, const struct kw_re
     } else if (exposure->in_sync == 0 && !exposure->best) {
         kw_str_append_text(out, "no automatic failover; no replica is available");
     } else if (exposure->in_sync == 0) {
-        bool allowed = kw_in_sync_allows_loss(api->options.settings->failover_max_loss_s, exposure->stale_ms);
+        long long max_loss_s =
+            kw_failover_policy_max_loss_s(kw_api_state(api), api->options.settings->failover_max_loss_s);
+        bool allowed = kw_in_sync_allows_loss(max_loss_s, exposure->stale_ms);
         const char *outcome = allowed ? "a failover with data loss" : "no automatic failover";
         kw_str_printf(out, "%s; the data of %s is ", outcome, kw_api_address_of_node(exposure->best).text);
         append_age(out, exposure->stale_ms);
@@ -102,6 +104,8 @@ void kw_readiness_describe_exposure(const struct kw_api *api, const struct kw_re
             kw_str_append_text(out, "an unknown number of bytes");
         else
             kw_str_printf(out, "%lld byte%s", exposure->loss_bytes, exposure->loss_bytes == 1 ? "" : "s");
+        if (exposure->loss_bytes != 0 && kw_failover_policy_promises_in_sync(kw_api_state(api)))
+            kw_str_append_text(out, ", but no write that 'durable in-sync' has acknowledged");
     }
 }
 

@@ -173,6 +173,7 @@ static void apply_users(struct kw_worker *worker, void *ctx) {
         users->state == KW_USERS_FINAL ? !kw_users_default_is_initial(users) : !users->default_user->enabled;
     bool wrongly_admitted = previous->state != KW_USERS_FINAL && has_rules;
     worker->users = users;
+    worker->routes.has_durable_user = false; /* until a session gets such a user again */
     for (struct kw_session *session = worker->sessions, *next; session; session = next) {
         next = session->next;
         if (wrongly_admitted && session->authenticated) {
@@ -197,6 +198,7 @@ static void publish(struct kw_server *server, struct kw_users *users) {
     server->users = users;
     uv_mutex_unlock(&server->users_lock);
     kw_users_unref(previous);
+    if (server->meta_sync) kw_meta_sync_record_durable(server->meta_sync);
     for (unsigned i = 0; i < server->worker_count; i++) {
         if (!kw_mailbox_call(&server->workers[i].mailbox, apply_users, kw_users_ref(users))) kw_users_unref(users);
     }

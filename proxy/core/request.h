@@ -20,6 +20,7 @@
 #include "base/outq.h"
 #include "base/str.h"
 #include "cluster/catalog/command.h"
+#include "cluster/durability.h"
 #include "proxy/order/state.h"
 
 struct kw_blocked_place;
@@ -91,13 +92,13 @@ enum kw_request_flag {
  */
 struct kw_request_plan {
     const struct kw_command *cmd;
-    struct kw_script *script; /* a reference, or NULL; the client's script or function */
-    uint32_t flags;           /* enum kw_request_flag */
-    uint32_t skipped_replies; /* that precede its own: those to MULTI and the queued commands */
-    uint32_t script_sequence; /* of an EVALSHA: see lua/registry/script_registry.h */
-    int16_t slot;             /* -1: any primary will do */
-    uint8_t ns;               /* namespace of the frame's keys; see cluster/keyspace/namespace.h */
-    uint8_t replicas;         /* with KW_REQF_DURABLE: required acknowledgments */
+    struct kw_script *script;        /* a reference, or NULL; the client's script or function */
+    uint32_t flags;                  /* enum kw_request_flag */
+    uint32_t skipped_replies;        /* that precede its own: those to MULTI and the queued commands */
+    uint32_t script_sequence;        /* of an EVALSHA: see lua/registry/script_registry.h */
+    int16_t slot;                    /* -1: any primary will do */
+    uint8_t ns;                      /* namespace of the frame's keys; see cluster/keyspace/namespace.h */
+    struct kw_durability durability; /* at first that of its key families; see request/durable.h */
 };
 
 /* The current attempt to run the request on a node, or the next one while it is parked. */
@@ -172,6 +173,7 @@ struct kw_request_coalesced {
 /* A request that is REPLICATING, in the list of its link: see request/confirmation.h. */
 struct kw_request_unconfirmed {
     struct kw_request *prev, *next;
+    uint64_t offset; /* a replica that has reached it has the write; see kw_acks_locate() */
 };
 
 /* The bytes of a command: one contiguous piece, or a queue when it has large arguments. */
@@ -231,6 +233,7 @@ struct kw_request {
         struct kw_request_internal internal;
         struct kw_request_coalesced coalesced;
         struct kw_request_unconfirmed unconfirmed;
+        uint64_t first_ask_us; /* of a durable write that has not run, or 0: see kw_durable_may_ask() */
     };
 };
 

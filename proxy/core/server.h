@@ -34,6 +34,13 @@ struct kw_server_info {
 /* See drain/drain.h. */
 enum kw_drain_phase { KW_DRAIN_OFF, KW_DRAIN_WAITING, KW_DRAIN_CLOSING };
 
+/* Whether failovers protect the writes of `durable in-sync`: see kw_failover_policy_promises_in_sync(). */
+enum kw_in_sync_promise {
+    KW_PROMISE_PENDING, /* the metadata service has not been asked, or has not replied */
+    KW_PROMISE_STORED,
+    KW_PROMISE_UNSUPPORTED, /* its leader runs version 0.1.0 */
+};
+
 struct kw_server {
     _Atomic(struct kw_limits *) limits; /* owned; chains older versions, which workers may still read */
     struct kw_worker *workers;          /* owned array */
@@ -72,16 +79,17 @@ struct kw_server {
     _Atomic uint64_t rejected_connections; /* because of maxclients */
     _Atomic uint64_t functions_changed_us; /* last function load or delete through this proxy */
     _Atomic uint64_t seeded_node;      /* the node whose math.random a script seeded last; see upstream/script_seed.h */
-    _Atomic unsigned durable_recorded; /* the level of "durable" that the metadata service has stored; 0: none */
-    _Atomic bool may_lock;             /* the cluster is attached, so cross-slot writes can run */
-    _Atomic bool may_lock_known;       /* false until the metadata service has sent a slot map */
-    _Atomic bool detached;             /* the cluster was detached from the metadata service */
-    _Atomic bool refresh_requested;    /* the main thread should poll the nodes soon */
-    _Atomic unsigned redirected_slot;  /* 1 + a slot whose owner it should poll; 0: none */
-    _Atomic uint32_t migration_id;     /* ID of the running slot migration; 0: none */
-    _Atomic bool stranded;             /* no seed is a Redis node, so waiting for a topology is pointless */
-    _Atomic uint64_t outage_since_us;  /* see core/outage.h */
-    struct kw_mailbox mailbox;         /* of the main thread; never closed */
+    _Atomic unsigned durable_recorded; /* the number for "durable" that the metadata service has stored; 0: none */
+    _Atomic enum kw_in_sync_promise in_sync_promise;
+    _Atomic bool may_lock;            /* the cluster is attached, so cross-slot writes can run */
+    _Atomic bool may_lock_known;      /* false until the metadata service has sent a slot map */
+    _Atomic bool detached;            /* the cluster was detached from the metadata service */
+    _Atomic bool refresh_requested;   /* the main thread should poll the nodes soon */
+    _Atomic unsigned redirected_slot; /* 1 + a slot whose owner it should poll; 0: none */
+    _Atomic uint32_t migration_id;    /* ID of the running slot migration; 0: none */
+    _Atomic bool stranded;            /* no seed is a Redis node, so waiting for a topology is pointless */
+    _Atomic uint64_t outage_since_us; /* see core/outage.h */
+    struct kw_mailbox mailbox;        /* of the main thread; never closed */
 };
 
 /* Returns the current limits. The pointer stays valid for the life of the process. */

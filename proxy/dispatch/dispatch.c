@@ -131,7 +131,7 @@ static void forward(const struct kw_call *call, const struct kw_plan *plan) {
     size_t len = frame->len;
     bool guarded = kw_quirk_script_wrap_wanted(cmd);
     if (KW_UNLIKELY(frame->original || guarded)) keep_command(call, req);
-    req->plan.replicas = call->replicas;
+    req->plan.durability = call->durability;
     if (plan->key_count > 1) req->plan.flags |= KW_REQF_MULTIKEY;
     if (KW_UNLIKELY(plan->serve == KW_SERVE_ANY)) req->plan.flags |= KW_REQF_READONLY;
     if (plan->slot < 0 && !kw_client_user_allows(cmd)) req->plan.flags |= KW_REQF_ADMIN;
@@ -230,7 +230,7 @@ static void split(const struct kw_call *call, const struct kw_plan *plan) {
     for (size_t i = 0, nth = 0; by_arg && i < call->argc; i++) {
         if (frame->parse->args[i].big) kw_outq_splice(&by_arg[i], &frame->bigs[nth++].data);
     }
-    kw_fan_out_split(&call->session->pipeline, call->cmd, plan, call->argv, by_arg, call->replicas);
+    kw_fan_out_split(&call->session->pipeline, call->cmd, plan, call->argv, by_arg, call->durability);
     if (!by_arg) return;
     for (size_t i = 0; i < call->argc; i++) kw_outq_clear(&by_arg[i], call->session->worker->pool);
     kw_free(by_arg);

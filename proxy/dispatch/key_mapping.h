@@ -24,7 +24,7 @@ struct kw_mapped_command {
 };
 
 /*
- * Maps the command, and updates worker->argv, call->variant and call->replicas. On failure, writes `error` and
+ * Maps the command, and updates worker->argv, call->variant and call->durability. On failure, writes `error` and
  * returns false, and `out` needs no cleanup.
  */
 bool kw_key_mapping_begin(struct kw_call *call, struct kw_mapped_command *out, struct kw_str *error);

@@ -17,7 +17,7 @@ void kw_dispatch_local_run(const struct kw_call *call) {
     const struct kw_serving *serving = cmd->serving;
     KW_ASSERT(kw_features.handlers[serving->handler]); /* a container command has no handler and never runs */
     int resp = kw_session_resp(session);
-    struct kw_command_call local = {session, cmd, call->argv, call->argc, resp, &out, call->replicas};
+    struct kw_command_call local = {session, cmd, call->argv, call->argc, resp, &out, call->durability};
     const struct kw_request *previous = session->pipeline.queue_tail;
     /* These commands take microseconds, so reading the clock is worthwhile only for a low threshold. */
     bool timed = (uint64_t)kw_server_limits(worker->server)->slowlog_slower_us < 1000;

@@ -14,6 +14,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/key_mapping.h"
+#include "proxy/request/durable.h"
 #include "proxy/session/handler.h"
 
 enum action {
@@ -25,8 +26,9 @@ enum action {
 
 /* The family that a command's keys match. */
 struct match {
-    int family;                    /* index for the first key that has a family, or -1 */
-    const struct kw_arg *untagged; /* a key that lacks its expected hash tag, or NULL */
+    int family;                      /* index for the first key that has a family, or -1 */
+    const struct kw_arg *untagged;   /* a key that lacks its expected hash tag, or NULL */
+    struct kw_durability durability; /* that the families of all keys require */
 };
 
 static enum action classify_name(const struct kw_families *families, const struct kw_arg *name, struct match *found,
@@ -35,6 +37,9 @@ static enum action classify_name(const struct kw_families *families, const struc
     if (!name->data) return PASS;
     enum kw_family_match fit = kw_families_find(families, name->data, name->len, &family);
     if (found->family < 0) found->family = family;
+    if (family >= 0)
+        found->durability =
+            kw_durability_combine(found->durability, kw_families_rules(families, (size_t)family)->durable);
     switch (fit) {
     case KW_FAMILY_PLAIN: found->untagged = name; return PASS;
     case KW_FAMILY_NONE: return PASS;
@@ -151,20 +156,18 @@ static bool add_limit(struct kw_key_mapping *mapping, long long length) {
     return kw_key_mapping_replace(mapping, mapping->cmd, &text);
 }
 
-/* Requires replica acknowledgments for the command, and makes proxy/request/durable.c look at it. */
-static void require_replicas(struct kw_worker *worker, struct kw_call *call, long long replicas) {
-    call->replicas = (uint8_t)replicas;
-    if (worker->routes.durable) return;
-    worker->routes.durable = (unsigned)replicas;
-    worker->routes.seq++;
+/* Adds a family's durability to that of the command, and makes proxy/request/durable.c look at it. */
+static void require_replicas(struct kw_worker *worker, struct kw_call *call, struct kw_durability durability) {
+    if (!kw_durability_is_set(durability)) return;
+    call->durability = kw_durability_combine(call->durability, durability);
+    kw_durable_activate(worker);
 }
 
 void kw_family_mapping_require_replicas(struct kw_worker *worker, struct kw_call *call, const struct kw_arg *name) {
     const struct kw_families *families = kw_namespace_families();
     int family;
     if (kw_families_find(families, name->data, name->len, &family) > KW_FAMILY_TAGGED || family < 0) return;
-    long long replicas = kw_families_rules(families, (size_t)family)->durable;
-    if (replicas) require_replicas(worker, call, replicas);
+    require_replicas(worker, call, kw_families_rules(families, (size_t)family)->durable);
 }
 
 /* Applies the rules of the matched family. `action` is the result of classify(). */
@@ -175,7 +178,7 @@ static enum action apply_rules(struct kw_key_mapping *mapping, const struct matc
     use->counts[KW_FAMILY_CALLS]++;
     if (found->untagged) kw_family_stats_record(use, KW_FAMILY_UNTAGGED, found->untagged);
     if (rules->member_max) check_members(use, mapping, rules->member_max);
-    if (rules->durable) require_replicas(mapping->worker, mapping->call, rules->durable);
+    require_replicas(mapping->worker, mapping->call, found->durability);
     if (!rules->stream_maxlen || strcmp(mapping->cmd->name, "xadd") != 0) return action;
     if (has_trim_option(mapping->argv, mapping->argc)) return action;
     use->counts[KW_FAMILY_TRIMS]++;

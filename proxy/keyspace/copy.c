@@ -171,14 +171,15 @@ static bool is_invalid_name(const struct kw_session *session, unsigned database,
     return true;
 }
 
-static void start(struct kw_session *session, const struct kw_command *cmd, struct copy *copy, uint8_t replicas) {
+static void start(struct kw_session *session, const struct kw_command *cmd, struct copy *copy,
+                  struct kw_durability durability) {
     copy->steps.next = send_step;
     build_read(copy);
     struct kw_broadcast_options options = options_of(copy);
     options.merge = on_step_reply;
     options.context = copy;
     options.free_context = copy_free;
-    options.replicas = replicas;
+    options.durability = durability;
     kw_fan_out_broadcast(&session->pipeline, cmd, copy->frame.data, copy->frame.len, &options);
     session->pipeline.wait_idle = session->pipeline.queue_head != NULL; /* later commands must see the copy */
 }
@@ -244,32 +245,32 @@ bool kw_keyspace_copy_as_script(const struct kw_session *session, const struct k
 
 /* Starts the command, or writes `error`. The client must have no other request in flight. */
 static void run_copy(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
-                     uint8_t replicas, struct kw_str *error) {
+                     struct kw_durability durability, struct kw_str *error) {
     if (session->worker->server->may_lock) {
         struct kw_str call = {0};
         unsigned slots[2];
         if (kw_keyspace_copy_as_script(session, argv, argc, &call, slots, error))
-            kw_cross_slot_run_copy(session, cmd, argv, argc, &call, replicas);
+            kw_cross_slot_run_copy(session, cmd, argv, argc, &call, durability);
         kw_str_deinit(&call);
         return;
     }
     struct copy *copy = kw_calloc(1, sizeof(*copy));
     if (parse_command(session, argv, argc, copy, error)) {
-        start(session, cmd, copy, replicas);
+        start(session, cmd, copy, durability);
     } else {
         copy_free(copy);
     }
 }
 
 void kw_keyspace_copy_cmd_move(struct kw_command_call *call) {
-    run_copy(call->session, call->cmd, call->argv, call->argc, call->replicas, call->out);
+    run_copy(call->session, call->cmd, call->argv, call->argc, call->durability, call->out);
 }
 
 bool kw_keyspace_copy_run(const struct kw_call *call) {
     struct kw_session *session = call->session;
     if (kw_handler_awaits_earlier(session)) return false;
     struct kw_str error = {0};
-    run_copy(session, call->cmd, call->argv, call->argc, call->replicas, &error);
+    run_copy(session, call->cmd, call->argv, call->argc, call->durability, &error);
     kw_handler_send_reply(session, &error);
     kw_str_deinit(&error);
     return true;

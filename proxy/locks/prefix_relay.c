@@ -108,7 +108,7 @@ bool kw_prefix_relay_dispatch(struct kw_call *call) {
     struct kw_session *session = call->session;
     if (kw_handler_awaits_earlier(session)) return false;
     struct kw_str out = {0};
-    struct kw_command_call local = {session, call->cmd, call->argv, call->argc, kw_session_resp(session), &out, 0};
+    struct kw_command_call local = {session, call->cmd, call->argv, call->argc, kw_session_resp(session), &out, {0}};
     const char *reason = rejection_reason(session, call->cmd, call->argv, call->argc);
     if (reason)
         reject(&local, reason);

@@ -19,6 +19,7 @@
 #include "base/resp/resp.h"
 #include "base/version.h"
 #include "base/warning.h"
+#include "cluster/acl/users.h"
 #include "cluster/discovery/discovery.h"
 #include "cluster/failover/witness.h"
 #include "cluster/keyspace/families.h"
@@ -40,7 +41,7 @@ enum {
     PUBLISHED_MS = 100,   /* upper bound for a new topology to reach the workers */
 };
 
-static const char service[] = "metadata service", settings[] = "cluster-wide settings";
+static const char service[] = "metadata service", settings[] = "cluster-wide settings", in_sync[] = "durable in-sync";
 
 /* Acknowledges a push once it has taken effect on every worker. */
 struct ack {
@@ -70,8 +71,10 @@ struct kw_meta_sync {
     bool applying_settings;          /* kw_overrides_apply() is running */
     bool settings_loaded;            /* they were applied at least once */
     bool was_connected;              /* this is not the first connection */
-    unsigned durable_sent;           /* the level of "durable" being registered, or 0 */
+    unsigned durable_sent;           /* the number for "durable" being registered, or 0 */
     bool durable_stale;              /* its record may have been deleted or lost */
+    bool promise_sent;               /* `durable in-sync` is being registered */
+    bool promise_stale;              /* its record may be gone, or the leader may have changed */
     struct kw_family_sync *families; /* owned */
     struct kw_meta_sync_hooks hooks;
     uv_mutex_t lock;
@@ -278,19 +281,37 @@ static void on_durable_recorded(void *ctx, int err, const char *reply, size_t le
     }
 }
 
-void kw_meta_sync_record_durable(struct kw_meta_sync *sync) {
-    const struct kw_families *families = kw_namespace_families();
-    unsigned setting = kw_server_limits(sync->server)->durable; /* a family can only raise it */
-    /* The fewest and the most replicas that confirm any durable write of this proxy, or 0 if no write is durable. */
-    unsigned weakest = setting, strongest = setting;
-    for (size_t i = 0; i < kw_families_count(families); i++) {
-        unsigned level = (unsigned)kw_families_rules(families, i)->durable;
-        if (!setting && level && (!weakest || level < weakest)) weakest = level;
-        if (level > strongest) strongest = level;
+static void on_promised(void *ctx, int err, const char *reply, size_t len) {
+    struct kw_meta_sync *sync = ctx;
+    sync->promise_sent = false;
+    if (!err && reply[0] != '-') {
+        sync->server->in_sync_promise = KW_PROMISE_STORED;
+        (void)kw_warning_clear(in_sync);
+        return;
     }
-    if (sync->closed) return;
-    kw_meta_watch_set_durable(sync->watch, strongest);
-    if (!weakest || sync->durable_sent) return;
+    sync->promise_stale = true; /* retried with the next heartbeat */
+    if (err || !kw_starts_with(reply, len, "-ERR unknown")) return;
+    sync->server->in_sync_promise = KW_PROMISE_UNSUPPORTED;
+    kw_warning_ongoing(in_sync, 0,
+                       "The metadata leader is too old to protect these writes, so they fail with NOREPLICAS. Upgrade "
+                       "all metadata nodes.");
+}
+
+/*
+ * A leader of version 0.1.0 would store this record like any other, and then ignore it. It rejects the command, so each
+ * new leader is asked again.
+ */
+static void record_in_sync(struct kw_meta_sync *sync) {
+    if (sync->promise_sent) return;
+    if (sync->server->in_sync_promise == KW_PROMISE_STORED && !sync->promise_stale) return;
+    if (kw_meta_client_command(sync->client, on_promised, sync, "KEYWAY PROXY PROMISE in-sync")) return;
+    sync->promise_sent = true;
+    sync->promise_stale = false;
+}
+
+/* Registers the fewest replicas that confirm a write with a number for `durable`. */
+static void record_replicas(struct kw_meta_sync *sync, unsigned weakest) {
+    if (sync->durable_sent) return;
     if (weakest == sync->server->durable_recorded && !sync->durable_stale) return;
     char key[KW_DURABLE_KEY_SIZE];
     snprintf(key, sizeof(key), KW_DURABLE_KEY_FORMAT, weakest);
@@ -299,6 +320,35 @@ void kw_meta_sync_record_durable(struct kw_meta_sync *sync) {
         return;
     sync->durable_sent = weakest;
     sync->durable_stale = false;
+}
+
+/* The values of `durable` that this proxy's writes can have. */
+struct durable_usage {
+    struct kw_durability strongest; /* all of them combined */
+    unsigned weakest;               /* the lowest number of replicas other than 0, or 0 if there is none */
+};
+
+/* A family or a user can only add to the proxy's `setting`. */
+static void add_usage(struct durable_usage *usage, struct kw_durability setting, struct kw_durability added) {
+    struct kw_durability durability = kw_durability_combine(setting, added);
+    usage->strongest = kw_durability_combine(usage->strongest, durability);
+    if (durability.replicas == 0) return;
+    if (usage->weakest == 0 || durability.replicas < usage->weakest) usage->weakest = durability.replicas;
+}
+
+void kw_meta_sync_record_durable(struct kw_meta_sync *sync) {
+    if (sync->closed) return;
+    const struct kw_families *families = kw_namespace_families();
+    const struct kw_users *users = sync->server->users;
+    struct kw_durability setting = kw_server_limits(sync->server)->durable;
+    struct durable_usage usage = {.strongest = setting, .weakest = setting.replicas};
+    for (size_t i = 0; i < kw_families_count(families); i++)
+        add_usage(&usage, setting, kw_families_rules(families, i)->durable);
+    for (size_t i = 0; i < users->count; i++) add_usage(&usage, setting, kw_user_durability(users->list[i]));
+
+    kw_meta_watch_set_durable(sync->watch, usage.strongest.replicas);
+    if (usage.weakest) record_replicas(sync, usage.weakest);
+    if (usage.strongest.in_sync) record_in_sync(sync);
 }
 
 /* ---- cluster-wide settings ---- */
@@ -378,6 +428,7 @@ static void watch_leader(const struct kw_meta_client_status *status) {
 static void on_status(void *ctx, const struct kw_meta_client_status *status) {
     struct kw_meta_sync *sync = ctx;
     bool found_empty = status->empty && !sync->status.empty;
+    sync->promise_stale |= status->leader_id != sync->status.leader_id;
     watch_leader(status);
     if (found_empty) log_empty_service(status->node);
     /* A node without a leader does not receive new maps either. */
@@ -394,7 +445,7 @@ static void on_status(void *ctx, const struct kw_meta_client_status *status) {
 
 static void on_link(void *ctx, bool up, const struct kw_meta_client_status *status) {
     struct kw_meta_sync *sync = ctx;
-    sync->durable_stale = true;
+    sync->durable_stale = sync->promise_stale = true;
     on_status(ctx, status);
     if (up) {
         /* The client switches nodes during an election, which does not warrant a notice. */
@@ -433,7 +484,7 @@ static void on_push(void *ctx, const struct kw_meta_push *push) {
     case KW_META_PUSH_MIGRATION: on_migration(sync, (uint32_t)push->number); break;
     case KW_META_PUSH_USERS: sync->hooks.on_users(sync->server->user_store); break;
     case KW_META_PUSH_FAMILIES:
-        sync->durable_stale = true;
+        sync->durable_stale = sync->promise_stale = true;
         kw_family_sync_refresh(sync->families);
         break;
     default: break;

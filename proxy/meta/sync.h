@@ -42,7 +42,7 @@ struct kw_meta_sync_options {
 int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct kw_meta_sync_options *opts);
 
 /*
- * Registers this proxy's weakest level of "durable" with the service, unless it is already registered. Durable writes
+ * Registers this proxy's values of "durable" with the service, unless they are already registered. Durable writes
  * wait until that has succeeded. Repeated on each heartbeat. Main thread.
  */
 void kw_meta_sync_record_durable(struct kw_meta_sync *sync);

@@ -196,7 +196,7 @@ static void record_call(struct kw_transaction *txn, const struct kw_call *call, 
     record_command(txn, call->cmd, slot);
     txn->may_use_missing_key |= call->plan.flags & KW_SCRIPT_USE_AFTER_DELETE;
     txn->sets_seed |= call->plan.flags & KW_SCRIPT_RANDOMSEED;
-    if (txn->replicas < call->replicas) txn->replicas = call->replicas;
+    txn->durability = kw_durability_combine(txn->durability, call->durability);
 }
 
 /* Call before a command is added to the frames. `is_replaced` is true if they get another command instead. */
@@ -375,13 +375,14 @@ static void send_transaction(struct kw_session *session, const struct kw_command
     /* The channel's own node keeps the messages in order with those of a plain PUBLISH. */
     if (txn->publishes && req->plan.slot < 0 && !watches)
         req->plan.slot = (int16_t)kw_publish_count_first_slot(worker, req, &txn->frames);
-    if (session->queued_write || fenced) kw_durable_mark(worker, req, txn->replicas); /* the gate may write */
+    req->plan.durability = txn->durability;
     if (watches) {
         req->plan.flags |= KW_REQF_EXCLUSIVE | KW_REQF_WATCH;
         session->pipeline.hold = true;
     }
     kw_transaction_move_kept(session, req);
     kw_request_enqueue(&session->pipeline, req);
+    if (session->queued_write || fenced) kw_durable_mark(worker, req); /* the gate may write */
     kw_dispatch_send(session, req, &txn->frames);
 }
 
@@ -482,7 +483,7 @@ static void run_queued(struct kw_session *session, const struct kw_command *cmd)
             if (txn->has_script_source) {
                 kw_script_calls_register(session->worker->server->scripts, txn->frames.data, txn->frames.len);
             }
-            kw_cross_slot_exec(session, cmd, &txn->frames, txn->count, txn->replicas);
+            kw_cross_slot_exec(session, cmd, &txn->frames, txn->count, txn->durability);
         } else {
             send_transaction(session, cmd);
         }

@@ -26,17 +26,23 @@ bool kw_request_confirmation_is_needed(const struct kw_link *link, const struct 
     return true;
 }
 
-void kw_request_confirmation_await(struct kw_link *link, struct kw_request *req) {
-    KW_ASSERT(req->plan.flags & KW_REQF_DURABLE && req->attempt.link == link);
-    struct kw_replica_acks *confirm = &link->confirm;
-    kw_request_set_state(req, KW_REQ_REPLICATING);
+/* Adds the request to the front of its link's list. */
+static void link_unconfirmed(struct kw_request *req) {
+    struct kw_replica_acks *confirm = &req->attempt.link->confirm;
     req->unconfirmed.prev = NULL;
     req->unconfirmed.next = confirm->unconfirmed;
     if (confirm->unconfirmed) confirm->unconfirmed->unconfirmed.prev = req;
     confirm->unconfirmed = req;
+}
+
+void kw_request_confirmation_await(struct kw_link *link, struct kw_request *req) {
+    KW_ASSERT(req->plan.flags & KW_REQF_DURABLE && req->attempt.link == link);
+    kw_request_set_state(req, KW_REQ_REPLICATING);
+    req->unconfirmed.offset = UINT64_MAX;
+    link_unconfirmed(req);
     /* On a private link, WAIT is sent after the reply, so that a rejection can free the link immediately. */
     if (link->kind >= KW_LINK_SHARED_KINDS)
-        kw_replica_acks_schedule(link, kw_worker_now_us(link->worker), req->plan.replicas);
+        kw_replica_acks_schedule(link, kw_worker_now_us(link->worker), req->plan.durability);
 }
 
 static void unlink_unconfirmed(struct kw_request *req) {
@@ -65,23 +71,49 @@ static void track_delivery(struct kw_request *req) {
     }
 }
 
-void kw_request_confirmation_finish(struct kw_link *link, size_t count, const char *doubt) {
-    struct kw_worker *worker = link->worker;
-    struct kw_request *req;
-    while ((req = link->confirm.unconfirmed)) {
+static bool is_confirmed(const struct kw_request *req, const struct kw_replica_acks_result *result) {
+    return !result->doubt && kw_acks_satisfy(&result->acks, req->unconfirmed.offset, req->plan.durability);
+}
+
+/* The only place where a write that has its reply becomes INDOUBT. */
+static void reply_in_doubt(struct kw_worker *worker, struct kw_request *req,
+                           const struct kw_replica_acks_result *result) {
+    char shortfall[80];
+    const char *doubt = result->doubt;
+    if (!doubt) {
+        unsigned count = kw_acks_count(&result->acks, req->unconfirmed.offset), wanted = req->plan.durability.replicas;
+        snprintf(shortfall, sizeof(shortfall), "only %u of %u replicas confirmed it", count, wanted);
+        doubt = count < wanted ? shortfall : "the in-sync replicas did not confirm it within 'request-timeout'";
+    }
+    requeue_popped(worker, req);
+    kw_request_reply_error(worker, req, "INDOUBT The command ran, but %s. A failover may lose the write.", doubt);
+}
+
+static bool is_decided(const struct kw_request *req, const struct kw_replica_acks_result *result) {
+    return result->doubt || req->unconfirmed.offset <= result->expired_offset || is_confirmed(req, result);
+}
+
+/* Moves the writes that the round has decided to the front of the list. */
+static void sort_decided(struct kw_link *link, const struct kw_replica_acks_result *result) {
+    for (struct kw_request *req = link->confirm.unconfirmed, *next; req; req = next) {
+        next = req->unconfirmed.next;
+        kw_acks_locate(&result->acks, &req->unconfirmed.offset);
+        if (!is_decided(req, result)) continue;
         unlink_unconfirmed(req);
-        if (doubt[0]) {
-            requeue_popped(worker, req);
-            kw_request_reply_error(worker, req, "INDOUBT The command ran, but %s. A failover may lose the write.",
-                                   doubt);
-        } else if (count < req->plan.replicas) {
-            requeue_popped(worker, req);
-            kw_request_reply_error(
-                worker, req,
-                "INDOUBT The command ran, but only %zu of %u replicas confirmed it. A failover may lose the write.",
-                count, req->plan.replicas);
-        } else {
+        link_unconfirmed(req);
+    }
+}
+
+void kw_request_confirmation_finish(struct kw_link *link, const struct kw_replica_acks_result *result) {
+    struct kw_worker *worker = link->worker;
+    if (!result->doubt) sort_decided(link, result);
+    /* A completion can close a client, which frees its other requests. So each iteration starts at the front. */
+    for (struct kw_request *req; (req = link->confirm.unconfirmed) && is_decided(req, result);) {
+        unlink_unconfirmed(req);
+        if (is_confirmed(req, result)) {
             track_delivery(req);
+        } else {
+            reply_in_doubt(worker, req, result);
         }
         if (req->plan.flags & KW_REQF_EXCLUSIVE && !kw_link_is_closing(link)) kw_private_link_finished(link, req);
         kw_reply_queue_complete(worker, req);
@@ -93,7 +125,7 @@ void kw_request_confirmation_on_lost(struct kw_link *link, const char *why) {
     if (!link->confirm.unconfirmed) return;
     snprintf(doubt, sizeof(doubt), "the connection to node %s was lost (%.*s) before its replicas confirmed it",
              link->node->addr, WHY_SHOWN, why);
-    kw_request_confirmation_finish(link, 0, doubt);
+    kw_request_confirmation_finish(link, &(struct kw_replica_acks_result){.doubt = doubt});
 }
 
 void kw_request_confirmation_release(struct kw_worker *worker, struct kw_request *req) {

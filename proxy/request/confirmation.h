@@ -1,10 +1,10 @@
 /*
- * Holds the reply to a durable write (durable.h) in the state REPLICATING, until the WAIT after it returns (see
+ * Holds the reply to a durable write (durable.h) in the state REPLICATING, until a round confirms it (see
  * upstream/replica_acks.h). If too few replicas confirm in time, the reply becomes INDOUBT. Worker thread only.
  */
 #pragma once
 
-#include "proxy/core/request.h"
+#include "proxy/upstream/replica_acks.h"
 
 /*
  * Returns true if the node's reply to a durable write must wait for the replicas. That includes most errors: BUSYGROUP
@@ -13,8 +13,9 @@
 bool kw_request_confirmation_is_needed(const struct kw_link *link, const struct kw_request *req);
 /* Holds the node's reply until the replicas confirm. The request must no longer be active. */
 void kw_request_confirmation_await(struct kw_link *link, struct kw_request *req);
-/* Completes the writes that wait for the link's replicas. See kw_link_user.confirmed. */
-void kw_request_confirmation_finish(struct kw_link *link, size_t count, const char *doubt);
+/* Completes the writes that the round has confirmed, and fails those that are out of time. See kw_link_user.confirmed.
+ */
+void kw_request_confirmation_finish(struct kw_link *link, const struct kw_replica_acks_result *result);
 /* Fails the unconfirmed writes of a lost link with -INDOUBT. */
 void kw_request_confirmation_on_lost(struct kw_link *link, const char *why);
 /* Stops waiting because the client has disconnected. The caller still owns the request. */

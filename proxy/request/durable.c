@@ -1,6 +1,8 @@
 /* Marks writes as durable, and admits them only while their node has enough replicas. */
 #include "proxy/request/durable.h"
 
+#include <sys/param.h>
+
 #include "cluster/keyspace/families.h"
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/pipeline.h"
@@ -14,22 +16,44 @@ static bool writes(const struct kw_request *req) {
     return kw_request_is_write(req) && req->plan.cmd->flags & (KW_CMD_WRITE | KW_CMD_MAY_REPLICATE);
 }
 
-void kw_durable_mark(const struct kw_worker *worker, struct kw_request *req, unsigned replicas) {
-    unsigned global = kw_server_limits(worker->server)->durable;
-    req->plan.replicas = (uint8_t)(replicas > global ? replicas : global);
-    if (req->plan.replicas) req->plan.flags |= KW_REQF_DURABLE;
+static void set_active(struct kw_worker *worker, bool is_active) {
+    if (worker->routes.durable == is_active) return;
+    worker->routes.durable = is_active;
+    worker->routes.seq++;
+}
+
+void kw_durable_activate(struct kw_worker *worker) {
+    set_active(worker, true);
+}
+
+void kw_durable_set_user(struct kw_pipeline *pipeline, struct kw_durability durability) {
+    pipeline->durability = durability;
+    if (!kw_durability_is_set(durability)) return;
+    pipeline->worker->routes.has_durable_user = true;
+    kw_durable_activate(pipeline->worker);
+}
+
+struct kw_durability kw_durable_required(const struct kw_worker *worker, const struct kw_request *req) {
+    struct kw_durability required =
+        kw_durability_combine(req->plan.durability, kw_server_limits(worker->server)->durable);
+    return req->pipeline ? kw_durability_combine(required, req->pipeline->durability) : required;
+}
+
+void kw_durable_mark(const struct kw_worker *worker, struct kw_request *req) {
+    KW_ASSERT(req->pipeline);
+    req->plan.durability = kw_durable_required(worker, req);
+    if (kw_durability_is_set(req->plan.durability)) req->plan.flags |= KW_REQF_DURABLE;
+}
+
+static bool has_durable_writes(const struct kw_worker *worker) {
+    if (worker->routes.has_durable_user || kw_durability_is_set(kw_server_limits(worker->server)->durable)) return true;
+    return kw_durability_is_set(kw_families_strictest(kw_namespace_families())->durable);
 }
 
 struct kw_link *kw_durable_begin(struct kw_pipeline *pipeline, struct kw_request *req) {
     struct kw_worker *worker = pipeline->worker;
-    unsigned global = kw_server_limits(worker->server)->durable;
-    unsigned family_max = (unsigned)kw_families_strictest(kw_namespace_families())->durable;
-    unsigned wanted = family_max > global ? family_max : global;
-    if (wanted != worker->routes.durable) {
-        worker->routes.durable = wanted;
-        worker->routes.seq++;
-    }
-    if (wanted && writes(req)) kw_durable_mark(worker, req, req->plan.replicas);
+    set_active(worker, has_durable_writes(worker));
+    if (worker->routes.durable && writes(req)) kw_durable_mark(worker, req);
     struct kw_link *before = req->order.prev ? req->order.prev->attempt.link : NULL;
     if (!before || kw_link_is_durable(before)) return before;
     /* Private and admin links always wait for earlier requests. */
@@ -37,20 +61,123 @@ struct kw_link *kw_durable_begin(struct kw_pipeline *pipeline, struct kw_request
     return NULL;
 }
 
-/* ---- Too few replicas */
+/* ---- A number of replicas */
 
-static unsigned live_replicas(const struct kw_node *node) {
-    unsigned count = 0;
-    for (unsigned i = 0; i < node->replica_count; i++) count += !node->replicas[i]->failed;
-    return count;
+/* A primary's replicas, according to the topology. */
+struct replica_counts {
+    unsigned live;       /* the cluster does not consider them down; the other counts are of these */
+    unsigned reachable;  /* they respond to this proxy */
+    unsigned members;    /* they have not left the in-sync set */
+    unsigned healthy;    /* both are true */
+    uint64_t changed_us; /* when a live one last became unreachable or left the set */
+};
+
+static struct replica_counts count_replicas(const struct kw_node *node) {
+    struct replica_counts counts = {0};
+    for (unsigned i = 0; i < node->replica_count; i++) {
+        const struct kw_node *replica = node->replicas[i];
+        if (replica->failed) continue;
+        counts.live++;
+        bool is_reachable = !replica->outage.unreachable_us, is_member = replica->sync != KW_SYNC_OUT;
+        counts.reachable += is_reachable;
+        counts.members += is_member;
+        counts.healthy += is_reachable && is_member;
+        counts.changed_us = MAX(counts.changed_us, replica->outage.unreachable_us);
+        if (!is_member) counts.changed_us = MAX(counts.changed_us, replica->acks.left_us);
+    }
+    return counts;
 }
 
-static bool lacks_replicas(const struct kw_request *req, const struct kw_node *node) {
-    return live_replicas(node) < req->plan.replicas;
+/*
+ * Returns true if that many replicas are likely to confirm a write. The cluster takes long to declare a crashed replica
+ * failed, and a write that ran in the meantime would be in doubt. But a replica outside the in-sync set, or one that
+ * only this proxy cannot reach, may work. So it counts once it has confirmed a round without writes.
+ */
+static bool ensure_replicas(struct kw_node *node, struct kw_durability durability) {
+    struct replica_counts counts = count_replicas(node);
+    if (counts.healthy >= durability.replicas) return true;
+    if (counts.live < durability.replicas) return false;
+    if (node->acks.confirmed_us[durability.replicas - 1] > counts.changed_us) return true;
+
+    struct kw_link *link = node->failed ? NULL : kw_link_pool_pick(node, KW_LINK_DURABLE, 0);
+    if (link) kw_replica_acks_probe(link, (struct kw_durability){.replicas = durability.replicas});
+    return false;
 }
 
-bool kw_durable_may_send(const struct kw_request *req, const struct kw_node *node) {
-    return !node->leaving && !lacks_replicas(req, node) && kw_durable_is_recorded(node->worker, req->plan.replicas);
+/* How long the replicas have failed to confirm the writes on any link to their primary. */
+enum lag { LAG_NONE, LAG_UNKNOWN, LAG_LATE, LAG_TIMED_OUT };
+
+static enum lag find_lag(const struct kw_node *node, unsigned replicas) {
+    enum lag worst = LAG_NONE;
+    for (const struct kw_link *link = node->all; link; link = link->next) {
+        const struct kw_replica_acks *confirm = &link->confirm;
+        if (!kw_link_is_durable(link)) continue;
+        enum lag lag = confirm->oldest.sent_us ? LAG_UNKNOWN : LAG_NONE;
+        if (confirm->lacking.replicas > 0 && replicas >= confirm->lacking.replicas)
+            lag = confirm->has_timed_out ? LAG_TIMED_OUT : LAG_LATE;
+        worst = MAX(worst, lag);
+    }
+    return worst;
+}
+
+/* Returns true if a wait for that many replicas is pointless. */
+static bool lacks_replicas(const struct kw_node *node, unsigned replicas) {
+    struct replica_counts counts = count_replicas(node);
+    if (counts.live < replicas) return true;
+    if (counts.healthy >= replicas) return false;
+
+    /* Neither this proxy nor the primary has a connection to a replica that has crashed. */
+    enum lag lag = find_lag(node, replicas);
+    bool has_crashed = counts.reachable < replicas && node->acks.online < replicas;
+    if (has_crashed) return lag >= LAG_LATE;
+
+    /* One that has left the set may be catching up, so it gets a whole request-timeout. A diverged one never does. */
+    return counts.members < replicas && lag == LAG_TIMED_OUT;
+}
+
+/* ---- The in-sync set */
+
+/* Returns what keeps failovers from protecting a write that the in-sync set has, and sets the `fix`. Otherwise, NULL.
+ */
+static const char *check_in_sync(const struct kw_node *node, const char **fix) {
+    const struct kw_server *server = node->worker->server;
+    if (!server->meta_sync) {
+        *fix = "Set 'meta-nodes' on this proxy.";
+        return "the metadata service";
+    }
+    if (server->may_lock_known && !server->may_lock) {
+        *fix = "Run `keyway-cli attach`.";
+        return "a cluster that is attached to the metadata service";
+    }
+    if (server->in_sync_promise == KW_PROMISE_UNSUPPORTED) {
+        *fix = "Upgrade all metadata nodes.";
+        return "a newer metadata leader";
+    }
+    /* Without the module, its replicas would copy a primary that restarts without its data. */
+    if (node->module == KW_MODULE_ABSENT) {
+        *fix = "Add 'loadmodule' for keyway.so to that node's configuration.";
+        return "the Keyway module on the primary";
+    }
+    return NULL;
+}
+
+static bool supports_in_sync(const struct kw_node *node) {
+    const char *fix;
+    return check_in_sync(node, &fix) == NULL;
+}
+
+/* ---- Admission */
+
+static bool is_registered(const struct kw_worker *worker, struct kw_durability durability) {
+    if (durability.in_sync && worker->server->in_sync_promise != KW_PROMISE_STORED) return false;
+    return durability.replicas == 0 || kw_durable_is_recorded(worker, durability.replicas);
+}
+
+bool kw_durable_may_send(struct kw_node *node, struct kw_durability durability) {
+    if (node->leaving || !is_registered(node->worker, durability)) return false;
+    /* If only a redirect has shown this node's promotion so far, its in-sync set is unknown. */
+    if (durability.in_sync && (node->role.is_replica || !supports_in_sync(node))) return false;
+    return ensure_replicas(node, durability);
 }
 
 /* Blocking commands, and those after them, do not count: they are resent after the failover. */
@@ -77,66 +204,79 @@ bool kw_durable_is_settled(const struct kw_worker *worker) {
     return true;
 }
 
-/* Returns true if a check has run out of time, or else with `or_pending`, if one is in flight. */
-static bool replicas_are_lagging(const struct kw_node *node, bool or_pending) {
-    for (const struct kw_link *link = node->all; link; link = link->next) {
-        if (kw_link_is_durable(link) && (link->confirm.lacking || (or_pending && link->confirm.sent_us))) return true;
-    }
-    return false;
-}
-
-/* A replica that has left the in-sync set and missed a whole check, such as a diverged one, is not worth a wait. */
-static bool lacks_members(const struct kw_request *req, const struct kw_node *node) {
-    unsigned members = 0;
-    for (unsigned i = 0; i < node->replica_count; i++) members += node->replicas[i]->sync != KW_SYNC_OUT;
-    return members < req->plan.replicas && replicas_are_lagging(node, false);
-}
-
 /* During a planned failover, the new primary has no replica until the old one follows it, however long that takes. */
 static bool are_replicas_known(struct kw_worker *worker) {
     return kw_worker_now_us(worker) - worker->routes.topology_us >= SETTLED_US && !kw_durable_leaving_node(worker);
 }
 
-bool kw_durable_must_reject(struct kw_worker *worker, const struct kw_request *req) {
-    const struct kw_node *node = kw_request_node(worker, req);
+bool kw_durable_must_reject(const struct kw_node *node, struct kw_durability durability) {
     /* A redirect's target may still be listed as a replica, so its own replicas are not known yet. */
-    return node && node->serves_slots && !node->failed && (lacks_replicas(req, node) || lacks_members(req, node)) &&
-           are_replicas_known(worker);
+    if (!node || !node->serves_slots || node->failed) return false;
+    if (durability.in_sync && !supports_in_sync(node)) return true;
+    return lacks_replicas(node, durability.replicas) && are_replicas_known(node->worker);
 }
 
-bool kw_durable_reply_noreplicas(struct kw_worker *worker, struct kw_request *req) {
-    const struct kw_node *node = kw_request_node(worker, req);
+static bool members_lag(const struct kw_node *node) {
+    for (const struct kw_link *link = node->all; link; link = link->next) {
+        if (kw_link_is_durable(link) && link->confirm.lacking.in_sync) return true;
+    }
+    return false;
+}
+
+bool kw_durable_explain(const struct kw_node *node, struct kw_durability durability, const char *outcome,
+                        struct kw_str *text) {
     if (!node || node->failed) return false;
-    if (lacks_replicas(req, node)) {
-        kw_request_reply_error(
-            worker, req,
-            "NOREPLICAS Node %s has %u of the %u replicas that 'durable' requires. The command did not run.",
-            node->addr, live_replicas(node), req->plan.replicas);
-    } else if (!kw_durable_is_recorded(worker, req->plan.replicas)) {
-        kw_request_reply_error(worker, req,
-                               "NOREPLICAS This proxy cannot register 'durable' with the metadata service. The command "
-                               "did not run. Start a majority of the metadata nodes.");
-    } else if (replicas_are_lagging(node, true)) {
-        kw_request_reply_error(
-            worker, req,
-            "NOREPLICAS Node %s has too few up-to-date replicas ('durable' requires %u). The command did not run.",
-            node->addr, req->plan.replicas);
+    const char *fix = NULL, *missing = durability.in_sync ? check_in_sync(node, &fix) : NULL;
+    unsigned replicas = durability.replicas, live = count_replicas(node).live;
+    if (missing) {
+        kw_str_printf(text, "NOREPLICAS Cannot write to node %s, because 'durable in-sync' requires %s. %s %s",
+                      node->addr, missing, outcome, fix);
+    } else if (live < replicas) {
+        kw_str_printf(text, "NOREPLICAS Node %s has %u of the %u replicas that 'durable' requires. %s", node->addr,
+                      live, replicas, outcome);
+    } else if (!is_registered(node->worker, durability)) {
+        kw_str_printf(text,
+                      "NOREPLICAS This proxy cannot register 'durable' with the metadata service. %s Start a majority "
+                      "of the metadata nodes.",
+                      outcome);
+    } else if (durability.in_sync && members_lag(node)) {
+        kw_str_printf(text,
+                      "NOREPLICAS An in-sync replica of node %s does not confirm writes, and the metadata service has "
+                      "not removed it from the in-sync set. %s Run `keyway-cli status`.",
+                      node->addr, outcome);
+    } else if (replicas > 0 && find_lag(node, replicas) != LAG_NONE) {
+        kw_str_printf(text, "NOREPLICAS Node %s has too few up-to-date replicas ('durable' requires %u). %s",
+                      node->addr, replicas, outcome);
     } else {
         return false;
     }
     return true;
 }
 
+bool kw_durable_reply_noreplicas(struct kw_worker *worker, struct kw_request *req) {
+    struct kw_str text = {0};
+    bool is_cause =
+        kw_durable_explain(kw_request_node(worker, req), req->plan.durability, "The command did not run.", &text);
+    if (is_cause) kw_request_reply_error(worker, req, "%s", text.data);
+    kw_str_deinit(&text);
+    return is_cause;
+}
+
 /* ---- Migrating slots */
 
-bool kw_durable_may_ask(struct kw_link *link, const struct kw_request *req) {
+bool kw_durable_may_ask(struct kw_link *link, struct kw_request *req) {
     if (!(req->plan.flags & KW_REQF_DURABLE) || kw_request_is_blocking(req))
         return true; /* a pop creates no missing key */
-    if (req->attempt.target != link->node || !kw_link_is_durable(link)) return false;
-    for (struct kw_link *other = link->node->all; other; other = other->next) {
-        bool is_pending = other->confirm.sent_us && other->confirm.sent_us < req->attempt.sent_us;
-        if (kw_link_is_durable(other) && (is_pending || kw_replica_acks_is_stuck(other, req->plan.replicas)))
-            return false;
+    if (!kw_link_is_durable(link)) return false;
+    if (req->attempt.target != link->node || !req->first_ask_us) {
+        req->first_ask_us = kw_worker_now_us(link->worker);
+        return false;
     }
+    for (struct kw_link *other = link->node->all; other; other = other->next) {
+        if (!kw_link_is_durable(other)) continue;
+        if (kw_replica_acks_is_pending(&other->confirm, req->first_ask_us)) return false;
+        if (kw_replica_acks_is_stuck(other, req->plan.durability)) return false;
+    }
+    req->first_ask_us = 0;
     return true;
 }

@@ -65,7 +65,7 @@ static int send_probe(struct kw_link *link, struct kw_request *req) {
 static struct kw_link *link_for(struct kw_worker *worker, const struct kw_request *req) {
     struct kw_link *watching = req->plan.flags & KW_REQF_WATCH ? kw_watch_link(req->pipeline) : NULL;
     struct kw_node *node = watching ? watching->node : kw_route_node(worker, req);
-    if (!node || (req->plan.flags & KW_REQF_DURABLE && !kw_durable_may_send(req, node))) return NULL;
+    if (!node || (req->plan.flags & KW_REQF_DURABLE && !kw_durable_may_send(node, req->plan.durability))) return NULL;
     return watching ? watching : kw_link_pool_get_private(node, kw_request_resp(req));
 }
 

@@ -106,7 +106,8 @@ static bool has_lost_its_node(const struct kw_request *req) {
 /* Returns true if waiting for the rest of request-timeout cannot help. */
 static bool is_hopeless(struct kw_worker *worker, const struct kw_request *req) {
     if (!worker->topology && worker->server->stranded) return true;
-    if (req->plan.flags & KW_REQF_DURABLE && kw_durable_must_reject(worker, req)) return true;
+    if (req->plan.flags & KW_REQF_DURABLE && kw_durable_must_reject(kw_request_node(worker, req), req->plan.durability))
+        return true;
     return has_lost_its_node(req);
 }
 
@@ -253,7 +254,7 @@ void kw_request_expiry_check_link(struct kw_link *link, uint64_t now_us, uint64_
         kw_unblock_link(link, false);
     if (link->borrower) kw_rtt_extend_timeouts(link, now_us, timeout_us);
     if (link->head && !link->paused) expire(link, now_us, timeout_us);
-    /* WAIT returns within request-timeout, so the node itself is unresponsive while writes await confirmation. */
+    /* Each round of WAIT is short, so the node itself is unresponsive while writes await confirmation. */
     if (KW_UNLIKELY(link->confirm.unconfirmed != NULL) && link->head && !kw_link_is_closing(link) &&
         kw_link_stalled_us(link, now_us) >= timeout_us + WAIT_GRACE_US) {
         kw_link_close(link, "no reply within 'request-timeout'");

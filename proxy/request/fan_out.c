@@ -37,7 +37,7 @@ static struct kw_request *part_new(struct kw_pipeline *pipeline, struct kw_reque
     part->parent = parent;
     part->start_us = parent->start_us;
     part->plan.slot = (int16_t)slot;
-    part->plan.replicas = parent->plan.replicas;
+    part->plan.durability = parent->plan.durability;
     part->plan.flags |= parent->plan.flags & (KW_REQF_RESP3 | KW_REQF_TRACKING);
     part->tracking.at = parent->tracking.at;
     if (parent->plan.cmd->flags & KW_CMD_READONLY) part->plan.flags |= KW_REQF_READONLY;
@@ -121,10 +121,10 @@ static void send_parts(struct kw_request *parent, unsigned ns, const struct kw_p
 }
 
 void kw_fan_out_split(struct kw_pipeline *pipeline, const struct kw_command *cmd, const struct kw_plan *plan,
-                      const struct kw_arg *argv, struct kw_outq *bigs, uint8_t replicas) {
+                      const struct kw_arg *argv, struct kw_outq *bigs, struct kw_durability durability) {
     KW_ASSERT(plan->kind == KW_PLAN_SPLIT);
     struct kw_request *parent = parent_new(pipeline, cmd, plan->part_count, keys_in_order(plan));
-    parent->plan.replicas = replicas;
+    parent->plan.durability = durability;
     send_parts(parent, pipeline->ns, plan, argv, bigs);
 }
 
@@ -259,7 +259,7 @@ void kw_fan_out_broadcast(struct kw_pipeline *pipeline, const struct kw_command 
     struct kw_request *parent = parent_new(pipeline, cmd, count ? count : 1, 0);
     /* If a move makes it start over, it must not see the client's later writes. */
     if (cmd && kw_command_is_listing(cmd) && !kw_key_locks_lack_module(pipeline->worker)) pipeline->wait_idle = true;
-    parent->plan.replicas = options->replicas;
+    parent->plan.durability = options->durability;
     parent->group->merge = options->merge;
     parent->group->context = options->context;
     parent->group->free_context = options->free_context;

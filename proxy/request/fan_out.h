@@ -9,7 +9,7 @@
 
 /* Splits a command as planned and sends the parts. `bigs` holds its large values, by argument index. */
 void kw_fan_out_split(struct kw_pipeline *pipeline, const struct kw_command *cmd, const struct kw_plan *plan,
-                      const struct kw_arg *argv, struct kw_outq *bigs, uint8_t replicas);
+                      const struct kw_arg *argv, struct kw_outq *bigs, struct kw_durability durability);
 
 /* Replaces the command of a withdrawn part with `frame`, whose arguments are `argv`, and sends or splits it as planned.
  */
@@ -32,23 +32,23 @@ struct kw_broadcast_options {
     uint16_t slot;
     const int *slots; /* borrowed; if set, send only to the shards that own one of these; -1 is ignored */
     size_t slot_count;
-    bool counts;        /* the replies count subscribers: see KW_REQF_PUBLISH */
-    bool tolerant;      /* a failed part does not fail the parent */
-    bool needs_one;     /* merge the replies of the nodes that respond promptly, and fail only if none does */
-    bool plain;         /* the nodes reply in RESP2, whatever the client uses */
-    bool blocks;        /* the command blocks, as do later ones; requires private_links */
-    uint64_t block_us;  /* its own timeout; 0: none */
-    bool needs_run_id;  /* sets part->link->run; unless `tolerant`, a reply from another shard is an error */
-    bool probes;        /* update each node's history first: see upstream/node_history.h */
-    uint8_t replicas;   /* acknowledgments that its writes need, besides the `durable` setting */
-    uint32_t skip;      /* replies to discard before the real one (MULTI) */
-    bool private_links; /* so that a script does not hold up a shared link */
-    bool admin;         /* send as the admin user; implied if the restricted user is denied */
-    bool reads;         /* the frame writes nothing, even if the client's command does */
-    bool asking;        /* send it after ASKING, so that it can use the keys of importing slots */
-    uint64_t delay_us;  /* send it after this time, or with the next topology */
-    uint64_t wait_us;   /* timeout of a part, if shorter than request-timeout; 0: request-timeout */
-    void *context;      /* owned; freed by free_context */
+    bool counts;       /* the replies count subscribers: see KW_REQF_PUBLISH */
+    bool tolerant;     /* a failed part does not fail the parent */
+    bool needs_one;    /* merge the replies of the nodes that respond promptly, and fail only if none does */
+    bool plain;        /* the nodes reply in RESP2, whatever the client uses */
+    bool blocks;       /* the command blocks, as do later ones; requires private_links */
+    uint64_t block_us; /* its own timeout; 0: none */
+    bool needs_run_id; /* sets part->link->run; unless `tolerant`, a reply from another shard is an error */
+    bool probes;       /* update each node's history first: see upstream/node_history.h */
+    struct kw_durability durability; /* that the key families of its writes require */
+    uint32_t skip;                   /* replies to discard before the real one (MULTI) */
+    bool private_links;              /* so that a script does not hold up a shared link */
+    bool admin;                      /* send as the admin user; implied if the restricted user is denied */
+    bool reads;                      /* the frame writes nothing, even if the client's command does */
+    bool asking;                     /* send it after ASKING, so that it can use the keys of importing slots */
+    uint64_t delay_us;               /* send it after this time, or with the next topology */
+    uint64_t wait_us;                /* timeout of a part, if shorter than request-timeout; 0: request-timeout */
+    void *context;                   /* owned; freed by free_context */
     void (*free_context)(void *context);
     /* If set, replaces `to` in choosing the primaries. Both functions get `context`. */
     bool (*selects)(const struct kw_node *node, const void *context);

@@ -81,7 +81,7 @@ static struct kw_link *durable_link(struct kw_node *node, const struct kw_reques
     struct kw_link *link = prefer;
     if (!is_open_to(prefer, node) || !kw_link_is_durable(prefer))
         link = kw_link_pool_pick_for(node, req, KW_LINK_DURABLE, KW_LINK_DURABLE3);
-    bool is_held = link && req->plan.flags & KW_REQF_DURABLE && kw_replica_acks_is_stuck(link, req->plan.replicas);
+    bool is_held = link && req->plan.flags & KW_REQF_DURABLE && kw_replica_acks_is_stuck(link, req->plan.durability);
     if (!is_held) return link;
     kw_node_outage_probe(node);
     return NULL;
@@ -90,7 +90,7 @@ static struct kw_link *durable_link(struct kw_node *node, const struct kw_reques
 /* The slow path, for requests that cannot use just any shared or replica link. */
 static KW_NOINLINE struct kw_link *special_link(struct kw_node *node, const struct kw_request *req,
                                                 struct kw_link *prefer) {
-    if (req->plan.flags & KW_REQF_DURABLE && !kw_durable_may_send(req, node)) return NULL;
+    if (req->plan.flags & KW_REQF_DURABLE && !kw_durable_may_send(node, req->plan.durability)) return NULL;
     if (req->plan.flags & KW_REQF_FCALL && !kw_function_repair_is_ready(node)) return NULL;
     if (req->plan.flags & KW_REQF_PUBLISH && !kw_features.may_publish(node->worker, req)) return NULL;
     if (req->plan.flags & KW_REQF_ADMIN) {

@@ -50,7 +50,10 @@ static void mark_replicas(const struct kw_topology *topology, unsigned index, st
         if (at < 0) continue;
         node->replicas[node->replica_count++] = by_index[at];
         /* Redis Cluster's own failover ignores the in-sync set. */
-        by_index[at]->sync = topology->failover_disabled ? topology->nodes[at].sync : KW_SYNC_UNKNOWN;
+        enum kw_sync sync = topology->failover_disabled ? topology->nodes[at].sync : KW_SYNC_UNKNOWN;
+        if (sync == KW_SYNC_OUT && by_index[at]->sync != sync)
+            by_index[at]->acks.left_us = kw_worker_now_us(node->worker);
+        by_index[at]->sync = sync;
     }
 }
 

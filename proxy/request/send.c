@@ -24,7 +24,8 @@ static KW_NOINLINE void fail_out_of_memory(struct kw_worker *worker, struct kw_r
 /* ---- New requests */
 
 static KW_NOINLINE void hold_new(struct kw_worker *worker, struct kw_request *req, const char *bytes, size_t len) {
-    if (req->plan.flags & KW_REQF_DURABLE && kw_durable_must_reject(worker, req)) {
+    if (req->plan.flags & KW_REQF_DURABLE &&
+        kw_durable_must_reject(kw_request_node(worker, req), req->plan.durability)) {
         kw_request_expiry_fail(worker, req);
     } else if (bytes && kw_request_copy_frame(worker, req, bytes, len)) {
         fail_out_of_memory(worker, req);

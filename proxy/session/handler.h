@@ -26,9 +26,9 @@ struct kw_call {
     struct kw_script *script;
     struct kw_script *variant; /* what the command calls by now; NULL if the proxy does not have the script */
     struct kw_script_plan plan;
-    uint8_t replicas;           /* acknowledgments that the family of its keys requires */
-    bool is_queued;             /* a transaction has queued or rejected it */
-    bool is_read_only_function; /* set only during CLIENT PAUSE */
+    struct kw_durability durability; /* that the families of its keys require */
+    bool is_queued;                  /* a transaction has queued or rejected it */
+    bool is_read_only_function;      /* set only during CLIENT PAUSE */
 };
 
 struct kw_command_call {
@@ -36,9 +36,9 @@ struct kw_command_call {
     const struct kw_command *cmd;
     const struct kw_arg *argv; /* borrowed for the duration of the call */
     size_t argc;
-    int resp;           /* the client's RESP version, 2 or 3 */
-    struct kw_str *out; /* the reply; left empty if it is deferred */
-    uint8_t replicas;   /* as in struct kw_call */
+    int resp;                        /* the client's RESP version, 2 or 3 */
+    struct kw_str *out;              /* the reply; left empty if it is deferred */
+    struct kw_durability durability; /* as in struct kw_call */
 };
 
 #define LOCAL(name, id, function, when, traits) kw_command_handler function;

@@ -104,7 +104,7 @@ static bool cuts_off(struct kw_pipeline *pipeline, const char *error, size_t len
                                         "NOREPLICAS",  "NOQUORUM", "LOADING"};
     static struct kw_log_limit lines;
     struct kw_session *session = kw_session_of(pipeline);
-    enum kw_on_outage rule = session->user->on_outage;
+    enum kw_on_outage rule = session->user->options[KW_USER_ON_OUTAGE];
     if (rule ? rule != KW_ON_OUTAGE_CLOSE : !kw_server_limits(session->worker->server)->closes_on_outage) return false;
     bool is_outage = false;
     for (size_t i = 0; i < KW_ARRAY_LEN(codes); i++) is_outage |= kw_resp_is_error(error, len, codes[i]);

@@ -6,6 +6,7 @@
 #include "base/resp/request_parser.h"
 #include "base/str.h"
 #include "cluster/catalog/command.h"
+#include "cluster/durability.h"
 
 struct kw_request;
 struct kw_session;
@@ -31,8 +32,8 @@ struct kw_transaction {
     struct kw_str cross_slot_error;   /* owned; error for a command that cannot run across slots */
     struct kw_non_atomic *non_atomic; /* owned; may be NULL */
     bool publishes;
-    uint8_t replicas;   /* highest durability among its key families; see request/durable.h */
-    bool calls_scripts; /* some command calls a script by its SHA-1 */
+    struct kw_durability durability; /* that its key families require; see request/durable.h */
+    bool calls_scripts;              /* some command calls a script by its SHA-1 */
     bool has_script_source;
     bool calls_functions;
     bool sets_seed;     /* one of its scripts may call math.randomseed */

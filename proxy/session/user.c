@@ -6,9 +6,11 @@
 #include "cluster/acl/check.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/durable.h"
 
 void kw_session_user_set(struct kw_session *session, const struct kw_user *user) {
     session->user = user;
+    kw_durable_set_user(&session->pipeline, kw_user_durability(user));
     session->checked = user->restricted || user->limits[KW_QUOTA_REQUESTS] || user->limits[KW_QUOTA_BYTES] ||
                        session->worker->users->state == KW_USERS_UNCONFIRMED;
 }

@@ -143,6 +143,10 @@ static int apply_limits(void *process, char *why, size_t why_size) {
     return kw_settings_hooks.apply_limits(process, why, why_size);
 }
 
+static int apply_durable(void *process, char *why, size_t why_size) {
+    return kw_settings_hooks.apply_durable(process, why, why_size);
+}
+
 static int apply_cluster_username(void *process, char *why, size_t why_size) {
     return kw_settings_hooks.apply_cluster_username(process, why, why_size);
 }
@@ -216,7 +220,7 @@ const struct kw_config_row kw_settings_rows[] = {
     ENUM("read-from", read_from, "primary", read_from_names, "Where to send read commands. 'nearest' selects the node with the lowest measured latency. Replicas can return stale data", apply_limits),
     ENUM("coalesce-reads", coalesce_reads, "yes", no_yes, "Send identical, concurrent reads of a hot key to the node as one request. Nothing is cached, so replies are never stale. See docs/develop/hot-reads.md", apply_limits),
     TEXT("command-routing", KW_CONFIG_LIST, command_routing, KW_CONFIG_MUTABLE, "", "Route the read commands of modules that have no key and declare no routing. With several shards, they are otherwise rejected. Use COMMAND=any-shard if any node returns the complete result. Use COMMAND=all-shards to query every shard, and to concatenate the lists or add up the numbers. Write a subcommand as COMMAND|SUBCOMMAND. See docs/reference/servers.md", valid_routing, apply_limits),
-    INT("durable", durable, KW_CONFIG_MUTABLE, "0", 0, 5, "replicas", "Number of replicas that must acknowledge a write before the client receives the reply, which protects the write in a failover and adds a round trip to the replicas. The write fails with INDOUBT if too few acknowledge it within 'request-timeout', and is rejected with NOREPLICAS if too few are available. 0 disables the wait", apply_limits),
+    ENUM("durable", durable, "0", kw_durability_names, "Which replicas must have a write before the client receives the reply. This protects the write in a failover, and adds a round trip to the replicas. 'in-sync' waits for the replicas that a failover could promote, and keeps accepting writes while a shard has none. It requires 'meta-nodes' and the server module. A number waits for that many replicas, and rejects the write with NOREPLICAS if too few are available. A write that is not confirmed within 'request-timeout' fails with INDOUBT. 0 disables the wait", apply_durable),
     BYTES("cross-slot-max-bytes", cross_slot_max_bytes, "10mb", 1024, LLONG_MAX, "Size above which a command such as SUNION locks a value to copy it to another slot in parts. Commands that write do so above 1 MB at the latest"),
     INT("cross-slot-max-hops", cross_slot_max_hops, KW_CONFIG_MUTABLE, "10000", 0, INT_MAX, "hops", "Maximum number of times that a script can continue on another shard. Continuing at a key that it has not used yet counts one tenth. A script that exceeds it fails and releases its locks, and its earlier writes remain. 0 disables the limit", apply_limits),
     ENUM("family-learning", family_learning, "advise", learning_names, "Find key prefixes whose cross-slot operations would be faster in one slot. With 'auto', Keyway creates a key family for each job queue of a known library and moves its keys online, which changes their stored names. With 'advise', it only reports them. With 'off', it takes no samples. keyway-cli create and keyway-cli local set 'auto' for the whole cluster, so change it with KEYWAY CONFIG SET. See docs/develop/families.md", apply_limits),
@@ -225,7 +229,7 @@ const struct kw_config_row kw_settings_rows[] = {
     ENUM("channels-spread", channels_spread, "no", kw_settings_spread_names, "Choose which shards carry the pub/sub channels. With 'no', PUBLISH reaches every node. With 'one', one shard carries all channels and keeps them in order. With 'yes', only channels with the same prefix share a shard and stay in order. With 'all', each channel is placed separately. Every value but 'no' requires the Keyway module, and clients that subscribe directly on a node then miss the messages. It must be the same on every proxy, so only KEYWAY CONFIG SET can change it at run time. keyway-cli sets the cluster-wide value 'one' when it creates a cluster, or attaches one that has had no subscribers. See docs/develop/pubsub.md", apply_channels_spread),
     INT("databases", databases, 0, "16", 1, 16, "databases", "Number of databases that clients can SELECT. Database 0 is distributed across all shards. Each other database is stored on a single shard, so a command can combine any of its keys", NULL),
     TEXT("databases-spread", KW_CONFIG_LIST, databases_spread, 0, "", "Databases from 1 to 15 to distribute across all shards like database 0, typically caches. Must be the same on every proxy. Set it before writing keys to those databases", valid_spread, NULL),
-    TEXT("family", KW_CONFIG_TABLE, families, 0, "", "Define a key family, which keeps related keys of database 0 in one slot. The syntax is `NAME PATTERN [tag add|required|warn] [stream-maxlen N] [member-max BYTES] [script-budget MS] [durable N]`. For example, the pattern `limiter:{*}:*` stores the key `limiter:42:hour` as `limiter:{42}:hour`. With 'tag required', keys without the hash tag are rejected instead. Must be the same on every proxy, and set before writing matching keys. With the metadata service, you can use KEYWAY FAMILY SET instead. See docs/develop/families.md", valid_family, NULL),
+    TEXT("family", KW_CONFIG_TABLE, families, 0, "", "Define a key family, which keeps related keys of database 0 in one slot. The syntax is `NAME PATTERN [tag add|required|warn] [stream-maxlen N] [member-max BYTES] [script-budget MS] [durable in-sync|N]`. For example, the pattern `limiter:{*}:*` stores the key `limiter:42:hour` as `limiter:{42}:hour`. With 'tag required', keys without the hash tag are rejected instead. Must be the same on every proxy, and set before writing matching keys. With the metadata service, you can use KEYWAY FAMILY SET instead. See docs/develop/families.md", valid_family, NULL),
     TEXT("requirepass", KW_CONFIG_SECRET, requirepass, KW_CONFIG_MUTABLE, "", "Password that clients must send to authenticate as the default user", NULL, apply_requirepass),
     TEXT("requirepass-also", KW_CONFIG_SECRET, requirepass_also, KW_CONFIG_MUTABLE, "", "Second password to accept for the default user while you rotate 'requirepass'", NULL, apply_limits),
 #include "base/tls/settings_table.inc"
@@ -269,6 +273,13 @@ int kw_settings_check_usernames(const struct kw_settings *settings, char *why, s
         KW_EINVALID, why, why_size,
         "'cluster-client-username' must differ from 'cluster-username' and from 'default', because the proxy "
         "removes that user's administrative permissions on the Redis nodes");
+}
+
+int kw_settings_check_durable(const struct kw_settings *settings, char *why, size_t why_size) {
+    if (settings->durable != KW_DURABLE_IN_SYNC || settings->meta_nodes[0]) return 0;
+    return kw_error_explain(KW_EINVALID, why, why_size,
+                            "'durable in-sync' requires the metadata service, which keeps the in-sync set. Set "
+                            "'meta-nodes', or set 'durable' to a number of replicas");
 }
 
 int kw_settings_validate(const struct kw_arg *pairs, size_t count, struct kw_config_error *err) {
@@ -319,7 +330,7 @@ struct kw_limits *kw_settings_limits_new(const struct kw_settings *settings, str
         .tcp_keepalive_s = (unsigned)settings->tcp_keepalive_s,
         .read_from = settings->read_from,
         .closes_on_outage = settings->closes_on_outage,
-        .durable = (unsigned)settings->durable,
+        .durable = kw_durability_of_index((unsigned)settings->durable),
         .databases = (unsigned)settings->databases,
         .family_learning = settings->family_learning,
         .family_learning_deny = kw_strdup(settings->family_learning_deny),

@@ -10,6 +10,7 @@
 #include "base/resp/request_parser.h"
 #include "base/status/settings.h"
 #include "base/tls/settings.h"
+#include "cluster/durability.h"
 #include "cluster/proxies/proxies.h"
 
 enum { KW_READ_PRIMARY, KW_READ_PREFER_REPLICA, KW_READ_REPLICA, KW_READ_NEAREST };
@@ -74,7 +75,7 @@ struct kw_settings {
     int read_from;
     int closes_on_outage;
     int coalesce_reads;
-    long long durable;
+    int durable; /* an index into kw_durability_names */
     long long cross_slot_max_bytes;
     long long cross_slot_max_hops;
     int family_learning; /* enum kw_learning */
@@ -128,7 +129,7 @@ struct kw_limits {
     unsigned tcp_keepalive_s;
     int read_from;
     bool closes_on_outage;
-    unsigned durable; /* replicas that must acknowledge a write; 0: none */
+    struct kw_durability durable;
     unsigned databases;
     bool mset_atomic;
     bool coalesce_reads;
@@ -165,6 +166,7 @@ extern const struct kw_config_topic kw_settings_topics[];
  */
 struct kw_settings_hooks {
     int (*apply_limits)(void *process, char *why, size_t why_size);
+    int (*apply_durable)(void *process, char *why, size_t why_size);
     int (*apply_cluster_username)(void *process, char *why, size_t why_size);
     int (*apply_requirepass)(void *process, char *why, size_t why_size);
     int (*apply_channels_spread)(void *process, char *why, size_t why_size);
@@ -175,6 +177,9 @@ extern const struct kw_settings_hooks kw_settings_hooks;
 
 /* Parses a value of drain-redirect. The port is 0 if there is none. Returns false if it is empty or invalid. */
 bool kw_settings_parse_redirect(struct kw_arg text, struct kw_seed *out);
+
+/* Checks that 'durable' can work with the other settings. Returns 0, or KW_EINVALID with the reason. */
+int kw_settings_check_durable(const struct kw_settings *settings, char *why, size_t why_size);
 
 /* Checks that creating the restricted user cannot reset an administrator. Returns 0, or KW_EINVALID with the reason. */
 int kw_settings_check_usernames(const struct kw_settings *settings, char *why, size_t why_size);

@@ -248,7 +248,7 @@ static bool wrap_script(const struct kw_call *call, unsigned slot, struct kw_str
     bool read_only = is_read_only_call(call->cmd, script);
     const char *verb = read_only ? "EVALSHA_RO" : "EVALSHA";
     char name[KW_TXN_NAME_SIZE];
-    kw_txn_setup_name(worker, call->replicas, name);
+    kw_txn_setup_name(worker, kw_durability_combine(call->durability, session->pipeline.durability), name);
     struct kw_str prefix = {0};
     append_prefetch_prefix(session, call->argv[3], &prefix);
     const struct kw_txn_forwarded request = {.name = name,
@@ -355,12 +355,13 @@ static void add_command(struct kw_worker *worker, struct kw_txn_job *job, const 
     kw_str_deinit(&reply);
 }
 
-static struct kw_request *new_request(struct kw_session *session, const struct kw_command *cmd, uint8_t replicas) {
+static struct kw_request *new_request(struct kw_session *session, const struct kw_command *cmd,
+                                      struct kw_durability durability) {
     struct kw_request *req = kw_request_new(session->worker);
     req->plan.cmd = cmd;
     req->plan.flags |= KW_REQF_LOCAL;
     req->start_us = kw_worker_now_us(session->worker);
-    req->plan.replicas = replicas;
+    req->plan.durability = durability;
     kw_request_enqueue(&session->pipeline, req);
     if (session->pipeline.ns) kw_reply_names_mark(req, session->pipeline.ns);
     return req;
@@ -379,7 +380,7 @@ static void begin_command(const struct kw_call *call) {
     if (kw_txn_wait_parser_try_start(call)) return;
     struct kw_session *session = call->session;
     struct kw_txn_job job = {.program.resp = kw_session_resp(session),
-                             .client = new_request(session, call->cmd, call->replicas)};
+                             .client = new_request(session, call->cmd, call->durability)};
     save_command(session->worker, job.client, call->argv, call->argc);
     kw_dispatch_keep_if_rewritten(call, job.client);
     add_command(session->worker, &job, call->cmd, call->argv, call->argc);
@@ -393,8 +394,8 @@ static void begin_command(const struct kw_call *call) {
 }
 
 void kw_cross_slot_run_copy(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                            size_t argc, const struct kw_str *call, uint8_t replicas) {
-    struct kw_txn_job job = {.program.resp = kw_session_resp(session), .client = new_request(session, cmd, replicas)};
+                            size_t argc, const struct kw_str *call, struct kw_durability durability) {
+    struct kw_txn_job job = {.program.resp = kw_session_resp(session), .client = new_request(session, cmd, durability)};
     struct kw_arg rest = {call->data, call->len}, *call_argv = NULL;
     size_t count = kw_request_parser_next_argv(&rest, &call_argv);
     save_command(session->worker, job.client, argv, argc);
@@ -404,9 +405,9 @@ void kw_cross_slot_run_copy(struct kw_session *session, const struct kw_command 
 }
 
 void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *frames,
-                        unsigned count, uint8_t replicas) {
+                        unsigned count, struct kw_durability durability) {
     struct kw_txn_job job = {.program = {.resp = kw_session_resp(session), .is_multi = true},
-                             .client = new_request(session, cmd, replicas)};
+                             .client = new_request(session, cmd, durability)};
     struct kw_arg rest = {frames->data, frames->len}, *argv = NULL;
     job.client->plan.skipped_replies = count + 1;
     kw_transaction_move_kept(session, job.client);
@@ -507,7 +508,7 @@ static void begin_watch(const struct kw_call *call) {
     (void)kw_session_cold(session);
     struct kw_watch_set *set = kw_watch_widen(&session->pipeline);
     for (size_t i = 1; i < call->argc; i++) kw_watch_set_add(set, &call->argv[i]);
-    *pending = (struct pending_watch){session->worker, new_request(session, call->cmd, 0)};
+    *pending = (struct pending_watch){session->worker, new_request(session, call->cmd, (struct kw_durability){0})};
     kw_async_begin(session->worker, pending->req);
     session->pipeline.wait_idle = true;
     kw_watch_set_establish(set, pending->req->start_us, on_watching, pending);
@@ -543,7 +544,7 @@ bool kw_cross_slot_run_leaving(const struct kw_call *call, int slot) {
     req->plan.flags |= KW_REQF_EVALSHA;
     req->plan.script = kw_script_retain(call->script);
     req->plan.script_sequence = kw_script_registry_sequence(worker->server->scripts);
-    req->plan.replicas = call->replicas;
+    req->plan.durability = call->durability;
     if (session->pipeline.ns) kw_reply_names_mark(req, session->pipeline.ns);
     kw_dispatch_send(session, req, frame);
     return true;

@@ -7,6 +7,7 @@
 #include "base/arg.h"
 #include "base/str.h"
 #include "cluster/catalog/command.h"
+#include "cluster/durability.h"
 
 struct kw_call;
 struct kw_plan;
@@ -42,7 +43,7 @@ bool kw_cross_slot_accepts(const struct kw_command *cmd, struct kw_str *error);
 
 /* Starts MOVE or COPY as the script call from kw_keyspace_copy_as_script(). */
 void kw_cross_slot_run_copy(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                            size_t argc, const struct kw_str *call, uint8_t replicas);
+                            size_t argc, const struct kw_str *call, struct kw_durability durability);
 
 /*
  * Remembers the keys of a WATCH, which a cross-slot EXEC has to lock. Returns true if the client now watches several
@@ -60,4 +61,4 @@ void kw_cross_slot_await_watched(struct kw_session *session, const struct kw_str
 
 /* Starts EXEC and takes over the client's watches. `frames` has MULTI and the `count` queued commands in RESP. */
 void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *frames,
-                        unsigned count, uint8_t replicas);
+                        unsigned count, struct kw_durability durability);

@@ -34,7 +34,7 @@ struct sweep {
     char due_id[KW_TXN_ID_SIZE]; /* of a parked transaction to retry, or empty */
 };
 
-/* Returns the durability in the name that is part of a transaction's ID. */
+/* Returns the number of replicas in the name that is part of a transaction's ID. */
 static unsigned replicas_of_id(const struct kw_arg *id) {
     const char *slash = memchr(id->data, '/', id->len);
     size_t replicas = slash ? kw_arg_digits(slash + 1, id->data + id->len) : 0;
@@ -61,9 +61,10 @@ static void recover(const struct sweep *sweep, const struct kw_arg *id, unsigned
     unsigned replicas = replicas_of_id(id);
     /* A proxy that has no durable writes of its own would never send a durable step. */
     if (scheduler->worker->server->may_lock_known && !kw_durable_is_recorded(scheduler->worker, replicas)) replicas = 0;
-    struct kw_txn_options options = kw_txn_setup_options(scheduler->worker, replicas);
+    struct kw_durability durability = kw_durability_of_index(replicas);
+    struct kw_txn_options options = kw_txn_setup_options(scheduler->worker, durability);
     struct kw_txn *txn = kw_txn_recovery_start(id, slot, &options, &time);
-    if (txn) kw_txn_run_wake(kw_txn_run_new(scheduler, txn, replicas));
+    if (txn) kw_txn_run_wake(kw_txn_run_new(scheduler, txn, durability));
 }
 
 static void on_retried(struct kw_internal_call *call, char *text, size_t len KW_UNUSED) {

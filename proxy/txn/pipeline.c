@@ -12,6 +12,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/order/queue.h"
 #include "proxy/order/txn.h"
+#include "proxy/request/durable.h"
 #include "proxy/txn/jobs/batch.h"
 #include "proxy/txn/jobs/job.h"
 #include "proxy/txn/jobs/setup.h"
@@ -57,7 +58,7 @@ void kw_txn_pipeline_enqueue(struct kw_txn_job *job) {
                   .may_merge = may_merge,
                   .only_reads = !program->writes && (!program->script_writes || job->expects_reads),
                   .follows_all = is_alone || job->may_publish},
-        .replicas = req->plan.replicas,
+        .durability = kw_durable_required(worker, req),
         .max_batch_count = SIZE_MAX,
     };
     if (may_merge) queued->shape = kw_txn_reply_size_shape(program);

@@ -118,11 +118,11 @@ struct kw_node {
     struct kw_node **replicas; /* owned array of borrowed nodes */
     unsigned replica_count;
     struct kw_dial_history memory;
-    bool failed;       /* it gets no requests, because the cluster or a failover considers it down */
-    bool abandoned;    /* its replies are no longer awaited either */
-    bool leaving;      /* a planned failover is replacing it; see topology.h */
-    bool replicas_lag; /* the last WAIT of a transaction has timed out; see txn/steps/replication.c */
+    bool failed;    /* it gets no requests, because the cluster or a failover considers it down */
+    bool abandoned; /* its replies are no longer awaited either */
+    bool leaving;   /* a planned failover is replacing it; see topology.h */
     struct kw_node_role role;
+    struct kw_node_acks acks;
     struct kw_node_busy busy;
     struct kw_node_outage outage;
     struct kw_node_functions functions;
@@ -134,7 +134,6 @@ struct kw_node {
     struct kw_node_pause pause;
     bool may_have_newer_families; /* it has rejected something since it was last asked; see family_check.h */
     enum kw_sync sync;            /* a replica's place in the in-sync set */
-    uint64_t identified_until_us; /* its primary's INFO should list its address: see txn/steps/replication.c */
     unsigned failures;            /* consecutive failed connects */
     enum kw_client_user client_user;
     unsigned credentials_version; /* credentials version when client_user was set */
@@ -264,8 +263,8 @@ struct kw_link_user {
     bool (*received)(struct kw_link *link, struct kw_chunk *chunk, size_t len);
     /* Retries or fails the requests in flight on a lost link. */
     void (*lost)(struct kw_link *link, const char *why);
-    /* Reports that `count` replicas have the link's unconfirmed writes. `doubt` is why the count is unknown, or "". */
-    void (*confirmed)(struct kw_link *link, size_t count, const char *doubt);
+    /* Completes those of the link's unconfirmed writes that a round has decided. */
+    void (*confirmed)(struct kw_link *link, const struct kw_replica_acks_result *result);
     /* Checks the deadlines of requests in flight, about ten times per second. */
     void (*tick)(struct kw_link *link, uint64_t now_us, uint64_t timeout_us);
 };

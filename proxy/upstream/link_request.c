@@ -48,7 +48,7 @@ static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, con
     if (probes && kw_node_history_probe(link)) return KW_ENOMEM;
     if (req->plan.flags & KW_REQF_RUN && req->plan.flags & KW_REQF_SHARD && identify_node(link)) return KW_ENOMEM;
     if (req->plan.flags & KW_REQF_DURABLE && link->kind < KW_LINK_SHARED_KINDS)
-        kw_replica_acks_schedule(link, req->start_us, req->plan.replicas);
+        kw_replica_acks_schedule(link, req->start_us, req->plan.durability);
     /* A broadcast part (INFO) may time out before earlier requests; see can_stop_scan() in request/expiry.c. */
     if (req->plan.flags & KW_REQF_ANY_SLOT) link->repeated++;
     return req->plan.flags & KW_REQF_TRACKING ? kw_features.tracking_send(link, req, bytes, len) : 0;

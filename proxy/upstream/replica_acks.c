@@ -1,146 +1,161 @@
-/* Sends the barrier and WAIT, or polls replication offsets with exponential backoff. A failed check closes the link. */
+/* Groups a link's durable writes into batches, and repeats rounds until each is safe. A failed round closes the link.
+ */
 #include "proxy/upstream/replica_acks.h"
 
 #include <stdio.h>
+#include <sys/param.h>
 
-#include "base/alloc.h"
-#include "base/resp/command.h"
 #include "base/resp/resp.h"
-#include "base/str.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link_internal.h"
 
-/* WAIT gets the remainder of request-timeout, but at least a tenth of it. */
-enum { MIN_TIMEOUT_DIVISOR = 10, STUCK_US = 200 * 1000 };
-
 enum {
-    UNREACHABLE_COUNT = 9999, /* a WAIT for this many replicas always blocks, which makes them report their offsets */
-    POLL_GROWTH = 2,
+    MIN_TIMEOUT_DIVISOR = 10, /* a batch gets the remainder of request-timeout, but at least a tenth of it */
+    STUCK_US = 200 * 1000,
     ERROR_SHOWN_MAX = 160,
 };
 
-/* The payload is what FUNCTION DUMP returns on Redis 7.0 without functions: the RDB version and a checksum. */
-static const char barrier[] =
-    "*3\r\n$8\r\nFUNCTION\r\n$7\r\nRESTORE\r\n$10\r\n\x0a\x00\x5d\x9b\x5c\x40\x0f\x7f\xa2\xda\r\n";
-
-void kw_replica_acks_schedule(struct kw_link *link, uint64_t since_us, unsigned replicas) {
+void kw_replica_acks_schedule(struct kw_link *link, uint64_t since_us, struct kw_durability durability) {
     if (!link->confirm.due_us) link->confirm.due_us = since_us;
-    if (link->confirm.due < replicas) link->confirm.due = replicas;
+    link->confirm.due = kw_durability_combine(link->confirm.due, durability);
     kw_link_mark_dirty(link);
 }
 
-static uint64_t timeout_ms(const struct kw_link *link, uint64_t now_us) {
-    uint64_t total_us = kw_request_timeout_us(link->worker);
-    uint64_t spent_us = now_us > link->confirm.due_us ? now_us - link->confirm.due_us : 0;
-    uint64_t left_us = spent_us < total_us ? total_us - spent_us : 0;
-    return (left_us > total_us / MIN_TIMEOUT_DIVISOR ? left_us : total_us / MIN_TIMEOUT_DIVISOR) / 1000;
-}
+/* ---- Batches */
 
-void kw_replica_acks_append_barrier(struct kw_str *frame) {
-    kw_str_append(frame, barrier, sizeof(barrier) - 1);
-}
-
-int kw_replica_acks_send_wait(struct kw_link *link, const struct kw_reply_handler *handler, bool with_barrier,
-                              unsigned replicas, uint64_t limit_ms) {
-    struct kw_str frame = {0};
-    if (with_barrier) kw_replica_acks_append_barrier(&frame);
-    kw_resp_command(&frame, "WAIT %u %llu", replicas, (unsigned long long)limit_ms);
-    int err = kw_link_send_internal(link, handler, frame.data, frame.len);
-    if (!err) link->tail->attempt.skip = with_barrier;
-    kw_str_deinit(&frame);
-    return err;
-}
-
-/* Keeps the replies waiting and compares offsets again, with more time for the replicas. */
-static void poll_again(struct kw_link *link) {
-    struct kw_replica_acks *confirm = &link->confirm;
-    confirm->poll_ms = confirm->poll_ms ? confirm->poll_ms * POLL_GROWTH : 1;
-    confirm->sent_us = 0;
-    kw_replica_acks_schedule(link, kw_worker_now_us(link->worker), confirm->wanted);
-}
-
-/* Reports the result of a check. `doubt` is why the count is unknown, or "". */
-static void finish_check(struct kw_link *link, size_t count, const char *doubt) {
-    struct kw_replica_acks *confirm = &link->confirm;
-    confirm->sent_us = 0;
-    confirm->poll_ms = 0;
-    /* Writes whose replies arrived after WAIT was sent also ran before it. */
-    if (link->kind >= KW_LINK_SHARED_KINDS) confirm->due_us = 0;
-    if (count < confirm->wanted) {
-        confirm->lacking = (unsigned)count + 1;
-    } else if (confirm->wanted >= confirm->lacking) {
-        confirm->lacking = 0;
+/* Adds the writes that are due to a batch. They all precede the round that is being sent or evaluated. */
+static void batch_due_writes(struct kw_replica_acks *confirm, uint64_t now_us) {
+    if (kw_durability_is_set(confirm->due)) {
+        struct kw_replica_batch *batch = confirm->oldest.sent_us ? &confirm->later : &confirm->oldest;
+        if (!batch->sent_us) *batch = (struct kw_replica_batch){.start_us = confirm->due_us, .sent_us = now_us};
+        batch->durability = kw_durability_combine(batch->durability, confirm->due);
+        batch->offset = UINT64_MAX;
     }
-    kw_link_user.confirmed(link, count, doubt);
-    if (kw_link_is_closing(link)) return;
-    if (doubt[0]) {
-        /* The node may have become a replica. Close the link, so that unsent requests are rerouted. */
+    confirm->due = (struct kw_durability){0};
+    confirm->due_us = 0;
+}
+
+static void drop_oldest(struct kw_replica_acks *confirm) {
+    confirm->oldest = confirm->later;
+    confirm->later = (struct kw_replica_batch){0};
+    confirm->round.poll_ms = 0;
+    confirm->round.is_repeated = confirm->oldest.sent_us != 0;
+}
+
+static void drop_batches(struct kw_replica_acks *confirm) {
+    confirm->later = (struct kw_replica_batch){0};
+    drop_oldest(confirm);
+}
+
+static bool has_expired(const struct kw_link *link, const struct kw_replica_batch *batch) {
+    uint64_t now_us = kw_worker_now_us(link->worker), timeout_us = kw_request_timeout_us(link->worker);
+    return now_us >= batch->start_us + timeout_us && now_us >= batch->sent_us + timeout_us / MIN_TIMEOUT_DIVISOR;
+}
+
+/* Notes which requirements the oldest batch has met, and which have kept it waiting. */
+static void track_lack(struct kw_link *link, const struct kw_acks *acks) {
+    struct kw_replica_acks *confirm = &link->confirm;
+    const struct kw_replica_batch *batch = &confirm->oldest;
+    bool is_late = kw_worker_now_us(link->worker) - batch->sent_us >= STUCK_US || has_expired(link, batch);
+
+    unsigned count = kw_acks_count(acks, batch->offset);
+    link->node->acks.online = kw_acks_count(acks, 1);
+    for (unsigned i = 0; i < count; i++)
+        link->node->acks.confirmed_us[i] = MAX(link->node->acks.confirmed_us[i], batch->sent_us);
+    if (count >= confirm->lacking.replicas) {
+        confirm->lacking.replicas = 0;
+        confirm->has_timed_out = false;
+    }
+    if (is_late && count < batch->durability.replicas) {
+        confirm->lacking.replicas = kw_durability_of_index(count + 1).replicas;
+        confirm->has_timed_out |= has_expired(link, batch);
+    }
+
+    if (kw_acks_satisfy(acks, batch->offset, (struct kw_durability){.in_sync = true})) {
+        confirm->lacking.in_sync = false;
+    } else if (is_late && batch->durability.in_sync) {
+        confirm->lacking.in_sync = true;
+    }
+}
+
+/* Drops the batches that are safe or out of time. Returns the offset of the last one that is out of time, or 0. */
+static uint64_t settle_batches(struct kw_link *link, const struct kw_acks *acks) {
+    struct kw_replica_acks *confirm = &link->confirm;
+    uint64_t expired_offset = 0;
+    kw_acks_locate(acks, &confirm->oldest.offset);
+    kw_acks_locate(acks, &confirm->later.offset);
+    while (confirm->oldest.sent_us) {
+        const struct kw_replica_batch *batch = &confirm->oldest;
+        track_lack(link, acks);
+        if (!kw_acks_satisfy(acks, batch->offset, batch->durability)) {
+            if (!has_expired(link, batch)) break;
+            expired_offset = batch->offset;
+        }
+        drop_oldest(confirm);
+    }
+    return expired_offset;
+}
+
+/* ---- Rounds */
+
+/* `doubt` is why the writes cannot be confirmed. */
+static void fail_round(struct kw_link *link, const char *doubt) {
+    link->confirm.sent_us = 0;
+    drop_batches(&link->confirm);
+    kw_link_user.confirmed(link, &(struct kw_replica_acks_result){.doubt = doubt});
+    /* The node may have become a replica. Close the link, so that unsent requests are rerouted. */
+    if (!kw_link_is_closing(link))
         kw_link_close(link, "the node did not report the replication status of recent writes");
-    } else if (link->out.bytes || confirm->due_us) { /* the next batch may have been sent already */
-        kw_link_mark_dirty(link);
-    }
 }
 
-static void fail_check(struct kw_link *link, const char *text, size_t len) {
+static void fail_with_reply(struct kw_link *link, const char *text, size_t len) {
     char doubt[ERROR_SHOWN_MAX + 100];
     snprintf(doubt, sizeof(doubt), "its node did not report the replication status (%.*s)",
              (int)kw_resp_line_len(text, len < ERROR_SHOWN_MAX ? len : ERROR_SHOWN_MAX), text);
-    finish_check(link, 0, doubt);
+    fail_round(link, doubt);
 }
 
-/* Takes the INFO before WAIT, which has the offset that the replies depend on. */
-static void on_offset(struct kw_link *link, struct kw_request *req, const char *head, size_t len) {
-    struct kw_node_info info;
-    char *text = kw_request_copy_reply(req);
-    if (!kw_node_info_parse(&info, text, req->reply.bytes)) fail_check(link, head, len);
-    link->confirm.offset = info.stream_offset > 0 ? (uint64_t)info.stream_offset : 1;
-    kw_free(text);
-}
-
-static void on_count(struct kw_link *link, struct kw_request *wait, const char *text, size_t len) {
-    link->confirm.count = (unsigned)kw_arg_digits(text + 1, text + len);
-    link->confirm.barrier_failed = wait->attempt.has_queue_error;
-    if (text[0] != ':') fail_check(link, text, len);
-}
-
-/* Takes the INFO after WAIT. */
-static void on_status(struct kw_link *link, struct kw_request *req, const char *head, size_t len) {
+static void finish_round(struct kw_link *link, const struct kw_acks *acks) {
     struct kw_replica_acks *confirm = &link->confirm;
-    struct kw_node_info info;
-    char *text = kw_request_copy_reply(req);
-    bool valid = kw_node_info_parse(&info, text, req->reply.bytes);
-    size_t count = confirm->count;
-    bool inconclusive = confirm->barrier_failed && count > 0;
-    if (confirm->poll_ms) {
-        uint64_t limit_ms = kw_request_timeout_us(link->worker) / 1000 / POLL_GROWTH / POLL_GROWTH;
-        count = kw_node_info_replicas_at((struct kw_arg){text, req->reply.bytes}, confirm->offset);
-        inconclusive = count < confirm->wanted && confirm->poll_ms < limit_ms;
-    }
-    kw_free(text);
-    if (!valid) {
-        fail_check(link, head, len);
-    } else if (!kw_node_history_verify(link, &info)) {
-        finish_check(link, 0, "its node was demoted before its replicas confirmed it");
-    } else if (inconclusive && confirm->unconfirmed) {
-        poll_again(link);
-    } else {
-        finish_check(link, count, "");
+    uint64_t now_us = kw_worker_now_us(link->worker);
+    bool is_shared = link->kind < KW_LINK_SHARED_KINDS;
+    confirm->sent_us = 0;
+    /* On other links, a write is due once it has its reply. If that arrived before INFO, it also ran before WAIT. */
+    if (!is_shared) batch_due_writes(confirm, now_us);
+
+    struct kw_replica_acks_result result = {.acks = *acks, .expired_offset = settle_batches(link, acks)};
+    kw_link_user.confirmed(link, &result);
+    if (kw_link_is_closing(link)) return;
+
+    if (!is_shared && !confirm->unconfirmed) drop_batches(confirm); /* another client may need the link */
+    if (confirm->oldest.sent_us && !confirm->due_us) confirm->due_us = now_us;
+    if (link->out.bytes || confirm->due_us) kw_link_mark_dirty(link); /* the next batch may have been sent already */
+}
+
+static void on_count(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
+    if (!kw_replica_round_take_count(&link->confirm.round, link, req, text, len)) fail_with_reply(link, text, len);
+}
+
+static void on_status(struct kw_link *link, struct kw_request *req, const char *head, size_t len) {
+    struct kw_acks acks;
+    switch (kw_replica_round_take_status(&link->confirm.round, link, req, &acks)) {
+    case KW_ROUND_VALID: finish_round(link, &acks); break;
+    case KW_ROUND_DEMOTED: fail_round(link, "its node was demoted before its replicas confirmed it"); break;
+    case KW_ROUND_UNREADABLE: fail_with_reply(link, head, len); break;
     }
 }
 
-static int send_check(struct kw_link *link, uint64_t now_us) {
-    static const struct kw_reply_handler offset = {.reply = on_offset, .keeps_reply = true};
+static int send_round(struct kw_link *link) {
     static const struct kw_reply_handler count = {.reply = on_count};
     static const struct kw_reply_handler status = {.reply = on_status, .keeps_reply = true};
-    const struct kw_replica_acks *confirm = &link->confirm;
-    int err;
-    if (confirm->poll_ms) {
-        err = kw_internal_request_send(link, &offset, "INFO replication");
-        if (!err) err = kw_replica_acks_send_wait(link, &count, false, UNREACHABLE_COUNT, confirm->poll_ms);
-    } else {
-        err = kw_replica_acks_send_wait(link, &count, true, confirm->due, timeout_ms(link, now_us));
-    }
-    return err ? err : kw_internal_request_send(link, &status, "INFO replication");
+    struct kw_replica_acks *confirm = &link->confirm;
+    const struct kw_replica_round_request request = {
+        .durability = kw_durability_combine(confirm->oldest.durability, confirm->later.durability),
+        .needs_barrier = true,
+        .count = &count,
+        .status = &status,
+    };
+    return kw_replica_round_send(&confirm->round, link, &request);
 }
 
 bool kw_replica_acks_flush(struct kw_link *link) {
@@ -148,23 +163,35 @@ bool kw_replica_acks_flush(struct kw_link *link) {
     struct kw_replica_acks *confirm = &link->confirm;
     KW_ASSERT(confirm->due_us || confirm->sent_us);
     if (confirm->sent_us) return kw_link_sent_offset(link) < confirm->sent_end;
+
     uint64_t now_us = kw_worker_now_us(link->worker);
-    if (kw_key_locks_clear_blocking(link) || send_check(link, now_us)) {
+    batch_due_writes(confirm, now_us);
+    if (kw_key_locks_clear_blocking(link) || send_round(link)) {
         kw_link_close(link, "out of memory");
         return false;
     }
-    confirm->wanted = confirm->due;
-    confirm->due = 0;
-    confirm->due_us = 0;
     confirm->sent_us = now_us;
     confirm->sent_end = link->enqueued;
     return true;
 }
 
-bool kw_replica_acks_is_stuck(struct kw_link *link, unsigned replicas) {
+/* ---- Admitting writes */
+
+void kw_replica_acks_probe(struct kw_link *link, struct kw_durability durability) {
     const struct kw_replica_acks *confirm = &link->confirm;
-    uint64_t now_us = kw_worker_now_us(link->worker);
-    bool lacking = confirm->lacking && replicas >= confirm->lacking;
-    if (lacking && !confirm->sent_us) kw_replica_acks_schedule(link, now_us, replicas);
-    return lacking || (confirm->sent_us && now_us - confirm->sent_us > STUCK_US);
+    struct kw_durability checked = kw_durability_combine(confirm->due, confirm->oldest.durability);
+    checked = kw_durability_combine(checked, confirm->later.durability);
+    if (kw_durability_equals(kw_durability_combine(checked, durability), checked)) return;
+    kw_replica_acks_schedule(link, kw_worker_now_us(link->worker), durability);
+}
+
+bool kw_replica_acks_is_stuck(struct kw_link *link, struct kw_durability durability) {
+    const struct kw_replica_acks *confirm = &link->confirm;
+    bool lacks_replicas = confirm->lacking.replicas > 0 && durability.replicas >= confirm->lacking.replicas;
+    bool lacks_members = confirm->lacking.in_sync && durability.in_sync;
+    if (lacks_replicas || lacks_members) {
+        kw_replica_acks_probe(link, durability);
+        return true;
+    }
+    return confirm->sent_us && kw_worker_now_us(link->worker) - confirm->sent_us > STUCK_US;
 }

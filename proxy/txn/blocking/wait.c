@@ -33,6 +33,7 @@
 #include "proxy/order/queue.h"
 #include "proxy/request/async.h"
 #include "proxy/request/blocking.h"
+#include "proxy/request/durable.h"
 #include "proxy/request/requeue.h"
 #include "proxy/request/unblock.h"
 #include "proxy/txn/blocking/tracked_keys.h"
@@ -513,7 +514,7 @@ static void on_durable_reply(void *ctx, struct kw_str *reply) {
 static void read_stream(struct wait *wait, size_t source) {
     struct kw_worker *worker = wait->scheduler->worker;
     struct kw_str frame = {0};
-    bool is_durable = wait->client->plan.replicas || kw_server_limits(worker->server)->durable;
+    bool is_durable = kw_durability_is_set(kw_durable_required(worker, wait->client));
     kw_xread_query(wait->spec.streams, source, &frame);
     if (!is_durable || !kw_xread_round_writes(wait->spec.streams)) {
         send_query(wait, source, &frame, on_stream_reply);

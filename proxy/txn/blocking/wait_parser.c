@@ -157,7 +157,7 @@ bool kw_txn_wait_parser_try_start(const struct kw_call *call) {
     if (frame.len == 0) {
         struct kw_request *req = kw_request_enqueue_async(pipeline, cmd);
         kw_dispatch_keep_if_rewritten(call, req);
-        req->plan.replicas = call->replicas;
+        req->plan.durability = call->durability;
         if (pipeline->ns) kw_reply_names_mark(req, pipeline->ns);
         kw_resp_command_argv(&frame, argv, argc);
         (void)kw_request_copy_frame(session->worker, req, frame.data, frame.len); /* needed to push elements back */

@@ -89,7 +89,7 @@ static void start_batch(struct kw_worker *worker, void *ctx) {
     if (worker != batch.first->worker) kw_txn_queue_note_overlaps(scheduler, &program);
     size_t hottest = kw_txn_hot_key_find(worker, &program);
     program.home_key = hottest == SIZE_MAX ? 0 : hottest;
-    struct kw_txn_options options = kw_txn_setup_options(worker, batch.first->replicas);
+    struct kw_txn_options options = kw_txn_setup_options(worker, batch.first->durability);
     options.is_merged = true;
     options.waited_us = kw_txn_clock_elapsed_us(worker, batch.newest_us);
     struct kw_script *embedded = NULL;
@@ -98,7 +98,7 @@ static void start_batch(struct kw_worker *worker, void *ctx) {
         options.copies_keys = true;
         embedded = kw_script_strategy_embed(worker, &program);
     }
-    struct kw_txn_run *run = kw_txn_run_new(scheduler, kw_txn_new(&program, &options, &time), batch.first->replicas);
+    struct kw_txn_run *run = kw_txn_run_new(scheduler, kw_txn_new(&program, &options, &time), batch.first->durability);
     run->batch = batch;
     run->job.embedded = embedded;
     run->spares_home = true;

@@ -7,6 +7,7 @@
 #include "proxy/order/queue.h"
 #include "proxy/pubsub/publish_count.h"
 #include "proxy/request/async.h"
+#include "proxy/request/durable.h"
 #include "proxy/txn/jobs/setup.h"
 #include "proxy/txn/load/hot_key.h"
 #include "proxy/txn/load/reply_size.h"
@@ -41,7 +42,7 @@ static bool choose_home(struct kw_txn_scheduler *scheduler, struct kw_txn_job *j
 
 void kw_txn_job_start(struct kw_worker *worker, struct kw_txn_job *job) {
     struct kw_txn_scheduler *scheduler = kw_txn_setup_scheduler(worker);
-    struct kw_txn_options options = kw_txn_setup_options(worker, job->client->plan.replicas);
+    struct kw_txn_options options = kw_txn_setup_options(worker, kw_durable_required(worker, job->client));
     struct kw_txn_time time = kw_txn_clock_now(worker);
     options.default_slot = job->program.key_count ? 0 : any_available_slot(worker);
     /* The pop of a blocked client follows a wait of any length. */
@@ -56,7 +57,7 @@ void kw_txn_job_start(struct kw_worker *worker, struct kw_txn_job *job) {
     struct kw_txn *txn = job->resumed_id.data ? kw_txn_recovery_resume(&job->resumed_id, &job->program, &options, &time)
                                               : kw_txn_new(&job->program, &options, &time);
     KW_ASSERT(txn);
-    struct kw_txn_run *run = kw_txn_run_new(scheduler, txn, job->client->plan.replicas);
+    struct kw_txn_run *run = kw_txn_run_new(scheduler, txn, kw_durable_required(worker, job->client));
     run->job = *job;
     run->job.resumed_id.data = NULL; /* it was borrowed */
     job->watches = NULL;

@@ -72,13 +72,13 @@ static void on_conflict(void *ctx, unsigned slot) {
     kw_contention_add(slot, KW_CONTENTION_RETRIED, kw_worker_now_s(ctx));
 }
 
-void kw_txn_setup_name(struct kw_worker *worker, unsigned replicas, char name[KW_TXN_NAME_SIZE]) {
+void kw_txn_setup_name(struct kw_worker *worker, struct kw_durability durability, char name[KW_TXN_NAME_SIZE]) {
     snprintf(name, KW_TXN_NAME_SIZE, "%.12s.%x.%llx/%c", worker->server->info.run_id, worker->index,
              (unsigned long long)++kw_txn_setup_scheduler(worker)->name_seq,
-             (char)('0' + kw_txn_run_required_replicas(worker, replicas)));
+             (char)('0' + kw_txn_run_durability(worker, durability).replicas));
 }
 
-struct kw_txn_options kw_txn_setup_options(struct kw_worker *worker, unsigned replicas) {
+struct kw_txn_options kw_txn_setup_options(struct kw_worker *worker, struct kw_durability durability) {
     const struct kw_limits *limits = kw_server_limits(worker->server);
     struct kw_txn_options options = {.cluster = {shard_of, check_locking, on_conflict, worker},
                                      .hop_script = kw_lua_embedded_hop_script(),
@@ -87,7 +87,7 @@ struct kw_txn_options kw_txn_setup_options(struct kw_worker *worker, unsigned re
                                      .max_bytes = limits->cross_slot_max_bytes,
                                      .max_hops = limits->cross_slot_max_hops,
                                      .lacks_module = kw_key_locks_lack_module(worker),
-                                     .durable = kw_txn_run_required_replicas(worker, replicas) > 0};
-    kw_txn_setup_name(worker, replicas, options.name);
+                                     .durable = kw_durability_is_set(kw_txn_run_durability(worker, durability))};
+    kw_txn_setup_name(worker, durability, options.name);
     return options;
 }

@@ -10,10 +10,11 @@ struct kw_txn_scheduler *kw_txn_setup_scheduler(struct kw_worker *worker);
 void kw_txn_setup_free_scheduler(struct kw_worker *worker);
 
 /*
- * Writes a transaction name that is unique across proxies. `replicas` is the durability that the transaction's key
- * families require, or 0. The name carries the durability to any proxy that recovers the transaction.
+ * Writes a transaction name that is unique across proxies. `durability` is that of the transaction's key families and
+ * user. The name carries its number of replicas to any proxy that recovers the transaction. A recovery always waits for
+ * the in-sync set.
  */
-void kw_txn_setup_name(struct kw_worker *worker, unsigned replicas, char name[KW_TXN_NAME_SIZE]);
+void kw_txn_setup_name(struct kw_worker *worker, struct kw_durability durability, char name[KW_TXN_NAME_SIZE]);
 
-/* Returns the options of a new transaction that needs `replicas` acknowledgments, or more if 'durable' says so. */
-struct kw_txn_options kw_txn_setup_options(struct kw_worker *worker, unsigned replicas);
+/* Returns the options of a new transaction that needs this durability, and that of the 'durable' setting. */
+struct kw_txn_options kw_txn_setup_options(struct kw_worker *worker, struct kw_durability durability);

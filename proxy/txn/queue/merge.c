@@ -58,7 +58,7 @@ static bool are_compatible(const struct kw_txn_program *a, const struct kw_txn_p
 bool kw_txn_merge_can_append(const struct kw_worker *worker, const struct kw_txn_batch *batch,
                              const struct kw_txn_batch *other) {
     if (!are_compatible(&batch->first->job.program, &other->first->job.program) ||
-        batch->first->replicas != other->first->replicas)
+        !kw_durability_equals(batch->first->durability, other->first->durability))
         return false;
     struct kw_txn_batch sum = sum_of(*batch, other);
     /* A batch times out with its newest member. */

@@ -215,8 +215,14 @@ void kw_txn_queue_deinit(struct kw_txn_scheduler *scheduler) {
 static uint64_t meeting_hash(const struct kw_txn_run *run) {
     const struct kw_txn_program *program = kw_txn_get_program(run->txn);
     if (run->has_hot_key && run->access == KW_TXN_LOCKS) return key_claim(run, program->keys[program->home_key]).hash;
-    const unsigned traits[] = {run->access,   run->is_large,       run->has_hot_key,       run->batch.first != NULL,
-                               run->replicas, program->needs_hops, (unsigned)program->resp};
+    const unsigned traits[] = {run->access,
+                               run->is_large,
+                               run->has_hot_key,
+                               run->batch.first != NULL,
+                               run->durability.replicas,
+                               run->durability.in_sync,
+                               program->needs_hops,
+                               (unsigned)program->resp};
     return run->shards.hash ^ kw_hash(traits, sizeof(traits));
 }
 

@@ -12,15 +12,15 @@
 #include "proxy/txn/runs/clock.h"
 #include "proxy/upstream/watch_set.h"
 
-unsigned kw_txn_run_required_replicas(const struct kw_worker *worker, unsigned replicas) {
-    unsigned durable = kw_server_limits(worker->server)->durable;
-    return replicas > durable ? replicas : durable;
+struct kw_durability kw_txn_run_durability(const struct kw_worker *worker, struct kw_durability durability) {
+    return kw_durability_combine(durability, kw_server_limits(worker->server)->durable);
 }
 
-struct kw_txn_run *kw_txn_run_new(struct kw_txn_scheduler *scheduler, struct kw_txn *txn, unsigned replicas) {
+struct kw_txn_run *kw_txn_run_new(struct kw_txn_scheduler *scheduler, struct kw_txn *txn,
+                                  struct kw_durability durability) {
     struct kw_txn_run *run = kw_malloc(sizeof(*run));
     *run = (struct kw_txn_run){.scheduler = scheduler, .txn = txn};
-    run->replicas = kw_txn_run_required_replicas(scheduler->worker, replicas);
+    run->durability = kw_txn_run_durability(scheduler->worker, durability);
     LIST_INSERT_HEAD(&scheduler->runs, run, entry);
     return run;
 }

@@ -32,7 +32,7 @@ struct kw_txn_run {
     struct kw_txn_batch batch;         /* the members that have no reply yet, unless it has just one client */
     struct kw_watch_set *read_watches; /* owned; may be NULL */
     unsigned read_attempt;             /* the attempt that created `read_watches` */
-    unsigned replicas;                 /* required acks, apart from the in-sync set */
+    struct kw_durability durability;   /* a step that must be replicated also waits for the in-sync set */
     uint64_t start_us;                 /* 0 while it is queued */
     bool due;                          /* queued in scheduler->due */
     bool used_watch_link; /* a step has run commands on the link with the client's watches, which tracks no reads */
@@ -97,7 +97,8 @@ struct kw_txn_scheduler {
 };
 
 /* Adds a run, which owns `txn`. It starts when it is woken. */
-struct kw_txn_run *kw_txn_run_new(struct kw_txn_scheduler *scheduler, struct kw_txn *txn, unsigned replicas);
+struct kw_txn_run *kw_txn_run_new(struct kw_txn_scheduler *scheduler, struct kw_txn *txn,
+                                  struct kw_durability durability);
 
 /* Frees a run that has left the queue (kw_txn_queue_leave()), and logs an unusual outcome. */
 void kw_txn_run_free(struct kw_txn_run *run);
@@ -111,8 +112,8 @@ uint64_t kw_txn_run_stalled_us(const struct kw_txn_run *run);
 /* Records the time of a step that was sent at `sent_us` and has just replied. */
 void kw_txn_run_time_step(struct kw_txn_run *run, uint64_t sent_us, bool runs_commands);
 
-/* Returns the acknowledgments that a run needs: `replicas`, or more if 'durable' requires that. */
-unsigned kw_txn_run_required_replicas(const struct kw_worker *worker, unsigned replicas);
+/* Returns what a run needs: `durability`, and that of the 'durable' setting. */
+struct kw_durability kw_txn_run_durability(const struct kw_worker *worker, struct kw_durability durability);
 
 /* Returns the unresponsive shards that the run needs. */
 static inline uint64_t kw_txn_run_delayed_by(const struct kw_txn_run *run) {

@@ -46,8 +46,8 @@ struct kw_queued_txn {
     struct kw_worker *worker; /* the client's */
     uint64_t client_id;
     struct kw_order_txn order;
-    unsigned replicas;         /* the durability that its key families require */
-    struct kw_txn_shape shape; /* with order.may_merge */
+    struct kw_durability durability; /* see kw_durable_required() */
+    struct kw_txn_shape shape;       /* with order.may_merge */
 
     struct kw_queued_txn *next; /* in its batch */
     size_t first_command;       /* its position in the batch's program */

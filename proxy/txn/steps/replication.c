@@ -2,32 +2,19 @@
  * Holds the outcome of a step until the members of its shard's in-sync set have its writes, so that a failover to any
  * of them keeps the step. A durable step also needs its number of replicas, members or not.
  *
- * WAIT counts any replica, so INFO follows it to show which ones have acknowledged. A link has one such round in
- * flight, and repeats it until its steps are done. Later steps share the round after that: if they joined earlier, a
- * lagging replica would never reach the awaited offset. WAIT blocks its link, so they use another one if they can.
- *
- * Each round uses the current set, so a wait ends when the leader removes a member. The last member may lag instead.
- * The primary then reports the offset without which it is not promoted.
- *
- * If the set is empty, a replica may have just joined it. The round then asks the primary, whose lease lists a new
- * member first. That lets a shard's only replica join without waiting for the proxies
- * (cluster/failover/in_sync.c).
+ * A link has one round (upstream/replica_round.h) in flight, and repeats it until its steps are done. Later steps share
+ * the round after that: if they joined earlier, a lagging replica would never reach the awaited offset. WAIT blocks its
+ * link, so they use another one if they can.
  */
 #include "proxy/txn/steps/replication.h"
 
 #include "base/alloc.h"
-#include "cluster/redis_reply.h"
 #include "proxy/core/worker.h"
 #include "proxy/txn/load/commit_delay.h"
 #include "proxy/txn/steps/in_flight.h"
 #include "proxy/upstream/link.h"
 
-enum {
-    MAX_LINKS = 4, /* to one node */
-    ROUND_MS = 200,
-    LAGGING_ROUND_MS = 20,
-    UNLISTED_US = 3 * 1000 * 1000, /* the leader removes a disconnected member sooner */
-};
+enum { MAX_LINKS = 4 }; /* to one node */
 
 /* The steps on one link that wait for replicas. */
 struct kw_txn_replication {
@@ -37,94 +24,14 @@ struct kw_txn_replication {
     struct kw_txn_transfer *covered; /* list of the steps that the round in flight is for */
     struct kw_txn_transfer *later;   /* list of the others */
     uint64_t start_us;               /* of the first round for `covered` */
-    uint64_t offset;                 /* a replica that has reached it has all of `covered` */
-    unsigned durable;                /* replicas that `covered` requires */
-    unsigned wanted, count;          /* the argument of the last WAIT, and its reply */
-    bool count_is_valid;             /* that many replicas have `covered` */
-    bool reads_lease;                /* the last INFO includes the section of the module */
-    bool doubtful;                   /* the node may have been demoted after a step in `later` was sent */
+    uint64_t offset;                 /* of `covered`; see kw_acks_locate() */
+    struct kw_durability durability; /* that `covered` requires */
+    struct kw_replica_round round;
+    bool doubtful; /* the node may have been demoted after a step in `later` was sent */
 };
 
-/*
- * Returns true if a failover may promote the replica. Without a current set, that is any replica that the cluster has
- * not declared failed: the leader removes a member much sooner than that.
- */
-static bool is_awaited(const struct kw_node *replica) {
-    return replica->sync == KW_SYNC_UNKNOWN ? !replica->failed : replica->sync != KW_SYNC_OUT;
-}
-
-static unsigned count_awaited(const struct kw_node *node) {
-    unsigned count = 0;
-    for (unsigned i = 0; i < node->replica_count; i++) count += is_awaited(node->replicas[i]);
-    return count;
-}
-
 bool kw_txn_replication_may_have_members(const struct kw_node *node) {
-    return count_awaited(node) > 0 || (node->role.has_peers && node->serves_slots);
-}
-
-/* ---- Reading INFO */
-
-/* WAIT has counted the replicas with the highest offsets, so the last of those has the writes too. */
-static void lower_offset(struct kw_txn_replication *replication, struct kw_arg info) {
-    struct kw_arg rest = info;
-    uint64_t offset = 0;
-    if (!replication->count_is_valid || replication->count == 0) return;
-    for (struct kw_online_replica online; kw_node_info_next_replica(&rest, &online);) {
-        if (online.offset > offset && kw_node_info_replicas_at(info, online.offset) >= replication->count)
-            offset = online.offset;
-    }
-    if (offset && offset < replication->offset) replication->offset = offset;
-}
-
-static bool find_online(struct kw_arg info, const struct kw_node *replica, struct kw_online_replica *online) {
-    while (kw_node_info_next_replica(&info, online)) {
-        if (online->port == replica->port && kw_arg_equals(online->host, replica->host)) return true;
-    }
-    return false;
-}
-
-/*
- * Behind NAT, a primary lists its replicas under other addresses than the cluster does. Such a member is known to have
- * the writes only if there is an unidentified acknowledgment for every such replica. One that was just listed under its
- * own address has more likely disconnected.
- */
-static bool members_have(const struct kw_node *node, struct kw_arg info, uint64_t offset) {
-    unsigned unidentified = kw_node_info_replicas_at(info, offset), unlisted = 0;
-    uint64_t now_us = kw_worker_now_us(node->worker);
-    bool member_is_unlisted = false;
-    for (unsigned i = 0; i < node->replica_count; i++) {
-        struct kw_node *replica = node->replicas[i];
-        struct kw_online_replica online;
-        bool listed = find_online(info, replica, &online), has_writes = listed && online.offset >= offset;
-        if (listed) {
-            replica->identified_until_us = UINT64_MAX;
-        } else if (replica->identified_until_us == UINT64_MAX) {
-            replica->identified_until_us = now_us + UNLISTED_US;
-        }
-        unidentified -= has_writes;
-        if (now_us >= replica->identified_until_us) {
-            member_is_unlisted |= is_awaited(replica);
-            unlisted += is_awaited(replica) || !replica->failed;
-        } else if (is_awaited(replica) && !has_writes) {
-            return false;
-        }
-    }
-    return !member_is_unlisted || unidentified >= unlisted;
-}
-
-/* Returns true if the last member lags, but is not promoted without the writes up to `offset` (module/lease/rule.h). */
-static bool is_covered(const char *info, uint64_t offset) {
-    long long covered = kw_redis_reply_info_number(info, "keyway_covered_offset");
-    return covered > 0 && (uint64_t)covered >= offset;
-}
-
-/* Returns true if no failover can lose the writes up to the round's offset. */
-static bool is_replicated(const struct kw_txn_replication *replication, struct kw_arg info) {
-    const struct kw_node *node = replication->link->node;
-    if (is_covered(info.data, replication->offset)) return true;
-    if (count_awaited(node) > 0) return members_have(node, info, replication->offset);
-    return replication->reads_lease && kw_redis_reply_info_number(info.data, "keyway_lease_members") <= 0;
+    return kw_replica_round_count_awaited(node) > 0 || (node->role.has_peers && node->serves_slots);
 }
 
 /* ---- Rounds */
@@ -168,11 +75,8 @@ static void on_lost(struct kw_link *link KW_UNUSED, struct kw_request *req, bool
 
 static void on_count(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
     struct kw_txn_replication *replication = req->internal.context;
-    replication->count = text[0] == ':' ? (unsigned)kw_arg_digits(text + 1, text + len) : 0;
-    link->node->replicas_lag = replication->count < replication->wanted;
-    replication->count_is_valid = !req->attempt.has_queue_error;
-    link->confirm.demoted |= kw_starts_with(text, len, "-UNBLOCKED force unblock");
-    if (text[0] != ':') finish_steps(&replication->covered, false);
+    if (!kw_replica_round_take_count(&replication->round, link, req, text, len))
+        finish_steps(&replication->covered, false);
 }
 
 /*
@@ -186,18 +90,12 @@ static bool is_still_primary(const struct kw_txn_replication *replication) {
 
 enum verdict { CONFIRMED, PENDING, IN_DOUBT };
 
-static bool is_confirmed(const struct kw_txn_replication *replication, struct kw_arg info) {
-    if (kw_node_info_replicas_at(info, replication->offset) < replication->durable) return false;
-    if (!is_replicated(replication, info)) return false;
-    /* A node without slots may have been replaced, so an empty in-sync set proves nothing. */
-    return replication->link->node->serves_slots || replication->count > 0;
-}
-
 /* Decides the steps in `covered`, from the INFO of a primary. */
-static enum verdict judge_round(const struct kw_txn_replication *replication, struct kw_arg info) {
+static enum verdict judge_round(struct kw_txn_replication *replication, const struct kw_acks *acks) {
     const struct kw_link *link = replication->link;
     if (!is_still_primary(replication)) return IN_DOUBT;
-    if (is_confirmed(replication, info)) return CONFIRMED;
+    kw_acks_locate(acks, &replication->offset);
+    if (kw_acks_satisfy(acks, replication->offset, replication->durability)) return CONFIRMED;
     if (!link->node->serves_slots) return IN_DOUBT;
     uint64_t waited_us = kw_worker_now_us(link->worker) - replication->start_us;
     return waited_us < kw_request_timeout_us(link->worker) ? PENDING : IN_DOUBT;
@@ -205,31 +103,27 @@ static enum verdict judge_round(const struct kw_txn_replication *replication, st
 
 static void on_status(struct kw_link *link, struct kw_request *req, const char *head KW_UNUSED, size_t len KW_UNUSED) {
     struct kw_txn_replication *replication = req->internal.context;
-    struct kw_node_info status;
-    char *text = kw_request_copy_reply(req);
-    struct kw_arg info = {text, req->reply.bytes};
-    bool is_primary = kw_node_info_parse(&status, info.data, info.len) && kw_node_history_verify(link, &status);
-    if ((uint64_t)status.stream_offset < replication->offset) replication->offset = (uint64_t)status.stream_offset;
-    lower_offset(replication, info);
-    enum verdict verdict = is_primary ? judge_round(replication, info) : IN_DOUBT;
+    struct kw_acks acks;
+    bool is_primary = kw_replica_round_take_status(&replication->round, link, req, &acks) == KW_ROUND_VALID;
+    enum verdict verdict = is_primary ? judge_round(replication, &acks) : IN_DOUBT;
     if (verdict != PENDING) finish_steps(&replication->covered, verdict == CONFIRMED);
     /* This link may never be idle, so only its next round inherits the doubt. */
     replication->doubtful = link->confirm.demoted;
     if (link->kind < KW_LINK_SHARED_KINDS) link->confirm.demoted = false;
-    kw_free(text);
     end_round(replication);
 }
 
 static void cover_later_steps(struct kw_txn_replication *replication) {
     replication->start_us = kw_worker_now_us(replication->link->worker);
-    replication->durable = 0;
+    replication->durability = (struct kw_durability){.in_sync = true};
+    replication->round = (struct kw_replica_round){0};
     replication->offset = UINT64_MAX;
     while (replication->later) {
         struct kw_txn_transfer *transfer = replication->later;
         replication->later = transfer->next;
         transfer->next = replication->covered;
         replication->covered = transfer;
-        if (replication->durable < transfer->run->replicas) replication->durable = transfer->run->replicas;
+        replication->durability = kw_durability_combine(replication->durability, transfer->run->durability);
     }
 }
 
@@ -237,26 +131,12 @@ static int send_round(struct kw_txn_replication *replication) {
     static const struct kw_reply_handler count = {.reply = on_count};
     static const struct kw_reply_handler status = {.reply = on_status, .lost = on_lost, .keeps_reply = true};
     KW_ASSERT(replication->covered || replication->later);
-    struct kw_link *link = replication->link;
-    unsigned wanted = count_awaited(link->node);
-    bool asks_primary = wanted == 0;
-    bool needs_barrier = false;
-    if (!replication->covered) {
-        cover_later_steps(replication);
-    } else if (wanted <= replication->count) {
-        wanted = replication->count + 1; /* WAIT would return at once again */
-    }
+    if (!replication->covered) cover_later_steps(replication);
+    struct kw_replica_round_request request = {
+        .durability = replication->durability, .count = &count, .status = &status, .context = replication};
     for (const struct kw_txn_transfer *transfer = replication->covered; transfer; transfer = transfer->next)
-        needs_barrier |= transfer->call->needs_barrier;
-    if (wanted < replication->durable) wanted = replication->durable;
-    replication->wanted = wanted;
-    bool lags = link->node->replicas_lag || asks_primary;
-    replication->reads_lease = lags;
-    int err = kw_replica_acks_send_wait(link, &count, needs_barrier, wanted, lags ? LAGGING_ROUND_MS : ROUND_MS);
-    if (!err) link->tail->internal.context = replication;
-    if (!err) err = kw_internal_request_send(link, &status, lags ? "INFO replication keyway" : "INFO replication");
-    if (!err) link->tail->internal.context = replication;
-    return err;
+        request.needs_barrier |= transfer->call->needs_barrier;
+    return kw_replica_round_send(&replication->round, replication->link, &request);
 }
 
 struct kw_link *kw_txn_replication_link(const struct kw_txn_run *run, struct kw_node *node, int resp) {

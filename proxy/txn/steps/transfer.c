@@ -153,17 +153,14 @@ static struct kw_link *choose_link(const struct kw_txn_transfer *transfer, struc
 
 /* Returns true if the node has the replicas that a durable step needs. Otherwise, may append an error. */
 static bool ensure_durable(const struct kw_txn_transfer *transfer, struct kw_node *node, struct kw_str *error) {
-    const struct kw_txn_run *run = transfer->run;
-    struct kw_worker *worker = run->scheduler->worker;
-    const struct kw_request write = {.plan.slot = (int16_t)transfer->call->slot,
-                                     .plan.replicas = (uint8_t)run->replicas};
-    if (kw_durable_may_send(&write, node)) return true;
-    if (kw_node_outage_explain(worker, node, transfer->call->slot, error)) return false;
-    if (kw_durable_must_reject(worker, &write))
-        kw_str_resp_error(error,
-                          "NOREPLICAS Node %s has fewer than the %u replicas that 'durable' requires. "
-                          "Nothing was changed.",
-                          node->addr, run->replicas);
+    struct kw_durability durability = transfer->run->durability;
+    if (kw_durable_may_send(node, durability)) return true;
+    if (kw_node_outage_explain(node->worker, node, transfer->call->slot, error)) return false;
+    if (!kw_durable_must_reject(node, durability)) return false;
+
+    struct kw_str text = {0};
+    if (kw_durable_explain(node, durability, "Nothing was changed.", &text)) kw_str_resp_error(error, "%s", text.data);
+    kw_str_deinit(&text);
     return false;
 }
 
@@ -190,7 +187,7 @@ static bool prepare_link(const struct kw_txn_transfer *transfer, struct kw_link 
 /* Returns true if the step's outcome must wait for replicas of this node. */
 static bool needs_replicas(const struct kw_txn_transfer *transfer, const struct kw_node *node) {
     if (!transfer->call->replicate) return false;
-    return transfer->run->replicas > 0 || kw_txn_replication_may_have_members(node);
+    return transfer->run->durability.replicas > 0 || kw_txn_replication_may_have_members(node);
 }
 
 /* Returns the node that can take the step now, or NULL. `error` then has the reason, if the client should get one. */
@@ -207,7 +204,7 @@ static struct kw_node *choose_node(const struct kw_txn_transfer *transfer, struc
      * none to wait for, and the next failover could lose it.
      */
     if (node->role.is_replica) return NULL;
-    if (transfer->run->replicas > 0 && !ensure_durable(transfer, node, error)) return NULL;
+    if (kw_durability_is_set(transfer->run->durability) && !ensure_durable(transfer, node, error)) return NULL;
     return node;
 }
 

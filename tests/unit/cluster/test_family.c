@@ -47,6 +47,7 @@ static void test_patterns(void **state) {
         "a x:{a{b}:*",
         "a x:{*}:* durable",
         "a x:{*}:* durable 6",
+        "a x:{*}:* durable 0",
         "a x:{*}:* member-max 0",
         "a x:{*}:* member-max 1k",
         "a x*y durable 1",
@@ -146,6 +147,7 @@ static void test_presets(void **state) {
     static const char *const rows[][2] = {
         {"a preset bullmq", "a bull:{*}:*"},
         {"a preset bullmq prefix jobs durable 1", "a jobs:{*}:* durable 1"},
+        {"a preset bullmq durable in-sync", "a bull:{*}:* durable in-sync"},
         {"a preset rq", "a {rq}:*"},
         {"a preset leaderboard member-max 9 tag warn", "a leaderboard:{*}:* tag warn member-max 9"},
         {"a preset stream", "a stream:* stream-maxlen 100000"},
@@ -177,7 +179,7 @@ static void test_rules(void **state) {
     kw_families_find(families, "x", 1, &family);
     assert_int_equal(family, -1);
     assert_int_equal(kw_families_strictest(families)->script_ms, 20);
-    assert_int_equal(kw_families_strictest(families)->durable, 1);
+    assert_int_equal(kw_families_strictest(families)->durable.replicas, 1);
     kw_families_free(families);
 }
 

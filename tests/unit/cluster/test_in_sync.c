@@ -220,6 +220,28 @@ static void test_non_member_may_have_durable_writes(void **state KW_UNUSED) {
     assert_int_equal(plan_restart(cache, &empty, intact), REPLACED);
 }
 
+/* A power failure may have cost the primary a write that its member has confirmed. */
+static void test_member_may_have_in_sync_writes(void **state KW_UNUSED) {
+    const struct kw_node_info booted = {.keys = 5, .aof_enabled = 1};
+    const struct kw_node_info complete = {.keys = 5, .aof_enabled = 1, .aof_offset = 100};
+    const struct kw_failover_node member = RUNNING(KW_SYNC_IN, LINKED(.keys = 5, .offset = 100));
+    const struct kw_failover_node cut_off = {.sync = KW_SYNC_IN, .health = KW_HEALTH_UNRESPONSIVE};
+    struct kw_failover_node lagging = member;
+    lagging.owed_offset = 200;
+    const struct kw_failover_input plain = {.now_ms = START_MS},
+                                   in_sync = {.now_ms = START_MS, .durable_in_sync = true};
+    assert_int_equal(plan_restart(in_sync, &booted, member), REPLACED);
+    assert_int_equal(plan_restart(plain, &booted, cut_off), KEPT);
+    assert_int_equal(plan_restart(in_sync, &booted, cut_off), WAITS);
+    assert_int_equal(plan_restart(in_sync, &complete, cut_off), KEPT);
+    assert_int_equal(plan_restart(plain, &booted, lagging), KEPT);
+    assert_int_equal(plan_restart(in_sync, &booted, lagging), WAITS);
+    assert_int_equal(plan_restart(in_sync, &complete, lagging), KEPT);
+
+    /* No write has waited for a replica outside the set. */
+    assert_int_equal(plan_restart(in_sync, &booted, RUNNING(KW_SYNC_OUT, member.info)), KEPT);
+}
+
 /* A replica that has rejected a write is never promoted. It may still have what a power failure has cost the primary.
  */
 static void test_diverged_replica_of_a_restarted_primary(void **state KW_UNUSED) {
@@ -354,6 +376,7 @@ int main(void) {
         cmocka_unit_test(test_restarted_primary_yields_to_better_copies),
         cmocka_unit_test(test_a_kept_primary_may_lose_its_last_keys),
         cmocka_unit_test(test_non_member_may_have_durable_writes),
+        cmocka_unit_test(test_member_may_have_in_sync_writes),
         cmocka_unit_test(test_abandoned_candidate_returns_as_a_primary),
         cmocka_unit_test(test_diverged_replica_of_a_restarted_primary),
         cmocka_unit_test(test_snapshot_of_another_history),

@@ -37,7 +37,7 @@ struct fixture {
 static void fixture_init(struct fixture *fixture, uint32_t parts, kw_merge_fn merge) {
     fixture->worker = kw_calloc(1, sizeof(*fixture->worker));
     fixture->worker->pool = kw_pool_new();
-    static struct kw_user user = {.on_outage = KW_ON_OUTAGE_REPLY};
+    static struct kw_user user = {.options[KW_USER_ON_OUTAGE] = KW_ON_OUTAGE_REPLY};
     struct kw_session *session = kw_calloc(1, sizeof(*session));
     session->user = &user;
     fixture->pipeline = &session->pipeline;
