@@ -3,6 +3,10 @@
 # Addresses to listen on. "*" means all IPv4 addresses.
 keyway_proxy_bind: "*"
 
+# Which replicas must have a write before it is acknowledged: in-sync, or a number of replicas. 0 disables the wait.
+# With in-sync, no automatic failover loses an acknowledged write. See docs/concepts/consistency.md.
+keyway_proxy_durable: "0"
+
 # Additional keyway-proxy directives, as a mapping of names to values. See `man keyway-proxy`.
 keyway_proxy_settings: {}
 

@@ -5,6 +5,9 @@ argument_specs:
       keyway_proxy_bind:
         type: str
         description: Addresses to listen on.
+      keyway_proxy_durable:
+        type: raw
+        description: Which replicas must have a write before it is acknowledged. Use in-sync, a number of replicas, or 0 for none.
       keyway_proxy_settings:
         type: dict
         description: Additional keyway-proxy directives.
