@@ -4,8 +4,8 @@ Read and write through two proxies while primaries, replicas, whole shards, meta
 restarted and partitioned (see cuts.py). Nodes also lose the end of their append-only files, and swap addresses.
 Replaced primaries claim their slots again with the highest epoch. Checks:
 
-* A fault loses no write that was acknowledged more than two seconds before it. With --durable 1, it loses no acknowledged
-  write at all. A deleted key that comes back is a lost write. No cross-slot transaction is ever torn.
+* A fault loses no write that was acknowledged more than two seconds before it. With --durable 1 or in-sync, it loses no
+  acknowledged write at all. A deleted key that comes back is a lost write. No cross-slot transaction is ever torn.
 * No push or increment is applied twice, or after it was reported as not executed. Reads are not stale.
 * There is no split brain: a replaced primary acknowledges no write.
 * After each fault, every replica is in its shard's in-sync set, no failover is pending, and both proxies serve all shards.
@@ -53,6 +53,7 @@ OVERLAP_S = 0.3
 RECOVERY_TIMEOUT_S = 10  # time to detect broken connections and reconnect after a fault
 DEFAULT_BUSY_TIMEOUT_S = 15
 REQUEST_TIMEOUT_S = 20  # the default
+IN_SYNC = "in-sync"  # a value of `durable`
 HARMLESS = {"nothing", "planned", "pause", "move_slots"}  # these are not failures, so they excuse no loss
 
 # Also returns the replication ID, which changes whenever a node becomes a primary.
@@ -156,7 +157,7 @@ class Run:
         self.net = network
         self.faults = {name: getattr(type(self), name) for name in self.FAULTS}
         self.faults.update(cuts.FAULTS if network else {})
-        if self.REPLICAS > max(durable, 1):
+        if self.REPLICAS > (1 if durable == IN_SYNC else max(durable, 1)):
             self.faults.update(lagging_replica=Run.lagging_replica)
         self.initial_nodes = 3 * (1 + self.REPLICAS)  # number of Redis nodes at the start
         machines = [network.host() if network else harness.LOCAL for _ in range(self.initial_nodes + 5)]
@@ -549,10 +550,14 @@ class Run:
         self.cluster.stop()
 
 
+def durability(text):
+    return text if text == IN_SYNC else int(text)
+
+
 def main(run_class=Run, description=__doc__):
     options = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     schedule.add_options(options)
-    options.add_argument("--durable", type=int, default=0, help="Set `durable` on the proxies (default: %(default)s)")
+    options.add_argument("--durable", type=durability, default=0, help="Set `durable` on the proxies to in-sync or a number (default: %(default)s)")
     options.add_argument("--replicas", type=int, default=1, help="Start this many replicas per shard (default: %(default)s)")
     options.add_argument("--no-cuts", action="store_true", help="Skip network partitions, which require privileges")
     options.add_argument("--busy-timeout", type=int, metavar="SECONDS", help="Shorten `busy-timeout`, so that freezes take less time")

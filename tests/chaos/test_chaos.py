@@ -20,6 +20,7 @@ GATE_RUNS = {
     "moves": ["moves", "--part", "{part}"],
     "transactions": ["transactions", "--part", "{part}"],
     "durable": ["failover", "--part", "{part}", "--durable", "1", "--replicas", "2"],
+    "in-sync": ["failover", "--part", "{part}", "--durable", "in-sync"],
     "locks": ["locks", "--part", "{part}"],
     "meta": ["meta", "--part", "{part}"],
     "data": ["data", "--part", "{part}"],
@@ -46,6 +47,7 @@ def run_with_partitions(*arguments, server=None):
 
 @pytest.mark.parametrize("server, scenario, durable, faults", [
     (None, "failover", "0", "stale_replica,reuse_addresses,stale_claim,resume_in_script"),
+    (None, "failover", "in-sync", "kill_primary,cut_replica_and_kill"),
     ("redis-8.8", "moves", "1", "restart_shard"),
     ("valkey-9.1", "moves", "0", "cut_primary"),
 ])  # fmt: skip
@@ -65,8 +67,9 @@ def test_every_fault(server, run):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("scenario", ["moves", "transactions"])
-def test_durable_writes(scenario):
-    run_with_partitions(scenario, "--once", "--durable", "1", "--busy-timeout", "2", "--seed", str(harness.SEED))
+@pytest.mark.parametrize("durable", ["1", "in-sync"])
+def test_durable_writes(scenario, durable):
+    run_with_partitions(scenario, "--once", "--durable", durable, "--busy-timeout", "2", "--seed", str(harness.SEED))
 
 
 @pytest.mark.slow
