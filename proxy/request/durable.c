@@ -99,7 +99,9 @@ static bool ensure_replicas(struct kw_node *node, struct kw_durability durabilit
     if (counts.live < durability.replicas) return false;
     if (node->acks.confirmed_us[durability.replicas - 1] > counts.changed_us) return true;
 
-    struct kw_link *link = node->failed ? NULL : kw_link_pool_pick(node, KW_LINK_DURABLE, 0);
+    if (node->failed) return false;
+    kw_node_outage_probe(node); /* without its replica, the node may have no lease, which the client should be told */
+    struct kw_link *link = kw_link_pool_pick(node, KW_LINK_DURABLE, 0);
     if (link) kw_replica_acks_probe(link, (struct kw_durability){.replicas = durability.replicas});
     return false;
 }
