@@ -21,6 +21,7 @@
 #include "module/lease/lease.h"
 #include "module/lease/order.h"
 #include "module/lib/key.h"
+#include "module/marks/marks.h"
 #include "module/migration/handover_guard.h"
 #include "module/migration/migrate_ticket.h"
 #include "module/mover/slot_copies.h"
@@ -195,6 +196,11 @@ bool kw_module_commands_register(rm_context *context) {
         {"kw.restrict", kw_script_access_restrict_command,
          "fast deny-script no-slowlog no-monitor allow-stale allow-loading allow-busy"},
         {KW_MODULE_VERSION_COMMAND, version_command, "fast deny-script"},
+        {"kw.link", kw_module_marks_link_command, "fast deny-script no-monitor allow-stale allow-loading allow-busy"},
+        /* With "may-replicate", a pause of writes postpones it like the write that follows it. */
+        {KW_MARK_COMMAND, kw_module_marks_mark_command,
+         "fast may-replicate no-auth deny-script no-monitor allow-stale allow-loading allow-busy"},
+        {"kw.lastmark", kw_module_marks_query_command, "deny-script no-monitor"},
         {"kw.enter", enter_command, "fast"},
         {"kw.reserve", reserve_command, "fast deny-script"},
         {"kw.hold", kw_step_server_hold_command, "fast"},

@@ -23,6 +23,7 @@
 #include "module/lease/lease.h"
 #include "module/lease/lease_file.h"
 #include "module/lease/stall.h"
+#include "module/marks/marks.h"
 #include "module/migration/handover_guard.h"
 #include "module/migration/migrate_ticket.h"
 #include "module/mover/followed_keys.h"
@@ -63,6 +64,7 @@ static void on_loop(rm_context *context, bool after_sleep) {
     kw_output_delay_on_loop(after_sleep);
     if (has_all_locks) kw_lock_index_verify();
     kw_subscribers_tick();
+    kw_module_marks_on_loop();
     kw_module_families_on_loop(after_sleep);
     (void)kw_server_catalog_load(); /* each step reports a failure */
 }
@@ -132,6 +134,7 @@ static void on_loading(uint64_t phase) {
     kw_startup_check_allow_replay();
     kw_lease_on_loading(phase);
     kw_used_databases_on_loading();
+    kw_module_marks_on_loading(phase);
     kw_creation_log_restart();
     if (phase == RM_LOADING_FROM_PRIMARY) { /* the data that these steps should have protected is gone */
         kw_safety_report(KW_SAFETY_LEAVE_HISTORY, false);
@@ -145,6 +148,7 @@ static void on_disconnect(const rm_client_info *client) {
     kw_module_wait_queue_forget_client(client->id);
     kw_subscribers_forget_client(client->id);
     kw_progress_forget_client(client->id);
+    kw_module_marks_forget_client(client->id);
 }
 
 static void on_server_event(rm_context *context, rm_event event, uint64_t phase, void *data) {
@@ -153,6 +157,9 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
     case RM_EVENT_CRON: on_timer(context); break;
     case RM_EVENT_ROLE: on_role_change(context); break;
     case RM_EVENT_PRIMARY_LINK: kw_lease_on_primary_link(phase == RM_LINK_UP); break;
+    case RM_EVENT_REPLICA:
+        if (phase == RM_REPLICA_ONLINE) kw_module_marks_on_replica_online();
+        break;
     case RM_EVENT_LOADING: on_loading(phase); break;
     case RM_EVENT_FLUSH:
         kw_step_server_on_flush();
@@ -206,9 +213,9 @@ static int on_new_key(rm_context *context KW_UNUSED, int type KW_UNUSED, const c
 }
 
 static bool subscribe(rm_context *context) {
-    static const uint64_t events[] = {RM_EVENT_ROLE,   RM_EVENT_LOOP,        RM_EVENT_CLIENT, RM_EVENT_CONFIG,
-                                      RM_EVENT_FLUSH,  RM_EVENT_LOADING,     RM_EVENT_CRON,   RM_EVENT_SHUTDOWN,
-                                      RM_EVENT_MODULE, RM_EVENT_PRIMARY_LINK};
+    static const uint64_t events[] = {RM_EVENT_ROLE,   RM_EVENT_LOOP,    RM_EVENT_CLIENT,      RM_EVENT_CONFIG,
+                                      RM_EVENT_FLUSH,  RM_EVENT_LOADING, RM_EVENT_CRON,        RM_EVENT_SHUTDOWN,
+                                      RM_EVENT_MODULE, RM_EVENT_REPLICA, RM_EVENT_PRIMARY_LINK};
     for (size_t i = 0; i < KW_ARRAY_LEN(events); i++)
         if (rm.SubscribeToServerEvent(context, (rm_event){events[i], 1}, on_server_event) != RM_OK) return false;
     if (rm.GetContextFlags(context) & RM_IS_CLUSTER && rm.RegisterInfoFunc) rm.RegisterInfoFunc(context, print_info);

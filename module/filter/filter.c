@@ -28,6 +28,7 @@
 #include "module/lease/stall.h"
 #include "module/lib/assert.h"
 #include "module/lib/key.h"
+#include "module/marks/marks.h"
 #include "module/migration/handover_guard.h"
 #include "module/migration/migrate_ticket.h"
 #include "module/mover/followed_keys.h"
@@ -80,6 +81,7 @@ static const struct {
     {"select", SELECT},       {"function", FUNCTION},
     {"spublish", SPUBLISH},   {"config", CONFIG},
     {"wait", WAIT},           {"info", INFO},
+    {"ping", PING},           {KW_MARK_COMMAND, MARK},
 };
 #define SPECIAL_COMMANDS KW_ARRAY_LEN(special_commands)
 
@@ -284,6 +286,19 @@ static KW_INLINE enum verdict hold_trims(struct kw_filter_request *r) {
     return PASS;
 }
 
+static KW_NOINLINE bool may_write(rm_command *command, struct kw_text name) {
+    enum kw_filter_command_kind kind = kind_of(name);
+    if (kind == EXEC || kind == WHOLE_SLOT) return true;
+    const struct kw_server_command *info = kw_server_catalog_find_at(command, 0);
+    return kind != MARK && info && info->may_replicate;
+}
+
+/* Keeps a write from reaching the replicas before the mark that precedes it. */
+static KW_INLINE enum verdict replicate_marks(struct kw_filter_request *r) {
+    if (kw_module_marks_are_owed && !kw_module_marks_before_command()) r->is_blocked |= may_write(r->command, r->name);
+    return PASS;
+}
+
 static KW_INLINE enum verdict divert_hop_call(struct kw_filter_request *r) {
     return kw_step_server_is_in_hop && kw_step_server_divert_call(r->command) ? ACCEPT : PASS;
 }
@@ -296,6 +311,11 @@ static KW_INLINE bool may_be_tracked(rm_command *command) {
 /* Special commands continue even after KW.ENTER, because other clients can send MULTI during a busy script. */
 static KW_INLINE enum verdict accept_plain_command(struct kw_filter_request *r) {
     r->kind = kind_of(r->name);
+    if (r->kind == MARK) return ACCEPT; /* nothing may reject it */
+    if (r->kind == PING) {
+        kw_module_marks_on_ping(r->command);
+        r->kind = ORDINARY;
+    }
     if (r->kind == WAIT) {
         kw_lease_on_wait();
         kw_aof_on_wait();
@@ -469,6 +489,7 @@ static KW_INLINE enum verdict run_first_stages(struct kw_filter_request *r) {
     RUN(r, check_family_names);
     RUN(r, note_databases);
     RUN(r, hold_trims);
+    RUN(r, replicate_marks);
     RUN(r, divert_hop_call);
     RUN(r, accept_plain_command);
     return PASS;

@@ -19,8 +19,10 @@ enum kw_filter_command_kind {
     FUNCTION,
     SPUBLISH,
     CONFIG,
-    WAIT, /* these two become ORDINARY after the first stages */
+    MARK,
+    WAIT, /* these three become ORDINARY after the first stages */
     INFO,
+    PING,
 };
 
 /* What a command changes for other clients. A slot is meaningful only with the flag before it. */

@@ -120,11 +120,6 @@ static bool may_continue_handover(void) {
     return !kw_fence_is_rejecting && !is_overdue();
 }
 
-/* Sends the commands that rm.Replicate() has queued. */
-static void flush_replication(void) {
-    (void)kw_server_call_succeeded(rm.Call(kw_context, "PING", "!"), NULL);
-}
-
 static void send_message(uint8_t type, const struct bus_message *message) {
     rm.SendClusterMessage(kw_context, state.peer, type, (const char *)message, sizeof(*message));
 }
@@ -201,7 +196,7 @@ static void send_barrier(void) {
 
     state.message.barrier = kw_server_clock_us();
     rm.Replicate(kw_context, "SORT_RO", "Abcll", key, text.len, "LIMIT", (long long)state.message.barrier, 0LL);
-    flush_replication(); /* before the pause begins */
+    kw_replication_flush(); /* before the pause begins */
 }
 
 static bool may_start_handover(void) {
@@ -394,7 +389,7 @@ static void replicate_takeover(rm_context *context, void *data) {
 void kw_handover_guard_replicate(void) {
     kw_handover_guard_is_unreplicated = false;
     replicate_takeover(kw_context, NULL);
-    flush_replication();
+    kw_replication_flush();
 }
 
 static void on_message(rm_context *context KW_UNUSED, const char *sender, uint8_t type, const unsigned char *payload,

@@ -51,6 +51,10 @@ void kw_replication_guard_psync(rm_command *command) {
     if (kw_text_equals(kw_argument(command, 1), abandoned)) kw_argument_replace(command, 1, KW_TEXT("?"));
 }
 
+void kw_replication_flush(void) {
+    (void)kw_server_call_succeeded(rm.Call(kw_context, "PING", "!"), NULL);
+}
+
 /* ---- Acknowledgments */
 
 void kw_replication_request_acks(rm_context *context) {

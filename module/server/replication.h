@@ -15,6 +15,9 @@ bool kw_replication_has_abandoned_history(void);
 /* Rewrites a PSYNC from that ID into a request for a full synchronization. */
 void kw_replication_guard_psync(rm_command *command);
 
+/* Sends the commands that rm.Replicate() has queued outside of a command or a timer. */
+void kw_replication_flush(void);
+
 /* Asks the replicas to acknowledge their offsets. Call it only from a timer. */
 void kw_replication_request_acks(rm_context *context);
 /* Returns true if the REPLCONF is such a request. The second function makes the replica ignore it. */

@@ -26,7 +26,7 @@ module/txn/emulator
 module/txn/program
 module/txn/protocol
 module/txn/server
-module/families module/health module/keyspace module/migration module/proxies
+module/families module/health module/keyspace module/marks module/migration module/proxies
 module/filter
 module
 

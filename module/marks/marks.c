@@ -1,0 +1,235 @@
+/*
+ * Keeps the marks of this node's own connections, and replicates them. A mark travels as the argument of a PING, which
+ * a server without the module ignores, and which never reaches an append-only file.
+ *
+ * The server must never reject a mark and then run the write after it, so KW.MARK is exempt from ACL rules and runs in
+ * every state. Some states allow no replication, though. The mark is then owed, and is replicated before the next
+ * command that could write.
+ */
+#include "module/marks/marks.h"
+
+#include <endian.h>
+#include <string.h>
+#include <sys/queue.h>
+
+#include "module/lease/fence.h"
+#include "module/lib/assert.h"
+#include "module/marks/mark_table.h"
+#include "module/server/argument.h"
+#include "module/server/call.h"
+#include "module/server/context.h"
+#include "module/server/replication.h"
+
+/* The argument of the PING is this text, followed by pairs of an ID and a number. Those are little-endian. */
+#define MAGIC "KWM1"
+enum { MAGIC_LEN = sizeof(MAGIC) - 1, MARK_LEN = 2 * sizeof(uint64_t), MARKS_PER_PING = 64, BUCKETS = 256 };
+
+struct connection {
+    LIST_ENTRY(connection) entry;
+    uint64_t client_id;
+    struct kw_mark mark;
+    bool is_announced; /* the replicas have been sent `mark` */
+};
+
+static LIST_HEAD(, connection) connections[BUCKETS]; /* by client ID */
+static bool has_unannounced;
+
+bool kw_module_marks_are_owed;
+
+/* ---- Connections */
+
+static struct connection *find_by_client(uint64_t client_id) {
+    struct connection *connection;
+    LIST_FOREACH(connection, &connections[client_id % BUCKETS], entry) {
+        if (connection->client_id == client_id) break;
+    }
+    return connection;
+}
+
+/* Returns the connection after `previous`, or the first one if that is NULL. */
+static struct connection *next_connection(const struct connection *previous) {
+    struct connection *next = previous ? LIST_NEXT(previous, entry) : NULL;
+    for (size_t bucket = previous ? previous->client_id % BUCKETS + 1 : 0; !next && bucket < BUCKETS; bucket++)
+        next = LIST_FIRST(&connections[bucket]);
+    return next;
+}
+
+static struct connection *find_by_link(uint64_t link_id) {
+    struct connection *connection = next_connection(NULL);
+    while (connection && connection->mark.link_id != link_id) connection = next_connection(connection);
+    return connection;
+}
+
+static void remove_connection(struct connection *connection) {
+    LIST_REMOVE(connection, entry);
+    rm.Free(connection);
+}
+
+/* Returns true if the client will run no more commands. That fails if CLIENT has been renamed. */
+static bool kill_client(uint64_t client_id) {
+    return kw_server_call_integer(rm.Call(kw_context, "CLIENT", "ccl", "KILL", "ID", (long long)client_id), -1) >= 0;
+}
+
+/* ---- Replication */
+
+struct message {
+    char bytes[MAGIC_LEN + MARKS_PER_PING * MARK_LEN];
+    size_t len;
+};
+
+static void begin_message(struct message *message) {
+    memcpy(message->bytes, MAGIC, MAGIC_LEN);
+    message->len = MAGIC_LEN;
+}
+
+static void add_mark(struct message *message, struct connection *connection) {
+    KW_MODULE_ASSERT(message->len + MARK_LEN <= sizeof(message->bytes));
+    const uint64_t pair[] = {htole64(connection->mark.link_id), htole64(connection->mark.number)};
+    memcpy(message->bytes + message->len, pair, MARK_LEN);
+    message->len += MARK_LEN;
+    connection->is_announced = true;
+}
+
+/* This fails only if PING has been renamed. The replicas then get no marks at all, which is safe. */
+static void send_message(rm_context *context, struct message *message) {
+    if (message->len > MAGIC_LEN) (void)rm.Replicate(context, "PING", "Ab", message->bytes, message->len);
+    begin_message(message);
+}
+
+/*
+ * Returns true if no new write can start, so that a mark can wait. A fenced primary must not replicate one either. It
+ * may have been replaced, and would need a full synchronization because its stream has outgrown that of its successor.
+ */
+static bool rejects_writes(void) {
+    return kw_fence_is_rejecting || rm.GetContextFlags(kw_context) & (RM_IS_REPLICA | RM_IN_SCRIPT | RM_IS_LOADING);
+}
+
+static void announce_all(void) {
+    struct message message;
+    begin_message(&message);
+    for (struct connection *at = next_connection(NULL); at; at = next_connection(at)) {
+        if (!at->is_announced) add_mark(&message, at);
+        if (message.len == sizeof(message.bytes)) send_message(kw_context, &message);
+    }
+    send_message(kw_context, &message);
+    has_unannounced = kw_module_marks_are_owed = false;
+    kw_replication_flush();
+}
+
+static void announce_later(struct connection *connection) {
+    connection->is_announced = false;
+    has_unannounced = true;
+}
+
+bool kw_module_marks_before_command(void) {
+    if (rejects_writes()) return true;
+    if (rm.AvoidReplicaTraffic()) return false;
+    announce_all();
+    return true;
+}
+
+void kw_module_marks_on_loop(void) {
+    if (has_unannounced && !rejects_writes() && !rm.AvoidReplicaTraffic()) announce_all();
+}
+
+/* The replica may have restarted or loaded a snapshot. It would not know an idle connection until its next write. */
+void kw_module_marks_on_replica_online(void) {
+    for (struct connection *at = next_connection(NULL); at; at = next_connection(at)) announce_later(at);
+}
+
+/* The filter cannot tell the primary from a client. A client does not know the IDs, though, and cannot lower a mark. */
+void kw_module_marks_on_ping(rm_command *ping) {
+    if (rm.CommandFilterArgsCount(ping) != 2) return;
+    struct kw_text marks = kw_argument(ping, 1);
+    if (!kw_text_skip(&marks, MAGIC) || !kw_context_is_replica()) return;
+    for (; marks.len >= MARK_LEN; marks = kw_text_from(marks, MARK_LEN)) {
+        uint64_t pair[2];
+        memcpy(pair, marks.data, MARK_LEN);
+        kw_mark_table_put((struct kw_mark){le64toh(pair[0]), le64toh(pair[1]), .is_own = false});
+    }
+}
+
+/* ---- Events */
+
+void kw_module_marks_forget_client(uint64_t client_id) {
+    struct connection *connection = find_by_client(client_id);
+    if (!connection) return;
+    kw_mark_table_put(connection->mark);
+    remove_connection(connection);
+    if (!next_connection(NULL)) has_unannounced = kw_module_marks_are_owed = false;
+}
+
+/*
+ * A snapshot has no marks. One from another primary also voids what this node has told the proxies: it may have a write
+ * that this node reported as missing. A proxy relies on a reply only as long as its connection lasts, so those end.
+ */
+void kw_module_marks_on_loading(uint64_t phase) {
+    for (struct connection *connection; phase == RM_LOADING_FROM_PRIMARY && (connection = next_connection(NULL));) {
+        uint64_t client_id = connection->client_id;
+        remove_connection(connection);
+        (void)kill_client(client_id);
+    }
+    kw_mark_table_clear();
+}
+
+/* ---- Commands */
+
+static bool parse_link_id(const rm_string *string, uint64_t *link_id) {
+    return kw_string_to_number(string, INT64_MAX, link_id) && *link_id != 0;
+}
+
+int kw_module_marks_link_command(rm_context *context, rm_string **argv, int argc) {
+    uint64_t link_id, client_id = rm.GetClientId(context);
+    if (argc != 2) return rm.WrongArity(context);
+    if (!parse_link_id(argv[1], &link_id)) return rm.ReplyWithError(context, KW_BAD_NUMBER);
+    if (find_by_client(client_id)) return rm.ReplyWithError(context, "ERR this connection already has an ID");
+
+    struct connection *connection = rm.Calloc(1, sizeof(*connection));
+    connection->client_id = client_id;
+    connection->mark = (struct kw_mark){.link_id = link_id, .is_own = true};
+    LIST_INSERT_HEAD(&connections[client_id % BUCKETS], connection, entry);
+    announce_later(connection);
+    return rm.ReplyWithSimpleString(context, "OK");
+}
+
+int kw_module_marks_mark_command(rm_context *context, rm_string **argv, int argc) {
+    uint64_t number;
+    if (argc != 2) return rm.WrongArity(context);
+    struct connection *connection = find_by_client(rm.GetClientId(context));
+    if (!connection) return rm.ReplyWithError(context, "ERR this connection has no ID");
+    if (!kw_string_to_number(argv[1], INT64_MAX, &number)) return rm.ReplyWithError(context, KW_BAD_NUMBER);
+    connection->mark.number = number;
+
+    if (rejects_writes() || rm.AvoidReplicaTraffic()) {
+        announce_later(connection);
+        kw_module_marks_are_owed = true;
+    } else {
+        struct message message;
+        begin_message(&message);
+        add_mark(&message, connection);
+        send_message(context, &message);
+    }
+    /* Any other reply would suggest to the proxy that the script has ended. */
+    if (kw_context_is_in_script()) return rm.ReplyWithError(context, "BUSY The node is busy running a script.");
+    return rm.ReplyWithLongLong(context, 1);
+}
+
+int kw_module_marks_query_command(rm_context *context, rm_string **argv, int argc) {
+    uint64_t link_id;
+    if (argc != 2) return rm.WrongArity(context);
+    if (!parse_link_id(argv[1], &link_id)) return rm.ReplyWithError(context, KW_BAD_NUMBER);
+    if (kw_context_is_replica()) return rm.ReplyWithError(context, "TRYAGAIN a replica can still receive marks");
+
+    /* The proxy has closed its end, but commands may still be in the socket. */
+    const struct connection *open = find_by_link(link_id);
+    if (open) {
+        uint64_t client_id = open->client_id;
+        if (client_id == rm.GetClientId(context) || !kill_client(client_id)) return rm.ReplyWithNull(context);
+        kw_module_marks_forget_client(client_id); /* the server may free the client later */
+    }
+    const struct kw_mark *mark = kw_mark_table_get(link_id);
+    if (!mark) return rm.ReplyWithNull(context);
+    rm.ReplyWithArray(context, 2);
+    rm.ReplyWithLongLong(context, (long long)mark->number);
+    return rm.ReplyWithLongLong(context, mark->is_own);
+}

@@ -1,0 +1,37 @@
+/*
+ * Marks tell a proxy which writes of a lost connection are missing from this node's data. proxy/upstream/marks.h has
+ * the proxy's side, and docs/decisions/0031-marks.md the design. Main thread only.
+ *
+ * A proxy gives a connection a random ID, and sends a numbered mark before each batch of writes. The primary passes
+ * the mark on to its replicas, in the same stream as the writes.
+ *
+ * Invariant: a primary whose last mark of a connection is N has everything that the connection ran before mark N, has
+ * nothing that it ran after mark N + 1, and will get no more. Forgetting a connection is always safe. Skipping one of
+ * its marks is not.
+ */
+#pragma once
+
+#include "module/server/api.h"
+
+#define KW_MARK_COMMAND "kw.mark"
+
+rm_command_fn kw_module_marks_link_command;  /* KW.LINK id: gives this connection its ID, and mark 0 */
+rm_command_fn kw_module_marks_mark_command;  /* KW.MARK number */
+rm_command_fn kw_module_marks_query_command; /* KW.LASTMARK id: closes that connection, and returns its last mark */
+
+/* Set while the replicas lack a mark that writes may follow. Only marks.c changes it. */
+extern bool kw_module_marks_are_owed;
+
+/*
+ * Call this from the filter while that flag is set. Returns false if the server is paused, so that the marks cannot be
+ * replicated yet. The filter must then reject a write, which would otherwise run unseen at the end of the pause.
+ */
+bool kw_module_marks_before_command(void);
+/* Call this from the filter for each PING, which may carry marks of the primary. */
+void kw_module_marks_on_ping(rm_command *ping);
+
+/* The server's events. */
+void kw_module_marks_on_loop(void);
+void kw_module_marks_on_replica_online(void);
+void kw_module_marks_on_loading(uint64_t phase);
+void kw_module_marks_forget_client(uint64_t client_id);
