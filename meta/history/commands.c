@@ -4,15 +4,17 @@
  */
 #include "meta/history/commands.h"
 
+#include "base/clock.h"
 #include "base/secret.h"
 #include "cluster/migration/op.h"
 #include "meta/api/address.h"
 #include "meta/api/args.h"
+#include "meta/api/call.h"
 #include "meta/api/list.h"
 #include "meta/api/reply.h"
 #include "meta/history/text.h"
 
-enum { DEFAULT_COUNT = 100 };
+enum { DEFAULT_COUNT = 100, SAME_LOSS_MS = 15 * 60 * 1000, ADDRESS_MAX = (KW_EVENT_TEXT_MAX - 30) / 2 };
 
 /* ---- names and messages, which docs/operate/events.md lists */
 
@@ -41,6 +43,10 @@ static const struct {
     [KW_EVENT_FAILOVER_PAUSED] = {"failover-paused", NULL, true},
     [KW_EVENT_FAILOVER_RESUMED] = {"failover-resumed", NULL, false},
     [KW_EVENT_FAILBACK] = {"failback", "Failing back to spread the primaries: %a.", false},
+    [KW_EVENT_WRITES_LOST] = {"writes-lost",
+                              "Acknowledged writes were lost: %s failed before its last writes reached its successor "
+                              "%a. To prevent this, set 'durable in-sync'.",
+                              true},
     [KW_EVENT_MIGRATION_STARTED] = {"migration-started", NULL, false},
     [KW_EVENT_MIGRATION_PAUSED] = {"migration-paused", "Paused the slot migration after %1 of %0 slots.", false},
     [KW_EVENT_MIGRATION_RESUMED] = {"migration-resumed", "Resumed the slot migration.", false},
@@ -261,6 +267,52 @@ static void handle_history(struct kw_api_call *call) {
     }
 }
 
+/* ---- lost writes */
+
+/* Returns true if the latest failover of this primary already has its event. Otherwise, sets `*shard`, or 0. */
+static bool is_loss_recorded(const struct kw_meta_state *state, struct kw_arg primary, unsigned *shard) {
+    uint64_t now_ms = kw_clock_wall_us() / 1000;
+    struct kw_event event;
+    *shard = 0;
+    for (uint64_t id = kw_history_last_id(state); kw_history_get(state, id, &event); id--) {
+        if (event.time_ms + SAME_LOSS_MS < now_ms) break;
+        if (event.type == KW_EVENT_FAILOVER_COMPLETED && kw_arg_same(event.before, primary)) *shard = event.shard;
+        if (!kw_arg_same(event.subject, primary)) continue;
+        if (event.type == KW_EVENT_WRITES_LOST) return true;
+        if (event.type != KW_EVENT_FAILOVER_STARTED) continue;
+        *shard = event.shard;
+        break;
+    }
+    return false;
+}
+
+static bool is_address(struct kw_arg text) {
+    return text.data && text.len > 0 && text.len <= ADDRESS_MAX && !memchr(text.data, ' ', text.len);
+}
+
+/* LOST old-primary new-primary */
+static void handle_lost(struct kw_api_call *call) {
+    struct kw_arg from = call->args[0], to = call->args[1];
+    unsigned shard;
+    if (!is_address(from) || !is_address(to)) {
+        kw_api_reply_syntax_error(call);
+        return;
+    }
+    if (!kw_api_call_require_leader(call)) return;
+    if (is_loss_recorded(kw_api_state(call->api), from, &shard)) {
+        kw_str_resp_simple(call->out, "OK");
+        return;
+    }
+    /* With the version, a concurrent report makes this command run again and find that report's event. */
+    uint64_t version = kw_meta_state_version(kw_api_state(call->api), KW_META_CLUSTER, KW_FAILBACK_KEY);
+    struct kw_str value = {0};
+    kw_str_printf(&value, KW_WRITES_LOST_TEXT "%u %.*s %.*s", shard, (int)from.len, from.data, (int)to.len, to.data);
+    struct kw_meta_record record = kw_meta_record_set(KW_META_CLUSTER, KW_FAILBACK_KEY, value.data, value.len,
+                                                      version ? version : KW_EXPECT_ABSENT);
+    kw_api_call_submit(call, &record, kw_api_reply_ok);
+    kw_str_deinit(&value);
+}
+
 /* ---- the leader and the members */
 
 /* Frees `value`. If the write fails, the next tick repeats it. */
@@ -298,6 +350,7 @@ static void record_service(struct kw_api *api) {
 /* clang-format off */
 static const struct kw_api_command commands[] = {
     {"keyway|history", -2, KW_API_READ, 0, handle_history, 0, "[AFTER <id>] [COUNT <n>]", "Return the latest events, such as failovers, slot migrations and setting changes."},
+    {"keyway|lost", 4, KW_API_WRITE, KW_API_RERUN, handle_lost, 0, "<old-primary> <new-primary>", "Record that a failover has lost acknowledged writes. The proxies send it."},
 };
 /* clang-format on */
 const struct kw_api_feature kw_history_feature = {

@@ -56,7 +56,7 @@ static void append_text(struct kw_str *out, struct kw_arg text) {
 }
 
 void kw_history_append(struct kw_meta_state *state, const struct kw_event *event) {
-    KW_ASSERT(event->type < KW_EVENT_TYPES);
+    KW_ASSERT(event->type < KW_EVENT_STORED_TYPES);
     uint64_t id = kw_history_last_id(state) + 1;
     struct kw_str value = {0}, last = {0};
     kw_str_append_number(&value, 8, state->entry_ms);
@@ -72,18 +72,29 @@ void kw_history_append(struct kw_meta_state *state, const struct kw_event *event
     write_record(state, last_key, &last);
 }
 
+/* See KW_WRITES_LOST_TEXT. */
+static void unwrap_lost_writes(struct kw_event *event) {
+    if (!kw_starts_with(event->after.data, event->after.len, KW_WRITES_LOST_TEXT)) return;
+    uint64_t shard;
+    (void)kw_arg_cut(&event->after, ' ');
+    event->type = KW_EVENT_WRITES_LOST;
+    event->shard = kw_arg_uint(kw_arg_cut(&event->after, ' '), UINT32_MAX, &shard) ? (unsigned)shard : 0;
+    event->subject = kw_arg_cut(&event->after, ' ');
+}
+
 bool kw_history_get(const struct kw_meta_state *state, uint64_t id, struct kw_event *event) {
     struct kw_reader reader = read_record(state, key_of("event", id));
     event->id = id;
     event->time_ms = kw_reader_number(&reader, 8);
     uint64_t type = kw_reader_number(&reader, 1);
-    if (type >= KW_EVENT_TYPES) return false;
+    if (type >= KW_EVENT_STORED_TYPES) return false;
     event->type = (enum kw_event_type)type;
     event->shard = (unsigned)kw_reader_number(&reader, 4);
     for (size_t i = 0; i < KW_ARRAY_LEN(event->numbers); i++) event->numbers[i] = kw_reader_number(&reader, 8);
     event->subject = kw_reader_sized(&reader, 2);
     event->before = kw_reader_sized(&reader, 2);
     event->after = kw_reader_sized(&reader, 2);
+    if (!reader.bad && event->type == KW_EVENT_FAILBACK) unwrap_lost_writes(event);
     return !reader.bad;
 }
 

@@ -22,6 +22,13 @@ enum {
 #define KW_META_MEMBERS_KEY   "members"        /* "ID=ADDRESS" for each voter, separated by spaces */
 #define KW_FAILBACK_KEY       "failback"       /* the reason for the latest failback */
 
+/*
+ * A new rule for events needs a format level, after which the metadata nodes cannot be rolled back. Release 0.1.0
+ * already stores any value of KW_FAILBACK_KEY as an event, though. A value that starts with this text, followed by
+ * "SHARD OLD NEW", is therefore stored as KW_EVENT_FAILBACK, and read as KW_EVENT_WRITES_LOST.
+ */
+#define KW_WRITES_LOST_TEXT "writes-lost "
+
 /* The comments list the fields that each type sets. The values are stored, so add new types at the end. */
 enum kw_event_type {
     KW_EVENT_CLUSTER_ATTACHED, /* numbers: shards, nodes */
@@ -58,6 +65,8 @@ enum kw_event_type {
     KW_EVENT_PROXY_RESTARTED,      /* subject: its address; before, after: its versions */
     KW_EVENT_HOST_DRAINED,         /* subject: the host; after: kw_drained_hosts_cause_name() */
     KW_EVENT_HOST_RESUMED,         /* subject: the host */
+    KW_EVENT_STORED_TYPES,
+    KW_EVENT_WRITES_LOST = KW_EVENT_STORED_TYPES, /* shard, if known; subject: the old primary; after: the new one */
     KW_EVENT_TYPES,
 };
 
