@@ -43,6 +43,7 @@
 #include "proxy/txn/scheduler.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/long_scripts.h"
+#include "proxy/upstream/mark_audit.h"
 
 enum {
     TICK_MS = 100,
@@ -146,6 +147,7 @@ static void on_tick(uv_timer_t *handle) {
     kw_session_linger_tick(worker);
     kw_coalesce_tick(worker);
     kw_link_pool_tick(worker);
+    kw_mark_audit_tick(worker);
     kw_long_scripts_publish(worker);
     kw_rtt_tick(worker);
     kw_pubsub_tick(worker->pubsub);
@@ -195,6 +197,7 @@ static void free_worker_state(struct kw_worker *worker) {
     kw_free(worker->keyspace.family_uses);
     kw_str_deinit(&worker->scratch);
     kw_str_deinit(&worker->monitor->lines);
+    kw_mark_audit_drop_all(worker);
     kw_request_pool_deinit(worker);
     kw_pool_free(worker->pool);
 }

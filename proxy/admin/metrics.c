@@ -22,6 +22,8 @@ static void write_totals(struct kw_exposition *e, const struct kw_admin_snapshot
         {"keyway_requests_in_flight", KW_GAUGE, stats->inflight, "Commands received but not yet completed."},
         {"keyway_requests_waiting", KW_GAUGE, stats->parked, "Commands queued in the proxy, for example during a failover or a cross-slot transaction."},
         {"keyway_redirects_total", KW_COUNTER, stats->redirects, "MOVED and ASK redirects followed."},
+        {"keyway_resent_writes_total", KW_COUNTER, stats->resent_writes, "Writes that were sent again, because their node was lost and they had not survived."},
+        {"keyway_write_losses_total", KW_COUNTER, stats->write_losses, "Backend connections whose last acknowledged writes were lost in a failover."},
         {"keyway_coalesced_reads_total", KW_COUNTER, stats->coalesced, "Reads that shared the reply to an identical read, and so never reached a node."},
         {"keyway_connected_clients", KW_GAUGE, stats->clients, "Open client connections."},
         {"keyway_max_clients", KW_GAUGE, (uint64_t)atomic_load(&server->client_limit.clients), "Maximum number of client connections."},

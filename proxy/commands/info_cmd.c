@@ -268,6 +268,8 @@ static void print_keyway(struct info *info, struct kw_str *out) {
         {"requests_waiting", stats->parked},
         {"upstream_links", stats->links},
         {"redirects_followed", stats->redirects},
+        {"writes_resent", stats->resent_writes},
+        {"write_losses", stats->write_losses},
         {"client_output_limit_disconnections", stats->output_limit_closed},
         {"logins_denied", stats->logins_denied},
         {"limits_denied", stats->limits_denied},

@@ -108,6 +108,7 @@ struct kw_request_attempt {
     struct kw_node *target;       /* borrowed; the node that a redirect or a broadcast has chosen, or NULL */
     uint64_t sent_us;             /* when it was handed to the link; 0: never */
     uint64_t link_end;            /* offset of its end in the link's output stream */
+    uint64_t mark;                /* of a write: the last one before it on the link, or 0; see upstream/marks.h */
     uint32_t skip;                /* how many of plan.skipped_replies are still to come */
     bool asking;                  /* it goes to `target` after ASKING */
     bool is_streamed : 1;         /* the proxy has no copy of the command: see request/private_link.h */

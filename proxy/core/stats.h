@@ -53,7 +53,9 @@ struct kw_stats {
     uint64_t in_database[KW_DATABASES_MAX]; /* requests by database; index 0 is the remainder */
     uint64_t connections;
     uint64_t redirects;
-    uint64_t coalesced; /* reads that got the reply to another client's read */
+    uint64_t resent_writes; /* after their node was lost: see order/loss.h */
+    uint64_t write_losses;  /* connections whose last acknowledged writes a failover has lost */
+    uint64_t coalesced;     /* reads that got the reply to another client's read */
     uint64_t output_limit_closed;
     uint64_t logins_denied;
     uint64_t commands_denied, keys_denied, channels_denied; /* by ACL rules */

@@ -41,6 +41,7 @@ struct kw_worker_links {
     uint64_t eval_calls;      /* at least the number of script bodies sent to nodes; see upstream/script_preload.c */
     uint8_t module;           /* the enum kw_module_state that a node has reported most recently */
     bool has_missed_module;   /* some node has reported that it lacks the module */
+    SLIST_HEAD(, kw_mark_audit) audits; /* owned; see upstream/mark_audit.h */
 };
 
 /* Recycled memory for requests. See request.h. */

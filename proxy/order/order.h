@@ -8,8 +8,9 @@
  *
  * Invariants
  *
- *   1. A write runs at most once. It is resent only if the node has rejected it, or has not received all of it. The one
- *      exception is a blocking pop whose link is lost: see outcome.c.
+ *   1. A write runs at most once in the data that survives. It is resent only if the node has rejected it or has not
+ *      received all of it, or if the next node proves that it lacks the write. The one exception is a blocking pop
+ *      whose link is lost: see outcome.c.
  *   2. A client's requests for one slot are sent in order, and those in flight share one link.
  *   3. Its requests for one key take effect in order, unless both are reads. If a later one has run first, the earlier
  *      one fails instead of being resent. A write that has failed with INDOUBT can take effect at any time.
@@ -31,7 +32,8 @@
  *   A reply arrives            retry.h                      Fail the rejected requests that it has overtaken
  *   A lock rejects a request   outcome.h, then locks.h      Resend or fail, and the delay
  *   A redirect arrives         outcome.h, then redirect.h   Resend or fail, the delay, and the node
- *   A link is lost             outcome.h, then retry.h      Resend or fail
+ *   A link is lost             outcome.h, then loss.h       Resend, fail, or ask the next node
+ *   That node reports          loss.h                       Resend or fail
  *   A timer fires              deadline.h, then outcome.h   Keep waiting, or fail
  *
  * `enum kw_order_hold` in state.h lists every reason why an active request waits. Before that, the proxy can stop
@@ -49,6 +51,7 @@
 #include "proxy/order/bundle.h"
 #include "proxy/order/deadline.h"
 #include "proxy/order/locks.h"
+#include "proxy/order/loss.h"
 #include "proxy/order/outcome.h"
 #include "proxy/order/pass.h"
 #include "proxy/order/queue.h"

@@ -1,8 +1,8 @@
 /*
  * What each outcome means for each kind of request.
  *
- * - A read is harmless to repeat.
- * - A write is repeated only if it has certainly not run.
+ * - A read is repeated, unless it may have killed its node.
+ * - A write is repeated only if it has certainly not run, or that run has not survived its node.
  * - A blocking pop has most likely popped nothing when its link is lost. It therefore resumes on the new primary,
  *   so that an idle worker does not notice a failover. It stays in doubt, though, in case it fails later.
  * - Watches belong to a connection, and end with EXEC. Simply resending a watched EXEC would run it without them.
@@ -17,6 +17,7 @@
 enum kind { READ, WRITE, BLOCKING_POP, WATCHED_READ, WATCHED_WRITE, UPLOAD_READ, UPLOAD_WRITE, KIND_COUNT };
 
 #define RESEND    KW_VERDICT_RESEND
+#define INQUIRE   KW_VERDICT_INQUIRE
 #define RENEW     KW_VERDICT_RENEW_WATCH
 #define TAKE_BACK KW_VERDICT_TAKE_BACK
 #define FAIL      KW_VERDICT_FAIL
@@ -25,11 +26,11 @@ enum kind { READ, WRITE, BLOCKING_POP, WATCHED_READ, WATCHED_WRITE, UPLOAD_READ,
 /* clang-format off */
 static const enum kw_order_verdict verdicts[KIND_COUNT][KW_OUTCOME_COUNT] = {
     /*                  LOCKED     REDIRECTED  UNSENT  LOST      TIMED_OUT  EXPIRED */
-    [READ]          = { RESEND,    RESEND,     RESEND, RESEND,   FAIL,      FAIL },
-    [WRITE]         = { RESEND,    RESEND,     RESEND, IN_DOUBT, IN_DOUBT,  FAIL },
+    [READ]          = { RESEND,    RESEND,     RESEND, INQUIRE,  FAIL,      FAIL },
+    [WRITE]         = { RESEND,    RESEND,     RESEND, INQUIRE,  IN_DOUBT,  FAIL },
     [BLOCKING_POP]  = { RESEND,    RESEND,     RESEND, RESEND,   IN_DOUBT,  FAIL },
     [WATCHED_READ]  = { RENEW,     RENEW,      RENEW,  RENEW,    FAIL,      FAIL },
-    [WATCHED_WRITE] = { RENEW,     RENEW,      RENEW,  IN_DOUBT, IN_DOUBT,  FAIL },
+    [WATCHED_WRITE] = { RENEW,     RENEW,      RENEW,  INQUIRE,  IN_DOUBT,  FAIL },
     [UPLOAD_READ]   = { TAKE_BACK, FAIL,       FAIL,   IN_DOUBT, FAIL,      FAIL },
     [UPLOAD_WRITE]  = { TAKE_BACK, FAIL,       FAIL,   IN_DOUBT, IN_DOUBT,  FAIL },
 };

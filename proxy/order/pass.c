@@ -7,6 +7,7 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/locks.h"
+#include "proxy/order/loss.h"
 #include "proxy/order/queue.h"
 #include "proxy/order/txn.h"
 
@@ -140,9 +141,12 @@ static enum kw_order_hold find_hold(struct kw_order_pass *pass, struct kw_order_
     return hold;
 }
 
-/* An upload cannot be mapped again before it is complete, but it must not overtake a request that is withdrawn. */
+/*
+ * An upload cannot be mapped again before it is complete, but it must not overtake a request that is withdrawn. A
+ * request that was lost fails instead, because its replacement would know nothing of the first attempt.
+ */
 static bool must_withdraw(const struct kw_request *req) {
-    if (!req->replay.is_outdated) return false;
+    if (!req->replay.is_outdated || kw_order_loss_is_pending(req)) return false;
     return req->attempt.is_streamed ? req != req->pipeline->queue_head : !is_delegated(req);
 }
 

@@ -39,6 +39,7 @@ enum kw_order_hold {
     KW_HOLD_BACKOFF,      /* its retry is not due yet */
     KW_HOLD_DELEGATED,    /* it only keeps its place until the metadata service or a transaction completes it */
     KW_HOLD_NO_LINK,      /* its node is down or busy, or lacks the replicas that `durable` requires */
+    KW_HOLD_INQUIRY,      /* its link was lost, and its next node has yet to report what has survived: see loss.h */
     KW_HOLD_FEATURE,      /* it is next, but it waits for its turn in a wait queue, or for a new watch */
     KW_HOLD_COUNT,
 };
@@ -66,22 +67,32 @@ struct kw_order_txn {
     uint64_t since_us; /* from when its timeout counts */
 };
 
+/* An attempt whose link was lost, as long as it needs a node's report: see loss.h. */
+struct kw_order_loss {
+    uint64_t link_id; /* the name of that link in the nodes' marks; 0: there is no such attempt */
+    uint64_t mark;    /* the last one before it on that link; 0: none */
+};
+
 /* One request. */
 struct kw_order_entry {
     struct kw_request *prev, *next; /* in its client's queue */
     struct kw_order_txn *txn;       /* owned by proxy/txn/; NULL unless the request is a cross-slot transaction */
-    uint64_t retry_us;              /* while it is parked, it is not sent before this time */
-    uint32_t arrival;               /* kw_order_tables.arrivals when it became active */
-    uint8_t retries;                /* redirects, lost links and repairs; if set, it avoids replicas and bundles */
-    uint8_t lock_waits;             /* how often a lock has rejected it while it was first in its slot */
-    uint8_t hold;                   /* enum kw_order_hold */
-    uint8_t guard : 2;              /* enum kw_order_guard */
-    bool needs_multi : 1;           /* only MULTI tells its function's errors from rejections: see bundle.h */
-    bool is_multikey : 1;           /* a node may reject it, but run a later request */
-    bool is_follower : 1;           /* it was last sent with a tag, or after another member of a bundle */
-    bool was_rejected : 1;          /* by the module, possibly only to keep it in order */
-    bool must_fail : 1;             /* the next pass completes it with the error that it has kept */
-    bool is_in_doubt : 1;           /* an earlier attempt may have run */
+    struct kw_order_loss loss;
+    uint64_t retry_us;      /* while it is parked, it is not sent before this time */
+    uint32_t arrival;       /* kw_order_tables.arrivals when it became active */
+    uint8_t retries;        /* redirects, lost links and repairs; if set, it avoids replicas and bundles */
+    uint8_t lock_waits;     /* how often a lock has rejected it while it was first in its slot */
+    uint8_t hold;           /* enum kw_order_hold */
+    uint8_t guard : 2;      /* enum kw_order_guard */
+    bool needs_multi : 1;   /* only MULTI tells its function's errors from rejections: see bundle.h */
+    bool is_multikey : 1;   /* a node may reject it, but run a later request */
+    bool is_follower : 1;   /* it was last sent with a tag, or after another member of a bundle */
+    bool was_rejected : 1;  /* by the module, possibly only to keep it in order */
+    bool must_fail : 1;     /* the next pass completes it with the error that it has kept */
+    bool is_in_doubt : 1;   /* an earlier attempt may have run */
+    bool has_lost_node : 1; /* a node has failed while it had the request */
+    bool is_suspect : 1;    /* it may have caused that, so only the same process may run it again */
+    bool was_resent : 1;    /* a report has allowed that, and it has been counted */
 };
 
 /* One client's active requests, including the parts of split commands, in the order of their arrival. */

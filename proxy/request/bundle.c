@@ -27,6 +27,7 @@
 static int prepare_members(struct kw_link *link, struct kw_request *const *members, unsigned count) {
     KW_ASSERT(count > 0 && count <= KW_BUNDLE_MAX_MEMBERS);
     for (unsigned i = 0; i < count; i++) {
+        if (kw_marks_apply_to(members[i]) && kw_marks_begin_write(link, &link->marks)) return KW_ENOMEM;
         if (members[i]->plan.flags & KW_REQF_RUNS_SCRIPTS) kw_script_preload_prepare(link, members[i], NULL, 0);
     }
     link->repeated++; /* some members may have waited a long time */

@@ -9,10 +9,12 @@
 #include "base/resp/command.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/loss.h"
 #include "proxy/order/queue.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/expiry.h"
+#include "proxy/request/inquiry.h"
 #include "proxy/request/lock_retry.h"
 #include "proxy/request/private_link.h"
 #include "proxy/request/rejection.h"
@@ -89,8 +91,19 @@ static int start(struct kw_link *link, struct kw_request *req) {
     return send_probe(link, req);
 }
 
+/* A watched EXEC has lost its private link, so it asks on a shared one. Returns true if it has certainly not run. */
+static bool settle_loss(struct kw_worker *worker, struct kw_request *req, enum kw_order_result *result) {
+    struct kw_node *node = kw_route_node(worker, req);
+    struct kw_link *link = node ? kw_link_pool_pick(node, KW_LINK_SHARED, 0) : NULL;
+    if (link) return kw_inquiry_allows_resend(link, req, result);
+    *result = kw_request_expiry_await_link(worker, req);
+    return false;
+}
+
 enum kw_order_result kw_request_exclusive_send(struct kw_worker *worker, struct kw_request *req) {
     KW_ASSERT(req->plan.flags & KW_REQF_EXCLUSIVE && req->state == KW_REQ_PARKED);
+    enum kw_order_result result;
+    if (kw_order_loss_is_pending(req) && !settle_loss(worker, req, &result)) return result;
     if (kw_request_is_watched_exec(req) && has_lost_watch(req->pipeline)) {
         kw_watch_renewal_start(req);
         return KW_ORDER_HELD;

@@ -62,8 +62,8 @@ KW_NOINLINE void kw_request_expiry_fail(struct kw_worker *worker, struct kw_requ
     KW_ASSERT(req->state != KW_REQ_INFLIGHT);
     if (kw_order_outcome_judge(req, KW_OUTCOME_EXPIRED) == KW_VERDICT_IN_DOUBT) {
         kw_request_reply_error(worker, req,
-                               "INDOUBT The node was lost while the command was blocked, and no replacement became "
-                               "available within 'request-timeout'. The command may or may not have run.");
+                               "INDOUBT The node was lost before it replied, and no replacement became available in "
+                               "time. The command may or may not have run.");
     } else if (!reply_missing_nodes(worker, req) && req->reply.bytes == 0) {
         reply_unavailable(worker, req); /* it has kept no rejection either */
     }
@@ -103,12 +103,19 @@ static bool has_lost_its_node(const struct kw_request *req) {
     return !node->serves_slots && !(req->plan.flags & KW_REQF_SHARD && node->successor);
 }
 
+/* Returns true if a lost write waits for a node that is down and has no replica. A restarted node has no marks. */
+static bool has_no_witness(const struct kw_worker *worker, const struct kw_request *req) {
+    if (!kw_order_loss_is_pending(req)) return false;
+    const struct kw_node *node = kw_request_node(worker, req);
+    return node && node->failures > 0 && node->serves_slots && node->replica_count == 0 && !node->role.has_peers;
+}
+
 /* Returns true if waiting for the rest of request-timeout cannot help. */
 static bool is_hopeless(struct kw_worker *worker, const struct kw_request *req) {
     if (!worker->topology && worker->server->stranded) return true;
     if (req->plan.flags & KW_REQF_DURABLE && kw_durable_must_reject(kw_request_node(worker, req), req->plan.durability))
         return true;
-    return has_lost_its_node(req);
+    return has_lost_its_node(req) || has_no_witness(worker, req);
 }
 
 void kw_request_expiry_check_parked(struct kw_worker *worker) {

@@ -59,6 +59,7 @@ static KW_INLINE void finish(struct kw_link *link, struct kw_request *req) {
     if (KW_UNLIKELY(link->node->busy.since_us)) clear_busy(link, req);
     const uint32_t special = KW_REQF_EXCLUSIVE | KW_REQF_DURABLE | KW_REQF_TRACKING;
     bool replicates = KW_UNLIKELY(req->plan.flags & special) && !release_link(link, req);
+    if (req->attempt.mark && !replicates && req->reply_type != '-') kw_marks_note_acknowledged(&link->marks, req);
     kw_order_retry_note_reply(req);
     kw_order_queue_remove(req);
     if (KW_UNLIKELY(replicates)) {

@@ -6,7 +6,9 @@
 #include "proxy/order/order.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/confirmation.h"
+#include "proxy/request/inquiry.h"
 #include "proxy/request/private_link.h"
+#include "proxy/request/repeat_risk.h"
 #include "proxy/request/reply_queue.h"
 #include "proxy/request/unblock.h"
 #include "proxy/request/wait_queue.h"
@@ -14,14 +16,16 @@
 #include "proxy/upstream/link_internal.h"
 
 static void fail(struct kw_link *link, struct kw_request *req, enum kw_order_verdict verdict, const char *why) {
+    KW_ASSERT(verdict == KW_VERDICT_IN_DOUBT || verdict == KW_VERDICT_FAIL);
     kw_private_link_upload_cancel(req);
     if (verdict == KW_VERDICT_IN_DOUBT) {
         kw_request_reply_error(link->worker, req,
                                "INDOUBT The connection to node %s was lost (%s) after the command was sent. The "
                                "command may or may not have run.",
                                link->node->addr, why);
+    } else if (!req->attempt.is_streamed) {
+        kw_request_reply_error(link->worker, req, KW_INQUIRY_SUSPECT);
     } else {
-        KW_ASSERT(verdict == KW_VERDICT_FAIL && req->attempt.is_streamed);
         kw_request_reply_error(
             link->worker, req,
             "TRYAGAIN The connection to node %s was lost (%s) while sending a large value. The command did not run.",
@@ -34,6 +38,9 @@ static void resend_or_fail(struct kw_link *link, struct kw_request *req, bool wa
     kw_request_clear_reply(link->worker, req);
     req->reply_type = 0;
     enum kw_order_verdict verdict = kw_order_outcome_judge(req, was_sent ? KW_OUTCOME_LOST : KW_OUTCOME_UNSENT);
+    if (verdict == KW_VERDICT_INQUIRE)
+        verdict = kw_order_loss_begin(req, kw_marks_link_id(&link->marks), link->marks.loss,
+                                      kw_repeat_risk_of_request(link->worker, req));
     if (verdict == KW_VERDICT_RESEND) {
         kw_private_link_upload_pause(req);
         kw_order_retry_after_loss(req, was_sent);

@@ -130,8 +130,8 @@ static void note_conflict(struct kw_link *link, const struct kw_request *req) {
 static void reply_parked(struct kw_worker *worker, struct kw_request *req) {
     if (kw_order_outcome_judge(req, KW_OUTCOME_EXPIRED) == KW_VERDICT_IN_DOUBT) {
         kw_request_reply_error(worker, req,
-                               "INDOUBT The node was lost while the command was blocked, and a parked transaction now "
-                               "holds a lock that it needs. The command may or may not have run. " KW_PARKED_FIX);
+                               "INDOUBT The node was lost before it replied, and a parked transaction now holds a lock "
+                               "that the command needs. The command may or may not have run. " KW_PARKED_FIX);
     } else {
         kw_request_reply_error(worker, req,
                                "PARKED A parked transaction holds a lock that this command needs. The "

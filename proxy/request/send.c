@@ -9,6 +9,7 @@
 #include "proxy/request/durable.h"
 #include "proxy/request/exclusive.h"
 #include "proxy/request/expiry.h"
+#include "proxy/request/inquiry.h"
 #include "proxy/request/reply_queue.h"
 #include "proxy/request/route.h"
 #include "proxy/request/transmit.h"
@@ -73,6 +74,10 @@ static enum kw_order_result send_parked(struct kw_worker *worker, const struct k
     struct kw_link *link = kw_route_link(worker, req, step->link);
     if (!link) return kw_request_expiry_await_link(worker, req);
     if (!kw_order_pass_accept_link(step, link, link->locks.module)) return KW_ORDER_HELD;
+    if (KW_UNLIKELY(kw_order_loss_is_pending(req))) {
+        enum kw_order_result result;
+        if (!kw_inquiry_allows_resend(link, req, &result)) return result;
+    }
     /* If memory runs out in the middle of a bundle, the link is closed, which parks the members again. */
     if (kw_request_bundle_send(link, req)) return req->state == KW_REQ_INFLIGHT ? KW_ORDER_SENT : KW_ORDER_HELD;
     kw_order_queue_unpark(req);
@@ -88,6 +93,8 @@ static enum kw_order_result carry_out(struct kw_worker *worker, const struct kw_
     case KW_ORDER_START: return kw_features.start_txn(step->req) ? KW_ORDER_SENT : KW_ORDER_HELD;
     case KW_ORDER_FAIL: break;
     }
+    if (kw_order_outcome_judge(step->req, KW_OUTCOME_EXPIRED) == KW_VERDICT_IN_DOUBT)
+        kw_request_reply_error(worker, step->req, KW_INQUIRY_IN_DOUBT); /* instead of the rejection that it has kept */
     kw_reply_queue_complete_active(worker, step->req);
     return KW_ORDER_COMPLETED;
 }

@@ -75,6 +75,7 @@ struct kw_settings {
     int read_from;
     int closes_on_outage;
     int coalesce_reads;
+    int resend_writes;
     int durable; /* an index into kw_durability_names */
     long long cross_slot_max_bytes;
     long long cross_slot_max_hops;
@@ -133,6 +134,7 @@ struct kw_limits {
     unsigned databases;
     bool mset_atomic;
     bool coalesce_reads;
+    bool resend_writes;
     bool certificate_names_user;
     long long cross_slot_max_bytes;
     size_t cross_slot_max_hops;

@@ -141,10 +141,12 @@ int kw_link_send_bytes(struct kw_link *link, struct kw_chunk *chunk, size_t off,
     return err;
 }
 
+/* A command whose reply is ignored, such as a mark, delays nobody. */
 static bool only_one_client(const struct kw_link *link) {
     const struct kw_pipeline *pipeline = link->head->pipeline;
     for (const struct kw_request *req = link->head; req; req = req->attempt.link_next) {
-        if (req->pipeline != pipeline) return false;
+        bool is_ignored = req->plan.flags & KW_REQF_INTERNAL && req->internal.handler == &kw_ignore_reply;
+        if (req->pipeline != pipeline && !is_ignored) return false;
     }
     return true;
 }

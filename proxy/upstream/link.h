@@ -22,6 +22,7 @@
 #include "proxy/upstream/internal_request.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/link_login.h"
+#include "proxy/upstream/marks.h"
 #include "proxy/upstream/node.h"
 #include "proxy/upstream/node_busy.h"
 #include "proxy/upstream/node_errors.h"
@@ -205,6 +206,7 @@ struct kw_link {
     struct kw_reply_counts *counts; /* owned; for the next reply with subscriber counts: see pubsub/publish_count.c */
     struct kw_replica_acks confirm;
     struct kw_key_locks locks;
+    struct kw_marks marks;
     struct kw_reply_scanner scan;
     const struct kw_link_owner *owner; /* NULL: none */
     void *owner_ref;                   /* borrowed; the owner's context */

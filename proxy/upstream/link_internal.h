@@ -5,11 +5,13 @@
  *
  *   link, internal_request                  queue bytes and the proxy's own commands
  *   link_list                               remove a link from its node's lists
+ *   marks                                   number the writes, and describe a link's loss
  *   link_connect, link_login, link_close    connect, log in and close. Each close lets the next link connect.
  *   link_frame                              queue a request's frame
  *   key_locks, node_history, replica_acks   what a link negotiates with its node
  *   link_io, link_open                      read and write; create a link and queue its setup
  *   link_pool, long_scripts                 choose a link, or open one
+ *   mark_audit                              find acknowledged writes that a failover has lost
  *   script_seed, script_preload             prepare a node for a script
  *   link_request, family_check              queue a client's request
  *

@@ -13,6 +13,7 @@ static char *read_buffer(struct kw_stream *stream, size_t *size) {
 static void on_end(struct kw_stream *stream, int err) {
     struct kw_link *link = KW_CONTAINER_OF(stream, struct kw_link, stream);
     if (kw_link_is_closing(link)) return;
+    link->marks.has_timed_out = err == UV_ETIMEDOUT || err == UV_EHOSTUNREACH || err == UV_ENETUNREACH;
     link->node->module = KW_MODULE_UNKNOWN;
     link->node->history.disconnected = true;
     kw_link_close(link, err == UV_EOF ? "the node closed the connection" : kw_stream_tls_strerror(stream, err));
@@ -64,6 +65,7 @@ static void on_closed(struct kw_stream *stream) {
     kw_outq_clear(&link->out, link->worker->pool);
     kw_outq_clear(&link->push, link->worker->pool);
     kw_script_set_deinit(&link->scripts);
+    kw_marks_deinit(&link->marks);
     kw_free(link->login);
     kw_free(link->counts);
     kw_free(link);
@@ -87,6 +89,7 @@ void kw_link_io_flush_all(struct kw_worker *worker) {
         if (link->state != KW_LINK_READY) continue;
         if (KW_UNLIKELY(link->confirm.due_us | link->confirm.sent_us) && !kw_replica_acks_flush(link)) continue;
         if (link->out.bytes && !link->stream.writing) link->needs_wake = false;
+        kw_marks_end_batch(&link->marks);
         int err = kw_stream_flush(&link->stream, &link->out, worker->pool);
         if (link->stream.writing && !link->blocked_since_us) link->blocked_since_us = kw_worker_now_us(worker);
         if (err) {

@@ -30,6 +30,7 @@ static void queue_handshake(struct kw_link *link) {
     } else {
         kw_key_locks_probe(link);
         kw_node_history_refresh(link);
+        if (link->kind < KW_LINK_SHARED_KINDS) kw_marks_register(link);
     }
 }
 

@@ -227,6 +227,7 @@ static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us
         return;
     }
     kw_long_scripts_check_link(link, now_us);
+    kw_marks_tick(link);
     kw_link_open_resend_setup(link);
     if (!kw_link_is_closing(link)) kw_node_history_tick(link);
     if (link->head) kw_link_wake(link); /* a blocking command can be part of a pipeline too */

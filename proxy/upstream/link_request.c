@@ -59,6 +59,10 @@ static KW_INLINE int begin_send(struct kw_link *link, struct kw_request *req, co
     const uint32_t special = KW_REQF_RUNS_SCRIPTS | KW_REQF_ANY_SLOT | KW_REQF_TRACKING | KW_REQF_RUN |
                              KW_REQF_DURABLE | KW_REQF_PROBE | KW_REQF_PUBLISH;
     kw_link_queue_expect_reply(link, req);
+    if (kw_marks_apply_to(req)) {
+        if (kw_marks_begin_write(link, &link->marks)) return KW_ENOMEM;
+        req->attempt.mark = link->marks.current;
+    }
     bool no_touch = req->pipeline && req->pipeline->no_touch;
     if (KW_UNLIKELY(no_touch || link->touch) && kw_link_set_no_touch(link, no_touch)) return KW_ENOMEM;
     if (KW_UNLIKELY(req->plan.flags & special) && prepare(link, req, bytes, len)) return KW_ENOMEM;

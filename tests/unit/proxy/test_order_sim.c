@@ -107,6 +107,7 @@ static void set_up(unsigned seed, bool traces) {
     sim.module = sim_random(2) ? MODULE : sim_random(2) ? MODULE_WITHOUT_CHAINS : NO_MODULE;
     sim.has_only_locks = sim.module != NO_MODULE && sim_random(3) == 0;
     sim.has_database = sim_random(3) == 0;
+    limits.resend_writes = true;
     limits.request_timeout_us = sim.has_only_locks ? 5000 * 1000 : 100 * 1000;
     sim.worker->server = &server;
     sim.worker->pool = kw_pool_new();
@@ -156,6 +157,9 @@ static void test_every_rule_has_applied(void **state KW_UNUSED) {
     }
     assert_true(coverage.chains > 0 && coverage.multis > 0);
     assert_true(coverage.overtaken > 0 && coverage.in_doubt > 0 && coverage.expired > 0);
+    for (size_t decision = 0; decision < KW_ARRAY_LEN(coverage.decisions); decision++)
+        assert_true(coverage.decisions[decision] > 0);
+    assert_true(coverage.undone_writes > 0);
 }
 
 int main(int argc, char **argv) {

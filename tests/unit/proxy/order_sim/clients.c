@@ -162,12 +162,14 @@ static void check_runs(const struct op *op) {
     }
     if (is_read(op) || op->kind == FLUSH) return;
     if (op->kind != POP) sim_check(total <= 1, op, "a write has run twice");
+    if (op->status == SUCCEEDED) sim_check(total > 0, op, "a write has succeeded, but is missing");
     if (op->status == FAILED) sim_check(total == 0, op, "a write has run, but its error denies that");
 }
 
 static bool must_precede(const struct op *first, const struct op *second) {
     if (first->kind == FLUSH || second->kind == FLUSH) return sim.module != NO_MODULE;
-    if (is_read(first) && is_read(second)) return false;
+    /* A read cannot tell whether an earlier read or message has run. */
+    if ((is_read(first) || first->kind == PUBLISH) && is_read(second)) return false;
     if (first->keys & second->keys) return true;
     if (second->kind == PUBLISH && first->kind != PUBLISH && !is_read(first)) return true;
     /* The server's own rejections can reorder different keys of a slot, but those of the module cannot. */

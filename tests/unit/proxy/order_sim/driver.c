@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "proxy/upstream/marks.h"
 #include "tests/unit/proxy/order_sim/sim.h"
 
 static void complete(struct kw_request *req, uint64_t run) {
@@ -28,6 +29,8 @@ static struct link *open_link(int node, bool is_private) {
     memset(link, 0, offsetof(struct link, packets));
     link->node = node;
     link->is_private = is_private;
+    link->id = sim.module == MODULE ? sim.link_count : 0;
+    link->witness = node;
     return link;
 }
 
@@ -58,8 +61,10 @@ void driver_refresh_topology(void) {
 
 static struct packet *add_packet(struct link *link, enum tag tag) {
     KW_ASSERT(!link->is_lost && link->queued - link->read < MAX_PACKETS);
+    bool opens_batch = link->written == link->queued || sim_random(4) == 0;
+    if (link->id && opens_batch) link->sent_marks++;
     struct packet *packet = &link->packets[link->queued++ % MAX_PACKETS];
-    *packet = (struct packet){.tag = tag, .tag_rejection = link->last_rejection};
+    *packet = (struct packet){.tag = tag, .tag_rejection = link->last_rejection, .mark = link->sent_marks};
     return packet;
 }
 
@@ -84,6 +89,9 @@ static void add_member(struct link *link, struct packet *packet, struct kw_reque
     req->reply_type = 0;
     req->attempt.link = (struct kw_link *)link;
     req->attempt.sent_us = sim_now_us();
+    req->attempt.mark = kw_marks_apply_to(req) ? packet->mark : 0;
+    if (kw_order_loss_is_pending(req))
+        sim_check(sim_now_us() - req->start_us < kw_request_timeout_us(sim.worker), op, "a write was resent too late");
     packet->members[packet->count++] = (struct member){.op = op, .req = req};
     packet->asking = req->attempt.asking;
     if (req->order.guard == KW_GUARD_WANTED) packet->needs_entire_slot = true;
@@ -163,6 +171,29 @@ void driver_finish_delegated(int client) {
     }
 }
 
+/* ---- inquiry.c */
+
+static bool allows_resend(const struct link *link, struct kw_request *req, enum kw_order_result *result) {
+    *result = KW_ORDER_HELD;
+    if (sim_random(3) == 0) {
+        kw_order_loss_await_report(req);
+        return false;
+    }
+    struct kw_mark_report report = nodes_report_marks(link->node, sim.links[req->order.loss.link_id - 1]);
+    bool client_has_left = sim_random(16) == 0;
+    enum kw_order_loss_decision decision = kw_order_loss_decide(req, &report, client_has_left);
+    coverage.decisions[decision]++;
+    sim_trace(clients_op_of(req), "gets decision %d from the report of node %d", decision, link->node);
+    if (decision == KW_LOSS_RESEND) {
+        sim_check(!client_has_left || kw_request_is_read(req), clients_op_of(req), "a write outlives its client");
+        return true;
+    }
+    kw_request_reply_error(sim.worker, req, decision == KW_LOSS_IN_DOUBT ? "INDOUBT" : "TRYAGAIN");
+    complete(req, 0);
+    *result = KW_ORDER_COMPLETED;
+    return false;
+}
+
 /* ---- send.c and exclusive.c */
 
 void driver_send(struct kw_request *req) {
@@ -188,6 +219,8 @@ static enum kw_order_result send_parked(const struct kw_order_step *step) {
     }
     if (!is_exclusive) {
         if (!kw_order_pass_accept_link(step, (struct kw_link *)link, link->module)) return KW_ORDER_HELD;
+        enum kw_order_result result;
+        if (kw_order_loss_is_pending(req) && !allows_resend(link, req, &result)) return result;
         if (send_bundle(link, req)) return KW_ORDER_SENT;
     }
     kw_order_queue_unpark(req);
@@ -208,7 +241,7 @@ static void run_pass(struct kw_pipeline *pipeline) {
             result = start_txn(step.req, &batch_last) ? KW_ORDER_SENT : KW_ORDER_HELD;
         } else {
             coverage.overtaken++;
-            complete(step.req, 0);
+            fail(step.req, kw_order_outcome_judge(step.req, KW_OUTCOME_EXPIRED));
         }
         kw_order_pass_report(&pass, &step, result);
     }
@@ -290,9 +323,15 @@ void driver_read_reply(struct link *link) {
 
 /* ---- link_loss.c */
 
-static void settle(struct kw_request *req, bool was_sent) {
+static enum kw_repeat_risk risk_of(const struct op *op) {
+    if (op->kind == FUNCTION) return KW_RISK_UNPROVEN;
+    return op->kind == GUARDED_SCRIPT ? KW_RISK_FAST_SO_FAR : KW_RISK_ORDINARY;
+}
+
+static void settle(const struct link *link, enum kw_node_loss loss, struct kw_request *req, bool was_sent) {
     sim_trace(clients_op_of(req), "has lost its link %s it was sent", was_sent ? "after" : "before");
     enum kw_order_verdict verdict = kw_order_outcome_judge(req, was_sent ? KW_OUTCOME_LOST : KW_OUTCOME_UNSENT);
+    if (verdict == KW_VERDICT_INQUIRE) verdict = kw_order_loss_begin(req, link->id, loss, risk_of(clients_op_of(req)));
     if (verdict == KW_VERDICT_RESEND)
         kw_order_retry_after_loss(req, was_sent);
     else
@@ -305,10 +344,11 @@ void driver_lose_link(struct link *link) {
     for (int i = 0; i < SHARED_LINKS; i++) {
         if (sim.shared[link->node][i] == link) sim.shared[link->node][i] = NULL;
     }
+    enum kw_node_loss loss = KW_NODE_LOSS_HOST + sim_random(3);
     for (; link->read < link->queued; link->read++) {
         const struct packet *packet = &link->packets[link->read % MAX_PACKETS];
         for (unsigned i = 0; i < packet->count; i++) {
-            if (packet->members[i].req) settle(packet->members[i].req, link->read < link->written);
+            if (packet->members[i].req) settle(link, loss, packet->members[i].req, link->read < link->written);
         }
     }
 }

@@ -25,7 +25,9 @@ kw_order_mutation(bundle_skips_transaction bundle.c "|| req->order.txn" "") # 71
 kw_order_mutation(client_gets_redirect redirect.c "is_migrating || redirect->kind == KW_REDIRECT_MOVED" "false") # cd2eab00
 kw_order_mutation(database_has_no_tags locks.c "req->pipeline->order.writes > 0" "false") # ac7263b4
 
-# One broken rule for each of the first three invariants.
-kw_order_mutation(lost_write_is_resent outcome.c "if (is_read) return READ" "if (true) return READ")
+# Broken rules for the first three invariants.
+kw_order_mutation(surviving_write_is_resent loss.c "!kw_mark_report_lacks(report, req->order.loss.mark)" "!report->is_known")
+kw_order_mutation(unknown_write_is_resent loss.c "!kw_mark_report_lacks(report, req->order.loss.mark)"
+                  "report->last_mark >= req->order.loss.mark")
 kw_order_mutation(new_link_overtakes arrival.c "queue->route_seq != routes->seq" "false")
 kw_order_mutation(overtaken_write_is_resent retry.c "queue->has_retries" "false")

@@ -64,6 +64,7 @@ void nodes_run_packet(struct link *link) {
     struct node *node = &sim.nodes[link->node];
     if (link->executed == link->written || sim_now_us() < node->stalled_until_us) return;
     struct packet *packet = &link->packets[link->executed++ % MAX_PACKETS];
+    link->witness_mark = packet->mark;
     if (packet->count == 0) {
         link->chain_start = node->rejections;
         return;
@@ -85,6 +86,50 @@ void nodes_run_packet(struct link *link) {
         packet->members[i].run = nodes_apply(packet->members[i].op, link->node);
 }
 
+/* ---- Marks */
+
+struct kw_mark_report nodes_report_marks(int node, struct link *lost) {
+    if (node != lost->witness) return (struct kw_mark_report){0};
+    lost->written = lost->executed;
+    return (struct kw_mark_report){true, !lost->has_crashed, lost->witness_mark};
+}
+
+static void forget_marks(int node) {
+    for (unsigned i = 0; i < sim.link_count; i++) {
+        if (sim.links[i]->has_crashed && sim.links[i]->witness == node) sim.links[i]->witness = NO_NODE;
+    }
+}
+
+/* A write survives on another shard if its slot has migrated since it ran. */
+static void undo_packet(struct link *link, struct packet *packet) {
+    if (packet->result != RAN) return;
+    for (unsigned i = 0; i < packet->count; i++) {
+        struct op *op = packet->members[i].op;
+        if (op->slot < 0) continue;
+        if (sim.slots[op->slot].owner == link->node) {
+            sim_trace(op, "is lost with node %d", link->node);
+            op->runs[link->node]--;
+            coverage.undone_writes++;
+        } else if (sim.slots[op->slot].owner == link->witness) {
+            link->witness = NO_NODE; /* one model node stands for both that shard and the successor */
+        }
+    }
+}
+
+/* The successor has a prefix of what the link ran. The model loses no write whose reply the proxy has read. */
+static void lose_unreplicated(struct link *link, int successor) {
+    link->has_crashed = true;
+    link->witness = sim_random(8) ? successor : NO_NODE;
+    if (link->is_lost) return;
+    for (unsigned lost = sim_random(link->executed - link->read + 1); lost > 0; lost--) {
+        struct packet *packet = &link->packets[--link->executed % MAX_PACKETS];
+        undo_packet(link, packet);
+        bool opens_batch =
+            link->executed == 0 || link->packets[(link->executed - 1) % MAX_PACKETS].mark != packet->mark;
+        link->witness_mark = packet->mark - (packet->mark > 0 && opens_batch && sim_random(4) > 0);
+    }
+}
+
 /* ---- Faults */
 
 /* The module counts CLUSTER SETSLOT as a rejection. */
@@ -102,10 +147,12 @@ static int other_node(int node) {
 void nodes_advance_migration(int slot) {
     struct slot *state = &sim.slots[slot];
     if (state->target == NO_NODE) return;
-    if (state->migrated_keys == keys_of_slot(slot))
+    if (state->migrated_keys == keys_of_slot(slot)) {
+        forget_marks(state->target); /* as a node of another shard, it has never had them */
         assign_slot(slot, state->target, NO_NODE);
-    else
+    } else {
         state->migrated_keys |= 1U << ((unsigned)slot * KEYS_PER_SLOT + sim_random(KEYS_PER_SLOT));
+    }
 }
 
 /* Most faults are brief, but some outlast request-timeout. */
@@ -118,6 +165,10 @@ static uint64_t fault_end_us(void) {
  */
 static void fail_over(int node, bool has_crashed) {
     int successor = other_node(node);
+    if (has_crashed) forget_marks(node);
+    for (unsigned i = 0; has_crashed && i < sim.link_count; i++) {
+        if (sim.links[i]->node == node && !sim.links[i]->has_crashed) lose_unreplicated(sim.links[i], successor);
+    }
     for (int slot = 0; slot < SLOTS; slot++) {
         if (sim.slots[slot].owner == node) assign_slot(slot, successor, NO_NODE);
     }

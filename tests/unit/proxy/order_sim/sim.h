@@ -50,6 +50,7 @@ struct packet {
     unsigned count;
     enum tag tag;
     uint64_t tag_rejection;
+    uint64_t mark; /* of its batch; 0: none */
     bool is_bundle_multi, has_guard, asking;
     bool needs_entire_slot; /* it is a script that must not run while its slot migrates */
 
@@ -69,6 +70,12 @@ struct link {
     uint64_t chain_start;    /* the node's last rejection when it opened the link's chain */
     uint64_t last_read_us;
     unsigned queued, written, executed, read;
+
+    uint64_t id;           /* in the marks; 0 if the node has no support for them */
+    uint64_t sent_marks;   /* by the proxy */
+    uint64_t witness_mark; /* the last one that `witness` has */
+    int witness;           /* the node that knows the link's marks, or NO_NODE */
+    bool has_crashed;      /* its node has */
     struct packet packets[MAX_PACKETS];
 };
 
@@ -116,6 +123,7 @@ struct sim {
 struct coverage {
     unsigned long holds[KW_HOLD_COUNT];
     unsigned long chains, multis, overtaken, in_doubt, expired;
+    unsigned long decisions[KW_LOSS_TOO_LATE + 1], undone_writes;
 };
 
 extern struct sim sim;
@@ -154,5 +162,7 @@ void driver_finish_delegated(int client);
 void nodes_run_packet(struct link *link);
 /* Records one run of the command, and returns its number. */
 uint64_t nodes_apply(struct op *op, int node);
+/* Returns what a node knows about a lost link. The link's own node closes it first. */
+struct kw_mark_report nodes_report_marks(int node, struct link *lost);
 void nodes_inject_fault(void);
 void nodes_advance_migration(int slot);

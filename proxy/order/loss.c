@@ -1,0 +1,103 @@
+/* The rules for a request whose link was lost. Each names the write that would otherwise run twice. */
+#include "proxy/order/loss.h"
+
+#include "proxy/core/pipeline.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/order/deadline.h"
+
+enum { REPORT_RETRY_US = 10 * 1000 };
+
+/* ---- The link is lost */
+
+static enum kw_order_verdict begin_read(struct kw_request *req, uint64_t link_id) {
+    req->order.loss = (struct kw_order_loss){.link_id = req->order.is_suspect ? link_id : 0};
+    /* A report may still show that only the connection has broken. */
+    return !req->order.is_suspect || link_id ? KW_VERDICT_RESEND : KW_VERDICT_FAIL;
+}
+
+/*
+ * A second loss is final. The first run may have reached a replica that was not promoted the first time, and is now.
+ * That node would report the second run as missing, although it has the first.
+ */
+static enum kw_order_verdict begin_write(struct kw_request *req, uint64_t link_id) {
+    if (req->order.is_in_doubt || !link_id || !req->attempt.mark) return KW_VERDICT_IN_DOUBT;
+    req->order.loss = (struct kw_order_loss){link_id, req->attempt.mark};
+    return KW_VERDICT_RESEND;
+}
+
+enum kw_order_verdict kw_order_loss_begin(struct kw_request *req, uint64_t link_id, enum kw_node_loss loss,
+                                          enum kw_repeat_risk risk) {
+    KW_ASSERT(req->state == KW_REQ_INFLIGHT);
+    req->order.is_suspect = !kw_repeat_rule_allows(risk, loss, req->order.has_lost_node);
+    if (loss != KW_NODE_LOSS_NONE) req->order.has_lost_node = true;
+    return kw_request_is_read(req) ? begin_read(req, link_id) : begin_write(req, link_id);
+}
+
+/* The report also schedules a pass. The delay is for a node that is not ready to make one. */
+void kw_order_loss_await_report(struct kw_request *req) {
+    KW_ASSERT(req->state == KW_REQ_PARKED && kw_order_loss_is_pending(req));
+    req->order.hold = KW_HOLD_INQUIRY;
+    req->order.retry_us = kw_worker_now_us(req->pipeline->worker) + REPORT_RETRY_US;
+}
+
+/* ---- A node has reported */
+
+/*
+ * A client that has timed out may have sent the write again by itself. It has then either closed its connection, or
+ * waited for longer than 'request-timeout'.
+ */
+static bool is_too_late(const struct kw_request *req, bool client_has_left) {
+    struct kw_worker *worker = req->pipeline->worker;
+    if (client_has_left || !kw_server_limits(worker->server)->resend_writes) return true;
+    return kw_order_deadline_has_expired(req, kw_worker_now_us(worker), kw_request_timeout_us(worker));
+}
+
+/*
+ * The old primary may have run the write and migrated its key to another shard, without replicating either. A resend
+ * would find that out, by a redirect to a node that does not know the link. A verdict without one cannot.
+ */
+static bool may_be_on_another_shard(const struct kw_request *req) {
+    const struct kw_worker *worker = req->pipeline->worker;
+    return worker->server->migration_id || kw_routing_is_open(&worker->routes, req->plan.slot);
+}
+
+static void close_inquiry(struct kw_request *req) {
+    req->order.loss = (struct kw_order_loss){0};
+    req->order.is_in_doubt = req->order.is_suspect = false;
+}
+
+static enum kw_order_loss_decision decide_read(struct kw_request *req, const struct kw_mark_report *report) {
+    if (!report->is_origin) return KW_LOSS_SUSPECT;
+    if (req->replay.is_outdated) return KW_LOSS_TOO_LATE;
+    close_inquiry(req);
+    req->order.has_lost_node = false;
+    return KW_LOSS_RESEND;
+}
+
+static enum kw_order_loss_decision decide_write(struct kw_request *req, const struct kw_mark_report *report,
+                                                bool client_has_left) {
+    /* A change of the key families may have copied the write to another key, as a migration does. */
+    if (req->replay.is_outdated || !kw_mark_report_lacks(report, req->order.loss.mark)) return KW_LOSS_IN_DOUBT;
+
+    enum kw_order_loss_decision decision = KW_LOSS_RESEND;
+    if (req->order.is_suspect && !report->is_origin) decision = KW_LOSS_SUSPECT;
+    if (is_too_late(req, client_has_left)) decision = KW_LOSS_TOO_LATE;
+
+    /* A watched EXEC is not simply resent. It continues like any other whose watch is lost. */
+    bool is_final = decision != KW_LOSS_RESEND || kw_request_is_watched_exec(req);
+    if (is_final && may_be_on_another_shard(req)) return KW_LOSS_IN_DOUBT;
+    if (is_final) close_inquiry(req);
+    return decision;
+}
+
+enum kw_order_loss_decision kw_order_loss_decide(struct kw_request *req, const struct kw_mark_report *report,
+                                                 bool client_has_left) {
+    KW_ASSERT(req->state == KW_REQ_PARKED && kw_order_loss_is_pending(req));
+    if (kw_request_is_read(req)) return decide_read(req, report);
+    enum kw_order_loss_decision decision = decide_write(req, report, client_has_left);
+    bool is_first_resend = decision == KW_LOSS_RESEND && !req->order.was_resent;
+    if (is_first_resend && !kw_request_is_watched_exec(req)) req->pipeline->worker->stats.resent_writes++;
+    if (is_first_resend) req->order.was_resent = true;
+    return decision;
+}

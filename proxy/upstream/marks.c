@@ -1,0 +1,195 @@
+/* Sends KW.LINK, KW.MARK and KW.LASTMARK, and finds out how a link was lost. */
+#include "proxy/upstream/marks.h"
+
+#include <inttypes.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/random.h"
+#include "base/resp/resp.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/order/queue.h"
+#include "proxy/upstream/link_internal.h"
+
+enum { QUERY_IDLE_US = 10 * 1000 * 1000, QUERY_RETRY_US = 5 * 1000 };
+
+/* One KW.LASTMARK. */
+struct kw_mark_query {
+    SLIST_ENTRY(kw_mark_query) entry;
+    uint64_t lost_link_id;
+    uint64_t used_us, sent_us;
+    enum { QUERY_DUE, QUERY_IN_FLIGHT, QUERY_ANSWERED } state;
+    struct kw_mark_report report;
+};
+
+/* ---- Marking */
+
+static void on_registered(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text,
+                          size_t len KW_UNUSED) {
+    link->marks.state = text[0] == '+' ? KW_MARKS_REGISTERED : KW_MARKS_UNSUPPORTED;
+}
+
+void kw_marks_register(struct kw_link *link) {
+    static const struct kw_reply_handler handler = {.reply = on_registered};
+    struct kw_marks *marks = &link->marks;
+    if (marks->state != KW_MARKS_UNREGISTERED || !kw_server_limits(link->worker->server)->resend_writes) return;
+    if (kw_key_locks_expected(link) == KW_MODULE_ABSENT) return;
+    marks->id = kw_random_u64() % INT64_MAX + 1;
+    /* Without memory, the link has no marks for now. */
+    if (kw_internal_request_send(link, &handler, "KW.LINK %" PRIu64, marks->id) == 0)
+        marks->state = KW_MARKS_REGISTERING;
+}
+
+/* Writes the digits and a CRLF backward from `end`, and returns their start. */
+static char *prepend_line(char *end, uint64_t number) {
+    *--end = '\n';
+    *--end = '\r';
+    do *--end = (char)('0' + number % 10);
+    while ((number /= 10) > 0);
+    return end;
+}
+
+/* This runs for every batch, so it avoids the allocation in kw_internal_request_send(). */
+static int send_mark(struct kw_link *link, uint64_t number) {
+    static const char start[] = "*2\r\n$7\r\nKW.MARK\r\n$";
+    char frame[sizeof(start) + sizeof("20\r\n18446744073709551615\r\n")], *end = frame + sizeof(frame);
+    char *at = prepend_line(end, number);
+    at = prepend_line(at, (uint64_t)(end - at) - 2) - strlen(start);
+    memcpy(at, start, sizeof(start) - 1);
+    return kw_link_send_internal(link, &kw_ignore_reply, at, (size_t)(end - at));
+}
+
+int kw_marks_open_batch(struct kw_link *link) {
+    struct kw_marks *marks = &link->marks;
+    KW_ASSERT(!marks->is_batch_open);
+    marks->current = 0;
+    if (KW_UNLIKELY(marks->state == KW_MARKS_UNREGISTERED)) kw_marks_register(link);
+    if (marks->state == KW_MARKS_REGISTERED && kw_server_limits(link->worker->server)->resend_writes) {
+        int err = send_mark(link, marks->sent + 1);
+        if (err) return err;
+        marks->current = ++marks->sent;
+    }
+    marks->is_batch_open = true;
+    return 0;
+}
+
+/* ---- Reports */
+
+/* A replica is about to be promoted, or the request is about to get another node. */
+static bool is_temporary(const char *text, size_t len) {
+    static const char *const codes[] = {"BUSY", "LOADING", "MASTERDOWN", "TRYAGAIN"};
+    for (size_t i = 0; i < KW_ARRAY_LEN(codes); i++) {
+        if (kw_resp_is_error(text, len, codes[i])) return true;
+    }
+    return false;
+}
+
+static void on_report(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
+    struct kw_mark_query *query = req->internal.context;
+    KW_ASSERT(query->state == QUERY_IN_FLIGHT);
+    if (is_temporary(text, len)) {
+        query->state = QUERY_DUE;
+        if (kw_resp_is_error(text, len, "TRYAGAIN")) kw_server_refresh_topology(link->worker->server);
+        return;
+    }
+    struct kw_resp_reader reader = kw_resp_reader_over(text, len);
+    (void)kw_resp_take_array(&reader);
+    long long last_mark = kw_resp_take_integer(&reader), is_origin = kw_resp_take_integer(&reader);
+    /* Only a registered link is closed when its node takes another's data, which voids the report. */
+    if (!reader.failed && link->marks.state == KW_MARKS_REGISTERED)
+        query->report = (struct kw_mark_report){true, is_origin != 0, (uint64_t)last_mark};
+    query->state = QUERY_ANSWERED;
+    kw_order_queue_retry_all(link->worker);
+}
+
+static struct kw_mark_query *find_or_add_query(struct kw_marks *marks, uint64_t lost_link_id) {
+    struct kw_mark_query *query;
+    SLIST_FOREACH(query, &marks->queries, entry) {
+        if (query->lost_link_id == lost_link_id) return query;
+    }
+    query = kw_calloc(1, sizeof(*query));
+    query->lost_link_id = lost_link_id;
+    SLIST_INSERT_HEAD(&marks->queries, query, entry);
+    return query;
+}
+
+const struct kw_mark_report *kw_marks_get_report(struct kw_link *link, uint64_t lost_link_id) {
+    static const struct kw_reply_handler handler = {.reply = on_report};
+    KW_ASSERT(lost_link_id != 0 && !kw_link_is_closing(link));
+    struct kw_mark_query *query = find_or_add_query(&link->marks, lost_link_id);
+    query->used_us = kw_worker_now_us(link->worker);
+    if (query->state == QUERY_ANSWERED) return &query->report;
+    if (query->state == QUERY_IN_FLIGHT || query->used_us - query->sent_us < QUERY_RETRY_US) return NULL;
+    kw_marks_register(link);
+    if (kw_internal_request_send(link, &handler, "KW.LASTMARK %" PRIu64, lost_link_id)) return NULL;
+    link->tail->internal.context = query;
+    query->state = QUERY_IN_FLIGHT;
+    query->sent_us = query->used_us;
+    return NULL;
+}
+
+/* If the host was lost after it had acknowledged all requests, only new bytes can reveal that. */
+static void probe_host(struct kw_link *link, uint64_t now_us) {
+    bool is_waiting = link->kind < KW_LINK_SHARED_KINDS && link->head && link->out.bytes == 0;
+    if (is_waiting && kw_link_stalled_us(link, now_us) >= KW_UNRESPONSIVE_US) link->needs_wake = true;
+}
+
+void kw_marks_tick(struct kw_link *link) {
+    uint64_t now_us = kw_worker_now_us(link->worker);
+    probe_host(link, now_us);
+    for (struct kw_mark_query **at = &SLIST_FIRST(&link->marks.queries), *query; (query = *at);) {
+        if (query->state == QUERY_IN_FLIGHT || now_us - query->used_us < QUERY_IDLE_US) {
+            at = &SLIST_NEXT(query, entry);
+        } else {
+            *at = SLIST_NEXT(query, entry);
+            kw_free(query);
+        }
+    }
+}
+
+void kw_marks_deinit(struct kw_marks *marks) {
+    for (struct kw_mark_query *query; (query = SLIST_FIRST(&marks->queries)); kw_free(query))
+        SLIST_REMOVE_HEAD(&marks->queries, entry);
+}
+
+/* ---- The loss of a link */
+
+/*
+ * The kernel of a frozen or busy process still acknowledges segments, and also the probes of a full window. A reset
+ * ends the connection, and has come from the host.
+ */
+static bool is_host_unreachable(const struct kw_link *link) {
+    struct tcp_info tcp;
+    socklen_t size = sizeof(tcp);
+    if (link->marks.has_timed_out) return true;
+    if (getsockopt(kw_stream_fd(&link->stream), IPPROTO_TCP, TCP_INFO, &tcp, &size)) return false;
+    return tcp.tcpi_state == TCP_ESTABLISHED && (tcp.tcpi_retransmits > 0 || tcp.tcpi_probes > 0);
+}
+
+static enum kw_node_loss classify_loss(const struct kw_link *link) {
+    /* A demotion closes the links that wait for replicas. That is no sign of harm to the node. */
+    if (!link->head || link->confirm.demoted || link->node->leaving) return KW_NODE_LOSS_NONE;
+    return kw_repeat_rule_classify_loss(is_host_unreachable(link),
+                                        kw_link_stalled_us(link, kw_worker_now_us(link->worker)));
+}
+
+static void add_audit(const struct kw_link *link) {
+    struct kw_worker *worker = link->worker;
+    size_t addr_size = strlen(link->node->addr) + 1;
+    struct kw_mark_audit *audit = kw_malloc(sizeof(*audit) + addr_size);
+    audit->link_id = link->marks.id;
+    audit->acknowledged = link->marks.acknowledged;
+    audit->closed_us = kw_worker_now_us(worker);
+    audit->slot = (unsigned)link->marks.acknowledged_slot;
+    memcpy(audit->addr, link->node->addr, addr_size);
+    SLIST_INSERT_HEAD(&worker->links.audits, audit, entry);
+}
+
+void kw_marks_on_close(struct kw_link *link) {
+    link->marks.loss = classify_loss(link);
+    /* Dedicated links come and go with their clients. A failover that loses their writes loses others' too. */
+    if (link->marks.acknowledged > 0 && !kw_link_is_dedicated(link)) add_audit(link);
+}
