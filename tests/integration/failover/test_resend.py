@@ -1,0 +1,335 @@
+"""Requests in flight when their node is lost: which are sent again, which fail, and that no write runs twice."""
+
+import os
+import time
+import unittest
+import unittest.mock
+
+import pytest
+
+import harness
+import packet_loss
+import restart_harness
+from harness import wait_until
+from meta_harness import SECRET, MetaCluster, pairs
+from tls_harness import Authority, TlsOnly
+
+COUNT = "return redis.call('INCR', KEYS[1])"
+READ = "return redis.call('GET', KEYS[1])"
+SUDDEN_S = 0.1  # see cluster/catalog/repeat_rule.c
+
+
+class Base(harness.ProxyTest):
+    """A new cluster for each test, with the shipped defaults. The primary of shard 0 is the one that fails."""
+
+    PRIMARIES = 1
+    REPLICAS = 1
+    MACHINE = harness.LOCAL
+
+    @classmethod
+    def setUpClass(cls):
+        """Skips the shared cluster and proxy."""
+
+    def setUp(self):
+        machines = [self.MACHINE] * (self.PRIMARIES * (1 + self.REPLICAS))
+        self.cluster = harness.Cluster(self.PRIMARIES, self.REPLICAS, machines=machines)
+        self.addCleanup(self.cluster.stop)
+        self.meta = MetaCluster(1, machines=machines[:1])
+        self.addCleanup(self.meta.close)
+        self.meta.attach(self.cluster)
+        settings = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 1, **self.DIRECTIVES}
+        self.proxy = harness.Proxy(None, settings, machine=self.MACHINE)
+        self.addCleanup(self.proxy.stop)
+        self.primary = self.cluster.primary_of(0)
+        self.replica = self.cluster.replicas_of(self.primary)[0]
+        self.observer = self.client()
+        self.warm_up()
+
+    def key(self, name):
+        return self.cluster.key(0, name)
+
+    def warm_up(self):
+        """Waits until the proxy's connection has marks, and the replica has them all."""
+        wait_until(lambda: self.observer("SET", self.key("warm"), 1) == b"OK" and self.primary.calls("kw.mark") > 0, 30, "a mark")
+        self.wait_replicated()
+
+    def wait_replicated(self):
+        offset = int(self.primary.info("replication")["master_repl_offset"])
+        wait_until(lambda: int(self.replica.info("replication")["slave_repl_offset"]) >= offset, 15, "the replica to catch up")
+
+    def counter(self, name):
+        return int(harness.parse_info(self.observer.ok("INFO", "keyway"))[name])
+
+    def wait_for_proxy(self):
+        """Returns once the proxy's only worker has handled what is in its sockets, and has written the results."""
+        for _ in range(2):
+            self.observer.ok("PING")
+
+    def connect(self, count):
+        clients = [self.client() for _ in range(count)]
+        for c in clients:
+            c.ok("PING")
+        return clients
+
+    def send(self, pipelines, clients=None):
+        """Sends each pipeline on a connection of its own, and returns those."""
+        clients = clients or self.connect(len(pipelines))
+        for c, commands in zip(clients, pipelines):
+            c.send(b"".join(harness.encode(*command) for command in commands))
+        self.wait_for_proxy()
+        return clients
+
+    def stall(self, pipelines, clients=None):
+        """Sends the pipelines to a frozen primary. Its death after that is not sudden."""
+        self.wait_replicated()
+        self.primary.freeze()
+        clients = self.send(pipelines, clients)
+        time.sleep(2 * SUDDEN_S)
+        return clients
+
+    def stall_and_crash(self, pipelines, clients=None):
+        """Then kills the primary. Returns the last reply to each pipeline."""
+        clients = self.stall(pipelines, clients)
+        self.primary.kill()
+        return [c.read_n(len(commands))[-1] for c, commands in zip(clients, pipelines)]
+
+    def give_record(self, *command):
+        self.assertNoErrors([self.observer(*command) for _ in range(20)])
+        self.wait_replicated()
+
+    def events(self, kind):
+        return [event for event in map(pairs, self.meta.leader().keyway("HISTORY")) if event["type"] == kind]
+
+
+class Writes(Base):
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_stalled_primary_dies(self):
+        """Ordinary requests succeed. Those that may have killed the node do not reach its successor."""
+        count, log, board, fields, suspect = map(self.key, ("count", "log", "board", "fields", "suspect"))
+        self.assertNoErrors(self.observer.pipeline([("ZADD", board, 1, "ann"), ("HSET", fields, "a", 1), ("SET", self.key("old"), 1)]))
+        self.give_record("EVAL", COUNT, 1, suspect)
+        ordinary = [
+            ([("RPUSH", log, i) for i in range(50)] + [("LRANGE", log, 0, -1)], [b"%d" % i for i in range(50)]),
+            ([("MULTI",), ("INCR", self.key("a")), ("INCRBY", self.key("b"), 2), ("EXEC",)], [1, 2]),
+            ([("MSET", self.key("c"), 1, "elsewhere", 2), ("MGET", self.key("c"), "elsewhere")], [b"1", b"2"]),
+            ([("DEL", self.key("old"), self.key("missing"))], 1),
+            ([("HGETALL", fields)], [b"a", b"1"]),
+            ([("ZREVRANGE", board, 0, 99)], [b"ann"]),
+        ]
+        suspects = [
+            [("EVAL", COUNT, 1, suspect)],
+            [("EVAL_RO", READ, 1, suspect)],
+            [("LCS", self.key("x"), self.key("y"))],
+            [("MULTI",), ("INCR", suspect), ("EVAL", COUNT, 1, suspect), ("EXEC",)],
+        ]
+        replies = self.stall_and_crash([commands for commands, _ in ordinary] + suspects + [[("INCR", count)]] * 20)
+
+        self.assertEqual(replies[: len(ordinary)], [reply for _, reply in ordinary])
+        for reply in replies[len(ordinary) : -20]:
+            self.assertError(reply, "TRYAGAIN")
+            self.assertIn("it may have caused the failure", reply.text)
+        self.assertEqual(sorted(replies[-20:]), list(range(1, 21)))
+        self.assertEqual(self.observer("GET", suspect), b"20")
+        self.assertEqual(self.replica.calls("lcs"), 0)
+        self.assertGreaterEqual(self.counter("writes_resent"), 22)
+        self.assertEqual((self.counter("write_losses"), self.events("writes-lost")), (0, []))
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_write_that_has_survived_stays_in_doubt(self):
+        key = self.key("count")
+        packet_loss.drop_from(self.proxy.pid, self.primary.port)
+        [c] = self.send([[("INCR", key)]])
+        wait_until(lambda: self.primary("GET", key) == b"1", 15, "the write to run")
+        self.wait_replicated()
+        self.primary.kill()
+        self.assertError(c.read(), "INDOUBT")
+        self.assertEqual(c("GET", key), b"1")
+
+    def test_a_client_that_times_out_and_retries_by_itself(self):
+        key = self.key("count")
+        closing, resetting = self.stall([[("INCR", key)]] * 2)
+        closing.close()
+        resetting.reset()
+        retries = self.send([[("INCR", key)]] * 2)
+        self.primary.kill()
+        self.assertEqual(sorted(c.read() for c in retries), [1, 2])
+        wait_until(lambda: self.counter("requests_in_flight") <= 1, 15, "the first attempts to end")
+        self.assertEqual(self.observer("GET", key), b"2")
+
+    def test_no_resend_after_request_timeout(self):
+        key = self.key("count")
+        self.observer.ok("CONFIG", "SET", "request-timeout", 1000)
+        self.replica.freeze()
+        self.primary.freeze()
+        [c] = self.send([[("INCR", key)]])
+        self.primary.kill()
+        self.assertError(c.read(), "INDOUBT")
+        self.replica.thaw()
+        self.observer.ok("CONFIG", "SET", "request-timeout", 20000)
+        self.assertEqual(c("INCR", key), 1)
+
+    def test_the_setting_turns_it_off(self):
+        self.observer.ok("CONFIG", "SET", "resend-writes", "no")
+        marks = self.primary.calls("kw.mark")
+        self.observer.ok("SET", self.key("other"), 1)
+        self.assertEqual(self.primary.calls("kw.mark"), marks)
+        write, read = self.stall_and_crash([[("INCR", self.key("count"))], [("GET", self.key("other"))]])
+        self.assertError(write, "INDOUBT")
+        self.assertEqual(read, b"1")
+
+    def test_a_message_is_not_resent(self):
+        [reply] = self.stall_and_crash([[("SPUBLISH", self.key("channel"), "hello")]])
+        self.assertError(reply, "INDOUBT")
+
+    def test_a_watched_transaction(self):
+        """It continues like any other whose watch is lost: it runs if its keys were missing, and returns nil otherwise."""
+        missing, existing = self.key("missing"), self.key("warm")
+        clients = self.connect(2)
+        for c, key in zip(clients, (missing, existing)):
+            c.ok("WATCH", key)
+        self.observer.ok("SET", self.key("later"), 1)  # the replica gets the new connections' IDs before this write
+        replies = self.stall_and_crash([[("MULTI",), ("INCR", key), ("EXEC",)] for key in (missing, existing)], clients)
+        self.assertEqual(replies, [[1], None])
+        self.assertEqual(self.observer("MGET", missing, existing), [b"1", b"1"])
+
+    def test_a_connection_breaks_while_the_node_is_alive(self):
+        """Nothing is a suspect then."""
+        key = self.key("count")
+        self.primary("CLIENT", "PAUSE", 60000, "WRITE")
+        clients = self.send([[("INCR", key), ("EVAL", COUNT, 1, key), ("EVAL_RO", READ, 1, key)]])
+        time.sleep(2 * SUDDEN_S)
+        self.primary("CLIENT", "KILL", "USER", "keyway-client")
+        self.primary("CLIENT", "UNPAUSE")
+        self.assertEqual(clients[0].read_n(3), [1, 2, b"2"])
+
+    def test_a_replica_that_has_had_a_full_sync_knows_an_idle_connection(self):
+        syncs = int(self.primary.info("stats")["sync_full"])
+        self.replica.kill()
+        self.primary("DEBUG", "CHANGE-REPL-ID")
+        wait_until(lambda: not self.meta.in_sync()[self.replica.id], 30, "the replica to leave the in-sync set")
+        self.replica.start()
+        self.meta.wait_in_sync()
+        self.assertGreater(int(self.primary.info("stats")["sync_full"]), syncs)
+        self.assertEqual(self.stall_and_crash([[("INCR", self.key("count"))]]), [1])
+
+    def test_a_hot_restart_waits_for_the_resend(self):
+        key = self.key("count")
+        clients = self.stall([[("INCR", key)]] * 5)
+        restart = harness.Worker(restart_harness.upgrade, self.proxy)
+        wait_until(lambda: "ot restart" in self.proxy.log(), 30, "the hot restart to begin")
+        self.primary.kill()
+        self.assertEqual(sorted(c.read() for c in clients), [1, 2, 3, 4, 5])
+        restart.finish()
+        self.assertEqual(clients[0]("GET", key), b"5")
+
+    def test_lost_acknowledged_writes_are_an_event(self):
+        key = self.key("count")
+        packet_loss.drop_from(self.replica.proc.pid, self.primary.port)
+        self.assertEqual(self.observer("INCR", key), 1)
+        self.primary.kill()
+        self.assertEqual(self.observer("GET", key), None)
+        [event] = wait_until(lambda: self.events("writes-lost"), 30, "the event")
+        self.assertEqual((event["subject"], event["shard"], event["severity"]), (self.primary.addr, 1, "warning"))
+        self.assertIn("Acknowledged writes were lost", event["message"])
+        self.assertIn(self.replica.addr, event["message"])
+        self.assertEqual(self.counter("write_losses"), 1)
+        self.meta.leader().keyway("LOST", self.primary.addr, self.replica.addr)  # as from another proxy
+        self.assertEqual((len(self.events("writes-lost")), self.events("failback")), (1, []))
+
+    def test_the_append_only_file_loads_without_the_module(self):
+        key = self.key("count")
+        self.assertEqual([self.observer("INCR", key) for _ in range(10)][-1], 10)
+        self.wait_replicated()
+        for node in (self.replica, self.primary):
+            node.freeze()
+        for node in (self.replica, self.primary):
+            node.kill()
+            with harness.Server(directory=node.dir, config={"appendonly": "yes"}) as plain:
+                self.assertEqual(plain("GET", key), b"10")
+                self.assertEqual(plain.calls("ping"), 1)  # the harness's own
+
+
+class Scripts(Base):
+    """A script is repeated only if it has a record of fast calls."""
+
+    def setUp(self):
+        super().setUp()
+        self.known, self.new = self.key("known"), self.key("new")
+        self.give_record("EVAL", COUNT, 1, self.known)
+        self.pipelines = [[("EVAL", COUNT, 1, self.known)], [("EVAL", COUNT + " -- new", 1, self.new)]]
+
+    def assert_only_known_is_repeated(self, clients):
+        self.assertEqual(clients[0].read(), 21)
+        self.assertError(clients[1].read(), "TRYAGAIN")
+        self.assertEqual(self.observer("MGET", self.known, self.new), [b"21", None])
+
+    @pytest.mark.timing
+    def test_a_sudden_crash(self):
+        clients = self.connect(2)
+        self.primary.freeze()
+        self.send(self.pipelines, clients)
+        self.primary.kill()
+        self.assert_only_known_is_repeated(clients)
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_lost_host(self):
+        packet_loss.lose_host(self.primary)
+        self.assert_only_known_is_repeated(self.send(self.pipelines))
+
+    def test_a_host_that_is_lost_after_it_has_received_them(self):
+        clients = self.stall(self.pipelines)
+        packet_loss.lose_host(self.primary)
+        self.assert_only_known_is_repeated(clients)
+
+
+class TwoReplicas(Base):
+    REPLICAS = 2
+
+    def test_a_write_is_resent_only_once(self):
+        key, replicas = self.key("count"), self.cluster.replicas_of(self.primary)
+        [c] = self.stall([[("INCR", key)]])
+        with self.proxy.frozen():
+            self.primary.kill()
+            second = self.cluster.wait_promoted(0, self.primary)
+            self.meta.wait_in_sync(*[replica for replica in replicas if replica is not second])
+            second("CLIENT", "PAUSE", 60000, "WRITE")
+        wait_until(lambda: self.counter("writes_resent") == 1, 30, "the resend")
+        second.kill()
+        self.assertError(c.read(), "INDOUBT")
+        self.assertEqual(c("GET", key), None)
+
+
+class Tls(Base):
+    MACHINE = TlsOnly(Authority().issue("server", "IP:127.0.0.1"))
+
+    def test_a_stalled_primary_dies(self):
+        self.assertEqual(sorted(self.stall_and_crash([[("INCR", self.key("count"))]] * 5)), [1, 2, 3, 4, 5])
+
+
+@unittest.skipUnless(harness.PREVIOUS_BIN_DIR, "needs KEYWAY_PREVIOUS_BIN_DIR")
+class PreviousModule(Base):
+    """A module without marks leaves the write in doubt."""
+
+    def downgrade_replica(self):
+        with unittest.mock.patch.dict(os.environ, KEYWAY_BIN_DIR=harness.PREVIOUS_BIN_DIR):
+            self.replica.kill()
+            wait_until(lambda: not self.meta.in_sync()[self.replica.id], 30, "the replica to leave the in-sync set")
+            self.replica.start()
+        self.meta.wait_in_sync()
+
+    def assert_in_doubt(self):
+        key = self.key("count")
+        self.observer.ok("SET", key, 10)
+        write, read = self.stall_and_crash([[("INCR", key)], [("GET", key)]])
+        self.assertError(write, "INDOUBT")
+        self.assertEqual((read, self.observer("INCR", key)), (b"10", 11))
+
+    def test_on_the_replica_and_then_on_the_primary(self):
+        self.downgrade_replica()
+        self.assert_in_doubt()
+        self.primary, self.replica = self.replica, self.primary.start()
+        self.meta.wait_in_sync(self.replica)
+        self.assert_in_doubt()
