@@ -4,6 +4,7 @@ tests/chaos repeats these faults with dropped packets.
 """
 
 import os
+import pathlib
 import select
 import subprocess
 import time
@@ -40,7 +41,10 @@ class Writers:
                 member, start = b"%d-%d" % (number, sequence), time.monotonic()
                 reply = c("SADD", self.KEY, member)
                 self.longest_s = max(self.longest_s, time.monotonic() - start)
-                (self.errors if isinstance(reply, ReplyError) else self.acknowledged).append(reply if isinstance(reply, ReplyError) else member)
+                if isinstance(reply, ReplyError):
+                    self.errors.append(reply)
+                else:
+                    self.acknowledged.append(member)
                 time.sleep(0.002)
 
     def wait_progress(self):
@@ -314,6 +318,20 @@ class Scopes(Base):
         self.assertIn("lock:* durable in-sync", repr(self.meta.leader().keyway("GET", "families", "of-all-proxies")))
 
 
+class Configuration(Base):
+    DIRECTIVES = {}
+
+    def test_rewrite(self):
+        path = pathlib.Path(harness.temp_dir("config"), "proxy.conf")
+        path.write_text("durable 1\n")
+        settings = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "port": harness.free_port(), **harness.LOGIN}
+        proxy = harness.Proxy(argv=[str(path), *harness.directive_args(settings)], port=settings["port"])
+        self.addCleanup(proxy.stop)
+        with proxy.client() as c:
+            self.assertNoErrors([c("CONFIG", "SET", "durable", "in-sync"), c("CONFIG", "REWRITE"), c("SET", "k", 1)])
+        self.assertIn("durable in-sync", path.read_text().splitlines())
+
+
 class Requirements(Base):
     def assert_rejected(self, c, reason):
         reply = c("SET", "k", "new")
@@ -327,6 +345,18 @@ class Requirements(Base):
         wait_until(lambda: self.proxy.info()["meta_cross_slot_writes"] == "disabled", 30, "the proxy to notice")
         self.assert_rejected(c, "keyway-cli attach")
         self.assertEqual(c("GET", "k"), b"old")
+
+    def test_module(self):
+        c = self.client()
+        c.ok("SET", "k", "old")
+        self.replicas[0].kill()
+        self.wait_removed(self.replicas[0])
+        self.primary.restart(module=False)
+        wait_until(lambda: c("GET", "k") == b"old", 30, "the primary to serve again")
+        wait_until(lambda: c("SET", "k", "new").code != "CLUSTERDOWN", 30, "the proxy to forget the outage")
+        self.assert_rejected(c, "loadmodule")
+        self.primary.restart(module=True)
+        wait_until(lambda: c("SET", "k", "new") == b"OK", 30, "a write with the module")
 
     def test_metadata_service(self):
         command = [harness.bin_path("keyway-proxy"), "--cluster-nodes", self.primary.addr, "--durable", "in-sync", "--check-config"]
