@@ -1,22 +1,31 @@
 'use strict';
 /*
- * Checks mutual exclusion with unmodified npm lock libraries on the lock prefix.
+ * Checks mutual exclusion with unmodified npm lock libraries.
  *
- * Usage: node lock_libraries.js PORT PORT [ROUNDS [LIBRARY]]
+ * Usage: node lock_libraries.js PORT PORT ROUNDS DIRECTORY [LIBRARY]
  *
- * Five clients per library contend for one lock through the two proxies. The test that runs this program may kill
- * metadata nodes at the same time. Prints one JSON line per library: `taken` (acquisitions), `together` (mutual
- * exclusion violations), `thrown` (exceptions) and `expired` (ms until an abandoned lock became free).
+ * Five clients per library contend for one lock through the two proxies, while the test kills Redis nodes. Empty files
+ * in DIRECTORY let it do that at the worst moments:
+ *
+ *   LIBRARY.ready   The program is connected, and waits for `start`.
+ *   start           The test lets the clients acquire the lock.
+ *   LIBRARY.held    A client has acquired it, and waits for `release`.
+ *   LIBRARY.twice   A client has acquired it while another one held it.
+ *   release         The test lets the holders release the lock, from now on after 5 ms.
+ *
+ * Prints one JSON line per library: `taken` (acquisitions), `together` (mutual exclusion violations), `thrown`
+ * (exceptions) and `expired` (ms until an abandoned lock became free).
  * lock_libraries.py and lock_libraries.php do the same for the libraries that Debian packages.
  */
 
 const crypto = require('node:crypto');
+const fs = require('node:fs');
 const { promisify } = require('node:util');
 const Redis = require('ioredis');
 
 const ports = process.argv.slice(2, 4).map(Number);
-const rounds = Number(process.argv[4] || 4);
-const only = process.argv[5];
+const rounds = Number(process.argv[4]);
+const [directory, only] = process.argv.slice(5);
 const CLIENTS = 5;
 const LEASE = 60000; // ms; redlock 5 also counts the time that a client has waited for the lock
 const SHORT = 1000;
@@ -39,6 +48,11 @@ function connect4(nth) {
 }
 
 const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+const signal = (name) => fs.writeFileSync(`${directory}/${name}`, '');
+
+async function waitFor(name) {
+  while (!fs.existsSync(`${directory}/${name}`)) await pause(10);
+}
 
 /*
  * Each entry returns an acquire function for the nth client. That function takes the lock `name` for `lease` ms,
@@ -170,13 +184,14 @@ async function contend(library) {
   const name = newName(library);
   const count = { library, taken: 0, together: 0, thrown: 0, why: '' };
   let inside = 0;
-  const client = async (nth) => {
-    const take = libraries[library](nth, name, LEASE);
+  const client = async (take) => {
     for (let done = 0; done < rounds; ) {
       try {
         const release = await take();
         inside += 1;
         if (inside > 1) count.together += 1;
+        signal(`${library}.${inside > 1 ? 'twice' : 'held'}`);
+        await waitFor('release');
         await pause(5);
         inside -= 1;
         count.taken += 1;
@@ -189,8 +204,11 @@ async function contend(library) {
       }
     }
   };
-  const clients = Array.from({ length: CLIENTS }, (_, nth) => client(nth));
-  [count.expired] = await Promise.all([expire(library), ...clients]);
+  const takes = Array.from({ length: CLIENTS }, (_, nth) => libraries[library](nth, name, LEASE));
+  count.expired = await expire(library);
+  signal(`${library}.ready`);
+  await waitFor('start');
+  await Promise.all(takes.map(client));
   console.log(JSON.stringify(count));
 }
 

@@ -1,11 +1,11 @@
 <?php
 /*
- * Checks mutual exclusion with Debian's PHP lock libraries on the lock prefix.
+ * Checks mutual exclusion with Debian's PHP lock libraries.
  *
- * Usage: php lock_libraries.php PORT PORT ROUNDS
+ * Usage: php lock_libraries.php PORT PORT ROUNDS DIRECTORY
  *
- * The output matches that of lock_libraries.js. Each client is a process, so the counters are Redis keys outside the
- * lock prefix.
+ * The files and the output match those of lock_libraries.js. Each client is a process, so the counters are files too.
+ * A counter's value is the size of its file.
  */
 
 error_reporting(E_ALL & ~E_DEPRECATED);
@@ -14,7 +14,7 @@ require_once 'Illuminate/Redis/autoload.php';
 require_once 'Illuminate/Cache/autoload.php';
 
 const CLIENTS = 5;
-const LEASE = 20; // seconds
+const LEASE = 60; // seconds
 const SHORT = 1;
 
 function connect(int $nth): Redis
@@ -49,20 +49,39 @@ $libraries = [
     },
 ];
 
-function client(Closure $take, string $count, int $rounds, Redis $redis): void
+function path(string $name): string
 {
+    global $argv;
+    return "$argv[4]/$name";
+}
+
+function increment(string $name): void
+{
+    file_put_contents(path($name), '.', FILE_APPEND);
+}
+
+function waitFor(string $name): void
+{
+    while (!file_exists(path($name))) usleep(10000);
+}
+
+function client(Closure $take, string $library, int $rounds): void
+{
+    $inside = fopen(path("$library.inside"), 'c'); // A holder also locks this file, so a second one cannot.
+    waitFor('start');
     for ($done = 0; $done < $rounds;) {
         try {
             $release = $take();
-            if ($redis->incr("$count:inside") > 1) $redis->incr("$count:together");
+            increment(flock($inside, LOCK_EX | LOCK_NB) ? "$library.held" : "$library.twice");
+            waitFor('release');
             usleep(5000);
-            $redis->incr("$count:taken");
+            increment("$library.taken");
             $done++;
-            $redis->decr("$count:inside");
+            flock($inside, LOCK_UN);
             $release();
         } catch (Exception $e) {
-            $redis->incr("$count:thrown");
-            $redis->set("$count:why", (string) $e);
+            increment("$library.thrown");
+            file_put_contents(path("$library.why"), (string) $e);
             usleep(20000);
         }
     }
@@ -83,21 +102,25 @@ function expire(Closure $library, string $name): int
 
 $children = [];
 foreach ($libraries as $name => $library) {
-    $id = uniqid("$name:");
+    $lock = 'lock:' . uniqid("$name:");
     for ($nth = 0; $nth < CLIENTS; $nth++) {
         $child = pcntl_fork();
         if ($child === 0) {
-            client($library($nth, "lock:$id", LEASE), "count:$id", (int) $argv[3], connect($nth));
+            client($library($nth, $lock, LEASE), $name, (int) $argv[3]);
             exit(0);
         }
         $children[$name][] = $child;
     }
-    $ids[$name] = $id;
 }
 foreach ($libraries as $name => $library) {
-    $expired = expire($library, 'lock:' . uniqid("$name:"));
+    $expired[$name] = expire($library, 'lock:' . uniqid("$name:"));
+    touch(path("$name.ready"));
+}
+foreach ($libraries as $name => $library) {
     foreach ($children[$name] as $child) pcntl_waitpid($child, $status);
-    $count = ['library' => $name, 'expired' => $expired, 'why' => connect(0)->get("count:{$ids[$name]}:why")];
-    foreach (['taken', 'together', 'thrown'] as $what) $count[$what] = (int) connect(0)->get("count:{$ids[$name]}:$what");
-    echo json_encode($count), "\n";
+    $count = ['library' => $name, 'expired' => $expired[$name], 'why' => (string) @file_get_contents(path("$name.why"))];
+    foreach (['taken' => 'taken', 'together' => 'twice', 'thrown' => 'thrown'] as $field => $file) {
+        $count[$field] = (int) @filesize(path("$name.$file"));
+    }
+    echo json_encode($count) . "\n";
 }

@@ -1,13 +1,14 @@
 #!/usr/bin/python3
-"""Checks mutual exclusion with Debian's Python lock libraries on the lock prefix.
+"""Checks mutual exclusion with Debian's Python lock libraries.
 
-Usage: lock_libraries.py PORT PORT ROUNDS
+Usage: lock_libraries.py PORT PORT ROUNDS DIRECTORY
 
-The output matches that of lock_libraries.js. `expired` is 0 for a library whose lease cannot be shortened.
+The files and the output match those of lock_libraries.js. `expired` is 0 for a library whose lease cannot be shortened.
 """
 
 import contextlib
 import json
+import pathlib
 import sys
 import threading
 import time
@@ -20,9 +21,10 @@ from kombu.transport.redis import Mutex, MutexHeld
 from rq.scheduler import RQScheduler
 
 CLIENTS = 5
-LEASE, SHORT = 20, 1  # seconds
+LEASE, SHORT = 60, 1  # seconds
 PORTS = [int(port) for port in sys.argv[1:3]]
 ROUNDS = int(sys.argv[3])
+DIRECTORY = pathlib.Path(sys.argv[4])
 settings.configure(CACHES={
     str(nth): {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": "redis://127.0.0.1:%d/0" % port}
     for nth, port in enumerate(PORTS)
@@ -104,6 +106,8 @@ def contend(library):
                 release = library(nth, name, LEASE)
                 holders.append(nth)
                 count["together"] += len(holders) > 1
+                (DIRECTORY / (library.__name__ + (".twice" if len(holders) > 1 else ".held"))).touch()
+                poll((DIRECTORY / "release").exists)
                 time.sleep(0.005)
                 count["taken"] += 1
                 done += 1
@@ -115,13 +119,15 @@ def contend(library):
                 time.sleep(0.02)
 
     threads = [threading.Thread(target=client, args=(nth,)) for nth in range(CLIENTS)]
-    for thread in threads:
-        thread.start()
     if library is not rq:
         count["expired"] = expire(library)
+    (DIRECTORY / (library.__name__ + ".ready")).touch()
+    poll((DIRECTORY / "start").exists)
+    for thread in threads:
+        thread.start()
     for thread in threads:
         thread.join()
-    print(json.dumps(count), flush=True)
+    print(json.dumps(count) + "\n", end="", flush=True)  # one write, because the threads finish together
 
 
 def main():

@@ -1,9 +1,8 @@
 """Lock emulation on the lock prefix, through two proxies. The metadata service replies as Redis would, no failure gives
-a lock two holders, and unsupported commands are rejected. tests/compat/lock_libraries.* run the real libraries.
+a lock two holders, and unsupported commands are rejected.
 """
 
 import hashlib
-import json
 import os
 import threading
 import time
@@ -18,14 +17,6 @@ from meta_harness import SECRET, MetaTest
 
 PREFIX = "lock: *:lock"
 LONG = 60000  # ms; a lease that no test outlives
-# The libraries that each program in tests/compat runs.
-LIBRARIES = {
-    "js": {"redlock4", "redlock5", "sesamecare", "universal", "ioredisLock", "warlock", "redisLock", "mutex", "semaphore",
-           "redisson", "simple"},
-    "py": {"django", "django_add", "kombu", "rq"},
-    "php": {"symfony", "laravel"},
-}
-INTERPRETERS = {"js": ["node"], "py": ["/usr/bin/python3", "-B"], "php": ["php"]}
 RELEASE = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end"
 
 
@@ -199,45 +190,3 @@ class Commands(LockEmulationTest):
         endless.release()
         client.close()
         other.close()
-
-    def test_libraries(self):
-        """Five clients per library contend while the leader is killed. A lock that is not released expires on time."""
-        harness.ensure_node_packages()
-        ports = [str(proxy.port) for proxy in self.proxies]
-        program = os.path.join(harness.REPO, "tests/compat/lock_libraries.")
-        with open(os.path.join(harness.temp_dir("libraries"), "log"), "a+b") as log:
-            running = [harness.spawn([*INTERPRETERS[kind], program + kind, *ports, "6"], log, log, env=os.environ) for kind in LIBRARIES]
-            wait_until(lambda: self.c("INCR", "lock:steps") > 20, 20, "the libraries to begin")
-            leader = self.meta.leader()
-            leader.kill()
-            leader.restart()
-            statuses = [proc.wait(120 * harness.TIME_SCALE) for proc in running]
-            log.seek(0)
-            lines = log.read().decode().splitlines()
-        self.assertEqual(statuses, [0] * len(running), lines)
-        counts = [json.loads(line) for line in lines]
-        self.assertEqual({count["library"] for count in counts}, set().union(*LIBRARIES.values()))
-        for count in counts:
-            self.assertEqual((count["taken"], count["together"], count["thrown"]), (30, 0, 0), count)
-            self.assertTrue(count["expired"] >= 1000 or count["library"] == "rq", count)
-
-
-class RestrictedUser(LockEmulationTest):
-    """The proxy prepends its ACL checks to the scripts of a restricted user, and they share the script's budget."""
-
-    def test_libraries_stay_within_the_budget(self):
-        harness.ensure_node_packages()
-        self.c.ok("ACL", "SETUSER", "default", "-flushall")
-        ports = [str(proxy.port) for proxy in self.proxies]
-        for nth in range(2):
-            c = self.client(nth)
-            wait_until(lambda c=c: c("ACL", "DRYRUN", "default", "flushall") != b"OK", what="the rule to reach the proxy")
-        program = os.path.join(harness.REPO, "tests/compat/lock_libraries.")
-        with open(os.path.join(harness.temp_dir("libraries"), "log"), "a+b") as log:
-            running = [harness.spawn([*INTERPRETERS[kind], program + kind, *ports, "2"], log, log, env=os.environ) for kind in INTERPRETERS]
-            statuses = [proc.wait(60 * harness.TIME_SCALE) for proc in running]
-            log.seek(0)
-            lines = log.read().decode().splitlines()
-        self.assertEqual(statuses, [0] * len(running), lines)
-        for count in map(json.loads, lines):
-            self.assertEqual((count["taken"], count["together"], count["thrown"]), (10, 0, 0), count)
