@@ -1,6 +1,21 @@
 # Upgrades the metadata nodes, then Redis and its module, then the proxies, one host at a time. The new version comes
 # from keyway_archive or keyway_packages, or from apt if both are empty. The playbook stops if the cluster is unhealthy. Fix
 # the problem and run it again to resume. See docs/operate/upgrades.md.
+- name: Check that the new version supports the cluster's settings
+  hosts: keyway_meta:keyway_proxies
+  become: true
+  gather_facts: false
+  any_errors_fatal: true
+  vars:
+    keyway_upgrades: true
+  roles:
+    - role: keyway_common
+  tasks:
+    - name: Check the lock prefix
+      ansible.builtin.include_role:
+        name: keyway_cluster
+        tasks_from: check_lock_prefix
+
 - name: Upgrade the metadata nodes
   hosts: keyway_meta
   become: true

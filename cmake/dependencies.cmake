@@ -24,8 +24,6 @@ kw_require(HIREDIS "hiredis 0.14 or later" libhiredis-dev hiredis>=0.14)
 kw_require(CRYPTO "OpenSSL 3.0 or later" libssl-dev openssl>=3.0)
 kw_require(JANSSON "Jansson 2.13 or later" libjansson-dev jansson>=2.13)
 kw_require(XXHASH "xxHash 0.8 or later" libxxhash-dev libxxhash>=0.8)
-# The metadata service runs the scripts of lock libraries, so it needs the same Lua version as Redis.
-kw_require(LUA "Lua 5.1" liblua5.1-0-dev lua5.1 lua-5.1 lua51)
 # Sanitizers provide their own allocator.
 if(NOT KEYWAY_SANITIZE AND NOT KEYWAY_FUZZ)
   kw_require(JEMALLOC jemalloc libjemalloc-dev jemalloc)
@@ -35,6 +33,10 @@ if(KEYWAY_PORTABLE)
 endif()
 if(KEYWAY_TESTS)
   kw_require(CMOCKA "cmocka, for the tests" libcmocka-dev cmocka)
+endif()
+# The tests run the generated scripts, so they need the same Lua version as Redis.
+if(KEYWAY_TESTS OR KEYWAY_FUZZ)
+  kw_require(LUA "Lua 5.1, for the tests" liblua5.1-0-dev lua5.1 lua-5.1 lua51)
 endif()
 
 # Versions of libraft before 0.22 can lose acknowledged entries (docs/decisions/0007).

@@ -179,7 +179,6 @@ static void on_signal(void *ctx, const char *name) {
 const struct kw_api_feature *const kw_meta_features[] = {
     &kw_proxy_registry_feature,
     &kw_proxy_relay_feature,
-    &kw_lock_emulation_feature,
     &kw_meta_script_cache_feature,
     &kw_families_feature,
     &kw_attach_feature,

@@ -12,7 +12,6 @@
 #include "proxy/families/mapping.h"
 #include "proxy/families/replay.h"
 #include "proxy/keyspace/keyspace.h"
-#include "proxy/locks/prefix_relay.h"
 #include "proxy/locks/relay.h"
 #include "proxy/locks/token_gate.h"
 #include "proxy/multi/multi.h"
@@ -91,8 +90,6 @@ const struct kw_features kw_features = {
     .run_alert = run_alert,
     .defers_stream = defers_stream,
     .replace_script = kw_scripting_rewrite_restricted,
-    .is_lock = kw_prefix_relay_applies,
-    .run_lock = kw_prefix_relay_dispatch,
     .run_copy = kw_keyspace_copy_run_renamed,
     .map_family = kw_family_mapping_apply,
     .map_script = kw_scripting_rewrite_keys,

@@ -661,7 +661,6 @@ static void process_init(struct kw_process *process, struct kw_config *cfg, stru
     process->server.cfg = cfg;
     process->server.meta_nodes = settings->meta_nodes;
     process->server.meta_secret = settings->meta_secret;
-    process->server.lock_prefix = settings->lock_prefix;
     process->server.aclfile = settings->aclfile;
     process->settings = settings;
     process->server.scripts = kw_script_registry_new();

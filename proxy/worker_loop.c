@@ -218,7 +218,6 @@ int kw_worker_loop_start(struct kw_worker *worker, struct kw_server *server, uns
     worker->index = index;
     worker->server = server;
     worker->thread = kw_calloc(1, sizeof(*worker->thread));
-    worker->serves_locks = server->lock_prefix[0] != '\0';
     worker->alert = &server->alert;
     worker->pool = kw_pool_new();
     worker->planner = kw_planner_new();

@@ -18,7 +18,7 @@ static void on_result(void *ctx, unsigned nth, const struct kw_meta_record_resul
         memcpy(kw_batch_result(batch, nth), result, batch->node->options.machine->result_size);
 }
 
-enum { ADVICE_SIZE = 128, REPLAY_MAX_US = 2000000 };
+enum { ADVICE_SIZE = KW_DISK_WHY_SIZE / 2, REPLAY_MAX_US = 2000000 };
 
 static const char corrupt_advice[] = "the data is corrupt, so wipe the data directory and add this node with a new ID";
 
@@ -44,11 +44,13 @@ static int fsm_apply(struct raft_fsm *fsm, const struct raft_buffer *buffer, voi
     int code = node->options.machine->apply(node->state, index, buffer->base, buffer->len, on_result, batch, advice,
                                             sizeof(advice));
     limit_replay(node, kw_clock_us() - start_us);
-    if (code) {
+    if (code == KW_EUNKNOWN) {
+        kw_raft_node_fail(node, 0, "Cannot apply log entry %llu: %s.", (unsigned long long)index, advice);
+    } else if (code) {
         kw_raft_node_fail(node, 0, "Cannot apply log entry %llu (%s): %s.", (unsigned long long)index,
-                          kw_error_text(code), code == KW_EUNKNOWN ? advice : corrupt_advice);
-        return 0;
+                          kw_error_text(code), corrupt_advice);
     }
+    if (code) return 0;
     *result = batch;
     node->applied = true;
     return 0;
@@ -116,14 +118,14 @@ static int fsm_snapshot_done(struct raft_fsm *fsm, struct raft_buffer *bufs[], u
 /* Frees the buffer on success. On failure, libraft frees it. */
 static int fsm_restore(struct raft_fsm *fsm, struct raft_buffer *buffer) {
     struct kw_raft_node *node = fsm->data;
-    char why[KW_DISK_WHY_SIZE / 2] = "";
+    char why[ADVICE_SIZE] = "";
     int code = node->options.machine->load(node->state, buffer->base, buffer->len, why, sizeof(why));
-    if (code) {
-        bool newer = code == KW_EUNKNOWN; /* `why` then includes the fix */
-        kw_raft_node_fail(node, 0, "Cannot read the snapshot (%s): %s%s%s.", kw_error_text(code), why,
-                          newer ? "" : "; ", newer ? "" : corrupt_advice);
-        return RAFT_MALFORMED;
+    if (code == KW_EUNKNOWN) {
+        kw_raft_node_fail(node, 0, "Cannot read the snapshot: %s.", why);
+    } else if (code) {
+        kw_raft_node_fail(node, 0, "Cannot read the snapshot (%s): %s; %s.", kw_error_text(code), why, corrupt_advice);
     }
+    if (code) return RAFT_MALFORMED;
     raft_free(buffer->base);
     node->applied = true;
     return 0;

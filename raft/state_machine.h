@@ -30,9 +30,9 @@ struct kw_raft_state_machine {
     const struct kw_meta_record *nop;                           /* a new leader's first record */
 
     /*
-     * These apply an entry and replace the state with a snapshot. An error leaves the state unchanged, and stops the
-     * node. KW_EUNKNOWN means that a newer version wrote the data, and `why` then has the fix. `load` explains every
-     * error.
+     * These apply an entry and replace the state with a snapshot. An error stops the node, which then takes no
+     * more snapshots. KW_EUNKNOWN means that the data needs another version, and `why` then has the fix. `load`
+     * explains every error.
      */
     int (*apply)(struct kw_meta_state *state, uint64_t index, const void *entry, size_t len,
                  kw_meta_record_result_fn *fn, void *ctx, char *why, size_t why_size);

@@ -7,11 +7,11 @@
 
 # GCC needs make to run link-time optimization in parallel.
 packages_run=(gcc libc6-dev make cmake ninja-build ccache pkg-config libuv1-dev libhiredis-dev libjemalloc-dev
-    libssl-dev libjansson-dev libxxhash-dev liblua5.1-0-dev libraft-dev redis-server redis-tools)
-packages_test=("${packages_run[@]}" libcmocka-dev python3-pytest python3-pytest-xdist python3-pytest-timeout
-    python3-redis python3-prometheus-client openssl)
+    libssl-dev libjansson-dev libxxhash-dev libraft-dev redis-server redis-tools)
+packages_test=("${packages_run[@]}" libcmocka-dev liblua5.1-0-dev python3-pytest python3-pytest-xdist
+    python3-pytest-timeout python3-redis python3-prometheus-client openssl)
 packages_format=(clang-format)
-packages_lint=("${packages_run[@]}" libcmocka-dev clang clang-tidy libclang-rt-dev)
+packages_lint=("${packages_run[@]}" libcmocka-dev liblua5.1-0-dev clang clang-tidy libclang-rt-dev)
 # CPack uses dpkg-shlibdeps and file to compute the packages' dependencies.
 packages_package=("${packages_run[@]}" dpkg-dev file liblz4-dev)
 # For arm64, the RPMs and the apt repository.

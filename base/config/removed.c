@@ -1,5 +1,7 @@
 /* Rejects the directives that no longer exist. Ignoring one would change the behavior without the operator's knowledge.
  */
+#include "base/config/removed.h"
+
 #include "base/config/internal.h"
 #include "base/error.h"
 
@@ -11,6 +13,8 @@ static const struct {
     const char *name, *advice;
 } removed[] = {
     {"failover", KEYWAY_MANAGES_FAILOVER},
+    {KW_LOCK_PREFIX_SETTING, KW_LOCK_PREFIX_ADVICE},
+    {"lock-prefix-user-quota", KW_LOCK_PREFIX_ADVICE},
     {"primary-lease", KEYWAY_MANAGES_FAILOVER},
 };
 

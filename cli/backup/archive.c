@@ -30,8 +30,7 @@
 
 enum { FORMAT = 1, ID_SIZE = 17, READ_BYTES = 256 * 1024, RDB_CHECKSUM_BYTES = 8 };
 
-const struct kw_archive_setting kw_archive_fixed_settings[] = {
-    {"databases", "16"}, {"databases-spread", ""}, {"lock-prefix", ""}};
+const struct kw_archive_setting kw_archive_fixed_settings[] = {{"databases", "16"}, {"databases-spread", ""}};
 
 struct kw_archive_name kw_archive_shard_file(size_t shard) {
     struct kw_archive_name name;

@@ -12,7 +12,7 @@
 #define KW_ARCHIVE_METADATA "metadata"
 
 /* The settings that determine where keys are stored, with their defaults. A running proxy cannot change them. */
-enum { KW_ARCHIVE_FIXED_SETTINGS = 3 };
+enum { KW_ARCHIVE_FIXED_SETTINGS = 2 };
 extern const struct kw_archive_setting {
     const char *name, *fallback;
 } kw_archive_fixed_settings[KW_ARCHIVE_FIXED_SETTINGS];

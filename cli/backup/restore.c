@@ -234,7 +234,7 @@ static bool merge_metadata(struct kw_cli_context *cli, const struct kw_archive *
         const size_t lens[] = {strlen(argv[0]), size, strlen(argv[2])};
         unsigned limit_ms = cli->meta->limit_ms;
         cli->meta->limit_ms = MERGE_TIMEOUT_MS;
-        good = kw_cli_command_meta_succeeded(
+        good = kw_cli_command_meta_restored(
             cli, kw_cli_meta_call_argv(cli->meta, KW_CLI_META_WRITE, argv, lens, KW_ARRAY_LEN(argv)));
         cli->meta->limit_ms = limit_ms;
     } else {

@@ -315,6 +315,13 @@ bool kw_cli_command_meta_succeeded(const struct kw_cli_context *cli, const redis
     return reply != NULL;
 }
 
+bool kw_cli_command_meta_restored(const struct kw_cli_context *cli, const redisReply *reply) {
+    if (!kw_cli_command_meta_succeeded(cli, reply)) return false;
+    const char *warning = strchr(kw_redis_reply_string(reply), ' ');
+    if (warning != NULL) kw_report_error("Warning:%s", warning);
+    return true;
+}
+
 void kw_cli_command_print_result(struct kw_str *text, json_t *json) {
     if (kw_cli.json) {
         kw_cli_json_print(json);

@@ -175,6 +175,8 @@ bool kw_cli_command_apply_external(const struct kw_cli_context *cli, struct kw_c
 
 /* Checks the result of a call on cli->meta. Returns false after reporting that the call has failed. */
 bool kw_cli_command_meta_succeeded(const struct kw_cli_context *cli, const redisReply *reply);
+/* The same for KEYWAY RESTORE. Prints the words after OK, which say what was not restored, as a warning. */
+bool kw_cli_command_meta_restored(const struct kw_cli_context *cli, const redisReply *reply);
 
 /* Prints `json` if the user has passed --json, and otherwise `text`. Frees both. */
 void kw_cli_command_print_result(struct kw_str *text, json_t *json);

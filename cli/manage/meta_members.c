@@ -138,7 +138,7 @@ static int restore(struct kw_cli_context *cli) {
     const size_t lens[] = {7, len};
     const redisReply *reply = kw_cli_meta_call_argv(cli->meta, KW_CLI_META_ONCE, argv, lens, KW_ARRAY_LEN(argv));
     kw_free(bytes);
-    if (!kw_cli_command_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
+    if (!kw_cli_command_meta_restored(cli, reply)) return KW_EXIT_FAILED;
     int code = result_print(cli, len);
     record_backup_time(cli->meta, cli->args[0]);
     return code;

@@ -1,9 +1,4 @@
-/*
- * A Lua 5.1 tokenizer that skips comments. It does not check syntax and accepts any bytes. Thread-safe.
- *
- * The metadata service meters scripts by their tokens (meta/locks/prefix/state/emulation_meter.c), so changing the
- * output requires a new format level.
- */
+/* A Lua 5.1 tokenizer that skips comments. It does not check syntax and accepts any bytes. Thread-safe. */
 #pragma once
 
 #include "base/base.h"

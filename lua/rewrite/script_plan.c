@@ -187,7 +187,7 @@ static bool can_rewrite(const struct kw_script_context *context, const struct kw
 /* Only the channel's node has its subscribers. The keyspace preamble adds the proxy's counts by itself. */
 static bool needs_subscriber_counts(const struct kw_script_context *context, const struct kw_script_plan *plan) {
     if (!(plan->flags & KW_SCRIPT_COUNTS_SUBSCRIBERS) || plan->names) return false;
-    if (context->is_lock || context->is_built_in) return false;
+    if (context->is_built_in) return false;
     bool may_publish = plan->flags & KW_SCRIPT_NAMES_PUBLISH || is_passed_command(context, plan->flags, "publish");
     return may_publish && can_rewrite(context, plan);
 }
@@ -199,7 +199,7 @@ static bool needs_subscriber_counts(const struct kw_script_context *context, con
 static void distinguish_errors(const struct kw_script_context *context, struct kw_script_plan *plan) {
     bool may_imitate = !context->facts || plan->flags & KW_SCRIPT_IMITATES_REJECTION;
     if (!may_imitate || context->is_built_in) return;
-    if (context->is_queued || context->is_lock) return; /* the proxy does not inspect their results */
+    if (context->is_queued) return; /* the proxy does not inspect its result */
     if (!can_rewrite(context, plan)) {
         plan->needs_bundle = true;
         return;

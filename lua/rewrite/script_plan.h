@@ -22,8 +22,7 @@ struct kw_script_context {
     bool is_function, is_built_in;
     bool is_fenced;
     bool is_queued;  /* inside a transaction */
-    bool is_lock;    /* on the lock prefix, so the metadata service runs it */
-    bool needs_keys; /* even unused ones: one is on the lock prefix, or Redis 7.0 would track them all for the client */
+    bool needs_keys; /* even unused ones, because Redis 7.0 would track them all for the client */
     bool may_exist;  /* without facts: the metadata service or the nodes could not be asked for the script */
     bool has_module, lacks_module; /* neither is set while that is unknown */
 };

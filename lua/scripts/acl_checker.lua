@@ -18,7 +18,7 @@ local byte, sub, lower, format, find = string.byte, string.sub, string.lower, st
 
 local function entry_of(command)
   --#if dynamic
-  if not entries[command] and find and not find(command, '%s') then
+  if not entries[command] and not find(command, '%s') then
     local other_entries = PROXY_OTHER_ENTRIES
     local _, name_end = find(other_entries, '\n' .. command .. ' ', 1, true)
     entries[command] = name_end and sub(other_entries, name_end + 1, find(other_entries, '\n', name_end, true) - 1)
@@ -42,7 +42,7 @@ local function first_denied(patterns, access, args, first, last, step)
           if patterns[i + 2] then
             allowed = sub(name, 1, patterns[i + 2]) == patterns[i + 1]
           else
-            allowed = find and name ~= '' and find(name, patterns[i + 1])
+            allowed = name ~= '' and find(name, patterns[i + 1])
           end
           if allowed then
             break
@@ -54,7 +54,7 @@ local function first_denied(patterns, access, args, first, last, step)
       end
       --#if reserved
       -- No pattern allows the stored names of other databases, or Keyway's own keys.
-      local first_byte = find and patterns.databases and byte(name)
+      local first_byte = patterns.databases and byte(name)
       if first_byte == 123 or first_byte == 60 then -- "{" or "<"
         local _, _, database = find(name, '^.(db%w+)[}>]')
         if database and find(patterns.databases, database .. ' ', 1, true) then

@@ -8,8 +8,7 @@
 -- replaced. The server's globals and libraries are read-only. The methods of strings are not, and neither are the names
 -- that txn/redis_api.lua turns into variables, such as `math` and `KEYS`.
 --
--- The metadata service also runs this code, for scripts on the lock prefix. It has no string.find, so any check that
--- needs `find` denies the command there. The name appears in Lua's errors about invalid arguments.
+-- `find` keeps its name, because it appears in Lua's errors about invalid arguments.
 --#keep find
 -- luacheck: ignore 311/redis
 local redis = redis
@@ -55,7 +54,7 @@ do
         and string.sub(name, 1, PROXY_PREFIX_LENGTH) == PROXY_PATTERN
         --#end
         --#if glob
-        and string.find and name ~= '' and string.find(name, PROXY_PATTERN)
+        and name ~= '' and string.find(name, PROXY_PATTERN)
         --#end
         or
         --#end
@@ -70,23 +69,20 @@ do
         reply = native.pcall(...)
       else
         local args = { ... }
-        -- The metadata service's select() rejects large numbers, such as timestamps, among its arguments.
-        local argc = string.find and select('#', ...) or #args
+        local argc = select('#', ...)
         local message = argc > 0 and check_command(args, argc)
         reply = message and { err = message } or native.pcall(unpack(args, 1, argc))
       end
 
       --#if raises
       if reply and type(reply) == 'table' and reply.err then
-        if string.find then
-          -- The server adds the line that raises the error. Substitute the caller's.
-          local _, _, line = string.find(select(2, pcall(error, '', 3)), ':(%d+):')
-          setmetatable(reply, {
-            __newindex = function(failure, field, value)
-              rawset(failure, field, field == 'line' and line or value)
-            end,
-          })
-        end
+        -- The server adds the line that raises the error. Substitute the caller's.
+        local _, _, line = string.find(select(2, pcall(error, '', 3)), ':(%d+):')
+        setmetatable(reply, {
+          __newindex = function(failure, field, value)
+            rawset(failure, field, field == 'line' and line or value)
+          end,
+        })
         error(reply)
       end
       --#end

@@ -112,8 +112,8 @@ struct kw_api_feature {
 /* Each feature is defined after its commands. meta/server.c lists them in order. */
 extern const struct kw_api_feature kw_status_access_feature, kw_attach_feature, kw_backup_feature, kw_config_feature,
     kw_connection_feature, kw_failover_feature, kw_families_feature, kw_help_feature, kw_history_feature,
-    kw_host_drain_feature, kw_info_feature, kw_learning_feature, kw_lock_emulation_feature, kw_lock_feature,
-    kw_lock_info_feature, kw_status_shards_feature, kw_members_feature, kw_migration_feature, kw_node_config_feature,
+    kw_host_drain_feature, kw_info_feature, kw_learning_feature, kw_lock_feature, kw_lock_info_feature,
+    kw_status_shards_feature, kw_members_feature, kw_migration_feature, kw_node_config_feature,
     kw_proxy_registry_feature, kw_proxy_relay_feature, kw_status_reports_feature, kw_meta_script_cache_feature,
     kw_status_site_feature, kw_status_feature, kw_tables_feature;
 

@@ -75,7 +75,9 @@ bool kw_api_args_fit_table(struct kw_str *out, enum kw_meta_table table, const s
                          value->len, limits->name, limits->value_max);
 }
 
-bool kw_api_args_check_public_setting(struct kw_str *out, const struct kw_arg *name) {
+bool kw_api_args_check_cluster_setting(struct kw_str *out, const struct kw_arg *name) {
+    /* A 0.1 proxy stores its prefix when it starts. All nodes of this version would stop at that record. */
+    if (kw_arg_is(name, KW_LOCK_PREFIX_SETTING)) return KW_API_REJECT(out, KW_API_LOCK_PREFIX_ERROR);
     if (!kw_secret_name(name->data, name->len)) return true;
     return KW_API_REJECT(out,
                          "ERR '%.*s' is a secret and cannot be stored as a cluster-wide setting. Set it on each proxy",

@@ -1,7 +1,12 @@
 /* Parses command arguments. Functions that take `out` or `call` write an error when they fail. No I/O. */
 #pragma once
 
+#include "base/config/removed.h"
 #include "meta/api/api.h"
+
+#define KW_API_LOCK_PREFIX_ERROR                                                                                       \
+    "ERR the metadata service no longer supports '" KW_LOCK_PREFIX_SETTING                                             \
+    "'. No changes were made. " KW_LOCK_PREFIX_ADVICE
 
 bool kw_api_args_u64(const struct kw_arg *arg, uint64_t *out);
 bool kw_api_args_hex_id(const struct kw_arg *arg, unsigned char out[KW_REQUEST_ID_SIZE]);
@@ -17,8 +22,8 @@ bool kw_api_args_find_table(struct kw_str *out, const struct kw_arg *name, enum 
 /* Checks the sizes of a key and a value, which may be NULL. */
 bool kw_api_args_fit_table(struct kw_str *out, enum kw_meta_table table, const struct kw_arg *key,
                            const struct kw_arg *value);
-/* Checks that a setting may be stored cluster-wide. Secrets are never replicated. */
-bool kw_api_args_check_public_setting(struct kw_str *out, const struct kw_arg *name);
+/* Checks that a setting may be stored cluster-wide. Rejects secrets and 'lock-prefix'. */
+bool kw_api_args_check_cluster_setting(struct kw_str *out, const struct kw_arg *name);
 /* Returns the index of the node with that ID or address, or -1. */
 int kw_api_args_find_node(struct kw_api_call *call, const struct kw_map *map, const struct kw_arg *name);
 

@@ -43,7 +43,7 @@ struct kw_meta_call {
     unsigned timeout_ms, block_ms;
     unsigned redirects; /* NOTLEADER replies so far */
     int resp;
-    bool grants, any_reply, at_most_once, internal;
+    bool grants, at_most_once, internal;
     bool sent;     /* to the current node */
     bool in_doubt; /* an earlier attempt may have run */
     bool canceled; /* waiting for the service to acknowledge the cancellation */
@@ -210,9 +210,9 @@ static void report_failure(const struct kw_meta_call *call, int err) {
     if (call->leader_fn) call->leader_fn(call->ctx, reply, strlen(reply));
 }
 
-/* Returns true if the reply may grant a lock: a token, or any success reply to a lock library. */
+/* Returns true if the reply grants a lock, which it does with a token. */
 static bool is_grant(const struct kw_meta_call *call, const char *reply) {
-    return call->grants && (call->any_reply ? reply[0] != '-' : reply[0] == ':' && reply[1] != '0');
+    return call->grants && reply[0] == ':' && reply[1] != '0';
 }
 
 /* Also drops the calls that have failed. One that may still be granted a lock is tracked until that is released. */
@@ -587,7 +587,6 @@ struct kw_meta_call *kw_meta_client_call(struct kw_meta_client *client,
                                 .until_ms = wait_ms ? kw_clock_ms() + wait_ms : 0,
                                 .timeout_ms = request->timeout_ms,
                                 .grants = request->grants,
-                                .any_reply = request->any_reply,
                                 .at_most_once = request->at_most_once,
                                 .leader_fn = request->fn,
                                 .ctx = request->ctx};

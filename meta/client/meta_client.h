@@ -108,7 +108,6 @@ struct kw_meta_client_call_request {
     unsigned timeout_ms;
     size_t wait_at;    /* index of the argument with an additional wait in ms; 0: none */
     bool grants;       /* acquires a lock, which is released if the reply cannot be delivered */
-    bool any_reply;    /* any non-error reply may be a grant, not only an integer */
     bool at_most_once; /* the service does not deduplicate it, so it fails with -INDOUBT instead of being resent */
     /*
      * Runs once, asynchronously, with the borrowed RESP reply. Returns false if it could not deliver the reply. Never

@@ -3,14 +3,17 @@
  * validates the backup, then submits it in parts, one per log entry. The last part activates it and increments the
  * recovery epoch.
  */
+#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/config/removed.h"
 #include "base/error.h"
+#include "base/log.h"
 #include "meta/api/args.h"
 #include "meta/api/call.h"
 #include "meta/api/reply.h"
-#include "meta/locks/prefix/state/emulation.h"
+#include "meta/machine/lock_prefix.h"
 #include "meta/machine/machine.h"
 #include "meta/proxies/script_cache.h"
 #include "meta/state/snapshot.h"
@@ -19,10 +22,7 @@
 #define WRITE_QUEUE_BYTES_MAX (64 * MIB) /* scripts that were admitted but are not applied yet */
 #define OTHER_BYTES_MAX       (16 * MIB) /* slot map, users, settings, request IDs and the overhead of the caches */
 
-_Static_assert(KW_LOCK_QUOTA + KW_PREFIX_QUOTA + KW_PREFIX_QUOTA / KW_EMULATION_RESERVE_DIVISOR +
-                       KW_EMULATION_CACHE_BYTES_MAX + (uint64_t)KW_EMULATION_SCRIPTS_MAX * KW_EMULATION_VALUE_MAX +
-                       KW_SCRIPT_CACHE_BYTES_MAX + WRITE_QUEUE_BYTES_MAX + OTHER_BYTES_MAX <=
-                   KW_API_BULK_MAX,
+_Static_assert(KW_LOCK_QUOTA + KW_SCRIPT_CACHE_BYTES_MAX + WRITE_QUEUE_BYTES_MAX + OTHER_BYTES_MAX <= KW_API_BULK_MAX,
                "a backup must fit when every quota and cache is full");
 
 static void handle_backup(struct kw_api_call *call) {
@@ -43,6 +43,8 @@ struct restore {
     struct kw_str scratch;
     struct kw_api_call origin; /* only its request ID is set */
     bool merge;
+    bool dropped_lock_prefix; /* the backup had the setting or its tables */
+    uint64_t dropped_keys;    /* that were on the prefix */
     unsigned next;
     size_t len;
     char bytes[];
@@ -68,6 +70,21 @@ static bool submit_part(struct kw_api_pending *pending) {
     return true;
 }
 
+/* keyway-cli prints the words after OK as a warning. */
+static void reply_restored(struct kw_str *out, const struct restore *restore) {
+    char text[256] = "OK";
+    if (restore->dropped_lock_prefix) {
+        snprintf(text, sizeof(text),
+                 "OK The backup has used '" KW_LOCK_PREFIX_SETTING
+                 "', which no longer exists. The setting and %llu key%s on "
+                 "the prefix were not restored. Set 'durable in-sync' before you start the applications that use lock "
+                 "libraries.",
+                 (unsigned long long)restore->dropped_keys, restore->dropped_keys == 1 ? "" : "s");
+        kw_log(KW_LOG_WARNING, "%s", text + strlen("OK "));
+    }
+    kw_str_resp_simple(out, text);
+}
+
 static void on_part(void *ctx, int code, const struct kw_meta_record_result *result) {
     struct kw_api_pending *pending = ctx;
     if (code) {
@@ -82,18 +99,16 @@ static void on_part(void *ctx, int code, const struct kw_meta_record_result *res
     } else if (submit_part(pending)) {
         return;
     } else {
-        kw_str_resp_simple(&pending->reply, "OK");
+        reply_restored(&pending->reply, pending->data);
     }
     kw_api_pending_done(pending);
 }
 
-/* Validates a backup by loading it into a scratch state. Returns false after writing an error. */
-static bool validate_backup(struct kw_api_call *call, const struct kw_arg *bytes) {
+/* Validates a backup by loading it into the new state `backup`. Returns false after writing an error. */
+static bool load_backup(struct kw_api_call *call, struct kw_meta_state *backup, const struct kw_arg *bytes) {
     char why[256] = "";
-    struct kw_meta_state *scratch = kw_meta_state_new();
-    int err = kw_meta_machine_load(scratch, bytes->data, bytes->len, why, sizeof(why));
-    bool ahead = err == 0 && kw_meta_state_level(scratch) > kw_meta_state_level(kw_api_state(call->api));
-    kw_meta_state_free(scratch);
+    int err = kw_meta_machine_load(backup, bytes->data, bytes->len, why, sizeof(why));
+    bool ahead = err == 0 && kw_meta_state_level(backup) > kw_meta_state_level(kw_api_state(call->api));
     if (err == KW_EUNKNOWN) {
         kw_str_resp_error(call->out, "ERR cannot read this backup: %s", why);
     } else if (err) {
@@ -105,8 +120,31 @@ static bool validate_backup(struct kw_api_call *call, const struct kw_arg *bytes
     return err == 0 && !ahead;
 }
 
+/*
+ * Serializes a loaded backup without the data of 'lock-prefix'. Returns NULL if there is not enough memory. If each
+ * member dropped that data when it applied the parts, a member that runs 0.1 would keep it and diverge.
+ */
+static struct restore *restore_new(struct kw_meta_state *backup) {
+    uint64_t prefix_keys = kw_pages_table_count(kw_meta_state_table(backup, KW_META_PREFIX_KEYS));
+    bool dropped_lock_prefix = kw_lock_prefix_drop(backup);
+
+    struct kw_meta_snapshot *image = kw_meta_snapshot_take(backup);
+    struct restore *restore = kw_malloc_try(sizeof(*restore) + kw_meta_snapshot_bytes(image));
+    if (restore) {
+        *restore = (struct restore){.dropped_lock_prefix = dropped_lock_prefix, .dropped_keys = prefix_keys};
+        size_t count;
+        const struct kw_image_piece *pieces = kw_meta_snapshot_pieces(image, &count);
+        for (size_t i = 0; i < count; i++) {
+            memcpy(restore->bytes + restore->len, pieces[i].base, pieces[i].len);
+            restore->len += pieces[i].len;
+        }
+        KW_ASSERT(restore->len == kw_meta_snapshot_bytes(image));
+    }
+    kw_meta_snapshot_free(image);
+    return restore;
+}
+
 static void handle_restore(struct kw_api_call *call) {
-    const struct kw_arg *bytes = &call->args[0];
     bool merge;
     if (!kw_api_args_parse_flag(call, 1, "merge", &merge) || !kw_api_call_require_leader(call)) return;
     /* With a request ID, this may be a retry of a RESTORE that succeeded. */
@@ -115,15 +153,16 @@ static void handle_restore(struct kw_api_call *call) {
                           "ERR the metadata service already contains data. Restore into a new, empty service");
         return;
     }
-    if (!validate_backup(call, bytes)) return;
-    struct restore *restore = kw_malloc_try(sizeof(*restore) + bytes->len);
-    if (!restore) {
-        kw_str_resp_error(call->out, "ERR out of memory");
-        return;
-    }
-    *restore = (struct restore){.origin.has_id = call->has_id, .merge = merge, .len = bytes->len};
+    struct kw_meta_state *backup = kw_meta_state_new();
+    bool is_valid = load_backup(call, backup, &call->args[0]);
+    struct restore *restore = is_valid ? restore_new(backup) : NULL;
+    kw_meta_state_free(backup);
+    if (is_valid && !restore) kw_str_resp_error(call->out, "ERR out of memory");
+    if (!restore) return;
+
+    restore->merge = merge;
+    restore->origin.has_id = call->has_id;
     memcpy(restore->origin.request_id, call->request_id, sizeof(call->request_id));
-    memcpy(restore->bytes, bytes->data, bytes->len);
     struct kw_api_pending *pending = kw_api_call_defer_with(call, restore, restore_free);
     if (!submit_part(pending)) on_part(pending, KW_EPROTOCOL, NULL);
 }

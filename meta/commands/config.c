@@ -194,7 +194,7 @@ static void handle_cluster_config_set(struct kw_api_call *call) {
     if (!check_proxy_versions(call, name, value)) return;
     if (!checked) {
         reply_use_proxy(call);
-    } else if (kw_api_args_check_public_setting(call->out, name) &&
+    } else if (kw_api_args_check_cluster_setting(call->out, name) &&
                kw_api_args_fit_table(call->out, KW_META_CONFIG, name, value)) {
         struct kw_meta_record record = kw_meta_record_write(KW_META_CONFIG, *name, value, KW_EXPECT_ANY);
         kw_api_call_submit(call, &record, kw_api_reply_ok);
@@ -213,6 +213,11 @@ static void handle_cluster_config_del(struct kw_api_call *call) {
     kw_api_call_batch_release(pending);
 }
 
+/* A 0.1 proxy that has 'lock-prefix' forwards every command on the prefix, and passes this error to its client. */
+static void handle_lock_prefix_command(struct kw_api_call *call) {
+    kw_str_resp_error(call->out, KW_API_LOCK_PREFIX_ERROR);
+}
+
 /* clang-format off */
 static const struct kw_api_command commands[] = {
     {"config", -2, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
@@ -224,6 +229,7 @@ static const struct kw_api_command commands[] = {
     {"keyway|config|del", -4, KW_API_WRITE, 0, handle_cluster_config_del, 0, "<key> [<key> ...]", "Delete cluster-wide settings."},
     {"keyway|config|get", -4, KW_API_READ, 0, handle_cluster_config_get, 0, "<pattern> [<pattern> ...]", "Return cluster-wide settings and the proxies that have applied them."},
     {"keyway|config|set", -5, KW_API_WRITE, 0, handle_cluster_config_set, 0, "<key> <value>", "Change a setting on all proxies. Send this command to a proxy, which validates the value."},
+    {"keyway|recipe", -4, KW_API_LOCAL, 0, handle_lock_prefix_command, 0, "<argument> ...", "Reject a command on the lock prefix. Used by proxies of Keyway 0.1."},
 };
 /* clang-format on */
 const struct kw_api_feature kw_config_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

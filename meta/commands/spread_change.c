@@ -80,7 +80,7 @@ static void on_sampled(void *ctx, const redisReply *reply) {
 static void send_query(void *ctx) {
     struct change *change = ctx;
     struct kw_node_route route = {.link = change->link};
-    if (kw_authority_query(route, on_sampled, change, change->check.argc, change->check.argv, NULL) != 0)
+    if (kw_authority_query(route, on_sampled, change, change->check.argc, change->check.argv) != 0)
         on_sampled(change, NULL);
 }
 

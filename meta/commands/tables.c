@@ -101,7 +101,7 @@ static bool parse_record(struct kw_api_call *call, bool is_put, const struct kw_
     uint64_t expect;
     const struct kw_arg *key = &args[1], *value = is_put ? &args[2] : NULL;
     if (!kw_api_args_find_table(call->out, &args[0], &table) || !check_writable(call, table) ||
-        (is_put && table == KW_META_CONFIG && !kw_api_args_check_public_setting(call->out, key)) ||
+        (is_put && table == KW_META_CONFIG && !kw_api_args_check_cluster_setting(call->out, key)) ||
         !kw_api_args_parse_expect(call->out, args + required, count - required, is_put, &expect) ||
         !kw_api_args_fit_table(call->out, table, key, value))
         return false;

@@ -144,9 +144,6 @@ void kw_failover_node_query(struct kw_failover *failover, const char *id);
 bool kw_failover_node_poll_position(struct kw_failover *failover, const char *id,
                                     const struct kw_replication_position *at);
 
-/* Publishes cluster-wide through any connected Redis node. The message is dropped if there is none. */
-void kw_failover_node_publish(struct kw_failover *failover, const struct kw_arg *channel, const struct kw_arg *text);
-
 /* Returns this node's authority to change the Redis nodes, borrowed until `failover` is closed. It must not be NULL. */
 struct kw_authority *kw_failover_node_authority(const struct kw_failover *failover);
 

@@ -209,7 +209,7 @@ static void on_info(void *ctx, const redisReply *reply) {
 static void request_info(void *ctx) {
     struct peer *peer = ctx;
     const char *argv[] = {KW_NODE_INFO_COMMAND};
-    (void)kw_authority_query((struct kw_node_route){.link = peer->link}, on_info, peer, KW_ARRAY_LEN(argv), argv, NULL);
+    (void)kw_authority_query((struct kw_node_route){.link = peer->link}, on_info, peer, KW_ARRAY_LEN(argv), argv);
 }
 
 static void on_poll_timer(uv_timer_t *timer) {

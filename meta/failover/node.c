@@ -6,7 +6,6 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "cluster/redis_reply.h"
-#include "meta/failover/handover.h"
 #include "meta/failover/internal.h"
 
 const char *kw_failover_node_name(const struct kw_map_node *node) {
@@ -129,7 +128,7 @@ int kw_failover_node_command(const struct kw_failover *failover, const char *id,
 
 int kw_failover_node_read(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
                           int argc, const char **argv) {
-    return kw_authority_query(route_to(failover, id), fn, ctx, argc, argv, NULL);
+    return kw_authority_query(route_to(failover, id), fn, ctx, argc, argv);
 }
 
 struct request {
@@ -162,17 +161,4 @@ bool kw_failover_node_send(struct kw_failover *failover, const char *id, kw_node
 bool kw_failover_node_is_lasting_error(const redisReply *reply) {
     if (reply->type != REDIS_REPLY_ERROR) return false;
     return !kw_redis_reply_is_error(reply, "BUSY ") && !kw_redis_reply_is_error(reply, "ERR too late");
-}
-
-void kw_failover_node_publish(struct kw_failover *failover, const struct kw_arg *channel, const struct kw_arg *text) {
-    const char *argv[] = {"PUBLISH", channel->data, text->data};
-    const size_t argv_len[] = {strlen(argv[0]), channel->len, text->len};
-    if (!failover || !failover->prober) return;
-    /* A paused node postpones PUBLISH and the probes behind it, so it would look unresponsive. */
-    int pausing = kw_handover_pausing_primary(kw_failover_state(failover));
-    for (unsigned i = 0; i < failover->map->node_count; i++) {
-        const char *id = failover->map->nodes[i].id;
-        if ((int)i == pausing) continue;
-        if (kw_authority_query(route_to(failover, id), NULL, NULL, KW_ARRAY_LEN(argv), argv, argv_len) == 0) return;
-    }
 }

@@ -198,8 +198,8 @@ void kw_family_round_send(struct kw_family_shard *shard, struct kw_node_command 
     const struct kw_authority *authority = kw_failover_node_authority(shard->round->failover);
     count_request(shard, kw_node_command_send(call, authority, shard->link, fn ? fn : on_reply, shard));
     if (confirms)
-        count_request(
-            shard, kw_authority_query((struct kw_node_route){.link = shard->link}, on_position, shard, 3, info, NULL));
+        count_request(shard,
+                      kw_authority_query((struct kw_node_route){.link = shard->link}, on_position, shard, 3, info));
 }
 
 /*

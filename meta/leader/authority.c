@@ -152,14 +152,12 @@ int kw_authority_send(const struct kw_authority *authority, struct kw_node_route
     return send_on(route, fn, ctx, argc, argv, argv_len);
 }
 
-/* PUBLISH only wakes the clients that wait for a lock. They ask the service again, so a stale message is harmless. */
 static bool is_query(int argc, const char **argv) {
     static const char *const queries[][2] = {{"INFO"},
                                              {"CLUSTER", "NODES"},
                                              {"CLUSTER", "GETKEYSINSLOT"},
                                              {"CLUSTER", "COUNTKEYSINSLOT"},
                                              {"CLIENT", "LIST"},
-                                             {"PUBLISH"},
                                              {"SCAN"}};
     for (size_t i = 0; i < KW_ARRAY_LEN(queries); i++) {
         const char *name = queries[i][0], *subcommand = queries[i][1];
@@ -170,10 +168,10 @@ static bool is_query(int argc, const char **argv) {
     return false;
 }
 
-int kw_authority_query(struct kw_node_route route, kw_control_link_reply_fn *fn, void *ctx, int argc, const char **argv,
-                       const size_t *argv_len) {
+int kw_authority_query(struct kw_node_route route, kw_control_link_reply_fn *fn, void *ctx, int argc,
+                       const char **argv) {
     KW_ASSERT(is_query(argc, argv));
-    return send_on(route, fn, ctx, argc, argv, argv_len);
+    return send_on(route, fn, ctx, argc, argv, NULL);
 }
 
 /* ---- lifecycle */

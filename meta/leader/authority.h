@@ -61,8 +61,8 @@ int kw_authority_send(const struct kw_authority *authority, struct kw_node_route
                       void *ctx, int argc, const char **argv, const size_t *argv_len);
 
 /* Sends one of the few commands that are known to change nothing on a node, which needs no authority. */
-int kw_authority_query(struct kw_node_route route, kw_control_link_reply_fn *fn, void *ctx, int argc, const char **argv,
-                       const size_t *argv_len);
+int kw_authority_query(struct kw_node_route route, kw_control_link_reply_fn *fn, void *ctx, int argc,
+                       const char **argv);
 
 /* Returns the gate for a link's output, which is open while the authority is held. */
 struct kw_control_link_gate kw_authority_gate(const struct kw_authority *authority);

@@ -1,9 +1,8 @@
-/* Enforces and reports storage quotas. They derive from the largest backup that can be restored. */
+/* Enforces and reports the storage quota of locks and sessions. */
 #include "meta/locks/quota.h"
 
 #include "meta/api/list.h"
 #include "meta/api/reply.h"
-#include "meta/locks/prefix/state/emulation.h"
 
 enum {
     RECORD_OVERHEAD = 512, /* bytes; more than a claim with its lock, or a session, needs besides the names */
@@ -44,41 +43,20 @@ bool kw_lock_quota_admit(const struct kw_api *api, const struct kw_lock_request 
 
 /* ---- reporting ---- */
 
-static void warn(struct kw_api_list *list, const char *subject, uint64_t bytes, long long quota, const char *fix) {
-    uint64_t percent = bytes * 100 / (uint64_t)quota;
-    if (percent < WARNING_PERCENT) return;
-    kw_api_list_printf(
-        list,
-        "%s use %llu%% of their quota (%lld bytes). At 100%%, new locks are rejected. Release or delete unused "
-        "locks%s.",
-        subject, (unsigned long long)percent, quota, fix);
-}
-
 void kw_lock_quota_warnings(const struct kw_api *api, struct kw_api_list *list) {
-    const struct kw_meta_settings *settings = api->options.settings;
-    struct kw_str subject = {0};
-    struct kw_arg user;
-    uint64_t user_bytes = kw_emulation_store_largest_user(kw_api_state(api), &user);
-    kw_str_printf(&subject, "The lock prefix keys of user '%.*s'", (int)user.len, user.data);
-    warn(list, "Locks and sessions", lock_bytes(api), KW_LOCK_QUOTA, "");
-    warn(list, "The keys on the lock prefix", kw_emulation_stored_bytes(kw_api_state(api)), KW_PREFIX_QUOTA, "");
-    warn(list, subject.data, user_bytes, settings->prefix_user_quota,
-         ", or raise 'lock-prefix-user-quota' on all metadata nodes");
-    kw_str_deinit(&subject);
+    uint64_t percent = lock_bytes(api) * 100 / KW_LOCK_QUOTA;
+    if (percent < WARNING_PERCENT) return;
+    kw_api_list_printf(list,
+                       "Locks and sessions use %llu%% of their quota (%d bytes). At 100%%, new locks are rejected. "
+                       "Release or delete unused locks.",
+                       (unsigned long long)percent, KW_LOCK_QUOTA);
 }
 
 void kw_lock_quota_metrics(const struct kw_api *api, struct kw_exposition *exposition) {
-    const struct kw_meta_settings *settings = api->options.settings;
-    const struct kw_meta_state *state = kw_api_state(api);
-    struct kw_arg user;
     /* clang-format off */
     const struct kw_metric rows[] = {
         {"keyway_meta_lock_bytes", KW_GAUGE, lock_bytes(api), "Storage used by locks and sessions."},
         {"keyway_meta_lock_quota_bytes", KW_GAUGE, KW_LOCK_QUOTA, "The quota for locks and sessions."},
-        {"keyway_meta_lock_prefix_bytes", KW_GAUGE, kw_emulation_stored_bytes(state), "Storage used by keys on the lock prefix."},
-        {"keyway_meta_lock_prefix_quota_bytes", KW_GAUGE, KW_PREFIX_QUOTA, "The quota for all keys on the lock prefix."},
-        {"keyway_meta_lock_prefix_user_bytes", KW_GAUGE, kw_emulation_store_largest_user(state, &user), "Storage used on the lock prefix by the user who stores the most."},
-        {"keyway_meta_lock_prefix_user_quota_bytes", KW_GAUGE, (uint64_t)settings->prefix_user_quota, "The lock-prefix-user-quota setting."},
     };
     /* clang-format on */
     kw_exposition_table(exposition, rows, KW_ARRAY_LEN(rows));

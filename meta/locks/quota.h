@@ -1,7 +1,6 @@
 /*
- * Limits the locks that clients can store in the metadata service, so that a backup always fits. The state machine
- * enforces the quotas of the lock prefix (meta/locks/prefix/state/emulation_store.c). The leader enforces the limits
- * for LOCK and SESSION before it submits a record. All functions run on the loop's thread and require a running Raft
+ * Limits the locks that clients can store in the metadata service, so that a backup always fits. The leader
+ * enforces the quota before it submits a record. All functions run on the loop's thread and require a running Raft
  * node.
  */
 #pragma once
@@ -18,7 +17,7 @@
 bool kw_lock_quota_admit(const struct kw_api *api, const struct kw_lock_request *request, size_t in_flight,
                          size_t *bytes, struct kw_str *out);
 
-/* Appends a message for each quota that is nearly used up. */
+/* Appends a message if the quota is nearly used up. */
 void kw_lock_quota_warnings(const struct kw_api *api, struct kw_api_list *list);
 
 void kw_lock_quota_metrics(const struct kw_api *api, struct kw_exposition *exposition);

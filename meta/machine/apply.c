@@ -9,9 +9,9 @@
  */
 #include "base/error.h"
 #include "meta/history/state/history_internal.h"
-#include "meta/locks/prefix/state/emulation.h"
 #include "meta/locks/state/lock.h"
 #include "meta/machine/internal.h"
+#include "meta/machine/lock_prefix.h"
 #include "meta/state/entry.h"
 
 /*
@@ -50,14 +50,14 @@ typedef void write_fn(struct kw_meta_state *state, const struct kw_meta_record *
 
 /*
  * Checks a PUT or DELETE. Compares `expect` with the current version (0 if absent), which it stores in `result`.
- * Rejects direct writes to the lock, emulation and events tables.
+ * Rejects direct writes to the tables of locks and events.
  */
 static void check_table(const struct kw_meta_state *state, const struct kw_meta_record *record, unsigned group,
                         struct kw_meta_record_result *result) {
     const struct kw_pages_table *table = state->tables[record->table];
     struct kw_pages_table_item item;
     result->version = kw_pages_table_get(table, record->key, record->key_len, &item) ? item.version : 0;
-    if (kw_lock_owns_table(record->table) || kw_emulation_owns_table(record->table) ||
+    if (kw_lock_owns_table(record->table) || kw_lock_prefix_owns_table(record->table) ||
         record->table == KW_META_EVENTS) {
         *result = (struct kw_meta_record_result){.code = KW_EINVALID};
     } else if (record->expect != KW_EXPECT_ANY && record->expect != result->version) {
@@ -146,13 +146,6 @@ static void write_lock(struct kw_meta_state *state, const struct kw_meta_record 
     if (state->clock != before) note_write(state, true);
 }
 
-static void write_emulation(struct kw_meta_state *state, const struct kw_meta_record *record,
-                            struct kw_meta_record_result *result) {
-    kw_emulation_apply(state, record, result);
-    state->entry_work += result->work;
-    note_write(state, result->code == 0);
-}
-
 static check_fn check_group;
 static write_fn write_group;
 
@@ -169,7 +162,7 @@ static const struct action {
     [KW_META_RECORD_GROUP] = {check_group, write_group},
     [KW_META_RECORD_LEVEL] = {NULL, write_level},
     [KW_META_RECORD_LOCK] = {NULL, write_lock},
-    [KW_META_RECORD_EMULATION] = {NULL, write_emulation},
+    [KW_META_RECORD_LOCK_PREFIX] = {NULL, NULL},
     [KW_META_RECORD_MERGE] = {NULL, kw_meta_machine_restore_apply},
 };
 
@@ -221,10 +214,6 @@ static void apply_record(struct kw_meta_state *state, const struct kw_meta_recor
         if (record->type == KW_META_RECORD_LOCK) repeat_lock(state, record, result);
         return;
     }
-    if (record->type == KW_META_RECORD_EMULATION && kw_emulation_must_wait(state, record)) {
-        result->code = KW_ELIMIT;
-        return;
-    }
     result->code = kw_meta_record_check(record);
     if (result->code == 0 && action->check) action->check(state, record, 1, result);
     if (result->code == 0 && action->write) action->write(state, record, result);
@@ -239,9 +228,9 @@ static int check_entry(const void *entry, size_t len) {
     struct kw_meta_record record;
     int rc = kw_entry_open(&reader, entry, len);
     if (rc != 0) return rc;
-    do {
-        rc = kw_entry_next(&reader, &record);
-    } while (rc > 0);
+    while ((rc = kw_entry_next(&reader, &record)) > 0) {
+        if (kw_lock_prefix_is_command(&record)) return KW_EINVALID;
+    }
     return rc;
 }
 
@@ -258,7 +247,6 @@ int kw_meta_machine_apply(struct kw_meta_state *state, uint64_t index, const voi
     state->entry_ms = reader.time_ms;
     if (state->index == 0) state->clock = kw_meta_state_version_floor(state); /* a new service */
     state->index = index;
-    state->entry_work = 0;
     for (unsigned nth = 0; kw_entry_next(&reader, &record) > 0; nth++) {
         apply_record(state, &record, &result);
         if (fn) fn(ctx, nth, &result);

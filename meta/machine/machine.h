@@ -9,12 +9,13 @@
 #include "meta/state/state.h"
 #include "raft/state_machine.h"
 
-/* For the Raft node. Its state is a struct kw_meta_state. */
+/* For the Raft node. Its state is a struct kw_meta_state. It rejects a state that has 'lock-prefix' (lock_prefix.h). */
 extern const struct kw_raft_state_machine kw_meta_machine;
 
 /*
  * Applies the entry at `index`. `fn` may be NULL. Returns 0, KW_EPROTOCOL (corrupt entry), KW_EUNKNOWN (written by a
- * newer version) or KW_ERANGE (index already applied). An error leaves the state unchanged, and the process must exit.
+ * newer version), KW_EINVALID (a command on the lock prefix of 0.1) or KW_ERANGE (index already applied). An error
+ * leaves the state unchanged, and the process must exit.
  */
 int kw_meta_machine_apply(struct kw_meta_state *state, uint64_t index, const void *entry, size_t len,
                           kw_meta_record_result_fn *fn, void *ctx);

@@ -18,7 +18,6 @@
 #include "base/error.h"
 #include "cluster/keyspace/families.h"
 #include "meta/history/state/history_internal.h"
-#include "meta/locks/prefix/state/emulation.h"
 #include "meta/locks/state/lock.h"
 #include "meta/machine/internal.h"
 #include "raft/pages/bytes.h"
@@ -188,17 +187,6 @@ static void merge_families(struct kw_meta_state *state, const struct kw_meta_sta
                        kw_meta_state_next_version(state));
 }
 
-/* Keys under the lock prefix can be counters as well as locks, so they are restored unless that could break a lock. */
-static void merge_lock_prefix(struct kw_meta_state *state, struct kw_meta_state *backup) {
-    if (kw_pages_table_count(state->tables[KW_META_EMULATION_KEYS]) > 0 ||
-        kw_pages_table_count(backup->tables[KW_META_EMULATION_KEYS]) == 0)
-        return;
-    for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) {
-        if (kw_emulation_owns_table(i)) swap_tables(&state->tables[i], &backup->tables[i]);
-    }
-    swap_tables(&state->emulation_usage, &backup->emulation_usage);
-}
-
 static void merge_backup(struct kw_meta_state *state, struct kw_meta_state *backup) {
     uint64_t clock = skip_lost_versions(backup->clock, kw_meta_state_version_floor(state));
     if (state->clock < clock) state->clock = clock;
@@ -212,7 +200,6 @@ static void merge_backup(struct kw_meta_state *state, struct kw_meta_state *back
     copy_records(state, backup, KW_META_USERS, 0); /* a backup without users must not open the cluster */
     copy_records(state, backup, KW_META_SCRIPTS, kw_meta_state_version(backup, KW_META_SCRIPTS, KW_SCRIPTS_FLUSH_KEY));
     merge_families(state, backup);
-    merge_lock_prefix(state, backup);
     kw_meta_machine_restore_drop_parts(state);
     kw_history_append(state, &(struct kw_event){.type = KW_EVENT_META_RESTORED, .numbers = {state->recovery_epoch}});
 }

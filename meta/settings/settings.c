@@ -13,7 +13,7 @@
 #include "base/secret.h"
 #include "cluster/discovery/discovery.h"
 
-enum { SECRET_MIN = 8, PORT_MAX = 65535, QUOTA_MIN = 64 * 1024 };
+enum { SECRET_MIN = 8, PORT_MAX = 65535 };
 
 static const char *const loglevel_names[] = {"debug", "verbose", "notice", "warning", NULL};
 
@@ -61,7 +61,6 @@ const struct kw_config_row kw_meta_settings_rows[] = {
     INT("election-timeout", election_timeout_ms, 0, "300", KW_RAFT_ELECTION_MIN_MS, 60000, "milliseconds", "Time without a heartbeat from the leader before a new election starts. The leader sends one every 50 ms"),
     INT("disk-timeout", disk_timeout_ms, 0, "5000", 100, 600000, "milliseconds", "Exit if a write to the Raft log takes longer than this. A leader with a stalled disk stops sending heartbeats earlier, after election-timeout, so that another node takes over"),
     INT("snapshot-entries", snapshot_entries, 0, "8192", 16, 10000000, "entries", "Number of Raft log entries between snapshots"),
-    {"lock-prefix-user-quota", KW_CONFIG_BYTES, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, prefix_user_quota), "32mb", QUOTA_MIN, KW_PREFIX_QUOTA, NULL, NULL, "bytes", "Maximum storage for one ACL user's keys on the lock prefix, including the default user. The leader's value applies", NULL, NULL},
     {"maxclients", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, maxclients), "10000", 1, 1000000, NULL, NULL, "connections", "Maximum number of client connections. Additional connections are rejected with an error. Lowered at startup if the file descriptor limit is too low", NULL, kw_meta_server_apply_maxclients},
     TEXT("cluster-nodes", KW_CONFIG_LIST, cluster_nodes, 0, "", "DNS names of the Redis nodes, as host:port, for nodes that can return at a new IP address. A name can have many addresses, like a headless service in Kubernetes. While a node is missing, the leader looks for it at these addresses, and then tells the other nodes where it is", kw_discovery_seeds_check, NULL),
     TEXT("cluster-username", KW_CONFIG_STRING, cluster_username, KW_CONFIG_MUTABLE, "", "ACL user for connections to the Redis nodes. If unset, the default user is used", NULL, kw_meta_server_apply_auth),
@@ -213,7 +212,6 @@ const struct kw_config_topic kw_meta_settings_topics[] = {
     {"Network", "bind port raft-port announce maxclients"},
     {"Authentication", "meta-secret meta-secret-also"},
     {"Raft and storage", "dir election-timeout disk-timeout snapshot-entries"},
-    {"Quotas", "lock-prefix-user-quota"},
     {"Redis nodes", "cluster-nodes cluster-username cluster-password"},
     {"Failover", "down-after busy-timeout failover-max-loss keep-lost failback-interval zones"},
     {"Slot migration", "move-max-block-ms move-share move-max-p99-ms move-together-for"},

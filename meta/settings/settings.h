@@ -12,8 +12,8 @@
 #include "cluster/migration/pace.h"
 #include "raft/address.h"
 
-/* The storage quotas, in bytes. They are the largest with which a backup still fits (meta/commands/backup.c). */
-enum { KW_LOCK_QUOTA = 200 * 1024 * 1024, KW_PREFIX_QUOTA = 96 * 1024 * 1024 };
+/* The storage quota of locks and sessions, in bytes. A backup must still fit (meta/commands/backup.c). */
+enum { KW_LOCK_QUOTA = 200 * 1024 * 1024 };
 
 struct kw_meta_settings {
     long long id;
@@ -32,7 +32,6 @@ struct kw_meta_settings {
     long long disk_timeout_ms;
     long long snapshot_entries;
     long long maxclients;
-    long long prefix_user_quota; /* bytes */
     bool keep_lost;
     long long down_after_ms, busy_timeout_ms, failover_max_loss_s;
     struct kw_failback_settings failback;

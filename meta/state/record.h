@@ -17,21 +17,21 @@ enum {
 
 /* The tables and their limits: X(NAME, "name", key bytes, value bytes, records). Add new tables at the end. */
 #define KW_META_TABLES(X)                                                                                              \
-    X(CONFIG, "config", 256, 64 * 1024, 10000)               /* cluster-wide settings */                               \
-    X(SCRIPTS, "scripts", 64, 4 * 1024 * 1024, 1000000)      /* sha1 -> text, and function libraries */                \
-    X(FAMILIES, "families", 256, 1024 * 1024, 1000000)       /* co-location rules */                                   \
-    X(PROXIES, "proxies", 64, 4096, 10000)                   /* proxy id -> address, version */                        \
-    X(OPERATIONS, "operations", 64, 1024 * 1024, 1000)       /* running failovers and migrations */                    \
-    X(SESSIONS, "sessions", 128, 4096, 10000000)             /* leases */                                              \
-    X(LOCKS, "locks", 1024, 4096, 10000000)                  /* name -> holders and queue (lock.h) */                  \
-    X(CLAIMS, "claims", 8, 1024, 20000000)                   /* one per owner and lock */                              \
-    X(EMULATION_KEYS, "recipe-keys", 1025, 65801, 2000000)   /* keys of lock libraries (locks/prefix/) */              \
-    X(EMULATION_SCRIPTS, "recipe-scripts", 40, 65536, 512)   /* sha1 -> script */                                      \
-    X(EMULATION_REPLIES, "recipe-answers", 8, 524288, 65537) /* the reply cache */                                     \
-    X(USERS, "users", 64, 1024 * 1024, 1)                    /* ACL rules and password hashes */                       \
-    X(NODE_CONFIG, "node-config", 256, 64 * 1024, 20000)     /* Redis settings (maintenance/) */                       \
-    X(CLUSTER, "cluster", 64, 256 * 1024, 100)               /* shard IDs, failover pause (history/) */                \
-    X(EVENTS, "events", 48, 2048, 10000)                     /* the event history (history/) */
+    X(CONFIG, "config", 256, 64 * 1024, 10000)            /* cluster-wide settings */                                  \
+    X(SCRIPTS, "scripts", 64, 4 * 1024 * 1024, 1000000)   /* sha1 -> text, and function libraries */                   \
+    X(FAMILIES, "families", 256, 1024 * 1024, 1000000)    /* co-location rules */                                      \
+    X(PROXIES, "proxies", 64, 4096, 10000)                /* proxy id -> address, version */                           \
+    X(OPERATIONS, "operations", 64, 1024 * 1024, 1000)    /* running failovers and migrations */                       \
+    X(SESSIONS, "sessions", 128, 4096, 10000000)          /* leases */                                                 \
+    X(LOCKS, "locks", 1024, 4096, 10000000)               /* name -> holders and queue (lock.h) */                     \
+    X(CLAIMS, "claims", 8, 1024, 20000000)                /* one per owner and lock */                                 \
+    X(PREFIX_KEYS, "recipe-keys", 1025, 65801, 2000000)   /* only in 0.1 (machine/lock_prefix.h) */                    \
+    X(PREFIX_SCRIPTS, "recipe-scripts", 40, 65536, 512)   /* only in 0.1 */                                            \
+    X(PREFIX_REPLIES, "recipe-answers", 8, 524288, 65537) /* only in 0.1 */                                            \
+    X(USERS, "users", 64, 1024 * 1024, 1)                 /* ACL rules and password hashes */                          \
+    X(NODE_CONFIG, "node-config", 256, 64 * 1024, 20000)  /* Redis settings (maintenance/) */                          \
+    X(CLUSTER, "cluster", 64, 256 * 1024, 100)            /* shard IDs, failover pause (history/) */                   \
+    X(EVENTS, "events", 48, 2048, 10000)                  /* the event history (history/) */
 
 enum kw_meta_table {
 #define X(name, text, key, value, count) KW_META_##name,
@@ -42,16 +42,16 @@ enum kw_meta_table {
 
 enum kw_meta_record_type {
     KW_META_RECORD_PUT = 1, /* table, key, value; `expect`: KW_EXPECT_ANY, KW_EXPECT_ABSENT or the required version */
-    KW_META_RECORD_DELETE = 2,     /* table, key; `expect` as above */
-    KW_META_RECORD_MAP = 3,        /* `value` is the slot map (map.h); `expect`: KW_EXPECT_ANY or the current version */
-    KW_META_RECORD_DETACH = 4,     /* clears the slot map; `expect` as for MAP */
-    KW_META_RECORD_RESTORE = 5,    /* one part of a backup; requires an unused state (machine/restore.c) */
-    KW_META_RECORD_NOP = 6,        /* for benchmarks and a leader's first entry */
-    KW_META_RECORD_GROUP = 7,      /* atomic: `value` is 1 to KW_GROUP_MAX encoded records of the first four types */
-    KW_META_RECORD_LEVEL = 8,      /* raises the format level; submitted only by the Raft node itself */
-    KW_META_RECORD_LOCK = 9,       /* `value` is a lock request (lock.h) */
-    KW_META_RECORD_EMULATION = 10, /* `value` is a lock emulation request (locks/prefix/) */
-    KW_META_RECORD_MERGE = 11,     /* like RESTORE, but merges the backup into a state that is in use */
+    KW_META_RECORD_DELETE = 2,  /* table, key; `expect` as above */
+    KW_META_RECORD_MAP = 3,     /* `value` is the slot map (map.h); `expect`: KW_EXPECT_ANY or the current version */
+    KW_META_RECORD_DETACH = 4,  /* clears the slot map; `expect` as for MAP */
+    KW_META_RECORD_RESTORE = 5, /* one part of a backup; requires an unused state (machine/restore.c) */
+    KW_META_RECORD_NOP = 6,     /* for benchmarks and a leader's first entry */
+    KW_META_RECORD_GROUP = 7,   /* atomic: `value` is 1 to KW_GROUP_MAX encoded records of the first four types */
+    KW_META_RECORD_LEVEL = 8,   /* raises the format level; submitted only by the Raft node itself */
+    KW_META_RECORD_LOCK = 9,    /* `value` is a lock request (lock.h) */
+    KW_META_RECORD_LOCK_PREFIX = 10, /* written only by 0.1 (machine/lock_prefix.h) */
+    KW_META_RECORD_MERGE = 11,       /* like RESTORE, but merges the backup into a state that is in use */
 };
 
 #define KW_EXPECT_ANY    UINT64_MAX

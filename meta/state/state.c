@@ -8,7 +8,6 @@
 struct kw_meta_state *kw_meta_state_new(void) {
     struct kw_meta_state *state = kw_malloc(sizeof(*state));
     *state = (struct kw_meta_state){.map = kw_map_empty(), .parts = kw_pages_table_new(), .level = 1};
-    state->emulation_usage = kw_pages_table_new();
     for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) state->tables[i] = kw_pages_table_new();
     return state;
 }
@@ -17,7 +16,6 @@ void kw_meta_state_free(struct kw_meta_state *state) {
     if (!state) return;
     for (unsigned i = 0; i < KW_META_TABLE_COUNT; i++) kw_pages_table_free(state->tables[i]);
     kw_pages_table_free(state->parts);
-    kw_pages_table_free(state->emulation_usage);
     kw_dedup_deinit(&state->requests);
     kw_map_unref(state->map);
     kw_str_deinit(&state->scratch);

@@ -27,11 +27,6 @@ struct kw_meta_record_result {
      */
     uint64_t version;
     bool duplicate; /* the cached result of an earlier request with this ID */
-    /*
-     * Work units used by an emulation record. KW_ELIMIT means that the entry's work limit was already reached: the
-     * record was skipped, its ID is not cached, and it can be resubmitted
-     */
-    uint64_t work;
 };
 
 /* Returns a record that replaces the map of version `expect`. Its value is in `bytes`, which must start out empty. */

@@ -24,12 +24,10 @@ struct kw_meta_state {
     /* Not replicated. */
     void (*listener)(void *ctx, const struct kw_lock_event *event); /* NULL: none */
     void *listener_ctx;
-    struct kw_pages_table *emulation_usage; /* user name -> u64 bytes on the lock prefix; derived from the keys */
-    uint64_t entry_work;                    /* work units that the current entry has used */
-    uint64_t entry_ms;                      /* the leader's wall clock, as stored in the entry being applied */
-    uint64_t lock_op;                       /* the request being applied, for the listener */
-    struct kw_str scratch;                  /* buffer for encoding a value */
-    struct kw_str dirty_locks;              /* locks that lost a claim (wait_queue.c); empty between requests */
+    uint64_t entry_ms;         /* the leader's wall clock, as stored in the entry being applied */
+    uint64_t lock_op;          /* the request being applied, for the listener */
+    struct kw_str scratch;     /* buffer for encoding a value */
+    struct kw_str dirty_locks; /* locks that lost a claim (wait_queue.c); empty between requests */
 };
 
 /* Issues the version of the next write. */

@@ -45,11 +45,9 @@ static void put_locks(struct kw_api_call *call) {
     const struct kw_meta_state *state = kw_api_state(call->api);
     struct named_lock top[LOCKS_SHOWN];
     size_t count = find_most_contended(state, top);
-    kw_str_resp_map(call->out, call->resp, 3);
+    kw_str_resp_map(call->out, call->resp, 2);
     kw_str_resp_named_int(call->out, "count",
                           (long long)kw_pages_table_count(kw_meta_state_table(state, KW_META_LOCKS)));
-    kw_str_resp_named_int(call->out, "library_keys",
-                          (long long)kw_pages_table_count(kw_meta_state_table(state, KW_META_EMULATION_KEYS)));
     kw_str_resp_text(call->out, "first");
     kw_str_resp_array(call->out, count);
     for (size_t i = 0; i < count; i++) kw_lock_info_write_row(call, call->out, &top[i].name, &top[i].lock);

@@ -61,8 +61,7 @@ static void on_info(void *ctx, const redisReply *reply) {
 static void on_up(void *ctx) {
     struct query *query = ctx;
     const char *argv[] = {"INFO", "server"};
-    if (kw_authority_query((struct kw_node_route){.link = query->link}, on_info, query, KW_ARRAY_LEN(argv), argv,
-                           NULL) != 0)
+    if (kw_authority_query((struct kw_node_route){.link = query->link}, on_info, query, KW_ARRAY_LEN(argv), argv) != 0)
         finish(query);
 }
 

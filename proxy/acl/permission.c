@@ -12,7 +12,6 @@
 #include "proxy/acl/log.h"
 #include "proxy/acl/rate_limit.h"
 #include "proxy/core/worker.h"
-#include "proxy/locks/prefix_relay.h"
 #include "proxy/session/session.h"
 #include "proxy/session/transaction.h"
 
@@ -102,12 +101,10 @@ static bool manages_users(const struct kw_user *user) {
 }
 
 /* Returns true if the command has an effect even while the workers have no topology. */
-static bool acts_without_shards(const struct kw_session *session, const struct kw_command *cmd,
-                                const struct kw_arg *argv, size_t argc) {
+static bool acts_without_shards(const struct kw_command *cmd, const struct kw_arg *argv) {
     if (cmd->serving->handler == KW_HANDLER_keyway) return !kw_arg_is(&argv[1], "status");
     return cmd->origin == KW_COMMAND_OWN || kw_acl_category_has(KW_CATEGORY_KEYWAY, cmd) ||
-           cmd->traits & KW_TRAIT_SCRIPT_FLUSH ||
-           (session->worker->serves_locks && kw_prefix_relay_applies(session, cmd, argv, argc));
+           cmd->traits & KW_TRAIT_SCRIPT_FLUSH;
 }
 
 bool kw_permission_allows(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
@@ -125,7 +122,7 @@ bool kw_permission_allows(struct kw_session *session, const struct kw_command *c
                           cmd->name);
         return false;
     }
-    if (session->worker->users->state == KW_USERS_UNCONFIRMED && acts_without_shards(session, cmd, argv, argc)) {
+    if (session->worker->users->state == KW_USERS_UNCONFIRMED && acts_without_shards(cmd, argv)) {
         kw_str_resp_error(error, "NOQUORUM" KW_USERS_UNKNOWN);
         return false;
     }

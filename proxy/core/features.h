@@ -46,9 +46,6 @@ struct kw_features {
     kw_stage *run_alert;  /* a flag of alert.h is set */
     bool (*defers_stream)(struct kw_call *call, const struct kw_request_parser *parse); /* the same, for an upload */
     bool (*replace_script)(struct kw_call *call, struct kw_mapped_command *out, struct kw_str *error);
-    bool (*is_lock)(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                    size_t argc);
-    kw_stage *run_lock;                                 /* is_lock() has returned true */
     kw_stage *run_copy;                                 /* MOVE or COPY, while key names are mapped */
     bool (*map_family)(struct kw_key_mapping *mapping); /* any command, while there are key families */
     bool (*map_script)(struct kw_key_mapping *mapping); /* a call of a script or function */

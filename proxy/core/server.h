@@ -57,7 +57,6 @@ struct kw_server {
     bool has_configured_families;
     struct kw_meta_sync *meta_sync;       /* owned; NULL without a metadata service */
     const char *meta_nodes, *meta_secret; /* borrowed; "": none */
-    const char *lock_prefix;              /* borrowed; "": none */
     struct kw_config *cfg;                /* borrowed; main thread */
     const char *aclfile;                  /* borrowed; "": none */
     struct kw_user_store *user_store;     /* owned; main thread; see acl/user_store.h */

@@ -137,7 +137,6 @@ struct kw_worker {
     uint32_t tracking_clock; /* counts invalidations, and wraps; see tracking/reads.c */
     struct kw_monitor_state *monitor;
     struct kw_users *users; /* see acl/user_store.h */
-    uint8_t serves_locks;   /* 1 if there is a lock-prefix; see locks/prefix_relay.h */
     uv_timer_t unpause;     /* see clients/pause.h */
     struct kw_worker_restart restart;
     struct kw_hot_keys hot_keys;

@@ -395,13 +395,9 @@ KW_NOINLINE bool kw_dispatch_run_renamed(struct kw_call *call) {
     return run_rewritten(call, kw_key_mapping_begin, run_mapped);
 }
 
-/* Selects lock emulation, name mapping or direct execution. */
+/* Selects name mapping or direct execution. */
 static inline bool run_plan(struct kw_call *call) {
-    struct kw_session *session = call->session;
-    if (KW_LIKELY(!(session->pipeline.ns | session->worker->serves_locks))) return kw_dispatch_run_named(call);
-    if (session->worker->serves_locks && kw_features.is_lock(session, call->cmd, call->argv, call->argc))
-        return kw_features.run_lock(call);
-    if (!session->pipeline.ns) return kw_dispatch_run_named(call);
+    if (KW_LIKELY(!call->session->pipeline.ns)) return kw_dispatch_run_named(call);
     return call->cmd->traits & KW_TRAIT_DATABASE ? kw_features.run_copy(call) : kw_dispatch_run_renamed(call);
 }
 
@@ -414,13 +410,12 @@ KW_NOINLINE bool kw_dispatch_continue(struct kw_call *call) {
  * effect, if the session or the frame needs more than that.
  */
 static KW_INLINE bool try_single_key(struct kw_session *session, const struct kw_command *cmd,
-                                     const struct kw_frame_source *frame, size_t argc) {
+                                     const struct kw_frame_source *frame) {
     struct kw_worker *worker = session->worker;
     const struct kw_arg *argv = worker->argv;
     struct kw_arg bytes = {frame->base, frame->len};
     if (KW_UNLIKELY(session->transaction || frame->parse->is_inline || frame->big_count || bytes.len >= KW_REF_MIN))
         return false;
-    if (KW_UNLIKELY(worker->serves_locks) && kw_features.is_lock(session, cmd, argv, argc)) return false;
     int slot;
     if (KW_UNLIKELY(session->pipeline.ns)) {
         if ((slot = kw_key_mapping_map_single(session, &bytes)) < 0) return false;
@@ -454,7 +449,7 @@ static KW_INLINE bool run(struct kw_session *session, const struct kw_command *c
                           size_t argc) {
     if (may_reply_twice(cmd, argc) && kw_quirk_rejects_digest(session, cmd, argc)) return true;
     bool is_plain = cmd->single_key && !kw_alert_flags(session->worker->alert);
-    return KW_LIKELY(is_plain && try_single_key(session, cmd, frame, argc)) || run_any(session, cmd, frame, argc);
+    return KW_LIKELY(is_plain && try_single_key(session, cmd, frame)) || run_any(session, cmd, frame, argc);
 }
 
 static KW_NOINLINE bool run_script(struct kw_session *session, const struct kw_command *cmd,
@@ -556,7 +551,6 @@ static bool run_streamed(struct kw_session *session, struct kw_intake *intake) {
     uint32_t last_key = known ? keys.pos[keys.count - 1] : 0;
     kw_command_keys_deinit(&keys);
     if (!key || key->len >= KW_REF_MIN) return false;
-    if (worker->serves_locks && kw_features.is_lock(session, cmd, worker->argv, argc_seen)) return false;
     session->pipeline.reply_skip = session->reply_skip_next;
     session->reply_skip_next = false;
     kw_admission_begin(session, cmd);

@@ -17,7 +17,7 @@ bool kw_dispatch_run_wrapped(struct kw_session *session, const struct kw_command
                              const struct kw_frame_source *frame, size_t argc);
 
 /* A stage (core/features.h) hands a command back with one of these. Each leads to the next. */
-kw_stage kw_dispatch_continue;    /* replaces a script that must be guarded, and diverts emulated locks */
+kw_stage kw_dispatch_continue;    /* replaces a script that must be guarded */
 kw_stage kw_dispatch_run_renamed; /* maps key names for a numbered database or for key families */
 kw_stage kw_dispatch_run_named;   /* queues the command, or plans and runs it */
 

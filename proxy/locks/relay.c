@@ -23,7 +23,6 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/core/worker_leader.h"
-#include "proxy/locks/prefix_relay.h"
 #include "proxy/meta/service_call.h"
 #include "proxy/request/async.h"
 #include "proxy/request/enqueue.h"
@@ -39,7 +38,6 @@ struct kw_lock_call {
     struct kw_meta_call *call;  /* borrowed; valid until the reply arrives */
     char *user;                 /* owned; the ACL user for the session check, or NULL to skip it */
     bool grants, releases;
-    bool emulated;              /* a lock library's command; see locks/prefix_relay.h */
     struct kw_args keepalive;   /* owned; the ACQUIRE to send in a lock session, without PX and KEEPALIVE; or empty */
     unsigned long long ttl_ms;  /* of that session */
     bool retried;               /* the lock session was lost, and this is the only retry */
@@ -93,8 +91,7 @@ static void send_request(struct kw_lock_call *lock, const struct kw_arg *argv, s
         .resp = kw_request_resp(lock->req),
         .timeout_ms = timeout_ms(worker),
         .grants = lock->grants,
-        .any_reply = lock->emulated,
-        .wait_at = lock->grants && !lock->emulated ? find_option(argv, argc, "wait") : 0,
+        .wait_at = lock->grants ? find_option(argv, argc, "wait") : 0,
         .fn = fn,
         .ctx = lock,
     };
@@ -151,7 +148,6 @@ static bool on_reply(void *ctx, const char *reply, size_t len) {
         rewind_wait(lock);
         return true;
     }
-    if (lock->emulated) kw_prefix_relay_log_rejection(lock->session, reply, len);
     finish(lock, &text, disconnected);
     return !disconnected;
 }
@@ -424,11 +420,4 @@ void kw_lock_relay_cmd(struct kw_command_call *call) {
         send_keepalive(lock);
     else
         send_request(lock, call->argv, call->argc, on_reply);
-}
-
-void kw_lock_relay_send(struct kw_command_call *call, const struct kw_arg *argv, size_t argc, bool grants) {
-    if (!has_service(call)) return;
-    struct kw_lock_call *lock = begin_call(call, grants);
-    lock->emulated = true;
-    send_request(lock, argv, argc, on_reply);
 }

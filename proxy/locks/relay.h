@@ -1,16 +1,9 @@
 /* Forwards LOCK and SESSION to the metadata service, and renews per-connection leases. Call on the worker's thread. */
 #pragma once
 
-#include "base/arg.h"
+#include "base/base.h"
 
-struct kw_command_call;
 struct kw_session;
-
-/*
- * Sends `argv` to the metadata leader instead of the client's command, which gets the reply. Set `grants` if the
- * command may acquire a lock, so that the lock is released if the client has disconnected.
- */
-void kw_lock_relay_send(struct kw_command_call *call, const struct kw_arg *argv, size_t argc, bool grants);
 
 /* Cancels a closing client's pending call, and releases a lock whose grant it never received. */
 void kw_lock_relay_on_disconnect(struct kw_session *session);

@@ -1,6 +1,6 @@
 /*
  * Applies cluster-wide settings, and restores a directive's local value when its setting is removed. The database
- * settings and 'lock-prefix' are only compared, and a mismatch exits the process.
+ * settings are only compared. A mismatch exits the process, and so does the 'lock-prefix' of Keyway 0.1.
  */
 #include "proxy/meta/overrides.h"
 
@@ -9,11 +9,11 @@
 
 #include "base/alloc.h"
 #include "base/config/config.h"
+#include "base/config/removed.h"
 #include "base/error.h"
 #include "base/log.h"
 #include "base/resp/resp.h"
 #include "cluster/keyspace/namespace.h"
-#include "meta/locks/prefix/state/emulation.h"
 
 /* Settings that must match the cluster's, because they determine the names of keys or channels on the nodes. */
 static const struct compared_setting {
@@ -62,18 +62,15 @@ static char *current_value(struct kw_overrides *overrides, const char *name) {
 }
 
 /*
- * Exits if this proxy's 'lock-prefix' differs from the cluster's. With two prefixes, one lock could have two holders.
+ * Exits if the cluster has a lock prefix. A 0.1 proxy stores the keys on it in the metadata service, and this proxy
+ * would store them on a shard. Each would grant the same lock to one of its clients.
  */
-static void check_lock_prefix(struct kw_overrides *overrides, const char *value) {
-    char *local = current_value(overrides, KW_EMULATION_PREFIX_SETTING);
-    if (local && strcmp(local, value) != 0) {
-        kw_log(KW_LOG_WARNING,
-               "Exiting: 'lock-prefix' is '%s' on this proxy but '%s' in the cluster. Set it to the cluster's value, "
-               "or see docs/develop/locks.md to change it on all proxies.",
-               local, value);
-        _exit(1);
-    }
-    kw_free(local);
+static void check_lock_prefix(const struct stored_setting *row) {
+    if (!row || !row->value[0]) return;
+    kw_log(KW_LOG_WARNING, "Exiting: The cluster uses '" KW_LOCK_PREFIX_SETTING
+                           "', which this version no longer supports. This proxy would "
+                           "grant locks that clients of older proxies hold. " KW_LOCK_PREFIX_ADVICE ".");
+    _exit(1);
 }
 
 /* Compares two values as numbers or as unordered lists of numbers. */
@@ -106,7 +103,7 @@ static void check_setting(struct kw_overrides *overrides, const struct stored_se
 }
 
 static bool is_only_compared(const char *name) {
-    bool found = strcmp(name, KW_EMULATION_PREFIX_SETTING) == 0;
+    bool found = strcmp(name, KW_LOCK_PREFIX_SETTING) == 0;
     for (size_t i = 0; i < KW_ARRAY_LEN(compared); i++)
         found |= !compared[i].is_applied && strcmp(name, compared[i].name) == 0;
     return found;
@@ -169,14 +166,12 @@ static void append_result(struct kw_str *report, const char *name, unsigned long
 }
 
 static void apply_all(struct kw_overrides *overrides, const struct stored_setting *rows, struct kw_str *report) {
-    const struct stored_setting *prefix = find_row(rows, KW_EMULATION_PREFIX_SETTING);
+    check_lock_prefix(find_row(rows, KW_LOCK_PREFIX_SETTING));
     for (size_t i = 0; i < KW_ARRAY_LEN(compared) && !overrides->databases_checked; i++)
         check_setting(overrides, rows, &compared[i]);
     overrides->databases_checked = true;
-    overrides->has_lock_prefix = prefix != NULL;
     for (const struct stored_setting *row = rows; row->name; row++) {
         struct kw_config_error err = {""};
-        if (row == prefix) check_lock_prefix(overrides, row->value);
         int rc = is_only_compared(row->name) ? 0 : apply_setting(overrides, row->name, row->value, row->version, &err);
         append_result(report, row->name, row->version, rc ? err.text : NULL);
     }

@@ -11,7 +11,6 @@
 /* Initialize it with `cfg` and zeros. */
 struct kw_overrides {
     struct kw_config *cfg;             /* borrowed */
-    bool has_lock_prefix;              /* the service has a lock-prefix */
     bool databases_checked;            /* the database settings match the cluster's */
     LIST_HEAD(, kw_override) settings; /* owned; the applied cluster-wide settings */
 };

@@ -7,7 +7,6 @@
  */
 #include "proxy/meta/sync.h"
 
-#include <limits.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -27,7 +26,6 @@
 #include "cluster/topology/shard_ids.h"
 #include "cluster/topology/topology.h"
 #include "lua/registry/script_registry.h"
-#include "meta/locks/prefix/state/emulation.h"
 #include "proxy/core/features.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -355,20 +353,6 @@ void kw_meta_sync_record_durable(struct kw_meta_sync *sync) {
 
 static void read_settings(struct kw_meta_sync *sync);
 
-/* A failed registration is retried when the settings are reread, after any change or reconnect. */
-static void on_prefix_registered(void *ctx KW_UNUSED, int err, const char *reply, size_t len) {
-    if (!err && (reply[0] != '-' || kw_resp_is_error(reply, len, "CONFLICT"))) return;
-    kw_log(KW_LOG_WARNING, "Cannot register this proxy's '%s' setting with the metadata service yet: %.*s",
-           KW_EMULATION_PREFIX_SETTING, err ? INT_MAX : (int)len - 2, err ? kw_error_text(err) : reply);
-}
-
-/* The first proxy that has a lock prefix makes it a cluster-wide setting. */
-static void register_prefix(struct kw_meta_sync *sync) {
-    if (sync->overrides.has_lock_prefix || !sync->server->lock_prefix[0]) return;
-    kw_meta_client_command(sync->client, on_prefix_registered, NULL, "KEYWAY PUT config %s %s EXPECT ABSENT",
-                           KW_EMULATION_PREFIX_SETTING, sync->server->lock_prefix);
-}
-
 static void on_settings(void *ctx, int err, const char *reply, size_t len) {
     struct kw_meta_sync *sync = ctx;
     struct kw_str report = {0};
@@ -389,7 +373,6 @@ static void on_settings(void *ctx, int err, const char *reply, size_t len) {
         sync->settings_loaded = true;
         sync->hooks.on_settings(sync->hooks.settings_ctx);
         kw_meta_watch_report(sync->watch, report.data);
-        register_prefix(sync);
         if (sync->settings_stale) read_settings(sync);
     }
     kw_str_deinit(&report);

@@ -26,7 +26,6 @@
 #include "proxy/core/worker_leader.h"
 #include "proxy/dispatch/keyless.h"
 #include "proxy/keyspace/keyspace.h"
-#include "proxy/locks/prefix_relay.h"
 #include "proxy/meta/service_call.h"
 #include "proxy/request/route.h"
 #include "proxy/session/handler.h"
@@ -402,7 +401,6 @@ static struct kw_script_plan plan_call(const struct kw_call *call, const struct 
     const struct kw_worker *worker = session->worker;
     const struct kw_arg *argv = call->argv;
     bool is_function = script && script->is_function;
-    bool is_lock = worker->serves_locks && kw_prefix_relay_applies(session, call->cmd, argv, call->argc);
     return kw_script_plan(&(struct kw_script_context){
         .facts = facts,
         .user = session->user,
@@ -415,8 +413,7 @@ static struct kw_script_plan plan_call(const struct kw_call *call, const struct 
         .is_built_in = is_function && kw_library_has(&argv[1]),
         .is_fenced = kw_transaction_is_fenced(session),
         .is_queued = session->transaction != NULL,
-        .is_lock = is_lock,
-        .needs_keys = session->pipeline.tracking || is_lock,
+        .needs_keys = session->pipeline.tracking,
         .may_exist = is_function ? !worker->scripts.registry->functions_us
                                  : script && !script->is_absent && worker->server->meta_sync,
         .has_module = kw_key_locks_have_module(worker),

@@ -198,7 +198,6 @@ const struct kw_config_row kw_settings_rows[] = {
     INT("tcp-keepalive", tcp_keepalive_s, KW_CONFIG_MUTABLE, "300", 0, 100000, "seconds", "Send TCP keepalive probes after a client connection has been idle for this many seconds. 0 disables them", apply_limits),
     TEXT("meta-nodes", KW_CONFIG_LIST, meta_nodes, 0, "", "Addresses of the metadata nodes, as host:port. One reachable node is enough. If unset, the proxy runs without the metadata service", kw_discovery_seeds_check, NULL),
     TEXT("meta-secret", KW_CONFIG_SECRET, meta_secret, 0, "", "Secret for authenticating to the metadata service. Must be the same as on the metadata nodes", NULL, NULL),
-    TEXT("lock-prefix", KW_CONFIG_STRING, lock_prefix, 0, "", "Key prefixes, such as 'lock:', for which the metadata service handles the commands of Redis lock libraries instead of a shard. Separate several prefixes with spaces and quote the list. Must be the same on every proxy. See docs/develop/locks.md", valid_prefix, NULL),
     TEXT("cluster-nodes", KW_CONFIG_LIST, cluster_nodes, 0, "127.0.0.1:7000", "Seed nodes for discovering the Redis Cluster, as host:port. One reachable node is enough. With 'meta-nodes', the default is ignored, and any nodes that you list are used in addition to the metadata service", kw_discovery_seeds_check, NULL),
     TEXT("cluster-username", KW_CONFIG_STRING, cluster_username, KW_CONFIG_MUTABLE, "", "Username for authenticating to the Redis nodes. If unset, the proxy uses the default user", NULL, apply_cluster_username),
     TEXT("cluster-password", KW_CONFIG_SECRET, cluster_password, KW_CONFIG_MUTABLE, "", "Password for authenticating to the Redis nodes", NULL, apply_limits),
@@ -391,7 +390,7 @@ const struct kw_config_topic kw_settings_topics[] = {
     {"PROXY protocol", "proxy-protocol-from proxy-protocol metrics-proxy-protocol"},
     {"Redis nodes", "cluster-nodes cluster-username cluster-password cluster-client-username connect-timeout "
                     "request-timeout resend-writes on-outage topology-refresh"},
-    {"Metadata service and locks", "meta-nodes meta-secret lock-prefix"},
+    {"Metadata service", "meta-nodes meta-secret"},
     {"Reads and durability", "read-from coalesce-reads command-routing durable"},
     {"Databases and key families", "databases databases-spread family"},
     {"Cross-slot operations",

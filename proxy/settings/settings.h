@@ -63,7 +63,6 @@ struct kw_settings {
     long long tcp_keepalive_s;
     char *meta_nodes;
     char *meta_secret;
-    char *lock_prefix;
     char *cluster_nodes;
     char *cluster_username;
     char *cluster_password;

@@ -9,7 +9,7 @@ import subprocess
 import pytest
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-LIBRARIES = ["libuv", "hiredis", "openssl", "libssl", "libcrypto", "lua5.1", "jansson", "libxxhash", "jemalloc"]
+LIBRARIES = ["libuv", "hiredis", "openssl", "libssl", "libcrypto", "jansson", "libxxhash", "jemalloc"]
 SERVER_UNITS = ["redis", "redis-server", "redis-server@", "valkey", "valkey-server", "valkey-server@"]
 
 pytestmark = pytest.mark.timeout(900)

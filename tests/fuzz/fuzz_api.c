@@ -306,8 +306,7 @@ static void assert_valid_resp(const struct kw_str *replies) {
  * with its own record, which shifts the indexes of later requests.
  */
 static bool is_timing_dependent(const uint8_t *bytes, size_t len) {
-    static const char *const keywords[] = {"info",    "client", "prox", "watch", "tach",
-                                           "restore", "id",     "wait", "recipe"};
+    static const char *const keywords[] = {"info", "client", "prox", "watch", "tach", "restore", "id", "wait"};
     for (size_t i = 0; i < len; i++) {
         for (size_t w = 0; w < KW_ARRAY_LEN(keywords); w++) {
             size_t n = strlen(keywords[w]);

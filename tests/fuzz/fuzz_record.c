@@ -10,6 +10,7 @@
 #include "base/error.h"
 #include "base/str.h"
 #include "meta/locks/state/lock.h"
+#include "meta/machine/lock_prefix.h"
 #include "meta/machine/machine.h"
 #include "meta/state/entry.h"
 #include "meta/state/snapshot.h"
@@ -53,21 +54,21 @@ static void store_result(void *ctx, unsigned nth, const struct kw_meta_record_re
     results->row[results->count++] = *result;
 }
 
-/* Returns the number of consecutive valid records and stores their total size in *len. */
+/* Returns the number of consecutive records that can be applied, and stores their total size in *len. */
 static unsigned count_records(const uint8_t *data, size_t size, size_t *len) {
     struct kw_meta_record record;
     unsigned count = 0;
     size_t used;
     for (*len = 0; count < KW_META_RECORD_BATCH_MAX && *len < size; *len += used, count++) {
-        if (kw_meta_record_decode(&record, data + *len, size - *len, &used) != 0) break;
+        if (kw_meta_record_decode(&record, data + *len, size - *len, &used) != 0 || kw_lock_prefix_is_command(&record))
+            break;
     }
     return count;
 }
 
-/* A repeated ACQUIRE reports the current state of its claims. A command that had to wait has not run yet. */
-static bool has_final_result(const struct kw_meta_record *record, const struct kw_meta_record_result *result) {
+/* A repeated ACQUIRE reports the current state of its claims. */
+static bool has_final_result(const struct kw_meta_record *record) {
     struct kw_lock_request request;
-    if (record->type == KW_META_RECORD_EMULATION) return result->code != KW_ELIMIT;
     return record->type != KW_META_RECORD_LOCK || !kw_lock_request_read(&request, record->value, record->value_len) ||
            request.op != KW_LOCK_ACQUIRE;
 }
@@ -76,8 +77,7 @@ static bool has_final_result(const struct kw_meta_record *record, const struct k
 static bool loses_request_id(struct kw_entry_reader rest, const struct kw_meta_record *record) {
     struct kw_meta_record later;
     while (kw_entry_next(&rest, &later) > 0) {
-        if (memcmp(later.request_id, record->request_id, KW_REQUEST_ID_SIZE) == 0 &&
-            !has_final_result(&later, &(struct kw_meta_record_result){0}))
+        if (memcmp(later.request_id, record->request_id, KW_REQUEST_ID_SIZE) == 0 && !has_final_result(&later))
             return true;
     }
     return false;
@@ -105,7 +105,7 @@ static void apply_records(const uint8_t *data, size_t size) {
     KW_ASSERT(kw_entry_open(&reader, entry.data, entry.len) == 0);
     for (unsigned i = 0; kw_entry_next(&reader, &record) > 0; i++) {
         static const unsigned char none[KW_REQUEST_ID_SIZE];
-        if (memcmp(record.request_id, none, sizeof(none)) == 0 || !has_final_result(&record, &first.row[i])) continue;
+        if (memcmp(record.request_id, none, sizeof(none)) == 0 || !has_final_result(&record)) continue;
         if (loses_request_id(reader, &record)) continue;
         if (kw_meta_state_recovery_epoch(meta) > 0) break; /* a restore replaces the cached results */
         KW_ASSERT(first.row[i].code == again.row[i].code && first.row[i].version == again.row[i].version);

@@ -75,12 +75,12 @@ cli/import
 cli/backup
 cli
 
-meta/history/state meta/locks/state meta/locks/prefix/state
+meta/history/state meta/locks/state
 meta/machine
 meta/api meta/leader
 meta/history meta/maintenance
 meta/failover
-meta/proxies meta/locks/prefix
+meta/proxies
 meta/locks meta/families meta/hosts
 meta/migration meta/topology
 meta/status

@@ -231,16 +231,16 @@ export function slow(model) {
 
 export function locks(model) {
   if (!model.service) return noService(model);
-  const { count, library_keys: libraryKeys, first } = model.service.locks;
-  if (count + libraryKeys === 0) return empty("No active locks.");
+  const { count, first } = model.service.locks;
+  if (count === 0) return empty("No active locks.");
   const rows = first.map(([name, kind, holders, waiters, owner]) => ({ name, kind, holders, waiters, owner }));
   return [
-    count > 0 && table(rows,
+    table(rows,
       ["Lock", "fill", (lock) => literal(lock.name)],
       ["Type", "wide", (lock) => lock.kind],
       ["Held by", "clip", (lock) => [literal(lock.owner ?? "–"), lock.holders > 1 && ` +${lock.holders - 1}`]],
       ["Waiters", "number", (lock) => (lock.waiters ? html("b", { class: "warn" }, integer(lock.waiters)) : 0)]),
-    note(`${counted(count, "lock")} in total`, libraryKeys > 0 && `, plus ${counted(libraryKeys, "key")} used by lock libraries`),
+    note(`${counted(count, "lock")} in total`),
   ];
 }
 

@@ -303,17 +303,13 @@ groups:
             The node exits when less than 16 MiB is free. Free up space on the file system of its data directory.
 
       - alert: KeywayLockQuotaHigh
-        expr: >-
-          max by (job) (keyway_meta_lock_bytes / keyway_meta_lock_quota_bytes) > 0.8
-          or max by (job) (keyway_meta_lock_prefix_bytes / keyway_meta_lock_prefix_quota_bytes) > 0.8
-          or max by (job) (keyway_meta_lock_prefix_user_bytes / keyway_meta_lock_prefix_user_quota_bytes) > 0.8
+        expr: max by (job) (keyway_meta_lock_bytes / keyway_meta_lock_quota_bytes) > 0.8
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "Locks use {{ $value | humanizePercentage }} of a storage quota in the metadata service"
+          summary: "Locks use {{ $value | humanizePercentage }} of their storage quota in the metadata service"
           description: >-
-            At the quota, new locks are rejected. Run `keyway-cli status` to see which quota and user are affected, then
-            delete unused locks or raise the user's quota.
+            At the quota, new locks are rejected. Run `keyway-cli lock list` to find unused locks, and release them.
 
       - alert: KeywayFamilyOutgrowsShard
         expr: max by (job) (keyway_meta_outgrown_shards) > 0

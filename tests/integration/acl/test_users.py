@@ -428,7 +428,7 @@ class SharedUsers(UsersTest):
         super().setUp()
 
     def new_proxy(self, more=None, **kw):
-        settings = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 2, "lock-prefix": "lock:"}
+        settings = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 2}
         proxy = self.start_proxy({**settings, **(more or {})}, **kw)
         if self.meta.running():  # on a slow host, the proxy may start before it reaches the service
             c = self.connect(proxy)
@@ -488,7 +488,7 @@ class SharedUsers(UsersTest):
         self.assertEqual(c("SELECT", 3), b"OK")
         isolated = self.connect(self.new_proxy({"cluster-nodes": ""}))  # cannot query the shards either
         isolated.ok("SELECT", 0)
-        for text in ("CONFIG SET requirepass-also mine", "ACL SETUSER eve on", "LOCK FORCE a", "DEL lock:a"):
+        for text in ("CONFIG SET requirepass-also mine", "ACL SETUSER eve on", "LOCK FORCE a"):
             self.assertError(isolated(*text.split()), "NOQUORUM Keyway has not loaded the users")
         node.start()
         self.assertClosed(isolated)

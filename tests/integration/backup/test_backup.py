@@ -34,7 +34,7 @@ class Deployment:
         self.meta = MetaCluster(1, {**LONG_TIMEOUTS, "move-together-for": 0}, machines=[machine])
         add_cleanup(self.meta.close)
         self.keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
-        directives = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "lock-prefix": "lock:", "request-timeout": 60000}
+        directives = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "request-timeout": 60000}
         self.proxy = Proxy(self.cluster.addresses(), directives, machine=machine)
         add_cleanup(self.proxy.stop)
         wait_until(lambda: self.proxy.info("metadata")["meta_cross_slot_writes"] == "enabled", 60, "cross-slot writes")
@@ -273,21 +273,6 @@ class BackupAndRestore(BackupTest):
         self.assertEqual(self.target.contents().keys(), {b"cart:{7}:a"})
         self.assertEqual(pairs(self.target("KEYWAY", "FAMILY", "LIST")[0])["options"], "member-max 9")
 
-    def test_restores_the_lock_prefix_unless_it_is_in_use(self):
-        for deployment in (self.source, self.target):
-            self.addCleanup(deployment, "DEL", "lock:job")
-        self.source("SET", "lock:job", "ann", "NX", "PX", 600000)
-        self.assertSuccess(self.backup())
-        self.target("SET", "lock:job", "bob", "NX", "PX", 600000)
-        self.assertSuccess(self.restore("--replace"))
-        self.assertEqual(self.target("GET", "lock:job"), b"bob")
-        self.target("DEL", "lock:job")
-        self.assertSuccess(self.restore("--replace"))
-        self.assertEqual(self.target("GET", "lock:job"), b"ann")
-        self.assertTrue(0 < self.target("PTTL", "lock:job") <= 600000)
-        self.target("PEXPIRE", "lock:job", 1)
-        wait_until(lambda: self.target("SET", "lock:job", "bob", "NX", "PX", 600000), what="the lock to expire")
-
     @pytest.mark.asan
     def test_tokens_never_repeat_and_locks_stay_exclusive(self):
         self.assertSuccess(self.backup())
@@ -434,14 +419,6 @@ class BackupAndRestore(BackupTest):
         self.directory = self.directory / "keyway" / "monday"
         self.assertSuccess(self.backup())
         self.assertSuccess(self.verify())
-
-    def test_restored_lock_expires(self):
-        self.addCleanup(self.source, "DEL", "lock:job")
-        self.source("SET", "lock:job", "ann", "NX", "PX", 2000)
-        self.assertSuccess(self.backup())
-        self.assertSuccess(self.restore())
-        wait_until(lambda: self.target("SET", "lock:job", "bob", "NX", "PX", 600000), 60, "the lock to expire")
-        self.target("DEL", "lock:job")
 
     def test_rejects_bad_arguments(self):
         self.assertExit(self.cli("backup", meta=False), USAGE, "DIRECTORY")

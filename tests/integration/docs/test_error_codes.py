@@ -13,7 +13,7 @@ SOURCES = [
 
 # The ways in which the sources build an error reply. Code that only recognizes a node's error matches none of them.
 REPLIES = [
-    re.compile(r'(?:resp_error|reply_error|API_REJECT|mapping_fail|emulation_reject)\([^";()]*"([A-Z]{3,})(?: [^"]|" KW_)'),
+    re.compile(r'(?:resp_error|reply_error|API_REJECT|mapping_fail)\([^";()]*"([A-Z]{3,})(?: [^"]|" KW_)'),
     re.compile(r'"-([A-Z]{3,}) (?:[^"\n]|"\s+")*\\r\\n"'),
     re.compile(r'\bbefore "([A-Z]{3,}) '),  # base/dialect.h
     re.compile(r"""(?:err ?= ?|error_reply\()(?:string\.format)?\(?['"]([A-Z]{3,}) """),
@@ -29,8 +29,8 @@ def codes_on_page():
 
 
 def test_every_code_is_documented():
-    # WRONGTYPE is Redis's own error. The page mentions it without a row. The other two never leave the proxy.
-    assert codes_in_sources() - codes_on_page() == {"WRONGTYPE", "BUSYKEY", "UNVERIFIED"}
+    # These two never leave the proxy.
+    assert codes_in_sources() - codes_on_page() == {"BUSYKEY", "UNVERIFIED"}
 
 
 def test_every_documented_code_exists():

@@ -18,7 +18,7 @@ class RetryTest(MetaTest):
         super().setUpClass()
         cls.cluster = harness.Cluster(1, node_timeout=15000)
         cls.addClassCleanup(cls.cluster.stop)
-        settings = {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "workers": 1, "request-timeout": 20000, "lock-prefix": "lock:"}
+        settings = {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "workers": 1, "request-timeout": 20000}
         cls.proxies = [Proxy(cls.cluster.addresses(), settings) for _ in range(2)]
         for proxy in cls.proxies:
             cls.addClassCleanup(proxy.stop)
@@ -104,15 +104,6 @@ class Withdrawal(RetryTest):
         self.c.ok("LOCK", "ACQUIRE", "late", "OWNER", "ann", "PX", LONG)
         self.assertEqual(self.connect(0)(*release), 0)
         self.assertTrue(self.holders("late"))
-
-    def test_a_prefix_key_that_was_read_stays(self):
-        self.c.ok("GET", "lock:ready")
-        seen, unseen = (StalledAttempt(self, "KEYWAY", "RECIPE", 0, "SET", key, "ann", "NX") for key in ("lock:seen", "lock:unseen"))
-        self.assertEqual(self.c("GET", "lock:seen"), b"ann")
-        seen.leave()
-        unseen.leave()
-        wait_until(lambda: self.c("SET", "lock:unseen", "bob", "NX") == b"OK", 20, "the unread key to be rolled back")
-        self.assertIsNone(self.c("SET", "lock:seen", "bob", "NX"))
 
     def test_a_retry_while_the_first_proxy_is_frozen(self):
         args = ("LOCK", "ACQUIRE", "frozen", "OWNER", "ann", "PX", LONG, "WAIT", LONG, "REQ", 1)

@@ -104,7 +104,7 @@ class Proxies(RecoveryTest):
         wait_until(lambda: b"nofailover" in self.shard("CLUSTER", "NODES"), 30, "the service to manage the node")
 
     def new_proxy(self, directives=None, seeds=True, wait=True):
-        settings = {"meta-nodes": self.node.addr, "meta-secret": SECRET, "workers": 1, "lock-prefix": "lock:"}
+        settings = {"meta-nodes": self.node.addr, "meta-secret": SECRET, "workers": 1}
         proxy = harness.Proxy(self.cluster if seeds else None, {**settings, **(directives or {})}, wait=wait)
         self.addCleanup(proxy.stop)
         return proxy
@@ -157,7 +157,6 @@ class Proxies(RecoveryTest):
         self.assertEqual(self.run_as(running, "ann", "CONFIG", "GET", "slowlog-max-len")[1], b"78")
         self.assertEqual(self.run_as(running, "ann", "CONFIG", "SET", "request-timeout", 1000), b"OK")
         self.assertError(self.run_as(running, "ann", "LOCK", "ACQUIRE", "account", "OWNER", "bob", "PX", LEASE_MS), "NOQUORUM")
-        self.assertError(self.run_as(running, "ann", "SET", "lock:a", "bob", "NX", "PX", LEASE_MS), "NOQUORUM")
         self.assertEqual(self.run_as(running, "ann", "CONFIG", "SET", "request-timeout", 5000), b"OK")
 
         self.restore()
@@ -196,7 +195,7 @@ class Proxies(RecoveryTest):
         proxy = self.new_proxy(wait=False)
         self.wait_reply("LOADING", proxy, None, "GET", "k")
         self.attach()
-        self.wait_reply(b"OK", proxy, None, "SET", "lock:a", "ann", "NX", "PX", LEASE_MS)
+        self.wait_reply(b"OK", proxy, None, "SET", "k", "v")
 
     def test_a_running_proxy_supplies_the_users_when_starting_over(self):
         self.attach()
@@ -229,7 +228,7 @@ class Proxies(RecoveryTest):
         self.back_up()
         self.lose_metadata()
         sha = self.run_as(proxy, "ann", "SCRIPT", "LOAD", "return 7")
-        for table, key in (("config", "lock-prefix"), ("users", "of-all-proxies"), ("families", "of-all-proxies")):
+        for table, key in (("users", "of-all-proxies"), ("families", "of-all-proxies")):
             wait_until(lambda: self.node.keyway("GET", table, key), 30, "the proxy to write to " + table)
         self.node.keyway("PUT", "scripts", sha, "return 7")
         self.restore()

@@ -17,7 +17,6 @@
 #include "base/str.h"
 #include "meta/api/api_internal.h"
 #include "meta/locks/leases.h"
-#include "meta/locks/prefix/state/emulation.h"
 #include "meta/locks/state/lock.h"
 #include "meta/machine/machine.h"
 #include "meta/state/entry.h"
@@ -552,32 +551,6 @@ static void test_script_is_not_read_during_shutdown(void **state) {
     close_feature();
 }
 
-static void test_damaged_stored_reply_is_not_overrun(void **state) {
-    (void)state;
-    static const struct {
-        const char *stored; /* as long as "+OK\r\n" */
-        size_t sent;
-    } cases[] = {{"$9\r\nx", 5}, {"+OK\r!", 0}};
-    struct kw_arg args[] = {arg("0"), arg("SET"), arg("k"), arg("v"), arg("PX"), arg("1000")};
-    struct kw_meta_record prefix =
-        kw_meta_record_set(KW_META_CONFIG, KW_EMULATION_PREFIX_SETTING, "k", 1, KW_EXPECT_ANY);
-    kw_meta_record_encode(&fixture.log, &prefix);
-    fixture.log_count++;
-    server.settings.prefix_user_quota = 1 << 20;
-    open_feature(&kw_lock_emulation_feature);
-    for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
-        struct kw_api_pending *pending = start_command("keyway|recipe", args, KW_ARRAY_LEN(args));
-        struct kw_meta_record_result result = {.version = apply_log()};
-        struct kw_emulation_reply stored;
-        assert_true(kw_emulation_reply(fixture.state, result.version, &stored));
-        assert_true(kw_arg_equals(stored.reply, "+OK\r\n"));
-        memcpy((char *)stored.reply.data, cases[i].stored, stored.reply.len);
-        fixture.on_applied(pending, 0, &result);
-        assert_int_equal(pending->reply.len, cases[i].sent);
-    }
-    close_feature();
-}
-
 int main(void) {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, set_up, tear_down)
     const struct CMUnitTest tests[] = {
@@ -596,7 +569,6 @@ int main(void) {
         TEST(test_previous_leader_grant_is_kept),
         TEST(test_wait_outlives_its_connection_during_shutdown),
         TEST(test_script_is_not_read_during_shutdown),
-        TEST(test_damaged_stored_reply_is_not_overrun),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -17,8 +17,8 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "meta/locks/prefix/state/emulation.h"
 #include "meta/locks/state/lock.h"
+#include "meta/machine/lock_prefix.h"
 #include "meta/machine/machine.h"
 #include "meta/state/entry.h"
 #include "meta/state/map.h"
@@ -416,8 +416,8 @@ static struct kw_meta_record lock_record(struct kw_str *scratch, const char *own
     return (struct kw_meta_record){.type = KW_META_RECORD_LOCK, .value = scratch->data, .value_len = scratch->len};
 }
 
-/* Adds a session, a holder and a waiter. Returns the next log index. */
-static uint64_t add_locks(struct kw_meta_state *meta, uint64_t index) {
+/* Adds a session, a holder and a waiter. */
+static void add_locks(struct kw_meta_state *meta, uint64_t index) {
     const struct kw_lock_request open = {.op = KW_SESSION_OPEN, .ttl_ms = 30000};
     struct kw_str scratch = {0};
     kw_lock_request_write(&scratch, &open);
@@ -428,40 +428,9 @@ static uint64_t add_locks(struct kw_meta_state *meta, uint64_t index) {
     record = lock_record(&scratch, "bob", 0);
     apply_one(meta, index + 2, &record);
     kw_str_deinit(&scratch);
-    return index + 3;
 }
 
-/* Returns a typical acquire command from a lock library. */
-static struct kw_meta_record emulation_record(struct kw_str *scratch) {
-    static struct kw_emulation_request request = {
-        .op = KW_EMULATION_RUN,
-        .now_ms = UINT64_C(1700000000123),
-        .db = 2,
-        .argc = 6,
-        .argv = {{"SET", 3}, {"lock:a", 6}, {"ann", 3}, {"NX", 2}, {"PX", 2}, {"30000", 5}},
-    };
-    kw_str_clear(scratch);
-    kw_emulation_request_write(scratch, &request);
-    return (struct kw_meta_record){.type = KW_META_RECORD_EMULATION, .value = scratch->data, .value_len = scratch->len};
-}
-
-/* Sets the lock prefix and adds one key. */
-static void add_emulated_lock(struct kw_meta_state *meta, uint64_t index) {
-    struct kw_str scratch = {0};
-    apply_one(meta, index,
-              &(struct kw_meta_record){.type = KW_META_RECORD_PUT,
-                                       .table = KW_META_CONFIG,
-                                       .expect = KW_EXPECT_ANY,
-                                       .key = KW_EMULATION_PREFIX_SETTING,
-                                       .key_len = strlen(KW_EMULATION_PREFIX_SETTING),
-                                       .value = "lock:",
-                                       .value_len = 5});
-    struct kw_meta_record record = emulation_record(&scratch);
-    apply_one(meta, index + 1, &record);
-    kw_str_deinit(&scratch);
-}
-
-/* Serializes a state that has records, a slot map, locks and an emulated lock. */
+/* Serializes a state that has records, a slot map and locks. */
 static void snapshot_bytes(struct kw_str *out) {
     struct kw_meta_state *meta = kw_meta_state_new();
     struct kw_str map = {0};
@@ -491,7 +460,7 @@ static void snapshot_bytes(struct kw_str *out) {
     map_bytes(&map, 0, 3);
     apply_one(meta, index++,
               &(struct kw_meta_record){.type = KW_META_RECORD_MAP, .value = map.data, .value_len = map.len});
-    add_emulated_lock(meta, add_locks(meta, index));
+    add_locks(meta, index);
     struct kw_meta_snapshot *image = kw_meta_snapshot_take(meta);
     size_t count;
     const struct kw_image_piece *pieces = kw_meta_snapshot_pieces(image, &count);
@@ -500,6 +469,11 @@ static void snapshot_bytes(struct kw_str *out) {
     kw_meta_state_free(meta);
     kw_str_deinit(&map);
 }
+
+/* SET lock:a ann NX PX 30000 in database 2, as Keyway 0.1 logged it. */
+static const char prefix_command[] =
+    "\1\2{h\xe5\xcf\x8b\1\0\0\6\0\3\0\0\0SET\6\0\0\0lock:a\3\0\0\0ann\2\0\0\0NX\2\0\0\0PX\5\0\0\0"
+    "30000";
 
 /* Returns the sample record of a type. The record points into `scratch`. */
 static struct kw_meta_record record_of(enum kw_meta_record_type type, struct kw_str *scratch) {
@@ -550,9 +524,9 @@ static struct kw_meta_record record_of(enum kw_meta_record_type type, struct kw_
         record = lock_record(scratch, "ann", 7);
         memcpy(record.request_id, "and an id for it", KW_REQUEST_ID_SIZE);
         break;
-    case KW_META_RECORD_EMULATION:
-        record = emulation_record(scratch);
-        memcpy(record.request_id, "and an id for it", KW_REQUEST_ID_SIZE);
+    case KW_META_RECORD_LOCK_PREFIX:
+        record.value = prefix_command;
+        record.value_len = sizeof(prefix_command) - 1;
         break;
     }
     return record;
@@ -563,10 +537,12 @@ static const struct {
     enum kw_meta_record_type type;
     const char *file;
 } record_samples[] = {
-    {KW_META_RECORD_PUT, "put-1"},          {KW_META_RECORD_DELETE, "delete-1"},   {KW_META_RECORD_MAP, "map-1"},
-    {KW_META_RECORD_DETACH, "detach-1"},    {KW_META_RECORD_RESTORE, "restore-1"}, {KW_META_RECORD_NOP, "nop-1"},
-    {KW_META_RECORD_GROUP, "group-1"},      {KW_META_RECORD_LEVEL, "level-1"},     {KW_META_RECORD_LOCK, "lock-1"},
-    {KW_META_RECORD_EMULATION, "recipe-1"}, {KW_META_RECORD_MERGE, "merge-1"},
+    {KW_META_RECORD_PUT, "put-1"},         {KW_META_RECORD_DELETE, "delete-1"},
+    {KW_META_RECORD_MAP, "map-1"},         {KW_META_RECORD_DETACH, "detach-1"},
+    {KW_META_RECORD_RESTORE, "restore-1"}, {KW_META_RECORD_NOP, "nop-1"},
+    {KW_META_RECORD_GROUP, "group-1"},     {KW_META_RECORD_LEVEL, "level-1"},
+    {KW_META_RECORD_LOCK, "lock-1"},       {KW_META_RECORD_LOCK_PREFIX, "recipe-1"},
+    {KW_META_RECORD_MERGE, "merge-1"},
 };
 
 static const struct {
@@ -673,8 +649,7 @@ static void check_snapshot_content(const struct kw_meta_state *meta, bool backup
         const struct kw_pages_table *table = kw_meta_state_table(meta, (enum kw_meta_table)i);
         struct kw_pages_table_item item;
         bool present = !backup || i != KW_META_PROXIES;
-        assert_int_equal(kw_pages_table_count(table),
-                         present ? 20U + (i == KW_META_SCRIPTS || i == KW_META_CONFIG) : 0);
+        assert_int_equal(kw_pages_table_count(table), present ? 20U + (i == KW_META_SCRIPTS) : 0);
         assert_int_equal(kw_pages_table_get(table, "key 7", 5, &item), present);
         if (!present) continue;
         char value[32];
@@ -713,7 +688,7 @@ static void test_reads_snapshot_samples(void **state) {
     char why[128] = "";
     read_sample(&bytes, "snapshot-1");
     assert_int_equal(kw_meta_machine_load(meta, bytes.data, bytes.len, why, sizeof(why)), 0);
-    assert_int_equal(kw_meta_state_index(meta), 107);
+    assert_int_equal(kw_meta_state_index(meta), 105);
     assert_int_equal(kw_meta_state_level(meta), 1);
     check_snapshot_content(meta, false);
     kw_meta_state_free(meta);
@@ -728,6 +703,79 @@ static void test_reads_snapshot_samples(void **state) {
     assert_int_equal(kw_meta_state_index(meta), 3);
     assert_int_equal(kw_meta_state_recovery_epoch(meta), 1);
     check_snapshot_content(meta, true);
+    kw_meta_state_free(meta);
+    kw_str_deinit(&bytes);
+}
+
+/* ---- the lock prefix of 0.1 */
+
+/* Applies one record as the Raft node does. If that fails, checks that the message names the way out. */
+static int apply_as_member(struct kw_meta_state *meta, const struct kw_meta_record *record) {
+    struct kw_str entry = {0};
+    char why[512] = "";
+    kw_entry_begin(&entry, 0);
+    kw_meta_record_encode(&entry, record);
+    kw_entry_end(&entry, 1);
+    int rc =
+        kw_meta_machine.apply(meta, kw_meta_state_index(meta) + 1, entry.data, entry.len, NULL, NULL, why, sizeof(why));
+    if (rc != 0) assert_non_null(strstr(why, "'Remove lock-prefix' in docs/operate/upgrades.md"));
+    kw_str_deinit(&entry);
+    return rc;
+}
+
+static void test_member_stops_at_the_lock_prefix(void **state) {
+    (void)state;
+    struct kw_str command = {0}, backup = {0}, group = {0};
+    struct kw_meta_record records[5] = {
+        kw_meta_record_set(KW_META_CONFIG, "lock-prefix", "lock:", 5, KW_EXPECT_ABSENT)};
+    size_t used;
+    kw_meta_record_encode(&group, &records[0]);
+    records[1] = (struct kw_meta_record){.type = KW_META_RECORD_GROUP, .value = group.data, .value_len = group.len};
+    read_sample(&command, "recipe-1");
+    assert_int_equal(kw_meta_record_decode(&records[2], command.data, command.len, &used), 0);
+    read_sample(&backup, "restore-1-lock-prefix");
+    assert_int_equal(kw_meta_record_decode(&records[3], backup.data, backup.len, &used), 0);
+    records[4] = records[3];
+    records[4].type = KW_META_RECORD_MERGE;
+
+    for (size_t i = 0; i < KW_ARRAY_LEN(records); i++) {
+        struct kw_meta_state *meta = kw_meta_state_new();
+        assert_int_equal(apply_as_member(meta, &records[i]), KW_EUNKNOWN);
+        kw_meta_state_free(meta);
+    }
+    kw_str_deinit(&command);
+    kw_str_deinit(&backup);
+    kw_str_deinit(&group);
+}
+
+static void test_member_skips_what_remains_of_the_lock_prefix(void **state) {
+    (void)state;
+    static const char tick[] = "\3\0{h\xe5\xcf\x8b\1\0\0";
+    const struct kw_meta_record records[] = {
+        {.type = KW_META_RECORD_LOCK_PREFIX, .value = tick, .value_len = sizeof(tick) - 1},
+        kw_meta_record_set(KW_META_CONFIG, "lock-prefix", "", 0, KW_EXPECT_ANY),
+        kw_meta_record_set(KW_META_CONFIG, "lock-prefix", NULL, 0, KW_EXPECT_ANY),
+    };
+    struct kw_meta_state *meta = kw_meta_state_new();
+    for (size_t i = 0; i < KW_ARRAY_LEN(records); i++) assert_int_equal(apply_as_member(meta, &records[i]), 0);
+    kw_meta_state_free(meta);
+}
+
+static void test_snapshot_with_the_lock_prefix_loads_only_as_a_backup(void **state) {
+    (void)state;
+    struct kw_meta_state *meta = kw_meta_state_new();
+    struct kw_str bytes = {0};
+    char why[512] = "";
+    read_sample(&bytes, "snapshot-1-lock-prefix");
+    assert_int_equal(kw_meta_machine.load(meta, bytes.data, bytes.len, why, sizeof(why)), KW_EUNKNOWN);
+    assert_non_null(strstr(why, "'Remove lock-prefix' in docs/operate/upgrades.md"));
+
+    assert_int_equal(kw_meta_machine_load(meta, bytes.data, bytes.len, why, sizeof(why)), 0);
+    assert_int_equal(kw_pages_table_count(kw_meta_state_table(meta, KW_META_PREFIX_KEYS)), 1);
+    assert_true(kw_lock_prefix_drop(meta));
+    assert_int_equal(kw_pages_table_count(kw_meta_state_table(meta, KW_META_PREFIX_KEYS)), 0);
+    check_snapshot_content(meta, false);
+    assert_false(kw_lock_prefix_drop(meta));
     kw_meta_state_free(meta);
     kw_str_deinit(&bytes);
 }
@@ -772,6 +820,9 @@ int main(int argc, char **argv) {
         cmocka_unit_test(test_entry_round_trip),
         cmocka_unit_test(test_rejects_corrupt_entries),
         cmocka_unit_test(test_rejects_wrong_record_count),
+        cmocka_unit_test(test_member_stops_at_the_lock_prefix),
+        cmocka_unit_test(test_member_skips_what_remains_of_the_lock_prefix),
+        cmocka_unit_test(test_snapshot_with_the_lock_prefix_loads_only_as_a_backup),
         cmocka_unit_test(test_reads_record_samples),
         cmocka_unit_test(test_current_formats_have_samples),
         cmocka_unit_test(test_reads_entry_sample),
