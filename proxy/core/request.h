@@ -3,7 +3,7 @@
  *
  *   NEW -> PARKED -> INFLIGHT -> DONE      (PARKED <-> INFLIGHT on redirects; most requests skip PARKED)
  *                       |          ^
- *                       +-> REPLICATING    (durable writes: see request/durable.h)
+ *                       +-> REPLICATING    (durable writes: see request/durable.h; PARKED again if the link is lost)
  *
  * A request that is withdrawn goes back from PARKED to NEW (families/replay.h).
  *
@@ -39,7 +39,7 @@ struct kw_worker;
     X(COALESCED, BIT(PARKED) | BIT(INFLIGHT) | BIT(DONE))                                                              \
     X(PARKED, BIT(NEW) | BIT(INFLIGHT) | BIT(DONE))                                                                    \
     X(INFLIGHT, BIT(PARKED) | BIT(REPLICATING) | BIT(DONE))                                                            \
-    X(REPLICATING, BIT(DONE))                                                                                          \
+    X(REPLICATING, BIT(PARKED) | BIT(DONE))                                                                            \
     X(DONE, 0)
 
 enum kw_request_state {
@@ -287,6 +287,11 @@ void kw_request_free(struct kw_worker *worker, struct kw_request *req);
 
 /* Changes the request's state, asserting that the transition is allowed. */
 void kw_request_set_state(struct kw_request *req, enum kw_request_state state);
+
+/* Returns true if the request waits on attempt.link, for its node or for that node's replicas. */
+static inline bool kw_request_has_link(const struct kw_request *req) {
+    return req->state == KW_REQ_INFLIGHT || req->state == KW_REQ_REPLICATING;
+}
 
 static inline bool kw_request_is_read(const struct kw_request *req) {
     return req->plan.flags & KW_REQF_READONLY;

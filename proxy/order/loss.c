@@ -5,6 +5,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/deadline.h"
+#include "proxy/order/queue.h"
 
 enum { REPORT_RETRY_US = 10 * 1000 };
 
@@ -32,6 +33,15 @@ enum kw_order_verdict kw_order_loss_begin(struct kw_request *req, uint64_t link_
     req->order.is_suspect = !kw_repeat_rule_allows(risk, loss, req->order.has_lost_node);
     if (loss != KW_NODE_LOSS_NONE) req->order.has_lost_node = true;
     return kw_request_is_read(req) ? begin_read(req, link_id) : begin_write(req, link_id);
+}
+
+/* It has run to its end, so it is no suspect. A request with a private link cannot continue on another. */
+enum kw_order_verdict kw_order_loss_begin_unconfirmed(struct kw_request *req, uint64_t link_id) {
+    KW_ASSERT(req->state == KW_REQ_REPLICATING);
+    if (req->plan.flags & KW_REQF_EXCLUSIVE) return KW_VERDICT_IN_DOUBT;
+    req->order.has_reply = true;
+    req->order.was_observed = kw_order_queue_is_overtaken(req);
+    return begin_write(req, link_id);
 }
 
 /* The report also schedules a pass. The delay is for a node that is not ready to make one. */
@@ -78,7 +88,15 @@ static enum kw_order_loss_decision decide_read(struct kw_request *req, const str
 static enum kw_order_loss_decision decide_write(struct kw_request *req, const struct kw_mark_report *report,
                                                 bool client_has_left) {
     /* A change of the key families may have copied the write to another key, as a migration does. */
-    if (req->replay.is_outdated || !kw_mark_report_lacks(report, req->order.loss.mark)) return KW_LOSS_IN_DOUBT;
+    if (req->replay.is_outdated) return KW_LOSS_IN_DOUBT;
+    if (req->order.has_reply && kw_mark_report_includes(report, req->order.loss.mark)) {
+        req->order.loss = (struct kw_order_loss){0}; /* it stays in doubt until then */
+        return KW_LOSS_CONFIRM;
+    }
+    if (!kw_mark_report_lacks(report, req->order.loss.mark)) return KW_LOSS_IN_DOUBT;
+    /* A client sends INCR and GET. If only INCR ran again, it could return more than the GET after it has. */
+    if (req->order.was_observed) return KW_LOSS_IN_DOUBT;
+    req->order.has_reply = false;
 
     enum kw_order_loss_decision decision = KW_LOSS_RESEND;
     if (req->order.is_suspect && !report->is_origin) decision = KW_LOSS_SUSPECT;

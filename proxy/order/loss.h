@@ -9,6 +9,9 @@
  * whose last mark of that link is N has no write that followed mark N + 1 (module/marks/marks.h). The writes between N
  * and N + 1 may have survived, and stay in doubt.
  *
+ * A durable write can lose its node while its reply waits for the replicas. Another mark follows it at once, so the
+ * report usually shows whether that run has survived. If it has, the reply only needs a new confirmation.
+ *
  * A report holds only for the node that has made it. The request therefore keeps its lost attempt until it completes,
  * and needs a new report after each redirect. If its slot has moved to another shard, that shard knows nothing of the
  * link, so migrations and further failovers need no rules of their own.
@@ -42,6 +45,9 @@ static inline bool kw_mark_report_includes(const struct kw_mark_report *report, 
 enum kw_order_verdict kw_order_loss_begin(struct kw_request *req, uint64_t link_id, enum kw_node_loss loss,
                                           enum kw_repeat_risk risk);
 
+/* Does the same for a write that is REPLICATING, and keeps its reply. Returns RESEND or IN_DOUBT. */
+enum kw_order_verdict kw_order_loss_begin_unconfirmed(struct kw_request *req, uint64_t link_id);
+
 /* Returns true if the request must not be sent without a report about the link req->order.loss.link_id. */
 static inline bool kw_order_loss_is_pending(const struct kw_request *req) {
     return req->order.loss.link_id != 0;
@@ -52,6 +58,7 @@ void kw_order_loss_await_report(struct kw_request *req);
 
 enum kw_order_loss_decision {
     KW_LOSS_RESEND,
+    KW_LOSS_CONFIRM, /* the reply that it has kept is right, once this node's replicas have confirmed their data */
     KW_LOSS_IN_DOUBT,
 
     /* The request has had no lasting effect, but is not sent again. */

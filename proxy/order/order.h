@@ -22,7 +22,8 @@
  * Requests for different slots are otherwise independent. Replies are put back in order in request/reply_queue.c.
  *
  * A request is active from its arrival until its outcome is final. It is then in its client's queue (queue.h), and is
- * either in flight or parked. Only a pass sends a parked request, whether for the first time or again.
+ * either in flight or parked. A durable write is in flight until the replicas have confirmed it. Only a pass sends a
+ * parked request, whether for the first time or again.
  *
  *   Event                      Reported to                  Answer
  *   -------------------------  ---------------------------  -------------------------------------------------------

@@ -47,7 +47,7 @@ static void note_request(struct kw_order_earlier *earlier, const struct kw_reque
 }
 
 static void note_inflight(struct kw_worker *worker, const struct kw_request *req) {
-    KW_ASSERT(req->state == KW_REQ_INFLIGHT);
+    KW_ASSERT(kw_request_has_link(req));
     struct kw_order_tables *tables = &worker->order;
     note_request(&tables->earlier, req);
     if (req->plan.slot < 0) return;
@@ -205,7 +205,7 @@ static void find_later_inflight(struct kw_pipeline *pipeline) {
     forget_slots(tables);
     for (struct kw_request *req = pipeline->order.tail; req; req = req->order.prev) {
         if (req->plan.slot < 0) continue;
-        if (req->state == KW_REQ_INFLIGHT)
+        if (kw_request_has_link(req))
             hold_slot(tables, req->plan.slot, KW_HOLD_LATER_INFLIGHT);
         else
             req->order.hold = has_request(tables, req->plan.slot) ? KW_HOLD_LATER_INFLIGHT : KW_HOLD_NONE;
@@ -251,7 +251,7 @@ bool kw_order_pass_next(struct kw_order_pass *pass, struct kw_order_step *step) 
     if (pass->has_ended) return false;
     for (struct kw_request *req; (req = pass->next);) {
         pass->next = req->order.next;
-        if (req->state == KW_REQ_INFLIGHT) {
+        if (kw_request_has_link(req)) {
             worker->order.earlier.lock_retries += req->order.was_rejected;
             note_inflight(worker, req);
         } else if (req->state == KW_REQ_PARKED && decide(pass, req, step)) {

@@ -118,16 +118,34 @@ static KW_NOINLINE void remove_parked(struct kw_pipeline *pipeline) {
     stop_awaiting_txn(pipeline);
 }
 
+/* The numbers wrap, so this compares their distances from the latest one. */
+static KW_INLINE bool is_newer(const struct kw_pipeline *pipeline, uint32_t arrival, uint32_t other) {
+    uint32_t latest = pipeline->worker->order.arrivals;
+    return latest - arrival < latest - other;
+}
+
+static KW_INLINE void note_overtaker(struct kw_pipeline *pipeline, const struct kw_request *req) {
+    if (KW_LIKELY(!pipeline->worker->routes.durable) || req->state == KW_REQ_REPLICATING) return;
+    if (is_newer(pipeline, req->order.arrival, pipeline->order.last_overtaker))
+        pipeline->order.last_overtaker = req->order.arrival;
+}
+
+bool kw_order_queue_is_overtaken(const struct kw_request *req) {
+    return is_newer(req->pipeline, req->pipeline->order.last_overtaker, req->order.arrival);
+}
+
 KW_INLINE void kw_order_queue_remove(struct kw_request *req) {
     struct kw_pipeline *pipeline = req->pipeline;
     if (!pipeline) return;
     struct kw_order_queue *queue = &pipeline->order;
     struct kw_order_entry *entry = &req->order;
     if (KW_UNLIKELY(req->state == KW_REQ_PARKED)) remove_parked(pipeline);
-    if (entry->prev)
+    if (entry->prev) {
         entry->prev->order.next = entry->next;
-    else
+        note_overtaker(pipeline, req);
+    } else {
         queue->head = entry->next;
+    }
     if (entry->next)
         entry->next->order.prev = entry->prev;
     else

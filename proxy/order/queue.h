@@ -18,6 +18,9 @@ void kw_order_queue_park(struct kw_request *req, uint64_t delay_us);
 /* Marks a parked request as in flight. Call it right before the request is sent. */
 void kw_order_queue_unpark(struct kw_request *req);
 
+/* Returns true if a later request of the client has completed before this one, other than a confirmed write. */
+bool kw_order_queue_is_overtaken(const struct kw_request *req);
+
 /* Makes later requests for the slot wait for an active request, as they do for a multi-key command. */
 void kw_order_queue_mark_multikey(struct kw_request *req);
 /*

@@ -92,6 +92,8 @@ struct kw_order_entry {
     bool is_in_doubt : 1;   /* an earlier attempt may have run */
     bool has_lost_node : 1; /* a node has failed while it had the request */
     bool is_suspect : 1;    /* it may have caused that, so only the same process may run it again */
+    bool has_reply : 1;     /* it is a durable write whose node was lost before the replicas confirmed it */
+    bool was_observed : 1;  /* with `has_reply`: a later request of the client may have seen that run */
     bool was_resent : 1;    /* a report has allowed that, and it has been counted */
 };
 
@@ -101,6 +103,7 @@ struct kw_order_queue {
     uint32_t parked;          /* counts of those requests */
     uint32_t multikey;        /* with `is_multikey` */
     uint32_t writes;          /* see kw_request_is_write() */
+    uint32_t last_overtaker;  /* the newest `arrival` that has left before an earlier request, without a confirmation */
     uint32_t route_seq;       /* the fast path is open while this equals worker->routes.seq */
     uint32_t waiting_index;   /* 1-based index in kw_order_tables.waiting; 0: it is not there */
     uint32_t pass_due_ms;     /* the latest time for its next pass */

@@ -5,6 +5,7 @@
 
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/order.h"
 #include "proxy/request/private_link.h"
 #include "proxy/request/reply_queue.h"
 #include "proxy/request/requeue.h"
@@ -45,6 +46,17 @@ void kw_request_confirmation_await(struct kw_link *link, struct kw_request *req)
         kw_replica_acks_schedule(link, kw_worker_now_us(link->worker), req->plan.durability);
 }
 
+/* A round covers all that the node had before it, and any round that is still in flight has followed the report. */
+int kw_request_confirmation_resume(struct kw_link *link, struct kw_request *req) {
+    int err = kw_node_history_begin_write(link);
+    if (err) return err;
+    kw_order_queue_unpark(req);
+    req->attempt.link = link;
+    kw_request_confirmation_await(link, req);
+    kw_replica_acks_schedule(link, req->start_us, req->plan.durability);
+    return 0;
+}
+
 static void unlink_unconfirmed(struct kw_request *req) {
     KW_ASSERT(req->state == KW_REQ_REPLICATING);
     KW_ASSERT(req->unconfirmed.prev || req->attempt.link->confirm.unconfirmed == req);
@@ -75,7 +87,6 @@ static bool is_confirmed(const struct kw_request *req, const struct kw_replica_a
     return !result->doubt && kw_acks_satisfy(&result->acks, req->unconfirmed.offset, req->plan.durability);
 }
 
-/* The only place where a write that has its reply becomes INDOUBT. */
 static void reply_in_doubt(struct kw_worker *worker, struct kw_request *req,
                            const struct kw_replica_acks_result *result) {
     char shortfall[80];
@@ -116,12 +127,18 @@ void kw_request_confirmation_finish(struct kw_link *link, const struct kw_replic
             reply_in_doubt(worker, req, result);
         }
         if (req->plan.flags & KW_REQF_EXCLUSIVE && !kw_link_is_closing(link)) kw_private_link_finished(link, req);
-        kw_reply_queue_complete(worker, req);
+        kw_reply_queue_complete_active(worker, req);
     }
 }
 
 void kw_request_confirmation_on_lost(struct kw_link *link, const char *why) {
     char doubt[WHY_SHOWN + 400];
+    for (struct kw_request *req = link->confirm.unconfirmed, *next; req; req = next) {
+        next = req->unconfirmed.next;
+        if (kw_order_loss_begin_unconfirmed(req, kw_marks_link_id(&link->marks)) != KW_VERDICT_RESEND) continue;
+        unlink_unconfirmed(req);
+        kw_order_retry_after_loss(req, true);
+    }
     if (!link->confirm.unconfirmed) return;
     snprintf(doubt, sizeof(doubt), "the connection to node %s was lost (%.*s) before its replicas confirmed it",
              link->node->addr, WHY_SHOWN, why);

@@ -11,12 +11,13 @@
  * reveals an earlier write, and a script can fail after it has written. Only rejections are independent of the data.
  */
 bool kw_request_confirmation_is_needed(const struct kw_link *link, const struct kw_request *req);
-/* Holds the node's reply until the replicas confirm. The request must no longer be active. */
+/* Holds the node's reply until the replicas confirm. The request stays active. */
 void kw_request_confirmation_await(struct kw_link *link, struct kw_request *req);
-/* Completes the writes that the round has confirmed, and fails those that are out of time. See kw_link_user.confirmed.
- */
+/* Does the same for a parked write with KW_LOSS_CONFIRM. Returns 0, or KW_ENOMEM and leaves it parked. */
+int kw_request_confirmation_resume(struct kw_link *link, struct kw_request *req);
+/* Completes the writes that the round has confirmed, and fails those that are out of time. */
 void kw_request_confirmation_finish(struct kw_link *link, const struct kw_replica_acks_result *result);
-/* Fails the unconfirmed writes of a lost link with -INDOUBT. */
+/* Parks the unconfirmed writes of a lost link that marks can settle (order/loss.h). The others get -INDOUBT. */
 void kw_request_confirmation_on_lost(struct kw_link *link, const char *why);
 /* Stops waiting because the client has disconnected. The caller still owns the request. */
 void kw_request_confirmation_release(struct kw_worker *worker, struct kw_request *req);

@@ -61,9 +61,10 @@ static bool reply_missing_nodes(struct kw_worker *worker, struct kw_request *req
 KW_NOINLINE void kw_request_expiry_fail(struct kw_worker *worker, struct kw_request *req) {
     KW_ASSERT(req->state != KW_REQ_INFLIGHT);
     if (kw_order_outcome_judge(req, KW_OUTCOME_EXPIRED) == KW_VERDICT_IN_DOUBT) {
-        kw_request_reply_error(worker, req,
-                               "INDOUBT The node was lost before it replied, and no replacement became available in "
-                               "time. The command may or may not have run.");
+        kw_request_reply_error(
+            worker, req,
+            "INDOUBT The node was lost after the command was sent, and no replacement became available in "
+            "time. The command may or may not have run.");
     } else if (!reply_missing_nodes(worker, req) && req->reply.bytes == 0) {
         reply_unavailable(worker, req); /* it has kept no rejection either */
     }

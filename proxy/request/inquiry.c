@@ -3,14 +3,16 @@
 
 #include "proxy/core/pipeline.h"
 #include "proxy/order/loss.h"
+#include "proxy/request/confirmation.h"
 #include "proxy/request/reply_queue.h"
 #include "proxy/upstream/link.h"
 
 static const char *const errors[] = {
     [KW_LOSS_IN_DOUBT] = KW_INQUIRY_IN_DOUBT,
     [KW_LOSS_SUSPECT] = KW_INQUIRY_SUSPECT,
-    [KW_LOSS_TOO_LATE] = "TRYAGAIN The node was lost before it replied. The command did not run on its successor, and "
-                         "nothing was changed.",
+    [KW_LOSS_TOO_LATE] =
+        "TRYAGAIN The node was lost after the command was sent. The command did not run on its successor, and "
+        "nothing was changed.",
 };
 
 bool kw_inquiry_allows_resend(struct kw_link *link, struct kw_request *req, enum kw_order_result *result) {
@@ -23,6 +25,11 @@ bool kw_inquiry_allows_resend(struct kw_link *link, struct kw_request *req, enum
     bool client_has_left = kw_pipeline_client.is_disconnected(req->pipeline);
     enum kw_order_loss_decision decision = kw_order_loss_decide(req, report, client_has_left);
     if (decision == KW_LOSS_RESEND) return true;
+    if (decision == KW_LOSS_CONFIRM) {
+        *result = KW_ORDER_SENT;
+        if (kw_request_confirmation_resume(link, req) == 0) return false;
+        decision = KW_LOSS_IN_DOUBT;
+    }
     kw_request_reply_error(link->worker, req, "%s", errors[decision]);
     kw_reply_queue_complete_active(link->worker, req);
     *result = KW_ORDER_COMPLETED;

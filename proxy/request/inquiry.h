@@ -5,13 +5,14 @@
 #include "proxy/order/pass.h"
 
 /* The errors for a request that is not repeated after its link was lost. */
-#define KW_INQUIRY_IN_DOUBT "INDOUBT The node was lost before it replied. The command may or may not have run."
+#define KW_INQUIRY_IN_DOUBT "INDOUBT The node was lost after the command was sent. The command may or may not have run."
 #define KW_INQUIRY_SUSPECT                                                                                             \
-    "TRYAGAIN The node failed before it replied. The command did not run on its successor, because it may have "       \
+    "TRYAGAIN The node failed after the command was sent. The command did not run on its successor, because it may "   \
+    "have "                                                                                                            \
     "caused the failure. Nothing was changed."
 
 /*
- * Returns true if the request may be sent on the link now. Otherwise, holds or fails it, and sets `*result` for the
- * pass. The request must have kw_order_loss_is_pending().
+ * Returns true if the request may be sent on the link now. Otherwise, holds it, fails it or has it confirmed, and sets
+ * `*result` for the pass. The request must have kw_order_loss_is_pending().
  */
 bool kw_inquiry_allows_resend(struct kw_link *link, struct kw_request *req, enum kw_order_result *result);

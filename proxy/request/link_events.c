@@ -61,10 +61,10 @@ static KW_INLINE void finish(struct kw_link *link, struct kw_request *req) {
     bool replicates = KW_UNLIKELY(req->plan.flags & special) && !release_link(link, req);
     if (req->attempt.mark && !replicates && req->reply_type != '-') kw_marks_note_acknowledged(&link->marks, req);
     kw_order_retry_note_reply(req);
-    kw_order_queue_remove(req);
     if (KW_UNLIKELY(replicates)) {
         kw_request_confirmation_await(link, req);
     } else {
+        kw_order_queue_remove(req);
         kw_reply_queue_complete_inline(link->worker, req);
     }
 }

@@ -129,9 +129,10 @@ static void note_conflict(struct kw_link *link, const struct kw_request *req) {
 
 static void reply_parked(struct kw_worker *worker, struct kw_request *req) {
     if (kw_order_outcome_judge(req, KW_OUTCOME_EXPIRED) == KW_VERDICT_IN_DOUBT) {
-        kw_request_reply_error(worker, req,
-                               "INDOUBT The node was lost before it replied, and a parked transaction now holds a lock "
-                               "that the command needs. The command may or may not have run. " KW_PARKED_FIX);
+        kw_request_reply_error(
+            worker, req,
+            "INDOUBT The node was lost after the command was sent, and a parked transaction now holds a lock "
+            "that the command needs. The command may or may not have run. " KW_PARKED_FIX);
     } else {
         kw_request_reply_error(worker, req,
                                "PARKED A parked transaction holds a lock that this command needs. The "

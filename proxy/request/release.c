@@ -11,11 +11,6 @@
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link_internal.h"
 
-/* Returns true if the request is waiting for its node or for replicas. */
-static bool has_link(const struct kw_request *req) {
-    return req->state == KW_REQ_INFLIGHT || req->state == KW_REQ_REPLICATING;
-}
-
 static void release_part(struct kw_worker *worker, struct kw_request *part) {
     if (part->state == KW_REQ_REPLICATING) kw_request_confirmation_release(worker, part);
     if (part->state == KW_REQ_COALESCED) kw_coalesce_leave(part);
@@ -33,7 +28,8 @@ static void release_group(struct kw_worker *worker, struct kw_request *parent) {
         struct kw_request *part = parent->group->parts[i];
         parent->group->parts[i] = NULL;
         if (!part) continue;
-        struct kw_link *link = part->plan.flags & KW_REQF_EXCLUSIVE && has_link(part) ? part->attempt.link : NULL;
+        struct kw_link *link =
+            part->plan.flags & KW_REQF_EXCLUSIVE && kw_request_has_link(part) ? part->attempt.link : NULL;
         (part->group ? release_group : release_part)(worker, part);
         if (link) kw_link_close_abandoned(link);
     }
@@ -51,7 +47,7 @@ static void release_request(struct kw_worker *worker, struct kw_request *req) {
         release_group(worker, req);
         return;
     }
-    struct kw_link *link = has_link(req) ? req->attempt.link : NULL;
+    struct kw_link *link = kw_request_has_link(req) ? req->attempt.link : NULL;
     bool exclusive = req->plan.flags & KW_REQF_EXCLUSIVE;
     bool probing = exclusive && link && link->streaming == req && !kw_link_awaits(link, req);
     if (exclusive && link && link->streaming == req) link->streaming = NULL;
@@ -86,7 +82,7 @@ void kw_request_release_all(struct kw_pipeline *pipeline) {
 static void deactivate(struct kw_pipeline *pipeline, struct kw_request *req) {
     if (!req || !req->pipeline) return;
     pipeline->held_bytes -= req->reply.bytes;
-    if (!req->group && (req->state == KW_REQ_PARKED || req->state == KW_REQ_INFLIGHT)) kw_order_queue_remove(req);
+    if (!req->group && (req->state == KW_REQ_PARKED || kw_request_has_link(req))) kw_order_queue_remove(req);
     for (uint32_t i = 0; req->group && i < req->group->part_count; i++) deactivate(pipeline, req->group->parts[i]);
 }
 

@@ -76,6 +76,18 @@ int kw_marks_open_batch(struct kw_link *link) {
     return 0;
 }
 
+/* The next write gets a mark of its own, so that a node with this one can still prove that it lacks that write. */
+int kw_marks_seal(struct kw_link *link) {
+    struct kw_marks *marks = &link->marks;
+    if (marks->current == 0) return 0;
+    int err = send_mark(link, marks->sent + 1);
+    if (err) return err;
+    marks->sent++;
+    marks->current = 0;
+    kw_marks_end_batch(marks);
+    return 0;
+}
+
 /* ---- Reports */
 
 /* A replica is about to be promoted, or the request is about to get another node. */

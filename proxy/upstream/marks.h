@@ -56,6 +56,9 @@ static inline void kw_marks_end_batch(struct kw_marks *marks) {
     marks->is_batch_open = false;
 }
 
+/* Queues a mark after the link's last writes, which lets a node prove that it has them. Returns 0 or KW_ENOMEM. */
+int kw_marks_seal(struct kw_link *link);
+
 /* Notes that the client of a write with a mark gets a success. */
 static inline void kw_marks_note_acknowledged(struct kw_marks *marks, const struct kw_request *req) {
     marks->acknowledged = req->attempt.mark;

@@ -155,7 +155,8 @@ static int send_round(struct kw_link *link) {
         .count = &count,
         .status = &status,
     };
-    return kw_replica_round_send(&confirm->round, link, &request);
+    int err = kw_marks_seal(link);
+    return err ? err : kw_replica_round_send(&confirm->round, link, &request);
 }
 
 bool kw_replica_acks_flush(struct kw_link *link) {

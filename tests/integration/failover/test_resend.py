@@ -285,6 +285,44 @@ class Scripts(Base):
         self.assert_only_known_is_repeated(clients)
 
 
+class InSync(Base):
+    """The node has replied to a durable write, but dies before the proxy has the confirmation."""
+
+    DIRECTIVES = {"durable": "in-sync"}
+
+    def increment_unconfirmed(self, *more):
+        """Returns the client, and the key that it increments, once the primary waits for its replica."""
+        key = self.key("count")
+        [c] = self.send([[("INCR", key), *((command, key) for command in more)]])
+        wait_until(lambda: self.primary.info("clients")["blocked_clients"] == "1", 15, "the write to wait for the replica")
+        self.wait_for_proxy()
+        return c, key
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_write_that_has_survived_keeps_its_reply(self):
+        self.replica.freeze()  # its socket still receives the write
+        c, key = self.increment_unconfirmed("GET", "INCR")
+        self.primary.kill()
+        self.replica.thaw()
+        self.assertEqual(c.read_n(3), [1, b"1", 2])
+        self.assertEqual((c("GET", key), self.counter("writes_resent")), (b"2", 0))
+
+    def test_a_write_that_was_lost_is_resent(self):
+        packet_loss.drop_from(self.replica.proc.pid, self.primary.port)
+        c, key = self.increment_unconfirmed("INCR")
+        self.primary.kill()
+        self.assertEqual(c.read_n(2), [1, 2])
+        self.assertEqual((c("GET", key), self.counter("writes_resent"), self.counter("write_losses")), (b"2", 2, 0))
+
+    def test_a_lost_write_that_a_later_read_has_seen_stays_in_doubt(self):
+        packet_loss.drop_from(self.replica.proc.pid, self.primary.port)
+        c, key = self.increment_unconfirmed("GET")
+        self.primary.kill()
+        self.assertError(c.read(), "INDOUBT")
+        self.assertEqual((c.read(), c("GET", key)), (b"1", None))
+
+
 class TwoReplicas(Base):
     REPLICAS = 2
 

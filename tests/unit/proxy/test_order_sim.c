@@ -59,6 +59,7 @@ void sim_check(bool condition, const struct op *op, const char *violation) {
 static void move_packets(void) {
     for (unsigned i = 0; i < sim.link_count; i++) {
         struct link *link = sim.links[i];
+        if (sim.is_durable && !link->is_lost && sim_random(8) == 0) driver_confirm(link);
         if (link->is_lost ? link->executed == link->written : link->read == link->queued) continue;
         for (unsigned left = sim_random(4); left > 0 && !link->is_lost; left--)
             link->written += link->written < link->queued;
@@ -107,6 +108,7 @@ static void set_up(unsigned seed, bool traces) {
     sim.module = sim_random(2) ? MODULE : sim_random(2) ? MODULE_WITHOUT_CHAINS : NO_MODULE;
     sim.has_only_locks = sim.module != NO_MODULE && sim_random(3) == 0;
     sim.has_database = sim_random(3) == 0;
+    sim.is_durable = sim_random(4) == 0;
     limits.resend_writes = true;
     limits.request_timeout_us = sim.has_only_locks ? 5000 * 1000 : 100 * 1000;
     sim.worker->server = &server;

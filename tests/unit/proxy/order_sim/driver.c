@@ -53,6 +53,7 @@ void driver_refresh_topology(void) {
         if (sim.slots[slot].target != NO_NODE) routes->open_slots[0] |= 1U << slot;
     }
     routes->any_open = routes->open_slots[0] != 0;
+    routes->durable = sim.is_durable;
     routes->seq++;
     kw_order_queue_retry_all(sim.worker);
 }
@@ -74,7 +75,7 @@ static void check_slot_order(const struct link *link, const struct kw_request *r
     for (const struct kw_request *at = req->pipeline->order.head; at; at = at->order.next) {
         if (at == req) is_earlier = false;
         if (at == req || at->plan.slot != req->plan.slot || at->plan.slot < 0) continue;
-        bool is_inflight = at->state == KW_REQ_INFLIGHT;
+        bool is_inflight = kw_request_has_link(at);
         sim_check(is_inflight == is_earlier, clients_op_of(req), "a request was sent out of its slot's order");
         if (is_inflight)
             sim_check(at->attempt.link == (struct kw_link *)link, clients_op_of(req), "a slot is using two links");
@@ -173,7 +174,7 @@ void driver_finish_delegated(int client) {
 
 /* ---- inquiry.c */
 
-static bool allows_resend(const struct link *link, struct kw_request *req, enum kw_order_result *result) {
+static bool allows_resend(struct link *link, struct kw_request *req, enum kw_order_result *result) {
     *result = KW_ORDER_HELD;
     if (sim_random(3) == 0) {
         kw_order_loss_await_report(req);
@@ -187,6 +188,13 @@ static bool allows_resend(const struct link *link, struct kw_request *req, enum 
     if (decision == KW_LOSS_RESEND) {
         sim_check(!client_has_left || kw_request_is_read(req), clients_op_of(req), "a write outlives its client");
         return true;
+    }
+    if (decision == KW_LOSS_CONFIRM) {
+        kw_order_queue_unpark(req);
+        req->attempt.link = (struct kw_link *)link;
+        kw_request_set_state(req, KW_REQ_REPLICATING);
+        *result = KW_ORDER_SENT;
+        return false;
     }
     kw_request_reply_error(sim.worker, req, decision == KW_LOSS_IN_DOUBT ? "INDOUBT" : "TRYAGAIN");
     complete(req, 0);
@@ -298,6 +306,17 @@ static void on_redirected(const struct packet *packet, struct kw_request *req) {
     kw_order_redirect_resend(req, &redirect);
 }
 
+static void take_result(const struct link *link, const struct member *member) {
+    struct kw_request *req = member->req;
+    if (!sim.is_durable || !kw_marks_apply_to(req) || link->is_private) {
+        complete(req, member->run);
+        return;
+    }
+    member->op->unconfirmed_run = member->run;
+    kw_request_reply_text(sim.worker, req, "+OK\r\n", strlen("+OK\r\n"));
+    kw_request_set_state(req, KW_REQ_REPLICATING);
+}
+
 void driver_read_reply(struct link *link) {
     if (link->is_lost || link->read == link->executed) return;
     const struct packet *packet = &link->packets[link->read++ % MAX_PACKETS];
@@ -311,7 +330,7 @@ void driver_read_reply(struct link *link) {
         if (packet->result == RAN) {
             member->req->reply_type = '+';
             kw_order_retry_note_reply(member->req);
-            complete(member->req, member->run);
+            take_result(link, member);
         } else if (packet->result == LOCKED) {
             on_locked(link, member->req);
         } else {
@@ -319,6 +338,32 @@ void driver_read_reply(struct link *link) {
         }
     }
     if (link->is_private) driver_lose_link(link);
+}
+
+/* ---- confirmation.c */
+
+static struct kw_request *find_unconfirmed(const struct link *link) {
+    for (int client = 0; client < CLIENTS; client++) {
+        for (struct kw_request *req = sim.pipelines[client].order.head; req; req = req->order.next) {
+            if (req->state == KW_REQ_REPLICATING && req->attempt.link == (const struct kw_link *)link) return req;
+        }
+    }
+    return NULL;
+}
+
+void driver_confirm(struct link *link) {
+    link->confirmed = link->read;
+    for (struct kw_request *req; (req = find_unconfirmed(link));) complete(req, clients_op_of(req)->unconfirmed_run);
+}
+
+static void settle_unconfirmed(const struct link *link) {
+    for (struct kw_request *req; (req = find_unconfirmed(link));) {
+        sim_trace(clients_op_of(req), "has lost its link before it was confirmed");
+        if (kw_order_loss_begin_unconfirmed(req, link->id) == KW_VERDICT_RESEND)
+            kw_order_retry_after_loss(req, true);
+        else
+            fail(req, KW_VERDICT_IN_DOUBT);
+    }
 }
 
 /* ---- link_loss.c */
@@ -344,6 +389,7 @@ void driver_lose_link(struct link *link) {
     for (int i = 0; i < SHARED_LINKS; i++) {
         if (sim.shared[link->node][i] == link) sim.shared[link->node][i] = NULL;
     }
+    settle_unconfirmed(link);
     enum kw_node_loss loss = KW_NODE_LOSS_HOST + sim_random(3);
     for (; link->read < link->queued; link->read++) {
         const struct packet *packet = &link->packets[link->read % MAX_PACKETS];

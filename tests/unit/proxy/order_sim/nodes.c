@@ -105,7 +105,7 @@ static void undo_packet(struct link *link, struct packet *packet) {
     if (packet->result != RAN) return;
     for (unsigned i = 0; i < packet->count; i++) {
         struct op *op = packet->members[i].op;
-        if (op->slot < 0) continue;
+        if (op->slot < 0 || op->kind == PUBLISH) continue;
         if (sim.slots[op->slot].owner == link->node) {
             sim_trace(op, "is lost with node %d", link->node);
             op->runs[link->node]--;
@@ -116,12 +116,13 @@ static void undo_packet(struct link *link, struct packet *packet) {
     }
 }
 
-/* The successor has a prefix of what the link ran. The model loses no write whose reply the proxy has read. */
+/* The successor has a prefix of what the link ran. The model loses no write that has been acknowledged. */
 static void lose_unreplicated(struct link *link, int successor) {
     link->has_crashed = true;
     link->witness = sim_random(8) ? successor : NO_NODE;
     if (link->is_lost) return;
-    for (unsigned lost = sim_random(link->executed - link->read + 1); lost > 0; lost--) {
+    unsigned safe = sim.is_durable && !link->is_private ? link->confirmed : link->read;
+    for (unsigned lost = sim_random(link->executed - safe + 1); lost > 0; lost--) {
         struct packet *packet = &link->packets[--link->executed % MAX_PACKETS];
         undo_packet(link, packet);
         bool opens_batch =

@@ -31,6 +31,7 @@ struct op {
     unsigned pending_parts;       /* of a flush */
     unsigned runs[NODES];         /* how often each node has run it */
     uint64_t first_run, last_run; /* the range of sim.effects of the runs that its reply is from */
+    uint64_t unconfirmed_run;     /* of the reply that it has kept */
     enum op_status status;
 
     struct kw_order_txn txn;
@@ -70,6 +71,7 @@ struct link {
     uint64_t chain_start;    /* the node's last rejection when it opened the link's chain */
     uint64_t last_read_us;
     unsigned queued, written, executed, read;
+    unsigned confirmed; /* with sim.is_durable; the replicas have the packets before it */
 
     uint64_t id;           /* in the marks; 0 if the node has no support for them */
     uint64_t sent_marks;   /* by the proxy */
@@ -97,6 +99,7 @@ struct sim {
     /* The scenario. */
     enum { NO_MODULE, MODULE_WITHOUT_CHAINS, MODULE } module;
     bool has_only_locks;
+    bool is_durable;   /* writes wait for the replicas, so a crash can lose those that have their replies */
     bool has_database; /* slot 0 is that of a numbered database */
 
     /* The clients. */
@@ -151,6 +154,8 @@ void clients_check_history(void);
 void driver_send(struct kw_request *req);
 void driver_run_passes(bool is_periodic);
 void driver_read_reply(struct link *link);
+/* Ends a round of WAIT, for the writes that have their replies. */
+void driver_confirm(struct link *link);
 void driver_lose_link(struct link *link);
 void driver_check_deadlines(void);
 void driver_refresh_topology(void);
