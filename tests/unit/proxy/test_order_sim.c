@@ -108,7 +108,7 @@ static void set_up(unsigned seed, bool traces) {
     sim.module = sim_random(2) ? MODULE : sim_random(2) ? MODULE_WITHOUT_CHAINS : NO_MODULE;
     sim.has_only_locks = sim.module != NO_MODULE && sim_random(3) == 0;
     sim.has_database = sim_random(3) == 0;
-    sim.is_durable = sim_random(4) == 0;
+    sim.is_durable = sim_random(3) == 0;
     limits.resend_writes = true;
     limits.request_timeout_us = sim.has_only_locks ? 5000 * 1000 : 100 * 1000;
     sim.worker->server = &server;
@@ -139,7 +139,7 @@ static const char *run_seed(unsigned seed, bool traces) {
 
 /* Returns the number of seeds that fail. Stops after a few. */
 static unsigned run_seeds(unsigned first, unsigned last) {
-    enum { MAX_FAILURES = 5 };
+    enum { MAX_FAILURES = 3 };
     unsigned failures = 0;
     for (unsigned seed = first; seed <= last && failures < MAX_FAILURES; seed++) {
         const char *violation = run_seed(seed, false);

@@ -82,6 +82,15 @@ static void check_slot_order(const struct link *link, const struct kw_request *r
     }
 }
 
+/* A later request for the slot may have seen the first run, even if their keys happen to differ. */
+static void check_resend(const struct kw_request *req, const struct op *op) {
+    sim_check(sim_now_us() - req->start_us < kw_request_timeout_us(sim.worker), op, "a write was resent too late");
+    if (!op->unconfirmed_run) return;
+    for (const struct op *later = op + 1; later < sim.ops[op->client] + sim.issued[op->client]; later++) {
+        sim_check(later->slot != op->slot || later->status != SUCCEEDED, op, "a write was resent after a later one");
+    }
+}
+
 static void add_member(struct link *link, struct packet *packet, struct kw_request *req) {
     struct op *op = clients_op_of(req);
     sim_trace(op, "is sent to node %d with tag %d", link->node, packet->tag);
@@ -91,8 +100,7 @@ static void add_member(struct link *link, struct packet *packet, struct kw_reque
     req->attempt.link = (struct kw_link *)link;
     req->attempt.sent_us = sim_now_us();
     req->attempt.mark = kw_marks_apply_to(req) ? packet->mark : 0;
-    if (kw_order_loss_is_pending(req))
-        sim_check(sim_now_us() - req->start_us < kw_request_timeout_us(sim.worker), op, "a write was resent too late");
+    if (kw_order_loss_is_pending(req)) check_resend(req, op);
     packet->members[packet->count++] = (struct member){.op = op, .req = req};
     packet->asking = req->attempt.asking;
     if (req->order.guard == KW_GUARD_WANTED) packet->needs_entire_slot = true;

@@ -106,11 +106,12 @@ static void undo_packet(struct link *link, struct packet *packet) {
     for (unsigned i = 0; i < packet->count; i++) {
         struct op *op = packet->members[i].op;
         if (op->slot < 0 || op->kind == PUBLISH) continue;
-        if (sim.slots[op->slot].owner == link->node) {
+        const struct slot *slot = &sim.slots[op->slot];
+        if (slot->owner == link->node || (packet->asking && slot->target == link->node)) {
             sim_trace(op, "is lost with node %d", link->node);
             op->runs[link->node]--;
             coverage.undone_writes++;
-        } else if (sim.slots[op->slot].owner == link->witness) {
+        } else if (slot->owner == link->witness) {
             link->witness = NO_NODE; /* one model node stands for both that shard and the successor */
         }
     }
@@ -167,6 +168,7 @@ static uint64_t fault_end_us(void) {
 static void fail_over(int node, bool has_crashed) {
     int successor = other_node(node);
     if (has_crashed) forget_marks(node);
+    forget_marks(successor); /* for these slots, it stands for a node of another shard */
     for (unsigned i = 0; has_crashed && i < sim.link_count; i++) {
         if (sim.links[i]->node == node && !sim.links[i]->has_crashed) lose_unreplicated(sim.links[i], successor);
     }
