@@ -19,7 +19,7 @@ static bool parse_mark(struct kw_mark *mark, struct kw_arg word) {
     return mark->is_importing || kw_arg_equals(arrow, ">");
 }
 
-static bool parse_slots(struct kw_marks *marks, struct kw_arg word, const struct kw_slot_set *ignored) {
+static bool parse_slots(struct kw_migration_marks *marks, struct kw_arg word, const struct kw_slot_set *ignored) {
     if (!kw_starts_with(word.data, word.len, "["))
         return kw_slot_set_parse(&marks->owned, word.data, word.data + word.len) != NULL;
 
@@ -31,7 +31,7 @@ static bool parse_slots(struct kw_marks *marks, struct kw_arg word, const struct
     return true;
 }
 
-bool kw_marks_parse(struct kw_marks *marks, struct kw_arg text, const struct kw_slot_set *ignored) {
+bool kw_migration_marks_parse(struct kw_migration_marks *marks, struct kw_arg text, const struct kw_slot_set *ignored) {
     enum { FIELDS_BEFORE_SLOTS = 6 }; /* from the flags on */
     const char *flags = memmem(text.data, text.len, " myself,", strlen(" myself,"));
     if (!flags) return false;
@@ -39,7 +39,7 @@ bool kw_marks_parse(struct kw_marks *marks, struct kw_arg text, const struct kw_
     struct kw_arg rest = {flags, text.len - (size_t)(flags - text.data)};
     struct kw_arg line = kw_arg_cut(&rest, '\n');
 
-    *marks = (struct kw_marks){.is_primary = kw_starts_with(line.data, line.len, "myself,master")};
+    *marks = (struct kw_migration_marks){.is_primary = kw_starts_with(line.data, line.len, "myself,master")};
     for (int i = 0; i < FIELDS_BEFORE_SLOTS; i++) (void)kw_arg_cut(&line, ' ');
     while (line.len > 0) {
         if (!parse_slots(marks, kw_arg_cut(&line, ' '), ignored)) return false;
@@ -49,7 +49,7 @@ bool kw_marks_parse(struct kw_marks *marks, struct kw_arg text, const struct kw_
 
 /* ---- judging */
 
-static bool has_mark(const struct kw_marks *marks, unsigned slot) {
+static bool has_mark(const struct kw_migration_marks *marks, unsigned slot) {
     return kw_slot_set_has(&marks->migrating, slot) || kw_slot_set_has(&marks->importing, slot);
 }
 
@@ -59,16 +59,16 @@ static bool has_mark(const struct kw_marks *marks, unsigned slot) {
  * source's mark, those keys would seem to be missing, and clients would create them a second time.
  */
 static enum kw_mark_verdict judge_source(unsigned slot, const struct kw_mark_evidence *evidence) {
-    const struct kw_marks *target = evidence->peer;
+    const struct kw_migration_marks *target = evidence->peer;
     if (!target || !target->is_primary) return KW_MARK_UNKNOWN;
     if (target == evidence->holder) return KW_MARK_STALE; /* that node has joined this shard since */
     if (has_mark(target, slot) || kw_slot_set_has(&target->owned, slot)) return KW_MARK_IN_USE;
     return evidence->peer_is_empty ? KW_MARK_STALE : KW_MARK_STRANDED;
 }
 
-enum kw_mark_verdict kw_marks_judge(const struct kw_mark *mark, const struct kw_mark_evidence *evidence) {
+enum kw_mark_verdict kw_migration_marks_judge(const struct kw_mark *mark, const struct kw_mark_evidence *evidence) {
     KW_ASSERT(evidence->holder && mark->slot < KW_SLOT_COUNT);
-    const struct kw_marks *primary = evidence->primary;
+    const struct kw_migration_marks *primary = evidence->primary;
     if (!primary || !primary->is_primary) return KW_MARK_UNKNOWN;
 
     /* They differ while the slot changes its owner, and while a primary without a lease has dropped it. */

@@ -17,7 +17,7 @@ struct kw_mark {
 };
 
 /* What one node reports about its own slots. */
-struct kw_marks {
+struct kw_migration_marks {
     bool is_primary;
     struct kw_slot_set owned, migrating, importing;
     struct kw_mark listed[KW_MARKS_LISTED_MAX]; /* the first marks */
@@ -25,16 +25,16 @@ struct kw_marks {
 };
 
 /* Parses a reply to CLUSTER NODES. Does not list the marks of the `ignored` slots. Returns false if it is invalid. */
-bool kw_marks_parse(struct kw_marks *marks, struct kw_arg text, const struct kw_slot_set *ignored);
+bool kw_migration_marks_parse(struct kw_migration_marks *marks, struct kw_arg text, const struct kw_slot_set *ignored);
 
 /* The reports are borrowed. Each but `holder` is NULL if it is missing. */
 struct kw_mark_evidence {
-    const struct kw_marks *holder;  /* of the node that has the mark */
-    const struct kw_marks *primary; /* of its shard's primary in the slot map, which may be the same node */
-    const struct kw_marks *peer;    /* of the primary of the shard that the mark names */
-    const struct kw_marks *owner;   /* of the slot's owner in the slot map */
-    bool shard_owns_slot;           /* according to the slot map */
-    bool peer_is_empty;             /* it is known to have no key in the slot */
+    const struct kw_migration_marks *holder;  /* of the node that has the mark */
+    const struct kw_migration_marks *primary; /* of its shard's primary in the slot map, which may be the same node */
+    const struct kw_migration_marks *peer;    /* of the primary of the shard that the mark names */
+    const struct kw_migration_marks *owner;   /* of the slot's owner in the slot map */
+    bool shard_owns_slot;                     /* according to the slot map */
+    bool peer_is_empty;                       /* it is known to have no key in the slot */
 };
 
 enum kw_mark_verdict {
@@ -44,4 +44,4 @@ enum kw_mark_verdict {
     KW_MARK_STRANDED, /* the mark redirects clients to a node that rejects them, but that may have keys */
 };
 
-enum kw_mark_verdict kw_marks_judge(const struct kw_mark *mark, const struct kw_mark_evidence *evidence);
+enum kw_mark_verdict kw_migration_marks_judge(const struct kw_mark *mark, const struct kw_mark_evidence *evidence);

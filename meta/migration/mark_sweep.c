@@ -52,8 +52,8 @@ struct suspects {
 
 /* One node's part in a round. */
 struct query {
-    struct kw_mark_sweep *sweep; /* NULL unless the node was queried */
-    struct kw_marks *marks;      /* owned; NULL without a valid reply */
+    struct kw_mark_sweep *sweep;      /* NULL unless the node was queried */
+    struct kw_migration_marks *marks; /* owned; NULL without a valid reply */
 };
 
 struct kw_mark_sweep {
@@ -91,7 +91,7 @@ static bool may_sweep(const struct kw_mark_sweep *sweep) {
 
 /* ---- judging */
 
-static const struct kw_marks *marks_of(const struct kw_mark_sweep *sweep, int node) {
+static const struct kw_migration_marks *marks_of(const struct kw_mark_sweep *sweep, int node) {
     return node >= 0 ? sweep->queries[node].marks : NULL;
 }
 
@@ -121,7 +121,7 @@ static struct suspect judge(struct kw_mark_sweep *sweep, unsigned node, const st
     /* The nodes reply at different times, so a mark that only one round has seen proves nothing. */
     struct suspect suspect = {.sweep = sweep, .mark = *mark, .verdict = KW_MARK_UNKNOWN, .since_ms = sweep->began_ms};
     memcpy(suspect.holder, id, sizeof(suspect.holder));
-    if (before) suspect.verdict = kw_marks_judge(mark, &evidence);
+    if (before) suspect.verdict = kw_migration_marks_judge(mark, &evidence);
     if (before && before->verdict == suspect.verdict) suspect.since_ms = before->since_ms;
     return suspect;
 }
@@ -148,7 +148,7 @@ static void report_problems(const struct kw_mark_sweep *sweep, unsigned node, co
 static void update_suspects(struct kw_mark_sweep *sweep) {
     struct suspects found = {0};
     for (unsigned node = 0; node < sweep->map->node_count; node++) {
-        const struct kw_marks *marks = sweep->queries[node].marks;
+        const struct kw_migration_marks *marks = sweep->queries[node].marks;
         if (!marks) continue;
         unsigned first = found.count;
         for (unsigned i = 0; i < marks->listed_count && found.count < SUSPECTS_MAX; i++)
@@ -247,7 +247,7 @@ static void count_reply(struct kw_mark_sweep *sweep) {
 static void on_nodes(void *ctx, const redisReply *reply) {
     struct query *query = ctx;
     query->marks = kw_malloc(sizeof(*query->marks));
-    if (!kw_marks_parse(query->marks, kw_arg_of(kw_redis_reply_string(reply)), &query->sweep->windows)) {
+    if (!kw_migration_marks_parse(query->marks, kw_arg_of(kw_redis_reply_string(reply)), &query->sweep->windows)) {
         kw_free(query->marks);
         query->marks = NULL;
     }

@@ -14,8 +14,8 @@ void kw_internal_request_check_reply(struct kw_link *link, struct kw_request *re
                                      size_t len) {
     if (text[0] != '-') return;
     /* The command may have loaded a script or set the random seed. */
-    kw_script_set_deinit(&link->scripts);
-    link->seeded = false;
+    kw_script_set_deinit(&link->scripts.loaded);
+    link->scripts.seeded = false;
     kw_node_errors_report(link->node, text, kw_resp_line_len(text, len < ERROR_SHOWN_MAX ? len : ERROR_SHOWN_MAX));
 }
 

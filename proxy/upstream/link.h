@@ -186,6 +186,12 @@ struct kw_link_families {
     bool is_unsupported;      /* the node does not know the tags */
 };
 
+struct kw_link_scripts {
+    struct kw_script_set loaded; /* through this link */
+    uint64_t killed_us;          /* when SCRIPT KILL was last sent; see long_scripts.c */
+    bool seeded;                 /* the link has seeded the node's math.random: see script_seed.h */
+};
+
 struct kw_link {
     struct kw_stream stream;
     struct kw_worker *worker;
@@ -210,12 +216,11 @@ struct kw_link {
     struct kw_reply_scanner scan;
     const struct kw_link_owner *owner; /* NULL: none */
     void *owner_ref;                   /* borrowed; the owner's context */
-    uint64_t killed_us;                /* when SCRIPT KILL was last sent; see upstream/long_scripts.c */
-    struct kw_script_set scripts;      /* scripts loaded through this link */
-    struct kw_outq push;               /* the pushed frame being received */
-    uint64_t node_client_id;           /* CLIENT ID on the node; 0: unknown */
-    uint32_t run;                      /* identifies the node's process; 0: unknown. See node_history.h */
-    uint32_t identity;                 /* the start of the ID of the node that has the address; 0: unknown */
+    struct kw_link_scripts scripts;
+    struct kw_outq push;     /* the pushed frame being received */
+    uint64_t node_client_id; /* CLIENT ID on the node; 0: unknown */
+    uint32_t run;            /* identifies the node's process; 0: unknown. See node_history.h */
+    uint32_t identity;       /* the start of the ID of the node that has the address; 0: unknown */
     struct kw_link_families families;
     uint64_t connect_deadline_us;
     TAILQ_ENTRY(kw_link) queued_entry; /* in node->handshakes.waiting while it is QUEUED */
@@ -231,7 +236,6 @@ struct kw_link {
     bool set_up_late;             /* setup was rejected at first, so some requests ran without it */
     bool retiring;                /* close it once nothing is in flight */
     bool unwanted;                /* closed for a disconnect or a connection limit, not a node failure */
-    bool seeded;                  /* it has seeded the node's math.random: see upstream/script_seed.h */
     bool needs_wake;              /* nothing has been written since the last read */
     bool dirty;
     bool paused; /* backpressure: the client whose reply is next is slow */

@@ -64,7 +64,7 @@ static void on_closed(struct kw_stream *stream) {
     }
     kw_outq_clear(&link->out, link->worker->pool);
     kw_outq_clear(&link->push, link->worker->pool);
-    kw_script_set_deinit(&link->scripts);
+    kw_script_set_deinit(&link->scripts.loaded);
     kw_marks_deinit(&link->marks);
     kw_free(link->login);
     kw_free(link->counts);

@@ -51,11 +51,11 @@ static void kill_if_too_long(struct kw_link *link, const struct kw_request *req,
     static const struct kw_reply_handler handler = {.reply = on_reply};
     uint64_t limit_us = kw_server_limits(link->worker->server)->script_kill_us;
     if (!limit_us || !(req->plan.flags & KW_REQF_SCRIPT) || (!req->plan.cmd && !is_txn_step(req))) return;
-    if (now_us - link->killed_us < limit_us || now_us - req->attempt.sent_us < limit_us) return;
+    if (now_us - link->scripts.killed_us < limit_us || now_us - req->attempt.sent_us < limit_us) return;
     if (occupied_us(link->node, now_us) < limit_us) return;
     struct kw_link *admin = kw_link_pool_pick(link->node, KW_LINK_ADMIN, 0);
-    if (!admin || (admin->head && link->killed_us > req->attempt.sent_us)) return;
-    link->killed_us = now_us;
+    if (!admin || (admin->head && link->scripts.killed_us > req->attempt.sent_us)) return;
+    link->scripts.killed_us = now_us;
     kw_internal_request_send(admin, &handler, "%s KILL", is_native_function(req) ? "FUNCTION" : "SCRIPT");
 }
 

@@ -69,7 +69,7 @@ static bool may_be_evicted(const struct kw_link *link, const struct kw_script_en
 
 static void ensure(struct kw_link *link, const char *sha1, size_t len, uint32_t logical_time, bool is_evictable) {
     if (len != KW_SHA1_HEX) return;
-    struct kw_script_set *set = &link->scripts;
+    struct kw_script_set *set = &link->scripts.loaded;
     uint64_t generation = kw_script_registry_generation(link->worker->server->scripts);
     if (KW_UNLIKELY(set->generation != generation)) {
         kw_script_set_deinit(set);

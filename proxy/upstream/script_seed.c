@@ -17,10 +17,10 @@
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/script_preload.h"
 
-/* If the node rejects the command, kw_internal_request_check_reply() clears link->seeded. */
+/* If the node rejects the command, kw_internal_request_check_reply() clears link->scripts.seeded. */
 static void send_seed(struct kw_link *link) {
     int seed = (int)(kw_random_u64() & INT32_MAX);
-    link->seeded = kw_internal_request_send(link, NULL, "EVAL_RO %s 0 %d", kw_lua_seed, seed) == 0;
+    link->scripts.seeded = kw_internal_request_send(link, NULL, "EVAL_RO %s 0 %d", kw_lua_seed, seed) == 0;
 }
 
 static void reseed_node(struct kw_worker *worker, uint64_t hash) {
@@ -31,11 +31,11 @@ static void reseed_node(struct kw_worker *worker, uint64_t hash) {
 }
 
 void kw_script_seed_prepare(struct kw_link *link, bool sets_seed) {
-    if (KW_LIKELY(link->seeded && !sets_seed)) return;
+    if (KW_LIKELY(link->scripts.seeded && !sets_seed)) return;
     _Atomic uint64_t *seeded_node = &link->worker->server->seeded_node;
     uint64_t hash = kw_node_hash(link->node);
     uint64_t previous = sets_seed ? atomic_exchange(seeded_node, hash) : atomic_load(seeded_node);
     if (previous == hash) return;
-    if (!link->seeded) send_seed(link);
+    if (!link->scripts.seeded) send_seed(link);
     if (sets_seed && previous) reseed_node(link->worker, previous);
 }
