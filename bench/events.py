@@ -13,6 +13,7 @@ import sys
 import textwrap
 import time
 
+import events_busy
 import events_pairs
 import events_sides
 import harness
@@ -24,6 +25,7 @@ if Keyway has more errors, breaks its guarantee, or needs an operator where Redi
 To use a build that you already have, set KEYWAY_BIN_DIR. To keep the logs, set KEYWAY_KEEP=1."""
 PAGE = pathlib.Path(harness.REPO, "docs", "reference", "benchmark-results.md")
 BEGIN, END = "<!-- Written by ./dev bench events --write-docs -->\n", "<!-- End of the events -->\n"
+BUSY_BEGIN, BUSY_END = "<!-- Written by ./dev bench events --busy --write-docs -->\n", "<!-- End of the busy primaries -->\n"
 COLUMNS = ("Event", "Longest stall, s", "Errors", "Lost writes", "Needs an operator", "Failovers", "Full syncs", "Cross-slot: stall, errors, lost")
 
 # The only reasons for which a shard may stay down where Redis Cluster serves (docs/concepts/consistency.md). Each
@@ -48,22 +50,28 @@ def parse(args):
     parser.add_argument("--pairs", type=int, default=40, help="Generate this many pairs (default: %(default)s)")
     parser.add_argument("--seed", type=int, default=1, help="Generate the pairs from this seed (default: %(default)s)")
     parser.add_argument("--only-pairs", action="store_true", help="Run only the generated pairs")
+    parser.add_argument("--busy", nargs="*", choices=[*events_busy.WORKLOADS, "cpu"], metavar="WORKLOAD",
+                        help="Only lose primaries under 50 busy clients, next to release 0.1.0. Choose from %(choices)s (default: all)")  # fmt: skip
+    parser.add_argument("--faults", type=int, default=30, help="Cause this many faults for each busy workload (default: %(default)s)")
     parser.add_argument("--only-keyway", action="store_true", help="Skip Redis Cluster, assume that it needs no operator, and do not compare errors")
     parser.add_argument("--list", action="store_true", help="Print the names instead of running them")
     parser.add_argument("--gigabytes", type=float, default=2, help="Fork and copy this many GB, and scale the other large events (default: %(default)s)")
     parser.add_argument("--jobs", type=int, default=4, help="Run this many clusters at a time, unless an event is CPU-bound (default: %(default)s)")
     parser.add_argument("--write-docs", action="store_true", help="Also write the table into docs/reference/benchmark-results.md")
     parser.add_argument("--side", choices=events_sides.SIDES, help=argparse.SUPPRESS)
+    parser.add_argument("--busy-side", help=argparse.SUPPRESS)
     options = parser.parse_args(args)
+    if options.busy is not None and (options.events or options.only_pairs):
+        parser.error("--busy cannot be combined with other events.")
     for name in options.events:
         if not find(name):
             parser.error("Unknown event or impossible pair '%s'. Pass --help for the choices." % name)
-    if options.write_docs and (options.events or options.only_pairs or options.only_keyway):
+    if options.write_docs and (options.events or options.busy or options.only_pairs or options.only_keyway):
         parser.error("--write-docs requires a run of all events on both sides.")
     if not 0 <= options.pairs <= 1000:
         parser.error("--pairs must be between 0 and 1000.")
-    if options.jobs < 1 or options.gigabytes <= 0:
-        parser.error("--jobs and --gigabytes must be positive.")
+    if options.jobs < 1 or options.faults < 1 or options.gigabytes <= 0:
+        parser.error("--jobs, --faults and --gigabytes must be positive.")
     return options
 
 
@@ -183,15 +191,30 @@ def render(results, gigabytes):
     return "\n\n".join(filter(None, [heading, "\n".join("| %s |" % " | ".join(row) for row in rows), "\n".join(notes)])) + "\n"
 
 
-def write_docs(table):
-    before, rest = PAGE.read_text().split(BEGIN)
-    PAGE.write_text(before + BEGIN + "\n" + table + "\n" + rest[rest.index(END) :])
+def write_docs(table, begin=BEGIN, end=END):
+    before, rest = PAGE.read_text().split(begin)
+    PAGE.write_text(before + begin + "\n" + table + "\n" + rest[rest.index(end) :])
+
+
+def run_busy(options):
+    """Returns the targets that were missed."""
+    table, missed = events_busy.run(options)
+    print(table, end="", flush=True)
+    if options.write_docs:
+        write_docs(table, BUSY_BEGIN, BUSY_END)
+    return missed
 
 
 def main(args):
     options = parse(args)
     if options.side:
         return print(json.dumps(run_side(find(options.events[0]), options.side, options.gigabytes)))
+    if options.busy_side:
+        return events_busy.run_child(options)
+    if options.busy is not None:
+        if missed := run_busy(options):
+            raise SystemExit("bench: %s" % " ".join(missed))
+        return None
     names = options.events or [*([] if options.only_pairs else EVENTS), *events_pairs.generate(options.seed, options.pairs)]
     if options.list:
         return print("\n".join(names))
@@ -204,5 +227,9 @@ def main(args):
     if options.write_docs:
         write_docs(table)
     broken = [name for name, sides in results.items() if violation(name, sides)]
-    if broken:
-        raise SystemExit("bench: These events break the rule: %s" % ", ".join(broken))
+    problems = ["These events break the rule: %s." % ", ".join(broken)] if broken else []
+    if not (options.events or options.only_pairs):
+        print()
+        problems += run_busy(options)
+    if problems:
+        raise SystemExit("bench: %s" % " ".join(problems))

@@ -5,6 +5,7 @@ import re
 import pytest
 
 import events
+import events_busy
 import events_pairs
 from events_load import Span, may_be_lost
 
@@ -19,6 +20,27 @@ def result(errors=0, operator=None, forced=False, lost_old=0, torn=0, cross_slot
 def test_prints_both_sides(capsys):
     events.main(["planned-failover"])
     assert re.search(r"\(`planned-failover`\) \| [\d.]+ / [\d.]+ \| 0 / 0 \| 0 / \d+ \| no / no \| 1 / 1 \|", capsys.readouterr().out)
+
+
+def test_busy_primaries(capsys):
+    events.main(["--busy", "in-sync", "--faults", "1", "--only-keyway"])
+    assert re.search(r"`durable in-sync` \| Keyway \| [01] of 1 \| \d+ \| 0 \| 0 \| 0 \| 0 \|", capsys.readouterr().out)
+
+
+def test_the_targets_of_busy_primaries():
+    def faults(*errors, **figures):
+        return [{"fault": "lost host", "errors": {"INDOUBT": count} if count else {}, "pause_s": 1, **figures} for count in errors]
+
+    def missed(name, keyway, previous=faults(100)):
+        return " ".join(events_busy.missed_targets({(name, events_busy.KEYWAY): keyway, (name, events_busy.PREVIOUS): previous}, None))
+
+    assert not missed("plain", faults(10, *[0] * 6))
+    assert "a tenth" in missed("leaderboard", faults(11))
+    assert "15%" in missed("plain", faults(1, *[0] * 5))
+    assert "doubled" in missed("limiter", faults(0, doubled=1))
+    assert "has lost writes" in missed("in-sync", faults(0, lost=1))
+    assert "pauses" in missed("in-sync", faults(0, pause_s=3))
+    assert events_busy.missed_targets({}, {events_busy.KEYWAY: [12], events_busy.PREVIOUS: [10]})
 
 
 def test_the_rule():
