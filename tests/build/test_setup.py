@@ -186,7 +186,8 @@ def test_other_distributions_with_everything_present(system):
 
 def test_groups(system):
     run, test = (set(system.run(f"packages_list {group}").stdout.split()) for group in ("run", "test"))
-    assert test - run == {"libcmocka-dev", "openssl", *("python3-" + name for name in "prometheus-client pytest pytest-timeout pytest-xdist redis".split())}
+    python = {"python3-" + name for name in "prometheus-client pytest pytest-timeout pytest-xdist redis".split()}
+    assert test - run == {"libcmocka-dev", "liblua5.1-0-dev", "openssl", *python}
     assert system.run("packages_ensure nonsense").returncode == 1
 
 
