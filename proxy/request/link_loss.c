@@ -39,8 +39,9 @@ static void resend_or_fail(struct kw_link *link, struct kw_request *req, bool wa
     req->reply_type = 0;
     enum kw_order_verdict verdict = kw_order_outcome_judge(req, was_sent ? KW_OUTCOME_LOST : KW_OUTCOME_UNSENT);
     if (verdict == KW_VERDICT_INQUIRE)
-        verdict = kw_order_loss_begin(req, kw_marks_link_id(&link->marks), link->marks.loss,
-                                      kw_repeat_risk_of_request(link->worker, req));
+        verdict =
+            kw_order_loss_begin(req, kw_marks_link_id(&link->marks), kw_marks_loss_since(link, req->attempt.sent_us),
+                                kw_repeat_risk_of_request(link->worker, req));
     if (verdict == KW_VERDICT_RESEND) {
         kw_private_link_upload_pause(req);
         kw_order_retry_after_loss(req, was_sent);

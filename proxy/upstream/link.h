@@ -139,6 +139,7 @@ struct kw_node {
     enum kw_client_user client_user;
     unsigned credentials_version; /* credentials version when client_user was set */
     uint64_t connect_not_before_us;
+    uint64_t reset_us; /* when it last began to close its links: see kw_marks_loss_since() */
     struct kw_refusal refusal;
     struct kw_handshakes handshakes;
     struct kw_rtt rtt; /* for read-from nearest */

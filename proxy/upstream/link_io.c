@@ -13,7 +13,7 @@ static char *read_buffer(struct kw_stream *stream, size_t *size) {
 static void on_end(struct kw_stream *stream, int err) {
     struct kw_link *link = KW_CONTAINER_OF(stream, struct kw_link, stream);
     if (kw_link_is_closing(link)) return;
-    link->marks.has_timed_out = err == UV_ETIMEDOUT || err == UV_EHOSTUNREACH || err == UV_ENETUNREACH;
+    kw_marks_on_end(link, err);
     link->node->module = KW_MODULE_UNKNOWN;
     link->node->history.disconnected = true;
     kw_link_close(link, err == UV_EOF ? "the node closed the connection" : kw_stream_tls_strerror(stream, err));
@@ -47,6 +47,7 @@ static void on_flushed(struct kw_stream *stream, int status) {
     link->blocked_since_us = 0;
     if (kw_link_is_closing(link)) return;
     if (status < 0) {
+        kw_marks_on_end(link, status);
         kw_link_close(link, uv_strerror(status));
         return;
     }
@@ -93,6 +94,7 @@ void kw_link_io_flush_all(struct kw_worker *worker) {
         int err = kw_stream_flush(&link->stream, &link->out, worker->pool);
         if (link->stream.writing && !link->blocked_since_us) link->blocked_since_us = kw_worker_now_us(worker);
         if (err) {
+            kw_marks_on_end(link, err);
             kw_link_close(link, uv_strerror(err));
         } else if (link->streaming && link->streaming->pipeline && !link->stream.writing) {
             kw_pipeline_client.resume(link->streaming->pipeline);

@@ -14,6 +14,7 @@
 #include "proxy/order/queue.h"
 #include "proxy/upstream/link_internal.h"
 
+enum { EXIT_US = 100 * 1000 }; /* the time in which an exiting process closes its sockets */
 enum { QUERY_IDLE_US = 10 * 1000 * 1000, QUERY_RETRY_US = 5 * 1000 };
 
 /* One KW.LASTMARK. */
@@ -186,6 +187,22 @@ static enum kw_node_loss classify_loss(const struct kw_link *link) {
     if (!link->head || link->confirm.demoted || link->node->leaving) return KW_NODE_LOSS_NONE;
     return kw_repeat_rule_classify_loss(is_host_unreachable(link),
                                         kw_link_stalled_us(link, kw_worker_now_us(link->worker)));
+}
+
+void kw_marks_on_end(struct kw_link *link, int err) {
+    uint64_t now_us = kw_worker_now_us(link->worker);
+    link->marks.has_timed_out = err == UV_ETIMEDOUT || err == UV_EHOSTUNREACH || err == UV_ENETUNREACH;
+    if (!link->marks.has_timed_out && now_us - link->node->reset_us > EXIT_US) link->node->reset_us = now_us;
+}
+
+/*
+ * A read is lost on one link, and is resent on another that the exiting process has yet to close. If that counted as a
+ * second death, the read would fail although no second node has seen it.
+ */
+enum kw_node_loss kw_marks_loss_since(const struct kw_link *link, uint64_t sent_us) {
+    uint64_t reset_us = link->node->reset_us;
+    bool was_exiting = sent_us >= reset_us && kw_worker_now_us(link->worker) - reset_us <= EXIT_US;
+    return was_exiting ? KW_NODE_LOSS_NONE : link->marks.loss;
 }
 
 static void add_audit(const struct kw_link *link) {

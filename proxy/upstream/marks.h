@@ -3,8 +3,8 @@
  * what follows from them, and module/marks/marks.h has the node's side. Worker thread only.
  *
  * To make a write provable, call kw_marks_begin_write() before queuing it, and keep link->marks.current. When the link
- * is lost, also keep kw_marks_link_id() and link->marks.loss. Then call kw_marks_get_report() on the link that would
- * carry the write again.
+ * is lost, also keep kw_marks_link_id() and kw_marks_loss_since(). Then call kw_marks_get_report() on the link that
+ * would carry the write again.
  */
 #pragma once
 
@@ -77,6 +77,11 @@ static inline uint64_t kw_marks_link_id(const struct kw_marks *marks) {
  */
 const struct kw_mark_report *kw_marks_get_report(struct kw_link *link, uint64_t lost_link_id);
 
+/* Returns how a closed link's node was lost, as far as a request that was sent at `sent_us` can be the cause. */
+enum kw_node_loss kw_marks_loss_since(const struct kw_link *link, uint64_t sent_us);
+
+/* Takes the libuv error with which a read or a write has ended the connection. Call it before closing the link. */
+void kw_marks_on_end(struct kw_link *link, int err);
 /* Sets link->marks.loss. Call it when a connected link closes, while it still has its socket and its requests. */
 void kw_marks_on_close(struct kw_link *link);
 /* Drops the reports that are no longer used. Call it on every tick, before kw_link_wake(). */
