@@ -25,6 +25,7 @@ struct kw_txn *kw_txn_new(struct kw_txn_program *program, const struct kw_txn_op
     program = &txn->program;
     KW_ASSERT(program->key_count == 0 || program->home_key < program->key_count);
     txn->home_slot = program->key_count ? program->keys[program->home_key]->slot : options->default_slot;
+    kw_txn_suspicion_inherit(txn, options->history);
     txn->tries_reads = !program->writes && (!program->script_writes || options->expects_reads);
     txn->tries_home = options->expects_home && program->needs_hops && !options->client_watches;
     KW_ASSERT(!options->copies_keys ||
@@ -37,6 +38,8 @@ void kw_txn_absorb(struct kw_txn *txn, const struct kw_txn *other) {
     size_t count = txn->program.command_count;
     kw_txn_program_append(&txn->program, &other->program);
     kw_txn_state_grow_replies(txn, count);
+    if (other->crash.has_history)
+        kw_txn_suspicion_inherit(txn, (struct kw_txn_history){other->since_ms, other->crash.is_suspect});
     txn->tries_reads &= other->tries_reads;
     txn->progress_us = MAX(txn->progress_us, other->progress_us);
 }
@@ -136,13 +139,19 @@ static bool awaits_plan(const struct kw_txn *txn) {
     return !txn->planned && txn->phase != KW_PHASE_FINISHED;
 }
 
+/* Returns true if the commands of a committed transaction may have taken a node down before. */
+static bool must_count_attempts(const struct kw_txn *txn) {
+    if (!txn->attempt.committed) return false;
+    bool has_lapsed = txn->time.now_us >= txn->crash.alone_until_us; /* so a recovery may have sent them */
+    return has_lapsed || kw_txn_has_lost_node(txn);
+}
+
 static void plan_phase(struct kw_txn *txn) {
     if (txn->phase == KW_PHASE_BEGINNING && !kw_txn_decision_may_begin(txn)) kw_txn_attempt_retry(txn);
     txn->planned = true;
     txn->status = KW_STATUS_OK;
     txn->wait.holder_is_parked = false;
-    /* The heartbeat has lapsed, so a recovery may have sent these steps before. */
-    if (txn->attempt.committed && txn->time.now_us >= txn->crash.alone_until_us) txn->crash.is_possible = true;
+    if (must_count_attempts(txn)) txn->crash.is_possible = true;
     kw_txn_step_plan_phase(txn);
     if (!txn->unsent) end_phase(txn);
 }
@@ -210,6 +219,11 @@ bool kw_txn_cancel(struct kw_txn *txn) {
     /* A shard that does not respond must not keep the keys of the others locked. */
     if (txn->phase == KW_PHASE_LOCKING && txn->outstanding > 0 && !txn->unsent) kw_txn_step_plan_release(txn);
     return true;
+}
+
+void kw_txn_decline_resend(struct kw_txn *txn) {
+    KW_ASSERT(txn->summary.lost_runs > 0 && has_run_nothing(txn));
+    kw_txn_reply_error(txn, "", KW_TXN_NOT_RESENT);
 }
 
 bool kw_txn_withdraw(struct kw_txn *txn) {

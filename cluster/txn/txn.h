@@ -31,6 +31,7 @@
 #include "cluster/txn/commit/recovery.h"
 #include "cluster/txn/state/prefix.h"
 #include "cluster/txn/state/reply.h"
+#include "cluster/txn/state/suspicion.h"
 #include "cluster/txn/state/types.h"
 #include "cluster/txn/steps/step.h"
 #include "cluster/txn/wire/error.h"
@@ -70,9 +71,15 @@ void kw_txn_abandon(struct kw_txn *txn);
 
 /*
  * Gives up a transaction without a reply, and releases its locks. Its commands can then run separately. Returns false,
- * and does nothing, if they may have run or may have taken a node down.
+ * and does nothing, if they may have run. Each member must get its history from kw_txn_suspicion_pass_on().
  */
 bool kw_txn_cancel(struct kw_txn *txn);
+
+/*
+ * Makes the transaction fail with TRYAGAIN instead of running its writes again. Call it when `lost_runs` in the summary
+ * has increased, before the next kw_txn_next_call().
+ */
+void kw_txn_decline_resend(struct kw_txn *txn);
 
 /* Returns true if the merged scripts from this index on will never run in this transaction, so they can run again. */
 bool kw_txn_has_skipped(const struct kw_txn *txn, size_t index);

@@ -23,6 +23,7 @@
 #include "proxy/txn/runs/run.h"
 #include "proxy/txn/steps/handover.h"
 #include "proxy/txn/steps/in_flight.h"
+#include "proxy/txn/steps/loss.h"
 #include "proxy/txn/steps/replication.h"
 #include "proxy/txn/steps/transfer.h"
 #include "proxy/upstream/link.h"
@@ -143,8 +144,23 @@ static void pass_on_turns(struct kw_txn_run *run) {
     }
 }
 
+/* Decides whether writes that a node has lost run again. The clients of a batch can belong to other workers. */
+static void review_lost_run(struct kw_txn_run *run) {
+    unsigned lost_runs = kw_txn_get_summary(run->txn)->lost_runs;
+    if (lost_runs == run->lost_runs) return;
+    run->lost_runs = lost_runs;
+    if (run->batch.first) {
+        (void)kw_txn_cancel(run->txn); /* which fails only if the batch has its reply */
+    } else if (run->job.client && kw_txn_loss_may_resend(run->scheduler->worker, &run->job)) {
+        run->job.is_resent = true;
+    } else {
+        kw_txn_decline_resend(run->txn);
+    }
+}
+
 static void drive(struct kw_txn_run *run) {
     KW_ASSERT(run->due);
+    review_lost_run(run);
     if (withdraws(run)) return;
     struct kw_txn_time time = kw_txn_clock_now(run->scheduler->worker);
     if (!run->start_us) run->start_us = time.now_us;

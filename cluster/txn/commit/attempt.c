@@ -74,7 +74,7 @@ static void reset_attempt(struct kw_txn *txn) {
     /* The watches can be checked only once, so an attempt that is late can make EXEC return a null. */
     if (txn->options.client_watches || txn->time.is_slow) txn->deadline_ms = MAX(txn->deadline_ms, LONG_DEADLINE_MS);
     /* A heartbeat that has lapsed, as in a planned failover, concerns only the attempt that it belonged to. */
-    if (txn->crash.unanswered == 0) txn->crash.is_possible = false;
+    txn->crash.is_possible = txn->crash.is_suspect;
 
     txn->attempt = (struct kw_txn_attempt){.started_us = txn->time.now_us};
     reset_hops(&txn->hops);
@@ -136,8 +136,11 @@ static enum kw_txn_phase choose_with_locks(struct kw_txn *txn) {
 
 static void set_id(struct kw_txn *txn) {
     long long start_ms = txn->time.wall_ms + txn->skew_ms;
+    long long deadline_ms = start_ms + txn->deadline_ms;
+    /* A recovery takes the start from the ID. With a later one, the nodes would not count the loss as a failure. */
+    if (kw_txn_has_lost_node(txn)) start_ms = MAX(MIN(start_ms, txn->since_ms), deadline_ms - KW_TXN_MAX_LENGTH_MS);
     const struct kw_txn_id_fields fields = {.start_ms = start_ms,
-                                            .deadline_ms = start_ms + txn->deadline_ms,
+                                            .deadline_ms = deadline_ms,
                                             .home_slot = txn->home_slot,
                                             .has_token = txn->attempt.has_token,
                                             .excludes_all = txn->attempt.token_len == 0};
@@ -178,12 +181,8 @@ void kw_txn_attempt_start(struct kw_txn *txn) {
 
 /* ---- Rolling back */
 
-/*
- * A batch that may have taken a node down is not canceled. Its members would start over as new transactions with no
- * failures counted, and the one at fault would take down the next primary too.
- */
 bool kw_txn_attempt_cancel(struct kw_txn *txn) {
-    if (kw_txn_has_reply(txn) || txn->crash.is_possible) return false;
+    if (kw_txn_has_reply(txn)) return false;
     txn->replied = true;
     txn->summary.canceled = true;
     return true;

@@ -8,6 +8,9 @@
  *   1. BEGIN is delayed, and its connection breaks.
  *   2. RESOLVE finds no record, so the coordinator releases its locks, and commits a second attempt.
  *   3. The first BEGIN arrives, and runs the home shard's commands again.
+ *
+ * A BEGIN without locks on other shards can finish without a record. It has a mark instead, and RESOLVE returns its
+ * fate.
  */
 #include "cluster/txn/commit/decision.h"
 
@@ -35,13 +38,17 @@ static bool may_have_record(const struct kw_txn *txn) {
     return txn->attempt.can_lock && txn->program.needs_hops;
 }
 
+static bool can_resolve(const struct kw_txn *txn) {
+    return may_have_record(txn) || kw_txn_mark_is_set(&txn->attempt.mark);
+}
+
 static void handle_failed_begin(struct kw_txn *txn) {
     if (txn->tries_home) {
         if (txn->status == KW_STATUS_RESTART || txn->status == KW_STATUS_WRITE) txn->tries_home = false;
         kw_txn_attempt_abort(txn); /* even a lost step has changed nothing */
     } else if (txn->status != KW_STATUS_LOST) {
         kw_txn_attempt_abort(txn);
-    } else if (may_have_record(txn)) {
+    } else if (can_resolve(txn)) {
         kw_txn_phase_advance(txn, KW_PHASE_RESOLVING);
     } else {
         kw_txn_reply_unless_repeatable(txn);
@@ -81,6 +88,40 @@ static bool is_abort_certain(const struct kw_txn *txn) {
     return txn->attempt.distributed && kw_txn_attempt_age_us(txn) < TOMBSTONE_US;
 }
 
+/* A migration may have taken a key to another shard, with a write that the replica of this one has never got. */
+static bool is_proven_lost(const struct kw_txn *txn) {
+    return txn->attempt.fate == KW_TXN_FATE_LOST && !kw_txn_state_has_remote_key(txn, NULL);
+}
+
+static bool has_kept_results(const struct kw_txn *txn) {
+    return kw_txn_kept_is_only_run(txn->program.needs_hops ? &txn->hops.kept : &txn->replies[0].kept);
+}
+
+static void end_without_record(struct kw_txn *txn) {
+    if (txn->attempt.fate == KW_TXN_FATE_SURVIVED && has_kept_results(txn)) {
+        kw_txn_outcome_use_kept(txn);
+        kw_txn_reply_results(txn);
+        kw_txn_phase_release(txn);
+        return;
+    }
+    if (!is_abort_certain(txn) && !is_proven_lost(txn)) {
+        kw_txn_reply_unless_repeatable(txn);
+    } else if (kw_txn_program_may_write(&txn->program) && !txn->watches_consumed) {
+        txn->summary.lost_runs++; /* with watches, EXEC returns a null instead */
+    }
+    kw_txn_attempt_retry(txn);
+}
+
+/* A transaction with a record must finish, so RESOLVE is repeated. Otherwise, only the client's reply is at stake. */
+static void handle_failed_resolve(struct kw_txn *txn) {
+    if (txn->status < KW_STATUS_NOMODULE || may_have_record(txn)) {
+        kw_txn_phase_repeat(txn, KW_TXN_MAX_RETRY_DELAY_US);
+        return;
+    }
+    kw_txn_reply_unless_repeatable(txn);
+    kw_txn_attempt_retry(txn);
+}
+
 void kw_txn_decision_end_resolving(struct kw_txn *txn) {
     if (txn->recovering) {
         kw_txn_recovery_end_check(txn);
@@ -89,18 +130,15 @@ void kw_txn_decision_end_resolving(struct kw_txn *txn) {
     switch (txn->status) {
     case KW_STATUS_COMMITTED:
         /* An attempt sends one BEGIN, and no recovery sends any. So the run that wrote the record is the kept one. */
-        kw_txn_outcome_use_kept(txn);
+        if (!txn->program.needs_hops) kw_txn_outcome_use_kept(txn); /* a hop's result is in the record */
         kw_txn_recovery_continue_from_record(txn);
         break;
     case KW_STATUS_GONE:
         kw_txn_reply_lost(txn);
         kw_txn_phase_release(txn);
         break;
-    case KW_STATUS_ABORTED:
-        if (!is_abort_certain(txn)) kw_txn_reply_unless_repeatable(txn);
-        kw_txn_attempt_retry(txn);
-        break;
-    default: kw_txn_phase_repeat(txn, KW_TXN_MAX_RETRY_DELAY_US);
+    case KW_STATUS_ABORTED: end_without_record(txn); break;
+    default: handle_failed_resolve(txn);
     }
 }
 

@@ -60,7 +60,7 @@ void kw_txn_reply_watch_failed(struct kw_txn *txn) {
     struct kw_str *reply = open_reply(txn);
     if (!reply) return;
     kw_str_resp_null_array(reply, txn->program.resp);
-    txn->summary.may_restart = !txn->crash.is_possible;
+    txn->summary.may_restart = !txn->crash.is_possible && !kw_txn_has_lost_node(txn);
 }
 
 static bool has_results(const struct kw_txn *txn, size_t first, size_t count) {

@@ -3,6 +3,10 @@
 
 #include "cluster/txn/state/types.h"
 
+/* The error for writes that a node has provably lost, and that must not run again. */
+#define KW_TXN_NOT_RESENT                                                                                              \
+    "TRYAGAIN A node was lost during this transaction, which has not been repeated. Nothing was changed."
+
 /* Returns the client's reply once, as soon as it is due. The caller may modify it. Otherwise returns NULL. */
 struct kw_str *kw_txn_reply_take(struct kw_txn *txn, const struct kw_txn_time *time);
 

@@ -130,10 +130,12 @@ struct kw_txn_attempt {
     struct kw_slot_set locked;       /* slots where it may hold locks */
     struct kw_slot_set unapplied;    /* slots with deferred writes that are not known to have run */
     bool can_lock, has_token;
-    size_t token_len; /* of its token's prefix; SIZE_MAX if that is unknown */
-    bool distributed; /* it took locks before BEGIN */
-    bool locks_home;  /* also on the home shard */
-    bool copies_keys; /* see struct kw_txn_options */
+    size_t token_len;        /* of its token's prefix; SIZE_MAX if that is unknown */
+    bool distributed;        /* it took locks before BEGIN */
+    bool locks_home;         /* also on the home shard */
+    bool copies_keys;        /* see struct kw_txn_options */
+    struct kw_txn_mark mark; /* of a BEGIN whose outcome is unknown */
+    enum kw_txn_fate fate;   /* of that BEGIN, according to the node that has replied to RESOLVE */
     bool committed;
     bool retry_after_release;
 };
@@ -152,7 +154,7 @@ struct kw_txn_hops {
     char nonce[KW_TXN_ID_SIZE];
     uint64_t written_keys;   /* a Bloom filter that the nodes keep */
     unsigned failures;       /* of the next hop, in case its node loses the count along with its data */
-    struct kw_txn_kept kept; /* for the next hop; it has a reply only if that hop is the last, and stores no result */
+    struct kw_txn_kept kept; /* for the next hop; it has a reply only if that hop may have stored no result */
     bool kept_releases_home; /* that reply's run has deleted the record */
     bool at_home, has_written, acquired, deadlocked;
     bool owes_writes;      /* the script, or a merged one before it, has deferred writes that have not run yet */
@@ -190,9 +192,11 @@ struct kw_txn_wait {
 
 /* Steps that may have taken their node down. */
 struct kw_txn_crash {
-    bool is_possible;            /* so the nodes must check each step that runs commands */
-    unsigned unanswered, ticket; /* count such steps, and those among them whose attempts were recorded */
-    uint64_t alone_until_us;     /* its heartbeats have kept recoveries from sending steps until then */
+    bool is_possible;        /* so the nodes must check each step that runs commands */
+    bool is_suspect;         /* `is_possible` also holds for later attempts: see suspicion.c */
+    bool has_history;        /* one of its requests has lost a node in an earlier batch */
+    unsigned ticket;         /* counts such steps whose attempts were recorded */
+    uint64_t alone_until_us; /* its heartbeats have kept recoveries from sending steps until then */
 };
 
 struct kw_txn {
@@ -273,6 +277,10 @@ static inline bool kw_txn_has_left_prefix(const struct kw_txn *txn) {
 /* Returns true once the client's reply is decided, even if it has not been taken. A recovery starts that way. */
 static inline bool kw_txn_has_reply(const struct kw_txn *txn) {
     return txn->replied || txn->reply.len > 0;
+}
+
+static inline bool kw_txn_has_lost_node(const struct kw_txn *txn) {
+    return txn->summary.lost_nodes > 0 || txn->crash.has_history;
 }
 
 /* Returns true if no command will run anymore in this attempt. */

@@ -2,6 +2,7 @@
 #pragma once
 
 #include "base/str.h"
+#include "cluster/catalog/repeat_rule.h"
 #include "cluster/txn/program/program.h"
 #include "cluster/txn/wire/id.h"
 
@@ -28,12 +29,19 @@ struct kw_txn_cluster {
     void *ctx;
 };
 
+/* What a request keeps of the canceled batches that it was a member of. It starts as all zeros. */
+struct kw_txn_history {
+    long long since_ms; /* the start of the first one that has lost a node, on the wall clock; 0: none has */
+    bool is_suspect;    /* the request may have killed that node. Run it alone, or its batch becomes a suspect too. */
+};
+
 struct kw_txn_options {
     char name[KW_TXN_NAME_SIZE]; /* unique among all transactions of all proxies; no spaces */
     struct kw_txn_cluster cluster;
     const struct kw_txn_script *hop_script, *read_script; /* borrowed; see lua/scripts/embedded.h */
-    uint64_t timeout_us;                                  /* until the commit point, and then for each step */
-    uint64_t waited_us;                                   /* the part of it that the request has already used */
+    struct kw_txn_history history;
+    uint64_t timeout_us;   /* until the commit point, and then for each step */
+    uint64_t waited_us;    /* the part of it that the request has already used */
     long long max_bytes;   /* size limit for a value that a command copies to another slot */
     size_t max_hops;       /* hop limit per script; 0 means unlimited */
     uint16_t default_slot; /* home slot of a program without keys */
@@ -55,6 +63,25 @@ enum kw_txn_call_kind {
     KW_TXN_CALL_VALIDATE_CLIENT, /* checks the client's watches */
 };
 
+/* A step's position on its connection, by which a primary can tell whether it has the step: see proxy/order/loss.h. */
+struct kw_txn_mark {
+    uint64_t link_id, number; /* either is 0 if the step has no mark */
+};
+
+static inline bool kw_txn_mark_is_set(const struct kw_txn_mark *mark) {
+    return mark->link_id != 0 && mark->number != 0;
+}
+
+/* Whether a shard has what a step with a mark has done. If it has lost the step, it will never get it. */
+enum kw_txn_fate { KW_TXN_FATE_UNKNOWN, KW_TXN_FATE_LOST, KW_TXN_FATE_SURVIVED };
+
+/* The circumstances of KW_TXN_UNCONFIRMED or KW_TXN_UNANSWERED. */
+struct kw_txn_loss {
+    struct kw_txn_mark mark;  /* of a call with `needs_mark` */
+    enum kw_node_loss node;   /* for KW_TXN_UNANSWERED */
+    enum kw_repeat_risk risk; /* of the program; likewise */
+};
+
 /* A step for the primary that owns `slot`. It is valid until its outcome is reported. */
 struct kw_txn_call {
     enum kw_txn_call_kind kind;
@@ -68,14 +95,20 @@ struct kw_txn_call {
     bool needs_barrier;        /* it may depend on writes of another connection, which must then be replicated too */
     struct kw_txn_key **watch; /* keys to watch first, each with its slot's lock hash */
     size_t watch_count;
+    bool needs_mark;            /* it may write without leaving a record */
+    struct kw_txn_mark inquiry; /* if set, the node that gets this call must first report the fate of that step */
+
+    /* The caller sets these before it reports the outcome. */
+    struct kw_txn_loss loss;
+    enum kw_txn_fate fate;
 };
 
 enum kw_txn_outcome {
     KW_TXN_REPLIED,
-    KW_TXN_NOT_SENT,    /* no node is available */
+    KW_TXN_NOT_SENT,    /* no node has received it */
     KW_TXN_UNCONFIRMED, /* it has a reply, but its writes may not survive a failover */
-    KW_TXN_LOST,        /* it may have run, and its writes may not survive a failover */
-    KW_TXN_UNANSWERED,  /* likewise, and the node may have died while it ran the step */
+    KW_TXN_UNANSWERED,  /* it may have run, its writes may not survive, and the node may have died while it ran the step
+                         */
     KW_TXN_UNCHANGED,   /* a validation has this outcome or the next */
     KW_TXN_CHANGED,     /* a watched key was or may have been modified */
 };
@@ -83,23 +116,27 @@ enum kw_txn_outcome {
 /* Progress so far, for statistics and script profiling. */
 struct kw_txn_summary {
     unsigned attempts;
-    unsigned conflicts;    /* the attempts that it has lost to others */
-    unsigned refusals;     /* those that have found a slot or a key unavailable */
-    bool distributed;      /* it involved several shards */
-    bool used_remote;      /* it needed an undeclared key on another shard */
-    unsigned levels;       /* the token_levels that would have covered the keys that it has used */
-    bool read_at_home;     /* it finished in its first hop, without writing or using a copy */
-    bool tried_copies;     /* its first hop ran with copies of keys */
-    bool left_home;        /* its first hop did not finish the program */
-    size_t better_home;    /* index of a key that would have saved steps as the home, or SIZE_MAX */
-    bool ran;              /* all commands ran, and all scripts compiled */
-    bool invalid_script;   /* a script did not compile */
-    bool recovered;        /* it finished another coordinator's transaction */
-    bool parked;           /* it stopped at a step that has failed too often */
-    bool canceled;         /* see kw_txn_cancel() */
-    bool may_restart;      /* its reply is the nil of a failed watch, and it has neither changed nor harmed a node */
-    bool stale_topology;   /* a node did not own a slot that was sent to it */
-    const char *fault;     /* why it stopped unfinished after its commit point, or NULL */
+    unsigned conflicts;  /* the attempts that it has lost to others */
+    unsigned refusals;   /* those that have found a slot or a key unavailable */
+    bool distributed;    /* it involved several shards */
+    bool used_remote;    /* it needed an undeclared key on another shard */
+    unsigned levels;     /* the token_levels that would have covered the keys that it has used */
+    bool read_at_home;   /* it finished in its first hop, without writing or using a copy */
+    bool tried_copies;   /* its first hop ran with copies of keys */
+    bool left_home;      /* its first hop did not finish the program */
+    size_t better_home;  /* index of a key that would have saved steps as the home, or SIZE_MAX */
+    bool ran;            /* all commands ran, and all scripts compiled */
+    bool invalid_script; /* a script did not compile */
+    bool recovered;      /* it finished another coordinator's transaction */
+    bool parked;         /* it stopped at a step that has failed too often */
+    bool canceled;       /* see kw_txn_cancel() */
+    bool may_restart;    /* its reply is the nil of a failed watch, and it has neither changed nor harmed a node */
+    bool stale_topology; /* a node did not own a slot that was sent to it */
+    unsigned lost_runs;  /* how often a node has provably lost its writes; see kw_txn_decline_resend() */
+    unsigned lost_nodes; /* how often it has lost a node while a step was running commands there */
+    enum kw_node_loss last_loss; /* of those */
+    long long since_ms;          /* with `lost_nodes`: its start, on the wall clock */
+    const char *fault;           /* why it stopped unfinished after its commit point, or NULL */
     uint64_t overtaken_us; /* when it last yielded to a transaction that it had not met before, or 0; not a stall */
     uint64_t blocked_us;   /* when a step last met a lock or an unavailable slot, or 0 */
     uint64_t late_us;      /* when an attempt last missed a deadline that could be extended, or 0 */

@@ -11,6 +11,7 @@
 #include "cluster/nodes/server_module.h"
 #include "cluster/slot.h"
 #include "cluster/txn/state/prefix.h"
+#include "cluster/txn/state/suspicion.h"
 #include "cluster/txn/wire/error.h"
 
 const char *kw_txn_outcome_lock_failure(enum kw_txn_status status) {
@@ -66,9 +67,17 @@ static struct step_reply split_reply(const struct kw_arg *reply) {
     return parts;
 }
 
-bool kw_txn_outcome_delays_recovery(const struct kw_arg *reply) {
+static enum kw_txn_status status_of(const struct kw_arg *reply) {
     struct step_reply parts = split_reply(reply);
-    enum kw_txn_status status = parse_status(kw_resp_take_string(&parts.fields));
+    return parse_status(kw_resp_take_string(&parts.fields));
+}
+
+bool kw_txn_outcome_is_success(const struct kw_arg *reply) {
+    return status_of(reply) == KW_STATUS_OK;
+}
+
+bool kw_txn_outcome_delays_recovery(const struct kw_arg *reply) {
+    enum kw_txn_status status = status_of(reply);
     return status == KW_STATUS_OK || status == KW_STATUS_GONE;
 }
 
@@ -403,6 +412,7 @@ static enum kw_txn_status take_fields(struct kw_txn *txn, const struct kw_txn_st
     switch (status) {
     case KW_STATUS_OK: take_success(txn, step, parts); break;
     case KW_STATUS_COMMITTED: return txn->phase == KW_PHASE_RESOLVING ? take_record(txn, reader) : status;
+    case KW_STATUS_ABORTED: txn->attempt.fate = step->call.fate; break;
     case KW_STATUS_CONFLICT: take_holder(&txn->wait, reader); break;
     case KW_STATUS_LATE: txn->skew_ms = kw_resp_take_integer(reader) - txn->time.wall_ms; break;
     case KW_STATUS_RESTART:
@@ -419,6 +429,11 @@ static enum kw_txn_status take_fields(struct kw_txn *txn, const struct kw_txn_st
     return status;
 }
 
+/* EXEC returns a null if a watched key has changed. */
+static bool is_null(const struct kw_arg *reply) {
+    return kw_starts_with(reply->data, reply->len, "_") || kw_starts_with(reply->data, reply->len, "*-1");
+}
+
 static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_step *step, const struct kw_arg *reply) {
     static const char malformed[] = "-ERR A node returned an unexpected reply to a step of the transaction.\r\n";
     if (step->needs_new_module && kw_arg_equals(*reply, "-ERR invalid step\r\n")) {
@@ -426,8 +441,7 @@ static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_ste
         return KW_STATUS_OLD_MODULE;
     }
     if (kw_starts_with(reply->data, reply->len, "-")) return take_error(txn, reply);
-    if (kw_starts_with(reply->data, reply->len, "_") || kw_starts_with(reply->data, reply->len, "*-1"))
-        return KW_STATUS_CHANGED;
+    if (is_null(reply)) return KW_STATUS_CHANGED;
     struct step_reply parts = split_reply(reply);
     enum kw_txn_status status = take_fields(txn, step, &parts);
     if (status != KW_STATUS_ERROR && !parts.fields.failed && !parts.results.failed) return status;
@@ -479,14 +493,21 @@ static void keep_hop_reply(struct kw_txn *txn, struct kw_arg reply, struct kw_re
     txn->hops.kept_releases_home = lists_slot(released, txn->home_slot);
 }
 
+/* Returns true if a step's reply shows that it has run no command. */
+static bool is_refusal(struct kw_arg reply) {
+    enum kw_txn_status status = status_of(&reply);
+    return status != KW_STATUS_OK && status != KW_STATUS_ERROR;
+}
+
 /* `reply` is empty if the step has none. */
 static void keep_replies(struct kw_txn *txn, const struct kw_txn_step *step, struct kw_arg reply) {
+    if (is_refusal(reply)) return;
     struct step_reply parts = split_reply(&reply);
-    enum kw_txn_status status = parse_status(kw_resp_take_string(&parts.fields));
-    if (status != KW_STATUS_OK && status != KW_STATUS_ERROR) return; /* the node has refused the step */
-    parts.fields.failed |= status == KW_STATUS_ERROR;
+    if (parse_status(kw_resp_take_string(&parts.fields)) != KW_STATUS_OK) parts.fields.failed = true;
     if (txn->phase == KW_PHASE_HOPPING) {
         keep_hop_reply(txn, reply, parts.fields);
+    } else if (txn->phase == KW_PHASE_BEGINNING && txn->program.needs_hops) {
+        keep_run(txn, &txn->hops.kept, parts.fields.failed ? kw_arg_of("") : reply);
     } else if (txn->phase == KW_PHASE_BEGINNING || txn->phase == KW_PHASE_APPLYING) {
         keep_batch_replies(txn, step, &parts.fields);
     }
@@ -517,23 +538,20 @@ static void take_loss(struct kw_txn *txn, const struct kw_txn_step *step, struct
     keep_replies(txn, step, unconfirmed);
     if (txn->phase == KW_PHASE_LOCKING || txn->phase == KW_PHASE_ACQUIRING) add_step_slots(&txn->attempt.locked, step);
     if (txn->phase != KW_PHASE_BEGINNING) return;
+    txn->attempt.mark = step->call.loss.mark;
     /* If the batch turns out to have committed, these commands have run. */
     for (size_t i = 0; i < kw_txn_step_command_count(step); i++) txn->replies[kw_txn_step_command(step, i)].ran = true;
 }
 
-/* Like a read in one slot, a read without scripts is repeated after a failover, although only once. */
-static bool is_repeated_unchecked(const struct kw_txn *txn) {
-    if (kw_txn_program_may_write(&txn->program) || txn->program.source_count > 0) return false;
-    return !txn->attempt.committed && txn->crash.unanswered == 1;
-}
-
-/* The step may have killed its node. If it were sent again unchecked, it would kill each promoted replica in turn. */
-static void take_silence(struct kw_txn *txn, bool was_recorded) {
-    txn->crash.unanswered++;
-    if (!is_repeated_unchecked(txn)) txn->crash.is_possible = true;
-    if (!was_recorded) return;
+static void take_silence(struct kw_txn *txn, const struct kw_txn_step *step, bool was_recorded) {
+    if (!kw_txn_suspicion_record(txn, &step->call) || !was_recorded) return;
     txn->crash.ticket++;
     if (txn->program.needs_hops) txn->hops.failures++;
+}
+
+/* A BEGIN that has run no command leaves nothing for the replicas to confirm. */
+static bool is_refused_begin(const struct kw_txn *txn, const struct kw_arg *reply) {
+    return txn->phase == KW_PHASE_BEGINNING && (is_null(reply) || is_refusal(*reply));
 }
 
 static enum kw_txn_status take_outcome(struct kw_txn *txn, const struct kw_txn_step *step, enum kw_txn_outcome outcome,
@@ -545,8 +563,10 @@ static enum kw_txn_status take_outcome(struct kw_txn *txn, const struct kw_txn_s
     case KW_TXN_CHANGED:
         KW_ASSERT(step->call.kind == KW_TXN_CALL_VALIDATE_READS || step->call.kind == KW_TXN_CALL_VALIDATE_CLIENT);
         return outcome == KW_TXN_UNCHANGED ? KW_STATUS_OK : KW_STATUS_CHANGED;
-    case KW_TXN_UNCONFIRMED: take_loss(txn, step, *reply); break;
-    case KW_TXN_LOST:
+    case KW_TXN_UNCONFIRMED:
+        if (is_refused_begin(txn, reply)) return take_reply(txn, step, reply);
+        take_loss(txn, step, *reply);
+        break;
     case KW_TXN_UNANSWERED: take_loss(txn, step, kw_arg_of("")); break;
     }
     return KW_STATUS_LOST;
@@ -565,7 +585,7 @@ enum kw_txn_status kw_txn_outcome_record(struct kw_txn *txn, const struct kw_txn
     /* This is an index, because a reply with deferred writes reallocates the entries. */
     size_t first = counts_attempts ? (size_t)(kw_txn_first_reply(txn, step) - txn->replies) : 0;
     if (outcome == KW_TXN_UNANSWERED && step->call.runs_commands)
-        take_silence(txn, counts_attempts && txn->replies[first].is_recorded);
+        take_silence(txn, step, counts_attempts && txn->replies[first].is_recorded);
 
     enum kw_txn_status status = take_outcome(txn, step, outcome, reply);
     if (kw_txn_status_is_contended(status)) report_conflict(txn, step);

@@ -15,3 +15,6 @@ const char *kw_txn_outcome_lock_failure(enum kw_txn_status status);
 
 /* Uses each kept reply that has no other run as its command's reply. The caller has the proof that they survived. */
 void kw_txn_outcome_use_kept(struct kw_txn *txn);
+
+/* Returns true if a node's reply to a step has the status OK. */
+bool kw_txn_outcome_is_success(const struct kw_arg *reply);

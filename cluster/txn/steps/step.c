@@ -165,8 +165,7 @@ static void add_token(const struct kw_txn *txn, struct kw_txn_step *step, struct
 /* Has the node refuse a merged transaction that could make a blocked client miss an element of this key. */
 static void add_waiter_check(const struct kw_txn *txn, struct kw_txn_step *step, struct header *header,
                              const struct kw_txn_key *key) {
-    bool can_split = txn->options.is_merged && !txn->crash.is_possible; /* see kw_txn_attempt_cancel() */
-    if (!can_split || txn->has_old_module) return;
+    if (!txn->options.is_merged || txn->has_old_module) return;
     uint32_t safe_length = kw_queue_use_safe_length(key->queue_use);
     if (safe_length == 0) return;
     kw_str_resp_bulk(&header->queues, key->name.data, key->name.len);
@@ -399,6 +398,7 @@ static void put_lock(const struct kw_txn *txn, struct kw_txn_step *step, bool ha
     struct header header = new_header(txn, "lock");
     header.reserve_ms = txn->reserve_ms;
     header.has_copies = txn->attempt.copies_keys;
+    header.is_repeated = txn->crash.is_suspect; /* its home may have changed since it has lost a node */
     if (locks_shard(txn, step->shard)) add_shard_keys(txn, step, &header, true);
     set_flag(&header, "needs_memory", header.key_count > 0 && txn->program.needs_memory);
     set_flag(&header, "has_token", has_token);
@@ -479,6 +479,7 @@ static void plan_begin(struct kw_txn *txn) {
         if (!may_write && !txn->attempt.distributed) make_read_only(step);
     }
     step->call.replicate = txn->attempt.distributed || (txn->options.durable && may_write);
+    step->call.needs_mark = may_write && !txn->attempt.distributed && !txn->tries_home;
     start_heartbeat(txn);
     if (txn->options.client_watches && !txn->watches_consumed) {
         step->call.kind = KW_TXN_CALL_GUARDED_SCRIPT;
@@ -602,6 +603,7 @@ static void plan_resolve(struct kw_txn *txn) {
     struct kw_txn_step *step = step_for(txn, txn->home_slot);
     struct header header = new_header(txn, "resolve");
     set_flag(&header, "take_over", txn->takes_over);
+    step->call.inquiry = txn->attempt.mark;
     put_header(step, &header, txn->program.resp);
     step->call.replicate = step->call.needs_barrier = true;
 }

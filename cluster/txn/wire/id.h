@@ -14,7 +14,8 @@
 enum {
     KW_TXN_NAME_SIZE = 40, /* bytes, with the terminator */
     KW_TXN_ID_SIZE = 80,
-    KW_TXN_DEADLINE_MS = 500, /* from the start of an attempt until a recovery may abort it */
+    KW_TXN_MAX_LENGTH_MS = UINT16_MAX, /* from the start in an ID until its deadline */
+    KW_TXN_DEADLINE_MS = 500,          /* from the start of an attempt until a recovery may abort it */
 };
 
 struct kw_txn_id_fields {

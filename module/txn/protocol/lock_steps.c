@@ -3,6 +3,7 @@
 
 #include "module/txn/hop/key_copy.h"
 #include "module/txn/locks/admission.h"
+#include "module/txn/locks/parking.h"
 #include "module/txn/locks/release.h"
 #include "module/txn/locks/step_record.h"
 
@@ -20,7 +21,8 @@ static bool check_lock(struct kw_step *s) {
     if (kw_lock_admission_flush_blocks_locks(s)) return kw_step_refuse(s, "RESERVED");
     if (obstacle) return kw_step_refuse(s, obstacle);
     if (!kw_lock_admission_check_keys(s)) return false;
-    return kw_step_check_memory(s, kw_key_slot(s->keys.items[0]));
+    if (!kw_step_check_memory(s, kw_key_slot(s->keys.items[0]))) return false;
+    return kw_parking_check_uncommitted(s);
 }
 
 void kw_lock_steps_lock(struct kw_step *s) {

@@ -11,6 +11,7 @@
  * - If a shard does not respond, they regroup into batches that need it and batches that do not.
  * - After an error, a refusal or a lasting conflict, they form smaller batches, until the culprit runs alone.
  * - They also do that if a node must serve a blocked client between them (cluster/catalog/queue_use.h).
+ * - If a failover has lost the batch, each member's own worker decides whether that member runs again.
  *
  * A batch that is merely slow stays together, because its members would cost the slow node much more on their own.
  *
@@ -35,6 +36,7 @@
 #include "proxy/txn/queue/shard_health.h"
 #include "proxy/txn/runs/clock.h"
 #include "proxy/txn/scripts/script_strategy.h"
+#include "proxy/txn/steps/loss.h"
 
 enum { SPLIT_PARTS = 8 };
 
@@ -52,9 +54,21 @@ void kw_txn_batch_add(struct kw_txn_scheduler *scheduler, struct kw_queued_txn *
     kw_txn_merge_append(&scheduler->pipelined, kw_txn_merge_batch_of(queued));
 }
 
+/* Judges a member of a canceled batch by its own commands and client. Sets its reply if it must not run again. */
+static void review_losses(struct kw_worker *worker, struct kw_queued_txn *queued) {
+    struct kw_txn_job *job = &queued->job;
+    if (queued->summary.lost_nodes > 0)
+        kw_txn_suspicion_pass_on(&job->history, &queued->summary, kw_txn_loss_risk(worker, job));
+    if (job->history.is_suspect) queued->max_batch_count = 1;
+    if (queued->summary.lost_runs == 0 || !kw_txn_program_may_write(&job->program)) return;
+    job->is_resent = kw_txn_loss_may_resend(worker, job);
+    if (!job->is_resent) kw_str_resp_error(&queued->reply, "%s", KW_TXN_NOT_RESENT);
+}
+
 static void finish_member(struct kw_worker *worker, void *ctx) {
     struct kw_queued_txn *queued = ctx;
     struct kw_request *client = queued->job.client;
+    if (queued->reply.len == 0) review_losses(worker, queued);
     struct kw_str reply = queued->reply;
     queued->reply = (struct kw_str){0};
     if (reply.len) {
@@ -99,6 +113,8 @@ static void start_batch(struct kw_worker *worker, void *ctx) {
         embedded = kw_script_strategy_embed(worker, &program);
     }
     struct kw_txn_run *run = kw_txn_run_new(scheduler, kw_txn_new(&program, &options, &time), batch.first->durability);
+    for (const struct kw_queued_txn *queued = batch.first; queued; queued = queued->next)
+        kw_txn_suspicion_inherit(run->txn, queued->job.history);
     run->batch = batch;
     run->job.embedded = embedded;
     run->spares_home = true;
@@ -222,7 +238,8 @@ static bool set_outcome(const struct kw_txn_run *run, struct kw_queued_txn *queu
     const struct kw_txn_program *program = &queued->job.program;
     queued->summary = *kw_txn_get_summary(run->txn);
     if (queued->summary.canceled || kw_txn_has_skipped(run->txn, queued->first_command)) {
-        if (!run->regroups) queued->max_batch_count = run->batch.count / SPLIT_PARTS;
+        bool is_blameless = run->regroups || queued->summary.lost_runs > 0 || queued->summary.lost_nodes > 0;
+        if (!is_blameless) queued->max_batch_count = run->batch.count / SPLIT_PARTS;
         return true;
     }
     if (program->is_multi) kw_str_resp_array(&queued->reply, program->command_count);

@@ -47,6 +47,7 @@ void kw_txn_job_start(struct kw_worker *worker, struct kw_txn_job *job) {
     options.default_slot = job->program.key_count ? 0 : any_available_slot(worker);
     /* The pop of a blocked client follows a wait of any length. */
     if (!job->on_reply) options.waited_us = kw_txn_clock_elapsed_us(worker, job->client->start_us);
+    options.history = job->history;
     options.takes_token = job->takes_token;
     options.token_levels = job->token_levels;
     options.expects_reads = job->expects_reads;
@@ -112,6 +113,7 @@ void kw_txn_job_finish(struct kw_worker *worker, const struct kw_txn_job *job, c
     struct kw_request *client = job->client;
     if (!summary->ran && kw_resp_is_error(reply->data, reply->len, "TIMEOUT")) blame_outage(worker, program, reply);
     worker->stats.txns++;
+    if (job->is_resent && summary->ran) worker->stats.resent_writes++;
     worker->stats.txns_distributed += summary->distributed;
     worker->stats.txn_errors += reply->len > 0 && reply->data[0] == '-';
     if (summary->attempts > 1) worker->stats.txn_retries += summary->attempts - 1;

@@ -34,6 +34,7 @@ struct kw_txn_run {
     unsigned read_attempt;             /* the attempt that created `read_watches` */
     struct kw_durability durability;   /* a step that must be replicated also waits for the in-sync set */
     uint64_t start_us;                 /* 0 while it is queued */
+    unsigned lost_runs;                /* those of its summary that have been reviewed */
     bool due;                          /* queued in scheduler->due */
     bool used_watch_link; /* a step has run commands on the link with the client's watches, which tracks no reads */
 

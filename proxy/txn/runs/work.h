@@ -16,6 +16,8 @@ struct kw_txn_job {
     bool is_node_wide;               /* one of its scripts may call FLUSHDB or a similar command */
     bool may_publish;                /* one of its commands or scripts may send a message */
     struct kw_arg resumed_id;        /* ID of a transaction that a forwarded script committed, or data == NULL */
+    struct kw_txn_history history;   /* from its canceled batches */
+    bool is_resent;                  /* a node has lost its writes, and it runs again */
     /* If set, receives the reply once instead of the client, and may modify it. */
     void (*on_reply)(void *ctx, struct kw_str *reply);
     void *ctx;

@@ -14,10 +14,10 @@ struct kw_txn_transfer {
     char *reply;              /* owned; NULL if pending or lost */
     size_t reply_len;
     uint64_t sent_us;
-    const struct kw_link *link; /* borrowed until the reply */
-    bool was_refused;           /* that link never connected, or the node had no room for it: the step has not run */
-    bool met_outage;            /* the node serves no keys, and has rejected the step */
-    bool is_unconfirmed;        /* its wait for the replicas has failed */
+    struct kw_link *link; /* borrowed until the reply */
+    bool was_refused;     /* that link never connected, or the node had no room for it: the step has not run */
+    bool met_outage;      /* the node serves no keys, and has rejected the step */
+    bool is_unconfirmed;  /* its wait for the replicas has failed */
     enum {
         KW_TRANSFER_WATCHING,
         KW_TRANSFER_HELD,

@@ -24,6 +24,7 @@
 #include "proxy/txn/runs/clock.h"
 #include "proxy/txn/steps/handover.h"
 #include "proxy/txn/steps/in_flight.h"
+#include "proxy/txn/steps/loss.h"
 #include "proxy/txn/steps/replication.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/script_preload.h"
@@ -34,13 +35,13 @@
 static void note_loss(struct kw_txn_transfer *transfer) {
     const struct kw_link *link = transfer->link;
     transfer->was_refused = link->state == KW_LINK_FAILED;
-    /* A demotion closes the links that wait for replicas. That is no sign that the step has harmed the node. */
-    if (link->confirm.demoted || link->node->leaving) transfer->node_call.was_sent = false;
+    transfer->call->loss.node = link->marks.loss;
 }
 
 static void note_reply(struct kw_txn_transfer *transfer) {
     if (kw_txn_error_is_rejection(transfer->reply, transfer->reply_len))
         transfer->met_outage = kw_node_outage_record(transfer->link->node, transfer->reply, transfer->reply_len);
+    kw_txn_loss_note_reply(transfer, &transfer->link->marks);
     kw_txn_run_time_step(transfer->run, transfer->sent_us, transfer->call->runs_commands);
 }
 
@@ -222,8 +223,10 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
         return false;
     }
     if (replicates && kw_node_history_begin_write(link)) return false;
-    if (!prepare_link(transfer, link)) return false;
+    if (!kw_txn_loss_find_fate(transfer, link)) return false;
+    if (!kw_txn_loss_mark_step(transfer, link) || !prepare_link(transfer, link)) return false;
     if (!send_step(link, transfer->call, &transfer->node_call)) return false;
+    if (replicates) kw_txn_loss_mark_end(transfer, link);
 
     run->used_watch_link |= transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT;
     transfer->state = KW_TRANSFER_SENT;
@@ -313,7 +316,7 @@ static struct kw_arg unwrap_exec(struct kw_watch_set *watches, struct kw_arg rep
 }
 
 static enum kw_txn_outcome outcome_of(const struct kw_txn_transfer *transfer) {
-    if (!transfer->reply) return transfer->node_call.was_sent ? KW_TXN_UNANSWERED : KW_TXN_LOST;
+    if (!transfer->reply) return transfer->node_call.was_sent ? KW_TXN_UNANSWERED : KW_TXN_NOT_SENT;
     bool is_error = transfer->reply[0] == '-'; /* which needs no confirmation */
     return transfer->is_unconfirmed && !is_error ? KW_TXN_UNCONFIRMED : KW_TXN_REPLIED;
 }
@@ -335,7 +338,10 @@ static void collect(struct kw_txn_transfer *transfer) {
     struct kw_str outage = {0};
     if (transfer->met_outage && kw_node_outage_explain(worker, kw_worker_owner(worker, slot), (int)slot, &outage))
         reply = (struct kw_arg){outage.data, outage.len};
-    finish(transfer, outcome_of(transfer), &reply);
+    enum kw_txn_outcome outcome = outcome_of(transfer);
+    if (outcome == KW_TXN_UNANSWERED && transfer->call->runs_commands)
+        transfer->call->loss.risk = kw_txn_loss_risk(worker, &transfer->run->job);
+    finish(transfer, outcome, reply.data ? &reply : NULL);
     kw_str_deinit(&outage);
 }
 

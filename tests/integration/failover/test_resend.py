@@ -15,6 +15,7 @@ from meta_harness import SECRET, MetaCluster, pairs
 from tls_harness import Authority, TlsOnly
 
 COUNT = "return redis.call('INCR', KEYS[1])"
+COUNT_BOTH = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])"
 READ = "return redis.call('GET', KEYS[1])"
 SUDDEN_S = 0.1  # see cluster/catalog/repeat_rule.c
 
@@ -321,6 +322,128 @@ class InSync(Base):
         self.primary.kill()
         self.assertError(c.read(), "INDOUBT")
         self.assertEqual((c.read(), c("GET", key)), (b"1", None))
+
+
+class Transactions(Base):
+    """A transaction on one shard has a mark. One on two shards has its home on the primary that fails."""
+
+    PRIMARIES = 2
+
+    def setUp(self):
+        super().setUp()
+        wait_until(lambda: self.observer.pipeline(self.increment("ready", 1))[-1] == [1, 1], 30, "cross-slot writes to be enabled")
+        self.give_record("EVAL", COUNT_BOTH, 2, *self.keys("record", 0))
+
+    def keys(self, name, shard, n=1):
+        """Returns a key on the primary that fails, and one in another slot of this shard."""
+        return self.cluster.key(0, name, 2 * n), self.cluster.key(shard, name, 2 * n + 1)
+
+    def increment(self, *args):
+        return [("MULTI",), *[("INCR", key) for key in self.keys(*args)], ("EXEC",)]
+
+    def assert_counts(self, count, *args):
+        self.assertEqual([int(value or 0) for value in self.observer("MGET", *self.keys(*args))], [count, count])
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_stalled_primary_dies(self):
+        scripts = [[("EVAL", COUNT_BOTH, 2, *self.keys("script", shard, 3 + shard))] for shard in (0, 1)]
+        replies = self.stall_and_crash([self.increment("count", 0, 1), self.increment("count", 1, 2), *scripts])
+        self.assertEqual(replies[:2], [[1, 1]] * 2)
+        for shard in (0, 1):
+            self.assertError(replies[2 + shard], "TRYAGAIN")
+            self.assertIn("it may have caused the failure", replies[2 + shard].text)
+            self.assert_counts(1, "count", shard, 1 + shard)
+            self.assert_counts(0, "script", shard, 3 + shard)
+        self.assertEqual(self.counter("writes_resent"), 2)
+
+    def test_a_script_is_repeated_after_a_lost_host_if_it_has_a_record(self):
+        cases = [(source, shard) for source in (COUNT_BOTH, COUNT_BOTH + " -- new") for shard in (0, 1)]
+        packet_loss.lose_host(self.primary)
+        clients = self.send([[("EVAL", source, 2, *self.keys("count", shard, n))] for n, (source, shard) in enumerate(cases, 1)])
+        for n, (c, (source, shard)) in enumerate(zip(clients, cases), 1):
+            if source == COUNT_BOTH:
+                self.assertEqual(c.read(), 1)
+            else:
+                self.assertError(c.read(), "TRYAGAIN")
+            self.assert_counts(int(source == COUNT_BOTH), "count", shard, n)
+
+    def test_a_batch_keeps_its_order_and_drops_a_client_that_has_left(self):
+        staying, leaving = self.stall([self.increment("count", 1, n) * 10 for n in (1, 2)])
+        leaving.close()
+        self.wait_for_proxy()
+        self.primary.kill()
+        self.assertEqual(staying.read_n(40)[3::4], [[n, n] for n in range(1, 11)])
+        self.assertEqual(self.counter("writes_resent"), 10)
+        self.assertGreaterEqual(self.counter("cross_slot_merged"), 10)
+        wait_until(lambda: self.counter("requests_in_flight") <= 1, 15, "the other batch to end")
+        self.assert_counts(0, "count", 1, 2)
+
+    def test_a_client_that_times_out_and_retries_by_itself(self):
+        pipelines = [self.increment("count", shard, 1 + shard) for shard in (0, 1)]
+        for c in self.stall(pipelines):
+            c.close()
+        retries = self.send(pipelines)
+        self.primary.kill()
+        self.assertEqual([c.read_n(4)[-1] for c in retries], [[1, 1]] * 2)
+        wait_until(lambda: self.counter("requests_in_flight") <= 1, 15, "the first attempts to end")
+        for shard in (0, 1):
+            self.assert_counts(1, "count", shard, 1 + shard)
+
+    def test_the_setting_turns_it_off(self):
+        self.observer.ok("CONFIG", "SET", "resend-writes", "no")
+        one_shard, two_shards = self.stall_and_crash([self.increment("count", shard, 1 + shard) for shard in (0, 1)])
+        self.assertError(one_shard, "INDOUBT")
+        self.assertError(two_shards, "TRYAGAIN")
+        self.assert_counts(0, "count", 1, 2)
+
+    def test_a_transaction_that_has_survived_without_a_reply_stays_in_doubt(self):
+        packet_loss.drop_from(self.proxy.pid, self.primary.port)
+        [c] = self.send([self.increment("count", 0)])
+        wait_until(lambda: self.primary("GET", self.keys("count", 0)[1]) == b"1", 15, "the transaction to run")
+        self.wait_replicated()
+        self.primary.kill()
+        self.assertError(c.read_n(4)[-1], "INDOUBT")
+        self.assert_counts(1, "count", 0)
+
+    def test_a_lost_acknowledged_transaction_is_an_event(self):
+        packet_loss.drop_from(self.replica.proc.pid, self.primary.port)
+        self.assertEqual(self.observer.pipeline(self.increment("count", 0))[-1], [1, 1])
+        self.primary.kill()
+        self.assert_counts(0, "count", 0)
+        wait_until(lambda: self.events("writes-lost"), 30, "the event")
+
+    def test_a_durable_transaction_that_has_survived_keeps_its_reply(self):
+        """The frozen replica finds the writes in its socket buffer."""
+        self.observer.ok("CONFIG", "SET", "durable", "in-sync")
+        cases = [self.increment("count", 0, 1), [("EVAL", COUNT_BOTH, 2, *self.keys("count", 0, 2))]]
+        clients = self.connect(len(cases))
+        self.assertEqual([c.pipeline(commands)[-1] for c, commands in zip(clients, cases)], [[1, 1], 1])
+        self.replica.freeze()
+        self.send(cases, clients)
+        wait_until(lambda: [self.primary("GET", self.keys("count", 0, n)[1]) for n in (1, 2)] == [b"2"] * 2, 15, "both to run")
+        self.primary.kill()
+        self.replica.thaw()
+        self.assertEqual([c.read_n(len(commands))[-1] for c, commands in zip(clients, cases)], [[2, 2], 2])
+        for n in (1, 2):
+            self.assert_counts(2, "count", 0, n)
+
+
+class TransactionsWithoutMetadata(harness.ProxyTest):
+    DIRECTIVES = {"workers": 1}
+
+    def test_a_watched_transaction_that_has_not_run_returns_nil(self):
+        primary, keys, c = self.cluster.primary_of(0), [self.cluster.key(0, "count", n) for n in (1, 2)], self.client()
+        c.ok("MSET", keys[0], 1, keys[1], 1)
+        c.ok("WATCH", *keys)
+        primary("CLIENT", "PAUSE", 60000, "WRITE")
+        self.addCleanup(primary, "CLIENT", "UNPAUSE")
+        c.send(b"".join(harness.encode(*command) for command in [("MULTI",), *[("INCR", key) for key in keys], ("EXEC",)]))
+        wait_until(lambda: primary.info("clients")["blocked_clients"] == "1", 15, "the transaction to reach the node")
+        primary("CLIENT", "KILL", "USER", "keyway-client")
+        primary("CLIENT", "UNPAUSE")
+        self.assertIsNone(c.read_n(4)[-1])
+        self.assertEqual(c("MGET", *keys), [b"1", b"1"])
 
 
 class TwoReplicas(Base):

@@ -7,6 +7,8 @@
  *
  * Each write's reply names the run of the step that produced it, and a client must get only those of surviving runs.
  *
+ * A transaction on one shard runs again if a node reports that it has lost the step's mark, unless its client has left.
+ *
  * In some worlds, batches are merged, and are canceled at any moment. Their members then merge again, or run alone. In
  * others, scripts run on copies of their keys, alone or merged. A node skips merged scripts after one that hops or
  * seems slow.
@@ -64,6 +66,7 @@ enum { SEEDS = 300, MAX_MUTATION_SEEDS = 2000 };
 enum { MAX_STEP_BYTES = 3072 }; /* only the journal of a script that hops forever makes a step larger */
 enum { MAX_LOOP_STEP_BYTES = 8192, MIN_HOP_LIMIT = 5 };
 enum { MS = 1000, SWEEP_US = 200 * MS, FAULTS_END_US = 3000 * MS, END_US = 15000 * MS, START_WALL_MS = 1000000 };
+enum { LAST_STEP_PERIOD = 12 }; /* one world in this many has `loses_last_steps` */
 enum { TIMEOUT_US = 2000 * MS };
 
 static const char *const keys[KEYS] = {"p:{a}1", "q:{a}2", "p:{b}1", "p:{c}1", "q:{d}1"};
@@ -130,6 +133,7 @@ struct client {
     bool is_replicated, writes_stream;
     uint64_t sent_us, replied_us; /* the first is that of its first run */
     bool is_multi, may_merge, watches;
+    struct kw_txn_history history;
     unsigned run_number;                 /* of its latest run */
     size_t first_command, command_count; /* in that run's program */
 };
@@ -137,7 +141,7 @@ struct client {
 struct run {
     struct kw_txn *txn;    /* NULL: this entry is free */
     struct client *client; /* NULL for a recovery and for a merged batch */
-    unsigned number, proxy, outstanding;
+    unsigned number, proxy, outstanding, lost_runs;
     uint64_t stalled_until_us;
     uint64_t deadline_us; /* after which it must not start an attempt; 0 once it has committed, and in a recovery */
     bool crashed, has_verified;
@@ -153,8 +157,8 @@ struct message {
     char sha1[KW_SHA1_HEX + 1];
     const char *command;
     struct kw_str args, reply; /* an empty reply means that it was lost */
-    unsigned shard;
-    bool is_unconfirmed; /* the reply has reached the proxy, but the replica has not confirmed the step */
+    unsigned shard, mark;      /* the mark is unique, or 0 */
+    bool is_unconfirmed;       /* the reply has reached the proxy, but the replica has not confirmed the step */
 };
 
 static struct world {
@@ -163,7 +167,8 @@ static struct world {
     struct client clients[TRANSACTIONS];
     struct run runs[MAX_RUNS];
     struct message messages[MAX_MESSAGES];
-    unsigned run_count;
+    unsigned run_count, mark_count;
+    enum kw_repeat_risk script_risk;
     struct kw_step_node nodes[SHARDS]; /* the current primaries */
     struct kw_attempt_record files[SHARDS];
     enum loops loops;
@@ -180,6 +185,7 @@ static struct world {
     struct {
         char name[KW_TXN_NAME_SIZE + 2]; /* the part of its IDs that all attempts share */
         bool exists, was_aborted;
+        bool was_uncommitted; /* at the last death */
         enum { CRASHES, HANGS, HANGS_AND_LOSES_DISK, HANGS_AND_IS_REMOVED, EFFECT_COUNT } effect;
         unsigned deaths, retries, shard; /* `shard` had the last death */
         unsigned early_requests;         /* for the automatic retry, before the operator acts */
@@ -192,6 +198,7 @@ static struct {
     unsigned early_replies, cancellations, orphaned_members, awaited; /* of merged batches */
     unsigned finished_on_copies, left_copies, merged_scripts, skipped_scripts;
     unsigned restored_keys;
+    unsigned lost_by_mark, survived_by_mark;
     unsigned verified_batches, verified_scripts; /* that got their replies after the step `verify` */
 } totals;
 /* Protocol rules that the test breaks while delivering calls. */
@@ -208,7 +215,11 @@ static enum sabotage {
     UNGUARDED_PROMOTION,
     UNVERIFIED,
     RUN_UNCOUNTED,
-    UNCONFIRMED_TRUSTED
+    UNCONFIRMED_TRUSTED,
+    ASSUMED_LOST,
+    ASSUMED_SURVIVED,
+    LATE_STEP_KEPT,
+    HISTORY_DROPPED
 } sabotage;
 static lua_State *lua;
 static struct kw_script_registry *scripts;
@@ -627,6 +638,7 @@ static struct kw_txn *new_txn(struct client *client, struct kw_txn_options optio
     if (world.run_count % 2) kw_txn_program_note_queue_use(&program, arg_of(client->first), capped_list);
     options.takes_token = client->workload == UNDECLARED_WITH_TOKEN;
     options.client_watches = client->watches;
+    if (sabotage != HISTORY_DROPPED) options.history = client->history;
     options.token_levels = random_below(3); /* a script can leave the prefix of its token, and deadlock */
     options.expects_home = client->workload == HOME_READ || random_below(3) == 0;
     program.home_key = program.needs_hops && program.key_count == 2 && random_below(4) == 0;
@@ -676,10 +688,15 @@ static bool is_member(const struct client *client, const struct run *run) {
     return client->may_merge && client->run_number == run->number && !client->reply.len;
 }
 
+static enum kw_repeat_risk risk_of(const struct run *run) {
+    return kw_txn_get_program(run->txn)->source_count > 0 ? world.script_risk : KW_RISK_ORDINARY;
+}
+
 static void restart_members(const struct run *run) {
     for (struct client *client = world.clients; client < world.clients + TRANSACTIONS; client++) {
         if (!is_member(client, run)) continue;
-        client->may_merge = random_below(2);
+        kw_txn_suspicion_pass_on(&client->history, kw_txn_get_summary(run->txn), risk_of(run));
+        client->may_merge = !client->history.is_suspect && random_below(2);
         client->run_number = 0;
         client->start_us = after(fault_occurs(10) ? TIMEOUT_US : 2 * MS); /* it queues up again */
         totals.cancellations++;
@@ -700,6 +717,7 @@ static void report_to_members(const struct run *run, const struct kw_str *batch_
         if (!is_member(client, run) || !(batch_reply || kw_txn_is_committed(run->txn))) continue;
         struct kw_str results = {0};
         if (kw_txn_has_skipped(run->txn, client->first_command)) {
+            kw_txn_suspicion_pass_on(&client->history, kw_txn_get_summary(run->txn), risk_of(run));
             client->run_number = 0;
             client->start_us = after(2 * MS);
             totals.skipped_scripts++;
@@ -725,6 +743,7 @@ static struct message *new_message(void) {
 static void send_late(const struct message *message, unsigned max_delay_us) {
     struct message *late = new_message();
     *late = (struct message){TO_NODE, after(max_delay_us), .command = message->command, .shard = message->shard};
+    late->mark = message->mark;
     memcpy(late->sha1, message->sha1, sizeof(late->sha1));
     kw_str_append(&late->args, message->args.data, message->args.len);
 }
@@ -767,6 +786,7 @@ static bool is_step(const struct message *message, const char *name) {
 /* A last step has the most ways to get a wrong reply: its key can expire, and another run can replace it. */
 static bool loses_last_step(const struct message *message) {
     bool may_be_last = is_step(message, "apply") || (is_step(message, "hop") && strstr(message->args.data, "releases"));
+    if (message->mark && world.loses_last_steps) may_be_last = true;
     if (!may_be_last || !world.fails_over) return false;
     return world.loses_last_steps ? occurs(40) : world.has_volatile_keys && occurs(25);
 }
@@ -779,6 +799,10 @@ static void send_call(struct run *run, struct kw_txn_call *call) {
     if (call->script) memcpy(message->sha1, call->script->sha1, sizeof(message->sha1));
     kw_str_append(&message->args, call->request.data ? call->request.data : "", call->request.len);
     run->outstanding++;
+    if (call->needs_mark && !world.has_old_module) {
+        message->mark = ++world.mark_count;
+        call->loss.mark = (struct kw_txn_mark){.link_id = message->shard + 1, .number = message->mark};
+    }
     run->has_verified |= is_step(message, "verify");
     world.hops_forever |= call->request.len > (world.loops ? MAX_LOOP_STEP_BYTES : MAX_STEP_BYTES);
     if (sabotage == HOME_RELEASED_LAST && strstr(message->args.data, "home_first")) {
@@ -801,9 +825,21 @@ static void send_call(struct run *run, struct kw_txn_call *call) {
     }
 }
 
+/* Does what a proxy does when a node has lost the writes of a transaction. */
+static void review_lost_run(struct run *run) {
+    unsigned lost_runs = kw_txn_get_summary(run->txn)->lost_runs;
+    if (lost_runs == run->lost_runs) return;
+    run->lost_runs = lost_runs;
+    if (!run->client)
+        (void)kw_txn_cancel(run->txn);
+    else if (random_below(8) == 0)
+        kw_txn_decline_resend(run->txn);
+}
+
 static void drive(struct run *run) {
     struct kw_txn_time time = now();
     if (!run->crashed && world.now_us >= run->stalled_until_us) {
+        review_lost_run(run);
         cancel_at_random(run, kw_txn_get_summary(run->txn)->refusals ? 20 : 1);
         unsigned attempts = kw_txn_get_summary(run->txn)->attempts;
         for (struct kw_txn_call *call; (call = kw_txn_next_call(run->txn, &time));) send_call(run, call);
@@ -983,10 +1019,13 @@ static void fail_over(unsigned shard, unsigned lost_steps) {
 }
 
 /* The running step leaves nothing behind. Neither it nor the others that were sent to this process get a reply. */
-static void kill_node(unsigned shard) {
+static void kill_node(const struct message *fatal) {
+    unsigned shard = fatal->shard;
     if (tracing) printf("%9.3f the step has killed its node\n", (double)world.now_us / MS);
-    /* Until the key is locked, it can migrate to a node that knows nothing of the first death. */
-    if (world.killer.deaths == 1 && world.killer.shard != shard) world.killer.deaths = 0;
+    /* Until the key is locked, it can migrate to a node that knows nothing of the deaths so far. */
+    bool may_have_migrated = world.killer.deaths == 1 || world.killer.was_uncommitted;
+    if (may_have_migrated && world.killer.shard != shard) world.killer.deaths = 0;
+    world.killer.was_uncommitted = is_step(fatal, "begin") || is_step(fatal, "first");
     world.killer.shard = shard;
     unsigned automatic = world.retries_once && world.killer.effect == CRASHES;
     if (++world.killer.deaths > 2 + automatic + world.killer.retries)
@@ -1004,8 +1043,20 @@ static void kill_node(unsigned shard) {
     }
 }
 
+/* A node first closes the step's connection. Another shard knows nothing of it, and a report can be inconclusive. */
+static enum kw_txn_fate report_fate(unsigned shard, struct kw_txn_mark mark) {
+    if (mark.link_id != shard + 1 || random_below(8) == 0) return KW_TXN_FATE_UNKNOWN;
+    for (struct message *late = world.messages; late < world.messages + MAX_MESSAGES; late++) {
+        if (late->stage == TO_NODE && late->mark == mark.number && sabotage != LATE_STEP_KEPT) free_message(late);
+    }
+    call_model("has_mark", "u", (unsigned)mark.number);
+    bool has_survived = sabotage == ASSUMED_SURVIVED || (lua_toboolean(lua, RESULT) && sabotage != ASSUMED_LOST);
+    ++*(has_survived ? &totals.survived_by_mark : &totals.lost_by_mark);
+    return has_survived ? KW_TXN_FATE_SURVIVED : KW_TXN_FATE_LOST;
+}
+
 static void execute(struct message *message) {
-    const struct kw_txn_call *call = message->call;
+    struct kw_txn_call *call = message->call;
     bool waits = false;
     if (call && call->kind == KW_TXN_CALL_VALIDATE_READS) {
         call_model("is_unchanged", "u", watcher_of(message->run));
@@ -1016,6 +1067,8 @@ static void execute(struct message *message) {
         kw_str_resp_simple(&message->reply, "OK");
     } else {
         if (call) watch_keys(message->run, call);
+        if (call && kw_txn_mark_is_set(&call->inquiry)) call->fate = report_fate(message->shard, call->inquiry);
+        call_model("set_mark", "u", message->mark);
         run_step(message->shard, message->sha1, &message->args, message->command);
         kw_str_append(&message->reply, lua_tostring(lua, RESULT), lua_objlen(lua, RESULT));
         /* Without a barrier, WAIT returns at once after a step that has written nothing. */
@@ -1031,7 +1084,7 @@ static void execute(struct message *message) {
         }
         call_model("has_died", "");
         if (lua_toboolean(lua, RESULT)) {
-            kill_node(message->shard);
+            kill_node(message);
             return;
         }
     }
@@ -1049,7 +1102,7 @@ static void execute(struct message *message) {
 static enum kw_txn_outcome outcome_of(const struct message *message) {
     if (message->reply.len == 0) {
         if (sabotage == RUN_UNCOUNTED && is_step(message, "apply") && !world.killer.exists) return KW_TXN_NOT_SENT;
-        return sabotage == SILENCE_IGNORED ? KW_TXN_LOST : KW_TXN_UNANSWERED;
+        return KW_TXN_UNANSWERED;
     }
     bool is_trusted = message->reply.data[0] == '-' || sabotage == UNCONFIRMED_TRUSTED;
     return message->is_unconfirmed && !is_trusted ? KW_TXN_UNCONFIRMED : KW_TXN_REPLIED;
@@ -1073,6 +1126,9 @@ static void deliver(struct message *message) {
         kw_txn_on_outcome(run->txn, message->call, message->reply.len ? KW_TXN_UNCHANGED : KW_TXN_CHANGED, NULL, &time);
     } else {
         const struct kw_arg reply = {message->reply.data, message->reply.len};
+        enum kw_node_loss loss = world.run_count % 3 ? KW_NODE_LOSS_SUDDEN : KW_NODE_LOSS_STALLED;
+        message->call->loss.node = sabotage == SILENCE_IGNORED ? KW_NODE_LOSS_NONE : loss;
+        message->call->loss.risk = run->client ? risk_of(run) : KW_RISK_UNPROVEN;
         kw_txn_on_outcome(run->txn, message->call, outcome_of(message), reply.len ? &reply : NULL, &time);
     }
     if (kw_txn_get_summary(run->txn)->stale_topology) memcpy(world.known_owner, world.owner, sizeof(world.owner));
@@ -1152,6 +1208,7 @@ static void create_world(unsigned seed) {
     memset(&world, 0, sizeof(world));
     world.random = seed * 0x9e3779b97f4a7c15ULL;
     world.durable = random_below(4) == 0;
+    world.script_risk = seed % 29 % 3 ? KW_RISK_FAST_SO_FAR : KW_RISK_UNPROVEN;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) world.owner[slot] = (uint8_t)(slot * SHARDS / KW_SLOT_COUNT);
     memcpy(world.known_owner, world.owner, sizeof(world.owner));
     for (struct client *client = world.clients; client < world.clients + TRANSACTIONS; client++) {
@@ -1178,10 +1235,13 @@ static void create_world(unsigned seed) {
     world.killer.early_requests = seed % 11 % 4;
     if (seed % 9 == 5) world.loops = seed / 9 % 2 ? LONG_LOOPS : MEMBER_LOOPS;
     if (seed % 9 == 8) world.loops = LIMITERS;
+    /* A limiter can find a later time only if another one overtakes it on the way to its undeclared key. */
+    for (size_t i = 0; i < 3 && seed % 18 == 8; i++)
+        world.clients[i] = (struct client){UNDECLARED, keys[1 + i], keys[4], .start_us = after(4 * MS)};
     if (world.loops == LONG_LOOPS) world.max_hops = MIN_HOP_LIMIT + seed / 18 % 2; /* stops it on either shard */
     world.retries_once = seed % 13 > 2;
     world.restarts = seed % 5 < 2;
-    world.loses_last_steps = seed % 12 == 11;
+    world.loses_last_steps = seed % LAST_STEP_PERIOD == LAST_STEP_PERIOD - 1;
     world.has_old_module = seed % 23 < 4;
     world.fails_over = seed % 6 != 1;
     if (world.killer.exists) world.clients[0].workload %= READ;
@@ -1263,8 +1323,10 @@ static void test_transactions_are_atomic_and_isolated(void **state) {
                   totals.skipped_scripts);
     print_message("%u evicted locks, records and tombstones were restored\n", totals.restored_keys);
     print_message("Kept replies: %u batches, %u scripts\n", totals.verified_batches, totals.verified_scripts);
+    print_message("Marks: %u steps were lost, %u survived\n", totals.lost_by_mark, totals.survived_by_mark);
     if (seed_count < SEEDS) return;
     assert_true(totals.verified_batches > 0 && totals.verified_scripts > 0);
+    assert_true(totals.lost_by_mark > 0 && totals.survived_by_mark > 0);
     assert_true(totals.restored_keys > 0);
     assert_true(totals.merged_scripts > 0 && totals.skipped_scripts > 0);
     assert_true(totals.recoveries > 0 && totals.deadlocks > 0 && totals.retries > 0 && totals.aborts > 0);
@@ -1367,6 +1429,10 @@ static void test_every_rule_is_needed(void **state) {
         {"a kept reply counts only without a takeover", "if step == 'verify' and name == 'GET' then return false end",
          NONE},
         {"a kept reply counts only without another run", "", RUN_UNCOUNTED},
+        {"a step runs again only if its mark is missing", "", ASSUMED_LOST},
+        {"a kept reply on one shard needs its mark", "", ASSUMED_SURVIVED},
+        {"a report stops a delayed step", "", LATE_STEP_KEPT},
+        {"a member keeps the losses of its batch", "", HISTORY_DROPPED},
         {"a node saves which attempt it starts", "", START_UNSAVED},
         {"a node logs which step hangs it", "", HANG_UNLOGGED},
     };
@@ -1376,7 +1442,12 @@ static void test_every_rule_is_needed(void **state) {
         unsigned seed = 0;
         sabotage = mutations[i].sabotage;
         open_model(mutations[i].code);
-        while (!violation && seed < MAX_MUTATION_SEEDS) violation = simulate(++seed);
+        /* Other worlds hardly ever have a wrong reply to keep. */
+        bool needs_last_steps = strstr(mutations[i].rule, "kept reply") != NULL;
+        for (unsigned tries = 1; !violation && tries <= MAX_MUTATION_SEEDS; tries++) {
+            seed = needs_last_steps ? tries * LAST_STEP_PERIOD - 1 : tries;
+            violation = simulate(seed);
+        }
         if (violation) {
             print_message("%s: without it, seed %u: %.60s\n", mutations[i].rule, seed, violation);
         } else {

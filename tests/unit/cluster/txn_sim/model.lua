@@ -18,6 +18,7 @@ local doomed -- the name of the lock hash of each key that was evicted under a l
 local evicted_locks -- the contents of the key that was evicted last, if that was a lock hash
 local run_count -- of the steps that have run
 local survivors -- has the number of each run that has appended to a key, unless a failover has undone it
+local marks, next_mark -- the marks of the steps that have run and were not undone, and that of the next step
 local step_violation -- the first one that a step has caused
 local packed -- the values that cmsgpack.pack() has returned a handle for
 local scripts = {}
@@ -393,7 +394,7 @@ function model.reset(evictable_locks)
   backlogs, fatal = { [0] = {}, {}, {} }, nil
   expiries, lifetimes, expired, memory, step_violation = {}, {}, {}, {}, nil
   evicted, doomed, field_expiries, checked_keys = {}, {}, {}, {}
-  run_count, survivors = 0, {}
+  run_count, survivors, marks, next_mark = 0, {}, {}, 0
   data[STREAM] = (now_ms() + 1500) .. '=old;'
 end
 
@@ -489,11 +490,24 @@ function model.run(target, sha1, args, command)
   globals.ARGV = { args, command }
   local reply = sha1 == '' and run_in_module(false, command, args) or encode(scripts[sha1]())
   check_doomed_keys()
+  if next_mark > 0 then
+    change(marks, next_mark, true)
+    next_mark = 0
+  end
   if undo[1] then
     table.insert(backlogs[shard], undo)
   end
   step_violation = step_violation or check_expiry_times()
   return intercept(request, 'END', nil, nil, reply, memory) or reply, undo[1] ~= nil
+end
+
+-- The next step has this mark, unless it is 0.
+function model.set_mark(mark)
+  next_mark = mark
+end
+
+function model.has_mark(mark)
+  return marks[mark]
 end
 
 function model.replicate(target)

@@ -1,0 +1,25 @@
+/* What the coordinator needs to know when a step's link is lost: marks, and the risk of repeating. Worker thread only.
+ */
+#pragma once
+
+#include "proxy/txn/steps/in_flight.h"
+#include "proxy/upstream/marks.h"
+
+/* Queues a mark before a step that needs one, and notes it in the call. Returns false if out of memory. */
+bool kw_txn_loss_mark_step(struct kw_txn_transfer *transfer, struct kw_link *link);
+
+/* Queues a mark after such a step if it waits for replicas. That can later prove that it has survived. */
+void kw_txn_loss_mark_end(const struct kw_txn_transfer *transfer, struct kw_link *link);
+
+/* Notes a success that no replica has confirmed, so that its loss is reported. `marks` is that of the step's link. */
+void kw_txn_loss_note_reply(const struct kw_txn_transfer *transfer, struct kw_marks *marks);
+
+/* Sets the fate of the earlier step that the call asks about, if any. Returns false until the link's node has reported.
+ */
+bool kw_txn_loss_find_fate(struct kw_txn_transfer *transfer, struct kw_link *link);
+
+/* Returns the risk of repeating the job's commands. Call it on its client's worker, if it has a client. */
+enum kw_repeat_risk kw_txn_loss_risk(struct kw_worker *worker, const struct kw_txn_job *job);
+
+/* Returns true if the job's writes may run again after a failover has lost them. Call it on its client's worker. */
+bool kw_txn_loss_may_resend(struct kw_worker *worker, const struct kw_txn_job *job);
