@@ -163,6 +163,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
     case RM_EVENT_LOADING: on_loading(phase); break;
     case RM_EVENT_FLUSH:
         kw_step_server_on_flush();
+        kw_module_marks_on_flush();
         recheck_keys(true);
         break;
     case RM_EVENT_MODULE: kw_server_catalog_forget(); break;

@@ -172,6 +172,14 @@ void kw_module_marks_on_loading(uint64_t phase) {
     kw_mark_table_clear();
 }
 
+/*
+ * CLUSTER RESET turns a replica into an empty primary, which may then join as a new shard. Its old shard's connections
+ * continue without it. If a slot migration brought it one of their later writes, it would report that one as missing.
+ */
+void kw_module_marks_on_flush(void) {
+    if (!kw_context_is_replica()) kw_mark_table_clear();
+}
+
 /* ---- Commands */
 
 static bool parse_link_id(const rm_string *string, uint64_t *link_id) {

@@ -34,4 +34,5 @@ void kw_module_marks_on_ping(rm_command *ping);
 void kw_module_marks_on_loop(void);
 void kw_module_marks_on_replica_online(void);
 void kw_module_marks_on_loading(uint64_t phase);
+void kw_module_marks_on_flush(void);
 void kw_module_marks_forget_client(uint64_t client_id);

@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/module_version.h"
 #include "module/server/argument.h"
 #include "module/server/call.h"
 #include "module/server/context.h"
@@ -51,8 +52,12 @@ void kw_replication_guard_psync(rm_command *command) {
     if (kw_text_equals(kw_argument(command, 1), abandoned)) kw_argument_replace(command, 1, KW_TEXT("?"));
 }
 
+/*
+ * Newer servers send them after any call, but Redis 7.0 only after a module's command. It would abort if a pause or an
+ * eviction began while they are still queued.
+ */
 void kw_replication_flush(void) {
-    (void)kw_server_call_succeeded(rm.Call(kw_context, "PING", "!"), NULL);
+    (void)kw_server_call_succeeded(rm.Call(kw_context, KW_MODULE_VERSION_COMMAND, "!"), NULL);
 }
 
 /* ---- Acknowledgments */
