@@ -295,7 +295,8 @@ static KW_NOINLINE bool may_write(rm_command *command, struct kw_text name) {
 
 /* Keeps a write from reaching the replicas before the mark that precedes it. */
 static KW_INLINE enum verdict replicate_marks(struct kw_filter_request *r) {
-    if (kw_module_marks_are_owed && !kw_module_marks_before_command()) r->is_blocked |= may_write(r->command, r->name);
+    if (kw_module_marks_are_owed && !kw_module_marks_before_command(r->command))
+        r->is_blocked |= may_write(r->command, r->name);
     return PASS;
 }
 

@@ -121,9 +121,19 @@ static void announce_later(struct connection *connection) {
     has_unannounced = true;
 }
 
-bool kw_module_marks_before_command(void) {
+/*
+ * Only that connection's writes depend on its mark. Rejecting those of an atomic slot import would lose them. Redis 7.0
+ * does not tell who has sent a command, but it has no such imports.
+ */
+static bool may_follow_unannounced_mark(rm_command *command) {
+    if (!rm.CommandFilterGetClientId) return true;
+    const struct connection *connection = find_by_client(rm.CommandFilterGetClientId(command));
+    return connection && !connection->is_announced;
+}
+
+bool kw_module_marks_before_command(rm_command *command) {
     if (rejects_writes()) return true;
-    if (rm.AvoidReplicaTraffic()) return false;
+    if (rm.AvoidReplicaTraffic()) return !may_follow_unannounced_mark(command);
     announce_all();
     return true;
 }

@@ -23,10 +23,10 @@ rm_command_fn kw_module_marks_query_command; /* KW.LASTMARK id: closes that conn
 extern bool kw_module_marks_are_owed;
 
 /*
- * Call this from the filter while that flag is set. Returns false if the server is paused, so that the marks cannot be
- * replicated yet. The filter must then reject a write, which would otherwise run unseen at the end of the pause.
+ * Call this from the filter while that flag is set. Returns false if the command may follow a mark that a pause keeps
+ * from being replicated. The filter must then reject a write, which would otherwise run unseen at the end of the pause.
  */
-bool kw_module_marks_before_command(void);
+bool kw_module_marks_before_command(rm_command *command);
 /* Call this from the filter for each PING, which may carry marks of the primary. */
 void kw_module_marks_on_ping(rm_command *ping);
 

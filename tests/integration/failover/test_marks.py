@@ -74,6 +74,21 @@ class Marks(unittest.TestCase):
             self.assertEqual(self.last_mark_of_successor(), [1, 1])
         self.assertEqual(self.replica("KW.LASTMARK", LINK + 1), [7, 0])
 
+    def test_a_mark_that_waits_for_a_pause_stops_only_the_writes_after_it(self):
+        with self.replica.client() as link, self.replica.client() as other:
+            link.ok("KW.LINK", LINK + 1)
+            link.ok("KW.MARK", 7)
+            self.replica("CLIENT", "PAUSE", 60000, "WRITE")
+            self.primary.kill()
+            self.replica("CLUSTER", "FAILOVER", "TAKEOVER")
+            wait_until(lambda: other("GET", "last") == b"1", 15, "the successor to serve")
+            self.assertIn("LOCKED", link("SET", "last", 7).text)
+            if harness.server_release() != "redis-7.0":  # which does not tell the module who has sent a command
+                other.cmd("SET", "other", 1)
+                wait_until(lambda: self.replica.info("clients")["blocked_clients"] == "1", 15, "the other write to wait")
+            self.replica("CLIENT", "UNPAUSE")
+            link.ok("SET", "last", 7)
+
     def test_a_replica_that_was_reset_has_no_marks(self):
         """As the primary of a new shard, it could receive the connection's later writes in a slot migration."""
         self.replica("CLUSTER", "RESET")
