@@ -187,6 +187,7 @@ static void print_state(rm_info_context *info) {
     kw_subscribers_print_info(info);
     rm.InfoAddFieldLongLong(info, "parked_slots", kw_lock_index_count_parked());
     kw_handover_guard_print_info(info);
+    kw_module_marks_print_info(info);
     rm.InfoAddFieldLongLong(info, "deadlines", 1);
     rm.InfoAddFieldLongLong(info, "flush_holds", 1);
 }

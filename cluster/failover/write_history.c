@@ -21,7 +21,7 @@ void kw_write_history_add(struct kw_write_history *history, const struct kw_node
         memcpy(history->latest.replid, primary->replid, sizeof(primary->replid));
         history->count = 0;
     }
-    long long growth = primary->offset - history->latest.offset;
+    long long growth = primary->offset - history->latest.offset - (primary->mark_bytes - history->mark_bytes);
     bool has_written = growth != 0 && growth != KW_WRITE_HISTORY_PING_BYTES;
     if (has_written || history->count == 0) {
         make_room(history);
@@ -29,6 +29,7 @@ void kw_write_history_add(struct kw_write_history *history, const struct kw_node
     }
     history->samples[0].at_ms = at_ms;
     history->latest.offset = primary->offset;
+    history->mark_bytes = primary->mark_bytes;
 }
 
 long long kw_write_history_offset_at(const struct kw_write_history *history, uint64_t at_ms) {

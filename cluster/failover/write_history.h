@@ -1,6 +1,7 @@
 /*
  * Relates a primary's replication offsets to time, from the INFO replies that a metadata node receives. That shows how
- * many seconds of writes a replica lacks. The primary's periodic PING raises the offset too, but is not a write.
+ * many seconds of writes a replica lacks. The primary's periodic PING and the proxies' marks raise the offset too, but
+ * are not writes.
  *
  * No clock or I/O. Times are in milliseconds on the caller's monotonic clock. A zeroed history is empty.
  */
@@ -15,6 +16,7 @@ enum {
 
 struct kw_write_history {
     struct kw_replication_position latest; /* as last reported, including any PING */
+    long long mark_bytes;                  /* likewise */
     unsigned count;
     /* A replica that has reached `offset` has every write from before `at_ms`. The newest sample comes first. */
     struct kw_write_sample {

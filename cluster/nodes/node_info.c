@@ -66,6 +66,7 @@ static const struct field fields[] = {
     NUMBER("keyway_lease_tag", lease_tag),
     NUMBER("keyway_lease_confirmed_mask", lease_confirmed),
     NUMBER("keyway_lease_overdue_mask", lease_overdue),
+    NUMBER("keyway_mark_bytes", mark_bytes),
     NUMBER("keyway_stall_offset", stall.offset),
     NUMBER("keyway_stall_ago_ms", stall.ago_ms),
     NUMBER("keyway_families_serial", families_serial),

@@ -92,6 +92,7 @@ struct kw_node_info {
     long long awaits_replicas;                /* 1 if a client, such as a transaction, has just sent WAIT */
     long long lease_confirmed, lease_overdue; /* masks with a bit for each member of that grant */
     struct kw_node_stall stall;
+    long long mark_bytes; /* of its replication stream that this process has sent as marks (module/marks/marks.h) */
     struct kw_node_load load;
     long long families_serial; /* identifies the key families that it stores; see module/families/families.c */
     struct kw_node_order order;

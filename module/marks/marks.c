@@ -33,6 +33,7 @@ struct connection {
 
 static LIST_HEAD(, connection) connections[BUCKETS]; /* by client ID */
 static bool has_unannounced;
+static long long replicated_bytes;
 
 bool kw_module_marks_are_owed;
 
@@ -90,9 +91,16 @@ static void add_mark(struct message *message, struct connection *connection) {
     connection->is_announced = true;
 }
 
+static size_t stream_size(const struct message *message) {
+    size_t size = strlen("*2\r\n$4\r\nPING\r\n$\r\n\r\n") + message->len;
+    for (size_t rest = message->len; rest > 0; rest /= 10) size++;
+    return size;
+}
+
 /* This fails only if PING has been renamed. The replicas then get no marks at all, which is safe. */
 static void send_message(rm_context *context, struct message *message) {
-    if (message->len > MAGIC_LEN) (void)rm.Replicate(context, "PING", "Ab", message->bytes, message->len);
+    if (message->len > MAGIC_LEN && rm.Replicate(context, "PING", "Ab", message->bytes, message->len) == RM_OK)
+        replicated_bytes += (long long)stream_size(message);
     begin_message(message);
 }
 
@@ -188,6 +196,10 @@ void kw_module_marks_on_loading(uint64_t phase) {
  */
 void kw_module_marks_on_flush(void) {
     if (!kw_context_is_replica()) kw_mark_table_clear();
+}
+
+void kw_module_marks_print_info(rm_info_context *info) {
+    rm.InfoAddFieldLongLong(info, "mark_bytes", replicated_bytes);
 }
 
 /* ---- Commands */

@@ -36,3 +36,6 @@ void kw_module_marks_on_replica_online(void);
 void kw_module_marks_on_loading(uint64_t phase);
 void kw_module_marks_on_flush(void);
 void kw_module_marks_forget_client(uint64_t client_id);
+
+/* Adds the bytes that marks have taken in the replication stream. A replica that lacks only those is up to date. */
+void kw_module_marks_print_info(rm_info_context *info);

@@ -35,7 +35,7 @@
 static void note_loss(struct kw_txn_transfer *transfer) {
     const struct kw_link *link = transfer->link;
     transfer->was_refused = link->state == KW_LINK_FAILED;
-    transfer->call->loss.node = link->marks.loss;
+    transfer->call->loss.node = kw_marks_loss_since(link, transfer->sent_us);
 }
 
 static void note_reply(struct kw_txn_transfer *transfer) {

@@ -1,6 +1,5 @@
 """Redis Cluster's own failover, seen through the proxy. Clients keep their connections and reads are retried
-transparently. A write in flight on a failed connection returns -INDOUBT and is never repeated. Unsent requests wait for
-the new primary.
+transparently, as are the writes that the new primary provably lacks. Unsent requests wait for the new primary.
 
 Tests that need requests to be delivered but not executed freeze the node before killing it.
 """
@@ -55,16 +54,14 @@ class InFlight(Base):
 
     @pytest.mark.core
     @pytest.mark.long
-    def test_writes_in_flight_are_in_doubt_and_never_repeated(self):
+    def test_writes_in_flight_run_once_and_in_order(self):
         c = self.client()
         key = self.cluster.key(1, "counter-in-flight")
         c.ok("SET", key, 100)
         primary = self.freeze_with(1, c, harness.encode("INCR", key) * 30)
         primary.kill()
-        for i, reply in enumerate(c.read_n(30)):
-            self.assertError(reply, "INDOUBT")
-        self.assertEqual(c("GET", key), b"100", "a write in doubt was repeated")
-        self.assertEqual(c("INCR", key), 101)
+        self.assertEqual(c.read_n(30), list(range(101, 131)))
+        self.assertEqual(c("GET", key), b"130")
 
     def test_mixed_pipeline_keeps_its_order(self):
         c = self.client()
@@ -76,9 +73,7 @@ class InFlight(Base):
         primary = self.freeze_with(2, c, b"".join(harness.encode(*x) for x in data))
         c.cmd("GET", other)
         primary.kill()
-        replies = c.read_n(5)
-        self.assertError(replies[1], "INDOUBT")
-        self.assertEqual([replies[i] for i in (0, 2, 3, 4)], [b"old", b"old", 3, b"there"])
+        self.assertEqual(c.read_n(5), [b"old", b"OK", b"new" * 2000, 6000, b"there"])
 
 
 class Failover(Base):

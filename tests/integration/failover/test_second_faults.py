@@ -138,8 +138,13 @@ class SecondFaults(harness.ProxyTest):
 
     def test_status_says_that_a_complete_replica_lacks_nothing(self):
         self.start()
+        # The service samples the offset once per second, and cannot tell a write from a mark within that time.
+        written = int(self.primary.info("replication")["master_repl_offset"])
+        wait_until(lambda: all(pairs(node)["offset"] >= written for node in self.meta.leader().keyway("NODES")), 15, "a sample")
         self.replica("CONFIG", "SET", "masterauth", "wrong")
         self.replica("CLIENT", "KILL", "TYPE", "master")
+        wait_until(lambda: self.primary.info("replication")["connected_slaves"] == "0", 15, "the replica to disconnect")
+        self.assertIsNone(self.c("SET", self.key, "again", "NX"))  # it changes nothing, but replicates a mark
         self.wait_status("the data of %s is up to date" % self.replica.addr)
         self.primary.kill()
         self.wait_status("promotes a replica, and loses no writes")

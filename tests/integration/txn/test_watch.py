@@ -170,8 +170,18 @@ class WatchDuringFailures(harness.ProxyTest):
         wait_until(lambda: self.exec_of(c, key) == [2], what="the transaction to work again")
 
     def test_nothing_is_watched_after_an_exec_in_doubt(self):
-        """The node dies after EXEC is sent. test_deadlines.py covers a node that times out."""
-        key, other = self.cluster.key(0, "doubt"), self.cluster.key(1, "other")
+        """test_deadlines.py covers a node that times out."""
+        admin = self.client()
+        self.addCleanup(admin.ok, "CONFIG", "SET", "resend-writes", "yes")
+        admin.ok("CONFIG", "SET", "resend-writes", "no")
+        self.assertError(self.lose_node_during_exec("doubt"), "INDOUBT")
+
+    def test_nothing_is_watched_after_an_exec_that_was_lost(self):
+        self.assertIsNone(self.lose_node_during_exec("lost"))
+
+    def lose_node_during_exec(self, name):
+        """Returns the reply to EXEC, after checking that the client's next watch works."""
+        key, other = self.cluster.key(0, name), self.cluster.key(1, "other")
         old = self.cluster.primary_of(0)
         c = self.watch(key)
         c.pipeline([("MULTI",), ("SET", key, "2")])
@@ -180,10 +190,11 @@ class WatchDuringFailures(harness.ProxyTest):
             c.cmd("EXEC")
             wait_until(lambda: old.info("clients")["blocked_clients"] == "1", what="the transaction to reach the node")
             old.kill()
-            self.assertError(c.read(), "INDOUBT")
+            reply = c.read()
             self.assertEqual(c("WATCH", other), b"OK")
             c.ok("SET", other, "1")
             self.assertIsNone(self.exec_of(c, other))
+            return reply
         finally:
             self.cluster.wait_promoted(0, old)
             self.cluster.heal()

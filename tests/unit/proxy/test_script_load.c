@@ -59,7 +59,7 @@ static void drain(void) {
 
 static int tear_down(void **state KW_UNUSED) {
     drain();
-    kw_script_set_deinit(&upstream->scripts);
+    kw_script_set_deinit(&upstream->scripts.loaded);
     kw_request_pool_deinit(worker);
     kw_pool_free(worker->pool);
     kw_free(upstream);
@@ -117,8 +117,8 @@ static void test_script_is_sent_once_per_link(void **state KW_UNUSED) {
     assert_int_equal(ensure(sha1[1]), 1);
     assert_queued(LOAD("return 1"));
     assert_int_equal(ensure(sha1[0]) + ensure(sha1[1]), 0);
-    struct kw_script_set before = upstream->scripts;
-    upstream->scripts = (struct kw_script_set){0}; /* another link */
+    struct kw_script_set before = upstream->scripts.loaded;
+    upstream->scripts.loaded = (struct kw_script_set){0}; /* another link */
     assert_int_equal(ensure(sha1[0]), 1);
     kw_script_set_deinit(&before);
 }
@@ -164,7 +164,7 @@ static void test_unknown_script_is_looked_up_again(void **state KW_UNUSED) {
     char sha1[KW_SHA1_HEX + 1];
     kw_digest_sha1_hex("return 5", 8, sha1);
     assert_int_equal(ensure(sha1), 0);
-    assert_int_equal(upstream->scripts.count, 0);
+    assert_int_equal(upstream->scripts.loaded.count, 0);
     register_script(5, sha1);
     assert_int_equal(ensure(sha1), 1);
 }
@@ -210,7 +210,7 @@ static void test_invalid_digest_sends_nothing(void **state KW_UNUSED) {
                                           "-0x000000000000000000000000000000000000f",
                                           "00000000000000000000000000000000000000000"};
     for (size_t i = 0; i < KW_ARRAY_LEN(invalid); i++) assert_int_equal(ensure(invalid[i]), 0);
-    assert_int_equal(upstream->scripts.count, 0);
+    assert_int_equal(upstream->scripts.loaded.count, 0);
 }
 
 static void test_flush_clears_digest_set(void **state KW_UNUSED) {
@@ -219,11 +219,11 @@ static void test_flush_clears_digest_set(void **state KW_UNUSED) {
     assert_int_equal(ensure(sha1[0]) + ensure(sha1[1]), 2);
     kw_script_registry_clear(scripts);
     assert_int_equal(ensure(sha1[0]), 0); /* no longer registered */
-    assert_int_equal(upstream->scripts.count, 0);
+    assert_int_equal(upstream->scripts.loaded.count, 0);
     register_script(0, sha1[0]);
     assert_int_equal(ensure(sha1[0]), 1);
     assert_int_equal(ensure(sha1[0]), 0);
-    assert_int_equal(upstream->scripts.count, 1);
+    assert_int_equal(upstream->scripts.loaded.count, 1);
 }
 
 /* The set doubles as it grows. At its maximum size, it is cleared instead. */
@@ -232,7 +232,7 @@ static void test_digest_set_is_bounded(void **state KW_UNUSED) {
     for (unsigned n = 0; n < HALF_FULL; n++) {
         register_script(n, sha1);
         assert_int_equal(ensure(sha1), 1);
-        struct kw_script_set *set = &upstream->scripts;
+        struct kw_script_set *set = &upstream->scripts.loaded;
         assert_int_equal(set->count, n + 1);
         assert_int_equal(set->cap & (set->cap - 1), 0);
         assert_true(set->count * 2 <= set->cap && set->cap <= SET_MAX);
@@ -242,11 +242,11 @@ static void test_digest_set_is_bounded(void **state KW_UNUSED) {
             assert_int_equal(ensure(sha1), 0);
         }
     }
-    assert_int_equal(upstream->scripts.cap, SET_MAX);
+    assert_int_equal(upstream->scripts.loaded.cap, SET_MAX);
     register_script(HALF_FULL, sha1);
     assert_int_equal(ensure(sha1), 1); /* one too many */
-    assert_int_equal(upstream->scripts.count, 1);
-    assert_true(upstream->scripts.cap < SET_MAX);
+    assert_int_equal(upstream->scripts.loaded.count, 1);
+    assert_true(upstream->scripts.loaded.cap < SET_MAX);
     assert_int_equal(ensure(sha1), 0);
     register_script(3, sha1);
     assert_int_equal(ensure(sha1), 1); /* evicted, so sent again */
@@ -268,7 +268,7 @@ static void test_loads_every_evalsha_in_transaction(void **state KW_UNUSED) {
     assert_queued(LOAD("return 1") LOAD("return 2"));
     drain();
     /* Repeat with the frames retained in the request. */
-    kw_script_set_deinit(&upstream->scripts);
+    kw_script_set_deinit(&upstream->scripts.loaded);
     assert_int_equal(kw_request_copy_frame(worker, &req, frames.data, frames.len), 0);
     kw_script_preload_ensure(upstream, &req, NULL, 0);
     assert_queued(LOAD("return 1") LOAD("return 2"));
@@ -292,7 +292,7 @@ static void test_truncated_frames(void **state KW_UNUSED) {
             memcpy(exact, frame.data, len);
             exact = realloc(exact, len ? len : 1); /* exact size, so that a sanitizer catches overreads */
             drain();
-            kw_script_set_deinit(&upstream->scripts);
+            kw_script_set_deinit(&upstream->scripts.loaded);
             kw_script_preload_ensure(upstream, &req, exact, len);
             assert_int_equal(worker->links.awaited, !transaction && len >= digest_end);
             free(exact);
@@ -326,7 +326,7 @@ static void test_failed_send_is_not_marked_as_loaded(void **state KW_UNUSED) {
     kw_alloc_fail_nth(1);
     assert_int_equal(ensure(sha1), 0);
     kw_alloc_fail_nth(0);
-    assert_int_equal(upstream->scripts.count, 0);
+    assert_int_equal(upstream->scripts.loaded.count, 0);
     assert_int_equal(ensure(sha1), 1);
 }
 
