@@ -3,6 +3,7 @@
 Push, pop and increment through two proxies during planned failovers, brief node freezes and proxy restarts. Checks:
 
 * Every acknowledged push was popped exactly once or is still in its list exactly once.
+* Each client's acknowledged pushes are in the order in which it sent them, also within a pipeline.
 * A push that was reported as not executed is absent. One in doubt (INDOUBT or a closed connection) may be present.
 * Each counter is at least its acknowledged increments, and at most those plus the increments in doubt.
 * Every reply matches its request, every wait finishes, and every proxy shuts down cleanly.
@@ -17,6 +18,7 @@ import bisect
 import collections
 import contextlib
 import datetime
+import itertools
 import math
 import os
 import random
@@ -39,6 +41,8 @@ REPLY_TIMEOUT_S = 30  # request-timeout plus a margin for a busy host
 POP_S = ("0.2", "1", "2")
 LOSS_WINDOW_S = 2  # without `durable`, a fault may lose the writes of this many seconds before it
 FENCED_AFTER_S = 3  # a primary that is cut off acknowledges writes until its lease ends, and the replies take time
+
+PUSH = "return redis.call('RPUSH', KEYS[1], ARGV[1])"
 
 RAN, IN_DOUBT, NOT_RUN = "ran", "in doubt", "did not run"
 
@@ -111,6 +115,7 @@ class Checker:
         self.counts = {}  # (tag, writer) -> {outcome: increments}
         self.growth = collections.defaultdict(Growth)  # with the same keys
         self.requests = self.excused = 0
+        self.max_latency_s = math.inf  # a slower pipeline is a failure
         self.fault_at = self.extended_at = None
         self.checked_at = time.monotonic()
 
@@ -153,9 +158,10 @@ class Checker:
         if should_print:
             print("%s FAILED: %s" % (wall_time(), text), flush=True)
 
-    def pushed(self, tag, element, outcome):
+    def pushed(self, tag, element, reply):
+        """`reply` is the list's new length, an error, or None if the connection was closed."""
         with self.lock:
-            self.outcomes[tag][outcome][element] = time.monotonic()
+            self.outcomes[tag][outcome_of(reply)][element] = time.monotonic()
 
     def counted(self, tag, writer, outcome, value):
         """`value` is the counter's new value, or None if the increment was not acknowledged."""
@@ -177,6 +183,16 @@ class Checker:
             self.fail("list %d returned %s %d times" % (tag, element, seen[element]))
         for element in known[NOT_RUN].keys() & seen.keys():
             self.fail("list %d has %s, whose push was reported as not executed" % (tag, element))
+        self.check_order(tag, [element for element in left if element in known[RAN]])
+
+    def check_order(self, tag, acknowledged):
+        """Each element is "CLIENT-SEQUENCE". A push in doubt has no place in the order, because it may run later."""
+        latest = {}
+        for element in acknowledged:
+            client, sequence = map(int, element.split("-"))
+            if sequence < latest.get(client, 0):
+                self.fail("list %d has %s after %d-%d" % (tag, element, client, latest[client]))
+            latest[client] = sequence
 
     def check_counter(self, key, value):
         row = self.counts[key]
@@ -222,7 +238,10 @@ class Client(threading.Thread):
     def send(self, *commands):
         """Sends a pipeline and returns its replies, or None if the connection closed first."""
         try:
-            return self.conn.pipeline(commands)
+            sent, replies = time.monotonic(), self.conn.pipeline(commands)
+            if time.monotonic() - sent > self.checker.max_latency_s:
+                self.checker.fail("%r was sent at %s, and only now returned %r" % (commands, wall_time(sent), replies))
+            return replies
         except socket.timeout:
             self.checker.fail("no reply within %d s: %r" % (REPLY_TIMEOUT_S, commands))
         except (ConnectionClosed, OSError):
@@ -249,32 +268,46 @@ def outcome_of(reply):
     return IN_DOUBT if reply.code == "INDOUBT" else NOT_RUN
 
 
+def ways_to_push(tag, element):
+    push = ("RPUSH", "{t%d}list" % tag, element)
+    transaction = [("MULTI",), push, ("SET", "{t%d}last" % tag, element), ("EXEC",)]
+    return [push], transaction, [("EVAL", PUSH, 1, *push[1:])]
+
+
 class Writer(Client):
     sequence = 0
 
     def step(self):
+        self.rng.choice((self.push, self.push_pipeline, self.count, self.write_cross_slot))(self.rng.randrange(TAGS))
+
+    def new_element(self):
         self.sequence += 1
-        tag, element = self.rng.randrange(TAGS), "%d-%d" % (self.number, self.sequence)
-        self.rng.choice((self.push, self.push_in_transaction, self.count, self.write_cross_slot))(tag, element)
+        return "%d-%d" % (self.number, self.sequence)
 
-    def push(self, tag, element):
-        replies = self.send(("RPUSH", "{t%d}list" % tag, element))
-        self.checker.pushed(tag, element, outcome_of(replies and replies[0]))
+    def push(self, *tags):
+        """Pushes an element to each of the lists, in one pipeline. Each push is a command, a transaction or a script."""
+        elements = [self.new_element() for _ in tags]
+        pushes = [self.rng.choice(ways_to_push(tag, element)) for tag, element in zip(tags, elements)]
+        replies = self.send(*itertools.chain(*pushes))
+        for tag, element, end in zip(tags, elements, itertools.accumulate(map(len, pushes))):
+            reply = replies and replies[end - 1]
+            if isinstance(reply, list):
+                if reply[1:] != [b"OK"]:
+                    self.checker.fail("EXEC returned %r" % reply)
+                reply = reply[0]
+            self.checker.pushed(tag, element, reply)
 
-    def push_in_transaction(self, tag, element):
-        replies = self.send(("MULTI",), ("RPUSH", "{t%d}list" % tag, element), ("SET", "{t%d}last" % tag, element), ("EXEC",))
-        reply = replies and replies[-1]
-        if isinstance(reply, list) and (len(reply) != 2 or reply[1] != b"OK"):
-            self.checker.fail("EXEC returned %r" % reply)
-        self.checker.pushed(tag, element, outcome_of(reply))
+    def push_pipeline(self, tag):
+        self.push(*self.rng.choices((tag, self.rng.randrange(TAGS)), k=self.rng.randrange(2, 7)))
 
-    def count(self, tag, _element):
+    def count(self, tag):
         replies = self.send(("INCR", "{t%d}count%d" % (tag, self.number)))
         reply = replies and replies[0]
         self.checker.counted(tag, self.number, outcome_of(reply), reply if isinstance(reply, int) else None)
 
-    def write_cross_slot(self, tag, element):
+    def write_cross_slot(self, tag):
         """Wraps a cross-slot MSET and MGET in ECHOs to detect replies that are out of order."""
+        element = self.new_element()
         keys = ["{t%d}own%d" % ((tag + i) % TAGS, self.number) for i in range(4)]
         sent = time.monotonic()
         replies = self.send(("ECHO", element), ("MSET", *[w for k in keys for w in (k, element)]), ("MGET", *keys), ("ECHO", "end"))

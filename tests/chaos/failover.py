@@ -7,6 +7,7 @@ Replaced primaries claim their slots again with the highest epoch. Checks:
 * A fault loses no write that was acknowledged more than two seconds before it. With --durable 1 or in-sync, it loses no
   acknowledged write at all. A deleted key that comes back is a lost write. No cross-slot transaction is ever torn.
 * No push or increment is applied twice, or after it was reported as not executed. Reads are not stale.
+* Each client's pushes keep their order, and the reply to a push is that of the run that has survived.
 * There is no split brain: a replaced primary acknowledges no write.
 * After each fault, every replica is in its shard's in-sync set, no failover is pending, and both proxies serve all shards.
 * No node logs a CRITICAL line or a crash report.
@@ -76,6 +77,20 @@ class FailoverChecker(data.Checker):
         super().__init__(durable)
         self.shared = [data.SharedCounter("shared counter %d" % tag) for tag in range(TAGS)]
         self.acks = collections.defaultdict(list)  # since the last fault, for each (tag, replication ID)
+        self.lengths = {}  # element: the reply to its push
+
+    def pushed(self, tag, element, reply):
+        super().pushed(tag, element, reply)
+        if isinstance(reply, int):
+            self.lengths[element] = reply
+
+    def check_list(self, tag, left):
+        """No client pops, so a push returns its element's position. Another reply would be that of a lost run."""
+        super().check_list(tag, left)
+        for position, element in enumerate(left, 1):
+            length = self.lengths.pop(element, position)
+            if length != position:
+                self.fail("list %d has %s at position %d, but its push returned %d" % (tag, element, position, length))
 
     def incremented(self, tag, reply, sent):
         value, node = reply
@@ -116,11 +131,9 @@ class Writer(data.Writer):
     PAUSE_S = 0.005
 
     def step(self):
-        self.sequence += 1
-        tag, element = self.rng.randrange(TAGS), "%d-%d" % (self.number, self.sequence)
-        self.rng.choice((self.push, self.push_in_transaction, self.count, self.increment_shared))(tag, element)
+        self.rng.choice((self.push, self.push_pipeline, self.count, self.increment_shared))(self.rng.randrange(TAGS))
 
-    def increment_shared(self, tag, _element):
+    def increment_shared(self, tag):
         sent = time.monotonic()
         replies = self.send(("EVAL", COUNT, 1, "{t%d}shared" % tag))
         if replies and isinstance(replies[0], list):
@@ -157,10 +170,10 @@ class Run:
         self.net = network
         self.faults = {name: getattr(type(self), name) for name in self.FAULTS}
         self.faults.update(cuts.FAULTS if network else {})
-        if self.REPLICAS > (1 if durable == IN_SYNC else max(durable, 1)):
+        if "kill_primary" in self.faults and self.REPLICAS > (1 if durable == IN_SYNC else max(durable, 1)):
             self.faults.update(lagging_replica=Run.lagging_replica)
         self.initial_nodes = 3 * (1 + self.REPLICAS)  # number of Redis nodes at the start
-        machines = [network.host() if network else harness.LOCAL for _ in range(self.initial_nodes + 5)]
+        machines = self.create_machines(self.initial_nodes + 5)
         self.cluster = harness.Cluster(3, self.REPLICAS, machines=machines[:-5], exact=True)
         # Nodes may change their addresses only if the service has `cluster-nodes`, which the Helm chart sets.
         directives = {"election-timeout": None, "cluster-nodes": " ".join(self.cluster.addresses()), **self.META_DIRECTIVES}
@@ -174,6 +187,10 @@ class Run:
         self.done = dict.fromkeys(self.faults, 0)
         self.slowest = (0, "no fault")
         self.wait_healthy()
+
+    def create_machines(self, count):
+        """Returns those of the Redis nodes, then of three metadata nodes, and then of two proxies."""
+        return [self.net.host() if self.net else harness.LOCAL for _ in range(count)]
 
     def create_checker(self, durable):
         return FailoverChecker(durable)
@@ -554,14 +571,17 @@ def durability(text):
     return text if text == IN_SYNC else int(text)
 
 
-def main(run_class=Run, description=__doc__):
+def option_parser(description):
     options = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     schedule.add_options(options)
     options.add_argument("--durable", type=durability, default=0, help="Set `durable` on the proxies to in-sync or a number (default: %(default)s)")
     options.add_argument("--replicas", type=int, default=1, help="Start this many replicas per shard (default: %(default)s)")
     options.add_argument("--no-cuts", action="store_true", help="Skip network partitions, which require privileges")
     options.add_argument("--busy-timeout", type=int, metavar="SECONDS", help="Shorten `busy-timeout`, so that freezes take less time")
-    options = options.parse_args()
+    return options
+
+
+def execute(run_class, options):
     run_class.REPLICAS, run_class.BUSY_TIMEOUT_S = options.replicas, options.busy_timeout
     print("seed %d" % options.seed, flush=True)
     try:
@@ -592,6 +612,10 @@ def main(run_class=Run, description=__doc__):
         ", ".join("%d %s" % (n, name) for name, n in run.done.items() if n), *run.slowest))
     print("%d passed, %d failed, 0 skipped" % (0 if checker.failures else sum(run.done.values()), len(checker.failures)))
     return 1 if checker.failures else 0
+
+
+def main(run_class=Run, description=__doc__):
+    return execute(run_class, option_parser(description).parse_args())
 
 
 if __name__ == "__main__":

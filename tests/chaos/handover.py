@@ -151,9 +151,6 @@ class Run(moves.Run):
 
         return wait_until(lambda: not roles.leader.keyway("OPS") and start(), 60, "the migration to start")
 
-    def owner_id(self, slot):
-        return next(place[2].decode() for first, last, place, *_ in self.meta.leader().keyway("SLOTS") if first <= slot <= last)
-
     def fault_at(self, point, fault):
         """Migrates the slot to the next shard, and injects the fault while a process is halted at that point."""
         self.checker.settle()

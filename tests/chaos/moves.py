@@ -10,6 +10,7 @@ Valkey 9.1, every second migration uses --atomic. In addition to the checks of t
 * A scan through a proxy returns every key that existed for the entire scan.
 * Clients never see MOVED, ASK, TRYAGAIN or CLUSTERDOWN, and see no errors at all unless a process fails.
   Only a cross-slot transaction, or a request that has waited for `request-timeout`, may give up on a shard.
+  A script that may have killed its node is not repeated, and fails with TRYAGAIN.
 
 The run prints its seed, which determines the faults, and ends with "N passed, N failed, N skipped".
 """
@@ -38,6 +39,7 @@ MAX_SLOTS = 3000
 # Errors that are allowed during a fault: the outcome is unknown, or too few replicas were available.
 ALLOWED_ERRORS = {"INDOUBT", "NOREPLICAS"}
 ALLOWED_TRANSACTION_ERRORS = ALLOWED_ERRORS | {"TIMEOUT", "TRYAGAIN", "CLUSTERDOWN"}
+SUSPECT = "it may have caused the failure"
 
 
 class MigrationChecker(failover.FailoverChecker):
@@ -57,7 +59,8 @@ class MigrationChecker(failover.FailoverChecker):
         for reply in replies or []:
             if isinstance(reply, ReplyError):
                 self.errors[reply.code] += 1
-                if fault_free or reply.code not in allowed:
+                is_suspect = SUSPECT in reply.text and any(command[0] == "EVAL" for command in commands)
+                if fault_free or not (reply.code in allowed or is_suspect):
                     self.fail("%r returned %s%r" % (commands, "without a fault: " if fault_free else "", reply))
 
     def summary(self):
@@ -81,8 +84,7 @@ class ErrorCheckingClient:
 class Writer(ErrorCheckingClient, failover.Writer):
     def step(self):
         if self.rng.random() < 0.2:
-            self.sequence += 1
-            self.write_cross_slot(self.rng.randrange(data.TAGS), "%d-%d" % (self.number, self.sequence))
+            self.write_cross_slot(self.rng.randrange(data.TAGS))
         else:
             super().step()
 
@@ -198,6 +200,9 @@ class Run(failover.Run):
 
     def node_of(self, row):
         return next(node for other, node in self.members() if other["id"] == row["id"])
+
+    def owner_id(self, slot):
+        return next(place[2].decode() for first, last, place, *_ in self.meta.leader().keyway("SLOTS") if first <= slot <= last)
 
     # ---- topology changes
 

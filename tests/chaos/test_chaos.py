@@ -73,5 +73,23 @@ def test_durable_writes(scenario, durable):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("server, variant, durable", [
+    (None, "migrations", "0"),
+    (None, "family-changes", "in-sync"),
+    (None, "previous-module", "0"),
+    ("redis-8.8", "migrations", "in-sync"),
+    ("redis-8.8", "tls", "0"),
+    ("redis-8.8", "transactions", "in-sync"),
+    ("valkey-9.1", "family-changes", "0"),
+    ("valkey-9.1", "hot-restarts", "0"),
+    ("valkey-9.1", "hot-restarts", "in-sync"),
+], ids=lambda value: value or "default")  # fmt: skip
+def test_resends(server, variant, durable):
+    if variant == "previous-module" and not harness.PREVIOUS_BIN_DIR:
+        pytest.skip("needs KEYWAY_PREVIOUS_BIN_DIR")
+    run_chaos("resends", "--with", variant, "--durable", durable, "--seconds", "30", "--seed", str(harness.SEED), server=server)
+
+
+@pytest.mark.slow
 def test_overload_causes_no_failover():
     run_chaos("busy", "--minutes", "5", "--seed", str(harness.SEED))

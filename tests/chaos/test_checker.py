@@ -60,17 +60,17 @@ class Load:
 
 # Each function makes a write, and returns the command that undoes it.
 def push(load):
-    load.writer.push(0, "element")
+    load.writer.push(0)
     return "RPOP", "{t0}list"
 
 
 def increment(load):
-    load.writer.count(0, None)
+    load.writer.count(0)
     return "DECR", "{t0}count0"
 
 
 def shared_increment(load):
-    load.writer.increment_shared(0, None)
+    load.writer.increment_shared(0)
     return "DECR", "{t0}shared"
 
 
@@ -126,6 +126,23 @@ def test_later_increments_do_not_hide_the_age_of_a_lost_one(server, monkeypatch)
     load.c.ok(*undo)
     increment(load)
     assert load.failures()
+
+
+@pytest.mark.parametrize("elements, failure", [
+    (["0-1", "0-2", "0-2"], "returned 0-2 2 times"),
+    (["0-2", "0-1"], "has 0-1 after 0-2"),
+    (["0-1", "0-2", "1-1"], "reported as not executed"),
+    (["0-1", "1-2", "0-2"], "at position 3, but its push returned 2"),
+], ids=["doubled", "reordered", "denied", "reply of another run"])  # fmt: skip
+def test_a_wrong_resend_is_never_excused(server, monkeypatch, elements, failure):
+    load = Load(server, monkeypatch, 0)
+    load.checker.begin_fault()
+    load.writer.push(0, 0)
+    load.checker.pushed(0, "1-1", harness.ReplyError("TRYAGAIN"))
+    load.checker.pushed(0, "1-2", harness.ReplyError("INDOUBT"))
+    load.c.ok("DEL", "{t0}list")
+    load.c.ok("RPUSH", "{t0}list", *elements)
+    assert failure in load.failures()[0]
 
 
 def test_a_torn_transaction_is_never_excused(server, monkeypatch):

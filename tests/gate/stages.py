@@ -119,7 +119,7 @@ together(gate("unit", "Unit tests and static checks", PRODUCT, f"{TEST} unit"))
 together(gate("core", "The core tests", PRODUCT, f"{TEST} -n auto -m 'core and not slow'"))
 together(
     *(gate(f"faults-{server}", "Every fault, with the default settings", [*NODE_CHANGES, *TRANSACTIONS, *CONSENSUS, *LOCKS, *ROUTING],
-           f"{TEST} {CHAOS} -s -k 'test_every_fault and {server}'")
+           f"{TEST} {CHAOS} -s -k '(test_every_fault or test_resends) and {server}'")
       for server in ("default", "redis-8.8", "valkey-9.1")),
     gate("sanitizer-builds", "ASan and TSan builds without warnings", [*MEMORY, *THREADS], "./dev test asan build", "./dev test tsan build", idle=True),
 )  # fmt: skip

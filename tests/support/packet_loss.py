@@ -1,5 +1,6 @@
 """Drops the packets that reach the sockets of a child process. It needs no privileges, and lasts until they close."""
 
+import contextlib
 import ctypes
 import os
 import socket
@@ -49,6 +50,14 @@ def drop_from(pid, port):
     for sock in _sockets(pid):
         if _peer_port(sock) == port:
             _drop_packets(sock)
+
+
+def shut_down(pid, port):
+    """Breaks the process's connections to this port, even those on which it receives nothing."""
+    for sock in _sockets(pid):
+        if _peer_port(sock) == port:
+            with contextlib.suppress(OSError):  # the peer has just reset it
+                sock.shutdown(socket.SHUT_RDWR)
 
 
 def lose_host(server):
