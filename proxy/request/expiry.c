@@ -71,7 +71,15 @@ KW_NOINLINE void kw_request_expiry_fail(struct kw_worker *worker, struct kw_requ
     complete_timed_out(worker, req);
 }
 
+/* An ASK has named a migration's target, which has since been replaced. Only the source can name the successor. */
+static void leave_replaced_target(struct kw_request *req) {
+    const struct kw_node *target = req->attempt.target;
+    if (!target || req->order.retries == 0) return;
+    if (target->abandoned || target->role.is_replica) kw_order_retry_route_again(req);
+}
+
 enum kw_order_result kw_request_expiry_await_link(struct kw_worker *worker, struct kw_request *req) {
+    leave_replaced_target(req);
     kw_order_pass_await_link(req);
     if (kw_request_is_watched_exec(req)) return KW_ORDER_HELD; /* it has its link, so no limit concerns it */
     const struct kw_node *node = kw_request_node(worker, req);

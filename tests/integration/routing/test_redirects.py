@@ -476,3 +476,23 @@ class UnownedSlot(harness.ProxyTest):
         harness.wait_until(lambda: "16383 slots" in self.proxy.log(), 30, "the proxy to notice")
         self.assertNotIn("No node serves", self.proxy.log())
         harness.wait_until(lambda: "No node serves 1 slot" in self.proxy.log(), 30, "the warning")
+
+
+class ReplacedTarget(harness.ProxyTest):
+    PRIMARIES = 3
+    REPLICAS = 1
+
+    def test_a_request_does_not_wait_for_the_old_target_of_a_migration(self):
+        key, source, target = self.cluster.key(0), self.cluster.primary_of(0), self.cluster.primary_of(1)
+        [successor], slot, c = self.cluster.replicas_of(target), harness.slot_of(key), self.client()
+        for node in self.cluster.nodes:
+            node("CONFIG", "SET", "cluster-node-timeout", 1000)
+        self.cluster.move(slot, target).begin()
+        target.kill()
+        self.cluster.wait_promoted(1, target)
+        c.ok("SET", self.cluster.key(1), 1)  # the proxy has noticed the failover
+
+        c.cmd("INCR", key)
+        harness.wait_until(lambda: source.error_count("ASK") > 0, 15, "the redirect to the dead node")
+        self.cluster.move(slot, successor).begin()
+        self.assertEqual(c.read(), 1)
