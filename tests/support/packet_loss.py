@@ -65,3 +65,5 @@ def lose_host(server):
     server.freeze()
     for sock in _sockets(server.proc.pid):
         _drop_packets(sock)
+        # Otherwise, the socket would outlive the process, and swallow a new connection that has the same two ports.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
