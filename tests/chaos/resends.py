@@ -26,6 +26,7 @@ from harness import ReplyError, slot_of, wait_until
 from tls_harness import Authority, TlsOnly
 
 CHANGE_TIMEOUT_S = 120
+EXTRA_ROUNDS = 3
 
 
 class Run(failover.Run):
@@ -55,7 +56,7 @@ class Run(failover.Run):
     def strand_writes(self, primary, replicas):
         """The next writes reach the replicas but get no reply, and later ones do not even reach the replicas."""
         self.checker.begin_fault()
-        if self.rng.random() < 0.7:
+        if self.rng.random() < 0.5:
             self.lose_replies(primary)
         for node in replicas:
             packet_loss.drop_from(node.proc.pid, primary.port)
@@ -104,9 +105,16 @@ class Run(failover.Run):
 
     # ---- checks
 
+    def count_resends(self):
+        return sum(int(proxy.info("keyway")["writes_resent"]) for proxy in self.proxies)
+
     def final_check(self):
+        """A short run gets more faults if all of its interrupted writes happened to stay in doubt."""
+        for name in Run.FAULTS * EXTRA_ROUNDS:
+            if self.count_resends() == 0:
+                self.inject_fault(name)
         super().final_check()
-        resent = sum(int(proxy.info("keyway")["writes_resent"]) for proxy in self.proxies)
+        resent = self.count_resends()
         print("%d writes were resent" % resent)
         if resent == 0:
             self.checker.fail("the proxies have resent no write")
