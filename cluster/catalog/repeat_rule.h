@@ -26,7 +26,7 @@ enum kw_repeat_risk {
 
 /* What became of a node whose connection was lost. */
 enum kw_node_loss {
-    KW_NODE_LOSS_NONE,    /* it is alive, or a planned failover has replaced it */
+    KW_NODE_LOSS_NONE,    /* it is alive, or had died before it could get the request */
     KW_NODE_LOSS_HOST,    /* its host stopped acknowledging TCP segments, which no command causes */
     KW_NODE_LOSS_SUDDEN,  /* it responded until shortly before the connection ended */
     KW_NODE_LOSS_STALLED, /* it was unresponsive for longer, although its host was up */

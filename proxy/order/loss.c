@@ -7,7 +7,19 @@
 #include "proxy/order/deadline.h"
 #include "proxy/order/queue.h"
 
-enum { REPORT_RETRY_US = 10 * 1000 };
+enum { REPORT_RETRY_US = 10 * 1000, MIN_CLIENT_TIMEOUT_US = 50 * 1000 };
+
+/*
+ * A client stores a job and then queues it, in one pipeline. If only the second write were resent, a worker would pop a
+ * job that does not exist. A single server runs a prefix of a pipeline, so one failure stops the link's later writes.
+ */
+static void stop_later_writes(const struct kw_request *failed, uint64_t link_id) {
+    if (!kw_request_is_write(failed) || failed->order.follows_failure) return;
+    for (struct kw_request *req = failed->order.next; req; req = req->order.next) {
+        bool is_on_same_link = failed->attempt.link && req->attempt.link == failed->attempt.link;
+        if (is_on_same_link || (link_id && req->order.loss.link_id == link_id)) req->order.follows_failure = true;
+    }
+}
 
 /* ---- The link is lost */
 
@@ -22,7 +34,10 @@ static enum kw_order_verdict begin_read(struct kw_request *req, uint64_t link_id
  * That node would report the second run as missing, although it has the first.
  */
 static enum kw_order_verdict begin_write(struct kw_request *req, uint64_t link_id) {
-    if (req->order.is_in_doubt || !link_id || !req->attempt.mark) return KW_VERDICT_IN_DOUBT;
+    if (req->order.is_in_doubt || !link_id || !req->attempt.mark) {
+        stop_later_writes(req, link_id);
+        return KW_VERDICT_IN_DOUBT;
+    }
     req->order.loss = (struct kw_order_loss){link_id, req->attempt.mark};
     return KW_VERDICT_RESEND;
 }
@@ -49,6 +64,20 @@ void kw_order_loss_await_report(struct kw_request *req) {
     KW_ASSERT(req->state == KW_REQ_PARKED && kw_order_loss_is_pending(req));
     req->order.hold = KW_HOLD_INQUIRY;
     req->order.retry_us = kw_worker_now_us(req->pipeline->worker) + REPORT_RETRY_US;
+}
+
+/* ---- Writes that have not been sent */
+
+void kw_order_loss_note_missing_node(struct kw_request *req) {
+    req->order.has_awaited_node = true;
+}
+
+/* A client that closes right after sending has not timed out. It expects its commands to run, as on a single server. */
+void kw_order_loss_note_disconnect(struct kw_pipeline *pipeline) {
+    struct kw_request *oldest = pipeline->order.head;
+    if (!oldest || kw_worker_now_us(pipeline->worker) - oldest->start_us < MIN_CLIENT_TIMEOUT_US) return;
+    for (struct kw_request *req = oldest; req; req = req->order.next)
+        req->order.is_abandoned = kw_request_is_write(req);
 }
 
 /* ---- A node has reported */
@@ -99,6 +128,7 @@ static enum kw_order_loss_decision decide_write(struct kw_request *req, const st
     req->order.has_reply = false;
 
     enum kw_order_loss_decision decision = KW_LOSS_RESEND;
+    if (req->order.follows_failure) decision = KW_LOSS_GAP;
     if (req->order.is_suspect && !report->is_origin) decision = KW_LOSS_SUSPECT;
     if (is_too_late(req, client_has_left)) decision = KW_LOSS_TOO_LATE;
 
@@ -113,7 +143,9 @@ enum kw_order_loss_decision kw_order_loss_decide(struct kw_request *req, const s
                                                  bool client_has_left) {
     KW_ASSERT(req->state == KW_REQ_PARKED && kw_order_loss_is_pending(req));
     if (kw_request_is_read(req)) return decide_read(req, report);
+    uint64_t link_id = req->order.loss.link_id;
     enum kw_order_loss_decision decision = decide_write(req, report, client_has_left);
+    if (decision != KW_LOSS_RESEND && decision != KW_LOSS_CONFIRM) stop_later_writes(req, link_id);
     bool is_first_resend = decision == KW_LOSS_RESEND && !req->order.was_resent;
     if (is_first_resend && !kw_request_is_watched_exec(req)) req->pipeline->worker->stats.resent_writes++;
     if (is_first_resend) req->order.was_resent = true;

@@ -53,6 +53,17 @@ static inline bool kw_order_loss_is_pending(const struct kw_request *req) {
     return req->order.loss.link_id != 0;
 }
 
+/*
+ * A write that never reached the lost node has no first run, but a client that times out can retry it all the same. The
+ * first function notes that a request waits for a node that is down, and the second that a client has closed its
+ * connection. The third returns true if such a write must now fail instead of being sent.
+ */
+void kw_order_loss_note_missing_node(struct kw_request *req);
+void kw_order_loss_note_disconnect(struct kw_pipeline *pipeline);
+static inline bool kw_order_loss_is_abandoned(const struct kw_request *req) {
+    return req->order.is_abandoned && req->order.has_awaited_node && !req->order.is_in_doubt;
+}
+
 /* Holds the request of a pass's step while that report is outstanding. */
 void kw_order_loss_await_report(struct kw_request *req);
 
@@ -63,6 +74,7 @@ enum kw_order_loss_decision {
 
     /* The request has had no lasting effect, but is not sent again. */
     KW_LOSS_SUSPECT,  /* it may have killed its node */
+    KW_LOSS_GAP,      /* it would run without an earlier write of its client */
     KW_LOSS_TOO_LATE, /* its client has left or may have given up, or 'resend-writes' has been turned off */
 };
 

@@ -267,6 +267,8 @@ void kw_order_pass_report(struct kw_order_pass *pass, const struct kw_order_step
     struct kw_request *req = step->req;
     if (pass->pipeline->closing) {
         pass->has_ended = true; /* its requests are gone */
+    } else if (kw_pipeline_is_cut_off(pass->pipeline)) {
+        pass->has_ended = true; /* the step's error has done that: see kw_order_pass_begin() */
     } else if (step->action == KW_ORDER_START) {
         note_txn(&worker->order, req, result == KW_ORDER_SENT && kw_order_txn_may_join_batch(req->order.txn));
         req->order.txn->keeps_apart = false;

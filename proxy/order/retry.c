@@ -19,6 +19,7 @@ void kw_order_retry_route_again(struct kw_request *req) {
 
 void kw_order_retry_after_loss(struct kw_request *req, bool was_sent) {
     if (was_sent) req->order.is_in_doubt = true;
+    req->order.has_awaited_node = true;
     kw_order_retry_route_again(req);
     kw_order_retry_count(req);
     kw_order_queue_park(req, 0);

@@ -78,23 +78,26 @@ struct kw_order_entry {
     struct kw_request *prev, *next; /* in its client's queue */
     struct kw_order_txn *txn;       /* owned by proxy/txn/; NULL unless the request is a cross-slot transaction */
     struct kw_order_loss loss;
-    uint64_t retry_us;      /* while it is parked, it is not sent before this time */
-    uint32_t arrival;       /* kw_order_tables.arrivals when it became active */
-    uint8_t retries;        /* redirects, lost links and repairs; if set, it avoids replicas and bundles */
-    uint8_t lock_waits;     /* how often a lock has rejected it while it was first in its slot */
-    uint8_t hold;           /* enum kw_order_hold */
-    uint8_t guard : 2;      /* enum kw_order_guard */
-    bool needs_multi : 1;   /* only MULTI tells its function's errors from rejections: see bundle.h */
-    bool is_multikey : 1;   /* a node may reject it, but run a later request */
-    bool is_follower : 1;   /* it was last sent with a tag, or after another member of a bundle */
-    bool was_rejected : 1;  /* by the module, possibly only to keep it in order */
-    bool must_fail : 1;     /* the next pass completes it with the error that it has kept */
-    bool is_in_doubt : 1;   /* an earlier attempt may have run */
-    bool has_lost_node : 1; /* a node has failed while it had the request */
-    bool is_suspect : 1;    /* it may have caused that, so only the same process may run it again */
-    bool has_reply : 1;     /* it is a durable write whose node was lost before the replicas confirmed it */
-    bool was_observed : 1;  /* with `has_reply`: a later request of the client may have seen that run */
-    bool was_resent : 1;    /* a report has allowed that, and it has been counted */
+    uint64_t retry_us;         /* while it is parked, it is not sent before this time */
+    uint32_t arrival;          /* kw_order_tables.arrivals when it became active */
+    uint8_t retries;           /* redirects, lost links and repairs; if set, it avoids replicas and bundles */
+    uint8_t lock_waits;        /* how often a lock has rejected it while it was first in its slot */
+    uint8_t hold;              /* enum kw_order_hold */
+    uint8_t guard : 2;         /* enum kw_order_guard */
+    bool needs_multi : 1;      /* only MULTI tells its function's errors from rejections: see bundle.h */
+    bool is_multikey : 1;      /* a node may reject it, but run a later request */
+    bool is_follower : 1;      /* it was last sent with a tag, or after another member of a bundle */
+    bool was_rejected : 1;     /* by the module, possibly only to keep it in order */
+    bool must_fail : 1;        /* the next pass completes it with the error that it has kept */
+    bool is_in_doubt : 1;      /* an earlier attempt may have run */
+    bool has_lost_node : 1;    /* a node has failed while it had the request */
+    bool is_suspect : 1;       /* it may have caused that, so only the same process may run it again */
+    bool has_reply : 1;        /* it is a durable write whose node was lost before the replicas confirmed it */
+    bool was_observed : 1;     /* with `has_reply`: a later request of the client may have seen that run */
+    bool follows_failure : 1;  /* an earlier write of the client was lost on the same link, and has not been resent */
+    bool has_awaited_node : 1; /* it has waited for a node that was lost or down */
+    bool is_abandoned : 1;     /* its client has disconnected after waiting for it */
+    bool was_resent : 1;       /* a report has allowed that, and it has been counted */
 };
 
 /* One client's active requests, including the parts of split commands, in the order of their arrival. */

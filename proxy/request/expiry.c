@@ -83,6 +83,7 @@ enum kw_order_result kw_request_expiry_await_link(struct kw_worker *worker, stru
     kw_order_pass_await_link(req);
     if (kw_request_is_watched_exec(req)) return KW_ORDER_HELD; /* it has its link, so no limit concerns it */
     const struct kw_node *node = kw_request_node(worker, req);
+    if (!node || node->failed || node->failures > 0) kw_order_loss_note_missing_node(req);
     const char *error = node ? kw_link_login_refusal(node, req->plan.flags & KW_REQF_EXCLUSIVE) : NULL;
     if (!error || kw_order_outcome_judge(req, KW_OUTCOME_EXPIRED) == KW_VERDICT_IN_DOUBT) return KW_ORDER_HELD;
     kw_request_reply_error(worker, req, "%s", error);

@@ -10,9 +10,9 @@
 static const char *const errors[] = {
     [KW_LOSS_IN_DOUBT] = KW_INQUIRY_IN_DOUBT,
     [KW_LOSS_SUSPECT] = KW_INQUIRY_SUSPECT,
-    [KW_LOSS_TOO_LATE] =
-        "TRYAGAIN The node was lost after the command was sent. The command did not run on its successor, and "
-        "nothing was changed.",
+    [KW_LOSS_GAP] = "TRYAGAIN The node was lost, and the command has not been repeated, because an earlier write of "
+                    "its pipeline has failed. Nothing was changed.",
+    [KW_LOSS_TOO_LATE] = "TRYAGAIN The node was lost, and the command has not been repeated. Nothing was changed.",
 };
 
 bool kw_inquiry_allows_resend(struct kw_link *link, struct kw_request *req, enum kw_order_result *result) {

@@ -7,9 +7,8 @@
 /* The errors for a request that is not repeated after its link was lost. */
 #define KW_INQUIRY_IN_DOUBT "INDOUBT The node was lost after the command was sent. The command may or may not have run."
 #define KW_INQUIRY_SUSPECT                                                                                             \
-    "TRYAGAIN The node failed after the command was sent. The command did not run on its successor, because it may "   \
-    "have "                                                                                                            \
-    "caused the failure. Nothing was changed."
+    "TRYAGAIN The node was lost, and the command has not been repeated, because it may have caused the failure. "      \
+    "Nothing was changed."
 
 /*
  * Returns true if the request may be sent on the link now. Otherwise, holds it, fails it or has it confirmed, and sets

@@ -52,12 +52,13 @@ static void fail_parent(struct kw_worker *worker, struct kw_request *parent, str
     size_t len = kw_outq_peek(&failed->reply, why, sizeof(why) - 1);
     why[len] = '\0';
     why[strcspn(why, "\r\n")] = '\0';
-    if (!strstr(why, "did not run") || !is_partially_applied(parent)) {
+    char *claim = strstr(why, " Nothing was changed.");
+    if ((!claim && !strstr(why, "did not run")) || !is_partially_applied(parent)) {
         kw_outq_splice(&parent->reply, &failed->reply);
         parent->reply_type = '-';
         return;
     }
-    char *claim = strstr(why, " The command did not run.");
+    if (!claim) claim = strstr(why, " The command did not run.");
     if (claim) *claim = '\0';
     kw_request_reply_error(worker, parent, "INDOUBT The command ran on only some shards. Another shard failed with: %s",
                            why + 1);

@@ -68,9 +68,18 @@ KW_NOINLINE void kw_request_send(struct kw_pipeline *pipeline, struct kw_request
 
 /* ---- Parked requests */
 
+static enum kw_order_result fail_abandoned(struct kw_worker *worker, struct kw_request *req) {
+    kw_request_reply_error(
+        worker, req,
+        "TRYAGAIN The client closed its connection while the node was unavailable. The command did not run.");
+    kw_reply_queue_complete_active(worker, req);
+    return KW_ORDER_COMPLETED;
+}
+
 static enum kw_order_result send_parked(struct kw_worker *worker, const struct kw_order_step *step) {
     struct kw_request *req = step->req;
     if (req->plan.flags & KW_REQF_EXCLUSIVE) return kw_request_exclusive_send(worker, req);
+    if (KW_UNLIKELY(kw_order_loss_is_abandoned(req))) return fail_abandoned(worker, req);
     struct kw_link *link = kw_route_link(worker, req, step->link);
     if (!link) return kw_request_expiry_await_link(worker, req);
     if (!kw_order_pass_accept_link(step, link, link->locks.module)) return KW_ORDER_HELD;

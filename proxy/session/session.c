@@ -19,6 +19,7 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/loss.h"
 #include "proxy/request/blocking_order.h"
 #include "proxy/request/release.h"
 #include "proxy/request/unblock.h"
@@ -174,6 +175,7 @@ static void drop_truncated_upload(struct kw_session *session) {
 static void on_half_close(struct kw_session *session) {
     if (session->pipeline.closing || session->pipeline.input_closed) return;
     session->pipeline.input_closed = true;
+    kw_order_loss_note_disconnect(&session->pipeline);
     session->last_s = kw_worker_now_s(session->worker);
     stop_reading(session);
     drop_truncated_upload(session);

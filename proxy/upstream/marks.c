@@ -183,8 +183,11 @@ static bool is_host_unreachable(const struct kw_link *link) {
 }
 
 static enum kw_node_loss classify_loss(const struct kw_link *link) {
-    /* A demotion closes the links that wait for replicas. That is no sign of harm to the node. */
-    if (!link->head || link->confirm.demoted || link->node->leaving) return KW_NODE_LOSS_NONE;
+    /*
+     * A demotion closes the links that wait for replicas, and shows that the node is alive. The mere start of a planned
+     * failover does not: an operator may have requested it because a script hangs the node.
+     */
+    if (!link->head || link->confirm.demoted) return KW_NODE_LOSS_NONE;
     return kw_repeat_rule_classify_loss(is_host_unreachable(link),
                                         kw_link_stalled_us(link, kw_worker_now_us(link->worker)));
 }

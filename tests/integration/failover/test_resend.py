@@ -159,6 +159,40 @@ class Writes(Base):
         wait_until(lambda: self.counter("requests_in_flight") <= 1, 15, "the first attempts to end")
         self.assertEqual(self.observer("GET", key), b"2")
 
+    def test_a_write_that_waits_for_the_successor_while_its_client_leaves(self):
+        """It runs if the client has only sent it and closed, but not if the client has timed out."""
+        timed_out, forgotten = self.key("timed-out"), self.key("forgotten")
+        self.replica.freeze()
+        self.primary.kill()
+        self.wait_for_proxy()
+        [c] = self.send([[("INCR", timed_out)]])
+        time.sleep(2 * SUDDEN_S)  # its timeout
+        c.close()
+        with self.proxy.frozen(), self.client() as c:
+            c.cmd("INCR", forgotten)
+        self.wait_for_proxy()
+        self.replica.thaw()
+        wait_until(lambda: self.observer("GET", forgotten) == b"1", 30, "the write without a client")
+        self.assertEqual(self.observer("INCR", timed_out), 1)
+
+    def test_a_failed_write_stops_the_later_ones_of_its_pipeline(self):
+        job, queue = self.key("job"), self.key("queue")
+        [c] = self.stall([[("INCR", self.key("first")), ("EVAL", COUNT, 1, job), ("LPUSH", queue, job), ("EXISTS", job, queue)]])
+        self.primary.kill()
+        first, script, push, exists = c.read_n(4)
+        self.assertError(script, "TRYAGAIN")
+        self.assertError(push, "TRYAGAIN")
+        self.assertEqual((first, exists), (1, 0))
+
+    def test_a_planned_failover_does_not_clear_a_suspect(self):
+        [c] = self.stall([[("EVAL_RO", READ, 1, self.key("warm"))]])
+        with self.meta.raw() as admin:
+            admin.cmd("KEYWAY", "FAILOVER", self.primary.addr)
+            wait_until(lambda: self.events("failover-started"), 15, "the failover to start")
+            time.sleep(2 * SUDDEN_S)  # for the proxy to hear of it, which it does not show
+            self.primary.kill()
+        self.assertError(c.read(), "TRYAGAIN")
+
     def test_no_resend_after_request_timeout(self):
         key = self.key("count")
         self.observer.ok("CONFIG", "SET", "request-timeout", 1000)
@@ -444,6 +478,22 @@ class TransactionsWithoutMetadata(harness.ProxyTest):
         primary("CLIENT", "UNPAUSE")
         self.assertIsNone(c.read_n(4)[-1])
         self.assertEqual(c("MGET", *keys), [b"1", b"1"])
+
+
+class InSyncBacklog(Base):
+    DIRECTIVES = InSync.DIRECTIVES
+
+    def test_a_client_that_times_out_behind_another_write(self):
+        """Its write has not left the proxy, which waits for the confirmation of the first."""
+        key = self.key("count")
+        self.primary.freeze()
+        [first] = self.send([[("INCR", self.key("first"))]])
+        [c] = self.send([[("INCR", key)]])
+        time.sleep(2 * SUDDEN_S)  # its timeout
+        c.close()
+        [retry] = self.send([[("INCR", key)]])
+        self.primary.kill()
+        self.assertEqual((first.read(), retry.read(), retry("GET", key)), (1, 1, b"1"))
 
 
 class TwoReplicas(Base):

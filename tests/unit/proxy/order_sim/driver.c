@@ -85,6 +85,9 @@ static void check_slot_order(const struct link *link, const struct kw_request *r
 /* A later request for the slot may have seen the first run, even if their keys happen to differ. */
 static void check_resend(const struct kw_request *req, const struct op *op) {
     sim_check(sim_now_us() - req->start_us < kw_request_timeout_us(sim.worker), op, "a write was resent too late");
+    for (const struct op *earlier = sim.ops[op->client]; earlier < op; earlier++) {
+        sim_check(earlier->lost_link_id != req->order.loss.link_id, op, "a resend has left a gap");
+    }
     if (!op->unconfirmed_run) return;
     for (const struct op *later = op + 1; later < sim.ops[op->client] + sim.issued[op->client]; later++) {
         sim_check(later->slot != op->slot || later->status != SUCCEEDED, op, "a write was resent after a later one");
@@ -188,7 +191,8 @@ static bool allows_resend(struct link *link, struct kw_request *req, enum kw_ord
         kw_order_loss_await_report(req);
         return false;
     }
-    struct kw_mark_report report = nodes_report_marks(link->node, sim.links[req->order.loss.link_id - 1]);
+    uint64_t link_id = req->order.loss.link_id;
+    struct kw_mark_report report = nodes_report_marks(link->node, sim.links[link_id - 1]);
     bool client_has_left = sim_random(16) == 0;
     enum kw_order_loss_decision decision = kw_order_loss_decide(req, &report, client_has_left);
     coverage.decisions[decision]++;
@@ -204,6 +208,7 @@ static bool allows_resend(struct link *link, struct kw_request *req, enum kw_ord
         *result = KW_ORDER_SENT;
         return false;
     }
+    if (kw_request_is_write(req)) clients_op_of(req)->lost_link_id = link_id;
     kw_request_reply_error(sim.worker, req, decision == KW_LOSS_IN_DOUBT ? "INDOUBT" : "TRYAGAIN");
     complete(req, 0);
     *result = KW_ORDER_COMPLETED;
