@@ -290,7 +290,8 @@ class BlockingOrder(harness.ProxyTest):
             client_id = client.ok("CLIENT", "ID")
             node("CLIENT", "PAUSE", 60000, "WRITE")
             client.cmd("BLMPOP", 0, 2, a, b, "RIGHT", "COUNT", 2)
-            wait_until(lambda: re.search(rb"flags=b .*cmd=kw\.step", node("CLIENT", "LIST")), what="the pop to reach the node")
+            # The pause also holds the mark that precedes the step.
+            wait_until(lambda: re.search(rb"flags=b .*cmd=kw\.(mark|step)", node("CLIENT", "LIST")), what="the pop to reach the node")
             if how == "kill":
                 self.assertEqual(self.c("CLIENT", "KILL", "ID", client_id), 1)
             elif how == "close":
