@@ -99,7 +99,7 @@ static size_t stream_size(const struct message *message) {
 
 /* This fails only if PING has been renamed. The replicas then get no marks at all, which is safe. */
 static void send_message(rm_context *context, struct message *message) {
-    if (message->len > MAGIC_LEN && rm.Replicate(context, "PING", "Ab", message->bytes, message->len) == RM_OK)
+    if (message->len > MAGIC_LEN && KW_REPLICATE_KEYLESS(context, "PING", "Ab", message->bytes, message->len) == RM_OK)
         replicated_bytes += (long long)stream_size(message);
     begin_message(message);
 }

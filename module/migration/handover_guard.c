@@ -382,7 +382,7 @@ static void replicate_takeover(rm_context *context, void *data) {
         rm.CreateTimer(context, 1, replicate_takeover, data);
         return;
     }
-    rm.Replicate(context, "KW.TAKEN", "Al", (long long)taken_window);
+    KW_REPLICATE_KEYLESS(context, "KW.TAKEN", "Al", (long long)taken_window);
     if (rm.ClusterEnableTrim) rm.ClusterEnableTrim(context);
 }
 
@@ -675,7 +675,7 @@ static int taken_command(rm_context *context, rm_string **argv, int argc) {
     if (argc != 2) return reply_syntax_error(context);
     if (!kw_string_to_number(argv[1], UINT32_MAX, &taken_window)) return reply_syntax_error(context);
 
-    rm.Replicate(context, "KW.TAKEN", "As", argv[1]);
+    KW_REPLICATE_KEYLESS(context, "KW.TAKEN", "As", argv[1]);
     return rm.ReplyWithSimpleString(context, "OK");
 }
 

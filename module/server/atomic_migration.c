@@ -6,6 +6,7 @@
 #include "module/server/argument.h"
 #include "module/server/call.h"
 #include "module/server/event_markers.h"
+#include "module/server/replication.h"
 #include "module/server/stable_slots.h"
 
 static bool is_valkey;
@@ -175,8 +176,8 @@ bool kw_atomic_migration_complete_on_replicas(rm_context *context, const char *j
     char text[192];
     if (is_valkey) {
         snprintf(text, sizeof(text), "%.40s", job);
-        return rm.Replicate(context, "CLUSTER", "Acccccc", "SYNCSLOTS", "FINISH", "STATE", "success", "NAME", text) ==
-               RM_OK;
+        return KW_REPLICATE_KEYLESS(context, "CLUSTER", "Acccccc", "SYNCSLOTS", "FINISH", "STATE", "success", "NAME",
+                                    text) == RM_OK;
     }
     snprintf(text, sizeof(text), "%.40s:%.40s:%.40s:import:completed:%d-%d", job, source, rm.GetMyClusterID(),
              first_slot, first_slot);

@@ -52,6 +52,12 @@ void kw_replication_guard_psync(rm_command *command) {
     if (kw_text_equals(kw_argument(command, 1), abandoned)) kw_argument_replace(command, 1, KW_TEXT("?"));
 }
 
+/* AddressSanitizer would move the array off the stack. */
+__attribute__((no_sanitize_address)) KW_NOINLINE void kw_replication_zero_stack(void) {
+    char frame[1024]; /* that of Valkey's function takes about a third of this */
+    explicit_bzero(frame, sizeof(frame));
+}
+
 /*
  * Newer servers send them after any call, but Redis 7.0 only after a module's command. It would abort if a pause or an
  * eviction began while they are still queued.
@@ -63,7 +69,7 @@ void kw_replication_flush(void) {
 /* ---- Acknowledgments */
 
 void kw_replication_request_acks(rm_context *context) {
-    rm.Replicate(context, "REPLCONF", "Acc", "GETACK", "*");
+    KW_REPLICATE_KEYLESS(context, "REPLCONF", "Acc", "GETACK", "*");
 }
 
 bool kw_replication_is_ack_request(rm_command *replconf) {
