@@ -27,7 +27,7 @@ KEYWAY, REDIS = "Keyway", "Redis Cluster"
 FAULTS = ("crash", "freeze", "lost host")
 FREEZE_S = 0.5  # and then it is killed
 REDIS_NODE_TIMEOUT_MS = 1000  # instead of 15 seconds, which would only make the run longer
-CPU_ROUNDS, CPU_SECONDS = 7, 2
+CPU_ROUNDS, CPU_SECONDS = 31, 1
 
 Workload = collections.namedtuple("Workload", "title commands sides faults directives", defaults=(FAULTS, {}))
 WORKLOADS = {
@@ -43,6 +43,7 @@ class Deployment:
 
     def __init__(self, side, machines, directives=None):
         self.meta = self.proxy = None
+        self.victim = None  # it can freeze in the middle of a query
         shards = events_sides.SHARDS
         if side == REDIS:
             config = {"repl-diskless-sync-delay": 0}
@@ -60,7 +61,7 @@ class Deployment:
         if self.proxy:
             return self.proxy
         if time.monotonic() - self.refreshed_at > 0.1:
-            node = random.choice(self.cluster.live_nodes())
+            node = random.choice([node for node in self.cluster.live_nodes() if node is not self.victim])
             reported = [self.cluster.owner_reported(self.cluster.shard_slot(i), node) for i in range(len(self.owners))]
             # A node that still reports the old primary has not heard of the failover yet.
             self.owners = [new[0] if new and old not in self.cluster.live_nodes() else old for new, old in zip(reported, self.owners)]
@@ -104,6 +105,7 @@ def run_fault(deployment, network, load, fault):
     """Returns the node that it has killed."""
     replicas = deployment.replicas()
     node = random.choice(replicas if fault == "lost replica" else [node for node in deployment.cluster.nodes if node not in replicas])
+    deployment.victim = node
     load.run_for(random.uniform(0.5, 0.8))
     # The clients keep sending, so the fault can hit the node at any point of its work.
     trigger = harness.Worker(cause_fault, network, node, fault)
@@ -261,7 +263,7 @@ def run(options):
     """Returns the table and the missed targets."""
     builds = {KEYWAY: harness.bin_path("")}
     if not options.only_keyway:
-        builds[PREVIOUS] = harness.PREVIOUS_BIN_DIR or baseline.build(PREVIOUS_COMMIT, ["keyway-proxy", "keyway-meta", "keyway-module"])
+        builds[PREVIOUS] = harness.PREVIOUS_BIN_DIR or baseline.build(PREVIOUS_COMMIT, ["keyway-proxy", "keyway-meta", "keyway-cli", "keyway-module"])
     names = options.busy or [*WORKLOADS, "cpu"]
     rows = [(name, side) for name in names if name != "cpu" for side in WORKLOADS[name].sides if side == KEYWAY or not options.only_keyway]
     results = run_rows(rows, options, builds)

@@ -268,8 +268,7 @@ def packet_loss(side):
     side.drop_packets(side.primary, 0.5)
 
 
-@event(margin=events_load.WRITERS,
-       why="Keyway cannot tell this from a lost host, so it fails over. The outcome of the writes in flight is then unknown.")  # fmt: skip
+@event()
 def partition(side):
     """A primary's network drops all packets for 5 s"""
     side.drop_packets(side.primary, 5)
