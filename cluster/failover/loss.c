@@ -29,7 +29,7 @@ static bool equal(const char *one, const char *other) {
 
 /* Returns the size of the commands in the append-only file, including buffered ones. */
 static long long aof_command_bytes(const struct kw_node_info *info) {
-    return info->aof_size - info->aof_base_size + info->aof_buffer;
+    return info->aof_bytes.total - info->aof_bytes.base + info->aof_bytes.buffered;
 }
 
 static void estimate_from_file(struct kw_loss *loss, const struct kw_node_info *last, const struct kw_node_info *now,

@@ -258,7 +258,8 @@ static void add_aof_mark(struct monitor *monitor, const struct kw_node_info *inf
         memmove(marks + 1, marks, (AOF_MARKS - 1) * sizeof(*marks));
         monitor->marked_ms = sent_ms;
     }
-    marks[0] = (struct aof_mark){.position.offset = info->offset, .size = info->aof_size + info->aof_buffer};
+    marks[0] =
+        (struct aof_mark){.position.offset = info->offset, .size = info->aof_bytes.total + info->aof_bytes.buffered};
     memcpy(marks[0].position.replid, info->replid, sizeof(info->replid));
 }
 
@@ -286,7 +287,7 @@ static void track_aof(struct monitor *monitor, const struct kw_node_info *info, 
     if (info->loading) return;
 
     if (is_restarted_primary) {
-        const struct aof_mark *mark = find_aof_mark(monitor, info->aof_size);
+        const struct aof_mark *mark = find_aof_mark(monitor, info->aof_bytes.total);
         if (mark) monitor->probe.recovered = mark->position;
         clear_aof_marks(monitor); /* the file can grow from now on, for example when keys expire */
     } else if (!info->aof_enabled || kw_node_info_is_replica(info)) {

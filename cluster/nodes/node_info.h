@@ -51,6 +51,13 @@ struct kw_node_lookups {
     long long hits, misses;
 };
 
+/* The size of the append-only file. */
+struct kw_node_aof_bytes {
+    long long total;
+    long long base;     /* of the snapshot that it starts with */
+    long long buffered; /* not written yet, and not part of the total */
+};
+
 struct kw_node_info {
     char run_id[KW_RUN_ID_LEN + 1];
     char replid[KW_RUN_ID_LEN + 1];  /* replication ID that `offset` refers to */
@@ -74,15 +81,15 @@ struct kw_node_info {
     long long diverged;        /* not 0 if a replica has rejected its primary's writes; see module/lease/divergence.c */
     long long rejected_writes; /* unexpected_error_replies */
     long long maxmemory, used_memory;
-    long long aof_enabled;                         /* 1 if the append-only file is enabled */
-    long long aof_size, aof_base_size, aof_buffer; /* AOF bytes: total, base snapshot, and buffered */
-    long long time_us;                             /* the node's Unix time */
-    long long keys;                                /* in database 0, the only one in a cluster */
-    struct kw_node_removals removals;              /* since the node started, as are the lookups */
-    struct kw_node_lookups lookups;                /* of keys */
-    bool has_module;                               /* keyway.so is loaded, in this release's version */
-    bool never_evicts;                             /* maxmemory-policy is noeviction */
-    bool used_sync; /* a linked replica has fallen back from PSYNC to SYNC, so its offset is wrong */
+    long long aof_enabled; /* 1 if the append-only file is enabled */
+    struct kw_node_aof_bytes aof_bytes;
+    long long time_us;                /* the node's Unix time */
+    long long keys;                   /* in database 0, the only one in a cluster */
+    struct kw_node_removals removals; /* since the node started, as are the lookups */
+    struct kw_node_lookups lookups;   /* of keys */
+    bool has_module;                  /* keyway.so is loaded, in this release's version */
+    bool never_evicts;                /* maxmemory-policy is noeviction */
+    bool used_sync;                   /* a linked replica has fallen back from PSYNC to SYNC, so its offset is wrong */
     enum kw_lease_status lease;
     long long failed_safety_steps;            /* a mask; see base/safety_steps.h */
     long long checks_deadlines;               /* 1 if the module knows KW_DEADLINE_TAG, which 0.1.0 does not */
