@@ -229,7 +229,7 @@ static const struct kw_api_command commands[] = {
     {"keyway|config|del", -4, KW_API_WRITE, 0, handle_cluster_config_del, 0, "<key> [<key> ...]", "Delete cluster-wide settings."},
     {"keyway|config|get", -4, KW_API_READ, 0, handle_cluster_config_get, 0, "<pattern> [<pattern> ...]", "Return cluster-wide settings and the proxies that have applied them."},
     {"keyway|config|set", -5, KW_API_WRITE, 0, handle_cluster_config_set, 0, "<key> <value>", "Change a setting on all proxies. Send this command to a proxy, which validates the value."},
-    {"keyway|recipe", -4, KW_API_LOCAL, 0, handle_lock_prefix_command, 0, "<argument> ...", "Reject a command on the lock prefix. Used by proxies of Keyway 0.1."},
+    {"keyway|recipe", -4, KW_API_LOCAL, 0, handle_lock_prefix_command, 0, "<name> <argument> ...", "Reject a command on the lock prefix. Used by proxies of Keyway 0.1."},
 };
 /* clang-format on */
 const struct kw_api_feature kw_config_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};
