@@ -319,6 +319,9 @@ class RejectedWrites(HealthTest):
         with proxy.client() as client:
             wait_until(lambda: client("DBSIZE") == 0 and denied("ACL", "GETUSER", "apps"), what="the proxy's user")
         wait_until(lambda: self.status()["proxies"], what="the proxy to register")
+        # The server counts the first mark of the proxy's connection as a change. The checks must add none.
+        changes = {node: node.info("persistence")["rdb_changes_since_last_save"] for node in nodes}
+        changes[broken] = "0"  # it is saved below
 
         few("CONFIG", "SET", "min-replicas-to-write", 1000000)
         full("CONFIG", "SET", "maxmemory", 1)
@@ -347,7 +350,7 @@ class RejectedWrites(HealthTest):
         self.wait_status(HEALTHY)
         for node in nodes:
             self.assertIn("cmdstat_eval", node.info("commandstats"))
-            self.assertEqual((node("DBSIZE"), node.info("persistence")["rdb_changes_since_last_save"]), (0, "0"))
+            self.assertEqual((node("DBSIZE"), node.info("persistence")["rdb_changes_since_last_save"]), (0, changes[node]))
             self.assertEqual(node.info("stats")["keyspace_misses"], "0")
 
     def test_too_few_replicas_for_durable(self):
