@@ -318,3 +318,8 @@ bool kw_command_accepts_newer(void);
 bool kw_command_is_accepted(const struct kw_command *cmd);
 /* Returns true if the servers list the command, as in ACL CAT. */
 bool kw_command_is_listed(const struct kw_command *cmd);
+
+/* Returns true for a command that writes to a list or a stream. */
+static inline bool kw_command_writes_queue(const struct kw_command *cmd) {
+    return cmd->flags & KW_CMD_WRITE && cmd->acl_categories & (KW_ACL_LIST | KW_ACL_STREAM);
+}

@@ -45,6 +45,8 @@ enum kw_script_flag {
     KW_SCRIPT_CALLS_UNROUTED = 1 << 23,     /* one of its calls has a `cmd` with KW_TRAIT_UNROUTED */
     /* A function changes a variable of its library. This is only a hint, which misses changes through an alias. */
     KW_SCRIPT_KEEPS_STATE = 1 << 24,
+    /* A string in the text is the name of a command that writes to a list or a stream. This is only a hint too. */
+    KW_SCRIPT_NAMES_QUEUE_WRITE = 1 << 25,
 
     KW_SCRIPT_ANY_KEY = KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_USE_AFTER_DELETE | KW_SCRIPT_READS_KEYS,
     KW_SCRIPT_ANY_COMMAND = KW_SCRIPT_ANY_KEY | KW_SCRIPT_NODE_WIDE | KW_SCRIPT_COMPUTED_CALLS,

@@ -72,17 +72,18 @@ struct kw_pipeline {
     bool blocked : 1;                /* it waits for keys of several slots: see txn/blocking/wait.h */
     bool wait_idle : 1;              /* the next command waits for all earlier replies */
     bool lacks_shards : 1; /* the current command has not run, because no shard is known: see kw_fan_out_broadcast() */
-    bool awaited_shards : 1; /* it has already waited for one */
-    bool resp3 : 1;          /* the client speaks RESP3 */
-    bool reply_off : 1;      /* CLIENT REPLY OFF */
-    bool reply_skip : 1;     /* CLIENT REPLY SKIP applies to the current command */
-    bool tracking : 1;       /* CLIENT TRACKING is on */
-    bool caches : 1;         /* with `tracking`: it applies to the current command */
-    bool no_touch : 1;       /* CLIENT NO-TOUCH is on */
-    bool stalls_link : 1;    /* a link is paused until this client reads */
-    bool leaving : 1;        /* a drain closes it between requests; see kw_flow_control_is_leaving() */
-    bool writes_lost : 1;    /* one of its writes may be lost, and WAIT has not reported that yet */
-    bool has_outdated : 1;   /* the queue may have an outdated request; see families/replay.h */
+    bool awaited_shards : 1;  /* it has already waited for one */
+    bool resp3 : 1;           /* the client speaks RESP3 */
+    bool reply_off : 1;       /* CLIENT REPLY OFF */
+    bool reply_skip : 1;      /* CLIENT REPLY SKIP applies to the current command */
+    bool tracking : 1;        /* CLIENT TRACKING is on */
+    bool caches : 1;          /* with `tracking`: it applies to the current command */
+    bool no_touch : 1;        /* CLIENT NO-TOUCH is on */
+    bool stalls_link : 1;     /* a link is paused until this client reads */
+    bool leaving : 1;         /* a drain closes it between requests; see kw_flow_control_is_leaving() */
+    bool writes_lost : 1;     /* one of its writes may be lost, and WAIT has not reported that yet */
+    bool has_outdated : 1;    /* the queue may have an outdated request; see families/replay.h */
+    bool has_strict_user : 1; /* see core/consistency.h */
     bool close_after_reply : 1;
     bool input_closed : 1; /* no more input will be read */
     bool closing : 1;      /* no more output will be sent */

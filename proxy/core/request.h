@@ -5,7 +5,8 @@
  *                       |          ^
  *                       +-> REPLICATING    (durable writes: see request/durable.h; PARKED again if the link is lost)
  *
- * A request that is withdrawn goes back from PARKED to NEW (families/replay.h).
+ * A request that is withdrawn goes back from PARKED to NEW (families/replay.h). The part of a read that starts over
+ * goes back from DONE to NEW (order/split_read.h).
  *
  * A hot read goes from NEW to COALESCED, and from there like a new request (request/coalesce.h).
  *
@@ -40,7 +41,7 @@ struct kw_worker;
     X(PARKED, BIT(NEW) | BIT(INFLIGHT) | BIT(DONE))                                                                    \
     X(INFLIGHT, BIT(PARKED) | BIT(REPLICATING) | BIT(DONE))                                                            \
     X(REPLICATING, BIT(PARKED) | BIT(DONE))                                                                            \
-    X(DONE, 0)
+    X(DONE, BIT(NEW))
 
 enum kw_request_state {
 #define X(name, next) KW_REQ_##name,
@@ -79,6 +80,11 @@ enum kw_request_flag {
     KW_REQF_RESP3 = 1 << 21,    /* the node must reply in RESP3 */
     KW_REQF_CACHED = 1 << 22,   /* CLIENT TRACKING applies to its reads */
     KW_REQF_UNCACHED = 1 << 23, /* CLIENT TRACKING is on, but the client has not opted in or has opted out */
+    KW_REQF_STRICT = 1 << 24,   /* see core/consistency.h */
+
+    /* The effects of a script's or a transaction's commands: see order/push.h. */
+    KW_REQF_PUSHES = 1 << 25, /* one writes to a list or a stream */
+    KW_REQF_STORES = 1 << 26, /* one may write to another type */
 
     /* Masks. */
     KW_REQF_RUNS_SCRIPTS = KW_REQF_SCRIPT | KW_REQF_EVALSHA,
@@ -249,6 +255,7 @@ struct kw_request_group {
     uint32_t *key_part;       /* allocated after `parts`; maps each key to its part (MGET) */
     uint32_t key_count;       /* 0: `key_part` is not needed */
     uint8_t database;         /* the client's, when it sent the command */
+    uint8_t restarts;         /* see order/split_read.h */
     bool is_split;            /* each part has some of a command's keys */
     bool tolerant;            /* `merge` handles failed parts; otherwise their error is the reply */
     bool needs_one;           /* see struct kw_broadcast_options */

@@ -17,6 +17,7 @@
 #include "lua/registry/script_registry.h"
 #include "proxy/core/alert.h"
 #include "proxy/core/client_command.h"
+#include "proxy/core/consistency.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
@@ -28,6 +29,7 @@
 #include "proxy/dispatch/reserved_keys.h"
 #include "proxy/dispatch/script_broadcast.h"
 #include "proxy/order/bundle.h"
+#include "proxy/order/push.h"
 #include "proxy/request/coalesce.h"
 #include "proxy/request/enqueue.h"
 #include "proxy/request/fan_out.h"
@@ -107,6 +109,7 @@ static void prepare_script_call(const struct kw_call *call, struct kw_request *r
     const struct kw_worker *worker = call->session->worker;
     req->plan.script = kw_script_retain(call->script);
     unsigned effects = req->plan.script ? call->plan.flags : KW_SCRIPT_ANY_KEY;
+    req->plan.flags |= kw_order_push_flags(call->cmd, effects);
     if (effects & KW_SCRIPT_RANDOMSEED) req->plan.flags |= KW_REQF_SETS_SEED;
     if (effects & KW_SCRIPT_NAMES_TIME) req->plan.flags |= KW_REQF_READS_TIME;
     bool needs_guard =
@@ -205,14 +208,19 @@ static bool needs_contiguous(const struct kw_command *cmd, uint32_t arg, size_t 
            ((int)arg - cmd->first_key) % cmd->key_step == 0;
 }
 
+/* Returns false if a command such as MSET must run as a transaction when its keys are in several slots. */
+static bool may_split(const struct kw_session *session, enum kw_serve serve) {
+    if (kw_consistency_is_strict(&session->pipeline)) return false;
+    return serve == KW_SERVE_SPLIT_SUM || !kw_server_limits(session->worker->server)->mset_atomic;
+}
+
 static bool flatten_large_args(struct kw_session *session, const struct kw_command *cmd,
                                const struct kw_frame_source *frame, struct kw_outq *keep) {
     const struct kw_request_parser *parse = frame->parse;
     /* For a restricted user, any argument may be a channel or a privileged option. */
     bool all = session->user->restricted || !session->authenticated;
     /* It may become a cross-slot transaction. */
-    const struct kw_limits *limits = kw_server_limits(session->worker->server);
-    bool is_split = cmd->serving->how == KW_SERVE_SPLIT_SET && !limits->mset_atomic;
+    bool is_split = cmd->serving->how == KW_SERVE_SPLIT_SET && may_split(session, KW_SERVE_SPLIT_SET);
     all |= !(cmd->keys_simple && cmd->last_key == 1) && !is_split;
     all |= session->worker->routes.channel_mode == KW_CHANNELS_SPREAD && cmd->serving->how == KW_SERVE_PUBLISH;
     for (uint32_t i = 0, nth = 0; i < parse->argc_seen; nth += parse->args[i++].big) {
@@ -221,6 +229,14 @@ static bool flatten_large_args(struct kw_session *session, const struct kw_comma
         if (!flatten(session->worker, &frame->bigs[nth].data, i, keep)) return false;
     }
     return true;
+}
+
+/* The main thread can change the settings after flatten_large_args(), which has then already decided for a split. */
+static bool has_scattered_arg(const struct kw_call *call) {
+    for (size_t i = 0; call->frame->big_count > 0 && i < call->argc; i++) {
+        if (!call->argv[i].data) return true;
+    }
+    return false;
 }
 
 /* Splits the command. Large values are passed by the index of their argument. */
@@ -266,14 +282,22 @@ static void update_script_cache(struct kw_session *session, const struct kw_comm
 }
 
 /*
+ * Returns true if a local command or a broadcast must not overlap with its client's other commands. proxy/order/ sees
+ * neither the former, nor the gaps between the rounds of the latter. It does see the request that EXEC creates.
+ */
+static bool is_strict_barrier(const struct kw_session *session, const struct kw_command *cmd) {
+    return kw_consistency_is_strict(&session->pipeline) && !(cmd->traits & KW_TRAIT_MULTI_NOW);
+}
+
+/*
  * Returns true if the command must wait for earlier replies. This applies to local commands marked in serve_table.inc,
  * and to administrative commands, which use separate links and could overtake earlier ones.
  */
 static bool must_wait(struct kw_session *session, const struct kw_command *cmd, enum kw_plan_kind kind) {
     if (!session->pipeline.queue_head) return false;
     bool is_alone = cmd->traits & KW_TRAIT_EXEC && kw_transaction_runs_alone(session);
-    if (kind == KW_PLAN_SHARDS ? kw_client_user_allows(cmd) : cmd->serving->when == KW_WHEN_IMMEDIATE && !is_alone)
-        return false;
+    bool may_overlap = kind == KW_PLAN_SHARDS ? kw_client_user_allows(cmd) : cmd->serving->when == KW_WHEN_IMMEDIATE;
+    if (may_overlap && !is_alone && !is_strict_barrier(session, cmd)) return false;
     session->pipeline.wait_idle = true;
     return true;
 }
@@ -357,9 +381,8 @@ KW_NOINLINE bool kw_dispatch_run_named(struct kw_call *call) {
         forward(call, &plan);
         break;
     case KW_PLAN_SPLIT:
-        if (plan.serve != KW_SERVE_SPLIT_SUM && kw_server_limits(worker->server)->mset_atomic) {
+        if (!may_split(session, plan.serve) && !has_scattered_arg(call))
             return kw_features.run_unplannable(call, &plan);
-        }
         if (kw_reserved_keys_reject(session, cmd, worker->argv, argc, &plan, &error))
             return reject(session, cmd, &error);
         split(call, &plan);
@@ -371,6 +394,7 @@ KW_NOINLINE bool kw_dispatch_run_named(struct kw_call *call) {
         if (cmd->traits & KW_TRAIT_EXEC && kw_transaction_has_non_atomic(session))
             return kw_features.run_exec_in_steps(call);
         kw_dispatch_local_run(call);
+        if (is_strict_barrier(session, cmd)) (void)kw_handler_awaits_earlier(session);
         return !kw_handler_awaits_shards(session);
     case KW_PLAN_SHARDS:
         if (must_wait(session, cmd, plan.kind)) return false;

@@ -167,7 +167,8 @@ static void replace_head(struct kw_session *session) {
     pipeline->queue_head = pipeline->queue_tail = NULL;
     if (run_as_before(session, head) && !pipeline->closing) {
         bool blocks = head->plan.flags & KW_REQF_UNBOUNDED || has_own_deadline(head);
-        if (pipeline->queue_tail && !blocks) inherit_start(pipeline->queue_tail, head->start_us);
+        if (pipeline->queue_tail && !blocks && !head->order.is_clock_stopped)
+            inherit_start(pipeline->queue_tail, head->start_us);
         rest = head->queue_next;
         kw_request_release_unlinked(pipeline, head);
     }

@@ -28,6 +28,7 @@
 #include "proxy/keyspace/keyspace.h"
 #include "proxy/locks/fenced_command.h"
 #include "proxy/multi/non_atomic.h"
+#include "proxy/order/push.h"
 #include "proxy/order/queue.h"
 #include "proxy/pubsub/publish_count.h"
 #include "proxy/request/durable.h"
@@ -195,6 +196,7 @@ static void record_command(struct kw_transaction *txn, const struct kw_command *
 static void record_call(struct kw_transaction *txn, const struct kw_call *call, int slot) {
     record_command(txn, call->cmd, slot);
     txn->may_use_missing_key |= call->plan.flags & KW_SCRIPT_USE_AFTER_DELETE;
+    txn->push_flags |= kw_order_push_flags(call->cmd, call->plan.flags);
     txn->sets_seed |= call->plan.flags & KW_SCRIPT_RANDOMSEED;
     txn->durability = kw_durability_combine(txn->durability, call->durability);
 }
@@ -359,7 +361,7 @@ static void send_transaction(struct kw_session *session, const struct kw_command
     req->plan.cmd = cmd;
     req->plan.slot = (int16_t)txn->slot;
     req->start_us = kw_worker_now_us(worker);
-    req->plan.flags |= KW_REQF_MULTIKEY;
+    req->plan.flags |= KW_REQF_MULTIKEY | txn->push_flags;
     req->plan.skipped_replies = txn->count + 1 + fenced;
     if (fenced) req->fence.kind = txn->implicit ? KW_FENCED_COMMAND : KW_FENCED_TRANSACTION;
     if (session->pipeline.ns) kw_reply_names_mark(req, session->pipeline.ns);

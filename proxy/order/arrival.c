@@ -7,6 +7,7 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/locks.h"
+#include "proxy/order/push.h"
 #include "proxy/order/queue.h"
 
 KW_INLINE bool kw_order_arrival_add(struct kw_pipeline *pipeline, struct kw_request *req) {
@@ -36,7 +37,7 @@ static KW_NOINLINE bool is_held_by_multikey(const struct kw_pipeline *pipeline, 
 
 static KW_INLINE bool is_ready_as_first(struct kw_pipeline *pipeline, const struct kw_request *req) {
     pipeline->order.route_seq = pipeline->worker->routes.seq;
-    if (KW_LIKELY(!(req->plan.flags & (KW_REQF_EXCLUSIVE | KW_REQF_MULTIKEY)))) return true;
+    if (KW_LIKELY(!(req->plan.flags & (KW_REQF_EXCLUSIVE | KW_REQF_MULTIKEY | KW_REQF_STRICT)))) return true;
     if (req->plan.flags & KW_REQF_EXCLUSIVE) return false;
     return !pipeline->order.bundle_credits && !kw_request_wants_bundle(req);
 }
@@ -46,7 +47,8 @@ KW_INLINE bool kw_order_arrival_is_ready(struct kw_pipeline *pipeline, const str
     const struct kw_routes *routes = &pipeline->worker->routes;
     if (queue->head == req) return is_ready_as_first(pipeline, req);
     if (queue->parked > 0 || queue->route_seq != routes->seq) return false;
-    if (req->plan.flags & KW_REQF_EXCLUSIVE) return false;
+    if (req->plan.flags & (KW_REQF_EXCLUSIVE | KW_REQF_STRICT)) return false;
+    if (kw_order_push_may_wait(queue, req->order.write_kind)) return false;
     if (KW_UNLIKELY(queue->multikey > 0)) {
         if (kw_request_wants_bundle(req) || is_held_by_multikey(pipeline, req)) return false;
     }

@@ -13,6 +13,7 @@
 #include "proxy/order/locks.h"
 #include "proxy/order/queue.h"
 #include "proxy/order/redirect.h"
+#include "proxy/order/strict.h"
 
 enum {
     MAX_LOOKAHEAD = 4 * KW_BUNDLE_MAX_MEMBERS, /* how many requests to scan for members */
@@ -35,7 +36,7 @@ static bool can_be_member(const struct kw_request *req) {
     const uint32_t alone = KW_REQF_ADMIN | KW_REQF_DURABLE | KW_REQF_PUBLISH | KW_REQF_RUN | KW_REQF_WRAPPED_SCRIPT;
     if (req->state != KW_REQ_PARKED || req->order.must_fail || req->order.retries) return false;
     if (req->plan.flags & alone || req->plan.skipped_replies) return false;
-    if (req->parent || req->attempt.target) return false;
+    if (req->parent || req->attempt.target || req->order.awaits_store) return false;
     bool has_time_limit = kw_server_limits(req->pipeline->worker->server)->script_kill_us != 0;
     if (req->plan.flags & KW_REQF_SCRIPT && has_time_limit) return false;
     return req->plan.cmd->origin != KW_COMMAND_LEARNED && !(req->plan.cmd->flags & KW_CMD_NO_MULTI);
@@ -48,9 +49,12 @@ static bool ends_search(const struct kw_request *req) {
 
 static void add_members(struct kw_order_bundle *bundle, struct kw_request *first) {
     size_t bytes = 0;
+    bool is_at_head = !first->order.prev; /* nothing but the members so far precedes `req` */
     struct kw_request *req = first;
     for (unsigned seen = 0; req && seen < MAX_LOOKAHEAD; seen++, req = req->order.next) {
         if (ends_search(req) || bundle->count == KW_BUNDLE_MAX_MEMBERS) return;
+        if (req->plan.slot != first->plan.slot) is_at_head = false;
+        if (kw_order_strict_applies(req) && !is_at_head) return;
         if (req->plan.slot != first->plan.slot) continue;
         bytes += kw_frame_bytes(&req->frame);
         if (bytes > MAX_BYTES || !can_be_member(req)) return;
@@ -58,16 +62,20 @@ static void add_members(struct kw_order_bundle *bundle, struct kw_request *first
     }
 }
 
+/* Returns true if all later requests for its slot would have to wait for the request's reply. */
+static bool holds_its_slot(const struct kw_request *req) {
+    return kw_order_strict_applies(req) || (req->order.is_multikey && !kw_request_is_read(req));
+}
+
 static bool can_lead_others(const struct kw_request *req) {
-    if (!kw_shortcuts_allow(KW_SHORTCUT_BUNDLES) || kw_request_is_read(req)) return false;
+    if (!kw_shortcuts_allow(KW_SHORTCUT_BUNDLES) || !holds_its_slot(req)) return false;
     /* A chain's rejection does not give its cause. Alone, the request gets its redirect, or waits for its lock. */
     if (req->order.lock_waits > 0) return false;
     return !kw_routing_is_open(&req->pipeline->worker->routes, req->plan.slot);
 }
 
 bool kw_order_bundle_collect(struct kw_order_bundle *bundle, struct kw_request *first) {
-    bool is_multikey_write = first->order.is_multikey && !kw_request_is_read(first);
-    if (!is_multikey_write && !first->order.guard) return false;
+    if (!holds_its_slot(first) && !first->order.guard) return false;
     if (first->order.is_follower) return false;
     bool can_have_others = first->plan.slot >= 0 && !first->pipeline->tracking;
     if (!can_have_others && !first->order.needs_multi) return false;

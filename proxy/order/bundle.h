@@ -1,7 +1,8 @@
 /*
  * Keeps multi-key commands pipelined. Once a slot starts to migrate, a node can reject one with TRYAGAIN, and run the
  * next command. Later requests therefore wait for its reply, unless a pass sends them together with it, as a bundle. No
- * member of a bundle runs after one that the node has rejected.
+ * member of a bundle runs after one that the node has rejected. The requests of a strict client use bundles for the
+ * same reason (strict.h).
  *
  * A bundle is normally a chain, which the module enforces (module/filter/bundle.h). Its members are ordinary commands,
  * so the node serves blocked clients between them. It rejects them as a lock does. A bundle uses MULTI instead:

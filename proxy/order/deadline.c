@@ -3,6 +3,8 @@
 
 #include <sys/param.h>
 
+#include "proxy/core/pipeline.h"
+#include "proxy/core/worker.h"
 #include "proxy/order/retry.h"
 
 enum { RETRY_GRACE_US = 100 * 1000, STALL_US = 1000 * 1000 };
@@ -12,7 +14,17 @@ static bool has_waited(const struct kw_request *req, uint64_t now_us, uint64_t d
 }
 
 bool kw_order_deadline_applies(const struct kw_request *req) {
-    return req->state == KW_REQ_PARKED && !req->is_async && !req->order.txn;
+    return req->state == KW_REQ_PARKED && !req->is_async && !req->order.txn && !req->order.is_clock_stopped;
+}
+
+void kw_order_deadline_stop_clock(struct kw_request *req) {
+    KW_ASSERT(req->state == KW_REQ_PARKED && !req->order.is_in_doubt); /* a resend must keep its deadline: see loss.h */
+    req->order.is_clock_stopped = true;
+}
+
+void kw_order_deadline_restart_clock(struct kw_request *req) {
+    if (req->order.is_clock_stopped) req->start_us = kw_worker_now_us(req->pipeline->worker);
+    req->order.is_clock_stopped = false;
 }
 
 bool kw_order_deadline_has_expired(const struct kw_request *req, uint64_t now_us, uint64_t timeout_us) {

@@ -23,5 +23,13 @@ bool kw_order_deadline_applies(const struct kw_request *req);
 /* Returns true if such a request has expired. */
 bool kw_order_deadline_has_expired(const struct kw_request *req, uint64_t now_us, uint64_t timeout_us);
 
+/*
+ * A long pipeline of transactions or strict requests can take any time. Each has its own timeout, so the requests that
+ * wait for them need none. The first function suspends a parked request's timeout. The second lets it start over if it
+ * was suspended.
+ */
+void kw_order_deadline_stop_clock(struct kw_request *req);
+void kw_order_deadline_restart_clock(struct kw_request *req);
+
 /* Call it when a node rejects a request because it does not serve. Extends the timeout if the node was busy first. */
 void kw_order_deadline_discount_stall(struct kw_request *req, uint64_t now_us);

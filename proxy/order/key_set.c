@@ -14,10 +14,6 @@ static int compare_keys(const void *first, const void *second) {
     return memcmp(a->data, b->data, a->len);
 }
 
-static size_t count_keys(const struct kw_order_key_set *set) {
-    return set->keys.len / sizeof(struct kw_arg);
-}
-
 /* Returns true for a database script, such as that of KEYS or SORT BY. A mere wrapper declares all of its keys. */
 static bool spans_database(const struct kw_arg *argv, size_t argc) {
     size_t start = kw_db_script_args_start(argv, argc);
@@ -57,7 +53,7 @@ void kw_order_key_set_init(struct kw_order_key_set *set, const struct kw_request
         set->is_unknown = argc <= first || !add_keys(set, argv + first, argc - first);
     }
     kw_free(argv);
-    if (set->keys.len) qsort(set->keys.data, count_keys(set), sizeof(struct kw_arg), compare_keys);
+    if (set->keys.len) qsort(set->keys.data, kw_order_key_set_count(set), sizeof(struct kw_arg), compare_keys);
 }
 
 void kw_order_key_set_deinit(struct kw_order_key_set *set) {
@@ -66,8 +62,8 @@ void kw_order_key_set_deinit(struct kw_order_key_set *set) {
 }
 
 static bool contains(const struct kw_order_key_set *set, const struct kw_arg *key) {
-    if (count_keys(set) == 0) return false;
-    return bsearch(key, set->keys.data, count_keys(set), sizeof(*key), compare_keys) != NULL;
+    if (kw_order_key_set_count(set) == 0) return false;
+    return bsearch(key, set->keys.data, kw_order_key_set_count(set), sizeof(*key), compare_keys) != NULL;
 }
 
 bool kw_order_key_set_overlaps(const struct kw_order_key_set *set, const struct kw_request *req) {
@@ -75,7 +71,7 @@ bool kw_order_key_set_overlaps(const struct kw_order_key_set *set, const struct 
     kw_order_key_set_init(&own, req);
     const struct kw_arg *keys = (const struct kw_arg *)own.keys.data;
     bool overlaps = own.is_unknown || set->is_unknown;
-    for (size_t i = 0; i < count_keys(&own) && !overlaps; i++) overlaps = contains(set, &keys[i]);
+    for (size_t i = 0; i < kw_order_key_set_count(&own) && !overlaps; i++) overlaps = contains(set, &keys[i]);
     kw_order_key_set_deinit(&own);
     return overlaps;
 }

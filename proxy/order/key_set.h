@@ -1,4 +1,4 @@
-/* Compares the keys of two requests. They are parsed only when one has overtaken the other, which is rare. */
+/* The keys of a request. They are parsed only when needed: if one request has overtaken another, or a push may wait. */
 #pragma once
 
 #include "base/str.h"
@@ -14,6 +14,14 @@ struct kw_order_key_set {
 /* The set borrows from req->frame. */
 void kw_order_key_set_init(struct kw_order_key_set *set, const struct kw_request *req);
 void kw_order_key_set_deinit(struct kw_order_key_set *set);
+
+static inline size_t kw_order_key_set_count(const struct kw_order_key_set *set) {
+    return set->keys.len / sizeof(struct kw_arg);
+}
+
+static inline struct kw_arg kw_order_key_set_at(const struct kw_order_key_set *set, size_t index) {
+    return ((const struct kw_arg *)set->keys.data)[index];
+}
 
 /* Returns true if the request has one of the set's keys, or if that cannot be determined. */
 bool kw_order_key_set_overlaps(const struct kw_order_key_set *set, const struct kw_request *req);

@@ -18,6 +18,8 @@
  *      other requests.
  *   5. Every request gets one reply, which is never a redirect. An error says that the command did not run only if that
  *      is certain.
+ *   6. A write to a list or a stream follows the earlier writes to other types in other slots: see push.h.
+ *   7. A strict request takes effect after all earlier ones, except those that have failed: see strict.h.
  *
  * Requests for different slots are otherwise independent. Replies are put back in order in request/reply_queue.c.
  *
@@ -31,6 +33,8 @@
  *   The queue has changed      pass.h                       For each parked request: send, hold, fail or start
  *     or a retry is due          bundle.h, txn.h              What is sent or started together with it
  *   A reply arrives            retry.h                      Fail the rejected requests that it has overtaken
+ *   A split read is complete   split_read.h                 Reply, or start over
+ *   The proxy fails a write    push.h                       Fail the pushes that have waited for it
  *   A lock rejects a request   outcome.h, then locks.h      Resend or fail, and the delay
  *   A redirect arrives         outcome.h, then redirect.h   Resend or fail, the delay, and the node
  *   A link is lost             outcome.h, then loss.h       Resend, fail, or ask the next node
@@ -55,7 +59,10 @@
 #include "proxy/order/loss.h"
 #include "proxy/order/outcome.h"
 #include "proxy/order/pass.h"
+#include "proxy/order/push.h"
 #include "proxy/order/queue.h"
 #include "proxy/order/redirect.h"
 #include "proxy/order/retry.h"
+#include "proxy/order/split_read.h"
+#include "proxy/order/strict.h"
 #include "proxy/order/txn.h"

@@ -6,9 +6,12 @@
 
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/deadline.h"
 #include "proxy/order/locks.h"
 #include "proxy/order/loss.h"
+#include "proxy/order/push.h"
 #include "proxy/order/queue.h"
+#include "proxy/order/strict.h"
 #include "proxy/order/txn.h"
 
 enum { LINK_RETRY_US = 10 * 1000, BACKOFF_MIN_MS = 5, BACKOFF_MAX_MS = 100 };
@@ -72,7 +75,7 @@ static void note_parked(struct kw_order_tables *tables, const struct kw_request 
 static void note_txn(struct kw_order_tables *tables, const struct kw_request *req, bool is_in_batch) {
     const struct kw_order_txn *txn = req->order.txn;
     note_request(&tables->earlier, req);
-    tables->earlier.has_txn = true;
+    tables->earlier.has_txn = tables->earlier.stops_clocks = true;
     if (txn->is_started && txn->only_reads && !is_in_batch) tables->earlier.reading_txns++;
     enum kw_order_hold hold = is_in_batch ? KW_HOLD_EARLIER_BATCH : KW_HOLD_EARLIER_PARKED;
     for (size_t i = 0; i < txn->slot_count; i++) hold_slot(tables, txn->slots[i], hold);
@@ -85,9 +88,11 @@ static enum kw_order_hold hold_for_any_slot(struct kw_order_earlier *earlier, co
         note_group(earlier, req);
         return earlier->is_group_first ? KW_HOLD_NONE : KW_HOLD_RUNS_ALONE;
     }
+    if (kw_order_strict_applies(req) && earlier->has_request) return KW_HOLD_STRICT;
     if (earlier->has_barrier) return KW_HOLD_BARRIER;
     if (req->plan.flags & KW_REQF_EXCLUSIVE && earlier->has_request) return KW_HOLD_RUNS_ALONE;
     if (kw_request_is_message(req) && earlier->has_write) return KW_HOLD_EARLIER_WRITE;
+    if (req->order.awaits_store) return KW_HOLD_EARLIER_STORE;
     /* A script can publish too, or use a key in any slot. */
     bool reaches_other_slots = req->plan.slot < 0 || req->plan.flags & (KW_REQF_PUBLISH | KW_REQF_RUNS_SCRIPTS);
     return earlier->has_txn && reaches_other_slots ? KW_HOLD_EARLIER_TXN : KW_HOLD_NONE;
@@ -124,21 +129,33 @@ static enum kw_order_hold hold_for_itself(struct kw_order_pass *pass, const stru
     return is_delegated(step->req) ? KW_HOLD_DELEGATED : KW_HOLD_NONE;
 }
 
-/* A long pipeline of transactions can take any time. Each has its own timeout, so the requests behind them need none.
- */
-static void wait_behind_txn(struct kw_order_pass *pass, struct kw_request *req) {
-    if (req->attempt.sent_us) return;
-    req->start_us = pass->now_us;
-    if (!req->attempt.target) pass->awaiting_txn++; /* otherwise, kw_node_sweep() must find it in the waiting list */
+/* A request that has been sent keeps its deadline, unless it was rejected with a strict bundle and is back in line. */
+static bool should_stop_clock(const struct kw_order_earlier *earlier, const struct kw_request *req,
+                              enum kw_order_hold hold) {
+    if (hold == KW_HOLD_NONE || !earlier->stops_clocks || req->order.is_in_doubt) return false;
+    return !req->attempt.sent_us || hold == KW_HOLD_STRICT;
+}
+
+static void update_clock(struct kw_order_pass *pass, struct kw_order_step *step, enum kw_order_hold hold) {
+    struct kw_order_earlier *earlier = &pass->pipeline->worker->order.earlier;
+    struct kw_request *req = step->req;
+    if (hold == KW_HOLD_STRICT || hold == KW_HOLD_EARLIER_STORE) earlier->stops_clocks = true;
+    if (!should_stop_clock(earlier, req, hold)) {
+        step->has_waited = req->order.is_clock_stopped;
+        kw_order_deadline_restart_clock(req);
+        return;
+    }
+    kw_order_deadline_stop_clock(req);
+    /* kw_node_sweep() must find a request with a target in the waiting list. */
+    if (earlier->has_txn && !req->attempt.target) pass->awaiting_txn++;
 }
 
 static enum kw_order_hold find_hold(struct kw_order_pass *pass, struct kw_order_step *step) {
     struct kw_order_tables *tables = &pass->pipeline->worker->order;
     enum kw_order_hold hold = hold_for_any_slot(&tables->earlier, step->req);
     if (hold == KW_HOLD_NONE) hold = hold_for_own_slot(tables, step);
-    if (hold == KW_HOLD_NONE) return hold_for_itself(pass, step);
-    if (tables->earlier.has_txn) wait_behind_txn(pass, step->req);
-    return hold;
+    update_clock(pass, step, hold);
+    return hold == KW_HOLD_NONE ? hold_for_itself(pass, step) : hold;
 }
 
 /*
@@ -220,6 +237,7 @@ void kw_order_pass_begin(struct kw_order_pass *pass, struct kw_pipeline *pipelin
     /* A client that is about to be closed would never learn that a later command ran. */
     pass->has_ended = kw_pipeline_is_cut_off(pipeline);
     if (pass->has_ended) return;
+    kw_order_push_find_waiting(&pipeline->order);
     find_later_inflight(pipeline);
     forget_slots(&worker->order);
     worker->order.earlier = (struct kw_order_earlier){0};

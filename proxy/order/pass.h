@@ -20,6 +20,7 @@ struct kw_order_step {
     enum kw_order_action action;
     struct kw_request *req;
     struct kw_link *link; /* for SEND: that of the slot's earlier requests, or NULL if there are none */
+    bool has_waited;      /* for SEND: its clock was stopped until this pass: see deadline.h */
 };
 
 /* What has become of a step's request. */

@@ -1,9 +1,13 @@
 /* Keeps the list of active requests and its counters consistent. Appending and removing take constant time. */
 #include "proxy/order/queue.h"
 
+#include <string.h>
+
 #include "base/alloc.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/deadline.h"
+#include "proxy/order/push.h"
 
 /* ---- The worker's list of waiting clients */
 
@@ -35,16 +39,11 @@ void kw_order_queue_await_txn(struct kw_pipeline *pipeline) {
     if (pipeline->order.head->order.txn) remove_waiting(pipeline);
 }
 
-/* Undoes that, if it applies. The time behind a transaction does not count toward a request's timeout. */
+/* Undoes that, if it applies. */
 static KW_NOINLINE void stop_awaiting_txn(struct kw_pipeline *pipeline) {
     const struct kw_order_queue *queue = &pipeline->order;
     if (queue->parked == 0 || queue->waiting_index > 0) return;
-    if (!queue->head || !queue->head->order.txn) return;
-    for (struct kw_request *req = queue->head; req; req = req->order.next) {
-        if (req->state != KW_REQ_PARKED || req->order.txn) continue;
-        if (!req->attempt.sent_us) req->start_us = kw_worker_now_us(pipeline->worker);
-    }
-    add_waiting(pipeline);
+    if (queue->head && queue->head->order.txn) add_waiting(pipeline);
 }
 
 void kw_order_queue_set_asleep(struct kw_pipeline *pipeline, bool asleep) {
@@ -98,7 +97,11 @@ void kw_order_queue_mark_multikey(struct kw_request *req) {
 KW_INLINE void kw_order_queue_append(struct kw_pipeline *pipeline, struct kw_request *req) {
     struct kw_order_queue *queue = &pipeline->order;
     if (KW_UNLIKELY(req->plan.flags & KW_REQF_MULTIKEY)) count_multikey(pipeline, req, 1);
-    if (kw_request_is_write(req)) queue->writes++;
+    if (kw_request_is_write(req)) {
+        req->order.write_kind = (uint8_t)kw_order_push_classify(req);
+        queue->writes++;
+        queue->writes_by_kind[req->order.write_kind]++;
+    }
     req->order.prev = queue->tail;
     req->order.next = NULL;
     if (queue->tail)
@@ -154,6 +157,7 @@ KW_INLINE void kw_order_queue_remove(struct kw_request *req) {
     if (KW_UNLIKELY(entry->is_multikey)) count_multikey(pipeline, req, -1);
     if (kw_request_is_write(req)) {
         queue->writes--;
+        queue->writes_by_kind[entry->write_kind]--;
         kw_written_add_request(&pipeline->written, req);
     }
     if (KW_UNLIKELY(queue->parked > 0)) kw_order_queue_schedule_pass(pipeline);
@@ -167,6 +171,7 @@ void kw_order_queue_drop(struct kw_pipeline *pipeline) {
     }
     queue->head = queue->tail = NULL;
     queue->parked = queue->multikey = queue->writes = 0;
+    memset(queue->writes_by_kind, 0, sizeof(queue->writes_by_kind));
 }
 
 /* ---- Parking */
@@ -190,6 +195,7 @@ void kw_order_queue_park(struct kw_request *req, uint64_t delay_us) {
 void kw_order_queue_unpark(struct kw_request *req) {
     KW_ASSERT(req->state == KW_REQ_PARKED);
     count_unparked(req->pipeline);
+    kw_order_deadline_restart_clock(req); /* for the member of a bundle, which the pass has not reached */
     kw_request_set_state(req, KW_REQ_INFLIGHT);
 }
 
@@ -209,6 +215,7 @@ void kw_order_queue_withdraw(struct kw_request *req) {
         kw_request_set_state(req, KW_REQ_NEW);
     }
     req->replay.is_withdrawn = true;
+    req->order.awaits_store = false; /* it is replayed after all earlier requests */
     kw_pipeline_wake(req->pipeline);
 }
 

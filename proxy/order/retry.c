@@ -5,6 +5,7 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/order/key_set.h"
 #include "proxy/order/queue.h"
+#include "proxy/order/strict.h"
 
 void kw_order_retry_count(struct kw_request *req) {
     if (req->order.retries < UINT8_MAX) req->order.retries++;
@@ -46,7 +47,7 @@ static bool may_be_overtaken(const struct kw_request *req, const struct kw_reque
     bool was_rejected = req->state == KW_REQ_PARKED && req->reply.bytes > 0;
     if (!was_rejected || req->order.must_fail || req->plan.slot != done->plan.slot) return false;
     if (req->parent && req->parent == done->parent) return false; /* the same command on another shard */
-    return !kw_request_is_read(req) || !kw_request_is_read(done);
+    return kw_order_strict_applies(done) || !kw_request_is_read(req) || !kw_request_is_read(done);
 }
 
 /*
@@ -75,7 +76,8 @@ static void find_overtaken(const struct kw_request *done) {
     kw_order_key_set_init(&keys, done);
     for (; req; req = req->order.prev) {
         if (!may_be_overtaken(req, done)) continue;
-        if (awaits_evicted_script(req) || kw_order_key_set_overlaps(&keys, req)) fail_overtaken(req);
+        bool ignores_keys = kw_order_strict_applies(done) || awaits_evicted_script(req);
+        if (ignores_keys || kw_order_key_set_overlaps(&keys, req)) fail_overtaken(req);
     }
     kw_order_key_set_deinit(&keys);
 }

@@ -21,6 +21,8 @@ enum kw_order_hold {
     KW_HOLD_BARRIER,       /* an earlier request is of that kind, or may use the keys of this transaction */
     KW_HOLD_EARLIER_WRITE, /* it is a message, whose subscribers may read the earlier write at once */
     KW_HOLD_EARLIER_TXN,   /* it may reach any slot and follows a transaction, or too many transactions are reading */
+    KW_HOLD_EARLIER_STORE, /* it is a push, whose consumer may read the earlier write at once: see push.h */
+    KW_HOLD_STRICT,        /* its client is strict, and there is an earlier request: see strict.h */
 
     /* Because of requests for its own slot. */
     KW_HOLD_LATER_INFLIGHT, /* it was rejected, and a later request may yet turn out to have overtaken it */
@@ -49,6 +51,16 @@ enum kw_order_guard {
     KW_GUARD_NONE,
     KW_GUARD_WANTED,
     KW_GUARD_SKIP_ONCE, /* it is sent once without the guard, to get the redirect that MULTI has hidden */
+};
+
+/* How a request takes part in the rule of push.h. A program is a script or a transaction. */
+enum kw_write_kind {
+    KW_WRITE_OTHER,           /* it takes no part, like DEL or a read */
+    KW_WRITE_STORE,           /* a command that writes to another type than a list or a stream */
+    KW_WRITE_PROGRAM,         /* a program that may store */
+    KW_WRITE_PUSHING_PROGRAM, /* one that also pushes; it waits for KW_WRITE_STORE */
+    KW_WRITE_PUSH,            /* a command or a transaction that only pushes; it waits for those three */
+    KW_WRITE_KINDS,
 };
 
 /* A cross-slot transaction. It is never in flight, but stays parked until it has finished. See txn.h. */
@@ -83,8 +95,12 @@ struct kw_order_entry {
     uint8_t retries;           /* redirects, lost links and repairs; if set, it avoids replicas and bundles */
     uint8_t lock_waits;        /* how often a lock has rejected it while it was first in its slot */
     uint8_t hold;              /* enum kw_order_hold */
+    uint8_t write_kind;        /* enum kw_write_kind */
+    uint16_t tag_source;       /* where its keys get their hash tags, once push.c has needed to know */
     uint8_t guard : 2;         /* enum kw_order_guard */
     bool needs_multi : 1;      /* only MULTI tells its function's errors from rejections: see bundle.h */
+    bool awaits_store : 1;     /* it is a push that the last pass has found behind a write that it must follow */
+    bool is_clock_stopped : 1; /* its timeout is not running: see deadline.h */
     bool is_multikey : 1;      /* a node may reject it, but run a later request */
     bool is_follower : 1;      /* it was last sent with a tag, or after another member of a bundle */
     bool was_rejected : 1;     /* by the module, possibly only to keep it in order */
@@ -103,18 +119,20 @@ struct kw_order_entry {
 /* One client's active requests, including the parts of split commands, in the order of their arrival. */
 struct kw_order_queue {
     struct kw_request *head, *tail;
-    uint32_t parked;          /* counts of those requests */
-    uint32_t multikey;        /* with `is_multikey` */
-    uint32_t writes;          /* see kw_request_is_write() */
+    uint32_t parked;   /* counts of those requests */
+    uint32_t multikey; /* with `is_multikey` */
+    uint32_t writes;   /* see kw_request_is_write() */
+    uint32_t writes_by_kind[KW_WRITE_KINDS];
     uint32_t last_overtaker;  /* the newest `arrival` that has left before an earlier request, without a confirmation */
     uint32_t route_seq;       /* the fast path is open while this equals worker->routes.seq */
     uint32_t waiting_index;   /* 1-based index in kw_order_tables.waiting; 0: it is not there */
     uint32_t pass_due_ms;     /* the latest time for its next pass */
     uint16_t pass_backoff_ms; /* doubles while the passes send nothing */
     uint8_t retry_window;     /* how many requests that a lock has rejected may be in flight */
-    uint8_t bundle_credits;   /* while positive, multi-key commands wait for a pass, which can bundle them */
+    uint8_t bundle_credits;   /* while positive, requests that can lead a bundle wait for a pass */
     bool needs_pass : 1;      /* at the end of this loop iteration */
-    bool has_retries : 1;     /* a parked request may have been sent before, so a later one can overtake it */
+    bool has_waiting_push : 1; /* a request may have `awaits_store` */
+    bool has_retries : 1;      /* a parked request may have been sent before, so a later one can overtake it */
 };
 
 /* What a pass has found in one slot so far. */
@@ -130,6 +148,7 @@ struct kw_order_earlier {
     bool has_barrier;
     bool has_write;
     bool has_txn;
+    bool stops_clocks;              /* the timeouts of the later requests that must wait do not run */
     bool has_undeclared_keys;       /* a script may use any slot */
     bool is_group_first;            /* no request precedes the parts of `group` */
     const struct kw_request *group; /* the parent of the latest parts that concern all slots */

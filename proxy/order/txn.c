@@ -4,11 +4,13 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/queue.h"
+#include "proxy/order/strict.h"
 
 enum { MAX_READING_TXNS = 16 }; /* of one client; each one watches its keys on connections of its own */
 
 void kw_order_txn_add(struct kw_request *req, struct kw_order_txn *txn) {
     req->order.txn = txn;
+    if (kw_order_strict_applies(req)) txn->follows_all = true;
     kw_order_queue_append(req->pipeline, req);
     kw_order_queue_park(req, 0);
 }
@@ -34,8 +36,10 @@ static bool is_in_front(const struct kw_request *req, const struct kw_request *b
     return previous->order.txn->is_in_front;
 }
 
-static enum kw_order_hold find_hold(const struct kw_order_tables *tables, const struct kw_order_txn *txn) {
+static enum kw_order_hold find_hold(const struct kw_order_tables *tables, const struct kw_request *req) {
     const struct kw_order_earlier *earlier = &tables->earlier;
+    const struct kw_order_txn *txn = req->order.txn;
+    if (req->order.awaits_store) return KW_HOLD_EARLIER_STORE;
     if (txn->follows_all && !txn->is_in_front) return KW_HOLD_RUNS_ALONE;
     if (txn->only_reads && earlier->reading_txns >= MAX_READING_TXNS) return KW_HOLD_EARLIER_TXN;
     if (earlier->has_barrier || earlier->has_undeclared_keys) return KW_HOLD_BARRIER;
@@ -52,7 +56,7 @@ bool kw_order_txn_may_start(struct kw_request *req, const struct kw_request *bat
     KW_ASSERT(req->state == KW_REQ_PARKED && !txn->is_started);
     txn->is_in_front = is_in_front(req, batch_last);
     update_timeout(req);
-    req->order.hold = (uint8_t)find_hold(&req->pipeline->worker->order, txn);
+    req->order.hold = (uint8_t)find_hold(&req->pipeline->worker->order, req);
     return req->order.hold == KW_HOLD_NONE;
 }
 

@@ -130,7 +130,9 @@ static bool is_hot(struct kw_worker *worker, const struct kw_request *req, const
 
 /* Returns true for a plain read with keys. Any other flag means that the request needs special handling. */
 static bool is_plain_read(const struct kw_request *req, size_t len) {
-    const uint32_t harmless = KW_REQF_RESP3 | KW_REQF_MULTIKEY;
+    uint32_t harmless = KW_REQF_RESP3 | KW_REQF_MULTIKEY;
+    /* The shared request takes the route of its oldest member, which must not lead a strict one to a replica. */
+    if (kw_server_limits(req->pipeline->worker->server)->read_from == KW_READ_PRIMARY) harmless |= KW_REQF_STRICT;
     return (req->plan.flags & ~harmless) == KW_REQF_READONLY && req->plan.slot >= 0 && len <= FRAME_BYTES_MAX;
 }
 

@@ -1,6 +1,7 @@
 /* Records the client's state in the request, because later commands can change it before the reply arrives. */
 #include "proxy/request/enqueue.h"
 
+#include "proxy/core/consistency.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/async.h"
@@ -8,6 +9,7 @@
 
 KW_INLINE void kw_request_enqueue(struct kw_pipeline *pipeline, struct kw_request *req) {
     req->pipeline = pipeline;
+    if (KW_UNLIKELY(kw_consistency_is_strict(pipeline))) req->plan.flags |= KW_REQF_STRICT;
     if (KW_UNLIKELY(pipeline->resp3 || pipeline->reply_off || pipeline->reply_skip || pipeline->tracking)) {
         if (pipeline->resp3) req->plan.flags |= KW_REQF_RESP3;
         if (pipeline->reply_off || pipeline->reply_skip) req->delivery.is_silent = true;

@@ -92,18 +92,32 @@ enum kw_order_result kw_request_expiry_await_link(struct kw_worker *worker, stru
     return KW_ORDER_COMPLETED;
 }
 
+static bool has_just_timed_out(const struct kw_pipeline *pipeline) {
+    uint32_t now_ms = kw_worker_now_ms(pipeline->worker);
+    return pipeline->last_timeout_ms && now_ms - pipeline->last_timeout_ms < RECENT_TIMEOUT_MS;
+}
+
 /*
- * The request has spent request-timeout behind others for a dead node. A node is dead
- * if its link was unresponsive all that time, or if it has no link and earlier requests just timed out. A node that is
- * working through a long pipeline never counts as dead.
+ * A node is dead if its link has been unresponsive for request-timeout, or if it has no link and earlier requests just
+ * timed out. A node that is working through a long pipeline never counts as dead.
  */
+static bool is_node_dead(const struct kw_pipeline *pipeline, const struct kw_link *link) {
+    struct kw_worker *worker = pipeline->worker;
+    if (!link || !link->last_read_us) return has_just_timed_out(pipeline);
+    return link->head && kw_link_stalled_us(link, kw_worker_now_us(worker)) >= kw_request_timeout_us(worker);
+}
+
 KW_NOINLINE bool kw_request_expiry_in_backlog(const struct kw_pipeline *pipeline, const struct kw_link *link) {
     struct kw_worker *worker = pipeline->worker;
-    uint64_t now_us = kw_worker_now_us(worker);
-    uint64_t timeout_us = kw_request_timeout_us(worker);
-    if (now_us - worker->clock.received_us < timeout_us) return false;
-    if (link && link->last_read_us) return link->head && kw_link_stalled_us(link, now_us) >= timeout_us;
-    return pipeline->last_timeout_ms && kw_worker_now_ms(worker) - pipeline->last_timeout_ms < RECENT_TIMEOUT_MS;
+    if (kw_worker_now_us(worker) - worker->clock.received_us < kw_request_timeout_us(worker)) return false;
+    return is_node_dead(pipeline, link);
+}
+
+/* The link to a healthy node can be new too, because no request of this pipeline has been sent there yet. */
+bool kw_request_expiry_in_queue(const struct kw_request *req, const struct kw_link *link) {
+    if (!has_just_timed_out(req->pipeline)) return false;
+    const struct kw_node *node = kw_request_node(req->pipeline->worker, req);
+    return node && !kw_node_is_responsive(node) && is_node_dead(req->pipeline, link);
 }
 
 /* Returns true if the request must block on a node that no longer serves any slots, and has no successor. */

@@ -17,3 +17,10 @@ bool kw_request_expiry_in_backlog(const struct kw_pipeline *pipeline, const stru
 /* Check the parked requests, and those on a link. Call them about ten times per second. */
 void kw_request_expiry_check_parked(struct kw_worker *worker);
 void kw_request_expiry_check_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us);
+
+/*
+ * Returns true if a request whose clock has just resumed (order/deadline.h) must fail at once, because its node is
+ * dead. Otherwise, each command of a strict pipeline would wait for request-timeout in turn. `link` is its route, or
+ * NULL.
+ */
+bool kw_request_expiry_in_queue(const struct kw_request *req, const struct kw_link *link);

@@ -38,7 +38,7 @@ static struct kw_request *part_new(struct kw_pipeline *pipeline, struct kw_reque
     part->start_us = parent->start_us;
     part->plan.slot = (int16_t)slot;
     part->plan.durability = parent->plan.durability;
-    part->plan.flags |= parent->plan.flags & (KW_REQF_RESP3 | KW_REQF_TRACKING);
+    part->plan.flags |= parent->plan.flags & (KW_REQF_RESP3 | KW_REQF_TRACKING | KW_REQF_STRICT);
     part->tracking.at = parent->tracking.at;
     if (parent->plan.cmd->flags & KW_CMD_READONLY) part->plan.flags |= KW_REQF_READONLY;
     parent->group->parts[index] = part;

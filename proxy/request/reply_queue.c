@@ -12,7 +12,9 @@
 #include "proxy/core/slowlog.h"
 #include "proxy/core/stats.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/push.h"
 #include "proxy/order/queue.h"
+#include "proxy/order/split_read.h"
 #include "proxy/request/script_call.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
@@ -106,7 +108,7 @@ static KW_NOINLINE void complete_part(struct kw_worker *worker, struct kw_reques
         kw_reply_queue_cancel_group(group);
     }
     if (KW_UNLIKELY(group->needs_one) && !group->is_answered) note_answer(worker, group, part);
-    if (--group->pending > 0) return;
+    if (--group->pending > 0 || kw_order_split_read_try_restart(parent)) return;
     struct kw_pipeline *pipeline = parent->pipeline;
     bool may_span_move = parent->replay.is_outdated;
     for (uint32_t i = 0; i < group->part_count; i++) {
@@ -170,6 +172,7 @@ KW_NOINLINE void kw_reply_queue_complete(struct kw_worker *worker, struct kw_req
 }
 
 void kw_reply_queue_complete_active(struct kw_worker *worker, struct kw_request *req) {
+    if (req->reply_type == '-') kw_order_push_fail_waiting(req);
     kw_order_queue_remove(req);
     kw_reply_queue_complete(worker, req);
 }

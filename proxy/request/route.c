@@ -12,7 +12,7 @@
 /* Returns true if a replica may serve the request. A read that a replica has rejected goes to the primary. */
 static inline bool replica_may_read(const struct kw_worker *worker, const struct kw_request *req) {
     if (KW_LIKELY(kw_server_limits(worker->server)->read_from == KW_READ_PRIMARY)) return false;
-    if (req->attempt.target || req->order.retries > 0) return false;
+    if (req->attempt.target || req->order.retries > 0 || req->plan.flags & KW_REQF_STRICT) return false;
     return kw_request_is_read(req) && req->plan.slot >= 0;
 }
 

@@ -81,6 +81,10 @@ static enum kw_order_result send_parked(struct kw_worker *worker, const struct k
     if (req->plan.flags & KW_REQF_EXCLUSIVE) return kw_request_exclusive_send(worker, req);
     if (KW_UNLIKELY(kw_order_loss_is_abandoned(req))) return fail_abandoned(worker, req);
     struct kw_link *link = kw_route_link(worker, req, step->link);
+    if (step->has_waited && kw_request_expiry_in_queue(req, link)) {
+        kw_request_expiry_fail(worker, req);
+        return KW_ORDER_COMPLETED;
+    }
     if (!link) return kw_request_expiry_await_link(worker, req);
     if (!kw_order_pass_accept_link(step, link, link->locks.module)) return KW_ORDER_HELD;
     if (KW_UNLIKELY(kw_order_loss_is_pending(req))) {

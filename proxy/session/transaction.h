@@ -31,6 +31,7 @@ struct kw_transaction {
     bool may_leave_slot;              /* a queued script may use undeclared keys */
     struct kw_str cross_slot_error;   /* owned; error for a command that cannot run across slots */
     struct kw_non_atomic *non_atomic; /* owned; may be NULL */
+    uint32_t push_flags;              /* of all queued commands: see kw_order_push_flags() */
     bool publishes;
     struct kw_durability durability; /* that its key families require; see request/durable.h */
     bool calls_scripts;              /* some command calls a script by its SHA-1 */

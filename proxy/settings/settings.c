@@ -12,6 +12,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/net/proxy_protocol.h"
+#include "cluster/acl/user.h"
 #include "cluster/discovery/discovery.h"
 #include "cluster/keyspace/families.h"
 #include "cluster/keyspace/namespace.h"
@@ -217,7 +218,8 @@ const struct kw_config_row kw_settings_rows[] = {
     ENUM("on-outage", closes_on_outage, "reply", on_outage_names, "What a client gets when its command fails because of an outage, as with CLUSTERDOWN, TIMEOUT or INDOUBT. With 'close', the proxy closes the connection instead of replying, for clients such as rsyslog that retry only after a lost connection. The ACL rules on-outage=close and on-outage=reply override it for a user. See docs/develop/connecting.md", apply_limits),
     INT("connect-timeout", connect_timeout_ms, KW_CONFIG_MUTABLE, "1000", 10, 60000, "milliseconds", "Maximum time to connect to a Redis node, in milliseconds", apply_limits),
     INT("topology-refresh", topology_refresh_ms, 0, "1000", 50, 60000, "milliseconds", "Interval for checking the Redis nodes while the cluster is stable, in milliseconds. Up to 8 nodes are also polled for topology changes, but only every tenth time while the metadata service manages the cluster", NULL),
-    ENUM("read-from", read_from, "primary", read_from_names, "Where to send read commands. 'nearest' selects the node with the lowest measured latency. Replicas can return stale data", apply_limits),
+    ENUM("consistency", consistency, "default", kw_user_consistency_names, "Choose how closely the cluster behaves like a single server. With 'strict', a connection's commands take effect in the order sent, every command that specifies its keys is atomic, and reads use the primaries. A pipeline then takes a round trip for each change of slot. The ACL rule consistency=strict does the same for one user. See docs/concepts/consistency.md", apply_limits),
+    ENUM("read-from", read_from, "primary", read_from_names, "Where to send read commands. 'nearest' selects the node with the lowest measured latency. Replicas can return stale data. Clients with 'consistency strict' always use the primaries", apply_limits),
     ENUM("coalesce-reads", coalesce_reads, "yes", no_yes, "Send identical, concurrent reads of a hot key to the node as one request. Nothing is cached, so replies are never stale. See docs/develop/hot-reads.md", apply_limits),
     TEXT("command-routing", KW_CONFIG_LIST, command_routing, KW_CONFIG_MUTABLE, "", "Route the read commands of modules that have no key and declare no routing. With several shards, they are otherwise rejected. Use COMMAND=any-shard if any node returns the complete result. Use COMMAND=all-shards to query every shard, and to concatenate the lists or add up the numbers. Write a subcommand as COMMAND|SUBCOMMAND. See docs/reference/servers.md", valid_routing, apply_limits),
     ENUM("durable", durable, "0", kw_durability_names, "Which replicas must have a write before the client receives the reply. This protects the write in a failover, and adds a round trip to the replicas. 'in-sync' waits for the replicas that a failover could promote, and keeps accepting writes while a shard has none. It requires 'meta-nodes' and the server module. A number waits for that many replicas, and rejects the write with NOREPLICAS if too few are available. A write that is not confirmed within 'request-timeout' fails with INDOUBT. 0 disables the wait", apply_durable),
@@ -225,7 +227,7 @@ const struct kw_config_row kw_settings_rows[] = {
     INT("cross-slot-max-hops", cross_slot_max_hops, KW_CONFIG_MUTABLE, "10000", 0, INT_MAX, "hops", "Maximum number of times that a script can continue on another shard. Continuing at a key that it has not used yet counts one tenth. A script that exceeds it fails and releases its locks, and its earlier writes remain. 0 disables the limit", apply_limits),
     ENUM("family-learning", family_learning, "advise", learning_names, "Find key prefixes whose cross-slot operations would be faster in one slot. With 'auto', Keyway creates a key family for each job queue of a known library and moves its keys online, which changes their stored names. With 'advise', it only reports them. With 'off', it takes no samples. keyway-cli create and keyway-cli local set 'auto' for the whole cluster, so change it with KEYWAY CONFIG SET. See docs/develop/families.md", apply_limits),
     {"family-learning-deny", KW_CONFIG_STRING, KW_CONFIG_MUTABLE, KW_CONFIG_TEXT_AT(S, family_learning_deny), "", 0, 0, NULL, NULL, NULL, "Key prefixes that Keyway never moves into a learned family. Separate several prefixes with spaces and quote the list", valid_prefix, apply_limits},
-    ENUM("mset-atomic", mset_atomic, "no", no_yes, "Make a cross-slot MSET or MGET atomic. With 'no', they are split by slot, which is much faster", apply_limits),
+    ENUM("mset-atomic", mset_atomic, "no", no_yes, "Make a cross-slot MSET or MGET atomic. With 'no', they are split by slot, which is much faster. 'consistency strict' implies 'yes'", apply_limits),
     ENUM("channels-spread", channels_spread, "no", kw_settings_spread_names, "Choose which shards carry the pub/sub channels. With 'no', PUBLISH reaches every node. With 'one', one shard carries all channels and keeps them in order. With 'yes', only channels with the same prefix share a shard and stay in order. With 'all', each channel is placed separately. Every value but 'no' requires the Keyway module, and clients that subscribe directly on a node then miss the messages. It must be the same on every proxy, so only KEYWAY CONFIG SET can change it at run time. keyway-cli sets the cluster-wide value 'one' when it creates a cluster, or attaches one that has had no subscribers. See docs/develop/pubsub.md", apply_channels_spread),
     INT("databases", databases, 0, "16", 1, 16, "databases", "Number of databases that clients can SELECT. Database 0 is distributed across all shards. Each other database is stored on a single shard, so a command can combine any of its keys", NULL),
     TEXT("databases-spread", KW_CONFIG_LIST, databases_spread, 0, "", "Databases from 1 to 15 to distribute across all shards like database 0, typically caches. Must be the same on every proxy. Set it before writing keys to those databases", valid_spread, NULL),
@@ -338,6 +340,7 @@ struct kw_limits *kw_settings_limits_new(const struct kw_settings *settings, str
         .cross_slot_max_hops = (size_t)settings->cross_slot_max_hops,
         .cross_slot_max_bytes = settings->cross_slot_max_bytes,
         .certificate_names_user = settings->tls_auth_clients_user != 0,
+        .is_strict = settings->consistency == KW_CONSISTENCY_STRICT,
         .mset_atomic = settings->mset_atomic,
         .coalesce_reads = settings->coalesce_reads,
         .resend_writes = settings->resend_writes,
@@ -391,7 +394,7 @@ const struct kw_config_topic kw_settings_topics[] = {
     {"Redis nodes", "cluster-nodes cluster-username cluster-password cluster-client-username connect-timeout "
                     "request-timeout resend-writes on-outage topology-refresh"},
     {"Metadata service", "meta-nodes meta-secret"},
-    {"Reads and durability", "read-from coalesce-reads command-routing durable"},
+    {"Reads and durability", "consistency read-from coalesce-reads command-routing durable"},
     {"Databases and key families", "databases databases-spread family"},
     {"Cross-slot operations",
      "cross-slot-max-bytes cross-slot-max-hops mset-atomic family-learning family-learning-deny"},

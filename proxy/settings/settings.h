@@ -81,6 +81,7 @@ struct kw_settings {
     int family_learning; /* enum kw_learning */
     char *family_learning_deny;
     char *command_routing;
+    int consistency; /* enum kw_consistency */
     int mset_atomic;
     long long databases;
     char *databases_spread;
@@ -131,6 +132,7 @@ struct kw_limits {
     bool closes_on_outage;
     struct kw_durability durable;
     unsigned databases;
+    bool is_strict; /* `consistency strict` */
     bool mset_atomic;
     bool coalesce_reads;
     bool resend_writes;

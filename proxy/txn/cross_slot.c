@@ -23,6 +23,7 @@
 #include "proxy/dispatch/admission.h"
 #include "proxy/dispatch/dispatch.h"
 #include "proxy/dispatch/reserved_keys.h"
+#include "proxy/order/push.h"
 #include "proxy/order/queue.h"
 #include "proxy/request/async.h"
 #include "proxy/request/enqueue.h"
@@ -339,6 +340,7 @@ static void add_command(struct kw_worker *worker, struct kw_txn_job *job, const 
     struct kw_script *script = kw_command_runs_script(cmd) ? script_of_call(worker->scripts.cache, cmd, argv[1]) : NULL;
     struct kw_str reply = {0};
     if (kw_command_runs_script(cmd)) check_call(cmd, argv, argc, script, &reply);
+    job->client->plan.flags |= kw_order_push_flags(cmd, script ? kw_script_get_facts(script)->flags : 0);
     if (is_no_op(cmd)) kw_str_resp_simple(&reply, "OK");
     if (reply.len) {
         kw_txn_program_add_reply(&job->program, &(struct kw_arg){reply.data, reply.len});
@@ -539,7 +541,7 @@ bool kw_cross_slot_run_leaving(const struct kw_call *call, int slot) {
     if (slot < 0 || !wrap_script(call, (unsigned)slot, frame)) return run(call, begin_command);
     struct kw_request *req = kw_dispatch_enqueue(session, call->cmd, slot);
     kw_dispatch_keep_if_rewritten(call, req);
-    req->plan.flags |= KW_REQF_WRAPPED_SCRIPT;
+    req->plan.flags |= KW_REQF_WRAPPED_SCRIPT | kw_order_push_flags(call->cmd, call->plan.flags);
     if (call->plan.flags & KW_SCRIPT_RANDOMSEED) req->plan.flags |= KW_REQF_SETS_SEED;
     req->plan.flags |= KW_REQF_EVALSHA;
     req->plan.script = kw_script_retain(call->script);
