@@ -98,6 +98,7 @@ static void reply_in_doubt(struct kw_worker *worker, struct kw_request *req,
     }
     requeue_popped(worker, req);
     kw_request_reply_error(worker, req, "INDOUBT The command ran, but %s. A failover may lose the write.", doubt);
+    kw_order_push_fail_waiting(req);
 }
 
 static bool is_decided(const struct kw_request *req, const struct kw_replica_acks_result *result) {

@@ -172,7 +172,8 @@ KW_NOINLINE void kw_reply_queue_complete(struct kw_worker *worker, struct kw_req
 }
 
 void kw_reply_queue_complete_active(struct kw_worker *worker, struct kw_request *req) {
-    if (req->reply_type == '-') kw_order_push_fail_waiting(req);
+    bool has_run = req->state == KW_REQ_REPLICATING; /* a durable write, whose error may be its own */
+    if (req->reply_type == '-' && !has_run) kw_order_push_fail_waiting(req);
     kw_order_queue_remove(req);
     kw_reply_queue_complete(worker, req);
 }

@@ -128,7 +128,7 @@ void kw_txn_job_finish(struct kw_worker *worker, const struct kw_txn_job *job, c
     if (client->order.txn && client->order.txn->may_merge && summary->ran)
         kw_txn_reply_size_record(kw_queued_txn_of(client)->shape, reply->len);
     if (client->state == KW_REQ_PARKED) { /* it has held its place in the pipeline */
-        if (!summary->ran) kw_order_push_fail_waiting(client);
+        if (!summary->ran && !summary->invalid_script) kw_order_push_fail_waiting(client);
         kw_order_queue_remove(client);
     }
     uint64_t total_us = kw_worker_now_us(worker) - client->start_us;

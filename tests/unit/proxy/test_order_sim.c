@@ -116,6 +116,7 @@ static void set_up(unsigned seed, bool traces) {
     sim.worker->clock = (struct kw_worker_clock){.now_us = START_US, .now_valid = true};
     for (unsigned client = 0; client < CLIENTS; client++)
         sim.pipelines[client] = (struct kw_pipeline){.worker = sim.worker, .id = client};
+    for (unsigned client = 0; client < CLIENTS; client++) sim.is_strict[client] = sim_random(4) == 0;
     for (int slot = 0; slot < SLOTS; slot++) sim.slots[slot] = (struct slot){(int)sim_random(NODES), NO_NODE, 0};
     driver_refresh_topology();
     sim_trace(NULL, "module %d, only locks %d, database %d", sim.module, sim.has_only_locks, sim.has_database);
@@ -158,6 +159,7 @@ static void test_every_rule_has_applied(void **state KW_UNUSED) {
         if (coverage.holds[hold] == 0) fail_msg("No request was held for reason %d", hold);
     }
     assert_true(coverage.chains > 0 && coverage.multis > 0);
+    assert_true(coverage.restarts > 0 && coverage.strict_bundles > 0);
     assert_true(coverage.overtaken > 0 && coverage.in_doubt > 0 && coverage.expired > 0);
     for (size_t decision = 0; decision < KW_ARRAY_LEN(coverage.decisions); decision++)
         assert_true(coverage.decisions[decision] > 0);

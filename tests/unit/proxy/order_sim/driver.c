@@ -18,6 +18,7 @@ static void fail(struct kw_request *req, enum kw_order_verdict verdict) {
         kw_request_reply_error(sim.worker, req, "INDOUBT");
     else if (req->reply.bytes == 0)
         kw_request_reply_error(sim.worker, req, "TIMEOUT");
+    kw_order_push_fail_waiting(req);
     complete(req, 0);
 }
 
@@ -104,7 +105,7 @@ static void add_member(struct link *link, struct packet *packet, struct kw_reque
     req->attempt.sent_us = sim_now_us();
     req->attempt.mark = kw_marks_apply_to(req) ? packet->mark : 0;
     if (kw_order_loss_is_pending(req)) check_resend(req, op);
-    packet->members[packet->count++] = (struct member){.op = op, .req = req};
+    packet->members[packet->count++] = (struct member){.op = op, .req = req, .slot = req->plan.slot};
     packet->asking = req->attempt.asking;
     if (req->order.guard == KW_GUARD_WANTED) packet->needs_entire_slot = true;
 }
@@ -132,6 +133,7 @@ static bool send_bundle(struct link *link, struct kw_request *first) {
     bool can_chain = bundle.count > 1 && link->module == KW_MODULE_LOADED && sim.module == MODULE;
     if (!kw_order_bundle_plan(&bundle, link->module, can_chain)) return false;
     if (bundle.is_chain) (void)add_packet(link, NO_TAG);
+    coverage.strict_bundles += bundle.count > 1 && kw_order_strict_applies(first);
     coverage.chains += bundle.is_chain;
     if (bundle.uses_multi) {
         send_multis(link, &bundle);
@@ -210,6 +212,7 @@ static bool allows_resend(struct link *link, struct kw_request *req, enum kw_ord
     }
     if (kw_request_is_write(req)) clients_op_of(req)->lost_link_id = link_id;
     kw_request_reply_error(sim.worker, req, decision == KW_LOSS_IN_DOUBT ? "INDOUBT" : "TRYAGAIN");
+    kw_order_push_fail_waiting(req);
     complete(req, 0);
     *result = KW_ORDER_COMPLETED;
     return false;
@@ -438,6 +441,9 @@ void driver_check_deadlines(void) {
             next = req->order.next;
             if (!kw_order_deadline_applies(req) || !kw_order_deadline_has_expired(req, sim_now_us(), timeout_us))
                 continue;
+            sim_check(req->attempt.sent_us ||
+                          (req->order.hold != KW_HOLD_STRICT && req->order.hold != KW_HOLD_EARLIER_STORE),
+                      clients_op_of(req), "a request has timed out behind its client's earlier ones");
             coverage.expired++;
             fail(req, kw_order_outcome_judge(req, KW_OUTCOME_EXPIRED));
         }

@@ -34,3 +34,11 @@ kw_order_mutation(observed_write_is_resent loss.c "if (req->order.was_observed)"
 kw_order_mutation(resend_leaves_gap loss.c "if (req->order.follows_failure) decision" "if (false) decision")
 kw_order_mutation(new_link_overtakes arrival.c "queue->route_seq != routes->seq" "false")
 kw_order_mutation(overtaken_write_is_resent retry.c "queue->has_retries" "false")
+
+# Broken rules for the order across slots.
+kw_order_mutation(push_takes_fast_path arrival.c "kw_order_push_may_wait(queue, req->order.write_kind)" "false")
+kw_order_mutation(push_joins_bundle bundle.c "|| req->order.awaits_store" "")
+kw_order_mutation(strict_bundle_skips_request bundle.c "first->plan.slot) is_at_head = false" "first->plan.slot) is_at_head = true")
+kw_order_mutation(strict_transaction_overtakes txn.c "txn->follows_all = true" "txn->follows_all = false")
+kw_order_mutation(strict_request_times_out deadline.c "&& !req->order.is_clock_stopped" "")
+kw_order_mutation(restart_sees_later_write split_read.c "(later, &slots)) return true" "(later, &slots)) return false")

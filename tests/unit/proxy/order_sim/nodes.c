@@ -19,10 +19,15 @@ static void count_rejection(int node, int slot) {
 
 /* ---- Commands */
 
+static unsigned keys_of(const struct member *member) {
+    return member->op->keys & keys_of_slot(member->slot);
+}
+
 /* A script conflicts with every lock in its slot, and a flush with every lock. */
-static unsigned conflicting_keys(const struct op *op) {
+static unsigned conflicting_keys(const struct member *member) {
+    const struct op *op = member->op;
     if (op->kind == FLUSH) return ALL_KEYS;
-    return op->kind == GUARDED_SCRIPT || op->kind == FUNCTION ? keys_of_slot(op->slot) : op->keys;
+    return op->kind == GUARDED_SCRIPT || op->kind == FUNCTION ? keys_of_slot(op->slot) : keys_of(member);
 }
 
 static bool filter_rejects(const struct link *link, const struct packet *packet, int slot) {
@@ -33,14 +38,14 @@ static bool filter_rejects(const struct link *link, const struct packet *packet,
         if (!has_entire_slot || node->last_rejection[slot] > link->chain_start) return true;
     }
     for (unsigned i = 0; i < packet->count; i++) {
-        if (conflicting_keys(packet->members[i].op) & locked_keys(link->node)) return true;
+        if (conflicting_keys(&packet->members[i]) & locked_keys(link->node)) return true;
     }
     return false;
 }
 
 static void check_slot(int node, struct packet *packet, const struct slot *slot) {
     unsigned keys = 0;
-    for (unsigned i = 0; i < packet->count; i++) keys |= packet->members[i].op->keys;
+    for (unsigned i = 0; i < packet->count; i++) keys |= keys_of(&packet->members[i]);
     bool has_keys_on_source = keys & ~slot->migrated_keys;
     bool has_keys_on_target = keys & slot->migrated_keys || packet->has_guard;
     if (node == slot->target && packet->asking) {
@@ -69,7 +74,7 @@ void nodes_run_packet(struct link *link) {
         link->chain_start = node->rejections;
         return;
     }
-    int slot = packet->members[0].op->slot;
+    int slot = packet->members[0].slot;
     if (sim.module != NO_MODULE && filter_rejects(link, packet, slot)) {
         count_rejection(link->node, slot);
         packet->result = LOCKED;

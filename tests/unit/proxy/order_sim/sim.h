@@ -19,7 +19,23 @@ static inline unsigned keys_of_slot(int slot) {
     return ((1U << KEYS_PER_SLOT) - 1) << slot * KEYS_PER_SLOT;
 }
 
-enum op_kind { GET, SET, MGET, MSET, LMOVE, MULTI, GUARDED_SCRIPT, FUNCTION, PUBLISH, FLUSH, POP, TXN, OP_KINDS };
+enum op_kind {
+    GET,
+    SET,
+    PUSH,
+    MGET,
+    SPLIT_READ,
+    MSET,
+    LMOVE,
+    MULTI,
+    GUARDED_SCRIPT,
+    FUNCTION,
+    PUBLISH,
+    FLUSH,
+    POP,
+    TXN,
+    OP_KINDS
+};
 enum op_status { PENDING, SUCCEEDED, FAILED, IN_DOUBT };
 
 /* One command of a client. */
@@ -27,7 +43,8 @@ struct op {
     enum op_kind kind;
     int client, slot;
     unsigned keys;
-    struct kw_request *req;       /* until its reply; a flush has one part for each node instead */
+    struct kw_request *req;       /* until its reply; a flush or a split read sends its parts instead */
+    uint64_t slot_runs[SLOTS];    /* of a split read: the run that each part's reply is from */
     unsigned pending_parts;       /* of a flush */
     unsigned runs[NODES];         /* how often each node has run it */
     uint64_t first_run, last_run; /* the range of sim.effects of the runs that its reply is from */
@@ -47,6 +64,7 @@ struct packet {
     struct member {
         struct op *op;
         struct kw_request *req; /* NULL once it has timed out */
+        int slot;               /* differs from that of `op` for a part of a split read */
         uint64_t run;           /* sim.effects when it ran */
     } members[OPS_PER_CLIENT];
     unsigned count;
@@ -106,6 +124,7 @@ struct sim {
     /* The clients. */
     struct kw_pipeline pipelines[CLIENTS];
     struct op ops[CLIENTS][OPS_PER_CLIENT];
+    bool is_strict[CLIENTS];
     unsigned issued[CLIENTS], replies;
 
     /* The proxy. */
@@ -126,7 +145,7 @@ struct sim {
 /* What has occurred in all seeds so far. */
 struct coverage {
     unsigned long holds[KW_HOLD_COUNT];
-    unsigned long chains, multis, overtaken, in_doubt, expired;
+    unsigned long chains, multis, overtaken, in_doubt, expired, restarts, strict_bundles;
     unsigned long decisions[KW_LOSS_TOO_LATE + 1], undone_writes;
 };
 
