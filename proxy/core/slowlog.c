@@ -323,7 +323,8 @@ static KW_NOINLINE void add_forwarded(struct kw_worker *worker, const struct kw_
     bool was_rejected = req->order.was_rejected;
     for (uint32_t i = 0; req->group && i < req->group->part_count; i++) {
         const struct kw_request *part = req->group->parts[i];
-        if (!part || !part->order.was_rejected) continue;
+        bool has_met_lock = part && (part->order.was_rejected || req->group->restarts > 0);
+        if (!has_met_lock) continue;
         uint64_t part_us = node_time(part, kw_worker_now_us(worker), total_us);
         if (part_us < node_us) node_us = part_us;
         was_rejected = true;

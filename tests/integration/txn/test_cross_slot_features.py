@@ -180,8 +180,8 @@ class CrossSlotFeatures(harness.ReferenceTest):
     def test_slowlog_separates_node_time_from_locks_and_hops(self):
         busy = self.slow_entry("EVAL", WRITE_BOTH + "for _ = 1, 2e7 do end", 2, self.a, self.b)
         self.assertGreater(busy["node"], 20, busy)
-        hops = self.slow_entry("EVAL", "for _ = 1, 20 do %s end" % WRITE_BOTH, 2, self.a, self.b)
-        self.assertGreater(hops["hop"], 0.4, hops)  # 40 round trips
+        hops = self.slow_entry("EVAL", "for _ = 1, 100 do %s end" % WRITE_BOTH, 2, self.a, self.b)
+        self.assertGreater(hops["hop"], 0.4, hops)  # 200 round trips, which can take less than 10 µs each
 
     def test_slowlog_shows_the_wait_for_a_lock(self):
         node, locks = self.cluster.owner(harness.slot_of(self.b)), harness.lock_hash(self.b)
