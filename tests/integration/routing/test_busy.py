@@ -65,8 +65,15 @@ class Busy(harness.ProxyTest):
             self.client().ok("LPUSH", self.key + "list", "a")
 
     def test_polling_is_rate_limited(self):
+        def attempts():
+            """Each attempt causes two BUSY errors, because a mark precedes the write."""
+            stats = self.node.info("commandstats").get("cmdstat_incr", "rejected_calls=0")
+            return int(dict(field.split("=") for field in stats.split(","))["rejected_calls"])
+
         clients = [self.client() for _ in range(50)]
-        before = self.node.error_count("BUSY")
+        for client in clients:
+            client.ok("DEL", self.key + "many")  # connects each worker, which would otherwise only try to log in
+        before, errors_before = attempts(), self.node.error_count("BUSY")
         start = time.monotonic()
         runner = self.occupy(LONG, 1.5)
         for client in clients:
@@ -75,7 +82,8 @@ class Busy(harness.ProxyTest):
         self.assertEqual(runner.read(), b"done")
         # Each worker polls every 20 ms. Each client may also get one BUSY before that, and occupy() gets one.
         limit = 1 + len(clients) + 2 * 50 * (time.monotonic() - start)
-        self.assertLess(self.node.error_count("BUSY") - before, limit)
+        self.assertTrue(0 < attempts() - before < limit, attempts() - before)
+        self.assertLess(self.node.error_count("BUSY") - errors_before, 2 * limit)
 
     def check_busy_errors(self, request_timeout, after_s):
         """Checks that an endless script causes BUSY errors after `after_s`, and that SCRIPT KILL gets through.
