@@ -126,10 +126,10 @@ HOW("wait", "waits on the shards that the client wrote to")
 /* ---- Keys. */
 DEVIATION("copy", "Copying to another database is atomic only where cross-slot writes are available.")
 DEVIATION("move", "Atomic only where cross-slot writes are available. Otherwise, the key briefly exists in both databases.")
-DEVIATION("del", "Not atomic across slots. After an error, only some keys may have been deleted.")
+DEVIATION("del", "Atomic across slots only with `consistency strict`. Otherwise, after an error, only some keys may have been deleted.")
 DEVIATION("unlink", "See DEL.")
-DEVIATION("exists", "Not atomic across slots.")
-DEVIATION("touch", "Not atomic across slots.")
+DEVIATION("exists", "Atomic across slots only with `consistency strict`.")
+DEVIATION("touch", "Atomic across slots only with `consistency strict`.")
 DEVIATION("keys", "Not a point-in-time snapshot.")
 DEVIATION("scan", "Cursors work on any proxy, but not on a node. Keys can repeat after a failover, restart or migration. A small numbered database can return up to 1,000 keys despite COUNT.")
 DEVIATION("rename", "Across shards, emits `rename_to` before `rename_from`.")
@@ -144,8 +144,8 @@ DEVIATION("wait", "Returns the lowest count of those shards, and also waits for 
 
 /* ---- Strings. */
 DEVIATION("waitaof", "See WAIT.")
-DEVIATION("mget", "Not a point-in-time snapshot across slots unless `mset-atomic` is enabled.")
-DEVIATION("mset", "Not atomic across slots unless `mset-atomic` is enabled. After an error, only some keys may have been set.")
+DEVIATION("mget", "A point-in-time snapshot across slots only with `consistency strict` or `mset-atomic`.")
+DEVIATION("mset", "Atomic across slots only with `consistency strict` or `mset-atomic`. Otherwise, after an error, only some keys may have been set.")
 
 /* ---- Blocking. */
 DEVIATION("blmove", "See BLPOP.")
