@@ -34,6 +34,7 @@
 #include "module/server/client.h"
 #include "module/server/pause.h"
 #include "module/server/script_access.h"
+#include "module/streams/stream_peek.h"
 #include "module/txn/node/lock_index.h"
 #include "module/txn/node/pending_commands.h"
 #include "module/txn/node/rejection.h"
@@ -208,6 +209,7 @@ bool kw_module_commands_register(rm_context *context) {
         {"kw.blocking", blocking_command, "fast deny-script"},
         {"kw.bundle", kw_filter_bundle_command, "fast deny-script no-monitor allow-stale allow-loading"},
         {"kw.queue", kw_module_wait_queue_command, "fast deny-script"},
+        {"kw.streams", kw_stream_peek_command, "deny-script"},
         {"kw.pubsub", kw_subscribers_command, "fast deny-script allow-stale allow-loading allow-busy"},
         {"kw.lane", lane_command, "fast deny-script allow-stale allow-loading"},
         /* "no-auth" exempts it from ACL rules, so that restricted users get LOCKED instead of NOPERM. */

@@ -41,6 +41,7 @@
 #include "module/server/safety.h"
 #include "module/server/settings.h"
 #include "module/server/stable_slots.h"
+#include "module/streams/group_positions.h"
 #include "module/txn/node/lock_index.h"
 #include "module/txn/node/pending_commands.h"
 #include "module/txn/server/step_server.h"
@@ -81,6 +82,7 @@ static void recheck_keys(bool are_replaced) {
     if (kw_lock_index_slot_count > 0) kw_lock_index_invalidate();
     if (are_replaced) forget_copies();
     kw_module_wait_queue_expire_versions(are_replaced);
+    kw_group_positions_expire(are_replaced);
     kw_module_wait_queue_tick();
 }
 

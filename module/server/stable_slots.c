@@ -1,4 +1,4 @@
-/* Reads the node table between commands, and only when no command that could change it is still waiting to run. */
+/* Reads the node table outside of scripts, and only when no command that could change it is still waiting to run. */
 #include "module/server/stable_slots.h"
 
 #include "module/server/atomic_migration.h"
@@ -11,6 +11,7 @@
 enum {
     REFRESH_US = 700 * 1000,
     MAX_AGE_US = 1000 * 1000,
+    RETRY_US = 100 * 1000,
     MIN_LOOKUPS = 128, /* between two snapshots; one costs about as much as asking for that many slots */
 };
 
@@ -90,10 +91,19 @@ void kw_stable_slots_update_settled_soon(void) {
     rm.EventLoopAddOneShot(on_wakeup, NULL);
 }
 
-void kw_stable_slots_tick(void) {
+static void refresh_after(uint64_t interval_us) {
     uint64_t now_us = kw_server_clock_us();
-    if (lookups < MIN_LOOKUPS || now_us - refreshed_us < REFRESH_US || kw_context_is_busy()) return;
+    if (now_us - refreshed_us < interval_us || kw_context_is_busy()) return;
     is_valid = take_snapshot();
     refreshed_us = now_us;
     lookups = 0;
+}
+
+void kw_stable_slots_require(void) {
+    kw_stable_slots_expire();
+    if (!is_valid) refresh_after(RETRY_US);
+}
+
+void kw_stable_slots_tick(void) {
+    if (lookups >= MIN_LOOKUPS) refresh_after(REFRESH_US);
 }

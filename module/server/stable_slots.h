@@ -16,6 +16,8 @@ bool kw_stable_slots_contain(int slot);
 
 /* Drops the snapshot if it is too old. Call it before a command uses the snapshot. */
 void kw_stable_slots_expire(void);
+/* Does the same, and then tries to take a missing one. Never call it inside a script. */
+void kw_stable_slots_require(void);
 /* Drops the snapshot. Call it whenever the node's slots may change. */
 void kw_stable_slots_forget(void);
 /* Call it for each CLUSTER command before the server gets it. The server may run it much later. */

@@ -12,7 +12,7 @@ layers='
 base
 base/resp
 cluster/slot
-cluster/slot_set cluster/locked_slot
+cluster/slot_set cluster/locked_slot cluster/stream_peek
 
 module/server/api
 module/lib
@@ -27,7 +27,7 @@ module/txn/program
 module/txn/protocol
 module/txn/server
 module/families module/health module/keyspace module/marks module/migration module/proxies
-module/filter
+module/filter module/streams
 module
 
 base/config

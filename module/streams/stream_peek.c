@@ -1,0 +1,190 @@
+/*
+ * Tells a proxy which of a client's streams are worth reading. The streams are in many slots, so the command declares
+ * no keys, and neither the server nor the filter checks them. It therefore checks the lease, the slots, the families
+ * and the locks itself. In any doubt, it leaves the stream to a real read.
+ */
+#include "module/streams/stream_peek.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+
+#include "cluster/stream_peek.h"
+#include "module/families/families.h"
+#include "module/lease/fence.h"
+#include "module/lib/reply.h"
+#include "module/server/argument.h"
+#include "module/server/call.h"
+#include "module/server/clock.h"
+#include "module/server/node_table.h"
+#include "module/server/stable_slots.h"
+#include "module/streams/group_positions.h"
+#include "module/txn/node/lock_index.h"
+
+enum { FIRST_KEY = 5, CLUSTER_CHECK_US = 1000 * 1000 };
+
+struct peek {
+    rm_context *context;
+    struct kw_arena scratch; /* for one stream */
+    uint64_t limit, refresh_ms;
+    struct kw_text group, consumer;
+};
+
+struct finding {
+    int index;
+    long long result; /* a number of entries, or an enum kw_peek_result */
+    bool has_last_id; /* the reply has that instead */
+    rm_stream_id last_id;
+};
+
+static bool parse_id(struct kw_text text, rm_stream_id *id) {
+    enum { MAX_LEN = 41 }; /* the server rejects too many leading zeros */
+    *id = (rm_stream_id){0};
+    if (text.len > MAX_LEN || !kw_text_read_number(&text, UINT64_MAX, &id->ms)) return false;
+    return text.len == 0 || (kw_text_skip(&text, "-") && kw_text_to_number(text, UINT64_MAX, &id->sequence));
+}
+
+static bool is_after(rm_stream_id a, rm_stream_id b) {
+    return a.ms != b.ms ? a.ms > b.ms : a.sequence > b.sequence;
+}
+
+/* Counts from the end, so an idle stream costs one entry. */
+static long long count_entries_after(const struct peek *peek, rm_key *stream, rm_stream_id position) {
+    uint64_t count = 0;
+    rm_stream_id id;
+    long fields;
+    if (rm.StreamIteratorStart(stream, RM_STREAM_REVERSE, NULL, NULL) != RM_OK) return KW_PEEK_UNKNOWN;
+    while (count < peek->limit && rm.StreamIteratorNextID(stream, &id, &fields) == RM_OK && is_after(id, position)) {
+        /* The iterator does not skip unread fields. It would lose its place, and crash the server. */
+        for (; fields > 0; fields--) rm.StreamIteratorNextField(stream, NULL, NULL);
+        count++;
+    }
+    rm.StreamIteratorStop(stream);
+    return count == peek->limit ? KW_PEEK_MANY : (long long)count;
+}
+
+/* Leaves `*id` alone if the stream is empty. */
+static bool find_last_id(rm_key *stream, rm_stream_id *id) {
+    if (rm.StreamIteratorStart(stream, RM_STREAM_REVERSE, NULL, NULL) != RM_OK) return false;
+    rm.StreamIteratorNextID(stream, id, NULL);
+    rm.StreamIteratorStop(stream);
+    return true;
+}
+
+/* ---- Consumer groups */
+
+/* Returns false if there is no such group. */
+static bool query_position(struct peek *peek, rm_string *name, rm_stream_id *position) {
+    kw_server_call_is_running = true;
+    struct kw_text reply = kw_server_call_copy(&peek->scratch, rm.Call(peek->context, "XINFO", "cs", "GROUPS", name));
+    kw_server_call_is_running = false;
+    struct kw_text_list groups = kw_reply_elements(&peek->scratch, reply);
+    for (size_t i = 0; i < groups.count; i++) {
+        if (kw_text_equals(kw_reply_string(kw_reply_field(groups.items[i], "name")), peek->group))
+            return parse_id(kw_reply_string(kw_reply_field(groups.items[i], "last-delivered-id")), position);
+    }
+    return false;
+}
+
+/* Since Redis 7.2, even a read that finds nothing creates its consumer and resets the idle time. */
+static bool takes_refresh(const struct peek *peek, struct kw_group_position *position) {
+    bool counts_empty_reads = rm.CommandFilterGetClientId != NULL;
+    uint64_t now_us = kw_server_clock_us();
+    bool is_fresh = position->refreshed_us && now_us - position->refreshed_us < peek->refresh_ms * 1000;
+    if (!counts_empty_reads || is_fresh) return false;
+    position->refreshed_us = now_us;
+    return true;
+}
+
+/* With `delivered`, updates the cache. Otherwise, the result may include entries that the group has delivered. */
+static long long count_undelivered(struct peek *peek, rm_string *name, const rm_stream_id *delivered) {
+    rm_key *stream = rm.OpenKey(peek->context, name, RM_OPEN_READ);
+    if (!stream) return KW_PEEK_UNKNOWN;
+    struct kw_group_position *position =
+        kw_group_positions_get(&peek->scratch, kw_text_of(name), peek->group, peek->consumer);
+    if (position && delivered) {
+        position->is_known = true;
+        position->delivered = *delivered;
+    }
+    long long result = KW_PEEK_UNKNOWN;
+    if (position && position->is_known) result = count_entries_after(peek, stream, position->delivered);
+    rm.CloseKey(stream);
+    return result == KW_PEEK_IDLE && takes_refresh(peek, position) ? KW_PEEK_REFRESH : result;
+}
+
+static long long peek_for_group(struct peek *peek, rm_string *name) {
+    rm_stream_id delivered;
+    kw_arena_reset(&peek->scratch);
+    long long result = count_undelivered(peek, name, NULL);
+    if (result == KW_PEEK_IDLE || result == KW_PEEK_REFRESH) return result;
+    return query_position(peek, name, &delivered) ? count_undelivered(peek, name, &delivered) : KW_PEEK_UNKNOWN;
+}
+
+/* ---- The command */
+
+static struct finding peek_at(struct peek *peek, rm_string *name, struct kw_text id) {
+    struct finding found = {.result = KW_PEEK_UNKNOWN};
+    int slot = kw_key_slot(kw_text_of(name));
+    if (!kw_stable_slots_contain(slot) || kw_module_families_block(kw_text_of(name), false)) return found;
+    if (kw_lock_index_has_slot(slot) && kw_lock_index_has_key(slot, name)) {
+        found.result = kw_lock_index_age_ms(slot) < KW_PEEK_LOCK_WAIT_MS ? KW_PEEK_LOCKED : KW_PEEK_STALLED;
+        return found;
+    }
+    if (kw_text_equals(id, KW_TEXT(">"))) return (struct finding){.result = peek_for_group(peek, name)};
+
+    rm_stream_id position;
+    rm_key *stream = rm.OpenKey(peek->context, name, RM_OPEN_READ);
+    if (kw_text_equals(id, KW_TEXT("$")))
+        found.has_last_id = !stream || find_last_id(stream, &found.last_id);
+    else if (parse_id(id, &position))
+        found.result = stream ? count_entries_after(peek, stream, position) : KW_PEEK_IDLE;
+    if (stream) rm.CloseKey(stream);
+    return found;
+}
+
+/* Without a lease, only the cluster's state shows that this primary is cut off, and may have been replaced. */
+static bool is_cluster_up(void) {
+    static uint64_t up_until_us;
+    if (kw_server_clock_us() < up_until_us) return true;
+    if (kw_node_table_is_cluster_down()) return false;
+    up_until_us = kw_server_clock_us() + CLUSTER_CHECK_US;
+    return true;
+}
+
+static void reply_with_finding(rm_context *context, const struct finding *found) {
+    rm.ReplyWithLongLong(context, found->index);
+    if (!found->has_last_id) {
+        rm.ReplyWithLongLong(context, found->result);
+        return;
+    }
+    char id[48];
+    int len = snprintf(id, sizeof(id), "%" PRIu64 "-%" PRIu64, found->last_id.ms, found->last_id.sequence);
+    rm.ReplyWithStringBuffer(context, id, (size_t)len);
+}
+
+int kw_stream_peek_command(rm_context *context, rm_string **argv, int argc) {
+    if (argc <= FIRST_KEY || (argc - FIRST_KEY) % 2 != 0) return rm.WrongArity(context);
+    struct peek peek = {.context = context, .group = kw_text_of(argv[3]), .consumer = kw_text_of(argv[4])};
+    if (!kw_string_to_number(argv[1], KW_PEEK_MAX_LIMIT, &peek.limit) ||
+        !kw_string_to_number(argv[2], UINT32_MAX, &peek.refresh_ms))
+        return rm.ReplyWithError(context, KW_BAD_NUMBER);
+    if (kw_fence_is_rejecting) return kw_fence_unleased_command(context, argv, argc);
+    kw_server_call_is_running = true;
+    bool may_peek = rm.StreamIteratorStart && rm.GetSelectedDb(context) == 0 && is_cluster_up();
+    if (may_peek) kw_stable_slots_require();
+    kw_server_call_is_running = false;
+
+    int stream_count = (argc - FIRST_KEY) / 2;
+    struct finding *findings = rm.Alloc((size_t)stream_count * sizeof(*findings));
+    long count = 0;
+    for (int i = 0, at = FIRST_KEY; i < stream_count; i++, at += 2) {
+        struct finding found = {.result = KW_PEEK_UNKNOWN};
+        if (may_peek) found = peek_at(&peek, argv[at], kw_text_of(argv[at + 1]));
+        found.index = i;
+        if (found.result != KW_PEEK_IDLE) findings[count++] = found;
+    }
+    rm.ReplyWithArray(context, 2 * count);
+    for (long i = 0; i < count; i++) reply_with_finding(context, &findings[i]);
+    rm.Free(findings);
+    kw_arena_deinit(&peek.scratch);
+    return RM_OK;
+}
