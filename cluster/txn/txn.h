@@ -18,7 +18,7 @@
  * Each directory uses only those above it in this list:
  *
  *   wire/      transaction IDs and the nodes' errors
- *   blocking/  XREAD with BLOCK across slots, which needs no coordinator
+ *   blocking/  stream reads across slots that need no coordinator
  *   program/   a transaction's commands and keys
  *   state/     the coordinator's state, and the client's reply
  *   steps/     writes the requests of each phase, and reads the replies into the state

@@ -140,6 +140,7 @@ struct kw_request_delivery {
 struct kw_request_blocking {
     uint64_t until_us;              /* its own deadline; 0: unknown, UINT64_MAX: none */
     struct kw_blocked_place *place; /* owned; set after a lock conflict; see request/blocking_order.h */
+    uint32_t id_position;           /* of a lookup: the `$` that it resolves, or 0; see dispatch/last_ids.h */
     bool has_blocked : 1;           /* on a node or in a wait queue, before it was last sent */
     bool is_abandoned : 1;          /* its client has disconnected; see request/unblock.h */
     bool unblocked_by_proxy : 1;    /* on behalf of a client's CLIENT UNBLOCK */

@@ -25,6 +25,7 @@
 #include "proxy/dispatch/admission.h"
 #include "proxy/dispatch/key_mapping.h"
 #include "proxy/dispatch/keyless.h"
+#include "proxy/dispatch/last_ids.h"
 #include "proxy/dispatch/quirk.h"
 #include "proxy/dispatch/reserved_keys.h"
 #include "proxy/dispatch/script_broadcast.h"
@@ -378,6 +379,7 @@ KW_NOINLINE bool kw_dispatch_run_named(struct kw_call *call) {
             return kw_features.run_leaving_slot(call, plan.slot);
         if (KW_UNLIKELY(plan.serve == KW_SERVE_SLOT) && kw_handler_rejects_cluster_command(session, cmd, &error))
             return reject(session, cmd, &error);
+        if (KW_UNLIKELY(plan.kind == KW_PLAN_EXCLUSIVE)) kw_last_ids_look_up(call);
         forward(call, &plan);
         break;
     case KW_PLAN_SPLIT:

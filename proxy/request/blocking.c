@@ -12,6 +12,7 @@
 #include "base/digest.h"
 #include "base/resp/command.h"
 #include "proxy/core/client_command.h"
+#include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 
@@ -220,13 +221,33 @@ size_t kw_blocking_popped_keys(const struct kw_request *req, struct kw_str *out)
 
 /* ---- The ID `$` */
 
-bool kw_blocking_apply_lookup(struct kw_request *req, const struct kw_request *lookup, const char *text, size_t len) {
+static bool apply_last_id(struct kw_request *req, size_t id_position, const char *text, size_t len) {
     char head[80], id[48] = "0-0";
     if (text[0] != '*') return false;
     snprintf(head, sizeof(head), "%.*s", (int)(len < sizeof(head) ? len : sizeof(head)), text);
     if (head[1] != '0' && sscanf(head, "*1 *2 $%*u %47[0-9-]", id) != 1) return false;
-    kw_blocking_replace_arg(req->pipeline->worker, req, lookup->internal.number, kw_arg_of(id));
+    kw_blocking_replace_arg(req->pipeline->worker, req, id_position, kw_arg_of(id));
     return true;
+}
+
+bool kw_blocking_apply_lookup(struct kw_request *req, const struct kw_request *lookup, const char *text, size_t len) {
+    return apply_last_id(req, lookup->internal.number, text, len);
+}
+
+void kw_blocking_mark_lookup(struct kw_request *lookup, size_t id_position) {
+    KW_ASSERT(lookup->delivery.is_silent && id_position > 0);
+    lookup->blocking.id_position = (uint32_t)id_position;
+    lookup->delivery.is_buffered = true;
+}
+
+void kw_blocking_finish_lookup(const struct kw_request *lookup) {
+    struct kw_request *read = lookup->queue_next;
+    while (read && read->blocking.id_position) read = read->queue_next;
+    /* The XREAD can start first if the reply of a local command has held up this one. */
+    if (!read || read->state == KW_REQ_DONE || read->attempt.sent_us || read->pipeline->waiter) return;
+    char head[80];
+    size_t len = kw_outq_peek(&lookup->reply, head, sizeof(head));
+    if (len > 0) (void)apply_last_id(read, lookup->blocking.id_position, head, len);
 }
 
 int kw_blocking_send_lookups(struct kw_link *link, const struct kw_request *req, const struct kw_reply_handler *handler,

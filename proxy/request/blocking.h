@@ -47,3 +47,8 @@ int kw_blocking_send_lookups(struct kw_link *link, const struct kw_request *req,
                              void *context, unsigned *count);
 /* Replaces the `$` with the ID in a lookup's reply. Returns false if that is an error. */
 bool kw_blocking_apply_lookup(struct kw_request *req, const struct kw_request *lookup, const char *text, size_t len);
+
+/* Makes a silent XREVRANGE in a client's pipeline the lookup for this argument of the XREAD that follows it. */
+void kw_blocking_mark_lookup(struct kw_request *lookup, size_t id_position);
+/* Call when such a lookup leaves the pipeline with its reply. */
+void kw_blocking_finish_lookup(const struct kw_request *lookup);

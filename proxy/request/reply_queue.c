@@ -15,6 +15,7 @@
 #include "proxy/order/push.h"
 #include "proxy/order/queue.h"
 #include "proxy/order/split_read.h"
+#include "proxy/request/blocking.h"
 #include "proxy/request/script_call.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
@@ -189,6 +190,7 @@ static KW_INLINE void update_reply_avg(struct kw_pipeline *pipeline, uint32_t by
 static KW_NOINLINE void emit_special(struct kw_pipeline *pipeline, struct kw_request *req) {
     struct kw_pool *pool = pipeline->worker->pool;
     if (pipeline->tracking) kw_features.tracking_reply(pipeline, req);
+    if (req->blocking.id_position) kw_blocking_finish_lookup(req);
     if (req->delivery.is_silent) kw_outq_clear(&req->reply, pool);
     if (pipeline->cold && pipeline->cold->restricted_scripts) kw_features.script_reply(pipeline, req);
     if (pipeline->cold && pipeline->cold->capture) kw_outq_splice(pipeline->cold->capture, &req->reply);

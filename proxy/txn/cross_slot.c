@@ -12,6 +12,7 @@
 #include "cluster/catalog/planner.h"
 #include "cluster/keyspace/name_rule.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/txn/blocking/xread.h"
 #include "lua/client_scripts/functions.h"
 #include "lua/client_scripts/script.h"
 #include "lua/client_scripts/shebang.h"
@@ -528,7 +529,10 @@ static bool run(const struct kw_call *call, void (*begin)(const struct kw_call *
         return true;
     }
     bool holds_client = begin == begin_watch || call->cmd->serving->how == KW_SERVE_BLOCKING;
-    if (holds_client && kw_handler_awaits_earlier(session)) return false;
+    /* A blocking XREAD waits in the pipeline, behind the lookups of its `$`. */
+    bool follows_lookups =
+        strcmp(call->cmd->name, "xread") == 0 && kw_xread_command_blocks(call->cmd, call->argv, call->argc);
+    if (holds_client && !follows_lookups && kw_handler_awaits_earlier(session)) return false;
     begin(call);
     return true;
 }

@@ -13,18 +13,7 @@
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/link_internal.h"
 
-enum {
-    RECHECK_US = 5 * 1000 * 1000, /* in case a tracking connection has died silently */
-    IDLE_US = 10 * 1000 * 1000,   /* until unused tracking connections are closed */
-};
-
-/* A connection with CLIENT TRACKING, on which a node reports changed keys. */
-struct kw_tracked_keys_link {
-    LIST_ENTRY(kw_tracked_keys_link) entry;
-    uint64_t id;
-    struct kw_tracked_keys *keys;
-    struct kw_link *link; /* borrowed until on_lost() */
-};
+enum { IDLE_US = 10 * 1000 * 1000 }; /* until unused tracking connections are closed */
 
 struct query {
     struct kw_internal_call call;
@@ -76,12 +65,11 @@ static void on_lost(struct kw_link *link) {
     kw_free(tracker);
 }
 
-/* Returns the tracker for the node that owns the key, or NULL if the node is unreachable. */
-static struct kw_tracked_keys_link *tracker_of(const struct kw_tracked_key *key) {
+struct kw_tracked_keys_link *kw_tracked_keys_connect(struct kw_tracked_keys *keys, unsigned slot) {
     static const struct kw_link_owner owner = {.pushed = on_pushed, .lost = on_lost, .is_shared = true};
-    struct kw_tracked_keys *keys = key->keys;
-    struct kw_node *node = kw_worker_owner(keys->scheduler->worker, key->slot);
+    struct kw_node *node = kw_worker_owner(keys->scheduler->worker, slot);
     if (!node || node->failed) return NULL;
+    keys->used_us = kw_worker_now_us(keys->scheduler->worker);
     struct kw_tracked_keys_link *tracker = LIST_FIRST(&keys->trackers);
     while (tracker && tracker->link->node != node) tracker = LIST_NEXT(tracker, entry);
     if (tracker) return tracker;
@@ -97,9 +85,14 @@ static struct kw_tracked_keys_link *tracker_of(const struct kw_tracked_key *key)
     return NULL;
 }
 
-struct kw_link *kw_tracked_keys_link(const struct kw_tracked_keys *keys, uint64_t tracker_id) {
-    const struct kw_tracked_keys_link *tracker = LIST_FIRST(&keys->trackers);
+struct kw_tracked_keys_link *kw_tracked_keys_find_link(const struct kw_tracked_keys *keys, uint64_t tracker_id) {
+    struct kw_tracked_keys_link *tracker = LIST_FIRST(&keys->trackers);
     while (tracker && tracker->id != tracker_id) tracker = LIST_NEXT(tracker, entry);
+    return tracker;
+}
+
+struct kw_link *kw_tracked_keys_link(const struct kw_tracked_keys *keys, uint64_t tracker_id) {
+    const struct kw_tracked_keys_link *tracker = kw_tracked_keys_find_link(keys, tracker_id);
     return tracker ? tracker->link : NULL;
 }
 
@@ -145,9 +138,9 @@ static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
 
 /* Returns false if the query could not be sent. */
 static bool send_query(struct kw_tracked_key *key, uint64_t now_us) {
-    struct kw_tracked_keys_link *tracker = tracker_of(key);
+    struct kw_tracked_keys_link *tracker = kw_tracked_keys_connect(key->keys, key->slot);
     key->sent = ++key->keys->last_query;
-    key->due_us = now_us + RECHECK_US;
+    key->due_us = now_us + KW_TRACKED_RECHECK_US;
     key->tracker_id = tracker ? tracker->id : 0;
     if (!tracker || kw_key_locks_reserve(tracker->link, (int)key->slot, key->failed_us, key->failures)) return false;
     struct query *query = kw_malloc(sizeof(*query));
@@ -158,11 +151,17 @@ static bool send_query(struct kw_tracked_key *key, uint64_t now_us) {
     return !err;
 }
 
+/* Stream readers recheck all of their keys with one peek per shard. */
+static bool needs_queries(const struct kw_tracked_key *key) {
+    bool is_current = key->due_us != 0 && !key->failed_us;
+    return key->users > (is_current ? key->readers : 0);
+}
+
 uint64_t kw_tracked_keys_query(struct kw_tracked_keys *keys) {
     uint64_t now_us = kw_worker_now_us(keys->scheduler->worker), due_us = UINT64_MAX;
     for (struct kw_tracked_key *key = LIST_FIRST(&keys->all); key; key = LIST_NEXT(key, entry)) {
         key->claimed = 0;
-        if (key->users == 0) continue;
+        if (!needs_queries(key)) continue;
         if (now_us >= key->due_us && !send_query(key, now_us)) record_failure(key);
         if (key->due_us < due_us) due_us = key->due_us;
     }
@@ -215,7 +214,7 @@ void kw_tracked_keys_tick(struct kw_tracked_keys *keys) {
     for (struct kw_tracked_key *key = LIST_FIRST(&keys->all); key; key = next) {
         next = LIST_NEXT(key, entry);
         keys->used_us = now_us;
-        if (key->users == 0 && key->queries == 0) {
+        if (key->users == 0 && key->queries == 0 && now_us >= key->kept_until_us) {
             free_key(key);
         } else if (has_moved(key)) {
             schedule_query(key);

@@ -15,6 +15,8 @@
 struct kw_link;
 struct kw_txn_scheduler;
 
+enum { KW_TRACKED_RECHECK_US = 5 * 1000 * 1000 }; /* in case a tracking connection has died silently */
+
 enum kw_tracked_type { KW_TRACKED_NONE, KW_TRACKED_LIST, KW_TRACKED_ZSET, KW_TRACKED_OTHER };
 
 /* Callers can read all fields, and can write those from `length` on. */
@@ -37,6 +39,20 @@ struct kw_tracked_key {
     TAILQ_HEAD(, kw_wait_source) sources; /* the clients that wait for it, in arrival order */
     unsigned readers;                     /* those that read it as a stream */
     uint64_t woken, woken_tracker_id;     /* `sent` and `tracker_id` when they were last woken */
+    uint64_t woken_answered;              /* likewise */
+    uint64_t kept_until_us;               /* it stays tracked until then, even without a user */
+};
+
+/* A connection with CLIENT TRACKING, on which a node reports changed keys. stream_round.c owns the last three fields.
+ */
+struct kw_tracked_keys_link {
+    LIST_ENTRY(kw_tracked_keys_link) entry;
+    uint64_t id;
+    struct kw_tracked_keys *keys;
+    struct kw_link *link; /* borrowed; this struct is freed when it closes */
+    uint64_t peek_us;     /* how long the last peek at streams took */
+    unsigned overdue_peeks;
+    bool refuses_peeks; /* the module is missing or too old, or the user may not run the command */
 };
 
 struct kw_tracked_keys {
@@ -57,7 +73,11 @@ bool kw_tracked_keys_refresh(struct kw_tracked_key *key, uint64_t since);
 /* Discards the key's answer, and queries it again. */
 void kw_tracked_keys_forget(struct kw_tracked_key *key);
 
-/* Returns the connection with this ID, borrowed, or NULL if it has been closed. It uses RESP3. */
+/* Finds or opens the connection to the slot's owner. Returns NULL if that node is unreachable. */
+struct kw_tracked_keys_link *kw_tracked_keys_connect(struct kw_tracked_keys *keys, unsigned slot);
+
+/* Return the connection with this ID, borrowed, or NULL if it has been closed. It uses RESP3. */
+struct kw_tracked_keys_link *kw_tracked_keys_find_link(const struct kw_tracked_keys *keys, uint64_t tracker_id);
 struct kw_link *kw_tracked_keys_link(const struct kw_tracked_keys *keys, uint64_t tracker_id);
 
 /* Sends the queries that are due. Returns the monotonic time of the next one in microseconds, or UINT64_MAX. */

@@ -8,6 +8,9 @@
  * verifies that the earlier keys are empty, and pops. It returns to WAITING if anything has changed. Stream readers
  * alternate between WAITING and READING. docs/internals/transactions.md explains why the steps have this order.
  *
+ * A strict client skips VERIFYING, and pops or reads in a transaction on all of its keys. An XREAD starts in BEHIND if
+ * earlier requests of its client are in progress.
+ *
  * A waiter that has nothing to do sleeps. A key wakes only as many as its elements can serve. A periodic scan wakes all
  * of them, to handle timeouts, disconnects and failures.
  */
@@ -25,7 +28,6 @@
 #include "base/resp/resp.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/txn/blocking/xread.h"
-#include "meta/client/meta_frame.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -33,22 +35,22 @@
 #include "proxy/order/queue.h"
 #include "proxy/request/async.h"
 #include "proxy/request/blocking.h"
-#include "proxy/request/durable.h"
 #include "proxy/request/requeue.h"
 #include "proxy/request/unblock.h"
+#include "proxy/txn/blocking/stream_round.h"
 #include "proxy/txn/blocking/tracked_keys.h"
 #include "proxy/txn/jobs/job.h"
 #include "proxy/txn/jobs/setup.h"
 #include "proxy/txn/placement/affinity.h"
 #include "proxy/txn/runs/run.h"
-#include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/link.h"
 
 enum {
-    POLL_US = 2000,        /* between queries while a node is unavailable, or other clients are first */
-    STALL_US = 100 * 1000, /* clients that make no progress for this long can be overtaken */
-    SCAN_US = 5,           /* between scans for timeouts, for each waiter */
-    MAX_FAILED_POPS = 3,   /* before a pop locks the earlier keys */
+    POLL_US = 2000,                    /* between queries while a node is unavailable, or other clients are first */
+    STALL_US = 100 * 1000,             /* clients that make no progress for this long can be overtaken */
+    SCAN_US = 5,                       /* between scans for timeouts, for each waiter */
+    MAX_FAILED_POPS = 3,               /* before a pop locks the earlier keys */
+    KEEP_STREAMS_US = 5 * 1000 * 1000, /* a reader of many streams usually returns, and tracking costs a command each */
 };
 
 struct kw_wait_source {
@@ -56,6 +58,7 @@ struct kw_wait_source {
     struct wait *wait;
     struct kw_tracked_key *key; /* a reference */
     uint64_t tracker_id;        /* the connection that holds the ticket for the key's queue; 0 if it has not joined */
+    uint64_t answered;          /* of the key, when the last round of a stream read began */
 };
 
 struct wait {
@@ -64,7 +67,8 @@ struct wait {
     struct kw_request *client;
     struct kw_txn_wait_spec spec; /* points into `args` */
     struct kw_args args;          /* the keys, then the remaining arguments */
-    enum { WAITING, PEEKED, VERIFYING, POPPING, READING } state;
+    enum { WAITING, PEEKED, VERIFYING, POPPING, READING, BEHIND } state;
+    struct kw_stream_round round; /* with spec.streams */
     uint64_t ticket;
     uint64_t since;      /* it needs newer answers than that of this query; see tracked_keys.h */
     size_t chosen;       /* index of the key that it has last peeked at */
@@ -72,7 +76,8 @@ struct wait {
     long long ahead;     /* the elements of that key that older clients want */
     uint64_t stalled_us; /* since when it has yielded to them without progress, or 0 */
     uint64_t retry_us;   /* when it may query a node again, or 0 */
-    uint64_t claim_us;   /* when to look for idle stream entries again, or 0 */
+    uint64_t reread_us;  /* when to read the streams again even if none has changed */
+    uint64_t empty_us;   /* when the last pop or read that found nothing started */
     uint64_t failed_us;  /* since when a key that it needs has been unavailable, or 0 */
     uint64_t attempt_us; /* when its last attempt to pop started */
     unsigned pending;    /* its own queries in flight */
@@ -104,6 +109,10 @@ struct kw_txn_waits {
 
 static uint64_t now_us(const struct wait *wait) {
     return kw_worker_now_us(wait->scheduler->worker);
+}
+
+static bool is_strict(const struct wait *wait) {
+    return wait->client->plan.flags & KW_REQF_STRICT;
 }
 
 /* Ignores all answers that have been requested so far. */
@@ -274,8 +283,11 @@ static void finish_wait(struct wait *wait, struct kw_str *reply) {
         TAILQ_REMOVE(&wait->sources[i].key->sources, &wait->sources[i], entry);
         wait->sources[i].key->readers -= wait->spec.streams != NULL;
         wait->sources[i].key->users--;
+        if (wait->spec.streams && wait->spec.source_count >= KW_WAIT_MANY_STREAMS)
+            wait->sources[i].key->kept_until_us = now_us(wait) + KEEP_STREAMS_US;
     }
     scheduler->waits_due = true; /* the next waiter gets any elements that are left */
+    kw_str_deinit(&wait->round.reply);
     kw_xread_free(wait->spec.streams);
     kw_args_deinit(&wait->args);
     kw_free(wait);
@@ -305,6 +317,25 @@ static void finish_unreachable(struct wait *wait) {
                           "No elements were removed.");
     finish_wait(wait, &reply);
     kw_str_deinit(&reply);
+}
+
+/* Updates the client's request, so that its command continues this wait. */
+static void save_position(const struct wait *wait) {
+    /* Read from the same IDs. Resolving `$` again would skip the entries that are added in between. */
+    struct kw_arg *argv;
+    size_t first_id = kw_request_args(wait->client, &argv) - wait->spec.key_count;
+    kw_free(argv);
+    for (size_t i = 0; wait->spec.streams && i < wait->spec.source_count; i++)
+        kw_blocking_replace_arg(wait->scheduler->worker, wait->client, first_id + i,
+                                kw_xread_id(wait->spec.streams, i));
+    wait->client->blocking.until_us = wait->spec.deadline_us;
+}
+
+static bool is_outdated(const struct wait *wait) {
+    for (size_t i = 0; wait->client->replay.is_outdated && i < wait->spec.key_count; i++) {
+        if (kw_namespace_is_outdated(wait->spec.keys[i])) return true;
+    }
+    return false;
 }
 
 /* ---- Popping */
@@ -360,12 +391,23 @@ static void record_affinity(const struct wait *wait) {
     kw_txn_program_deinit(&program);
 }
 
+/* As in Redis, a key of the wrong type is an error for a new command, but does not wake a blocked client. */
+static bool is_ready(const struct wait *wait, const struct kw_tracked_key *key) {
+    if (!wait->tried) return key->type != KW_TRACKED_NONE;
+    return key->type == (strcmp(wait->spec.name, "ZMPOP") == 0 ? KW_TRACKED_ZSET : KW_TRACKED_LIST);
+}
+
+static bool has_other_type(const struct wait *wait, const struct kw_tracked_key *key) {
+    return key->type != KW_TRACKED_NONE && !is_ready(wait, key);
+}
+
 static void on_popped(void *ctx, struct kw_str *reply) {
     struct wait *wait = ctx;
     struct kw_tracked_key *key = wait->sources[wait->chosen].key;
     /* The key is probably empty now, so the next waiter need not peek at it. */
     if (is_nil(reply) || key->length <= wait->spec.wanted) kw_tracked_keys_forget(key);
     if (is_nil(reply)) {
+        wait->empty_us = wait->attempt_us;
         wait->state = WAITING;
         wait->failed_pops++;
         wait->queued = true; /* so that it does not lose to a newer client again */
@@ -387,7 +429,10 @@ static bool skips_other_slots(const struct wait *wait) {
     return false;
 }
 
-/* Runs the nonblocking command on the chosen key alone if it is conditional, and otherwise on all keys up to it. */
+/*
+ * Runs the nonblocking command on the chosen key alone if it is conditional, and otherwise on all keys up to it. For a
+ * strict client, it has the later keys too, so that nil proves that all were empty at once.
+ */
 static void pop(struct wait *wait) {
     const struct kw_txn_wait_spec *spec = &wait->spec;
     struct kw_arg *argv = kw_calloc(3 + spec->key_count + spec->tail_count, sizeof(*argv));
@@ -395,10 +440,10 @@ static void pop(struct wait *wait) {
         .program.resp = kw_request_resp(wait->client), .client = wait->client, .on_reply = on_popped, .ctx = wait};
     size_t argc = 1 + spec->has_numkeys;
     char count[24], condition[40];
-    size_t end = spec->has_numkeys ? wait->chosen + 1 : spec->key_count;
+    size_t end = spec->has_numkeys && !is_strict(wait) ? wait->chosen + 1 : spec->key_count;
     for (size_t i = wait->state == VERIFYING ? wait->chosen : 0; i < end; i++) {
-        bool has_other_type = i < wait->chosen && wait->sources[i].key->type != KW_TRACKED_NONE;
-        if (!has_other_type) argv[argc++] = spec->keys[i];
+        bool is_ignored = i != wait->chosen && i < spec->source_count && has_other_type(wait, wait->sources[i].key);
+        if (!is_ignored) argv[argc++] = spec->keys[i];
     }
     argv[0] = (struct kw_arg){spec->name, strlen(spec->name)};
     if (spec->has_numkeys) argv[1] = (struct kw_arg){count, (size_t)snprintf(count, sizeof(count), "%zu", argc - 2)};
@@ -424,23 +469,32 @@ static bool has_answers(struct wait *wait, size_t first, size_t end) {
     return complete;
 }
 
-/* Returns true for a new command with arguments that only a node can check, such as the directions of BLMOVE. */
-static bool has_unchecked_arguments(const struct wait *wait) {
+/*
+ * Returns true for a new command that must run once before it blocks. Only a node can check arguments such as the
+ * directions of BLMOVE. And an element that moves between the keys can escape separate queries of all of them.
+ */
+static bool needs_first_pop(const struct wait *wait) {
     if (wait->tried || wait->failed_pops > 0) return false;
-    return wait->spec.shape == KW_SHAPE_SAME && wait->spec.tail_count > 0;
+    return is_strict(wait) || (wait->spec.shape == KW_SHAPE_SAME && wait->spec.tail_count > 0);
+}
+
+/* Pops although no key is known to have an element. Returns false if all keys have other types. */
+static bool pop_without_peek(struct wait *wait) {
+    size_t first = 0;
+    while (first < wait->spec.source_count && has_other_type(wait, wait->sources[first].key)) first++;
+    if (first == wait->spec.source_count) return false;
+    wait->chosen = first;
+    wait->takes_locks = is_strict(wait);
+    wait->attempt_us = now_us(wait);
+    pop(wait);
+    return true;
 }
 
 /* Handles a waiter none of whose keys is known to exist. */
 static void wait_for_elements(struct wait *wait, bool is_known) {
     wait->stalled_us = 0;
     if (!wait->tried && !has_answers(wait, 0, wait->spec.source_count)) return;
-    if (has_unchecked_arguments(wait)) {
-        wait->chosen = 0;
-        wait->takes_locks = false;
-        wait->attempt_us = now_us(wait);
-        pop(wait); /* so that a node validates the arguments */
-        return;
-    }
+    if (needs_first_pop(wait) && pop_without_peek(wait)) return;
     wait->queued = wait->tried = true;
     if (is_known) wait->failed_pops = 0; /* a failed pop has discarded the answer for its key */
 }
@@ -449,7 +503,8 @@ static void wait_for_elements(struct wait *wait, bool is_known) {
 static bool is_verified(struct wait *wait) {
     if (wait->state == PEEKED) {
         bool skips = skips_other_slots(wait);
-        wait->takes_locks = skips && (!wait->version || wait->failed_pops >= MAX_FAILED_POPS);
+        bool may_verify = wait->version && wait->failed_pops < MAX_FAILED_POPS;
+        wait->takes_locks = is_strict(wait) || (skips && !may_verify);
         if (!skips || wait->takes_locks) return true;
         /* A script that still holds the chosen key may not have locked an earlier one yet. */
         if (wait->saw_locks && !has_answers(wait, wait->chosen, wait->chosen + 1)) return false;
@@ -457,12 +512,6 @@ static bool is_verified(struct wait *wait) {
         require_new_answers(wait);
     }
     return has_answers(wait, 0, wait->chosen);
-}
-
-/* As in Redis, a key of the wrong type is an error for a new command, but does not wake a blocked client. */
-static bool is_ready(const struct wait *wait, const struct kw_tracked_key *key) {
-    if (!wait->tried) return key->type != KW_TRACKED_NONE;
-    return key->type == (strcmp(wait->spec.name, "ZMPOP") == 0 ? KW_TRACKED_ZSET : KW_TRACKED_LIST);
 }
 
 static void drive_pop(struct wait *wait) {
@@ -496,104 +545,81 @@ static void drive_pop(struct wait *wait) {
 
 /* ---- Streams */
 
-enum { CLAIM_POLL_US = 100000 };
+enum { CLAIM_POLL_US = 100 * 1000, POLL_US_PER_STREAM = 10 };
 
-static void on_stream_reply(struct kw_internal_call *own, char *text, size_t len) {
-    struct query *query = KW_CONTAINER_OF(own, struct query, call);
-    struct wait *wait = query->wait;
-    wait->failed |= (text && kw_key_locks_is_rejection(text, len)) ||
-                    !kw_xread_on_reply(wait->spec.streams, query->source, text, len);
-    finish_query(query, text);
-}
-
-static void on_durable_reply(void *ctx, struct kw_str *reply) {
-    on_stream_reply(&((struct query *)ctx)->call, kw_strndup(reply->data, reply->len), reply->len);
-}
-
-/* With 'durable', a read for a consumer group runs as a transaction on its key, which waits for the replicas. */
-static void read_stream(struct wait *wait, size_t source) {
-    struct kw_worker *worker = wait->scheduler->worker;
-    struct kw_str frame = {0};
-    bool is_durable = kw_durability_is_set(kw_durable_required(worker, wait->client));
-    kw_xread_query(wait->spec.streams, source, &frame);
-    if (!is_durable || !kw_xread_round_writes(wait->spec.streams)) {
-        send_query(wait, source, &frame, on_stream_reply);
-        return;
-    }
-    struct query *query = kw_malloc(sizeof(*query));
-    *query = (struct query){.wait = wait, .source = source};
-    struct kw_txn_job job = {.program.resp = 3, .client = wait->client, .on_reply = on_durable_reply, .ctx = query};
-    struct kw_arg *argv = NULL;
-    size_t argc = kw_request_parser_next_argv(&(struct kw_arg){frame.data, frame.len}, &argv);
-    kw_txn_program_add_command(&job.program, wait->client->plan.cmd, argv, argc);
-    wait->pending++;
-    kw_txn_job_start(worker, &job);
+/* The lookups of dispatch/last_ids.h are among the earlier requests, and have replaced `$` in the client's frame. */
+static void await_earlier_requests(struct wait *wait) {
+    const struct kw_pipeline *pipeline = wait->client->pipeline;
+    if (pipeline && pipeline->queue_head != wait->client) return;
+    struct kw_arg *argv;
+    size_t count = wait->spec.key_count, argc = kw_request_args(wait->client, &argv);
+    for (size_t i = 0; argc > count && i < count; i++) kw_xread_set_id(wait->spec.streams, i, argv[argc - count + i]);
     kw_free(argv);
-    kw_str_deinit(&frame);
-}
-
-/* Ends a round of queries. Returns true if that has completed the command. */
-static bool finish_if_entries(struct wait *wait) {
-    struct kw_str reply = {0}, plain = {0};
-    int resp = kw_request_resp(wait->client);
-    enum kw_xread_end round = kw_xread_end(wait->spec.streams, resp, &reply);
+    if (wait->spec.deadline_us != UINT64_MAX) wait->spec.deadline_us += now_us(wait) - wait->client->start_us;
     wait->state = WAITING;
-    if (wait->failed) {
-        wait->since = 0; /* so that another round starts without a change */
-        wait->retry_us = now_us(wait) + POLL_US;
-    } else {
-        if (round == KW_XREAD_EMPTY) wait->tried = true;
-        if (round == KW_XREAD_AGAIN) wait->since = 0;
-        wait->retry_us = 0;
-    }
-    wait->claim_us = kw_xread_claims(wait->spec.streams) ? now_us(wait) + CLAIM_POLL_US : 0;
-    if (round != KW_XREAD_REPLY) return false;
-    finish_wait(wait, resp == 2 && kw_meta_frame_to_resp2(&plain, reply.data, reply.len) == 0 ? &plain : &reply);
-    kw_str_deinit(&reply);
-    kw_str_deinit(&plain);
-    return true;
 }
 
-/* Starts a round whenever a key has been queried again, which happens after each change. */
-static void drive_streams(struct wait *wait) {
-    bool has_changed = wait->claim_us && now_us(wait) >= wait->claim_us;
-    for (size_t i = 0; i < wait->spec.source_count; i++) has_changed |= wait->sources[i].key->sent > wait->since;
-    if (!has_changed || now_us(wait) < wait->retry_us || poll_disconnected(wait)) return;
+static void begin_round(struct wait *wait) {
     require_new_answers(wait);
+    for (size_t i = 0; i < wait->spec.source_count; i++) wait->sources[i].answered = wait->sources[i].key->answered;
     if (wait->tried) kw_xread_set_blocked(wait->spec.streams);
     wait->state = READING;
-    wait->failed = false;
-    for (size_t i = 0; i < wait->spec.source_count; i++) read_stream(wait, i);
+    kw_stream_round_begin(&wait->round);
+    wait->scheduler->waits_due |= kw_stream_round_advance(&wait->round);
+}
+
+/* Returns true if the round has completed the command. */
+static bool end_round(struct wait *wait) {
+    wait->state = WAITING;
+    if (wait->round.end == KW_XREAD_REPLY) {
+        finish_wait(wait, &wait->round.reply);
+        return true;
+    }
+    wait->failed = wait->round.end == KW_XREAD_INCOMPLETE;
+    if (wait->failed) {
+        wait->retry_us = wait->reread_us = now_us(wait) + POLL_US + wait->spec.key_count * POLL_US_PER_STREAM;
+    } else if (!is_outdated(wait)) {
+        wait->tried = true;
+        wait->empty_us = wait->round.started_us;
+        wait->reread_us = now_us(wait) + (kw_xread_claims(wait->spec.streams) ? CLAIM_POLL_US : KW_TRACKED_RECHECK_US);
+    }
+    return false;
+}
+
+/*
+ * A key is queried again after each change, and the node reports the next change from then on. A peek follows that
+ * query on its connection. A transaction could overtake it and miss an entry in between, so it waits for the answer.
+ */
+static bool has_changed(const struct wait *wait, const struct kw_wait_source *source) {
+    return is_strict(wait) ? source->key->answered > source->answered : source->key->sent > wait->since;
+}
+
+static void drive_streams(struct wait *wait) {
+    bool is_due = now_us(wait) >= wait->reread_us;
+    for (size_t i = 0; i < wait->spec.source_count && !is_due; i++) is_due = has_changed(wait, &wait->sources[i]);
+    if (is_due && now_us(wait) >= wait->retry_us && !poll_disconnected(wait)) begin_round(wait);
 }
 
 /* ---- Event loop */
 
 /* Returns true if no reply is outstanding, so that the wait can end. */
 static bool is_idle(const struct wait *wait) {
-    return wait->pending == 0 && wait->state != POPPING && wait->state != READING;
+    return wait->pending == 0 && wait->state != POPPING && wait->state != READING && wait->state != BEHIND;
 }
 
-/* Updates the client's request, so that its command continues this wait. */
-static void save_position(const struct wait *wait) {
-    /* Read from the same IDs. Resolving `$` again would skip the entries that are added in between. */
-    struct kw_arg *argv;
-    size_t first_id = kw_request_args(wait->client, &argv) - wait->spec.key_count;
-    kw_free(argv);
-    for (size_t i = 0; wait->spec.streams && i < wait->spec.key_count; i++)
-        kw_blocking_replace_arg(wait->scheduler->worker, wait->client, first_id + i,
-                                kw_xread_id(wait->spec.streams, i));
-    wait->client->blocking.until_us = wait->spec.deadline_us;
-}
-
-static bool is_outdated(const struct wait *wait) {
-    for (size_t i = 0; wait->client->replay.is_outdated && i < wait->spec.key_count; i++) {
-        if (kw_namespace_is_outdated(wait->spec.keys[i])) return true;
+/* The report of a write can arrive after the deadline, although the write was in time. A strict client tries again. */
+static void time_out_strictly(struct wait *wait) {
+    bool tries_again = wait->empty_us < wait->spec.deadline_us && !poll_disconnected(wait);
+    if (tries_again && wait->spec.streams) {
+        if (now_us(wait) >= wait->retry_us) begin_round(wait);
+    } else if (!tries_again || !pop_without_peek(wait)) {
+        finish_empty(wait);
     }
-    return false;
 }
 
 static void drive(struct wait *wait) {
-    if (wait->state == READING && wait->pending == 0 && finish_if_entries(wait)) return;
+    if (wait->state == BEHIND) await_earlier_requests(wait);
+    if (wait->state == READING && kw_stream_round_advance(&wait->round) && end_round(wait)) return;
     if (!is_idle(wait)) {
         if (!wait->spec.streams) wait->sources[wait->chosen].key->claimed += wait->spec.wanted;
         return;
@@ -604,13 +630,17 @@ static void drive(struct wait *wait) {
         wait->failed_us = now_us(wait);
     }
 
-    if (is_disconnected(wait) || (wait->tried && now_us(wait) >= wait->spec.deadline_us)) {
+    bool is_late = wait->tried && now_us(wait) >= wait->spec.deadline_us;
+    bool is_canceled = wait->spec.source_count > 0 && (is_disconnected(wait) || wait->spec.deadline_us == 0);
+    if (is_canceled || (is_late && !is_strict(wait))) {
         finish_empty(wait);
     } else if (is_outdated(wait)) {
         save_position(wait);
         finish_wait(wait, NULL);
     } else if (wait->failed && now_us(wait) - wait->failed_us > kw_request_timeout_us(wait->scheduler->worker)) {
         finish_unreachable(wait);
+    } else if (is_late) {
+        time_out_strictly(wait);
     } else if (wait->spec.streams) {
         drive_streams(wait);
     } else {
@@ -641,10 +671,11 @@ static uint64_t wake_for_elements(struct wait *wait, uint64_t length) {
 
 /* Wakes the readers of a stream that has changed, or the oldest clients that the key has elements for. */
 static void wake_for_key(struct kw_tracked_key *key) {
-    bool wakes_readers = key->readers > 0 && key->woken != key->sent;
+    bool wakes_readers = key->readers > 0 && (key->woken != key->sent || key->woken_answered != key->answered);
     bool can_pop = key->type == KW_TRACKED_LIST || key->type == KW_TRACKED_ZSET;
     uint64_t left = can_pop ? key->length : 0;
     key->woken = key->sent;
+    key->woken_answered = key->answered;
     for (struct kw_wait_source *at = TAILQ_FIRST(&key->sources); at; at = TAILQ_NEXT(at, entry)) {
         if (!wakes_readers && left == 0) return;
         if (at->wait->spec.streams) {
@@ -683,7 +714,7 @@ static void put_to_sleep(struct kw_txn_waits *waits, struct wait *wait) {
     TAILQ_REMOVE(&waits->awake, wait, awake_entry);
     wait->is_awake = false;
     uint64_t due_us = wait->spec.deadline_us;
-    if (wait->claim_us) due_us = MIN(due_us, wait->claim_us);
+    if (wait->spec.streams) due_us = MIN(due_us, wait->reread_us);
     /* A scan visits every waiter, so scans become rarer as their number grows. */
     uint64_t earliest_us = now_us(wait) + waits->count * SCAN_US;
     waits->scan_us = MIN(waits->scan_us, MAX(due_us, earliest_us));
@@ -703,6 +734,8 @@ uint64_t kw_txn_wait_drive(struct kw_txn_scheduler *scheduler) {
     uint64_t due_us = kw_tracked_keys_query(&waits->keys);
     for (struct wait *wait = TAILQ_FIRST(&waits->awake); wait; wait = next) {
         next = TAILQ_NEXT(wait, awake_entry);
+        if (wait->state == BEHIND) due_us = MIN(due_us, now_us(wait) + POLL_US);
+        if (wait->state == READING && wait->round.wake_us > now_us(wait)) due_us = MIN(due_us, wait->round.wake_us);
         if (!is_idle(wait)) continue;
         if (wait->tried && wait->client->pipeline) wait->client->pipeline->blocked = true;
         if (wait->retry_us > now_us(wait)) due_us = MIN(due_us, wait->retry_us);
@@ -723,7 +756,7 @@ static struct wait *oldest_wait(const struct kw_worker *worker) {
 bool kw_txn_wait_unblock(struct kw_worker *worker, uint64_t client_id, bool error) {
     struct wait *wait = oldest_wait(worker);
     while (wait && !(wait->client->pipeline && wait->client->pipeline->id == client_id)) wait = TAILQ_NEXT(wait, entry);
-    if (!wait || wait->state == POPPING) return false;
+    if (!wait || wait->state == POPPING || wait->state == BEHIND || wait->spec.source_count == 0) return false;
     wait->spec.deadline_us = 0;
     wait->tried = true;
     wait->unblocked = error;
@@ -783,7 +816,14 @@ void kw_txn_wait_start(struct kw_worker *worker, struct kw_request *client, cons
         TAILQ_INSERT_TAIL(&key->sources, &wait->sources[i], entry);
         key->readers += spec->streams != NULL;
     }
-    if (!spec->streams) require_new_answers(wait);
+    wait->round = (struct kw_stream_round){
+        .keys = &scheduler->waits->keys, .client = client, .streams = spec->streams, .blocks = spec->source_count > 0};
+    if (!spec->streams)
+        require_new_answers(wait);
+    else if (!wait->round.blocks)
+        begin_round(wait);
+    else if (client->pipeline && client->pipeline->queue_head != client)
+        wait->state = BEHIND;
     TAILQ_INSERT_TAIL(&scheduler->waits->queue, wait, entry);
     scheduler->waits->count++;
     wake(wait);

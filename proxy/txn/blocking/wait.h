@@ -1,7 +1,9 @@
 /*
  * Blocking commands with keys in several slots: BLPOP a b and other pops, and XREAD across slots (also XREADGROUP). No
  * single node can wait for all the keys, so the proxy does (tracked_keys.h). When one exists, it runs the nonblocking
- * form of the command on that key. Such pops run concurrently, and take no locks.
+ * form of the command on that key. Such pops run concurrently, and take no locks unless the client is strict.
+ *
+ * A read of many streams without BLOCK runs here too. It has no sources and the deadline 0, and takes one round.
  *
  * While elements are scarce, the clients that have waited longest get them. Call these functions on the worker's
  * thread.
@@ -16,6 +18,9 @@ struct kw_link;
 struct kw_txn_scheduler;
 struct kw_request;
 struct kw_worker;
+
+/* A read without BLOCK of fewer streams is an ordinary transaction, which is atomic and costs little more. */
+enum { KW_WAIT_MANY_STREAMS = 17 };
 
 /* How to convert the reply of the nonblocking command to that of the blocking one. */
 enum kw_txn_reply_shape {
@@ -36,7 +41,7 @@ struct kw_txn_wait_spec {
     struct kw_xread *streams; /* for XREAD and XREADGROUP, otherwise NULL; the wait takes ownership */
 };
 
-/* Starts a cross-slot command if it blocks (wait_parser.c). Otherwise, returns false. */
+/* Starts a cross-slot command if it blocks or reads many streams (wait_parser.c). Otherwise, returns false. */
 bool kw_txn_wait_parser_try_start(const struct kw_call *call);
 
 /*

@@ -1,4 +1,4 @@
-/* Parses blocking pops and XREAD across slots (also XREADGROUP with BLOCK), and passes them to wait.h. */
+/* Parses blocking pops and XREAD across slots (also XREADGROUP), and passes them to wait.h. */
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>
@@ -8,8 +8,11 @@
 #include "base/resp/command.h"
 #include "base/resp/resp.h"
 #include "cluster/txn/blocking/xread.h"
+#include "proxy/core/consistency.h"
+#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/dispatch.h"
+#include "proxy/dispatch/last_ids.h"
 #include "proxy/order/queue.h"
 #include "proxy/request/async.h"
 #include "proxy/request/blocking.h"
@@ -140,21 +143,33 @@ static bool parse(const struct kw_command *cmd, const struct kw_arg *argv, size_
     return true;
 }
 
+/* Returns true if a stream read without BLOCK peeks first. A peek ignores CLIENT TRACKING and CLIENT NO-TOUCH. */
+static bool skips_idle_streams(const struct kw_call *call) {
+    const struct kw_pipeline *pipeline = &call->session->pipeline;
+    if (kw_xread_command_streams(call->cmd, call->argv, call->argc) < KW_WAIT_MANY_STREAMS) return false;
+    if (kw_consistency_is_strict(pipeline) || pipeline->tracking || pipeline->no_touch) return false;
+    /* Whether a write is rejected must not depend on the streams that have entries. */
+    if (call->cmd->flags & KW_CMD_WRITE) return pipeline->worker->server->may_lock;
+    return kw_key_locks_have_module(pipeline->worker);
+}
+
 bool kw_txn_wait_parser_try_start(const struct kw_call *call) {
     struct kw_session *session = call->session;
     const struct kw_command *cmd = call->cmd;
     const struct kw_arg *argv = call->argv;
     size_t argc = call->argc;
+    bool blocks = kw_xread_command_blocks(cmd, argv, argc);
+    if (!blocks && !skips_idle_streams(call)) return false;
     /* A write that cannot run is rejected at once, instead of when an element arrives. */
-    if (!kw_xread_command_blocks(cmd, argv, argc) ||
-        (cmd->flags & KW_CMD_WRITE && kw_key_locks_lack_module(session->worker)))
-        return false;
+    if (cmd->flags & KW_CMD_WRITE && kw_key_locks_lack_module(session->worker)) return false;
     struct kw_pipeline *pipeline = &session->pipeline;
     struct kw_txn_wait_spec spec = {0};
     struct kw_str frame = {0};
     struct kw_arg where;
     if (!parse(cmd, argv, argc, kw_worker_now_us(session->worker), &where, &spec, &frame)) return false;
+    if (!blocks) spec.source_count = spec.deadline_us = 0;
     if (frame.len == 0) {
+        kw_last_ids_look_up(call);
         struct kw_request *req = kw_request_enqueue_async(pipeline, cmd);
         kw_dispatch_keep_if_rewritten(call, req);
         req->plan.durability = call->durability;

@@ -1,0 +1,320 @@
+/*
+ * A round takes one of three forms:
+ *
+ * - With BLOCK, it peeks and reads without locks, and leaves out the streams that are unavailable.
+ * - Without BLOCK, no stream may be left out. A transaction reads those that the peeks have found. If the peeks could
+ *   not judge every stream, it runs the client's entire command instead.
+ * - For a strict client, one transaction reads all streams.
+ */
+#include "proxy/txn/blocking/stream_round.h"
+
+#include "base/alloc.h"
+#include "base/resp/command.h"
+#include "base/resp/resp.h"
+#include "cluster/txn/wire/error.h"
+#include "meta/client/meta_frame.h"
+#include "proxy/core/worker.h"
+#include "proxy/request/durable.h"
+#include "proxy/txn/blocking/tracked_keys.h"
+#include "proxy/txn/jobs/job.h"
+#include "proxy/txn/runs/run.h"
+#include "proxy/upstream/key_locks.h"
+#include "proxy/upstream/link.h"
+
+enum {
+    PAUSE_US = 500,
+    PEEK_PATIENCE_US = 1000 * 1000, /* beyond twice the time of the node's previous peek */
+};
+
+struct kw_stream_peek {
+    struct kw_internal_call call;
+    LIST_ENTRY(kw_stream_peek) entry;
+    struct kw_stream_round *round; /* NULL once the round has continued without it */
+    struct kw_tracked_keys *keys;
+    uint64_t tracker_id, sent_us, overdue_us;
+    size_t *indexes; /* owned; of its streams */
+    size_t count, capacity;
+};
+
+struct query {
+    struct kw_internal_call call;
+    struct kw_stream_round *round;
+    size_t stream;
+};
+
+static struct kw_worker *worker_of(const struct kw_stream_round *round) {
+    return round->keys->scheduler->worker;
+}
+
+static void count_reply(struct kw_stream_round *round) {
+    KW_ASSERT(round->pending > 0);
+    round->keys->scheduler->waits_due |= --round->pending == 0;
+}
+
+/* Returns the connection to the stream's shard, or NULL after leaving the stream out of the round. */
+static struct kw_tracked_keys_link *reach(struct kw_stream_round *round, size_t stream) {
+    unsigned slot = kw_xread_slot(round->streams, stream), rejections = kw_xread_rejections(round->streams, stream);
+    struct kw_tracked_keys_link *tracker = kw_tracked_keys_connect(round->keys, slot);
+    bool is_responsive = tracker && tracker->overdue_peeks == 0;
+    if (is_responsive && kw_key_locks_reserve(tracker->link, (int)slot, round->started_us, rejections) == 0)
+        return tracker;
+    kw_xread_on_unavailable(round->streams, stream);
+    return NULL;
+}
+
+/* ---- Peeks */
+
+static void leave_out(const struct kw_stream_peek *peek) {
+    for (size_t i = 0; i < peek->count; i++) kw_xread_on_unavailable(peek->round->streams, peek->indexes[i]);
+}
+
+static void on_peeked(struct kw_internal_call *call, char *text, size_t len) {
+    struct kw_stream_peek *peek = KW_CONTAINER_OF(call, struct kw_stream_peek, call);
+    struct kw_txn_scheduler *scheduler = peek->keys->scheduler;
+    struct kw_tracked_keys_link *tracker = kw_tracked_keys_find_link(peek->keys, peek->tracker_id);
+    if (tracker) tracker->peek_us = kw_worker_now_us(scheduler->worker) - peek->sent_us;
+    if (!peek->round) {
+        if (tracker) tracker->overdue_peeks--;
+    } else if (!text || kw_txn_error_is_transient(text, len) || kw_key_locks_is_rejection(text, len)) {
+        leave_out(peek);
+    } else if (!kw_xread_on_peek(peek->round->streams, peek->indexes, peek->count, (struct kw_arg){text, len})) {
+        if (tracker) tracker->refuses_peeks = true;
+    }
+    if (peek->round) LIST_REMOVE(peek, entry);
+    scheduler->waits_due = true;
+    kw_free(text);
+    kw_free(peek->indexes);
+    kw_free(peek);
+}
+
+static void add_to_peek(struct kw_stream_round *round, const struct kw_tracked_keys_link *tracker, size_t stream) {
+    struct kw_stream_peek *peek = LIST_FIRST(&round->peeks);
+    while (peek && peek->tracker_id != tracker->id) peek = LIST_NEXT(peek, entry);
+    if (!peek) {
+        uint64_t now_us = kw_worker_now_us(worker_of(round));
+        peek = kw_malloc(sizeof(*peek));
+        *peek = (struct kw_stream_peek){.call.on_reply = on_peeked,
+                                        .round = round,
+                                        .keys = round->keys,
+                                        .tracker_id = tracker->id,
+                                        .sent_us = now_us,
+                                        .overdue_us = now_us + 2 * tracker->peek_us + PEEK_PATIENCE_US};
+        LIST_INSERT_HEAD(&round->peeks, peek, entry);
+    }
+    if (peek->count == peek->capacity) {
+        peek->capacity = 2 * peek->capacity + 4;
+        peek->indexes = kw_realloc(peek->indexes, peek->capacity * sizeof(*peek->indexes));
+    }
+    peek->indexes[peek->count++] = stream;
+}
+
+static void send_peeks(struct kw_stream_round *round) {
+    KW_ASSERT(LIST_EMPTY(&round->peeks));
+    for (size_t i = 0; i < kw_xread_count(round->streams); i++) {
+        const struct kw_tracked_keys_link *tracker = kw_xread_is_due(round->streams, i) ? reach(round, i) : NULL;
+        if (!tracker) continue;
+        if (tracker->refuses_peeks || kw_key_locks_expected(tracker->link) == KW_MODULE_ABSENT)
+            (void)kw_xread_on_peek(round->streams, &i, 1, kw_arg_of(""));
+        else
+            add_to_peek(round, tracker, i);
+    }
+    for (struct kw_stream_peek *peek = LIST_FIRST(&round->peeks), *next; peek; peek = next) {
+        struct kw_link *link = kw_tracked_keys_link(round->keys, peek->tracker_id);
+        struct kw_str frame = {0};
+        next = LIST_NEXT(peek, entry);
+        kw_xread_peek(round->streams, peek->indexes, peek->count, &frame);
+        if (!link || kw_internal_request_call_frame(link, frame.data, frame.len, &peek->call))
+            on_peeked(&peek->call, NULL, 0);
+        kw_str_deinit(&frame);
+    }
+}
+
+/*
+ * Returns true while a peek is worth waiting for. A frozen node must not hold up the other shards' streams, and a peek
+ * delivers nothing, so its reply can be dropped. Later rounds skip that node until it has replied.
+ */
+static bool awaits_peeks(struct kw_stream_round *round, uint64_t now_us) {
+    for (struct kw_stream_peek *peek; (peek = LIST_FIRST(&round->peeks));) {
+        round->wake_us = peek->overdue_us;
+        if (now_us < peek->overdue_us) return true;
+        struct kw_tracked_keys_link *tracker = kw_tracked_keys_find_link(round->keys, peek->tracker_id);
+        if (tracker) tracker->overdue_peeks++;
+        leave_out(peek);
+        LIST_REMOVE(peek, entry);
+        peek->round = NULL;
+    }
+    return false;
+}
+
+/* ---- Queries for one stream */
+
+static void record_reply(struct kw_stream_round *round, size_t stream, struct kw_arg reply) {
+    if (reply.len == 0 || kw_txn_error_is_transient(reply.data, reply.len))
+        kw_xread_on_unavailable(round->streams, stream);
+    else if (kw_key_locks_is_rejection(reply.data, reply.len))
+        kw_xread_on_locked(round->streams, stream);
+    else
+        kw_xread_on_reply(round->streams, stream, reply);
+}
+
+static void finish_query(struct query *query, struct kw_arg reply) {
+    record_reply(query->round, query->stream, reply);
+    count_reply(query->round);
+    kw_free(query);
+}
+
+static void on_query_reply(struct kw_internal_call *call, char *text, size_t len) {
+    finish_query(KW_CONTAINER_OF(call, struct query, call), (struct kw_arg){text, text ? len : 0});
+    kw_free(text);
+}
+
+static void on_durable_reply(void *ctx, struct kw_str *reply) {
+    finish_query(ctx, (struct kw_arg){reply->data, reply->len});
+}
+
+static void add_query(const struct kw_stream_round *round, size_t stream, struct kw_txn_program *program) {
+    struct kw_str frame = {0};
+    struct kw_arg *argv = NULL;
+    kw_xread_query(round->streams, stream, &frame);
+    size_t argc = kw_request_parser_next_argv(&(struct kw_arg){frame.data, frame.len}, &argv);
+    kw_txn_program_add_command(program, kw_command_resolve(argv, argc), argv, argc);
+    kw_free(argv);
+    kw_str_deinit(&frame);
+}
+
+/* With 'durable', a read for a consumer group runs as a transaction on its key, which waits for the replicas. */
+static void send_query(struct kw_stream_round *round, size_t stream) {
+    const struct kw_tracked_keys_link *tracker = reach(round, stream);
+    if (!tracker) return;
+    struct query *query = kw_malloc(sizeof(*query));
+    *query = (struct query){{.on_reply = on_query_reply}, round, stream};
+    round->pending++;
+    bool is_durable = kw_durability_is_set(kw_durable_required(worker_of(round), round->client));
+    if (is_durable && kw_xread_query_writes(round->streams, stream)) {
+        struct kw_txn_job job = {
+            .program.resp = 3, .client = round->client, .on_reply = on_durable_reply, .ctx = query};
+        add_query(round, stream, &job.program);
+        kw_txn_job_start(worker_of(round), &job);
+        return;
+    }
+    struct kw_str frame = {0};
+    kw_xread_query(round->streams, stream, &frame);
+    if (kw_internal_request_call_frame(tracker->link, frame.data, frame.len, &query->call))
+        on_query_reply(&query->call, NULL, 0);
+    kw_str_deinit(&frame);
+}
+
+/* ---- Transactions. One that is withdrawn for its outdated names returns nil, and wait.c then replays the command. */
+
+static bool is_nil(const struct kw_str *reply) {
+    return reply->data[0] == '_' || kw_starts_with(reply->data, reply->len, "*-1\r\n");
+}
+
+static void on_command_reply(void *ctx, struct kw_str *reply) {
+    struct kw_stream_round *round = ctx;
+    round->has_ended = true;
+    if (is_nil(reply)) {
+        round->end = KW_XREAD_EMPTY;
+    } else if (round->blocks && kw_txn_error_is_transient(reply->data, reply->len)) {
+        round->end = KW_XREAD_INCOMPLETE;
+    } else {
+        round->end = KW_XREAD_REPLY;
+        kw_str_append(&round->reply, reply->data, reply->len);
+    }
+    count_reply(round);
+}
+
+/* A transaction ignores BLOCK. */
+static void run_command(struct kw_stream_round *round) {
+    struct kw_request *client = round->client;
+    struct kw_txn_job job = {
+        .program.resp = kw_request_resp(client), .client = client, .on_reply = on_command_reply, .ctx = round};
+    struct kw_arg *argv;
+    size_t argc = kw_request_args(client, &argv);
+    kw_txn_program_add_command(&job.program, client->plan.cmd, argv, argc);
+    kw_free(argv);
+    round->pending++;
+    kw_txn_job_start(worker_of(round), &job);
+}
+
+static void on_step_reply(void *ctx, struct kw_str *reply) {
+    struct kw_stream_round *round = ctx;
+    if (reply->data[0] == '-' || is_nil(reply)) {
+        on_command_reply(round, reply);
+        return;
+    }
+    struct kw_resp_reader replies = kw_resp_reader_over(reply->data, reply->len);
+    (void)kw_resp_take_array(&replies);
+    for (size_t i = 0; i < kw_xread_count(round->streams); i++) {
+        if (kw_xread_is_due(round->streams, i)) kw_xread_on_reply(round->streams, i, kw_resp_take_raw(&replies));
+    }
+    count_reply(round);
+}
+
+static void run_step_atomically(struct kw_stream_round *round) {
+    struct kw_txn_job job = {
+        .program = {.resp = 3, .is_multi = true}, .client = round->client, .on_reply = on_step_reply, .ctx = round};
+    for (size_t i = 0; i < kw_xread_count(round->streams); i++) {
+        if (kw_xread_is_due(round->streams, i)) add_query(round, i, &job.program);
+    }
+    round->pending++;
+    kw_txn_job_start(worker_of(round), &job);
+}
+
+/* ---- Rounds */
+
+static bool is_strict(const struct kw_stream_round *round) {
+    return round->client->plan.flags & KW_REQF_STRICT;
+}
+
+static void end_round(struct kw_stream_round *round) {
+    struct kw_str plain = {0};
+    int resp = kw_request_resp(round->client);
+    round->has_ended = true;
+    round->end = kw_xread_end(round->streams, resp, &round->reply);
+    if (round->end != KW_XREAD_REPLY || resp != 2) return;
+    if (kw_meta_frame_to_resp2(&plain, round->reply.data, round->reply.len) == 0)
+        kw_str_set(&round->reply, plain.data, plain.len);
+    kw_str_deinit(&plain);
+}
+
+static void take_step(struct kw_stream_round *round, uint64_t now_us) {
+    enum kw_xread_step step = kw_xread_next(round->streams, now_us);
+    if (step == KW_XREAD_PEEK) {
+        send_peeks(round);
+    } else if (step == KW_XREAD_PAUSE) {
+        round->paused_until_us = now_us + PAUSE_US;
+    } else if (!round->blocks && !kw_xread_has_full_view(round->streams)) {
+        run_command(round);
+    } else if (step == KW_XREAD_END) {
+        end_round(round);
+    } else if (!round->blocks || is_strict(round)) {
+        run_step_atomically(round);
+    } else {
+        for (size_t i = 0; i < kw_xread_count(round->streams); i++) {
+            if (kw_xread_is_due(round->streams, i)) send_query(round, i);
+        }
+    }
+}
+
+void kw_stream_round_begin(struct kw_stream_round *round) {
+    KW_ASSERT(round->pending == 0 && round->reply.len == 0);
+    round->has_ended = false;
+    round->started_us = kw_worker_now_us(worker_of(round));
+    if (!is_strict(round))
+        kw_xread_begin(round->streams);
+    else if (round->client->plan.cmd->flags & KW_CMD_WRITE)
+        run_command(round); /* which delivers nothing unless every stream has the group */
+    else
+        kw_xread_begin_snapshot(round->streams);
+}
+
+bool kw_stream_round_advance(struct kw_stream_round *round) {
+    uint64_t now_us = kw_worker_now_us(worker_of(round));
+    while (!round->has_ended) {
+        round->wake_us = round->paused_until_us;
+        if (round->pending > 0 || now_us < round->paused_until_us || awaits_peeks(round, now_us)) return false;
+        take_step(round, now_us);
+    }
+    return true;
+}
