@@ -62,7 +62,8 @@ class Keyway:
 
     def add_distance(self, round_trip):
         """The proxies, the metadata node and the replicas all follow the announced ports."""
-        ports = self.relay_ports = [DelayRelay(node.port, round_trip / 2).listener.getsockname()[1] for node in self.primaries]
+        self.relays = [DelayRelay(node.port, round_trip / 2) for node in self.primaries]
+        ports = self.relay_ports = [relay.listener.getsockname()[1] for relay in self.relays]
         for node, port in zip(self.primaries, ports):
             node("CONFIG", "SET", "cluster-announce-port", port)
 
