@@ -54,7 +54,7 @@ static long long count_entries_after(const struct peek *peek, rm_key *stream, rm
     long fields;
     if (rm.StreamIteratorStart(stream, RM_STREAM_REVERSE, NULL, NULL) != RM_OK) return KW_PEEK_UNKNOWN;
     while (count < peek->limit && rm.StreamIteratorNextID(stream, &id, &fields) == RM_OK && is_after(id, position)) {
-        /* The iterator does not skip unread fields. It would lose its place, and crash the server. */
+        /* The iterator requires this before it moves on. */
         for (; fields > 0; fields--) rm.StreamIteratorNextField(stream, NULL, NULL);
         count++;
     }
