@@ -85,7 +85,9 @@ static void finish_check(struct kw_node *node) {
     for (uint32_t at = 0; at < worker->order.waiting_count; at++) {
         struct kw_pipeline *pipeline = worker->order.waiting[at];
         for (struct kw_request *req = pipeline->order.head; req; req = req->order.next) {
-            if (!restored && waits_for(req, node)) kw_order_retry_give_up(req);
+            if (restored || !waits_for(req, node)) continue;
+            req->delivery.is_own_error = true; /* no shard has the function */
+            kw_order_retry_give_up(req);
         }
         kw_order_queue_retry_now(pipeline);
     }

@@ -109,6 +109,15 @@ static void blame_outage(struct kw_worker *worker, const struct kw_txn_program *
     *reply = outage;
 }
 
+/* Returns true if the transaction has run, or was rejected for another reason than an outage or a timeout. */
+static bool has_own_result(const struct kw_txn_summary *summary, const struct kw_str *reply) {
+    static const char *const rejections[] = {"OOM", "EXECABORT", "CROSSSLOT"};
+    for (size_t i = 0; i < KW_ARRAY_LEN(rejections); i++) {
+        if (kw_resp_is_error(reply->data, reply->len, rejections[i])) return true;
+    }
+    return summary->ran || summary->invalid_script;
+}
+
 void kw_txn_job_finish(struct kw_worker *worker, const struct kw_txn_job *job, const struct kw_txn_program *program,
                        const struct kw_txn_summary *summary, const struct kw_txn_timing *timing, struct kw_str *reply) {
     struct kw_request *client = job->client;
@@ -128,7 +137,7 @@ void kw_txn_job_finish(struct kw_worker *worker, const struct kw_txn_job *job, c
     if (client->order.txn && client->order.txn->may_merge && summary->ran)
         kw_txn_reply_size_record(kw_queued_txn_of(client)->shape, reply->len);
     if (client->state == KW_REQ_PARKED) { /* it has held its place in the pipeline */
-        if (!summary->ran && !summary->invalid_script) kw_order_push_fail_waiting(client);
+        if (!has_own_result(summary, reply)) kw_order_push_fail_waiting(client);
         kw_order_queue_remove(client);
     }
     uint64_t total_us = kw_worker_now_us(worker) - client->start_us;

@@ -131,6 +131,20 @@ class Pushes(ModeTest):
             self.assertIsInstance(error, harness.ReplyError)
             self.assertIsInstance(length, int, store)
 
+    def test_push_runs_after_an_unknown_function(self):
+        error, length = self.c.pipeline([("FCALL", "unknown", 1, "b"), ("LPUSH", "a", 1)])
+        self.assertError(error, "ERR Function not found")
+        self.assertEqual(length, 1)
+
+    def test_pop_runs_after_a_full_node_has_rejected_a_transaction(self):
+        self.c.ok("RPUSH", "a", "job", "job")
+        for key in "bc":
+            self.configure(self.node_of(key), "maxmemory", 1)
+        for store in ([("MSETNX", "b", 1, "c", 1)], multi(("SET", "b", 1), ("SET", "c", 1))):
+            error, popped = self.c.pipeline([*store, ("LPOP", "a")])[-2:]
+            self.assertIn("OOM", str(error))
+            self.assertEqual(popped, b"job")
+
     def test_push_fails_if_the_store_could_not_run(self):
         self.configure(self.proxy, "request-timeout", 300)
         self.lock("b")
