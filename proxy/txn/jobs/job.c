@@ -6,6 +6,8 @@
 #include "proxy/core/worker.h"
 #include "proxy/order/push.h"
 #include "proxy/order/queue.h"
+#include "proxy/order/retry.h"
+#include "proxy/order/strict.h"
 #include "proxy/pubsub/publish_count.h"
 #include "proxy/request/async.h"
 #include "proxy/request/durable.h"
@@ -118,10 +120,44 @@ static bool has_own_result(const struct kw_txn_summary *summary, const struct kw
     return summary->ran || summary->invalid_script;
 }
 
+/* Returns the primary of one of the transaction's slots that does not respond, or NULL. */
+static const struct kw_node *find_unresponsive_node(struct kw_worker *worker, const struct kw_order_txn *txn) {
+    for (size_t i = 0; i < txn->slot_count; i++) {
+        const struct kw_node *node = kw_worker_owner(worker, txn->slots[i]);
+        if (node && worker->txn->unresponsive_shards & 1ULL << node->index % 64) return node;
+    }
+    return NULL;
+}
+
+static bool waits_to_use_node(struct kw_worker *worker, const struct kw_request *req, const struct kw_node *node) {
+    const struct kw_order_txn *txn = req->order.txn;
+    if (!txn || txn->is_started || req->is_async || req->order.must_fail) return false;
+    for (size_t i = 0; i < txn->slot_count; i++) {
+        if (kw_worker_owner(worker, txn->slots[i]) == node) return true;
+    }
+    return false;
+}
+
+/*
+ * A strict client's transactions start one at a time, so each MGET of a pipeline would wait for a dead shard in turn.
+ * When one times out, the queued ones that need the same node fail with it.
+ */
+static void share_timeout(struct kw_worker *worker, const struct kw_request *expired) {
+    if (!expired->pipeline || !expired->order.txn || !kw_order_strict_applies(expired)) return;
+    const struct kw_node *node = find_unresponsive_node(worker, expired->order.txn);
+    for (struct kw_request *req = expired->order.next; node && req; req = req->order.next) {
+        if (!waits_to_use_node(worker, req, node)) continue;
+        kw_request_reply_error(
+            worker, req, "TIMEOUT Node %s did not respond within 'request-timeout'. Nothing was changed.", node->addr);
+        kw_order_retry_give_up(req);
+    }
+}
+
 void kw_txn_job_finish(struct kw_worker *worker, const struct kw_txn_job *job, const struct kw_txn_program *program,
                        const struct kw_txn_summary *summary, const struct kw_txn_timing *timing, struct kw_str *reply) {
     struct kw_request *client = job->client;
-    if (!summary->ran && kw_resp_is_error(reply->data, reply->len, "TIMEOUT")) blame_outage(worker, program, reply);
+    bool has_timed_out = !summary->ran && kw_resp_is_error(reply->data, reply->len, "TIMEOUT");
+    if (has_timed_out) blame_outage(worker, program, reply);
     worker->stats.txns++;
     if (job->is_resent && summary->ran) worker->stats.resent_writes++;
     worker->stats.txns_distributed += summary->distributed;
@@ -137,6 +173,7 @@ void kw_txn_job_finish(struct kw_worker *worker, const struct kw_txn_job *job, c
     if (client->order.txn && client->order.txn->may_merge && summary->ran)
         kw_txn_reply_size_record(kw_queued_txn_of(client)->shape, reply->len);
     if (client->state == KW_REQ_PARKED) { /* it has held its place in the pipeline */
+        if (has_timed_out) share_timeout(worker, client);
         if (!has_own_result(summary, reply)) kw_order_push_fail_waiting(client);
         kw_order_queue_remove(client);
     }

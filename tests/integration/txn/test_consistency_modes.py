@@ -302,6 +302,19 @@ class Strict(ModeTest):
         self.assertEqual(replies[1::2], [b"1"] * 300)
         self.assertTrue(all(isinstance(reply, harness.ReplyError) for reply in replies[::2]))
 
+    @pytest.mark.long
+    def test_transactions_share_the_timeout_of_a_dead_shard(self):
+        self.configure(self.proxy, "request-timeout", 1000)
+        self.c.ok("MSET", "a", 1, "c", 1)
+        with self.frozen("b"):
+            for command in (("MGET", "d", "b"), ("DEL", "d", "b")):
+                before = int(self.proxy.info()["cross_slot_transactions"])
+                replies = self.c.pipeline([command, ("GET", "a")] * 20)
+                self.assertEqual(replies[1::2], [b"1"] * 20)
+                self.assertTrue(all(isinstance(reply, harness.ReplyError) for reply in replies[::2]))
+                self.assertLess(int(self.proxy.info()["cross_slot_transactions"]) - before, 5)
+            self.assertEqual(self.c.pipeline([("MGET", "d", "b"), ("MGET", "a", "c")])[1], [b"1", b"1"])
+
 
 @pytest.mark.core
 @pytest.mark.long
