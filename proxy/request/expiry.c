@@ -107,10 +107,10 @@ static bool is_node_dead(const struct kw_pipeline *pipeline, const struct kw_lin
     return link->head && kw_link_stalled_us(link, kw_worker_now_us(worker)) >= kw_request_timeout_us(worker);
 }
 
-KW_NOINLINE bool kw_request_expiry_in_backlog(const struct kw_pipeline *pipeline, const struct kw_link *link) {
-    struct kw_worker *worker = pipeline->worker;
+KW_NOINLINE bool kw_request_expiry_in_backlog(const struct kw_request *req, const struct kw_link *link) {
+    struct kw_worker *worker = req->pipeline->worker;
     if (kw_worker_now_us(worker) - worker->clock.received_us < kw_request_timeout_us(worker)) return false;
-    return is_node_dead(pipeline, link);
+    return kw_order_strict_applies(req) ? kw_request_expiry_in_queue(req, link) : is_node_dead(req->pipeline, link);
 }
 
 /* The link to a healthy node can be new too, because no request of this pipeline has been sent there yet. */

@@ -12,7 +12,7 @@ void kw_request_expiry_fail(struct kw_worker *worker, struct kw_request *req);
 enum kw_order_result kw_request_expiry_await_link(struct kw_worker *worker, struct kw_request *req);
 
 /* Returns true if the client's new request for `link`, which may be NULL, has already waited too long in its socket. */
-bool kw_request_expiry_in_backlog(const struct kw_pipeline *pipeline, const struct kw_link *link);
+bool kw_request_expiry_in_backlog(const struct kw_request *req, const struct kw_link *link);
 
 /* Check the parked requests, and those on a link. Call them about ten times per second. */
 void kw_request_expiry_check_parked(struct kw_worker *worker);

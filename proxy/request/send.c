@@ -24,9 +24,16 @@ static KW_NOINLINE void fail_out_of_memory(struct kw_worker *worker, struct kw_r
 
 /* ---- New requests */
 
+/* A strict request can be first in line and still wait for a bundle. That must not give a dead node another timeout. */
+static bool has_expired_as_first(struct kw_worker *worker, struct kw_request *req) {
+    if (!kw_order_strict_applies(req) || req->order.prev || req->plan.flags & KW_REQF_EXCLUSIVE) return false;
+    return req->pipeline->last_timeout_ms && kw_request_expiry_in_backlog(req, kw_route_link(worker, req, NULL));
+}
+
 static KW_NOINLINE void hold_new(struct kw_worker *worker, struct kw_request *req, const char *bytes, size_t len) {
-    if (req->plan.flags & KW_REQF_DURABLE &&
-        kw_durable_must_reject(kw_request_node(worker, req), req->plan.durability)) {
+    bool lacks_replicas =
+        req->plan.flags & KW_REQF_DURABLE && kw_durable_must_reject(kw_request_node(worker, req), req->plan.durability);
+    if (lacks_replicas || has_expired_as_first(worker, req)) {
         kw_request_expiry_fail(worker, req);
     } else if (bytes && kw_request_copy_frame(worker, req, bytes, len)) {
         fail_out_of_memory(worker, req);
@@ -50,7 +57,7 @@ KW_INLINE void kw_request_send_inline(struct kw_pipeline *pipeline, struct kw_re
     if (KW_LIKELY(kw_order_arrival_is_ready(pipeline, req))) {
         struct kw_link *link = kw_route_link(worker, req, prefer);
         bool was_delayed = worker->clock.received_us != worker->clock.now_us;
-        if (KW_UNLIKELY(was_delayed) && kw_request_expiry_in_backlog(pipeline, link)) {
+        if (KW_UNLIKELY(was_delayed) && kw_request_expiry_in_backlog(req, link)) {
             kw_request_expiry_fail(worker, req);
             return;
         }

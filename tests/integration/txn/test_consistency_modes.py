@@ -303,6 +303,14 @@ class Strict(ModeTest):
         self.assertTrue(all(isinstance(reply, harness.ReplyError) for reply in replies[::2]))
 
     @pytest.mark.long
+    def test_commands_behind_a_local_one_share_the_timeout(self):
+        self.configure(self.proxy, "request-timeout", 1000)
+        self.c.pipeline([("GET", "b")] * 10)  # the next commands wait for a bundle
+        with self.frozen("b"):
+            replies = self.c.pipeline([("GET", "b"), ("PING",)] * 10)
+        self.assertLess(sum("TIMEOUT" in str(reply) for reply in replies), 3)
+
+    @pytest.mark.long
     def test_transactions_share_the_timeout_of_a_dead_shard(self):
         self.configure(self.proxy, "request-timeout", 1000)
         self.c.ok("MSET", "a", 1, "c", 1)
