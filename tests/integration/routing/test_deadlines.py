@@ -107,15 +107,15 @@ class UnresponsiveShard(Base):
 
     @pytest.mark.timing
     def test_node_freezes_while_clients_are_blocked(self):
-        """A command without a timeout keeps waiting, as in Redis. A command with a timeout fails."""
+        """Both commands fail, including the one without a timeout. Neither takes an element once the node resumes."""
         # The node must freeze before the second command times out there.
         forever, timed = self.send_each(("BLPOP", self.key("f"), "0"), ("BLPOP", self.key("t"), "4"))
         wait_until(lambda: self.node.info("clients")["blocked_clients"] == "2", 10, "both to block")
         self.node.freeze()
-        self.assertInTime([timed], 4, "INDOUBT")
+        self.assertInTime([forever, timed], 4, "INDOUBT")
         self.node.thaw()
         self.node("RPUSH", self.key("f"), "x")
-        self.assertEqual(forever.read(10), [self.key("f").encode(), b"x"])
+        self.assertEqual(forever("BLPOP", self.key("f"), 10), [self.key("f").encode(), b"x"])
 
     @pytest.mark.timing
     def test_indoubt_exec_clears_watch(self):
