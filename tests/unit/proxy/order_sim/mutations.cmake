@@ -10,7 +10,7 @@ function(kw_order_mutation name file correct wrong)
   configure_file(${copy}.new ${copy} COPYONLY)
   add_executable(order_sim_${name} ${copy} $<TARGET_OBJECTS:order_sim_objects>)
   target_link_libraries(order_sim_${name} PRIVATE kw_proxy_core PkgConfig::CMOCKA)
-  add_test(NAME unit.order_sim.${name} COMMAND order_sim_${name} 1-5000)
+  add_test(NAME unit.order_sim.${name} COMMAND order_sim_${name} 1-20000)
   set_tests_properties(unit.order_sim.${name} PROPERTIES LABELS "unit;long" PASS_REGULAR_EXPRESSION "has a violation")
 endfunction()
 
