@@ -15,7 +15,7 @@ import harness
 import measure
 import lease
 import meta_harness
-from delay_relay import DelayRelay
+from delay_relay import DelayRelay, announce_relays
 
 BASELINE = "215912fe"
 TRANSFER = "redis.call('DECRBY', KEYS[1], 1) return redis.call('INCRBY', KEYS[2], 1)"
@@ -61,18 +61,12 @@ class Keyway:
             lease.set_counting(node, True)
 
     def add_distance(self, round_trip):
-        """The proxies, the metadata node and the replicas all follow the announced ports."""
-        self.relays = [DelayRelay(node.port, round_trip / 2) for node in self.primaries]
-        ports = self.relay_ports = [relay.listener.getsockname()[1] for relay in self.relays]
-        for node, port in zip(self.primaries, ports):
-            node("CONFIG", "SET", "cluster-announce-port", port)
-
-        def follows(node):
-            link = node.info("replication")
-            is_linked = link["role"] == "master" or (int(link["master_port"]) in ports and link["master_link_status"] == "up")
-            return is_linked and all(b":%d@" % port in node("CLUSTER", "NODES") for port in ports)
-
-        harness.wait_until(lambda: all(map(follows, self.cluster.nodes)), 90, "the new ports")
+        """Takes one time for all primaries, or a tuple with a time for each."""
+        times = round_trip if isinstance(round_trip, tuple) else [round_trip] * len(self.primaries)
+        relays = {node: DelayRelay(node.port, seconds / 2) for node, seconds in zip(self.primaries, times) if seconds}
+        self.relays = list(relays.values())
+        self.relay_ports = [relay.listener.getsockname()[1] for relay in self.relays]
+        announce_relays(self.cluster, relays)
 
     def run(self, commands, count):
         """Returns the time of each repetition, in milliseconds."""

@@ -57,3 +57,18 @@ class DelayRelay:
                 self.is_open.wait()
                 target.sendall(data)
             target.shutdown(socket.SHUT_RDWR)
+
+
+def announce_relays(cluster, relays):
+    """Takes a relay for some of the nodes. The proxies, the metadata nodes and the replicas then reach those nodes through it."""
+    ports = {node.port: relay.listener.getsockname()[1] for node, relay in relays.items()}
+
+    def follows(node):
+        link = node.info("replication")
+        is_linked = link["role"] == "master" or (int(link["master_port"]) not in ports and link["master_link_status"] == "up")
+        return is_linked and all(b":%d@" % port in node("CLUSTER", "NODES") for port in ports.values())
+
+    with cluster.fast_gossip():
+        for node in relays:
+            node("CONFIG", "SET", "cluster-announce-port", ports[node.port])
+        harness.wait_until(lambda: all(map(follows, cluster.nodes)), 90, "the ports of the relays")

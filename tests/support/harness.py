@@ -751,9 +751,14 @@ class Cluster:
             node.id = node("CLUSTER", "MYID").decode()
         self.login = self.nodes[0].login
         self.node_timeout = int(self.nodes[0]("CONFIG", "GET", "cluster-node-timeout")[1])
-        # The nodes ping each other after half of the timeout. With a long one, their gossip would take many seconds.
+        with self.fast_gossip():
+            self._form()
+
+    @contextlib.contextmanager
+    def fast_gossip(self):
+        """The nodes ping each other after half of the timeout. With a long one, their gossip would take many seconds."""
         self._set_node_timeout(min(self.node_timeout, 2000))
-        self._form()
+        yield
         self._set_node_timeout(self.node_timeout)
 
     def _set_node_timeout(self, ms):
