@@ -58,6 +58,7 @@ ORDINARY = "not (timing or slow or packages or optimized or releases)"
 CHAOS = "tests/chaos/test_chaos.py"
 LINK_FAULTS = "tests/chaos/test_link_faults.py"
 PLANNED = "tests/integration/failover/test_planned_failover.py"
+HISTORIES = "tests/integration/txn/test_strict_histories.py"
 IMAGE = "tests/containers/test_image.py"
 PORTABLE = "tests/build/test_portable.py"
 ARM64 = "tools/arm64.sh"
@@ -153,6 +154,11 @@ together(
 )  # fmt: skip
 together(gate("planned-failovers", "100 planned failovers under an application", [*FAILOVER, *ROUTING, *TRANSACTIONS, "proxy/multi/"],
               f"{TEST} {PLANNED} -s -m slow"))  # fmt: skip
+together(
+    *(gate(f"strict-{server}", "The histories of strict clients", [*ROUTING, *TRANSACTIONS, *COMMANDS, *SCRIPTS, *NODE_CHANGES],
+           f"KEYWAY_TEST_SECONDS=30 {TEST} {server} {HISTORIES} -s")
+      for server in ("redis-7.0", "valkey-9.1")),
+)  # fmt: skip
 together(gate("timing", "Upper bounds on elapsed time", [*FAILOVER, *ROUTING, *CONSENSUS],
               f"{TEST} --ignore {CHAOS} -n 2 -m 'timing and not (slow or packages or releases)'"))  # fmt: skip
 
