@@ -124,6 +124,18 @@ class Bench(unittest.TestCase):
         self.assertEqual((rows["limiter"]["Target"], rows["limiter"]["Verdict"]), ("≥ 0.9 ×", "unknown"))
         self.assertIn(rows["loop"]["Verdict"], ("met", "**missed**"))
 
+    def test_consistency(self):
+        done = self.bench(RUN, "consistency", "--no-baseline", "--networks", "loopback", "unequal", "--rounds", "1", "--trials", "8")
+        self.assertNothingLeft()
+        self.assertEqual(done.stderr, "")
+        for title, count in (("Milliseconds on loopback", 13), ("Milliseconds with 6 ms", 13), ("Proxy CPU time", 2)):
+            rows = table_rows(done.stdout, title)
+            self.assertEqual(len(rows), count)
+            for row in rows.values():
+                self.assertGreater(min(float(row[column]) for column in ("Default", "Strict", "Durable")), 0)
+        races = table_rows(done.stdout, "Wrong outcomes with 6 ms")
+        self.assertEqual([(row["Plain server"], row["Strict"], row["Verdict"]) for row in races.values()], [("0", "0", "met")] * 6)
+
     def test_interrupt_keeps_completed_rounds(self):
         """Ctrl-C stops every process and keeps the completed rounds."""
         argv = self.argv("--rounds", "1000", "--only", "get", "--targets", "keyway,plain")
