@@ -184,6 +184,16 @@ class Generator:
     def one_key(self):
         yield single(*self._on_string(self.rng.choice(self.keys.strings)))
 
+    def one_slot(self):
+        """A proxy can send consecutive requests for one slot together, although a script may turn out to need another."""
+        keys = [self.keys.strings[0], self.keys.neighbor]
+        for _ in range(3):
+            body = [self._on_string(key) for key in self.rng.sample(keys, self.rng.choice([1, 1, 2]))]
+            if self.rng.random() < 0.2:
+                yield script([*body, self._on_string(self.rng.choice(self.keys.strings))], len(body))
+            else:
+                yield self._atomically(body)
+
     def hot_read(self):
         yield single("GET", self.keys.strings[-1])
 
@@ -254,6 +264,8 @@ MIXES = {
     "pipelines": Mix({"one_key": 1}, depth=6, draws=16),
     "split commands": Mix({"split": 3, "one_key": 1}, depth=1),
     "transactions": Mix({"multi": 3, "watch": 1, "split": 1, "one_key": 3}),
+    "bundles": Mix({"one_slot": 3, "multi": 1, "one_key": 3}, depth=8),
+    "batches": Mix({"multi": 2, "split": 2, "declared": 1}, depth=6, connections=3),
     "scripts": Mix({"declared": 2, "undeclared": 2, "split": 1, "one_key": 3}),
     "lists": Mix({"push": 2, "pop": 5, "one_key": 1}, depth=3),
     "streams": Mix({"add_entries": 3, "read_entries": 5, "one_key": 1}, depth=3),

@@ -29,7 +29,6 @@ DELAYS_S = (0, 0.0005, 0.002)  # the mean for each shard, in each direction
 SHARDS = len(DELAYS_S)
 ALL_KINDS = {*history_model.COMMANDS, "MULTI", "watched MULTI", "script", "undeclared script"}
 STRICT = {"consistency": "strict"}
-PREFIXES = ("k%d" % number for number in itertools.count())
 
 pytestmark = [pytest.mark.core, pytest.mark.long, pytest.mark.checker]
 
@@ -46,13 +45,14 @@ class Anomaly(AssertionError):
 
 
 class Load:
-    """Runs and checks rounds during a `with` block, on two sets of keys at the same time."""
+    """Runs and checks rounds during a `with` block, on two sets of keys at the same time. They start with `prefix`."""
 
-    def __init__(self, connect, mixes=MIXES, is_one_server=False):
+    def __init__(self, prefix, connect, mixes=MIXES, is_one_server=False):
+        self.prefix = prefix
         self.connect = connect
         self.mixes = mixes
         self.wakes_with_one_stream = is_one_server and harness.server_release() == "redis-7.0"
-        self.key_sets = [Keys(next(PREFIXES), SHARDS) for _ in range(2)]
+        self.key_sets = [Keys(prefix + str(index), SHARDS) for index in range(2)]
         self.round_sizes = []
         self.kinds = set()
         self.stop = threading.Event()
@@ -71,7 +71,7 @@ class Load:
             worker.finish()
 
     def run_rounds(self, index):
-        rng = random.Random("%d %d" % (SEED, index))
+        rng = random.Random("%d %s %d" % (SEED, self.prefix, index))
         with contextlib.closing(Rounds(self.key_sets[index], self.connect, self.wakes_with_one_stream)) as rounds:
             for name in itertools.cycle(rng.sample(list(self.mixes), len(self.mixes))):
                 recorders = rounds.run(self.mixes[name], rng.random())
@@ -98,7 +98,7 @@ class Load:
 
 
 def test_plain_server():
-    with harness.Server() as server, Load(lambda _: server.client(), is_one_server=True) as load:
+    with harness.Server() as server, Load("k", lambda _: server.client(), is_one_server=True) as load:
         load.run_more(100 + int(10 * SECONDS))
         load.run_every_kind()
 
@@ -173,8 +173,8 @@ class Histories(harness.ProxyTest):
             done += 1
         print("Ran %d migrations and %d planned failovers." % (done, done))
 
-    def check(self, connect, cycles=2):
-        with Load(connect) as load:
+    def check(self, prefix, connect, cycles=2):
+        with Load(prefix, connect) as load:
             self.disturb(load, cycles)
             load.run_every_kind()
 
@@ -183,21 +183,21 @@ class Histories(harness.ProxyTest):
     def test_default_mode_has_anomalies(self):
         self.start_proxies({})
         for name in ("pipelines", "split commands"):
-            with self.assertRaises(Anomaly, msg=name) as caught, Load(self.connect, {name: MIXES[name]}) as load:
+            with self.assertRaises(Anomaly, msg=name) as caught, Load("default", self.connect, {name: MIXES[name]}) as load:
                 load.run_more(300)
             print(caught.exception)
 
     def test_strict(self):
         self.start_proxies(STRICT)
-        self.check(self.connect, cycles=6)
+        self.check("k", self.connect, cycles=6)
 
     def test_strict_with_reads_from_replicas(self):
         self.start_proxies({**STRICT, "read-from": "prefer-replica"})
-        self.check(self.connect)
+        self.check("replica", self.connect)
 
     def test_strict_with_durable_writes(self):
         self.start_proxies({**STRICT, "durable": "in-sync"})
-        self.check(self.connect)
+        self.check("durable", self.connect)
 
     def test_strict_user(self):
         self.start_proxies({"read-from": "prefer-replica"})
@@ -205,11 +205,11 @@ class Histories(harness.ProxyTest):
         with self.connect(0) as admin:
             admin.ok("ACL", "SETUSER", "exact", "on", ">secret", "~*", "&*", "+@all", "consistency=strict")
         wait_until(lambda: self.connect(1, **login), what="the user to reach the other proxy").close()
-        self.check(lambda number: self.connect(number, **login))
+        self.check("user", lambda number: self.connect(number, **login))
 
     def test_strict_with_coalesced_reads(self):
         self.start_proxies({**STRICT, "workers": 1})  # Workers do not coalesce with each other.
-        with Load(self.connect, {"hot reads": HOT_READS}) as load:
+        with Load("hot", self.connect, {"hot reads": HOT_READS}) as load:
             load.run_until(lambda: all(int(proxy.info()["coalesced_reads"]) > 0 for proxy in self.proxies), "coalesced reads")
             self.disturb(load, slots={harness.slot_of(key) for keys in load.key_sets for key in keys.strings})
 
@@ -223,6 +223,6 @@ class Histories(harness.ProxyTest):
         with connect(0) as client:
             client.ok("SET", "marker", "")
         slots = {harness.slot_of(key) for node in self.cluster.nodes for key in node("KEYS", "*marker")}
-        with Load(connect, is_one_server=True) as load:
+        with Load("k", connect, is_one_server=True) as load:
             self.disturb(load, slots=slots)
             load.run_every_kind()
