@@ -237,6 +237,19 @@ class Generator:
         ]
         yield single(*self.rng.choices(commands, [1, 1, 4, 2, 1, 1, 1, 1])[0])
 
+    def routine_job(self):
+        urgent, *_, routine = self.keys.lists
+        yield single("RPUSH", routine, next(self.values))
+        yield single("BLPOP", urgent, routine, BLOCK_MS / 1000)
+
+    def urgent_job(self):
+        """Notices if a routine job is popped while an urgent one waits."""
+        urgent, *_, routine = self.keys.lists
+        yield single("LRANGE", routine, 0, -1)
+        yield single("RPUSH", urgent, next(self.values))
+        yield single("LRANGE", routine, 0, -1)
+        yield single("LPOP", urgent)
+
     def add_entries(self):
         yield self._atomically([("XADD", key, "*", "f", next(self.values)) for key in self._in_order(self.keys.streams, 1)])
 
@@ -268,6 +281,7 @@ MIXES = {
     "batches": Mix({"multi": 2, "split": 2, "declared": 1}, depth=6, connections=3),
     "scripts": Mix({"declared": 2, "undeclared": 2, "split": 1, "one_key": 3}),
     "lists": Mix({"push": 2, "pop": 5, "one_key": 1}, depth=3),
+    "priorities": Mix({"routine_job": 1, "urgent_job": 1}, connections=3),
     "streams": Mix({"add_entries": 3, "read_entries": 5, "one_key": 1}, depth=3),
 }
 MIXES["everything"] = Mix({name: 1 for mix in MIXES.values() for name in mix.weights}, connections=5)
