@@ -142,6 +142,7 @@ struct kw_request_blocking {
     struct kw_blocked_place *place; /* owned; set after a lock conflict; see request/blocking_order.h */
     uint32_t id_position;           /* of a lookup: the `$` that it resolves, or 0; see dispatch/last_ids.h */
     bool has_blocked : 1;           /* on a node or in a wait queue, before it was last sent */
+    bool has_lost_stream : 1;       /* its stream was deleted or migrated while it was blocked */
     bool is_abandoned : 1;          /* its client has disconnected; see request/unblock.h */
     bool unblocked_by_proxy : 1;    /* on behalf of a client's CLIENT UNBLOCK */
     bool unblocked_by_restart : 1;  /* to be sent again; see request/unblock.h */

@@ -1,6 +1,7 @@
 /*
  * Finds out what an error means, and reports it to proxy/order/. An error is one of these, in this order:
  *
+ *   - The loss of a stream on which the request was blocked.
  *   - Part of a feature's own exchange with the node, such as a blocked client's turn.
  *   - A lock's rejection: see lock_retry.h.
  *   - A missing script or function, which the proxy can supply.
@@ -174,6 +175,32 @@ static bool load_script(struct kw_link *link, struct kw_request *req) {
     return true;
 }
 
+/* ---- Streams that disappear */
+
+#define STREAM_IS_GONE "UNBLOCKED the stream key no longer exists"
+
+/*
+ * Redis 7.0 fails a blocked XREADGROUP when its stream is deleted, even if a migration has only moved the stream. The
+ * proxy may not know of that migration yet, so it always sends the command again, as newer servers do internally.
+ */
+static bool resend_for_lost_stream(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
+    if (!kw_request_is_blocking(req) || !kw_starts_with(text, len, "-" STREAM_IS_GONE)) return false;
+    if (req->blocking.unblocked_by_proxy || req->delivery.closes_client) return false;
+    req->blocking.has_lost_stream = true;
+    kw_blocking_prepare_retry(req, kw_worker_now_us(link->worker), kw_request_timeout_us(link->worker));
+    kw_request_clear_reply(link->worker, req);
+    kw_private_link_finished(link, req);
+    kw_order_retry_route_again(req);
+    kw_order_queue_park(req, 0);
+    return true;
+}
+
+/* Returns true if the resent command shows that a client has deleted or replaced the stream. */
+static bool confirms_lost_stream(const struct kw_request *req, const char *text, size_t len) {
+    if (!req->blocking.has_lost_stream) return false;
+    return kw_starts_with(text, len, "-NOGROUP No such key") || kw_resp_is_error(text, len, "WRONGTYPE");
+}
+
 /* ---- Features */
 
 /* Parks a request that kw_unblock_silently() has unblocked, unless the client or a shutdown wanted that too. */
@@ -210,6 +237,11 @@ static bool pass_to_feature(struct kw_link *link, struct kw_request *req, const 
  * lua/client_scripts/script_facts.c. */
 bool kw_request_rejection_handle(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
     KW_ASSERT(req->state == KW_REQ_INFLIGHT);
+    if (resend_for_lost_stream(link, req, text, len)) return true;
+    if (confirms_lost_stream(req, text, len)) {
+        kw_request_reply_error(link->worker, req, STREAM_IS_GONE);
+        return false;
+    }
     if (pass_to_feature(link, req, text, len)) return true;
     bool is_own_error = kw_script_error_is_own(req);
     if (is_own_error) req->attempt.has_run = true;

@@ -71,6 +71,31 @@ class MatchesRedis(harness.ReferenceTest, Base):
                             sides.append(seen)
                     self.assertEqual(sides[0], sides[1])
 
+    def block_consumer(self, server, node, key):
+        client = server.client()
+        self.addCleanup(client.close)
+        client.ok("XGROUP", "CREATE", key, "g", "$", "MKSTREAM")
+        client.cmd("XREADGROUP", "GROUP", "g", "c", "BLOCK", 0, "STREAMS", key, ">")
+        wait_until(lambda: node.info("clients")["blocked_clients"] == "1", what="the consumer to block")
+        return client
+
+    def test_consumer_of_a_deleted_stream_gets_the_error_of_redis(self):
+        for command in (("DEL", "deleted"), ("SET", "replaced", "v"), ("XGROUP", "DESTROY", "kept", "g")):
+            key = command[2] if command[0] == "XGROUP" else command[1]
+            consumer = self.block_consumer(self.proxy, self.cluster.owner(harness.slot_of(key)), key)
+            expected = self.block_consumer(self.reference, self.reference, key)
+            self.client().ok(*command)
+            self.reference(*command)
+            self.assertEqual(consumer.read(), expected.read())
+
+    def test_consumer_follows_its_stream_to_another_shard(self):
+        key = self.cluster.key(0, "stream", 50)
+        source, target = self.cluster.primary_of(0), self.cluster.primary_of(1)
+        consumer = self.block_consumer(self.proxy, source, key)
+        self.cluster.migrate_slot(harness.slot_of(key), target)
+        self.client().ok("XADD", key, "1-0", "f", "v")
+        self.assertEqual(consumer.read(), [[key.encode(), [[b"1-0", [b"f", b"v"]]]]])
+
     def test_waiters_are_served_in_order(self):
         for port in (self.proxy.port, self.reference.port):
             waiters = []
