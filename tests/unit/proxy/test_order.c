@@ -347,6 +347,7 @@ static void test_invalid_transitions_abort(void **state KW_UNUSED) {
         [KW_REQ_PARKED] = {[KW_REQ_NEW] = true, [KW_REQ_INFLIGHT] = true, [KW_REQ_DONE] = true},
         [KW_REQ_INFLIGHT] = {[KW_REQ_PARKED] = true, [KW_REQ_REPLICATING] = true, [KW_REQ_DONE] = true},
         [KW_REQ_REPLICATING] = {[KW_REQ_PARKED] = true, [KW_REQ_DONE] = true},
+        [KW_REQ_DONE] = {[KW_REQ_NEW] = true},
     };
     for (int from = 0; from < STATES; from++) {
         for (int to = 0; to < STATES; to++) {
