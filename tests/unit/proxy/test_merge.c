@@ -18,6 +18,7 @@
 #include "base/str.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
+#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/enqueue.h"
 #include "proxy/request/fan_out.h"
@@ -35,7 +36,10 @@ struct fixture {
 };
 
 static void fixture_init(struct fixture *fixture, uint32_t parts, kw_merge_fn merge) {
+    static struct kw_limits limits;
+    static struct kw_server server = {.limits = &limits};
     fixture->worker = kw_calloc(1, sizeof(*fixture->worker));
+    fixture->worker->server = &server;
     fixture->worker->pool = kw_pool_new();
     static struct kw_user user = {.options[KW_USER_ON_OUTAGE] = KW_ON_OUTAGE_REPLY};
     struct kw_session *session = kw_calloc(1, sizeof(*session));
