@@ -40,6 +40,7 @@ void kw_txn_absorb(struct kw_txn *txn, const struct kw_txn *other) {
     kw_txn_state_grow_replies(txn, count);
     if (other->crash.has_history)
         kw_txn_suspicion_inherit(txn, (struct kw_txn_history){other->since_ms, other->crash.is_suspect});
+    txn->has_absorbed = true;
     txn->tries_reads &= other->tries_reads;
     txn->progress_us = MAX(txn->progress_us, other->progress_us);
 }

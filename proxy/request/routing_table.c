@@ -82,10 +82,12 @@ static void mark_nodes(struct kw_worker *worker, const struct kw_topology *topol
         node->in_topology = true;
         node->serves_slots |= from->primary && from->slot_count > 0;
     }
+    uint16_t shard_count = 0;
     for (unsigned i = 0; i < topology->node_count; i++) {
         if (chosen[by_index[i]->index] != i) continue;
         mark_node(by_index[i], &topology->nodes[i]);
         mark_replicas(topology, i, by_index);
+        if (by_index[i]->serves_slots) by_index[i]->role.shard_rank = shard_count++;
     }
     kw_free(chosen);
 }

@@ -14,8 +14,8 @@
 #include "proxy/txn/jobs/batch.h"
 #include "proxy/txn/jobs/job.h"
 #include "proxy/txn/jobs/setup.h"
-#include "proxy/txn/load/commit_delay.h"
 #include "proxy/txn/load/load.h"
+#include "proxy/txn/load/saturation.h"
 #include "proxy/txn/lock_sweep.h"
 #include "proxy/txn/queue/queue.h"
 #include "proxy/txn/queue/shard_health.h"
@@ -129,7 +129,8 @@ static void update_timing(struct kw_txn_run *run, uint64_t now_us) {
 static void deliver_due_replies(struct kw_txn_run *run, const struct kw_txn_time *time) {
     const struct kw_txn_summary *summary = kw_txn_get_summary(run->txn);
     struct kw_str *reply = kw_txn_reply_take(run->txn, time);
-    if (reply && summary->ran) kw_txn_commit_delay_record(run);
+    if (reply && summary->ran) kw_txn_saturation_record(run);
+    if (reply && run->joins_clients) kw_txn_load_expect_more(run->scheduler, run->timing.elapsed_us);
     if (run->batch.first) kw_txn_batch_report(run, reply);
     if (!reply) return;
     if (summary->may_restart) try_watch_renewal(run);
@@ -213,8 +214,6 @@ void kw_txn_scheduler_process(struct kw_worker *worker) {
     if (scheduler->timer_fired) wake_due_runs(scheduler);
     if (scheduler->waits_due) arm_timer(scheduler, kw_txn_wait_drive(scheduler));
     if (scheduler->pipelined.first) kw_txn_batch_submit(scheduler);
-    uint64_t gathered_us = kw_txn_queue_end_gathering(scheduler);
-    arm_timer(scheduler, MAX(gathered_us, kw_worker_now_us(worker) + 1000)); /* not worth polling the loop for */
     while (!STAILQ_EMPTY(&scheduler->due) || scheduler->queue_due) {
         struct kw_txn_run *run = STAILQ_FIRST(&scheduler->due);
         if (run) {

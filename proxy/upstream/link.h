@@ -94,7 +94,8 @@ struct kw_rtt {
 /* A node's place in its shard, according to the topology. A redirect can show a promotion sooner. */
 struct kw_node_role {
     bool is_replica;
-    bool has_peers; /* see kw_topo_node */
+    bool has_peers;      /* see kw_topo_node */
+    uint16_t shard_rank; /* its position among the primaries that own slots, which is the same on all workers */
 };
 
 struct kw_node {

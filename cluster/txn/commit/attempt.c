@@ -21,6 +21,7 @@ enum {
     MAX_FAILED_READS = 3,    /* before a read takes locks, if it can */
     MAX_WATCHED_KEYS = 1000, /* likewise, because WATCH needs a connection for every hundred keys */
     CONFLICTS_BEFORE_RESERVING = 2,
+    BATCH_CONFLICTS_BEFORE_RESERVING = 8,
     MAX_RELEASE_RETRIES = 8, /* the sweeper releases the rest */
     LONG_DEADLINE_MS = 4000,
     BASE_BACKOFF_US = 125,
@@ -197,11 +198,14 @@ void kw_txn_attempt_record_conflict(struct kw_txn *txn) {
     struct kw_txn_wait *wait = &txn->wait;
     bool has_same_winner = wait->holder[0] && strcmp(wait->holder, wait->winner) == 0;
     if (!has_same_winner) txn->summary.overtaken_us = txn->time.now_us;
+    txn->summary.repeated_conflicts = has_same_winner ? txn->summary.repeated_conflicts + 1 : 0;
     memcpy(wait->winner, wait->holder, sizeof(wait->winner));
     if (txn->phase == KW_PHASE_BEGINNING) wait->reserves_home = txn->status == KW_STATUS_CONFLICT;
     kw_str_clear(&txn->last_error);
 
-    if (++txn->summary.conflicts < CONFLICTS_BEFORE_RESERVING) return;
+    /* A batch reserves the slots of all its members, which makes other batches conflict and reserve in turn. */
+    unsigned patience = txn->has_absorbed ? BATCH_CONFLICTS_BEFORE_RESERVING : CONFLICTS_BEFORE_RESERVING;
+    if (++txn->summary.conflicts < patience) return;
     /* A reservation must last until the next attempt reaches the key. */
     txn->reserve_ms = (unsigned)(2 * (kw_txn_attempt_age_us(txn) + KW_TXN_MAX_BACKOFF_US)) / 1000;
 }

@@ -226,6 +226,7 @@ struct kw_txn {
     struct kw_str last_error; /* owned; from an unavailable node */
     bool tries_home;          /* BEGIN runs without locks, and gives up before it would write or leave its shard */
     bool has_old_module;      /* a node has rejected a flag that the module of 0.1.0 lacks, so no step has one now */
+    bool has_absorbed;        /* see kw_txn_absorb() */
     bool tries_reads, token_failed, has_moved, watches_consumed;
 
     struct kw_txn_attempt attempt;

@@ -116,20 +116,21 @@ enum kw_txn_outcome {
 /* Progress so far, for statistics and script profiling. */
 struct kw_txn_summary {
     unsigned attempts;
-    unsigned conflicts;  /* the attempts that it has lost to others */
-    unsigned refusals;   /* those that have found a slot or a key unavailable */
-    bool distributed;    /* it involved several shards */
-    bool used_remote;    /* it needed an undeclared key on another shard */
-    unsigned levels;     /* the token_levels that would have covered the keys that it has used */
-    bool read_at_home;   /* it finished in its first hop, without writing or using a copy */
-    bool tried_copies;   /* its first hop ran with copies of keys */
-    bool left_home;      /* its first hop did not finish the program */
-    size_t better_home;  /* index of a key that would have saved steps as the home, or SIZE_MAX */
-    bool ran;            /* all commands ran, and all scripts compiled */
-    bool invalid_script; /* a script did not compile */
-    bool recovered;      /* it finished another coordinator's transaction */
-    bool parked;         /* it stopped at a step that has failed too often */
-    bool canceled;       /* see kw_txn_cancel() */
+    unsigned conflicts;          /* the attempts that it has lost to others */
+    unsigned repeated_conflicts; /* the latest of those in a row, which had the same holder as the one before */
+    unsigned refusals;           /* those that have found a slot or a key unavailable */
+    bool distributed;            /* it involved several shards */
+    bool used_remote;            /* it needed an undeclared key on another shard */
+    unsigned levels;             /* the token_levels that would have covered the keys that it has used */
+    bool read_at_home;           /* it finished in its first hop, without writing or using a copy */
+    bool tried_copies;           /* its first hop ran with copies of keys */
+    bool left_home;              /* its first hop did not finish the program */
+    size_t better_home;          /* index of a key that would have saved steps as the home, or SIZE_MAX */
+    bool ran;                    /* all commands ran, and all scripts compiled */
+    bool invalid_script;         /* a script did not compile */
+    bool recovered;              /* it finished another coordinator's transaction */
+    bool parked;                 /* it stopped at a step that has failed too often */
+    bool canceled;               /* see kw_txn_cancel() */
     bool may_restart;    /* its reply is the nil of a failed watch, and it has neither changed nor harmed a node */
     bool stale_topology; /* a node did not own a slot that was sent to it */
     unsigned lost_runs;  /* how often a node has provably lost its writes; see kw_txn_decline_resend() */

@@ -487,6 +487,23 @@ static void plan_begin(struct kw_txn *txn) {
     }
 }
 
+/*
+ * A merged script may only have read its copy, which leaves no command for that slot. The final release follows all
+ * other steps, so the key would stay locked while another member's shard stalls. A step that may be repeated leaves
+ * such slots out, because it must count its attempts in the same slot as a recovery, which does not know them.
+ */
+static void add_unwritten_slots(struct kw_txn *txn, struct kw_slot_set *pending) {
+    if (!txn->options.is_merged || txn->program.deferred_count == 0 || txn->crash.is_possible || txn->retries > 0)
+        return;
+    for (size_t i = 0; i < txn->program.key_count; i++) {
+        unsigned slot = txn->program.keys[i]->slot;
+        if (slot == txn->home_slot || kw_slot_set_has(pending, slot) || !kw_slot_set_has(&txn->attempt.locked, slot))
+            continue;
+        kw_slot_set_add(pending, slot);
+        add_slot(step_for(txn, slot), slot);
+    }
+}
+
 static void plan_apply(struct kw_txn *txn) {
     struct kw_slot_set pending = {0};
     for (size_t i = 0; i < txn->program.command_count; i++) {
@@ -495,6 +512,7 @@ static void plan_apply(struct kw_txn *txn) {
         kw_slot_set_add(&pending, slot);
         add_slot(step_for(txn, slot), slot);
     }
+    add_unwritten_slots(txn, &pending);
     for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
         struct header header = command_header(txn, step, "apply");
         choose_commands(txn, step);

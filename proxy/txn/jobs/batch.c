@@ -2,8 +2,9 @@
  * Runs several transactions as one batch, so that they share its steps and its waits for replicas. Concatenating their
  * commands gives a valid serial order, so the nodes and a recovery see an ordinary transaction.
  *
- * A batch starts with the related transactions that one client has pipelined. If they use a contended key, it moves to
- * one worker that all clients share. When its turn comes, it absorbs other queued batches (queue/merge.c).
+ * A batch starts with the related transactions that one client has pipelined. On a busy proxy, or if they use a
+ * contended key, it moves to the worker of its home shard. When its turn comes, it absorbs other queued batches
+ * (queue/merge.c).
  *
  * Members must not suffer from each other. Each one gets its reply as soon as its own shards have run it. Before its
  * commit point, a batch is canceled if only some members may be at fault, and they go back to their pipelines:
@@ -37,8 +38,9 @@
 #include "proxy/txn/runs/clock.h"
 #include "proxy/txn/scripts/script_strategy.h"
 #include "proxy/txn/steps/loss.h"
+#include "proxy/upstream/link.h"
 
-enum { SPLIT_PARTS = 8 };
+enum { SPLIT_PARTS = 8, MAX_CONFLICTS = 8, MAX_REPEATED_CONFLICTS = 2 };
 
 /* ---- On the client's worker */
 
@@ -118,31 +120,44 @@ static void start_batch(struct kw_worker *worker, void *ctx) {
     run->batch = batch;
     run->job.embedded = embedded;
     run->spares_home = true;
-    run->has_hot_key = hottest != SIZE_MAX;
     kw_txn_queue_add(run);
 }
 
 /*
- * Starts a list of related transactions. Batches on different workers would compete for the locks of a contended key.
- * The first worker has more duties than the last one.
+ * Each home shard has one worker, so that its batches meet. Transactions on disputed keys all share one, where they
+ * take turns instead of competing for their locks. The count starts at the last worker, because the first has more
+ * duties.
  */
+static struct kw_worker *choose_worker(struct kw_worker *worker, const struct kw_txn_program *program) {
+    size_t hottest = kw_txn_hot_key_find(worker, program);
+    unsigned home_slot = program->keys[hottest == SIZE_MAX ? program->home_key : hottest]->slot;
+    kw_txn_hot_key_note_disputes(worker, program, home_slot);
+    const struct kw_node *home = kw_worker_owner(worker, home_slot);
+    unsigned rank = home && !kw_txn_hot_key_is_disputed(worker, program) ? home->role.shard_rank : 0;
+    unsigned count = worker->server->worker_count;
+    return &worker->server->workers[count - 1 - rank % count];
+}
+
+/* Starts a list of related transactions. A client that is alone stays on its own worker, which saves two wakeups. */
 static void submit_related(struct kw_txn_scheduler *scheduler, struct kw_queued_txn *first, bool is_pipelined) {
-    struct kw_worker *worker = scheduler->worker, *shared = &worker->server->workers[worker->server->worker_count - 1];
-    bool is_contended = false, may_find_company = is_pipelined;
+    struct kw_worker *worker = scheduler->worker;
+    bool may_find_company = is_pipelined;
+    const struct kw_txn_program *shared = NULL; /* the first that is likely to meet others at its home */
     for (const struct kw_queued_txn *queued = first; queued; queued = queued->next) {
         const struct kw_txn_program *program = &queued->job.program;
         if (!kw_txn_load_spans_shards(worker, program)) continue;
-        may_find_company |= kw_txn_load_is_busy(scheduler) && !kw_txn_load_is_large(program);
+        bool is_one_of_many = kw_txn_load_is_busy(scheduler) && !kw_txn_load_is_large(program);
+        may_find_company |= is_one_of_many;
         if (!kw_txn_program_may_write(program)) continue;
         kw_txn_queue_note_overlaps(scheduler, program);
-        is_contended |= kw_txn_hot_key_find(worker, program) != SIZE_MAX;
+        if (!shared && (is_one_of_many || kw_txn_hot_key_find(worker, program) != SIZE_MAX)) shared = program;
     }
-    if (!is_contended && !may_find_company) {
+    if (!shared && !may_find_company) {
         kw_txn_job_start(worker, &first->job);
         return;
     }
-    if (is_contended && worker != shared && kw_mailbox_call(&shared->mailbox, start_batch, first)) return;
-    start_batch(worker, first);
+    struct kw_worker *target = shared ? choose_worker(worker, shared) : worker;
+    if (target == worker || !kw_mailbox_call(&target->mailbox, start_batch, first)) start_batch(worker, first);
 }
 
 /* A member's node in a disjoint-set forest. Each root is the earliest member of its set. */
@@ -211,7 +226,11 @@ void kw_txn_batch_submit(struct kw_txn_scheduler *scheduler) {
 /* Returns true if the lock that the batch has met may concern only some members, and has cost the others enough. */
 static bool is_worth_splitting(const struct kw_txn_run *run) {
     if (run->batch.count <= 1) return false;
-    return run->has_unrelated || kw_txn_run_stalled_us(run) >= KW_UNRESPONSIVE_US;
+    if (kw_txn_run_stalled_us(run) >= KW_UNRESPONSIVE_US) return true;
+    /* Another batch's lock is usually gone by the next attempt, whereas each part would take steps of its own. */
+    const struct kw_txn_summary *summary = kw_txn_get_summary(run->txn);
+    bool is_lasting = summary->repeated_conflicts >= MAX_REPEATED_CONFLICTS || summary->conflicts > MAX_CONFLICTS;
+    return run->has_unrelated && is_lasting;
 }
 
 void kw_txn_batch_review(struct kw_txn_run *run) {

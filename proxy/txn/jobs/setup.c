@@ -8,8 +8,8 @@
 #include "proxy/core/contention.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/txn/load/commit_delay.h"
 #include "proxy/txn/load/load.h"
+#include "proxy/txn/load/saturation.h"
 #include "proxy/txn/placement/affinity.h"
 #include "proxy/txn/queue/queue.h"
 #include "proxy/txn/steps/handover.h"
@@ -26,7 +26,7 @@ struct kw_txn_scheduler *kw_txn_setup_scheduler(struct kw_worker *worker) {
     scheduler->timer.data = scheduler;
     scheduler->timer_us = UINT64_MAX;
     kw_txn_load_init(scheduler);
-    kw_txn_commit_delay_init(scheduler);
+    kw_txn_saturation_init(scheduler);
     kw_txn_in_flight_init(scheduler);
     kw_txn_affinity_init(scheduler);
     kw_txn_queue_init(scheduler);
@@ -40,7 +40,7 @@ void kw_txn_setup_free_scheduler(struct kw_worker *worker) {
     kw_txn_queue_deinit(scheduler);
     kw_txn_affinity_deinit(scheduler);
     kw_txn_in_flight_deinit(scheduler);
-    kw_txn_commit_delay_deinit(scheduler);
+    kw_txn_saturation_deinit(scheduler);
     kw_txn_load_deinit(scheduler);
     kw_free(scheduler);
     worker->txn = NULL;

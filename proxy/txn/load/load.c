@@ -12,7 +12,6 @@
 #include <sys/param.h>
 
 #include "base/alloc.h"
-#include "base/hash.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 
@@ -22,10 +21,10 @@ enum { BUSY_LOAD = 16, WATCH_LINKS_PER_SHARD = 16 };
 enum { OVERLOAD_US = 500 * 1000, MAX_THROTTLE = 950, RECOVERY_PER_TICK = 3 };
 
 static atomic_size_t total_load[KW_LOAD_CLASSES]; /* the sums of the workers' loads */
+static _Atomic uint64_t busy_until_us;
 
 struct kw_txn_load {
     size_t by_class[KW_LOAD_CLASSES]; /* of the runs whose turn it is */
-    uint64_t busy_until_us;
 };
 
 void kw_txn_load_init(struct kw_txn_scheduler *scheduler) {
@@ -47,7 +46,6 @@ struct kw_txn_shards kw_txn_load_shards(const struct kw_worker *worker, const st
         if (*word & bit) continue;
         *word |= bit;
         shards.bits |= bit;
-        shards.hash += kw_hash(&index, sizeof(index));
         shards.count++;
     }
     return shards;
@@ -102,16 +100,16 @@ bool kw_txn_load_has_room(const struct kw_txn_scheduler *scheduler, unsigned loa
 }
 
 bool kw_txn_load_is_busy(const struct kw_txn_scheduler *scheduler) {
-    if (kw_worker_now_us(scheduler->worker) < scheduler->load->busy_until_us) return true;
+    if (kw_worker_now_us(scheduler->worker) < atomic_load(&busy_until_us)) return true;
     size_t load = 0;
     for (unsigned load_class = 0; load_class < KW_LOAD_CLASSES; load_class++) {
-        if (!(load_class & KW_LOAD_LARGE)) load += scheduler->load->by_class[load_class];
+        if (!(load_class & KW_LOAD_LARGE)) load += atomic_load(&total_load[load_class]);
     }
     return load >= BUSY_LOAD;
 }
 
 void kw_txn_load_expect_more(struct kw_txn_scheduler *scheduler, uint64_t duration_us) {
-    scheduler->load->busy_until_us = kw_worker_now_us(scheduler->worker) + duration_us;
+    atomic_store(&busy_until_us, kw_worker_now_us(scheduler->worker) + MIN(duration_us, (uint64_t)KW_TXN_STALL_US));
 }
 
 void kw_txn_load_add(struct kw_txn_run *run) {

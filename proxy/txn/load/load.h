@@ -25,10 +25,11 @@ unsigned kw_txn_load_class(const struct kw_txn_run *run);
 
 bool kw_txn_load_has_room(const struct kw_txn_scheduler *scheduler, unsigned load_class);
 
-/* Returns true if several small transactions are running or have just finished, so that more are likely to follow. */
+/* Returns true if the proxy is running several small transactions or has just done so. More are then likely to follow.
+ */
 bool kw_txn_load_is_busy(const struct kw_txn_scheduler *scheduler);
 
-/* Counts the worker as busy for this long, because the clients of a batch that has just finished are expected back. */
+/* Counts the proxy as busy for this long, because the clients of a batch that has just finished are expected back. */
 void kw_txn_load_expect_more(struct kw_txn_scheduler *scheduler, uint64_t duration_us);
 
 /* Counts the run against the limit of its class. Removing it twice is harmless. */

@@ -1,7 +1,7 @@
 /*
- * When a batch's turn comes (queue.c), it absorbs the queued batches that have a key in common with it. It absorbs
- * unrelated ones only if they use exactly the same shards. Otherwise, a stalled shard would keep the keys of a
- * transaction locked that needs only healthy ones. jobs/batch.c describes the rest of a batch's life.
+ * When a batch's turn comes (queue.c), it absorbs the queued batches with the same home shard. Every member needs that
+ * shard anyway, so its stall delays no other client. If another shard stalls, the batch is regrouped. jobs/batch.c
+ * describes the rest of a batch's life.
  */
 #include "proxy/txn/queue/merge.h"
 
@@ -14,7 +14,11 @@
 
 /* A node runs its part of a batch in one step, and serves nobody else meanwhile. */
 enum { MAX_BYTES = 256 * 1024, MAX_REPLY_BYTES = 1024 * 1024 };
-enum { MAX_UNRELATED_KEYS = 100 }; /* more would save little, and would collide with the batches of other workers */
+/*
+ * A batch of this size absorbs only those that would wait for one of its keys. More members would save few steps, and
+ * the chance that a batch meets another one's locks grows with the square of their size.
+ */
+enum { FULL_COUNT = 24, FULL_KEYS = 100 };
 
 /* ---- Batches */
 
@@ -102,34 +106,29 @@ static bool is_partly_delayed(const struct kw_txn_run *run) {
     return some & ~all & run->scheduler->unresponsive_shards;
 }
 
-/* Returns true if batches without a common key can share their steps without delaying each other. */
-static bool suits_unrelated(const struct kw_txn_run *run, const struct kw_txn_run *other) {
-    if (run->shards.hash != other->shards.hash) return false;
-    if (run->batch.keys + other->batch.keys > MAX_UNRELATED_KEYS) return false;
-    /* The home of a script may have a key that is too large to copy. */
-    const uint16_t *owner = run->scheduler->worker->routes.owner;
-    bool has_other_home = owner[kw_txn_home_slot(run->txn)] != owner[kw_txn_home_slot(other->txn)];
-    if (has_other_home && kw_txn_get_program(run->txn)->needs_hops) return false;
-    /* A contended key could end up outside the home shard, and be locked. */
-    if (run->access != KW_TXN_LOCKS) return true;
-    return !run->has_hot_key && !other->has_hot_key;
-}
-
 bool kw_txn_merge_attracts(const struct kw_txn_run *run, const struct kw_txn_run *other) {
     const struct kw_worker *worker = run->scheduler->worker;
     if (!other->batch.first || run->access != other->access) return false;
     if (!kw_txn_merge_can_append(worker, &run->batch, &other->batch)) return false;
     if (kw_txn_run_delayed_by(run) != kw_txn_run_delayed_by(other) || is_partly_delayed(other)) return false;
-    if (run->has_unrelated || !competes_with(run, other)) return suits_unrelated(run, other);
-    /* A batch without a key on the home shard must not depend on that shard. */
-    return has_key_on_shard_of(worker, kw_txn_get_program(other->txn), kw_txn_home_slot(run->txn));
+    bool is_related = competes_with(run, other);
+    /* A lock on one key restarts the entire batch, which must not keep happening to members that have no need for it.
+     */
+    bool is_disputed = run->has_disputed_key || other->has_disputed_key;
+    if (is_disputed && (!is_related || run->has_unrelated)) return false;
+    /* It would have to wait for this batch anyway, so it can adopt its home, unless it has no need for that shard. */
+    if (is_related) return has_key_on_shard_of(worker, kw_txn_get_program(other->txn), kw_txn_home_slot(run->txn));
+
+    bool is_full = run->batch.count >= FULL_COUNT || run->batch.keys + other->batch.keys > FULL_KEYS;
+    return !is_full && kw_txn_run_home_shard(run) == kw_txn_run_home_shard(other);
 }
 
 void kw_txn_merge_absorb(struct kw_txn_run *run, struct kw_txn_run *other) {
     run->has_unrelated = run->has_unrelated || !competes_with(run, other);
-    run->joins_clients |= run->has_unrelated && run->batch.first->client_id != other->batch.first->client_id;
+    run->has_disputed_key |= other->has_disputed_key;
+    run->joins_clients |= run->batch.first->client_id != other->batch.first->client_id;
+    run->shards.count += (unsigned)__builtin_popcountll(other->shards.bits & ~run->shards.bits);
     run->shards.bits |= other->shards.bits;
-    if (run->shards.hash != other->shards.hash) run->shards.hash = 0; /* no unrelated batch matches all members now */
     for (struct kw_queued_txn *queued = other->batch.first; queued; queued = queued->next)
         queued->first_command += kw_txn_get_program(run->txn)->command_count;
     kw_txn_absorb(run->txn, other->txn);

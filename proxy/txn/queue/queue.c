@@ -4,22 +4,22 @@
  *
  * A run claims its keys when it starts. Runs that do not lock a key, because it is on their home shard, can share it.
  * Batches take turns on such a key too, but only until their commit point. The ones that have queued up in the meantime
- * then start as one (merge.c).
+ * then start as one (merge.c). While a home shard is saturated, batches take turns on that entire shard in the same
+ * way, so that they merge even without a common key.
  *
- * Each queued run waits in one line: that of a key, or else that of the similar runs on the same shards. Only the
+ * Each queued run waits in one line: that of a key, or else that of the similar runs with the same home shard. Only the
  * first run of a line is examined, and only when a claim on its key ends or the nodes have room (load/load.c). The cost
  * of a turn therefore does not depend on the length of the queue.
  */
 #include "proxy/txn/queue/queue.h"
 
-#include <sys/param.h>
-
 #include "base/alloc.h"
 #include "base/hash.h"
 #include "proxy/core/contention.h"
 #include "proxy/core/worker.h"
-#include "proxy/txn/load/commit_delay.h"
+#include "proxy/txn/load/hot_key.h"
 #include "proxy/txn/load/load.h"
+#include "proxy/txn/load/saturation.h"
 #include "proxy/txn/queue/merge.h"
 #include "proxy/txn/runs/clock.h"
 
@@ -36,8 +36,6 @@ struct kw_txn_queue {
     struct kw_table lines;                              /* owned; by their hashes */
     struct kw_txn_lines due_lines;                      /* their first run must be examined */
     struct kw_txn_lines crowded_lines[KW_LOAD_CLASSES]; /* it waits for room in this class */
-    struct kw_txn_lines gathering_lines;                /* it waits for more members */
-    uint64_t gathered_us;                               /* when the first of those is due */
 };
 
 /* The runs that use or wait for the keys with one hash. It is freed when there are none. */
@@ -48,7 +46,6 @@ struct kw_txn_line {
     TAILQ_HEAD(, kw_txn_run) waiters;
     TAILQ_ENTRY(kw_txn_line) entry;
     struct kw_txn_lines *list; /* the scheduler's list that has it; NULL if it is empty or waits for its holders */
-    uint64_t ripe_us, due_us;  /* while it gathers: when it can start along with another line, and when it must */
 };
 
 struct claim {
@@ -129,15 +126,36 @@ static struct claim key_claim(const struct kw_txn_run *run, const struct kw_txn_
     return (struct claim){key->node.hash ^ kw_txn_run_delayed_by(run), AT_HOME_OF_BATCH};
 }
 
+/* Returns the hash of the line in which the run meets those that it can merge with. */
+static uint64_t meeting_hash(const struct kw_txn_run *run) {
+    const struct kw_txn_program *program = kw_txn_get_program(run->txn);
+    if (run->has_disputed_key && run->batch.first) return key_claim(run, program->keys[program->home_key]).hash;
+    const unsigned traits[] = {kw_txn_run_home_shard(run),
+                               run->access,
+                               run->is_large,
+
+                               run->batch.first != NULL,
+                               run->batch.max_count == SIZE_MAX,
+                               run->durability.replicas,
+                               run->durability.in_sync,
+                               program->needs_hops,
+                               (unsigned)program->resp};
+    return kw_hash(traits, sizeof(traits)) ^ kw_txn_run_delayed_by(run);
+}
+
 /* Sets the claim with this index among those that `run` needs to execute `txn`. Returns false after the last one. */
 static bool claim_at(const struct kw_txn_run *run, const struct kw_txn *txn, size_t index, struct claim *claim) {
     const struct kw_txn_program *program = kw_txn_get_program(txn);
-    if (run->access != KW_TXN_LOCKS || index >= program->key_count + run->job.takes_token) return false;
+    if (run->access != KW_TXN_LOCKS || index > program->key_count) return false;
     if (index < program->key_count) {
         *claim = key_claim(run, program->keys[index]);
-    } else {
+    } else if (run->takes_home_turn) {
+        *claim = (struct claim){meeting_hash(run), AT_HOME_OF_BATCH};
+    } else if (run->job.takes_token) {
         struct kw_arg prefix = kw_txn_prefix_of_token(txn);
         *claim = (struct claim){kw_hash(prefix.data, prefix.len), LOCKED};
+    } else {
+        return false;
     }
     return true;
 }
@@ -202,28 +220,12 @@ void kw_txn_queue_note_overlaps(struct kw_txn_scheduler *scheduler, const struct
 void kw_txn_queue_init(struct kw_txn_scheduler *scheduler) {
     scheduler->queue = kw_calloc(1, sizeof(*scheduler->queue));
     TAILQ_INIT(&scheduler->queue->due_lines);
-    TAILQ_INIT(&scheduler->queue->gathering_lines);
     for (unsigned i = 0; i < KW_LOAD_CLASSES; i++) TAILQ_INIT(&scheduler->queue->crowded_lines[i]);
 }
 
 void kw_txn_queue_deinit(struct kw_txn_scheduler *scheduler) {
     kw_table_deinit(&scheduler->queue->lines);
     kw_free(scheduler->queue);
-}
-
-/* Returns the hash of the line in which the run meets those that it can merge with. */
-static uint64_t meeting_hash(const struct kw_txn_run *run) {
-    const struct kw_txn_program *program = kw_txn_get_program(run->txn);
-    if (run->has_hot_key && run->access == KW_TXN_LOCKS) return key_claim(run, program->keys[program->home_key]).hash;
-    const unsigned traits[] = {run->access,
-                               run->is_large,
-                               run->has_hot_key,
-                               run->batch.first != NULL,
-                               run->durability.replicas,
-                               run->durability.in_sync,
-                               program->needs_hops,
-                               (unsigned)program->resp};
-    return run->shards.hash ^ kw_hash(traits, sizeof(traits));
 }
 
 static void join_meeting_line(struct kw_txn_run *run) {
@@ -233,35 +235,6 @@ static void join_meeting_line(struct kw_txn_run *run) {
 
 static bool has_room(const struct kw_txn_run *run) {
     return run->access == KW_TXN_ONE_STEP || kw_txn_load_has_room(run->scheduler, kw_txn_load_class(run));
-}
-
-static void await_company(struct kw_txn_run *run) {
-    struct kw_txn_scheduler *scheduler = run->scheduler;
-    struct kw_txn_line *line = run->line;
-    if (run != TAILQ_FIRST(&line->waiters)) return;
-    uint64_t now_us = kw_worker_now_us(scheduler->worker), delay_us = kw_txn_commit_delay_us(run);
-    if (!delay_us) return;
-    line->ripe_us = now_us + delay_us / 2;
-    line->due_us = now_us + delay_us;
-    scheduler->queue->gathered_us = MIN(scheduler->queue->gathered_us, line->due_us);
-    set_list(line, &scheduler->queue->gathering_lines);
-}
-
-/* Batches that start together share their waits for replicas. */
-uint64_t kw_txn_queue_end_gathering(struct kw_txn_scheduler *scheduler) {
-    uint64_t now_us = kw_worker_now_us(scheduler->worker);
-    if (now_us < scheduler->queue->gathered_us) return scheduler->queue->gathered_us;
-    scheduler->queue->gathered_us = UINT64_MAX;
-    for (struct kw_txn_line *line = TAILQ_FIRST(&scheduler->queue->gathering_lines), *next; line; line = next) {
-        next = TAILQ_NEXT(line, entry);
-        if (now_us >= line->ripe_us) {
-            set_list(line, &scheduler->queue->due_lines);
-            scheduler->queue_due = true;
-        } else {
-            scheduler->queue->gathered_us = MIN(scheduler->queue->gathered_us, line->due_us);
-        }
-    }
-    return scheduler->queue->gathered_us;
 }
 
 static void take_turn(struct kw_txn_run *run) {
@@ -284,12 +257,20 @@ static bool may_skip_queue(const struct kw_txn_run *run) {
     return has_room(run) && !find_obstacle(run, run->txn);
 }
 
+/* A part of a split batch is likely to wait for a lock, like one with a disputed key. A large batch is full anyway. */
+static bool should_take_home_turn(const struct kw_txn_run *run) {
+    if (!run->batch.first || run->batch.max_count != SIZE_MAX || run->is_large || run->has_disputed_key) return false;
+    return kw_txn_saturation_is_reached(run);
+}
+
 void kw_txn_queue_add(struct kw_txn_run *run) {
     struct kw_txn_scheduler *scheduler = run->scheduler;
     const struct kw_txn_program *program = kw_txn_get_program(run->txn);
     run->shards = kw_txn_load_shards(scheduler->worker, program);
     run->is_large = kw_txn_load_is_large(program);
     run->access = access_of(run);
+    run->has_disputed_key = run->access == KW_TXN_LOCKS && kw_txn_hot_key_is_disputed(scheduler->worker, program);
+    run->takes_home_turn = should_take_home_turn(run);
     if (may_skip_queue(run)) {
         take_turn(run);
         return;
@@ -298,7 +279,6 @@ void kw_txn_queue_add(struct kw_txn_run *run) {
     LIST_REMOVE(run, entry);
     TAILQ_INSERT_TAIL(&scheduler->queued, run, queue_entry);
     join_meeting_line(run);
-    await_company(run);
 }
 
 /* ---- Departure */
@@ -386,7 +366,6 @@ static void advance(struct kw_txn_line *line) {
 /* The oldest run keeps later ones away from the keys that it will lock, so that it cannot starve. */
 static void admit_oldest(struct kw_txn_scheduler *scheduler) {
     for (struct kw_txn_run *run; (run = TAILQ_FIRST(&scheduler->queued));) {
-        if (run->line->list == &scheduler->queue->gathering_lines) return;
         drop_claims(run, false);
         if (!has_room(run) || find_obstacle(run, run->txn)) {
             if (!(kw_txn_load_class(run) & KW_LOAD_STALLED)) take_claims(run, true);
@@ -415,8 +394,10 @@ static void check_stall(struct kw_txn_run *run) {
     uint64_t stalled_us = kw_txn_run_stalled_us(run), since_us = kw_worker_now_us(worker) - stalled_us;
     /* Unlike a time limit, a count of lost attempts adapts to the speed of the nodes. */
     if (summary->conflicts >= CONFLICTS_PER_TURN) kw_txn_load_remove(run);
-    if (stalled_us < KW_UNRESPONSIVE_US) return;
     if (kw_txn_merge_regroup(run)) kw_txn_run_wake(run);
+    /* The members that do not need that shard have their replies, and may be back for the same keys. */
+    if (run->batch.count > 1 && kw_txn_run_delayed_by(run) && kw_txn_is_committed(run->txn)) drop_claims(run, false);
+    if (stalled_us < KW_UNRESPONSIVE_US) return;
     kw_txn_queue_leave_home(run);
     if (stalled_us < KW_TXN_STALL_US) return;
     drop_claims(run, false);

@@ -16,9 +16,6 @@ void kw_txn_queue_add(struct kw_txn_run *run);
 /* Starts the queued runs that can start. */
 void kw_txn_queue_admit(struct kw_txn_scheduler *scheduler);
 
-/* Lets the batches start that have waited long enough for members. Returns when to call it again, or UINT64_MAX. */
-uint64_t kw_txn_queue_end_gathering(struct kw_txn_scheduler *scheduler);
-
 /* Ends the run's wait or its turn, so that later runs can use its keys. Leaving twice is harmless. */
 void kw_txn_queue_leave(struct kw_txn_run *run);
 

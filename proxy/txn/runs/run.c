@@ -63,6 +63,10 @@ void kw_txn_run_wake(struct kw_txn_run *run) {
     STAILQ_INSERT_TAIL(&run->scheduler->due, run, due_entry);
 }
 
+unsigned kw_txn_run_home_shard(const struct kw_txn_run *run) {
+    return run->scheduler->worker->routes.owner[kw_txn_home_slot(run->txn)];
+}
+
 uint64_t kw_txn_run_stalled_us(const struct kw_txn_run *run) {
     if (!run->start_us) return 0;
     return kw_txn_clock_elapsed_us(run->scheduler->worker,

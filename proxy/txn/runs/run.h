@@ -16,7 +16,6 @@ enum kw_txn_access { KW_TXN_ONE_STEP, KW_TXN_WATCHES, KW_TXN_LOCKS };
 /* A set of shards. It is valid only on the worker that has computed it. */
 struct kw_txn_shards {
     uint64_t bits; /* one for each shard, modulo 64 */
-    uint64_t hash; /* equal for equal sets */
     unsigned count;
 };
 
@@ -45,7 +44,8 @@ struct kw_txn_run {
     struct kw_txn_line *line; /* in which it waits, or NULL if it has started */
     struct kw_str claims;     /* owned array */
     enum kw_txn_access access;
-    bool spares_home; /* it is expected not to lock the keys on its home shard */
+    bool spares_home;     /* it is expected not to lock the keys on its home shard */
+    bool takes_home_turn; /* it is a batch that takes turns on that entire shard */
 
     /* load/load.c */
     struct kw_txn_shards shards; /* of its keys when it arrived; `bits` also has those that it has used since */
@@ -55,9 +55,9 @@ struct kw_txn_run {
 
     /* queue/merge.c and jobs/batch.c */
     unsigned conflicts, refusals; /* those of its summary that have been reviewed */
-    bool has_hot_key;             /* its home key is contended */
+    bool has_disputed_key;        /* see load/hot_key.h */
     bool has_unrelated;           /* it has absorbed a batch that would not have waited for it */
-    bool joins_clients;           /* and that batch was another client's */
+    bool joins_clients;           /* it has absorbed another client's batch */
     bool regroups;                /* it was canceled through no fault of a member */
 };
 
@@ -90,7 +90,7 @@ struct kw_txn_scheduler {
 
     /* All of these are owned. */
     struct kw_txn_load *load;
-    struct kw_txn_commit_delay *commit_delay;
+    struct kw_txn_saturation *saturation;
     struct kw_txn_in_flight *in_flight;
     struct kw_txn_affinity *affinity;
     struct kw_txn_queue *queue;
@@ -106,6 +106,9 @@ void kw_txn_run_free(struct kw_txn_run *run);
 
 /* Schedules the run for the end of this loop iteration. */
 void kw_txn_run_wake(struct kw_txn_run *run);
+
+/* Returns the index of the node that owns the run's home slot. It is valid only on the run's worker. */
+unsigned kw_txn_run_home_shard(const struct kw_txn_run *run);
 
 /* Returns the time since the run has started or last yielded to a new transaction, or 0 before its start. */
 uint64_t kw_txn_run_stalled_us(const struct kw_txn_run *run);

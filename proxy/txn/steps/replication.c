@@ -10,7 +10,7 @@
 
 #include "base/alloc.h"
 #include "proxy/core/worker.h"
-#include "proxy/txn/load/commit_delay.h"
+#include "proxy/txn/load/saturation.h"
 #include "proxy/txn/steps/in_flight.h"
 #include "proxy/upstream/link.h"
 
@@ -143,7 +143,7 @@ struct kw_link *kw_txn_replication_link(const struct kw_txn_run *run, struct kw_
     struct kw_txn_scheduler *scheduler = run->scheduler;
     enum kw_link_kind kind = resp == 3 ? KW_LINK_TXN3 : KW_LINK_TXN;
     /* A round costs a node more than a step, so the steps for a saturated node share the rounds of one link. */
-    if (kw_txn_commit_delay_is_saturated(run)) return kw_link_pool_pick(node, kind, 0);
+    if (kw_txn_saturation_is_reached(run)) return kw_link_pool_pick(node, kind, 0);
     const struct kw_txn_replication *oldest = NULL;
     struct kw_link *unblocked = NULL;
     bool is_connecting = false;

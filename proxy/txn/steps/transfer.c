@@ -19,8 +19,8 @@
 #include "proxy/order/queue.h"
 #include "proxy/request/durable.h"
 #include "proxy/tracking/tracking.h"
-#include "proxy/txn/load/commit_delay.h"
 #include "proxy/txn/load/load.h"
+#include "proxy/txn/load/saturation.h"
 #include "proxy/txn/runs/clock.h"
 #include "proxy/txn/steps/handover.h"
 #include "proxy/txn/steps/in_flight.h"
@@ -255,7 +255,7 @@ static void finish(struct kw_txn_transfer *transfer, enum kw_txn_outcome outcome
     kw_txn_on_outcome(run->txn, transfer->call, outcome, reply, &time);
     /* A step that was turned away has no writes to wait for. */
     if (is_replicated && kw_txn_is_committed(run->txn) && !kw_txn_get_summary(run->txn)->blocked_us)
-        kw_txn_commit_delay_record_step(run, slot, transfer->sent_us);
+        kw_txn_saturation_record_step(run, slot, transfer->sent_us);
     if (kw_txn_get_summary(run->txn)->stale_topology) kw_server_refresh_topology(run->scheduler->worker->server);
     kw_txn_run_wake(run);
     kw_free(transfer->reply);

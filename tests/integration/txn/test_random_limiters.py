@@ -118,11 +118,14 @@ class Limiters(ComparisonTest):
             for worker in [Worker(self.run_calls, server, limiter, windows) for _ in range(2)]:
                 worker.finish(300)
             self.assertGreater(sum(windows), 0, limiter)
-            with server.client() as c:
-                for key in limiter.keys:
-                    reply = c.ok(*limiter.command(limiter.counter.ttl, key))
-                    (ttl_ms,) = reply if isinstance(reply, list) else [reply]
-                    self.assertIn(ttl_ms, [-2, *range(limiter.ttl_ms + 1)], "%s has lost its TTL in %r" % (key, limiter))
+            self.check_ttls(server, limiter)
+
+    def check_ttls(self, server, limiter):
+        with server.client() as c:
+            for key in limiter.keys:
+                reply = c.ok(*limiter.command(limiter.counter.ttl, key))
+                (ttl_ms,) = reply if isinstance(reply, list) else [reply]
+                self.assertIn(ttl_ms, [-2, *range(limiter.ttl_ms + 1)], "%s has lost its TTL in %r" % (key, limiter))
 
     def proxy_without(self, *shortcuts):
         proxy = self.start_proxy(self.DIRECTIVES, env={**os.environ, "KEYWAY_TEST_WITHOUT": ",".join(shortcuts)})
@@ -137,6 +140,18 @@ class Limiters(ComparisonTest):
     @pytest.mark.long
     def test_with_all_shortcuts(self):
         self.check(self.proxy)
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_unrelated_limiters_in_one_batch(self):
+        rng = random.Random("%s %s" % (SEED, self.id()))
+        limiters = [Limiter(rng, "alone", rng.choice(self.COUNTERS)) for _ in range(40)]
+        merged = int(self.proxy.info()["cross_slot_merged"])
+        for worker in [Worker(self.run_calls, self.proxy, limiter, []) for limiter in limiters]:
+            worker.finish(300)
+        for limiter in limiters:
+            self.check_ttls(self.proxy, limiter)
+        self.assertGreater(int(self.proxy.info()["cross_slot_merged"]), merged)
 
     def test_without_each_shortcut(self):
         for shortcuts in [*zip(SHORTCUTS), SHORTCUTS]:

@@ -633,6 +633,9 @@ static struct kw_txn *new_txn(struct client *client, struct kw_txn_options optio
     } else {
         add_script(&program, client, entry);
     }
+    /* A merged script can lock a key that it does not write. That lock is released along with the others' writes. */
+    if (options.is_merged && program.needs_hops && world.run_count % 3 == 0)
+        kw_txn_program_add_key(&program, arg_of(keys[world.run_count % KEYS]))->declared = true;
     /* Some batches cap a list on which a client may be blocked, so a node makes them split. */
     const struct kw_queue_use capped_list = {.effects = KW_QUEUE_FEEDS | KW_QUEUE_DEPENDS};
     if (world.run_count % 2) kw_txn_program_note_queue_use(&program, arg_of(client->first), capped_list);
