@@ -7,9 +7,6 @@
 #include "proxy/core/contention.h"
 #include "proxy/core/worker.h"
 
-enum { OFTEN_CONTENDED = 3 * KW_CONTENDED }; /* more than the collisions of users by chance */
-enum { DISPUTE_S = 2 };
-
 /* Among similar keys, the lowest slot wins. Proxies that chose different homes would lock each other's. */
 size_t kw_txn_hot_key_find(struct kw_worker *worker, const struct kw_txn_program *program) {
     uint32_t now_s = kw_worker_now_s(worker);
@@ -26,22 +23,38 @@ size_t kw_txn_hot_key_find(struct kw_worker *worker, const struct kw_txn_program
 
 /* ---- Disputes */
 
-static _Atomic uint32_t disputed_until_s[KW_SLOT_COUNT]; /* shared by all workers */
+/*
+ * A hot slot's score rises if more than about one use in 16 takes a lock. A few always do, because some users' keys
+ * share the slot of a leaderboard.
+ */
+enum { LOCK_SCORE = 16, DISPUTED_SCORE = 40, MAX_SCORE = 80 };
+
+static atomic_uint scores[KW_SLOT_COUNT]; /* shared by all workers, whose concurrent updates may count as one */
+
+static unsigned score_of(unsigned slot) {
+    return atomic_load_explicit(&scores[slot], memory_order_relaxed);
+}
+
+/* Two users collide by chance now and then, which does not make their slot hot. */
+static bool is_often_contended(struct kw_worker *worker, unsigned slot) {
+    return kw_contention_of(slot, kw_worker_now_s(worker)) >= 3 * KW_CONTENDED;
+}
 
 void kw_txn_hot_key_note_disputes(struct kw_worker *worker, const struct kw_txn_program *program, unsigned home_slot) {
     const uint16_t *owner = worker->routes.owner;
-    uint32_t now_s = kw_worker_now_s(worker);
     for (size_t i = 0; i < program->key_count; i++) {
-        unsigned slot = program->keys[i]->slot;
-        if (owner[slot] == owner[home_slot] || kw_contention_of(slot, now_s) < OFTEN_CONTENDED) continue;
-        atomic_store_explicit(&disputed_until_s[slot], now_s + DISPUTE_S, memory_order_relaxed);
+        unsigned slot = program->keys[i]->slot, score = score_of(slot);
+        if (owner[slot] != owner[home_slot] && is_often_contended(worker, slot))
+            atomic_store_explicit(&scores[slot], MIN(score + LOCK_SCORE, MAX_SCORE), memory_order_relaxed);
+        else if (score > 0)
+            atomic_store_explicit(&scores[slot], score - 1, memory_order_relaxed);
     }
 }
 
 bool kw_txn_hot_key_is_disputed(struct kw_worker *worker, const struct kw_txn_program *program) {
-    uint32_t now_s = kw_worker_now_s(worker);
     for (size_t i = 0; i < program->key_count; i++) {
-        if (now_s < atomic_load_explicit(&disputed_until_s[program->keys[i]->slot], memory_order_relaxed)) return true;
+        unsigned slot = program->keys[i]->slot;
+        if (score_of(slot) >= DISPUTED_SCORE && is_often_contended(worker, slot)) return true;
     }
     return false;
 }
