@@ -2,6 +2,7 @@
 #include "lua/client_scripts/script_profile.h"
 
 #include <limits.h>
+#include <sys/param.h>
 
 #include "cluster/slot.h"
 #include "cluster/txn/txn.h"
@@ -13,6 +14,15 @@ enum { HOME_REWARD = 2, HOME_THRESHOLD = 4, MAX_HOME_SCORE = 8 };
 
 /* A call that does not finish with copies locks the contended key, and makes the concurrent ones start over. */
 enum { COPY_PENALTY = 4, COPY_THRESHOLD = 8, MAX_COPY_DOUBT = 16, COPY_SKIPS = 64 };
+
+/*
+ * A read of many hops rarely fits between the writes to a busy key. It then runs several times, and takes locks anyway.
+ * A shorter one keeps trying, because it is cheap to repeat, and its locks would delay the writers.
+ */
+enum { SLOW_READ_HOPS = 3, LOCKED_READS = 32 };
+
+/* A loop that has ended soon after its prefetch gets enough hops to end without one. */
+enum { PREFETCH_DELAY_FACTOR = 4, MAX_PREFETCH_DELAY_HOPS = 256 };
 
 static const uint64_t REMOTE_MEMORY_US = 600ULL * 1000 * 1000;
 
@@ -50,7 +60,23 @@ bool kw_script_profile_trusts_copies(const struct kw_script_profile *profile) {
     return profile->copy_doubt < COPY_THRESHOLD;
 }
 
+bool kw_script_profile_expects_conflicts(struct kw_script_profile *profile) {
+    if (profile->locked_reads == 0) return false;
+    profile->locked_reads--;
+    return true;
+}
+
+static void record_loop(struct kw_script_profile *profile, const struct kw_txn_summary *summary) {
+    if (summary->gave_up_reading && summary->script_hops >= SLOW_READ_HOPS) profile->locked_reads = LOCKED_READS;
+    if (summary->used_list) {
+        profile->prefetch_delay_hops = 0;
+    } else if (summary->list_prefetch_hop > 0) {
+        profile->prefetch_delay_hops = MIN(PREFETCH_DELAY_FACTOR * summary->list_prefetch_hop, MAX_PREFETCH_DELAY_HOPS);
+    }
+}
+
 void kw_script_profile_record(struct kw_script_profile *profile, const struct kw_txn_summary *summary) {
+    record_loop(profile, summary);
     if (summary->tried_copies) {
         if (!summary->left_home && profile->copy_doubt > 0) profile->copy_doubt--;
         if (summary->left_home && profile->copy_doubt < MAX_COPY_DOUBT) profile->copy_doubt += COPY_PENALTY;

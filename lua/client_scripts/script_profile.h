@@ -12,6 +12,8 @@
  * finishes after reading on that key's shard. It also learns whether the script can finish on one shard with copies of
  * its other keys, and which key cannot be copied.
  *
+ * For a script that loops, it learns whether prefetching a whole list pays off, and whether reading without locks does.
+ *
  * Not thread-safe.
  */
 #pragma once
@@ -34,6 +36,9 @@ struct kw_script_profile {
     unsigned home_score; /* rises with calls that only read on the home shard, and falls with others */
     unsigned copy_doubt; /* rises with calls that cannot finish with copies of their keys, and falls with others */
     unsigned copy_skips; /* the calls to run without copies before the next try */
+
+    unsigned locked_reads;        /* the calls to run with locks before the next try without them */
+    unsigned prefetch_delay_hops; /* see struct kw_txn_options */
 };
 
 /* Returns the part of the profile for a call with this first key, which is empty if there is none. */
@@ -57,6 +62,9 @@ bool kw_script_profile_tries_copies(struct kw_script_profile *profile);
 
 /* Returns true if such a call is likely enough to finish that calls need not take turns on the contended key. */
 bool kw_script_profile_trusts_copies(const struct kw_script_profile *profile);
+
+/* Returns true if the next call should take locks even if it only reads. */
+bool kw_script_profile_expects_conflicts(struct kw_script_profile *profile);
 
 /* Records a completed call with keys on several shards, which was the only command of its transaction. */
 void kw_script_profile_record(struct kw_script_profile *profile, const struct kw_txn_summary *summary);

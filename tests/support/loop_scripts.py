@@ -1,8 +1,12 @@
 """Typical scripts that loop over keys or members on several shards, with their data. Tests and benchmarks share them."""
 
+import contextlib
 import json
 import random
+import threading
 from typing import NamedTuple
+
+import harness
 
 IDS = random.Random(1).sample(range(1000, 9999), 1000)
 BOARDS = ["rank:%s:%s" % (period, measure) for period in ("ever", "month", "day") for measure in ("wins", "coins")]
@@ -28,6 +32,19 @@ for i = 1, #jobs do
     redis.call('ZREM', KEYS[1], jobs[i])
 end
 return #jobs
+"""
+JOB_POLL = """
+local ids, times, waiting = redis.call('SMEMBERS', KEYS[1]), {}, 0
+for i = 1, #ids do times[ids[i]] = tonumber(redis.call('ZSCORE', KEYS[2], ids[i])) end
+table.sort(ids, function(a, b) return times[a] < times[b] end)
+for i = 1, #ids do waiting = waiting + #redis.call('HGETALL', KEYS[3] .. ids[i]) / 2 end
+return waiting
+"""
+SORTED_TOP = """
+local ids, names = redis.call('LRANGE', KEYS[1], 0, -1), {}
+table.sort(ids)
+for i = 1, ARGV[1] do names[i] = redis.call('GET', 'top:name:' .. ids[i]) end
+return names
 """
 FOR_EACH_MEMBER = "local out = {} for i, id in ipairs(redis.call('SMEMBERS', KEYS[1])) do out[i] = %s end return out"
 CHASE = "local count, key = 0, KEYS[1] repeat count, key = count + 1, redis.call('HGET', key, 'next') until not key return count"
@@ -89,6 +106,42 @@ def tagged_keys():
 def pointer_chase():
     keys = ["node:%d" % id_ for id_ in IDS[:100]]
     return Loop([("HSET", key, "next", following) for key, following in zip(keys, keys[1:])], ("EVAL", CHASE, 1, keys[0]), 100)
+
+
+def random_ids(count):
+    return ["%x" % number for number in random.Random(1).sample(range(16**11, 16**12), count)]
+
+
+def job_poll(jobs=3000, keys=("poll:names", "poll:times", "poll:job:")):
+    """Like Agenda, it sorts all jobs by their time, and then reads each one."""
+    ids = random_ids(jobs)
+    setup = [("SADD", keys[0], *ids), zadd(keys[1], {id_: int(id_, 16) for id_ in ids})]
+    setup += [("HSET", keys[2] + id_, "nextRunAt", 1) for id_ in ids]
+    return Loop(setup, ("EVAL", JOB_POLL, 3, *keys), jobs)
+
+
+def sorted_top(count, size=10000):
+    ids = random_ids(size)
+    top = sorted(ids)[:count]
+    setup = [("DEL", "top:ids"), ("RPUSH", "top:ids", *ids)] + [("SET", "top:name:" + id_, id_) for id_ in top]
+    return Loop(setup, ("EVAL", SORTED_TOP, 1, "top:ids", count), [id_.encode() for id_ in top])
+
+
+@contextlib.contextmanager
+def writing_to_board(client):
+    """Keeps changing a score at the bottom of the first board, which no page shows."""
+    is_done = threading.Event()
+
+    def write():
+        while not is_done.is_set():
+            client.ok("ZINCRBY", BOARDS[0], -1, "last")
+
+    writer = harness.Worker(write)
+    try:
+        yield
+    finally:
+        is_done.set()
+        writer.finish()
 
 
 def count_hops(nodes):

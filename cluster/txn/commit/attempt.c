@@ -37,7 +37,7 @@ enum kw_txn_locking kw_txn_attempt_check_locking(const struct kw_txn *txn, const
 }
 
 bool kw_txn_attempt_prefers_reading(const struct kw_txn *txn) {
-    if (!txn->tries_reads) return false;
+    if (!txn->tries_reads || txn->options.expects_conflicts) return false;
     if (txn->failed_reads >= MAX_FAILED_READS) return false;
     if (txn->program.key_count > MAX_WATCHED_KEYS) return false;
     /* The client's watches can be checked only once. Under locks, nothing can fail after that. */
@@ -126,6 +126,7 @@ static enum kw_txn_phase choose_with_locks(struct kw_txn *txn) {
     }
 
     txn->tries_reads = false;
+    txn->summary.gave_up_reading = txn->failed_reads >= MAX_FAILED_READS;
     /* It could not start over after a deadlock, because its watches are gone by then. */
     if (options->client_watches && txn->program.has_undeclared) options->takes_token = true;
     txn->attempt.has_token = options->takes_token && !txn->token_failed;

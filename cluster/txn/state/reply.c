@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/journal_note.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/slot.h"
 #include "cluster/txn/state/state.h"
@@ -158,6 +159,8 @@ void kw_txn_reply_timeout(struct kw_txn *txn) {
     } else if (may_write && (committed || may_have_begun(txn))) {
         kw_txn_reply_error(txn, "INDOUBT ",
                            "A node did not respond within 'request-timeout'. The transaction may or may not have run.");
+    } else if (txn->phase == KW_PHASE_READING && txn->summary.script_hops >= KW_TXN_LONG_SCRIPT_HOPS) {
+        kw_txn_reply_error(txn, "", KW_SCRIPT_OVERDUE_ERROR);
     } else if (txn->last_error.len) {
         kw_str_set(&txn->detail, txn->last_error.data, txn->last_error.len);
         kw_txn_reply_node_error(txn);

@@ -9,6 +9,9 @@
 /* A first attempt that starts in time gets at least this fraction of the timeout. */
 enum { KW_TXN_GRACE_FRACTION = 20 };
 
+/* After this many hops, the timeout applies to the whole run of a script that has not written. */
+enum { KW_TXN_LONG_SCRIPT_HOPS = 64 };
+
 struct kw_txn_time {
     uint64_t now_us;    /* monotonic */
     long long wall_ms;  /* affects only fairness and how soon a recovery starts */
@@ -54,6 +57,9 @@ struct kw_txn_options {
     bool client_watches;   /* the client has watched keys, which are among the program's */
     bool lacks_module;     /* a node is known to lack the module, so only a single read can run, in a script */
     bool durable;          /* even a single shard's writes must be replicated before the reply */
+
+    bool expects_conflicts;       /* reading without locks is expected to fail, so it takes locks at once if it can */
+    unsigned prefetch_delay_hops; /* before its script may prefetch a whole list */
 };
 
 enum kw_txn_call_kind {
@@ -142,6 +148,11 @@ struct kw_txn_summary {
     uint64_t blocked_us;   /* when a step last met a lock or an unavailable slot, or 0 */
     uint64_t late_us;      /* when an attempt last missed a deadline that could be extended, or 0 */
     uint64_t started_us;   /* when its first attempt started, or 0 */
+
+    unsigned script_hops;       /* the most that one script has taken in one attempt */
+    unsigned list_prefetch_hop; /* their number when it prefetched a whole list, or 0 */
+    bool used_list;             /* it has used enough of that list */
+    bool gave_up_reading;       /* it took locks because its keys kept changing */
 };
 
 struct kw_txn;

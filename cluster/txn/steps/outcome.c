@@ -12,6 +12,7 @@
 #include "cluster/slot.h"
 #include "cluster/txn/state/prefix.h"
 #include "cluster/txn/state/suspicion.h"
+#include "cluster/txn/steps/segment.h"
 #include "cluster/txn/wire/error.h"
 
 const char *kw_txn_outcome_lock_failure(enum kw_txn_status status) {
@@ -194,12 +195,10 @@ static void take_finished_commands(struct kw_txn *txn, struct step_reply *parts)
 }
 
 /* Extends the journal of the suspended command. Returns false if that command has made no call in this hop. */
-static bool take_segment(struct kw_txn_hops *hops, struct kw_resp_reader *reader) {
+static bool take_segment(struct kw_txn *txn, struct kw_resp_reader *reader) {
     struct kw_arg segment = kw_resp_take_string(reader);
     if (segment.len == 0) return false;
-    kw_str_resp_bulk(&hops->segments, segment.data, segment.len);
-    hops->segment_count++;
-    if (hops->acquired) hops->revisits++;
+    kw_txn_segment_add(txn, segment);
     return true;
 }
 
@@ -249,7 +248,7 @@ static void take_hop_result(struct kw_txn *txn, struct step_reply *parts) {
     take_finished_commands(txn, parts);
     take_slot_lists(txn, reader);
     take_used_keys(txn, reader);
-    bool has_segment = take_segment(&txn->hops, reader);
+    bool has_segment = take_segment(txn, reader);
     if (flags & SKIPS) take_skipped(txn, reader);
     if (flags & USED_COPY) take_used_copy(txn, reader, flags & DEFERS);
     if (txn->phase == KW_PHASE_BEGINNING) {

@@ -1,6 +1,7 @@
 /* Records the calls of a script or an emulated command, so that later hops replay them instead of running them. */
 #pragma once
 
+#include "base/journal_note.h"
 #include "module/lib/arena_map.h"
 #include "module/lib/builder.h"
 #include "module/txn/hop/script_time.h"
@@ -36,6 +37,7 @@ struct kw_journal {
     struct kw_script_time time;
     size_t dry_run_start; /* the length of `log` before a dry run, which adds only its replies to TIME */
     bool has_prefetched;  /* an earlier hop has */
+    bool is_overdue;      /* it has KW_NOTE_OVERDUE */
     bool is_scattering;   /* a call that must wait does not stop the later ones */
     bool is_emulating;    /* the calls are not the script's own */
     bool denies_oom;      /* the script's current call does */

@@ -16,9 +16,12 @@ static bool open_journal(struct kw_hop *h) {
     h->journal = (struct kw_journal){.log.arena = &h->step->arena};
     h->segments.count = 0; /* only the first command has run before */
     h->is_read_only = false;
-    h->journal.loop = kw_loop_prefetch_new(h, segments.count);
+    if (segments.count == 0) return true;
+
     for (size_t i = 0; i < segments.count; i++)
         if (!kw_journal_load(h, segments.items[i])) return false;
+    h->journal.loop = kw_loop_prefetch_new(h, segments.count);
+    h->journal.is_overdue = kw_journal_at(&h->journal, KW_NOTE_OVERDUE) != NULL;
     return true;
 }
 

@@ -7,6 +7,7 @@
 
 #include <string.h>
 
+#include "module/txn/hop/loop_prefetch.h"
 #include "module/txn/locks/step_token.h"
 
 enum { MAX_PREFIX_BYTES = 256 };
@@ -71,7 +72,7 @@ void kw_hop_result_reply(struct kw_hop *h, struct kw_text locked, struct kw_text
     kw_builder_bulk(reply, locked);
     kw_builder_bulk(reply, released);
     kw_builder_strings(reply, describes_keys ? describe_used_keys(h) : none);
-    kw_builder_bulk(reply, h->is_suspended ? kw_builder_contents(&h->journal.log) : TEXT(""));
+    kw_builder_bulk(reply, h->is_suspended ? kw_builder_contents(&h->journal.log) : kw_loop_prefetch_report(h));
 
     if (flags & KW_RESULT_SKIPS) kw_builder_header(reply, ':', (long long)count_started(h));
     if (flags & KW_RESULT_USED_COPY) kw_builder_strings(reply, h->used ? none : LIST(h->first_copy));

@@ -34,6 +34,8 @@ bool kw_script_strategy_choose(struct kw_worker *worker, struct kw_txn_job *job,
     struct kw_txn_program *program = &job->program;
     struct kw_script_profile *profile = profile_of(worker, program->sources);
     size_t hottest = kw_txn_hot_key_find(worker, program);
+    options->prefetch_delay_hops = profile->prefetch_delay_hops;
+    options->expects_conflicts = kw_script_profile_expects_conflicts(profile);
     options->copies_keys = may_copy(job) && kw_script_profile_tries_copies(profile);
     if (options->copies_keys && hottest != SIZE_MAX) {
         program->home_key = hottest;
@@ -110,7 +112,12 @@ void kw_script_strategy_narrow_summary(const struct kw_txn *batch, struct kw_que
     summary->invalid_script = kw_starts_with(member->reply.data, member->reply.len, "-ERR Error compiling");
     summary->ran &= !summary->invalid_script;
     summary->left_home &= kw_txn_has_skipped(batch, member->first_command + 1); /* only the last one can hop */
-    if (!summary->left_home) summary->better_home = SIZE_MAX;
+    if (!summary->left_home) {
+        summary->better_home = SIZE_MAX;
+        summary->script_hops = 0;
+        summary->list_prefetch_hop = 0;
+        summary->used_list = false;
+    }
     if (summary->better_home == SIZE_MAX) return;
     struct kw_arg home = kw_txn_get_program(batch)->keys[summary->better_home]->name;
     summary->better_home = kw_txn_program_index_of(&member->job.program, home);

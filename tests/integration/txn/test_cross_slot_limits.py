@@ -292,6 +292,24 @@ class EndlessScripts(ComparisonTest):
             self.assertError(self.c("EVAL", text, 2, "a", "b"), "ERR The script switched between shards more often")
             self.assertEqual(self.c("SET", "b", 1), b"OK")
 
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_the_timeout_stops_a_script_that_has_not_written(self):
+        self.configure(self.proxy, "cross-slot-max-hops", 0)
+        self.configure(self.proxy, "request-timeout", 1500)
+        for text in (self.READS, self.READS + " redis.call('SET', KEYS[1], 1)"):
+            self.assertError(self.c("EVAL", text, 2, "a", "b"), "TIMEOUT The script was stopped")
+            self.assertEqual(self.c("SET", "b", 1), b"OK")
+
+    def test_the_timeout_does_not_stop_a_script_that_has_written(self):
+        self.configure(self.proxy, "cross-slot-max-hops", 0)
+        self.configure(self.proxy, "request-timeout", 1000)
+        text = """local start = redis.call('TIME')[1]
+            redis.call('SET', KEYS[1], 1)
+            repeat redis.call('SPOP', KEYS[2]) redis.call('SPOP', KEYS[3]) until redis.call('TIME')[1] - start > 2
+            return 1"""
+        self.assertEqual(self.c("EVAL", text, 3, "a", "b", "c"), 1)
+
     def test_script_kill_stops_script_that_has_not_written(self):
         # The second script takes locks, because it could write.
         for text in (self.READS, self.READS + " redis.call('SET', KEYS[1], 1)"):

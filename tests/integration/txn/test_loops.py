@@ -228,6 +228,48 @@ class MemberLoops(ComparisonTest):
         for new_loop, max_hops in ((loop_scripts.page, 15), (loop_scripts.scheduler, 16), (loop_scripts.friends, 10)):
             self.assertLessEqual(min(self.run_loop(new_loop()) for _ in range(3)), max_hops, new_loop.__name__)
 
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_sorted_loop_takes_few_hops(self):
+        for jobs in (400, 1500):  # without locks, and with them
+            self.assertLess(self.run_loop(loop_scripts.job_poll(jobs)), 100, jobs)
+
+    def test_other_orders_take_few_hops(self):
+        sources = [
+            "local ids = {} for _, id in ipairs(ARGV) do ids[id] = true end for id in pairs(ids) do",
+            "for i = 1, #ARGV, 3 do local id = ARGV[i]",
+        ]
+        for source, count in zip(sources, (900, 300)):
+            call = ("EVAL", loop(source, ["'DEL', 'key:' .. id"]), 1, "a", *loop_scripts.random_ids(900))
+            self.assertLess(self.run_loop(loop_scripts.Loop([], call, [0] * count)), MAX_HOPS, source)
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_script_remembers_whether_it_has_used_its_prefetch(self):
+        def reads(count):
+            before = self.calls("get")
+            self.run_loop(loop_scripts.sorted_top(count, 900))
+            return self.calls("get") - before
+
+        self.assertGreater(reads(24), 500)
+        self.assertLess(reads(24), 500)
+        delayed, prompt = (self.run_loop(loop_scripts.sorted_top(900, 900)) for _ in range(2))
+        self.assertLess(prompt, delayed)
+        self.assertLess(delayed, 150)
+
+    def test_a_page_of_a_busy_board_is_read_only_once(self):
+        page = loop_scripts.page(50)
+        self.run_loop(page)
+
+        def reads_per_row():
+            before = self.calls("zrevrank")
+            for _ in range(10):
+                self.assertEqual(self.c(*page.call), page.reply)
+            return (self.calls("zrevrank") - before) / (10 * 50 * len(loop_scripts.BOARDS))
+
+        with loop_scripts.writing_to_board(self.client()):
+            self.assertLess(min(reads_per_row() for _ in range(3)), 1.5)
+
     def test_pages_of_any_size(self):
         for name in ("EVAL", "EVAL_RO"):
             for rows in (5, 25, 1000):

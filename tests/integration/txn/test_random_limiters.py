@@ -19,6 +19,7 @@ from harness import SEED, SIZE, Worker, wait_until
 from held_transactions import multi
 
 SHORTCUTS = ("copies", "merging", "bundles", "prefetching", "deferred-writes")
+LOOP_KEYS = {"loop": 24, "sorted loop": 32}
 SERIAL = itertools.count()
 
 
@@ -38,12 +39,15 @@ FIELD_COUNTER = Counter("HGET KEY n", "HINCRBY KEY n 1", "HPEXPIRE KEY TTL FIELD
 SCRIPT = """
 local time = redis.call('TIME')
 local now, old, new = time[1] * 1000000 + time[2], {}, {}
+%(sort)s
 local function read(KEY) return tonumber(redis.call(%(read)s)) or 0 end
 for i, KEY in ipairs(%(keys)s) do old[i] = read(KEY) end
 for i, KEY in ipairs(%(keys)s) do new[i] = redis.call(%(increment)s) end
 for i, KEY in ipairs(%(keys)s) do if old[i] == 0 then redis.call(%(expire)s) end end
 %(finish)s -- %(name)s
 """
+# The tildes keep the keys apart in ARGV, so that no hop takes this for a loop in order.
+SORT = "for i = #ARGV, 1, -1 do if ARGV[i] == '~' then table.remove(ARGV, i) end end table.sort(ARGV)"
 # Like a token bucket, a limiter with computed keys also stores the time of its last call.
 STAMP = "return {old, new, now - (redis.call('GETSET', ARGV[1] .. ':time', now) or 0)}"
 
@@ -52,7 +56,7 @@ class Limiter:
     def __init__(self, rng, form, counter):
         self.name, self.form, self.counter, self.ttl_ms = "limit%d" % next(SERIAL), form, counter, rng.randint(2, 12)
         prefix = "{%s}" % self.name if form == "one slot" else self.name
-        self.keys = ["%s:%d" % (prefix, n) for n in rng.sample(range(1000), 24 if form == "loop" else rng.randint(3, 4))]
+        self.keys = ["%s:%d" % (prefix, n) for n in rng.sample(range(1000), LOOP_KEYS.get(form) or rng.randint(3, 4))]
 
     def __repr__(self):
         return "%s with %s, %d ms, on %s" % (self.form, self.counter, self.ttl_ms, self.keys)
@@ -61,10 +65,12 @@ class Limiter:
         return [{"KEY": key, "TTL": self.ttl_ms}.get(word, word) for word in template.split()]
 
     def script_call(self):
-        computes = self.form in ("computed", "loop")
+        computes = self.form in ("computed", *LOOP_KEYS)
         parts = {name: str(self.command(text, "KEY"))[1:-1].replace("'KEY'", "KEY") for name, text in vars(self.counter).items()}
         parts.update(name=self.name, keys="ARGV" if computes else "KEYS", finish=STAMP if computes else "return {old, new, 0}")
-        return ("EVAL", SCRIPT % parts, *((1, self.name) if computes else (len(self.keys),)), *self.keys)
+        parts.update(sort=SORT if self.form == "sorted loop" else "")
+        args = [word for key in self.keys for word in ("~", "~", key)] if parts["sort"] else self.keys
+        return ("EVAL", SCRIPT % parts, *((1, self.name) if computes else (len(self.keys),)), *args)
 
     def call_with_watch(self, c):
         replies = c.pipeline([("WATCH", *self.keys)] + [self.command(self.counter.read, key) for key in self.keys])
@@ -85,7 +91,7 @@ class Limiter:
 
 @pytest.mark.checker
 class Limiters(ComparisonTest):
-    FORMS = ("alone", "pipelined", "in MULTI", "computed", "loop", "one slot", "WATCH")
+    FORMS = ("alone", "pipelined", "in MULTI", "computed", "loop", "sorted loop", "one slot", "WATCH")
     COUNTERS = KEY_COUNTERS
     TEST_TIMEOUT = 600
 
@@ -103,7 +109,7 @@ class Limiters(ComparisonTest):
 
     def run_calls(self, server, limiter, windows):
         with server.client() as c:
-            for _ in range((3 if limiter.form == "loop" else 15) * SIZE):
+            for _ in range((3 if limiter.form in LOOP_KEYS else 15) * SIZE):
                 results = limiter.call(c)
                 self.assertNoErrors(results)
                 for old, new, elapsed_us in results:

@@ -11,7 +11,7 @@ from cross_slot_comparison import ComparisonTest
 
 STALE_MODULE = os.path.abspath(harness.bin_path("stale_module.so"))
 LOOPS = 60 * harness.SIZE
-IDS = range(100, 124)
+IDS = range(100, 140)
 KEYS = ["a", "b", "c"]  # one on each shard
 
 # K is a key, M a member, and n the number of the iteration.
@@ -39,11 +39,13 @@ SOURCES = [
     "local ids = ARGV for n = 1, #ids do",
     "local ids = redis.call('LRANGE', 'ids', 0, -1) for n = 1, #ids do",
     "local ids = redis.call('LRANGE', 'ids', 0, -1) for n = #ids, 1, -1 do",
+    "local ids = redis.call('LRANGE', 'ids', 0, -1) table.sort(ids) for n = 1, #ids do",
+    "local all, ids = redis.call('LRANGE', 'gaps', 0, -1), {} for i = 3, #all, 3 do ids[i / 3] = all[i] end table.sort(ids) for n = 1, #ids do",
 ]
 
 
 def fill(rng, key, kind):
-    members = rng.sample(IDS, rng.choice([0, 2, 16, 16, 24]))
+    members = rng.sample(IDS, rng.choice([0, 2, 27, 27, len(IDS)]))
     words = {"zset": lambda m: (rng.randrange(24), m), "hash": lambda m: (m, rng.randrange(24))}.get(kind, lambda m: (m,))
     name = {"zset": "ZADD", "set": "SADD", "hash": "HSET", "list": "RPUSH"}[kind]
     return [(name, key, *[word for member in members for word in words(member)])] if members else []
@@ -63,12 +65,12 @@ def random_loop(rng):
     body = [rng.choice(["%s", "%s", "if n %% 3 > 0 then %s end", "if n > 9 then %s end"]) % line for line in body]
     for key in rng.sample(KEYS, rng.randrange(3)):
         surprise = rng.choice([statement(key, SURPRISES[kinds[key]]), statement(key, ANY_TYPE)] * 3 + ["redis.setresp(3)", "return out"])
-        body.append("if n == %d then %s end" % (rng.randrange(6, 19), surprise))
+        body.append("if n == %d then %s end" % (rng.randrange(6, len(IDS) - 5), surprise))
     rng.shuffle(body)
     script = "local out, K, M = {}\nlocal function note(reply) out[#out + 1] = type(reply) == 'table' and reply.err or cjson.encode(reply) end\n"
     script += "%s local id = ids[n]\n%s\nend return out" % (rng.choice(SOURCES), "\n".join(body))
     ids = [rng.choice(IDS) if rng.random() < 0.15 else id_ for id_ in rng.sample(IDS, len(IDS))]
-    setup = [("RPUSH", "ids", *ids)]
+    setup = [("RPUSH", "ids", *ids), ("RPUSH", "gaps", *[word for id_ in ids for word in ("-", "-", id_)])]
     for key in KEYS:
         setup += fill(rng, key, kinds[key] if rng.random() < 0.93 else rng.choice(list(READS)))
     declared = ["ids"] + rng.sample(KEYS, rng.choice([0, 2, 3]))

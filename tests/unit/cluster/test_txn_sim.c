@@ -23,6 +23,8 @@
  * once. No key may outlive its evicted lock, or return from an eviction before its lock is released.
  *
  * In some worlds, scripts end with a loop that prefetches members and defers writes, or that exceeds the hop limit.
+ * Some of those loops sort their list first. In other worlds, a script reads for so long that it can time out just
+ * before its first write, while a recovery may be ahead of its coordinator.
  *
  * In some worlds, one write of the first transaction kills its node. That must happen only twice, and once more each
  * time that an operator retries it. Unless nodes also fail at random, no other transaction may be parked. Some of
@@ -64,7 +66,7 @@
 enum { SHARDS = 3, KEYS = 5, PROXIES = 2, TRANSACTIONS = 8, MAX_MEMBERS = 4, MAX_RUNS = 64, MAX_MESSAGES = 256 };
 enum { SEEDS = 300, MAX_MUTATION_SEEDS = 2000 };
 enum { MAX_STEP_BYTES = 3072 }; /* only the journal of a script that hops forever makes a step larger */
-enum { MAX_LOOP_STEP_BYTES = 8192, MIN_HOP_LIMIT = 5 };
+enum { MAX_LOOP_STEP_BYTES = 16384, MIN_HOP_LIMIT = 5 };
 enum { MS = 1000, SWEEP_US = 200 * MS, FAULTS_END_US = 3000 * MS, END_US = 15000 * MS, START_WALL_MS = 1000000 };
 enum { LAST_STEP_PERIOD = 12 }; /* one world in this many has `loses_last_steps` */
 enum { TIMEOUT_US = 2000 * MS };
@@ -108,6 +110,24 @@ static const char stream[] = "p:{c}stream"; /* model.lua has the same name */
     "  redis.call('GET', second) "                                                                                     \
     "end"
 
+#define SORTED_LOOP                                                                                                    \
+    "local members, runs = {}, {} "                                                                                    \
+    "for i, member in ipairs(redis.call('LRANGE', first .. ':shuffled', 0, -1)) do "                                   \
+    "  if i % 3 == 0 then members[i / 3] = member end "                                                                \
+    "end "                                                                                                             \
+    "table.sort(members) "                                                                                             \
+    "for _, member in ipairs(members) do for _, key in ipairs({first, second}) do "                                    \
+    "  local count = redis.call('HINCRBY', key .. ':sorted', member, 1) "                                              \
+    "  runs[key] = runs[key] or count "                                                                                \
+    "  if count ~= runs[key] then reply = {err = 'ERR a sorted loop got a wrong reply'} end "                          \
+    "end end"
+/* Its loop avoids KEYS, or a hop would prefetch the other arguments, whose slots the model lacks. */
+#define SLOW_SCRIPT                                                                                                    \
+    "for _ = 1, tonumber(ARGV[1]) <= 2 and 34 or 0 do "                                                                \
+    "  redis.call('GET', '{a}x') "                                                                                     \
+    "  redis.call('GET', '{b}x') "                                                                                     \
+    "end " WRITE_SCRIPT
+
 #define LIMITER                                                                                                        \
     "local count = redis.call('HINCRBY', first .. ':window', 'calls', 1) "                                             \
     "if count == 1 then redis.call('HPEXPIREAT', first .. ':window', now + 3, 'FIELDS', 1, 'calls') end "              \
@@ -120,8 +140,9 @@ static const char stream[] = "p:{c}stream"; /* model.lua has the same name */
 #define LIMITER_SCRIPT                                                                                                 \
     "local time = redis.call('TIME') local now = time[1] * 1000 + math.floor(time[2] / 1000) " WITH_LOOP(LIMITER)
 
-enum loops { NO_LOOPS, MEMBER_LOOPS, LONG_LOOPS, LIMITERS };
-static const char *const write_scripts[] = {WRITE_SCRIPT, WITH_LOOP(MEMBER_LOOP), WITH_LOOP(LONG_LOOP), LIMITER_SCRIPT};
+enum loops { NO_LOOPS, MEMBER_LOOPS, LONG_LOOPS, LIMITERS, SORTED_LOOPS, SLOW_SCRIPTS };
+static const char *const write_scripts[] = {WRITE_SCRIPT,   WITH_LOOP(MEMBER_LOOP), WITH_LOOP(LONG_LOOP),
+                                            LIMITER_SCRIPT, WITH_LOOP(SORTED_LOOP), SLOW_SCRIPT};
 
 enum workload { BATCH, DECLARED, UNDECLARED, UNDECLARED_WITH_TOKEN, READ, HOME_READ, WORKLOAD_COUNT };
 
@@ -200,6 +221,7 @@ static struct {
     unsigned restored_keys;
     unsigned lost_by_mark, survived_by_mark;
     unsigned verified_batches, verified_scripts; /* that got their replies after the step `verify` */
+    unsigned overdue_scripts;
 } totals;
 /* Protocol rules that the test breaks while delivering calls. */
 static enum sabotage {
@@ -532,8 +554,9 @@ static void open_model(const char *mutation) {
     if (luaL_dofile(lua, "tests/unit/cluster/txn_sim/model.lua")) fail_msg("%s", lua_tostring(lua, -1));
     call_model("intercept", "s", mutation);
     call_model("load", "ss", kw_lua_embedded_hop_script()->sha1, kw_lua_embedded_hop_script()->text.data);
-    static const char *const sources[] = {WRITE_SCRIPT, STREAM_SCRIPT,    WITH_LOOP(MEMBER_LOOP), WITH_LOOP(LONG_LOOP),
-                                          READ_SCRIPT,  HOME_READ_SCRIPT, LIMITER_SCRIPT};
+    static const char *const sources[] = {
+        WRITE_SCRIPT,     STREAM_SCRIPT,  WITH_LOOP(MEMBER_LOOP), WITH_LOOP(LONG_LOOP), READ_SCRIPT,
+        HOME_READ_SCRIPT, LIMITER_SCRIPT, WITH_LOOP(SORTED_LOOP), SLOW_SCRIPT};
     for (size_t i = 0; i < KW_ARRAY_LEN(sources); i++) {
         call_model("load", "ss", runtime_of(sources[i])->sha1, runtime_of(sources[i])->text.data);
     }
@@ -641,6 +664,10 @@ static struct kw_txn *new_txn(struct client *client, struct kw_txn_options optio
     if (world.run_count % 2) kw_txn_program_note_queue_use(&program, arg_of(client->first), capped_list);
     options.takes_token = client->workload == UNDECLARED_WITH_TOKEN;
     options.client_watches = client->watches;
+    if (world.loops == SLOW_SCRIPTS && client == world.clients)
+        options.timeout_us = (20 + random_below(300)) * (uint64_t)MS;
+    if (world.loops == SORTED_LOOPS) options.prefetch_delay_hops = random_below(48);
+    options.expects_conflicts = world.loops && world.run_count % 3 == 0;
     if (sabotage != HISTORY_DROPPED) options.history = client->history;
     options.token_levels = random_below(3); /* a script can leave the prefix of its token, and deadlock */
     options.expects_home = client->workload == HOME_READ || random_below(3) == 0;
@@ -933,6 +960,7 @@ static bool sweep(void) {
         found |= id != NULL;
         if (!id || is_running(proxy, id)) continue;
         struct kw_txn_options options = new_options();
+        if (world.loops == SLOW_SCRIPTS && random_below(2)) options.timeout_us = 20ULL * MS;
         struct kw_txn *txn = kw_txn_recovery_start(&(struct kw_arg){id, strlen(id)}, slot, &options, &time);
         if (txn) add_run(txn, NULL, proxy);
     }
@@ -1078,6 +1106,7 @@ static void execute(struct message *message) {
         bool has_barrier = call && call->needs_barrier && sabotage != NO_BARRIER;
         waits = call && call->replicate && sabotage != NO_WAIT && (has_barrier || lua_toboolean(lua, SECOND_RESULT));
         totals.steps++;
+        totals.overdue_scripts += message->reply.len && strstr(message->reply.data, "-TIMEOUT The script");
         totals.deadlocks += strstr(message->args.data, "deadlocked") != NULL;
         if (tracing) {
             printf("%9.3f run%u shard %u", (double)world.now_us / MS, call ? message->run->number : 0, message->shard);
@@ -1238,6 +1267,10 @@ static void create_world(unsigned seed) {
     world.killer.early_requests = seed % 11 % 4;
     if (seed % 9 == 5) world.loops = seed / 9 % 2 ? LONG_LOOPS : MEMBER_LOOPS;
     if (seed % 9 == 8) world.loops = LIMITERS;
+    if (seed % 27 == 2) world.loops = SORTED_LOOPS;
+    if (seed % 9 == 2 && !world.loops) world.loops = SLOW_SCRIPTS;
+    for (size_t i = 0; i < 2 && world.loops >= SORTED_LOOPS; i++)
+        world.clients[i] = (struct client){DECLARED, keys[0], keys[2], .start_us = after(2 * MS)};
     /* A limiter can find a later time only if another one overtakes it on the way to its undeclared key. */
     for (size_t i = 0; i < 3 && seed % 18 == 8; i++)
         world.clients[i] = (struct client){UNDECLARED, keys[1 + i], keys[4], .start_us = after(4 * MS)};
@@ -1327,7 +1360,9 @@ static void test_transactions_are_atomic_and_isolated(void **state) {
     print_message("%u evicted locks, records and tombstones were restored\n", totals.restored_keys);
     print_message("Kept replies: %u batches, %u scripts\n", totals.verified_batches, totals.verified_scripts);
     print_message("Marks: %u steps were lost, %u survived\n", totals.lost_by_mark, totals.survived_by_mark);
+    print_message("%u hops have stopped an overdue script\n", totals.overdue_scripts);
     if (seed_count < SEEDS) return;
+    assert_true(totals.overdue_scripts > 0);
     assert_true(totals.verified_batches > 0 && totals.verified_scripts > 0);
     assert_true(totals.lost_by_mark > 0 && totals.survived_by_mark > 0);
     assert_true(totals.restored_keys > 0);
@@ -1402,6 +1437,8 @@ static void test_every_rule_is_needed(void **state) {
          NONE},
         {"a loop prefetches the current values", "if name == 'HGET' and key:find(':counts$') then return false end",
          NONE},
+        {"a sorted loop prefetches the current values",
+         "if name == 'HGET' and key:find(':sorted$') then return false end", NONE},
         {"a stopped script runs its deferred writes",
          "if name == 'RPUSH' and request[3]:find('stops') then return 1 end", NONE},
         {"a script that hops passes on the writes of those before it",

@@ -236,8 +236,15 @@ end
 -- The members that a loop walks.
 local MEMBERS = { 'a', 'b', 'c', 'd', 'twice', 'twice', 'e', 'f' }
 
-function keyed.LRANGE()
-  return MEMBERS
+-- The members of a sorted loop. Its list has gaps, so that no hop takes it for a loop in order.
+local SHUFFLED, WITH_GAPS = {}, {}
+for i = 1, 23 do
+  SHUFFLED[i] = string.char(string.byte('a') + i * 5 % 23)
+  WITH_GAPS[3 * i - 2], WITH_GAPS[3 * i - 1], WITH_GAPS[3 * i] = 0, 0, SHUFFLED[i]
+end
+
+function keyed.LRANGE(key)
+  return string.find(key, ':shuffled$') and WITH_GAPS or MEMBERS
 end
 
 function keyed.HINCRBY(key, field, amount)
@@ -703,6 +710,12 @@ end
 -- A loop over members counts each one, and removes its mark. A long loop pushes before it takes, wherever it stops.
 local function check_loops(number, txn)
   for _, key in ipairs({ txn.first, txn.second }) do
+    local sorted = data[key .. ':sorted']
+    for _, member in ipairs(sorted and SHUFFLED or {}) do
+      if sorted[member] ~= sorted.a then
+        return 'a sorted loop on ' .. key .. ' has lost or repeated a write'
+      end
+    end
     local counts = data[key .. ':counts']
     for _, member in ipairs(counts and MEMBERS or {}) do
       if tonumber(counts[member]) ~= (counts.a or 0) * (member == 'twice' and 2 or 1) or data[key .. ':marks'] then
