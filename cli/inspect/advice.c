@@ -33,6 +33,8 @@ void kw_cli_advice_summarize(const redisReply *row, struct kw_str *out) {
                   KW_CLI_PLURAL(all), kw_redis_reply_map_int(row, "per_second", 0));
     if (total_us > 0) kw_str_printf(out, ", %s each", KW_CLI_TIME((double)total_us / (double)all));
     if (rejected > 0) kw_str_printf(out, ", %lld rejected", rejected);
+    const char *script = kw_redis_reply_map_string(row, "script");
+    if (script[0] != '\0') kw_str_printf(out, ". The script %s has looped over keys on several shards", script);
     kw_str_printf(out, ". %s", kw_redis_reply_map_string(row, "reason"));
 }
 

@@ -65,6 +65,7 @@ static const struct {
     [KW_VERDICT_SHARED_KEYS] = {"advised", "The operations share some keys, so one slot would be faster. Create the family only if all keys with this prefix will always fit on one shard."},
     [KW_VERDICT_PARALLEL] = {"distributed", "The operations use many different keys, so they run in parallel, and neither a family nor a slot move helps. If they are pipelines that need not be atomic, send them without MULTI (in redis-py, pass transaction=False). Their commands on different keys can then take effect out of order."},
     [KW_VERDICT_MANY_GROUPS] = {"advised", "The keys form many small groups. Each can have its own slot."},
+    [KW_VERDICT_LONG_SCRIPT] = {"advised", "One slot would make the script much faster. Create the family only if all keys with this prefix will always fit on one shard."},
     [KW_VERDICT_DENIED] = {"denied", "The prefix is listed in 'family-learning-deny'."},
     [KW_VERDICT_DELETED] = {"denied", "An operator has deleted a family for these keys."},
     [KW_VERDICT_OVERLAPS] = {"denied", "An operator's family has these keys or this name."},
@@ -93,6 +94,7 @@ static enum kw_verdict explain(struct kw_prefix_row *row, enum kw_verdict verdic
 static void add_totals(const struct kw_learner *learner, struct kw_prefix_row *row, const struct entry *entry) {
     const struct kw_sample *sample = &entry->sample;
     if (row->operations == 0) row->example = *sample;
+    kw_sampler_get_script(sample, row->script);
     row->operations += sample->weight;
     row->rejected += sample->attempts ? 0 : sample->weight;
     row->attempts += (uint64_t)sample->weight * sample->attempts;
@@ -510,6 +512,7 @@ static void add_row(struct kw_learner *learner, struct entry *const *entries, si
     snprintf(row.keys, sizeof(row.keys), "%.*s%s", len, prefix.data, rest);
 
     enum kw_verdict verdict = judge_keys(&workload, prefix.len > 0, policy->moves_slots);
+    if (row.script[0] && verdict != KW_VERDICT_COLOCATED) verdict = KW_VERDICT_LONG_SCRIPT;
     bool needs_help = verdict == KW_VERDICT_OBSERVING && !policy->moves_slots; /* and may be getting errors */
     bool is_advised = needs_help || strcmp(verdicts[verdict].state, "advised") == 0;
     const char *obstacle = family_obstacle(policy->families, &workload, prefix);
@@ -574,7 +577,7 @@ const struct kw_prefix_row *kw_learner_row(const struct kw_learner *learner, siz
 }
 
 static void print_row(const struct kw_prefix_row *row, int resp, struct kw_str *out) {
-    kw_str_resp_map(out, resp, 10);
+    kw_str_resp_map(out, resp, 11);
     kw_str_resp_named_text(out, "keys", row->keys);
     kw_str_resp_text(out, "example");
     size_t examples = row->example.key_count < 2 ? row->example.key_count : 2;
@@ -588,6 +591,7 @@ static void print_row(const struct kw_prefix_row *row, int resp, struct kw_str *
     kw_str_resp_named_text(out, "state", verdicts[row->verdict].state);
     kw_str_resp_named_text(out, "reason", row->reason);
     kw_str_resp_named_text(out, "fix", row->fix);
+    kw_str_resp_named_text(out, "script", row->script);
 }
 
 void kw_learner_print(const struct kw_learner *learner, int resp, struct kw_str *out) {

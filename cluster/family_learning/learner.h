@@ -28,7 +28,8 @@ enum kw_verdict {
     KW_VERDICT_SHARED_KEYS,    /* it may be the queue of an unknown library */
     KW_VERDICT_PARALLEL,
     KW_VERDICT_MANY_GROUPS, /* each operation stays within one ID, such as a user's */
-    KW_VERDICT_DENIED,      /* from here on, a queue that will not be learned soon */
+    KW_VERDICT_LONG_SCRIPT,
+    KW_VERDICT_DENIED, /* from here on, a queue that will not be learned soon */
     KW_VERDICT_DELETED,
     KW_VERDICT_OVERLAPS,
     KW_VERDICT_ADVISED,    /* the policy does not allow moves */
@@ -53,6 +54,7 @@ struct kw_prefix_row {
     char keys[KW_QUEUE_PATTERN_SIZE];    /* a glob pattern */
     char reason[KW_LEARNER_REASON_SIZE]; /* sentences that explain the verdict */
     char fix[KW_LEARNER_FIX_SIZE];       /* a keyway-cli command, a SELECT for the application, or "" */
+    char script[KW_SHA1_HEX + 1];        /* the digest of a script that is too slow across shards, or "" */
     struct kw_sample example;
     uint64_t operations, rejected, attempts, us; /* estimated totals */
     uint64_t recent;                             /* operations in the last few seconds */

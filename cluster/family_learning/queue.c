@@ -77,6 +77,12 @@ static const struct library libraries[] = {
     {.name = "laravel", .default_prefix = "queues:%", .prefix_word = "queues:",
      .shapes = "=,:notify,:reserved,:delayed",
      .anchor = ":notify", .companions_min = 1, .companions = "="},
+
+    /* Its script declares the prefix of the jobs as a key. */
+    {.name = "agenda", .default_prefix = "agenda",
+     .shapes = ":job:#nextRunAt;:job:,:jobs:all,:jobs:by_name:*,:jobs:by_next_run_at,:jobs:single:*",
+     .evidence = ":jobs:by_name:*,:jobs:by_next_run_at",
+     .anchor = ":jobs:by_next_run_at", .companions_min = 1, .companions = ":jobs:by_name:*"},
 };
 
 const struct kw_queue_marker kw_queue_markers[] = {
@@ -93,6 +99,7 @@ const struct kw_queue_marker kw_queue_markers[] = {
     {"docket",              "docket",     ":stream",         "TYPE %b:stream",         "stream"},
     {"sidekiq-unique-jobs", "uniquejobs", ":digests",        "TYPE %b:digests",        "zset"},
     {"laravel",             "*",          ":notify",         "TYPE %b",                "list"},
+    {"agenda", "*", ":jobs:by_next_run_at", "TYPE %b:jobs:by_next_run_at", "zset"},
     {0},
 };
 /* clang-format on */

@@ -33,6 +33,24 @@ void kw_sampler_set_keys(struct kw_sample *sample, const struct kw_arg *names, s
     (void)kw_queue_recognize(names, count, &sample->queue);
 }
 
+enum { KEYS_WITH_SCRIPT = KW_SAMPLE_KEYS - KW_SHA1_HEX / sizeof(uint32_t) };
+
+static bool has_script(const struct kw_sample *sample) {
+    return sample->traits & KW_SAMPLE_LONG_SCRIPT;
+}
+
+void kw_sampler_set_script(struct kw_sample *sample, const char sha1[KW_SHA1_HEX + 1]) {
+    sample->traits |= KW_SAMPLE_LONG_SCRIPT;
+    if (sample->key_count > KEYS_WITH_SCRIPT) sample->key_count = KEYS_WITH_SCRIPT;
+    memcpy(sample->hashes + KEYS_WITH_SCRIPT, sha1, KW_SHA1_HEX);
+}
+
+void kw_sampler_get_script(const struct kw_sample *sample, char sha1[KW_SHA1_HEX + 1]) {
+    if (!has_script(sample)) return;
+    memcpy(sha1, sample->hashes + KEYS_WITH_SCRIPT, KW_SHA1_HEX);
+    sha1[KW_SHA1_HEX] = '\0';
+}
+
 struct kw_arg kw_sampler_common_prefix(const struct kw_sample *sample) {
     const char *name = sample->names[0];
     size_t len = 0, at = 0;
@@ -64,8 +82,11 @@ void kw_sampler_add(struct kw_sampler *sampler, const struct kw_sample *sample) 
     reservoir->weight += sample->weight;
     uint64_t index = reservoir->seen++;
     if (index >= KW_SAMPLER_RESERVOIR_SIZE) {
-        if (random_below(sampler, reservoir->weight) / sample->weight >= KW_SAMPLER_RESERVOIR_SIZE) return;
+        /* One call of a long script must be reported, even among thousands of other operations. */
+        bool is_drawn = random_below(sampler, reservoir->weight) / sample->weight < KW_SAMPLER_RESERVOIR_SIZE;
+        if (!is_drawn && !has_script(sample)) return;
         index = random_below(sampler, KW_SAMPLER_RESERVOIR_SIZE);
+        if (has_script(&reservoir->samples[index]) && !has_script(sample)) return;
     }
     reservoir->samples[index] = *sample;
 }

@@ -6,6 +6,7 @@
 #pragma once
 
 #include "base/arg.h"
+#include "base/digest.h"
 #include "base/str.h"
 #include "cluster/family_learning/queue.h"
 
@@ -17,6 +18,7 @@ enum {
     KW_SAMPLE_COMPUTES_KEYS = 1 << 1, /* a script has used a key that it had not declared */
     KW_SAMPLE_DECLARES_NO_KEY = 1 << 2,
     KW_SAMPLE_HAS_ARGUMENTS = 1 << 3, /* a script's KEYS have other arguments too, which the sample omits */
+    KW_SAMPLE_LONG_SCRIPT = 1 << 4,   /* see kw_sampler_set_script() */
 };
 
 /* One operation. It has no pointers and no padding, and is sent as it is. */
@@ -36,6 +38,14 @@ struct kw_sample {
 
 /* Fills in the keys of a zeroed sample from the application's names, which must not be empty. */
 void kw_sampler_set_keys(struct kw_sample *sample, const struct kw_arg *names, size_t count);
+
+/*
+ * Marks a sample that has its keys as the call of a script that is too slow across shards. The digest replaces the last
+ * of `hashes`, because a sample has the same size in all releases.
+ */
+void kw_sampler_set_script(struct kw_sample *sample, const char sha1[KW_SHA1_HEX + 1]);
+/* Copies that digest. Does nothing if the sample has none. */
+void kw_sampler_get_script(const struct kw_sample *sample, char sha1[KW_SHA1_HEX + 1]);
 
 /*
  * Returns the longest prefix of all keys that consists of whole colon-separated segments, without its last colon. It

@@ -151,6 +151,8 @@ bool kw_txn_advice_sample(struct kw_server *server, const struct kw_txn_program 
                                .attempts = summary->ran ? (uint16_t)summary->attempts : 0,
                                .traits = selection.traits};
     kw_sampler_set_keys(&sample, selection.names, selection.count);
+    bool is_long = summary->script_hops >= KW_TXN_LONG_SCRIPT_HOPS || summary->used_list;
+    if (is_long && program->source_count == 1) kw_sampler_set_script(&sample, program->sources[0].sha1);
     pthread_mutex_lock(&server->advice->lock);
     kw_sampler_add(&server->advice->sampler, &sample);
     server->advice->is_due = true;

@@ -10,6 +10,7 @@ import time
 import pytest
 
 import harness
+import loop_scripts
 from harness import wait_until
 from learning_harness import LEARN_S, LearningTest
 
@@ -83,6 +84,13 @@ class Scripts(AdviceTest):
         row = self.follow_advice("jobs", lambda n: computed("jobs", ":alive", ":bodies", ":waiting"))
         self.assertEqual(row["fix"], "keyway-cli families set jobs '{jobs}*'")
 
+    def test_a_long_script_is_named_after_one_call(self):
+        setup, call, reply = loop_scripts.job_poll(300)
+        self.assertEqual(self.c.pipeline(setup + [call])[-1], reply)
+        digest, row = self.c.ok("SCRIPT", "LOAD", call[1]).decode(), self.advice()["poll:*"]
+        self.assertEqual((row["script"], row["fix"]), (digest, "keyway-cli families set poll '{poll}:*'"))
+        self.assertIn(digest, self.cli("advice", "--port", self.proxies[0].port, meta=False).stdout)
+
     def test_a_script_without_keys_gets_a_database(self):
         row = self.follow_advice("ql", lambda n: [("EVAL", KEYLESS, 0, "queues", "q:mail-work", "j:%d" % n)])
         self.assertEqual(row["fix"], "SELECT 3")
@@ -90,6 +98,21 @@ class Scripts(AdviceTest):
     def test_a_timestamp_in_keys_is_not_a_key(self):
         row = self.follow_advice("rsmq", lambda n: [("EVAL", COMPUTED, 2, "rsmq:mail", 1700000000 + n, "", ":Q")])
         self.assertEqual((row["example"], row["fix"]), ([b"rsmq:mail", b"rsmq:mail:Q"], "SELECT 3"))
+
+
+class Agenda(AdviceTest):
+    def test_its_polls_get_a_family(self):
+        for prefix in ("agenda", "shop"):
+            keys = [prefix + suffix for suffix in (":jobs:by_name:mail", ":jobs:by_next_run_at", ":job:")]
+            setup, call, reply = loop_scripts.job_poll(40, keys)
+            self.c.pipeline(setup)
+
+            def is_single_slot():
+                before = self.proxies[0].info()["cross_slot_transactions"]
+                self.assertEqual(self.c(*call), reply)
+                return self.proxies[0].info()["cross_slot_transactions"] == before
+
+            wait_until(is_single_slot, LEARN_S, "a family for " + prefix)
 
 
 class Workloads(AdviceTest):

@@ -240,6 +240,8 @@ static void test_libraries_are_recognized_by_their_names(void **state KW_UNUSED)
         {"dramatiq:__heartbeats__ dramatiq:default", "dramatiq", "dramatiq"},
         {"app app:__heartbeats__ app:mail.msgs app:mail", "dramatiq", "app"},
         {"app app:__heartbeats__ app:mail"},
+        {"agenda:jobs:by_name:mail agenda:jobs:by_next_run_at agenda:job:", "agenda", "agenda"},
+        {"shop:jobs:by_name:mail shop:jobs:by_next_run_at shop:job:", "agenda", "shop"},
         {"groupmq:mail:paused groupmq:mail:ready", "groupmq", "groupmq:mail"},
         {"groupmq:a:b:job:7 groupmq:a:b:groups groupmq:a:b:ready", "groupmq", "groupmq:a:b"},
         {"app:job:7 app:groups app:ready"},
