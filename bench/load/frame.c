@@ -65,6 +65,7 @@ void load_generator_init(struct load_generator *generator, const struct load_opt
         .random = (options->seed + 1) * 0x9E3779B97F4A7C15ULL,
         .keys = options->keys,
         .boards = options->boards,
+        .skewed = options->skewed,
         .rank_low = low,
         .rank_count = high >= low ? high - low + 1 : 1,
         .rank_digits = digits,
@@ -73,7 +74,11 @@ void load_generator_init(struct load_generator *generator, const struct load_opt
 }
 
 uint64_t load_generator_next_item(struct load_generator *generator) {
-    return generator->sequential ? generator->next_item++ : load_random_below(&generator->random, generator->keys);
+    if (generator->sequential) return generator->next_item++;
+    uint64_t item = load_random_below(&generator->random, generator->keys);
+    if (!generator->skewed) return item;
+    /* Cubing a uniform fraction gives a power law: the lowest tenth of the draws lands on a thousandth of the keys. */
+    return item * item / generator->keys * item / generator->keys;
 }
 
 static void put_digits(char *at, uint64_t number, unsigned width) {
@@ -291,6 +296,11 @@ static void fill(struct load_frame *frame, struct load_generator *generator, str
 void load_frame_fill(struct load_frame *frame, struct load_generator *generator) {
     struct fill_state state = {0};
     fill(frame, generator, &state);
+}
+
+void load_frame_fill_all(struct load_frame *frames, size_t count, struct load_generator *generator) {
+    struct fill_state state = {0};
+    for (size_t i = 0; i < count; i++) fill(&frames[i], generator, &state);
 }
 
 void load_frame_fill_item(struct load_frame *frame, struct load_generator *generator, uint64_t item) {

@@ -32,6 +32,7 @@ struct load_generator {
     uint64_t now_ms; /* updated by the caller */
     bool sequential; /* generate items in order, starting at next_item */
     uint64_t next_item;
+    bool skewed; /* prefer low item numbers */
 };
 
 void load_generator_init(struct load_generator *generator, const struct load_options *options);
@@ -84,6 +85,8 @@ void load_frame_deinit(struct load_frame *frame);
 
 /* Fills the holes for one request. */
 void load_frame_fill(struct load_frame *frame, struct load_generator *generator);
+/* Fills the frames of one request, which share their __item__. */
+void load_frame_fill_all(struct load_frame *frames, size_t count, struct load_generator *generator);
 /* Like load_frame_fill(), but uses `item` for __rand__ and __item__. */
 void load_frame_fill_item(struct load_frame *frame, struct load_generator *generator, uint64_t item);
 

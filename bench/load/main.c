@@ -48,6 +48,9 @@ static struct load_source *source_new(const struct load_options *options, const 
     const struct load_workload *workload = options->workload;
     size_t count = 0;
     if (workload->kind == LOAD_STREAM) return load_source_stream((uint32_t)options->connections, value, generator);
+    if (options->together) {
+        return load_source_commands_together(options->commands, options->command_count, value, generator);
+    }
     if (!workload->commands[0]) {
         return load_source_commands(options->commands, options->command_count, NULL, 0, value, generator);
     }
@@ -68,7 +71,12 @@ static void run_requests(const struct load_options *options, const struct load_n
     load_nodes_select((unsigned)options->database);
     struct load_source *source = source_new(options, nodes, value, &generator);
     struct load_run_options run_options = {
-        .clients = (uint32_t)options->connections, .pipeline = (uint32_t)options->pipeline, .rate = options->rate};
+        .clients = (uint32_t)options->connections,
+        .pipeline = (uint32_t)options->pipeline,
+        .rate = options->rate,
+        .poll_us = (uint32_t)options->poll_us,
+        .progress = options->progress ? load_progress_map(options->progress) : NULL,
+    };
     load_run_init(run, &run_options, nodes, source, &generator, pool);
     if (options->warmup > 0) load_run_phase(run, options->warmup, 0);
     load_cpu_read(&before, options);

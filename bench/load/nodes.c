@@ -6,6 +6,7 @@
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>
@@ -98,12 +99,24 @@ void load_nodes_select(unsigned database) {
     selected = database;
 }
 
+/* Runs a command with one argument on a blocking socket. Returns true if the reply is OK. */
+static bool setup_command(int fd, const char *name, const char *argument) {
+    char reply[5];
+    if (dprintf(fd, "*2\r\n$%zu\r\n%s\r\n$%zu\r\n%s\r\n", strlen(name), name, strlen(argument), argument) < 0)
+        return false;
+    return recv(fd, reply, sizeof(reply), MSG_WAITALL) == sizeof(reply) && reply[0] == '+';
+}
+
+static void log_in(int fd, const struct load_node *node) {
+    const char *password = getenv("BENCH_PASSWORD");
+    if (!password || !*password) return;
+    if (!setup_command(fd, "AUTH", password)) load_die("%s:%u rejected the password", node->host, node->port);
+}
+
 static void select_database(int fd) {
-    char text[32];
-    int len = snprintf(text, sizeof(text), "SELECT %u\r\n", selected);
-    if (send(fd, text, (size_t)len, MSG_NOSIGNAL) != len || recv(fd, text, 5, MSG_WAITALL) != 5 || text[0] != '+') {
-        load_die("cannot select database %u", selected);
-    }
+    char number[16];
+    (void)snprintf(number, sizeof(number), "%u", selected);
+    if (!setup_command(fd, "SELECT", number)) load_die("cannot select database %u", selected);
 }
 
 int load_node_connect(const struct load_node *node) {
@@ -118,6 +131,7 @@ int load_node_connect(const struct load_node *node) {
         load_die("cannot connect to %s:%u: %m", node->host, node->port);
     }
     freeaddrinfo(found);
+    log_in(fd, node);
     if (selected) select_database(fd);
     int on = 1;
     if (setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof(on)) != 0 || fcntl(fd, F_SETFL, O_NONBLOCK) != 0) {

@@ -19,6 +19,7 @@ enum option_kind {
     OPTION_FLAG,
     OPTION_COUNT,
     OPTION_REAL,
+    OPTION_TEXT,
     OPTION_ADDRESSES,
     OPTION_WORKLOAD,
     OPTION_COMMAND,
@@ -51,6 +52,10 @@ static const struct option table[] = {
     {"--seed", OPTION_COUNT, AT(seed), 0, UINT64_MAX, "N", "Seed for choosing keys (default: 1)"},
     {"--subscribers", OPTION_COUNT, AT(subscribers), 1, 1000000, "N", "Subscribers in the fanout workload"},
     {"--command", OPTION_COMMAND, AT(commands), 0, 0, "'WORD ...'", "Command for the command workload; repeatable"},
+    {"--together", OPTION_FLAG, AT(together), 0, 0, "", "Send all --command values as one request, with one __item__"},
+    {"--skewed", OPTION_FLAG, AT(skewed), 0, 0, "", "Send 10% of the requests to 0.1% of the keys"},
+    {"--poll", OPTION_COUNT, AT(poll_us), 1, 999999, "MICROSECONDS", "Poll for replies at this interval"},
+    {"--progress", OPTION_TEXT, AT(progress), 0, 0, "FILE", "Share the request count and a stop flag in this file"},
     {"--database", OPTION_COUNT, AT(database), 0, 15, "N", "Select this database (default: 0)"},
     {"--warmup", OPTION_COUNT, AT(warmup), 0, 1ULL << 50, "N", "Send this many requests before measuring"},
     {"--fill", OPTION_FLAG, AT(fill), 0, 0, "", "Write the workload's data first"},
@@ -82,7 +87,8 @@ static void usage_print(void) {
     for (const struct load_workload *w = NULL; (w = load_workload_next(w));) {
         (void)printf("  %-13s %s\n", w->name, w->summary);
     }
-    (void)printf("\nPrints one line of JSON. Exit codes: 0 success, 1 failure, 2 invalid options.\n");
+    (void)printf("\nThe clients log in with BENCH_PASSWORD, if that is set.\n");
+    (void)printf("Prints one line of JSON. Exit codes: 0 success, 1 failure, 2 invalid options.\n");
 }
 
 static uint64_t count_parse(const char *name, const char *text, uint64_t min, uint64_t max) {
@@ -129,6 +135,7 @@ static void option_apply(struct load_options *options, const struct option *opti
     case OPTION_FLAG: *(bool *)(void *)field = true; break;
     case OPTION_COUNT: *(uint64_t *)(void *)field = count_parse(option->name, value, option->min, option->max); break;
     case OPTION_REAL: *(double *)(void *)field = real_parse(option->name, value); break;
+    case OPTION_TEXT: *(const char **)(void *)field = value; break;
     case OPTION_ADDRESSES: addresses_parse(option->name, value, (struct load_addresses *)(void *)field); break;
     case OPTION_WORKLOAD:
         options->workload = load_workload_find(value);
@@ -165,6 +172,7 @@ static void validate(const struct load_options *options) {
     }
     if (custom_commands && options->command_count == 0) usage_error("workload command requires --command");
     if (!custom_commands && options->command_count > 0) usage_error("--command is for workload command only");
+    if (!custom_commands && options->together) usage_error("--together is for workload command only");
     if (fanout && options->subscribers == 0) usage_error("workload fanout requires --subscribers");
     if (fanout && options->size < LOAD_MESSAGE_MIN)
         usage_error("a fanout message must be at least %d bytes", LOAD_MESSAGE_MIN);

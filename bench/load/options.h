@@ -25,6 +25,10 @@ struct load_options {
     uint64_t watched_count;
     bool cluster;
     bool fill;
+    bool together;
+    bool skewed;
+    const char *progress; /* borrowed from argv, or NULL */
+    uint64_t poll_us;
     uint64_t connections;
     uint64_t pipeline;
     uint64_t requests; /* 0 runs for `seconds` instead */

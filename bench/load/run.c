@@ -171,7 +171,8 @@ static void conn_read(struct load_run *run, struct load_conn *conn) {
     load_client_resume(run, client, now);
 }
 
-static void events_run(struct load_run *run, uint64_t wait_ns) {
+/* Returns the number of connections that were ready. */
+static int events_run(struct load_run *run, uint64_t wait_ns) {
     struct epoll_event events[EVENTS_MAX];
     struct timespec wait = {.tv_sec = (time_t)(wait_ns / LOAD_NS_PER_SECOND),
                             .tv_nsec = (long)(wait_ns % LOAD_NS_PER_SECOND)};
@@ -187,6 +188,7 @@ static void events_run(struct load_run *run, uint64_t wait_ns) {
             run->source->read(run->source, run, conn);
         }
     }
+    return count;
 }
 
 /* ---- Phases. */
@@ -219,8 +221,14 @@ static void timeout_check(const struct load_run *run, uint64_t now) {
              (unsigned long long)run->stats.requests, (unsigned long long)run->issued);
 }
 
+static void progress_exchange(struct load_run *run) {
+    run->options.progress->requests = run->stats.requests;
+    if (run->options.progress->stop) run->limit = run->issued;
+}
+
 void load_run_phase(struct load_run *run, uint64_t requests, double seconds) {
     phase_reset(run, requests, seconds);
+    KW_ASSERT(run->options.clients > 0);
     bool open_loop = run->options.rate > 0;
     for (uint32_t i = 0; i < run->options.clients && !open_loop; i++) {
         batch_send(run, &run->clients[i], run->stats.begin_ns);
@@ -235,7 +243,13 @@ void load_run_phase(struct load_run *run, uint64_t requests, double seconds) {
             if (due < now + CHECK_INTERVAL_NS) wait_ns = due > now ? due - now : 0;
         }
         timeout_check(run, now);
-        events_run(run, wait_ns);
+        if (run->options.poll_us > 0) {
+            /* A server pays for waking a blocked client on its own host. It would not for a remote client. */
+            if (events_run(run, 0) < EVENTS_MAX) usleep(run->options.poll_us);
+        } else {
+            events_run(run, wait_ns);
+        }
+        if (run->options.progress) progress_exchange(run);
     }
 }
 

@@ -16,6 +16,7 @@
 #include "bench/load/frame.h"
 #include "bench/load/histogram.h"
 #include "bench/load/nodes.h"
+#include "bench/load/progress.h"
 
 enum { LOAD_READ_BYTES = 256 * 1024 };
 
@@ -61,7 +62,9 @@ struct load_stats {
 struct load_run_options {
     uint32_t clients;
     uint32_t pipeline;
-    double rate; /* requests per second; 0 selects a closed loop */
+    double rate;                    /* requests per second; 0 selects a closed loop */
+    uint32_t poll_us;               /* 0 blocks until a reply arrives */
+    struct load_progress *progress; /* borrowed, or NULL */
 };
 
 struct load_run {

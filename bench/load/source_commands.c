@@ -1,4 +1,4 @@
-/* A source that cycles through a list of commands. All clients share the position in the list. */
+/* Sources that send a list of commands, either together or in turn. All clients share the position in the list. */
 #include "base/alloc.h"
 #include "bench/load/sources.h"
 
@@ -14,6 +14,13 @@ static void request(struct load_source *source, struct load_run *run, struct loa
     if (++commands->next == commands->count) commands->next = 0;
     load_frame_fill(frame, run->generator);
     load_client_send(run, client, frame, index);
+}
+
+static void request_together(struct load_source *source, struct load_run *run, struct load_client *client,
+                             uint32_t index) {
+    struct commands *commands = KW_CONTAINER_OF(source, struct commands, source);
+    load_frame_fill_all(commands->frames, commands->count, run->generator);
+    for (size_t i = 0; i < commands->count; i++) load_client_send(run, client, &commands->frames[i], index);
 }
 
 static void commands_free(struct load_source *source) {
@@ -36,6 +43,15 @@ struct load_source *load_source_commands(const char *const *texts, size_t count,
         if (bytes > commands->source.bytes) commands->source.bytes = bytes;
     }
     return &commands->source;
+}
+
+struct load_source *load_source_commands_together(const char *const *texts, size_t count,
+                                                  const struct load_value *value,
+                                                  const struct load_generator *generator) {
+    struct load_source *source = load_source_commands(texts, count, NULL, 0, value, generator);
+    source->request = request_together;
+    source->bytes *= count;
+    return source;
 }
 
 void load_source_free(struct load_source *source) {

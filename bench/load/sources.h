@@ -10,6 +10,11 @@
 struct load_source *load_source_commands(const char *const *commands, size_t count, const char *repeat, unsigned times,
                                          const struct load_value *value, const struct load_generator *generator);
 
+/* Creates a source whose every request consists of all `commands`, such as a transaction. */
+struct load_source *load_source_commands_together(const char *const *commands, size_t count,
+                                                  const struct load_value *value,
+                                                  const struct load_generator *generator);
+
 /* Creates a source that splits a command of `times` elements by slot. Each element starts with a key. */
 struct load_source *load_source_split(const char *command, const char *repeat, unsigned times,
                                       const struct load_value *value, const struct load_generator *generator);
