@@ -8,6 +8,13 @@ add_executable(bench_load ${load_sources})
 target_link_libraries(bench_load PRIVATE kw_cluster)
 add_dependencies(bench_load bench_floor)
 
+# The emulated cores of `./dev bench capacity`. Stock servers load this library, so it must not get kw_flags' sanitizers.
+add_library(bench_emulated_core MODULE emulated_core.c)
+target_compile_definitions(bench_emulated_core PRIVATE _GNU_SOURCE)
+target_compile_options(bench_emulated_core PRIVATE -Wall -Wextra -Wshadow -Wconversion)
+set_target_properties(bench_emulated_core PROPERTIES PREFIX "" LIBRARY_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR}/bin)
+add_dependencies(bench_load bench_emulated_core)
+
 # The load generator for metadata services. It needs HTTP/2 for etcd.
 pkg_check_modules(NGHTTP2 IMPORTED_TARGET libnghttp2)
 if(NGHTTP2_FOUND)

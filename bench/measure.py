@@ -160,11 +160,15 @@ def git(*args):
     return done.stdout.strip()
 
 
-def host_info():
-    """Returns the host details and versions that are published with the results."""
+def host_info(ignored=()):
+    """Returns the host details and versions that are published with the results.
+
+    Changes to the `ignored` paths do not mark the commit as modified.
+    """
+    changes = git("status", "--porcelain", "--", *(":(exclude)%s" % path for path in ignored))
     return {
         "date": datetime.datetime.now(datetime.timezone.utc).strftime("%Y-%m-%d %H:%M UTC"),
-        "commit": git("rev-parse", "--short", "HEAD") + (" (modified)" if git("status", "--porcelain") else ""),
+        "commit": git("rev-parse", "--short", "HEAD") + (" (modified)" if changes else ""),
         "kernel": platform.release(),
         "processors": os.cpu_count(),
         "processor": cpu_model(),
