@@ -28,6 +28,7 @@ TESTED = {
     FRAMEWORKS: {*CACHES, "BullMQ", "Sidekiq", "Celery"},
     FUNCTIONS: {"Python", "Node.js", "PHP"},
     LOCKS: {"Python", "Node.js", "From an application"},
+    "develop/leaderboards.md": {"Name the keys", "Record a score", "List the top users", "Look up a rank"},  # test_leaderboards.py
 }
 
 
