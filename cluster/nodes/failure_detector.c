@@ -545,7 +545,8 @@ static void tick_monitor(struct monitor *monitor, uint64_t now) {
     if (monitor->progress && kw_progress_link_poll(monitor->progress, silent_ms(monitor, now)))
         monitor->progress_ms = now;
 
-    bool is_late = monitor->pending_ms && now - monitor->pending_ms >= LATE_MS;
+    /* A request of this tick can be newer than `now`, so a subtraction would wrap around. */
+    bool is_late = monitor->pending_ms && now >= monitor->pending_ms + LATE_MS;
     if (!is_connected || is_late) {
         keep_link_socket(monitor);
         if (now - monitor->dialed_ms >= dial_pause_ms(monitor, now)) dial_node(monitor);
