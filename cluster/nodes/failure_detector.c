@@ -519,6 +519,7 @@ static void send_heartbeat(struct monitor *monitor, uint64_t now) {
     if (monitor->pending_ms) return;
     if (now - monitor->info_sent_ms >= INFO_MS) {
         send_info(monitor, false);
+        monitor->pinged_ms = monitor->info_sent_ms; /* its reply proves as much as that of a PING */
     } else if (now - monitor->pinged_ms >= PING_MS) {
         send_ping(monitor);
     }

@@ -144,6 +144,7 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) 
         struct kw_arg value = line, name = kw_arg_cut(&value, ':');
         if (kw_arg_equals(name, "keyway_lease")) out->lease = parse_lease(value);
         for (size_t i = 0; name.len < line.len && i < KW_ARRAY_LEN(fields); i++) {
+            if (KW_LIKELY(name.len != fields[i].name.len) || name.data[0] != fields[i].name.data[0]) continue;
             bool second = fields[i].at == offsetof(struct kw_node_info, offset) && out->offset;
             if (!second && kw_arg_same(name, fields[i].name)) set_field(out, &fields[i], value.data, value.len);
         }
