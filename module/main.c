@@ -20,6 +20,7 @@
 #include "module/keyspace/used_databases.h"
 #include "module/lease/fence.h"
 #include "module/lease/identity.h"
+#include "module/lease/idle.h"
 #include "module/lease/lease.h"
 #include "module/lease/lease_file.h"
 #include "module/lease/stall.h"
@@ -154,6 +155,7 @@ static void on_disconnect(const rm_client_info *client) {
 }
 
 static void on_server_event(rm_context *context, rm_event event, uint64_t phase, void *data) {
+    kw_idle_on_event(event.id);
     switch (event.id) {
     case RM_EVENT_LOOP: on_loop(context, phase == RM_LOOP_AFTER_SLEEP); break;
     case RM_EVENT_CRON: on_timer(context); break;
@@ -190,6 +192,7 @@ static void print_state(rm_info_context *info) {
     rm.InfoAddFieldLongLong(info, "parked_slots", kw_lock_index_count_parked());
     kw_handover_guard_print_info(info);
     kw_module_marks_print_info(info);
+    rm.InfoAddFieldLongLong(info, "info_reads", kw_server_info_read_count());
     rm.InfoAddFieldLongLong(info, "deadlines", 1);
     rm.InfoAddFieldLongLong(info, "flush_holds", 1);
 }
@@ -203,6 +206,7 @@ static void print_info(rm_info_context *info, int for_crash_report) {
 }
 
 static int on_key_event(rm_context *context, int type, const char *event, rm_string *key) {
+    kw_idle_interrupt(); /* expiration and eviction need no command */
     if (type == RM_ON_GENERIC && strcmp(event, "del") == 0) kw_lease_on_deletion();
     kw_field_expiry_on_key_event(context, event, key);
     if (type == RM_ON_EVICTED) kw_slot_copies_on_eviction(kw_text_of(key));

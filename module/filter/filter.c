@@ -23,6 +23,7 @@
 #include "module/keyspace/used_databases.h"
 #include "module/lease/aof.h"
 #include "module/lease/fence.h"
+#include "module/lease/idle.h"
 #include "module/lease/lease.h"
 #include "module/lease/order.h"
 #include "module/lease/stall.h"
@@ -529,6 +530,7 @@ __attribute__((noinline)) static void inspect(struct kw_filter_request r) {
 }
 
 void kw_filter_run(rm_command *command) {
+    kw_idle_on_command(command);
     struct kw_filter_request r = {command, .slot = KW_NO_SLOT, .tag_slot = KW_NO_SLOT};
     /* With this copy, a plain command does not pay for initializing the other fields. */
     if (run_first_stages(&r) == PASS)

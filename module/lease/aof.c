@@ -13,8 +13,10 @@
 
 #include <stdio.h>
 
+#include "module/lease/idle.h"
 #include "module/lease/lease.h"
 #include "module/lease/lease_file.h"
+#include "module/server/context.h"
 #include "module/server/info.h"
 #include "module/server/node_table.h"
 #include "module/server/replication.h"
@@ -107,10 +109,16 @@ void kw_aof_on_loading(bool finished) {
     kw_lease_file_save_aof(record);
 }
 
+/* The file of an idle node does not change, but replication pings still advance its offset. */
+static bool is_record_current(void) {
+    if (!kw_idle_is_reached() || kw_lease_file->aof.is_outdated) return false;
+    return recorded_offset > 0 && kw_idle_read_replication(kw_context_is_replica()).offset == recorded_offset;
+}
+
 void kw_aof_on_cron(void) {
     bool is_saving = kw_lease_file->aof.is_outdated && rm.GetContextFlags(kw_context) & RM_HAS_AOF;
     kw_safety_report(KW_SAFETY_REWRITE, is_saving && kw_server_info_rewrite_has_failed());
-    needs_update = true;
+    if (!is_record_current()) needs_update = true;
 }
 
 /*
@@ -182,7 +190,7 @@ long long kw_aof_read_offset(void) {
         bool is_current = update();
         if (is_current) return recorded_offset;
     }
-    return kw_server_info_replication(false).offset;
+    return kw_idle_read_replication(false).offset;
 }
 
 /*

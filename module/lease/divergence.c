@@ -20,6 +20,7 @@
 #include "module/lease/divergence.h"
 
 #include "module/lease/fence.h"
+#include "module/lease/idle.h"
 #include "module/lease/lease.h"
 #include "module/lease/lease_file.h"
 #include "module/lib/sm.h"
@@ -117,6 +118,8 @@ static void follow_lease_file(void) {
 
 /* Returns true if the counter has changed to a value other than 0 since the last call. */
 static bool take_new_errors(void) {
+    if (kw_idle_is_reached()) return false; /* it has received no write that it could reject */
+
     long long errors = kw_server_info_rejected_replication();
     bool changed = errors > 0 && errors != divergence.known_errors;
     divergence.known_errors = errors;

@@ -41,6 +41,7 @@
 #include "module/lease/divergence.h"
 #include "module/lease/fence.h"
 #include "module/lease/identity.h"
+#include "module/lease/idle.h"
 #include "module/lease/lease_file.h"
 #include "module/lease/order.h"
 #include "module/lease/stall.h"
@@ -119,6 +120,7 @@ static void load_rule(uint64_t now) {
     kw_lease_rule_init(&rule, &self, saved, replica, serial, now);
     has_restarted = rule.enabled;
     loaded = true;
+    kw_idle_interrupt();
 }
 
 static void adopt_role(uint64_t now) {
@@ -160,7 +162,7 @@ static bool lacks_lease(enum kw_lease_rule_status status) {
 static void send_report(uint64_t now) {
     KW_MODULE_ASSERT(rule.replica);
     struct report message = {.echo = htole64(kw_lease_rule_promise(&rule, now))};
-    struct kw_replication_info own = kw_server_info_replication(rule.replica);
+    struct kw_replication_info own = kw_idle_read_replication(rule.replica);
     message.offset = htole64((uint64_t)own.offset);
     memcpy(message.history, own.history, sizeof(message.history));
     rm.SendClusterMessage(kw_context, kw_lease_primary_id(), MESSAGE_REPORT, (const char *)&message, sizeof(message));
@@ -189,7 +191,7 @@ static void on_report(const struct kw_node_id *sender, const unsigned char *payl
 
     struct report theirs;
     memcpy(&theirs, payload, sizeof(theirs));
-    struct kw_replication_info own = kw_server_info_replication(false);
+    struct kw_replication_info own = kw_idle_read_replication(false);
     bool same_history = memcmp(theirs.history, own.history, sizeof(own.history)) == 0;
     long long their_offset = same_history ? (long long)le64toh(theirs.offset) : -1;
 
@@ -339,7 +341,7 @@ static void on_tick(rm_context *context KW_UNUSED, void *data KW_UNUSED) {
     } else if (rule.enabled && rule.replica) {
         send_report(now);
     } else if (rule.member_count > 0) {
-        kw_lease_rule_sample(&rule, kw_server_info_replication(rule.replica).offset, now);
+        kw_lease_rule_sample(&rule, kw_idle_read_replication(rule.replica).offset, now);
     }
 }
 
@@ -420,6 +422,7 @@ void kw_lease_on_deletion(void) {
 }
 
 void kw_lease_on_cron(void) {
+    kw_idle_on_cron();
     kw_lease_file_retry();
     kw_divergence_tick();
     if (kw_lease_file->is_diverged) kw_identity_invalidate(); /* kw_divergence_newest_source() depends on the time */

@@ -13,12 +13,22 @@
 enum { FREQUENT_US = 100 * 1000 };
 
 static uint64_t frequent_until_us;
+static long long read_count;
 
 /* Some sections of INFO, in one of two forms. */
 struct sections {
     rm_info *fields;
     char *text; /* owned */
 };
+
+long long kw_server_info_read_count(void) {
+    return read_count;
+}
+
+static rm_info *get_fields(const char *section) {
+    read_count++;
+    return rm.GetServerInfo(NULL, section);
+}
 
 void kw_server_info_expect_frequent_reads(void) {
     frequent_until_us = kw_server_clock_us() + FREQUENT_US;
@@ -46,7 +56,7 @@ static struct sections call_info(const char *first, const char *second) {
 static void need_section(struct sections *info, const char *section) {
     if (info->text) return;
     if (info->fields) rm.FreeServerInfo(NULL, info->fields);
-    info->fields = rm.GetServerInfo(NULL, section);
+    info->fields = get_fields(section);
 }
 
 static struct sections read_section(const char *section) {
@@ -85,7 +95,7 @@ static long long read_number(const char *section, const char *field) {
 
 /* Returns false, and leaves an empty string, if the field is missing. */
 static bool read_string(const char *section, const char *field, char *value, size_t size) {
-    rm_info *info = rm.GetServerInfo(NULL, section);
+    rm_info *info = get_fields(section);
     const char *text = rm.ServerInfoGetFieldC(info, field);
     snprintf(value, size, "%s", text ? text : "");
     rm.FreeServerInfo(NULL, info);

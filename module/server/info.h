@@ -22,6 +22,8 @@ struct kw_link_info {
     long long offset, backlog_size; /* this node's own, in bytes */
 };
 
+/* Counts the sections that were read through the module API, which the statistics of the server omit. */
+long long kw_server_info_read_count(void);
 /* Makes the reads of the next moment cheaper, at the price of showing them in MONITOR. Their results do not change. */
 void kw_server_info_expect_frequent_reads(void);
 struct kw_replication_info kw_server_info_replication(bool as_replica);

@@ -446,6 +446,11 @@ void host_sleep(int nth) {
     if (!node_is_busy(nth)) host_fire(nth, RM_EVENT_LOOP, 0);
 }
 
+/* Stands for a keyspace event, or for a command of the replication stream, which the filter sees on a real server. */
+void host_report_data_change(int nth) {
+    hosts[nth].module.on_data_change();
+}
+
 void host_filter(int nth, rm_command *command) {
     int previous = enter(nth);
     hosts[nth].module.filter(command);

@@ -78,6 +78,7 @@ static void remove_keys(int nth, slot_mask slots) {
     struct item *item = append(nth);
     item->lacks_keys |= (item->filled & slots) != 0;
     item->filled &= ~slots;
+    host_report_data_change(nth);
 }
 
 void node_delete_keys(int nth, slot_mask slots) {
@@ -94,6 +95,7 @@ void node_flush(int nth) {
 void node_expire_keys(int nth) {
     sim_trace("* the keys of node %d expire", nth);
     append(nth)->filled = 0;
+    host_report_data_change(nth);
 }
 
 /* ---- Replication */
@@ -134,6 +136,7 @@ void node_catch_up(int nth) {
     if (!receives_stream(nth)) return;
     int head = node_at(node->master)->head;
     while (head > node->head && sim.items[head].at_ms + node->lag_ms > sim.now_ms) head = sim.items[head].before;
+    if (head != node->head) host_report_data_change(nth);
     node->head = head;
 }
 
@@ -142,6 +145,7 @@ bool node_reject_write(int nth) {
     if (!receives_stream(nth) || state_of(node->master) != RUNNING) return false;
     sim_trace("* node %d rejects a write of its primary", nth);
     sim.guarantees[node->shard].disturbed = true;
+    host_report_data_change(nth);
     node->rejected_writes++;
     node->differs_ms = sim.now_ms;
     if (sim_pick(2)) (void)server_accepts(nth, true, COMMAND("CONFIG", "RESETSTAT"));

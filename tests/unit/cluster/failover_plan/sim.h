@@ -239,6 +239,7 @@ void host_fire(int nth, uint64_t event, uint64_t phase);
 /* These begin and end an iteration of the event loop. A busy server tells its modules of neither. */
 void host_wake(int nth);
 void host_sleep(int nth);
+void host_report_data_change(int nth);
 void host_filter(int nth, rm_command *command);
 void host_run_command(int nth, rm_command *command, struct kw_str *reply);
 void host_receive(int nth, int sender, uint8_t type, const unsigned char *payload, uint32_t length);

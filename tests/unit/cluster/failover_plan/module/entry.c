@@ -10,6 +10,7 @@
 #include "module/lease/aof.h"
 #include "module/lease/fence.h"
 #include "module/lease/identity.h"
+#include "module/lease/idle.h"
 #include "module/lease/lease.h"
 #include "module/lease/order.h"
 #include "module/lease/stall.h"
@@ -68,6 +69,7 @@ FILE *__wrap_fopen(const char *path KW_UNUSED, const char *mode KW_UNUSED) {
 /* ---- The server */
 
 static void on_event(uint64_t event, uint64_t phase) {
+    kw_idle_on_event(event);
     if (event == RM_EVENT_LOOP) {
         kw_lease_on_loop();
         if (phase == RM_LOOP_AFTER_SLEEP) kw_server_pause_on_loop();
@@ -85,6 +87,7 @@ static void on_event(uint64_t event, uint64_t phase) {
 
 /* The clients send only SET and WAIT. */
 static void filter(rm_command *command) {
+    kw_idle_on_command(command);
     if (kw_server_call_is_running) return;
     struct kw_text name = kw_argument(command, 0);
     kw_lease_before_command(name);
@@ -121,5 +124,11 @@ struct sim_module sim_module_load(const rm_api *api, const struct sim_system *sy
     kw_context = context;
     host = system;
     kw_lease_init(context);
-    return (struct sim_module){on_event, filter, run_command, kw_lease_print_info, kw_lease, &kw_fence_is_rejecting};
+    return (struct sim_module){.on_event = on_event,
+                               .on_data_change = kw_idle_interrupt,
+                               .filter = filter,
+                               .run_command = run_command,
+                               .print_info = kw_lease_print_info,
+                               .rule = kw_lease,
+                               .is_fenced = &kw_fence_is_rejecting};
 }

@@ -21,6 +21,7 @@ struct sim_system {
 /* The entry points and the state of one copy. */
 struct sim_module {
     void (*on_event)(uint64_t event, uint64_t phase);
+    void (*on_data_change)(void);
     rm_filter_fn *filter;
     rm_command_fn *run_command;
     void (*print_info)(rm_info_context *info);
