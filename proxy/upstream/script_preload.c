@@ -98,6 +98,23 @@ static void ensure_call(void *context, const struct kw_arg *sha1) {
     ensure(calls->link, sha1->data, sha1->len, calls->logical_time, true);
 }
 
+/* An EVALSHA with few arguments has a fixed layout. Parsing it again would take 6% of the request's instructions. */
+static bool find_digest(struct kw_arg frame, struct kw_arg *sha1) {
+    static const char name_header[] = "\r\n$7\r\n";
+    static const char digest_header[] = "\r\n$40\r\n";
+    size_t count_end = strlen("*9");
+    size_t name_end = count_end + strlen(name_header) + strlen("EVALSHA");
+    size_t digest_start = name_end + strlen(digest_header);
+
+    bool has_fixed_layout = frame.len >= digest_start + KW_SHA1_HEX &&
+                            memcmp(frame.data + count_end, name_header, strlen(name_header)) == 0 &&
+                            memcmp(frame.data + name_end, digest_header, strlen(digest_header)) == 0;
+    if (!has_fixed_layout) return kw_request_parser_peek_arg(frame.data, frame.len, 1, sha1);
+
+    *sha1 = (struct kw_arg){frame.data + digest_start, KW_SHA1_HEX};
+    return true;
+}
+
 void kw_script_preload_ensure(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len) {
     struct kw_arg head = bytes ? (struct kw_arg){bytes, len} : kw_frame_head(&req->frame);
     if (!head.data) return;
@@ -106,7 +123,7 @@ void kw_script_preload_ensure(struct kw_link *link, const struct kw_request *req
         /* A transaction: the scripts that its own commands define are registered by now. */
         struct calls calls = {link, kw_script_registry_sequence(link->worker->server->scripts)};
         kw_script_calls_each_digest(head.data, head.len, ensure_call, &calls);
-    } else if (kw_request_parser_peek_arg(head.data, head.len, 1, &sha1)) {
+    } else if (find_digest(head, &sha1)) {
         ensure(link, sha1.data, sha1.len, req->plan.script_sequence,
                !(req->plan.flags & KW_REQF_WRAPPED_SCRIPT)); /* no EVAL brings a hop script */
     }
