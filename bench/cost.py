@@ -3,6 +3,8 @@ Counts the instructions and system calls that the proxy spends per request, next
 
     ./dev bench cost [ROW ...]              Print all workloads (cost_workloads.py) and the targets, or the given workloads
     ./dev bench cost --targets              Print only the targets, next to commit 997cb7a (built on first use)
+    ./dev bench cost --against COMMIT [ROW ...]
+                                            Print the workloads next to the proxy of a commit (built on first use)
     ./dev bench cost --profile ROW [-n N]   Also print the N most expensive functions of one workload
     ./dev bench cost --rewrite              Measure all workloads and save the result as the new baseline
 """
@@ -138,6 +140,25 @@ def show_targets(proxies):
         print("| %s | %s | %s | &le; %s: %s |" % (title, text(found[0]), before, text(limit), verdict), flush=True)
 
 
+def show_against(names, commit):
+    """Prints the instructions and writes of the current proxy and of a commit's. An extra round trip shows as a write."""
+    program = os.path.join(earlier.build(commit, ["keyway-proxy"]), "keyway-proxy")
+    with running(METERS) as proxies, contextlib.ExitStack() as stack:
+        print("| Workload | Instructions at %s | Now | Ratio | Writes at %s | Now | Ratio |" % (commit, commit))
+        print("|---|--:|--:|--:|--:|--:|--:|")
+        pairs = []
+        for meter, proxy in zip(METERS, proxies):
+            other = meter(proxy.cluster, program=program)
+            stack.callback(other.stop)
+            pairs.append((other, proxy))
+        for name in names:
+            cells = [name]
+            for pair, figure, text in zip(pairs, ("instructions", "write"), ("%.0f", "%.3f")):
+                before, now = (proxy.measure(cost_workloads.ROWS[name])[figure] for proxy in pair)
+                cells += [text % before, text % now, "%.3f" % (now / before)]
+            print("| %s |" % " | ".join(cells), flush=True)
+
+
 def show_profile(name, lines, proxy):
     print("\nInstructions per %s for %s, by function:" % (cost_workloads.ROWS[name].unit, name))
     costs = proxy.profile(cost_workloads.ROWS[name])
@@ -149,6 +170,7 @@ def show_profile(name, lines, proxy):
 def main(args):
     options = argparse.ArgumentParser(prog="./dev bench cost", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     options.add_argument("--profile", metavar="ROW", choices=list(cost_workloads.ROWS), help="Profile this workload")
+    options.add_argument("--against", metavar="COMMIT", help="Compare with the proxy of this commit")
     options.add_argument("--rewrite", action="store_true", help="Save the results as the new baseline")
     options.add_argument("--targets", action="store_true", help="Measure only the targets")
     options.add_argument("--no-baseline", action="store_true", help="Do not build or run commit " + EARLIER_COMMIT)
@@ -163,6 +185,10 @@ def main(args):
         sys.exit("--rewrite measures all workloads. Remove the workload names.")
     if options.targets and (options.rows or options.profile or options.rewrite):
         sys.exit("--targets cannot be combined with workload names, --profile or --rewrite.")
+    if options.against:
+        if options.targets or options.profile or options.rewrite:
+            sys.exit("--against cannot be combined with --targets, --profile or --rewrite.")
+        return show_against(names, options.against)
     with_targets = not (options.rows or options.profile or options.rewrite)
     earlier_bin = earlier.build(EARLIER_COMMIT) if with_targets and not options.no_baseline else None
     with running(METERS[:1] if options.targets else METERS, earlier_bin) as proxies:

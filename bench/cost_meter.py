@@ -74,6 +74,7 @@ class Meter(harness.Proxy):
         return "cannot trace processes on this host: %s" % probe.stderr.strip() if probe.returncode else ""
 
     def __init__(self, cluster, directives=None, program=None):
+        self.cluster = cluster
         self.nodes = [node.proc for node in cluster.nodes]
         super().__init__(cluster, dict(DIRECTIVES, **(directives or {})), program=program)
 
