@@ -30,6 +30,7 @@
 #include "proxy/request/async.h"
 #include "proxy/txn/jobs/job.h"
 #include "proxy/txn/jobs/setup.h"
+#include "proxy/txn/load/conflict_rate.h"
 #include "proxy/txn/load/hot_key.h"
 #include "proxy/txn/load/load.h"
 #include "proxy/txn/queue/merge.h"
@@ -236,6 +237,7 @@ static bool is_worth_splitting(const struct kw_txn_run *run) {
 void kw_txn_batch_review(struct kw_txn_run *run) {
     const struct kw_txn_summary *summary = kw_txn_get_summary(run->txn);
     bool was_refused = summary->refusals > run->refusals, met_lock = summary->conflicts > run->conflicts;
+    if (met_lock && run->conflicts == 0) kw_txn_conflict_rate_note_conflict(run);
     run->refusals = summary->refusals;
     run->conflicts = summary->conflicts;
     /* A part of a split batch has probably met the same lock again, which must not cost the key another long turn. */

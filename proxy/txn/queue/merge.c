@@ -9,6 +9,7 @@
 #include <sys/param.h>
 
 #include "proxy/core/worker.h"
+#include "proxy/txn/load/conflict_rate.h"
 #include "proxy/txn/load/load.h"
 #include "proxy/txn/load/reply_size.h"
 
@@ -106,6 +107,11 @@ static bool is_partly_delayed(const struct kw_txn_run *run) {
     return some & ~all & run->scheduler->unresponsive_shards;
 }
 
+bool kw_txn_merge_is_worthwhile(const struct kw_txn_run *run) {
+    enum { MIN_COUNT = 4 }; /* fewer members rarely share a shard other than their home */
+    return kw_txn_conflict_rate_allows(run->scheduler, MIN_COUNT * run->batch.keys);
+}
+
 bool kw_txn_merge_attracts(const struct kw_txn_run *run, const struct kw_txn_run *other) {
     const struct kw_worker *worker = run->scheduler->worker;
     if (!other->batch.first || run->access != other->access) return false;
@@ -119,8 +125,11 @@ bool kw_txn_merge_attracts(const struct kw_txn_run *run, const struct kw_txn_run
     /* It would have to wait for this batch anyway, so it can adopt its home, unless it has no need for that shard. */
     if (is_related) return has_key_on_shard_of(worker, kw_txn_get_program(other->txn), kw_txn_home_slot(run->txn));
 
-    bool is_full = run->batch.count >= FULL_COUNT || run->batch.keys + other->batch.keys > FULL_KEYS;
-    return !is_full && kw_txn_run_home_shard(run) == kw_txn_run_home_shard(other);
+    size_t key_count = run->batch.keys + other->batch.keys;
+    if (run->batch.count >= FULL_COUNT || key_count > FULL_KEYS) return false;
+    if (kw_txn_run_home_shard(run) != kw_txn_run_home_shard(other)) return false;
+    if (run->access != KW_TXN_LOCKS) return true;
+    return kw_txn_merge_is_worthwhile(other) && kw_txn_conflict_rate_allows(run->scheduler, key_count);
 }
 
 void kw_txn_merge_absorb(struct kw_txn_run *run, struct kw_txn_run *other) {

@@ -16,6 +16,9 @@ bool kw_txn_merge_can_append(const struct kw_worker *worker, const struct kw_txn
 /* Links the members of `other` after those of `batch`, which may be empty. */
 void kw_txn_merge_append(struct kw_txn_batch *batch, struct kw_txn_batch other);
 
+/* Returns true if conflicts are rare enough for a batch with several members like this one, but without common keys. */
+bool kw_txn_merge_is_worthwhile(const struct kw_txn_run *run);
+
 /* Returns true if the batch of a queued run is worth adding to that of `run`, which is about to start. */
 bool kw_txn_merge_attracts(const struct kw_txn_run *run, const struct kw_txn_run *other);
 

@@ -17,6 +17,7 @@
 #include "base/hash.h"
 #include "proxy/core/contention.h"
 #include "proxy/core/worker.h"
+#include "proxy/txn/load/conflict_rate.h"
 #include "proxy/txn/load/hot_key.h"
 #include "proxy/txn/load/load.h"
 #include "proxy/txn/load/saturation.h"
@@ -260,7 +261,7 @@ static bool may_skip_queue(const struct kw_txn_run *run) {
 /* A part of a split batch is likely to wait for a lock, like one with a disputed key. A large batch is full anyway. */
 static bool should_take_home_turn(const struct kw_txn_run *run) {
     if (!run->batch.first || run->batch.max_count != SIZE_MAX || run->is_large || run->has_disputed_key) return false;
-    return kw_txn_saturation_is_reached(run);
+    return kw_txn_saturation_is_reached(run) && kw_txn_merge_is_worthwhile(run);
 }
 
 void kw_txn_queue_add(struct kw_txn_run *run) {
@@ -342,6 +343,7 @@ static void start(struct kw_txn_run *run) {
         gather_from(run, follower);
         for (size_t i = 0; claim_at(run, run->txn, i, &claim); i++) gather_line(run, claim.hash);
         gather_line(run, meeting_hash(run));
+        kw_txn_conflict_rate_note_start(run);
     }
     take_turn(run);
 }

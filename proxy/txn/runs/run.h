@@ -76,9 +76,10 @@ struct kw_txn_scheduler {
     bool queue_due; /* a queued run may be able to start */
 
     /* The condition of the nodes. */
-    uint64_t unresponsive_shards; /* at the last tick, or since then (queue/shard_health.c) */
-    uint64_t stalled_shards;      /* those of them that have stalled a run for KW_TXN_STALL_US */
-    size_t throttle;              /* lowers the limit on the load per shard (load/load.c) */
+    uint64_t unresponsive_shards;         /* at the last tick, or since then (queue/shard_health.c) */
+    uint64_t stalled_shards;              /* those of them that have stalled a run for KW_TXN_STALL_US */
+    size_t throttle;                      /* lowers the limit on the load per shard (load/load.c) */
+    size_t recent_keys, recent_conflicts; /* of the batches' first attempts (load/conflict_rate.c) */
 
     /* jobs/batch.c */
     struct kw_txn_batch pipelined;      /* one client's transactions, which a pass has just started */
