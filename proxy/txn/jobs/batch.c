@@ -224,14 +224,17 @@ void kw_txn_batch_submit(struct kw_txn_scheduler *scheduler) {
 
 /* ---- Canceling */
 
+/* Another batch's lock is usually gone by the next attempt. */
+static bool has_lasting_conflict(const struct kw_txn_run *run) {
+    const struct kw_txn_summary *summary = kw_txn_get_summary(run->txn);
+    return summary->repeated_conflicts >= MAX_REPEATED_CONFLICTS || summary->conflicts > MAX_CONFLICTS;
+}
+
 /* Returns true if the lock that the batch has met may concern only some members, and has cost the others enough. */
 static bool is_worth_splitting(const struct kw_txn_run *run) {
     if (run->batch.count <= 1) return false;
     if (kw_txn_run_stalled_us(run) >= KW_UNRESPONSIVE_US) return true;
-    /* Another batch's lock is usually gone by the next attempt, whereas each part would take steps of its own. */
-    const struct kw_txn_summary *summary = kw_txn_get_summary(run->txn);
-    bool is_lasting = summary->repeated_conflicts >= MAX_REPEATED_CONFLICTS || summary->conflicts > MAX_CONFLICTS;
-    return run->has_unrelated && is_lasting;
+    return run->has_unrelated && has_lasting_conflict(run); /* each part takes steps of its own */
 }
 
 void kw_txn_batch_review(struct kw_txn_run *run) {
@@ -242,6 +245,7 @@ void kw_txn_batch_review(struct kw_txn_run *run) {
     run->conflicts = summary->conflicts;
     /* A part of a split batch has probably met the same lock again, which must not cost the key another long turn. */
     if (met_lock && run->batch.max_count != SIZE_MAX) kw_txn_queue_leave_home(run);
+    if (met_lock && has_lasting_conflict(run)) kw_txn_queue_end_home_turn(run);
     bool splits = met_lock && is_worth_splitting(run);
     if (!was_refused && !splits) return;
 

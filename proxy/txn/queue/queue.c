@@ -134,7 +134,6 @@ static uint64_t meeting_hash(const struct kw_txn_run *run) {
     const unsigned traits[] = {kw_txn_run_home_shard(run),
                                run->access,
                                run->is_large,
-
                                run->batch.first != NULL,
                                run->batch.max_count == SIZE_MAX,
                                run->durability.replicas,
@@ -301,6 +300,14 @@ void kw_txn_queue_leave(struct kw_txn_run *run) {
 void kw_txn_queue_leave_home(struct kw_txn_run *run) {
     if (run->spares_home) drop_claims(run, true);
     run->spares_home = false;
+}
+
+void kw_txn_queue_end_home_turn(struct kw_txn_run *run) {
+    bool has_turn = run->takes_home_turn && run->spares_home && run->claims.len > 0;
+    run->takes_home_turn = false;
+    if (!has_turn) return;
+    drop_claims(run, false);
+    take_claims(run, false);
 }
 
 /* Ends the wait of a run that will send no step. */

@@ -22,5 +22,8 @@ void kw_txn_queue_leave(struct kw_txn_run *run);
 /* Lets later runs use only the keys that the run does not lock. */
 void kw_txn_queue_leave_home(struct kw_txn_run *run);
 
+/* Lets later batches use the home shard of a run that has started. The run keeps its turn on its own keys. */
+void kw_txn_queue_end_home_turn(struct kw_txn_run *run);
+
 /* Keeps stalled runs from holding up the queue, and lets overdue ones time out. */
 void kw_txn_queue_tick(struct kw_txn_scheduler *scheduler);

@@ -160,3 +160,28 @@ class Stalls(HomeTest):
             for second_longest, longest in (sorted(own)[-2:] for own in delays[::2]):
                 self.assertLess(longest, 0.5, form)
                 self.assertLess(second_longest, 0.2, form)
+
+    @pytest.mark.timing
+    def test_batch_that_waits_for_a_lock_does_not_hold_up_its_saturated_home(self):
+        def batch(remote_key):
+            return FORMS["MULTI"](self.key(OTHER), remote_key) * 2
+
+        for _ in range(50):
+            self.assertNoErrors(self.c.pipeline(batch(self.key(PARTICIPANT))))
+        for _ in range(3):
+            self.other.freeze()
+            reply = send(self.c, batch(self.key(PARTICIPANT)))
+            time.sleep(0.05)  # slow commits make the shard count as saturated
+            self.other.thaw()
+            self.assertNoErrors(reply())
+        self.hold_before_commit(self.transfers["MULTI"])
+
+        steps = self.participant.calls("kw.step")
+        blocked_reply = send(self.client(), batch(self.b))
+        wait_until(lambda: self.participant.calls("kw.step") > steps, what="the batch to meet the lock")
+        start = time.monotonic()
+        self.assertNoErrors(self.c.pipeline(batch(self.key(PARTICIPANT))))
+        delay = time.monotonic() - start
+        self.home("CLIENT", "UNPAUSE")
+        self.assertNoErrors(blocked_reply())
+        self.assertLess(delay, 0.15)
