@@ -25,8 +25,7 @@ unsigned kw_txn_load_class(const struct kw_txn_run *run);
 
 bool kw_txn_load_has_room(const struct kw_txn_scheduler *scheduler, unsigned load_class);
 
-/* Returns true if the proxy is running several small transactions or has just done so. More are then likely to follow.
- */
+/* Returns true if the proxy is running several small transactions or has just done so. More are then likely. */
 bool kw_txn_load_is_busy(const struct kw_txn_scheduler *scheduler);
 
 /* Counts the proxy as busy for this long, because the clients of a batch that has just finished are expected back. */

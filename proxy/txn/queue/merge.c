@@ -118,8 +118,7 @@ bool kw_txn_merge_attracts(const struct kw_txn_run *run, const struct kw_txn_run
     if (!kw_txn_merge_can_append(worker, &run->batch, &other->batch)) return false;
     if (kw_txn_run_delayed_by(run) != kw_txn_run_delayed_by(other) || is_partly_delayed(other)) return false;
     bool is_related = competes_with(run, other);
-    /* A lock on one key restarts the entire batch, which must not keep happening to members that have no need for it.
-     */
+    /* A lock on one key restarts the entire batch, which must not keep happening to members without that key. */
     bool is_disputed = run->has_disputed_key || other->has_disputed_key;
     if (is_disputed && (!is_related || run->has_unrelated)) return false;
     /* It would have to wait for this batch anyway, so it can adopt its home, unless it has no need for that shard. */
