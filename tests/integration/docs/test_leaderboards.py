@@ -24,7 +24,7 @@ class Leaderboards(harness.ProxyTest):
         super().setUp()
         self.recipe = types.ModuleType("recipe")
         exec("\n".join(block.text for block in docs.blocks(PAGE, "python")), vars(self.recipe))
-        self.redis = redis.Redis(harness.HOST, self.proxy.port)
+        self.redis = redis.Redis(harness.HOST, self.proxy.port, decode_responses=True)
         self.addCleanup(self.redis.close)
         self.redis.flushall()
 
@@ -42,7 +42,7 @@ class Leaderboards(harness.ProxyTest):
             self.assertEqual(self.recipe.top(self.redis, count), rows[:count])
         scores = [score for _, score in rows]
         for user, score in rows:
-            self.assertEqual(self.recipe.rank(self.redis, user.decode()), 1 + scores.index(score), user)
+            self.assertEqual(self.recipe.rank(self.redis, user), 1 + scores.index(score), user)
         self.assertTrue(all(node.calls("xadd") for node in self.cluster.nodes), "every shard must take scores")
 
     def test_reads_cost_what_the_page_states(self):
