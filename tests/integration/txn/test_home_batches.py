@@ -3,6 +3,7 @@
 import itertools
 import random
 import resource
+import selectors
 import threading
 import time
 
@@ -24,8 +25,8 @@ class HomeTest(FaultTest):
         number = next(self.numbers)
         return self.cluster.key(shard, "user%d" % number, number % 200)
 
-    def start_clients(self, count, proxies=1):
-        servers = [self.ready_proxy(workers=3) for _ in range(proxies)]
+    def start_clients(self, count, proxies=1, workers=3):
+        servers = [self.ready_proxy(workers=workers) for _ in range(proxies)]
         for proxy in servers:
             self.addCleanup(proxy.stop)
         clients = [servers[number % proxies].client() for number in range(count)]
@@ -82,6 +83,43 @@ class Crowds(HomeTest):
 
         self.assertLess(self.steps_per_transaction(self.start_clients(2400, 2), transfer, 6), 2)
         self.assertEqual(list(map(int, self.c.ok("MGET", *expected))), list(expected.values()))
+
+
+@pytest.mark.core
+@pytest.mark.long
+class FrequentConflicts(HomeTest):
+    PRIMARIES = 8
+
+    def setUp(self):
+        """The inherited one expects three shards."""
+
+    def test_batches_stay_small_if_they_would_keep_meeting_locks(self):
+        """A transfer takes four steps alone, and about nine in batches of full size."""
+        rng, ready = random.Random(SEED), self.enterContext(selectors.DefaultSelector())
+        primaries = [self.cluster.primary_of(shard) for shard in range(self.PRIMARIES)]
+
+        def transfer(client):
+            accounts = ["account:%d" % number for number in rng.sample(range(2000), 2)]
+            send(client, [("EVAL", TRANSFER, 2, *accounts)])
+
+        def steps_per_transfer(count):
+            before, finished = sum(node.calls("kw.step") for node in primaries), 0
+            while finished < count:
+                for entry, _ in ready.select():
+                    self.assertNoErrors(entry.data.read_n(1))
+                    transfer(entry.data)
+                    finished += 1
+            return (sum(node.calls("kw.step") for node in primaries) - before) / finished
+
+        # In waves, the conflicts would die down as each wave ends.
+        clients = self.start_clients(600, 2, workers=4)
+        for client in clients:
+            ready.register(client.sock, selectors.EVENT_READ, client)
+            transfer(client)
+        steps_per_transfer(4000)  # warms up the proxies
+        steps = steps_per_transfer(4000)
+        self.assertNoErrors([client.read_n(1) for client in clients])
+        self.assertLess(steps, 5.5)
 
 
 FORMS = {
