@@ -52,6 +52,7 @@
 #include "base/base.h"
 #include "cluster/catalog/command.h"
 #include "cluster/slot.h"
+#include "cluster/txn/state/state.h"
 #include "cluster/txn/txn.h"
 #include "lua/client_scripts/script.h"
 #include "lua/registry/script_registry.h"
@@ -222,6 +223,7 @@ static struct {
     unsigned lost_by_mark, survived_by_mark;
     unsigned verified_batches, verified_scripts; /* that got their replies after the step `verify` */
     unsigned overdue_scripts;
+    unsigned early_releases; /* `apply` steps that only release unwritten slots */
 } totals;
 /* Protocol rules that the test breaks while delivering calls. */
 static enum sabotage {
@@ -657,8 +659,9 @@ static struct kw_txn *new_txn(struct client *client, struct kw_txn_options optio
         add_script(&program, client, entry);
     }
     /* A merged script can lock a key that it does not write. That lock is released along with the others' writes. */
-    if (options.is_merged && program.needs_hops && world.run_count % 3 == 0)
-        kw_txn_program_add_key(&program, arg_of(keys[world.run_count % KEYS]))->declared = true;
+    bool declares_all_keys = options.is_merged && program.needs_hops && world.run_count % 3 != 2;
+    for (size_t i = 0; i < KEYS && declares_all_keys; i++)
+        kw_txn_program_add_key(&program, arg_of(keys[i]))->declared = true;
     /* Some batches cap a list on which a client may be blocked, so a node makes them split. */
     const struct kw_queue_use capped_list = {.effects = KW_QUEUE_FEEDS | KW_QUEUE_DEPENDS};
     if (world.run_count % 2) kw_txn_program_note_queue_use(&program, arg_of(client->first), capped_list);
@@ -833,6 +836,8 @@ static void send_call(struct run *run, struct kw_txn_call *call) {
         message->mark = ++world.mark_count;
         call->loss.mark = (struct kw_txn_mark){.link_id = message->shard + 1, .number = message->mark};
     }
+    if (is_step(message, "apply"))
+        totals.early_releases += kw_txn_step_command_count(KW_CONTAINER_OF(call, struct kw_txn_step, call)) == 0;
     run->has_verified |= is_step(message, "verify");
     world.hops_forever |= call->request.len > (world.loops ? MAX_LOOP_STEP_BYTES : MAX_STEP_BYTES);
     if (sabotage == HOME_RELEASED_LAST && strstr(message->args.data, "home_first")) {
@@ -1361,7 +1366,9 @@ static void test_transactions_are_atomic_and_isolated(void **state) {
     print_message("Kept replies: %u batches, %u scripts\n", totals.verified_batches, totals.verified_scripts);
     print_message("Marks: %u steps were lost, %u survived\n", totals.lost_by_mark, totals.survived_by_mark);
     print_message("%u hops have stopped an overdue script\n", totals.overdue_scripts);
+    print_message("%u steps have only released unwritten slots\n", totals.early_releases);
     if (seed_count < SEEDS) return;
+    assert_true(totals.early_releases > 0);
     assert_true(totals.overdue_scripts > 0);
     assert_true(totals.verified_batches > 0 && totals.verified_scripts > 0);
     assert_true(totals.lost_by_mark > 0 && totals.survived_by_mark > 0);
