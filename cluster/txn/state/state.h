@@ -246,8 +246,7 @@ struct kw_txn {
     /* Liveness and the client. */
     struct kw_txn_step *renewal; /* the outstanding heartbeat, if any */
     uint64_t renew_us, progress_us, reply_us;
-    uint64_t first_hop_us; /* when a command was first suspended, in any attempt; or 0 */
-    struct kw_str reply;   /* owned; empty until it is known */
+    struct kw_str reply; /* owned; empty until it is known */
     bool replied;
     bool killed, abandoned; /* see kw_txn_kill() and kw_txn_abandon() */
     bool is_outdated;       /* see kw_txn_withdraw() */

@@ -148,6 +148,7 @@ struct kw_txn_summary {
     uint64_t blocked_us;   /* when a step last met a lock or an unavailable slot, or 0 */
     uint64_t late_us;      /* when an attempt last missed a deadline that could be extended, or 0 */
     uint64_t started_us;   /* when its first attempt started, or 0 */
+    uint64_t first_hop_us; /* when a command was first suspended, in any attempt; or 0 */
 
     unsigned script_hops;       /* the most that one script has taken in one attempt */
     unsigned list_prefetch_hop; /* their number when it prefetched a whole list, or 0 */

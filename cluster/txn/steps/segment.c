@@ -54,7 +54,7 @@ static bool is_overdue(const struct kw_txn *txn) {
     const struct kw_txn_hops *hops = &txn->hops;
     if (hops->segment_count < KW_TXN_LONG_SCRIPT_HOPS) return false;
     if (hops->has_written || hops->owes_writes) return false;
-    return txn->time.now_us - txn->first_hop_us > txn->options.timeout_us + txn->time.paused_us;
+    return txn->time.now_us - txn->summary.first_hop_us > txn->options.timeout_us + txn->time.paused_us;
 }
 
 static void append_with_notes(struct kw_txn *txn, struct kw_arg segment) {
@@ -74,7 +74,7 @@ void kw_txn_segment_add(struct kw_txn *txn, struct kw_arg segment) {
 
     hops->segment_count++;
     if (hops->acquired) hops->revisits++;
-    if (!txn->first_hop_us) txn->first_hop_us = txn->time.now_us;
+    if (!txn->summary.first_hop_us) txn->summary.first_hop_us = txn->time.now_us;
     bool is_script = txn->program.commands[hops->cursor].kind == KW_TXN_SCRIPT;
     if (is_script) txn->summary.script_hops = MAX(txn->summary.script_hops, (unsigned)hops->segment_count);
 
