@@ -1,6 +1,7 @@
 /*
  * The learner keeps a ring of recent samples, and a table of queues. Each update adds the samples of a queue to its
  * row. It groups the other samples by their prefix up to its first ID, so each operation counts in exactly one row.
+ * Samples without a common prefix are grouped by the stems of their keys.
  */
 #include "cluster/family_learning/learner.h"
 
@@ -28,9 +29,12 @@ enum {
     LONG_PAUSE_S = 10,      /* half of the default request-timeout */
 };
 
+#define SPLIT_RECIPE "docs/develop/leaderboards.md"
+
 struct entry {
     struct kw_sample sample;
     struct kw_arg prefix;         /* points into the sample */
+    char stems[3 * KW_STEM_SIZE]; /* during an update: those of its keys if it has no prefix, or "" if they are rare */
     bool has_row;                 /* during an update: it counts in the row of a shorter prefix */
     struct kw_queue_state *queue; /* or NULL */
     uint64_t at_ms;
@@ -57,13 +61,14 @@ static const struct {
     [KW_VERDICT_OBSERVING] = {"observing", "Keyway needs more samples."},
     [KW_VERDICT_MOVE] = {"moving", "Keyway is creating a key family for this queue."},
     [KW_VERDICT_COLOCATED] = {"colocated", "A key family keeps these keys together. Only operations that also use other keys are still cross-slot."},
-    [KW_VERDICT_NO_PREFIX] = {"distributed", "The keys have no common prefix, so no family helps. A numbered database avoids the overhead if they all fit on one shard, as does a pipeline without MULTI (in redis-py, pass transaction=False). Such a pipeline is not atomic, and its commands on different keys can take effect out of order."},
+    [KW_VERDICT_NO_PREFIX] = {"distributed", "The keys have no common prefix, so no family helps. If you can rename them, give related keys a hash tag. A numbered database also avoids the overhead if they all fit on one shard, as does a pipeline without MULTI (in redis-py, pass transaction=False). Such a pipeline is not atomic, and its commands on different keys can take effect out of order."},
     [KW_VERDICT_FEW_KEYS] = {"few-keys", "The slots that these operations mostly use are on one shard, and the metadata service keeps busy ones together. They need no family."},
     [KW_VERDICT_AWAITS_SLOTS] = {"observing", "The operations use a few fixed keys on different shards. The metadata service migrates their slots to one shard if it can. Check again in 10 seconds."},
     [KW_VERDICT_STILL_APART] = {"advised", "The operations use a few fixed keys, which are still on different shards. Keyway does not migrate slots that are large or rarely used. Create the family only if all keys with this prefix will always fit on one shard."},
     [KW_VERDICT_NEEDS_DATABASE] = {"advised", NULL},
     [KW_VERDICT_SHARED_KEYS] = {"advised", "The operations share some keys, so one slot would be faster. Create the family only if all keys with this prefix will always fit on one shard."},
     [KW_VERDICT_PARALLEL] = {"distributed", "The operations use many different keys, so they run in parallel, and neither a family nor a slot move helps. If they are pipelines that need not be atomic, send them without MULTI (in redis-py, pass transaction=False). Their commands on different keys can then take effect out of order."},
+    [KW_VERDICT_FAN_IN] = {"distributed", NULL},
     [KW_VERDICT_MANY_GROUPS] = {"advised", "The keys form many small groups. Each can have its own slot."},
     [KW_VERDICT_LONG_SCRIPT] = {"advised", "One slot would make the script much faster. Create the family only if all keys with this prefix will always fit on one shard."},
     [KW_VERDICT_DENIED] = {"denied", "The prefix is listed in 'family-learning-deny'."},
@@ -329,10 +334,15 @@ static int compare_prefixes(struct kw_arg one, struct kw_arg other) {
     return memcmp(one.data, other.data, one.len);
 }
 
-/* Sorts by prefix, with the shortest first, and then by age. */
+static int compare_groups(const struct entry *one, const struct entry *other) {
+    int order = compare_prefixes(one->prefix, other->prefix);
+    return order ? order : strcmp(one->stems, other->stems);
+}
+
+/* Sorts by prefix, with the shortest first, then by stems, and then by age. */
 static int by_prefix(const void *a, const void *b) {
     const struct entry *one = *(const struct entry *const *)a, *other = *(const struct entry *const *)b;
-    int order = compare_prefixes(one->prefix, other->prefix);
+    int order = compare_groups(one, other);
     return order ? order : (one->at_ms < other->at_ms) - (one->at_ms > other->at_ms);
 }
 
@@ -370,6 +380,37 @@ static void cut_at_names(struct entry **entries, size_t count) {
     }
 }
 
+static int by_text(const void *a, const void *b) {
+    return strcmp(a, b);
+}
+
+/* Lists the distinct stems of the sample's names in alphabetical order, as in "board history:* user:*". */
+static void set_stems(struct entry *entry) {
+    const struct kw_sample *sample = &entry->sample;
+    char stems[KW_ARRAY_LEN(sample->names)][KW_STEM_SIZE];
+    for (size_t i = 0; i < KW_ARRAY_LEN(stems); i++)
+        kw_sampler_stem((struct kw_arg){sample->names[i], sample->name_lens[i]}, stems[i]);
+    qsort(stems, KW_ARRAY_LEN(stems), sizeof(stems[0]), by_text);
+    for (size_t i = 0, len = 0; i < KW_ARRAY_LEN(stems); i++) {
+        if (i > 0 && strcmp(stems[i], stems[i - 1]) == 0) continue;
+        len += (size_t)snprintf(entry->stems + len, sizeof(entry->stems) - len, "%s%s", len ? " " : "", stems[i]);
+    }
+    if (strcmp(entry->stems, "*") == 0) entry->stems[0] = '\0';
+}
+
+/* Random names have many stems, which would each get a row. They share the row * instead. */
+static void drop_rare_stems(struct entry **entries, size_t count) {
+    enum { RARE_PERCENT = 5 };
+    size_t unprefixed = 0;
+    qsort((void *)entries, count, sizeof(struct entry *), by_prefix);
+    while (unprefixed < count && entries[unprefixed]->prefix.len == 0) unprefixed++;
+    for (size_t first = 0, end = 0; first < unprefixed; first = end) {
+        while (end < unprefixed && compare_groups(entries[end], entries[first]) == 0) end++;
+        if ((end - first) * 100 >= unprefixed * RARE_PERCENT) continue;
+        for (size_t i = first; i < end; i++) entries[i]->stems[0] = '\0';
+    }
+}
+
 /* Returns true if PREFIX:{*}:* gives all keys the same tag. No pattern matches both user:7 and user:7:cart. */
 static bool stays_within_id(const struct entry *entry) {
     const struct kw_sample *sample = &entry->sample;
@@ -395,6 +436,9 @@ struct workload {
     size_t within_id, computed, keyless, with_arguments;
     size_t in_family, cured; /* an operator's family has a key, and has since put the keys in one slot */
     bool has_few_keys, has_shared_keys, spans_shards, is_new;
+    bool is_mixed;       /* the keys have neither a prefix nor frequent stems, so they can belong to any application */
+    bool has_fan_in;     /* see find_fan_in() */
+    size_t hub_position; /* with a fan-in: where the samples have the key that varies least */
 };
 
 static bool is_common(size_t count, size_t samples) {
@@ -417,6 +461,30 @@ static void count_keys(struct kw_learner *learner, struct entry *const *entries,
     workload->has_shared_keys = workload->has_few_keys || shared >= 2;
 }
 
+/*
+ * An application lists the keys of an operation in a fixed order. There is a fan-in if one position has far fewer
+ * distinct keys than another. That holds for users and their boards, but not for transfers between popular accounts.
+ */
+static void find_fan_in(struct kw_learner *learner, struct entry *const *entries, struct workload *workload) {
+    double least = 1, most = 0; /* distinct keys per operation */
+    for (size_t position = 0; position < KW_SAMPLE_KEYS; position++) {
+        size_t count = 0, keys = 1;
+        for (size_t i = 0; i < workload->samples; i++) {
+            const struct kw_sample *sample = &entries[i]->sample;
+            if (position < sample->key_count) learner->hashes[count++] = sample->hashes[position];
+        }
+        if (count <= workload->samples / 2) break;
+        qsort(learner->hashes, count, sizeof(*learner->hashes), kw_compare_unsigned);
+        for (size_t i = 1; i < count; i++) keys += learner->hashes[i] != learner->hashes[i - 1];
+        double variety = (double)keys / (double)count;
+        if (variety > most) most = variety;
+        if (variety >= least) continue;
+        least = variety;
+        workload->hub_position = position;
+    }
+    workload->has_fan_in = !workload->has_few_keys && 2 * least < most;
+}
+
 static struct workload describe(struct kw_learner *learner, struct entry *const *entries, size_t samples) {
     const struct kw_families *families = learner->policy->families;
     struct workload workload = {.samples = samples < SAMPLES_MAX ? samples : SAMPLES_MAX,
@@ -437,7 +505,9 @@ static struct workload describe(struct kw_learner *learner, struct entry *const 
         spanning += (sample->traits & KW_SAMPLE_SPANS_SHARDS) != 0;
     }
     workload.spans_shards = is_common(spanning, latest);
+    workload.is_mixed = entries[0]->prefix.len == 0 && entries[0]->stems[0] == '\0';
     count_keys(learner, entries, &workload);
+    find_fan_in(learner, entries, &workload);
     return workload;
 }
 
@@ -463,23 +533,37 @@ static enum kw_verdict judge_keys(const struct workload *workload, bool has_pref
     if (!script_obstacle(workload) && workload->cured > samples / 2) return KW_VERDICT_COLOCATED;
     if (samples < SAMPLES_MIN) return has_prefix ? KW_VERDICT_OBSERVING : KW_VERDICT_NO_PREFIX;
     if (script_obstacle(workload)) return KW_VERDICT_NEEDS_DATABASE;
-    /* The row without a prefix mixes applications, so their fixed keys appear among others. */
-    bool has_fixed_keys = has_prefix ? workload->has_few_keys : workload->has_shared_keys;
+    /* In a row that mixes applications, their fixed keys appear among others. */
+    bool has_fixed_keys = workload->is_mixed ? workload->has_shared_keys : workload->has_few_keys;
     bool may_move = moves_slots && has_fixed_keys && !is_common(workload->computed, samples);
     if (may_move && !workload->spans_shards) return KW_VERDICT_FEW_KEYS;
     if (may_move && workload->is_new) return KW_VERDICT_AWAITS_SLOTS;
     if (workload->within_id > samples / 2) return KW_VERDICT_MANY_GROUPS;
     if (workload->has_shared_keys) return may_move ? KW_VERDICT_STILL_APART : KW_VERDICT_SHARED_KEYS;
+    if (workload->has_fan_in) return KW_VERDICT_FAN_IN;
     return has_prefix ? KW_VERDICT_PARALLEL : KW_VERDICT_NO_PREFIX;
 }
 
-static void advise_database(struct kw_prefix_row *row, const char *obstacle) {
+static void advise_split(struct kw_prefix_row *row, struct kw_arg hub) {
+    char example[KW_SAMPLE_PREFIX_MAX + sizeof(", such as ")] = "";
+    if (hub.len > 0 && hub.len <= KW_SAMPLE_PREFIX_MAX && kw_arg_is_visible(&hub))
+        snprintf(example, sizeof(example), ", such as %.*s", (int)hub.len, hub.data);
+    row->verdict = KW_VERDICT_FAN_IN;
+    snprintf(row->reason, sizeof(row->reason),
+             "The operations combine many different keys with a shared one%s, so they gain little from more shards. "
+             "Split the shared key into parts, and give each part the same hash tag as the keys that are used with "
+             "it. For a leaderboard, follow " SPLIT_RECIPE ".",
+             example);
+}
+
+static void advise_database(struct kw_prefix_row *row, const struct workload *workload, const char *obstacle) {
+    bool can_split = workload->has_fan_in && !script_obstacle(workload);
     row->verdict = KW_VERDICT_NEEDS_DATABASE;
     snprintf(row->reason, sizeof(row->reason),
              "%s, so a family is not enough. If the data fits on one shard, have the application select an unused "
              "numbered database (see `keyway-cli databases`), as in redis://HOST:PORT/3. Existing keys do not move, so "
-             "drain or copy them. Otherwise, nothing helps.",
-             obstacle);
+             "drain or copy them. Otherwise, %s.",
+             obstacle, can_split ? "split the shared keys, as in " SPLIT_RECIPE : "nothing helps");
     snprintf(row->fix, sizeof(row->fix), "SELECT 3");
 }
 
@@ -509,17 +593,19 @@ static void add_row(struct kw_learner *learner, struct entry *const *entries, si
         add_totals(learner, &row, entries[i]);
         if (entries[i]->sample.shortest == prefix.len) rest = "*"; /* the prefix is a key too */
     }
-    snprintf(row.keys, sizeof(row.keys), "%.*s%s", len, prefix.data, rest);
+    snprintf(row.keys, sizeof(row.keys), "%.*s%s", len, prefix.data, entries[0]->stems[0] ? entries[0]->stems : rest);
 
     enum kw_verdict verdict = judge_keys(&workload, prefix.len > 0, policy->moves_slots);
     if (row.script[0] && verdict != KW_VERDICT_COLOCATED) verdict = KW_VERDICT_LONG_SCRIPT;
     bool needs_help = verdict == KW_VERDICT_OBSERVING && !policy->moves_slots; /* and may be getting errors */
     bool is_advised = needs_help || strcmp(verdicts[verdict].state, "advised") == 0;
     const char *obstacle = family_obstacle(policy->families, &workload, prefix);
-    if (!is_advised) {
+    if (verdict == KW_VERDICT_FAN_IN) {
+        advise_split(&row, kw_sampler_name_at(&entries[0]->sample, workload.hub_position));
+    } else if (!is_advised) {
         explain(&row, verdict, NULL);
     } else if (obstacle) {
-        advise_database(&row, obstacle);
+        advise_database(&row, &workload, obstacle);
     } else if (workload.within_id > workload.samples / 2) {
         explain(&row, verdict, NULL);
         snprintf(row.fix, sizeof(row.fix), "keyway-cli families set %.*s '%.*s:{*}:*'", len, prefix.data, len,
@@ -539,13 +625,16 @@ static void add_other_prefixes(struct kw_learner *learner) {
     for (struct entry *entry = learner->ring; entry < learner->ring + RING_SIZE; entry++) {
         if (!entry->sample.weight || entry->queue || learner->now_ms - entry->at_ms >= HISTORY_MS) continue;
         entry->prefix = cut_at_id(kw_sampler_common_prefix(&entry->sample));
+        entry->stems[0] = '\0';
+        if (entry->prefix.len == 0) set_stems(entry);
         entry->has_row = false;
         others[count++] = entry;
     }
     cut_at_names(others, count);
+    drop_rare_stems(others, count);
     qsort((void *)others, count, sizeof(struct entry *), by_prefix);
     for (size_t first = 0, end = 0; first < count; first = end) {
-        while (end < count && kw_arg_same(others[end]->prefix, others[first]->prefix)) end++;
+        while (end < count && compare_groups(others[end], others[first]) == 0) end++;
         if (others[first]->has_row || find_by_prefix(learner, &others[first]->sample)) continue;
         add_row(learner, others + first, end - first, count - first);
     }

@@ -27,6 +27,7 @@ enum kw_verdict {
     KW_VERDICT_NEEDS_DATABASE, /* one slot would help, but no family can provide it */
     KW_VERDICT_SHARED_KEYS,    /* it may be the queue of an unknown library */
     KW_VERDICT_PARALLEL,
+    KW_VERDICT_FAN_IN,      /* many keys are each used with one of a few, such as users with a leaderboard */
     KW_VERDICT_MANY_GROUPS, /* each operation stays within one ID, such as a user's */
     KW_VERDICT_LONG_SCRIPT,
     KW_VERDICT_DENIED, /* from here on, a queue that will not be learned soon */
@@ -46,12 +47,12 @@ struct kw_learner_policy {
     long long keys; /* in the cluster */
 };
 
-enum { KW_LEARNER_REASON_SIZE = 320, KW_LEARNER_FIX_SIZE = 256, KW_LEARNER_QUEUES = 512 };
+enum { KW_LEARNER_REASON_SIZE = 448, KW_LEARNER_FIX_SIZE = 256, KW_LEARNER_QUEUES = 512 };
 
 /* The result for one prefix. */
 struct kw_prefix_row {
     enum kw_verdict verdict;
-    char keys[KW_QUEUE_PATTERN_SIZE];    /* a glob pattern */
+    char keys[KW_QUEUE_PATTERN_SIZE];    /* a glob pattern, or several with spaces between them */
     char reason[KW_LEARNER_REASON_SIZE]; /* sentences that explain the verdict */
     char fix[KW_LEARNER_FIX_SIZE];       /* a keyway-cli command, a SELECT for the application, or "" */
     char script[KW_SHA1_HEX + 1];        /* the digest of a script that is too slow across shards, or "" */

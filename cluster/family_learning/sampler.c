@@ -2,6 +2,7 @@
 #include "cluster/family_learning/sampler.h"
 
 #include <ctype.h>
+#include <stdio.h>
 #include <string.h>
 
 #include "base/hash.h"
@@ -64,6 +65,30 @@ struct kw_arg kw_sampler_common_prefix(const struct kw_sample *sample) {
     const char *longer = sample->names[sample->name_lens[0] <= at];
     bool is_key = at == sample->shortest && longer[at] == ':';
     return (struct kw_arg){name, is_key ? at : len};
+}
+
+struct kw_arg kw_sampler_name_at(const struct kw_sample *sample, size_t position) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(sample->names) && position < sample->key_count; i++) {
+        struct kw_arg name = {sample->names[i], sample->name_lens[i]};
+        if (hash_bytes(KW_FNV1A_INIT, name) == sample->hashes[position]) return name;
+    }
+    return kw_arg_of("");
+}
+
+const char *kw_sampler_stem(struct kw_arg name, char out[KW_STEM_SIZE]) {
+    enum { VERSION_DIGITS = 2 }; /* v2:* is a prefix, but a segment with more digits has an ID */
+    size_t end = 0, digits = 0, before_digit = 0;
+    for (; end < name.len && end < KW_STEM_SIZE - sizeof(":*"); end++) {
+        unsigned char byte = (unsigned char)name.data[end];
+        if (!isalnum(byte) && !(byte && strchr("_./@+-{}", byte))) break;
+        digits += isdigit(byte) != 0;
+        if (digits == 0) before_digit = end + 1;
+    }
+    if (end < name.len && name.data[end] == ':' && digits <= VERSION_DIGITS)
+        snprintf(out, KW_STEM_SIZE, "%.*s:*", (int)end, name.data);
+    else
+        snprintf(out, KW_STEM_SIZE, "%.*s%s", (int)before_digit, name.data, before_digit < name.len ? "*" : "");
+    return out;
 }
 
 /* ---- Reservoirs */

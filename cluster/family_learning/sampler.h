@@ -53,6 +53,17 @@ void kw_sampler_get_script(const struct kw_sample *sample, char sha1[KW_SHA1_HEX
  */
 struct kw_arg kw_sampler_common_prefix(const struct kw_sample *sample);
 
+/* Returns the name of the key whose hash is at `position`, borrowed. It is empty unless the sample has all of it. */
+struct kw_arg kw_sampler_name_at(const struct kw_sample *sample, size_t position);
+
+enum { KW_STEM_SIZE = 40 };
+
+/*
+ * Writes a name's stem: a glob pattern for the keys of its kind, such as user:* for user:7:cart, and board for board.
+ * It has only printable ASCII without spaces. Returns `out`.
+ */
+const char *kw_sampler_stem(struct kw_arg name, char out[KW_STEM_SIZE]);
+
 /*
  * Weighted reservoirs. Operations are spread over them by their queue or their first segment, so that a busy
  * application does not hide a quiet one. Zero-initialize it.

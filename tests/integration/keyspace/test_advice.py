@@ -140,7 +140,7 @@ class Workloads(AdviceTest):
         self.assertEqual(row["fix"], "SELECT 3")
 
     def test_two_large_slots(self):
-        for row, prefix, suffixes, fix in (("chess", "chess:", ("board", "played"), "families set chess"), ("*", "", "ab", "SELECT")):
+        for row, prefix, suffixes, fix in (("chess", "chess:", ("board", "played"), "families set chess"), ("a b", "", "ab", "SELECT")):
             keys = [prefix + suffix for suffix in suffixes]
             self.assertEqual(len(set(self.owners(*keys))), 2)
             for key in keys:

@@ -145,7 +145,16 @@ static void laravel_beside_bullmq(void) {
 
 static void celery(void) {
     use("unacked_index unacked");
-    use("celery celery\x06\x16%d low", 3);
+    use("unacked unacked_index");
+}
+
+static void score(const char *boards) {
+    unsigned user = pick();
+    use("user:%u %s history:%u", user, boards, user);
+}
+
+static void leaderboard(void) {
+    score("board");
 }
 
 static void bank(void) {
@@ -359,10 +368,11 @@ static void test_each_prefix_gets_one_stable_answer(void **state) {
         {users, "user:*", KW_VERDICT_MANY_GROUPS, "keyway-cli families set user 'user:{*}:*'"},
         {users_with_bare_keys, "user:*", KW_VERDICT_PARALLEL, ""},
         {bank, "bank:account:*", KW_VERDICT_PARALLEL, ""},
-        {bank_with_ledger, "bank:*", KW_VERDICT_PARALLEL, ""},
+        {bank_with_ledger, "bank:*", KW_VERDICT_FAN_IN, ""},
+        {leaderboard, "board history:* user:*", KW_VERDICT_FAN_IN, ""},
         {fixed_keys, "tasks:default*", KW_VERDICT_FEW_KEYS, ""},
         {unknown_queue, "work:*", KW_VERDICT_SHARED_KEYS, "keyway-cli families set work '{work}:*'"},
-        {celery, "*", KW_VERDICT_FEW_KEYS, ""},
+        {celery, "unacked unacked_index", KW_VERDICT_FEW_KEYS, ""},
         {rq, "rq:*", KW_VERDICT_MOVE, ""},
     };
     for (size_t i = 0; i < 2 * KW_ARRAY_LEN(cases); i++) {
@@ -395,6 +405,33 @@ static void unrelated_keys(void) {
     use("a%u b%u", pick(), pick());
 }
 
+static void random_words(void) {
+    use("%c%c %c%c", 'a' + pick() % 26, 'a' + pick() % 26, 'A' + pick() % 26, 'a' + pick() % 26);
+}
+
+static void hundred_boards(void) {
+    char name[32];
+    snprintf(name, sizeof(name), "boards:%u", pick() % 100);
+    score(name);
+}
+
+static void leaderboard_beside_celery(void) {
+    celery();
+    use("celery celery\x06\x16%d low", 3);
+    for (int i = 0; i < 3; i++) leaderboard();
+}
+
+static void test_applications_without_a_prefix_get_their_own_advice(void **state KW_UNUSED) {
+    population = 1000;
+    run(leaderboard_beside_celery, 5, 12);
+    const struct kw_prefix_row *row = assert_first_row("board history:* user:*", KW_VERDICT_FAN_IN);
+    assert_non_null(strstr(row->reason, "such as board,"));
+    assert_non_null(strstr(row->reason, "docs/develop/leaderboards.md."));
+    assert_int_equal(kw_learner_row(learner, 1)->verdict, KW_VERDICT_FEW_KEYS);
+    assert_int_equal(kw_learner_row(learner, 2)->verdict, KW_VERDICT_FEW_KEYS);
+    assert_null(kw_learner_row(learner, 3));
+}
+
 static void test_advice_is_a_remedy_that_can_work(void **state) {
     static const char *const one_slot = "keyway-cli families set chess '{chess}:*'", *const database = "SELECT 3";
     const struct {
@@ -410,8 +447,10 @@ static void test_advice_is_a_remedy_that_can_work(void **state) {
         {board, "game {chess}:*", "chess:*", database, KW_VERDICT_NEEDS_DATABASE, KW_SAMPLE_HAS_ARGUMENTS},
         {board, "game {chess}:*", "chess:*", "", KW_VERDICT_COLOCATED, KW_SAMPLE_SPANS_SHARDS},
         {board, "game chess:{*}", "chess:*", database, KW_VERDICT_NEEDS_DATABASE, KW_SAMPLE_SPANS_SHARDS},
-        {celery, "", "*", database, KW_VERDICT_NEEDS_DATABASE, KW_SAMPLE_SPANS_SHARDS},
-        {unrelated_keys, "", "*", "", KW_VERDICT_NO_PREFIX, KW_SAMPLE_SPANS_SHARDS},
+        {celery, "", "unacked unacked_index", database, KW_VERDICT_NEEDS_DATABASE, KW_SAMPLE_SPANS_SHARDS},
+        {unrelated_keys, "", "a* b*", "", KW_VERDICT_NO_PREFIX, KW_SAMPLE_SPANS_SHARDS},
+        {random_words, "", "*", "", KW_VERDICT_NO_PREFIX, KW_SAMPLE_SPANS_SHARDS},
+        {hundred_boards, "", "boards:* history:* user:*", "", KW_VERDICT_FAN_IN, KW_SAMPLE_SPANS_SHARDS},
         {nested_queue, "", "work:*", "keyway-cli families set work '{work}:*'", KW_VERDICT_SHARED_KEYS, 0},
         {limiter_by_name, "", "@a/limit:*", "keyway-cli families set @a/limit '@a/limit:{*}:*'", KW_VERDICT_MANY_GROUPS,
          0},
@@ -569,6 +608,7 @@ int main(void) {
         cmocka_unit_test_setup(test_each_prefix_gets_one_stable_answer, start_over),
         cmocka_unit_test_setup(test_advice_is_a_remedy_that_can_work, start_over),
         cmocka_unit_test_setup(test_advice_waits_for_a_slot_move, start_over),
+        cmocka_unit_test_setup(test_applications_without_a_prefix_get_their_own_advice, start_over),
         cmocka_unit_test_setup(test_rows_have_the_totals_of_the_last_minute, start_over),
         cmocka_unit_test_setup(test_a_busy_application_does_not_hide_a_slow_queue, start_over),
         cmocka_unit_test_setup(test_guards, start_over),
