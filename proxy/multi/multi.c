@@ -9,6 +9,7 @@
 #include "base/resp/command.h"
 #include "base/str.h"
 #include "cluster/catalog/client_user.h"
+#include "cluster/keyspace/multi_rule.h"
 #include "cluster/keyspace/name_rule.h"
 #include "lua/client_scripts/script_facts.h"
 #include "lua/registry/script_calls.h"
@@ -267,7 +268,7 @@ static bool queue(const struct kw_call *call) {
     int slot = -1;
     struct kw_str exec_error = {0}, copy = {0};
     bool selects = cmd->serving->handler == KW_HANDLER_select;
-    bool non_atomic = selects || kw_non_atomic_supports(cmd);
+    bool non_atomic = selects || kw_multi_rule_is_non_atomic(cmd);
     bool copies = kw_keyspace_copy_leaves_database(session, cmd, call->argv, call->argc);
     const struct kw_command *sent = copies ? kw_command_lookup("eval", 4) : cmd;
     bool ok = copies ? slot_of_copy(session, call->argv, call->argc, &slot, &copy, &exec_error, &reply)

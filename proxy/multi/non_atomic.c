@@ -5,7 +5,7 @@
 
 #include "base/alloc.h"
 #include "base/resp/request_parser.h"
-#include "cluster/keyspace/name_rule.h"
+#include "cluster/keyspace/multi_rule.h"
 #include "proxy/core/reply_element.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
@@ -25,26 +25,6 @@ struct kw_non_atomic {
     bool atomic_started;
     struct kw_outq replies, atomic_reply;
 };
-
-bool kw_non_atomic_supports(const struct kw_command *cmd) {
-    static const char *const unsupported[] = {"client|caching", "client|reply", "fenced", "lock",
-                                              "monitor",        "move",         "session"};
-    /* The step of a cross-slot transaction can run only what a script can, which excludes FUNCTION LIST. */
-    bool needs_own_request = cmd->serving->how == KW_SERVE_ANY && cmd->flags & KW_CMD_NOSCRIPT;
-    if (cmd->serving->how != KW_SERVE_LOCAL && cmd->serving->how != KW_SERVE_SHARDS && !needs_own_request) return false;
-    if (cmd->traits & (KW_TRAIT_MULTI_NODE | KW_TRAIT_SUBSCRIBED) || cmd->flags & KW_CMD_NO_MULTI) return false;
-    for (size_t i = 0; i < KW_ARRAY_LEN(unsupported); i++) {
-        if (strcmp(cmd->name, unsupported[i]) == 0 || (cmd->parent && strcmp(cmd->parent->name, unsupported[i]) == 0))
-            return false;
-    }
-    return true;
-}
-
-/* Returns true if the result of a command with keys depends on whether it runs before or after this one. */
-static bool is_order_visible(const struct kw_command *cmd) {
-    return cmd->serving->how == KW_SERVE_SHARDS || kw_name_rule(cmd) == KW_NAMES_DATABASE ||
-           cmd->flags & KW_CMD_NO_AUTH || kw_name_rule(cmd) == KW_NAMES_PREFIXES;
-}
 
 /* WAIT and WAITAOF do not block inside MULTI. Their last argument is replaced with the shortest timeout. */
 static void append_command(struct kw_str *frames, const struct kw_command *cmd, const struct kw_arg *argv,
@@ -69,7 +49,7 @@ void kw_non_atomic_add(struct kw_non_atomic **queue, struct kw_session *session,
     append_command(&self->frames, cmd, argv, argc);
     if (queued == 0 && !kw_watch_is_active(&session->pipeline) && !kw_watch_spans_slots(&session->pipeline)) {
         self->early = self->count;
-    } else if (is_order_visible(cmd)) {
+    } else if (kw_multi_rule_is_order_visible(cmd)) {
         self->order_sensitive = cmd;
     }
 }

@@ -13,9 +13,6 @@ struct kw_non_atomic;
 struct kw_command;
 struct kw_session;
 
-/* Returns true if the command can run this way. It must have exactly one reply and must not block. */
-bool kw_non_atomic_supports(const struct kw_command *cmd);
-
 /* Queues a copy after `queued` commands of the atomic step. Allocates `*queue` if it is NULL; the caller owns it. */
 void kw_non_atomic_add(struct kw_non_atomic **queue, struct kw_session *session, unsigned queued,
                        const struct kw_arg *argv, size_t argc);
