@@ -184,9 +184,9 @@ void kw_cli_command_print_result(struct kw_str *text, json_t *json);
 /* Sends cli->proxy the KEYWAY subcommand with this command's name, and prints the reply. Returns an enum kw_exit. */
 int kw_cli_command_print_proxy_list(const struct kw_cli_context *cli, void (*print)(const redisReply *list));
 
-extern const struct kw_cli_command kw_cli_advice_command, kw_cli_attach_command, kw_cli_backup_command,
-    kw_cli_create_command, kw_cli_databases_command, kw_cli_debug_bundle_command, kw_cli_detach_command,
-    kw_cli_doctor_command, kw_cli_events_command, kw_cli_export_command, kw_cli_failover_command,
+extern const struct kw_cli_command kw_cli_advice_command, kw_cli_assess_command, kw_cli_attach_command,
+    kw_cli_backup_command, kw_cli_create_command, kw_cli_databases_command, kw_cli_debug_bundle_command,
+    kw_cli_detach_command, kw_cli_doctor_command, kw_cli_events_command, kw_cli_export_command, kw_cli_failover_command,
     kw_cli_families_command, kw_cli_host_command, kw_cli_hotkeys_command, kw_cli_import_command, kw_cli_library_command,
     kw_cli_local_command, kw_cli_locate_command, kw_cli_lock_command, kw_cli_memory_command,
     kw_cli_meta_members_command, kw_cli_node_command, kw_cli_ops_command, kw_cli_proxy_command,

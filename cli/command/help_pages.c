@@ -574,6 +574,21 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                  "keyway-cli transactions abort 1767225600500-866-N-4f1c.0.2a/0.1 --dry-run"},
 
     /* ---- migrate and back up */
+    {"assess", "Check how a Redis server's workload would run on Keyway", .usage = "SOURCE | --file FILE [options]",
+     .description = "Samples the commands of SOURCE (HOST:PORT) with MONITOR, including those that scripts run. "
+                    "Reports whether more shards would help, the commands that Keyway would reject, the cross-slot "
+                    "operations and their fixes, and the hottest keys. It needs no Keyway cluster, and prints key "
+                    "names but no values.\n\n"
+                    "MONITOR can halve a busy server's throughput while it runs. See docs/migrate/assess.md.",
+     .examples = "# Sample a server for 10 seconds\n"
+                 "keyway-cli assess 10.0.0.5:6379\n\n"
+                 "# Read the saved output of redis-cli monitor\n"
+                 "keyway-cli assess --file capture.txt",
+     .exit_codes = "0  Keyway supports all commands that were found\n"
+                   "1  The server or the file cannot be read\n"
+                   "3  Keyway would reject some commands",
+     .redis_role = "the source, if it has none of its own"},
+
     {"import", "Migrate data from a running Redis server or cluster", .usage = "SOURCE [options]",
      .description = "Copies the keys and functions of SOURCE (HOST:PORT) into Keyway, verifies them, and replicates "
                     "changes until you cut over. The source stays online. To cut over, leave the import running, and "

@@ -11,7 +11,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/redis_reply.h"
 
-static void name_show(struct kw_str *out, const char *name, size_t len, size_t max_len) {
+void kw_cli_naming_escape(struct kw_str *out, const char *name, size_t len, size_t max_len) {
     for (size_t i = 0; i < len && i < max_len; i++) {
         bool plain = name[i] > ' ' && name[i] <= '~' && name[i] != '\\';
         kw_str_printf(out, plain ? "%c" : "\\x%02x", (unsigned char)name[i]);
@@ -25,7 +25,7 @@ void kw_cli_naming_format(struct kw_str *out, const char *name, size_t len, size
     struct kw_arg client_name = space != NULL ? kw_namespace_restore(space, name, len, buffer) : (struct kw_arg){0};
     struct kw_arg shown =
         client_name.data != NULL ? client_name : kw_family_patterns_strip_learned((struct kw_arg){name, len});
-    name_show(out, shown.data, shown.len, max_len);
+    kw_cli_naming_escape(out, shown.data, shown.len, max_len);
     if (client_name.data != NULL && space->database > 0) kw_str_printf(out, " (database %u)", space->database);
     kw_free(buffer);
 }

@@ -64,7 +64,7 @@ cli/connect
 cli/command
 cli/inspect
 cli/manage
-cli/local cli/lock cli/doctor
+cli/local cli/lock cli/doctor cli/assess
 cli/import/state
 cli/import/servers
 cli/import/keys

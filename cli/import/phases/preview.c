@@ -260,6 +260,8 @@ int kw_import_preview_run(struct kw_import_job *job) {
         list_print(&found.large, "Large keys");
         print_source(&job->sources[0]);
         list_print(&found.problems, "Cannot be copied");
+        (void)printf("\nThis covers only the data. To check the commands, run `keyway-cli assess %s`.\n",
+                     job->sources[0].address);
     }
     if (kw_import_job_failed(job)) kw_report_error("%s", job->error);
     kw_cli_naming_deinit(&found.naming);

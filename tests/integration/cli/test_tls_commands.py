@@ -219,6 +219,15 @@ class Data(TlsTest):
                 self.ok(command + " verify", server.addr, "--proxy", self.address, *flags)
             self.assertEqual(target("GET", "traveler"), b"1")
 
+    @covers("assess")
+    def test_assess(self):
+        with Server(machine=self.host) as source:
+            source("SWAPDB", 0, 1)
+            self.assertIn("'swapdb'", self.ok("assess", source.addr, "--duration", "100ms", codes=(3,)))
+            source("CONFIG", "RESETSTAT")
+            source_flags = [re.sub("^--", "--source-", word) for word in self.flags]
+            self.ok("assess", source.addr, "--duration", "100ms", *source_flags)
+
     def test_export_without_tls_names_the_missing_option(self):
         with Server(machine=self.host) as target:
             for address in (target.addr, "redis://:password@" + target.addr):
