@@ -2,6 +2,7 @@
 
 import os
 import select
+import shutil
 import socket
 import socketserver
 import subprocess
@@ -25,9 +26,9 @@ CLIENTS = ("redis-py", "ioredis", "node-redis", "Ruby", "PHP")
 CACHES = {"Django": [sys.executable, str(HERE / "django_app.py")], "Laravel": ["php", str(HERE / "laravel_app.php")]}
 TESTED = {
     CONNECTING: {*CLIENTS, "Make writes idempotent"},
-    FRAMEWORKS: {*CACHES, "BullMQ", "Sidekiq", "Celery"},
+    FRAMEWORKS: {*CACHES, "BullMQ", "Sidekiq", "Celery", "Bun"},
     FUNCTIONS: {"Python", "Node.js", "PHP"},
-    LOCKS: {"Python", "Node.js", "From an application"},
+    LOCKS: {"Python", "Node.js", "From an application", "The Python class", "The Node.js class"},
     "develop/leaderboards.md": {"Name the keys", "Record a score", "List the top users", "Look up a rank"},  # test_leaderboards.py
 }
 
@@ -158,6 +159,50 @@ class Frameworks(ProxyTest):
         self.assertEqual(output, "Sent mail to ann\nSent mail to bob\nsingle keys work\nbulk writes work\n")
 
 
+class Bun(unittest.TestCase):
+    PROGRAM = """
+        import { subscriber } from "./subscriber.js";
+        console.log("subscribed");
+        process.stdin.once("data", () => subscriber.subscribe("sports", () => {}).catch(() => {}));
+    """
+
+    @classmethod
+    def setUpClass(cls):
+        directory = harness.temp_dir("bun")
+        subprocess.run(["npm", "install", "--silent", "--no-audit", "--no-fund", "--prefix", directory, "bun@1.5.0"], check=True)
+        cls.bun = os.path.join(directory, "node_modules/.bin/bun")
+
+    def subscribe_during_an_outage(self, settings):
+        self.node = self.enterContext(harness.SingleNode())
+        self.proxy = harness.Proxy([self.node.addr], {"request-timeout": 500, **settings})
+        self.addCleanup(self.proxy.stop)
+        directory = Section(FRAMEWORKS, "Bun", self.proxy.port).directory
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        process = self.enterContext(subprocess.Popen([self.bun, "-e", self.PROGRAM], cwd=directory, text=True, **pipes))
+        self.addCleanup(process.kill)
+        self.assertEqual(process.stdout.readline(), "subscribed\n")
+        self.node.kill()
+        print(file=process.stdin, flush=True)
+        return process
+
+    def test_the_subscriptions_survive_an_outage(self):
+        process = self.subscribe_during_an_outage(samples.directives(FRAMEWORKS, "Bun"))
+        harness.wait_until(lambda: "'on-outage'" in self.proxy.log() or process.poll(), what="SUBSCRIBE to fail")
+        harness.Server.start(self.node)
+
+        def has_output():
+            self.node("PUBLISH", "news", "back")
+            return select.select([process.stdout], [], [], 0.1)[0]
+
+        harness.wait_until(has_output, 30)
+        self.assertEqual(process.stdout.readline(), "back\n")
+
+    def test_without_the_setting_the_process_exits(self):
+        process = self.subscribe_during_an_outage({})
+        self.assertEqual(process.wait(30), 1)
+        self.assertIn("The subscriptions have ended", process.stdout.read())
+
+
 class DistributedCacheWithoutMetadataService(ProxyTest):
     DIRECTIVES = {"databases-spread": 1}
 
@@ -200,6 +245,14 @@ class WithMetadataService(AttachedTest):
 
     def test_lock_in_node(self):
         self.check_withdrawal("Node.js")
+
+    def test_lock_classes(self):
+        for heading, example in (("The Python class", "keyway_lock.py"), ("The Node.js class", "keyway-lock.js")):
+            section = Section(LOCKS, heading, self.proxy.port)
+            shutil.copy(docs.REPO / "examples" / example, section.directory)
+            self.assertEqual(section.run(), "")
+            self.assertEqual(self.c("GETDEL", "export:page"), b"2")
+            self.assertEqual(self.c("LOCK", "FORCE", "export"), 0, "the sample must release its lock")
 
     def test_cron_line(self):
         (line,) = [block.text for block in docs.blocks(LOCKS) if block.heading == "From cron or a script"]
