@@ -105,6 +105,13 @@ def test_cluster_in_a_root_with_only_glibc_2_34_and_openssl(tmp_path):
     check_transactions_across_a_failover(ArchiveCluster([*inside, f"/{tree.name}/bin/keyway-cli"], tmp_path))
 
 
+def test_the_readme_names_only_files_of_the_archive(tmp_path):
+    tree = unpack(X86_64, tmp_path)
+    paths = re.findall(r"\b(?:bin|lib|share)/[\w./-]+", (tree / "README.md").read_text())
+    assert len(paths) > 10
+    assert [path for path in paths if not (tree / path).exists()] == []
+
+
 def test_arm64_cluster(tmp_path):
     cluster = ArchiveCluster([*EMULATED, unpack(ARM64, tmp_path) / "bin/keyway-cli"])
     check_transactions_across_a_failover(cluster, "--server", ARM64 / "root/usr/bin/redis-server")
@@ -124,7 +131,7 @@ def test_arm64_symbols():
 @pytest.mark.parametrize("build", [X86_64, ARM64], ids=["x86_64", "arm64"])
 def test_every_component_has_a_notice(build, tmp_path):
     tree = unpack(build, tmp_path)
-    assert {path.name for path in tree.iterdir()} == {"bin", "lib", "share"}
+    assert {path.name for path in tree.iterdir()} == {"README.md", "bin", "lib", "share"}
     page = (ROOT / "docs/reference/third-party.md").read_text()
     documented = set(re.findall(r"^\| (\w+)", page, re.M)) - {"Library", "OpenSSL"}
     for name in PROGRAMS:
