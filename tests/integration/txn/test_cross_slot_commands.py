@@ -356,7 +356,7 @@ class Commands(ComparisonTest):
         self.c.pipeline([("RPOPLPUSH", *keys) for keys in moves])
         rows = {row["keys"]: (row["commands"], row["fix"]) for row in map(pairs, self.c("KEYWAY", "ADVICE"))}
         expected = {"bull:%s:*" % queue: (1, "keyway-cli families learn bullmq 'bull:%s' --max-pause 10" % queue) for queue in "xyz"}
-        self.assertEqual(rows, {**expected, "rq:*": (2, "keyway-cli families learn rq 'rq' --max-pause 10"), "*": (1, "")})
+        self.assertEqual(rows, {**expected, "rq:*": (2, "keyway-cli families learn rq 'rq' --max-pause 10"), "a b": (1, "")})
         self.c.ok("KEYWAY", "ADVICE", "RESET")
         alone = self.start_lone_proxy(primaries=3)
         with alone.client() as c:
