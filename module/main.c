@@ -12,6 +12,7 @@
 #include "module/families/families.h"
 #include "module/families/family_move.h"
 #include "module/filter/filter.h"
+#include "module/health/disk_space.h"
 #include "module/health/output_delay.h"
 #include "module/health/progress.h"
 #include "module/health/startup_check.h"
@@ -192,6 +193,7 @@ static void print_state(rm_info_context *info) {
     rm.InfoAddFieldLongLong(info, "parked_slots", kw_lock_index_count_parked());
     kw_handover_guard_print_info(info);
     kw_module_marks_print_info(info);
+    kw_disk_space_print_info(info);
     rm.InfoAddFieldLongLong(info, "info_reads", kw_server_info_read_count());
     rm.InfoAddFieldLongLong(info, "deadlines", 1);
     rm.InfoAddFieldLongLong(info, "flush_holds", 1);

@@ -58,6 +58,12 @@ struct kw_node_aof_bytes {
     long long buffered; /* not written yet, and not part of the total */
 };
 
+/* The file system of the node's data directory. */
+struct kw_node_disk {
+    long long free_bytes;
+    long long total_bytes; /* 0 if both are unknown, because the module is missing or is from 0.1.0 */
+};
+
 struct kw_node_info {
     char run_id[KW_RUN_ID_LEN + 1];
     char replid[KW_RUN_ID_LEN + 1];  /* replication ID that `offset` refers to */
@@ -83,6 +89,7 @@ struct kw_node_info {
     long long maxmemory, used_memory;
     long long aof_enabled; /* 1 if the append-only file is enabled */
     struct kw_node_aof_bytes aof_bytes;
+    struct kw_node_disk disk;
     long long time_us;                /* the node's Unix time */
     long long keys;                   /* in database 0, the only one in a cluster */
     struct kw_node_removals removals; /* since the node started, as are the lookups */
@@ -145,6 +152,10 @@ unsigned kw_node_info_replicas_at(struct kw_arg text, uint64_t offset);
 
 /* Parses INFO output. Returns false if it has no role. Missing fields are 0, except link_down_s, which is -1. */
 bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len);
+
+static inline bool kw_node_info_knows_disk(const struct kw_node_info *info) {
+    return info->disk.total_bytes > 0;
+}
 
 static inline bool kw_node_info_has_failed(const struct kw_node_info *info, enum kw_safety_step step) {
     return info->failed_safety_steps & (1LL << step);
