@@ -52,7 +52,8 @@ static const struct fault_texts {
                            "'cluster-require-full-coverage yes', all other keys are unavailable too."},
     [KW_FAULT_UNREACHABLE] = {"no-answer", "is unreachable", "are unreachable",
                               "The shard has one less copy of its data, and is unavailable if no copy is left. If the "
-                              "node is running, check its SLOWLOG, the network and the password. Otherwise, start it."},
+                              "node is running, check its SLOWLOG, the network and the password. Otherwise, check its "
+                              "log and its free disk space, and start it."},
     [KW_FAULT_BUSY] = {"busy", "is busy", "are busy", KW_CLI_BUSY_ADVICE},
     [KW_FAULT_SLOW_COMMAND] = {"slow-command", "", "", "More shards or proxies do not help."},
     [KW_FAULT_NO_REPLICA] = {"no-replica", "has no replica", "have no replica",
@@ -70,9 +71,10 @@ static const struct fault_texts {
     [KW_FAULT_NOT_SAVED] = {"not-saved", "has persistence disabled", "have persistence disabled",
                             "A restart loses all keys on this node, so the shard then depends on its other nodes. "
                             "Unless the data is only a cache, enable persistence, also in the configuration file."},
-    [KW_FAULT_SAVE_FAILED] = {"save-failed", "failed to write to disk", "failed to write to disk",
-                              "The node may reject all writes until a save succeeds. Check that the disk has free "
-                              "space and that Redis can fork (set vm.overcommit_memory to 1)."},
+    [KW_FAULT_SAVE_FAILED] =
+        {"save-failed", "failed to write to disk", "failed to write to disk",
+         "The node may reject all writes until a save succeeds. Free up space on its disk, and check that Redis can "
+         "fork (set vm.overcommit_memory to 1). The node repeats its automatic saves by itself."},
     [KW_FAULT_NO_LINK] = {"replica-cut-off", "is disconnected from its primary",
                           "are disconnected from their primaries",
                           "New writes are not replicated and would be lost if the primary failed. Check the replica's "

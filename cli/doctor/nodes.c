@@ -35,14 +35,21 @@ static bool info_is(const struct kw_cli_doctor *doctor, unsigned node, const cha
 
 /* ---- Persistence */
 
+/* Another save clears the error, but is advised only if it is known to fit on the disk. */
+static void check_saves(struct kw_cli_doctor *doctor, unsigned node) {
+    bool has_room = info_number(doctor, node, "keyway_disk_free_bytes") > info_number(doctor, node, "used_memory");
+    if (info_is(doctor, node, "rdb_last_bgsave_status", "err"))
+        kw_cli_doctor_findings_add_node(doctor, KW_FAULT_SAVE_FAILED, node, "snapshot", has_room ? "BGSAVE" : NULL);
+    if (info_is(doctor, node, "aof_last_write_status", "err") ||
+        info_is(doctor, node, "aof_last_bgrewrite_status", "err"))
+        kw_cli_doctor_findings_add_node(doctor, KW_FAULT_SAVE_FAILED, node, "append-only file",
+                                        has_room ? "BGREWRITEAOF" : NULL);
+}
+
 static void check_persistence(struct kw_cli_doctor *doctor, unsigned node, const redisReply *save) {
     const struct kw_cli_pool_node *at = &doctor->pool->nodes[node];
     const char *points = kw_redis_reply_string(kw_redis_reply_at(save, 1));
-    if (info_is(doctor, node, "rdb_last_bgsave_status", "err"))
-        kw_cli_doctor_findings_add_node(doctor, KW_FAULT_SAVE_FAILED, node, "snapshot", "BGSAVE");
-    if (info_is(doctor, node, "aof_last_write_status", "err") ||
-        info_is(doctor, node, "aof_last_bgrewrite_status", "err"))
-        kw_cli_doctor_findings_add_node(doctor, KW_FAULT_SAVE_FAILED, node, "append-only file", "BGREWRITEAOF");
+    check_saves(doctor, node);
     if (info_is(doctor, node, "loading", "1")) return; /* aof_enabled is 0 during the load */
     if (!at->topo->primary || at->shard == 0 || info_number(doctor, node, "aof_enabled") != 0) return;
     if (kw_redis_reply_len(save) < 2)

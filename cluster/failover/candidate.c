@@ -9,6 +9,7 @@
 
 #include <string.h>
 
+#include "cluster/failover/disk_failure.h"
 #include "cluster/failover/in_sync.h"
 #include "cluster/failover/internal.h"
 #include "cluster/failover/lead.h"
@@ -55,6 +56,9 @@ static const char *check_ability(const struct kw_failover_input *input, const st
     /* Such a node would confirm no writes. That is better than no primary, but worse than a healthy one. */
     if (is_planned(input) && kw_node_info_has_failed(info, KW_SAFETY_LEASE_FILE))
         return "its replicas cannot update their lease files";
+
+    /* Such a node would reject writes, or exit. */
+    if (is_planned(input) && kw_node_info_is_disk_full(info)) return "its replicas have no free disk space";
 
     if (info->priority == 0) return "its replicas have replica-priority 0";
     if (info->syncing || info->loading) return "its replicas are still loading data";
@@ -185,6 +189,10 @@ bool kw_candidate_is_better(const struct kw_failover_input *input, const struct 
     long newer_by = kw_node_info_release(one->info) - kw_node_info_release(than->info);
     if (newer_by && is_planned(input)) return newer_by < 0;
 
+    bool has_good_disk = !kw_disk_failure_is_likely(one->info);
+    bool other_has_good_disk = !kw_disk_failure_is_likely(than->info);
+    if (has_good_disk != other_has_good_disk && is_planned(input)) return has_good_disk;
+
     bool covers = kw_witness_covers(one, than);
     bool is_covered = kw_witness_covers(than, one);
     if (covers != is_covered) return covers;
@@ -192,6 +200,7 @@ bool kw_candidate_is_better(const struct kw_failover_input *input, const struct 
 
     /* Neither has more data, so prefer the one that makes the better primary. */
     if (newer_by) return newer_by < 0;
+    if (has_good_disk != other_has_good_disk) return has_good_disk;
 
     bool saves_lease = !kw_node_info_has_failed(one->info, KW_SAFETY_LEASE_FILE);
     bool other_saves_lease = !kw_node_info_has_failed(than->info, KW_SAFETY_LEASE_FILE);

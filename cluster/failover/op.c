@@ -82,7 +82,7 @@ const char *kw_failover_op_reason_text(enum kw_failover_reason reason) {
     static const char *const texts[KW_FAILOVER_REASONS] = {
         [KW_FAILOVER_DEAD] = "down",
         [KW_FAILOVER_UNRESPONSIVE] = "unresponsive",
-        [KW_FAILOVER_PLANNED] = "being replaced on request",
+        [KW_FAILOVER_PLANNED] = "being replaced by a planned failover",
         [KW_FAILOVER_FORCED] = "being replaced by a forced failover",
     };
     return texts[reason];

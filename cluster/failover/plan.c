@@ -22,7 +22,7 @@
  *            skipped. A firewall rule that rejects connections breaks that assumption.
  *   planned  It is healthy, and keeps its lease. After step 5, the proxies stay connected and finish their durable
  *            writes. The leader sends PAUSE, waits until the candidate has caught up, and promotes it. RESUME follows
- *            once the old primary has become a replica.
+ *            once the old primary has become a replica. The planner starts one itself only in disk_failure.c.
  *   forced   An operator accepts the loss of writes, so the leader does not wait for the lease to end.
  *
  * What can fail:
@@ -42,6 +42,7 @@
 
 #include "base/safety_times.h"
 #include "cluster/failover/candidate.h"
+#include "cluster/failover/disk_failure.h"
 #include "cluster/failover/internal.h"
 #include "cluster/failover/promotion.h"
 #include "cluster/failover/restarted_primary.h"
@@ -176,6 +177,7 @@ static void plan_idle(struct kw_failover_next *next, const struct kw_failover_in
         bool has_work = next->action != KW_DO_NOTHING && next->action != KW_DO_ALARM;
         if (has_work) return;
     }
+    kw_disk_failure_plan(next, input);
 }
 
 /* ---- step FENCE of an automatic failover */

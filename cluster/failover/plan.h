@@ -11,6 +11,13 @@
 #include "cluster/failover/op.h"
 #include "cluster/nodes/node_info.h"
 
+/* A node's failures to write to disk. */
+struct kw_failover_saves {
+    uint64_t failing_since_ms; /* 0 if it reports no failure now */
+    uint64_t last_failed_ms;   /* when it last reported one, even in an earlier process; 0 if never */
+    bool block_writes;         /* it rejects writes with MISCONF */
+};
+
 /* A node in the committed slot map. */
 struct kw_failover_node {
     const char *id;                  /* borrowed */
@@ -41,6 +48,7 @@ struct kw_failover_node {
     /* Borrowed; the primary to which this one is handing slots over, or NULL. */
     const struct kw_failover_node *handover_target;
     uint64_t aborted_ms; /* when its last failover was canceled; 0 if none */
+    struct kw_failover_saves saves;
 };
 
 /* This leader's knowledge of the committed failover. Zeroed for a new leader or a new step. */
@@ -106,6 +114,7 @@ struct kw_failover_next {
     const char *why; /* static */
     long long term;
     bool is_own_order; /* the running failover has issued it */
+    bool is_for_disk;  /* `op` starts a failover because `node` cannot write to disk */
 };
 
 void kw_failover_plan(struct kw_failover_next *next, const struct kw_failover_input *input);

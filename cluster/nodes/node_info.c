@@ -130,6 +130,11 @@ unsigned kw_node_info_replicas_at(struct kw_arg text, uint64_t offset) {
     return count;
 }
 
+static bool reports_failed_save(struct kw_arg line) {
+    return kw_arg_equals(line, "rdb_last_bgsave_status:err") || kw_arg_equals(line, "aof_last_write_status:err") ||
+           kw_arg_equals(line, "aof_last_bgrewrite_status:err");
+}
+
 bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) {
     static const char keys[] = "db0:keys=";
     *out = (struct kw_node_info){.link_down_s = -1};
@@ -140,6 +145,7 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) 
         if (kw_starts_with(line.data, line.len, keys))
             out->keys = kw_arg_signed_digits(line.data + strlen(keys), line.data + line.len);
         out->aof_rewriting |= kw_arg_equals(line, "aof_rewrite_scheduled:1");
+        out->disk.save_failed |= reports_failed_save(line);
         out->never_evicts |= kw_arg_equals(line, "maxmemory_policy:noeviction");
         out->used_sync |= kw_arg_equals(line, "repl_backlog_first_byte_offset:0"); /* a real stream starts at 1 */
         out->followers += kw_node_info_is_follower(line.data, line.len);

@@ -62,6 +62,7 @@ struct kw_node_aof_bytes {
 struct kw_node_disk {
     long long free_bytes;
     long long total_bytes; /* 0 if both are unknown, because the module is missing or is from 0.1.0 */
+    bool save_failed;      /* the last snapshot, or write or rewrite of the append-only file; needs no module */
 };
 
 struct kw_node_info {
@@ -155,6 +156,10 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len);
 
 static inline bool kw_node_info_knows_disk(const struct kw_node_info *info) {
     return info->disk.total_bytes > 0;
+}
+
+static inline bool kw_node_info_is_disk_full(const struct kw_node_info *info) {
+    return kw_node_info_knows_disk(info) && info->disk.free_bytes == 0;
 }
 
 static inline bool kw_node_info_has_failed(const struct kw_node_info *info, enum kw_safety_step step) {

@@ -34,7 +34,9 @@ const char *kw_write_probe_explain(const char *error) {
     } causes[] = {
         {"NOREPLICAS ", "It has fewer good replicas than 'min-replicas-to-write'. Restore its replicas, or lower that "
                         "setting. `keyway-cli export --switch` raises it to make the cluster read-only."},
-        {"MISCONF ", "It cannot write to disk. Check its log and the free space, then run `BGSAVE` on it."},
+        {"MISCONF ",
+         "It cannot write to disk. Check its log, and free up space on its disk. Writes resume when its next save "
+         "succeeds. Automatic failover needs an in-sync replica that has free disk space and can save."},
         {"OOM ", "It has reached 'maxmemory' and cannot evict keys. Raise the limit, or delete keys."},
         {"CLUSTERDOWN ", "It considers the cluster down. Restart the nodes that its `CLUSTER NODES` lists as failed, "
                          "and check that the nodes can reach each other's cluster bus port."},

@@ -9,6 +9,7 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/log.h"
+#include "cluster/failover/disk_failure.h"
 #include "cluster/failover/placement.h"
 #include "cluster/keyspace/families.h"
 #include "cluster/restore.h"
@@ -18,7 +19,7 @@
 #include "meta/state/drained_hosts.h"
 #include "meta/state/operations.h"
 
-enum { REQUEST_MS = 1000 }; /* longest time between the event of a failback and the event of its failover */
+enum { REQUEST_MS = 1000 }; /* longest time between the event of a cause and the event of its failover */
 
 /* Failback is held for this long after an operator's failover, or an aborted planned one. */
 enum { HOLD_INTERVALS = 60, HOLD_MAX_S = 3600 };
@@ -58,10 +59,11 @@ static bool is_idle(const struct kw_failover *failover) {
     return true;
 }
 
-static bool follows_failback(const struct kw_meta_state *state, const struct kw_event *event) {
+static bool is_automatic(const struct kw_meta_state *state, const struct kw_event *event) {
     struct kw_event before;
     if (!kw_history_get(state, event->id - 1, &before)) return false;
-    return before.type == KW_EVENT_FAILBACK && event->time_ms <= before.time_ms + REQUEST_MS;
+    bool is_cause = before.type == KW_EVENT_FAILBACK || before.type == KW_EVENT_DISK_FAILED;
+    return is_cause && event->time_ms <= before.time_ms + REQUEST_MS;
 }
 
 static bool starts_hold(const struct kw_meta_state *state, const struct kw_event *event) {
@@ -69,7 +71,7 @@ static bool starts_hold(const struct kw_meta_state *state, const struct kw_event
     /* A drain needs no hold, because its record keeps failback away for exactly as long as necessary. */
     if (event->numbers[1] != KW_DRAINED_BY_NONE) requested = false;
     switch (event->type) {
-    case KW_EVENT_FAILOVER_STARTED: return requested && !follows_failback(state, event);
+    case KW_EVENT_FAILOVER_STARTED: return requested && !is_automatic(state, event);
     case KW_EVENT_FAILOVER_COMPLETED: return event->numbers[0] == KW_FAILOVER_EXTERNAL;
     case KW_EVENT_FAILOVER_ABORTED: return requested; /* each attempt pauses writes */
     default: return false;
@@ -106,6 +108,7 @@ static bool may_promote(const struct kw_failover *failover, unsigned index, int 
     if (denies(failover, from, KW_CAN_MONITOR | KW_CAN_PAUSE)) return false;
     if (denies(failover, to, KW_CAN_MONITOR | KW_CAN_PROMOTE)) return false;
     if (to->info.priority == 0) return false;
+    if (kw_disk_failure_is_likely(&to->info)) return false;
     if (!kw_node_info_runs_lease(&to->info)) return false;
 
     /* The rest of the shard must be able to replicate from the new primary, so it must not run a newer server. */

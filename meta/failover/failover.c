@@ -155,6 +155,7 @@ static void on_task_timer(uv_timer_t *timer) {
 
 static void on_tick(uv_timer_t *timer) {
     kw_failover_data_age_track_serving(timer->data);
+    kw_failover_disk_track(timer->data);
     kw_failover_access_log(timer->data);
     kw_failover_in_sync_poll(timer->data);
     kw_failback_tick(timer->data);

@@ -159,3 +159,6 @@ struct kw_maintenance *kw_failover_node_maintenance(const struct kw_failover *fa
 
 /* Fails pending requests at once. The memory is freed from the loop. */
 void kw_failover_close(struct kw_failover *failover);
+
+/* Returns true if node `id` cannot write to disk, or could not when it went down. */
+bool kw_failover_disk_has_failed(const struct kw_failover *failover, const char *id);

@@ -186,6 +186,7 @@ static bool needs_own_poll(const struct kw_failover *failover, unsigned replica,
     const struct kw_probe *own = kw_failover_node_probe_at(failover, replica);
     if (!is_up_to_date(node)) return true;
     if (!own || own->info.aof_stale) return true;
+    if (primary->info.disk.save_failed) return true; /* its free disk space may decide on a failover */
     if (primary->info.lease != KW_LEASE_HELD) return true;
     return kw_failover_shards_is_failing_over(failover, node->primary_index);
 }

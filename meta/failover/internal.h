@@ -45,6 +45,7 @@ struct kw_failover_node_state {
     uint64_t aborted_ms;                 /* when its last failover was canceled */
     uint64_t excused_ms;                 /* until then, a large key that it migrates explains why it is unresponsive */
     struct kw_write_history writes;      /* of a primary; followers track it too */
+    struct kw_failover_saves saves;      /* followers track it too */
     uint64_t paired_ms;                  /* since when its shard has had slots and exactly two nodes; or 0 */
     struct kw_in_sync_watch watch;       /* of a replica */
     struct kw_failover_rebuild rebuild;  /* of a replica */
@@ -177,6 +178,13 @@ void kw_failover_data_age_track_serving(struct kw_failover *failover);
 void kw_failover_data_age_track_writes(struct kw_failover *failover);
 /* Returns the Unix time until which the replica at that index has its shard's writes, or 0 if that is unknown. */
 uint64_t kw_failover_data_age_complete_until_ms(const struct kw_failover *failover, unsigned index);
+
+/* ---- disk.c */
+
+/* Updates `saves` for every node. Call it once per tick. */
+void kw_failover_disk_track(struct kw_failover *failover);
+/* Logs why the primary at that index is about to be replaced, and records that as an event. */
+void kw_failover_disk_report(struct kw_failover *failover, unsigned primary);
 
 /* ---- tracker.c */
 

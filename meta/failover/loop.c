@@ -135,6 +135,7 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
             .busy = node_state->busy,
             .was_busy = node_state->was_busy,
             .aborted_ms = node_state->aborted_ms,
+            .saves = node_state->saves,
             .sync = map->nodes[i].sync,
             .history = map->nodes[i].history,
             .owed_offset = owed_offset(failover, i),
@@ -249,7 +250,10 @@ static void execute_step(struct kw_failover *failover, const struct kw_failover_
     case KW_DO_ALARM: raise_alarm(failover, node, next->why); break;
     case KW_DO_QUERY: kw_failure_detector_query(failover->prober, node->id); break;
     case KW_DO_QUERY_REPLICAS: query_replicas(failover, next->node); break;
-    case KW_DO_RECORD: failover->busy = kw_failover_step_record_op(failover, &next->op); break;
+    case KW_DO_RECORD:
+        if (next->is_for_disk) kw_failover_disk_report(failover, next->node);
+        failover->busy = kw_failover_step_record_op(failover, &next->op);
+        break;
     case KW_DO_FINISH: failover->busy = kw_failover_step_commit_promotion(failover, next->node); break;
     case KW_DO_ACCEPT_ORDER: failover->busy = kw_failover_step_accept_order(failover, next); break;
     case KW_DO_CANCEL:

@@ -33,6 +33,10 @@ static const struct {
     [KW_EVENT_NODE_ADDED] = {"node-added", "Redis node %s joined the cluster.", false},
     [KW_EVENT_NODE_REMOVED] = {"node-removed", "Redis node %s left the cluster.", false},
     [KW_EVENT_NODE_FAILED] = {"node-failed", "Redis node %s is marked as failed.", true},
+    [KW_EVENT_DISK_FAILED] = {"node-disk-failed",
+                              "Primary %s of shard %n cannot write to disk, so a replica is replacing it. The node may "
+                              "exit. Free up space on its disk, then start it again.",
+                              true},
     [KW_EVENT_NODE_RECOVERED] = {"node-recovered", "Redis node %s is no longer marked as failed.", false},
     [KW_EVENT_NODE_MOVED] = {"node-moved", "Redis node %b changed its address to %s.", false},
     [KW_EVENT_REPLICA_ADDED] = {"shard-replica-added", "Redis node %s became a replica of shard %n.", false},

@@ -82,6 +82,8 @@ unsigned kw_maintenance_problem_count(const struct kw_maintenance *maint, enum k
 
 /* Returns true if node `id` has the problem. */
 bool kw_maintenance_problem_exists(const struct kw_maintenance *maint, const char *id, enum kw_node_problem kind);
+/* Returns true if node `id` rejects writes because it cannot save them. */
+bool kw_maintenance_problem_is_misconf(const struct kw_maintenance *maint, const char *id);
 
 /* Returns false during and shortly after kw_maintenance_release(), when nothing may be applied to node `id`. */
 bool kw_maintenance_may_manage(const struct kw_maintenance *maint, const char *id);

@@ -77,3 +77,11 @@ bool kw_maintenance_problem_exists(const struct kw_maintenance *maint, const cha
     const struct kw_maintained_node *node = kw_maintenance_find_node(maint, id);
     return node && node->problems[kind].len > 0;
 }
+
+bool kw_maintenance_problem_is_misconf(const struct kw_maintenance *maint, const char *id) {
+    const struct kw_maintained_node *node = kw_maintenance_find_node(maint, id);
+    if (!node) return false;
+
+    const struct kw_str *error = &node->problems[KW_PROBLEM_WRITES];
+    return kw_starts_with(error->data, error->len, "MISCONF ");
+}

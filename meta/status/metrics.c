@@ -143,6 +143,7 @@ void kw_status_metrics_write(void *ctx, struct kw_exposition *e) {
         {"keyway_meta_primaries_rejecting_scripts", KW_GAUGE, kw_maintenance_problem_count(kw_failover_node_maintenance(api->failover), KW_PROBLEM_SCRIPTS, NULL), "Primaries that fail the script probe. Only the leader runs it."},
         {"keyway_meta_primaries_rejecting_writes", KW_GAUGE, kw_maintenance_problem_count(kw_failover_node_maintenance(api->failover), KW_PROBLEM_WRITES, NULL), "Primaries that fail the write probe. Only the leader runs it."},
         {"keyway_meta_failed_safety_steps", KW_GAUGE, count_and_free(kw_status_warnings_failed_safety_steps(api)), "Safety steps that have failed on Redis nodes, and whose danger is not over."},
+        {"keyway_meta_redis_nodes_with_disk_failure", KW_GAUGE, count_nodes(api, kw_failover_disk_has_failed), "Redis nodes that cannot write to disk, or could not when they went down."},
         {"keyway_meta_redis_nodes_without_module", KW_GAUGE, count_nodes(api, kw_failover_node_lacks_module), "Running Redis nodes that have not loaded the Keyway module."},
         {"keyway_meta_outgrown_shards", KW_GAUGE, kw_learning_placement_outgrown_shards(api, NULL), "Shards that store a learned key family and are filling up faster than the others."},
         {"keyway_meta_operations", KW_GAUGE, kw_status_op_count(api), "Failovers and slot migrations in progress."},

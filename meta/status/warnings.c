@@ -29,6 +29,8 @@ enum { LISTED_MAX = 4 }; /* nodes listed per message; the rest are counted */
 
 enum fault {
     PARKED,
+    DISK_EXIT,
+    DISK_FAILING,
     NO_REPLICA,
     NO_REACHABLE_REPLICA,
     ABSENT_PRIMARY,
@@ -50,6 +52,11 @@ static const struct fault_text {
 } fault_text[FAULT_COUNT] = {
     [PARKED] = {"has keys that a parked transaction has locked", "have keys that a parked transaction has locked",
                 "A node failed twice while it ran that transaction. Commands on its keys fail. " KW_PARKED_FIX},
+    [DISK_EXIT] = {"went down after failing to write to disk", "went down after failing to write to disk",
+                   "Free up space on the disk, or enlarge it. Then start the node again."},
+    [DISK_FAILING] = {"cannot write to disk", "cannot write to disk",
+                      "Such a replica may exit, and does not replace a primary whose disk is full. Check its log, and "
+                      "free up space on its disk."},
     [NO_REPLICA] =
         {"has no replica", "have no replica",
          "Failover is not possible without one. Add a replica with `keyway-cli node add HOST:PORT --replica-of NODE`."},
@@ -116,6 +123,8 @@ static bool is_up(const struct kw_probe *probe) {
 static void check_replica(struct findings *all, unsigned node, const struct kw_probe *primary) {
     const struct kw_probe *probe = kw_failover_node_probe(all->api->failover, all->map->nodes[node].id);
     enum kw_sync sync = all->map->nodes[node].sync;
+    if (kw_failover_disk_has_failed(all->api->failover, all->map->nodes[node].id))
+        add(all, is_up(probe) ? DISK_FAILING : DISK_EXIT, node);
     if (!is_up(probe) && all->map->nodes[node].replaced) add(all, ABSENT_PRIMARY, node);
     if (is_up(probe) && is_up(primary) && kw_node_info_release(&probe->info) < kw_node_info_release(&primary->info))
         add(all, OLDER_RELEASE, node);

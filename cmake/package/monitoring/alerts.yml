@@ -211,6 +211,15 @@ groups:
           description: >-
             Clients cannot write to the keys of its shard. Run `keyway-cli status` to see the node, the cause and the fix.
 
+      - alert: KeywayNodeDiskFailed
+        expr: max by (job) (keyway_meta_redis_nodes_with_disk_failure) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "A Redis node cannot write to disk, or has exited for that reason"
+          description: >-
+            Its shard may have one copy fewer. Run `keyway-cli doctor` to find the node. Free up space on its disk, then start it again.
+
       - alert: KeywaySafetyStepFailed
         expr: max by (job) (keyway_meta_failed_safety_steps) > 0
         labels: {severity: critical}

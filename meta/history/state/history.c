@@ -73,11 +73,12 @@ void kw_history_append(struct kw_meta_state *state, const struct kw_event *event
 }
 
 /* See KW_WRITES_LOST_TEXT. */
-static void unwrap_lost_writes(struct kw_event *event) {
-    if (!kw_starts_with(event->after.data, event->after.len, KW_WRITES_LOST_TEXT)) return;
+static void unwrap(struct kw_event *event, const char *prefix, enum kw_event_type type) {
+    if (event->type != KW_EVENT_FAILBACK) return;
+    if (!kw_starts_with(event->after.data, event->after.len, prefix)) return;
     uint64_t shard;
     (void)kw_arg_cut(&event->after, ' ');
-    event->type = KW_EVENT_WRITES_LOST;
+    event->type = type;
     event->shard = kw_arg_uint(kw_arg_cut(&event->after, ' '), UINT32_MAX, &shard) ? (unsigned)shard : 0;
     event->subject = kw_arg_cut(&event->after, ' ');
 }
@@ -94,8 +95,11 @@ bool kw_history_get(const struct kw_meta_state *state, uint64_t id, struct kw_ev
     event->subject = kw_reader_sized(&reader, 2);
     event->before = kw_reader_sized(&reader, 2);
     event->after = kw_reader_sized(&reader, 2);
-    if (!reader.bad && event->type == KW_EVENT_FAILBACK) unwrap_lost_writes(event);
-    return !reader.bad;
+    if (reader.bad) return false;
+
+    unwrap(event, KW_WRITES_LOST_TEXT, KW_EVENT_WRITES_LOST);
+    unwrap(event, KW_DISK_FAILED_TEXT, KW_EVENT_DISK_FAILED);
+    return true;
 }
 
 /* ---- failover counts */

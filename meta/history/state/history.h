@@ -28,6 +28,8 @@ enum {
  * "SHARD OLD NEW", is therefore stored as KW_EVENT_FAILBACK, and read as KW_EVENT_WRITES_LOST.
  */
 #define KW_WRITES_LOST_TEXT "writes-lost "
+/* The same for KW_EVENT_DISK_FAILED, followed by "SHARD PRIMARY". */
+#define KW_DISK_FAILED_TEXT "node-disk-failed "
 
 /* The comments list the fields that each type sets. The values are stored, so add new types at the end. */
 enum kw_event_type {
@@ -67,6 +69,7 @@ enum kw_event_type {
     KW_EVENT_HOST_RESUMED,         /* subject: the host */
     KW_EVENT_STORED_TYPES,
     KW_EVENT_WRITES_LOST = KW_EVENT_STORED_TYPES, /* shard, if known; subject: the old primary; after: the new one */
+    KW_EVENT_DISK_FAILED,                         /* shard; subject: its primary */
     KW_EVENT_TYPES,
 };
 

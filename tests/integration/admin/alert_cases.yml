@@ -39,6 +39,7 @@ tests:
       - {series: 'keyway_meta_outgrown_shards', values: 0x60 1x90}
       - {series: 'keyway_meta_primaries_rejecting_scripts', values: 0x60 1x90}
       - {series: 'keyway_meta_primaries_rejecting_writes', values: 0x60 1x90}
+      - {series: 'keyway_meta_redis_nodes_with_disk_failure', values: 0x60 1x90}
       - {series: 'keyway_meta_failed_safety_steps', values: 0x60 1x90}
       - {series: 'keyway_meta_shard_replicas{shard="1"}', values: 1x150}
       - {series: 'keyway_meta_shard_in_sync_replicas{shard="1"}', values: 1x60 0x90}
@@ -51,7 +52,7 @@ tests:
       - {series: 'keyway_tls_certificate_expiry_timestamp_seconds', values: 1214000x150}
     promql_expr_test:
       - {eval_time: 1h, expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', exp_samples: []}
-      - {eval_time: 140m, expr: 'count(ALERTS{alertstate="firing"})', exp_samples: [{labels: '{}', value: 31}]}
+      - {eval_time: 140m, expr: 'count(ALERTS{alertstate="firing"})', exp_samples: [{labels: '{}', value: 32}]}
     alert_rule_test:
       - eval_time: 140m
         alertname: KeywayNoInSyncReplica

@@ -335,7 +335,7 @@ class RejectedWrites(HealthTest):
             {
                 few: ("NOREPLICAS", "min-replicas-to-write"),
                 full: ("OOM", "Raise the limit"),
-                broken: ("MISCONF", "BGSAVE"),
+                broken: ("MISCONF", "free up space"),
                 denied: ("NOPERM for the proxies' user 'apps'", "ACL SETUSER"),
                 paused: ("TIMEOUT", "CLIENT UNPAUSE"),
             }
