@@ -50,6 +50,8 @@ static bool run_alert(struct kw_call *call) {
     if (kw_alert_flags(session->worker->alert) & KW_ALERT_BUSY && kw_scripting_is_busy_for(call))
         return kw_scripting_reject_busy(call);
     if (!kw_admission_is_in_exec(session) && kw_client_pause_defer(call)) return false;
+    if (kw_alert_flags(session->worker->alert) & KW_ALERT_LAST_LOCKS && kw_lock_relay_defer_new_holder(call))
+        return false;
     return kw_monitor_run(call);
 }
 

@@ -14,6 +14,7 @@
 #include "base/net/bind.h"
 #include "base/net/listening.h"
 #include "base/warning.h"
+#include "proxy/drain/virtual_ip.h"
 
 enum { ACCEPT_BATCH = 256, PAUSE_MS = 100 };
 
@@ -235,6 +236,11 @@ void kw_listener_receive_pending(struct kw_listener *listener, struct kw_channel
         kw_proxy_protocol_accept(listener->proxy_protocol, message->fd, listener->kinds[i]);
         message->fd = -1;
     }
+}
+
+void kw_listener_hold_virtual_ip(const struct kw_listener *listener, const char *ip) {
+    if (listener->closed) return;
+    for (unsigned i = 0; i < listener->count; i++) kw_virtual_ip_hold(ip, listener->fds[i]);
 }
 
 void kw_listener_close(struct kw_listener *listener) {

@@ -33,6 +33,8 @@ void kw_listener_pause(struct kw_listener *listener);
 void kw_listener_send_pending(struct kw_listener *listener, struct kw_channel *channel);
 /* Takes over such a connection. Ignores other messages. */
 void kw_listener_receive_pending(struct kw_listener *listener, struct kw_channel_message *message);
+/* Calls kw_virtual_ip_hold() for each port. Close the listener next. */
+void kw_listener_hold_virtual_ip(const struct kw_listener *listener, const char *ip);
 /* Stops accepting connections. Free the listener with kw_free() after the loop has ended. */
 void kw_listener_close(struct kw_listener *listener);
 

@@ -39,6 +39,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/stats.h"
 #include "proxy/drain/drain.h"
+#include "proxy/drain/virtual_ip.h"
 #include "proxy/families/switch.h"
 #include "proxy/keyspace/fingerprint.h"
 #include "proxy/listener.h"
@@ -381,6 +382,9 @@ static void stop_serving(void *ctx, enum kw_drain_exit how) {
     struct kw_process *process = ctx;
     process->stopping = true;
     kw_admin_status_set_phase(process->status, KW_STATUS_STOPPING);
+    /* During a hot restart, the other process may go on serving the same sockets. */
+    bool shares_ports = how == KW_DRAIN_REPLACED || process->server.taking_over || kw_listening_is_handed_over();
+    if (!shares_ports) kw_listener_hold_virtual_ip(process->listener, process->settings->virtual_ip);
     kw_listener_close(process->listener);
     if (how != KW_DRAIN_REPLACED) kw_sentinel_refresh(process->sentinel); /* sends its clients elsewhere */
     kw_sentinel_close(process->sentinel);
@@ -480,8 +484,17 @@ static void on_takeover_commit(void *ctx) {
 
 /* ---- startup */
 
+static void report_virtual_ip(const struct kw_process *process) {
+    if (!process->server.meta_sync || process->stopping) return;
+
+    const char *ip = process->settings->virtual_ip;
+    kw_meta_watch_set_virtual_ip(kw_meta_sync_watch(process->server.meta_sync), kw_virtual_ip_is_local(ip) ? ip : "");
+}
+
 static void on_tick(uv_timer_t *timer) {
-    check_shards(KW_CONTAINER_OF(timer, struct kw_process, tick));
+    struct kw_process *process = KW_CONTAINER_OF(timer, struct kw_process, tick);
+    check_shards(process);
+    report_virtual_ip(process);
     kw_warning_tick();
     kw_log_tick();
 }
@@ -742,6 +755,7 @@ int kw_proxy_process_run(struct kw_config *cfg, struct kw_settings *settings, st
         kw_log(KW_LOG_NOTICE, "Listening for Sentinel clients on port %lld.", settings->sentinel.port);
     uv_run(&process->loop, UV_RUN_DEFAULT);
     uv_thread_join(&process->joiner);
+    kw_virtual_ip_await_move(settings->virtual_ip);
     kw_log(KW_LOG_NOTICE, "Shutdown complete.");
     kw_daemon_remove_pidfile(settings->daemon.pidfile);
     kw_topology_unref(process->topology);

@@ -31,7 +31,7 @@ packages_all_tests=("${packages_ci[@]}" "${packages_package[@]}" "${packages_cha
     # Consumers of the metrics and the status page
     chromium prometheus prometheus-redis-exporter
     # Playbooks and their test hosts
-    ansible-core ansible-mitogen openssh-client)
+    ansible-core ansible-mitogen keepalived openssh-client)
 packages_containers=("${packages_all_tests[@]}" gpg gpg-agent podman runc
     conntrack containerd containernetworking-plugins iptables)
 packages_bench=("${packages_all_tests[@]}" etcd-server nutcracker)

@@ -538,7 +538,9 @@ void kw_cli_status_proxies_print(const redisReply *proxies, struct kw_str *out) 
     struct kw_cli_table table = {.titles = {"ADDRESS", "STATE", "VERSION", ">WORKERS", ">MAP", ">LAST SEEN", "ID"}};
     KW_REDIS_REPLY_FOREACH (proxy, proxies) {
         long long idle_ms = kw_redis_reply_map_int(proxy, "idle_ms", -1);
-        const char *state = kw_redis_reply_map_int(proxy, "draining", 0) ? "draining" : "serving";
+        const char *phase = kw_redis_reply_map_int(proxy, "draining", 0) ? "draining" : "serving";
+        const char *virtual_ip = kw_redis_reply_map_string(proxy, "virtual_ip");
+        const char *state = virtual_ip[0] ? KW_CLI_TEXT("%s, has virtual IP %s", phase, virtual_ip) : phase;
         if (idle_ms >= PROXY_UNRESPONSIVE_MS) state = "unreachable";
         const char *seen = idle_ms < 0 ? "?" : KW_CLI_TEXT("%lld.%llds ago", idle_ms / 1000, idle_ms % 1000 / 100);
         KW_CLI_ROW(&table, kw_redis_reply_map_string(proxy, "address"), state,

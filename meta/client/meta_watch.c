@@ -33,6 +33,7 @@ struct kw_meta_watch {
     char *id, *address, *version; /* owned; NULL if it does not register */
     unsigned workers, durable;
     struct kw_str identity, settings; /* owned; parts of the report */
+    char virtual_ip[KW_META_ADDRESS_SIZE];
     bool draining, registered;
     bool register_sent, status_sent;
     bool register_stale; /* a registration was due while one was in flight */
@@ -95,6 +96,7 @@ static void send_register(struct kw_meta_watch *watch) {
     if (watch->durable) kw_str_printf(&report, "replicas %u;", watch->durable);
     if (watch->identity.len) kw_str_append_text(&report, watch->identity.data);
     append_certificates(&report);
+    if (watch->virtual_ip[0]) kw_str_printf(&report, "virtual-ip %s;", watch->virtual_ip);
     if (watch->settings.len) kw_str_append_text(&report, watch->settings.data);
     send_internal(watch, on_registered,
                   report.len ? "KEYWAY PROXY REGISTER %s %s %s %u %llu %s" : "KEYWAY PROXY REGISTER %s %s %s %u %llu",
@@ -128,6 +130,11 @@ void kw_meta_watch_report(struct kw_meta_watch *watch, const char *settings) {
 void kw_meta_watch_set_draining(struct kw_meta_watch *watch, bool draining) {
     if (watch->draining != draining) register_soon(watch, 0);
     watch->draining = draining;
+}
+
+void kw_meta_watch_set_virtual_ip(struct kw_meta_watch *watch, const char *ip) {
+    if (strcmp(watch->virtual_ip, ip) != 0) register_soon(watch, 0);
+    snprintf(watch->virtual_ip, sizeof(watch->virtual_ip), "%s", ip);
 }
 
 void kw_meta_watch_set_durable(struct kw_meta_watch *watch, unsigned replicas) {

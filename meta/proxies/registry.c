@@ -1,9 +1,9 @@
 /*
  * KEYWAY PROXIES and PROXY: the proxy registry. A proxy registers every five seconds, but a record is written only on a
  * change: "address version workers map_version settings" (see config.c for settings, which may start with
- * "draining;", "sentinel PORT;", "replicas N;", "user NAME;", "clients FIRST-ID;" and "certificates SERVER,CLIENT,CA;"
- * with their expiry times). The leader tracks when it last saw each proxy, in memory, and deletes the record after 30
- * seconds. A new leader counts from its election.
+ * "draining;", "sentinel PORT;", "replicas N;", "user NAME;", "virtual-ip IP;", "clients FIRST-ID;" and "certificates
+ * SERVER,CLIENT,CA;" with their expiry times). The leader tracks when it last saw each proxy, in memory, and deletes
+ * the record after 30 seconds. A new leader counts from its election.
  *
  * A proxy also reports every second that it is alive, so that a failover does not wait for one that is gone.
  */
@@ -217,7 +217,7 @@ void kw_proxy_registry_reply(struct kw_api_call *call) {
         struct kw_arg address = kw_arg_cut(&rest, ' '), version = kw_arg_cut(&rest, ' ');
         struct kw_arg workers = kw_arg_cut(&rest, ' '), map_version = kw_arg_cut(&rest, ' ');
         struct proxy_state *state = api->leading ? state_find(api, item.key, item.key_len) : NULL;
-        kw_str_resp_map(call->out, call->resp, 9 + KW_TLS_EXPIRY_FIELDS);
+        kw_str_resp_map(call->out, call->resp, 10 + KW_TLS_EXPIRY_FIELDS);
         kw_api_reply_pair_bulk(call->out, "id", item.key, item.key_len);
         kw_api_reply_pair_bulk(call->out, "address", address.data, address.len);
         kw_api_reply_pair_bulk(call->out, "version", version.data, version.len);
@@ -228,6 +228,8 @@ void kw_proxy_registry_reply(struct kw_api_call *call) {
         kw_str_resp_named_int(call->out, "sentinel_port", number_of(kw_proxy_record_item(&item, "sentinel")));
         struct kw_arg user = kw_proxy_record_item(&item, "user");
         kw_api_reply_pair_bulk(call->out, "user", user.data, user.len);
+        struct kw_arg virtual_ip = kw_proxy_record_item(&item, "virtual-ip");
+        kw_api_reply_pair_bulk(call->out, "virtual_ip", virtual_ip.data, virtual_ip.len);
         kw_tls_expiry_print(certificate_expiry(&item), call->out);
     }
 }

@@ -16,7 +16,8 @@ enum {
     KW_ALERT_PAUSE_ALL = 1 << 1,
     KW_ALERT_PAUSE = KW_ALERT_PAUSE_WRITE | KW_ALERT_PAUSE_ALL,
     KW_ALERT_BUSY = 1 << 2,
-    KW_ALERT_MONITOR = 1 << 3,
+    KW_ALERT_LAST_LOCKS = 1 << 3, /* a stopping proxy waits for its lock holders; see drain/drain.h */
+    KW_ALERT_MONITOR = 1 << 4,
 };
 
 struct kw_alert {

@@ -21,6 +21,7 @@
 #include "proxy/request/requeue.h"
 #include "proxy/request/unblock.h"
 #include "proxy/session/flow_control.h"
+#include "proxy/session/intake.h"
 #include "proxy/session/session.h"
 #include "proxy/txn/scheduler.h"
 
@@ -69,7 +70,11 @@ static const struct kw_request *blocked_request(const struct kw_session *session
 /* Returns true if the client can be closed now. */
 static bool is_done(const struct kw_session *session) {
     if (session->pipeline.inflight == 0) return kw_session_output_bytes(session) == 0;
-    if (session->wait_unpause) return true; /* the command has not begun */
+
+    /* A paused command has not begun, but those before it need their replies. */
+    const struct kw_request *oldest = session->pipeline.queue_head;
+    if (session->wait_unpause) return !oldest || (session->intake && oldest == session->intake->upload.request);
+
     const struct kw_request *blocked = blocked_request(session);
     return blocked && !kw_unblock_all(blocked);
 }
@@ -90,6 +95,12 @@ static bool needs_grace(const struct kw_session *session) {
     return session->drain_selected && !session->pipeline.input_closed && !kw_flow_control_is_leaving(session);
 }
 
+static uint64_t grace_end_us(const struct kw_worker_drain *drain, const struct kw_session *session) {
+    bool only_holds_locks = kw_flow_control_holds_locks(session) && !kw_flow_control_is_in_transaction(session);
+    if (only_holds_locks && drain->plan.locks_until_ms) return drain->plan.locks_until_ms * 1000;
+    return drain->grace_until_us;
+}
+
 /* Ends the grace period if it has expired, and postpones the deadline while a client uses it. */
 static void check_grace(struct kw_worker *worker) {
     struct kw_worker_drain *drain = worker->drain;
@@ -101,7 +112,7 @@ static void check_grace(struct kw_worker *worker) {
             session->grace_expired = true;
         if (!needs_grace(session)) continue;
         drain->deadline_us = now_us + (uint64_t)drain->plan.timeout_s * 1000000;
-        if (now_us < drain->grace_until_us) continue;
+        if (now_us < grace_end_us(drain, session)) continue;
         if (session->pipeline.leaving) ++*(kw_flow_control_is_in_transaction(session) ? &transactions : &holders);
         session->pipeline.leaving = session->grace_expired = true;
     }

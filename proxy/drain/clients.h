@@ -8,6 +8,7 @@ struct kw_worker;
 struct kw_drain_plan {
     bool exits;              /* the worker exits afterward; otherwise it serves the clients that connect later */
     unsigned grace_s;        /* for clients to follow MOVING or finish a transaction */
+    uint64_t locks_until_ms; /* ends the grace period of lock holders, if that has begun earlier; otherwise 0 */
     unsigned timeout_s;      /* for requests in flight, after the last client's grace period */
     unsigned sequence;       /* counts the plans of this process */
     struct kw_seed redirect; /* for MOVING; an empty host: none; port 0: the port that the client connected to */

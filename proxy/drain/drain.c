@@ -10,13 +10,16 @@
 #include "cluster/proxies/proxy_watch.h"
 #include "proxy/core/worker.h"
 #include "proxy/drain/clients.h"
+#include "proxy/drain/virtual_ip.h"
 #include "proxy/meta/sync.h"
 #include "proxy/request/async.h"
 #include "proxy/request/enqueue.h"
+#include "proxy/session/flow_control.h"
 
 enum {
     /* drain-delay defaults to 0 to keep SIGTERM fast, but a load balancer needs a few health checks to react. */
     COMMAND_DELAY_MIN_S = 5,
+    HOLDER_POLL_MS = 50,
 };
 
 /* The last two are the waiting and closing phases of the final drain. */
@@ -31,6 +34,8 @@ struct kw_drain {
     uint64_t closing_ms;                /* when the waiting phase ends */
     struct kw_drain_plan plan;          /* for the closing phase */
     enum kw_drain_exit how;             /* of the final drain */
+    atomic_uint searching_workers;      /* those that have yet to look for lock holders */
+    atomic_bool may_have_holders;       /* their result */
     void (*on_exit)(void *ctx, enum kw_drain_exit how);
     void *ctx;
 };
@@ -75,6 +80,49 @@ static void begin_closing(uv_timer_t *timer) {
     }
 }
 
+/* Runs on each worker. */
+static void find_lock_holders(struct kw_worker *worker, void *ctx) {
+    struct kw_drain *drain = ctx;
+    for (const struct kw_session *session = worker->sessions; session; session = session->next) {
+        if (kw_flow_control_holds_locks(session)) drain->may_have_holders = true;
+    }
+    drain->searching_workers--;
+}
+
+static void poll_lock_holders(uv_timer_t *timer) {
+    struct kw_drain *drain = timer->data;
+    bool has_result = drain->searching_workers == 0;
+    bool are_released = has_result && !drain->may_have_holders;
+    if (are_released || kw_clock_ms() >= drain->plan.locks_until_ms) {
+        drain->closing_ms = kw_clock_ms();
+        begin_closing(timer);
+    } else if (has_result) {
+        drain->may_have_holders = false;
+        drain->searching_workers = drain->server->worker_count;
+        kw_server_broadcast(drain->server, find_lock_holders, drain);
+    }
+}
+
+static void await_lock_holders(struct kw_drain *drain) {
+    /* A client that took a lock now would not get the whole drain-timeout. */
+    atomic_fetch_or(&drain->server->alert.flags, KW_ALERT_LAST_LOCKS);
+    drain->may_have_holders = true;
+    drain->plan.locks_until_ms = kw_clock_ms() + (uint64_t)drain->plan.grace_s * 1000;
+    drain->closing_ms = drain->plan.locks_until_ms;
+    if (drain->state != EXIT_PENDING) move(drain, EXIT_PENDING);
+    uv_timer_start(&drain->delay, poll_lock_holders, HOLDER_POLL_MS, HOLDER_POLL_MS);
+}
+
+static void end_delay(uv_timer_t *timer) {
+    struct kw_drain *drain = timer->data;
+    bool stops_gracefully = drain->plan.exits && drain->how == KW_DRAIN_GRACEFUL;
+    if (stops_gracefully && kw_virtual_ip_is_local(drain->settings->virtual_ip)) {
+        await_lock_holders(drain);
+    } else {
+        begin_closing(timer);
+    }
+}
+
 /* Returns the part of `delay_s` that has not passed yet, in milliseconds. An earlier drain counts toward it. */
 static uint64_t remaining_ms(struct kw_drain *drain, long long delay_s) {
     uint64_t now_ms = kw_clock_ms();
@@ -87,11 +135,11 @@ static void begin(struct kw_drain *drain, uint64_t delay_ms) {
     drain->plan.timeout_s = (unsigned)drain->settings->shutdown_timeout_s;
     drain->closing_ms = kw_clock_ms() + delay_ms;
     if (!delay_ms) {
-        begin_closing(&drain->delay);
+        end_delay(&drain->delay);
         return;
     }
     move(drain, drain->plan.exits ? EXIT_PENDING : WAITING);
-    uv_timer_start(&drain->delay, begin_closing, delay_ms, 0);
+    uv_timer_start(&drain->delay, end_delay, delay_ms, 0);
 }
 
 static void set_redirect(struct kw_drain *drain, struct kw_arg address) {

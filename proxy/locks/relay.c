@@ -26,6 +26,7 @@
 #include "proxy/meta/service_call.h"
 #include "proxy/request/async.h"
 #include "proxy/request/enqueue.h"
+#include "proxy/session/flow_control.h"
 #include "proxy/session/handler.h"
 #include "proxy/session/intake.h"
 
@@ -396,8 +397,21 @@ static bool may_use_session(const struct kw_command_call *call) {
     return false;
 }
 
+static bool is_acquire(const struct kw_arg *argv, size_t argc) {
+    return argc >= 2 && kw_arg_is(&argv[0], "lock") && kw_arg_is(&argv[1], "acquire");
+}
+
+bool kw_lock_relay_defer_new_holder(const struct kw_call *call) {
+    struct kw_session *session = call->session;
+    if (!is_acquire(call->argv, call->argc) || !find_option(call->argv, call->argc, "keepalive")) return false;
+    if (kw_flow_control_holds_locks(session) || kw_flow_control_is_in_transaction(session)) return false;
+
+    session->wait_unpause = true;
+    return true;
+}
+
 void kw_lock_relay_cmd(struct kw_command_call *call) {
-    bool grants = kw_arg_is(&call->argv[0], "lock") && kw_arg_is(&call->argv[1], "acquire");
+    bool grants = is_acquire(call->argv, call->argc);
     size_t keepalive_at = grants ? find_option(call->argv, call->argc, "keepalive") : 0;
     struct kw_args keepalive = {0};
     long long ttl_ms = 0;

@@ -3,6 +3,7 @@
 
 #include "base/base.h"
 
+struct kw_call;
 struct kw_session;
 
 /* Cancels a closing client's pending call, and releases a lock whose grant it never received. */
@@ -20,6 +21,12 @@ bool kw_lock_relay_unblock(struct kw_session *session, bool error);
  * set. Returns true once no lock command keeps the client from moving. Call it repeatedly.
  */
 bool kw_lock_relay_rewind(struct kw_session *session, bool may_lose_place);
+
+/*
+ * Returns true, and pauses the client, if the command would give it its first KEEPALIVE CONNECTION lock. The drain then
+ * closes the connection without running the command.
+ */
+bool kw_lock_relay_defer_new_holder(const struct kw_call *call);
 
 /* Renews the session's KEEPALIVE CONNECTION leases. Call about 10 times per second for sessions that have any. */
 void kw_lock_relay_tick(struct kw_session *session);

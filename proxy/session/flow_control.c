@@ -74,8 +74,12 @@ bool kw_flow_control_is_in_transaction(const struct kw_session *session) {
     return session->transaction || kw_watch_is_open(&session->pipeline);
 }
 
+bool kw_flow_control_holds_locks(const struct kw_session *session) {
+    return session->cold && session->cold->keepalive_locks;
+}
+
 static bool has_open_work(const struct kw_session *session) {
-    return kw_flow_control_is_in_transaction(session) || (session->cold && session->cold->keepalive_locks);
+    return kw_flow_control_is_in_transaction(session) || kw_flow_control_holds_locks(session);
 }
 
 bool kw_flow_control_is_just_borrowed(const struct kw_session *session) {

@@ -40,6 +40,9 @@ bool kw_flow_control_over_limit(struct kw_session *session);
 /* Returns true between WATCH or MULTI and the end of the transaction. */
 bool kw_flow_control_is_in_transaction(const struct kw_session *session);
 
+/* Returns true if the client may hold a KEEPALIVE CONNECTION lock. */
+bool kw_flow_control_holds_locks(const struct kw_session *session);
+
 /*
  * Returns true if the last command was PING, outside a transaction and without locks. Pools such as Jedis's test a
  * connection that way before they lend it. They replace a closed one silently then, but not at the next command.

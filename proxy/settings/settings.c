@@ -115,6 +115,13 @@ static int valid_redirect(const char *value, char *why, size_t why_size) {
     return kw_error_explain(KW_EINVALID, why, why_size, "argument must be " KW_REDIRECT_SYNTAX);
 }
 
+static int valid_virtual_ip(const char *value, char *why, size_t why_size) {
+    struct in6_addr ip;
+    if (!value[0] || uv_inet_pton(AF_INET, value, &ip) == 0 || uv_inet_pton(AF_INET6, value, &ip) == 0) return 0;
+    return kw_error_explain(KW_EINVALID, why, why_size,
+                            "argument must be an IP address without a port or prefix length");
+}
+
 static uint64_t available_memory(void) {
     uint64_t all = uv_get_total_memory(), allowed = uv_get_constrained_memory();
     return allowed > 0 && allowed < all ? allowed : all;
@@ -252,6 +259,7 @@ const struct kw_config_row kw_settings_rows[] = {
     INT("drain-delay", drain_delay_s, KW_CONFIG_MUTABLE, "0", 0, KW_DRAIN_MAX_S, "seconds", "Time in seconds between SIGTERM and closing the client connections. During it, /readyz fails but clients are still served. Set it longer than your load balancer needs to mark the proxy as down. SIGINT skips it", NULL),
     INT("drain-timeout", drain_timeout_s, KW_CONFIG_MUTABLE, "5", 0, KW_DRAIN_MAX_S, "seconds", "Maximum time in seconds that a drain waits for a client to finish its WATCH or MULTI, or to reconnect after a MOVING notification. SIGINT skips it", NULL),
     TEXT("drain-redirect", KW_CONFIG_STRING, drain_redirect, KW_CONFIG_MUTABLE, "", "Address to which a drain sends the clients that support maintenance notifications, as host or host:port. Clients keep using it afterward, so use a stable address such as your load balancer's. If unset, the connections are closed instead", valid_redirect, NULL),
+    TEXT("virtual-ip", KW_CONFIG_STRING, virtual_ip, 0, "", "IP address that keepalived moves between the proxies' hosts. While the proxy stops, new connections to this address wait for the next host instead of being refused. The status shows which proxy has it", valid_virtual_ip, NULL),
     INT("hot-restart-timeout", hot_restart_timeout_s, KW_CONFIG_MUTABLE, "30", 0, 3600, "seconds", "Maximum time in seconds that a hot restart waits for the new process to become ready, and then for clients to finish a transaction so that they can move. The remaining clients are drained. 0 disables hot restart, for a supervisor that cannot follow the new process", NULL),
     INT("shutdown-timeout", shutdown_timeout_s, KW_CONFIG_MUTABLE, "10", 0, 3600, "seconds", "Maximum time in seconds that a drain or shutdown waits for in-flight requests to finish and for elements popped for disconnected clients to be returned. Unfinished work is logged", apply_limits),
     INT("metrics-port", metrics.port, 0, "9379", 0, 65535, NULL, "HTTP port for the status page, /metrics, /healthz and /readyz. 0 disables it. If you do not set this directive, the port is skipped when it is already in use, and serves only local clients unless a password is set", NULL),
@@ -413,7 +421,7 @@ const struct kw_config_topic kw_settings_topics[] = {
     {"Slow commands and scripts", "slowlog-log-slower-than slowlog-max-len script-kill-after busy-reply-threshold"},
     {"Metrics and status page", "metrics-port metrics-bind metrics-tls metrics-tls-auth-clients status-password"},
     {"Logging", "loglevel log-format logfile"},
-    {"Drain and shutdown", "drain-delay drain-timeout drain-redirect shutdown-timeout hot-restart-timeout"},
+    {"Drain and shutdown", "drain-delay drain-timeout drain-redirect virtual-ip shutdown-timeout hot-restart-timeout"},
     {"Process", "workers pidfile"},
     {NULL, NULL},
 };

@@ -104,6 +104,7 @@ struct kw_settings {
     long long drain_delay_s;
     long long drain_timeout_s;
     char *drain_redirect;
+    char *virtual_ip;
     struct kw_site_settings metrics;
     struct kw_daemon_settings daemon;
 };

@@ -129,14 +129,14 @@ def operators_drain():
 
 
 def open_transaction():
-    """keepalived checks the proxy every second, and must leave the address there although the port is closed."""
+    """keepalived checks the proxy every second, and must leave the address there although that check is refused."""
     host = holder_of_virtual_ip()
     context = ssl.create_default_context(cafile=CA)
     context.check_hostname = False
     with hosts.joined_to_switch(), harness.Client(7379, ADDRESS, password=CLIENT_PASSWORD, tls=context) as client:
         client.pipeline([("MULTI",), ("INCR", "open")])
         sudo(host, "systemctl --no-block stop keyway-proxy")
-        wait_for(lambda: not hosts.text_of(*host.inside("ss", "-Hltn", "sport", "7379")), "the proxy to close its port")
+        wait_for(lambda: "0.0.0.0:7379" not in hosts.text_of(*host.inside("ss", "-Hltn")), "the proxy to close its port")
         time.sleep(2.5)
         assert client("EXEC") == [1]
     wait_for(lambda: tls_redis("PING") == "PONG", "the virtual IP to move")

@@ -250,9 +250,9 @@ export function proxies(model) {
     .sort(byAddress);
   if (!rows.length) return empty("No proxies are registered.");
   const processes = model.service?.hosts.flatMap((host) => host.processes) ?? [];
-  const health = ({ address, report, idle_ms: idle }) => {
+  const health = ({ address, report, idle_ms: idle, virtual_ip: virtualIp }) => {
     if (processes.some((process) => process.address === address && process.state === "down")) return state("bad", "unreachable");
-    return report || idle >= 0 ? state("good", "up") : state("muted", "unknown");
+    return report || idle >= 0 ? state("good", virtualIp ? "up, virtual IP" : "up") : state("muted", "unknown");
   };
   return table(rows,
     ["Address", "fill", (row) => [row.address, model.atProxy && row.report && html("small", {}, " (this proxy)")]],
