@@ -303,6 +303,7 @@ static void run_checks(struct kw_cli_doctor *doctor) {
     check_reachability(doctor);
     check_loading(doctor);
     check_availability(doctor);
+    kw_cli_doctor_nodes_check_cpu(doctor);
     kw_cli_doctor_shards_check(doctor);
     kw_cli_doctor_nodes_check(doctor);
     check_module(doctor);

@@ -45,6 +45,9 @@ enum kw_cli_fault {
     KW_FAULT_SETTING_DRIFT,
     KW_FAULT_FULL,
     KW_FAULT_HOST_FULL,
+    KW_FAULT_DISK_LOW,
+    KW_FAULT_MEMORY_HIGH,
+    KW_FAULT_CPU_HIGH,
     KW_FAULT_EVICTS_WORK,
     KW_FAULT_CLIENTS,
     KW_FAULT_CLOCK,
@@ -105,6 +108,8 @@ void kw_cli_doctor_findings_add(struct kw_cli_doctor *doctor, enum kw_cli_fault 
 void kw_cli_doctor_findings_add_node(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, unsigned node,
                                      const char *detail, const char *command);
 
+/* Call it before the checks that put load on the nodes. */
+void kw_cli_doctor_nodes_check_cpu(struct kw_cli_doctor *doctor);
 /* The first fills in `samples`, which the second uses. */
 void kw_cli_doctor_shards_check(struct kw_cli_doctor *doctor);
 void kw_cli_doctor_nodes_check(struct kw_cli_doctor *doctor);

@@ -116,6 +116,18 @@ static const struct fault_texts {
     [KW_FAULT_HOST_FULL] =
         {"machine-full", "is almost out of memory", "are almost out of memory",
          "The kernel may OOM-kill Redis or start swapping. Add memory to the host, or move data to other hosts."},
+    [KW_FAULT_DISK_LOW] = {"disk-low", "is low on disk space", "are low on disk space",
+                           "Saving needs space for a second copy of the data, and a node with a full disk rejects "
+                           "writes. Free up space, or enlarge the disk."},
+    [KW_FAULT_MEMORY_HIGH] =
+        {"memory-high", "uses more than two-thirds of its memory limit",
+         "use more than two-thirds of their memory limits",
+         "A full node rejects writes, and migrating slots needs spare memory. Add a shard now with `keyway-cli shard "
+         "add`, or raise 'maxmemory'. If other shards have room, run `keyway-cli rebalance`."},
+    [KW_FAULT_CPU_HIGH] =
+        {"cpu-high", "uses more than two-thirds of a CPU core", "each use more than two-thirds of a CPU core",
+         "A shard runs its commands on one core, and migrating slots needs some of it. If this load is typical, add a "
+         "shard with `keyway-cli shard add`. If other shards have room, run `keyway-cli rebalance`."},
     [KW_FAULT_EVICTS_WORK] = {"evicts-work", "may evict queues, locks or rate limit counters",
                               "may evict queues, locks or rate limit counters",
                               "When memory is full, jobs can disappear without an error and a second client can "

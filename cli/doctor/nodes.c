@@ -1,6 +1,6 @@
 /*
- * Checks each Redis node's persistence, memory, connections, clock, version and stored settings, and that every primary
- * accepts writes and can run scripts. A setting that a node denies is listed as not checked.
+ * Checks each Redis node's persistence, memory, CPU, disk, connections, clock, version and stored settings, and that
+ * every primary accepts writes and can run scripts. A setting that a node denies is listed as not checked.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -9,6 +9,8 @@
 #include "base/clock.h"
 #include "cli/doctor/doctor.h"
 #include "cli/lib/format.h"
+#include "cli/lib/process.h"
+#include "cluster/nodes/headroom.h"
 #include "cluster/nodes/node_config.h"
 #include "cluster/nodes/release.h"
 #include "cluster/nodes/restart_risk.h"
@@ -31,6 +33,12 @@ static long long info_number(const struct kw_cli_doctor *doctor, unsigned node, 
 
 static bool info_is(const struct kw_cli_doctor *doctor, unsigned node, const char *name, const char *value) {
     return kw_redis_reply_info_is(kw_cli_doctor_info(doctor, node), name, value);
+}
+
+static struct kw_node_info parse_info(const char *text) {
+    struct kw_node_info info;
+    (void)kw_node_info_parse(&info, text, strlen(text));
+    return info;
 }
 
 /* ---- Persistence */
@@ -98,23 +106,23 @@ static void check_host_memory(struct kw_cli_doctor *doctor, unsigned node) {
     kw_cli_doctor_findings_add(doctor, KW_FAULT_HOST_FULL, doctor->pool->nodes[node].topo->host, detail, NULL);
 }
 
-static void check_eviction(struct kw_cli_doctor *doctor, unsigned node) {
-    char policy[32];
+static void check_eviction(struct kw_cli_doctor *doctor, unsigned node, const struct kw_node_info *info) {
+    const char *policy = info->eviction_policy;
     const struct kw_cli_doctor_sample *sample = &doctor->samples[node];
-    kw_redis_reply_info_text(kw_cli_doctor_info(doctor, node), "maxmemory_policy", policy, sizeof(policy));
     if (policy[0] == '\0' || strcmp(policy, "noeviction") == 0) return;
     const char *detail = KW_CLI_TEXT("%s, %lld evicted so far", policy, info_number(doctor, node, "evicted_keys"));
     bool evicts_any_key = strncmp(policy, "allkeys", 7) == 0;
     bool work = sample->expiring > 0 || (evicts_any_key && sample->queues > 0);
+    if (!work && kw_headroom_is_cache(info)) return;
     kw_cli_doctor_findings_add_node(doctor, work ? KW_FAULT_EVICTS_WORK : KW_FAULT_EVICTS, node, detail,
                                     "CONFIG SET maxmemory-policy noeviction");
 }
 
-static void check_memory(struct kw_cli_doctor *doctor, unsigned node) {
+static void check_memory(struct kw_cli_doctor *doctor, unsigned node, const struct kw_node_info *info) {
     unsigned long long limit = (unsigned long long)info_number(doctor, node, "maxmemory");
     unsigned long long total = (unsigned long long)info_number(doctor, node, "total_system_memory");
     unsigned long long used = (unsigned long long)info_number(doctor, node, "used_memory");
-    unsigned long long needed_mb = (used > limit ? used : limit) * 3 / 2 / MEGABYTE + 1;
+    unsigned long long needed_mb = (used > limit ? used : limit) * 2 / MEGABYTE + 1;
     double percent = kw_cli_format_percent(used, limit);
     if (limit == 0) {
         unsigned long long share_mb = total / 100 * LIMIT_PERCENT / host_of(doctor, node).count / MEGABYTE;
@@ -124,11 +132,71 @@ static void check_memory(struct kw_cli_doctor *doctor, unsigned node) {
                                         KW_CLI_TEXT("CONFIG SET maxmemory %llumb", fits ? share_mb : needed_mb));
         return;
     }
-    check_eviction(doctor, node);
-    if (percent < FULL_PERCENT) return;
+    check_eviction(doctor, node, info);
+    if (kw_headroom_is_cache(info)) return;
     const char *detail = KW_CLI_TEXT("%.0f%% of %s", percent, KW_CLI_BYTES(limit));
-    kw_cli_doctor_findings_add_node(doctor, KW_FAULT_FULL, node, detail,
-                                    KW_CLI_TEXT("CONFIG SET maxmemory %llumb", needed_mb));
+    if (percent >= FULL_PERCENT)
+        kw_cli_doctor_findings_add_node(doctor, KW_FAULT_FULL, node, detail,
+                                        KW_CLI_TEXT("CONFIG SET maxmemory %llumb", needed_mb));
+    else if (kw_headroom_lacks_memory(info))
+        kw_cli_doctor_findings_add_node(doctor, KW_FAULT_MEMORY_HIGH, node, detail, NULL);
+}
+
+/* ---- Disk and CPU */
+
+static void check_disk(struct kw_cli_doctor *doctor, unsigned node, const struct kw_node_info *info) {
+    if (!kw_headroom_lacks_disk(info)) return;
+    const char *detail =
+        KW_CLI_TEXT("%s free for %s of data", KW_CLI_BYTES(info->disk.free_bytes), KW_CLI_BYTES(info->used_memory));
+    kw_cli_doctor_findings_add_node(doctor, KW_FAULT_DISK_LOW, node, detail, NULL);
+}
+
+static void report_cpu(struct kw_cli_doctor *doctor, const char *address, long long percent) {
+    kw_cli_doctor_findings_add(doctor, KW_FAULT_CPU_HIGH, address, KW_CLI_TEXT("%lld%%", percent), NULL);
+}
+
+/* Samples the primaries. Returns true if one of them is above the threshold so far. */
+static bool sample_cpu(struct kw_cli_node_pool *pool, struct kw_cpu_meter *meters) {
+    redisReply **replies = kw_cli_node_pool_broadcast(pool, "INFO");
+    bool is_high = false;
+    for (unsigned i = 0; i < pool->count; i++) {
+        struct kw_node_info info = parse_info(kw_redis_reply_string(replies[i]));
+        if (!pool->nodes[i].topo->primary || info.loading) continue;
+        kw_headroom_sample_cpu(&meters[i], &info);
+        is_high |= kw_headroom_cpu_percent(&meters[i]) >= KW_HEADROOM_PERCENT;
+    }
+    kw_cli_node_pool_free_replies(pool, replies);
+    return is_high;
+}
+
+/* Keeps measuring only while a node is busy, to tell a burst from a steady load. */
+static void measure_cpu(struct kw_cli_doctor *doctor) {
+    enum { INTERVAL_MS = 250, DURATION_MS = 3000 };
+    struct kw_cli_node_pool *pool = doctor->pool;
+    struct kw_cpu_meter *meters = kw_calloc(pool->count + 1, sizeof(*meters));
+    uint64_t end_ms = kw_clock_ms() + DURATION_MS;
+    (void)sample_cpu(pool, meters);
+    do {
+        kw_process_pause_ms(INTERVAL_MS);
+    } while (sample_cpu(pool, meters) && kw_clock_ms() < end_ms);
+
+    for (unsigned i = 0; i < pool->count; i++) {
+        long long percent = kw_headroom_cpu_percent(&meters[i]);
+        if (percent >= KW_HEADROOM_PERCENT) report_cpu(doctor, pool->nodes[i].topo->addr, percent);
+    }
+    kw_free(meters);
+}
+
+/* The metadata service has a longer average, unless it is absent or runs 0.1.0. */
+void kw_cli_doctor_nodes_check_cpu(struct kw_cli_doctor *doctor) {
+    if (kw_redis_reply_map_get(kw_redis_reply_at(doctor->nodes, 0), "cpu_high") == NULL) {
+        measure_cpu(doctor);
+        return;
+    }
+    KW_REDIS_REPLY_FOREACH (node, doctor->nodes) {
+        if (kw_redis_reply_map_int(node, "cpu_high", 0) == 0) continue;
+        report_cpu(doctor, kw_redis_reply_map_string(node, "address"), kw_redis_reply_map_int(node, "cpu_percent", 0));
+    }
 }
 
 /* ---- Process */
@@ -363,7 +431,9 @@ void kw_cli_doctor_nodes_check(struct kw_cli_doctor *doctor) {
         if (kw_cli_doctor_info(doctor, i)[0] == '\0') continue;
         check_persistence(doctor, i, saves[i]);
         check_restart(doctor, i, users[i]);
-        check_memory(doctor, i);
+        struct kw_node_info info = parse_info(kw_cli_doctor_info(doctor, i));
+        check_memory(doctor, i, &info);
+        check_disk(doctor, i, &info);
         check_host_memory(doctor, i);
         check_process(doctor, i, pages[i]);
     }

@@ -296,6 +296,29 @@ static void check_cluster(struct kw_cli_status *status) {
     }
 }
 
+/* These are only warnings, because adding a shard requires a healthy cluster. */
+static void check_headroom(struct kw_cli_status *status) {
+    static const struct {
+        const char *flag, *problem, *fix;
+    } shortages[] = {
+        {"memory_high", "Memory usage is above two-thirds of 'maxmemory'", "Add a shard, or raise the limit."},
+        {"cpu_high", "CPU usage is above two-thirds of a core", "If this load is typical, add a shard."},
+        {"disk_low", "Disk space is low", "Free up space, or enlarge the disk."},
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(shortages); i++) {
+        struct kw_str text = {0};
+        KW_REDIS_REPLY_FOREACH (node, status->nodes) {
+            if (kw_redis_reply_map_int(node, shortages[i].flag, 0) == 0) continue;
+            const char *lead = text.len > 0 ? "," : KW_CLI_TEXT("%s on", shortages[i].problem);
+            kw_str_printf(&text, "%s %s", lead, kw_redis_reply_map_string(node, "address"));
+        }
+        if (text.len == 0) continue;
+        kw_str_printf(&text, ". %s", shortages[i].fix);
+        json_array_append_new(status->warnings, kw_json_text(text.data));
+        kw_str_deinit(&text);
+    }
+}
+
 static void check_proxies(struct kw_cli_status *status) {
     KW_REDIS_REPLY_FOREACH (proxy, status->proxies) {
         long long idle_ms = kw_redis_reply_map_int(proxy, "idle_ms", -1);
@@ -351,6 +374,7 @@ static void read_status(struct kw_cli_status *status, struct kw_cli_meta_link *l
     add_problems(status, "failed_safety_steps");
     add_problems(status, "problems");
     check_cluster(status);
+    check_headroom(status);
     check_proxies(status);
 }
 
@@ -468,18 +492,22 @@ static void node_row(struct kw_cli_table *table, size_t number, const char *role
     long long lag = strcmp(role, "primary") == 0 ? -1 : kw_redis_reply_map_int(node, "lag", -1);
     const char *share = limit > 0 ? KW_CLI_TEXT(" (%lld%%)", used * 100 / limit) : "";
     const char *memory = used >= 0 ? KW_CLI_TEXT("%s%s", KW_CLI_BYTES(used), share) : NULL;
+    long long cpu_percent = kw_redis_reply_map_int(node, "cpu_percent", -1);
+    long long disk_free = kw_redis_reply_map_int(node, "disk_free", -1);
+    const char *cpu = cpu_percent >= 0 ? KW_CLI_TEXT("%lld%%", cpu_percent) : NULL;
+    const char *disk = disk_free >= 0 ? KW_CLI_BYTES(disk_free) : NULL;
     struct kw_str ranges = {0};
     ranges_print(kw_redis_reply_map_get(shard, "slots"), &ranges);
     KW_CLI_ROW(table, number > 0 ? KW_CLI_NUMBER(number) : NULL, role, address,
-               KW_CLI_TEXT("%.8s", kw_redis_reply_map_string(node, "id")), node_state_name(node), memory,
+               KW_CLI_TEXT("%.8s", kw_redis_reply_map_string(node, "id")), node_state_name(node), memory, cpu, disk,
                NUMBER_CELL(kw_redis_reply_map_int(node, "offset", -1)), lag >= 0 ? KW_CLI_BYTES(lag) : NULL,
                NUMBER_CELL(kw_redis_reply_map_int(shard, "slot_count", -1)), ranges.data);
     kw_str_deinit(&ranges);
 }
 
 void kw_cli_status_shards_print(const redisReply *shards, const redisReply *nodes, struct kw_str *out) {
-    struct kw_cli_table table = {.titles = {"#", "ROLE", "ADDRESS", "ID", "STATE", ">MEMORY", verbose ? ">OFFSET" : "",
-                                            ">LAG", ">SLOTS", "RANGES"}};
+    struct kw_cli_table table = {.titles = {"#", "ROLE", "ADDRESS", "ID", "STATE", ">MEMORY", ">CPU", ">FREE DISK",
+                                            verbose ? ">OFFSET" : "", ">LAG", ">SLOTS", "RANGES"}};
     KW_REDIS_REPLY_FOREACH (shard, shards) {
         size_t number = kw_cli_cluster_shard_number(shard);
         const redisReply *primary = kw_redis_reply_find_map(nodes, "id", kw_redis_reply_map_string(shard, "primary"));

@@ -327,6 +327,7 @@ static void store_info(struct monitor *monitor, const struct kw_node_info *info,
     }
     track_replication_link(probe, info, sent_ms);
     track_clock(probe, info, sent_ms);
+    kw_headroom_sample_cpu(&probe->cpu, info);
 
     probe->info = *info;
     probe->info_ms = sent_ms;

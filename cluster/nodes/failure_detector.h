@@ -19,6 +19,7 @@
 #include <uv.h>
 
 #include "cluster/nodes/control_link.h"
+#include "cluster/nodes/headroom.h"
 #include "cluster/nodes/node_access.h"
 #include "cluster/nodes/node_info.h"
 #include "cluster/topology/topology.h"
@@ -38,6 +39,7 @@ struct kw_probe {
     enum kw_health health;
     bool busy;                    /* it is UNRESPONSIVE, but its host is not, and 'busy-timeout' has not passed */
     struct kw_node_info info;     /* as of info_ms or later */
+    struct kw_cpu_meter cpu;      /* likewise */
     uint64_t info_ms;             /* monotonic; 0 if there was no reply yet, or the process has exited since */
     long long clock_ahead_us;     /* the node's Unix time minus this process's monotonic time; rather too low */
     uint64_t unlinked_ms;         /* when a replica lost its replication link; otherwise 0 */

@@ -29,6 +29,7 @@ static const struct field fields[] = {
     TEXT("role", role),
     TEXT("master_host", primary_host),
     TEXT("master_link_status", link),
+    TEXT("maxmemory_policy", eviction_policy),
     NUMBER("slave_repl_offset", offset),
     NUMBER("master_repl_offset", offset),
     NUMBER("master_repl_offset", stream_offset),
@@ -97,6 +98,23 @@ static void set_field(struct kw_node_info *out, const struct field *field, const
     *(long long *)(void *)to = strtoll(digits, NULL, 10);
 }
 
+/* Parses seconds with six decimals, such as "1.250000". Returns microseconds, or 0 if the text is malformed. */
+static long long parse_seconds(struct kw_arg text) {
+    uint64_t seconds;
+    if (!kw_arg_uint(kw_arg_cut(&text, '.'), UINT32_MAX, &seconds) || text.len != 6) return 0;
+    return (long long)seconds * 1000000 + kw_arg_signed_digits(text.data, text.data + text.len);
+}
+
+/* Parses a list such as "keys=5,expires=2,avg_ttl=0". */
+static void parse_keyspace(struct kw_node_info *out, struct kw_arg list) {
+    while (list.len > 0) {
+        struct kw_arg value = kw_arg_cut(&list, ','), name = kw_arg_cut(&value, '=');
+        long long number = kw_arg_signed_digits(value.data, value.data + value.len);
+        if (kw_arg_equals(name, "keys")) out->keys = number;
+        if (kw_arg_equals(name, "expires")) out->expiring_keys = number;
+    }
+}
+
 bool kw_node_info_is_follower(const char *line, size_t len) {
     return kw_starts_with(line, len, "slave") && (memmem(line, len, ",port=0,", strlen(",port=0,")) != NULL ||
                                                   memmem(line, len, ",port=-1,", strlen(",port=-1,")) != NULL);
@@ -136,14 +154,12 @@ static bool reports_failed_save(struct kw_arg line) {
 }
 
 bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) {
-    static const char keys[] = "db0:keys=";
+    long long user_us = 0, system_us = 0;
     *out = (struct kw_node_info){.link_down_s = -1};
     for (struct kw_arg rest = {text, len}; rest.len > 0;) {
         struct kw_arg line = kw_arg_cut(&rest, '\n');
         if (line.len > 0 && line.data[line.len - 1] == '\r') line.len--;
         out->has_module |= kw_starts_with(line.data, line.len, KW_MODULE_INFO_LINE);
-        if (kw_starts_with(line.data, line.len, keys))
-            out->keys = kw_arg_signed_digits(line.data + strlen(keys), line.data + line.len);
         out->aof_rewriting |= kw_arg_equals(line, "aof_rewrite_scheduled:1");
         out->disk.save_failed |= reports_failed_save(line);
         out->never_evicts |= kw_arg_equals(line, "maxmemory_policy:noeviction");
@@ -151,12 +167,16 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) 
         out->followers += kw_node_info_is_follower(line.data, line.len);
         struct kw_arg value = line, name = kw_arg_cut(&value, ':');
         if (kw_arg_equals(name, "keyway_lease")) out->lease = parse_lease(value);
+        if (kw_arg_equals(name, "db0")) parse_keyspace(out, value);
+        if (kw_arg_equals(name, "used_cpu_user_main_thread")) user_us = parse_seconds(value);
+        if (kw_arg_equals(name, "used_cpu_sys_main_thread")) system_us = parse_seconds(value);
         for (size_t i = 0; name.len < line.len && i < KW_ARRAY_LEN(fields); i++) {
             if (KW_LIKELY(name.len != fields[i].name.len) || name.data[0] != fields[i].name.data[0]) continue;
             bool second = fields[i].at == offsetof(struct kw_node_info, offset) && out->offset;
             if (!second && kw_arg_same(name, fields[i].name)) set_field(out, &fields[i], value.data, value.len);
         }
     }
+    out->cpu_us = user_us + system_us;
     out->replicas -= out->followers;
     out->used_sync &= strcmp(out->link, "up") == 0;
     if (!out->aof_enabled) out->aof_stale = out->aof_offset = 0;

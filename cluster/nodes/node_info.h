@@ -93,6 +93,9 @@ struct kw_node_info {
     struct kw_node_disk disk;
     long long time_us;                /* the node's Unix time */
     long long keys;                   /* in database 0, the only one in a cluster */
+    long long expiring_keys;          /* those with a TTL */
+    long long cpu_us;                 /* used by the main thread since the node started; 0 if unknown */
+    char eviction_policy[24];         /* maxmemory-policy */
     struct kw_node_removals removals; /* since the node started, as are the lookups */
     struct kw_node_lookups lookups;   /* of keys */
     bool has_module;                  /* keyway.so is loaded, in this release's version */

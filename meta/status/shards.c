@@ -124,7 +124,10 @@ static void add_observed(struct kw_api_call *call, const struct kw_map_node *nod
     kw_str_resp_named_int(call->out, "offset", kw_readiness_offset(call->api, node));
     kw_str_resp_named_int(call->out, "lag", kw_readiness_lag(call->api, node));
     kw_str_resp_named_int(call->out, "stuck", kw_failover_rebuild_is_needed(call->api->failover, node->id));
-    kw_node_usage_print(probe && kw_readiness_offset(call->api, node) >= 0 ? &probe->info : NULL, call->out);
+    if (probe && kw_readiness_offset(call->api, node) >= 0)
+        kw_node_usage_print(&probe->info, &probe->cpu, call->out);
+    else
+        kw_node_usage_print(NULL, NULL, call->out);
 }
 
 void kw_status_shards_reply_nodes(struct kw_api_call *call) {

@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "base/clock.h"
+#include "cluster/nodes/headroom.h"
 #include "proxy/admin/snapshot.h"
 #include "proxy/meta/sync.h"
 #include "proxy/order/locks.h"
@@ -138,7 +139,22 @@ static void write_workers(struct kw_exposition *e, const struct kw_admin_snapsho
 
 /* ---- Nodes. A negative value means unknown and produces no sample. ---- */
 
-enum node_metric { UP, PRIMARY, SLOTS, MEMORY, MAX_MEMORY, LINK_UP, LAG, EVICTED, EXPIRED, HITS, MISSES };
+enum node_metric {
+    UP,
+    PRIMARY,
+    SLOTS,
+    MEMORY,
+    MAX_MEMORY,
+    LINK_UP,
+    LAG,
+    EVICTED,
+    EXPIRED,
+    HITS,
+    MISSES,
+    IS_CACHE,
+    DISK_FREE,
+    DISK_SIZE
+};
 
 static long long node_value(const struct kw_admin_snapshot *snapshot, unsigned node, enum node_metric metric) {
     const struct kw_topo_node *topo_node = &snapshot->topology->nodes[node];
@@ -155,6 +171,9 @@ static long long node_value(const struct kw_admin_snapshot *snapshot, unsigned n
     case EXPIRED: return info ? info->removals.expired : -1;
     case HITS: return info ? info->lookups.hits : -1;
     case MISSES: return info ? info->lookups.misses : -1;
+    case IS_CACHE: return info ? kw_headroom_is_cache(info) : -1;
+    case DISK_FREE: return info && kw_node_info_knows_disk(info) ? info->disk.free_bytes : -1;
+    case DISK_SIZE: return info && kw_node_info_knows_disk(info) ? info->disk.total_bytes : -1;
     }
     return -1;
 }
@@ -185,6 +204,9 @@ static void write_nodes(struct kw_exposition *e, const struct kw_admin_snapshot 
         [EXPIRED] = {"keyway_node_expired_keys_total", "Keys that expired on the Redis node."},
         [HITS] = {"keyway_node_keyspace_hits_total", "Key lookups on the Redis node that found the key."},
         [MISSES] = {"keyway_node_keyspace_misses_total", "Key lookups on the Redis node that did not find the key."},
+        [IS_CACHE] = {"keyway_node_is_cache", "1 if the Redis node may evict nearly all of its keys, otherwise 0."},
+        [DISK_FREE] = {"keyway_node_disk_free_bytes", "Free space on the Redis node's data disk. Requires the module."},
+        [DISK_SIZE] = {"keyway_node_disk_size_bytes", "Size of the Redis node's data disk. Requires the module."},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(metrics); i++) {
         kw_exposition_family(e, metrics[i].name, strstr(metrics[i].name, "_total") ? KW_COUNTER : KW_GAUGE,
@@ -193,6 +215,12 @@ static void write_nodes(struct kw_exposition *e, const struct kw_admin_snapshot 
             long long value = node_value(snapshot, node, (enum node_metric)i);
             if (value >= 0 && label_node(e, snapshot, node)) kw_exposition_value(e, (uint64_t)value);
         }
+    }
+    kw_exposition_family(e, "keyway_node_cpu_seconds_total", KW_COUNTER,
+                         "CPU time of the Redis node's main thread, which can use at most one core.");
+    for (unsigned node = 0; node < snapshot->node_count; node++) {
+        long long cpu_us = snapshot->nodes[node].replied ? snapshot->nodes[node].info.cpu_us : 0;
+        if (cpu_us > 0 && label_node(e, snapshot, node)) kw_exposition_seconds(e, (uint64_t)cpu_us);
     }
     kw_exposition_family(e, "keyway_node_request_duration_seconds", KW_HISTOGRAM,
                          "Time from sending a request to the Redis node until it replies.");

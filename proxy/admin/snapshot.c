@@ -98,11 +98,12 @@ static void on_info(void *ctx, const struct redisReply *reply) {
 
 static void query_nodes(struct collection *collection) {
     struct kw_admin_snapshot *snapshot = &collection->snapshot;
+    const char *argv[] = {KW_NODE_INFO_COMMAND};
     for (unsigned i = 0; i < snapshot->node_count; i++) {
         struct kw_admin_snapshot_node *node = &snapshot->nodes[i];
         node->snapshot = snapshot;
         collection->pending += kw_discovery_command(collection->options.discovery, &snapshot->topology->nodes[i],
-                                                    on_info, node, 1, (const char *[]){"INFO"}) == 0;
+                                                    on_info, node, KW_ARRAY_LEN(argv), argv) == 0;
     }
 }
 

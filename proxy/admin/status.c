@@ -38,6 +38,8 @@ struct kw_admin_status {
     struct waiter *current;                   /* owned; waiting for the snapshot in progress */
     const struct kw_admin_snapshot *snapshot; /* borrowed while the waiters are notified */
     struct kw_node_slowlogs *slowlogs;        /* owned */
+    struct kw_cpu_meter *cpu_meters;          /* owned; by node index */
+    unsigned cpu_meter_count;
     uv_timer_t cooldown;
     enum kw_admin_status_phase phase;
     bool reporting, closed;
@@ -64,10 +66,23 @@ static void start_next_snapshot(uv_timer_t *pause) {
     status->next.parts = 0;
 }
 
+/* If the topology gives an index to another node, its meter notices that and starts over. */
+static void sample_cpu(struct kw_admin_status *status, const struct kw_admin_snapshot *snapshot) {
+    if (status->cpu_meter_count < snapshot->node_count) {
+        kw_free(status->cpu_meters);
+        status->cpu_meters = kw_calloc(snapshot->node_count, sizeof(*status->cpu_meters));
+        status->cpu_meter_count = snapshot->node_count;
+    }
+    for (unsigned i = 0; i < snapshot->node_count; i++) {
+        if (snapshot->nodes[i].replied) kw_headroom_sample_cpu(&status->cpu_meters[i], &snapshot->nodes[i].info);
+    }
+}
+
 static void on_snapshot(void *ctx, const struct kw_admin_snapshot *snapshot) {
     struct kw_admin_status *status = ctx;
     if (status->closed) return;
     KW_ASSERT(status->current && !status->snapshot);
+    if (snapshot) sample_cpu(status, snapshot);
     status->snapshot = snapshot;
     notify_waiters(&status->current, snapshot != NULL);
     status->snapshot = NULL;
@@ -165,7 +180,7 @@ static void put_node(struct kw_str *out, const struct kw_admin_snapshot *snapsho
     kw_str_resp_named_int(out, "reachable", node->reachable);
     kw_str_resp_named_int(out, "linked", kw_admin_snapshot_link_up(snapshot, index));
     kw_str_resp_named_int(out, "lag", kw_admin_snapshot_lag(snapshot, index));
-    kw_node_usage_print(sampled->replied ? &sampled->info : NULL, out);
+    kw_node_usage_print(sampled->replied ? &sampled->info : NULL, &snapshot->server->status->cpu_meters[index], out);
 }
 
 /* Appends the proxy's view of the shards and nodes, with the field names of KEYWAY SHARDS and KEYWAY NODES. */
@@ -359,6 +374,7 @@ void kw_admin_status_close(struct kw_admin_status *status) {
 
 void kw_admin_status_free(struct kw_admin_status *status) {
     KW_ASSERT(status->closed);
+    kw_free(status->cpu_meters);
     kw_node_slowlogs_free(status->slowlogs);
     kw_topology_unref(status->next.topology);
     kw_free(status);

@@ -6,6 +6,9 @@ import { counted, hue } from "./view.js";
 
 export const SLOTS = 16384;
 const ROWS = 10;
+const NODE_FIGURES = [
+  "memory", "maxmemory", "key_count", "evicted_keys", "server", "version", "cpu_percent", "disk_free", "memory_high", "cpu_high", "disk_low",
+];
 
 export const sum = (list, value) => list.reduce((total, item) => total + value(item), 0);
 const highest = (list, field) => list.sort((a, b) => b[field] - a[field]).slice(0, ROWS);
@@ -18,7 +21,7 @@ function readCluster(cluster, serviceShards, previousNodes) {
   // A node does not report its figures while it runs a script.
   for (const node of nodes.filter(({ up, memory }) => up && memory < 0)) {
     const previous = previousNodes.find(({ id }) => id === node.id) ?? node;
-    for (const field of ["memory", "maxmemory", "key_count", "evicted_keys", "server", "version"]) node[field] = previous[field];
+    for (const field of NODE_FIGURES) node[field] = previous[field];
   }
   const shards = cluster.shards
     .sort((a, b) => a.shard - b.shard)
@@ -98,6 +101,10 @@ function findProblems({ unready, service, nodes, served, advice, reports }) {
   const down = nodes.filter((node) => (node.failed || node.reachable === 0) && !node.loading && !explained.has(node.address));
   const absent = service?.status.members.filter((member) => isAbsent(member) && !explained.has(member.address));
   const unlinked = nodes.filter((node) => node.up && node.linked === 0 && !node.shard?.primary.loading);
+  const shortage = (flag, problem, fix) => {
+    const short = nodes.filter((node) => node[flag]);
+    return short.length && ["warn", `${problem} on ${named(short)}. ${fix}`];
+  };
   return [
     unready && ["bad", `Not ready: ${unready}.`],
     nodes.length && served < SLOTS && ["bad", `No working primary for ${counted(SLOTS - served, "slot")}. Run \`keyway-cli doctor\`.`],
@@ -113,6 +120,9 @@ function findProblems({ unready, service, nodes, served, advice, reports }) {
     service === null && ["warn", "The metadata service is unreachable. Locks and automatic failover may be unavailable."],
     service?.status.leader === 0 && !unready && ["warn", "The metadata service has no leader. Locks and automatic failover are unavailable."],
     absent?.length && ["warn", "A metadata node is unreachable."],
+    shortage("memory_high", "Memory usage is above two-thirds of `maxmemory`", "Add a shard, or raise the limit."),
+    shortage("cpu_high", "CPU usage is above two-thirds of a core", "If this load is typical, add a shard."),
+    shortage("disk_low", "Disk space is low", "Free up space, or enlarge the disk."),
     culprit && ["warn", culprit],
     advised && ["warn", `Operations on \`${advised.keys}\` are slow because they span slots. Run \`${advised.fix}\`.`],
     ...(service?.status.warnings ?? []).map((text) => ["warn", text]),

@@ -82,7 +82,10 @@ function nodeState(node) {
   return node.linked === 0 ? state("warn", "not replicating") : state("good", "up");
 }
 
-const fullness = ({ memory, maxmemory }) => (maxmemory > 0 ? percent(memory / maxmemory) : "–");
+const flagged = (isShort, text) => (isShort ? html("b", { class: "warn" }, text) : text);
+const fullness = (node) => flagged(node.memory_high, node.maxmemory > 0 ? percent(node.memory / node.maxmemory) : "–");
+const cpuUsage = (node) => flagged(node.cpu_high, node.cpu_percent >= 0 ? `${node.cpu_percent}%` : "–");
+const freeDisk = (node) => flagged(node.disk_low, bytes(node.disk_free));
 
 export function node({ node: shown }) {
   const back = html("a", { href: "#", class: "muted" }, "Back to the cluster");
@@ -94,6 +97,8 @@ export function node({ node: shown }) {
     shown.role === "replica" ? ["Lag", bytes(shown.lag)] : ["Slots", integer(shown.slots)],
     ["Memory", bytes(shown.memory)],
     ["Memory limit", shown.maxmemory ? bytes(shown.maxmemory) : "none"],
+    ["CPU", cpuUsage(shown)],
+    ["Free disk", freeDisk(shown)],
     ["Keys", integer(shown.key_count)],
     ["Evicted keys", integer(shown.evicted_keys)],
     ["Server", shown.server ? `${shown.server} ${shown.version}` : "–"],
@@ -142,6 +147,8 @@ export function nodes(model) {
     ["State", "", nodeState],
     ["Memory", "number", (node) => bytes(node.memory)],
     ["Full", "number wide", fullness],
+    ["CPU", "number wide", cpuUsage],
+    ["Free disk", "number wide", freeDisk],
     ["Lag", "number wide", (node) => node.role === "replica" && bytes(node.lag)]);
 }
 

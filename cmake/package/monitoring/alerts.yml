@@ -121,14 +121,51 @@ groups:
             A failover to this replica would lose the unreplicated writes. Check the replica's CPU, disk and network.
 
       - alert: KeywayNodeMemoryHigh
-        expr: max by (job, node) (keyway_node_memory_bytes / (keyway_node_max_memory_bytes > 0)) > 0.9
+        expr: >-
+          max by (job, node) (keyway_node_memory_bytes / (keyway_node_max_memory_bytes > 0)) > 0.9
+          unless on (job, node) keyway_node_is_cache == 1
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "Redis node {{ $labels.node }} is using {{ $value | humanizePercentage }} of its maxmemory"
           description: >-
-            At the limit, Redis evicts keys or rejects writes. Unless the node is a cache, run `redis-cli --memkeys` on a
-            proxy, then delete data, raise maxmemory or add a shard.
+            At the limit, Redis rejects writes. Run `keyway-cli memory`, then delete data, raise maxmemory or add a shard.
+
+      - alert: KeywayShardMemoryHigh
+        expr: >-
+          max by (job, shard) (
+            keyway_node_memory_bytes / (keyway_node_max_memory_bytes > 0) and keyway_node_primary == 1 and keyway_node_is_cache == 0
+          ) > 2 / 3
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Shard {{ $labels.shard }} is using {{ $value | humanizePercentage }} of its maxmemory"
+          description: >-
+            Migrating slots needs spare memory, so add a shard now, or raise maxmemory. If other shards have room, run
+            `keyway-cli rebalance`.
+
+      - alert: KeywayShardCpuHigh
+        expr: max by (job, shard) (rate(keyway_node_cpu_seconds_total[5m]) and keyway_node_primary == 1) > 2 / 3
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Shard {{ $labels.shard }} is using {{ $value | humanizePercentage }} of a CPU core"
+          description: >-
+            A shard runs its commands on one core, and migrating slots needs some of it. Add a shard now. If other shards
+            have room, run `keyway-cli rebalance`.
+
+      - alert: KeywayNodeDiskLow
+        expr: >-
+          min by (job, node) (
+            keyway_node_disk_free_bytes < keyway_node_memory_bytes + clamp_max(keyway_node_disk_size_bytes / 10, 1024 * 1024 * 1024)
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Redis node {{ $labels.node }} has only {{ $value | humanize1024 }}B of free disk space"
+          description: >-
+            Saving needs space for a second copy of the data, and a node with a full disk rejects writes. Free up space, or
+            enlarge the disk.
 
       - alert: KeywayShardSlow
         expr: histogram_quantile(0.99, sum by (job, shard, le) (rate(keyway_node_request_duration_seconds_bucket[5m]))) > 0.05

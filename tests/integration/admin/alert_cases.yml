@@ -14,6 +14,11 @@ tests:
       - {series: 'keyway_node_replication_lag_bytes', values: 500x60 50000000x90}
       - {series: 'keyway_node_memory_bytes', values: 95x150}
       - {series: 'keyway_node_max_memory_bytes', values: 0x60 100x90}
+      - {series: 'keyway_node_primary', values: 1x150}
+      - {series: 'keyway_node_is_cache', values: 0x150}
+      - {series: 'keyway_node_cpu_seconds_total', values: 0+36x60 2202+42x90}
+      - {series: 'keyway_node_disk_size_bytes', values: 1000x150}
+      - {series: 'keyway_node_disk_free_bytes', values: 200x60 190x90}
       - {series: 'keyway_node_request_duration_seconds_bucket{le="0.001"}', values: 0+10x60 600x90}
       - {series: 'keyway_node_request_duration_seconds_bucket{le="1"}', values: 0+10x150}
       - {series: 'keyway_node_request_duration_seconds_bucket{le="+Inf"}', values: 0+10x150}
@@ -52,7 +57,7 @@ tests:
       - {series: 'keyway_tls_certificate_expiry_timestamp_seconds', values: 1214000x150}
     promql_expr_test:
       - {eval_time: 1h, expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', exp_samples: []}
-      - {eval_time: 140m, expr: 'count(ALERTS{alertstate="firing"})', exp_samples: [{labels: '{}', value: 32}]}
+      - {eval_time: 140m, expr: 'count(ALERTS{alertstate="firing"})', exp_samples: [{labels: '{}', value: 35}]}
     alert_rule_test:
       - eval_time: 140m
         alertname: KeywayNoInSyncReplica
@@ -72,6 +77,31 @@ tests:
               description: >-
                 The cluster keeps serving data, but resharding cannot finish. Run `keyway-cli ops` to see whether the
                 migration is paused or blocked, then resume or cancel it.
+
+  # A primary at 70% calls for another shard. A full cache and a busy replica do not.
+  - interval: 1m
+    input_series:
+      - {series: 'keyway_node_primary{node="cache", shard="1"}', values: 1x40}
+      - {series: 'keyway_node_is_cache{node="cache", shard="1"}', values: 1x40}
+      - {series: 'keyway_node_memory_bytes{node="cache", shard="1"}', values: 100x40}
+      - {series: 'keyway_node_max_memory_bytes{node="cache", shard="1"}', values: 100x40}
+      - {series: 'keyway_node_primary{node="filling", shard="2"}', values: 1x40}
+      - {series: 'keyway_node_is_cache{node="filling", shard="2"}', values: 0x40}
+      - {series: 'keyway_node_memory_bytes{node="filling", shard="2"}', values: 70x40}
+      - {series: 'keyway_node_max_memory_bytes{node="filling", shard="2"}', values: 100x40}
+      - {series: 'keyway_node_primary{node="replica", shard="3"}', values: 0x40}
+      - {series: 'keyway_node_is_cache{node="replica", shard="3"}', values: 0x40}
+      - {series: 'keyway_node_memory_bytes{node="replica", shard="3"}', values: 70x40}
+      - {series: 'keyway_node_max_memory_bytes{node="replica", shard="3"}', values: 100x40}
+      - {series: 'keyway_node_cpu_seconds_total{node="replica", shard="3"}', values: 0+59x40}
+      - {series: 'keyway_node_primary{node="roomy", shard="3"}', values: 1x40}
+      - {series: 'keyway_node_is_cache{node="roomy", shard="3"}', values: 0x40}
+      - {series: 'keyway_node_memory_bytes{node="roomy", shard="3"}', values: 60x40}
+      - {series: 'keyway_node_max_memory_bytes{node="roomy", shard="3"}', values: 100x40}
+    promql_expr_test:
+      - eval_time: 39m
+        expr: 'count by (alertname, shard) (ALERTS{alertstate="firing"})'
+        exp_samples: [{labels: '{alertname="KeywayShardMemoryHigh", shard="2"}', value: 1}]
 
   # A dead host gives one alert. It does not hide the failures on another host that follow after 20 minutes.
   - interval: 1m
