@@ -2,6 +2,8 @@
  * Measures the slots, and carries out the plan of cluster/migration/heavy_slots.h. The metadata leader first divides
  * the ordinary slots, because it knows which ones are co-located, and because a job queue can move without a pause only
  * to a shard that has slots. The heavy slots follow. If nothing can be measured, the shards get equal numbers of slots.
+ *
+ * To remove a shard, the order is reversed, because the leader can only drain a shard completely.
  */
 #include "cli/manage/auto_balance.h"
 
@@ -27,6 +29,7 @@ struct balance {
     struct kw_cli_context *cli;        /* borrowed */
     struct kw_rebalance_shard *shards; /* owned; before any migration */
     unsigned count;
+    const char *leaving_id; /* borrowed; the primary of the shard to drain, or NULL */
     struct kw_cli_migration_size size;
     struct kw_slot_costs costs[KW_RESOURCES]; /* all 0 for a resource that does not count */
     struct kw_cli_hot_samples hot_keys;
@@ -43,6 +46,17 @@ static const char *address_of(const struct balance *balance, unsigned shard) {
 static struct kw_rebalance_shard *copy_shards(const struct balance *balance) {
     size_t bytes = balance->count * sizeof(*balance->shards);
     return memcpy(kw_malloc(bytes), balance->shards, bytes);
+}
+
+static unsigned count_remaining(const struct balance *balance) {
+    return balance->leaving_id != NULL ? balance->count - 1 : balance->count;
+}
+
+static bool has_slots_to_drain(const struct balance *balance, const struct kw_rebalance_shard *shards) {
+    for (unsigned i = 0; i < balance->count; i++) {
+        if (shards[i].draining && shards[i].count > 0) return true;
+    }
+    return false;
 }
 
 /* ---- Planning */
@@ -105,15 +119,25 @@ static bool make_plan(struct balance *balance) {
     return true;
 }
 
-/* Returns the shards as they will be. The leader may choose other ordinary slots. The caller frees them. */
-static struct kw_rebalance_shard *forecast(const struct balance *balance) {
-    struct kw_rebalance_shard *shards = copy_shards(balance);
-    struct kw_migration_op op = {0};
+/* Fills the empty `op` with the migration of the ordinary slots. The leader may choose other ones. */
+static void forecast_ordinary_slots(const struct balance *balance, struct kw_rebalance_shard *shards,
+                                    struct kw_migration_op *op) {
     for (unsigned i = 0; i < balance->count; i++) {
         shards[i].weight = balance->plan.slot_counts[i];
         shards[i].avoided = kw_cli_migration.reserved;
     }
-    kw_rebalance(&op, shards, balance->count);
+    kw_rebalance(op, shards, balance->count);
+}
+
+/* Returns the shards as they will be. The caller frees them. */
+static struct kw_rebalance_shard *forecast(const struct balance *balance) {
+    struct kw_rebalance_shard *shards = copy_shards(balance);
+    struct kw_migration_op op = {0};
+    if (balance->leaving_id != NULL) {
+        while (next_migration(balance, shards, &op)) continue;
+        if (!has_slots_to_drain(balance, shards)) return shards;
+    }
+    forecast_ordinary_slots(balance, shards, &op);
     kw_rebalance_apply(shards, balance->count, &op);
     while (next_migration(balance, shards, &op)) continue;
     return shards;
@@ -213,12 +237,12 @@ static void report_excess(const struct balance *balance, unsigned shard, const s
     enum { NOISE_SAMPLES = 20 };
     const struct kw_slot_costs *costs = &balance->costs[resource];
     const char *name = resource == KW_RESOURCE_MEMORY ? "memory" : "load";
-    double equal_cost = (double)kw_cli_slot_costs_sum(costs, NULL) / balance->count;
+    double equal_cost = (double)kw_cli_slot_costs_sum(costs, NULL) / count_remaining(balance);
     double limit = equal_cost * (1 + 2 * KW_BALANCE_TOLERANCE) + (double)(NOISE_SAMPLES * costs->sample);
     if ((double)kw_cli_slot_costs_sum(costs, slots) <= limit) return;
 
     const struct kw_heavy_slot *cause = NULL;
-    double largest = KW_BALANCE_TOLERANCE / balance->count;
+    double largest = KW_BALANCE_TOLERANCE / count_remaining(balance);
     for (unsigned i = 0; i < balance->plan.count; i++) {
         const struct kw_heavy_slot *slot = &balance->plan.list[i];
         if (slot->to != shard || slot->shares[resource] <= largest) continue;
@@ -264,11 +288,16 @@ static int migrate_ordinary_slots(const struct balance *balance) {
     kw_cli_migration.count = 0;
     kw_cli_migration_add_arg("REBALANCE");
     for (unsigned i = 0; balance->plan.is_needed && i < balance->count; i++) {
+        if (balance->shards[i].draining) continue;
         unsigned thousandths = balance->plan.slot_counts[i];
         kw_args_add_text(&weights, KW_CLI_TEXT("%u.%03u", thousandths / 1000, thousandths % 1000));
         kw_cli_migration_add_arg("WEIGHT");
         kw_cli_migration_add_arg(balance->shards[i].id);
-        kw_cli_migration_add_arg(weights.argv[i].data);
+        kw_cli_migration_add_arg(weights.argv[weights.argc - 1].data);
+    }
+    if (balance->leaving_id != NULL) {
+        kw_cli_migration_add_arg("WITHOUT");
+        kw_cli_migration_add_arg(balance->leaving_id);
     }
     int code = kw_cli_migration_run(balance->cli->meta, balance->cli);
     kw_args_deinit(&weights);
@@ -313,8 +342,43 @@ static int migrate(const struct balance *balance) {
     return has_started ? code : kw_cli_migration_report_none(cli);
 }
 
+/* After a dry run of the heavy slots, the leader still finds them in their old places, and would list them again. */
+static int preview_ordinary_slots(const struct balance *balance, struct kw_rebalance_shard *shards) {
+    struct kw_migration_op op = {0};
+    forecast_ordinary_slots(balance, shards, &op);
+    kw_cli_migration_set_transfers(&op);
+    int code = kw_cli_migration_run(balance->cli->meta, balance->cli);
+    kw_migration_op_deinit(&op);
+    return code;
+}
+
+static int drain(const struct balance *balance) {
+    const struct kw_cli_context *cli = balance->cli;
+    struct kw_rebalance_shard *shards = copy_shards(balance);
+    struct kw_migration_op op = {0};
+    bool has_previewed = false;
+    int code = KW_EXIT_OK;
+    while (code == KW_EXIT_OK && next_migration(balance, shards, &op)) {
+        kw_cli_migration_set_transfers(&op);
+        code = kw_cli_migration_run(cli->meta, cli);
+        has_previewed = cli->dry_run;
+        if (!cli->json) (void)puts("");
+    }
+    if (code == KW_EXIT_OK && has_slots_to_drain(balance, shards))
+        code = has_previewed ? preview_ordinary_slots(balance, shards) : migrate_ordinary_slots(balance);
+    kw_migration_op_deinit(&op);
+    kw_free(shards);
+    return code;
+}
+
+/* If a failover has just replaced the leaving primary, no shard is marked as draining, and the leader plans alone. */
+static bool needs_plan(const struct balance *balance) {
+    if (balance->leaving_id == NULL) return balance->count > 0;
+    return has_slots_to_drain(balance, balance->shards) && count_remaining(balance) > 1;
+}
+
 static int run(struct balance *balance) {
-    if (balance->count == 0) return migrate_ordinary_slots(balance);
+    if (!needs_plan(balance)) return migrate_ordinary_slots(balance);
     if (!measure(balance)) return KW_EXIT_FAILED;
     if (!make_plan(balance)) return kw_cli_meta_failed(balance->cli->meta, "rebalance");
     struct kw_rebalance_shard *after = forecast(balance);
@@ -323,11 +387,11 @@ static int run(struct balance *balance) {
         print_shares(balance, after);
         unsigned count = count_migrations(balance);
         if (count > 1)
-            (void)printf("This takes %u migrations. If you press Ctrl-C, run `keyway-cli rebalance` for the rest.\n\n",
-                         count);
+            (void)printf("This takes %u migrations. If you press Ctrl-C, run %s for the rest.\n\n", count,
+                         balance->leaving_id != NULL ? "this command again" : "`keyway-cli rebalance`");
     }
     kw_cli_migration_begin_series();
-    int code = migrate(balance);
+    int code = balance->leaving_id != NULL ? drain(balance) : migrate(balance);
     kw_cli_migration_end_series();
     if (code == KW_EXIT_OK) report_remainder(balance, after);
     kw_free(after);
@@ -335,10 +399,17 @@ static int run(struct balance *balance) {
 }
 
 int kw_cli_auto_balance(struct kw_cli_context *cli) {
+    return kw_cli_auto_balance_without(cli, NULL);
+}
+
+int kw_cli_auto_balance_without(struct kw_cli_context *cli, const char *primary_id) {
     if (!kw_cli_cluster_read(&cli->cluster, cli->meta, cli->command)) return KW_EXIT_FAILED;
     struct balance *balance = kw_calloc(1, sizeof(*balance));
     balance->cli = cli;
     balance->shards = kw_cli_slot_costs_shards(&cli->cluster, &balance->count);
+    balance->leaving_id = primary_id;
+    for (unsigned i = 0; primary_id != NULL && i < balance->count; i++)
+        balance->shards[i].draining = strcmp(balance->shards[i].id, primary_id) == 0;
     int code = run(balance);
     kw_heavy_slots_deinit(&balance->plan);
     kw_cli_hot_samples_deinit(&balance->hot_keys);

@@ -50,11 +50,7 @@ static const struct kw_cli_option options_table[] = {
 static int rebalance(struct kw_cli_context *cli, const char *without) {
     int code = cli->dry_run ? KW_EXIT_OK : kw_cli_migration_wait_idle(cli->meta, cli->json);
     if (code != KW_EXIT_OK) return code;
-    if (without == NULL) return kw_cli_auto_balance(cli);
-    kw_cli_migration_add_arg("REBALANCE");
-    kw_cli_migration_add_arg("WITHOUT");
-    kw_cli_migration_add_arg(without);
-    return kw_cli_migration_run(cli->meta, cli);
+    return without != NULL ? kw_cli_auto_balance_without(cli, without) : kw_cli_auto_balance(cli);
 }
 
 static bool read_info(const char *address, const struct kw_cli_login *login, struct kw_node_info *info) {
@@ -144,9 +140,8 @@ static int add(struct kw_cli_context *cli) {
  * Removes the nodes that were in the shard of `primary` before its slots were migrated. A replica cannot forget its
  * primary, so the current primary goes last. After a failover, that is a different node.
  */
-static int remove_nodes(struct kw_cli_context *cli, const redisReply *primary) {
+static int remove_nodes(struct kw_cli_context *cli, const struct kw_cli_cluster *before, const redisReply *primary) {
     struct kw_cli_node_options options = {.login = cli->login, .timeout_s = TIMEOUT_S, .yes = true};
-    const struct kw_cli_cluster *before = &cli->cluster;
     struct kw_cli_cluster now = {0};
     bool good = kw_cli_cluster_read(&now, cli->meta, "shard remove");
     for (int last = 0; last <= 1; last++) {
@@ -172,8 +167,14 @@ static int remove_shard(struct kw_cli_context *cli) {
         return KW_FAIL(KW_EXIT_FAILED,
                        "Cannot remove the shard of %s: it is the only shard, so its slots cannot be migrated.",
                        kw_redis_reply_map_string(primary, "address"));
+
+    /* Planning reads the cluster again, which would free `primary`. */
+    struct kw_cli_cluster before = cli->cluster;
+    cli->cluster = (struct kw_cli_cluster){0};
     int code = has_slots ? rebalance(cli, kw_redis_reply_map_string(primary, "id")) : kw_cli_migration_report_none(cli);
-    return code == KW_EXIT_OK ? remove_nodes(cli, primary) : code;
+    if (code == KW_EXIT_OK) code = remove_nodes(cli, &before, primary);
+    kw_cli_cluster_deinit(&before);
+    return code;
 }
 
 static int list(struct kw_cli_context *cli) {

@@ -34,7 +34,8 @@ struct planner {
     const struct kw_rebalance_shard *shards;
     struct usage *usages; /* owned; one per shard */
     unsigned count;
-    double equal_share;
+    bool drains;                   /* a shard is draining */
+    double equal_share;            /* of each remaining shard */
     double totals[KW_RESOURCES];   /* of the costs */
     double ordinary[KW_RESOURCES]; /* the shares of all ordinary slots together */
 };
@@ -89,6 +90,7 @@ static void find_heavy_slots(struct planner *planner, const struct kw_slot_costs
 static bool is_balanced(const struct planner *planner, enum kw_resource resource) {
     if (planner->totals[resource] <= 0) return true;
     for (unsigned i = 0; i < planner->count; i++) {
+        if (planner->shards[i].draining) continue;
         double share = planner->usages[i].heavy[resource] + planner->ordinary[resource] * planner->equal_share;
         if (fabs(share - planner->equal_share) > KW_BALANCE_TOLERANCE * planner->equal_share) return false;
     }
@@ -96,6 +98,42 @@ static bool is_balanced(const struct planner *planner, enum kw_resource resource
 }
 
 /* ---- Placing them */
+
+static void place(struct planner *planner, struct kw_heavy_slot *slot, unsigned to) {
+    for (int r = 0; r < KW_RESOURCES; r++) {
+        planner->usages[slot->to].heavy[r] -= slot->shares[r];
+        planner->usages[to].heavy[r] += slot->shares[r];
+    }
+    planner->usages[slot->to].heavy_after--;
+    planner->usages[to].heavy_after++;
+    slot->to = to;
+}
+
+/* Returns the remaining shard that uses the least of the resources that this slot needs. */
+static unsigned emptiest_shard(const struct planner *planner, const struct kw_heavy_slot *slot) {
+    unsigned best = 0;
+    double least = INFINITY;
+    for (unsigned i = 0; i < planner->count; i++) {
+        double used = 0;
+        for (int r = 0; r < KW_RESOURCES; r++) used += planner->usages[i].heavy[r] * slot->shares[r];
+        if (planner->shards[i].draining || used >= least) continue;
+        best = i;
+        least = used;
+    }
+    return best;
+}
+
+/* Places the heavy slots of the draining shards, heaviest first. Returns false if they have none. */
+static bool evacuate(struct planner *planner) {
+    bool has_placed = false;
+    for (unsigned i = 0; i < planner->plan->count; i++) {
+        struct kw_heavy_slot *slot = &planner->plan->list[i];
+        if (!planner->shards[slot->from].draining) continue;
+        place(planner, slot, emptiest_shard(planner, slot));
+        has_placed = true;
+    }
+    return has_placed;
+}
 
 /* Returns a positive number if the move pays off. Of two slots that must part, the lighter one gains more. */
 static double gain_of(const struct planner *planner, const struct kw_heavy_slot *slot, unsigned to) {
@@ -116,6 +154,7 @@ static bool make_best_move(struct planner *planner, const struct kw_slot_set *pi
         struct kw_heavy_slot *slot = &planner->plan->list[i];
         if (kw_slot_set_has(pinned, slot->slot)) continue;
         for (unsigned to = 0; to < planner->count; to++) {
+            if (planner->shards[to].draining) continue;
             double gain = gain_of(planner, slot, to);
             if (gain <= 0 || gain < best_gain) continue; /* a tie goes to the last shard, which is the new one */
             best = slot;
@@ -125,13 +164,7 @@ static bool make_best_move(struct planner *planner, const struct kw_slot_set *pi
     }
     if (best == NULL) return false;
 
-    for (int r = 0; r < KW_RESOURCES; r++) {
-        planner->usages[best->to].heavy[r] -= best->shares[r];
-        planner->usages[best_to].heavy[r] += best->shares[r];
-    }
-    planner->usages[best->to].heavy_after--;
-    planner->usages[best_to].heavy_after++;
-    best->to = best_to;
+    place(planner, best, best_to);
     return true;
 }
 
@@ -141,6 +174,7 @@ static bool make_best_move(struct planner *planner, const struct kw_slot_set *pi
 static double fill_to_level(struct planner *planner, double level, double exchange_rate) {
     double sum = 0;
     for (unsigned i = 0; i < planner->count; i++) {
+        if (planner->shards[i].draining) continue;
         struct usage *usage = &planner->usages[i];
         usage->ordinary =
             fmax(level - exchange_rate * usage->heavy[KW_RESOURCE_MEMORY], ORDINARY_MIN * planner->equal_share);
@@ -180,12 +214,14 @@ static bool compensate_memory(struct planner *planner) {
 
 static void count_slots(struct planner *planner, bool compensates) {
     unsigned *counts = planner->plan->slot_counts;
-    bool is_close = true;
+    bool is_close = !planner->drains;
     for (unsigned i = 0; i < planner->count; i++) {
+        if (planner->shards[i].draining) continue;
         const struct usage *usage = &planner->usages[i];
         double ordinary = KW_SLOT_COUNT * planner->equal_share - usage->heavy_after;
         if (compensates) ordinary = (KW_SLOT_COUNT - planner->plan->count) * usage->ordinary;
-        counts[i] = (unsigned)fmax(ordinary, 1) + usage->heavy_before;
+        unsigned heavy = planner->drains ? usage->heavy_after : usage->heavy_before;
+        counts[i] = (unsigned)fmax(ordinary, 1) + heavy;
         if (fabs((double)counts[i] - planner->shards[i].count) > NOISE * KW_SLOT_COUNT * planner->equal_share)
             is_close = false;
     }
@@ -197,16 +233,20 @@ static void count_slots(struct planner *planner, bool compensates) {
 
 void kw_heavy_slots_plan(struct kw_heavy_slots *plan, const struct kw_rebalance_shard *shards, unsigned count,
                          const struct kw_slot_costs costs[KW_RESOURCES], const struct kw_slot_set *pinned) {
-    KW_ASSERT(count > 0);
-    struct planner planner = {.plan = plan, .shards = shards, .count = count, .equal_share = 1.0 / count};
+    unsigned remaining = 0;
+    for (unsigned i = 0; i < count; i++) remaining += !shards[i].draining;
+    KW_ASSERT(remaining > 0);
+    struct planner planner = {
+        .plan = plan, .shards = shards, .count = count, .drains = remaining < count, .equal_share = 1.0 / remaining};
     kw_heavy_slots_deinit(plan);
     plan->list = kw_calloc(KW_SLOT_COUNT, sizeof(*plan->list));
     plan->slot_counts = kw_calloc(count, sizeof(*plan->slot_counts));
     planner.usages = kw_calloc(count, sizeof(*planner.usages));
 
     find_heavy_slots(&planner, costs);
-    plan->is_needed = !is_balanced(&planner, KW_RESOURCE_MEMORY) || !is_balanced(&planner, KW_RESOURCE_LOAD);
-    bool may_improve = plan->is_needed;
+    bool has_evacuated = evacuate(&planner);
+    bool may_improve = !is_balanced(&planner, KW_RESOURCE_MEMORY) || !is_balanced(&planner, KW_RESOURCE_LOAD);
+    plan->is_needed = has_evacuated || may_improve;
     while (may_improve) may_improve = make_best_move(&planner, pinned);
     count_slots(&planner, compensate_memory(&planner));
     kw_free(planner.usages);

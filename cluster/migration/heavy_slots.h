@@ -28,6 +28,9 @@ struct kw_heavy_slots {
 /*
  * Replaces `plan`, which must be zeroed or hold an earlier plan. A resource whose costs are all 0 is ignored. The slots
  * in `pinned` stay where they are. All shards get equal shares, whatever their weights.
+ *
+ * A draining shard gives up all of its slots, even pinned ones. The heavy slots must then move first, so that the
+ * ordinary ones are all that it has left, and `slot_counts` has the final numbers.
  */
 void kw_heavy_slots_plan(struct kw_heavy_slots *plan, const struct kw_rebalance_shard *shards, unsigned count,
                          const struct kw_slot_costs costs[KW_RESOURCES], const struct kw_slot_set *pinned);

@@ -1,7 +1,9 @@
-"""`keyway-cli shard add` and `rebalance` spread memory and load when a few slots have most of them."""
+"""`keyway-cli shard add`, `shard remove` and `rebalance` spread memory and load when a few slots have most of them."""
 
 import contextlib
 import json
+
+import pytest
 
 import harness
 from cli_harness import FAILED, CliTest
@@ -69,6 +71,24 @@ class HeavySlots(CliTest):
         self.assertEqual((self.owner(large), {self.owner(medium), self.owner(hot)}), (0, {1, 2}))
         self.assertEqual((self.c("LLEN", medium), self.c("DBSIZE")), (10000, 2003))
         self.assertSuccess(self.cli("rebalance"), NOTHING, "Not balanced")
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_shard_remove_separates_heavy_slots(self):
+        self.assertSuccess(self.cli("shard", "add", self.fresh.addr))
+        large, hot = KEYS[:2], KEYS[2:4]
+        for key in large:
+            self.write_list(key, 10)
+        self.c.pipeline([("SET", key, 1) for key in hot])
+        self.c.pipeline([("EXISTS", *[key] * 100) for key in hot] * 300)
+        leaving = self.nodes[0].addr
+        plan = json.loads(self.cli("shard", "remove", leaving, "--json", "--dry-run").stdout)
+        self.assertIn(sum(leg["slot_count"] for leg in plan), (5461, 5462))
+        result = self.cli("shard", "remove", leaving)
+        print(result.stdout)  # shown if the test fails
+        self.assertSuccess(result, *large, *hot, "Removed node " + leaving)
+        self.assertEqual([{self.owner(key) for key in keys} for keys in (large, hot)], [{1, 2}, {1, 2}])
+        self.assertSuccess(self.cli("rebalance"), NOTHING)
 
     def test_the_example_is_the_largest_key_of_its_slot(self):
         for key in KEYS[:3]:

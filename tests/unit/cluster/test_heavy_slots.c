@@ -106,11 +106,27 @@ static void test_a_second_rebalance_moves_nothing(void **state KW_UNUSED) {
     }
 }
 
+static void test_a_draining_shard_gives_up_even_pinned_slots(void **state KW_UNUSED) {
+    struct kw_heavy_slots plan = {0};
+    reset(1, 0);
+    memory[0] = memory[1] = memory[6000] = 1000000;
+    shards[0].draining = true;
+    kw_heavy_slots_plan(&plan, shards, SHARDS, costs, &shards[0].slots);
+    assert_int_equal(plan.count, 3);
+    assert_int_equal(plan.list[0].to, 2);
+    assert_int_equal(plan.list[1].to, 3);
+    assert_int_equal(plan.list[2].to, 1);
+    assert_int_equal(plan.slot_counts[0], 0);
+    for (unsigned i = 1; i < SHARDS; i++) assert_int_equal(plan.slot_counts[i], KW_SLOT_COUNT / 3);
+    kw_heavy_slots_deinit(&plan);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_a_single_hot_slot_changes_nothing),
         cmocka_unit_test(test_memory_and_load_are_both_spread),
         cmocka_unit_test(test_ordinary_slots_make_room),
+        cmocka_unit_test(test_a_draining_shard_gives_up_even_pinned_slots),
         cmocka_unit_test(test_a_second_rebalance_moves_nothing),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
