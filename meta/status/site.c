@@ -3,12 +3,14 @@
  * the service's part of the status page in one reply, for the pages of the proxies.
  */
 #include "base/status/site.h"
+#include "base/clock.h"
 #include "base/resp/json.h"
 #include "base/secret.h"
 #include "meta/api/args.h"
 #include "meta/api/call.h"
 #include "meta/api/reply.h"
 #include "meta/history/commands.h"
+#include "meta/history/state/history.h"
 #include "meta/locks/info.h"
 #include "meta/proxies/registry.h"
 #include "meta/status/status.h"
@@ -57,6 +59,19 @@ static void put_events(struct kw_api_call *call) {
     kw_history_commands_write_recent(call, EVENTS_SHOWN);
 }
 
+/* A proxy's traffic history is lost with its process, so the charts are incomplete up to this Unix time, or 0. */
+static void put_last_proxy_exit(struct kw_api_call *call) {
+    enum { CHART_MS = 3600 * 1000 };
+    const struct kw_meta_state *state = kw_api_state(call->api);
+    uint64_t now_ms = kw_clock_wall_us() / 1000, exit_ms = 0;
+    struct kw_event event;
+    for (uint64_t id = kw_history_last_id(state); exit_ms == 0 && kw_history_get(state, id, &event); id--) {
+        if (event.time_ms + CHART_MS < now_ms) break;
+        if (event.type == KW_EVENT_PROXY_REMOVED || event.type == KW_EVENT_PROXY_RESTARTED) exit_ms = event.time_ms;
+    }
+    kw_str_resp_int(call->out, (long long)exit_ms);
+}
+
 #define MEMORY_KEY "memory-scan"
 
 static void put_memory(struct kw_api_call *call) {
@@ -83,6 +98,7 @@ static void handle_overview(struct kw_api_call *call) {
                  {"locks", put_locks},
                  {"events", put_events},
                  {"memory", put_memory},
+                 {"last_proxy_exit_ms", put_last_proxy_exit},
                  {"hosts", kw_hosts_reply}};
     kw_str_resp_map(call->out, call->resp, KW_ARRAY_LEN(parts));
     for (size_t i = 0; i < KW_ARRAY_LEN(parts); i++) {

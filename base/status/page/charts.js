@@ -68,10 +68,10 @@ export function logarithmic(values) {
 }
 
 // Splits the points into runs that have a value. Intervals without commands have no latency.
-function runs(points, field) {
+function runs(points, hasValue) {
   const found = [[]];
   for (const point of points) {
-    if (point[field] >= 0) found.at(-1).push(point);
+    if (hasValue(point)) found.at(-1).push(point);
     else found.push([]);
   }
   return found.filter((run) => run.length);
@@ -90,9 +90,12 @@ function axes({ x, y, ticks, span, now, width, height, format }) {
   ];
 }
 
+const band = (left, right, top, bottom) => svg("path", { class: "gap", d: `M${left},${top}H${right}V${bottom}H${left}Z` });
+
 // Each of `series` is [field, label, color]. The first is shaded; the others are drawn only if they are ever nonzero.
 // The caption shows the values at `pointer` (pixels from the left edge), or the latest ones.
-export function lines({ history, now }, { span, width, pointer }, { height, scale, format }, ...series) {
+// Points that lack a proxy's traffic are a gap in the line. What the other proxies served then is dashed, unless it is zero.
+export function lines({ history, now, completeSeconds }, { span, width, pointer }, { height, scale, format }, ...series) {
   const points = history.filter(({ age }) => age <= span);
   const { ticks, share } = scale(series.flatMap(([field]) => points.map((point) => point[field] ?? 0)));
   const x = (age) => width - MARGIN.right - (age / span) * (width - MARGIN.left - MARGIN.right);
@@ -100,18 +103,26 @@ export function lines({ history, now }, { span, width, pointer }, { height, scal
   const distance = (point) => Math.abs(x(point.age) - (pointer ?? width));
   const chosen = points.reduce((best, point) => (distance(point) < distance(best) ? point : best), points[0]);
   const pointed = chosen && pointer !== null;
-  const draw = ([field, , color], i) => runs(points, field).map((run) => {
-    const d = `M${run.map((point) => [x(point.age).toFixed(1), y(point[field]).toFixed(1)]).join("L")}h0`;
-    return svg("g", { style: { color } },
-      i === 0 && svg("path", { class: "area", d: `${d}V${y(0)}H${x(run[0].age)}Z` }),
-      svg("path", { class: "line", d }));
-  });
+  const complete = points.filter(({ age }) => age < completeSeconds);
+  const partial = points.slice(complete.length);
+  const path = (run, field) => `M${run.map((point) => [x(point.age).toFixed(1), y(point[field]).toFixed(1)]).join("L")}h0`;
+  const draw = ([field, , color], i) => svg("g", { style: { color } },
+    runs(complete, (point) => point[field] >= 0).map((run) => [
+      i === 0 && svg("path", { class: "area", d: `${path(run, field)}V${y(0)}H${x(run[0].age)}Z` }),
+      svg("path", { class: "line", d: path(run, field) }),
+    ]),
+    runs(partial, (point) => point[field] > 0).map((run) => svg("path", { class: "line partial", d: path(run, field) })));
+  const caption = (field) => {
+    if (!partial.includes(chosen)) return format(chosen?.[field]);
+    return chosen[field] > 0 ? `≥ ${format(chosen[field])}` : format(NaN);
+  };
   return html("figure", {},
     html("figcaption", {},
       series.map(([field, label, color]) =>
-        html("span", {}, swatch(color), `${label} `, html("b", {}, format(chosen?.[field])))),
+        html("span", {}, swatch(color), `${label} `, html("b", {}, caption(field)))),
       pointed && html("time", {}, clock(now - chosen.age))),
     svg("svg", { viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": `${series[0][1]} over time` },
+      partial.length > 0 && band(x(partial.at(-1).age), x(partial[0].age), y(ticks.at(-1)), y(0)),
       axes({ x, y, ticks, span, now, width, height, format }),
       series.filter(([field], i) => i === 0 || points.some((point) => point[field] > 0)).map(draw).reverse(),
       pointed && svg("path", { class: "cursor", d: `M${x(chosen.age)},${y(0)}V${y(ticks.at(-1))}` })));

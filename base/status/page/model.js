@@ -48,6 +48,12 @@ export function readHistory(reports) {
   return points;
 }
 
+// Returns for how many seconds back the reports cover every proxy. A proxy's history is lost when its process exits.
+function completeSeconds({ now, service }, reports) {
+  const unreported = service.proxies.filter(({ id }) => !reports.some((report) => report.id === id));
+  return unreported.length ? 0 : Math.max(now - service.last_proxy_exit_ms / 1000, 0);
+}
+
 function readHot(lists, shards) {
   const total = sum(lists, (list) => list[0]?.of ?? 0);
   const merged = new Map();
@@ -159,6 +165,7 @@ export function readModel(status, previous) {
     reports,
     atProxy: status.program === "keyway-proxy",
     history: readHistory(reports),
+    completeSeconds: status.program === "keyway-proxy" ? Infinity : completeSeconds(status, reports),
     advice: reports.find((report) => report.advice?.length)?.advice ?? [], // each proxy has the leader's list
     hotKeys: readHot(reports.map((report) => report.hot_keys), cluster.shards),
     hotSlots: readHot(reports.map((report) => report.hot_slots), cluster.shards),

@@ -40,10 +40,13 @@ export function slots(model) {
 
 // Errors have their own chart, because on the scale of the commands even a serious error rate is a flat line.
 export const traffic = (model, chart) => [
-  lines(model, chart, { height: 130, scale: linear, format: amount }, ["commands", "Commands/s", hue(0)]),
+  lines(model, chart, { height: 130, scale: linear, format: amount },
+    ["commands", model.atProxy ? "Commands/s, this proxy" : "Commands/s", hue(0)]),
   lines(model, chart, { height: 84, scale: linear, format: amount }, ["errors", "Errors/s", "var(--bad)"]),
   lines(model, chart, { height: 140, scale: logarithmic, format: micros },
     ["p99", model.reports.length > 1 ? "p99 latency, slowest proxy" : "p99 latency", hue(2)], ["p50", "Median", hue(1)]),
+  model.history.some(({ age }) => age >= model.completeSeconds && age <= chart.span)
+    && note("Gray: data is missing, because a proxy has stopped or restarted. Dashed lines show the other proxies."),
 ];
 
 export function failover(model) {
