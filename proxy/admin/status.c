@@ -12,6 +12,7 @@
 #include "base/net/bind.h"
 #include "base/resp/json.h"
 #include "base/status/site.h"
+#include "base/tls/tls.h"
 #include "base/version.h"
 #include "cluster/acl/users.h"
 #include "cluster/nodes/node_usage.h"
@@ -119,7 +120,7 @@ static void put_address(struct kw_str *out, const char *bound) {
 static void put_traffic(struct kw_str *out, const struct kw_admin_snapshot *snapshot) {
     const struct kw_server *server = snapshot->server;
     struct kw_str warning = {0};
-    kw_str_resp_map(out, RESP, 13);
+    kw_str_resp_map(out, RESP, 13 + KW_TLS_EXPIRY_FIELDS);
     kw_str_resp_named_int(out, "warning_priority", kw_executions_warning(server->executions, &warning));
     kw_str_resp_named_text(out, "warning", warning.len ? warning.data : "");
     kw_str_deinit(&warning);
@@ -128,6 +129,7 @@ static void put_traffic(struct kw_str *out, const struct kw_admin_snapshot *snap
     kw_str_resp_named_text(out, "version", kw_version);
     kw_str_resp_named_int(out, "workers", server->worker_count);
     kw_str_resp_named_int(out, "clients", (long long)snapshot->stats.clients);
+    kw_tls_expiry_print(kw_tls_stats().expiry, out);
     kw_str_resp_text(out, "history");
     kw_stats_history_print(server->history, kw_clock_us(), out);
     kw_str_resp_text(out, "hot_keys");
@@ -137,7 +139,7 @@ static void put_traffic(struct kw_str *out, const struct kw_admin_snapshot *snap
     kw_str_resp_text(out, "advice");
     kw_txn_advice_print_latest(server->advice, out);
     kw_str_resp_text(out, "culprits");
-    kw_executions_print(server->executions, KW_SNAPSHOT_ROWS, RESP, out);
+    kw_executions_print_clients(server->executions, KW_SNAPSHOT_ROWS, RESP, out);
     kw_str_resp_text(out, "slow");
     kw_str_resp_array(out, snapshot->slow.count);
     for (size_t i = 0; i < snapshot->slow.count; i++)

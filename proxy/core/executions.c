@@ -348,11 +348,14 @@ static bool copies_keys(const struct origin *origin) {
     return is_one_of(origin, names);
 }
 
-/* Returns true for Keyway's own scripts, and for the commands of migrations, backups and scans if no client sent them.
+/*
+ * Returns true for Keyway's own scripts. Unless a client sent them, it also does for the commands that set up
+ * connections and replicas, and for those of migrations, backups and scans.
  */
 static bool is_internal(const struct origin *origin) {
-    static const char *const names[] = {"bgrewriteaof", "bgsave", "memory", "object", "psync",
-                                        "scan",         "sync",   "unlink", NULL};
+    static const char *const names[] = {"asking", "auth",   "bgrewriteaof", "bgsave", "client", "dbsize",   "function",
+                                        "hello",  "memory", "module",       "object", "psync",  "readonly", "role",
+                                        "scan",   "script", "sync",         "unlink", "wait",   NULL};
     if (strcmp(origin->title, OWN_TITLE) == 0) return true;
     if (origin->user[0]) return false;
     return copies_keys(origin) || is_one_of(origin, names);
@@ -486,11 +489,22 @@ static struct total *rank(const struct kw_executions *all, unsigned window_s, si
     return totals;
 }
 
-void kw_executions_print(struct kw_executions *all, size_t limit, int resp, struct kw_str *out) {
-    size_t count;
+/*
+ * An operator cannot change Keyway's own work, so it gets no warning. A nested command without a sender is part of a
+ * script, which has its own entry, or of the module's work for a migration.
+ */
+static bool may_blame(const struct execution *run) {
+    if (is_internal(&run->origin)) return false;
+    return !run->is_nested || run->origin.user[0];
+}
+
+static void print_ranking(struct kw_executions *all, bool with_internal, size_t limit, int resp, struct kw_str *out) {
+    size_t ranked, count = 0;
     uv_mutex_lock(&all->lock);
-    struct total *totals = rank(all, WINDOW_S, &count);
-    if (count > limit) count = limit;
+    struct total *totals = rank(all, WINDOW_S, &ranked);
+    for (size_t i = 0; i < ranked && count < limit; i++) {
+        if (with_internal || may_blame(totals[i].example)) totals[count++] = totals[i];
+    }
     kw_str_resp_array(out, count);
     for (const struct total *total = totals; total < totals + count; total++) {
         const struct origin *origin = &total->example->origin;
@@ -509,13 +523,12 @@ void kw_executions_print(struct kw_executions *all, size_t limit, int resp, stru
     kw_free(totals);
 }
 
-/*
- * An operator cannot change Keyway's own work, so it gets no warning. A nested command without a sender is part of a
- * script, which has its own entry, or of the module's work for a migration.
- */
-static bool may_blame(const struct execution *run) {
-    if (is_internal(&run->origin)) return false;
-    return !run->is_nested || run->origin.user[0];
+void kw_executions_print(struct kw_executions *all, size_t limit, int resp, struct kw_str *out) {
+    print_ranking(all, true, limit, resp, out);
+}
+
+void kw_executions_print_clients(struct kw_executions *all, size_t limit, int resp, struct kw_str *out) {
+    print_ranking(all, false, limit, resp, out);
 }
 
 /* keyway-cli also copies keys through a proxy, like any client. */

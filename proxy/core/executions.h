@@ -51,6 +51,8 @@ uint64_t kw_executions_explain(struct kw_executions *all, const struct kw_execut
 uint64_t kw_executions_of_script(struct kw_executions *all, const char *name, uint64_t *slow_calls);
 /* Writes the reply to KEYWAY CULPRITS. */
 void kw_executions_print(struct kw_executions *all, size_t limit, int resp, struct kw_str *out);
+/* Writes the same without Keyway's own commands, for the status page. */
+void kw_executions_print_clients(struct kw_executions *all, size_t limit, int resp, struct kw_str *out);
 /* If a command keeps blocking a node, appends a warning and returns its priority among such warnings. Otherwise returns
  * 0. */
 unsigned kw_executions_warning(struct kw_executions *all, struct kw_str *out);

@@ -2,7 +2,7 @@
 //   cluster  shards and nodes, as in KEYWAY SHARDS and KEYWAY NODES
 //   service  KEYWAY OVERVIEW; null if the metadata service is unreachable, and missing if it is not used
 //   reports  traffic, slow commands and hot keys of this proxy, or of all proxies on a metadata node
-import { counted, hue } from "./view.js";
+import { counted, duration, hue } from "./view.js";
 
 export const SLOTS = 16384;
 const ROWS = 10;
@@ -73,6 +73,31 @@ function readCulprits(reports) {
   return highest([...new Map(rows.map((row) => [row.id, { ...row, user: [...users(row.id)].join(" ") }])).values()], "execution_us");
 }
 
+const CERTIFICATE_WARNING_S = 14 * 86400; // as in the alert KeywayCertificateExpiring
+
+export function expiryTone(secondsLeft) {
+  if (secondsLeft <= 0) return "bad";
+  return secondsLeft <= CERTIFICATE_WARNING_S ? "warn" : "good";
+}
+
+// Returns the processes that report a certificate, the first to expire first. A time of 0 means that there is none.
+function readCertificates({ now, service }, reports) {
+  const proxies = [...service?.proxies ?? reports].sort(byAddress).map((proxy) => [`proxy ${proxy.address}`, proxy]);
+  const owners = service ? [...proxies, [`metadata node ${service.status.id}`, service.status]] : proxies;
+  return owners
+    .map(([owner, { server_cert_expires_at: server, client_cert_expires_at: client, ca_cert_expires_at: ca }]) => (
+      { owner, server, client, ca, secondsLeft: Math.min(...[server, client, ca].filter(Boolean)) - now }))
+    .filter(({ secondsLeft }) => secondsLeft < Infinity)
+    .sort((a, b) => a.secondsLeft - b.secondsLeft);
+}
+
+// Returns a problem if the first certificate to expire has this severity.
+function certificateProblem([first], tone) {
+  if (!first || expiryTone(first.secondsLeft) !== tone) return null;
+  const when = first.secondsLeft > 0 ? `expires in ${duration(first.secondsLeft)}` : "has expired";
+  return [tone, `A TLS certificate of ${first.owner} ${when}. An expired certificate makes new connections fail, so renew it.`];
+}
+
 function readMemoryScan(text) {
   try {
     return JSON.parse(text);
@@ -96,7 +121,7 @@ function readOperation({ kind, step, detail }, nodes) {
 }
 
 // Returns a list of [severity, message], most severe first.
-function findProblems({ unready, service, nodes, served, advice, reports }) {
+function findProblems({ unready, service, nodes, served, advice, reports, certificates }) {
   const culprit = !service?.status.culprit && highest([...reports], "warning_priority")[0]?.warning;
   const advised = advice.find((row) => row.state === "advised" && row.per_second > 0);
   const named = (list) => list.slice(0, 5).map((node) => node.address).join(", ") + (list.length > 5 ? " …" : "");
@@ -118,6 +143,7 @@ function findProblems({ unready, service, nodes, served, advice, reports }) {
     ...(service?.status.shard_problems ?? []).map((text) => ["bad", text]),
     ...(service?.status.failed_safety_steps ?? []).map((text) => ["bad", text]),
     ...(service?.status.problems ?? []).map((text) => ["bad", text]),
+    certificateProblem(certificates, "bad"),
     ...notices("maintenance", "warn"),
     ...nodes.filter((node) => node.loading).map(({ role, address, loading }) => (
       ["warn", `Redis ${role} ${address} is loading its data (${loading}). Wait for it to finish. Interrupting it starts the load over.`])),
@@ -129,6 +155,7 @@ function findProblems({ unready, service, nodes, served, advice, reports }) {
     shortage("memory_high", "Memory usage is above two-thirds of `maxmemory`", "Add a shard, or raise the limit."),
     shortage("cpu_high", "CPU usage is above two-thirds of a core", "If this load is typical, add a shard."),
     shortage("disk_low", "Disk space is low", "Free up space, or enlarge the disk."),
+    certificateProblem(certificates, "warn"),
     culprit && ["warn", culprit],
     advised && ["warn", `Operations on \`${advised.keys}\` are slow because they span slots. Run \`${advised.fix}\`.`],
     ...(service?.status.warnings ?? []).map((text) => ["warn", text]),
@@ -170,6 +197,7 @@ export function readModel(status, previous) {
     hotKeys: readHot(reports.map((report) => report.hot_keys), cluster.shards),
     hotSlots: readHot(reports.map((report) => report.hot_slots), cluster.shards),
     culprits: readCulprits(reports),
+    certificates: readCertificates(status, reports),
     memoryScan: readMemoryScan(status.service?.memory),
     slow: highest(reports.flatMap((report) => report.slow), "timestamp"),
     operations: (status.service?.operations ?? []).map((operation) => readOperation(operation, cluster.nodes)),

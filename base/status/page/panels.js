@@ -1,6 +1,6 @@
 // One render function per section of index.html, named after its id. Each maps the model to the section's content.
 import { linear, lines, logarithmic, ring } from "./charts.js";
-import { SLOTS, byAddress, isAbsent, readHistory, sum } from "./model.js";
+import { SLOTS, byAddress, expiryTone, isAbsent, readHistory, sum } from "./model.js";
 import {
   amount, bar, bytes, clock, counted, duration, empty, html, hue, integer, literal, micros, note, percent, state, swatch, table,
 } from "./view.js";
@@ -265,12 +265,29 @@ export function proxies(model) {
     return report || idle >= 0 ? state("good", virtualIp ? "up, virtual IP" : "up") : state("muted", "unknown");
   };
   return table(rows,
-    ["Address", "fill", (row) => [row.address, model.atProxy && row.report && html("small", {}, " (this proxy)")]],
+    ["Address", "", (row) => [row.address, model.atProxy && row.report && html("small", {}, " (this proxy)")]],
     ["State", "", health],
-    ["Version", "wide", (row) => row.version],
+    ["Version", "fill wide", (row) => html("span", { title: row.version }, row.version)],
     ["Workers", "number wide", (row) => row.workers],
     !model.atProxy && ["Clients", "number wide", (row) => integer(row.report?.clients)],
     !model.atProxy && ["Commands/s", "number", (row) => amount(row.report && readHistory([row.report])[0]?.commands)]);
+}
+
+export function certificates({ certificates: rows, now }) {
+  if (!rows.length) return [];
+  const expiry = (field) => ({ [field]: time }) => {
+    if (!time) return "–";
+    const date = new Date(1000 * time).toISOString().slice(0, 10);
+    return [state(expiryTone(time - now), time > now ? duration(time - now) : "expired"), html("small", { class: "wide" }, ` ${date}`)];
+  };
+  return [
+    table(rows,
+      ["Process", "wrap", (row) => row.owner],
+      ["Server", "", expiry("server")],
+      ["Client", "", expiry("client")],
+      ["CA", "", expiry("ca")]),
+    note("Run ", literal("keyway-cli status"), " to check the Redis nodes and all metadata nodes too."),
+  ];
 }
 
 export function service(model) {
