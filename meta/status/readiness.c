@@ -82,6 +82,24 @@ static void append_age(struct kw_str *out, long long stale_ms) {
     kw_str_append_text(out, " old");
 }
 
+/*
+ * Some writes are always in flight, and the offsets of two nodes are sampled at different times. So a small lag says
+ * nothing about what a crash would lose.
+ */
+static void describe_takeover(const struct kw_api *api, long long lag_bytes, struct kw_str *out) {
+    enum { MEGABYTE = 1024 * 1024, NOTABLE_LAG_BYTES = 16 * MEGABYTE }; /* as in the alerts */
+    bool paused = kw_failover_policy_pause_left_ms(kw_api_state(api)) != 0;
+    kw_str_append_text(out, paused ? "failover is paused; a forced one promotes a replica" : "a replica takes over");
+    if (lag_bytes >= 0 && lag_bytes < NOTABLE_LAG_BYTES) return;
+
+    if (lag_bytes < 0)
+        kw_str_append_text(out, ", but its lag is unknown");
+    else
+        kw_str_printf(out, ", but it lacks %lld MB of writes", lag_bytes / MEGABYTE);
+    if (kw_failover_policy_promises_in_sync(kw_api_state(api)))
+        kw_str_append_text(out, "; it has every write that 'durable in-sync' has acknowledged");
+}
+
 void kw_readiness_describe_exposure(const struct kw_api *api, const struct kw_readiness_exposure *exposure,
                                     struct kw_str *out) {
     if (exposure->replicas == 0) {
@@ -98,14 +116,7 @@ void kw_readiness_describe_exposure(const struct kw_api *api, const struct kw_re
         kw_str_printf(out, "%s; the data of %s is ", outcome, kw_api_address_of_node(exposure->best).text);
         append_age(out, exposure->stale_ms);
     } else {
-        bool paused = kw_failover_policy_pause_left_ms(kw_api_state(api)) != 0;
-        kw_str_append_text(out, paused ? "failover is paused; a forced one loses " : "a failover loses ");
-        if (exposure->loss_bytes < 0)
-            kw_str_append_text(out, "an unknown number of bytes");
-        else
-            kw_str_printf(out, "%lld byte%s", exposure->loss_bytes, exposure->loss_bytes == 1 ? "" : "s");
-        if (exposure->loss_bytes != 0 && kw_failover_policy_promises_in_sync(kw_api_state(api)))
-            kw_str_append_text(out, ", but no write that 'durable in-sync' has acknowledged");
+        describe_takeover(api, exposure->loss_bytes, out);
     }
 }
 

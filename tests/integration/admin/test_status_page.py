@@ -68,7 +68,7 @@ class Deployment(MonitoredTest):
             page.wait_text("#locks", "%s\texclusive\t%s\t1" % (HOSTILE, HOSTILE))
             page.wait_text("#slots", "16,384", self.cluster.primary_of(1).addr)
             page.wait_text("#nodes", "0 B", *self.cluster.addresses())
-            page.wait_text("#failover", "a failover loses")
+            page.wait_text("#failover", "a replica takes over")
             page.wait_text("#proxies", ":%d" % self.proxy.port)
             page.wait_text("#events", "Attached a cluster (shards: 2, nodes: 4).")
             page.wait_text("#service", "leader", *self.meta.addresses())

@@ -96,7 +96,7 @@ class RollingUpgrade(VersionTest):
     def wait_member(self, node):
         wait_until(lambda: node.info("replication").get("master_link_status") == "up", 30, "the replica to synchronize")
         wait_until(lambda: node.info("keyway")["keyway_lease"] == "held" and self.meta.in_sync().get(node.id), 30, "a member")
-        wait_until(lambda: pairs(self.meta.leader().keyway("SHARDS")[0])["on_crash"].startswith("a failover loses"), 30, "a candidate")
+        wait_until(lambda: pairs(self.meta.leader().keyway("SHARDS")[0])["on_crash"].startswith("a replica takes over"), 30, "a candidate")
 
     def crash(self, primary, successor, client):
         count = client.ok("INCR", "count")

@@ -390,7 +390,7 @@ class InSyncSets(HealthTest):
         self.assertEqual(self.shard()["in_sync"], [replica.addr])
         wait_until(lambda: self.shard()["loss_bytes"] == 0, what="equal offsets")
         for command in ("status", "doctor"):
-            self.assertRegex(self.cli(command).stdout, r"\n1 +%s +a failover loses \d+ bytes" % replica.addr)
+            self.assertRegex(self.cli(command).stdout, r"\n1 +%s +a replica takes over\n" % replica.addr)
         self.assertEqual(metric(meta, 'keyway_meta_shard_in_sync_replicas{shard="1"}'), 1)
 
         replica("CONFIG", "SET", "masterauth", "wrong")
@@ -427,7 +427,7 @@ class InSyncSets(HealthTest):
 
         first("CONFIG", "SET", "replica-priority", 100)
         self.meta.leader().keyway("PUT", "families", "durable-1", "1")
-        self.wait_status(HEALTHY, "a failover loses")
+        self.wait_status(HEALTHY, "a replica takes over")
         second.kill()
         self.wait_status(DEGRADED, "no safe failover; a replica", "may have durable writes")
 
