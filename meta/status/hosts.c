@@ -227,6 +227,14 @@ bool kw_hosts_explain_replicas(const struct kw_hosts *hosts, unsigned primary) {
     return any;
 }
 
+bool kw_hosts_health(const struct kw_hosts *hosts, unsigned index, struct kw_host_health *out) {
+    if (index >= hosts->count) return false;
+    const struct host *host = &hosts->list[index];
+    *out = (struct kw_host_health){.name = host->name, .has_failed = host->is_down && !is_drained(host)};
+    for (unsigned i = 0; i < host->count; i++) out->responds |= host->processes[i].state < UNKNOWN;
+    return true;
+}
+
 /* ---- notices */
 
 /* Returns the text before item `index` of a list like "a, b and c". */

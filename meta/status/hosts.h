@@ -19,6 +19,15 @@ bool kw_hosts_explain_node(const struct kw_hosts *hosts, unsigned node);
 /* Returns true if the primary with this index has replicas, and the same is true of them all. */
 bool kw_hosts_explain_replicas(const struct kw_hosts *hosts, unsigned primary);
 
+/* Both flags are false if the host's state is unknown, or if it is down for planned maintenance. */
+struct kw_host_health {
+    const char *name; /* borrowed from the snapshot */
+    bool has_failed, responds;
+};
+
+/* Returns false if `index` is past the last host. */
+bool kw_hosts_health(const struct kw_hosts *hosts, unsigned index, struct kw_host_health *out);
+
 /* Writes the hosts that have a notice, in the format of KEYWAY HOSTS. */
 void kw_hosts_write_notices(const struct kw_hosts *hosts, struct kw_api_call *call);
 void kw_hosts_write_metrics(const struct kw_hosts *hosts, struct kw_exposition *e);

@@ -99,6 +99,8 @@ bool kw_history_get(const struct kw_meta_state *state, uint64_t id, struct kw_ev
 
     unwrap(event, KW_WRITES_LOST_TEXT, KW_EVENT_WRITES_LOST);
     unwrap(event, KW_DISK_FAILED_TEXT, KW_EVENT_DISK_FAILED);
+    unwrap(event, KW_HOST_DOWN_TEXT, KW_EVENT_HOST_DOWN);
+    unwrap(event, KW_HOST_UP_TEXT, KW_EVENT_HOST_UP);
     return true;
 }
 

@@ -30,6 +30,9 @@ enum {
 #define KW_WRITES_LOST_TEXT "writes-lost "
 /* The same for KW_EVENT_DISK_FAILED, followed by "SHARD PRIMARY". */
 #define KW_DISK_FAILED_TEXT "node-disk-failed "
+/* The same for KW_EVENT_HOST_DOWN and KW_EVENT_HOST_UP, followed by "0 HOST". */
+#define KW_HOST_DOWN_TEXT "host-down "
+#define KW_HOST_UP_TEXT   "host-up "
 
 /* The comments list the fields that each type sets. The values are stored, so add new types at the end. */
 enum kw_event_type {
@@ -70,6 +73,8 @@ enum kw_event_type {
     KW_EVENT_STORED_TYPES,
     KW_EVENT_WRITES_LOST = KW_EVENT_STORED_TYPES, /* shard, if known; subject: the old primary; after: the new one */
     KW_EVENT_DISK_FAILED,                         /* shard; subject: its primary */
+    KW_EVENT_HOST_DOWN,                           /* subject: the host */
+    KW_EVENT_HOST_UP,                             /* the same */
     KW_EVENT_TYPES,
 };
 

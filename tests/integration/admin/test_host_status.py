@@ -7,6 +7,7 @@ import re
 import pytest
 
 from harness import wait_until
+from meta_harness import pairs
 from three_hosts import ThreeHosts
 
 
@@ -59,6 +60,25 @@ def test_dead_host_gets_one_message_and_hides_no_outage(hosts):
     status = hosts.wait_status(lambda status: status["state"] == "down" and state_of(status, dead) == "down")
     assert status["reasons"][0].startswith("Shard %d is DOWN" % (shard + 1))
     assert state_of(status, primary.machine) == "degraded"
+
+
+@pytest.mark.core
+@pytest.mark.long
+def test_outage_of_a_host_is_recorded_once(hosts):
+    def host_events():
+        events = map(pairs, hosts.meta.wait_leader().keyway("HISTORY"))
+        return [(event["type"], event["subject"]) for event in events if event["type"].startswith("host-")]
+
+    dead = hosts.meta.leader().machine
+    hosts.kill(dead)
+    assert wait_until(host_events, 30) == [("host-down", dead.host)]
+    for node in hosts.meta.running():
+        node.restart()
+    hosts.wait_status(lambda status: len(messages(status)) == 1 and state_of(status, dead) == "down")
+    for process in hosts.processes(dead):
+        process.start()
+    wait_until(lambda: len(host_events()) > 1, 30)
+    assert host_events() == [("host-down", dead.host), ("host-up", dead.host)]
 
 
 def test_host_is_not_down_while_its_proxy_runs(hosts):
