@@ -220,6 +220,8 @@ class Tools(Deployment):
             return {row["script"] for row in ranking if row["command"] in ("eval", "migrate") and row["script"] != "report"}
 
         self.assertEqual(wait_until(migration_scripts, 90, "a slow step of a migration"), {"keyway-internal"})
+        (report,) = json.loads(get(self.port, "/status.json", LOGIN).text)["reports"]
+        self.assertNotIn("keyway-internal", [row["script"] for row in report["culprits"]])
 
     def test_script_that_serves_a_command_is_named_as_that_command(self):
         c, admin = self.billing(), self.client()

@@ -136,6 +136,25 @@ class Deployment(MonitoredTest):
         self.assertRegex(page.text("#hosts"), dead.host + r"\s+down")
         self.assertEqual(page.page_errors(), [])
 
+    def test_traffic_of_a_restarted_proxy_is_a_gap(self):
+        hosts = ThreeHosts()
+        self.addCleanup(hosts.close)
+        page = self.browser
+        page.open("http://%s@%s:%d/" % (LOGIN, hosts.meta.leader().machine.host, hosts.metrics_port), width=1000)
+
+        def edges(selector):
+            return page.run("[...document.querySelectorAll('#traffic figure:first-child %s')].map((e) => e.getBBox()).map((b) => [b.x, b.x + b.width])" % selector)
+
+        wait_until(lambda: edges(".line") and not edges(".gap"), 30, "a complete chart")
+        self.assertTrue(page.run("[...document.querySelectorAll('#proxies td:first-child')].every((td) => td.scrollWidth <= td.clientWidth)"))
+        hosts.proxies[0].kill()
+        hosts.proxies[0].start()
+        page.wait_text("#events", "was restarted")
+        page.wait_text("#traffic", "data is missing")
+        gap, line = wait_until(lambda: edges(".area") and edges(":is(.gap, .area)"), 30, "data after the gap")
+        self.assertLess(gap[1], line[0])
+        self.assertEqual(page.page_errors(), [])
+
     def test_page_reports_unreachable_shards_and_stopped_proxy(self):
         port = free_port()
         proxy = harness.Proxy(["127.0.0.1:%d" % free_port()], {"metrics-port": port})
@@ -236,7 +255,7 @@ class OverTls(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
         cls.ca = Authority()
-        cls.host = TlsOnly(cls.ca.issue("server"))
+        cls.host = TlsOnly(cls.ca.issue("server", days=10))
         cls.site = {"metrics-tls": "yes", "status-password": "viewer"}
         cls.cluster = harness.Cluster(2, 1, 60000, machines=[cls.host] * 4)
         cls.addClassCleanup(cls.cluster.stop)
@@ -257,6 +276,8 @@ class OverTls(unittest.TestCase):
             page.open("https://ann:viewer@127.0.0.1:%d/" % port)
             page.wait_text("#who", name)
             page.wait_text("#nodes", *self.cluster.addresses())
+            page.wait_text("#certificates", "proxy 127.0.0.1:%d" % self.proxy.port, "metadata node 1", "9 d")
+            page.wait_text("#problems", "expires in 9 d")
             tops = [page.run("document.getElementById(%r).offsetTop" % section) for section in ("failover", "events", "culprits", "largeKeys")]
             self.assertEqual(tops, sorted(tops))
             self.assertEqual(page.page_errors(), [])
