@@ -107,7 +107,7 @@ static void check_host_memory(struct kw_cli_doctor *doctor, unsigned node) {
 }
 
 static void check_eviction(struct kw_cli_doctor *doctor, unsigned node, const struct kw_node_info *info) {
-    const char *policy = info->eviction_policy;
+    const char *policy = info->removals.policy;
     const struct kw_cli_doctor_sample *sample = &doctor->samples[node];
     if (policy[0] == '\0' || strcmp(policy, "noeviction") == 0) return;
     const char *detail = KW_CLI_TEXT("%s, %lld evicted so far", policy, info_number(doctor, node, "evicted_keys"));

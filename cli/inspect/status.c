@@ -492,22 +492,18 @@ static void node_row(struct kw_cli_table *table, size_t number, const char *role
     long long lag = strcmp(role, "primary") == 0 ? -1 : kw_redis_reply_map_int(node, "lag", -1);
     const char *share = limit > 0 ? KW_CLI_TEXT(" (%lld%%)", used * 100 / limit) : "";
     const char *memory = used >= 0 ? KW_CLI_TEXT("%s%s", KW_CLI_BYTES(used), share) : NULL;
-    long long cpu_percent = kw_redis_reply_map_int(node, "cpu_percent", -1);
-    long long disk_free = kw_redis_reply_map_int(node, "disk_free", -1);
-    const char *cpu = cpu_percent >= 0 ? KW_CLI_TEXT("%lld%%", cpu_percent) : NULL;
-    const char *disk = disk_free >= 0 ? KW_CLI_BYTES(disk_free) : NULL;
     struct kw_str ranges = {0};
     ranges_print(kw_redis_reply_map_get(shard, "slots"), &ranges);
     KW_CLI_ROW(table, number > 0 ? KW_CLI_NUMBER(number) : NULL, role, address,
-               KW_CLI_TEXT("%.8s", kw_redis_reply_map_string(node, "id")), node_state_name(node), memory, cpu, disk,
+               KW_CLI_TEXT("%.8s", kw_redis_reply_map_string(node, "id")), node_state_name(node), memory,
                NUMBER_CELL(kw_redis_reply_map_int(node, "offset", -1)), lag >= 0 ? KW_CLI_BYTES(lag) : NULL,
                NUMBER_CELL(kw_redis_reply_map_int(shard, "slot_count", -1)), ranges.data);
     kw_str_deinit(&ranges);
 }
 
 void kw_cli_status_shards_print(const redisReply *shards, const redisReply *nodes, struct kw_str *out) {
-    struct kw_cli_table table = {.titles = {"#", "ROLE", "ADDRESS", "ID", "STATE", ">MEMORY", ">CPU", ">FREE DISK",
-                                            verbose ? ">OFFSET" : "", ">LAG", ">SLOTS", "RANGES"}};
+    struct kw_cli_table table = {.titles = {"#", "ROLE", "ADDRESS", "ID", "STATE", ">MEMORY", verbose ? ">OFFSET" : "",
+                                            ">LAG", ">SLOTS", "RANGES"}};
     KW_REDIS_REPLY_FOREACH (shard, shards) {
         size_t number = kw_cli_cluster_shard_number(shard);
         const redisReply *primary = kw_redis_reply_find_map(nodes, "id", kw_redis_reply_map_string(shard, "primary"));
@@ -525,6 +521,28 @@ void kw_cli_status_shards_print(const redisReply *shards, const redisReply *node
                      kw_redis_reply_map_string(node, "address"), node, NULL);
     }
     kw_cli_table_print(&table, kw_cli_screen_width(), out);
+}
+
+static void usage_row(struct kw_cli_table *table, const redisReply *node) {
+    if (node == NULL) return;
+    long long used = kw_redis_reply_map_int(node, "memory", -1), limit = kw_redis_reply_map_int(node, "maxmemory", 0);
+    long long cpu_percent = kw_redis_reply_map_int(node, "cpu_percent", -1);
+    long long disk_free = kw_redis_reply_map_int(node, "disk_free", -1);
+    const char *memory = limit > 0 ? KW_CLI_TEXT("%lld%% of %s", used * 100 / limit, KW_CLI_BYTES(limit)) : NULL;
+    const char *cpu = cpu_percent >= 0 ? KW_CLI_TEXT("%lld%%", cpu_percent) : NULL;
+    const char *disk = disk_free >= 0 ? KW_CLI_BYTES(disk_free) : NULL;
+    KW_CLI_ROW(table, kw_redis_reply_map_string(node, "address"), kw_redis_reply_map_string(node, "role"),
+               limit == 0 ? "no limit" : memory, cpu, disk);
+}
+
+static void usage_print(const struct kw_cli_status *status, struct kw_str *out) {
+    struct kw_cli_table table = {.titles = {"NODE", "ROLE", ">MEMORY", ">CPU", ">FREE DISK"}};
+    KW_REDIS_REPLY_FOREACH (shard, status->shards) {
+        usage_row(&table, kw_redis_reply_find_map(status->nodes, "id", kw_redis_reply_map_string(shard, "primary")));
+        KW_REDIS_REPLY_FOREACH (replica, kw_redis_reply_map_get(shard, "replicas"))
+            usage_row(&table, kw_redis_reply_find_map(status->nodes, "address", kw_redis_reply_string(replica)));
+    }
+    kw_cli_table_section(&table, "\nUSAGE\n", out);
 }
 
 void kw_cli_status_exposure_print(const redisReply *shards, struct kw_str *out) {
@@ -688,6 +706,7 @@ static void status_print(const struct kw_cli_status *status, struct kw_str *out)
     if (kw_redis_reply_len(status->shards) + kw_redis_reply_len(status->nodes) > 0) {
         kw_str_append_text(out, "\nSHARDS\n");
         kw_cli_status_shards_print(status->shards, status->nodes, out);
+        usage_print(status, out);
         kw_str_append_text(out, "\nFAILOVER\n");
         kw_cli_status_exposure_print(status->shards, out);
     }

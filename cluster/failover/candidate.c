@@ -73,7 +73,7 @@ bool kw_candidate_is_blank(const struct kw_node_info *replica) {
 /* A replica ignores its maxmemory until it is promoted. That of a full cache is always near it, so there is a margin.
  */
 static bool would_evict(const struct kw_node_info *replica) {
-    if (!replica->maxmemory || replica->never_evicts) return false;
+    if (!replica->maxmemory || strcmp(replica->removals.policy, "noeviction") == 0) return false;
     return replica->used_memory - replica->maxmemory > replica->maxmemory / 4;
 }
 

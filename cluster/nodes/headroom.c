@@ -48,10 +48,10 @@ static bool reaches_percent(long long part, long long total, int percent) {
 
 /* A volatile policy evicts only keys with a TTL. Once the other keys fill the node, it rejects writes. */
 bool kw_headroom_is_cache(const struct kw_node_info *info) {
-    const char *policy = info->eviction_policy;
+    const char *policy = info->removals.policy;
     if (kw_starts_with(policy, strlen(policy), "allkeys-")) return true;
     if (!kw_starts_with(policy, strlen(policy), "volatile-")) return false;
-    return reaches_percent(info->expiring_keys, info->keys, CACHE_EXPIRING_PERCENT);
+    return reaches_percent(info->removals.expiring_keys, info->keys, CACHE_EXPIRING_PERCENT);
 }
 
 bool kw_headroom_lacks_memory(const struct kw_node_info *info) {

@@ -29,7 +29,7 @@ static const struct field fields[] = {
     TEXT("role", role),
     TEXT("master_host", primary_host),
     TEXT("master_link_status", link),
-    TEXT("maxmemory_policy", eviction_policy),
+    TEXT("maxmemory_policy", removals.policy),
     NUMBER("slave_repl_offset", offset),
     NUMBER("master_repl_offset", offset),
     NUMBER("master_repl_offset", stream_offset),
@@ -111,7 +111,7 @@ static void parse_keyspace(struct kw_node_info *out, struct kw_arg list) {
         struct kw_arg value = kw_arg_cut(&list, ','), name = kw_arg_cut(&value, '=');
         long long number = kw_arg_signed_digits(value.data, value.data + value.len);
         if (kw_arg_equals(name, "keys")) out->keys = number;
-        if (kw_arg_equals(name, "expires")) out->expiring_keys = number;
+        if (kw_arg_equals(name, "expires")) out->removals.expiring_keys = number;
     }
 }
 
@@ -162,7 +162,6 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) 
         out->has_module |= kw_starts_with(line.data, line.len, KW_MODULE_INFO_LINE);
         out->aof_rewriting |= kw_arg_equals(line, "aof_rewrite_scheduled:1");
         out->disk.save_failed |= reports_failed_save(line);
-        out->never_evicts |= kw_arg_equals(line, "maxmemory_policy:noeviction");
         out->used_sync |= kw_arg_equals(line, "repl_backlog_first_byte_offset:0"); /* a real stream starts at 1 */
         out->followers += kw_node_info_is_follower(line.data, line.len);
         struct kw_arg value = line, name = kw_arg_cut(&value, ':');

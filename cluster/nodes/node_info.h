@@ -44,7 +44,9 @@ struct kw_node_load {
 };
 
 struct kw_node_removals {
-    long long evicted, expired; /* keys */
+    long long evicted, expired; /* keys, since the node started */
+    long long expiring_keys;    /* those that have a TTL now */
+    char policy[24];            /* maxmemory-policy */
 };
 
 struct kw_node_lookups {
@@ -93,13 +95,10 @@ struct kw_node_info {
     struct kw_node_disk disk;
     long long time_us;                /* the node's Unix time */
     long long keys;                   /* in database 0, the only one in a cluster */
-    long long expiring_keys;          /* those with a TTL */
     long long cpu_us;                 /* used by the main thread since the node started; 0 if unknown */
-    char eviction_policy[24];         /* maxmemory-policy */
-    struct kw_node_removals removals; /* since the node started, as are the lookups */
-    struct kw_node_lookups lookups;   /* of keys */
+    struct kw_node_removals removals; /* of keys, by eviction and expiry */
+    struct kw_node_lookups lookups;   /* of keys, since the node started */
     bool has_module;                  /* keyway.so is loaded, in this release's version */
-    bool never_evicts;                /* maxmemory-policy is noeviction */
     bool used_sync;                   /* a linked replica has fallen back from PSYNC to SYNC, so its offset is wrong */
     enum kw_lease_status lease;
     long long failed_safety_steps;            /* a mask; see base/safety_steps.h */

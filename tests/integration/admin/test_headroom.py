@@ -30,7 +30,7 @@ class Headroom(MonitoredTest):
     @pytest.mark.long
     def test_cpu_and_free_disk_are_shown(self):
         wait_until(lambda: all(node["cpu_percent"] >= 0 for node in json.loads(self.cli("status", "--json"))["nodes"]))
-        self.assertRegex(self.cli("status"), r"%s .* \d+%% +[\d.]+ [MGT]B " % self.node.addr)
+        self.assertRegex(self.cli("status"), r"%s .* \d+%% +[\d.]+ [MGT]B\n" % self.node.addr)
         wait_until(lambda: self.on_page()["cpu_percent"] >= 0 and self.on_page()["disk_free"] > 0)
         metrics = get(self.port, "/metrics", LOGIN).text
         for name in ("cpu_seconds_total", "disk_free_bytes", "disk_size_bytes"):
