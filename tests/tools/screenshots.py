@@ -56,6 +56,7 @@ def main(directory, seconds="320"):
     def shoot(name, url="http://127.0.0.1:%d/" % port, height=None, **view):
         browser.open(url, **view)
         browser.wait_text("#hotKeys", "Share")
+        harness.wait_until(lambda: browser.run("document.querySelector('#nodes td:nth-child(7)').textContent").endswith("%"))  # CPU needs two samples
         browser.run("document.querySelector('#spans button').click()")  # the last 5 minutes
         browser.screenshot(os.path.join(directory, name + ".png"), height)
         assert not browser.page_errors(), browser.page_errors()
