@@ -23,8 +23,8 @@ static struct {
 } request = {.count = 50};
 
 static bool check_type(const char *value) {
-    static const char *const groups[] = {"cluster", "host",  "shard",    "node",  "failover", "migration",
-                                         "setting", "users", "families", "proxy", "meta"};
+    static const char *const groups[] = {"cluster", "host",     "shard", "node", "failover", "migration", "setting",
+                                         "users",   "families", "proxy", "meta", "flush",    "failback",  "writes"};
     for (size_t i = 0; i < KW_ARRAY_LEN(groups); i++) {
         if (strcmp(value, groups[i]) == 0) return true;
     }
@@ -37,7 +37,7 @@ static const struct kw_cli_option options[] = {
     {"shard", "N", "Show only the events of this shard", .number = &request.shard, .min = 1, .max = INT_MAX},
     {"type", "TYPE",
      "Show only one type of event: cluster, host, shard, node, failover, migration, setting, users, families, "
-     "proxy or meta",
+     "proxy, meta, flush, failback or writes",
      .string = &request.type, .parse = check_type},
     {"json", NULL, "Print output as JSON, one line per event", .flag = &kw_cli.json},
     {0},

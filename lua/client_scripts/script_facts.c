@@ -867,6 +867,8 @@ static unsigned add_literal(struct kw_script_facts *facts, struct kw_arg text) {
         facts->literals[facts->literal_count++] = (struct kw_script_literal){text, cmd};
     }
     if (kw_arg_is(&text, "time")) return KW_SCRIPT_NAMES_TIME;
+    if (kw_arg_is(&text, "flushall") || kw_arg_is(&text, "flushdb"))
+        return KW_SCRIPT_NAMES_WRITE | KW_SCRIPT_NAMES_FLUSH;
     if (kw_command_writes_queue(cmd)) return KW_SCRIPT_NAMES_WRITE | KW_SCRIPT_NAMES_QUEUE_WRITE;
     if (cmd->serving->how != KW_SERVE_PUBLISH) return cmd->flags & KW_CMD_WRITE ? KW_SCRIPT_NAMES_WRITE : 0;
     return KW_SCRIPT_NAMES_WRITE | (kw_arg_is(&text, "publish") ? KW_SCRIPT_NAMES_PUBLISH : KW_SCRIPT_NAMES_SPUBLISH);

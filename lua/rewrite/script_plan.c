@@ -207,6 +207,13 @@ static void distinguish_errors(const struct kw_script_context *context, struct k
     plan->marks_errors = plan->is_replaced = true;
 }
 
+/* Whether the script takes the branch with the flush is unknown. A command name that it assembles is missed. */
+static bool may_flush(const struct kw_script_context *context, const struct kw_script_plan *plan) {
+    if (!(plan->flags & KW_SCRIPT_NODE_WIDE) || plan->guards_node || context->is_built_in) return false;
+    if (plan->flags & KW_SCRIPT_NAMES_FLUSH) return true;
+    return is_passed_command(context, plan->flags, "flushdb") || is_passed_command(context, plan->flags, "flushall");
+}
+
 struct kw_script_plan kw_script_plan(const struct kw_script_context *context) {
     const struct kw_script_facts *facts = context->facts;
     struct kw_script_plan plan = {.flags = facts ? facts->flags : KW_SCRIPT_ANY_KEY};
@@ -220,6 +227,7 @@ struct kw_script_plan kw_script_plan(const struct kw_script_context *context) {
     plan.may_leave_slot = may_leave_slot(context, &plan);
     plan.counts_subscribers = needs_subscriber_counts(context, &plan);
     plan.is_replaced |= plan.counts_subscribers;
+    plan.may_flush = may_flush(context, &plan);
     distinguish_errors(context, &plan);
     return plan;
 }

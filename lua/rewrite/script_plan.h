@@ -49,6 +49,7 @@ struct kw_script_plan {
     bool may_leave_slot; /* it runs as a cross-slot transaction, even if its declared keys share a slot */
     /* Its errors need a mark, but its text cannot change. Inside MULTI, only a node's rejection precedes the result. */
     bool needs_bundle;
+    bool may_flush; /* for the event history */
 };
 
 /* Returns a call's unused keys, as in `moved_keys`. If all are unused, the first still selects the shard. */

@@ -6,6 +6,7 @@
 
 #include "base/clock.h"
 #include "base/secret.h"
+#include "cluster/flush_report.h"
 #include "cluster/migration/op.h"
 #include "meta/api/address.h"
 #include "meta/api/args.h"
@@ -15,6 +16,7 @@
 #include "meta/history/text.h"
 
 enum { DEFAULT_COUNT = 100, SAME_LOSS_MS = 15 * 60 * 1000, ADDRESS_MAX = (KW_EVENT_TEXT_MAX - 30) / 2 };
+enum { SAME_FLUSH_MS = 60 * 1000, SAME_FLUSH_SCRIPT_MS = 60 * 60 * 1000 };
 
 /* ---- names and messages, which docs/operate/events.md lists */
 
@@ -51,6 +53,7 @@ static const struct {
                               "Acknowledged writes were lost: %s failed before its last writes reached its successor "
                               "%a. To prevent this, set 'durable in-sync'.",
                               true},
+    [KW_EVENT_FLUSH] = {"flush", NULL, true},
     [KW_EVENT_MIGRATION_STARTED] = {"migration-started", NULL, false},
     [KW_EVENT_MIGRATION_PAUSED] = {"migration-paused", "Paused the slot migration after %1 of %0 slots.", false},
     [KW_EVENT_MIGRATION_RESUMED] = {"migration-resumed", "Resumed the slot migration.", false},
@@ -157,6 +160,11 @@ static void describe_pause(struct kw_str *out, uint64_t duration_ms) {
     kw_str_append_text(out, ".");
 }
 
+static void describe_flush(struct kw_str *out, struct kw_arg text) {
+    struct kw_flush_report report;
+    if (kw_flush_report_parse(&report, text)) kw_flush_report_describe(&report, out);
+}
+
 static void describe_leader(struct kw_str *out, struct kw_arg term) {
     struct kw_arg id = kw_arg_cut(&term, ' ');
     kw_str_printf(out, "Metadata node %.*s became the leader in term %.*s.", (int)id.len, id.data, (int)term.len,
@@ -198,6 +206,7 @@ static void event_describe(struct kw_str *out, const struct kw_event *event) {
         kw_str_append_text(out, event->type == KW_EVENT_SETTING_CHANGED ? "Cluster-wide setting" : "Redis setting");
         message = setting_message(event);
         break;
+    case KW_EVENT_FLUSH: describe_flush(out, event->after); break;
     case KW_EVENT_META_LEADER_CHANGED: describe_leader(out, event->after); break;
     case KW_EVENT_META_MEMBERS_CHANGED:
         describe_members(out, "Removed", event->before, event->after);
@@ -273,7 +282,17 @@ static void handle_history(struct kw_api_call *call) {
     }
 }
 
-/* ---- lost writes */
+/* ---- events that the proxies report */
+
+/* Frees `value`. */
+static void submit_report(struct kw_api_call *call, struct kw_str *value) {
+    /* With the version, a concurrent report makes this command run again and find that report's event. */
+    uint64_t version = kw_meta_state_version(kw_api_state(call->api), KW_META_CLUSTER, KW_FAILBACK_KEY);
+    struct kw_meta_record record = kw_meta_record_set(KW_META_CLUSTER, KW_FAILBACK_KEY, value->data, value->len,
+                                                      version ? version : KW_EXPECT_ABSENT);
+    kw_api_call_submit(call, &record, kw_api_reply_ok);
+    kw_str_deinit(value);
+}
 
 /* Returns true if the latest failover of this primary already has its event. Otherwise, sets `*shard`, or 0. */
 static bool is_loss_recorded(const struct kw_meta_state *state, struct kw_arg primary, unsigned *shard) {
@@ -309,14 +328,45 @@ static void handle_lost(struct kw_api_call *call) {
         kw_str_resp_simple(call->out, "OK");
         return;
     }
-    /* With the version, a concurrent report makes this command run again and find that report's event. */
-    uint64_t version = kw_meta_state_version(kw_api_state(call->api), KW_META_CLUSTER, KW_FAILBACK_KEY);
     struct kw_str value = {0};
     kw_str_printf(&value, KW_WRITES_LOST_TEXT "%u %.*s %.*s", shard, (int)from.len, from.data, (int)to.len, to.data);
-    struct kw_meta_record record = kw_meta_record_set(KW_META_CLUSTER, KW_FAILBACK_KEY, value.data, value.len,
-                                                      version ? version : KW_EXPECT_ABSENT);
-    kw_api_call_submit(call, &record, kw_api_reply_ok);
-    kw_str_deinit(&value);
+    submit_report(call, &value);
+}
+
+/* An application that clears its cache every second must not push the failovers out of the history. */
+static bool is_flush_recorded(const struct kw_meta_state *state, const struct kw_flush_report *report) {
+    uint64_t now_ms = kw_clock_wall_us() / 1000;
+    uint64_t window_ms = report->kind == KW_FLUSH_SCRIPT ? SAME_FLUSH_SCRIPT_MS : SAME_FLUSH_MS;
+    uint32_t fingerprint = kw_flush_report_fingerprint(report);
+    struct kw_event event;
+    struct kw_flush_report earlier;
+    for (uint64_t id = kw_history_last_id(state); kw_history_get(state, id, &event); id--) {
+        if (event.time_ms + window_ms < now_ms) break;
+        if (event.type != KW_EVENT_FLUSH || !kw_flush_report_parse(&earlier, event.after)) continue;
+        if (kw_flush_report_fingerprint(&earlier) == fingerprint) return true;
+    }
+    return false;
+}
+
+/* FLUSHED report */
+static void handle_flushed(struct kw_api_call *call) {
+    const size_t stored_max = KW_EVENT_TEXT_MAX - strlen(KW_FLUSH_TEXT);
+    struct kw_arg text = call->args[0];
+    struct kw_flush_report report;
+    if (text.len > stored_max) text.len = stored_max;
+    if (!text.data || !kw_flush_report_parse(&report, text)) {
+        kw_api_reply_syntax_error(call);
+        return;
+    }
+    if (!kw_api_call_require_leader(call)) return;
+    if (is_flush_recorded(kw_api_state(call->api), &report)) {
+        kw_str_resp_simple(call->out, "OK");
+        return;
+    }
+    struct kw_str value = {0};
+    kw_str_append_text(&value, KW_FLUSH_TEXT);
+    kw_str_append(&value, text.data, text.len);
+    submit_report(call, &value);
 }
 
 /* ---- the leader and the members */
@@ -356,6 +406,7 @@ static void record_service(struct kw_api *api) {
 /* clang-format off */
 static const struct kw_api_command commands[] = {
     {"keyway|history", -2, KW_API_READ, 0, handle_history, 0, "[AFTER <id>] [COUNT <n>]", "Return the latest events, such as failovers, slot migrations and setting changes."},
+    {"keyway|flushed", 3, KW_API_WRITE, KW_API_RERUN, handle_flushed, 0, "<report>", "Record who has sent FLUSHALL or FLUSHDB. The proxies send it."},
     {"keyway|lost", 4, KW_API_WRITE, KW_API_RERUN, handle_lost, 0, "<old-primary> <new-primary>", "Record that a failover has lost acknowledged writes. The proxies send it."},
 };
 /* clang-format on */

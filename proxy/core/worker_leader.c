@@ -35,3 +35,11 @@ void kw_worker_leader_close(struct kw_worker *worker) {
     if (worker->leader) kw_meta_client_close(worker->leader, NULL, NULL, NULL);
     worker->leader = NULL;
 }
+
+void kw_worker_leader_report_event(struct kw_worker *worker, const struct kw_arg *argv, size_t argc) {
+    enum { EVENT_TIMEOUT_MS = 30 * 1000 };
+    struct kw_meta_client *leader = kw_worker_leader(worker);
+    const struct kw_meta_client_call_request request = {
+        .argv = argv, .argc = argc, .resp = 2, .timeout_ms = EVENT_TIMEOUT_MS};
+    if (leader) (void)kw_meta_client_call(leader, &request);
+}

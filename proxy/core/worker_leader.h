@@ -16,3 +16,6 @@ void kw_worker_leader_close(struct kw_worker *worker);
 
 /* Sends KEYWAY `subcommand` with up to three numbers. Delivery is best effort, so use it only for periodic reports. */
 void kw_worker_leader_notify(struct kw_worker *worker, const char *subcommand, const unsigned *numbers, size_t count);
+
+/* Sends a command that records an event. It outlasts an election, and its reply is ignored. */
+void kw_worker_leader_report_event(struct kw_worker *worker, const struct kw_arg *argv, size_t argc);

@@ -38,6 +38,7 @@
 #include "proxy/request/reply_queue.h"
 #include "proxy/request/routing_table.h"
 #include "proxy/request/send.h"
+#include "proxy/session/flush_event.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/session.h"
 #include "proxy/session/transaction.h"
@@ -352,6 +353,7 @@ KW_NOINLINE bool kw_dispatch_run_named(struct kw_call *call) {
     if (KW_UNLIKELY(cmd->flags & KW_CMD_NOSCRIPT)) {
         if (cmd->serving->handler == KW_HANDLER_fenced) return kw_features.run_fenced(call);
         update_script_cache(session, cmd, argc);
+        if (KW_UNLIKELY(call->plan.may_flush)) kw_flush_event_report_or_queue(session, KW_FLUSH_SCRIPT);
     }
     if (KW_UNLIKELY(cmd->traits & KW_TRAIT_CAS) && kw_quirk_vadd_has_cas(call))
         return run_rewritten(call, kw_quirk_vadd_drop_cas, kw_dispatch_run_named);

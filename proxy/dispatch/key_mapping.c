@@ -19,6 +19,7 @@
 #include "lua/rewrite/keyspace_preamble.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/reserved_keys.h"
+#include "proxy/session/flush_event.h"
 #include "proxy/session/handler.h"
 
 /* ---- Renaming keys in a frame, without copying large arguments */
@@ -336,6 +337,7 @@ static bool map_sort(struct kw_key_mapping *mapping) {
 static bool map_queued_flush(struct kw_key_mapping *mapping) {
     if (!kw_namespace_is_single_slot(mapping->ns) || !kw_db_script_flush_is_valid(mapping->argv, mapping->argc))
         return true;
+    kw_flush_event_report_or_queue(mapping->session, KW_FLUSH_DATABASE);
     return rewrite_as_script(mapping, kw_db_script_find(mapping->cmd), NULL, false);
 }
 

@@ -37,6 +37,7 @@
 #include "proxy/keyspace/keyspace.h"
 #include "proxy/request/async.h"
 #include "proxy/request/fan_out.h"
+#include "proxy/session/flush_event.h"
 #include "proxy/session/gather.h"
 #include "proxy/session/session.h"
 #include "proxy/upstream/link.h"
@@ -299,7 +300,9 @@ void kw_keyspace_flush_run(struct kw_session *session, const struct kw_command *
     struct flush *flush = kw_calloc(1, sizeof(*flush));
     const struct kw_namespace *ns = kw_namespace_get(session->pipeline.database);
     struct kw_str frame = {0};
-    if (strcmp(cmd->name, "flushall") == 0 || kw_server_limits(worker->server)->databases <= 1)
+    bool is_flushall = strcmp(cmd->name, "flushall") == 0;
+    kw_flush_event_report(session, is_flushall ? KW_FLUSH_ALL : KW_FLUSH_DATABASE);
+    if (is_flushall || kw_server_limits(worker->server)->databases <= 1)
         kw_resp_command_argv(&flush->command, argv, argc);
     flush->steps.next = send_step;
     flush->database = session->pipeline.database;

@@ -37,6 +37,7 @@
 #include "proxy/request/reply_names.h"
 #include "proxy/request/reply_queue.h"
 #include "proxy/request/watch.h"
+#include "proxy/session/flush_event.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/transaction.h"
 #include "proxy/txn/cross_slot.h"
@@ -464,6 +465,7 @@ static void report_queued(struct kw_session *session) {
     for (unsigned i = 0; i < txn->count; i++) /* their own times are not known */
         kw_stats_command(&session->worker->stats, kw_command_by_id(txn->commands[i]), 0, false);
     kw_monitor_show_queued(session);
+    kw_flush_event_report_queued(session);
 }
 
 static void run_queued(struct kw_session *session, const struct kw_command *cmd) {

@@ -7,6 +7,7 @@
 #include "base/str.h"
 #include "cluster/catalog/command.h"
 #include "cluster/durability.h"
+#include "cluster/flush_report.h"
 
 struct kw_request;
 struct kw_session;
@@ -48,7 +49,8 @@ struct kw_transaction {
     uint8_t exit_database;   /* database to select afterward; until EXEC, the one at MULTI */
     uint8_t mapped_database; /* last nonzero database of a command in `frames`, or 0 */
     struct kw_fencing_token fencing_token;
-    bool implicit; /* a single FENCED command outside MULTI; ignores WATCH */
+    unsigned flushed_databases[KW_FLUSH_KINDS]; /* bit masks; see flush_event.h */
+    bool implicit;                              /* a single FENCED command outside MULTI; ignores WATCH */
 };
 
 /* Records that a command failed to queue, so that EXEC fails with EXECABORT. */

@@ -7,16 +7,12 @@
 #include "proxy/core/worker_leader.h"
 #include "proxy/upstream/link.h"
 
-enum { EVENT_TIMEOUT_MS = 30 * 1000 };
 static const uint64_t PATIENCE_US = 10ULL * 60 * 1000 * 1000;
 
 /* Each worker of each proxy may report the same failover. The service records one event for it. */
 static void record_event(struct kw_worker *worker, const char *from, const char *to) {
-    struct kw_meta_client *leader = kw_worker_leader(worker);
     const struct kw_arg argv[] = {kw_arg_of("KEYWAY"), kw_arg_of("LOST"), kw_arg_of(from), kw_arg_of(to)};
-    const struct kw_meta_client_call_request request = {
-        .argv = argv, .argc = KW_ARRAY_LEN(argv), .resp = 2, .timeout_ms = EVENT_TIMEOUT_MS};
-    if (leader) (void)kw_meta_client_call(leader, &request);
+    kw_worker_leader_report_event(worker, argv, KW_ARRAY_LEN(argv));
 }
 
 static void report_loss(struct kw_worker *worker, const struct kw_mark_audit *audit, const struct kw_node *successor) {

@@ -10,6 +10,7 @@
  */
 #include <stdio.h>
 
+#include "cluster/flush_report.h"
 #include "meta/history/state/history_internal.h"
 #include "raft/pages/bytes.h"
 
@@ -83,6 +84,15 @@ static void unwrap(struct kw_event *event, const char *prefix, enum kw_event_typ
     event->subject = kw_arg_cut(&event->after, ' ');
 }
 
+static void unwrap_flush(struct kw_event *event) {
+    if (!kw_starts_with(event->after.data, event->after.len, KW_FLUSH_TEXT)) return;
+    struct kw_flush_report report;
+    (void)kw_arg_cut(&event->after, ' ');
+    if (!kw_flush_report_parse(&report, event->after)) return;
+    event->type = KW_EVENT_FLUSH;
+    event->subject = report.address;
+}
+
 bool kw_history_get(const struct kw_meta_state *state, uint64_t id, struct kw_event *event) {
     struct kw_reader reader = read_record(state, key_of("event", id));
     event->id = id;
@@ -101,6 +111,7 @@ bool kw_history_get(const struct kw_meta_state *state, uint64_t id, struct kw_ev
     unwrap(event, KW_DISK_FAILED_TEXT, KW_EVENT_DISK_FAILED);
     unwrap(event, KW_HOST_DOWN_TEXT, KW_EVENT_HOST_DOWN);
     unwrap(event, KW_HOST_UP_TEXT, KW_EVENT_HOST_UP);
+    if (event->type == KW_EVENT_FAILBACK) unwrap_flush(event);
     return true;
 }
 

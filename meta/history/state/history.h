@@ -33,6 +33,8 @@ enum {
 /* The same for KW_EVENT_HOST_DOWN and KW_EVENT_HOST_UP, followed by "0 HOST". */
 #define KW_HOST_DOWN_TEXT "host-down "
 #define KW_HOST_UP_TEXT   "host-up "
+/* Likewise for KW_EVENT_FLUSH. A report follows: see cluster/flush_report.h. */
+#define KW_FLUSH_TEXT "flush "
 
 /* The comments list the fields that each type sets. The values are stored, so add new types at the end. */
 enum kw_event_type {
@@ -75,6 +77,7 @@ enum kw_event_type {
     KW_EVENT_DISK_FAILED,                         /* shard; subject: its primary */
     KW_EVENT_HOST_DOWN,                           /* subject: the host */
     KW_EVENT_HOST_UP,                             /* the same */
+    KW_EVENT_FLUSH,                               /* subject: the client's address; after: a valid report */
     KW_EVENT_TYPES,
 };
 

@@ -21,7 +21,7 @@ VALUES = {"CONFIG SET <key> <value>": "CONFIG SET timeout 0", "<count>": "2", "<
           "<host:port[:raftport]>": "127.0.0.1:1:2", "<address>": "127.0.0.1:1", "<workers>": "1", "<map_version>": "0",
           "<id>": "1", "<priority>": "1", "<client-id>": "0", "<question-id>": "1", "<token>": "1", "<host> <port>": "127.0.0.1 1", "<filter> <value>": "NAME x", "<write ...>": "CONFIG SET timeout 0", "<read ...>": "STATUS",
           "<words> <PUT or DELETE ...>": "4 PUT config x 1", "<slot> <anchor>": "1 2", "<slot> <node>": "1 x", "SLOT <slot>": "SLOT 1", "<has-queue>": "0", "<library> <prefix>": "rq rq", "<p99-us> <quiet-us> <waiting-percent>": "2 1 50",
-          "<host>[:<port>]": "lb.test[:7379]", "<seconds>": "600", "<milliseconds>": "600000",
+          "<host>[:<port>]": "lb.test[:7379]", "FLUSHED <report>": "FLUSHED FLUSH_REPORT", "<seconds>": "600", "<milliseconds>": "600000",
           "<subcommand> [<arg> ...]": "STATUS"}  # fmt: skip
 # Matches syntax errors. Errors that depend on state (no such record, no quorum) are acceptable.
 SYNTAX_ERRORS = re.compile(r"unknown|wrong number|syntax|not available|takes|must be|is not(?! registered| set to auto)|invalid|expected|usage", re.I)
@@ -61,7 +61,7 @@ class Help(harness.unittest.TestCase):
         cls.addClassCleanup(cls.meta.close)
         cls.topology = cls.cluster.nodes[0]("CLUSTER", "NODES")
         cls.meta.leader().keyway("ATTACH", cls.topology)
-        cls.placeholders = {"TOPOLOGY": cls.topology, "METADATA": cls.meta.leader().keyway("BACKUP")}
+        cls.placeholders = {"FLUSH_REPORT": "FLUSHALL 0 127.0.0.1:1 app", "TOPOLOGY": cls.topology, "METADATA": cls.meta.leader().keyway("BACKUP")}
         settings = {"meta-nodes": cls.meta.addresses(), "meta-secret": meta_harness.SECRET}
         cls.proxy = harness.Proxy(None, settings)
         cls.addClassCleanup(cls.proxy.stop)
