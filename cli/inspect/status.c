@@ -663,6 +663,17 @@ static void data_print(const redisReply *nodes, struct kw_str *out) {
                   KW_CLI_PLURAL(keys), is_partial ? "reachable " : "");
 }
 
+static void backup_print(long long age_s, struct kw_str *out) {
+    if (age_s < 0) return;
+    long long minutes = age_s / 60, hours = minutes / 60;
+    if (hours >= 48)
+        kw_str_printf(out, "backup    taken %lld days ago\n", hours / 24);
+    else if (hours >= 2)
+        kw_str_printf(out, "backup    taken %lld hours ago\n", hours);
+    else
+        kw_str_printf(out, "backup    taken %lld minute%s ago\n", minutes, KW_CLI_PLURAL(minutes));
+}
+
 static void summary_print(const struct kw_cli_status *status, struct kw_str *out) {
     const redisReply *map = status->status;
     kw_str_printf(out, "Cluster %s", kw_redis_reply_map_string(map, "cluster"));
@@ -673,6 +684,7 @@ static void summary_print(const struct kw_cli_status *status, struct kw_str *out
                   nodes, KW_CLI_PLURAL(nodes), unavailable > 0 ? unavailable : kw_redis_reply_map_int(map, "slots", 0),
                   KW_SLOT_COUNT, unavailable > 0 ? "unavailable" : "assigned");
     data_print(status->nodes, out);
+    backup_print(kw_redis_reply_map_int(map, "backup_age_s", -1), out);
     kw_cli_certificates_print(&checked_certificates, out);
     long long leader = kw_redis_reply_map_int(map, "leader", 0);
     size_t members = kw_redis_reply_len(kw_redis_reply_map_get(map, "members"));

@@ -3,7 +3,6 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "cluster/migration/op.h"
-#include "cluster/restore.h"
 #include "meta/api/list.h"
 #include "meta/failover/failover.h"
 #include "meta/failover/policy.h"
@@ -98,11 +97,10 @@ static void write_exposure(const struct kw_api *api, const struct kw_hosts *host
 }
 
 static void write_backup_age(const struct kw_api *api, struct kw_exposition *e) {
-    uint64_t taken_s, now_s = kw_clock_wall_us() / 1000000;
+    long long age_s = kw_status_backup_age_s(api);
     kw_exposition_family(e, "keyway_meta_backup_age_seconds", KW_GAUGE,
                          "Time since the last complete keyway-cli backup was taken. Absent until the first one.");
-    if (kw_arg_uint(kw_meta_state_value(kw_api_state(api), KW_META_FAMILIES, KW_BACKUP_TIME_KEY), INT64_MAX, &taken_s))
-        kw_exposition_value(e, now_s > taken_s ? now_s - taken_s : 0);
+    if (age_s >= 0) kw_exposition_value(e, (uint64_t)age_s);
 }
 
 void kw_status_metrics_write(void *ctx, struct kw_exposition *e) {

@@ -5,7 +5,9 @@
 
 #include "meta/status/status.h"
 #include "base/alloc.h"
+#include "base/clock.h"
 #include "base/tls/tls.h"
+#include "cluster/restore.h"
 #include "meta/api/address.h"
 #include "meta/api/args.h"
 #include "meta/api/list.h"
@@ -51,6 +53,13 @@ unsigned kw_status_unavailable_slots(const struct kw_api *api) {
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) count += map->owner[slot] < 0 || down[map->owner[slot]];
     kw_free(down);
     return count;
+}
+
+long long kw_status_backup_age_s(const struct kw_api *api) {
+    uint64_t taken_s, now_s = kw_clock_wall_us() / 1000000;
+    struct kw_arg taken = kw_meta_state_value(kw_api_state(api), KW_META_FAMILIES, KW_BACKUP_TIME_KEY);
+    if (!kw_arg_uint(taken, INT64_MAX, &taken_s)) return -1;
+    return now_s > taken_s ? (long long)(now_s - taken_s) : 0;
 }
 
 /* Appends a message if a proxy's 'durable' setting makes it reject the writes to some shards. */
@@ -119,7 +128,7 @@ static void status_cluster(struct kw_api_call *call) {
 void kw_status_reply(struct kw_api_call *call) {
     struct kw_raft_node_stats stats;
     kw_raft_node_stats(call->api->raft_node, &stats);
-    kw_str_resp_map(call->out, call->resp, 26 + KW_TLS_EXPIRY_FIELDS);
+    kw_str_resp_map(call->out, call->resp, 27 + KW_TLS_EXPIRY_FIELDS);
     kw_str_resp_named_int(call->out, "id", (long long)stats.id);
     kw_str_resp_named_text(call->out, "role",
                            kw_raft_node_role_name(stats.role == KW_ROLE_STOPPED ? KW_ROLE_FOLLOWER : stats.role));
@@ -135,6 +144,7 @@ void kw_status_reply(struct kw_api_call *call) {
     status_cluster(call);
     kw_str_resp_named_int(call->out, "unavailable_slots", kw_status_unavailable_slots(call->api));
     kw_str_resp_named_int(call->out, "failover_pause_ms", kw_failover_policy_pause_left_ms(kw_api_state(call->api)));
+    kw_str_resp_named_int(call->out, "backup_age_s", kw_status_backup_age_s(call->api));
     kw_str_resp_text(call->out, "problems");
     struct kw_api_list problems = {0};
     problems.count = kw_failover_access_problems(call->api->failover, &problems.items);

@@ -12,6 +12,8 @@ kw_api_handler kw_status_reply, kw_status_reply_ops;
 unsigned kw_status_op_count(const struct kw_api *api);
 /* Returns the number of slots that are unassigned, or whose primary is down or loading. 0 if no cluster is attached. */
 unsigned kw_status_unavailable_slots(const struct kw_api *api);
+/* Returns the time since the last recorded backup was taken, or -1 if there is none. */
+long long kw_status_backup_age_s(const struct kw_api *api);
 void kw_status_write_members(const struct kw_raft_node_stats *stats, struct kw_str *out, int resp);
 
 /* ---- shards.c */

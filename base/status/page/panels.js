@@ -307,5 +307,7 @@ export function service(model) {
       ["Role", "", role],
       leads && ["Entries behind", "number", lag]),
     note(`Term ${status.term}, applied index ${integer(status.applied_index)}, reported by node ${status.id}`),
+    status.backup_age_s >= 0 && note(`Last backup: ${duration(status.backup_age_s)} ago`),
+    status.backup_age_s < 0 && note("No backup has been recorded"),
   ];
 }
