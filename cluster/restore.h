@@ -7,3 +7,5 @@
 #define KW_RESTORED_KEY "restored"
 /* When the last complete backup was taken, in Unix seconds. */
 #define KW_BACKUP_TIME_KEY "backup-time"
+/* The host that has the only copy of the scheduled backups. It is missing if they are copied elsewhere. */
+#define KW_BACKUP_HOST_KEY "backup-host"

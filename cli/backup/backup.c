@@ -3,7 +3,9 @@
  * transactions, saves the metadata, and downloads the RDB files. An interrupted backup has no manifest, and the next
  * run replaces it.
  */
+#include <limits.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "base/alloc.h"
 #include "cli/backup/archive.h"
@@ -18,7 +20,7 @@
 #include "cluster/restore.h"
 
 static unsigned timeout_s = KW_BACKUP_TIMEOUT_S;
-static bool no_record;
+static bool no_record, local_only;
 
 struct backup {
     struct kw_archive archive;
@@ -144,11 +146,23 @@ static int run_verify(struct kw_cli_context *cli) {
     return good ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
 
+static bool record_location(struct kw_cli_context *cli) {
+    char host[HOST_NAME_MAX + 1] = "unknown";
+    const redisReply *reply;
+    if (local_only) {
+        (void)gethostname(host, sizeof(host));
+        reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "PUT", "families", KW_BACKUP_HOST_KEY, host, NULL);
+    } else {
+        reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "DELETE", "families", KW_BACKUP_HOST_KEY, NULL);
+    }
+    return kw_cli_command_meta_succeeded(cli, reply);
+}
+
 static int run_record(struct kw_cli_context *cli) {
     struct kw_archive archive = KW_ARCHIVE_INIT(cli->args[0]);
     bool good = kw_archive_open(&archive);
     if (good && kw_cli_change("record the time of the backup in '%s'", archive.path))
-        good = kw_backup_record_set_time(cli, kw_archive_created_s(&archive));
+        good = kw_backup_record_set_time(cli, kw_archive_created_s(&archive)) && record_location(cli);
     kw_archive_close(&archive);
     return good ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
@@ -160,7 +174,9 @@ static const struct kw_cli_option options[] = {
     KW_CLI_LOGIN_OPTION,
     {0}};
 static const struct kw_cli_option verify_options[] = {KW_CLI_JSON_OPTION(0), {0}};
-static const struct kw_cli_option record_options[] = {{0}};
+static const struct kw_cli_option record_options[] = {
+    {"local-only", NULL, "Record that no other host has a copy, so that `doctor` warns about it", .flag = &local_only},
+    {0}};
 
 static const struct kw_cli_command actions[] = {
     {"verify", run_verify, .options = verify_options, .min_args = 1, .max_args = 1, .synopsis = "DIRECTORY"},

@@ -97,6 +97,17 @@ static void check_restore(struct kw_cli_doctor *doctor) {
         kw_cli_doctor_findings_add(doctor, KW_FAULT_RESTORE, "A restore", NULL, NULL);
 }
 
+static void check_backup_location(struct kw_cli_doctor *doctor) {
+    const redisReply *reply =
+        kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "GET", "families", KW_BACKUP_HOST_KEY, NULL);
+    if (reply == NULL)
+        kw_cli_format_line(&doctor->skipped, "The location of backups, because the metadata service did not respond.");
+    const char *host = kw_redis_reply_string(reply);
+    if (host[0] == '\0') return;
+    kw_cli_doctor_findings_add(doctor, KW_FAULT_LOCAL_BACKUPS,
+                               KW_CLI_TEXT("The scheduled backups are stored only on host %s.", host), NULL, NULL);
+}
+
 static void check_channel_order(struct kw_cli_doctor *doctor) {
     const redisReply *value =
         kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "GET", "config", "channels-spread", NULL);
@@ -157,6 +168,7 @@ static void check_meta_service(struct kw_cli_doctor *doctor) {
     check_hosts(doctor);
     check_in_sync_sets(doctor);
     check_restore(doctor);
+    check_backup_location(doctor);
     check_channel_order(doctor);
     kw_cli_status_deinit(&status);
 }

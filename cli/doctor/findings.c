@@ -142,6 +142,10 @@ static const struct fault_texts {
     [KW_FAULT_SAME_HOST] = {"same-machine", "is on the same host as all of its replicas",
                             "are on the same hosts as all of their replicas",
                             "If that host fails, the shard is unavailable. Add a replica on another host."},
+    [KW_FAULT_LOCAL_BACKUPS] = {"backups-on-one-host", "", "",
+                                "If that host is lost, so are all backups. With Ansible, set 'keyway_backup_remote' to "
+                                "upload them. If you copy them "
+                                "yourself, run `keyway-cli backup record DIRECTORY` after each copy."},
     [KW_FAULT_CROSS_SLOT] =
         {"cross-slot", "", "",
          "An operation on several slots is many times slower than on one. Run `keyway-cli advice` to list all "

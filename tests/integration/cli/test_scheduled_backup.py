@@ -62,3 +62,14 @@ class ScheduledBackupTest(AttachedTest):
             done = subprocess.run([SCRIPT, harness.temp_dir("scheduled"), "1", "offsite:"], env=environment, capture_output=True, text=True, timeout=120)
             recorded = self.meta.leader().keyway("GET", "families", "backup-time") != b"1"
             self.assertEqual((done.returncode, recorded), (1, False) if failing else (0, True), done.stderr)
+
+    def test_doctor_warns_until_the_backups_are_uploaded(self):
+        tools = pathlib.Path(harness.temp_dir("tools"))
+        (tools / "rclone").symlink_to(shutil.which("true"))
+        (tools / "keyway-cli").symlink_to(harness.bin_path("keyway-cli"))
+        environment = {**os.environ, "PATH": str(tools), "KEYWAY_META": self.meta.addresses()[0], "KEYWAY_META_SECRET": SECRET}
+        for remote in ("", "offsite:"):
+            subprocess.run([SCRIPT, harness.temp_dir("scheduled"), "1", remote], env=environment, check=True, timeout=120)
+            report = self.cli("doctor").stdout
+            self.assertEqual("The scheduled backups are stored only on host" in report, not remote, report)
+        self.assertRegex(self.cli("status").stdout, r"backup +taken \d+ minutes? ago")

@@ -18,6 +18,7 @@ import time
 MANIFEST = "manifest.json"
 FILES = (MANIFEST, "metadata", "shard-*.rdb")
 RCLONE_NOT_FOUND = 3
+CLI_USAGE_ERROR = 2
 
 
 def run(*argv):
@@ -86,6 +87,14 @@ def delete(backup):
     print(f"Deleted the expired backup {backup}.")
 
 
+def record(backup, uploaded):
+    if not uploaded:
+        status = run("keyway-cli", "backup", "record", backup, "--local-only")
+        if status != CLI_USAGE_ERROR:  # Keyway 0.1 lacks the option.
+            return status
+    return run("keyway-cli", "backup", "record", backup)
+
+
 def main(directory, keep, remote):
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     earlier = find_backups(directory)  # The new backup is never a candidate, even if the clock went back.
@@ -97,7 +106,7 @@ def main(directory, keep, remote):
         delete(expired)
     if remote and not uploaded:
         sys.exit(f"Cannot upload to {remote}, so the backup exists only on this host. Fix the error above, then run `systemctl start keyway-backup`.")
-    if run("keyway-cli", "backup", "record", backup) != 0:
+    if record(backup, uploaded) != 0:
         sys.exit(f"The backup is complete, but monitoring does not know it. Fix the error above, then run `keyway-cli backup record {backup}`.")
 
 
