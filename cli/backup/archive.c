@@ -30,7 +30,15 @@
 
 enum { FORMAT = 1, ID_SIZE = 17, READ_BYTES = 256 * 1024, RDB_CHECKSUM_BYTES = 8 };
 
+static const char time_format[] = "%Y-%m-%dT%H:%M:%SZ";
+
 const struct kw_archive_setting kw_archive_fixed_settings[] = {{"databases", "16"}, {"databases-spread", ""}};
+
+bool kw_archive_is_same_setting(const char *a, const char *b) {
+    unsigned a_mask, b_mask;
+    return strcmp(a, b) == 0 ||
+           (kw_namespace_parse_spread(a, &a_mask) && kw_namespace_parse_spread(b, &b_mask) && a_mask == b_mask);
+}
 
 struct kw_archive_name kw_archive_shard_file(size_t shard) {
     struct kw_archive_name name;
@@ -174,20 +182,23 @@ bool kw_archive_has_more(const struct kw_archive *archive, const struct kw_archi
 
 bool kw_archive_read(const struct kw_archive *archive, struct kw_archive_cursor *cursor,
                      bool (*visit)(void *ctx, struct kw_rdb *rdb), void *ctx) {
-    KW_ASSERT(archive->dir_fd >= 0 && kw_archive_has_more(archive, cursor));
+    KW_ASSERT(archive->manifest != NULL && kw_archive_has_more(archive, cursor));
     uint64_t total_bytes = total_of(archive, "bytes"), end = cursor->offset + SEGMENT_BYTES;
     struct kw_slot_set slots = slots_of(shard_at(archive, cursor->shard));
     struct kw_archive_name name = kw_archive_shard_file(cursor->shard);
     struct kw_rdb rdb;
     bool good = true;
-    kw_rdb_open(&rdb, archive->dir_fd, name.text);
+    kw_rdb_open(&rdb, archive->dir_fd, archive->is_single_file ? archive->path : name.text);
     if (cursor->offset > 0) rdb.next_entry_at = cursor->offset;
     while (good && cursor->offset < end && kw_rdb_next(&rdb)) {
         good = !belongs_in_restore(&rdb.entry, &slots) || visit(ctx, &rdb);
         cursor->offset = rdb.next_entry_at;
         kw_backup_progress_update(&cursor->progress, cursor->earlier_bytes + cursor->offset, total_bytes);
     }
-    if (rdb.error[0] != '\0') good = kw_report_error("Cannot read '%s/%s': %s.", archive->path, name.text, rdb.error);
+    if (rdb.error[0] != '\0' && archive->is_single_file)
+        good = kw_report_error("Cannot read '%s': %s.", archive->path, rdb.error);
+    else if (rdb.error[0] != '\0')
+        good = kw_report_error("Cannot read '%s/%s': %s.", archive->path, name.text, rdb.error);
     if (cursor->offset < end) { /* the file has ended */
         cursor->shard++;
         cursor->offset = 0;
@@ -270,6 +281,33 @@ bool kw_archive_verify(struct kw_archive *archive) {
     return check_files(archive, false) && read_contents(archive);
 }
 
+static bool check_single_file(struct kw_archive *archive, uint64_t bytes) {
+    struct checker *checker = kw_calloc(1, sizeof(*checker));
+    struct digest digest = {0};
+    checker->archive = archive;
+    checker->records = true;
+    checker->total_bytes = bytes;
+    checker->progress.step = "Computing checksums";
+    bool is_intact = digest_file(checker, archive->path, &digest) && digest.has_valid_crc;
+    kw_free(checker);
+    if (is_intact) return true;
+    return kw_report_error("The file '%s' does not match its checksum. Use an intact copy.", archive->path);
+}
+
+bool kw_archive_open_verified(struct kw_archive *archive) {
+    struct stat info;
+    archive->is_single_file = stat(archive->path, &info) == 0 && S_ISREG(info.st_mode);
+    if (!archive->is_single_file) return kw_archive_open(archive) && kw_archive_verify(archive);
+
+    char created[32];
+    struct tm parts;
+    (void)strftime(created, sizeof(created), time_format, gmtime_r(&info.st_mtime, &parts));
+    archive->dir_fd = AT_FDCWD;
+    archive->manifest = json_pack("{ss s[{ss sI}]}", "created", created, "shards", "slots", "0-16383", "bytes",
+                                  (json_int_t)info.st_size);
+    return read_contents(archive) && check_single_file(archive, (uint64_t)info.st_size);
+}
+
 /* ---- Writing */
 
 static bool fail_to_write(const struct kw_archive *archive) {
@@ -339,8 +377,6 @@ bool kw_archive_create(struct kw_archive *archive) {
         json_pack("{si ss ss s{} s[]}", "format", FORMAT, "keyway_version", kw_version, "id", id, "metadata", "shards");
     return open_directory(archive) && claim_directory(archive);
 }
-
-static const char time_format[] = "%Y-%m-%dT%H:%M:%SZ";
 
 uint64_t kw_archive_created_s(const struct kw_archive *archive) {
     struct tm parts = {0};

@@ -12,10 +12,13 @@
 #define KW_ARCHIVE_METADATA "metadata"
 
 /* The settings that determine where keys are stored, with their defaults. A running proxy cannot change them. */
-enum { KW_ARCHIVE_FIXED_SETTINGS = 2 };
+enum { KW_ARCHIVE_DATABASES, KW_ARCHIVE_DATABASES_SPREAD, KW_ARCHIVE_FIXED_SETTINGS };
 extern const struct kw_archive_setting {
     const char *name, *fallback;
 } kw_archive_fixed_settings[KW_ARCHIVE_FIXED_SETTINGS];
+
+/* Returns true if two values of such a setting mean the same. */
+bool kw_archive_is_same_setting(const char *a, const char *b);
 
 /* What the RDB files contain, without the keys that kw_archive_read skips. */
 struct kw_archive_contents {
@@ -27,7 +30,8 @@ struct kw_archive_contents {
 
 /* Start with KW_ARCHIVE_INIT, and call kw_archive_close in any case. */
 struct kw_archive {
-    const char *path; /* borrowed */
+    const char *path;    /* borrowed */
+    bool is_single_file; /* `path` is an RDB file, which is read like a backup of one shard */
     int dir_fd;
     int marker_fd;                       /* locked while the backup is being written */
     json_t *manifest;                    /* owned */
@@ -63,6 +67,8 @@ bool kw_archive_commit(struct kw_archive *archive);
 bool kw_archive_open(struct kw_archive *archive);
 /* Checks every file against its checksum, and parses the RDB files. Returns false after reporting an error. */
 bool kw_archive_verify(struct kw_archive *archive);
+/* Does both, and also accepts a single RDB file. */
+bool kw_archive_open_verified(struct kw_archive *archive);
 
 /* Returns a text member of `object`, or "". The result is borrowed. */
 const char *kw_archive_text(const json_t *object, const char *name);

@@ -9,6 +9,7 @@ enum { PROGRESS_MS = 1000 };
 
 /* Progress is printed as whole lines, so that it also reads well in the log of a scheduled job. */
 void kw_backup_progress_update(struct kw_backup_progress *progress, uint64_t done_bytes, uint64_t total_bytes) {
+    if (progress->step == NULL) return;
     char done[KW_CLI_AMOUNT_SIZE], total[KW_CLI_AMOUNT_SIZE];
     unsigned percent = (unsigned)kw_cli_format_percent(done_bytes, total_bytes);
     if (progress->printed_ms == 0) progress->printed_ms = kw_clock_ms();

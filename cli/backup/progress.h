@@ -5,7 +5,7 @@
 
 /* The progress of a long step. Set `step` and leave the rest zero. */
 struct kw_backup_progress {
-    const char *step; /* such as "Downloading" */
+    const char *step; /* such as "Downloading"; NULL prints nothing */
     uint64_t printed_ms;
     unsigned printed_percent;
 };

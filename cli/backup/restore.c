@@ -1,5 +1,5 @@
 /*
- * `keyway-cli restore`: loads a backup into a running cluster of any size.
+ * `keyway-cli restore`: loads a backup into a running cluster of any size. With --match, live_restore.c runs instead.
  *
  *   1. Verify the files and check the cluster.
  *   2. Record that a restore is in progress, and merge the metadata, which also raises the fencing tokens.
@@ -22,6 +22,7 @@
 #include "base/file.h"
 #include "base/resp/command.h"
 #include "cli/backup/archive.h"
+#include "cli/backup/live_restore.h"
 #include "cli/backup/record.h"
 #include "cli/backup/restore_key.h"
 #include "cli/backup/restore_sender.h"
@@ -97,12 +98,6 @@ static bool check_empty(struct kw_backup_shards *shards, const struct kw_archive
                                : "To delete them and restore the backup, pass --replace.");
 }
 
-static bool is_same_setting(const char *a, const char *b) {
-    unsigned a_mask, b_mask;
-    return strcmp(a, b) == 0 ||
-           (kw_namespace_parse_spread(a, &a_mask) && kw_namespace_parse_spread(b, &b_mask) && a_mask == b_mask);
-}
-
 /* A proxy that starts later compares these settings itself. A running one would exit or use the wrong key names. */
 static bool check_fixed_settings(struct kw_cli_context *cli, const struct kw_archive *archive) {
     const redisReply *status = kw_cli_meta_query(cli->meta, "STATUS", cli->command);
@@ -113,7 +108,7 @@ static bool check_fixed_settings(struct kw_cli_context *cli, const struct kw_arc
         const char *current = kw_backup_record_read(cli, "config", setting->name);
         if (current == NULL) return false;
         if (current[0] == '\0') current = setting->fallback;
-        if (is_same_setting(saved, current)) continue;
+        if (kw_archive_is_same_setting(saved, current)) continue;
         return kw_report_error(
             "The setting '%s' is '%s' in the backup but '%s' in the cluster, and running proxies cannot "
             "change it. " UNCHANGED " Stop the proxies, restore the backup, and start them with its value.",
@@ -177,12 +172,9 @@ static bool check_capacity(struct kw_backup_shards *shards, const struct kw_arch
 
 /* ---- The state of a restore */
 
-enum { REPLICA_WAIT_MS = 20000, MERGE_TIMEOUT_MS = 120000 };
+enum { MERGE_TIMEOUT_MS = 120000 };
 
-static struct {
-    unsigned timeout_s;
-    bool replace;
-} request = {.timeout_s = KW_BACKUP_TIMEOUT_S};
+static struct kw_live_restore_options request = {.timeout_s = KW_BACKUP_TIMEOUT_S};
 
 struct destination {
     struct kw_restore_sender sender;
@@ -194,7 +186,6 @@ struct restore {
     struct kw_archive archive;
     struct kw_backup_shards shards;
     struct destination *destinations; /* owned; one per shard */
-    uint16_t owners[KW_SLOT_COUNT];   /* shard index by slot */
     unsigned long long keys, expired_keys, unreachable_keys;
     struct kw_archive_cursor cursor; /* the nodes have accepted everything before it */
     bool repeats_segment;            /* its keys have already been counted */
@@ -360,9 +351,6 @@ static bool prepare_shards(struct kw_backup_shards *shards, void *ctx) {
         restore->destinations[i].sender = (struct kw_restore_sender){.shards = shards, .node = &shard->node};
         restore->destinations[i].evicted_keys =
             kw_redis_reply_info_number(kw_redis_reply_string(shard->reply), "evicted_keys");
-        for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-            if (kw_slot_set_has(&shard->slots, slot)) restore->owners[slot] = (uint16_t)i;
-        }
     }
     return true;
 }
@@ -388,7 +376,8 @@ static bool load_entry(void *ctx, struct kw_rdb *rdb) {
         restore->unreachable_keys += !restore->repeats_segment; /* the node would reject it */
         return true;
     }
-    struct destination *to = &restore->destinations[restore->owners[kw_slot_of_key(entry->name.data, entry->name.len)]];
+    unsigned slot = kw_slot_of_key(entry->name.data, entry->name.len);
+    struct destination *to = &restore->destinations[restore->shards.owners[slot]];
     /* The node's clock decides whether a key has expired. This one is only for the summary. */
     bool expired = entry->expires_ms > 0 && (uint64_t)entry->expires_ms <= kw_clock_wall_us() / 1000;
     if (!restore->repeats_segment) {
@@ -425,11 +414,7 @@ static bool load_segment(struct kw_backup_shards *shards, void *ctx) {
 
 static bool finish_loading(struct restore *restore) {
     for (size_t i = 0; i < restore->shards.count; i++) {
-        struct kw_restore_sender *sender = &restore->destinations[i].sender;
-        if (kw_restore_sender_finish(sender, REPLICA_WAIT_MS)) continue;
-        if (sender->failed) return false;
-        kw_report_progress("The replicas of node %s are still catching up. Check them with `keyway-cli status`.",
-                           sender->node->name);
+        if (!kw_restore_sender_confirm(&restore->destinations[i].sender)) return false;
     }
     return true;
 }
@@ -539,7 +524,15 @@ static void print_result(const struct restore *restore) {
                            KW_CLI_PLURAL(restore->unreachable_keys));
 }
 
+/* Ignoring --db or --prefix would let --replace delete the entire cluster. */
+static bool check_options(struct kw_cli_context *cli KW_UNUSED) {
+    bool selects_keys = request.has_database || request.prefix != NULL;
+    if (request.pattern != NULL || !selects_keys) return true;
+    return kw_report_error("--db and --prefix require --match. To select every key, pass --match '*'.");
+}
+
 static int run(struct kw_cli_context *cli) {
+    if (request.pattern != NULL) return kw_live_restore_run(cli, &request);
     struct restore restore = {.archive = KW_ARCHIVE_INIT(cli->args[0]),
                               .shards = {.cli = cli, .timeout_s = request.timeout_s}};
     bool good = check(&restore);
@@ -557,7 +550,14 @@ static int run(struct kw_cli_context *cli) {
 }
 
 static const struct kw_cli_option options[] = {
-    {"replace", NULL, "Delete all keys and functions in the cluster first (default: require an empty cluster)",
+    {"match", "PATTERN", "Restore only the keys that match this glob pattern, and leave everything else unchanged",
+     .string = &request.pattern},
+    {"db", "N", "Match only the keys of this database (default: all databases)", .flag = &request.has_database,
+     .number = &request.database, .min = 0, .max = KW_DATABASES_MAX - 1},
+    {"prefix", "TEXT", "Put TEXT before the name of each matching key (default: keep the names)",
+     .string = &request.prefix},
+    {"replace", NULL,
+     "Overwrite the matching keys that exist. Without --match, delete ALL keys and functions in the cluster first.",
      .flag = &request.replace},
     {"force", NULL, "Continue even if the data seems too large for 'maxmemory'", .flag = &kw_cli.force},
     KW_BACKUP_TIMEOUT_OPTION(request.timeout_s),
@@ -570,6 +570,7 @@ const struct kw_cli_command kw_cli_restore_command = {
     .name = "restore",
     .run = run,
     .options = options,
+    .check = check_options,
     .needs = KW_CLI_LOGIN | KW_CLI_META | KW_CLI_DIRECT,
     .min_args = 1,
     .max_args = 1,

@@ -8,12 +8,16 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/clock.h"
 #include "base/resp/command.h"
+#include "cli/backup/progress.h"
 #include "cli/backup/restore_sender.h"
 
 enum {
     LARGE_BYTES = 4 * 1024 * 1024,
-    LARGE_STRINGS = 50000,
+    LARGE_STRINGS = 10000,
+    COPY_TTL_MS = 60000,
+    PART_COMMANDS = 4,          /* MULTI, the command, PEXPIRE and EXEC */
     COMMAND_BYTES = 256 * 1024, /* the target size of a command that adds elements */
     COMMAND_ELEMENTS = 256,
     PAYLOAD_EXTRA = 11, /* bytes around the value: its type, an RDB version and a checksum */
@@ -25,10 +29,14 @@ enum {
 struct load {
     struct kw_rdb *rdb;
     struct kw_restore_sender *sender;
-    struct kw_str *out; /* the sender's */
+    struct kw_str *out; /* the sender's or the copy's */
     struct kw_arg key;
-    uint64_t crc;      /* of the payload so far */
-    uint64_t position; /* in a large string */
+    uint64_t crc;                           /* of the payload so far */
+    uint64_t position;                      /* in a large string */
+    const struct kw_restore_key_copy *copy; /* set instead of `sender` */
+    bool is_stopped;                        /* by the copy's run_part() */
+    bool has_parts;                         /* the key must exist by now */
+    struct kw_backup_progress progress;
 };
 
 static bool is_large(const struct kw_rdb_entry *entry) {
@@ -41,17 +49,58 @@ uint64_t kw_restore_key_largest_bytes(const struct kw_rdb_entry *entry) {
 }
 
 static bool is_working(const struct load *load) {
-    return !load->sender->failed && !load->sender->rejected && load->rdb->error[0] == '\0';
+    if (load->rdb->error[0] != '\0') return false;
+    if (load->copy) return !load->is_stopped;
+    return !load->sender->failed && !load->sender->rejected;
 }
 
-/* Starts a command with its name and the key. `more` arguments must follow. */
-static void begin(struct load *load, const char *name, uint64_t more) {
-    kw_resp_command_start(load->out, more, "%s %.*s", name, KW_ARG(load->key));
+static void write_bytes(void *ctx, const void *bytes, size_t len) {
+    struct load *load = ctx;
+    if (load->copy)
+        kw_str_append(load->out, bytes, len);
+    else
+        kw_restore_sender_write(load->sender, bytes, len);
+}
+
+static void run_part(struct load *load, unsigned count) {
+    if (is_working(load)) load->is_stopped = !load->copy->run_part(load->copy->ctx, count);
+    kw_str_clear(load->out);
 }
 
 /* A read error can leave a command incomplete, so it must never count as sent. */
+static void end_command(struct load *load) {
+    if (load->copy)
+        run_part(load, 1);
+    else if (load->rdb->error[0] == '\0')
+        kw_restore_sender_end_command(load->sender, load->key);
+}
+
+/*
+ * Starts a command that adds a part to a large value, with its name and the key. `more` arguments must follow.
+ *
+ * A copy can expire, be evicted or be flushed between two parts. The next part would create it again, incomplete and
+ * without a TTL. Each part is therefore a transaction that also sets the TTL. Renaming the copy to itself changes
+ * nothing, but fails if it is missing.
+ */
+static void begin(struct load *load, const char *name, uint64_t more) {
+    if (load->copy) {
+        kw_resp_command(load->out, "MULTI");
+        if (load->has_parts) kw_resp_command(load->out, "RENAME %.*s %.*s", KW_ARG(load->key), KW_ARG(load->key));
+    }
+    kw_resp_command_start(load->out, more, "%s %.*s", name, KW_ARG(load->key));
+}
+
 static void end(struct load *load) {
-    if (load->rdb->error[0] == '\0') kw_restore_sender_end_command(load->sender, load->key);
+    const struct kw_rdb *rdb = load->rdb;
+    if (load->copy) {
+        kw_resp_command(load->out, "PEXPIRE %.*s %d", KW_ARG(load->key), COPY_TTL_MS);
+        kw_resp_command(load->out, "EXEC");
+        run_part(load, load->has_parts ? PART_COMMANDS + 1 : PART_COMMANDS);
+    } else {
+        end_command(load);
+    }
+    load->has_parts = true;
+    kw_backup_progress_update(&load->progress, rdb->offset - rdb->entry.value_at, rdb->entry.value_bytes);
 }
 
 static void begin_bulk(struct load *load, uint64_t len) {
@@ -64,23 +113,28 @@ static void begin_bulk(struct load *load, uint64_t len) {
 static void write_payload(void *ctx, const void *bytes, size_t len) {
     struct load *load = ctx;
     load->crc = kw_rdb_crc64(load->crc, bytes, len);
-    kw_restore_sender_write(load->sender, bytes, len);
+    write_bytes(load, bytes, len);
 }
 
 /* The payload states the oldest RDB version that has its type, so that older servers and other vendors accept it. */
 static void restore_value(struct load *load) {
     const struct kw_rdb_entry *entry = &load->rdb->entry;
     unsigned char version[2] = {entry->type->version, 0}, crc[8];
-    begin(load, "RESTORE", 4);
-    kw_str_resp_count(load->out, (unsigned long long)entry->expires_ms);
+    if (load->copy)
+        kw_resp_command_start(load->out, 2, "RESTORE %.*s %d", KW_ARG(load->key), COPY_TTL_MS);
+    else
+        kw_resp_command_start(load->out, 3, "RESTORE %.*s %llu", KW_ARG(load->key),
+                              (unsigned long long)entry->expires_ms);
     begin_bulk(load, entry->value_bytes + PAYLOAD_EXTRA);
     write_payload(load, &entry->type->code, 1);
     kw_rdb_copy(load->rdb, entry->value_bytes, write_payload, load);
     write_payload(load, version, sizeof(version));
     for (unsigned i = 0; i < sizeof(crc); i++) crc[i] = (unsigned char)(load->crc >> (8 * i));
     kw_str_append(load->out, crc, sizeof(crc));
-    kw_str_append_text(load->out, "\r\n$7\r\nREPLACE\r\n$6\r\nABSTTL\r\n");
-    end(load);
+    kw_str_append_text(load->out, "\r\n$7\r\nREPLACE\r\n");
+    if (load->copy) return;
+    kw_str_resp_text(load->out, "ABSTTL");
+    end_command(load);
 }
 
 /* ---- Large values */
@@ -95,7 +149,7 @@ static uint64_t peek_length(struct kw_rdb *rdb) {
 /* Sends the next string as an argument. */
 static void copy_string(struct load *load) {
     begin_bulk(load, peek_length(load->rdb));
-    (void)kw_rdb_string(load->rdb, kw_restore_sender_write, load->sender);
+    (void)kw_rdb_string(load->rdb, write_bytes, load);
     kw_str_append_text(load->out, "\r\n");
 }
 
@@ -156,20 +210,28 @@ static void build_hash_with_ttls(struct load *load, bool is_valkey) {
     uint64_t base_ms = is_valkey ? 0 : kw_rdb_fixed(rdb, 8);
     for (uint64_t left = kw_rdb_number(rdb); left > 0 && is_working(load); left--) {
         uint64_t relative_ms = is_valkey ? 0 : kw_rdb_number(rdb), field_at = rdb->offset;
-        begin(load, "HSET", 2);
-        copy_field(load);
-        end(load);
+        (void)kw_rdb_string(rdb, NULL, NULL);
+        (void)kw_rdb_string(rdb, NULL, NULL);
         uint64_t expires_ms = is_valkey         ? kw_rdb_fixed(rdb, 8)
                               : relative_ms > 0 ? base_ms + relative_ms - 1
                                                 : UINT64_MAX;
-        if (expires_ms == UINT64_MAX) continue;
+        /* An expired first field would delete the copy, which would then count as lost. */
+        if (load->copy && expires_ms <= kw_clock_wall_us() / 1000) continue;
+
         uint64_t next_at = rdb->offset;
+        rdb->offset = field_at;
+        begin(load, "HSET", 2);
+        copy_field(load);
+        end(load);
+        rdb->offset = next_at;
+        if (expires_ms == UINT64_MAX) continue;
+
         kw_resp_command_start(load->out, 1, "HPEXPIREAT %.*s %llu FIELDS 1", KW_ARG(load->key),
                               (unsigned long long)expires_ms);
         rdb->offset = field_at;
         copy_string(load);
         rdb->offset = next_at;
-        end(load);
+        end_command(load);
     }
 }
 
@@ -230,8 +292,7 @@ static void push_element(struct load *load, const struct element *element) {
         value = (struct kw_arg){text, (size_t)snprintf(text, sizeof(text), "%lld", element->number)};
     begin_bulk(load, value.len);
     for (size_t at = 0; at < value.len; at += COMMAND_BYTES)
-        kw_restore_sender_write(load->sender, value.data + at,
-                                value.len - at < COMMAND_BYTES ? value.len - at : COMMAND_BYTES);
+        write_bytes(load, value.data + at, value.len - at < COMMAND_BYTES ? value.len - at : COMMAND_BYTES);
     kw_str_append_text(load->out, "\r\n");
 }
 
@@ -266,8 +327,8 @@ static void build_list(struct load *load) {
 
 static void build_value(struct load *load) {
     const struct kw_rdb_entry *entry = &load->rdb->entry;
-    begin(load, "UNLINK", 0);
-    end(load);
+    kw_resp_command(load->out, "UNLINK %.*s", KW_ARG(load->key));
+    end_command(load);
     switch (entry->type->elements) {
     case KW_RDB_STRING: build_string(load); break;
     case KW_RDB_LIST: build_list(load); break;
@@ -276,19 +337,30 @@ static void build_value(struct load *load) {
     case KW_RDB_SORTED_SET: add_elements(load, "ZADD", 2, copy_scored_member); break;
     default: build_hash_with_ttls(load, entry->type->elements == KW_RDB_VALKEY_HASH); break;
     }
-    if (entry->expires_ms == 0) return;
+    if (entry->expires_ms == 0 || load->copy) return;
     begin(load, "PEXPIREAT", 1);
     kw_str_resp_count(load->out, (unsigned long long)entry->expires_ms);
     end(load);
 }
 
-void kw_restore_key_send(struct kw_rdb *rdb, struct kw_restore_sender *sender) {
-    KW_ASSERT(rdb->entry.type != NULL); /* not a library */
-    const struct kw_rdb_entry *entry = &rdb->entry;
-    struct load load = {.rdb = rdb, .sender = sender, .out = &sender->out, .key = {entry->name.data, entry->name.len}};
-    rdb->offset = entry->value_at;
+static void send_value(struct load *load) {
+    const struct kw_rdb_entry *entry = &load->rdb->entry;
+    KW_ASSERT(entry->type != NULL); /* not a library */
+    load->out = load->copy ? load->copy->out : &load->sender->out;
+    load->progress.step = "Loading a large key";
+    load->rdb->offset = entry->value_at;
     if (is_large(entry))
-        build_value(&load);
+        build_value(load);
     else
-        restore_value(&load);
+        restore_value(load);
+}
+
+void kw_restore_key_send(struct kw_rdb *rdb, struct kw_restore_sender *sender) {
+    send_value(&(struct load){.rdb = rdb, .sender = sender, .key = {rdb->entry.name.data, rdb->entry.name.len}});
+}
+
+bool kw_restore_key_copy(struct kw_rdb *rdb, const struct kw_restore_key_copy *copy) {
+    struct load load = {.rdb = rdb, .copy = copy, .key = copy->name};
+    send_value(&load);
+    return !load.is_stopped;
 }

@@ -7,3 +7,21 @@
 void kw_restore_key_send(struct kw_rdb *rdb, struct kw_restore_sender *sender);
 /* Returns the 'proto-max-bulk-len' that the node needs for this key. */
 uint64_t kw_restore_key_largest_bytes(const struct kw_rdb_entry *entry);
+
+/* A key under a temporary name. It expires a minute after its last command, instead of at the key's own time. */
+struct kw_restore_key_copy {
+    struct kw_arg name;
+    struct kw_str *out; /* borrowed; receives the commands */
+    /*
+     * Runs the `count` commands in `out`, which are one command or one transaction. Returns false to stop. If the copy
+     * has disappeared since the previous part, the transaction's reply contains "ERR no such key".
+     */
+    bool (*run_part)(void *ctx, unsigned count);
+    void *ctx;
+};
+
+/*
+ * Builds a large key with `run_part`, and returns false if that stops it. For any other key, leaves one command in
+ * `out`, which the caller can send in a pipeline. Read errors are recorded in `rdb`.
+ */
+bool kw_restore_key_copy(struct kw_rdb *rdb, const struct kw_restore_key_copy *copy);

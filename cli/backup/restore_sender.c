@@ -16,6 +16,7 @@ enum {
     /* Backpressure from the replicas, well below the default output buffer limit that would disconnect them. */
     REPLICA_LAG_BYTES = 32 * 1024 * 1024,
     REPLICA_WAIT_MS = 2000,
+    LAST_REPLICA_WAIT_MS = 20000,
 };
 
 void kw_restore_sender_deinit(struct kw_restore_sender *sender) {
@@ -105,4 +106,12 @@ bool kw_restore_sender_finish(struct kw_restore_sender *sender, unsigned replica
     freeReplyObject(info);
     freeReplyObject(confirmed);
     return complete;
+}
+
+bool kw_restore_sender_confirm(struct kw_restore_sender *sender) {
+    if (kw_restore_sender_finish(sender, LAST_REPLICA_WAIT_MS)) return true;
+    if (sender->failed) return false;
+    kw_report_progress("The replicas of node %s are still catching up. Check them with `keyway-cli status`.",
+                       sender->node->name);
+    return true;
 }

@@ -39,3 +39,6 @@ void kw_restore_sender_flush(struct kw_restore_sender *sender);
  * they do not, or after an error.
  */
 bool kw_restore_sender_finish(struct kw_restore_sender *sender, unsigned replica_ms);
+
+/* Finishes a restore. Replicas that lag only cause a message. Returns false after an error. */
+bool kw_restore_sender_confirm(struct kw_restore_sender *sender);

@@ -19,6 +19,9 @@
 enum { FIRST_DELAY_MS = 100, LONGEST_DELAY_MS = 5000 };
 
 static const char moving[] = "a slot migration or failover is in progress";
+/* The module rejects an EXEC by adding an argument. */
+static const char rejected_exec[] =
+    "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command";
 
 bool kw_backup_shards_postpone(struct kw_backup_shards *shards, const char *obstacle) {
     KW_ASSERT(obstacle != NULL);
@@ -26,10 +29,20 @@ bool kw_backup_shards_postpone(struct kw_backup_shards *shards, const char *obst
     return false;
 }
 
+static bool is_redirection(const char *error) {
+    static const char *const codes[] = {"MOVED ", "ASK ", "TRYAGAIN ", "READONLY "};
+    for (size_t i = 0; i < KW_ARRAY_LEN(codes); i++) {
+        if (kw_starts_with(error, strlen(error), codes[i])) return true;
+    }
+    return false;
+}
+
 /* A primary without a lease drops its slots, so the server itself can reject a command with CLUSTERDOWN. */
 bool kw_backup_shards_accept(struct kw_backup_shards *shards, const char *error) {
     if (kw_starts_with(error, strlen(error), "CLUSTERDOWN "))
         return kw_backup_shards_postpone(shards, "a primary is not serving its slots");
+    if (shards->is_live && is_redirection(error)) return kw_backup_shards_postpone(shards, moving);
+    if (strcmp(error, rejected_exec) == 0) return kw_backup_shards_postpone(shards, KW_BACKUP_UNFINISHED);
     if (!kw_module_is_rejection(error)) return true;
     return kw_backup_shards_postpone(shards, kw_module_lacks_lease(error, strlen(error)) ? "a primary has no lease"
                                                                                          : KW_BACKUP_UNFINISHED);
@@ -100,6 +113,9 @@ static bool read_slots(struct kw_backup_shards *shards) {
         if (denied && kw_cli_redis_node_text(&shard->node, "CLUSTER NODES") == NULL) return false;
         if (!kw_cli_redis_node_parse_own_slots(kw_redis_reply_string(shard->reply), &shard->slots))
             return kw_backup_shards_postpone(shards, moving);
+        for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+            if (kw_slot_set_has(&shard->slots, slot)) shards->owners[slot] = (uint16_t)(shard - shards->at);
+        }
         owned += kw_slot_set_count(&shard->slots);
         kw_slot_set_subtract(&missing, &shard->slots);
     }

@@ -20,12 +20,14 @@ struct kw_backup_shard {
     redisReply *reply;             /* owned; to the last broadcast, or NULL */
 };
 
-/* Set `cli` and `timeout_s`, and leave the rest zero. */
+/* Set `cli`, `timeout_s` and `is_live`, and leave the rest zero. */
 struct kw_backup_shards {
     struct kw_cli_context *cli; /* borrowed */
     unsigned timeout_s;         /* for kw_backup_shards_retry */
+    bool is_live;               /* a redirection also postpones an attempt */
     struct kw_backup_shard *at; /* owned */
     size_t count;
+    uint16_t owners[KW_SLOT_COUNT]; /* shard index by slot */
     const char *obstacle; /* borrowed; why the last attempt must be repeated. NULL if it failed and reported that. */
 };
 

@@ -653,16 +653,24 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
      .examples = "# Check a backup after copying it\n"
                  "keyway-cli backup verify /var/backups/keyway/monday"},
 
-    {"backup record", "Set the backup age metric from a backup", .usage = "DIRECTORY [options]",
+    {"backup record", "Set the backup age metric from a backup", .usage = "DIRECTORY [--local-only] [options]",
      .description = "Run it after `backup --no-record`, once the backup is stored safely.",
      .examples = "# Record an uploaded backup\n"
                  "keyway-cli backup record /var/backups/keyway/monday"},
 
-    {"restore", "Load a backup into a running cluster", .usage = "DIRECTORY [--replace] [--dry-run] [options]",
-     .description = "Verifies the backup, then restores its keys, functions, users, key families and settings. The "
-                    "cluster can have any number of shards. Fencing tokens continue above all earlier ones.\n\n"
-                    "Stop your applications first, because they would see partial data.",
-     .examples = "# Restore into a new, empty cluster\n"
+    {"restore", "Load a backup, or some of its keys, into a running cluster",
+     .usage = "DIRECTORY [--match PATTERN] [--replace] [options]",
+     .description =
+         "Verifies the backup, then restores its keys, functions, users, key families and settings. The "
+         "cluster can have any number of shards. Fencing tokens continue above all earlier ones.\n\n"
+         "Stop your applications first, because they would see partial data.\n\n"
+         "With --match, restores only the matching keys, and your applications can keep running. Each key appears "
+         "atomically, and existing keys are skipped. The pattern applies to the names that your application uses. You "
+         "can "
+         "then also pass an RDB file of one of the cluster's nodes instead of DIRECTORY.",
+     .examples = "# Bring back a deleted key\n"
+                 "keyway-cli restore /var/backups/keyway/monday --match board:weekly\n\n"
+                 "# Restore into a new, empty cluster\n"
                  "keyway-cli restore /var/backups/keyway/monday --meta 10.0.0.1:7380\n\n"
                  "# Replace all data in a cluster\n"
                  "keyway-cli restore /var/backups/keyway/monday --replace --meta 10.0.0.1:7380"},

@@ -12,6 +12,8 @@ void kw_cli_naming_escape(struct kw_str *out, const char *name, size_t len, size
 
 /* Does the same for a stored key's name as clients see it, and appends its database unless that is 0. */
 void kw_cli_naming_format(struct kw_str *out, const char *name, size_t len, size_t max_len);
+/* Does the same for a name that is already the application's. */
+void kw_cli_naming_escape(struct kw_str *out, const char *name, size_t len, size_t max_len);
 
 /* The settings that determine stored key names (cluster/keyspace/namespace.h), as a proxy reports them. */
 struct kw_cli_naming {

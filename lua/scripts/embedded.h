@@ -24,6 +24,7 @@ extern const char kw_lua_failover_bump_epoch[], kw_lua_failover_reconnect[], kw_
     kw_lua_failover_reclaim[], kw_lua_failover_takeover[];
 extern const char kw_lua_fenced_check[], kw_lua_fenced_command_resp2[], kw_lua_fenced_command_resp3[],
     kw_lua_fenced_gate[];
+extern const char kw_lua_restore_publish[];
 extern const char kw_lua_migration_begin[], kw_lua_migration_clear[], kw_lua_migration_empty[],
     kw_lua_migration_enter[], kw_lua_migration_fix_expiry[], kw_lua_migration_mark[], kw_lua_migration_marker[],
     kw_lua_migration_measure[], kw_lua_migration_repair[], kw_lua_migration_send[], kw_lua_migration_take[],

@@ -60,6 +60,8 @@ lua_script(LINE migration/send)
 lua_script(LINE migration/take)
 lua_script(LINE migration/touch)
 
+lua_script(LINE restore/publish)
+
 lua_script(COMPACT txn/hop)
 lua_script(COMPACT txn/read)
 lua_script(LINE txn/embedded)

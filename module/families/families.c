@@ -38,6 +38,7 @@
 #define RESET_FIELD  " reset=" /* follows the state if its author has been reset; see predates_reset() */
 
 enum { INLINE_BUFFER = 512, PHASES = KW_MOVE_DISCARDING + 1 };
+/* Backups contain this state, and cli/backup/key_names.c reads its LINES. */
 enum { SERIAL, STEP, PHASE, FROM, TO, LINES, RECORD, AUTHOR, STATE_FIELDS }; /* the author is the primary's node ID */
 
 static const char *const phase_names[PHASES] = {"settled", "scanning", "copying",   "draining",
