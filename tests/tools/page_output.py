@@ -253,6 +253,15 @@ def backup(page, deployment):
     page.run("Restore")
 
 
+def undo(page, deployment):
+    fill(deployment.proxies[0])
+    deployment.run("keyway-cli backup ./monday", (0,))
+    with deployment.proxies[0].client() as client:
+        client.ok("DEL", "bestsellers")
+    page.run("Restore keys from a backup")
+    page.run("If the key exists again")
+
+
 def maintenance(page, deployment):
     deployment.start_empty_node(17)
     page.run("Perform a planned failover")
@@ -273,6 +282,7 @@ SCENARIOS = {
     "operate/inspect.md": inspect,
     "operate/scaling.md": scaling,
     "operate/backup.md": backup,
+    "operate/undo.md": undo,
     "operate/maintenance.md": maintenance,
     "migrate/from-redis.md": from_redis,
 }

@@ -1,0 +1,272 @@
+"""Undoing a mistake in a live cluster: `keyway-cli restore --match`, the flush event, and docs/operate/undo.md."""
+
+import contextlib
+import json
+import os
+import re
+import signal
+import statistics
+import subprocess
+import threading
+import time
+
+import pytest
+
+import docs
+import harness
+from backup_harness import BackupTest, Deployment, write_every_encoding
+from cli_harness import FAILED, USAGE
+from harness import bin_path, slot_of, temp_dir, wait_until
+from meta_harness import SECRET
+from tls_harness import Authority, TlsOnly
+
+FILL = "for n = ARGV[1], ARGV[1] + 9999 do redis.call('ZADD', KEYS[1], n * 7919 % 1000003, 'player:' .. n) end"
+
+
+@contextlib.contextmanager
+def repeating(deployment, *command):
+    """Sends the command in a loop. Yields a list that receives each reply and its latency in seconds."""
+    samples, stop = [], threading.Event()
+
+    def send():
+        with deployment.proxy.client() as client:
+            while not stop.wait(0.001):
+                started = time.monotonic()
+                samples.append((client.ok(*command), time.monotonic() - started))
+
+    worker = harness.Worker(send)
+    try:
+        wait_until(lambda: samples)
+        yield samples
+    finally:
+        stop.set()
+        worker.finish()
+
+
+class UndoTest(BackupTest):
+    def fill_board(self, members):
+        for first in range(0, members, 10000):
+            self.source("EVAL", FILL, 1, "board", first)
+
+    def outcomes(self, *args):
+        result = self.cli("restore", self.directory, "--json", *args, meta=self.source.meta.addresses(), stderr=subprocess.PIPE)
+        self.assertEqual(result.returncode, 0, result.stderr)
+        return {name: count for name, count in json.loads(result.stdout).items() if count and name not in ("backup", "matched", "dry_run")}
+
+    def stop_halfway(self, *args):
+        """Restores the board until a part of its copy exists. Returns the stopped process, the node and the copy's name."""
+        node = self.source.cluster.owner(slot_of("board"))
+        process = self.start(("restore", str(self.directory), "--match", "board", *args), self.source)
+        with node.client() as client:
+            while not (copies := client.ok("KEYS", "keyway:*restore:*")):
+                self.assertIsNone(process.poll())
+        process.send_signal(signal.SIGSTOP)
+        return process, node, copies[0]
+
+    def resume(self, process):
+        process.send_signal(signal.SIGCONT)
+        process.wait(90)
+        output = process.stdout.read()
+        self.assertEqual(process.returncode, 0, output)
+        return output
+
+
+@pytest.mark.core
+@pytest.mark.long
+class MatchingKeys(UndoTest):
+    @classmethod
+    def setUpClass(cls):
+        cls.source = cls.target = Deployment(cls.addClassCleanup, 2)
+
+    def setUp(self):
+        super().setUp()
+        self.source.clear()
+
+    def test_every_type_returns_with_its_ttl(self):
+        write_every_encoding(self.source)
+        expected = self.source.contents()
+        self.assertSuccess(self.backup())
+        self.source("FLUSHALL")
+        self.assertEqual(self.outcomes("--match", "*"), {"created": len(expected)})
+        self.assertSameContents(self.source.contents(), expected)
+
+    def test_options(self):
+        self.source("MSET", "a:1", "old", "a:2", "old", "b", "old")
+        self.source("SET", "a:1", "three", db=3)
+        self.assertSuccess(self.backup())
+        self.source("FLUSHALL")
+        self.source("SET", "a:2", "new", "EX", 3600)
+
+        self.assertEqual(self.outcomes("--match", "a:*", "--replace", "--dry-run"), {"created": 2, "replaced": 1})
+        self.assertEqual(self.outcomes("--match", "a:*", "--db", 0), {"created": 1, "existing": 1})
+        self.assertEqual(self.source("MGET", "a:1", "a:2", "b"), [b"old", b"new", None])
+        self.assertEqual(self.outcomes("--match", "a:1", "--prefix", "x:"), {"created": 2})
+        self.assertEqual(self.source("MGET", "a:1", "x:a:1", db=3), [None, b"three"])
+        self.assertEqual(self.outcomes("--match", "a:2", "--replace"), {"replaced": 1})
+        self.assertEqual((self.source("GET", "a:2"), self.source("TTL", "a:2")), (b"old", -1))
+
+        self.assertExit(self.restore("--match", "typo"), FAILED, "No key in the backup matches")
+        self.assertExit(self.restore("--match", "b", "--prefix", "keyway:{"), FAILED, "name is reserved")
+        self.assertExit(self.restore("--db", 0, "--replace"), USAGE, "require --match")
+
+    def test_expired_key_does_not_replace_a_live_one(self):
+        self.source("SET", "session", "old", "PX", int(2000 * harness.TIME_SCALE))
+        self.assertSuccess(self.backup())
+        wait_until(lambda: self.source("SET", "session", "new", "NX"))
+        self.assertEqual(self.outcomes("--match", "session", "--replace"), {"expired": 1})
+        self.assertEqual(self.source("GET", "session"), b"new")
+
+    def test_families_have_changed_since_the_backup(self):
+        for name in ("kept", "gone"):
+            self.source("KEYWAY", "FAMILY", "SET", name, name + ":{*}:*")
+        self.source("MSET", "kept:1:x", 1, "gone:1:x", 2, "added:1:x", 3)
+        self.assertSuccess(self.backup())
+        self.source("FLUSHALL")
+        self.source("KEYWAY", "FAMILY", "DEL", "gone", "FORCE")
+        self.source("KEYWAY", "FAMILY", "SET", "added", "added:{*}:*")
+        self.assertEqual(self.outcomes("--match", "*:1:x"), {"created": 3})
+        self.assertEqual(self.source("MGET", "kept:1:x", "gone:1:x", "added:1:x"), [b"1", b"2", b"3"])
+
+    def test_large_board_appears_entirely_or_not_at_all(self):
+        members = 150000
+        self.fill_board(members)
+        self.assertSuccess(self.backup())
+        self.source("UNLINK", "board")
+
+        # The command is killed.
+        process, node, copy = self.stop_halfway()
+        process.kill()
+        self.assertEqual(self.source("KEYS", "*"), [])
+        self.assertIn(node("TTL", copy), range(1, 61))
+        wait_until(lambda: not re.search(rb"cmd=(multi|rename|zadd|pexpire|exec)", node("CLIENT", "LIST")))
+        node("UNLINK", copy)
+
+        # The application recreates the key after the first check.
+        process, node, copy = self.stop_halfway()
+        self.source("ZADD", "board", 1, "newcomer")
+        self.assertIn("Skipped 1 key that the cluster already has", self.resume(process))
+
+        # The node runs out of memory.
+        node("CONFIG", "SET", "maxmemory", int(re.search(rb"used_memory:(\d+)", node("INFO", "memory"))[1]) // 2)
+        result = self.restore("--match", "board", "--replace")
+        node("CONFIG", "SET", "maxmemory", 0)
+        self.assertExit(result, FAILED, "OOM", "fully restored or unchanged")
+
+        # The copy is lost, while cross-slot transactions keep locking the key.
+        script = "redis.call('INCR', KEYS[2]) redis.call('ZREM', KEYS[1], 'none') return redis.call('ZCARD', KEYS[1])"
+        other = next(key for key in "abcdef" if self.source.cluster.owner(slot_of(key)) is not node)
+        process, node, copy = self.stop_halfway("--replace")
+        node("UNLINK", copy)
+        with repeating(self.source, "EVAL", script, 2, "board", other) as samples:
+            self.assertIn("evicted or deleted", self.resume(process))
+            wait_until(lambda: samples[-1][0] != 1)
+        self.assertEqual({size for size, _ in samples}, {1, members})
+        self.assertEqual(node("KEYS", "keyway:*restore:*"), [])
+
+    def test_every_flush_is_an_event(self):
+        script = "ran a script in database %d that can call FLUSHDB or FLUSHALL."
+        self.source("FUNCTION", "LOAD", "#!lua name=f\nredis.register_function('wipe', function() return redis.call('FLUSHDB') end)")
+        cases = [
+            (None, 2, ["MULTI"], ["FLUSHDB"], ["DISCARD"], ["FLUSHALL", "typo"], ["EVAL", "return redis.call(ARGV[1])", 0, "DBSIZE"]),
+            ("sent FLUSHALL.", 0, ["FLUSHALL"], ["FLUSHALL"]),
+            ("sent FLUSHALL.", 0, ["MULTI"], ["FLUSHALL"], ["EXEC"]),
+            ("sent FLUSHDB in database 4.", 0, ["MULTI"], ["SELECT", 4], ["FLUSHDB"], ["SELECT", 0], ["EXEC"]),
+            (script % 0, 0, ["EVAL", "return redis.call(ARGV[1])", 0, "flushall"]),
+        ]
+        for db in (0, 2):
+            cases += [
+                (f"sent FLUSHDB in database {db}.", db, ["FLUSHDB", "ASYNC"]),
+                (f"sent FLUSHDB in database {db}.", db, ["MULTI"], ["FLUSHDB"], ["EXEC"]),
+                (script % db, db, ["EVAL", "return redis.call('flushdb')", 0]),
+                (script % db, db, ["MULTI"], ["EVAL", "return redis.call('flushdb')", 0], ["EXEC"]),
+                (script % db, db, ["FCALL", "wipe", 0]),
+            ]
+        expected = []
+        for number, (message, db, *commands) in enumerate(cases):
+            self.source("ACL", "SETUSER", f"app{number}", "on", ">secret", "~*", "&*", "+@all")
+            with self.source.proxy.client() as client:
+                client.ok("AUTH", f"app{number}", "secret")
+                address = re.search(rb" addr=(\S+)", client.ok("CLIENT", "INFO"))[1].decode()
+                client.pipeline([["SELECT", db], *commands])
+            expected += [f"User 'app{number}' at {address} {message}"] if message else []
+
+        def messages():
+            lines = self.cli("events", "--type", "flush", "--json", meta=self.source.meta.addresses()).stdout.splitlines()
+            return [json.loads(line)["message"] for line in lines if "'app" in line]
+
+        wait_until(lambda: expected[-1] in messages())
+        self.assertCountEqual(messages(), expected)
+
+
+@pytest.mark.core
+@pytest.mark.long
+class AppendOnlyFiles(UndoTest):
+    def recover(self, node, mistake, **variables):
+        """Follows the page on one node. `mistake` finds the offset in the output of the second step."""
+        directory = temp_dir("undo")
+        variables |= {"DATA": str(node.dir), "KEYWAY_META": self.source.meta.addresses()[0], "KEYWAY_META_SECRET": SECRET}
+
+        def run(heading):
+            (block,) = docs.blocks("operate/undo.md", "sh", heading)
+            script = block.text.replace("keyway-cli", bin_path("keyway-cli")).replace("redis-server", harness.redis_server())
+            done = subprocess.run(["sh", "-ec", script], cwd=directory, env=os.environ | variables, capture_output=True, text=True, timeout=60)
+            self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+            return done.stdout
+
+        run("1. Copy the files")
+        variables["OFFSET"] = re.search(mistake, run("2. Find the mistake"))[1]
+        run("3. Cut the copy and convert it")
+        run("4. Restore the keys")
+
+    def test_documented_recovery(self):
+        self.source = Deployment(self.addCleanup, 2, 1, config={"appendonly": "yes", "appendfsync": "always"})
+        self.source("KEYWAY", "FAMILY", "SET", "carts", "cart:{*}:*")
+        self.source("MSETNX", *(word for n in range(4) for word in (f"cart:{n}:total", n)))
+        self.source("ZADD", "board", 1, "ann")
+        self.source("SET", "cached", 1, "EX", 3600, db=2)
+        expected = self.source.contents()
+
+        self.source("DEL", "board")
+        self.recover(self.source.cluster.owner(slot_of("board")), r"(\d+):DEL\n.*\n\d+-board", PATTERN="board")
+        self.assertSameContents(self.source.contents(), expected)
+
+        self.source("FLUSHALL")
+        for node in self.source.primaries:
+            self.recover(node, r"(\d+):FLUSHALL", PATTERN="*")
+        self.assertSameContents(self.source.contents(), expected)
+
+
+class TopologyChanges(UndoTest):
+    def test_restore_outlasts_a_failover_and_a_migration(self):
+        self.source = Deployment(self.addCleanup, 2, 1)
+        meta = self.source.meta.addresses()
+        self.fill_board(150000)
+        self.assertSuccess(self.backup())
+        owner = self.source.cluster.owner(slot_of("board"))
+        other = next(node for node in self.source.primaries if node is not owner)
+        for change in (("reshard", "--from", owner.addr, "--only", slot_of("board"), "--to", other.addr, "--yes"), ("failover", other.addr)):
+            self.source("UNLINK", "board")
+            process, _, _ = self.stop_halfway()
+            self.assertSuccess(self.cli(*change, meta=meta))
+            self.resume(process)
+            self.assertEqual((self.source("ZCARD", "board"), self.source("DBSIZE")), (150000, 1))
+
+
+@pytest.mark.slow
+@pytest.mark.release_only
+class MillionMembers(UndoTest):
+    def test_replacing_a_board_over_tls_stalls_no_client(self):
+        authority = Authority()
+        self.source = self.target = Deployment(self.addCleanup, 1, machine=TlsOnly(authority.issue("server")))
+        flags = authority.issue("admin").flags()
+        self.fill_board(1000000)
+        self.assertSuccess(self.backup(*flags))
+        stalls_ms = {"--dry-run": [], "--replace": []}
+        for option in [*stalls_ms] * 3:
+            started = time.monotonic()
+            with repeating(self.source, "ZCARD", "board") as samples:
+                self.assertSuccess(self.restore("--match", "board", option, *flags))
+            self.assertEqual({size for size, _ in samples}, {1000000})
+            stalls_ms[option].append(1000 * max(latency for _, latency in samples))
+            print(f"{option} took {time.monotonic() - started:.1f} s. The slowest read took {stalls_ms[option][-1]:.0f} ms.")
+        self.assertLess(statistics.median(stalls_ms["--replace"]), 100)
