@@ -65,18 +65,20 @@ static bool read_lines(struct kw_capture *capture, redisContext *link) {
 
 /*
  * The server buffers what this process has not read, by default without a limit. On a slow network, that could use up
- * its memory, so the sample ends when the lines arrive late. The first ones show the offset between the two clocks.
+ * its memory, so the sample ends when the lines arrive late. The fastest ones show the offset between the clocks.
  */
 static bool monitor(struct kw_capture *capture, redisContext *link, const char *address) {
-    uint64_t deadline_ms = kw_clock_ms() + request.duration_ms, first_ms = 0;
+    uint64_t deadline_ms = kw_clock_ms() + request.duration_ms;
+    int64_t fastest_ms = INT64_MAX;
     while (kw_clock_ms() < deadline_ms && !kw_cli_screen_interrupted()) {
         uint64_t commands = capture->commands;
         if (!read_lines(capture, link))
             return kw_report_error("Lost the connection to %s: %s. Check the server's log, and run the command again.",
                                    address, kw_cli_link_failure(link));
         if (capture->commands == commands) continue;
-        if (first_ms == 0) first_ms = kw_clock_ms();
-        if (kw_clock_ms() - first_ms > (capture->last_us - capture->first_us) / 1000 + LAG_MAX_MS) {
+        int64_t delay_ms = (int64_t)kw_clock_ms() - (int64_t)(capture->last_us / 1000);
+        if (delay_ms < fastest_ms) fastest_ms = delay_ms;
+        if (delay_ms - fastest_ms > LAG_MAX_MS) {
             kw_report_progress("Stopped early, because the server's output was arriving late and using its memory. For "
                                "a longer sample, use a host that is closer to the server.");
             break;

@@ -240,14 +240,14 @@ def test_it_stops_when_it_falls_behind(server):
     process = start_live(server)
 
     def has_stopped():
+        server("BLPOP", "missing", 0.5)  # This line arrives on time, and the next one late.
         process.send_signal(signal.SIGSTOP)
-        server("BLPOP", "missing", 2.5)
+        server("BLPOP", "missing", 3)
         process.send_signal(signal.SIGCONT)
         with contextlib.suppress(subprocess.TimeoutExpired):
             process.wait(1)
         return process.poll() is not None
 
-    server("GET", "a")
     wait_until(has_stopped, 30)
     assert b"Stopped early" in process.communicate()[1]
 
