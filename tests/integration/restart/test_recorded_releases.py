@@ -68,7 +68,8 @@ def documented_names():
     for block in docs.blocks("reference/cli.md", "text"):
         if block.heading.startswith("keyway-cli "):
             yield block.heading
-            for option in re.findall(r"(?m)^  (?:-\w, )?(--[a-z-]+)", block.text):
+            own, _, shared = block.text.partition("\nShared options:")
+            for option in re.findall(r"(?m)^  (?:-\w, )?(--[a-z-]+)", own) + re.findall(r"--[a-z-]+", shared):
                 yield f"{block.heading} {option}"
     for name in re.findall(r"(?m)^\| `(keyway_\w+)", docs.read("reference/metrics.md")):
         yield f"metric {name}"
