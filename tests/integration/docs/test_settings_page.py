@@ -19,7 +19,7 @@ def defaults(program):
 
 def test_names_and_defaults():
     rows = re.findall(r"^\| `(\S+)` \| (.+?) \| (.+?) \|", docs.read(docs.REPO / "docs/deploy/settings.md"), re.M)
-    assert len({name for name, _, _ in rows}) == 15
+    assert len({name for name, _, _ in rows}) == 16
     for name, programs, default in rows:
         for program in PROGRAMS[programs]:
             assert defaults(program)[name] == default.replace("Unset", "unset"), name
