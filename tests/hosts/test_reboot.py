@@ -7,7 +7,11 @@ connection closes, so a request that had already run would be counted twice. The
 import collections
 import contextlib
 import json
+import os
+import runpy
+import socket
 import ssl
+import threading
 import time
 
 import pytest
@@ -86,6 +90,40 @@ def application():
     assert counts["resent"] and all("planned" in message for message in started), started
 
 
+def connect_to_virtual_ip():
+    context = ssl.create_default_context(cafile=CA)
+    context.check_hostname = False
+    return harness.Client(7379, ADDRESS, password=CLIENT_PASSWORD, tls=context)
+
+
+def count_connections(done):
+    outcomes = collections.Counter()
+    while not done.wait(0.05):
+        try:
+            socket.create_connection((ADDRESS, 7379), timeout=10).close()
+            outcomes["accepted"] += 1
+        except OSError as error:
+            outcomes[type(error).__name__] += 1
+    return outcomes
+
+
+@contextlib.contextmanager
+def lock_holders():
+    """A KEEPALIVE lock must not shut out new clients, and the example's lock must stay held. Use it inside application()."""
+    lock_class = runpy.run_path(os.path.join(harness.REPO, "examples/keyway_lock.py"))["KeywayLock"]
+    url, done = "rediss://%s:7379" % ADDRESS, threading.Event()
+    with connect_to_virtual_ip() as holder, lock_class([url], "renewed", password=CLIENT_PASSWORD, ssl_ca_certs=CA):
+        assert holder.ok("LOCK", "ACQUIRE", "kept-alive", "OWNER", "test", "PX", 10000, "KEEPALIVE", "CONNECTION")
+        newcomers = harness.Worker(count_connections, done)
+        try:
+            yield
+        finally:
+            done.set()
+    outcomes = newcomers.finish()
+    print("        new connections: %s" % dict(outcomes))
+    assert set(outcomes) == {"accepted"}
+
+
 def install():
     play("site.yml")
     wait_in_service()
@@ -108,7 +146,7 @@ def playbook():
     before = [boot_id(host) for host in HOSTS]
     play("reboot.yml", "--check", "--limit", "h1")
     assert boot_id(HOSTS[0]) == before[0] and not drained_hosts()
-    with hosts.powered(HOSTS), application():
+    with hosts.powered(HOSTS), application(), lock_holders():
         play("reboot.yml")
         wait_in_service()
     for host in HOSTS:
@@ -131,9 +169,7 @@ def operators_drain():
 def open_transaction():
     """keepalived checks the proxy every second, and must leave the address there although that check is refused."""
     host = holder_of_virtual_ip()
-    context = ssl.create_default_context(cafile=CA)
-    context.check_hostname = False
-    with hosts.joined_to_switch(), harness.Client(7379, ADDRESS, password=CLIENT_PASSWORD, tls=context) as client:
+    with hosts.joined_to_switch(), connect_to_virtual_ip() as client:
         client.pipeline([("MULTI",), ("INCR", "open")])
         sudo(host, "systemctl --no-block stop keyway-proxy")
         wait_for(lambda: "0.0.0.0:7379" not in hosts.text_of(*host.inside("ss", "-Hltn")), "the proxy to close its port")
