@@ -29,10 +29,11 @@
 #include "cluster/slot.h"
 #include "lua/scripts/embedded.h"
 
-#define COPY_LOST  "a node has evicted or deleted a key while it was being restored"
+#define COPY_LOST  "a node has evicted or lost a partly restored key (check its free memory)"
 #define UNFINISHED "Each key is either fully restored or unchanged."
 
 enum { PIPELINE_KEYS = 128, LISTED_KEYS = 20, NAME_SHOWN_BYTES = 100, REPLICA_LAG_BYTES = 32 * 1024 * 1024 };
+enum { REPLICATION_ID_SIZE = 41 };
 enum { QUICK_ATTEMPTS = 1000, QUICK_DELAY_MS = 1 };
 enum { RESERVE_EVERY = 20, RESERVE_MS = 10, RESERVE_PRIORITY = 1 /* older than any transaction */ };
 
@@ -63,6 +64,7 @@ struct key {
     unsigned slot;
     unsigned builds; /* how often its copy has been sent */
     enum outcome outcome;
+    char replication_id[REPLICATION_ID_SIZE]; /* the node's, before the first part; empty if there are no parts */
 };
 
 struct restore {
@@ -249,8 +251,9 @@ static enum outcome read_exists(const struct restore *restore, const struct key 
 }
 
 static void write_publish(const struct restore *restore, const struct key *key, struct kw_str *command) {
-    kw_resp_command(command, "EVAL %s 2 %.*s %.*s %llu %d", kw_lua_restore_publish, KW_ARG(key->copy),
-                    KW_ARG(key->stored), (unsigned long long)key->expires_ms, restore->options->replace);
+    kw_resp_command(command, "EVAL %s 2 %.*s %.*s %llu %d %s", kw_lua_restore_publish, KW_ARG(key->copy),
+                    KW_ARG(key->stored), (unsigned long long)key->expires_ms, restore->options->replace,
+                    key->replication_id);
 }
 
 static enum outcome read_publish(const struct restore *restore KW_UNUSED, const struct key *key,
@@ -301,10 +304,31 @@ static enum verdict read_part(struct restore *restore, const struct key *key, un
     return verdict;
 }
 
+/*
+ * While this process is suspended, the node can be failed over, lose the latest parts and become the primary again. The
+ * connection survives that, and the remaining parts succeed. Every promotion changes the replication ID, so the script
+ * that renames the copy requires the ID from before the first part.
+ */
+static bool read_replication_id(const struct restore *restore, struct key *key) {
+    const struct kw_cli_redis_node *node = node_of(restore, key);
+    redisReply *info = kw_cli_link_command(node->link, "INFO replication");
+    (void)kw_redis_reply_info_text(kw_redis_reply_string(info), "master_replid", key->replication_id,
+                                   sizeof(key->replication_id));
+    bool is_known = key->replication_id[0] != '\0';
+    if (!is_known) {
+        const char *reason =
+            info ? kw_redis_reply_error(info, "INFO does not report it") : kw_cli_link_failure(node->link);
+        kw_report_error("Cannot read the replication ID of node %s: %s", node->name, reason);
+    }
+    freeReplyObject(info);
+    return is_known;
+}
+
 /* Parts are not pipelined, so that a rejected one can be repeated in its place. */
 static bool run_part(void *ctx, unsigned count) {
     struct restore *restore = ctx;
-    const struct key *key = &restore->keys[restore->next_key];
+    struct key *key = &restore->keys[restore->next_key];
+    if (key->replication_id[0] == '\0' && !read_replication_id(restore, key)) return false;
     for (unsigned attempt = 1; attempt <= QUICK_ATTEMPTS; attempt++) {
         restore->shards.obstacle = NULL;
         (void)redisAppendFormattedCommand(node_of(restore, key)->link, key->command.data, key->command.len);
@@ -323,6 +347,7 @@ static bool copy_entry(void *ctx, struct kw_rdb *rdb) {
     if (key->value_at != rdb->entry.value_at) return true;
 
     if (key->outcome == PENDING) {
+        key->replication_id[0] = '\0';
         struct kw_restore_key_copy copy = {{key->copy.data, key->copy.len}, &key->command, run_part, restore};
         if (!kw_restore_key_copy(rdb, &copy) || !pace(restore, key->command.len)) return false;
         key->builds++;

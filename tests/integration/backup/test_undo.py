@@ -158,7 +158,7 @@ class MatchingKeys(UndoTest):
         process, node, copy = self.stop_halfway("--replace")
         node("UNLINK", copy)
         with repeating(self.source, "EVAL", script, 2, "board", other) as samples:
-            self.assertIn("evicted or deleted", self.resume(process))
+            self.assertIn("evicted or lost", self.resume(process))
             wait_until(lambda: samples[-1][0] != 1)
         self.assertEqual({size for size, _ in samples}, {1, members})
         self.assertEqual(node("KEYS", "keyway:*restore:*"), [])
@@ -250,6 +250,20 @@ class TopologyChanges(UndoTest):
             self.assertSuccess(self.cli(*change, meta=meta))
             self.resume(process)
             self.assertEqual((self.source("ZCARD", "board"), self.source("DBSIZE")), (150000, 1))
+
+    def test_copy_is_rebuilt_after_a_failover_and_a_failback(self):
+        self.source = Deployment(self.addCleanup, 1, 1)
+        self.fill_board(150000)
+        self.assertSuccess(self.backup())
+        self.source("UNLINK", "board")
+        process, _, copy = self.stop_halfway()
+        first, second = self.source.cluster.nodes
+        for primary, successor in ((first, second), (second, first)):
+            self.source.meta.wait_in_sync(successor)
+            self.assertSuccess(self.cli("failover", primary.addr, meta=self.source.meta.addresses()))
+            successor("ZPOPMIN", copy)  # An unplanned failover can lose writes.
+        self.resume(process)
+        self.assertEqual(self.source("ZCARD", "board"), 150000)
 
 
 @pytest.mark.slow
