@@ -17,6 +17,7 @@
 
 enum { DEFAULT_COUNT = 100, SAME_LOSS_MS = 15 * 60 * 1000, ADDRESS_MAX = (KW_EVENT_TEXT_MAX - 30) / 2 };
 enum { SAME_FLUSH_MS = 60 * 1000, SAME_FLUSH_SCRIPT_MS = 60 * 60 * 1000 };
+enum { SAME_FLUSHES_PER_DAY = 24, DAY_MS = 24 * 60 * 60 * 1000 };
 
 /* ---- names and messages, which docs/operate/events.md lists */
 
@@ -333,17 +334,30 @@ static void handle_lost(struct kw_api_call *call) {
     submit_report(call, &value);
 }
 
-/* An application that clears its cache every second must not push the failovers out of the history. */
-static bool is_flush_recorded(const struct kw_meta_state *state, const struct kw_flush_report *report) {
+static bool is_same_but_for_address(const struct kw_flush_report *a, const struct kw_flush_report *b) {
+    if (a->kind != b->kind || a->database != b->database) return false;
+    return kw_arg_same(a->user, b->user);
+}
+
+/*
+ * An application that keeps clearing its cache, perhaps from many hosts, must not push the failovers out of the
+ * history. Nor may it hide a mistaken flush, so each combination of user, command and database has its own daily limit.
+ */
+static bool is_flush_repeated(const struct kw_meta_state *state, const struct kw_flush_report *report) {
     uint64_t now_ms = kw_clock_wall_us() / 1000;
     uint64_t window_ms = report->kind == KW_FLUSH_SCRIPT ? SAME_FLUSH_SCRIPT_MS : SAME_FLUSH_MS;
     uint32_t fingerprint = kw_flush_report_fingerprint(report);
+    unsigned recorded = 0;
     struct kw_event event;
     struct kw_flush_report earlier;
     for (uint64_t id = kw_history_last_id(state); kw_history_get(state, id, &event); id--) {
-        if (event.time_ms + window_ms < now_ms) break;
+        if (event.time_ms + DAY_MS < now_ms) break;
         if (event.type != KW_EVENT_FLUSH || !kw_flush_report_parse(&earlier, event.after)) continue;
-        if (kw_flush_report_fingerprint(&earlier) == fingerprint) return true;
+        if (!is_same_but_for_address(&earlier, report)) continue;
+
+        bool is_recent = event.time_ms + window_ms >= now_ms;
+        if (is_recent && kw_flush_report_fingerprint(&earlier) == fingerprint) return true;
+        if (++recorded == SAME_FLUSHES_PER_DAY) return true;
     }
     return false;
 }
@@ -359,7 +373,7 @@ static void handle_flushed(struct kw_api_call *call) {
         return;
     }
     if (!kw_api_call_require_leader(call)) return;
-    if (is_flush_recorded(kw_api_state(call->api), &report)) {
+    if (is_flush_repeated(kw_api_state(call->api), &report)) {
         kw_str_resp_simple(call->out, "OK");
         return;
     }

@@ -197,6 +197,14 @@ class MatchingKeys(UndoTest):
         wait_until(lambda: expected[-1] in messages())
         self.assertCountEqual(messages(), expected)
 
+    def test_routine_flushes_do_not_fill_the_history(self):
+        for host in range(40):
+            self.source.keyway("FLUSHED", f"FLUSHDB 1 10.0.0.{host}:5000 cache")
+        for mistake in ("FLUSHDB 0 10.0.1.1:5000 cache", "FLUSHALL 1 10.0.1.1:5000 cache", "FLUSHDB 1 10.0.1.1:5000 ann"):
+            self.source.keyway("FLUSHED", mistake)
+        events = self.cli("events", "--type", "flush", "--json", meta=self.source.meta.addresses()).stdout
+        self.assertEqual((events.count(" at 10.0.0."), events.count(" at 10.0.1.")), (24, 3))
+
 
 @pytest.mark.core
 @pytest.mark.long
