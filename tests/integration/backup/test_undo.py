@@ -163,6 +163,15 @@ class MatchingKeys(UndoTest):
         self.assertEqual({size for size, _ in samples}, {1, members})
         self.assertEqual(node("KEYS", "keyway:*restore:*"), [])
 
+    def test_documented_merge(self):
+        self.source("ZADD", "old:bestsellers", *(word for n in range(1200) for word in (n, f"book:{n}")))
+        self.source("ZADD", "bestsellers", 1, "book:7", 2, "new")
+        (block,) = docs.blocks("operate/undo.md", "sh", "Merge two leaderboards")
+        environment = os.environ | {"PROXY": f"redis://127.0.0.1:{self.source.proxy.port}/0"}
+        self.assertEqual(subprocess.check_output(["sh", "-ec", block.text], env=environment, text=True, timeout=60), "done\n")
+        self.assertEqual(self.source("ZMSCORE", "bestsellers", "book:7", "book:1199", "new"), [b"8", b"1199", b"2"])
+        self.assertEqual((self.source("ZCARD", "bestsellers"), self.source("DBSIZE")), (1201, 1))
+
     def test_every_flush_is_an_event(self):
         script = "ran a script in database %d that can call FLUSHDB or FLUSHALL."
         self.source("FUNCTION", "LOAD", "#!lua name=f\nredis.register_function('wipe', function() return redis.call('FLUSHDB') end)")
