@@ -164,6 +164,9 @@ static void fail_attempts(struct kw_cli_meta_link *link, const struct kw_meta_cl
         FAIL(link, KW_EUNREACHABLE, "proxy %s gets no response from the metadata service", node);
     else if (err == KW_ECLOSED || err == KW_ENOTLEADER || err == KW_ELIMIT || err == KW_EINDOUBT)
         FAIL(link, err == KW_ECLOSED ? KW_EUNREACHABLE : err, "%s", why);
+    else if (strstr(why, "closed by the node") != NULL && !link->connected && !kw_tls_enabled_for(tls_peer(link)))
+        FAIL(link, KW_EUNREACHABLE, "%s%s: %c%s (if this port uses TLS, pass --tls)", kind, node,
+             toupper((unsigned char)why[0]), why + 1);
     else
         FAIL(link, KW_EUNREACHABLE, "%s%s: %c%s", kind, node, toupper((unsigned char)why[0]), why + 1);
 }

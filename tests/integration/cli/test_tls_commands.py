@@ -372,3 +372,10 @@ class Transactions(TlsTest):
         name, key = self.park(2)
         self.ok("transactions abort", name, "--yes")
         self.assertIsNone(self.client()("GET", key))
+
+
+class ForgottenOption(TlsTest):
+    primaries = 0
+
+    def test_error_suggests_tls(self):
+        self.assertIn("pass --tls", self.cli("events").stdout)
