@@ -75,12 +75,24 @@ struct kw_arg kw_sampler_name_at(const struct kw_sample *sample, size_t position
     return kw_arg_of("");
 }
 
+/* A UUID or a hash can start with letters, which would otherwise give one kind of key many stems. */
+static bool starts_hex_id(struct kw_arg name, size_t at) {
+    enum { ID_DIGITS_MIN = 8 };
+    if (at > 0 && isalnum((unsigned char)name.data[at - 1])) return false;
+    if (name.len - at < ID_DIGITS_MIN) return false;
+    for (size_t i = at; i < at + ID_DIGITS_MIN; i++) {
+        if (!isxdigit((unsigned char)name.data[i])) return false;
+    }
+    return true;
+}
+
 const char *kw_sampler_stem(struct kw_arg name, char out[KW_STEM_SIZE]) {
     enum { VERSION_DIGITS = 2 }; /* v2:* is a prefix, but a segment with more digits has an ID */
     size_t end = 0, digits = 0, before_digit = 0;
     for (; end < name.len && end < KW_STEM_SIZE - sizeof(":*"); end++) {
         unsigned char byte = (unsigned char)name.data[end];
         if (!isalnum(byte) && !(byte && strchr("_./@+-{}", byte))) break;
+        if (starts_hex_id(name, end)) break;
         digits += isdigit(byte) != 0;
         if (digits == 0) before_digit = end + 1;
     }
