@@ -95,8 +95,11 @@ static void describe_bottleneck(const struct kw_workload *workload, const struct
         break;
     default:
         kind = "the key";
-        remedy = unit->marked * 10 < unit->count ? "It is rarely written, so see docs/develop/hot-reads.md."
-                                                 : "Split it into several keys, as in docs/develop/leaderboards.md.";
+        if (unit->marked * 10 < unit->count)
+            remedy = "It is rarely written, so see docs/develop/hot-reads.md.";
+        else
+            remedy = "If your own code writes it, split it as in docs/develop/leaderboards.md. If a job library such "
+                     "as Sidekiq or Celery does, do not expect more jobs per second than on one server.";
     }
     kw_str_printf(text, "%s of the load uses %s %s, which stays on one shard. %s", PERCENT(unit->count, workload->load),
                   kind, NAME(name), remedy);

@@ -4,6 +4,8 @@
  */
 #include "cli/assess/workload.h"
 
+#include <stdio.h>
+
 #include "cluster/slot.h"
 
 void kw_workload_deinit(struct kw_workload *workload) {
@@ -65,10 +67,28 @@ static bool is_key(const struct kw_workload *workload, const struct kw_operation
     return key->name.len > 0 && kw_tally_find(&workload->stems, kw_arg_of(stem));
 }
 
+/*
+ * An unused name in KEYS can be a value that only looks like a key, such as a URL with a token. The advice quotes
+ * names, so it gets this one only if a command has used a key with the same prefix.
+ */
+static bool may_be_value(const struct kw_workload *workload, const struct kw_operation_key *key) {
+    char stem[KW_STEM_SIZE];
+    if (key->uses & KW_USE_ACCESSED || !strchr(kw_sampler_stem(key->name, stem), ':')) return false;
+    return !kw_tally_find(&workload->stems, kw_arg_of(stem));
+}
+
+enum { MASK_SIZE = sizeof(" 4294967295") };
+
+/* Returns a name that identifies only the slot. The advice shows it as *, because it starts with a space. */
+static struct kw_arg mask_name(const struct kw_operation_key *key, char out[MASK_SIZE]) {
+    snprintf(out, MASK_SIZE, " %u", slot_of(key));
+    return kw_arg_of(out);
+}
+
 /* Returns false if the operation runs in one slot. Otherwise, fills in a zeroed sample. */
 static bool sample_if_cross_slot(const struct kw_workload *workload, const struct kw_operation *operation,
                                  struct kw_sample *sample) {
-    struct kw_arg names[KW_SAMPLE_KEYS], other = {0}; /* the first key in another slot comes last */
+    const struct kw_operation_key *keys[KW_SAMPLE_KEYS], *other = NULL; /* the first key in another slot comes last */
     size_t count = 0;
     unsigned slot = 0;
     bool declares = false, computes = false, has_values = false, has_empty_value = false;
@@ -81,18 +101,23 @@ static bool sample_if_cross_slot(const struct kw_workload *workload, const struc
             continue;
         }
         if (count == 0) slot = slot_of(key);
-        if (!other.data && slot_of(key) != slot)
-            other = key->name;
+        if (!other && slot_of(key) != slot)
+            other = key;
         else if (count < KW_SAMPLE_KEYS - 1)
-            names[count++] = key->name;
+            keys[count++] = key;
     }
     /* The proxy removes values from KEYS, unless the script computes keys. An empty one is an optional key. */
     bool keeps_values = has_empty_value || (has_values && computes);
-    if (count == 0 || (!other.data && !keeps_values)) return false;
-    if (other.data) names[count++] = other;
+    if (count == 0 || (!other && !keeps_values)) return false;
+    if (other) keys[count++] = other;
     if (computes) sample->traits |= KW_SAMPLE_COMPUTES_KEYS;
     if (!declares) sample->traits |= KW_SAMPLE_DECLARES_NO_KEY;
     if (keeps_values) sample->traits |= KW_SAMPLE_HAS_ARGUMENTS;
+
+    struct kw_arg names[KW_SAMPLE_KEYS];
+    char masks[KW_SAMPLE_KEYS][MASK_SIZE];
+    for (size_t i = 0; i < count; i++)
+        names[i] = may_be_value(workload, keys[i]) ? mask_name(keys[i], masks[i]) : keys[i]->name;
     kw_sampler_set_keys(sample, names, count);
     return true;
 }
@@ -138,10 +163,19 @@ static bool accesses_key(const struct kw_operation *operation) {
     return false;
 }
 
+static void add_used_stems(struct kw_workload *workload, const struct kw_operation *operation) {
+    for (const struct kw_operation_key *key = operation->first; key; key = key->next) {
+        if (!(key->uses & KW_USE_ACCESSED)) continue;
+        char stem[KW_STEM_SIZE];
+        (void)kw_tally_get(&workload->stems, kw_arg_of(kw_sampler_stem(key->name, stem)));
+    }
+}
+
 void kw_workload_add(struct kw_workload *workload, const struct kw_operation *operation) {
     if (!accesses_key(operation)) return;
     workload->operations++;
     workload->load += operation->commands;
+    add_used_stems(workload, operation);
 
     struct kw_sample sample = {0};
     bool is_cross_slot = !operation->is_split && sample_if_cross_slot(workload, operation, &sample);

@@ -6,6 +6,7 @@ import pathlib
 import signal
 import statistics
 import subprocess
+import uuid
 
 import pytest
 
@@ -160,6 +161,19 @@ def test_each_prefix_gets_its_fix(server):
     assert (report["operations"], report["cross_slot"], report["split"]) == (1200, 800, 200)
     shares = {row["prefix"]: row["cross_slot"] / row["operations"] for row in report["prefixes"]}
     assert (shares["cart:*"], shares["limit:*"], shares["page:*"]) == (1, 0, 0)
+
+
+@pytest.mark.core
+@pytest.mark.parametrize("value", ["https://" + VALUE, VALUE + ":password"])
+def test_a_value_that_looks_like_a_key_is_not_printed(server, value):
+    report = report_on(server, repeat(lambda n: [("EVAL", "redis.call('SET', KEYS[1], KEYS[2])", 2, "link:%d" % n, value)]))
+    assert [row["keys"] for row in report["advice"]] == ["* link:*"]
+
+
+@pytest.mark.core
+def test_keys_that_end_in_a_uuid_share_a_prefix(server):
+    report = report_on(server, repeat(lambda n: [("GET", "celery-task-meta-%s" % uuid.uuid5(uuid.NAMESPACE_OID, str(n)))]))
+    assert [row["prefix"] for row in report["prefixes"]] == ["celery-task-meta-*"]
 
 
 @pytest.mark.core
