@@ -202,10 +202,10 @@ export function crossSlot(model) {
   if (!model.advice.length) return empty("None detected.");
   const tones = { colocated: "good", moving: "good", advised: "warn" };
   return table(model.advice,
-    ["Keys", "clip", (row) => literal(row.keys)],
-    ["Per second", "number", (row) => amount(row.per_second)],
+    ["Keys", "clip wrap", (row) => literal(row.keys)],
+    ["Per second", "number wide", (row) => amount(row.per_second)],
     ["Average", "number wide", (row) => micros(row.total_us ? row.total_us / row.commands : NaN)],
-    ["State", "", (row) => state(tones[row.state] ?? "muted", row.state)],
+    ["State", "wide", (row) => state(tones[row.state] ?? "muted", row.state)],
     ["Details", "fill wrap", (row) => [row.reason, row.fix && [" To co-locate the keys, use ", literal(row.fix)]]]);
 }
 

@@ -89,6 +89,15 @@ class Deployment(MonitoredTest):
             backgrounds.add(page.run("getComputedStyle(document.body).backgroundColor"))
         self.assertEqual(len(backgrounds), 2)
 
+    def test_cross_slot_advice_is_readable_on_a_phone(self):
+        c = self.client()
+        for n in range(100):
+            c.pipeline([("MULTI",), ("ZCARD", "ranking"), ("GET", "player:%d" % n), ("LLEN", "history:%d" % n), ("EXEC",)])
+        page = self.open(self.port, width=360)
+        page.wait_text("#crossSlot", "player:*")
+        self.assertTrue(page.run("[...document.querySelectorAll('#crossSlot td')].every((td) => td.scrollWidth <= td.clientWidth)"))
+        self.assertGreater(page.run("document.querySelector('#crossSlot td:last-child').clientWidth"), 150)
+
     def test_errors_have_their_own_axis_and_latency_a_logarithmic_one(self):
         c, page = self.client(), self.open(self.port)
         script = "[...document.querySelectorAll('#traffic figure')].map((f) => [...f.querySelectorAll('[text-anchor=end]')].map((t) => t.textContent))"
