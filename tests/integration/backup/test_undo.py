@@ -268,6 +268,8 @@ class TopologyChanges(UndoTest):
             self.resume(process)
             self.assertEqual((self.source("ZCARD", "board"), self.source("DBSIZE")), (150000, 1))
 
+    @pytest.mark.core
+    @pytest.mark.long
     def test_copy_is_rebuilt_after_a_failover_and_a_failback(self):
         self.source = Deployment(self.addCleanup, 1, 1)
         self.fill_board(150000)
