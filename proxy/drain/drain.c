@@ -10,7 +10,6 @@
 #include "cluster/proxies/proxy_watch.h"
 #include "proxy/core/worker.h"
 #include "proxy/drain/clients.h"
-#include "proxy/drain/virtual_ip.h"
 #include "proxy/meta/sync.h"
 #include "proxy/request/async.h"
 #include "proxy/request/enqueue.h"
@@ -20,6 +19,7 @@ enum {
     /* drain-delay defaults to 0 to keep SIGTERM fast, but a load balancer needs a few health checks to react. */
     COMMAND_DELAY_MIN_S = 5,
     HOLDER_POLL_MS = 50,
+    FIRST_POLL_MS = 2, /* usually there is no holder, and the shutdown should not wait to find that out */
 };
 
 /* The last two are the waiting and closing phases of the final drain. */
@@ -89,6 +89,12 @@ static void find_lock_holders(struct kw_worker *worker, void *ctx) {
     drain->searching_workers--;
 }
 
+static void search_workers(struct kw_drain *drain) {
+    drain->may_have_holders = false;
+    drain->searching_workers = drain->server->worker_count;
+    kw_server_broadcast(drain->server, find_lock_holders, drain);
+}
+
 static void poll_lock_holders(uv_timer_t *timer) {
     struct kw_drain *drain = timer->data;
     bool has_result = drain->searching_workers == 0;
@@ -97,26 +103,24 @@ static void poll_lock_holders(uv_timer_t *timer) {
         drain->closing_ms = kw_clock_ms();
         begin_closing(timer);
     } else if (has_result) {
-        drain->may_have_holders = false;
-        drain->searching_workers = drain->server->worker_count;
-        kw_server_broadcast(drain->server, find_lock_holders, drain);
+        search_workers(drain);
     }
 }
 
 static void await_lock_holders(struct kw_drain *drain) {
     /* A client that took a lock now would not get the whole drain-timeout. */
     atomic_fetch_or(&drain->server->alert.flags, KW_ALERT_LAST_LOCKS);
-    drain->may_have_holders = true;
+    search_workers(drain);
     drain->plan.locks_until_ms = kw_clock_ms() + (uint64_t)drain->plan.grace_s * 1000;
     drain->closing_ms = drain->plan.locks_until_ms;
     if (drain->state != EXIT_PENDING) move(drain, EXIT_PENDING);
-    uv_timer_start(&drain->delay, poll_lock_holders, HOLDER_POLL_MS, HOLDER_POLL_MS);
+    uv_timer_start(&drain->delay, poll_lock_holders, FIRST_POLL_MS, HOLDER_POLL_MS);
 }
 
 static void end_delay(uv_timer_t *timer) {
     struct kw_drain *drain = timer->data;
     bool stops_gracefully = drain->plan.exits && drain->how == KW_DRAIN_GRACEFUL;
-    if (stops_gracefully && kw_virtual_ip_is_local(drain->settings->virtual_ip)) {
+    if (stops_gracefully) {
         await_lock_holders(drain);
     } else {
         begin_closing(timer);

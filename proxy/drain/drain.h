@@ -4,9 +4,9 @@
  *   waiting  /readyz fails and the registry lists the proxy as draining, but clients are served as usual
  *   closing  the workers redirect or close their clients (clients.h)
  *
- * The clients of a virtual IP have no other proxy until the last of them is closed (virtual_ip.h). On its host, the
- * lock holders therefore get their drain-timeout at the end of the final waiting phase, while the others are still
- * served.
+ * The clients of a virtual IP have no other proxy until the last of them is closed (virtual_ip.h), and those of a
+ * lone proxy have none until it has restarted. Lock holders therefore get their drain-timeout at the end of the final
+ * waiting phase, while the others are still served.
  *
  * The current phase is in server->drain_phase. Main thread only.
  */

@@ -275,6 +275,20 @@ class Commands(AttachedTest):
         wait_until(lambda: "Closing 1 client that may still hold a lock" in proxy.log(), what="the warning")
         proxy.stop()
 
+    @pytest.mark.core
+    def test_a_lock_holder_does_not_shut_out_other_clients(self):
+        proxy = self.new_proxy()
+        with proxy.client() as holder, proxy.client() as other:
+            holder.ok("CONFIG", "SET", "drain-timeout", LONG)
+            holder.ok("LOCK", "ACQUIRE", "report", "OWNER", "me", "PX", LONG * 1000, "KEEPALIVE", "CONNECTION")
+            proxy.terminate()
+            wait_until(lambda: drain_status(other)["state"] == "waiting", what="the drain")
+            with proxy.client() as newcomer:
+                self.assertIsNone(newcomer.ok("BLPOP", "empty", 0.2))
+            holder.ok("LOCK", "RELEASE", "report", "OWNER", "me")
+            self.assertEqual(other.read_until_close(), b"")
+        self.assertEqual(proxy.wait(), 0)
+
     def test_remove(self):
         proxy = self.new_proxy()
         self.assertExit(self.cli("proxy", "remove", proxy.addr), 1, "still running")

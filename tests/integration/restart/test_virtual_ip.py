@@ -165,5 +165,5 @@ def test_address_moves_without_refusing_a_connection(stack, case):
     print("%s: %d refused connections, longest stall %.1f s" % (case, refused, stall_s))
     assert proxies[0].wait() == 0
     assert (refused > 0) == is_control
-    assert (stall_s > 4) == is_control
+    assert stall_s <= 4
     wait_reported(hosts[1])

@@ -52,5 +52,5 @@ spec:
   template: {{- include "keyway.podTemplate" (dict
     "root" . "component" "proxy" "selector" $selector "volumes" $volumes
     "args" (list "sh" "/etc/keyway/proxy.sh")
-    "pod" (printf "terminationGracePeriodSeconds: %d" (add $values.drainSeconds (mul 2 $values.shutdownSeconds) 10))
+    "pod" (printf "terminationGracePeriodSeconds: %d" (add $values.drainSeconds (mul 3 $values.shutdownSeconds) 10))
     "container" (include "keyway.proxyContainer" .)) | nindent 4 }}
