@@ -74,5 +74,7 @@ class Queues(harness.ProxyTest):
         self.check_advised_families("rq", sys.executable, "-B", "rq_database.py")
 
     def test_keys_without_common_prefix(self):
-        for program in ("celery_database.py", "sidekiq_database.py"):
-            self.assertIn("numbered database", self.run_and_get_advice(sys.executable, "-B", program)["*"]["reason"])
+        for program, key in (("celery_database.py", "unacked"), ("sidekiq_database.py", "processes")):
+            rows = self.run_and_get_advice(sys.executable, "-B", program)
+            (row,) = (row for keys, row in rows.items() if key in keys.split())
+            self.assertIn("numbered database", row["reason"])
