@@ -306,6 +306,16 @@ static bool set_expiry(struct kw_text key, long long at_ms) {
     return changed || opened.type == RM_TYPE_EMPTY;
 }
 
+/*
+ * The server judges expiry by the time at which the command began. If the clock has stepped back since then, a key or
+ * field that a step keeps for one more millisecond would expire at once, in the middle of the transaction.
+ */
+static long long read_clock_ms(void) {
+    long long now_ms = rm.Milliseconds();
+    long long began_ms = rm.CachedMicroseconds ? rm.CachedMicroseconds() / 1000 : 0;
+    return now_ms > began_ms ? now_ms : began_ms;
+}
+
 static bool may_have_field_ttls(void) {
     return kw_server_catalog_find(KW_LIST(KW_TEXT("HPEXPIRETIME"))) && kw_server_info_may_have_field_ttls();
 }
@@ -397,6 +407,7 @@ static void reply_with(struct kw_text text) {
 
 static struct kw_step_server server = {
     .node = &node,
+    .now_ms = read_clock_ms,
     .call = call,
     .describe = describe,
     .find_keys = find_keys,
@@ -529,7 +540,6 @@ void kw_step_server_init(const struct kw_step_features *features) {
     unsigned char random[SECRET_BYTES];
     rm.GetRandomBytes(random, sizeof(random));
     for (size_t i = 0; i < sizeof(random); i++) snprintf(secret + 2 * i, 3, "%02x", random[i]);
-    server.now_ms = rm.Milliseconds;
     server.features = *features;
     rm.GetRandomBytes((unsigned char *)&node.process, sizeof(node.process));
     node.process &= INT64_MAX;

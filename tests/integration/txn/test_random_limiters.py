@@ -8,7 +8,9 @@ Each call checks all of its counters, and then increments them. It gives a TTL o
 import dataclasses
 import itertools
 import os
+import pathlib
 import random
+import subprocess
 
 import pytest
 
@@ -155,6 +157,12 @@ class Limiters(ComparisonTest):
         merged = int(self.proxy.info()["cross_slot_merged"])
         for worker in [Worker(self.run_calls, self.proxy, limiter, []) for limiter in limiters]:
             worker.finish(300)
+        # Different clients share a batch only while the host is saturated, but the calls of a pipeline always do.
+        with self.proxy.client() as c:
+            for _ in range(15):
+                calls = rng.sample(limiters, 5) * 2
+                for limiter, (old, new, _) in zip(calls, c.pipeline([limiter.script_call() for limiter in calls])):
+                    self.assertEqual(new, [count + 1 for count in old], "a counter has expired in a call of %r" % limiter)
         for limiter in limiters:
             self.check_ttls(self.proxy, limiter)
         self.assertGreater(int(self.proxy.info()["cross_slot_merged"]), merged)
@@ -178,3 +186,25 @@ class FieldLimitersOnRedis(Limiters):
 
 class FieldLimitersOnValkey(FieldLimitersOnRedis):
     SERVER = "valkey-9.1"
+
+
+class FieldLimitersWithUnsteadyClocks(Limiters):
+    """On a busy host, the clock of Valkey 9.1 steps back by itself, but too rarely for a test."""
+
+    FORMS = ("alone", "pipelined")
+    COUNTERS = [FIELD_COUNTER]
+
+    @classmethod
+    def setUpClass(cls):
+        directory = pathlib.Path(harness.temp_dir("clock"))
+        library, program = directory / "clock.so", directory / "redis-server"
+        subprocess.run(["cc", "-shared", "-fPIC", "-o", library, pathlib.Path(__file__).with_name("unsteady_clock.c")], check=True)
+        program.write_text('#!/bin/sh\nLD_PRELOAD=%s exec %s "$@"\n' % (library, harness.newer_server("redis-8.8")))
+        program.chmod(0o755)
+        cls.PROGRAM = str(program)
+        super().setUpClass()
+
+    def check_ttls(self, server, limiter):
+        """A TTL appears longer after the clock has stepped back."""
+        limiter.ttl_ms += 4
+        super().check_ttls(server, limiter)
