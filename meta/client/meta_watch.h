@@ -37,7 +37,7 @@ struct kw_meta_client *kw_meta_watch_client(const struct kw_meta_watch *watch);
 void kw_meta_watch_report(struct kw_meta_watch *watch, const char *settings);
 /* Sets the `draining` field of this proxy in KEYWAY PROXIES. A change is registered at once. */
 void kw_meta_watch_set_draining(struct kw_meta_watch *watch, bool draining);
-/* The same for `virtual_ip`. Copies `ip`, which is "" unless this host has that address. */
+/* Sets the `virtual_ip` field in KEYWAY PROXIES. Copies `ip`, which is "" unless this host has that address. */
 void kw_meta_watch_set_virtual_ip(struct kw_meta_watch *watch, const char *ip);
 /* Reports with the next registration that some writes of this proxy need this many replicas. */
 void kw_meta_watch_set_durable(struct kw_meta_watch *watch, unsigned replicas);

@@ -28,12 +28,12 @@ enum {
  * "SHARD OLD NEW", is therefore stored as KW_EVENT_FAILBACK, and read as KW_EVENT_WRITES_LOST.
  */
 #define KW_WRITES_LOST_TEXT "writes-lost "
-/* The same for KW_EVENT_DISK_FAILED, followed by "SHARD PRIMARY". */
+/* A value with this prefix, followed by "SHARD PRIMARY", is read as KW_EVENT_DISK_FAILED. */
 #define KW_DISK_FAILED_TEXT "node-disk-failed "
-/* The same for KW_EVENT_HOST_DOWN and KW_EVENT_HOST_UP, followed by "0 HOST". */
+/* Values with these prefixes, followed by "0 HOST", are read as KW_EVENT_HOST_DOWN and KW_EVENT_HOST_UP. */
 #define KW_HOST_DOWN_TEXT "host-down "
 #define KW_HOST_UP_TEXT   "host-up "
-/* Likewise for KW_EVENT_FLUSH. A report follows: see cluster/flush_report.h. */
+/* A value with this prefix, followed by a report (cluster/flush_report.h), is read as KW_EVENT_FLUSH. */
 #define KW_FLUSH_TEXT "flush "
 
 /* The comments list the fields that each type sets. The values are stored, so add new types at the end. */
