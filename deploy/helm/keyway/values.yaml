@@ -76,7 +76,7 @@ proxy:
   replicas: 2
   # How long a terminating proxy keeps serving while it is removed from the Service.
   drainSeconds: 10
-  # How long it then waits for open transactions, and again for requests in flight.
+  # How long it then waits for each of these in turn: holders of connection locks, open transactions and requests in flight.
   shutdownSeconds: 10
   config:
     # The default, one per core of the host, ignores the pod's CPU limit.
