@@ -153,7 +153,7 @@ def run_emulated(options):
     builds = {report.CURRENT: harness.bin_path("")}
     if options.baseline:
         builds[report.BASELINE] = baseline.build(BASELINE_COMMIT, ("keyway-proxy", "keyway-meta", "keyway-module"))
-    facts = {**measure.host_info(ignored=["docs", report.RESULTS]), "optimized": is_optimized()}
+    facts = {**measure.host_info(ignored=["docs", "README.md", report.RESULTS]), "version": measure.keyway_version(), "optimized": is_optimized()}
     cells = []
     for shards in options.shards:
         with process_scope():

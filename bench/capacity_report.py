@@ -17,6 +17,15 @@ BEGIN, END = "<!-- Written by ./dev bench capacity --write-docs -->\n", "<!-- En
 CURRENT, BASELINE = "Keyway", "0.1.0"
 SHARDS, WORKERS = (1, 3, 6, 12), 8
 
+# The table at the top of the README. Its readers do not know the benchmark, so each title says what the workload stands for.
+README_SHARDS = (3, 12)
+README_ROWS = {
+    "pipelined": "A cache, with pipelined `GET` and `SET`",
+    "limiter": "A rate limiter script for each user",
+    "bullmq": "24 BullMQ job queues",
+    "transfers": "Only transactions across shards, such as transfers",
+}
+
 # For the most SHARDS, and WORKERS.
 GOALS = [
     Goal("transfers", "capacity", AT_LEAST, 1.3, of=BASELINE),
@@ -81,15 +90,20 @@ def table(header, rows, text_columns=1):
     return "\n".join(lines) + "\n"
 
 
-def provenance(cells):
-    def distinct(fact):
-        return ", ".join(sorted({str(cell["facts"][fact]) for cell in cells}))
+def distinct(cells, fact):
+    return ", ".join(sorted({str(cell["facts"][fact]) for cell in cells}))
 
+
+def warning(cells):
+    return "**%s**\n" % caveat(cells) if caveat(cells) else ""
+
+
+def provenance(cells):
+    version, commit, redis, processors, processor = (distinct(cells, fact) for fact in ("version", "commit", "redis", "processors", "processor"))
     loads = [sample["host_load"] for cell in cells for samples in cell["samples"].values() for sample in samples]
-    warning = "**%s**\n" % caveat(cells) if caveat(cells) else ""
     return (
-        f"{warning}Measured on emulated cores, with Redis {distinct('redis')}, at commit {distinct('commit')}.\n"
-        f"The host had {distinct('processors')} CPUs ({distinct('processor')}) and a load average of {min(loads)} to {max(loads)}.\n"
+        f"{warning(cells)}Measured on emulated cores, with Keyway {version} at commit {commit} and Redis {redis}.\n"
+        f"The host had {processors} CPUs ({processor}) and a load average of {min(loads)} to {max(loads)}.\n"
     )
 
 
@@ -99,6 +113,18 @@ def summary(cells):
         pairs = zip(series(cells, name, "capacity"), series(cells, name, "cpu"))
         rows.append([workload.title, *("-" if capacity is None else "**%.1f** (%.1f)" % (capacity, cpu) for capacity, cpu in pairs)])
     return table(["Workload", *(plural(shards, "shard") for shards in SHARDS)], rows) + "\n" + provenance(cells)
+
+
+def readme_summary(cells):
+    rows = []
+    for name, title in README_ROWS.items():
+        capacities = [figure(cells, name, shards, "capacity") for shards in README_SHARDS]
+        rows.append([title, *("-" if capacity is None else "%.1f×" % capacity for capacity in capacities)])
+    return table(["Throughput, relative to one plain server", *(plural(shards, "shard") for shards in README_SHARDS)], rows) + (
+        f"\n{warning(cells)}Measured with Keyway {distinct(cells, 'version')} on [emulated cores](docs/reference/benchmarks.md#capacity), "
+        "without network delay. Expect an error of about 20%.\n"
+        "A figure can exceed the number of shards, because the proxy batches the requests of many clients.\n"
+    )
 
 
 def goal_rows(cells):
@@ -154,7 +180,12 @@ def published_files():
     if not main:
         raise SystemExit("bench: There are no results to publish. Run `./dev bench capacity --save` first.")
     files = {docs.DOCS / "images/bench-capacity.svg": chart(main)}
-    for page, section in (("deploy/capacity.md", summary(main)), ("reference/benchmark-results.md", details(cells))):
+    sections = {
+        docs.REPO / "README.md": readme_summary(main),
+        docs.DOCS / "deploy/capacity.md": summary(main),
+        docs.DOCS / "reference/benchmark-results.md": details(cells),
+    }
+    for page, section in sections.items():
         text = docs.read(page)
-        files[docs.DOCS / page] = text[: text.index(BEGIN)] + BEGIN + "\n" + section + "\n" + text[text.index(END) :]
+        files[page] = text[: text.index(BEGIN)] + BEGIN + "\n" + section + "\n" + text[text.index(END) :]
     return files

@@ -187,7 +187,7 @@ def render(results, gigabytes):
             notes.append("- `%s` must stay down. A forced failover broke the guarantee that %s." % (name, broken_guarantees(sides["keyway"])))
         elif find(name).margin:
             notes.append("- `%s` may have up to %d more errors on Keyway. %s" % (name, find(name).margin, find(name).why))
-    heading = "Each cell shows Keyway / Redis Cluster, with %s on %d CPUs." % (harness.server_release(), os.cpu_count())
+    heading = events_busy.provenance() + " Each cell shows Keyway / Redis Cluster."
     return "\n\n".join(filter(None, [heading, "\n".join("| %s |" % " | ".join(row) for row in rows), "\n".join(notes)])) + "\n"
 
 

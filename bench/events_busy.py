@@ -19,6 +19,7 @@ import events_busy_load
 import events_sides
 import generator
 import harness
+import measure
 import meta_harness
 from events_host import Unavailable
 
@@ -215,6 +216,10 @@ def cpu_ratio(cpu):
     return statistics.median(new / old for new, old in zip(cpu[KEYWAY], cpu[PREVIOUS]))
 
 
+def provenance():
+    return "Measured with %s and %s on %d CPUs." % (measure.keyway_build(), harness.server_release(), os.cpu_count())
+
+
 def render(results, cpu):
     rows = [["Workload", "Side", "Faults without an error", "Errors: crashes", "Freezes", "Lost hosts", "Doubled or reordered", "Lost writes", "Longest pause, s"]]
     rows.append(["---", "---"] + ["--:"] * 7)
@@ -224,7 +229,7 @@ def render(results, cpu):
                 clean = "%d of %d" % (sum(not fault["errors"] for fault in faults), len(faults))
                 counts = [errors(faults, "crash"), errors(faults, "freeze"), errors(faults, "lost host", "lost replica"), wrong_writes(faults), total(faults, "lost")]
                 rows.append([workload.title, side, clean, *map("{:,}".format, counts), "%.1f" % max(fault["pause_s"] for fault in faults)])
-    parts = ["Measured with %s on %d CPUs." % (harness.server_release(), os.cpu_count()), "\n".join("| %s |" % " | ".join(row) for row in rows)]
+    parts = [provenance(), "\n".join("| %s |" % " | ".join(row) for row in rows)]
     if cpu:
         medians = [statistics.median(cpu[side]) for side in (KEYWAY, PREVIOUS)]
         parts.append("Without faults, the nodes use %.1f µs of CPU time per `SET`, and %.1f µs with %s. The median ratio is %.2f." % (*medians, PREVIOUS, cpu_ratio(cpu)))

@@ -149,6 +149,16 @@ def short_version(line):
     return found.group(0) if found else line.strip()
 
 
+def keyway_version():
+    """Returns the version of the measured programs, without the suffix of a development build."""
+    return re.split("[+~]", version_of(harness.bin_path("keyway-proxy")))[0]
+
+
+def keyway_build():
+    """Names the measured build above a published table."""
+    return "Keyway %s at commit %s" % (keyway_version(), host_info(ignored=["docs", "README.md", "bench/*.json"])["commit"])
+
+
 def cpu_model():
     with open("/proc/cpuinfo") as f:
         found = re.search(r"^model name\s*:\s*(.*)$", f.read(), re.M)
