@@ -57,6 +57,7 @@ void kw_connection_cmd_select(struct kw_command_call *call) {
     unsigned database;
     if (!kw_handler_database_arg(call->session, &call->argv[1], &database, call->out)) return;
     kw_session_select(call->session, database);
+    kw_tracking_follow_database(call->session);
     kw_str_resp_simple(call->out, "OK");
 }
 
@@ -162,9 +163,7 @@ void kw_connection_cmd_hello(struct kw_command_call *call) {
         return;
     }
     if (name) set_text(&kw_session_cold(call->session)->name, name);
-    bool changed = kw_session_resp(call->session) != version;
     call->session->pipeline.resp3 = version == 3;
-    if (changed) kw_tracking_switch_protocol(call->session);
     hello_reply(call);
 }
 

@@ -31,6 +31,7 @@ static int prepare_members(struct kw_link *link, struct kw_request *const *membe
         if (members[i]->plan.flags & KW_REQF_RUNS_SCRIPTS) kw_script_preload_prepare(link, members[i], NULL, 0);
     }
     link->repeated++; /* some members may have waited a long time */
+    if (kw_link_match_protocol(link, members[0])) return KW_ENOMEM;
     return kw_link_set_no_touch(link, members[0]->pipeline->no_touch);
 }
 

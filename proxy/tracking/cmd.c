@@ -4,7 +4,6 @@
  */
 #include "base/alloc.h"
 #include "base/args.h"
-#include "cluster/keyspace/namespace.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/meta/peer_task.h"
@@ -59,12 +58,6 @@ static void parse_option(struct kw_command_call *call, struct tracking_args *arg
     }
 }
 
-/* Returns a stored prefix in the form that the client sent. */
-static struct kw_arg client_prefix(const struct kw_arg *prefix) {
-    const struct kw_namespace *ns = kw_namespace_get(kw_namespace_database_of(prefix->data, prefix->len));
-    return ns ? kw_namespace_restore(ns, prefix->data, prefix->len, NULL) : *prefix;
-}
-
 /* Returns the first prefix at or after index `from` that overlaps `prefix`, or NULL. */
 static const struct kw_arg *find_overlap(const struct kw_arg *prefix, const struct kw_args *others, size_t from) {
     for (size_t i = from; i < others->argc; i++) {
@@ -81,7 +74,7 @@ static bool check_prefixes(struct kw_str *out, const struct kw_tracking_options 
         const struct kw_arg *existing = current ? find_overlap(added, &current->prefixes, 0) : NULL;
         const struct kw_arg *clash = existing ? existing : find_overlap(added, &options->prefixes, i + 1);
         if (!clash) continue;
-        struct kw_arg shown = client_prefix(added), other = client_prefix(clash);
+        struct kw_arg shown = kw_tracking_client_prefix(added), other = kw_tracking_client_prefix(clash);
         kw_str_resp_error(
             out, "ERR Prefix '%.*s' overlaps with %s prefix '%.*s'. Prefixes for a single client must not overlap.",
             (int)shown.len, shown.data, existing ? "an existing" : "another provided", (int)other.len, other.data);
@@ -256,7 +249,7 @@ void kw_tracking_cmd_info(struct kw_command_call *call) {
     kw_str_resp_text(call->out, "prefixes");
     kw_str_resp_array(call->out, current ? current->prefixes.argc : 0);
     for (size_t i = 0; current && i < current->prefixes.argc; i++) {
-        struct kw_arg prefix = client_prefix(&current->prefixes.argv[i]);
+        struct kw_arg prefix = kw_tracking_client_prefix(&current->prefixes.argv[i]);
         kw_str_resp_bulk(call->out, prefix.data, prefix.len);
     }
 }

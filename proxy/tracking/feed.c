@@ -1,6 +1,7 @@
 /*
  * The backend connections with CLIENT TRACKING, which a worker's clients share. In RESP3, one link to a node carries
  * both replies and invalidations. RESP2 cannot, so a second link receives the invalidations through REDIRECT.
+ * The feed for BCAST with NOLOOP always has that second link, so its first can switch to the protocol of each request.
  *
  * A node cannot drop or widen a connection's prefix. New links then replace the old ones, which stay open until they
  * have delivered everything from before. Losing a link flushes the caches that depend on it.
@@ -25,6 +26,7 @@ struct kw_tracking_source {
     struct kw_link *invalidations; /* borrowed; NULL in RESP3 */
     unsigned pending;              /* CLIENT TRACKING commands without a reply */
     unsigned pings;                /* a replaced source closes after their replies */
+    unsigned drain_pings;          /* those of kw_tracking_feed_drain() without a reply */
     bool confirmed;                /* the node has accepted the first CLIENT TRACKING */
 };
 
@@ -59,6 +61,24 @@ static void on_lost(struct kw_link *link) {
     if (was_tracking) kw_tracking_flush_feed(feed);
 }
 
+static void finish_flush(struct kw_tracking_feed *feed) {
+    feed->flush_due_us = 0;
+    kw_tracking_flush_feed(feed);
+}
+
+/*
+ * Every shard reports a FLUSHALL, but a client should get one message. With BCAST, that message must be the last. Other
+ * connections can fill the client's cache, and could otherwise read from a shard that has not been flushed yet.
+ */
+static void on_flushed(struct kw_tracking_feed *feed) {
+    if (!kw_tracking_feed_is_bcast(feed)) {
+        kw_tracking_flush_feed(feed);
+    } else if (!feed->flush_due_us) {
+        feed->flush_due_us = kw_worker_now_us(feed->worker) + KW_TRACKING_FLUSH_DELAY_US;
+        kw_tracking_feed_drain(feed);
+    }
+}
+
 /* An invalidation has an array of keys, or null after FLUSHALL. */
 static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
     static const char head[] = KW_INVALIDATE_HEAD;
@@ -71,7 +91,7 @@ static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
         struct kw_arg *keys = kw_calloc(count + 1, sizeof(*keys));
         for (size_t i = 0; i < count; i++) keys[i] = kw_resp_take_string(&reader);
         if (reader.failed) {
-            kw_tracking_flush_feed(feed);
+            on_flushed(feed);
         } else {
             kw_tracking_on_change(feed, keys, count, NULL);
         }
@@ -83,6 +103,41 @@ static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
 static void on_answered(struct kw_link *link, struct kw_request *req) {
     const struct kw_tracking_source *source = link->owner_ref;
     kw_tracking_reads_on_answer(source->feed, req, !source->invalidations && is_current(source));
+}
+
+/* ---- Draining */
+
+bool kw_tracking_feed_is_drained(const struct kw_tracking_feed *feed) {
+    for (const struct kw_tracking_source *at = LIST_FIRST(&feed->sources); at; at = LIST_NEXT(at, entry)) {
+        if (at->drain_pings > 0) return false;
+    }
+    return true;
+}
+
+static void on_drain_reply(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text KW_UNUSED,
+                           size_t len KW_UNUSED) {
+    struct kw_tracking_source *source = link->owner_ref;
+    if (!source) return;
+    struct kw_tracking_feed *feed = source->feed;
+    source->drain_pings--;
+    if (!kw_tracking_feed_is_drained(feed)) return;
+    if (feed->flush_due_us) finish_flush(feed);
+    kw_tracking_on_drained(feed);
+}
+
+/* Sends PING on the source's links, and returns how many were sent. */
+static unsigned send_pings(const struct kw_tracking_source *source, const struct kw_reply_handler *handler) {
+    unsigned sent = 0;
+    if (source->data) sent += !kw_internal_request_send(source->data, handler, "PING");
+    if (source->invalidations) sent += !kw_internal_request_send(source->invalidations, handler, "PING");
+    return sent;
+}
+
+void kw_tracking_feed_drain(struct kw_tracking_feed *feed) {
+    static const struct kw_reply_handler handler = {.reply = on_drain_reply};
+    for (struct kw_tracking_source *at = LIST_FIRST(&feed->sources); at; at = LIST_NEXT(at, entry)) {
+        if (at->confirmed) at->drain_pings += send_pings(at, &handler);
+    }
 }
 
 /* ---- Setup */
@@ -100,8 +155,7 @@ static bool relieve_predecessors(const struct kw_tracking_source *source) {
     for (struct kw_tracking_source *old = LIST_FIRST(&source->feed->sources); old; old = LIST_NEXT(old, entry)) {
         if (old == source || old->node != source->node || old->pings) continue;
         was_covered |= old->confirmed;
-        if (old->data) old->pings += !kw_internal_request_send(old->data, &handler, "PING");
-        if (old->invalidations) old->pings += !kw_internal_request_send(old->invalidations, &handler, "PING");
+        old->pings = send_pings(old, &handler);
     }
     return was_covered;
 }
@@ -155,6 +209,7 @@ static void open_data(struct kw_tracking_source *source) {
         close_source(source);
         return;
     }
+    source->data->mixes_protocols = source->feed->kind == KW_FEED_NOLOOP;
     send_tracking_on(source, source->feed->prefixes.argv, source->feed->prefixes.argc);
 }
 
@@ -265,6 +320,9 @@ void kw_tracking_feed_tick(struct kw_tracking_feed *feed, bool is_used) {
         close_source(source);
     }
     if (!kw_tracking_feed_is_bcast(feed)) return;
-    if (!is_used || (feed->prune_us && kw_worker_now_us(feed->worker) >= feed->prune_us)) prune(feed);
+    uint64_t now_us = kw_worker_now_us(feed->worker);
+    if (feed->flush_due_us && now_us >= feed->flush_due_us) finish_flush(feed);
+    bool is_prune_due = feed->prune_us && now_us >= feed->prune_us && LIST_EMPTY(&feed->leavers);
+    if (!is_used || is_prune_due) prune(feed);
     if (is_used) open_all(feed);
 }

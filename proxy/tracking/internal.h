@@ -25,30 +25,38 @@ enum kw_tracking_feed_kind {
     KW_FEED_KINDS,
 };
 
-/* A worker's links with the same CLIENT TRACKING options and protocol, one for each node in use. */
+/*
+ * A worker's links with the same CLIENT TRACKING options, one for each node in use. In the default mode, each protocol
+ * has its own feeds. With BCAST, clients of both protocols share one, so HELLO does not interrupt their invalidations.
+ */
 struct kw_tracking_feed {
     struct kw_worker *worker;
     enum kw_tracking_feed_kind kind;
     int resp;
     LIST_HEAD(, kw_tracker) listeners;       /* borrowed; they get its invalidations, whatever they have read */
+    LIST_HEAD(, kw_tracker) leavers;         /* borrowed; they get them until their new feed has taken over */
     LIST_HEAD(, kw_tracking_source) sources; /* owned */
     struct kw_tracking_source **current;     /* owned array, by node->index; the sources that have not been replaced */
     unsigned current_size;
     struct kw_args prefixes; /* BCAST: they cover those of all listeners, and do not overlap */
     uint64_t prune_us;       /* when to drop the prefixes of listeners that have left; 0: none has */
+    uint64_t flush_due_us;   /* BCAST: when to pass on a node's flush without waiting for the others; 0: none waits */
 };
 
 /* A client with CLIENT TRACKING. Its session owns it. */
 struct kw_tracker {
-    LIST_ENTRY(kw_tracker) entry, listener_entry;
+    LIST_ENTRY(kw_tracker) entry, listener_entry, leaver_entry;
     struct kw_session *session; /* borrowed */
     struct kw_tracking_options options;
     struct kw_tracking_feed *feed;       /* the feed that it listens to, or NULL */
+    struct kw_tracking_feed *old_feed;   /* the feed that it is leaving because NOLOOP has changed, or NULL */
     struct kw_args prefixes;             /* BCAST: those that the stored names of its keys can have */
+    unsigned databases;                  /* BCAST: a bit for each database that `prefixes` covers */
     LIST_HEAD(, kw_tracking_read) reads; /* owned */
     enum kw_caching caching_next;        /* pending CLIENT CACHING for the next command */
     struct kw_request *confirm;          /* borrowed; CLIENT TRACKING, completed when all nodes confirm */
     uint64_t confirm_due_us;
+    uint64_t gap_due_us;     /* with `has_gap`: when to flush its cache without waiting longer; 0: not due */
     uint32_t flushed_at;     /* worker->tracking_clock at its last flush; earlier reads are void */
     struct kw_args repeated; /* with `reads_any_key`: keys that were invalidated while requests were pending */
     struct kw_args held;     /* invalidated keys that wait for the reply to the client's own write across slots */
@@ -58,6 +66,7 @@ struct kw_tracker {
     bool broken;             /* its REDIRECT target has disconnected */
     bool flushed;            /* its cache was flushed, and it has read nothing since */
     bool has_gap;            /* BCAST: invalidations may be missed until all nodes confirm */
+    bool drains_old_feed;    /* the new feed is confirmed, and the old one is delivering its last invalidations */
     bool after_reply;        /* messages must follow the reply that is about to be written */
     bool flush_queued;       /* an outbox has a flush for its target, which covers any further invalidations */
     bool must_close;         /* a message could not be delivered, so the next tick closes it */
@@ -70,6 +79,7 @@ struct kw_tracking_target {
 };
 
 enum { KW_RECENT_BUCKETS = 4096 };
+enum { KW_TRACKING_FLUSH_DELAY_US = 200 * 1000 }; /* how long a slow node can delay a flush for a client with BCAST */
 
 struct kw_tracking_state {
     LIST_HEAD(, kw_tracker) trackers;
@@ -95,6 +105,8 @@ struct kw_tracking_state {
 
 /* Returns the session's tracker, or NULL. */
 struct kw_tracker *kw_tracking_tracker_of(const struct kw_session *session);
+/* Returns a stored prefix in the form that the client sent. */
+struct kw_arg kw_tracking_client_prefix(const struct kw_arg *prefix);
 /* Returns true if the name starts with one of the prefixes. */
 bool kw_tracking_prefixes_match(const struct kw_args *prefixes, struct kw_arg name);
 /* Invalidates those of the keys that can concern the client, with one message unless some must wait for a reply. */
@@ -105,13 +117,16 @@ void kw_tracking_release(struct kw_tracker *tracker);
 void kw_tracking_on_target_gone(struct kw_tracker *tracker);
 /* Invalidates the client's entire cache, and the replies to its pending reads. */
 void kw_tracking_flush(struct kw_tracker *tracker);
-/* Does that for every client that depends on the feed. */
+/* Does that for every client that depends on the feed. A client with BCAST gets a message even if it has just had one.
+ */
 void kw_tracking_flush_feed(struct kw_tracking_feed *feed);
 /* Distributes a feed's invalidation. `except` is a client to leave out, or NULL. */
 void kw_tracking_on_change(struct kw_tracking_feed *feed, const struct kw_arg *keys, size_t count,
                            const struct kw_tracker *except);
 /* Call when a node has confirmed a BCAST feed's prefixes. `after_gap`: it has not reported changes until now. */
 void kw_tracking_on_confirmed(struct kw_tracking_feed *feed, bool after_gap);
+/* Call when kw_tracking_feed_drain() has finished. */
+void kw_tracking_on_drained(struct kw_tracking_feed *feed);
 
 /* ---- redirect.c */
 
@@ -140,6 +155,10 @@ struct kw_link *kw_tracking_feed_link(struct kw_tracking_feed *feed, struct kw_n
 void kw_tracking_feed_add_prefixes(struct kw_tracking_feed *feed, const struct kw_args *prefixes);
 /* Returns true if every primary has confirmed the feed's prefixes. */
 bool kw_tracking_feed_is_confirmed(const struct kw_tracking_feed *feed);
+/* Sends PING on the feed's links. Once all have replied, the feed has reported every change from before this call. */
+void kw_tracking_feed_drain(struct kw_tracking_feed *feed);
+/* Returns true if no such PING is in flight. */
+bool kw_tracking_feed_is_drained(const struct kw_tracking_feed *feed);
 /* Opens missing links, and closes those that are not needed, which is all of them unless `is_used`. */
 void kw_tracking_feed_tick(struct kw_tracking_feed *feed, bool is_used);
 

@@ -143,10 +143,19 @@ void kw_tracking_flush(struct kw_tracker *tracker) {
     tracker->flushed = tracker->acknowledged;
 }
 
+/* With BCAST, the client's own writes or its other connections may have filled its cache since the last flush. */
+static void flush_again(struct kw_tracker *tracker) {
+    tracker->flushed = false;
+    kw_tracking_flush(tracker);
+}
+
 void kw_tracking_flush_feed(struct kw_tracking_feed *feed) {
     FOR_EACH_TRACKER(tracker, &feed->worker->tracking->trackers, entry) {
-        if (kw_tracking_feed_is_bcast(feed) ? tracker->feed == feed : !tracker->options.bcast)
-            kw_tracking_flush(tracker);
+        if (!kw_tracking_feed_is_bcast(feed)) {
+            if (!tracker->options.bcast) kw_tracking_flush(tracker);
+        } else if (tracker->feed == feed || tracker->old_feed == feed) {
+            flush_again(tracker);
+        }
     }
 }
 
@@ -181,6 +190,7 @@ void kw_tracking_on_change(struct kw_tracking_feed *feed, const struct kw_arg *k
         kw_tracking_invalidate(tracker, keys, count);
         if (tracker->reads_any_key && tracker->session->pipeline.queue_head) repeat_later(tracker, keys, count);
     }
+    FOR_EACH_TRACKER(tracker, &feed->leavers, leaver_entry) kw_tracking_invalidate(tracker, keys, count);
 }
 
 /* ---- Listening */
@@ -193,19 +203,67 @@ static void listen_to(struct kw_tracker *tracker, struct kw_tracking_feed *feed)
     tracker->feed = feed;
 }
 
-/* Moves a client with BCAST to the feed for its options and protocol, and adds its prefixes there. */
+static void leave_old_feed(struct kw_tracker *tracker) {
+    if (tracker->old_feed) LIST_REMOVE(tracker, leaver_entry);
+    tracker->old_feed = NULL;
+    tracker->drains_old_feed = false;
+}
+
+struct kw_arg kw_tracking_client_prefix(const struct kw_arg *prefix) {
+    const struct kw_namespace *ns = kw_namespace_get(kw_namespace_database_of(prefix->data, prefix->len));
+    return ns ? kw_namespace_restore(ns, prefix->data, prefix->len, NULL) : *prefix;
+}
+
+/* Adds the prefixes that the stored names can have, in every database that the client has used. */
+static void add_stored_prefixes(struct kw_tracker *tracker, const struct kw_arg *prefix) {
+    kw_args_add(&tracker->prefixes, prefix, 1);
+    kw_families_add_prefixes(kw_namespace_families(), *prefix, &tracker->prefixes);
+    if (prefix->len == 0) return; /* it matches the keys of all databases */
+
+    struct kw_arg name = kw_tracking_client_prefix(prefix);
+    unsigned own_database = kw_namespace_database_of(prefix->data, prefix->len);
+    for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
+        if (database == own_database || !(tracker->databases & 1U << database)) continue;
+        struct kw_str stored = {0};
+        kw_namespace_append_stored(kw_namespace_get(database), &name, &stored);
+        kw_args_add(&tracker->prefixes, &(struct kw_arg){stored.len ? stored.data : "", stored.len}, 1);
+        if (database == 0) kw_families_add_prefixes(kw_namespace_families(), name, &tracker->prefixes);
+        kw_str_deinit(&stored);
+    }
+}
+
+/*
+ * Moves a client with BCAST to the feed for its options, and adds its prefixes there. If it had another feed, it also
+ * listens to that one until finish_handover().
+ */
 static void subscribe(struct kw_tracker *tracker) {
     const struct kw_tracking_options *options = &tracker->options;
     struct kw_tracking_feed(*feeds)[2] = tracker->session->worker->tracking->feeds;
-    struct kw_tracking_feed *feed =
-        options->noloop ? &feeds[KW_FEED_NOLOOP][tracker->session->pipeline.resp3] : &feeds[KW_FEED_PREFIXES][1];
-    tracker->has_gap |= tracker->acknowledged && tracker->feed != feed;
+    struct kw_tracking_feed *feed = options->noloop ? &feeds[KW_FEED_NOLOOP][0] : &feeds[KW_FEED_PREFIXES][1];
+    if (tracker->feed && tracker->feed != feed) {
+        KW_ASSERT(!tracker->old_feed && tracker->confirm);
+        tracker->old_feed = tracker->feed;
+        LIST_INSERT_HEAD(&tracker->old_feed->leavers, tracker, leaver_entry);
+    }
     listen_to(tracker, feed);
+    tracker->databases |= 1U << tracker->session->pipeline.database;
     kw_args_deinit(&tracker->prefixes);
-    kw_args_add(&tracker->prefixes, options->prefixes.argv, options->prefixes.argc);
-    for (size_t i = 0; i < options->prefixes.argc; i++)
-        kw_families_add_prefixes(kw_namespace_families(), options->prefixes.argv[i], &tracker->prefixes);
+    for (size_t i = 0; i < options->prefixes.argc; i++) add_stored_prefixes(tracker, &options->prefixes.argv[i]);
     kw_tracking_feed_add_prefixes(feed, &tracker->prefixes);
+}
+
+/* The client may have missed a change. It gets a flush when all nodes have confirmed, and another if that takes long.
+ */
+static void note_gap(struct kw_tracker *tracker) {
+    tracker->has_gap = true;
+    if (tracker->gap_due_us) return;
+    tracker->gap_due_us = kw_worker_now_us(tracker->session->worker) + KW_TRACKING_FLUSH_DELAY_US;
+}
+
+/* Subscribes a client that cannot wait for the nodes. If they have to confirm new prefixes, a flush follows. */
+static void subscribe_without_waiting(struct kw_tracker *tracker) {
+    subscribe(tracker);
+    if (tracker->acknowledged && !kw_tracking_feed_is_confirmed(tracker->feed)) note_gap(tracker);
 }
 
 static void finish_confirm(struct kw_tracker *tracker, const char *reply) {
@@ -216,38 +274,56 @@ static void finish_confirm(struct kw_tracker *tracker, const char *reply) {
     kw_async_finish(tracker->session->worker, req, &(struct kw_str){.data = (char *)reply, .len = strlen(reply)});
 }
 
-static void settle(struct kw_tracker *tracker, bool is_confirmed) {
-    if (is_confirmed) finish_confirm(tracker, "+OK\r\n");
-    if (tracker->has_gap && !tracker->confirm) kw_tracking_flush(tracker);
-    if (is_confirmed) tracker->has_gap = false;
+/*
+ * Leaves the old feed once the new one is confirmed. A change from just before that confirmation may still be in flight
+ * on the old feed, and nowhere else. Returns false until it must have arrived.
+ */
+static bool finish_handover(struct kw_tracker *tracker) {
+    if (!tracker->drains_old_feed) kw_tracking_feed_drain(tracker->old_feed);
+    tracker->drains_old_feed = true;
+    if (!kw_tracking_feed_is_drained(tracker->old_feed)) return false;
+    tracker->has_gap |= !kw_tracking_feed_is_confirmed(tracker->old_feed);
+    leave_old_feed(tracker);
+    return true;
+}
+
+/* Finishes what a client with BCAST is waiting for, if every node has confirmed its feed. */
+static void settle(struct kw_tracker *tracker) {
+    bool is_waiting = tracker->confirm || tracker->has_gap;
+    if (!is_waiting || !kw_tracking_feed_is_confirmed(tracker->feed)) return;
+    if (tracker->old_feed && !finish_handover(tracker)) return;
+    finish_confirm(tracker, "+OK\r\n");
+    if (tracker->has_gap) flush_again(tracker);
+    tracker->has_gap = false;
+    tracker->gap_due_us = 0;
 }
 
 void kw_tracking_on_confirmed(struct kw_tracking_feed *feed, bool after_gap) {
-    bool is_confirmed = kw_tracking_feed_is_confirmed(feed);
     FOR_EACH_TRACKER(tracker, &feed->listeners, listener_entry) {
-        if (after_gap && tracker->acknowledged) {
-            tracker->flushed = false; /* other connections may have filled its cache during the gap */
-            kw_tracking_flush(tracker);
-        }
-        settle(tracker, is_confirmed);
+        bool has_missed = after_gap && tracker->acknowledged && !tracker->old_feed;
+        if (has_missed || tracker->has_gap) note_gap(tracker);
+        settle(tracker);
     }
 }
 
-static void resubscribe(struct kw_tracker *tracker) {
-    if (!tracker->options.bcast) return;
-    subscribe(tracker);
-    settle(tracker, kw_tracking_feed_is_confirmed(tracker->feed));
+void kw_tracking_on_drained(struct kw_tracking_feed *feed) {
+    struct kw_tracker *next;
+    for (struct kw_tracker *tracker = LIST_FIRST(&feed->leavers); tracker; tracker = next) {
+        next = LIST_NEXT(tracker, leaver_entry);
+        settle(tracker);
+    }
 }
 
-void kw_tracking_switch_protocol(struct kw_session *session) {
-    if (session->pipeline.tracking) resubscribe(kw_tracking_tracker_of(session));
+void kw_tracking_follow_database(struct kw_session *session) {
+    struct kw_tracker *tracker = kw_tracking_tracker_of(session);
+    if (!tracker || !tracker->options.bcast || tracker->databases & 1U << session->pipeline.database) return;
+    subscribe_without_waiting(tracker);
 }
 
 void kw_tracking_rename_all(struct kw_worker *worker) {
     kw_tracking_flush_all(worker);
     FOR_EACH_TRACKER(tracker, &worker->tracking->trackers, entry) {
-        tracker->has_gap = tracker->options.bcast && tracker->acknowledged;
-        resubscribe(tracker);
+        if (tracker->options.bcast) subscribe_without_waiting(tracker);
     }
 }
 
@@ -293,8 +369,12 @@ void kw_tracking_start(struct kw_session *session, struct kw_tracking_options *o
     struct kw_tracker *tracker = set_options(session, options);
     tracker->confirm = req;
     tracker->confirm_due_us = kw_worker_now_us(session->worker) + kw_request_timeout_us(session->worker);
-    if (!tracker->options.bcast) finish_confirm(tracker, "+OK\r\n");
-    resubscribe(tracker);
+    if (tracker->options.bcast) {
+        subscribe(tracker);
+        settle(tracker);
+    } else {
+        finish_confirm(tracker, "+OK\r\n");
+    }
 }
 
 void kw_tracking_restore(struct kw_session *session, struct kw_tracking_options *options, enum kw_caching caching) {
@@ -302,7 +382,7 @@ void kw_tracking_restore(struct kw_session *session, struct kw_tracking_options 
     tracker->caching_next = caching;
     tracker->acknowledged = true;
     kw_tracking_flush(tracker);
-    resubscribe(tracker);
+    if (tracker->options.bcast) subscribe_without_waiting(tracker);
 }
 
 void kw_tracking_stop(struct kw_session *session) {
@@ -314,6 +394,7 @@ void kw_tracking_stop(struct kw_session *session) {
     finish_confirm(tracker,
                    "-CLUSTERDOWN Cannot reach every primary within 'request-timeout'. Tracking is not enabled.\r\n");
     listen_to(tracker, NULL);
+    leave_old_feed(tracker);
     kw_tracking_reads_forget(tracker);
     LIST_REMOVE(tracker, entry);
     kw_args_deinit(&tracker->options.prefixes);
@@ -333,6 +414,7 @@ enum kw_caching kw_tracking_pending_caching(const struct kw_session *session) {
 
 void kw_tracking_next_command(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_tracker *tracker = kw_tracking_tracker_of(session);
+    kw_tracking_follow_database(session); /* a SELECT in MULTI applies to the commands that are queued after it */
     /* CLIENT CACHING before MULTI applies until EXEC has finished. */
     bool in_transaction = session->transaction || session->pipeline.cold->capture;
     if (!in_transaction) set_caching(tracker, tracker->caching_next);
@@ -349,6 +431,15 @@ void kw_tracking_init(struct kw_worker *worker) {
             (struct kw_tracking_feed){.worker = worker, .kind = (enum kw_tracking_feed_kind)(i / 2), .resp = 2 + i % 2};
 }
 
+/* Covers a node that is slow to confirm, and a link that was lost while the client waited for it. */
+static void check_waits(struct kw_tracker *tracker) {
+    uint64_t now_us = kw_worker_now_us(tracker->session->worker);
+    settle(tracker);
+    if (!tracker->gap_due_us || now_us < tracker->gap_due_us) return;
+    tracker->gap_due_us = 0;
+    flush_again(tracker);
+}
+
 void kw_tracking_tick(struct kw_worker *worker) {
     struct kw_tracking_state *state = worker->tracking;
     struct kw_tracker *next;
@@ -359,6 +450,7 @@ void kw_tracking_tick(struct kw_worker *worker) {
         has_readers |= !tracker->options.bcast;
         if (tracker->session->pipeline.blocked || kw_worker_now_us(worker) >= tracker->held_until_us)
             kw_tracking_release(tracker);
+        if (tracker->options.bcast) check_waits(tracker);
         if (tracker->must_close) {
             kw_session_close(tracker->session);
         } else if (tracker->confirm && kw_worker_now_us(worker) >= tracker->confirm_due_us) {
@@ -367,7 +459,8 @@ void kw_tracking_tick(struct kw_worker *worker) {
     }
     for (int i = 0; i < KW_FEED_KINDS * 2; i++) {
         struct kw_tracking_feed *feed = &state->feeds[i / 2][i % 2];
-        kw_tracking_feed_tick(feed, kw_tracking_feed_is_bcast(feed) ? !LIST_EMPTY(&feed->listeners) : has_readers);
+        bool has_listeners = !LIST_EMPTY(&feed->listeners) || !LIST_EMPTY(&feed->leavers);
+        kw_tracking_feed_tick(feed, kw_tracking_feed_is_bcast(feed) ? has_listeners : has_readers);
     }
     if (has_readers) return;
     state->denied = false;

@@ -41,8 +41,8 @@ void kw_tracking_start(struct kw_session *session, struct kw_tracking_options *o
 void kw_tracking_restore(struct kw_session *session, struct kw_tracking_options *options, enum kw_caching caching);
 /* Stops tracking. Also call it when the session closes. */
 void kw_tracking_stop(struct kw_session *session);
-/* Call after the client has switched protocols. The session must have no requests in flight. */
-void kw_tracking_switch_protocol(struct kw_session *session);
+/* Call after SELECT. The prefixes of a client with BCAST then apply to that database too. */
+void kw_tracking_follow_database(struct kw_session *session);
 
 /* Returns the current options, or NULL if tracking is off. */
 const struct kw_tracking_options *kw_tracking_options(const struct kw_session *session);

@@ -51,6 +51,11 @@ int kw_link_set_protocol(struct kw_link *link, int resp) {
     return err;
 }
 
+int kw_link_match_protocol(struct kw_link *link, const struct kw_request *req) {
+    int resp = kw_request_resp(req);
+    return link->mixes_protocols && link->resp != resp ? kw_link_set_protocol(link, resp) : 0;
+}
+
 KW_INLINE void kw_link_mark_dirty(struct kw_link *link) {
     if (link->dirty) return;
     link->dirty = true;

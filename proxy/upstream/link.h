@@ -234,6 +234,7 @@ struct kw_link {
     uint32_t repeated;            /* requests in flight that may time out before earlier ones */
     uint8_t resp;                 /* RESP version for the next request */
     uint8_t touch;                /* enum kw_touch_mode, for the next command */
+    bool mixes_protocols;         /* see kw_link_match_protocol() */
     bool has_permit;              /* it counts in node->handshakes.running */
     bool set_up_late;             /* setup was rejected at first, so some requests ran without it */
     bool retiring;                /* close it once nothing is in flight */
@@ -318,6 +319,11 @@ int kw_link_request_send_follower(struct kw_link *link, struct kw_request *req, 
  * kw_link_request_send() does this for each request. Call it directly before a MULTI. Returns 0 or KW_ENOMEM.
  */
 int kw_link_set_no_touch(struct kw_link *link, bool no_touch);
+/*
+ * Queues HELLO if tracking clients of both protocols share the connection, and it has the other one. As with the mode
+ * above, call it directly only before a MULTI. Returns 0 or KW_ENOMEM.
+ */
+int kw_link_match_protocol(struct kw_link *link, const struct kw_request *req);
 /* Queues a copy of a RESP frame as an internal request: see internal_request.h. */
 int kw_link_send_internal(struct kw_link *link, const struct kw_reply_handler *handler, const char *bytes, size_t len);
 /* Queues ASKING if the request was redirected by -ASK. Returns 0 or KW_ENOMEM. */

@@ -51,7 +51,8 @@ static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, con
         kw_replica_acks_schedule(link, req->start_us, req->plan.durability);
     /* A broadcast part (INFO) may time out before earlier requests; see can_stop_scan() in request/expiry.c. */
     if (req->plan.flags & KW_REQF_ANY_SLOT) link->repeated++;
-    return req->plan.flags & KW_REQF_TRACKING ? kw_features.tracking_send(link, req, bytes, len) : 0;
+    if (!(req->plan.flags & KW_REQF_TRACKING)) return 0;
+    return kw_link_match_protocol(link, req) ? KW_ENOMEM : kw_features.tracking_send(link, req, bytes, len);
 }
 
 /* Queues the commands that go in front of a request. Returns 0 or KW_ENOMEM. */

@@ -512,6 +512,83 @@ class SharedConnections(harness.ProxyTest):
             self.assertEqual(self.pending(other), [self.a], "an undeclared key")
             own.close(), other.close()
 
+    def redirecting_tracker(self, *options):
+        """Returns a RESP2 client with tracking, and the RESP3 client that gets its invalidations."""
+        c, target = self.client(), self.client()
+        target.ok("HELLO", 3)
+        c.ok("CLIENT", "TRACKING", "ON", "REDIRECT", target.ok("CLIENT", "ID"), *options)
+        return c, target
+
+    @pytest.mark.core
+    def test_hello_neither_flushes_nor_loses_invalidations(self):
+        options = ("BCAST", "NOLOOP", "PREFIX", self.prefix)
+        c, target = self.redirecting_tracker(*options)
+        neighbor = self.tracker(*options)
+        c.ok("HSET", self.b, "f", 1)
+        for arguments, is_resp3 in (((3,), True), ((), True), ((2,), False), ((), False), ((3,), True), ((2,), False)):
+            c.ok("HELLO", *arguments)
+            self.writer.ok("INCR", self.a)
+            c.ok("HSET", self.b, "f", 1)
+            self.assertEqual(self.pending(target), [self.a], arguments)
+            for client, first_byte in ((c, b"%" if is_resp3 else b"*"), (neighbor, b"%")):
+                self.call(client, "HGETALL", self.b)
+                self.assertEqual(client.raw[:1], first_byte, "the clients share a connection, but not their protocol")
+
+    def test_hello_without_redirect_does_not_flush(self):
+        c = self.client()
+        c.ok("CLIENT", "TRACKING", "ON", "BCAST", "NOLOOP", "PREFIX", self.prefix)
+        for _ in range(2):
+            self.call(c, "HELLO", 3)
+            self.writer.ok("INCR", self.a)
+            self.call(c, "SET", self.b, 1)
+            self.assertEqual(self.pending(c), [self.a])
+            self.call(c, "HELLO", 2)
+
+    @pytest.mark.core
+    def test_changing_bcast_options_does_not_flush(self):
+        c = self.tracker("BCAST", "PREFIX", self.prefix)
+        for i, options in enumerate((("NOLOOP",), ("NOLOOP",), (), (), ("NOLOOP",), ())):
+            self.assertEqual(self.call(c, "CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "other%d:" % i, *options), b"OK")
+            self.call(c, "AUTH", "default", "any")
+            self.call(c, "SELECT", 0)
+            self.call(c, "INCR", self.b)
+            self.assertEqual(self.pending(c), [] if options else [self.b], i)
+
+    def test_changing_noloop_loses_no_concurrent_write(self):
+        c = self.tracker("BCAST", "PREFIX", self.prefix)
+        keys = (self.prefix + b"%d" % i for i in itertools.count())
+        for options in (("NOLOOP",), ()) * 20:
+            c.cmd("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "other%d:" % next(self.serial), *options)
+            written = list(itertools.islice(keys, 20))
+            for key in written:
+                self.node("SET", key, 1)
+            while isinstance(frame := c.read(10), Push):
+                self.received[c] += invalidated(frame) or [None]
+            self.assertEqual(set(self.pending(c)), set(written))
+
+    def test_prefixes_follow_select(self):
+        """Some client libraries turn tracking on before they select the database."""
+        for first, second in ((0, 3), (3, 0), (3, 4)):
+            c = self.client()
+            c.pipeline([("HELLO", 3), ("SELECT", first), ("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", self.prefix)])
+            self.call(c, "SELECT", second)
+            self.call(c, "GET", self.a)
+            for database, key in ((second, self.a), (first, self.b)):
+                self.writer.pipeline([("SELECT", database), ("SET", key, 1)])
+                while key not in self.received[c]:
+                    self.received[c] += invalidated(c.read(10)) or [None]
+            c.close()
+
+    def test_bcast_gets_one_message_for_each_flushall(self):
+        """The client's own writes, or other connections, can fill its cache without any message in between."""
+        for options in ((), ("NOLOOP",)):
+            c = self.tracker("BCAST", "PREFIX", self.prefix, *options)
+            for _ in range(3):
+                self.writer.ok("FLUSHALL")
+                self.assertEqual(c.read(10), [b"invalidate", None])
+            self.assertEqual(self.pending(c), [])
+            c.close()
+
     def test_overlapping_prefixes_of_different_clients(self):
         def prefixes():
             return int(self.node.info("stats")["tracking_total_prefixes"]), int(self.node.info("clients")["tracking_clients"])
