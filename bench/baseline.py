@@ -1,4 +1,4 @@
-"""Builds the programs of an earlier commit, so that a benchmark can run them next to the current ones."""
+"""Builds the programs of an earlier commit, so that a benchmark or a test can run them next to the current ones."""
 
 import os
 import subprocess
@@ -27,22 +27,29 @@ def attach(meta, cluster):
         meta.attach(cluster)
 
 
-def build(commit, programs=("keyway-proxy", "keyway-meta")):
-    """Returns the directory that holds the commit's release binaries. Builds them in build-baseline/ on first use."""
-    root = os.path.join(ROOT, commit)
-    source, output = os.path.join(root, "src"), os.path.join(root, "build")
-    if all(os.path.exists(os.path.join(output, "bin", name.replace("-module", ".so"))) for name in programs):
-        return os.path.join(output, "bin")
+def source_dir(commit):
+    return os.path.join(ROOT, commit, "src")
 
+
+def build_with(commit, *commands):
+    """Extracts the commit's files, and runs the commands in their directory."""
     archive = subprocess.run(["git", "archive", commit], cwd=harness.REPO, capture_output=True)
     if archive.returncode != 0:
-        raise SystemExit("bench: Commit %s is not in this clone. Run `git fetch --unshallow`." % commit)
+        raise SystemExit("Commit %s is not in this clone. Run `git fetch --unshallow`." % commit)
     print("Building commit %s in build-baseline/..." % commit, file=sys.stderr, flush=True)
+    source = source_dir(commit)
     os.makedirs(source, exist_ok=True)
     subprocess.run(["tar", "-x", "-C", source], input=archive.stdout, check=True)
-    for argv in (["cmake", "-S", source, "-B", output, "-G", "Ninja", "-DCMAKE_C_COMPILER=gcc", "-DKEYWAY_TESTS=OFF"],
-                 ["ninja", "-C", output, *programs]):
-        done = subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    for argv in commands:
+        done = subprocess.run(argv, cwd=source, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
         if done.returncode != 0:
-            raise SystemExit("bench: Cannot build commit %s:\n%s" % (commit, done.stdout[-2000:]))
+            raise SystemExit("Cannot build commit %s:\n%s" % (commit, done.stdout[-2000:]))
+
+
+def build(commit, programs=("keyway-proxy", "keyway-meta")):
+    """Returns the directory that holds the commit's release binaries. Builds them in build-baseline/ on first use."""
+    output = os.path.join(ROOT, commit, "build")
+    if not all(os.path.exists(os.path.join(output, "bin", name.replace("-module", ".so"))) for name in programs):
+        configure = ["cmake", "-S", ".", "-B", output, "-G", "Ninja", "-DCMAKE_C_COMPILER=gcc", "-DKEYWAY_TESTS=OFF"]
+        build_with(commit, configure, ["ninja", "-C", output, *programs])
     return os.path.join(output, "bin")

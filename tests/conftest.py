@@ -22,7 +22,7 @@ DEFAULT_TIMEOUT_S = 300
 # The variables that control the tests. Any other KEYWAY_ variable may be a directive, an address or a password that is
 # meant for the developer's own cluster. Start the name of a new one with KEYWAY_TEST_.
 TEST_VARIABLES = re.compile(
-    r"KEYWAY_(TEST_\w+|BIN_DIR|KEEP|TIME_SCALE|NO_APT|(REDIS|VALKEY)_(SERVER|\d+_\d+)|REDIS_(CLI|BENCHMARK|PY)|IMAGE_\w+"
+    r"KEYWAY_(TEST_\w+|(PREVIOUS_)?BIN_DIR|KEEP|TIME_SCALE|NO_APT|(REDIS|VALKEY)_(SERVER|\d+_\d+)|REDIS_(CLI|BENCHMARK|PY)|IMAGE_\w+"
     r"|HOSTS(_RELEASE)?|EVERY_LIMIT|MOVES|OLD_META|PROBE_CFLAGS|SERVERS_COMMANDS|SHAPES_SERVERS|TRANSFER_KEYS)"
 )
 
@@ -76,6 +76,8 @@ def pytest_collection_modifyitems(config, items):
             item.add_marker(pytest.mark.timeout(seconds * harness.TIME_SCALE))
         if harness.SANITIZER and "release_only" in markers:
             item.add_marker(pytest.mark.skip(reason="needs a build without sanitizers"))
+        if "previous_release" in markers and not harness.PREVIOUS_BIN_DIR:
+            item.add_marker(pytest.mark.skip(reason="needs the previous release: run it with tests/support/previous_release.py"))
         if "optimized" in markers and is_dev_build():
             item.add_marker(pytest.mark.skip(reason="needs full optimization: run it with ./dev test optimized"))
 

@@ -76,7 +76,7 @@ def test_durable_writes(scenario, durable):
 @pytest.mark.parametrize("server, variant, durable", [
     (None, "migrations", "0"),
     (None, "family-changes", "in-sync"),
-    (None, "previous-module", "0"),
+    pytest.param(None, "previous-module", "0", marks=pytest.mark.previous_release),
     ("redis-8.8", "migrations", "in-sync"),
     ("redis-8.8", "tls", "0"),
     ("redis-8.8", "transactions", "in-sync"),
@@ -85,8 +85,6 @@ def test_durable_writes(scenario, durable):
     ("valkey-9.1", "hot-restarts", "in-sync"),
 ], ids=lambda value: value or "default")  # fmt: skip
 def test_resends(server, variant, durable):
-    if variant == "previous-module" and not harness.PREVIOUS_BIN_DIR:
-        pytest.skip("needs KEYWAY_PREVIOUS_BIN_DIR")
     run_chaos("resends", "--with", variant, "--durable", durable, "--seconds", "30", "--seed", str(harness.SEED), server=server)
 
 

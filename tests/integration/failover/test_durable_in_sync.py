@@ -370,7 +370,7 @@ class Requirements(Base):
             self.assert_rejected(c, "Set 'meta-nodes'")
 
 
-@unittest.skipUnless(harness.PREVIOUS_BIN_DIR, "set KEYWAY_PREVIOUS_BIN_DIR")
+@pytest.mark.previous_release
 class PreviousMetadataService(Base):
     def start_meta(self):
         program = os.path.join(harness.PREVIOUS_BIN_DIR, "keyway-meta")

@@ -2,7 +2,6 @@
 
 import os
 import time
-import unittest
 import unittest.mock
 
 import pytest
@@ -520,7 +519,7 @@ class Tls(Base):
         self.assertEqual(sorted(self.stall_and_crash([[("INCR", self.key("count"))]] * 5)), [1, 2, 3, 4, 5])
 
 
-@unittest.skipUnless(harness.PREVIOUS_BIN_DIR, "needs KEYWAY_PREVIOUS_BIN_DIR")
+@pytest.mark.previous_release
 class PreviousModule(Base):
     """A module without marks leaves the write in doubt."""
 

@@ -1,0 +1,33 @@
+#!/usr/bin/python3
+"""previous_release.py COMMAND ...: runs a command with the programs of the previous release in KEYWAY_PREVIOUS_BIN_DIR.
+
+The first use builds that release's packages from its commit, in build-baseline/. That takes a few minutes.
+"""
+
+import os
+import pathlib
+import sys
+
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "bench"))
+
+import baseline  # noqa: E402
+
+VERSION, COMMIT = "0.1.0", "2a195489"
+# The steps with which that commit's `./dev release` builds the Debian packages.
+BUILD_SCRIPT = ". tests/tools/packages.sh && . tests/tools/build.sh && build_packages -DKEYWAY_TESTS=OFF -DKEYWAY_RELEASE=ON"
+
+SOURCE = pathlib.Path(baseline.source_dir(COMMIT))
+PACKAGES = SOURCE / "build-package/packages"  # A build creates this directory last.
+BIN_DIR = SOURCE / "build-package/bin"
+
+
+def build():
+    if not PACKAGES.exists():
+        baseline.build_with(COMMIT, ["bash", "-c", BUILD_SCRIPT])
+
+
+if __name__ == "__main__":
+    if len(sys.argv) < 2:
+        sys.exit(__doc__.strip())
+    build()
+    os.execvpe(sys.argv[1], sys.argv[1:], {**os.environ, "KEYWAY_PREVIOUS_BIN_DIR": str(BIN_DIR)})
