@@ -24,6 +24,7 @@ from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
 
 PREVIOUS = harness.PREVIOUS_BIN_DIR
 RECORDING = Path(__file__).with_name("recorded") / "0.1.0/lock-prefix.tar.gz"
+ROLES = docs.REPO / "ansible/roles"
 WAY_OUT = "See 'Remove lock-prefix' in docs/operate/upgrades.md"
 SNAPSHOT_ENTRIES = 64
 LONG = 600000  # ms; a lease that no test outlives
@@ -32,7 +33,6 @@ LONG = 600000  # ms; a lease that no test outlives
 RECORDING_HOST = harness.Machine()
 RECORDING_HOST.host = "127.75.87.2"
 
-needs_previous = pytest.mark.skipif(not PREVIOUS, reason="needs KEYWAY_PREVIOUS_BIN_DIR")
 needs_ansible = pytest.mark.skipif(not shutil.which("ansible-playbook"), reason="needs Ansible")
 
 
@@ -130,10 +130,19 @@ def assert_same_state(meta):
     wait_until(lambda: all(dump(node) == dump(meta.nodes[0]) for node in meta.nodes), 30, "all nodes to have the same state")
 
 
+def create_host(files):
+    """Returns a directory with these files, and an environment whose `systemctl show` prints the file UNIT.PROPERTY."""
+    directory = Path(temp_dir("host"))
+    for name, text in {**files, "systemctl": '#!/bin/sh\ncat "DIRECTORY/$5.$4" 2>/dev/null || true\n'}.items():
+        (directory / name).parent.mkdir(exist_ok=True)
+        (directory / name).write_text(text.replace("DIRECTORY", str(directory)))
+    (directory / "systemctl").chmod(0o755)
+    return directory, {**os.environ, "PATH": "%s:%s" % (directory, os.environ["PATH"])}
+
+
 def check_with_ansible(addresses, config="", **variables):
     """Runs the tasks with which rolling_upgrade.yml begins. Returns whether they pass, and the output."""
-    directory, roles = Path(temp_dir("ansible")), docs.REPO / "ansible/roles"
-    (directory / "proxy.conf").write_text(config)
+    directory, env = create_host({"proxy.conf": config})
     variables.update(ansible_python_interpreter="/usr/bin/python3", keyway_meta_nodes=",".join(addresses),
                      keyway_credentials_dir=str(directory), keyway_cluster_config_dir=str(directory),
                      keyway_meta_secret=SECRET, keyway_cluster_password="unused", keyway_common_system="is not checked")
@@ -143,7 +152,7 @@ def check_with_ansible(addresses, config="", **variables):
         "tasks": [{"include_role": {"name": "keyway_cluster", "tasks_from": "check_lock_prefix"}}],
     }
     (directory / "play.yml").write_text(json.dumps([play]))
-    env = {**os.environ, "ANSIBLE_HOME": str(directory), "ANSIBLE_ROLES_PATH": str(roles), "LC_ALL": "C.UTF-8"}
+    env.update(ANSIBLE_HOME=str(directory), ANSIBLE_ROLES_PATH=str(ROLES), LC_ALL="C.UTF-8")
     argv = ["ansible-playbook", "play.yml", "-e", json.dumps(variables)]
     done = subprocess.run(argv, cwd=directory, env=env, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=300)
     return done.returncode == 0, done.stdout + done.stderr
@@ -273,13 +282,29 @@ def test_playbook_stops_before_it_changes_anything():
             check_with_ansible(meta.addresses(), keyway_meta_settings={"lock-prefix-user-quota": "1mb"}),
             check_with_ansible([DisguisingRelay(meta.leader()).address]),
         ):
-            assert not has_passed and WAY_OUT in output and "changed=0" in output, output
+            assert not has_passed and WAY_OUT in output and "'durable in-sync'" in output and "changed=0" in output, output
+
+
+@pytest.mark.parametrize("files, places", [
+    ({"meta.conf": "# lock-prefix-user-quota 1mb\ninclude meta.conf\n", "meta.conf.orig": "lock-prefix-user-quota 1mb\n"}, []),
+    ({"proxy.conf": '\ufeff "LOCK-PREFIX" lock:\n'}, ["DIRECTORY/proxy.conf"]),
+    ({"meta.conf": 'include "more/*.conf"\n', "more/a.conf": "include DIRECTORY/b\n", "b": "lock-prefix-user-quota 1mb\n"}, ["DIRECTORY/b"]),
+    ({"keyway-meta.Environment": "A=1 KEYWAY_LOCK_PREFIX_USER_QUOTA=1mb\n"}, ["the systemd unit keyway-meta"]),
+    ({"keyway-proxy.Environment": "KEYWAY_LOCK_PREFIX= A=1\n"}, []),
+    ({"keyway-proxy.ExecStart": "{ argv[]=keyway-proxy proxy.conf --lock-prefix lock: }\n"}, ["the systemd unit keyway-proxy"]),
+    ({"keyway-proxy.EnvironmentFiles": "DIRECTORY/a (ignore_errors=no)\nDIRECTORY/b (ignore_errors=yes)\n",
+      "a": "# KEYWAY_LOCK_PREFIX=lock:\n", "b": 'KEYWAY_LOCK_PREFIX="lock:"\n'}, ["DIRECTORY/b"]),
+])  # fmt: skip
+def test_playbook_searches_every_source_of_settings(files, places):
+    directory, env = create_host(files)
+    output = subprocess.check_output([ROLES / "keyway_cluster/files/find_lock_prefix.py", directory], env=env, text=True)
+    assert output.replace(str(directory), "DIRECTORY").splitlines() == places
 
 
 # ---- with the previous release
 
 
-@needs_previous
+@pytest.mark.previous_release
 @pytest.mark.parametrize("snapshots_by", ["hand", pytest.param("playbook", marks=needs_ansible)])
 def test_the_way_out(request, snapshots_by):
     deployment = Deployment(request, True, meta_nodes=3, replicas=1)
@@ -332,7 +357,7 @@ def test_the_way_out(request, snapshots_by):
     assert run(proxy, "EVAL", "return redis.call('SET', 'lock:' .. KEYS[1], 'eve', 'NX')", 1, "job") is None
 
 
-@needs_previous
+@pytest.mark.previous_release
 @pytest.mark.parametrize("leader_is_old", [True, False])
 def test_versions_exchange_snapshots_if_the_prefix_was_never_used(request, leader_is_old):
     deployment = Deployment(request, True, meta_nodes=3)
@@ -347,7 +372,7 @@ def test_versions_exchange_snapshots_if_the_prefix_was_never_used(request, leade
     assert_same_state(meta)
 
 
-@needs_previous
+@pytest.mark.previous_release
 @pytest.mark.parametrize("sends", ["entries", "snapshot"])
 def test_a_node_stops_when_an_old_leader_sends_the_prefix(request, sends):
     deployment = Deployment(request, True, meta_nodes=3)
@@ -367,7 +392,7 @@ def test_a_node_stops_when_an_old_leader_sends_the_prefix(request, sends):
     assert_same_state(deployment.meta)
 
 
-@needs_previous
+@pytest.mark.previous_release
 def test_a_new_leader_keeps_the_prefix_out(request, recorded):
     deployment = Deployment(request, True, meta_nodes=3)
     restart(deployment.meta.nodes[0], False)

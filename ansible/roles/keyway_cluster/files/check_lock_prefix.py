@@ -86,9 +86,9 @@ def check(action, addresses):
     if not leader:
         raise ConnectionError("no leader is elected")
     if leader.call("KEYWAY", "LINEAR", "GET", "config", SETTING):
-        sys.exit(f"The cluster uses '{SETTING}', which the new version does not support. Nothing was upgraded. Stop the lock "
-                 "users and remove the prefix with Keyway 0.1, then run the playbook again. See 'Remove lock-prefix' in "
-                 "docs/operate/upgrades.md.")
+        sys.exit(f"The cluster uses '{SETTING}', which the new version does not support. Nothing was upgraded. Lock libraries "
+                 "now use 'durable in-sync' ('keyway_proxy_durable') instead. Stop the lock users and remove the prefix with "
+                 "Keyway 0.1, then run the playbook again. See 'Remove lock-prefix' in docs/operate/upgrades.md.")
 
     old_nodes = [node for node in nodes if node.info("keyway_version").startswith("0.1.")]
     if action == "snapshot" and any(has_had_prefix(node) for node in old_nodes):

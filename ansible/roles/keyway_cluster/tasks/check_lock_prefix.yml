@@ -1,23 +1,24 @@
 # Stops an upgrade if the cluster uses the 'lock-prefix' of Keyway 0.1. Old and new proxies would each grant the same lock.
-- name: Find the configuration files that have the lock prefix
-  ansible.builtin.find:
-    paths: "{{ keyway_cluster_config_dir | default('/etc/keyway') }}"
-    patterns: [proxy.conf, meta.conf]
-    contains: (?i)\s*lock-prefix
-  register: keyway_cluster_prefix_files
+- name: Find the files and units that set the lock prefix
+  ansible.builtin.script:
+    cmd: find_lock_prefix.py {{ keyway_cluster_config_dir | default('/etc/keyway') | quote }}
+  register: keyway_cluster_prefix_search
+  changed_when: false
+  check_mode: false
 
 - name: Check that the lock prefix is not configured
   vars:
     keyway_cluster_setting_names: "{{ (keyway_proxy_settings | default({}) | list) + (keyway_meta_settings | default({}) | list) }}"
     keyway_cluster_prefix_places: >-
-      {{ (keyway_cluster_prefix_files.files | map(attribute='path') | list) +
+      {{ (keyway_cluster_prefix_search.stdout_lines | select | list) +
          (['the inventory'] if keyway_cluster_setting_names | select('match', '(?i)lock-prefix') | list else []) }}
   ansible.builtin.assert:
     that: keyway_cluster_prefix_places | length == 0
     fail_msg: >-
       The new version has no 'lock-prefix' or 'lock-prefix-user-quota', but one of them is set in
-      {{ keyway_cluster_prefix_places | join(' and ') }}. Nothing was upgraded. Stop the lock users and remove the prefix with
-      Keyway 0.1, then run the playbook again. See 'Remove lock-prefix' in docs/operate/upgrades.md.
+      {{ keyway_cluster_prefix_places | join(' and ') }}. Nothing was upgraded. Lock libraries now use 'durable in-sync'
+      ('keyway_proxy_durable') instead. Stop the lock users and remove the setting with Keyway 0.1, then run the playbook again.
+      See 'Remove lock-prefix' in docs/operate/upgrades.md.
     quiet: true
 
 - name: Check that the metadata service no longer needs the lock prefix # noqa: run-once[task]
