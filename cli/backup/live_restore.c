@@ -54,15 +54,14 @@ static const struct {
 };
 
 struct key {
-    uint64_t value_at; /* identifies it within its segment */
-    int64_t expires_ms;
-    bool has_field_ttls;
+    uint64_t value_at;  /* identifies it within its segment */
+    int64_t expires_ms; /* by its own TTL; 0 if it has none */
+    uint64_t gone_ms;   /* by that TTL or those of its fields; UINT64_MAX if it stays */
     unsigned database;
     struct kw_str name;         /* owned; the application's, with the prefix */
     struct kw_str stored, copy; /* owned; the names on the node */
     struct kw_str command;      /* owned; until the node has accepted it */
     unsigned slot;
-    unsigned builds; /* how often its copy has been sent */
     enum outcome outcome;
     char replication_id[REPLICATION_ID_SIZE]; /* the node's, before the first part; empty if there are no parts */
 };
@@ -94,6 +93,10 @@ static bool is_selected(const struct kw_live_restore_options *options, unsigned 
     return kw_glob_match(options->pattern, strlen(options->pattern), name.data, name.len, false);
 }
 
+static bool has_expired(const struct key *key) {
+    return key->gone_ms <= kw_clock_wall_us() / 1000;
+}
+
 static bool select_entry(void *ctx, struct kw_rdb *rdb) {
     struct restore *restore = ctx;
     const struct kw_rdb_entry *entry = &rdb->entry;
@@ -111,11 +114,11 @@ static bool select_entry(void *ctx, struct kw_rdb *rdb) {
     struct key *key = &restore->keys[restore->key_count++];
     *key = (struct key){.value_at = entry->value_at,
                         .expires_ms = entry->expires_ms,
-                        .has_field_ttls = entry->type->has_field_ttls,
+                        .gone_ms = kw_restore_key_expiry_ms(rdb),
                         .database = database};
     if (restore->options->prefix != NULL) kw_str_append_text(&key->name, restore->options->prefix);
     kw_str_append(&key->name, name.data, name.len);
-    if (key->expires_ms > 0 && (uint64_t)key->expires_ms <= kw_clock_wall_us() / 1000) key->outcome = EXPIRED;
+    if (has_expired(key)) key->outcome = EXPIRED;
     return true;
 }
 
@@ -261,8 +264,8 @@ static enum outcome read_publish(const struct restore *restore KW_UNUSED, const 
     for (enum outcome outcome = CREATED; outcome < OUTCOMES; outcome++) {
         if (strcmp(kw_redis_reply_string(reply), outcomes[outcome].name) == 0) return outcome;
     }
-    /* The copy is gone. If that happens again to a hash with field TTLs, all of its fields have expired. */
-    return key->has_field_ttls && key->builds > 1 ? EXPIRED : PENDING;
+    /* The copy is gone. Either it was lost, or it was a hash whose last field has just expired. */
+    return has_expired(key) ? EXPIRED : PENDING;
 }
 
 static void write_discard(const struct restore *restore KW_UNUSED, const struct key *key, struct kw_str *command) {
@@ -350,7 +353,6 @@ static bool copy_entry(void *ctx, struct kw_rdb *rdb) {
         key->replication_id[0] = '\0';
         struct kw_restore_key_copy copy = {{key->copy.data, key->copy.len}, &key->command, run_part, restore};
         if (!kw_restore_key_copy(rdb, &copy) || !pace(restore, key->command.len)) return false;
-        key->builds++;
     }
     restore->next_key++;
     return true;

@@ -379,7 +379,7 @@ static bool load_entry(void *ctx, struct kw_rdb *rdb) {
     unsigned slot = kw_slot_of_key(entry->name.data, entry->name.len);
     struct destination *to = &restore->destinations[restore->shards.owners[slot]];
     /* The node's clock decides whether a key has expired. This one is only for the summary. */
-    bool expired = entry->expires_ms > 0 && (uint64_t)entry->expires_ms <= kw_clock_wall_us() / 1000;
+    bool expired = kw_restore_key_expiry_ms(rdb) <= kw_clock_wall_us() / 1000;
     if (!restore->repeats_segment) {
         restore->expired_keys += expired;
         restore->keys += !expired;

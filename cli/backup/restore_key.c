@@ -7,6 +7,7 @@
 
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/clock.h"
 #include "base/resp/command.h"
@@ -25,6 +26,8 @@ enum {
     LISTPACK_HEADER = 6,
     LISTPACK_END = 255,
 };
+
+#define NEVER UINT64_MAX /* as an expiry time */
 
 struct load {
     struct kw_rdb *rdb;
@@ -205,30 +208,53 @@ static void add_elements(struct load *load, const char *name, unsigned arguments
     }
 }
 
-static void build_hash_with_ttls(struct load *load, bool is_valkey) {
+/* The fields of a KW_RDB_REDIS_HASH or KW_RDB_VALKEY_HASH. */
+struct fields {
+    uint64_t left, base_ms;
+    uint64_t field_at, expires_ms; /* of the current field; NEVER if it has no TTL */
+};
+
+static struct fields open_fields(struct kw_rdb *rdb) {
+    struct fields fields = {0};
+    if (rdb->entry.type->elements == KW_RDB_REDIS_HASH) fields.base_ms = kw_rdb_fixed(rdb, 8);
+    fields.left = kw_rdb_number(rdb);
+    return fields;
+}
+
+/* Advances past the next field. Returns false at the end, and after a read error. */
+static bool next_field(struct kw_rdb *rdb, struct fields *fields) {
+    if (fields->left == 0) return false;
+    fields->left--;
+    bool is_valkey = rdb->entry.type->elements == KW_RDB_VALKEY_HASH;
+    if (!is_valkey) {
+        uint64_t relative_ms = kw_rdb_number(rdb);
+        fields->expires_ms = relative_ms > 0 ? fields->base_ms + relative_ms - 1 : NEVER;
+    }
+    fields->field_at = rdb->offset;
+    (void)kw_rdb_string(rdb, NULL, NULL);
+    (void)kw_rdb_string(rdb, NULL, NULL);
+    if (is_valkey) fields->expires_ms = kw_rdb_fixed(rdb, 8);
+    return rdb->error[0] == '\0';
+}
+
+static void build_hash_with_ttls(struct load *load) {
     struct kw_rdb *rdb = load->rdb;
-    uint64_t base_ms = is_valkey ? 0 : kw_rdb_fixed(rdb, 8);
-    for (uint64_t left = kw_rdb_number(rdb); left > 0 && is_working(load); left--) {
-        uint64_t relative_ms = is_valkey ? 0 : kw_rdb_number(rdb), field_at = rdb->offset;
-        (void)kw_rdb_string(rdb, NULL, NULL);
-        (void)kw_rdb_string(rdb, NULL, NULL);
-        uint64_t expires_ms = is_valkey         ? kw_rdb_fixed(rdb, 8)
-                              : relative_ms > 0 ? base_ms + relative_ms - 1
-                                                : UINT64_MAX;
+    struct fields fields = open_fields(rdb);
+    while (is_working(load) && next_field(rdb, &fields)) {
         /* An expired first field would delete the copy, which would then count as lost. */
-        if (load->copy && expires_ms <= kw_clock_wall_us() / 1000) continue;
+        if (load->copy && fields.expires_ms <= kw_clock_wall_us() / 1000) continue;
 
         uint64_t next_at = rdb->offset;
-        rdb->offset = field_at;
+        rdb->offset = fields.field_at;
         begin(load, "HSET", 2);
         copy_field(load);
         end(load);
         rdb->offset = next_at;
-        if (expires_ms == UINT64_MAX) continue;
+        if (fields.expires_ms == NEVER) continue;
 
         kw_resp_command_start(load->out, 1, "HPEXPIREAT %.*s %llu FIELDS 1", KW_ARG(load->key),
-                              (unsigned long long)expires_ms);
-        rdb->offset = field_at;
+                              (unsigned long long)fields.expires_ms);
+        rdb->offset = fields.field_at;
         copy_string(load);
         rdb->offset = next_at;
         end_command(load);
@@ -323,6 +349,39 @@ static void build_list(struct load *load) {
     kw_str_deinit(&listpack);
 }
 
+/* ---- Expiry */
+
+/* A small hash of Redis is a base time and a listpack with each field, value and expiry time (0: none). */
+static uint64_t last_listpack_field_expiry_ms(struct kw_rdb *rdb) {
+    struct kw_str listpack = {0};
+    struct element element;
+    size_t offset = LISTPACK_HEADER;
+    uint64_t last_ms = 0;
+    (void)kw_rdb_fixed(rdb, 8);
+    kw_rdb_read_string(rdb, &listpack);
+    for (size_t position = 1; next_element(&listpack, &offset, &element); position++) {
+        if (position % 3 == 0) last_ms = MAX(last_ms, element.number > 0 ? (uint64_t)element.number : NEVER);
+    }
+    kw_str_deinit(&listpack);
+    return last_ms > 0 ? last_ms : NEVER;
+}
+
+static uint64_t last_field_expiry_ms(struct kw_rdb *rdb) {
+    rdb->offset = rdb->entry.value_at;
+    if (rdb->entry.type->elements == KW_RDB_OPAQUE) return last_listpack_field_expiry_ms(rdb);
+    uint64_t last_ms = 0;
+    struct fields fields = open_fields(rdb);
+    while (last_ms != NEVER && next_field(rdb, &fields)) last_ms = MAX(last_ms, fields.expires_ms);
+    return last_ms;
+}
+
+uint64_t kw_restore_key_expiry_ms(struct kw_rdb *rdb) {
+    uint64_t key_ms = rdb->entry.expires_ms > 0 ? (uint64_t)rdb->entry.expires_ms : NEVER;
+    if (!rdb->entry.type->has_field_ttls) return key_ms;
+    uint64_t fields_ms = last_field_expiry_ms(rdb);
+    return MIN(key_ms, fields_ms);
+}
+
 /* ---- Keys */
 
 static void build_value(struct load *load) {
@@ -335,7 +394,7 @@ static void build_value(struct load *load) {
     case KW_RDB_SET: add_elements(load, "SADD", 1, copy_string); break;
     case KW_RDB_HASH: add_elements(load, "HSET", 2, copy_field); break;
     case KW_RDB_SORTED_SET: add_elements(load, "ZADD", 2, copy_scored_member); break;
-    default: build_hash_with_ttls(load, entry->type->elements == KW_RDB_VALKEY_HASH); break;
+    default: build_hash_with_ttls(load); break;
     }
     if (entry->expires_ms == 0 || load->copy) return;
     begin(load, "PEXPIREAT", 1);

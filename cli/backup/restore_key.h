@@ -7,6 +7,11 @@
 void kw_restore_key_send(struct kw_rdb *rdb, struct kw_restore_sender *sender);
 /* Returns the 'proto-max-bulk-len' that the node needs for this key. */
 uint64_t kw_restore_key_largest_bytes(const struct kw_rdb_entry *entry);
+/*
+ * Returns the Unix time at which the current key expires, or UINT64_MAX if it never does. A hash also expires with its
+ * last field. Read errors are recorded in `rdb`.
+ */
+uint64_t kw_restore_key_expiry_ms(struct kw_rdb *rdb);
 
 /* A key under a temporary name. It expires a minute after its last command, instead of at the key's own time. */
 struct kw_restore_key_copy {

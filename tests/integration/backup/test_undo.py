@@ -253,6 +253,59 @@ class AppendOnlyFiles(UndoTest):
         self.assertSameContents(self.source.contents(), expected)
 
 
+class FieldTtls(UndoTest):
+    """A copy of such a hash can disappear because it is lost, or because its last field has expired."""
+
+    def deploy(self, server):
+        self.source = Deployment(self.addCleanup, 1, program=harness.newer_server(server))
+
+    def write_hash(self, name, fields, ttl_ms, permanent=()):
+        self.source("HSET", name, *(arg for field in (*range(fields), *permanent) for arg in (field, "value")))
+        self.source("HPEXPIRE", name, ttl_ms, "FIELDS", fields, *range(fields))
+
+    def check_expired_hashes_are_skipped(self, server):
+        self.deploy(server)
+        ttl_ms = int(3000 * harness.TIME_SCALE)
+        sizes = (3, 1000, 6000)  # a listpack, a hash table, and one that is restored in parts
+        for fields in sizes:
+            self.write_hash("partly:%d" % fields, fields, ttl_ms, permanent=["kept"])
+            self.write_hash("live:%d" % fields, fields, 3600000)
+            self.write_hash("expired:%d" % fields, fields, ttl_ms)
+        self.assertSuccess(self.backup())
+        wait_until(lambda: self.source("HGET", "expired:%d" % sizes[-1], 0) is None, 30, "the fields to expire")
+        self.source("FLUSHALL")
+        for options in (["--dry-run"], []):
+            self.assertEqual(self.outcomes("--match", "*", *options), {"created": 6, "expired": 3})
+        for fields in sizes:
+            self.assertEqual(self.source("HKEYS", "partly:%d" % fields), [b"kept"])
+            self.assertEqual(self.source("HLEN", "live:%d" % fields), fields)
+
+    def test_expired_hashes_are_skipped_on_redis(self):
+        self.check_expired_hashes_are_skipped("redis-8.8")
+
+    def test_expired_hashes_are_skipped_on_valkey(self):
+        self.check_expired_hashes_are_skipped("valkey-9.1")
+
+    def test_copy_that_is_lost_twice_is_rebuilt(self):
+        self.deploy("redis-8.8")
+        names, fields = ["a", "b", "c"], 10000
+        for name in names:
+            self.write_hash(name, fields, 3600000)
+        self.assertSuccess(self.backup())
+        self.source("FLUSHALL")
+        process = self.start(("restore", str(self.directory), "--match", "*"), self.source)
+        with self.source.primaries[0].client() as node:
+            # While the last pending copy is built, delete the finished ones. The first hash thus loses two copies.
+            for pending in (3, 2):
+                wait_until(lambda: len(node.ok("KEYS", "keyway:*restore:*")) == pending, 60, "the last copy")
+                process.send_signal(signal.SIGSTOP)
+                copies = sorted(node.ok("KEYS", "keyway:*restore:*"), key=lambda copy: copy.rpartition(b":")[2])
+                self.assertEqual([node.ok("UNLINK", copy) for copy in copies[:-1]], [1] * (pending - 1))
+                process.send_signal(signal.SIGCONT)
+        self.resume(process)
+        self.assertEqual([self.source("HLEN", name) for name in names], [fields] * 3)
+
+
 class TopologyChanges(UndoTest):
     def test_restore_outlasts_a_failover_and_a_migration(self):
         self.source = Deployment(self.addCleanup, 2, 1)
