@@ -128,6 +128,14 @@ void kw_fan_out_split(struct kw_pipeline *pipeline, const struct kw_command *cmd
     send_parts(parent, pipeline->ns, plan, argv, bigs);
 }
 
+void kw_fan_out_split_silent(struct kw_pipeline *pipeline, const struct kw_command *cmd, const struct kw_plan *plan,
+                             const struct kw_arg *argv) {
+    KW_ASSERT(plan->kind == KW_PLAN_SPLIT && cmd->flags & KW_CMD_READONLY);
+    struct kw_request *parent = parent_new(pipeline, cmd, plan->part_count, keys_in_order(plan));
+    parent->delivery.is_silent = true;
+    send_parts(parent, pipeline->ns, plan, argv, NULL);
+}
+
 void kw_fan_out_split_again(struct kw_request *part, const struct kw_plan *plan, const struct kw_arg *argv,
                             struct kw_arg frame) {
     KW_ASSERT(part->parent && part->replay.is_withdrawn);

@@ -11,6 +11,10 @@
 void kw_fan_out_split(struct kw_pipeline *pipeline, const struct kw_command *cmd, const struct kw_plan *plan,
                       const struct kw_arg *argv, struct kw_outq *bigs, struct kw_durability durability);
 
+/* Does the same with a read whose reply the client does not get. */
+void kw_fan_out_split_silent(struct kw_pipeline *pipeline, const struct kw_command *cmd, const struct kw_plan *plan,
+                             const struct kw_arg *argv);
+
 /* Replaces the command of a withdrawn part with `frame`, whose arguments are `argv`, and sends or splits it as planned.
  */
 void kw_fan_out_split_again(struct kw_request *part, const struct kw_plan *plan, const struct kw_arg *argv,

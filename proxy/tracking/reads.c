@@ -15,6 +15,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/queue.h"
+#include "proxy/request/fan_out.h"
 #include "proxy/session/session.h"
 #include "proxy/tracking/internal.h"
 #include "proxy/upstream/link.h"
@@ -255,6 +256,38 @@ bool kw_tracking_reads_route(const struct kw_request *req, struct kw_node *node,
     return feed || waits;
 }
 
+static bool is_plain_read(const struct kw_command *cmd) {
+    return cmd->flags & KW_CMD_READONLY && !kw_command_runs_script(cmd);
+}
+
+/*
+ * Redis 7.0 does not track what the steps of a transaction read, so the client could cache no cross-slot read, such as
+ * a strict MGET. An EXISTS before it makes the nodes track the keys. See is_still_tracked().
+ */
+void kw_tracking_reads_prepare_cross_slot(struct kw_session *session, const struct kw_command *cmd,
+                                          const struct kw_arg *argv, size_t argc) {
+    const struct kw_tracker *tracker = kw_tracking_tracker_of(session);
+    bool will_cache = tracker && !tracker->options.bcast && session->pipeline.caches && is_plain_read(cmd);
+    if (!will_cache || kw_command_accepts_newer()) return;
+    /* A replay, and a MULTI that runs in steps, expect one request for each command. */
+    if (session->is_replaying || session->pipeline.cold->capture) return;
+
+    struct kw_key_positions keys;
+    kw_command_keys_init(&keys);
+    (void)kw_command_keys(cmd, argv, argc, &keys);
+    struct kw_arg *probe = kw_calloc(keys.count + 1, sizeof(*probe));
+    probe[0] = kw_arg_of("exists");
+    for (unsigned i = 0; i < keys.count; i++) probe[i + 1] = argv[keys.pos[i]];
+    if (keys.count > 1) {
+        const struct kw_command *exists = kw_command_lookup(probe[0].data, probe[0].len);
+        struct kw_plan plan;
+        kw_planner_plan(session->worker->planner, exists, probe, keys.count + 1, &plan);
+        if (plan.kind == KW_PLAN_SPLIT) kw_fan_out_split_silent(&session->pipeline, exists, &plan, probe);
+    }
+    kw_free(probe);
+    kw_command_keys_deinit(&keys);
+}
+
 bool kw_tracking_reads_covers_steps(const struct kw_request *client) {
     const struct kw_tracker *tracker =
         client && client->pipeline ? kw_tracking_tracker_of(kw_session_of(client->pipeline)) : NULL;
@@ -304,7 +337,18 @@ void kw_tracking_reads_on_answer(struct kw_tracking_feed *feed, struct kw_reques
         req->tracking.at = feed->worker->tracking_clock & KW_TRACKING_CLOCK_MASK;
 }
 
+/*
+ * Returns true if the client read the key before this cross-slot command, and has had no invalidation since. Its node
+ * then either still tracks the key, or has sent an invalidation that will follow the reply.
+ */
+static bool is_still_tracked(struct kw_tracker *tracker, const struct kw_request *req, struct kw_arg key) {
+    const struct kw_tracking_state *state = tracker->session->worker->tracking;
+    if (!(req->plan.flags & KW_REQF_LOCAL) || !is_plain_read(req->plan.cmd)) return false;
+    return find_read(state, (struct read_id){find_key(state, key), tracker}) != NULL;
+}
+
 static void finish_read(struct kw_tracker *tracker, const struct kw_request *req, bool is_covered, struct kw_arg key) {
+    if (!is_covered) is_covered = is_still_tracked(tracker, req, key);
     if (!is_covered || may_have_changed(tracker->session->worker, key, req)) {
         (void)forget_read(tracker, key);
         kw_tracking_invalidate(tracker, &key, 1);

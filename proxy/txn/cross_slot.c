@@ -35,6 +35,7 @@
 #include "proxy/request/watch_renewal.h"
 #include "proxy/session/handler.h"
 #include "proxy/session/transaction.h"
+#include "proxy/tracking/tracking.h"
 #include "proxy/txn/blocking/wait.h"
 #include "proxy/txn/jobs/job.h"
 #include "proxy/txn/jobs/setup.h"
@@ -382,6 +383,7 @@ static void save_command(struct kw_worker *worker, struct kw_request *req, const
 static void begin_command(const struct kw_call *call) {
     if (kw_txn_wait_parser_try_start(call)) return;
     struct kw_session *session = call->session;
+    if (session->pipeline.tracking) kw_tracking_reads_prepare_cross_slot(session, call->cmd, call->argv, call->argc);
     struct kw_txn_job job = {.program.resp = kw_session_resp(session),
                              .client = new_request(session, call->cmd, call->durability)};
     save_command(session->worker, job.client, call->argv, call->argc);

@@ -275,8 +275,23 @@ class Commands(ComparisonTest):
                 early = take_invalidations(tracker, self.c)
                 self.c.ok("EVAL", TRANSFER, 2, "a", "b", 1)
                 late = take_invalidations(tracker, self.c)
-            # On Redis 7.0, the proxy invalidates the keys right after its reply.
-            self.assertLessEqual({b"a", b"b"}, early if harness.server_release() == "redis-7.0" else late - early, reads)
+            # On Redis 7.0, the proxy invalidates the keys of a transaction or script right after its reply.
+            is_cached = harness.server_release() != "redis-7.0" or reads == ["LCS a b"]
+            self.assertLessEqual({b"a", b"b"}, late - early if is_cached else early, reads)
+
+    def test_strict_reads_are_cached(self):
+        self.c.ok("ACL", "SETUSER", "strict", "on", ">pw", "+@all", "~*", "&*", "consistency=strict")
+        self.addCleanup(self.c, "ACL", "DELUSER", "strict")
+        tracker = self.client()
+        self.assertNoErrors(tracker.pipeline([("HELLO", 3, "AUTH", "strict", "pw"), ("CLIENT", "TRACKING", "ON")]))
+        for _ in range(2):
+            self.c.ok("MSET", "a", 1, "b", 2)
+            take_invalidations(tracker, self.c)
+            self.assertEqual(tracker.pipeline([("MGET", "a", "b", "c"), ("EXISTS", "a", "b"), ("PING",)]), [[b"1", b"2", None], 2, b"PONG"])
+            self.assertEqual(take_invalidations(tracker, self.c), set())
+            self.c.ok("MSET", "b", 3, "c", 3)
+            self.assertEqual(take_invalidations(tracker, self.c), {b"b", b"c"})
+            self.c.ok("DEL", "c")
 
     def test_tracking_covers_all_keys_of_a_frequent_script(self):
         tracker = self.client()
