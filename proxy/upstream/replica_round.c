@@ -64,9 +64,10 @@ int kw_replica_round_send(struct kw_replica_round *round, struct kw_link *link,
     }
     round->is_repeated = true;
 
-    const char *info = round->reads_lease ? "INFO replication keyway" : "INFO replication";
     int err = send_wait(link, request, round->wanted, limit_ms);
-    if (!err) err = kw_internal_request_send(link, request->status, info);
+    if (!err)
+        err = kw_internal_request_send(link, request->status,
+                                       round->reads_lease ? "INFO replication keyway" : "INFO replication");
     if (!err) link->tail->internal.context = request->context;
     return err;
 }
