@@ -2,9 +2,10 @@
  * Private state of CLIENT TRACKING, shared by the files in this directory. Worker thread only.
  *
  *   tracking.c   the tracking clients, and the messages to them
- *   feed.c     the connections on which the nodes report changes
- *   redirect.c     the delivery of invalidations to REDIRECT targets
- *   reads.c         which client has read which key, and what each request means for that
+ *   feed.c       the connections on which the nodes report changes
+ *   redirect.c   the delivery of invalidations to REDIRECT targets
+ *   reads.c      which client has read which key, and what each request means for that
+ *   probe.c      what makes Redis 7.0 track the reads of a cross-slot request
  *
  * Key names are stored names, until a message is written to a client.
  */

@@ -15,7 +15,6 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/queue.h"
-#include "proxy/request/fan_out.h"
 #include "proxy/session/session.h"
 #include "proxy/tracking/internal.h"
 #include "proxy/upstream/link.h"
@@ -37,6 +36,7 @@ struct kw_tracking_read {
         struct kw_tracker *tracker;
     } id;
     LIST_ENTRY(kw_tracking_read) key_entry, tracker_entry;
+    bool has_succeeded; /* the node is certain to track the key, which an error such as BUSY does not prove */
 };
 
 /* ---- The table */
@@ -75,7 +75,7 @@ static void invalidate_readers(struct kw_tracking_state *state, struct kw_tracki
     }
 }
 
-static void add_read(struct kw_tracker *tracker, struct kw_arg name) {
+static void add_read(struct kw_tracker *tracker, struct kw_arg name, bool has_succeeded) {
     struct kw_worker *worker = tracker->session->worker;
     struct kw_tracking_state *state = worker->tracking;
     struct kw_tracking_key *key = find_key(state, name);
@@ -87,8 +87,13 @@ static void add_read(struct kw_tracker *tracker, struct kw_arg name) {
         state->bytes += sizeof(*key) + name.len;
     }
     TAILQ_INSERT_TAIL(&state->by_age, key, entry);
-    if (find_read(state, (struct read_id){key, tracker})) return;
-    struct kw_tracking_read *read = kw_malloc(sizeof(*read));
+    struct kw_tracking_read *read = find_read(state, (struct read_id){key, tracker});
+    if (read) {
+        read->has_succeeded |= has_succeeded;
+        return;
+    }
+    read = kw_malloc(sizeof(*read));
+    read->has_succeeded = has_succeeded;
     read->id = (struct read_id){key, tracker};
     kw_table_add(&state->reads, &read->node, &read->id, sizeof(read->id));
     LIST_INSERT_HEAD(&key->reads, read, key_entry);
@@ -256,38 +261,6 @@ bool kw_tracking_reads_route(const struct kw_request *req, struct kw_node *node,
     return feed || waits;
 }
 
-static bool is_plain_read(const struct kw_command *cmd) {
-    return cmd->flags & KW_CMD_READONLY && !kw_command_runs_script(cmd);
-}
-
-/*
- * Redis 7.0 does not track what the steps of a transaction read, so the client could cache no cross-slot read, such as
- * a strict MGET. An EXISTS before it makes the nodes track the keys. See is_still_tracked().
- */
-void kw_tracking_reads_prepare_cross_slot(struct kw_session *session, const struct kw_command *cmd,
-                                          const struct kw_arg *argv, size_t argc) {
-    const struct kw_tracker *tracker = kw_tracking_tracker_of(session);
-    bool will_cache = tracker && !tracker->options.bcast && session->pipeline.caches && is_plain_read(cmd);
-    if (!will_cache || kw_command_accepts_newer()) return;
-    /* A replay, and a MULTI that runs in steps, expect one request for each command. */
-    if (session->is_replaying || session->pipeline.cold->capture) return;
-
-    struct kw_key_positions keys;
-    kw_command_keys_init(&keys);
-    (void)kw_command_keys(cmd, argv, argc, &keys);
-    struct kw_arg *probe = kw_calloc(keys.count + 1, sizeof(*probe));
-    probe[0] = kw_arg_of("exists");
-    for (unsigned i = 0; i < keys.count; i++) probe[i + 1] = argv[keys.pos[i]];
-    if (keys.count > 1) {
-        const struct kw_command *exists = kw_command_lookup(probe[0].data, probe[0].len);
-        struct kw_plan plan;
-        kw_planner_plan(session->worker->planner, exists, probe, keys.count + 1, &plan);
-        if (plan.kind == KW_PLAN_SPLIT) kw_fan_out_split_silent(&session->pipeline, exists, &plan, probe);
-    }
-    kw_free(probe);
-    kw_command_keys_deinit(&keys);
-}
-
 bool kw_tracking_reads_covers_steps(const struct kw_request *client) {
     const struct kw_tracker *tracker =
         client && client->pipeline ? kw_tracking_tracker_of(kw_session_of(client->pipeline)) : NULL;
@@ -338,13 +311,20 @@ void kw_tracking_reads_on_answer(struct kw_tracking_feed *feed, struct kw_reques
 }
 
 /*
- * Returns true if the client read the key before this cross-slot command, and has had no invalidation since. Its node
- * then either still tracks the key, or has sent an invalidation that will follow the reply.
+ * Returns true if the client read the key before this cross-slot request, and has had no invalidation since. Its node
+ * then either still tracks the key, or has sent an invalidation that will follow the reply. See probe.c.
  */
 static bool is_still_tracked(struct kw_tracker *tracker, const struct kw_request *req, struct kw_arg key) {
     const struct kw_tracking_state *state = tracker->session->worker->tracking;
-    if (!(req->plan.flags & KW_REQF_LOCAL) || !is_plain_read(req->plan.cmd)) return false;
-    return find_read(state, (struct read_id){find_key(state, key), tracker}) != NULL;
+    if (!(req->plan.flags & KW_REQF_LOCAL) || kw_command_runs_script(req->plan.cmd)) return false;
+    const struct kw_tracking_read *read = find_read(state, (struct read_id){find_key(state, key), tracker});
+    return read && read->has_succeeded;
+}
+
+/* A transaction can fail inside its reply, or abort with a nil, and a script need not read the keys that it declares.
+ */
+static bool has_read_keys(const struct kw_request *req) {
+    return req->reply_type != '-' && req->plan.cmd->flags & KW_CMD_READONLY && !kw_command_runs_script(req->plan.cmd);
 }
 
 static void finish_read(struct kw_tracker *tracker, const struct kw_request *req, bool is_covered, struct kw_arg key) {
@@ -353,7 +333,7 @@ static void finish_read(struct kw_tracker *tracker, const struct kw_request *req
         (void)forget_read(tracker, key);
         kw_tracking_invalidate(tracker, &key, 1);
     } else if (!tracker->feed) {
-        add_read(tracker, key);
+        add_read(tracker, key, has_read_keys(req));
     }
 }
 

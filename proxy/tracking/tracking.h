@@ -65,10 +65,14 @@ bool kw_tracking_reads_route(const struct kw_request *req, struct kw_node *node,
 int kw_tracking_reads_on_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len);
 void kw_tracking_reads_on_reply(struct kw_pipeline *pipeline, const struct kw_request *req);
 
-/* Call before the request of a cross-slot command is created. May enqueue a silent request, and uses worker->planner.
+/*
+ * Call these before the request of a cross-slot command, or of a transaction without WATCH, is created. They may
+ * enqueue a silent request, and use worker->planner.
  */
-void kw_tracking_reads_prepare_cross_slot(struct kw_session *session, const struct kw_command *cmd,
-                                          const struct kw_arg *argv, size_t argc);
+void kw_tracking_probe_command(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                               size_t argc);
+void kw_tracking_probe_transaction(struct kw_session *session, struct kw_arg frames);
+
 /* Returns true if the nodes must track the reads of the cross-slot transaction for `client`, which may be NULL. */
 bool kw_tracking_reads_covers_steps(const struct kw_request *client);
 /* Returns the link for such a step, borrowed, or NULL if it is not ready. `replicates`: a WAIT follows the step. */

@@ -383,7 +383,7 @@ static void save_command(struct kw_worker *worker, struct kw_request *req, const
 static void begin_command(const struct kw_call *call) {
     if (kw_txn_wait_parser_try_start(call)) return;
     struct kw_session *session = call->session;
-    if (session->pipeline.tracking) kw_tracking_reads_prepare_cross_slot(session, call->cmd, call->argv, call->argc);
+    if (session->pipeline.tracking) kw_tracking_probe_command(session, call->cmd, call->argv, call->argc);
     struct kw_txn_job job = {.program.resp = kw_session_resp(session),
                              .client = new_request(session, call->cmd, call->durability)};
     save_command(session->worker, job.client, call->argv, call->argc);
@@ -411,6 +411,8 @@ void kw_cross_slot_run_copy(struct kw_session *session, const struct kw_command 
 
 void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *frames,
                         unsigned count, struct kw_durability durability) {
+    if (session->pipeline.tracking && !kw_watch_is_open(&session->pipeline))
+        kw_tracking_probe_transaction(session, (struct kw_arg){frames->data, frames->len});
     struct kw_txn_job job = {.program = {.resp = kw_session_resp(session), .is_multi = true},
                              .client = new_request(session, cmd, durability)};
     struct kw_arg rest = {frames->data, frames->len}, *argv = NULL;

@@ -275,9 +275,30 @@ class Commands(ComparisonTest):
                 early = take_invalidations(tracker, self.c)
                 self.c.ok("EVAL", TRANSFER, 2, "a", "b", 1)
                 late = take_invalidations(tracker, self.c)
-            # On Redis 7.0, the proxy invalidates the keys of a transaction or script right after its reply.
-            is_cached = harness.server_release() != "redis-7.0" or reads == ["LCS a b"]
+            # On Redis 7.0, the proxy invalidates the keys of a script or a watched transaction right after its reply.
+            is_cached = harness.server_release() != "redis-7.0" or reads[0] in ("MULTI", "LCS a b")
             self.assertLessEqual({b"a", b"b"}, late - early if is_cached else early, reads)
+
+    def test_a_transaction_invalidates_only_what_it_changes(self):
+        with self.both(3) as (tracker, plain):
+            self.compare(tracker, plain, ["MSET a 1 b 1", "CLIENT TRACKING ON", "GET a"])
+            self.assertEqual(tracker.pipeline([("MULTI",), ("INCR", "a"), ("GET", "b"), ("EXEC",)])[-1], [2, b"1"])
+            self.assertEqual(take_invalidations(tracker, self.c), {b"a"})
+            self.c.ok("SET", "b", 2)
+            self.assertEqual(take_invalidations(tracker, self.c), {b"b"})
+
+    def test_a_failed_read_does_not_count_as_tracked(self):
+        with self.both(3) as (tracker, plain):
+            self.compare(tracker, plain, ["MSET a 1 b 1", "CLIENT TRACKING ON"])
+            for node in self.cluster.live_nodes():
+                node("ACL", "SETUSER", "keyway-client", "-exists")
+                self.addCleanup(node, "ACL", "SETUSER", "keyway-client", "+exists")
+            self.assertEqual(tracker("LCS", "a", "b"), b"1")
+            for node in self.cluster.live_nodes():
+                node("ACL", "SETUSER", "keyway-client", "+exists")
+            invalidated = take_invalidations(tracker, self.c)
+            self.c.ok("MSET", "a", 2, "b", 2)
+            self.assertEqual(invalidated | take_invalidations(tracker, self.c), {b"a", b"b"})
 
     def test_strict_reads_are_cached(self):
         self.c.ok("ACL", "SETUSER", "strict", "on", ">pw", "+@all", "~*", "&*", "consistency=strict")
