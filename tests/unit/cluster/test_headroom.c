@@ -44,7 +44,8 @@ static void test_only_a_steady_load_calls_for_a_shard(void **state KW_UNUSED) {
 }
 
 static bool lacks_disk(long long used_mb, long long free_mb, long long total_mb) {
-    struct kw_node_info info = {.used_memory = used_mb << 20, .disk = {free_mb << 20, total_mb << 20}};
+    struct kw_node_info info = {.used_memory = used_mb << 20,
+                                .disk = {.free_bytes = free_mb << 20, .total_bytes = total_mb << 20}};
     return kw_headroom_lacks_disk(&info);
 }
 
