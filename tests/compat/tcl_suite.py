@@ -1,24 +1,28 @@
 #!/usr/bin/python3
 """
-Runs the Tcl test suite of Redis 7.0 against a standalone server and against Keyway, and compares the results.
+Runs the Tcl test suite of Redis 7.0 against a standalone server, and against Keyway with the default settings and with
+`consistency strict`. Prints how many of the standalone server's tests pass in each mode.
 
 The suite runs in database 0 and without its hash tags, so its multi-key commands cross slots. Exits with status 1 if a
-test that is not in tcl_differences.txt passes only on the standalone server.
+test passes only on the standalone server, unless tcl_differences.txt lists it for that mode.
 
-The tests of a unit share their connections and their server, so one difference could derail all later tests. Unread
-replies are therefore discarded after each test. After an unknown failure, the unit also starts again on a new server,
-without that test.
+The tests of a unit share their connections and their server, so one failure could derail all later tests. Unread
+replies are therefore discarded after a test has failed. A needless message from a test that has passed stays, and fails
+the test that reads it. After an unknown failure, the unit starts again on a new server, without that test.
 """
 
 import argparse
 import collections
+import concurrent.futures
 import contextlib
+import multiprocessing
 import os
 import re
 import signal
 import subprocess
 import sys
 import tarfile
+import time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -26,13 +30,14 @@ sys.path.insert(0, str(ROOT / "tests" / "support"))
 
 import harness  # noqa: E402
 import processes  # noqa: E402
+import tcl_differences  # noqa: E402
 from local_cluster import LocalCluster  # noqa: E402
 
-# Every unit that has tests for an external server, once the tags below are left out.
+# Every unit that has tests for an external server, once the tags below are left out. The slowest start first.
 UNITS = (
-    "bitfield bitops dump expire functions geo hyperloglog info-command introspection introspection-2 keyspace latency-monitor "
-    "lazyfree multi other pause protocol pubsub querybuf quit scan scripting slowlog sort tracking type/hash type/incr type/list "
-    "type/list-2 type/list-3 type/set type/stream type/stream-cgroups type/string type/zset"
+    "type/zset hyperloglog type/list-2 type/set geo sort scan type/list-3 type/hash type/string type/stream scripting other protocol "
+    "type/list bitfield bitops dump expire functions info-command introspection introspection-2 keyspace latency-monitor lazyfree "
+    "multi pause pubsub querybuf quit slowlog tracking type/incr type/stream-cgroups"
 ).split()
 # These tests use DEBUG, PFDEBUG or SYNC, which Keyway rejects. They run on neither server.
 TAGS = "-needs:debug -needs:pfdebug -needs:repl"
@@ -46,7 +51,8 @@ rename test wrapped_test
 proc test {args} {
     set failures $::num_failed
     uplevel 1 [list wrapped_test {*}$args]
-    if {$::num_failed > $failures} {after 500}
+    if {$::num_failed == $failures} return
+    after 500
     foreach {id socket} [array get ::redis::fd] {
         catch {
             fconfigure $socket -blocking 0
@@ -56,6 +62,7 @@ proc test {args} {
     }
 }
 """
+STANDALONE = "standalone"
 LOGS = ROOT / "build" / "tcl-suite"
 
 
@@ -78,7 +85,7 @@ def download():
     return next(directory.glob("*.orig.tar.gz"))
 
 
-def unpack(archive):
+def unpack(archive, is_raw):
     """Extracts the suite without its hash tags, and returns the directory to run it in."""
     directory = Path(processes.temp_dir("tcl"))
     with tarfile.open(archive) as source:
@@ -86,44 +93,42 @@ def unpack(archive):
     for path in directory.rglob("*.tcl"):
         text = re.sub(rb"\{[tk]\}", b"", path.read_bytes())
         path.write_bytes(UNAWAITED_READ.sub(rb"\g<0>wait_for_blocked_client\n", text))
-    with open(next(directory.glob("*/tests/support/test.tcl")), "a") as support:
-        support.write(DISCARD_UNREAD_REPLIES)
+    if not is_raw:
+        with open(next(directory.glob("*/tests/support/test.tcl")), "a") as support:
+            support.write(DISCARD_UNREAD_REPLIES)
     return next(directory.iterdir())
 
 
-def read_differences(unit):
-    """Returns the names of the unit's known differences, and of those among them that must not run."""
-    lines = Path(__file__).with_name("tcl_differences.txt").read_text().splitlines()
-    entries = [match for line in lines if (match := re.fullmatch(rf"{unit}( \(not run\))?: (.*)", line))]
-    return [entry[2] for entry in entries], [entry[2] for entry in entries if entry[1]]
-
-
-def standalone():
-    return harness.Server().start().port
-
-
-def keyway():
+def start(server):
+    """Starts the standalone server, or Keyway in one of the modes. Returns the port."""
+    if server == STANDALONE:
+        return harness.Server().start().port
     cluster = LocalCluster()
     started = cluster.up("--replicas", 0, "--meta", 1)  # the standalone server has no replica either
     assert started.returncode == 0, started.stdout
+    if server == "strict":
+        with contextlib.closing(cluster.client()) as client:
+            client.ok("KEYWAY", "CONFIG", "SET", "consistency", "strict")
+            harness.wait_until(lambda: b"strict" in client("CONFIG", "GET", "consistency"), what="the proxy to be strict")
     return cluster.port
 
 
-def run_once(args, start, unit, known, skipped, log):
+def run_once(args, server, unit, known, skipped, log):
     """Runs a unit on a new server until an unknown failure. Returns the names of the tests that passed, and of that test."""
     with contextlib.closing(processes.Scope()) as scope, scope.active():
+        directory = unpack(args.archive, args.raw)  # the suite empties its directory for temporary files when it starts
         base_port = harness.free_port() + 32  # the suite listens 32 ports below it
-        command = ["tclsh", "tests/test_helper.tcl", "--host", harness.HOST, "--port", start(), "--baseport", base_port]
+        command = ["tclsh", "tests/test_helper.tcl", "--host", harness.HOST, "--port", start(server), "--baseport", base_port]
         command += ["--singledb", "--durable", "--timeout", args.timeout, "--tags", TAGS, "--single", f"unit/{unit}"]
         command += [word for name in [NEED_HASH_TAGS, *skipped] for word in ("--skiptest", name)]
-        suite = processes.spawn(list(map(str, command)), subprocess.PIPE, subprocess.STDOUT, args.suite, {**os.environ, "TERM": "dumb"})
+        suite = processes.spawn(list(map(str, command)), subprocess.PIPE, subprocess.STDOUT, directory, {**os.environ, "TERM": "dumb"})
         passed, failed = collections.Counter(), None
         for raw in suite.stdout:
             line = raw.decode(errors="replace")
             log.write(line)
             if match := re.fullmatch(r"\[ok\]: (.*) \(\d+ ms\)\n", line):
                 passed[match[1]] += 1
-            elif (match := re.fullmatch(r"\[err\]: (.*) in tests/\S+\n", line)) and match[1] not in known:
+            elif (match := re.fullmatch(r"\[err\]: (.*) in tests/\S+\n", line)) and not (args.raw or match[1] in known):
                 failed = match[1]
                 log.write(suite.stdout.readline().decode(errors="replace"))
                 break
@@ -135,44 +140,89 @@ def run_once(args, start, unit, known, skipped, log):
         return passed, failed
 
 
-def run_unit(args, start, unit, known=(), skipped=()):
-    """Returns how often each test of the unit has passed. Some names are used more than once."""
-    with open(LOGS / f"{unit.replace('/', '-')}.{start.__name__}.log", "w", buffering=1) as log:
+def run_unit(args, server, unit, listed):
+    """Returns how often each test of the unit has passed, and the seconds that took. Some names are used more than once."""
+    started = time.monotonic()
+    known = [difference.test for difference in listed]
+    skipped = [difference.test for difference in listed if difference.outcome == "not run" and not args.raw]
+    with open(LOGS / f"{unit.replace('/', '-')}.{server}.log", "w", buffering=1) as log:
         while True:
-            passed, failed = run_once(args, start, unit, known, skipped, log)
+            passed, failed = run_once(args, server, unit, known, skipped, log)
+            processes.check()
             if failed is None or failed in skipped:
-                return passed
-            print(f"{unit}: starting again on {start.__name__} without: {failed}", flush=True)
+                return passed, time.monotonic() - started
+            print(f"{unit} ({server}): starting again without: {failed}", flush=True)
             skipped = [*skipped, failed]
 
 
-def main():
+def report(expected, passed, listed):
+    """Prints the differences of one unit in one mode. Returns true if all of them are listed."""
+    known = {difference.test for difference in listed}
+    missing = expected - passed
+    for name in missing.elements():
+        print(f"  {'known' if name in known else 'FAILED'}: {name}")
+    for difference in listed:
+        if difference.test not in missing and difference.outcome != "sometimes fails":
+            print(f"  listed, but no different: {difference.test}")
+    return set(missing) <= known
+
+
+def compare(args, pool):
+    """Runs each unit on each server. Returns the number of passed tests for each server, and whether the run has passed."""
+    _, differences = tcl_differences.read()
+    listed, runs = {}, {}
+    for unit in args.units:
+        for server in (STANDALONE, *args.modes):
+            listed[unit, server] = [difference for difference in differences if difference.unit == unit and server in difference.modes]
+            runs[unit, server] = pool.submit(run_unit, args, server, unit, listed[unit, server])
+
+    totals, has_passed = collections.Counter(), True
+    for unit in args.units:
+        expected, _ = runs[unit, STANDALONE].result()
+        totals[STANDALONE] += expected.total()
+        if not expected:
+            print(f"{unit}: FAILED: the standalone server passed no test")
+            has_passed = False
+        for mode in args.modes:
+            passed, seconds = runs[unit, mode].result()
+            count = (passed & expected).total()
+            totals[mode] += count
+            print(f"{unit} ({mode}): {count} of {expected.total()} in {seconds:.0f} s")
+            has_passed &= report(expected, passed, listed[unit, mode])
+        sys.stdout.flush()
+    return totals, has_passed
+
+
+def parse_arguments():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("units", nargs="*", default=UNITS, metavar="UNIT", help="run only these units, such as type/list")
+    parser.add_argument("--mode", choices=tcl_differences.MODES, help="run Keyway only in this mode (default: both)")
+    parser.add_argument("--raw", action="store_true", help="also run the tests listed as 'not run', and discard no replies")
+    parser.add_argument("--jobs", type=int, default=6, help="test this many servers at the same time (default: 6)")
     parser.add_argument("--archive", help="use this source archive of Redis 7.0 (default: download Debian's)")
-    parser.add_argument("--timeout", type=int, default=300, help="fail a test after this many seconds (default: 300)")
+    parser.add_argument("--timeout", type=int, default=1800, help="fail a test after this many seconds (default: 1800)")
     args = parser.parse_args()
+    args.modes = [args.mode] if args.mode else tcl_differences.MODES
+    return args
+
+
+def main():
+    args = parse_arguments()
     if " v=7.0." not in subprocess.check_output([harness.redis_server(), "--version"], text=True):
         print("Skipped: the suite needs Redis 7.0. Set KEYWAY_REDIS_SERVER to its redis-server.")
         return 0
-    args.suite = unpack(args.archive or download())
-    processes.adopt_daemons()
+    args.archive = args.archive or download()
     LOGS.mkdir(parents=True, exist_ok=True)
-    total = lost = unexpected = 0
-    for unit in args.units:
-        known, skipped = read_differences(unit)
-        expected = run_unit(args, standalone, unit)
-        missing = expected - run_unit(args, keyway, unit, known, skipped)
-        print(f"{unit}: {expected.total() - missing.total()} of {expected.total()}", flush=True)
-        for name in missing.elements():
-            print(f"  {'known' if name in known else 'FAILED'}: {name}", flush=True)
-        for name in set(known) - set(missing):
-            print(f"  listed, but no different: {name}", flush=True)
-        total += expected.total()
-        lost += missing.total()
-        unexpected += len(set(missing) - set(known)) + (not expected)
-    print(f"\nThe standalone server passed {total} tests, and Keyway {total - lost} of them. Logs: {LOGS}")
-    return 1 if unexpected else 0
+    # Each run needs its own process, because the harness has only one active scope.
+    pool = concurrent.futures.ProcessPoolExecutor(args.jobs, multiprocessing.get_context("fork"), processes.supervise_in_child)
+    try:
+        totals, has_passed = compare(args, pool)
+    finally:
+        pool.shutdown(cancel_futures=True)
+    print(f"\nThe standalone server passed {totals[STANDALONE]} tests. Logs: {LOGS}")
+    for mode in args.modes:
+        print(f"With consistency {mode}, Keyway passed {totals[mode]} of them.")
+    return 0 if has_passed else 1
 
 
 if __name__ == "__main__":

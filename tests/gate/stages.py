@@ -144,7 +144,8 @@ together(
     gate("three-hosts", "The Ansible collection on three hosts", ANSIBLE, f"{TEST} tests/hosts/test_three_hosts.py"),
     gate("demo-image", "The packages, and the image's demo", [*CONTAINERS, "cli/local/"],
          f"{TEST} tests/build/test_packages.py {IMAGE} -k 'test_packages or demo_cluster'"),
-    gate("tcl", "The Tcl test suite of Redis 7.0", [*COMMANDS, *SCRIPTS, "proxy/order/", "proxy/request/"], f"{TEST} tcl"),
+    gate("tcl", "The Tcl test suite of Redis 7.0, in both modes",
+         [*COMMANDS, *SCRIPTS, "proxy/order/", "proxy/request/", "proxy/tracking/"], f"{TEST} tcl"),
     gate("link-faults", "Migrations and family changes with lost commands", [*NODE_CHANGES, "meta/families/", "proxy/families/"], *link_faults(150)),
 )  # fmt: skip
 together(

@@ -222,6 +222,12 @@ def adopt_daemons():
         raise OSError(ctypes.get_errno(), "prctl(PR_SET_CHILD_SUBREAPER)")
 
 
+def supervise_in_child():
+    """Prepares a forked process to start its own servers. If its parent dies, it stops them and exits."""
+    adopt_daemons()
+    _libc.prctl(_PR_SET_PDEATHSIG, int(signal.SIGTERM), 0, 0, 0)
+
+
 def adopt_successor(process, pid):
     """Supervises the daemon that has replaced `process` in a hot restart, and returns it. Requires adopt_daemons()."""
     with _lock:
