@@ -1,25 +1,109 @@
-"""A light application load for tests of maintenance: cross-slot MULTIs, cross-slot scripts, and a real arq queue.
+"""A light application load for tests of maintenance: the workloads of application_workloads.py, and a real arq queue.
 
     load = ApplicationLoad([(host, port), ...])
     ...                      # fail over, migrate or reboot
     load.wait_for_progress()
     counts = load.finish()   # fails if the application has noticed anything
+
+Only `crash()` excuses an error or a loss, and only what docs/concepts/consistency.md allows.
 """
 
 import collections
+import contextlib
 import json
+import math
 import os
 import ssl
 import subprocess
 import threading
+import time
 import uuid
 
 import harness
-from harness import ConnectionClosed, wait_until
+from application_workloads import WORKLOADS, Disconnected, RequestFailed, Span
+from harness import ConnectionClosed, ReplyError, wait_until
 
-PLAYERS = 8  # of each client
-SCRIPT = "return {redis.call('INCR', KEYS[1]), redis.call('ZINCRBY', KEYS[2], 1, ARGV[1])}"
 CLOSED = (ConnectionClosed, ConnectionError, ssl.SSLError)
+MAX_LOSS_S = 2  # A crash may lose the writes that were acknowledged this long before it.
+RESUBSCRIBE_S = 2  # after a failover
+CRASH_ERRORS = ("INDOUBT", "TRYAGAIN")
+
+
+def find_errors(reply):
+    if isinstance(reply, list):
+        return [error for element in reply for error in find_errors(element)]
+    return [reply] if isinstance(reply, ReplyError) else []
+
+
+class Connection:
+    """One client's connection. It starts at the address `index`, and reconnects as the load's options say."""
+
+    def __init__(self, load, index):
+        self.load, self.index = load, index
+        self.client = None
+        self.span = None  # of the last request
+
+    def open(self):
+        context = None
+        if self.load.tls:
+            context = ssl.create_default_context(cafile=self.load.tls[0])
+            context.check_hostname = False
+            if self.load.tls[1]:
+                context.load_cert_chain(*self.load.tls[1:])
+
+        def attempt():
+            host, port = self.load.addresses[self.index % len(self.load.addresses)]
+            if not self.load.pinned:
+                self.index += 1
+            try:
+                return harness.Client(port, host, password=self.load.password, tls=context)
+            except (OSError, ConnectionClosed):
+                return None
+
+        self.client = wait_until(attempt, 60, "a proxy to accept a connection")
+
+    def close(self):
+        if self.client:
+            self.client.close()
+        self.client = None
+
+    @contextlib.contextmanager
+    def _connected(self):
+        if not self.client:
+            self.open()
+        try:
+            yield
+        except CLOSED as error:
+            if not self.load.resend:
+                raise
+            self.load.count("resent")
+            self.close()
+            raise Disconnected from error
+
+    def read(self, timeout):
+        with self._connected():
+            return self.client.read(timeout)
+
+    def call(self, *command, **options):
+        return self.pipeline([command], **options)[0]
+
+    def pipeline(self, commands, resends=True, blocks=False):
+        """Without `resends`, a closed connection raises Disconnected. With `blocks`, a long wait is not a stall."""
+        sent = time.monotonic()
+        while True:
+            try:
+                with self._connected():
+                    replies = self.client.pipeline(commands)
+                break
+            except Disconnected:
+                if not resends:
+                    raise
+        self.span = Span(sent, time.monotonic())
+        errors = find_errors(replies)
+        self.load.record(commands, self.span, errors, blocks)
+        if errors:
+            raise RequestFailed(any(error.code == "INDOUBT" for error in errors))
+        return replies
 
 
 class ApplicationLoad:
@@ -28,53 +112,68 @@ class ApplicationLoad:
     addresses   (host, port) of each proxy. The clients are spread over them.
     tls         (CA file, certificate file, key file). The last two may be None.
     resend      If a proxy closes the connection, sends the request again, to the next address. Otherwise that is a failure.
-    workloads   With "arq", the test is skipped if arq is not available.
-    clients     The number of clients of each workload. Each of them sends at most `rate` requests per second.
+    pinned      Reconnects to the same address instead, so that every proxy keeps its clients. This does not apply to arq.
+    workloads   Names from WORKLOADS, and "arq". With that one, the test is skipped if arq is not available.
+    clients     The number of clients of each workload. Each of them runs at most `rate` rounds per second.
     """
 
-    def __init__(self, addresses, password=None, tls=None, resend=False, workloads=("multi", "script", "arq"), clients=2, rate=10):
+    def __init__(self, addresses, password=None, tls=None, resend=False, pinned=False, workloads=("multi", "script", "arq"), clients=2, rate=10):
         self.addresses, self.password, self.tls, self.resend, self.rate = list(addresses), password, tls, resend, rate
+        self.pinned = pinned
+        self.prefix = "load-%s:" % uuid.uuid4().hex[:6]
         self.failures = []
-        self._prefix = "load-%s:" % uuid.uuid4().hex[:6]
-        self._resent = []
-        self._stop = threading.Event()
-        self._arq = self._start_arq(clients) if "arq" in workloads else None
-        self._scores = {(kind, number): collections.Counter() for kind in workloads if kind != "arq" for number in range(clients)}
-        self._threads = [harness.Worker(self._play, *client) for client in self._scores]
+        self.longest_wait_s = 0
+        self.workloads = {name: WORKLOADS[name](self, name) for name in workloads if name != "arq"}
+        self._counts, self._counts_lock = collections.Counter(resent=0, errors=0, lost=0), threading.Lock()
+        self._crash_began = self._crash_killed = self._crash_ended = math.inf
+        self._stop, self._threads = threading.Event(), []
         harness.add_cleanup(self._stop.set)
+        self._arq = self._start_arq(clients) if "arq" in workloads else None
+        for workload in self.workloads.values():
+            with self._client() as client:
+                workload.prepare(client)
+        self._rounds = {(name, number): 0 for name in self.workloads for number in range(clients)}
+        for name, number in self._rounds:
+            self.start_thread(self._run_client, number, name, number)
         self.wait_for_progress()
 
     def wait_for_progress(self, timeout=60):
-        """Waits until every client has completed another request, and arq another job. Fails early after any failure."""
+        """Waits until every client has completed another round, and arq another job. Fails early after any failure."""
         before = self._progress()
         wait_until(lambda: self._all_failures() or all(a < b for a, b in zip(before, self._progress())), timeout, "the load to progress")
         self._assert_no_failures()
 
+    @contextlib.contextmanager
+    def crash(self, kill):
+        """Calls `kill` to crash a primary. The block must wait for the failover. A load supports one crash, and none with arq."""
+        assert self._crash_began == math.inf and not self._arq
+        self._crash_began = time.monotonic()
+        kill()
+        self._crash_killed = time.monotonic()
+        yield
+        self._crash_ended = time.monotonic() + RESUBSCRIBE_S
+
     def finish(self):
-        """Stops the load and checks it. Returns the number of requests of each workload, and how many were resent."""
+        """Stops the load and checks it. Returns the rounds of each workload, and other counts such as the resent requests."""
         self._stop.set()
         for thread in self._threads:
-            thread.finish()
-        counts = collections.Counter(resent=len(self._resent))
+            thread.join(60 * harness.TIME_SCALE)
+            assert not thread.is_alive(), "a client is still waiting for a reply"
         if self._arq:
             self._arq.expect_exit()
             self._arq.stdin.close()
             self._arq.wait(120 * harness.TIME_SCALE)
-            counts["arq"] = len(self._arq_events("enqueued"))
+            self.count("arq", len(self._arq_events("enqueued")))
             self._check_jobs()
-        with self._connect(0)[0] as client:
-            for (kind, _), scores in self._scores.items():
-                counts[kind] += scores.total()
-                for player, score in scores.items():
-                    stored = client.pipeline([("GET", self._prefix + player), ("ZSCORE", self._prefix + kind, player)])
-                    if stored != [b"%d" % score] * 2:
-                        self.failures.append("%s has %r after %d acknowledged increments" % (player, stored, score))
+        for workload in self.workloads.values():
+            with self._client() as client:
+                workload.check(client)
         self._assert_no_failures()
-        return dict(counts)
+        return dict(self._counts)
 
     def _progress(self):
         jobs = [len(self._arq_events(event)) for event in ("enqueued", "ran")] if self._arq else []
-        return [scores.total() for scores in self._scores.values()] + jobs
+        return [*self._rounds.values(), *jobs]
 
     def _all_failures(self):
         failures = self.failures + [repr(thread.error) for thread in self._threads if thread.error]
@@ -86,56 +185,62 @@ class ApplicationLoad:
         failures = self._all_failures()
         assert not failures, "the application noticed %d failures:\n%s" % (len(failures), "\n".join(failures[:20]))
 
-    # ---- Leaderboards
+    @contextlib.contextmanager
+    def _client(self):
+        with self.connection(0) as connection:
+            connection.open()
+            yield connection.client
 
-    def _connect(self, index):
-        """Connects to the first address from `index` on that accepts. Returns the client and the index after it."""
-        context = None
-        if self.tls:
-            context = ssl.create_default_context(cafile=self.tls[0])
-            context.check_hostname = False
-            if self.tls[1]:
-                context.load_cert_chain(*self.tls[1:])
+    def _run_client(self, connection, name, number):
+        with contextlib.closing(self.workloads[name].rounds(number, connection)) as rounds:
+            for _ in rounds:
+                self._rounds[name, number] += 1
+                self.count(name)
+                if self._stop.wait(1 / self.rate):
+                    return
 
-        def attempt():
-            nonlocal index
-            host, port = self.addresses[index % len(self.addresses)]
-            index += 1
-            try:
-                return harness.Client(port, host, password=self.password, tls=context)
-            except (OSError, ConnectionClosed):
-                return None
+    # ---- For the workloads
 
-        return wait_until(attempt, 60, "a proxy to accept a connection"), index
+    def connection(self, index):
+        return contextlib.closing(Connection(self, index))
 
-    def _increment(self, kind, player):
-        counter, board = self._prefix + player, self._prefix + kind
-        if kind == "script":
-            return [("EVAL", SCRIPT, 2, counter, board, player)]
-        return [("MULTI",), ("INCR", counter), ("ZINCRBY", board, 1, player), ("EXEC",)]
+    def start_thread(self, work, index, *args):
+        """Calls `work` with a connection that starts at the address `index`, and with `args`."""
 
-    def _play(self, kind, number):
-        """Only this client increments its players, so it knows every reply in advance."""
-        scores = self._scores[kind, number]
-        client, index = self._connect(number)
-        try:
-            while not self._stop.is_set():
-                player = "%s-%d-%d" % (kind, number, scores.total() % PLAYERS)
-                try:
-                    replies = client.pipeline(self._increment(kind, player))
-                except CLOSED:
-                    if not self.resend:
-                        raise
-                    self._resent.append(player)
-                    client.close()
-                    client, index = self._connect(index)
-                    continue
-                scores[player] += 1
-                if replies[-1] != [scores[player], b"%d" % scores[player]]:
-                    self.failures.append("increment %d of %s returned %r" % (scores[player], player, replies))
-                self._stop.wait(1 / self.rate)
-        finally:
-            client.close()
+        def run():
+            with self.connection(index) as connection:
+                work(connection, *args)
+
+        self._threads.append(harness.Worker(run))
+
+    def is_stopping(self):
+        return self._stop.is_set()
+
+    def fail(self, text):
+        self.failures.append("%s %s" % (time.strftime("%T"), text))
+
+    def count(self, name, amount=1):
+        with self._counts_lock:
+            self._counts[name] += amount
+
+    def record(self, commands, span, errors, blocks):
+        self.count("requests", len(commands))
+        self.count("errors", len(errors))
+        if not blocks:
+            with self._counts_lock:
+                self.longest_wait_s = max(self.longest_wait_s, span.received - span.sent)
+        for error in errors:
+            self.count(error.code)
+            if error.code not in CRASH_ERRORS or span.received < self._crash_began or span.sent > self._crash_ended:
+                self.fail("%s failed with %s" % (" ".join(command[0] for command in commands), error.text))
+
+    def may_lose(self, span):
+        """Returns True if the crash may have lost a write that was acknowledged at that time."""
+        return span.received >= self._crash_began - MAX_LOSS_S and span.sent <= self._crash_killed
+
+    def is_disturbed(self, span):
+        """Returns True if the crash may have dropped a message that was published at that time."""
+        return span.received >= self._crash_began - MAX_LOSS_S and span.sent <= self._crash_ended
 
     # ---- arq
 

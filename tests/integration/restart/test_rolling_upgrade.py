@@ -12,35 +12,22 @@ import time
 import unittest
 import unittest.mock
 
+import pytest
+
 import harness
 import restart_harness
+from application_workloads import BUCKET, EXPIRY_MS, WINDOW
 from harness import slot_of, wait_until
 from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
 
 PREVIOUS = harness.PREVIOUS_BIN_DIR
 SHARDS = 3
 ROUNDS = 20  # of each client, after each step
-EXPIRY_MS = 4 * 10**12
 
-# A limiter whose windows end during its calls, and one that reads the time before it uses undeclared keys.
-WINDOW = """
-for _, key in ipairs(KEYS) do
-  if redis.call('EXISTS', key) == 0 then redis.call('SET', key, 0, 'PX', 5) end
-end
-for _, key in ipairs(KEYS) do
-  redis.call('INCR', key)
-  if redis.call('PTTL', key) == -1 then return 0 end
-end
-return 1"""
-BUCKET = """
-local now, counts = redis.call('TIME'), {}
-for i, key in ipairs(ARGV) do counts[i] = redis.call('HINCRBY', key, 'calls', 1) end
-for _, key in ipairs(ARGV) do redis.call('HSET', key, 'time', now[1] .. '.' .. now[2]) end
-return counts"""
 CAPPED = "redis.call('LPUSH', KEYS[2], 1) redis.call('LTRIM', KEYS[2], 0, 2) return redis.call('INCR', KEYS[1])"
 
 
-@unittest.skipUnless(PREVIOUS, "needs KEYWAY_PREVIOUS_BIN_DIR")
+@pytest.mark.previous_release
 class RollingUpgrade(unittest.TestCase):
     TEST_TIMEOUT = 600
 
