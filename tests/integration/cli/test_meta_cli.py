@@ -317,9 +317,14 @@ class Tools(AttachedTest):
 
     def test_doctor_explains_channels_that_can_overtake_each_other(self):
         leader = self.meta.leader()
-        for mode in ("yes", "one"):
+        leader.keyway("PUT", "config", "channels-spread", "yes")
+        finding = self.doctor()[0]["channel-order"]
+        self.assertEqual(finding["level"], "advice")
+        for text in ("can overtake each other", "in order on one shard", "`KEYWAY CONFIG SET channels-spread one`", "disconnects the subscribers"):
+            self.assertIn(text, json.dumps(finding))
+        for mode in ("no", "all", "one"):
             leader.keyway("PUT", "config", "channels-spread", mode)
-            self.assertEqual("channel-order" in self.cli("doctor", "--json").stdout, mode == "yes")
+            self.assertNotIn("channel-order", self.doctor()[0])
 
     def test_doctor_reports_problems_and_fixes(self):
         first, second = self.first, self.second
