@@ -61,6 +61,7 @@ PLANNED = "tests/integration/failover/test_planned_failover.py"
 HISTORIES = "tests/integration/txn/test_strict_histories.py"
 IMAGE = "tests/containers/test_image.py"
 PORTABLE = "tests/build/test_portable.py"
+PREVIOUS_RELEASE = "tests/support/previous_release.py"
 ARM64 = "tools/arm64.sh"
 # The tests of atomic migration choose their own servers, so another server would only repeat them.
 MIGRATION = "tests/integration/migration --ignore tests/integration/migration/test_atomic_migration.py"
@@ -182,6 +183,9 @@ deployment("scaling", "Scaling out and in with large, busy keys", ANSIBLE, f"{TE
 deployment("reboot", "Rolling reboots with TLS under load", [*ANSIBLE, "cli/manage/host.c", "meta/hosts/", "proxy/drain/"],
            f"{TEST} tests/hosts/test_reboot.py")  # fmt: skip
 deployment("lifecycle", "The archive, an upgrade and the routine playbooks, with TLS", ANSIBLE, f"{TEST} tests/hosts/test_lifecycle.py")
+deployment("upgrade", "The upgrade from the previous release, and its rollback",
+           [*ANSIBLE, "CMakeLists.txt", "docs/operate/upgrades.md", "tests/support/application_*.py", PREVIOUS_RELEASE],
+           f"{PREVIOUS_RELEASE} {TEST} -s -m previous_release")  # fmt: skip
 deployment("manual-setup", "The guide to a setup with systemd", ["cmake/package/", "docs/deploy/systemd.md", "tests/hosts/test_manual_setup.py"],
            f"{TEST} tests/hosts/test_manual_setup.py -m slow")  # fmt: skip
 deployment("image", "The other variants of the image", CONTAINERS, f"{TEST} {IMAGE} -k 'not demo_cluster'")

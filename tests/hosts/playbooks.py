@@ -30,7 +30,7 @@ BY_MITOGEN = set()
 
 
 @contextlib.contextmanager
-def new_hosts(count, by_mitogen=()):
+def new_hosts(count, by_mitogen=(), apt_has_keyway=True):
     """Boots hosts that have nothing installed. The playbooks in `by_mitogen` run through Mitogen instead of plain SSH."""
     if not hosts.are_possible():
         pytest.skip("the test hosts need root privileges and namespaces")
@@ -44,7 +44,8 @@ def new_hosts(count, by_mitogen=()):
         patch.setenv("ANSIBLE_SSH_CONTROL_PATH_DIR", ssh)
         try:
             hosts.up(count)
-            hosts.offer_packages(hosts.KEYWAY_PACKAGES.glob("*.deb"))
+            if apt_has_keyway:
+                hosts.offer_packages(hosts.KEYWAY_PACKAGES.glob("*.deb"))
             yield
         finally:
             if not processes.keep_files():
@@ -102,15 +103,16 @@ def variables_file(**variables):
 
 
 def launch(name, *args):
-    """Starts a file in ansible/, or a playbook of an installed collection, in its own process group."""
-    environment = {**os.environ, "ANSIBLE_CONFIG": str(ROOT / "ansible/ansible.cfg"), "ANSIBLE_FORKS": "8", "LANG": "C.UTF-8"}
+    """Starts a file in ansible/ or with an absolute path, or a playbook of an installed collection, in its own process group."""
+    path = ROOT / "ansible" / name
+    environment = {**os.environ, "ANSIBLE_CONFIG": str(path.with_name("ansible.cfg")), "ANSIBLE_FORKS": "8", "LANG": "C.UTF-8"}
     environment.update(ANSIBLE_TIMEOUT="120")  # an SSH login can exceed the default of 10 seconds on a busy machine
     if not name.endswith(".yml"):
         environment.update(ANSIBLE_ROLES_PATH=os.devnull)  # The collection must not depend on the roles in this clone.
     environment.update(ANSIBLE_HOST_KEY_CHECKING="no")  # the hosts are new in each run
     environment["ANSIBLE_STRATEGY"] = "mitogen_linear" if name in BY_MITOGEN else "linear"
     verbosity = "-vv" if name in BY_MITOGEN else "-vvv"  # At -vvv, Mitogen logs all module arguments despite no_log.
-    argv = ["ansible-playbook", verbosity, "--diff", "-i", str(INVENTORY), str(ROOT / "ansible" / name) if name.endswith(".yml") else name, *args]
+    argv = ["ansible-playbook", verbosity, "--diff", "-i", str(INVENTORY), str(path) if name.endswith(".yml") else name, *args]
     streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     return subprocess.Popen(argv, text=True, env={**environment, "PYTHONUNBUFFERED": "1"}, start_new_session=True, **streams)
 
