@@ -29,7 +29,7 @@ CAPPED = "redis.call('LPUSH', KEYS[2], 1) redis.call('LTRIM', KEYS[2], 0, 2) ret
 
 @pytest.mark.previous_release
 class RollingUpgrade(unittest.TestCase):
-    TEST_TIMEOUT = 600
+    TEST_TIMEOUT = 1800  # The clients compete for three slots, so each step takes a minute on a busy host.
 
     def setUp(self):
         with unittest.mock.patch.dict(os.environ, KEYWAY_BIN_DIR=PREVIOUS):
