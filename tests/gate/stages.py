@@ -32,7 +32,7 @@ def without(*paths):
 CODE = without("*.md", "tests/gate/results.json")
 # The product is whatever is not listed here, so a new directory cannot be forgotten.
 PRODUCT = without("tests/", "tools/", "bench/", "docs/", "findings/", "*.md", ".*", "dev", "mkdocs.yml", "pytest.ini",
-                  "ansible/", "deploy/", "Containerfile")  # fmt: skip
+                  "ansible/", "deploy/", "examples/", "Containerfile")  # fmt: skip
 
 # The areas of the product. A stage lists those that it is meant to test, not all that it runs.
 MODULE_FEATURES = ["module/families/", "module/health/", "module/keyspace/", "module/migration/", "module/proxies/"]
@@ -137,7 +137,7 @@ together(
     ordinary("nodes", "Failover and migration", [*NODE_CHANGES, *ROUTING, "cli/manage/", "meta/status/"]),
 )
 together(
-    ordinary("meta", "The metadata service and locks", ["meta/", *CONSENSUS, *LOCKS, "cli/lock/", "proxy/meta/"]),
+    ordinary("meta", "The metadata service and locks", ["meta/", *CONSENSUS, *LOCKS, "cli/lock/", "examples/", "proxy/meta/"]),
     ordinary("cli", "keyway-cli, backups and the docs", ["cli/"]),
 )
 together(
