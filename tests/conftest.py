@@ -32,8 +32,26 @@ def pytest_addoption(parser):
     parser.addoption("--part", metavar="K/N", help="Split the selected tests into N parts, and run only part K")
 
 
+class FailureLog:
+    """Writes each failure to a file at once. pytest prints them only at the end, which a run that is killed never reaches."""
+
+    def __init__(self, path):
+        self.path = path
+        path.unlink(missing_ok=True)
+
+    def pytest_runtest_logreport(self, report):
+        if not report.failed:
+            return
+        with open(self.path, "a", errors="backslashreplace") as log:
+            print("==== %s (%s)\n%s" % (report.nodeid, report.when, report.longreprtext), file=log)
+            for title, text in report.sections:
+                print("---- %s\n%s" % (title, text), file=log)
+
+
 def pytest_configure(config):
     processes.adopt_daemons()
+    if config.option.xmlpath and not hasattr(config, "workerinput"):
+        config.pluginmanager.register(FailureLog(pathlib.Path(config.option.xmlpath).resolve().with_suffix(".failures")))
     for _ in range(0 if hasattr(config, "workerinput") else harness.BUSY_PROCESSES):
         harness.busy_process()
     if threading.current_thread() is threading.main_thread():
