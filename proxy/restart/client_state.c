@@ -140,6 +140,7 @@ static void put_tracking(struct kw_args *record, const struct kw_session *sessio
 #define X(field, member) kw_record_put_flag(record, field, options->member);
     TRACKING_FLAGS(X)
 #undef X
+    kw_record_put_number(record, "prefix-databases", options->databases);
     for (size_t i = 0; i < options->prefixes.argc; i++) kw_record_put(record, "prefix", options->prefixes.argv[i]);
 }
 
@@ -259,6 +260,7 @@ static void restore_tracking(struct kw_session *session, struct kw_record record
 #define X(field, member) options.member = kw_record_find(record, field) != NULL;
     TRACKING_FLAGS(X)
 #undef X
+    options.databases = (unsigned)kw_record_number(record, "prefix-databases");
     for (const struct kw_arg *prefix; (prefix = kw_record_next(&record, "prefix"));)
         kw_args_add(&options.prefixes, prefix, 1);
     kw_tracking_restore(session, &options, caching <= KW_CACHING_NO ? (enum kw_caching)caching : KW_CACHING_UNSET);

@@ -107,7 +107,10 @@ static void start_tracking(struct kw_session *session, struct kw_tracking_option
     bool has_all = !options->bcast || options->prefixes.argc > 0;
     for (size_t i = 0; current && i < current->prefixes.argc; i++) has_all |= current->prefixes.argv[i].len == 0;
     if (!has_all) kw_args_add(&options->prefixes, &(struct kw_arg){"", 0}, 1);
-    if (current) kw_args_add(&options->prefixes, current->prefixes.argv, current->prefixes.argc);
+    if (current) {
+        kw_args_add(&options->prefixes, current->prefixes.argv, current->prefixes.argc);
+        options->databases = current->databases;
+    }
     kw_tracking_start(session, options, req);
 }
 

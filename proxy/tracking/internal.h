@@ -52,7 +52,6 @@ struct kw_tracker {
     struct kw_tracking_feed *feed;       /* the feed that it listens to, or NULL */
     struct kw_tracking_feed *old_feed;   /* the feed that it is leaving because NOLOOP has changed, or NULL */
     struct kw_args prefixes;             /* BCAST: those that the stored names of its keys can have */
-    unsigned databases;                  /* BCAST: a bit for each database that `prefixes` covers */
     LIST_HEAD(, kw_tracking_read) reads; /* owned */
     enum kw_caching caching_next;        /* pending CLIENT CACHING for the next command */
     struct kw_request *confirm;          /* borrowed; CLIENT TRACKING, completed when all nodes confirm */
@@ -118,8 +117,7 @@ void kw_tracking_release(struct kw_tracker *tracker);
 void kw_tracking_on_target_gone(struct kw_tracker *tracker);
 /* Invalidates the client's entire cache, and the replies to its pending reads. */
 void kw_tracking_flush(struct kw_tracker *tracker);
-/* Does that for every client that depends on the feed. A client with BCAST gets a message even if it has just had one.
- */
+/* Does that for every client that depends on the feed. With BCAST, it sends a message even right after another. */
 void kw_tracking_flush_feed(struct kw_tracking_feed *feed);
 /* Distributes a feed's invalidation. `except` is a client to leave out, or NULL. */
 void kw_tracking_on_change(struct kw_tracking_feed *feed, const struct kw_arg *keys, size_t count,

@@ -321,8 +321,7 @@ static bool is_still_tracked(struct kw_tracker *tracker, const struct kw_request
     return read && read->has_succeeded;
 }
 
-/* A transaction can fail inside its reply, or abort with a nil, and a script need not read the keys that it declares.
- */
+/* A transaction can fail inside its reply or abort with a nil, and a script need not read its declared keys. */
 static bool has_read_keys(const struct kw_request *req) {
     return req->reply_type != '-' && req->plan.cmd->flags & KW_CMD_READONLY && !kw_command_runs_script(req->plan.cmd);
 }

@@ -223,7 +223,7 @@ static void add_stored_prefixes(struct kw_tracker *tracker, const struct kw_arg 
     struct kw_arg name = kw_tracking_client_prefix(prefix);
     unsigned own_database = kw_namespace_database_of(prefix->data, prefix->len);
     for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
-        if (database == own_database || !(tracker->databases & 1U << database)) continue;
+        if (database == own_database || !(tracker->options.databases & 1U << database)) continue;
         struct kw_str stored = {0};
         kw_namespace_append_stored(kw_namespace_get(database), &name, &stored);
         kw_args_add(&tracker->prefixes, &(struct kw_arg){stored.len ? stored.data : "", stored.len}, 1);
@@ -246,14 +246,13 @@ static void subscribe(struct kw_tracker *tracker) {
         LIST_INSERT_HEAD(&tracker->old_feed->leavers, tracker, leaver_entry);
     }
     listen_to(tracker, feed);
-    tracker->databases |= 1U << tracker->session->pipeline.database;
+    tracker->options.databases |= 1U << tracker->session->pipeline.database;
     kw_args_deinit(&tracker->prefixes);
     for (size_t i = 0; i < options->prefixes.argc; i++) add_stored_prefixes(tracker, &options->prefixes.argv[i]);
     kw_tracking_feed_add_prefixes(feed, &tracker->prefixes);
 }
 
-/* The client may have missed a change. It gets a flush when all nodes have confirmed, and another if that takes long.
- */
+/* The client may have missed a change. It gets a flush once all nodes confirm, and another if that takes long. */
 static void note_gap(struct kw_tracker *tracker) {
     tracker->has_gap = true;
     if (tracker->gap_due_us) return;
@@ -282,7 +281,7 @@ static bool finish_handover(struct kw_tracker *tracker) {
     if (!tracker->drains_old_feed) kw_tracking_feed_drain(tracker->old_feed);
     tracker->drains_old_feed = true;
     if (!kw_tracking_feed_is_drained(tracker->old_feed)) return false;
-    tracker->has_gap |= !kw_tracking_feed_is_confirmed(tracker->old_feed);
+    tracker->has_gap |= !kw_tracking_feed_is_confirmed(tracker->old_feed) || tracker->old_feed->flush_due_us;
     leave_old_feed(tracker);
     return true;
 }
@@ -300,9 +299,14 @@ static void settle(struct kw_tracker *tracker) {
 
 void kw_tracking_on_confirmed(struct kw_tracking_feed *feed, bool after_gap) {
     FOR_EACH_TRACKER(tracker, &feed->listeners, listener_entry) {
-        bool has_missed = after_gap && tracker->acknowledged && !tracker->old_feed;
+        bool is_covered = tracker->old_feed && !tracker->drains_old_feed;
+        bool has_missed = after_gap && tracker->acknowledged && !is_covered;
         if (has_missed || tracker->has_gap) note_gap(tracker);
         settle(tracker);
+    }
+    /* The new feed of a leaver may not have covered this gap either. */
+    FOR_EACH_TRACKER(tracker, &feed->leavers, leaver_entry) {
+        if (after_gap) note_gap(tracker);
     }
 }
 
@@ -316,7 +320,7 @@ void kw_tracking_on_drained(struct kw_tracking_feed *feed) {
 
 void kw_tracking_follow_database(struct kw_session *session) {
     struct kw_tracker *tracker = kw_tracking_tracker_of(session);
-    if (!tracker || !tracker->options.bcast || tracker->databases & 1U << session->pipeline.database) return;
+    if (!tracker || !tracker->options.bcast || tracker->options.databases & 1U << session->pipeline.database) return;
     subscribe_without_waiting(tracker);
 }
 

@@ -25,6 +25,7 @@ struct kw_tracking_options {
     uint64_t redirect;        /* client ID, or 0 */
     uint64_t redirect_proxy;  /* the first client ID of that client's proxy; 0: this proxy */
     unsigned redirect_worker; /* on this proxy: index of that client's worker */
+    unsigned databases;       /* BCAST: a bit for each database in which the prefixes apply */
     struct kw_args prefixes;
 };
 

@@ -566,6 +566,16 @@ class SharedConnections(harness.ProxyTest):
                 self.received[c] += invalidated(frame) or [None]
             self.assertEqual(set(self.pending(c)), set(written))
 
+    def test_changing_noloop_after_a_lost_connection_flushes_again(self):
+        """The write precedes the reconnection of the old feed and the first connection of the new one."""
+        c = self.tracker("BCAST", "PREFIX", self.prefix)
+        with self.node.client() as direct:
+            commands = (("CLIENT", "KILL", "TYPE", "normal"), ("DEBUG", "SLEEP", 1), ("SET", self.a, 1))
+            direct.send(b"".join(harness.encode(*command) for command in commands))
+            self.assertEqual(c.read(10), [b"invalidate", None])
+            self.assertEqual(self.call(c, "CLIENT", "TRACKING", "ON", "BCAST", "NOLOOP", "PREFIX", "other:"), b"OK")
+        self.assertIn(None, self.pending(c))
+
     def test_prefixes_follow_select(self):
         """Some client libraries turn tracking on before they select the database."""
         for first, second in ((0, 3), (3, 0), (3, 4)):

@@ -307,6 +307,16 @@ class Handover(RestartTest):
         self.assertEqual(cache.read(), Push([b"invalidate", [b"k"]]))
         self.assertIn(b'"GET" "k"', next(line for line in iter(monitor.read, None) if b'"PING"' not in line))
 
+    def test_bcast_prefixes_keep_their_databases(self):
+        self.start()
+        cache, writer = self.client(), self.client()
+        cache.pipeline([("HELLO", 3), ("SELECT", 3), ("CLIENT", "TRACKING", "on", "BCAST", "PREFIX", "k"), ("SELECT", 4), ("SELECT", 0)])
+        writer.ok("SELECT", 4)
+        self.restart()
+        while (frame := cache.read(10)) != [b"invalidate", [b"k"]]:
+            if isinstance(frame, Push):  # after the last flush, the write is reported
+                writer.ok("SET", "k", 1)
+
     def test_tls_and_redirected_tracking_are_drained(self):
         ca, port = Authority(), free_port()
         self.start({"tls-port": port, "tls-auth-clients": "no", "drain-timeout": FOREVER_S, **ca.issue("proxy").directives()})
