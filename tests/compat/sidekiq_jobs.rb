@@ -43,6 +43,7 @@ deadline = Time.now + 40
   end
   counts[RAN.pop(true)] += 1
 end
+30.times { launcher.send(:heartbeat) } # those of a few minutes, so that a sample of the operations includes some
 launcher.stop
 abort "left: #{Sidekiq::Stats.new.inspect}" unless Sidekiq::Stats.new.enqueued.zero?
 puts "#{counts['once']} at once, #{counts['bulk']} in bulk, #{counts['later']} later, #{counts['failing']} after a failure"

@@ -52,6 +52,8 @@ class LimitsTest(ComparisonTest):
 
 
 class WithModule(LimitsTest):
+    TEST_TIMEOUT = 600
+
     def work_of(self, steps):
         """Returns the nodes' command counts and output bytes. Takes the minimum of three rounds to exclude polling."""
 

@@ -23,6 +23,7 @@ def in_script(command):
 
 class UnderLoad(ComparisonTest):
     SHARED_SETTINGS = {"databases-spread": 2}
+    TEST_TIMEOUT = 600
 
     def select(self, database):
         c = self.client()

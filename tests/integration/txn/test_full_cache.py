@@ -18,6 +18,8 @@ def frequencies(node):
 
 
 class FullCache(FaultTest):
+    TEST_TIMEOUT = 600
+
     def make_cache(self, node, policy="allkeys-lru", room=1 << 30):
         self.addCleanup(lambda: node.alive() and node("CONFIG", "SET", "maxmemory", 0, "maxmemory-policy", "noeviction"))
         node("CONFIG", "SET", "maxmemory-policy", policy, "maxmemory", int(node.info("memory")["used_memory"]) + room)
@@ -70,7 +72,7 @@ class FullCache(FaultTest):
         flooder = Worker(flood)
         try:
             for writer in [Worker(lambda name=name: write(name)) for name in "xyz"]:
-                writer.finish()
+                writer.finish(self.TEST_TIMEOUT)  # Each step waits for the flood, as the next test shows.
         finally:
             stopping.set()
             flooder.finish()

@@ -203,6 +203,9 @@ class DuringTheCopy(AttachedTest):
 
     def crash(self, node):
         (replica,) = self.cluster.replicas_of(node)
+        # The request waits during the restart, which would otherwise replay the large values of all earlier tests.
+        wait_until(lambda: node("BGREWRITEAOF"), 60, "a rewrite to start")
+        wait_until(lambda: node.info("persistence")["aof_rewrite_in_progress"] == "0", 60, "the rewrite to finish")
         with self.stalled("RENAME a b") as rename:
             node.kill()
             wait_until(lambda: replica("ROLE")[0] == b"master", 30, "the failover")

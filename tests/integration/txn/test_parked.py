@@ -6,6 +6,7 @@ The steps here are only slow. The tests send SIGKILL to a node while it runs one
 
 import json
 import pathlib
+import re
 import select
 import signal
 import subprocess
@@ -121,7 +122,8 @@ class WithReplicas(ParkedTest):
         primary = self.cluster.primary_of(PARTICIPANT)
         replica = self.cluster.replicas_of(primary)[0]
         blocked_reply = self.send([("BLMOVE", self.cluster.key(PARTICIPANT, "empty"), self.b, "LEFT", "LEFT", 0)])
-        wait_until(lambda: primary.info("clients")["blocked_clients"] == "1", what="the blocked client")
+        # The node's count of blocked clients also includes a proxy's WAIT.
+        wait_until(lambda: re.search(rb"flags=b .* cmd=blmove ", primary("CLIENT", "LIST")), what="the blocked client")
         reply = self.send([("EVAL", SLOW_TRANSFER, 2, self.a, self.b)])
         self.kill_in_step(primary)
         # The promotion is a script too, and can be slow.

@@ -148,7 +148,7 @@ class Renewal(MovesTest):
             c.ok("WATCH", key)
             self.create_and_delete(0, key)
             for command in commands:
-                node(*command)
+                wait_until(lambda: node(*command) or True, 60, "the node's lease")  # A replica that lags cannot renew it.
             node("CLIENT", "KILL", "USER", "keyway-client")
             self.assertEqual(c("EXISTS", key), 0)
             self.assertIsNone(c.pipeline(multi(("INCR", key)))[-1])
