@@ -594,9 +594,13 @@ class SharedConnections(harness.ProxyTest):
         for options in ((), ("NOLOOP",)):
             c = self.tracker("BCAST", "PREFIX", self.prefix, *options)
             for _ in range(3):
-                self.writer.ok("FLUSHALL")
+                self.node("FLUSHALL")
                 self.assertEqual(c.read(10), [b"invalidate", None])
             self.assertEqual(self.pending(c), [])
+            # The proxy merges the shards' messages, unless one shard runs the flush later than the other has reported it.
+            self.writer.ok("FLUSHALL")
+            self.assertEqual(c.read(10), [b"invalidate", None])
+            self.assertIn(self.pending(c), ([], [None]))
             c.close()
 
     def test_overlapping_prefixes_of_different_clients(self):
