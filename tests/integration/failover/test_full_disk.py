@@ -66,6 +66,11 @@ class FullDisk(CliTest):
         self.key = self.cluster.key(0, "list")
         self.acknowledged = 0
         wait_until(self.write, what="the first write")
+        wait_until(self.has_gossip_settled, 60, "the nodes to learn each other's flags")
+
+    def has_gossip_settled(self):
+        """A node exits if it cannot save such a change, and attaching the cluster has set this flag on every node."""
+        return all(node("CLUSTER", "NODES").count(b"nofailover") == len(self.cluster.nodes) for node in self.cluster.nodes)
 
     def write(self):
         succeeded = isinstance(self.writer("RPUSH", self.key, VALUE), int)
