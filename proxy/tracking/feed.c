@@ -28,6 +28,7 @@ struct kw_tracking_source {
     unsigned pings;                /* a replaced source closes after their replies */
     unsigned drain_pings;          /* those of kw_tracking_feed_drain() without a reply */
     bool confirmed;                /* the node has accepted the first CLIENT TRACKING */
+    bool has_flushed;              /* BCAST: the node has reported a flush that the clients have yet to get */
 };
 
 static struct kw_tracking_source *current_source(const struct kw_tracking_feed *feed, const struct kw_node *node) {
@@ -63,26 +64,42 @@ static void on_lost(struct kw_link *link) {
 
 static void finish_flush(struct kw_tracking_feed *feed) {
     feed->flush_due_us = 0;
+    for (struct kw_tracking_source *at = LIST_FIRST(&feed->sources); at; at = LIST_NEXT(at, entry))
+        at->has_flushed = false;
     kw_tracking_flush_feed(feed);
+}
+
+static bool has_every_primary_flushed(const struct kw_tracking_feed *feed) {
+    for (const struct kw_node *node = feed->worker->nodes; node; node = node->next) {
+        const struct kw_tracking_source *source = current_source(feed, node);
+        if (node->serves_slots && source && !source->has_flushed) return false;
+    }
+    return true;
 }
 
 /*
  * Every shard reports a FLUSHALL, but a client should get one message. With BCAST, that message must be the last. Other
  * connections can fill the client's cache, and could otherwise read from a shard that has not been flushed yet.
+ * If a shard is slow, or only one node was flushed, kw_tracking_feed_tick() ends the wait.
  */
-static void on_flushed(struct kw_tracking_feed *feed) {
+static void on_flushed(struct kw_tracking_source *source) {
+    struct kw_tracking_feed *feed = source->feed;
     if (!kw_tracking_feed_is_bcast(feed)) {
         kw_tracking_flush_feed(feed);
+        return;
+    }
+    source->has_flushed = true;
+    if (has_every_primary_flushed(feed)) {
+        finish_flush(feed);
     } else if (!feed->flush_due_us) {
         feed->flush_due_us = kw_worker_now_us(feed->worker) + KW_TRACKING_FLUSH_DELAY_US;
-        kw_tracking_feed_drain(feed);
     }
 }
 
 /* An invalidation has an array of keys, or null after FLUSHALL. */
 static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
     static const char head[] = KW_INVALIDATE_HEAD;
-    struct kw_tracking_feed *feed = ((struct kw_tracking_source *)link->owner_ref)->feed;
+    struct kw_tracking_source *source = link->owner_ref;
     char *text = kw_malloc(frame->bytes);
     size_t len = kw_outq_peek(frame, text, frame->bytes);
     if (kw_starts_with(text, len, head)) {
@@ -91,9 +108,9 @@ static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
         struct kw_arg *keys = kw_calloc(count + 1, sizeof(*keys));
         for (size_t i = 0; i < count; i++) keys[i] = kw_resp_take_string(&reader);
         if (reader.failed) {
-            on_flushed(feed);
+            on_flushed(source);
         } else {
-            kw_tracking_on_change(feed, keys, count, NULL);
+            kw_tracking_on_change(source->feed, keys, count, NULL);
         }
         kw_free(keys);
     }
@@ -120,9 +137,7 @@ static void on_drain_reply(struct kw_link *link, struct kw_request *req KW_UNUSE
     if (!source) return;
     struct kw_tracking_feed *feed = source->feed;
     source->drain_pings--;
-    if (!kw_tracking_feed_is_drained(feed)) return;
-    if (feed->flush_due_us) finish_flush(feed);
-    kw_tracking_on_drained(feed);
+    if (kw_tracking_feed_is_drained(feed)) kw_tracking_on_drained(feed);
 }
 
 /* Sends PING on the source's links, and returns how many were sent. */

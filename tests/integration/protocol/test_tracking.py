@@ -589,19 +589,23 @@ class SharedConnections(harness.ProxyTest):
                     self.received[c] += invalidated(c.read(10)) or [None]
             c.close()
 
-    def test_bcast_gets_one_message_for_each_flushall(self):
+    def check_one_message_for_each(self, flush):
         """The client's own writes, or other connections, can fill its cache without any message in between."""
         for options in ((), ("NOLOOP",)):
             c = self.tracker("BCAST", "PREFIX", self.prefix, *options)
             for _ in range(3):
-                self.node("FLUSHALL")
+                flush()
                 self.assertEqual(c.read(10), [b"invalidate", None])
             self.assertEqual(self.pending(c), [])
-            # The proxy merges the shards' messages, unless one shard runs the flush later than the other has reported it.
-            self.writer.ok("FLUSHALL")
-            self.assertEqual(c.read(10), [b"invalidate", None])
-            self.assertIn(self.pending(c), ([], [None]))
             c.close()
+
+    def test_bcast_gets_one_message_for_each_flush_of_a_node(self):
+        self.check_one_message_for_each(lambda: self.node("FLUSHALL"))
+
+    @pytest.mark.timing  # The proxy waits 200 ms for the last shard.
+    def test_bcast_gets_one_message_for_each_flushall(self):
+        self.check_one_message_for_each(lambda: self.writer.ok("FLUSHALL"))
+        self.check_one_message_for_each(lambda: [self.cluster.primary_of(shard)("FLUSHALL") for shard in range(self.PRIMARIES)])
 
     def test_overlapping_prefixes_of_different_clients(self):
         def prefixes():
