@@ -258,6 +258,8 @@ int kw_module_marks_query_command(rm_context *context, rm_string **argv, int arg
         kw_module_marks_forget_client(client_id); /* the server may free the client later */
     }
     const struct kw_mark *mark = kw_mark_table_get(link_id);
+    /* A primary that has restarted knows no marks, but it is probably about to be replaced by a replica that does. */
+    if (!mark && kw_fence_is_rejecting) return kw_fence_unleased_command(context, argv, argc);
     if (!mark) return rm.ReplyWithNull(context);
     rm.ReplyWithArray(context, 2);
     rm.ReplyWithLongLong(context, (long long)mark->number);

@@ -23,9 +23,18 @@ static void stop_later_writes(const struct kw_request *failed, uint64_t link_id)
 
 /* ---- The link is lost */
 
+/*
+ * A suspect needs a report, which may still show that only the connection has broken. Any other read of a slot waits
+ * for one too, because it may lose only one node, and must not use that up on a node that only rejects it:
+ *
+ *   1. A primary crashes with the read, and restarts before it is replaced. It has no lease, and makes no report.
+ *   2. If the read were retried there, it could be in flight when that node closes its links to copy its successor.
+ *   3. That looks like a second death, so the read would fail after a single crash.
+ */
 static enum kw_order_verdict begin_read(struct kw_request *req, uint64_t link_id) {
-    req->order.loss = (struct kw_order_loss){.link_id = req->order.is_suspect ? link_id : 0};
-    /* A report may still show that only the connection has broken. */
+    bool has_one_slot = req->plan.slot >= 0 && !(req->plan.flags & KW_REQF_ANY_SLOT);
+    bool needs_report = req->order.is_suspect || (req->order.has_lost_node && has_one_slot);
+    req->order.loss = (struct kw_order_loss){.link_id = needs_report ? link_id : 0};
     return !req->order.is_suspect || link_id ? KW_VERDICT_RESEND : KW_VERDICT_FAIL;
 }
 
@@ -107,10 +116,10 @@ static void close_inquiry(struct kw_request *req) {
 }
 
 static enum kw_order_loss_decision decide_read(struct kw_request *req, const struct kw_mark_report *report) {
-    if (!report->is_origin) return KW_LOSS_SUSPECT;
-    if (req->replay.is_outdated) return KW_LOSS_TOO_LATE;
+    if (req->order.is_suspect && !report->is_origin) return KW_LOSS_SUSPECT;
+    if (req->order.is_suspect && req->replay.is_outdated) return KW_LOSS_TOO_LATE;
     close_inquiry(req);
-    req->order.has_lost_node = false;
+    if (report->is_origin) req->order.has_lost_node = false;
     return KW_LOSS_RESEND;
 }
 

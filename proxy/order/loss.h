@@ -53,6 +53,11 @@ static inline bool kw_order_loss_is_pending(const struct kw_request *req) {
     return req->order.loss.link_id != 0;
 }
 
+/* Returns true if that report decides whether the request is sent. Most reads only wait for a node that makes one. */
+static inline bool kw_order_loss_needs_proof(const struct kw_request *req) {
+    return kw_order_loss_is_pending(req) && (req->order.is_suspect || !kw_request_is_read(req));
+}
+
 /*
  * A write that never reached the lost node has no first run, but a client that times out can retry it all the same. The
  * first function notes that a request waits for a node that is down, and the second that a client has closed its

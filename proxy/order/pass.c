@@ -163,7 +163,7 @@ static enum kw_order_hold find_hold(struct kw_order_pass *pass, struct kw_order_
  * request that was lost fails instead, because its replacement would know nothing of the first attempt.
  */
 static bool must_withdraw(const struct kw_request *req) {
-    if (!req->replay.is_outdated || kw_order_loss_is_pending(req)) return false;
+    if (!req->replay.is_outdated || kw_order_loss_needs_proof(req)) return false;
     return req->attempt.is_streamed ? req != req->pipeline->queue_head : !is_delegated(req);
 }
 

@@ -129,7 +129,7 @@ static bool has_lost_its_node(const struct kw_request *req) {
 
 /* Returns true if a lost write waits for a node that is down and has no replica. A restarted node has no marks. */
 static bool has_no_witness(const struct kw_worker *worker, const struct kw_request *req) {
-    if (!kw_order_loss_is_pending(req)) return false;
+    if (!kw_order_loss_needs_proof(req)) return false;
     const struct kw_node *node = kw_request_node(worker, req);
     return node && node->failures > 0 && node->serves_slots && node->replica_count == 0 && !node->role.has_peers;
 }

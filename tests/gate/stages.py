@@ -35,7 +35,8 @@ PRODUCT = without("tests/", "tools/", "bench/", "docs/", "findings/", "*.md", ".
                   "ansible/", "deploy/", "examples/", "Containerfile")  # fmt: skip
 
 # The areas of the product. A stage lists those that it is meant to test, not all that it runs.
-MODULE_FEATURES = ["module/families/", "module/health/", "module/keyspace/", "module/migration/", "module/proxies/"]
+MODULE_FEATURES = ["module/families/", "module/health/", "module/keyspace/", "module/marks/", "module/migration/", "module/proxies/",
+                   "module/streams/"]  # fmt: skip
 MODULE_CORE = [":(glob)module/*", *MODULE_FEATURES, "module/filter/", "module/lib/", "module/server/"]
 TRANSACTIONS = ["cluster/txn/", "module/txn/", "proxy/txn/"]
 SCRIPTS = ["lua/", "proxy/scripting/"]

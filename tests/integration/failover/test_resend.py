@@ -238,6 +238,20 @@ class Writes(Base):
         self.primary("CLIENT", "UNPAUSE")
         self.assertEqual(clients[0].read_n(3), [1, 2, b"2"])
 
+    def test_a_primary_that_restarts_before_it_is_replaced(self):
+        """It has no marks and no lease, so the requests wait for the successor. Losing it again does not count against them."""
+        count, value = self.key("count"), self.key("value")
+        self.observer.ok("SET", value, "a")
+        clients = self.stall([[("INCR", count)], [("GET", value)]])
+        self.replica.freeze()
+        self.primary.restart()
+        wait_until(lambda: self.primary.calls("kw.lastmark") > 0, 30, "the proxy to ask the new process")
+        self.primary.freeze()
+        time.sleep(2 * SUDDEN_S)  # for the next retry
+        self.primary.kill()
+        self.replica.thaw()
+        self.assertEqual([c.read() for c in clients], [1, b"a"])
+
     def test_a_replica_that_has_had_a_full_sync_knows_an_idle_connection(self):
         syncs = int(self.primary.info("stats")["sync_full"])
         self.replica.kill()
