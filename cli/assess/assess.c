@@ -53,7 +53,13 @@ static void query_commands(struct kw_capture *capture, redisContext *link) {
 /* Waits briefly for more lines, and adds them. Returns false if the connection has failed. */
 static bool read_lines(struct kw_capture *capture, redisContext *link) {
     bool is_readable = poll(&(struct pollfd){.fd = link->fd, .events = POLLIN}, 1, POLL_MS) > 0;
-    if (is_readable && redisBufferRead(link) != REDIS_OK) return false;
+    if (is_readable) {
+        const redisReader *reader = link->reader;
+        size_t old_len = reader->len;
+        if (redisBufferRead(link) != REDIS_OK) return false;
+        /* hiredis rescans an incomplete line after each read, which takes quadratic time for a large value. */
+        if (!memchr(reader->buf + old_len, '\n', reader->len - old_len)) return true;
+    }
     for (;;) {
         redisReply *reply = NULL;
         if (redisGetReplyFromReader(link, (void **)&reply) != REDIS_OK) return false;

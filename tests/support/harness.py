@@ -144,6 +144,11 @@ def busy_process():
     return spawn([sys.executable, "-c", "while True: pass"], subprocess.DEVNULL, subprocess.DEVNULL)
 
 
+def cpu_seconds(pid):
+    """Returns the CPU time that a process has used. Unlike elapsed time, it does not grow while other processes run."""
+    return time.clock_gettime(~pid << 3 | 2)  # the clock that clock_getcpuclockid(3) returns on Linux
+
+
 def wait_until(cond, timeout=15.0, what=None):
     """Polls cond() until it is true, and returns its value. Connection errors and error replies count as false."""
     deadline = time.monotonic() + timeout * TIME_SCALE
@@ -1131,8 +1136,7 @@ class Proxy:
             return parse_info(c.ok("INFO", section))
 
     def cpu_seconds(self):
-        """The CPU time that the proxy has used. Unlike elapsed time, it does not grow while other processes run."""
-        return time.clock_gettime(~self.pid << 3 | 2)  # the clock that clock_getcpuclockid(3) returns on Linux
+        return cpu_seconds(self.pid)
 
     def cpu_per_call(self, call, count=200):
         """The proxy's CPU seconds per call(), in the best of five rounds. One-time work inflates only some rounds."""

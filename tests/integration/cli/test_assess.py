@@ -244,6 +244,7 @@ def test_ctrl_c_prints_the_report(server):
     server("SET", "a", VALUE)
     server("SET", "b", "x" * 2**24)  # Once the server has sent this, the first line has been read.
     wait_until(lambda: b" omem=0 " in next(line for line in server("CLIENT", "LIST").split(b"\n") if b"monitor" in line))
+    assert harness.cpu_seconds(process.pid) < harness.TIME_SCALE  # It takes several seconds if each read rescans the line.
     process.send_signal(signal.SIGINT)
     assert json.loads(process.communicate(timeout=30)[0])["hot_keys"][0]["key"] == "a"
 
