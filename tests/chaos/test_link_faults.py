@@ -51,12 +51,6 @@ GENERIC_SCRIPT = "return redis.pcall(unpack(ARGV))"
 COUNTING_SCRIPTS = ("return redis.call('INCR', KEYS[1])", "return redis.pcall(ARGV[1], KEYS[1])")
 CONTEXTS = ("alone", "in a script", "behind a script", "in MULTI", "in MULTI behind a script")
 
-# A plain Redis 8.8 logs this too (findings/xidmprecord-replay-fails.sh).
-REPLAYED_EXPIRED_ID = (
-    "This server is sending an error to its AOF-loading-client: "
-    "'IID already exists for this producer with a different stream ID' after processing the command 'xidmprecord'"
-)
-
 
 def comparable(reply):
     """Reduces an error to its code, because its text can name a script."""
@@ -241,8 +235,6 @@ class LinkFaults(unittest.TestCase):
         self.catalog = random_writes.Catalog(self.plain)
         self.cluster = harness.Cluster(2, 1, 60000)
         self.addCleanup(self.cluster.stop)
-        for node in self.cluster.nodes:
-            node.expect_critical(REPLAYED_EXPIRED_ID)
         self.plan = link_faults.Plan()
         # No delay may cause a failover, which could lose writes. A key of 25 KB counts as large.
         directives = {"down-after": 60000, "busy-timeout": 60000, "election-timeout": 1000, "disk-timeout": 60000}

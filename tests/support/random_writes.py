@@ -126,6 +126,9 @@ class Call:
         if name.endswith("seconds"):
             seconds = rng.randrange(*FAR_SECONDS) + (ABSOLUTE_MS // 1000 if name.startswith("unix") else 0)
             return seconds * 1000 + rng.randrange(1000) if "milli" in name else seconds
+        if name == "iid":
+            # Each server's timer expires these IDs, so the reply to a reused one would vary (findings/xidmprecord-replay-fails.sh).
+            return rng.randrange(10**15)
         if self.spec.group == "stream" and (name.endswith("id") or name == "start"):
             known = ">" if self.name == "xreadgroup" else "9-*" if self.name == "xadd" else "1"
             return known if rng.random() < 0.5 or self.name == "xadd" else rng.choice(["0", "2", "9-0", "9-1", "9-2", "9-3"])
@@ -184,8 +187,8 @@ def _fields(reply):
 
 def _describe_stream(reply):
     """
-    Leaves out the times, the layout in memory, and the idempotency IDs. Each server's timer expires those, and an ID that
-    is recorded again after that counts as added twice. The digest covers the entries.
+    Leaves out the times, the layout in memory, and the idempotency IDs. Each server's timer expires those.
+    The digest covers the entries.
     """
     ignored = ("radix-tree-keys", "radix-tree-nodes", "pids-tracked", "iids-tracked", "iids-added", "entries")
     stream = {name: value for name, value in _fields(reply).items() if name not in ignored}
