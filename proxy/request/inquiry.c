@@ -18,6 +18,7 @@ static const char *const errors[] = {
 bool kw_inquiry_allows_resend(struct kw_link *link, struct kw_request *req, enum kw_order_result *result) {
     const struct kw_mark_report *report = kw_marks_get_report(link, req->order.loss.link_id);
     if (!report) {
+        kw_node_outage_probe(link->node);
         kw_order_loss_await_report(req);
         *result = KW_ORDER_HELD;
         return false;

@@ -252,6 +252,15 @@ class Writes(Base):
         self.replica.thaw()
         self.assertEqual([c.read() for c in clients], [1, b"a"])
 
+    def test_a_primary_that_restarts_and_is_not_replaced(self):
+        """The read never reaches the new process, so only the refused reports show the cause."""
+        self.observer.ok("CONFIG", "SET", "request-timeout", 3000)
+        (reader,) = self.stall([[("GET", self.key("value"))]])
+        self.replica.kill()
+        self.meta.leader().kill()
+        self.primary.restart()
+        self.assertIn("node %s has no lease" % self.primary.addr, reader.read().text)
+
     def test_a_replica_that_has_had_a_full_sync_knows_an_idle_connection(self):
         syncs = int(self.primary.info("stats")["sync_full"])
         self.replica.kill()
