@@ -199,9 +199,6 @@ class WithModule(Sharing, Base):
 
     @pytest.mark.core
     @pytest.mark.long
-    @pytest.mark.asan
-    @pytest.mark.core
-    @pytest.mark.long
     def test_sleepers_stay_blocked_when_their_key_changes_its_type(self):
         key, other = self.key, self.other
         for database, command, fills in (
@@ -230,6 +227,9 @@ class WithModule(Sharing, Base):
             self.c.pipeline(fills)
             self.assertEqual((numbers(clients[-1].read()), clients[-1].read()), ([7], b"next"), command)
 
+    @pytest.mark.core
+    @pytest.mark.long
+    @pytest.mark.asan
     def test_clients_can_leave_at_every_stage(self):
         """The clients of the first proxy are on the node or asleep. Those of the second wait for their turn."""
         second = self.start_proxy(self.DIRECTIVES)

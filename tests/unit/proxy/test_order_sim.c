@@ -167,6 +167,8 @@ static void test_every_rule_has_applied(void **state KW_UNUSED) {
 }
 
 int main(int argc, char **argv) {
+    /* After a violation, LeakSanitizer ends the process without flushing its output. */
+    (void)setvbuf(stdout, NULL, _IOLBF, 0);
     if (argc > 1) {
         char *end;
         unsigned first = (unsigned)strtoul(argv[1], &end, 10);
