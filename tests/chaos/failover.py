@@ -555,6 +555,9 @@ class Run:
         parts += ["--- %s (%s)\n%s" % (node.addr, node.dir if node.alive() else "exited", node.log_tail(10 if node.alive() else 100)) for node in self.cluster.nodes]
         with contextlib.suppress(AssertionError, OSError, ReplyError):
             parts += map(repr, self.nodes() + self.meta.leader().keyway("OPS"))
+        for node in self.cluster.nodes:
+            with contextlib.suppress(AssertionError, OSError, ReplyError, harness.ConnectionClosed):
+                parts.append("--- %s\n%r\n%s" % (node.addr, node.info("keyway") | node.info("replication"), node("CLUSTER", "NODES").decode()))
         return "\n".join(parts)
 
     def close(self):

@@ -21,6 +21,7 @@ import os
 import re
 import subprocess
 import sys
+import threading
 import time
 
 import data
@@ -35,6 +36,7 @@ EXPIRE_AT_MS = 4000000000000  # key i expires at this time plus i
 MAX_EXPIRY_DRIFT_MS = 2000  # MIGRATE sends a relative TTL, so the transfer time is added to it
 CONVERGE_TIMEOUT_S = 20
 COMMAND_TIMEOUT_S = 120
+MAX_ATTEMPTS = 10
 MAX_SLOTS = 3000
 # Errors that are allowed during a fault: the outcome is unknown, or too few replicas were available.
 ALLOWED_ERRORS = {"INDOUBT", "NOREPLICAS"}
@@ -169,6 +171,7 @@ class Run(failover.Run):
     FAULTS = (*failover.Run.FAULTS, "nothing", "kill_command", "pause")
 
     def __init__(self, seed, durable, network=None):
+        self.may_reappear = set()  # IDs of removed nodes about which keyway-cli has warned
         super().__init__(seed, durable, network)
         self.spares = [self.spare("spare-%d" % nth) for nth in range(1 + self.REPLICAS)]
         self.cluster.nodes += self.spares
@@ -197,6 +200,13 @@ class Run(failover.Run):
 
     def has_spares(self):
         return len(self.nodes()) > self.initial_nodes
+
+    def healthy(self):
+        """Follows the warning of a removal that an unreachable node has missed."""
+        for node_id in self.may_reappear.intersection(row["id"] for row in self.nodes()):
+            print("         removing node %s again" % node_id, flush=True)
+            self.cli(["node", "remove", node_id, "--yes"])
+        return super().healthy()
 
     def node_of(self, row):
         return next(node for other, node in self.members() if other["id"] == row["id"])
@@ -246,10 +256,19 @@ class Run(failover.Run):
         """Returns the progress of each running operation, or an empty list if there is none."""
         return [re.findall(r"moved=\d+", repr(operation)) for operation in self.meta.leader().keyway("OPS")]
 
-    def run_with_retries(self, args):
-        """Runs keyway-cli, and repeats an interrupted `shard` command as an operator would."""
-        for attempt in range(10):
+    def is_requested_migration_running(self):
+        operations = map(repr, self.meta.leader().keyway("OPS"))
+        return any("moved=" in operation and "auto=" not in operation for operation in operations)
+
+    def run_with_retries(self, args, fault_ended):
+        """Runs keyway-cli, and repeats an interrupted `shard` command as an operator would, also for as long as the fault lasts."""
+        attempts_after_fault = 0
+        spare_ids = {row["id"] for row, node in self.members() if node in self.spares}
+        while attempts_after_fault < MAX_ATTEMPTS:
+            attempts_after_fault += fault_ended.is_set()
             code, text = self.cli(args)
+            if "may reappear" in text and not self.checker.fault_free_since:
+                self.may_reappear |= spare_ids
             if code == 0:
                 return
             print("         exit code %d of `%s`: %s" % (code, " ".join(args), text.strip().rsplit("\n", 1)[-1]), flush=True)
@@ -259,7 +278,8 @@ class Run(failover.Run):
                 return
             while moved := wait_until(lambda: [self.slots_moved()], COMMAND_TIMEOUT_S, "a leader")[0]:
                 wait_until(lambda: self.slots_moved() != moved, COMMAND_TIMEOUT_S, "the interrupted migration to make progress")
-        self.checker.fail("`keyway-cli %s` failed %d times" % (" ".join(args), attempt + 1))
+            fault_ended.wait(0.5)
+        self.checker.fail("`keyway-cli %s` failed %d times after the fault" % (" ".join(args), MAX_ATTEMPTS))
 
     # ---- faults in addition to those of failover.py
 
@@ -293,10 +313,14 @@ class Run(failover.Run):
         args = getattr(self, change)() + ["--atomic"] * atomic
         print("%s %s" % (data.wall_time(), " ".join(args)), flush=True)
         self.checker.fault_free_since = time.monotonic() if fault == "nothing" else None
-        work = harness.Worker(self.run_with_retries, args)
-        wait_until(lambda: not work.is_alive() or self.meta.leader().keyway("OPS"), COMMAND_TIMEOUT_S, "the migration to start")
-        time.sleep(self.rng.uniform(0, self.rng.choice((0.1, 1))))
-        self.strike(fault)
+        fault_ended = threading.Event()
+        work = harness.Worker(self.run_with_retries, args, fault_ended)
+        try:
+            wait_until(lambda: not work.is_alive() or self.is_requested_migration_running(), COMMAND_TIMEOUT_S, "the migration to start")
+            time.sleep(self.rng.uniform(0, self.rng.choice((0.1, 1))))
+            self.strike(fault)
+        finally:
+            fault_ended.set()
         work.finish(4 * COMMAND_TIMEOUT_S)
         self.recover(fault)
         self.check_slots()
