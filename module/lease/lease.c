@@ -307,9 +307,12 @@ static void stop_replicating(void) {
     kw_lease_leave_history();
 }
 
-/* CLUSTER RESET changes the node's ID, or leaves it without the primary of its order. */
+/*
+ * CLUSTER RESET changes the node's ID, or leaves it without the primary of its order. Only the rule is sure to have the
+ * former ID, because Valkey announces a replica's new role after it has changed the ID.
+ */
 static bool was_reset(void) {
-    bool has_new_id = strncmp(kw_node_table_own_id(), rm.GetMyClusterID(), KW_LEASE_RULE_ID_LEN) != 0;
+    bool has_new_id = strncmp(rule.self.bytes, rm.GetMyClusterID(), KW_LEASE_RULE_ID_LEN) != 0;
     if (has_new_id) return true;
 
     bool order_names_other_node = rule.order.term && !kw_lease_rule_leads(&rule);

@@ -1,4 +1,7 @@
-/* The file is read once, and rewritten in place. Without it, every interrupted attempt counts as a failure. */
+/*
+ * The file is read once for each node ID, which CLUSTER RESET can change, and is rewritten in place. Without it, every
+ * interrupted attempt counts as a failure.
+ */
 #include "module/txn/node/attempt_file.h"
 
 #include <errno.h>
@@ -13,10 +16,14 @@
 
 static struct kw_attempt_record saved;
 static char file_name[sizeof("keyway-.attempt") + RM_NODE_ID_LEN]; /* empty until the file has been read */
+static char node_id[RM_NODE_ID_LEN + 1];                           /* in that name */
 
 struct kw_attempt_record kw_attempt_file_load(void) {
-    if (file_name[0]) return saved;
-    snprintf(file_name, sizeof(file_name), "keyway-%s.attempt", kw_node_table_own_id());
+    if (file_name[0] && strcmp(node_id, kw_node_table_own_id()) == 0) return saved;
+
+    snprintf(node_id, sizeof(node_id), "%s", kw_node_table_own_id());
+    saved = (struct kw_attempt_record){0};
+    snprintf(file_name, sizeof(file_name), "keyway-%s.attempt", node_id);
     int fd = open(file_name, O_RDONLY | O_CLOEXEC);
     if (fd < 0) return saved;
     if (read(fd, &saved, sizeof(saved)) != sizeof(saved)) saved = (struct kw_attempt_record){0};
@@ -26,7 +33,8 @@ struct kw_attempt_record kw_attempt_file_load(void) {
 
 void kw_attempt_file_save(struct kw_attempt_record record, bool must_sync) {
     KW_MODULE_ASSERT(record.primary_since_ms > 0);
-    bool syncs = must_sync || record.primary_since_ms != kw_attempt_file_load().primary_since_ms;
+    bool is_new_term = record.primary_since_ms != kw_attempt_file_load().primary_since_ms;
+    bool syncs = must_sync || is_new_term;
     saved = record;
     int fd = open(file_name, O_WRONLY | O_CREAT | O_CLOEXEC, 0644);
     if (fd < 0 || write(fd, &saved, sizeof(saved)) != sizeof(saved) || (syncs && fsync(fd) != 0)) {

@@ -22,10 +22,11 @@ enum { MESSAGE_QUERY = 195, MESSAGE_LOG, QUERY_US = 1000 * 1000, MAX_NODES = 102
 enum { SAMPLE_US = 200 * 1000, HANG_SAMPLES = 5 };
 
 static const _Atomic int64_t *running_hash;
-static char file_name[sizeof("keyway-.hangs") + RM_NODE_ID_LEN]; /* empty until the watchdog is started */
+static char file_name[sizeof("keyway-.hangs") + RM_NODE_ID_LEN]; /* the watchdog's, once it is started */
 
 static pthread_mutex_t own_lock = PTHREAD_MUTEX_INITIALIZER;
-static struct kw_hang_log own; /* all zeros until the watchdog runs */
+static struct kw_hang_log own;              /* all zeros until the watchdog runs */
+static char wanted_name[sizeof(file_name)]; /* for the node's current ID; empty until the watchdog is started */
 
 static struct {
     char nodes[MAX_NODES][RM_NODE_ID_LEN];
@@ -73,6 +74,18 @@ static void add_hang(struct kw_hang_log *log, int64_t hash) {
     save(log);
 }
 
+/* After CLUSTER RESET HARD, the next process looks for the log under the new ID. */
+static void follow_node_id(void) {
+    char name[sizeof(file_name)];
+    pthread_mutex_lock(&own_lock);
+    memcpy(name, wanted_name, sizeof(name));
+    pthread_mutex_unlock(&own_lock);
+    if (strcmp(name, file_name) == 0) return;
+
+    (void)rename(file_name, name); /* it is missing if it could not be written */
+    memcpy(file_name, name, sizeof(name));
+}
+
 static void *watch(void *unused KW_UNUSED) {
     struct kw_hang_log log;
     if (!load(&log)) {
@@ -83,6 +96,7 @@ static void *watch(void *unused KW_UNUSED) {
     int64_t previous = 0, samples = 0;
     while (true) {
         usleep(SAMPLE_US);
+        follow_node_id();
         int64_t hash = *running_hash;
         samples = hash == previous ? samples + 1 : 1;
         previous = hash;
@@ -94,8 +108,14 @@ static void *watch(void *unused KW_UNUSED) {
 /* ---- The main thread */
 
 void kw_hang_log_start(void) {
-    if (file_name[0] || !kw_node_table_own_id()[0]) return;
-    snprintf(file_name, sizeof(file_name), "keyway-%s.hangs", kw_node_table_own_id());
+    if (!kw_node_table_own_id()[0]) return;
+    pthread_mutex_lock(&own_lock);
+    bool is_started = wanted_name[0];
+    snprintf(wanted_name, sizeof(wanted_name), "keyway-%s.hangs", kw_node_table_own_id());
+    pthread_mutex_unlock(&own_lock);
+    if (is_started) return;
+
+    memcpy(file_name, wanted_name, sizeof(file_name));
     int error = kw_server_thread_start(watch);
     if (error) report_failure(error);
 }

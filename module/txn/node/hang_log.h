@@ -17,7 +17,10 @@ struct kw_hang_log {
 
 /* Subscribes to the cluster bus. `running` must always be the hash of the transaction whose step runs, or 0. */
 void kw_hang_log_init(const _Atomic int64_t *running);
-/* Starts the watchdog thread, unless that was done. A failure is logged, and leaves the node without a log. */
+/*
+ * Starts the watchdog thread, unless that was done, and tells it the node's ID. Call it periodically. A failure is
+ * logged, and leaves the node without a log.
+ */
 void kw_hang_log_start(void);
 
 /*
