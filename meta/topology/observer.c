@@ -11,6 +11,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
 #include "base/str.h"
@@ -21,8 +22,11 @@
 #include "meta/state/operations.h"
 #include "raft/node.h"
 
+enum { REGRESSION_MS = 2000 }; /* longer than discovery keeps the view of a node that does not reply */
+
 struct kw_observer {
     uv_loop_t *loop;
+    uv_timer_t regression_timer;             /* repeats the comparison once a regression has lasted */
     struct kw_raft_node *raft_node;          /* borrowed */
     const struct kw_authority *authority;    /* borrowed */
     struct kw_discovery *discovery;          /* owned; NULL if not observing */
@@ -35,7 +39,7 @@ struct kw_observer {
     struct kw_map *compared_map;
     struct kw_topology *compared_seen;
     uint64_t hinted_version;     /* version of the map that discovery last got as a hint, or 0 */
-    uint64_t stale_version;      /* version of `seen` when another writer changed the map, or 0 */
+    uint64_t regressed_ms;       /* since when `seen` has been a regression of the map, or 0 */
     struct kw_topology *written; /* owned reference: the last topology committed */
     uint64_t written_version;    /* version of the resulting map */
     unsigned refs;               /* one until it is closed, and one for each outstanding callback */
@@ -69,6 +73,13 @@ static bool regresses_epoch(const struct kw_map *map, const struct kw_topology *
         if (always) return true;
         int index = kw_topology_find_id(seen, recorded->id);
         if (index >= 0 && !seen->nodes[index].reachable) return true;
+    }
+    return false;
+}
+
+static bool loses_owner(const struct kw_map *map, const struct kw_map *fresh) {
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        if (map->owner[slot] >= 0 && fresh->owner[slot] < 0) return true;
     }
     return false;
 }
@@ -145,6 +156,34 @@ static void submit(struct kw_observer *observer, const struct kw_map *map, const
     kw_str_deinit(&bytes);
 }
 
+static void on_regression_timer(uv_timer_t *timer) {
+    set_compared(timer->data, NULL, NULL);
+    reconcile(timer->data);
+}
+
+/*
+ * Returns true if the topology may only be older than the map, because the nodes reply at different times:
+ *
+ *   1. A migration hands a slot over, and records its target, whose epoch was already the highest.
+ *   2. Discovery still has an earlier view of the target. At that same epoch, the view denies the map's claim.
+ *   3. The topology gives the slot to the source, or to no node, until the target has been polled again.
+ *
+ * Recording that would undo a finished migration for a moment. So a regression is recorded only if it lasts.
+ */
+static bool may_be_outdated(struct kw_observer *observer, const struct kw_map *map, const struct kw_map *fresh) {
+    if (!loses_owner(map, fresh) && !regresses_epoch(map, observer->seen, fresh, true)) {
+        observer->regressed_ms = 0;
+        return false;
+    }
+    uint64_t now = kw_clock_ms();
+    if (!observer->regressed_ms) observer->regressed_ms = now;
+    uint64_t due_ms = observer->regressed_ms + REGRESSION_MS;
+    if (now >= due_ms) return false;
+
+    uv_timer_start(&observer->regression_timer, on_regression_timer, due_ms - now, 0);
+    return true;
+}
+
 static void reconcile(struct kw_observer *observer) {
     struct kw_topology *seen = observer->seen;
     if (!observer->discovery || !seen || observer->submitting) return;
@@ -158,8 +197,8 @@ static void reconcile(struct kw_observer *observer) {
     (void)kw_operations_read_failover(kw_raft_node_state(observer->raft_node), NULL, &op);
     kw_map_keep_decisions(fresh, map, op.from, op.to);
     const char *reason = kw_observer_reject_reason(map, seen, fresh);
-    if (seen->version == observer->stale_version && regresses_epoch(map, seen, fresh, true)) {
-        kw_discovery_refresh_soon(observer->discovery); /* the service has changed the map since */
+    if (may_be_outdated(observer, map, fresh)) {
+        kw_discovery_refresh_soon(observer->discovery);
     } else if (reason) {
         static struct kw_log_limit limit;
         bool hint_only = seen->version == 1; /* no node has had time to reply */
@@ -236,7 +275,7 @@ static void stop(struct kw_observer *observer) {
     kw_topology_unref(observer->seen);
     kw_topology_unref(observer->written);
     observer->seen = observer->written = NULL;
-    observer->stale_version = observer->hinted_version = 0;
+    observer->regressed_ms = observer->hinted_version = 0;
     kw_map_unref(observer->seed_map);
     observer->seed_map = NULL;
     set_compared(observer, NULL, NULL);
@@ -260,7 +299,6 @@ static void hint_map_change(struct kw_observer *observer, struct kw_map *map) {
     struct kw_topology_view *view = kw_map_view(map);
     if (!view) return;
     observer->hinted_version = map->version;
-    observer->stale_version = observer->seen ? observer->seen->version : 0;
     kw_discovery_set_hint(observer->discovery, view);
 }
 
@@ -281,6 +319,8 @@ struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_raft_node *raft_n
     struct kw_observer *observer = kw_calloc(1, sizeof(*observer));
     *observer = (struct kw_observer){
         .loop = loop, .raft_node = raft_node, .authority = authority, .settings = settings, .refs = 1};
+    uv_timer_init(loop, &observer->regression_timer);
+    observer->regression_timer.data = observer;
     return observer;
 }
 
@@ -302,9 +342,13 @@ void kw_observer_refresh(struct kw_observer *observer) {
     if (observer && observer->discovery) kw_discovery_refresh_soon(observer->discovery);
 }
 
+static void on_timer_closed(uv_handle_t *handle) {
+    unref(handle->data);
+}
+
 void kw_observer_close(struct kw_observer *observer) {
     KW_ASSERT(!observer->closing);
     observer->closing = true;
     stop(observer);
-    unref(observer);
+    uv_close((uv_handle_t *)&observer->regression_timer, on_timer_closed);
 }

@@ -4,6 +4,7 @@ import os
 import re
 import socket
 import subprocess
+import time
 import unittest
 
 import pytest
@@ -53,6 +54,62 @@ class Joining(unittest.TestCase):
             bus.recv(1)
         self.assertEqual(primary("ROLE")[0], b"master")  # only Valkey would step down
         self.assertGreater(int(re.search(rb"cluster_my_epoch:(\d+)", primary("CLUSTER", "INFO"))[1]), 100)
+
+    @pytest.mark.long
+    def test_the_nodes_of_a_removed_shard_can_form_a_new_one(self):
+        """They get new IDs without a restart. Valkey changes a replica's ID before its role, and Redis does so afterward."""
+        for program in (None, harness.newer_server("valkey-9.1")):
+            with self.subTest(program=program):
+                self.check_reuse(program)
+
+    def check_reuse(self, program):
+        def cli(*args):
+            subprocess.run([harness.bin_path("keyway-cli"), *args, "--meta", meta.leader().addr], env={**os.environ, "KEYWAY_META_SECRET": SECRET}, check=True)
+
+        def has_own_files(node):
+            names = {name for name in os.listdir(node.dir) if name.endswith((".lease", ".hangs"))}
+            return names == {"keyway-%s.%s" % (node("CLUSTER", "MYID").decode(), kind) for kind in ("lease", "hangs")}
+
+        def add_shard():
+            add_empty_shard(meta.leader(), primary, [replica])
+            cli("reshard", "--slots", "1", "--from", cluster.nodes[0].addr, "--to", primary.addr)
+            meta.wait_in_sync()
+            wait_until(lambda: all(map(has_own_files, nodes)), 30, "the module's files to have the nodes' IDs")
+
+        cluster = harness.Cluster(1, program=program)
+        self.addCleanup(cluster.stop)
+        meta = MetaCluster(1)
+        self.addCleanup(meta.close)
+        meta.attach(cluster)
+        primary, replica = nodes = [harness.Server(program, config=cluster.nodes[0].config, cluster=True).start() for _ in range(2)]
+        cluster.nodes += nodes
+        add_shard()
+        cli("shard", "remove", primary.addr, "--yes")
+        add_shard()
+        cli("failover", primary.addr)
+        meta.wait_in_sync()
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_the_map_keeps_its_first_slot(self):
+        """Its epoch is already the highest, so its view from before the handover must not count as a denial."""
+        cluster = harness.Cluster(1)
+        self.addCleanup(cluster.stop)
+        meta = MetaCluster(1)
+        self.addCleanup(meta.close)
+        meta.attach(cluster)
+        service, source = meta.leader(), cluster.nodes[0]
+        for slot in range(3):
+            primary, replica = nodes = [harness.Server(config=source.config, cluster=True).start() for _ in range(2)]
+            cluster.nodes += nodes
+            add_empty_shard(service, primary, [replica])
+            target = primary("CLUSTER", "MYID")
+            service.keyway("RESHARD", "SLOTS", slot, "FROM", source.id, "TO", target)
+            while service.keyway("OPS"):
+                pass
+            deadline = time.monotonic() + 0.2
+            while time.monotonic() < deadline:
+                self.assertEqual([place[2] for first, last, place, *_ in service.keyway("SLOTS") if first <= slot <= last], [target])
 
     def test_it_is_demoted_while_a_replica_joins(self):
         cluster = harness.Cluster(1)
