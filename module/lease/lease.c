@@ -308,8 +308,8 @@ static void stop_replicating(void) {
 }
 
 /*
- * CLUSTER RESET changes the node's ID, or leaves it without the primary of its order. Only the rule is sure to have the
- * former ID, because Valkey announces a replica's new role after it has changed the ID.
+ * CLUSTER RESET changes the node's ID, or leaves it without the primary of its order. On Valkey, a replica's change of
+ * role has already updated kw_node_table_own_id() (findings/hard-reset-order-differs.sh).
  */
 static bool was_reset(void) {
     bool has_new_id = strncmp(rule.self.bytes, rm.GetMyClusterID(), KW_LEASE_RULE_ID_LEN) != 0;
@@ -338,6 +338,7 @@ static void on_tick(rm_context *context KW_UNUSED, void *data KW_UNUSED) {
         kw_lease_file_forget();
         kw_identity_invalidate();
         rule.started = false;
+        synced_term = 0;
         loaded = false;
     } else if (is_wrongly_listed_as_primary()) {
         stop_replicating();

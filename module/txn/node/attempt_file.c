@@ -16,11 +16,12 @@
 
 static struct kw_attempt_record saved;
 static char file_name[sizeof("keyway-.attempt") + RM_NODE_ID_LEN]; /* empty until the file has been read */
-static char node_id[RM_NODE_ID_LEN + 1];                           /* in that name */
+static char node_id[RM_NODE_ID_LEN + 1];                           /* the ID in `file_name` */
 
 struct kw_attempt_record kw_attempt_file_load(void) {
     if (file_name[0] && strcmp(node_id, kw_node_table_own_id()) == 0) return saved;
 
+    if (file_name[0]) (void)unlink(file_name);
     snprintf(node_id, sizeof(node_id), "%s", kw_node_table_own_id());
     saved = (struct kw_attempt_record){0};
     snprintf(file_name, sizeof(file_name), "keyway-%s.attempt", node_id);

@@ -22,7 +22,7 @@ enum { MESSAGE_QUERY = 195, MESSAGE_LOG, QUERY_US = 1000 * 1000, MAX_NODES = 102
 enum { SAMPLE_US = 200 * 1000, HANG_SAMPLES = 5 };
 
 static const _Atomic int64_t *running_hash;
-static char file_name[sizeof("keyway-.hangs") + RM_NODE_ID_LEN]; /* the watchdog's, once it is started */
+static char file_name[sizeof("keyway-.hangs") + RM_NODE_ID_LEN]; /* only the watchdog uses it once it runs */
 
 static pthread_mutex_t own_lock = PTHREAD_MUTEX_INITIALIZER;
 static struct kw_hang_log own;              /* all zeros until the watchdog runs */
