@@ -9,6 +9,7 @@
 #include "meta/topology/observer.h"
 
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
@@ -22,7 +23,7 @@
 #include "meta/state/operations.h"
 #include "raft/node.h"
 
-enum { REGRESSION_MS = 2000 }; /* longer than discovery keeps the view of a node that does not reply */
+enum { REGRESSION_MS = 2000 }; /* by then, discovery has replaced or dropped a view, unless its node is BUSY */
 
 struct kw_observer {
     uv_loop_t *loop;
@@ -39,10 +40,11 @@ struct kw_observer {
     struct kw_map *compared_map;
     struct kw_topology *compared_seen;
     uint64_t hinted_version;     /* version of the map that discovery last got as a hint, or 0 */
-    uint64_t regressed_ms;       /* since when `seen` has been a regression of the map, or 0 */
     struct kw_topology *written; /* owned reference: the last topology committed */
     uint64_t written_version;    /* version of the resulting map */
     unsigned refs;               /* one until it is closed, and one for each outstanding callback */
+    /* For each slot, when `seen` began to give it to no owner or to one with a lower epoch; or 0. */
+    uint64_t regressed_ms[KW_SLOT_COUNT];
 };
 
 static void reconcile(struct kw_observer *observer);
@@ -56,30 +58,24 @@ static bool shares_a_node(const struct kw_map *map, const struct kw_topology *se
     return false;
 }
 
-/*
- * Returns true if a slot would move to an owner with a lower epoch. Unless `always` is set, this counts only if the
- * recorded owner is an unreachable member. The reachable nodes, such as a partitioned primary, then missed a change.
- */
-static bool regresses_epoch(const struct kw_map *map, const struct kw_topology *seen, const struct kw_map *fresh,
-                            bool always) {
-    int before_owner = -1, before_fresh = -1;
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-        int owner = map->owner[slot], next = fresh->owner[slot];
-        if (owner < 0 || next < 0 || (owner == before_owner && next == before_fresh)) continue;
-        before_owner = owner;
-        before_fresh = next;
-        const struct kw_map_node *recorded = &map->nodes[owner], *reported = &fresh->nodes[next];
-        if (strcmp(recorded->id, reported->id) == 0 || reported->config_epoch >= recorded->config_epoch) continue;
-        if (always) return true;
-        int index = kw_topology_find_id(seen, recorded->id);
-        if (index >= 0 && !seen->nodes[index].reachable) return true;
-    }
-    return false;
+/* Returns true if the slot would move to an owner with a lower epoch. */
+static bool regresses_epoch(const struct kw_map *map, const struct kw_map *fresh, unsigned slot) {
+    if (map->owner[slot] < 0 || fresh->owner[slot] < 0) return false;
+    const struct kw_map_node *recorded = &map->nodes[map->owner[slot]], *reported = &fresh->nodes[fresh->owner[slot]];
+    return reported->config_epoch < recorded->config_epoch && strcmp(recorded->id, reported->id) != 0;
 }
 
-static bool loses_owner(const struct kw_map *map, const struct kw_map *fresh) {
+/*
+ * Returns true if an unreachable member would lose a slot to an owner with a lower epoch. The reachable nodes, such as
+ * a partitioned primary, have then missed a change.
+ */
+static bool misses_change(const struct kw_map *map, const struct kw_topology *seen, const struct kw_map *fresh) {
+    int checked_owner = -1;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-        if (map->owner[slot] >= 0 && fresh->owner[slot] < 0) return true;
+        if (map->owner[slot] == checked_owner || !regresses_epoch(map, fresh, slot)) continue;
+        checked_owner = map->owner[slot];
+        int index = kw_topology_find_id(seen, map->nodes[checked_owner].id);
+        if (index >= 0 && !seen->nodes[index].reachable) return true;
     }
     return false;
 }
@@ -91,7 +87,7 @@ const char *kw_observer_reject_reason(const struct kw_map *map, const struct kw_
     if (reachable == 0) return "no Redis node is reachable";
     if (seen->owned_slots == 0) return "no slot has an owner";
     if (!shares_a_node(map, seen)) return "the nodes belong to a different cluster";
-    if (regresses_epoch(map, seen, fresh, false)) return "all reachable nodes missed the latest change";
+    if (misses_change(map, seen, fresh)) return "all reachable nodes missed the latest change";
     return NULL;
 }
 
@@ -162,7 +158,7 @@ static void on_regression_timer(uv_timer_t *timer) {
 }
 
 /*
- * Returns true if the topology may only be older than the map, because the nodes reply at different times:
+ * Returns true if the topology may just be older than the map, because the nodes reply at different times:
  *
  *   1. A migration hands a slot over, and records its target, whose epoch was already the highest.
  *   2. Discovery still has an earlier view of the target. At that same epoch, the view denies the map's claim.
@@ -171,13 +167,17 @@ static void on_regression_timer(uv_timer_t *timer) {
  * Recording that would undo a finished migration for a moment. So a regression is recorded only if it lasts.
  */
 static bool may_be_outdated(struct kw_observer *observer, const struct kw_map *map, const struct kw_map *fresh) {
-    if (!loses_owner(map, fresh) && !regresses_epoch(map, observer->seen, fresh, true)) {
-        observer->regressed_ms = 0;
-        return false;
+    uint64_t now = kw_clock_ms(), due_ms = 0;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        uint64_t *regressed_ms = &observer->regressed_ms[slot];
+        bool loses_owner = map->owner[slot] >= 0 && fresh->owner[slot] < 0;
+        if (loses_owner || regresses_epoch(map, fresh, slot)) {
+            if (!*regressed_ms) *regressed_ms = now;
+            due_ms = MAX(due_ms, *regressed_ms + REGRESSION_MS);
+        } else {
+            *regressed_ms = 0;
+        }
     }
-    uint64_t now = kw_clock_ms();
-    if (!observer->regressed_ms) observer->regressed_ms = now;
-    uint64_t due_ms = observer->regressed_ms + REGRESSION_MS;
     if (now >= due_ms) return false;
 
     uv_timer_start(&observer->regression_timer, on_regression_timer, due_ms - now, 0);
@@ -275,7 +275,8 @@ static void stop(struct kw_observer *observer) {
     kw_topology_unref(observer->seen);
     kw_topology_unref(observer->written);
     observer->seen = observer->written = NULL;
-    observer->regressed_ms = observer->hinted_version = 0;
+    observer->hinted_version = 0;
+    memset(observer->regressed_ms, 0, sizeof(observer->regressed_ms));
     kw_map_unref(observer->seed_map);
     observer->seed_map = NULL;
     set_compared(observer, NULL, NULL);
