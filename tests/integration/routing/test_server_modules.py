@@ -93,13 +93,14 @@ class Suspension(ModuleTest):
     def test_commands_stay_pipelined(self):
         client = self.connect(self.proxy)
         self.suspend(client, self.node, ("SAMPLE.READ", "k"), *[("SAMPLE.NOW", "k")] * 50)
-        wait_until(lambda: self.queued_bytes() >= 50 * len(encode("SAMPLE.NOW", "k")), what="the node to have the pipeline")
+        wait_until(lambda: self.suspended_connection("qbuf") >= 50 * len(encode("SAMPLE.NOW", "k")), what="the node to have the pipeline")
         self.node("SAMPLE.RESUME")
         self.assertEqual(client.read_n(51), [OK] * 51)
 
-    def queued_bytes(self):
-        line = next(line for line in self.node("CLIENT", "LIST").split(b"\n") if b" flags=b " in line)
-        return int(line.split(b" qbuf=")[1].split()[0])
+    def suspended_connection(self, field):
+        """Returns a numeric field of its line in the node's CLIENT LIST."""
+        line = next(line for line in self.node("CLIENT", "LIST").decode().splitlines() if " flags=b " in line)
+        return int(dict(pair.split("=", 1) for pair in line.split())[field])
 
     def test_clients_reuse_idle_connections(self):
         self.connect(self.proxy, ("SAMPLE.NOW", "k"), ("GET", "k"))
@@ -145,7 +146,7 @@ class Suspension(ModuleTest):
     def test_a_write_is_not_resent(self):
         client = self.connect(self.proxy)
         self.suspend(client, self.node, ("SAMPLE.WRITE", "k"))
-        self.node("CLIENT", "KILL", "TYPE", "normal")
+        self.node("CLIENT", "KILL", "ID", self.suspended_connection("id"))
         self.assertError(client.read(), "INDOUBT")
 
     def test_a_full_node_is_reached_over_a_shared_connection(self):
