@@ -12,12 +12,13 @@ enum { REPORT_RETRY_US = 10 * 1000, MIN_CLIENT_TIMEOUT_US = 50 * 1000 };
 /*
  * A client stores a job and then queues it, in one pipeline. If only the second write were resent, a worker would pop a
  * job that does not exist. A single server runs a prefix of a pipeline, so one failure stops the link's later writes.
+ * If `failed` was itself stopped for that link, so were the writes after it.
  */
 static void stop_later_writes(const struct kw_request *failed, uint64_t link_id) {
-    if (!kw_request_is_write(failed) || failed->order.follows_failure) return;
+    if (!kw_request_is_write(failed) || !link_id || failed->order.failed_link_id == link_id) return;
     for (struct kw_request *req = failed->order.next; req; req = req->order.next) {
         bool is_on_same_link = failed->attempt.link && req->attempt.link == failed->attempt.link;
-        if (is_on_same_link || (link_id && req->order.loss.link_id == link_id)) req->order.follows_failure = true;
+        if (is_on_same_link || req->order.loss.link_id == link_id) req->order.failed_link_id = link_id;
     }
 }
 
@@ -45,6 +46,7 @@ static enum kw_order_verdict begin_read(struct kw_request *req, uint64_t link_id
 static enum kw_order_verdict begin_write(struct kw_request *req, uint64_t link_id) {
     if (req->order.is_in_doubt || !link_id || !req->attempt.mark) {
         stop_later_writes(req, link_id);
+        stop_later_writes(req, req->order.loss.link_id); /* of its first attempt, if this was a resend */
         return KW_VERDICT_IN_DOUBT;
     }
     req->order.loss = (struct kw_order_loss){link_id, req->attempt.mark};
@@ -137,7 +139,7 @@ static enum kw_order_loss_decision decide_write(struct kw_request *req, const st
     req->order.has_reply = false;
 
     enum kw_order_loss_decision decision = KW_LOSS_RESEND;
-    if (req->order.follows_failure) decision = KW_LOSS_GAP;
+    if (req->order.failed_link_id) decision = KW_LOSS_GAP;
     if (req->order.is_suspect && !report->is_origin) decision = KW_LOSS_SUSPECT;
     if (is_too_late(req, client_has_left)) decision = KW_LOSS_TOO_LATE;
 

@@ -90,6 +90,7 @@ struct kw_order_entry {
     struct kw_request *prev, *next; /* in its client's queue */
     struct kw_order_txn *txn;       /* owned by proxy/txn/; NULL unless the request is a cross-slot transaction */
     struct kw_order_loss loss;
+    uint64_t failed_link_id;   /* a lost link that it has shared with an earlier write that was not resent; or 0 */
     uint64_t retry_us;         /* while it is parked, it is not sent before this time */
     uint32_t arrival;          /* kw_order_tables.arrivals when it became active */
     uint8_t retries;           /* redirects, lost links and repairs; if set, it avoids replicas and bundles */
@@ -110,7 +111,6 @@ struct kw_order_entry {
     bool is_suspect : 1;       /* it may have caused that, so only the same process may run it again */
     bool has_reply : 1;        /* it is a durable write whose node was lost before the replicas confirmed it */
     bool was_observed : 1;     /* with `has_reply`: a later request of the client may have seen that run */
-    bool follows_failure : 1;  /* an earlier write of the client was lost on the same link, and has not been resent */
     bool has_awaited_node : 1; /* it has waited for a node that was lost or down */
     bool is_abandoned : 1;     /* its client has disconnected after waiting for it */
     bool was_resent : 1;       /* a report has allowed that, and it has been counted */

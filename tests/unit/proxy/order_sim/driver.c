@@ -83,7 +83,10 @@ static void check_slot_order(const struct link *link, const struct kw_request *r
     }
 }
 
-/* A later request for the slot may have seen the first run, even if their keys happen to differ. */
+/*
+ * A later request for the slot may have seen the first run, even if their keys happen to differ. One that has overtaken
+ * that run during a migration has not.
+ */
 static void check_resend(const struct kw_request *req, const struct op *op) {
     sim_check(sim_now_us() - req->start_us < kw_request_timeout_us(sim.worker), op, "a write was resent too late");
     for (const struct op *earlier = sim.ops[op->client]; earlier < op; earlier++) {
@@ -91,7 +94,9 @@ static void check_resend(const struct kw_request *req, const struct op *op) {
     }
     if (!op->unconfirmed_run) return;
     for (const struct op *later = op + 1; later < sim.ops[op->client] + sim.issued[op->client]; later++) {
-        sim_check(later->slot != op->slot || later->status != SUCCEEDED, op, "a write was resent after a later one");
+        bool may_have_seen =
+            later->slot == op->slot && later->status == SUCCEEDED && later->last_run > op->unconfirmed_run;
+        sim_check(!may_have_seen, op, "a write was resent after a later one");
     }
 }
 

@@ -31,7 +31,7 @@ kw_order_mutation(unknown_write_is_resent loss.c "!kw_mark_report_lacks(report, 
                   "report->last_mark >= req->order.loss.mark")
 kw_order_mutation(lost_reply_is_confirmed loss.c "kw_mark_report_includes(report, req->order.loss.mark)" "report->is_known")
 kw_order_mutation(observed_write_is_resent loss.c "if (req->order.was_observed)" "if (false)")
-kw_order_mutation(resend_leaves_gap loss.c "if (req->order.follows_failure) decision" "if (false) decision")
+kw_order_mutation(resend_leaves_gap loss.c "if (req->order.failed_link_id) decision" "if (false) decision")
 kw_order_mutation(new_link_overtakes arrival.c "queue->route_seq != routes->seq" "false")
 kw_order_mutation(overtaken_write_is_resent retry.c "queue->has_retries" "false")
 
