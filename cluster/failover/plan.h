@@ -41,7 +41,7 @@ struct kw_failover_node {
     bool replaced;                   /* see kw_map_node */
     bool kept;                       /* the leader has already decided that this process stays the primary */
     bool volatile_only;              /* when it last reported, it saved nothing to disk */
-    bool was_empty;                  /* when it last reported, it had no keys */
+    bool was_empty;                  /* when it last reported, it had no keys, and its primary has not written since */
     bool restricted;                 /* a replica that must not be promoted, because needed commands are denied */
     bool needs_module;               /* a replica that may be promoted only if it has loaded the module */
     struct kw_replication_position recovered; /* a restarted primary has every write up to here */

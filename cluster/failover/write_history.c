@@ -39,6 +39,11 @@ long long kw_write_history_offset_at(const struct kw_write_history *history, uin
     return offset;
 }
 
+bool kw_write_history_is_ahead_of(const struct kw_write_history *history, const struct kw_node_info *replica) {
+    if (history->count == 0 || strcmp(replica->replid, history->latest.replid) != 0) return false;
+    return replica->offset < history->samples[0].offset;
+}
+
 const struct kw_write_sample *kw_write_history_find(const struct kw_write_history *history,
                                                     const struct kw_node_info *replica) {
     if (!kw_witness_is_valid(replica) || replica->diverged) return NULL;

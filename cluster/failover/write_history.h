@@ -31,6 +31,9 @@ void kw_write_history_add(struct kw_write_history *history, const struct kw_node
 /* Returns the lowest offset that is known to include every write from before `at_ms`, or -1 if there is none. */
 long long kw_write_history_offset_at(const struct kw_write_history *history, uint64_t at_ms);
 
+/* Returns true if the replica follows this history, and its report lacks the latest write. */
+bool kw_write_history_is_ahead_of(const struct kw_write_history *history, const struct kw_node_info *replica);
+
 /* Returns the newest sample that the replica has reached, or NULL. The pointer is valid until the history changes. */
 const struct kw_write_sample *kw_write_history_find(const struct kw_write_history *history,
                                                     const struct kw_node_info *replica);

@@ -104,7 +104,7 @@ static uint64_t last_extension_ms(const struct kw_failover *failover, const stru
 }
 
 static void fill_from_probe(struct kw_failover_node *node, const struct kw_probe *probe,
-                            const struct kw_failover_node_state *node_state) {
+                            const struct kw_failover_node_state *node_state, const struct kw_write_history *writes) {
     node->queried_ms = probe->queried_ms;
     node->info_ms = probe->info_ms;
     if (probe->info_ms) node->info = &probe->info;
@@ -117,7 +117,9 @@ static void fill_from_probe(struct kw_failover_node *node, const struct kw_probe
     bool has_reported = probe->info.role[0] && !probe->info.loading;
     if (!has_reported) return;
     node->volatile_only = !probe->info.aof_enabled && probe->save_points < 0;
-    node->was_empty = probe->info.keys == 0;
+
+    /* A healthy replica reports only once per second, so it may have received its first keys since. */
+    node->was_empty = probe->info.keys == 0 && !(writes && kw_write_history_is_ahead_of(writes, &probe->info));
 }
 
 static void fill_nodes(const struct kw_failover *failover, struct kw_failover_node *nodes) {
@@ -146,7 +148,9 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
         };
 
         const struct kw_probe *probe = kw_failover_node_probe_at(failover, i);
-        if (probe) fill_from_probe(&nodes[i], probe, node_state);
+        int primary = map->nodes[i].primary_index;
+        const struct kw_write_history *writes = primary < 0 ? NULL : &failover->node_states[primary].writes;
+        if (probe) fill_from_probe(&nodes[i], probe, node_state, writes);
         kw_failover_access_restrict(failover, i, &nodes[i]);
 
         struct kw_handover handover;

@@ -89,6 +89,26 @@ class SecondFaults(harness.ProxyTest):
             self.primary.kill(stop)
         self.assertEqual(self.replica("DBSIZE"), 1)
 
+    def test_an_emptied_primary_waits_for_a_replica_that_last_reported_no_keys(self):
+        def reported_keys():
+            return next(node["key_count"] for node in map(pairs, self.meta.leader().keyway("NODES")) if node["id"] == self.replica.id)
+
+        self.start()
+        wait_until(lambda: reported_keys() == 1, 30, "the replica to report its key")
+        self.c.ok("DEL", self.key)
+        wait_until(lambda: reported_keys() == 0, 30, "the replica to report no keys")
+        self.assertEqual(self.c.pipeline([("SET", self.key, "written"), ("WAIT", 1, 0)]), [b"OK", 1])
+        self.replica.kill()
+        self.wait_sync("out-of-sync")
+        self.primary.kill()
+        shutil.rmtree(os.path.join(self.primary.dir, "appendonlydir"))
+        self.primary.start()
+        self.wait_status("has restarted")
+        self.replica.start()
+        self.assertEqual(self.cli("failover", self.primary.addr, "--force").returncode, 0)
+        self.assertEqual(self.c("GET", self.key), b"written")
+        self.assertNotIn("stays the primary", self.meta.leader().log())
+
     def begin_endless_rewrite(self):
         self.stop_replica()
         self.c.ok("APPEND", self.key, " later")
