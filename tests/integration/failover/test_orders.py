@@ -292,8 +292,8 @@ class Claims(Base):
         self.service.start()
         self.wait_settled(self.wait_replaced(successor))
 
-    def test_an_abandoned_candidate_returns_after_a_takeover_that_the_leader_has_missed(self):
-        """The candidate is promoted by hand, so that the leader is certain not to see it."""
+    def abandon_candidate(self):
+        """Returns the dead primary and the candidate, which is promoted by hand, so that the leader is certain not to see it."""
         primary = self.kill_primary()
         (candidate,) = set(self.shard) - {self.old, primary}
         candidate("CLIENT", "PAUSE", 60000, "WRITE")
@@ -307,6 +307,7 @@ class Claims(Base):
         recorded = candidate.info("replication")["master_replid"]
         self.claim([primary])
         wait_until(lambda: candidate.info("replication")["master_replid"] != recorded, 30, "the next takeover")
+        wait_until(lambda: self.follows(candidate, primary), 30, "the candidate to follow the primary again")
         primary.kill()
         candidate("KW.LEASE", "PREPARE", int(self.state(candidate, "order_term")) + 1, 1, primary.id)
         candidate("CLUSTER", "FAILOVER", "TAKEOVER")
@@ -316,10 +317,32 @@ class Claims(Base):
         self.service.kill()
         candidate.thaw()
         wait_until(lambda: not self.owns_slots(candidate), 30, "the candidate to drop its slots")
-        primary.start()
+        return primary, candidate
+
+    def follows(self, replica, primary):
+        """Returns true once the replica has a link, and has heard the primary's latest claim."""
+        epoch = b"cluster_my_epoch:%d\r\n" % stale_claims.current_epoch(primary)
+        is_linked = replica.info("replication").get("master_link_status") == "up"
+        return is_linked and self.state(replica, "followed_primary") == primary.id and epoch in replica("CLUSTER", "INFO")
+
+    def test_an_abandoned_candidate_returns_after_a_takeover_that_the_leader_has_missed(self):
+        primary, candidate = self.abandon_candidate()
         self.service.start()
         self.assertIs(self.wait_replaced(primary), candidate)
+        primary.start()
         self.wait_settled(candidate)
+
+    def test_an_abandoned_candidate_and_its_primary_return_together(self):
+        """Both have every write. The primary stays if its claim demotes the candidate before the leader has decided."""
+
+        def is_decided():
+            return self.rows()[self.recorded_primary().id]["lease"] == "held" and not self.is_running("failover")
+
+        primary, _ = self.abandon_candidate()
+        primary.start()
+        self.service.start()
+        wait_until(is_decided, 30, "a primary with a lease")
+        self.wait_settled(self.recorded_primary())
 
     def test_a_claim_reaches_only_a_replica(self):
         successor, syncs = self.kill_primary(), self.full_syncs()
