@@ -180,8 +180,12 @@ class CrossSlotFeatures(harness.ReferenceTest):
     def test_slowlog_separates_node_time_from_locks_and_hops(self):
         busy = self.slow_entry("EVAL", WRITE_BOTH + "for _ = 1, 2e7 do end", 2, self.a, self.b)
         self.assertGreater(busy["node"], 20, busy)
-        hops = self.slow_entry("EVAL", "for _ = 1, 100 do %s end" % WRITE_BOTH, 2, self.a, self.b)
-        self.assertGreater(hops["hop"], 0.4, hops)  # 200 round trips, which can take less than 10 µs each
+        self.c.ok("DEL", self.a, self.b)
+        before = sum(node.calls("kw.step") for node in self.cluster.nodes)
+        pops = "for _ = 1, 100 do redis.call('SPOP', KEYS[1]) redis.call('SPOP', KEYS[2]) end"  # cannot run on a copy
+        hops = self.slow_entry("EVAL", pops, 2, self.a, self.b)
+        self.assertGreater(sum(node.calls("kw.step") for node in self.cluster.nodes) - before, 190)
+        self.assertGreater(hops["hop"], 1, hops)  # at least 5 µs for each round trip
 
     def test_slowlog_shows_the_wait_for_a_lock(self):
         node, locks = self.cluster.owner(harness.slot_of(self.b)), harness.lock_hash(self.b)
