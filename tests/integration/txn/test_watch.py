@@ -183,6 +183,7 @@ class WatchDuringFailures(harness.ProxyTest):
         """Returns the reply to EXEC, after checking that the client's next watch works."""
         key, other = self.cluster.key(0, name), self.cluster.key(1, "other")
         old = self.cluster.primary_of(0)
+        wait_until(lambda: harness.replicas_online([old]) == 1, 30, "the replica to receive writes, and so the marks")
         c = self.watch(key)
         c.pipeline([("MULTI",), ("SET", key, "2")])
         try:
