@@ -486,7 +486,12 @@ class LinkFaults(unittest.TestCase):
             writer.refill_large([kind for kind in large_keys.TYPES if kind is not large_keys.Stream])
         skipped = random_writes.LOST_IN_ATOMIC_MIGRATION | (set() if omits_writes else {"msetex"})
         contexts = CONTEXTS if omits_writes else ("alone", "in MULTI")
-        self.run_operation(self.migrate, space, True, skipped=skipped, contexts=contexts)
+        with contextlib.ExitStack() as stack:
+            if omits_writes:  # the target can reject a write that depends on an omitted one, which also fails the job
+                self.note("Allowing writes that an atomic migration omits")
+                for node in self.cluster.nodes:
+                    stack.enter_context(node.expecting_critical("slot-import-target is sending an error"))
+            self.run_operation(self.migrate, space, True, skipped=skipped, contexts=contexts)
         self.refill_large()
 
     def schedule(self):

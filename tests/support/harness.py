@@ -540,6 +540,15 @@ class Server:
         """Declares that CRITICAL log lines that contain `text` do not fail a test from now on."""
         self._expected_lines.append(text)
 
+    @contextlib.contextmanager
+    def expecting_critical(self, text):
+        """Does the same only for the lines that are logged during the block."""
+        processes.check()
+        self.expect_critical(text)
+        yield
+        processes.check()
+        self._expected_lines.remove(text)
+
     def _write_production_settings(self):
         node_settings.install_cli_credentials()
         path = os.path.join(self.dir, "keyway.conf")
