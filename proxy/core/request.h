@@ -145,7 +145,7 @@ struct kw_request_blocking {
     bool has_lost_stream : 1;       /* its stream was deleted or migrated while it was blocked */
     bool is_abandoned : 1;          /* its client has disconnected; see request/unblock.h */
     bool unblocked_by_proxy : 1;    /* on behalf of a client's CLIENT UNBLOCK */
-    bool unblocked_by_restart : 1;  /* to be sent again; see request/unblock.h */
+    bool unblocked_silently : 1;    /* to be sent again; see request/unblock.h */
 };
 
 /* The payload of a fenced request, which determines the form of its reply. */

@@ -205,7 +205,7 @@ static void poll_workers(uv_timer_t *timer) {
 }
 
 static bool is_settled(const struct kw_worker *worker) {
-    return kw_durable_is_settled(worker) && kw_features.steps_are_settled(worker);
+    return kw_durable_settle(worker) && kw_features.steps_are_settled(worker);
 }
 
 /* A planned failover cannot continue without the acknowledgment, and a new leader has none, so it is repeated. */

@@ -7,6 +7,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/order/queue.h"
+#include "proxy/request/unblock.h"
 #include "proxy/upstream/link.h"
 
 /* After a failover, the topology lists a node's replicas slightly late. */
@@ -182,14 +183,24 @@ bool kw_durable_may_send(struct kw_node *node, struct kw_durability durability) 
     return ensure_replicas(node, durability);
 }
 
-/* Blocking commands, and those after them, do not count: they are resent after the failover. */
-static bool has_pending_write(const struct kw_link *link) {
+/*
+ * Returns true if the link has no durable write in flight. A blocked one is unblocked, and then waits for the
+ * successor. Otherwise, it could return just before the node is paused, which would be too late for its confirmation.
+ */
+static bool settle_link(const struct kw_link *link) {
     const struct kw_replica_acks *confirm = &link->confirm;
-    if (confirm->unconfirmed || confirm->due_us || confirm->sent_us) return true;
-    const struct kw_request *req = link->head;
+    if (confirm->unconfirmed || confirm->due_us || confirm->sent_us) return false;
+
+    struct kw_request *req = link->head;
     while (req && req->plan.flags & KW_REQF_INTERNAL)
         req = req->attempt.link_next; /* such as the query before a watched EXEC */
-    return req && req->plan.flags & KW_REQF_DURABLE && !kw_request_is_blocking(req);
+    if (!req || !(req->plan.flags & KW_REQF_DURABLE)) return true;
+    if (!kw_request_is_blocking(req)) return false;
+    if (!req->pipeline) return true;                             /* its client has left, so it needs no confirmation */
+    if (req == link->head && !link->node_client_id) return true; /* the node has denied CLIENT ID */
+
+    kw_unblock_silently(req);
+    return false;
 }
 
 const struct kw_node *kw_durable_leaving_node(const struct kw_worker *worker) {
@@ -198,12 +209,11 @@ const struct kw_node *kw_durable_leaving_node(const struct kw_worker *worker) {
     return node;
 }
 
-bool kw_durable_is_settled(const struct kw_worker *worker) {
+bool kw_durable_settle(const struct kw_worker *worker) {
     const struct kw_node *node = kw_durable_leaving_node(worker);
-    for (const struct kw_link *link = node ? node->all : NULL; link; link = link->next) {
-        if (has_pending_write(link)) return false;
-    }
-    return true;
+    bool is_settled = true;
+    for (const struct kw_link *link = node ? node->all : NULL; link; link = link->next) is_settled &= settle_link(link);
+    return is_settled;
 }
 
 /* During a planned failover, the new primary has no replica until the old one follows it, however long that takes. */

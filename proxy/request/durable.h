@@ -47,8 +47,8 @@ static inline bool kw_durable_is_recorded(const struct kw_worker *worker, unsign
 bool kw_durable_may_send(struct kw_node *node, struct kw_durability durability);
 /* Returns the node that a planned failover is replacing, or NULL. Only one failover runs at a time. */
 const struct kw_node *kw_durable_leaving_node(const struct kw_worker *worker);
-/* Returns true if no durable write is in flight to a node that is being replaced. */
-bool kw_durable_is_settled(const struct kw_worker *worker);
+/* Returns true if no durable write is in flight to a node that is being replaced. Unblocks those that are blocked. */
+bool kw_durable_settle(const struct kw_worker *worker);
 /* Returns true if the node has lacked replicas for long enough that such a write must be rejected. Accepts NULL. */
 bool kw_durable_must_reject(const struct kw_node *node, struct kw_durability durability);
 /*

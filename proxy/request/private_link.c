@@ -38,7 +38,7 @@ void kw_private_link_finished(struct kw_link *link, struct kw_request *req) {
     kw_private_link_upload_pause(req);
     /* Another CLIENT UNBLOCK may be in flight and would hit the link's next user. */
     bool unblocked = req->plan.flags & KW_REQF_UNBOUNDED && req->pipeline && req->pipeline->input_closed;
-    if (unblocked || req->blocking.unblocked_by_restart) {
+    if (unblocked || req->blocking.unblocked_silently) {
         kw_link_close(link, "no longer needed");
     } else if (partial) {
         kw_link_close(link, "the node replied before it received the entire command");

@@ -210,7 +210,7 @@ static bool resend_interrupted(struct kw_link *link, struct kw_request *req, con
     if (!kw_resp_is_error(text, len, "UNBLOCKED")) return false;
     kw_blocking_prepare_retry(req, kw_worker_now_us(worker), kw_request_timeout_us(worker));
     kw_private_link_finished(link, req);
-    req->blocking.unblocked_by_restart = false;
+    req->blocking.unblocked_silently = false;
     kw_order_queue_park(req, INTERRUPTED_US);
     return true;
 }
@@ -228,7 +228,7 @@ static bool pass_to_feature(struct kw_link *link, struct kw_request *req, const 
         kw_order_queue_park(req, 0);
         return true;
     }
-    if (req->blocking.unblocked_by_restart && resend_interrupted(link, req, text, len)) return true;
+    if (req->blocking.unblocked_silently && resend_interrupted(link, req, text, len)) return true;
     if (req->blocking.has_blocked && kw_features.resume_wait(link, req, text, len)) return true;
     return req->plan.flags & KW_REQF_WRAPPED_SCRIPT && kw_features.resume_script(req, text, len);
 }

@@ -37,7 +37,7 @@ static bool unblock(const struct kw_request *req) {
 }
 
 void kw_unblock_silently(struct kw_request *req) {
-    req->blocking.unblocked_by_restart |= unblock(req);
+    req->blocking.unblocked_silently |= unblock(req);
 }
 
 bool kw_unblock_all(const struct kw_request *req) {

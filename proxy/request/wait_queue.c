@@ -318,7 +318,7 @@ static void on_turn(struct kw_link *link, struct kw_request *turn KW_UNUSED, con
     pass(waiter);
     if (!is_error && (text[0] == '+' || text[0] == '-')) return;
     /* This CLIENT UNBLOCK was meant for the command, which has started now. */
-    req->blocking.unblocked_by_restart = true;
+    req->blocking.unblocked_silently = true;
     kw_unblock_link(link, is_error);
 }
 
@@ -433,7 +433,7 @@ static void tick_admitted(struct queue *queue, struct kw_waiter *waiter) {
     /* The node starts the command's timeout only at its turn. */
     bool is_delayed = awaits_turn || waiter->turn_us > waiter->sent_us + KW_BLOCKED_US;
     if (!is_delayed || now < req->blocking.until_us || now - waiter->sent_us < TURN_US) return;
-    req->blocking.unblocked_by_restart = true;
+    req->blocking.unblocked_silently = true;
     kw_unblock_link(req->attempt.link, false);
 }
 

@@ -73,7 +73,7 @@ static void rewind_blocked(struct kw_session *session, bool repeat_unblock) {
         kw_blocking_rewind(session->worker, req, &command);
         kw_request_release_last(&session->pipeline);
     } else {
-        if (req->state == KW_REQ_INFLIGHT && (!req->blocking.unblocked_by_restart || repeat_unblock))
+        if (req->state == KW_REQ_INFLIGHT && (!req->blocking.unblocked_silently || repeat_unblock))
             kw_unblock_silently(req);
         return;
     }

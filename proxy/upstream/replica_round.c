@@ -81,7 +81,9 @@ bool kw_replica_round_take_count(struct kw_replica_round *round, struct kw_link 
     round->count_is_valid = !wait->attempt.has_queue_error;
     link->node->acks.lags = round->count < round->wanted;
     link->confirm.demoted |= kw_starts_with(text, len, "-UNBLOCKED force unblock");
-    return is_count;
+
+    /* A CLIENT UNBLOCK for the link's blocking command may arrive late. That is like a timeout without any replica. */
+    return is_count || kw_starts_with(text, len, "-UNBLOCKED client unblocked");
 }
 
 static struct kw_acks read_acks(const struct kw_replica_round *round, const struct kw_node *node, struct kw_arg text,

@@ -126,6 +126,26 @@ class PlannedFailover(harness.ProxyTest):
     def test_every_kind_of_transaction(self):
         self.run_transactions(self.fail_over, 6)
 
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_blocking_commands(self):
+        """With `durable`, one that returned just before its node was paused could no longer be confirmed."""
+        queues, popped, pushed = [self.cluster.key(shard, "queue") for shard in range(SHARDS)], [], itertools.count()
+
+        def push(client, _a, _b, n):
+            client.ok("RPUSH", queues[n % SHARDS], next(pushed))
+
+        def pop_from(queue):
+            return lambda client, *_: popped.extend((client.ok("BLPOP", queue, 0.05) or [])[1:])
+
+        def time_out(client, a, *_):
+            assert client("BLPOP", a, 0.001) is None
+
+        self.run_transactions(self.fail_over, 10, [push, time_out, time_out, *map(pop_from, queues * 2)])
+        with self.start_proxy().client() as client:
+            left = [element for queue in queues for element in client.ok("LRANGE", queue, 0, -1)]
+        self.assertEqual(sorted(map(int, popped + left)), list(range(next(pushed))))
+
     def test_transactions_after_watch(self):
         self.run_transactions(self.fail_over, 6, [watched] * 6 + [watched_across_slots])
 
