@@ -80,9 +80,7 @@ class KnownIssues(MirroredSlot):
         self.assertEqual(self.c("INCR", TAG), 2)
         expect(self.source.info("keyway")["keyway_lease_fences"], fences)
 
-    @pytest.mark.timing
-    @known_issue("A stall during a planned failover can cause INDOUBT")
-    def test_a_write_survives_a_stall_during_a_planned_failover(self):
+    def send_during_a_stalled_planned_failover(self, *command):
         self.replica("CLIENT", "PAUSE", 200, "WRITE")  # delays the promotion
         pauses = self.source.calls("client|pause")
         with self.source.client() as direct, self.service.raw() as leader:
@@ -90,7 +88,19 @@ class KnownIssues(MirroredSlot):
             wait_until(lambda: self.replica.info("clients")["blocked_clients"] != "0", 30, "the promotion to wait")
             self.assertGreater(self.source.calls("client|pause"), pauses)
             direct.cmd("DEBUG", "SLEEP", 6)
-            expect(self.c("INCR", TAG), 2)
+            return self.c(*command)
+
+    @pytest.mark.timing
+    def test_a_plain_write_survives_a_stall_during_a_planned_failover(self):
+        self.assertEqual(self.send_during_a_stalled_planned_failover("INCR", TAG), 2)
+
+    @pytest.mark.timing
+    @known_issue("A stall during a planned failover can make a script fail")
+    def test_a_script_survives_a_stall_during_a_planned_failover(self):
+        reply = self.send_during_a_stalled_planned_failover("EVAL", "return redis.call('INCR', KEYS[1])", 1, TAG)
+        if reply != 2:
+            self.assertEqual((reply.code, self.c("GET", TAG)), ("TRYAGAIN", b"1"))
+        expect(reply, 2)
 
     @known_issue("A script can time out while a very large slot migrates")
     def test_a_script_outlasts_the_migration_of_a_very_large_slot(self):
