@@ -17,6 +17,7 @@
 #include "module/health/progress.h"
 #include "module/health/startup_check.h"
 #include "module/keyspace/creation_log.h"
+#include "module/keyspace/empty_listpacks.h"
 #include "module/keyspace/field_expiry.h"
 #include "module/keyspace/used_databases.h"
 #include "module/lease/fence.h"
@@ -231,7 +232,7 @@ static bool subscribe(rm_context *context) {
     if (rm.GetContextFlags(context) & RM_IS_CLUSTER && rm.RegisterInfoFunc) rm.RegisterInfoFunc(context, print_info);
     int types = RM_ON_GENERIC | RM_ON_HASH | RM_ON_EXPIRED | RM_ON_EVICTED | RM_ON_LOADED;
     return rm.SubscribeToKeyspaceEvents(context, types, on_key_event) == RM_OK &&
-           rm.SubscribeToKeyspaceEvents(context, RM_ON_NEW, on_new_key) == RM_OK;
+           rm.SubscribeToKeyspaceEvents(context, RM_ON_NEW, on_new_key) == RM_OK && kw_empty_listpacks_init(context);
 }
 
 int RedisModule_OnLoad(rm_context *context, rm_string **argv KW_UNUSED, int argc KW_UNUSED) {

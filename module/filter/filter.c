@@ -20,6 +20,7 @@
 #include "module/filter/omitted_writes.h"
 #include "module/filter/request.h"
 #include "module/health/progress.h"
+#include "module/keyspace/empty_listpacks.h"
 #include "module/keyspace/used_databases.h"
 #include "module/lease/aof.h"
 #include "module/lease/fence.h"
@@ -166,11 +167,17 @@ static void apply_or_defer(const struct kw_filter_request *r) {
 
 /* ---- The stages for every command. They are inlined, and call nothing else in this file for a plain command. */
 
-/* The module's own calls are never rejected or rewritten, but they can create keys. */
+static KW_INLINE enum verdict note_writes(struct kw_filter_request *r) {
+    kw_used_databases_note_command(r->command, r->name);
+    kw_empty_listpacks_note_command(r->command, r->name);
+    return PASS;
+}
+
+/* The module's own calls are never rejected or rewritten, but they can write. */
 static KW_INLINE enum verdict read_name(struct kw_filter_request *r) {
     r->name = kw_argument(r->command, 0);
     if (!kw_server_call_is_running) return PASS;
-    kw_used_databases_note_command(r->command, r->name);
+    (void)note_writes(r);
     return ACCEPT;
 }
 
@@ -270,11 +277,6 @@ static KW_INLINE enum verdict check_family_names(struct kw_filter_request *r) {
     r->is_blocked |= kw_module_families_filter(r->command, &slot);
     r->slot = slot;
     return PASS; /* the name and the number of arguments are unchanged */
-}
-
-static KW_INLINE enum verdict note_databases(struct kw_filter_request *r) {
-    kw_used_databases_note_command(r->command, r->name);
-    return PASS;
 }
 
 /* Blocks a command that could remove an element before a client that waits in a proxy has popped it. */
@@ -489,7 +491,7 @@ static KW_INLINE enum verdict run_first_stages(struct kw_filter_request *r) {
     RUN(r, catch_up);
     RUN(r, remove_proxy_tag);
     RUN(r, check_family_names);
-    RUN(r, note_databases);
+    RUN(r, note_writes);
     RUN(r, hold_trims);
     RUN(r, replicate_marks);
     RUN(r, divert_hop_call);

@@ -93,7 +93,7 @@ enum {
 enum { RM_ON_GENERIC = 1 << 2, RM_ON_HASH = 1 << 6, RM_ON_EXPIRED = 1 << 8, RM_ON_EVICTED = 1 << 9 };
 enum { RM_ON_LIST = 1 << 4, RM_ON_ZSET = 1 << 7, RM_ON_MISS = 1 << 11, RM_ON_LOADED = 1 << 12, RM_ON_NEW = 1 << 14 };
 enum { RM_ON_REDIS_OVERWRITTEN = 1 << 15, RM_ON_REDIS_TYPE_CHANGED = 1 << 16, RM_ON_REDIS_TRIMMED = 1 << 17 };
-enum { RM_ON_STREAM = 1 << 10, RM_STREAM_REVERSE = 1 << 1 };
+enum { RM_ON_STREAM = 1 << 10, RM_STREAM_REVERSE = 1 << 1, RM_STREAM_TRIM_WHOLE_LISTPACKS = 1 << 0 };
 enum { RM_NODE_REPLICA = 1 << 2 };
 enum { RM_EVENT_ROLE = 0, RM_EVENT_FLUSH = 2, RM_EVENT_LOADING = 3, RM_EVENT_CLIENT = 4, RM_EVENT_SHUTDOWN = 5 };
 enum { RM_EVENT_CRON = 8, RM_EVENT_MODULE = 9, RM_EVENT_LOOP = 15, RM_EVENT_CONFIG = 16 };
@@ -239,6 +239,7 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(int, StreamIteratorNextID, rm_key *, rm_stream_id *, long *)                                                     \
     X(int, StreamIteratorNextField, rm_key *, rm_string **, rm_string **)                                              \
     X(int, StreamIteratorStop, rm_key *)                                                                               \
+    X(long long, StreamTrimByID, rm_key *, int, rm_stream_id *)                                                        \
     /* Only Redis with atomic slot migration has the last group. */                                                    \
     X(int, ClusterCanAccessKeysInSlot, int)                                                                            \
     X(int, ClusterDisableTrim, rm_context *)                                                                           \
