@@ -358,6 +358,38 @@ static void test_invalid_transitions_abort(void **state KW_UNUSED) {
     }
 }
 
+/* ---- A resend that loses its link too. The simulator reaches these cases with about one seed in 100,000. */
+
+enum { FIRST_LINK_ID = 1, SECOND_LINK_ID = 2 };
+
+static struct kw_request *add_resend(void) {
+    struct kw_request *resend = add(5, links[1], 0);
+    resend->attempt.mark = 1;
+    resend->order.loss = (struct kw_order_loss){.link_id = FIRST_LINK_ID, .mark = 1};
+    resend->order.is_in_doubt = true;
+    return resend;
+}
+
+static void lose_second_link(struct kw_request *resend) {
+    assert_int_equal(kw_order_loss_begin(resend, SECOND_LINK_ID, KW_NODE_LOSS_NONE, KW_RISK_ORDINARY),
+                     KW_VERDICT_IN_DOUBT);
+}
+
+static void test_lost_resend_stops_writes_of_its_first_link(void **state KW_UNUSED) {
+    struct kw_request *resend = add_resend(), *later = add(6, NULL, 0), *unsent = add(7, NULL, 0);
+    later->order.loss = resend->order.loss;
+    lose_second_link(resend);
+    assert_int_equal(later->order.failed_link_id, FIRST_LINK_ID);
+    assert_int_equal(unsent->order.failed_link_id, 0);
+}
+
+static void test_stopped_resend_stops_writes_of_its_second_link(void **state KW_UNUSED) {
+    struct kw_request *resend = add_resend(), *later = add(6, links[1], 0);
+    resend->order.failed_link_id = FIRST_LINK_ID;
+    lose_second_link(resend);
+    assert_int_equal(later->order.failed_link_id, SECOND_LINK_ID);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, set_up, tear_down)
 
 int main(void) {
@@ -373,6 +405,8 @@ int main(void) {
         TEST(test_parts_of_one_broadcast_do_not_wait_for_each_other),
         TEST(test_broadcast_waits_for_parked_requests),
         TEST(test_resent_part_precedes_later_requests),
+        TEST(test_lost_resend_stops_writes_of_its_first_link),
+        TEST(test_stopped_resend_stops_writes_of_its_second_link),
         TEST(test_request_between_two_broadcasts),
         TEST(test_exclusive_request_blocks_later_ones),
         TEST(test_exclusive_request_waits_for_earlier_ones),

@@ -154,11 +154,6 @@ static void test_invariants(void **state KW_UNUSED) {
     assert_int_equal(run_seeds(1, DEFAULT_SEEDS), 0);
 }
 
-static void test_a_resend_that_loses_its_link_leaves_no_gap(void **state KW_UNUSED) {
-    enum { SEED = 378520592 }; /* about one seed in 100,000 has that sequence */
-    assert_int_equal(run_seeds(SEED, SEED), 0);
-}
-
 static void test_every_rule_has_applied(void **state KW_UNUSED) {
     for (int hold = KW_HOLD_NONE + 1; hold < KW_HOLD_COUNT; hold++) {
         if (coverage.holds[hold] == 0) fail_msg("No request was held for reason %d", hold);
@@ -181,7 +176,6 @@ int main(int argc, char **argv) {
         return run_seeds(first, (unsigned)strtoul(end + 1, NULL, 10)) > 0;
     }
     const struct CMUnitTest tests[] = {cmocka_unit_test(test_invariants),
-                                       cmocka_unit_test(test_a_resend_that_loses_its_link_leaves_no_gap),
                                        cmocka_unit_test(test_every_rule_has_applied)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
