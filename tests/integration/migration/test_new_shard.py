@@ -34,17 +34,26 @@ def add_empty_shard(service, primary, replicas):
 
 
 class Joining(unittest.TestCase):
-    @pytest.mark.core
-    @pytest.mark.long
-    def test_a_late_heartbeat_of_its_replica_does_not_demote_it(self):
-        """Two nodes share two connections, so a heartbeat from before CLUSTER REPLICATE can arrive after a newer one."""
-        cluster = harness.Cluster(1)
+    def attach_one_shard(self, program=None):
+        cluster = harness.Cluster(1, program=program)
         self.addCleanup(cluster.stop)
         meta = MetaCluster(1)
         self.addCleanup(meta.close)
         meta.attach(cluster)
-        primary, replica = nodes = [harness.Server(config=cluster.nodes[0].config, cluster=True).start() for _ in range(2)]
+        return cluster, meta
+
+    def start_two_nodes(self, cluster, program=None):
+        """They stop with the cluster, but have not joined it."""
+        nodes = [harness.Server(program, config=cluster.nodes[0].config, cluster=True).start() for _ in range(2)]
         cluster.nodes += nodes
+        return nodes
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_a_late_heartbeat_of_its_replica_does_not_demote_it(self):
+        """Two nodes share two connections, so a heartbeat from before CLUSTER REPLICATE can arrive after a newer one."""
+        cluster, meta = self.attach_one_shard()
+        primary, replica = self.start_two_nodes(cluster)
         replica("CLUSTER", "SET-CONFIG-EPOCH", 100)  # as if it had resolved an epoch collision
         heartbeat = next_bus_message(replica)
         replica("CLUSTER", "RESET", "SOFT")
@@ -76,13 +85,8 @@ class Joining(unittest.TestCase):
             meta.wait_in_sync()
             wait_until(lambda: all(map(has_own_files, nodes)), 30, "the module's files to have the nodes' IDs")
 
-        cluster = harness.Cluster(1, program=program)
-        self.addCleanup(cluster.stop)
-        meta = MetaCluster(1)
-        self.addCleanup(meta.close)
-        meta.attach(cluster)
-        primary, replica = nodes = [harness.Server(program, config=cluster.nodes[0].config, cluster=True).start() for _ in range(2)]
-        cluster.nodes += nodes
+        cluster, meta = self.attach_one_shard(program)
+        primary, replica = nodes = self.start_two_nodes(cluster, program)
         add_shard()
         cli("shard", "remove", primary.addr, "--yes")
         add_shard()
@@ -93,15 +97,10 @@ class Joining(unittest.TestCase):
     @pytest.mark.long
     def test_the_map_keeps_its_first_slot(self):
         """Its epoch is already the highest, so its view from before the handover must not count as a denial."""
-        cluster = harness.Cluster(1)
-        self.addCleanup(cluster.stop)
-        meta = MetaCluster(1)
-        self.addCleanup(meta.close)
-        meta.attach(cluster)
+        cluster, meta = self.attach_one_shard()
         service, source = meta.leader(), cluster.nodes[0]
         for slot in range(3):
-            primary, replica = nodes = [harness.Server(config=source.config, cluster=True).start() for _ in range(2)]
-            cluster.nodes += nodes
+            primary, replica = self.start_two_nodes(cluster)
             add_empty_shard(service, primary, [replica])
             target = primary("CLUSTER", "MYID")
             service.keyway("RESHARD", "SLOTS", slot, "FROM", source.id, "TO", target)
@@ -112,13 +111,8 @@ class Joining(unittest.TestCase):
                 self.assertEqual([place[2] for first, last, place, *_ in service.keyway("SLOTS") if first <= slot <= last], [target])
 
     def test_it_is_demoted_while_a_replica_joins(self):
-        cluster = harness.Cluster(1)
-        self.addCleanup(cluster.stop)
-        meta = MetaCluster(1)
-        self.addCleanup(meta.close)
-        meta.attach(cluster)
-        primary, replica = nodes = [harness.Server(config=cluster.nodes[0].config, cluster=True).start() for _ in range(2)]
-        cluster.nodes += nodes
+        cluster, meta = self.attach_one_shard()
+        primary, replica = self.start_two_nodes(cluster)
         add_empty_shard(meta.leader(), primary, [])
         meets = primary.calls("cluster|meet")
         replica("DEBUG", "DROP-CLUSTER-PACKET-FILTER", MEET)  # no node can finish a handshake with it
