@@ -105,7 +105,8 @@ class ServerCommands(harness.ReferenceTest):
 
     def test_info_does_not_sum_markers_or_versions(self):
         merged, shards = self.proxy.info(), [node.info() for node in self.primaries]
-        constant = re.compile(r"version|^module$|^arch_bits|hz$|^engines_count|^repl_backlog_size|^maxmemory$|^aof_current_rewrite")
+        # A dot means the statistics of a module's command, such as kw.version.17.
+        constant = re.compile(r"^[^.]*version|^module$|^arch_bits|hz$|^engines_count|^repl_backlog_size|^maxmemory$|^aof_current_rewrite")
         for field in filter(constant.search, shards[0]):
             if "keyway" not in shards[0][field]:
                 self.assertEqual(merged[field], shards[0][field], field)
