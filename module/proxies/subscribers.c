@@ -10,6 +10,7 @@
  *     server would run them even on a replica.
  *   - The old owner announces these slots on the cluster bus, and the new owner rejects their messages meanwhile.
  *   - SETSLOT can overtake that announcement. A node that has imported a slot without one waits briefly for it.
+ *   - A primary that has crashed announces nothing. Its successor gives the workers a moment to subscribe again.
  *
  * The proxies retry a rejected message. Every hold has a time limit, because a worker or a node may be stuck.
  */
@@ -32,6 +33,7 @@ enum {
     HOLD_MS = 2000,     /* the new owner waits this long for the workers */
     CLOSED_MS = 1500,   /* the old owner keeps rejecting, until all proxies have the new slot map */
     EXPECT_MS = 500,    /* the new owner waits this long for a first announcement */
+    PROMOTED_MS = 100,  /* a promoted replica waits at least this long for the workers */
     REPEAT_MS = 500,    /* between announcements */
     VALID_MS = 1500,    /* of an announcement */
     UNSETTLED_MS = 3000 /* the old owner announces this long after a handover may have happened */
@@ -80,7 +82,8 @@ static struct {
 
 static char spread[4]; /* the cluster-wide 'channels-spread' according to the metadata leader, or "" */
 static size_t shard_channels;
-static uint64_t holds_until_ms; /* the end of the last hold, or 0 afterward */
+static uint64_t promoted_until_ms; /* the end of the hold after a promotion */
+static uint64_t holds_until_ms;    /* the end of the last hold, or 0 afterward */
 
 static uint64_t now_ms(void) {
     return kw_server_clock_us() / 1000;
@@ -176,6 +179,7 @@ void kw_subscribers_on_role_change(void) {
         if (slot->state != STABLE) slot->state = STABLE;
         if (is_promoted && slot->closed_until_ms) slot->closed_until_ms = 0;
     }
+    if (is_promoted) promoted_until_ms = hold_for(PROMOTED_MS);
 }
 
 bool kw_subscribers_may_hold(void) {
@@ -188,7 +192,8 @@ bool kw_subscribers_hold(int number, bool is_message) {
     if (!holds_until_ms || (!is_message && kw_context_is_replica())) return false;
     uint64_t now = now_ms();
     if (now < slot->closed_until_ms || (is_message && now < slot->expected_until_ms)) return true;
-    if (now >= slot->announced_until_ms || slot->state == IMPORTING) return false;
+    if (now >= slot->announced_until_ms) return is_message && now < promoted_until_ms;
+    if (slot->state == IMPORTING) return false;
     if (!slot->held_since_ms) slot->held_since_ms = now;
     return now - slot->held_since_ms < HOLD_MS;
 }

@@ -1,4 +1,4 @@
-"""Planned failovers and slot migrations lose, duplicate and reorder no pub/sub message."""
+"""Planned failovers and slot migrations lose, duplicate and reorder no pub/sub message. A crash loses only those in flight."""
 
 import contextlib
 import os
@@ -397,6 +397,28 @@ class Modes(HandoverBase):
             assert_delivered(p("EVAL", "redis.call('PUBLISH', ARGV[1], 'script') return 1", 1, key, name), 1, b"script")
         self.assertEqual(p("PUBSUB", "NUMSUB", name)[1], 3)
         self.assertEqual(events.read(20)[2:], [b"__keyspace@3__:" + key.encode(), b"set"])
+
+
+class Crash(HandoverBase):
+    DIRECTIVES = {"channels-spread": "one"}
+
+    @pytest.mark.timing
+    def test_first_message_after_the_failover_arrives(self):
+        """The publisher's proxy and the subscriber's learn of the new primary at the same time."""
+        other = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET})
+        self.addCleanup(other.stop)
+        name, publisher = self.cluster.key(0, "crash"), self.client()
+        subscribers = {"PUBLISH": self.subscribe(name, command="SUBSCRIBE", proxy=other)}
+        subscribers["SPUBLISH"] = self.subscribe(name, command="SSUBSCRIBE", proxy=other)
+        for command in [*subscribers] * 4:
+            self.meta.wait_in_sync()
+            primary = self.cluster.current_owner(0)
+            primary.kill()
+            self.assertEqual(publisher("GET", name), None)  # it waits for the successor
+            self.assertEqual(publisher(command, name, "first"), 1)
+            self.assertEqual(subscribers[command].read(20)[2], b"first")
+            primary.start()
+            wait_until(lambda: primary("ROLE")[0] == b"slave", 30, "the old primary to rejoin")
 
 
 class Removal(HandoverBase):
