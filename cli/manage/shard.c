@@ -159,6 +159,14 @@ static int remove_nodes(struct kw_cli_context *cli, const struct kw_cli_cluster 
     return good ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
 
+static bool is_down(const struct kw_cli_cluster *cluster, const redisReply *primary) {
+    KW_REDIS_REPLY_FOREACH (node, cluster->nodes) {
+        if (kw_cli_cluster_primary(cluster, node) == primary && kw_redis_reply_map_int(node, "reachable", -1) != 0)
+            return false;
+    }
+    return true;
+}
+
 static int remove_shard(struct kw_cli_context *cli) {
     const redisReply *primary = kw_cli_cluster_require_primary(&cli->cluster, cli->args[0]);
     if (primary == NULL) return KW_EXIT_FAILED;
@@ -166,6 +174,11 @@ static int remove_shard(struct kw_cli_context *cli) {
     if (has_slots && kw_redis_reply_len(cli->cluster.shards) < 2)
         return KW_FAIL(KW_EXIT_FAILED,
                        "Cannot remove the shard of %s: it is the only shard, so its slots cannot be migrated.",
+                       kw_redis_reply_map_string(primary, "address"));
+    if (has_slots && is_down(&cli->cluster, primary))
+        return KW_FAIL(KW_EXIT_FAILED,
+                       "Cannot remove the shard of %s: all of its nodes are unreachable, so its keys cannot be "
+                       "migrated. Nothing was changed. Run `keyway-cli status` to see how to bring it back.",
                        kw_redis_reply_map_string(primary, "address"));
 
     /* Planning reads the cluster again, which would free `primary`. */

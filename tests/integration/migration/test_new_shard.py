@@ -110,6 +110,20 @@ class Joining(unittest.TestCase):
             while time.monotonic() < deadline:
                 self.assertEqual([place[2] for first, last, place, *_ in service.keyway("SLOTS") if first <= slot <= last], [target])
 
+    def test_it_is_not_removed_while_it_is_down(self):
+        cluster, meta = self.attach_one_shard()
+        service, (primary, replica) = meta.leader(), self.start_two_nodes(cluster)
+        add_empty_shard(service, primary, [replica])
+        service.keyway("RESHARD", "SLOTS", 1, "FROM", cluster.nodes[0].id, "TO", primary("CLUSTER", "MYID"))
+        wait_until(lambda: not service.keyway("OPS"), 60, "the migration to finish")
+        replica.kill()
+        primary.kill()
+        wait_until(lambda: sum(node["reachable"] for node in map(pairs, service.keyway("NODES"))) == 1, 30, "the nodes to be down")
+        argv = [harness.bin_path("keyway-cli"), "shard", "remove", primary.addr, "--yes", "--meta", service.addr]
+        result = subprocess.run(argv, env={**os.environ, "KEYWAY_META_SECRET": SECRET}, capture_output=True, text=True, timeout=30)
+        self.assertIn("all of its nodes are unreachable", result.stderr)
+        self.assertEqual((result.returncode, service.keyway("OPS")), (1, []))
+
     def test_it_is_demoted_while_a_replica_joins(self):
         cluster, meta = self.attach_one_shard()
         primary, replica = self.start_two_nodes(cluster)
