@@ -60,9 +60,9 @@ static const struct fault_texts {
                              "If the primary fails, its keys are unavailable until it restarts, and may be lost. Add a "
                              "replica, or restart one "
                              "that is down."},
-    [KW_FAULT_NO_IN_SYNC] =
-        {"no-in-sync-replica", "has no in-sync replica", "have no in-sync replica",
-         "A failover would lose writes of any age. The status shows what keeps each replica out of the set."},
+    [KW_FAULT_NO_IN_SYNC] = {"no-in-sync-replica", "has no in-sync replica", "have no in-sync replica",
+                             "If the primary fails, its shard is unavailable or loses recent writes. The status shows "
+                             "which, and what keeps each replica out of the set."},
     [KW_FAULT_STUCK] =
         {"replica-stuck", "cannot catch up with its primary", "cannot catch up with their primaries",
          "Such a replica needs a full synchronization, which Keyway starts at most once in five minutes."},
