@@ -108,8 +108,8 @@ class FullDisk(CliTest):
 
         self.primary.machine.fill(but_bytes=400000)
         self.primary.start()
+        wait_until(lambda: not self.is_alerting(), 30, "the alert to end")
         wait_until(lambda: self.count_in_sync() == 2, 30, "the old primary to rejoin")
-        self.assertFalse(self.is_alerting())
         time.sleep(3)  # three failback intervals
         self.assertEqual(self.count_events("failback"), 0)
         self.primary.machine.free()
