@@ -30,8 +30,9 @@ struct kw_resp_reader {
     bool failed;
 };
 
+/* `bytes` may be NULL if `len` is 0, as in an empty struct kw_str. */
 static inline struct kw_resp_reader kw_resp_reader_over(const char *bytes, size_t len) {
-    return (struct kw_resp_reader){{bytes, bytes + len}, false};
+    return (struct kw_resp_reader){{bytes, len > 0 ? bytes + len : bytes}, false};
 }
 
 /* Returns the type byte of the next element, or 0 at the end. */
