@@ -39,9 +39,107 @@ static struct kw_text_list written_keys(struct kw_emulator *e) {
     return kw_builder_list(&keys);
 }
 
-static struct kw_text size_of(struct kw_emulator *e, struct kw_text key, size_t index, const void *data) {
-    (void)index, (void)data;
-    return kw_emulator_send(e, LIST(TEXT("MEMORY"), TEXT("USAGE"), key), 0);
+/* ---- The order of an intersection's sums */
+
+/*
+ * The server adds the scores from the input with the fewest members to the one with the most. The partial copy of a
+ * large input would take another place in that order, and the sum of three scores could be rounded differently. Such an
+ * intersection is therefore computed for two inputs at a time, in the order of their real lengths.
+ */
+static bool may_add_three_scores(const struct kw_emulator *e, size_t input_count) {
+    return input_count >= 3 && (kw_text_is(e->name, "zinter") || kw_text_is(e->name, "zinterstore"));
+}
+
+struct addend {
+    struct kw_text key, weight;
+    long long length;
+};
+
+/* Reads the options after the keys. Returns false unless they are valid and ask for a sum. */
+static bool read_options(struct kw_text_list options, struct addend *addends, size_t count, bool *has_scores) {
+    for (size_t at = 0; at < options.count; at++) {
+        size_t left = options.count - at - 1;
+        if (kw_text_is(options.items[at], "weights") && left >= count) {
+            for (size_t i = 0; i < count; i++) addends[i].weight = options.items[++at];
+        } else if (kw_text_is(options.items[at], "withscores")) {
+            *has_scores = true;
+        } else if (!kw_text_is(options.items[at], "aggregate") || left == 0 ||
+                   !kw_text_is(options.items[++at], "sum")) {
+            return false;
+        }
+    }
+    return true;
+}
+
+/* Inputs of the same length keep their order, as on the server. */
+static void sort_by_length(struct addend *addends, size_t count) {
+    for (size_t i = 1; i < count; i++) {
+        struct addend addend = addends[i];
+        size_t at = i;
+        for (; at > 0 && addends[at - 1].length > addend.length; at--) addends[at] = addends[at - 1];
+        addends[at] = addend;
+    }
+}
+
+static struct kw_text_list with_two_inputs(struct kw_emulator *e, struct kw_text_list head, struct addend first,
+                                           struct addend second) {
+    return kw_emulator_concat(e, head,
+                              LIST(TEXT("2"), first.key, second.key, TEXT("WEIGHTS"), first.weight, second.weight));
+}
+
+/*
+ * Intersects all inputs but the longest, and returns the command that adds that one. `lengths` has an integer reply
+ * for each input. Returns `argv` if the order does not matter, or if the server will reject the command.
+ */
+static struct kw_text_list add_in_order(struct kw_workspace *w, struct kw_text_list argv, struct kw_text_list lengths) {
+    struct kw_emulator *e = w->emulation;
+    size_t count = lengths.count, first = e->positions[e->key_count - count], end = first + count;
+    struct addend *addends = kw_arena_alloc(e->arena, count * sizeof(*addends));
+    for (size_t i = 0; i < count; i++) {
+        struct kw_reply_token length = kw_reply_head(lengths.items[i]);
+        if (length.type != ':') return argv;
+        addends[i] = (struct addend){argv.items[first + i], TEXT("1"), length.integer};
+    }
+    bool has_scores = false;
+    if (!read_options((struct kw_text_list){argv.items + end, argv.count - end}, addends, count, &has_scores))
+        return argv;
+
+    sort_by_length(addends, count);
+    struct addend sum = addends[0];
+    for (size_t i = 1; i < count - 1; i++) {
+        struct kw_text result = kw_workspace_add_key(w, TEXT(""));
+        kw_workspace_run(w, with_two_inputs(e, LIST(TEXT("ZINTERSTORE"), result), sum, addends[i]));
+        sum = (struct addend){.key = result, .weight = TEXT("1")};
+    }
+    argv = with_two_inputs(e, (struct kw_text_list){argv.items, first - 1}, sum, addends[count - 1]);
+    return has_scores ? kw_emulator_concat(e, argv, LIST(TEXT("WITHSCORES"))) : argv;
+}
+
+/* ---- Inputs in other slots */
+
+/* Replies with the key's bytes. If `*needs_length`, the trailer of a set or a sorted set is its number of members. */
+static struct kw_text size_of(struct kw_emulator *e, struct kw_text key, size_t index, const void *needs_length) {
+    (void)index;
+    struct kw_text size = kw_emulator_send(e, LIST(TEXT("MEMORY"), TEXT("USAGE"), key), 0);
+    if (!*(const bool *)needs_length || kw_reply_is_error(size)) return size;
+    struct kw_text type = kw_reply_string(kw_emulator_query_node(e, LIST(TEXT("TYPE"), key)));
+    if (!kw_text_is(type, "zset") && !kw_text_is(type, "set")) return size;
+    struct kw_text length =
+        kw_emulator_query_node(e, LIST(kw_text_is(type, "set") ? TEXT("SCARD") : TEXT("ZCARD"), key));
+    return kw_reply_is_error(length) ? size : kw_arena_join(e->arena, LIST(size, length));
+}
+
+/* Returns the trailers of the calls of size_of() that follow this position in the journal. */
+static struct kw_text_list read_lengths(struct kw_emulator *e, size_t position, struct kw_text_list sizes) {
+    struct kw_text *lengths = kw_arena_copy_list(e->arena, sizes), size;
+    for (size_t i = 0; i < sizes.count; i++) {
+        const struct kw_journal_entry *replayed = kw_journal_at(&e->hop->journal, position + 1 + i);
+        if (replayed)
+            lengths[i] = replayed->trailer;
+        else
+            (void)kw_reply_read(&lengths[i], &size);
+    }
+    return (struct kw_text_list){lengths, sizes.count};
 }
 
 /* A key in another slot than the one where the command runs. */
@@ -80,10 +178,16 @@ static size_t choose_anchor(const struct kw_emulator *e, const struct kw_text *s
     return chosen;
 }
 
-/* Adds the payload of each input outside the slot of `*anchor`, which is chosen if it is NULL. Returns any error. */
+/*
+ * Adds the payload of each input outside the slot of `*anchor`, which is chosen if it is NULL. Sets `*lengths` if
+ * the command needs add_in_order(). Returns any error.
+ */
 static struct kw_text fetch_inputs(struct kw_emulator *e, struct kw_text_list keys, const struct kw_text **anchor,
-                                   struct kw_arena_map *inputs) {
-    struct kw_text *sizes, *payloads, bound = TEXT(""), error = kw_emulator_each(e, keys, false, size_of, NULL, &sizes);
+                                   struct kw_arena_map *inputs, struct kw_text_list *lengths) {
+    bool needs_lengths = may_add_three_scores(e, keys.count);
+    size_t position = e->hop->journal.position;
+    struct kw_text *sizes, *payloads, bound = TEXT("");
+    struct kw_text error = kw_emulator_each(e, keys, false, size_of, &needs_lengths, &sizes);
     if (error.len) return error;
     bool is_bound, needs_bound = false;
     size_t chosen = choose_anchor(e, sizes, keys.count, &is_bound);
@@ -97,6 +201,7 @@ static struct kw_text fetch_inputs(struct kw_emulator *e, struct kw_text_list ke
         needs_bound |= in->is_large;
         kw_builder_push(&remote, in->name);
     }
+    if (needs_bound && needs_lengths) *lengths = read_lengths(e, position, (struct kw_text_list){sizes, keys.count});
     if (needs_bound && kw_emulator_start_on(e, &keys.items[chosen], false, &bound))
         bound = kw_journal_record(e->hop, kw_emulator_payload_dump(e, keys.items[chosen]));
     struct kw_text_list names = kw_builder_list(&remote);
@@ -128,8 +233,8 @@ struct kw_text kw_emulator_combine_on_copies(struct kw_emulator *e) {
     const struct kw_text *anchor = outputs.items;
     struct kw_arena_map inputs = {0};
     struct kw_builder local = {.arena = e->arena};
-    struct kw_text reply =
-        fetch_inputs(e, (struct kw_text_list){e->keys + skipped, e->key_count - skipped}, &anchor, &inputs);
+    struct kw_text_list sources = {e->keys + skipped, e->key_count - skipped}, lengths = {0};
+    struct kw_text reply = fetch_inputs(e, sources, &anchor, &inputs, &lengths);
     if (reply.len) return reply;
     for (size_t i = 0; i < e->key_count; i++)
         if (!kw_arena_map_get(&inputs, e->keys[i])) kw_builder_push(&local, e->keys[i]);
@@ -145,7 +250,9 @@ struct kw_text kw_emulator_combine_on_copies(struct kw_emulator *e) {
     const struct kw_server_command *command = e->hop->step->server->describe(e->argv);
     if (!w.error.len && command && command->is_from_module && !kw_step_is_in_script(e->hop->step))
         w.error = KW_NEEDS_SCRIPT;
+    struct kw_text_list call = {argv, e->argv.count};
+    if (lengths.count > 0) call = add_in_order(&w, call, lengths);
     w.flags |= e->is_resp3 ? KW_CALL_RESP3 : 0;
-    reply = kw_workspace_run(&w, (struct kw_text_list){argv, e->argv.count});
+    reply = kw_workspace_run(&w, call);
     return kw_journal_record(e->hop, kw_workspace_close(&w, reply));
 }

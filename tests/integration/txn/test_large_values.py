@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import random
 
 import pytest
 
@@ -75,6 +76,19 @@ class Replies(ComparisonTest):
             self.same(command, script, *multi("INCR f", command, "ZCARD c"), "ZRANGE c 0 -1 WITHSCORES")
         self.same(*[("EVAL_RO", "return redis.call('ZUNION', 2, KEYS[1], 'b')", 1, "a")] * 12)
         self.same("SUNIONSTORE c {a}s {b}s", "SDIFFSTORE f c {b}s", "SORT f ALPHA STORE c", "LRANGE c 0 -1", "BITOP NOT c {a}bits", "GET c")
+
+    @pytest.mark.core
+    @pytest.mark.asan
+    def test_an_intersection_rounds_its_sums_like_one_server(self):
+        """The order of the additions follows the inputs' lengths, but only a few members of a large input are copied."""
+        rng = random.Random(1)
+        for key, members in (("a", range(0, 6000, 2)), ("b", range(20)), ("f", range(30)), ("{c}big", range(4000))):
+            self.load(("ZADD", key, *(word for member in members for word in (rng.random(), member))))
+        self.load(("SADD", "{a}set", *range(0, 9000, 3)), ("SET", "{b}text", 1))
+        for inputs in ("3 a b f", "3 f a b WEIGHTS 0.1 3 -7", "4 {c}big f a b AGGREGATE SUM", "4 b {a}set f a WEIGHTS 1 0.3 2 5", "4 a b a f",
+                       "3 a b f AGGREGATE MAX", "3 a b f WEIGHTS inf 0 -inf", "3 a b missing", "3 a b {b}text", "3 a b f WEIGHTS 1 x 1",
+                       "3 a b f WEIGHTS 1 1", "3 a b f AGGREGATE", "3 a b f WITHSCORES"):  # fmt: skip
+            self.same("ZINTER " + inputs, "ZINTER %s WITHSCORES" % inputs, "ZINTERSTORE c " + inputs, "ZRANGE c 0 -1 WITHSCORES")
 
     @pytest.mark.core
     @pytest.mark.long
