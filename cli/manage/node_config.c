@@ -21,8 +21,8 @@
 enum {
     VERSION_TIMEOUT_MS = 10000,
     OLDEST_VERSION = 700,
-    /* Older Redis lacks slot statistics, and Valkey 8 can crash with them. Redis 8.8 enables them only at startup. */
-    SLOT_STATS_VERSION = 802,
+    REDIS_SLOT_STATS_VERSION = 806,
+    VALKEY_SLOT_STATS_VERSION = 900,
 };
 
 unsigned kw_cli_node_config_version(const char *program) {
@@ -95,10 +95,19 @@ static void append_users(struct kw_str *out, const struct kw_cli_login *login) {
     append_quoted(out, "masterauth", login->password);
 }
 
+/*
+ * `keyway-cli slots` shows the CPU time of each slot. Redis 8.8 can crash if it also tracks their memory, which "yes"
+ * includes, and older Redis cannot turn that off. Valkey 8 can crash with any slot statistics.
+ */
+static void append_slot_stats(struct kw_str *out, unsigned version) {
+    if (version < REDIS_SLOT_STATS_VERSION) return;
+    kw_str_printf(out, "cluster-slot-stats-enabled %s\n", version < VALKEY_SLOT_STATS_VERSION ? "cpu" : "yes");
+}
+
 void kw_cli_node_config_format(struct kw_str *out, const struct kw_cli_node_config *node) {
     struct kw_cli_login login = kw_cli_node_config_login();
     kw_str_append_text(out, kw_cli_node_conf);
-    if (node->version >= SLOT_STATS_VERSION) kw_str_append_text(out, "cluster-slot-stats-enabled yes\n");
+    append_slot_stats(out, node->version);
     if (login.password != NULL) append_users(out, &login);
     kw_str_append_text(out, "\n");
     if (node->bind != NULL) kw_str_printf(out, "bind %s\n", node->bind);

@@ -65,7 +65,7 @@ class Lifecycle(LocalTest):
         for node in first["nodes"]:
             with Client(node["port"]) as c:
                 self.assertEqual(c("DBSIZE"), 0, "up left a key behind")
-                self.assertEqual(b"yes" in c("CONFIG", "GET", "cluster-slot-stats-enabled"), tuple(map(int, re.findall(r"\d+", harness.server_release()))) >= (8, 2))
+                self.assertEqual(bool({b"cpu", b"yes"} & {*c("CONFIG", "GET", "cluster-slot-stats-enabled")}), tuple(map(int, re.findall(r"\d+", harness.server_release()))) >= (8, 6))
         with local.client() as c:
             self.assertIn(b"FCALL kw_help 0", c.ok("FCALL_RO", "kw_help", 0), "the library of functions is loaded")
             for i in range(100):

@@ -52,10 +52,10 @@ def script(path, body):
 # ---- The command
 
 
-@pytest.mark.parametrize("version, has_slot_stats", [("7.0.15", False), ("8.1.1", False), ("8.2.0", True), ("8.10.0", True), ("9.0.3", True)])
-def test_slot_statistics_depend_on_the_release(tmp_path, version, has_slot_stats):
+@pytest.mark.parametrize("version, slot_stats", [("7.0.15", None), ("8.1.1", None), ("8.4.0", None), ("8.6.2", "cpu"), ("8.10.0", "cpu"), ("9.0.3", "yes")])
+def test_slot_statistics_depend_on_the_release(tmp_path, version, slot_stats):
     server = script(tmp_path / "server", "echo Redis server v=%s sha=0" % version)
-    assert ("cluster-slot-stats-enabled" in effective(node_config("--server", server))) == has_slot_stats
+    assert effective(node_config("--server", server)).get("cluster-slot-stats-enabled", [None]) == [slot_stats]
 
 
 def test_unknown_or_old_release_prints_no_settings(tmp_path):
