@@ -154,23 +154,21 @@ class Limiters(ComparisonTest):
     def test_unrelated_limiters_in_one_batch(self):
         rng = random.Random("%s %s" % (SEED, self.id()))
         limiters = [Limiter(rng, "alone", rng.choice(self.COUNTERS)) for _ in range(40)]
+        # A script that sets a field's TTL cannot finish on copies, so it is merged only if its keys share a shard.
+        for limiter in limiters[:10]:
+            limiter.keys = [self.cluster.key(0, limiter.name, n) for n in range(3)]
         merged = int(self.proxy.info()["cross_slot_merged"])
         for worker in [Worker(self.run_calls, self.proxy, limiter, []) for limiter in limiters]:
             worker.finish(300)
-
-        # Different clients share a batch only while the host is saturated, but the calls of a pipeline do at any time. A script
-        # that sets a field's TTL cannot finish on copies, so only its occasional new attempts are merged.
-        def have_merged(c):
+        # Different clients share a batch only while the host is saturated, but the calls of a pipeline always do.
+        with self.proxy.client() as c:
             for _ in range(15):
                 calls = rng.sample(limiters, 5) * 2
                 for limiter, (old, new, _) in zip(calls, c.pipeline([limiter.script_call() for limiter in calls])):
                     self.assertEqual(new, [count + 1 for count in old], "a counter has expired in a call of %r" % limiter)
-            return int(self.proxy.info()["cross_slot_merged"]) > merged
-
-        with self.proxy.client() as c:
-            wait_until(lambda: have_merged(c), 120, "calls to share a batch")
         for limiter in limiters:
             self.check_ttls(self.proxy, limiter)
+        self.assertGreater(int(self.proxy.info()["cross_slot_merged"]), merged)
 
     def test_without_each_shortcut(self):
         for shortcuts in [*zip(SHORTCUTS), SHORTCUTS]:
