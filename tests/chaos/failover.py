@@ -387,10 +387,15 @@ class Run:
     @contextlib.contextmanager
     def between_windows(self):
         """A claim from inside a window can be partial, and only the fence stops that (known-issues.md)."""
-        with self.meta.raw() as c:
+        leader = self.meta.leader()
+        with self.meta.raw(leader) as c:
+            automatic_moves = c.ok("CONFIG", "GET", "move-together-for")
+            c.ok("CONFIG", "SET", "move-together-for", 0)  # a move that starts after the check would not be paused
             wait_until(lambda: c("KEYWAY", "PAUSE", "move") == b"OK" or not c("KEYWAY", "OPS"), 30, "the migration to pause")
             wait_until(lambda: "window=" not in repr(c("KEYWAY", "OPS")), 60, "its windows to close")
         yield
+        with self.meta.raw(leader) as c:
+            c.ok("CONFIG", "SET", *automatic_moves)
         with self.meta.raw() as c:
             c("KEYWAY", "RESUME", "move")
 
