@@ -1,4 +1,6 @@
 /* Commands that compute a result from values in several slots. They copy as little as their result allows. */
+#include <stdlib.h>
+
 #include "module/txn/emulator/emulator.h"
 #include "module/txn/emulator/payload.h"
 #include "module/txn/emulator/workspace.h"
@@ -53,6 +55,7 @@ static bool may_add_three_scores(const struct kw_emulator *e, size_t input_count
 struct addend {
     struct kw_text key, weight;
     long long length;
+    size_t position; /* among the command's inputs */
 };
 
 /* Reads the options after the keys. Returns false unless they are valid and ask for a sum. */
@@ -72,13 +75,10 @@ static bool read_options(struct kw_text_list options, struct addend *addends, si
 }
 
 /* Inputs of the same length keep their order, as on the server. */
-static void sort_by_length(struct addend *addends, size_t count) {
-    for (size_t i = 1; i < count; i++) {
-        struct addend addend = addends[i];
-        size_t at = i;
-        for (; at > 0 && addends[at - 1].length > addend.length; at--) addends[at] = addends[at - 1];
-        addends[at] = addend;
-    }
+static int compare_addends(const void *left, const void *right) {
+    const struct addend *a = left, *b = right;
+    if (a->length != b->length) return a->length < b->length ? -1 : 1;
+    return (a->position > b->position) - (a->position < b->position);
 }
 
 static struct kw_text_list with_two_inputs(struct kw_emulator *e, struct kw_text_list head, struct addend first,
@@ -98,13 +98,13 @@ static struct kw_text_list add_in_order(struct kw_workspace *w, struct kw_text_l
     for (size_t i = 0; i < count; i++) {
         struct kw_reply_token length = kw_reply_head(lengths.items[i]);
         if (length.type != ':') return argv;
-        addends[i] = (struct addend){argv.items[first + i], TEXT("1"), length.integer};
+        addends[i] = (struct addend){argv.items[first + i], TEXT("1"), length.integer, i};
     }
     bool has_scores = false;
     if (!read_options((struct kw_text_list){argv.items + end, argv.count - end}, addends, count, &has_scores))
         return argv;
 
-    sort_by_length(addends, count);
+    qsort(addends, count, sizeof(*addends), compare_addends);
     struct addend sum = addends[0];
     for (size_t i = 1; i < count - 1; i++) {
         struct kw_text result = kw_workspace_add_key(w, TEXT(""));
