@@ -6,8 +6,8 @@
  * This file frees such a listpack as soon as it can have appeared. No entry or ID changes, so nothing is replicated.
  * A replica gets the same event, and frees its own.
  *
- * The search for the first entry makes an exact trim take about 60% longer. Trims by length are safe, so a node that
- * has seen no other kind skips it.
+ * The search for the first entry slows each trim down. Trims by length are safe, so a node that has seen no other kind
+ * skips it.
  */
 #include "module/keyspace/empty_listpacks.h"
 
