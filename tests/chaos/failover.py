@@ -369,6 +369,13 @@ class Run:
             self.checker.begin_fault()
             self.kill(primary)
             self.wait_replaced(primary)
+            has_overlapped = self.may_be_partial(heartbeat)
+        if has_overlapped:
+            print("%s   an automatic move has opened a window, so the fault starts again" % data.wall_time(), flush=True)
+            primary.start()
+            self.wait_healthy()
+            self.stale_claim()
+            return
         for _ in range(self.rng.randrange(1, 4)):
             time.sleep(self.rng.uniform(0, 1))
             nodes = [node for _, node in self.members() if node and node.alive()]
@@ -387,17 +394,22 @@ class Run:
     @contextlib.contextmanager
     def between_windows(self):
         """A claim from inside a window can be partial, and only the fence stops that (known-issues.md)."""
-        leader = self.meta.leader()
-        with self.meta.raw(leader) as c:
-            automatic_moves = c.ok("CONFIG", "GET", "move-together-for")
-            c.ok("CONFIG", "SET", "move-together-for", 0)  # a move that starts after the check would not be paused
+        with self.meta.raw() as c:
             wait_until(lambda: c("KEYWAY", "PAUSE", "move") == b"OK" or not c("KEYWAY", "OPS"), 30, "the migration to pause")
             wait_until(lambda: "window=" not in repr(c("KEYWAY", "OPS")), 60, "its windows to close")
         yield
-        with self.meta.raw(leader) as c:
-            c.ok("CONFIG", "SET", *automatic_moves)
         with self.meta.raw() as c:
             c("KEYWAY", "RESUME", "move")
+
+    def may_be_partial(self, heartbeat):
+        """Returns True if a move that has started after the pause may have changed the slots of the heartbeat's shard."""
+        with self.meta.raw() as c:
+            if "window=" in repr(c.ok("KEYWAY", "OPS")):
+                return True
+            shards = collections.defaultdict(set)
+            for first, last, (host, port, *_), *_ in c.ok("KEYWAY", "SLOTS"):
+                shards[host, port].update(range(first, last + 1))
+        return stale_claims.claimed_slots(heartbeat) not in shards.values()
 
     def freeze_replica(self):
         self.freeze(self.node("replica"), 0.02, 2)

@@ -36,6 +36,10 @@ def capture_heartbeat(node):
     return message
 
 
+def claimed_slots(heartbeat):
+    return {slot for slot in range(16384) if heartbeat[SLOTS_AT + slot // 8] >> slot % 8 & 1}
+
+
 def without_slot(heartbeat, slot):
     """Returns the heartbeat as it would be if the shard had received this slot later."""
     message = bytearray(heartbeat)
