@@ -98,6 +98,8 @@ static void result_print(const struct kw_cli_local_state *state, const struct st
                      strrchr(state->server, '/') + 1);
         if (state->meta_count > 0) (void)printf("%u of %u metadata nodes, ", started->metas, state->meta_count);
         (void)printf("proxy %s.\n", started->proxy ? "started" : "already running");
+        if (started->nodes < state->node_count || started->metas < state->meta_count)
+            (void)printf("The other nodes were already running.\n");
     }
     (void)printf("\n  proxy     127.0.0.1:%u", (unsigned)state->proxy_port);
     if (state->cluster_port != 0) (void)printf("; for cluster clients 127.0.0.1:%u", (unsigned)state->cluster_port);
