@@ -38,6 +38,9 @@ struct kw_cli_migration_request kw_cli_migration;
 /* Of the migration that is being planned or watched. */
 static struct kw_cli_migration_size size;
 
+/* The last migration was canceled. If that happened in its last window, it has still moved all of its slots. */
+static bool was_canceled;
+
 void kw_cli_migration_add_arg(const char *arg) {
     KW_ASSERT(kw_cli_migration.count < KW_CLI_MIGRATION_ARGS_MAX);
     kw_cli_migration.argv[kw_cli_migration.count++] = arg;
@@ -419,6 +422,7 @@ static int report_outcome(struct kw_cli_meta_link *link, bool json) {
     const char *why = strstr(text, " why=");
     unsigned long long left = field(text, "left");
     why = why != NULL ? why + strlen(" why=") : "";
+    was_canceled = strstr(text, " cancelled=yes") != NULL;
     if (json) {
         result_print(outcome_json(text, why));
     } else if (text[0] == '\0') {
@@ -562,6 +566,8 @@ int kw_cli_migration_run(struct kw_cli_meta_link *link, const struct kw_cli_cont
     const redisReply *plan = plan_choose(link);
     if (plan == NULL) return kw_cli_meta_failed(link, kw_cli_migration.argv[0]);
     size_t legs = kw_redis_reply_len(plan);
+    if (legs > 0 && was_canceled)
+        return KW_FAIL(KW_EXIT_FAILED, "The slot migration was canceled, so the next one was not started.");
     long long slots = 0;
     KW_REDIS_REPLY_FOREACH (leg, plan) slots += kw_redis_reply_map_int(leg, "slot_count", 0);
     if (legs > 0 && cli->json && cli->dry_run)

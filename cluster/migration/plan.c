@@ -61,12 +61,13 @@ static bool are_both_up(const struct kw_migration_input *input) {
 
 /* Plans the next window while no slot is open. */
 static void plan_ready(struct kw_migration_next *next, const struct kw_migration_input *input) {
-    if (input->op->transfer_count == 0) {
+    if (input->op->paused && !input->op->cancelled) {
+        /* Even if no slot is left. The command that waits for this migration would otherwise start its next one. */
+        wait_for(next, RETRY_MS, NULL);
+    } else if (input->op->transfer_count == 0) {
         finish(next, NULL);
     } else if (input->op->cancelled) {
         finish(next, "the migration was canceled");
-    } else if (input->op->paused) {
-        wait_for(next, RETRY_MS, NULL);
     } else if (!input->nodes_known) {
         finish(next, "the source or target shard has left the cluster");
     } else if (!are_both_up(input)) {

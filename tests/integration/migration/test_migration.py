@@ -269,8 +269,8 @@ class Migration(harness.ProxyTest):
             leader("CONFIG", "SET", "move-share", 5)  # the migration must not finish before it is paused
             try:
                 leaving = harness.Worker(self.cli, "shard", "remove", fresh.addr)
-                wait_until(lambda: leader.keyway("OPS"), 30, "the migration to start")
-                self.assertEqual(self.cli("ops", "pause")[0], 0)
+                # The command can run several migrations, and there is nothing to pause between them.
+                wait_until(lambda: self.cli("ops", "pause")[0] == 0, 30, "a migration to pause")
             finally:
                 leader("CONFIG", "SET", *share)
             wait_until(lambda: self.last()[1].startswith("move ready"), 30, "the current window to finish")

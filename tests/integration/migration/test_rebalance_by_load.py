@@ -92,10 +92,46 @@ class RebalanceByLoad(AttachedTest):
         proxy.kill()
         self.assertExit(self.rebalance("--dry-run"), FAILED, "proxy 127.0.0.1:%d" % proxy.port, "samples of every proxy")
 
-    def test_runs_the_migrations_that_one_plan_cannot_contain(self):
-        """The second shard must take a hot slot, and then pass its own two slots to the third."""
+    def load_for_two_migrations(self):
+        """The second shard must take a hot slot, and then pass its own two slots to the third. Returns the hot keys."""
         hot, warm = self.keys_on(0, "hot", 2), self.keys_on(1, "warm", 2)
         self.send([("EXISTS", *[key] * 100) for key in hot * 1000 + warm * 100 + self.keys_on(2, "other", 3) * 100])
+        return hot
+
+    def record(self):
+        return (self.meta.leader().keyway("GET", "operations", "move") or b"").decode()
+
+    def interrupt_last_window(self, action):
+        """Runs `ops ACTION` while the only slot of the first migration is open. Returns the thread of the rebalance."""
+        source, target = self.cluster.nodes[:2]
+        for key in self.load_for_two_migrations():
+            source("SET", key, "data")
+        target("CLIENT", "PAUSE", 60000, "WRITE")
+        try:
+            rebalance = harness.Worker(self.rebalance)
+            harness.wait_until(lambda: self.record().startswith("move open total=1 "), 30, "the slot to open")
+            self.assertSuccess(self.cli("ops", action))
+        finally:
+            target("CLIENT", "UNPAUSE")
+        return rebalance
+
+    def test_pause_in_the_last_window_holds_the_next_migration(self):
+        rebalance = self.interrupt_last_window("pause")
+        harness.wait_until(lambda: not self.record().startswith(("move open", "move claim")), 30, "the window to finish")
+        rebalance.join(1)
+        self.assertRegex(self.record(), "^move ready total=1 moved=1 .* paused=yes")
+        self.assertSuccess(self.cli("ops", "resume"))
+        result = rebalance.finish()
+        self.assertSuccess(result)
+        self.assertEqual(result.stdout.count("Started the slot migration"), 2, result.stdout)
+
+    def test_cancel_in_the_last_window_stops_the_command(self):
+        result = self.interrupt_last_window("cancel").finish()
+        self.assertExit(result, FAILED, "was canceled")
+        self.assertEqual(result.stdout.count("Started the slot migration"), 1, result.stdout)
+
+    def test_runs_the_migrations_that_one_plan_cannot_contain(self):
+        self.load_for_two_migrations()
         self.assertSuccess(self.rebalance("--dry-run"), "Another migration must follow")
         result = self.rebalance()
         self.assertSuccess(result)

@@ -509,6 +509,18 @@ static void test_cancel_finishes_open_window(void **state) {
     kw_migration_op_deinit(&op);
 }
 
+static void test_pause_outlasts_the_last_window(void **state KW_UNUSED) {
+    struct kw_migration_op op = {.paused = true};
+    struct kw_migration_input seen = {.op = &op};
+    struct kw_migration_next next;
+    kw_migration_plan(&next, &seen);
+    assert_int_equal(next.action, KW_MIGRATION_WAIT);
+    op.cancelled = true;
+    kw_migration_plan(&next, &seen);
+    assert_int_equal(next.action, KW_MIGRATION_FINISH);
+    assert_null(next.why);
+}
+
 static void test_hold_opens_no_window_but_finishes_an_open_one(void **state KW_UNUSED) {
     struct kw_migration_op op = {.reason = KW_MIGRATION_REQUESTED};
     struct kw_migration_input seen = {
@@ -572,6 +584,7 @@ int main(int argc, char **argv) {
         cmocka_unit_test(test_invariants_hold_under_random_faults),
         cmocka_unit_test(test_cancel_finishes_open_window),
         cmocka_unit_test(test_large_keys_leave_only_after_the_replicas_have_the_last_part),
+        cmocka_unit_test(test_pause_outlasts_the_last_window),
         cmocka_unit_test(test_hold_opens_no_window_but_finishes_an_open_one),
     };
     if (argc > 1) return run_seeds(argv[1]);
