@@ -45,21 +45,26 @@ void kw_failover_claims_restore_primary(struct kw_failover *failover, const stru
 /* ---- epochs */
 
 /*
- * Returns true if a former primary has claimed slots with this one's epoch. The servers resolve such a tie only between
- * running primaries. Until then, a node that heard the former primary first keeps listing it as the owner.
+ * Returns true if some node lists slots under this former primary, with its successor's epoch. The servers resolve such
+ * a tie only between running primaries. Until then, a node that heard the former primary first keeps it as the owner.
+ *
+ * A former primary that has rejoined causes a tie too, because its messages carry its successor's epoch. Only its
+ * heartbeats say that it has become a replica, and it may die before it sends one.
  */
-static bool is_tied(const struct kw_failover *failover, int primary) {
-    const struct kw_map *map = failover->map;
+static bool causes_tie(const struct kw_failover *failover, unsigned index) {
+    const struct kw_map_node *node = &failover->map->nodes[index];
+    if (node->primary_index < 0 || node->primary_index == (int)index) return false;
+    if (!node->replaced && kw_failover_node_up_probe(failover, (int)index)) return false;
+
     const struct kw_topology *seen = observed_topology(failover);
-    if (!seen) return false;
+    int claimant = seen ? kw_topology_find_id(seen, node->id) : -1;
+    if (claimant < 0 || !seen->nodes[claimant].void_epoch) return false;
+    return seen->nodes[claimant].void_epoch == failover->map->nodes[node->primary_index].config_epoch;
+}
 
-    for (unsigned i = 0; i < seen->node_count; i++) {
-        if (!seen->nodes[i].void_epoch) continue;
-        if (seen->nodes[i].void_epoch != map->nodes[primary].config_epoch) continue;
-
-        int claimant = kw_map_find(map, seen->nodes[i].id);
-        if (claimant < 0) continue;
-        if (map->nodes[claimant].replaced && map->nodes[claimant].primary_index == primary) return true;
+static bool is_tied(const struct kw_failover *failover, int primary) {
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
+        if (failover->map->nodes[i].primary_index == primary && causes_tie(failover, i)) return true;
     }
     return false;
 }
@@ -233,12 +238,13 @@ static void undo_claim(struct kw_failover *failover, unsigned index, uint64_t no
 
 /*
  * The observer may not see a claim that only the primary has heard, or whose sender has been removed since. Each leader
- * therefore asks every primary once, and keeps asking while the shard has a replaced primary.
+ * therefore asks every primary once, and keeps asking while the shard has a replaced primary or a tie.
  */
-static bool should_verify_shard(const struct kw_failover *failover, const struct kw_map_node *node) {
+static bool should_verify_shard(const struct kw_failover *failover, unsigned index) {
+    const struct kw_map_node *node = &failover->map->nodes[index];
     if (kw_maintenance_problem_exists(failover->maintenance, node->id, KW_PROBLEM_SLOTS)) return true;
     if (!has_order(failover->map, node->primary_index)) return false;
-    return node->replaced || !failover->node_states[node->primary_index].has_its_slots;
+    return node->replaced || !failover->node_states[node->primary_index].has_its_slots || causes_tie(failover, index);
 }
 
 void kw_failover_claims_review(struct kw_failover *failover, unsigned index, uint64_t now) {
@@ -246,5 +252,5 @@ void kw_failover_claims_review(struct kw_failover *failover, unsigned index, uin
 
     const struct kw_map_node *node = &failover->map->nodes[index];
     if (!node->primary) kw_maintenance_problem_report(failover->maintenance, node->id, KW_PROBLEM_SLOTS, NULL);
-    if (should_verify_shard(failover, node)) reclaim(failover, (unsigned)node->primary_index, CLAIM_POSSIBLE, now);
+    if (should_verify_shard(failover, index)) reclaim(failover, (unsigned)node->primary_index, CLAIM_POSSIBLE, now);
 }

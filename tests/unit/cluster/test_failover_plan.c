@@ -1665,15 +1665,24 @@ static void test_postponed_writes_need_a_lease(void **state KW_UNUSED) {
     }
 }
 
-/* The former primary stays dead. With one shard, only a replica can help its successor to a higher epoch. */
+/*
+ * The former primary stays dead, in some runs after it has rejoined. With one shard, only a replica can help its
+ * successor to a higher epoch.
+ */
 static void test_tie_with_a_dead_primary_is_broken(void **state KW_UNUSED) {
-    for (uint64_t seed = 1; seed <= SCENARIO_SEEDS / 4; seed++) {
+    for (uint64_t seed = 1; seed <= SCENARIO_SEEDS / 2; seed++) {
         scenario_init(seed, NULL, false);
         sim.shards = 1 + seed % 2;
         scenario_start();
         int old = sim.primary[0];
         node_kill(old);
         sim_run(JOIN_MS);
+        if (seed % 4 >= 2) {
+            node_restart(old, true);
+            sim_run(JOIN_MS);
+            node_kill(old);
+            sim_run(JOIN_MS);
+        }
         for (int i = 0; i < (int)sim.nodes_count; i++) {
             if (i == sim.primary[0]) continue;
             table_assign(i, shard_slots(0), old);
