@@ -180,6 +180,7 @@ class Live(Leaderboard, harness.ProxyTest):
         before = node.calls("incr")
         with stalled(follower):
             self.source("EVAL", "for i = 1, 30000 do redis.call('INCR', 'hot') end", 0)
+            time.sleep(0.5)  # the import counts as behind after 100 ms, in which a fast host replays most of these
         self.wait_equal()
         self.assertLess(node.calls("incr") - before, 15000)
 
