@@ -58,7 +58,8 @@ IN_SYNC = "in-sync"  # a value of `durable`
 HARMLESS = {"nothing", "planned", "pause", "move_slots"}  # these are not failures, so they excuse no loss
 
 # Also returns the replication ID, which changes whenever a node becomes a primary.
-COUNT = "return {redis.call('INCR', KEYS[1]), redis.call('INFO', 'replication'):match('master_replid:(%x+)')}"
+REPLICATION_ID = "redis.call('INFO', 'replication'):match('master_replid:(%x+)')"
+COUNT = "return {redis.call('INCR', KEYS[1]), %s}" % REPLICATION_ID
 
 Ack = collections.namedtuple("Ack", "value sent received")
 
@@ -98,10 +99,13 @@ class FailoverChecker(data.Checker):
             self.acks[tag, node.decode()].append(Ack(value, sent, time.monotonic()))
         self.shared[tag].incremented(self, value, sent)
 
-    def check_split_brain(self):
+    def check_split_brain(self, owners):
         """Fails if a node acknowledged a write between two writes of another node, which did not receive that write.
 
-        A node does receive it if the slot migrates away and back, as a colocated slot can.
+        A node does receive it if the key moves away and back, with its slot or in a family change. If the second node
+        crashes meanwhile, the key can return without its last writes. That is a loss, which the shared counter checks. It
+        requires that the second node had all earlier writes, and that the first one is in `owners`, the final
+        replication ID of each tag.
         """
         overlap = 0 if self.durable else OVERLAP_S
         with self.lock:
@@ -112,7 +116,12 @@ class FailoverChecker(data.Checker):
             history = acks[tag, other]
             first, last = min(ack.received for ack in history), max(ack.sent for ack in history)
             between = [ack for ack in acks[tag, node] if first < ack.sent and ack.received + overlap < last]
-            if not all(fits_into(history, ack) for ack in between):
+            missed = [ack for ack in between if not fits_into(history, ack)]
+            if not missed:
+                continue
+            latest = max(ack.sent for ack in missed)
+            had_earlier_writes = all(fits_into(acks[tag, node], ack) for ack in history if ack.received < latest)
+            if not (had_earlier_writes and owners[tag] == other):
                 self.fail("split brain on counter %d: %s and %s both accepted writes" % (tag, node, other))
                 return
 
@@ -120,7 +129,8 @@ class FailoverChecker(data.Checker):
         super().check_writers(c)
         for tag, counter in enumerate(self.shared):
             counter.check(self, int(c.ok("GET", "{t%d}shared" % tag) or 0))
-        self.check_split_brain()
+        owners = [c.ok("EVAL", "return " + REPLICATION_ID, 1, "{t%d}shared" % tag).decode() for tag in range(TAGS)]
+        self.check_split_brain(owners)
 
     def summary(self):
         pushes = {what: sum(len(row[what]) for row in self.outcomes.values()) for what in self.outcomes[0]}
