@@ -377,15 +377,20 @@ static void on_wakeup(uv_async_t *handle) {
     uv_close((uv_handle_t *)&process->startup_timer, NULL);
 }
 
+/* The final drain is about to close the clients. */
+static void stop_accepting(void *ctx, enum kw_drain_exit how) {
+    struct kw_process *process = ctx;
+    /* During a hot restart, the other process may go on serving the same sockets. */
+    bool shares_ports = how == KW_DRAIN_REPLACED || process->server.taking_over || kw_listening_is_handed_over();
+    if (!shares_ports) kw_listener_hold_virtual_ip(process->listener, process->settings->virtual_ip);
+    kw_listener_close(process->listener);
+}
+
 /* The final drain has begun to close the clients. */
 static void stop_serving(void *ctx, enum kw_drain_exit how) {
     struct kw_process *process = ctx;
     process->stopping = true;
     kw_admin_status_set_phase(process->status, KW_STATUS_STOPPING);
-    /* During a hot restart, the other process may go on serving the same sockets. */
-    bool shares_ports = how == KW_DRAIN_REPLACED || process->server.taking_over || kw_listening_is_handed_over();
-    if (!shares_ports) kw_listener_hold_virtual_ip(process->listener, process->settings->virtual_ip);
-    kw_listener_close(process->listener);
     if (how != KW_DRAIN_REPLACED) kw_sentinel_refresh(process->sentinel); /* sends its clients elsewhere */
     kw_sentinel_close(process->sentinel);
     process->sentinel = NULL;
@@ -686,7 +691,8 @@ static void process_init(struct kw_process *process, struct kw_config *cfg, stru
     uv_mutex_init(&process->server.mailbox.lock);
     uv_async_init(&process->loop, &process->server.mailbox.wakeup, on_wakeup);
     process->server.mailbox.wakeup.data = process;
-    process->server.drain = kw_drain_new(&process->loop, &process->server, settings, stop_serving, process);
+    struct kw_drain_callbacks drain_callbacks = {stop_accepting, stop_serving, process};
+    process->server.drain = kw_drain_new(&process->loop, &process->server, settings, drain_callbacks);
     fill_identity(&process->server, settings, kw_takeover_stable_id(process->takeover));
     unsigned databases;
     if (kw_namespace_parse_spread(settings->databases_spread, &databases)) kw_namespace_set_spread(databases);

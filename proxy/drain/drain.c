@@ -36,8 +36,7 @@ struct kw_drain {
     enum kw_drain_exit how;             /* of the final drain */
     atomic_uint searching_workers;      /* those that have yet to look for lock holders */
     atomic_bool may_have_holders;       /* their result */
-    void (*on_exit)(void *ctx, enum kw_drain_exit how);
-    void *ctx;
+    struct kw_drain_callbacks callbacks;
 };
 
 static void check_state(const void *object) {
@@ -69,12 +68,13 @@ static void begin_closing(uv_timer_t *timer) {
     struct kw_drain *drain = timer->data;
     struct kw_server *server = drain->server;
     uv_timer_stop(timer);
+    if (drain->plan.exits) drain->callbacks.stop_accepting(drain->callbacks.ctx, drain->how);
     drain->plan.sequence++;
     for (unsigned i = 0; i < server->worker_count; i++) kw_drain_clients_post_plan(&server->workers[i], &drain->plan);
     /* Set afterward, so that DRAIN STATUS cannot visit a worker that lacks the plan and report it as drained. */
     move(drain, drain->plan.exits ? EXITING : CLOSING);
     if (drain->plan.exits) {
-        drain->on_exit(drain->ctx, drain->how);
+        drain->callbacks.stop_serving(drain->callbacks.ctx, drain->how);
     } else {
         kw_log(KW_LOG_NOTICE, "Draining: closing the client connections.");
     }
@@ -182,10 +182,10 @@ bool kw_drain_is_final(const struct kw_drain *drain) {
 }
 
 struct kw_drain *kw_drain_new(uv_loop_t *loop, struct kw_server *server, const struct kw_settings *settings,
-                              void (*on_exit)(void *ctx, enum kw_drain_exit how), void *ctx) {
-    KW_ASSERT(on_exit);
+                              struct kw_drain_callbacks callbacks) {
+    KW_ASSERT(callbacks.stop_accepting && callbacks.stop_serving);
     struct kw_drain *drain = kw_malloc(sizeof(*drain));
-    *drain = (struct kw_drain){.server = server, .settings = settings, .on_exit = on_exit, .ctx = ctx};
+    *drain = (struct kw_drain){.server = server, .settings = settings, .callbacks = callbacks};
     uv_timer_init(loop, &drain->delay);
     drain->delay.data = drain;
     return drain;

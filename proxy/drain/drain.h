@@ -27,12 +27,18 @@ enum kw_drain_exit {
     KW_DRAIN_REPLACED,
 };
 
-/*
- * `server` and `settings` are borrowed. `on_exit` runs once, when the closing phase of kw_drain_and_exit() has begun.
- * It must stop accepting clients and call kw_worker_loop_exit_if_drained() on the workers.
- */
+/* Each function runs once, at the start of the closing phase of kw_drain_and_exit(). */
+struct kw_drain_callbacks {
+    /* Runs before any client is closed, because a client that reconnects at once must not reach this process again. */
+    void (*stop_accepting)(void *ctx, enum kw_drain_exit how);
+    /* Runs after the workers have been told to close their clients. Must call kw_worker_loop_exit_if_drained(). */
+    void (*stop_serving)(void *ctx, enum kw_drain_exit how);
+    void *ctx;
+};
+
+/* `server` and `settings` are borrowed. */
 struct kw_drain *kw_drain_new(uv_loop_t *loop, struct kw_server *server, const struct kw_settings *settings,
-                              void (*on_exit)(void *ctx, enum kw_drain_exit how), void *ctx);
+                              struct kw_drain_callbacks callbacks);
 
 /* Starts the final drain, which cannot be canceled. Call it at most once. `reason` starts a sentence in the log. */
 void kw_drain_and_exit(struct kw_drain *drain, enum kw_drain_exit how, const char *reason);
