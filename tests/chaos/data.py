@@ -117,6 +117,7 @@ class Checker:
         self.requests = self.excused = 0
         self.max_latency_s = math.inf  # a slower pipeline is a failure
         self.fault_at = self.extended_at = None
+        self.killed = set()  # the process IDs of the nodes that the faults have killed
         self.checked_at = time.monotonic()
 
     def begin_fault(self):

@@ -57,9 +57,10 @@ REQUEST_TIMEOUT_S = 20  # the default
 IN_SYNC = "in-sync"  # a value of `durable`
 HARMLESS = {"nothing", "planned", "pause", "move_slots"}  # these are not failures, so they excuse no loss
 
-# Also returns the replication ID, which changes whenever a node becomes a primary.
+# Also returns the replication ID, which changes whenever a node becomes a primary, and the node's process ID.
 REPLICATION_ID = "redis.call('INFO', 'replication'):match('master_replid:(%x+)')"
-COUNT = "return {redis.call('INCR', KEYS[1]), %s}" % REPLICATION_ID
+PROCESS_ID = "tonumber(redis.call('INFO', 'server'):match('process_id:(%d+)'))"
+COUNT = "return {redis.call('INCR', KEYS[1]), %s, %s}" % (REPLICATION_ID, PROCESS_ID)
 
 Ack = collections.namedtuple("Ack", "value sent received")
 
@@ -78,6 +79,7 @@ class FailoverChecker(data.Checker):
         super().__init__(durable)
         self.shared = [data.SharedCounter("shared counter %d" % tag) for tag in range(TAGS)]
         self.acks = collections.defaultdict(list)  # since the last fault, for each (tag, replication ID)
+        self.process_ids = {}  # for each replication ID
         self.lengths = {}  # element: the reply to its push
 
     def pushed(self, tag, element, reply):
@@ -94,8 +96,9 @@ class FailoverChecker(data.Checker):
                 self.fail("list %d has %s at position %d, but its push returned %d" % (tag, element, position, length))
 
     def incremented(self, tag, reply, sent):
-        value, node = reply
+        value, node, process_id = reply
         with self.lock:
+            self.process_ids[node.decode()] = process_id
             self.acks[tag, node.decode()].append(Ack(value, sent, time.monotonic()))
         self.shared[tag].incremented(self, value, sent)
 
@@ -104,8 +107,8 @@ class FailoverChecker(data.Checker):
 
         A node does receive it if the key moves away and back, with its slot or in a family change. If the second node
         crashes meanwhile, the key can return without its last writes. That is a loss, which the shared counter checks. It
-        requires that the second node had all earlier writes, and that the first one is in `owners`, the final
-        replication ID of each tag.
+        requires that the second node had all earlier writes and was killed, and that the first one is in `owners`, the
+        final replication ID of each tag.
         """
         overlap = 0 if self.durable else OVERLAP_S
         with self.lock:
@@ -121,7 +124,7 @@ class FailoverChecker(data.Checker):
                 continue
             latest = max(ack.sent for ack in missed)
             had_earlier_writes = all(fits_into(acks[tag, node], ack) for ack in history if ack.received < latest)
-            if not (had_earlier_writes and owners[tag] == other):
+            if not (had_earlier_writes and self.process_ids[node] in self.killed and owners[tag] == other):
                 self.fail("split brain on counter %d: %s and %s both accepted writes" % (tag, node, other))
                 return
 
@@ -280,6 +283,7 @@ class Run:
         print("%s   killing %s" % (data.wall_time(), ", ".join(node.addr for node in nodes)), flush=True)
         self.checker.extend_fault()
         for node in nodes:
+            self.checker.killed.add(node.proc.pid)
             node.proc.kill()
         for node in nodes:
             node.kill()
@@ -371,21 +375,26 @@ class Run:
             time.sleep(self.rng.uniform(0, 1))
             primary.thaw()
 
-    def stale_claim(self):
-        """Replaces a primary, whose claims then pass its fence and reach some of the nodes. A migration keeps trying."""
-        primary = self.replaceable_shards()[0][0]
-        with self.between_windows():
-            heartbeat = stale_claims.capture_heartbeat(primary)
-            self.checker.begin_fault()
-            self.kill(primary)
-            self.wait_replaced(primary)
-            has_overlapped = self.may_be_partial(heartbeat)
-        if has_overlapped:
+    def replace_primary_between_windows(self, attempts=10):
+        """Returns a primary that has been killed and replaced, and a heartbeat that claims all of its slots."""
+        for _ in range(attempts):
+            primary = self.replaceable_shards()[0][0]
+            with self.between_windows():
+                heartbeat = stale_claims.capture_heartbeat(primary)
+                self.checker.begin_fault()
+                self.kill(primary)
+                self.wait_replaced(primary)
+                has_overlapped = self.may_be_partial(heartbeat)
+            if not has_overlapped:
+                return primary, heartbeat
             print("%s   an automatic move has opened a window, so the fault starts again" % data.wall_time(), flush=True)
             primary.start()
             self.wait_healthy()
-            self.stale_claim()
-            return
+        raise AssertionError("an automatic move has opened a window in each of %d attempts" % attempts)
+
+    def stale_claim(self):
+        """Replaces a primary, whose claims then pass its fence and reach some of the nodes. A migration keeps trying."""
+        primary, heartbeat = self.replace_primary_between_windows()
         for _ in range(self.rng.randrange(1, 4)):
             time.sleep(self.rng.uniform(0, 1))
             nodes = [node for _, node in self.members() if node and node.alive()]

@@ -153,15 +153,19 @@ def test_a_torn_transaction_is_never_excused(server, monkeypatch):
     assert "torn" in load.failures()[0]
 
 
-@pytest.mark.parametrize("values, owner, is_split", [
-    ((1, 2, 3), "a", False),
-    ((1, 2, 2), "b", True),
-    ((1, 5, 2), "b", True),
-    ((5, 2, 6), "a", True),
-    ((1, 2, 2), "a", False),
-], ids=["migrated and returned", "same value", "ahead", "behind", "returned after a loss"])  # fmt: skip
-def test_a_write_on_another_node_is_a_split_brain_unless_it_is_kept(values, owner, is_split):
+@pytest.mark.parametrize("values, owner, killed, is_split", [
+    ((1, 2, 3), "a", "", False),
+    ((1, 2, 2), "a", "", True),
+    ((1, 5, 2), "a", "", True),
+    ((5, 2, 6), "a", "b", True),
+    ((1, 2, 2), "b", "b", True),
+    ((1, 2, 2), "a", "a", True),
+    ((1, 2, 2), "a", "b", False),
+], ids=["migrated and returned", "same value", "ahead", "behind", "not returned", "other node killed", "returned after a loss"])  # fmt: skip
+def test_a_write_on_another_node_is_a_split_brain_unless_it_is_kept(values, owner, killed, is_split):
     checker = failover.FailoverChecker(durable=0)
+    checker.process_ids = {"a": 1, "b": 2}
+    checker.killed = {checker.process_ids[node] for node in killed}
     for second, (node, value) in enumerate(zip("aba", values)):
         checker.acks[0, node].append(failover.Ack(value, second, second + 0.1))
     checker.check_split_brain([owner])
