@@ -70,7 +70,7 @@ class MetaNode:
         self.program = bin_path("keyway-meta")
         self.proc = None
         self.frozen = False
-        self.expects_silence = False  # a test that sets 'busy-timeout' wants a silent primary replaced
+        self.expects_silence = False  # the test wants a silent primary replaced, as any does that sets 'busy-timeout'
         os.makedirs(directory, exist_ok=True)
 
     @property

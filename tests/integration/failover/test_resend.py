@@ -57,6 +57,10 @@ class Base(harness.ProxyTest):
         offset = int(self.primary.info("replication")["master_repl_offset"])
         wait_until(lambda: int(self.replica.info("replication")["slave_repl_offset"]) >= offset, 15, "the replica to catch up")
 
+    def lose_primary_host(self):
+        self.meta.leader().expects_silence = True
+        packet_loss.lose_host(self.primary)
+
     def counter(self, name):
         return int(harness.parse_info(self.observer.ok("INFO", "keyway"))[name])
 
@@ -333,12 +337,12 @@ class Scripts(Base):
     @pytest.mark.core
     @pytest.mark.long
     def test_a_lost_host(self):
-        packet_loss.lose_host(self.primary)
+        self.lose_primary_host()
         self.assert_only_known_is_repeated(self.send(self.pipelines))
 
     def test_a_host_that_is_lost_after_it_has_received_them(self):
         clients = self.stall(self.pipelines)
-        packet_loss.lose_host(self.primary)
+        self.lose_primary_host()
         self.assert_only_known_is_repeated(clients)
 
 
@@ -415,7 +419,7 @@ class Transactions(Base):
 
     def test_a_script_is_repeated_after_a_lost_host_if_it_has_a_record(self):
         cases = [(source, shard) for source in (COUNT_BOTH, COUNT_BOTH + " -- new") for shard in (0, 1)]
-        packet_loss.lose_host(self.primary)
+        self.lose_primary_host()
         clients = self.send([[("EVAL", source, 2, *self.keys("count", shard, n))] for n, (source, shard) in enumerate(cases, 1)])
         for n, (c, (source, shard)) in enumerate(zip(clients, cases), 1):
             if source == COUNT_BOTH:

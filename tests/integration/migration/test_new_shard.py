@@ -229,6 +229,7 @@ class NewShard(Base):
     @pytest.mark.long
     def test_it_freezes(self):
         """When it resumes, it first reads that the source has given up the slot. Valkey would then take the slot."""
+        self.meta.leader().expects_silence = True
         with socket.create_connection((harness.HOST, self.primary.bus_port)) as bus:
             self.primary("PING")  # it has accepted the connection by now
             self.primary.freeze()
