@@ -13,7 +13,8 @@
 #include "lua/scripts/embedded.h"
 
 struct function {
-    const redisReply *name, *flags, *code; /* borrowed from the list */
+    const redisReply *name, *flags; /* borrowed from the list */
+    const redisReply *code;         /* likewise; NULL if the list omits it */
 };
 
 struct kw_functions {
@@ -31,7 +32,7 @@ static const redisReply *field(const redisReply *pairs, const char *name, int ty
 static void add_library(struct kw_functions *functions, const redisReply *library) {
     const redisReply *code = field(library, "library_code", REDIS_REPLY_STRING);
     const redisReply *list = field(library, "functions", REDIS_REPLY_ARRAY);
-    if (!code || !list || !memchr(code->str, '\n', code->len)) return;
+    if (!list || (code && !memchr(code->str, '\n', code->len))) return;
     functions->rows = kw_realloc(functions->rows, (functions->count + list->elements + 1) * sizeof(*functions->rows));
     for (size_t i = 0; i < list->elements; i++) {
         struct function row = {.name = field(list->element[i], "name", REDIS_REPLY_STRING),
@@ -69,9 +70,13 @@ static struct function *find(const struct kw_functions *functions, const struct 
     return NULL;
 }
 
+bool kw_functions_has(const struct kw_functions *functions, const struct kw_arg *name) {
+    return find(functions, name) != NULL;
+}
+
 struct kw_arg kw_functions_code(const struct kw_functions *functions, const struct kw_arg *name) {
     const struct function *row = find(functions, name);
-    return row ? (struct kw_arg){row->code->str, row->code->len} : (struct kw_arg){0};
+    return row && row->code ? (struct kw_arg){row->code->str, row->code->len} : (struct kw_arg){0};
 }
 
 bool kw_functions_is_read_only(const struct kw_script_cache *cache, const struct kw_arg *name) {
@@ -87,7 +92,7 @@ bool kw_functions_is_read_only(const struct kw_script_cache *cache, const struct
 static void emit_function(struct kw_script *function, const void *functions, struct kw_str *out) {
     KW_ASSERT(function->is_function);
     const struct function *row = find(functions, &(struct kw_arg){function->name, function->by_name.len});
-    KW_ASSERT(row);
+    KW_ASSERT(row && row->code);
     struct kw_arg code = {row->code->str, row->code->len};
     kw_str_append_text(out, "#!lua");
     for (size_t i = 0; i < row->flags->elements && row->flags->element[i]->str; i++) {

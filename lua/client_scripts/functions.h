@@ -11,12 +11,14 @@ struct kw_functions;
 struct kw_script;
 struct kw_script_cache;
 
-/* Parses a RESP2 reply to FUNCTION LIST WITHCODE. The caller owns the result. Returns NULL if the reply is invalid. */
+/* Parses a RESP2 reply to FUNCTION LIST. The caller owns the result. Returns NULL if the reply is invalid. */
 struct kw_functions *kw_functions_new(const char *reply, size_t len);
 void kw_functions_free(struct kw_functions *functions);
 
-/* Returns the code of the function's library, borrowed. Its data is NULL if the function is unknown, or `functions` is.
- */
+/* Ignores case, as the server does. Returns false if `functions` is NULL. */
+bool kw_functions_has(const struct kw_functions *functions, const struct kw_arg *name);
+
+/* Returns the code of the function's library, borrowed. Its data is NULL unless a list WITHCODE has the function. */
 struct kw_arg kw_functions_code(const struct kw_functions *functions, const struct kw_arg *name);
 
 /* Returns true if that list has the function with the flag no-writes. */

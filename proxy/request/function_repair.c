@@ -2,8 +2,8 @@
  * Runs FUNCTION LIST on all shards, copies the libraries of the longest list to the affected node, and retries the
  * calls. The lists omit the code, because that of Keyway's own libraries differs between healthy shards.
  *
- * A function can return the same error text itself, so a call is retried only if the node had fewer libraries than
- * another. If a link is lost during the check, the calls are retried after WAIT_US and the check restarts.
+ * A function can return the same error text itself, so a call fails as soon as the node's own list shows its function.
+ * If a link is lost during the check, the remaining calls are retried after WAIT_US and the check restarts.
  */
 #include "proxy/request/function_repair.h"
 
@@ -14,6 +14,7 @@
 #include "base/resp/command.h"
 #include "base/resp/resp.h"
 #include "base/str.h"
+#include "lua/client_scripts/functions.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/queue.h"
@@ -53,6 +54,7 @@ static bool is_checking(const struct kw_node *node) {
 
 static void start_check(struct kw_node *node) {
     KW_ASSERT(!is_checking(node));
+    kw_functions_free(node->functions.list);
     node->functions = (struct kw_node_functions){.started_us = kw_worker_now_us(node->worker)};
     for (struct kw_node *at = node->worker->nodes; at; at = at->next) {
         if (at == node || (at->serves_slots && !kw_node_is_avoided(at))) send_command(at, node, "LIST", NULL);
@@ -72,6 +74,32 @@ static bool waits_for(const struct kw_request *req, const struct kw_node *node) 
            kw_outq_peek(&req->reply, text, sizeof(text)) == sizeof(text) && memcmp(text, missing, sizeof(text)) == 0;
 }
 
+/* Returns true if the node has the call's function, which has therefore run. */
+static bool is_listed(const struct kw_request *req, const struct kw_node *node) {
+    struct kw_arg name = kw_request_arg(req, 1);
+    return kw_functions_has(node->functions.list, &name);
+}
+
+/* The client gets the error that it would get from a single server. */
+static void fail_call(struct kw_request *req) {
+    req->delivery.is_own_error = true;
+    kw_order_retry_give_up(req);
+}
+
+static void fail_listed_calls(struct kw_node *node) {
+    struct kw_worker *worker = node->worker;
+    for (uint32_t at = 0; at < worker->order.waiting_count; at++) {
+        struct kw_pipeline *pipeline = worker->order.waiting[at];
+        bool has_failed = false;
+        for (struct kw_request *req = pipeline->order.head; req; req = req->order.next) {
+            if (!waits_for(req, node) || !is_listed(req, node)) continue;
+            fail_call(req);
+            has_failed = true;
+        }
+        if (has_failed) kw_order_queue_retry_now(pipeline);
+    }
+}
+
 /* Retries the parked calls, or lets them fail if nothing was restored. */
 static void finish_check(struct kw_node *node) {
     KW_ASSERT(node->functions.pending == 0);
@@ -79,15 +107,15 @@ static void finish_check(struct kw_node *node) {
     bool restored = node->functions.restored;
     node->functions.checked_us = kw_worker_now_us(worker);
     node->functions.complete = node->functions.list_bytes > 0;
+    kw_functions_free(node->functions.list);
+    node->functions.list = NULL;
     if (restored) {
         kw_log(KW_LOG_NOTICE, "Copied missing function libraries to node %s from another shard.", node->addr);
     }
     for (uint32_t at = 0; at < worker->order.waiting_count; at++) {
         struct kw_pipeline *pipeline = worker->order.waiting[at];
         for (struct kw_request *req = pipeline->order.head; req; req = req->order.next) {
-            if (restored || !waits_for(req, node)) continue;
-            req->delivery.is_own_error = true; /* no shard has the function */
-            kw_order_retry_give_up(req);
+            if (!restored && waits_for(req, node)) fail_call(req); /* no shard has the function */
         }
         kw_order_queue_retry_now(pipeline);
     }
@@ -115,6 +143,7 @@ bool kw_function_repair_start(struct kw_link *link, struct kw_request *req) {
         start_check(node);
         if (!node->functions.pending) return false;
     }
+    if (is_listed(req, node)) return false;
     kw_order_queue_park(req, WAIT_US);
     return true;
 }
@@ -140,6 +169,16 @@ static void restore_dump(struct kw_node *node, struct kw_request *req) {
     kw_free(reply);
 }
 
+static void take_own_list(struct kw_node *node, struct kw_request *req) {
+    struct kw_node_functions *functions = &node->functions;
+    functions->list_bytes = req->reply.bytes;
+    char *reply = kw_request_copy_reply(req);
+    kw_functions_free(functions->list);
+    functions->list = kw_functions_new(reply, functions->list_bytes);
+    kw_free(reply);
+    fail_listed_calls(node);
+}
+
 static void on_reply(struct kw_link *link, struct kw_request *req, const char *text, size_t len KW_UNUSED) {
     struct kw_node *node = checked_node(link->worker, req);
     if (!node || node->functions.pending == 0) return;
@@ -151,7 +190,7 @@ static void on_reply(struct kw_link *link, struct kw_request *req, const char *t
     } else if (text[0] == '$') {
         restore_dump(node, req);
     } else if (text[0] == '*' && link->node == node) {
-        functions->list_bytes = bytes;
+        take_own_list(node, req);
     } else if (text[0] == '*' && link->node && bytes > functions->source_bytes) {
         functions->source_bytes = bytes;
         functions->source_index = link->node->index;

@@ -55,7 +55,8 @@ enum { KW_LINKS_MAX = 16 }; /* shared links to a node, of each kind */
 struct kw_node_functions {
     uint64_t started_us, checked_us; /* start and end of the last check; 0: never */
     unsigned pending;                /* outstanding replies */
-    size_t list_bytes;               /* size of this node's list of functions */
+    struct kw_functions *list;       /* owned; this node's functions during a check; NULL: not received */
+    size_t list_bytes;               /* the size of that reply */
     size_t source_bytes;             /* that of the longest list of another shard */
     unsigned source_index;           /* that shard's row in the node table */
     bool restored;

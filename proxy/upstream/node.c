@@ -7,6 +7,7 @@
 
 #include "base/alloc.h"
 #include "base/hash.h"
+#include "lua/client_scripts/functions.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 
@@ -118,6 +119,7 @@ void kw_node_sweep(struct kw_worker *worker) {
         clear_successor(worker, node);
         worker->routes.node_table[node->index] = NULL;
         kw_table_remove(&worker->routes.nodes_by_addr, &node->entry);
+        kw_functions_free(node->functions.list);
         kw_free(node->replicas);
         kw_free(node->host);
         kw_free(node->addr);

@@ -7,6 +7,7 @@ from cross_slot_comparison import WARM_UP_CALLS, ComparisonTest, multi
 from harness import ReplyError, slot_of
 
 DOWN = "CLUSTERDOWN The cluster is down"
+NOT_FOUND = "ERR Function not found"
 COUNT = "redis.call('INCR', KEYS[1]) "
 FAIL = "return redis.error_reply(ARGV[1])"
 
@@ -27,7 +28,7 @@ class OwnErrors(ComparisonTest):
             DOWN, DOWN + " x" * 3000, "TRYAGAIN Multiple keys request during rehashing of slot", "OOM", "lower case",
             "LOADING Redis is loading the dataset in memory", "BUSY Redis is busy running a script.",
             "READONLY You can't write against a read only replica.", "NOSCRIPT No matching script. Please use EVAL.",
-            "NOAUTH Authentication required.", "ERR Function not found", "LOCKED 7 a cross-slot transaction",
+            "NOAUTH Authentication required.", NOT_FOUND, "LOCKED 7 a cross-slot transaction",
             "ERR unknown command 'KW.LOCKED:7'", "A" * 40 + " long code",
         ]  # fmt: skip
 
@@ -83,8 +84,29 @@ class OwnErrors(ComparisonTest):
         self.c.ok("FUNCTION", "LOAD", library(COUNT + FAIL))
         self.node_of("b")("FUNCTION", "LOAD", "REPLACE", library(COUNT + FAIL + " -- with a longer text"))
         c = self.enterContext(self.start_proxy(self.DIRECTIVES).client())  # it has not compared the libraries yet
-        self.assertError(c("FCALL", "own", 1, "a", "ERR Function not found"), "ERR Function not found")
+        self.assertError(c("FCALL", "own", 1, "a", NOT_FOUND), NOT_FOUND)
         self.assertEqual(c("GET", "a"), b"1")
+
+    @pytest.mark.core
+    def test_a_repair_of_another_library_repeats_only_its_calls(self):
+        self.c.ok("FUNCTION", "LOAD", library(COUNT + FAIL))
+        self.node_of("b")("FUNCTION", "LOAD", "#!lua name=other\nredis.register_function('other', function(KEYS) return 7 end)")
+        c = self.enterContext(self.start_proxy(self.DIRECTIVES).client())
+        self.assertError(c("FCALL", "OWN", 1, "a", NOT_FOUND), NOT_FOUND)
+        self.assertEqual(c("GET", "a"), b"1")
+        self.assertEqual(c("FCALL", "other", 1, "a"), 7)
+
+    def test_a_stalled_comparison_of_the_libraries_repeats_no_call(self):
+        self.c.ok("FUNCTION", "LOAD", library(COUNT + FAIL))
+        c = self.enterContext(self.start_proxy(self.DIRECTIVES).client())
+        other = self.node_of("b")
+        other.freeze()
+        try:
+            for count in (b"1", b"2"):
+                self.assertError(c("FCALL", "own", 1, "a", NOT_FOUND), NOT_FOUND)
+                self.assertEqual(c("GET", "a"), count)
+        finally:
+            other.thaw()
 
     def test_a_function_keeps_its_variables_and_its_order(self):
         self.c.ok("FUNCTION", "LOAD", library("calls = calls + 1 return {err = ARGV[1] .. calls}", "local calls = 0"))
