@@ -188,18 +188,29 @@ class MovesTest(AttachedTest):
 
     @contextlib.contextmanager
     def leader_stopped(self, condition):
-        """Stops the metadata leader as soon as the condition holds. It runs only in short steps until then."""
-        leader, deadline = self.meta.leader(), time.monotonic() + 60 * harness.TIME_SCALE
+        """Stops the metadata leader as soon as the condition holds. Until then, it runs one round at a time."""
+        leader, primaries = self.meta.leader(), self.primaries()
+        deadline = time.monotonic() + 60 * harness.TIME_SCALE
         try:
             leader.stop()
             while not condition():
                 self.assertLess(time.monotonic(), deadline)
-                leader.cont()
-                time.sleep(0.01)
-                leader.stop()
+                self.step_leader(leader, primaries)
             yield
         finally:
             leader.cont()
+
+    def step_leader(self, leader, primaries):
+        """The nodes are frozen meanwhile. Otherwise, a whole stage could pass while this process waits for a CPU."""
+        for node in primaries:
+            node.freeze()
+        try:
+            leader.cont()
+            time.sleep(0.01)
+            leader.stop()
+        finally:
+            for node in primaries:
+                node.thaw()
 
     def nodes_have(self, stage):
         return all((node("KW.FAMILIES", 0) or [b""])[-1].startswith(stage.encode()) for node in self.primaries())
