@@ -43,6 +43,7 @@
 #include "proxy/families/switch.h"
 #include "proxy/keyspace/fingerprint.h"
 #include "proxy/listener.h"
+#include "proxy/meta/restore_gate.h"
 #include "proxy/meta/sync.h"
 #include "proxy/pubsub/mode_query.h"
 #include "proxy/pubsub/pubsub.h"
@@ -192,12 +193,13 @@ static void on_families_known(void *ctx) {
     accept_if_ready(process);
 }
 
-/* Sends the topology to the workers, but not before the ACL users and the stored key names are known. */
+/* Sends the topology to the workers, once the ACL users, the stored key names and any restore are known. */
 static void share_topology(void *ctx) {
     struct kw_process *process = ctx;
     if (!process->topology || !kw_user_store_is_ready(process->server.user_store)) return;
     bool names_are_known = process->settings->meta_nodes[0] || process->shards_checked;
-    if (!names_are_known && process->topology->primary_count > 0) return;
+    bool restore_is_known = !process->server.restore_gate || kw_restore_gate_is_known(process->server.restore_gate);
+    if (!(names_are_known && restore_is_known) && process->topology->primary_count > 0) return;
     for (unsigned i = 0; i < process->server.worker_count; i++)
         kw_worker_loop_post_topology(&process->server.workers[i], process->topology);
     process->topology_known = true;
@@ -262,6 +264,7 @@ static void on_topology(void *ctx, struct kw_topology *topology) {
     kw_client_limit_set_nodes(&process->server.client_limit, process->settings, topology->node_count);
     check_shards(process);
     if (process->server.meta_sync) kw_meta_sync_on_topology(topology);
+    if (process->server.restore_gate) kw_restore_gate_set_topology(process->server.restore_gate, topology);
     kw_user_store_set_topology(process->server.user_store, topology);
     share_topology(process);
 }
@@ -361,6 +364,8 @@ static void on_wakeup(uv_async_t *handle) {
     kw_user_store_close(process->server.user_store);
     if (process->server.meta_sync) {
         kw_meta_sync_close(process->server.meta_sync, on_meta_sync_closed, process);
+        kw_restore_gate_close(process->server.restore_gate);
+        process->server.restore_gate = NULL;
     } else {
         kw_discovery_close(process->discovery, on_discovery_closed, process);
     }
@@ -626,6 +631,8 @@ static int start_meta_sync(struct kw_process *process) {
     const struct kw_settings *settings = process->settings;
     process->server.may_lock_known = !settings->meta_nodes[0];
     if (!settings->meta_nodes[0]) return 0;
+    process->server.restore_gate =
+        kw_restore_gate_new(&process->loop, &process->server, settings, share_topology, process);
     struct kw_meta_sync_options options = {
         .workers = worker_count(settings),
         .user = settings->client_username[0]    ? settings->client_username

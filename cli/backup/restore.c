@@ -2,13 +2,14 @@
  * `keyway-cli restore`: loads a backup into a running cluster of any size. With --match, live_restore.c runs instead.
  *
  *   1. Verify the files and check the cluster.
- *   2. Record that a restore is in progress, and merge the metadata, which also raises the fencing tokens.
- *   3. Wait until the nodes have the backup's key families.
+ *   2. Record that a restore is in progress, and wait until every proxy replies LOADING (restore_notice.h).
+ *   3. Merge the metadata, which also raises the fencing tokens. Wait until the nodes have the backup's key families.
  *   4. Empty the shards, and send each key to the primary of its slot. A lock or a missing lease repeats the current
  *      segment of the backup.
  *   5. Check that nothing was lost on the way, and remove the record.
  *
- * After an interruption, the same command starts over. The record lets it replace the partial data.
+ * After an interruption, the same command starts over. The record lets it replace the partial data. --abandon
+ * removes the record instead.
  */
 #include <errno.h>
 #include <stdio.h>
@@ -25,6 +26,7 @@
 #include "cli/backup/live_restore.h"
 #include "cli/backup/record.h"
 #include "cli/backup/restore_key.h"
+#include "cli/backup/restore_notice.h"
 #include "cli/backup/restore_sender.h"
 #include "cli/backup/shards.h"
 #include "cli/connect/link.h"
@@ -41,7 +43,8 @@
 
 /* These checks take open shards and write nothing. Each ends its error message with what to change. */
 
-#define UNCHANGED "No changes were made."
+#define UNCHANGED      "No changes were made."
+#define ABANDON_ADVICE "To serve the incomplete data instead, run `keyway-cli restore --abandon`."
 
 enum { DUMP_TRAILER_BYTES = 10 /* the RDB version and a checksum */ };
 
@@ -175,6 +178,7 @@ static bool check_capacity(struct kw_backup_shards *shards, const struct kw_arch
 enum { MERGE_TIMEOUT_MS = 120000 };
 
 static struct kw_live_restore_options request = {.timeout_s = KW_BACKUP_TIMEOUT_S};
+static bool abandons;
 
 struct destination {
     struct kw_restore_sender sender;
@@ -236,15 +240,9 @@ static bool merge_metadata(struct kw_cli_context *cli, const struct kw_archive *
     return good;
 }
 
-static bool record_id(struct kw_cli_context *cli, const char *key, const struct kw_archive *archive) {
-    const char *id = kw_archive_text(archive->manifest, "id");
+static bool record_restored(struct kw_cli_context *cli, const char *id) {
     return kw_cli_command_meta_succeeded(
-        cli, kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "PUT", "families", key, id, NULL));
-}
-
-static bool mark_finished(struct kw_cli_context *cli) {
-    return kw_cli_command_meta_succeeded(
-        cli, kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "DELETE", "families", KW_RESTORE_KEY, NULL));
+        cli, kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "PUT", "families", KW_RESTORED_KEY, id, NULL));
 }
 
 /* The nodes reject the names that other families produce, also those of a proxy that has not switched yet. */
@@ -310,7 +308,7 @@ static bool apply_redis_settings(struct kw_cli_context *cli, const struct kw_arc
 
 /*
  * The metadata leader maintains the key families, and the users marker must not disappear while the default user has
- * rules (lua/library/library.h). The other libraries belong to the data.
+ * rules (lua/library/library.h). The restore's marker stays too. The other libraries belong to the data.
  */
 static bool delete_libraries(struct kw_backup_shards *shards) {
     char error[200];
@@ -319,6 +317,7 @@ static bool delete_libraries(struct kw_backup_shards *shards) {
         KW_REDIS_REPLY_FOREACH (library, shard->reply) {
             const char *name = kw_redis_reply_map_string(library, "library_name");
             if (strcmp(name, KW_FAMILIES_LIBRARY) == 0 || strcmp(name, KW_USERS_LIBRARY) == 0 ||
+                strcmp(name, KW_RESTORE_LIBRARY) == 0 ||
                 kw_cli_link_succeeds(shard->node.link, error, sizeof(error), "FUNCTION DELETE %s", name))
                 continue;
             return kw_report_error("Cannot delete the function library '%s' on node %s: %s", name, shard->node.name,
@@ -343,7 +342,8 @@ static bool prepare_shards(struct kw_backup_shards *shards, void *ctx) {
     KW_ASSERT(restore->destinations == NULL);
     KW_ASSERT(!kw_cli_change_is_dry_run());
     if (!kw_backup_shards_open(shards) || !kw_backup_shards_broadcast(shards, "FLUSHALL ASYNC") ||
-        !delete_libraries(shards) || !kw_backup_shards_retry(shards, wait_freed, NULL))
+        !delete_libraries(shards) || !kw_backup_shards_retry(shards, wait_freed, NULL) ||
+        !kw_restore_notice_mark(shards, false))
         return false;
     restore->destinations = kw_calloc(shards->count, sizeof(*restore->destinations));
     for (size_t i = 0; i < shards->count; i++) {
@@ -359,6 +359,7 @@ static bool prepare_shards(struct kw_backup_shards *shards, void *ctx) {
 static bool load_library(struct restore *restore, const struct kw_str *code) {
     struct kw_arg first_line = {code->data, strcspn(code->data, "\r\n")};
     if (kw_arg_equals(first_line, "#!lua name=" KW_FAMILIES_LIBRARY)) return true; /* they come from the metadata */
+    if (kw_arg_equals(first_line, "#!lua name=" KW_RESTORE_LIBRARY)) return true;
     for (size_t i = 0; i < restore->shards.count; i++) {
         struct kw_restore_sender *sender = &restore->destinations[i].sender;
         kw_resp_command(&sender->out, "FUNCTION LOAD REPLACE %.*s", KW_ARG(*code));
@@ -478,7 +479,9 @@ static bool load_data(struct restore *restore) {
  * writing the record again commits any that has just started.
  */
 static bool has_settled(struct kw_backup_shards *shards, void *ctx) {
-    return record_id(shards->cli, KW_RESTORE_KEY, &((struct restore *)ctx)->archive) && kw_backup_shards_open(shards);
+    const struct restore *restore = ctx;
+    return kw_restore_notice_record(shards->cli, kw_archive_text(restore->archive.manifest, "id")) &&
+           kw_backup_shards_open(shards);
 }
 
 /* The restored backup is the cluster's last one, unless the cluster has taken a later one. */
@@ -490,20 +493,26 @@ static bool record_backup_time(struct kw_cli_context *cli, const struct kw_archi
     return true;
 }
 
+static void report_unfinished(void) {
+    kw_report_error("The restore did not finish, so clients get LOADING. Fix the cause, then run the same command "
+                    "again. " ABANDON_ADVICE);
+}
+
 static bool replace_everything(struct restore *restore) {
     struct kw_cli_context *cli = restore->shards.cli;
     const struct kw_archive *archive = &restore->archive;
-    if (!record_id(cli, KW_RESTORE_KEY, archive)) return false;
-    if (!kw_backup_shards_retry(&restore->shards, has_settled, restore) || !merge_metadata(cli, archive)) {
+    const char *id = kw_archive_text(archive->manifest, "id");
+    if (!kw_restore_notice_record(cli, id)) return false;
+    if (!kw_backup_shards_retry(&restore->shards, has_settled, restore) ||
+        !kw_restore_notice_post(&restore->shards, id) || !merge_metadata(cli, archive)) {
         bool unchanged = !restore->was_interrupted && cli->meta->code != KW_EINDOUBT;
-        if (unchanged) (void)mark_finished(cli);
+        if (!unchanged || !kw_restore_notice_withdraw(&restore->shards)) report_unfinished();
         return false;
     }
     bool good = load_families(restore) && load_data(restore) && apply_redis_settings(cli, archive) &&
-                record_backup_time(cli, archive) && record_id(cli, KW_RESTORED_KEY, archive) && mark_finished(cli);
-    if (!good)
-        kw_report_error("The restore did not finish, and the cluster's data is incomplete. Fix the cause, then run the "
-                        "same command again.");
+                record_backup_time(cli, archive) && record_restored(cli, id) &&
+                kw_restore_notice_withdraw(&restore->shards);
+    if (!good) report_unfinished();
     return good;
 }
 
@@ -524,14 +533,41 @@ static void print_result(const struct restore *restore) {
                            KW_CLI_PLURAL(restore->unreachable_keys));
 }
 
+static bool open_shards(struct kw_backup_shards *shards, void *ctx KW_UNUSED) {
+    return kw_backup_shards_open(shards);
+}
+
+/* A marker can outlive its record if the metadata was lost, so both are removed in any case. */
+static bool abandon(struct kw_cli_context *cli) {
+    struct kw_backup_shards shards = {.cli = cli, .timeout_s = request.timeout_s};
+    const char *id = kw_backup_record_read(cli, "families", KW_RESTORE_KEY);
+    bool was_unfinished = id != NULL && id[0] != '\0';
+    bool good = id != NULL && kw_backup_shards_retry(&shards, open_shards, NULL);
+    if (good && kw_cli_change("let the proxies serve the data as it is")) {
+        good = kw_restore_notice_withdraw(&shards);
+        if (good && cli->json)
+            kw_cli_json_print(json_pack("{sb}", "abandoned", was_unfinished));
+        else if (good)
+            (void)puts(was_unfinished ? "Abandoned the restore. The proxies serve the data, which may be incomplete."
+                                      : "No restore is unfinished.");
+    }
+    kw_backup_shards_close(&shards);
+    return good;
+}
+
 /* Ignoring --db or --prefix would let --replace delete the entire cluster. */
-static bool check_options(struct kw_cli_context *cli KW_UNUSED) {
+static bool check_options(struct kw_cli_context *cli) {
     bool selects_keys = request.has_database || request.prefix != NULL;
+    if (abandons && (cli->arg_count > 0 || request.pattern != NULL || request.replace))
+        return kw_report_error("--abandon restores nothing, so it takes no DIRECTORY, --match or --replace.");
+    if (!abandons && cli->arg_count == 0)
+        return kw_report_error("Wrong number of arguments. Usage: `keyway-cli restore DIRECTORY`.");
     if (request.pattern != NULL || !selects_keys) return true;
     return kw_report_error("--db and --prefix require --match. To select every key, pass --match '*'.");
 }
 
 static int run(struct kw_cli_context *cli) {
+    if (abandons) return abandon(cli) ? KW_EXIT_OK : KW_EXIT_FAILED;
     if (request.pattern != NULL) return kw_live_restore_run(cli, &request);
     struct restore restore = {.archive = KW_ARCHIVE_INIT(cli->args[0]),
                               .shards = {.cli = cli, .timeout_s = request.timeout_s}};
@@ -559,6 +595,8 @@ static const struct kw_cli_option options[] = {
     {"replace", NULL,
      "Overwrite the matching keys that exist. Without --match, delete ALL keys and functions in the cluster first.",
      .flag = &request.replace},
+    {"abandon", NULL, "Give up an interrupted restore, and let the proxies serve the incomplete data",
+     .flag = &abandons},
     {"force", NULL, "Continue even if the data seems too large for 'maxmemory'", .flag = &kw_cli.force},
     KW_BACKUP_TIMEOUT_OPTION(request.timeout_s),
     KW_CLI_JSON_OPTION(0),
@@ -572,8 +610,7 @@ const struct kw_cli_command kw_cli_restore_command = {
     .options = options,
     .check = check_options,
     .needs = KW_CLI_LOGIN | KW_CLI_META | KW_CLI_DIRECT,
-    .min_args = 1,
     .max_args = 1,
     .synopsis = "DIRECTORY",
-    .interrupted = "The cluster's data is incomplete, so do not start your applications. " KW_CLI_RUN_AGAIN,
+    .interrupted = "Clients get LOADING until the restore has finished. " KW_CLI_RUN_AGAIN " " ABANDON_ADVICE,
 };

@@ -663,7 +663,8 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
      .description =
          "Verifies the backup, then restores its keys, functions, users, key families and settings. The "
          "cluster can have any number of shards. Fencing tokens continue above all earlier ones.\n\n"
-         "Stop your applications first, because they would see partial data.\n\n"
+         "Clients get LOADING until the restore has finished. If it is interrupted, run it again, or run `keyway-cli "
+         "restore --abandon` to serve the incomplete data.\n\n"
          "With --match, restores only the matching keys, and your applications can keep running. Each key appears "
          "atomically, and existing keys are skipped. The pattern applies to the names that your application uses. You "
          "can "

@@ -12,6 +12,7 @@
 #include "cluster/nodes/release.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
+#include "cluster/restore.h"
 
 enum { NAMED_MAX = 4 }; /* subjects listed in a sentence; the rest are only counted */
 
@@ -27,8 +28,7 @@ static const struct fault_texts {
     [KW_FAULT_LOADING] = {"loading", "is loading its data", "are loading their data",
                           "A node serves no keys during the load. " KW_CLI_LOADING_ADVICE},
     [KW_FAULT_RESTORE] = {"restore-unfinished", "has not finished", "has not finished",
-                          "The data is incomplete, and backups fail. If `keyway-cli restore` is no longer running, run "
-                          "it again with the same backup."},
+                          "Clients get LOADING, and backups fail. " KW_RESTORE_ADVICE},
     [KW_FAULT_NO_LEASE] = {"no-lease", "has no lease", "have no lease",
                            "A primary without a lease rejects commands with keys. Start a majority of the metadata "
                            "nodes, and any replica that is down."},

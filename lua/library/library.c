@@ -23,7 +23,7 @@ __attribute__((constructor)) static void index_names(void) {
 
 bool kw_library_is_internal(const char *name) {
     return strcmp(name, KW_USERS_LIBRARY) == 0 || strcmp(name, KW_NAMES_LIBRARY) == 0 ||
-           strcmp(name, KW_FAMILIES_LIBRARY) == 0;
+           strcmp(name, KW_FAMILIES_LIBRARY) == 0 || strcmp(name, KW_RESTORE_LIBRARY) == 0;
 }
 
 bool kw_library_has(const struct kw_arg *name) {

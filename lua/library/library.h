@@ -9,12 +9,13 @@
 #define KW_LIBRARY_NAME "keyway"
 
 /*
- * Libraries in which Keyway keeps state on the shards. See proxy/acl/marker.h, proxy/keyspace/fingerprint.h and
- * module/families/families.c.
+ * Libraries in which Keyway keeps state on the shards. See proxy/acl/marker.h, proxy/keyspace/fingerprint.h,
+ * module/families/families.c and cluster/restore.h.
  */
 #define KW_USERS_LIBRARY    "keyway_users"
 #define KW_NAMES_LIBRARY    "keyway_names"
 #define KW_FAMILIES_LIBRARY "keyway_families"
+#define KW_RESTORE_LIBRARY  "keyway_restore"
 
 /* Returns true for the names of those libraries. Thread-safe. */
 bool kw_library_is_internal(const char *name);

@@ -9,6 +9,7 @@
 #include "base/clock.h"
 #include "cluster/keyspace/family_change.h"
 #include "cluster/keyspace/family_stats.h"
+#include "cluster/restore.h"
 #include "meta/api/call.h"
 #include "meta/api/list.h"
 #include "meta/families/learning.h"
@@ -152,20 +153,24 @@ static void handle_family_cancel(struct kw_api_call *call) {
         kw_str_resp_error(call->out, "ERR no change of the key families is in progress that can still be canceled");
 }
 
-/* STATE id: returns the active families' version and lines, 1 if the nodes have them, and the number of other proxies.
+/*
+ * STATE id: returns the active families' version and lines, 1 if the nodes have them, the number of other proxies, and
+ * the version of an unfinished restore's record or 0.
  */
 static void handle_family_state(struct kw_api_call *call) {
     KW_ASSERT(call->linear);
     const struct kw_pages_table *proxies = kw_api_table(call->api, KW_META_PROXIES);
     struct kw_pages_table_item active, item;
     kw_api_lookup(call->api, KW_META_FAMILIES, KW_FAMILIES_ROW, &active);
-    kw_str_resp_array(call->out, 4);
+    kw_str_resp_array(call->out, 5);
     kw_str_resp_int(call->out, (long long)active.version);
     kw_str_resp_bulk(call->out, active.value, active.value_len);
     kw_str_resp_int(call->out, kw_api_slot_map(call->api)->node_count > 0 &&
                                    kw_api_lookup(call->api, KW_META_FAMILIES, KW_FAMILIES_EVENT, &item));
     kw_str_resp_int(call->out, (long long)kw_pages_table_count(proxies) -
                                    kw_pages_table_get(proxies, call->args[0].data, call->args[0].len, &item));
+    kw_str_resp_int(call->out,
+                    (long long)kw_meta_state_version(kw_api_state(call->api), KW_META_FAMILIES, KW_RESTORE_KEY));
 }
 
 /*

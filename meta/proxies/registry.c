@@ -36,6 +36,7 @@ struct proxy_state {
     struct kw_table_node node;
     uint64_t at_ms;
     uint64_t acks[KW_PROXY_ACK_COUNT]; /* versions */
+    uint64_t restore_version;          /* of the restore for which it replies LOADING, or 0 */
     uint64_t expired_version;          /* of the record whose deletion was submitted, or 0 */
     bool registered;                   /* registered with this leader; otherwise at_ms is its election */
     char id[];
@@ -160,10 +161,14 @@ static void handle_proxy_fenced(struct kw_api_call *call) {
     if (kw_proxy_registry_acknowledge(call, KW_PROXY_FENCED)) kw_failover_update(call->api->failover);
 }
 
-/* ALIVE id version: the version is that of the proxy's key families. */
+/* ALIVE id version [restore]: the versions are those of the proxy's key families, and of the restore that it awaits. */
 static void handle_proxy_alive(struct kw_api_call *call) {
-    if (kw_proxy_registry_acknowledge(call, KW_PROXY_LOADED))
-        state_get(call->api, call->args[0].data, call->args[0].len)->at_ms = kw_clock_loop_ms(call->api->loop);
+    uint64_t restore_version = 0;
+    if (call->arg_count > 2 && !kw_api_args_parse_u64(call, &call->args[2], &restore_version)) return;
+    if (!kw_proxy_registry_acknowledge(call, KW_PROXY_LOADED)) return;
+    struct proxy_state *state = state_get(call->api, call->args[0].data, call->args[0].len);
+    state->at_ms = kw_clock_loop_ms(call->api->loop);
+    state->restore_version = restore_version;
 }
 
 /* ---- PROXIES */
@@ -217,7 +222,7 @@ void kw_proxy_registry_reply(struct kw_api_call *call) {
         struct kw_arg address = kw_arg_cut(&rest, ' '), version = kw_arg_cut(&rest, ' ');
         struct kw_arg workers = kw_arg_cut(&rest, ' '), map_version = kw_arg_cut(&rest, ' ');
         struct proxy_state *state = api->leading ? state_find(api, item.key, item.key_len) : NULL;
-        kw_str_resp_map(call->out, call->resp, 10 + KW_TLS_EXPIRY_FIELDS);
+        kw_str_resp_map(call->out, call->resp, 11 + KW_TLS_EXPIRY_FIELDS);
         kw_api_reply_pair_bulk(call->out, "id", item.key, item.key_len);
         kw_api_reply_pair_bulk(call->out, "address", address.data, address.len);
         kw_api_reply_pair_bulk(call->out, "version", version.data, version.len);
@@ -230,6 +235,7 @@ void kw_proxy_registry_reply(struct kw_api_call *call) {
         kw_api_reply_pair_bulk(call->out, "user", user.data, user.len);
         struct kw_arg virtual_ip = kw_proxy_record_item(&item, "virtual-ip");
         kw_api_reply_pair_bulk(call->out, "virtual_ip", virtual_ip.data, virtual_ip.len);
+        kw_str_resp_named_int(call->out, "restore_version", state ? (long long)state->restore_version : 0);
         kw_tls_expiry_print(certificate_expiry(&item), call->out);
     }
 }
@@ -320,7 +326,7 @@ static void handle_proxy_promise(struct kw_api_call *call) {
 static const struct kw_api_command commands[] = {
     {"keyway|proxies", 2, KW_API_READ, 0, kw_proxy_registry_reply, 0, "", "List the registered proxies."},
     {"keyway|proxy", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
-    {"keyway|proxy|alive", 5, KW_API_WRITE, KW_API_NO_ID, handle_proxy_alive, 0, "<id> <version>", "Report that a proxy is running, and the version of its key families."},
+    {"keyway|proxy|alive", -5, KW_API_WRITE, KW_API_NO_ID, handle_proxy_alive, 0, "<id> <version> [<restore>]", "Report that a proxy is running, the version of its key families, and the restore that it awaits."},
     {"keyway|proxy|fenced", 5, KW_API_WRITE, KW_API_NO_ID, handle_proxy_fenced, 0, "<id> <version>", "Report that a proxy has stopped sending commands to the primary that a failover is replacing."},
     {"keyway|proxy|promise", 4, KW_API_WRITE, 0, handle_proxy_promise, 0, "in-sync", "Record that a proxy uses 'durable in-sync', so that failovers protect such writes."},
     {"keyway|proxy|register", -8, KW_API_WRITE, 0, handle_proxy_register, 0, "<id> <address> <version> <workers> <map_version> [<settings>]", "Register a proxy or renew its registration."},

@@ -273,8 +273,7 @@ static void warn_operations(struct kw_api_list *list, const struct kw_api *api) 
             text);
     }
     if (kw_meta_state_version(kw_api_state(api), KW_META_FAMILIES, KW_RESTORE_KEY)) {
-        kw_api_list_printf(list, "A restore has not finished, so the data is incomplete. If `keyway-cli restore` is no "
-                                 "longer running, run it again.");
+        kw_api_list_printf(list, "A restore has not finished, so clients get LOADING. " KW_RESTORE_ADVICE);
     }
 }
 

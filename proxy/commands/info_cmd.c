@@ -323,6 +323,7 @@ static void finish(struct kw_worker *worker KW_UNUSED, void *context, int resp, 
     set_server(info);
     set_counts(info);
     set_cpu(info);
+    if (info->server->is_restoring) kw_info_merge_set(&info->text, "loading", "1");
     set_sections(info);
     /* A client that discovers replicas must not connect to a node. */
     kw_info_merge_print(&info->text, &text);

@@ -56,6 +56,8 @@ struct kw_server {
     _Atomic uint64_t families_confirmed_until_ms; /* see kw_family_sync_is_confirmed() */
     bool has_configured_families;
     struct kw_meta_sync *meta_sync;       /* owned; NULL without a metadata service */
+    struct kw_restore_gate *restore_gate; /* owned; main thread; NULL without a metadata service */
+    _Atomic bool is_restoring;            /* see meta/restore_gate.h */
     const char *meta_nodes, *meta_secret; /* borrowed; "": none */
     struct kw_config *cfg;                /* borrowed; main thread */
     const char *aclfile;                  /* borrowed; "": none */

@@ -9,6 +9,7 @@
 #include "base/log.h"
 #include "base/resp/resp.h"
 #include "cluster/catalog/planner.h"
+#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/dispatch.h"
 #include "proxy/request/watch.h"
@@ -31,8 +32,8 @@ void kw_admission_reject(struct kw_session *session, const struct kw_command *cm
     kw_stats_error(&worker->stats, reply->data, reply->len);
     if (cmd) kw_stats_rejected(&worker->stats, cmd);
     if (cmd && cmd->traits & KW_TRAIT_EXEC &&
-        (kw_resp_is_error(reply->data, reply->len, "ERR") || kw_resp_is_error(reply->data, reply->len, "NOPERM") ||
-         kw_resp_is_error(reply->data, reply->len, "BUSY"))) {
+        (kw_resp_is_error(reply->data, reply->len, "ERR") || kw_resp_is_error(reply->data, reply->len, "LOADING") ||
+         kw_resp_is_error(reply->data, reply->len, "NOPERM") || kw_resp_is_error(reply->data, reply->len, "BUSY"))) {
         reject_exec(session, reply);
         return;
     }
@@ -124,14 +125,20 @@ bool kw_admission_is_in_exec(const struct kw_session *session) {
     return session->cold && session->pipeline.cold->capture;
 }
 
-/* Admits a valid command of a session that is unauthenticated, restricted or subscribed. */
+/* As on a server that is loading, the commands without data still run. A transaction may predate the restore. */
+static bool awaits_restore(const struct kw_session *session, const struct kw_command *cmd) {
+    if (!session->worker->server->is_restoring) return false;
+    return cmd->traits & KW_TRAIT_EXEC ? kw_transaction_length(session) > 0 : !(cmd->flags & KW_CMD_LOADING);
+}
+
+/* Admits a valid command of a session that is unauthenticated, restricted or subscribed, or during a restore. */
 static KW_NOINLINE bool admit_session(struct kw_session *session, const struct kw_command *cmd,
                                       const struct kw_request_parser *parse, bool is_streamed) {
     const struct kw_arg *argv = session->worker->argv;
     struct kw_str *error = &session->worker->scratch;
     size_t argc = parse->argc_seen;
     if (is_streamed) {
-        return session->authenticated && subscriber_may_run(session, cmd) &&
+        return session->authenticated && subscriber_may_run(session, cmd) && !awaits_restore(session, cmd) &&
                (!session->checked || kw_features.allows_stream(session, cmd, argv, parse->argc, argc));
     }
     if (!session->authenticated && !(cmd->flags & KW_CMD_NO_AUTH) && !kw_features.login_default(session, error)) {
@@ -145,11 +152,18 @@ static KW_NOINLINE bool admit_session(struct kw_session *session, const struct k
     if (session->checked || subscriber_may_run(session, cmd)) kw_admission_begin(session, cmd);
     if (cmd->traits & KW_TRAIT_EXEC && kw_admission_is_in_exec(session)) return true;
     if (!session->checked || kw_features.allows(session, cmd, argv, argc, error)) {
-        if (subscriber_may_run(session, cmd)) return true;
-        kw_str_resp_error(error,
-                          "ERR Can't execute '%s': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are "
-                          "allowed in this context",
-                          cmd->name);
+        if (!subscriber_may_run(session, cmd)) {
+            kw_str_resp_error(
+                error,
+                "ERR Can't execute '%s': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are "
+                "allowed in this context",
+                cmd->name);
+        } else if (awaits_restore(session, cmd)) {
+            kw_str_resp_error(error, "LOADING Redis is loading the dataset in memory, because the restore of a backup "
+                                     "has not finished. If this persists, run `keyway-cli status`.");
+        } else {
+            return true;
+        }
     }
     kw_admission_reject(session, cmd, error);
     return false;

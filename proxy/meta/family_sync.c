@@ -1,4 +1,5 @@
-/* Reads the key families after each push, and reports their version to the leader every second. */
+/* Reads the key families and a restore's record after each push, and reports their versions to the leader every second.
+ */
 #include "proxy/meta/family_sync.h"
 
 #include <unistd.h>
@@ -11,6 +12,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "meta/client/meta_client.h"
 #include "proxy/core/server.h"
+#include "proxy/meta/restore_gate.h"
 
 enum {
     TICK_MS = 100,
@@ -26,7 +28,7 @@ struct kw_family_sync {
     struct kw_family_hooks hooks;
     uv_timer_t timer;
     uint64_t version, applying; /* of the families that all workers use, and that they are switching to */
-    uint64_t reported_ms;
+    uint64_t reported_ms, reported_restore;
     unsigned waits, references;
     bool is_busy;   /* it is reading or applying the families */
     bool must_read; /* they may have changed since the last read was sent */
@@ -49,8 +51,10 @@ static void on_reported(void *ctx, int err, const char *reply, size_t len KW_UNU
 
 static void report(struct kw_family_sync *sync) {
     sync->reported_ms = kw_clock_ms();
-    sync->is_reporting = kw_meta_client_command(sync->client, on_reported, sync, "KEYWAY PROXY ALIVE %s %llu",
-                                                sync->server->info.run_id, (unsigned long long)sync->version) == 0;
+    sync->reported_restore = kw_restore_gate_closed_version(sync->server->restore_gate);
+    sync->is_reporting = kw_meta_client_command(sync->client, on_reported, sync, "KEYWAY PROXY ALIVE %s %llu %llu",
+                                                sync->server->info.run_id, (unsigned long long)sync->version,
+                                                (unsigned long long)sync->reported_restore) == 0;
 }
 
 /* ---- Startup */
@@ -143,9 +147,11 @@ static void on_state(void *ctx, int err, const char *reply, size_t len) {
     stored.lines = kw_resp_take_string(&reader);
     stored.is_on_nodes = kw_resp_take_integer(&reader);
     bool has_others = kw_resp_take_integer(&reader) > 0;
+    uint64_t restore = (uint64_t)kw_resp_take_integer(&reader);
     sync->is_busy = false;
     sync->must_read |= reader.failed;
     if (sync->is_stopped || reader.failed) return;
+    kw_restore_gate_set_record(sync->server->restore_gate, restore);
     if (!stored.version && !kw_families_are_empty(kw_namespace_families())) {
         seed(sync, has_others && sync->server->has_configured_families);
     } else if (matches_config(sync, stored.lines)) {
@@ -168,7 +174,8 @@ void kw_family_sync_refresh(struct kw_family_sync *sync) {
 static void on_tick(uv_timer_t *timer) {
     struct kw_family_sync *sync = timer->data;
     if (sync->must_read) kw_family_sync_refresh(sync);
-    if (!sync->is_reporting && kw_clock_ms() - sync->reported_ms >= ALIVE_MS) report(sync);
+    bool has_news = sync->reported_restore != kw_restore_gate_closed_version(sync->server->restore_gate);
+    if (!sync->is_reporting && (has_news || kw_clock_ms() - sync->reported_ms >= ALIVE_MS)) report(sync);
 }
 
 bool kw_family_sync_is_loaded(const struct kw_family_sync *sync) {

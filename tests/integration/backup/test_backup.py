@@ -119,7 +119,7 @@ class BackupAndRestore(BackupTest):
             sleeper.ok("PING")
             self.target.signal_proxy(signal.SIGSTOP)
             try:
-                self.assertSuccess(self.restore())
+                self.assertSuccess(self.restore(), "may still serve the data")
                 sleeper.cmd("INCR", "cart:7:a")
             finally:
                 self.target.signal_proxy(signal.SIGCONT)
@@ -245,7 +245,7 @@ class BackupAndRestore(BackupTest):
         self.assertIn("A restore has not finished", self.cli("status", meta=self.target.meta.addresses()).stdout)
         self.assertExit(self.cli("doctor", meta=self.target.meta.addresses()), DEGRADED, "A restore has not finished")
         self.assertExit(self.cli("backup", temp_dir("partial"), meta=self.target.meta.addresses()), FAILED, "a restore has not finished")
-        self.target("SET", "leftover", 1)
+        self.target.cluster.owner(slot_of("leftover"))("SET", "leftover", 1)
 
         self.assertSuccess(self.restore())
         self.assertSameContents(self.target.contents(), self.source.contents())
