@@ -29,6 +29,7 @@ KEYS = ["key:%d" % number for number in range(200)]
 TRANSFER = "redis.call('DECR', KEYS[1]); return redis.call('INCR', KEYS[2])"
 # Small enough for two cores, and patient enough that a busy host triggers neither elections nor failovers.
 VALUES = {
+    "shards.antiAffinity": "preferred",  # the test cluster has one node
     **{component + ".resources.requests": {"cpu": "10m", "memory": "16Mi"} for component in ("proxy", "meta", "shards", "backup", "setup")},
     "shards.count": 2,
     "proxy.drainSeconds": 3,

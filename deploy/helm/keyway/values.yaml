@@ -20,7 +20,7 @@ auth:
   # If this is empty, the chart creates one.
   # Set it if you use `helm template` or a GitOps tool, which would generate new passwords on every run.
   existingSecret: ""
-  # With false, every pod that can reach the proxies has full access to the data.
+  # With false, protected mode is off, and every pod that can reach the proxies has full access to the data.
   requireClientPassword: true
   # Each is generated once if it is empty. The password of an external cluster is never generated.
   requirepass: ""
@@ -120,8 +120,9 @@ shards:
   config:
     # Keep this well below the memory limit. Snapshots and replication need the rest.
     maxmemory: 1gb
-  # "preferred" or "required": whether the nodes of a shard must run on different hosts.
-  antiAffinity: preferred
+  # With "required", the nodes of a shard run on different hosts, and a pod stays Pending while it has none.
+  # Use "preferred" only for trials on one host, whose failure loses the primary and its replicas together.
+  antiAffinity: required
   storage:
     size: 8Gi
     className: ""

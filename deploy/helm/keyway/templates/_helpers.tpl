@@ -156,10 +156,12 @@ spec:
 {{- $host := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector -}}
 {{- $zone := dict "topologyKey" "topology.kubernetes.io/zone" "labelSelector" $selector -}}
 {{- $rules := dict "preferredDuringSchedulingIgnoredDuringExecution" (list (dict "weight" 100 "podAffinityTerm" $host) (dict "weight" 50 "podAffinityTerm" $zone)) -}}
-{{- if eq (default "" $values.antiAffinity) "required" -}}
-{{- $_ := set $rules "requiredDuringSchedulingIgnoredDuringExecution" (list $host) -}}
-{{- end -}}
 {{- $affinity = merge $affinity (dict "podAntiAffinity" $rules) -}}
+{{- if eq (default "" $values.antiAffinity) "required" -}}
+{{- /* The terms in `affinity` add to this one. A merge would let them replace it. */ -}}
+{{- $field := "requiredDuringSchedulingIgnoredDuringExecution" -}}
+{{- $_ := set $affinity.podAntiAffinity $field (append (default list (get $affinity.podAntiAffinity $field)) $host) -}}
+{{- end -}}
 {{- end -}}
 {{- toJson $affinity -}}
 {{- end -}}
