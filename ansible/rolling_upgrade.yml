@@ -16,6 +16,12 @@
         name: keyway_cluster
         tasks_from: check_lock_prefix
 
+    - name: Check the client password
+      ansible.builtin.include_role:
+        name: keyway_proxy
+        tasks_from: check_password
+      when: "'keyway_proxies' in group_names"
+
 - name: Upgrade the metadata nodes
   hosts: keyway_meta
   become: true

@@ -10,6 +10,8 @@ demo() {
     dir=.keyway/local
     trap 'keyway-cli local down; exit $?' TERM INT
     trap '' HUP
+    # A published port's clients do not come from a loopback address.
+    export KEYWAY_PROTECTED_MODE="${KEYWAY_PROTECTED_MODE:-no}"
     keyway-cli local up --bind "${KEYWAY_BIND:-127.0.0.1}" --port "${KEYWAY_PORT:-7379}" "$@"
     # The processes append to files. Relay their new lines for as long as the proxy runs.
     find "$dir" -name '*.log' -exec tail -q -n 0 -F --pid "$(cat "$dir/proxy.pid")" {} + &

@@ -461,6 +461,32 @@ static bool retire(void *ctx) {
 
 /* ---- hot restart, in the new process (restart/takeover.h) */
 
+static bool is_loopback(struct kw_bind_host entry) {
+    char host[KW_ADDRESS_TEXT_SIZE];
+    snprintf(host, sizeof(host), "%.*s", (int)entry.len, entry.host);
+    return kw_address_is_loopback_host(host) || strcmp(host, "localhost") == 0;
+}
+
+/*
+ * Returns true if this process would deny remote clients that the old one accepts, although the operator has not asked
+ * for that. Those that are connected would keep working, so the outage would begin long after the upgrade.
+ */
+static bool would_lock_out_clients(const struct kw_process *process) {
+    const struct kw_settings *settings = process->settings;
+    const struct kw_user *default_user = process->server.users->default_user;
+    if (!kw_takeover_introduces_protected_mode(process->takeover) || !settings->protected_mode) return false;
+    if (kw_config_is_given(process->server.cfg, "protected-mode")) return false;
+    if (!default_user->enabled || !default_user->nopass) return false;
+
+    bool has_tls_port = settings->tls.port || settings->tls_cluster_port;
+    bool accepts_anonymous_tls = has_tls_port && settings->tls.auth_clients != KW_TLS_AUTH_YES;
+    if (!settings->port && !settings->cluster_port && !accepts_anonymous_tls) return false;
+    bool is_reachable = settings->proxy_protocol_from[0] != '\0';
+    struct kw_bind_host at;
+    for (const char *cursor = settings->bind; kw_bind_next(&cursor, &at);) is_reachable |= !is_loopback(at);
+    return is_reachable;
+}
+
 /* This is stricter than a normal start, which serves what it can. Here, the old process can do better. */
 static const char *takeover_unready(void *ctx, unsigned old_served_slots) {
     struct kw_process *process = ctx;
@@ -470,6 +496,9 @@ static const char *takeover_unready(void *ctx, unsigned old_served_slots) {
     if (served_slots(process) == 0) return "no shard is reachable";
     if (served_slots(process) < old_served_slots) return "it reaches fewer shards than the old process";
     if (server->users->state != KW_USERS_FINAL) return "the ACL users are not loaded";
+    if (would_lock_out_clients(process))
+        return "it has no password, so it would deny remote clients. Set 'requirepass', or set 'protected-mode' to yes "
+               "or no";
     if (!kw_admin_status_is_ready(process->status)) return "it is starting";
     return kw_sentinel_is_settled(process->sentinel) ? NULL : "it is waiting for the other proxies";
 }
@@ -512,12 +541,6 @@ static void on_tick(uv_timer_t *timer) {
 /* Returns the port that the metadata service lists for this proxy, and that keyway-cli connects to. */
 static long long announced_port(const struct kw_settings *settings) {
     return settings->tls.port && (settings->tls.replication || !settings->port) ? settings->tls.port : settings->port;
-}
-
-static bool is_loopback(struct kw_bind_host entry) {
-    char host[KW_ADDRESS_TEXT_SIZE];
-    snprintf(host, sizeof(host), "%.*s", (int)entry.len, entry.host);
-    return kw_address_is_loopback_host(host) || strcmp(host, "localhost") == 0;
 }
 
 /* Under a loopback address, the proxy would belong to no host, so `keyway-cli host drain` would leave it in service. */

@@ -274,7 +274,8 @@ static void on_client_message(struct kw_worker *worker, void *ctx) {
     session->by_unix_socket = client->port_kind & KW_PORT_UNIX;
     if (client->origin) kw_session_cold(session)->origin = client->origin;
     worker->stats.connections++;
-    kw_session_open(session, client->fd, client->port_kind & KW_PORT_TLS);
+    bool uses_tls = client->port_kind & KW_PORT_TLS;
+    if (kw_session_open(session, client->fd, uses_tls) && !uses_tls) kw_session_user_admit(session);
     kw_free(client);
 }
 

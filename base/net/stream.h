@@ -52,6 +52,9 @@ bool kw_stream_tls_in_handshake(const struct kw_stream *stream);
 /* Returns true if TLS failed because of something that the peer sent, as opposed to a closed connection. */
 bool kw_stream_tls_rejected(const struct kw_stream *stream);
 
+/* Returns true if the peer has presented a certificate from a trusted CA. */
+bool kw_stream_tls_is_verified(const struct kw_stream *stream);
+
 /* Appends the common name of the peer's verified certificate, as UTF-8. Returns false unless there is exactly one. */
 bool kw_stream_tls_peer_name(const struct kw_stream *stream, struct kw_str *out);
 

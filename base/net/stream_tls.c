@@ -384,10 +384,14 @@ bool kw_stream_tls_in_handshake(const struct kw_stream *stream) {
     return stream->tls && !stream->tls->secured;
 }
 
+bool kw_stream_tls_is_verified(const struct kw_stream *stream) {
+    return stream->tls && SSL_get0_peer_certificate(stream->tls->ssl) &&
+           SSL_get_verify_result(stream->tls->ssl) == X509_V_OK;
+}
+
 bool kw_stream_tls_peer_name(const struct kw_stream *stream, struct kw_str *out) {
-    const X509 *cert = stream->tls ? SSL_get0_peer_certificate(stream->tls->ssl) : NULL;
-    if (!cert || SSL_get_verify_result(stream->tls->ssl) != X509_V_OK) return false;
-    const X509_NAME *subject = X509_get_subject_name(cert);
+    if (!kw_stream_tls_is_verified(stream)) return false;
+    const X509_NAME *subject = X509_get_subject_name(SSL_get0_peer_certificate(stream->tls->ssl));
     int at = X509_NAME_get_index_by_NID(subject, NID_commonName, -1);
     if (at < 0 || X509_NAME_get_index_by_NID(subject, NID_commonName, at) >= 0) return false;
     unsigned char *text = NULL;

@@ -13,11 +13,21 @@ static bool is_unknown(const struct kw_session *session, const struct kw_user *u
     return session->worker->users->state != KW_USERS_FINAL && (!user || !user->enabled);
 }
 
+static void deny(struct kw_session *session, struct kw_str *error) {
+    if (session->worker->users->state == KW_USERS_UNCONFIRMED) {
+        kw_str_resp_error(error, "LOADING" KW_USERS_UNKNOWN);
+    } else {
+        kw_session_user_deny(session, error);
+    }
+}
+
 bool kw_auth_login_default(struct kw_session *session, struct kw_str *error) {
     enum kw_login_result result = kw_session_user_login_default(session);
     if (result == KW_LOGIN_FULL) {
         const struct kw_user *certified = kw_session_user_from_certificate(session);
         kw_rate_limit_reject_login(session, certified ? certified : session->user, error);
+    } else if (result == KW_LOGIN_PROTECTED) {
+        deny(session, error);
     } else if (result == KW_LOGIN_WRONG) {
         kw_str_resp_error(error, is_unknown(session, session->user) ? "LOADING" KW_USERS_UNKNOWN
                                                                     : "NOAUTH Authentication required.");
@@ -32,6 +42,8 @@ bool kw_auth_login(struct kw_session *session, const struct kw_arg *command, con
     if (result == KW_LOGIN_DONE) return true;
     if (result == KW_LOGIN_FULL) {
         kw_rate_limit_reject_login(session, user, error);
+    } else if (result == KW_LOGIN_PROTECTED) {
+        deny(session, error);
     } else if (is_unknown(session, user)) {
         kw_str_resp_error(error, "LOADING" KW_USERS_UNKNOWN);
     } else {

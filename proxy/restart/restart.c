@@ -233,7 +233,7 @@ static void send_startup_state(struct kw_restart *restart) {
     kw_listening_each(send_listener, control);
     kw_str_clear(settings.messages);
     kw_config_runtime_each_changed(restart->server->cfg, collect_setting, &settings);
-    kw_channel_command(control, -1, "PREDECESSOR %s %zu %u", restart->server->info.stable_id,
+    kw_channel_command(control, -1, "PREDECESSOR %s %zu %u protected-mode", restart->server->info.stable_id,
                        count_clients(restart->server), restart->hooks.served_slots(restart->hooks.ctx));
     kw_channel_command(control, -1, "START");
 }

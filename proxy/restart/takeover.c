@@ -34,7 +34,8 @@ struct kw_takeover {
     uv_timer_t poll;     /* checks for readiness */
     const char *unready; /* the reason that was last reported */
     char stable_id[KW_PROXY_ID_LEN + 1];
-    uint64_t served_slots; /* by the old process */
+    uint64_t served_slots;     /* by the old process */
+    bool knows_protected_mode; /* the old process does */
     bool accepting;
     unsigned transfers;
 };
@@ -95,6 +96,7 @@ int kw_takeover_inherit(struct kw_takeover *takeover, struct kw_config *cfg) {
             snprintf(takeover->stable_id, sizeof(takeover->stable_id), "%.*s", (int)argv[1].len, argv[1].data);
             reserve_descriptors(argv[2]);
             (void)kw_arg_uint(argv[3], UINT_MAX, &takeover->served_slots); /* otherwise any shard will do */
+            takeover->knows_protected_mode = message->argc > 4;
         } else if (kw_arg_equals(argv[0], "SETTING") && message->argc > 2 &&
                    kw_config_runtime_restore(cfg, &argv[1], &argv[2], message->argc > 3 ? &argv[3] : NULL, &err)) {
             fprintf(stderr, "keyway-proxy: Cannot keep a setting of the running proxy: %s\n", err.text);
@@ -107,6 +109,10 @@ int kw_takeover_inherit(struct kw_takeover *takeover, struct kw_config *cfg) {
 
 const char *kw_takeover_stable_id(const struct kw_takeover *takeover) {
     return takeover && takeover->stable_id[0] ? takeover->stable_id : NULL;
+}
+
+bool kw_takeover_introduces_protected_mode(const struct kw_takeover *takeover) {
+    return !takeover->knows_protected_mode;
 }
 
 /* ---- on the event loop */

@@ -36,6 +36,8 @@ int kw_takeover_inherit(struct kw_takeover *takeover, struct kw_config *cfg);
 
 /* Returns the old process's `stable_id` (core/server.h), borrowed, or NULL. Accepts NULL. */
 const char *kw_takeover_stable_id(const struct kw_takeover *takeover);
+/* Returns true if the old process is of a release without 'protected-mode'. */
+bool kw_takeover_introduces_protected_mode(const struct kw_takeover *takeover);
 
 /* Continues on the event loop. Call it once all ports are open and the workers have started. `server` is borrowed. */
 void kw_takeover_start(struct kw_takeover *takeover, uv_loop_t *loop, struct kw_server *server,

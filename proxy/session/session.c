@@ -261,7 +261,7 @@ static void on_flushed(struct kw_stream *stream, int status) {
 
 /* The TLS handshake is complete, so the certificate can select the user. */
 static void on_secured(struct kw_stream *stream) {
-    kw_session_user_login_default(KW_CONTAINER_OF(stream, struct kw_session, stream));
+    kw_session_user_admit(KW_CONTAINER_OF(stream, struct kw_session, stream));
 }
 
 static const struct kw_stream_ops stream_user = {read_buffer, on_read, on_end, on_flushed, on_closed, on_secured};
@@ -274,7 +274,7 @@ struct kw_session *kw_session_new(struct kw_worker *worker, uint64_t id) {
     kw_session_select(session, 0);
     session->pipeline.reply_avg = INITIAL_REPLY_AVG;
     session->created_s = session->last_s = kw_worker_now_s(worker);
-    kw_session_user_login_default(session);
+    kw_session_user_logout(session);
     list_add(&worker->sessions, session);
     worker->clients.count++;
     return session;

@@ -116,7 +116,7 @@ struct kw_session_reader {
 };
 extern const struct kw_session_reader kw_session_reader;
 
-/* The two steps of accepting a client. The first creates a session without a socket, as the default user. */
+/* The two steps of accepting a client. The first creates a session without a socket, not logged in. */
 struct kw_session *kw_session_new(struct kw_worker *worker, uint64_t id);
 /* Takes ownership of the socket, and starts reading. Returns false after closing the session. */
 bool kw_session_open(struct kw_session *session, int fd, bool tls);
@@ -189,8 +189,9 @@ struct kw_session *kw_session_find(const struct kw_worker *worker, uint64_t id);
 
 enum kw_login_result {
     KW_LOGIN_DONE,
-    KW_LOGIN_WRONG, /* unknown or disabled user, or wrong password */
-    KW_LOGIN_FULL,  /* the user's connection limit is reached */
+    KW_LOGIN_WRONG,     /* unknown or disabled user, or wrong password */
+    KW_LOGIN_FULL,      /* the user's connection limit is reached */
+    KW_LOGIN_PROTECTED, /* protected mode keeps this client from the default user; call kw_session_user_deny() */
 };
 
 /* Logs the session in. On failure the session is unchanged, and nothing is sent or logged. */
@@ -202,6 +203,12 @@ const struct kw_user *kw_session_user_from_certificate(const struct kw_session *
 
 /* Logs in as a new connection would: as the certificate's user, or as the default user if it has no password. */
 enum kw_login_result kw_session_user_login_default(struct kw_session *session);
+
+/* Does that for a new client, after any TLS handshake. Rejects the client if protected mode applies to it. */
+void kw_session_user_admit(struct kw_session *session);
+
+/* Writes the error for KW_LOGIN_PROTECTED. The session closes after the caller has sent it. */
+void kw_session_user_deny(struct kw_session *session, struct kw_str *error);
 
 /* Logs in a session that another process has authenticated. Returns false if the user does not exist. */
 bool kw_session_user_restore(struct kw_session *session, const struct kw_arg *name);

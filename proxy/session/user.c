@@ -3,10 +3,13 @@
 
 #include <stdio.h>
 
+#include "base/log.h"
+#include "base/net/address.h"
 #include "cluster/acl/check.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/durable.h"
+#include "proxy/session/handler.h"
 
 void kw_session_user_set(struct kw_session *session, const struct kw_user *user) {
     session->user = user;
@@ -31,9 +34,29 @@ static bool may_select(const struct kw_user *user, unsigned database) {
                 .denial;
 }
 
+/* A client of a load balancer on another host is not local, even if it has connected to that over loopback. */
+static bool is_local(const struct kw_session *session) {
+    const struct kw_origin *origin = session->cold ? session->cold->origin : NULL;
+    if (origin && !kw_address_is_loopback(&origin->peer.any)) return false;
+    if (session->by_unix_socket) return true;
+    struct sockaddr_storage peer = kw_stream_peer(&session->stream);
+    return kw_address_is_loopback((const struct sockaddr *)&peer);
+}
+
+/*
+ * Every login is checked, not only the first. Otherwise, a stranger could connect while the proxy has a password, wait
+ * until that is removed, and then become the default user.
+ */
+static bool is_protected_from(const struct kw_session *session, const struct kw_user *user) {
+    if (!kw_user_is_default(user) || !user->nopass) return false;
+    if (!kw_server_limits(session->worker->server)->protected_mode) return false;
+    return !kw_stream_tls_is_verified(&session->stream) && !is_local(session);
+}
+
 static enum kw_login_result switch_user(struct kw_session *session, const struct kw_user *user) {
     if (!user || !user->enabled || session->pipeline.closing) return KW_LOGIN_WRONG;
     if (session->authenticated && session->user == user) return KW_LOGIN_DONE;
+    if (is_protected_from(session, user)) return KW_LOGIN_PROTECTED;
     /* A SELECT that ran before the login has not been checked, and the client believes that it has succeeded. */
     if (!session->authenticated && session->pipeline.database != 0 && !may_select(user, session->pipeline.database)) {
         kw_session_close_after_reply(session);
@@ -82,6 +105,30 @@ enum kw_login_result kw_session_user_login_default(struct kw_session *session) {
     kw_session_user_logout(session);
     if (certified) return switch_user(session, certified);
     return session->user->nopass ? switch_user(session, session->user) : KW_LOGIN_WRONG;
+}
+
+void kw_session_user_deny(struct kw_session *session, struct kw_str *error) {
+    static struct kw_log_limit lines;
+    kw_log_limited(
+        &lines, KW_LOG_WARNING,
+        "Closed %s: the proxy has no password, so it is in protected mode and serves only local clients. Set "
+        "'requirepass'.",
+        kw_session_describe(session));
+    kw_str_resp_error(error, "DENIED Keyway is running in protected mode, because the default user has no password. It "
+                             "serves only clients on its own host. Set 'requirepass' in the proxy's configuration, or "
+                             "run CONFIG SET requirepass on its host. If only trusted clients can reach the proxy, you "
+                             "can set 'protected-mode no' instead.");
+    kw_session_close_after_reply(session);
+}
+
+void kw_session_user_admit(struct kw_session *session) {
+    bool is_denied = kw_session_user_login_default(session) == KW_LOGIN_PROTECTED;
+    /* Until the users are loaded, the default user may yet turn out to have a password. */
+    if (!is_denied || session->worker->users->state == KW_USERS_UNCONFIRMED) return;
+    struct kw_str error = {0};
+    kw_session_user_deny(session, &error);
+    kw_handler_send_reply(session, &error);
+    kw_str_deinit(&error);
 }
 
 void kw_session_user_charge(struct kw_session *session, enum kw_quota_kind kind, size_t amount) {

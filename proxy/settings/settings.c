@@ -194,6 +194,7 @@ static int apply_log(void *process, char *why, size_t why_size) {
 /* clang-format off */
 const struct kw_config_row kw_settings_rows[] = {
     TEXT("bind", KW_CONFIG_LIST, bind, 0, "127.0.0.1", "Addresses to listen on. Use '*' for all IPv4 addresses and '::*' for all IPv6 addresses. Prefix an address with '-' to skip it if the host does not have it", NULL, NULL),
+    ENUM("protected-mode", protected_mode, "yes", no_yes, "Deny clients on other hosts while the default user needs no password, unless they have a trusted TLS certificate. It does not apply to the Sentinel port", apply_limits),
     INT("port", port, 0, "7379", 0, 65535, NULL, "TCP port for standalone clients. 0 disables it and requires 'tls-port' or 'unixsocket'", NULL),
     INT("cluster-port", cluster_port, 0, "0", 0, 65535, NULL, "TCP port for cluster-aware clients, on the 'bind' addresses. On this port, the proxies present themselves as the nodes of a Redis Cluster. 0 disables it", NULL),
     TEXT("unixsocket", KW_CONFIG_STRING, unix_socket, 0, "", "Path of a Unix socket for standalone clients on this host. If unset, the proxy listens only on TCP", NULL, NULL),
@@ -349,6 +350,7 @@ struct kw_limits *kw_settings_limits_new(const struct kw_settings *settings, str
         .cross_slot_max_bytes = settings->cross_slot_max_bytes,
         .certificate_names_user = settings->tls_auth_clients_user != 0,
         .is_strict = settings->consistency == KW_CONSISTENCY_STRICT,
+        .protected_mode = settings->protected_mode,
         .mset_atomic = settings->mset_atomic,
         .coalesce_reads = settings->coalesce_reads,
         .resend_writes = settings->resend_writes,
@@ -397,7 +399,7 @@ void kw_settings_limits_free(struct kw_limits *limits) {
 /* Groups the directives for the reference page. A test checks that each one is listed exactly once. */
 
 const struct kw_config_topic kw_settings_topics[] = {
-    {"Network", "bind port unixsocket unixsocketperm tcp-keepalive timeout"},
+    {"Network", "bind protected-mode port unixsocket unixsocketperm tcp-keepalive timeout"},
     {"PROXY protocol", "proxy-protocol-from proxy-protocol metrics-proxy-protocol"},
     {"Redis nodes", "cluster-nodes cluster-username cluster-password cluster-client-username connect-timeout "
                     "request-timeout resend-writes on-outage topology-refresh"},

@@ -88,6 +88,7 @@ struct kw_settings {
     int channels_spread; /* enum kw_channels_spread */
     char *families;
     char *requirepass, *requirepass_also;
+    int protected_mode;
     char *users, *aclfile;
     int acl_all_channels;
     long long acllog_max_len;
@@ -134,6 +135,7 @@ struct kw_limits {
     struct kw_durability durable;
     unsigned databases;
     bool is_strict; /* `consistency strict` */
+    bool protected_mode;
     bool mset_atomic;
     bool coalesce_reads;
     bool resend_writes;

@@ -1,5 +1,6 @@
 """The templates of the Helm chart. test_kubernetes.py runs it."""
 
+import json
 import os
 import re
 import subprocess
@@ -66,6 +67,25 @@ class TestTemplates(unittest.TestCase):
         output = helm(["template"], {}).stdout
         self.assertEqual(len(re.findall(r"KEYWAY_STATUS_PASSWORD.*key: status-password, optional: true", output)), 2)
         self.assertRegex(output, r'status-password"?: ?"?\w{32}')
+
+    def test_the_nodes_of_a_shard_need_different_hosts(self):
+        def required_terms(values):
+            output = helm(["template", "--show-only", "templates/shards.yaml"], values).stdout
+            rules = [json.loads(text)["podAntiAffinity"] for text in re.findall(r"affinity: (\{.*)", output)]
+            return [rule.get("requiredDuringSchedulingIgnoredDuringExecution", []) for rule in rules]
+
+        own = {"topologyKey": "rack", "labelSelector": {}}
+        for extra in ([], [own]):
+            values = {"shards.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution": extra} if extra else {}
+            shards = required_terms(values)
+            self.assertEqual([terms[:-1] for terms in shards], [extra] * 3)
+            self.assertEqual([terms[-1]["topologyKey"] for terms in shards], ["kubernetes.io/hostname"] * 3)
+            self.assertEqual([terms[-1]["labelSelector"]["matchLabels"]["shard"] for terms in shards], ["1", "2", "3"])
+        self.assertEqual(required_terms({"shards.antiAffinity": "preferred"}), [[]] * 3)
+
+    def test_protected_mode_is_off_only_without_a_client_password(self):
+        self.assertNotIn("PROTECTED_MODE", helm(["template"], {}).stdout)
+        self.assertIn('{name: KEYWAY_PROTECTED_MODE, value: "no"}', helm(["template"], {"auth.requireClientPassword": False}).stdout)
 
     def test_programs_accept_their_configuration(self):
         output = helm(["template", "keyway"], {"proxy.sentinel.enabled": True}).stdout

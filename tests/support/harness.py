@@ -1090,6 +1090,9 @@ class Proxy:
         self.port = port or free_port()
         self.proc = None
         self.env = env
+        if not machine.host.startswith("127."):
+            # Its clients are in the test's other network namespaces. Unlike a directive, the variable suits every release.
+            self.env = {**(env or os.environ), "KEYWAY_PROTECTED_MODE": "no"}
         settings = {"bind": machine.host, "port": self.port, "logfile": os.path.join(self.dir, "proxy.log")}
         settings.update(nodes.login if isinstance(nodes, Cluster) else LOGIN)
         if nodes is not None:

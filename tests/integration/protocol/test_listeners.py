@@ -17,6 +17,7 @@ from tls_harness import Authority
 
 BALANCER = "127.0.0.9"  # in TRUSTED, unlike HOST
 TRUSTED = ["2001:db8::/32", "127.0.0.8/30"]
+NO_PASSWORD = {"protected-mode": "no"}  # the headers name remote clients
 SIGNATURE = b"\r\n\r\n\0\r\nQUIT\n"
 
 
@@ -74,7 +75,7 @@ class ProxyProtocol(ListenerTest):
         cls.certificate = Authority().issue("proxy")
         cls.tls_port, cls.metrics_port = free_port(), free_port()
         cls.DIRECTIVES = {
-            "workers": 2, "proxy-protocol-from": TRUSTED, "tls-port": cls.tls_port, **cls.certificate.directives(),
+            "workers": 2, "proxy-protocol-from": TRUSTED, **NO_PASSWORD, "tls-port": cls.tls_port, **cls.certificate.directives(),
             "metrics-port": cls.metrics_port, "metrics-proxy-protocol": "required",
         }  # fmt: skip
         super().setUpClass()
@@ -136,7 +137,7 @@ class ProxyProtocol(ListenerTest):
 
     @pytest.mark.long
     def test_optional_header_and_timeout(self):
-        proxy = self.start_proxy({"workers": 1, "proxy-protocol-from": TRUSTED})
+        proxy = self.start_proxy({"workers": 1, "proxy-protocol-from": TRUSTED, **NO_PASSWORD})
         stalled = self.dial(b"PROXY TCP4", proxy.port)
         with proxy.client() as admin:
             self.assertError(admin("CONFIG", "SET", "proxy-protocol-from", "10.0.0.0/33"), "ERR")
@@ -178,7 +179,7 @@ class ProxyProtocol(ListenerTest):
 class Haproxy(ListenerTest):
     def test_both_versions_and_tls(self):
         certificate, tls_port = Authority().issue("proxy"), free_port()
-        proxy = self.start_proxy({"workers": 1, "proxy-protocol-from": BALANCER, "tls-port": tls_port, **certificate.directives()})
+        proxy = self.start_proxy({"workers": 1, "proxy-protocol-from": BALANCER, **NO_PASSWORD, "tls-port": tls_port, **certificate.directives()})
         routes = {free_port(): (option, port) for option in ("send-proxy", "send-proxy-v2 proxy-v2-options crc32c") for port in (proxy.port, tls_port)}
         config = os.path.join(harness.temp_dir("haproxy"), "haproxy.cfg")
         with open(config, "w") as f:

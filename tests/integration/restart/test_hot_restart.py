@@ -43,12 +43,12 @@ class RestartTest(ProxyTest):
     def setUpClass(cls):
         cls.cluster = cls.pooled_cluster()
 
-    def start(self, directives=None, env=None, password=None):
+    def start(self, directives=None, env=None, password=None, program=None):
         directory, port = harness.temp_dir("restart"), free_port()
         self.config, self.link = os.path.join(directory, "proxy.conf"), os.path.join(directory, "keyway-proxy")
         self.settings = {"bind": harness.HOST, "port": port, "workers": 2, "metrics-port": 0, "request-timeout": 60000, **harness.LOGIN}
         self.configure({"cluster-nodes": self.cluster.addresses(), "hot-restart-timeout": FOREVER_S, **(directives or {})})
-        self.install(os.path.abspath(bin_path("keyway-proxy")))
+        self.install(os.path.abspath(program or bin_path("keyway-proxy")))
         self.proxy = harness.Proxy(directives={"requirepass": password, **self.settings}, argv=[self.config], env=env, program=self.link)
         self.addCleanup(self.cluster.flush)
         self.addCleanup(self.proxy.stop)
@@ -480,7 +480,7 @@ class Process(RestartTest):
 class Listeners(RestartTest):
     @pytest.mark.asan
     def test_proxy_protocol(self):
-        self.start({"proxy-protocol-from": "127.0.0.9"})
+        self.start({"proxy-protocol-from": "127.0.0.9", "protected-mode": "no"})
         v4, v6 = self.client(source="127.0.0.9"), self.client(source="127.0.0.9")
         v4.send(b"PROXY TCP4 192.0.2.1 192.0.2.9 40000 6379\r\n")
         v6.send(b"PROXY TCP6 2001:db8::1 2001:db8::9 40000 6379\r\n")
@@ -492,7 +492,7 @@ class Listeners(RestartTest):
     @pytest.mark.timing
     def test_header_that_arrives_after_the_restart(self):
         """The proxy waits five seconds for a header."""
-        self.start({"proxy-protocol-from": "127.0.0.9"})
+        self.start({"proxy-protocol-from": "127.0.0.9", "protected-mode": "no"})
         silent, partial = self.client(source="127.0.0.9"), self.client(source="127.0.0.9")
         header = b"PROXY TCP4 192.0.2.1 192.0.2.9 40000 6379\r\n"
         partial.send(header[:20])
@@ -516,6 +516,18 @@ class Listeners(RestartTest):
         self.assertEqual(serving_pid(self.unix_client(path)), self.proxy.pid)
         self.proxy.stop()
         self.assertFalse(os.path.exists(path))
+
+    @pytest.mark.previous_release
+    def test_upgrade_does_not_lock_out_remote_clients(self):
+        self.start({"bind": "0.0.0.0", "hot-restart-timeout": 3}, program=os.path.join(harness.PREVIOUS_BIN_DIR, "keyway-proxy"))
+        self.install(os.path.abspath(bin_path("keyway-proxy")))
+        self.assertFails("it would deny remote clients")
+        wait_for_failed_start(-signal.SIGKILL)
+        self.configure({"requirepass": "secret"})
+        self.proxy.client().ok("CONFIG", "SET", "hot-restart-timeout", FOREVER_S)
+        client = self.client()
+        self.restart()
+        self.assertEqual(serving_pid(client), self.proxy.pid)
 
     def test_bind_changes_to_a_wildcard_and_back(self):
         self.start({"requirepass": "secret"})

@@ -28,7 +28,7 @@ keyway_sentinel_password: "" # noqa: var-naming[no-role-prefix]
 # Load the built-in functions (leaderboards, rate limiters and queues) on every shard. See docs/develop/functions.md.
 keyway_library: true # noqa: var-naming[no-role-prefix]
 
-# Allow an empty keyway_requirepass. Any client that can reach a proxy then has full access.
+# Allow an empty keyway_requirepass, and turn off protected mode. Any client that can reach a proxy then has full access.
 keyway_proxy_open: false
 
 # Require applications to present a client certificate. Applies only if keyway_tls is set.

@@ -36,7 +36,7 @@ argument_specs:
         description: Load the built-in functions on every shard.
       keyway_proxy_open:
         type: bool
-        description: Allow an empty keyway_requirepass, which gives every client full access.
+        description: Allow an empty keyway_requirepass and turn off protected mode, which gives every client full access.
       keyway_proxy_client_certificates:
         type: bool
         description: Require applications to present a client certificate. Applies only if keyway_tls is set.

@@ -6,6 +6,16 @@
   vars:
     keyway_common_install: [keyway-cli, keyway-proxy]
 
+# The running version may reject this directive, so site.yml could not write it before.
+- name: Keep serving clients without a password
+  ansible.builtin.lineinfile:
+    path: /etc/keyway/proxy.conf
+    regexp: "^protected-mode "
+    line: protected-mode no
+    insertafter: "^bind "
+  diff: false
+  when: keyway_proxy_open | bool
+
 - name: Check whether the servers were upgraded
   ansible.builtin.stat:
     path: "{{ keyway_common_restart_marker }}"

@@ -52,5 +52,6 @@ spec:
   template: {{- include "keyway.podTemplate" (dict
     "root" . "component" "proxy" "selector" $selector "volumes" $volumes
     "args" (list "sh" "/etc/keyway/proxy.sh")
+    "env" (ternary dict (dict "KEYWAY_PROTECTED_MODE" "no") .Values.auth.requireClientPassword)
     "pod" (printf "terminationGracePeriodSeconds: %d" (add $values.drainSeconds (mul 3 $values.shutdownSeconds) 10))
     "container" (include "keyway.proxyContainer" .)) | nindent 4 }}
