@@ -16,6 +16,7 @@
 #include "base/alloc.h"
 #include "base/args.h"
 #include "base/clock.h"
+#include "base/digest.h"
 #include "base/resp/command.h"
 #include "base/tls/tls.h"
 #include "base/version.h"
@@ -96,6 +97,20 @@ static void collect_worker(struct kw_worker *worker, void *context) {
 
 /* ---- Fields that the proxy overrides, by section. */
 
+/*
+ * Clients compare run IDs to tell whether two connections reach the same data. All proxies see the same lowest node ID,
+ * whatever fails over or restarts. On the cluster port, each proxy is a node, and clients tell nodes apart by this ID.
+ */
+static void set_run_id(struct info *info) {
+    char digest[KW_SHA1_HEX + 1];
+    const char *id = info->server->info.run_id;
+    if (!info->shows_cluster && info->topology && info->topology->node_count > 0) {
+        kw_digest_sha1_hex(info->topology->nodes[0].id, KW_TOPO_ID_LEN, digest);
+        id = digest;
+    }
+    kw_info_merge_set(&info->text, "run_id", "%s", id);
+}
+
 static void set_server(struct info *info) {
     struct kw_info_merge *text = &info->text;
     const struct kw_server_info *process = &info->server->info;
@@ -109,7 +124,7 @@ static void set_server(struct info *info) {
     kw_info_merge_set(text, "os", "%s %s %s", os.sysname, os.release, os.machine);
     kw_info_merge_set(text, "process_id", "%d", (int)getpid());
     kw_info_merge_set(text, "process_supervised", "no");
-    kw_info_merge_set(text, "run_id", "%s", process->run_id);
+    set_run_id(info);
     kw_info_merge_set(text, "tcp_port", "%u", port);
     kw_info_merge_set(text, "server_time_usec", "%llu", (unsigned long long)kw_clock_wall_us());
     kw_info_merge_set(text, "uptime_in_seconds", "%llu", (unsigned long long)up_s);

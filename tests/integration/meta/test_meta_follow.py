@@ -432,7 +432,7 @@ class Registration(FollowTest):
         found = self.listed()
         for proxy, address, workers in ((one, addresses[0], 1), (two, addresses[1], 3)):
             self.assertEqual(found[address]["workers"], workers)
-            self.assertEqual(found[address]["id"], proxy.info("server")["run_id"])
+            self.assertEqual(found[address]["id"], proxy.info("metadata")["proxy_id"])
             self.assertEqual(found[address]["version"], proxy.info("keyway")["keyway_version"])
         # The next heartbeat reports the map version.
         wait_until(lambda: {entry["map_version"] for entry in self.listed().values()} == {self.map_version()}, 15, "their versions")

@@ -292,7 +292,7 @@ class CrossSlotFeatures(harness.ReferenceTest):
         script = "redis.call('GET', ARGV[2]) return {err = ARGV[1]}"
         with proxy.client() as c:
             harness.wait_until(lambda: c("SMOVE", self.a, self.b, "x") == 0, what="cross-slot writes to be enabled")
-            error = "KWSUSPENDED invalid-%s.0.80" % proxy.info()["run_id"][:12]
+            error = "KWSUSPENDED invalid-%s.0.80" % proxy.info("metadata")["proxy_id"][:12]
             for _ in range(0x80):
                 self.assertError(c("EVAL", script, 1, self.a, error, self.a), error)
 
