@@ -10,6 +10,7 @@
 #include <string.h>
 
 #include "base/error.h"
+#include "cluster/acl/counterpart.h"
 #include "cluster/catalog/lock_arguments.h"
 #include "cluster/keyspace/name_rule.h"
 #include "cluster/keyspace/namespace.h"
@@ -190,12 +191,21 @@ bool kw_acl_check_allows_script_database(const struct kw_selector *selector, uns
 
 /* ---- entry points */
 
+/* Returns the command or its counterpart if the selector denies it, and otherwise NULL. */
+static const struct kw_command *find_denied_command(const struct kw_selector *selector, const struct kw_command *cmd,
+                                                    const struct kw_arg *argv, size_t argc) {
+    if (!kw_selector_allows_command(selector, cmd, argc > 1 ? &argv[1] : NULL)) return cmd;
+    const struct kw_command *counterpart = kw_acl_counterpart_find(cmd, argv, argc);
+    return counterpart && !kw_selector_allows_command(selector, counterpart, NULL) ? counterpart : NULL;
+}
+
 static void check_selector(struct check *check) {
     const struct kw_command *cmd = check->cmd;
     if (cmd->flags & KW_CMD_NO_AUTH) return;
     if (check->selector->limits_databases) check_databases(check);
-    if (!kw_selector_allows_command(check->selector, cmd, check->argc > 1 ? &check->argv[1] : NULL)) {
-        deny(check, KW_DENIED_COMMAND, (struct kw_arg){cmd->name, cmd->name_len}, 0);
+    const struct kw_command *denied = find_denied_command(check->selector, cmd, check->argv, check->argc);
+    if (denied) {
+        deny(check, KW_DENIED_COMMAND, (struct kw_arg){denied->name, denied->name_len}, 0);
         return;
     }
     if (!check->selector->all_keys) (cmd->origin == KW_COMMAND_OWN ? check_locks : check_keys)(check);
@@ -252,7 +262,7 @@ bool kw_acl_check_administers_locks(const struct kw_user *user) {
     const struct kw_command *force = kw_command_lookup_sub(kw_command_lookup("lock", 4), "force", 5);
     for (size_t i = 0; i < user->selector_count; i++) {
         const struct kw_selector *selector = &user->selectors[i];
-        if (selector->all_keys && kw_selector_allows_command(selector, force, NULL)) return true;
+        if (selector->all_keys && !find_denied_command(selector, force, NULL, 0)) return true;
     }
     return false;
 }

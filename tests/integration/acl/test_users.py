@@ -264,9 +264,36 @@ class Permissions(UsersTest):
             for text in ("KEYWAY CLIENTS", "CONFIG SET timeout 0", "CLIENT KILL ID 1", "LOCK FORCE a", "ACL SETUSER ann +@all"):
                 self.assertError(c(*text.split()), NO_COMMAND)
         self.assertLessEqual(set(self.admin("ACL", "CAT", "keyway")) - set(self.admin("ACL", "CAT", "admin")), {b"keyway", b"lock|force"})
-        c = self.user("+keyway|clients")
+        c = self.user("+keyway|clients +client|list")
         c.ok("KEYWAY", "CLIENTS")
         self.assertError(c("KEYWAY", "SLOWLOG", "RESET"), NO_COMMAND)
+
+    @pytest.mark.core
+    def test_admin_commands_need_the_permission_that_they_resemble(self):
+        def denial(*command):
+            return self.admin.ok("ACL", "DRYRUN", "ann", *command).decode()
+
+        for name, commands in {
+            "config|set": "CONFIG SET a b, CONFIG DEL a, NODECONFIG DEL a, FAMILY SET a b, FAMILY LEARN a b, FAMILY DEL a",
+            "config|get": "CONFIG GET a, LINEAR CONFIG GET a, NODECONFIG LIST, FAMILY LIST",
+            "shutdown": "DRAIN START, DRAIN CANCEL, UPGRADE",
+            "cluster|setslot": "REBALANCE, RESHARD 1, CANCEL move, PAUSE move, RESUME move",
+            "cluster|failover": "FAILOVER PAUSE, FAILOVER RESUME",
+            "client|list": "CLIENTS",
+            "slowlog|get": "SLOWLOG GET, CULPRITS, HOTKEYS, LOG",
+            "info": "METRICS, linear status",
+        }.items():
+            for command in commands.split(", "):
+                self.user("+@all ~* -" + name)
+                self.assertIn("the '%s' command" % name, denial("KEYWAY", *command.split()), command)
+                self.user("+keyway +" + name)
+                self.assertEqual(denial("KEYWAY", *command.split()), "OK", command)
+
+        c = self.user("+keyway +lock ~*")
+        for line in self.admin("KEYWAY", "HELP")[3:-2:2]:
+            self.assertError(c("KEYWAY", *line.split()[:2]), NO_COMMAND)
+        self.assertError(c("LOCK", "FORCE", "a"), NO_COMMAND)
+        c.ok("KEYWAY", "HELP")
 
     def test_statistics_do_not_reveal_other_users(self):
         self.user("+@all ~*", "billing").ok("EVAL", harness.LUA_BUSY + "busy(0.05)", 1, "invoice:1")
