@@ -26,6 +26,7 @@
 #include "base/error.h"
 #include "base/json.h"
 #include "base/log_tail.h"
+#include "base/printable.h"
 #include "base/version.h"
 #include "base/warning.h"
 
@@ -266,27 +267,20 @@ static bool within_rate(enum kw_log_level level) {
     return atomic_fetch_add(&rates[level].lines, 1) < limit;
 }
 
-/* Replaces control characters to prevent injection of log lines or journal fields. */
-static const char *sanitize(char *text) {
-    for (char *at = text; *at; at++) {
-        if ((unsigned char)*at < ' ') *at = '?';
-    }
-    return text;
-}
-
 KW_PRINTF(3, 0) static void write_line(const char *subject, enum kw_log_level level, const char *fmt, va_list args) {
-    char text[TEXT_SIZE], about[SUBJECT_SIZE];
+    char raw[TEXT_SIZE], text[TEXT_SIZE], about[SUBJECT_SIZE];
     atomic_fetch_add(&warnings, level == KW_LOG_WARNING);
     if (!within_rate(level)) {
         atomic_fetch_add(&over_rate, 1);
         atomic_fetch_add(&dropped, 1);
         return;
     }
-    snprintf(about, sizeof(about), "%s", subject ? subject : "");
-    size_t len = subject ? (size_t)snprintf(text, sizeof(text), "%s: ", about) : 0;
-    vsnprintf(text + len, sizeof(text) - len, fmt, args);
+    kw_printable_copy(about, sizeof(about), kw_arg_of(subject ? subject : ""));
+    size_t len = subject ? (size_t)snprintf(raw, sizeof(raw), "%s: ", about) : 0;
+    vsnprintf(raw + len, sizeof(raw) - len, fmt, args);
+    kw_printable_copy(text, sizeof(text), kw_arg_of(raw)); /* a client's text must not forge a line or a field */
     report_lost();
-    if (emit(&(struct line){level, subject ? sanitize(about) : NULL, sanitize(text)}, false)) return;
+    if (emit(&(struct line){level, subject ? about : NULL, text}, false)) return;
     atomic_store(&log_lost_errno, errno);
     atomic_fetch_add(&log_lost, 1);
     atomic_fetch_add(&dropped, 1);

@@ -37,7 +37,7 @@ void kw_log_set_format(enum kw_log_format format);
 void kw_log_set_rate(unsigned lines_per_s);
 bool kw_log_enabled(enum kw_log_level level);
 
-/* Writes one line; control characters in the text are replaced by '?'. Thread-safe. */
+/* Writes one line; the text is quoted as printable.h describes. Thread-safe. */
 void kw_log(enum kw_log_level level, const char *fmt, ...) KW_PRINTF(2, 3);
 
 /* Like kw_log, with a prefix such as "node 10.0.0.7:7001". JSON and the journal also record `subject` as a field. */

@@ -11,6 +11,7 @@
 
 #include "base/alloc.h"
 #include "base/config/internal.h"
+#include "base/printable.h"
 #include "base/secret.h"
 
 #define NAME_MAX_LEN 63 /* longest name of a directive; also limits the table in edit_distance() */
@@ -19,15 +20,14 @@
 
 int kw_config_fail(struct kw_config_error *err, int code, const char *fmt, ...) {
     if (!err) return code;
+    char text[sizeof(err->text)];
     va_list args;
     va_start(args, fmt);
-    int n = vsnprintf(err->text, sizeof(err->text), fmt, args);
+    int n = vsnprintf(text, sizeof(text), fmt, args);
     va_end(args);
-    if (n < 0) err->text[0] = '\0';
-    kw_secret_mask_urls(err->text);
-    for (char *c = err->text; *c; c++) {
-        if ((unsigned char)*c < ' ' || *c == 0x7f) *c = '?';
-    }
+    if (n < 0) text[0] = '\0';
+    kw_secret_mask_urls(text);
+    kw_printable_copy(err->text, sizeof(err->text), kw_arg_of(text));
     return code;
 }
 

@@ -18,8 +18,8 @@
 #include "base/args.h"
 #include "base/config/internal.h"
 #include "base/error.h"
-#include "base/file.h"
 #include "base/secret.h"
+#include "base/text_file.h"
 
 #define WHERE_MAX 300
 
@@ -157,8 +157,7 @@ static int load_lines(struct kw_config *cfg, const struct source *source, const 
     int rc = 0;
     if (text_len > KW_CONFIG_FILE_MAX)
         return kw_config_fail(err, KW_ELIMIT, "%.200s: larger than %zu bytes", source->name, KW_CONFIG_FILE_MAX);
-    size_t skip = kw_starts_with(text, text_len, KW_CONFIG_BOM) ? strlen(KW_CONFIG_BOM) : 0;
-    for (struct kw_arg rest = {text + skip, text_len - skip}; rc == 0 && rest.len > 0;) {
+    for (struct kw_arg rest = {text, text_len}; rc == 0 && rest.len > 0;) {
         char where[WHERE_MAX];
         snprintf(where, sizeof(where), "%.250s:%zu", source->name, ++number);
         rc = load_line(cfg, source, where, kw_config_syntax_skip_indent(kw_arg_cut(&rest, '\n')), err);
@@ -167,18 +166,12 @@ static int load_lines(struct kw_config *cfg, const struct source *source, const 
 }
 
 int kw_config_file_read_fd(int fd, const char *name, char **data, size_t *len, struct kw_config_error *err) {
-    char *text = kw_malloc(KW_CONFIG_FILE_MAX + 1); /* a buffer that grows would leave copies of secrets behind */
-    ssize_t got = kw_file_read_fd(fd, text, KW_CONFIG_FILE_MAX + 1);
-    if (got < 0 || (size_t)got > KW_CONFIG_FILE_MAX) {
-        int rc = got < 0
-                     ? kw_config_fail(err, KW_EIO, "cannot read '%.200s': %s", name, strerror(errno))
-                     : kw_config_fail(err, KW_ELIMIT, "'%.200s' is larger than %zu bytes", name, KW_CONFIG_FILE_MAX);
-        kw_free(text);
-        return rc;
-    }
-    text[got] = '\0';
-    *data = text;
-    *len = (size_t)got;
+    char why[KW_TEXT_FILE_WHY_SIZE];
+    struct kw_str text;
+    int rc = kw_text_file_read(fd, KW_CONFIG_FILE_MAX, &text, why);
+    if (rc) return kw_config_fail(err, rc, "cannot read '%.200s': %s", name, why);
+    *data = text.data;
+    *len = text.len;
     return 0;
 }
 

@@ -9,7 +9,6 @@
 #include "base/str.h"
 
 #define KW_CONFIG_WHY_MAX 320
-#define KW_CONFIG_BOM     "\xef\xbb\xbf" /* the byte order mark, which some editors put at the start of a file */
 
 enum { KW_CONFIG_NUMBER_SIZE = 32 }; /* bytes for a formatted number */
 
@@ -35,7 +34,7 @@ struct kw_config {
 
 /* ---- config.c ---- */
 
-/* Sets the error text, in which control characters become '?', and returns `code`. */
+/* Sets the error text, quoted as base/printable.h describes, and returns `code`. */
 KW_PRINTF(3, 4) int kw_config_fail(struct kw_config_error *err, int code, const char *fmt, ...);
 /* Returns the directive closest to a misspelled name, or NULL if none is close. */
 const char *kw_config_suggest(const struct kw_config *cfg, const char *name, size_t len);

@@ -5,13 +5,14 @@
 #include "base/args.h"
 #include "base/config/internal.h"
 #include "base/error.h"
+#include "base/utf8.h"
 
 static bool needs_quotes(struct kw_arg token) {
     for (size_t i = 0; i < token.len; i++) {
         unsigned char c = (unsigned char)token.data[i];
         if (c <= ' ' || c == 0x7f || c == '"' || c == '\'') return true;
     }
-    return token.len == 0;
+    return token.len == 0 || !kw_utf8_is_text(token);
 }
 
 void kw_config_syntax_append_token(struct kw_str *out, struct kw_arg token) {
@@ -20,6 +21,7 @@ void kw_config_syntax_append_token(struct kw_str *out, struct kw_arg token) {
         kw_str_append(out, token.data, token.len);
         return;
     }
+    bool is_binary = !kw_utf8_is_text(token); /* the file must stay readable as text */
     kw_str_append_text(out, "\"");
     for (size_t i = 0; i < token.len; i++) {
         unsigned char c = (unsigned char)token.data[i];
@@ -27,7 +29,7 @@ void kw_config_syntax_append_token(struct kw_str *out, struct kw_arg token) {
         if (at) {
             kw_str_printf(out, "\\%c", letters[at - escaped]);
         } else {
-            kw_str_printf(out, c < ' ' || c == 0x7f ? "\\x%02x" : "%c", c);
+            kw_str_printf(out, c < ' ' || c == 0x7f || (is_binary && c > 0x7f) ? "\\x%02x" : "%c", c);
         }
     }
     kw_str_append_text(out, "\"");

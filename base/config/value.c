@@ -130,6 +130,11 @@ static int parse_scalar(struct kw_config_parser *p, const struct kw_arg *token) 
 
 /* ---- lists and tables ---- */
 
+/* As in Redis, a comment cannot follow a value. Taking its words for more values would go unnoticed. */
+static int reject_comment(struct kw_config_parser *p) {
+    return REJECT(p, KW_EINVALID, "a comment cannot follow a value (put comments on their own line)");
+}
+
 static int parse_list(struct kw_config_parser *p, const struct kw_arg *tokens, size_t count) {
     KW_ASSERT(p->row->type == KW_CONFIG_LIST);
     struct kw_str list = {0};
@@ -138,7 +143,7 @@ static int parse_list(struct kw_config_parser *p, const struct kw_arg *tokens, s
         for (const char *cursor = tokens[i].data, *item;
              rc == 0 && (item = kw_config_syntax_next_item(&cursor, &len));) {
             kw_str_printf(&list, "%s%.*s", list.len ? " " : "", (int)len, item);
-            rc = validate(p, list.data + list.len - len);
+            rc = item[0] == '#' ? reject_comment(p) : validate(p, list.data + list.len - len);
         }
     }
     p->value.text = list.data ? list.data : kw_strdup("");
@@ -241,6 +246,8 @@ static int parse_table(struct kw_config_parser *p, const struct kw_arg *tokens, 
         explicit_bzero(p->value.text, strlen(p->value.text)); /* a lone "" clears the table */
         return 0;
     }
+    for (size_t i = 0; i < count; i++) /* a pattern or a password's hash may start with # */
+        if (kw_arg_equals(tokens[i], "#")) return reject_comment(p);
     size_t width = p->row->shape ? strlen(p->row->shape) : count;
     if (count % width != 0)
         return REJECT(p, KW_EINVALID, "wrong number of arguments: expected %zu per entry, got %zu", width, count);

@@ -5,6 +5,7 @@
  */
 #include "base/resp/json.h"
 
+#include "base/printable.h"
 #include "base/resp/resp.h"
 
 enum { DEPTH_MAX = 16 };
@@ -16,9 +17,13 @@ static bool needs_escaping(struct kw_arg text) {
     return false;
 }
 
+/* The status page shows these strings, and some of them come from clients. */
 static void append_string(struct kw_str *out, struct kw_arg text) {
     if (needs_escaping(text)) {
-        kw_json_append(out, kw_json_bytes(text.data, text.len));
+        struct kw_str shown = {0};
+        kw_printable_append(&shown, text);
+        kw_json_append(out, kw_json_bytes(shown.data, shown.len));
+        kw_str_deinit(&shown);
         return;
     }
     kw_str_append(out, "\"", 1);

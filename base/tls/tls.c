@@ -18,8 +18,9 @@
 #include "base/config/config.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "base/text_file.h"
 
-enum { HANDSHAKE_TIMEOUT_MS = 10000 };
+enum { HANDSHAKE_TIMEOUT_MS = 10000, PEM_BYTES_MAX = 64 * 1024 * 1024 };
 enum { SESSION_CACHE_SIZE = 20480, SESSION_TIMEOUT_S = 300 }; /* as in Redis */
 
 struct loaded {
@@ -102,11 +103,37 @@ static bool set_ciphers(struct build *build) {
     return true;
 }
 
+/* Passes a PEM file to `load`, which returns NULL or the reason why it has failed. */
+static bool load_pem(struct build *build, const char *what, const char *path, const char *(*load)(SSL_CTX *, BIO *)) {
+    char why[KW_TEXT_FILE_WHY_SIZE];
+    struct kw_str text;
+    if (kw_text_file_read_path(path, PEM_BYTES_MAX, &text, why)) return build_error(build, what, path, why);
+    BIO *pem = BIO_new_mem_buf(text.data, (int)text.len);
+    const char *reason = pem ? load(build->ctx, pem) : kw_tls_reason();
+    BIO_free(pem);
+    kw_text_file_wipe(&text);
+    return !reason || build_error(build, what, path, reason);
+}
+
+static const char *load_authorities(SSL_CTX *ctx, BIO *pem) {
+    STACK_OF(X509_INFO) *entries = PEM_X509_INFO_read_bio(pem, NULL, NULL, "");
+    if (!entries) return kw_tls_reason();
+    X509_STORE *store = SSL_CTX_get_cert_store(ctx);
+    bool is_added = true, has_any = false;
+    for (int i = 0; is_added && i < sk_X509_INFO_num(entries); i++) {
+        const X509_INFO *entry = sk_X509_INFO_value(entries, i);
+        has_any |= entry->x509 || entry->crl;
+        is_added = (!entry->x509 || X509_STORE_add_cert(store, entry->x509)) &&
+                   (!entry->crl || X509_STORE_add_crl(store, entry->crl));
+    }
+    sk_X509_INFO_pop_free(entries, X509_INFO_free);
+    if (!is_added) return kw_tls_reason();
+    return has_any ? NULL : "it has no certificate in PEM format";
+}
+
 static bool set_ca_certs(struct build *build) {
     const char *file = tls.settings->ca_cert_file, *dir = tls.settings->ca_cert_dir;
-    if (is_set(file) && !SSL_CTX_load_verify_file(build->ctx, file)) {
-        return build_error(build, "CA certificate", file, kw_tls_reason());
-    }
+    if (is_set(file) && !load_pem(build, "CA certificate", file, load_authorities)) return false;
     /* OpenSSL reads the directory only during handshakes, so check it now. */
     if (is_set(dir) && (access(dir, X_OK) != 0 || !SSL_CTX_load_verify_dir(build->ctx, dir))) {
         return build_error(build, "CA directory", dir, "cannot be opened");
@@ -128,21 +155,36 @@ static int passphrase_cb(char *out, int size, int writing KW_UNUSED, void *ctx) 
     return len < size ? len : -1;
 }
 
+static const char *load_key(SSL_CTX *ctx, BIO *pem) {
+    struct passphrase passphrase = {.text = tls.settings->key_pass};
+    EVP_PKEY *key = PEM_read_bio_PrivateKey(pem, NULL, passphrase_cb, &passphrase);
+    bool is_loaded = key && SSL_CTX_use_PrivateKey(ctx, key) == 1;
+    EVP_PKEY_free(key);
+    if (is_loaded) return NULL;
+    const char *reason = kw_tls_reason();
+    return passphrase.requested ? "wrong or missing passphrase" : reason;
+}
+
+/* The file has this host's certificate, and then any intermediate ones. */
+static const char *load_chain(SSL_CTX *ctx, BIO *pem) {
+    X509 *cert = PEM_read_bio_X509_AUX(pem, NULL, passphrase_cb, NULL);
+    bool is_loaded = cert && SSL_CTX_use_certificate(ctx, cert) == 1;
+    X509_free(cert);
+    while (is_loaded && (cert = PEM_read_bio_X509(pem, NULL, passphrase_cb, NULL))) {
+        is_loaded = SSL_CTX_add1_chain_cert(ctx, cert) == 1;
+        X509_free(cert);
+    }
+    if (!is_loaded || ERR_GET_REASON(ERR_peek_last_error()) != PEM_R_NO_START_LINE) return kw_tls_reason();
+    ERR_clear_error(); /* that was the end of the file */
+    return NULL;
+}
+
 static bool set_identity(struct build *build, const struct kw_tls_identity *identity) {
     const char *cert = identity->cert_file, *key = identity->key_file;
-    struct passphrase passphrase = {.text = tls.settings->key_pass};
     if (!is_set(cert)) return true;
     if (!is_set(key)) return build_error(build, "certificate", cert, "no private key is configured");
-    SSL_CTX_set_default_passwd_cb(build->ctx, passphrase_cb);
-    SSL_CTX_set_default_passwd_cb_userdata(build->ctx, &passphrase);
-    bool loaded = SSL_CTX_use_PrivateKey_file(build->ctx, key, SSL_FILETYPE_PEM) == 1;
-    SSL_CTX_set_default_passwd_cb_userdata(build->ctx, NULL);
-    if (!loaded) {
-        return build_error(build, "private key", key,
-                           passphrase.requested ? "wrong or missing passphrase" : kw_tls_reason());
-    }
-    if (SSL_CTX_use_certificate_chain_file(build->ctx, cert) != 1)
-        return build_error(build, "certificate", cert, kw_tls_reason());
+    if (!load_pem(build, "private key", key, load_key) || !load_pem(build, "certificate", cert, load_chain))
+        return false;
     return SSL_CTX_check_private_key(build->ctx) ||
            build_error(build, "private key", key, "does not match the certificate");
 }

@@ -1,10 +1,13 @@
 /* `keyway-cli assess`: reads the output of MONITOR from a server or a file, and reports how Keyway would serve it. */
 #include <errno.h>
+#include <fcntl.h>
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <unistd.h>
 
 #include "base/clock.h"
+#include "base/text_file.h"
 #include "cli/assess/findings.h"
 #include "cli/command/command.h"
 #include "cli/connect/link.h"
@@ -24,16 +27,17 @@ static struct {
 
 /* ---- A saved capture */
 
+static void add_line(void *capture, char *line, size_t len) {
+    kw_capture_add_line(capture, line, len);
+}
+
 static bool read_file(struct kw_capture *capture, const char *path) {
-    FILE *file = strcmp(path, "-") == 0 ? stdin : fopen(path, "re");
-    if (!file) return kw_report_error("Cannot open %s: %s.", path, strerror(errno));
-    char *line = NULL;
-    size_t size = 0;
-    for (ssize_t len; (len = getline(&line, &size, file)) > 0;) kw_capture_add_line(capture, line, (size_t)len);
-    int error = ferror(file) ? errno : 0;
-    free(line);
-    (void)fclose(file);
-    if (error) return kw_report_error("Cannot read %s: %s.", path, strerror(error));
+    char why[KW_TEXT_FILE_WHY_SIZE];
+    int fd = strcmp(path, "-") == 0 ? STDIN_FILENO : open(path, O_RDONLY | O_CLOEXEC);
+    if (fd < 0) return kw_report_error("Cannot open %s: %s.", path, strerror(errno));
+    int rc = kw_text_file_each_line(fd, SIZE_MAX, add_line, capture, why);
+    (void)close(fd);
+    if (rc != 0) return kw_report_error("Cannot read %s: %s.", path, why);
     if (capture->commands > 0) return true;
     return kw_report_error("%s has no commands. To create a capture, run `timeout 10 redis-cli monitor > FILE`.", path);
 }

@@ -203,8 +203,7 @@ void kw_capture_finish(struct kw_capture *capture) {
 
 /* Returns true for an empty line, and for the reply to MONITOR itself. */
 static bool is_filler(const char *text, size_t len) {
-    return len == 0 || text[0] == '\n' || text[0] == '\r' || kw_starts_with(text, len, "OK") ||
-           kw_starts_with(text, len, "+OK");
+    return len == 0 || kw_starts_with(text, len, "OK") || kw_starts_with(text, len, "+OK");
 }
 
 void kw_capture_add_line(struct kw_capture *capture, char *text, size_t len) {

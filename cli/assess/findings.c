@@ -14,7 +14,7 @@ enum { ROWS = 10, NAMES_LISTED = 3, REASONS_MAX = 64, NAME_BYTES = 100 };
 /* Escapes the bytes that a terminal cannot show, and shortens a long name. Returns `out`. */
 static const char *format_name(char out[KW_CLI_TEXT_SIZE], struct kw_arg name) {
     struct kw_str shown = {0};
-    kw_cli_naming_escape(&shown, name.data, name.len, NAME_BYTES);
+    kw_cli_naming_shorten(&shown, name.data, name.len, NAME_BYTES);
     kw_cli_format_text(out, "%s", shown.len > 0 ? shown.data : "\"\"");
     kw_str_deinit(&shown);
     return out;

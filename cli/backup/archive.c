@@ -17,6 +17,7 @@
 #include "base/digest.h"
 #include "base/file.h"
 #include "base/random.h"
+#include "base/text_file.h"
 #include "base/version.h"
 #include "cli/backup/progress.h"
 #include "cli/backup/restore_key.h"
@@ -263,8 +264,15 @@ bool kw_archive_open(struct kw_archive *archive) {
     if (fd < 0)
         return kw_report_error("'%s' is not a complete backup, because its " MANIFEST " cannot be read: %s.",
                                archive->path, strerror(errno));
-    archive->manifest = json_loadfd(fd, 0, NULL);
+    char why[KW_TEXT_FILE_WHY_SIZE];
+    struct kw_str text;
+    int rc = kw_text_file_read(fd, SIZE_MAX, &text, why);
     (void)close(fd);
+    if (rc != 0)
+        return kw_report_error("Cannot read '%s/" MANIFEST "': %s. This backup cannot be restored without it.",
+                               archive->path, why);
+    archive->manifest = json_loadb(text.data, text.len, 0, NULL);
+    kw_text_file_wipe(&text);
     if (number_of(archive->manifest, "format") > FORMAT)
         return kw_report_error("The backup in '%s' was written by Keyway %s. Use keyway-cli of that version or later.",
                                archive->path, kw_archive_text(archive->manifest, "keyway_version"));

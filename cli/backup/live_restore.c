@@ -166,7 +166,7 @@ static enum verdict judge_reply(struct restore *restore, const struct key *key, 
     if (!kw_backup_shards_accept(&restore->shards, reply->str)) return REJECTED;
 
     struct kw_str name = {0};
-    kw_cli_naming_escape(&name, key->name.data, key->name.len, NAME_SHOWN_BYTES);
+    kw_cli_naming_shorten(&name, key->name.data, key->name.len, NAME_SHOWN_BYTES);
     kw_report_key_error("Cannot restore '%s' on node %s: %s", name.len > 0 ? name.data : "", node->name, reply->str);
     kw_str_deinit(&name);
     return STOPPED;
@@ -408,7 +408,7 @@ static bool attempt_segment(struct kw_backup_shards *shards, void *ctx) {
 static void list_key(const struct key *key) {
     struct kw_str text = {0};
     kw_str_printf(&text, "  %-7s  ", outcomes[key->outcome].action);
-    kw_cli_naming_escape(&text, key->name.data, key->name.len, NAME_SHOWN_BYTES);
+    kw_cli_naming_shorten(&text, key->name.data, key->name.len, NAME_SHOWN_BYTES);
     if (key->database > 0) kw_str_printf(&text, " (database %u)", key->database);
     kw_report_progress("%s", text.data);
     kw_str_deinit(&text);

@@ -74,14 +74,16 @@ static void lines_print(FILE *out, const char *text, bool first_only) {
 
 /* ---- options and environment */
 
-static void redis_password_print(FILE *out, const char *role) {
+static void redis_password_print(FILE *out, bool is_source) {
     (void)fputs("\nEnvironment:\n", out);
-    kw_cli_help_row(out, KW_CLI_PASSWORD_ENV, OPTION_COLUMN,
-                    KW_CLI_TEXT("Password for %s", role != NULL ? role : "the Redis nodes"));
+    if (is_source)
+        kw_cli_help_row(out, "KEYWAY_SOURCE_PASSWORD", OPTION_COLUMN, "Password for the source");
+    else
+        kw_cli_help_row(out, KW_CLI_PASSWORD_ENV, OPTION_COLUMN, "Password for the Redis nodes");
 }
 
 static void environment_print(FILE *out) {
-    redis_password_print(out, NULL);
+    redis_password_print(out, false);
     kw_cli_help_row(out, KW_CLI_USER_ENV, OPTION_COLUMN, "ACL user that this password belongs to");
     kw_cli_help_row(out, "KEYWAY_META_SECRET", OPTION_COLUMN, "Secret of the metadata service");
     kw_cli_help_row(out, "KEYWAY_REQUIREPASS", OPTION_COLUMN, "Password of the proxy's default user");
@@ -184,7 +186,7 @@ void kw_cli_help_print(FILE *out, const char *name, const struct kw_cli_command 
 
     options_print(out, command);
     const struct kw_cli_option *login = kw_cli_args_find(command->options, "--username");
-    if (login != NULL && kw_cli_option_applies(login, command->bit)) redis_password_print(out, page->redis_role);
+    if (login != NULL && kw_cli_option_applies(login, command->bit)) redis_password_print(out, page->has_source);
     if (command->interrupted != NULL) {
         (void)fputs("\nAfter Ctrl-C:\n  ", out);
         words_print(out, command->interrupted, strlen(command->interrupted), 2);

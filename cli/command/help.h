@@ -4,6 +4,7 @@
  */
 #pragma once
 
+#include <stdbool.h>
 #include <stdio.h>
 
 /* The text of one page. Fields marked optional may be NULL. */
@@ -14,7 +15,7 @@ struct kw_cli_help_page {
     const char *description; /* paragraphs, wrapped when printed; an indented line is printed unchanged */
     const char *examples;    /* shell lines, printed unchanged; NULL if an action is required */
     const char *exit_codes;  /* optional: one code per line */
-    const char *redis_role;  /* optional: the servers that KEYWAY_CLUSTER_PASSWORD is for, if not the cluster's nodes */
+    bool has_source;         /* its login is for the source of an import, not for the cluster's nodes */
 };
 
 /* Every page. The actions of a command directly follow it. The last entry has no name. */

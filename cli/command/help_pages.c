@@ -587,7 +587,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
      .exit_codes = "0  Keyway supports all commands that were found\n"
                    "1  The server or the file cannot be read\n"
                    "3  Keyway would reject some commands",
-     .redis_role = "the source, if it has none of its own"},
+     .has_source = true},
 
     {"import", "Migrate data from a running Redis server or cluster", .usage = "SOURCE [options]",
      .description = "Copies the keys and functions of SOURCE (HOST:PORT) into Keyway, verifies them, and replicates "
@@ -605,7 +605,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
      .exit_codes = "0  All keys are copied and replicated. With --switch, SOURCE is read-only.\n"
                    "1  The import or the cutover failed, or the cutover was already done\n"
                    "3  --dry-run found something that cannot be copied",
-     .redis_role = "the source, if it has none of its own"},
+     .has_source = true},
 
     {"import verify", "Compare the source of an import with Keyway", .usage = "SOURCE [options]",
      .description = "Compares every key's value and TTL, the groups and pending entries of streams, and the "
@@ -613,7 +613,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                     "running import.",
      .examples = "# Check the copy after the cutover\n"
                  "keyway-cli import verify 10.0.0.5:6379 --proxy 10.0.0.1:7379",
-     .redis_role = "the source, if it has none of its own",
+     .has_source = true,
      .exit_codes = "0  Both sides are equal, and Keyway's replicas have the data\n"
                    "1  The comparison failed\n"
                    "3  Keys or functions differ"},

@@ -30,7 +30,6 @@ static void environment_read(void) {
     const char *redis_user = redis_password != NULL && redis_password[0] != '\0'
                                  ? kw_connect_options_getenv("KEYWAY_CLUSTER_USERNAME")
                                  : NULL;
-    const char *source_password = getenv("KEYWAY_SOURCE_PASSWORD");
     char *meta_secret = kw_connect_options_getenv("KEYWAY_META_SECRET");
     credentials = (struct kw_cli_credentials){
         .meta_secret = meta_secret != NULL ? meta_secret : getenv("KEYWAY_SECRET"), /* as in keyway-meta */
@@ -38,7 +37,7 @@ static void environment_read(void) {
         .proxy = {.peer = KW_TLS_PROXIES,
                   .user = proxy_user,
                   .password = getenv(proxy_user != NULL ? "KEYWAY_PROXY_PASSWORD" : "KEYWAY_REQUIREPASS")},
-        .source = {.password = source_password != NULL ? source_password : redis_password},
+        .source = {.password = getenv("KEYWAY_SOURCE_PASSWORD")},
         .target = {.password = getenv("KEYWAY_TARGET_PASSWORD")},
     };
 }

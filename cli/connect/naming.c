@@ -5,17 +5,15 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/printable.h"
 #include "cli/connect/link.h"
 #include "cli/lib/report.h"
 #include "cluster/keyspace/family_change.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/redis_reply.h"
 
-void kw_cli_naming_escape(struct kw_str *out, const char *name, size_t len, size_t max_len) {
-    for (size_t i = 0; i < len && i < max_len; i++) {
-        bool plain = name[i] > ' ' && name[i] <= '~' && name[i] != '\\';
-        kw_str_printf(out, plain ? "%c" : "\\x%02x", (unsigned char)name[i]);
-    }
+void kw_cli_naming_shorten(struct kw_str *out, const char *name, size_t len, size_t max_len) {
+    kw_printable_append(out, (struct kw_arg){name, len < max_len ? len : max_len});
     if (len > max_len) kw_str_append_text(out, "...");
 }
 
@@ -25,7 +23,7 @@ void kw_cli_naming_format(struct kw_str *out, const char *name, size_t len, size
     struct kw_arg client_name = space != NULL ? kw_namespace_restore(space, name, len, buffer) : (struct kw_arg){0};
     struct kw_arg shown =
         client_name.data != NULL ? client_name : kw_family_patterns_strip_learned((struct kw_arg){name, len});
-    kw_cli_naming_escape(out, shown.data, shown.len, max_len);
+    kw_cli_naming_shorten(out, shown.data, shown.len, max_len);
     if (client_name.data != NULL && space->database > 0) kw_str_printf(out, " (database %u)", space->database);
     kw_free(buffer);
 }

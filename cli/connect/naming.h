@@ -7,13 +7,11 @@
 #include "base/str.h"
 #include "cluster/keyspace/families.h"
 
-/* Appends a name. Truncates it to `max_len` bytes, and escapes unprintable bytes as \xNN. */
-void kw_cli_naming_escape(struct kw_str *out, const char *name, size_t len, size_t max_len);
+/* Appends a name. Truncates it to `max_len` bytes, and quotes it (base/printable.h). */
+void kw_cli_naming_shorten(struct kw_str *out, const char *name, size_t len, size_t max_len);
 
 /* Does the same for a stored key's name as clients see it, and appends its database unless that is 0. */
 void kw_cli_naming_format(struct kw_str *out, const char *name, size_t len, size_t max_len);
-/* Does the same for a name that is already the application's. */
-void kw_cli_naming_escape(struct kw_str *out, const char *name, size_t len, size_t max_len);
 
 /* The settings that determine stored key names (cluster/keyspace/namespace.h), as a proxy reports them. */
 struct kw_cli_naming {

@@ -7,14 +7,14 @@
  */
 #include "cli/connect/target.h"
 
-#include <errno.h>
+#include <ctype.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/error.h"
-#include "base/file.h"
+#include "base/text_file.h"
 #include "cli/connect/credentials.h"
 #include "cli/connect/options.h"
 #include "cli/lib/local_state.h"
@@ -25,14 +25,19 @@
 #define DEFAULT_PROXY "127.0.0.1:7379"
 
 int kw_cli_target_read_secret(const char *path, char secret[KW_CLI_SECRET_MAX]) {
-    if (kw_file_read_text(AT_FDCWD, path, secret, KW_CLI_SECRET_MAX) < 0) {
-        kw_report_error("Cannot read the secret file '%s': %s.", path, strerror(errno));
-        return KW_EIO;
-    }
-    secret[strcspn(secret, "\r\n")] = '\0';
-    if (secret[0] != '\0') return 0;
-    kw_report_error("The secret file '%s' has no secret on its first line.", path);
-    return KW_EINVALID;
+    char why[KW_TEXT_FILE_WHY_SIZE];
+    struct kw_str text;
+    int rc = kw_text_file_read_path(path, KW_CLI_SECRET_MAX - 1, &text, why);
+    if (rc != 0) return KW_FAIL(rc, "Cannot read the secret file '%s': %s.", path, why);
+    size_t len = strcspn(text.data, "\n");
+    (void)snprintf(secret, KW_CLI_SECRET_MAX, "%.*s", (int)len, text.data);
+    kw_text_file_wipe(&text);
+    if (len == 0) return KW_FAIL(KW_EINVALID, "The secret file '%s' has no secret on its first line.", path);
+    if (!isspace((unsigned char)secret[0]) && !isspace((unsigned char)secret[len - 1])) return 0;
+    return KW_FAIL(KW_EINVALID,
+                   "The secret in '%s' starts or ends with a space or tab. Remove it. If it is part of the secret, "
+                   "quote the secret in the credentials file instead.",
+                   path);
 }
 
 const char *kw_cli_target_format_address(char out[KW_CLI_ADDRESS_SIZE], const char *host, unsigned port) {

@@ -274,9 +274,7 @@ static bool check(struct kw_cli_context *cli) {
     options.target = cli->args[0];
     const struct kw_cli_login *source = &kw_cli_credentials()->source, *target = &kw_cli_credentials()->target;
     bool has_login = target->user != NULL || target->password != NULL || cli->external.password_file != NULL;
-    /* The source's password defaults to this variable, which a target must never receive. */
-    bool is_default = source->password == getenv(KW_CLI_PASSWORD_ENV);
-    options.target_login = reverse && !has_login && !is_default ? *source : *target;
+    options.target_login = reverse && !has_login ? *source : *target;
     options.target_login.role = "target";
     options.target_login.peer = KW_TLS_EXTERNAL; /* never the cluster's TLS settings */
     return kw_import_runner_check_options(&options, &options.target_login);

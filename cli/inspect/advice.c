@@ -50,9 +50,9 @@ void kw_cli_advice_print(const redisReply *rows, size_t limit, const char *proxy
         }
         kw_cli_format_paragraph(out, "- ", kw_arg_of(text.data));
         if (proxy && kw_starts_with(fix, strlen(fix), "keyway-cli "))
-            kw_str_printf(out, "    %s --proxy %s\n", fix, proxy);
+            kw_cli_format_line(out, "    %s --proxy %s", fix, proxy);
         else if (fix[0] != '\0')
-            kw_str_printf(out, "    %s\n", fix);
+            kw_cli_format_line(out, "    %s", fix);
         kw_str_deinit(&text);
     }
 }

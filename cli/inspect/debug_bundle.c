@@ -224,7 +224,7 @@ static FILE *create_file(struct bundle *bundle, const char *directory, const cha
 static void save(struct bundle *bundle, const char *directory, const char *name, json_t *json, const char *text) {
     FILE *file = create_file(bundle, directory, name);
     if (file != NULL) {
-        bool ok = (json == NULL || json_dumpf(json, file, JSON_INDENT(1) | JSON_SORT_KEYS) == 0) &&
+        bool ok = (json == NULL || json_dumpf(json, file, JSON_INDENT(1) | JSON_ENSURE_ASCII | JSON_SORT_KEYS) == 0) &&
                   fputs(json != NULL ? "\n" : text, file) >= 0;
         if (fclose(file) != 0 || !ok) bundle->write_errno = errno;
     }

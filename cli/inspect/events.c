@@ -64,9 +64,10 @@ static void print_event(const redisReply *event, bool json) {
         return;
     }
     bool warning = strcmp(kw_redis_reply_map_string(event, "severity"), "warning") == 0;
-    (void)printf("%s %c %-*s  %s\n", timestamp, warning ? '!' : ' ', TYPE_WIDTH,
-                 kw_redis_reply_map_string(event, "type"), kw_redis_reply_map_string(event, "message"));
-    (void)fflush(stdout);
+    struct kw_str line = {0};
+    kw_cli_format_line(&line, "%s %c %-*s  %s", timestamp, warning ? '!' : ' ', TYPE_WIDTH,
+                       kw_redis_reply_map_string(event, "type"), kw_redis_reply_map_string(event, "message"));
+    kw_report_output(&line);
 }
 
 /* Prints the last `limit` events that match. Returns the number printed. */

@@ -4,6 +4,7 @@
 
 #include "cli/command/command.h"
 #include "cli/connect/naming.h"
+#include "cli/lib/format.h"
 #include "cli/lib/json.h"
 #include "cli/lib/report.h"
 #include "cluster/keyspace/namespace.h"
@@ -33,7 +34,7 @@ static int show(struct kw_cli_context *cli, const char *stored) {
                                     "type", type));
     } else {
         (void)printf("shard      %u\nprimary    %s\nslot       %u\nstored as  %s\n", node->shard, node->topo->addr,
-                     slot, stored);
+                     slot, KW_CLI_PRINTABLE(stored));
         if (type == NULL)
             (void)printf("type       unknown (%s)\n", kw_redis_reply_error(reply, node->error));
         else

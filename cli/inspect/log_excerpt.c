@@ -13,6 +13,7 @@
 
 #include "base/alloc.h"
 #include "base/arg.h"
+#include "base/printable.h"
 #include "base/secret.h"
 
 enum { TAIL_BYTES = 1024 * 1024 };
@@ -109,7 +110,10 @@ void kw_cli_log_excerpt_redact(const char *log, json_t *secrets, struct kw_str *
         if (!is_kept(line, section)) continue;
         bool is_cut = cut_quoted_data(line);
         kw_secret_mask_urls(line);
-        append_masked(line, secrets, out);
+        struct kw_str masked = {0};
+        append_masked(line, secrets, &masked);
+        kw_printable_append(out, (struct kw_arg){masked.data, masked.len});
+        kw_str_deinit(&masked);
         kw_str_append_text(out, is_cut ? " " KW_SECRET_REDACTED "\n" : "\n");
     }
     kw_free(copy);

@@ -10,6 +10,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/printable.h"
 #include "cli/lib/json.h"
 #include "cli/lib/report.h"
 
@@ -69,12 +70,13 @@ void kw_cli_change_begin_command(const char *interrupted, bool dry_run, bool jso
 }
 
 bool kw_cli_change(const char *fmt, ...) {
-    char action[ACTION_SIZE];
+    char raw[ACTION_SIZE], action[ACTION_SIZE];
     va_list args;
     KW_ASSERT(changes.interrupted != NULL); /* the command table must declare that this command makes changes */
     va_start(args, fmt);
-    (void)vsnprintf(action, sizeof(action), fmt, args);
+    (void)vsnprintf(raw, sizeof(raw), fmt, args);
     va_end(args);
+    kw_printable_copy(action, sizeof(action), kw_arg_of(raw));
     if (!changes.dry_run)
         kw_cli_change_on_interrupt("Interrupted after starting to %s. %s", action, changes.interrupted);
     else if (changes.json)

@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/printable.h"
 #include "cli/lib/screen.h"
 
 /* Returns the length of the longest prefix that fits in `columns` and ends at a word boundary. */
@@ -15,7 +16,10 @@ static size_t wrap_point(const char *line, size_t len, size_t columns) {
     return end > 0 ? end : len;
 }
 
-void kw_cli_format_paragraph(struct kw_str *out, const char *mark, struct kw_arg text) {
+void kw_cli_format_paragraph(struct kw_str *out, const char *mark, struct kw_arg raw) {
+    struct kw_str quoted = {0};
+    kw_printable_append(&quoted, raw);
+    struct kw_arg text = {quoted.data, quoted.len};
     size_t indent = strlen(mark), width = kw_cli_screen_width();
     size_t columns = width > indent ? width - indent : SIZE_MAX;
     if (text.len > 0) kw_str_append_text(out, mark);
@@ -24,6 +28,7 @@ void kw_cli_format_paragraph(struct kw_str *out, const char *mark, struct kw_arg
         part = wrap_point(text.data, text.len, columns);
         kw_str_printf(out, "%.*s\n%*s", (int)part, text.data, part < text.len ? (int)indent : 0, "");
     }
+    kw_str_deinit(&quoted);
 }
 
 void kw_cli_format_paragraphs(struct kw_str *out, const char *mark, const struct kw_str *text) {
@@ -32,10 +37,13 @@ void kw_cli_format_paragraphs(struct kw_str *out, const char *mark, const struct
 }
 
 void kw_cli_format_line(struct kw_str *text, const char *fmt, ...) {
+    struct kw_str line = {0};
     va_list args;
     va_start(args, fmt);
-    kw_str_vprintf(text, fmt, args);
+    kw_str_vprintf(&line, fmt, args);
     va_end(args);
+    kw_printable_append(text, (struct kw_arg){line.data, line.len});
+    kw_str_deinit(&line);
     kw_str_append_text(text, "\n");
 }
 
@@ -66,6 +74,11 @@ const char *kw_cli_format_text(char out[KW_CLI_TEXT_SIZE], const char *fmt, ...)
     va_start(args, fmt);
     (void)vsnprintf(out, KW_CLI_TEXT_SIZE, fmt, args);
     va_end(args);
+    return out;
+}
+
+const char *kw_cli_format_printable(char out[KW_CLI_TEXT_SIZE], const char *text) {
+    kw_printable_copy(out, KW_CLI_TEXT_SIZE, kw_arg_of(text));
     return out;
 }
 

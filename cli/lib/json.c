@@ -58,9 +58,11 @@ static int append_chunk(const char *bytes, size_t len, void *out) {
     return 0;
 }
 
-/* With 15 digits, a number such as 0.1 is printed without its binary rounding error. */
+/* With 15 digits, a number such as 0.1 is printed without its binary rounding error. JSON's own escapes keep a client's
+ * text exact, and away from the terminal. */
 void kw_cli_json_append(struct kw_str *out, json_t *value) {
-    int rc = json_dump_callback(value, append_chunk, out, JSON_ENCODE_ANY | JSON_REAL_PRECISION(15));
+    int rc =
+        json_dump_callback(value, append_chunk, out, JSON_ENCODE_ANY | JSON_ENSURE_ASCII | JSON_REAL_PRECISION(15));
     KW_ASSERT(rc == 0);
     json_decref(value);
 }

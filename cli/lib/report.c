@@ -1,13 +1,24 @@
-/* Writes messages to standard error and standard output. Write errors are ignored. */
+/* Writes messages to standard error and standard output. They are quoted, and write errors are ignored. */
 #include "cli/lib/report.h"
 
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
 
+#include "base/printable.h"
 #include "base/secret.h"
 
 enum { TAIL_LINES = 10, TAIL_BYTES = 4096 };
+
+/* Frees the text. */
+static void print(FILE *to, struct kw_str *text) {
+    struct kw_str shown = {0};
+    kw_printable_append_lines(&shown, (struct kw_arg){text->data, text->len});
+    if (shown.len > 0) (void)fputs(shown.data, to);
+    (void)fflush(to);
+    kw_str_deinit(&shown);
+    kw_str_deinit(text);
+}
 
 KW_PRINTF(2, 0) static void print_error(bool masks, const char *fmt, va_list args) {
     struct kw_str text = {0};
@@ -15,8 +26,9 @@ KW_PRINTF(2, 0) static void print_error(bool masks, const char *fmt, va_list arg
     kw_str_vprintf(&text, fmt, args);
     if (masks) kw_secret_mask_urls(text.data);
     (void)fflush(stdout);
-    (void)fprintf(stderr, "%s\n", text.data);
-    kw_str_deinit(&text);
+    text.len = strlen(text.data);
+    kw_str_append_text(&text, "\n");
+    print(stderr, &text);
 }
 
 bool kw_report_error(const char *fmt, ...) {
@@ -41,13 +53,13 @@ void kw_report_reserve_output(void) {
 }
 
 void kw_report_progress(const char *fmt, ...) {
-    FILE *to = output_reserved ? stderr : stdout;
+    struct kw_str text = {0};
     va_list args;
     va_start(args, fmt);
-    (void)vfprintf(to, fmt, args);
+    kw_str_vprintf(&text, fmt, args);
     va_end(args);
-    (void)fputc('\n', to);
-    (void)fflush(to);
+    kw_str_append_text(&text, "\n");
+    print(output_reserved ? stderr : stdout, &text);
 }
 
 void kw_report_log_tail(const char *path) {
@@ -68,12 +80,12 @@ void kw_report_log_tail(const char *path) {
     (void)fprintf(stderr, "Last lines of %s:\n", path);
     char *save = NULL;
     for (char *line = strtok_r(from, "\n", &save); line != NULL; line = strtok_r(NULL, "\n", &save)) {
-        (void)fprintf(stderr, "    %s\n", line);
+        struct kw_str indented = {0};
+        kw_str_printf(&indented, "    %s\n", line);
+        print(stderr, &indented);
     }
 }
 
 void kw_report_output(struct kw_str *text) {
-    if (text->len > 0) (void)fputs(text->data, stdout);
-    (void)fflush(stdout);
-    kw_str_deinit(text);
+    print(stdout, text);
 }

@@ -10,6 +10,7 @@
 #include <termios.h>
 #include <unistd.h>
 
+#include "base/printable.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
 
@@ -105,9 +106,13 @@ unsigned kw_cli_screen_width(void) {
 }
 
 void kw_cli_screen_draw(const char *text) {
+    struct kw_str shown = {0};
+    kw_str_append_text(&shown, "");
+    kw_printable_append_lines(&shown, kw_arg_of(text));
     if (isatty(STDOUT_FILENO))
-        redraw(text, terminal_size().ws_row);
+        redraw(shown.data, terminal_size().ws_row);
     else
-        (void)printf("%s\n", text);
+        (void)printf("%s\n", shown.data);
+    kw_str_deinit(&shown);
     (void)fflush(stdout);
 }

@@ -1,6 +1,6 @@
 /*
- * A table keeps all cells in one NUL-separated string, and measures them when it is printed. Bytes other than printable
- * ASCII are replaced, so each byte is one column and stored text cannot send control codes to the terminal.
+ * A table keeps all cells in one NUL-separated string, and measures them when it is printed. The cells are quoted
+ * (base/printable.h), and each of their characters counts as one column.
  */
 #include "cli/lib/table.h"
 
@@ -8,6 +8,9 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/printable.h"
+#include "base/utf8.h"
+#include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 
@@ -15,12 +18,8 @@ enum { GAP = 2, LAST_MIN_WIDTH = 8 };
 
 void kw_cli_table_text(struct kw_cli_table *table, const char *text) {
     if (text[0] == '\0') text = "-";
-    size_t len = strlen(text), at = table->all.len;
-    kw_str_append(&table->all, text, len + 1);
-    for (size_t i = 0; i < len; i++) {
-        char c = table->all.data[at + i];
-        if (c < ' ' || c > '~') table->all.data[at + i] = '?';
-    }
+    kw_printable_append(&table->all, kw_arg_of(text));
+    kw_str_append(&table->all, "", 1);
     table->cells++;
 }
 
@@ -45,18 +44,30 @@ static const char *title_text(const char *title) {
     return title[0] == '>' ? title + 1 : title;
 }
 
+static size_t width_of(const char *cell) {
+    size_t width = 0;
+    for (struct kw_arg rest = kw_arg_of(cell); rest.len > 0; width++) {
+        size_t len = kw_utf8_decode(rest, NULL);
+        KW_ASSERT(len > 0);
+        rest = (struct kw_arg){rest.data + len, rest.len - len};
+    }
+    return width;
+}
+
 /* Prints one cell. The last cell of a row is not padded, and is truncated to `last_max`. */
 static void cell_print(const struct kw_cli_table *table, unsigned column, const char *text, const size_t *widths,
                        size_t last_max, struct kw_str *out) {
     bool last = table->titles[column + 1] == NULL;
-    size_t len = strlen(text);
+    size_t len = width_of(text);
     int pad = (int)(widths[column] - len);
     if (table->titles[column][0] == '\0') return;
     if (column > 0) kw_str_printf(out, "%*s", GAP, "");
     if (table->titles[column][0] == '>') {
         kw_str_printf(out, "%*s%s", pad, "", text);
     } else if (last && len > last_max) {
-        kw_str_printf(out, "%.*s...", (int)last_max - 3, text);
+        char start[KW_CLI_TEXT_SIZE];
+        kw_printable_copy(start, last_max - 2 < sizeof(start) ? last_max - 2 : sizeof(start), kw_arg_of(text));
+        kw_str_printf(out, "%s...", start);
     } else {
         kw_str_printf(out, "%s%*s", text, last ? 0 : pad, "");
     }
@@ -72,7 +83,7 @@ void kw_cli_table_print(struct kw_cli_table *table, unsigned width, struct kw_st
     for (unsigned i = 0; i < columns; i++) widths[i] = strlen(title_text(table->titles[i]));
     const char *cell = table->all.data;
     for (unsigned i = 0; i < table->cells; i++, cell += strlen(cell) + 1) {
-        if (strlen(cell) > widths[i % columns]) widths[i % columns] = strlen(cell);
+        if (width_of(cell) > widths[i % columns]) widths[i % columns] = width_of(cell);
     }
     for (unsigned i = 0; i + 1 < columns; i++) before_last += table->titles[i][0] != '\0' ? widths[i] + GAP : 0;
     if (width > 0) last_max = width > before_last + LAST_MIN_WIDTH ? width - before_last : LAST_MIN_WIDTH;

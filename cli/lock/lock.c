@@ -19,6 +19,7 @@
 #include "base/error.h"
 #include "base/random.h"
 #include "cli/command/command.h"
+#include "cli/lib/format.h"
 #include "cli/lib/json.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
@@ -340,9 +341,7 @@ static bool release_owner(struct kw_cli_meta_link *link, const char *name, const
     const size_t lens[] = {4, 7, strlen(name), 5, owner_len, 3};
     if (!kw_cli_change("release lock '%s' for owner '%s'", name, owner)) return true;
     if (kw_cli_meta_call_argv(link, KW_CLI_META_PLAIN, argv, lens, KW_ARRAY_LEN(argv)) == NULL) return false;
-    (void)printf("Released lock '%s' for owner '", name);
-    (void)fwrite(owner, 1, owner_len, stdout);
-    (void)fputs("'.\n", stdout);
+    kw_report_progress("Released lock '%s' for owner '%s'.", KW_CLI_PRINTABLE(name), KW_CLI_PRINTABLE(owner));
     return true;
 }
 
@@ -382,7 +381,7 @@ static void state_line(const redisReply *lock, struct kw_str *out) {
     if (first == NULL)
         kw_str_append_text(out, "free");
     else
-        kw_str_printf(out, "held by %s, token %lld", kw_redis_reply_map_string(first, "owner"),
+        kw_str_printf(out, "held by %s, token %lld", KW_CLI_PRINTABLE(kw_redis_reply_map_string(first, "owner")),
                       kw_redis_reply_map_int(first, "token", 0));
     if (holders > 1) kw_str_printf(out, ", and %lld more", holders - 1);
     if (waiters > 0) kw_str_printf(out, "; %lld waiting", waiters);

@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "cli/command/command.h"
+#include "cli/lib/format.h"
 #include "cli/lib/json.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
@@ -13,7 +14,8 @@
 /* Prints the maintenance steps that the leader keeps retrying. They have no operation record. */
 static void print_problems(struct kw_cli_meta_link *link) {
     const redisReply *problems = kw_cli_meta_call(link, KW_CLI_META_LEADER, "PROBLEMS", NULL);
-    KW_REDIS_REPLY_FOREACH (problem, problems) (void)printf("Warning: %s\n", kw_redis_reply_string(problem));
+    KW_REDIS_REPLY_FOREACH (problem, problems)
+        (void)printf("Warning: %s\n", KW_CLI_PRINTABLE(kw_redis_reply_string(problem)));
 }
 
 static void print_operations(const redisReply *ops) {

@@ -136,7 +136,7 @@ static void parse_line(struct reader *reader, const char *at, const char *end) {
     reader->line++;
     while (at < end && kw_arg_has_whitespace(at, 1)) at++;
     while (at < end && kw_arg_has_whitespace(end - 1, 1)) end--;
-    if (at == end) return;
+    if (at == end || *at == '#') return;
     struct kw_arg *args = kw_user_split_rules(at, (size_t)(end - at), &count);
     parse_user(reader, args, count);
     kw_free(args);

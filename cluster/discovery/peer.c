@@ -12,6 +12,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "base/printable.h"
 #include "base/warning.h"
 #include "cluster/discovery/internal.h"
 #include "cluster/redis_reply.h"
@@ -204,8 +205,9 @@ static void read_server_info(struct kw_discovery_peer *peer, const char *info) {
         ignore_peer(peer, "a metadata node (use 'meta-nodes' for those)");
     } else if (kw_redis_reply_info_find(info, field)) {
         snprintf(peer->server_name, sizeof(peer->server_name), is_valkey ? "valkey" : "redis");
-        kw_redis_reply_info_text(info, field, peer->server_version, sizeof(peer->server_version));
-        for (char *at = peer->server_version; *at; at++) *at = (char)(*at < ' ' || *at > '~' ? '?' : *at);
+        char version[sizeof(peer->server_version)];
+        kw_redis_reply_info_text(info, field, version, sizeof(version));
+        kw_printable_copy(peer->server_version, sizeof(peer->server_version), kw_arg_of(version));
         kw_discovery_on_peer_done(peer, true);
     }
 }

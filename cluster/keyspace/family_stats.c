@@ -1,10 +1,10 @@
-/* Counts the events of each family. Their examples are reduced to printable ASCII. */
+/* Counts the events of each family. Their examples are quoted and shortened. */
 #include "cluster/keyspace/family_stats.h"
 
-#include <ctype.h>
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/printable.h"
 
 struct kw_family_stats *kw_family_stats_new(size_t count) {
     struct kw_family_stats *stats = kw_calloc(1, sizeof(*stats) + count * sizeof(stats->rows[0]));
@@ -17,13 +17,7 @@ void kw_family_stats_record(struct kw_family_counters *counters, enum kw_family_
     KW_ASSERT(event < KW_FAMILY_EVENTS);
     counters->counts[event]++;
     if (!example || !example->data) return;
-    char *to = counters->examples[event];
-    size_t len = example->len < KW_FAMILY_EXAMPLE_SIZE ? example->len : KW_FAMILY_EXAMPLE_SIZE - 1;
-    for (size_t i = 0; i < len; i++) {
-        unsigned char byte = (unsigned char)example->data[i];
-        to[i] = (char)(isprint(byte) ? byte : '?');
-    }
-    to[len] = '\0';
+    kw_printable_copy(counters->examples[event], KW_FAMILY_EXAMPLE_SIZE, *example);
 }
 
 void kw_family_stats_add(struct kw_family_counters *sum, const struct kw_family_counters *from) {

@@ -12,6 +12,7 @@
 #include "base/alloc.h"
 #include "base/arg.h"
 #include "base/hash.h"
+#include "base/printable.h"
 #include "base/sm.h"
 #include "cluster/slot.h"
 
@@ -277,12 +278,9 @@ static void remove_slots(struct kw_migration_op *op, const struct kw_slot_set *s
     }
 }
 
-/* Stores the reason, replacing unprintable bytes so that it stays on one line. */
+/* Stores the reason, which must stay on one line. */
 static void set_why(struct kw_migration_op *op, const char *why) {
-    snprintf(op->why, sizeof(op->why), "%s", why);
-    for (char *c = op->why; *c; c++) {
-        if (*c < ' ' || *c > '~') *c = '?';
-    }
+    kw_printable_copy(op->why, sizeof(op->why), kw_arg_of(why));
 }
 
 void kw_migration_op_skip(struct kw_migration_op *op, const struct kw_slot_set *slots, const char *why) {

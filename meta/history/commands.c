@@ -5,6 +5,7 @@
 #include "meta/history/commands.h"
 
 #include "base/clock.h"
+#include "base/printable.h"
 #include "base/secret.h"
 #include "cluster/flush_report.h"
 #include "cluster/migration/op.h"
@@ -221,12 +222,12 @@ static void event_describe(struct kw_str *out, const struct kw_event *event) {
 
 /* ---- reading */
 
-/* Replaces control characters, which clients can put into names and values, so that a terminal shows one line. */
-static void put_line(struct kw_str *out, const char *name, struct kw_str *text) {
-    for (size_t i = 0; i < text->len; i++) {
-        if ((unsigned char)text->data[i] < ' ' || text->data[i] == 0x7f) text->data[i] = '?';
-    }
-    kw_api_reply_pair_bulk(out, name, text->data, text->len);
+/* Clients can put control characters into names and values, and redis-cli would print them. */
+static void put_line(struct kw_str *out, const char *name, const struct kw_str *text) {
+    struct kw_str shown = {0};
+    kw_printable_append(&shown, (struct kw_arg){text->data, text->len});
+    kw_api_reply_pair_bulk(out, name, shown.data, shown.len);
+    kw_str_deinit(&shown);
 }
 
 static void put_event(struct kw_str *out, int resp, const struct kw_event *event) {

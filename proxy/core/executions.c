@@ -13,6 +13,7 @@
 #include "base/clock.h"
 #include "base/hash.h"
 #include "base/log.h"
+#include "base/printable.h"
 #include "cluster/keyspace/key_prefix.h"
 #include "cluster/keyspace/name_rule.h"
 #include "cluster/nodes/write_probe.h"
@@ -117,9 +118,7 @@ static uint64_t hash_of_node(const char *address) {
 }
 
 static void copy_name(char out[NAME_SIZE], struct kw_arg name) {
-    size_t len = name.len < NAME_SIZE ? name.len : NAME_SIZE - 1;
-    for (size_t i = 0; i < len; i++) out[i] = (char)(name.data[i] >= ' ' && name.data[i] <= '~' ? name.data[i] : '?');
-    out[len] = '\0';
+    kw_printable_copy(out, NAME_SIZE, name);
 }
 
 /* Returns the position of the first key, or 0. The last arguments may be missing. */
@@ -328,7 +327,9 @@ static struct origin find_senders(struct kw_executions *all, const struct origin
         }
         uv_mutex_unlock(&senders->lock);
     }
-    copy_name(found.title, kw_arg_of(found.title)); /* makes it printable */
+    char title[sizeof(found.title)];
+    memcpy(title, found.title, sizeof(title));
+    copy_name(found.title, kw_arg_of(title));
     return found;
 }
 

@@ -281,7 +281,7 @@ class Service(EventsTest):
             with open(path) as f:
                 return [json.loads(line) for line in f if line.endswith("\n")]
 
-        self.assertEqual(wait_until(printed)[0]["message"], "Cluster-wide setting 'first' was set to '1?[2J?'.")
+        self.assertEqual(wait_until(printed)[0]["message"], "Cluster-wide setting 'first' was set to '1\\x1b[2J\\x0a'.")
         old = self.meta.leader()
         old.kill()
         self.addCleanup(self.meta.heal)

@@ -124,7 +124,7 @@ def test_many_bullmq_queues_scale(server):
         (lambda n: [("EVAL", COMPUTED, 1, "bull:mail", ":wait", ":events", ":%d" % n), ("GET", "bull:mail:%d" % n)], "the job queue bull:mail"),
         (lambda n: [("SELECT", 3), ("MSET", "a%d" % n, VALUE, "b%d" % n, VALUE)], "database 3"),
         (lambda n: [("SET", "{shop}:%d" % n, VALUE)], "the hash tag shop"),
-        (lambda n: [("GET", b'\x1b"] "\xff')], 'the key \\x1b"]\\x20"\\xff'),
+        (lambda n: [("GET", b'\x1b"] "\xff')], 'the key \\x1b"] "\\xff'),
     ],
     ids=["queue", "database", "tag", "key"],
 )

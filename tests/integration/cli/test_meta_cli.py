@@ -99,8 +99,8 @@ class Status(CliTest):
             row["detail"] = " ".join(("\xe9", bad * 2, bad * 3, bad * 2, bad * 2, "\\", '"end"\x01\r\n' + bad))
             self.assertEqual(json.loads(shown.decode("utf-8"))["operations"], [row])
             shown = wait_until(lambda: run(argv[:2] + argv[3:]), what="a healthy status")
-            self.assertIn(b'op "?', shown)
-            self.assertEqual([c for c in shown if c != 10 and not 32 <= c <= 126], [], "terminal control characters in the output")
+            self.assertIn(b'op "\\xff', shown)
+            self.assertEqual([c for c in shown.decode() if c != "\n" and not c.isprintable()], [], "terminal control characters in the output")
         finally:
             with self.meta.raw() as c:
                 c.ok("KEYWAY", "DELETE", "operations", op)

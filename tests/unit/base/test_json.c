@@ -46,7 +46,7 @@ static void assert_resp(const char *resp, size_t len, const char *expected) {
 
 static void test_maps_keep_their_order(void **state KW_UNUSED) {
     ASSERT_RESP("%2\r\n$1\r\nb\r\n:-2\r\n$1\r\na\r\n*2\r\n_\r\n+x\r\n", "{\"b\":-2,\"a\":[null,\"x\"]}");
-    ASSERT_RESP("%1\r\n$3\r\n\0k\xff\r\n+\"\\\r\n", "{\"\\u0000k" REPLACEMENT "\":\"\\\"\\\\\"}");
+    ASSERT_RESP("%1\r\n$3\r\n\0k\xff\r\n+\"\\\r\n", "{\"\\\\x00k\\\\xff\":\"\\\"\\\\\"}");
 }
 
 static void test_invalid_resp_becomes_null(void **state KW_UNUSED) {

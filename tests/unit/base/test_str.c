@@ -209,7 +209,7 @@ static void test_log_writes_one_sanitized_line_per_event(void **state KW_UNUSED)
     kw_log(KW_LOG_WARNING, "a\nb\tc\x1b[0m %d", 42);
     read_log(&text);
     assert_int_equal(count_lines(&text), 1);
-    assert_non_null(strstr(text.data, " # a?b?c?[0m 42\n"));
+    assert_non_null(strstr(text.data, " # a\\x0ab\\x09c\\x1b[0m 42\n"));
     assert_int_equal(text.data[10], 'T');
     assert_int_equal(text.data[23], 'Z');
 

@@ -330,10 +330,10 @@ static void test_record_round_trips(void **state) {
     kw_migration_op_finish(&read, "a reason\nof two lines");
     kw_str_clear(&text);
     kw_migration_op_print(&text, &read);
-    assert_string_equal(text.data, "move ended total=100 moved=4 left=96 keys=80 why=a reason?of two lines");
+    assert_string_equal(text.data, "move ended total=100 moved=4 left=96 keys=80 why=a reason\\x0aof two lines");
     kw_migration_op_deinit(&read);
     assert_true(kw_migration_op_parse(&read, text.data, text.len));
-    assert_string_equal(read.why, "a reason?of two lines");
+    assert_string_equal(read.why, "a reason\\x0aof two lines");
     kw_migration_op_deinit(&read);
     kw_migration_op_deinit(&op);
     kw_str_deinit(&text);
