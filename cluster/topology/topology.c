@@ -159,7 +159,8 @@ bool kw_topology_equal(const struct kw_topology *a, const struct kw_topology *b)
         strcmp(a->server_version, b->server_version) != 0 ||
         memcmp(&a->profile, &b->profile, sizeof(a->profile)) != 0 ||
         memcmp(a->owner, b->owner, sizeof(a->owner)) != 0 ||
-        memcmp(a->open_slots, b->open_slots, sizeof(a->open_slots)) != 0) {
+        memcmp(a->open_slots, b->open_slots, sizeof(a->open_slots)) != 0 ||
+        memcmp(a->importer, b->importer, sizeof(a->importer)) != 0) {
         return false;
     }
     for (unsigned i = 0; i < a->node_count; i++) {

@@ -451,6 +451,13 @@ static int primary_of(struct merge *m, const struct kw_topology *topo, const str
     return -1;
 }
 
+static void note_imports(struct kw_topology *topo, int node, size_t word, uint64_t open_slots) {
+    for (; open_slots; open_slots &= open_slots - 1) {
+        size_t slot = word * 64 + (size_t)__builtin_ctzll(open_slots);
+        if (topo->owner[slot] != node) topo->importer[slot] = (uint16_t)(node + 1);
+    }
+}
+
 static void build_links(struct merge *m, struct kw_topology *topo) {
     for (unsigned i = 0; i < m->node_count; i++) {
         const struct merge_node *node = &m->nodes[i];
@@ -466,7 +473,9 @@ static void build_links(struct merge *m, struct kw_topology *topo) {
         int self = m->nodes[e->self].out;
         for (size_t word = 0; word < KW_ARRAY_LEN(topo->open_slots); word++) {
             topo->open_slots[word] |= e->view->open_slots[word];
-            if (self >= 0 && e->view->open_slots[word]) topo->nodes[self].has_open_slots = true;
+            if (self < 0 || !e->view->open_slots[word]) continue;
+            topo->nodes[self].has_open_slots = true;
+            note_imports(topo, self, word, e->view->open_slots[word]);
         }
     }
 }

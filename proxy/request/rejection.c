@@ -42,6 +42,19 @@ enum { INTERRUPTED_US = 50 * 1000, LOADS_MAX = 8 };
 /* ---- Redirects */
 
 /*
+ * With 'cluster-preferred-endpoint-type unknown-endpoint', a redirect has only a port, which all nodes may share. A
+ * node without a host name is "?" with the type 'hostname'. Only the topology can then name the node: the importer for
+ * an ASK, and the new owner once it has been refreshed.
+ */
+static struct kw_node *find_importer(struct kw_worker *worker, int slot, const char *port) {
+    const struct kw_topology *topology = worker->topology;
+    if (slot < 0 || !topology || !topology->importer[slot]) return NULL;
+    const struct kw_topo_node *importer = &topology->nodes[topology->importer[slot] - 1];
+    if (strtoul(port, NULL, 10) != importer->port) return NULL;
+    return kw_node_find(worker, importer->addr, strlen(importer->addr));
+}
+
+/*
  * Parses "-MOVED 3999 127.0.0.1:6381", and sets *node to that node, or to NULL if it is unknown. Returns false unless
  * the slot is the request's.
  */
@@ -56,10 +69,12 @@ static bool find_node(struct kw_link *link, const struct kw_request *req, const 
     /* A node never redirects a script without keys, so that error is the script's own. */
     if (req->plan.slot < 0 && req->plan.flags & KW_REQF_SCRIPT) return false;
     addr++;
-    /* A node that does not know its own address omits the host. It is the one that the proxy has connected to. */
-    char full[sizeof(line) + 320];
-    snprintf(full, sizeof(full), "%s%s", addr[0] == ':' ? link->node->host : "", addr);
-    *node = kw_node_find(link->worker, full, strlen(full));
+    const char *colon = strrchr(addr, ':');
+    bool has_host = colon > addr && addr[0] != '?';
+    if (has_host)
+        *node = kw_node_find(link->worker, addr, strlen(addr));
+    else
+        *node = kw_resp_is_error(text, len, "ASK") ? find_importer(link->worker, req->plan.slot, colon + 1) : NULL;
     return true;
 }
 
@@ -75,7 +90,8 @@ static void reply_misrouted(struct kw_link *link, struct kw_request *req) {
 static void update_routes(struct kw_worker *worker, int slot, const struct kw_order_redirect *redirect) {
     if (redirect->to) redirect->to->redirected_us = kw_worker_now_us(worker);
     /* Only the owner lists a migrating slot, and it is the first to know the next owner. */
-    bool is_expected = redirect->kind == KW_REDIRECT_ASK && (slot < 0 || kw_routing_is_open(&worker->routes, slot));
+    bool is_expected =
+        redirect->kind == KW_REDIRECT_ASK && redirect->to && (slot < 0 || kw_routing_is_open(&worker->routes, slot));
     if (is_expected || redirect->kind == KW_REDIRECT_BUSY) return;
     if (slot >= 0) worker->server->redirected_slot = (unsigned)slot + 1;
     kw_server_refresh_topology(worker->server);

@@ -241,7 +241,7 @@ class Client:
 
     def __init__(self, port, host=HOST, timeout=30.0, rcvbuf=None, password=None, tls=None, session=None, source=None, user=None):
         self.timeout = timeout * TIME_SCALE
-        self.sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+        self.sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM)
         if rcvbuf:
             self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, rcvbuf)
         self.sock.settimeout(self.timeout)

@@ -5,6 +5,7 @@ error.
 """
 
 import contextlib
+import socket
 import threading
 import time
 
@@ -463,6 +464,54 @@ class HostnameRedirects(harness.ProxyTest):
         self.assertEqual(c("SET", b"{half}new", "n"), b"OK")
         move.move_all().finish()
         self.assertEqual(c.pipeline([("GET", k) for k in keys]), keys)
+
+
+class RedirectsWithoutHost(harness.ProxyTest):
+    """Redirects contain only a port, and the nodes are on different hosts."""
+
+    HOSTS = ["127.0.0.2", "127.0.0.3", "127.0.0.4"]
+    ENDPOINT = "unknown-endpoint"
+    DIRECTIVES = {"request-timeout": 20000, "topology-refresh": 60000}
+
+    @classmethod
+    def pooled_cluster(cls):
+        machines = [type("Host", (harness.Machine,), {"host": host})() for host in cls.HOSTS]
+        cluster = harness.Cluster(len(machines), config={"cluster-preferred-endpoint-type": cls.ENDPOINT}, machines=machines)
+        cls.addClassCleanup(cluster.stop)
+        return cluster
+
+    @pytest.mark.core
+    def test_serves_a_slot_during_and_after_its_migration(self):
+        c = self.client()
+        keys = [b"{half}%d" % i for i in range(10)]
+        c.ok("MSET", *[x for k in keys for x in (k, k)])
+        slot = harness.slot_of("{half}")
+        owner = self.cluster.owner(slot)
+        move = self.cluster.move(slot, next(n for n in self.cluster.nodes if n is not owner)).begin()
+        move.move(*keys[:5])
+        self.assertEqual(c.pipeline([("GET", k) for k in keys]), keys)
+        self.assertEqual(c("SET", b"{half}new", "n"), b"OK")
+        move.move_all().finish()
+        self.assertEqual(c.pipeline([("GET", k) for k in keys]), keys)
+
+
+class RedirectsWithoutHostName(RedirectsWithoutHost):
+    ENDPOINT = "hostname"
+
+
+class RedirectsOverIpv6(RedirectsWithoutHost):
+    """These redirects start with a colon too."""
+
+    HOSTS = ["::1"] * 3
+    ENDPOINT = "ip"
+
+    @classmethod
+    def setUpClass(cls):
+        try:
+            socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+        except OSError:
+            pytest.skip("needs IPv6")
+        super().setUpClass()
 
 
 class UnownedSlot(harness.ProxyTest):
