@@ -10,6 +10,7 @@
 #include "base/dialect.h"
 #include "base/error.h"
 #include "cluster/slot.h"
+#include "cluster/stream_peek.h"
 
 enum { NAME_SHOWN_BYTES = 128 };
 
@@ -100,10 +101,29 @@ static int group_by_slot(struct kw_planner *planner, const struct kw_arg *argv, 
     return 0;
 }
 
+/*
+ * Each stream is read separately, so an option that limits the entire reply, such as MAXCOUNT, would apply to each of
+ * them. Returns true if all options are known to work for one stream at a time. module/txn/emulator/ has the same list.
+ */
+static bool has_only_stream_options(const struct kw_arg *argv, size_t streams_at) {
+    for (size_t i = 1; i < streams_at; i++) {
+        if (kw_arg_is(&argv[i], "group"))
+            i += 2;
+        else if (kw_arg_is(&argv[i], "count") || kw_arg_is(&argv[i], "block") || kw_arg_is(&argv[i], "claim"))
+            i++;
+        else if (!kw_arg_is(&argv[i], "noack"))
+            return false;
+    }
+    return true;
+}
+
 /* Splits a cross-slot request if the command allows it, and marks it as cross-slot otherwise. */
 static void plan_cross_slot(struct kw_planner *planner, const struct kw_command *cmd, const struct kw_arg *argv,
                             size_t argc, struct kw_plan *plan) {
-    if (plan->serve != KW_SERVE_SPLIT_GET && plan->serve != KW_SERVE_SPLIT_SET && plan->serve != KW_SERVE_SPLIT_SUM) {
+    if (cmd->extractor == KW_EXTRACT_XREAD && !has_only_stream_options(argv, planner->keys.pos[0] - 1)) {
+        kw_str_resp_error(error_of(planner, plan), KW_STREAM_OPTION_ERROR);
+    } else if (plan->serve != KW_SERVE_SPLIT_GET && plan->serve != KW_SERVE_SPLIT_SET &&
+               plan->serve != KW_SERVE_SPLIT_SUM) {
         kw_str_resp_error(error_of(planner, plan), "CROSSSLOT Keys in request don't hash to the same slot");
         plan->cross_slot = true;
     } else if (plan->serve == KW_SERVE_SPLIT_SET && argc % 2 == 0) {

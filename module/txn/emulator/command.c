@@ -7,6 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "cluster/stream_peek.h"
 #include "module/txn/emulator/emulator.h"
 #include "module/txn/emulator/workspace.h"
 
@@ -257,6 +258,12 @@ static size_t option_length(struct kw_text name) {
     return kw_text_is(name, "noack") ? 1 : 2;
 }
 
+/* Any other option, such as MAXCOUNT, may limit the entire reply. cluster/catalog/planner.c has the same list. */
+static bool applies_to_each_stream(struct kw_text name) {
+    return kw_text_is(name, "count") || kw_text_is(name, "block") || kw_text_is(name, "group") ||
+           kw_text_is(name, "noack") || kw_text_is(name, "claim");
+}
+
 /* Returns an error or an empty text. */
 static struct kw_text parse_stream_read(struct kw_emulator *e, struct stream_read *read) {
     struct kw_builder options = {.arena = e->arena};
@@ -266,6 +273,9 @@ static struct kw_text parse_stream_read(struct kw_emulator *e, struct stream_rea
         struct kw_text word = e->argv.items[at], value = e->argv.items[at + 1];
         next = at + option_length(word);
         if (next > end) next = end;
+        bool is_option = at + 1 < end; /* the last word is STREAMS */
+        if (is_option && e->key_count > 1 && !applies_to_each_stream(word))
+            return TEXT("-" KW_STREAM_OPTION_ERROR "\r\n");
         if (kw_text_is(word, "group")) read->group = value;
         if (!kw_text_is(word, "block"))
             kw_builder_append(&options, e->argv.items + at, (next - at) * sizeof(word));

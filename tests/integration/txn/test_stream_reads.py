@@ -277,3 +277,18 @@ class Faults(FaultTest):
         self.c.cmd(*command)
         self.fail_over(self.participant)
         self.assertEqual(ids_of(self.c.read()), {frozen: ["1-0"]})
+
+
+class UnknownOptions(ComparisonTest):
+    @pytest.mark.core
+    def test_an_option_that_may_limit_the_whole_reply_is_rejected(self):
+        """Redis 8.10 has MAXCOUNT. The proxy must reject it across slots, whether or not the nodes know it."""
+        client = self.client()
+        client.pipeline(create(MANY))
+        for head in READS:
+            for keys in (MANY[:2], MANY):
+                command = read((*head, "MAXCOUNT", 1), keys)
+                self.assertIn("cannot apply to streams in several slots", str(client(*command)))
+        command = read(("XREAD", "MAXCOUNT", 1), MANY[:2])
+        self.assertIn("several slots", str(client.pipeline([("MULTI",), command, ("EXEC",)])))
+        self.assertIn("several slots", str(client("EVAL", "return redis.call(unpack(ARGV))", 2, *MANY[:2], *command)))
