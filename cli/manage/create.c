@@ -41,10 +41,13 @@ struct creation {
 
 /* ---- Checks */
 
-/* Returns true if `view` contains only nodes from the command line. */
-static bool knows_only_members(const struct creation *create, const struct kw_topology *view) {
+/*
+ * Returns true if `view` contains only nodes from the command line. The node at `self` is one of them. Until a peer
+ * contacts it, it does not know its own IP address, and lists itself under its announced host name.
+ */
+static bool knows_only_members(const struct creation *create, const struct kw_topology *view, unsigned self) {
     for (unsigned i = 0; i < view->node_count; i++) {
-        bool named = false;
+        bool named = i == self;
         for (unsigned m = 0; m < create->count && !named; m++) {
             const struct kw_cli_redis_node *at = &create->members[m].at;
             named = view->nodes[i].port == at->port && strcmp(view->nodes[i].host, at->host) == 0;
@@ -57,7 +60,7 @@ static bool knows_only_members(const struct creation *create, const struct kw_to
 static bool refresh_member(const struct creation *create, struct member *member) {
     struct kw_topology *view = kw_cli_redis_node_topology(&member->at, NULL);
     if (view == NULL) return false;
-    bool good = view->node_count == 1 || knows_only_members(create, view);
+    bool good = knows_only_members(create, view, member->at.self);
     if (!good) {
         kw_report_error("Node %s already belongs to a cluster with other nodes. To manage that cluster, run "
                         "`keyway-cli attach %s`.",

@@ -220,6 +220,23 @@ class Status(CliTest):
         self.assertExit(self.cli("status", "--dir", where), USAGE, "either --meta or --dir")
 
 
+@pytest.mark.core
+@pytest.mark.long
+class CreateWithHostNames(CliTest):
+    meta_nodes = 1
+
+    def test_node_that_does_not_know_its_own_address(self):
+        """The first node has met the second, which has not contacted it yet. It lists itself under its host name."""
+        nodes = [harness.Server(cluster=True, config={"cluster-announce-hostname": "localhost"}) for _ in range(3)]
+        for node in nodes:
+            self.addCleanup(node.kill)
+            node.start()
+        first, second = (node("CLUSTER", "MYID").decode() for node in nodes[:2])
+        nodes[0]("CLUSTER", "MEET", nodes[1].machine.host, nodes[1].port, nodes[1].bus_port)
+        wait_until(lambda: second in nodes[0]("CLUSTER", "NODES").decode() and first in nodes[1]("CLUSTER", "NODES").decode(), what="the nodes to meet")
+        self.assertSuccess(self.cli("create", *(node.addr for node in nodes)), "Attached the cluster: 3 shards, 3 nodes")
+
+
 class Create(CliTest):
     """Creating a cluster from empty nodes."""
 
