@@ -55,13 +55,22 @@ class Proxies {
       if (this.#client?.status !== 'ready') {
         this.close();
         this.#client = new Redis(this.#urls[0], this.#options).on('error', () => {});
-        await this.#exchange(['PING'], 0); // Do not spend a long wait on a proxy that hangs.
+        await this.#probe();
       }
       return await this.#exchange(command, waitMs);
     } catch (error) {
       this.close();
       this.#urls.push(this.#urls.shift());
       throw error;
+    }
+  }
+
+  /** Avoids spending a long wait on a proxy that hangs. Any reply will do, because locks work without the shards. */
+  async #probe() {
+    try {
+      await this.#exchange(['PING'], 0);
+    } catch (error) {
+      if (error.name !== 'ReplyError' || /^(WRONGPASS|NOAUTH)/.test(error.message)) throw error;
     }
   }
 

@@ -1,6 +1,6 @@
 """A Keyway lock that renews itself through any proxy, and reports a loss before its lease ends.
 
-Copy this file into your application. It needs redis-py 4 or later. See docs/develop/locks.md.
+Copy this file into your application. It needs redis-py 4.1 or later. See docs/develop/locks.md.
 """
 
 import threading
@@ -16,6 +16,8 @@ REPLY_TIMEOUT = 0.1
 
 RETRY_DELAY = 0.05  # seconds
 TRANSIENT_ERRORS = ("NOQUORUM", "INDOUBT", "TIMEOUT", "TRYAGAIN", "CLUSTERDOWN")
+# redis-py removes the code from an error that has a class of its own. LOADING is a ConnectionError.
+TRANSIENT_CLASSES = (redis.ConnectionError, redis.TimeoutError, redis.exceptions.TryAgainError, redis.exceptions.ClusterDownError)
 
 
 class LockBusy(Exception):
@@ -29,7 +31,7 @@ class LockLost(Exception):
 def is_transient(error):
     if isinstance(error, redis.AuthenticationError):
         return False
-    return isinstance(error, (redis.ConnectionError, redis.TimeoutError)) or str(error).startswith(TRANSIENT_ERRORS)
+    return isinstance(error, TRANSIENT_CLASSES) or str(error).startswith(TRANSIENT_ERRORS)
 
 
 class Proxies:
@@ -47,12 +49,19 @@ class Proxies:
             if self._connection is None:
                 pool = self._pools[0]
                 self._connection = pool.connection_class(**pool.connection_kwargs)
-                self._exchange(["PING"], 0)  # Do not spend a long wait on a proxy that hangs.
+                self._probe()
             return self._exchange(command, wait)
         except BaseException:
             self.close()
             self._pools.append(self._pools.pop(0))
             raise
+
+    def _probe(self):
+        """Avoids spending a long wait on a proxy that hangs. Any reply will do, because locks work without the shards."""
+        try:
+            self._exchange(["PING"], 0)
+        except (redis.ResponseError, redis.BusyLoadingError):
+            pass
 
     def _exchange(self, command, wait):
         self._connection.send_command(*command)

@@ -92,6 +92,17 @@ class Scenarios:
         self.assertEqual(self.finish(holder), "LockLost")
         self.assertIsNotNone(self.lock("CHECK", "OWNER", "rival"))
 
+    def check_without_shards(self):
+        node = self.cluster.nodes[0]
+        node.kill()
+        self.addCleanup(node.start)
+        with self.proxies[0].client() as first, self.proxies[1].client() as second:
+            wait_until(lambda: first("PING") != b"PONG" and second("PING") != b"PONG", 60, "PING to report the outage")
+            holder = self.start_with_rival()
+            first.ok("CLIENT", "KILL", "TYPE", "normal", "LADDR", "127.0.0.1:%d" % self.proxies[0].port)
+        self.assertRivalWaits(LEASE_S * 1.1)
+        self.assertEqual(self.finish(holder), "released")
+
     def test_a_frozen_proxy_is_left(self):
         holder = self.start_with_rival()
         with self.proxies[0].frozen():
@@ -150,6 +161,11 @@ class Python(Scenarios, AttachedTest):
     def test_a_loss_is_reported_before_the_lease_ends(self):
         self.check_loss()
 
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_locks_work_without_the_shards(self):
+        self.check_without_shards()
+
 
 class Node(Scenarios, AttachedTest):
     def program(self):
@@ -161,3 +177,6 @@ class Node(Scenarios, AttachedTest):
 
     def test_a_loss_is_reported_before_the_lease_ends(self):
         self.check_loss()
+
+    def test_locks_work_without_the_shards(self):
+        self.check_without_shards()
