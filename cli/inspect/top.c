@@ -24,6 +24,7 @@
 #include "cli/lib/screen.h"
 #include "cli/lib/table.h"
 #include "cluster/catalog/command.h"
+#include "cluster/nodes/node_info.h"
 #include "cluster/redis_reply.h"
 
 enum { BUCKETS = 32, NAME_SIZE = 48 };
@@ -214,11 +215,6 @@ static void proxy_histogram_read(struct top_source *source, const char *info) {
     source->times_before = now;
 }
 
-static double info_seconds(const char *info, const char *name) {
-    const char *at = kw_redis_reply_info_find(info, name);
-    return at != NULL ? strtod(at, NULL) : 0;
-}
-
 static void gauges_read(struct top_source *source, const char *info) {
     source->clients = kw_redis_reply_info_number(info, "connected_clients");
     source->memory = kw_redis_reply_info_number(info, source->shard > 0 ? "used_memory" : "proxy_used_memory");
@@ -227,7 +223,9 @@ static void gauges_read(struct top_source *source, const char *info) {
     source->waiting = kw_redis_reply_info_number(info, "requests_waiting");
     bool unlinked = kw_redis_reply_info_is(info, "master_link_status", "down");
     source->offset = unlinked ? -1 : kw_redis_reply_info_number(info, "master_repl_offset");
-    double cpu_s = info_seconds(info, "used_cpu_user_main_thread") + info_seconds(info, "used_cpu_sys_main_thread");
+    struct kw_node_info node;
+    (void)kw_node_info_parse(&node, info, strlen(info));
+    double cpu_s = (double)node.cpu_us / 1e6;
     source->cpu_s = source->seen && cpu_s > source->cpu_before_s ? cpu_s - source->cpu_before_s : 0;
     source->cpu_before_s = cpu_s;
 }
@@ -263,9 +261,9 @@ static void receive_sample(const struct top *top, struct top_source *source) {
 
 static void request_sample(const struct top_source *source) {
     if (source->at == NULL || source->at->link == NULL) return;
-    (void)redisAppendCommand(source->at->link, source->shard > 0
-                                                   ? "INFO clients memory cpu commandstats keyspace replication"
-                                                   : "INFO clients commandstats keyway");
+    (void)redisAppendCommand(
+        source->at->link, source->shard > 0 ? "INFO server clients memory stats cpu commandstats keyspace replication"
+                                            : "INFO clients commandstats keyway");
     if (source->shard > 0) (void)redisAppendCommand(source->at->link, "LATENCY HISTOGRAM");
     kw_cli_node_pool_flush(source->at);
 }

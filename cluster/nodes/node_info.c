@@ -153,8 +153,33 @@ static bool reports_failed_save(struct kw_arg line) {
            kw_arg_equals(line, "aof_last_bgrewrite_status:err");
 }
 
+/* The fields of INFO that measure how busy the main thread is. */
+struct busy_times {
+    long long cpu_us, active_us, commands_us;
+    bool is_valkey, has_used_io_threads;
+};
+
+static void parse_busy_time(struct busy_times *times, struct kw_arg name, struct kw_arg value) {
+    if (kw_arg_equals(name, "used_cpu_user_main_thread") || kw_arg_equals(name, "used_cpu_sys_main_thread"))
+        times->cpu_us += parse_seconds(value);
+    if (kw_arg_equals(name, "used_active_time_main_thread")) times->active_us = parse_seconds(value);
+    if (kw_arg_equals(name, "eventloop_duration_cmd_sum"))
+        times->commands_us = kw_arg_signed_digits(value.data, value.data + value.len);
+    times->is_valkey |= kw_arg_equals(name, "valkey_version");
+    times->has_used_io_threads |= kw_arg_equals(name, "io_threaded_reads_processed") && !kw_arg_equals(value, "0");
+}
+
+/*
+ * Valkey's main thread polls while its I/O threads are active, so its CPU time says nothing about the load. Since 9.1,
+ * it reports the time in which it has worked. Before that, the time in commands comes closest.
+ */
+static long long busy_us(const struct busy_times *times) {
+    if (!times->is_valkey || !times->has_used_io_threads) return times->cpu_us;
+    return times->active_us > 0 ? times->active_us : times->commands_us;
+}
+
 bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) {
-    long long user_us = 0, system_us = 0;
+    struct busy_times times = {0};
     *out = (struct kw_node_info){.link_down_s = -1};
     for (struct kw_arg rest = {text, len}; rest.len > 0;) {
         struct kw_arg line = kw_arg_cut(&rest, '\n');
@@ -167,15 +192,14 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) 
         struct kw_arg value = line, name = kw_arg_cut(&value, ':');
         if (kw_arg_equals(name, "keyway_lease")) out->lease = parse_lease(value);
         if (kw_arg_equals(name, "db0")) parse_keyspace(out, value);
-        if (kw_arg_equals(name, "used_cpu_user_main_thread")) user_us = parse_seconds(value);
-        if (kw_arg_equals(name, "used_cpu_sys_main_thread")) system_us = parse_seconds(value);
+        parse_busy_time(&times, name, value);
         for (size_t i = 0; name.len < line.len && i < KW_ARRAY_LEN(fields); i++) {
             if (KW_LIKELY(name.len != fields[i].name.len) || name.data[0] != fields[i].name.data[0]) continue;
             bool second = fields[i].at == offsetof(struct kw_node_info, offset) && out->offset;
             if (!second && kw_arg_same(name, fields[i].name)) set_field(out, &fields[i], value.data, value.len);
         }
     }
-    out->cpu_us = user_us + system_us;
+    out->cpu_us = busy_us(&times);
     out->replicas -= out->followers;
     out->used_sync &= strcmp(out->link, "up") == 0;
     if (!out->aof_enabled) out->aof_stale = out->aof_offset = 0;

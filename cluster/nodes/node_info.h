@@ -95,7 +95,7 @@ struct kw_node_info {
     struct kw_node_disk disk;
     long long time_us;                /* the node's Unix time */
     long long keys;                   /* in database 0, the only one in a cluster */
-    long long cpu_us;                 /* used by the main thread since the node started; 0 if unknown */
+    long long cpu_us;                 /* for which the main thread has been busy in total; 0 if unknown */
     struct kw_node_removals removals; /* of keys, by eviction and expiry */
     struct kw_node_lookups lookups;   /* of keys, since the node started */
     bool has_module;                  /* keyway.so is loaded, in this release's version */

@@ -4,15 +4,33 @@ import json
 
 import pytest
 
-from harness import wait_until
+from harness import ProxyTest, free_port, newer_server, wait_until
 from monitored import LOGIN, MonitoredTest
-from web import get
+from web import Scrape, get
 
 MEGABYTE = 1 << 20
 
 
 def subjects(doctor_output):
     return {finding["code"]: [place["subject"] for place in finding["where"]] for finding in json.loads(doctor_output)["findings"]}
+
+
+class ValkeyWithIoThreads(ProxyTest):
+    PRIMARIES = 1
+    NODE_CONFIG = {"io-threads": 2, "io-threads-always-active": "yes"}
+
+    @classmethod
+    def setUpClass(cls):
+        cls.PROGRAM = newer_server("valkey-9.1")
+        cls.DIRECTIVES = {"metrics-port": free_port()}
+        super().setUpClass()
+
+    def test_the_metric_is_the_active_time(self):
+        node, client = self.cluster.nodes[0], self.client()
+        wait_until(lambda: client.pipeline([("SET", n, n) for n in range(100)]) and node.info("stats")["io_threaded_reads_processed"] != "0")
+        before = float(node.info("cpu")["used_active_time_main_thread"])
+        seconds = Scrape(self.DIRECTIVES["metrics-port"])("keyway_node_cpu_seconds_total", node=node.addr)
+        self.assertTrue(before <= seconds <= float(node.info("cpu")["used_active_time_main_thread"]), (before, seconds))
 
 
 class Headroom(MonitoredTest):

@@ -5,6 +5,7 @@
 #include <stdint.h>
 
 #include <cmocka.h>
+#include <stdio.h>
 
 #include "cluster/nodes/headroom.h"
 
@@ -22,6 +23,24 @@ static void test_only_the_main_thread_counts(void **state KW_UNUSED) {
     struct kw_node_info info;
     assert_true(kw_node_info_parse(&info, text, strlen(text)));
     assert_int_equal(info.cpu_us, 2050001);
+}
+
+static long long cpu_us_of(const char *server, const char *threaded_reads, const char *more) {
+    char text[400];
+    struct kw_node_info info;
+    snprintf(text, sizeof(text),
+             "%s_version:9.0.0\r\nrole:master\r\nio_threaded_reads_processed:%s\r\neventloop_duration_cmd_sum:"
+             "7\r\nused_cpu_user_main_thread:9.000000\r\n%s",
+             server, threaded_reads, more);
+    assert_true(kw_node_info_parse(&info, text, strlen(text)));
+    return info.cpu_us;
+}
+
+static void test_polling_for_io_threads_is_no_load(void **state KW_UNUSED) {
+    assert_int_equal(cpu_us_of("valkey", "5", "used_active_time_main_thread:0.000020\r\n"), 20);
+    assert_int_equal(cpu_us_of("valkey", "5", ""), 7);
+    assert_int_equal(cpu_us_of("valkey", "0", ""), 9000000);
+    assert_int_equal(cpu_us_of("redis", "5", ""), 9000000);
 }
 
 static void test_only_a_steady_load_calls_for_a_shard(void **state KW_UNUSED) {
@@ -60,6 +79,7 @@ static void test_the_disk_must_fit_a_copy_and_a_reserve(void **state KW_UNUSED) 
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_only_the_main_thread_counts),
+        cmocka_unit_test(test_polling_for_io_threads_is_no_load),
         cmocka_unit_test(test_only_a_steady_load_calls_for_a_shard),
         cmocka_unit_test(test_the_disk_must_fit_a_copy_and_a_reserve),
     };
