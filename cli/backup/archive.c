@@ -407,11 +407,30 @@ void kw_archive_add_shard(struct kw_archive *archive, const char *address, const
     kw_str_deinit(&text);
 }
 
+/* A file in another format has no RDB checksum either, and that error would blame the disks. */
+static bool check_headers(const struct kw_archive *archive) {
+    bool good = true;
+    for (size_t i = 0; good && i < shard_count(archive); i++) {
+        struct kw_archive_name name = kw_archive_shard_file(i);
+        struct kw_rdb rdb;
+        kw_rdb_open(&rdb, archive->dir_fd, name.text);
+        good = rdb.error[0] == '\0' || kw_report_error("The backup has failed, because '%s/%s' could not be restored: "
+                                                       "%s. If the node has 'rdbcompression lz4', set it to 'yes'.",
+                                                       archive->path, name.text, rdb.error);
+        kw_rdb_close(&rdb);
+    }
+    return good;
+}
+
 bool kw_archive_commit(struct kw_archive *archive) {
     KW_ASSERT(archive->marker_fd >= 0);
     char sha256[KW_SHA256_HEX + 1];
     struct kw_str text = {0};
-    if (!check_files(archive, true)) return false;
+    if (!check_headers(archive) || !check_files(archive, true)) return false;
+    if (!read_contents(archive))
+        return kw_report_error("The backup has failed, because this version of Keyway could not restore it. Upgrade "
+                               "Keyway. The RDB files in '%s' are intact, and the same server version can load them.",
+                               archive->path);
     manifest_checksum(archive->manifest, sha256);
     kw_cli_json_add(archive->manifest, "{ss}", "sha256", sha256);
     kw_json_append(&text, json_incref(archive->manifest));
@@ -421,6 +440,5 @@ bool kw_archive_commit(struct kw_archive *archive) {
     if (!written) return false;
     (void)unlinkat(archive->dir_fd, MARKER, 0);
     (void)kw_file_sync_parent(archive->path);
-    /* Last, so that a type which only a later version can restore does not cost the user the backup. */
-    return read_contents(archive);
+    return true;
 }
