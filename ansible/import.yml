@@ -21,7 +21,7 @@
     keyway_import_log: /var/log/{{ keyway_import_unit }}.log
     keyway_import_arguments: >-
       {{ source | quote }} {{ '--db ' ~ db if db is defined else '' }} {{ '--into ' ~ into if into is defined else '' }}
-      --proxy {{ keyway_ip }}:{{ keyway_proxy_port }} {{ '--source-username ' ~ source_user | quote if source_user is defined else '' }}
+      --proxy {{ keyway_common_own_host }}:{{ keyway_proxy_port }} {{ '--source-username ' ~ source_user | quote if source_user is defined else '' }}
       {{ '--source-cacert ' ~ source_cacert | quote if source_cacert is defined else '' }}
       {{ '--source-tls' if source_cacert is defined or keyway_source_tls and not keyway_tls else '' }}
       {{ '--tls-for proxy' if keyway_tls and not keyway_source_tls else '' }}

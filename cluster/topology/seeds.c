@@ -1,6 +1,7 @@
 /* Parses and validates seed addresses. One invalid entry fails the entire list. */
 #include "cluster/topology/seeds.h"
 
+#include <arpa/inet.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -8,13 +9,22 @@
 #include "base/config/config.h"
 #include "base/error.h"
 
+/* Redis writes an IPv6 address without brackets before its port, and so does Keyway for a Redis node. */
+static bool is_ipv6(const char *host, size_t len) {
+    char text[INET6_ADDRSTRLEN];
+    if (len >= sizeof(text)) return false;
+    memcpy(text, host, len);
+    text[len] = '\0';
+    return inet_pton(AF_INET6, text, &(struct in6_addr){0}) == 1;
+}
+
 static bool host_valid(const char *host, size_t len, bool bracketed) {
     if (len == 0 || len > KW_SEED_HOST_MAX) return false;
     for (size_t i = 0; i < len; i++) {
         char c = host[i];
         bool allowed = (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z') || (c >= '0' && c <= '9') || c == '.' ||
                        c == '-' || c == '_' || c == '%';
-        if (!allowed && !(c == ':' && bracketed)) return false;
+        if (!allowed && !(c == ':' && (bracketed || is_ipv6(host, len)))) return false;
     }
     return true;
 }

@@ -107,3 +107,45 @@ def test_incomplete_backup_has_no_manifest(tmp_path):
     done = run_ansible(tmp_path, "ansible-playbook", "play.yml")
     assert done.returncode != 0 and (backup / "shard-1.rdb").is_file(), done.stdout + done.stderr
     assert not (backup / "manifest.json").exists()
+
+
+def run_common_role(home, inventory, tasks=()):
+    """Runs the role's checks, and then `tasks`. It writes no credentials."""
+    variables = {"ansible_python_interpreter": "/usr/bin/python3", "keyway_common_credentials_written": True, "keyway_replaces_all": True}
+    play = {"hosts": "one", "gather_facts": False, "connection": "local", "vars": variables, "roles": [str(ANSIBLE / "roles/keyway_common")], "tasks": list(tasks)}
+    (home / "play.yml").write_text(yaml.safe_dump([play]))
+    (home / "inventory.yml").write_text(inventory)
+    return run_ansible(home, "ansible-playbook", "-i", "inventory.yml", "play.yml")
+
+
+def inventory_with(*lines):
+    text = re.sub(r'"{{ lookup.*', "long-enough", (ANSIBLE / "inventory.three-hosts.yml").read_text())
+    return text.replace("  # A host runs", "".join("    %s\n" % line for line in lines) + "  # A host runs")
+
+
+@pytest.mark.core
+@pytest.mark.once
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "line, cause",
+    [
+        ("keyway_status_password: 0123", "YAML has not read keyway_status_password as text"),
+        ("keyway_meta_secret: 12345678", "YAML has not read keyway_meta_secret as text"),
+        ("keyway_proxy_settings: { requirepass-also: yes }", "YAML has not read a password in keyway_proxy_settings"),
+        ('keyway_requirepass: "secret\\n"', "keyway_requirepass has a line break"),
+        ('keyway_status_password: "0123"', None),
+    ],
+    ids=["octal", "number", "setting", "newline", "quoted"],
+)
+def test_misread_secret_is_an_error(tmp_path, line, cause):
+    done = run_common_role(tmp_path, inventory_with(line))
+    assert (done.returncode != 0 and cause in done.stdout) if cause else done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.core
+@pytest.mark.once
+def test_ipv6_addresses_get_brackets(tmp_path):
+    peers = "{{ lookup('template', '%s') }}" % (ANSIBLE / "roles/keyway_meta/templates/meta-first.conf.j2")
+    show = {"debug": {"msg": "{{ keyway_meta_nodes }} " + peers}, "vars": {"keyway_meta_joins": False}}
+    done = run_common_role(tmp_path, inventory_with().replace("10.0.0.11", '"fd00::11"'), [show])
+    assert "[fd00::11]:7380,10.0.0.12:7380," in done.stdout and " 1=[fd00::11]:7380 2=10.0.0.12:7380" in done.stdout, done.stdout + done.stderr

@@ -644,14 +644,14 @@ static void test_merging_no_views_returns_null(void **state) {
 }
 
 static void test_parses_seeds(void **state) {
-    static const char *const bad[] = {"",      " , ",      "a",     "a:",   ":1",    "a:0",    "a:65536", "a:1x",
-                                      "[::1]", "::1:7000", "a b:1", "[]:1", "a/b:1", "[::1:5", "a:1,,b"};
+    static const char *const bad[] = {"",      " , ",      "a",       "a:",    ":1",   "a:0",   "a:65536", "a:1x",
+                                      "[::1]", "a:b:7000", "fd00::1", "a b:1", "[]:1", "a/b:1", "[::1:5",  "a:1,,b"};
     struct kw_seed *list;
     char reason[100];
     (void)state;
-    assert_int_equal(
-        kw_seeds_parse(&list, "10.0.0.1:7000, redis-2.example:65535,[::1]:1\n10.0.0.1:7000", reason, sizeof(reason)),
-        3);
+    assert_int_equal(kw_seeds_parse(&list, "10.0.0.1:7000, redis-2.example:65535,[::1]:1 ::1:1\n10.0.0.1:7000", reason,
+                                    sizeof(reason)),
+                     3);
     assert_string_equal(list[1].host, "redis-2.example");
     assert_int_equal(list[1].port, 65535);
     assert_string_equal(list[2].host, "::1");

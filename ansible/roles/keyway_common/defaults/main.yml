@@ -55,7 +55,7 @@ keyway_restart_timeout: 300
 # Addresses of the metadata nodes, for the proxies and keyway-cli.
 keyway_meta_nodes: >-
   {% for host in groups['keyway_meta'] -%}
-  {{ hostvars[host].keyway_ip | default(hostvars[host].ansible_host | default(host)) }}:{{ keyway_meta_port }}
+  {{ keyway_common_hosts[host] }}:{{ keyway_meta_port }}
   {{- '' if loop.last else ',' -}}
   {%- endfor %}
 

@@ -1,3 +1,10 @@
+- name: Check the form of the secrets once per run
+  ansible.builtin.include_tasks:
+    file: check_secrets.yml
+    apply: { tags: [always] }
+  when: keyway_common_system is not defined
+  tags: [always]
+
 - name: Check that the required credentials are set
   ansible.builtin.assert:
     that:

@@ -22,6 +22,16 @@ keyway_redis_nodes: >-
   {%- endfor -%}
   {{ nodes }}
 
+# The address of each metadata and proxy host in the form that precedes a port: an IPv6 address is in brackets.
+keyway_common_hosts: >-
+  {%- set hosts = {} -%}
+  {%- for host in groups.get('keyway_meta', []) + groups.get('keyway_proxies', []) -%}
+  {%- set ip = hostvars[host].keyway_ip | default(hostvars[host].ansible_host | default(host)) | string -%}
+  {%- set _ = hosts.update({host: '[' ~ ip ~ ']' if ':' in ip else ip}) -%}
+  {%- endfor -%}
+  {{ hosts }}
+keyway_common_own_host: "{{ '[' ~ keyway_ip ~ ']' if ':' in keyway_ip else keyway_ip }}"
+
 # The nodes on this host.
 keyway_redis_own_nodes: "{{ keyway_redis_nodes | selectattr('host', 'eq', inventory_hostname) | list }}"
 

@@ -59,7 +59,7 @@
 
 - name: Add the node to the metadata service
   ansible.builtin.command: >-
-    keyway-cli meta add {{ keyway_meta_id }} {{ keyway_ip }}:{{ keyway_meta_port }} --meta {{ keyway_meta_nodes }}
+    keyway-cli meta add {{ keyway_meta_id }} {{ keyway_common_own_host }}:{{ keyway_meta_port }} --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
   changed_when: true
   throttle: 1
