@@ -326,7 +326,7 @@ static void handle_proxy_promise(struct kw_api_call *call) {
 static const struct kw_api_command commands[] = {
     {"keyway|proxies", 2, KW_API_READ, 0, kw_proxy_registry_reply, 0, "", "List the registered proxies."},
     {"keyway|proxy", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
-    {"keyway|proxy|alive", -5, KW_API_WRITE, KW_API_NO_ID, handle_proxy_alive, 0, "<id> <version> [<restore>]", "Report that a proxy is running, the version of its key families, and the restore that it awaits."},
+    {"keyway|proxy|alive", -5, KW_API_WRITE, KW_API_NO_ID, handle_proxy_alive, 0, "<id> <version> [<version>]", "Report that a proxy is running, and the versions of its key families and of the restore that it awaits."},
     {"keyway|proxy|fenced", 5, KW_API_WRITE, KW_API_NO_ID, handle_proxy_fenced, 0, "<id> <version>", "Report that a proxy has stopped sending commands to the primary that a failover is replacing."},
     {"keyway|proxy|promise", 4, KW_API_WRITE, 0, handle_proxy_promise, 0, "in-sync", "Record that a proxy uses 'durable in-sync', so that failovers protect such writes."},
     {"keyway|proxy|register", -8, KW_API_WRITE, 0, handle_proxy_register, 0, "<id> <address> <version> <workers> <map_version> [<settings>]", "Register a proxy or renew its registration."},
