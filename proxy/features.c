@@ -18,6 +18,7 @@
 #include "proxy/multi/non_atomic.h"
 #include "proxy/pubsub/publish_count.h"
 #include "proxy/pubsub/pubsub.h"
+#include "proxy/scripting/libraries.h"
 #include "proxy/scripting/registry.h"
 #include "proxy/scripting/rewrite.h"
 #include "proxy/scripting/scripting.h"
@@ -80,6 +81,10 @@ static void closing(struct kw_session *session) {
     kw_tracking_redirect_remove_target(session);
 }
 
+static bool try_broadcast(const struct kw_call *call) {
+    return kw_scripting_libraries_try_run(call) || kw_keyspace_database_try_run(call);
+}
+
 const struct kw_features kw_features = {
     .login_default = kw_auth_login_default,
     .allows = allows,
@@ -103,7 +108,7 @@ const struct kw_features kw_features = {
     .may_leave_slot = kw_cross_slot_may_leave_slot,
     .run_leaving_slot = kw_cross_slot_run_leaving,
     .run_unplannable = run_unplannable,
-    .try_database = kw_keyspace_database_try_run,
+    .try_broadcast = try_broadcast,
 
     .run_exec_in_steps = kw_multi_exec_in_steps,
     .handlers = handlers,

@@ -7,6 +7,7 @@
  */
 #pragma once
 
+#include "base/rdb_crc64.h"
 #include "base/str.h"
 
 /* RDB versions. Valkey continued at 80, so neither server reads what the other one added after version 11. */
@@ -87,9 +88,3 @@ void kw_rdb_read_string(struct kw_rdb *rdb, struct kw_str *out);
 
 /* Sets `error` unless it is already set. */
 void kw_rdb_fail(struct kw_rdb *rdb, const char *format, ...) KW_PRINTF(2, 3);
-
-/*
- * Updates `crc` (initially 0) with `len` bytes. This is the checksum of RDB files and DUMP payloads: CRC-64 with the
- * Jones polynomial, reflected and not inverted.
- */
-uint64_t kw_rdb_crc64(uint64_t crc, const void *data, size_t len);

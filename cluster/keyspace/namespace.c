@@ -57,6 +57,12 @@ bool kw_namespace_any_spread(void) {
     return spread != 0;
 }
 
+bool kw_namespace_shares_slot(unsigned slot) {
+    bool is_shared = spread != 0;
+    for (unsigned database = 1; database < KW_DATABASES_MAX; database++) is_shared |= namespaces[database].slot == slot;
+    return is_shared;
+}
+
 static _Thread_local struct kw_namespace database_0; /* its families are NULL until there are any */
 
 void kw_namespace_set_families(const struct kw_families *families) {

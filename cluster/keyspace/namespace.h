@@ -108,5 +108,8 @@ static inline bool kw_namespace_may_use_slot(int slot) {
     return (kw_namespace_slots[(unsigned)slot / 64 % KW_NAMESPACE_SLOT_WORDS] >> ((unsigned)slot % 64)) & 1;
 }
 
+/* Does the same without false positives. */
+bool kw_namespace_shares_slot(unsigned slot);
+
 /* Appends a message with stored names replaced by the application's names. */
 void kw_namespace_restore_text(const struct kw_namespace *ns, const char *text, size_t len, struct kw_str *out);

@@ -79,11 +79,11 @@ struct kw_arg kw_functions_code(const struct kw_functions *functions, const stru
     return row && row->code ? (struct kw_arg){row->code->str, row->code->len} : (struct kw_arg){0};
 }
 
-bool kw_functions_is_read_only(const struct kw_script_cache *cache, const struct kw_arg *name) {
+bool kw_functions_has_flag(const struct kw_script_cache *cache, const struct kw_arg *name, const char *wanted) {
     const struct function *row = find(cache->functions, name);
     for (size_t i = 0; row && i < row->flags->elements; i++) {
         const char *flag = row->flags->element[i]->str;
-        if (flag && strcmp(flag, "no-writes") == 0) return true;
+        if (flag && strcmp(flag, wanted) == 0) return true;
     }
     return false;
 }

@@ -21,8 +21,8 @@ bool kw_functions_has(const struct kw_functions *functions, const struct kw_arg 
 /* Returns the code of the function's library, borrowed. Its data is NULL unless a list WITHCODE has the function. */
 struct kw_arg kw_functions_code(const struct kw_functions *functions, const struct kw_arg *name);
 
-/* Returns true if that list has the function with the flag no-writes. */
-bool kw_functions_is_read_only(const struct kw_script_cache *cache, const struct kw_arg *name);
+/* Returns true if that list has the function with this flag, such as no-writes. */
+bool kw_functions_has_flag(const struct kw_script_cache *cache, const struct kw_arg *name, const char *wanted);
 
 /* Returns the variant that runs a function as a script, or any other script itself. Returns NULL if it is not loaded.
  */

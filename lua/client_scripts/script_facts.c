@@ -17,6 +17,7 @@
 #include "lua/client_scripts/shebang.h"
 #include "lua/client_scripts/token.h"
 #include "lua/scripts/embedded.h"
+#include "lua/scripts/event_markers.h"
 
 /* A script beyond these limits is assumed to do anything. A step takes about as long as comparing two names. */
 enum {
@@ -858,6 +859,7 @@ static void parse_block(struct parser *p) {
 /* ---- facts from each token by itself, which also hold for a text that the parser cannot follow */
 
 static unsigned add_literal(struct kw_script_facts *facts, struct kw_arg text) {
+    if (kw_arg_equals(text, KW_EVENTS_CHANNEL)) return KW_SCRIPT_NAMES_EVENTS_CHANNEL;
     const struct kw_command *cmd = kw_command_lookup(text.data, text.len);
     if (!cmd || memchr(text.data, '\\', text.len)) return 0;
     size_t at = 0;

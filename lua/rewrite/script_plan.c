@@ -159,6 +159,17 @@ static bool may_call_spublish(const struct kw_script_context *context, unsigned 
     return flags & KW_SCRIPT_NAMES_SPUBLISH || is_passed_command(context, flags, "spublish");
 }
 
+static bool is_in_database_0(const struct kw_script_context *context) {
+    return !context->ns || context->ns->database == 0;
+}
+
+/* A node keeps a function in the slot of its keys, but that slot can also have the keys of a numbered database. */
+static bool may_reach_other_database(const struct kw_script_context *context) {
+    if (!is_in_database_0(context)) return false;
+    if (context->crosses_slots || context->key_count == 0 || !context->args->data) return true;
+    return kw_namespace_shares_slot(kw_slot_of_key(context->args->data, context->args->len));
+}
+
 static bool may_leave_slot(const struct kw_script_context *context, const struct kw_script_plan *plan) {
     /* A shard channel keeps its name, so its slot is not that of the database or of a declared key. */
     if (context->ns && may_call_spublish(context, plan->flags)) return true;
@@ -167,13 +178,21 @@ static bool may_leave_slot(const struct kw_script_context *context, const struct
     if (!context->facts) return context->may_exist && !context->lacks_module && !plan->is_replaced && !plan->names;
     if (!is_confined_by_tag(context)) return true;
     /* Without the module, a hash tag means what it does on Redis Cluster. It does for a function's keys too. */
-    return !context->lacks_module && (!context->is_function || plan->flags & KW_SCRIPT_NODE_WIDE);
+    if (context->lacks_module) return false;
+    return !context->is_function || plan->flags & KW_SCRIPT_NODE_WIDE || may_reach_other_database(context);
 }
 
 /* Returns true if the script stays on one node although its database spans several. */
 static bool is_confined(const struct kw_script_context *context) {
     bool can_leave = !context->is_fenced && !context->lacks_module;
     return !can_leave && !is_single_slot(context);
+}
+
+/* In a cross-slot transaction, the module rejects the stored names of other databases. Elsewhere, the guard must. */
+static bool needs_name_guard(const struct kw_script_context *context, unsigned flags) {
+    if (!context->facts || !(flags & KW_SCRIPT_UNDECLARED_KEYS) || context->is_built_in) return false;
+    if (!is_in_database_0(context) || !is_confined(context)) return false;
+    return !context->is_function || !is_confined_by_tag(context) || may_reach_other_database(context);
 }
 
 /* ---- Replies */
@@ -218,6 +237,8 @@ struct kw_script_plan kw_script_plan(const struct kw_script_context *context) {
     const struct kw_script_facts *facts = context->facts;
     struct kw_script_plan plan = {.flags = facts ? facts->flags : KW_SCRIPT_ANY_KEY};
     plan.guards_node = plan.flags & KW_SCRIPT_NODE_WIDE && !context->is_built_in && is_confined(context);
+    plan.guards_names = needs_name_guard(context, plan.flags);
+    plan.guards_node |= plan.guards_names;
     /* A function's globals are protected when it is turned into a script. */
     plan.protects_globals = facts && facts->protection_count > 0 && !context->is_function;
     plan.checks_permissions = context->user->restricts_scripts && !is_approved(context);

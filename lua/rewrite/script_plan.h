@@ -20,6 +20,7 @@ struct kw_script_context {
     size_t key_count, arg_count;
     unsigned database; /* whose rules apply to the user */
     bool is_function, is_built_in;
+    bool crosses_slots; /* the function has the flag allow-cross-slot-keys */
     bool is_fenced;
     bool is_queued;  /* inside a transaction */
     bool needs_keys; /* even unused ones, because Redis 7.0 would track them all for the client */
@@ -41,6 +42,7 @@ struct kw_script_plan {
     bool is_replaced;        /* the proxy's copy runs, with the six changes below. If it has none, the call fails. */
     bool checks_permissions; /* the ACL preamble */
     bool guards_node;        /* the node guard */
+    bool guards_names;       /* that guard also rejects reserved key names */
     bool protects_globals;   /* kw_script_facts_append_protected() */
     bool counts_subscribers; /* subscriber_counts.lua, and its argument */
     bool marks_errors;       /* own_error.lua */

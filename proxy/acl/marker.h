@@ -3,8 +3,8 @@
  * the service is down cannot read those rules. If the marker exists, it rejects all clients. Otherwise, it serves the
  * default user from its own configuration, so that deployments without ACL users do not depend on the service.
  *
- * The marker is a function library, keyway_users, for the reasons in proxy/keyspace/fingerprint.h. FUNCTION FLUSH
- * removes it, so it is rewritten every few seconds. Call on the main thread.
+ * The marker is a function library, keyway_users, for the reasons in proxy/keyspace/fingerprint.h. A shard can
+ * lose it, so it is rewritten every few seconds. Call on the main thread.
  */
 #pragma once
 

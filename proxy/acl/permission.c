@@ -1,14 +1,10 @@
 /* Checks a command against its user's ACL rules, and then against the rate limits. The NOPERM errors match Redis. */
 #include "proxy/acl/permission.h"
 
-#include <string.h>
-#include <strings.h>
-
 #include "base/alloc.h"
 #include "base/dialect.h"
 #include "cluster/acl/selector.h"
 #include "cluster/keyspace/name_rule.h"
-#include "lua/library/library.h"
 #include "proxy/acl/log.h"
 #include "proxy/acl/rate_limit.h"
 #include "proxy/core/worker.h"
@@ -66,40 +62,6 @@ bool kw_permission_allows_queued(struct kw_session *session, struct kw_arg *argv
     return !verdict.denial;
 }
 
-/*
- * Returns true if the first line of a library may name an internal library. Quotes can disguise a name, and FUNCTION
- * LIST, which proxies use to find their libraries, ignores case.
- */
-static bool may_name_internal_library(const struct kw_arg *code) {
-    static const char *const patterns[] = {KW_USERS_LIBRARY, KW_NAMES_LIBRARY, KW_FAMILIES_LIBRARY, "\"", "'"};
-    const char *newline = memchr(code->data, '\n', code->len);
-    size_t len = newline ? (size_t)(newline - code->data) : code->len;
-    for (size_t i = 0; i < KW_ARRAY_LEN(patterns); i++) {
-        size_t pattern_len = strlen(patterns[i]);
-        for (size_t at = 0; at + pattern_len <= len; at++) {
-            if (strncasecmp(code->data + at, patterns[i], pattern_len) == 0) return true;
-        }
-    }
-    return false;
-}
-
-/* Returns true if the command may remove or replace a library in which proxies keep their state on the shards. */
-static bool affects_internal_library(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
-    static const char container[] = "function|";
-    if (cmd->serving->how != KW_SERVE_SHARDS || strncmp(cmd->name, container, sizeof(container) - 1) != 0) return false;
-    if (kw_arg_is(&argv[1], "load")) return may_name_internal_library(&argv[argc - 1]);
-    if (!kw_arg_is(&argv[1], "delete")) return true; /* FLUSH and RESTORE */
-    return kw_arg_is(&argv[2], KW_USERS_LIBRARY) || kw_arg_is(&argv[2], KW_NAMES_LIBRARY) ||
-           kw_arg_is(&argv[2], KW_FAMILIES_LIBRARY);
-}
-
-/* A user who can change every user's rules gains nothing by tampering with those libraries. */
-static bool manages_users(const struct kw_user *user) {
-    static const struct kw_arg setuser[] = {{"acl", 3}, {"setuser", 7}, {"default", 7}};
-    const struct kw_command *cmd = kw_command_resolve(setuser, KW_ARRAY_LEN(setuser));
-    return !kw_acl_check_command(user, 0, cmd, setuser, KW_ARRAY_LEN(setuser)).denial;
-}
-
 /* Returns true if the command has an effect even while the workers have no topology. */
 static bool acts_without_shards(const struct kw_command *cmd, const struct kw_arg *argv) {
     if (cmd->serving->handler == KW_HANDLER_keyway) return !kw_arg_is(&argv[1], "status");
@@ -112,14 +74,6 @@ bool kw_permission_allows(struct kw_session *session, const struct kw_command *c
     struct kw_verdict verdict = kw_acl_check_command(session->user, session->pipeline.database, cmd, argv, argc);
     if (verdict.denial) {
         reject(session, &verdict, false, error);
-        return false;
-    }
-    if (KW_UNLIKELY(affects_internal_library(cmd, argv, argc)) && !manages_users(session->user)) {
-        kw_acl_log_denial(session, &(struct kw_verdict){KW_DENIED_COMMAND, {cmd->name, cmd->name_len}, 0}, false);
-        kw_str_resp_error(error,
-                          "NOPERM '%s' could change Keyway's own function libraries, so it also requires permission to "
-                          "run ACL SETUSER. Load and delete your libraries by name instead.",
-                          cmd->name);
         return false;
     }
     if (session->worker->users->state == KW_USERS_UNCONFIRMED && acts_without_shards(cmd, argv)) {

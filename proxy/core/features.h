@@ -59,7 +59,7 @@ struct kw_features {
     bool (*may_leave_slot)(const struct kw_call *call);
     bool (*run_leaving_slot)(const struct kw_call *call, int slot);
     bool (*run_unplannable)(const struct kw_call *call, const struct kw_plan *plan);
-    bool (*try_database)(const struct kw_call *call); /* returns false to have it broadcast unchanged */
+    bool (*try_broadcast)(const struct kw_call *call); /* returns false to have it broadcast unchanged */
 
     /* ---- Or it runs on the proxy. */
     kw_stage *run_exec_in_steps;

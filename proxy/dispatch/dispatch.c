@@ -256,7 +256,7 @@ static void split(const struct kw_call *call, const struct kw_plan *plan) {
 
 static void run_on_all_shards(const struct kw_call *call) {
     const struct kw_command *cmd = call->cmd;
-    if (kw_features.try_database(call)) return;
+    if (kw_features.try_broadcast(call)) return;
     if (cmd->traits & KW_TRAIT_SCRIPT_LOAD) {
         kw_script_broadcast_load(call);
         return;
@@ -357,6 +357,8 @@ KW_NOINLINE bool kw_dispatch_run_named(struct kw_call *call) {
     }
     if (KW_UNLIKELY(cmd->traits & KW_TRAIT_CAS) && kw_quirk_vadd_has_cas(call))
         return run_rewritten(call, kw_quirk_vadd_drop_cas, kw_dispatch_run_named);
+    if (KW_UNLIKELY(cmd->serving->how == KW_SERVE_PUBLISH) && kw_reserved_keys_is_events_channel(&call->argv[1]))
+        return kw_admission_fail(session, cmd, KW_RESERVED_CHANNEL_ERROR);
     enum kw_command_routing routing = KW_ROUTING_UNSET;
     if (KW_UNLIKELY(cmd->traits & KW_TRAIT_UNROUTED)) {
         routing = kw_keyless_route(worker, cmd, session->transaction != NULL, &error);

@@ -1,6 +1,6 @@
 /*
  * Rejects reserved key names in database 0: the stored names of keys in numbered databases, and Keyway's internal keys.
- * Call on the worker's thread.
+ * Also recognizes the reserved channel. Call on the worker's thread.
  */
 #pragma once
 
@@ -10,11 +10,19 @@
 #include "base/str.h"
 #include "cluster/catalog/planner.h"
 #include "cluster/keyspace/namespace.h"
+#include "lua/scripts/event_markers.h"
 
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/session/session.h"
 #include "proxy/settings/settings.h"
+
+#define KW_RESERVED_CHANNEL_ERROR "ERR The channel '" KW_EVENTS_CHANNEL "' is reserved for Keyway"
+
+/* A message on that channel could pass for a marker, and hide the keyspace notifications from all subscribers. */
+static inline bool kw_reserved_keys_is_events_channel(const struct kw_arg *channel) {
+    return channel->len == strlen(KW_EVENTS_CHANNEL) && channel->data && kw_arg_equals(*channel, KW_EVENTS_CHANNEL);
+}
 
 /* Returns true and writes `error` if the name is reserved in database 0, regardless of the selected database. */
 bool kw_reserved_keys_reject_name(const struct kw_session *session, const struct kw_arg *name, struct kw_str *error);

@@ -411,6 +411,8 @@ static struct kw_script_plan plan_call(const struct kw_call *call, const struct 
         .database = session->user->limits_databases ? session->pipeline.database : 0,
         .is_function = is_function,
         .is_built_in = is_function && kw_library_has(&argv[1]),
+        .crosses_slots = is_function && facts && facts->flags & KW_SCRIPT_UNDECLARED_KEYS &&
+                         kw_functions_has_flag(worker->scripts.cache, &argv[1], "allow-cross-slot-keys"),
         .is_fenced = kw_transaction_is_fenced(session),
         .is_queued = session->transaction != NULL,
         .needs_keys = session->pipeline.tracking,
@@ -449,7 +451,7 @@ static bool awaits_functions(struct kw_call *call, const struct kw_script_plan *
     const struct kw_arg *name = &call->argv[1];
     uint64_t pause = call->cmd->flags & KW_CMD_READONLY || session->transaction ? 0 : current_pause(worker);
     bool is_from_pause = pause && pause == registry->functions_pause;
-    call->is_read_only_function = is_from_pause && kw_functions_is_read_only(worker->scripts.cache, name);
+    call->is_read_only_function = is_from_pause && kw_functions_has_flag(worker->scripts.cache, name, "no-writes");
     if (was_queried(session)) return false;
     if (!pause && !needs_functions(call, plan)) return false;
 

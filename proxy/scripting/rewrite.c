@@ -32,7 +32,8 @@ struct recipe {
     uint64_t moved_keys;
     char permissions[KW_SHA1_HEX];
     uint32_t database, command_count;
-    uint16_t guards_node, protects_globals, counts_subscribers, marks_errors;
+    uint8_t guards_node, guards_names;
+    uint16_t protects_globals, counts_subscribers, marks_errors;
 };
 
 /* Without database rules, one variant serves all databases. */
@@ -59,6 +60,14 @@ static size_t put_keys(const struct kw_key_mapping *mapping, uint64_t moved, str
     return 3 + (size_t)count;
 }
 
+static void emit_node_guard(bool guards_names, struct kw_str *out) {
+    const char *rest = kw_lua_embedded_append_until(out, kw_lua_node_guard, "PROXY_DATABASE_PREFIXES");
+    kw_str_append_text(out, guards_names ? "'" : "false");
+    for (unsigned database = 1; guards_names && database < KW_DATABASES_MAX; database++)
+        kw_str_append_text(out, kw_namespace_get(database)->tag);
+    kw_str_printf(out, "%s%s;", guards_names ? "'" : "", rest);
+}
+
 /* The node guard comes first, so that the user's permissions are checked before it. */
 static void emit_guarded(struct kw_script *script, const void *context, struct kw_str *out) {
     const struct kw_call *call = context;
@@ -68,7 +77,7 @@ static void emit_guarded(struct kw_script *script, const void *context, struct k
     kw_str_append(out, script->text.data, from);
     if (body.len == 0) return;
     if (call->plan.moved_keys) emit_moved_keys(call->plan.moved_keys, out);
-    if (call->plan.guards_node) kw_str_printf(out, "%s;", kw_lua_node_guard);
+    if (call->plan.guards_node) emit_node_guard(call->plan.guards_names, out);
     if (call->plan.counts_subscribers) kw_str_printf(out, "%s;", kw_lua_subscriber_counts);
     if (call->plan.checks_permissions)
         kw_acl_preamble_append(call->session->user, acl_database(call->session), facts, body, out);
@@ -95,6 +104,7 @@ static struct kw_script *guarded_variant(const struct kw_call *call) {
                             acl_database(call->session),
                             kw_command_count(),
                             plan->guards_node,
+                            plan->guards_names,
                             plan->protects_globals,
                             plan->counts_subscribers,
                             plan->marks_errors};

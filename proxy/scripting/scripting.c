@@ -6,6 +6,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/admission.h"
 #include "proxy/dispatch/dispatch.h"
+#include "proxy/dispatch/reserved_keys.h"
 #include "proxy/scripting/registry.h"
 #include "proxy/tracking/tracking.h"
 #include "proxy/upstream/long_scripts.h"
@@ -45,6 +46,15 @@ static bool may_use_undeclared_keys(const struct kw_call *call) {
            (!call->script || call->plan.flags & KW_SCRIPT_UNDECLARED_KEYS || call->plan.may_leave_slot);
 }
 
+/* Returns true if a script that publishes has the reserved channel in its text or in an argument. */
+static bool may_publish_marker(const struct kw_call *call) {
+    if (KW_LIKELY(!(call->plan.flags & (KW_SCRIPT_NAMES_PUBLISH | KW_SCRIPT_COMPUTED_CALLS)))) return false;
+    bool names_channel = call->plan.flags & KW_SCRIPT_NAMES_EVENTS_CHANNEL;
+    for (size_t i = 3; i < call->argc && !names_channel; i++)
+        names_channel = kw_reserved_keys_is_events_channel(&call->argv[i]);
+    return names_channel;
+}
+
 bool kw_scripting_run(struct kw_call *call) {
     struct kw_session *session = call->session;
     struct kw_alert *alert = session->worker->alert;
@@ -53,6 +63,10 @@ bool kw_scripting_run(struct kw_call *call) {
         return kw_scripting_reject_busy(call);
     enum kw_script_readiness status = kw_scripting_registry_prepare(call);
     if (status != KW_SCRIPT_READY) return status == KW_SCRIPT_REJECTED;
+    if (may_publish_marker(call)) {
+        kw_scripting_registry_reset(session);
+        return kw_admission_fail(session, call->cmd, KW_RESERVED_CHANNEL_ERROR);
+    }
     if (KW_UNLIKELY(session->pipeline.tracking) && may_use_undeclared_keys(call)) kw_tracking_expect_any_key(session);
     bool taken = KW_UNLIKELY(kw_alert_flags(alert)) ? kw_features.run_alert(call) : kw_dispatch_continue(call);
     if (taken) kw_scripting_registry_reset(session);

@@ -261,6 +261,8 @@ static bool wrap_script(const struct kw_call *call, unsigned slot, struct kw_str
                                              .max_bytes = kw_server_limits(worker->server)->cross_slot_max_bytes,
                                              .prefetch_prefix = {prefix.data, prefix.len},
                                              .read_only = read_only,
+                                             .in_database_0 =
+                                                 !kw_namespace_database_of(call->argv[3].data, call->argv[3].len),
                                              .can_lock = !read_only && worker->server->may_lock,
                                              .needs_memory = needs_memory(script, read_only)};
     kw_str_resp_array(frame, KW_WRAPPED_CALL_ARG + call->argc);

@@ -720,6 +720,7 @@ void kw_txn_step_append_forwarded(struct kw_str *out, const struct kw_txn_forwar
     set_flag(&header, "limits_memory", script->needs_memory);
     set_flag(&header, "has_undeclared", true);
     set_flag(&header, "read_only", script->read_only);
+    set_flag(&header, "in_database_0", script->in_database_0);
     put_header(&step, &header, script->resp);
     put_number(&step, (unsigned long long)script->max_bytes);
     put_text(&step, database_prefixes());

@@ -27,6 +27,7 @@ struct kw_txn_forwarded {
     long long max_bytes;
     struct kw_arg prefetch_prefix; /* see struct kw_txn_program */
     bool read_only, can_lock, needs_memory;
+    bool in_database_0;
 };
 
 /* Appends the two bulk strings that the hop script with this script embedded gets in front of the client's call. */

@@ -17,8 +17,8 @@ size_t kw_emulator_database_prefix_length(struct kw_text text) {
     return end < text.len && (text.data[end] == '}' || text.data[end] == '>') ? end + 1 : 0;
 }
 
-struct kw_text kw_emulator_database_of(const struct kw_emulator *e, struct kw_text name) {
-    struct kw_text all = e->hop->database_prefixes;
+struct kw_text kw_emulator_database_prefix(const struct kw_hop *h, struct kw_text name) {
+    struct kw_text all = h->database_prefixes;
     for (size_t length; kw_emulator_database_prefix_length(name) && (length = kw_emulator_database_prefix_length(all));
          all = kw_text_from(all, length)) {
         if (kw_text_equals((struct kw_text){all.data, length},
@@ -26,6 +26,10 @@ struct kw_text kw_emulator_database_of(const struct kw_emulator *e, struct kw_te
             return (struct kw_text){all.data, length};
     }
     return TEXT("");
+}
+
+struct kw_text kw_emulator_database_of(const struct kw_emulator *e, struct kw_text name) {
+    return kw_emulator_database_prefix(e->hop, name);
 }
 
 bool kw_emulator_database_is_hidden(const struct kw_emulator *e, struct kw_text name) {

@@ -74,6 +74,8 @@ enum { KW_EMULATOR_PAGE_KEYS = 10000 };
 
 /* Returns the prefix of the numbered database that a stored name belongs to, or an empty text for database 0. */
 struct kw_text kw_emulator_database_of(const struct kw_emulator *e, struct kw_text name);
+/* Does the same outside of an emulated command. */
+struct kw_text kw_emulator_database_prefix(const struct kw_hop *h, struct kw_text name);
 /* Returns the length of a prefix such as "{db3x}" or "<db3x>" at the start of the text, or 0. */
 size_t kw_emulator_database_prefix_length(struct kw_text text);
 /* Returns true for a stored key that no client may see. */

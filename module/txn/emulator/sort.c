@@ -56,7 +56,8 @@ static bool parse_sort(struct kw_emulator *e, struct sort_options *sort) {
 static struct kw_text read_selected(struct kw_emulator *e, struct kw_text key, size_t index, const void *data) {
     (void)index;
     const struct kw_text *field = data;
-    if (kw_key_is_internal(key)) return TEXT("$-1\r\n");
+    bool is_foreign = !kw_text_equals(kw_emulator_database_of(e, key), kw_emulator_database_of(e, e->keys[0]));
+    if (is_foreign || kw_key_is_internal(key)) return TEXT("$-1\r\n");
     struct kw_text reply =
         kw_emulator_send(e, field->data ? LIST(TEXT("HGET"), key, *field) : LIST(TEXT("GET"), key), 0);
     return kw_reply_is_error(reply) ? TEXT("$-1\r\n") : reply;

@@ -64,9 +64,10 @@ struct kw_hop {
     } large;
 
     struct kw_journal journal;
-    long long time_us; /* the last reply to TIME */
-    int resp;          /* of the current script's calls */
-    bool is_read_only; /* the current script is */
+    long long time_us;     /* the last reply to TIME */
+    int resp;              /* of the current script's calls */
+    bool is_read_only;     /* the current script is */
+    bool is_in_database_0; /* the current script is */
     bool has_full_id;
     bool can_lock;          /* locks can protect the keys that it has written */
     bool has_written;       /* the transaction has changed something, in this hop or before */

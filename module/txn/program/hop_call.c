@@ -17,6 +17,24 @@ static bool rejects_block_option(const struct kw_server_command *command, struct
     return false;
 }
 
+/* These commands select a numbered database by a prefix in their pattern or option (emulator/database.c). */
+static bool selects_database_by_argument(struct kw_text name) {
+    return kw_text_is(name, "keys") || kw_text_is(name, "scan") || kw_text_is(name, "flushdb");
+}
+
+static bool reaches_numbered_database(const struct kw_hop *h, const struct kw_server_command *command,
+                                      struct kw_text_list argv, struct kw_step_keys keys) {
+    for (size_t i = 0; i < keys.names.count; i++) {
+        /* A shard channel is routed like a key, but may have any name. */
+        if (kw_emulator_database_prefix(h, argv.items[keys.positions[i]]).len)
+            return !kw_text_is(command->name, "spublish");
+    }
+    for (size_t i = 1; keys.names.count == 0 && i < argv.count; i++) {
+        if (kw_emulator_database_prefix(h, argv.items[i]).len) return selects_database_by_argument(command->name);
+    }
+    return false;
+}
+
 /* Returns the error of a call that is not allowed, or an empty text. */
 static struct kw_text check_call(struct kw_hop *h, const struct kw_server_command *command, struct kw_text_list argv,
                                  struct kw_step_keys keys) {
@@ -28,6 +46,8 @@ static struct kw_text check_call(struct kw_hop *h, const struct kw_server_comman
             return TEXT("-ERR Key names that begin with 'keyway:{', 'keyway:q{' or 'keyway:fence:{' are reserved for "
                         "Keyway\r\n");
     }
+    if (h->is_in_database_0 && reaches_numbered_database(h, command, argv, keys))
+        return TEXT("-ERR The script uses a key name that is reserved for another database\r\n");
     if (rejects_block_option(command, argv)) {
         struct kw_text reason = TEXT(" command is not allowed with BLOCK option from scripts\r\n");
         return kw_arena_join(&h->step->scratch, LIST(TEXT("-ERR "), argv.items[0], reason));

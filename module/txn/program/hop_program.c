@@ -67,6 +67,20 @@ static void declare_script_keys(struct kw_hop *h, struct kw_text_list names) {
 }
 
 /*
+ * A script of a numbered database has a key with its prefix. In a distributed one, a script without keys has the prefix
+ * as its last argument, or before the subscriber counts (lua/rewrite/keyspace_preamble.h).
+ */
+static bool is_in_database_0(const struct kw_hop *h, struct kw_text_list keys, struct kw_text_list argv) {
+    for (size_t i = 0; i < keys.count; i++)
+        if (kw_emulator_database_prefix(h, keys.items[i]).len) return false;
+    for (size_t i = argv.count - 2; keys.count == 0 && i < argv.count; i++) {
+        struct kw_text arg = argv.items[i];
+        if (kw_key_is_in_spread_database(arg) && kw_emulator_database_prefix(h, arg).len == arg.len) return false;
+    }
+    return true;
+}
+
+/*
  * Adds the digest, the text, the keys and the arguments of the current script. Returns false if its frame is invalid.
  */
 static bool describe_script(struct kw_hop *h, struct kw_builder *message) {
@@ -79,6 +93,7 @@ static bool describe_script(struct kw_hop *h, struct kw_builder *message) {
 
     declare_script_keys(h, keys);
     h->is_read_only = kw_text_is(argv.items[0], "evalsha_ro");
+    h->is_in_database_0 = is_in_database_0(h, keys, argv);
     kw_builder_bulk(message, source[0]);
     kw_builder_bulk(message, source[1]);
     kw_builder_strings(message, keys);
@@ -92,6 +107,7 @@ static bool start_script(struct kw_hop *h) {
     if (h->kind == KW_HOP_FORWARDED) {
         message = kw_hop_start_message(h, "run", 0); /* hop.lua already has the client's call */
         h->is_read_only = h->step->flags.read_only;
+        h->is_in_database_0 = h->step->flags.in_database_0;
     } else {
         message = kw_hop_start_message(h, "run", 4);
         if (!describe_script(h, &message)) return false;

@@ -26,6 +26,7 @@
     X(has_undeclared)   /* it may use keys that it does not declare */                                                 \
     X(writes)           /* the batch is not read-only */                                                               \
     X(read_only)        /* the forwarded script must not write, not even to temporary keys */                          \
+    X(in_database_0)    /* the forwarded script belongs to database 0 */                                               \
     X(has_token)        /* it holds or wants a token */                                                                \
     X(tries_home)       /* the first hop gives up before it writes or leaves its shard */                              \
     X(may_move)         /* it gives up if its first key is on another shard */                                         \

@@ -58,44 +58,72 @@ class Unauthenticated(harness.ProxyTest):
         self.assertEqual([client.read() for _ in range(count + 2)], [b"OK"] + [b"x" * 50] * count + [b"RESET"])
 
 
+@pytest.mark.core
 class InternalLibraries(harness.ProxyTest):
-    PRIMARIES = 1
+    PRIMARIES = 2
+    RESERVED = ["keyway_names", "keyway_users"]
 
     @staticmethod
-    def library(name, function):
-        return f"#!lua name={name}\nredis.register_function('{function}', function() return 1 end)"
+    def library(name, function, padding=0):
+        return f"#!lua name={name}\nredis.register_function('{function}', function() return 1 end)" + " " * padding
 
-    def login(self, admin, name, rules):
-        admin.ok("ACL", "SETUSER", name, "on", ">password", "~*", "&*", *rules.split())
-        client = self.enterContext(self.proxy.client())
-        client.ok("AUTH", name, "password")
-        return client
+    def setUp(self):
+        self.c = self.client()
+        for node in self.cluster.nodes:
+            self.addCleanup(node, "FUNCTION", "FLUSH")
+            for name in self.RESERVED:
+                node("FUNCTION", "LOAD", self.library(name, name, 500))  # long enough to be compressed
 
-    @pytest.mark.core
-    def test_only_acl_admins_can_change_libraries(self):
-        admin, node = self.enterContext(self.proxy.client()), self.enterContext(self.cluster.nodes[0].client())
-        app, operator = self.login(admin, "app", "+@all -@dangerous"), self.login(admin, "operator", "+@all -keys")
-        empty = admin.ok("FUNCTION", "DUMP")
-        for name in ("keyway_users", "keyway_names"):
-            node.ok("FUNCTION", "LOAD", self.library(name, name))
-        before = node.ok("FUNCTION", "DUMP")
+    def assert_libraries(self, *names):
+        for node in self.cluster.nodes:
+            libraries = {entry[1].decode(): entry[-1].decode() for entry in node("FUNCTION", "LIST", "WITHCODE")}
+            self.assertEqual(sorted(libraries), sorted([*self.RESERVED, *names]))
+            self.assertEqual([libraries[name] for name in self.RESERVED], [self.library(name, name, 500) for name in self.RESERVED])
 
+    def dump(self, *libraries):
+        with harness.SingleNode() as server:
+            for code in libraries:
+                server("FUNCTION", "LOAD", code)
+            return server("FUNCTION", "DUMP")
+
+    def test_clients_cannot_use_their_names(self):
         for command in (
             ("DELETE", "keyway_users"),
-            ("DELETE", "keyway_names"),
             ("DELETE", "keyway_families"),
-            ("LOAD", self.library("keyway_families", "other")),
-            ("FLUSH",),
-            ("RESTORE", empty, "FLUSH"),
+            ("LOAD", self.library("keyway_restore", "other")),
             ("LOAD", "REPLACE", self.library("keyway_names", "other")),
             ("LOAD", self.library("KEYWAY_NAMES", "other")),
             ("LOAD", "REPLACE", self.library('keyway"_names"', "other")),
-            ("LOAD", "REPLACE", self.library("keyway_names", "other") + " " * 2 * MEGABYTE),
+            ("LOAD", "REPLACE", self.library(r'"keyway\x5fnames"', "other")),
+            ("LOAD", "REPLACE", self.library("keyway_names", "other", 2 * MEGABYTE)),
+            ("LOAD", self.library("shop", "Keyway_Families")),
+            ("RESTORE", self.dump(self.library("shop", "keyway_families"))),
         ):
-            self.assertError(app("FUNCTION", *command), "NOPERM")
-        self.assertEqual(node.ok("FUNCTION", "DUMP"), before)
+            self.assertIn("reserved for Keyway", str(self.c("FUNCTION", *command)))
+            self.assertIn("reserved for Keyway", str(self.c.pipeline([["MULTI"], ["FUNCTION", *command], ["EXEC"]])))
+        self.c.ok("FUNCTION", "LOAD", self.library("keyway_users2", "total"))
+        self.assert_libraries("keyway_users2")
 
-        app.ok("FUNCTION", "LOAD", self.library("shop", "total"))
-        app.ok("FUNCTION", "DELETE", "shop")
-        operator.ok("FUNCTION", "FLUSH")
-        self.assertEqual(node.ok("FUNCTION", "LIST"), [])
+    def test_flush_deletes_only_the_libraries_of_clients(self):
+        self.c.ok("FUNCTION", "FLUSH")
+        self.cluster.nodes[1]("FUNCTION", "LOAD", self.library("lone", "lone"))
+        self.c.ok("FUNCTION", "LOAD", self.library("shop", "total"))
+        self.assertError(self.c("FUNCTION", "FLUSH", "LATER"), "ERR")
+        self.assertNoErrors(self.c.pipeline([["FUNCTION", "FLUSH", "async\0"], ["FUNCTION", "LOAD", self.library("shop", "total")]]))
+        self.assert_libraries("shop")
+        self.assertEqual(self.c.pipeline([["MULTI"], ["FUNCTION", "FLUSH"], ["EXEC"]])[-1], [b"OK"])
+        self.assert_libraries()
+
+    def test_restore_leaves_them_out(self):
+        self.c.ok("FUNCTION", "LOAD", self.library("shop", "total", 20000))
+        own = self.c.ok("FUNCTION", "DUMP")
+        self.c.ok("FUNCTION", "FLUSH")
+        self.c.ok("FUNCTION", "RESTORE", own)
+        self.assertError(self.c("FUNCTION", "RESTORE", own), "ERR Library shop already exists")
+        foreign = self.dump(self.library("keyway_names", "forged"), self.library("bank", "total"))
+        for damaged in (foreign[:-1] + bytes([foreign[-1] ^ 1]), foreign[3:], b""):
+            self.assertError(self.c("FUNCTION", "RESTORE", damaged, "FLUSH"), "ERR")
+        self.assertError(self.c("FUNCTION", "RESTORE", foreign, "REPLACE"), "ERR Function total already exists")
+        self.assert_libraries("shop")
+        self.c.ok("FUNCTION", "RESTORE", foreign, "FLUSH")
+        self.assert_libraries("bank")

@@ -29,6 +29,12 @@ def transaction(c, *commands):
     return c.pipeline([("MULTI",), *commands, ("EXEC",)])[-1]
 
 
+def forget_settings(cluster):
+    for node in cluster.nodes:
+        with node.client() as c:
+            c("FUNCTION", "DELETE", "keyway_names")
+
+
 @pytest.mark.core
 class Databases(harness.ProxyTest):
     DIRECTIVES = {"workers": 2}
@@ -154,7 +160,7 @@ class Databases(harness.ProxyTest):
     def test_fewer_databases(self):
         c = self.start_proxy({"databases": 1}).client()
         harness.wait_until(lambda: all(node("FUNCTION", "LIST") for node in self.cluster.nodes), 10, "all shards to store the settings")
-        self.addCleanup(c.ok, "FUNCTION", "DELETE", "keyway_names")
+        self.addCleanup(forget_settings, self.cluster)
         self.assertError(c("SELECT", 1), "ERR DB index is out of range")
         self.assertEqual(c("SET", "{db3q}a", 1), b"OK")
         self.assertEqual(c("KEYS", "*"), [b"{db3q}a"])
@@ -172,7 +178,7 @@ class Databases(harness.ProxyTest):
             self.assertIn("the shards have [databases-spread 1; databases-spread 2; family jobs bull:{*}:*", proxy.log())
         self.start_proxy({"databases-spread": "2,1", "family": ["jobs", "bull:{*}:*"]})
         harness.wait_until(lambda: self.cluster.nodes[0]("FUNCTION", "LIST"), 10, "the shard to store the settings again")
-        self.c.ok("FUNCTION", "DELETE", "keyway_names")
+        forget_settings(self.cluster)
         self.start_proxy({})
 
     def test_commands_are_counted_per_database(self):
@@ -560,7 +566,8 @@ class StartupCheck(harness.ProxyTest):
         c.ok("FLUSHDB")
         c = self.enterContext(self.start_proxy({"databases-spread": "1,3"}).client())
 
-        self.assertNoErrors(c.pipeline([("SELECT", 3), ("SET", "a", 1), ("FUNCTION", "DELETE", "keyway_names")]))
+        self.assertNoErrors(c.pipeline([("SELECT", 3), ("SET", "a", 1)]))
+        forget_settings(self.cluster)
         proxy = harness.Proxy(self.cluster, wait=False)
         self.addCleanup(proxy.kill)
         self.assertEqual(proxy.wait(), 1)

@@ -332,7 +332,8 @@ class Moves(MovesTest):
         self.addCleanup(other.stop)
         other.nodes[0]("KW.MOVE", "SET", 2**62, 1, "settled", "", bytes([0, 3, 1, 5]) + b"app:", "app {app}:*", "")
         self.c.ok("SET", "app:1:a", 1)
-        self.c.ok("FUNCTION", "RESTORE", other.nodes[0]("FUNCTION", "DUMP"), "REPLACE")
+        for shard in range(2):  # a proxy would leave the library out
+            self.cluster.primary_of(shard)("FUNCTION", "RESTORE", other.nodes[0]("FUNCTION", "DUMP"), "REPLACE")
         self.assertEqual([self.cluster.primary_of(shard)("KW.FAMILIES", 2**61) for shard in range(2)], [None, None])
         self.assertEqual(self.c("GET", "app:1:a"), b"1")
 

@@ -177,7 +177,17 @@ static void test_guards_the_node_unless_the_script_can_leave_it(void **state KW_
     assert_true(PLAN(NODE_WIDE, "a", .lacks_module = true).guards_node);
     assert_false(PLAN(NODE_WIDE, "a", .has_module = true).is_replaced);
     assert_false(PLAN(NODE_WIDE, "a", .ns = kw_namespace_get(3)).is_replaced);
-    assert_false(PLAN(UNDECLARED, "a", .lacks_module = true).is_replaced);
+}
+
+static void test_keeps_database_0_from_the_others(void **state KW_UNUSED) {
+    assert_true(PLAN(UNDECLARED, "{a}", .lacks_module = true).guards_names);
+    assert_true(PLAN(UNDECLARED, "{a}", .is_fenced = true).guards_names);
+    assert_false(PLAN(UNDECLARED, "{a}", .has_module = true).is_replaced); /* the module checks the names */
+    assert_false(PLAN(DECLARED, "a", .lacks_module = true).is_replaced);
+    assert_false(PLAN(FUNCTION(UNDECLARED), "{a}", .is_function = true, .lacks_module = true).is_replaced);
+    assert_true(PLAN(FUNCTION(UNDECLARED), "x{db3q}", .is_function = true, .lacks_module = true).guards_names);
+    assert_true(PLAN(FUNCTION(UNDECLARED), "x{db3q}", .is_function = true).may_leave_slot);
+    assert_true(PLAN(FUNCTION(UNDECLARED), "{a}", .is_function = true, .crosses_slots = true).may_leave_slot);
 }
 
 static void test_lets_a_script_leave_its_slot(void **state KW_UNUSED) {
@@ -199,6 +209,7 @@ int main(void) {
         cmocka_unit_test(test_translates_names_only_where_a_family_can_matter),
         cmocka_unit_test(test_skips_the_acl_preamble_only_with_proof),
         cmocka_unit_test(test_guards_the_node_unless_the_script_can_leave_it),
+        cmocka_unit_test(test_keeps_database_0_from_the_others),
         cmocka_unit_test(test_lets_a_script_leave_its_slot),
     };
     return cmocka_run_group_tests(tests, parse_users, free_users);

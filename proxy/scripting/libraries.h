@@ -1,0 +1,7 @@
+/* Keeps FUNCTION LOAD, DELETE, FLUSH and RESTORE away from Keyway's own libraries (lua/library/library.h). */
+#pragma once
+
+#include "proxy/dispatch/dispatch.h"
+
+/* Takes a command for all shards. Returns false if the caller must broadcast it unchanged. Worker thread. */
+bool kw_scripting_libraries_try_run(const struct kw_call *call);
