@@ -31,6 +31,8 @@
 #include "module/migration/migrate_ticket.h"
 #include "module/mover/followed_keys.h"
 #include "module/mover/slot_copies.h"
+#include "module/proxies/broadcasts.h"
+#include "module/proxies/shard_messages.h"
 #include "module/proxies/subscribers.h"
 #include "module/proxies/wait_queue.h"
 #include "module/server/argument.h"
@@ -38,7 +40,9 @@
 #include "module/server/call.h"
 #include "module/server/catalog.h"
 #include "module/server/client.h"
+#include "module/server/event_markers.h"
 #include "module/server/info.h"
+#include "module/server/last_primary.h"
 #include "module/server/pause.h"
 #include "module/server/replication.h"
 #include "module/server/safety.h"
@@ -68,6 +72,7 @@ static void on_loop(rm_context *context, bool after_sleep) {
     kw_output_delay_on_loop(after_sleep);
     if (has_all_locks) kw_lock_index_verify();
     kw_subscribers_tick();
+    kw_broadcasts_on_loop(context);
     kw_module_marks_on_loop();
     kw_module_families_on_loop(after_sleep);
     (void)kw_server_catalog_load(); /* each step reports a failure */
@@ -111,6 +116,7 @@ static void on_timer(rm_context *context) {
     kw_field_expiry_tick(context);
     kw_used_databases_tick();
     kw_followed_keys_tick();
+    kw_broadcasts_tick();
     recheck_keys(false);
     kw_stable_slots_tick();
 }
@@ -131,6 +137,8 @@ static void on_role_change(rm_context *context) {
     kw_atomic_migration_on_role_change();
     kw_migrate_ticket_revoke_all();
     kw_subscribers_on_role_change();
+    kw_event_markers_publish_always(context,
+                                    kw_context_is_replica() ? KW_TEXT("role replica") : KW_TEXT("role primary"));
     kw_step_server_review_guard(context);
 }
 
@@ -162,7 +170,10 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
     case RM_EVENT_LOOP: on_loop(context, phase == RM_LOOP_AFTER_SLEEP); break;
     case RM_EVENT_CRON: on_timer(context); break;
     case RM_EVENT_ROLE: on_role_change(context); break;
-    case RM_EVENT_PRIMARY_LINK: kw_lease_on_primary_link(phase == RM_LINK_UP); break;
+    case RM_EVENT_PRIMARY_LINK:
+        kw_lease_on_primary_link(phase == RM_LINK_UP);
+        if (phase == RM_LINK_UP) kw_last_primary_update();
+        break;
     case RM_EVENT_REPLICA:
         if (phase == RM_REPLICA_ONLINE) kw_module_marks_on_replica_online();
         break;
@@ -251,6 +262,8 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv KW_UNUSED, int argc
     kw_lease_init(context);
     kw_pending_commands_init();
     kw_subscribers_init(context);
+    kw_broadcasts_init(context);
+    kw_atomic_migration_on_import = kw_shard_messages_on_atomic_import;
     kw_transfer_init(context);
     kw_field_expiry_init(context);
     kw_creation_log_restart();

@@ -11,11 +11,16 @@
  *   hold           A MIGRATE is about to restore keys on this node. Other clients' commands can run in between.
  *   release KEYS   The MIGRATE has finished. KEYS are the keys that it restored, each as LENGTH:NAME.
  *
- * The server module publishes three more, for a key family move and for each range of an atomic slot migration:
+ * The server module publishes these:
  *
  *   defer KEY             Until the next marker, notifications for KEY are internal. Some are announced later.
  *   import FIRST-LAST     Notifications for these slots now come from the migration.
  *   imported FIRST-LAST   The node has taken over the slots, so later ones come from clients.
+ *   role ROLE             The node is now a "primary" or a "replica".
+ *   families SERIAL HASH  The node serves moved keys under the names of these key families from now on.
+ *   unsure                The notification of a moved key may have been missed or repeated.
+ *   broadcasts            Clients have published on this node, so its crash may lose messages.
+ *   unlinked              This node may have missed broadcasts, because a link of the cluster bus was broken.
  *
  * The proxies use the same channel for markers of their own; see cut.h and home.c in
  * proxy/pubsub/.

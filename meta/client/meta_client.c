@@ -73,13 +73,16 @@ struct kw_meta_client {
     struct kw_table calls;            /* by tag */
     TAILQ_HEAD(, kw_meta_call) order; /* in submission order */
     unsigned unsent, canceled;
-    size_t bytes;                      /* of their frames */
-    uint64_t tag;                      /* last tag assigned */
-    bool ready;                        /* there is a current node, and it needs no probe */
-    uint64_t probe;                    /* tag of the quorum probe in flight; 0: none */
-    uint64_t retry_ms;                 /* time of the next probe, or at which redirected calls are resent */
-    kw_meta_client_event_fn *on_event; /* NULL: not subscribed */
+    size_t bytes;      /* of their frames */
+    uint64_t tag;      /* last tag assigned */
+    bool ready;        /* there is a current node, and it needs no probe */
+    uint64_t probe;    /* tag of the quorum probe in flight; 0: none */
+    uint64_t retry_ms; /* time of the next probe, or at which redirected calls are resent */
+    /* Lock events */
+    const struct kw_meta_client_events *events; /* borrowed; NULL: not wanted */
     void *event_ctx;
+    uint64_t subscription; /* tag of the request for them in flight; 0: none */
+    bool is_subscribed;    /* the current node has confirmed it */
     bool closing;
     void (*closed)(void *ctx);
 };
@@ -192,8 +195,16 @@ static void schedule_probe(struct kw_meta_client *client) {
 
 static void send_subscribe(struct kw_meta_client *client) {
     const struct kw_arg argv[] = {{"KEYWAY", 6}, {"EVENTS", 6}};
-    if (client->on_event)
-        kw_resp_command_append_args(kw_meta_nodes_command(client->current, ++client->tag, 2), argv, 2);
+    if (!client->events || client->is_subscribed) return;
+    client->subscription = ++client->tag;
+    kw_resp_command_append_args(kw_meta_nodes_command(client->current, client->subscription, 2), argv, 2);
+}
+
+static void set_subscribed(struct kw_meta_client *client, bool is_subscribed) {
+    client->subscription = 0;
+    if (client->is_subscribed == is_subscribed) return;
+    client->is_subscribed = is_subscribed;
+    client->events->on_subscription(client->event_ctx, is_subscribed);
 }
 
 /* ---- outcomes ---- */
@@ -302,6 +313,9 @@ static void on_reply(struct kw_meta_node *node, uint64_t tag, const char *reply,
         if (!client->ready) schedule_probe(client);
         if (client->ready) send_subscribe(client);
         send_all(client);
+    } else if (client->subscription && tag == client->subscription) {
+        set_subscribed(client, reply && reply[0] == '+');
+        if (!client->is_subscribed) schedule_probe(client);
     } else if (!call || !call->sent || (code && retry_call(client, call, code, (struct kw_arg){reply, len}))) {
         return;
     } else if (call->canceled) {
@@ -374,6 +388,7 @@ static void set_current(struct kw_meta_client *client, struct kw_meta_node *node
     client->current = node;
     client->ready = node && client->mode != KW_META_LEADER;
     client->probe = client->retry_ms = 0;
+    set_subscribed(client, false);
     for (struct kw_meta_call *call = TAILQ_FIRST(&client->order); call; call = TAILQ_NEXT(call, entry))
         requeue(client, call, true);
     client->status.up = node != NULL;
@@ -427,8 +442,8 @@ static void on_down(struct kw_meta_node *node, int err, const char *why) {
 static void on_push(struct kw_meta_node *node, const struct kw_meta_push *push) {
     struct kw_meta_client *client = client_of(node);
     if (node != client->current) return;
-    if (push->kind == KW_META_PUSH_LOCK && client->on_event) {
-        client->on_event(client->event_ctx, &push->bytes, &push->text);
+    if (push->kind == KW_META_PUSH_LOCK && client->events) {
+        client->events->on_event(client->event_ctx, &push->bytes, &push->text);
     } else if (client->opts.on_push) {
         client->opts.on_push(client->opts.ctx, push);
     }
@@ -616,10 +631,10 @@ bool kw_meta_client_is_canceling(const struct kw_meta_client *client) {
     return client->canceled > 0;
 }
 
-void kw_meta_client_subscribe(struct kw_meta_client *client, kw_meta_client_event_fn *fn, void *ctx) {
-    KW_ASSERT(client->mode == KW_META_LEADER && fn);
-    bool subscribed = client->on_event != NULL;
-    client->on_event = fn;
+void kw_meta_client_subscribe(struct kw_meta_client *client, const struct kw_meta_client_events *events, void *ctx) {
+    KW_ASSERT(client->mode == KW_META_LEADER && events);
+    bool subscribed = client->events != NULL;
+    client->events = events;
     client->event_ctx = ctx;
     if (!subscribed && client->ready) send_subscribe(client);
 }

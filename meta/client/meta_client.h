@@ -128,9 +128,12 @@ void kw_meta_client_limit_calls(struct kw_meta_client *client, unsigned timeout_
 /* Returns true until the service has acknowledged every cancellation. */
 bool kw_meta_client_is_canceling(const struct kw_meta_client *client);
 
-/*
- * Subscribes to the events of all locks. `fn` gets the lock's name and "<event> <token> <owner>", where the event is
- * granted, released, expired or lost. Events during a leader change may be missed.
- */
-typedef void kw_meta_client_event_fn(void *ctx, const struct kw_arg *name, const struct kw_arg *text);
-void kw_meta_client_subscribe(struct kw_meta_client *client, kw_meta_client_event_fn *fn, void *ctx);
+struct kw_meta_client_events {
+    /* Gets a lock's name and "<event> <token> <owner>", where the event is granted, released, expired or lost. */
+    void (*on_event)(void *ctx, const struct kw_arg *name, const struct kw_arg *text);
+    /* Reports that a leader has confirmed the subscription, or that it has ended. Events in between are missed. */
+    void (*on_subscription)(void *ctx, bool is_active);
+};
+
+/* Subscribes to the events of all locks, and does so again with each new leader. Borrows `events`. */
+void kw_meta_client_subscribe(struct kw_meta_client *client, const struct kw_meta_client_events *events, void *ctx);

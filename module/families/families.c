@@ -492,6 +492,10 @@ uint64_t kw_module_families_serial(void) {
     return state.serial;
 }
 
+uint64_t kw_module_families_digest(void) {
+    return state.digest;
+}
+
 uint64_t kw_module_families_step(void) {
     return state.step;
 }

@@ -30,6 +30,7 @@ rm_command_fn kw_module_families_command, kw_module_families_hides_command;
 /* Applies and stores the arguments of KW.MOVE SET. Returns an error, or NULL. */
 const char *kw_module_families_set(rm_context *context, const struct kw_text *args, bool *is_same_change);
 uint64_t kw_module_families_serial(void);
+uint64_t kw_module_families_digest(void); /* kw_family_patterns_digest() of their lines */
 /* Orders the states that have the same serial. */
 uint64_t kw_module_families_step(void);
 /* Returns what the change means for a key. With KW_KEY_MOVES, copies the new name to `arena` if that is not NULL. */

@@ -17,6 +17,7 @@
  */
 #include "module/families/family_move.h"
 
+#include <inttypes.h>
 #include <stdio.h>
 
 #include "module/families/families.h"
@@ -62,6 +63,7 @@ static struct {
     bool is_scanned;
     bool saw_no_multi;      /* at some point since the keys were blocked, no client was inside MULTI */
     bool is_applying;       /* the current writes are the move's own */
+    bool has_lost_fields;   /* an original or a copy has had such an expiration */
     bool has_expired_field; /* the previous event was the expiration of a hash field */
 } found;
 
@@ -267,6 +269,27 @@ static void withhold_loss(rm_context *context, struct kw_text name, int side, in
     suppress_notification(context, name, type);
 }
 
+/*
+ * A hash field expires under both names, at slightly different times. If the new names take effect in between, clients
+ * hear of it twice or never. There are no tombstones for fields, so the proxies close their subscribers instead.
+ */
+static void note_expired_field(rm_context *context, int type) {
+    if (!(rm.GetNotifyKeyspaceEvents() & type)) return;
+    if (kw_module_families_phase == KW_MOVE_CLEANING && !found.has_lost_fields)
+        kw_event_markers_publish(context, KW_TEXT("unsure"));
+    found.has_lost_fields = true;
+}
+
+/* Tells the proxies from where on the notifications have the new names. */
+static void announce_names(rm_context *context) {
+    char text[64];
+    if (!rm.GetNotifyKeyspaceEvents()) return;
+    int length = snprintf(text, sizeof(text), "families %" PRIu64 " %" PRIu64, kw_module_families_serial(),
+                          kw_module_families_digest());
+    kw_event_markers_publish(context, (struct kw_text){text, (size_t)length});
+    if (found.has_lost_fields) kw_event_markers_publish(context, KW_TEXT("unsure"));
+}
+
 /* The server calls this before it publishes the notification. */
 static int on_key_event(rm_context *context, int type, const char *event, rm_string *key) {
     if (!found.cursor) return RM_OK;
@@ -278,6 +301,7 @@ static int on_key_event(rm_context *context, int type, const char *event, rm_str
     if (side == SIDES || kw_module_families_phase < KW_MOVE_COPYING) return RM_OK;
 
     if (is_sending()) check_damage(name, side, type, event);
+    if (strcmp(event, "hexpired") == 0) note_expired_field(context, type);
     if (side == ORIGINALS) {
         if (is_sending()) note_changed(name);
         if (type == RM_ON_NEW) sending.created++;
@@ -720,6 +744,7 @@ static int set_state(rm_context *context, struct kw_arena *arena, const struct k
     enum kw_module_families_move_phase phase = kw_module_families_phase;
 
     if (is_deleting()) stop_sending();
+    if (phase == KW_MOVE_CLEANING && before != phase) announce_names(context);
     if (announces_tombstones(before, phase)) announce_tombstones(context, arena, visible_side());
     if (!is_same_change || phase <= KW_MOVE_SCANNING) kw_family_move_reset();
 

@@ -34,6 +34,8 @@
 #include "module/migration/handover_guard.h"
 #include "module/migration/migrate_ticket.h"
 #include "module/mover/followed_keys.h"
+#include "module/proxies/broadcasts.h"
+#include "module/proxies/shard_messages.h"
 #include "module/proxies/subscribers.h"
 #include "module/proxies/wait_queue.h"
 #include "module/server/argument.h"
@@ -84,6 +86,7 @@ static const struct {
     {"spublish", SPUBLISH},   {"config", CONFIG},
     {"wait", WAIT},           {"info", INFO},
     {"ping", PING},           {KW_MARK_COMMAND, MARK},
+    {"publish", PUBLISH},
 };
 #define SPECIAL_COMMANDS KW_ARRAY_LEN(special_commands)
 
@@ -136,7 +139,7 @@ void kw_filter_on_loop(void) {
 static void apply(const struct kw_filter_effects *e) {
     if (e->is_rejected) kw_rejection_count_in(e->rejected_slots, KW_ARRAY_LEN(e->rejected_slots), e->tag_connection);
     if (e->reserves) kw_reservation_set(e->reserved_slot, ADMIN_PRIORITY, ADMIN_RESERVATION_MS);
-    if (e->sets_slot) kw_subscribers_on_setslot(e->set_slot, (struct kw_text){e->action, strlen(e->action)});
+    if (e->sets_slot) kw_subscribers_on_setslot(e->set_slot, (struct kw_text){e->action, strlen(e->action)}, e->peer);
     /*
      * The server's redirects are not numbered. It may have sent ASK for one command of a pipeline, and would run the
      * next one on the same key after SETSLOT STABLE. Counting the change as a rejection stops that next command too.
@@ -173,11 +176,20 @@ static KW_INLINE enum verdict note_writes(struct kw_filter_request *r) {
     return PASS;
 }
 
+static void note_message(rm_command *command, enum kw_filter_command_kind kind) {
+    if ((kind != PUBLISH && kind != SPUBLISH) || rm.CommandFilterArgsCount(command) != 3) return;
+    if (kind == PUBLISH)
+        kw_broadcasts_note(kw_argument(command, 1));
+    else
+        kw_shard_messages_note(kw_argument(command, 1));
+}
+
 /* The module's own calls are never rejected or rewritten, but they can write. */
 static KW_INLINE enum verdict read_name(struct kw_filter_request *r) {
     r->name = kw_argument(r->command, 0);
     if (!kw_server_call_is_running) return PASS;
     (void)note_writes(r);
+    note_message(r->command, kind_of(r->name));
     return ACCEPT;
 }
 
@@ -320,6 +332,10 @@ static KW_INLINE enum verdict accept_plain_command(struct kw_filter_request *r) 
         kw_module_marks_on_ping(r->command);
         r->kind = ORDINARY;
     }
+    if (r->kind == PUBLISH) {
+        note_message(r->command, PUBLISH);
+        r->kind = ORDINARY;
+    }
     if (r->kind == WAIT) {
         kw_lease_on_wait();
         kw_aof_on_wait();
@@ -438,6 +454,7 @@ static enum verdict hold_messages(struct kw_filter_request *r) {
         r->effects.sets_slot = true;
         r->effects.set_slot = (int)number;
         snprintf(r->effects.action, sizeof(r->effects.action), "%s", kw_text_of(r->argv[3]).data);
+        if (r->argc > 4) r->effects.peer = kw_text_hash(kw_text_of(r->argv[4]));
     }
     int slot = message_slot(r);
     if (slot == KW_NO_SLOT) return PASS;
@@ -527,6 +544,7 @@ __attribute__((noinline)) static void inspect(struct kw_filter_request r) {
     KW_MODULE_ASSERT(!is_rejected || r.is_blocked ||
                      !(rm.GetContextFlags(kw_context) & (RM_IS_REPLICA | RM_IS_LOADING)));
     apply_or_defer(&r);
+    if (!is_rejected) note_message(r.command, r.kind);
     if (rm.CommandFilterGetClientId) track_client(&r, is_rejected);
     if (r.argv != inline_argv) rm.Free(r.argv);
 }

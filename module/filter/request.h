@@ -20,7 +20,8 @@ enum kw_filter_command_kind {
     SPUBLISH,
     CONFIG,
     MARK,
-    WAIT, /* these three become ORDINARY after the first stages */
+    WAIT, /* these four become ORDINARY after the first stages */
+    PUBLISH,
     INFO,
     PING,
 };
@@ -35,6 +36,7 @@ struct kw_filter_effects {
     bool sets_slot;    /* CLUSTER SETSLOT */
     int set_slot;
     char action[sizeof("importing")];
+    uint32_t peer; /* a hash of the node ID after the action */
     bool runs_queued_function;
 };
 

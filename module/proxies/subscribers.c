@@ -12,7 +12,8 @@
  *   - SETSLOT can overtake that announcement. A node that has imported a slot without one waits briefly for it.
  *   - A primary that has crashed announces nothing. Its successor gives the workers a moment to subscribe again.
  *
- * The proxies retry a rejected message. Every hold has a time limit, because a worker or a node may be stuck.
+ * The proxies retry a rejected message. Every hold has a time limit, because a worker or a node may be stuck. A
+ * worker that was too late finds that out from shard_messages.h.
  */
 #include "module/proxies/subscribers.h"
 
@@ -23,6 +24,7 @@
 #include "base/glob.h"
 #include "module/lib/assert.h"
 #include "module/lib/key.h"
+#include "module/proxies/shard_messages.h"
 #include "module/server/argument.h"
 #include "module/server/call.h"
 #include "module/server/clock.h"
@@ -163,8 +165,9 @@ void kw_subscribers_tick(void) {
     if (announcement.is_stale || (announcement.has_slots && now - announcement.sent_ms >= REPEAT_MS)) announce(now);
 }
 
-void kw_subscribers_on_setslot(int number, struct kw_text action) {
+void kw_subscribers_on_setslot(int number, struct kw_text action, uint32_t peer) {
     struct slot *slot = &slots[number];
+    if (slot->state != IMPORTING && kw_text_is(action, "importing")) kw_shard_messages_on_import(number, peer);
     if (slot->state == MIGRATING && slot->channels) unsettle();
     if (slot->state == IMPORTING && !kw_text_is(action, "importing") && now_ms() >= slot->announced_until_ms)
         slot->expected_until_ms = hold_for(EXPECT_MS);
@@ -179,7 +182,9 @@ void kw_subscribers_on_role_change(void) {
         if (slot->state != STABLE) slot->state = STABLE;
         if (is_promoted && slot->closed_until_ms) slot->closed_until_ms = 0;
     }
-    if (is_promoted) promoted_until_ms = hold_for(PROMOTED_MS);
+    if (!is_promoted) return;
+    promoted_until_ms = hold_for(PROMOTED_MS);
+    kw_shard_messages_on_promotion();
 }
 
 bool kw_subscribers_may_hold(void) {
@@ -209,13 +214,16 @@ static struct weight *find_weight(uint64_t client_id, const struct topic *t) {
     return rm.DictGetC(weights, &key, sizeof(key), NULL);
 }
 
-/* Returns true if the topic is a shard channel that carries the messages of a pattern; see
- * proxy/pubsub/lane.c. */
-static bool carries_pattern(const struct topic *t, struct kw_text *pattern) {
-    *pattern = kw_text_of(t->name);
-    if (t->kind != SHARD || !kw_text_skip(pattern, "keyway:{") || pattern->len < KW_SLOT_TAG_LEN) return false;
+/* Returns true if the shard channel carries the messages of a pattern; see proxy/pubsub/lane.c. */
+static bool is_pattern_carrier(struct kw_text name, struct kw_text *pattern) {
+    *pattern = name;
+    if (!kw_text_skip(pattern, "keyway:{") || pattern->len < KW_SLOT_TAG_LEN) return false;
     *pattern = kw_text_from(*pattern, KW_SLOT_TAG_LEN);
     return kw_text_skip(pattern, "}p:");
+}
+
+static bool carries_pattern(const struct topic *t, struct kw_text *pattern) {
+    return t->kind == SHARD && is_pattern_carrier(kw_text_of(t->name), pattern);
 }
 
 static struct topic *add_topic(enum topic_kind kind, struct kw_text name) {
@@ -345,7 +353,7 @@ static int reply_with_corrections(rm_context *context, rm_string **argv, int arg
 
 /*
  * KW.PUBSUB SET kind name clients | DEL kind name | LEAVE SHARD name | COUNT kind name [kind name ...] |
- *           SPREAD value
+ *           MISSED SHARD name old_node_id | ISREPLICA | SPREAD value
  */
 int kw_subscribers_command(rm_context *context, rm_string **argv, int argc) {
     if (argc == 3 && kw_text_is(kw_text_of(argv[1]), "spread")) {
@@ -354,6 +362,8 @@ int kw_subscribers_command(rm_context *context, rm_string **argv, int argc) {
         snprintf(spread, sizeof(spread), "%.*s", (int)value.len, value.data);
         return rm.ReplyWithSimpleString(context, "OK");
     }
+    if (argc == 2 && kw_text_is(kw_text_of(argv[1]), "isreplica"))
+        return rm.ReplyWithLongLong(context, kw_context_is_replica());
     if (argc < 4) return rm.WrongArity(context);
     struct kw_text action = kw_text_of(argv[1]), name = kw_text_of(argv[3]);
     if (kw_text_is(action, "count")) return reply_with_corrections(context, argv + 2, argc - 2);
@@ -366,6 +376,9 @@ int kw_subscribers_command(rm_context *context, rm_string **argv, int argc) {
         if (w) remove_weight(w);
     } else if (kind == SHARD && argc == 4 && kw_text_is(action, "leave")) {
         close_slot(name);
+    } else if (kind == SHARD && argc == 5 && kw_text_is(action, "missed")) {
+        bool is_pattern = is_pattern_carrier(name, &(struct kw_text){0});
+        return rm.ReplyWithLongLong(context, kw_shard_messages_were_missed(name, is_pattern, kw_text_of(argv[4])));
     } else {
         return rm.ReplyWithError(context, "ERR syntax error");
     }

@@ -10,7 +10,7 @@ rm_command_fn kw_subscribers_command;
 void kw_subscribers_forget_client(uint64_t client_id);
 /* Tells the other nodes in which slots workers listen, if those may move. Call it before and after each sleep. */
 void kw_subscribers_tick(void);
-void kw_subscribers_on_setslot(int slot, struct kw_text action);
+void kw_subscribers_on_setslot(int slot, struct kw_text action, uint32_t peer); /* kw_text_hash() of its ID */
 void kw_subscribers_on_role_change(void);
 /* Returns true if an SPUBLISH, or else a script, must be rejected while the slot's subscribers move. */
 bool kw_subscribers_hold(int slot, bool is_message);

@@ -11,6 +11,7 @@
 
 static bool is_valkey;
 static kw_atomic_migration_job_fn *report_job;
+void (*kw_atomic_migration_on_import)(int first_slot, int last_slot);
 static struct kw_slot_set importing; /* Valkey only */
 
 /* ---- Events */
@@ -23,6 +24,7 @@ static void publish_import(rm_context *context, bool completed, int first_slot, 
     char text[48];
     int length = snprintf(text, sizeof(text), "%s %d-%d", completed ? "imported" : "import", first_slot, last_slot);
     kw_event_markers_publish(context, (struct kw_text){text, (size_t)length});
+    if (!completed) kw_atomic_migration_on_import(first_slot, last_slot);
 }
 
 static void on_redis_migration(rm_context *context, rm_event event KW_UNUSED, uint64_t phase, void *data) {

@@ -55,3 +55,6 @@ bool kw_atomic_migration_prevent_takeover(bool on);
 bool kw_atomic_migration_complete_on_replicas(rm_context *context, const char *job, const char *source, int first_slot);
 /* Keeps a promoted Redis replica from deleting keys because of an earlier job. */
 void kw_atomic_migration_replace_last_job(rm_context *context);
+
+/* Called for each range when an import starts. Set it before the first event. */
+extern void (*kw_atomic_migration_on_import)(int first_slot, int last_slot);

@@ -29,8 +29,6 @@ void kw_pubsub_cmd_subscribe(struct kw_command_call *call) {
         return;
     }
     kw_stats_command(&call->session->worker->stats, call->cmd, 0, false);
-    if (kind != KW_TOPIC_SHARD)
-        kw_pubsub_lock_events_on_subscribe(call->session->worker, call->argv + 1, call->argc - 1);
     kw_pubsub_subscribe(call->session, kind, call->argv + 1, call->argc - 1);
 }
 

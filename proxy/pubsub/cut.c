@@ -79,11 +79,19 @@ struct kw_session *kw_pubsub_cut_next(const struct kw_pubsub_cut *cut, const str
 
 /* ---- the marker */
 
+/* A replica that only stands by for notifications must not hold up the cut. */
+static bool is_spare(const struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed) {
+    return kw_pubsub_feed_node(feed)->role.is_replica && !kw_pubsub_topic_delivers_from(topic, feed);
+}
+
 static bool prepare_member(struct kw_membership *member, void *ctx KW_UNUSED) {
     const struct kw_pubsub_topic *topic = member->topic;
     bool ready = kw_pubsub_topic_ready(topic);
-    for (unsigned i = 0; i < topic->source_count; i++)
-        ready &= kw_pubsub_feed_watch_markers(topic->sources[i].feed) && topic->sources[i].active;
+    for (unsigned i = 0; i < topic->source_count; i++) {
+        const struct kw_source *source = &topic->sources[i];
+        bool is_watching = kw_pubsub_feed_watch_markers(source->feed);
+        ready &= (is_watching && source->active) || is_spare(topic, source->feed);
+    }
     return ready;
 }
 
@@ -133,9 +141,11 @@ bool kw_pubsub_cut_has_begun(const struct kw_pubsub_cut *cut) {
 }
 
 static bool is_member_cut(struct kw_membership *member, void *cut) {
+    if (member->session->cold->sub->has_gap) return false;
     for (unsigned i = 0; member->cut == cut && i < member->topic->source_count; i++) {
         const struct kw_pubsub_feed *feed = member->topic->sources[i].feed;
         const struct kw_stream_position *mark = find_mark(cut, kw_pubsub_feed_node(feed));
+        if (is_spare(member->topic, feed)) continue;
         if (!mark || kw_pubsub_feed_holds_before(feed, mark->markers)) return false;
     }
     return true;
@@ -149,8 +159,12 @@ struct kw_outq *kw_pubsub_cut_route(const struct kw_pubsub_cut *cut, struct kw_s
     KW_ASSERT(session->cold->sub->cut_session == session);
     const struct kw_stream_position *at = &cut->pubsub->delivering, *mark = find_mark(cut, at->node);
     bool attached = kw_stream_fd(&session->stream) >= 0;
-    /* A message that the proxy generated is in no node's stream. The process that has the socket delivers it. */
-    bool delivers = at->node ? (mark && at->markers >= mark->markers) == (cut->side == KW_CUT_RECEIVER) : attached;
-    if (!delivers) return NULL;
+    if (!at->node) {
+        /* A message that the proxy generated is in no node's stream, so both processes or neither might deliver it. */
+        kw_pubsub_gap_close_session(session, "a lock event arrived during a hot restart");
+        return NULL;
+    }
+    bool is_after_cut = mark && at->markers >= mark->markers;
+    if (is_after_cut != (cut->side == KW_CUT_RECEIVER)) return NULL;
     return attached ? kw_session_push_queue(session) : &session->cold->pipeline.pushes;
 }

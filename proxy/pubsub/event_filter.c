@@ -32,7 +32,7 @@ void kw_event_filter_add(struct kw_event_filter *filter, struct kw_notification 
     KW_ASSERT(!notification->next);
     const struct kw_arg *event = &notification->event;
     struct kw_arg deferred = {filter->deferred.data, filter->deferred.len};
-    if ((deferred.len && kw_arg_same(deferred, notification->key)) ||
+    if (filter->is_replica || (deferred.len && kw_arg_same(deferred, notification->key)) ||
         (filter->muted && !is_expiration_or_eviction(event))) {
         kw_free(notification);
         return;
@@ -109,6 +109,12 @@ void kw_event_filter_mark(struct kw_event_filter *filter, const struct kw_arg *m
         mark_import(filter, operand, kw_arg_equals(verb, "imported"));
         return;
     }
+    if (kw_arg_equals(verb, "role")) {
+        filter->is_replica = kw_arg_equals(operand, "replica");
+        filter->foreign = (struct kw_slot_set){0}; /* it must not count as a node without slots */
+        filter->needs_slots = true;
+        return;
+    }
     filter->end_deadline_us = now_us + MARKER_TIMEOUT_US;
     if (kw_arg_equals(verb, "defer")) { /* it can occur inside a "mute" or an "as" */
         kw_str_set(&filter->deferred, operand.data, operand.len);
@@ -136,11 +142,13 @@ void kw_event_filter_set_slots(struct kw_event_filter *filter, const struct kw_t
     filter->needs_slots = false;
 }
 
-void kw_event_filter_tick(struct kw_event_filter *filter, uint64_t now_us) {
+bool kw_event_filter_tick(struct kw_event_filter *filter, uint64_t now_us) {
     if (now_us >= filter->end_deadline_us) end_marker(filter);
     /* A hold that delays nothing may last, because a frozen node restores its batch when it resumes. */
     if (filter->hold_deadline_us && !filter->head) filter->hold_deadline_us = now_us + MARKER_TIMEOUT_US;
-    if (filter->hold_deadline_us && now_us >= filter->hold_deadline_us) release(filter, (struct kw_arg){"", 0});
+    if (!filter->hold_deadline_us || now_us < filter->hold_deadline_us) return true;
+    release(filter, (struct kw_arg){"", 0});
+    return false;
 }
 
 struct kw_notification *kw_event_filter_next(struct kw_event_filter *filter) {

@@ -6,7 +6,7 @@
  * slot migration, which a node applies to slots that it does not serve yet.
  *
  * A notification that cannot be classified yet is queued, and so are all later ones, to preserve their order. If its
- * input never arrives, it is delivered. Worker thread only.
+ * input never arrives, the caller is told. Worker thread only.
  */
 #pragma once
 
@@ -23,6 +23,7 @@ struct kw_event_filter {
     struct kw_slot_set foreign;          /* the slots that the node neither owned nor imported at its last reply */
     bool needs_slots;                    /* a queued notification waits for kw_event_filter_set_slots() */
     bool muted;
+    bool is_replica;           /* its notifications repeat those of its primary */
     char alias[16];            /* the EVENT of an "as" marker, or "" */
     struct kw_str deferred;    /* owned; the KEY of a "defer" marker, or empty */
     uint64_t end_deadline_us;  /* when `muted`, `alias` and `deferred` lapse */
@@ -41,8 +42,11 @@ void kw_event_filter_mark(struct kw_event_filter *filter, const struct kw_arg *m
 /* Applies the node's reply to CLUSTER NODES. If `view` is NULL, the node is assumed to serve all slots. */
 void kw_event_filter_set_slots(struct kw_event_filter *filter, const struct kw_topology_view *view);
 
-/* Cancels markers whose counterpart is overdue, because their sender has failed. */
-void kw_event_filter_tick(struct kw_event_filter *filter, uint64_t now_us);
+/*
+ * Cancels markers whose counterpart is overdue, because their sender has failed. Returns false if some notifications
+ * will now be delivered although they may come from a migration.
+ */
+bool kw_event_filter_tick(struct kw_event_filter *filter, uint64_t now_us);
 
 /* Returns the next notification to deliver, or NULL. The caller frees it. */
 struct kw_notification *kw_event_filter_next(struct kw_event_filter *filter);

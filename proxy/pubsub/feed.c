@@ -1,10 +1,13 @@
 /*
  * A feed is the connection that carries all of a worker's subscriptions on one node. Each command names one topic and
  * gets one push or reply, in order, so that a rejection can be matched to its topic. If a feed is lost, its topics
- * resubscribe.
+ * resubscribe, and their subscribers are closed.
  *
  * A feed that carries notifications also subscribes to Keyway's markers and queries the node's slots. Both are inputs
  * of its event filter, and must use this connection to arrive in order with the notifications.
+ *
+ * A primary on which scripts publish can crash before it has put an accepted message on the cluster bus. It announces
+ * such broadcasts in a marker. The worker then keeps a feed to that origin, only to notice its loss.
  */
 #include <string.h>
 #include <sys/queue.h>
@@ -24,6 +27,7 @@
 #include "proxy/upstream/link.h"
 
 enum { HEAD_MAX = 64 * 1024 };
+enum { FAMILIES_WAIT_US = 10 * 1000 * 1000 }; /* a worker without the metadata service polls for them much sooner */
 
 /* A command that awaits its reply. */
 struct op {
@@ -32,8 +36,8 @@ struct op {
     uint64_t sent_us;
     enum kw_topic_kind kind;
     enum kw_feed_command command;
-    bool slots_query;                       /* CLUSTER NODES; the other members do not apply */
-    struct kw_unsubscribing *unsubscribing; /* borrowed; notified when the reply arrives */
+    enum { NO_QUERY, SLOTS_QUERY, ROLE_QUERY } query; /* for the event filter; the other members do not apply */
+    struct kw_unsubscribing *unsubscribing;           /* borrowed; notified when the reply arrives */
     size_t len;
     char name[];
 };
@@ -47,6 +51,7 @@ struct kw_pubsub_feed {
     unsigned users;    /* number of sources that use this feed */
     bool broken;       /* it is lost, or a command could not be sent; the feed is closed at the next tick */
     bool lacks_module; /* the node has rejected KW.PUBSUB */
+    bool is_origin;    /* the node's clients broadcast messages, which counts as a user */
     struct kw_event_filter filter;
     bool filtering; /* the feed has carried a subscription to notifications */
     enum { MARKERS_OFF, MARKERS_REQUESTED, MARKERS_ON, MARKERS_DENIED } markers; /* its subscription to them */
@@ -107,13 +112,17 @@ static uint64_t awaited_serial(const struct kw_pubsub_feed *feed) {
     return op ? op->serial : feed->pubsub->next_serial + 1;
 }
 
+bool kw_pubsub_feed_stands_by(const struct kw_pubsub_feed *feed) {
+    return feed->filter.is_replica || kw_slot_set_count(&feed->filter.foreign) == KW_SLOT_COUNT;
+}
+
 bool kw_pubsub_feed_holds_before(const struct kw_pubsub_feed *feed, uint64_t markers) {
     return feed->filter.head && feed->filter.head->markers < markers;
 }
 
 bool kw_pubsub_feed_all_renamed(const struct kw_pubsub *pubsub) {
     for (const struct kw_pubsub_feed *feed = LIST_FIRST(&pubsub->feeds); feed; feed = LIST_NEXT(feed, entry)) {
-        if (awaited_serial(feed) <= pubsub->renamed_serial) return false;
+        if (!feed->node->role.is_replica && awaited_serial(feed) <= pubsub->renamed_serial) return false;
     }
     return true;
 }
@@ -133,10 +142,27 @@ static void update_filter(struct kw_pubsub_feed *feed) {
     bool outdated = feed->filter.needs_slots || feed->slots_version != topology->version;
     if (outdated && !feed->querying_slots) {
         struct op *op = op_new(KW_TOPIC_CHANNEL, "", 0);
-        op->slots_query = feed->querying_slots = true;
+        op->query = SLOTS_QUERY;
+        feed->querying_slots = true;
         feed->slots_version = topology->version;
         send_op(feed, op, "CLUSTER NODES");
     }
+}
+
+/* Markers report each later change of the role, so the subscription to them comes first. */
+static void start_filter(struct kw_pubsub_feed *feed) {
+    struct op *op = op_new(KW_TOPIC_CHANNEL, "", 0);
+    feed->filtering = true;
+    kw_pubsub_feed_watch_markers(feed);
+    op->query = ROLE_QUERY;
+    send_op(feed, op, "KW.PUBSUB ISREPLICA");
+}
+
+/* Returns "-" if the node has left the topology. */
+static const char *node_id(const struct kw_pubsub_feed *feed) {
+    const struct kw_topology *topology = feed->pubsub->worker->topology;
+    int index = topology ? kw_topology_find_addr(topology, feed->node->host, feed->node->port) : -1;
+    return index >= 0 ? topology->nodes[index].id : "-";
 }
 
 static bool is_for_module(enum kw_feed_command command) {
@@ -146,9 +172,10 @@ static bool is_for_module(enum kw_feed_command command) {
 uint64_t kw_pubsub_feed_send(struct kw_pubsub_feed *feed, const struct kw_pubsub_topic *topic,
                              enum kw_feed_command command) {
     KW_ASSERT(topic->pubsub == feed->pubsub);
-    if (feed->broken || (feed->lacks_module && is_for_module(command) && command != KW_FEED_LEAVE)) return 0;
+    bool is_weight = command == KW_FEED_SET_WEIGHT || command == KW_FEED_DELETE_WEIGHT;
+    if (feed->broken || (feed->lacks_module && is_weight)) return 0;
     if (command == KW_FEED_SUBSCRIBE && topic->everywhere) {
-        feed->filtering = true;
+        if (!feed->filtering) start_filter(feed);
         update_filter(feed);
     }
     struct op *op = op_new(topic->kind, topic->name, topic->node.len);
@@ -156,13 +183,16 @@ uint64_t kw_pubsub_feed_send(struct kw_pubsub_feed *feed, const struct kw_pubsub
     const char *kind = kw_count_names[op->kind];
     op->serial = ++feed->pubsub->next_serial;
     op->command = command;
-    op->unsubscribing = feed->pubsub->unsubscribing;
+    if (!feed->node->role.is_replica || feed == topic->main) op->unsubscribing = feed->pubsub->unsubscribing;
     if (op->unsubscribing) op->unsubscribing->pending++;
     switch (command) {
     case KW_FEED_SUBSCRIBE: send_op(feed, op, "%s %.*s", kw_topic_verbs[op->kind].subscribe, KW_ARG(name)); break;
     case KW_FEED_UNSUBSCRIBE: send_op(feed, op, "%s %.*s", kw_topic_verbs[op->kind].unsubscribe, KW_ARG(name)); break;
     case KW_FEED_SET_WEIGHT: send_op(feed, op, "KW.PUBSUB SET %s %.*s %u", kind, KW_ARG(name), topic->weight); break;
     case KW_FEED_LEAVE: send_op(feed, op, "KW.PUBSUB LEAVE %s %.*s", kind, KW_ARG(name)); break;
+    case KW_FEED_CHECK:
+        send_op(feed, op, "KW.PUBSUB MISSED %s %.*s %s", kind, KW_ARG(name), node_id(topic->main));
+        break;
     case KW_FEED_DELETE_WEIGHT: send_op(feed, op, "KW.PUBSUB DEL %s %.*s", kind, KW_ARG(name)); break;
     }
     return op->serial;
@@ -180,13 +210,13 @@ static void op_free(struct op *op) {
     if (unsubscribing) kw_pubsub_unsubscribing_step(unsubscribing);
 }
 
-/* Completes the oldest command, which is for a topic or the markers. */
-static void complete_op(struct kw_pubsub_feed *feed) {
+/* Completes the oldest command, which is for a topic or the markers. `has_missed` is for KW_FEED_CHECK. */
+static void complete_op(struct kw_pubsub_feed *feed, bool has_missed) {
     struct op *op = pop(feed);
-    KW_ASSERT(!op->slots_query);
+    KW_ASSERT(!op->query);
     struct kw_pubsub_topic *topic = kw_pubsub_topic_find(feed->pubsub, op->kind, op->name, op->len);
     if (op->serial == 0) feed->markers = MARKERS_ON;
-    if (topic) kw_pubsub_topic_confirmed(topic, feed, op->serial);
+    if (topic) kw_pubsub_topic_confirmed(topic, feed, op->serial, has_missed);
     op_free(op);
 }
 
@@ -212,16 +242,22 @@ static void handle_confirmation(struct kw_pubsub_feed *feed, enum kw_topic_kind 
                                 const struct kw_arg *name) {
     const struct op *op = STAILQ_FIRST(&feed->ops);
     struct kw_pubsub_topic *topic = kw_pubsub_topic_find(feed->pubsub, kind, name->data, name->len);
-    if (op && !op->slots_query && op->kind == kind && op->command == command &&
+    if (op && !op->query && op->kind == kind && op->command == command &&
         kw_arg_same((struct kw_arg){op->name, op->len}, *name)) {
-        complete_op(feed);
+        complete_op(feed, false);
     } else if (command == KW_FEED_UNSUBSCRIBE && topic) {
         kw_pubsub_topic_source_ended(topic, feed);
         kw_server_refresh_topology(feed->pubsub->worker->server);
     }
 }
 
+static bool knows_families(const struct kw_pubsub *pubsub, const struct kw_pubsub_families *families) {
+    const struct kw_worker_keyspace *own = &pubsub->worker->keyspace;
+    return own->families_serial >= families->serial || own->families_digest == families->digest;
+}
+
 static void deliver_notifications(struct kw_pubsub_feed *feed) {
+    if (feed->pubsub->families.since_us) return; /* they may have names that the worker cannot translate yet */
     for (struct kw_notification *next; (next = kw_event_filter_next(&feed->filter)); kw_free(next)) {
         struct kw_pubsub_topic *topic =
             kw_pubsub_topic_find(feed->pubsub, next->kind, next->topic.data, next->topic.len);
@@ -241,13 +277,67 @@ static char *copy_element(const struct kw_outq *frame, unsigned index, struct kw
     return copy;
 }
 
-/* Markers of the other nodes arrive too, through the cluster bus. */
-static bool is_own_node(const struct kw_pubsub_feed *feed, const struct kw_arg *id) {
-    const struct kw_topology *topology = feed->pubsub->worker->topology;
-    int index = topology ? kw_topology_find_addr(topology, feed->node->host, feed->node->port) : -1;
-    return index >= 0 && kw_arg_equals(*id, topology->nodes[index].id);
+static bool has_lane_topics(const struct kw_pubsub *pubsub) {
+    return pubsub->topics[KW_TOPIC_CHANNEL].count + pubsub->topics[KW_TOPIC_PATTERN].count > 0;
 }
 
+/* Closes the subscribers whose broadcasts come through `home`, or through any feed if that is NULL. */
+static void lose_broadcasts(struct kw_pubsub *pubsub, const struct kw_pubsub_feed *home, const char *why) {
+    for (unsigned i = 0; i < KW_LANES; i++) {
+        if (pubsub->lanes[i].home && (!home || home == pubsub->lanes[i].home)) kw_pubsub_gap_close_lane(pubsub, i, why);
+    }
+}
+
+static const char origin_is_lost[] = "a node on which clients publish was lost";
+
+static void watch_origin(struct kw_pubsub *pubsub, struct kw_arg id) {
+    const struct kw_topology *topology = pubsub->worker->topology;
+    char *text = kw_strndup(id.data, id.len);
+    int index = topology ? kw_topology_find_id(topology, text) : -1;
+    kw_free(text);
+    const char *addr = index >= 0 ? topology->nodes[index].addr : "";
+    struct kw_node *node = kw_node_find(pubsub->worker, addr, strlen(addr));
+    if (!node || !node->serves_slots || !has_lane_topics(pubsub)) return;
+    struct kw_pubsub_feed *feed = kw_pubsub_feed_get(pubsub, node);
+    if (!feed) {
+        lose_broadcasts(pubsub, NULL, origin_is_lost);
+    } else if (!feed->is_origin) {
+        feed->is_origin = true;
+        kw_pubsub_feed_use(feed, 1);
+        (void)kw_pubsub_feed_watch_markers(feed); /* exempts the connection from the node's idle timeout */
+    }
+}
+
+/* The node serves the moved keys from here on, so a subscription under their new names must be in place. */
+static void handle_new_families(struct kw_pubsub_feed *feed, struct kw_arg text) {
+    struct kw_pubsub *pubsub = feed->pubsub;
+    struct kw_pubsub_families families = {.since_us = kw_worker_now_us(pubsub->worker)};
+    struct kw_arg serial = kw_arg_cut(&text, ' ');
+    if (!kw_arg_uint(serial, UINT64_MAX, &families.serial) || !kw_arg_uint(text, UINT64_MAX, &families.digest)) return;
+    if (!knows_families(pubsub, &families))
+        pubsub->families = families;
+    else if (awaited_serial(feed) <= pubsub->renamed_serial)
+        kw_pubsub_gap_close_notifications(pubsub, feed, "the proxy has resubscribed too late in a key family change");
+}
+
+static void handle_own_marker(struct kw_pubsub_feed *feed, struct kw_arg marker) {
+    struct kw_arg operand = marker, verb = kw_arg_cut(&operand, ' ');
+    if (kw_arg_equals(verb, "unlinked")) {
+        lose_broadcasts(feed->pubsub, feed, "a link of the cluster bus was broken");
+    } else if (!feed->filtering) {
+        return;
+    } else if (kw_arg_equals(verb, "families")) {
+        handle_new_families(feed, operand);
+    } else if (kw_arg_equals(verb, "unsure")) {
+        kw_pubsub_gap_close_notifications(feed->pubsub, NULL, "hash fields have expired while their keys moved");
+    } else {
+        kw_event_filter_mark(&feed->filter, &marker, kw_worker_now_us(feed->pubsub->worker));
+        if (feed->filter.needs_slots) update_filter(feed);
+        deliver_notifications(feed);
+    }
+}
+
+/* Markers of the other nodes arrive too, through the cluster bus. */
 static void handle_marker(struct kw_pubsub_feed *feed, const struct kw_outq *frame) {
     struct kw_arg payload;
     char *copy = copy_element(frame, 3, &payload);
@@ -256,9 +346,10 @@ static void handle_marker(struct kw_pubsub_feed *feed, const struct kw_outq *fra
         kw_pubsub_cut_on_marker(feed->pubsub, feed->node, marker);
     } else if (kw_starts_with(payload.data, payload.len, KW_MOVE_MARKER)) {
         kw_pubsub_home_on_marker(feed->pubsub, feed, marker);
-    } else if (id.len < payload.len && is_own_node(feed, &id)) {
-        kw_event_filter_mark(&feed->filter, &marker, kw_worker_now_us(feed->pubsub->worker));
-        deliver_notifications(feed);
+    } else if (kw_arg_equals(marker, "broadcasts")) {
+        watch_origin(feed->pubsub, id);
+    } else if (id.len == KW_TOPO_ID_LEN && kw_arg_equals(id, node_id(feed))) {
+        handle_own_marker(feed, marker);
     }
     kw_free(copy);
 }
@@ -275,8 +366,16 @@ static void handle_slots(struct kw_pubsub_feed *feed, const struct kw_topology_v
 static void on_replied(struct kw_link *link, const struct kw_outq *reply) {
     struct kw_pubsub_feed *feed = link->owner_ref;
     const struct op *op = STAILQ_FIRST(&feed->ops);
-    if (!op || !op->slots_query) {
-        if (op && is_for_module(op->command)) complete_op(feed);
+    if (!op) return;
+    if (op->query != SLOTS_QUERY) {
+        char head[2];
+        bool is_true = kw_outq_peek(reply, head, sizeof(head)) < sizeof(head) || head[1] != '0';
+        if (op->query == ROLE_QUERY) {
+            feed->filter.is_replica = is_true;
+            op_free(pop(feed));
+        } else if (is_for_module(op->command)) {
+            complete_op(feed, is_true);
+        }
         return;
     }
     struct kw_topology_view *view = NULL;
@@ -308,7 +407,9 @@ static void handle_message(struct kw_pubsub_feed *feed, enum kw_topic_kind kind,
         if (spans_lanes ? feed == pubsub->lanes[lane].home && kw_pubsub_topic_is_active(topic, feed)
                         : feed == topic->main)
             kw_pubsub_deliver(topic, frame);
-        if (pubsub->lanes[lane].move.to && kind != KW_TOPIC_SHARD) kw_pubsub_home_on_message(pubsub, lane, feed, frame);
+        if (!pubsub->lanes[lane].move.to || kind == KW_TOPIC_SHARD) return;
+        topic = kw_pubsub_topic_find(pubsub, kind, name->data, name->len); /* the delivery may have freed it */
+        kw_pubsub_home_on_message(pubsub, lane, feed, topic, frame);
     } else if (kw_namespace_is_internal(notification->key.data, notification->key.len)) {
         kw_free(notification);
     } else {
@@ -383,15 +484,20 @@ static void learn_owner(struct kw_pubsub_feed *feed, const struct op *op, const 
 static void on_error(struct kw_link *link, const char *text, size_t len) {
     struct kw_pubsub_feed *feed = link->owner_ref;
     if (STAILQ_EMPTY(&feed->ops)) return;
-    if (STAILQ_FIRST(&feed->ops)->slots_query) {
+    if (STAILQ_FIRST(&feed->ops)->query == SLOTS_QUERY) {
         handle_slots(feed, NULL);
+        return;
+    }
+    if (STAILQ_FIRST(&feed->ops)->query == ROLE_QUERY) {
+        feed->lacks_module = feed->pubsub->lacks_module = feed->pubsub->needs_placement = true;
+        op_free(pop(feed));
         return;
     }
     if (is_for_module(STAILQ_FIRST(&feed->ops)->command)) {
         /* If the node has canceled a subscription first, that push was taken for the reply to SUNSUBSCRIBE. */
         if (kw_resp_is_error(text, len, "MOVED") || kw_resp_is_error(text, len, "CLUSTERDOWN")) return;
         feed->lacks_module = true; /* the module accepts it even while the node is busy or loading */
-        complete_op(feed);
+        complete_op(feed, true);
         return;
     }
     struct op *op = pop(feed);
@@ -416,10 +522,11 @@ static void on_lost(struct kw_link *link) {
     struct kw_pubsub *pubsub = feed->pubsub;
     LIST_REMOVE(feed, entry);
     feed->broken = true;
-    kw_pubsub_home_on_feed_lost(pubsub, feed);
+    if (feed->is_origin) lose_broadcasts(pubsub, NULL, origin_is_lost);
     while (!STAILQ_EMPTY(&feed->ops)) op_free(pop(feed));
     for (struct kw_pubsub_topic *topic = NULL; (topic = kw_pubsub_topic_next(pubsub, topic));)
         kw_pubsub_topic_source_lost(topic, feed);
+    kw_pubsub_home_on_feed_lost(pubsub, feed);
     pubsub->needs_placement = true;
     link->owner = NULL;
     kw_event_filter_deinit(&feed->filter);
@@ -439,16 +546,30 @@ static void release_unsubscribing(struct kw_pubsub_feed *feed, uint64_t now_us, 
     }
 }
 
+static void await_families(struct kw_pubsub *pubsub) {
+    if (!knows_families(pubsub, &pubsub->families)) {
+        if (kw_worker_now_us(pubsub->worker) - pubsub->families.since_us < FAMILIES_WAIT_US) return;
+        kw_pubsub_gap_close_notifications(pubsub, NULL, "the proxy cannot get the new key families");
+    }
+    pubsub->families.since_us = 0;
+}
+
 void kw_pubsub_feed_tick(struct kw_pubsub *pubsub) {
     struct kw_worker *worker = pubsub->worker;
     uint64_t timeout_us = kw_request_timeout_us(worker);
     struct kw_pubsub_feed *next;
+    if (pubsub->families.since_us) await_families(pubsub);
     for (struct kw_pubsub_feed *feed = LIST_FIRST(&pubsub->feeds); feed; feed = next) {
         next = LIST_NEXT(feed, entry);
         if (!feed->broken && !STAILQ_EMPTY(&feed->ops)) kw_link_wake(feed->link);
         release_unsubscribing(feed, kw_worker_now_us(worker), timeout_us);
-        kw_event_filter_tick(&feed->filter, kw_worker_now_us(worker));
+        if (!kw_event_filter_tick(&feed->filter, kw_worker_now_us(worker)))
+            kw_pubsub_gap_close_notifications(pubsub, NULL, "a slot migration was interrupted");
         deliver_notifications(feed);
+        if (feed->is_origin && (!feed->node->serves_slots || !has_lane_topics(pubsub))) {
+            feed->is_origin = false;
+            kw_pubsub_feed_use(feed, -1);
+        }
         if (feed->users > 0) update_filter(feed);
         if (feed->broken) {
             kw_link_close(feed->link, "out of memory");

@@ -8,13 +8,8 @@
  * trip. After a failover, shard channels wait for the same barrier before they switch to the new owner.
  *
  * Subscribers: the worker subscribes on both nodes, and delivers the old node's messages until both streams have had
- * the same ones. It detects that by pairing their messages from a marker on, which the new node publishes. A round ends
- * when a second marker, the echo, has followed from the old node. All of a lane's topics switch at once, which keeps
- * the order across channels.
- *
- * A message from another node can cross the marker: it precedes it in one stream and follows it in the other, so it
- * never gets a partner. Under steady traffic that happens to nearly every marker, so starting over would not help. A
- * second round identifies such messages instead, because a partner that was in flight arrives before that round ends.
+ * the same ones (alignment.h). All of a lane's topics switch at once, which keeps the order across channels. If the old
+ * node fails or falls behind first, their subscribers are closed.
  */
 #include "base/alloc.h"
 #include "base/hash.h"
@@ -27,10 +22,9 @@
 #include "proxy/upstream/link.h"
 
 enum { OLD, NEW };
-enum { UNPAIRED_MAX = 16384 }; /* per lane; limits the memory while one node stalls */
 enum {
-    SKEW_US = 250 * 1000, /* a third node's message that has crossed the marker shows up within this time */
-    RETRY_US = 500 * 1000,
+    RETRY_US = 500 * 1000, /* of a round; it doubles after each timeout */
+    RETRY_DOUBLINGS = 3,
     RESEND_US = 100 * 1000, /* of a barrier's marker, which reveals a node that has stopped */
     MERGE_US = 250 * 1000,  /* slots that move within this time share a barrier */
 };
@@ -121,55 +115,9 @@ void kw_pubsub_home_deinit(struct kw_pubsub *pubsub) {
 
 /* ---- Subscribers */
 
-/* Identical messages of which one stream has had more than the other. */
-struct unpaired {
-    struct kw_table_node node;
-    uint32_t hash;   /* the key */
-    int surplus;     /* of the old stream; negative if the new one is ahead */
-    uint64_t marker; /* of the round in which either stream last had one */
-};
-
-static void unpaired_free(struct kw_home_move *move, struct unpaired *message) {
-    kw_table_remove(&move->unpaired, &message->node);
-    kw_free(message);
-}
-
-static void pair_message(struct kw_home_move *move, uint32_t hash, bool is_from_new) {
-    struct kw_table_node *node = kw_table_find(&move->unpaired, &hash, sizeof(hash));
-    struct unpaired *message = node ? KW_CONTAINER_OF(node, struct unpaired, node) : kw_calloc(1, sizeof(*message));
-    if (!node) {
-        message->hash = hash;
-        kw_table_add(&move->unpaired, &message->node, &message->hash, sizeof(hash));
-    }
-    message->marker = move->marker;
-    message->surplus += is_from_new ? -1 : 1;
-    if (message->surplus == 0) unpaired_free(move, message);
-    if (move->unpaired.count >= UNPAIRED_MAX) move->has_overflowed = true;
-}
-
-/* Keeps only the messages of the round with this marker, or none if it is 0. */
-static void prune_unpaired(struct kw_home_move *move, uint64_t marker) {
-    for (struct kw_table_node *node = kw_table_next(&move->unpaired, NULL), *next; node; node = next) {
-        next = kw_table_next(&move->unpaired, node);
-        struct unpaired *message = KW_CONTAINER_OF(node, struct unpaired, node);
-        if (message->marker != marker) unpaired_free(move, message);
-    }
-}
-
 void kw_pubsub_home_reset_move(struct kw_home_move *move, struct kw_pubsub_feed *to, uint64_t alive_us) {
-    prune_unpaired(move, 0);
-    kw_table_deinit(&move->unpaired);
+    kw_alignment_deinit(&move->alignment);
     *move = (struct kw_home_move){.to = to, .alive_us = alive_us};
-}
-
-/* Returns the lane's next topic after `previous`, or its first one after NULL. */
-static struct kw_pubsub_topic *next_topic(const struct kw_pubsub *pubsub, unsigned index,
-                                          struct kw_pubsub_topic *previous) {
-    for (struct kw_pubsub_topic *topic = previous;
-         (topic = kw_pubsub_topic_next(pubsub, topic)) && topic->kind != KW_TOPIC_SHARD;) {
-        if (topic->lanes.first <= index && index < topic->lanes.end) return topic;
-    }
-    return NULL;
 }
 
 static void switch_home(struct kw_pubsub *pubsub, unsigned index) {
@@ -177,43 +125,48 @@ static void switch_home(struct kw_pubsub *pubsub, unsigned index) {
     KW_ASSERT(lane->move.to);
     lane->home = lane->move.to;
     kw_pubsub_home_reset_move(&lane->move, NULL, 0);
-    for (struct kw_pubsub_topic *topic = NULL; (topic = next_topic(pubsub, index, topic));)
+    for (struct kw_pubsub_topic *topic = NULL; (topic = kw_pubsub_topic_next_in_lane(pubsub, index, topic));)
         kw_pubsub_topic_place(topic);
 }
 
-static bool is_round_complete(const struct kw_home_move *move) {
-    return move->has_marker[OLD] && move->has_marker[NEW] && move->has_echo[OLD] && move->has_echo[NEW];
-}
-
-static bool are_aligned(const struct kw_home_move *move) {
-    return is_round_complete(move) && !move->has_overflowed && move->unpaired.count == 0;
-}
-
-static bool has_all_topics(const struct kw_pubsub *pubsub, unsigned index, const struct kw_pubsub_feed *feed) {
-    for (struct kw_pubsub_topic *topic = NULL; (topic = next_topic(pubsub, index, topic));) {
-        if (!kw_pubsub_topic_is_active(topic, feed)) return false;
+static bool has_all_topics(const struct kw_pubsub *pubsub, unsigned index) {
+    const struct kw_pubsub_lane *lane = &pubsub->lanes[index];
+    for (struct kw_pubsub_topic *topic = NULL; (topic = kw_pubsub_topic_next_in_lane(pubsub, index, topic));) {
+        if (!kw_pubsub_topic_is_active(topic, lane->home) || !kw_pubsub_topic_is_active(topic, lane->move.to))
+            return false;
     }
     return true;
 }
 
-static void send_marker(struct kw_pubsub_lane *lane, uint64_t now_us) {
-    KW_ASSERT(lane->move.to && lane->move.to != lane->home);
+static void switch_if_aligned(struct kw_pubsub *pubsub, unsigned index) {
+    if (kw_alignment_is_reached(&pubsub->lanes[index].move.alignment) && has_all_topics(pubsub, index))
+        switch_home(pubsub, index);
+}
+
+/* Returns false if a feed has yet to confirm a subscription. */
+static bool begin_round(struct kw_pubsub *pubsub, unsigned index) {
+    struct kw_pubsub_lane *lane = &pubsub->lanes[index];
     struct kw_home_move *move = &lane->move;
+    KW_ASSERT(move->to && move->to != lane->home);
     bool is_watching = kw_pubsub_feed_watch_markers(lane->home);
-    if (!kw_pubsub_feed_watch_markers(move->to) || !is_watching) return;
-    uint64_t id = kw_random_u64() | 1; /* its echo has the even ID before it */
-    if (!publish_marker(kw_pubsub_feed_node(move->to), id)) return;
-    /* No round identifies a crossed message whose content keeps recurring, so start over after the second. */
-    bool is_second_round = is_round_complete(move) && !move->is_second_round && !move->has_overflowed;
-    if (!is_second_round) kw_pubsub_home_reset_move(move, move->to, move->alive_us);
-    *move = (struct kw_home_move){
-        .to = move->to,
-        .marker = id,
-        .marker_us = now_us,
-        .alive_us = move->alive_us,
-        .is_second_round = is_second_round,
-        .unpaired = move->unpaired,
-    };
+    if (!kw_pubsub_feed_watch_markers(move->to) || !is_watching || !has_all_topics(pubsub, index)) return false;
+    kw_alignment_begin_round(&move->alignment);
+    move->marker = kw_random_u64() | 1;
+    move->sent = move->received[OLD] = move->received[NEW] = 0;
+    move->round_us = kw_worker_now_us(pubsub->worker);
+    move->round_serial = pubsub->next_serial;
+    for (struct kw_node *node = pubsub->worker->nodes; node; node = node->next) {
+        bool is_home = node == kw_pubsub_feed_node(lane->home) || node == kw_pubsub_feed_node(move->to);
+        if (!is_home && (is_gone(node) || !kw_node_may_have_keys(node))) continue;
+        (void)publish_marker(node, move->marker); /* otherwise, the round times out */
+        move->sent++;
+    }
+    return true;
+}
+
+static bool is_round_due(const struct kw_home_move *move, uint64_t now_us) {
+    if (move->marker) return now_us - move->round_us >= (uint64_t)RETRY_US << move->timeouts;
+    return !move->alignment.has_baseline || move->alignment.inexact > 0 || now_us - move->round_us >= RETRY_US;
 }
 
 static void advance(struct kw_pubsub *pubsub, unsigned index) {
@@ -225,21 +178,16 @@ static void advance(struct kw_pubsub *pubsub, unsigned index) {
     if (move->to != to) kw_pubsub_home_reset_move(move, to, now_us);
     if (!to) return;
     if (is_gone(old) || now_us - move->alive_us >= kw_request_timeout_us(pubsub->worker)) {
+        kw_pubsub_gap_close_lane(pubsub, index, "the node of its channel has failed");
         switch_home(pubsub, index);
         return;
     }
-    if (move->has_marker[OLD] && move->has_marker[NEW] && !move->has_sent_echo) {
-        move->has_sent_echo = now_us - move->marker_us >= SKEW_US && publish_marker(old, move->marker - 1);
-        return;
-    }
-    bool awaits_old_node = move->has_marker[NEW] && !(move->has_echo[OLD] && move->has_echo[NEW]);
-    uint64_t retry_us = move->has_sent_echo ? RETRY_US - SKEW_US : RETRY_US;
-    if (move->marker && (awaits_old_node || now_us - move->marker_us < retry_us)) return;
-    if (has_all_topics(pubsub, index, to)) {
-        send_marker(lane, now_us);
-    } else {
-        move->alive_us = now_us;
-    }
+    /* A round in progress says nothing against the old node, unless that has fallen behind in the previous one. */
+    bool is_due = is_round_due(move, now_us);
+    if (is_due) move->is_old_behind = move->marker && move->received[OLD] < move->received[NEW];
+    if (!move->is_old_behind) move->alive_us = now_us;
+    bool has_timed_out = move->marker != 0;
+    if (is_due && begin_round(pubsub, index) && has_timed_out && move->timeouts < RETRY_DOUBLINGS) move->timeouts++;
 }
 
 void kw_pubsub_home_advance(struct kw_pubsub *pubsub) {
@@ -273,26 +221,30 @@ void kw_pubsub_home_on_marker(struct kw_pubsub *pubsub, const struct kw_pubsub_f
     for (unsigned index = 0; index < KW_LANES; index++) {
         struct kw_pubsub_lane *lane = &pubsub->lanes[index];
         struct kw_home_move *move = &lane->move;
-        if ((number | 1) != move->marker || (feed != lane->home && feed != move->to)) continue;
-        (number == move->marker ? move->has_marker : move->has_echo)[feed == move->to] = true;
-        move->marker_us = kw_worker_now_us(pubsub->worker);
-        if (feed == lane->home) move->alive_us = move->marker_us;
-        if (is_round_complete(move)) prune_unpaired(move, move->marker);
-        if (are_aligned(move)) switch_home(pubsub, index);
+        if (number != move->marker || (feed != lane->home && feed != move->to)) continue;
+        move->received[feed == move->to]++;
+        if (move->received[OLD] < move->sent || move->received[NEW] < move->sent) continue;
+        kw_alignment_end_round(&move->alignment);
+        move->marker = move->timeouts = 0;
+        move->is_old_behind = false;
+        move->covered_serial = move->round_serial;
+        move->round_us = kw_worker_now_us(pubsub->worker);
+        switch_if_aligned(pubsub, index);
     }
 }
 
 void kw_pubsub_home_on_message(struct kw_pubsub *pubsub, unsigned index, const struct kw_pubsub_feed *feed,
-                               const struct kw_outq *frame) {
+                               const struct kw_pubsub_topic *topic, const struct kw_outq *frame) {
     KW_ASSERT(index < KW_LANES && pubsub->lanes[index].move.to);
     struct kw_home_move *move = &pubsub->lanes[index].move;
-    if (feed != pubsub->lanes[index].home && feed != move->to) return;
-    bool follows_first_marker = move->is_second_round || move->has_marker[feed == move->to];
-    if (!follows_first_marker || move->has_overflowed) return;
+    if (!topic || move->alignment.round == 0 || (feed != pubsub->lanes[index].home && feed != move->to)) return;
     uint32_t hash = KW_FNV1A_INIT;
     for (const struct kw_seg *seg = frame->head; seg; seg = seg->next) {
         for (size_t i = 0; i < seg->len; i++) hash = kw_fnv1a_step(hash, (unsigned char)seg->chunk->data[seg->off + i]);
     }
-    pair_message(move, hash, feed == move->to);
-    if (are_aligned(move)) switch_home(pubsub, index);
+    uint64_t serial = kw_pubsub_topic_serial(topic, move->to);
+    if (kw_alignment_add(&move->alignment, hash, feed == move->to, serial && serial <= move->covered_serial))
+        switch_if_aligned(pubsub, index);
+    else
+        kw_pubsub_home_reset_move(move, move->to, move->alive_us);
 }

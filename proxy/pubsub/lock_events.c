@@ -17,10 +17,21 @@ static void on_lock_event(void *ctx, const struct kw_arg *name, const struct kw_
     kw_str_deinit(&channel);
 }
 
-void kw_pubsub_lock_events_on_subscribe(struct kw_worker *worker, const struct kw_arg *names, size_t count) {
-    for (size_t i = 0; i < count; i++) {
-        if (!kw_starts_with(names[i].data, names[i].len, lock_prefix)) continue;
-        if (kw_worker_leader(worker)) kw_meta_client_subscribe(worker->leader, on_lock_event, worker);
-        return;
+static void on_subscription(void *ctx, bool is_active) {
+    struct kw_pubsub *pubsub = ((struct kw_worker *)ctx)->pubsub;
+    pubsub->gets_lock_events = is_active;
+    for (struct kw_pubsub_topic *topic = NULL; (topic = kw_pubsub_topic_next(pubsub, topic));) {
+        if (!topic->has_lock_events) continue;
+        if (is_active)
+            kw_pubsub_topic_check_ready(topic);
+        else
+            kw_pubsub_gap_close_topic(topic, "the connection to the metadata leader was lost");
     }
+}
+
+bool kw_pubsub_lock_events_request(struct kw_worker *worker, struct kw_arg name) {
+    static const struct kw_meta_client_events events = {on_lock_event, on_subscription};
+    if (!kw_starts_with(name.data, name.len, lock_prefix) || !kw_worker_leader(worker)) return false;
+    kw_meta_client_subscribe(worker->leader, &events, worker);
+    return true;
 }

@@ -221,7 +221,6 @@ void kw_pubsub_each(const struct kw_session *session,
 
 void kw_pubsub_restore(struct kw_session *session, enum kw_topic_kind kind, const struct kw_arg *name) {
     subscriber_of(session);
-    if (kind != KW_TOPIC_SHARD) kw_pubsub_lock_events_on_subscribe(session->worker, name, 1);
     member_activate(member_get(session, kind, name));
     update_subscribed(session);
 }
@@ -280,6 +279,8 @@ void kw_pubsub_rename(struct kw_session *session) {
             kw_args_add(&renamed[member->topic->kind], &(struct kw_arg){member->node.key, member->node.len}, 1);
     }
     for (enum kw_topic_kind kind = 0; kind < KW_TOPIC_KINDS; kind++) {
+        if (renamed[kind].argc > 0 && session->subscribed && session->worker->pubsub->families.since_us)
+            kw_pubsub_gap_close_session(session, "the proxy has learned of a key family change too late");
         for (size_t i = 0; i < renamed[kind].argc; i++) rejoin(session, kind, &renamed[kind].argv[i]);
         kw_args_deinit(&renamed[kind]);
     }
@@ -315,6 +316,8 @@ static void finish(struct kw_subscribe_wait *wait) {
     struct kw_str out = {0};
     for (size_t i = 0; i < wait->count; i++) {
         struct kw_membership *member = wait->members[i];
+        for (struct kw_membership *part = member; part && part->pending; part = part->companion)
+            part->topic->is_established = true;
         member_activate(member);
         confirm(&out, kw_session_resp(session), kw_topic_verbs[wait->kind].subscribe, member->node.key,
                 member->node.len, confirmation_count(session->cold->sub, wait->kind));
@@ -525,6 +528,7 @@ static struct kw_outq *early_queue(const struct kw_membership *member) {
 
 /* Returns the queue for the member's copy of the current message, or NULL if it gets none from this process. */
 static struct kw_outq *queue_of(const struct kw_membership *member) {
+    if (KW_UNLIKELY(member->session->pipeline.close_after_reply)) return NULL; /* it may have had a gap */
     if (KW_UNLIKELY(member->pending)) return early_queue(member);
     if (KW_UNLIKELY(member->cut != NULL)) return kw_pubsub_cut_route(member->cut, member->session);
     return kw_session_push_queue(member->session);
@@ -605,6 +609,7 @@ void kw_pubsub_tick(struct kw_pubsub *pubsub) {
         }
         pubsub->retired_until_us = 0;
     }
+    kw_pubsub_gap_tick(pubsub);
     kw_pubsub_lane_merge_all(pubsub);
     /* This precedes kw_pubsub_feed_tick(), which closes feeds without sources. */
     if (pubsub->needs_placement) kw_pubsub_topic_place_all(pubsub);
@@ -624,7 +629,7 @@ static void publish_to_topic(struct kw_pubsub *pubsub, enum kw_topic_kind kind, 
     struct kw_outq queue = {0};
     if (!topic) return;
     put_message(&frame, 3, kind, name, channel, text);
-    if (kw_outq_copy_try(&queue, pool, frame.data, frame.len, frame.len)) kw_pubsub_deliver(topic, &queue);
+    kw_pubsub_deliver(topic, kw_outq_copy_try(&queue, pool, frame.data, frame.len, frame.len) ? &queue : NULL);
     kw_outq_clear(&queue, pool);
     kw_str_deinit(&frame);
 }

@@ -6,9 +6,9 @@
  *
  * Channels and patterns use a home node, which depends on 'channels-spread' (see lane.c). Messages are
  * published there too, so ordering and receiver counts match a single Redis server. A name that may match keyspace
- * notifications is subscribed on every primary, because nodes do not forward those. A shard channel uses the owner of
+ * notifications is subscribed on every node, because nodes do not forward those. A shard channel uses the owner of
  * its slot. After a failover, a slot migration or a lost connection, the worker resubscribes before it drops the old
- * subscription.
+ * subscription. If a topic may have missed a message all the same, its subscribers are closed (gap.c).
  */
 #pragma once
 
@@ -60,7 +60,7 @@ void kw_pubsub_leave(struct kw_session *session);
  */
 void kw_pubsub_close(struct kw_session *session, kw_thread_fn *done, void *ctx);
 
-/* Moves the client's subscriptions to keyspace notifications after the key families have changed. */
+/* Moves the client's subscriptions to notifications after the key families have changed, or closes it if it is late. */
 void kw_pubsub_rename(struct kw_session *session);
 /* Returns true if the nodes have confirmed the moved subscriptions. */
 bool kw_pubsub_feed_all_renamed(const struct kw_pubsub *pubsub);
@@ -99,6 +99,3 @@ bool kw_pubsub_home_may_publish(struct kw_worker *worker, const struct kw_reques
 void kw_pubsub_on_topology(struct kw_worker *worker);
 /* Restores lost subscriptions and times out pending ones. Call about 10 times per second. */
 void kw_pubsub_tick(struct kw_pubsub *pubsub);
-
-/* Requests lock events from the leader if any name starts with __lock__:. Call on (P)SUBSCRIBE. */
-void kw_pubsub_lock_events_on_subscribe(struct kw_worker *worker, const struct kw_arg *names, size_t count);

@@ -1,11 +1,11 @@
-/* Private state shared by pubsub.c (clients), topic.c, lane.c and
- * home.c (placement), and feed.c (connections). */
+/* Private state shared by pubsub.c (clients), topic.c, lane.c and home.c (placement), and feed.c (connections). */
 #pragma once
 
 #include <sys/queue.h>
 
 #include "base/outq.h"
 #include "base/table.h"
+#include "proxy/pubsub/alignment.h"
 #include "proxy/pubsub/pubsub.h"
 
 struct kw_pubsub_feed;
@@ -43,6 +43,7 @@ struct kw_source {
     struct kw_pubsub_feed *feed; /* borrowed */
     uint64_t serial;             /* of its SUBSCRIBE command; 0 after the node has ended it */
     uint64_t leave;              /* serial of the command after which the node sends no more messages, or 0 */
+    uint64_t check;              /* serial of the query for messages that the node has accepted since a move, or 0 */
     uint64_t sent, confirmed;    /* serials of its last command, and of the last one that has a reply */
     unsigned weight;             /* the number of clients that the node counts for it */
     bool is_weighed;             /* the module has been told that number */
@@ -54,9 +55,13 @@ struct kw_pubsub_topic {
     struct kw_table_node node;
     struct kw_pubsub *pubsub;
     enum kw_topic_kind kind;
-    int slot;        /* for KW_TOPIC_SHARD, otherwise -1 */
-    bool everywhere; /* may match keyspace notifications, so it needs every primary */
-    bool is_carrier; /* a shard channel that carries the messages of a channel or pattern; see lane.c */
+    int slot;             /* for KW_TOPIC_SHARD, otherwise -1 */
+    bool everywhere;      /* may match keyspace notifications, so it needs every primary */
+    bool is_carrier;      /* a shard channel that carries the messages of a channel or pattern; see lane.c */
+    bool has_lock_events; /* it needs the metadata leader */
+    bool is_local;        /* the proxy generates its messages, so the loss of a node is no gap */
+    bool is_established;  /* it has been ready, and has had no gap since */
+    uint64_t ended_us;    /* when `main` ended a shard channel that has no successor yet, or 0 */
     struct kw_pubsub_lane_range lanes; /* empty for KW_TOPIC_SHARD */
     LIST_HEAD(, kw_membership) members;
     unsigned weight;           /* members that are not companions */
@@ -78,7 +83,7 @@ struct kw_subscribe_wait {
     size_t cursor; /* the index of the member that was not ready at the last check */
     uint64_t deadline_us;
     struct kw_outq early; /* messages that a node has counted the client for; they follow the reply */
-    bool drops_early;     /* there were too many, so the subscriptions start with the reply */
+    bool drops_early;     /* there were too many, or a gap, so the subscriptions start with the reply */
 };
 
 /*
@@ -102,6 +107,7 @@ struct kw_subscriber {
     struct kw_unsubscribing *unsubscribing; /* borrowed; freed after its last reply */
     struct kw_session *cut_session;         /* borrowed; the client, while it is in a cut's list */
     LIST_ENTRY(kw_subscriber) cut_entry;
+    bool has_gap; /* it is being closed; see gap.c */
 };
 
 /* A point in the stream of messages from one node. */
@@ -110,16 +116,24 @@ struct kw_stream_position {
     uint64_t markers;           /* kw_pubsub.markers at that point */
 };
 
-/* The switch of a lane to a new home; see home.c. Each array has the old feed first. */
+/* The switch of a lane to a new home; see home.c. */
 struct kw_home_move {
     struct kw_pubsub_feed *to; /* borrowed; NULL if there is no move */
-    uint64_t marker;           /* the ID of the last one, or 0; the ID of its echo is one less */
-    uint64_t marker_us;        /* when either was last sent or received */
-    uint64_t alive_us;         /* when the old node last delivered a marker, or could not be expected to */
-    bool has_marker[2], has_echo[2], has_sent_echo;
-    bool is_second_round;
-    bool has_overflowed;      /* `unpaired` is incomplete, so the move must start over */
-    struct kw_table unpaired; /* owned; the messages that only one feed has had since the first round's marker */
+    struct kw_alignment alignment;
+    uint64_t marker;            /* the ID of the markers of the round in progress, or 0 */
+    unsigned sent, received[2]; /* the numbers of those markers; the old feed is first */
+    unsigned timeouts;          /* of rounds, in a row */
+    bool is_old_behind;         /* it has had fewer markers than the new node in the last round */
+    uint64_t round_us;          /* when the last round began or ended */
+    uint64_t alive_us;          /* when the old node last kept up with the new one */
+    uint64_t round_serial,
+        covered_serial; /* next_serial at the start of the last round, and of the last complete one */
+};
+
+/* Key families that a node has put in force. */
+struct kw_pubsub_families {
+    uint64_t serial, digest;
+    uint64_t since_us; /* 0 unless the worker is waiting for them */
 };
 
 struct kw_pubsub_lane {
@@ -142,6 +156,10 @@ struct kw_pubsub {
     uint64_t retired_until_us;              /* when the retired memberships end, or 0 if there are none */
     uint64_t renamed_serial;                /* of the last command that kw_pubsub_rename() has sent */
     struct kw_unsubscribing *unsubscribing; /* borrowed; the UNSUBSCRIBE that commands are being sent for */
+    struct kw_pubsub_families families;     /* notifications wait while the worker lacks them */
+    bool gets_lock_events;                  /* the metadata leader has confirmed the subscription */
+    bool lacks_module;                      /* some node does, so replicas cannot stand by for notifications */
+    bool has_gaps;                          /* some subscriber may have `has_gap` */
     bool needs_placement;                   /* some topic is not subscribed where it should be */
 };
 
@@ -152,6 +170,9 @@ struct kw_pubsub_topic *kw_pubsub_topic_get(struct kw_pubsub *pubsub, enum kw_to
                                             size_t len);
 /* Returns the topic after `previous`, or the first one after NULL, in the order of their kinds. Ends with NULL. */
 struct kw_pubsub_topic *kw_pubsub_topic_next(const struct kw_pubsub *pubsub, const struct kw_pubsub_topic *previous);
+/* Likewise for the channels and patterns of one lane. */
+struct kw_pubsub_topic *kw_pubsub_topic_next_in_lane(const struct kw_pubsub *pubsub, unsigned index,
+                                                     const struct kw_pubsub_topic *previous);
 /* Call after the last member has left. */
 void kw_pubsub_topic_free(struct kw_pubsub_topic *topic);
 /* Subscribes and unsubscribes on nodes to match the current topology. */
@@ -159,14 +180,21 @@ void kw_pubsub_topic_place(struct kw_pubsub_topic *topic);
 void kw_pubsub_topic_place_all(struct kw_pubsub *pubsub);
 /* Returns true if the feed's node has confirmed the subscription. */
 bool kw_pubsub_topic_is_active(const struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed);
+/* Returns true if the topic gets its ordinary messages from the feed. */
+bool kw_pubsub_topic_delivers_from(const struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed);
+/* Returns the serial of the SUBSCRIBE that was sent on the feed, or 0. */
+uint64_t kw_pubsub_topic_serial(const struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed);
 /* Call after a member has joined or left. Returns the serial for kw_pubsub_topic_counts(). */
 uint64_t kw_pubsub_topic_update(struct kw_pubsub_topic *topic);
 /* Returns true if the node counts the members up to the one with this serial in all further messages. */
 bool kw_pubsub_topic_counts(const struct kw_pubsub_topic *topic, uint64_t serial);
-/* Returns true if every reachable node that the topic needs has confirmed. */
+/* Returns true if every node that the topic needs has confirmed, except for those that have failed. */
 bool kw_pubsub_topic_ready(const struct kw_pubsub_topic *topic);
-/* Records the node's reply to the command with this serial. */
-void kw_pubsub_topic_confirmed(struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed, uint64_t serial);
+/* Replies to the clients that wait for the topic, if it is ready. */
+void kw_pubsub_topic_check_ready(struct kw_pubsub_topic *topic);
+/* Records the node's reply to the command with this serial. `has_missed` is the result of KW_FEED_CHECK. */
+void kw_pubsub_topic_confirmed(struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed, uint64_t serial,
+                               bool has_missed);
 /* Record that the node has rejected or canceled the subscription, or that the feed is lost. */
 void kw_pubsub_topic_source_ended(struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed);
 void kw_pubsub_topic_source_lost(struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed);
@@ -182,7 +210,8 @@ enum kw_feed_command {
     KW_FEED_UNSUBSCRIBE,
     KW_FEED_SET_WEIGHT,
     KW_FEED_DELETE_WEIGHT,
-    KW_FEED_LEAVE
+    KW_FEED_LEAVE,
+    KW_FEED_CHECK /* asks for messages since the shard channel has left topic->main */
 };
 /* Sends a command for the topic. Returns its serial, or 0 if the feed is lost or the node cannot take weights. */
 uint64_t kw_pubsub_feed_send(struct kw_pubsub_feed *feed, const struct kw_pubsub_topic *topic,
@@ -191,6 +220,8 @@ uint64_t kw_pubsub_feed_send(struct kw_pubsub_feed *feed, const struct kw_pubsub
 void kw_pubsub_feed_use(struct kw_pubsub_feed *feed, int change);
 /* Subscribes to the markers if necessary. Returns true once the node has confirmed that. */
 bool kw_pubsub_feed_watch_markers(struct kw_pubsub_feed *feed);
+/* Returns true if the node has no keys of its own at this point of its stream, so that it causes no notifications. */
+bool kw_pubsub_feed_stands_by(const struct kw_pubsub_feed *feed);
 /* Returns true if the event filter still holds a notification that arrived before that many cut markers. */
 bool kw_pubsub_feed_holds_before(const struct kw_pubsub_feed *feed, uint64_t markers);
 /* Closes feeds that have failed, or that no source uses. */
@@ -229,9 +260,21 @@ void kw_pubsub_home_deinit(struct kw_pubsub *pubsub);
 void kw_pubsub_home_reset_move(struct kw_home_move *move, struct kw_pubsub_feed *to, uint64_t alive_us);
 void kw_pubsub_home_on_feed_lost(struct kw_pubsub *pubsub, const struct kw_pubsub_feed *feed);
 void kw_pubsub_home_on_marker(struct kw_pubsub *pubsub, const struct kw_pubsub_feed *feed, struct kw_arg id);
-/* Call it during a move with each ordinary message of the lane, after its delivery. */
+/* Call it during a move with each ordinary message of the lane, after its delivery. `topic` may be NULL. */
 void kw_pubsub_home_on_message(struct kw_pubsub *pubsub, unsigned index, const struct kw_pubsub_feed *feed,
-                               const struct kw_outq *frame);
+                               const struct kw_pubsub_topic *topic, const struct kw_outq *frame);
+
+/* ---- gap.c. These stop the deliveries at once, and close the clients later. `why` is a clause for the log. */
+void kw_pubsub_gap_close_session(struct kw_session *session, const char *why);
+void kw_pubsub_gap_close_topic(struct kw_pubsub_topic *topic, const char *why);
+void kw_pubsub_gap_close_lane(struct kw_pubsub *pubsub, unsigned index, const char *why);
+/* Covers the topics that may match notifications, except for those that `spared` has confirmed. It may be NULL. */
+void kw_pubsub_gap_close_notifications(struct kw_pubsub *pubsub, const struct kw_pubsub_feed *spared, const char *why);
+void kw_pubsub_gap_tick(struct kw_pubsub *pubsub);
+
+/* ---- lock_events.c */
+/* Subscribes on the metadata leader if the channel or pattern is for lock events. Returns true if so. */
+bool kw_pubsub_lock_events_request(struct kw_worker *worker, struct kw_arg name);
 
 /* ---- cut.c */
 /* A cut's marker is this prefix and the cut's ID, on KW_EVENTS_CHANNEL. */

@@ -1,6 +1,9 @@
 /*
  * Places a topic's subscriptions on nodes. kw_pubsub_topic_place() reconciles the required subscriptions with the
  * existing ones. It adds missing ones, and drops an old one only after its replacement is confirmed.
+ *
+ * Notifications do not cross the cluster bus, and a promoted replica accepts writes at once. A topic that may match
+ * them is therefore subscribed on the replicas in advance.
  */
 #include <string.h>
 
@@ -29,6 +32,10 @@ struct kw_pubsub_topic *kw_pubsub_topic_get(struct kw_pubsub *pubsub, enum kw_to
     topic->slot = kind == KW_TOPIC_SHARD ? (int)kw_slot_of_key(name, len) : -1;
     topic->everywhere = kw_notification_may_match(kind, &(struct kw_arg){name, len});
     topic->is_carrier = kind == KW_TOPIC_SHARD && kw_pubsub_lane_is_carrier((struct kw_arg){name, len});
+    topic->has_lock_events =
+        kind != KW_TOPIC_SHARD && kw_pubsub_lock_events_request(pubsub->worker, (struct kw_arg){name, len});
+    topic->is_local = topic->has_lock_events ||
+                      (kind == KW_TOPIC_CHANNEL && kw_arg_equals((struct kw_arg){name, len}, "__redis__:invalidate"));
     topic->lanes = kw_pubsub_lane_range_of(pubsub->worker, kind, (struct kw_arg){name, len});
     for (unsigned i = topic->lanes.first; i < topic->lanes.end; i++) pubsub->lanes[i].topics++;
     kw_table_add(&pubsub->topics[kind], &topic->node, topic->name, len);
@@ -40,6 +47,15 @@ struct kw_pubsub_topic *kw_pubsub_topic_next(const struct kw_pubsub *pubsub, con
     struct kw_table_node *node = kw_table_next(&pubsub->topics[kind], previous ? &previous->node : NULL);
     while (!node && ++kind < KW_TOPIC_KINDS) node = kw_table_next(&pubsub->topics[kind], NULL);
     return node ? KW_CONTAINER_OF(node, struct kw_pubsub_topic, node) : NULL;
+}
+
+struct kw_pubsub_topic *kw_pubsub_topic_next_in_lane(const struct kw_pubsub *pubsub, unsigned index,
+                                                     const struct kw_pubsub_topic *previous) {
+    struct kw_pubsub_topic *topic = kw_pubsub_topic_next(pubsub, previous);
+    for (; topic && topic->kind != KW_TOPIC_SHARD; topic = kw_pubsub_topic_next(pubsub, topic)) {
+        if (topic->lanes.first <= index && index < topic->lanes.end) return topic;
+    }
+    return NULL;
 }
 
 static void drop_source(struct kw_pubsub_topic *topic, unsigned at, bool unsubscribe) {
@@ -82,23 +98,40 @@ static struct kw_node *main_node(const struct kw_pubsub_topic *topic) {
                             : kw_pubsub_lane_owner(worker, topic->lanes.first);
 }
 
-/* Returns false if the feed only supplies notifications. */
-static bool serves(const struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed) {
-    struct kw_pubsub *pubsub = topic->pubsub;
+bool kw_pubsub_topic_delivers_from(const struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed) {
     for (unsigned i = topic->lanes.first + 1; i < topic->lanes.end; i++) {
-        if (feed == pubsub->lanes[i].home || kw_pubsub_feed_node(feed) == kw_pubsub_lane_owner(pubsub->worker, i))
-            return true;
+        if (feed == topic->pubsub->lanes[i].home) return true;
     }
-    return feed == topic->main || kw_pubsub_feed_node(feed) == main_node(topic);
+    return feed == topic->main;
 }
 
-/* A primary without slots counts too, because it serves clients as soon as it starts to import one. */
-static bool may_notify(const struct kw_node *node) {
-    if (node->failed) return false;
-    if (node->serves_slots) return true;
+/* Returns false if the feed only supplies notifications. */
+static bool serves(const struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed) {
+    for (unsigned i = topic->lanes.first + 1; i < topic->lanes.end; i++) {
+        if (kw_pubsub_feed_node(feed) == kw_pubsub_lane_owner(topic->pubsub->worker, i)) return true;
+    }
+    return kw_pubsub_topic_delivers_from(topic, feed) || kw_pubsub_feed_node(feed) == main_node(topic);
+}
+
+/* Returns the node's feed if it has confirmed the subscription, and otherwise NULL. */
+static struct kw_pubsub_feed *active_feed(const struct kw_pubsub_topic *topic, const struct kw_node *node) {
+    for (unsigned i = 0; i < topic->source_count; i++) {
+        if (topic->sources[i].active && kw_pubsub_feed_node(topic->sources[i].feed) == node)
+            return topic->sources[i].feed;
+    }
+    return NULL;
+}
+
+/*
+ * A primary without slots counts too, because it serves clients as soon as it starts to import one. One that is only
+ * suspected of having failed may resume.
+ */
+static bool may_notify(const struct kw_pubsub_topic *topic, const struct kw_node *node) {
+    if (node->serves_slots) return !node->failed || active_feed(topic, node);
     const struct kw_topology *topology = node->worker->topology;
     int index = topology ? kw_topology_find_addr(topology, node->host, node->port) : -1;
-    return index >= 0 && topology->nodes[index].primary && topology->nodes[index].reachable;
+    if (index < 0 || node->failed || (node->role.is_replica && topic->pubsub->lacks_module)) return false;
+    return topology->nodes[index].reachable || active_feed(topic, node);
 }
 
 /*
@@ -139,12 +172,15 @@ bool kw_pubsub_topic_is_active(const struct kw_pubsub_topic *topic, const struct
     return source && source->active;
 }
 
+uint64_t kw_pubsub_topic_serial(const struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed) {
+    const struct kw_source *source = source_at(topic, feed);
+    return source ? source->serial : 0;
+}
+
 /* Closes a shard channel on its old node. Returns true once all of that node's messages have arrived. */
 static bool leave_old_owner(struct kw_pubsub_topic *topic) {
     struct kw_source *source = source_at(topic, topic->main);
-    if (!source || !source->active) return true;
-    const struct kw_node *old = kw_pubsub_feed_node(source->feed);
-    if (!old->in_topology || old->failed) return true;
+    if (!source->active) return true;
     if (!source->leave) source->sent = source->leave = kw_pubsub_feed_send(source->feed, topic, KW_FEED_LEAVE);
     return source->leave && source->confirmed >= source->leave;
 }
@@ -160,15 +196,6 @@ static bool may_repeat_messages(const struct kw_pubsub_topic *topic, const struc
     return kw_pubsub_home_awaits_bus(topic->pubsub, (unsigned)topic->slot);
 }
 
-/* Returns the node's feed if it has confirmed the subscription, and otherwise NULL. */
-static struct kw_pubsub_feed *active_feed(const struct kw_pubsub_topic *topic, const struct kw_node *node) {
-    for (unsigned i = 0; i < topic->source_count; i++) {
-        if (topic->sources[i].active && kw_pubsub_feed_node(topic->sources[i].feed) == node)
-            return topic->sources[i].feed;
-    }
-    return NULL;
-}
-
 /* The channels and patterns of a lane all use one feed, which only home.c replaces. */
 static void place_in_lane(struct kw_pubsub_topic *topic, unsigned index) {
     struct kw_pubsub_lane *lane = &topic->pubsub->lanes[index];
@@ -176,16 +203,46 @@ static void place_in_lane(struct kw_pubsub_topic *topic, unsigned index) {
     if (index != topic->lanes.first) require_source(topic, owner);
     if (!lane->home) lane->home = active_feed(topic, owner);
     if (lane->home && kw_pubsub_feed_node(lane->home) != owner) require_source(topic, kw_pubsub_feed_node(lane->home));
+    if (lane->home) (void)kw_pubsub_feed_watch_markers(lane->home); /* they report lost broadcasts */
+}
+
+static void set_shard_main(struct kw_pubsub_topic *topic, struct kw_pubsub_feed *feed) {
+    topic->main = feed;
+    topic->ended_us = 0;
+}
+
+/* Returns true if a shard channel's old node has failed before its last messages arrived, or has no successor. */
+static bool is_stranded(const struct kw_pubsub_topic *topic, const struct kw_node *owner) {
+    struct kw_worker *worker = topic->pubsub->worker;
+    const struct kw_node *old = kw_pubsub_feed_node(topic->main);
+    if (topic->ended_us) return kw_worker_now_us(worker) - topic->ended_us >= kw_request_timeout_us(worker);
+    return owner && old != owner && (!old->in_topology || old->failed);
+}
+
+/*
+ * The new owner rejects the slot's messages while the old one has weights, but only for a while. It must therefore
+ * confirm that it has accepted none, before its feed delivers and the old weight is dropped.
+ */
+static void move_shard_channel(struct kw_pubsub_topic *topic, const struct kw_node *owner) {
+    struct kw_pubsub_feed *feed = active_feed(topic, owner);
+    if (topic->main && is_stranded(topic, owner)) {
+        kw_pubsub_gap_close_topic(topic, "its shard channel could not move to a new node");
+        set_shard_main(topic, NULL);
+    }
+    if (!topic->main) set_shard_main(topic, feed);
+    if (!feed || (feed == topic->main && !topic->ended_us)) return;
+    struct kw_source *source = source_at(topic, feed);
+    if (source->check || (feed != topic->main && !leave_old_owner(topic))) return;
+    source->sent = source->check = kw_pubsub_feed_send(feed, topic, KW_FEED_CHECK);
 }
 
 static void choose_main(struct kw_pubsub_topic *topic, const struct kw_node *node) {
-    struct kw_pubsub_feed *feed =
-        topic->slot < 0 ? topic->pubsub->lanes[topic->lanes.first].home : active_feed(topic, node);
-    if (topic->slot < 0) {
-        topic->main = kw_pubsub_topic_is_active(topic, feed) ? feed : NULL;
-    } else if (feed && feed != topic->main && leave_old_owner(topic)) {
-        topic->main = feed;
+    if (topic->slot >= 0) {
+        move_shard_channel(topic, node);
+        return;
     }
+    struct kw_pubsub_feed *home = topic->pubsub->lanes[topic->lanes.first].home;
+    topic->main = kw_pubsub_topic_is_active(topic, home) ? home : NULL;
 }
 
 void kw_pubsub_topic_place(struct kw_pubsub_topic *topic) {
@@ -196,10 +253,11 @@ void kw_pubsub_topic_place(struct kw_pubsub_topic *topic) {
     bool must_wait = may_repeat_messages(topic, main);
     require_source(topic, main);
     for (struct kw_node *node = worker->nodes; node && topic->everywhere; node = node->next) {
-        if (node != main && may_notify(node)) require_source(topic, node);
+        if (node != main && may_notify(topic, node)) require_source(topic, node);
     }
     for (unsigned i = topic->lanes.first; i < topic->lanes.end; i++) place_in_lane(topic, i);
     if (!must_wait) choose_main(topic, main);
+    if (topic->ended_us) topic->pubsub->needs_placement = true;
     /* Keep the old subscription until delivery has switched to the new one. */
     for (unsigned i = topic->source_count; i-- > 0;) {
         struct kw_source *source = &topic->sources[i];
@@ -234,7 +292,10 @@ bool kw_pubsub_topic_counts(const struct kw_pubsub_topic *topic, uint64_t serial
 }
 
 bool kw_pubsub_topic_ready(const struct kw_pubsub_topic *topic) {
-    if (!topic->main) return false;
+    if (!topic->main || (topic->has_lock_events && !topic->pubsub->gets_lock_events)) return false;
+    for (const struct kw_node *node = topic->pubsub->worker->nodes; node && topic->everywhere; node = node->next) {
+        if (node->serves_slots && !node->failed && !active_feed(topic, node)) return false;
+    }
     for (unsigned i = topic->lanes.first + 1; i < topic->lanes.end; i++) {
         if (!kw_pubsub_topic_is_active(topic, topic->pubsub->lanes[i].home)) return false;
     }
@@ -246,13 +307,28 @@ bool kw_pubsub_topic_ready(const struct kw_pubsub_topic *topic) {
     return true;
 }
 
-void kw_pubsub_topic_confirmed(struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed, uint64_t serial) {
+void kw_pubsub_topic_check_ready(struct kw_pubsub_topic *topic) {
+    if (!kw_pubsub_topic_ready(topic)) return;
+    topic->is_established = true;
+    kw_pubsub_ready(topic);
+}
+
+void kw_pubsub_topic_confirmed(struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed, uint64_t serial,
+                               bool has_missed) {
     struct kw_source *source = source_at(topic, feed);
     if (!source || !serial) return;
+    bool is_subscription = source->serial == serial, is_check = source->check == serial;
     source->confirmed = serial;
-    source->active |= source->serial == serial;
-    if (source->serial == serial || source->leave == serial) kw_pubsub_topic_place(topic);
-    if (kw_pubsub_topic_ready(topic)) kw_pubsub_ready(topic);
+    source->active |= is_subscription;
+    if (is_subscription && topic->everywhere && topic->is_established && !kw_pubsub_feed_stands_by(feed))
+        kw_pubsub_gap_close_topic(topic, "a node has served keys before the proxy subscribed to its notifications");
+    if (is_check) {
+        if (has_missed) kw_pubsub_gap_close_topic(topic, "a node has accepted messages before the proxy resubscribed");
+        source->check = 0;
+        set_shard_main(topic, source->feed);
+    }
+    if (is_subscription || is_check || source->leave == serial) kw_pubsub_topic_place(topic);
+    kw_pubsub_topic_check_ready(topic);
 }
 
 void kw_pubsub_topic_source_ended(struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed) {
@@ -264,7 +340,8 @@ void kw_pubsub_topic_source_ended(struct kw_pubsub_topic *topic, const struct kw
     /* Keep the weight until the new owner has confirmed. Publishers wait for that, so look for the owner right away. */
     bool may_find_owner = source->active || main_node(topic) != kw_pubsub_feed_node(feed);
     source->active = false;
-    source->serial = 0;
+    source->serial = source->check = 0;
+    if (!topic->ended_us) topic->ended_us = kw_worker_now_us(topic->pubsub->worker);
     topic->pubsub->needs_placement = true;
     if (may_find_owner) kw_pubsub_topic_place(topic);
 }
@@ -272,6 +349,11 @@ void kw_pubsub_topic_source_ended(struct kw_pubsub_topic *topic, const struct kw
 void kw_pubsub_topic_source_lost(struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed) {
     struct kw_source *source = source_at(topic, feed);
     if (!source) return;
+    bool had_messages = kw_pubsub_topic_delivers_from(topic, feed) && !topic->is_local;
+    bool had_notifications = topic->everywhere && source->active &&
+                             (kw_pubsub_feed_node(feed)->serves_slots || !kw_pubsub_feed_stands_by(feed));
+    if (had_messages || had_notifications) kw_pubsub_gap_close_topic(topic, "the connection to a node was lost");
+    if (feed == topic->main) topic->ended_us = 0;
     drop_source(topic, (unsigned)(source - topic->sources), false);
     topic->pubsub->needs_placement = true;
 }

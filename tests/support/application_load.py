@@ -239,7 +239,7 @@ class ApplicationLoad:
         return span.received >= self._crash_began - MAX_LOSS_S and span.sent <= self._crash_killed
 
     def is_disturbed(self, span):
-        """Returns True if the crash may have dropped a message that was published at that time."""
+        """Returns True if the crash may have closed a subscriber at that time."""
         return span.received >= self._crash_began - MAX_LOSS_S and span.sent <= self._crash_ended
 
     # ---- arq

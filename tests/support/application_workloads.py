@@ -232,7 +232,7 @@ class Queues(Workload):
 
 
 class Subscriber:
-    """Must get each message once and in its channel's order, unless its connection closes or a primary crashes."""
+    """Must get each message once and in its channel's order, unless its connection closes."""
 
     def __init__(self, load, connection, channels):
         self.load, self.connection, self.channels = load, connection, channels
@@ -241,10 +241,11 @@ class Subscriber:
     def subscribe(self):
         self.connection.pipeline([("SUBSCRIBE", channel) for channel in self.channels])
         self.latest = dict.fromkeys(self.channels, -1)
-        self.optional = set()  # the messages that a crash may have dropped
+        self.optional = set()  # the messages whose PUBLISH has failed
 
-    def expect(self, number, span):
-        missing = {(channel, number) for channel in self.channels}
+    def expect(self, number, span, failed=()):
+        self.optional |= {(channel, number) for channel in failed}
+        missing = {(channel, number) for channel in self.channels} - self.optional
         deadline = time.monotonic() + MESSAGE_TIMEOUT_S * harness.TIME_SCALE
         while missing:
             try:
@@ -253,10 +254,13 @@ class Subscriber:
             except Disconnected:
                 self.subscribe()
                 return
+            except (harness.ConnectionClosed, ConnectionError):
+                if not self.load.is_disturbed(Span(span.sent, time.monotonic())):
+                    raise
+                self.connection.close()
+                self.subscribe()
+                return
             except socket.timeout:
-                if self.load.is_disturbed(span):
-                    self.optional |= missing
-                    return
                 assert time.monotonic() < deadline, "a subscriber has missed %r" % missing
 
     def receive(self, channel, number, missing):
@@ -280,10 +284,12 @@ class PubSub(Workload):
             subscriber = Subscriber(self.load, other, channels)
             for message in itertools.count():
                 began = time.monotonic()
+                failed = set(channels)
                 for channel in channels:
                     with contextlib.suppress(RequestFailed):
                         connection.call("PUBLISH", channel, message)
-                subscriber.expect(message, Span(began, time.monotonic()))
+                        failed.remove(channel)
+                subscriber.expect(message, Span(began, time.monotonic()), failed)
                 yield
 
 

@@ -434,7 +434,7 @@ class Ping(Base):
         patient, idle = self.new_proxy({"request-timeout": 600000}), self.new_proxy()
         c, subscriber, waiting = self.connect(), self.connect(), self.connect(patient)
         subscriber.ok("HELLO", 3)
-        subscriber.ok("SUBSCRIBE", "news")
+        subscriber.ok("SUBSCRIBE", "__redis__:invalidate")  # it needs no node
         self.primary.kill()
         self.assertError(c("GET", self.key), "CLUSTERDOWN")
         self.assertEqual(c("PING"), b"PONG")

@@ -177,6 +177,19 @@ class OutdatedProxy(MovesTest):
             is_new = self.c.ok("HSETNX", KEY, "data", "second")
             self.assertIn((c.read(), is_new), (([1], 0), (None, 1)))
 
+    def assert_resubscribes(self, subscriber, channel):
+        """Unless its proxy has happened to poll in time, the subscriber has had a gap."""
+        port = subscriber.sock.getpeername()[1]
+        self.c.ok("HINCRBY", KEY, "data", 1)
+        try:
+            message = subscriber.read()
+        except harness.ConnectionClosed:
+            with harness.Client(port) as again:
+                again.ok("SUBSCRIBE", channel)
+                self.c.ok("HINCRBY", KEY, "data", 1)
+                message = again.read()
+        self.assertEqual(message, [b"message", channel, b"hincrby"])
+
     def test_listeners_follow_a_change_without_sending_anything(self):
         for node in self.cluster.nodes:
             node("CONFIG", "SET", "notify-keyspace-events", "Kh")
@@ -190,9 +203,7 @@ class OutdatedProxy(MovesTest):
         gate.is_open = False
         self.c.ok("KEYWAY", "FAMILY", *CHANGES[0])
         self.assertEqual(tracker.read(), INVALIDATE_ALL)
-        message = harness.Worker(subscriber.read)
-        wait_until(lambda: self.c.ok("HINCRBY", KEY, "data", 1) and not message.is_alive(), 30, "a notification")
-        self.assertEqual(message.finish(), [b"message", channel, b"hincrby"])
+        self.assert_resubscribes(subscriber, channel)
         # It cannot remove its own registration, so later changes would wait for it.
         listed = map(pairs, self.meta.leader().keyway("PROXIES"))
         (registration,) = [row["id"] for row in listed if row["address"].endswith(":%d" % proxy.port)]
@@ -215,9 +226,7 @@ class OutdatedProxy(MovesTest):
             self.c.ok("RPUSH", queue, 1)
             self.assertEqual(consumer.read(), [queue, b"1"])
             self.assertEqual(tracker.read(), INVALIDATE_ALL)
-            message = harness.Worker(subscriber.read)
-            wait_until(lambda: self.c.ok("HINCRBY", KEY, "data", 1) and not message.is_alive(), 30, "a notification")
-            self.assertEqual(message.finish(), [b"message", channel, b"hincrby"])
+            self.assert_resubscribes(subscriber, channel)
 
     @pytest.mark.xfail(strict=True, raises=AssertionError, reason="known issue: the name is valid before and after the change")
     def test_a_name_that_has_become_the_stored_name_of_another_key(self):

@@ -243,30 +243,12 @@ class Keepalive(LockProxyTest):
 
 
 class Events(LockProxyTest):
-    def warm_up(self, client):
-        """Waits until events flow. The leader may learn of a worker's first subscriber after SUBSCRIBE returns."""
-        name = "warm %d" % time.monotonic_ns()
-        client.cmd("SUBSCRIBE", "__lock__:" + name)
-        self.assertIn(b"subscribe", client.read())
-
-        def event_received():
-            self.c.ok("LOCK", "ACQUIRE", name, "OWNER", "x", "PX", LONG)
-            self.c.ok("LOCK", "RELEASE", name, "OWNER", "x")
-            return select.select([client.sock], [], [], 0.1)[0]
-
-        wait_until(event_received, 10, "events")
-        last = self.c.ok("LOCK", "ACQUIRE", name, "OWNER", "x", "PX", LONG)
-        while client.read(10)[2] != b"granted %d x" % last:
-            pass
-
     def test_subscribers_receive_events(self):
         channel, pattern, three = self.client(), self.client(), self.client()
         three.ok("HELLO", 3)
         channel("SUBSCRIBE", "__lock__:e1")
         pattern("PSUBSCRIBE", "__lock__:e*")
         three("SUBSCRIBE", "__lock__:e2")
-        for client in (channel, pattern, three):
-            self.warm_up(client)
         token = self.c.ok("LOCK", "ACQUIRE", "e1", "OWNER", "ann", "PX", LONG)
         self.c.ok("LOCK", "RENEW", "e1", "OWNER", "ann", "PX", LONG)
         self.c.ok("LOCK", "RELEASE", "e1", "OWNER", "ann")
@@ -287,7 +269,9 @@ class Events(LockProxyTest):
         self.assertEqual(three.read(10), harness.Push([b"message", b"__lock__:e2", b"granted %d ann" % token]))
         old = self.meta.leader()
         old.kill()  # the next leader publishes events too
-        self.warm_up(three)
+        self.assertEqual(three.read_until_close(30), b"")
+        three = self.client()
+        three.ok("SUBSCRIBE", "__lock__:e2")
         self.c.ok("LOCK", "RELEASE", "e2", "OWNER", "ann")
         self.assertEqual(three.read(10)[2], b"released %d ann" % token)
 

@@ -460,16 +460,16 @@ class Failures(Base):
         for tracking in (False, True):
             with self.start_proxy({"connect-timeout": 30000}).client() as c:
                 c.ok("HELLO", 3)
-                before = sum(n.calls("subscribe") + n.calls("client|tracking") for n in primaries)
+                before = sum(n.calls("psubscribe") + n.calls("client|tracking") for n in primaries)
                 sleepers = [n.client() for n in primaries]
                 for s in sleepers:
                     self.addCleanup(s.close)
                     s.cmd("DEBUG", "SLEEP", "0.7")
-                c.cmd(*(["CLIENT", "TRACKING", "ON", "BCAST"] if tracking else ["SUBSCRIBE", "busy"]))
-                self.assertEqual(c.read(), b"OK" if tracking else [b"subscribe", b"busy", 1])
+                c.cmd(*(["CLIENT", "TRACKING", "ON", "BCAST"] if tracking else ["PSUBSCRIBE", "busy"]))
+                self.assertEqual(c.read(), b"OK" if tracking else [b"psubscribe", b"busy", 1])
                 for s in sleepers:
                     self.assertEqual(s.read(), b"OK")
-                requests = sum(n.calls("subscribe") + n.calls("client|tracking") for n in primaries) - before
+                requests = sum(n.calls("psubscribe") + n.calls("client|tracking") for n in primaries) - before
                 self.assertEqual(requests, len(primaries) if tracking else 1)
 
     def test_counted_subscribers_receive_message(self):
@@ -502,7 +502,9 @@ class Failures(Base):
         old = self.cluster.owner(0)
         old.kill()
         try:
+            self.assertEqual([c.read_until_close(), pattern.read_until_close()], [b""] * 2)
             self.cluster.wait_promoted(0, old)
+            c, pattern = self.subscribe("home", resp=3), self.subscribe("hom*", command="PSUBSCRIBE")
             self.wait_delivery(c, lambda n, m: p("PUBLISH", n, m), "home")
             self.wait_delivery(pattern, lambda n, m: p("PUBLISH", n, m), "home")
             self.assertEqual(p("PUBLISH", "home", "again"), 2)

@@ -1,4 +1,4 @@
-"""Planned failovers and slot migrations lose, duplicate and reorder no pub/sub message. A crash loses only those in flight."""
+"""Planned failovers and slot migrations lose, duplicate and reorder no pub/sub message."""
 
 import contextlib
 import os
@@ -402,21 +402,19 @@ class Modes(HandoverBase):
 class Crash(HandoverBase):
     DIRECTIVES = {"channels-spread": "one"}
 
-    @pytest.mark.timing
     def test_first_message_after_the_failover_arrives(self):
-        """The publisher's proxy and the subscriber's learn of the new primary at the same time."""
+        """A subscriber that the crash has closed subscribes again at once."""
         other = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET})
         self.addCleanup(other.stop)
         name, publisher = self.cluster.key(0, "crash"), self.client()
-        subscribers = {"PUBLISH": self.subscribe(name, command="SUBSCRIBE", proxy=other)}
-        subscribers["SPUBLISH"] = self.subscribe(name, command="SSUBSCRIBE", proxy=other)
-        for command in [*subscribers] * 4:
+        for subscribe, command in [("SUBSCRIBE", "PUBLISH"), ("SSUBSCRIBE", "SPUBLISH")] * 4:
             self.meta.wait_in_sync()
-            primary = self.cluster.current_owner(0)
+            primary, subscriber = self.cluster.current_owner(0), self.subscribe(name, command=subscribe, proxy=other)
             primary.kill()
-            self.assertEqual(publisher("GET", name), None)  # it waits for the successor
-            self.assertEqual(publisher(command, name, "first"), 1)
-            self.assertEqual(subscribers[command].read(20)[2], b"first")
+            self.assertEqual(subscriber.read_until_close(), b"")
+            with self.subscribe(name, command=subscribe, proxy=other) as subscriber:
+                self.assertEqual(publisher(command, name, "first"), 1)
+                self.assertEqual(subscriber.read(20)[2], b"first")
             primary.start()
             wait_until(lambda: primary("ROLE")[0] == b"slave", 30, "the old primary to rejoin")
 
