@@ -25,6 +25,7 @@
 #include "module/migration/handover_guard.h"
 #include "module/migration/migrate_ticket.h"
 #include "module/mover/slot_copies.h"
+#include "module/proxies/lost_pops.h"
 #include "module/proxies/seals.h"
 #include "module/proxies/subscribers.h"
 #include "module/proxies/wait_queue.h"
@@ -202,6 +203,7 @@ bool kw_module_commands_register(rm_context *context) {
         {KW_MARK_COMMAND, kw_module_marks_mark_command,
          "fast may-replicate no-auth deny-script no-monitor allow-stale allow-loading allow-busy"},
         {"kw.lastmark", kw_module_marks_query_command, "deny-script no-monitor"},
+        {"kw.pops", kw_lost_pops_command, "fast deny-script no-monitor allow-stale allow-loading allow-busy"},
         {"kw.enter", enter_command, "fast"},
         {"kw.reserve", reserve_command, "fast deny-script"},
         {"kw.hold", kw_step_server_hold_command, "fast"},

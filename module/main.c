@@ -32,6 +32,7 @@
 #include "module/mover/followed_keys.h"
 #include "module/mover/slot_copies.h"
 #include "module/proxies/broadcasts.h"
+#include "module/proxies/lost_pops.h"
 #include "module/proxies/shard_messages.h"
 #include "module/proxies/subscribers.h"
 #include "module/proxies/wait_queue.h"
@@ -137,6 +138,7 @@ static void on_role_change(rm_context *context) {
     kw_atomic_migration_on_role_change();
     kw_migrate_ticket_revoke_all();
     kw_subscribers_on_role_change();
+    kw_lost_pops_on_role_change();
     kw_event_markers_publish_always(context,
                                     kw_context_is_replica() ? KW_TEXT("role replica") : KW_TEXT("role primary"));
     kw_step_server_review_guard(context);
@@ -149,11 +151,19 @@ static void on_loading(uint64_t phase) {
     kw_used_databases_on_loading();
     kw_module_marks_on_loading(phase);
     kw_creation_log_restart();
+    kw_lost_pops_on_loading();
     if (phase == RM_LOADING_FROM_PRIMARY) { /* the data that these steps should have protected is gone */
         kw_safety_report(KW_SAFETY_LEAVE_HISTORY, false);
         kw_safety_report(KW_SAFETY_REPLAY, false);
     }
     recheck_keys(true);
+}
+
+static void on_primary_link(bool is_up) {
+    kw_lease_on_primary_link(is_up);
+    if (!is_up) return;
+    kw_last_primary_update();
+    kw_lost_pops_on_primary_link();
 }
 
 static void on_disconnect(const rm_client_info *client) {
@@ -162,6 +172,7 @@ static void on_disconnect(const rm_client_info *client) {
     kw_subscribers_forget_client(client->id);
     kw_progress_forget_client(client->id);
     kw_module_marks_forget_client(client->id);
+    kw_lost_pops_on_disconnect(client);
 }
 
 static void on_server_event(rm_context *context, rm_event event, uint64_t phase, void *data) {
@@ -170,10 +181,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
     case RM_EVENT_LOOP: on_loop(context, phase == RM_LOOP_AFTER_SLEEP); break;
     case RM_EVENT_CRON: on_timer(context); break;
     case RM_EVENT_ROLE: on_role_change(context); break;
-    case RM_EVENT_PRIMARY_LINK:
-        kw_lease_on_primary_link(phase == RM_LINK_UP);
-        if (phase == RM_LINK_UP) kw_last_primary_update();
-        break;
+    case RM_EVENT_PRIMARY_LINK: on_primary_link(phase == RM_LINK_UP); break;
     case RM_EVENT_REPLICA:
         if (phase == RM_REPLICA_ONLINE) kw_module_marks_on_replica_online();
         break;
@@ -263,6 +271,7 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv KW_UNUSED, int argc
     kw_pending_commands_init();
     kw_subscribers_init(context);
     kw_broadcasts_init(context);
+    kw_lost_pops_init();
     kw_atomic_migration_on_import = kw_shard_messages_on_atomic_import;
     kw_transfer_init(context);
     kw_field_expiry_init(context);

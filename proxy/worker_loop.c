@@ -28,6 +28,7 @@
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/coalesce.h"
 #include "proxy/request/expiry.h"
+#include "proxy/request/lost_pop.h"
 #include "proxy/request/requeue.h"
 #include "proxy/request/route.h"
 #include "proxy/request/routing_table.h"
@@ -153,6 +154,7 @@ static void on_tick(uv_timer_t *handle) {
     kw_pubsub_tick(worker->pubsub);
     kw_tracking_tick(worker);
     kw_wait_queue_tick(worker);
+    kw_lost_pop_expire(worker, false);
     kw_request_expiry_check_parked(worker);
     kw_routing_table_expire_open(worker);
     kw_migration_latency_tick(&worker->thread->migration_latency, worker, active);
@@ -182,6 +184,7 @@ static void free_worker_state(struct kw_worker *worker) {
     kw_table_deinit(&worker->routes.nodes_by_addr);
     kw_free(worker->order.waiting);
     kw_table_deinit(&worker->wait_queues.by_name);
+    kw_lost_pop_expire(worker, true);
     kw_topology_unref(worker->topology);
     kw_request_parser_deinit(&worker->parse);
     kw_planner_free(worker->planner);

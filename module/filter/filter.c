@@ -35,6 +35,7 @@
 #include "module/migration/migrate_ticket.h"
 #include "module/mover/followed_keys.h"
 #include "module/proxies/broadcasts.h"
+#include "module/proxies/lost_pops.h"
 #include "module/proxies/shard_messages.h"
 #include "module/proxies/subscribers.h"
 #include "module/proxies/wait_queue.h"
@@ -67,26 +68,53 @@ static const struct {
     const char *name;
     enum kw_filter_command_kind kind;
 } special_commands[] = {
-    {"evalsha", WHOLE_SLOT},  {"evalsha_ro", WHOLE_SLOT},
-    {"eval", WHOLE_SLOT},     {"eval_ro", WHOLE_SLOT},
-    {"fcall", WHOLE_SLOT},    {"fcall_ro", WHOLE_SLOT},
-    {"sort", WHOLE_SLOT},     {"sort_ro", WHOLE_SLOT},
-    {"migrate", WHOLE_SLOT},  {"multi", MULTI},
-    {"exec", EXEC},           {"discard", DISCARD},
-    {"reset", DISCARD},       {"watch", WATCH},
-    {"blpop", BLOCKING},      {"brpop", BLOCKING},
-    {"blmove", BLOCKING},     {"blmpop", BLOCKING},
-    {"brpoplpush", BLOCKING}, {"bzpopmin", BLOCKING},
-    {"bzpopmax", BLOCKING},   {"bzmpop", BLOCKING},
-    {"xread", BLOCKING},      {"xreadgroup", BLOCKING},
-    {"psync", SYNC},          {"sync", SYNC},
-    {"replconf", REPLCONF},   {"flushall", FLUSH},
-    {"flushdb", FLUSH},       {"cluster", CLUSTER},
-    {"select", SELECT},       {"function", FUNCTION},
-    {"spublish", SPUBLISH},   {"config", CONFIG},
-    {"wait", WAIT},           {"info", INFO},
-    {"ping", PING},           {KW_MARK_COMMAND, MARK},
+    {"evalsha", WHOLE_SLOT},
+    {"evalsha_ro", WHOLE_SLOT},
+    {"eval", WHOLE_SLOT},
+    {"eval_ro", WHOLE_SLOT},
+    {"fcall", WHOLE_SLOT},
+    {"fcall_ro", WHOLE_SLOT},
+    {"sort", WHOLE_SLOT},
+    {"sort_ro", WHOLE_SLOT},
+    {"migrate", WHOLE_SLOT},
+    {"multi", MULTI},
+    {"exec", EXEC},
+    {"discard", DISCARD},
+    {"reset", DISCARD},
+    {"watch", WATCH},
+    {"blpop", BLOCKING},
+    {"brpop", BLOCKING},
+    {"blmove", BLOCKING},
+    {"blmpop", BLOCKING},
+    {"brpoplpush", BLOCKING},
+    {"bzpopmin", BLOCKING},
+    {"bzpopmax", BLOCKING},
+    {"bzmpop", BLOCKING},
+    {"xread", BLOCKING},
+    {"xreadgroup", BLOCKING},
+    {"psync", SYNC},
+    {"sync", SYNC},
+    {"replconf", REPLCONF},
+    {"flushall", FLUSH},
+    {"flushdb", FLUSH},
+    {"cluster", CLUSTER},
+    {"select", SELECT},
+    {"function", FUNCTION},
+    {"spublish", SPUBLISH},
+    {"config", CONFIG},
+    {"wait", WAIT},
+    {"info", INFO},
+    {"ping", PING},
+    {KW_MARK_COMMAND, MARK},
     {"publish", PUBLISH},
+    {"lpop", POP},
+    {"rpop", POP},
+    {"lmove", POP},
+    {"rpoplpush", POP},
+    {"zpopmin", POP},
+    {"zpopmax", POP},
+    {"xclaim", POP},
+    {"xgroup", POP},
 };
 #define SPECIAL_COMMANDS KW_ARRAY_LEN(special_commands)
 
@@ -332,10 +360,9 @@ static KW_INLINE enum verdict accept_plain_command(struct kw_filter_request *r) 
         kw_module_marks_on_ping(r->command);
         r->kind = ORDINARY;
     }
-    if (r->kind == PUBLISH) {
-        note_message(r->command, PUBLISH);
-        r->kind = ORDINARY;
-    }
+    if (r->kind == PUBLISH) note_message(r->command, PUBLISH);
+    if (r->kind == POP) kw_lost_pops_note_command(r->command, r->name);
+    if (r->kind == PUBLISH || r->kind == POP) r->kind = ORDINARY;
     if (r->kind == WAIT) {
         kw_lease_on_wait();
         kw_aof_on_wait();

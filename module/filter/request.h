@@ -20,8 +20,9 @@ enum kw_filter_command_kind {
     SPUBLISH,
     CONFIG,
     MARK,
-    WAIT, /* these four become ORDINARY after the first stages */
+    WAIT, /* these five become ORDINARY after the first stages */
     PUBLISH,
+    POP, /* as a replica gets it */
     INFO,
     PING,
 };

@@ -12,6 +12,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/locks/relay.h"
 #include "proxy/meta/peer_task.h"
+#include "proxy/order/loss.h"
 #include "proxy/request/reply_queue.h"
 #include "proxy/txn/blocking/wait.h"
 #include "proxy/upstream/internal_request.h"
@@ -68,6 +69,7 @@ static bool try_unblock(struct search *search, struct kw_request *req) {
         search->done = true;
         return true;
     }
+    if (kw_order_loss_needs_proof(req)) return true; /* it may have been served already */
     if (req->state == KW_REQ_PARKED) {
         unblock_parked(req->pipeline->worker, req, search->error);
         search->done = true;

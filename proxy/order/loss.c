@@ -49,7 +49,7 @@ static enum kw_order_verdict begin_write(struct kw_request *req, uint64_t link_i
         stop_later_writes(req, req->order.loss.link_id); /* of its first attempt, if this was a resend */
         return KW_VERDICT_IN_DOUBT;
     }
-    req->order.loss = (struct kw_order_loss){link_id, req->attempt.mark};
+    req->order.loss = (struct kw_order_loss){.link_id = link_id, .mark = req->attempt.mark};
     return KW_VERDICT_RESEND;
 }
 
@@ -161,4 +161,29 @@ enum kw_order_loss_decision kw_order_loss_decide(struct kw_request *req, const s
     if (is_first_resend && !kw_request_is_watched_exec(req)) req->pipeline->worker->stats.resent_writes++;
     if (is_first_resend) req->order.was_resent = true;
     return decision;
+}
+
+/* ---- Blocking pops */
+
+/*
+ * A node gives a job to a blocked worker, replicates that, and crashes before the reply leaves. If the pop simply
+ * blocked again, the worker would never look for that job. A job from before the node's last flush has arrived, though,
+ * and must not disturb the other workers of its queue.
+ */
+enum kw_order_verdict kw_order_loss_begin_pop(struct kw_request *req, uint64_t link_id,
+                                              const struct kw_pop_times *times) {
+    KW_ASSERT(req->state == KW_REQ_INFLIGHT && kw_order_loss_is_pop(req) && !req->order.is_in_doubt);
+    if (!link_id) return KW_VERDICT_IN_DOUBT;
+    bool has_later_flush = !times->has_timed_out && times->flushed_us > times->sent_us;
+    req->order.loss =
+        (struct kw_order_loss){.link_id = link_id, .exposed_us = has_later_flush ? times->flushed_us : times->sent_us};
+    return KW_VERDICT_RESEND;
+}
+
+/* The node has replied before the report was received, so this comparison errs toward doubt. */
+enum kw_order_loss_decision kw_order_loss_decide_pop(struct kw_request *req, const struct kw_pop_report *report) {
+    KW_ASSERT(req->state == KW_REQ_PARKED && kw_order_loss_is_pending(req));
+    if (report->quiet_us <= report->received_us - req->order.loss.exposed_us) return KW_LOSS_IN_DOUBT;
+    close_inquiry(req);
+    return KW_LOSS_RESEND;
 }

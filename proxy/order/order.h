@@ -9,8 +9,7 @@
  * Invariants
  *
  *   1. A write runs at most once in the data that survives. It is resent only if the node has rejected it or has not
- *      received all of it, or if the next node proves that it lacks the write. The one exception is a blocking pop
- *      whose link is lost: see outcome.c.
+ *      received all of it, or if the next node proves that it lacks the write.
  *   2. A client's requests for one slot are sent in order, and those in flight share one link.
  *   3. Its requests for one key take effect in order, unless both are reads. If a later one has run first, the earlier
  *      one fails instead of being resent. A write that has failed with INDOUBT can take effect at any time.

@@ -2,9 +2,8 @@
  * What each outcome means for each kind of request.
  *
  * - A read is repeated, unless it may have killed its node.
- * - A write is repeated only if it has certainly not run, or that run has not survived its node.
- * - A blocking pop has most likely popped nothing when its link is lost. It therefore resumes on the new primary,
- *   so that an idle worker does not notice a failover. It stays in doubt, though, in case it fails later.
+ * - A write is repeated only if it has certainly not run, or that run has not survived its node. That includes a
+ *   blocking pop, which has most likely popped nothing.
  * - Watches belong to a connection, and end with EXEC. Simply resending a watched EXEC would run it without them.
  * - The proxy has no copy of an upload, which is a command with a large value that it streams to the node. Only the
  *   module can return one. An upload that has not begun is probed for, and counts as a read or a write. One that was
@@ -14,7 +13,7 @@
 
 #include "proxy/core/pipeline.h"
 
-enum kind { READ, WRITE, BLOCKING_POP, WATCHED_READ, WATCHED_WRITE, UPLOAD_READ, UPLOAD_WRITE, KIND_COUNT };
+enum kind { READ, WRITE, WATCHED_READ, WATCHED_WRITE, UPLOAD_READ, UPLOAD_WRITE, KIND_COUNT };
 
 #define RESEND    KW_VERDICT_RESEND
 #define INQUIRE   KW_VERDICT_INQUIRE
@@ -28,7 +27,6 @@ static const enum kw_order_verdict verdicts[KIND_COUNT][KW_OUTCOME_COUNT] = {
     /*                  LOCKED     REDIRECTED  UNSENT  LOST      TIMED_OUT  EXPIRED */
     [READ]          = { RESEND,    RESEND,     RESEND, INQUIRE,  FAIL,      FAIL },
     [WRITE]         = { RESEND,    RESEND,     RESEND, INQUIRE,  IN_DOUBT,  FAIL },
-    [BLOCKING_POP]  = { RESEND,    RESEND,     RESEND, RESEND,   IN_DOUBT,  FAIL },
     [WATCHED_READ]  = { RENEW,     RENEW,      RENEW,  RENEW,    FAIL,      FAIL },
     [WATCHED_WRITE] = { RENEW,     RENEW,      RENEW,  INQUIRE,  IN_DOUBT,  FAIL },
     [UPLOAD_READ]   = { TAKE_BACK, FAIL,       FAIL,   IN_DOUBT, FAIL,      FAIL },
@@ -47,8 +45,7 @@ static enum kind kind_of(const struct kw_request *req) {
     bool is_read = kw_request_is_read(req);
     if (has_begun_upload(req)) return is_read ? UPLOAD_READ : UPLOAD_WRITE;
     if (kw_request_is_watched_exec(req)) return is_read ? WATCHED_READ : WATCHED_WRITE;
-    if (is_read) return READ;
-    return kw_request_is_blocking(req) ? BLOCKING_POP : WRITE;
+    return is_read ? READ : WRITE;
 }
 
 enum kw_order_verdict kw_order_outcome_judge(const struct kw_request *req, enum kw_order_outcome outcome) {

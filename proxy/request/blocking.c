@@ -14,6 +14,7 @@
 #include "proxy/core/client_command.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/loss.h"
 #include "proxy/upstream/link.h"
 
 /* Timeouts above about 1,000 years count as infinite. */
@@ -93,6 +94,7 @@ void kw_blocking_begin(struct kw_worker *worker, struct kw_request *req) {
 bool kw_blocking_can_rewind(const struct kw_request *req) {
     if (!req->plan.cmd || !(req->plan.cmd->flags & KW_CMD_BLOCKING)) return false;
     if (!(req->plan.flags & KW_REQF_UNBOUNDED) && !req->is_async) return false;
+    if (kw_order_loss_needs_proof(req)) return false; /* the new command would know nothing of the lost attempt */
     return !req->group && !req->plan.skipped_replies && req->frame.chunk && !req->frame.rest.bytes;
 }
 

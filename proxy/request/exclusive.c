@@ -16,6 +16,7 @@
 #include "proxy/request/expiry.h"
 #include "proxy/request/inquiry.h"
 #include "proxy/request/lock_retry.h"
+#include "proxy/request/lost_pop.h"
 #include "proxy/request/private_link.h"
 #include "proxy/request/rejection.h"
 #include "proxy/request/reply_queue.h"
@@ -91,10 +92,11 @@ static int start(struct kw_link *link, struct kw_request *req) {
     return send_probe(link, req);
 }
 
-/* A watched EXEC has lost its private link, so it asks on a shared one. Returns true if it has certainly not run. */
+/* The request has lost its private link, so it asks on a shared one. Returns true if it has certainly not run. */
 static bool settle_loss(struct kw_worker *worker, struct kw_request *req, enum kw_order_result *result) {
     struct kw_node *node = kw_route_node(worker, req);
     struct kw_link *link = node ? kw_link_pool_pick(node, KW_LINK_SHARED, 0) : NULL;
+    if (link && kw_order_loss_is_pop(req)) return kw_lost_pop_allows_resend(link, req, result);
     if (link) return kw_inquiry_allows_resend(link, req, result);
     *result = kw_request_expiry_await_link(worker, req);
     return false;

@@ -214,8 +214,10 @@ static bool is_overdue(const struct kw_link *link, const struct kw_request *req,
     struct kw_order_link_times times = {.last_read_us = link->last_read_us, .resumed_us = link->resumed_us};
     /* Only the handshake can precede a blocking command, so at the head it has reached the node. */
     if (req->plan.flags & KW_REQF_UNBOUNDED) times.is_blocked = link->head == req || kw_wait_queue_awaits_turn(link);
-    if (times.is_blocked && kw_request_is_blocking(req) && link->node)
+    if (times.is_blocked && kw_request_is_blocking(req) && link->node) {
         times.silence_us = kw_rtt_probe_silence_us(link->node, now_us);
+        if (kw_order_loss_is_pop(req) && link->pop.id) kw_rtt_probe_flush(link->node, now_us);
+    }
     return kw_order_deadline_is_overdue(req, &times, now_us, timeout_us);
 }
 

@@ -7,6 +7,7 @@
 #include "proxy/request/blocking.h"
 #include "proxy/request/confirmation.h"
 #include "proxy/request/inquiry.h"
+#include "proxy/request/lost_pop.h"
 #include "proxy/request/private_link.h"
 #include "proxy/request/repeat_risk.h"
 #include "proxy/request/reply_queue.h"
@@ -38,7 +39,9 @@ static void resend_or_fail(struct kw_link *link, struct kw_request *req, bool wa
     kw_request_clear_reply(link->worker, req);
     req->reply_type = 0;
     enum kw_order_verdict verdict = kw_order_outcome_judge(req, was_sent ? KW_OUTCOME_LOST : KW_OUTCOME_UNSENT);
-    if (verdict == KW_VERDICT_INQUIRE)
+    if (verdict == KW_VERDICT_INQUIRE && kw_order_loss_is_pop(req))
+        verdict = kw_lost_pop_begin(link, req);
+    else if (verdict == KW_VERDICT_INQUIRE)
         verdict =
             kw_order_loss_begin(req, kw_marks_link_id(&link->marks), kw_marks_loss_since(link, req->attempt.sent_us),
                                 kw_repeat_risk_of_request(link->worker, req));
@@ -90,7 +93,8 @@ void kw_link_loss_settle(struct kw_link *link, const char *why) {
         req->attempt.link_next = NULL;
         KW_ASSERT(link->worker->links.awaited > 0);
         link->worker->links.awaited--;
-        settle_request(link, req, kw_link_has_connected(link) && req->attempt.link_end <= sent_offset, why);
+        bool was_sent = kw_link_has_connected(link) && req->attempt.link_end <= sent_offset && !link->pop.is_canceled;
+        settle_request(link, req, was_sent, why);
         req = next;
     }
 }

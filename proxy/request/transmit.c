@@ -5,7 +5,9 @@
 
 #include "base/error.h"
 #include "proxy/order/locks.h"
+#include "proxy/order/loss.h"
 #include "proxy/request/blocking.h"
+#include "proxy/request/lost_pop.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/request/watch_renewal.h"
 #include "proxy/upstream/family_check.h"
@@ -23,6 +25,7 @@ int kw_request_transmit_reservation(struct kw_link *link, const struct kw_reques
 }
 
 static int send_blocking(struct kw_link *link, struct kw_request *req) {
+    if (kw_order_loss_is_pop(req) && kw_lost_pop_prepare(link)) return KW_ENOMEM;
     if (kw_wait_queue_prepare(link, req)) return KW_ENOMEM;
     /* The node reads both commands before it replies, so PONG without a second reply means that the client blocks. */
     if (req->blocking.place && kw_internal_request_send(link, &kw_ignore_reply, "PING")) return KW_ENOMEM;

@@ -91,8 +91,8 @@ int kw_marks_seal(struct kw_link *link) {
 
 /* ---- Reports */
 
-/* A replica is about to be promoted, or the request is about to get another node. */
-static bool is_temporary(const char *text, size_t len) {
+bool kw_marks_is_temporary_error(const struct kw_link *link, const char *text, size_t len) {
+    if (kw_resp_is_error(text, len, "TRYAGAIN")) kw_server_refresh_topology(link->worker->server);
     static const char *const codes[] = {"BUSY", "LOADING", "MASTERDOWN", "TRYAGAIN"};
     for (size_t i = 0; i < KW_ARRAY_LEN(codes); i++) {
         if (kw_resp_is_error(text, len, codes[i])) return true;
@@ -103,9 +103,8 @@ static bool is_temporary(const char *text, size_t len) {
 static void on_report(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
     struct kw_mark_query *query = req->internal.context;
     KW_ASSERT(query->state == QUERY_IN_FLIGHT);
-    if (is_temporary(text, len)) {
+    if (kw_marks_is_temporary_error(link, text, len)) {
         query->state = QUERY_DUE;
-        if (kw_resp_is_error(text, len, "TRYAGAIN")) kw_server_refresh_topology(link->worker->server);
         return;
     }
     struct kw_resp_reader reader = kw_resp_reader_over(text, len);

@@ -33,7 +33,7 @@ struct kw_marks {
     SLIST_HEAD(, kw_mark_query) queries; /* owned; what its node was asked about lost links */
 };
 
-/* Returns true for a request that needs a mark. A blocking pop resumes without one, and a message is never resent. */
+/* Returns true for a request that needs a mark. A blocking pop has its own proof, and a message is never resent. */
 static inline bool kw_marks_apply_to(const struct kw_request *req) {
     return kw_request_is_write(req) && !(req->plan.flags & KW_REQF_UNBOUNDED) && req->plan.slot >= 0;
 }
@@ -76,6 +76,12 @@ static inline uint64_t kw_marks_link_id(const struct kw_marks *marks) {
  * Other callers must poll.
  */
 const struct kw_mark_report *kw_marks_get_report(struct kw_link *link, uint64_t lost_link_id);
+
+/*
+ * Takes the reply to a query about a lost link. Returns true if it must be repeated, because a replica is about to be
+ * promoted, or the request is about to get another node. Refreshes the topology in that case.
+ */
+bool kw_marks_is_temporary_error(const struct kw_link *link, const char *text, size_t len);
 
 /* Returns how a closed link's node was lost, as far as a request that was sent at `sent_us` can be the cause. */
 enum kw_node_loss kw_marks_loss_since(const struct kw_link *link, uint64_t sent_us);

@@ -164,7 +164,11 @@ static void finish_query(struct query *query, struct kw_arg reply) {
 }
 
 static void on_query_reply(struct kw_internal_call *call, char *text, size_t len) {
-    finish_query(KW_CONTAINER_OF(call, struct query, call), (struct kw_arg){text, text ? len : 0});
+    static const char in_doubt[] = "-INDOUBT The connection to a node was lost while it was reading for the group. "
+                                   "Entries may be pending that have not reached this client.\r\n";
+    struct query *query = KW_CONTAINER_OF(call, struct query, call);
+    bool may_have_delivered = !text && call->was_sent && kw_xread_query_writes(query->round->streams, query->stream);
+    finish_query(query, may_have_delivered ? kw_arg_of(in_doubt) : (struct kw_arg){text, text ? len : 0});
     kw_free(text);
 }
 

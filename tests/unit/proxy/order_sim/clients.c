@@ -206,7 +206,7 @@ static void check_runs(const struct op *op) {
         if (op->kind == FLUSH) sim_check(op->runs[node] <= 1, op, "a node has flushed twice");
     }
     if (is_read(op) || op->kind == FLUSH) return;
-    if (op->kind != POP) sim_check(total <= 1, op, "a write has run twice");
+    sim_check(total <= 1, op, "a write has run twice");
     if (op->status == SUCCEEDED) sim_check(total > 0, op, "a write has succeeded, but is missing");
     if (op->status == FAILED) sim_check(total == 0, op, "a write has run, but its error denies that");
 }

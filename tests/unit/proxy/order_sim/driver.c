@@ -223,6 +223,26 @@ static bool allows_resend(struct link *link, struct kw_request *req, enum kw_ord
     return false;
 }
 
+/* ---- lost_pop.c */
+
+static bool allows_pop(const struct link *link, struct kw_request *req, enum kw_order_result *result) {
+    *result = KW_ORDER_HELD;
+    if (sim_random(3) == 0) {
+        kw_order_loss_await_report(req);
+        return false;
+    }
+    bool is_known = nodes_report_marks(link->node, sim.links[req->order.loss.link_id - 1]).is_known;
+    const struct op *op = clients_op_of(req);
+    struct kw_pop_report report = {sim_now_us(), is_known ? INT64_MAX : 0};
+    for (int node = 0; is_known && node < NODES; node++) {
+        if (op->runs[node]) report.quiet_us = sim_now_us() - op->ran_us;
+    }
+    if (kw_order_loss_decide_pop(req, &report) == KW_LOSS_RESEND) return true;
+    fail(req, KW_VERDICT_IN_DOUBT);
+    *result = KW_ORDER_COMPLETED;
+    return false;
+}
+
 /* ---- send.c and exclusive.c */
 
 void driver_send(struct kw_request *req) {
@@ -246,9 +266,14 @@ static enum kw_order_result send_parked(const struct kw_order_step *step) {
         kw_order_pass_await_link(req);
         return KW_ORDER_HELD;
     }
+    enum kw_order_result result;
+    if (is_exclusive && kw_order_loss_is_pending(req) && !allows_pop(link, req, &result)) {
+        sim.link_count--; /* the proxy asks before it takes a private link */
+        kw_free(link);
+        return result;
+    }
     if (!is_exclusive) {
         if (!kw_order_pass_accept_link(step, (struct kw_link *)link, link->module)) return KW_ORDER_HELD;
-        enum kw_order_result result;
         if (kw_order_loss_is_pending(req) && !allows_resend(link, req, &result)) return result;
         if (send_bundle(link, req)) return KW_ORDER_SENT;
     }
@@ -397,7 +422,10 @@ static enum kw_repeat_risk risk_of(const struct op *op) {
 static void settle(const struct link *link, enum kw_node_loss loss, struct kw_request *req, bool was_sent) {
     sim_trace(clients_op_of(req), "has lost its link %s it was sent", was_sent ? "after" : "before");
     enum kw_order_verdict verdict = kw_order_outcome_judge(req, was_sent ? KW_OUTCOME_LOST : KW_OUTCOME_UNSENT);
-    if (verdict == KW_VERDICT_INQUIRE) verdict = kw_order_loss_begin(req, link->id, loss, risk_of(clients_op_of(req)));
+    if (verdict == KW_VERDICT_INQUIRE && kw_order_loss_is_pop(req))
+        verdict = kw_order_loss_begin_pop(req, link->id, &(struct kw_pop_times){.sent_us = req->attempt.sent_us});
+    else if (verdict == KW_VERDICT_INQUIRE)
+        verdict = kw_order_loss_begin(req, link->id, loss, risk_of(clients_op_of(req)));
     if (verdict == KW_VERDICT_RESEND)
         kw_order_retry_after_loss(req, was_sent);
     else

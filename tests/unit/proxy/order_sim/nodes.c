@@ -62,6 +62,7 @@ static void check_slot(int node, struct packet *packet, const struct slot *slot)
 uint64_t nodes_apply(struct op *op, int node) {
     sim_trace(op, "runs on node %d", node);
     op->runs[node]++;
+    op->ran_us = sim_now_us();
     return ++sim.effects;
 }
 

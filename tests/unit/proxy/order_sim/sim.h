@@ -49,6 +49,7 @@ struct op {
     unsigned runs[NODES];         /* how often each node has run it */
     uint64_t first_run, last_run; /* the range of sim.effects of the runs that its reply is from */
     uint64_t lost_link_id;        /* of a write that has failed after a report about that link; or 0 */
+    uint64_t ran_us;              /* when a node last ran it */
     uint64_t unconfirmed_run;     /* of the reply that it has kept */
     enum op_status status;
 

@@ -1,0 +1,152 @@
+"""A blocked worker whose backend connection is lost gets its job or is told. One that has provably missed nothing keeps waiting."""
+
+import re
+
+import pytest
+
+import harness
+from harness import wait_until
+from meta_harness import SECRET, MetaCluster
+
+
+def forms(key):
+    """Yields blocking commands on keys with this prefix, each with the command that gives it a job."""
+    group = ("XREADGROUP", "GROUP", "g", "w", "COUNT", 1, "BLOCK", 0)
+    yield ("BLPOP", key + "other", key + "l", 0), ("RPUSH", key + "l", "job")
+    yield ("BLMOVE", key + "m", key + "to", "LEFT", "RIGHT", 0), ("RPUSH", key + "m", "job")
+    yield ("BRPOPLPUSH", key + "r", key + "to2", 0), ("RPUSH", key + "r", "job")
+    yield ("BLMPOP", 0, 1, key + "n", "RIGHT"), ("RPUSH", key + "n", "job")
+    yield ("BZPOPMIN", key + "z", 0), ("ZADD", key + "z", 1, "job")
+    yield ("BZMPOP", 0, 1, key + "y", "MAX"), ("ZADD", key + "y", 1, "job")
+    yield (*group, "STREAMS", key + "s", ">"), ("XADD", key + "s", "*", "f", "job")
+    yield (*group, "NOACK", "STREAMS", key + "t", ">"), ("XADD", key + "t", "*", "f", "job")
+
+
+def blocked_ids(node):
+    return re.findall(rb"(?m)^id=(\d+) .* flags=\w*b\w* .* cmd=(?:b\w+|xreadgroup) ", node("CLIENT", "LIST"))
+
+
+class Base(harness.ProxyTest):
+    DIRECTIVES = {"workers": 1, "request-timeout": 30000}
+
+    def setUp(self):
+        super().setUp()
+        self.c, self.prefix = self.client(), self.cluster.key(0, self._testMethodName)
+        wait_until(lambda: not blocked_ids(self.cluster.primary_of(0)), what="the workers of earlier tests to leave")
+
+    def block(self, prefix):
+        """Returns a blocked worker for each form, and the commands that serve them."""
+        node = self.cluster.primary_of(0)
+        before, (commands, pushes) = len(blocked_ids(node)), zip(*forms(prefix))
+        self.c.pipeline([("XGROUP", "CREATE", prefix + name, "g", "$", "MKSTREAM") for name in "st"])
+        workers = [self.client() for _ in commands]
+        for worker, command in zip(workers, commands):
+            worker.cmd(*command)
+        wait_until(lambda: len(blocked_ids(node)) == before + len(workers), what="the workers to block")
+        return workers, pushes
+
+    def lose_replies(self, pushes):
+        """The node serves the workers, and closes their connections before it has written anything."""
+        with self.cluster.primary_of(0).client() as node:
+            self.assertNoErrors(node.pipeline([*pushes, *[("CLIENT", "KILL", "ID", number) for number in blocked_ids(node)]]))
+
+    def assert_told(self, workers):
+        for worker in workers:
+            self.assertError(worker.read(20), "INDOUBT")
+
+    def assert_waiting(self, workers, pushes):
+        self.assertNoErrors(self.c.pipeline(pushes))
+        for worker in workers:
+            self.assertIn("job'", repr(worker.read(20)))
+
+
+@pytest.mark.core
+class LostConnection(Base):
+    PRIMARIES = 2
+
+    def test_only_the_served_workers_are_told(self):
+        served, pushes = self.block(self.prefix)
+        idle, _ = self.block(self.prefix)
+        self.lose_replies(pushes)
+        self.assert_told(served)
+        self.assert_waiting(idle, pushes)
+
+    def test_idle_workers_survive_several_losses(self):
+        workers, pushes = self.block(self.prefix)
+        for _ in range(3):
+            self.lose_replies([])
+            wait_until(lambda: len(blocked_ids(self.cluster.primary_of(0))) == len(workers), what="the workers to block again")
+        self.assert_waiting(workers, pushes)
+
+    def test_query_closes_a_connection_that_only_the_proxy_has_lost(self):
+        node = self.cluster.primary_of(0)
+        with node.client() as orphan:
+            orphan.ok("KW.POPS", "NAME", 7)
+            orphan.cmd("BLPOP", self.prefix, 0)
+            wait_until(lambda: blocked_ids(node), what="the command to block")
+            self.assertEqual(wait_until(lambda: node("KW.POPS", "QUIET", 7, node.id, self.prefix)), 2**63 - 1)
+            self.assertEqual(orphan.read_until_close(), b"")
+        self.assertEqual(node("KW.POPS", "QUIET", 8, node.id, self.prefix), 0)
+
+    def test_group_read_of_several_slots(self):
+        node, keys, worker = self.cluster.primary_of(0), (self.prefix, self.cluster.key(1, "stream")), self.client()
+        self.c.pipeline([("XGROUP", "CREATE", key, "g", "$", "MKSTREAM") for key in keys])
+        self.c.ok("XADD", self.prefix, "*", "f", "job")
+        self.addCleanup(node, "CLIENT", "UNPAUSE")
+        node("CLIENT", "PAUSE", 60000, "WRITE")
+        worker.cmd("XREADGROUP", "GROUP", "g", "w", "BLOCK", 0, "STREAMS", *keys, ">", ">")
+        node("CLIENT", "KILL", "ID", wait_until(lambda: blocked_ids(node), what="the read to reach the node")[0])
+        self.assert_told([worker])
+
+
+class WithoutModule(Base):
+    PRIMARIES = 2
+    MODULE = False
+
+    def test_all_workers_are_told(self):
+        workers, pushes = self.block(self.prefix)
+        self.lose_replies(pushes[:2])
+        self.assert_told(workers)
+
+
+class Failover(Base):
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster = harness.Cluster(2, 1, 60000)
+        cls.addClassCleanup(cls.cluster.stop)
+        cls.meta = MetaCluster(1)
+        cls.addClassCleanup(cls.meta.close)
+        cls.meta.attach(cls.cluster)
+        cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, **cls.DIRECTIVES})
+
+    def setUp(self):
+        super().setUp()
+        self.meta.wait_in_sync()
+        self.primary = self.cluster.primary_of(0)
+        self.addCleanup(self.cluster.heal)
+
+    def wait_for_pings(self):
+        goal = self.primary.calls("ping") + 8
+        wait_until(lambda: self.primary.calls("ping") >= goal, 30, "the proxy to confirm that it has all replies")
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_crash_after_the_pops_were_replicated(self):
+        served, pushes = self.block(self.prefix)
+        victims = blocked_ids(self.primary)
+        idle, later_pushes = self.block(self.prefix + "idle")
+        with self.proxy.frozen():
+            with self.primary.client() as node:
+                node.pipeline([*pushes, *[("CLIENT", "KILL", "ID", number) for number in victims]])
+                self.assertEqual(node("WAIT", 1, 10000), 1)
+            self.primary.kill()
+        self.assert_told(served)
+        self.assert_waiting(idle, later_pushes)
+
+    def test_earlier_jobs_of_other_workers_do_not_matter(self):
+        served, pushes = self.block(self.prefix)
+        idle, _ = self.block(self.prefix)
+        self.assert_waiting(served, pushes)
+        self.wait_for_pings()
+        self.primary.kill()
+        self.assert_waiting(idle, pushes)
