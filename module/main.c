@@ -139,8 +139,8 @@ static void on_role_change(rm_context *context) {
     kw_migrate_ticket_revoke_all();
     kw_subscribers_on_role_change();
     kw_lost_pops_on_role_change();
-    kw_event_markers_publish_always(context,
-                                    kw_context_is_replica() ? KW_TEXT("role replica") : KW_TEXT("role primary"));
+    kw_event_markers_publish_on(context, KW_TEXT(KW_MARKER_CHANNEL),
+                                kw_context_is_replica() ? KW_TEXT("role replica") : KW_TEXT("role primary"));
     kw_step_server_review_guard(context);
 }
 

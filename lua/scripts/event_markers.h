@@ -19,14 +19,25 @@
  *   role ROLE             The node is now a "primary" or a "replica".
  *   families SERIAL HASH  The node serves moved keys under the names of these key families from now on.
  *   unsure                The notification of a moved key may have been missed or repeated.
+ *
+ * Most markers are sent only if their channel has a subscriber. Every worker with subscribers needs the next two, so
+ * they use KW_BUS_CHANNEL instead:
+ *
  *   broadcasts            Clients have published on this node, so its crash may lose messages.
  *   unlinked              This node may have missed broadcasts, because a link of the cluster bus was broken.
  *
- * The proxies use the same channel for markers of their own; see cut.h and home.c in
+ * The proxies use KW_EVENTS_CHANNEL for markers of their own; see cut.h and home.c in
  * proxy/pubsub/.
  *
  * lua/scripts/events.lua publishes the markers, and proxy/pubsub/event_filter.h describes the receiving side.
  */
 #pragma once
 
+#include "base/arg.h"
+
 #define KW_EVENTS_CHANNEL "__keyway__:events"
+#define KW_BUS_CHANNEL    KW_EVENTS_CHANNEL ":bus"
+
+static inline bool kw_event_markers_is_channel(struct kw_arg name) {
+    return kw_arg_equals(name, KW_EVENTS_CHANNEL) || kw_arg_equals(name, KW_BUS_CHANNEL);
+}

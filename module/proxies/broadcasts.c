@@ -35,7 +35,7 @@ void kw_broadcasts_on_loop(rm_context *context) {
     if (!has_news || (announced_us && kw_server_clock_us() - announced_us < ANNOUNCE_US)) return;
     has_news = false;
     announced_us = kw_server_clock_us();
-    kw_event_markers_publish(context, KW_TEXT("broadcasts"));
+    kw_event_markers_publish_on(context, KW_TEXT(KW_BUS_MARKER_CHANNEL), KW_TEXT("broadcasts"));
 }
 
 /* While the peer is unreachable, the server keeps replacing the link. The report on the last one gets through. */
@@ -57,7 +57,7 @@ void kw_broadcasts_tick(void) {
 
 static void on_unlinked(rm_context *context, const char *sender KW_UNUSED, uint8_t type KW_UNUSED,
                         const unsigned char *payload KW_UNUSED, uint32_t length KW_UNUSED) {
-    kw_event_markers_publish_always(context, KW_TEXT("unlinked"));
+    kw_event_markers_publish_on(context, KW_TEXT(KW_BUS_MARKER_CHANNEL), KW_TEXT("unlinked"));
 }
 
 void kw_broadcasts_init(rm_context *context) {

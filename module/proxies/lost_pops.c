@@ -50,9 +50,10 @@ static int name_connection(rm_context *context, uint64_t id) {
 
 void kw_lost_pops_on_disconnect(const rm_client_info *client) {
     uint64_t client_id = client->id;
-    struct connection *connection = NULL;
-    if (rm.DictDelC(by_client, &client_id, sizeof(client_id), &connection) != RM_OK) return;
+    struct connection *connection = rm.DictGetC(by_client, &client_id, sizeof(client_id), NULL);
+    if (!connection) return;
     KW_MODULE_ASSERT(connection->client_id == client_id);
+    rm.DictDelC(by_client, &client_id, sizeof(client_id), NULL);
     rm.DictDelC(by_id, &connection->id, sizeof(connection->id), NULL);
     if (client->flags & RM_CLIENT_BLOCKED) {
         uint64_t *bucket = unserved[connection->id % CLOSED_BUCKETS];

@@ -46,7 +46,7 @@ static void finish_channels(struct kw_gathered *all) {
         const redisReply *name;
         for (size_t n = 0; (name = kw_redis_reply_at_of(all->replies[i], n, REDIS_REPLY_STRING)); n++) {
             struct kw_arg text = {name->str, name->len};
-            bool internal = kw_arg_equals(text, KW_EVENTS_CHANNEL) || kw_pubsub_lane_is_carrier(text);
+            bool internal = kw_event_markers_is_channel(text) || kw_pubsub_lane_is_carrier(text);
             if (!internal && !kw_table_find(&names, name->str, name->len))
                 kw_table_add(&names, &nodes[names.count], name->str, name->len);
         }

@@ -42,6 +42,8 @@ struct op {
     char name[];
 };
 
+enum marker_state { MARKERS_OFF, MARKERS_REQUESTED, MARKERS_ON, MARKERS_DENIED };
+
 struct kw_pubsub_feed {
     LIST_ENTRY(kw_pubsub_feed) entry;
     struct kw_pubsub *pubsub;
@@ -53,10 +55,10 @@ struct kw_pubsub_feed {
     bool lacks_module; /* the node has rejected KW.PUBSUB */
     bool is_origin;    /* the node's clients broadcast messages, which counts as a user */
     struct kw_event_filter filter;
-    bool filtering; /* the feed has carried a subscription to notifications */
-    enum { MARKERS_OFF, MARKERS_REQUESTED, MARKERS_ON, MARKERS_DENIED } markers; /* its subscription to them */
-    bool querying_slots;                                                         /* CLUSTER NODES is in flight */
-    uint64_t slots_version; /* topology version at the last query */
+    bool filtering;                         /* the feed has carried a subscription to notifications */
+    enum marker_state markers, bus_markers; /* its subscriptions to their two channels */
+    bool querying_slots;                    /* CLUSTER NODES is in flight */
+    uint64_t slots_version;                 /* topology version at the last query */
 };
 
 const struct kw_topic_verbs kw_topic_verbs[KW_TOPIC_KINDS] = {
@@ -95,14 +97,24 @@ static struct op *op_new(enum kw_topic_kind kind, const char *name, size_t len) 
     return op;
 }
 
+static enum marker_state *marker_state_of(struct kw_pubsub_feed *feed, const char *channel) {
+    return strcmp(channel, KW_BUS_CHANNEL) == 0 ? &feed->bus_markers : &feed->markers;
+}
+
+static void watch_channel(struct kw_pubsub_feed *feed, const char *channel) {
+    struct op *op = op_new(KW_TOPIC_CHANNEL, channel, strlen(channel));
+    op->command = KW_FEED_SUBSCRIBE;
+    *marker_state_of(feed, channel) = MARKERS_REQUESTED;
+    send_op(feed, op, "SUBSCRIBE %s", op->name);
+}
+
 bool kw_pubsub_feed_watch_markers(struct kw_pubsub_feed *feed) {
-    if (feed->markers == MARKERS_OFF) {
-        struct op *op = op_new(KW_TOPIC_CHANNEL, KW_EVENTS_CHANNEL, strlen(KW_EVENTS_CHANNEL));
-        op->command = KW_FEED_SUBSCRIBE;
-        feed->markers = MARKERS_REQUESTED;
-        send_op(feed, op, "SUBSCRIBE %s", op->name);
-    }
+    if (feed->markers == MARKERS_OFF) watch_channel(feed, KW_EVENTS_CHANNEL);
     return feed->markers == MARKERS_ON;
+}
+
+void kw_pubsub_feed_watch_bus(struct kw_pubsub_feed *feed) {
+    if (feed->bus_markers == MARKERS_OFF) watch_channel(feed, KW_BUS_CHANNEL);
 }
 
 /* Returns the serial of the oldest command for a topic that has no reply yet, or else that of the next one. */
@@ -215,7 +227,7 @@ static void complete_op(struct kw_pubsub_feed *feed, bool has_missed) {
     struct op *op = pop(feed);
     KW_ASSERT(!op->query);
     struct kw_pubsub_topic *topic = kw_pubsub_topic_find(feed->pubsub, op->kind, op->name, op->len);
-    if (op->serial == 0) feed->markers = MARKERS_ON;
+    if (op->serial == 0) *marker_state_of(feed, op->name) = MARKERS_ON;
     if (topic) kw_pubsub_topic_confirmed(topic, feed, op->serial, has_missed);
     op_free(op);
 }
@@ -304,7 +316,7 @@ static void watch_origin(struct kw_pubsub *pubsub, struct kw_arg id) {
     } else if (!feed->is_origin) {
         feed->is_origin = true;
         kw_pubsub_feed_use(feed, 1);
-        (void)kw_pubsub_feed_watch_markers(feed); /* exempts the connection from the node's idle timeout */
+        kw_pubsub_feed_watch_bus(feed); /* exempts the connection from the node's idle timeout */
     }
 }
 
@@ -390,7 +402,7 @@ static void on_replied(struct kw_link *link, const struct kw_outq *reply) {
 
 static void handle_message(struct kw_pubsub_feed *feed, enum kw_topic_kind kind, const struct kw_arg *name,
                            const struct kw_arg *channel, const struct kw_outq *frame) {
-    if (kind != KW_TOPIC_SHARD && kw_arg_equals(*channel, KW_EVENTS_CHANNEL)) {
+    if (kind != KW_TOPIC_SHARD && kw_event_markers_is_channel(*channel)) {
         if (kind == KW_TOPIC_CHANNEL) handle_marker(feed, frame);
         return;
     }
@@ -508,7 +520,7 @@ static void on_error(struct kw_link *link, const char *text, size_t len) {
     }
     if (op->serial == 0) {
         /* The subscription to the markers. Repeat it only if the error is temporary. */
-        feed->markers = kw_resp_is_error(text, len, "NOPERM") ? MARKERS_DENIED : MARKERS_OFF;
+        *marker_state_of(feed, op->name) = kw_resp_is_error(text, len, "NOPERM") ? MARKERS_DENIED : MARKERS_OFF;
     } else if (op->command == KW_FEED_SUBSCRIBE) {
         learn_owner(feed, op, text, len);
         struct kw_pubsub_topic *topic = kw_pubsub_topic_find(feed->pubsub, op->kind, op->name, op->len);

@@ -142,7 +142,7 @@ static void route_database(const struct kw_notify_format *format, unsigned datab
 enum kw_notification_route kw_notification_route(unsigned databases, enum kw_topic_kind kind, const struct kw_arg *name,
                                                  struct kw_str *out) {
     struct kw_arg rest = *name;
-    if (kind == KW_TOPIC_CHANNEL && kw_arg_equals(*name, KW_EVENTS_CHANNEL)) {
+    if (kind == KW_TOPIC_CHANNEL && kw_event_markers_is_channel(*name)) {
         /* A client's UNSUBSCRIBE must not end the worker's own subscription to the markers. */
         kw_str_append_text(out, KW_EVENTS_CHANNEL ":reserved");
         return KW_NOTIFY_RENAMED;

@@ -220,6 +220,8 @@ uint64_t kw_pubsub_feed_send(struct kw_pubsub_feed *feed, const struct kw_pubsub
 void kw_pubsub_feed_use(struct kw_pubsub_feed *feed, int change);
 /* Subscribes to the markers if necessary. Returns true once the node has confirmed that. */
 bool kw_pubsub_feed_watch_markers(struct kw_pubsub_feed *feed);
+/* Subscribes to the markers that report lost broadcasts, if necessary. */
+void kw_pubsub_feed_watch_bus(struct kw_pubsub_feed *feed);
 /* Returns true if the node has no keys of its own at this point of its stream, so that it causes no notifications. */
 bool kw_pubsub_feed_stands_by(const struct kw_pubsub_feed *feed);
 /* Returns true if the event filter still holds a notification that arrived before that many cut markers. */

@@ -161,6 +161,7 @@ static void require_source(struct kw_pubsub_topic *topic, struct kw_node *node) 
         *source = (struct kw_source){.feed = feed, .weight = 1};
         kw_pubsub_feed_use(feed, 1);
     }
+    if (topic->slot < 0) kw_pubsub_feed_watch_bus(feed); /* first, so that it covers the topic's first message */
     update_weight(topic, source);
     if (!source->serial) source->sent = source->serial = kw_pubsub_feed_send(feed, topic, KW_FEED_SUBSCRIBE);
     source->wanted = true;
@@ -203,7 +204,6 @@ static void place_in_lane(struct kw_pubsub_topic *topic, unsigned index) {
     if (index != topic->lanes.first) require_source(topic, owner);
     if (!lane->home) lane->home = active_feed(topic, owner);
     if (lane->home && kw_pubsub_feed_node(lane->home) != owner) require_source(topic, kw_pubsub_feed_node(lane->home));
-    if (lane->home) (void)kw_pubsub_feed_watch_markers(lane->home); /* they report lost broadcasts */
 }
 
 static void set_shard_main(struct kw_pubsub_topic *topic, struct kw_pubsub_feed *feed) {

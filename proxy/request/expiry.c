@@ -216,7 +216,7 @@ static bool is_overdue(const struct kw_link *link, const struct kw_request *req,
     if (req->plan.flags & KW_REQF_UNBOUNDED) times.is_blocked = link->head == req || kw_wait_queue_awaits_turn(link);
     if (times.is_blocked && kw_request_is_blocking(req) && link->node) {
         times.silence_us = kw_rtt_probe_silence_us(link->node, now_us);
-        if (kw_order_loss_is_pop(req) && link->pop.id) kw_rtt_probe_flush(link->node, now_us);
+        if (kw_order_loss_is_pop(req) && link->marks.pop.id) kw_rtt_probe_flush(link->node, now_us);
     }
     return kw_order_deadline_is_overdue(req, &times, now_us, timeout_us);
 }

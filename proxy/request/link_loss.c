@@ -93,7 +93,8 @@ void kw_link_loss_settle(struct kw_link *link, const char *why) {
         req->attempt.link_next = NULL;
         KW_ASSERT(link->worker->links.awaited > 0);
         link->worker->links.awaited--;
-        bool was_sent = kw_link_has_connected(link) && req->attempt.link_end <= sent_offset && !link->pop.is_canceled;
+        bool was_sent =
+            kw_link_has_connected(link) && req->attempt.link_end <= sent_offset && !link->marks.pop.is_canceled;
         settle_request(link, req, was_sent, why);
         req = next;
     }

@@ -28,21 +28,22 @@ struct inquiry {
 };
 
 int kw_lost_pop_prepare(struct kw_link *link) {
-    link->pop.sent_us = kw_worker_now_us(link->worker);
-    if (link->pop.id || kw_key_locks_expected(link) == KW_MODULE_ABSENT) return 0;
-    link->pop.id = kw_random_u64() % INT64_MAX + 1;
-    return kw_internal_request_send(link, &kw_ignore_reply, "KW.POPS NAME %" PRIu64, link->pop.id);
+    link->marks.pop.sent_us = kw_worker_now_us(link->worker);
+    if (link->marks.pop.id || kw_key_locks_expected(link) == KW_MODULE_ABSENT) return 0;
+    link->marks.pop.id = kw_random_u64() % INT64_MAX + 1;
+    return kw_internal_request_send(link, &kw_ignore_reply, "KW.POPS NAME %" PRIu64, link->marks.pop.id);
 }
 
 enum kw_order_verdict kw_lost_pop_begin(const struct kw_link *link, struct kw_request *req) {
     const struct kw_topology *topology = link->worker->topology;
-    const struct kw_pop_times times = {link->pop.sent_us, link->node->flushed_us, link->marks.has_timed_out};
-    enum kw_order_verdict verdict = kw_order_loss_begin_pop(req, link->pop.id, &times);
+    const struct kw_pop_times times = {link->marks.pop.sent_us, link->node->outage.flushed_us,
+                                       link->marks.has_timed_out};
+    enum kw_order_verdict verdict = kw_order_loss_begin_pop(req, link->marks.pop.id, &times);
     if (verdict != KW_VERDICT_RESEND) return verdict;
 
     struct inquiry *inquiry = kw_malloc(sizeof(*inquiry));
     int index = topology ? kw_topology_find_addr(topology, link->node->host, link->node->port) : -1;
-    *inquiry = (struct inquiry){.link_id = link->pop.id, .used_us = kw_worker_now_us(link->worker)};
+    *inquiry = (struct inquiry){.link_id = link->marks.pop.id, .used_us = kw_worker_now_us(link->worker)};
     snprintf(inquiry->node_id, sizeof(inquiry->node_id), "%s", index >= 0 ? topology->nodes[index].id : "-");
     kw_table_add(&link->worker->wait_queues.lost_pops, &inquiry->node, &inquiry->link_id, sizeof(inquiry->link_id));
     return verdict;

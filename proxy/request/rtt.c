@@ -15,7 +15,8 @@ enum { FLUSH_INTERVAL_US = 200 * 1000 };
 static void on_pong(struct kw_link *link, struct kw_request *req, const char *text KW_UNUSED, size_t len KW_UNUSED) {
     struct kw_rtt *rtt = &link->node->rtt;
     /* The previous PING may have been answered before other replies of the same iteration of the node's event loop. */
-    if (rtt->last_reply_us && req->attempt.sent_us > rtt->last_reply_us) link->node->flushed_us = rtt->last_sent_us;
+    if (rtt->last_reply_us && req->attempt.sent_us > rtt->last_reply_us)
+        link->node->outage.flushed_us = rtt->last_sent_us;
     rtt->last_sent_us = req->attempt.sent_us;
     rtt->last_reply_us = kw_worker_now_us(link->worker);
     uint64_t spent_us = rtt->last_reply_us - req->attempt.sent_us;

@@ -311,7 +311,7 @@ static void on_turn(struct kw_link *link, struct kw_request *turn KW_UNUSED, con
     struct kw_waiter *waiter = waiter_of(kw_link_first_work(link));
     bool is_error = kw_starts_with(text, len, "-UNBLOCKED client unblocked");
     /* A primary that is demoted closes its blocked connections after this error. */
-    link->pop.is_canceled = kw_starts_with(text, len, "-UNBLOCKED force unblock");
+    link->marks.pop.is_canceled = kw_starts_with(text, len, "-UNBLOCKED force unblock");
     if (!waiter) return;
     struct kw_request *req = waiter->req;
     waiter->turn_us = now_us(waiter->queue);

@@ -145,9 +145,8 @@ struct kw_node {
     uint64_t reset_us; /* when it last began to close its links: see kw_marks_loss_since() */
     struct kw_refusal refusal;
     struct kw_handshakes handshakes;
-    struct kw_rtt rtt;   /* for read-from nearest */
-    uint64_t flushed_us; /* it has written the replies to all that it ran before this time: see request/rtt.h */
-    char alias[300];     /* name:port in redirects, or "" */
+    struct kw_rtt rtt; /* for read-from nearest */
+    char alias[300];   /* name:port in redirects, or "" */
     char last_error[96];
     struct kw_node_errors errors; /* not logged yet */
     struct kw_histogram times;    /* from send to reply, excluding blocking commands */
@@ -191,13 +190,6 @@ struct kw_link_families {
     bool is_unsupported;      /* the node does not know the tags */
 };
 
-/* The blocking pops of a private link: see request/lost_pop.h. */
-struct kw_link_pop {
-    uint64_t id;      /* random; the link's name on its node; 0: none */
-    uint64_t sent_us; /* of the last one */
-    bool is_canceled; /* the node has announced that it closes the link instead of running that one */
-};
-
 struct kw_link_scripts {
     struct kw_script_set loaded; /* through this link */
     uint64_t killed_us;          /* when SCRIPT KILL was last sent; see long_scripts.c */
@@ -225,7 +217,6 @@ struct kw_link {
     struct kw_replica_acks confirm;
     struct kw_key_locks locks;
     struct kw_marks marks;
-    struct kw_link_pop pop;
     struct kw_reply_scanner scan;
     const struct kw_link_owner *owner; /* NULL: none */
     void *owner_ref;                   /* borrowed; the owner's context */

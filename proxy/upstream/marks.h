@@ -20,16 +20,24 @@ enum kw_marks_state {
     KW_MARKS_UNSUPPORTED, /* the node has no module, or that of release 0.1.0 */
 };
 
+/* The blocking pops of a private link: see request/lost_pop.h. */
+struct kw_link_pop {
+    uint64_t id;      /* random; the link's name on its node; 0: none */
+    uint64_t sent_us; /* of the last one */
+    bool is_canceled; /* the node has announced that it closes the link instead of running that one */
+};
+
 struct kw_marks {
     uint64_t id;           /* random; the link's name on the nodes */
     uint64_t sent;         /* the number of its last mark */
     uint64_t current;      /* the mark of the writes that are being queued; 0: they have none */
     uint64_t acknowledged; /* the last mark of a write whose client has got a success; 0: none */
     int16_t acknowledged_slot;
-    uint8_t state;                       /* enum kw_marks_state */
-    bool is_batch_open;                  /* `current` is valid until the next flush */
-    bool has_timed_out;                  /* the kernel has given up on the node's host */
-    enum kw_node_loss loss;              /* set when the link closes */
+    uint8_t state;          /* enum kw_marks_state */
+    bool is_batch_open;     /* `current` is valid until the next flush */
+    bool has_timed_out;     /* the kernel has given up on the node's host */
+    enum kw_node_loss loss; /* set when the link closes */
+    struct kw_link_pop pop;
     SLIST_HEAD(, kw_mark_query) queries; /* owned; what its node was asked about lost links */
 };
 

@@ -29,7 +29,15 @@ static struct kw_receivers *receivers;
 static struct kw_limits limits = {.request_timeout_us = 1000000};
 static struct kw_server server = {.limits = &limits};
 static char node_addr[] = "127.0.0.1:7001";
-static struct kw_node node = {.addr = node_addr, .in_topology = true, .serves_slots = true};
+static char node_host[] = "127.0.0.1";
+static struct kw_topo_node listed = {.id = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa",
+                                     .host = "127.0.0.1",
+                                     .port = 7001,
+                                     .addr = "127.0.0.1:7001",
+                                     .primary = true};
+static struct kw_topology topology = {.node_count = 1, .nodes = &listed}; /* so that the node's own markers count */
+static struct kw_node node = {
+    .host = node_host, .port = 7001, .addr = node_addr, .in_topology = true, .serves_slots = true};
 static struct kw_link feed_link;
 
 void __wrap_kw_server_refresh_topology(struct kw_server *server);
@@ -128,6 +136,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     worker->pubsub = kw_pubsub_new(worker);
     worker->clock.now_valid = true;
     worker->nodes = &node;
+    worker->topology = &topology;
     kw_table_add(&worker->routes.nodes_by_addr, &node.entry, node.addr, strlen(node.addr));
     node.worker = worker;
     static struct kw_node *table[] = {NULL, &node};

@@ -4,7 +4,6 @@ clients, including during leader changes.
 
 import itertools
 import os
-import select
 import signal
 import sys
 import threading
