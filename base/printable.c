@@ -12,7 +12,7 @@ static bool is_printable(uint32_t code_point) {
         uint32_t first, last;
     } hidden[] = {
         {0x00, 0x1f},       /* C0 controls */
-        {0x7f, 0x9f},       /* DEL and the C1 controls */
+        {0x7f, 0xa0},       /* DEL, the C1 controls and the no-break space */
         {0xad, 0xad},       /* the soft hyphen */
         {0x61c, 0x61c},     /* the Arabic letter mark */
         {0x200b, 0x200f},   /* zero-width characters and directional marks */

@@ -158,11 +158,13 @@ static int passphrase_cb(char *out, int size, int writing KW_UNUSED, void *ctx) 
 static const char *load_key(SSL_CTX *ctx, BIO *pem) {
     struct passphrase passphrase = {.text = tls.settings->key_pass};
     EVP_PKEY *key = PEM_read_bio_PrivateKey(pem, NULL, passphrase_cb, &passphrase);
-    bool is_loaded = key && SSL_CTX_use_PrivateKey(ctx, key) == 1;
+    if (!key) {
+        ERR_clear_error();
+        return passphrase.requested ? "wrong or missing passphrase" : "it has no private key in PEM format";
+    }
+    bool is_loaded = SSL_CTX_use_PrivateKey(ctx, key) == 1;
     EVP_PKEY_free(key);
-    if (is_loaded) return NULL;
-    const char *reason = kw_tls_reason();
-    return passphrase.requested ? "wrong or missing passphrase" : reason;
+    return is_loaded ? NULL : kw_tls_reason();
 }
 
 /* The file has this host's certificate, and then any intermediate ones. */

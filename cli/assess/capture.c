@@ -203,6 +203,7 @@ void kw_capture_finish(struct kw_capture *capture) {
 
 /* Returns true for an empty line, and for the reply to MONITOR itself. */
 static bool is_filler(const char *text, size_t len) {
+    while (len > 0 && (text[len - 1] == ' ' || text[len - 1] == '\t')) len--;
     return len == 0 || kw_starts_with(text, len, "OK") || kw_starts_with(text, len, "+OK");
 }
 

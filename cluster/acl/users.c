@@ -138,7 +138,10 @@ static void parse_line(struct reader *reader, const char *at, const char *end) {
     while (at < end && kw_arg_has_whitespace(end - 1, 1)) end--;
     if (at == end || *at == '#') return;
     struct kw_arg *args = kw_user_split_rules(at, (size_t)(end - at), &count);
+    size_t errors_len = reader->errors->len;
     parse_user(reader, args, count);
+    if (reader->errors->len > errors_len && memmem(at, (size_t)(end - at), "\xc2\xa0", 2))
+        kw_str_append_text(reader->errors, "That line has a no-break space. Replace it with a normal one. ");
     kw_free(args);
 }
 

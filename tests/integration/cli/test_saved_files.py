@@ -59,6 +59,11 @@ def test_configuration_and_acl_file():
     assert_reads_all_forms("# The shop\nuser shop on >secret ~* +@all\n  # nobody else\n", lambda path: check_proxy("--aclfile", path))
 
 
+def test_no_break_space_is_named():
+    assert "no-break space" in check_proxy("--aclfile", save("user\xa0shop on".encode())).stdout
+    assert "timeout\\xc2\\xa05" in check_proxy(save("timeout\xa05".encode())).stdout
+
+
 def test_password_and_credentials_file(source):
     assert_reads_all_forms("secret\n", lambda path: assess(source, "--source-password-file", path))
     assert_reads_all_forms("# Old server\nsource-password secret\n", lambda path: assess(source, "--credentials", path))
@@ -68,6 +73,7 @@ def test_password_and_credentials_file(source):
 def test_capture():
     capture = 'OK\n1700000000.000001 [0 10.0.0.7:5000] "GET" "a"\n1700000001.000001 [0 10.0.0.7:5000] "GET" "b"\n'
     assert_reads_all_forms(capture, lambda path: run("keyway-cli", "assess", "--file", path))
+    assert "Skipped" not in run("keyway-cli", "assess", "--file", save(capture.encode() + b"  \n")).stdout
 
 
 @pytest.mark.parametrize("directive", ["tls-cert-file", "tls-key-file", "tls-ca-cert-file"])
