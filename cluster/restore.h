@@ -9,6 +9,8 @@
 #define KW_RESTORE_ADVICE                                                                                              \
     "If `keyway-cli restore` is no longer running, run it again. To serve the incomplete data instead, run "           \
     "`keyway-cli restore --abandon`."
+/* Such a proxy looks for the library this often. Any proxy then gives its requests in flight this long to finish. */
+enum { KW_RESTORE_POLL_MS = 1000, KW_RESTORE_GRACE_MS = 1000 };
 /* The ID of the backup that was restored last. */
 #define KW_RESTORED_KEY "restored"
 /* When the last complete backup was taken, in Unix seconds. */

@@ -14,7 +14,7 @@
 #include "lua/library/library.h"
 #include "lua/scripts/embedded.h"
 
-enum { PROXY_REPORT_MS = 300 /* a healthy proxy reports sooner */, REOPEN_MS = 3000, REOPEN_POLL_MS = 20 };
+enum { ROUND_TRIPS_MS = 500, REOPEN_MS = 3000, REOPEN_POLL_MS = 20 };
 
 /* Returns the record's new version, or 0. */
 static long long write_record(struct kw_cli_context *cli, const char *id) {
@@ -54,7 +54,7 @@ struct proxy_wait {
     char obstacle[256];
 };
 
-/* The service forgets a proxy that is gone. One that is only cut off from the service has found the marker by then. */
+/* The service forgets a proxy that is gone. It also forgets one that is cut off from it. */
 static bool have_proxies_stopped(struct kw_backup_shards *shards, void *ctx) {
     struct proxy_wait *wait = ctx;
     const redisReply *proxies = kw_cli_meta_query(shards->cli->meta, "PROXIES", shards->cli->command);
@@ -73,7 +73,8 @@ bool kw_restore_notice_post(struct kw_backup_shards *shards, const char *id) {
     if (!kw_backup_shards_retry(shards, mark, NULL)) return false;
     struct proxy_wait wait = {.version = write_record(shards->cli, id)};
     if (wait.version == 0) return false;
-    kw_process_pause_ms(PROXY_REPORT_MS);
+    /* The service does not list a proxy that has long been cut off from it, so that one cannot confirm anything. */
+    kw_process_pause_ms(KW_RESTORE_POLL_MS + KW_RESTORE_GRACE_MS + ROUND_TRIPS_MS);
     return kw_backup_shards_retry(shards, have_proxies_stopped, &wait);
 }
 

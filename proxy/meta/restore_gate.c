@@ -9,6 +9,7 @@
 #include "base/log.h"
 #include "cluster/nodes/primaries.h"
 #include "cluster/redis_reply.h"
+#include "cluster/restore.h"
 #include "cluster/topology/topology.h"
 #include "lua/library/library.h"
 #include "proxy/core/request.h"
@@ -17,7 +18,7 @@
 #include "proxy/meta/family_sync.h"
 #include "proxy/session/session.h"
 
-enum { GRACE_MS = 1000, DRAIN_POLL_MS = 10, FIRST_READ_MS = 200, READ_MS = 2000 };
+enum { DRAIN_POLL_MS = 10, FIRST_READ_MS = 200 };
 
 struct kw_restore_gate {
     struct kw_server *server;           /* borrowed */
@@ -100,7 +101,7 @@ static void drain(uv_timer_t *timer) {
 static void set_restoring(struct kw_restore_gate *gate, bool is_restoring) {
     if (atomic_exchange(&gate->server->is_restoring, is_restoring) != is_restoring) {
         gate->is_drained = false;
-        gate->grace_ends_ms = kw_clock_ms() + GRACE_MS;
+        gate->grace_ends_ms = kw_clock_ms() + KW_RESTORE_GRACE_MS;
         kw_server_broadcast(gate->server, update_sessions, NULL);
         if (is_restoring) {
             kw_log(KW_LOG_WARNING, "A restore has not finished, so clients get LOADING. Run `keyway-cli status`.");
@@ -145,14 +146,14 @@ static void on_read(void *ctx) {
     kw_primaries_free(gate->round);
     gate->round = NULL;
     if (gate->has_reply && !kw_family_sync_is_confirmed(gate->server)) set_restoring(gate, gate->has_marker);
-    uv_timer_start(&gate->read_timer, read_marker, gate->on_known ? FIRST_READ_MS : READ_MS, 0);
+    uv_timer_start(&gate->read_timer, read_marker, gate->on_known ? FIRST_READ_MS : KW_RESTORE_POLL_MS, 0);
 }
 
 static void read_marker(uv_timer_t *timer) {
     struct kw_restore_gate *gate = timer->data;
     KW_ASSERT(gate->topology && !gate->round);
     if (kw_family_sync_is_confirmed(gate->server)) {
-        uv_timer_start(timer, read_marker, READ_MS, 0);
+        uv_timer_start(timer, read_marker, KW_RESTORE_POLL_MS, 0);
         return;
     }
     const struct kw_control_link_auth auth = {gate->settings->cluster_username, gate->settings->cluster_password, 0};

@@ -54,13 +54,16 @@ class RestoreLoading(BackupTest):
         return proxy, wait_until(lambda: self.client(proxy), 20, "the proxy to listen")
 
     @pytest.mark.core
-    def test_reader_never_sees_partial_data(self):
-        client, replies, done = self.client(), set(), threading.Event()
+    @pytest.mark.long
+    def test_readers_never_see_partial_data(self):
+        """The second proxy cannot reach the metadata service, which does not know of it."""
+        clients = [self.client(), self.start_proxy("127.0.0.1:%d" % harness.free_port())[1]]
+        replies, done = [set(), set()], threading.Event()
 
         def read():
             while not done.is_set():
-                reply = client("MGET", *KEYS)
-                replies.update([reply.code] if isinstance(reply, ReplyError) else reply)
+                for client, seen in zip(clients, replies):
+                    seen.update(reply.code if isinstance(reply, ReplyError) else reply for reply in client.pipeline([("GET", key) for key in KEYS]))
 
         reader = threading.Thread(target=read)
         reader.start()
@@ -69,8 +72,8 @@ class RestoreLoading(BackupTest):
         finally:
             done.set()
             reader.join()
-        self.assertEqual(replies, {b"saved", "LOADING"})
-        self.assertEqual(client("GET", KEYS[0]), b"saved")
+        self.assertEqual(replies, [{b"saved", "LOADING"}] * 2)
+        self.assertEqual(clients[0]("GET", KEYS[0]), b"saved")
         self.assertEqual([node("FUNCTION", "LIST", "LIBRARYNAME", "keyway_restore") for node in self.target.primaries], [[], []])
 
     @pytest.mark.core
