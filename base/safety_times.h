@@ -169,3 +169,17 @@ _Static_assert(KW_HANDOVER_TARGET_PERMIT_MS <= KW_HANDOVER_PERMIT_MAX_MS,
 _Static_assert(2 * KW_HANDOVER_HOLD_MS < KW_HANDOVER_PAUSE_MS, "the source must outwait both holds of the target");
 _Static_assert(KW_HANDOVER_PAUSE_MS < KW_VALKEY_HANDOVER_RESUME_MS,
                "the module must act before Valkey resumes writes to slots that the target may own");
+
+/* ---- Changes of the ACL users (proxy/acl/enforcement.h) ---- */
+
+/* The interval at which a proxy reports the version of the users that it enforces. */
+#define KW_USERS_REPORT_MS 400
+/* A proxy whose main thread has not run for this long reads the users again before it serves. */
+#define KW_USERS_STALL_MS 1000
+/* It serves without that read if the metadata service does not respond for this long. */
+#define KW_USERS_CATCH_UP_MS 3000
+/* The leader stops waiting for a proxy that has not reported for this long. */
+#define KW_USERS_SILENT_MS 2000
+
+_Static_assert(KW_USERS_SILENT_MS > KW_USERS_REPORT_MS + KW_USERS_STALL_MS,
+               "a connected proxy that the leader skips must notice that it has stalled");

@@ -1,6 +1,7 @@
 /* Plugs the features into the request path (core/features.h), and orders those that share an event. */
 #include "proxy/core/features.h"
 #include "proxy/acl/auth.h"
+#include "proxy/acl/enforcement.h"
 
 #include "proxy/acl/permission.h"
 #include "proxy/clients/pause.h"
@@ -86,6 +87,8 @@ static bool try_broadcast(const struct kw_call *call) {
 }
 
 const struct kw_features kw_features = {
+    .renew_users = kw_enforcement_renew,
+
     .login_default = kw_auth_login_default,
     .allows = allows,
     .allows_stream = kw_permission_allows_stream,

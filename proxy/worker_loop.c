@@ -12,6 +12,7 @@
 #include "base/log.h"
 #include "cluster/acl/users.h"
 #include "meta/state/proxy_record.h"
+#include "proxy/acl/enforcement.h"
 #include "proxy/clients/pause.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/core/request.h"
@@ -88,6 +89,9 @@ static void on_retry(uv_timer_t *handle) {
 }
 
 static void finish_iteration(struct kw_worker *worker) {
+    /* A subscriber may have lost its permission during a stall. */
+    if (worker->users_deadline_us && KW_UNLIKELY(kw_worker_now_us(worker) >= worker->users_deadline_us))
+        kw_enforcement_renew(worker);
     for (int round = 0; round < MAX_FLUSH_ROUNDS; round++) {
         if (KW_UNLIKELY(kw_coalesce_has_work(worker))) kw_coalesce_flush(worker);
         kw_request_send_parked(worker, false);
@@ -235,6 +239,7 @@ int kw_worker_loop_start(struct kw_worker *worker, struct kw_server *server, uns
     worker->routes.node_table_size = INITIAL_NODE_TABLE_SIZE;
     worker->routes.node_table = kw_calloc(INITIAL_NODE_TABLE_SIZE, sizeof(struct kw_node *));
     worker->users = kw_server_users(server);
+    worker->users_deadline_us = server->meta_sync ? KW_CLOCK_LONG_AGO : 0;
     kw_request_parser_init(&worker->parse);
     if (uv_loop_init(&worker->loop)) return KW_EIO;
     uv_mutex_init(&worker->mailbox.lock);

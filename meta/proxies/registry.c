@@ -36,6 +36,7 @@ struct proxy_state {
     struct kw_table_node node;
     uint64_t at_ms;
     uint64_t acks[KW_PROXY_ACK_COUNT]; /* versions */
+    uint64_t enforced_ms;              /* when it last sent ENFORCED, or when this leader learned of it */
     uint64_t restore_version;          /* of the restore for which it replies LOADING, or 0 */
     uint64_t expired_version;          /* of the record whose deletion was submitted, or 0 */
     bool registered;                   /* registered with this leader; otherwise at_ms is its election */
@@ -56,7 +57,7 @@ static struct proxy_state *state_get(struct kw_api *api, const void *id, size_t 
     if (state) return state;
     state = kw_calloc(1, sizeof(*state) + len);
     memcpy(state->id, id, len);
-    state->at_ms = kw_clock_loop_ms(api->loop);
+    state->at_ms = state->enforced_ms = kw_clock_loop_ms(api->loop);
     kw_table_add(state_table(api), &state->node, state->id, len);
     return state;
 }
@@ -169,6 +170,23 @@ static void handle_proxy_alive(struct kw_api_call *call) {
     struct proxy_state *state = state_get(call->api, call->args[0].data, call->args[0].len);
     state->at_ms = kw_clock_loop_ms(call->api->loop);
     state->restore_version = restore_version;
+}
+
+/* ENFORCED id version: replies with the lowest version of the ACL users among the proxies that still report theirs. */
+static void handle_proxy_enforced(struct kw_api_call *call) {
+    struct kw_api *api = call->api;
+    struct kw_pages_table_item item;
+    uint64_t lowest, now = kw_clock_loop_ms(api->loop);
+    if (!kw_api_args_parse_u64(call, &call->args[1], &lowest) || !kw_api_call_require_leader(call)) return;
+    struct proxy_state *sender = state_get(api, call->args[0].data, call->args[0].len);
+    sender->acks[KW_PROXY_ENFORCED] = lowest;
+    sender->enforced_ms = now;
+    for (uint64_t cursor = 0; kw_pages_table_next(kw_api_table(api, KW_META_PROXIES), &cursor, &item);) {
+        const struct proxy_state *state = state_get(api, item.key, item.key_len);
+        bool is_awaited = now - state->enforced_ms < KW_USERS_SILENT_MS;
+        if (is_awaited && state->acks[KW_PROXY_ENFORCED] < lowest) lowest = state->acks[KW_PROXY_ENFORCED];
+    }
+    kw_str_resp_int(call->out, (long long)lowest);
 }
 
 /* ---- PROXIES */
@@ -327,6 +345,7 @@ static const struct kw_api_command commands[] = {
     {"keyway|proxies", 2, KW_API_READ, 0, kw_proxy_registry_reply, 0, "", "List the registered proxies."},
     {"keyway|proxy", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
     {"keyway|proxy|alive", -5, KW_API_WRITE, KW_API_NO_ID, handle_proxy_alive, 0, "<id> <version> [<version>]", "Report that a proxy is running, and the versions of its key families and of the restore that it awaits."},
+    {"keyway|proxy|enforced", 5, KW_API_WRITE, KW_API_NO_ID, handle_proxy_enforced, 0, "<id> <version>", "Report the version of the ACL users that a proxy enforces, and return the lowest version of all proxies."},
     {"keyway|proxy|fenced", 5, KW_API_WRITE, KW_API_NO_ID, handle_proxy_fenced, 0, "<id> <version>", "Report that a proxy has stopped sending commands to the primary that a failover is replacing."},
     {"keyway|proxy|promise", 4, KW_API_WRITE, 0, handle_proxy_promise, 0, "in-sync", "Record that a proxy uses 'durable in-sync', so that failovers protect such writes."},
     {"keyway|proxy|register", -8, KW_API_WRITE, 0, handle_proxy_register, 0, "<id> <address> <version> <workers> <map_version> [<settings>]", "Register a proxy or renew its registration."},

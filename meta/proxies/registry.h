@@ -6,9 +6,10 @@
 
 /* The versioned events that a proxy acknowledges. */
 enum kw_proxy_ack {
-    KW_PROXY_FENCED,  /* it no longer uses the primary that this failover replaces */
-    KW_PROXY_FLUSHED, /* it has carried out this script flush */
-    KW_PROXY_LOADED,  /* it uses the key families with this version */
+    KW_PROXY_FENCED,   /* it no longer uses the primary that this failover replaces */
+    KW_PROXY_FLUSHED,  /* it has carried out this script flush */
+    KW_PROXY_LOADED,   /* it uses the key families with this version */
+    KW_PROXY_ENFORCED, /* it enforces the ACL users with this version */
     KW_PROXY_ACK_COUNT,
 };
 

@@ -1,7 +1,7 @@
 /*
  * The ACL subcommands, except LOG. Those that only read are served from the worker's snapshot of the users. SETUSER,
  * DELUSER, LOAD and SAVE run on the main thread, in the user store (user_store.h), and the client gets its reply once
- * every worker of this proxy has applied the new rules.
+ * every worker of every proxy has applied the new rules (enforcement.h).
  */
 #include <stdlib.h>
 #include <string.h>
@@ -11,6 +11,7 @@
 #include "base/random.h"
 #include "cluster/acl/check.h"
 #include "cluster/acl/selector.h"
+#include "cluster/acl/shared_password.h"
 #include "cluster/acl/users.h"
 #include "proxy/acl/permission.h"
 #include "proxy/acl/user_store.h"
@@ -261,11 +262,17 @@ static bool has_file(struct kw_command_call *call) {
     return false;
 }
 
-/* Replaces every user, which disconnects their clients, as in Redis 7.0. */
+/*
+ * Replaces every user, which disconnects their clients, as in Redis 7.0. A file without a password for the default user
+ * keeps the stored one, because some proxies may have no `requirepass` to fall back on.
+ */
 static void load(struct kw_users_change *change, struct kw_users **users, const struct kw_acl_context *context) {
+    const struct kw_server *server = job_of(change)->job.home->server;
+    struct kw_users *previous = *users;
     struct kw_str errors = {0};
-    kw_users_unref(*users);
-    *users = kw_user_store_load_file(job_of(change)->job.home->server->aclfile, context, &errors);
+    *users = kw_user_store_load_file(server->aclfile, context, &errors);
+    if (*users && server->meta_sync) kw_shared_password_inherit((*users)->default_user, previous->default_user);
+    kw_users_unref(previous);
     if (*users) {
         kw_str_resp_simple(&change->reply, "OK");
     } else {

@@ -18,6 +18,8 @@
 #include "base/random.h"
 #include "base/resp/resp.h"
 #include "base/warning.h"
+#include "cluster/acl/shared_password.h"
+#include "proxy/acl/enforcement.h"
 #include "proxy/acl/marker.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -42,12 +44,15 @@ struct kw_user_store {
     struct kw_str at_startup;           /* owned; the configured users, as text */
     uint64_t version;                   /* of the record, as last read or written; 0 if there is none */
     struct kw_acl_marker *mark;         /* owned */
+    struct kw_enforcement *enforcement; /* owned; NULL without a metadata service */
+    char *requirepass;                  /* owned; the value that was applied last */
     uv_timer_t retry_timer;
-    bool busy;      /* a request is in flight */
-    bool stale;     /* the service may have changed since the last read */
-    bool seeding;   /* `written` holds this proxy's users, not the result of a change */
-    bool no_record; /* the last read found no users in the service */
-    bool unmarked;  /* the shards have no marker, so no users were lost */
+    bool is_password_stored; /* the settings are changing to a password that the service has already */
+    bool busy;               /* a request is in flight */
+    bool stale;              /* the service may have changed since the last read */
+    bool seeding;            /* `written` holds this proxy's users, not the result of a change */
+    bool no_record;          /* the last read found no users in the service */
+    bool unmarked;           /* the shards have no marker, so no users were lost */
     bool loss_logged, names_validated, closed;
     void (*on_ready)(void *ctx); /* NULL once the store is ready */
     void *ctx;
@@ -166,8 +171,12 @@ static void update_session(struct kw_session *session, const struct kw_users *us
     kw_session_user_set(session, user);
 }
 
-static void apply_users(struct kw_worker *worker, void *ctx) {
-    struct kw_users *users = ctx, *previous = worker->users;
+void kw_user_store_update_worker(struct kw_worker *worker, void *ctx KW_UNUSED) {
+    struct kw_users *users = kw_server_users(worker->server), *previous = worker->users;
+    if (users == previous) {
+        kw_users_unref(users);
+        return;
+    }
     /* Clients that connected before the users were final were admitted as if the default user had no rules. */
     bool has_rules =
         users->state == KW_USERS_FINAL ? !kw_users_default_is_initial(users) : !users->default_user->enabled;
@@ -194,14 +203,12 @@ static void publish(struct kw_server *server, struct kw_users *users) {
     KW_ASSERT(users != server->users);
     struct kw_users *previous = server->users;
     kw_users_inherit_quotas(users, previous);
-    uv_mutex_lock(&server->users_lock);
+    uv_mutex_lock(&server->users_guard.lock);
     server->users = users;
-    uv_mutex_unlock(&server->users_lock);
+    uv_mutex_unlock(&server->users_guard.lock);
     kw_users_unref(previous);
     if (server->meta_sync) kw_meta_sync_record_durable(server->meta_sync);
-    for (unsigned i = 0; i < server->worker_count; i++) {
-        if (!kw_mailbox_call(&server->workers[i].mailbox, apply_users, kw_users_ref(users))) kw_users_unref(users);
-    }
+    kw_server_broadcast(server, kw_user_store_update_worker, NULL);
 }
 
 static bool is_shared(const struct kw_user_store *store) {
@@ -245,10 +252,15 @@ static struct kw_users *apply_edit(struct kw_user_store *store, struct kw_users_
     return users;
 }
 
-/* Completes the first change. If `error` is not NULL, it replaces the reply. */
-static void finish(struct kw_user_store *store, const char *error) {
+static struct kw_users_change *take_first_change(struct kw_user_store *store) {
     struct kw_users_change *change = store->changes;
     store->changes = change->next;
+    return change;
+}
+
+/* Completes the first change, which is not stored. If `error` is not NULL, it replaces the reply. */
+static void finish(struct kw_user_store *store, const char *error) {
+    struct kw_users_change *change = take_first_change(store);
     if (error) {
         kw_str_clear(&change->reply);
         kw_str_resp_error(&change->reply, "%s", error);
@@ -290,6 +302,7 @@ static void start_next_read(struct kw_user_store *store) {
     }
     store->busy = true;
     store->stale = false;
+    kw_enforcement_begin_read(store->enforcement);
     int err = kw_meta_client_command(kw_meta_sync_client(store->server->meta_sync), on_read, store,
                                      "KEYWAY LINEAR SCAN users 0");
     if (err) on_read(store, err, NULL, 0);
@@ -333,6 +346,7 @@ static void adopt(struct kw_user_store *store, struct kw_users *users) {
     kw_users_unref(store->configured);
     store->configured = NULL;
     publish(store->server, users);
+    kw_enforcement_on_published(store->enforcement, store->version);
     if (store->version) kw_acl_marker_set(store->mark, !kw_users_default_is_initial(users));
     mark_ready(store);
 }
@@ -345,7 +359,8 @@ static void end_write(struct kw_user_store *store, int err, const char *error) {
     store->written = NULL;
     if (!err) adopt(store, copy_of(store, users)); /* requirepass may have changed during the write */
     kw_users_unref(users);
-    if (err != KW_ECONFLICT && !seeded) finish(store, error);
+    if (!err && !seeded) kw_enforcement_await(store->enforcement, take_first_change(store), store->version);
+    if (err && err != KW_ECONFLICT && !seeded) finish(store, error);
     if (err && err != KW_ECONFLICT && (seeded || store->closed)) {
         fail(store, error);
         return;
@@ -392,6 +407,8 @@ static bool is_customized(const struct kw_users *users) {
     return users && (users->count > 1 || !kw_users_default_is_initial(users));
 }
 
+static void compare_password(struct kw_user_store *store);
+
 /* Parses and adopts the stored users. Returns false if a newer version wrote rules that this one cannot parse. */
 static bool adopt_text(struct kw_user_store *store, const struct kw_arg *text) {
     struct kw_acl_context context = {.requirepass = store->settings->requirepass, .any_name = true, .shared = true};
@@ -401,7 +418,9 @@ static bool adopt_text(struct kw_user_store *store, const struct kw_arg *text) {
         kw_log(KW_LOG_NOTICE, "Using the ACL users from the metadata service instead of those in the configuration.");
     }
     if (users) {
+        bool is_first = store->configured != NULL;
         adopt(store, users);
+        if (is_first) compare_password(store);
     } else {
         kw_warning(
             "users", 1,
@@ -456,6 +475,7 @@ static void on_read(void *ctx, int err, const char *reply, size_t len) {
         fail(store, "ERR This proxy cannot parse the ACL users from the metadata service. Check its log.");
         return;
     }
+    kw_enforcement_end_read(store->enforcement);
     store->no_record = version == 0;
     if (store->configured && !store->unmarked) {
         kw_acl_marker_read(store->mark);
@@ -524,12 +544,25 @@ static struct kw_users *default_user_only(const struct kw_user_store *store) {
 
 /* ---- configuration */
 
-/* Stores the digest as the user's own password, because other proxies may have no requirepass to fall back on. */
-static void set_password(struct kw_users_change *change KW_UNUSED, struct kw_users **users,
-                         const struct kw_acl_context *context) {
-    bool by_requirepass = (*users)->default_user->by_requirepass;
-    kw_users_change_default(*users, "requirepass", context);
-    (*users)->default_user->by_requirepass = by_requirepass;
+/* A change of the stored passwords to those in this proxy's settings, which come from its file. */
+struct password_change {
+    struct kw_users_change change;
+    const struct kw_settings *settings; /* borrowed */
+    bool keeps_password;                /* only `requirepass-also` has changed */
+};
+
+static void edit_password(struct kw_users_change *change, struct kw_users **users,
+                          const struct kw_acl_context *context KW_UNUSED) {
+    const struct password_change *self = KW_CONTAINER_OF(change, struct password_change, change);
+    const struct kw_settings *settings = self->settings;
+    struct kw_user *user = (*users)->default_user;
+    if (user->by_requirepass) return;
+    /* A file without a password must not remove the one that protects the other proxies. */
+    if (self->keeps_password || !settings->requirepass[0]) {
+        kw_shared_password_set_also(user, settings->requirepass_also);
+    } else {
+        kw_shared_password_set(user, settings->requirepass, settings->requirepass_also);
+    }
 }
 
 static void on_password_shared(struct kw_users_change *change) {
@@ -540,20 +573,55 @@ static void on_password_shared(struct kw_users_change *change) {
                (int)change->reply.len - 3, change->reply.data + 1);
     }
     kw_str_deinit(&change->reply);
-    kw_free(change);
+    kw_free(KW_CONTAINER_OF(change, struct password_change, change));
+}
+
+/* This proxy uses the new passwords at once, even if the service is down. */
+static void share_password(struct kw_user_store *store, bool keeps_password) {
+    struct password_change *self = kw_malloc(sizeof(*self));
+    *self =
+        (struct password_change){{.edit = edit_password, .done = on_password_shared}, store->settings, keeps_password};
+    struct kw_users *users = copy_of(store, store->server->users);
+    edit_password(&self->change, &users, NULL);
+    publish(store->server, users);
+    kw_user_store_change(store, &self->change);
+}
+
+/* Runs when a starting proxy first reads the stored users. A rotation by file can restart it instead of reloading it.
+ */
+static void compare_password(struct kw_user_store *store) {
+    const struct kw_user *stored = store->server->users->default_user;
+    const struct kw_settings *settings = store->settings;
+    struct kw_arg password = kw_arg_of(settings->requirepass);
+    if (kw_shared_password_is_rotated_by(stored, settings->requirepass, settings->requirepass_also)) {
+        share_password(store, false);
+    } else if (password.len > 0 && stored->enabled && !kw_user_check_password(stored, &password, "")) {
+        kw_log(KW_LOG_WARNING, "Ignoring 'requirepass', because the metadata service has another password for all "
+                               "proxies. To use each proxy's own, run ACL SETUSER default requirepass.");
+    }
 }
 
 void kw_user_store_apply_requirepass(struct kw_user_store *store) {
-    struct kw_acl_context context = context_of(store);
-    struct kw_users *users = copy_of(store, store->server->users);
-    bool shares = is_shared(store) && !store->configured && !users->default_user->by_requirepass;
-    kw_users_change_default(users, "requirepass", &context);
-    users->default_user->by_requirepass = !shares;
-    publish(store->server, users);
-    if (!shares) return;
-    struct kw_users_change *change = kw_malloc(sizeof(*change));
-    *change = (struct kw_users_change){.edit = set_password, .done = on_password_shared};
-    kw_user_store_change(store, change);
+    bool keeps_password = strcmp(store->requirepass, store->settings->requirepass) == 0;
+    explicit_bzero(store->requirepass, strlen(store->requirepass));
+    kw_free(store->requirepass);
+    store->requirepass = kw_strdup(store->settings->requirepass);
+    if (is_shared(store) && !store->configured && !store->server->users->default_user->by_requirepass) {
+        if (!store->is_password_stored) share_password(store, keeps_password);
+    } else if (!keeps_password) {
+        struct kw_acl_context context = context_of(store);
+        struct kw_users *users = copy_of(store, store->server->users);
+        kw_users_change_default(users, "requirepass", &context);
+        publish(store->server, users);
+    }
+}
+
+int kw_user_store_set_config(struct kw_user_store *store, const struct kw_arg *argv, size_t argc,
+                             struct kw_config_error *err) {
+    store->is_password_stored = true;
+    int rc = kw_config_runtime_set_many(store->server->cfg, argv, argc, err);
+    store->is_password_stored = false;
+    return rc;
 }
 
 bool kw_user_store_describe(const struct kw_user_store *store, struct kw_str *configured, struct kw_str *current) {
@@ -636,13 +704,15 @@ struct kw_user_store *kw_user_store_new(uv_loop_t *loop, struct kw_server *serve
         return NULL;
     }
     kw_users_describe(users, KW_FORM_CONFIG, &store->at_startup);
+    store->requirepass = kw_strdup(settings->requirepass);
     store->mark = kw_acl_marker_new(loop, settings, on_mark, store);
     uv_timer_init(loop, &store->retry_timer);
     store->retry_timer.data = store;
-    uv_mutex_init(&server->users_lock);
+    uv_mutex_init(&server->users_guard.lock);
     if (is_shared(store)) {
         store->configured = users;
         store->on_ready = on_ready;
+        store->enforcement = kw_enforcement_new(loop, server);
         users = default_user_only(store);
         uv_timer_start(&store->retry_timer, on_retry_timer, 0, 0);
     }
@@ -654,14 +724,17 @@ void kw_user_store_close(struct kw_user_store *store) {
     KW_ASSERT(!store->closed);
     store->closed = true;
     kw_acl_marker_free(store->mark);
+    if (store->enforcement) kw_enforcement_close(store->enforcement);
     uv_close((uv_handle_t *)&store->retry_timer, NULL);
 }
 
 void kw_user_store_free(struct kw_user_store *store) {
     KW_ASSERT(store->closed);
     kw_str_deinit(&store->at_startup);
+    kw_free(store->enforcement);
+    kw_free(store->requirepass);
     kw_users_unref(store->configured);
     kw_users_unref(store->server->users);
-    uv_mutex_destroy(&store->server->users_lock);
+    uv_mutex_destroy(&store->server->users_guard.lock);
     kw_free(store);
 }

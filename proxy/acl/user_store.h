@@ -19,6 +19,7 @@ struct kw_user_store;
 struct kw_server;
 struct kw_settings;
 struct kw_topology;
+struct kw_worker;
 
 /*
  * Loads the initial users before the workers start. Calls `on_ready` once, later, if kw_user_store_is_ready() becomes
@@ -40,8 +41,15 @@ void kw_user_store_stop_waiting(struct kw_user_store *store);
 void kw_user_store_set_topology(struct kw_user_store *store, struct kw_topology *topology);
 /* Validates the configured rules against the nodes' command table. Exits if a rule names an unknown command. */
 void kw_user_store_validate_commands(struct kw_user_store *store);
-/* Applies a new requirepass. As in Redis, it replaces all passwords of the default user. */
+/* Applies a new requirepass or requirepass-also. As in Redis, the former replaces all of the default user's passwords.
+ */
 void kw_user_store_apply_requirepass(struct kw_user_store *store);
+/* Does kw_config_runtime_set_many() for settings whose passwords the metadata service has stored already. */
+int kw_user_store_set_config(struct kw_user_store *store, const struct kw_arg *argv, size_t argc,
+                             struct kw_config_error *err);
+
+/* Gives a worker's sessions the newest users, which may close some. Ignores `ctx`. Call on the worker's thread. */
+void kw_user_store_update_worker(struct kw_worker *worker, void *ctx);
 
 struct kw_users_change {
     struct kw_users_change *next;
@@ -50,9 +58,13 @@ struct kw_users_change {
      * Called again after a write conflict with another proxy.
      */
     void (*edit)(struct kw_users_change *change, struct kw_users **users, const struct kw_acl_context *context);
-    /* Called once, possibly inline, when `reply` is final and the new set is in the workers' mailboxes. */
+    /*
+     * Called once, possibly inline, when `reply` is final, the other proxies enforce the new set, and it is in the
+     * mailboxes of this one's workers.
+     */
     void (*done)(struct kw_users_change *change);
-    struct kw_str reply; /* owned */
+    struct kw_str reply;      /* owned */
+    uint64_t version, due_ms; /* for enforcement.c */
 };
 
 /* Queues a change. `change` is borrowed until its `done` callback runs. */

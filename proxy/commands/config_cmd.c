@@ -15,6 +15,7 @@
 #include "base/secret.h"
 #include "cluster/nodes/node_config.h"
 #include "lua/client_scripts/script.h"
+#include "proxy/acl/password_cmd.h"
 #include "proxy/acl/user_store.h"
 #include "proxy/core/executions.h"
 #include "proxy/core/server.h"
@@ -162,6 +163,11 @@ static void run_set(struct kw_server *server, const struct kw_arg *argv, size_t 
     }
 }
 
+static void set_proxy(struct kw_worker *worker, struct kw_request *req, const struct kw_args *args) {
+    if (!kw_password_cmd_try_set(worker, req, args->argv, args->argc))
+        kw_async_job_start(worker, req, args->argv, args->argc, run_set);
+}
+
 /* Copies an error reply without its '-' and CRLF. */
 static void error_text(const struct kw_request *part, char *out, size_t size) {
     size_t len = kw_outq_peek(&part->reply, out, size - 1);
@@ -201,7 +207,7 @@ static void on_stored(struct kw_async_job *job) {
     const struct kw_args *proxy_args = &((const struct set_context *)job->req->group->context)->proxy_args;
     const char *reply = job->out.data;
     if (reply[0] != '-') {
-        kw_async_job_start(job->home, job->req, proxy_args->argv, proxy_args->argc, run_set);
+        set_proxy(job->home, job->req, proxy_args);
         return;
     }
     struct kw_str out = {0};
@@ -232,7 +238,7 @@ static bool on_set_replies(struct kw_worker *worker, struct kw_request *parent) 
         return false;
     }
     if (!failed && proxy_args->argc) {
-        kw_async_job_start(worker, parent, proxy_args->argv, proxy_args->argc, run_set);
+        set_proxy(worker, parent, proxy_args);
         return false;
     }
     if (!failed) {
@@ -337,8 +343,7 @@ void kw_config_cmd_set(struct kw_command_call *call) {
     const char *down = find_failed_node(worker);
     const struct kw_arg *placeholder = find_placeholder_secret(&node_args);
     if (node_args.argc == 0) {
-        kw_async_job_start(worker, kw_request_enqueue_async(&call->session->pipeline, call->cmd), proxy_args.argv,
-                           proxy_args.argc, run_set);
+        set_proxy(worker, kw_request_enqueue_async(&call->session->pipeline, call->cmd), &proxy_args);
     } else if (proxy_args.argc && kw_settings_validate(proxy_args.argv, proxy_args.argc, &err)) {
         kw_str_resp_error(call->out, "ERR %s", err.text);
     } else if (placeholder) {

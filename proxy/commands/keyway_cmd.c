@@ -178,8 +178,7 @@ static bool check_setting(struct kw_command_call *call) {
     struct kw_config_error err;
     if (kw_secret_name(name->data, name->len)) {
         kw_str_resp_error(
-            call->out,
-            "ERR '%.*s' is a secret and cannot be stored in the metadata service. Use CONFIG SET on each proxy.",
+            call->out, "ERR '%.*s' is a secret and cannot be stored in the metadata service. Use CONFIG SET instead.",
             shown_len(name), name->data);
     } else if (kw_settings_validate(name, 2, &err)) {
         kw_str_resp_error(call->out, "ERR %s", err.text);

@@ -30,6 +30,9 @@ typedef bool kw_stage(struct kw_call *call);
 typedef void kw_command_handler(struct kw_command_call *call);
 
 struct kw_features {
+    /* ---- A client or its input has arrived after worker->users_deadline_us. This may block, and close sessions. */
+    void (*renew_users)(struct kw_worker *worker);
+
     /* ---- A command is admitted. Those with `error` write it if the command may not run. */
     bool (*login_default)(struct kw_session *session, struct kw_str *error);
     bool (*allows)(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,

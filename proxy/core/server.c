@@ -6,9 +6,9 @@
 #include "proxy/core/worker.h"
 
 struct kw_users *kw_server_users(struct kw_server *server) {
-    uv_mutex_lock(&server->users_lock);
+    uv_mutex_lock(&server->users_guard.lock);
     struct kw_users *users = kw_users_ref(server->users);
-    uv_mutex_unlock(&server->users_lock);
+    uv_mutex_unlock(&server->users_guard.lock);
     return users;
 }
 

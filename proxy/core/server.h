@@ -41,6 +41,12 @@ enum kw_in_sync_promise {
     KW_PROMISE_UNSUPPORTED, /* its leader runs version 0.1.0 */
 };
 
+/* When a worker may use the server's `users`. */
+struct kw_users_guard {
+    uv_mutex_t lock;
+    _Atomic uint64_t deadline_ms; /* see cluster/acl/freshness.h; only with a metadata service */
+};
+
 struct kw_server {
     _Atomic(struct kw_limits *) limits; /* owned; chains older versions, which workers may still read */
     struct kw_worker *workers;          /* owned array */
@@ -63,7 +69,7 @@ struct kw_server {
     const char *aclfile;                  /* borrowed; "": none */
     struct kw_user_store *user_store;     /* owned; main thread; see acl/user_store.h */
     struct kw_users *users;               /* owned reference; workers must use kw_server_users() */
-    uv_mutex_t users_lock;
+    struct kw_users_guard users_guard;
     struct kw_restart *restart;     /* owned; main thread; see restart/restart.h */
     bool handing_over;              /* a hot restart is moving the clients to a new process; main thread only */
     _Atomic bool taking_over;       /* this is the new process of a hot restart that has not finished */

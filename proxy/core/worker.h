@@ -137,8 +137,9 @@ struct kw_worker {
     struct kw_tracking_state *tracking;
     uint32_t tracking_clock; /* counts invalidations, and wraps; see tracking/reads.c */
     struct kw_monitor_state *monitor;
-    struct kw_users *users; /* see acl/user_store.h */
-    uv_timer_t unpause;     /* see clients/pause.h */
+    struct kw_users *users;     /* see acl/user_store.h */
+    uint64_t users_deadline_us; /* when they must be renewed: see acl/enforcement.h; 0: never */
+    uv_timer_t unpause;         /* see clients/pause.h */
     struct kw_worker_restart restart;
     struct kw_hot_keys hot_keys;
     struct kw_wait_queues wait_queues;

@@ -219,6 +219,7 @@ static void on_end(struct kw_stream *stream, int err) {
 static void on_read(struct kw_stream *stream, size_t len) {
     struct kw_session *session = KW_CONTAINER_OF(stream, struct kw_session, stream);
     struct kw_worker *worker = session->worker;
+    kw_session_user_renew_all(worker);
     if (session->pipeline.closing) return;
     session->last_s = kw_worker_now_s(worker);
     worker->stats.bytes_in += len;

@@ -194,6 +194,9 @@ enum kw_login_result {
     KW_LOGIN_PROTECTED, /* protected mode keeps this client from the default user; call kw_session_user_deny() */
 };
 
+/* Call before serving a client. After a stall, it waits for the current users, and may then close any session. */
+void kw_session_user_renew_all(struct kw_worker *worker);
+
 /* Logs the session in. On failure the session is unchanged, and nothing is sent or logged. */
 enum kw_login_result kw_session_user_login(struct kw_session *session, const struct kw_arg *name,
                                            const struct kw_arg *password);

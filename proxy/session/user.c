@@ -3,9 +3,11 @@
 
 #include <stdio.h>
 
+#include "base/clock.h"
 #include "base/log.h"
 #include "base/net/address.h"
 #include "cluster/acl/check.h"
+#include "proxy/core/features.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/durable.h"
@@ -69,7 +71,7 @@ static enum kw_login_result switch_user(struct kw_session *session, const struct
     return KW_LOGIN_DONE;
 }
 
-/* Checks the newest user set, because CONFIG SET requirepass returns before the workers have received it. */
+/* Checks the newest user set, because a reload changes the settings before the workers have received it. */
 enum kw_login_result kw_session_user_login(struct kw_session *session, const struct kw_arg *name,
                                            const struct kw_arg *password) {
     struct kw_server *server = session->worker->server;
@@ -121,7 +123,14 @@ void kw_session_user_deny(struct kw_session *session, struct kw_str *error) {
     kw_session_close_after_reply(session);
 }
 
+/* The loop's cached time may predate a stall, although the input does not. */
+KW_INLINE void kw_session_user_renew_all(struct kw_worker *worker) {
+    if (worker->users_deadline_us && KW_UNLIKELY(kw_clock_us() >= worker->users_deadline_us))
+        kw_features.renew_users(worker);
+}
+
 void kw_session_user_admit(struct kw_session *session) {
+    kw_session_user_renew_all(session->worker);
     bool is_denied = kw_session_user_login_default(session) == KW_LOGIN_PROTECTED;
     /* Until the users are loaded, the default user may yet turn out to have a password. */
     if (!is_denied || session->worker->users->state == KW_USERS_UNCONFIRMED) return;

@@ -6,6 +6,7 @@ Covers permission bypasses, script sandbox escapes, limits, ACL files, and users
 import hashlib
 import os
 import re
+import signal
 import subprocess
 import time
 
@@ -525,19 +526,101 @@ class SharedUsers(UsersTest):
         c.ok("ACL", "SETUSER", "default", "+@all")
         wait_until(lambda: not any(shard("FUNCTION", "LIST") for shard in self.cluster.nodes), 30)
 
-    def test_requirepass(self):
-        def accepted(proxy):
-            return [password for password in ("old", "new", "own") if self.connect(proxy)("AUTH", password) == b"OK"]
+    def test_ok_means_that_the_other_proxy_enforces_the_change(self):
+        self.user("+@all ~*")
+        ann = self.connect(self.other, "ann")
+        for _ in range(30):
+            self.admin.ok("ACL", "SETUSER", "ann", "-get")
+            self.assertError(ann("GET", "k"), NO_COMMAND)
+            self.admin.ok("ACL", "SETUSER", "ann", "+get")
+            ann.ok("GET", "k")
 
-        other_client = self.connect(self.other)
-        other_client.ok("CONFIG", "SET", "requirepass", "old", "requirepass-also", "new")
+    @pytest.mark.long
+    def test_a_frozen_proxy_enforces_the_change_when_it_returns(self):
+        self.user("+@all ~* &*")
+        writer, subscriber = (self.connect(self.other, "ann") for _ in range(2))
+        subscriber.ok("SUBSCRIBE", "news")
+        with self.other.frozen():
+            self.admin.ok("ACL", "SETUSER", "ann", "-set", "resetchannels")
+            self.admin.ok("CONFIG", "SET", "requirepass", "secret")
+            self.admin.ok("PUBLISH", "news", "confidential")
+            stranger = self.connect(self.other)
+            for c in (writer, stranger):
+                c.send(harness.encode("SET", "planted", 1))
+        self.assertError(writer.read(), NO_COMMAND)
+        self.assertClosed(subscriber)
+        self.assertError(stranger.read(), "NOAUTH")
+        self.assertEqual(self.admin("EXISTS", "planted"), 0)
+
+    def accepted(self, *proxies):
+        """Returns the passwords that all of these proxies accept. They must agree."""
+        (passwords,) = {" ".join(p for p in ("file", "old", "new") if self.connect(proxy)("AUTH", p) == b"OK") for proxy in proxies}
+        return passwords
+
+    def test_config_set_requirepass(self):
+        self.admin.ok("CONFIG", "SET", "requirepass", "old")
+        self.assertError(self.connect(self.other)("GET", "k"), "NOAUTH")
+        self.assertEqual(self.accepted(self.proxy, self.other), "old")
+        self.admin.ok("CONFIG", "SET", "requirepass", "new", "requirepass-also", "old")
+        self.assertEqual(self.accepted(self.proxy, self.other), "old new")
+        self.assertError(self.admin("CONFIG", "SET", "requirepass", "file", "timeout", "x"), "ERR")
+        self.admin.ok("CONFIG", "SET", "requirepass-also", "")
+        self.assertEqual(self.accepted(self.proxy, self.other), "new")
+
+        late, _ = self.start_from_file({"requirepass": "file"}, "new")
+        self.assertEqual(self.accepted(late), "new")
+        self.admin.ok("CONFIG", "SET", "requirepass", "")
+        self.assertEqual((self.connect(self.other)("PING"), self.accepted(late)), (b"PONG", "file"))
         self.admin.ok("ACL", "SETUSER", "default", "nopass", "-lolwut")
-        wait_until(lambda: b"-lolwut" in other_client("ACL", "LIST")[0])
-        self.assertEqual((accepted(self.proxy), accepted(self.other)), ([], ["old", "new"]))
-        self.admin.ok("ACL", "SETUSER", "default", ">own")
-        wait_until(lambda: accepted(self.other) == ["new", "own"])
-        other_client.ok("CONFIG", "SET", "requirepass", "new", "requirepass-also", "")
-        wait_until(lambda: accepted(self.proxy) == accepted(self.other) == ["new"])
+        self.assertEqual(self.accepted(late), "file")
+
+        self.meta.leader().kill()
+        self.assertError(self.admin("CONFIG", "SET", "requirepass", "old"), ("NOQUORUM", "INDOUBT"))
+        self.assertEqual(self.admin("CONFIG", "GET", "requirepass"), [b"requirepass", b""])
+
+    def start_from_file(self, passwords, accepted):
+        """Returns a proxy, and a function that replaces the passwords in its file."""
+        path, port = os.path.join(harness.temp_dir("config"), "proxy.conf"), harness.free_port()
+        settings = {"port": port, "meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "metrics-port": 0, **self.cluster.login}
+
+        def write(passwords):
+            with open(path, "w") as f:
+                f.write(harness.directive_lines({**settings, **passwords}))
+
+        write(passwords)
+        proxy = self.start_proxy({"requirepass": accepted}, argv=[path], port=port)
+        wait_until(lambda: "default" in str(self.connect(proxy, "default", accepted)("ACL", "DELUSER", "default")), 30, "the users")
+        return proxy, write
+
+    def test_rotation_by_reload(self):
+        (first, write), (second, _) = (self.start_from_file({"requirepass": "old"}, "old") for _ in range(2))
+
+        def reload(passwords, expected):
+            write(passwords)
+            first.proc.send_signal(signal.SIGHUP)
+            wait_until(lambda: [self.accepted(first), self.accepted(second)] == expected, what=str(expected))
+
+        reload({"requirepass": "file", "requirepass-also": "old"}, ["file old", "old"])
+        reload({"requirepass": "file"}, ["file", "old"])
+        self.admin.ok("CONFIG", "SET", "requirepass", "old")
+        reload({"requirepass": "new", "requirepass-also": "old"}, ["old new"] * 2)
+        reload({"requirepass": "new"}, ["new"] * 2)
+
+    def test_rotation_by_restart(self):
+        self.admin.ok("CONFIG", "SET", "requirepass", "old")
+        self.start_from_file({"requirepass": "new", "requirepass-also": "old"}, "new")
+        wait_until(lambda: self.accepted(self.other) == "old new", what="both passwords")
+        self.start_from_file({"requirepass": "new"}, "new")
+        wait_until(lambda: self.accepted(self.other) == "new", what="the end of the rotation")
+
+    def test_acl_load_keeps_the_password_of_all_proxies(self):
+        path = os.path.join(harness.temp_dir("acl"), "users.acl")
+        with open(path, "w") as f:
+            f.write("user ann on >pw +ping\n")
+        c = self.connect(self.new_proxy({"aclfile": path}))
+        self.admin.ok("CONFIG", "SET", "requirepass", "new")
+        c.ok("ACL", "LOAD")
+        self.assertEqual(self.accepted(self.proxy, self.other), "new")
 
     def test_locks(self):
         c = self.user("+@lock +set +get +del +eval ~mine* ~lock:mine*")
