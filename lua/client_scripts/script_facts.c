@@ -859,7 +859,7 @@ static void parse_block(struct parser *p) {
 /* ---- facts from each token by itself, which also hold for a text that the parser cannot follow */
 
 static unsigned add_literal(struct kw_script_facts *facts, struct kw_arg text) {
-    if (kw_arg_equals(text, KW_EVENTS_CHANNEL)) return KW_SCRIPT_NAMES_EVENTS_CHANNEL;
+    if (kw_event_markers_is_channel(text)) return KW_SCRIPT_NAMES_EVENTS_CHANNEL;
     const struct kw_command *cmd = kw_command_lookup(text.data, text.len);
     if (!cmd || memchr(text.data, '\\', text.len)) return 0;
     size_t at = 0;

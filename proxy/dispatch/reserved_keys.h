@@ -17,11 +17,12 @@
 #include "proxy/session/session.h"
 #include "proxy/settings/settings.h"
 
-#define KW_RESERVED_CHANNEL_ERROR "ERR The channel '" KW_EVENTS_CHANNEL "' is reserved for Keyway"
+#define KW_RESERVED_CHANNEL_ERROR                                                                                      \
+    "ERR The channels '" KW_EVENTS_CHANNEL "' and '" KW_BUS_CHANNEL "' are reserved for Keyway"
 
-/* A message on that channel could pass for a marker, and hide the keyspace notifications from all subscribers. */
+/* A message on those channels could pass for a marker, and hide the keyspace notifications from all subscribers. */
 static inline bool kw_reserved_keys_is_events_channel(const struct kw_arg *channel) {
-    return channel->len == strlen(KW_EVENTS_CHANNEL) && channel->data && kw_arg_equals(*channel, KW_EVENTS_CHANNEL);
+    return channel->data && kw_event_markers_is_channel(*channel);
 }
 
 /* Returns true and writes `error` if the name is reserved in database 0, regardless of the selected database. */

@@ -44,6 +44,8 @@ class StoredNames:
 
     def test_events_channel(self):
         self.assert_reserved("PUBLISH", "__keyway__:events", "- mute")
+        self.assert_reserved("PUBLISH", "__keyway__:events:bus", "- unlinked")
+        self.assert_reserved("EVAL", "redis.call('PUBLISH', ARGV[1], '- unlinked')", 0, "__keyway__:events:bus")
         self.assert_reserved("EVAL", "return redis.call('PUBLISH', '__keyway__:events', '- mute')", 0)
         self.assert_reserved("EVAL", "redis.call('PUBLISH', ARGV[1], '- mute')", 0, "__keyway__:events")
 
