@@ -17,7 +17,7 @@ from cost import ALLOWED, ALLOWED_ELSEWHERE, DEPENDS, differences, check_cost, l
 
 pytestmark = [pytest.mark.optimized, pytest.mark.release_only]
 
-# A worker's timer wakes its event loop ten times per second. Idle clients must cause no other system calls.
+# A worker's timer wakes its event loop ten times per second. Idle clients must cause no system calls of their own.
 TIMER_WAKEUPS_PER_SECOND = 10
 # The commands that each kind of idle client sends before it goes idle.
 IDLE = (
@@ -26,7 +26,9 @@ IDLE = (
     [("WATCH", "key:1")],
     [("MULTI",), ("GET", "key:1")],
 )
-BLOCKED = (("BLPOP", "nothing", 0), ("XREAD", "BLOCK", 60000, "STREAMS", "no stream", "$"))
+READ, POP = ("XREAD", "BLOCK", 60000, "STREAMS", "no stream", "$"), ("BLPOP", "nothing", 0)
+# While any pop is blocked on a node, a worker pings it five times per second: see kw_rtt_probe_flush().
+PROBE_CALLS_PER_SECOND = 10
 
 
 class Cost(harness.ProxyTest):
@@ -81,33 +83,38 @@ class SystemCalls(Cost):
     METER = cost_meter.SystemCalls
 
     # Counts the system calls in one idle second.
-    def check_idle(self):
+    def check_idle(self, probe_calls=0):
         start = time.monotonic()
         self.proxy.begin()
         time.sleep(1)
         counts = self.proxy.take()
         spent = time.monotonic() - start  # more than a second on a busy host
         text = "system calls of a quiet second: %s" % self.proxy.names
-        self.assertEqual([counts[kind] for kind in ("read", "write", "other")], [0, 0, 0], text)
-        self.assertLessEqual(counts["poll"], TIMER_WAKEUPS_PER_SECOND * spent + 2, text)
+        self.assertLessEqual(max(counts["read"], counts["write"]), probe_calls * (spent + 0.2), text)
+        self.assertEqual(counts["other"], 0, text)
+        self.assertLessEqual(counts["poll"], (TIMER_WAKEUPS_PER_SECOND + probe_calls) * (spent + 0.2), text)
+
+    def block(self, command, total):
+        for _ in range(10):
+            self.client().send(harness.encode(*command))
+        # The proxy counts a client as blocked before its backend connection has logged in, so query the nodes.
+        # The setup of such a connection ends with one empty command (base/resp/wake.h), which stays in the query buffer.
+        harness.wait_until(
+            lambda: sum(b" flags=b " in row and b" qbuf=4 " in row for node in self.cluster.nodes for row in node("CLIENT", "LIST").splitlines()) == total,
+            20,
+            "the clients to block on the nodes",
+        )
+        self.client().ok("GET", "key:1")  # the proxy has read all earlier replies by now
 
     def test_idle_clients_cost_nothing(self):
         self.check_idle()
         for commands in IDLE:
             for _ in range(10):
                 self.client().pipeline(commands)
-        for commands in BLOCKED:
-            for _ in range(10):
-                self.client().send(harness.encode(*commands))
-        # The proxy counts a client as blocked before its backend connection has logged in, so query the nodes.
-        # The setup of such a connection ends with one empty command (base/resp/wake.h), which stays in the query buffer.
-        harness.wait_until(
-            lambda: sum(b" flags=b " in row and b" qbuf=4 " in row for node in self.cluster.nodes for row in node("CLIENT", "LIST").splitlines()) == 10 * len(BLOCKED),
-            20,
-            "the clients to block on the nodes",
-        )
-        self.client().ok("GET", "key:1")  # the proxy has read all earlier replies by now
+        self.block(READ, 10)
         self.check_idle()
+        self.block(POP, 20)
+        self.check_idle(PROBE_CALLS_PER_SECOND)
 
 
 class BaselineComparison(harness.unittest.TestCase):
