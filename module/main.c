@@ -277,10 +277,10 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv KW_UNUSED, int argc
     kw_field_expiry_init(context);
     kw_creation_log_restart();
     kw_filter_init();
-    kw_step_server_init(&(struct kw_step_features){kw_module_families_block, kw_module_families_hide,
-                                                   kw_family_move_count_hidden, kw_module_families_update,
-                                                   kw_module_families_client_name, kw_module_families_patterns,
-                                                   kw_module_wait_queue_admit_call, kw_module_wait_queue_exists});
+    kw_step_server_init(&(struct kw_step_features){
+        kw_module_families_block, kw_module_families_hide, kw_family_move_count_hidden, kw_module_families_update,
+        kw_module_families_client_name, kw_module_families_patterns, kw_module_wait_queue_admit_call,
+        kw_module_wait_queue_exists, kw_module_wait_queue_owes_element});
     /* Without the implicit signal, suspending an expiration leaves WATCH and client tracking alone. */
     int options = RM_OPTION_NO_IMPLICIT_SIGNAL | RM_OPTION_ASYNC_LOAD;
     if (!kw_handover_guard_init(context, &options)) return RM_ERROR;

@@ -321,7 +321,7 @@ static KW_INLINE enum verdict check_family_names(struct kw_filter_request *r) {
 
 /* Blocks a command that could remove an element before a client that waits in a proxy has popped it. */
 static KW_INLINE enum verdict hold_trims(struct kw_filter_request *r) {
-    if (!kw_module_wait_queue_count || r->is_blocked || r->overtakes) return PASS;
+    if (!kw_module_wait_queue_filled || r->is_blocked || r->overtakes) return PASS;
     int slot = kw_module_wait_queue_filter(r->command, r->name);
     if (slot == KW_NO_SLOT) return PASS;
     r->is_blocked = true;

@@ -18,6 +18,7 @@
 #include "module/lib/key.h"
 #include "module/server/argument.h"
 #include "module/server/call.h"
+#include "module/server/catalog.h"
 #include "module/server/clock.h"
 #include "module/server/context.h"
 #include "module/txn/node/lock_index.h"
@@ -25,13 +26,10 @@
 
 enum { BUCKETS = 1024, TICKET_BUCKETS = 16384, HISTORY_US = 5 * 1000 * 1000 };
 enum { SILENT_US = 2 * 1000 * 1000, CLOCK_STEP_MAX_US = 500 * 1000 };
-enum {
-    HOLD_US = 500 * 1000,         /* the longest that trims wait for one ticket */
-    TRIMMED_US = 5 * 1000 * 1000, /* after a trim, scripts on the key are expected to trim it too */
-};
+enum { HOLD_US = SILENT_US }; /* the longest that trims wait for one ticket */
 
 struct queue {
-    LIST_ENTRY(queue) link;
+    LIST_ENTRY(queue) link, filled_link;
     TAILQ_HEAD(, entry) entries; /* oldest first */
     long long wanted;            /* by all entries */
     size_t blocked;              /* entries with a connection that waits for its turn */
@@ -40,7 +38,7 @@ struct queue {
     uint64_t last_serial;        /* of the newest entry */
     uint64_t empty_serial;       /* last_serial when the key was last seen to be missing */
     uint64_t held_until_us;      /* by clock_us: when trims stop waiting for `awaited`; 0 if none has waited */
-    uint64_t trimmed_until_us;   /* by clock_us: until when scripts count as trims */
+    bool is_filled;              /* it is in `filled` */
     rm_string *key;
 };
 
@@ -72,15 +70,16 @@ struct history {
     rm_string *key;
 };
 
-size_t kw_module_wait_queue_count;
+size_t kw_module_wait_queue_filled;
 
 /* The first two are indexed by a hash of the key. */
 static LIST_HEAD(, queue) queues[BUCKETS];
 static LIST_HEAD(, history) histories[BUCKETS];
 static LIST_HEAD(, owner) owners[BUCKETS];
 static LIST_HEAD(, entry) tickets[TICKET_BUCKETS];
-static uint64_t clock_us; /* stands still while the node is stalled, so that its own silence does not count */
-static size_t history_count;
+static LIST_HEAD(, queue) filled; /* those whose key may have elements for a ticket: see owes_element() */
+static uint64_t clock_us;         /* stands still while the node is stalled, so that its own silence does not count */
+static size_t queue_count, history_count;
 static uint64_t last_version;
 static bool is_popping; /* the step's current command is LMPOP or ZMPOP */
 
@@ -89,7 +88,7 @@ static size_t hash_of(struct kw_text key) {
 }
 
 static struct queue *find_queue(struct kw_text key) {
-    struct queue *q = kw_module_wait_queue_count ? LIST_FIRST(&queues[hash_of(key)]) : NULL;
+    struct queue *q = queue_count ? LIST_FIRST(&queues[hash_of(key)]) : NULL;
     while (q && !kw_text_equals(kw_text_of(q->key), key)) q = LIST_NEXT(q, link);
     return q;
 }
@@ -104,6 +103,24 @@ static struct entry *find_entry(const struct queue *q, uint64_t ticket) {
     struct entry *e = LIST_FIRST(&tickets[ticket % TICKET_BUCKETS]);
     while (e && (e->queue != q || e->ticket != ticket)) e = LIST_NEXT(e, by_ticket);
     return e;
+}
+
+static void set_filled(struct queue *q, bool is_filled) {
+    if (q->is_filled == is_filled) return;
+    q->is_filled = is_filled;
+    if (is_filled) {
+        LIST_INSERT_HEAD(&filled, q, filled_link);
+        kw_module_wait_queue_filled++;
+    } else {
+        LIST_REMOVE(q, filled_link);
+        kw_module_wait_queue_filled--;
+    }
+}
+
+static void note_empty(struct queue *q) {
+    q->empty_serial = q->last_serial;
+    q->held_until_us = 0;
+    set_filled(q, false);
 }
 
 static void disown(struct entry *e) {
@@ -146,15 +163,16 @@ static void settle(struct queue *q) {
             break;
     }
     if (TAILQ_FIRST(&q->entries) || q->passing > 0) return;
-    KW_MODULE_ASSERT(q->wanted == 0 && q->blocked == 0 && kw_module_wait_queue_count > 0);
+    KW_MODULE_ASSERT(q->wanted == 0 && q->blocked == 0 && queue_count > 0);
+    set_filled(q, false);
     LIST_REMOVE(q, link);
-    kw_module_wait_queue_count--;
+    queue_count--;
     rm.FreeString(NULL, q->key);
     rm.Free(q);
 }
 
 static void settle_all(void) {
-    for (size_t i = 0; i < BUCKETS && kw_module_wait_queue_count > 0; i++) {
+    for (size_t i = 0; i < BUCKETS && queue_count > 0; i++) {
         for (struct queue *q = LIST_FIRST(&queues[i]), *next; q; q = next) {
             next = LIST_NEXT(q, link);
             settle(q);
@@ -173,7 +191,7 @@ static struct queue *join_queue(uint64_t client_id, uint64_t ticket, struct kw_t
         TAILQ_INIT(&q->entries);
         q->key = kw_string_new(key);
         LIST_INSERT_HEAD(&queues[hash_of(key)], q, link);
-        kw_module_wait_queue_count++;
+        queue_count++;
     }
     struct entry *e = find_entry(q, ticket);
     if (e) {
@@ -301,9 +319,9 @@ static size_t length_of(rm_context *context, rm_string *name) {
     return length ? length : 1;
 }
 
-static int on_key_event(rm_context *context, int type, const char *event, rm_string *key) {
+static void update_history(rm_context *context, int type, rm_string *key) {
     struct history *h = find_history(kw_text_of(key));
-    if (!h || rm.GetSelectedDb(context) != 0 || strcmp(event, "expire") == 0) return RM_OK;
+    if (!h) return;
     bool may_be_transaction = kw_server_call_is_running ? !is_popping : kw_step_server_is_in_hop;
     if (may_be_transaction || !(type & (RM_ON_LIST | RM_ON_ZSET))) {
         remove_history(h);
@@ -314,7 +332,33 @@ static int on_key_event(rm_context *context, int type, const char *event, rm_str
         if (h->newest > last_version) last_version = h->newest;
         h->length = length;
     }
+}
+
+static bool holds_elements(rm_context *context, rm_string *name) {
+    rm_key *key = rm.OpenKey(context, name, RM_OPEN_READ | RM_OPEN_NO_TOUCH | RM_OPEN_NO_EVENT | RM_OPEN_NO_STATS);
+    if (!key) return false;
+    int type = rm.KeyType(key);
+    rm.CloseKey(key);
+    return type == RM_TYPE_LIST || type == RM_TYPE_ZSET;
+}
+
+static int on_key_event(rm_context *context, int type, const char *event, rm_string *key) {
+    if (!(queue_count || history_count) || rm.GetSelectedDb(context) != 0 || strcmp(event, "expire") == 0) return RM_OK;
+    update_history(context, type, key);
+    struct queue *q = find_queue(kw_text_of(key));
+    if (q && kw_lock_index_is_removal_event(type, event))
+        note_empty(q);
+    else if (q && (type & (RM_ON_LIST | RM_ON_ZSET) || holds_elements(context, key)))
+        set_filled(q, true);
     return RM_OK;
+}
+
+/* The events slow down every write to a list or a sorted set, so a node subscribes only at its first ticket. */
+static bool subscribe(void) {
+    static bool is_subscribed;
+    int types = RM_ON_GENERIC | RM_ON_LIST | RM_ON_ZSET | RM_ON_EXPIRED | RM_ON_EVICTED;
+    if (!is_subscribed) is_subscribed = rm.SubscribeToKeyspaceEvents(kw_context, types, on_key_event) == RM_OK;
+    return is_subscribed;
 }
 
 /*
@@ -322,11 +366,7 @@ static int on_key_event(rm_context *context, int type, const char *event, rm_str
  * is deleted or replaced, when a step writes to it except with LMPOP or ZMPOP, or after a few seconds without a peek.
  */
 static uint64_t version_of(struct kw_text key, size_t length) {
-    /* The events slow down every write to a list or a sorted set, so a node subscribes only at its first peek. */
-    static bool is_subscribed;
-    int types = RM_ON_GENERIC | RM_ON_LIST | RM_ON_ZSET | RM_ON_EXPIRED | RM_ON_EVICTED;
-    if (!is_subscribed) is_subscribed = rm.SubscribeToKeyspaceEvents(kw_context, types, on_key_event) == RM_OK;
-    if (!is_subscribed || length == 0) return 0;
+    if (!subscribe() || length == 0) return 0;
     /* The clock keeps a version from matching on the next owner of the slot. */
     if (!last_version) last_version = (uint64_t)rm.Milliseconds() << 20;
     struct history *h = find_history(key);
@@ -368,17 +408,27 @@ bool kw_module_wait_queue_admit_call(struct kw_text_list *argv) {
 
 /* ---- Trims */
 
-static bool is_deletion(struct kw_text name) {
-    return kw_text_is(name, "del") || kw_text_is(name, "unlink");
-}
-
-static bool is_trim(struct kw_text name) {
-    return kw_text_is(name, "ltrim") || kw_text_is(name, "zremrangebyrank") || kw_text_is(name, "zremrangebyscore") ||
-           kw_text_is(name, "zremrangebylex");
+static bool is_one_of(struct kw_text name, const char *const *names, size_t count) {
+    for (size_t i = 0; i < count; i++)
+        if (kw_text_is(name, names[i])) return true;
+    return false;
 }
 
 static bool is_script(struct kw_text name) {
     return kw_text_is(name, "evalsha") || kw_text_is(name, "eval") || kw_text_is(name, "fcall");
+}
+
+/* Any write may remove an element, unless it is known not to. Blocking pops take their turn in the queue instead. */
+static bool may_remove(rm_command *command, struct kw_text name) {
+    static const char *const harmless[] = {"lpush",   "rpush",    "lpushx",   "rpushx", "linsert",   "zadd",
+                                           "zincrby", "geoadd",   "persist",  "blpop",  "brpop",     "blmove",
+                                           "blmpop",  "bzpopmin", "bzpopmax", "bzmpop", "brpoplpush"};
+    uint64_t ttl;
+    if (is_one_of(name, harmless, KW_ARRAY_LEN(harmless))) return false;
+    if ((kw_text_is(name, "expire") || kw_text_is(name, "pexpire")) && rm.CommandFilterArgsCount(command) > 2)
+        return !kw_text_to_number(kw_argument(command, 2), INT64_MAX, &ttl) || ttl == 0;
+    const struct kw_server_command *info = kw_server_catalog_find_at(command, 0);
+    return info && info->writes && !info->is_own;
 }
 
 /* An ordinary lookup could expire the key, and the filter cannot replicate that. */
@@ -394,12 +444,15 @@ static bool key_exists(struct kw_text key) {
  * With a backlog, there are always some on their way to the node, and a trim would wait until the backlog is gone.
  */
 static bool owes_element(struct queue *q) {
-    if (!q->awaited) return false;
-    if (!key_exists(kw_text_of(q->key))) {
-        q->empty_serial = q->last_serial;
+    if (!q || !q->is_filled) return false;
+    if (!q->awaited || q->awaited->serial > q->empty_serial) {
+        set_filled(q, false);
         return false;
     }
-    if (q->awaited->serial > q->empty_serial) return false;
+    if (!key_exists(kw_text_of(q->key))) { /* a flush has no keyspace events */
+        note_empty(q);
+        return false;
+    }
     if (!q->held_until_us) q->held_until_us = clock_us + HOLD_US;
     if (clock_us < q->held_until_us) return true;
     /* A proxy is frozen, or its client cannot pop this type. Giving up on all tickets limits that to one delay. */
@@ -408,31 +461,32 @@ static bool owes_element(struct queue *q) {
     return false;
 }
 
-int kw_module_wait_queue_filter(rm_command *command, struct kw_text name) {
-    int argc = rm.CommandFilterArgsCount(command), first = 1, end;
-    bool removes = true;
+bool kw_module_wait_queue_owes_element(struct kw_text key) {
+    return kw_module_wait_queue_filled && owes_element(find_queue(key));
+}
+
+/* A script cannot be rejected halfway, and it can compute the name of any key in its slot. */
+static int hold_script(rm_command *command) {
     uint64_t key_count;
-    if (argc < 2) return KW_NO_SLOT;
-    if (is_trim(name)) {
-        end = 2;
-    } else if (is_deletion(name)) {
-        end = argc;
-    } else if (is_script(name) && argc > 3 &&
-               kw_text_to_number(kw_argument(command, 2), (uint64_t)argc - 3, &key_count)) {
-        removes = false;
-        first = 3;
-        end = first + (int)key_count;
-    } else {
+    if (rm.CommandFilterArgsCount(command) < 4 || !kw_text_to_number(kw_argument(command, 2), INT32_MAX, &key_count) ||
+        key_count == 0)
         return KW_NO_SLOT;
+    int slot = kw_key_slot(kw_argument(command, 3));
+    for (struct queue *q = LIST_FIRST(&filled), *next; q; q = next) {
+        next = LIST_NEXT(q, filled_link);
+        if (kw_key_slot(kw_text_of(q->key)) == slot && owes_element(q)) return slot;
     }
-    for (int i = first; i < end; i++) {
+    return KW_NO_SLOT;
+}
+
+int kw_module_wait_queue_filter(rm_command *command, struct kw_text name) {
+    if (kw_context_is_busy() || kw_context_is_replica() || kw_step_server_is_in_hop) return KW_NO_SLOT;
+    if (is_script(name)) return hold_script(command);
+    int argc = rm.CommandFilterArgsCount(command), last_key = kw_server_catalog_last_written_key(name);
+    for (int i = 1; i < argc && i <= last_key; i++) {
         struct kw_text key = kw_argument(command, i);
         struct queue *q = find_queue(key);
-        if (!q) continue;
-        if (removes) q->trimmed_until_us = clock_us + TRIMMED_US;
-        /* Half of a script has run by the time of its trim, so the next script must wait instead. */
-        bool can_reject = !kw_context_is_busy() && !kw_context_is_replica() && !kw_step_server_is_in_hop;
-        if (can_reject && clock_us < q->trimmed_until_us && owes_element(q)) return kw_key_slot(key);
+        if (q && q->is_filled && may_remove(command, name) && owes_element(q)) return kw_key_slot(key);
     }
     return KW_NO_SLOT;
 }
@@ -463,7 +517,7 @@ int kw_module_wait_queue_command(rm_context *context, rm_string **argv, int argc
     for (int i = 3 + joins; i < argc; i++) {
         if (joins) {
             struct queue *q = join_queue(client_id, ticket, kw_text_of(argv[i]), (uint32_t)wanted);
-            if (length_of(context, argv[i]) == 0) q->empty_serial = q->last_serial;
+            if (subscribe() && length_of(context, argv[i]) == 0) note_empty(q);
         } else {
             leave_queue(ticket, kw_text_of(argv[i]));
         }

@@ -4,15 +4,17 @@
 #include "module/lib/text.h"
 #include "module/server/api.h"
 
-/* The number of queues. Read-only outside of wait_queue.c. */
-extern size_t kw_module_wait_queue_count;
+/* The number of keys that may have an element for a ticket. Read-only outside of wait_queue.c. */
+extern size_t kw_module_wait_queue_filled;
 
 rm_command_fn kw_module_wait_queue_command;
 /*
- * Call from the filter for each command while any queue exists. Returns a key's slot if the command must be rejected
+ * Call from the filter for each command while that is not 0. Returns a key's slot if the command must be rejected
  * because it could remove an element that a waiting client is about to pop. Otherwise, returns KW_NO_SLOT.
  */
 int kw_module_wait_queue_filter(rm_command *command, struct kw_text name);
+/* Returns true if a waiting client is about to pop an element of the key. */
+bool kw_module_wait_queue_owes_element(struct kw_text key);
 bool kw_module_wait_queue_exists(struct kw_text key);
 /* Call from the server's periodic timer. */
 void kw_module_wait_queue_tick(void);

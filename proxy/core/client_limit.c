@@ -57,6 +57,10 @@ bool kw_client_limit_allows(const struct kw_client_limit *limit, size_t clients,
     return (long long)clients < atomic_load(&limit->clients) && fd < atomic_load(&limit->client_fd_limit);
 }
 
+bool kw_client_limit_has_plenty(const struct kw_client_limit *limit, int open_fd) {
+    return kw_descriptors_next(open_fd) < atomic_load(&limit->client_fd_limit) / 2;
+}
+
 bool kw_client_limit_allows_link(struct kw_server *server, int open_fd) {
     if (kw_descriptors_next(open_fd) < atomic_load(&server->client_limit.link_fd_limit)) return true;
     kw_warning(

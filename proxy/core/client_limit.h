@@ -29,6 +29,9 @@ int kw_client_limit_set(struct kw_client_limit *limit, const struct kw_settings 
 /* Returns true if a new client on descriptor `fd` fits in addition to `clients` others. Thread-safe. */
 bool kw_client_limit_allows(const struct kw_client_limit *limit, size_t clients, int fd);
 
+/* Returns true if at most half of the descriptors are in use. `open_fd` is any open descriptor. Thread-safe. */
+bool kw_client_limit_has_plenty(const struct kw_client_limit *limit, int open_fd);
+
 /*
  * Returns true if a descriptor is free for another private link, or logs a warning. `open_fd` is any open descriptor.
  */

@@ -38,7 +38,7 @@
 #include "proxy/upstream/link_internal.h"
 
 enum {
-    ADMITTED_MAX = 16,      /* also the most pops that a worker makes from a backlog in one round trip */
+    ADMITTED_MIN = 16,      /* however short connections are; then also the most pops per worker and round trip */
     TURN_US = 250 * 1000,   /* a command may wait this long for its turn, because canceling it costs a connection */
     REJOIN_US = 500 * 1000, /* between signs of life to the module, and after it has rejected a ticket */
 };
@@ -51,6 +51,7 @@ struct kw_waiter {
     struct kw_request *req; /* borrowed; NULL if it has left during a lookup */
     enum waiter_state state;
     unsigned lookups; /* of `$`, in flight */
+    bool is_blocked;  /* its TAGGED command has been seen to block, so the node keeps its position */
     bool has_joined;  /* queue->link holds its ticket */
     uint64_t ticket;
     uint64_t sent_us, turn_us; /* when it was last sent, and when it then got its turn, or 0 */
@@ -60,7 +61,7 @@ struct kw_waiter {
 struct queue {
     struct kw_table_node node;
     struct kw_worker *worker;
-    TAILQ_HEAD(, kw_waiter) admitted, asleep; /* oldest first; there are sleepers only if `admitted` is full */
+    TAILQ_HEAD(, kw_waiter) admitted, asleep; /* oldest first; there are sleepers only if ADMITTED_MIN are admitted */
     unsigned admitted_count;
     unsigned slot;
     bool is_ordered;
@@ -143,8 +144,10 @@ static void join(struct queue *queue, struct kw_waiter *first) {
         queue->join_us = now_us(queue) + REJOIN_US;
         first = TAILQ_FIRST(&queue->asleep);
     }
-    TAILQ_FOREACH(waiter, &queue->admitted, entry) {
-        if (!waiter->has_joined && waiter->state != PASSED) set_joined(waiter, true);
+    if (first == TAILQ_FIRST(&queue->asleep)) {
+        TAILQ_FOREACH(waiter, &queue->admitted, entry) {
+            if (!waiter->has_joined && waiter->state != PASSED && !waiter->is_blocked) set_joined(waiter, true);
+        }
     }
     for (waiter = first; waiter; waiter = TAILQ_NEXT(waiter, entry)) set_joined(waiter, true);
 }
@@ -156,8 +159,21 @@ bool kw_wait_queue_has_ticket(const struct kw_request *req) {
 
 /* ---- Entering and leaving */
 
+static bool has_room(const struct queue *queue) {
+    if (queue->admitted_count < ADMITTED_MIN) return true;
+    struct kw_node *node = kw_worker_owner(queue->worker, queue->slot);
+    return node && kw_link_pool_has_plenty(node);
+}
+
+/* Returns true if a parked client must sleep again. After a failover, the new node may have less room than the old. */
+static bool is_surplus(const struct kw_waiter *waiter) {
+    const struct queue *queue = waiter->queue;
+    if (!queue || waiter->state == ASLEEP || queue->admitted_count <= ADMITTED_MIN) return false;
+    const struct kw_node *node = kw_worker_owner(queue->worker, queue->slot);
+    return !node || node->failed || !node->refusal.has_plenty;
+}
+
 static void add_admitted(struct queue *queue, struct kw_waiter *waiter) {
-    KW_ASSERT(queue->admitted_count < ADMITTED_MAX);
     TAILQ_INSERT_TAIL(&queue->admitted, waiter, entry);
     queue->admitted_count++;
     waiter->state = ADMITTED;
@@ -209,7 +225,7 @@ static void enter(struct kw_worker *worker, struct kw_waiter *waiter) {
     struct queue *queue = queue_of(worker, req);
     if (!queue) {
         waiter->state = PASSED;
-    } else if (queue->admitted_count < ADMITTED_MAX) {
+    } else if (TAILQ_EMPTY(&queue->asleep) && has_room(queue)) {
         waiter->queue = queue;
         add_admitted(queue, waiter);
     } else {
@@ -229,6 +245,10 @@ bool kw_wait_queue_admit(struct kw_request *req) {
     KW_ASSERT(req->state == KW_REQ_PARKED && kw_request_is_blocking(req));
     struct kw_pipeline *pipeline = req->pipeline;
     struct kw_worker *worker = pipeline->worker;
+    if (pipeline->waiter && is_surplus(pipeline->waiter)) {
+        kw_wait_queue_leave(pipeline, req);
+        if (req->blocking.place) kw_blocking_order_leave(req);
+    }
     if (!pipeline->waiter) {
         if (!worker->wait_queues.last_ticket) worker->wait_queues.last_ticket = kw_random_u64() >> 2;
         pipeline->waiter = kw_malloc(sizeof(*pipeline->waiter));
@@ -258,22 +278,25 @@ static uint64_t stranded_since_us(const struct kw_waiter *waiter) {
     return waiter->req->start_us > waiter->queue->alive_us ? waiter->req->start_us : waiter->queue->alive_us;
 }
 
-static void admit_next(struct queue *queue) {
+/* Returns false if there is no sleeper, or no room for one. */
+static bool admit_next(struct queue *queue) {
     struct kw_waiter *next = TAILQ_FIRST(&queue->asleep);
-    if (next) {
-        KW_ASSERT(next->state == ASLEEP);
-        next->req->blocking.has_blocked |= kw_wait_queue_is_blocked(next->req->pipeline);
-        TAILQ_REMOVE(&queue->asleep, next, entry);
-        add_admitted(queue, next);
-        (void)has_moved_key(next->req);
-        next->req->start_us = stranded_since_us(next);
-        kw_order_queue_set_asleep(next->req->pipeline, false);
-    } else if (queue->admitted_count == 0) {
-        if (queue->link) kw_link_pool_put_private(queue->link);
-        kw_table_remove(&queue->worker->wait_queues.by_name, &queue->node);
-        kw_str_deinit(&queue->keys);
-        kw_free(queue);
-    }
+    if (!next || !has_room(queue)) return false;
+    KW_ASSERT(next->state == ASLEEP);
+    next->req->blocking.has_blocked |= kw_wait_queue_is_blocked(next->req->pipeline);
+    TAILQ_REMOVE(&queue->asleep, next, entry);
+    add_admitted(queue, next);
+    (void)has_moved_key(next->req);
+    next->req->start_us = stranded_since_us(next);
+    kw_order_queue_set_asleep(next->req->pipeline, false);
+    return true;
+}
+
+static void free_queue(struct queue *queue) {
+    if (queue->link) kw_link_pool_put_private(queue->link);
+    kw_table_remove(&queue->worker->wait_queues.by_name, &queue->node);
+    kw_str_deinit(&queue->keys);
+    kw_free(queue);
 }
 
 void kw_wait_queue_leave(struct kw_pipeline *pipeline, const struct kw_request *req) {
@@ -295,7 +318,7 @@ void kw_wait_queue_leave(struct kw_pipeline *pipeline, const struct kw_request *
         TAILQ_REMOVE(&queue->admitted, waiter, entry);
         KW_ASSERT(queue->admitted_count > 0);
         queue->admitted_count--;
-        admit_next(queue);
+        if (!admit_next(queue) && queue->admitted_count == 0) free_queue(queue);
     }
     if (!waiter->lookups) kw_free(waiter);
 }
@@ -318,6 +341,7 @@ static void on_turn(struct kw_link *link, struct kw_request *turn KW_UNUSED, con
     req->start_us += waiter->turn_us - req->attempt.sent_us;
     req->attempt.sent_us = waiter->turn_us;
     pass(waiter);
+    (void)admit_next(waiter->queue); /* this paces the new connections */
     if (!is_error && (text[0] == '+' || text[0] == '-')) return;
     /* This CLIENT UNBLOCK was meant for the command, which has started now. */
     req->blocking.unblocked_silently = true;
@@ -337,6 +361,7 @@ int kw_wait_queue_prepare(struct kw_link *link, struct kw_request *req) {
     enum kw_module_state module = queue->is_ordered ? kw_key_locks_expected(link) : KW_MODULE_ABSENT;
     waiter->sent_us = now_us(queue);
     waiter->turn_us = waiter->overdue_us = 0;
+    waiter->is_blocked = false;
     if (waiter->state != ADMITTED || (module == KW_MODULE_ABSENT && !queue->is_contended)) {
         pass(waiter);
         return 0;
@@ -428,8 +453,12 @@ static void tick_admitted(struct queue *queue, struct kw_waiter *waiter) {
     if (kw_rtt_probe_silence_us(req->attempt.link->node, now) < kw_request_timeout_us(queue->worker))
         queue->alive_us = now;
     if (!waiter->overdue_us && now - waiter->sent_us >= KW_BLOCKED_US) waiter->overdue_us = now;
-    if (waiter->overdue_us && waiter->overdue_us <= queue->checked_us && queue->blocked_us < queue->checked_us)
-        queue->blocked_us = queue->checked_us;
+    bool has_blocked = waiter->overdue_us && waiter->overdue_us <= queue->checked_us;
+    if (has_blocked && queue->blocked_us < queue->checked_us) queue->blocked_us = queue->checked_us;
+    if (has_blocked && waiter->state == TAGGED && queue->admitted_count > ADMITTED_MIN) {
+        waiter->is_blocked = true;
+        if (waiter->has_joined) set_joined(waiter, false); /* later clients need not wait until it is served */
+    }
     bool awaits_turn = kw_wait_queue_awaits_turn(req->attempt.link);
     if (awaits_turn && req->blocking.place) kw_blocking_order_leave(req);
     /* The node starts the command's timeout only at its turn. */
@@ -459,20 +488,23 @@ static void tick_sleeper(struct queue *queue, struct kw_waiter *waiter) {
 
 static void tick_queue(struct queue *queue) {
     struct kw_waiter *waiter, *next;
-    bool is_overdue = false, has_new_sleeper = false;
+    struct kw_node *node = kw_worker_owner(queue->worker, queue->slot);
+    bool is_overdue = false, needs_check = false;
     TAILQ_FOREACH(waiter, &queue->admitted, entry) {
         tick_admitted(queue, waiter);
         is_overdue |= waiter->overdue_us != 0;
+        needs_check |= waiter->state == TAGGED && !waiter->is_blocked && queue->admitted_count > ADMITTED_MIN;
     }
     for (waiter = TAILQ_FIRST(&queue->asleep); waiter; waiter = next) {
         next = TAILQ_NEXT(waiter, entry);
-        has_new_sleeper |= waiter->req->start_us > queue->blocked_us;
+        needs_check |= waiter->req->start_us > queue->blocked_us;
         tick_sleeper(queue, waiter);
     }
-    if (is_overdue && has_new_sleeper) check_node(queue);
-    if (queue->link && queue->link->node != kw_worker_owner(queue->worker, queue->slot))
-        kw_link_close(queue->link, "no longer needed");
+    if (is_overdue && needs_check) check_node(queue);
+    if (queue->link && queue->link->node != node) kw_link_close(queue->link, "no longer needed");
+    for (int i = 0; i < ADMITTED_MIN && admit_next(queue);) i++;
     waiter = TAILQ_FIRST(&queue->asleep);
+    if (waiter && node && !node->failed) kw_link_login_recount(node);
     if (waiter && !queue->link) {
         join(queue, waiter);
     } else if (waiter && now_us(queue) >= queue->join_us) {

@@ -32,15 +32,19 @@
 #include "proxy/upstream/link_internal.h"
 
 enum { AUTH_ADMIN = 1, CREATE_USER = 2, AUTH_CLIENT = 4, CHECK_ROOM = 8 };
-enum { RESERVE_DIVISOR = 10, RESERVE_MIN = 32, REFUSAL_US = 100 * 1000 };
+enum { RESERVE_DIVISOR = 10, RESERVE_MIN = 32, REFUSAL_US = 100 * 1000, RECOUNT_US = 1000 * 1000 };
 enum { TRIES_MAX = 3, RETRY_US = 100 * 1000, LINE_BYTES = 300 };
 
-struct kw_login {
-    unsigned awaited;               /* bitmask of the steps that await a reply */
-    unsigned tries;                 /* how often the node rejected the user right after creating it */
-    bool create_sent;               /* CREATE_USER was sent in this attempt */
-    uint64_t retry_us;              /* when to retry; 0: waiting for a reply */
+struct room {
     size_t connections, maxclients; /* of the node; 0: unknown */
+};
+
+struct kw_login {
+    unsigned awaited;  /* bitmask of the steps that await a reply */
+    unsigned tries;    /* how often the node rejected the user right after creating it */
+    bool create_sent;  /* CREATE_USER was sent in this attempt */
+    uint64_t retry_us; /* when to retry; 0: waiting for a reply */
+    struct room room;
     size_t len;
     char line[LINE_BYTES];  /* the current reply, truncated to fit */
     char cause[LINE_BYTES]; /* why CREATE_USER failed, or "" */
@@ -107,6 +111,7 @@ static void refuse(struct kw_link *link, bool is_total) {
     struct kw_node *node = link->node;
     node->refusal.until_us = kw_worker_now_us(link->worker) + REFUSAL_US;
     node->refusal.is_total = is_total;
+    node->refusal.has_plenty = false;
     if (is_total) node->connect_not_before_us = node->refusal.until_us;
     snprintf(node->last_error, sizeof(node->last_error), "its 'maxclients' allows no more connections");
     kw_link_close_refused(link, node->last_error);
@@ -124,13 +129,47 @@ bool kw_link_login_is_refused(struct kw_link *link, const char *bytes, size_t le
     return true;
 }
 
+static void read_room(struct room *room, const char *line, size_t len) {
+    const char *colon = memchr(line, ':', len);
+    size_t value = colon ? kw_arg_digits(colon + 1, line + len) : 0;
+    if (kw_starts_with(line, len, "connected_clients:") || kw_starts_with(line, len, "cluster_connections:"))
+        room->connections += value;
+    if (kw_starts_with(line, len, "maxclients:")) room->maxclients = value;
+}
+
+static void store_room(struct kw_node *node, struct room room) {
+    node->refusal.counted_us = kw_worker_now_us(node->worker);
+    node->refusal.has_plenty = room.maxclients && room.connections <= room.maxclients / 2;
+}
+
+static void on_recount(struct kw_link *link, struct kw_request *req, const char *head KW_UNUSED, size_t len KW_UNUSED) {
+    char *info = kw_request_copy_reply(req);
+    struct room room = {0};
+    for (const char *line = info; *line; line += strspn(line, "\r\n")) {
+        size_t line_len = strcspn(line, "\r\n");
+        read_room(&room, line, line_len);
+        line += line_len;
+    }
+    store_room(link->node, room);
+    kw_free(info);
+}
+
+void kw_link_login_recount(struct kw_node *node) {
+    static const struct kw_reply_handler handler = {.reply = on_recount, .keeps_reply = true};
+    if (kw_worker_now_us(node->worker) - node->refusal.counted_us < RECOUNT_US) return;
+    node->refusal.counted_us = kw_worker_now_us(node->worker);
+    struct kw_link *link = kw_link_pool_pick(node, KW_LINK_SHARED, 0);
+    if (link) (void)kw_internal_request_send(link, &handler, "INFO clients");
+}
+
 static void check_room(struct kw_link *link) {
     KW_ASSERT(link->login->awaited == CHECK_ROOM);
     struct kw_node *node = link->node;
-    size_t maxclients = link->login->maxclients, reserve = maxclients / RESERVE_DIVISOR;
+    size_t maxclients = link->login->room.maxclients, reserve = maxclients / RESERVE_DIVISOR;
     char subject[320];
     if (reserve < RESERVE_MIN) reserve = maxclients / 2 < RESERVE_MIN ? maxclients / 2 : RESERVE_MIN;
-    if (!maxclients || link->login->connections + reserve <= maxclients) {
+    store_room(node, link->login->room);
+    if (!maxclients || link->login->room.connections + reserve <= maxclients) {
         kw_link_logged_in(link);
         return;
     }
@@ -149,11 +188,7 @@ static void check_room(struct kw_link *link) {
  */
 static void on_info_line(struct kw_link *link, const char *line) {
     size_t len = strlen(line);
-    const char *colon = strchr(line, ':');
-    size_t value = colon ? kw_arg_digits(colon + 1, line + len) : 0;
-    if (kw_starts_with(line, len, "connected_clients:") || kw_starts_with(line, len, "cluster_connections:"))
-        link->login->connections += value;
-    if (kw_starts_with(line, len, "maxclients:")) link->login->maxclients = value;
+    read_room(&link->login->room, line, len);
     if (len == 0 || line[0] == '-') check_room(link);
 }
 

@@ -128,6 +128,14 @@ struct kw_link *kw_link_pool_borrow(struct kw_node *node, enum kw_link_kind kind
     return link;
 }
 
+bool kw_link_pool_has_plenty(struct kw_node *node) {
+    if (node->failed || !node->refusal.has_plenty) return false;
+    if (node->idle_private_count > 0) return true;
+    /* Each login counts the node's connections, so the count is current unless logins are queued. */
+    return TAILQ_EMPTY(&node->handshakes.waiting) &&
+           kw_client_limit_has_plenty(&node->worker->server->client_limit, uv_backend_fd(&node->worker->loop));
+}
+
 struct kw_link *kw_link_pool_get_private(struct kw_node *node, int resp) {
     struct kw_link *link;
     while ((link = LIST_FIRST(&node->idle_private)) && is_outdated(link)) kw_link_close(link, "no longer needed");

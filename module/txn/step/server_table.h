@@ -50,6 +50,7 @@ struct kw_step_features {
     const struct kw_family_patterns *(*patterns)(void);
     bool (*admit_call)(struct kw_text_list *argv);
     bool (*has_wait_queue)(struct kw_text key);
+    bool (*owes_element)(struct kw_text key);
 };
 
 /* Results are allocated from the arena. The functions that change something return false if they could not. */

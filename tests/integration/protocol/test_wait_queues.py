@@ -9,10 +9,10 @@ import time
 import pytest
 
 import harness
+from crowded_node import ADMITTED, BALLAST, crowd_node
 from harness import ReplyError, wait_until
 from restart_harness import upgrade
 
-ADMITTED = 16  # clients of one worker that wait on the node
 CROWD = 3 * ADMITTED
 
 
@@ -66,7 +66,13 @@ class Base(harness.ProxyTest):
 
 
 class Sharing:
-    """Tests that run with and without the module."""
+    """Tests that run with and without the module, on nodes that are short of connections."""
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        for shard in range(cls.PRIMARIES):
+            crowd_node(cls.cluster.primary_of(shard), cls.addClassCleanup)
 
     def test_a_crowd_needs_few_connections(self):
         count, key = 400, self.key
@@ -93,7 +99,7 @@ class Sharing:
         self.assertEqual(numbers(self.c("XREAD", "BLOCK", 0, "STREAMS", self.key, 0)), [0])
         self.c.ok("XADD", self.key, "2-1", "f", 1)
         self.assertEqual([numbers(c.read()) for c in clients], [[1]] * 200)
-        self.assertLess(int(self.node.info("clients")["connected_clients"]), 100)
+        self.assertLess(int(self.node.info("clients")["connected_clients"]), BALLAST + 100)
 
     def test_sleepers_time_out_but_not_during_a_backlog(self):
         clients = self.crowd(("BLPOP", self.key, 0))
@@ -326,6 +332,52 @@ class WithModule(Sharing, Base):
     @staticmethod
     def node_address(client):
         return "%s:%d" % client.sock.getpeername()
+
+
+class Room(Base):
+    REPLICAS = 1
+
+    def wait_on_node(self, count):
+        blocked = lambda: len(re.findall(rb"flags=b .* cmd=blpop ", self.node("CLIENT", "LIST")))  # noqa: E731
+        wait_until(lambda: blocked() == count, what="%d clients on the node" % count)
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_all_clients_block_on_a_node_with_room(self):
+        clients = self.crowd(("BLPOP", self.key, 0), 200, self.start_proxy(self.DIRECTIVES))
+        self.wait_on_node(200)
+        self.assertEqual(self.c.pipeline([("RPUSH", self.key, *range(200)), ("LLEN", self.key)]), [200, 0])
+        self.assertEqual(sorted(numbers(c.read()) for c in clients), [[n] for n in range(200)])
+
+    def test_clients_follow_the_room_in_order(self):
+        """The node has room for some of them at first, and for all of them later."""
+        proxy, node = self.start_proxy(self.DIRECTIVES), self.node
+        ballast = crowd_node(node, self.addCleanup)
+        clients = [self.crowd(("BLPOP", self.key, 0), 1, proxy)[0] for _ in range(CROWD)]
+        self.wait_on_node(ADMITTED)
+        for c in ballast:
+            c.close()
+        self.wait_on_node(CROWD)
+        self.c.pipeline(self.fill(CROWD))
+        self.assertEqual([numbers(c.read()) for c in clients], [[n] for n in range(CROWD)])
+
+    def test_failover_to_a_node_with_less_room(self):
+        clients = self.crowd(("BLPOP", self.key, 0), 300, self.start_proxy(self.DIRECTIVES))
+        self.wait_on_node(300)
+        crowd_node(self.cluster.replicas_of(self.node)[0], self.addCleanup)
+        self.cluster.failover(0)
+        self.assert_served(clients)
+
+    def test_a_crowd_leaves_room_for_others(self):
+        proxy, node = self.start_proxy(self.DIRECTIVES), self.node
+        self.addCleanup(node, "CONFIG", "SET", *node("CONFIG", "GET", "maxclients"))
+        limit = 2 * int(node.info("clients")["connected_clients"]) + 200
+        node("CONFIG", "SET", "maxclients", limit)
+        clients = self.crowd(("BLPOP", self.key, 0), limit, proxy)
+        wait_until(lambda: int(node.info("clients")["connected_clients"]) >= limit // 2 - 10, what="half of the connections")
+        self.assertIsNone(self.connect(proxy)("BLPOP", self.other, 0.5))
+        self.assertLess(int(node.info("clients")["connected_clients"]), limit // 2 + 2 * ADMITTED)
+        self.assert_served(clients)
 
 
 @pytest.mark.asan

@@ -5,14 +5,15 @@ import re
 
 import pytest
 
+from crowded_node import ADMITTED, crowd_node
 from harness import wait_until
 from held_transactions import HOME, PARTICIPANT, FaultTest, blocked_clients, multi
 
 SERIAL = itertools.count(1)
 JOBS = [b"job%d" % n for n in range(8)]
-ADMITTED = 16  # the workers that block on the node
 QUEUE, JOB = "KEYS[2]", "ARGV[1]"  # placeholders in the commands below
 CAPPED_LIST = [("LPUSH", QUEUE, JOB), ("LTRIM", QUEUE, 0, 2)]
+CAPPED_BY_POP = "if redis.call('LPUSH', KEYS[1], ARGV[1]) > 3 then redis.call('RPOP', KEYS[1]) end"
 POP = ("BRPOP", QUEUE, 0)
 READ_GROUP = ("XREADGROUP", "GROUP", "workers", "worker", "COUNT", 1, "BLOCK", 0, "STREAMS", QUEUE, ">")
 
@@ -45,6 +46,11 @@ def as_slot_script(commands, counter, queue, job):
 
 
 class MergedWaiters(FaultTest):
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        crowd_node(cls.cluster.primary_of(HOME), cls.addClassCleanup)
+
     def key(self, shard):
         number = next(SERIAL)
         return self.cluster.key(shard, "key%d" % number, number)
@@ -161,10 +167,24 @@ class MergedWaiters(FaultTest):
         for form in (as_multi, as_script):
             self.burst(form, CAPPED_LIST, POP, counter=self.key(PARTICIPANT))
 
-    @pytest.mark.xfail(strict=True, raises=pytest.fail.Exception, reason="known issue: Some ways to cap a list can drop jobs while many clients are blocked")
-    def test_workers_that_wait_in_the_proxy_for_a_list_that_is_capped_by_pops(self):
-        script = "if redis.call('LPUSH', KEYS[1], ARGV[1]) > 3 then redis.call('RPOP', KEYS[1]) end"
-        self.burst(lambda commands, counter, queue, job: [("EVAL", script, 1, queue, job)], None, POP)
+    def waits(self):
+        return POP, ("BRPOP", self.key(PARTICIPANT), QUEUE, 0)
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_list_that_is_capped_by_pops(self):
+        for wait in self.waits():
+            with self.subTest(wait=wait):
+                self.burst(lambda commands, counter, queue, job: [("EVAL", CAPPED_BY_POP, 1, queue, job)], None, wait)
+
+    def test_other_ways_to_remove_a_job(self):
+        for removal, wait in itertools.product((("RPOP", QUEUE), ("LREM", QUEUE, 0, JOB), ("PEXPIRE", QUEUE, 0)), self.waits()):
+            with self.subTest(removal=removal, wait=wait):
+                self.burst(as_commands, [("LPUSH", QUEUE, JOB), removal], wait)
+
+    def test_script_that_computes_the_name_of_the_list(self):
+        script = CAPPED_BY_POP.replace("KEYS[1]", "string.sub(KEYS[1], 1, -2)")
+        self.burst(lambda commands, counter, queue, job: [("EVAL", script, 1, queue + "x", job)], None, POP)
 
     def hold_ticket(self, queue):
         """Returns a connection to the node that stands for a proxy whose client never pops."""
@@ -186,11 +206,11 @@ class MergedWaiters(FaultTest):
         self.c("RPUSH", queue, *JOBS)
         self.hold_ticket(queue).ok("LTRIM", queue, 0, 2)
 
-    def test_scripts_that_trim_nothing_do_not_wait(self):
+    def test_pushes_and_reads_do_not_wait(self):
         queue = self.key(HOME)
         node = self.hold_ticket(queue)
-        for length in (1, 2):
-            self.assertEqual(node("EVAL", "return redis.call('LPUSH', KEYS[1], 'job')", 1, queue), length)
+        self.assertEqual(node.pipeline([("LPUSH", queue, "job"), ("RPUSH", queue, "job"), ("EXPIRE", queue, 60), ("LLEN", queue)]), [1, 2, 1, 2])
+        self.assertEqual(node("EVAL", "return 1", 1, self.key(HOME)), 1)
 
     def test_workers_that_have_been_served_do_not_prevent_merging(self):
         self.assertEqual(self.deliver(as_multi, CAPPED_LIST, POP), 0)
