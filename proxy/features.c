@@ -86,6 +86,10 @@ static bool try_broadcast(const struct kw_call *call) {
     return kw_scripting_libraries_try_run(call) || kw_keyspace_database_try_run(call);
 }
 
+static size_t listener_bytes(const struct kw_session *session) {
+    return kw_pubsub_bytes(session) + kw_tracking_bytes(session);
+}
+
 const struct kw_features kw_features = {
     .renew_users = kw_enforcement_renew,
 
@@ -132,6 +136,9 @@ const struct kw_features kw_features = {
     .resume_wait = kw_txn_wait_parser_resume,
     .tracking_reply = kw_tracking_reads_on_reply,
     .script_reply = kw_scripting_rewrite_reply,
+
+    .non_atomic_bytes = kw_non_atomic_bytes,
+    .listener_bytes = listener_bytes,
 
     .replay = kw_family_replay_withdrawn,
     .free_non_atomic = kw_non_atomic_free,

@@ -6,6 +6,7 @@
 
 #include "base/table.h"
 #include "cluster/discovery/discovery.h"
+#include "cluster/discovery/size_limits.h"
 #include "cluster/topology/seeds.h"
 
 /* An address with a control link. Discovery owns it until it is closed; it is then freed with its link. */
@@ -37,6 +38,8 @@ struct kw_discovery_peer {
     char server_name[16];
     char server_version[32];
     struct kw_server_profile profile;
+    struct kw_size_limits size_limits;
+    uint64_t limits_due_ms; /* when to query them again */
 };
 
 /* Totals of this process. Any thread may read them. */

@@ -17,6 +17,8 @@
 #include "cluster/discovery/internal.h"
 #include "cluster/redis_reply.h"
 
+enum { SIZE_LIMITS_MS = 5000 }; /* between queries for a node's size limits */
+
 /* Suggested fixes, by a substring of the error. The first match wins. */
 static const struct {
     const char *word, *help;
@@ -192,7 +194,29 @@ static void on_id(void *ctx, const redisReply *reply) {
     }
 }
 
+static void on_size_limits(void *ctx, const redisReply *reply) {
+    struct kw_discovery_peer *peer = ctx;
+    if (kw_redis_reply_is_error(reply, "NOPERM")) peer->limits_due_ms = UINT64_MAX;
+    if (!kw_redis_reply_is(reply, REDIS_REPLY_ARRAY)) return;
+    peer->size_limits = kw_size_limits_parse(reply);
+    struct kw_size_limits lowest = {0};
+    for (unsigned i = 0; i < peer->d->peer_count; i++) {
+        const struct kw_discovery_peer *other = peer->d->peers[i];
+        if (!other->ignored) lowest = kw_size_limits_lowest(lowest, other->size_limits);
+    }
+    kw_size_limits_publish(lowest);
+}
+
+/* Only a proxy sends other programs' requests. */
+static void query_size_limits(struct kw_discovery_peer *peer) {
+    const char *argv[] = {"CONFIG", "GET", "proto-max-bulk-len", "client-query-buffer-limit"};
+    if (!peer->d->own_id[0] || !peer->identified || peer->ignored || kw_clock_ms() < peer->limits_due_ms) return;
+    peer->limits_due_ms = kw_clock_ms() + SIZE_LIMITS_MS;
+    (void)kw_control_link_command(peer->link, on_size_limits, peer, KW_ARRAY_LEN(argv), argv, NULL);
+}
+
 void kw_discovery_peer_check(struct kw_discovery_peer *peer) {
+    query_size_limits(peer);
     (void)send_cluster(peer, "MYID", on_id);
 }
 
@@ -268,6 +292,8 @@ static void query_node(struct kw_discovery_peer *peer) {
     (void)query(peer, "HELLO", NULL, on_hello);
     (void)query(peer, "CLIENT", "INFO", on_client_info);
     (void)query(peer, "INFO", "server", on_server_info);
+    peer->limits_due_ms = 0;
+    query_size_limits(peer);
     if (kw_discovery_is_sampled(peer->d)) {
         kw_discovery_peer_check(peer);
     } else {

@@ -9,6 +9,9 @@
  *
  * Cancellation can race with a grant, so a canceled call is kept until the service acknowledges the cancellation. If
  * the lock was granted first, the call is resent and canceled immediately, which releases the lock.
+ *
+ * Many clients share a connection, which is dropped above KW_META_UNSENT_MAX. So a call that is too large fails without
+ * being sent, and calls wait here while the node has not read the earlier ones.
  */
 #include "meta/client/meta_client.h"
 
@@ -28,10 +31,11 @@ enum {
     REQUEST_TIMEOUT_MS = 5000,
     CANCEL_TIMEOUT_MS = 30 * 1000, /* how long a canceled call is tracked */
     FAREWELL_MS = 300,
-    REDIRECT_MS = 500,     /* how long a redirected call waits for the leader to become the current node */
-    REDIRECTS_MAX = 3,     /* per call */
-    ATTEMPT_MIN_MS = 100,  /* a shorter wait for a reply would only leave the call in doubt */
-    CONNECT_MAX_MS = 1000, /* KW_META_SEQUENTIAL */
+    REDIRECT_MS = 500,      /* how long a redirected call waits for the leader to become the current node */
+    REDIRECTS_MAX = 3,      /* per call */
+    ATTEMPT_MIN_MS = 100,   /* a shorter wait for a reply would only leave the call in doubt */
+    CONNECT_MAX_MS = 1000,  /* KW_META_SEQUENTIAL */
+    ARGUMENT_OVERHEAD = 16, /* bytes of RESP, at most */
 };
 
 struct kw_meta_call {
@@ -44,10 +48,11 @@ struct kw_meta_call {
     unsigned redirects; /* NOTLEADER replies so far */
     int resp;
     bool grants, at_most_once, internal;
-    bool sent;     /* to the current node */
-    bool in_doubt; /* an earlier attempt may have run */
-    bool canceled; /* waiting for the service to acknowledge the cancellation */
-    bool granted;  /* the lock was granted before that acknowledgment */
+    bool is_too_large; /* it has no frame, and the timer fails it */
+    bool sent;         /* to the current node */
+    bool in_doubt;     /* an earlier attempt may have run */
+    bool canceled;     /* waiting for the service to acknowledge the cancellation */
+    bool granted;      /* the lock was granted before that acknowledgment */
     kw_meta_client_reply_fn *fn;
     bool (*leader_fn)(void *ctx, const char *reply, size_t len); /* replaces `fn` with KW_META_LEADER */
     void *ctx;
@@ -76,6 +81,7 @@ struct kw_meta_client {
     size_t bytes;      /* of their frames */
     uint64_t tag;      /* last tag assigned */
     bool ready;        /* there is a current node, and it needs no probe */
+    bool is_congested; /* calls wait for send_all(), which keeps them in order */
     uint64_t probe;    /* tag of the quorum probe in flight; 0: none */
     uint64_t retry_ms; /* time of the next probe, or at which redirected calls are resent */
     /* Lock events */
@@ -115,6 +121,9 @@ static void send_call(struct kw_meta_client *client, struct kw_meta_call *call) 
     if (call->sent || !call->due_ms || !client->ready) return;
     uint64_t now = kw_clock_ms();
     if (call->redirects && now < client->retry_ms) return;
+    client->is_congested |=
+        client->mode == KW_META_LEADER && kw_meta_nodes_unsent(client->current) > KW_META_UNSENT_MAX / 2;
+    if (client->is_congested) return;
     struct kw_str *out = kw_meta_nodes_command(client->current, call->tag, call->argc);
     size_t head = call->until_ms ? call->wait_at : call->frame.len;
     kw_str_append(out, call->frame.data + call->args_at, head - call->args_at);
@@ -138,6 +147,7 @@ static void send_call(struct kw_meta_client *client, struct kw_meta_call *call) 
 }
 
 static void send_all(struct kw_meta_client *client) {
+    client->is_congested = false;
     for (struct kw_meta_call *call = TAILQ_FIRST(&client->order); call && client->unsent && client->ready;
          call = TAILQ_NEXT(call, entry))
         send_call(client, call);
@@ -148,13 +158,14 @@ static struct kw_meta_call *add_call(struct kw_meta_client *client, const struct
     struct kw_meta_call *call = kw_malloc(sizeof(*call));
     *call = *fields;
     call->tag = ++client->tag;
-    call->due_ms = kw_clock_ms() + call->timeout_ms;
+    call->due_ms = call->is_too_large ? 0 : kw_clock_ms() + call->timeout_ms;
     kw_table_add(&client->calls, &call->node, &call->tag, sizeof(call->tag));
     TAILQ_INSERT_TAIL(&client->order, call, entry);
     client->unsent++;
     client->bytes += call->frame.len;
     send_call(client, call);
-    arm_timer(client, client->mode == KW_META_SEQUENTIAL ? 0 : UINT64_MAX); /* the timer picks a node to try */
+    /* With KW_META_SEQUENTIAL, the timer picks a node to try. */
+    arm_timer(client, client->mode == KW_META_SEQUENTIAL || call->is_too_large ? 0 : UINT64_MAX);
     return call;
 }
 
@@ -215,8 +226,11 @@ static void report_failure(const struct kw_meta_call *call, int err) {
                                 "have been applied. It is safe to retry with the same REQ\r\n";
     static const char none[] =
         "-NOQUORUM the metadata service has no reachable leader. No changes were made. Try again later\r\n";
+    static const char large[] = "-ERR the command is too large for the metadata service (limit: 2 MB). No changes were "
+                                "made. Send shorter or fewer arguments.\r\n";
     bool may_have_run = call->sent || call->in_doubt;
     const char *reply = may_have_run ? doubt : none;
+    if (call->is_too_large) reply = large;
     if (call->fn) call->fn(call->ctx, may_have_run ? err : KW_EUNREACHABLE, NULL, 0);
     if (call->leader_fn) call->leader_fn(call->ctx, reply, strlen(reply));
 }
@@ -610,7 +624,10 @@ struct kw_meta_call *kw_meta_client_call(struct kw_meta_client *client,
         kw_str_resp_text(&call.frame, "AS");
         kw_str_resp_text(&call.frame, request->user);
     }
-    for (size_t i = 0; i < request->argc; i++) {
+    size_t bytes = 0;
+    for (size_t i = 0; i < request->argc; i++) bytes += request->argv[i].len + ARGUMENT_OVERHEAD;
+    call.is_too_large = bytes > KW_META_CLIENT_CALL_BYTES_MAX;
+    for (size_t i = 0; i < request->argc && !call.is_too_large; i++) {
         if (wait_ms && i == request->wait_at) {
             call.wait_at = call.frame.len;
         } else {

@@ -14,8 +14,9 @@
 
 /* With KW_META_ANY_NODE, these limits bound memory use. */
 enum {
-    KW_META_CLIENT_REQUESTS_MAX = 1024,             /* outstanding commands */
-    KW_META_CLIENT_REQUEST_BYTES_MAX = 1024 * 1024, /* per command */
+    KW_META_CLIENT_REQUESTS_MAX = 1024,              /* outstanding commands */
+    KW_META_CLIENT_REQUEST_BYTES_MAX = 1024 * 1024,  /* per command */
+    KW_META_CLIENT_CALL_BYTES_MAX = 2 * 1024 * 1024, /* the same for kw_meta_client_call() */
 };
 
 struct kw_meta_client;

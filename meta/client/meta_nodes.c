@@ -312,6 +312,10 @@ static uint64_t progress_of(const struct kw_meta_connection *connection) {
     return connection->received - kw_stream_unsent(&connection->stream);
 }
 
+size_t kw_meta_nodes_unsent(const struct kw_meta_node *node) {
+    return kw_stream_unsent(&node->connection->stream) + node->connection->out.len;
+}
+
 void kw_meta_nodes_flush(struct kw_meta_nodes *nodes) {
     while (nodes->has_output) { /* after a failure, the client resends its commands to another node */
         nodes->has_output = false;
@@ -319,8 +323,7 @@ void kw_meta_nodes_flush(struct kw_meta_nodes *nodes) {
             struct kw_meta_node *node = nodes->list[i];
             struct kw_meta_connection *connection = node->connection;
             if (!connection || connection->out.len == 0) continue;
-            size_t unsent = kw_stream_unsent(&connection->stream) + connection->out.len;
-            int err = unsent > KW_META_UNSENT_MAX && !is_sequential(node)
+            int err = kw_meta_nodes_unsent(node) > KW_META_UNSENT_MAX && !is_sequential(node)
                           ? UV_ENOBUFS
                           : kw_stream_write(&connection->stream, connection->out.data, connection->out.len);
             clear_buffer(&connection->out);

@@ -123,6 +123,8 @@ void kw_meta_nodes_check(struct kw_meta_nodes *nodes, uint64_t now_ms);
 uint64_t kw_meta_nodes_due_ms(const struct kw_meta_nodes *nodes);
 /* Writes the commands that were started since the last call. */
 void kw_meta_nodes_flush(struct kw_meta_nodes *nodes);
+/* Returns the bytes that wait to be written to a node that is up. */
+size_t kw_meta_nodes_unsent(const struct kw_meta_node *node);
 /* Ends the backoff of a node that has no connection, and forgets that it has failed. */
 void kw_meta_nodes_retry(struct kw_meta_node *node);
 

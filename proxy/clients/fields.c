@@ -9,6 +9,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/watch.h"
+#include "proxy/session/flow_control.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/session.h"
 #include "proxy/session/transaction.h"
@@ -45,40 +46,18 @@ static void print_flags(const struct kw_session *session, char *out) {
 
 /* clang-format off */
 enum field {
-    UNKNOWN, ID, FD, AGE, IDLE, DB, SUB, PSUB, SSUB, MULTI, WATCH, QBUF, OMEM, TOT_MEM, REDIR, RESP, WORKER, INFLIGHT,
-    WAITING, HELD_MEM, ADDR, LADDR, NAME, FLAGS, EVENTS, CMD, USER, LIB_NAME, LIB_VER, CAPA, FIELD_COUNT
+    UNKNOWN, ID, FD, AGE, IDLE, DB, SUB, PSUB, SSUB, MULTI, WATCH, QBUF, OMEM, TOT_MEM, MULTI_MEM, REDIR, RESP, WORKER,
+    INFLIGHT, WAITING, HELD_MEM, ADDR, LADDR, NAME, FLAGS, EVENTS, CMD, USER, LIB_NAME, LIB_VER, CAPA, FIELD_COUNT
 };
 /* clang-format on */
 
-static const char *const names[FIELD_COUNT] = {[ID] = "id",
-                                               [FD] = "fd",
-                                               [AGE] = "age",
-                                               [IDLE] = "idle",
-                                               [DB] = "db",
-                                               [SUB] = "sub",
-                                               [PSUB] = "psub",
-                                               [SSUB] = "ssub",
-                                               [MULTI] = "multi",
-                                               [WATCH] = "watch",
-                                               [QBUF] = "qbuf",
-                                               [OMEM] = "omem",
-                                               [TOT_MEM] = "tot-mem",
-                                               [REDIR] = "redir",
-                                               [RESP] = "resp",
-                                               [WORKER] = "worker",
-                                               [INFLIGHT] = "inflight",
-                                               [WAITING] = "waiting",
-                                               [HELD_MEM] = "held-mem",
-                                               [ADDR] = "addr",
-                                               [LADDR] = "laddr",
-                                               [NAME] = "name",
-                                               [FLAGS] = "flags",
-                                               [EVENTS] = "events",
-                                               [CMD] = "cmd",
-                                               [USER] = "user",
-                                               [LIB_NAME] = "lib-name",
-                                               [LIB_VER] = "lib-ver",
-                                               [CAPA] = "capa"};
+static const char *const names[FIELD_COUNT] = {
+    [ID] = "id",     [FD] = "fd",         [AGE] = "age",           [IDLE] = "idle",           [DB] = "db",
+    [SUB] = "sub",   [PSUB] = "psub",     [SSUB] = "ssub",         [MULTI] = "multi",         [WATCH] = "watch",
+    [QBUF] = "qbuf", [OMEM] = "omem",     [TOT_MEM] = "tot-mem",   [MULTI_MEM] = "multi-mem", [REDIR] = "redir",
+    [RESP] = "resp", [WORKER] = "worker", [INFLIGHT] = "inflight", [WAITING] = "waiting",     [HELD_MEM] = "held-mem",
+    [ADDR] = "addr", [LADDR] = "laddr",   [NAME] = "name",         [FLAGS] = "flags",         [EVENTS] = "events",
+    [CMD] = "cmd",   [USER] = "user",     [LIB_NAME] = "lib-name", [LIB_VER] = "lib-ver",     [CAPA] = "capa"};
 
 static long long field_number(const struct kw_session *session, enum field field) {
     const struct kw_pipeline *pipeline = &session->pipeline;
@@ -96,7 +75,8 @@ static long long field_number(const struct kw_session *session, enum field field
     case WATCH: return kw_watch_is_open(pipeline); /* only the node knows how many keys are watched */
     case QBUF: return (long long)kw_intake_bytes_held(session);
     case OMEM: return (long long)kw_session_output_bytes(session) + (long long)pipeline->held_bytes;
-    case TOT_MEM: return (long long)sizeof(*session) + field_number(session, OMEM) + field_number(session, QBUF);
+    case TOT_MEM: return (long long)sizeof(*session) + (long long)kw_flow_control_memory(session);
+    case MULTI_MEM: return (long long)kw_transaction_bytes(session);
     case REDIR: return kw_tracking_options(session) ? (long long)kw_tracking_options(session)->redirect : -1;
     case RESP: return kw_session_resp(session);
     case WORKER: return session->worker->index;

@@ -97,6 +97,10 @@ struct kw_features {
     void (*tracking_reply)(struct kw_pipeline *pipeline, const struct kw_request *req);
     void (*script_reply)(struct kw_pipeline *pipeline, struct kw_request *req);
 
+    /* ---- Its memory is counted. */
+    size_t (*non_atomic_bytes)(const struct kw_non_atomic *queue);
+    size_t (*listener_bytes)(const struct kw_session *session); /* for subscriptions and CLIENT TRACKING */
+
     /* ---- A session changes. */
     void (*replay)(struct kw_session *session); /* at the end of a loop iteration, while it has outdated requests */
     void (*free_non_atomic)(struct kw_non_atomic *queue); /* its transaction has ended */

@@ -27,6 +27,7 @@
 #include "proxy/dispatch/keyless.h"
 #include "proxy/dispatch/last_ids.h"
 #include "proxy/dispatch/quirk.h"
+#include "proxy/dispatch/request_size.h"
 #include "proxy/dispatch/reserved_keys.h"
 #include "proxy/dispatch/script_broadcast.h"
 #include "proxy/order/bundle.h"
@@ -350,6 +351,8 @@ KW_NOINLINE bool kw_dispatch_run_named(struct kw_call *call) {
     struct kw_worker *worker = session->worker;
     struct kw_plan plan;
     struct kw_str error = {0};
+    bool is_large = call->frame->big_count > 0 || call->frame->len >= KW_REF_MIN;
+    if (KW_UNLIKELY(is_large) && kw_request_size_rejects_call(call, &error)) return reject(session, cmd, &error);
     if (KW_UNLIKELY(cmd->flags & KW_CMD_NOSCRIPT)) {
         if (cmd->serving->handler == KW_HANDLER_fenced) return kw_features.run_fenced(call);
         update_script_cache(session, cmd, argc);

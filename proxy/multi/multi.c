@@ -25,6 +25,7 @@
 #include "proxy/dispatch/dispatch.h"
 #include "proxy/dispatch/key_mapping.h"
 #include "proxy/dispatch/quirk.h"
+#include "proxy/dispatch/request_size.h"
 #include "proxy/dispatch/reserved_keys.h"
 #include "proxy/keyspace/keyspace.h"
 #include "proxy/locks/fenced_command.h"
@@ -296,7 +297,9 @@ static bool queue(const struct kw_call *call) {
         if (!txn->dirty && exec_error.len) append_error(&txn->frames, &exec_error);
         if (!txn->dirty && copy.len) kw_str_append(&txn->frames, copy.data, copy.len);
         if (!txn->dirty && !exec_error.len && !copy.len) append_frame(&txn->frames, call);
-    } else {
+        ok = txn->dirty || !kw_request_size_rejects_transaction(session, &reply);
+    }
+    if (!ok) {
         txn->dirty = true;
         kw_stats_error(&session->worker->stats, reply.data, reply.len);
         kw_stats_rejected(&session->worker->stats, cmd);

@@ -43,6 +43,10 @@ size_t kw_pubsub_count(const struct kw_session *session, enum kw_topic_kind kind
     return session->cold && session->cold->sub ? session->cold->sub->active[kind] : 0;
 }
 
+size_t kw_pubsub_bytes(const struct kw_session *session) {
+    return session->cold && session->cold->sub ? session->cold->sub->bytes : 0;
+}
+
 /* Returns the subscription count for a confirmation. Shard channels are counted separately. */
 static size_t confirmation_count(const struct kw_subscriber *sub, enum kw_topic_kind kind) {
     if (kind == KW_TOPIC_SHARD) return sub->active[KW_TOPIC_SHARD];
@@ -90,6 +94,11 @@ struct kw_membership *kw_pubsub_next_membership(const struct kw_session *session
     return node ? KW_CONTAINER_OF(node, struct kw_membership, node) : NULL;
 }
 
+/* Each member counts the whole topic, which it keeps alive. */
+static size_t member_bytes(const struct kw_membership *member) {
+    return sizeof(*member) + sizeof(*member->topic) + member->topic->node.len;
+}
+
 /* Adds the session to the topic `on_node`. `client_name` is the client's name for it, or NULL if that is the same. */
 static struct kw_membership *join_topic(struct kw_session *session, enum kw_topic_kind kind,
                                         const struct kw_arg *on_node, const struct kw_arg *client_name,
@@ -103,6 +112,7 @@ static struct kw_membership *join_topic(struct kw_session *session, enum kw_topi
     member->session = session;
     member->pending = true;
     member->is_companion = is_companion;
+    subscriber_of(session)->bytes += member_bytes(member);
     LIST_INSERT_HEAD(&topic->members, member, entry);
     topic->pending++;
     topic->weight += !is_companion;
@@ -129,6 +139,7 @@ static void leave_topic(struct kw_membership *member) {
     if (!member->pending) count_member(member, -1);
     topic->pending -= member->pending;
     topic->weight -= !member->is_companion;
+    member->session->cold->sub->bytes -= member_bytes(member);
     LIST_REMOVE(member, entry);
     kw_free(member->client_name);
     kw_free(member);

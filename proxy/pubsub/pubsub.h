@@ -72,6 +72,8 @@ bool kw_pubsub_is_allowed(const struct kw_session *session, const struct kw_user
 
 /* Returns the number of the session's subscriptions of that kind. */
 size_t kw_pubsub_count(const struct kw_session *session, enum kw_topic_kind kind);
+/* Returns the memory that all its subscriptions use. */
+size_t kw_pubsub_bytes(const struct kw_session *session);
 
 /*
  * Switches all workers to this value of 'channels-spread', before any client that is posted to them later. Closes the

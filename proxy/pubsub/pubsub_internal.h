@@ -103,6 +103,7 @@ struct kw_unsubscribing {
 struct kw_subscriber {
     struct kw_table tables[KW_TOPIC_KINDS]; /* owns the memberships */
     size_t active[KW_TOPIC_KINDS];          /* subscriptions confirmed to the client */
+    size_t bytes;                           /* of the memberships */
     struct kw_subscribe_wait *wait;         /* owned */
     struct kw_unsubscribing *unsubscribing; /* borrowed; freed after its last reply */
     struct kw_session *cut_session;         /* borrowed; the client, while it is in a cut's list */

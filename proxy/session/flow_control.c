@@ -7,6 +7,7 @@
 
 #include "base/log.h"
 #include "proxy/core/consistency.h"
+#include "proxy/core/features.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -15,6 +16,8 @@
 #include "proxy/request/watch.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/session.h"
+#include "proxy/session/transaction.h"
+#include "proxy/upstream/watch_set.h"
 
 enum { INFLIGHT_MAX = 1024 }; /* requests of one client; further ones wait */
 
@@ -212,10 +215,43 @@ bool kw_flow_control_over_limit(struct kw_session *session) {
 
 /* ---- Eviction */
 
+static size_t frame_bytes(const struct kw_request *req) {
+    return kw_frame_bytes(&req->frame) + req->replay.command.bytes;
+}
+
+/* A request keeps its command until it has a reply, because it may have to be sent again. */
+static size_t request_bytes(const struct kw_pipeline *pipeline) {
+    size_t bytes = 0;
+    for (const struct kw_request *req = pipeline->queue_head; req; req = req->queue_next) {
+        const struct kw_request_group *group = req->group;
+        bytes += sizeof(*req) + frame_bytes(req);
+        for (uint32_t i = 0; group && i < group->part_count; i++) {
+            if (group->parts[i]) bytes += sizeof(*req) + frame_bytes(group->parts[i]);
+        }
+    }
+    return bytes;
+}
+
+static size_t text_bytes(const char *text) {
+    return text ? strlen(text) : 0;
+}
+
+static size_t cold_bytes(const struct kw_session_cold *cold) {
+    if (!cold) return 0;
+    return text_bytes(cold->name) + text_bytes(cold->lib_name) + text_bytes(cold->lib_version) +
+           cold->pipeline.watched.len + kw_watch_set_bytes(cold->pipeline.watch_set);
+}
+
+size_t kw_flow_control_memory(const struct kw_session *session) {
+    return kw_flow_control_unread(session) + kw_intake_bytes_held(session) + request_bytes(&session->pipeline) +
+           kw_transaction_bytes(session) + cold_bytes(session->cold) +
+           (session->cold ? kw_features.listener_bytes(session) : 0);
+}
+
 /* While the limit is exceeded, the worker with the largest client overall closes it, one client per tick. */
 
 void kw_flow_control_evict_add(struct kw_evict *evict, struct kw_session *session) {
-    size_t bytes = kw_flow_control_unread(session) + kw_intake_bytes_held(session);
+    size_t bytes = kw_flow_control_memory(session);
     evict->sum += bytes;
     if (bytes <= evict->largest_bytes || session->no_evict) return;
     evict->largest_bytes = bytes;
@@ -238,7 +274,8 @@ void kw_flow_control_evict_end(const struct kw_evict *evict, struct kw_worker *w
     kw_log_limited(
         &lines, KW_LOG_WARNING,
         "Closed %s: 'maxmemory-clients' exceeded. All clients use %zu bytes, the limit is %zu, and this client used "
-        "the most (%zu). Make it read replies faster or request less data, or raise 'maxmemory-clients'.",
+        "the most (%zu). Make it read replies faster, or send, queue or request less data, or raise "
+        "'maxmemory-clients'.",
         kw_session_describe(evict->largest), total, max, evict->largest_bytes);
     worker->stats.output_limit_closed++;
     kw_session_close(evict->largest);

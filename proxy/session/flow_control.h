@@ -59,7 +59,13 @@ bool kw_flow_control_is_leaving(const struct kw_session *session);
 /* ---- Eviction */
 
 /*
- * Enforces maxmemory-clients, the limit on all clients' unread replies and buffered requests. As in Redis, the largest
+ * Returns the bytes that the client holds: unread replies, buffered and running requests, its transaction, watched
+ * keys, subscriptions, tracking prefixes and names.
+ */
+size_t kw_flow_control_memory(const struct kw_session *session);
+
+/*
+ * Enforces maxmemory-clients, the limit on the sum of that for all clients. As in Redis, the largest
  * client is closed unless it has set CLIENT NO-EVICT. Each worker counts its own clients and publishes the total and
  * the maximum. Worker thread only.
  */
@@ -68,6 +74,6 @@ struct kw_evict {
     struct kw_session *largest; /* borrowed until the tick ends */
 };
 
-/* On each tick, start with zeros, add each client that holds memory, and then call kw_flow_control_evict_end(). */
+/* On each tick, start with zeros, add each client, and then call kw_flow_control_evict_end(). */
 void kw_flow_control_evict_add(struct kw_evict *evict, struct kw_session *session);
 void kw_flow_control_evict_end(const struct kw_evict *evict, struct kw_worker *worker);

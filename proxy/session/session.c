@@ -467,10 +467,10 @@ void kw_session_tick(struct kw_session *session, struct kw_evict *evict) {
             return;
         }
         kw_flow_control_tick(session);
-        kw_flow_control_evict_add(evict, session);
     } else {
         session->over_soft_s = 0;
     }
+    kw_flow_control_evict_add(evict, session);
     if (KW_UNLIKELY(session->pipeline.input_closed && session->pipeline.hold) && kw_flow_control_is_blocked(session) &&
         !session->wait_unpause && !unblock_last(session)) {
         /* The node is unresponsive or unavailable. */

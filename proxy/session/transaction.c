@@ -48,6 +48,13 @@ int kw_transaction_length(const struct kw_session *session) {
     return session->transaction ? (int)session->transaction->count : -1;
 }
 
+size_t kw_transaction_bytes(const struct kw_session *session) {
+    const struct kw_transaction *txn = session->transaction;
+    if (!txn) return 0;
+    return txn->frames.len + txn->kept.bytes + txn->digests.len + txn->commands_cap * sizeof(*txn->commands) +
+           kw_features.non_atomic_bytes(txn->non_atomic);
+}
+
 bool kw_transaction_is_fenced(const struct kw_session *session) {
     return session->transaction && session->transaction->fencing_token.lock.len > 0;
 }

@@ -69,6 +69,9 @@ bool kw_transaction_spans_databases(const struct kw_session *session);
 /* Returns the number of queued commands, or -1 outside a transaction. */
 int kw_transaction_length(const struct kw_session *session);
 
+/* Returns the memory that the queued commands use, or 0 outside a transaction. */
+size_t kw_transaction_bytes(const struct kw_session *session);
+
 /* Returns true if the session is in a transaction that FENCED protects. */
 bool kw_transaction_is_fenced(const struct kw_session *session);
 

@@ -389,6 +389,17 @@ void kw_tracking_restore(struct kw_session *session, struct kw_tracking_options 
     if (tracker->options.bcast) subscribe_without_waiting(tracker);
 }
 
+static size_t args_bytes(const struct kw_args *args) {
+    size_t bytes = args->cap * sizeof(*args->argv);
+    for (size_t i = 0; i < args->argc; i++) bytes += args->argv[i].len;
+    return bytes;
+}
+
+size_t kw_tracking_bytes(const struct kw_session *session) {
+    const struct kw_tracker *tracker = session->cold ? session->cold->tracker : NULL;
+    return tracker ? args_bytes(&tracker->options.prefixes) + args_bytes(&tracker->prefixes) : 0;
+}
+
 void kw_tracking_stop(struct kw_session *session) {
     struct kw_tracker *tracker = kw_tracking_tracker_of(session);
     if (!tracker) return;

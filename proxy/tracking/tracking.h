@@ -40,6 +40,8 @@ void kw_tracking_deinit(struct kw_worker *worker);
 void kw_tracking_start(struct kw_session *session, struct kw_tracking_options *options, struct kw_request *req);
 /* Continues the tracking that another process began, without REDIRECT. Invalidates the entire cache of the client. */
 void kw_tracking_restore(struct kw_session *session, struct kw_tracking_options *options, enum kw_caching caching);
+/* Returns the memory that the session's prefixes use. */
+size_t kw_tracking_bytes(const struct kw_session *session);
 /* Stops tracking. Also call it when the session closes. */
 void kw_tracking_stop(struct kw_session *session);
 /* Call after SELECT. The prefixes of a client with BCAST then apply to that database too. */

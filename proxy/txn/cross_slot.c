@@ -23,6 +23,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/admission.h"
 #include "proxy/dispatch/dispatch.h"
+#include "proxy/dispatch/request_size.h"
 #include "proxy/dispatch/reserved_keys.h"
 #include "proxy/order/push.h"
 #include "proxy/order/queue.h"
@@ -383,8 +384,14 @@ static void save_command(struct kw_worker *worker, struct kw_request *req, const
 
 /* Starts a command that kw_cross_slot_accepts() allowed. Its arguments must be contiguous. */
 static void begin_command(const struct kw_call *call) {
-    if (kw_txn_wait_parser_try_start(call)) return;
     struct kw_session *session = call->session;
+    struct kw_str error = {0};
+    if (kw_request_size_rejects_cross_slot(call, &error)) {
+        kw_admission_reject(session, call->cmd, &error);
+        kw_str_deinit(&error);
+        return;
+    }
+    if (kw_txn_wait_parser_try_start(call)) return;
     if (session->pipeline.tracking) kw_tracking_probe_command(session, call->cmd, call->argv, call->argc);
     struct kw_txn_job job = {.program.resp = kw_session_resp(session),
                              .client = new_request(session, call->cmd, call->durability)};

@@ -43,6 +43,7 @@ struct kw_watch_set {
     struct kw_worker *worker;
     struct member *members;        /* owned */
     struct key *keys, **keys_tail; /* owned */
+    size_t bytes;                  /* of the keys */
     uv_timer_t *timer;             /* owned; only while a callback is pending */
     kw_watch_set_fn *fn;
     void *ctx;
@@ -203,6 +204,7 @@ static struct key *add_key(struct kw_watch_set *set, struct kw_arg name) {
     struct key *key = kw_malloc(sizeof(*key));
     *key = (struct key){.set = set, .watch_call.on_reply = on_watch_reply, .exists_call.on_reply = on_exists_reply};
     set_name(key, name);
+    set->bytes += sizeof(*key) + key->name.len;
     *set->keys_tail = key;
     set->keys_tail = &key->next;
     return key;
@@ -261,6 +263,10 @@ bool kw_watch_set_append_names(const struct kw_watch_set *set, struct kw_str *ou
         were_missing &= key->was_missing;
     }
     return were_missing;
+}
+
+size_t kw_watch_set_bytes(const struct kw_watch_set *set) {
+    return set ? set->bytes : 0;
 }
 
 bool kw_watch_set_has_changed(const struct kw_watch_set *set) {

@@ -66,6 +66,9 @@ void kw_watch_set_note_exec(struct kw_watch_set *set, bool is_conflict);
  */
 bool kw_watch_set_append_names(const struct kw_watch_set *set, struct kw_str *out);
 
+/* Returns the memory that its keys use. `set` may be NULL. */
+size_t kw_watch_set_bytes(const struct kw_watch_set *set);
+
 /* Returns true if the set is already known to have changed, or a watch is lost. */
 bool kw_watch_set_has_changed(const struct kw_watch_set *set);
 

@@ -6,6 +6,8 @@ replies are sent before a connection closes.
 
 import socket
 
+import pytest
+
 import harness
 from harness import encode
 
@@ -150,6 +152,37 @@ class Memory(Base):
         for c in others:
             self.assertEqual(c("PING"), b"PONG")
         self.assertRegex(proxy.log(), "Closed client id=.* name=hog: 'maxmemory-clients' exceeded")
+
+    @pytest.mark.core
+    def test_maxmemory_clients_counts_everything_that_a_client_holds(self):
+        proxy = self.start_proxy({"workers": 2, "maxmemory-clients": "8mb"})
+        other, text = proxy.client(), b"x" * 100000
+        self.addCleanup(other.close)
+        holders = {
+            "transaction": [("MULTI",), *[("SET", "k", text)] * 120],
+            "steps": [("MULTI",), *[("KEYS", text)] * 120],
+            "watch": [("WATCH", b"{a}%d" % i + text) for i in range(120)],
+            "watch across slots": [("WATCH", b"%d" % i + text) for i in range(120)],
+            "subscriptions": [("SUBSCRIBE", b"%d" % i + text) for i in range(120)],
+            "prefixes": [("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", b"%d-" % i + text) for i in range(120)],
+            "name": [("CLIENT", "SETNAME", text * 120)],
+            "blocked": [("BLPOP", text * 120, 0)],
+        }
+        for kind, commands in holders.items():
+            with self.subTest(kind), proxy.client() as c, self.assertRaises((ConnectionError, harness.ConnectionClosed)):
+                for command in commands:
+                    c.ok(*command)
+                c.read()
+        self.assertEqual(other("PING"), b"PONG")
+
+    def test_client_list_shows_the_memory_of_a_transaction(self):
+        with self.client() as c, self.client() as observer:
+            client_id = c.ok("CLIENT", "ID")
+            c.ok("MULTI")
+            c.ok("SET", "k", VALUE * 100)
+            fields = dict(field.split(b"=", 1) for field in observer.ok("CLIENT", "LIST", "ID", client_id).split())
+        self.assertGreater(int(fields[b"multi-mem"]), len(VALUE) * 100)
+        self.assertGreater(int(fields[b"tot-mem"]), int(fields[b"multi-mem"]))
 
     @harness.unittest.skipIf(harness.SANITIZER, "memory means nothing under a sanitizer")
     def test_memory_is_released_after_burst(self):

@@ -1,0 +1,104 @@
+"""A request that is too large for a node or for the metadata service fails alone. No shared connection is closed."""
+
+import pytest
+
+import harness
+import meta_harness
+from harness import wait_until
+
+LONG = 600000  # ms; a lease that no test outlives
+MB = 1024 * 1024
+FITS, TOO_LONG = b"v" * (MB // 2), b"v" * (MB + 1)
+
+
+@pytest.mark.core
+class OversizedRequests(harness.ProxyTest):
+    PRIMARIES = 2
+    NODE_TIMEOUT = 60000
+    NODE_CONFIG = {"proto-max-bulk-len": "1mb", "client-query-buffer-limit": "3mb"}
+
+    @classmethod
+    def setUpClass(cls):
+        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
+        cls.addClassCleanup(cls.meta.close)
+        cls.DIRECTIVES = {"workers": 1, "request-timeout": 20000, "meta-nodes": cls.meta.addresses(), "meta-secret": meta_harness.SECRET}
+        super().setUpClass()
+        cls.meta.attach(cls.cluster)
+
+    def setUp(self):
+        super().setUp()
+        self.c, self.a, self.b = self.client(), self.cluster.key(0), self.cluster.key(1)
+        self.c.ok("FLUSHALL")
+        wait_until(lambda: self.c("SMOVE", self.a, self.b, "x") == 0, what="cross-slot writes to be enabled")
+        self.c.ok("LOCK", "INFO", "any")
+        self.c.ok("MGET", self.a, self.b)
+        self.servers = [node.client() for node in self.cluster.nodes] + [harness.Client(self.meta.leader().port, password=meta_harness.SECRET)]
+        for c in self.servers:
+            self.addCleanup(c.close)
+        self.before = self.connections()
+
+    def tearDown(self):
+        self.assertEqual(self.before - self.connections(), set(), "connections were closed")
+
+    def connections(self):
+        """Returns the connections to the nodes and to the metadata service."""
+        lists = [c.ok("CLIENT", "LIST").splitlines() for c in self.servers]
+        return {(i, line.split()[0]) for i, lines in enumerate(lists) for line in lines}
+
+    def test_a_huge_lock_command(self):
+        huge = b"n" * (17 * MB)
+        for command in (
+            ("LOCK", "ACQUIRE", huge, "OWNER", "a", "PX", LONG),
+            ("LOCK", "ACQUIRE", "name", "OWNER", huge, "PX", LONG, "WAIT", LONG, "KEEPALIVE"),
+            ("LOCK", "RELEASE", "name", "OWNER", huge),
+            ("LOCK", "INFO", *[b"n" * 1000] * 17000),
+            ("LOCK", "INFO", *[b"n" * 1000] * 1500),
+        ):
+            self.assertError(self.c(*command), "ERR")
+        self.assertIn("too large for the metadata service", self.c("LOCK", "LIST", *[FITS] * 40).text)
+        self.assertGreater(self.c.ok("LOCK", "ACQUIRE", "after", "OWNER", "a", "PX", LONG), 0)
+
+    def test_many_large_lock_commands_at_once(self):
+        clients, command = [self.client() for _ in range(32)], harness.encode("LOCK", "ACQUIRE", FITS, "OWNER", FITS, "PX", LONG)
+        for c in clients:
+            c.send(command[:-2])
+        wait_until(lambda: self.c.ok("CLIENT", "LIST").count(b" qbuf=0 ") <= 1, what="the proxy to read the commands")
+        with self.proxy.frozen():
+            for c in clients:
+                c.send(command[-2:])
+        for c in clients:
+            self.assertError(c.read(), "ERR")
+
+    def test_an_argument_above_the_limit_of_the_nodes(self):
+        for command in (
+            ("GET", TOO_LONG),
+            ("MGET", self.a, TOO_LONG),
+            ("PUBLISH", TOO_LONG, "m"),
+            ("SUBSCRIBE", TOO_LONG),
+            ("SCRIPT", "LOAD", b"return 1 --" + TOO_LONG),
+            ("KEYS", TOO_LONG),
+        ):
+            self.assertIn("too large for the Redis nodes", self.c(*command).text, command[0])
+        self.assertError(self.c("SET", self.a, TOO_LONG), "ERR")  # it is streamed on a connection of its own
+        self.c.ok("SELECT", 1)  # the stored name is longer
+        self.assertIn("too large for the Redis nodes", self.c("GET", b"k" * MB).text)
+        self.assertIsNone(self.c("GET", FITS))
+        self.assertEqual(self.c("SADD", self.a, *[FITS] * 8), 1)
+
+    def test_a_transaction_above_the_limit_of_the_nodes(self):
+        for keys, fitting in (([self.a] * 7, 5), ([self.a, self.b], 1)):
+            self.c.ok("MULTI")
+            replies = [self.c("SET", key, FITS) for key in keys]
+            self.assertEqual(replies[:fitting], [b"QUEUED"] * fitting)
+            self.assertIn("transaction is too large", replies[fitting].text)
+            self.assertError(self.c("EXEC"), "EXECABORT")
+        self.assertEqual(self.c("EXISTS", self.a, self.b), 0)
+
+    def test_a_cross_slot_command_above_the_limit_of_the_nodes(self):
+        script = "redis.call('SET', KEYS[1], ARGV[1]) return redis.call('SET', KEYS[2], ARGV[2])"
+        for command in (("MSETNX", self.a, FITS, self.b, FITS), ("EVAL", script, 2, self.a, self.b, FITS, FITS)):
+            self.assertIn("cross-slot command is too large", self.c(*command).text)
+        self.assertEqual(self.c("EXISTS", self.a, self.b), 0)
+        value = b"v" * (MB * 45 // 100)
+        self.assertEqual(self.c("MSETNX", self.a, value, self.b, value), 1)
+        self.c.ok("EVAL", script, 2, self.a, self.b, value, value)
