@@ -4,9 +4,7 @@
  * Adding validates the new node, introduces it to every other node and makes it a replica. It then waits until the node
  * has synchronized and the metadata service lists it. A new shard's primary is only introduced.
  *
- * Removing sends CLUSTER FORGET to every other node, resets the removed node, and waits until the metadata service no
- * longer lists it. Redis bans a forgotten node for only 60 seconds. Any node that still knows it after that
- * reintroduces it through gossip.
+ * Removing asks the metadata leader to make the other nodes forget the node, and then resets it.
  */
 #include "cli/manage/node.h"
 
@@ -34,7 +32,6 @@
 enum { LOG_PROGRESS_MS = 5000, REBUILD_POLL_MS = 100, MEGABYTE = 1024 * 1024 };
 
 enum {
-    FORGET_RETRY_MS = 3000,
     PUBSUB_MS = 10000,
     PUBSUB_POLL_MS = 100,
     PUBSUB_QUIET_MS = 2000, /* twice the default of 'topology-refresh' */
@@ -60,6 +57,22 @@ static bool open_node(struct kw_cli_redis_node *node, const char *address, const
 
 static const char *primary_address(const struct addition *add) {
     return kw_redis_reply_map_string(add->primary, "address");
+}
+
+/* Repeats KEYWAY NODE REMOVE or ADMIT until the leader has carried it out. */
+static bool change_membership(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options,
+                              const char *verb, const char *id) {
+    KW_ASSERT(!kw_cli_change_is_dry_run());
+    uint64_t deadline_ms = kw_clock_ms() + options->timeout_s * 1000ULL;
+    for (;;) {
+        const redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_PLAIN, "KEYWAY", "NODE", verb, id, NULL);
+        if (reply == NULL)
+            return kw_report_error("Cannot update the cluster's list of nodes for %s: %s.", options->address,
+                                   link->error);
+        if (kw_redis_reply_int(reply, 0) != 0) return true;
+        if (!kw_cli_node_wait(deadline_ms, options->address, "to be added to or removed from the other nodes' tables"))
+            return false;
+    }
 }
 
 /* ---- Checks before adding */
@@ -331,6 +344,7 @@ static bool wait_until_listed(struct addition *add, struct kw_cli_meta_link *lin
 /* Adds a primary without slots. Slots cannot be migrated to it until the metadata service lists it. */
 static bool add_primary(struct addition *add, struct kw_cli_meta_link *link) {
     KW_ASSERT(add->primary == NULL);
+    if (!add->has_role && !change_membership(link, add->options, "ADMIT", add->id)) return false;
     if (!join(add)) return false;
     skip_rejoin_delay(add);
     if (!wait_until_listed(add, link)) return false;
@@ -340,7 +354,7 @@ static bool add_primary(struct addition *add, struct kw_cli_meta_link *link) {
 
 static bool add_replica(struct addition *add, struct kw_cli_meta_link *link) {
     kw_report_progress("Adding node %s as a replica of %s...", add->node.name, primary_address(add));
-    if (!join(add)) return false;
+    if (!change_membership(link, add->options, "ADMIT", add->id) || !join(add)) return false;
     if (!add->has_role && (!outrank_new_node(add) || !start_replication(add))) return false;
     if (!wait_for_sync(add) || !wait_until_listed(add, link)) return false;
     bool in_sync = kw_cli_cluster_wait_in_sync(link, add->id);
@@ -480,31 +494,6 @@ static bool is_down(const redisReply *node, const struct kw_cli_login *login) {
     return !responded;
 }
 
-/* Sends CLUSTER FORGET to one node. Returns false if it is unreachable or rejects the command. */
-static bool forget_at(const redisReply *at, const struct kw_cli_login *login, const char *id) {
-    KW_ASSERT(!kw_cli_change_is_dry_run());
-    char error[256];
-    struct kw_cli_redis_node node;
-    if (is_down(at, login)) return false;
-    if (!open_node(&node, kw_redis_reply_map_string(at, "address"), login)) return false;
-    bool good = kw_cli_link_succeeds(node.link, error, sizeof(error), "CLUSTER FORGET %s", id) ||
-                strstr(error, "Unknown node") != NULL;
-    if (!good) kw_report_error("CLUSTER FORGET failed on node %s: %s", node.name, error);
-    kw_cli_redis_node_close(&node);
-    return good;
-}
-
-/* Returns the number of nodes on which it has failed. */
-static unsigned forget_everywhere(const struct kw_cli_cluster *cluster, const struct kw_cli_login *login,
-                                  const char *id, bool only_reachable) {
-    unsigned missed = 0;
-    KW_REDIS_REPLY_FOREACH (at, cluster->nodes) {
-        if (only_reachable && kw_redis_reply_map_int(at, "reachable", 0) != 1) continue;
-        if (strcmp(kw_redis_reply_map_string(at, "id"), id) != 0) missed += !forget_at(at, login, id);
-    }
-    return missed;
-}
-
 /*
  * Another server may have taken over a dead node's address. Resetting that is safe only if it is alone with no slots.
  */
@@ -578,35 +567,6 @@ static int resume_removal(const struct kw_cli_node_options *options, const struc
     return KW_EXIT_FAILED;
 }
 
-/*
- * Waits until the metadata service no longer lists the node. If the node was unreachable and comes back, resets it. It
- * may have reintroduced itself by then, so CLUSTER FORGET is repeated periodically.
- */
-static bool wait_until_unlisted(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options,
-                                const char *id, enum reset_result *emptied) {
-    uint64_t deadline_ms = kw_clock_ms() + options->timeout_s * 1000ULL;
-    struct kw_cli_cluster now = {0};
-    bool gone = false;
-    for (uint64_t retry_ms = kw_clock_ms() + FORGET_RETRY_MS, reset_ms = 0; !gone;) {
-        if (!kw_cli_cluster_read(&now, link, "node remove")) break;
-        const redisReply *node = kw_cli_cluster_by_id(&now, id);
-        gone = node == NULL;
-        if (!gone && *emptied == RESET_FAILED && kw_redis_reply_map_int(node, "reachable", 0) == 1 &&
-            kw_clock_ms() >= reset_ms) {
-            *emptied = reset(kw_redis_reply_map_string(node, "address"), id, &options->login);
-            reset_ms = kw_clock_ms() + FORGET_RETRY_MS;
-        }
-        if (!gone && kw_clock_ms() >= retry_ms) {
-            /* For nodes that were unreachable or have rediscovered the node. */
-            (void)forget_everywhere(&now, &options->login, id, true);
-            retry_ms = kw_clock_ms() + FORGET_RETRY_MS;
-        }
-        if (!gone && !kw_cli_node_wait(deadline_ms, options->address, "to be removed from the metadata service")) break;
-    }
-    kw_cli_cluster_deinit(&now);
-    return gone;
-}
-
 /* Valkey reconnects to lost peers automatically, so the node may have rejoined under its new ID. Removes it again. */
 static bool remove_if_rejoined(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options,
                                const struct kw_cli_cluster *before, const char *address) {
@@ -614,9 +574,8 @@ static bool remove_if_rejoined(struct kw_cli_meta_link *link, const struct kw_cl
     bool good = kw_cli_cluster_read(&now, link, "node remove");
     const redisReply *back = good ? kw_cli_cluster_find(&now, address) : NULL;
     if (back != NULL && kw_cli_cluster_by_id(before, kw_redis_reply_map_string(back, "id")) == NULL) {
-        (void)forget_everywhere(&now, &options->login, kw_redis_reply_map_string(back, "id"), false);
-        enum reset_result emptied = reset(address, kw_redis_reply_map_string(back, "id"), &options->login);
-        good = wait_until_unlisted(link, options, kw_redis_reply_map_string(back, "id"), &emptied);
+        good = change_membership(link, options, "REMOVE", kw_redis_reply_map_string(back, "id"));
+        if (good) (void)reset(address, kw_redis_reply_map_string(back, "id"), &options->login);
     }
     kw_cli_cluster_deinit(&now);
     return good;
@@ -628,9 +587,8 @@ static int remove_node(struct kw_cli_meta_link *link, const struct kw_cli_node_o
     const char *id = kw_redis_reply_map_string(node, "id");
     if (!kw_cli_change(KW_CLI_NODE_REMOVAL, address)) return KW_EXIT_OK;
     if (kw_redis_reply_map_int(node, "reachable", -1) != 0) wait_for_pubsub_to_leave(address, &options->login);
-    unsigned missed = forget_everywhere(cluster, &options->login, id, false);
+    if (!change_membership(link, options, "REMOVE", id)) return KW_EXIT_FAILED;
     enum reset_result emptied = is_down(node, &options->login) ? RESET_FAILED : reset(address, id, &options->login);
-    if (!wait_until_unlisted(link, options, id, &emptied)) return KW_EXIT_FAILED;
     if (emptied != RESET_FAILED && !remove_if_rejoined(link, options, cluster, address)) return KW_EXIT_FAILED;
     if (emptied != RESET_FAILED)
         kw_report_progress("Removed node %s from the cluster and deleted its data. You can stop its process.", address);
@@ -639,13 +597,6 @@ static int remove_node(struct kw_cli_meta_link *link, const struct kw_cli_node_o
                            "nothing is left to do. Otherwise, empty its data directory before you start it again, but "
                            "only if the cluster configuration file there still has the ID %s as 'myself'.",
                            address, id);
-    if (emptied == RESET_FAILED)
-        kw_report_error("Warning: Make sure that the removed node's process has exited. If it is a former primary that "
-                        "is only frozen or cut off, it could claim its old slots later, which deletes their keys.");
-    if (missed > 0)
-        kw_report_error("Warning: CLUSTER FORGET did not succeed on %u node%s, so the removed node may reappear. If it "
-                        "does, remove it again.",
-                        missed, KW_CLI_PLURAL(missed));
     return emptied == RESET_INCOMPLETE ? KW_EXIT_FAILED : KW_EXIT_OK;
 }
 

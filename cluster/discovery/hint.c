@@ -5,7 +5,8 @@
  * member, and its slot assignments weigh as much as any other view's.
  *
  * A hint may be older than the nodes' views. A node without slots that appears only in the hint has left the cluster,
- * and is omitted while the cluster's nodes respond.
+ * and is omitted while the cluster's nodes respond. A former primary stays, because the nodes may have been told to
+ * forget it only until it returns.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -83,7 +84,7 @@ struct kw_topology_view *kw_discovery_hint_source(const struct kw_topology_view 
         struct kw_topology_view_node *shown = &source->nodes[i];
         *shown = hint->nodes[i];
         shown->replaced &= is_binding;
-        if (!confirmed || shown->slot_count > 0 || listed[i]) continue;
+        if (!confirmed || shown->slot_count > 0 || listed[i] || hint->nodes[i].replaced) continue;
         shown->host[0] = '\0';
         shown->port = 0;
     }

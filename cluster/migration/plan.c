@@ -124,6 +124,15 @@ static void plan_staging(struct kw_migration_next *next, const struct kw_migrati
 
 /* ---- step OPEN */
 
+/* Delays the two records that lead to new slots for both shards, until a former primary's old claim is harmless. */
+static void plan_record(struct kw_migration_next *next, const struct kw_migration_input *input) {
+    if (input->risks_claim) {
+        wait_for(next, RETRY_MS, "a former primary has not rejoined, and the other nodes have not forgotten it yet");
+    } else {
+        next->action = KW_MIGRATION_RECORD;
+    }
+}
+
 static enum kw_migration_action next_action_in_batch(const struct kw_migration_progress *progress) {
     if (progress->batch == KW_BATCH_FORGOTTEN) return KW_MIGRATION_UNLOCK;
     if (progress->batch == KW_BATCH_SENT) return KW_MIGRATION_FORGET;
@@ -172,6 +181,7 @@ static void plan_open(struct kw_migration_next *next, const struct kw_migration_
 
     next->action = next_open_action(input);
     if (next->action == KW_MIGRATION_CONFIRM) next->why = KW_MIGRATION_REPLICA_REASON;
+    if (next->action == KW_MIGRATION_RECORD && input->progress.cleared) plan_record(next, input);
 }
 
 /* ---- steps CLAIM and ATOMIC */
@@ -193,7 +203,7 @@ static void plan_claim(struct kw_migration_next *next, const struct kw_migration
     } else if (!progress->settled) {
         next->action = KW_MIGRATION_SETTLE;
     } else {
-        next->action = KW_MIGRATION_RECORD;
+        plan_record(next, input);
     }
 }
 

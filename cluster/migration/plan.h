@@ -61,6 +61,7 @@ struct kw_migration_input {
     bool target_lacks_module;         /* the target would ignore cross-slot locks */
     bool formats_differ;              /* some transfer's target cannot read its source's DUMP format */
     const char *hold;                 /* borrowed; why either shard must keep its slots as they are, or NULL */
+    bool risks_claim;                 /* a former primary could still claim the slots that it had (failover/ban.h) */
     bool owned;                       /* the slot map already assigns the window to the target */
     bool failover, target_failover;   /* a failover is running; it is for the target shard */
     unsigned pause_ms;                /* remaining throttle pause for the source (pace.h) */

@@ -21,7 +21,7 @@ extern const char kw_lua_database_claims[], kw_lua_database_copy[], kw_lua_datab
     kw_lua_database_copy_step[], kw_lua_database_dbsize[], kw_lua_database_flushdb[], kw_lua_database_info[],
     kw_lua_database_keys[], kw_lua_database_randomkey[], kw_lua_database_scan[], kw_lua_database_sizes[];
 extern const char kw_lua_failover_bump_epoch[], kw_lua_failover_reconnect[], kw_lua_failover_rejoin[],
-    kw_lua_failover_reclaim[], kw_lua_failover_takeover[];
+    kw_lua_failover_reclaim[], kw_lua_failover_takeover[], kw_lua_failover_forget[], kw_lua_failover_meet[];
 extern const char kw_lua_fenced_check[], kw_lua_fenced_command_resp2[], kw_lua_fenced_command_resp3[],
     kw_lua_fenced_gate[];
 extern const char kw_lua_restore_publish[];

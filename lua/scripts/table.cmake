@@ -28,6 +28,8 @@ lua_script(LINE database/scan)
 lua_script(LINE database/sizes)
 
 lua_script(LINE failover/bump_epoch)
+lua_script(LINE failover/forget)
+lua_script(LINE failover/meet)
 lua_script(LINE failover/reconnect)
 lua_script(LINE failover/rejoin)
 lua_script(LINE failover/reclaim)

@@ -1,8 +1,10 @@
 /*
  * KEYWAY FAILOVER starts a manual failover, or pauses or resumes automatic failover. KEYWAY REBUILD makes a replica
- * copy its primary again. KEYWAY VOTE carries a follower's failure reports to the leader.
+ * copy its primary again. KEYWAY NODE removes a node, or undoes that. KEYWAY VOTE carries a follower's failure reports
+ * to the leader.
  */
 #include <stdio.h>
+#include <string.h>
 
 #include "base/clock.h"
 #include "meta/api/args.h"
@@ -115,6 +117,35 @@ static void handle_rebuild(struct kw_api_call *call) {
     }
 }
 
+/* ---- membership */
+
+/* Copies the first argument. Returns false after writing an error. */
+static bool parse_node_id(struct kw_api_call *call, char id[KW_TOPO_ID_LEN + 1]) {
+    snprintf(id, KW_TOPO_ID_LEN + 1, "%.*s", (int)call->args[0].len, call->args[0].data);
+    if (call->args[0].len == KW_TOPO_ID_LEN && strspn(id, "0123456789abcdef") == KW_TOPO_ID_LEN) return true;
+    return KW_API_REJECT(call->out, "ERR a node ID has 40 hexadecimal digits. KEYWAY NODES lists them");
+}
+
+/* NODE REMOVE id */
+static void handle_remove(struct kw_api_call *call) {
+    char id[KW_TOPO_ID_LEN + 1];
+    if (!parse_node_id(call, id) || !kw_api_call_require_leader(call)) return;
+
+    const char *why = kw_failover_membership_check_removal(call->api->failover, id);
+    if (why) {
+        kw_str_resp_error(call->out, "ERR %s", why);
+    } else {
+        kw_str_resp_int(call->out, kw_failover_membership_remove(call->api->failover, id));
+    }
+}
+
+/* NODE ADMIT id */
+static void handle_admit(struct kw_api_call *call) {
+    char id[KW_TOPO_ID_LEN + 1];
+    if (!parse_node_id(call, id) || !kw_api_call_require_leader(call)) return;
+    kw_str_resp_int(call->out, kw_failover_membership_admit(call->api->failover, id));
+}
+
 /* ---- pausing */
 
 /* Parses [milliseconds]. Returns false after writing an error. */
@@ -164,6 +195,9 @@ static const struct kw_api_command commands[] = {
     {"keyway|failover", -3, KW_API_WRITE, KW_API_NO_ID | KW_API_PARENT, handle_failover, 0, "<node of the shard> [TO <replica>] [FORCE]", "Promote a replica to primary. FORCE proceeds even if the primary is unreachable, which can lose writes."},
     {"keyway|failover|pause", -3, KW_API_WRITE, 0, handle_pause, 0, "[<milliseconds>]", "Stop replacing failed primaries automatically, for this long or until FAILOVER RESUME."},
     {"keyway|failover|resume", 3, KW_API_WRITE, 0, handle_resume, 0, "", "Resume automatic failover. Returns 1 if it was paused, and otherwise 0."},
+    {"keyway|node", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
+    {"keyway|node|admit", 4, KW_API_WRITE, KW_API_NO_ID, handle_admit, 0, "<node ID>", "Let a removed node join again. Repeat it while it returns 0. Prefer keyway-cli node add."},
+    {"keyway|node|remove", 4, KW_API_WRITE, KW_API_NO_ID, handle_remove, 0, "<node ID>", "Make every node forget one without slots. Repeat it while it returns 0. Prefer keyway-cli node remove, which also resets the node."},
     {"keyway|rebuild", -3, KW_API_WRITE, KW_API_NO_ID, handle_rebuild, 0, "<replica> [DRYRUN]", "Make a replica copy its primary again. Returns 1 once that has started. Repeat it while it returns 0."},
     {"keyway|vote", 6, KW_API_WRITE, KW_API_NO_ID, handle_vote, 0, "<id> <text> <count> <problem>", "Report the Redis nodes that a metadata node cannot reach, and how many reject it or deny it commands."},
 };

@@ -37,7 +37,8 @@
  * - The leader is paused and replaced. It can then send nothing, and its scripts expire (meta/leader/authority.h).
  * - R fails during its promotion. The leader skips R's term, and chooses again or cancels the failover (step.c).
  * - No replica qualifies. The shard stays down, and the leader raises an alarm (loop.c).
- * - P resumes and claims its slots. R wins them back (claims.c).
+ * - P resumes and claims its slots. R wins them back (claims.c). If those slots have changed, the nodes ignore P
+ *   (membership.c).
  */
 
 #include "base/alloc.h"
@@ -147,6 +148,7 @@ static void on_task_timer(uv_timer_t *timer) {
         kw_failover_tracker_report_stuck_step(failover);
         kw_failover_roles_restore(failover, kw_clock_ms());
         kw_failover_loop_evaluate(failover);
+        kw_failover_membership_review(failover, kw_clock_ms());
         kw_failover_in_sync_review(failover);
     } else {
         kw_failover_health_send_vote(failover);
@@ -217,6 +219,8 @@ static void destroy(void *owner) {
     kw_votes_clear(&failover->votes);
     kw_str_deinit(&failover->alarm);
     kw_str_deinit(&failover->step_error);
+    kw_str_deinit(&failover->membership.banned);
+    kw_str_deinit(&failover->membership.returned);
     kw_map_unref(failover->map);
     kw_free(failover->node_states);
     kw_free(failover);

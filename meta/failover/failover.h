@@ -122,6 +122,19 @@ typedef void kw_failover_rebuild_done(void *ctx, enum kw_failover_rebuild_result
 /* Starts a full synchronization of a replica that has passed that check. `done` may run before this returns. */
 void kw_failover_rebuild_start(struct kw_failover *failover, const char *id, kw_failover_rebuild_done *done, void *ctx);
 
+/*
+ * Returns true while a former primary's claim could delete keys if the open window between these two shards closed.
+ * The IDs are those of any of their nodes. Leader only.
+ */
+bool kw_failover_membership_risks_claim(const struct kw_failover *failover, const char *source_id,
+                                        const char *target_id);
+/* Returns NULL if node `id` may be removed from the cluster, and otherwise a static reason. */
+const char *kw_failover_membership_check_removal(const struct kw_failover *failover, const char *id);
+/* Removes a node that has passed that check. Repeat it until it returns true: the running nodes have forgotten it. */
+bool kw_failover_membership_remove(struct kw_failover *failover, const char *id);
+/* Lets a removed node join again. Repeat it until it returns true. */
+bool kw_failover_membership_admit(struct kw_failover *failover, const char *id);
+
 /* Returns the nth message about writes lost in the last hour, or NULL. Valid for this iteration. */
 const char *kw_failover_loss_report_message(const struct kw_failover *failover, unsigned nth);
 

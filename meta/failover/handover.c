@@ -137,6 +137,10 @@ bool kw_handover_has_window(const struct kw_meta_state *state, int shard) {
     return find_steps(state, shard) & ~(KW_SM_BIT(KW_MIGRATION_READY) | KW_SM_BIT(KW_MIGRATION_ENDED));
 }
 
+bool kw_handover_is_moving_keys(const struct kw_meta_state *state, int shard) {
+    return find_steps(state, shard) & (KW_SM_BIT(KW_MIGRATION_OPEN) | KW_SM_BIT(KW_MIGRATION_CLAIM));
+}
+
 bool kw_handover_is_target(const struct kw_meta_state *state, int shard) {
     struct kw_migration_op op = {0};
     bool found = false;

@@ -35,6 +35,9 @@ bool kw_handover_is_open(const struct kw_meta_state *state, int shard);
 /* Returns true if keys are being migrated from or to the primary with this index right now. */
 bool kw_handover_has_window(const struct kw_meta_state *state, int shard);
 
+/* Returns true if that primary has a window whose keys may be on both shards, so that the window must finish. */
+bool kw_handover_is_moving_keys(const struct kw_meta_state *state, int shard);
+
 /* Returns true if the running migration has slots left for the primary with this index. */
 bool kw_handover_is_target(const struct kw_meta_state *state, int shard);
 

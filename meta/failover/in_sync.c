@@ -220,6 +220,11 @@ static struct kw_in_sync_place decide_place(const struct review *review, const s
     bool is_rebuilding = now < node_state->rebuild.excluded_until_ms;
     if (has_primary_restarted || is_rebuilding) return (struct kw_in_sync_place){.sync = KW_SYNC_OUT};
 
+    /* A primary ignores the reports of a node that it does not know, so that node could not renew the lease. */
+    const struct kw_map_node *node = &failover->map->nodes[index];
+    if (node->replaced && kw_failover_membership_is_banned(failover, node->id))
+        return (struct kw_in_sync_place){.sync = KW_SYNC_OUT};
+
     struct kw_in_sync_input input = {
         .now_ms = now,
         .sync = failover->map->nodes[index].sync,
@@ -338,8 +343,8 @@ static void review_term(struct review *review, int primary) {
     }
 }
 
-/* Returns true if a replaced primary has become a replica, and no longer claims slots. */
-static bool has_rejoined(const struct kw_failover *failover, int replaced, const struct kw_map_node *primary) {
+bool kw_failover_in_sync_has_rejoined(const struct kw_failover *failover, int replaced) {
+    const struct kw_map_node *primary = &failover->map->nodes[failover->map->nodes[replaced].primary_index];
     const struct kw_probe *probe = kw_failover_node_running_probe(failover, replaced);
     if (!probe || !kw_node_info_is_replica(&probe->info)) return false;
     if (failover->node_states[replaced].disputed_ms) return false;
@@ -355,8 +360,9 @@ static void review_order(struct review *review, int primary) {
 
     review_term(review, primary);
     for (int i = review->shards.first[primary]; i >= 0; i = review->shards.next[i]) {
-        if (!failover->map->nodes[i].replaced) continue;
-        if (has_rejoined(failover, i, &failover->map->nodes[primary])) edit(review, i)->replaced = false;
+        const struct kw_map_node *node = &failover->map->nodes[i];
+        if (!node->replaced || kw_failover_membership_is_banned(failover, node->id)) continue;
+        if (kw_failover_in_sync_has_rejoined(failover, i)) edit(review, i)->replaced = false;
     }
 }
 

@@ -34,6 +34,25 @@ struct kw_failover_rebuild {
     uint64_t next_ms;           /* no automatic rebuild starts before then */
 };
 
+/* What a node knows about the banned nodes (membership.c). */
+struct kw_failover_membership_report {
+    long long serial, asked_serial; /* of the lists that it answers, and of those in the latest request; 0 if none */
+    uint64_t asked_ms;
+    bool was_allowed; /* that request let it forget them */
+    bool knows_banned;
+    bool has_marks; /* a banned node is the other end of one of its migrating slots */
+    bool misses_returned;
+};
+
+/* What the leader asks of the nodes (membership.c). */
+struct kw_failover_membership {
+    struct kw_str banned, returned; /* owned; the IDs to forget and to know again, each followed by a comma */
+    long long serial;               /* grows with each change of either list */
+    uint64_t record_version;        /* of the bans from which they are derived */
+    uint64_t forgotten_ms;          /* when a node last forgot one */
+    bool is_saving;                 /* a change of the bans is in flight */
+};
+
 /* The leader's in-memory state for one Redis node. */
 struct kw_failover_node_state {
     enum kw_health health; /* as determined by a majority vote */
@@ -66,6 +85,7 @@ struct kw_failover_node_state {
     uint64_t reclaim_ms;                 /* when it last tried to */
     bool accepts_empty_slots; /* an operator lets this primary take back slots whose keys a stale claim has deleted */
     bool delegated;           /* failover of its shard is left to Redis Cluster (failover/access.c) */
+    struct kw_failover_membership_report membership;
 };
 
 struct kw_failover {
@@ -78,6 +98,7 @@ struct kw_failover {
     LIST_HEAD(, loss_case) losses;      /* owned; newest first (loss_report.c) */
     struct kw_maintenance *maintenance; /* owned; NULL while closing */
     struct kw_votes votes;
+    struct kw_failover_membership membership;
     uint64_t better_peer_ms; /* since when another node has reached more Redis nodes; 0: none does */
     uint64_t transfer_ms;    /* when this leader last tried to transfer the leadership; 0: never */
     uv_timer_t tick;
@@ -239,8 +260,17 @@ void kw_failover_claims_review(struct kw_failover *failover, unsigned index, uin
 /* Checks whether the node at that index of the map is a stuck replica, and rebuilds it if that is safe. */
 void kw_failover_rebuild_if_stuck(struct kw_failover *failover, unsigned index, uint64_t now);
 
+/* ---- membership.c */
+
+/* Bans the former primaries that need it, and brings the nodes' tables in line with the bans. Leader only. */
+void kw_failover_membership_review(struct kw_failover *failover, uint64_t now);
+/* Returns true if the other nodes may not know this one. */
+bool kw_failover_membership_is_banned(const struct kw_failover *failover, const char *id);
+
 /* ---- in_sync.c */
 
+/* Returns true if the replaced primary at that index has become a replica, and no longer claims slots. */
+bool kw_failover_in_sync_has_rejoined(const struct kw_failover *failover, int replaced);
 /* Requests the INFO that the review needs. Call it four times per second. */
 void kw_failover_in_sync_poll(struct kw_failover *failover);
 /* Commits the changes to the sets, and brings the nodes' leases up to date. Leader only. */

@@ -472,6 +472,8 @@ static struct kw_migration_input build_input(struct kw_migration *mig) {
     if (!has_transfer(mig)) return input;
 
     input.hold = find_hold(mig);
+    input.risks_claim =
+        kw_failover_membership_risks_claim(mig->options.failover, mig->op.transfers[0].from, mig->op.transfers[0].to);
     input.owned = target_owns(mig);
     if (mig->op.step == KW_MIGRATION_READY) {
         input.formats_differ = formats_differ(mig);

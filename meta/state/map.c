@@ -187,6 +187,23 @@ struct kw_map *kw_map_clone(const struct kw_map *map) {
     return copy_map(map, 0);
 }
 
+static int index_without(int index, int removed) {
+    if (index == removed) return -1;
+    return index > removed ? index - 1 : index;
+}
+
+struct kw_map *kw_map_without(const struct kw_map *map, unsigned index) {
+    KW_ASSERT(index < map->node_count);
+    struct kw_map *fresh = kw_map_clone(map);
+    fresh->node_count--;
+    memmove(&fresh->nodes[index], &fresh->nodes[index + 1], (fresh->node_count - index) * sizeof(*fresh->nodes));
+    for (unsigned i = 0; i < fresh->node_count; i++)
+        fresh->nodes[i].primary_index = index_without(fresh->nodes[i].primary_index, (int)index);
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++)
+        fresh->owner[slot] = (int16_t)index_without(fresh->owner[slot], (int)index);
+    return fresh;
+}
+
 const struct kw_map_node *kw_map_find_replaced(const struct kw_map *map, int primary) {
     for (unsigned i = 0; i < map->node_count && primary >= 0; i++) {
         if (map->nodes[i].replaced && map->nodes[i].primary_index == primary) return &map->nodes[i];

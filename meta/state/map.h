@@ -86,6 +86,9 @@ struct kw_map *kw_map_promote(const struct kw_map *map, int from, unsigned to, u
 /* Returns a copy with version 0, which the caller may change until it shares it. */
 struct kw_map *kw_map_clone(const struct kw_map *map);
 
+/* Returns a new map without the node at that index. Its slots get no owner, and its replicas no primary. */
+struct kw_map *kw_map_without(const struct kw_map *map, unsigned index);
+
 /* Returns a new map that gives up the promotion of replica `to`. Its term is later than the one that `to` was offered.
  */
 struct kw_map *kw_map_abandon(const struct kw_map *map, unsigned to);

@@ -20,6 +20,7 @@
 #include "cluster/topology/seeds.h"
 #include "meta/history/state/history.h"
 #include "meta/leader/authority.h"
+#include "meta/state/bans.h"
 #include "meta/state/operations.h"
 #include "raft/node.h"
 
@@ -191,7 +192,8 @@ static void reconcile(struct kw_observer *observer) {
     KW_ASSERT(map); /* empty if no cluster is attached */
     if (map == observer->compared_map && seen == observer->compared_seen) return;
     set_compared(observer, map, seen);
-    struct kw_map *fresh = kw_map_from_topology(seen);
+    struct kw_arg bans = kw_bans_record(kw_raft_node_state(observer->raft_node));
+    struct kw_map *fresh = kw_bans_drop_removed(bans, map, kw_map_from_topology(seen));
     /* In a shard without a term, the nodes may report a promotion before the failover has recorded it. */
     struct kw_failover_op op = {0};
     (void)kw_operations_read_failover(kw_raft_node_state(observer->raft_node), NULL, &op);

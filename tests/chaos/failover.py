@@ -53,6 +53,7 @@ WRITERS, READERS = 8, 2
 OVERLAP_S = 0.3
 RECOVERY_TIMEOUT_S = 10  # time to detect broken connections and reconnect after a fault
 DEFAULT_BUSY_TIMEOUT_S = 15
+SERVER_BAN_S = 62  # newer servers ignore a former primary for this long after they have forgotten it
 REQUEST_TIMEOUT_S = 20  # the default
 IN_SYNC = "in-sync"  # a value of `durable`
 HARMLESS = {"nothing", "planned", "pause", "move_slots"}  # these are not failures, so they excuse no loss
@@ -244,7 +245,7 @@ class Run:
         )
 
     def wait_healthy(self):
-        wait_until(self.healthy, 60, "each shard to have a primary and its replicas")
+        wait_until(self.healthy, 60 + SERVER_BAN_S, "each shard to have a primary and its replicas")
         self.meta.wait_in_sync()
 
     def served(self):
@@ -375,60 +376,29 @@ class Run:
             time.sleep(self.rng.uniform(0, 1))
             primary.thaw()
 
-    def replace_primary_between_windows(self, attempts=10):
-        """Returns a primary that has been killed and replaced, and a heartbeat that claims all of its slots."""
-        for _ in range(attempts):
-            primary = self.replaceable_shards()[0][0]
-            with self.between_windows():
-                heartbeat = stale_claims.capture_heartbeat(primary)
-                self.checker.begin_fault()
-                self.kill(primary)
-                self.wait_replaced(primary)
-                has_overlapped = self.may_be_partial(heartbeat)
-            if not has_overlapped:
-                return primary, heartbeat
-            print("%s   an automatic move has opened a window, so the fault starts again" % data.wall_time(), flush=True)
-            primary.start()
-            self.wait_healthy()
-        raise AssertionError("an automatic move has opened a window in each of %d attempts" % attempts)
-
     def stale_claim(self):
         """Replaces a primary, whose claims then pass its fence and reach some of the nodes. A migration keeps trying."""
-        primary, heartbeat = self.replace_primary_between_windows()
+        primary = self.replaceable_shards()[0][0]
+        heartbeat = stale_claims.capture_heartbeat(primary)
+        self.checker.begin_fault()
+        primary.freeze()
+        heartbeat = stale_claims.with_saved_slots(heartbeat, primary)
+        self.wait_replaced(primary)
         for _ in range(self.rng.randrange(1, 4)):
             time.sleep(self.rng.uniform(0, 1))
-            nodes = [node for _, node in self.members() if node and node.alive()]
+            nodes = [node for _, node in self.members() if node and node is not primary and node.alive()]
             receivers = self.rng.sample(nodes, self.rng.randrange(1, len(nodes) + 1))
             claim = harness.Worker(self.claim_soon, heartbeat, nodes, receivers, self.rng.uniform(0, 0.5))
             if company := self.faults.get(self.rng.choice((None, "kill_leader", "no_majority", "cut_bus"))):
                 company(self)
             claim.finish(60)
+        self.kill(primary)
         primary.start()
 
     def claim_soon(self, heartbeat, nodes, receivers, delay_s):
         time.sleep(delay_s)
         print("%s   stale claim to %s" % (data.wall_time(), ", ".join(node.addr for node in receivers)), flush=True)
         stale_claims.deliver(heartbeat, receivers, 1 + max(map(stale_claims.current_epoch, nodes)))
-
-    @contextlib.contextmanager
-    def between_windows(self):
-        """A claim from inside a window can be partial, and only the fence stops that (known-issues.md)."""
-        with self.meta.raw() as c:
-            wait_until(lambda: c("KEYWAY", "PAUSE", "move") == b"OK" or not c("KEYWAY", "OPS"), 30, "the migration to pause")
-            wait_until(lambda: "window=" not in repr(c("KEYWAY", "OPS")), 60, "its windows to close")
-        yield
-        with self.meta.raw() as c:
-            c("KEYWAY", "RESUME", "move")
-
-    def may_be_partial(self, heartbeat):
-        """Returns True if a move that has started after the pause may have changed the slots of the heartbeat's shard."""
-        with self.meta.raw() as c:
-            if "window=" in repr(c.ok("KEYWAY", "OPS")):
-                return True
-            shards = collections.defaultdict(set)
-            for first, last, (host, port, *_), *_ in c.ok("KEYWAY", "SLOTS"):
-                shards[host, port].update(range(first, last + 1))
-        return stale_claims.claimed_slots(heartbeat) not in shards.values()
 
     def freeze_replica(self):
         self.freeze(self.node("replica"), 0.02, 2)

@@ -171,7 +171,6 @@ class Run(failover.Run):
     FAULTS = (*failover.Run.FAULTS, "nothing", "kill_command", "pause")
 
     def __init__(self, seed, durable, network=None):
-        self.may_reappear = set()  # IDs of removed nodes about which keyway-cli has warned
         super().__init__(seed, durable, network)
         self.spares = [self.spare("spare-%d" % nth) for nth in range(1 + self.REPLICAS)]
         self.cluster.nodes += self.spares
@@ -200,13 +199,6 @@ class Run(failover.Run):
 
     def has_spares(self):
         return len(self.nodes()) > self.initial_nodes
-
-    def healthy(self):
-        """Follows the warning of a removal that an unreachable node has missed."""
-        for node_id in self.may_reappear.intersection(row["id"] for row in self.nodes()):
-            print("         removing node %s again" % node_id, flush=True)
-            self.cli(["node", "remove", node_id, "--yes"])
-        return super().healthy()
 
     def node_of(self, row):
         return next(node for other, node in self.members() if other["id"] == row["id"])
@@ -263,12 +255,9 @@ class Run(failover.Run):
     def run_with_retries(self, args, fault_ended):
         """Runs keyway-cli, and repeats an interrupted `shard` command as an operator would, also for as long as the fault lasts."""
         attempts_after_fault = 0
-        spare_ids = {row["id"] for row, node in self.members() if node in self.spares}
         while attempts_after_fault < MAX_ATTEMPTS:
             attempts_after_fault += fault_ended.is_set()
             code, text = self.cli(args)
-            if "may reappear" in text and not self.checker.fault_free_since:
-                self.may_reappear |= spare_ids
             if code == 0:
                 return
             print("         exit code %d of `%s`: %s" % (code, " ".join(args), text.strip().rsplit("\n", 1)[-1]), flush=True)

@@ -1,5 +1,8 @@
 """Makes a replaced primary claim its old slots with the highest epoch."""
 
+import glob
+import os
+import re
 import socket
 import struct
 
@@ -36,8 +39,17 @@ def capture_heartbeat(node):
     return message
 
 
-def claimed_slots(heartbeat):
-    return {slot for slot in range(16384) if heartbeat[SLOTS_AT + slot // 8] >> slot % 8 & 1}
+def with_saved_slots(heartbeat, node):
+    """Returns the heartbeat with the slots that a frozen node has now, according to its configuration file."""
+    (path,) = glob.glob(os.path.join(node.dir, "nodes*.conf"))
+    with open(path) as table:
+        own_line = next(line for line in table if "myself" in line)
+    bitmap = 0
+    for first, last in re.findall(r" (\d+)(?:-(\d+))?", own_line.partition("connected")[2]):
+        bitmap |= (2 << int(last or first)) - (1 << int(first))
+    message = bytearray(heartbeat)
+    message[SLOTS_AT : SLOTS_AT + 2048] = bitmap.to_bytes(2048, "little")
+    return message
 
 
 def without_slot(heartbeat, slot):

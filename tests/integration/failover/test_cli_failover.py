@@ -6,6 +6,8 @@ import json
 import os
 import signal
 
+import pytest
+
 import harness
 from harness import Cluster, Server, free_port, wait_until
 from meta_harness import pairs
@@ -212,24 +214,32 @@ class Nodes(FailoverTest):
         self.assertEqual((done.returncode, done.stdout.count("WRONGPASS")), (FAILED, len(self.cluster.nodes)), done.stdout)
         self.assertEqual(self.primary(1), (primary, [replica]))
 
-    def test_a_removal_that_a_node_has_missed_can_be_repeated(self):
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_the_leader_finishes_a_removal_that_a_node_has_missed(self):
         def is_forgotten():
-            if any(node["id"] == node_id for node in self.status()["nodes"]):
-                self.assertSuccess(self.cli("node", "remove", node_id))
-                return False
+            self.assertNotIn(node_id, [node["id"] for node in self.status()["nodes"]])
             return all(node_id not in node("CLUSTER", "NODES").decode() for node in self.cluster.nodes)
 
         server, absent = self.start_empty_node(), self.node(self.primary(2)[1][0])
         self.assertSuccess(self.add(server))
         node_id = server("CLUSTER", "MYID").decode()
         wait_until(lambda: node_id in absent("CLUSTER", "NODES").decode(), what="the replica to know the new node")
-        self.addCleanup(absent.thaw)
-        absent.freeze()
-        self.assertSuccess(self.remove(server), "did not succeed on 1 node, so the removed node may reappear")
+        absent.kill()
         server.kill()
-        absent.thaw()
+        self.assertSuccess(self.remove(server))
+        absent.start()
         wait_until(is_forgotten, 60, "every node to forget the removed one")
         self.meta.wait_in_sync()
+
+    def test_a_node_that_was_down_during_its_removal_can_be_added_again(self):
+        server = self.start_empty_node()
+        self.assertSuccess(self.add(server))
+        server.kill()
+        self.assertSuccess(self.remove(server), "could not reset it")
+        server.start()
+        self.assertSuccess(self.add(server), "is now a replica of")
+        self.assertSuccess(self.remove(server), "deleted its data")
 
     def test_a_dead_replica_is_removed(self):
         primary, _ = self.primary(1)

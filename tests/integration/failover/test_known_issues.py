@@ -4,9 +4,7 @@ import pytest
 
 import harness
 import large_keys
-import stale_claims
 from harness import encode, wait_until
-from migration_harness import reserved
 from mirrored_slot import SLOT, TAG, MirroredSlot
 
 
@@ -27,21 +25,6 @@ class KnownIssues(MirroredSlot):
 
     def wait_moved(self):
         wait_until(lambda: self.record().startswith("move ended"), 120, "the slot to move")
-
-    @known_issue("A frozen primary can make the servers delete keys")
-    def test_a_claim_from_inside_a_window_deletes_no_key(self):
-        """The claim arrives as if the fence had been too late."""
-        with reserved(self.source):
-            self.start()
-            wait_until(lambda: b"[%d-<" % SLOT in self.target("CLUSTER", "NODES"), 30, "the slot to open")
-            heartbeat = stale_claims.capture_heartbeat(self.source)
-            self.service.stop()
-        self.source.kill()
-        self.service.cont()
-        self.wait_moved()
-        self.assertEqual(self.target("GET", TAG), b"1")
-        stale_claims.deliver(heartbeat, [self.target], 1 + stale_claims.current_epoch(self.target))
-        expect(self.target("KEYS", TAG), [TAG.encode()])
 
     @known_issue("Two failovers at the start of a large slot's migration can hide a new key")
     def test_a_promoted_target_accepts_no_key_while_the_source_serves_the_slot_alone(self):

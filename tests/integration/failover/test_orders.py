@@ -725,7 +725,7 @@ class FormerPrimaries(Base):
         plan = self.assertSucceeds("reshard", "--slots", 1, "--from", successor.addr, "--to", self.other.addr, "--dry-run")
         self.assertIn("will wait, because the former primary " + self.old.addr, plan)
         self.assertIn(self.old.addr + " is a former primary", self.cli("status", "--json")[1])
-        self.assertIn("Warning: Make sure that the removed node's process has exited", self.assertSucceeds("node", "remove", self.old.addr))
+        self.assertSucceeds("node", "remove", self.old.addr)
         self.shard.remove(self.old)
         self.wait_slots(successor, 8191)
         self.claim()

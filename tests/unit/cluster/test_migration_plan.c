@@ -545,6 +545,25 @@ static enum kw_migration_action next_action(const struct kw_migration_input *see
     return next.action;
 }
 
+static void test_a_window_stays_open_while_a_former_primary_could_claim_it(void **state KW_UNUSED) {
+    struct kw_migration_op op = {.step = KW_MIGRATION_OPEN};
+    struct kw_migration_input seen = {
+        .op = &op, .nodes_known = true, .source_up = true, .target_up = true, .risks_claim = true};
+    kw_slot_set_add(&kw_migration_op_add(&op, ID_A, ID_B)->slots, 0);
+    seen.progress = (struct kw_migration_progress){.begun = true, .marked = true, .opened = true};
+    assert_int_equal(next_action(&seen), KW_MIGRATION_LOCK);
+    seen.progress.empty = seen.progress.cleared = true;
+    assert_int_equal(next_action(&seen), KW_MIGRATION_WAIT);
+
+    op.step = KW_MIGRATION_CLAIM;
+    assert_int_equal(next_action(&seen), KW_MIGRATION_TAKE); /* this erases the marks that delay the ban */
+    seen.progress.claimed = seen.progress.notified = seen.progress.settled = true;
+    assert_int_equal(next_action(&seen), KW_MIGRATION_WAIT);
+    seen.risks_claim = false;
+    assert_int_equal(next_action(&seen), KW_MIGRATION_RECORD);
+    kw_migration_op_deinit(&op);
+}
+
 static void test_large_keys_leave_only_after_the_replicas_have_the_last_part(void **state KW_UNUSED) {
     struct kw_migration_op op = {.step = KW_MIGRATION_OPEN};
     struct kw_migration_input seen = {.op = &op, .nodes_known = true, .source_up = true, .target_up = true};
@@ -586,6 +605,7 @@ int main(int argc, char **argv) {
         cmocka_unit_test(test_large_keys_leave_only_after_the_replicas_have_the_last_part),
         cmocka_unit_test(test_pause_outlasts_the_last_window),
         cmocka_unit_test(test_hold_opens_no_window_but_finishes_an_open_one),
+        cmocka_unit_test(test_a_window_stays_open_while_a_former_primary_could_claim_it),
     };
     if (argc > 1) return run_seeds(argv[1]);
     return cmocka_run_group_tests(tests, NULL, NULL);
