@@ -22,8 +22,8 @@ extern const char kw_lua_database_claims[], kw_lua_database_copy[], kw_lua_datab
     kw_lua_database_keys[], kw_lua_database_randomkey[], kw_lua_database_scan[], kw_lua_database_sizes[];
 extern const char kw_lua_failover_bump_epoch[], kw_lua_failover_reconnect[], kw_lua_failover_rejoin[],
     kw_lua_failover_reclaim[], kw_lua_failover_takeover[], kw_lua_failover_forget[], kw_lua_failover_meet[];
-extern const char kw_lua_fenced_check[], kw_lua_fenced_command_resp2[], kw_lua_fenced_command_resp3[],
-    kw_lua_fenced_gate[];
+extern const char kw_lua_fenced_bitfield[], kw_lua_fenced_increment[], kw_lua_fenced_check[],
+    kw_lua_fenced_command_resp2[], kw_lua_fenced_command_resp3[], kw_lua_fenced_gate[];
 extern const char kw_lua_restore_publish[];
 extern const char kw_lua_migration_begin[], kw_lua_migration_clear[], kw_lua_migration_empty[],
     kw_lua_migration_enter[], kw_lua_migration_fix_expiry[], kw_lua_migration_mark[], kw_lua_migration_marker[],

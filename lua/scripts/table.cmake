@@ -35,10 +35,12 @@ lua_script(LINE failover/rejoin)
 lua_script(LINE failover/reclaim)
 lua_script(LINE failover/takeover)
 
+lua_script(LINE fenced/bitfield)
 lua_script(LINE fenced/check)
 lua_script(LINE fenced/command_resp2)
 lua_script(LINE fenced/command_resp3)
 lua_script(LINE fenced/gate)
+lua_script(LINE fenced/increment)
 
 lua_script(LINE migration/atomic)
 lua_script(LINE migration/begin)

@@ -51,6 +51,24 @@ static void append_eval(struct rewrite *rewrite, struct kw_arg script, const str
     kw_str_resp_bulk(out, rewrite->token.data, rewrite->token.len);
 }
 
+static bool is_integer_increment(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    static const char *const names[] = {"incr", "incrby", "decr", "decrby", "hincrby"};
+    for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) {
+        if (strcmp(cmd->name, names[i]) == 0) return true;
+    }
+    bool is_float = false;
+    for (size_t i = 2; i < argc; i++) is_float |= kw_arg_is(&argv[i], "byfloat");
+    return strcmp(cmd->name, "increx") == 0 && !is_float;
+}
+
+/* A command that returns 64-bit integers needs a script of its own (lua/scripts/fenced/exact.lua). */
+static const char *choose_script(const struct rewrite *rewrite, const struct kw_command *cmd, const struct kw_arg *argv,
+                                 size_t argc) {
+    if (strcmp(cmd->name, "bitfield") == 0 || strcmp(cmd->name, "bitfield_ro") == 0) return kw_lua_fenced_bitfield;
+    if (is_integer_increment(cmd, argv, argc)) return kw_lua_fenced_increment;
+    return rewrite->session->pipeline.resp3 ? kw_lua_fenced_command_resp3 : kw_lua_fenced_command_resp2;
+}
+
 static void append_command(struct rewrite *rewrite, const struct kw_command *cmd, const struct kw_arg *argv,
                            size_t argc) {
     struct kw_key_positions positions;
@@ -58,7 +76,7 @@ static void append_command(struct rewrite *rewrite, const struct kw_command *cmd
     (void)kw_command_keys(cmd, argv, argc, &positions); /* already validated to compute the slot */
     struct kw_arg *keys = kw_calloc(positions.count + 1, sizeof(*keys));
     for (unsigned i = 0; i < positions.count; i++) keys[i] = argv[positions.pos[i]];
-    const char *script = rewrite->session->pipeline.resp3 ? kw_lua_fenced_command_resp3 : kw_lua_fenced_command_resp2;
+    const char *script = choose_script(rewrite, cmd, argv, argc);
     append_eval(rewrite, (struct kw_arg){script, strlen(script)}, keys, positions.count, argv, argc);
     kw_free(keys);
     kw_command_keys_deinit(&positions);

@@ -206,6 +206,47 @@ bool kw_token_gate_check_reply(struct kw_link *link, struct kw_request *req) {
     return true;
 }
 
+#define EXACT_MARK "+KW.EXACT"
+
+/* Takes the rest of a status of lua/scripts/fenced/exact.lua. A client's script can return one too, so any text is
+ * safe. */
+static void append_exact(struct kw_str *out, struct kw_arg words, int resp) {
+    bool is_list = kw_arg_equals(kw_arg_cut(&words, ' '), "*");
+    struct kw_str items = {0};
+    size_t count = 0;
+    do {
+        struct kw_arg word = kw_arg_cut(&words, ' ');
+        long long number;
+        if (kw_arg_int(&word, &number))
+            kw_str_resp_int(&items, number);
+        else
+            kw_str_resp_null(&items, resp);
+        count++;
+    } while (is_list && words.len > 0);
+    if (is_list) kw_str_resp_array(out, count);
+    kw_str_append(out, items.data, items.len);
+    kw_str_deinit(&items);
+}
+
+/* Moves the first element of `from` to `to`, and restores its integers. Returns false if out of memory. */
+static bool move_reply(struct kw_worker *worker, struct kw_outq *to, struct kw_outq *from, int resp) {
+    const size_t mark_len = strlen(EXACT_MARK);
+    char head[sizeof(EXACT_MARK)];
+    size_t len = kw_reply_element_bytes(from);
+    bool is_exact = len >= mark_len + 2 && kw_starts_with(head, kw_outq_peek(from, head, mark_len), EXACT_MARK);
+    if (!is_exact) return len > 0 && kw_outq_move_try(to, from, worker->pool, len) == 0;
+
+    char *line = kw_malloc(len);
+    struct kw_str exact = {0};
+    kw_outq_peek(from, line, len);
+    kw_outq_consume(from, worker->pool, len);
+    append_exact(&exact, (struct kw_arg){line + mark_len, len - mark_len - 2}, resp);
+    bool ok = kw_outq_copy_try(to, worker->pool, exact.data, exact.len, exact.len);
+    kw_str_deinit(&exact);
+    kw_free(line);
+    return ok;
+}
+
 bool kw_token_gate_unwrap_reply(struct kw_request *req) {
     struct kw_worker *worker = req->pipeline->worker;
     struct kw_outq reply = {0};
@@ -221,6 +262,7 @@ bool kw_token_gate_unwrap_reply(struct kw_request *req) {
     bool ok =
         req->fence.kind == KW_FENCED_COMMAND ||
         kw_outq_copy_try(&reply, worker->pool, header, kw_str_format_resp_header(header, '*', count), sizeof(header));
+    for (size_t i = 0; ok && i < count; i++) ok = move_reply(worker, &reply, &req->reply, kw_request_resp(req));
     kw_outq_splice(&reply, &req->reply);
     kw_outq_splice(&req->reply, &reply);
     req->pipeline->held_bytes -= before - req->reply.bytes;

@@ -1,5 +1,7 @@
 """FENCED accepts only the tokens of a lock's holders, whatever happens to its records, and clients cannot reach them."""
 
+import random
+
 import pytest
 
 import harness
@@ -260,6 +262,39 @@ class Tokens(FencedTest):
 
 @pytest.mark.core
 class ScriptsAndTransactions(FencedTest):
+    @pytest.mark.core
+    def test_no_integer_is_rounded(self):
+        """Runs the same commands on a plain server, alone and in a transaction."""
+        _, fence = self.stale_and_current()
+        server = harness.Server().start()
+        self.addCleanup(server.kill)
+        rng, c, plain = random.Random(1), self.client(), self.enterContext(server.client())
+
+        def number():
+            return rng.choice((1, -1)) * rng.choice((rng.getrandbits(62), 2**53 + rng.randrange(-2, 3), 2**63 - 1, rng.getrandbits(8)))
+
+        def field():
+            operation = rng.choice(("GET", "SET", "INCRBY"))
+            words = [operation, rng.choice(("i64", "u63", "i55", "u54", "i8")), rng.choice((0, 3, "#1"))]
+            return ["OVERFLOW", rng.choice(("WRAP", "SAT", "FAIL")), *words] + [number()] * (operation != "GET")
+
+        def command():
+            fields = [word for _ in range(rng.randrange(1, 4)) for word in field()]
+            plain_ones = [("INCR", "{n}"), ("DECR", "{n}"), ("INCRBY", "{n}", number()), ("DECRBY", "{n}", number())]
+            return rng.choice([*plain_ones, ("HINCRBY", "{n}h", "f", number()), *[("BITFIELD", "{n}b", *fields)] * 3, ("BITFIELD", "{n}b", *fields, "GET")])
+
+        def shown(reply):
+            return [*map(shown, reply)] if isinstance(reply, list) else str(reply) if isinstance(reply, harness.ReplyError) else reply
+
+        for resp in (2, 3):
+            c.ok("HELLO", resp)
+            plain.ok("HELLO", resp)
+            for _ in range(150):
+                alone, queued = command(), [command(), command()]
+                self.assertEqual(shown(c(*fence, *alone)), shown(plain(*alone)), alone)
+                replies = c.pipeline([("MULTI",), (*fence, *queued[0]), queued[1], ("EXEC",)])
+                self.assertEqual(shown(replies[-1]), shown(plain.pipeline([("MULTI",), *queued, ("EXEC",)])[-1]), queued)
+
     def check_scripts(self, c, key):
         sha1 = self.c.ok("SCRIPT", "LOAD", INCREMENT)
         self.c.ok("FUNCTION", "LOAD", "REPLACE", LIBRARY)
