@@ -4,6 +4,7 @@
  *
  * A seed that a script sets stays in effect for later scripts, as on a single server. Two nodes with the same seed
  * would produce the same values, so only the node that was seeded last keeps it. The previous one gets a random seed.
+ * Another proxy may have seeded any of the others, so they get one too, though not for every such script.
  *
  * Each worker has its own node objects, so nodes are identified by an address hash.
  */
@@ -11,11 +12,14 @@
 
 #include <stdatomic.h>
 
+#include "base/clock.h"
 #include "base/random.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/script_preload.h"
+
+enum { RESEED_ALL_MS = 100 };
 
 /* If the node rejects the command, kw_internal_request_check_reply() clears link->scripts.seeded. */
 static void send_seed(struct kw_link *link) {
@@ -23,11 +27,27 @@ static void send_seed(struct kw_link *link) {
     link->scripts.seeded = kw_internal_request_send(link, NULL, "EVAL_RO %s 0 %d", kw_lua_seed, seed) == 0;
 }
 
-static void reseed_node(struct kw_worker *worker, uint64_t hash) {
-    struct kw_node *node = worker->nodes;
-    while (node && kw_node_hash(node) != hash) node = node->next;
-    struct kw_link *link = node && !node->failed ? kw_link_pool_pick(node, KW_LINK_SHARED, 0) : NULL;
-    if (link) send_seed(link);
+/*
+ * Reseeds the node with the hash `previous`, or with `is_for_all` every primary but `seeded`. Their links then send one
+ * more seed before their next script, in case another proxy has set the same seed in the meantime.
+ */
+static void reseed_others(const struct kw_node *seeded, uint64_t previous, bool is_for_all) {
+    for (struct kw_node *node = seeded->worker->nodes; node; node = node->next) {
+        if (node == seeded || node->failed) continue;
+        if (!(is_for_all && node->serves_slots) && kw_node_hash(node) != previous) continue;
+
+        struct kw_link *shared = kw_link_pool_pick(node, KW_LINK_SHARED, 0);
+        if (shared) send_seed(shared);
+        for (struct kw_link *link = node->all; link && is_for_all; link = link->next) link->scripts.seeded = false;
+    }
+}
+
+static bool is_due_for_all(void) {
+    static _Thread_local uint64_t last_ms;
+    uint64_t now_ms = kw_clock_ms();
+    if (now_ms - last_ms < RESEED_ALL_MS) return false;
+    last_ms = now_ms;
+    return true;
 }
 
 void kw_script_seed_prepare(struct kw_link *link, bool sets_seed) {
@@ -35,7 +55,6 @@ void kw_script_seed_prepare(struct kw_link *link, bool sets_seed) {
     _Atomic uint64_t *seeded_node = &link->worker->server->seeded_node;
     uint64_t hash = kw_node_hash(link->node);
     uint64_t previous = sets_seed ? atomic_exchange(seeded_node, hash) : atomic_load(seeded_node);
-    if (previous == hash) return;
-    if (!link->scripts.seeded) send_seed(link);
-    if (sets_seed && previous) reseed_node(link->worker, previous);
+    if (previous != hash && !link->scripts.seeded) send_seed(link);
+    if (sets_seed) reseed_others(link->node, previous, is_due_for_all());
 }

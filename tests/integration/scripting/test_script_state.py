@@ -57,6 +57,13 @@ class ScriptState(harness.ReferenceTest):
         c.ok("HELLO", 3)  # another backend connection
         self.assertEqual(c("EVAL", DRAW, 1, key), self.reference("EVAL", DRAW, 0))
 
+    def test_a_seed_through_each_of_two_proxies_repeats_no_number(self):
+        first, second = (self.start_proxy(self.DIRECTIVES).client() for _ in range(2))
+        with first, second:
+            self.assertDistinct([first("EVAL", DRAW, 1, key) for key in self.keys])
+            self.assertEqual(first("EVAL", SEED, 1, self.keys[0]), second("EVAL", SEED, 1, self.keys[1]))
+            self.assertDistinct([first("EVAL", DRAW, 1, key) for key in self.keys * 20])
+
     def test_evicted_scripts_run_in_order(self):
         c, key = self.client(), self.keys[0]
         others = [("EVAL", "return %d" % n, 1, key) for n in range(501)]
