@@ -53,6 +53,12 @@ static void learn_commands(struct kw_import_source *source) {
     source->has_xdelex = has_command(source, "XDELEX");
 }
 
+/* The key `limiter:42:hour` would arrive as `limiter:{42}:hour`, and its application would miss it. */
+static bool has_stored_names(struct kw_import_source *source) {
+    if (source->job->topology == NULL || !source->job->options->target_is_proxy) return false;
+    return kw_redis_reply_info_number(kw_import_source_info(source, "keyway"), "keyway_families_serial") > 0;
+}
+
 bool kw_import_source_open(struct kw_import_source *source) {
     const struct kw_import_options *options = source->job->options;
     source->control = kw_import_source_link(source, options->database);
@@ -61,7 +67,12 @@ bool kw_import_source_open(struct kw_import_source *source) {
     kw_redis_reply_info_text(info, "run_id", source->run_id, sizeof(source->run_id));
     source->expires_at = kw_redis_reply_info_number(info, "redis_version") >= 7;
     learn_commands(source);
-    return true;
+    if (!has_stored_names(source)) return true;
+    kw_import_job_fail(source->job,
+                       "%s belongs to a Keyway cluster that has used key families, so its keys may be stored under "
+                       "other names. Use `keyway-cli backup` and `keyway-cli restore` instead.",
+                       source->address);
+    return false;
 }
 
 void kw_import_source_disconnect(struct kw_import_source *source) {

@@ -318,18 +318,18 @@ class Import(TransferTest):
         self.assertRegex(self.finish(self.start("import", "--no-follow")), "0 of 1 created. First error: .*metadata service")
         self.assert_equal()
 
-    def test_stored_names_of_another_keyway_are_reported(self):
-        """An import does not translate stored names, so it must not claim to have copied them."""
+    def test_another_keyway_with_families_is_rejected(self):
+        """An import does not translate stored names."""
         self.c.ok("RPUSH", "bull:mail:wait", "job")
         self.c.ok("SET", "plain", 1)
-        self.change(*LEARN)
+        self.change(*SET)
         destination = harness.Cluster(1)
         self.addCleanup(destination.stop)
         proxy = harness.Proxy(destination.addresses())
         self.addCleanup(proxy.stop)
         done = self.cli("import", self.cluster.nodes[0].url, "--cluster", "--proxy", "127.0.0.1:%d" % proxy.port, "--no-follow", meta=False)
-        self.assertExit(done, 1, "Cannot copy key bull:mail:wait", "reserved for Keyway")
-        self.assertEqual(list(contents(proxy)), [b"plain"])
+        self.assertExit(done, 1, "has used key families", "keyway-cli backup")
+        self.assertEqual(list(contents(proxy)), [])
 
     def test_refusal_is_not_an_error(self):
         self.write(self.QUEUES[:1])
