@@ -26,6 +26,7 @@
 #include "module/lease/lease.h"
 #include "module/lease/lease_file.h"
 #include "module/lease/stall.h"
+#include "module/lib/internal_keys.h"
 #include "module/marks/marks.h"
 #include "module/migration/handover_guard.h"
 #include "module/migration/migrate_ticket.h"
@@ -82,7 +83,6 @@ static void on_loop(rm_context *context, bool after_sleep) {
 static void forget_copies(void) {
     kw_family_move_reset();
     kw_followed_keys_stop();
-    kw_slot_copies_forget();
     kw_transfer_forget(KW_TEXT(""));
 }
 
@@ -188,6 +188,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
     case RM_EVENT_LOADING: on_loading(phase); break;
     case RM_EVENT_FLUSH:
         kw_step_server_on_flush();
+        kw_internal_keys_clear();
         kw_module_marks_on_flush();
         recheck_keys(true);
         break;
@@ -230,6 +231,8 @@ static void print_info(rm_info_context *info, int for_crash_report) {
 static int on_key_event(rm_context *context, int type, const char *event, rm_string *key) {
     kw_idle_interrupt(); /* expiration and eviction need no command */
     if (type == RM_ON_GENERIC && strcmp(event, "del") == 0) kw_lease_on_deletion();
+    if (type == RM_ON_LOADED) kw_internal_keys_add(kw_text_of(key));
+    if (kw_lock_index_is_removal_event(type, event)) kw_internal_keys_remove(kw_text_of(key));
     kw_field_expiry_on_key_event(context, event, key);
     if (type == RM_ON_EVICTED) kw_slot_copies_on_eviction(kw_text_of(key));
     if (kw_step_server_on_key_event(context, type, event, kw_text_of(key))) return RM_OK; /* its slot stays locked */
@@ -238,6 +241,7 @@ static int on_key_event(rm_context *context, int type, const char *event, rm_str
 
 static int on_new_key(rm_context *context KW_UNUSED, int type KW_UNUSED, const char *event KW_UNUSED, rm_string *key) {
     kw_creation_log_add(key);
+    kw_internal_keys_add(kw_text_of(key));
     kw_step_server_on_new_key(key);
     return RM_OK;
 }

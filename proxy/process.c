@@ -37,6 +37,7 @@
 #include "proxy/core/executions.h"
 #include "proxy/core/outage.h"
 #include "proxy/core/server.h"
+#include "proxy/core/slot_history.h"
 #include "proxy/core/stats.h"
 #include "proxy/drain/drain.h"
 #include "proxy/drain/virtual_ip.h"
@@ -266,6 +267,7 @@ static void on_topology(void *ctx, struct kw_topology *topology) {
     if (process->server.meta_sync) kw_meta_sync_on_topology(topology);
     if (process->server.restore_gate) kw_restore_gate_set_topology(process->server.restore_gate, topology);
     kw_user_store_set_topology(process->server.user_store, topology);
+    kw_slot_history_set_topology(process->server.moves.history, topology);
     share_topology(process);
 }
 
@@ -712,6 +714,7 @@ static void process_init(struct kw_process *process, struct kw_config *cfg, stru
     process->server.aclfile = settings->aclfile;
     process->settings = settings;
     process->server.scripts = kw_script_registry_new();
+    process->server.moves.history = kw_slot_history_new();
     process->server.advice = kw_txn_advice_new();
     process->server.history = kw_stats_history_new(kw_clock_us());
     uv_mutex_init(&process->server.alert.lock);
@@ -799,6 +802,7 @@ int kw_proxy_process_run(struct kw_config *cfg, struct kw_settings *settings, st
     kw_restart_free(process->server.restart);
     kw_tls_stop();
     kw_script_registry_free(process->server.scripts);
+    kw_slot_history_free(process->server.moves.history);
     kw_admin_status_free(process->status);
     kw_executions_free(process->server.executions);
     kw_stats_history_free(process->server.history);

@@ -9,7 +9,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/hash.h"
 #include "base/log.h"
 #include "cluster/topology/topology_internal.h"
 
@@ -57,44 +56,8 @@ static bool has_primary(const struct kw_topology *topo, const struct kw_topo_nod
     return !node->primary && node->primary_index >= 0 && topo->nodes[node->primary_index].primary;
 }
 
-/* Computes FNV-1a over each range's first slot and shard number. Shards are numbered by their lowest slots. */
-static uint32_t hash_layout(const struct kw_topology *topo) {
-    unsigned *numbers = kw_calloc((size_t)topo->node_count + 1, sizeof(*numbers)), count = 0;
-    uint32_t hash = KW_FNV1A_INIT;
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-        int owner = topo->owner[slot];
-        if (slot > 0 && owner == topo->owner[slot - 1]) continue;
-        if (owner >= 0 && !numbers[owner]) numbers[owner] = ++count;
-        unsigned share = owner >= 0 ? numbers[owner] : 0;
-        hash = kw_fnv1a_step(kw_fnv1a_step(hash, slot), share);
-    }
-    kw_free(numbers);
-    return hash ^ hash >> 16;
-}
-
-/* Hashes the shard order. A shard is identified by its lowest node ID, which a failover does not change. */
-static uint32_t hash_order(const struct kw_topology *topo) {
-    bool *seen = kw_calloc((size_t)topo->node_count + 1, sizeof(*seen));
-    uint32_t hash = KW_FNV1A_INIT;
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-        int owner = topo->owner[slot];
-        if (owner < 0 || seen[owner]) continue;
-        const struct kw_topo_node *node = &topo->nodes[owner];
-        int lowest = owner;
-        seen[owner] = true;
-        for (unsigned i = 0; i < node->replica_count; i++) {
-            int replica = topo->replicas[node->replica_first + i];
-            if (replica < lowest) lowest = replica;
-        }
-        hash = kw_fnv1a_text(hash, topo->nodes[lowest].id);
-    }
-    kw_free(seen);
-    return hash;
-}
-
 void kw_topology_index(struct kw_topology *topo) {
     KW_ASSERT(topo->owned_slots == 0 && topo->primary_count == 0); /* it is indexed only once */
-    topo->layout_hash = hash_layout(topo);
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (topo->owner[slot] < 0) continue;
         KW_ASSERT((unsigned)topo->owner[slot] < topo->node_count);
@@ -118,7 +81,6 @@ void kw_topology_index(struct kw_topology *topo) {
         struct kw_topo_node *primary = &topo->nodes[topo->nodes[i].primary_index];
         topo->replicas[primary->replica_first + primary->replica_count++] = (uint16_t)i;
     }
-    topo->order_hash = hash_order(topo);
 }
 
 int kw_topology_replica(const struct kw_topology *topo, unsigned primary_index, unsigned nth) {

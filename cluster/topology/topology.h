@@ -77,8 +77,6 @@ struct kw_topology {
     struct kw_topo_node *nodes;       /* owned; sorted by ID */
     uint16_t *replicas;               /* owned; node indexes, grouped by primary */
     int16_t owner[KW_SLOT_COUNT];     /* node index of the primary, or -1 */
-    uint32_t layout_hash;             /* hash of the slot ranges; unchanged by a failover */
-    uint32_t order_hash;              /* hash of the shard order by lowest slot; likewise */
     uint64_t open_slots[KW_SLOT_COUNT / 64]; /* bitmap of slots that are migrating or importing */
     uint16_t importer[KW_SLOT_COUNT]; /* 1 + the index of a primary that has the slot open without owning it; 0: none */
     _Atomic unsigned refs;            /* used only by ref and unref; must be the last member */

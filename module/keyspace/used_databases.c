@@ -14,8 +14,8 @@
 
 #include "base/database_tags.h"
 #include "module/lease/fence.h"
+#include "module/lib/internal_keys.h"
 #include "module/lib/reply.h"
-#include "module/mover/slot_copies.h"
 #include "module/server/atomic_migration.h"
 #include "module/server/call.h"
 #include "module/server/context.h"
@@ -73,10 +73,24 @@ void kw_used_databases_tick(void) {
     unsearched &= ~due;
 }
 
+/* A large database is counted by its slot, so the scripts also need the numbers of those slots. */
+static void print_internal_keys(rm_info_context *info) {
+    long long total = kw_internal_keys_count(KW_NO_SLOT);
+    if (total == 0) return;
+    rm.InfoAddFieldLongLong(info, "internal_keys", total);
+    for (unsigned number = 1; number < DATABASES; number++) {
+        int slot = (int)kw_database_tags_of(number)->slot;
+        if (kw_internal_keys_count(slot) == 0) continue;
+        char name[sizeof("copies_in_slot_-2147483648")];
+        snprintf(name, sizeof(name), "copies_in_slot_%d", slot);
+        rm.InfoAddFieldLongLong(info, name, kw_internal_keys_count(slot));
+    }
+}
+
 /* A primary without a lease reports nothing, so that the scripts run the commands that it rejects. */
 void kw_used_databases_print_info(rm_info_context *info, long long hidden_keys) {
     if (kw_fence_is_rejecting || rm.InfoAddSection(info, "databases") != RM_OK) return;
     if (hidden_keys >= 0) rm.InfoAddFieldLongLong(info, "hidden_keys", hidden_keys);
-    kw_slot_copies_print_info(info);
+    print_internal_keys(info);
     rm.InfoAddFieldLongLong(info, "used_databases", used | searchable());
 }

@@ -51,12 +51,16 @@ static uint64_t load_word(const char *bytes) {
     return le64toh(word);
 }
 
-uint32_t kw_text_hash(struct kw_text text) {
+uint64_t kw_text_hash64(struct kw_text text) {
     uint64_t hash = mix(0, text.len), last = 0;
     for (size_t at = 0; at + sizeof(last) < text.len; at += sizeof(last)) hash = mix(hash, load_word(text.data + at));
     if (text.len >= sizeof(last))
         last = load_word(text.data + text.len - sizeof(last)); /* it may overlap the previous word */
     else
         for (size_t i = 0; i < text.len; i++) last = last << 8 | (uint8_t)text.data[i];
-    return (uint32_t)mix(mix(hash, last), 0);
+    return mix(mix(hash, last), 0);
+}
+
+uint32_t kw_text_hash(struct kw_text text) {
+    return (uint32_t)kw_text_hash64(text);
 }

@@ -56,3 +56,4 @@ bool kw_text_to_integer(struct kw_text text, long long *integer);
 char *kw_text_format_integer(char *end, long long integer);
 /* Has the same result on every node, because the journal stores it. */
 uint32_t kw_text_hash(struct kw_text text);
+uint64_t kw_text_hash64(struct kw_text text);

@@ -6,6 +6,7 @@
 
 #include <stdlib.h>
 
+#include "module/lib/internal_keys.h"
 #include "module/lib/reply.h"
 #include "module/server/argument.h"
 
@@ -205,6 +206,7 @@ static long long run_command(const struct command *command, rm_string **strings,
         rm.Replicate(calling, command->name, "v", strings, count);
         rm.SignalModifiedKey(calling, strings[0]);
     }
+    if (rm.KeyType(key) == RM_TYPE_EMPTY) kw_internal_keys_remove(kw_text_of(strings[0]));
     rm.CloseKey(key);
     return result;
 }

@@ -25,8 +25,6 @@
  */
 #include "module/mover/slot_copies.h"
 
-#include <stdio.h>
-
 #include "module/lib/key.h"
 #include "module/lib/reply.h"
 #include "module/mover/followed_keys.h"
@@ -53,12 +51,6 @@ static struct {
     int slot;
     bool is_foreign;
 } applying;
-
-/* The copies in each slot, and the hash that lists them. INFO can run in a script, which cannot look at other slots. */
-static struct {
-    uint32_t in_slot[KW_SLOT_COUNT];
-    uint64_t total;
-} hidden;
 
 /* ---- On the source */
 
@@ -168,29 +160,6 @@ static int send(rm_context *context, struct kw_arena *arena, struct kw_text_list
 
 /* ---- On the target */
 
-static void count_copies(rm_context *context, struct kw_arena *arena, int slot) {
-    rm_string *name = kw_string_new(kw_key_internal_name(arena, slot, "copies", KW_TEXT("")));
-    rm_key *hash = rm.OpenKey(context, name, RM_OPEN_WRITE);
-    hidden.total -= hidden.in_slot[slot];
-    hidden.in_slot[slot] = rm.KeyType(hash) == RM_TYPE_HASH ? (uint32_t)rm.ValueLength(hash) + 1 : 0;
-    hidden.total += hidden.in_slot[slot];
-    rm.CloseKey(hash);
-    rm.FreeString(NULL, name);
-}
-
-void kw_slot_copies_forget(void) {
-    if (hidden.total > 0) memset(&hidden, 0, sizeof(hidden));
-}
-
-void kw_slot_copies_print_info(rm_info_context *info) {
-    for (int slot = 0; hidden.total > 0 && slot < KW_SLOT_COUNT; slot++) {
-        if (hidden.in_slot[slot] == 0) continue;
-        char name[sizeof("copies_in_slot_-2147483648")];
-        snprintf(name, sizeof(name), "copies_in_slot_%d", slot);
-        rm.InfoAddFieldLongLong(info, name, hidden.in_slot[slot]);
-    }
-}
-
 static void collect_name(rm_key *hash KW_UNUSED, rm_string *field, rm_string *value KW_UNUSED, void *names) {
     kw_builder_push(names, kw_arena_copy(((struct kw_builder *)names)->arena, kw_text_of(field)));
 }
@@ -220,9 +189,11 @@ static bool discard(rm_context *context, struct kw_arena *arena, int slot) {
     for (size_t i = FIRST_COPY; i < unlist.count; i++) kw_foreign_keys_unlink(context, unlist.items[i]);
     kw_foreign_keys_use_api(context, &index);
     if (unlist.count > FIRST_COPY) (void)kw_part_call(&index, unlist);
+    hash = rm.OpenKey(context, name, RM_OPEN_WRITE);
+    bool is_empty = rm.KeyType(hash) != RM_TYPE_HASH;
+    rm.CloseKey(hash);
     rm.FreeString(NULL, name);
-    count_copies(context, arena, slot);
-    return hidden.in_slot[slot] == 0;
+    return is_empty;
 }
 
 static void apply_entry(rm_context *context, struct kw_part *part, const struct kw_transfer_entry *entry) {
@@ -261,7 +232,6 @@ static int apply_round(rm_context *context, struct kw_arena *arena, struct kw_te
     uint64_t began_us = kw_server_clock_us();
     rm.ReplyWithArray(context, 2);
     (void)kw_transfer_apply(context, source, id, apply_entry);
-    count_copies(context, arena, slot);
     return rm.ReplyWithLongLong(context, (long long)(kw_server_clock_us() - began_us));
 }
 
@@ -323,7 +293,6 @@ static int install_batch(rm_context *context, struct kw_part *part, struct kw_te
     struct kw_text installed = {none, names.count};
     if (kw_transfer_is_applied(args.items[PEER], args.items[ROUND_ID]))
         installed = kw_small_keys_install(context, part, slot, names);
-    count_copies(context, part->arena, slot);
     return rm.ReplyWithStringBuffer(context, installed.data, installed.len);
 }
 

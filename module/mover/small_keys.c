@@ -1,6 +1,7 @@
 /* The first pass sends every key of the slot. Each later one sends those that have changed. */
 #include "module/mover/small_keys.h"
 
+#include "module/lib/internal_keys.h"
 #include "module/lib/key.h"
 #include "module/lib/reply.h"
 #include "module/mover/followed_keys.h"
@@ -315,6 +316,7 @@ size_t kw_small_keys_commit(rm_context *context, struct kw_part *part, struct kw
         bool is_unchanged = stamp && stamp == stamp_of(key);
         if (is_installed && is_unchanged) {
             rm.UnlinkKey(key);
+            kw_internal_keys_remove(name);
             deleted[count] = kw_string_new(name);
             rm.SignalModifiedKey(context, deleted[count++]);
         } else {

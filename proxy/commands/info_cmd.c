@@ -509,9 +509,8 @@ void kw_info_cmd(struct kw_command_call *call) {
         return;
     }
     struct kw_str query = {0};
-    /* The Keyspace section must be split by database, and must omit the copies of a family's keys. */
-    bool maps_names = kw_server_limits(info->server)->databases > 1 || session->pipeline.ns;
-    info->with_sizes = info->redis && maps_names && wants_section(info, "keyspace", true);
+    /* The Keyspace section must be split by database, and must omit Keyway's own keys. */
+    info->with_sizes = info->redis && wants_section(info, "keyspace", true);
     build_query(info, &query);
     struct kw_broadcast_options options = {
         .merge = on_shard_replies,

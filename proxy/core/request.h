@@ -261,6 +261,7 @@ struct kw_request_group {
     bool is_split;            /* each part has some of a command's keys */
     bool tolerant;            /* `merge` handles failed parts; otherwise their error is the reply */
     bool needs_one;           /* see struct kw_broadcast_options */
+    bool is_survey;           /* the same */
     bool is_answered;         /* with `needs_one`: a node has replied, so the other parts have only a short time left */
     bool is_partial;          /* with `needs_one`: failed parts were removed before the merge */
     struct kw_request *cause; /* borrowed; the part whose failure canceled the others */

@@ -47,6 +47,12 @@ struct kw_users_guard {
     _Atomic uint64_t deadline_ms; /* see cluster/acl/freshness.h; only with a metadata service */
 };
 
+/* What the proxy knows about slots that change shards. */
+struct kw_server_moves {
+    struct kw_slot_history *history; /* owned */
+    _Atomic uint32_t migration_id;   /* of the running migration; 0: none */
+};
+
 struct kw_server {
     _Atomic(struct kw_limits *) limits; /* owned; chains older versions, which workers may still read */
     struct kw_worker *workers;          /* owned array */
@@ -93,7 +99,7 @@ struct kw_server {
     _Atomic bool detached;            /* the cluster was detached from the metadata service */
     _Atomic bool refresh_requested;   /* the main thread should poll the nodes soon */
     _Atomic unsigned redirected_slot; /* 1 + a slot whose owner it should poll; 0: none */
-    _Atomic uint32_t migration_id;    /* ID of the running slot migration; 0: none */
+    struct kw_server_moves moves;
     _Atomic bool stranded;            /* no seed is a Redis node, so waiting for a topology is pointless */
     _Atomic uint64_t outage_since_us; /* see core/outage.h */
     struct kw_mailbox mailbox;        /* of the main thread; never closed */

@@ -11,6 +11,7 @@
 #include "cluster/keyspace/family_change.h"
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/server.h"
+#include "proxy/core/slot_history.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/queue.h"
 #include "proxy/pubsub/pubsub.h"
@@ -102,6 +103,7 @@ static void add_version(struct kw_server *server, struct kw_families *families, 
     *version = (struct kw_family_version){
         families, server->families, kw_clock_ms(), serial, kw_family_patterns_digest(lines), server->worker_count};
     kw_namespace_set_families(families);
+    kw_slot_history_set_families(server->moves.history, (uint32_t)kw_families_hash(families));
     atomic_store(&server->families, version);
     while (version && (version->workers || kw_clock_ms() - version->since_ms < KEPT_MS)) version = version->older;
     if (!version) return;

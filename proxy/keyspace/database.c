@@ -209,15 +209,16 @@ void kw_keyspace_database_cmd_list(struct kw_command_call *call) {
 bool kw_keyspace_database_try_run(const struct kw_call *call) {
     struct kw_session *session = call->session;
     const struct kw_command *cmd = call->cmd;
-    if (kw_keyspace_scan_try_keys(session, cmd, call->argv, call->argc)) return true;
+    if (strcmp(cmd->name, "keys") == 0) {
+        kw_keyspace_keys_run(session, cmd, &call->argv[1]);
+        return true;
+    }
     if (strcmp(cmd->name, "flushall") == 0 || strcmp(cmd->name, "flushdb") == 0) {
         if (!kw_db_script_flush_is_valid(call->argv, call->argc)) return false; /* the nodes report the error */
         kw_keyspace_flush_run(session, cmd, call->argv, call->argc);
         return true;
     }
-    bool counts_all_keys = kw_server_limits(session->worker->server)->databases <= 1 && !session->pipeline.ns;
-    if (session->worker->server->migration_id) counts_all_keys = false; /* its target may have hidden copies */
-    if (strcmp(cmd->name, "dbsize") != 0 || counts_all_keys) return false;
+    if (strcmp(cmd->name, "dbsize") != 0) return false;
     struct kw_broadcast_options options = {.merge = kw_fan_out_merge_for(cmd, KW_SERVE_SHARDS), .needs_run_id = true};
     struct kw_str frame = {0};
     start_node_call(&frame, session->worker, kw_lua_database_dbsize, session->pipeline.database, 0);

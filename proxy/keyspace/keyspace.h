@@ -9,11 +9,11 @@ struct kw_node;
 struct kw_outq;
 struct kw_worker;
 
-/*
- * scan.c: returns the primary of the shard with this index, or NULL. Shards are ordered by their lowest slot. Sets
- * *more if other shards follow.
- */
+/* scan.c: returns the primary of the shard with this index, or NULL. Sets *more if other shards follow. */
 struct kw_node *kw_keyspace_scan_nth_shard(struct kw_worker *worker, unsigned index, bool *more);
+
+/* scan.c: appends a pattern for the stored names of a namespace. It may match too much, so filter the reply again. */
+void kw_keyspace_scan_put_pattern(struct kw_str *out, unsigned number, const struct kw_arg *pattern);
 
 kw_command_handler kw_keyspace_database_cmd_list;
 
@@ -32,9 +32,8 @@ void kw_keyspace_flush_run(struct kw_session *session, const struct kw_command *
  */
 bool kw_keyspace_database_try_run(const struct kw_call *call);
 
-/* scan.c: runs KEYS if key names are mapped. Otherwise, returns false. */
-bool kw_keyspace_scan_try_keys(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                               size_t argc);
+/* keys.c: runs KEYS in database 0 or a distributed database. */
+void kw_keyspace_keys_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *pattern);
 
 /* copy.c: MOVE, and COPY to another database. Here, `argv` has the client's own key names. */
 

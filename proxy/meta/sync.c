@@ -23,11 +23,13 @@
 #include "cluster/failover/witness.h"
 #include "cluster/keyspace/families.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/migration/op.h"
 #include "cluster/topology/shard_ids.h"
 #include "cluster/topology/topology.h"
 #include "lua/registry/script_registry.h"
 #include "proxy/core/features.h"
 #include "proxy/core/server.h"
+#include "proxy/core/slot_history.h"
 #include "proxy/core/worker.h"
 #include "proxy/meta/overrides.h"
 #include "proxy/request/durable.h"
@@ -138,6 +140,7 @@ static void on_shard_registry(void *ctx, int err, const char *reply, size_t len)
     uv_mutex_lock(&sync->lock);
     kw_str_set(&sync->shard_registry, registry.data, registry.len);
     uv_mutex_unlock(&sync->lock);
+    if (!sync->closed) kw_slot_history_set_registry(sync->server->moves.history, registry);
 }
 
 static void read_shard_registry(struct kw_meta_sync *sync) {
@@ -254,16 +257,39 @@ static void on_script_flush(struct kw_meta_sync *sync, uint64_t version) {
 
 /* ---- slot migrations ---- */
 
+static void set_migration(struct kw_server *server, uint32_t migration_id) {
+    kw_slot_history_set_migration(server->moves.history, migration_id);
+    atomic_store_explicit(&server->moves.migration_id, migration_id, memory_order_relaxed);
+}
+
 static void on_migration_timer(uv_timer_t *timer) {
-    atomic_store_explicit(&((struct kw_meta_sync *)timer->data)->server->migration_id, 0, memory_order_relaxed);
+    set_migration(((struct kw_meta_sync *)timer->data)->server, 0);
+}
+
+/* The record lists only the remaining slots. If some have already moved, they could be any. */
+static void on_migration_record(void *ctx, int err, const char *reply, size_t len) {
+    struct kw_meta_sync *sync = ctx;
+    if (err || sync->closed) return;
+    struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
+    struct kw_arg text = kw_resp_take_string(&reader);
+    struct kw_migration_op op = {0};
+    if (!kw_migration_op_parse(&op, text.data, text.len)) return;
+
+    struct kw_slot_set slots = {0};
+    if (op.moved > 0) kw_slot_set_add_range(&slots, 0, KW_SLOT_COUNT - 1);
+    for (unsigned i = 0; i < op.transfer_count; i++) kw_slot_set_add_all(&slots, &op.transfers[i].slots);
+    if (op.transfer_count > 0) kw_slot_history_set_plan(sync->server->moves.history, kw_migration_op_id(&op), &slots);
+    kw_migration_op_deinit(&op);
 }
 
 static void on_migration(struct kw_meta_sync *sync, uint32_t migration_id) {
     uv_timer_stop(&sync->migration_timer);
-    if (migration_id)
-        atomic_store_explicit(&sync->server->migration_id, migration_id, memory_order_relaxed);
-    else
+    if (!migration_id) {
         uv_timer_start(&sync->migration_timer, on_migration_timer, PUBLISHED_MS, 0);
+        return;
+    }
+    set_migration(sync->server, migration_id);
+    (void)kw_meta_client_command(sync->client, on_migration_record, sync, "KEYWAY GET operations %s", KW_MIGRATION_KEY);
 }
 
 /* ---- durability ---- */

@@ -109,7 +109,7 @@ static bool is_too_late(const struct kw_request *req, bool client_has_left) {
  */
 static bool may_be_on_another_shard(const struct kw_request *req) {
     const struct kw_worker *worker = req->pipeline->worker;
-    return worker->server->migration_id || kw_routing_is_open(&worker->routes, req->plan.slot);
+    return worker->server->moves.migration_id || kw_routing_is_open(&worker->routes, req->plan.slot);
 }
 
 static void close_inquiry(struct kw_request *req) {

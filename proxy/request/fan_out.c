@@ -217,6 +217,7 @@ static void send_round(struct kw_request *parent, uint32_t count, const char *fr
     struct kw_request_group *group = parent->group;
     group->tolerant = options->tolerant;
     group->needs_one = options->needs_one;
+    group->is_survey = options->is_survey;
     if (count == 0) {
         struct kw_request *part = part_new(pipeline, parent, 0, -1);
         kw_request_reply_error(worker, part,

@@ -38,6 +38,7 @@ struct kw_broadcast_options {
     size_t slot_count;
     bool counts;       /* the replies count subscribers: see KW_REQF_PUBLISH */
     bool tolerant;     /* a failed part does not fail the parent */
+    bool is_survey;    /* a rejected part does not make a listing start over; see keyspace/survey.h */
     bool needs_one;    /* merge the replies of the nodes that respond promptly, and fail only if none does */
     bool plain;        /* the nodes reply in RESP2, whatever the client uses */
     bool blocks;       /* the command blocks, as do later ones; requires private_links */

@@ -113,7 +113,7 @@ static KW_NOINLINE void complete_part(struct kw_worker *worker, struct kw_reques
     struct kw_pipeline *pipeline = parent->pipeline;
     bool may_span_move = parent->replay.is_outdated;
     for (uint32_t i = 0; i < group->part_count; i++) {
-        may_span_move |= group->parts[i]->order.was_rejected;
+        may_span_move |= group->parts[i]->order.was_rejected && !group->is_survey;
         if (pipeline) pipeline->held_bytes -= group->parts[i]->reply.bytes;
         group->parts[i]->pipeline = NULL;
     }

@@ -192,7 +192,7 @@ void kw_routing_table_on_moved(struct kw_worker *worker, unsigned slot, struct k
 }
 
 bool kw_routing_table_may_migrate(const struct kw_worker *worker) {
-    return worker->routes.any_open || worker->server->migration_id;
+    return worker->routes.any_open || worker->server->moves.migration_id;
 }
 
 void kw_routing_table_expire_open(struct kw_worker *worker) {

@@ -14,26 +14,23 @@ local function node_keys()
   local keys = { prefixes = prefixes }
   local used -- bit n is clear if database n has no keys in its slot; nil if that is unknown
   local hidden -- the number of keys that a change of the key families hides, or nil if there is no change
-  local copies = {} -- by slot, the number of hidden copies that a migration has made
+  local internal, internal_in = 0, {} -- the number of Keyway's own keys, and of those in each database's slot
 
   -- Takes a reply to INFO keyway_databases, in which the module tells which databases need no counting. Returns true if
   -- it does.
   function keys.skip_unused(info)
     used = type(info) == 'string' and tonumber(string.match(info, '\nkeyway_used_databases:(%d+)')) or nil
     hidden = used and tonumber(string.match(info, '\nkeyway_hidden_keys:(%d+)'))
+    internal = used and tonumber(string.match(info, '\nkeyway_internal_keys:(%d+)')) or 0
     for slot, count in string.gmatch(used and info or '', '\nkeyway_copies_in_slot_(%d+):(%d+)') do
-      copies[slot] = tonumber(count)
+      internal_in[slot] = tonumber(count)
     end
     return used ~= nil
   end
 
   -- Returns the number of keys that belong to no database, according to that reply.
   function keys.count_hidden()
-    local count = hidden or 0
-    for _, in_slot in pairs(copies) do
-      count = count + in_slot
-    end
-    return count
+    return (hidden or 0) + internal
   end
 
   -- Asks the module for the same. Returns the number of all keys on this node, or nil if it has not responded.
@@ -108,7 +105,7 @@ local function node_keys()
     if not keys.is_distributed(database) then
       local slot_size = may_use_slot(database) and slot_size_of(database) or 0
       local slot = slots[database]
-      return slot_size > 0 and slot_keys(prefixes[database], slot, slot_size).count(copies[slot]) or 0
+      return slot_size > 0 and slot_keys(prefixes[database], slot, slot_size).count(internal_in[slot]) or 0
     end
     distributed_sizes = distributed_sizes or count_distributed()
     return math.floor((distributed_sizes[database] or 0) + 0.5)

@@ -7,7 +7,7 @@ local MAX_LISTED = 10000 -- more keys than this are not listed at once, or count
 local function slot_keys(prefix, slot, slot_size)
   slot = slot or tonumber(redis.pcall('CLUSTER', 'KEYSLOT', prefix)) -- a server without cluster mode has no slots
   slot_size = slot_size or slot and redis.call('CLUSTER', 'COUNTKEYSINSLOT', slot) or redis.call('DBSIZE')
-  local keys = { slot_size = slot_size }
+  local keys = { slot = slot, slot_size = slot_size }
 
   -- Returns the database's stored names among the first `limit` keys of the slot.
   function keys.list(limit)
@@ -23,11 +23,11 @@ local function slot_keys(prefix, slot, slot_size)
     return names
   end
 
-  -- The count for a large database is that of its slot, so that it takes constant time. `copies` is the number of a
-  -- migration's hidden copies in the slot, or nil.
-  function keys.count(copies)
+  -- The count for a large database is that of its slot, so that it takes constant time. `internal` is the number of
+  -- Keyway's own keys in the slot, or nil.
+  function keys.count(internal)
     if slot and slot_size > MAX_LISTED then
-      return math.max(slot_size - (copies or 0), 0)
+      return math.max(slot_size - (internal or 0), 0)
     end
     return #keys.list(ALL)
   end

@@ -4,6 +4,7 @@
 
 #include "base/family_patterns.h"
 #include "base/glob.h"
+#include "module/lib/internal_keys.h"
 #include "module/txn/emulator/emulator.h"
 #include "module/txn/emulator/shards.h"
 
@@ -136,9 +137,12 @@ static struct kw_text count_local_keys(struct kw_emulator *e, struct kw_text sha
     uint64_t size = (uint64_t)kw_reply_head(kw_emulator_query_node(e, LIST(TEXT("DBSIZE")))).integer;
     if (size <= MAX_COUNTED_KEYS) return kw_emulator_integer_reply(e, (long long)local_keys(e, TEXT("*")).count);
     struct kw_text rest = e->hop->database_prefixes;
+    size -= (uint64_t)kw_internal_keys_count(KW_NO_SLOT);
     for (size_t length; (length = kw_emulator_database_prefix_length(rest)); rest = kw_text_from(rest, length)) {
         if (rest.data[0] != '{') continue;
-        struct kw_text slot = kw_arena_integer(e->arena, kw_key_slot((struct kw_text){rest.data, length}));
+        int number = kw_key_slot((struct kw_text){rest.data, length});
+        struct kw_text slot = kw_arena_integer(e->arena, number);
+        size += (uint64_t)kw_internal_keys_count(number);
         size -= (uint64_t)kw_reply_head(kw_emulator_query_node(e, LIST(TEXT("CLUSTER"), TEXT("COUNTKEYSINSLOT"), slot)))
                     .integer;
     }

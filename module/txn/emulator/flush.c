@@ -1,6 +1,7 @@
 /* A script's FLUSHDB and FLUSHALL. They hold back other transactions like a client's flush (node/flush_hold.h). */
 #include "module/txn/emulator/emulator.h"
 #include "module/txn/emulator/shards.h"
+#include "module/txn/locks/admission.h"
 #include "module/txn/locks/parking.h"
 #include "module/txn/locks/step_lock.h"
 
@@ -112,10 +113,10 @@ static struct kw_text delete_page(struct kw_emulator *e, struct kw_text cursor) 
 }
 
 /*
- * Returns a key whose lock keeps the script's hold from being drained, or a missing text. A parked transaction is
- * skipped, because the script would keep its own locks until an operator has resolved that.
+ * Returns a key whose lock keeps the script's hold from being drained, or a missing text. With `is_parked`, only the
+ * locks of parked transactions count, and otherwise only the others.
  */
-static struct kw_text find_awaited_lock(struct kw_step *s) {
+static struct kw_text find_awaited_lock(struct kw_step *s, bool is_parked) {
     const struct kw_flush_hold *hold = kw_flush_hold_find(&s->server->node->flush_holds, s->id);
     for (int slot = 0; hold && slot < KW_SLOT_COUNT; slot++) {
         if (!s->server->has_locks(slot) || !kw_step_is_local(s, slot)) continue;
@@ -123,25 +124,38 @@ static struct kw_text find_awaited_lock(struct kw_step *s) {
         for (size_t i = 0; i < locks.count; i += 2) {
             struct kw_text key = locks.items[i], owner = kw_step_lock_parse(locks.items[i + 1]).owner;
             if (kw_text_equals(owner, s->id) || !kw_flush_hold_covers(hold, key)) continue;
-            if (!kw_parking_is_parked(s, slot, owner)) return kw_arena_copy(&s->arena, key);
+            if (kw_parking_is_parked(s, slot, owner) == is_parked) return kw_arena_copy(&s->arena, key);
         }
     }
     return (struct kw_text){0};
 }
 
 /*
- * Sets or renews the script's hold on this node, which lasts until the shard's key is released. Returns true if keys
- * may be deleted now. A shard's first call deletes none, so that all shards have their holds before any does.
+ * Sets or renews the script's hold on this node, which lasts until the shard's key is released. Returns the call's
+ * reply if no key may be deleted now. A shard's first call deletes none, so that all shards have their holds before any
+ * does.
+ *
+ * A parked transaction would keep its writes on this shard and lose those on others. The script cannot wait for it
+ * either, because it would keep its own locks until an operator has resolved that.
  */
-static bool hold_transactions(struct kw_emulator *e, bool is_first_call) {
+static struct kw_text hold_transactions(struct kw_emulator *e, struct kw_text shard, bool is_first_call) {
     struct kw_hop *h = e->hop;
     struct kw_step *s = h->step;
-    if (!kw_hop_can_continue_later(h)) return true; /* the flush cannot take another hop */
+    if (!kw_hop_can_continue_later(h)) return TEXT(""); /* the flush cannot take another hop */
     int database = kw_text_is(e->name, "flushall") ? KW_ALL_DATABASES : kw_key_database(flushed_prefix(e));
+    struct kw_text mark =
+        kw_key_internal_name(e->arena, kw_key_slot(shard), KW_FLUSH_KIND, kw_arena_integer(e->arena, database));
     kw_hop_complete_id(h);
-    if (!kw_flush_hold_set(&s->server->node->flush_holds, s->id, database, s->server->now_ms(), KW_MAX_FLUSH_HOLD_MS))
-        return false;
-    return !is_first_call && !find_awaited_lock(s).data;
+    if (!kw_lock_admission_hold_for_script(s, s->id, database) || !kw_hop_key_use(h, mark, false))
+        return TEXT("+HELD\r\n");
+
+    if (find_awaited_lock(s, true).data) {
+        return is_first_call ? TEXT("-PARKED A parked transaction holds keys of this database. The flush has deleted "
+                                    "nothing. Run `keyway-cli transactions list`, and retry or abort it.\r\n")
+                             : TEXT("-PARKED A transaction was parked during the flush, which has not finished. Run "
+                                    "`keyway-cli transactions list`, retry or abort it, and flush again.\r\n");
+    }
+    return is_first_call || find_awaited_lock(s, false).data ? TEXT("+HELD\r\n") : TEXT("");
 }
 
 /* Makes a suspended flush drain this node first. It waits for a lock like any script, so deadlocks are detected. */
@@ -151,7 +165,7 @@ static void wait_for_transactions(struct kw_hop *h) {
                                 "had locked. The flush has not finished. Run it again.\r\n"));
         return;
     }
-    struct kw_text locked = find_awaited_lock(h->step);
+    struct kw_text locked = find_awaited_lock(h->step, false);
     if (!locked.data) return;
     h->wanted.len = 0;
     kw_journal_suspend(h, kw_hop_key_get(h, locked));
@@ -162,11 +176,12 @@ static void wait_for_transactions(struct kw_hop *h) {
  * meaningless to another process, such as a promoted replica, so it has a prefix that identifies this one.
  */
 static struct kw_text continue_flush(struct kw_emulator *e, struct kw_text shard, size_t index, const void *previous) {
-    (void)shard, (void)index;
+    (void)index;
     struct kw_text process = kw_arena_integer(e->arena, kw_text_hash(e->hop->step->secret));
     struct kw_text prefix = kw_arena_join(e->arena, LIST(TEXT("+"), process, TEXT(" "))),
                    cursor = *(const struct kw_text *)previous;
-    if (!hold_transactions(e, cursor.len == 0)) return TEXT("+HELD\r\n");
+    struct kw_text refusal = hold_transactions(e, shard, cursor.len == 0);
+    if (refusal.len) return refusal;
     cursor = kw_text_skip(&cursor, prefix.data) ? (struct kw_text){cursor.data, cursor.len - 2} : TEXT("0");
     struct kw_arena arena = {0};
     struct kw_emulator page = *e;

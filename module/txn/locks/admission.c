@@ -4,6 +4,7 @@
  */
 #include "module/txn/locks/admission.h"
 
+#include "base/database_tags.h"
 #include "module/txn/locks/parking.h"
 #include "module/txn/locks/step_token.h"
 
@@ -72,12 +73,65 @@ bool kw_lock_admission_check_keys(struct kw_step *s) {
     return check_waiters(s);
 }
 
-bool kw_lock_admission_flush_blocks_locks(struct kw_step *s) {
+/* ---- Flushes */
+
+bool kw_lock_admission_hold_for_script(struct kw_step *s, struct kw_text id, int database) {
+    struct kw_flush_hold *hold =
+        kw_flush_hold_set(&s->server->node->flush_holds, id, database, s->server->now_ms(), KW_MAX_FLUSH_HOLD_MS);
+    if (hold) hold->is_of_script = true;
+    return hold != NULL;
+}
+
+/* Returns false if a mark has found no room for its hold. */
+static bool hold_for_marks(struct kw_step *s, int slot) {
+    struct kw_text_list locks = kw_step_lock_list(s, slot);
+    bool is_complete = true;
+    for (size_t i = 0; i < locks.count; i += 2) {
+        struct kw_text name = locks.items[i];
+        long long database;
+        if (!kw_key_skip_tag(&name) || !kw_text_skip(&name, KW_FLUSH_KIND)) continue;
+        if (!kw_text_to_integer(name, &database) || database < 0 || database > KW_LAST_DATABASE)
+            database = KW_ALL_DATABASES;
+        is_complete &=
+            kw_lock_admission_hold_for_script(s, kw_step_lock_parse(locks.items[i + 1]).owner, (int)database);
+    }
+    return is_complete;
+}
+
+/*
+ * Renews the hold of each script that is still flushing. Otherwise:
+ *
+ *   1. A script has flushed shard 1. Shard 2 takes long, or fails over, and the holds expire or are lost.
+ *   2. A transfer between the two shards runs.
+ *   3. The script flushes shard 2, and only the transfer's debit remains.
+ *
+ * Returns the holds, or NULL if one is missing.
+ */
+static struct kw_flush_holds *current_holds(struct kw_step *s) {
     struct kw_flush_holds *holds = &s->server->node->flush_holds;
-    return holds->count > 0 && !kw_flush_hold_admits_locks(holds, s->keys, s->server->now_ms());
+    if (!kw_flush_hold_needs_marks(holds, s->server->now_ms())) return holds;
+
+    for (size_t i = 0; i < holds->count; i++) holds->items[i].is_of_script = false;
+    holds->may_lack_scripts = false;
+    for (int slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        if (s->server->has_locks(slot) && kw_step_is_local(s, slot))
+            holds->may_lack_scripts |= !hold_for_marks(s, slot);
+    }
+    return holds->may_lack_scripts ? NULL : holds;
+}
+
+static bool may_have_holds(const struct kw_step *s) {
+    return s->server->node->flush_holds.count > 0 || s->server->node->flush_holds.may_lack_scripts;
+}
+
+bool kw_lock_admission_flush_blocks_locks(struct kw_step *s) {
+    if (!may_have_holds(s)) return false;
+    struct kw_flush_holds *holds = current_holds(s);
+    return !holds || !kw_flush_hold_admits_locks(holds, s->keys, s->since_ms, s->server->now_ms());
 }
 
 bool kw_lock_admission_flush_blocks_commit(struct kw_step *s, struct kw_text_list keys) {
-    struct kw_flush_holds *holds = &s->server->node->flush_holds;
-    return holds->count > 0 && !kw_flush_hold_admits_commit(holds, keys, s->server->now_ms());
+    if (!may_have_holds(s)) return false;
+    struct kw_flush_holds *holds = current_holds(s);
+    return !holds || !kw_flush_hold_admits_commit(holds, keys, s->since_ms, s->server->now_ms());
 }

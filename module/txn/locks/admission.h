@@ -13,3 +13,5 @@ bool kw_lock_admission_check_owner(struct kw_step *s, struct kw_text key, struct
 bool kw_lock_admission_flush_blocks_locks(struct kw_step *s);
 /* Returns true if a flush keeps it from committing or writing. Without a client's key in `keys`, any flush does. */
 bool kw_lock_admission_flush_blocks_commit(struct kw_step *s, struct kw_text_list keys);
+/* Sets or renews the hold of the flushing script with this transaction ID. Returns false if there is no room. */
+bool kw_lock_admission_hold_for_script(struct kw_step *s, struct kw_text id, int database);

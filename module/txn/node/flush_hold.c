@@ -28,7 +28,7 @@ static void forget(struct kw_flush_holds *holds, struct kw_flush_hold *hold) {
 static bool make_room(struct kw_flush_holds *holds, long long now_ms) {
     struct kw_flush_hold *oldest = NULL;
     for (struct kw_flush_hold *hold = holds->items; hold < holds->items + holds->count; hold++) {
-        if (!has_expired(hold->expires_ms, now_ms)) continue;
+        if (!has_expired(hold->expires_ms, now_ms) || hold->is_of_script) continue;
         if (!oldest || hold->expires_ms < oldest->expires_ms) oldest = hold;
     }
     if (oldest) forget(holds, oldest);
@@ -76,21 +76,31 @@ static unsigned databases_of(struct kw_text_list keys) {
     return databases;
 }
 
-static bool admits(struct kw_flush_holds *holds, unsigned databases, long long now_ms) {
-    for (size_t i = 0; i < holds->count; i++)
-        if (mask_of(&holds->items[i]) & databases && !has_expired(holds->items[i].expires_ms, now_ms)) return false;
+bool kw_flush_hold_needs_marks(const struct kw_flush_holds *holds, long long now_ms) {
+    for (const struct kw_flush_hold *hold = holds->items; hold < holds->items + holds->count; hold++)
+        if (hold->is_of_script && has_expired(hold->expires_ms, now_ms)) return true;
+    return holds->may_lack_scripts;
+}
+
+static bool admits(struct kw_flush_holds *holds, unsigned databases, uint64_t since_ms, long long now_ms) {
+    for (const struct kw_flush_hold *hold = holds->items; hold < holds->items + holds->count; hold++) {
+        bool is_in_force = !has_expired(hold->expires_ms, now_ms) && since_ms >= hold->since_ms;
+        if (is_in_force && mask_of(hold) & databases) return false;
+    }
     for (size_t i = holds->count; i-- > 0;)
         if (mask_of(&holds->items[i]) & databases) forget(holds, &holds->items[i]);
     return true;
 }
 
-bool kw_flush_hold_admits_locks(struct kw_flush_holds *holds, struct kw_text_list keys, long long now_ms) {
-    return admits(holds, databases_of(keys), now_ms);
+bool kw_flush_hold_admits_locks(struct kw_flush_holds *holds, struct kw_text_list keys, uint64_t since_ms,
+                                long long now_ms) {
+    return admits(holds, databases_of(keys), since_ms, now_ms);
 }
 
-bool kw_flush_hold_admits_commit(struct kw_flush_holds *holds, struct kw_text_list keys, long long now_ms) {
+bool kw_flush_hold_admits_commit(struct kw_flush_holds *holds, struct kw_text_list keys, uint64_t since_ms,
+                                 long long now_ms) {
     unsigned databases = databases_of(keys);
-    return admits(holds, databases ? databases : ~0U, now_ms);
+    return admits(holds, databases ? databases : ~0U, since_ms, now_ms);
 }
 
 bool kw_flush_hold_covers(const struct kw_flush_hold *hold, struct kw_text key) {

@@ -5,8 +5,11 @@
  * A flush therefore first puts a hold on every primary. No transaction of its database locks or commits on a node with
  * a hold. The hold is drained once the earlier transactions have left the node, and the flush starts when all are.
  *
- * Holds expire, in case the flush has failed, and are not replicated. An expired hold is forgotten only when it admits
- * a transaction, so a flush that finds the same hold afterward knows that none has run.
+ * Holds expire, in case the flush has failed, and are not replicated. A hold is forgotten only when it admits a
+ * transaction, so a flush that finds the same hold afterward knows that none has run. KEYS uses holds in the same way.
+ *
+ * A script cannot start its flush over. It therefore also locks a mark, which lasts through a failover and as long as
+ * the script's transaction does. locks/admission.c renews the hold from that mark.
  *
  * Transactions within one slot keep running. Suppose that one creates two keys between two pages of a FLUSHDB, and the
  * scan has passed the place of only the first. That key would survive alone. While a flush scans a node, its hold
@@ -34,7 +37,9 @@ struct kw_flush_hold {
     int database;         /* or KW_ALL_DATABASES */
     long long serial;     /* positive, and different for each hold of this process */
     long long expires_ms; /* wall clock */
-    bool is_drained;      /* KW.HOLD has found the node without locks */
+    uint64_t since_ms;    /* it admits the transactions that began before this time */
+    bool is_of_script;
+    bool is_drained; /* KW.HOLD has found the node without locks */
     struct kw_flush_log log;
 };
 
@@ -43,7 +48,8 @@ struct kw_flush_holds {
     struct kw_flush_hold items[KW_MAX_FLUSH_HOLDS];
     size_t count;
     long long last_serial;
-    bool may_have_logs; /* false if no log is running */
+    bool may_have_logs;    /* false if no log is running */
+    bool may_lack_scripts; /* the node may have inherited a script's mark */
 };
 
 /* Returns the hold with this ID, even if it has expired, or NULL. */
@@ -54,10 +60,14 @@ struct kw_flush_hold *kw_flush_hold_set(struct kw_flush_holds *holds, struct kw_
 /* Removes the hold with this ID, if there is one. */
 void kw_flush_hold_remove(struct kw_flush_holds *holds, struct kw_text id);
 
-/* Returns true if a transaction that has not committed may lock these keys. */
-bool kw_flush_hold_admits_locks(struct kw_flush_holds *holds, struct kw_text_list keys, long long now_ms);
+/* Returns true if the holds of scripts must be renewed from their marks before a transaction is admitted. */
+bool kw_flush_hold_needs_marks(const struct kw_flush_holds *holds, long long now_ms);
+/* Returns true if a transaction that began at `since_ms`, and has not committed, may lock these keys. */
+bool kw_flush_hold_admits_locks(struct kw_flush_holds *holds, struct kw_text_list keys, uint64_t since_ms,
+                                long long now_ms);
 /* Returns true if it may commit or write. If `keys` has no client's key, the holds of all databases apply. */
-bool kw_flush_hold_admits_commit(struct kw_flush_holds *holds, struct kw_text_list keys, long long now_ms);
+bool kw_flush_hold_admits_commit(struct kw_flush_holds *holds, struct kw_text_list keys, uint64_t since_ms,
+                                 long long now_ms);
 /* Returns true for a client's key in a database of the hold. */
 bool kw_flush_hold_covers(const struct kw_flush_hold *hold, struct kw_text key);
 

@@ -11,6 +11,7 @@
  *   keyway:{TAG}ended:     Sorted set of the tombstones that have no expiry, by the time when they can be deleted.
  *   keyway:{TAG}token:P    Is locked as the token of the key prefix P, in one fixed slot. The key never exists.
  *   keyway:{TAG}evicted:K  Is locked to mark that the key K was evicted under its lock. The key never exists.
+ *   keyway:{TAG}flush:N    Is locked while a script flushes database N, or all of them for -1. The key never exists.
  *   keyway:{TAG}tmp:N      Exists only during one step.
  *   keyway:{TAG}large:ID:N A large value that is copied in parts. It is deleted together with its lock.
  *
@@ -22,6 +23,7 @@
 
 #define KW_TOKEN_PREFIX "keyway:{@@@@}token:"
 #define KW_LARGE_KIND   "large:"
+#define KW_FLUSH_KIND   "flush:"
 #define KW_EVICTED_KIND "evicted:"
 
 /* The DETAIL of a lock is empty, or starts with one of these. That of a large value's copy is its cursor instead. */

@@ -17,6 +17,7 @@
 #include "module/lease/lease.h"
 #include "module/lib/assert.h"
 #include "module/lib/builder.h"
+#include "module/lib/internal_keys.h"
 #include "module/lib/key.h"
 #include "module/lib/reply.h"
 #include "module/server/argument.h"
@@ -265,7 +266,10 @@ static bool set_fields(struct kw_text hash, struct kw_text_list pairs) {
     }
     const char *event = pairs.items[1].data ? store_pairs(opened, pairs) : delete_fields(opened, pairs);
     rm.SignalModifiedKey(current.context, opened.name);
-    if (rm.KeyType(opened.key) == RM_TYPE_EMPTY) event = "del";
+    if (rm.KeyType(opened.key) == RM_TYPE_EMPTY) {
+        event = "del";
+        kw_internal_keys_remove(hash);
+    }
     kw_lock_index_on_step_write(current.context, event, opened.name, pairs);
     close_named(opened);
     kw_eviction_guard_on_fields(&guard, hash, pairs, is_new);
@@ -280,6 +284,7 @@ static bool remove_key(struct kw_text key) {
         rm.SignalModifiedKey(current.context, opened.name);
         kw_lock_index_on_key_event(current.context, RM_ON_GENERIC, "del", opened.name);
         kw_eviction_guard_on_removal(&guard, key);
+        kw_internal_keys_remove(key);
         exists = false;
     }
     close_named(opened);
@@ -443,6 +448,7 @@ static struct kw_step_server server = {
 void kw_step_server_on_new_term(void) {
     node.primary_since_ms = rm.Milliseconds();
     node.replicated_ms = 0;
+    node.flush_holds.may_lack_scripts = true;
     unreplicated_us = kw_server_clock_us();
     kw_hang_log_forget();
     kw_eviction_guard_deactivate(&guard);
@@ -677,10 +683,12 @@ static bool has_transaction_locks(void) {
     return false;
 }
 
-/* KW.HOLD id ttl_ms database|ALL. Returns the hold's serial, or 0 until it is drained. See flush_hold.h. */
+/* KW.HOLD id ttl_ms database|ALL [since_ms]. Returns the hold's serial, or 0 until it is drained. See flush_hold.h. */
 int kw_step_server_hold_command(rm_context *context, rm_string **argv, int argc) {
-    if (argc != 4) return rm.WrongArity(context);
-    uint64_t ttl_ms, database = 0;
+    if (argc != 4 && argc != 5) return rm.WrongArity(context);
+    uint64_t ttl_ms, database = 0, since_ms = 0;
+    if (argc == 5 && !kw_string_to_number(argv[4], INT64_MAX, &since_ms))
+        return rm.ReplyWithError(context, KW_BAD_NUMBER);
     bool covers_all = kw_text_is(kw_text_of(argv[3]), "all");
     if (!kw_string_to_number(argv[2], KW_MAX_FLUSH_HOLD_MS, &ttl_ms)) return rm.ReplyWithError(context, KW_BAD_NUMBER);
     if (!covers_all && !kw_string_to_number(argv[3], KW_LAST_DATABASE, &database))
@@ -690,6 +698,7 @@ int kw_step_server_hold_command(rm_context *context, rm_string **argv, int argc)
         kw_flush_hold_set(&node.flush_holds, kw_text_of(argv[1]), covers_all ? KW_ALL_DATABASES : (int)database,
                           rm.Milliseconds(), (long long)ttl_ms);
     if (!hold) return rm.ReplyWithLongLong(context, 0);
+    hold->since_ms = since_ms;
     if (!hold->is_drained) hold->is_drained = !has_transaction_locks();
     return rm.ReplyWithLongLong(context, hold->is_drained ? hold->serial : 0);
 }

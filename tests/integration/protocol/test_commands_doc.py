@@ -157,7 +157,7 @@ class Differences(harness.ProxyTest):
         cursor, shards = b"0", []
         while True:
             cursor, _ = c.ok("SCAN", cursor, "COUNT", 10)
-            shards.append(int(cursor) >> 3 & 15)  # the layout in proxy/keyspace/scan_cursor.c for up to 16 shards
+            shards.append(int(cursor) >> 5 & 15)  # the layout in proxy/keyspace/scan_cursor.c for up to 16 shards
             if cursor == b"0":
                 break
         self.assertEqual(sorted(shards[:-1]), shards[:-1])

@@ -3,12 +3,13 @@
 import collections
 import itertools
 import threading
+import time
 
 import pytest
 
 from cross_slot_comparison import ComparisonTest
 from harness import Worker, wait_until
-from held_transactions import NEVER_MS, OTHER, FaultTest, blocked_clients, multi, send
+from held_transactions import HOME, NEVER_MS, OTHER, FaultTest, blocked_clients, has_locks, multi, send
 
 WRITERS = (
     lambda first, second: multi(("SET", first, 1), ("SET", second, 1)),
@@ -161,6 +162,32 @@ class WithFaults(FaultTest):
         slow("CLIENT", "UNPAUSE")
         self.assertEqual(flushed(), b"OK")
         self.assertEqual(self.c("MGET", self.a, self.b), [None, None])
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_the_hold_of_a_script_outlasts_a_failover_and_its_own_expiry(self):
+        """The last shard stalls the script. A transaction that ran now could be flushed on only some of its shards."""
+
+        def transfer_within(shard):
+            return impatient.pipeline(multi(*[("INCR", self.cluster.key(shard, "n", slot)) for slot in range(2)]))[-1]
+
+        impatient = self.enterContext(self.start_proxy({**self.DIRECTIVES, "request-timeout": 500}).client())
+        wait_until(lambda: transfer_within(HOME) == [1, 1], what="the proxy to be ready")
+        slow, key = self.participant, self.cluster.key(OTHER, "k")
+        slow("CLIENT", "PAUSE", NEVER_MS, "WRITE")
+        self.addCleanup(slow, "CLIENT", "UNPAUSE")
+        flushed = send(self.c, [("EVAL", "redis.call('SET', KEYS[1], 1) return redis.call('FLUSHALL')", 1, key)])
+        wait_until(lambda: blocked_clients(slow) and has_locks(self.replicas[self.home]), what="the script to stall")
+        expiry = time.monotonic() + 10.5
+
+        self.fail_over(self.home)
+        wait_until(lambda: isinstance(impatient("GET", self.a), bytes), 30, "the new primary")
+        self.assertError(transfer_within(HOME), ("TRYAGAIN", "TIMEOUT"))
+        while time.monotonic() < expiry:
+            self.assertError(transfer_within(OTHER), ("TRYAGAIN", "TIMEOUT"))
+        slow("CLIENT", "UNPAUSE")
+        self.assertEqual(flushed(), b"OK")
+        self.assertEqual([transfer_within(HOME), transfer_within(OTHER)], [[1, 1]] * 2)
 
     def test_the_holds_of_a_dead_proxy_expire(self):
         self.stall_flush(self.coordinator_client())

@@ -151,6 +151,8 @@ class WithReplicas(ParkedTest):
             multi(("INCR", self.b), ("INCR", self.b)),
             multi(("INCR", free[0]), ("INCR", self.b)),
             [("FLUSHALL",)],
+            [("EVAL", "return redis.call('FLUSHALL')", 0)],
+            [("KEYS", "*")],
         ):
             self.assertFailsWith(self.c.pipeline(commands)[-1], "PARKED")
         self.assertIn("Parked cross-slot transaction " + name, self.proxy.log())

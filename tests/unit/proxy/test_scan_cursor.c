@@ -1,35 +1,31 @@
-/* SCAN cursors: they round-trip, small ones are exact as JavaScript numbers, and only a finished scan returns 0. */
+/*
+ * SCAN cursors round-trip, and small ones are exact as JavaScript numbers. A scan of model shards, through two proxies,
+ * misses no key and repeats only the slots that have moved.
+ */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <stdlib.h>
 
 #include <cmocka.h>
 
 #include "base/base.h"
 #include "proxy/keyspace/scan_cursor.h"
 
-static const uint32_t run = 0x9e3779b9, sharing = 0x7f4a7c15;
-
-/* Returns true if the scan may finish when no slots are migrating. */
-static bool ends(struct kw_scan_cursor cursor, uint32_t name) {
-    struct kw_scan_slots slots = {.layout = name};
-    return kw_scan_cursor_finish_round(&cursor, &slots);
-}
+/* ---- The encoding */
 
 static void check(unsigned shard, uint64_t node, unsigned bits) {
-    struct kw_scan_cursor cursor = {.shard = shard, .node = node, .run = run, .layout = sharing};
-    uint64_t number = kw_scan_cursor_encode(&cursor);
-    struct kw_scan_cursor got = kw_scan_cursor_decode(number);
-    assert_int_not_equal(number, 0);
-    assert_int_equal(got.shard, shard);
-    assert_int_equal(got.node, node);
-    assert_int_equal(got.hash_mask, (1U << bits) - 1);
-    assert_true(kw_scan_cursor_is_valid(&got, run));
-    assert_true(ends(got, sharing));
-    for (unsigned bit = 0; bit < bits; bit++) {
-        assert_int_equal(kw_scan_cursor_is_valid(&got, run ^ 1U << bit), node == 0);
-        assert_false(ends(got, sharing ^ 1U << bit));
+    for (enum kw_scan_round round = KW_SCAN_DISTURBED; round <= KW_SCAN_LAST_CATCH_UP; round++) {
+        struct kw_scan_cursor cursor = {round, shard, node, .check = 0x9e3779b9, .era = 0x7f4a7c15};
+        struct kw_scan_cursor got = kw_scan_cursor_decode(kw_scan_cursor_encode(&cursor));
+        uint32_t mask = (1U << bits) - 1;
+        assert_int_equal(got.round, round);
+        assert_int_equal(got.shard, shard);
+        assert_int_equal(got.node, node);
+        assert_int_equal(got.hash_mask, mask);
+        assert_int_equal(got.check, cursor.check & mask);
+        assert_int_equal(got.era, cursor.era & mask);
     }
 }
 
@@ -37,100 +33,165 @@ static void test_cursor_round_trips(void **state KW_UNUSED) {
     static const unsigned shards[] = {0, 1, 15, 16, 1023};
     for (size_t i = 0; i < KW_ARRAY_LEN(shards); i++) {
         bool few = shards[i] < 16;
-        check(shards[i], 0, 9);
-        check(shards[i], 1, few ? 12 : 9);
-        check(shards[i], (1U << 22) - 1, few ? 12 : 9);
-        check(shards[i], 1U << 27, few ? 9 : 6);
-        check(shards[i], 1ULL << 31, few ? 6 : 4);
+        check(shards[i], 0, few ? 12 : 9);
+        check(shards[i], (1U << 20) - 1, few ? 12 : 9);
+        check(shards[i], 1U << 25, few ? 9 : 6);
+        check(shards[i], 1ULL << 31, few ? 6 : 3);
         check(shards[i], 1ULL << 37, few ? 2 : 0);
         check(shards[i], (1ULL << KW_SCAN_NODE_BITS) - 1, 0);
     }
 }
 
-/* An intermediate cursor with few spare bits must not make the slot map appear changed. */
-static void test_restores_dropped_bits(void **state KW_UNUSED) {
-    static const uint64_t nodes[] = {0, 1, 1ULL << 37, 1, 1ULL << 27, 5};
-    struct kw_scan_cursor cursor = {.shard = 1, .layout = sharing};
-    for (size_t i = 0; i < KW_ARRAY_LEN(nodes); i++) {
-        cursor.node = nodes[i];
-        cursor = kw_scan_cursor_decode(kw_scan_cursor_encode(&cursor));
-        assert_true(ends(cursor, sharing));
-        kw_scan_cursor_restore_layout(&cursor, &(struct kw_scan_slots){.layout = sharing});
-    }
-    kw_scan_cursor_restore_layout(&cursor, &(struct kw_scan_slots){.layout = ~sharing});
-    assert_false(ends(cursor, ~sharing));
-}
-
-/* Round-trips the cursor through a client, as between two SCAN calls. */
-static void round_trip(struct kw_scan_cursor *cursor, uint64_t node, const struct kw_scan_slots *slots) {
-    cursor->node = node;
-    *cursor = kw_scan_cursor_decode(kw_scan_cursor_encode(cursor));
-    kw_scan_cursor_restore_layout(cursor, slots);
-}
-
-/* A replaced primary can briefly take the place of a new shard, which the scan then skips. */
-static void test_round_is_repeated_after_a_temporary_change(void **state KW_UNUSED) {
-    const struct kw_scan_slots usual = {.layout = run, .migrating = true}, changed = {7, true};
-    struct kw_scan_cursor cursor = {.shard = 3, .layout = ~run, .hash_mask = UINT32_MAX};
-    round_trip(&cursor, 1, &changed);
-    round_trip(&cursor, 0, &usual);
-    assert_false(kw_scan_cursor_finish_round(&cursor, &usual));
-}
-
-/* A scan that began before a migration runs two more rounds, rather than until the migration ends. */
-static void test_scan_terminates_during_migration(void **state KW_UNUSED) {
-    static const uint64_t nodes[] = {0, 1, 1ULL << 27, 1ULL << 31, 1ULL << 37};
-    const struct kw_scan_slots migration = {.layout = run, .migrating = true}, later = {.layout = ~run},
-                               other = {7, true};
-    for (size_t i = 0; i < KW_ARRAY_LEN(nodes); i++) {
-        struct kw_scan_cursor cursor = {.shard = 1, .layout = sharing, .hash_mask = UINT32_MAX};
-        for (int round = 0; round < 2; round++) {
-            assert_false(kw_scan_cursor_finish_round(&cursor, &migration));
-            assert_int_equal(cursor.shard, 0);
-            round_trip(&cursor, nodes[i], &migration);
-        }
-        struct kw_scan_cursor second = cursor;
-        assert_true(kw_scan_cursor_finish_round(&cursor, &migration));
-        assert_false(kw_scan_cursor_finish_round(&second, &other)); /* slots may have migrated back */
-        second = (struct kw_scan_cursor){.layout = migration.layout, .hash_mask = UINT32_MAX};
-        assert_false(kw_scan_cursor_finish_round(&second, &later)); /* slots moved before the migration ended */
-        assert_true(kw_scan_cursor_finish_round(&second, &later));
-    }
-}
-
-/* No bits are left to distinguish the rounds. */
-static void test_huge_scan_terminates_during_migration(void **state KW_UNUSED) {
-    const struct kw_scan_slots migration = {.layout = run, .migrating = true};
-    struct kw_scan_cursor cursor = {.shard = 1, .layout = run, .hash_mask = UINT32_MAX};
-    round_trip(&cursor, 1ULL << 50, &migration);
-    assert_true(kw_scan_cursor_finish_round(&cursor, &migration));
+static void test_no_cursor_is_zero(void **state KW_UNUSED) {
+    assert_int_not_equal(kw_scan_cursor_encode(&(struct kw_scan_cursor){0}), 0);
 }
 
 static void test_numbers_are_exact_in_javascript(void **state KW_UNUSED) {
-    for (unsigned bits = 0; bits < 42; bits++) {
-        struct kw_scan_cursor cursor = {.shard = 15, .node = 1ULL << bits, .run = UINT32_MAX};
+    for (unsigned bits = 0; bits < 40; bits++) {
+        struct kw_scan_cursor cursor = {.shard = 15, .node = 1ULL << bits, .check = UINT32_MAX};
         assert_true(kw_scan_cursor_encode(&cursor) < 1ULL << 53);
         cursor.shard = 1023;
-        assert_true(bits >= 40 || kw_scan_cursor_encode(&cursor) < 1ULL << 53);
+        assert_true(bits >= 38 || kw_scan_cursor_encode(&cursor) < 1ULL << 53);
     }
 }
 
-static void test_zero_starts_a_scan(void **state KW_UNUSED) {
-    struct kw_scan_cursor first = kw_scan_cursor_decode(0);
-    assert_int_equal(first.shard, 0);
-    assert_int_equal(first.node, 0);
-    assert_true(kw_scan_cursor_is_valid(&first, run));
+/* ---- A model cluster, in which slot N has the keys N, N + SLOTS, and so on */
+
+enum { SHARDS = 3, SLOTS = 12, KEYS = 120, PAGE = 7, PROXIES = 2, NO_SLOT = -1 };
+
+static struct {
+    unsigned seed;
+    int owner[SLOTS], shard_of_key[KEYS];
+    int moving_slot, target;
+    uint32_t migrations;
+    bool has_moved[SLOTS];
+    unsigned listed[KEYS];
+    struct kw_slot_history *proxies[PROXIES];
+} world;
+
+static unsigned pick(unsigned below) {
+    return (unsigned)rand_r(&world.seed) % below;
+}
+
+/* Each shard also has one slot that never moves, which keeps the shards' order without a registry. */
+static void publish_topology(void) {
+    struct kw_str text = {0};
+    for (int shard = 0; shard < SHARDS; shard++) {
+        kw_str_printf(&text, "%040d 10.0.0.%d:6379@16379 %smaster - 0 0 %d connected %d", shard, shard + 1,
+                      shard ? "" : "myself,", shard + 1, shard);
+        for (int slot = 0; slot < SLOTS; slot++) {
+            if (world.owner[slot] == shard) kw_str_printf(&text, " %d", SHARDS + slot);
+        }
+        kw_str_append_text(&text, "\n");
+    }
+    struct kw_topology_view *view = NULL;
+    assert_int_equal(kw_topology_view_parse(&view, text.data, text.len, "10.0.0.1"), 0);
+    struct kw_topology *topology = kw_topology_merge((const struct kw_topology_view *[]){view}, 1, NULL);
+    for (int i = 0; i < PROXIES; i++) kw_slot_history_set_topology(world.proxies[i], topology);
+    kw_topology_unref(topology);
+    kw_topology_view_free(view);
+    kw_str_deinit(&text);
+}
+
+static void start_migration(int slot) {
+    struct kw_slot_set plan = {0};
+    kw_slot_set_add(&plan, (unsigned)(SHARDS + slot));
+    world.moving_slot = slot;
+    world.target = (world.owner[slot] + 1 + (int)pick(SHARDS - 1)) % SHARDS;
+    world.has_moved[slot] = true;
+    world.migrations++;
+    for (int i = 0; i < PROXIES; i++) {
+        kw_slot_history_set_migration(world.proxies[i], world.migrations);
+        kw_slot_history_set_plan(world.proxies[i], world.migrations, &plan);
+    }
+}
+
+/* Moves some keys, and ends the migration after the last one. */
+static void continue_migration(void) {
+    bool is_done = true;
+    for (int key = world.moving_slot; key < KEYS; key += SLOTS) {
+        if (pick(2)) world.shard_of_key[key] = world.target;
+        is_done &= world.shard_of_key[key] == world.target;
+    }
+    if (!is_done) return;
+    world.owner[world.moving_slot] = world.target;
+    world.moving_slot = NO_SLOT;
+    publish_topology();
+    for (int i = 0; i < PROXIES; i++) kw_slot_history_set_migration(world.proxies[i], 0);
+}
+
+/* Runs one call with one page. Returns the next cursor. */
+static uint64_t scan_page(uint64_t cursor) {
+    struct kw_scan_position position;
+    kw_scan_cursor_open(&position, world.proxies[pick(PROXIES)], cursor);
+    bool has_page = position.has_shard, lists_all = !kw_scan_cursor_slots(&position);
+    struct kw_slot_set slots = position.moves.slots;
+    int shard = (int)position.shard.position, first = (int)position.cursor.node;
+    int end = lists_all && first + PAGE < KEYS ? first + PAGE : KEYS; /* a catch-up round has larger pages */
+
+    enum kw_scan_step step = kw_scan_cursor_advance(&position, 100U + (unsigned)shard, end < KEYS ? (uint64_t)end : 0);
+    for (int key = first; key < end && has_page && step != KW_SCAN_DISCARD; key++) {
+        bool is_wanted = lists_all || kw_slot_set_has(&slots, (unsigned)(SHARDS + key % SLOTS));
+        world.listed[key] += world.shard_of_key[key] == shard && is_wanted;
+    }
+    return step == KW_SCAN_END ? 0 : kw_scan_cursor_encode(&position.cursor);
+}
+
+/* A migration starts before one of `rarity` calls, and moves one of the first `movable` slots. */
+static void run_scan(unsigned seed, unsigned movable, unsigned rarity) {
+    enum { CALLS_MAX = 400 };
+    memset(&world, 0, sizeof(world));
+    world.seed = seed;
+    world.moving_slot = NO_SLOT;
+    for (int i = 0; i < PROXIES; i++) world.proxies[i] = kw_slot_history_new();
+    for (int key = 0; key < KEYS; key++) world.shard_of_key[key] = world.owner[key % SLOTS] = key % SHARDS;
+    publish_topology();
+
+    uint64_t cursor = 0;
+    unsigned calls = 0;
+    do {
+        if (world.moving_slot == NO_SLOT && pick(rarity) == 0) start_migration((int)pick(movable));
+        if (world.moving_slot != NO_SLOT) continue_migration();
+        cursor = scan_page(cursor);
+        if (++calls > CALLS_MAX) fail_msg("seed %u: the scan does not end", seed);
+    } while (cursor);
+
+    for (int key = 0; key < KEYS; key++) {
+        if (world.listed[key] == 0) fail_msg("seed %u: key %d is missing", seed, key);
+        if (world.listed[key] > 1 && !world.has_moved[key % SLOTS]) fail_msg("seed %u: key %d repeats", seed, key);
+    }
+    for (int i = 0; i < PROXIES; i++) kw_slot_history_free(world.proxies[i]);
+}
+
+static void test_a_scan_ends_and_misses_no_key_while_slots_move(void **state KW_UNUSED) {
+    for (unsigned seed = 1; seed <= 300; seed++) run_scan(seed, seed % 2 ? SLOTS / 2 : 1, 1 + seed % 20);
+}
+
+static void test_a_proxy_without_the_history_starts_over(void **state KW_UNUSED) {
+    memset(&world, 0, sizeof(world));
+    for (int i = 0; i < PROXIES; i++) world.proxies[i] = kw_slot_history_new();
+    publish_topology();
+    uint64_t cursor = scan_page(scan_page(0));
+    kw_slot_history_free(world.proxies[1]);
+    world.proxies[1] = kw_slot_history_new();
+    world.owner[0] = 1;
+    publish_topology();
+
+    struct kw_scan_position position;
+    kw_scan_cursor_open(&position, world.proxies[0], cursor);
+    assert_int_equal(position.cursor.node, 2 * PAGE);
+    kw_scan_cursor_open(&position, world.proxies[1], cursor);
+    assert_int_equal(position.cursor.node, 0);
+    for (int i = 0; i < PROXIES; i++) kw_slot_history_free(world.proxies[i]);
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_cursor_round_trips),
-        cmocka_unit_test(test_restores_dropped_bits),
-        cmocka_unit_test(test_round_is_repeated_after_a_temporary_change),
-        cmocka_unit_test(test_scan_terminates_during_migration),
-        cmocka_unit_test(test_huge_scan_terminates_during_migration),
+        cmocka_unit_test(test_no_cursor_is_zero),
         cmocka_unit_test(test_numbers_are_exact_in_javascript),
-        cmocka_unit_test(test_zero_starts_a_scan),
+        cmocka_unit_test(test_a_scan_ends_and_misses_no_key_while_slots_move),
+        cmocka_unit_test(test_a_proxy_without_the_history_starts_over),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
