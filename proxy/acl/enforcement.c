@@ -12,6 +12,7 @@
 #include "proxy/acl/user_store.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/meta/restore_gate.h"
 #include "proxy/meta/sync.h"
 
 enum { TICK_MS = 100, POLL_MS = 2, AWAIT_MS = KW_USERS_SILENT_MS + KW_USERS_CATCH_UP_MS };
@@ -91,7 +92,10 @@ void kw_enforcement_await(struct kw_enforcement *enforcement, struct kw_users_ch
 /* ---- Stalls */
 
 static void publish_deadline(const struct kw_enforcement *enforcement) {
-    atomic_store(&enforcement->server->users_guard.deadline_ms, kw_acl_freshness_deadline_ms(&enforcement->freshness));
+    struct kw_server *server = enforcement->server;
+    bool awaits_gate = kw_restore_gate_is_rechecking(server->restore_gate);
+    atomic_store(&server->users_guard.deadline_ms,
+                 awaits_gate ? 0 : kw_acl_freshness_deadline_ms(&enforcement->freshness));
 }
 
 /*
@@ -112,6 +116,7 @@ static void on_timer(uv_timer_t *timer) {
     struct kw_enforcement *enforcement = timer->data;
     uint64_t now_ms = kw_clock_ms();
     bool is_connected = kw_meta_sync_has_leader(enforcement->server->meta_sync);
+    kw_restore_gate_on_stall(enforcement->server->restore_gate, now_ms - enforcement->freshness.noted_ms);
     bool has_stalled = kw_acl_freshness_note_time(&enforcement->freshness, now_ms, is_connected);
     publish_deadline(enforcement);
     if (has_stalled) kw_user_store_refresh(enforcement->server->user_store);
@@ -131,6 +136,7 @@ void kw_enforcement_renew(struct kw_worker *worker) {
     }
     worker->users_deadline_us = deadline_ms * 1000;
     kw_user_store_update_worker(worker, NULL);
+    if (worker->server->is_restoring) kw_restore_gate_update_worker(worker, NULL);
 }
 
 /* ---- Lifecycle */

@@ -173,7 +173,7 @@ void kw_family_sync_refresh(struct kw_family_sync *sync) {
 
 static void on_tick(uv_timer_t *timer) {
     struct kw_family_sync *sync = timer->data;
-    if (sync->must_read) kw_family_sync_refresh(sync);
+    if (sync->must_read || kw_restore_gate_lacks_record(sync->server->restore_gate)) kw_family_sync_refresh(sync);
     bool has_news = sync->reported_restore != kw_restore_gate_closed_version(sync->server->restore_gate);
     if (!sync->is_reporting && (has_news || kw_clock_ms() - sync->reported_ms >= ALIVE_MS)) report(sync);
 }

@@ -19,6 +19,8 @@
 #include "proxy/session/session.h"
 
 enum { DRAIN_POLL_MS = 10, FIRST_READ_MS = 200 };
+/* The service lists a silent proxy for longer than LONG_STALL_MS, and a restore waits for it until then. */
+enum { LONG_STALL_MS = 5000, RECHECK_MS = 3000 };
 
 struct kw_restore_gate {
     struct kw_server *server;           /* borrowed */
@@ -40,6 +42,7 @@ struct kw_restore_gate {
     struct kw_topology *topology; /* owned reference; NULL until a shard is known */
     struct kw_primaries *round;   /* owned; NULL between reads */
     bool has_reply, has_marker;
+    uint64_t recheck_until_ms; /* when the workers stop waiting for the read that follows a stall; 0: none */
 };
 
 static void release(struct kw_restore_gate *gate) {
@@ -49,7 +52,7 @@ static void release(struct kw_restore_gate *gate) {
 
 /* ---- Worker threads */
 
-static void update_sessions(struct kw_worker *worker, void *ctx KW_UNUSED) {
+void kw_restore_gate_update_worker(struct kw_worker *worker, void *ctx KW_UNUSED) {
     for (struct kw_session *session = worker->sessions; session; session = session->next)
         kw_session_user_set(session, session->user);
 }
@@ -102,7 +105,7 @@ static void set_restoring(struct kw_restore_gate *gate, bool is_restoring) {
     if (atomic_exchange(&gate->server->is_restoring, is_restoring) != is_restoring) {
         gate->is_drained = false;
         gate->grace_ends_ms = kw_clock_ms() + KW_RESTORE_GRACE_MS;
-        kw_server_broadcast(gate->server, update_sessions, NULL);
+        kw_server_broadcast(gate->server, kw_restore_gate_update_worker, NULL);
         if (is_restoring) {
             kw_log(KW_LOG_WARNING, "A restore has not finished, so clients get LOADING. Run `keyway-cli status`.");
             drain(&gate->drain_timer);
@@ -125,6 +128,10 @@ bool kw_restore_gate_is_known(const struct kw_restore_gate *gate) {
     return !gate->on_known;
 }
 
+bool kw_restore_gate_lacks_record(const struct kw_restore_gate *gate) {
+    return gate->server->is_restoring && gate->version == 0;
+}
+
 uint64_t kw_restore_gate_closed_version(const struct kw_restore_gate *gate) {
     return gate->is_drained ? gate->version : 0;
 }
@@ -132,6 +139,10 @@ uint64_t kw_restore_gate_closed_version(const struct kw_restore_gate *gate) {
 /* ---- The marker */
 
 static void read_marker(uv_timer_t *timer);
+
+static bool follows_service(const struct kw_restore_gate *gate) {
+    return kw_restore_gate_is_known(gate) && kw_family_sync_is_confirmed(gate->server);
+}
 
 static void on_listed(void *ctx, const redisReply *reply) {
     struct kw_restore_gate *gate = ctx;
@@ -145,14 +156,17 @@ static void on_read(void *ctx) {
     struct kw_restore_gate *gate = ctx;
     kw_primaries_free(gate->round);
     gate->round = NULL;
-    if (gate->has_reply && !kw_family_sync_is_confirmed(gate->server)) set_restoring(gate, gate->has_marker);
+    /* Just after a stall, a reply from the service may be older than the restore. */
+    bool overrides_service = gate->recheck_until_ms && gate->has_marker;
+    if (gate->has_reply && (overrides_service || !follows_service(gate))) set_restoring(gate, gate->has_marker);
+    gate->recheck_until_ms = 0;
     uv_timer_start(&gate->read_timer, read_marker, gate->on_known ? FIRST_READ_MS : KW_RESTORE_POLL_MS, 0);
 }
 
 static void read_marker(uv_timer_t *timer) {
     struct kw_restore_gate *gate = timer->data;
     KW_ASSERT(gate->topology && !gate->round);
-    if (kw_family_sync_is_confirmed(gate->server)) {
+    if (!gate->recheck_until_ms && follows_service(gate)) {
         uv_timer_start(timer, read_marker, KW_RESTORE_POLL_MS, 0);
         return;
     }
@@ -161,6 +175,18 @@ static void read_marker(uv_timer_t *timer) {
     gate->has_reply = gate->has_marker = false;
     gate->round = kw_primaries_new(timer->loop, gate->topology, &auth, 0, on_read, gate);
     kw_primaries_send(gate->round, &command, 1);
+}
+
+void kw_restore_gate_on_stall(struct kw_restore_gate *gate, uint64_t stalled_ms) {
+    if (!gate || !gate->topology || stalled_ms < LONG_STALL_MS) return;
+    kw_primaries_free(gate->round); /* its replies are old */
+    gate->round = NULL;
+    gate->recheck_until_ms = kw_clock_ms() + RECHECK_MS;
+    uv_timer_start(&gate->read_timer, read_marker, 0, 0);
+}
+
+bool kw_restore_gate_is_rechecking(const struct kw_restore_gate *gate) {
+    return gate && kw_clock_ms() < gate->recheck_until_ms;
 }
 
 void kw_restore_gate_set_topology(struct kw_restore_gate *gate, struct kw_topology *topology) {

@@ -121,6 +121,17 @@ class RestoreLoading(BackupTest):
             self.target.signal_proxy(signal.SIGCONT)
         wait_until(lambda: self.client()("GET", KEYS[0]) == b"newer", what="the unchanged data")
 
+    def test_proxy_that_was_frozen_throughout_serves_nothing(self):
+        """The restore goes ahead once the service has forgotten the proxy, whose sockets fill with commands."""
+        clients = [self.client() for _ in range(8)]
+        for client in clients:
+            client.ok("PING")
+        with self.target.proxy.frozen():
+            self.fail_restore()
+            for client in clients:
+                client.cmd("GET", KEYS[0])
+        self.assertEqual([is_loading(client.read()) for client in clients], [True] * len(clients))
+
     def test_restores_into_nodes_that_are_out_of_memory(self):
         for key in KEYS:
             self.source("SETRANGE", key, 1000000, "x")
