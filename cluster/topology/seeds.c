@@ -9,7 +9,7 @@
 #include "base/config/config.h"
 #include "base/error.h"
 
-/* Redis writes an IPv6 address without brackets before its port, and so does Keyway for a Redis node. */
+/* Redis writes an IPv6 address without brackets before its port, and so does a topology. */
 static bool is_ipv6(const char *host, size_t len) {
     char text[INET6_ADDRSTRLEN];
     if (len >= sizeof(text)) return false;

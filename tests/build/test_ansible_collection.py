@@ -146,6 +146,7 @@ def test_misread_secret_is_an_error(tmp_path, line, cause):
 @pytest.mark.once
 def test_ipv6_addresses_get_brackets(tmp_path):
     peers = "{{ lookup('template', '%s') }}" % (ANSIBLE / "roles/keyway_meta/templates/meta-first.conf.j2")
-    show = {"debug": {"msg": "{{ keyway_meta_nodes }} " + peers}, "vars": {"keyway_meta_joins": False}}
+    show = {"debug": {"msg": "{{ keyway_meta_nodes }} {{ keyway_redis_layout['1'] | join(' ') }} " + peers}, "vars": {"keyway_meta_joins": False}}
     done = run_common_role(tmp_path, inventory_with().replace("10.0.0.11", '"fd00::11"'), [show])
+    assert "[fd00::11]:6380 10.0.0.12:6380" in done.stdout, done.stdout + done.stderr
     assert "[fd00::11]:7380,10.0.0.12:7380," in done.stdout and " 1=[fd00::11]:7380 2=10.0.0.12:7380" in done.stdout, done.stdout + done.stderr

@@ -61,6 +61,6 @@ class ClientText(BackupTest):
             return text if "Example" in text else None
 
         self.assertQuoted(wait_until(advice, 30, "the advice"), "Example")
-        self.assertQuoted(self.output("top", "--count", 1, "--interval", "200ms"), "")
+        self.assertQuoted(self.output("top", "--once", "--interval", "200ms"), "Example")
         body = web.get(self.page_port, "/status.json").text
         self.assertQuoted(json.dumps(json.loads(body), ensure_ascii=False).replace("\\u001b", "\x1b"), "\\\\x1b")

@@ -19,6 +19,6 @@
            | intersect(keyway_redis_layout.values() | map('first') | list)
            | intersect(keyway_redis_nodes | selectattr('name') | map(attribute='address') | list) }}
       when: >-
-        item.rpartition(':')[0] not in
+        item.rpartition(':')[0].strip('[]') not in
         (keyway_cluster_roles.stdout | from_json).hosts | selectattr('state', 'eq', 'maintenance') | map(attribute='host') | list
       changed_when: true

@@ -138,7 +138,7 @@ class Service:
         host, _, port = address.rpartition(":")
         login = [word.encode() for word in ("AUTH", user, read(self.plan["directory"] + "/cluster-password"))]
         try:
-            connection = socket.create_connection((host, port), QUERY_S)
+            connection = socket.create_connection((host.strip("[]"), port), QUERY_S)
             if os.environ["KEYWAY_TLS"] == "yes":
                 context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
                 context.check_hostname = False

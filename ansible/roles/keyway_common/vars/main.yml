@@ -12,7 +12,8 @@ keyway_redis_nodes: >-
   {%- set suffix = name and '-' ~ name -%}
   {%- set port = keyway_redis_port | int + (shard | int if name else 0) -%}
   {%- set _ = nodes.append({
-        'host': host, 'shard': shard | string, 'rank': loop.index, 'name': name, 'port': port, 'address': ip ~ ':' ~ port,
+        'host': host, 'shard': shard | string, 'rank': loop.index, 'name': name, 'port': port,
+        'address': ('[' ~ ip ~ ']' if ':' in ip else ip) ~ ':' ~ port,
         'service': server ~ '-server' ~ (name and '@' ~ name),
         'conf': '/etc/' ~ server ~ '/' ~ server ~ suffix ~ '.conf',
         'keyway_conf': '/etc/' ~ server ~ '/keyway' ~ suffix ~ '.conf',
