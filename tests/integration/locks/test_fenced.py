@@ -134,7 +134,7 @@ class Tokens(FencedTest):
     def test_a_script_cannot_forge_a_record(self):
         """It writes an exact copy of the version that listed the stale token, and tries to seal that."""
         forge = """local name = 'keyway:' .. ARGV[1]
-            redis.call('SET', name, ARGV[2], 'PXAT', ARGV[3])
+            _G.redis.call('SET', name, ARGV[2], 'PXAT', ARGV[3])
             return _G.redis.pcall('KW.SEAL', string.rep('0', 32), name, ARGV[2]).err"""
         stale = self.acquire("first")
         self.c.ok(*stale, "SET", "k", 0)
