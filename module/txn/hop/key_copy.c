@@ -25,6 +25,9 @@ enum {
     MAX_COPY_BYTES = 8192,
     MIN_ABSOLUTE_TTL_MS = 100,
     MAX_CALLS = 256, /* each one restores the copy, so a long loop is faster on the key's own shard */
+    /* The deferred writes travel as one argument, which must be below the lowest possible 'proto-max-bulk-len'. */
+    MAX_DEFERRED_BYTES = 512 * 1024,
+    ARGUMENT_BYTES = 16, /* of RESP around an argument, at most */
 };
 
 struct key_copy {
@@ -272,11 +275,18 @@ static struct kw_text run_on(struct kw_hop *h, const struct kw_journal_call *cal
     return s->server->call(&s->scratch, (struct kw_text_list){argv, call->argv.count}, flags);
 }
 
+static bool is_too_large_to_defer(const struct kw_hop *h, const struct kw_journal_call *call) {
+    size_t bytes = h->deferred.len;
+    for (size_t i = 0; i < call->argv.count; i++) bytes += call->argv.items[i].len + ARGUMENT_BYTES;
+    return call->writes && bytes > MAX_DEFERRED_BYTES;
+}
+
 /* The temporary key exists only during one call, so a script that is killed leaves nothing behind. */
 bool kw_key_copy_intercept(struct kw_hop *h, const struct kw_journal_call *call, struct kw_text *reply) {
     struct kw_step *s = h->step;
     struct key_copy *copy = find_copy(h, call);
     if (!copy) return false;
+    if (is_too_large_to_defer(h, call)) h->copy_calls = MAX_CALLS; /* no later call may use a copy either */
     if (++h->copy_calls > MAX_CALLS) return false;
     struct kw_text temporary = kw_key_internal_name(&s->scratch, h->entry_slot, "tmp:1", TEXT(""));
     if (!restore(s, copy, temporary)) return false;

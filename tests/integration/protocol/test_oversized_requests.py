@@ -102,3 +102,17 @@ class OversizedRequests(harness.ProxyTest):
         value = b"v" * (MB * 45 // 100)
         self.assertEqual(self.c("MSETNX", self.a, value, self.b, value), 1)
         self.c.ok("EVAL", script, 2, self.a, self.b, value, value)
+
+    def test_a_cross_slot_script_that_computes_large_values(self):
+        script = """local value = string.rep('x', ARGV[1])
+            redis.call('SET', KEYS[1], 1)
+            for i = 1, 8 do redis.call('HSET', KEYS[2], i, value) end
+            return redis.call('HLEN', KEYS[2])"""
+        for keys in ((self.a, self.b), (self.b, self.a)):
+            for size in (100000, 900000):
+                self.c.ok("DEL", *keys)
+                self.assertEqual(self.c("EVAL", script, 2, *keys, size), 8)
+                self.assertEqual(self.c("HSTRLEN", keys[1], 8), size)
+        self.c.ok("DEL", self.a, self.b)
+        script = "local s = string.rep('x', 900000) redis.call('SET', KEYS[1], s) return redis.call('HSET', KEYS[2], 'a', s, 'b', s)"
+        self.assertEqual(self.c("EVAL", script, 2, self.a, self.b), 2)
