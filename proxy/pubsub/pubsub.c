@@ -327,6 +327,7 @@ static void finish(struct kw_subscribe_wait *wait) {
     struct kw_str out = {0};
     for (size_t i = 0; i < wait->count; i++) {
         struct kw_membership *member = wait->members[i];
+        KW_ASSERT(member);
         for (struct kw_membership *part = member; part && part->pending; part = part->companion)
             part->topic->is_established = true;
         member_activate(member);
