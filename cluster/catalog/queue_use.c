@@ -55,7 +55,7 @@ static struct kw_queue_use relative_expiration(const struct kw_arg *argv, size_t
     return with_effects(keeps_key ? 0 : KW_QUEUE_DEPENDS);
 }
 
-struct kw_queue_use kw_queue_use_of_command(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+static struct kw_queue_use use_when_merged(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
     const uint64_t queue_categories = KW_ACL_LIST | KW_ACL_SORTEDSET | KW_ACL_GEO | KW_ACL_STREAM | KW_ACL_KEYSPACE;
     if (cmd->flags & KW_CMD_MODULE) return with_effects(KW_QUEUE_FEEDS | KW_QUEUE_DEPENDS);
     if (!(cmd->acl_categories & queue_categories)) return with_effects(KW_QUEUE_DEPENDS);
@@ -75,6 +75,14 @@ struct kw_queue_use kw_queue_use_of_command(const struct kw_command *cmd, const 
     if (sets_ttl(cmd)) return relative_expiration(argv, argc);
     if (is_named(cmd, "xack")) return with_effects(0);
     return with_effects(KW_QUEUE_FEEDS | KW_QUEUE_DEPENDS);
+}
+
+struct kw_queue_use kw_queue_use_of_command(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    struct kw_queue_use use = use_when_merged(cmd, argv, argc);
+    bool may_remove = cmd->flags & KW_CMD_WRITE && use.effects & ~KW_QUEUE_FEEDS;
+    if (may_remove && cmd->acl_categories & (KW_ACL_LIST | KW_ACL_SORTEDSET | KW_ACL_KEYSPACE))
+        use.effects |= KW_QUEUE_REMOVES;
+    return use;
 }
 
 uint8_t kw_queue_use_effects_in_script(const struct kw_command *cmd, bool is_second_arg_positive) {

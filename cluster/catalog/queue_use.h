@@ -22,6 +22,7 @@ enum kw_queue_effect {
     KW_QUEUE_DEPENDS = 1 << 1, /* can read, overwrite or remove what that client would have taken */
     KW_QUEUE_TRIMS = 1 << 2,   /* can remove elements beyond an unknown length */
     KW_QUEUE_CAPS = 1 << 3,    /* likewise for a known length */
+    KW_QUEUE_REMOVES = 1 << 4, /* can remove an element of a list or sorted set; never the only effect */
 };
 
 /* What one request, or several merged ones, do to a key. An unused key has all zeros. */

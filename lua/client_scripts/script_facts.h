@@ -108,7 +108,7 @@ void kw_script_facts_deinit(struct kw_script_facts *facts);
 /* Returns what the script may do to KEYS[index + 1]. */
 static inline struct kw_queue_use kw_script_facts_queue_use(const struct kw_script_facts *facts, size_t index) {
     bool is_known = index < KW_SCRIPT_POSITIONS_MAX && !(facts->flags & KW_SCRIPT_UNDECLARED_KEYS);
-    uint8_t effects = is_known ? facts->queue_effects[index] : KW_QUEUE_FEEDS | KW_QUEUE_DEPENDS;
+    uint8_t effects = is_known ? facts->queue_effects[index] : KW_QUEUE_FEEDS | KW_QUEUE_DEPENDS | KW_QUEUE_REMOVES;
     return (struct kw_queue_use){.effects = effects, .appended = 1};
 }
 

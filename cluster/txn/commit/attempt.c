@@ -260,6 +260,7 @@ void kw_txn_attempt_abort(struct kw_txn *txn) {
     switch (txn->status) {
     case KW_STATUS_CONFLICT:
     case KW_STATUS_RESERVED: kw_txn_attempt_record_conflict(txn); break;
+    case KW_STATUS_PAUSED: txn->reserve_ms = 0; break; /* a reservation could keep a blocked client from popping */
     case KW_STATUS_LATE: extend_deadline(txn); break;
     case KW_STATUS_REPLACED: kw_txn_reply_error(txn, "TRYAGAIN ", replaced); break;
     case KW_STATUS_NOMODULE: txn->options.lacks_module = true; break;

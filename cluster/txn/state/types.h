@@ -54,6 +54,7 @@ struct kw_txn_options {
     bool expects_home;     /* its script is expected to only read, and only on the home shard */
     bool copies_keys;      /* its one script, or its merged ones, run on copies of the keys on other shards */
     bool is_merged;        /* it has several clients' commands, so it cancels itself instead of failing them all */
+    bool serves_waiter;    /* it pops for a blocked client, so it does not wait for blocked clients itself */
     bool client_watches;   /* the client has watched keys, which are among the program's */
     bool lacks_module;     /* a node is known to lack the module, so only a single read can run, in a script */
     bool durable;          /* even a single shard's writes must be replicated before the reply */

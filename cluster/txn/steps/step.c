@@ -162,12 +162,12 @@ static void add_token(const struct kw_txn *txn, struct kw_txn_step *step, struct
     kw_str_deinit(&name);
 }
 
-/* Has the node refuse a merged transaction that could make a blocked client miss an element of this key. */
+/* Has the node refuse a transaction that could make a blocked client miss an element of this key. */
 static void add_waiter_check(const struct kw_txn *txn, struct kw_txn_step *step, struct header *header,
                              const struct kw_txn_key *key) {
-    if (!txn->options.is_merged || txn->has_old_module) return;
-    uint32_t safe_length = kw_queue_use_safe_length(key->queue_use);
-    if (safe_length == 0) return;
+    if (txn->options.serves_waiter || txn->has_old_module) return;
+    uint32_t safe_length = txn->options.is_merged ? kw_queue_use_safe_length(key->queue_use) : 0;
+    if (safe_length == 0 && !(key->queue_use.effects & KW_QUEUE_REMOVES)) return;
     kw_str_resp_bulk(&header->queues, key->name.data, key->name.len);
     kw_str_resp_count(&header->queues, safe_length);
     header->queue_count++;

@@ -56,12 +56,18 @@ static bool check_key(struct kw_step *s, struct kw_text key) {
     return kw_lock_admission_check_owner(s, key, kw_step_lock_find(s, key));
 }
 
+/* A client that waits in a proxy could not pop from a key that this transaction has already locked. */
+static bool owes_element(struct kw_step *s, struct kw_text key) {
+    return s->server->features.owes_element(key) && !kw_step_lock_is_own(s, kw_step_lock_find(s, key));
+}
+
 /* Once a key is locked, no further client can block on it. */
 static bool check_waiters(struct kw_step *s) {
     for (size_t i = 0; i + 1 < s->queues.count; i += 2) {
         uint64_t safe_length = kw_step_to_number(s, s->queues.items[i + 1], UINT32_MAX);
         if (!kw_step_check_request(s, true)) return false;
         if (!kw_step_check(s, !s->server->is_awaited(s->queues.items[i], safe_length), "AWAITED")) return false;
+        if (owes_element(s, s->queues.items[i])) return kw_step_refuse(s, "PAUSED");
     }
     return true;
 }

@@ -50,6 +50,7 @@ void kw_txn_job_start(struct kw_worker *worker, struct kw_txn_job *job) {
     options.default_slot = job->program.key_count ? 0 : any_available_slot(worker);
     /* The pop of a blocked client follows a wait of any length. */
     if (!job->on_reply) options.waited_us = kw_txn_clock_elapsed_us(worker, job->client->start_us);
+    options.serves_waiter = job->on_reply != NULL;
     options.history = job->history;
     options.takes_token = job->takes_token;
     options.token_levels = job->token_levels;

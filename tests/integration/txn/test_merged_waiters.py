@@ -186,6 +186,23 @@ class MergedWaiters(FaultTest):
         script = CAPPED_BY_POP.replace("KEYS[1]", "string.sub(KEYS[1], 1, -2)")
         self.burst(lambda commands, counter, queue, job: [("EVAL", script, 1, queue + "x", job)], None, POP)
 
+    def test_cross_slot_requests_wait_for_a_ticket(self):
+        for form in (as_multi, as_script):
+            with self.subTest(form=form.__name__):
+                counter, queue, c = self.key(PARTICIPANT), self.key(HOME), self.client()
+                node = self.hold_ticket(queue)
+                self.c("RPUSH", queue, "job")
+                commands = form([("LTRIM", QUEUE, 1, 0)], counter, queue, "job")
+                refusals = self.step_calls()
+                for command in commands:
+                    c.cmd(*command)
+                wait_until(lambda: self.step_calls() > refusals + 3 or not node("EXISTS", queue), what="several attempts")
+                self.assertEqual(node("BRPOP", queue, 0.01), [queue.encode(), b"job"])
+                self.assertNoErrors([c.read() for _ in commands])
+
+    def step_calls(self):
+        return sum(map(int, re.findall(r"cmdstat_kw.(?:step|hop):calls=(\d+)", str(self.home("INFO", "commandstats")), re.IGNORECASE)))
+
     def hold_ticket(self, queue):
         """Returns a connection to the node that stands for a proxy whose client never pops."""
         node = self.home.client()

@@ -217,7 +217,7 @@ static struct world {
 
 static struct {
     unsigned steps, recoveries, deadlocks, retries, automatic_retries, aborts;
-    unsigned early_replies, cancellations, orphaned_members, awaited; /* of merged batches */
+    unsigned early_replies, cancellations, orphaned_members, awaited, owed; /* of merged batches */
     unsigned finished_on_copies, left_copies, merged_scripts, skipped_scripts;
     unsigned restored_keys;
     unsigned lost_by_mark, survived_by_mark;
@@ -449,6 +449,12 @@ static bool server_is_awaited(struct kw_text key, uint64_t below_length KW_UNUSE
     return is_awaited;
 }
 
+static bool server_owes_element(struct kw_text key KW_UNUSED) {
+    bool is_owed = world.now_us < FAULTS_END_US && world.now_us % 32 == 0;
+    totals.owed += is_owed;
+    return is_owed;
+}
+
 static struct kw_attempt_record server_load_attempts(void) {
     return world.files[running_node - world.nodes];
 }
@@ -488,6 +494,7 @@ static void connect_server(unsigned shard) {
                                      .reserve = server_reserve,
                                      .is_reserved = server_is_reserved,
                                      .features.is_blocked = server_is_blocked,
+                                     .features.owes_element = server_owes_element,
                                      .features.update_name = server_update_name,
                                      .features.client_name = server_update_name,
                                      .now_ms = server_now_ms,
@@ -663,7 +670,7 @@ static struct kw_txn *new_txn(struct client *client, struct kw_txn_options optio
     for (size_t i = 0; i < KEYS && declares_all_keys; i++)
         kw_txn_program_add_key(&program, arg_of(keys[i]))->declared = true;
     /* Some batches cap a list on which a client may be blocked, so a node makes them split. */
-    const struct kw_queue_use capped_list = {.effects = KW_QUEUE_FEEDS | KW_QUEUE_DEPENDS};
+    const struct kw_queue_use capped_list = {.effects = KW_QUEUE_FEEDS | KW_QUEUE_DEPENDS | KW_QUEUE_REMOVES};
     if (world.run_count % 2) kw_txn_program_note_queue_use(&program, arg_of(client->first), capped_list);
     options.takes_token = client->workload == UNDECLARED_WITH_TOKEN;
     options.client_watches = client->watches;
@@ -1376,7 +1383,7 @@ static void test_transactions_are_atomic_and_isolated(void **state) {
     assert_true(totals.merged_scripts > 0 && totals.skipped_scripts > 0);
     assert_true(totals.recoveries > 0 && totals.deadlocks > 0 && totals.retries > 0 && totals.aborts > 0);
     assert_true(totals.early_replies > 0 && totals.cancellations > 0 && totals.orphaned_members > 0);
-    assert_true(totals.awaited > 0);
+    assert_true(totals.awaited > 0 && totals.owed > 0);
     assert_true(totals.automatic_retries > 0);
     assert_true(totals.finished_on_copies > 0 && totals.left_copies > 0);
 }
