@@ -1,7 +1,7 @@
 cmake_minimum_required(VERSION 3.22)
 # CMake reads CFLAGS and LDFLAGS from the environment, but not CPPFLAGS.
 set(CMAKE_C_FLAGS_INIT "$ENV{CPPFLAGS}")
-project(keyway VERSION 0.2.0 LANGUAGES C)
+project(keyway VERSION 0.3.0 LANGUAGES C)
 
 set(CMAKE_C_STANDARD 11)
 set(CMAKE_C_STANDARD_REQUIRED ON)

@@ -1,6 +1,6 @@
 # The Keyway image. Build it from the root of the repository:
 #
-#     podman build -t keyway:0.2.0 .
+#     podman build -t keyway:0.3.0 .
 #
 # See docs/deploy/containers.md.
 

@@ -1,7 +1,7 @@
 namespace: keyway
 name: keyway
 # Keep this equal to the version in CMakeLists.txt.
-version: 0.2.0
+version: 0.3.0
 readme: README.md
 authors:
   - The Keyway authors

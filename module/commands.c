@@ -9,6 +9,7 @@
 #include <string.h>
 
 #include "base/module_version.h"
+#include "base/version.h"
 #include "cluster/locked_slot.h"
 #include "module/families/families.h"
 #include "module/families/family_move.h"
@@ -185,7 +186,11 @@ static int late_command(rm_context *context, rm_string **argv KW_UNUSED, int arg
     return rm.ReplyWithError(context, KW_TOO_LATE);
 }
 
-static int version_command(rm_context *context, rm_string **argv KW_UNUSED, int argc KW_UNUSED) {
+/* KW.VERSION.N [interface]. Replies OK instead of the version if it supports a proxy with that KW_INTERFACE. */
+static int version_command(rm_context *context, rm_string **argv, int argc) {
+    uint64_t interface;
+    if (argc == 2 && kw_string_to_number(argv[1], KW_INTERFACE, &interface))
+        return rm.ReplyWithSimpleString(context, "OK");
     return rm.ReplyWithLongLong(context, KW_MODULE_VERSION);
 }
 

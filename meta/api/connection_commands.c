@@ -8,6 +8,7 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/net/address.h"
+#include "base/version.h"
 #include "meta/api/api.h"
 #include "meta/api/args.h"
 #include "meta/api/reply.h"
@@ -193,7 +194,7 @@ static void handle_auth(struct kw_api_call *call) {
 
 static void hello_reply(struct kw_api_call *call) {
     int resp = call->session->resp;
-    kw_str_resp_map(call->out, resp, 7);
+    kw_str_resp_map(call->out, resp, 8);
     kw_str_resp_named_text(call->out, "server", "redis");
     kw_str_resp_named_text(call->out, "version", "7.0.15");
     kw_str_resp_named_int(call->out, "proto", resp);
@@ -202,6 +203,7 @@ static void hello_reply(struct kw_api_call *call) {
     kw_str_resp_named_text(call->out, "role", "master");
     kw_str_resp_text(call->out, "modules");
     kw_str_resp_array(call->out, 0);
+    kw_str_resp_named_int(call->out, "interface", KW_INTERFACE);
 }
 
 /* Applies the AUTH or SETNAME option at argv[*i] immediately, as Redis does. Returns false after writing an error. */

@@ -167,8 +167,15 @@ static void on_greeting_error(struct kw_meta_node *node, const char *reply, size
     kw_meta_nodes_fail(node, wrong || missing ? KW_EINVALID : err, why);
 }
 
+static bool is_too_old(const struct kw_meta_node *node, const char *hello, size_t len) {
+    static const char field[] = "\ninterface\r\n:";
+    const char *at = memmem(hello, len, field, strlen(field));
+    return (at ? kw_arg_digits(at + strlen(field), hello + len) : 0) < node->nodes->opts.min_interface;
+}
+
 static void on_greeting_reply(struct kw_meta_node *node, const char *reply, size_t len) {
     struct kw_meta_connection *connection = node->connection;
+    bool is_hello = !is_sequential(node) && connection->greetings == (connection->guarded ? 3 : 2);
     bool by_guard = --connection->greetings == 1 && connection->guarded;
     enum kw_meta_guard guard = kw_meta_nodes_guard();
     bool any_reply = by_guard ? guard == KW_META_GUARD_OFF : is_sequential(node) && !node->nodes->opts.secret;
@@ -179,6 +186,8 @@ static void on_greeting_reply(struct kw_meta_node *node, const char *reply, size
         node->failed = false; /* the service may turn out to be acceptable */
     } else if (rejected) {
         on_greeting_error(node, reply, len);
+    } else if (is_hello && is_too_old(node, reply, len)) {
+        kw_meta_nodes_fail(node, KW_ERANGE, "it is older than this proxy");
     } else if (connection->greetings == 0) {
         struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
         node->id = (uint64_t)kw_resp_take_integer(&reader);

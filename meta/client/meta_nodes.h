@@ -56,6 +56,7 @@ enum kw_meta_guard kw_meta_nodes_guard(void);
 struct kw_meta_nodes_options {
     enum kw_meta_mode mode;
     const char *secret;          /* NULL or "": none */
+    unsigned min_interface;      /* refuse a node with a lower KW_INTERFACE; not with KW_META_SEQUENTIAL */
     bool proxies;                /* KW_META_SEQUENTIAL: the addresses are those of proxies */
     const char *user;            /* KW_META_SEQUENTIAL; NULL or "": the default user */
     const char *tls_name;        /* the server name for TLS; NULL: the node's host */
@@ -89,7 +90,8 @@ struct kw_meta_nodes_hooks {
     void (*on_change)(struct kw_meta_node *node); /* it came up, sent a heartbeat or became overdue */
     /*
      * The connection was closed, and will be retried. `err` is KW_EINVALID (authentication failed), KW_EUNKNOWN (the
-     * node is empty), KW_ETIMEOUT, KW_EUNREACHABLE, KW_EPROTOCOL, or the argument of kw_meta_nodes_fail().
+     * node is empty), KW_ERANGE (it is too old), KW_ETIMEOUT, KW_EUNREACHABLE, KW_EPROTOCOL, or the argument of
+     * kw_meta_nodes_fail().
      */
     void (*on_down)(struct kw_meta_node *node, int err, const char *why);
     /* `reply` is NULL if it exceeded KW_META_REPLY_MAX and was skipped. */

@@ -4,14 +4,16 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/version.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 
 struct kw_meta_client *kw_worker_leader(struct kw_worker *worker) {
     const struct kw_server *server = worker->server;
     if (!worker->leader && server->meta_nodes[0] && !worker->stopping) {
-        struct kw_meta_client_options options = {.nodes = server->meta_nodes,
-                                                 .connection = {.mode = KW_META_LEADER, .secret = server->meta_secret}};
+        struct kw_meta_client_options options = {
+            .nodes = server->meta_nodes,
+            .connection = {.mode = KW_META_LEADER, .secret = server->meta_secret, .min_interface = KW_INTERFACE}};
         int err = kw_meta_client_new(&worker->leader, &worker->loop, &options);
         KW_ASSERT(err == 0); /* validated at startup */
     }

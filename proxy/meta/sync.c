@@ -452,6 +452,11 @@ static void on_status(void *ctx, const struct kw_meta_client_status *status) {
     if (status->up && sync->shard_registry_stale) read_shard_registry(sync);
 }
 
+static const char *remedy_for(int err) {
+    if (err == KW_ERANGE) return "Upgrade all metadata nodes before the proxies.";
+    return err == KW_EINVALID ? "Correct 'meta-secret'." : "Start the metadata nodes, or correct 'meta-nodes'.";
+}
+
 static void on_link(void *ctx, bool up, const struct kw_meta_client_status *status) {
     struct kw_meta_sync *sync = ctx;
     sync->durable_stale = sync->promise_stale = true;
@@ -471,9 +476,7 @@ static void on_link(void *ctx, bool up, const struct kw_meta_client_status *stat
     if (!status->empty) {
         kw_log(KW_LOG_WARNING,
                "Cannot connect to any metadata node (%s: %s). Using the topology that the Redis nodes report. %s",
-               status->node, status->why,
-               status->err == KW_EINVALID ? "Correct 'meta-secret'."
-                                          : "Start the metadata nodes, or correct 'meta-nodes'.");
+               status->node, status->why, remedy_for(status->err));
     }
     /* A timeout may only mean a busy host. Until this proxy has registered, the others cannot reach its clients. */
     if (!status->timed_out) kw_family_sync_on_unreachable(sync->families);
@@ -560,7 +563,9 @@ int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct 
     };
     struct kw_meta_watch_options options = {
         .client = {.nodes = opts->server->meta_nodes,
-                   .connection = {.mode = KW_META_ANY_NODE, .secret = opts->server->meta_secret},
+                   .connection = {.mode = KW_META_ANY_NODE,
+                                  .secret = opts->server->meta_secret,
+                                  .min_interface = KW_INTERFACE},
                    .on_link = on_link,
                    .on_status = on_status,
                    .on_push = on_push,

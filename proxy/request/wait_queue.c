@@ -504,7 +504,7 @@ static void tick_queue(struct queue *queue) {
     if (queue->link && queue->link->node != node) kw_link_close(queue->link, "no longer needed");
     for (int i = 0; i < ADMITTED_MIN && admit_next(queue);) i++;
     waiter = TAILQ_FIRST(&queue->asleep);
-    if (waiter && node && !node->failed) kw_link_login_recount(node);
+    if (waiter && node && !node->failed) kw_link_pool_recount(node);
     if (waiter && !queue->link) {
         join(queue, waiter);
     } else if (waiter && now_us(queue) >= queue->join_us) {

@@ -303,6 +303,8 @@ static KW_INLINE struct kw_link *kw_link_pool_pick_for(struct kw_node *node, con
 }
 /* Returns true if a client that can do without a private link may take one, because no other would have to wait. */
 bool kw_link_pool_has_plenty(struct kw_node *node);
+/* Counts the node's connections again for that, at most once per second. */
+void kw_link_pool_recount(struct kw_node *node);
 /* Returns an idle or new private link that uses `resp`, or NULL. Release it with kw_link_pool_put_private(). */
 struct kw_link *kw_link_pool_get_private(struct kw_node *node, int resp);
 void kw_link_pool_put_private(struct kw_link *link);

@@ -9,7 +9,8 @@
  * are pending. It is sent alone if the node is known to have the user. A node that restarted without the user rejects
  * it, and then gets all three.
  *
- * A link for one client then sends INFO as the step CHECK_ROOM.
+ * The first link to a node then checks that its module is not too old, as the step CHECK_MODULE. A link for one client
+ * finally sends INFO as the step CHECK_ROOM.
  *
  * Creating the user is idempotent. Every proxy uses the same rules and password (cluster-password), and an unchanged
  * ACL SETUSER does not affect the user's connections (Redis 7.0, Valkey 8).
@@ -22,17 +23,19 @@
 
 #include "base/alloc.h"
 #include "base/log.h"
+#include "base/module_version.h"
 #include "base/resp/command.h"
 #include "base/secret.h"
 #include "base/str.h"
+#include "base/version.h"
 #include "base/warning.h"
 #include "cluster/catalog/client_user.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link_internal.h"
 
-enum { AUTH_ADMIN = 1, CREATE_USER = 2, AUTH_CLIENT = 4, CHECK_ROOM = 8 };
-enum { RESERVE_DIVISOR = 10, RESERVE_MIN = 32, REFUSAL_US = 100 * 1000, RECOUNT_US = 1000 * 1000 };
+enum { AUTH_ADMIN = 1, CREATE_USER = 2, AUTH_CLIENT = 4, CHECK_ROOM = 8, CHECK_MODULE = 16 };
+enum { RESERVE_DIVISOR = 10, RESERVE_MIN = 32, REFUSAL_US = 100 * 1000 };
 enum { TRIES_MAX = 3, RETRY_US = 100 * 1000, LINE_BYTES = 300 };
 
 struct room {
@@ -69,7 +72,9 @@ void kw_link_login_new(struct kw_link *link) {
         node->client_user = KW_CLIENT_USER_UNKNOWN;
     }
     link->credentials_version = limits->credentials_version;
-    if (limits->cluster_password[0] || wants_client_user(link) || kw_link_is_dedicated(link))
+    if (node->failures > 0) node->refusal.has_checked_module = false; /* it may have restarted */
+    if (limits->cluster_password[0] || wants_client_user(link) || kw_link_is_dedicated(link) ||
+        !node->refusal.has_checked_module)
         link->login = kw_calloc(1, sizeof(*link->login));
 }
 
@@ -88,7 +93,7 @@ static void send_steps(struct kw_link *link, unsigned steps, struct kw_str *text
     if (err) kw_link_close(link, uv_strerror(err));
 }
 
-static void finish(struct kw_link *link) {
+static void count_connections(struct kw_link *link) {
     struct kw_str text = {0};
     if (!kw_link_is_dedicated(link)) {
         kw_link_logged_in(link);
@@ -98,7 +103,19 @@ static void finish(struct kw_link *link) {
     send_steps(link, CHECK_ROOM, &text);
 }
 
-/* ---- Connection limits */
+static void finish(struct kw_link *link) {
+    struct kw_str text = {0};
+    if (link->node->refusal.has_checked_module) {
+        count_connections(link);
+        return;
+    }
+    kw_resp_command(&text, KW_MODULE_VERSION_COMMAND " %d", KW_INTERFACE);
+    send_steps(link, CHECK_MODULE, &text);
+}
+
+/* ---- Refusals */
+
+static const char no_room[] = "its 'maxclients' allows no more connections";
 
 const char *kw_link_login_refusal(const struct kw_node *node, bool is_dedicated) {
     const struct kw_refusal *refusal = &node->refusal;
@@ -107,13 +124,13 @@ const char *kw_link_login_refusal(const struct kw_node *node, bool is_dedicated)
 }
 
 /* Closes a link on which nothing has run. Its requests then fail, because they cannot get another. */
-static void refuse(struct kw_link *link, bool is_total) {
+static void refuse(struct kw_link *link, bool is_total, const char *why) {
     struct kw_node *node = link->node;
     node->refusal.until_us = kw_worker_now_us(link->worker) + REFUSAL_US;
     node->refusal.is_total = is_total;
     node->refusal.has_plenty = false;
     if (is_total) node->connect_not_before_us = node->refusal.until_us;
-    snprintf(node->last_error, sizeof(node->last_error), "its 'maxclients' allows no more connections");
+    snprintf(node->last_error, sizeof(node->last_error), "%s", why);
     kw_link_close_refused(link, node->last_error);
 }
 
@@ -125,7 +142,7 @@ bool kw_link_login_is_refused(struct kw_link *link, const char *bytes, size_t le
     snprintf(node->refusal.error, sizeof(node->refusal.error),
              "ERR max number of clients reached on node %s. The command did not run. Raise 'maxclients' on the node.",
              node->addr);
-    refuse(link, true);
+    refuse(link, true, no_room);
     return true;
 }
 
@@ -142,24 +159,14 @@ static void store_room(struct kw_node *node, struct room room) {
     node->refusal.has_plenty = room.maxclients && room.connections <= room.maxclients / 2;
 }
 
-static void on_recount(struct kw_link *link, struct kw_request *req, const char *head KW_UNUSED, size_t len KW_UNUSED) {
-    char *info = kw_request_copy_reply(req);
+void kw_link_login_note_room(struct kw_node *node, const char *info) {
     struct room room = {0};
     for (const char *line = info; *line; line += strspn(line, "\r\n")) {
         size_t line_len = strcspn(line, "\r\n");
         read_room(&room, line, line_len);
         line += line_len;
     }
-    store_room(link->node, room);
-    kw_free(info);
-}
-
-void kw_link_login_recount(struct kw_node *node) {
-    static const struct kw_reply_handler handler = {.reply = on_recount, .keeps_reply = true};
-    if (kw_worker_now_us(node->worker) - node->refusal.counted_us < RECOUNT_US) return;
-    node->refusal.counted_us = kw_worker_now_us(node->worker);
-    struct kw_link *link = kw_link_pool_pick(node, KW_LINK_SHARED, 0);
-    if (link) (void)kw_internal_request_send(link, &handler, "INFO clients");
+    store_room(node, room);
 }
 
 static void check_room(struct kw_link *link) {
@@ -181,7 +188,7 @@ static void check_room(struct kw_link *link) {
     kw_warning(subject, 1,
                "No room for more dedicated connections. Commands that need one, such as BLPOP and WATCH, fail. Raise "
                "'maxclients' on the node.");
-    refuse(link, false);
+    refuse(link, false, no_room);
 }
 
 /* Takes a line of the reply to INFO, which ends with an empty one. A node that is busy or denies INFO is not checked.
@@ -190,6 +197,26 @@ static void on_info_line(struct kw_link *link, const char *line) {
     size_t len = strlen(line);
     read_room(&link->login->room, line, len);
     if (len == 0 || line[0] == '-') check_room(link);
+}
+
+/* A node without the module is allowed. After another error, such as LOADING, the next link checks again. */
+static void on_module_reply(struct kw_link *link, const char *line) {
+    struct kw_node *node = link->node;
+    char subject[320];
+    if (line[0] != ':') {
+        node->refusal.has_checked_module = line[0] == '+' || kw_starts_with(line, strlen(line), "-ERR unknown command");
+        count_connections(link);
+        return;
+    }
+    snprintf(node->refusal.error, sizeof(node->refusal.error),
+             "ERR The module on node %s is older than this proxy. The command did not run. Upgrade the module on all "
+             "nodes before the proxies.",
+             node->addr);
+    snprintf(subject, sizeof(subject), "node %s", node->addr);
+    kw_warning(subject, 1,
+               "Its module is older than this proxy, so its commands fail. Upgrade the module on all nodes before the "
+               "proxies.");
+    refuse(link, true, "its module is older than this proxy");
 }
 
 /* ---- Authentication */
@@ -320,6 +347,8 @@ void kw_link_login_bytes(struct kw_link *link, const char *bytes, size_t len) {
         login->len = 0;
         if (login->awaited == CHECK_ROOM) {
             on_info_line(link, line);
+        } else if (login->awaited == CHECK_MODULE) {
+            on_module_reply(link, line);
         } else if (login->awaited && (line[0] == '+' || line[0] == '-')) {
             on_reply(link, line);
         } else {

@@ -18,12 +18,13 @@ enum kw_client_user {
     KW_CLIENT_USER_DENIED, /* it cannot be created, so all links use cluster-username */
 };
 
-/* The last time that a node had no room for a link. Zero-initialize it. */
+/* The last time that a node had no room for a link, or too old a module. Zero-initialize it. */
 struct kw_refusal {
     uint64_t counted_us; /* when its connections were last counted */
     bool has_plenty;     /* it then used at most half of `maxclients` */
     uint64_t until_us;   /* no such link is opened before this time */
-    bool is_total;       /* it has reached `maxclients`, not only the reserve */
+    bool is_total;       /* it applies to all links, not only to dedicated ones */
+    bool has_checked_module;
     char error[500];
 };
 
@@ -32,8 +33,8 @@ const char *kw_link_login_refusal(const struct kw_node *node, bool is_dedicated)
 /* Takes the first bytes from the node. Closes the link and returns true if the node has reached `maxclients`. */
 bool kw_link_login_is_refused(struct kw_link *link, const char *bytes, size_t len);
 
-/* Counts the node's connections again, at most once per second, to update `has_plenty`. */
-void kw_link_login_recount(struct kw_node *node);
+/* Updates `has_plenty` from the node's reply to INFO clients. */
+void kw_link_login_note_room(struct kw_node *node, const char *info);
 
 /* Sets link->login for a new link, unless it needs no login. Free it with kw_free(). */
 void kw_link_login_new(struct kw_link *link);

@@ -18,6 +18,7 @@
  * expire. Most expire well within the default request-timeout, because other workers may need their descriptors.
  */
 enum {
+    RECOUNT_US = 1000 * 1000,
     SURPLUS_IDLE_US = 3 * 1000 * 1000,
     SPARE_IDLE_US = 30 * 1000 * 1000,
     SPARE_LINKS = 32,
@@ -134,6 +135,20 @@ bool kw_link_pool_has_plenty(struct kw_node *node) {
     /* Each login counts the node's connections, so the count is current unless logins are queued. */
     return TAILQ_EMPTY(&node->handshakes.waiting) &&
            kw_client_limit_has_plenty(&node->worker->server->client_limit, uv_backend_fd(&node->worker->loop));
+}
+
+static void on_recount(struct kw_link *link, struct kw_request *req, const char *head KW_UNUSED, size_t len KW_UNUSED) {
+    char *info = kw_request_copy_reply(req);
+    kw_link_login_note_room(link->node, info);
+    kw_free(info);
+}
+
+void kw_link_pool_recount(struct kw_node *node) {
+    static const struct kw_reply_handler handler = {.reply = on_recount, .keeps_reply = true};
+    if (kw_worker_now_us(node->worker) - node->refusal.counted_us < RECOUNT_US) return;
+    node->refusal.counted_us = kw_worker_now_us(node->worker);
+    struct kw_link *link = kw_link_pool_pick(node, KW_LINK_SHARED, 0);
+    if (link) (void)kw_internal_request_send(link, &handler, "INFO clients");
 }
 
 struct kw_link *kw_link_pool_get_private(struct kw_node *node, int resp) {

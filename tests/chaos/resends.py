@@ -8,7 +8,6 @@ The run prints its seed, which determines the faults, and ends with "N passed, N
 """
 
 import itertools
-import os
 import random
 import sys
 import threading
@@ -125,21 +124,6 @@ class TlsRun(Run):
         return [TlsOnly(Authority().issue("server"))] * count
 
 
-class PreviousModule(harness.Machine):
-    """Starts a Redis node with the module of the previous release."""
-
-    def spawn(self, argv, *args, **kw):
-        at = argv.index("--loadmodule") + 1
-        module = os.path.abspath(os.path.join(harness.PREVIOUS_BIN_DIR, "keyway.so"))
-        return super().spawn([*argv[:at], module, *argv[at + 1 :]], *args, **kw)
-
-
-class PreviousModuleRun(Run):
-    def create_machines(self, count):
-        """The first shard's primary and the second shard's replica have that module."""
-        return [PreviousModule() if index in (0, 4) else harness.LOCAL for index in range(count)]
-
-
 class TransactionRun(Run, transactions.Run):
     pass
 
@@ -235,7 +219,6 @@ VARIANTS = {
     "migrations": MigrationRun,
     "family-changes": FamilyRun,
     "hot-restarts": HotRestartRun,
-    "previous-module": PreviousModuleRun,
     "transactions": TransactionRun,
 }
 
@@ -245,8 +228,6 @@ def main():
     parser.add_argument("--with", dest="variant", choices=VARIANTS, default="nothing", help="Combine the faults with this (default: %(default)s)")
     parser.set_defaults(no_cuts=True)
     options = parser.parse_args()
-    if options.variant == "previous-module" and not harness.PREVIOUS_BIN_DIR:
-        parser.error("--with previous-module requires KEYWAY_PREVIOUS_BIN_DIR")
     return failover.execute(VARIANTS[options.variant], options)
 
 

@@ -76,7 +76,6 @@ def test_durable_writes(scenario, durable):
 @pytest.mark.parametrize("server, variant, durable", [
     (None, "migrations", "0"),
     (None, "family-changes", "in-sync"),
-    pytest.param(None, "previous-module", "0", marks=pytest.mark.previous_release),
     ("redis-8.8", "migrations", "in-sync"),
     ("redis-8.8", "tls", "0"),
     ("redis-8.8", "transactions", "in-sync"),

@@ -1,8 +1,10 @@
 /*
  * A server module that has the name of keyway.so and one of its commands, but an earlier version. With the path of
- * keyway.so as its argument, it runs the real module under that version instead.
+ * keyway.so as its argument, it runs the real module under that version instead. With "no-interface", it has the
+ * current version, and reports it like the module of 0.2.0.
  */
 #include <dlfcn.h>
+#include <stdbool.h>
 #include <string.h>
 
 #include "base/module_version.h"
@@ -13,6 +15,11 @@ rm_api rm;
 static int reply_ok(rm_context *context, rm_string **argv, int argc) {
     (void)argv, (void)argc;
     return rm.ReplyWithSimpleString(context, "OK");
+}
+
+static int reply_with_version(rm_context *context, rm_string **argv, int argc) {
+    (void)argv, (void)argc;
+    return rm.ReplyWithLongLong(context, KW_MODULE_VERSION);
 }
 
 /* The server ignores the module's own SetModuleAttribs(), because it is the second one. */
@@ -28,7 +35,9 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc) {
     memcpy(&look_up, context, sizeof look_up);
 #define LOOK_UP(result, name, ...) look_up("RedisModule_" #name, &rm.name);
     RM_REQUIRED_API(LOOK_UP)
-    rm.SetModuleAttribs(context, "keyway", KW_MODULE_VERSION - 1, 1);
+    bool is_current = argc > 0 && strcmp(rm.StringPtrLen(argv[0], NULL), "no-interface") == 0;
+    rm.SetModuleAttribs(context, "keyway", is_current ? KW_MODULE_VERSION : KW_MODULE_VERSION - 1, 1);
+    if (is_current) return rm.CreateCommand(context, KW_MODULE_VERSION_COMMAND, reply_with_version, "fast", 0, 0, 0);
     if (argc > 0) return load_real_module(context, rm.StringPtrLen(argv[0], NULL));
     return rm.CreateCommand(context, "kw.reserve", reply_ok, "fast", 0, 0, 0);
 }

@@ -80,6 +80,46 @@ class IncompatibleModule(VersionTest):
         self.assertExit(self.cli("node", "add", self.start_node(**self.OLD).addr, "--replica-of", node.addr), FAILED, INCOMPATIBLE)
 
 
+class ProxyIsUpgradedFirst(VersionTest):
+    @pytest.mark.core
+    def test_an_older_module_gets_no_command(self):
+        settings = os.path.join(harness.temp_dir("older"), "module.conf")
+        with open(settings, "w") as file:
+            file.write("loadmodule %s no-interface\n" % os.path.abspath(harness.bin_path("old_module.so")))
+        self.start_cluster(1, module=False, config={"include": settings})
+        (node,) = self.cluster.nodes
+        proxy = Proxy(self.cluster, wait=False)
+        self.addCleanup(proxy.stop)
+        c = self.enterContext(wait_until(proxy.client, what="the proxy to listen"))
+        self.assertIn("The module on node %s is older than this proxy" % node.addr, c("SET", "key", 1).text)
+        self.assertEqual(node("DBSIZE"), 0)
+
+        del node.config["include"]
+        node.restart(module=True)
+        wait_until(lambda: c("SET", "key", 1) == b"OK", 30, "a write after the upgrade")
+
+    @pytest.mark.core
+    def test_an_older_metadata_node_is_not_used(self):
+        self.start_cluster(1)
+        self.assertSuccess(self.attach())
+        (node,) = self.meta.nodes
+        older = shutil.copy(harness.bin_path("keyway-meta"), harness.temp_dir("older"))
+        with open(older, "r+b") as file:
+            image = file.read()
+            file.seek(0)
+            file.write(image.replace(b"interface\0", b"something\0"))
+        node.program = older
+        node.restart()
+        proxy = Proxy(self.cluster, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET})
+        self.addCleanup(proxy.stop)
+        wait_until(lambda: "Upgrade all metadata nodes" in proxy.log(), 30, "the refusal")
+        self.assertNotEqual(proxy.info()["meta_cross_slot_writes"], "enabled")
+
+        node.program = harness.bin_path("keyway-meta")
+        node.restart()
+        wait_until(lambda: proxy.info()["meta_cross_slot_writes"] == "enabled", 30, "the upgraded node to be used")
+
+
 class RollingUpgrade(VersionTest):
     """The metadata service is upgraded first, so it must fail over between nodes that have another module version."""
 

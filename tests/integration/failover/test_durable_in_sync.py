@@ -3,12 +3,10 @@
 tests/chaos repeats these faults with dropped packets.
 """
 
-import os
 import pathlib
 import select
 import subprocess
 import time
-import unittest.mock
 
 import pytest
 
@@ -368,20 +366,3 @@ class Requirements(Base):
             self.assertIn("requires the metadata service", c("CONFIG", "SET", "durable", "in-sync").text)
             self.assertEqual(c("CONFIG", "GET", "durable"), [b"durable", b"0"])
             self.assert_rejected(c, "Set 'meta-nodes'")
-
-
-@pytest.mark.previous_release
-class PreviousMetadataService(Base):
-    def start_meta(self):
-        program = os.path.join(harness.PREVIOUS_BIN_DIR, "keyway-meta")
-        if "0.1.0" not in subprocess.check_output([program, "--version"], text=True):
-            self.skipTest("that release supports `durable in-sync`")
-        with unittest.mock.patch("meta_harness.bin_path", lambda _: program):
-            return MetaCluster(1)
-
-    def test_writes_are_rejected_until_the_upgrade(self):
-        c = self.client()
-        self.assertIn("Upgrade all metadata nodes", c("SET", "k", 1).text)
-        self.meta.nodes[0].program = harness.bin_path("keyway-meta")
-        self.meta.nodes[0].restart()
-        wait_until(lambda: c("SET", "k", 1) == b"OK", 30, "a write after the upgrade")

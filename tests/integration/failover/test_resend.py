@@ -1,8 +1,6 @@
 """Requests in flight when their node is lost: which are sent again, which fail, and that no write runs twice."""
 
-import os
 import time
-import unittest.mock
 
 import pytest
 
@@ -544,29 +542,3 @@ class Tls(Base):
 
     def test_a_stalled_primary_dies(self):
         self.assertEqual(sorted(self.stall_and_crash([[("INCR", self.key("count"))]] * 5)), [1, 2, 3, 4, 5])
-
-
-@pytest.mark.previous_release
-class PreviousModule(Base):
-    """A module without marks leaves the write in doubt."""
-
-    def downgrade_replica(self):
-        with unittest.mock.patch.dict(os.environ, KEYWAY_BIN_DIR=harness.PREVIOUS_BIN_DIR):
-            self.replica.kill()
-            wait_until(lambda: not self.meta.in_sync()[self.replica.id], 30, "the replica to leave the in-sync set")
-            self.replica.start()
-        self.meta.wait_in_sync()
-
-    def assert_in_doubt(self):
-        key = self.key("count")
-        self.observer.ok("SET", key, 10)
-        write, read = self.stall_and_crash([[("INCR", key)], [("GET", key)]])
-        self.assertError(write, "INDOUBT")
-        self.assertEqual((read, self.observer("INCR", key)), (b"10", 11))
-
-    def test_on_the_replica_and_then_on_the_primary(self):
-        self.downgrade_replica()
-        self.assert_in_doubt()
-        self.primary, self.replica = self.replica, self.primary.start()
-        self.meta.wait_in_sync(self.replica)
-        self.assert_in_doubt()

@@ -313,7 +313,6 @@ def test_the_way_out(request, snapshots_by):
     token = run(proxy, "LOCK", "ACQUIRE", "report", "OWNER", "ann", "PX", LONG)
 
     # Each refusal leaves the cluster as it was.
-    assert_proxy_refuses(deployment.start_proxy(False, wait=False))
     follower = meta.followers()[0]
     restart(follower, False, wait=False)
     assert_node_refuses(follower)
@@ -378,8 +377,6 @@ def test_a_node_stops_when_an_old_leader_sends_the_prefix(request, sends):
     deployment = Deployment(request, True, meta_nodes=3)
     node = deployment.meta.followers()[0]
     restart(node, False)
-    running = deployment.start_proxy(False, wait=False)
-    wait_until(lambda: run(running, "SET", "k", 1) == b"OK", 30, "the new proxy to serve")
     if sends == "snapshot":
         node.terminate()
     deployment.use_prefix()
@@ -387,7 +384,6 @@ def test_a_node_stops_when_an_old_leader_sends_the_prefix(request, sends):
         deployment.take_snapshots()
         node.start(wait=False)
     assert_node_refuses(node)
-    assert_proxy_refuses(running)
     restart(node, True)
     assert_same_state(deployment.meta)
 

@@ -192,9 +192,3 @@ class RollingUpgrade(unittest.TestCase):
         self.check_commits()
         with self.proxies[0].client() as c:
             c.ok("KEYWAY", "CONFIG", "SET", "channels-spread", "one")  # no old process is still registered
-
-    def test_reverse_order(self):
-        self.upgrade_proxies()
-        self.upgrade_modules()
-        self.upgrade_metadata_nodes()
-        self.check_commits()

@@ -135,7 +135,7 @@ class WithReplicas(ParkedTest):
         name = self.wait_parked()
         self.assertEqual([shard["keys"] for shard in self.transactions()[0]["shards"]], [[self.a], [self.b]])
         self.assertSuccess(self.cli("transactions"), "keyway-cli transactions retry " + name)
-        self.assertFailsWith(blocked_reply(), "INDOUBT")  # it may have moved an element on the node that was lost
+        self.assertError(blocked_reply(), "INDOUBT")  # it may have moved an element on the node that was lost
 
         free = [self.cluster.key(shard, "free") for shard in range(2)]  # in the same slots
         self.assertEqual(self.c.pipeline(multi(("INCR", free[0]), ("INCR", free[1])))[-1], [1, 1])
