@@ -132,6 +132,11 @@ bool kw_cli_local_proxy_wait(const struct kw_cli_local_state *state, const struc
     for (;; kw_process_pause_ms(POLL_MS)) {
         bool alive = kw_process_alive(&state->proxy);
         if (alive && proxy_serves(state->proxy_port, survey, error, sizeof(error))) return true;
+        if (alive && strstr(error, "NOAUTH") != NULL) {
+            kw_report_error("The cluster is running, but the proxy requires a password. Set KEYWAY_REQUIREPASS to the "
+                            "one that you gave to CONFIG SET or ACL SETUSER, and run this command again.");
+            return false;
+        }
         if (alive && kw_clock_ms() < deadline_ms) continue;
         if (!alive)
             kw_report_error("The proxy exited.");

@@ -13,13 +13,13 @@ static struct digest digest_of(const char *password) {
     return digest;
 }
 
-static bool has_stored_password(const struct kw_user *user) {
+bool kw_shared_password_exists(const struct kw_user *user) {
     return !user->by_requirepass && user->passwords.count > 0;
 }
 
 static struct digest last_digest(const struct kw_user *user) {
     struct digest digest = {""};
-    KW_ASSERT(has_stored_password(user));
+    KW_ASSERT(kw_shared_password_exists(user));
     memcpy(digest.text, user->passwords.items[user->passwords.count - 1].text, KW_SHA256_HEX);
     return digest;
 }
@@ -42,11 +42,11 @@ void kw_shared_password_set(struct kw_user *user, const char *password, const ch
 }
 
 void kw_shared_password_set_also(struct kw_user *user, const char *also) {
-    if (has_stored_password(user)) store(user, last_digest(user), also);
+    if (kw_shared_password_exists(user)) store(user, last_digest(user), also);
 }
 
 void kw_shared_password_inherit(struct kw_user *user, const struct kw_user *previous) {
-    if (!user->by_requirepass || !has_stored_password(previous)) return;
+    if (!user->by_requirepass || !kw_shared_password_exists(previous)) return;
     kw_acl_list_clear(&user->passwords);
     for (size_t i = 0; i < previous->passwords.count; i++)
         kw_acl_list_add(&user->passwords, previous->passwords.items[i].text, KW_SHA256_HEX);
@@ -54,7 +54,7 @@ void kw_shared_password_inherit(struct kw_user *user, const struct kw_user *prev
 }
 
 bool kw_shared_password_is_rotated_by(const struct kw_user *user, const char *password, const char *also) {
-    if (!password[0] || !has_stored_password(user)) return false;
+    if (!password[0] || !kw_shared_password_exists(user)) return false;
     bool is_stored = kw_acl_list_find(&user->passwords, digest_of(password).text, KW_SHA256_HEX) != NULL;
     bool begins_rotation = also[0] && is_last(user, also) && !is_stored;
     bool ends_rotation = !also[0] && user->passwords.count == 2 && is_last(user, password);

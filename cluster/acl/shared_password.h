@@ -8,6 +8,8 @@
 
 #include "cluster/acl/user.h"
 
+bool kw_shared_password_exists(const struct kw_user *user);
+
 /* Replaces all passwords. `password` must not be empty. */
 void kw_shared_password_set(struct kw_user *user, const char *password, const char *also);
 

@@ -1,11 +1,15 @@
 /*
- * The password's digest goes into the stored users first, so a command that fails with NOQUORUM changes nothing. This
- * proxy's own settings change once every proxy enforces it. An empty password returns each proxy to its own setting,
- * which may not be empty: a proxy is never opened by a command that another one has received.
+ * The password's digest goes into the stored users first, so a command that fails with NOQUORUM changes nothing. The
+ * command's other settings change once every proxy enforces it. This proxy keeps no copy of the password, which could
+ * come back after another proxy has revoked it.
+ *
+ * An empty password returns each proxy to its own setting, which may not be empty: a proxy is never opened by a command
+ * that another one has received.
  */
 #include "proxy/acl/password_cmd.h"
 
 #include "base/alloc.h"
+#include "base/args.h"
 #include "cluster/acl/shared_password.h"
 #include "proxy/acl/permission.h"
 #include "proxy/acl/user_store.h"
@@ -29,6 +33,9 @@ static void edit(struct kw_users_change *change, struct kw_users **users, const 
     const struct kw_arg *password = find_value(job->argv, job->argc, "requirepass");
     const struct kw_arg *new_also = find_value(job->argv, job->argc, "requirepass-also");
     const char *also = new_also ? new_also->data : kw_server_limits(job->home->server)->password_also;
+    struct kw_arg own_also = kw_arg_of(also);
+    const struct kw_user *user = (*users)->default_user;
+    if (!new_also && !user->by_requirepass && !kw_user_check_password(user, &own_also, "")) also = ""; /* revoked */
     if (!password) {
         kw_shared_password_set_also((*users)->default_user, also);
     } else if (password->len > 0) {
@@ -38,13 +45,25 @@ static void edit(struct kw_users_change *change, struct kw_users **users, const 
     }
 }
 
+static int set_own_settings(const struct kw_async_job *job, struct kw_config_error *err) {
+    const struct kw_arg *password = find_value(job->argv, job->argc, "requirepass");
+    struct kw_args own = {0};
+    for (size_t i = 0; i + 1 < job->argc; i += 2) {
+        bool is_password = kw_arg_is(&job->argv[i], "requirepass") || kw_arg_is(&job->argv[i], "requirepass-also");
+        if (!is_password || !password || password->len == 0) kw_args_add(&own, &job->argv[i], 2);
+    }
+    int rc = own.argc > 0 ? kw_user_store_set_config(job->home->server->user_store, own.argv, own.argc, err) : 0;
+    kw_args_deinit(&own);
+    return rc;
+}
+
 static void on_enforced(struct kw_users_change *change) {
     struct kw_async_job *job = &KW_CONTAINER_OF(change, struct password_job, change)->job;
     struct kw_config_error err;
     job->out = change->reply;
     if (job->out.len > 0) {
         KW_ASSERT(job->out.data[0] == '-');
-    } else if (kw_user_store_set_config(job->home->server->user_store, job->argv, job->argc, &err)) {
+    } else if (set_own_settings(job, &err)) {
         kw_str_resp_error(&job->out, "ERR %s. Only the password was changed.", err.text);
     } else {
         kw_str_resp_simple(&job->out, "OK");

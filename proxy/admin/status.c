@@ -216,7 +216,7 @@ static enum kw_site_auth authorize(void *ctx, enum kw_site_content content, cons
                                    const struct kw_arg *password) {
     struct kw_server *server = ((struct kw_admin_status *)ctx)->next.server;
     const struct kw_user *user = name->len ? kw_users_find(server->users, name) : server->users->default_user;
-    bool authenticated = kw_user_check_password(user, password, kw_server_limits(server)->password_also);
+    bool authenticated = kw_user_check_password(user, password, kw_server_password_also(server, user));
     bool allowed = authenticated && may_run(user, "info") && (content != KW_SITE_PAGE || may_run(user, "slowlog|get"));
     return allowed ? KW_SITE_ALLOWED : authenticated ? KW_SITE_FORBIDDEN : KW_SITE_UNAUTHENTICATED;
 }

@@ -13,6 +13,8 @@
 #include "base/glob.h"
 #include "base/resp/command.h"
 #include "base/secret.h"
+#include "cluster/acl/shared_password.h"
+#include "cluster/acl/users.h"
 #include "cluster/nodes/node_config.h"
 #include "lua/client_scripts/script.h"
 #include "proxy/acl/password_cmd.h"
@@ -52,11 +54,13 @@ static void args_free(void *context) {
 struct pairs {
     struct kw_str text;
     size_t count;
+    bool has_stored_password; /* the default user has one that is stored for all proxies */
 };
 
 static void add_pair(void *ctx, const char *name, const char *value) {
     struct pairs *pairs = ctx;
     kw_str_resp_text(&pairs->text, name);
+    if (pairs->has_stored_password && strcmp(name, "requirepass") == 0) value = KW_SECRET_REDACTED;
     /* A table setting has one entry per line, but Redis shows them on a single line. */
     char *flat = kw_strdup(value);
     for (char *c = strchr(flat, '\n'); c; c = strchr(c, '\n')) *c = ' ';
@@ -81,7 +85,8 @@ static bool matches_any(const struct kw_arg *patterns, size_t count, const char 
  * the names and values from a node. Keyway's settings come first and take precedence.
  */
 static void run_get(struct kw_server *server, const struct kw_arg *argv, size_t argc, int resp, struct kw_str *out) {
-    struct pairs pairs = {0};
+    const struct kw_user *user = server->users->default_user;
+    struct pairs pairs = {.has_stored_password = server->meta_sync && kw_shared_password_exists(user)};
     size_t patterns = 0;
     const char *in_cluster = kw_arg_is(argv, "yes") ? "yes" : "no";
     argv++;

@@ -5,6 +5,11 @@
 #include "cluster/acl/users.h"
 #include "proxy/core/worker.h"
 
+const char *kw_server_password_also(const struct kw_server *server, const struct kw_user *user) {
+    bool is_stored = server->meta_nodes[0] && user && !user->by_requirepass;
+    return is_stored ? "" : kw_server_limits(server)->password_also;
+}
+
 struct kw_users *kw_server_users(struct kw_server *server) {
     uv_mutex_lock(&server->users_guard.lock);
     struct kw_users *users = kw_users_ref(server->users);

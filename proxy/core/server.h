@@ -110,6 +110,12 @@ static inline const struct kw_limits *kw_server_limits(const struct kw_server *s
     return atomic_load_explicit(&server->limits, memory_order_acquire);
 }
 
+struct kw_user;
+
+/* Returns the `requirepass-also` that applies to this user. Passwords that are stored for all proxies include theirs.
+ */
+const char *kw_server_password_also(const struct kw_server *server, const struct kw_user *user);
+
 /* Returns a new reference to the current users. */
 struct kw_users *kw_server_users(struct kw_server *server);
 

@@ -77,8 +77,8 @@ enum kw_login_result kw_session_user_login(struct kw_session *session, const str
     struct kw_server *server = session->worker->server;
     const struct kw_user *user = kw_users_find(session->worker->users, name);
     struct kw_users *newest = kw_server_users(server);
-    bool accepted = kw_user_check_password(user ? kw_users_find_same(newest, user) : NULL, password,
-                                           kw_server_limits(server)->password_also);
+    const struct kw_user *same = user ? kw_users_find_same(newest, user) : NULL;
+    bool accepted = kw_user_check_password(same, password, kw_server_password_also(server, same));
     kw_users_unref(newest);
     return accepted ? switch_user(session, user) : KW_LOGIN_WRONG;
 }

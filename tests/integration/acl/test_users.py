@@ -578,6 +578,20 @@ class SharedUsers(UsersTest):
         self.assertError(self.admin("CONFIG", "SET", "requirepass", "old"), ("NOQUORUM", "INDOUBT"))
         self.assertEqual(self.admin("CONFIG", "GET", "requirepass"), [b"requirepass", b""])
 
+    def test_no_proxy_brings_back_a_revoked_password(self):
+        self.admin.ok("CONFIG", "SET", "requirepass", "old")
+        other = self.connect(self.other, "default", "old")
+        self.assertEqual(other("CONFIG", "GET", "requirepass"), [b"requirepass", b"(redacted)"])
+        self.admin.ok("CONFIG", "SET", "requirepass-also", "old")
+        self.admin.ok("CONFIG", "SET", "requirepass", "new")
+        self.assertEqual(self.accepted(self.proxy, self.other), "old new")
+        other.ok("CONFIG", "SET", "requirepass-also", "")
+        self.assertEqual(self.accepted(self.proxy, self.other), "new")
+        self.admin.ok("CONFIG", "SET", "requirepass", "file")
+        self.assertEqual(self.accepted(self.proxy, self.other), "file")
+        other.ok("CONFIG", "SET", "requirepass", "")
+        self.assertEqual(self.connect(self.proxy)("PING"), b"PONG")
+
     def start_from_file(self, passwords, accepted):
         """Returns a proxy, and a function that replaces the passwords in its file."""
         path, port = os.path.join(harness.temp_dir("config"), "proxy.conf"), harness.free_port()
