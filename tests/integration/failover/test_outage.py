@@ -270,24 +270,26 @@ class Tools(Base):
         self.fence()
         self.assertWaitsAndSucceeds(self.start("backup", "./saved"))
 
-    def test_restore(self):
-        """The lease expires after the flush, while the other shard holds up the restore."""
+    def pause_flush_of_restore(self):
+        """Pauses the other shard while the restore waits for the proxies, and waits until this one has been flushed."""
         self.assertEqual(self.start("backup", "./saved").wait(60), 0)
         other = self.cluster.nodes[1]
-        other("CLIENT", "PAUSE", 60000, "WRITE")
         process = self.start("restore", "./saved", "--replace")
+        wait_until(lambda: other("FUNCTION", "LIST", "LIBRARYNAME", "keyway_restore"), 30, "the restore's marker")
+        other("CLIENT", "PAUSE", 60000, "WRITE")
         wait_until(lambda: self.primary("DBSIZE") == 0, 30, "the flush")
+        return other, process
+
+    def test_restore(self):
+        """The lease expires after the flush, while the other shard holds up the restore."""
+        other, process = self.pause_flush_of_restore()
         self.fence()
         other("CLIENT", "UNPAUSE")
         self.assertWaitsAndSucceeds(process)
         self.assertEqual(self.primary("MGET", *self.keys), [key.encode() for key in self.keys])
 
     def test_restore_waits_for_its_last_replies(self):
-        self.assertEqual(self.start("backup", "./saved").wait(60), 0)
-        other = self.cluster.nodes[1]
-        other("CLIENT", "PAUSE", 60000, "WRITE")
-        process = self.start("restore", "./saved", "--replace")
-        wait_until(lambda: self.primary("DBSIZE") == 0, 30, "the flush")
+        other, process = self.pause_flush_of_restore()
         self.primary("CLIENT", "PAUSE", 6500, "WRITE")
         other("CLIENT", "UNPAUSE")
         self.assertEqual(process.wait(60), 0, (self.folder / "output").read_text())

@@ -329,14 +329,12 @@ class Retries(LockTest):
                 self.assertEqual(self.c("KEYS", "*"), [self.b.encode()])
 
     def test_script_that_hits_lock_midway_is_not_repeated(self):
-        """A function whose first key has a hash tag is forwarded as it is, without the cross-slot runtime."""
+        """A script whose text the proxy does not know is forwarded as it is, without the cross-slot runtime."""
         other = self.cluster.key(0, "other", 1)
         self.lock(other)
         for runs, call in enumerate(("call", "pcall"), 1):
-            body = "function(keys, args) redis.call('INCR', keys[1]) return redis.%s('GET', args[1]) end" % call
-            library = "#!lua name=midway\nredis.register_function{function_name='midway', callback=%s, flags={'allow-cross-slot-keys'}}"
-            self.c.ok("FUNCTION", "LOAD", "REPLACE", library % body)
-            self.assertError(self.c("FCALL", "midway", 1, self.a, other), "LOCKED")
+            sha = self.node("SCRIPT", "LOAD", "redis.call('INCR', KEYS[1]) return redis.%s('GET', ARGV[1])" % call)
+            self.assertError(self.c("EVALSHA", sha, 1, self.a, other), "LOCKED")
             self.assertEqual(self.c("GET", self.a), b"%d" % runs)
 
     def test_a_script_with_its_own_locked_error_is_not_repeated(self):
