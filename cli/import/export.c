@@ -140,8 +140,24 @@ static bool have_settled_families(struct kw_import_job *job) {
     return settled;
 }
 
+#define RESTORE_ERROR                                                                                                  \
+    "A restore has not finished, so the cluster's data is incomplete. Run `keyway-cli status`, and export again once " \
+    "it has."
+
+/* The export reads the nodes, which do not know of a restore. */
+static bool is_restoring(void) {
+    redisReply *info = kw_cli_link_command(kw_cli.proxy, "INFO persistence");
+    bool is_loading = kw_redis_reply_info_is(kw_redis_reply_string(info), "loading", "1");
+    freeReplyObject(info);
+    return is_loading;
+}
+
 /* Pausing the nodes can catch a cross-slot transaction halfway. Under load that happens every time. */
 static bool cut_over(struct kw_import_job *job) {
+    if (is_restoring()) {
+        kw_import_job_fail(job, RESTORE_ERROR);
+        return false;
+    }
     job->needs_mapping = !have_settled_families(job);
     if (job->needs_mapping) return false;
     uint64_t begun_ms = kw_clock_ms();
@@ -233,6 +249,10 @@ static int run_job(struct kw_import_job *job) {
 
 static int run_export(struct kw_cli_context *cli) {
     int code = KW_EXIT_FAILED;
+    if (is_restoring()) {
+        kw_report_error(RESTORE_ERROR);
+        return code;
+    }
     bool has_naming = kw_cli_naming_read(&export.naming, cli->proxy);
     if (has_naming && !kw_import_requests_delegate(&options, &code) && open_target() &&
         kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login, NULL, false, cli->command) &&

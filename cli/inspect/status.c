@@ -323,6 +323,9 @@ static void check_proxies(struct kw_cli_status *status) {
     KW_REDIS_REPLY_FOREACH (proxy, status->proxies) {
         long long idle_ms = kw_redis_reply_map_int(proxy, "idle_ms", -1);
         if (kw_cli_status_host_explains(status->status, kw_redis_reply_map_string(proxy, "address"))) continue;
+        if (kw_redis_reply_map_int(proxy, "restore_version", 0) != 0)
+            kw_cli_format_line(&status->reasons, "Proxy %s serves no data until the restore has finished.",
+                               kw_redis_reply_map_string(proxy, "address"));
         if (idle_ms >= PROXY_UNRESPONSIVE_MS)
             kw_cli_format_line(&status->reasons, "Proxy %s has not contacted the metadata service for %llds.",
                                kw_redis_reply_map_string(proxy, "address"), idle_ms / 1000);

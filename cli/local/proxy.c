@@ -137,6 +137,9 @@ bool kw_cli_local_proxy_wait(const struct kw_cli_local_state *state, const struc
                             "one that you gave to CONFIG SET or ACL SETUSER, and run this command again.");
             return false;
         }
+        if (alive && strstr(error, "restore of a backup") != NULL)
+            return kw_report_error("The cluster is running, but a restore has not finished. Run it again, or run "
+                                   "`keyway-cli restore --abandon`.");
         if (alive && kw_clock_ms() < deadline_ms) continue;
         if (!alive)
             kw_report_error("The proxy exited.");

@@ -93,7 +93,11 @@ class RestoreLoading(BackupTest):
         self.assertIn(b"\r\nloading:1\r\n", client("INFO", "persistence"))
         self.assertGreater(self.target.token(), 0)
         self.assertIn("restore --abandon", " ".join(self.operator("status").stdout.split()))
+        self.assertExit(self.operator("status"), DEGRADED, "serves no data")
         self.assertExit(self.operator("doctor"), DEGRADED, "LOADING", "--abandon")
+        with harness.Server() as server:
+            done = self.cli("export", server.addr, "--proxy", "127.0.0.1:%d" % self.target.proxy.port, "--no-follow", meta=False)
+            self.assertExit(done, FAILED, "A restore has not finished")
 
         _, late = self.start_proxy(self.target.meta.addresses())
         _, cut_off = self.start_proxy("127.0.0.1:%d" % harness.free_port())
