@@ -87,6 +87,11 @@ static int reserve_command(rm_context *context, rm_string **argv, int argc) {
     bool is_node = kw_text_is(kw_text_of(argv[1]), "node");
     if ((!is_node && !parse_slot(argv[1], &slot)) || !parse_reservation(argv + 2, &since_ms, &ttl_ms))
         return rm.ReplyWithError(context, KW_BAD_NUMBER);
+    /*
+     * The request may be a trim that waits for a blocked client. If that client's BLMOVE needs a lock, the reservation
+     * would make it wait for the trim in turn, until the module gives up on it and the trim removes its element.
+     */
+    if (!is_node && kw_module_wait_queue_slot_owes_element(slot)) ttl_ms = 0;
     kw_reservation_set(slot, since_ms, ttl_ms);
     return rm.ReplyWithSimpleString(context, "OK");
 }

@@ -465,6 +465,14 @@ bool kw_module_wait_queue_owes_element(struct kw_text key) {
     return kw_module_wait_queue_filled && owes_element(find_queue(key));
 }
 
+bool kw_module_wait_queue_slot_owes_element(int slot) {
+    for (struct queue *q = LIST_FIRST(&filled), *next; q; q = next) {
+        next = LIST_NEXT(q, filled_link);
+        if (kw_key_slot(kw_text_of(q->key)) == slot && owes_element(q)) return true;
+    }
+    return false;
+}
+
 /* A script cannot be rejected halfway, and it can compute the name of any key in its slot. */
 static int hold_script(rm_command *command) {
     uint64_t key_count;
@@ -472,11 +480,7 @@ static int hold_script(rm_command *command) {
         key_count == 0)
         return KW_NO_SLOT;
     int slot = kw_key_slot(kw_argument(command, 3));
-    for (struct queue *q = LIST_FIRST(&filled), *next; q; q = next) {
-        next = LIST_NEXT(q, filled_link);
-        if (kw_key_slot(kw_text_of(q->key)) == slot && owes_element(q)) return slot;
-    }
-    return KW_NO_SLOT;
+    return kw_module_wait_queue_slot_owes_element(slot) ? slot : KW_NO_SLOT;
 }
 
 int kw_module_wait_queue_filter(rm_command *command, struct kw_text name) {

@@ -15,6 +15,8 @@ rm_command_fn kw_module_wait_queue_command;
 int kw_module_wait_queue_filter(rm_command *command, struct kw_text name);
 /* Returns true if a waiting client is about to pop an element of the key. */
 bool kw_module_wait_queue_owes_element(struct kw_text key);
+/* Likewise for any key in the slot. */
+bool kw_module_wait_queue_slot_owes_element(int slot);
 bool kw_module_wait_queue_exists(struct kw_text key);
 /* Call from the server's periodic timer. */
 void kw_module_wait_queue_tick(void);

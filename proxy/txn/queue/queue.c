@@ -116,15 +116,23 @@ static void make_due(struct kw_txn_scheduler *scheduler, struct kw_txn_lines *li
 /* ---- Claims */
 
 /*
+ * The pops of blocked clients take turns only among themselves. A transaction that trims a list waits on the node for
+ * those clients. If it had the turn that a BLMOVE needs, each would wait for the other.
+ */
+static uint64_t hash_for_pops(const struct kw_txn_key *key) {
+    return ~key->node.hash;
+}
+
+/*
  * The batches that need an unresponsive shard take turns only among themselves. If one of them had the turn of a
  * leaderboard, the users on all other shards would wait for it.
  */
 static struct claim key_claim(const struct kw_txn_run *run, const struct kw_txn_key *key) {
     const uint16_t *owner = run->scheduler->worker->routes.owner;
-    if (!run->spares_home || owner[key->slot] != owner[kw_txn_home_slot(run->txn)])
-        return (struct claim){key->node.hash, LOCKED};
-    if (!run->batch.first) return (struct claim){key->node.hash, AT_HOME};
-    return (struct claim){key->node.hash ^ kw_txn_run_delayed_by(run), AT_HOME_OF_BATCH};
+    uint64_t hash = run->job.on_reply ? hash_for_pops(key) : key->node.hash;
+    if (!run->spares_home || owner[key->slot] != owner[kw_txn_home_slot(run->txn)]) return (struct claim){hash, LOCKED};
+    if (!run->batch.first) return (struct claim){hash, AT_HOME};
+    return (struct claim){hash ^ kw_txn_run_delayed_by(run), AT_HOME_OF_BATCH};
 }
 
 /* Returns the hash of the line in which the run meets those that it can merge with. */
@@ -210,7 +218,7 @@ static void drop_claims(struct kw_txn_run *run, bool keeps_locked) {
 void kw_txn_queue_note_overlaps(struct kw_txn_scheduler *scheduler, const struct kw_txn_program *program) {
     for (size_t i = 0; i < program->key_count && scheduler->queue->lines.count > 0; i++) {
         const struct kw_txn_key *key = program->keys[i];
-        if (find_line(scheduler, key->node.hash))
+        if (find_line(scheduler, key->node.hash) || find_line(scheduler, hash_for_pops(key)))
             kw_contention_add(key->slot, KW_CONTENDED, kw_worker_now_s(scheduler->worker));
     }
 }

@@ -2,6 +2,7 @@
 
 import itertools
 import re
+import time
 
 import pytest
 
@@ -120,7 +121,7 @@ class MergedWaiters(FaultTest):
 
     def block_workers(self, wait, count=100):
         """Returns once the node knows of the workers. The proxy counts them before it has connected to the node."""
-        queue, calls = wait[-2], self.queue_calls()
+        queue, calls = wait[1 if wait[0] in ("BLMOVE", "BRPOPLPUSH") else -2], self.queue_calls()
         workers = [self.client() for _ in range(count)]
         for worker in workers:
             worker.cmd(*wait)
@@ -132,12 +133,12 @@ class MergedWaiters(FaultTest):
             wait_until(lambda: self.queue_calls() - calls >= 2 * (count - ADMITTED), what="two tickets for each other worker")
         return workers
 
-    def burst(self, form, commands, wait, counter=None):
+    def burst(self, form, commands, wait, counter=None, count=100):
         """Sends one job for each of many workers, most of which wait in the proxy."""
         queue = self.key(HOME)
-        workers = self.block_workers(fill(wait, queue))
+        workers = self.block_workers(fill(wait, queue), count)
         jobs = ["job%d" % n for n in range(len(workers))]
-        self.c.pipeline([command for job in jobs for command in form(commands, counter, queue, job)])
+        self.assertNoErrors(self.c.pipeline([command for job in jobs for command in form(commands, counter, queue, job)]))
         if wait[0] == "BZPOPMIN":
             self.c("ZADD", queue, *[word for job in jobs for word in (2, "missed" + job)])
         else:
@@ -166,6 +167,37 @@ class MergedWaiters(FaultTest):
     def test_workers_that_wait_in_the_proxy_for_cross_slot_requests(self):
         for form in (as_multi, as_script):
             self.burst(form, CAPPED_LIST, POP, counter=self.key(PARTICIPANT))
+
+    def move(self, shard=PARTICIPANT):
+        return "BLMOVE", QUEUE, self.key(shard), "RIGHT", "LEFT", 0
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_workers_that_move_jobs_to_another_slot(self):
+        for shard in (HOME, PARTICIPANT):
+            self.burst_in_all_forms(CAPPED_LIST, self.move(shard))
+
+    @pytest.mark.core
+    def test_transaction_that_waits_for_a_ticket_does_not_delay_a_move(self):
+        counter, queue, processing = self.key(PARTICIPANT), self.key(HOME), self.key(PARTICIPANT)
+        c, worker = self.client(), self.client()
+        self.hold_ticket(queue)
+        self.c("RPUSH", queue, "job")
+        commands, refusals = multi(("INCR", counter), ("LTRIM", queue, 1, 0), ("LLEN", processing)), self.step_calls()
+        for command in commands:
+            c.cmd(*command)
+        wait_until(lambda: self.step_calls() > refusals + 3, what="several attempts")
+        started = time.monotonic()
+        self.assertEqual(worker("BLMOVE", queue, processing, "RIGHT", "LEFT", 0), b"job")
+        self.assertLess(time.monotonic() - started, 0.5, "it has waited until the transaction has lost its turn")
+        self.assertEqual([c.read() for _ in commands][-1][2], 1, "the transaction runs after the move")
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_workers_that_move_jobs_from_cross_slot_requests(self):
+        for form in (as_multi, as_script):
+            with self.subTest(form=form.__name__):
+                self.burst(form, CAPPED_LIST, self.move(), counter=self.key(PARTICIPANT), count=20)
 
     def waits(self):
         return POP, ("BRPOP", self.key(PARTICIPANT), QUEUE, 0)
