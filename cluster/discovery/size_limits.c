@@ -38,3 +38,9 @@ void kw_size_limits_publish(struct kw_size_limits limits) {
 struct kw_size_limits kw_size_limits_current(void) {
     return (struct kw_size_limits){atomic_load(&current_argument), atomic_load(&current_transaction)};
 }
+
+size_t kw_size_limits_safe_argument(void) {
+    enum { LOWEST_SETTING = 1024 * 1024 }; /* of both settings */
+    size_t known = atomic_load(&current_argument);
+    return known ? known : LOWEST_SETTING - READ_AHEAD_BYTES;
+}

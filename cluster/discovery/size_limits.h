@@ -23,3 +23,6 @@ struct kw_size_limits kw_size_limits_lowest(struct kw_size_limits a, struct kw_s
 /* Set and return the limits of this process's cluster. Any thread may read them. */
 void kw_size_limits_publish(struct kw_size_limits limits);
 struct kw_size_limits kw_size_limits_current(void);
+
+/* Returns the length of an argument that every node accepts, even if the limits are not known. Any thread. */
+size_t kw_size_limits_safe_argument(void);

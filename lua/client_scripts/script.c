@@ -8,6 +8,7 @@
 
 #include "base/alloc.h"
 #include "cluster/catalog/command.h"
+#include "cluster/discovery/size_limits.h"
 #include "lua/client_scripts/functions.h"
 #include "lua/client_scripts/shebang.h"
 #include "lua/registry/script_registry.h"
@@ -268,6 +269,7 @@ struct kw_txn_script *kw_script_runtime(struct kw_script_cache *cache, struct kw
         emit_runtime(script, &runtime->text);
         add_bytes(cache, script, runtime->text.len, 0);
     }
+    if (runtime->text.len > kw_size_limits_safe_argument()) return NULL; /* it has the script's text twice */
     if (script->runtime_version != changes)
         (void)kw_script_registry_add(cache->registry, runtime->text.data, runtime->text.len, runtime->sha1);
     script->runtime_version = changes;

@@ -95,6 +95,7 @@ struct kw_script *kw_script_variant(struct kw_script_cache *cache, struct kw_scr
 /*
  * Returns the hop script with this script embedded, which is loaded and part of `script`. Returns NULL if that has not
  * run yet, or if the parser has not accepted it: such a text could break out of the function that it is embedded in.
+ * Also returns NULL if the result is too large for a node.
  */
 struct kw_txn_script *kw_script_runtime(struct kw_script_cache *cache, struct kw_script *script);
 

@@ -354,6 +354,7 @@ KW_NOINLINE bool kw_dispatch_run_named(struct kw_call *call) {
     bool is_large = call->frame->big_count > 0 || call->frame->len >= KW_REF_MIN;
     if (KW_UNLIKELY(is_large) && kw_request_size_rejects_call(call, &error)) return reject(session, cmd, &error);
     if (KW_UNLIKELY(cmd->flags & KW_CMD_NOSCRIPT)) {
+        if (kw_request_size_rejects_script(call, &error)) return reject(session, cmd, &error);
         if (cmd->serving->handler == KW_HANDLER_fenced) return kw_features.run_fenced(call);
         update_script_cache(session, cmd, argc);
         if (KW_UNLIKELY(call->plan.may_flush)) kw_flush_event_report_or_queue(session, KW_FLUSH_SCRIPT);

@@ -3,6 +3,7 @@
 
 #include "base/resp/resp.h"
 #include "cluster/discovery/size_limits.h"
+#include "lua/client_scripts/script.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/dispatch.h"
@@ -31,7 +32,13 @@ static bool exceeds(const char *what, size_t bytes, size_t limit, struct kw_str 
 bool kw_request_size_rejects_call(const struct kw_call *call, struct kw_str *error) {
     size_t longest = 0;
     for (size_t i = 0; i < call->argc; i++) longest = call->argv[i].len > longest ? call->argv[i].len : longest;
+    if (call->cmd->traits & KW_TRAIT_SCRIPT_LOAD) longest++; /* script_broadcast.c can append a space */
     return exceeds("argument", longest, argument_limit(call->session), error);
+}
+
+bool kw_request_size_rejects_script(const struct kw_call *call, struct kw_str *error) {
+    if (!call->variant || call->variant->text.len < KW_REF_MIN) return false;
+    return exceeds("script", call->variant->text.len, argument_limit(call->session), error);
 }
 
 bool kw_request_size_rejects_cross_slot(const struct kw_call *call, struct kw_str *error) {

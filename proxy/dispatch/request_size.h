@@ -12,7 +12,10 @@ struct kw_session;
 /* Checks each argument of a command, as it will be sent. */
 bool kw_request_size_rejects_call(const struct kw_call *call, struct kw_str *error);
 
-/* Checks a command that runs across slots. A node receives all of it as one argument. */
+/* Checks the text of the call's script, with the proxy's additions. A node may have to load it for an EVALSHA. */
+bool kw_request_size_rejects_script(const struct kw_call *call, struct kw_str *error);
+
+/* Checks a command that runs across slots. A node stores all of it as one string. */
 bool kw_request_size_rejects_cross_slot(const struct kw_call *call, struct kw_str *error);
 
 /* Checks the commands that the session's transaction has queued. */

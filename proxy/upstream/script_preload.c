@@ -15,6 +15,7 @@
 #include "base/digest.h"
 #include "base/resp/command.h"
 #include "base/resp/request_parser.h"
+#include "cluster/discovery/size_limits.h"
 #include "lua/registry/script_calls.h"
 #include "lua/registry/script_registry.h"
 #include "proxy/core/worker.h"
@@ -28,10 +29,16 @@ enum {
     CHECK_LIFETIME_US = 60 * 1000 * 1000,
 };
 
+/* The nodes' limit may have been lowered since the script was registered. A node would then close the link. */
+static bool fits_node(const struct kw_str *text) {
+    size_t limit = kw_size_limits_current().argument;
+    return !limit || text->len <= limit;
+}
+
 bool kw_script_preload_send(struct kw_link *link, const char *sha1, size_t len, uint32_t logical_time) {
     struct kw_str text = {0};
     bool known = kw_script_registry_find(link->worker->server->scripts, sha1, len, logical_time, &text) &&
-                 kw_internal_request_send(link, NULL, "SCRIPT LOAD %.*s", KW_ARG(text)) == 0;
+                 fits_node(&text) && kw_internal_request_send(link, NULL, "SCRIPT LOAD %.*s", KW_ARG(text)) == 0;
     kw_str_deinit(&text);
     return known;
 }
