@@ -11,6 +11,8 @@
 --
 -- The result is an array of the step's reply and, for each script that ran, an array with its result.
 --
+-- A request that is too long for one argument continues after the command's name.
+--
 -- A forwarded script has one declared key, and the client's call follows in ARGV. Its result is the script's own, or an
 -- error that makes the proxy start a coordinator.
 -- luacheck: ignore 211 43.
@@ -64,6 +66,12 @@ local function copy_arguments(first, last)
   return copy
 end
 
+if ARGV[3] and not KEYS[1] then
+  ARGV[1] = ARGV[1] .. table.concat(ARGV, '', 3)
+  for i = #ARGV, 3, -1 do
+    ARGV[i] = nil
+  end
+end
 local results = { false }
 local reply = try(ARGV[2], ARGV[1])
 while reply[1] do

@@ -5,8 +5,9 @@
 --
 -- ARGV[1] is a sequence of bulk strings: the protocol version, 'cross-slot-max-bytes', and three lists with a count in front.
 -- These are the command, the position of each key with a hash tag of its slot if that is local, and the earlier hops' values.
+-- A request that is too long for one argument continues from ARGV[3] on.
 
-local try, request, offset = redis.pcall, ARGV[1], 1
+local try, request, offset = redis.pcall, ARGV[1] .. table.concat(ARGV, '', 3), 1
 
 local function take()
   local length, first = string.match(request, '^%$(%d+)\r\n()', offset)

@@ -17,7 +17,8 @@ enum {
      * also bounds the locks that the hop takes.
      */
     MAX_BYTES = 128 << 20,
-    MAX_LOCAL_BYTES = 32 << 20, /* if it is expected to stay on this node */
+    MAX_LOCAL_BYTES = 32 << 20,  /* if it is expected to stay on this node */
+    MAX_TOTAL_BYTES = 512 << 20, /* of all its hops, because each one gets the entire journal */
 };
 
 /* ---- Entries */
@@ -56,6 +57,7 @@ static void note_id(struct kw_journal *journal, struct kw_text id) {
 }
 
 bool kw_journal_load(struct kw_hop *h, struct kw_text segment) {
+    h->journal.past_bytes += segment.len;
     while (segment.len) {
         struct kw_journal_entry read;
         if (!read_entry(&segment, &read)) return false;
@@ -94,13 +96,19 @@ static bool is_expected_to_stay(const struct kw_hop *h) {
     return h->journal.past.count == 0 && !h->step->flags.distributed && h->kind != KW_HOP_WATCHED;
 }
 
+/* The writes that earlier hops have deferred are exempt. They must all run, because later writes may have. */
+static bool exceeds_total(const struct kw_journal *journal, size_t reply_bytes) {
+    if (journal->position <= journal->last_recorded) return false;
+    return journal->past_bytes + journal->log.len + reply_bytes > MAX_TOTAL_BYTES;
+}
+
 /* A script that exceeds a limit keeps running without a journal. It fails only if it then needs another hop. */
 static void limit_script(struct kw_hop *h, size_t reply_bytes) {
     struct kw_journal *journal = &h->journal;
     bool stays = is_expected_to_stay(h);
     bool has_many_locks = journal->lock_bytes > MAX_BYTES;
     size_t max_bytes = journal->largest_reply + (stays ? MAX_LOCAL_BYTES : MAX_BYTES);
-    if (has_many_locks || journal->log.len + reply_bytes > max_bytes) {
+    if (has_many_locks || journal->log.len + reply_bytes > max_bytes || exceeds_total(journal, reply_bytes)) {
         /* A deferred write needs another hop, which needs the journal. That hop must therefore come now. */
         if (!journal->deferred)
             journal->is_full = true;

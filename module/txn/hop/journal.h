@@ -23,6 +23,7 @@ struct kw_journal_entry {
 /* The calls of one command of the program. They are numbered from 1, in the order in which they are made. */
 struct kw_journal {
     struct kw_arena_map past; /* of kw_journal_entry */
+    size_t past_bytes;        /* of their segments */
     struct kw_builder log;    /* the new entries */
     size_t position, last_flush;
     size_t last_recorded;        /* the highest position in `past` */

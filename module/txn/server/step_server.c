@@ -564,18 +564,31 @@ static struct kw_text remove_proxy_secret(struct kw_text *request) {
     return (struct kw_text){request->data + request->len, KW_PROXY_SECRET_LEN};
 }
 
-/* KW.STEP|KW.STEP_RO|KW.HOP request|(secret [argument ...]). It declares no key, because it uses many slots. */
+/* A request that exceeds 'proto-max-bulk-len' arrives in pieces. It cannot pause, because no script has passed it. */
+static void start_split_step(rm_string **pieces, size_t count) {
+    struct kw_arena arena = {0};
+    struct kw_text *texts = kw_arena_alloc(&arena, count * sizeof(*texts));
+    for (size_t i = 0; i < count; i++) texts[i] = kw_text_of(pieces[i]);
+    struct kw_text request = kw_arena_join(&arena, (struct kw_text_list){texts, count});
+    set_paused(kw_step_dispatch_start(&server, request, KW_TEXT("")));
+    kw_arena_deinit(&arena);
+}
+
+/*
+ * KW.STEP|KW.STEP_RO|KW.HOP (request [rest ...])|(secret [argument ...]). It declares no key, because it uses many
+ * slots.
+ */
 int kw_step_server_command(rm_context *context, rm_string **argv, int argc) {
     enum { MAX_ARGUMENTS = 5 };
     struct kw_text args[MAX_ARGUMENTS];
-    if (argc < 2 || argc > MAX_ARGUMENTS) return rm.WrongArity(context);
-    for (int i = 0; i < argc; i++) args[i] = kw_text_of(argv[i]);
+    if (argc < 2 || (paused && argc > MAX_ARGUMENTS)) return rm.WrongArity(context);
+    for (int i = 0; i < argc && i < MAX_ARGUMENTS; i++) args[i] = kw_text_of(argv[i]);
     int flags = rm.GetContextFlags(context);
     bool in_script = flags & RM_IN_SCRIPT;
     if (kw_server_call_is_running || (paused && !is_secret(args[1])))
         return rm.ReplyWithError(context, "ERR steps cannot be nested");
     if (!paused) {
-        if (argc != 2) return rm.WrongArity(context);
+        if (in_script && argc != 2) return rm.WrongArity(context);
         if (in_script && !kw_script_access_admit(context, remove_proxy_secret(&args[1]))) return RM_OK;
         if (kw_fence_is_rejecting) return kw_fence_unleased_command(context, argv, argc);
     }
@@ -592,11 +605,13 @@ int kw_step_server_command(rm_context *context, rm_string **argv, int argc) {
     if (is_read_only) current.may_replicate = false;
     if (paused)
         set_paused(kw_step_dispatch_resume(paused, (struct kw_text_list){args + 2, (size_t)argc - 2}));
-    else if (kw_server_catalog_load())
+    else if (!kw_server_catalog_load())
+        rm.ReplyWithError(context, "ERR Cannot run a step, because COMMAND has failed. Do not rename that command.");
+    else if (argc > 2)
+        start_split_step(argv + 1, (size_t)argc - 1);
+    else
         set_paused(
             kw_step_dispatch_start(&server, args[1], (struct kw_text){secret, in_script ? sizeof(secret) - 1 : 0}));
-    else
-        rm.ReplyWithError(context, "ERR Cannot run a step, because COMMAND has failed. Do not rename that command.");
     kw_eviction_guard_refresh(&guard, false);
     end_command();
     return RM_OK;

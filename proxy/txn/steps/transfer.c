@@ -8,11 +8,13 @@
 #include "proxy/txn/steps/transfer.h"
 
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/alloc.h"
 #include "base/resp/command.h"
 #include "base/resp/resp.h"
 #include "cluster/catalog/client_user.h"
+#include "cluster/discovery/size_limits.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -84,15 +86,44 @@ static bool load_script(struct kw_link *link, const struct kw_txn_script *script
     return kw_internal_request_send(link, NULL, "SCRIPT LOAD %.*s", KW_ARG(script->text)) == 0;
 }
 
+/*
+ * A journal or a part of a large value can exceed any limit, and a node closes the connection of an argument that is
+ * too long. Rejecting the step would leave a committed transaction half done. Its request therefore travels in several
+ * arguments, which the module or the script joins. A script gets the command's name after the first one.
+ */
+static void append_split_command(struct kw_str *frame, const struct kw_txn_call *call, size_t limit) {
+    const struct kw_str *request = &call->request;
+    size_t pieces = (request->len + limit - 1) / limit;
+    if (call->script) {
+        kw_str_resp_array(frame, pieces + 5);
+        kw_str_resp_text(frame, "EVALSHA");
+        kw_str_resp_bulk(frame, call->script->sha1, KW_SHA1_HEX);
+        kw_str_resp_count(frame, 0);
+    } else {
+        kw_str_resp_array(frame, pieces + 1);
+        kw_str_resp_text(frame, call->command);
+    }
+    for (size_t at = 0; at < request->len; at += limit) {
+        kw_str_resp_bulk(frame, request->data + at, MIN(limit, request->len - at));
+        if (call->script && at == 0) kw_str_resp_text(frame, call->command);
+    }
+    if (call->script) kw_str_resp_text(frame, kw_client_user_secret());
+}
+
 /* Writes the module's command, or the call of a script that passes the request on to that command. */
 static void append_command(struct kw_str *frame, const struct kw_txn_call *call) {
+    const char *secret = call->script ? kw_client_user_secret() : "";
+    size_t limit = kw_size_limits_safe_argument();
+    if (call->request.len + strlen(secret) > limit) {
+        append_split_command(frame, call, limit);
+        return;
+    }
     if (!call->script) {
         kw_str_resp_array(frame, 2);
         kw_str_resp_text(frame, call->command);
         kw_str_resp_bulk(frame, call->request.data, call->request.len);
         return;
     }
-    const char *secret = kw_client_user_secret();
     kw_str_resp_array(frame, 5);
     kw_str_resp_text(frame, "EVALSHA");
     kw_str_resp_bulk(frame, call->script->sha1, KW_SHA1_HEX);
@@ -102,6 +133,19 @@ static void append_command(struct kw_str *frame, const struct kw_txn_call *call)
     kw_str_append_text(frame, secret);
     kw_str_append_text(frame, "\r\n");
     kw_str_resp_text(frame, call->command);
+}
+
+/* A node also limits the sum of the arguments after MULTI. Only BEGIN is sent that way, so nothing has been written. */
+static bool exceeds_transaction_limit(const struct kw_txn_call *call, struct kw_str *error) {
+    if (call->kind != KW_TXN_CALL_GUARDED_SCRIPT) return false;
+    size_t limit = kw_size_limits_current().transaction;
+    if (!limit || call->request.len <= limit) return false;
+    kw_str_resp_error(
+        error,
+        "ERR the cross-slot transaction is too large for the Redis nodes (%zu bytes, limit: %zu). Nothing "
+        "was changed. Send less data, or raise 'client-query-buffer-limit' on every node.",
+        call->request.len, limit);
+    return true;
 }
 
 /* Returns false if out of memory. */
@@ -212,6 +256,7 @@ static struct kw_node *choose_node(const struct kw_txn_transfer *transfer, struc
 /* Returns false if nothing was sent. `error` is then as for choose_node(). */
 static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
     struct kw_txn_run *run = transfer->run;
+    if (exceeds_transaction_limit(transfer->call, error)) return false;
     kw_txn_load_note_slot(run, transfer->call->slot);
     struct kw_node *node = choose_node(transfer, error);
     if (!node) return false;

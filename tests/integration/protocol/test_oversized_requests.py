@@ -1,5 +1,7 @@
 """A request that is too large for a node or for the metadata service fails alone. No shared connection is closed."""
 
+import os
+
 import pytest
 
 import harness
@@ -11,8 +13,7 @@ MB = 1024 * 1024
 FITS, TOO_LONG = b"v" * (MB // 2), b"v" * (MB + 1)
 
 
-@pytest.mark.core
-class OversizedRequests(harness.ProxyTest):
+class SmallLimitsTest(harness.ProxyTest):
     PRIMARIES = 2
     NODE_TIMEOUT = 60000
     NODE_CONFIG = {"proto-max-bulk-len": "1mb", "client-query-buffer-limit": "3mb"}
@@ -45,6 +46,9 @@ class OversizedRequests(harness.ProxyTest):
         lists = [c.ok("CLIENT", "LIST").splitlines() for c in self.servers]
         return {(i, line.split()[0]) for i, lines in enumerate(lists) for line in lines}
 
+
+@pytest.mark.core
+class OversizedRequests(SmallLimitsTest):
     def test_a_huge_lock_command(self):
         huge = b"n" * (17 * MB)
         for command in (
@@ -116,3 +120,69 @@ class OversizedRequests(harness.ProxyTest):
         self.c.ok("DEL", self.a, self.b)
         script = "local s = string.rep('x', 900000) redis.call('SET', KEYS[1], s) return redis.call('HSET', KEYS[2], 'a', s, 'b', s)"
         self.assertEqual(self.c("EVAL", script, 2, self.a, self.b), 2)
+
+
+@pytest.mark.core
+class OversizedSteps(SmallLimitsTest):
+    """The client's request fits, but what the proxy builds for it does not."""
+
+    def test_a_cross_slot_script_that_reads_more_than_the_limit(self):
+        keys = [self.cluster.key(shard, n=n) for n in range(4) for shard in (0, 1)]
+        for key in keys:
+            self.c.ok("SET", key, FITS)
+        count = "local n = 0 for _, key in ipairs(%s) do n = n + #redis.call('GET', key) end "
+        for names, numkeys in (("KEYS", len(keys)), ("ARGV", 0)):
+            for end in ("return n", "redis.call('SET', 'total', n) return n"):
+                self.assertEqual(self.c("EVAL", count % names + end, numkeys, *keys), 4 * MB)
+        self.assertEqual(self.c("GET", "total"), b"%d" % (4 * MB))
+        self.assertEqual(self.c("DEL", *keys), len(keys))  # none is still locked
+
+    def test_a_cross_slot_command_that_reads_more_than_the_limit(self):
+        keys = [self.cluster.key(shard, n=n) for n in range(4) for shard in (0, 1)]
+        members = {os.urandom(MB // 2) for _ in keys}  # DUMP cannot compress them
+        for key, member in zip(keys, members):
+            self.c.ok("SADD", key, member)
+        self.assertTrue(set(self.c.ok("SUNION", *keys)) == members)
+        self.assertEqual(self.c("SUNIONSTORE", self.a, *keys), len(keys))
+
+    def test_a_value_whose_parts_exceed_the_limit(self):
+        elements = [b"small"] * 100 + [os.urandom(MB * 9 // 10) for _ in range(4)]
+        for element in elements:
+            self.c.ok("RPUSH", self.a, element)
+        self.c.ok("RENAME", self.a, self.b)
+        self.assertTrue(self.c("LRANGE", self.b, 0, -1) == elements)
+        self.assertEqual(self.c("EXISTS", self.a), 0)
+
+    def test_key_names_that_a_step_repeats(self):
+        keys = [self.a + str(i) * (MB // 5) for i in range(4)] + [self.b]
+        self.assertEqual(self.c("MSETNX", *[word for key in keys for word in (key, 1)]), 1)
+        self.c.ok("WATCH", self.a)
+        self.c.ok("MULTI")
+        for key in keys:
+            self.c.ok("INCR", key)
+        self.assertEqual(self.c("EXEC"), [2] * len(keys))
+
+    def test_a_script_that_the_proxy_would_embed(self):
+        script = "redis.call('INCR', KEYS[1]) return redis.call('INCR', ARGV[1]) --" + "x" * (MB * 6 // 10)
+        self.assertEqual([self.c("EVAL", script, 1, self.a, self.b) for _ in range(4)], [1, 2, 3, 4])
+
+    def test_a_script_that_the_proxy_extends(self):
+        script = b"return redis.call('GET', 'undeclared') --".ljust(MB, b"x")
+        self.assertIn("too large for the Redis nodes", self.c("SCRIPT", "LOAD", script).text)
+        digest = self.c.ok("SCRIPT", "LOAD", script[:-1])
+        self.c.ok("SELECT", 1)
+        self.assertIn("too large for the Redis nodes", self.c("EVALSHA", digest, 1, self.a).text)
+
+
+@pytest.mark.core
+class OversizedStepsWithoutModule(harness.ProxyTest):
+    PRIMARIES = 2
+    MODULE = False
+    NODE_CONFIG = SmallLimitsTest.NODE_CONFIG
+
+    def test_a_read_that_carries_more_than_the_limit(self):
+        c, keys = self.client(), [self.cluster.key(shard, n=n) for n in range(4) for shard in (0, 1)]
+        members = {os.urandom(MB // 2) for _ in keys}
+        for key, member in zip(keys, members):
+            c.ok("SADD", key, member)
+        self.assertTrue(set(c.ok("SUNION", *keys)) == members)

@@ -127,6 +127,20 @@ class TooManyKeys(ComparisonTest):
         self.assertIsNone(self.c("GET", "b"))
 
     @pytest.mark.slow
+    def test_the_reads_of_all_hops_have_a_limit(self):
+        script = """
+        redis.call('INCR', KEYS[1] .. 'count')
+        redis.call('GET', KEYS[1])
+        redis.call('GET', KEYS[2])
+        return redis.call('INCR', KEYS[1] .. 'count')"""
+        self.c.ok("SETRANGE", "{a}", 2 << 20, "x")
+        self.c.ok("SETRANGE", "b", 511 << 20, "x")
+        self.c.cmd("EVAL", script, 2, "{a}", "b")
+        self.assertError(self.c.read(timeout=120), "ERR The script has read too much data or used too many keys")
+        self.assertEqual(self.c("GET", "{a}count"), b"1")
+        self.assertEqual(self.c("DEL", "{a}", "b"), 2)
+
+    @pytest.mark.slow
     def test_a_deferred_write_does_not_repeat_the_calls_beyond_the_limit(self):
         script = """
         redis.call('RPUSH', ARGV[1], 1)
