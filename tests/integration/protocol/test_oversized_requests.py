@@ -186,3 +186,18 @@ class OversizedStepsWithoutModule(harness.ProxyTest):
         for key, member in zip(keys, members):
             c.ok("SADD", key, member)
         self.assertTrue(set(c.ok("SUNION", *keys)) == members)
+
+
+@pytest.mark.core
+class OversizedStepsWithoutLocks(harness.ProxyTest):
+    PRIMARIES = 2
+    NODE_CONFIG = {"proto-max-bulk-len": "1mb", "client-query-buffer-limit": "1mb"}
+
+    def test_a_watched_transaction_whose_step_exceeds_the_query_buffer(self):
+        c, keys = self.client(), [self.cluster.key(0, "k" * (MB // 5), n) for n in range(4)]
+        c.ok("WATCH", self.cluster.key(0))
+        c.ok("MULTI")
+        for key in keys:
+            c.ok("INCR", key)
+        self.assertRegex(c("EXEC").text, "too large for the Redis nodes .* Nothing was changed")
+        self.assertEqual(c("EXISTS", *keys), 0)
