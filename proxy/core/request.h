@@ -146,6 +146,7 @@ struct kw_request_blocking {
     bool is_abandoned : 1;          /* its client has disconnected; see request/unblock.h */
     bool unblocked_by_proxy : 1;    /* on behalf of a client's CLIENT UNBLOCK */
     bool unblocked_silently : 1;    /* to be sent again; see request/unblock.h */
+    uint32_t wait_kib : 24;         /* what its wait on several slots holds, for maxmemory-clients */
 };
 
 /* The payload of a fenced request, which determines the form of its reply. */

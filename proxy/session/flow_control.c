@@ -224,7 +224,7 @@ static size_t request_bytes(const struct kw_pipeline *pipeline) {
     size_t bytes = 0;
     for (const struct kw_request *req = pipeline->queue_head; req; req = req->queue_next) {
         const struct kw_request_group *group = req->group;
-        bytes += sizeof(*req) + frame_bytes(req);
+        bytes += sizeof(*req) + frame_bytes(req) + (size_t)req->blocking.wait_kib * 1024;
         for (uint32_t i = 0; group && i < group->part_count; i++) {
             if (group->parts[i]) bytes += sizeof(*req) + frame_bytes(group->parts[i]);
         }

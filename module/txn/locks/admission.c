@@ -8,6 +8,15 @@
 #include "module/txn/locks/parking.h"
 #include "module/txn/locks/step_token.h"
 
+/*
+ * A transaction with watches locks its keys before it commits. A reservation or a hold waits for those locks anyway.
+ * Refusing the commit would only make EXEC return a null, because the watches can be checked only once.
+ */
+static bool is_admitted(struct kw_step *s) {
+    if (s->keys.count == 0 || !kw_step_is_local(s, kw_key_slot(s->keys.items[0]))) return false;
+    return kw_step_lock_is_own(s, kw_step_lock_find(s, s->keys.items[0]));
+}
+
 const char *kw_lock_admission_enter(struct kw_step *s) {
     bool is_reserved = false;
     for (size_t i = 0; i < s->slot_count; i++) {
@@ -16,7 +25,7 @@ const char *kw_lock_admission_enter(struct kw_step *s) {
         if (!is_for_token) s->server->reserve(s->slots[i], s->since_ms, s->reserve_ms);
         if (!is_reserved) is_reserved = s->server->is_reserved(s->slots[i], s->since_ms);
     }
-    return s->server->obstacle(is_reserved);
+    return s->server->obstacle(is_reserved && !is_admitted(s));
 }
 
 bool kw_lock_admission_check_owner(struct kw_step *s, struct kw_text key, struct kw_step_lock held) {
@@ -139,5 +148,6 @@ bool kw_lock_admission_flush_blocks_locks(struct kw_step *s) {
 bool kw_lock_admission_flush_blocks_commit(struct kw_step *s, struct kw_text_list keys) {
     if (!may_have_holds(s)) return false;
     struct kw_flush_holds *holds = current_holds(s);
+    if (holds && !kw_flush_hold_has_scripts(holds) && is_admitted(s)) return false;
     return !holds || !kw_flush_hold_admits_commit(holds, keys, s->since_ms, s->server->now_ms());
 }

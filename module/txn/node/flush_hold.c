@@ -76,6 +76,12 @@ static unsigned databases_of(struct kw_text_list keys) {
     return databases;
 }
 
+bool kw_flush_hold_has_scripts(const struct kw_flush_holds *holds) {
+    for (size_t i = 0; i < holds->count; i++)
+        if (holds->items[i].is_of_script) return true;
+    return false;
+}
+
 bool kw_flush_hold_needs_marks(const struct kw_flush_holds *holds, long long now_ms) {
     for (const struct kw_flush_hold *hold = holds->items; hold < holds->items + holds->count; hold++)
         if (hold->is_of_script && has_expired(hold->expires_ms, now_ms)) return true;

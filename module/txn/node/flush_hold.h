@@ -60,6 +60,8 @@ struct kw_flush_hold *kw_flush_hold_set(struct kw_flush_holds *holds, struct kw_
 /* Removes the hold with this ID, if there is one. */
 void kw_flush_hold_remove(struct kw_flush_holds *holds, struct kw_text id);
 
+/* A script drains one shard at a time, so a lock on this node does not keep it from flushing another. */
+bool kw_flush_hold_has_scripts(const struct kw_flush_holds *holds);
 /* Returns true if the holds of scripts must be renewed from their marks before a transaction is admitted. */
 bool kw_flush_hold_needs_marks(const struct kw_flush_holds *holds, long long now_ms);
 /* Returns true if a transaction that began at `since_ms`, and has not committed, may lock these keys. */

@@ -790,6 +790,14 @@ void kw_txn_wait_tick(struct kw_txn_scheduler *scheduler) {
 
 /* ---- Setup */
 
+/* Each key is tracked, and can have a query in flight. Each of the three has a copy of its name. */
+static size_t estimate_kib(const struct kw_txn_wait_spec *spec) {
+    size_t per_key = sizeof(struct kw_wait_source) + sizeof(struct kw_tracked_key) + sizeof(struct kw_request);
+    size_t bytes = sizeof(struct wait);
+    for (size_t i = 0; i < spec->source_count; i++) bytes += per_key + 3 * spec->keys[i].len;
+    return bytes / 1024 + 1;
+}
+
 void kw_txn_wait_start(struct kw_worker *worker, struct kw_request *client, const struct kw_txn_wait_spec *spec) {
     KW_ASSERT(client->is_async);
     struct kw_txn_scheduler *scheduler = kw_txn_setup_scheduler(worker);
@@ -804,6 +812,7 @@ void kw_txn_wait_start(struct kw_worker *worker, struct kw_request *client, cons
     wait->scheduler = scheduler;
     wait->client = client;
     wait->tried = client->blocking.has_blocked;
+    client->blocking.wait_kib = MIN(estimate_kib(spec), 0xffffff) & 0xffffff;
     wait->ticket = ++scheduler->waits->last_ticket;
     kw_args_add(&wait->args, spec->keys, spec->key_count);
     kw_args_add(&wait->args, spec->tail, spec->tail_count);

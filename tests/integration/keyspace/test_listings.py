@@ -82,6 +82,15 @@ class Listings(harness.ProxyTest):
             wait_until(lambda: rounds[0] >= 100, 60, "the renames")
 
     @pytest.mark.core
+    def test_listings_abort_no_watched_transaction(self):
+        self.c.ok("MSET", "a", 0, "b", 0, "c", 0)
+        with self.repeating(lambda client, n: client.ok("KEYS", "*")):
+            for count in range(1, 150):
+                write = ("INCR", "b") if count % 2 else ("EVAL", "return redis.call('INCR', KEYS[1])", 1, "b")
+                commands = [("WATCH", "a", "c"), ("MULTI",), write, ("EXEC",)]
+                self.assertEqual(self.c.pipeline(commands)[-1], [count])
+
+    @pytest.mark.core
     @pytest.mark.long
     def test_fencing_records_are_never_counted(self):
         """A restarted node and a promoted replica must count them again."""

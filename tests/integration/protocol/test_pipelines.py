@@ -167,6 +167,7 @@ class Memory(Base):
             "prefixes": [("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", b"%d-" % i + text) for i in range(120)],
             "name": [("CLIENT", "SETNAME", text * 120)],
             "blocked": [("BLPOP", text * 120, 0)],
+            "blocked across slots": [("BLPOP", *range(30000), 0)],
         }
         for kind, commands in holders.items():
             with self.subTest(kind), proxy.client() as c, self.assertRaises((ConnectionError, harness.ConnectionClosed)):

@@ -12,6 +12,7 @@ import meta_harness
 from cli_harness import AttachedTest
 from cross_slot_comparison import ComparisonTest, EventLog, multi, to_argv
 from harness import slot_of, wait_until
+from held_transactions import send
 
 FUTURE_MS = 4_000_000_000_000
 
@@ -163,15 +164,18 @@ class DuringTheCopy(AttachedTest):
     @pytest.mark.core
     @pytest.mark.long
     def test_only_the_writers_of_its_keys_wait(self):
+        """So does KEYS, which sees all of a transaction or none."""
         neighbor = next(name for i in itertools.count() if slot_of(name := "key:%d" % i) == slot_of("b"))
         writer = self.enterContext(self.proxy.client())
         with self.stalled("RENAME a b") as rename:
             writer.cmd("SADD", "b", "later")
             reads = ["SMEMBERS b", "SCARD a", ("EVAL_RO", "return redis.call('SCARD', KEYS[1])", 1, "b"), *multi("SCARD b")]
             self.assertEqual([self.c(*to_argv(read)) for read in reads], [[b"old"], self.SIZE, 1, b"OK", b"QUEUED", [1]])
-            self.assertEqual(sorted(self.c("KEYS", "*")), [b"a", b"b"])
+            self.assertEqual(self.c("DBSIZE"), 2)
+            listing = send(self.enterContext(self.proxy.client()), [("KEYS", "[ab]")])
             self.assertEqual((self.c("INCR", "{b}count"), self.c("EVAL", "return redis.call('INCR', KEYS[1])", 1, neighbor)), (1, 1))
         self.assertEqual((rename.finish(), writer.read(), self.c("SCARD", "b")), ([b"OK"], 1, self.SIZE + 1))
+        self.assertEqual(listing(), [b"b"])
 
     def test_earlier_writes_of_the_transaction_stay_invisible(self):
         with self.stalled(*multi("DEL b", "RENAME a b")):
