@@ -34,6 +34,7 @@
 #include "module/mover/slot_copies.h"
 #include "module/proxies/broadcasts.h"
 #include "module/proxies/lost_pops.h"
+#include "module/proxies/rejoin_grace.h"
 #include "module/proxies/shard_messages.h"
 #include "module/proxies/subscribers.h"
 #include "module/proxies/wait_queue.h"
@@ -93,6 +94,7 @@ static void recheck_keys(bool are_replaced) {
     kw_module_wait_queue_expire_versions(are_replaced);
     kw_group_positions_expire(are_replaced);
     kw_module_wait_queue_tick();
+    kw_rejoin_grace_tick();
 }
 
 /* Retries the failed safety steps that nothing else repeats, and clears those whose danger is over. */
@@ -139,6 +141,7 @@ static void on_role_change(rm_context *context) {
     kw_migrate_ticket_revoke_all();
     kw_subscribers_on_role_change();
     kw_lost_pops_on_role_change();
+    if (!kw_context_is_replica()) kw_rejoin_grace_on_promotion();
     kw_event_markers_publish_on(context, KW_TEXT(KW_MARKER_CHANNEL),
                                 kw_context_is_replica() ? KW_TEXT("role replica") : KW_TEXT("role primary"));
     kw_step_server_review_guard(context);

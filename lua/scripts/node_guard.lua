@@ -46,7 +46,7 @@ local redis = (function(native)
       -- Nearly all arguments differ from "{db", "<db" and "keyway:" in their third byte.
       local third = type(arg) == 'string' and byte(arg, 3)
       if (third == 98 or third == 121) and is_reserved(arg) and has_reserved_key(...) then
-        return { err = 'ERR The script uses a key name that is reserved for another database or for Keyway' }
+        return { err = 'ERR The script uses a key name that is reserved for another database or for Keyway.' }
       end
     end
     return native_pcall(...)

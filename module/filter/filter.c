@@ -36,6 +36,7 @@
 #include "module/mover/followed_keys.h"
 #include "module/proxies/broadcasts.h"
 #include "module/proxies/lost_pops.h"
+#include "module/proxies/rejoin_grace.h"
 #include "module/proxies/shard_messages.h"
 #include "module/proxies/subscribers.h"
 #include "module/proxies/wait_queue.h"
@@ -167,6 +168,7 @@ void kw_filter_on_loop(void) {
 static void apply(const struct kw_filter_effects *e) {
     if (e->is_rejected) kw_rejection_count_in(e->rejected_slots, KW_ARRAY_LEN(e->rejected_slots), e->tag_connection);
     if (e->reserves) kw_reservation_set(e->reserved_slot, ADMIN_PRIORITY, ADMIN_RESERVATION_MS);
+    if (e->sets_slot) kw_rejoin_grace_on_setslot(e->set_slot, (struct kw_text){e->action, strlen(e->action)});
     if (e->sets_slot) kw_subscribers_on_setslot(e->set_slot, (struct kw_text){e->action, strlen(e->action)}, e->peer);
     /*
      * The server's redirects are not numbered. It may have sent ASK for one command of a pipeline, and would run the
@@ -319,10 +321,11 @@ static KW_INLINE enum verdict check_family_names(struct kw_filter_request *r) {
     return PASS; /* the name and the number of arguments are unchanged */
 }
 
-/* Blocks a command that could remove an element before a client that waits in a proxy has popped it. */
+/* Blocks a command that could remove an element before a client that is not on this node has popped it. */
 static KW_INLINE enum verdict hold_trims(struct kw_filter_request *r) {
-    if (!kw_module_wait_queue_filled || r->is_blocked || r->overtakes) return PASS;
-    int slot = kw_module_wait_queue_filter(r->command, r->name);
+    if (!(kw_module_wait_queue_filled || kw_rejoin_grace_is_active) || r->is_blocked || r->overtakes) return PASS;
+    int slot = kw_module_wait_queue_filled ? kw_module_wait_queue_filter(r->command, r->name) : KW_NO_SLOT;
+    if (slot == KW_NO_SLOT && kw_rejoin_grace_is_active) slot = kw_rejoin_grace_filter(r->command, r->name);
     if (slot == KW_NO_SLOT) return PASS;
     r->is_blocked = true;
     r->slot = slot;

@@ -431,14 +431,6 @@ static bool may_remove(rm_command *command, struct kw_text name) {
     return info && info->writes && !info->is_own;
 }
 
-/* An ordinary lookup could expire the key, and the filter cannot replicate that. */
-static bool key_exists(struct kw_text key) {
-    kw_server_call_is_running = true;
-    rm_reply *reply = rm.Call(kw_context, "MEMORY", "cbcc", "USAGE", key.data, key.len, "SAMPLES", "1");
-    kw_server_call_is_running = false;
-    return kw_server_call_integer(reply, 0) > 0;
-}
-
 /*
  * Returns true if the key has elements for a client that has waited since it was empty. Later clients do not count.
  * With a backlog, there are always some on their way to the node, and a trim would wait until the backlog is gone.
@@ -449,7 +441,7 @@ static bool owes_element(struct queue *q) {
         set_filled(q, false);
         return false;
     }
-    if (!key_exists(kw_text_of(q->key))) { /* a flush has no keyspace events */
+    if (!kw_server_call_key_exists(kw_text_of(q->key))) { /* a flush has no keyspace events */
         note_empty(q);
         return false;
     }

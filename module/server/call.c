@@ -2,6 +2,7 @@
 #include "module/server/call.h"
 
 #include "module/lib/reply.h"
+#include "module/server/context.h"
 
 bool kw_server_call_is_running;
 
@@ -37,4 +38,11 @@ struct kw_text kw_server_call_recover_error(rm_context *context, struct kw_arena
     rm.FreeCallReply(reply);
     struct kw_text text = kw_server_call_copy(arena, rm.Call(context, "PING", "")), error;
     return kw_reply_read(&text, &error) && text.len ? error : KW_TEXT("-ERR the command has no reply\r\n");
+}
+
+bool kw_server_call_key_exists(struct kw_text key) {
+    kw_server_call_is_running = true;
+    rm_reply *reply = rm.Call(kw_context, "MEMORY", "cbcc", "USAGE", key.data, key.len, "SAMPLES", "1");
+    kw_server_call_is_running = false;
+    return kw_server_call_integer(reply, 0) > 0;
 }

@@ -15,3 +15,6 @@ long long kw_server_call_integer(rm_reply *reply, long long otherwise);
 bool kw_server_call_succeeded(rm_reply *reply, const char *action);
 /* Returns the error of a call whose reply is empty. */
 struct kw_text kw_server_call_recover_error(rm_context *context, struct kw_arena *arena, rm_reply *reply);
+
+/* For the filter. An ordinary lookup could expire the key, and the filter cannot replicate that. */
+bool kw_server_call_key_exists(struct kw_text key);

@@ -47,7 +47,7 @@ static struct kw_text check_call(struct kw_hop *h, const struct kw_server_comman
                         "Keyway\r\n");
     }
     if (h->is_in_database_0 && reaches_numbered_database(h, command, argv, keys))
-        return TEXT("-ERR The script uses a key name that is reserved for another database\r\n");
+        return TEXT("-ERR The script uses a key name that is reserved for another database.\r\n");
     if (rejects_block_option(command, argv)) {
         struct kw_text reason = TEXT(" command is not allowed with BLOCK option from scripts\r\n");
         return kw_arena_join(&h->step->scratch, LIST(TEXT("-ERR "), argv.items[0], reason));
