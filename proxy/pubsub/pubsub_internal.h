@@ -55,13 +55,14 @@ struct kw_pubsub_topic {
     struct kw_table_node node;
     struct kw_pubsub *pubsub;
     enum kw_topic_kind kind;
-    int slot;             /* for KW_TOPIC_SHARD, otherwise -1 */
-    bool everywhere;      /* may match keyspace notifications, so it needs every primary */
-    bool is_carrier;      /* a shard channel that carries the messages of a channel or pattern; see lane.c */
-    bool has_lock_events; /* it needs the metadata leader */
-    bool is_local;        /* the proxy generates its messages, so the loss of a node is no gap */
-    bool is_established;  /* it has been ready, and has had no gap since */
-    uint64_t ended_us;    /* when `main` ended a shard channel that has no successor yet, or 0 */
+    int slot;                /* for KW_TOPIC_SHARD, otherwise -1 */
+    bool everywhere;         /* may match keyspace notifications, so it needs every primary */
+    bool is_carrier;         /* a shard channel that carries the messages of a channel or pattern; see lane.c */
+    bool has_lock_events;    /* it needs the metadata leader */
+    bool is_local;           /* the proxy generates its messages, so the loss of a node is no gap */
+    bool is_established;     /* it has been ready, and has had no gap since */
+    uint64_t established_us; /* when it last became so */
+    uint64_t ended_us;       /* when `main` ended a shard channel that has no successor yet, or 0 */
     struct kw_pubsub_lane_range lanes; /* empty for KW_TOPIC_SHARD */
     LIST_HEAD(, kw_membership) members;
     unsigned weight;           /* members that are not companions */

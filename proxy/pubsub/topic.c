@@ -9,6 +9,7 @@
 
 #include "base/alloc.h"
 #include "cluster/slot.h"
+#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/notification.h"
 #include "proxy/pubsub/pubsub_internal.h"
@@ -309,8 +310,24 @@ bool kw_pubsub_topic_ready(const struct kw_pubsub_topic *topic) {
 
 void kw_pubsub_topic_check_ready(struct kw_pubsub_topic *topic) {
     if (!kw_pubsub_topic_ready(topic)) return;
+    if (!topic->is_established) topic->established_us = kw_worker_now_us(topic->pubsub->worker);
     topic->is_established = true;
     kw_pubsub_ready(topic);
+}
+
+/* Returns true for the notification channel of one key, which has long been on another node. */
+static bool follows_key_elsewhere(const struct kw_pubsub_topic *topic, const struct kw_node *node) {
+    static const char prefix[] = "__keyspace@0__:";
+    enum { SETTLED_US = 60 * 1000 * 1000 }; /* by then, the old node has delivered a moved key's notifications */
+    struct kw_worker *worker = topic->pubsub->worker;
+    uint64_t moved_us = worker->routes.keys_moved_us;
+    if (topic->kind != KW_TOPIC_CHANNEL || !kw_starts_with(topic->name, topic->node.len, prefix)) return false;
+    if (!topic->is_established || worker->server->moves.migration_id) return false;
+    if (moved_us >= topic->established_us && kw_worker_now_us(worker) - moved_us < SETTLED_US) return false;
+
+    const struct kw_node *owner =
+        kw_worker_owner(worker, kw_slot_of_key(topic->name + strlen(prefix), topic->node.len - strlen(prefix)));
+    return owner && owner != node && node->serves_slots;
 }
 
 void kw_pubsub_topic_confirmed(struct kw_pubsub_topic *topic, const struct kw_pubsub_feed *feed, uint64_t serial,
@@ -320,7 +337,8 @@ void kw_pubsub_topic_confirmed(struct kw_pubsub_topic *topic, const struct kw_pu
     bool is_subscription = source->serial == serial, is_check = source->check == serial;
     source->confirmed = serial;
     source->active |= is_subscription;
-    if (is_subscription && topic->everywhere && topic->is_established && !kw_pubsub_feed_stands_by(feed))
+    if (is_subscription && topic->everywhere && topic->is_established && !kw_pubsub_feed_stands_by(feed) &&
+        !follows_key_elsewhere(topic, kw_pubsub_feed_node(feed)))
         kw_pubsub_gap_close_topic(topic, "a node has served keys before the proxy subscribed to its notifications");
     if (is_check) {
         if (has_missed) kw_pubsub_gap_close_topic(topic, "a node has accepted messages before the proxy resubscribed");
@@ -351,6 +369,7 @@ void kw_pubsub_topic_source_lost(struct kw_pubsub_topic *topic, const struct kw_
     if (!source) return;
     bool had_messages = kw_pubsub_topic_delivers_from(topic, feed) && !topic->is_local;
     bool had_notifications = topic->everywhere && source->active &&
+                             !follows_key_elsewhere(topic, kw_pubsub_feed_node(feed)) &&
                              (kw_pubsub_feed_node(feed)->serves_slots || !kw_pubsub_feed_stands_by(feed));
     if (had_messages || had_notifications) kw_pubsub_gap_close_topic(topic, "the connection to a node was lost");
     if (feed == topic->main) topic->ended_us = 0;

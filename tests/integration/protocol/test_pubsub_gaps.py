@@ -120,6 +120,17 @@ class LostConnections(Base):
     def kill_feeds(self, shard):
         self.assertGreater(self.cluster.primary_of(shard)("CLIENT", "KILL", "TYPE", "pubsub"), 0)
 
+    def test_the_subscriber_of_one_key_depends_only_on_its_shard(self):
+        self.enable_notifications()
+        keys = [self.cluster.key(shard, self.name) for shard in range(2)]
+        spared, closed = (self.subscribe("SUBSCRIBE", "__keyspace@0__:" + key) for key in keys)
+        self.kill_feeds(1)
+        self.assert_closed(closed)
+        again = self.subscribe("SUBSCRIBE", "__keyspace@0__:" + keys[1])
+        for subscriber, key in zip((spared, again), keys):
+            self.c.ok("SET", key, 1)
+            self.assertEqual(subscriber.read(20)[-1], b"set")
+
     def test_only_the_subscribers_of_that_node_are_closed(self):
         near, far = self.cluster.key(0, self.name), self.cluster.key(1, self.name)
         closed = [self.subscribe(*words) for words in (("SUBSCRIBE", self.name), ("PSUBSCRIBE", "test*"), ("SSUBSCRIBE", near),
