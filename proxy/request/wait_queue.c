@@ -13,6 +13,7 @@
  * order.
  *
  * A ticket also joins the queue of each key, where it wants no elements. That makes the module hold back trims.
+ * It stays there after its turn, because the command may yet meet a lock and have to be sent again.
  */
 #include "proxy/request/wait_queue.h"
 
@@ -53,6 +54,7 @@ struct kw_waiter {
     unsigned lookups; /* of `$`, in flight */
     bool is_blocked;  /* its TAGGED command has been seen to block, so the node keeps its position */
     bool has_joined;  /* queue->link holds its ticket */
+    bool holds_trims; /* likewise in the queues of its keys */
     uint64_t ticket;
     uint64_t sent_us, turn_us; /* when it was last sent, and when it then got its turn, or 0 */
     uint64_t overdue_us;       /* when it was first seen without a reply for KW_BLOCKED_US, or 0 */
@@ -92,8 +94,8 @@ static void on_link_lost(struct kw_link *link) {
     struct queue *queue = link->owner_ref;
     struct kw_waiter *waiter;
     queue->link = NULL;
-    TAILQ_FOREACH(waiter, &queue->admitted, entry) waiter->has_joined = false;
-    TAILQ_FOREACH(waiter, &queue->asleep, entry) waiter->has_joined = false;
+    TAILQ_FOREACH(waiter, &queue->admitted, entry) waiter->has_joined = waiter->holds_trims = false;
+    TAILQ_FOREACH(waiter, &queue->asleep, entry) waiter->has_joined = waiter->holds_trims = false;
 }
 
 static const struct kw_link_owner link_owner = {.lost = on_link_lost, .is_shared = true};
@@ -118,17 +120,28 @@ static int send_ticket(struct kw_link *link, uint64_t ticket, bool joins, int wa
     return kw_internal_request_send(link, &handler, "KW.QUEUE JOIN %" PRIu64 " %d %.*s", ticket, wanted, KW_ARG(name));
 }
 
-static void set_joined(struct kw_waiter *waiter, bool joins) {
+static void set_in_line(struct kw_waiter *waiter, bool joins) {
     struct queue *queue = waiter->queue;
-    struct kw_link *link = queue->link;
-    struct kw_arg name = {queue->name, sizeof(queue->name)};
-    if (!link) return;
+    if (!queue->link || (!joins && !waiter->has_joined)) return;
     waiter->has_joined = joins;
-    int error = send_ticket(link, waiter->ticket, joins, 1, name);
+    if (send_ticket(queue->link, waiter->ticket, joins, 1, (struct kw_arg){queue->name, sizeof(queue->name)}))
+        kw_link_close(queue->link, "out of memory");
+}
+
+static void set_holds_trims(struct kw_waiter *waiter, bool joins) {
+    struct queue *queue = waiter->queue;
+    int error = 0;
+    if (!queue->link || (!joins && !waiter->holds_trims)) return;
+    waiter->holds_trims = joins;
     struct kw_resp_reader keys = kw_resp_reader_over(queue->keys.data, queue->keys.len);
     for (size_t i = 0; i < queue->key_count && !error; i++)
-        error = send_ticket(link, waiter->ticket, joins, 0, kw_resp_take_string(&keys));
-    if (error) kw_link_close(link, "out of memory");
+        error = send_ticket(queue->link, waiter->ticket, joins, 0, kw_resp_take_string(&keys));
+    if (error) kw_link_close(queue->link, "out of memory");
+}
+
+static void set_joined(struct kw_waiter *waiter, bool joins) {
+    set_in_line(waiter, joins);
+    set_holds_trims(waiter, joins);
 }
 
 /* Joins for the sleepers from `first` on, or for all of them on a new link. Without a link, only the local order holds.
@@ -305,7 +318,7 @@ void kw_wait_queue_leave(struct kw_pipeline *pipeline, const struct kw_request *
     struct queue *queue = waiter->queue;
     pipeline->waiter = NULL;
     waiter->req = NULL;
-    if (waiter->has_joined) set_joined(waiter, false);
+    if (queue) set_joined(waiter, false);
     if (queue && waiter->state == ASLEEP) {
         TAILQ_REMOVE(&queue->asleep, waiter, entry);
     } else if (queue) {
@@ -327,7 +340,7 @@ void kw_wait_queue_leave(struct kw_pipeline *pipeline, const struct kw_request *
 
 static void pass(struct kw_waiter *waiter) {
     waiter->state = PASSED;
-    if (waiter->has_joined) set_joined(waiter, false); /* its JOIN may have arrived after its turn */
+    set_in_line(waiter, false); /* its JOIN may have arrived after its turn */
 }
 
 static void on_turn(struct kw_link *link, struct kw_request *turn KW_UNUSED, const char *text, size_t len) {
@@ -457,7 +470,7 @@ static void tick_admitted(struct queue *queue, struct kw_waiter *waiter) {
     if (has_blocked && queue->blocked_us < queue->checked_us) queue->blocked_us = queue->checked_us;
     if (has_blocked && waiter->state == TAGGED && queue->admitted_count > ADMITTED_MIN) {
         waiter->is_blocked = true;
-        if (waiter->has_joined) set_joined(waiter, false); /* later clients need not wait until it is served */
+        set_joined(waiter, false); /* later clients need not wait until it is served */
     }
     bool awaits_turn = kw_wait_queue_awaits_turn(req->attempt.link);
     if (awaits_turn && req->blocking.place) kw_blocking_order_leave(req);
