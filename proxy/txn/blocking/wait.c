@@ -456,6 +456,7 @@ static void pop(struct wait *wait) {
     if (wait->client->pipeline) wait->client->pipeline->blocked = false;
     wait->state = POPPING;
     wait->stalled_us = 0;
+    kw_txn_affinity_note_pop(wait->scheduler, wait->sources[wait->chosen].key->slot);
     kw_txn_job_start(wait->scheduler->worker, &job);
 }
 

@@ -3,7 +3,9 @@
  * (meta/migration/affinity.h).
  *
  * A transaction's anchor is the lowest of its most frequently used slots, so that scripts whose keys overlap agree on
- * it. Each other slot remembers one anchor and the time that transactions with it have taken. Transactions with other
+ * it. Among those, a slot from which blocked clients pop comes first.
+ *
+ * Each other slot remembers one anchor and the time that transactions with it have taken. Transactions with other
  * anchors reduce that time faster (a weighted Boyer-Moore majority vote), so a slot whose partners keep changing never
  * qualifies. Counting time instead of transactions makes a pair that is slow because of network latency qualify as soon
  * as one that is merely frequent. A transaction also gets a part of the time since the worker's previous one, so a
@@ -12,7 +14,9 @@
  */
 #include "proxy/txn/placement/affinity.h"
 
+#include <limits.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/alloc.h"
 #include "base/family_patterns.h"
@@ -34,6 +38,7 @@ struct kw_txn_affinity {
     struct kw_txn_partner {
         uint16_t anchor;
         bool has_queue; /* a key of one that the leader may learn */
+        bool has_pops;  /* of blocked clients, in this round */
         uint32_t cost_us;
         uint32_t uses, last_use; /* transactions in this round, and the value of `recorded` at the last one */
     } partners[KW_SLOT_COUNT];
@@ -82,6 +87,19 @@ static uint32_t cost_of(struct kw_txn_scheduler *scheduler, bool distributed, ui
     return (uint32_t)cost_us;
 }
 
+void kw_txn_affinity_note_pop(struct kw_txn_scheduler *scheduler, unsigned slot) {
+    KW_ASSERT(slot < KW_SLOT_COUNT);
+    scheduler->affinity->partners[slot].has_pops = true;
+}
+
+/*
+ * The lowest rank wins. Blocked clients lose their tickets when their list migrates, and a trim can remove their
+ * elements before they have joined the queue on the new node. So the destination of a BLMOVE follows its source.
+ */
+static unsigned rank_as_anchor(const struct kw_txn_scheduler *scheduler, unsigned slot) {
+    return scheduler->affinity->partners[slot].has_pops ? slot : KW_SLOT_COUNT + slot;
+}
+
 /* Counts a use of each declared key's slot. Returns false, and chooses no anchor, unless there are several slots. */
 static bool choose_anchor(struct kw_txn_scheduler *scheduler, const struct kw_txn_program *program, uint16_t *anchor) {
     uint32_t max_uses = 0;
@@ -96,12 +114,13 @@ static bool choose_anchor(struct kw_txn_scheduler *scheduler, const struct kw_tx
     }
     if (slot_count < 2) return false;
 
-    *anchor = UINT16_MAX;
+    unsigned best_rank = UINT_MAX;
     for (size_t i = 0; i < program->key_count; i++) {
         const struct kw_txn_key *key = program->keys[i];
         bool is_frequent = scheduler->affinity->partners[key->slot].uses >= max_uses - max_uses / 8;
-        if (key->declared && is_frequent && key->slot < *anchor) *anchor = key->slot;
+        if (key->declared && is_frequent) best_rank = MIN(best_rank, rank_as_anchor(scheduler, key->slot));
     }
+    *anchor = (uint16_t)(best_rank % KW_SLOT_COUNT);
     return true;
 }
 

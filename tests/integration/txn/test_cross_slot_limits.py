@@ -214,6 +214,29 @@ class Colocation(ComparisonTest):
             leader.config_set("move-together-for", 0)
         wait_until(lambda: len(owners()) == 3 and self.meta.leader().keyway("OPS") == [], 30, "the slots to move back")
 
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_the_destination_of_a_blocking_move_follows_its_source(self):
+        """If the source migrated, trims would not wait for its blocked clients until they have joined its queue again."""
+        destination, source = "{b}processing", "{a}jobs"
+        self.assertLess(slot_of(destination), slot_of(source))
+
+        def owner(key):
+            return next(r[2][1] for r in self.cluster.nodes[0]("CLUSTER", "SLOTS") if r[0] <= slot_of(key) <= r[1])
+
+        def are_colocated():
+            self.assertNoErrors(self.c.pipeline([("LPUSH", source, "job"), ("BRPOPLPUSH", source, destination, 0)] * 20 + [("DEL", destination)]))
+            return owner(source) == owner(destination) and self.meta.leader().keyway("OPS") == []
+
+        home = owner(source)
+        with self.meta.leader().client() as leader:
+            leader.config_set("move-together-for", 600)
+            wait_until(are_colocated, 90, "both slots to be on one shard")
+            shared = owner(source)
+            leader.config_set("move-together-for", 0)
+        wait_until(lambda: owner(source) != owner(destination) and self.meta.leader().keyway("OPS") == [], 30, "the slot to move back")
+        self.assertEqual(shared, home)
+
 
 class WithoutMetadataService(LimitsTest):
     ATTACHED = False
