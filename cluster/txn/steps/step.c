@@ -167,7 +167,9 @@ static void add_waiter_check(const struct kw_txn *txn, struct kw_txn_step *step,
                              const struct kw_txn_key *key) {
     if (txn->options.serves_waiter || txn->has_old_module) return;
     uint32_t safe_length = txn->options.is_merged ? kw_queue_use_safe_length(key->queue_use) : 0;
-    if (safe_length == 0 && !(key->queue_use.effects & KW_QUEUE_REMOVES)) return;
+    /* An earlier attempt has found an undeclared key, but not what the script does to it. */
+    bool may_remove = key->declared ? key->queue_use.effects & KW_QUEUE_REMOVES : txn->program.script_writes;
+    if (safe_length == 0 && !may_remove) return;
     kw_str_resp_bulk(&header->queues, key->name.data, key->name.len);
     kw_str_resp_count(&header->queues, safe_length);
     header->queue_count++;

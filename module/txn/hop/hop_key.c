@@ -63,6 +63,11 @@ static bool is_served(struct kw_step *s, struct kw_text name) {
     return kw_step_is_local(s, kw_key_slot(name)) && !s->server->features.is_blocked(name, true);
 }
 
+bool kw_hop_key_is_owed(struct kw_hop *h, const struct kw_hop_key *key) {
+    /* The declared keys were checked before the first hop. A script that cannot be suspended would fail instead. */
+    return !key->is_declared && kw_hop_can_continue_later(h) && kw_lock_admission_is_owed(h->step, key->name);
+}
+
 bool kw_hop_key_acquire(struct kw_hop *h, struct kw_hop_key *key) {
     struct kw_step *s = h->step;
     if (key->state != KW_KEY_UNTRIED) return key->state == KW_KEY_AVAILABLE;
@@ -70,7 +75,7 @@ bool kw_hop_key_acquire(struct kw_hop *h, struct kw_hop_key *key) {
     key->state = KW_KEY_UNAVAILABLE;
     /* The coordinator validates only the keys that it watches, so it would miss a change of any other. */
     if (h->kind == KW_HOP_WATCHED && !key->is_watched) return false;
-    if (!is_served(s, key->name)) return false;
+    if (!is_served(s, key->name) || kw_hop_key_is_owed(h, key)) return false;
     struct kw_step_lock held = kw_step_lock_find(s, key->name);
     if (!kw_step_lock_is_free(held)) {
         if (!kw_step_lock_is_own(s, held)) return false;

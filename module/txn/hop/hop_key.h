@@ -31,6 +31,8 @@ void kw_hop_key_declare(struct kw_hop *h, struct kw_text_list names);
 /* Declares some of the keys of the current and the following commands, and returns them in `scratch`. */
 struct kw_text_list kw_hop_key_declare_upcoming(struct kw_hop *h);
 
+/* Returns true if the script must not use the key until a blocked client has popped from it. */
+bool kw_hop_key_is_owed(struct kw_hop *h, const struct kw_hop_key *key);
 /* Returns true if this hop can use the key. It is then locked when the hop leaves locks behind. */
 bool kw_hop_key_acquire(struct kw_hop *h, struct kw_hop_key *key);
 /* Like kw_hop_key_acquire(), but needs little or no memory once the hop knows many keys. */

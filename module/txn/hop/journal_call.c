@@ -111,6 +111,10 @@ static struct kw_text handle_unavailable(struct kw_hop *h, const struct kw_journ
         kw_hop_refuse(h, "PAUSED"); /* the coordinator would keep this name, which is about to change */
         return KW_SUSPENDED;
     }
+    if (is_uncommitted(h) && kw_hop_key_is_owed(h, key)) {
+        kw_hop_refuse(h, "PAUSED"); /* it can wait without holding locks that the blocked client may need */
+        return KW_SUSPENDED;
+    }
     if (can_defer_push(h, call, key)) return defer_push(h, call, key);
     if (key == h->deadlocked) {
         struct kw_text reason =

@@ -70,6 +70,11 @@ static bool owes_element(struct kw_step *s, struct kw_text key) {
     return s->server->features.owes_element(key) && !kw_step_lock_is_own(s, kw_step_lock_find(s, key));
 }
 
+bool kw_lock_admission_is_owed(struct kw_step *s, struct kw_text key) {
+    if (!s->server->features.owes_element(key) || !kw_step_is_local(s, kw_key_slot(key))) return false;
+    return kw_step_lock_is_free(kw_step_lock_find(s, key));
+}
+
 /* Once a key is locked, no further client can block on it. */
 static bool check_waiters(struct kw_step *s) {
     for (size_t i = 0; i + 1 < s->queues.count; i += 2) {

@@ -9,6 +9,11 @@ const char *kw_lock_admission_enter(struct kw_step *s);
 bool kw_lock_admission_check_keys(struct kw_step *s);
 /* Checks that `held`, the key's lock, is free or the transaction's own. */
 bool kw_lock_admission_check_owner(struct kw_step *s, struct kw_text key, struct kw_step_lock held);
+/*
+ * Returns true if the key is local and free, and a client that waits in a proxy is about to pop from it. A script that
+ * has not declared the key might trim it, so it waits as if that client held a lock.
+ */
+bool kw_lock_admission_is_owed(struct kw_step *s, struct kw_text key);
 /* Returns true if a flush keeps the step, whose transaction has not committed, from locking its keys. */
 bool kw_lock_admission_flush_blocks_locks(struct kw_step *s);
 /* Returns true if a flush keeps it from committing or writing. Without a client's key in `keys`, any flush does. */

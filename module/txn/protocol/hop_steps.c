@@ -220,6 +220,7 @@ static bool open_later(struct kw_hop *h, struct kw_text nonce, struct kw_text de
 
     h->entry = kw_hop_key_get(h, s->flags.at_home ? record : s->keys.items[0]);
     if (s->server->features.is_blocked(h->entry->name, true)) return kw_step_refuse(s, "PAUSED");
+    if (s->flags.takes_lock && kw_lock_admission_is_owed(s, h->entry->name)) return kw_step_refuse(s, "PAUSED");
     if (!claim_entry(h, nonce)) return kw_step_refuse(s, "GONE");
     if (s->flags.deadlocked) h->deadlocked = kw_hop_key_get(h, deadlocked_key);
     h->has_written = s->flags.has_written;

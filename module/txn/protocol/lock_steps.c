@@ -44,6 +44,10 @@ void kw_lock_steps_acquire(struct kw_step *s) {
     struct kw_text nonce = kw_step_take(s);
     if (!kw_step_check_request(s, s->keys.count == 1)) return;
     struct kw_text key = s->keys.items[0];
+    if (kw_lock_admission_is_owed(s, key)) {
+        kw_step_refuse(s, "PAUSED"); /* without a reservation, which could keep the blocked client from popping */
+        return;
+    }
     if (!kw_step_check_not_paused(s, kw_lock_admission_enter(s))) return;
     if (!kw_step_check_local(s, kw_key_slot(key))) return;
     if (s->flags.leaves_tombstone) kw_step_record_leave_tombstone(s, kw_key_slot(key), TEXT("GONE"));

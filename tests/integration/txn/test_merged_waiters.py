@@ -218,6 +218,19 @@ class MergedWaiters(FaultTest):
         script = CAPPED_BY_POP.replace("KEYS[1]", "string.sub(KEYS[1], 1, -2)")
         self.burst(lambda commands, counter, queue, job: [("EVAL", script, 1, queue + "x", job)], None, POP)
 
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_script_that_does_not_declare_the_list(self):
+        script = "redis.call('LPUSH', ARGV[1], ARGV[2]) redis.call('LTRIM', ARGV[1], 0, 2) -- "
+        forms = {"no keys": lambda commands, counter, queue, job: [("EVAL", script + queue, 0, queue, job)],
+                 "unused key": lambda commands, counter, queue, job: [("EVAL", script + queue, 1, counter, queue, job)],
+                 "after a write": lambda commands, counter, queue, job: [("EVAL", "redis.call('INCR', KEYS[1]) " + script + queue, 1, counter, queue, job)]}
+        for (name, form), shard, wait in itertools.product(forms.items(), (HOME, PARTICIPANT), (*self.waits(), self.move())):
+            with self.subTest(form=name, shard=shard, wait=wait):
+                counter = self.key(shard)
+                self.burst(form, None, wait, counter, count=2 * ADMITTED)
+                self.assertEqual(self.c("GET", counter), b"%d" % (2 * ADMITTED) if name == "after a write" else None)
+
     def test_cross_slot_requests_wait_for_a_ticket(self):
         for form in (as_multi, as_script):
             with self.subTest(form=form.__name__):
@@ -232,12 +245,26 @@ class MergedWaiters(FaultTest):
                 self.assertEqual(node("BRPOP", queue, 0.01), [queue.encode(), b"job"])
                 self.assertNoErrors([c.read() for _ in commands])
 
-    def step_calls(self):
-        return sum(map(int, re.findall(r"cmdstat_kw.(?:step|hop):calls=(\d+)", str(self.home("INFO", "commandstats")), re.IGNORECASE)))
+    @pytest.mark.core
+    def test_script_that_does_not_declare_the_list_waits_for_a_ticket(self):
+        for start, keys in (("", []), ("", [self.key(HOME)]), ("redis.call('GET', KEYS[1])", [self.key(HOME)]),
+                            ("redis.call('INCR', KEYS[1])", [self.key(HOME)]), ("redis.call('INCR', KEYS[1])", [self.key(PARTICIPANT)])):
+            with self.subTest(start=start, keys=keys):
+                queue, c = self.key(PARTICIPANT), self.client()
+                node = self.hold_ticket(queue, self.participant)
+                self.c("RPUSH", queue, "job")
+                refusals = self.step_calls(node)
+                c.cmd("EVAL", "%s return redis.call('RPOP', ARGV[1]) -- %s" % (start, queue), len(keys), *keys, queue)
+                wait_until(lambda: self.step_calls(node) > refusals + 8 or not node("EXISTS", queue), what="several attempts")
+                self.assertEqual(node("BRPOP", queue, 0.01), [queue.encode(), b"job"])
+                self.assertIsNone(c.read())
 
-    def hold_ticket(self, queue):
+    def step_calls(self, node=None):
+        return sum(map(int, re.findall(r"cmdstat_kw.(?:step|hop):calls=(\d+)", str((node or self.home)("INFO", "commandstats")), re.IGNORECASE)))
+
+    def hold_ticket(self, queue, owner=None):
         """Returns a connection to the node that stands for a proxy whose client never pops."""
-        node = self.home.client()
+        node = (owner or self.home).client()
         self.addCleanup(node.close)
         node.ok("KW.QUEUE", "JOIN", 1, 0, queue)
         return node
