@@ -27,6 +27,7 @@
 #include "module/migration/migrate_ticket.h"
 #include "module/mover/slot_copies.h"
 #include "module/proxies/lost_pops.h"
+#include "module/proxies/rejoin_grace.h"
 #include "module/proxies/seals.h"
 #include "module/proxies/subscribers.h"
 #include "module/proxies/wait_queue.h"
@@ -91,7 +92,7 @@ static int reserve_command(rm_context *context, rm_string **argv, int argc) {
      * The request may be a trim that waits for a blocked client. If that client's BLMOVE needs a lock, the reservation
      * would make it wait for the trim in turn, until the module gives up on it and the trim removes its element.
      */
-    if (!is_node && kw_module_wait_queue_slot_owes_element(slot)) ttl_ms = 0;
+    if (!is_node && (kw_rejoin_grace_holds_trim(slot) || kw_module_wait_queue_slot_owes_element(slot))) ttl_ms = 0;
     kw_reservation_set(slot, since_ms, ttl_ms);
     return rm.ReplyWithSimpleString(context, "OK");
 }

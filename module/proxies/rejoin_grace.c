@@ -16,12 +16,14 @@ enum {
     MIGRATION_US = 2 * 1000 * 1000, /* the source takes a second to redirect all blocked clients */
     IMPORT_US = 60 * 1000 * 1000,   /* in case the end of an import is never announced */
     KEY_HOLD_US = 2 * 1000 * 1000,  /* the longest that the trims of one key wait */
+    RETRY_US = 100 * 1000,          /* within which a proxy sends a rejected trim again */
     BUCKETS = 4096,
 };
 
 bool kw_rejoin_grace_is_active;
 
 static uint64_t node_until_us, slot_until_us[KW_SLOT_COUNT], any_until_us;
+static uint64_t held_until_us[KW_SLOT_COUNT]; /* until when a rejected trim counts as waiting */
 static struct {
     uint32_t hash;
     uint64_t missing_us;
@@ -48,6 +50,10 @@ void kw_rejoin_grace_tick(void) {
     kw_rejoin_grace_is_active = kw_server_clock_us() < any_until_us;
 }
 
+bool kw_rejoin_grace_holds_trim(int slot) {
+    return kw_rejoin_grace_is_active && kw_server_clock_us() < held_until_us[slot];
+}
+
 static bool is_push(struct kw_text name) {
     return kw_text_is(name, "lpush") || kw_text_is(name, "rpush") || kw_text_is(name, "zadd");
 }
@@ -70,7 +76,9 @@ int kw_rejoin_grace_filter(rm_command *command, struct kw_text name) {
     size_t at = hash % BUCKETS;
     if (is_trim(name)) {
         bool is_new = created[at].hash == hash && now_us - created[at].missing_us < KEY_HOLD_US;
-        return is_new && kw_server_call_key_exists(key) ? slot : KW_NO_SLOT;
+        if (!is_new || !kw_server_call_key_exists(key)) return KW_NO_SLOT;
+        held_until_us[slot] = now_us + RETRY_US;
+        return slot;
     }
     if (!kw_server_call_key_exists(key)) {
         created[at].hash = hash;

@@ -22,3 +22,5 @@ void kw_rejoin_grace_tick(void);
 
 /* Takes every command while the grace period is active. Returns the slot of a trim that must wait, or KW_NO_SLOT. */
 int kw_rejoin_grace_filter(rm_command *command, struct kw_text name);
+/* Returns true if a trim in the slot has just been rejected, and is probably still waiting. */
+bool kw_rejoin_grace_holds_trim(int slot);

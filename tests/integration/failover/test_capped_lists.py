@@ -1,5 +1,7 @@
 """A capped list drops no job while its blocked workers follow the slot. See module/proxies/rejoin_grace.h."""
 
+import re
+
 import pytest
 
 import harness
@@ -45,6 +47,24 @@ class CappedLists(harness.ProxyTest):
             wait_until(lambda: self.meta.leader()("KEYWAY", "FAILOVER", primary.id) == b"OK", 30, "the failover")
 
         self.assertDeliversAll(self.cluster.key(0, "jobs"), primary, lambda: replica("ROLE")[0] == b"master", fail_over)
+
+    @pytest.mark.core
+    @pytest.mark.long
+    def test_trim_that_waits_does_not_block_a_move(self):
+        key, processing = self.cluster.key(1, "capped", 2), self.cluster.key(0, "processing", 2)
+        node, producer, worker = self.cluster.primary_of(1), self.client(), self.client()
+        self.meta.wait_in_sync()
+        node("CLUSTER", "SETSLOT", slot_of(key), "NODE", node.id)  # as at the end of a migration
+        producer("LPUSH", key, "job")
+        producer.cmd("LTRIM", key, 1, 0)
+        reservations = self.count_reservations(node)
+        wait_until(lambda: self.count_reservations(node) > reservations + 1, what="several attempts of the trim")
+        self.assertEqual(worker("BLMOVE", key, processing, "RIGHT", "LEFT", 3), b"job")
+        self.assertNoErrors([producer.read()])
+
+    @staticmethod
+    def count_reservations(node):
+        return int(re.search(r"cmdstat_kw.reserve:calls=(\d+)|$", str(node("INFO", "commandstats")), re.IGNORECASE).group(1) or 0)
 
     @pytest.mark.core
     @pytest.mark.long
