@@ -22,8 +22,3 @@ enum kw_peek_result {
     KW_PEEK_UNKNOWN = -4, /* only a real read can tell, which may get an error or a redirect */
     KW_PEEK_REFRESH = -5, /* it is idle, but a read must create the consumer or reset its idle time */
 };
-
-/* The reply to a read of streams in several slots with an option that Keyway does not know. */
-#define KW_STREAM_OPTION_ERROR                                                                                         \
-    "ERR syntax error, or an option that Keyway cannot apply to streams in several slots. Give the keys a common "     \
-    "hash tag."

@@ -10,7 +10,6 @@
 #include "base/dialect.h"
 #include "base/error.h"
 #include "cluster/slot.h"
-#include "cluster/stream_peek.h"
 
 enum { NAME_SHOWN_BYTES = 128 };
 
@@ -121,7 +120,7 @@ static bool has_only_stream_options(const struct kw_arg *argv, size_t streams_at
 static void plan_cross_slot(struct kw_planner *planner, const struct kw_command *cmd, const struct kw_arg *argv,
                             size_t argc, struct kw_plan *plan) {
     if (cmd->extractor == KW_EXTRACT_XREAD && !has_only_stream_options(argv, planner->keys.pos[0] - 1)) {
-        kw_str_resp_error(error_of(planner, plan), KW_STREAM_OPTION_ERROR);
+        kw_str_resp_error(error_of(planner, plan), "ERR syntax error");
     } else if (plan->serve != KW_SERVE_SPLIT_GET && plan->serve != KW_SERVE_SPLIT_SET &&
                plan->serve != KW_SERVE_SPLIT_SUM) {
         kw_str_resp_error(error_of(planner, plan), "CROSSSLOT Keys in request don't hash to the same slot");

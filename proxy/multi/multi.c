@@ -129,8 +129,9 @@ static bool slot_of(const struct kw_call *call, int *slot, struct kw_str *error)
     case KW_PLAN_ERROR:
         if (plan.cross_slot && kw_reserved_keys_reject_unplanned(session, cmd, call->argv, call->argc, error))
             return false;
-        /* An MSET that lacks its last value is reported at EXEC. */
-        if (plan.cross_slot || plan.serve == KW_SERVE_SPLIT_SET) return try_cross_slot(session, cmd, error);
+        /* An MSET that lacks its last value is reported at EXEC, and so is an unknown option of a stream read. */
+        if (plan.cross_slot || plan.serve == KW_SERVE_SPLIT_SET || cmd->extractor == KW_EXTRACT_XREAD)
+            return try_cross_slot(session, cmd, error);
         kw_reply_names_clean(session->pipeline.ns, plan.error, error);
         return false;
     case KW_PLAN_SPLIT: return try_cross_slot(session, cmd, error);

@@ -7,7 +7,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "cluster/stream_peek.h"
 #include "module/txn/emulator/emulator.h"
 #include "module/txn/emulator/workspace.h"
 
@@ -274,8 +273,7 @@ static struct kw_text parse_stream_read(struct kw_emulator *e, struct stream_rea
         next = at + option_length(word);
         if (next > end) next = end;
         bool is_option = at + 1 < end; /* the last word is STREAMS */
-        if (is_option && e->key_count > 1 && !applies_to_each_stream(word))
-            return TEXT("-" KW_STREAM_OPTION_ERROR "\r\n");
+        if (is_option && e->key_count > 1 && !applies_to_each_stream(word)) return KW_SYNTAX_ERROR;
         if (kw_text_is(word, "group")) read->group = value;
         if (!kw_text_is(word, "block"))
             kw_builder_append(&options, e->argv.items + at, (next - at) * sizeof(word));

@@ -302,7 +302,7 @@ class Log(Base):
         wait_until(lambda: '"subject":"clients"' in proxy.log())
         lines = [json.loads(line) for line in proxy.log().splitlines() if line]
         self.assertEqual({(line["program"], line["pid"]) for line in lines}, {("keyway-proxy", proxy.pid)})
-        self.assertEqual([line["level"] for line in lines if '"such"?folder/\ufffd' in line["message"]], ["warning"])
+        self.assertEqual([line["level"] for line in lines if r'"such"\x0afolder/\xff' in line["message"]], ["warning"])
 
     def test_structured_journal_logging_with_text_fallback(self):
         directory = harness.temp_dir("journal")

@@ -288,7 +288,7 @@ class UnknownOptions(ComparisonTest):
         for head in READS:
             for keys in (MANY[:2], MANY):
                 command = read((*head, "MAXCOUNT", 1), keys)
-                self.assertIn("cannot apply to streams in several slots", str(client(*command)))
+                self.assertIn("syntax error", str(client(*command)))
         command = read(("XREAD", "MAXCOUNT", 1), MANY[:2])
-        self.assertIn("several slots", str(client.pipeline([("MULTI",), command, ("EXEC",)])))
-        self.assertIn("several slots", str(client("EVAL", "return redis.call(unpack(ARGV))", 2, *MANY[:2], *command)))
+        self.assertIn("syntax error", str(client.pipeline([("MULTI",), command, ("EXEC",)])))
+        self.assertIn("syntax error", str(client("EVAL", "return redis.call(unpack(ARGV))", 2, *MANY[:2], *command)))
