@@ -126,7 +126,7 @@ static void restore(const struct kw_call *call) {
         return;
     } else {
         struct kw_broadcast_options options = {.merge = kw_fan_out_merge_for(call->cmd, KW_SERVE_SHARDS)};
-        kw_resp_command_start(&frame, call->argc - 3, "FUNCTION RESTORE %.*s", KW_ARG(payload));
+        kw_resp_command_start(&frame, call->argc - 3, "FUNCTION %.*s %.*s", KW_ARG(call->argv[1]), KW_ARG(payload));
         kw_resp_command_append_args(&frame, call->argv + 3, call->argc - 3);
         kw_fan_out_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &options);
     }
