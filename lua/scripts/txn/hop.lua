@@ -67,9 +67,9 @@ local function copy_arguments(first, last)
 end
 
 if ARGV[3] and not KEYS[1] then
-  ARGV[1] = ARGV[1] .. table.concat(ARGV, '', 3)
+  ARGV[1] = ARGV[1] .. table.concat(ARGV, '', 3) -- luacheck: ignore 122
   for i = #ARGV, 3, -1 do
-    ARGV[i] = nil
+    ARGV[i] = nil -- luacheck: ignore 122
   end
 end
 local results = { false }

@@ -147,7 +147,8 @@ static void cluster_links(int nth, struct kw_str *reply) {
     for (int i = 0; i < 2 * (int)sim.nodes_count; i++) {
         int peer = i / 2;
         if (!(i % 2 ? bus_is_open(nth, peer) : bus_is_open(peer, nth))) continue;
-        kw_str_printf(&links, "*4\r\n+direction\r\n+%s\r\n+node\r\n+%s\r\n", i % 2 ? "to" : "from", sim.nodes[peer].id);
+        kw_str_printf(&links, "*6\r\n+direction\r\n+%s\r\n+node\r\n+%s\r\n+create-time\r\n:0\r\n",
+                      i % 2 ? "to" : "from", sim.nodes[peer].id);
         count++;
     }
     kw_str_resp_array(reply, count);
