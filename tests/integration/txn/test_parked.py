@@ -135,7 +135,8 @@ class WithReplicas(ParkedTest):
         name = self.wait_parked()
         self.assertEqual([shard["keys"] for shard in self.transactions()[0]["shards"]], [[self.a], [self.b]])
         self.assertSuccess(self.cli("transactions"), "keyway-cli transactions retry " + name)
-        self.assertError(blocked_reply(), "INDOUBT")  # it may have moved an element on the node that was lost
+        # It gets PARKED if the replica has proven, before it died too, that nothing was popped.
+        self.assertIn(blocked_reply().code, ("INDOUBT", "PARKED"))
 
         free = [self.cluster.key(shard, "free") for shard in range(2)]  # in the same slots
         self.assertEqual(self.c.pipeline(multi(("INCR", free[0]), ("INCR", free[1])))[-1], [1, 1])
