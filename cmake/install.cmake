@@ -50,7 +50,7 @@ function(kw_install_service name config)
   kw_install_program(${name} 8)
   kw_install_relocated(${name} ${KEYWAY_PACKAGE_FILES}/${name}.service ${unit_dir})
   kw_install_relocated(${name} ${KEYWAY_PACKAGE_FILES}/${config} CONFIG_DIR KEEP_EXISTING)
-  install(DIRECTORY ${KEYWAY_PACKAGE_FILES}/monitoring/ DESTINATION ${CMAKE_INSTALL_DATADIR}/${name} COMPONENT ${name})
+  install(DIRECTORY ${PROJECT_SOURCE_DIR}/deploy/monitoring/ DESTINATION ${CMAKE_INSTALL_DATADIR}/${name} COMPONENT ${name})
   # The packages create the user in a script instead.
   if(NOT KEYWAY_PORTABLE)
     install(FILES ${KEYWAY_PACKAGE_FILES}/sysusers.conf DESTINATION lib/sysusers.d RENAME keyway.conf COMPONENT ${name})

@@ -24,7 +24,7 @@ Run it on Debian 12 on x86-64. The gate must have passed on these sources (see
 `./dev gate --help`). Until CHANGELOG.md has a release date for the version, the packages are
 versioned as a prerelease.
 
-  --base IMAGE      Build on this Debian 12 or 13 image (default: BASE in the Containerfile)
+  --base IMAGE      Build on this Debian 12 or 13 image (default: BASE in deploy/Containerfile)
   --podman PROGRAM  Run this program to build and save the image (default: podman)
   --sign KEY        Sign the apt repository and SHA256SUMS with this GnuPG key (default: unsigned)
   --untested        Build even if the gate has not passed. Do not publish the result
@@ -51,7 +51,7 @@ collect() {
 podman=podman
 key=
 untested=false
-image_options=(--build-arg PACKAGES=prebuilt)
+image_options=(--file deploy/Containerfile --build-arg PACKAGES=prebuilt)
 while [ $# -gt 0 ]; do
     case $1 in
         help | -h | --help) usage && exit ;;

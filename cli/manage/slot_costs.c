@@ -1,7 +1,6 @@
 /*
  * Keys and bytes come from the primaries, and load comes from the proxies' samples of key accesses. CLUSTER SLOT-STATS
- * is no substitute: older servers lack it, and it charges no CPU time for a script without a shebang
- * (findings/slot-stats-miss-scripts.sh).
+ * is no substitute: older servers lack it, and it charges no CPU time for a script without a shebang.
  */
 #include "cli/manage/slot_costs.h"
 

@@ -1,6 +1,6 @@
 /*
  * Decides whether a Redis node is running out of memory, CPU or disk space. `status`, `doctor` and the status pages
- * share these rules, and cmake/package/monitoring/alerts.yml repeats them. No I/O.
+ * share these rules, and deploy/monitoring/alerts.yml repeats them. No I/O.
  */
 #pragma once
 

@@ -1,5 +1,5 @@
 /*
- * A mark can outlive its migration. For example (findings/valkey-full-sync-keeps-migrating-mark.sh):
+ * A mark can outlive its migration. For example (tests/assumptions/valkey-full-sync-keeps-migrating-mark.sh):
  *
  *   1. A Valkey replica loads a mark from a snapshot after the slot has moved, and keeps it.
  *   2. The slot returns to the shard, and that replica is promoted.

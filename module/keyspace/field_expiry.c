@@ -1,7 +1,8 @@
 /*
  * In cluster mode, Redis 8.8 deletes the expired hash fields of only ten slots per second, so a field can stay for many
- * minutes (findings/cluster-expires-fields-slowly.sh). HLEN and EXISTS count such a field. A limiter that adds a field
- * for each request and checks HLEN would deny its user for all that time, instead of for 100 ms as on one server.
+ * minutes (tests/assumptions/cluster-expires-fields-slowly.sh). HLEN and EXISTS count such a field. A limiter that
+ * adds a field for each request and checks HLEN would deny its user for all that time, instead of for 100 ms as on one
+ * server.
  *
  * This file keeps the hashes in the order of their first expiry times. When one is due, a read makes the server delete
  * its expired fields, with the usual replication and notifications. A replica keeps the schedule for its promotion.

@@ -309,7 +309,7 @@ static void stop_replicating(void) {
 
 /*
  * CLUSTER RESET changes the node's ID, or leaves it without the primary of its order. On Valkey, a replica's change of
- * role has already updated kw_node_table_own_id() (findings/hard-reset-order-differs.sh).
+ * role has already updated kw_node_table_own_id() (tests/assumptions/hard-reset-order-differs.sh).
  */
 static bool was_reset(void) {
     bool has_new_id = strncmp(rule.self.bytes, rm.GetMyClusterID(), KW_LEASE_RULE_ID_LEN) != 0;
@@ -452,7 +452,7 @@ void kw_lease_on_replconf(rm_command *replconf) {
 }
 
 bool kw_lease_allows_sync(rm_command *sync) {
-    /* After the server's own BUSY, the replica would fall back to SYNC (findings/replica-falls-back-to-sync.sh). */
+    /* After the server's own BUSY, the replica would send SYNC (tests/assumptions/replica-falls-back-to-sync.sh). */
     if (kw_context_is_in_script() && kw_replication_is_psync(sync)) return false;
     if (!is_cluster) return true;
 

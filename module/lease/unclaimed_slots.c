@@ -1,5 +1,5 @@
 /*
- * Clears the marks that a fence leaves on other nodes before Redis 7.2.4 (findings/redis-unclaimed-slots.sh).
+ * Clears the marks that a fence leaves on other nodes before Redis 7.2.4 (tests/assumptions/redis-unclaimed-slots.sh).
  * Otherwise:
  *
  *   1. Primary A drops its slots. Node B marks them as unclaimed, so it will give them to a claim of any epoch.

@@ -17,8 +17,8 @@ void kw_replication_guard_psync(rm_command *command);
 
 /*
  * Use this instead of rm.Replicate() for a command without keys. Valkey 9.1 tests an uninitialized local variable for
- * such a command, and fails its slot exports if a certain bit is set (findings/valkey-keyless-replication.sh). So this
- * first zeroes the part of the stack that the call will use.
+ * such a command, and fails its slot exports if a certain bit is set
+ * (tests/assumptions/valkey-keyless-replication.sh). So this first zeroes the part of the stack that the call will use.
  */
 #define KW_REPLICATE_KEYLESS(...) (kw_replication_zero_stack(), rm.Replicate(__VA_ARGS__))
 void kw_replication_zero_stack(void);

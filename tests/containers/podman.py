@@ -86,7 +86,7 @@ def image(packages="prebuilt", server="redis"):
     name = "localhost/keyway:%s-%s-%s" % (RELEASE, packages, server)
     if not (os.environ.get("KEYWAY_IMAGE_REUSE") and call("image", "exists", name).returncode == 0):
         arguments = ["--build-arg=" + text for text in ("BASE=" + BASE, "PACKAGES=" + packages, "SERVER=" + server)]
-        run("build", *BUILD_OPTIONS, *arguments, "-t", name, harness.REPO)
+        run("build", *BUILD_OPTIONS, *arguments, "-f", os.path.join(harness.REPO, "deploy/Containerfile"), "-t", name, harness.REPO)
         run("image", "prune", "--force")
     return name
 

@@ -31,8 +31,8 @@ def without(*paths):
 # Everything that a fix can change.
 CODE = without("*.md", "tests/gate/results.json")
 # The product is whatever is not listed here, so a new directory cannot be forgotten.
-PRODUCT = without("tests/", "tools/", "bench/", "docs/", "findings/", "*.md", ".*", "dev", "mkdocs.yml", "pytest.ini",
-                  "ansible/", "deploy/", "examples/", "Containerfile")  # fmt: skip
+PRODUCT = without("tests/", "tools/", "bench/", "docs/", "*.md", ".*", "dev", "pytest.ini",
+                  "ansible/", "deploy/", "examples/")  # fmt: skip
 
 # The areas of the product. A stage lists those that it is meant to test, not all that it runs.
 MODULE_FEATURES = ["module/families/", "module/health/", "module/keyspace/", "module/marks/", "module/migration/", "module/proxies/",
@@ -50,9 +50,9 @@ THREADS = ["base/", "raft/", ":(glob)proxy/*", "proxy/core/", "proxy/restart/"]
 MEMORY = ["base/", "module/lib/", "proxy/core/", "proxy/order/", "proxy/request/", "proxy/session/", "proxy/upstream/"]
 NODE_CHANGES = [*FAILOVER, *SLOT_MOVES, *MODULE_CORE, "base/safety_times.h", "lua/scripts/"]
 
-PACKAGING = ["cmake/package/", "cmake/package.cmake", "cmake/install.cmake", "cmake/static_libraries.cmake", ":(exclude)*.md"]
+PACKAGING = ["cmake/package/", "cmake/package.cmake", "cmake/install.cmake", "cmake/static_libraries.cmake", "deploy/monitoring/", ":(exclude)*.md"]
 ANSIBLE = [*PACKAGING, "ansible/", "tests/hosts/"]
-CONTAINERS = [*PACKAGING, "Containerfile", "deploy/", "tests/containers/"]
+CONTAINERS = [*PACKAGING, "deploy/", "tests/containers/"]
 
 TEST = "./dev test packaged"
 ORDINARY = "not (timing or slow or packages or optimized or releases)"
@@ -191,7 +191,7 @@ deployment("manual-setup", "The guide to a setup with systemd", ["cmake/package/
            f"{TEST} tests/hosts/test_manual_setup.py -m slow")  # fmt: skip
 deployment("image", "The other variants of the image", CONTAINERS, f"{TEST} {IMAGE} -k 'not demo_cluster'")
 deployment("kubernetes", "The Helm chart on Kubernetes", CONTAINERS, f"{TEST} tests/containers/test_kubernetes.py", parts=4)
-deployment("install", "cmake --install and ./dev release", ["CMakeLists.txt", "cmake/", "Containerfile", "tools/release.sh"],
+deployment("install", "cmake --install and ./dev release", ["CMakeLists.txt", "cmake/", "deploy/Containerfile*", "tools/release.sh"],
            "./dev test tests/build/test_install.py tests/build/test_release.py -m slow")  # fmt: skip
 deployment("portable", "arm64 under QEMU, glibc 2.34, RPMs and apt", ["cmake/", ARM64, "tools/apt_repository.sh", PORTABLE],
            f"{ARM64} package -DKEYWAY_TESTS=ON -DKEYWAY_WERROR=ON", f"{ARM64} test", f"{TEST} {PORTABLE}")  # fmt: skip

@@ -22,7 +22,7 @@ class Block(NamedTuple):
 
 def pages():
     """Returns the path of every Markdown page that users and contributors read."""
-    others = ("README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md", "ansible/README.md", "lua/README.md", "findings/README.md")
+    others = ("README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md", "ansible/README.md", "lua/README.md")
     return [REPO / name for name in others] + sorted(DOCS.rglob("*.md")) + sorted(REPO.glob("ansible/roles/*/README.md"))
 
 

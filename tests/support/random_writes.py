@@ -127,7 +127,7 @@ class Call:
             seconds = rng.randrange(*FAR_SECONDS) + (ABSOLUTE_MS // 1000 if name.startswith("unix") else 0)
             return seconds * 1000 + rng.randrange(1000) if "milli" in name else seconds
         if name == "iid":
-            # Each server's timer expires these IDs, so the reply to a reused one would vary (findings/xidmprecord-replay-fails.sh).
+            # Each server's timer expires these IDs, so the reply to a reused one would vary.
             return rng.randrange(10**15)
         if self.spec.group == "stream" and (name.endswith("id") or name == "start"):
             known = ">" if self.name == "xreadgroup" else "9-*" if self.name == "xadd" else "1"

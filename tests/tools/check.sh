@@ -38,7 +38,8 @@ case $1 in
     ansible)
         linter=$(server_path ansible-lint-26.3) || exit $(($? == 1 ? 77 : 1))
         # It must run the ansible-core that was installed with it.
-        PATH=${linter%/*}:$PATH ansible-lint --offline --nocolor ansible
+        PATH=${linter%/*}:$PATH ansible-lint --offline --nocolor --project-dir . \
+            --config-file tests/lint/ansible-lint.yml --ignore-file tests/lint/ansible-lint-ignore.txt ansible
         ;;
     *)
         echo "check.sh: unknown check '$1'" >&2

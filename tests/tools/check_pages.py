@@ -162,7 +162,7 @@ def problems():
         found = list(missing_pages(text))
         if path.startswith(_PROGRAM_SOURCES) and path.endswith((".c", ".h", ".inc")):
             found += banned_phrases(string_literals(text))
-        elif path.startswith("cmake/package/"):
+        elif path.startswith(("cmake/package/", "deploy/monitoring/")):
             found += banned_phrases(text)
         elif path.startswith("ansible/"):
             found += banned_phrases(re.sub(r"(?m)(^|\s)#.*", r"\1", text))

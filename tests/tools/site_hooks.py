@@ -1,4 +1,4 @@
-"""MkDocs hooks that build the site from pages that are written for GitHub. See mkdocs.yml.
+"""MkDocs hooks that build the site from pages that are written for GitHub. See tools/mkdocs.yml.
 
 They derive the navigation from the index, add the files outside docs/ that pages link to, and translate the Markdown that
 Python-Markdown reads differently. A broken link or anchor in the resulting HTML fails the build.

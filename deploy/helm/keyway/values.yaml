@@ -1,7 +1,7 @@
 # See docs/deploy/kubernetes.md.
 
 image:
-  # Build the Containerfile, push it to your registry, and put its name here.
+  # Build deploy/Containerfile, push it to your registry, and put its name here.
   repository: keyway
   # Defaults to the chart's appVersion.
   tag: ""

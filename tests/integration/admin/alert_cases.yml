@@ -1,5 +1,5 @@
 # Input for `promtool test rules`. No alert may fire during the first, healthy hour. Every alert must fire afterward.
-rule_files: [../../../cmake/package/monitoring/alerts.yml]
+rule_files: [../../../deploy/monitoring/alerts.yml]
 tests:
   - interval: 1m
     input_series:

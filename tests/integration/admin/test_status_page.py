@@ -21,7 +21,7 @@ from tls_harness import Authority, TlsOnly
 from web import Browser, Scrape, get
 
 REPO = harness.REPO
-ALERTS, DASHBOARD = (os.path.join(REPO, "cmake/package/monitoring", name) for name in ("alerts.yml", "grafana-dashboard.json"))
+ALERTS, DASHBOARD = (os.path.join(REPO, "deploy/monitoring", name) for name in ("alerts.yml", "grafana-dashboard.json"))
 HOSTILE = "<img/src=x/onerror=alert(1)>\"'</script>"
 
 

@@ -10,7 +10,7 @@ pytestmark = [pytest.mark.core, pytest.mark.once]
 
 
 def test_every_alert_has_a_runbook():
-    rules = (docs.REPO / "cmake/package/monitoring/alerts.yml").read_text()
+    rules = (docs.REPO / "deploy/monitoring/alerts.yml").read_text()
     alerts = re.findall(r"- alert: (\w+)\n.*?severity: (\w+)", rules, re.S)
     assert len(alerts) == rules.count("- alert:") > 0
 

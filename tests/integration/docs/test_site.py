@@ -17,13 +17,13 @@ pytestmark = [pytest.mark.release_only, pytest.mark.skipif(not shutil.which("mkd
 
 
 def build(root, site):
-    return subprocess.run(["mkdocs", "build", "--quiet", "--site-dir", site], cwd=root, capture_output=True, text=True)
+    return subprocess.run(["mkdocs", "build", "--quiet", "--config-file", "tools/mkdocs.yml", "--site-dir", site], cwd=root, capture_output=True, text=True)
 
 
 def build_page(root, markdown):
     """Builds a site whose only page, besides the index, has this text."""
     tools = ("tests/tools/site_hooks.py", "tests/tools/check_pages.py", "tests/support/docs.py")
-    for name in ("mkdocs.yml", "CMakeLists.txt", "docs/site.css", "base/status/page/icon.svg", *tools):
+    for name in ("tools/mkdocs.yml", "CMakeLists.txt", "docs/site.css", "base/status/page/icon.svg", *tools):
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(docs.REPO / name, root / name)
     (root / "docs/README.md").write_text("# Index\n\n## Section\n\n- [Page](page.md)\n")
@@ -32,7 +32,7 @@ def build_page(root, markdown):
 
 
 def test_only_broken_links_fail_the_build(tmp_path):
-    done = build_page(tmp_path, "# A / `b`\n\n## Same\n\n## Same\n\n[1](#a--b) [2](#same-1) [3](../mkdocs.yml) [4](#gone) [5](gone.png)\n")
+    done = build_page(tmp_path, "# A / `b`\n\n## Same\n\n## Same\n\n[1](#a--b) [2](#same-1) [3](../tools/mkdocs.yml) [4](#gone) [5](gone.png)\n")
     assert done.returncode != 0
     assert [line.split()[-1] for line in (done.stdout + done.stderr).splitlines() if "broken link" in line] == ["gone.png", "page.html#gone"]
 

@@ -246,7 +246,7 @@ class TestSwappedPrimaries(unittest.TestCase):
         for node in self.stop_and_swap():
             node.start()
         target("CLIENT", "UNPAUSE")
-        target("CONFIG", "SET", "cluster-node-timeout", 2000)  # Valkey is down for twice this (findings/swapped-address-fails-node.sh)
+        target("CONFIG", "SET", "cluster-node-timeout", 2000)  # After the swap, Valkey marks the primary as failed for twice this.
         wait_until(lambda: leader.keyway("OPS") == [], 60, "the migration to finish")
         wait_until(lambda: b"cluster_state:ok" in target("CLUSTER", "INFO"), 30, "the target to serve")
         self.assertEqual(target("GET", self.keys[0]), b"1")

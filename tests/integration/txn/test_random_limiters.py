@@ -178,7 +178,7 @@ class Limiters(ComparisonTest):
 
 class FieldLimitersOnRedis(Limiters):
     SERVER = "redis-8.8"
-    FORMS = Limiters.FORMS[:-1]  # a plain server fails with WATCH: see findings/watch-misses-expired-field.sh
+    FORMS = Limiters.FORMS[:-1]  # A plain server's WATCH misses an expired field that it has yet to delete.
     COUNTERS = [FIELD_COUNTER]
 
     @classmethod

@@ -1,11 +1,12 @@
 # The documentation site, which `./dev docs` builds. The hook derives the navigation from docs/README.md.
 # It also adds the version from CMakeLists.txt to the name, and provides the status page's icon as logo.svg.
 site_name: Keyway
-site_dir: build-docs
+docs_dir: ../docs
+site_dir: ../build-docs
 strict: true
 use_directory_urls: false
 hooks:
-  - tests/tools/site_hooks.py
+  - ../tests/tools/site_hooks.py
 theme:
   name: material
   logo: logo.svg
