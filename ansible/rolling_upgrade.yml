@@ -2,7 +2,7 @@
 # from keyway_archive or keyway_packages, or from apt if both are empty. The playbook stops if the cluster is unhealthy. Fix
 # the problem and run it again to resume. See docs/operate/upgrades.md.
 - name: Check that the new version supports the cluster's settings
-  hosts: keyway_meta:keyway_proxies
+  hosts: keyway_meta:keyway_shards:keyway_proxies
   become: true
   gather_facts: false
   any_errors_fatal: true
@@ -11,10 +11,10 @@
   roles:
     - role: keyway_common
   tasks:
-    - name: Check the lock prefix
+    - name: Check the running release
       ansible.builtin.include_role:
         name: keyway_cluster
-        tasks_from: check_lock_prefix
+        tasks_from: check_release
 
     - name: Check the client password
       ansible.builtin.include_role:
@@ -76,7 +76,7 @@
   roles:
     - role: keyway_common
   tasks:
-    # Uses a hot restart. Drains the proxy instead if its version has none, or if keyway_proxy_hot_restart is false.
+    # Uses a hot restart. Drains the proxy instead if keyway_proxy_hot_restart is false.
     - name: Upgrade the proxy
       ansible.builtin.include_role:
         name: keyway_proxy

@@ -19,7 +19,7 @@
 /* The words by which proxies and tools recognize the rejections of a fenced primary. */
 #define KW_NO_LEASE "this primary has no lease"
 
-/* Precedes a command, with the last Unix time in microseconds at which it may start. INFO has keyway_deadlines:1. */
+/* Precedes a command, with the last Unix time in microseconds at which it may start. */
 #define KW_DEADLINE_TAG "KW.UNTIL:"
 /* The error of a command that has missed its deadline. lua/scripts/deadline.lua has the same. */
 #define KW_TOO_LATE "ERR too late"

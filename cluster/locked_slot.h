@@ -1,7 +1,7 @@
 /*
  * A slot with locks, as the module reports it to the proxies: in the reply to KW.SLOTS, and in that to the step
- * `sample`. Release 0.1.0 sends and expects one integer for both fields, so these two functions keep that form. No
- * other code may depend on it. Thread-safe.
+ * `sample`. One integer carries both fields. Only these two functions may depend on that
+ * form. Thread-safe.
  */
 #pragma once
 

@@ -208,7 +208,8 @@ bool kw_module_commands_register(rm_context *context) {
     } commands[] = {
         {"kw.restrict", kw_script_access_restrict_command,
          "fast deny-script no-slowlog no-monitor allow-stale allow-loading allow-busy"},
-        {KW_MODULE_VERSION_COMMAND, version_command, "fast deny-script"},
+        /* A proxy uses no connection on which this fails, so it runs in every state and for every user. */
+        {KW_MODULE_VERSION_COMMAND, version_command, "fast no-auth deny-script allow-stale allow-loading allow-busy"},
         {"kw.link", kw_module_marks_link_command, "fast deny-script no-monitor allow-stale allow-loading allow-busy"},
         /* With "may-replicate", a pause of writes postpones it like the write that follows it. */
         {KW_MARK_COMMAND, kw_module_marks_mark_command,

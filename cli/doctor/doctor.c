@@ -108,18 +108,6 @@ static void check_backup_location(struct kw_cli_doctor *doctor) {
                                KW_CLI_TEXT("The scheduled backups are stored only on host %s.", host), NULL, NULL);
 }
 
-static void check_channel_order(struct kw_cli_doctor *doctor) {
-    const redisReply *value =
-        kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "GET", "config", "channels-spread", NULL);
-    if (value == NULL)
-        kw_cli_format_line(&doctor->skipped, "The pub/sub mode, because the metadata service did not respond.");
-    if (strcmp(kw_redis_reply_string(value), "yes") != 0) return;
-    kw_cli_doctor_findings_add(
-        doctor, KW_FAULT_CHANNEL_ORDER,
-        "Messages on channels with different prefixes can overtake each other, because 'channels-spread' is 'yes'.",
-        NULL, NULL);
-}
-
 static void add_culprit(struct kw_cli_doctor *doctor, const char *warning) {
     if (warning[0] != '\0') kw_cli_doctor_findings_add(doctor, KW_FAULT_SLOW_COMMAND, warning, NULL, NULL);
 }
@@ -169,7 +157,6 @@ static void check_meta_service(struct kw_cli_doctor *doctor) {
     check_in_sync_sets(doctor);
     check_restore(doctor);
     check_backup_location(doctor);
-    check_channel_order(doctor);
     kw_cli_status_deinit(&status);
 }
 

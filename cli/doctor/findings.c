@@ -167,11 +167,6 @@ static const struct fault_texts {
     [KW_FAULT_BIG_KEY] =
         {"big-key", "is a very large key", "are very large keys",
          "Reading all of a large key, deleting it or migrating it blocks every other client of its shard."},
-    [KW_FAULT_CHANNEL_ORDER] =
-        {"channel-order", "", "",
-         "Keyway 0.1.0 chose that value by itself. New clusters get 'one', which keeps all channels in order on one "
-         "shard. Keep 'yes' only if one shard cannot carry your messages. Otherwise, upgrade all proxies, and then run "
-         "`KEYWAY CONFIG SET channels-spread one` on a proxy. The change disconnects the subscribers once."},
     [KW_FAULT_LIMITER] =
         {"limiter-without-ttl", "looks like a rate limit counter but has no TTL",
          "look like rate limit counters but have no TTL",

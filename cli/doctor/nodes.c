@@ -187,7 +187,7 @@ static void measure_cpu(struct kw_cli_doctor *doctor) {
     kw_free(meters);
 }
 
-/* The metadata service has a longer average, unless it is absent or runs 0.1.0. */
+/* The metadata service has a longer average, unless it is absent. */
 void kw_cli_doctor_nodes_check_cpu(struct kw_cli_doctor *doctor) {
     if (kw_redis_reply_map_get(kw_redis_reply_at(doctor->nodes, 0), "cpu_high") == NULL) {
         measure_cpu(doctor);

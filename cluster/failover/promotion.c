@@ -469,8 +469,7 @@ static void complete(struct kw_failover_next *next, const struct kw_failover_inp
  *   2. The leader takes it for dead, and promotes a second replica.
  *
  * If the first one was promoted, its order reaches the slot map during the wait, through the nodes that obey it
- * (unrecorded_order.c). Otherwise, any TAKEOVER in its socket expires. So does an election, which a leader of
- * version 0.1.0 may have started without recording it.
+ * (unrecorded_order.c). Otherwise, any TAKEOVER in its socket expires.
  */
 static bool is_lost(const struct kw_failover_input *input, unsigned to) {
     enum kw_health health = input->nodes[to].health;

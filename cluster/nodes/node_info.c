@@ -59,7 +59,6 @@ static const struct field fields[] = {
     NUMBER("keyway_lacks_aof", aof_stale),
     NUMBER("keyway_aof_offset", aof_offset),
     NUMBER(KW_SAFETY_INFO_FIELD, failed_safety_steps),
-    NUMBER("keyway_deadlines", checks_deadlines),
     NUMBER("keyway_disk_free_bytes", disk.free_bytes),
     NUMBER("keyway_disk_total_bytes", disk.total_bytes),
     NUMBER("keyway_parked_slots", parked_slots),

@@ -63,7 +63,7 @@ struct kw_node_aof_bytes {
 /* The file system of the node's data directory. */
 struct kw_node_disk {
     long long free_bytes;
-    long long total_bytes; /* 0 if both are unknown, because the module is missing or is from 0.1.0 */
+    long long total_bytes; /* 0 if both are unknown, because the module is missing */
     bool save_failed;      /* the last snapshot, or write or rewrite of the append-only file; needs no module */
 };
 
@@ -102,7 +102,6 @@ struct kw_node_info {
     bool used_sync;                   /* a linked replica has fallen back from PSYNC to SYNC, so its offset is wrong */
     enum kw_lease_status lease;
     long long failed_safety_steps;            /* a mask; see base/safety_steps.h */
-    long long checks_deadlines;               /* 1 if the module knows KW_DEADLINE_TAG, which 0.1.0 does not */
     long long parked_slots;                   /* slots in which a parked cross-slot transaction holds locks */
     long long lease_serial, lease_tag;        /* identify the last grant; see module/lease/lease.c */
     long long lease_stamp;                    /* the time on the lease's clock */

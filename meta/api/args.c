@@ -4,6 +4,7 @@
 #include "base/secret.h"
 #include "meta/api/address.h"
 #include "meta/api/reply.h"
+#include "meta/machine/lock_prefix.h"
 
 enum { ECHO_LEN_MAX = 128 };
 
@@ -76,8 +77,9 @@ bool kw_api_args_fit_table(struct kw_str *out, enum kw_meta_table table, const s
 }
 
 bool kw_api_args_check_cluster_setting(struct kw_str *out, const struct kw_arg *name) {
-    /* A 0.1 proxy stores its prefix when it starts. All nodes of this version would stop at that record. */
-    if (kw_arg_is(name, KW_LOCK_PREFIX_SETTING)) return KW_API_REJECT(out, KW_API_LOCK_PREFIX_ERROR);
+    /* Every member would take the record for data that it cannot run, and stop. */
+    if (kw_arg_is(name, KW_LOCK_PREFIX_SETTING))
+        return KW_API_REJECT(out, "ERR the name '" KW_LOCK_PREFIX_SETTING "' is reserved");
     if (!kw_secret_name(name->data, name->len)) return true;
     return KW_API_REJECT(out,
                          "ERR '%.*s' is a secret and cannot be stored as a cluster-wide setting. Set it on each proxy",

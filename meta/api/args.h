@@ -1,12 +1,7 @@
 /* Parses command arguments. Functions that take `out` or `call` write an error when they fail. No I/O. */
 #pragma once
 
-#include "base/config/removed.h"
 #include "meta/api/api.h"
-
-#define KW_API_LOCK_PREFIX_ERROR                                                                                       \
-    "ERR the metadata service no longer supports '" KW_LOCK_PREFIX_SETTING                                             \
-    "'. No changes were made. " KW_LOCK_PREFIX_ADVICE
 
 bool kw_api_args_u64(const struct kw_arg *arg, uint64_t *out);
 bool kw_api_args_hex_id(const struct kw_arg *arg, unsigned char out[KW_REQUEST_ID_SIZE]);

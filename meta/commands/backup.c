@@ -121,8 +121,8 @@ static bool load_backup(struct kw_api_call *call, struct kw_meta_state *backup, 
 }
 
 /*
- * Serializes a loaded backup without the data of 'lock-prefix'. Returns NULL if there is not enough memory. If each
- * member dropped that data when it applied the parts, a member that runs 0.1 would keep it and diverge.
+ * Serializes a loaded backup without the data of 'lock-prefix'. Returns NULL if there is not enough memory. Each
+ * member would stop at a backup that has the setting.
  */
 static struct restore *restore_new(struct kw_meta_state *backup) {
     uint64_t prefix_keys = kw_pages_table_count(kw_meta_state_table(backup, KW_META_PREFIX_KEYS));

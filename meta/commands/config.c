@@ -165,33 +165,11 @@ static void reply_use_proxy(struct kw_api_call *call) {
                       (int)address.len, address.data);
 }
 
-/*
- * A proxy of 0.1 rejects 'channels-spread one', and keeps its lanes. Its subscribers would then miss the messages of
- * the other proxies, without an error. Returns false after writing one here.
- */
-static bool check_proxy_versions(struct kw_api_call *call, const struct kw_arg *name, const struct kw_arg *value) {
-    if (!kw_arg_is(name, "channels-spread") || !kw_arg_is(value, "one")) return true;
-
-    const struct kw_pages_table *proxies = kw_api_table(call->api, KW_META_PROXIES);
-    struct kw_pages_table_item proxy;
-    for (uint64_t cursor = 0; kw_pages_table_next(proxies, &cursor, &proxy);) {
-        struct kw_arg fields = {proxy.value, proxy.value_len};
-        struct kw_arg address = kw_arg_cut(&fields, ' '), version = kw_arg_cut(&fields, ' ');
-        if (!kw_starts_with(version.data, version.len, "0.1.")) continue;
-        return KW_API_REJECT(call->out,
-                             "ERR proxy %.*s runs Keyway %.*s, whose subscribers would miss messages with this value. "
-                             "'channels-spread' was not changed. Upgrade all proxies first",
-                             (int)address.len, address.data, (int)version.len, version.data);
-    }
-    return true;
-}
-
 /* SET name value CHECKED. A proxy appends CHECKED after validating the value. */
 static void handle_cluster_config_set(struct kw_api_call *call) {
     const struct kw_arg *name = &call->args[0], *value = &call->args[1];
     bool checked;
     if (!kw_api_args_parse_flag(call, 2, "checked", &checked)) return;
-    if (!check_proxy_versions(call, name, value)) return;
     if (!checked) {
         reply_use_proxy(call);
     } else if (kw_api_args_check_cluster_setting(call->out, name) &&
@@ -213,11 +191,6 @@ static void handle_cluster_config_del(struct kw_api_call *call) {
     kw_api_call_batch_release(pending);
 }
 
-/* A 0.1 proxy that has 'lock-prefix' forwards every command on the prefix, and passes this error to its client. */
-static void handle_lock_prefix_command(struct kw_api_call *call) {
-    kw_str_resp_error(call->out, KW_API_LOCK_PREFIX_ERROR);
-}
-
 /* clang-format off */
 static const struct kw_api_command commands[] = {
     {"config", -2, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
@@ -229,7 +202,6 @@ static const struct kw_api_command commands[] = {
     {"keyway|config|del", -4, KW_API_WRITE, 0, handle_cluster_config_del, 0, "<key> [<key> ...]", "Delete cluster-wide settings."},
     {"keyway|config|get", -4, KW_API_READ, 0, handle_cluster_config_get, 0, "<pattern> [<pattern> ...]", "Return cluster-wide settings and the proxies that have applied them."},
     {"keyway|config|set", -5, KW_API_WRITE, 0, handle_cluster_config_set, 0, "<key> <value>", "Change a setting on all proxies. Send this command to a proxy, which validates the value."},
-    {"keyway|recipe", -4, KW_API_LOCAL, 0, handle_lock_prefix_command, 0, "<name> <argument> ...", "Reject a command on the lock prefix. Used by proxies of Keyway 0.1."},
 };
 /* clang-format on */
 const struct kw_api_feature kw_config_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

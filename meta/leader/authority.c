@@ -105,7 +105,7 @@ long long kw_authority_deadline_us(const struct kw_authority *authority, const s
 
 long long kw_authority_tag_deadline_us(const struct kw_authority *authority, const struct kw_probe *probe,
                                        unsigned ms) {
-    if (!probe || !probe->info.checks_deadlines) return 0;
+    if (!probe || !probe->info.has_module) return 0;
     return kw_authority_deadline_us(authority, probe, ms);
 }
 

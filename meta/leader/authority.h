@@ -74,6 +74,6 @@ struct kw_control_link_gate kw_authority_gate(const struct kw_authority *authori
 long long kw_authority_deadline_us(const struct kw_authority *authority, const struct kw_probe *probe, unsigned ms);
 /*
  * Returns the same for a command that cannot be a script. If it arrives later, it fails with KW_TOO_LATE. Returns 0 if
- * `probe` is NULL, or if the node's module cannot check deadlines.
+ * `probe` is NULL, or if the node lacks the module, which checks the deadline.
  */
 long long kw_authority_tag_deadline_us(const struct kw_authority *authority, const struct kw_probe *probe, unsigned ms);

@@ -3,7 +3,6 @@
 
 #include <string.h>
 
-#include "base/config/removed.h"
 #include "meta/state/state_internal.h"
 
 enum { OPERATION_RUN = 1 }; /* in the first byte of the record's value */
@@ -22,7 +21,7 @@ bool kw_lock_prefix_owns_table(unsigned table) {
 }
 
 bool kw_lock_prefix_drop(struct kw_meta_state *state) {
-    /* An empty value stays. A 0.1 member keeps it, and a later write to it must have the same result on both. */
+    /* An empty value stays. A later write to it in the log must have the result that it had in 0.1. */
     bool has_dropped = kw_lock_prefix_is_set(state);
     if (has_dropped)
         kw_pages_table_delete(state->tables[KW_META_CONFIG], KW_LOCK_PREFIX_SETTING, strlen(KW_LOCK_PREFIX_SETTING));

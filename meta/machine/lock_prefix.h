@@ -11,13 +11,15 @@
 
 #include "meta/state/state.h"
 
+#define KW_LOCK_PREFIX_SETTING "lock-prefix"
+
 /* Returns true if the cluster-wide settings have a prefix. */
 bool kw_lock_prefix_is_set(const struct kw_meta_state *state);
 
 /*
  * Returns true if the record runs a client's command on the prefix. The other records of that type expire keys or undo
- * a grant. They change only the prefix's tables, so they can be skipped. A 0.1 leader keeps writing them after the
- * setting is removed, until the last key has expired.
+ * a grant. They change only the prefix's tables, so they can be skipped. Keyway 0.1 kept writing them after the
+ * setting was removed, until the last key had expired.
  */
 bool kw_lock_prefix_is_command(const struct kw_meta_record *record);
 

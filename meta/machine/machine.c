@@ -2,7 +2,6 @@
  * Connects the state machine to the Raft node, and loads snapshots. Loading builds and validates a separate state, and
  * swaps it in at the end, so a failure changes nothing.
  */
-#include "base/config/removed.h"
 #include "base/error.h"
 #include "meta/locks/state/lock.h"
 #include "meta/machine/internal.h"
@@ -47,8 +46,8 @@ static size_t record_size(const struct kw_meta_record *record) {
 static int reject_lock_prefix(char *why, size_t why_size) {
     return kw_error_explain(KW_EUNKNOWN, why, why_size,
                             "it uses the setting '" KW_LOCK_PREFIX_SETTING
-                            "', which no longer exists. Start the previous "
-                            "version on this node, and keep its data directory. " KW_LOCK_PREFIX_ADVICE);
+                            "', which no longer exists. Keep its data directory, and "
+ "follow the upgrade guide of Keyway 0.2. Or restore a backup, which drops the setting");
 }
 
 static int apply(struct kw_meta_state *state, uint64_t index, const void *entry, size_t len,

@@ -15,19 +15,6 @@ enum { SETTLE_TIMEOUT_MS = 5000 }; /* after this, stop waiting for replicas to l
 
 /* ---- TAKE and NOTIFY */
 
-static bool on_ping(struct kw_migration *mig, const redisReply *reply) {
-    if (!kw_migration_step_check_reply(mig, reply)) return false;
-    if (!mig->to.link) return false;
-
-    bool is_prompt = kw_clock_us() - mig->step_started_us < mig->expire_ms * 1000ULL;
-    if (!is_prompt) {
-        kw_migration_step_extend_deadlines(mig);
-        return false;
-    }
-    kw_migration_step_set_slots(mig, &mig->to, &mig->op.window, "NODE", mig->to.id);
-    return true;
-}
-
 /* Measures how long each slot has blocked the target, which limits the size of later windows. */
 static bool on_taken(struct kw_migration *mig, const redisReply *reply) {
     long long took_us = kw_redis_reply_int(reply, -1), slots = kw_slot_set_count(&mig->op.window);
@@ -44,12 +31,11 @@ static bool on_taken(struct kw_migration *mig, const redisReply *reply) {
  *   1. The target freezes with the command in its socket, and a failover promotes its replica.
  *   2. The former target wakes up, runs the command and outbids its successor, whose writes it lacks.
  *
- * Valkey forbids SETSLOT in scripts. There, the module checks the deadline. For the module of 0.1.0, which cannot, a
- * prompt reply to PING has to suffice as proof that the target is awake.
+ * Valkey forbids SETSLOT in scripts. There, the module checks the deadline.
  */
 void kw_migration_claim_take(struct kw_migration *mig) {
     if (kw_migration_is_valkey(mig, &mig->to)) {
-        kw_migration_step_command(mig, &mig->to, on_ping, "PING");
+        kw_migration_step_set_slots(mig, &mig->to, &mig->op.window, "NODE", mig->to.id);
         return;
     }
     struct kw_node_command call = kw_migration_step_script(mig, &mig->to, kw_lua_migration_take, 0);

@@ -34,13 +34,6 @@ struct kw_server_info {
 /* See drain/drain.h. */
 enum kw_drain_phase { KW_DRAIN_OFF, KW_DRAIN_WAITING, KW_DRAIN_CLOSING };
 
-/* Whether failovers protect the writes of `durable in-sync`: see kw_failover_policy_promises_in_sync(). */
-enum kw_in_sync_promise {
-    KW_PROMISE_PENDING, /* the metadata service has not been asked, or has not replied */
-    KW_PROMISE_STORED,
-    KW_PROMISE_UNSUPPORTED, /* its leader runs version 0.1.0 */
-};
-
 /* When a worker may use the server's `users`. */
 struct kw_users_guard {
     uv_mutex_t lock;
@@ -93,7 +86,7 @@ struct kw_server {
     _Atomic uint64_t functions_changed_us; /* last function load or delete through this proxy */
     _Atomic uint64_t seeded_node;      /* the node whose math.random a script seeded last; see upstream/script_seed.h */
     _Atomic unsigned durable_recorded; /* the number for "durable" that the metadata service has stored; 0: none */
-    _Atomic enum kw_in_sync_promise in_sync_promise;
+    _Atomic bool has_promised_in_sync; /* see kw_failover_policy_promises_in_sync() */
     _Atomic bool may_lock;            /* the cluster is attached, so cross-slot writes can run */
     _Atomic bool may_lock_known;      /* false until the metadata service has sent a slot map */
     _Atomic bool detached;            /* the cluster was detached from the metadata service */

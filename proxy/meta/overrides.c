@@ -1,6 +1,6 @@
 /*
  * Applies cluster-wide settings, and restores a directive's local value when its setting is removed. The database
- * settings are only compared. A mismatch exits the process, and so does the 'lock-prefix' of Keyway 0.1.
+ * settings are only compared. A mismatch exits the process.
  */
 #include "proxy/meta/overrides.h"
 
@@ -9,7 +9,6 @@
 
 #include "base/alloc.h"
 #include "base/config/config.h"
-#include "base/config/removed.h"
 #include "base/error.h"
 #include "base/log.h"
 #include "base/resp/resp.h"
@@ -61,18 +60,6 @@ static char *current_value(struct kw_overrides *overrides, const char *name) {
     return value;
 }
 
-/*
- * Exits if the cluster has a lock prefix. A 0.1 proxy stores the keys on it in the metadata service, and this proxy
- * would store them on a shard. Each would grant the same lock to one of its clients.
- */
-static void check_lock_prefix(const struct stored_setting *row) {
-    if (!row || !row->value[0]) return;
-    kw_log(KW_LOG_WARNING, "Exiting: The cluster uses '" KW_LOCK_PREFIX_SETTING
-                           "', which this version no longer supports. This proxy would "
-                           "grant locks that clients of older proxies hold. " KW_LOCK_PREFIX_ADVICE ".");
-    _exit(1);
-}
-
 /* Compares two values as numbers or as unordered lists of numbers. */
 static bool is_same(const char *a, const char *b) {
     unsigned a_mask, b_mask;
@@ -103,7 +90,7 @@ static void check_setting(struct kw_overrides *overrides, const struct stored_se
 }
 
 static bool is_only_compared(const char *name) {
-    bool found = strcmp(name, KW_LOCK_PREFIX_SETTING) == 0;
+    bool found = false;
     for (size_t i = 0; i < KW_ARRAY_LEN(compared); i++)
         found |= !compared[i].is_applied && strcmp(name, compared[i].name) == 0;
     return found;
@@ -166,7 +153,6 @@ static void append_result(struct kw_str *report, const char *name, unsigned long
 }
 
 static void apply_all(struct kw_overrides *overrides, const struct stored_setting *rows, struct kw_str *report) {
-    check_lock_prefix(find_row(rows, KW_LOCK_PREFIX_SETTING));
     for (size_t i = 0; i < KW_ARRAY_LEN(compared) && !overrides->databases_checked; i++)
         check_setting(overrides, rows, &compared[i]);
     overrides->databases_checked = true;

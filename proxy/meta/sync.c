@@ -41,7 +41,7 @@ enum {
     PUBLISHED_MS = 100,   /* upper bound for a new topology to reach the workers */
 };
 
-static const char service[] = "metadata service", settings[] = "cluster-wide settings", in_sync[] = "durable in-sync";
+static const char service[] = "metadata service", settings[] = "cluster-wide settings";
 
 /* Acknowledges a push once it has taken effect on every worker. */
 struct ack {
@@ -74,7 +74,7 @@ struct kw_meta_sync {
     unsigned durable_sent;           /* the number for "durable" being registered, or 0 */
     bool durable_stale;              /* its record may have been deleted or lost */
     bool promise_sent;               /* `durable in-sync` is being registered */
-    bool promise_stale;              /* its record may be gone, or the leader may have changed */
+    bool promise_stale;              /* its record may have been deleted or lost */
     struct kw_family_sync *families; /* owned */
     struct kw_meta_sync_hooks hooks;
     uv_mutex_t lock;
@@ -305,29 +305,19 @@ static void on_durable_recorded(void *ctx, int err, const char *reply, size_t le
     }
 }
 
-static void on_promised(void *ctx, int err, const char *reply, size_t len) {
+static void on_promised(void *ctx, int err, const char *reply, size_t len KW_UNUSED) {
     struct kw_meta_sync *sync = ctx;
     sync->promise_sent = false;
-    if (!err && reply[0] != '-') {
-        sync->server->in_sync_promise = KW_PROMISE_STORED;
-        (void)kw_warning_clear(in_sync);
-        return;
+    if (err || reply[0] == '-') {
+        sync->promise_stale = true; /* retried with the next heartbeat */
+    } else {
+        sync->server->has_promised_in_sync = true;
     }
-    sync->promise_stale = true; /* retried with the next heartbeat */
-    if (err || !kw_starts_with(reply, len, "-ERR unknown")) return;
-    sync->server->in_sync_promise = KW_PROMISE_UNSUPPORTED;
-    kw_warning_ongoing(in_sync, 0,
-                       "The metadata leader is too old to protect these writes, so they fail with NOREPLICAS. Upgrade "
-                       "all metadata nodes.");
 }
 
-/*
- * A leader of version 0.1.0 would store this record like any other, and then ignore it. It rejects the command, so each
- * new leader is asked again.
- */
 static void record_in_sync(struct kw_meta_sync *sync) {
     if (sync->promise_sent) return;
-    if (sync->server->in_sync_promise == KW_PROMISE_STORED && !sync->promise_stale) return;
+    if (sync->server->has_promised_in_sync && !sync->promise_stale) return;
     if (kw_meta_client_command(sync->client, on_promised, sync, "KEYWAY PROXY PROMISE in-sync")) return;
     sync->promise_sent = true;
     sync->promise_stale = false;
@@ -437,7 +427,6 @@ static void watch_leader(const struct kw_meta_client_status *status) {
 static void on_status(void *ctx, const struct kw_meta_client_status *status) {
     struct kw_meta_sync *sync = ctx;
     bool found_empty = status->empty && !sync->status.empty;
-    sync->promise_stale |= status->leader_id != sync->status.leader_id;
     watch_leader(status);
     if (found_empty) log_empty_service(status->node);
     /* A node without a leader does not receive new maps either. */

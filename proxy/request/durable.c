@@ -152,10 +152,6 @@ static const char *check_in_sync(const struct kw_node *node, const char **fix) {
         *fix = "Run `keyway-cli attach`.";
         return "a cluster that is attached to the metadata service";
     }
-    if (server->in_sync_promise == KW_PROMISE_UNSUPPORTED) {
-        *fix = "Upgrade all metadata nodes.";
-        return "a newer metadata leader";
-    }
     /* Without the module, its replicas would copy a primary that restarts without its data. */
     if (node->module == KW_MODULE_ABSENT) {
         *fix = "Add 'loadmodule' for keyway.so to that node's configuration.";
@@ -172,7 +168,7 @@ static bool supports_in_sync(const struct kw_node *node) {
 /* ---- Admission */
 
 static bool is_registered(const struct kw_worker *worker, struct kw_durability durability) {
-    if (durability.in_sync && worker->server->in_sync_promise != KW_PROMISE_STORED) return false;
+    if (durability.in_sync && !worker->server->has_promised_in_sync) return false;
     return durability.replicas == 0 || kw_durable_is_recorded(worker, durability.replicas);
 }
 

@@ -13,7 +13,7 @@ struct kw_key_locks {
     uint64_t sequence;      /* of the last rejection that this connection has read */
     uint64_t connection_id; /* the reply to KW.BUNDLE; 0 until the node has accepted that command */
     bool is_identifying;    /* see kw_key_locks_identify() */
-    bool refuses_bundles;   /* the module is too old for KW.BUNDLE, or the user may not run it */
+    bool refuses_bundles;   /* the node lacks the module, or the user may not run KW.BUNDLE */
     uint8_t module;         /* enum kw_module_state */
     bool blocking_declared; /* the node remembers a KW.BLOCKING for this connection */
     /* The last KW.AFTER tag, as a RESP bulk string. */

@@ -187,7 +187,7 @@ enum kw_touch_mode { KW_TOUCH_DEFAULT, KW_TOUCH_DISABLED, KW_TOUCH_UNKNOWN };
 struct kw_link_families {
     uint64_t serial;          /* the replica has at least these key families */
     uint64_t checking_serial; /* of the check that is in flight, or 0 */
-    bool is_unsupported;      /* the node does not know the tags */
+    bool is_unsupported;      /* the node lacks the module, and has rejected a tag */
 };
 
 struct kw_link_scripts {

@@ -199,15 +199,9 @@ static void on_info_line(struct kw_link *link, const char *line) {
     if (len == 0 || line[0] == '-') check_room(link);
 }
 
-/* A node without the module is allowed. After another error, such as LOADING, the next link checks again. */
-static void on_module_reply(struct kw_link *link, const char *line) {
+static void refuse_older_module(struct kw_link *link) {
     struct kw_node *node = link->node;
     char subject[320];
-    if (line[0] != ':') {
-        node->refusal.has_checked_module = line[0] == '+' || kw_starts_with(line, strlen(line), "-ERR unknown command");
-        count_connections(link);
-        return;
-    }
     snprintf(node->refusal.error, sizeof(node->refusal.error),
              "ERR The module on node %s is older than this proxy. The command did not run. Upgrade the module on all "
              "nodes before the proxies.",
@@ -217,6 +211,25 @@ static void on_module_reply(struct kw_link *link, const char *line) {
                "Its module is older than this proxy, so its commands fail. Upgrade the module on all nodes before the "
                "proxies.");
     refuse(link, true, "its module is older than this proxy");
+}
+
+/*
+ * A node without the module is allowed. This release's module replies in every state and to every user, so any other
+ * error, such as LOADING, may hide an older one. It would get this link's requests as soon as the cause has gone.
+ */
+static void on_module_reply(struct kw_link *link, const char *line) {
+    struct kw_node *node = link->node;
+    size_t len = strlen(line);
+    if (line[0] == '+' || kw_starts_with(line, len, "-ERR unknown command")) {
+        node->refusal.has_checked_module = true;
+        count_connections(link);
+    } else if (line[0] == '-') {
+        kw_node_errors_report(node, line, len);
+        snprintf(node->refusal.error, sizeof(node->refusal.error), "%s", line + 1);
+        refuse(link, true, "it has rejected the check of its module's version");
+    } else {
+        refuse_older_module(link);
+    }
 }
 
 /* ---- Authentication */

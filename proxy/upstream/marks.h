@@ -17,7 +17,7 @@ enum kw_marks_state {
     KW_MARKS_UNREGISTERED,
     KW_MARKS_REGISTERING,
     KW_MARKS_REGISTERED,
-    KW_MARKS_UNSUPPORTED, /* the node has no module, or that of release 0.1.0 */
+    KW_MARKS_UNSUPPORTED, /* the node has no module */
 };
 
 /* The blocking pops of a private link: see request/lost_pop.h. */

@@ -226,7 +226,6 @@ static bool is_transient(const struct kw_txn *txn) {
     switch (txn->status) {
     case KW_STATUS_CONFLICT:
     case KW_STATUS_RESERVED:
-    case KW_STATUS_OLD_MODULE:
     case KW_STATUS_PAUSED:
     case KW_STATUS_LATE:
     case KW_STATUS_MOVED:

@@ -54,7 +54,6 @@ enum kw_txn_status {
     KW_STATUS_WRITE, /* an attempt without locks tried to write */
     KW_STATUS_CONFLICT,
     KW_STATUS_RESERVED,
-    KW_STATUS_OLD_MODULE, /* the node has rejected a flag, and has run nothing */
     KW_STATUS_AWAITED,    /* a blocked client must be served between the merged requests */
     KW_STATUS_PARKED,
     KW_STATUS_RECORDED, /* the node has recorded the attempt, and runs the step when it gets it again */
@@ -86,7 +85,6 @@ struct kw_txn_step {
     unsigned shard;
     struct kw_str slots;    /* owned uint16_t array: the slots that it locks or releases */
     struct kw_str commands; /* owned size_t array: the batch commands that it runs */
-    bool needs_new_module;  /* it has a name or a flag that the module of 0.1.0 rejects */
 };
 
 static inline size_t kw_txn_step_slot_count(const struct kw_txn_step *step) {
@@ -225,7 +223,6 @@ struct kw_txn {
     const char *lock_failure; /* static; why a node rejected the locks */
     struct kw_str last_error; /* owned; from an unavailable node */
     bool tries_home;          /* BEGIN runs without locks, and gives up before it would write or leave its shard */
-    bool has_old_module;      /* a node has rejected a flag that the module of 0.1.0 lacks, so no step has one now */
     bool has_absorbed;        /* see kw_txn_absorb() */
     bool tries_reads, token_failed, has_moved, watches_consumed;
 

@@ -435,10 +435,6 @@ static bool is_null(const struct kw_arg *reply) {
 
 static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_step *step, const struct kw_arg *reply) {
     static const char malformed[] = "-ERR A node returned an unexpected reply to a step of the transaction.\r\n";
-    if (step->needs_new_module && kw_arg_equals(*reply, "-ERR invalid step\r\n")) {
-        txn->has_old_module = true;
-        return KW_STATUS_OLD_MODULE;
-    }
     if (kw_starts_with(reply->data, reply->len, "-")) return take_error(txn, reply);
     if (is_null(reply)) return KW_STATUS_CHANGED;
     struct step_reply parts = split_reply(reply);

@@ -163,9 +163,9 @@ static void add_token(const struct kw_txn *txn, struct kw_txn_step *step, struct
 }
 
 /* Has the node refuse a transaction that could make a blocked client miss an element of this key. */
-static void add_waiter_check(const struct kw_txn *txn, struct kw_txn_step *step, struct header *header,
+static void add_waiter_check(const struct kw_txn *txn, struct header *header,
                              const struct kw_txn_key *key) {
-    if (txn->options.serves_waiter || txn->has_old_module) return;
+    if (txn->options.serves_waiter) return;
     uint32_t safe_length = txn->options.is_merged ? kw_queue_use_safe_length(key->queue_use) : 0;
     /* An earlier attempt has found an undeclared key, but not what the script does to it. */
     bool may_remove = key->declared ? key->queue_use.effects & KW_QUEUE_REMOVES : txn->program.script_writes;
@@ -173,7 +173,6 @@ static void add_waiter_check(const struct kw_txn *txn, struct kw_txn_step *step,
     kw_str_resp_bulk(&header->queues, key->name.data, key->name.len);
     kw_str_resp_count(&header->queues, safe_length);
     header->queue_count++;
-    step->needs_new_module = true;
 }
 
 /* Adds the program's keys on the step's shard. */
@@ -182,7 +181,7 @@ static void add_shard_keys(const struct kw_txn *txn, struct kw_txn_step *step, s
         const struct kw_txn_key *key = txn->program.keys[i];
         if (kw_txn_shard(txn, key->slot) != step->shard) continue;
         add_key(header, key->name);
-        add_waiter_check(txn, step, header, key);
+        add_waiter_check(txn, header, key);
         bool repeats_slot = i > 0 && txn->program.keys[i - 1]->slot == key->slot;
         if (adds_slots && !repeats_slot) add_slot(step, key->slot);
     }
@@ -404,10 +403,7 @@ static void put_lock(const struct kw_txn *txn, struct kw_txn_step *step, bool ha
     if (locks_shard(txn, step->shard)) add_shard_keys(txn, step, &header, true);
     set_flag(&header, "needs_memory", header.key_count > 0 && txn->program.needs_memory);
     set_flag(&header, "has_token", has_token);
-    if (txn->options.client_watches && !txn->has_old_module) {
-        set_flag(&header, "watches", true);
-        step->needs_new_module = true;
-    }
+    set_flag(&header, "watches", txn->options.client_watches);
     if (has_token) add_token(txn, step, &header);
     put_header(step, &header, txn->program.resp);
     step->call.replicate = true;
@@ -634,7 +630,6 @@ static void plan_verify(struct kw_txn *txn) {
     struct header header = new_header(txn, "verify");
     put_header(step, &header, txn->program.resp);
     step->call.replicate = step->call.needs_barrier = true;
-    step->needs_new_module = true;
 }
 
 static const char *release_name(enum kw_txn_phase phase) {

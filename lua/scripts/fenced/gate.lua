@@ -49,7 +49,7 @@ local function write_record(nonce, view, expires_at)
   return written
 end
 
--- See module/proxies/seals.h. A module before 0.2.0 has no seals, and returns an error.
+-- See module/proxies/seals.h. A node without the module has no seals, and returns an error.
 local function may_be_forged(sum)
   return redis.pcall('KW.SEALED', SECRET, key, sum) == 0
 end

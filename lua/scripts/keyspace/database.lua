@@ -31,7 +31,7 @@ function handlers.flushdb(args)
   if args.n > 2 or args.n == 2 and option(args[2]) ~= 'SYNC' and option(args[2]) ~= 'ASYNC' then
     return { err = 'ERR syntax error' }
   end
-  -- The module flushes a distributed database without cutting a transaction in half. Before 0.2.0, it rejects this option.
+  -- The module flushes a distributed database without cutting a transaction in half. A node without it rejects this option.
   local flushed = prefix:sub(1, 1) == '<' and try('FLUSHDB', prefix)
   if flushed and flushed.err ~= 'ERR syntax error' then
     return flushed

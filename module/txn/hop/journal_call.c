@@ -183,7 +183,7 @@ bool kw_journal_call_start(struct kw_hop *h, const struct kw_journal_call *call,
         *reply = kw_journal_time_replay(h, call);
         return false;
     }
-    /* The script may have written since it got the note, in a hop that had already run or had an older module. */
+    /* The script may have written since it got the note, in a hop that had already run. */
     if (journal->is_overdue && !h->has_written) {
         kw_journal_fail(h, TEXT("-" KW_SCRIPT_OVERDUE_ERROR "\r\n"));
         return false;

@@ -332,17 +332,6 @@ class Tools(AttachedTest):
     def new_proxy(self):
         return harness.Proxy(self.cluster, {"meta-nodes": self.meta.addresses(), "meta-secret": self.meta.secret})
 
-    def test_doctor_explains_channels_that_can_overtake_each_other(self):
-        leader = self.meta.leader()
-        leader.keyway("PUT", "config", "channels-spread", "yes")
-        finding = self.doctor()[0]["channel-order"]
-        self.assertEqual(finding["level"], "advice")
-        for text in ("can overtake each other", "in order on one shard", "`KEYWAY CONFIG SET channels-spread one`", "disconnects the subscribers"):
-            self.assertIn(text, json.dumps(finding))
-        for mode in ("no", "all", "one"):
-            leader.keyway("PUT", "config", "channels-spread", mode)
-            self.assertNotIn("channel-order", self.doctor()[0])
-
     def test_doctor_reports_problems_and_fixes(self):
         first, second = self.first, self.second
         keys = {name: self.cluster.key(0, name) for name in ("queue", "lock", "limiter", "large")}

@@ -81,13 +81,37 @@ class IncompatibleModule(VersionTest):
 
 
 class ProxyIsUpgradedFirst(VersionTest):
-    @pytest.mark.core
-    def test_an_older_module_gets_no_command(self):
+    def start_older_module(self):
         settings = os.path.join(harness.temp_dir("older"), "module.conf")
         with open(settings, "w") as file:
             file.write("loadmodule %s no-interface\n" % os.path.abspath(harness.bin_path("old_module.so")))
         self.start_cluster(1, module=False, config={"include": settings})
+        return self.cluster.nodes[0]
+
+    @pytest.mark.core
+    def test_an_older_module_that_denies_the_check_gets_no_command(self):
+        node = self.start_older_module()
+        node("ACL", "SETUSER", node.user or "default", "-kw.version.17")
+        proxy = Proxy(self.cluster, {"cluster-client-username": ""}, wait=False)
+        self.addCleanup(proxy.stop)
+        c = self.enterContext(wait_until(proxy.client, what="the proxy to listen"))
+        self.assertIn("NOPERM", c("SET", "key", 1).text)
+        node("ACL", "SETUSER", node.user or "default", "+@all")
+        wait_until(lambda: "is older than this proxy" in c("SET", "key", 1).text, 30, "the refusal")
+        self.assertEqual(node("DBSIZE"), 0)
+
+    @pytest.mark.core
+    def test_this_module_replies_to_a_user_that_may_not_run_the_check(self):
+        self.start_cluster(1)
         (node,) = self.cluster.nodes
+        node("ACL", "SETUSER", node.user or "default", "-kw.version.17")
+        proxy = Proxy(self.cluster, {"cluster-client-username": ""})
+        self.addCleanup(proxy.stop)
+        self.enterContext(proxy.client()).ok("SET", "key", 1)
+
+    @pytest.mark.core
+    def test_an_older_module_gets_no_command(self):
+        node = self.start_older_module()
         proxy = Proxy(self.cluster, wait=False)
         self.addCleanup(proxy.stop)
         c = self.enterContext(wait_until(proxy.client, what="the proxy to listen"))

@@ -547,16 +547,6 @@ class Proxies(MetaTest):
         self.assertEqual(c("KEYWAY", "PROXY", "REMOVE", "p1"), 0)
         self.assertEqual(leader.status()["proxies"], 0)
 
-    @pytest.mark.core
-    @pytest.mark.long
-    def test_one_lane_needs_upgraded_proxies(self):
-        c, change = self.raw(), ("KEYWAY", "CONFIG", "SET", "channels-spread", "one", "CHECKED")
-        self.addCleanup(c.pipeline, [("KEYWAY", "PROXY", "REMOVE", "old"), ("KEYWAY", "CONFIG", "DEL", "channels-spread")])
-        c.ok("KEYWAY", "PROXY", "REGISTER", "old", "10.0.0.1:7379", "0.1.0", "4", "17")
-        self.assertError(c(*change), "ERR proxy 10.0.0.1:7379 runs Keyway 0.1.0")
-        c.ok("KEYWAY", "PROXY", "REGISTER", "old", "10.0.0.1:7379", "0.2.0", "4", "17")
-        c.ok(*change)
-
     def test_unresponsive_proxies_expire(self):
         """A new leader also expires proxies that never contacted it, although it reports no idle time for them."""
         c = self.raw()

@@ -100,7 +100,7 @@ class SeparateCommandsWithoutModule(SeparateCommands):
 
 
 class SeparateCommandsWithoutChains(SeparateCommands):
-    """The module enforces locks, but KW.BUNDLE fails, as it does with the module of 0.1.0."""
+    """The module enforces locks, but KW.BUNDLE fails."""
 
     test_time_advances_without_a_round_trip_for_each_call = None
 

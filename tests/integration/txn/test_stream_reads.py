@@ -142,7 +142,7 @@ class Default(StreamTest):
 
 
 class WithoutPeeks(StreamTest):
-    """The nodes reject the command, as the module of 0.1.0 does."""
+    """The nodes reject the command."""
 
     def test_replies_match_a_plain_server(self):
         self.c.ok("MSET", *"a1b1c1")

@@ -202,7 +202,7 @@ static struct world {
     struct kw_eviction_guard guards[SHARDS];
     unsigned processes;
     bool loses_last_steps; /* often, and has few other faults */
-    bool has_old_module;   /* some nodes do not know the step `verify` */
+    bool lacks_marks;      /* the links have not registered for marks */
     bool durable, hops_forever, fails_over, copies_keys;
     struct {
         char name[KW_TXN_NAME_SIZE + 2]; /* the part of its IDs that all attempts share */
@@ -839,7 +839,7 @@ static void send_call(struct run *run, struct kw_txn_call *call) {
     if (call->script) memcpy(message->sha1, call->script->sha1, sizeof(message->sha1));
     kw_str_append(&message->args, call->request.data ? call->request.data : "", call->request.len);
     run->outstanding++;
-    if (call->needs_mark && !world.has_old_module) {
+    if (call->needs_mark && !world.lacks_marks) {
         message->mark = ++world.mark_count;
         call->loss.mark = (struct kw_txn_mark){.link_id = message->shard + 1, .number = message->mark};
     }
@@ -853,9 +853,6 @@ static void send_call(struct run *run, struct kw_txn_call *call) {
         message->stage = TO_PROXY;
     } else if (is_step(message, "verify") && sabotage == UNVERIFIED) {
         kw_str_resp_text(&message->reply, "$9\r\nCOMMITTED\r\n");
-        message->stage = TO_PROXY;
-    } else if (is_step(message, "verify") && world.has_old_module && random_below(2)) {
-        kw_str_resp_error(&message->reply, "ERR invalid step");
         message->stage = TO_PROXY;
     } else if (strstr(message->args.data, "takes_lock") && fault_occurs(10)) {
         send_late(message, 200 * MS); /* before the deadline, so that only a tombstone can stop it */
@@ -1290,7 +1287,7 @@ static void create_world(unsigned seed) {
     world.retries_once = seed % 13 > 2;
     world.restarts = seed % 5 < 2;
     world.loses_last_steps = seed % LAST_STEP_PERIOD == LAST_STEP_PERIOD - 1;
-    world.has_old_module = seed % 23 < 4;
+    world.lacks_marks = seed % 23 < 4;
     world.fails_over = seed % 6 != 1;
     if (world.killer.exists) world.clients[0].workload %= READ;
     for (size_t i = 0; i < TRANSACTIONS && !world.fails_over; i++) world.clients[i].start_us = after(5 * MS);

@@ -718,7 +718,7 @@ static int apply_as_member(struct kw_meta_state *meta, const struct kw_meta_reco
     kw_entry_end(&entry, 1);
     int rc =
         kw_meta_machine.apply(meta, kw_meta_state_index(meta) + 1, entry.data, entry.len, NULL, NULL, why, sizeof(why));
-    if (rc != 0) assert_non_null(strstr(why, "'Remove lock-prefix' in docs/operate/upgrades.md"));
+    if (rc != 0) assert_non_null(strstr(why, "the upgrade guide of Keyway 0.2"));
     kw_str_deinit(&entry);
     return rc;
 }
@@ -768,7 +768,7 @@ static void test_snapshot_with_the_lock_prefix_loads_only_as_a_backup(void **sta
     char why[512] = "";
     read_sample(&bytes, "snapshot-1-lock-prefix");
     assert_int_equal(kw_meta_machine.load(meta, bytes.data, bytes.len, why, sizeof(why)), KW_EUNKNOWN);
-    assert_non_null(strstr(why, "'Remove lock-prefix' in docs/operate/upgrades.md"));
+    assert_non_null(strstr(why, "the upgrade guide of Keyway 0.2"));
 
     assert_int_equal(kw_meta_machine_load(meta, bytes.data, bytes.len, why, sizeof(why)), 0);
     assert_int_equal(kw_pages_table_count(kw_meta_state_table(meta, KW_META_PREFIX_KEYS)), 1);

@@ -18,7 +18,6 @@ import time
 MANIFEST = "manifest.json"
 FILES = (MANIFEST, "metadata", "shard-*.rdb")
 RCLONE_NOT_FOUND = 3
-CLI_USAGE_ERROR = 2
 
 
 def run(*argv):
@@ -88,11 +87,7 @@ def delete(backup):
 
 
 def record(backup, uploaded):
-    if not uploaded:
-        status = run("keyway-cli", "backup", "record", backup, "--local-only")
-        if status != CLI_USAGE_ERROR:  # Keyway 0.1 lacks the option.
-            return status
-    return run("keyway-cli", "backup", "record", backup)
+    return run("keyway-cli", "backup", "record", backup, *([] if uploaded else ["--local-only"]))
 
 
 def main(directory, keep, remote):

@@ -16,7 +16,7 @@ keyway_proxy_hot_restart: true
 # Seconds for which a proxy fails /readyz before it stops, so that load balancers notice. From 0 to 40.
 keyway_proxy_drain_delay: 5
 
-# The virtual IP that a stopping proxy keeps open. Set it to "" before you roll back to Keyway 0.1.
+# The virtual IP that a stopping proxy keeps open.
 keyway_proxy_virtual_ip: "{{ keyway_address }}"
 
 # Port for Sentinel-aware clients, usually 26379. 0 disables it. See docs/migrate/from-sentinel.md.

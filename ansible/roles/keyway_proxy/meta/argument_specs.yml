@@ -19,7 +19,7 @@ argument_specs:
         description: Seconds for which a proxy fails /readyz before it stops. From 0 to 40.
       keyway_proxy_virtual_ip:
         type: str
-        description: Virtual IP that a stopping proxy keeps open. Set it to an empty string before you roll back to Keyway 0.1.
+        description: Virtual IP that a stopping proxy keeps open.
       keyway_sentinel_port:
         type: int
         description: Port for Sentinel-aware clients. 0 disables it.

@@ -1,12 +1,3 @@
-# Keyway 0.1 rejects 'virtual-ip', and 0.2 rejects 'protected-mode'. In check mode, the proxy may not be installed yet.
-- name: Read the proxy's version
-  ansible.builtin.command: keyway-proxy --version
-  register: keyway_proxy_version
-  changed_when: false
-  failed_when: false
-  check_mode: false
-  when: keyway_proxy_virtual_ip | length > 0 or keyway_proxy_open | bool
-
 # Only apply.py installs this temporary file, so writing it is not a change, and check mode needs it too.
 - name: Prepare the configuration
   block:
