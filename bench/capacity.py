@@ -33,6 +33,7 @@ import baseline
 import capacity_report as report
 import harness
 import measure
+import preflight
 import processes
 from capacity_systems import SATURATED, SETUP_SLOWDOWN, Keyway, Plain, Remote
 from capacity_workloads import MAIN, VARIANTS, WORKLOADS, Load
@@ -282,7 +283,9 @@ def main(args):
         for path, text in report.published_files().items():
             path.write_text(text, encoding="utf-8")
             print(path)
-    elif options.proxies:
+        return
+    preflight.end()
+    if options.proxies:
         run_remote(options)
     else:
         run_emulated(options)

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from xml.etree import ElementTree
 
 import docs
+import preflight
 
 RESULTS = docs.DOCS / "reference/benchmark-results.md"
 IMAGES = docs.DOCS / "images"
@@ -226,6 +227,7 @@ def main(args):
         rows = [row for path in options.files or [RESULTS] for row in read_rows(path.read_text(encoding="utf-8"))]
     except OSError as error:
         raise SystemExit(f"bench: Cannot read '{error.filename}': {error.strerror}.")
+    preflight.end()
     found = {chart.name: render(chart, bars) for chart in CHARTS if (bars := read_bars(chart, rows))}
     if lines := read_lines(rows):
         found["learning"] = render_lines(TIMELINE, "Seconds", {name: list(enumerate(values, 1)) for name, values in lines.items()})

@@ -17,6 +17,7 @@ import baseline
 import consistency_races as races
 import harness
 import measure
+import preflight
 from delay_relay import DelayRelay
 from history_workload import key_on_shard
 from transaction_costs import Keyway
@@ -295,6 +296,7 @@ def main(args):
     parser.add_argument("--trials", type=int, metavar="N", help="Run each race N times (default: 300 or 400)")
     parser.add_argument("--no-baseline", dest="baseline", action="store_false", help="Do not build and measure Keyway 0.1.0")
     options = parser.parse_args(args)
+    preflight.end()
     for name in options.networks:
         with contextlib.ExitStack() as stack:
             sides = start_sides(stack, NETWORKS[name], options.baseline)

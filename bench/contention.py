@@ -33,6 +33,7 @@ import harness
 import lease
 import loop_scripts
 import measure
+import preflight
 import transaction_costs
 from delay_relay import DelayRelay
 from transactions import print_table, ratio
@@ -707,6 +708,7 @@ def parse(args):
 
 def main(args):
     options = parse(args)
+    preflight.end()
     sys.setswitchinterval(0.0005)  # The relays are threads of this process, and must not wait for the clients.
     contention_crowd.allow_many_connections()
     builds = {KEYWAY: harness.bin_path(""), PLAIN: None}

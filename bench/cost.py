@@ -21,6 +21,7 @@ import cost_meter
 import cost_workloads
 import harness
 import measure
+import preflight
 
 BASELINE = os.path.join(os.path.dirname(__file__), "cost_baseline.json")
 METERS = (cost_meter.Instructions, cost_meter.SystemCalls)
@@ -185,9 +186,10 @@ def main(args):
         sys.exit("--rewrite measures all workloads. Remove the workload names.")
     if options.targets and (options.rows or options.profile or options.rewrite):
         sys.exit("--targets cannot be combined with workload names, --profile or --rewrite.")
+    if options.against and (options.targets or options.profile or options.rewrite):
+        sys.exit("--against cannot be combined with --targets, --profile or --rewrite.")
+    preflight.end()
     if options.against:
-        if options.targets or options.profile or options.rewrite:
-            sys.exit("--against cannot be combined with --targets, --profile or --rewrite.")
         return show_against(names, options.against)
     with_targets = not (options.rows or options.profile or options.rewrite)
     earlier_bin = earlier.build(EARLIER_COMMIT) if with_targets and not options.no_baseline else None

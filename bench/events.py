@@ -17,6 +17,7 @@ import events_busy
 import events_pairs
 import events_sides
 import harness
+import preflight
 from events_host import Unavailable
 from events_list import EVENTS
 
@@ -61,8 +62,8 @@ def parse(args):
     parser.add_argument("--side", choices=events_sides.SIDES, help=argparse.SUPPRESS)
     parser.add_argument("--busy-side", help=argparse.SUPPRESS)
     options = parser.parse_args(args)
-    if options.busy is not None and (options.events or options.only_pairs):
-        parser.error("--busy cannot be combined with other events.")
+    if options.busy is not None and (options.events or options.only_pairs or options.list):
+        parser.error("--busy cannot be combined with other events, or with --list.")
     for name in options.events:
         if not find(name):
             parser.error("Unknown event or impossible pair '%s'. Pass --help for the choices." % name)
@@ -211,13 +212,14 @@ def main(args):
         return print(json.dumps(run_side(find(options.events[0]), options.side, options.gigabytes)))
     if options.busy_side:
         return events_busy.run_child(options)
+    names = options.events or [*([] if options.only_pairs else EVENTS), *events_pairs.generate(options.seed, options.pairs)]
+    if options.list:
+        return print("\n".join(names))
+    preflight.end()
     if options.busy is not None:
         if missed := run_busy(options):
             raise SystemExit("bench: %s" % " ".join(missed))
         return None
-    names = options.events or [*([] if options.only_pairs else EVENTS), *events_pairs.generate(options.seed, options.pairs)]
-    if options.list:
-        return print("\n".join(names))
     results = run_all(names, options)
     table = render(results, options.gigabytes)
     print(table, end="", flush=True)

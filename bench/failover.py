@@ -13,6 +13,7 @@ import failover_targets
 import failover_timeline
 import harness
 import measure
+import preflight
 import session
 from failover_load import INTERVAL_S, Load
 
@@ -193,8 +194,9 @@ def run_round(run, faults, number):
 
 def main(args):
     options = parse(args)
-    faults = selected_faults(options)
-    with Run(options, selected_targets(options)) as run:
+    faults, targets = selected_faults(options), selected_targets(options)
+    preflight.end()
+    with Run(options, targets) as run:
         run.describe_rows(faults)
         for number in range(options.runs):
             print("run %d of %d" % (number + 1, options.runs), file=sys.stderr)

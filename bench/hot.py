@@ -14,6 +14,7 @@ import cost_workloads
 import generator
 import harness
 import measure
+import preflight
 
 MEMBERS = 10000
 BOARDS = 100
@@ -114,6 +115,7 @@ def main(args):
     parser.add_argument("--clients", type=int, default=50, metavar="N", help="Use N connections (default: 50)")
     parser.add_argument("--workers", type=int, default=1, metavar="N", help="Give each proxy N workers (default: 1)")
     options = parser.parse_args(args)
+    preflight.end()
     cluster = measure.cluster(1)
     if options.only != "other":
         measure_node(cluster, options)

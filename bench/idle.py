@@ -17,6 +17,7 @@ import time
 import baseline
 import harness
 import measure
+import preflight
 
 PROGRAMS = ("keyway-proxy", "keyway-meta", "keyway-cli", "keyway-module")
 TITLES = {"node": "Six Redis nodes", "meta": "Three metadata nodes", "proxy": "Proxy", "all": "Total"}
@@ -59,6 +60,7 @@ def main(args):
     parser.add_argument("--rounds", type=int, default=5, metavar="N", help="Take the median of N samples (default: 5)")
     parser.add_argument("--seconds", type=int, default=10, metavar="N", help="Sample for N seconds each time (default: 10)")
     options = parser.parse_args(args)
+    preflight.end()
 
     with local_cluster(baseline.build(options.baseline, PROGRAMS)) as pids_before, local_cluster(harness.bin_path("")) as pids_now:
         time.sleep(SETTLE_SECONDS)

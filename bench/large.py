@@ -7,6 +7,7 @@ import time
 
 import generator
 import long_requests
+import preflight
 import session
 import table
 import targets
@@ -102,8 +103,9 @@ def workloads(quick):
 def main(args):
     options = session.parser("large", DESCRIPTION, 3, "bench-large.json").parse_args(args)
     rows = session.selected_rows(workloads(options.quick), options.only)
-    kinds = [kind for kind in targets.BUILTIN if kind.name in ("direct", "keyway")]
-    with session.Session("large", options, session.selected_kinds(options, kinds)) as run:
+    kinds = session.selected_kinds(options, [kind for kind in targets.BUILTIN if kind.name in ("direct", "keyway")])
+    preflight.end()
+    with session.Session("large", options, kinds) as run:
         run.describe_rows(rows)
         for number in range(options.rounds):
             print("round %d of %d" % (number + 1, options.rounds), file=sys.stderr)

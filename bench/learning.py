@@ -24,6 +24,7 @@ import charts
 import harness
 import lease
 import measure
+import preflight
 import transaction_costs
 from delay_relay import DelayRelay
 from queue_programs import LIBRARIES, QueueWorker
@@ -219,6 +220,7 @@ def main(args):
     parser.add_argument("--quick", action="store_true", help="Measure throughput three times for 1 second instead of five times for 3")
     parser.add_argument("--backlogs", nargs="+", type=int, metavar="JOBS", help="Count commands with these backlogs (default: 0 and 100000, or 4000 with --quick)")
     options = parser.parse_args(args)
+    preflight.end()
     options.backlogs = options.backlogs or ([4000] if options.quick else [0, 100000])
     options.rounds, options.seconds = (3, 1) if options.quick else (5, 3)
     harness.ensure_node_packages()

@@ -16,6 +16,7 @@ import time
 import baseline
 import cost_meter
 import harness
+import preflight
 
 WORKLOADS = [(command, depth) for command in ("get", "set") for depth in (1, 50)]
 TIMERS = ("serverCron", "moduleTimerHandler", "clusterReadHandler")
@@ -98,6 +99,7 @@ def main(args):
     parser.add_argument("--requests", type=int, default=5000, metavar="N", help="Send N commands each time (default: 5000)")
     parser.add_argument("--rate", type=int, default=100000, metavar="N", help="Assume N commands per second (default: 100000)")
     options = parser.parse_args(args)
+    preflight.end()
     builds = [(baseline.build(options.baseline, ["keyway-module"]), False), (os.path.dirname(harness.bin_path("keyway.so")), True)]
     rounds = [[measure(*build, options.requests) for build in builds] for _ in range(options.rounds)]
     (idle_before, *costs_before), (idle_now, *costs_now) = (map(statistics.median, zip(*samples)) for samples in zip(*rounds))

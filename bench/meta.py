@@ -11,6 +11,7 @@ import harness
 import meta_rows
 import meta_services
 import meta_table
+import preflight
 import session
 
 DESCRIPTION = """Compare keyway-meta with etcd, using three nodes of each on this host. Prints a Markdown table with the goals
@@ -30,6 +31,8 @@ def parse(args):
     parser.add_argument("--json", default=JSON, help="Save the samples to this file (default: %(default)s)")
     parser.add_argument("--list", action="store_true", help="List the workloads and exit")
     options = parser.parse_args(args)
+    if unknown := set(options.services.split(",")) - {"", *meta_services.SERVICES}:
+        raise SystemExit("bench: Unknown service '%s'. Choose from: %s" % (", ".join(sorted(unknown)), ", ".join(meta_services.SERVICES)))
     options.seconds = options.seconds or (0.5 if options.quick else 5.0)
     options.kills = options.kills or (2 if options.quick else 20)
     return options
@@ -48,9 +51,6 @@ def selected_services(options):
     """
     known = meta_services.SERVICES
     wanted = [name for name in options.services.split(",") if name]
-    unknown = set(wanted) - set(known)
-    if unknown:
-        raise SystemExit("bench: Unknown service '%s'. Choose from: %s" % (", ".join(sorted(unknown)), ", ".join(known)))
     chosen = [service for name, service in known.items() if name in wanted or not wanted]
     if meta_services.Etcd not in chosen or meta_services.Etcd.installed():
         return chosen
@@ -107,6 +107,7 @@ def main(args):
         for row in rows:
             print("%-14s %s" % (row.name, row.title))
         return
+    preflight.end()
     if not os.access(harness.bin_path("bench_meta"), os.X_OK):
         raise SystemExit("bench: Cannot find %s. Install libnghttp2-dev and rebuild." % harness.bin_path("bench_meta"))
     with Run(options, selected_services(options)) as run:

@@ -8,6 +8,7 @@ import sys
 
 import generator
 import measure
+import preflight
 import session
 import table
 import targets
@@ -100,7 +101,9 @@ def main(args):
         for row in rows:
             print("%-12s %s" % (row.name, row.title))
         return
-    with session.Session("proxies", options, session.selected_kinds(options, targets.BUILTIN)) as run:
+    kinds = session.selected_kinds(options, targets.BUILTIN)
+    preflight.end()
+    with session.Session("proxies", options, kinds) as run:
         for kind in run.kinds:
             if kind is not targets.FLOOR:  # FLOOR starts later, because its reply size depends on the workload
                 run.target(kind)

@@ -37,6 +37,7 @@ import baseline
 import harness
 import measure
 import meta_harness
+import preflight
 import reshard_data as data
 import reshard_key_by_key
 import reshard_large_values
@@ -442,6 +443,7 @@ def render(stored):
 
 def main(args):
     options = parse(args)
+    preflight.end()
     stored, rates = {"kind": "reshard", "machine": measure.host_info(), "rows": [], "runs": [], "one_slot_ms": None}, {}
     for name in options.only:
         if name in reshard_key_by_key.ROWS:

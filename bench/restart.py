@@ -11,6 +11,7 @@ import statistics
 import time
 
 import harness
+import preflight
 import processes
 import restart_harness
 
@@ -47,6 +48,7 @@ def main(args):
     options = parser.parse_args(args)
     if options.connections < 1 or options.rounds < 1:
         parser.error("--connections and --rounds must be at least 1")
+    preflight.end()
     processes.adopt_daemons()
     proxy = harness.Proxy(harness.Cluster(3), {"workers": 2, "metrics-port": 0, "maxclients": options.connections + 100})
     load = restart_harness.Load(proxy.port, options.connections)

@@ -30,6 +30,7 @@ import baseline
 import harness
 import measure
 import meta_harness
+import preflight
 import stand_ins
 import tls_harness
 from harness import wait_until
@@ -390,6 +391,7 @@ def main(args):
                             help=text + " (default: %(default)s)")
     parser.add_argument("--baseline", action="store_true", help="Also build and run commit %s" % BASELINE)
     options = parser.parse_args(args)
+    preflight.end()
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     options.builds = {KEYWAY: harness.bin_path("")}
     if options.baseline:

@@ -20,6 +20,7 @@ import time
 import baseline
 import harness
 import measure
+import preflight
 import transaction_costs
 from delay_relay import DelayRelay
 from transactions import print_table
@@ -160,6 +161,7 @@ def main(args):
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="Measure each row N times (default: 3)")
     parser.add_argument("--no-baseline", action="store_true", help="Leave out Keyway 0.1.0")
     options = parser.parse_args(args)
+    preflight.end()
     builds = {"Keyway": harness.bin_path("")}
     if not options.no_baseline:
         builds["0.1.0"] = baseline.build(PREVIOUS_COMMIT, ["keyway-proxy", "keyway-meta", "keyway-module"])

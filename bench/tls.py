@@ -13,6 +13,7 @@ import subprocess
 
 import harness
 import measure
+import preflight
 from tls_harness import Authority
 
 SUITE = "TLS_AES_128_GCM_SHA256"
@@ -87,6 +88,7 @@ def main(args):
     parser = argparse.ArgumentParser("./dev bench tls", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=5, help="Run this many rounds (default: %(default)s)")
     options = parser.parse_args(args)
+    preflight.end()
     ca, node_port, proxy_port = Authority(), harness.free_port(), harness.free_port()
     certificate = ca.issue("server")
     tls = {"tls-cert-file": certificate.cert, "tls-key-file": certificate.key, "tls-auth-clients": "no", "tls-ciphersuites": SUITE}

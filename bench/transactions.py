@@ -25,6 +25,7 @@ import generator
 import harness
 import measure
 import meta_harness
+import preflight
 import transaction_costs
 
 BASELINE = "997cb7a"
@@ -385,6 +386,7 @@ def parse(args):
 
 def main(args):
     options = parse(args)
+    preflight.end()
     print("{date}, commit {commit}, Redis {redis}, {processors} CPUs ({processor})".format(**measure.host_info()))
     if costs := [row for row in transaction_costs.ROWS if row in options.rows]:
         transaction_costs.run(costs, options)

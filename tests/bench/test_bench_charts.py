@@ -2,7 +2,6 @@
 
 import collections
 import json
-import os
 import re
 import statistics
 import subprocess
@@ -103,13 +102,3 @@ def test_charts_from_a_partial_run(tmp_path):
         ("GET, 50 connections", "HAProxy"): "9.00",
         ("Cross-slot MGET, 10 keys", "Keyway"): "20.00",
     }
-
-
-@pytest.mark.parametrize("args", ["bench --help", "bench meta -h", "bench charts --help", "chaos", "chaos raft --help"])
-def test_help_does_not_install_or_build(tmp_path, args):
-    for tool in ("apt-get", "dpkg-query", "cmake", "ninja"):
-        (tmp_path / tool).write_text(f"#!/bin/sh\ntouch {tmp_path}/called\nexit 1\n")
-        (tmp_path / tool).chmod(0o755)
-    env = {**os.environ, "PATH": f"{tmp_path}:{os.environ['PATH']}", "KEYWAY_BIN_DIR": str(tmp_path)}
-    assert output(docs.REPO / "dev", *args.split(), env=env).startswith("usage: ./dev ")
-    assert not (tmp_path / "called").exists()

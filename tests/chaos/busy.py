@@ -16,6 +16,7 @@ import time
 
 import failover
 import harness
+import preflight
 from harness import ReplyError
 
 SCRIPT_S = 3
@@ -60,6 +61,7 @@ def main():
     options.add_argument("--minutes", type=float, default=60)
     options.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
     options = options.parse_args()
+    preflight.end()
     print("seed %d" % options.seed, flush=True)
     run, found = Busy(options.seed), []
     try:

@@ -31,6 +31,7 @@ HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path[:0] = [HERE, os.path.join(os.path.dirname(HERE), "support")]
 
 import harness  # noqa: E402
+import preflight  # noqa: E402
 import processes  # noqa: E402
 import schedule  # noqa: E402
 from harness import ConnectionClosed, ReplyError  # noqa: E402
@@ -427,6 +428,7 @@ def main():
     schedule.add_options(options)
     options = options.parse_args()
     faults = schedule.faults(list(FAULTS), options)
+    preflight.end()
     print("seed %d" % options.seed, flush=True)
     run = Run(options.seed)
     try:

@@ -40,6 +40,7 @@ import cuts  # noqa: E402
 import data  # noqa: E402
 import harness  # noqa: E402
 import net  # noqa: E402
+import preflight  # noqa: E402
 import processes  # noqa: E402
 import registers  # noqa: E402
 import schedule  # noqa: E402
@@ -177,15 +178,20 @@ class Run:
         "resume_in_script", "stale_claim",
     )  # fmt: skip
 
+    @classmethod
+    def available_faults(cls, durable, has_network):
+        faults = {name: getattr(cls, name) for name in cls.FAULTS}
+        faults.update(cuts.FAULTS if has_network else {})
+        if "kill_primary" in faults and cls.REPLICAS > (1 if durable == IN_SYNC else max(durable, 1)):
+            faults.update(lagging_replica=Run.lagging_replica)
+        return faults
+
     def __init__(self, seed, durable, network=None):
         """With `network`, each process gets its own network namespace, and the faults include partitions."""
         self.seed, self.rng = seed, random.Random(seed)
         self.checker, self.stop = self.create_checker(durable), threading.Event()
         self.net = network
-        self.faults = {name: getattr(type(self), name) for name in self.FAULTS}
-        self.faults.update(cuts.FAULTS if network else {})
-        if "kill_primary" in self.faults and self.REPLICAS > (1 if durable == IN_SYNC else max(durable, 1)):
-            self.faults.update(lagging_replica=Run.lagging_replica)
+        self.faults = self.available_faults(durable, has_network=bool(network))
         self.initial_nodes = 3 * (1 + self.REPLICAS)  # number of Redis nodes at the start
         machines = self.create_machines(self.initial_nodes + 5)
         self.cluster = harness.Cluster(3, self.REPLICAS, machines=machines[:-5], exact=True)
@@ -592,6 +598,8 @@ def option_parser(description):
 
 def execute(run_class, options):
     run_class.REPLICAS, run_class.BUSY_TIMEOUT_S = options.replicas, options.busy_timeout
+    schedule.check_only(run_class.available_faults(options.durable, has_network=not options.no_cuts), options)
+    preflight.end()
     print("seed %d" % options.seed, flush=True)
     try:
         run = run_class(options.seed, options.durable, None if options.no_cuts else net.Net())

@@ -25,6 +25,7 @@ sys.path[:0] = [HERE, os.path.join(os.path.dirname(HERE), "support")]
 import harness  # noqa: E402
 import processes  # noqa: E402
 import meta_harness  # noqa: E402
+import preflight  # noqa: E402
 import relay as relays  # noqa: E402
 import schedule  # noqa: E402
 
@@ -499,6 +500,8 @@ def main(run_class=Run, about=__doc__):
     options = argparse.ArgumentParser(description=about, formatter_class=argparse.RawDescriptionHelpFormatter)
     schedule.add_options(options)
     options = options.parse_args()
+    schedule.check_only(NAMES, options)
+    preflight.end()
     names = list(NAMES)
     disks, clocks = Disks(), Clocks()
     skipped = 0

@@ -23,13 +23,17 @@ def add_options(parser):
     parser.add_argument("--part", type=parse_part, default=(1, 1), metavar="K/N", help="Divide the faults among N runs with the same seed, and be run K")
 
 
+def check_only(names, options):
+    if unknown := sorted(set(options.only or ()) - set(names)):
+        raise SystemExit("chaos: Fault %s is not available. Choose from: %s" % (", ".join(unknown), ", ".join(names)))
+
+
 def faults(names, options):
     """
     Returns an iterator over the faults to inject, in rounds that have each selected fault once, in a new order. The first
     round is always complete. Exits with a message if --only has a fault that is not in `names`.
     """
-    if unknown := sorted(set(options.only or ()) - set(names)):
-        raise SystemExit("chaos: Fault %s is not available. Choose from: %s" % (", ".join(unknown), ", ".join(names)))
+    check_only(names, options)
     rng, (part, parts) = random.Random(options.seed), options.part
     selected = options.only or list(names)
     selected = rng.sample(selected, len(selected))[part - 1 :: parts]
