@@ -182,9 +182,8 @@ endforeach()
 
 # Static checks. tools/check.sh exits with status 77 if the tool that a check needs is not installed.
 if(KEYWAY_TESTS)
-  foreach(check layering structure docs format lua shell ansible)
+  foreach(check layering structure docs format)
     add_test(NAME check.${check} COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/tools/check.sh ${check})
     set_tests_properties(check.${check} PROPERTIES LABELS check SKIP_RETURN_CODE 77)
   endforeach()
-  set_tests_properties(check.lua check.shell check.ansible PROPERTIES LABELS linters)
 endif()

@@ -11,7 +11,8 @@ packages_run=(gcc libc6-dev make cmake ninja-build ccache pkg-config libuv1-dev 
 packages_test=("${packages_run[@]}" libcmocka-dev liblua5.1-0-dev python3-pytest python3-pytest-xdist
     python3-pytest-timeout python3-redis python3-prometheus-client openssl)
 packages_format=(clang-format)
-packages_lint=("${packages_run[@]}" libcmocka-dev liblua5.1-0-dev clang clang-tidy libclang-rt-dev)
+packages_python=(python3)
+packages_lint=("${packages_run[@]}" libcmocka-dev liblua5.1-0-dev clang clang-tidy libclang-rt-dev python3)
 # CPack uses dpkg-shlibdeps and file to compute the packages' dependencies.
 packages_package=("${packages_run[@]}" dpkg-dev file liblz4-dev)
 # For arm64, the RPMs and the apt repository.
@@ -19,15 +20,15 @@ packages_portable=("${packages_package[@]}" gcc-aarch64-linux-gnu gpg gpg-agent 
 packages_charts=(python3-pygal)
 packages_docs=(mkdocs mkdocs-material)
 packages_release=("${packages_portable[@]}" ansible-core git podman python3 runc)
-packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}" git iproute2 lua-check mmdebstrap shellcheck
-    valkey-server valkey-tools)
-packages_all_tests=("${packages_ci[@]}" "${packages_package[@]}" "${packages_charts[@]}" "${packages_docs[@]}" haproxy
+packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}" git iproute2 lua-check mmdebstrap mypy shellcheck
+    valkey-server valkey-tools
+    # Client libraries and frameworks, and the load balancer in front of their proxies
+    haproxy nodejs npm php-cli php-illuminate-cache php-illuminate-queue php-illuminate-redis php-redis php-symfony-lock
+    php-symfony-redis-messenger python3-celery python3-django python3-django-redis python3-flask python3-flask-session
+    python3-kombu python3-rq ruby-redis ruby-sidekiq)
+packages_all_tests=("${packages_ci[@]}" "${packages_package[@]}" "${packages_charts[@]}" "${packages_docs[@]}"
     # Checkers and debugging tools
     gdb libnghttp2-dev lintian netcat-openbsd spin strace tcl valgrind
-    # Client libraries and frameworks
-    nodejs npm php-cli php-illuminate-cache php-illuminate-queue php-illuminate-redis php-redis php-symfony-lock
-    php-symfony-redis-messenger python3 python3-celery python3-django python3-django-redis python3-flask
-    python3-flask-session python3-kombu python3-rq ruby-redis ruby-sidekiq
     # Consumers of the metrics and the status page
     chromium prometheus prometheus-redis-exporter
     # Playbooks and their test hosts
@@ -80,7 +81,7 @@ packages_need_python() {
 packages_probe() {
     case $1 in
         gcc | make | cmake | pkg-config | openssl | clang | clang-format | clang-tidy | file) packages_need_program "$1" ;;
-        git | mkdocs | podman) packages_need_program "$1" ;;
+        git | mkdocs | podman | python3) packages_need_program "$1" ;;
         ansible-core) packages_need_program ansible-galaxy ;;
         ninja-build) packages_need_program ninja ;;
         dpkg-dev) packages_need_program dpkg-shlibdeps ;;
@@ -313,6 +314,7 @@ packages_list() {
             run) packages+=("${packages_run[@]}") ;;
             test) packages+=("${packages_test[@]}") ;;
             format) packages+=("${packages_format[@]}") ;;
+            python) packages+=("${packages_python[@]}") ;;
             lint) packages+=("${packages_lint[@]}") ;;
             package) packages+=("${packages_package[@]}") ;;
             portable) packages+=("${packages_portable[@]}") ;;

@@ -5,7 +5,6 @@ A script installs its own servers, runs them without Keyway, and fails if they n
 
 import pathlib
 import shutil
-import subprocess
 
 import pytest
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 #
-# check.sh NAME: runs one static check for ctest. Exits with status 77 (skipped) if the check's tool is not installed.
+# check.sh NAME: runs one static check. Exits with status 77 (skipped) if the check's tool is not installed.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 # shellcheck source=tools/build.sh
@@ -12,6 +12,11 @@ require() {
     command -v "$1" >/dev/null && return
     echo "Skipped: $1 is not installed."
     exit 77
+}
+
+# on_new_files LANGUAGE COMMAND...: runs the command on the files in that language that are new after 0.2.0.
+on_new_files() {
+    tests/lint/new_files.py "$1" | xargs -r -d '\n' "${@:2}"
 }
 
 case $1 in
@@ -40,6 +45,23 @@ case $1 in
         # It must run the ansible-core that was installed with it.
         PATH=${linter%/*}:$PATH ansible-lint --offline --nocolor --project-dir . \
             --config-file tests/lint/ansible-lint.yml --ignore-file tests/lint/ansible-lint-ignore.txt ansible
+        ;;
+    ruff)
+        linter=$(server_path ruff-0.16) || exit $(($? == 1 ? 77 : 1))
+        on_new_files python "$linter" check --no-cache --config tests/lint/ruff.toml --output-format concise
+        ;;
+    mypy)
+        require mypy
+        cache=$(mktemp -d)
+        trap 'rm -rf "$cache"' EXIT
+        # One run for each file, because two programs may have the same name.
+        tests/lint/new_files.py python | sed '/^tests\//d' |
+            xargs -r -d '\n' -n 1 mypy --config-file tests/lint/mypy.ini --cache-dir "$cache"
+        ;;
+    eslint)
+        require npm
+        linter=$(eslint_path)
+        on_new_files javascript "$linter" --config tests/lint/eslint.config.js --max-warnings 0
         ;;
     *)
         echo "check.sh: unknown check '$1'" >&2

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 #
-# Locates the tested releases of Redis and Valkey, and those of ansible-lint, arq, Docket and Go that Debian lacks.
+# Locates the tested releases of Redis and Valkey, and those of ansible-lint, arq, Docket, Go and ruff that Debian lacks.
 # Sourced by ./dev and the tests.
 
 servers_root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
@@ -71,8 +71,8 @@ server_from_debian() (
     return 2
 )
 
-# server_path NAME: prints the absolute path of a tested release, ansible-lint-26.3, arq-0.26, docket-0.17 or go-1.26.
-# Installs it if needed.
+# server_path NAME: prints the absolute path of a tested release, ansible-lint-26.3, arq-0.26, docket-0.17, go-1.26
+# or ruff-0.16. Installs it if needed.
 # Returns 1 if the program is unavailable, and 2 if it is misconfigured or the installation fails.
 server_path() {
     local name=$1 variable program version package='' source=conda-forge row
@@ -81,6 +81,7 @@ server_path() {
         arq-0.26) variable=KEYWAY_TEST_ARQ program=arq version=0.26.1 ;;
         docket-0.17) variable=KEYWAY_TEST_DOCKET program=docket version=0.17.3 package=pydocket ;;
         go-1.26) variable=KEYWAY_TEST_GO program=go version=1.26.3 package=go-nocgo ;;
+        ruff-0.16) variable=KEYWAY_TEST_RUFF program=ruff version=0.16.9 ;;
         *)
             variable=KEYWAY_${name//[-.]/_} variable=${variable^^} program=${name%-*}-server
             while read -r row version source && [ "$row" != "$name" ]; do :; done <<<"$(server_releases)"
@@ -133,6 +134,13 @@ helm_path() {
     fi
     echo "$dir/bin/helm"
 }
+
+# Prints the path of ESLint. Installs the packages in the lock file of tests/lint, unless they are up to date.
+eslint_path() (
+    cd "$servers_root/tests/lint" && exec 9<package-lock.json && flock 9 || return 2
+    [ node_modules/.package-lock.json -nt package-lock.json ] || npm ci --no-audit --no-fund >&2 || return 2
+    echo "$PWD/node_modules/.bin/eslint"
+)
 
 # Prints the library directory of glibc 2.34 for x86-64. Installs it from conda-forge into build-servers/glibc-2.34.
 oldest_glibc_path() {

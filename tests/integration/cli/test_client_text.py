@@ -55,7 +55,7 @@ class ClientText(BackupTest):
 
     def test_advice_top_and_status_page(self):
         def advice():
-            for n in range(200):
+            for _ in range(200):
                 self.source("EVAL", "return redis.call('MSET', KEYS[1], 1, KEYS[2], 1)", 2, TEXT + "a", TEXT + "b")
             text = self.output("advice")
             return text if "Example" in text else None

@@ -41,7 +41,8 @@ static void test_quoted_text_is_stable_at_any_length(void **state KW_UNUSED) {
     for (int round = 0; round < 2000; round++) {
         struct kw_str text = {0}, once = {0}, twice = {0};
         char cut[64];
-        for (int i = 1 + rand_r(&seed) % 200; i > 0; i--) kw_str_append_text(&text, PICK(pieces));
+        kw_str_append_text(&text, PICK(pieces));
+        for (int i = rand_r(&seed) % 200; i > 0; i--) kw_str_append_text(&text, PICK(pieces));
         kw_printable_append(&once, kw_arg_of(text.data));
         kw_printable_append(&twice, kw_arg_of(once.data));
         assert_string_equal(once.data, twice.data);
