@@ -16,6 +16,11 @@
         name: keyway_cluster
         tasks_from: check_release
 
+    - name: Check for removed settings and features
+      ansible.builtin.include_role:
+        name: keyway_cluster
+        tasks_from: check_removed
+
     - name: Check the client password
       ansible.builtin.include_role:
         name: keyway_proxy

@@ -14,6 +14,7 @@
 #pragma once
 
 #include "base/arg.h"
+#include "base/hash.h"
 
 #define KW_LEARNED_PREFIX "keyway:q{" /* the hash tag and its closing brace follow */
 
@@ -70,11 +71,9 @@ static inline struct kw_arg kw_family_patterns_strip_learned(struct kw_arg store
     return (struct kw_arg){stored.data + KW_PATTERN_GROWTH, stored.len - KW_PATTERN_GROWTH};
 }
 
-/* Identifies a list of families by the text of its lines, between a proxy and a node. This is 64-bit FNV-1a. */
+/* Identifies a list of families by the text of its lines, between a proxy and a node. */
 static inline uint64_t kw_family_patterns_digest(struct kw_arg lines) {
-    uint64_t digest = 14695981039346656037ULL;
-    for (size_t i = 0; i < lines.len; i++) digest = (digest ^ (unsigned char)lines.data[i]) * 1099511628211ULL;
-    return digest;
+    return kw_fnv1a64_bytes(KW_FNV1A64_INIT, lines.data, lines.len);
 }
 
 struct kw_family_patterns {

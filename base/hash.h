@@ -19,8 +19,25 @@ static inline uint32_t kw_fnv1a_step(uint32_t hash, uint32_t value) {
     return (hash ^ value) * 16777619U;
 }
 
+static inline uint32_t kw_fnv1a_bytes(uint32_t hash, const char *data, size_t len) {
+    for (size_t i = 0; i < len; i++) hash = kw_fnv1a_step(hash, (unsigned char)data[i]);
+    return hash;
+}
+
 static inline uint32_t kw_fnv1a_text(uint32_t hash, const char *text) {
     for (; *text; text++) hash = kw_fnv1a_step(hash, (unsigned char)*text);
+    return hash;
+}
+
+/* The same with 64 bits. */
+#define KW_FNV1A64_INIT UINT64_C(0xcbf29ce484222325)
+
+static inline uint64_t kw_fnv1a64_step(uint64_t hash, uint64_t value) {
+    return (hash ^ value) * UINT64_C(0x100000001b3);
+}
+
+static inline uint64_t kw_fnv1a64_bytes(uint64_t hash, const char *data, size_t len) {
+    for (size_t i = 0; i < len; i++) hash = kw_fnv1a64_step(hash, (unsigned char)data[i]);
     return hash;
 }
 

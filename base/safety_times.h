@@ -15,8 +15,6 @@
 #define KW_REDIS_ELECTION_MS 5000
 /* A restarted primary starts to serve after this. */
 #define KW_REDIS_WRITABLE_DELAY_MS 2000
-/* The source of an atomic migration resumes its writes after this, even if it has not heard from the target. */
-#define KW_VALKEY_HANDOVER_RESUME_MS 2000
 
 /* ---- The primary's lease (module/lease/rule.h) ---- */
 
@@ -149,26 +147,6 @@ _Static_assert(KW_FAILOVER_LEAVING_MS >= KW_FAILOVER_CONFIRM_MS + KW_FAILOVER_CA
 #define KW_MIGRATION_EXPIRE_MS 300
 /* That time doubles up to this limit if a busy node keeps missing it. A new leader must assume the limit. */
 #define KW_MIGRATION_EXPIRE_MAX_MS (KW_MIGRATION_EXPIRE_MS << 2)
-
-/* ---- The handover of an atomic migration (module/migration/handover_guard.c) ---- */
-
-/* How long the leader's permit lets each node take part in a handover. */
-#define KW_HANDOVER_SOURCE_PERMIT_MS 300
-#define KW_HANDOVER_TARGET_PERMIT_MS 1000
-/* The module rejects a longer permit. */
-#define KW_HANDOVER_PERMIT_MAX_MS 5000
-/* The target waits this long for its replicas and COMMIT, and again for the takeover. */
-#define KW_HANDOVER_HOLD_MS 500
-/* The source waits this long for the takeover. */
-#define KW_HANDOVER_PAUSE_MS 1500
-
-_Static_assert(KW_HANDOVER_SOURCE_PERMIT_MS < KW_HANDOVER_TARGET_PERMIT_MS,
-               "the target must be able to finish a handover that the source has begun");
-_Static_assert(KW_HANDOVER_TARGET_PERMIT_MS <= KW_HANDOVER_PERMIT_MAX_MS,
-               "the module must accept the leader's permits");
-_Static_assert(2 * KW_HANDOVER_HOLD_MS < KW_HANDOVER_PAUSE_MS, "the source must outwait both holds of the target");
-_Static_assert(KW_HANDOVER_PAUSE_MS < KW_VALKEY_HANDOVER_RESUME_MS,
-               "the module must act before Valkey resumes writes to slots that the target may own");
 
 /* ---- Changes of the ACL users (proxy/acl/enforcement.h) ---- */
 

@@ -19,6 +19,11 @@ def meta_directives(bin_dir=None):
     return {**meta_harness.LONG_TIMEOUTS, **({"meta-secret": None, "secret": meta_harness.SECRET} if has_old_name else {})}
 
 
+def without_slot_moves():
+    """Returns the directives that keep a baseline in KEYWAY_BIN_DIR from moving slots automatically."""
+    return {"move-together-for": 0} if harness.bin_path("").startswith(ROOT) else {}
+
+
 def attach(meta, cluster):
     """Like meta.attach(), but does not wait for the in-sync sets of a commit that has none."""
     if any(commit in meta.nodes[0].program for commit in WITHOUT_IN_SYNC_SETS):

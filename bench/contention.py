@@ -2,7 +2,7 @@
 Measure cross-slot writes on a shared key, next to an earlier commit and a plain server.
 
 Keyway gets three shards, a metadata node, and two proxies with two workers each. Every primary has a replica and an
-append-only file. Slots are never co-located. Times are in round trips (RT) of a relay that adds 10 ms in front of each
+append-only file. Times are in round trips (RT) of a relay that adds 10 ms in front of each
 primary, and costs are in instructions, so the host's speed matters little. The timed systems take turns in every round, and
 results are medians. Counting instructions requires an idle host, or the nodes time out under callgrind. The exit status is 1
 if a row fails on Keyway.

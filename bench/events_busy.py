@@ -53,7 +53,7 @@ class Deployment:
             return
         self.cluster = events_sides.Cluster(None, machines=machines(2 * shards))
         # The slots of the leaderboard's transactions would otherwise move to one shard.
-        self.meta = meta_harness.MetaCluster(3, {"election-timeout": None, "move-together-for": 0}, machines=machines(3))
+        self.meta = meta_harness.MetaCluster(3, {"election-timeout": None}, machines=machines(3))
         self.meta.attach(self.cluster)
         settings = {"meta-nodes": self.meta.addresses(), "meta-secret": self.meta.secret, **(directives or {})}
         self.proxy = harness.Proxy(None, settings, machine=machines(1)[0])

@@ -288,7 +288,7 @@ class Keyway(Side):
     def start(self, disk):
         self.cluster = Cluster(disk, machines=self.machines(2 * SHARDS))
         # The slots of the transaction would otherwise move to one shard before most events.
-        self.meta = meta_harness.MetaCluster(3, {"election-timeout": None, "move-together-for": 0}, machines=self.machines(3))
+        self.meta = meta_harness.MetaCluster(3, {"election-timeout": None}, machines=self.machines(3))
         self.meta.attach(self.cluster)
         self.proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": self.meta.secret}, machine=self.machines(1)[0])
         self.servers, self.others = [self.proxy], [*self.meta.nodes, self.proxy]

@@ -39,7 +39,7 @@ LEARN_S, SLOT_MOVES_S = 30, 10
 BATCH = 300  # jobs whose commands are counted
 
 # The libraries whose throughput and instructions are measured, and the jobs in their backlogs.
-TIMED = {"bullmq": 6000, "sidekiq": 20000, "celery": 2000, "rq": 2000, "laravel": 6000}
+TIMED = {"bullmq": 6000, "rq": 2000, "laravel": 6000}
 
 
 class System:
@@ -48,7 +48,7 @@ class System:
     def __init__(self, name, round_trip=0, counted=False):
         self.name = name
         bin_dir = baseline.build(BASELINE, ("keyway-proxy", "keyway-meta", "keyway-module")) if name == BASELINE else harness.bin_path("")
-        self.keyway = name != PLAIN and transaction_costs.Keyway(bin_dir, round_trip=round_trip, counted=3 * counted, learns=True)
+        self.keyway = name != PLAIN and transaction_costs.Keyway(bin_dir, round_trip=round_trip, counted=3 * counted, moves_slots=True)
         if self.keyway:
             self.keyway.client.ok("KEYWAY", "CONFIG", "SET", "family-learning", "off" if name == UNLEARNED else "auto")
             self.nodes, self.client, self.port = self.keyway.primaries, self.keyway.client, self.keyway.proxy.port
@@ -78,7 +78,7 @@ def learn(library, system):
     batch, batches, learned_s = 100, 0, None
     with QueueWorker(LIBRARIES[library], system.port) as worker:
         began = time.monotonic()
-        while learned_s is None and time.monotonic() - began < (LEARN_S if LIBRARIES[library].family else SLOT_MOVES_S):
+        while learned_s is None and time.monotonic() - began < LEARN_S:
             producer = subprocess.Popen(LIBRARIES[library].argv("enqueue", system.port, batch))
             batches += 1
             while producer.poll() is None or len(worker.jobs()) < batch * batches:
@@ -143,10 +143,8 @@ def run_instructions(options):
 
         for node in system.nodes:
             node("CONFIG", "SET", "slowlog-log-slower-than", 10**7)  # every script is slow under callgrind
-        if system.keyway and LIBRARIES[library].family:  # cross-slot scripts time out under callgrind
+        if system.keyway:  # cross-slot scripts time out under callgrind
             system.client.ok("KEYWAY", "FAMILY", "LEARN", library, LIBRARIES[library].family, "PAUSE", 600000)
-        elif system.keyway:
-            learn(library, system)
         short, long = backlogs  # the short run shows what connecting costs
         return (total(long) - total(short)) / (long - short)
 

@@ -65,7 +65,6 @@ def parse(args):
     parser.add_argument("--server", default="redis-8.8", help="Use redis-8.8, valkey-9.1 or this server binary, except for cpu and slot (default: %(default)s)")
     parser.add_argument("--baseline", action="store_true", help="Also run commit %s, which is built in build-baseline/ on first use" % BASELINE)
     parser.add_argument("--no-controls", dest="controls", action="store_false", help="Skip redis-cli and the run without a migration in scale-in and empty-slots")
-    parser.add_argument("--atomic", action="store_true", help="Also run keyway-cli with --atomic")
     parser.add_argument("--floor", action="store_true", help="Also run the server's atomic migration with raw commands")
     parser.add_argument("--json", default=JSON, help="Save the samples to this file (default: %(default)s)")
     options = parser.parse_args(args)
@@ -110,11 +109,6 @@ class Keyway:
     def close(self):
         self.proxy.stop()
         self.meta.close()
-
-
-class KeywayAtomic(Keyway):
-    name = "Keyway with --atomic"
-    options = ("--atomic",)
 
 
 class Baseline(Keyway):
@@ -353,7 +347,7 @@ def create_row(name, options):
         title = "`shard add` with {:,} keys and no load".format(keys)
         return Row(name, title, harness.redis_server(), [data.SmallKeys(keys, options.size)], ours + [BareMigrate], loaded=False)
     server = chosen_server(options)
-    ours += [KeywayAtomic] * options.atomic + [BareAtomic] * options.floor
+    ours += [BareAtomic] * options.floor
     if name == "keys":
         return Row(name, "`shard add` with {:,} keys".format(keys), server, [data.SmallKeys(keys, options.size)], ours + [RedisCli])
     if name == "mixed":

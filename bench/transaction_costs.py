@@ -40,14 +40,14 @@ class Keyway:
     The first `counted` nodes run under callgrind, and the primaries come first. `directives` are those of the proxies.
     """
 
-    def __init__(self, bin_dir, replicas=1, round_trip=0, counted=0, family=None, workers=1, learns=False, proxies=1, directives=None):
+    def __init__(self, bin_dir, replicas=1, round_trip=0, counted=0, family=None, workers=1, moves_slots=False, proxies=1, directives=None):
         with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=bin_dir):
             self.cluster = measure.cluster(3, replicas, 60000, machines=[lease.Counted(bin_dir, deferred=True)] * counted + [harness.LOCAL] * 6)
             self.primaries = self.cluster.nodes[:3]
             if round_trip:
                 self.add_distance(round_trip)
             down_after = 20000 if counted else None  # callgrind stalls a node whenever it meets new code
-            meta_settings = {"move-together-for": 600 if learns else 0, "down-after": down_after, **baseline.meta_directives()}
+            meta_settings = {"down-after": down_after, **baseline.meta_directives(), **({} if moves_slots else baseline.without_slot_moves())}
             self.meta = meta_harness.MetaCluster(1, meta_settings)
             baseline.attach(self.meta, self.cluster)
             settings = {"workers": workers, "request-timeout": 60000, "meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET}

@@ -1,7 +1,7 @@
 """
 Measure cross-slot transactions next to a standalone Redis.
 
-Keyway gets three shards, a metadata node and a proxy with one worker. Slots are never co-located. The systems take turns
+Keyway gets three shards, a metadata node and a proxy with one worker. The systems take turns
 in every round, and results are medians. With --baseline, earlier commits are built in build-baseline/ and take part too.
 
   ./dev bench transactions --quick
@@ -115,7 +115,7 @@ class System:
         else:
             with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=bin_dir):
                 cluster = measure.cluster(3, replicas, 60000, module=name == KEYWAY)
-                meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **baseline.meta_directives()})
+                meta = meta_harness.MetaCluster(1, {**baseline.meta_directives(), **baseline.without_slot_moves()})
                 baseline.attach(meta, cluster)
                 settings = {"workers": 1, "meta-nodes": meta.addresses(), "meta-secret": meta_harness.SECRET}
                 self.endpoint = harness.Proxy(None, settings)

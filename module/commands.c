@@ -23,7 +23,6 @@
 #include "module/lease/order.h"
 #include "module/lib/key.h"
 #include "module/marks/marks.h"
-#include "module/migration/handover_guard.h"
 #include "module/migration/migrate_ticket.h"
 #include "module/mover/slot_copies.h"
 #include "module/proxies/lost_pops.h"

@@ -28,7 +28,7 @@
 #include "module/lease/stall.h"
 #include "module/lib/internal_keys.h"
 #include "module/marks/marks.h"
-#include "module/migration/handover_guard.h"
+#include "module/lease/yield_guard.h"
 #include "module/migration/migrate_ticket.h"
 #include "module/mover/followed_keys.h"
 #include "module/mover/slot_copies.h"
@@ -61,7 +61,7 @@ enum { API_VERSION = 1 };
 /* The server calls this before and after each sleep. */
 static void on_loop(rm_context *context, bool after_sleep) {
     kw_filter_settle();
-    kw_handover_guard_tick(false);
+    kw_yield_guard_release();
     kw_startup_check_allow_replay();
     kw_lease_on_loop();
     if (after_sleep) {
@@ -104,7 +104,7 @@ static void review_safety_steps(void) {
         kw_safety_report(KW_SAFETY_CHANGE_HISTORY, kw_replication_has_abandoned_history());
     if (!kw_context_is_replica()) kw_safety_report(KW_SAFETY_LEAVE_HISTORY, false);
     if (!kw_fence_is_rejecting) kw_safety_report(KW_SAFETY_CLUSTER_BUS, false);
-    if (!kw_fence_is_rejecting && !kw_handover_guard_is_source) kw_safety_report(KW_SAFETY_NODE_TABLE, false);
+    if (!kw_fence_is_rejecting) kw_safety_report(KW_SAFETY_NODE_TABLE, false);
     if (!kw_lease->enabled) kw_safety_report(KW_SAFETY_ELECTIONS, false);
     if (kw_safety_has_failed(KW_SAFETY_ELECTIONS)) kw_server_settings_prevent_elections();
     if (kw_safety_has_failed(KW_SAFETY_IDENTITY)) kw_identity_invalidate();
@@ -112,7 +112,7 @@ static void review_safety_steps(void) {
 
 static void on_timer(rm_context *context) {
     review_safety_steps();
-    kw_handover_guard_tick(true);
+    kw_yield_guard_release();
     kw_lease_on_cron();
     kw_step_server_on_cron();
     (void)kw_step_server_run_guard(context, true);
@@ -135,7 +135,6 @@ static void start_term(void) {
 
 static void on_role_change(rm_context *context) {
     kw_lease_on_role_change();
-    kw_handover_guard_reset();
     start_term();
     kw_atomic_migration_on_role_change();
     kw_migrate_ticket_revoke_all();
@@ -215,7 +214,6 @@ static void print_state(rm_info_context *info) {
     if (kw_startup_check_aof_is_unsaved()) rm.InfoAddFieldLongLong(info, "appendonly_unsaved", 1);
     kw_subscribers_print_info(info);
     rm.InfoAddFieldLongLong(info, "parked_slots", kw_lock_index_count_parked());
-    kw_handover_guard_print_info(info);
     kw_module_marks_print_info(info);
     kw_disk_space_print_info(info);
     rm.InfoAddFieldLongLong(info, "info_reads", kw_server_info_read_count());
@@ -279,7 +277,6 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv KW_UNUSED, int argc
     kw_subscribers_init(context);
     kw_broadcasts_init(context);
     kw_lost_pops_init();
-    kw_atomic_migration_on_import = kw_shard_messages_on_atomic_import;
     kw_transfer_init(context);
     kw_field_expiry_init(context);
     kw_creation_log_restart();
@@ -290,9 +287,9 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv KW_UNUSED, int argc
         kw_module_wait_queue_exists, kw_module_wait_queue_owes_element});
     /* Without the implicit signal, suspending an expiration leaves WATCH and client tracking alone. */
     int options = RM_OPTION_NO_IMPLICIT_SIGNAL | RM_OPTION_ASYNC_LOAD;
-    if (!kw_handover_guard_init(context, &options)) return RM_ERROR;
+    options |= kw_atomic_migration_init(context, kw_shard_messages_on_atomic_import);
     rm.SetModuleOptions(context, options);
-    bool ready = kw_module_commands_register(context) && subscribe(context) &&
+    bool ready = kw_module_commands_register(context) && kw_yield_guard_init(context) && subscribe(context) &&
                  rm.RegisterCommandFilter(context, kw_filter_run, 0);
     return ready ? RM_OK : RM_ERROR;
 }

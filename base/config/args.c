@@ -13,6 +13,7 @@
 
 #include "base/args.h"
 #include "base/config/internal.h"
+#include "base/config/removed.h"
 #include "base/error.h"
 
 /* ---- the environment ---- */
@@ -59,11 +60,10 @@ static int load_variable(struct kw_config *cfg, const struct kw_config_row *row,
     return kw_config_file_load_directive(cfg, variable, "", tokens, KW_ARRAY_LEN(tokens), err);
 }
 
-/* Loads the variable for one name of a directive, unless another source has set the directive. */
-static int load_name(struct kw_config *cfg, const struct kw_config_row *row, const char *name,
-                     struct kw_config_error *err) {
+/* Loads a directive's variable, unless another source has set the directive. */
+static int load_row(struct kw_config *cfg, const struct kw_config_row *row, struct kw_config_error *err) {
     char variable[NAME_BYTES];
-    format_env_name(name, variable);
+    format_env_name(row->name, variable);
     char *value = getenv(variable);
     if (!value || !value[0] || is_unrelated(row, value)) return 0;
     int rc = cfg->states[row - cfg->rows].given ? 0 : load_variable(cfg, row, variable, value, err);
@@ -84,12 +84,7 @@ static int reject_removed_variables(struct kw_config_error *err) {
 
 static int load_environment(struct kw_config *cfg, struct kw_config_error *err) {
     int rc = reject_removed_variables(err);
-    for (size_t i = 0; i < cfg->row_count && rc == 0; i++) {
-        const struct kw_config_row *row = &cfg->rows[i];
-        const char *short_name = kw_config_short_name(row);
-        rc = load_name(cfg, row, row->name, err);
-        if (rc == 0 && short_name) rc = load_name(cfg, row, short_name, err);
-    }
+    for (size_t i = 0; i < cfg->row_count && rc == 0; i++) rc = load_row(cfg, &cfg->rows[i], err);
     return rc;
 }
 

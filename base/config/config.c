@@ -120,15 +120,10 @@ const char *kw_config_path(const struct kw_config *cfg) {
 
 /* ---- names ---- */
 
-const char *kw_config_short_name(const struct kw_config_row *row) {
-    return row->flags & KW_CONFIG_SHORT_NAME ? strchr(row->name, '-') + 1 : NULL;
-}
-
 const struct kw_config_row *kw_config_find(const struct kw_config *cfg, const char *name, size_t len) {
     const struct kw_arg wanted = {name, len};
     for (const struct kw_config_row *row = cfg->rows; row < cfg->rows + cfg->row_count; row++) {
-        const char *short_name = kw_config_short_name(row);
-        if (kw_arg_is(&wanted, row->name) || (short_name && kw_arg_is(&wanted, short_name))) return row;
+        if (kw_arg_is(&wanted, row->name)) return row;
     }
     return NULL;
 }

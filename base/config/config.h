@@ -33,12 +33,11 @@ enum kw_config_type {
 };
 
 enum kw_config_flag {
-    KW_CONFIG_MUTABLE = 1,    /* CONFIG SET may change it; otherwise it is fixed at startup */
-    KW_CONFIG_VOLATILE = 2,   /* call `apply` even for an unchanged value, which may name a file that has changed */
-    KW_CONFIG_OCTAL = 4,      /* an INT in octal (file modes) */
-    KW_CONFIG_MASKED = 8,     /* a LIST or TABLE with secrets: treated like SECRET */
-    KW_CONFIG_UNIQUE = 16,    /* a TABLE that rejects duplicate keys (first fields) */
-    KW_CONFIG_SHORT_NAME = 32 /* the name is also accepted without its first word: "secret" for "meta-secret" */
+    KW_CONFIG_MUTABLE = 1,  /* CONFIG SET may change it; otherwise it is fixed at startup */
+    KW_CONFIG_VOLATILE = 2, /* call `apply` even for an unchanged value, which may name a file that has changed */
+    KW_CONFIG_OCTAL = 4,    /* an INT in octal (file modes) */
+    KW_CONFIG_MASKED = 8,   /* a LIST or TABLE with secrets: treated like SECRET */
+    KW_CONFIG_UNIQUE = 16,  /* a TABLE that rejects duplicate keys (first fields) */
 };
 
 struct kw_config_row {

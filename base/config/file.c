@@ -17,6 +17,7 @@
 #include "base/alloc.h"
 #include "base/args.h"
 #include "base/config/internal.h"
+#include "base/config/removed.h"
 #include "base/error.h"
 #include "base/secret.h"
 #include "base/text_file.h"

@@ -39,13 +39,6 @@ KW_PRINTF(3, 4) int kw_config_fail(struct kw_config_error *err, int code, const 
 /* Returns the directive closest to a misspelled name, or NULL if none is close. */
 const char *kw_config_suggest(const struct kw_config *cfg, const char *name, size_t len);
 
-/* Returns the name of the nth directive that no longer exists, or NULL after the last. */
-const char *kw_config_removed_name(size_t nth);
-/* Returns KW_EUNKNOWN, with the alternative in `err`, if `name` is such a directive. Otherwise, returns 0. */
-int kw_config_removed_reject(const char *where, const struct kw_arg *name, struct kw_config_error *err);
-/* Returns the other name of a row with KW_CONFIG_SHORT_NAME, or else NULL. */
-const char *kw_config_short_name(const struct kw_config_row *row);
-
 /* Returns the current value. Its text is borrowed. */
 struct kw_config_value kw_config_peek(const struct kw_config *cfg, const struct kw_config_row *row);
 /* Both store a value and take ownership of it. The first returns the old value, and the second frees it. */

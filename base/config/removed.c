@@ -1,22 +1,21 @@
-/* Rejects the directives that no longer exist. Ignoring one would change the behavior without the operator's knowledge.
+/*
+ * Rejects the directives that this release has removed. Ignoring one would change the behavior without the operator's
+ * knowledge. The upgrade playbook and the Helm chart check for the same names.
  */
 #include "base/config/removed.h"
 
 #include "base/config/internal.h"
 #include "base/error.h"
 
-#define KEYWAY_MANAGES_FAILOVER                                                                                        \
-    "The metadata service always manages the failover and the leases of an attached cluster. For maintenance, run "    \
-    "`keyway-cli failover pause`. To use Redis Cluster's own failover, run `keyway-cli detach`"
-
+/* clang-format off */
 static const struct {
     const char *name, *advice;
 } removed[] = {
-    {"failover", KEYWAY_MANAGES_FAILOVER},
-    {KW_LOCK_PREFIX_SETTING, KW_LOCK_PREFIX_ADVICE},
-    {"lock-prefix-user-quota", KW_LOCK_PREFIX_ADVICE},
-    {"primary-lease", KEYWAY_MANAGES_FAILOVER},
+    {"move-together-for", "Slots no longer move automatically. To keep related keys on one shard, use a hash tag, a key family or a numbered database"},
+    {"secret", "Use 'meta-secret' instead"},
+    {"secret-also", "Use 'meta-secret-also' instead"},
 };
+/* clang-format on */
 
 const char *kw_config_removed_name(size_t nth) {
     return nth < KW_ARRAY_LEN(removed) ? removed[nth].name : NULL;

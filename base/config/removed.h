@@ -1,10 +1,10 @@
-/* The removed settings that an older release may also have stored in the metadata service. See removed.c. */
+/* The directives that this release has removed. */
 #pragma once
 
-#define KW_LOCK_PREFIX_SETTING "lock-prefix"
+#include "base/arg.h"
+#include "base/config/config.h"
 
-/* Ends every message that rejects the setting. It has no final period. */
-#define KW_LOCK_PREFIX_ADVICE                                                                                          \
-    "Lock libraries now use 'durable in-sync'. If the cluster has used the prefix, keep running Keyway 0.1 until you " \
-    "have stopped the lock users, removed the prefix and taken a metadata snapshot. See 'Remove lock-prefix' in "      \
-    "docs/operate/upgrades.md"
+/* Returns the name of the nth one, or NULL after the last. */
+const char *kw_config_removed_name(size_t nth);
+/* Returns KW_EUNKNOWN, with the replacement in `err`, if `name` is one of them. Otherwise, returns 0. */
+int kw_config_removed_reject(const char *where, const struct kw_arg *name, struct kw_config_error *err);

@@ -6,6 +6,7 @@
 #include "base/alloc.h"
 #include "base/args.h"
 #include "base/config/internal.h"
+#include "base/config/removed.h"
 #include "base/error.h"
 #include "base/glob.h"
 #include "base/log.h"

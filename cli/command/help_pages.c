@@ -218,7 +218,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
 
     {"shard add", "Add a shard and migrate slots to it",
      .usage = "HOST:PORT [--replica HOST:PORT ...] [--empty]\n"
-              "  [--atomic] [--yes] [options]",
+              "  [--yes] [options]",
      .description = "Joins the node at HOST:PORT to the cluster as a new primary, adds its replicas, and "
                     "balances all shards as `keyway-cli rebalance` does. The nodes must be empty and have "
                     "'cluster-enabled yes'.\n\n" MIGRATION,
@@ -227,7 +227,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
      .exit_codes = MIGRATION_EXIT_CODES},
 
     {"shard remove", "Migrate a shard's slots away and remove its nodes",
-     .usage = "NODE [--atomic] [--dry-run] [--yes] [options]",
+     .usage = "NODE [--dry-run] [--yes] [options]",
      .description = "Migrates the slots of NODE's shard to the other shards, then removes its primary and "
                     "replicas from the cluster and resets them.\n\n" MIGRATION "\n\n" NODE_NAMES,
      .examples = "# Remove the shard that 10.0.0.21:6379 belongs to\n"

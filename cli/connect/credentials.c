@@ -30,9 +30,8 @@ static void environment_read(void) {
     const char *redis_user = redis_password != NULL && redis_password[0] != '\0'
                                  ? kw_connect_options_getenv("KEYWAY_CLUSTER_USERNAME")
                                  : NULL;
-    char *meta_secret = kw_connect_options_getenv("KEYWAY_META_SECRET");
     credentials = (struct kw_cli_credentials){
-        .meta_secret = meta_secret != NULL ? meta_secret : getenv("KEYWAY_SECRET"), /* as in keyway-meta */
+        .meta_secret = getenv("KEYWAY_META_SECRET"),
         .cluster = {.user = redis_user, .password = redis_password},
         .proxy = {.peer = KW_TLS_PROXIES,
                   .user = proxy_user,

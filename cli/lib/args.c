@@ -44,6 +44,10 @@ const char *kw_cli_args_closer(const char *word, const char *best, const char *n
 static void report_unknown(const struct kw_cli_option *options, const struct kw_cli_option *shared, const char *command,
                            const char *word) {
     const char *name = word[1] == '-' ? KW_CLI_TEXT("%.*s", (int)strcspn(word + 2, "="), word + 2) : word + 1;
+    if (strcmp(name, "atomic") == 0) {
+        kw_report_error("Option '--atomic' has been removed, so nothing was changed. Run the command without it. Slots then migrate key by key, and large keys in parts.");
+        return;
+    }
     const char *near = NULL;
     for (; options->name != NULL; options++) near = kw_cli_args_closer(name, near, options->name);
     for (; shared != NULL && shared->name != NULL; shared++) near = kw_cli_args_closer(name, near, shared->name);

@@ -1,7 +1,7 @@
 /*
  * Measures the slots, and carries out the plan of cluster/migration/heavy_slots.h. The metadata leader first divides
- * the ordinary slots, because it knows which ones are co-located, and because a job queue can move without a pause only
- * to a shard that has slots. The heavy slots follow. If nothing can be measured, the shards get equal numbers of slots.
+ * the ordinary slots, because a job queue can move without a pause only to a shard that has slots.
+ * The heavy slots follow. If nothing can be measured, the shards get equal numbers of slots.
  *
  * To remove a shard, the order is reversed, because the leader can only drain a shard completely.
  */

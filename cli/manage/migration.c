@@ -81,7 +81,6 @@ static const redisReply *submit(struct kw_cli_meta_link *link, bool dry_run) {
         kw_cli_migration_add_arg("AVOID");
         kw_cli_migration_add_arg(avoided.data);
     }
-    if (kw_cli_migration.atomic) kw_cli_migration_add_arg("ATOMIC");
     if (dry_run) kw_cli_migration_add_arg("DRYRUN");
     const redisReply *reply = kw_cli_meta_call_argv(link, dry_run ? KW_CLI_META_ANY : KW_CLI_META_WRITE,
                                                     kw_cli_migration.argv, NULL, kw_cli_migration.count);
@@ -149,29 +148,6 @@ static void plan_report_hold(const redisReply *plan) {
         if (hold[0] == '\0') continue;
         kw_report_progress("The migration will wait, because %s.", hold);
         return;
-    }
-}
-
-/* Returns true if atomic migration is available for a slot that would otherwise make clients wait. */
-static bool plan_gains_from_atomic(const redisReply *plan) {
-    KW_REDIS_REPLY_FOREACH (leg, plan) {
-        struct kw_slot_set slots = {0};
-        const char *ranges = kw_redis_reply_map_string(leg, "slots");
-        (void)kw_slot_set_parse(&slots, ranges, ranges + strlen(ranges));
-        if (kw_redis_reply_map_int(leg, "supports_atomic", 0) != 0 && kw_cli_migration_size_has_delays(&size, &slots))
-            return true;
-    }
-    return false;
-}
-
-static void plan_report_atomic(const redisReply *plan) {
-    if (kw_cli_migration.atomic && kw_redis_reply_len(plan) > 0) {
-        kw_report_progress("This plan uses the servers' atomic slot migration, which is experimental. %s",
-                           KW_CLI_ATOMIC_RISKS);
-    } else if (plan_gains_from_atomic(plan)) {
-        kw_report_progress("To avoid these delays, pass --atomic. It uses the servers' atomic slot migration, which is "
-                           "experimental. %s",
-                           KW_CLI_ATOMIC_RISKS);
     }
 }
 
@@ -278,13 +254,6 @@ static void describe(struct kw_str *out, const char *text, uint64_t copied) {
         kw_str_append_text(out, "; paused (run `keyway-cli ops resume` to continue)");
     else if (strstr(text, " cancelled=yes") != NULL)
         kw_str_append_text(out, "; canceled, finishing partially migrated slots");
-    const char *reason = kw_migration_op_reason_text(field(text, "auto"));
-    if (reason != NULL) kw_str_printf(out, "; started automatically %s", reason);
-    const char *fallback = kw_migration_op_fallback_text(field(text, "fallback"));
-    if (fallback != NULL)
-        kw_str_printf(out, "; key by key, because %s", fallback);
-    else if (strstr(text, " atomic=yes") != NULL)
-        kw_str_append_text(out, "; atomic (experimental)");
     unsigned long long pace = field(text, "pace");
     if (pace > 0) kw_str_printf(out, "; throttled to %llu%% to protect client latency", pace);
     if (waits != NULL) kw_str_printf(out, "; waiting: %s", waits + strlen(" waits="));
@@ -408,10 +377,8 @@ static void progress_show(struct kw_cli_meta_link *link, struct progress *progre
 }
 
 static json_t *outcome_json(const char *text, const char *why) {
-    const char *fallback = kw_migration_op_fallback_text(field(text, "fallback"));
-    return json_pack("{sI sI sI sI so so}", "total", field(text, "total"), "moved", field(text, "moved"), "left",
-                     field(text, "left"), "keys", field(text, "keys"), "why", kw_json_text(why), "fallback",
-                     kw_json_text(fallback != NULL ? fallback : ""));
+    return json_pack("{sI sI sI sI so}", "total", field(text, "total"), "moved", field(text, "moved"), "left",
+                     field(text, "left"), "keys", field(text, "keys"), "why", kw_json_text(why));
 }
 
 /* Prints the result of the last migration, whose record the service keeps. */
@@ -430,8 +397,6 @@ static int report_outcome(struct kw_cli_meta_link *link, bool json) {
     } else {
         (void)printf("Migrated %llu of %llu slots and %llu key%s.\n", field(text, "moved"), field(text, "total"),
                      field(text, "keys"), KW_CLI_PLURAL(field(text, "keys")));
-        const char *fallback = kw_migration_op_fallback_text(field(text, "fallback"));
-        if (fallback != NULL) (void)printf("Keys were migrated individually, because %s.\n", fallback);
         if (left > 0)
             kw_report_error("%llu %s: %s", left, left == 1 ? "slot was not migrated" : "slots were not migrated", why);
     }
@@ -549,18 +514,6 @@ static bool relocate_queues(struct kw_cli_meta_link *link, const redisReply *leg
     return true;
 }
 
-/* Returns an exit status, after reporting any error. */
-static int start_migration(struct kw_cli_meta_link *link) {
-    while (submit(link, false) == NULL) {
-        if (strstr(link->error, KW_MIGRATION_STOPPING) == NULL)
-            return kw_cli_meta_failed(link, kw_cli_migration.argv[0]);
-        kw_report_progress("Waiting for an automatic slot migration to stop.");
-        int code = follow_progress(link, true);
-        if (code != KW_EXIT_OK) return code;
-    }
-    return KW_EXIT_OK;
-}
-
 int kw_cli_migration_run(struct kw_cli_meta_link *link, const struct kw_cli_context *cli) {
     KW_ASSERT(kw_cli_migration.count > 0);
     const redisReply *plan = plan_choose(link);
@@ -576,7 +529,6 @@ int kw_cli_migration_run(struct kw_cli_meta_link *link, const struct kw_cli_cont
         plan_print(plan);
     if (!cli->json) {
         kw_cli_migration_size_report(&size);
-        plan_report_atomic(plan);
         plan_report_hold(plan);
     }
     if (legs == 0) return kw_cli_migration_report_none(cli);
@@ -586,9 +538,7 @@ int kw_cli_migration_run(struct kw_cli_meta_link *link, const struct kw_cli_cont
     bool is_ready = true;
     KW_REDIS_REPLY_FOREACH (leg, kept) is_ready = is_ready && relocate_queues(link, leg);
     freeReplyObject(kept);
-    if (!is_ready) return kw_cli_meta_failed(link, kw_cli_migration.argv[0]);
-    int code = start_migration(link);
-    if (code != KW_EXIT_OK) return code;
+    if (!is_ready || submit(link, false) == NULL) return kw_cli_meta_failed(link, kw_cli_migration.argv[0]);
     if (!cli->json)
         (void)printf("Started the slot migration. It keeps running if you press Ctrl-C.\n"
                      "Run `keyway-cli ops watch` to follow it, or `keyway-cli ops cancel` to cancel it.\n");

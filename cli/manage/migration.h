@@ -16,24 +16,14 @@ struct kw_cli_migration_request {
     size_t count;
     struct kw_slot_set avoided;  /* slots whose migration clients would notice, as far as they are known */
     struct kw_slot_set reserved; /* more slots to choose last, because the caller places them itself */
-    bool atomic;                 /* use the servers' atomic migration */
     bool no_watch;               /* do not wait for the migration to finish */
 };
 
 /* The request that this process builds. The options below are bound to it. */
 extern struct kw_cli_migration_request kw_cli_migration;
 
-/* The help and the plan name the same risks. */
-#define KW_CLI_ATOMIC_RISKS                                                                                            \
-    "It drops the pending entries of trimmed or deleted stream messages, and a server can crash if a failure "         \
-    "interrupts it."
-
-#define KW_CLI_ATOMIC_OPTION(mask)                                                                                     \
-    KW_CLI_OPTION("atomic", NULL, "Use the servers' atomic slot migration (experimental). " KW_CLI_ATOMIC_RISKS,       \
-                  .flag = &kw_cli_migration.atomic, .actions = (mask))
-
 #define KW_CLI_MIGRATION_OPTIONS                                                                                       \
-    KW_CLI_YES_OPTION(0), KW_CLI_ATOMIC_OPTION(0),                                                                     \
+    KW_CLI_YES_OPTION(0),                                                                     \
         KW_CLI_OPTION("no-watch", NULL, "Exit as soon as the migration has started",                                   \
                       .flag = &kw_cli_migration.no_watch),                                                             \
         KW_CLI_OPTION("json", NULL, "Print output as JSON, and skip the confirmation prompt", .flag = &kw_cli.json)

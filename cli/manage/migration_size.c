@@ -78,7 +78,7 @@ static bool is_divisible(redisContext *link, const redisReply *key, uint64_t byt
 }
 
 static bool may_delay(const struct kw_cli_migration_size_source *source) {
-    return source->large_key_bytes > 0 && strcmp(source->method, "atomic") != 0;
+    return source->large_key_bytes > 0;
 }
 
 /* A key that is copied in parts is no reason to keep its slot in place, because scaling out has to distribute them. */
@@ -92,7 +92,7 @@ static void predict_delays(struct kw_cli_migration_size *size, const struct kw_c
         uint64_t commands_ms;
         learned += kw_family_patterns_has_learned_prefix((struct kw_arg){key->str, key->len});
         if (bytes <= source->large_key_bytes) continue;
-        if (strcmp(source->method, "whole") != 0 && is_divisible(link, key, bytes, &commands_ms)) {
+        if (is_divisible(link, key, bytes, &commands_ms)) {
             divisible_bytes += bytes;
             if (strcmp(source->method, "parts") != 0) open_copy_ms += commands_ms;
         } else if (bytes > slot->whole_bytes) {

@@ -12,7 +12,6 @@
 #include "cli/manage/migration.h"
 #include "cli/manage/node.h"
 #include "cluster/nodes/node_info.h"
-#include "cluster/nodes/release.h"
 #include "cluster/redis_reply.h"
 
 enum { TIMEOUT_S = 3600, REPLICAS_MAX = 8 };
@@ -38,7 +37,6 @@ static const struct kw_cli_option options_table[] = {
      .parse = add_replica, .server = KW_CLI_SERVER_NODE, .actions = ON_ADD},
     {"empty", NULL, "Add the shard without migrating slots to it", .flag = &request.empty, .actions = ON_ADD},
     KW_CLI_YES_OPTION(ON_ADD | ON_REMOVE),
-    KW_CLI_ATOMIC_OPTION(ON_ADD | ON_REMOVE),
     KW_CLI_JSON_OPTION(0),
     KW_CLI_LOGIN_OPTION,
     {0},
@@ -90,15 +88,6 @@ static bool check_dump_formats(struct kw_cli_context *cli) {
     return true;
 }
 
-/* Rejects --atomic before the new primary joins. The metadata service checks the other nodes when it plans. */
-static bool check_atomic_support(struct kw_cli_context *cli) {
-    struct kw_node_info added;
-    if (!read_info(cli->args[0], &cli->login, &added)) return false;
-    if (added.has_module && kw_release_migrates_atomically(&added)) return true;
-    return kw_report_error("Cannot add %s: it does not support atomic migration. Nothing was changed. %s.",
-                           cli->args[0], KW_RELEASE_ATOMIC_FIX);
-}
-
 /* Returns the new shard's primary. If the command is repeated after a failover, it swaps places with a replica. */
 static const char *choose_primary(const struct kw_cli_context *cli) {
     const redisReply *first = kw_cli_cluster_find(&cli->cluster, cli->args[0]);
@@ -118,7 +107,6 @@ static int add(struct kw_cli_context *cli) {
     struct kw_cli_node_options options = {
         .login = cli->login, .command = cli->command, .address = choose_primary(cli), .timeout_s = TIMEOUT_S};
     if (!request.empty && !check_dump_formats(cli)) return KW_EXIT_FAILED;
-    if (kw_cli_migration.atomic && !check_atomic_support(cli)) return KW_EXIT_FAILED;
     if (kw_cli_node_add(cli->meta, &options) != KW_EXIT_OK) return KW_EXIT_FAILED;
     options.replica_of = options.address;
     options.primary_is_planned = cli->dry_run && kw_cli_cluster_find(&cli->cluster, options.address) == NULL;

@@ -28,11 +28,11 @@ struct check {
     const struct kw_command *cmd;
     const struct kw_arg *argv;
     size_t argc;
-    struct kw_verdict verdict;
+    struct kw_acl_verdict verdict;
 };
 
 static void deny(struct check *check, enum kw_denial denial, struct kw_arg object, size_t at) {
-    if (!check->verdict.denial) check->verdict = (struct kw_verdict){denial, object, at};
+    if (!check->verdict.denial) check->verdict = (struct kw_acl_verdict){denial, object, at};
 }
 
 static void require_key(struct check *check, size_t at, unsigned access) {
@@ -212,14 +212,14 @@ static void check_selector(struct check *check) {
     if (cmd->flags & KW_CMD_PUBSUB) check_channels(check);
 }
 
-static struct kw_verdict check_selectors(const struct kw_user *user, unsigned database, const struct kw_command *cmd,
-                                         const struct kw_arg *argv, size_t argc) {
-    struct kw_verdict reported = {0};
+static struct kw_acl_verdict check_selectors(const struct kw_user *user, unsigned database,
+                                             const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    struct kw_acl_verdict reported = {0};
     for (size_t i = 0; i < user->selector_count; i++) {
         struct check check = {
             .selector = &user->selectors[i], .database = database, .cmd = cmd, .argv = argv, .argc = argc};
         check_selector(&check);
-        const struct kw_verdict *current = &check.verdict;
+        const struct kw_acl_verdict *current = &check.verdict;
         if (!current->denial) return *current;
         if (current->denial > reported.denial ||
             (current->denial == reported.denial && current->arg_index > reported.arg_index))
@@ -228,10 +228,10 @@ static struct kw_verdict check_selectors(const struct kw_user *user, unsigned da
     return reported;
 }
 
-struct kw_verdict kw_acl_check_command(const struct kw_user *user, unsigned database, const struct kw_command *cmd,
-                                       const struct kw_arg *argv, size_t argc) {
-    if (!user->restricted) return (struct kw_verdict){0};
-    struct kw_verdict verdict = check_selectors(user, database, cmd, argv, argc);
+struct kw_acl_verdict kw_acl_check_command(const struct kw_user *user, unsigned database, const struct kw_command *cmd,
+                                           const struct kw_arg *argv, size_t argc) {
+    if (!user->restricted) return (struct kw_acl_verdict){0};
+    struct kw_acl_verdict verdict = check_selectors(user, database, cmd, argv, argc);
     if (verdict.denial || cmd->serving->handler != KW_HANDLER_fenced) return verdict;
     argv += KW_FENCED_PREFIX_ARGC;
     argc -= KW_FENCED_PREFIX_ARGC;

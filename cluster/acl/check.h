@@ -21,15 +21,15 @@ enum kw_denial {
 /* Reasons as shown by ACL LOG: "command", "key" and so on. */
 extern const char *const kw_denial_names[];
 
-struct kw_verdict {
+struct kw_acl_verdict {
     enum kw_denial denial;
     struct kw_arg object; /* command, key, channel, database, BY or GET; static or borrowed from argv */
     size_t arg_index;     /* index of the key or channel in argv */
 };
 
 /* Checks a command in the selected `database`. The arity must be valid, and every argument must have its data. */
-struct kw_verdict kw_acl_check_command(const struct kw_user *user, unsigned database, const struct kw_command *cmd,
-                                       const struct kw_arg *argv, size_t argc);
+struct kw_acl_verdict kw_acl_check_command(const struct kw_user *user, unsigned database, const struct kw_command *cmd,
+                                           const struct kw_arg *argv, size_t argc);
 
 /*
  * Returns true if the selector's database rules let a script in `database` call the command. Script arguments are not

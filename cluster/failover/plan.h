@@ -66,7 +66,6 @@ struct kw_failover_progress {
     uint64_t epoch, highest_epoch; /* its own epoch, and the highest that it has seen */
     uint64_t bumped_ms;            /* when BUMP was sent to `to` or another node */
     uint64_t fenced_ms;            /* when the proxies stopped sending to `from` (if planned: durable writes); or 0 */
-    bool handover_canceled;        /* the `handover_target` of `from` has not taken the slots, and never will */
     bool handover_known;           /* `to` has heard that the target has taken the slots */
     bool handover_waived;          /* an operator has forced the failover without waiting for the outcome */
     uint64_t revoke_ms;            /* send time of the last REVOKE that got a reply; 0 if none */

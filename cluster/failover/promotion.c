@@ -264,7 +264,7 @@ static bool ensure_handover_known(struct kw_failover_next *next, const struct kw
     const struct kw_failover_progress *progress = &input->progress;
     const struct kw_failover_node *target = input->nodes[from].handover_target;
     if (!target) return true;
-    if (progress->handover_canceled || progress->handover_known) return true;
+    if (progress->handover_known) return true;
     if (progress->handover_waived || is_forced(input)) return true;
 
     bool may_still_hear = is_up(target) && step_age_ms(input) < KW_FAILOVER_GIVE_UP_MS;

@@ -19,7 +19,6 @@ enum {
     RATE_MS = 5 * 1000,
     QUEUE_AGE_MS = 3000, /* a queue that is used only briefly is not worth a scan */
     QUEUE_MEMORY_MS = 600 * 1000,
-    SLOT_MOVE_MS = 10 * 1000, /* slots that can move have usually done so by then */
     LATEST_MS = 2000,         /* these samples show where the slots are now */
     SAMPLES_MIN = 24,
     SAMPLES_MAX = 256,      /* the latest ones decide about a prefix */
@@ -62,12 +61,10 @@ static const struct {
     [KW_VERDICT_MOVE] = {"moving", "Keyway is creating a key family for this queue."},
     [KW_VERDICT_COLOCATED] = {"colocated", "A key family keeps these keys together. Only operations that also use other keys are still cross-slot."},
     [KW_VERDICT_NO_PREFIX] = {"distributed", "The keys have no common prefix, so no family helps. If you can rename them, give related keys a hash tag. A numbered database also avoids the overhead if they all fit on one shard, as does a pipeline without MULTI (in redis-py, pass transaction=False). Such a pipeline is not atomic, and its commands on different keys can take effect out of order."},
-    [KW_VERDICT_FEW_KEYS] = {"few-keys", "The slots that these operations mostly use are on one shard, and the metadata service keeps busy ones together. They need no family."},
-    [KW_VERDICT_AWAITS_SLOTS] = {"observing", "The operations use a few fixed keys on different shards. The metadata service migrates their slots to one shard if it can. Check again in 10 seconds."},
-    [KW_VERDICT_STILL_APART] = {"advised", "The operations use a few fixed keys, which are still on different shards. Keyway does not migrate slots that are large or rarely used. Create the family only if all keys with this prefix will always fit on one shard."},
+    [KW_VERDICT_FEW_KEYS] = {"few-keys", "The slots that these operations mostly use are on one shard. They need no family, unless a migration separates them."},
     [KW_VERDICT_NEEDS_DATABASE] = {"advised", NULL},
     [KW_VERDICT_SHARED_KEYS] = {"advised", "The operations share some keys, so one slot would be faster. Create the family only if all keys with this prefix will always fit on one shard."},
-    [KW_VERDICT_PARALLEL] = {"distributed", "The operations use many different keys, so they run in parallel, and neither a family nor a slot move helps. If they are pipelines that need not be atomic, send them without MULTI (in redis-py, pass transaction=False). Their commands on different keys can then take effect out of order."},
+    [KW_VERDICT_PARALLEL] = {"distributed", "The operations use many different keys, so they run in parallel, and a family would not help. If they are pipelines that need not be atomic, send them without MULTI (in redis-py, pass transaction=False). Their commands on different keys can then take effect out of order."},
     [KW_VERDICT_FAN_IN] = {"distributed", NULL},
     [KW_VERDICT_MANY_GROUPS] = {"advised", "The keys form many small groups. Each can have its own slot."},
     [KW_VERDICT_LONG_SCRIPT] = {"advised", "One slot would make the script much faster. Create the family only if all keys with this prefix will always fit on one shard."},
@@ -435,7 +432,7 @@ struct workload {
     size_t samples; /* the next fields count some of them */
     size_t within_id, computed, keyless, with_arguments;
     size_t in_family, cured; /* an operator's family has a key, and has since put the keys in one slot */
-    bool has_few_keys, has_shared_keys, spans_shards, is_new;
+    bool has_few_keys, has_shared_keys, spans_shards;
     bool is_mixed;       /* the keys have neither a prefix nor frequent stems, so they can belong to any application */
     bool has_fan_in;     /* see find_fan_in() */
     size_t hub_position; /* with a fan-in: where the samples have the key that varies least */
@@ -487,8 +484,7 @@ static void find_fan_in(struct kw_learner *learner, struct entry *const *entries
 
 static struct workload describe(struct kw_learner *learner, struct entry *const *entries, size_t samples) {
     const struct kw_families *families = learner->policy->families;
-    struct workload workload = {.samples = samples < SAMPLES_MAX ? samples : SAMPLES_MAX,
-                                .is_new = learner->now_ms - entries[samples - 1]->at_ms < SLOT_MOVE_MS};
+    struct workload workload = {.samples = samples < SAMPLES_MAX ? samples : SAMPLES_MAX};
     size_t latest = 0, spanning = 0;
     for (size_t i = 0; i < workload.samples; i++) {
         const struct kw_sample *sample = &entries[i]->sample;
@@ -526,20 +522,18 @@ static const char *family_obstacle(const struct kw_families *families, const str
     return is_taken ? "Another family has these keys or this name" : NULL;
 }
 
-/* Decides whether the keys belong in one slot. Slots migrate only for declared keys (proxy/txn/placement/affinity.c).
- */
-static enum kw_verdict judge_keys(const struct workload *workload, bool has_prefix, bool moves_slots) {
+/* Decides whether the keys belong in one slot. */
+static enum kw_verdict judge_keys(const struct workload *workload, bool has_prefix, bool has_service) {
     size_t samples = workload->samples;
     if (!script_obstacle(workload) && workload->cured > samples / 2) return KW_VERDICT_COLOCATED;
     if (samples < SAMPLES_MIN) return has_prefix ? KW_VERDICT_OBSERVING : KW_VERDICT_NO_PREFIX;
     if (script_obstacle(workload)) return KW_VERDICT_NEEDS_DATABASE;
     /* In a row that mixes applications, their fixed keys appear among others. */
     bool has_fixed_keys = workload->is_mixed ? workload->has_shared_keys : workload->has_few_keys;
-    bool may_move = moves_slots && has_fixed_keys && !is_common(workload->computed, samples);
-    if (may_move && !workload->spans_shards) return KW_VERDICT_FEW_KEYS;
-    if (may_move && workload->is_new) return KW_VERDICT_AWAITS_SLOTS;
+    bool is_on_one_shard = has_fixed_keys && !workload->spans_shards && !is_common(workload->computed, samples);
+    if (has_service && is_on_one_shard) return KW_VERDICT_FEW_KEYS;
     if (workload->within_id > samples / 2) return KW_VERDICT_MANY_GROUPS;
-    if (workload->has_shared_keys) return may_move ? KW_VERDICT_STILL_APART : KW_VERDICT_SHARED_KEYS;
+    if (workload->has_shared_keys) return KW_VERDICT_SHARED_KEYS;
     if (workload->has_fan_in) return KW_VERDICT_FAN_IN;
     return has_prefix ? KW_VERDICT_PARALLEL : KW_VERDICT_NO_PREFIX;
 }
@@ -595,9 +589,9 @@ static void add_row(struct kw_learner *learner, struct entry *const *entries, si
     }
     snprintf(row.keys, sizeof(row.keys), "%.*s%s", len, prefix.data, entries[0]->stems[0] ? entries[0]->stems : rest);
 
-    enum kw_verdict verdict = judge_keys(&workload, prefix.len > 0, policy->moves_slots);
+    enum kw_verdict verdict = judge_keys(&workload, prefix.len > 0, policy->has_service);
     if (row.script[0] && verdict != KW_VERDICT_COLOCATED) verdict = KW_VERDICT_LONG_SCRIPT;
-    bool needs_help = verdict == KW_VERDICT_OBSERVING && !policy->moves_slots; /* and may be getting errors */
+    bool needs_help = verdict == KW_VERDICT_OBSERVING && !policy->has_service; /* and may be getting errors */
     bool is_advised = needs_help || strcmp(verdicts[verdict].state, "advised") == 0;
     const char *obstacle = family_obstacle(policy->families, &workload, prefix);
     if (verdict == KW_VERDICT_FAN_IN) {

@@ -22,8 +22,6 @@ enum kw_verdict {
     KW_VERDICT_COLOCATED,
     KW_VERDICT_NO_PREFIX,
     KW_VERDICT_FEW_KEYS,       /* their slots are on one shard, which is enough */
-    KW_VERDICT_AWAITS_SLOTS,   /* there are few keys, whose slots may still move */
-    KW_VERDICT_STILL_APART,    /* they have not moved */
     KW_VERDICT_NEEDS_DATABASE, /* one slot would help, but no family can provide it */
     KW_VERDICT_SHARED_KEYS,    /* it may be the queue of an unknown library */
     KW_VERDICT_PARALLEL,
@@ -43,7 +41,7 @@ struct kw_learner_policy {
     const struct kw_families *families; /* borrowed, like the next two fields */
     const char *deny;                   /* key prefixes, separated by spaces */
     const char *obstacle;               /* a sentence that says why no keys may move, or NULL */
-    bool has_service, moves_slots;
+    bool has_service;
     long long keys; /* in the cluster */
 };
 

@@ -7,18 +7,13 @@
 
 #include "base/hash.h"
 
-static uint32_t hash_bytes(uint32_t hash, struct kw_arg text) {
-    for (size_t i = 0; i < text.len; i++) hash = kw_fnv1a_step(hash, (unsigned char)text.data[i]);
-    return hash;
-}
-
 void kw_sampler_set_keys(struct kw_sample *sample, const struct kw_arg *names, size_t count) {
     KW_ASSERT(count <= KW_SAMPLE_KEYS);
     sample->key_count = (uint16_t)count;
     for (size_t i = 0; i < count; i++) {
         struct kw_arg name = names[i];
         uint8_t len = name.len < KW_SAMPLE_NAME_MAX ? (uint8_t)name.len : KW_SAMPLE_NAME_MAX, same = 0;
-        sample->hashes[i] = hash_bytes(KW_FNV1A_INIT, name);
+        sample->hashes[i] = kw_fnv1a_bytes(KW_FNV1A_INIT, name.data, name.len);
         while (same < sample->common && same < len && name.data[same] == sample->names[0][same]) same++;
         if (i < 2 || same < sample->common) {
             memcpy(sample->names[i > 0], name.data, len);
@@ -70,7 +65,7 @@ struct kw_arg kw_sampler_common_prefix(const struct kw_sample *sample) {
 struct kw_arg kw_sampler_name_at(const struct kw_sample *sample, size_t position) {
     for (size_t i = 0; i < KW_ARRAY_LEN(sample->names) && position < sample->key_count; i++) {
         struct kw_arg name = {sample->names[i], sample->name_lens[i]};
-        if (hash_bytes(KW_FNV1A_INIT, name) == sample->hashes[position]) return name;
+        if (kw_fnv1a_bytes(KW_FNV1A_INIT, name.data, name.len) == sample->hashes[position]) return name;
     }
     return kw_arg_of("");
 }
@@ -114,7 +109,7 @@ static uint64_t random_below(struct kw_sampler *sampler, uint64_t bound) {
 void kw_sampler_add(struct kw_sampler *sampler, const struct kw_sample *sample) {
     struct kw_arg prefix = kw_sampler_common_prefix(sample);
     struct kw_arg source = sample->queue.library ? kw_arg_of(sample->queue.prefix) : kw_arg_cut(&prefix, ':');
-    uint32_t hash = hash_bytes(kw_fnv1a_step(KW_FNV1A_INIT, sampler->round), source);
+    uint32_t hash = kw_fnv1a_bytes(kw_fnv1a_step(KW_FNV1A_INIT, sampler->round), source.data, source.len);
     struct kw_reservoir *reservoir = &sampler->reservoirs[(hash >> 16) % KW_SAMPLER_RESERVOIRS];
     reservoir->weight += sample->weight;
     uint64_t index = reservoir->seen++;

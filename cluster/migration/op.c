@@ -1,6 +1,6 @@
 /*
  * Formats, parses and updates migration records: "move STEP total=N moved=N left=N keys=N [cancelled=yes] [paused=yes]
- * [auto=REASON] [atomic=yes] [fallback=REASON] [id=N] [window=SLOTS] [blocking=BYTES]
+ * [auto=REASON] [fallback=REASON] [id=N] [window=SLOTS] [blocking=BYTES]
  * [FROM>TO:SLOTS [also=STEP:BYTES:SLOTS] ...] [why=...]". `also` is the window of a transfer other than the first.
  * `why` is last. Unknown fields are ignored.
  */
@@ -37,16 +37,12 @@ static void check_invariants(const void *object) {
 
 #define STEP(name) KW_SM_BIT(KW_MIGRATION_##name)
 
-/*
- * An open window cannot be abandoned, because its keys are on two shards. ATOMIC also returns to READY if the nodes
- * could not move the window. After ENDED, a new operation begins.
- */
+/* An open window cannot be abandoned, because its keys are on two shards. After ENDED, a new operation begins. */
 static const struct kw_sm migration_sm = {
-    .next[KW_MIGRATION_READY] = STEP(READY) | STEP(STAGING) | STEP(OPEN) | STEP(ATOMIC) | STEP(ENDED),
+    .next[KW_MIGRATION_READY] = STEP(READY) | STEP(STAGING) | STEP(OPEN) | STEP(ENDED),
     .next[KW_MIGRATION_STAGING] = STEP(READY) | STEP(OPEN),
     .next[KW_MIGRATION_OPEN] = STEP(OPEN) | STEP(CLAIM),
     .next[KW_MIGRATION_CLAIM] = STEP(READY),
-    .next[KW_MIGRATION_ATOMIC] = STEP(READY),
     .invariant = check_invariants,
 };
 
@@ -127,36 +123,15 @@ void kw_migration_op_backup_key(char out[KW_MIGRATION_BACKUP_KEY_SIZE], unsigned
 
 /* ---- text form */
 
-const char *kw_migration_op_reason_text(uint64_t reason) {
-    static const char *const texts[KW_MIGRATION_REASONS] = {
-        [KW_MIGRATION_TO_COLOCATE] = "to co-locate slots that are often used together ('move-together-for')",
-        [KW_MIGRATION_TO_SEPARATE] = "to return slots that are no longer used together ('move-together-for')",
-    };
-    return reason < KW_MIGRATION_REASONS ? texts[reason] : NULL;
-}
-
-const char *kw_migration_op_fallback_text(uint64_t fallback) {
-    static const char *const texts[KW_FALLBACKS] = {
-        [KW_FALLBACK_RELEASE] = "atomic migration is not supported on a node's server release",
-        [KW_FALLBACK_UNABLE] = "a primary lacks the module, or denies a command that atomic migration needs",
-        [KW_FALLBACK_OPEN_SLOT] = "a primary has a partly migrated slot",
-        [KW_FALLBACK_LIBRARY] = "the shards have different code for a function library",
-        [KW_FALLBACK_FAILURES] = "atomic migration failed repeatedly (see the metadata leader's log)",
-    };
-    return fallback < KW_FALLBACKS ? texts[fallback] : NULL;
-}
-
 void kw_migration_op_print(struct kw_str *out, const struct kw_migration_op *op) {
     kw_str_printf(out, "move %s total=%u moved=%u left=%u keys=%llu", steps[op->step], op->total, op->moved,
                   op->skipped, op->keys);
     if (op->cancelled) kw_str_append_text(out, " cancelled=yes");
     if (op->paused) kw_str_append_text(out, " paused=yes");
-    if (op->reason) kw_str_printf(out, " auto=%u", (unsigned)op->reason);
-    if (op->atomic) kw_str_append_text(out, " atomic=yes");
-    if (op->fallback) kw_str_printf(out, " fallback=%u", (unsigned)op->fallback);
+    if (op->auto_reason) kw_str_printf(out, " auto=%u", op->auto_reason);
+    if (op->fallback) kw_str_printf(out, " fallback=%u", op->fallback);
     if (op->id && op->transfer_count) kw_str_printf(out, " id=%u", (unsigned)op->id);
 
-    if (op->window_id && op->step == KW_MIGRATION_ATOMIC) kw_str_printf(out, " window_id=%u", (unsigned)op->window_id);
     if (kw_migration_op_has_window(op)) {
         kw_str_append_text(out, " window=");
         kw_slot_set_print(out, &op->window);
@@ -224,12 +199,8 @@ static bool parse_field(struct kw_migration_op *op, struct kw_arg field) {
     if (kw_arg_equals(name, "left")) op->skipped = (unsigned)number;
     if (kw_arg_equals(name, "cancelled")) op->cancelled = true;
     if (kw_arg_equals(name, "paused")) op->paused = true;
-    if (kw_arg_equals(name, "atomic")) op->atomic = true;
-    if (kw_arg_equals(name, "auto") && kw_migration_op_reason_text(number))
-        op->reason = (enum kw_migration_reason)number;
-    if (kw_arg_equals(name, "fallback") && kw_migration_op_fallback_text(number))
-        op->fallback = (enum kw_migration_fallback)number;
-    if (kw_arg_equals(name, "window_id")) op->window_id = (uint32_t)number;
+    if (kw_arg_equals(name, "auto")) op->auto_reason = (unsigned)number;
+    if (kw_arg_equals(name, "fallback")) op->fallback = (unsigned)number;
     if (kw_arg_equals(name, "id")) op->id = (uint32_t)number;
     if (kw_arg_equals(name, "blocking")) op->large_bytes = number;
 
@@ -289,10 +260,9 @@ void kw_migration_op_skip(struct kw_migration_op *op, const struct kw_slot_set *
     remove_slots(op, slots);
 }
 
-void kw_migration_op_finish_window(struct kw_migration_op *op, unsigned long long keys) {
+void kw_migration_op_finish_window(struct kw_migration_op *op) {
     KW_ASSERT(kw_migration_op_has_window(op));
     op->moved += kw_slot_set_count(&op->window);
-    op->keys += keys;
     remove_slots(op, &op->window);
     kw_migration_op_transition(op, KW_MIGRATION_READY);
 }

@@ -15,15 +15,12 @@
 /* Key of the record. */
 #define KW_MIGRATION_KEY "move"
 
-/* The words by which keyway-cli recognizes that a command can be repeated once the migration has ended. */
-#define KW_MIGRATION_STOPPING "an automatic slot migration is still stopping"
-
 enum kw_migration_step {
     KW_MIGRATION_READY,   /* no slot is open; the migration can stop here */
     KW_MIGRATION_STAGING, /* the window's one slot is not open yet, and its large keys are being copied in parts */
     KW_MIGRATION_OPEN,    /* the window's keys are being moved; must run to completion */
     KW_MIGRATION_CLAIM,   /* the target has all of the window's keys, and takes ownership */
-    KW_MIGRATION_ATOMIC,  /* replaces OPEN and CLAIM: the nodes migrate the window atomically */
+    KW_MIGRATION_ATOMIC,  /* only in records of Keyway 0.2, which alone can finish such a window */
     KW_MIGRATION_ENDED,   /* the result, kept until the next migration */
     KW_MIGRATION_STEPS,
 };
@@ -35,31 +32,6 @@ enum {
     KW_MIGRATION_SOURCES_MAX = 8,          /* transfers that may have a window at once */
 };
 
-/* Why a migration started. The values are stored. */
-enum kw_migration_reason {
-    KW_MIGRATION_REQUESTED,
-    KW_MIGRATION_TO_COLOCATE,
-    KW_MIGRATION_TO_SEPARATE,
-    KW_MIGRATION_REASONS,
-};
-
-/* Returns a phrase such as "to co-locate ..." if `reason` is an automatic one, and NULL for any other number. */
-const char *kw_migration_op_reason_text(uint64_t reason);
-
-/* Why a window migrates key by key, although atomic migration was requested. The values are stored. */
-enum kw_migration_fallback {
-    KW_FALLBACK_NONE,
-    KW_FALLBACK_RELEASE,
-    KW_FALLBACK_UNABLE,
-    KW_FALLBACK_OPEN_SLOT,
-    KW_FALLBACK_LIBRARY,
-    KW_FALLBACK_FAILURES,
-    KW_FALLBACKS,
-};
-
-/* Returns a static clause that can follow "because", or NULL for KW_FALLBACK_NONE and any unknown number. */
-const char *kw_migration_op_fallback_text(uint64_t fallback);
-
 struct kw_migration_transfer {
     char from[KW_TOPO_ID_LEN + 1], to[KW_TOPO_ID_LEN + 1]; /* one node of each shard, usually the primary */
     struct kw_slot_set slots;                              /* still to be migrated */
@@ -70,9 +42,7 @@ struct kw_migration_transfer {
 
 struct kw_migration_op {
     enum kw_migration_step step;
-    enum kw_migration_reason reason;
-    bool atomic;                         /* the operator has requested the servers' atomic migration */
-    enum kw_migration_fallback fallback; /* of the first window that had one */
+    unsigned auto_reason, fallback; /* only in records of Keyway 0.2, from which the history is built; otherwise 0 */
     bool cancelled;                      /* stop after the current window */
     bool paused;                         /* start no new window until resumed */
     unsigned total, moved, skipped;      /* slots: total, migrated and skipped */
@@ -80,7 +50,6 @@ struct kw_migration_op {
     struct kw_slot_set window;
     unsigned long long large_bytes; /* the window may send keys up to this size, which block the nodes; 0: none */
     uint32_t id;                    /* kw_migration_op_id() from before the transfers were reordered; or 0 */
-    uint32_t window_id;             /* random; identifies an ATOMIC window on the nodes */
     struct kw_migration_transfer *transfers; /* owned */
     unsigned transfer_count;
     char why[KW_MIGRATION_WHY_SIZE]; /* why the last slot was skipped or the migration stopped; or "" */
@@ -124,7 +93,7 @@ bool kw_migration_op_parse(struct kw_migration_op *op, const char *text, size_t 
 
 /*
  * Changes the step, and asserts that the transition is allowed and that the invariants hold. Every change of step goes
- * through here. Set the window before entering OPEN or ATOMIC. READY and ENDED clear it.
+ * through here. Set the window before entering OPEN. READY and ENDED clear it.
  */
 void kw_migration_op_transition(struct kw_migration_op *op, enum kw_migration_step step);
 
@@ -132,7 +101,7 @@ void kw_migration_op_transition(struct kw_migration_op *op, enum kw_migration_st
 struct kw_migration_transfer *kw_migration_op_add(struct kw_migration_op *op, const char *from, const char *to);
 /* Skips these slots of the first transfer. `why` is truncated if needed. */
 void kw_migration_op_skip(struct kw_migration_op *op, const struct kw_slot_set *slots, const char *why);
-/* Records that the window was migrated with this many keys, and enters READY. */
-void kw_migration_op_finish_window(struct kw_migration_op *op, unsigned long long keys);
+/* Records that the window was migrated, and enters READY. */
+void kw_migration_op_finish_window(struct kw_migration_op *op);
 /* Enters ENDED. `why` is NULL for normal completion. */
 void kw_migration_op_finish(struct kw_migration_op *op, const char *why);

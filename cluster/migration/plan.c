@@ -26,10 +26,6 @@
  * A batch of small keys with such copies is LOCK* - INSTALL* - SEND* - FORGET* - UNLOCK. These batches come first.
  * A batch of large keys is COPY, COPY ... - LOCK - COPY ... COPY* - SEND* - FORGET* - UNLOCK.
  *
- * If the operator has requested atomic migration, and the nodes support it:
- *
- *   MEASURE - RECORD atomic - POLL, POLL ... - SETTLE - RECORD ready
- *
  * Failure handling:
  *   - A batch is interrupted. Its keys are locked on the source and its replicas, so no client has seen or changed a
  *     copy. ACCEPT deletes those of unsent keys and restores lost ones, and the batch continues with FORGET.
@@ -68,18 +64,16 @@ static void plan_ready(struct kw_migration_next *next, const struct kw_migration
         finish(next, NULL);
     } else if (input->op->cancelled) {
         finish(next, "the migration was canceled");
+    } else if (input->op->auto_reason) {
+        finish(next, "Keyway no longer moves slots automatically");
     } else if (!input->nodes_known) {
         finish(next, "the source or target shard has left the cluster");
     } else if (!are_both_up(input)) {
         wait_for(next, RETRY_MS, "a primary is unreachable");
-    } else if (input->hold && input->op->reason != KW_MIGRATION_REQUESTED) {
-        finish(next, "a shard is waiting for a replica or its former primary");
     } else if (input->hold) {
         wait_for(next, RETRY_MS, input->hold);
-    } else if (input->target_lacks_module) {
-        finish(next, "the target primary has not loaded the Keyway module (see docs/deploy/module.md)");
-    } else if (input->families_pending && input->op->reason != KW_MIGRATION_REQUESTED) {
-        finish(next, "the key families are being updated");
+    } else if (input->lacks_module) {
+        finish(next, "the source or target primary has not loaded the Keyway module (see docs/deploy/module.md)");
     } else if (input->families_pending) {
         wait_for(next, RETRY_MS, "the key families are being updated");
     } else if (input->formats_differ) {
@@ -99,7 +93,7 @@ static void plan_ready(struct kw_migration_next *next, const struct kw_migration
 static bool must_discard(const struct kw_migration_input *input) {
     if (input->progress.discarding) return true; /* some copies may be gone, even if the reason no longer applies */
     if (input->op->cancelled || input->op->paused) return true;
-    return input->hold || input->target_full;
+    return input->hold || input->target_full || input->lacks_module;
 }
 
 static enum kw_migration_action next_staging_action(const struct kw_migration_progress *progress) {
@@ -178,17 +172,21 @@ static void plan_open(struct kw_migration_next *next, const struct kw_migration_
         wait_for(next, RETRY_MS, "a primary is unreachable and some slots are partially migrated");
         return;
     }
+    if (input->lacks_module && !input->owned) {
+        wait_for(next, RETRY_MS, "the source or target primary has not loaded the Keyway module, and some slots are partially migrated. Restart it with the module (see docs/deploy/module.md)");
+        return;
+    }
 
     next->action = next_open_action(input);
     if (next->action == KW_MIGRATION_CONFIRM) next->why = KW_MIGRATION_REPLICA_REASON;
     if (next->action == KW_MIGRATION_RECORD && input->progress.cleared) plan_record(next, input);
 }
 
-/* ---- steps CLAIM and ATOMIC */
+/* ---- step CLAIM */
 
 /* The target has all of the keys, so TAKE needs only that node. The later actions need both shards. */
 static void plan_claim(struct kw_migration_next *next, const struct kw_migration_input *input) {
-    KW_ASSERT(input->op->step == KW_MIGRATION_CLAIM || input->op->step == KW_MIGRATION_ATOMIC);
+    KW_ASSERT(input->op->step == KW_MIGRATION_CLAIM);
     const struct kw_migration_progress *progress = &input->progress;
     if (!input->nodes_known || !input->target_up) {
         wait_for(next, RETRY_MS, "the primary that holds the keys of some slots is unreachable");
@@ -207,25 +205,6 @@ static void plan_claim(struct kw_migration_next *next, const struct kw_migration
     }
 }
 
-/*
- * Plans an atomic migration until the source has given up the window. The nodes run the job by themselves, so POLL
- * continues during a failover, and with either node. RECORD abandons the window.
- */
-static void plan_atomic(struct kw_migration_next *next, const struct kw_migration_input *input) {
-    bool is_given_up = !input->nodes_known && input->op->cancelled;
-    if (input->progress.atomic_failed || is_given_up) {
-        next->action = KW_MIGRATION_RECORD;
-        return;
-    }
-
-    bool is_either_up = input->source_up || input->target_up;
-    if (input->nodes_known && is_either_up) {
-        next->action = KW_MIGRATION_POLL;
-    } else {
-        wait_for(next, RETRY_MS, "a primary is unreachable");
-    }
-}
-
 /* ---- all steps */
 
 /*
@@ -240,8 +219,8 @@ static bool yields_to_failover(const struct kw_migration_input *input) {
 
 static void plan_step(struct kw_migration_next *next, const struct kw_migration_input *input) {
     enum kw_migration_step step = input->op->step;
-    if (step == KW_MIGRATION_ATOMIC && !input->progress.empty) {
-        plan_atomic(next, input);
+    if (step == KW_MIGRATION_ATOMIC) {
+        wait_for(next, RETRY_MS, KW_MIGRATION_ATOMIC_REASON);
     } else if (yields_to_failover(input)) {
         wait_for(next, RETRY_MS, NULL);
     } else if (step == KW_MIGRATION_READY) {

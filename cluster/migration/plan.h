@@ -11,6 +11,10 @@
 
 #define KW_MIGRATION_REPLICA_REASON "the source or target shard has no replica with the latest keys yet"
 
+#define KW_MIGRATION_ATOMIC_REASON                                                                                     \
+    "Keyway 0.2 has started an atomic migration, which this version cannot finish. Its two shards get no automatic "   \
+    "failover. Run the metadata nodes with Keyway 0.2 until `keyway-cli ops` shows no migration"
+
 /* How far the batch in flight has come. Its keys are locked on the source until it is NONE again. */
 enum kw_migration_batch {
     KW_BATCH_NONE,
@@ -38,7 +42,6 @@ struct kw_migration_progress {
     bool unconfirmed;                 /* the replicas may lack the last step */
     bool empty;                       /* the source has no keys left */
     bool cleared;                     /* the source has no backup copies left */
-    bool atomic_failed;               /* ATOMIC: the window has not moved, and no node has a job for it */
     bool claimed;                     /* CLAIM, and below: the target reports that it owns the window */
     bool notified;                    /* the source has assigned the window to the target */
     bool settled;                     /* no node has a higher epoch */
@@ -58,7 +61,7 @@ struct kw_migration_input {
     bool source_up, target_up;        /* health of their primaries */
     bool target_full;                 /* the target is low on memory */
     bool families_pending;            /* keys of a family are moving, or the target lacks the current families */
-    bool target_lacks_module;         /* the target would ignore cross-slot locks */
+    bool lacks_module;                /* one of the two primaries does, so a failure could lose or duplicate keys */
     bool formats_differ;              /* some transfer's target cannot read its source's DUMP format */
     const char *hold;                 /* borrowed; why either shard must keep its slots as they are, or NULL */
     bool risks_claim;                 /* a former primary could still claim the slots that it had (failover/ban.h) */
@@ -85,7 +88,6 @@ enum kw_migration_action {
     KW_MIGRATION_COPY,    /* copy the next part of the large keys, and their changes */
     KW_MIGRATION_UNSTAGE, /* close the slot on the target again, and keep the copies */
     KW_MIGRATION_DISCARD, /* close it, and delete them */
-    KW_MIGRATION_POLL,    /* start, watch or cancel the nodes' atomic migration */
     KW_MIGRATION_TAKE,    /* assign the window to the target */
     KW_MIGRATION_NOTIFY,  /* tell the source the new owner; the other nodes learn it by gossip */
     KW_MIGRATION_SETTLE,  /* give the target the highest epoch */

@@ -12,7 +12,7 @@ struct kw_rebalance_shard {
     struct kw_slot_set slots;
     unsigned count;             /* number of `slots` */
     unsigned weight;            /* relative share in thousandths; 0 means 1000 */
-    struct kw_slot_set avoided; /* slots to migrate last, such as co-located ones */
+    struct kw_slot_set avoided; /* slots to migrate last */
     bool draining;              /* drain all of its slots */
 };
 

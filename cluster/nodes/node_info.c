@@ -72,7 +72,6 @@ static const struct field fields[] = {
     NUMBER("keyway_stall_offset", stall.offset),
     NUMBER("keyway_stall_ago_ms", stall.ago_ms),
     NUMBER("keyway_families_serial", families_serial),
-    NUMBER("keyway_taken_window", taken_window),
     NUMBER("keyway_order_term", order.term),
     NUMBER("keyway_synced_term", order.synced_term),
     TEXT("keyway_order_primary", order.primary),

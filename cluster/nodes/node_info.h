@@ -112,7 +112,6 @@ struct kw_node_info {
     struct kw_node_load load;
     long long families_serial; /* identifies the key families that it stores; see module/families/families.c */
     struct kw_node_order order;
-    long long taken_window; /* the window_id of a completed handover, or 0; see module/migration/handover_guard.c */
 };
 
 /* A position in a primary's replication stream. */

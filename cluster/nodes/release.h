@@ -8,10 +8,5 @@
     "The module depends on details of the server, so an untested release can crash or lose data. Install one that "    \
     "docs/reference/servers.md lists, or try your workload on a staging cluster first."
 
-/* These return false if the node has not reported its version. */
+/* Returns false if the node has not reported its version. */
 bool kw_release_is_tested(const struct kw_node_info *info);
-bool kw_release_migrates_atomically(const struct kw_node_info *info);
-
-/* Ends the error for an atomic migration that the nodes do not support. Keep it in step with releases.inc. */
-#define KW_RELEASE_ATOMIC_FIX                                                                                          \
-    "Omit --atomic, or run either Redis 8.8 or Valkey 9.1 with the Keyway module on all nodes of both shards"

@@ -17,8 +17,8 @@ struct kw_txn_script;
 extern const char kw_lua_library[], kw_lua_acl_preamble[], kw_lua_acl_shadows[], kw_lua_node_guard[], kw_lua_seed[],
     kw_lua_own_error[], kw_lua_state_library[], kw_lua_subscriber_counts[], kw_lua_unused_keys[],
     kw_lua_keyspace_module[], kw_lua_keyspace_preamble[], kw_lua_keyspace_sort_command[];
-extern const char kw_lua_database_claims[], kw_lua_database_copy[], kw_lua_database_copy_read[],
-    kw_lua_database_copy_step[], kw_lua_database_dbsize[], kw_lua_database_flushdb[], kw_lua_database_info[],
+extern const char kw_lua_database_claims[], kw_lua_database_copy[],
+    kw_lua_database_dbsize[], kw_lua_database_flushdb[], kw_lua_database_info[],
     kw_lua_database_keys[], kw_lua_database_randomkey[], kw_lua_database_scan[], kw_lua_database_sizes[];
 extern const char kw_lua_failover_bump_epoch[], kw_lua_failover_reconnect[], kw_lua_failover_rejoin[],
     kw_lua_failover_reclaim[], kw_lua_failover_takeover[], kw_lua_failover_forget[], kw_lua_failover_meet[];
@@ -29,7 +29,6 @@ extern const char kw_lua_migration_begin[], kw_lua_migration_clear[], kw_lua_mig
     kw_lua_migration_enter[], kw_lua_migration_fix_expiry[], kw_lua_migration_mark[], kw_lua_migration_marker[],
     kw_lua_migration_measure[], kw_lua_migration_repair[], kw_lua_migration_send[], kw_lua_migration_take[],
     kw_lua_migration_touch[];
-extern const char kw_lua_migration_atomic[], kw_lua_migration_count[], kw_lua_migration_purge[];
 extern const char kw_lua_migration_lock[], kw_lua_migration_forget[], kw_lua_migration_unlock[];
 extern const char kw_lua_migration_parts[], kw_lua_migration_send_part[], kw_lua_migration_small_keys[];
 extern const char kw_lua_txn_hop[], kw_lua_txn_read[], kw_lua_txn_embedded[];

@@ -62,12 +62,6 @@ void kw_failover_manual_request(struct kw_failover *failover, const char *from, 
 const char *kw_failover_loop_alarm(const struct kw_failover *failover);
 
 /*
- * Reports that the target of an atomic migration has no job, and not the slots. The primary `source` can then be
- * replaced, or serve again after a restart.
- */
-void kw_failover_loop_report_canceled_handover(struct kw_failover *failover, const char *source);
-
-/*
  * Returns the number of metadata nodes that cannot do their part in a failover. A follower knows only about itself.
  * Unless `out` is NULL, appends a RESP string for each, with the cause and the fix.
  */

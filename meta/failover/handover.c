@@ -24,20 +24,9 @@ static bool involves(const struct kw_migration_transfer *transfer, const struct 
     return kw_handover_primary(map, transfer->from) == shard || kw_handover_primary(map, transfer->to) == shard;
 }
 
-/* Returns true if the window migrates key by key, so that both shards may have some of its keys. */
+/* Returns true if both shards may have some of its keys. */
 static bool is_moving_keys(enum kw_migration_step step) {
     return step == KW_MIGRATION_OPEN || step == KW_MIGRATION_CLAIM;
-}
-
-/* Returns the primary that owns the focused window in the map. */
-static int window_owner(const struct kw_migration_op *op, const struct kw_map *map) {
-    return map->owner[kw_slot_set_next(&op->window, 0)];
-}
-
-/* Returns true if the map still lists the source of an atomic migration, although the target may have taken over. */
-static bool is_undecided(const struct kw_migration_op *op, const struct kw_map *map) {
-    if (op->step != KW_MIGRATION_ATOMIC) return false;
-    return window_owner(op, map) == kw_handover_primary(map, op->transfers[0].from);
 }
 
 static void append_slots(struct kw_str *out, const struct kw_slot_set *slots) {
@@ -62,20 +51,6 @@ static bool print_incoming(struct kw_str *out, const struct kw_migration_op *op,
         any = true;
     }
     return any;
-}
-
-/* Prints "import" or "export", or returns false if the shard has no part in the atomic window. */
-static bool print_atomic(struct kw_str *out, struct kw_slot_set *uncertain, const struct kw_migration_op *op,
-                         const struct kw_map *map, int shard) {
-    int target = kw_handover_primary(map, op->transfers[0].to);
-    if (window_owner(op, map) != target) *uncertain = op->window;
-    if (!involves(&op->transfers[0], map, shard)) return false;
-
-    unsigned window_id = 0;
-    if (target >= 0 && is_undecided(op, map)) window_id = (unsigned)op->window_id;
-    kw_str_printf(out, "%s %u", shard == target ? "import" : "export", window_id);
-    append_slots(out, &op->window);
-    return true;
 }
 
 /* Prints "claim" or "open", or returns false if the shard's replica needs neither. */
@@ -105,12 +80,7 @@ void kw_handover_print(struct kw_str *out, struct kw_slot_set *uncertain, const 
     if (kw_operations_read_migration(&op, state)) focus_source(&op, map, shard);
     *uncertain = (struct kw_slot_set){0};
 
-    bool printed = false;
-    if (op.step == KW_MIGRATION_ATOMIC) { /* such a window is the only one */
-        printed = print_atomic(out, uncertain, &op, map, shard);
-    } else if (is_moving_keys(op.step)) {
-        printed = print_outgoing(out, uncertain, &op, map, shard, valkey);
-    }
+    bool printed = is_moving_keys(op.step) && print_outgoing(out, uncertain, &op, map, shard, valkey);
     if (!printed && !valkey) printed = print_incoming(out, &op, map, shard);
     if (!printed) kw_str_append_text(out, "none - ");
     kw_migration_op_deinit(&op);
@@ -156,26 +126,16 @@ bool kw_handover_blocks_failover(const struct kw_meta_state *state, const struct
            kw_handover_is_open(state, kw_handover_primary(kw_meta_state_map(state), failover->from));
 }
 
-int kw_handover_pausing_primary(const struct kw_meta_state *state) {
-    struct kw_migration_op op = {0};
-    if (!kw_operations_read_migration(&op, state)) return -1;
-
-    int source = -1;
-    if (op.step == KW_MIGRATION_ATOMIC) source = kw_handover_primary(kw_meta_state_map(state), op.transfers[0].from);
-    kw_migration_op_deinit(&op);
-    return source;
-}
-
 static bool describe_handover(struct kw_handover *handover, const struct kw_migration_op *op, const struct kw_map *map,
                               int shard) {
-    bool may_change_owner = op->step == KW_MIGRATION_ATOMIC || op->step == KW_MIGRATION_CLAIM;
-    if (!may_change_owner) return false;
-    if (kw_handover_primary(map, op->transfers[0].from) != shard) return false;
+    handover->undecided = op->step == KW_MIGRATION_ATOMIC;
+    if (!handover->undecided && op->step != KW_MIGRATION_CLAIM) return false;
 
-    handover->target = kw_handover_primary(map, op->transfers[0].to);
+    int source = kw_handover_primary(map, op->transfers[0].from), target = kw_handover_primary(map, op->transfers[0].to);
+    handover->target = target;
     handover->slots = op->window;
-    handover->undecided = is_undecided(op, map);
-    return handover->target >= 0 && handover->target != shard;
+    if (target < 0 || target == source) return false;
+    return shard == source || (shard == target && handover->undecided);
 }
 
 bool kw_handover_find(struct kw_handover *handover, const struct kw_meta_state *state, int shard) {
@@ -192,7 +152,7 @@ bool kw_handover_find(struct kw_handover *handover, const struct kw_meta_state *
 
 bool kw_handover_is_known(const struct kw_meta_state *state, int shard, const struct kw_topology_view *view) {
     struct kw_handover handover;
-    if (!kw_handover_find(&handover, state, shard)) return false;
+    if (!kw_handover_find(&handover, state, shard) || handover.undecided) return false;
     const struct kw_slot_set *slots = &handover.slots;
     for (unsigned slot = kw_slot_set_next(slots, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1)) {
         const char *owner = kw_topology_view_owner(view, slot);

@@ -20,8 +20,6 @@ int kw_handover_primary(const struct kw_map *map, const char *id);
  *   "open ID SLOT ..."   some of their keys are already on node ID (omitted for Valkey, whose replicas know this)
  *   "claim ID SLOT ..."  node ID has all keys, and may own the slots
  *   "accept ID SLOT ..." the shard receives their keys from node ID, or from others (also omitted for Valkey)
- *   "import N SLOT ..."  the shard imports them atomically; N is the window's ID, or 0 once the map has their new owner
- *   "export N SLOT ..."  the same for the source
  *   "none - "            there are no such slots
  *
  * Sets `uncertain` to the slots whose owner may differ from the map.
@@ -43,22 +41,18 @@ bool kw_handover_is_target(const struct kw_meta_state *state, int shard);
 
 /*
  * Returns true if a planned failover must wait because slots of its shard are changing owner. Its two nodes would
- * disagree on those slots, and the old primary would drop its keys instead of following the new one. An atomic
- * migration is canceled for it.
+ * disagree on those slots, and the old primary would drop its keys instead of following the new one.
  */
 bool kw_handover_blocks_failover(const struct kw_meta_state *state, const struct kw_failover_op *failover);
-
-/* Returns the index of the primary that an atomic migration may pause for over a second, or -1. */
-int kw_handover_pausing_primary(const struct kw_meta_state *state);
 
 /* Slots that another shard may have taken from a source, or may take at any time. */
 struct kw_handover {
     int target; /* the index of that shard's primary */
     struct kw_slot_set slots;
-    bool undecided; /* the nodes decide the outcome of an atomic migration, and the map does not show it yet */
+    bool undecided; /* the window is in phase ATOMIC, so this version cannot learn which shard has the slots */
 };
 
-/* Returns true, and fills `handover`, if the primary with this index is the source of one. */
+/* Returns true, and fills `handover`, if the primary with this index is the source of one, or takes part in an undecided one. */
 bool kw_handover_find(struct kw_handover *handover, const struct kw_meta_state *state, int shard);
 
 /* Returns true if that primary is the source of a handover, and `view` has all of its slots in other shards. */

@@ -73,7 +73,6 @@ struct kw_failover_node_state {
     uint64_t serial;                     /* of its lease, from before the quorum read */
     bool grant_due;                      /* when that read completes */
     struct kw_lease_extension extension; /* of a primary's lease, which is yet to be sent */
-    uint64_t canceled_ms;                /* of the last kw_failover_loop_report_canceled_handover() for it */
     bool kept;                           /* a restarted primary may serve again */
     char kept_run_id[KW_RUN_ID_LEN + 1]; /* the process for which that was decided */
     bool forced;                         /* an operator has decided that */

@@ -161,7 +161,7 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
 /* ---- restarted primaries */
 
 /*
- * A restarted source waits for the outcome of its atomic migration:
+ * A restarted primary waits while the record has an atomic window of Keyway 0.2:
  *
  *   1. The source lets the target take the slots, and crashes before the map shows that.
  *   2. Its new process has forgotten the migration, and believes that it still owns the slots.
@@ -169,12 +169,7 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
  */
 static bool awaits_handover(const struct kw_failover *failover, unsigned index) {
     struct kw_handover handover;
-    if (!find_handover(&handover, failover, index)) return false;
-    if (!handover.undecided) return false;
-
-    const struct kw_failover_node_state *node_state = &failover->node_states[index];
-    bool is_canceled_since_exit = node_state->canceled_ms > node_state->health_ms;
-    return !is_canceled_since_exit;
+    return find_handover(&handover, failover, index) && handover.undecided;
 }
 
 static bool may_keep(const struct kw_failover *failover, const struct kw_failover_input *world, unsigned index) {
@@ -369,15 +364,6 @@ const char *kw_failover_loop_forecast(const struct kw_failover *failover, const 
     kw_free(infos);
     kw_free(nodes);
     return why;
-}
-
-void kw_failover_loop_report_canceled_handover(struct kw_failover *failover, const char *source) {
-    int index = kw_failover_node_index(failover, source);
-    if (index < 0) return;
-
-    failover->node_states[index].canceled_ms = kw_clock_ms();
-    if (kw_failover_is_replacing(failover, source)) failover->progress.handover_canceled = true;
-    kw_task_schedule(&failover->task, 0);
 }
 
 const char *kw_failover_loop_alarm(const struct kw_failover *failover) {

@@ -46,17 +46,6 @@ void kw_learning_warnings(const struct kw_api *api, struct kw_api_list *list) {
     }
 }
 
-/* Flows keep spanning slots if their queues are in a group, or are too large to move together. */
-bool kw_learning_has_given_up(const struct kw_api *api) {
-    const struct kw_queue_state *queues = kw_learner_queues(kw_learning_learner(api));
-    for (const struct kw_queue_state *queue = queues; queue < queues + KW_LEARNER_QUEUES; queue++) {
-        bool is_final = queue->row.verdict == KW_VERDICT_COLOCATED &&
-                        (queue->refusal.verdict || kw_queue_is_group(queue->queue.prefix));
-        if (queue->row.recent && (is_final || queue->row.verdict >= KW_VERDICT_DENIED)) return true;
-    }
-    return false;
-}
-
 /* ---- Learning */
 
 static struct kw_families *edit_learn(void *ctx, const struct kw_families *from, struct kw_str *text) {

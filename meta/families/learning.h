@@ -13,8 +13,6 @@ void kw_learning_undo_handle_del(struct kw_api_call *call);
 void kw_learning_handle_relocate(struct kw_api_call *call);
 /* Records that clients have used the family with this name, so that it is evicted last. */
 void kw_learning_eviction_note_use(struct kw_api *api, struct kw_arg name);
-/* Returns true if a queue that is in use will not get a family soon. */
-bool kw_learning_has_given_up(const struct kw_api *api);
 
 /*
  * Counts the shards that hold a learned family and are filling up faster than the others. Adds a warning for each,

@@ -47,7 +47,6 @@ struct kw_learner_policy kw_learning_policy(struct kw_api *api) {
     struct kw_learning_state *state = kw_learning_state(api);
     add_prefixes(&state->deny, setting_of(api, KW_LEARNING_SETTING "-deny", ""));
     struct kw_learner_policy policy = {kw_family_commands_active(api), state->deny.data, .has_service = true};
-    policy.moves_slots = api->options.settings->affinity_ttl_s != 0;
     if (kw_api_slot_map(api)->node_count == 0)
         policy.obstacle = "Moving keys requires an attached cluster.";
     else if (!kw_learning_policy_is_automatic(api))

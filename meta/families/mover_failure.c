@@ -21,13 +21,9 @@ enum reaction {
 const struct kw_family_outcome kw_family_mover_failure_canceled = {KW_FAMILY_FAILED,
                                                                    .error = "the change was canceled"};
 
-/*
- * Waiting for a requested slot migration is futile: it takes long, and itself waits for a change that has begun. An
- * automatic one is short, and gives way.
- */
+/* Waiting for a slot migration is futile: it takes long, and itself waits for a change that has begun. */
 uint64_t kw_family_mover_failure_patience_ms(const struct kw_family_mover *mover) {
-    const struct kw_meta_state *state = kw_family_mover_metadata(mover);
-    bool is_futile = kw_operations_is_migrating(state) && !kw_operations_is_migrating_automatically(state);
+    bool is_futile = kw_operations_is_migrating(kw_family_mover_metadata(mover));
     return is_futile ? KW_MOVER_BRIEF_WAIT_MS : KW_MOVER_PATIENCE_MS;
 }
 

@@ -151,8 +151,9 @@ static void describe_migration_start(struct kw_str *out, const struct kw_event *
     append_shards(out, event->before);
     kw_str_append_text(out, " to ");
     append_shards(out, event->after);
-    const char *reason = kw_migration_op_reason_text(event->numbers[1]);
-    if (reason) kw_str_printf(out, " automatically, %s", reason);
+    /* Only Keyway 0.2 has stored a reason. */
+    if (event->numbers[1] == 1) kw_str_append_text(out, " automatically, to co-locate slots that are often used together");
+    if (event->numbers[1] == 2) kw_str_append_text(out, " automatically, to return slots that are no longer used together");
     kw_str_append_text(out, ".");
 }
 

@@ -343,12 +343,10 @@ void kw_migration_batch_lock(struct kw_migration *mig) {
     if (sending->max_slots == 0) sending->max_slots = BATCH_SLOTS_FIRST;
 
     struct kw_node_command call = kw_migration_step_backup_script(mig, &mig->from, kw_lua_migration_lock);
-    kw_node_command_number(&call, kw_migration_probe(mig, &mig->from)->info.has_module);
     kw_node_command_number(&call, keys);
     kw_node_command_number(&call, MIN(bytes, max_bytes));
     kw_node_command_number(&call, (long long)MAX(mig->op.large_bytes, LARGE_BYTES));
     kw_node_command_number(&call, kw_migration_max_bytes(mig));
-    kw_node_command_number(&call, kw_migration_parts_are_supported(mig));
     kw_node_command_number(&call, (long long)sending->max_slots * KW_MIGRATION_BATCH_SENDS);
 
     unsigned slot = kw_slot_set_next(&mig->op.window, sending->next_slot);

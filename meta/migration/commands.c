@@ -6,16 +6,12 @@
 
 #include "base/alloc.h"
 #include "cluster/migration/rebalance.h"
-#include "cluster/nodes/release.h"
 #include "cluster/nodes/server_module.h"
 #include "meta/api/address.h"
 #include "meta/api/args.h"
 #include "meta/api/call.h"
-#include "meta/api/preemption.h"
 #include "meta/api/reply.h"
 #include "meta/failover/failover.h"
-#include "meta/families/learning.h"
-#include "meta/migration/atomic.h"
 #include "meta/migration/migrator.h"
 #include "meta/state/operations.h"
 
@@ -51,7 +47,6 @@ static void plan_init(struct plan *plan, struct kw_api *api) {
     for (unsigned i = 0; i < map->node_count; i++) {
         if (map->nodes[i].primary && !map->nodes[i].failed) (void)shard_of(plan, i);
     }
-    for (unsigned i = 0; i < plan->count; i++) kw_migrator_colocated_slots(api->migration, &plan->shards[i].avoided);
 }
 
 static void plan_deinit(struct plan *plan) {
@@ -94,13 +89,12 @@ static bool can_start(struct kw_api_call *call, struct plan *plan) {
     bool ended = plan->expect == KW_EXPECT_ABSENT;
     if (kw_operations_read_migration(&last, state)) ended = last.step == KW_MIGRATION_ENDED;
     kw_migration_op_deinit(&last);
-    bool is_occupied = !ended && !kw_operations_is_migrating_automatically(state);
 
     if (plan->map->node_count == 0) {
         why = "no cluster is attached";
     } else if (is_denied(call->api, &obstacle)) {
         why = obstacle.data;
-    } else if (is_occupied && !plan->dry_run) {
+    } else if (!ended && !plan->dry_run) {
         why = "a slot migration is already in progress. Check it with KEYWAY OPS, or stop it with KEYWAY CANCEL move";
     }
     if (why) kw_str_resp_error(call->out, "ERR %s", why);
@@ -108,50 +102,12 @@ static bool can_start(struct kw_api_call *call, struct plan *plan) {
     return !why;
 }
 
-/* Returns a node that is known to rule out the servers' atomic migration for this transfer, or NULL. */
-static const struct kw_probe *find_atomic_obstacle(const struct kw_api *api, const struct kw_map *map,
-                                                   const struct kw_migration_transfer *transfer) {
-    const char *const primaries[] = {transfer->from, transfer->to};
-    for (size_t i = 0; i < KW_ARRAY_LEN(primaries); i++) {
-        const struct kw_probe *probe = kw_failover_node_probe(api->failover, primaries[i]);
-        if (probe && probe->info_ms && !probe->info.has_module) return probe;
-    }
-    return kw_migration_atomic_find_unsupported(api->failover, map, transfer->from, transfer->to);
-}
-
-/* Checks that all nodes of the plan support atomic migration. Returns false after writing an error. */
-static bool can_migrate_atomically(struct kw_api_call *call, const struct plan *plan) {
-    for (unsigned i = 0; i < plan->op.transfer_count; i++) {
-        const struct kw_probe *node = find_atomic_obstacle(call->api, plan->map, &plan->op.transfers[i]);
-        if (!node) continue;
-        bool is_valkey = node->info.valkey[0] != '\0';
-        return KW_API_REJECT(call->out,
-                             "ERR cannot use atomic migration, because %s:%u runs %s %s%s. No slots were "
-                             "migrated. " KW_RELEASE_ATOMIC_FIX,
-                             node->host, node->port, is_valkey ? "Valkey" : "Redis",
-                             is_valkey ? node->info.valkey : node->info.redis,
-                             node->info.has_module ? "" : " without the Keyway module");
-    }
-    return true;
-}
-
 /* ---- replies */
 
-/* Returns true if the source has the module, and the target is not known to lack it. */
-static bool has_modules(const struct kw_api *api, const struct kw_migration_transfer *transfer) {
-    const struct kw_probe *source = kw_failover_node_probe(api->failover, transfer->from);
+/* Returns how large keys will move. */
+static const char *expected_method(const struct kw_api *api, const struct kw_migration_transfer *transfer) {
     const struct kw_probe *target = kw_failover_node_probe(api->failover, transfer->to);
-    if (!source || !target) return false;
-    if (!source->info.has_module) return false;
-    return !target->info_ms || target->info.has_module;
-}
-
-/* Returns how large keys will move. An atomic migration can still fall back once the nodes are queried. */
-static const char *expected_method(const struct kw_api *api, const struct plan *plan,
-                                   const struct kw_migration_transfer *transfer) {
-    if (plan->op.atomic) return "atomic";
-    if (!has_modules(api, transfer)) return "whole";
-    return kw_failover_node_probe(api->failover, transfer->to)->info.valkey[0] ? "some-parts-in-open-slot" : "parts";
+    return target && target->info.valkey[0] ? "some-parts-in-open-slot" : "parts";
 }
 
 static void reply_plan(struct kw_api_call *call, const struct plan *plan) {
@@ -161,17 +117,14 @@ static void reply_plan(struct kw_api_call *call, const struct plan *plan) {
         struct kw_str slots = {0};
         char hold[KW_MIGRATION_HOLD_SIZE];
         kw_slot_set_print(&slots, &transfer->slots);
-        kw_str_resp_map(call->out, call->resp, 8);
+        kw_str_resp_map(call->out, call->resp, 7);
         kw_str_resp_named_text(call->out, "from",
                                kw_api_address_of_node(&plan->map->nodes[kw_map_find(plan->map, transfer->from)]).text);
         kw_str_resp_named_text(call->out, "to",
                                kw_api_address_of_node(&plan->map->nodes[kw_map_find(plan->map, transfer->to)]).text);
         kw_str_resp_named_int(call->out, "slot_count", kw_slot_set_count(&transfer->slots));
         kw_str_resp_named_text(call->out, "slots", slots.data);
-        kw_str_resp_named_text(call->out, "method", expected_method(call->api, plan, transfer));
-        kw_str_resp_named_int(call->out, "supports_atomic",
-                              has_modules(call->api, transfer) &&
-                                  !find_atomic_obstacle(call->api, plan->map, transfer));
+        kw_str_resp_named_text(call->out, "method", expected_method(call->api, transfer));
         kw_str_resp_named_int(call->out, "large_key_bytes",
                               call->api->options.settings->migration.max_block_ms * KW_MIGRATION_BYTES_PER_MS);
         kw_str_resp_named_text(call->out, "hold", kw_migrator_find_hold(hold, plan->map, transfer) ? hold : "");
@@ -193,22 +146,27 @@ static void submit(struct kw_api_call *call, const struct kw_migration_op *op, u
     kw_str_deinit(&text);
 }
 
-/* Rejects the plan if a target would ignore the locks of cross-slot writes. */
+/*
+ * Only the module locks a batch on the source, and rejects a late one on the target. Without it, a failure can lose a
+ * key or bring a deleted one back. Returns false after writing an error.
+ */
+static bool has_module(struct kw_api_call *call, const char *direction, const char *id) {
+    if (!kw_failover_node_lacks_module(call->api->failover, id)) return true;
+    const struct kw_probe *node = kw_failover_node_probe(call->api->failover, id);
+    return KW_API_REJECT(call->out, "ERR cannot migrate slots %s %s:%u, because it has not loaded the Keyway module. %s",
+                         direction, node->host, node->port, KW_MODULE_FIX);
+}
+
 static void show_or_submit(struct kw_api_call *call, const struct plan *plan) {
     for (unsigned i = 0; i < plan->op.transfer_count; i++) {
-        if (!kw_failover_node_lacks_module(call->api->failover, plan->op.transfers[i].to)) continue;
-        const struct kw_probe *target = kw_failover_node_probe(call->api->failover, plan->op.transfers[i].to);
-        kw_str_resp_error(call->out,
-                          "ERR cannot migrate slots to %s:%u, because it has not loaded the Keyway module. %s",
-                          target->host, target->port, KW_MODULE_FIX);
-        return;
+        const struct kw_migration_transfer *transfer = &plan->op.transfers[i];
+        if (!has_module(call, "to", transfer->to) || !has_module(call, "from", transfer->from)) return;
     }
-    if (plan->op.atomic && !can_migrate_atomically(call, plan)) return;
     if (plan->dry_run) {
         reply_plan(call, plan);
     } else if (plan->op.transfer_count == 0) {
         kw_str_resp_simple(call->out, "OK no slots to migrate");
-    } else if (!kw_api_preemption_start(call)) {
+    } else {
         submit(call, &plan->op, plan->expect);
     }
 }
@@ -233,7 +191,6 @@ static bool parse_ranges(struct kw_api_call *call, const struct kw_arg *arg, str
 static bool parse_avoided(struct kw_api_call *call, struct plan *plan, const struct kw_arg *arg) {
     struct kw_slot_set slots = {0};
     if (!parse_ranges(call, arg, &slots)) return false;
-    kw_migrator_colocated_slots(call->api->migration, &slots);
     for (unsigned i = 0; i < plan->count; i++) plan->shards[i].avoided = slots;
     return true;
 }
@@ -250,7 +207,7 @@ static bool parse_weight(struct kw_api_call *call, struct plan *plan, const stru
                          kw_api_args_echo_len(&args[1]), args[1].data);
 }
 
-/* REBALANCE [WITHOUT node ...] [WEIGHT node weight ...] [AVOID ranges] [ATOMIC] [DRYRUN] */
+/* REBALANCE [WITHOUT node ...] [WEIGHT node weight ...] [AVOID ranges] [DRYRUN] */
 static void handle_rebalance(struct kw_api_call *call) {
     struct plan plan;
     if (!is_new_request(call)) return;
@@ -266,7 +223,7 @@ static void handle_rebalance(struct kw_api_call *call) {
         } else if (kw_arg_is(arg, "dryrun")) {
             plan.dry_run = true;
         } else if (kw_arg_is(arg, "atomic")) {
-            plan.op.atomic = true;
+            ok = KW_API_REJECT(call->out, "ERR atomic migration has been removed, so no slots were migrated. Omit ATOMIC or --atomic");
         } else if (kw_arg_is(arg, "without")) {
             without = true;
         } else if (without) {
@@ -346,8 +303,7 @@ static bool check_direction(struct kw_api_call *call, const struct kw_migration_
 }
 
 /*
- * RESHARD (number | SLOTS ranges) FROM node TO node [SLOTS ranges FROM node TO node ...] [AVOID ranges] [ATOMIC]
- * [DRYRUN]
+ * RESHARD (number | SLOTS ranges) FROM node TO node [SLOTS ranges FROM node TO node ...] [AVOID ranges] [DRYRUN]
  */
 static void handle_reshard(struct kw_api_call *call) {
     enum { COUNT_ARGC = 5, SLOTS_ARGC = 6 };
@@ -365,7 +321,7 @@ static void handle_reshard(struct kw_api_call *call) {
         } else if (kw_arg_is(arg, "dryrun")) {
             plan.dry_run = true;
         } else if (kw_arg_is(arg, "atomic")) {
-            plan.op.atomic = true;
+            ok = KW_API_REJECT(call->out, "ERR atomic migration has been removed, so no slots were migrated. Omit ATOMIC or --atomic");
         } else {
             ok = kw_api_reply_syntax_error(call);
         }
@@ -377,21 +333,6 @@ static void handle_reshard(struct kw_api_call *call) {
     if (ok) ok = can_start(call, &plan);
     if (ok) show_or_submit(call, &plan);
     plan_deinit(&plan);
-}
-
-/* TOGETHER slot anchor [has-queue] */
-static void handle_affinity(struct kw_api_call *call) {
-    uint64_t slot, anchor, has_queue = 0;
-    if (!is_new_request(call)) return;
-    if (!kw_api_args_parse_number(call, 0, KW_SLOT_COUNT - 1, &slot)) return;
-    if (!kw_api_args_parse_number(call, 1, KW_SLOT_COUNT - 1, &anchor)) return;
-    if (call->arg_count > 2 && !kw_api_args_parse_number(call, 2, 1, &has_queue)) return;
-    struct kw_str obstacle = {0};
-    bool is_needed = !has_queue || kw_learning_has_given_up(call->api);
-    if (is_needed && !is_denied(call->api, &obstacle))
-        kw_migrator_report_coaccess(call->api->migration, (unsigned)slot, (unsigned)anchor);
-    kw_str_deinit(&obstacle);
-    kw_str_resp_simple(call->out, "OK");
 }
 
 /* PACE p99-us quiet-us waiting-percent */
@@ -439,10 +380,9 @@ static const struct kw_api_command commands[] = {
     {"keyway|cancel", 3, KW_API_WRITE, KW_API_RERUN, handle_control, CANCEL, "move", "Cancel the slot migration. Partially migrated slots are completed first."},
     {"keyway|pace", 5, KW_API_WRITE, KW_API_NO_ID, handle_pace, 0, "<p99-us> <quiet-us> <waiting-percent>", "Report a proxy's current and baseline p99 latency and its client wait time, so that the leader can throttle a slot migration."},
     {"keyway|pause", 3, KW_API_WRITE, KW_API_RERUN, handle_control, PAUSE, "move", "Pause the slot migration until KEYWAY RESUME."},
-    {"keyway|rebalance", -2, KW_API_WRITE, KW_API_RERUN, handle_rebalance, 0, "[WITHOUT <node> ...] [WEIGHT <node> <weight> ...] [AVOID <ranges>] [ATOMIC] [DRYRUN]", "Distribute the slots across the shards by weight (default: 1). WITHOUT drains a shard. AVOID lists slots to choose last. ATOMIC uses the servers' atomic migration, which is experimental and drops the pending entries of trimmed stream messages. DRYRUN only returns the plan."},
-    {"keyway|reshard", -7, KW_API_WRITE, KW_API_RERUN, handle_reshard, 0, "(<number> | SLOTS <ranges>) FROM <node> TO <node> [SLOTS <ranges> FROM <node> TO <node> ...] [AVOID <ranges>] [ATOMIC] [DRYRUN]", "Migrate a number of slots, or ranges such as 0-99,200, from one shard to another. ATOMIC uses the servers' atomic migration, which is experimental and drops the pending entries of trimmed stream messages. DRYRUN only returns the plan."},
+    {"keyway|rebalance", -2, KW_API_WRITE, KW_API_RERUN, handle_rebalance, 0, "[WITHOUT <node> ...] [WEIGHT <node> <weight> ...] [AVOID <ranges>] [DRYRUN]", "Distribute the slots across the shards by weight (default: 1). WITHOUT drains a shard. AVOID lists slots to choose last. DRYRUN only returns the plan."},
+    {"keyway|reshard", -7, KW_API_WRITE, KW_API_RERUN, handle_reshard, 0, "(<number> | SLOTS <ranges>) FROM <node> TO <node> [SLOTS <ranges> FROM <node> TO <node> ...] [AVOID <ranges>] [DRYRUN]", "Migrate a number of slots, or ranges such as 0-99,200, from one shard to another. DRYRUN only returns the plan."},
     {"keyway|resume", 3, KW_API_WRITE, KW_API_RERUN, handle_control, RESUME, "move", "Resume a paused slot migration."},
-    {"keyway|together", -4, KW_API_WRITE, KW_API_NO_ID, handle_affinity, 0, "<slot> <anchor> [<has-queue>]", "Report that two slots are often used together, so that the leader can migrate the first to the anchor's shard. The slots of a queue that it is about to learn stay where they are."},
 };
 /* clang-format on */
 const struct kw_api_feature kw_migration_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

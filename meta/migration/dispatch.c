@@ -80,8 +80,6 @@ static unsigned record_progress(struct kw_migration *mig) {
     case KW_MIGRATION_UNLOCK:
     case KW_MIGRATION_CONFIRM: record_batch_step(mig, action); return 0;
 
-    case KW_MIGRATION_POLL: return kw_migration_atomic_poll_delay_ms(mig);
-
     case KW_MIGRATION_TAKE: progress->claimed = true; return 0;
     case KW_MIGRATION_NOTIFY: progress->notified = true; return 0;
     case KW_MIGRATION_SETTLE:
@@ -168,8 +166,6 @@ static void send_commands(struct kw_migration *mig) {
     case KW_MIGRATION_UNLOCK: kw_migration_batch_unlock(mig); break;
     case KW_MIGRATION_CONFIRM: kw_migration_replicas_confirm(mig); break;
     case KW_MIGRATION_CLEAR: kw_migration_batch_clear(mig); break;
-
-    case KW_MIGRATION_POLL: kw_migration_atomic_poll(mig); break;
 
     case KW_MIGRATION_TAKE: kw_migration_claim_take(mig); break;
     case KW_MIGRATION_NOTIFY: kw_migration_claim_notify(mig); break;

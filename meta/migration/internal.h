@@ -10,8 +10,6 @@
 #include "meta/history/state/history.h"
 #include "meta/leader/node_command.h"
 #include "meta/leader/task.h"
-#include "meta/migration/affinity.h"
-#include "meta/migration/atomic.h"
 #include "meta/migration/migrator.h"
 #include "meta/state/operations.h"
 #include "raft/node.h"
@@ -139,13 +137,11 @@ struct kw_migration {
     struct {
         unsigned long long committed, pending;
     } copied_bytes; /* of this window's large keys */
-    struct kw_migration_atomic_state atomic_state;
     char backup_key[KW_MIGRATION_BACKUP_KEY_SIZE]; /* the name of this window's backup key; "" until it is used */
     struct kw_node_command repairs;                /* owned; from BEGIN: the arguments of repair.lua */
     bool has_failed_batch;                         /* from BEGIN: a batch was interrupted */
     struct kw_slot_set next_window, skipped;       /* from MEASURE: the next window, and the slots to skip */
     unsigned measure_cursor, window_keys;          /* from MEASURE: next slot to measure; keys in the window */
-    enum kw_migration_fallback fallback;           /* from MEASURE: why a requested atomic migration cannot be used */
     char why[KW_MIGRATION_WHY_SIZE];
     bool reconnected;                  /* a primary may have restarted since the last evaluation */
     uint64_t epoch;                    /* from SETTLE: the target's epoch */
@@ -163,9 +159,6 @@ struct kw_migrator {
     uint64_t op_version;              /* of its record; 0: none */
     bool op_unsupported;              /* a newer version has written the record, so `op` is ENDED */
     struct kw_mark_sweep *mark_sweep; /* owned */
-    struct kw_affinity_table affinity;
-    uint64_t affinity_version; /* of the record that `affinity` is based on; 0: none */
-    uint64_t affinity_due_ms;  /* without a new report, `affinity` is not planned again before this */
     unsigned open_tasks;
 };
 
@@ -318,6 +311,11 @@ bool kw_migration_window_must_hurry(const struct kw_migration *mig);
 void kw_migration_repair_begin_window(struct kw_migration *mig);
 void kw_migration_mark_window(struct kw_migration *mig);
 void kw_migration_repair_accept_window(struct kw_migration *mig);
+/*
+ * ACCEPT and CONFIRM: keeps an earlier atomic migration from deleting the imported keys when a replica of the target is
+ * promoted (module/server/atomic_migration.c). A replica that has needed a full synchronization misses the first call.
+ */
+void kw_migration_repair_keep_imports(struct kw_migration *mig);
 /* Tells the target who owns the window's slots, if it does not know. */
 void kw_migration_repair_unknown_slots(struct kw_migration *mig);
 /* Starts a call of repair.lua on the target, with `extra_ms` added to its deadline. The caller appends the fields. */
@@ -361,18 +359,13 @@ void kw_migration_claim_settle(struct kw_migration *mig);
 /* ---- libraries.c */
 
 /*
- * BEGIN, and the end of an atomic job: gives a target without slots the source's function libraries. The proxies send
- * FUNCTION commands only to primaries that own slots or import them key by key.
+ * BEGIN: gives a target without slots the source's function libraries. The proxies send FUNCTION commands only to
+ * primaries that own or import slots.
  */
 void kw_migration_libraries_copy(struct kw_migration *mig);
-/* Falls back if an atomic job would overwrite a function library on the target with different code. */
-void kw_migration_libraries_compare(struct kw_migration *mig);
-/* Repeats changes to the libraries that the job's snapshot has undone on the target. */
-void kw_migration_libraries_repair(struct kw_migration *mig);
 
 /* ---- parts.c */
 
-bool kw_migration_parts_are_supported(const struct kw_migration *mig);
 void kw_migration_parts_stage(struct kw_migration *mig);
 void kw_migration_parts_unstage(struct kw_migration *mig);
 void kw_migration_parts_discard(struct kw_migration *mig);

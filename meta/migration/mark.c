@@ -99,9 +99,7 @@ static bool on_reserved(struct kw_migration *mig, const redisReply *reply) {
 
 void kw_migration_mark_window(struct kw_migration *mig) {
     KW_ASSERT(mig->op.step == KW_MIGRATION_OPEN);
-    if (!kw_migration_probe(mig, &mig->from)->info.has_module) {
-        kw_migration_step_set_slots(mig, &mig->from, &mig->op.window, "MIGRATING", mig->to.id);
-    } else if (kw_migration_is_valkey(mig, &mig->from)) {
+    if (kw_migration_is_valkey(mig, &mig->from)) {
         send_mark_script(mig, NULL, on_reserved);
     } else {
         send_mark_script(mig, mig->to.id, read_locked_slots);

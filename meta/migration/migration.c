@@ -17,7 +17,7 @@
  *
  * The next READY is recorded together with the new slot map. Between the steps of OPEN, CONFIRM waits for the replicas
  * (replicas.c). A batch of keys that have hidden copies renames those instead of running MIGRATE (parts.c and
- * rename_batch.c). On request, the phase ATOMIC replaces STAGING, OPEN and CLAIM (atomic.c).
+ * rename_batch.c).
  *
  * evaluate() describes the situation to the planner (cluster/migration/plan.c), which chooses one step. That is a wait,
  * a record, or commands to the nodes (dispatch.c and step.c). The next evaluation follows when the step has ended.
@@ -38,16 +38,14 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "base/random.h"
 #include "base/safety_times.h"
 #include "base/warning.h"
 #include "cluster/failover/op.h"
-#include "cluster/restore.h"
 #include "meta/failover/failover.h"
 #include "meta/failover/handover.h"
 #include "meta/families/mover.h"
 
-enum { RETRY_MS = 20, AUTHORITY_WAIT_MS = 5, ALARM_GRACE_MS = 1000, AFFINITY_CHECK_MS = 1000 };
+enum { RETRY_MS = 20, AUTHORITY_WAIT_MS = 5, ALARM_GRACE_MS = 1000 };
 enum { COMMAND_TIMEOUT_MS = 2500 }; /* Valkey's SETSLOT waits 2 seconds for a replica before it reports that */
 enum { REPLY_MAX = 256 << 20 };     /* one reply has the code of all function libraries */
 enum { STALL_GRACE_MS = 3000, STALL_MEMORY_MS = 5000 };
@@ -80,14 +78,6 @@ static void disconnect(struct kw_migration_peer *peer) {
     for (unsigned i = 0; i < KW_MIGRATION_SETSLOT_CONNECTIONS; i++) kw_control_link_drop(&peer->setslot_connections[i]);
 }
 
-/* Fails the commands in flight, without waiting for their timeout. */
-static void reconnect(struct kw_migration *mig, struct kw_migration_peer *peer) {
-    int index = kw_map_find(kw_migration_map(mig), peer->id);
-    if (index < 0) return;
-    disconnect(peer);
-    peer->link = new_link(mig, &kw_migration_map(mig)->nodes[index], false);
-}
-
 static void forget_peer(struct kw_migration_peer *peer) {
     disconnect(peer);
     peer->address[0] = '\0';
@@ -97,7 +87,6 @@ static void forget_peer(struct kw_migration_peer *peer) {
 
 static bool needs_setslot_connections(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
     if (peer->setslot_connections[0]) return false;
-    if (kw_migration_atomic_is_chosen(mig)) return false;
     return mig->op.total >= KW_MIGRATION_SETSLOT_CONNECTIONS && kw_migration_is_valkey(mig, peer);
 }
 
@@ -208,7 +197,6 @@ static enum kw_migration_step first_phase(const struct kw_migration *mig, const 
     if (kw_slot_set_count(&next->window) == 0) return KW_MIGRATION_READY;
 
     if (mig->parts.slot >= 0) return KW_MIGRATION_STAGING;
-    if (kw_migration_atomic_is_chosen(mig)) return KW_MIGRATION_ATOMIC;
     return KW_MIGRATION_OPEN;
 }
 
@@ -218,15 +206,7 @@ static void advance_ready(const struct kw_migration *mig, struct kw_migration_op
         kw_log(KW_LOG_NOTICE, "migration: Leaving slots on their shard: %s.", next->why);
     }
 
-    bool is_first_fallback = mig->fallback && !next->fallback;
-    if (next->atomic && is_first_fallback) {
-        next->fallback = mig->fallback;
-        kw_log(KW_LOG_NOTICE, "migration: Keys are migrated individually, because %s.",
-               kw_migration_op_fallback_text(next->fallback));
-    }
-
     next->window = mig->next_window;
-    next->window_id = (uint32_t)kw_random_u64() | 1;
     kw_migration_op_transition(next, first_phase(mig, next));
 }
 
@@ -253,18 +233,12 @@ static void advance_open(struct kw_migration *mig, struct kw_migration_op *next)
     next->keys += mig->keys;
 }
 
-/* Ends CLAIM or ATOMIC. Returns a reference to the new slot map, or NULL if an atomic window has not moved. */
+/* Ends CLAIM. Returns a reference to the new slot map. */
 static struct kw_map *end_window(const struct kw_migration *mig, struct kw_migration_op *next) {
-    bool is_atomic = next->step == KW_MIGRATION_ATOMIC;
-    if (is_atomic && !mig->progress.settled) {
-        kw_migration_op_transition(next, KW_MIGRATION_READY);
-        return NULL;
-    }
-
     KW_ASSERT(mig->progress.settled);
     int target = kw_map_find(kw_migration_map(mig), mig->to.id);
     struct kw_map *map = kw_map_move(kw_migration_map(mig), &next->window, (unsigned)target, mig->epoch);
-    kw_migration_op_finish_window(next, is_atomic ? mig->window_keys : 0); /* advance_open() counts the others */
+    kw_migration_op_finish_window(next);
     return map;
 }
 
@@ -462,7 +436,7 @@ static struct kw_migration_input build_input(struct kw_migration *mig) {
         .source_up = is_up(mig, &mig->from),
         .target_up = is_up(mig, &mig->to),
         .target_full = target && kw_migration_is_full(&target->info),
-        .target_lacks_module = kw_failover_node_lacks_module(mig->options.failover, mig->to.id),
+        .lacks_module = kw_failover_node_lacks_module(mig->options.failover, mig->from.id) || kw_failover_node_lacks_module(mig->options.failover, mig->to.id),
         .families_pending = kw_family_mover_record_delays_slots(kw_migration_state(mig), target),
         .failover = mig->failover,
         .target_failover = mig->failover && kw_migration_is_replaced(mig, &mig->to),
@@ -481,63 +455,6 @@ static struct kw_migration_input build_input(struct kw_migration *mig) {
         input.source_up = input.target_up = false;
     }
     return input;
-}
-
-/* ---- automatic migrations (affinity.h) */
-
-static bool may_start_automatic(const struct kw_migration *mig) {
-    if (mig->failover) return false;
-
-    /* A restore sends each key to the primary that owned its slot at the start. */
-    bool is_restoring = kw_meta_state_version(kw_migration_state(mig), KW_META_FAMILIES, KW_RESTORE_KEY) != 0;
-    if (is_restoring) return false;
-    return !kw_family_mover_record_delays_slots(kw_migration_state(mig), NULL);
-}
-
-/* Submits the moved slots, atomically with the migration that moves more of them, unless `op` is NULL. */
-static bool record_affinity(struct kw_migration *mig, const struct kw_migration_op *op) {
-    const struct kw_migrator *migrator = mig->migrator;
-    struct kw_str slots = {0}, text = {0}, both = {0};
-    kw_affinity_encode(&migrator->affinity, &slots);
-    struct kw_meta_record change = kw_meta_record_set(KW_META_CLUSTER, KW_AFFINITY_KEY, slots.len ? slots.data : "",
-                                                      slots.len, migrator->affinity_version);
-    if (op) {
-        kw_migration_op_print(&text, op);
-        struct kw_meta_record start =
-            kw_meta_record_set(KW_META_OPERATIONS, KW_MIGRATION_KEY, text.data, text.len, migrator->op_version);
-        kw_meta_record_encode(&both, &change);
-        kw_meta_record_encode(&both, &start);
-        change = (struct kw_meta_record){.type = KW_META_RECORD_GROUP, .value = both.data, .value_len = both.len};
-    }
-    bool sent = kw_task_submit(&mig->task, &change, NULL, 0, on_recorded, mig) == 0;
-    kw_str_deinit(&slots);
-    kw_str_deinit(&text);
-    kw_str_deinit(&both);
-    return sent;
-}
-
-/* Starts an affinity migration while idle, after a delay that lets clients read the previous result. */
-static void plan_affinity(struct kw_migration *mig) {
-    struct kw_migration_op op = {0};
-    uint64_t now_ms = kw_clock_ms(), ttl_ms = (uint64_t)mig->options.settings->affinity_ttl_s * 1000;
-    struct kw_arg recorded = kw_meta_state_value(kw_migration_state(mig), KW_META_CLUSTER, KW_AFFINITY_KEY);
-    if (mig->migrator->affinity.count == 0 && recorded.len == 0) return;
-    kw_task_schedule(&mig->task, AFFINITY_CHECK_MS);
-    if (now_ms < mig->migrator->affinity_due_ms) return; /* every Raft entry causes an evaluation */
-    if (now_ms - mig->phase_started_ms < AFFINITY_CHECK_MS) return;
-    if (!may_start_automatic(mig)) return;
-
-    mig->migrator->affinity_due_ms = now_ms + AFFINITY_CHECK_MS / 2; /* the timer may fire early */
-    bool is_due = kw_affinity_plan(&mig->migrator->affinity, kw_migration_map(mig), ttl_ms, now_ms, &op);
-    if (is_due && !kw_migrator_find_hold(mig->hold, kw_migration_map(mig), op.transfers)) {
-        kw_log(KW_LOG_NOTICE, "migration: Colocating slots that are often used together, or separating those that no "
-                              "longer are ('move-together-for').");
-        KW_ASSERT(!mig->busy && op.transfer_count > 0);
-        mig->busy = record_affinity(mig, &op);
-    } else if (!kw_affinity_matches(&mig->migrator->affinity, recorded)) {
-        mig->busy = record_affinity(mig, NULL);
-    }
-    kw_migration_op_deinit(&op);
 }
 
 /* ---- the control loop */
@@ -567,9 +484,6 @@ static void evaluate(uv_timer_t *timer) {
     kw_migrator_admit(mig, &next);
     await_authority(mig, &next);
     execute_step(mig, &next);
-
-    bool is_first_loop = mig == mig->migrator->sources;
-    if (is_first_loop && mig->migrator->op.step == KW_MIGRATION_ENDED) plan_affinity(mig);
 }
 
 /* ---- committed operations */
@@ -593,7 +507,6 @@ static void enter_phase(struct kw_migration *mig) {
     mig->progress = (struct kw_migration_progress){.quiet_ms = mig->progress.quiet_ms};
     mig->phase_started_ms = kw_clock_ms();
     mig->stall = (struct kw_migration_stall){0};
-    mig->atomic_state.window = (struct kw_migration_atomic_window){0};
     mig->alarm = NULL;
     mig->backup_key[0] = '\0';
     mig->keys = 0;
@@ -617,7 +530,6 @@ void kw_migration_load(struct kw_migration *mig, int transfer) {
 
     if (before.step == KW_MIGRATION_ENDED) kw_pace_begin(&mig->pace, kw_clock_us());
     if (mig->op.step == KW_MIGRATION_ENDED) {
-        mig->atomic_state.failures = 0;
         mig->timely_slots = 0;
         mig->expire_ms = KW_MIGRATION_EXPIRE_MS;
     }
@@ -640,10 +552,6 @@ static void load_failover(struct kw_migration *mig) {
     if (is_running == mig->failover) return;
 
     kw_migration_reset_progress(mig);
-    if (is_running) {
-        bool polls_failed_source = kw_migration_atomic_on_failover(mig);
-        if (polls_failed_source) reconnect(mig, &mig->from);
-    }
     mig->failover = is_running;
 }
 
@@ -654,7 +562,6 @@ static void change_role(struct kw_migration *mig, bool is_leader) {
     mig->step_ok = false;
     mig->step_halted = true;
     kw_node_command_deinit(&mig->sending.expiries);
-    kw_args_deinit(&mig->atomic_state.libraries);
     kw_pace_begin(&mig->pace, kw_clock_us());
 
     /* The previous leader may have scripts in flight, and may have extended their deadlines to the limit. */
@@ -663,7 +570,6 @@ static void change_role(struct kw_migration *mig, bool is_leader) {
 }
 
 static bool has_work(const struct kw_migration *mig) {
-    if (mig == mig->migrator->sources) return true; /* the first loop plans the automatic migrations */
     if (mig->op.step != KW_MIGRATION_ENDED) return true;
     return mig->from.link || mig->to.link; /* it has yet to disconnect */
 }
@@ -687,8 +593,6 @@ static void destroy(void *owner) {
     kw_args_deinit(&mig->sending.locked);
     kw_str_deinit(&mig->sending.installed);
     kw_node_command_deinit(&mig->repairs);
-    kw_args_deinit(&mig->atomic_state.libraries);
-    kw_args_deinit(&mig->atomic_state.latest);
     kw_migration_op_deinit(&mig->op);
 
     KW_ASSERT(mig->migrator->open_tasks > 0);

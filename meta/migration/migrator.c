@@ -2,10 +2,9 @@
  * Runs an operation from several sources at once. Each transfer in progress has its own control loop (migration.c).
  * This file assigns the transfers to them, keeps them out of each other's way, and combines their status.
  *
- * Windows overlap only if they use MIGRATE, and have the same target and different sources. Two targets would keep
- * outbidding each other's epoch. An atomic window runs alone: Redis imports from one source at a time, the servers
- * reject SETSLOT meanwhile, and a target that freezes in a handover would pause the writes of every source. All loops
- * write one record with compare-and-swap, so each decision is based on the other windows as they are committed.
+ * Windows overlap only if they have the same target and different sources. Two targets would keep outbidding each
+ * other's epoch. All loops write one record with compare-and-swap, so each decision is based on the other windows as
+ * they are committed.
  */
 #include "meta/migration/internal.h"
 
@@ -18,7 +17,7 @@
 #include "meta/migration/mark_sweep.h"
 #include "meta/state/operations.h"
 
-enum { SOURCES = KW_MIGRATION_SOURCES_MAX, TURN_MS = 1, WINDOW_TURN_MS = 100, COACCESS_MS = 20 };
+enum { SOURCES = KW_MIGRATION_SOURCES_MAX, TURN_MS = 1, WINDOW_TURN_MS = 100 };
 enum { ACTIVE_MAX = 4 }; /* sources that migrate to one destination at once */
 
 static bool can_overlap(const struct kw_map *map, const struct kw_migration_transfer *one,
@@ -29,30 +28,18 @@ static bool can_overlap(const struct kw_map *map, const struct kw_migration_tran
 
 /* ---- admission */
 
-static bool is_atomic(const struct kw_migration *mig) {
-    if (mig->op.step == KW_MIGRATION_READY) return kw_migration_atomic_is_chosen(mig);
-    return mig->op.step == KW_MIGRATION_ATOMIC;
-}
-
-/* Returns true if MEASURE has set `fallback`. A reset in the middle of its last call leaves only `measured` set. */
-static bool has_chosen(const struct kw_migration *mig) {
-    return mig->progress.ready || mig->progress.measured;
-}
-
 /* Returns true if the source has a window or is choosing one. */
 static bool is_active(const struct kw_migration *mig) {
     if (mig->op.transfer_count == 0) return false;
     if (kw_migration_op_has_window(&mig->op)) return true;
-    return mig->busy || has_chosen(mig);
+    return mig->busy || mig->progress.ready || mig->progress.measured;
 }
 
 static bool may_open_window(const struct kw_migration *mig) {
-    bool will_be_atomic = has_chosen(mig) && kw_migration_atomic_is_chosen(mig);
     unsigned active = 0;
     for (const struct kw_migration *other = mig->migrator->sources; other < mig->migrator->sources + SOURCES; other++) {
         if (other == mig || !is_active(other)) continue;
         if (!can_overlap(kw_migration_map(mig), mig->op.transfers, other->op.transfers)) return false;
-        if (will_be_atomic || is_atomic(other)) return false;
         active++;
     }
     if (active == 0) return true;
@@ -245,25 +232,9 @@ static void load_op(struct kw_migrator *migrator, bool is_leader) {
     assign_transfers(migrator);
 }
 
-/*
- * Loads the table after a change of role, or if the record differs from it. A new leader may apply its predecessor's
- * last record late. The leader's own records match its table, which keeps the entries that are only in memory.
- */
-static void load_affinity(struct kw_migrator *migrator, bool is_leader) {
-    const struct kw_meta_state *state = kw_migration_state(migrator->sources);
-    uint64_t version = kw_meta_state_version(state, KW_META_CLUSTER, KW_AFFINITY_KEY);
-    bool has_new_role = is_leader != migrator->sources->is_leader;
-    if (!has_new_role && version == migrator->affinity_version) return;
-    struct kw_arg record = kw_meta_state_value(state, KW_META_CLUSTER, KW_AFFINITY_KEY);
-    if (has_new_role || !kw_affinity_matches(&migrator->affinity, record))
-        kw_affinity_decode(&migrator->affinity, record, kw_clock_ms());
-    migrator->affinity_version = version;
-}
-
 void kw_migrator_update(struct kw_migrator *migrator) {
     if (!migrator || migrator->sources->task.closing) return;
     bool is_leader = kw_raft_node_role(migrator->sources->options.raft_node) == KW_ROLE_LEADER;
-    load_affinity(migrator, is_leader);
     load_op(migrator, is_leader);
     for (unsigned i = 0; i < SOURCES; i++) kw_migration_refresh(&migrator->sources[i], is_leader);
 }
@@ -273,7 +244,7 @@ void kw_migrator_update(struct kw_migrator *migrator) {
 static bool needs_operator(const struct kw_migration *mig) {
     bool awaits_former_primary = mig->alarm == mig->hold;
     bool is_rejected = mig->alarm == mig->stall.reason && mig->stall.rejected;
-    return awaits_former_primary || is_rejected;
+    return awaits_former_primary || is_rejected || mig->op.step == KW_MIGRATION_ATOMIC;
 }
 
 /* Returns a source that is stalled, or NULL. Prefers one that needs an operator. */
@@ -316,15 +287,6 @@ unsigned long long kw_migrator_copied_bytes(const struct kw_migrator *migrator) 
     return bytes;
 }
 
-void kw_migrator_report_coaccess(struct kw_migrator *migrator, unsigned slot, unsigned anchor) {
-    if (!migrator) return;
-    struct kw_migration *mig = migrator->sources;
-    if (!mig->is_leader || mig->options.settings->affinity_ttl_s == 0) return;
-    kw_affinity_record(&migrator->affinity, kw_migration_map(mig), slot, anchor, kw_clock_ms());
-    migrator->affinity_due_ms = 0;
-    kw_task_schedule(&mig->task, COACCESS_MS); /* wait for related reports, which arrive together */
-}
-
 void kw_migrator_report_latency(struct kw_migrator *migrator, const struct kw_pace_report *report) {
     for (unsigned i = 0; migrator && i < SOURCES; i++)
         kw_pace_observe(&migrator->sources[i].pace, &migrator->sources->options.settings->migration, report,
@@ -340,10 +302,6 @@ unsigned kw_migrator_pace(const struct kw_migrator *migrator) {
         if (mig->op.step != KW_MIGRATION_ENDED && own > speed) speed = own;
     }
     return speed ? speed : 100;
-}
-
-void kw_migrator_colocated_slots(const struct kw_migrator *migrator, struct kw_slot_set *slots) {
-    if (migrator) kw_affinity_slots(&migrator->affinity, slots);
 }
 
 /* ---- lifecycle */

@@ -52,11 +52,7 @@ void kw_migrator_admit(struct kw_migration *mig, struct kw_migration_next *next)
 /* Closes the migration. The memory is freed from the loop. */
 void kw_migrator_close(struct kw_migrator *migrator);
 
-/* Records that two slots were accessed together (affinity.h). `migrator` may be NULL, here and below. */
-void kw_migrator_report_coaccess(struct kw_migrator *migrator, unsigned slot, unsigned anchor);
-/* Records a proxy's latency report. See kw_pace_observe(). */
+/* Records a proxy's latency report. See kw_pace_observe(). `migrator` may be NULL, here and below. */
 void kw_migrator_report_latency(struct kw_migrator *migrator, const struct kw_pace_report *report);
 /* Returns the current speed as a percentage of full speed. */
 unsigned kw_migrator_pace(const struct kw_migrator *migrator);
-/* Adds the co-located slots and their anchors to `slots`. */
-void kw_migrator_colocated_slots(const struct kw_migrator *migrator, struct kw_slot_set *slots);

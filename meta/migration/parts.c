@@ -24,11 +24,6 @@ enum { ACK, TARGET_US };                                                        
 enum { REPLICA_WAIT_MS = 100, UNCONFIRMED_MAX = 8, MISSES_MAX = 8 };
 enum { OVERHEAD_US = 250 }; /* what a part costs a node outside the module: the script, the sockets and the AOF */
 
-bool kw_migration_parts_are_supported(const struct kw_migration *mig) {
-    if (mig->parts.has_failed) return false;
-    return kw_migration_probe(mig, &mig->from)->info.has_module && kw_migration_probe(mig, &mig->to)->info.has_module;
-}
-
 static bool on_waited(struct kw_migration *mig, const redisReply *reply) {
     if (!reply || mig->task.closing) return false;
     mig->step_achieved &= kw_redis_reply_int(reply, 0) >= kw_migration_replicas_count_in_sync(mig, &mig->to);

@@ -108,21 +108,10 @@ static void repair(struct kw_migration *mig) {
     kw_migration_batch_release_failed(mig);
 }
 
-/*
- * The repair normally waits for the replies to SETSLOT, because a script that is pipelined after many of them could
- * miss its deadline every time. A source without the module cannot lock its batch, however, so a client could reach the
- * target before the repair. Pipelining prevents that on Redis. Valkey serves clients during each SETSLOT anyway.
- */
+/* The repair waits for the replies to SETSLOT. A script that is pipelined after many could miss its deadline every time. */
 static void import_and_repair(struct kw_migration *mig) {
-    const struct kw_probe *source = kw_migration_probe(mig, &mig->from);
     kw_migration_step_set_slots(mig, &mig->to, &mig->op.window, "IMPORTING", mig->from.id);
-
-    bool source_locks_batches = source && source->info.has_module;
-    if (source_locks_batches || kw_migration_is_valkey(mig, &mig->to)) {
-        mig->after_replies = repair;
-    } else {
-        repair(mig);
-    }
+    mig->after_replies = repair;
 }
 
 static bool contains(struct kw_arg line, const char *text) {
@@ -161,6 +150,14 @@ static void issue_ticket(struct kw_migration *mig) {
     kw_migration_step_command(mig, &mig->to, kw_migration_step_check_reply, "KW.IMPORT %lld", mig->sending.ticket);
 }
 
+/* The module sends a private message of the server, which is tested only on this series. */
+void kw_migration_repair_keep_imports(struct kw_migration *mig) {
+    enum { REDIS_8_8 = 808 };
+    const struct kw_node_info *info = &kw_migration_probe(mig, &mig->to)->info;
+    if (info->valkey[0] || kw_node_info_release(info) != REDIS_8_8) return;
+    kw_migration_step_command(mig, &mig->to, kw_migration_step_check_reply, "KW.IMPORT KEEP");
+}
+
 /*
  * No MIGRATE of an earlier attempt may reach the target from now on. Otherwise:
  *
@@ -172,11 +169,9 @@ static void issue_ticket(struct kw_migration *mig) {
  * closes the connections of those that have already presented the old ticket.
  */
 void kw_migration_repair_accept_window(struct kw_migration *mig) {
-    const struct kw_probe *target = kw_migration_probe(mig, &mig->to);
     KW_ASSERT(mig->progress.marked && !mig->progress.unconfirmed);
-    mig->sending.ticket = 0;
-    kw_migration_atomic_keep_imports(mig);
-    if (target->info.has_module) issue_ticket(mig);
+    kw_migration_repair_keep_imports(mig);
+    issue_ticket(mig);
 
     if (mig->has_failed_batch) {
         kw_migration_step_command(mig, &mig->to, on_clients, "CLIENT LIST TYPE normal");

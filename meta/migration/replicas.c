@@ -84,9 +84,6 @@ static long long desired_copies(const struct kw_migration *mig) {
 static bool needs_laggard(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
     if (peer != &mig->to) return false;
 
-    /* Transactions and scripts wait for an open window, so an automatic migration never prolongs it. */
-    if (mig->op.reason != KW_MIGRATION_REQUESTED) return false;
-
     bool source_has_keys = mig->op.step != KW_MIGRATION_CLAIM && !mig->progress.empty;
     if (!source_has_keys) return false;
 
@@ -210,7 +207,7 @@ static void confirm_source(struct kw_migration *mig) {
 
 static void confirm_target(struct kw_migration *mig) {
     /* These writes come first, so that the same WAIT covers them. */
-    kw_migration_atomic_keep_imports(mig);
+    kw_migration_repair_keep_imports(mig);
     if (mig->sending.expiries.count > 0) kw_migration_batch_fix_expiries(mig);
     bool follows_last_batch = mig->progress.empty && mig->progress.batch == KW_BATCH_NONE;
     if (follows_last_batch) kw_migration_parts_delete_copies(mig);

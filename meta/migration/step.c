@@ -340,7 +340,7 @@ static void cork_setslot_connections(struct kw_migration_peer *peer, bool is_cor
 void kw_migration_step_set_slots_with(struct kw_migration *mig, struct kw_migration_peer *peer,
                                       const struct kw_slot_set *slots, const char *state, const char *id,
                                       kw_migration_reply_fn *fn) {
-    bool is_parallel = peer->setslot_connections[0] && mig->op.step != KW_MIGRATION_ATOMIC;
+    bool is_parallel = peer->setslot_connections[0] != NULL;
     unsigned count = 0;
     if (kw_slot_set_count(slots) > 0) kw_migration_replicas_sample_traffic(mig, peer);
 
@@ -383,12 +383,8 @@ struct kw_node_command kw_migration_step_script(struct kw_migration *mig, struct
     struct kw_str text = {0};
     KW_ASSERT(node);
 
-    if (script == kw_lua_migration_atomic) {
-        kw_node_command_text(&call, "EVAL_RO"); /* a source that has paused its writes would postpone EVAL */
-    } else {
-        kw_node_command_text(&call, "EVAL");
-        if (node->info.has_module) kw_str_append_text(&text, kw_lua_migration_enter);
-    }
+    kw_node_command_text(&call, "EVAL");
+    kw_str_append_text(&text, kw_lua_migration_enter);
     kw_str_append_text(&text, script);
     kw_node_command_arg(&call, text.data, text.len);
     kw_str_deinit(&text);

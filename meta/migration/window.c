@@ -7,7 +7,6 @@
 #include <sys/param.h>
 
 #include "base/clock.h"
-#include "cluster/keyspace/namespace.h"
 #include "meta/migration/internal.h"
 
 enum {
@@ -17,36 +16,14 @@ enum {
     SLOTS_MAX = 256,
     SLOTS_VALKEY = 128, /* Valkey waits for its replicas on each SETSLOT */
     KEYS_MAX = 5000,
-    AUTOMATIC_KEYS_MAX = 10000, /* beyond this, migrating costs more than co-location saves */
     CHUNK_SLOTS = 128,
     CHUNK_KEYS = 800,
 };
 
-/* Each atomic window costs a fork, so it is large. Its size only bounds the work that a failure wastes. */
-enum {
-    ATOMIC_KEYS_MAX = 1000000,
-    ATOMIC_KEYS_SMALL = 20000, /* Valkey blocks while it deletes them, and proxies must filter their notifications */
-    ATOMIC_BYTES_MAX = 1 << 30,
-    ATOMIC_CHUNK_SLOTS = 2048,
-};
-
 /* What measure.lua returns for each slot. */
-enum { ROW_SLOT, ROW_KEYS, ROW_LARGEST_BYTES, ROW_DATABASE_KEY, ROW_DIVISIBLE_BYTES, ROW_FIELDS };
+enum { ROW_SLOT, ROW_KEYS, ROW_LARGEST_BYTES, ROW_DIVISIBLE_BYTES, ROW_FIELDS };
 
 /* ---- the size of a window */
-
-/*
- * If an empty primary claims all slots of another at once, Redis takes that for a failover. The source and its replicas
- * would then replicate the target, even with 'cluster-allow-replica-migration no'.
- */
-static unsigned max_slots_at_once(const struct kw_migration *mig) {
-    const struct kw_map *map = kw_migration_map(mig);
-    int source = kw_map_find(map, mig->from.id);
-    unsigned owned = 0;
-    if (kw_map_owns_slots(map, kw_map_find(map, mig->to.id))) return KW_SLOT_COUNT;
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) owned += map->owner[slot] == source;
-    return owned > 1 ? owned - 1 : 1;
-}
 
 static unsigned clamp(uint64_t value, unsigned min, unsigned max) {
     KW_ASSERT(min <= max);
@@ -65,7 +42,6 @@ void kw_migration_window_adapt(struct kw_migration *mig) {
 
 long long kw_migration_window_crowded_keys(const struct kw_migration *mig) {
     if (!kw_migration_probe(mig, &mig->from) || !kw_migration_probe(mig, &mig->to)) return 0;
-    if (!kw_migration_parts_are_supported(mig)) return 0;
 
     /* Valkey cannot run RESTORE before the slot opens (see kw_migration_parts_stage()). */
     if (kw_migration_is_valkey(mig, &mig->to)) return 0;
@@ -92,66 +68,18 @@ static unsigned max_setslot_commands(const struct kw_migration *mig) {
 }
 
 static unsigned max_slots(const struct kw_migration *mig) {
-    if (kw_migration_atomic_is_chosen(mig)) {
-        /* A job cannot be throttled, so a lower 'move-share' means smaller windows, with pauses between them. */
-        unsigned share = (unsigned)mig->options.settings->migration.share_percent;
-        unsigned limit = max_slots_at_once(mig);
-        return MIN(share * share, limit);
-    }
     if (!mig->timely_slots) return SLOTS_FIRST;
     return clamp(mig->timely_slots, SLOTS_MIN, max_setslot_commands(mig));
 }
 
-/* Estimates from the source's average key how many keys fit in an atomic window, and in the target's free memory. */
-static long long max_atomic_keys(const struct kw_migration *mig) {
-    const struct kw_probe *source = kw_migration_probe(mig, &mig->from), *target = kw_migration_probe(mig, &mig->to);
-    bool is_small = kw_migration_is_valkey(mig, &mig->from) || mig->atomic_state.subscribed;
-    long long keys = is_small ? ATOMIC_KEYS_SMALL : ATOMIC_KEYS_MAX;
-    long long bytes = ATOMIC_BYTES_MAX;
-    if (!source || !target || source->info.keys <= 0) return keys;
-
-    long long free_bytes = target->info.maxmemory / 10 * 9 - target->info.used_memory;
-    if (target->info.maxmemory) bytes = MIN(bytes, free_bytes / 2);
-    long long average_key_bytes = source->info.used_memory / source->info.keys + 1;
-    return MIN(bytes / average_key_bytes, keys);
-}
-
 /* Returns true if the window is full or has all remaining slots. */
 static bool is_window_complete(const struct kw_migration *mig) {
-    if (!kw_migration_atomic_is_chosen(mig) && mig->window_keys >= KEYS_MAX) return true;
+    if (mig->window_keys >= KEYS_MAX) return true;
     if (kw_slot_set_count(&mig->next_window) >= max_slots(mig)) return true;
     return kw_slot_set_next(&mig->op.transfers[0].slots, mig->measure_cursor) == KW_SLOT_COUNT;
 }
 
 /* ---- choosing the slots */
-
-/* Adds slots from count.lua to an atomic window, for which key sizes do not matter. Returns true if all of them fit. */
-static bool add_counted_slots(struct kw_migration *mig, const redisReply *reply) {
-    long long max_keys = max_atomic_keys(mig);
-    unsigned slots = kw_slot_set_count(&mig->next_window), slot_limit = max_slots(mig);
-    for (size_t i = 0; i + 1 < reply->elements; i += 2) {
-        unsigned slot = (unsigned)reply->element[i]->integer % KW_SLOT_COUNT;
-        long long keys = reply->element[i + 1]->integer;
-        if (slots >= slot_limit) return false;
-        if (mig->window_keys > 0 && mig->window_keys + keys > max_keys) return false;
-
-        mig->measure_cursor = slot + 1;
-        mig->window_keys += (unsigned)keys;
-        kw_slot_set_add(&mig->next_window, slot);
-        slots++;
-    }
-    return true;
-}
-
-static bool on_counted(struct kw_migration *mig, const redisReply *reply) {
-    mig->progress.measured = false;
-    if (!kw_migration_step_check_type(mig, reply, REDIS_REPLY_ARRAY)) return false;
-    if (mig->task.closing) return false;
-
-    bool is_full = !add_counted_slots(mig, reply);
-    if (mig->op.transfer_count > 0) mig->progress.measured = is_full || is_window_complete(mig);
-    return true;
-}
 
 /* Checks the target's memory in advance, because an open slot cannot be abandoned if its keys do not fit. */
 static bool has_room(const struct kw_migration *mig, long long bytes) {
@@ -175,12 +103,6 @@ static bool has_only_small_keys(const struct kw_migration *mig, redisReply *cons
     return row[ROW_LARGEST_BYTES]->integer <= KW_MIGRATION_KEY_BYTES;
 }
 
-static bool may_move_automatically(const struct kw_migration *mig, redisReply *const *row) {
-    if (kw_namespace_database_of(row[ROW_DATABASE_KEY]->str, row[ROW_DATABASE_KEY]->len)) return false;
-    if (large_key_bytes(mig, row)) return false;
-    return row[ROW_KEYS]->integer <= AUTOMATIC_KEYS_MAX;
-}
-
 /* Returns true if the slot's keys are copied before it opens, because they are large or many. */
 static bool needs_staging(const struct kw_migration *mig, redisReply *const *row) {
     if (row[ROW_DIVISIBLE_BYTES]->integer) return true;
@@ -191,13 +113,6 @@ static bool needs_staging(const struct kw_migration *mig, redisReply *const *row
 /* Adds a slot to the window, skips it, or leaves it for a later window. */
 static void classify_slot(struct kw_migration *mig, unsigned slot, redisReply *const *row) {
     if (has_only_small_keys(mig, row)) kw_slot_set_add(&mig->sending.small, slot);
-
-    if (mig->op.reason != KW_MIGRATION_REQUESTED && !may_move_automatically(mig, row)) {
-        kw_slot_set_add(&mig->skipped, slot);
-        snprintf(mig->why, sizeof(mig->why), "slot %u holds too much data to be migrated automatically", slot);
-        kw_affinity_note_large(&mig->migrator->affinity, kw_migration_map(mig), slot);
-        return;
-    }
 
     long long large_bytes = large_key_bytes(mig, row);
     if (large_bytes && !has_room(mig, large_bytes)) {
@@ -246,13 +161,11 @@ static void begin(struct kw_migration *mig) {
     mig->next_window = mig->skipped = mig->sending.small = (struct kw_slot_set){0};
     mig->measure_cursor = mig->window_keys = 0;
     mig->parts.slot = -1;
-    kw_migration_atomic_check(mig);
     kw_migration_step_command(mig, &mig->to, on_state, "CLUSTER INFO");
 }
 
 /* Sends the script with up to `chunk` further slots. Skips those that another tool has migrated since planning. */
-static void send_chunk(struct kw_migration *mig, struct kw_node_command *call, unsigned chunk,
-                       kw_migration_reply_fn *fn) {
+static void send_chunk(struct kw_migration *mig, struct kw_node_command *call, unsigned chunk) {
     const struct kw_map *map = kw_migration_map(mig);
     const struct kw_slot_set *slots = &mig->op.transfers[0].slots;
     int from = kw_map_find(map, mig->from.id);
@@ -271,7 +184,7 @@ static void send_chunk(struct kw_migration *mig, struct kw_node_command *call, u
     }
 
     if (requested) {
-        kw_migration_step_send(mig, &mig->from, call, fn);
+        kw_migration_step_send(mig, &mig->from, call, on_measured);
     } else {
         kw_node_command_deinit(call);
         mig->measure_cursor = KW_SLOT_COUNT;
@@ -279,29 +192,21 @@ static void send_chunk(struct kw_migration *mig, struct kw_node_command *call, u
     }
 }
 
-static void count_chunk(struct kw_migration *mig) {
-    struct kw_node_command call = kw_migration_step_script(mig, &mig->from, kw_lua_migration_count, 0);
-    send_chunk(mig, &call, ATOMIC_CHUNK_SLOTS, on_counted);
-}
-
 static void measure_chunk(struct kw_migration *mig) {
     struct kw_node_command call = kw_migration_step_script(mig, &mig->from, kw_lua_migration_measure, 0);
     kw_node_command_number(&call, CHUNK_KEYS);
     kw_node_command_number(&call, kw_migration_max_measured(mig));
     kw_node_command_number(&call, kw_migration_max_bytes(mig));
-    kw_node_command_number(&call, kw_migration_parts_are_supported(mig));
 
     unsigned limit = max_slots(mig), chosen = kw_slot_set_count(&mig->next_window);
     unsigned room = chosen < limit ? limit - chosen : 0;
-    send_chunk(mig, &call, MIN(room, CHUNK_SLOTS), on_measured);
+    send_chunk(mig, &call, MIN(room, CHUNK_SLOTS));
 }
 
 void kw_migration_window_measure(struct kw_migration *mig) {
     KW_ASSERT(mig->op.step == KW_MIGRATION_READY);
     if (!mig->progress.ready) {
         begin(mig);
-    } else if (kw_migration_atomic_is_chosen(mig)) {
-        count_chunk(mig);
     } else {
         measure_chunk(mig);
     }

@@ -56,8 +56,8 @@ const struct kw_config_row kw_meta_settings_rows[] = {
     {"join", KW_CONFIG_BOOL, 0, KW_CONFIG_BOOL_AT(S, join), "no", 0, 0, NULL, NULL, NULL, "Join an existing service instead of creating one. The node waits until you add it with keyway-cli meta add", NULL, NULL},
     TEXT("dir", KW_CONFIG_STRING, dir, 0, ".", "Data directory for the Raft log, the snapshots and the node's identity", NULL, NULL),
     TEXT("cluster-name", KW_CONFIG_STRING, cluster_name, 0, "keyway", "Name of the metadata service. Metadata nodes with a different name are rejected", valid_name, NULL),
-    TEXT("meta-secret", KW_CONFIG_SECRET, secret, KW_CONFIG_SHORT_NAME, "", "Shared secret that authenticates clients and other metadata nodes, at least 8 characters long. Required unless all bind addresses are loopback addresses", valid_secret, NULL),
-    TEXT("meta-secret-also", KW_CONFIG_SECRET, alternate_secret, KW_CONFIG_SHORT_NAME, "", "Additional secret to accept while you rotate the secret one node at a time", valid_secret, NULL),
+    TEXT("meta-secret", KW_CONFIG_SECRET, secret, 0, "", "Shared secret that authenticates clients and other metadata nodes, at least 8 characters long. Required unless all bind addresses are loopback addresses", valid_secret, NULL),
+    TEXT("meta-secret-also", KW_CONFIG_SECRET, alternate_secret, 0, "", "Additional secret to accept while you rotate the secret one node at a time", valid_secret, NULL),
     INT("election-timeout", election_timeout_ms, 0, "300", KW_RAFT_ELECTION_MIN_MS, 60000, "milliseconds", "Time without a heartbeat from the leader before a new election starts. The leader sends one every 50 ms"),
     INT("disk-timeout", disk_timeout_ms, 0, "5000", 100, 600000, "milliseconds", "Exit if a write to the Raft log takes longer than this. A leader with a stalled disk stops sending heartbeats earlier, after election-timeout, so that another node takes over"),
     INT("snapshot-entries", snapshot_entries, 0, "8192", 16, 10000000, "entries", "Number of Raft log entries between snapshots"),
@@ -72,7 +72,6 @@ const struct kw_config_row kw_meta_settings_rows[] = {
     {"move-max-block-ms", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, migration.max_block_ms), "20", 1, 60000, NULL, NULL, "milliseconds", "Maximum time that a slot migration may block a Redis node. A key that would take longer is copied in parts", NULL, NULL},
     {"move-share", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, migration.share_percent), "80", 1, 100, NULL, NULL, "percent", "Maximum share of a Redis node's time that a slot migration may use. Capped at 40% while clients are short of connections", NULL, NULL},
     {"move-max-p99-ms", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, migration.max_p99_ms), "3", 0, 60000, NULL, NULL, "milliseconds", "Throttle a slot migration, to no less than a quarter of its speed, while a proxy's p99 latency exceeds both this value and twice its earlier level. 0 disables all throttling based on client traffic", NULL, NULL},
-    {"move-together-for", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, affinity_ttl_s), "600", 0, 31536000, NULL, NULL, "seconds", "Migrate slots that cross-slot operations often use together to one shard. After this long without such use, a slot moves back if another one needs its place. Proxies report such slots every 10 seconds. 0 disables it, and moves all of them back", NULL, NULL},
     {"failover-max-loss", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, failover_max_loss_s), "2", -1, 31536000, NULL, NULL, "seconds", "Maximum seconds of writes that an automatic failover may lose, at least 2. A higher value lets Keyway promote a replica that has left the in-sync set, which can also tear cross-slot transactions. -1 removes the limit, which suits a cache. Once a proxy has used 'durable in-sync', the limit is 2 whatever this is. Use the same value on all metadata nodes", valid_max_loss, NULL},
     {"keep-lost", KW_CONFIG_BOOL, KW_CONFIG_MUTABLE, KW_CONFIG_BOOL_AT(S, keep_lost), "no", 0, 0, NULL, NULL, NULL, "Preserve a former primary's old data on its disk if it rejoins with writes that the new primary never received. Also set 'repl-diskless-sync-delay' to 5 on the Redis nodes, so that a resynchronization does not come first", NULL, NULL},
 #include "base/tls/settings_table.inc"
@@ -214,7 +213,7 @@ const struct kw_config_topic kw_meta_settings_topics[] = {
     {"Raft and storage", "dir election-timeout disk-timeout snapshot-entries"},
     {"Redis nodes", "cluster-nodes cluster-username cluster-password"},
     {"Failover", "down-after busy-timeout failover-max-loss keep-lost failback-interval zones"},
-    {"Slot migration", "move-max-block-ms move-share move-max-p99-ms move-together-for"},
+    {"Slot migration", "move-max-block-ms move-share move-max-p99-ms"},
     {"TLS", "tls-port tls-cluster tls-replication tls-cert-file tls-key-file tls-key-file-pass tls-client-cert-file "
             "tls-client-key-file tls-ca-cert-file tls-ca-cert-dir tls-auth-clients tls-verify-host"},
     {"TLS protocols", "tls-protocols tls-ciphers tls-ciphersuites"},

@@ -36,7 +36,6 @@ struct kw_meta_settings {
     long long down_after_ms, busy_timeout_ms, failover_max_loss_s;
     struct kw_failback_settings failback;
     struct kw_pace_limits migration;
-    long long affinity_ttl_s;
     char *cluster_nodes;
     char *cluster_username;
     char *cluster_password;

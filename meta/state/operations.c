@@ -16,14 +16,6 @@ bool kw_operations_is_migrating(const struct kw_meta_state *state) {
     return running;
 }
 
-bool kw_operations_is_migrating_automatically(const struct kw_meta_state *state) {
-    struct kw_migration_op op = {0};
-    bool running = kw_operations_read_migration(&op, state) && op.step != KW_MIGRATION_ENDED;
-    bool is_automatic = op.reason != KW_MIGRATION_REQUESTED;
-    kw_migration_op_deinit(&op);
-    return running && is_automatic;
-}
-
 bool kw_operations_is_running(const struct kw_pages_table_item *item) {
     return !kw_starts_with(item->value, item->value_len, "move ended");
 }

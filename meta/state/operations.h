@@ -11,9 +11,6 @@ bool kw_operations_read_migration(struct kw_migration_op *op, const struct kw_me
 /* Returns true if a migration is running. Its record remains after it has ended. */
 bool kw_operations_is_migrating(const struct kw_meta_state *state);
 
-/* Returns true if a migration is running that no operator has requested. */
-bool kw_operations_is_migrating_automatically(const struct kw_meta_state *state);
-
 /* Returns false for the record of a slot migration that has ended, which stays in the operations table. */
 bool kw_operations_is_running(const struct kw_pages_table_item *item);
 

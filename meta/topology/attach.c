@@ -10,7 +10,6 @@
 #include "cluster/nodes/node_info.h"
 #include "meta/api/args.h"
 #include "meta/api/call.h"
-#include "meta/api/preemption.h"
 #include "meta/api/reply.h"
 #include "meta/failover/failover.h"
 #include "meta/families/commands.h"
@@ -178,7 +177,6 @@ static void handle_attach(struct kw_api_call *call) {
 static void handle_detach(struct kw_api_call *call) {
     bool report;
     if (!kw_api_args_parse_flag(call, 0, "report", &report) || !kw_api_call_require_leader(call)) return;
-    if (kw_api_preemption_start(call)) return;
     if (kw_api_slot_map(call->api)->node_count == 0 && !call->has_id) {
         kw_str_resp_error(call->out, "ERR no cluster is attached");
     } else if (is_migration_running(call->api)) {

@@ -13,6 +13,7 @@
 #include "module/lease/fence.h"
 #include "module/lib/assert.h"
 #include "module/mover/followed_keys.h"
+#include "module/lib/key.h"
 #include "module/server/argument.h"
 #include "module/server/atomic_migration.h"
 #include "module/server/call.h"

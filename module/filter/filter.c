@@ -17,7 +17,6 @@
 #include "module/families/script_keys.h"
 #include "module/filter/bundle.h"
 #include "module/filter/conflict.h"
-#include "module/filter/omitted_writes.h"
 #include "module/filter/request.h"
 #include "module/health/progress.h"
 #include "module/keyspace/empty_listpacks.h"
@@ -31,7 +30,6 @@
 #include "module/lib/assert.h"
 #include "module/lib/key.h"
 #include "module/marks/marks.h"
-#include "module/migration/handover_guard.h"
 #include "module/migration/migrate_ticket.h"
 #include "module/mover/followed_keys.h"
 #include "module/proxies/broadcasts.h"
@@ -228,7 +226,6 @@ static KW_INLINE enum verdict catch_up(struct kw_filter_request *r) {
     kw_lease_before_command(r->name);
     if (atomic_load_explicit(&kw_progress_is_blocked, memory_order_relaxed)) kw_progress_on_command();
     if (deferred.exists) kw_filter_settle();
-    if (kw_handover_guard_is_unreplicated) kw_handover_guard_replicate();
     if (rm.AvoidReplicaTraffic()) kw_server_pause_note_command();
     if (entered) entered = kw_context_is_in_script();
     /* A replica that catches up can apply an entire move and serve a read in one iteration of its event loop. */
@@ -414,10 +411,6 @@ static enum verdict watch_slots(struct kw_filter_request *r) {
     return PASS;
 }
 
-static enum verdict guard_handover(struct kw_filter_request *r) {
-    return (r->kind == CLUSTER || r->kind == WHOLE_SLOT) && kw_handover_guard_filter(r->command) ? REWRITE : PASS;
-}
-
 /* The remaining stages do nothing for most scripts, and the cost of the next one grows with the arguments. */
 static enum verdict accept_plain_script(struct kw_filter_request *r) {
     if (r->kind != WHOLE_SLOT || kw_fence_is_rejecting || r->is_blocked || kw_lock_index_slot_count || r->overtakes)
@@ -495,11 +488,6 @@ static enum verdict hold_messages(struct kw_filter_request *r) {
     return PASS;
 }
 
-static enum verdict watch_omitted_writes(struct kw_filter_request *r) {
-    if (r->multi || r->kind == EXEC) kw_omitted_writes_check_transaction(r);
-    return PASS;
-}
-
 /* Rejects a command that conflicts with a lock or the fence, or that an earlier stage has blocked. */
 static enum verdict enforce_locks(struct kw_filter_request *r) {
     if ((entered || kw_step_server_is_in_hop) && !kw_fence_is_rejecting) return PASS;
@@ -552,14 +540,12 @@ static KW_INLINE enum verdict run_later_stages(struct kw_filter_request *r) {
     RUN(r, guard_replication);
     RUN(r, guard_role);
     RUN(r, watch_slots);
-    RUN(r, guard_handover);
     RUN(r, accept_plain_script);
     RUN(r, read_arguments);
     RUN(r, identify_client);
     RUN(r, watch_libraries);
     RUN(r, watch_resets);
     RUN(r, hold_messages);
-    RUN(r, watch_omitted_writes);
     RUN(r, enforce_locks);
     return ACCEPT;
 }
@@ -587,5 +573,4 @@ void kw_filter_run(rm_command *command) {
         inspect((struct kw_filter_request){command, r.name, r.kind, r.slot, r.tag_slot, r.overtakes, r.is_blocked,
                                            .is_large = r.is_large, .tag_connection = r.tag_connection});
     if (kw_followed_keys_owner) kw_followed_keys_note_command(command);
-    if (kw_handover_guard_is_source) kw_omitted_writes_check_command(command);
 }

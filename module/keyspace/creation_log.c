@@ -13,6 +13,7 @@
 #include <stdlib.h>
 
 #include "base/family_patterns.h"
+#include "base/hash.h"
 #include "module/lease/fence.h"
 #include "module/server/argument.h"
 #include "module/server/clock.h"
@@ -32,10 +33,10 @@ static struct {
 static unsigned hash_name(const rm_string *key) {
     struct kw_text stored = kw_text_of(key);
     struct kw_arg name = kw_family_patterns_strip_learned((struct kw_arg){stored.data, stored.len});
-    unsigned hash = 2166136261U;
+    unsigned hash = KW_FNV1A_INIT;
     for (size_t i = 0; i < name.len; i++) {
         unsigned char byte = (unsigned char)name.data[i];
-        if (byte != '{' && byte != '}') hash = (hash ^ byte) * 16777619U;
+        if (byte != '{' && byte != '}') hash = kw_fnv1a_step(hash, byte);
     }
     return hash;
 }

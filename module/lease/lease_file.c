@@ -7,6 +7,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/hash.h"
 #include "module/server/api.h"
 #include "module/server/node_table.h"
 #include "module/server/settings.h"
@@ -22,10 +23,10 @@ static bool write_failed; /* the file is out of date */
 /* FNV-1a on words, because this runs for each confirmed write. The shift lets the high bits affect the low ones. */
 static uint64_t checksum(void) {
     _Static_assert(sizeof(saved) % sizeof(uint64_t) == 0, "the file consists of words");
-    uint64_t sum = 0xcbf29ce484222325, word;
+    uint64_t sum = KW_FNV1A64_INIT, word;
     for (size_t at = sizeof(saved.version) + sizeof(saved.checksum); at < sizeof(saved); at += sizeof(word)) {
         memcpy(&word, (const char *)&saved + at, sizeof(word));
-        sum = (sum ^ word) * 0x100000001b3;
+        sum = kw_fnv1a64_step(sum, word);
         sum ^= sum >> 32;
     }
     return sum;

@@ -242,7 +242,6 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(long long, StreamTrimByID, rm_key *, int, rm_stream_id *)                                                        \
     /* Only Redis with atomic slot migration has the last group. */                                                    \
     X(int, ClusterCanAccessKeysInSlot, int)                                                                            \
-    X(int, ClusterDisableTrim, rm_context *)                                                                           \
     X(int, ClusterEnableTrim, rm_context *)
 
 #define RM_DECLARE(result, name, ...) result (*name)(__VA_ARGS__);

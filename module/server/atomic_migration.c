@@ -1,20 +1,17 @@
-/* Translates between the two servers' protocols and the terms of module/migration/handover_guard.c. */
+/* Tracks which slots an atomic migration exports or imports, and tells the proxies about imports. */
 #include "module/server/atomic_migration.h"
 
 #include <stdio.h>
 
-#include "module/server/argument.h"
-#include "module/server/call.h"
+#include "cluster/slot_set.h"
 #include "module/server/event_markers.h"
-#include "module/server/replication.h"
 #include "module/server/stable_slots.h"
 
-static bool is_valkey;
-static kw_atomic_migration_job_fn *report_job;
-void (*kw_atomic_migration_on_import)(int first_slot, int last_slot);
+static kw_atomic_migration_import_fn *report_import;
 static struct kw_slot_set importing; /* Valkey only */
 
-/* ---- Events */
+/* The phases of a job's events. Both servers have six, in different orders. */
+enum { PHASES = 6, REDIS_EXPORT_STARTED = 3, VALKEY_EXPORT_STARTED = 1 };
 
 /*
  * Shows the proxies which keyspace notifications come from an import. Only the server knows the exact point at which it
@@ -24,21 +21,17 @@ static void publish_import(rm_context *context, bool completed, int first_slot, 
     char text[48];
     int length = snprintf(text, sizeof(text), "%s %d-%d", completed ? "imported" : "import", first_slot, last_slot);
     kw_event_markers_publish(context, (struct kw_text){text, (size_t)length});
-    if (!completed) kw_atomic_migration_on_import(first_slot, last_slot);
+    if (!completed) report_import(first_slot, last_slot);
 }
 
 static void on_redis_migration(rm_context *context, rm_event event KW_UNUSED, uint64_t phase, void *data) {
-    static const enum kw_atomic_migration_job_event events[] = {
-        KW_ATOMIC_MIGRATION_IMPORTING, KW_ATOMIC_MIGRATION_FAILED, KW_ATOMIC_MIGRATION_COMPLETED,
-        KW_ATOMIC_MIGRATION_EXPORTING, KW_ATOMIC_MIGRATION_FAILED, KW_ATOMIC_MIGRATION_COMPLETED}; /* by phase */
     const rm_redis_migration_info *info = data;
-    if (phase >= KW_ARRAY_LEN(events) || info->slots->count == 0) return;
+    if (phase >= PHASES || info->slots->count == 0) return;
 
     struct kw_slot_set slots = {0};
     for (int32_t i = 0; i < info->slots->count; i++)
         kw_slot_set_add_range(&slots, info->slots->ranges[i].first, info->slots->ranges[i].last);
-    kw_stable_slots_on_job(&slots, events[phase] == KW_ATOMIC_MIGRATION_EXPORTING);
-    report_job(events[phase], info->task_id, info->slots->ranges[0].first, &slots);
+    kw_stable_slots_on_job(&slots, phase == REDIS_EXPORT_STARTED);
 
     bool completed = phase == RM_REDIS_IMPORT_COMPLETED;
     if (phase != RM_IMPORT_STARTED && !completed) return;
@@ -65,18 +58,14 @@ static void track_valkey_import(rm_context *context, uint64_t phase, const rm_mi
 }
 
 static void on_valkey_migration(rm_context *context, rm_event event KW_UNUSED, uint64_t phase, void *data) {
-    static const enum kw_atomic_migration_job_event events[] = {
-        KW_ATOMIC_MIGRATION_IMPORTING, KW_ATOMIC_MIGRATION_EXPORTING, KW_ATOMIC_MIGRATION_FAILED,
-        KW_ATOMIC_MIGRATION_FAILED,    KW_ATOMIC_MIGRATION_COMPLETED, KW_ATOMIC_MIGRATION_COMPLETED}; /* by phase */
     const rm_migration_info *info = data;
-    if (phase >= KW_ARRAY_LEN(events) || info->range_count == 0) return;
+    if (phase >= PHASES || info->range_count == 0) return;
 
     struct kw_slot_set slots = {0};
     for (uint32_t i = 0; i < info->range_count; i++)
         kw_slot_set_add_range(&slots, info->ranges[i].first, info->ranges[i].last);
 
-    kw_stable_slots_on_job(&slots, events[phase] == KW_ATOMIC_MIGRATION_EXPORTING);
-    report_job(events[phase], info->job_name, info->ranges[0].first, &slots);
+    kw_stable_slots_on_job(&slots, phase == VALKEY_EXPORT_STARTED);
     track_valkey_import(context, phase, info, &slots);
 }
 
@@ -90,24 +79,19 @@ static bool subscribe_on_valkey(rm_context *context) {
     return rm.SubscribeToServerEvent(context, (rm_event){RM_EVENT_VALKEY_MIGRATION, 1}, on_valkey_migration) == RM_OK;
 }
 
-bool kw_atomic_migration_init(rm_context *context, kw_atomic_migration_job_fn *on_job) {
-    report_job = on_job;
-    is_valkey = subscribe_on_valkey(context);
-    if (is_valkey) return true;
+int kw_atomic_migration_init(rm_context *context, kw_atomic_migration_import_fn *on_import) {
+    report_import = on_import;
+    if (subscribe_on_valkey(context)) return RM_OPTION_VALKEY_MIGRATION;
 
     bool has_redis_migration = rm.ClusterCanAccessKeysInSlot != NULL;
     if (has_redis_migration)
         rm.SubscribeToServerEvent(context, (rm_event){RM_EVENT_REDIS_MIGRATION, 1}, on_redis_migration);
-    return false;
+    return 0;
 }
 
 bool kw_atomic_migration_slot_is_served(int slot) {
     if (rm.ClusterCanAccessKeysInSlot) return rm.ClusterCanAccessKeysInSlot(slot);
     return !kw_slot_set_has(&importing, (unsigned)slot);
-}
-
-bool kw_atomic_migration_omits_writes_after_script(void) {
-    return is_valkey;
 }
 
 bool kw_atomic_migration_is_importing(void) {
@@ -116,74 +100,6 @@ bool kw_atomic_migration_is_importing(void) {
 
 void kw_atomic_migration_on_role_change(void) {
     importing = (struct kw_slot_set){0};
-}
-
-/* ---- Messages */
-
-enum kw_atomic_migration_message kw_atomic_migration_read_message(rm_command *command) {
-    bool is_syncslots = kw_argument_is(command, 0, "cluster") && kw_argument_is(command, 1, "syncslots");
-    if (!is_syncslots) return KW_SYNC_OTHER;
-
-    const char *last_message = is_valkey ? "failover-granted" : "stream-eof";
-    if (kw_argument_is(command, 2, last_message)) return KW_SYNC_LAST;
-    if (kw_argument_is(command, 2, "request-pause")) return KW_SYNC_PAUSE_REQUEST;
-    if (kw_argument_is(command, 2, "ack")) return KW_SYNC_ACK;
-    return KW_SYNC_OTHER;
-}
-
-/* Redis pauses on an acknowledgment if the target is close enough, and ignores one with an unknown state. */
-bool kw_atomic_migration_gate_pause(rm_command *command, bool allows_pause) {
-    if (is_valkey) {
-        kw_argument_replace(command, 2, allows_pause ? KW_TEXT("REQUEST-PAUSE") : KW_TEXT("ACK"));
-        return allows_pause;
-    }
-    if (allows_pause && kw_argument_is(command, 3, "wait-stream-eof")) return true;
-    if (rm.CommandFilterArgsCount(command) > 3) kw_argument_replace(command, 3, KW_TEXT("held"));
-    return false;
-}
-
-void kw_atomic_migration_void_last_message(rm_command *command) {
-    if (is_valkey) {
-        kw_argument_replace(command, 2, KW_TEXT("ACK"));
-        return;
-    }
-
-    kw_argument_replace(command, 2, KW_TEXT("FAIL"));
-    rm.CommandFilterArgInsert(command, 3, kw_string_new(KW_TEXT("late")));
-}
-
-/* ---- Jobs */
-
-void kw_atomic_migration_cancel_job(void) {
-    rm_reply *reply;
-    if (is_valkey)
-        reply = rm.Call(kw_context, "CLUSTER", "c", "CANCELSLOTMIGRATIONS");
-    else
-        reply = rm.Call(kw_context, "CLUSTER", "ccc", "MIGRATION", "CANCEL", "ALL");
-    (void)kw_server_call_succeeded(reply, NULL);
-}
-
-void kw_atomic_migration_cancel_import(void) {
-    if (rm.AvoidReplicaTraffic()) return;
-    (void)kw_server_call_succeeded(rm.Call(kw_context, "CLIENT", "ccc", "KILL", "FLAGS", "i"), NULL);
-}
-
-bool kw_atomic_migration_prevent_takeover(bool on) {
-    return kw_server_call_succeeded(
-        rm.Call(kw_context, "DEBUG", "ccl", "SLOTMIGRATION", "PREVENT-FAILOVER", (long long)on), NULL);
-}
-
-bool kw_atomic_migration_complete_on_replicas(rm_context *context, const char *job, const char *source,
-                                              int first_slot) {
-    char text[192];
-    if (is_valkey) {
-        snprintf(text, sizeof(text), "%.40s", job);
-        return KW_REPLICATE_KEYLESS(context, "CLUSTER", "Acccccc", "SYNCSLOTS", "FINISH", "STATE", "success", "NAME",
-                                    text) == RM_OK;
-    }
-    snprintf(text, sizeof(text), "%.40s:%.40s:%.40s:import:completed:%d-%d", job, source, rm.GetMyClusterID(),
-             first_slot, first_slot);
-    return rm.Replicate(context, "CLUSTER", "Acccc", "SYNCSLOTS", "CONF", "ASM-TASK", text) == RM_OK;
 }
 
 /*

@@ -75,15 +75,6 @@ bool kw_server_client_list_may_delay_cluster_command(bool counts_multi) {
     return may_have_client(rm.Call(kw_context, "CLIENT", "c", "LIST"), counts_multi ? "x" : "", "cluster");
 }
 
-/*
- * A client that is not listed, such as that of a script, is not the peer. If CLIENT fails, the sender may be the peer,
- * whose messages must not pass unguarded.
- */
-bool kw_server_client_is_migration_peer(rm_command *command, bool is_valkey) {
-    long long id = (long long)rm.CommandFilterGetClientId(command);
-    return may_have_client(rm.Call(kw_context, "CLIENT", "ccl", "LIST", "ID", id), is_valkey ? "iE" : "og", NULL);
-}
-
 /* Until it logs in, a client has the user `default`, and cannot be inside MULTI. A script or a primary has no user. */
 bool kw_server_client_has_logged_in(rm_command *command, bool has_sent_multi) {
     if (!rm.CommandFilterGetClientId) return false;

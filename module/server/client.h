@@ -15,7 +15,5 @@ void kw_server_client_list_sockets(void (*visit)(int fd));
 int kw_server_client_socket(uint64_t id);
 /* Returns false if every CLUSTER command that has passed the filter has run or failed. Visits every client. */
 bool kw_server_client_list_may_delay_cluster_command(bool counts_multi); /* otherwise, only blocked clients count */
-/* Returns true if the command in the filter comes from the other node of an atomic slot migration. */
-bool kw_server_client_is_migration_peer(rm_command *command, bool is_valkey);
 /* Returns true if the sender of the command in the filter is known to have logged in. */
 bool kw_server_client_has_logged_in(rm_command *command, bool has_sent_multi);

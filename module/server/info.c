@@ -134,22 +134,6 @@ struct kw_aof_info kw_server_info_aof(void) {
     return result;
 }
 
-/* INFO does not identify replicas, so all that are online must acknowledge. One without a port is a tool. */
-bool kw_server_info_replicas_have(long long offset, uint64_t wanted) {
-    struct kw_arena arena = {0};
-    char *rest = (char *)kw_server_call_copy(&arena, rm.Call(kw_context, "INFO", "c", "replication")).data;
-    uint64_t acknowledged = 0, behind = 0;
-    for (char *line; (line = strsep(&rest, "\n"));) {
-        const char *field = strstr(line, ",state=online,offset=");
-        if (!field || strstr(line, ",port=0,")) continue;
-        bool has_all = strtoll(field + strlen(",state=online,offset="), NULL, 10) >= offset;
-        acknowledged += has_all;
-        behind += !has_all;
-    }
-    kw_arena_deinit(&arena);
-    return behind == 0 && acknowledged >= wanted;
-}
-
 long long kw_server_info_error_replies(void) {
     return read_number("stats", "total_error_replies");
 }

@@ -30,8 +30,6 @@ struct kw_replication_info kw_server_info_replication(bool as_replica);
 /* Returns true if that is the node's current or previous replication ID. */
 bool kw_server_info_has_history(const char history[RM_NODE_ID_LEN]);
 struct kw_aof_info kw_server_info_aof(void);
-/* Returns true if all online replicas have acknowledged the offset, and there are at least `wanted` of them. */
-bool kw_server_info_replicas_have(long long offset, uint64_t wanted);
 /* These count the errors that the server has sent to anyone, and to its primary. CONFIG RESETSTAT resets them. */
 long long kw_server_info_error_replies(void);
 long long kw_server_info_rejected_replication(void);

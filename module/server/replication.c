@@ -68,10 +68,6 @@ void kw_replication_flush(void) {
 
 /* ---- Acknowledgments */
 
-void kw_replication_request_acks(rm_context *context) {
-    KW_REPLICATE_KEYLESS(context, "REPLCONF", "Acc", "GETACK", "*");
-}
-
 bool kw_replication_is_ack_request(rm_command *replconf) {
     return kw_argument_is(replconf, 1, "getack");
 }

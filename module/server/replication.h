@@ -26,9 +26,7 @@ void kw_replication_zero_stack(void);
 /* Sends the commands that rm.Replicate() has queued outside of a command or a timer. */
 void kw_replication_flush(void);
 
-/* Asks the replicas to acknowledge their offsets. Call it only from a timer. */
-void kw_replication_request_acks(rm_context *context);
-/* Returns true if the REPLCONF is such a request. The second function makes the replica ignore it. */
+/* Returns true if the REPLCONF asks for an acknowledgment. The second function makes the replica ignore it. */
 bool kw_replication_is_ack_request(rm_command *replconf);
 void kw_replication_ignore_ack_request(rm_command *replconf);
 /* Returns true if the REPLCONF acknowledges an offset. The second function makes it acknowledge nothing. */

@@ -66,7 +66,7 @@ void kw_acl_cmd_getuser(struct kw_command_call *call) {
     }
 }
 
-static void write_verdict(const struct kw_user *user, struct kw_verdict verdict, struct kw_str *out) {
+static void write_verdict(const struct kw_user *user, struct kw_acl_verdict verdict, struct kw_str *out) {
     struct kw_str text = {0};
     if (!verdict.denial || verdict.denial == KW_DENIED_PATTERN) {
         kw_str_resp_simple(out, "OK");

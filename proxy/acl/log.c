@@ -73,7 +73,7 @@ static struct log_entry *find_similar(const struct log_entry *entry) {
     return NULL;
 }
 
-static void add_entry(struct kw_session *session, const struct kw_verdict *verdict, const struct kw_arg *user,
+static void add_entry(struct kw_session *session, const struct kw_acl_verdict *verdict, const struct kw_arg *user,
                       bool in_script) {
     struct kw_worker *worker = session->worker;
     struct kw_client_fields fields;
@@ -100,7 +100,7 @@ static void add_entry(struct kw_session *session, const struct kw_verdict *verdi
     pthread_mutex_unlock(&lock);
 }
 
-void kw_acl_log_denial(struct kw_session *session, const struct kw_verdict *verdict, bool in_script) {
+void kw_acl_log_denial(struct kw_session *session, const struct kw_acl_verdict *verdict, bool in_script) {
     KW_ASSERT(verdict->denial);
     struct kw_stats *stats = &session->worker->stats;
     stats->commands_denied += verdict->denial == KW_DENIED_COMMAND;
@@ -112,7 +112,7 @@ void kw_acl_log_denial(struct kw_session *session, const struct kw_verdict *verd
 void kw_acl_log_failed_login(struct kw_session *session, const struct kw_arg *command, const struct kw_arg *name) {
     char peer[KW_ADDRESS_TEXT_SIZE], subject[KW_ADDRESS_TEXT_SIZE + 16];
     struct kw_worker *worker = session->worker;
-    add_entry(session, &(struct kw_verdict){KW_DENIED_AUTH, *command, 0}, name, false);
+    add_entry(session, &(struct kw_acl_verdict){KW_DENIED_AUTH, *command, 0}, name, false);
     worker->stats.logins_denied++;
 
     kw_session_peer(session, peer, sizeof(peer));

@@ -11,7 +11,8 @@
 #include "proxy/session/session.h"
 #include "proxy/session/transaction.h"
 
-static void reject(struct kw_session *session, const struct kw_verdict *verdict, bool queued, struct kw_str *error) {
+static void reject(struct kw_session *session, const struct kw_acl_verdict *verdict, bool queued,
+                   struct kw_str *error) {
     static const char *const queued_reasons[] = {
         [KW_DENIED_DATABASE] = "access the database",
         [KW_DENIED_COMMAND] = "execute the command or subcommand",
@@ -48,14 +49,14 @@ static void reject(struct kw_session *session, const struct kw_verdict *verdict,
 bool kw_permission_allows_queued(struct kw_session *session, struct kw_arg *argv, size_t argc, struct kw_str *error) {
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
     char *names = session->pipeline.ns ? kw_name_rule_restore_keys(cmd, argv, argc) : NULL;
-    struct kw_verdict verdict = {KW_DENIED_COMMAND, {cmd->name, cmd->name_len}, 0};
+    struct kw_acl_verdict verdict = {KW_DENIED_COMMAND, {cmd->name, cmd->name_len}, 0};
     /* A queued script has the old permissions in its ACL preamble, so it stays denied. */
     if (!session->user->restricts_scripts || !kw_command_runs_script(cmd)) {
         verdict = kw_acl_check_command(session->user, session->pipeline.database, cmd, argv, argc);
     }
     /* A queued command does not record its database, so new database rules cannot be applied to it. */
     if (session->user->limits_databases && kw_transaction_spans_databases(session)) {
-        verdict = (struct kw_verdict){KW_DENIED_DATABASE, {cmd->name, cmd->name_len}, 0};
+        verdict = (struct kw_acl_verdict){KW_DENIED_DATABASE, {cmd->name, cmd->name_len}, 0};
     }
     if (verdict.denial) reject(session, &verdict, true, error);
     kw_free(names);
@@ -71,7 +72,7 @@ static bool acts_without_shards(const struct kw_command *cmd, const struct kw_ar
 
 bool kw_permission_allows(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                           size_t argc, struct kw_str *error) {
-    struct kw_verdict verdict = kw_acl_check_command(session->user, session->pipeline.database, cmd, argv, argc);
+    struct kw_acl_verdict verdict = kw_acl_check_command(session->user, session->pipeline.database, cmd, argv, argc);
     if (verdict.denial) {
         reject(session, &verdict, false, error);
         return false;

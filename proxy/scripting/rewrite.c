@@ -177,7 +177,7 @@ static bool move_reply(struct kw_session *session, struct kw_outq *to, struct kw
     kw_outq_consume(from, pool, len);
     struct kw_str object = {0}, restored = {0};
     enum kw_denial denial = kw_acl_preamble_take_denial(error, &len, &object);
-    if (denial) kw_acl_log_denial(session, &(struct kw_verdict){denial, {object.data, object.len}, 0}, true);
+    if (denial) kw_acl_log_denial(session, &(struct kw_acl_verdict){denial, {object.data, object.len}, 0}, true);
     kw_str_deinit(&object);
     kw_script_restore_error(session->worker->scripts.cache, (struct kw_arg){0}, (struct kw_arg){error, len}, &restored);
     bool ok = kw_outq_copy_try(to, pool, restored.data, restored.len, ERROR_MAX) != NULL;

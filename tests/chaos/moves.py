@@ -185,7 +185,6 @@ class Run(failover.Run):
     def create_clients(self):
         clients = [Writer(self, i) for i in range(6)] + [Reader(self, 6), Scanner(self, 7)]
         tags = ["t%d" % tag for tag in range(data.TAGS)]
-        # The boards make the first counters' slots too large to move automatically, so they stay on several shards.
         clients += [RegisterWriter(self, 8, tags), TransactionWriter(self, 9, registers.Counters(tags[:6])), BoardWriter(self, 10, tags[:12])]
         return clients + [TransactionWriter(self, 11, registers.Counters(["small%d" % i for i in range(3)]))]
 
@@ -250,7 +249,7 @@ class Run(failover.Run):
 
     def is_requested_migration_running(self):
         operations = map(repr, self.meta.leader().keyway("OPS"))
-        return any("moved=" in operation and "auto=" not in operation for operation in operations)
+        return any("moved=" in operation for operation in operations)
 
     def run_with_retries(self, args, fault_ended):
         """Runs keyway-cli, and repeats an interrupted `shard` command as an operator would, also for as long as the fault lasts."""
@@ -298,8 +297,7 @@ class Run(failover.Run):
 
     def migrate_with_fault(self, change, fault):
         self.checker.settle()
-        atomic = harness.has_atomic_migration() and sum(self.done.values()) % 2 == 0
-        args = getattr(self, change)() + ["--atomic"] * atomic
+        args = getattr(self, change)()
         print("%s %s" % (data.wall_time(), " ".join(args)), flush=True)
         self.checker.fault_free_since = time.monotonic() if fault == "nothing" else None
         fault_ended = threading.Event()
@@ -358,7 +356,6 @@ class Run(failover.Run):
         if late_ms > MAX_EXPIRY_DRIFT_MS:
             self.checker.fail("a key expires %d ms late" % late_ms)
         try:
-            # After an atomic migration, the source may delete its copies in the background.
             wait_until(lambda: not self.misplaced_keys(), CONVERGE_TIMEOUT_S, "each key to be on one shard")
         except harness.WaitTimeout:
             self.checker.fail("; ".join(self.misplaced_keys()[:5]))

@@ -161,9 +161,8 @@ class MigrationRun(ChangingRun, moves.Run):
         source = self.owner_id(slot)
         others = [node_id for node_id in shards if node_id != source]
         target = primary.id if primary.id in others else rng.choice(others)
-        atomic = ["ATOMIC"] * (harness.has_atomic_migration() and rng.random() < 0.5)
         with self.meta.raw() as c:
-            c("KEYWAY", "RESHARD", "SLOTS", slot, "FROM", source, "TO", target, *atomic)  # fails during a failover
+            c("KEYWAY", "RESHARD", "SLOTS", slot, "FROM", source, "TO", target)  # fails during a failover
         self.wait_for_operations()
 
     def inject_fault(self, name):

@@ -152,7 +152,7 @@ class Writer:
             name = rng.choice(missing if missing and rng.random() < 0.5 else mix.names)
             kind = random_writes.kind_of(self.catalog.specs[name])
             kind = rng.choice(self.catalog.kinds) if kind == "generic" else kind
-            call = random_writes.Call(rng, self.catalog, name, functools.partial(self.random_key, space, kind), list(DATABASES), mix.skipped)
+            call = random_writes.Call(rng, self.catalog, name, functools.partial(self.random_key, space, kind), list(DATABASES))
             if call.keys and "large" not in call.keys[0] and rng.random() < 0.1:
                 commands += random_writes.refill(kind, call.keys[0], rng.randrange(10))
             commands += self.in_context(rng.choice(mix.contexts), call, space)
@@ -172,12 +172,11 @@ class Writer:
 class Mix:
     """The commands and contexts of one operation. With all of them at once, one write would often repair the loss of another."""
 
-    def __init__(self, rng, catalog, focus, skipped=(), contexts=None):
+    def __init__(self, rng, catalog, focus):
         self.spaces = SPACES + (focus,) * 2 * len(SPACES)  # most writes go to the keys that move
-        self.skipped = skipped
-        self.allowed = [name for name in catalog.specs if name not in skipped]
+        self.allowed = list(catalog.specs)
         self.names = rng.sample(self.allowed, len(self.allowed) // rng.choice((1, 2, 4)))
-        self.contexts = contexts or rng.sample(CONTEXTS, rng.randint(1, len(CONTEXTS)))
+        self.contexts = rng.sample(CONTEXTS, rng.randint(1, len(CONTEXTS)))
 
 
 class Faults:
@@ -344,26 +343,7 @@ class LinkFaults(unittest.TestCase):
         events = map(pairs, wait_until(lambda: [self.ask("HISTORY", "AFTER", after, "COUNT", 10**6)], FINISH_S, "the history")[0])
         return [event for event in events if event["type"] in ("migration-started", "migration-finished")]
 
-    def wait_for_migrations(self):
-        """Waits until none is running. Returns the ID of the event that has ended the last one, or 0."""
-
-        def ended():
-            events = self.migration_events() or [{"id": 0, "type": "migration-finished"}]
-            return events[-1]["type"] == "migration-finished" and events[-1]
-
-        return wait_until(ended, TIMEOUT_S, "an automatic migration to finish")["id"]
-
     def compare(self, has_restarted=False):
-        """Starts over if an automatic migration moves keys during the comparison. No client writes, so a real difference stays."""
-        while True:
-            last_event = self.wait_for_migrations()
-            try:
-                return self.compare_all_nodes(has_restarted)
-            except Exception:
-                if not self.migration_events(last_event):
-                    raise
-
-    def compare_all_nodes(self, has_restarted):
         owners, expected = self.owners(), self.expected_data()
         for primary in self.primaries():
             (replica,) = self.cluster.replicas_of(primary, at=primary)
@@ -402,40 +382,32 @@ class LinkFaults(unittest.TestCase):
 
     # ---- the operations
 
-    def request_migration(self, space, is_atomic):
-        """Returns the slots and their target. Fails if an automatic migration has just taken one of them."""
+    def request_migration(self, space):
+        """Returns the slots and their target."""
         tag = self.stored_name(space.database, to_bytes(space.prefixes[0]))
         owners = self.owners()
         source = owners[slot_of(tag)]
         (target,) = set(self.primaries()) - {source}
         used = sorted({slot_of(key) for key in self.names if owners[slot_of(key)] is source})
         slots = sorted({slot_of(tag), *self.rng.sample(used, self.rng.randint(0, min(len(used), 10)))})
-        self.note("Migrating %s from %s to %s%s" % (slots, source.addr, target.addr, " atomically" * is_atomic))
-        request = ("RESHARD", "SLOTS", ",".join(map(str, slots)), "FROM", source.id, "TO", target.id, *["ATOMIC"] * is_atomic)
+        self.note("Migrating %s from %s to %s" % (slots, source.addr, target.addr))
+        request = ("RESHARD", "SLOTS", ",".join(map(str, slots)), "FROM", source.id, "TO", target.id)
         self.meta.leader().keyway(*request)
         return slots, target
 
-    def requested_outcome(self, after):
-        """Returns the event that has ended the first requested migration after the given event, or None."""
-        for start, end in itertools.pairwise(self.migration_events(after)):
-            if start["type"] == "migration-started" and "automatically" not in start["message"]:
-                return end
-        return None
-
-    def migrate(self, faults, space, is_atomic):
+    def migrate(self, faults, space):
         """Migrates the space's main slot to the other shard, with some other slots that have keys."""
         last_event = max((event["id"] for event in self.migration_events()), default=0)
         calls = {node: (node.calls("kw.parts"), node.calls("rename")) for node in self.primaries()}
         faults.start(pauses=False)  # the request must get its reply
-        slots, target = wait_until(lambda: self.request_migration(space, is_atomic), TIMEOUT_S, "the migration to start")
+        slots, target = wait_until(lambda: self.request_migration(space), TIMEOUT_S, "the migration to start")
         faults.start(pauses=True)
-        outcome = wait_until(lambda: self.requested_outcome(last_event), TIMEOUT_S, "the migration to finish")
+        outcome = wait_until(lambda: self.migration_events(last_event)[1:], TIMEOUT_S, "the migration to finish")[0]
         self.assertIn("(slots: %d of %d," % (len(slots), len(slots)), outcome["message"])
         owners = self.owners()
-        if not self.migration_events(outcome["id"]):  # an automatic one can take slots back
-            self.assertEqual([slot for slot in slots if owners[slot] is not target], [], "these slots have not moved")
+        self.assertEqual([slot for slot in slots if owners[slot] is not target], [], "these slots have not moved")
         parts, renames = calls[target]
-        self.operations["atomic migration" if is_atomic and "individually" not in outcome["message"] else "migration key by key"] += 1
+        self.operations["migration"] += 1
         self.operations["part of a large key"] += target.calls("kw.parts") - parts
         self.operations["batch of renamed copies"] += target.calls("rename") - renames >= 100
 
@@ -459,11 +431,11 @@ class LinkFaults(unittest.TestCase):
         self.pattern, self.replacement = pattern, replacement
         self.operations["family " + (pattern or "removal")] += 1
 
-    def run_operation(self, operation, focus, *args, **mix_options):
+    def run_operation(self, operation, focus, *args):
         # A kind of fault that has not fired yet is always included.
         fired = link_faults.injected(self.meta)
         faults = Faults(self, [kind for kind in link_faults.KINDS if self.rng.random() < 0.35 or not fired[kind]])
-        mix, stop = Mix(self.rng, self.catalog, focus, **mix_options), threading.Event()
+        mix, stop = Mix(self.rng, self.catalog, focus), threading.Event()
         workers = [harness.Worker(writer.write_until, stop, mix) for writer in self.writers]
         supervisor = harness.Worker(faults.supervise)
         try:
@@ -477,31 +449,12 @@ class LinkFaults(unittest.TestCase):
         self.note("Comparing")
         self.compare()
 
-    def migrate_atomically(self, space, omits_writes):
-        """A write that the servers omit from their stream must stop the handover, so only some runs have such writes."""
-        for database in DATABASES:  # the streams may already have what such a migration loses
-            self.writers[0].send(database, [("DEL", key) for used, key in self.names.values() if used == database and b"stream" in key.lower()])
-        for writer in self.writers:
-            writer.refill(["stream"])
-            writer.refill_large([kind for kind in large_keys.TYPES if kind is not large_keys.Stream])
-        skipped = random_writes.LOST_IN_ATOMIC_MIGRATION | (set() if omits_writes else {"msetex"})
-        contexts = CONTEXTS if omits_writes else ("alone", "in MULTI")
-        with contextlib.ExitStack() as stack:
-            if omits_writes:  # the target can reject a write that depends on an omitted one, which also fails the job
-                self.note("Allowing writes that an atomic migration omits")
-                for node in self.cluster.nodes:
-                    stack.enter_context(node.expecting_critical("slot-import-target is sending an error"))
-            self.run_operation(self.migrate, space, True, skipped=skipped, contexts=contexts)
-        self.refill_large()
-
     def schedule(self):
         """Yields operations. Each round adds, changes and removes the family, and migrates two spaces, one there and back."""
         spaces = (TAGGED, NUMBERED)
         while True:
             operations = [functools.partial(self.run_operation, self.change_family, FAMILY)] * len(FAMILIES)
-            operations += [functools.partial(self.run_operation, self.migrate, space, False) for space in (*spaces, self.rng.choice(spaces))]
-            if harness.has_atomic_migration():
-                operations += [functools.partial(self.migrate_atomically, self.rng.choice(spaces), omits) for omits in (False, True)]
+            operations += [functools.partial(self.run_operation, self.migrate, space) for space in (*spaces, self.rng.choice(spaces))]
             self.rng.shuffle(operations)
             yield from operations
             self.refill_large()  # the writes have shrunk or deleted some
@@ -510,7 +463,7 @@ class LinkFaults(unittest.TestCase):
         """Returns what the run has not covered yet."""
         fired = link_faults.injected(self.meta)
         gaps = ["the fault " + kind for kind in link_faults.KINDS if not fired[kind]]
-        wanted = ["part of a large key"] + ["atomic migration"] * harness.has_atomic_migration()
+        wanted = ["part of a large key"]
         wanted += ["batch of renamed copies"] * ("valkey_version" not in self.plain.info("server"))
         gaps += ["one " + name for name in wanted if not self.operations[name]]
         return gaps + ["a successful " + name.upper() for name in self.catalog.specs if not self.succeeded[name]]
@@ -523,7 +476,7 @@ class LinkFaults(unittest.TestCase):
             raise
 
     def run_schedule(self):
-        first_round, extra_operations = len(FAMILIES) + 3 + 2 * harness.has_atomic_migration(), 20
+        first_round, extra_operations = len(FAMILIES) + 3, 20
         self.note("KEYWAY_TEST_SEED=%d on %s" % (harness.SEED, harness.server_release()))
         self.refill()
         for count, operation in enumerate(self.schedule(), 1):
@@ -540,7 +493,6 @@ class LinkFaults(unittest.TestCase):
         self.compare(has_restarted=True)
 
         self.note("Operations: %s" % dict(self.operations))
-        self.note("Automatic migrations: %d" % sum("automatically," in event["message"] for event in self.migration_events()))
         self.note("Faults: %s" % dict(link_faults.injected(self.meta)))
         self.note("%d successful calls of %d write commands" % (self.succeeded.total(), len(self.catalog.specs)))
         self.note("Never succeeded: %s" % [name for name in self.catalog.specs if not self.succeeded[name]])

@@ -32,7 +32,6 @@ GROUPS, PAIRS, BALANCE = 4, 5, 1000
 ACCOUNTS = [["{g%d.%d}%s" % (g, i, x) for i in range(PAIRS) for x in "ab"] for g in range(GROUPS)]
 LISTS = ["{list%d}%s" % (i, x) for i in range(4) for x in "ab"]
 JOBS = [b"job%d" % i for i in range(6)]  # fewer than there are lists, so that BLMOVE often blocks
-LARGE_BYTES = 600000
 WARM_UP_RUNS = 8
 UNAVAILABLE = ("INDOUBT", "TIMEOUT", "CLUSTERDOWN", "LOADING", "NOREPLICAS", "TRYAGAIN")
 
@@ -232,14 +231,6 @@ class Run(failover.Run):
         with self.proxies[0].client() as c:
             c.ok("MSET", *[arg for group in ACCOUNTS for key in group for arg in (key, BALANCE)])
             c.ok("RPUSH", LISTS[0], *JOBS)
-            for keys in (*ACCOUNTS, LISTS, HotKeyClient.KEYS):
-                self.keep_apart(c, keys)
-
-    def keep_apart(self, c, keys):
-        """Makes one of the keys' slots on each shard too large to move automatically. The other slots do move."""
-        for slot in {self.cluster.owner(slot_of(key)): slot_of(key) for key in reversed(keys)}.values():
-            name = next(name for name in map("large:{}".format, itertools.count()) if slot_of(name) == slot)
-            c.ok("SETRANGE", name, LARGE_BYTES, "x")
 
     def create_checker(self, durable):
         return Checker(durable)
@@ -268,7 +259,7 @@ class Run(failover.Run):
         """Migrates slots that are in use."""
         for key in self.rng.sample(LISTS + sum(ACCOUNTS, []), 4):
             slot = slot_of(key)
-            wait_until(lambda: self.start_move(slot), 60, "any automatic migration to finish")
+            wait_until(lambda: self.start_move(slot), 60, "the migration to start")
             wait_until(lambda: self.meta.leader().keyway("OPS") == [], 60, "slot %d to migrate" % slot)
 
     def leftovers(self):

@@ -54,6 +54,8 @@ class TestTemplates(unittest.TestCase):
             ({"auth.metaSecret": "short"}, "metaSecret"),
             ({"shards.enabled": False}, "externalCluster.nodes"),
             ({"auth.rotation": "accept", "auth.existingSecret": "mine"}, "-also keys"),
+            ({"meta.config": {"move-together-for": 0}}, "a key family"),
+            ({"meta.extraEnv": [{"name": "KEYWAY_SECRET", "value": "long enough"}]}, "auth.metaSecret"),
         ):
             self.assertIn(error, helm(["template"], values).stderr)
 

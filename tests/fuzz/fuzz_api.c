@@ -248,7 +248,7 @@ static void run_session(const uint8_t *bytes, size_t len, unsigned flags, size_t
     struct kw_meta_settings settings;
     struct kw_config *cfg = kw_config_new(kw_meta_settings_rows, kw_meta_settings_row_count, &settings);
     struct kw_config_error err;
-    static const char with_secret[] = "secret longenough\n";
+    static const char with_secret[] = "meta-secret longenough\n";
     if (flags & WITH_SECRET) kw_config_file_load_text(cfg, "fuzz", with_secret, sizeof(with_secret) - 1, &err);
     uv_loop_t loop;
     int fds[2];

@@ -24,6 +24,7 @@
 #include "module/filter/filter.h"
 #include "module/lease/fence.h"
 #include "module/lib/assert.h"
+#include "module/lib/key.h"
 #include "module/lib/reply.h"
 #include "module/server/argument.h"
 #include "module/server/atomic_migration.h"

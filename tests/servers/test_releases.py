@@ -50,5 +50,5 @@ def test_the_installed_server_is_that_release_or_a_later_patch(name):
 @pytest.mark.core
 @pytest.mark.once
 def test_the_docs_list_the_same_releases():
-    rows = re.findall(r"(?m)^\| (\w+ [\d.]+) \| ([\d.]+) \| (\S+) \| (Yes|No) \|", docs.read("reference/servers.md"))
-    assert rows == [(r.title, r.version, r.source, "Yes" if r.migrates_atomically else "No") for r in RELEASES.values()]
+    rows = re.findall(r"(?m)^\| (\w+ [\d.]+) \| ([\d.]+) \| (\S+) \|", docs.read("reference/servers.md"))
+    assert rows == [(r.title, r.version, r.source) for r in RELEASES.values()]

@@ -20,7 +20,7 @@ class Deployment:
         self.cluster = Cluster(primaries, replicas, node_timeout=60000, machines=[machine] * primaries * (1 + replicas), **options)
         add_cleanup(self.cluster.stop)
         self.primaries = self.cluster.nodes[:primaries]
-        self.meta = MetaCluster(1, {**LONG_TIMEOUTS, "move-together-for": 0}, machines=[machine])
+        self.meta = MetaCluster(1, LONG_TIMEOUTS, machines=[machine])
         add_cleanup(self.meta.close)
         self.keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
         directives = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "request-timeout": 60000, **(directives or {})}

@@ -41,7 +41,7 @@ class ComparisonTest(harness.ReferenceTest):
         # The timeout also runs while a request waits in its pipeline.
         cls.DIRECTIVES = {"workers": cls.WORKERS, "request-timeout": 60000, **cls.SHARED_SETTINGS}
         if cls.ATTACHED:
-            cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0})
+            cls.meta = meta_harness.MetaCluster(1)
             cls.addClassCleanup(cls.meta.close)
             for name, value in cls.SHARED_SETTINGS.items():
                 cls.meta.leader().keyway("PUT", "config", name, value)

@@ -50,7 +50,7 @@ class Gate(socketserver.ThreadingTCPServer):
 
 class MovesTest(AttachedTest):
     shards = {"primaries": 2, "replicas": 1, "node_timeout": 60000}
-    meta_directives = {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS}
+    meta_directives = meta_harness.LONG_TIMEOUTS
     databases = {"databases-spread": 2}
 
     @classmethod

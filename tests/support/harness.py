@@ -40,7 +40,6 @@ import node_settings
 import processes
 from node_settings import ANONYMOUS_ACCESS, LOGIN, NO_LOGIN, NO_PERSISTENCE  # noqa: F401 (re-exported)
 from processes import HOST, add_cleanup, stop_process, free_port, hold_port, spawn, temp_dir  # noqa: F401 (re-exported)
-from releases import RELEASES
 
 REPO = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 SLOTS = 16384
@@ -81,8 +80,8 @@ def server_release():
 
 
 def has_atomic_migration():
-    """True if Keyway accepts --atomic on redis_server()."""
-    return server_release() in RELEASES and RELEASES[server_release()].migrates_atomically
+    """True if the tests run the servers' own atomic migration on redis_server()."""
+    return server_release() in ("redis-8.8", "valkey-9.1")
 
 
 def sanitizer_of(path):

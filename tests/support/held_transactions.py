@@ -74,7 +74,7 @@ class FaultTest(harness.ProxyTest):
     @classmethod
     def setUpClass(cls):
         cls.cluster = cls.pooled_cluster()
-        settings = {"down-after": 60000, "move-together-for": 0}
+        settings = {"down-after": 60000}
         if not cls.KEYWAY_FAILS_OVER:
             settings["cluster-username"] = LIMITED_USER
             for node in cls.cluster.nodes:

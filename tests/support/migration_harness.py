@@ -38,3 +38,40 @@ def reserved(*sources):
         stop.set()
         renewer.finish()
         reserve(0)
+
+
+def start_atomic_migration(source, target, slot):
+    """Starts the servers' own migration, as another tool would."""
+    if "valkey_version" in source.info("server"):
+        source("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.id)
+    else:
+        target("CLUSTER", "MIGRATION", "IMPORT", slot, slot)
+
+
+def delay_atomic_handover(source, on):
+    if "valkey_version" in source.info("server"):
+        source("DEBUG", "SLOTMIGRATION", "PREVENT-PAUSE", int(on))
+    else:
+        source("DEBUG", "ASM-FAILPOINT", *(("migrate-main-channel", "handoff-prep") if on else ("", "")))
+
+
+def awaits_atomic_handover(target):
+    if "valkey_version" in target.info("server"):
+        return "waiting-for-paused" in str(target("CLUSTER", "GETSLOTMIGRATIONS"))
+    return "wait-stream-eof" in str(target("CLUSTER", "MIGRATION", "STATUS", "ALL"))
+
+
+def wait_for_owner(meta, source, target, slot):
+    """Waits until both nodes and the metadata service have the slot on the target, and the source has deleted its keys."""
+
+    def has_moved():
+        owners = {row[2][2].decode() for node in (source, target) for row in node("CLUSTER", "SLOTS") if row[0] <= slot <= row[1]}
+        plan = meta.leader().keyway("RESHARD", "SLOTS", slot, "FROM", target.id, "TO", source.id, "DRYRUN")
+        return plan and owners == {target.id} and source("CLUSTER", "COUNTKEYSINSLOT", slot) == 0
+
+    harness.wait_until(has_moved, 60, "slot %d to move" % slot)
+
+
+def migrate_atomically(meta, source, target, slot):
+    harness.wait_until(lambda: start_atomic_migration(source, target, slot) is None, 60, "the nodes to accept the job")
+    wait_for_owner(meta, source, target, slot)

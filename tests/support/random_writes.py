@@ -29,9 +29,6 @@ SKIPPED_OPTIONS = {
     b"DELREF": "Redis 8.8 does not replicate it for a message that is already deleted",
     b"REDUCE": "the projection is random",
 }
-# The servers' atomic migration loses what these can leave (docs/reference/known-issues.md): the first set a pending entry without
-# a message, and the second a consumer or a delivery count that the server does not replicate.
-LOST_IN_ATOMIC_MIGRATION = {"xdel", "xdelex", "xackdel", "xtrim", "MAXLEN", "MINID"} | {"xautoclaim", "xclaim", "xreadgroup"}
 
 # In addition to command_calls.FIXTURES. ZREMRANGEBYLEX needs equal scores.
 FIXTURES = {**command_calls.FIXTURES, "lex": ["ZADD @ 0 1 0 2 0 3 0 1#"]}
@@ -67,10 +64,9 @@ def refill(kind, key, number):
 class Call:
     """A random call of a command: `argv`, and the `keys` in it. `next_key()` supplies those."""
 
-    def __init__(self, rng, catalog, name, next_key, databases, skipped=()):
+    def __init__(self, rng, catalog, name, next_key, databases):
         self.rng, self.catalog, self.name, self.next_key, self.databases = rng, catalog, name, next_key, databases
         self.spec = catalog.specs[name]
-        self.skipped = {*SKIPPED_OPTIONS, *(word.encode() for word in skipped)}
         self.keys = []
         self.changes_database = False
         self.count = rng.randint(1, 3)  # of every argument that repeats, so that `numkeys` and the like are right
@@ -87,7 +83,7 @@ class Call:
         return self.key() if word.startswith("@") else self.catalog.payloads[0] if word == "PAYLOAD" else word
 
     def is_allowed(self, argument):
-        if argument.get("token") in self.skipped or argument["type"] == b"pattern":
+        if argument.get("token") in SKIPPED_OPTIONS or argument["type"] == b"pattern":
             return False
         inner = argument.get("arguments", [])
         if argument["type"] == b"oneof":

@@ -4,13 +4,13 @@
 --
 -- CLUSTER FAILOVER TAKEOVER needs no votes. The replica takes a new highest epoch, and claims every slot that its own node
 -- table lists under its primary. The other nodes accept that claim, and a primary that loses a slot deletes its keys. The
--- script therefore corrects the table before any node hears the claim. Its five steps are at the end of this file, and
+-- script therefore corrects the table before any node hears the claim. Its four steps are at the end of this file, and
 -- meta/failover/takeover.c has the scenarios that they prevent.
 --
 -- ARGV[1]  deadline
 -- ARGV[2]  the run ID that the node must still have
 -- ARGV[3]  "STEP TARGET SLOT SLOT ...": the window of the migration in progress (meta/failover/handover.h). TARGET is
---          the other node of the migration, or the window's ID if the migration is atomic.
+--          the other node of the migration.
 -- ARGV[4]  "EPOCH COUNT ,RANGES ,RANGES ,IDS": the highest known epoch, the shard's slots, the slots of other shards,
 --          and the nodes whose claims cannot have changed those
 -- ARGV[5]  1 if the script may start that election
@@ -117,18 +117,6 @@ local function needs_election()
   return count > 0 and count >= tonumber(expected_count)
 end
 
--- Returns the slots of an atomic import that the old primary is not known to own. It may have taken them all the same,
--- and the source may have deleted its keys. Valkey deletes keys at a promotion unless their slot is unassigned, and then
--- takes the slot. So these slots are unassigned before and after it, and the leader decides who gets them.
-local function find_undecided_slots()
-  local nodes, first = '\n' .. redis.call('CLUSTER', 'NODES'), tonumber(window:match('%d+'))
-  local primary, is_decided = nodes:match('myself,slave%S* (%x+)'), false
-  for_each_slot(primary and nodes:match('\n' .. primary .. ' [^\n]-connected([^\n]*)') or '', function(slot)
-    is_decided = is_decided or slot == first
-  end)
-  return primary and not is_decided and window or ''
-end
-
 -- A slow script yields, and the node then uses the cluster bus. It could relearn slots that this script has dropped, or
 -- claim those that Valkey's promotion has taken. Their owner would then delete its keys.
 local function allow_yield(is_allowed)
@@ -139,23 +127,10 @@ end
 
 allow_yield(false)
 
--- 1. Find the outcome of an atomic migration, for which `target` is the window's ID. The replication stream may have reported
--- that the importing shard has taken the slots, although this node has missed that on the cluster bus.
-local is_taken = state:match('keyway_taken_window:(%d+)') == target
-local undecided = step == 'import' and redis.SERVER_NAME == 'valkey' and find_undecided_slots() or ''
-if step == 'import' and is_taken then
-  expected_slots, expected_count = expected_slots .. ' ' .. window, expected_count + select(2, window:gsub('%d+', ''))
-elseif step == 'export' and is_taken then
-  step = 'claim'
-elseif (step == 'import' or step == 'export') and undecided == '' then
-  step = 'none'
-end
-
--- 2. Drop the slots that this node must not claim.
-unassign(set_of(undecided))
+-- 1. Drop the slots that this node must not claim.
 forget_foreign_slots()
 
--- 3. Promote the node.
+-- 2. Promote the node.
 if needs_election() then
   if ARGV[5] == '1' then
     redis.call('CLUSTER', 'FAILOVER', 'FORCE') -- even without votes, this raises the highest epoch for the next TAKEOVER
@@ -170,12 +145,11 @@ redis.set_repl(redis.REPL_NONE)
 local reply = redis.call('CLUSTER', 'FAILOVER', 'TAKEOVER')
 redis.set_repl(redis.REPL_ALL)
 
--- 4. Correct the slots that it has ended up with.
-unassign(set_of(undecided))
+-- 3. Correct the slots that it has ended up with.
 forget_foreign_slots() -- Valkey has taken those in which it has keys
 take(missing)
 
--- 5. Restore the state of the migrating slots, which a Redis replica does not inherit.
+-- 4. Restore the state of the migrating slots, which a Redis replica does not inherit.
 if step == 'open' then
   reopen_window()
 elseif step == 'accept' then

@@ -12,7 +12,7 @@ local function key_measurer(limit, budget)
   end
 end
 
--- Returns true if the key can be copied in parts. Requires the module.
+-- Returns true if the key can be copied in parts.
 local function is_divisible(key)
   return redis.call('KW.PARTS', 'DIVIDES', key) == 1
 end

@@ -6,14 +6,14 @@
 --#include prologue
 --#include key_size
 
-local backup, has_module = ARGV[2], ARGV[3] == '1'
-local max_keys, max_bytes, allowed_bytes = tonumber(ARGV[4]), tonumber(ARGV[5]), tonumber(ARGV[6])
-local large_bytes, has_parts = tonumber(ARGV[7]), ARGV[8] == '1'
-local max_slots = tonumber(ARGV[9]) -- empty slots do not count
-local FIRST_SLOT = 10 -- each slot is followed by its hash tag, and by 1 if all of its keys are known to be small
+local backup = ARGV[2]
+local max_keys, max_bytes, allowed_bytes = tonumber(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[5])
+local large_bytes = tonumber(ARGV[6])
+local max_slots = tonumber(ARGV[7]) -- empty slots do not count
+local FIRST_SLOT = 8 -- each slot is followed by its hash tag, and by 1 if all of its keys are known to be small
 
 local key_count, bytes, too_large, largest, slots, batch = 0, 0, 0, 0, {}, {}
-local size_of, needs_parts = key_measurer(has_parts and large_bytes or allowed_bytes, math.huge), false
+local size_of, needs_parts = key_measurer(large_bytes, math.huge), false
 
 local function select_keys(candidates, lock_hash, are_small, limit)
   local keys = {}
@@ -23,7 +23,7 @@ local function select_keys(candidates, lock_hash, are_small, limit)
     end
     if key ~= backup and key ~= lock_hash then
       local size = not are_small and size_of(key) or 0
-      if has_parts and size > large_bytes and is_divisible(key) then
+      if size > large_bytes and is_divisible(key) then
         needs_parts = true
         break
       elseif size > allowed_bytes then
@@ -55,13 +55,11 @@ local function add_slot(slot, lock_hash, are_small, limit)
     return
   end
   if #slots == 0 then
-    if has_module then
-      redis.call('KW.CREATE', backup) -- a flush or an eviction may have removed it
-    end
+    redis.call('KW.CREATE', backup) -- a flush or an eviction may have removed it
     redis.pcall('HDEL', backup, 'keyway:{}')
     redis.pcall('HSET', backup, backup, 'locked')
   end
-  if has_module and #keys > 0 then
+  if #keys > 0 then
     lock_keys(lock_hash, keys)
   end
   slots[#slots + 1] = tonumber(slot)
@@ -82,7 +80,7 @@ while ARGV[index] do
     break
   end
   -- A flush can run only between batches, and reserves the node or the slot so that it gets its turn.
-  if count > 0 and has_module and redis.call('KW.ENTER', 2, 0, slot).ok == 'RESERVED' then
+  if count > 0 and redis.call('KW.ENTER', 2, 0, slot).ok == 'RESERVED' then
     break
   elseif count > 0 then
     add_slot(slot, 'keyway:{' .. ARGV[index + 1] .. '}batch', are_small, fits and count or max_keys)

@@ -60,11 +60,24 @@ static void on_migration_started(struct kw_meta_state *state, const struct kw_mi
     list_shards(&sources, state, op, false);
     list_shards(&targets, state, op, true);
     kw_history_append(state, &(struct kw_event){.type = KW_EVENT_MIGRATION_STARTED,
-                                                .numbers = {op->total, op->reason},
+                                                .numbers = {op->total, op->auto_reason},
                                                 .before = {sources.data, sources.len},
                                                 .after = {targets.data, targets.len}});
     kw_str_deinit(&sources);
     kw_str_deinit(&targets);
+}
+
+/* Why Keyway 0.2 did not migrate atomically. Replaying its log must give the events that it had stored. */
+static const char *fallback_text(unsigned fallback) {
+    static const char *const texts[] = {
+        "",
+        "atomic migration is not supported on a node's server release",
+        "a primary lacks the module, or denies a command that atomic migration needs",
+        "a primary has a partly migrated slot",
+        "the shards have different code for a function library",
+        "atomic migration failed repeatedly (see the metadata leader's log)",
+    };
+    return fallback < KW_ARRAY_LEN(texts) ? texts[fallback] : "";
 }
 
 static void on_migration_changed(struct kw_meta_state *state, const struct kw_migration_op *before,
@@ -73,7 +86,7 @@ static void on_migration_changed(struct kw_meta_state *state, const struct kw_mi
     if (after->step == KW_MIGRATION_ENDED) {
         event.type = KW_EVENT_MIGRATION_FINISHED;
         event.after = kw_arg_of(after->why);
-        if (after->fallback) event.before = kw_arg_of(kw_migration_op_fallback_text(after->fallback));
+        event.before = kw_arg_of(fallback_text(after->fallback));
     } else if (after->cancelled && !before->cancelled) {
         event.type = KW_EVENT_MIGRATION_CANCELED;
     } else if (after->paused != before->paused) {

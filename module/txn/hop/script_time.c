@@ -1,22 +1,20 @@
 /* The digest of a script's calls, which is FNV-1a with 64 bits, and the format of the reply to TIME. */
 #include "module/txn/hop/script_time.h"
 
+#include "base/hash.h"
 #include "module/lib/builder.h"
 #include "module/lib/reply.h"
 
 enum { US_PER_SECOND = 1000 * 1000 };
 
-static const uint64_t FNV_OFFSET = 0xcbf29ce484222325, FNV_PRIME = 0x100000001b3;
-
 static void add_text(struct kw_script_time *time, struct kw_text text) {
-    time->digest = (time->digest ^ text.len) * FNV_PRIME;
-    for (size_t i = 0; i < text.len; i++) time->digest = (time->digest ^ (unsigned char)text.data[i]) * FNV_PRIME;
+    time->digest = kw_fnv1a64_bytes(kw_fnv1a64_step(time->digest, text.len), text.data, text.len);
 }
 
 void kw_script_time_note_call(struct kw_script_time *time, struct kw_text name, struct kw_text_list args) {
     if (time->state == KW_TIME_FIXED) return;
     if (!time->digest) {
-        if (kw_text_is(name, "time")) time->digest = FNV_OFFSET;
+        if (kw_text_is(name, "time")) time->digest = KW_FNV1A64_INIT;
         return;
     }
     add_text(time, name);

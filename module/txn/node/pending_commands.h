@@ -10,8 +10,6 @@ struct kw_pending_multi {
     int slot;               /* KW_NO_SLOT until a command with a key is queued */
     bool needs_node;        /* conflicts with a lock in any slot */
     int message_slot;       /* of a queued SPUBLISH, or KW_NO_SLOT */
-    bool has_script;        /* a script or function is queued */
-    bool has_omitted_write; /* an atomic migration would not stream one of the queued writes */
 };
 
 /* How many clients have a transaction or a blocking command, in total and by a hash of their ID. Read-only. */

@@ -41,7 +41,7 @@
 #include "proxy/txn/blocking/tracked_keys.h"
 #include "proxy/txn/jobs/job.h"
 #include "proxy/txn/jobs/setup.h"
-#include "proxy/txn/placement/affinity.h"
+#include "proxy/txn/placement/advice.h"
 #include "proxy/txn/runs/run.h"
 #include "proxy/upstream/link.h"
 
@@ -379,15 +379,15 @@ static bool push_back(const struct wait *wait, const struct kw_str *reply) {
     return true;
 }
 
-/* The scheduler sees only the keys that a pop has used, but co-location must cover all of them. */
-static void record_affinity(const struct wait *wait) {
+/* The scheduler sees only the keys that a pop has used, but the advice must cover all of them. */
+static void sample_keys(const struct wait *wait) {
     struct kw_txn_program program = {0};
     struct kw_txn_summary summary = {.attempts = wait->failed_pops + 1, .ran = true};
     for (size_t i = 0; i < wait->spec.source_count; i++) {
         kw_txn_program_add_key(&program, wait->spec.keys[i])->declared = true;
         summary.distributed |= wait->sources[i].key->tracker_id != wait->sources[0].key->tracker_id;
     }
-    kw_txn_affinity_record(wait->scheduler, &program, &summary, now_us(wait) - wait->attempt_us);
+    kw_txn_advice_sample(wait->scheduler->worker->server, &program, &summary, now_us(wait) - wait->attempt_us);
     kw_txn_program_deinit(&program);
 }
 
@@ -414,7 +414,7 @@ static void on_popped(void *ctx, struct kw_str *reply) {
         return;
     }
     reshape(wait, reply);
-    if (wait->spec.has_numkeys && !wait->takes_locks) record_affinity(wait);
+    if (wait->spec.has_numkeys && !wait->takes_locks) sample_keys(wait);
     if (poll_disconnected(wait) && push_back(wait, reply))
         finish_empty(wait); /* a client that has closed only its sending side can still read a reply */
     else
@@ -456,7 +456,6 @@ static void pop(struct wait *wait) {
     if (wait->client->pipeline) wait->client->pipeline->blocked = false;
     wait->state = POPPING;
     wait->stalled_us = 0;
-    kw_txn_affinity_note_pop(wait->scheduler, wait->sources[wait->chosen].key->slot);
     kw_txn_job_start(wait->scheduler->worker, &job);
 }
 

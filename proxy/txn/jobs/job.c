@@ -14,7 +14,7 @@
 #include "proxy/txn/jobs/setup.h"
 #include "proxy/txn/load/hot_key.h"
 #include "proxy/txn/load/reply_size.h"
-#include "proxy/txn/placement/affinity.h"
+#include "proxy/txn/placement/advice.h"
 #include "proxy/txn/queue/queue.h"
 #include "proxy/txn/runs/clock.h"
 #include "proxy/txn/scripts/script_strategy.h"
@@ -166,7 +166,7 @@ void kw_txn_job_finish(struct kw_worker *worker, const struct kw_txn_job *job, c
     if (summary->attempts > 1) worker->stats.txn_retries += summary->attempts - 1;
     kw_script_strategy_learn(worker, program, summary);
     record_writes(client->pipeline, program);
-    kw_txn_affinity_record(worker->txn, program, summary, timing->elapsed_us);
+    kw_txn_advice_sample(worker->server, program, summary, timing->elapsed_us);
     if (job->on_reply) {
         job->on_reply(job->ctx, reply);
         return;

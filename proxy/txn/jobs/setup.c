@@ -10,7 +10,6 @@
 #include "proxy/core/worker.h"
 #include "proxy/txn/load/load.h"
 #include "proxy/txn/load/saturation.h"
-#include "proxy/txn/placement/affinity.h"
 #include "proxy/txn/queue/queue.h"
 #include "proxy/txn/steps/handover.h"
 #include "proxy/txn/steps/in_flight.h"
@@ -28,7 +27,6 @@ struct kw_txn_scheduler *kw_txn_setup_scheduler(struct kw_worker *worker) {
     kw_txn_load_init(scheduler);
     kw_txn_saturation_init(scheduler);
     kw_txn_in_flight_init(scheduler);
-    kw_txn_affinity_init(scheduler);
     kw_txn_queue_init(scheduler);
     worker->txn = scheduler;
     kw_txn_handover_update(worker);
@@ -38,7 +36,6 @@ struct kw_txn_scheduler *kw_txn_setup_scheduler(struct kw_worker *worker) {
 void kw_txn_setup_free_scheduler(struct kw_worker *worker) {
     struct kw_txn_scheduler *scheduler = worker->txn;
     kw_txn_queue_deinit(scheduler);
-    kw_txn_affinity_deinit(scheduler);
     kw_txn_in_flight_deinit(scheduler);
     kw_txn_saturation_deinit(scheduler);
     kw_txn_load_deinit(scheduler);

@@ -43,15 +43,6 @@ void kw_txn_advice_free(struct kw_txn_advice *advice) {
 
 /* ---- Sampling */
 
-/*
- * Returns true if the leader may still create the queue's family, or give it the slot of another queue. Otherwise, only
- * a slot move helps, as for an arq queue whose name lacks the prefix of its jobs.
- */
-static bool awaits_learning(const struct kw_queue *queue) {
-    if (!queue->library) return false;
-    return !kw_queue_prefix_is_fixed(queue) || kw_families_index(kw_namespace_families(), kw_arg_of(queue->prefix)) < 0;
-}
-
 enum { NAME_MAX_BYTES = 256 };
 
 /* The keys of one operation, under their stored names. */
@@ -133,13 +124,13 @@ static void select_keys(struct selection *selection, const struct kw_txn_program
     if (selection->other.data) selection->names[selection->count++] = selection->other;
 }
 
-bool kw_txn_advice_sample(struct kw_server *server, const struct kw_txn_program *program,
+void kw_txn_advice_sample(struct kw_server *server, const struct kw_txn_program *program,
                           const struct kw_txn_summary *summary, uint64_t elapsed_us) {
-    if (kw_server_limits(server)->family_learning == KW_LEARNING_OFF) return false;
+    if (kw_server_limits(server)->family_learning == KW_LEARNING_OFF) return;
     struct selection selection = {.traits = summary->distributed || summary->used_remote ? KW_SAMPLE_SPANS_SHARDS : 0};
     select_keys(&selection, program, summary);
     bool spans_slots = selection.other.data || selection.traits & KW_SAMPLE_HAS_ARGUMENTS;
-    if (selection.count == 0 || !spans_slots) return false;
+    if (selection.count == 0 || !spans_slots) return;
     /* Libraries pass "" for an optional key. It has a slot too, and no family can cover it. */
     if (program->source_count > 0 && kw_txn_program_find_key(program, kw_arg_of("")))
         selection.traits |= KW_SAMPLE_HAS_ARGUMENTS;
@@ -157,7 +148,6 @@ bool kw_txn_advice_sample(struct kw_server *server, const struct kw_txn_program 
     kw_sampler_add(&server->advice->sampler, &sample);
     server->advice->is_due = true;
     pthread_mutex_unlock(&server->advice->lock);
-    return awaits_learning(&sample.queue);
 }
 
 /* ---- Results. The caller of these two functions holds the lock. */

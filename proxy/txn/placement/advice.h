@@ -15,11 +15,8 @@ struct kw_txn_summary;
 struct kw_txn_advice *kw_txn_advice_new(void);
 void kw_txn_advice_free(struct kw_txn_advice *advice);
 
-/*
- * Samples a finished transaction's keys, including those that a script has not declared. Returns true if the
- * keys belong to a queue that the leader may learn.
- */
-bool kw_txn_advice_sample(struct kw_server *server, const struct kw_txn_program *program,
+/* Samples a finished transaction's keys, including those that a script has not declared. */
+void kw_txn_advice_sample(struct kw_server *server, const struct kw_txn_program *program,
                           const struct kw_txn_summary *summary, uint64_t elapsed_us);
 
 /* Call this on every tick of every worker. */

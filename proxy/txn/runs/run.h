@@ -93,7 +93,6 @@ struct kw_txn_scheduler {
     struct kw_txn_load *load;
     struct kw_txn_saturation *saturation;
     struct kw_txn_in_flight *in_flight;
-    struct kw_txn_affinity *affinity;
     struct kw_txn_queue *queue;
     struct kw_txn_waits *waits; /* NULL until a client blocks */
 };

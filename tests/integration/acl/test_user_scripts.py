@@ -277,7 +277,7 @@ class OneSlot(UserScriptsTest):
 
 class AcrossSlots(UserScriptsTest):
     def test_cross_slot_scripts(self):
-        meta = self.enterContext(MetaCluster(1, {"move-together-for": 0, **LONG_TIMEOUTS}))
+        meta = self.enterContext(MetaCluster(1, LONG_TIMEOUTS))
         meta.attach(self.cluster)
         proxy = self.start_proxy({"meta-nodes": meta.addresses(), "meta-secret": SECRET, "workers": 1})
         with proxy.client() as client:

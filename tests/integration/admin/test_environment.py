@@ -5,7 +5,6 @@ import re
 import subprocess
 import unittest
 
-import pytest
 
 import harness
 from harness import bin_path, free_port, wait_until
@@ -66,27 +65,6 @@ class TestEnvironment(unittest.TestCase):
         c, _ = self.start("keyway-meta", directives, password="long enough")
         self.assertEqual(c("CONFIG", "GET", "keep-lost"), [b"keep-lost", b"yes"])
         self.assertEqual(c("CONFIG", "GET", "id"), [b"id", b"7"])
-
-    @pytest.mark.core
-    def test_a_removed_setting_is_rejected_wherever_it_is_set(self):
-        directory = harness.temp_dir("removed")
-        for name in ("failover", "primary-lease"):
-            path, variable = os.path.join(directory, "meta.conf"), "KEYWAY_" + name.upper().replace("-", "_")
-            with open(path, "w") as file:
-                file.write(name + " no\n")
-            for args, env in (([path], {}), (["--" + name, "no"], {}), ([], {variable: "no"})):
-                argv = [harness.bin_path("keyway-meta"), *args]
-                done = subprocess.run(argv, env={**os.environ, **env}, cwd=directory, capture_output=True, text=True, timeout=30)
-                self.assertEqual(done.returncode, 1)
-                self.assertRegex(done.stdout + done.stderr, "'%s' no longer exists.*keyway-cli detach" % name)
-
-    def test_metadata_node_accepts_the_short_name_of_its_secret(self):
-        def directives(port, **more):
-            return {"peers": "1=127.0.0.1:%d:%d" % (port, free_port()), "dir": "data", **more}
-
-        for more, args in (({"secret": "long enough"}, ()), ({}, ("--secret", "long enough"))):
-            c, _ = self.start("keyway-meta", lambda port: directives(port, **more), *args, password="long enough")
-            self.assertEqual(c("CONFIG", "GET", "meta-secret"), [b"meta-secret", b"(redacted)"])
 
     def test_every_directive_is_read_and_an_error_names_the_variable(self):
         """No directive accepts a value of this length."""

@@ -50,7 +50,7 @@ class Changes(AttachedTest):
     @classmethod
     def setUpClass(cls):
         timeouts = {**LONG_TIMEOUTS, "down-after": 60000, "busy-timeout": 600000}
-        cls.meta_directives = {**timeouts, "move-together-for": 3600, "metrics-port": harness.free_port()}
+        cls.meta_directives = {**timeouts, "metrics-port": harness.free_port()}
         super().setUpClass()
         cls.meta.wait_in_sync()
         cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET})
@@ -165,8 +165,8 @@ class Changes(AttachedTest):
         check([["detach", "--nodes", spare.addr], ["shard", "add", spare.addr, "--replica", self.spare().addr], ["proxy", "drain", self.address, "--cancel"]])
         check([["rebalance", "--weights", "redis://%s=2" % self.first.addr]])
         self.keyway("FAILOVER", "PAUSE")
-        self.keyway("PUT", "operations", "move", "move ready total=1 moved=0 left=0 keys=0 paused=yes auto=2 %s>%s:7" % (self.first.id, self.second.id))
-        self.assertSuccess(self.cli("ops"), "started automatically to return slots")
+        self.keyway("PUT", "operations", "move", "move ready total=1 moved=0 left=0 keys=0 paused=yes %s>%s:7" % (self.first.id, self.second.id))
+        self.assertSuccess(self.cli("ops"), "paused")
         check(args for name, args in examples.items() if name.startswith(("ops", "failover resume")))
         self.keyway("FAILOVER", "RESUME")
         self.assertSuccess(self.cli("ops", "cancel"))
@@ -258,8 +258,8 @@ class Changes(AttachedTest):
             self.assertSuccess(self.cli("restore", backup, "--replace"))
             self.assertEqual(self.keyway("GET", "families", "backup-time"), b"%d" % after)
 
-    def test_automatic_migration_has_a_reason(self):
-        self.keyway("TOGETHER", 100, 16000)
+    def test_automatic_migration_of_an_older_release_keeps_its_reason(self):
+        self.keyway("PUT", "operations", "move", "move ready total=1 moved=0 left=0 keys=0 auto=1 %s>%s:100" % (self.first.id, self.second.id))
         reason = "from shard 1 to shard 2 automatically, to co-locate slots that are often used together"
         wait_until(lambda: reason in self.cli("events").stdout, 30, "the event")
         self.wait_idle()

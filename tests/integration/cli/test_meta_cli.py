@@ -591,7 +591,6 @@ class Invocation(CliTest):
     def test_secret(self):
         self.assertExit(self.cli("status", secret=None), FAILED, "requires a secret", "--secret-file")
         self.assertExit(self.cli("status", secret="wrong secret"), FAILED, "rejected the secret")
-        self.assertExit(self.cli("status", secret=None, env={"KEYWAY_SECRET": meta_harness.SECRET}), DEGRADED, "No cluster is attached")
         self.assertExit(self.cli("status", secret=meta_harness.SECRET), DEGRADED, "No cluster is attached")
         path = os.path.join(temp_dir("secret"), "secret")
         with open(path, "w") as f:

@@ -83,7 +83,7 @@ class TlsTest(CliTest):
     def setUpClass(cls):
         ca = Authority()
         cls.host, cls.flags = TlsOnly(ca.issue("server")), [*ca.issue("admin").flags(), "--verify-host"]
-        cls.meta = MetaCluster(1, {"move-together-for": 0}, machines=[cls.host])
+        cls.meta = MetaCluster(1, machines=[cls.host])
         cls.addClassCleanup(cls.meta.close)
         if not cls.primaries:
             return

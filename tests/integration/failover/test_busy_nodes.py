@@ -426,16 +426,6 @@ class BusyNodes(harness.ProxyTest):
                 node("CONFIG", "SET", "cluster-node-timeout", 5000)
         self.wait_logged("%s is marked as failed" % self.replica.addr)
 
-    def test_slots_of_transactions_are_not_colocated_while_a_replica_is_down(self):
-        slot = self.stall_replica()
-        self.meta.leader().keyway("TOGETHER", slot, harness.slot_of("counter"))
-        self.mark_replica_as_failed()
-        self.outlast_lease()
-        self.assertNotIn("Colocating", self.meta.leader().log())
-        self.assertTrue(self.meta.in_sync()[self.replica.id])
-        self.replica.thaw()
-        self.wait_logged("Finished after migrating 1 of 1 slot")
-
     def test_migration_blocks_no_transactions_for_a_replica_that_has_stalled(self):
         slot = self.stall_replica()
         self.meta.leader().keyway("RESHARD", "SLOTS", slot, "FROM", self.cluster.owner(slot).id, "TO", self.primary.id)

@@ -2,7 +2,6 @@
 
 import pytest
 
-import harness
 import large_keys
 from harness import encode, wait_until
 from mirrored_slot import SLOT, TAG, MirroredSlot
@@ -43,17 +42,6 @@ class KnownIssues(MirroredSlot):
         with successor.client() as direct:
             is_accepted = direct.pipeline([("ASKING",), ("SET", TAG + "new", 1)])[1] == b"OK"
         expect(self.c.ok("EXISTS", TAG + "new"), int(is_accepted))
-
-    @known_issue("Atomic migration loses some state of consumer groups")
-    def test_an_atomic_migration_keeps_the_pending_entry_of_a_deleted_message(self):
-        if not harness.has_atomic_migration():
-            self.skipTest("the server has no atomic slot migration")
-        stream = TAG + "stream"
-        self.both(*(("XADD", stream, i, "field", "value") for i in range(1, 1001)), ("XGROUP", "CREATE", stream, "group", 0))
-        self.both(("XREADGROUP", "GROUP", "group", "worker", "COUNT", 2, "STREAMS", stream, ">"), ("XDEL", stream, 1))
-        self.service.keyway("RESHARD", "SLOTS", SLOT, "FROM", self.source.id, "TO", self.target.id, "ATOMIC")
-        self.wait_moved()
-        expect(self.c("XPENDING", stream, "group"), self.plain("XPENDING", stream, "group"))
 
     @known_issue("Consecutive slow writes can interrupt a primary whose replica is slower")
     def test_a_primary_keeps_serving_while_its_replica_runs_the_previous_slow_command(self):

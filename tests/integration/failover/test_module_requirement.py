@@ -128,6 +128,14 @@ class Requirement(ModuleTest):
         self.assertSuccess(self.cli("failover", primary.addr, "--force"))
         self.assertTrue(is_primary(replica))
 
+    @pytest.mark.core
+    def test_no_slot_migrates_from_a_node_without_the_module(self):
+        source, target = self.start(2, 0)
+        source.restart(module=False)
+        wait_until(lambda: self.metric("keyway_meta_redis_nodes_without_module") == 1, 30, "the node to be checked")
+        self.assertRegex(self.reshard(0, source, target).text, "cannot migrate slots from %s.*%s" % (source.addr, FIX))
+        self.assertEqual((self.meta.leader().keyway("OPS"), marked_slots(source)), ([], set()))
+
     def test_a_node_without_the_module_gets_no_slots(self):
         source, _ = self.start(2, 0)
         with Server(cluster=True, module=False) as fresh:

@@ -178,7 +178,7 @@ class Replaced(Base):
 class Stalled(Base):
     """The only member cannot be replaced, but each stall outlasts its confirmation."""
 
-    NODES, DIRECTIVES = 1, {"election-timeout": 300, "move-together-for": 0}
+    NODES, DIRECTIVES = 1, {"election-timeout": 300}
     STALL_S, STALLS = 0.35, 10
 
     def stall_repeatedly(self, leader, run_s):

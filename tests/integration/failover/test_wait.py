@@ -213,7 +213,7 @@ class Managed(Base):
     @classmethod
     def setUpClass(cls):
         cls.cluster = cls.pooled_cluster()
-        cls.meta = MetaCluster(1, {"move-together-for": 0})
+        cls.meta = MetaCluster(1)
         cls.addClassCleanup(cls.meta.close)
         cls.meta.attach(cls.cluster)
         cls.proxy = harness.Proxy(None, {**cls.DIRECTIVES, "meta-secret": SECRET, "meta-nodes": cls.meta.addresses()})

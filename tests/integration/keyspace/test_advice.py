@@ -5,7 +5,6 @@ test_learner.c and test_affinity.c cover the decision rules.
 
 import itertools
 import shlex
-import time
 
 import pytest
 
@@ -156,25 +155,3 @@ class Workloads(AdviceTest):
         self.assertIn(row["fix"], output)
 
 
-class SlotMoves(AdviceTest):
-    meta_nodes = 3
-
-    def test_a_counter_follows_a_large_board_and_a_new_leader_returns_it(self):
-        keys = "chess:board", "chess:played"
-        homes = self.owners(*keys)
-        self.assertGreater(*map(harness.slot_of, keys))
-        self.fill(keys[0])
-
-        def has_moved():
-            time.sleep(0.2)  # a rate at which the transactions take too little time to qualify
-            self.run_calls(self.c, lambda n: transaction("", *keys), [0])
-            return self.owners(*keys) == [homes[0]] * 2 and self.advice()["chess:*"]["state"] == "few-keys"
-
-        wait_until(has_moved, LEARN_S, "the counter to move")
-        former = self.meta.leader()
-        former.kill()
-        with self.meta.wait_leader(other_than=former).client() as leader:
-            leader.config_set("move-together-for", 0)
-        wait_until(lambda: self.owners(*keys) == homes, LEARN_S, "the counter to return")
-        self.assertEqual(self.c.ok("LLEN", keys[0]), self.c.ok("LLEN", keys[1]) + 4000)
-        former.start()

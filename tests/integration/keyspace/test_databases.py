@@ -324,22 +324,16 @@ class Databases(harness.ProxyTest):
 
     # ---- MOVE and COPY between databases
 
-    def test_move_and_copy(self):
+    def test_move_and_copy_to_another_database_need_the_metadata_service(self):
+        """test_cross_slot_commands.py runs them with it."""
         c, zero = self.c, self.other
-        c.ok("SET", "a", 1, "EX", 100)
-        self.assertEqual((c("MOVE", "a", 0), c("MOVE", "a", 0)), (1, 0))
-        self.assertEqual((c("GET", "a"), zero("GET", "a")), (None, b"1"))
-        self.assertGreater(zero("TTL", "a"), 90)
-        c.ok("SET", "a", 2)
-        self.assertEqual(zero("MOVE", "a", 3), 0)
-        self.assertEqual(zero("COPY", "a", "b", "DB", 3), 1)
-        self.assertEqual(zero("COPY", "a", "b", "DB", 3), 0)
-        self.assertEqual(zero("COPY", "a", "a", "DB", 3, "REPLACE"), 1)
-        self.assertEqual(c("MGET", "a", "b"), [b"1", b"1"])
+        c.ok("SET", "a", 1)
+        for command in (("MOVE", "a", 0), ("COPY", "a", "b", "DB", 0), ("COPY", "a", "a", "DB", 0, "REPLACE")):
+            self.assertError(c(*command), "ERR MOVE and COPY to another database need the metadata service")
+        self.assertEqual((c("GET", "a"), zero("MGET", "a", "b")), (b"1", [None, None]))
         self.assertEqual(c("COPY", "a", "c", "DB", 3), 1)
         self.assertError(c("MOVE", "a", 3), "ERR source and destination objects are the same")
         self.assertError(c("MOVE", "a", 16), "ERR DB index is out of range")
-        self.assertEqual(c.pipeline([("MOVE", "a", 5), ("SELECT", 5), ("GET", "a"), ("SELECT", 3), ("GET", "a")]), [1, b"OK", b"1", b"OK", None])
 
     # ---- scripts
 
@@ -516,14 +510,6 @@ class Spread(harness.ProxyTest):
         self.assertIn([b"EVAL", text.encode(), b"1", b"a"], shown)
         self.assertIn([b"GET", b"a"], shown)
         self.zero.ok("CONFIG", "SET", "notify-keyspace-events", "")
-
-    def test_keys_move_between_databases(self):
-        self.c.ok("SET", "a", 1)
-        self.assertEqual(self.c("MOVE", "a", 0), 1)
-        self.assertEqual((self.c("GET", "a"), self.zero("GET", "a")), (None, b"1"))
-        self.assertEqual(self.zero("COPY", "a", "b", "DB", 2), 1)
-        self.c.ok("SELECT", 2)
-        self.assertEqual(self.c("GET", "b"), b"1")
 
     def test_large_databases_are_estimated(self):
         for c, count in ((self.c, 30000), (self.zero, 6000)):

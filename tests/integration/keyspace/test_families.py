@@ -142,10 +142,8 @@ class Families(harness.ProxyTest):
         c, three = self.c, self.other
         three.ok("SELECT", 3)
         c.ok("SET", "limiter:1:a", 1)
-        self.assertEqual(c("COPY", "limiter:1:a", "limiter:1:b", "DB", 3), 1)
-        self.assertEqual(three("KEYS", "*"), [b"limiter:1:b"])
-        self.assertEqual(three("MOVE", "limiter:1:b", 0), 1)
-        self.assertEqual(c("GET", "limiter:1:b"), b"1")
+        three.ok("SET", "limiter:1:b", 2)
+        self.assertEqual((three("KEYS", "*"), c("GET", "limiter:1:b")), ([b"limiter:1:b"], None))
         self.assertError(three("COPY", "x", "{rq}:a", "DB", 0), "ERR '{rq}:a' is a stored key name")
         three.ok("SET", "{rq}:a", 1)
         three.ok("SELECT", 0)

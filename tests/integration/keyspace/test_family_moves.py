@@ -669,7 +669,7 @@ class OneShard(MovesTest):
 
 class Crashes(MovesTest):
     meta_nodes = 3
-    meta_directives = {"move-together-for": 0}
+    meta_directives = {}
     KEYS = 30000
 
     def crash_during(self, phase, crash):

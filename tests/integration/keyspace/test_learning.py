@@ -199,11 +199,11 @@ class Certain(QueueTest):
         self.assert_jobs("shop:mail", *self.finish())
         self.assertNotIn("shop:mail", self.families())
 
-    def test_a_few_fixed_keys_keep_their_names_and_move_to_one_shard(self):
+    def test_a_few_fixed_keys_keep_their_names_and_their_slots(self):
         prefix = next(prefix for prefix in map("fixed{}".format, range(100)) if not self.is_together(prefix + ":wait", prefix + ":done"))
         self.queue(prefix)
-        wait_until(lambda: self.is_together(prefix + ":wait", prefix + ":done"), LEARN_S, "a slot to move")
-        self.wait_states({prefix + ":*": "few-keys"})
+        self.wait_states({prefix + ":*": "advised"})
+        self.assertFalse(self.is_together(prefix + ":wait", prefix + ":done"))
         self.assertEqual(self.finish(), [self.c.ok("LLEN", prefix + ":done")])
         self.assertNotIn(prefix, self.families())
 

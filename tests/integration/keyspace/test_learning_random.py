@@ -115,7 +115,6 @@ class Random(random_transactions.Comparison, LearningTest):
         self.reference = self.enterContext(harness.Server())
         self.servers = [*self.proxies, self.reference]
         self.c.ok("KEYWAY", "CONFIG", "SET", "family-learning", "off")
-        self.meta.leader()("CONFIG", "SET", "move-together-for", 0)  # a slot migration also invalidates all keys
         for server in self.nodes + [self.reference]:
             server("CONFIG", "SET", "notify-keyspace-events", "KEA")
         for name, body in BODIES.items():

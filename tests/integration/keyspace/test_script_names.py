@@ -57,7 +57,7 @@ class ScriptNames(harness.ReferenceTest):
 
     @classmethod
     def setUpClass(cls):
-        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
+        cls.meta = meta_harness.MetaCluster(1, meta_harness.LONG_TIMEOUTS)
         cls.addClassCleanup(cls.meta.close)
         cls.meta.leader().keyway("PUT", "config", "databases-spread", 2)
         cls.DIRECTIVES = {

@@ -29,7 +29,7 @@ def contents(server):
 
 class TransferTest(AttachedTest):
     shards = {"primaries": 3, "replicas": 0, "node_timeout": 60000}
-    meta_directives = {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS}
+    meta_directives = meta_harness.LONG_TIMEOUTS
 
     @classmethod
     def setUpClass(cls):

@@ -23,7 +23,7 @@ class FailedBatches(harness.ProxyTest):
     def setUpClass(cls):
         cls.cluster = harness.Cluster(2, 1, 60000, config={"notify-keyspace-events": "KAn"}, program=cls.program)
         cls.addClassCleanup(cls.cluster.stop)
-        cls.meta = MetaCluster(1, {**LONG_TIMEOUTS, "move-together-for": 0})
+        cls.meta = MetaCluster(1, LONG_TIMEOUTS)
         cls.addClassCleanup(cls.meta.close)
         cls.meta.attach(cls.cluster)
         cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "request-timeout": 120000})

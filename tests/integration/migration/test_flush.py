@@ -1,9 +1,11 @@
 """FLUSHALL and FLUSHDB while keys move between shards. No old key survives, and both the flush and the move finish."""
 
+import contextlib
 import itertools
 import signal
 
 import harness
+import migration_harness
 from harness import encode, lock_hash, slot_of, wait_until
 from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
 from migration_harness import reserved
@@ -33,7 +35,6 @@ class FlushTest(harness.ProxyTest):
     """Each move takes SLOT from its owner to the other shard."""
 
     SERVER = None
-    RESHARD_OPTIONS = ()
     HAS_META = True
 
     @classmethod
@@ -42,7 +43,7 @@ class FlushTest(harness.ProxyTest):
         cls.addClassCleanup(cls.cluster.stop)
         directives = {"databases-spread": 2, "request-timeout": 60000}
         if cls.HAS_META:
-            cls.meta = MetaCluster(1, {**LONG_TIMEOUTS, "move-together-for": 0, "move-max-p99-ms": 0})
+            cls.meta = MetaCluster(1, {**LONG_TIMEOUTS, "move-max-p99-ms": 0})
             cls.addClassCleanup(cls.meta.close)
             cls.meta.attach(cls.cluster)
             cls.meta.leader().keyway("PUT", "config", "databases-spread", 2)
@@ -80,7 +81,7 @@ class FlushTest(harness.ProxyTest):
         return move
 
     def begin(self):
-        self.meta.leader().keyway("RESHARD", "SLOTS", SLOT, "FROM", self.source.id, "TO", self.target.id, *self.RESHARD_OPTIONS)
+        self.meta.leader().keyway("RESHARD", "SLOTS", SLOT, "FROM", self.source.id, "TO", self.target.id)
 
     def finish(self):
         wait_until(lambda: not self.meta.leader().keyway("OPS"), 60, "the migration to finish")
@@ -255,8 +256,15 @@ class NewShard(FlushTest):
 
 
 class AtomicOnRedis(FlushTest):
+    """Another tool runs the servers' own migration."""
+
     SERVER = "redis-8.8"
-    RESHARD_OPTIONS = ("ATOMIC",)
+
+    def begin(self):
+        wait_until(lambda: migration_harness.start_atomic_migration(self.source, self.target, SLOT) is None, 60, "the job to start")
+
+    def finish(self):
+        migration_harness.wait_for_owner(self.meta, self.source, self.target, SLOT)
 
     def test_slot_moves_to_a_shard_that_has_flushed(self):
         self.fill()
@@ -267,32 +275,31 @@ class AtomicOnRedis(FlushTest):
         release()
         self.assert_emptied(DATABASES)
 
-    def delay_handover(self, on):
-        self.source("DEBUG", "ASM-FAILPOINT", *(("migrate-main-channel", "handoff-prep") if on else ("", "")))
-
     def test_target_has_the_snapshot(self):
         for database, emptied, commands in FLUSHES[:1] + FLUSHES[2:] + SCRIPTS[:1]:
             with self.subTest(database=database, commands=commands):
                 self.fill()
-                self.delay_handover(True)
+                migration_harness.delay_atomic_handover(self.source, True)
                 self.begin()
-                wait_until(self.awaits_handover, 30, "the target to have the snapshot")
+                wait_until(lambda: migration_harness.awaits_atomic_handover(self.target), 30, "the target to have the snapshot")
                 try:
                     self.assert_ok(self.send(database, commands))
                 finally:
-                    self.delay_handover(False)
-                    self.finish()
+                    migration_harness.delay_atomic_handover(self.source, False)
+                    self.finish_or_repeat()
                 self.assert_emptied(emptied)
 
-    def awaits_handover(self):
-        return "wait-stream-eof" in str(self.target("CLUSTER", "MIGRATION", "STATUS", "ALL"))
+    def finish_or_repeat(self):
+        """The servers cancel the job if their own flush command runs. They reject a new job until that one has ended."""
+
+        def has_moved():
+            with contextlib.suppress(harness.ReplyError):
+                migration_harness.start_atomic_migration(self.source, self.target, SLOT)
+            return self.cluster.owner_reported(SLOT, self.target)[0] is self.target
+
+        wait_until(has_moved, 60, "the slot to move")
+        self.finish()
 
 
 class AtomicOnValkey(AtomicOnRedis):
     SERVER = "valkey-9.1"
-
-    def delay_handover(self, on):
-        self.source("DEBUG", "SLOTMIGRATION", "PREVENT-PAUSE", int(on))
-
-    def awaits_handover(self):
-        return "waiting-for-paused" in str(self.target("CLUSTER", "GETSLOTMIGRATIONS"))

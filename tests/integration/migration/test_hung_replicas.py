@@ -23,7 +23,7 @@ class HungReplicas(harness.ProxyTest):
         """Migrates 16 slots out of shard 0. A replica of `shard` hangs just before the only batch."""
         cluster = harness.Cluster(2, replicas, 600000, program=shutil.which("valkey-server"), config={"repl-timeout": 600})
         self.addCleanup(cluster.stop)
-        meta = MetaCluster(1, {**LONG_TIMEOUTS, "busy-timeout": 600000, "move-together-for": 0})
+        meta = MetaCluster(1, {**LONG_TIMEOUTS, "busy-timeout": 600000})
         self.addCleanup(meta.close)
         meta.attach(cluster)
         meta.wait_in_sync()

@@ -276,12 +276,12 @@ class Interruptions(MirroredSlot):
         self.service.cont()
         self.finish()
 
-    def test_a_resumed_automatic_migration_leaves_large_keys(self):
+    def test_an_automatic_migration_of_an_older_release_ends(self):
         self.c.ok("SETRANGE", TAG + "large", 1 << 20, "x")
         record = "move ready total=1 moved=0 left=0 keys=0 auto=1 %s>%s:%d" % (self.source.id, self.target.id, SLOT)
         self.service.keyway("PUT", "operations", "move", record)  # as an earlier leader has left it
         harness.wait_until(lambda: self.record().startswith("move ended"), what="the end of the migration")
-        self.assertIn("too much data to be migrated automatically", self.record())
+        self.assertIn("moved=0 left=1 keys=0 auto=1 why=Keyway no longer moves slots automatically", self.record())
 
     def test_the_leader_restarts(self):
         self.start_slowly()

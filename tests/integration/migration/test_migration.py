@@ -641,39 +641,20 @@ class Migration(harness.ProxyTest):
         self.assertEqual(c("DEL", *names), len(names))
 
     @pytest.mark.core
-    def test_native_atomic_migration(self):
-        if not harness.has_atomic_migration():
-            self.skipTest("needs Redis 8.8 or Valkey 9.1")
-        c, slot = self.client(), harness.slot_of("huge")
-        c.ok("SET", "huge", os.urandom(5 << 20))
-        before = sum(node.calls("cluster|setslot") for node in self.cluster.nodes)
-        self.assertEqual(self.migrate_slot(slot, "--atomic")[::2], (0, ""))
-        self.assertEqual(sum(node.calls("cluster|setslot") for node in self.cluster.nodes), before)
-        self.assertEqual(c.pipeline([("STRLEN", "huge"), ("SET", "huge", "small")]), [5 << 20, b"OK"])
-        for node in self.cluster.nodes:  # falls back to key-by-key migration
-            node("ACL", "SETUSER", node.user, "-cluster|migrateslots" if harness.server_release().startswith("valkey") else "-cluster|migration")
-            self.addCleanup(node, "ACL", "SETUSER", node.user, "+@all")
-        code, out, err = self.migrate_slot(slot, "--atomic")
-        self.assertEqual((code, err), (0, ""))
-        self.assertIn("Keys were migrated individually", out)
-        self.assertEqual(c("GETDEL", "huge"), b"small")
-        self.check_integrity()
-
-    def test_atomic_option_is_rejected_on_an_older_server(self):
-        if harness.has_atomic_migration():
-            self.skipTest("the server has atomic migration")
+    def test_atomic_option_is_rejected(self):
         spare = harness.Server(config=self.cluster.nodes[0].config, cluster=True).start()
         self.addCleanup(spare.kill)
         before, shard = self.meta.leader().keyway("SLOTS"), self.primaries()[0]["address"]
-        unsupported = r"cannot use atomic migration, because \S+ runs (Redis|Valkey) \d+\.\d+\.\d+\. No slots were migrated\."
-        for (code, _, err), expected in (
-            (self.migrate_slot(0, "--atomic"), unsupported),
-            (self.cli("rebalance", "--weights", shard + "=2", "--atomic", "--dry-run"), unsupported),
-            (self.cli("shard", "remove", shard, "--atomic"), unsupported),
-            (self.cli("shard", "add", spare.addr, "--atomic"), r"does not support atomic migration\. Nothing was changed\."),
+        for code, _, err in (
+            self.migrate_slot(0, "--atomic"),
+            self.cli("rebalance", "--weights", shard + "=2", "--atomic", "--dry-run"),
+            self.cli("shard", "remove", shard, "--atomic"),
+            self.cli("shard", "add", spare.addr, "--atomic"),
         ):
-            self.assertEqual(code, 1)
-            self.assertRegex(" ".join(err.split()), expected + " Omit --atomic")
+            self.assertEqual(code, 2)
+            self.assertIn("Run the command without it", " ".join(err.split()))
+        with self.meta.raw() as leader:
+            self.assertIn("Omit ATOMIC", leader("KEYWAY", "REBALANCE", "WEIGHT", shard, 2, "ATOMIC").text)
         self.assertEqual(self.meta.leader().keyway("SLOTS"), before)
         self.assertNotIn(spare.addr, str(self.meta.leader().keyway("NODES")))
 
@@ -687,7 +668,6 @@ class Migration(harness.ProxyTest):
         is_valkey = "valkey_version" in self.cluster.nodes[0].info("server")
         self.assertRegex(out, r"(?s)Slot 6232 has 51\d+ keys .* may wait for about %d\.\ds.*Started" % (3 if is_valkey else 1))
         self.assertEqual("Valkey cannot copy in advance" in out, is_valkey)
-        self.assertEqual("--atomic" in out, harness.has_atomic_migration())
         self.assertEqual(c.ok("MGET", *range(51000)), [b"%d" % i for i in range(51000)])
         c.ok("FLUSHDB")
         self.check_integrity()

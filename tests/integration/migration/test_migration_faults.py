@@ -1,7 +1,5 @@
 """Slot migration while primaries and the metadata leader die: bounded runs of the migration chaos test, and faults in the handover."""
 
-import os
-import shutil
 import unittest
 
 import pytest
@@ -18,29 +16,6 @@ class CrashRun(chaos.Run):
     """Crashes are detected immediately. A long down-after keeps a busy host from causing additional failovers."""
 
     META_DIRECTIVES = {**chaos.Run.META_DIRECTIVES, "down-after": 15000}
-
-
-@pytest.mark.core
-class AtomicFaults(unittest.TestCase):
-    """Runs in the stages of the newer servers."""
-
-    TEST_TIMEOUT = 360
-
-    def test_faults_during_the_handover(self):
-        if not harness.has_atomic_migration():
-            self.skipTest("the server has no atomic slot migration")
-        if os.geteuid() != 0 or not shutil.which("gdb"):
-            self.skipTest("needs gdb, and permission to halt the nodes")
-        cases = [("granted", "stall_target"), ("paused", "kill_leader"), ("claimed", "kill_source"), ("announced", "kill_target")]
-        run = handover.AtomicRun()
-        try:
-            run.start_load()
-            for phase, fault in cases:
-                run.fault_at(phase, fault)
-            run.final_check()
-        finally:
-            run.close()
-        self.assertEqual(run.checker.failures, [])
 
 
 class Faults(unittest.TestCase):

@@ -22,7 +22,7 @@ class BusyNodes(harness.ProxyTest):
                 c.read()
 
     def migrate_while_busy(self, tag, is_busy, stalls=(STALL_S,)):
-        meta = MetaCluster(1, {**LONG_TIMEOUTS, "move-together-for": 0})
+        meta = MetaCluster(1, LONG_TIMEOUTS)
         self.addCleanup(meta.close)
         meta.attach(self.cluster)
         slot, names = harness.slot_of(tag), ["{%s}%d" % (tag, i) for i in range(5)]

@@ -22,7 +22,7 @@ class SeveralSources(harness.ProxyTest):
     def setUpClass(cls):
         cls.cluster = harness.Cluster(3, 1, 60000, config={"notify-keyspace-events": "KAn"})
         cls.addClassCleanup(cls.cluster.stop)
-        cls.meta = MetaCluster(1, {**LONG_TIMEOUTS, "down-after": 60000, "busy-timeout": 600000, "move-max-p99-ms": 0, "move-together-for": 0})
+        cls.meta = MetaCluster(1, {**LONG_TIMEOUTS, "down-after": 60000, "busy-timeout": 600000, "move-max-p99-ms": 0})
         cls.addClassCleanup(cls.meta.close)
         cls.meta.attach(cls.cluster)
         cls.meta.wait_format_level()

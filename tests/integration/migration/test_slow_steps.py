@@ -43,7 +43,7 @@ class SlowSteps(harness.ProxyTest):
         port = cls.relay.listener.getsockname()[1]
         cls.target("CONFIG", "SET", "cluster-announce-port", port)
         wait_until(lambda: b":%d@" % port in cls.source("CLUSTER", "NODES"), 30, "the source to learn the relay's port")
-        cls.meta = MetaCluster(3, {**LONG_TIMEOUTS, "move-together-for": 0})
+        cls.meta = MetaCluster(3, LONG_TIMEOUTS)
         cls.addClassCleanup(cls.meta.close)
         cls.meta.attach(cls.cluster)
 

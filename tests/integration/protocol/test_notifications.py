@@ -41,15 +41,15 @@ class Comparison:
             commands += [("SELECT", database), ("FLUSHDB",)]
         self.compare(commands, patterns=["*"])
 
+
+class WithTransactions(Comparison, ComparisonTest):
+    SHARED_SETTINGS = {"databases-spread": "5"}
+
     def test_move_and_copy(self):
         commands = [("SET", "k1", 1, "EX", 100), ("MOVE", "k1", 3), ("SELECT", 3), ("COPY", "k1", "k2", "DB", 5), ("MOVE", "k1", 5)]
         commands += [("SET", "k2", 1), ("COPY", "k2", "k2", "DB", 5, "REPLACE"), ("MOVE", "k2", 5), ("DEL", "k2")]
         channels = ["__keyevent@%d__:%s" % (n, event) for n in DATABASES for event in ("move_from", "move_to", "copy_to", "del", "restore")]
         self.compare(commands, channels, ["*", "__keyevent@3__:move_*", "__keyspace@5__:*"])
-
-
-class WithTransactions(Comparison, ComparisonTest):
-    SHARED_SETTINGS = {"databases-spread": "5"}
 
     def test_flushes_in_transactions_and_scripts_emit_nothing(self):
         fill = [("SET", key, 1) for key in KEYS]

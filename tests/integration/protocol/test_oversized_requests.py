@@ -20,7 +20,7 @@ class SmallLimitsTest(harness.ProxyTest):
 
     @classmethod
     def setUpClass(cls):
-        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
+        cls.meta = meta_harness.MetaCluster(1, meta_harness.LONG_TIMEOUTS)
         cls.addClassCleanup(cls.meta.close)
         cls.DIRECTIVES = {"workers": 1, "request-timeout": 20000, "meta-nodes": cls.meta.addresses(), "meta-secret": meta_harness.SECRET}
         super().setUpClass()

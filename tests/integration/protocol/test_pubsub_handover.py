@@ -11,6 +11,7 @@ from unittest import mock
 import pytest
 
 import harness
+import migration_harness
 from delay_relay import DelayRelay
 from harness import encode, wait_until
 from meta_harness import SECRET, MetaCluster
@@ -107,16 +108,18 @@ class HandoverBase(harness.ProxyTest):
     def other_primary(self, primary):
         return next(n for n in self.cluster.nodes if n is not primary and n("ROLE")[0] == b"master")
 
-    def migrate(self, slot, *options, manually=False):
-        """The options are those of KEYWAY RESHARD. The manual steps are those of redis-cli."""
+    def migrate(self, slot, manually=False, atomically=False):
+        """The manual steps are those of redis-cli."""
         old = self.cluster.current_owner(slot)
         new = self.other_primary(old)
         if manually:
             for node, action, peer in ((new, "IMPORTING", old), (old, "MIGRATING", new), (new, "NODE", new), (old, "NODE", new)):
                 self.assertEqual(node("CLUSTER", "SETSLOT", slot, action, peer.id), b"OK")
+        elif atomically:
+            migration_harness.migrate_atomically(self.meta, old, new, slot)
         else:
             self.meta.wait_in_sync()
-            self.meta.leader().keyway("RESHARD", "SLOTS", slot, "FROM", old.id, "TO", new.id, *options)
+            self.meta.leader().keyway("RESHARD", "SLOTS", slot, "FROM", old.id, "TO", new.id)
             wait_until(lambda: not self.meta.leader().keyway("OPS"), 60, "the migration")
         wait_until(lambda: all(self.cluster.owner_reported(slot, n)[0] is new for n in self.cluster.nodes), 30, "the new owner")
         return old
@@ -139,7 +142,7 @@ class Handover(HandoverBase):
     def test_atomic_migration_with_shard_channels(self):
         if not harness.has_atomic_migration():
             self.skipTest("the server has no atomic slot migration")
-        self.assert_lossless(7, lambda: self.migrate(7, "ATOMIC"), lambda: self.migrate(7, "ATOMIC"), shard=True)
+        self.assert_lossless(7, lambda: self.migrate(7, atomically=True), lambda: self.migrate(7, atomically=True), shard=True)
 
     def test_new_owner_waits_for_a_late_announcement(self):
         """The old owner has said nothing yet. One pipeline arrives within the same read, however busy the host is."""

@@ -101,7 +101,7 @@ CALLS = {
     "QUIT": ["QUIT"],
     "RESET": ["RESET", ["MULTI", "RESET", "GET a"]],
     "SELECT": ["SELECT 0", "SELECT 3", "SELECT x", "SELECT 99999"],
-    "MOVE": ["MOVE none 1", "MOVE a 0", "MOVE a x", "MOVE a 99"],
+    "MOVE": ["MOVE a 0", "MOVE a x", "MOVE a 99"],
     "ACL CAT": ["ACL CAT", "ACL CAT x", "ACL CAT read"],
     "ACL DRYRUN": ["ACL DRYRUN default GET a", "ACL DRYRUN nobody GET a", "ACL DRYRUN default NOSUCH", "ACL DRYRUN default GET"],
     "ACL GENPASS": ["ACL GENPASS", "ACL GENPASS 5", "ACL GENPASS x", "ACL GENPASS 99999"],

@@ -720,7 +720,7 @@ class MetadataService(RestartTest):
     @classmethod
     def setUpClass(cls):
         cls.cluster = harness.Cluster(2)
-        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})  # a migration would break a WATCH
+        cls.meta = meta_harness.MetaCluster(1, meta_harness.LONG_TIMEOUTS)
         cls.addClassCleanup(cls.meta.close)
         cls.meta.attach(cls.cluster)
 

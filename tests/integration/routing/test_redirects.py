@@ -195,7 +195,6 @@ class UnnoticedMigration(harness.ProxyTest):
             "transaction": [("MULTI",), ("INCR", "{half}kept"), ("PING",), ("EXEC",)],
             "transaction with a script": [("MULTI",), ("EVAL", "return redis.call('INCR', KEYS[1])", 1, "{half}kept"), ("EXEC",)],
             "many arguments": [("BITFIELD", "{half}kept", *("INCRBY", "u8", 0, 1) * 20)],
-            "copy to another database": [("COPY", "{half}kept", "copy", "DB", 5)],
             "large value": [("SET", "{half}kept", b"v" * 40000)],
         }
         for database in self.TAGS:

@@ -1,13 +1,11 @@
 """Cross-slot execution with large data, with little memory, and without the module or the metadata service."""
 
 import collections
-import time
 
 import pytest
 
 from cross_slot_comparison import TRANSFER, WARM_UP_CALLS, ComparisonTest, multi, to_argv
-from harness import slot_of, wait_until
-from meta_harness import pairs
+from harness import wait_until
 
 FILL = """
 for first = ARGV[1], ARGV[2], 1000 do
@@ -160,82 +158,6 @@ class WithModule(LimitsTest):
         script = "for i = 1, 140 do redis.call('GET', KEYS[1] .. 'large') end return redis.call('INCR', ARGV[1])"
         self.assertEqual(self.c("EVAL", script, 1, "{a}", "{a}count"), 1)
         self.assertError(self.c("EVAL", script, 1, "{a}", "{b}count"), "ERR The script has read too much")
-
-
-class Colocation(ComparisonTest):
-    def test_a_slow_pair_of_slots_moves_to_one_shard(self):
-        """A frozen node stands in for network latency. The pair qualifies with fewer than 200 transactions in 10 seconds."""
-
-        def are_colocated():
-            owners = {next(r[2][1] for r in self.cluster.nodes[0]("CLUSTER", "SLOTS") if r[0] <= slot <= r[1]) for slot in slots}
-            return len(owners) == 1
-
-        def slow_transfer():
-            node = self.node_of("a")  # the slot can move at any time
-            node.freeze()
-            self.c.cmd("EVAL", TRANSFER, 2, "a", "b", 0)
-            time.sleep(0.06)
-            node.thaw()
-            self.assertEqual(self.c.read(), 5)
-            return are_colocated() and self.meta.leader().keyway("OPS") == []
-
-        slots = [slot_of(key) for key in "ab"]
-        self.c.ok("MSET", "a", 5, "b", 5)
-        with self.meta.leader().client() as leader:
-            leader.config_set("move-together-for", 600)
-            self.assertNoErrors(self.c.pipeline([("EVAL", TRANSFER, 2, "shop", "customer:%d" % i, 1) for i in range(300)]))
-            wait_until(slow_transfer, 60, "both slots to be on one shard")
-            self.assertEqual(len(self.cluster.nodes[0]("CLUSTER", "SLOTS")), 5, "a slot with changing partners has moved")
-            source, destination = self.cluster.nodes[:2]
-            (leg,) = self.meta.leader().keyway("RESHARD", 1, "FROM", source.addr, "TO", destination.addr, "DRYRUN")
-            self.assertEqual(str(pairs(leg)["slots"]), "5460")
-            leader.config_set("move-together-for", 0)
-        wait_until(lambda: not are_colocated() and self.meta.leader().keyway("OPS") == [], 30, "the slot to move back")
-        self.assertEqual(self.c("MGET", "a", "b"), [b"5", b"5"])
-
-    def test_scripts_whose_keys_overlap_agree_on_one_shard(self):
-        """Like a queue's scripts, the two calls share a key, and each has another key in a lower slot."""
-        first, second, shared = sorted("abc", key=slot_of)
-        calls = [("EVAL", TRANSFER, 2, key, shared, 0) for key in (first, second)] * 20
-
-        def owners():
-            ranges = self.cluster.nodes[0]("CLUSTER", "SLOTS")
-            return {r[2][1] for r in ranges for key in "abc" if r[0] <= slot_of(key) <= r[1]}
-
-        def are_colocated():
-            self.assertNoErrors(self.c.pipeline(calls))
-            return len(owners()) == 1
-
-        self.c.ok("MSET", "a", 5, "b", 5, "c", 5)
-        self.assertEqual(len(owners()), 3)
-        with self.meta.leader().client() as leader:
-            leader.config_set("move-together-for", 600)
-            wait_until(are_colocated, 90, "all slots to be on one shard")
-            leader.config_set("move-together-for", 0)
-        wait_until(lambda: len(owners()) == 3 and self.meta.leader().keyway("OPS") == [], 30, "the slots to move back")
-
-    @pytest.mark.core
-    @pytest.mark.long
-    def test_the_destination_of_a_blocking_move_follows_its_source(self):
-        """If the source migrated, trims would not wait for its blocked clients until they have joined its queue again."""
-        destination, source = "{b}processing", "{a}jobs"
-        self.assertLess(slot_of(destination), slot_of(source))
-
-        def owner(key):
-            return next(r[2][1] for r in self.cluster.nodes[0]("CLUSTER", "SLOTS") if r[0] <= slot_of(key) <= r[1])
-
-        def are_colocated():
-            self.assertNoErrors(self.c.pipeline([("LPUSH", source, "job"), ("BRPOPLPUSH", source, destination, 0)] * 20 + [("DEL", destination)]))
-            return owner(source) == owner(destination) and self.meta.leader().keyway("OPS") == []
-
-        home = owner(source)
-        with self.meta.leader().client() as leader:
-            leader.config_set("move-together-for", 600)
-            wait_until(are_colocated, 90, "both slots to be on one shard")
-            shared = owner(source)
-            leader.config_set("move-together-for", 0)
-        wait_until(lambda: owner(source) != owner(destination) and self.meta.leader().keyway("OPS") == [], 30, "the slot to move back")
-        self.assertEqual(shared, home)
 
 
 class WithoutMetadataService(LimitsTest):

@@ -48,7 +48,7 @@ class ForwardedScripts(harness.ReferenceTest):
 
     @classmethod
     def setUpClass(cls):
-        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
+        cls.meta = meta_harness.MetaCluster(1, meta_harness.LONG_TIMEOUTS)
         cls.addClassCleanup(cls.meta.close)
         cls.DIRECTIVES = {"workers": 1, "meta-secret": meta_harness.SECRET, "meta-nodes": cls.meta.addresses()}
         cls.DIRECTIVES["family"] = ["fam", "fam:{*}:*"]

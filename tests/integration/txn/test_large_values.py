@@ -124,7 +124,7 @@ class Replies(ComparisonTest):
 
 class DuringTheCopy(AttachedTest):
     shards = {"primaries": 2, "replicas": 1, "node_timeout": 60000}
-    meta_directives = {"move-together-for": 0}
+    meta_directives = {}
     SIZE = 200000
 
     def setUp(self):

@@ -40,7 +40,7 @@ def cpu_seconds(node):
 
 class ParkedTest(CliTest):
     meta_nodes = 1
-    meta_directives = {"move-together-for": 0}
+    meta_directives = {}
 
     @classmethod
     def setUpClass(cls):

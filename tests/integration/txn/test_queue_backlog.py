@@ -31,8 +31,7 @@ class QueueBacklog(harness.ProxyTest):
 
     @classmethod
     def setUpClass(cls):
-        # Co-location would move the queues' keys to one shard.
-        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
+        cls.meta = meta_harness.MetaCluster(1, meta_harness.LONG_TIMEOUTS)
         cls.addClassCleanup(cls.meta.close)
         cls.DIRECTIVES = {"workers": 1, "meta-secret": meta_harness.SECRET, "meta-nodes": cls.meta.addresses()}
         super().setUpClass()

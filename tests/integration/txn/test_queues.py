@@ -24,7 +24,7 @@ class Queues(harness.ProxyTest):
 
     @classmethod
     def setUpClass(cls):
-        cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
+        cls.meta = meta_harness.MetaCluster(1, meta_harness.LONG_TIMEOUTS)
         cls.addClassCleanup(cls.meta.close)
         # The scripts take turns, and each turn is many round trips. That takes long on a busy host.
         cls.DIRECTIVES = {"workers": 2, "request-timeout": 120000, "meta-secret": meta_harness.SECRET, "meta-nodes": cls.meta.addresses()}

@@ -16,6 +16,8 @@ static void test_fnv1a_is_stable(void **state KW_UNUSED) {
     assert_int_equal(kw_fnv1a_text(KW_FNV1A_INIT, ""), 0x811c9dc5);
     assert_int_equal(kw_fnv1a_step(KW_FNV1A_INIT, 'a'), 0xe40c292c);
     assert_int_equal(kw_fnv1a_text(kw_fnv1a_text(KW_FNV1A_INIT, "foo"), "bar"), 0xbf9cf968);
+    assert_int_equal(kw_fnv1a_bytes(KW_FNV1A_INIT, "foobar", 6), 0xbf9cf968);
+    assert_int_equal(kw_fnv1a64_bytes(KW_FNV1A64_INIT, "foobar", 6), 0x85944171f73967e8);
 }
 
 static void test_hash_depends_on_every_byte_and_the_length(void **state KW_UNUSED) {

@@ -298,23 +298,22 @@ static void test_later_patches_of_tested_releases_count(void **state) {
     (void)state;
     static const struct {
         const char *fields;
-        bool is_tested, migrates_atomically;
+        bool is_tested;
     } cases[] = {
-        {"redis_version:7.0.15", true, false},
-        {"redis_version:7.0.9", false, false},
-        {"redis_version:8.8.12", true, true},
-        {"redis_version:8.80.0", false, false},
-        {"redis_version:9.1.0", false, false},
-        {"redis_version:7.2.4\nvalkey_version:9.1.0", true, true},
-        {"redis_version:7.2.4\nvalkey_version:9.0.3", true, false},
-        {"redis_version:7.0.15\nvalkey_version:99.0.0", false, false},
-        {"", false, false},
+        {"redis_version:7.0.15", true},
+        {"redis_version:7.0.9", false},
+        {"redis_version:8.8.12", true},
+        {"redis_version:8.80.0", false},
+        {"redis_version:9.1.0", false},
+        {"redis_version:7.2.4\nvalkey_version:9.1.0", true},
+        {"redis_version:7.2.4\nvalkey_version:9.0.3", true},
+        {"redis_version:7.0.15\nvalkey_version:99.0.0", false},
+        {"", false},
     };
     for (size_t i = 0; i < sizeof(cases) / sizeof(*cases); i++) {
         struct kw_node_info info;
         (void)kw_node_info_parse(&info, cases[i].fields, strlen(cases[i].fields));
         assert_int_equal(kw_release_is_tested(&info), cases[i].is_tested);
-        assert_int_equal(kw_release_migrates_atomically(&info), cases[i].migrates_atomically);
     }
 }
 

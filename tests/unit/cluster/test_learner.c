@@ -31,7 +31,7 @@ static void set_families(const char *lines) {
 static int start_over(void **state KW_UNUSED) {
     kw_learner_free(learner);
     learner = kw_learner_new();
-    policy = (struct kw_learner_policy){.deny = "", .has_service = true, .moves_slots = true};
+    policy = (struct kw_learner_policy){.deny = "", .has_service = true};
     set_families("");
     proposed[0] = '\0';
     population = 1;
@@ -441,7 +441,7 @@ static void test_advice_is_a_remedy_that_can_work(void **state) {
         uint8_t traits;
     } cases[] = {
         {board, "", "chess:*", "", KW_VERDICT_FEW_KEYS, 0},
-        {board, "", "chess:*", one_slot, KW_VERDICT_STILL_APART, KW_SAMPLE_SPANS_SHARDS},
+        {board, "", "chess:*", one_slot, KW_VERDICT_SHARED_KEYS, KW_SAMPLE_SPANS_SHARDS},
         {board, "", "chess:*", one_slot, KW_VERDICT_SHARED_KEYS, KW_SAMPLE_COMPUTES_KEYS},
         {board, "", "chess:*", database, KW_VERDICT_NEEDS_DATABASE, KW_SAMPLE_DECLARES_NO_KEY},
         {board, "game {chess}:*", "chess:*", database, KW_VERDICT_NEEDS_DATABASE, KW_SAMPLE_HAS_ARGUMENTS},
@@ -466,10 +466,10 @@ static void test_advice_is_a_remedy_that_can_work(void **state) {
     }
 }
 
-static void test_advice_waits_for_a_slot_move(void **state KW_UNUSED) {
+static void test_advice_ends_once_the_slots_are_on_one_shard(void **state KW_UNUSED) {
     traits = KW_SAMPLE_SPANS_SHARDS;
     run(board, 10, 9);
-    assert_first_row("chess:*", KW_VERDICT_AWAITS_SLOTS);
+    assert_first_row("chess:*", KW_VERDICT_SHARED_KEYS);
     traits = 0;
     run(board, 10, 2);
     assert_first_row("chess:*", KW_VERDICT_FEW_KEYS);
@@ -607,7 +607,7 @@ int main(void) {
         cmocka_unit_test_setup(test_other_workloads_are_never_moved, start_over),
         cmocka_unit_test_setup(test_each_prefix_gets_one_stable_answer, start_over),
         cmocka_unit_test_setup(test_advice_is_a_remedy_that_can_work, start_over),
-        cmocka_unit_test_setup(test_advice_waits_for_a_slot_move, start_over),
+        cmocka_unit_test_setup(test_advice_ends_once_the_slots_are_on_one_shard, start_over),
         cmocka_unit_test_setup(test_applications_without_a_prefix_get_their_own_advice, start_over),
         cmocka_unit_test_setup(test_rows_have_the_totals_of_the_last_minute, start_over),
         cmocka_unit_test_setup(test_a_busy_application_does_not_hide_a_slow_queue, start_over),

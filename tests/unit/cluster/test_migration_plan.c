@@ -376,7 +376,7 @@ static void commit(enum kw_migration_action action, const char *why) {
     } else if (world.op.step == KW_MIGRATION_OPEN) {
         kw_migration_op_transition(&world.op, KW_MIGRATION_CLAIM);
     } else {
-        kw_migration_op_finish_window(&world.op, 0);
+        kw_migration_op_finish_window(&world.op);
     }
     unsigned remaining = world.op.transfer_count ? kw_slot_set_count(&world.op.transfers[0].slots) : 0;
     if (world.op.moved + world.op.skipped + remaining != SLOTS) world.failure = "the slot counts do not add up";
@@ -522,7 +522,7 @@ static void test_pause_outlasts_the_last_window(void **state KW_UNUSED) {
 }
 
 static void test_hold_opens_no_window_but_finishes_an_open_one(void **state KW_UNUSED) {
-    struct kw_migration_op op = {.reason = KW_MIGRATION_REQUESTED};
+    struct kw_migration_op op = {0};
     struct kw_migration_input seen = {
         .op = &op, .nodes_known = true, .source_up = true, .target_up = true, .hold = "held"};
     struct kw_migration_next next;
@@ -530,7 +530,7 @@ static void test_hold_opens_no_window_but_finishes_an_open_one(void **state KW_U
     kw_migration_plan(&next, &seen);
     assert_int_equal(next.action, KW_MIGRATION_WAIT);
     assert_string_equal(next.why, "held");
-    op.reason = KW_MIGRATION_TO_COLOCATE;
+    op.auto_reason = 1;
     kw_migration_plan(&next, &seen);
     assert_int_equal(next.action, KW_MIGRATION_FINISH);
     op.step = KW_MIGRATION_OPEN;
@@ -543,6 +543,26 @@ static enum kw_migration_action next_action(const struct kw_migration_input *see
     struct kw_migration_next next;
     kw_migration_plan(&next, seen);
     return next.action;
+}
+
+static void test_no_key_moves_without_the_module_or_in_an_atomic_window(void **state KW_UNUSED) {
+    static const enum kw_migration_action expected[] = {
+        [KW_MIGRATION_READY] = KW_MIGRATION_FINISH, [KW_MIGRATION_STAGING] = KW_MIGRATION_DISCARD,
+        [KW_MIGRATION_OPEN] = KW_MIGRATION_WAIT,    [KW_MIGRATION_CLAIM] = KW_MIGRATION_TAKE,
+        [KW_MIGRATION_ATOMIC] = KW_MIGRATION_WAIT,
+    };
+    struct kw_migration_op op = {0};
+    struct kw_migration_input seen = {
+        .op = &op, .nodes_known = true, .source_up = true, .target_up = true, .lacks_module = true};
+    kw_slot_set_add(&kw_migration_op_add(&op, ID_A, ID_B)->slots, 0);
+    for (op.step = KW_MIGRATION_READY; op.step < KW_MIGRATION_ENDED; op.step++)
+        assert_int_equal(next_action(&seen), expected[op.step]);
+
+    op.step = KW_MIGRATION_ATOMIC;
+    op.cancelled = true;
+    seen.lacks_module = false;
+    assert_int_equal(next_action(&seen), KW_MIGRATION_WAIT);
+    kw_migration_op_deinit(&op);
 }
 
 static void test_a_window_stays_open_while_a_former_primary_could_claim_it(void **state KW_UNUSED) {
@@ -604,6 +624,7 @@ int main(int argc, char **argv) {
         cmocka_unit_test(test_cancel_finishes_open_window),
         cmocka_unit_test(test_large_keys_leave_only_after_the_replicas_have_the_last_part),
         cmocka_unit_test(test_pause_outlasts_the_last_window),
+        cmocka_unit_test(test_no_key_moves_without_the_module_or_in_an_atomic_window),
         cmocka_unit_test(test_hold_opens_no_window_but_finishes_an_open_one),
         cmocka_unit_test(test_a_window_stays_open_while_a_former_primary_could_claim_it),
     };

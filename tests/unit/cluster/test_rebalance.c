@@ -324,30 +324,17 @@ static void test_record_round_trips(void **state) {
     assert_true(!read.cancelled && read.total == 100 && read.keys == 77);
 
     kw_migration_op_transition(&read, KW_MIGRATION_CLAIM);
-    kw_migration_op_finish_window(&read, 3);
+    kw_migration_op_finish_window(&read);
     assert_int_equal(read.moved, 4);
     assert_int_equal(kw_slot_set_count(&read.transfers[0].slots), 96);
     kw_migration_op_finish(&read, "a reason\nof two lines");
     kw_str_clear(&text);
     kw_migration_op_print(&text, &read);
-    assert_string_equal(text.data, "move ended total=100 moved=4 left=96 keys=80 why=a reason\\x0aof two lines");
+    assert_string_equal(text.data, "move ended total=100 moved=4 left=96 keys=77 why=a reason\\x0aof two lines");
     kw_migration_op_deinit(&read);
     assert_true(kw_migration_op_parse(&read, text.data, text.len));
     assert_string_equal(read.why, "a reason\\x0aof two lines");
     kw_migration_op_deinit(&read);
-    kw_migration_op_deinit(&op);
-    kw_str_deinit(&text);
-}
-
-static void test_record_keeps_the_request_for_atomic_migration(void **state) {
-    (void)state;
-    static const char record[] = "move ready total=1 moved=0 left=0 keys=0 atomic=yes " ID_A ">" ID_B ":200";
-    struct kw_migration_op op;
-    struct kw_str text = {0};
-    assert_true(kw_migration_op_parse(&op, record, strlen(record)));
-    assert_true(op.atomic);
-    kw_migration_op_print(&text, &op);
-    assert_string_equal(text.data, record);
     kw_migration_op_deinit(&op);
     kw_str_deinit(&text);
 }
@@ -390,7 +377,6 @@ int main(void) {
         cmocka_unit_test(test_spread_load_moves_in_ranges),
         cmocka_unit_test(test_no_plan_if_all_shards_leave),
         cmocka_unit_test(test_record_round_trips),
-        cmocka_unit_test(test_record_keeps_the_request_for_atomic_migration),
         cmocka_unit_test(test_rejects_malformed_records),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -429,7 +429,7 @@ static void test_accepts_consistent_settings(void **state KW_UNUSED) {
     assert_int_equal(identity.address.port, 7400);
     assert_int_equal(identity.address.raft_port, 17400);
     assert_string_equal(
-        check_settings("join yes\nbind *\nsecret longenough\nannounce meta-4\nraft-port 5\n", &identity), "");
+        check_settings("join yes\nbind *\nmeta-secret longenough\nannounce meta-4\nraft-port 5\n", &identity), "");
     assert_string_equal(identity.address.host, "meta-4");
     assert_int_equal(identity.address.raft_port, 5);
     assert_string_equal(check_settings("join yes\nbind 127.0.0.2 ::1 localhost\n", &identity), "");
@@ -485,7 +485,7 @@ static void test_rejects_inconsistent_settings(void **state KW_UNUSED) {
         {"join yes\nbind 10.0.0.1\n", "'meta-secret' is not set"},
         {"join yes\nbind 127.0.0.1 *\n", "'meta-secret' is not set"},
         {"join yes\nbind 1270.0.0.1\n", "'meta-secret' is not set"},
-        {"secret short\n", "at least 8 characters"},
+        {"meta-secret short\n", "at least 8 characters"},
         {"join yes\nbind -10.0.0.1\n", "'meta-secret' is not set"},
         {"join yes\nbind 0.0.0.0\nmeta-secret longenough\n", "Set 'announce'"},
         {"join yes\nbind ::*\nmeta-secret longenough\n", "Set 'announce'"},

@@ -7,6 +7,27 @@
 {{- end }}
 {{- include "keyway.resolvePasswords" . }}
 
+{{- /* The settings of base/config/removed.c. A pod with one would not start. */}}
+{{- $removed := dict
+  "move-together-for" "Slots no longer move automatically. To keep related keys on one shard, use a hash tag, a key family or a numbered database."
+  "secret" "Use auth.metaSecret instead."
+  "secret-also" "Use auth.rotation instead." }}
+{{- range $component := list "meta" "proxy" }}
+{{- $values := get $.Values $component }}
+{{- range $name, $advice := $removed }}
+{{- range keys (default dict $values.config) }}
+{{- if eq (lower .) $name }}
+{{- fail (printf "The setting '%s' no longer exists. Remove it from %s.config. %s" $name $component $advice) }}
+{{- end }}
+{{- end }}
+{{- range $values.extraEnv }}
+{{- if eq .name (print "KEYWAY_" (upper $name | replace "-" "_")) }}
+{{- fail (printf "The setting '%s' no longer exists. Remove %s from %s.extraEnv. %s" $name .name $component $advice) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- range $kind := list "StatefulSet" "Deployment" }}
 {{- range $workload := (lookup "apps/v1" $kind $.Release.Namespace "").items }}
 {{- $labels := default dict $workload.metadata.labels }}
