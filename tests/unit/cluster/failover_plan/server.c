@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/module_version.h"
 #include "cluster/nodes/server_module.h"
 #include "sim_events.h"
 
@@ -428,7 +429,13 @@ void server_call(int nth, int argc, const char **argv, struct kw_str *reply) {
 
 void server_serve(int nth, int argc, const char **argv, struct kw_str *reply) {
     host_wake(nth);
-    run(nth, argc, argv, true, reply);
+    if (!kw_starts_with(argv[0], strlen(argv[0]), KW_DEADLINE_TAG)) {
+        run(nth, argc, argv, true, reply);
+    } else if (node_clock_ms(nth) * 1000 <= strtoull(argv[0] + strlen(KW_DEADLINE_TAG), NULL, 10)) {
+        run(nth, argc - 1, argv + 1, true, reply);
+    } else {
+        kw_str_append_text(reply, "-" KW_TOO_LATE "\r\n");
+    }
     host_sleep(nth);
 }
 
