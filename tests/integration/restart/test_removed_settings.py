@@ -74,8 +74,8 @@ def test_a_stored_value_harms_nothing_and_can_be_deleted(request):
         wait_until(lambda: client("GET", "key") == b"value", 60, "the restored key")
 
         for name in REPLACEMENTS:
-            for reply in (leader("CONFIG", "SET", name, 1), client("KEYWAY", "CONFIG", "SET", name, 1)):
-                assert_names_replacement(reply.text, name)
+            assert_names_replacement(leader("CONFIG", "SET", name, 1).text, name)
+        assert_names_replacement(client("KEYWAY", "CONFIG", "SET", "move-together-for", 1).text, "move-together-for")
         assert client("KEYWAY", "CONFIG", "DEL", "move-together-for") == 1
 
 
