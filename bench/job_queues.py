@@ -21,6 +21,7 @@ from typing import NamedTuple
 import baseline
 import harness
 import measure
+import preflight
 import transaction_costs
 from delay_relay import DelayRelay
 from queue_programs import LIBRARIES, Library, QueueWorker
@@ -138,6 +139,7 @@ def main(args: list[str]) -> None:
     parser.add_argument("--rounds", type=int, default=5, help="Take the median of this many rounds (default: 5)")
     parser.add_argument("--baseline-dir", metavar="DIR", help="Use the programs of commit %s in DIR, instead of building them" % BASELINE)
     options = parser.parse_args(args)
+    preflight.end()
     options.baseline_dir = options.baseline_dir or baseline.build(BASELINE, ("keyway-proxy", "keyway-meta", "keyway-module"))
 
     print("{date}, commit {commit}, Redis {redis}, {processors} CPUs ({processor})".format(**measure.host_info()))
