@@ -31,7 +31,7 @@ enum topic {
     FLUSH,     /* the scripts were flushed; proxies drop theirs and confirm with PROXY FLUSHED */
     FAMILIES,  /* the key families, or a change to them */
     USERS,     /* proxies also fetch the users whenever they connect */
-    MIGRATION, /* a slot migration started or ended, which SCAN must know */
+    MIGRATION, /* a slot migration started or ended; SCAN must know that, and its slots */
     REPORT,    /* requests a report for the status page; not repeated if it was missed */
     TOPIC_COUNT,
 };
@@ -53,7 +53,8 @@ struct kw_api_watch_state {
     uint64_t versions[TOPIC_COUNT];
     size_t record_counts[TOPIC_COUNT]; /* reveal deletions */
     uint64_t migration_version;
-    struct kw_failover_op fence; /* all zeros if no primary is fenced */
+    struct kw_slot_set migration_plan; /* all slots of the running migration, including those that have moved */
+    struct kw_failover_op fence;       /* all zeros if no primary is fenced */
     size_t lock_subscribers;
     struct kw_str lock_events; /* RESP3 pushes that are not sent yet */
 };
@@ -145,6 +146,13 @@ static void notify_followers(struct kw_api *api) {
         kw_raft_node_requests_submit(api->raft_node, &nop, NULL, NULL);
 }
 
+static void append_slots(struct kw_str *frame, const struct kw_slot_set *slots) {
+    struct kw_str text = {0};
+    kw_slot_set_print(&text, slots);
+    kw_str_resp_bulk(frame, text.len ? text.data : "", text.len);
+    kw_str_deinit(&text);
+}
+
 static void push_topic(struct kw_api_session *session, enum topic topic) {
     static const char *const names[TOPIC_COUNT] = {
         [CONFIG] = "config", [FENCE] = "fence",    [FLUSH] = "flush",  [FAMILIES] = "families",
@@ -159,10 +167,11 @@ static void push_topic(struct kw_api_session *session, enum topic topic) {
         return;
     }
     session->watch.topics_due &= ~(1U << topic);
-    kw_str_resp_push(&frame, session->resp, topic == FENCE ? 4 : 3);
+    kw_str_resp_push(&frame, session->resp, topic == FENCE || topic == MIGRATION ? 4 : 3);
     kw_str_resp_text(&frame, "keyway");
     kw_str_resp_named_int(&frame, name, (long long)watchers->versions[topic]);
     if (topic == FENCE) kw_str_resp_text(&frame, watchers->fence.from);
+    if (topic == MIGRATION) append_slots(&frame, &watchers->migration_plan);
     kw_api_session_send(session, frame.data, frame.len);
     kw_str_deinit(&frame);
 }
@@ -207,13 +216,25 @@ static void publish_fence(struct kw_api *api) {
     publish(api, FENCE, fenced ? item.version : 0, 0);
 }
 
+/* The record lists only the remaining slots. If some had moved before this node first saw it, they could be any. */
+static struct kw_slot_set plan_of(const struct kw_migration_op *op) {
+    struct kw_slot_set slots = {0};
+    if (op->moved > 0) kw_slot_set_add_range(&slots, 0, KW_SLOT_COUNT - 1);
+    for (unsigned i = 0; i < op->transfer_count; i++) kw_slot_set_add_all(&slots, &op->transfers[i].slots);
+    return slots;
+}
+
 static void publish_migration(struct kw_api *api) {
     struct kw_migration_op op = {0};
     uint64_t version = kw_meta_state_version(kw_api_state(api), KW_META_OPERATIONS, KW_MIGRATION_KEY);
     if (version == api->watchers->migration_version) return;
     api->watchers->migration_version = version;
     bool runs = kw_operations_read_migration(&op, kw_api_state(api)) && op.step != KW_MIGRATION_ENDED;
-    if (!runs || op.transfer_count > 0) publish(api, MIGRATION, runs ? kw_migration_op_id(&op) : 0, 0);
+    uint32_t id = runs && op.transfer_count > 0 ? kw_migration_op_id(&op) : 0;
+    if ((id || !runs) && id != api->watchers->versions[MIGRATION]) {
+        api->watchers->migration_plan = id ? plan_of(&op) : (struct kw_slot_set){0};
+        publish(api, MIGRATION, id, 0);
+    }
     kw_migration_op_deinit(&op);
 }
 

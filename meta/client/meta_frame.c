@@ -50,7 +50,7 @@ static const struct push_type {
     {"alive", "nilr", KW_META_PUSH_ALIVE},   {"lock", "bt", KW_META_PUSH_LOCK},
     {"map", "ntb", KW_META_PUSH_MAP},        {"fence", "nb", KW_META_PUSH_FENCE},
     {"leaving", "nb", KW_META_PUSH_LEAVING}, {"flush", "n", KW_META_PUSH_FLUSH},
-    {"move", "n", KW_META_PUSH_MIGRATION},   {"report", "", KW_META_PUSH_REPORT},
+    {"move", "nb", KW_META_PUSH_MIGRATION},  {"report", "", KW_META_PUSH_REPORT},
     {"config", "", KW_META_PUSH_CONFIG},     {"families", "", KW_META_PUSH_FAMILIES},
     {"users", "", KW_META_PUSH_USERS},       {"ask", "nb", KW_META_PUSH_ASK},
     {"suspect", "nb", KW_META_PUSH_SUSPECT},

@@ -15,7 +15,7 @@ enum kw_meta_push_kind {
     KW_META_PUSH_FLUSH,     /* scripts were flushed; `number` is the flush version */
     KW_META_PUSH_FAMILIES,  /* the key families, or a change to them, were updated */
     KW_META_PUSH_USERS,     /* the users changed */
-    KW_META_PUSH_MIGRATION, /* a slot migration started or ended; `number` is its ID, or 0 */
+    KW_META_PUSH_MIGRATION, /* `number` is the ID of the running slot migration, or 0; `bytes` lists its slots */
     KW_META_PUSH_FENCE,     /* `bytes` is the ID of the fenced Redis node, or empty */
     KW_META_PUSH_SUSPECT,   /* the same, before a replica is chosen */
     KW_META_PUSH_LEAVING,   /* the same, for a planned failover (see topology.h) */

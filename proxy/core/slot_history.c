@@ -20,7 +20,7 @@ struct kw_slot_history {
     struct kw_topology *topology; /* owned reference; NULL until the first */
     struct kw_str registry;
     uint32_t migration_id, families;
-    bool knows_plan;
+    struct kw_slot_set plan; /* of that migration */
     struct layout layout;
     uint32_t era;                         /* counts from 1; 0 until the first topology */
     uint32_t names[KW_SLOT_HISTORY_ERAS]; /* a ring, by era */
@@ -118,8 +118,11 @@ static void update(struct kw_slot_history *history) {
     kw_free(fresh);
 
     uint32_t name = name_era(history);
-    if (history->era && name == name_of(history, history->era)) return;
-    history->names[++history->era % KW_SLOT_HISTORY_ERAS] = name;
+    if (!history->era || name != name_of(history, history->era))
+        history->names[++history->era % KW_SLOT_HISTORY_ERAS] = name;
+    const struct kw_slot_set *plan = &history->plan;
+    for (unsigned slot = kw_slot_set_next(plan, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(plan, slot + 1))
+        note_move(history, slot);
 }
 
 void kw_slot_history_set_topology(struct kw_slot_history *history, struct kw_topology *topology) {
@@ -141,22 +144,11 @@ void kw_slot_history_set_registry(struct kw_slot_history *history, struct kw_arg
     uv_mutex_unlock(&history->lock);
 }
 
-void kw_slot_history_set_migration(struct kw_slot_history *history, uint32_t id) {
+void kw_slot_history_set_migration(struct kw_slot_history *history, uint32_t id, const struct kw_slot_set *plan) {
     uv_mutex_lock(&history->lock);
     history->migration_id = id;
-    history->knows_plan = false;
+    history->plan = id ? *plan : (struct kw_slot_set){0};
     update(history);
-    uv_mutex_unlock(&history->lock);
-}
-
-void kw_slot_history_set_plan(struct kw_slot_history *history, uint32_t id, const struct kw_slot_set *slots) {
-    uv_mutex_lock(&history->lock);
-    if (history->era && id == history->migration_id) {
-        history->knows_plan = true;
-        for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-            if (kw_slot_set_has(slots, slot)) note_move(history, slot);
-        }
-    }
     uv_mutex_unlock(&history->lock);
 }
 
@@ -198,11 +190,10 @@ static uint32_t find_era(const struct kw_slot_history *history, uint32_t name, u
 }
 
 static void list_moves(const struct kw_slot_history *history, uint32_t since, struct kw_slot_moves *out) {
-    bool may_move_any = history->migration_id && !history->knows_plan;
     uint32_t latest_repeat = 0, repeat_count = 0;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         uint32_t last = history->moves[slot].last, previous = history->moves[slot].previous;
-        if (last != history->era && (may_move_any || kw_topology_slot_open(history->topology, slot))) {
+        if (last != history->era && kw_topology_slot_open(history->topology, slot)) {
             previous = last;
             last = history->era;
         }

@@ -28,10 +28,8 @@ void kw_slot_history_free(struct kw_slot_history *history); /* NULL is allowed *
 void kw_slot_history_set_topology(struct kw_slot_history *history, struct kw_topology *topology);
 /* Copies the registry of the shard IDs. */
 void kw_slot_history_set_registry(struct kw_slot_history *history, struct kw_arg registry);
-/* Starts a migration, or ends it if `id` is 0. Until its plan is known, every slot counts as moving. */
-void kw_slot_history_set_migration(struct kw_slot_history *history, uint32_t id);
-/* Sets the slots of this migration. It may omit those whose move this history has seen. Ignores an ended one. */
-void kw_slot_history_set_plan(struct kw_slot_history *history, uint32_t id, const struct kw_slot_set *slots);
+/* Starts a migration of the slots in `plan`, which is copied. An `id` of 0 ends it, and needs no plan. */
+void kw_slot_history_set_migration(struct kw_slot_history *history, uint32_t id, const struct kw_slot_set *plan);
 /* Any change of the key families can move keys of every slot. `hash` identifies them. */
 void kw_slot_history_set_families(struct kw_slot_history *history, uint32_t hash);
 

@@ -23,7 +23,6 @@
 #include "cluster/failover/witness.h"
 #include "cluster/keyspace/families.h"
 #include "cluster/keyspace/namespace.h"
-#include "cluster/migration/op.h"
 #include "cluster/topology/shard_ids.h"
 #include "cluster/topology/topology.h"
 #include "lua/registry/script_registry.h"
@@ -257,39 +256,25 @@ static void on_script_flush(struct kw_meta_sync *sync, uint64_t version) {
 
 /* ---- slot migrations ---- */
 
-static void set_migration(struct kw_server *server, uint32_t migration_id) {
-    kw_slot_history_set_migration(server->moves.history, migration_id);
+static void set_migration(struct kw_server *server, uint32_t migration_id, const struct kw_slot_set *plan) {
+    kw_slot_history_set_migration(server->moves.history, migration_id, plan);
     atomic_store_explicit(&server->moves.migration_id, migration_id, memory_order_relaxed);
 }
 
 static void on_migration_timer(uv_timer_t *timer) {
-    set_migration(((struct kw_meta_sync *)timer->data)->server, 0);
+    set_migration(((struct kw_meta_sync *)timer->data)->server, 0, NULL);
 }
 
-/* The record lists only the remaining slots. If some have already moved, they could be any. */
-static void on_migration_record(void *ctx, int err, const char *reply, size_t len) {
-    struct kw_meta_sync *sync = ctx;
-    if (err || sync->closed) return;
-    struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
-    struct kw_arg text = kw_resp_take_string(&reader);
-    struct kw_migration_op op = {0};
-    if (!kw_migration_op_parse(&op, text.data, text.len)) return;
-
-    struct kw_slot_set slots = {0};
-    if (op.moved > 0) kw_slot_set_add_range(&slots, 0, KW_SLOT_COUNT - 1);
-    for (unsigned i = 0; i < op.transfer_count; i++) kw_slot_set_add_all(&slots, &op.transfers[i].slots);
-    if (op.transfer_count > 0) kw_slot_history_set_plan(sync->server->moves.history, kw_migration_op_id(&op), &slots);
-    kw_migration_op_deinit(&op);
-}
-
-static void on_migration(struct kw_meta_sync *sync, uint32_t migration_id) {
+static void on_migration(struct kw_meta_sync *sync, uint32_t migration_id, struct kw_arg slots) {
     uv_timer_stop(&sync->migration_timer);
     if (!migration_id) {
         uv_timer_start(&sync->migration_timer, on_migration_timer, PUBLISHED_MS, 0);
         return;
     }
-    set_migration(sync->server, migration_id);
-    (void)kw_meta_client_command(sync->client, on_migration_record, sync, "KEYWAY GET operations %s", KW_MIGRATION_KEY);
+    struct kw_slot_set plan = {0};
+    const char *end = slots.data + slots.len;
+    if (kw_slot_set_parse(&plan, slots.data, end) != end) kw_slot_set_add_range(&plan, 0, KW_SLOT_COUNT - 1);
+    set_migration(sync->server, migration_id, &plan);
 }
 
 /* ---- durability ---- */
@@ -482,7 +467,7 @@ static void on_push(void *ctx, const struct kw_meta_push *push) {
     case KW_META_PUSH_REPORT: sync->hooks.on_report(sync->hooks.report_ctx); break;
     case KW_META_PUSH_ASK: sync->hooks.on_question(sync->server, push->number, push->bytes); break;
     case KW_META_PUSH_FLUSH: on_script_flush(sync, push->number); break;
-    case KW_META_PUSH_MIGRATION: on_migration(sync, (uint32_t)push->number); break;
+    case KW_META_PUSH_MIGRATION: on_migration(sync, (uint32_t)push->number, push->bytes); break;
     case KW_META_PUSH_USERS: sync->hooks.on_users(sync->server->user_store); break;
     case KW_META_PUSH_FAMILIES:
         sync->durable_stale = sync->promise_stale = true;

@@ -116,22 +116,31 @@ class Listings(harness.ProxyTest):
     @pytest.mark.core
     @pytest.mark.long
     def test_listings_during_migrations(self):
-        """One group of slots keeps moving. The scan alternates between two proxies, and waits for migrations in between."""
+        """Two slots keep moving. A proxy that did not see the scan's first moment may start it over, but misses no key."""
         names = {b"key:%d" % n for n in range(3000)} | {b"{%d}:%d" % (tag, n) for tag in (2, 3) for n in range(300)}
         self.c.ok("MSET", *[word for name in names for word in (name, 1)])
         moving = [slot_of("2"), slot_of("3")]
-        clients = itertools.cycle([self.c, self.enterContext(self.start_proxy(self.DIRECTIVES).client())])
-        with self.repeating(lambda client, n: self.migrate([moving[n % 2]])) as migrations:
-            cursor, listed = 0, collections.Counter()
-            for calls in itertools.count():
+        other = self.enterContext(self.start_proxy(self.DIRECTIVES).client())
+
+        def scan(clients, migrations, cursor=0, page=()):
+            """Returns the keys of other slots that were listed twice. Waits for migrations between the first calls."""
+            listed, before = collections.Counter(page), migrations[0]
+            for calls, client in enumerate(itertools.cycle(clients)):
                 self.assertLess(calls, 2000, "the scan does not end")
-                cursor, page = next(clients).ok("SCAN", cursor, "COUNT", 100)
+                cursor, page = client.ok("SCAN", cursor, "COUNT", 100)
                 self.assertEqual(len(page), len(set(page)))
                 listed.update(page)
                 if cursor == b"0":
                     break
-                while calls < 24 and migrations[0] < calls // 4:
+                while calls < 16 and migrations[0] - before < calls // 4:
                     self.assertEqual(sorted(self.c.ok("KEYS", "{*")), sorted(name for name in names if name.startswith(b"{")))
-        self.assertEqual(set(listed), names)
-        self.assertEqual([name for name, count in listed.items() if count > 1 and slot_of(name) not in moving], [])
+            self.assertEqual(set(listed), names)
+            return [name for name, count in listed.items() if count > 1 and slot_of(name) not in moving]
+
+        wait_until(lambda: other.ok("SCAN", 0, "COUNT", 100) == self.c.ok("SCAN", 0, "COUNT", 100), 30, "the proxies to agree")
+        first_page = self.c.ok("SCAN", 0, "COUNT", 100)
+        with self.repeating(lambda client, n: self.migrate([moving[n % 2]])) as migrations:
+            self.assertEqual(scan([other, self.c], migrations, *first_page), [])
+            self.assertEqual(scan([self.c], migrations), [])
+            scan([self.c, other], migrations)
         self.assertEqual(self.sizes(), (len(names), len(names)))

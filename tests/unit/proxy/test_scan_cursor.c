@@ -100,10 +100,7 @@ static void start_migration(int slot) {
     world.target = (world.owner[slot] + 1 + (int)pick(SHARDS - 1)) % SHARDS;
     world.has_moved[slot] = true;
     world.migrations++;
-    for (int i = 0; i < PROXIES; i++) {
-        kw_slot_history_set_migration(world.proxies[i], world.migrations);
-        kw_slot_history_set_plan(world.proxies[i], world.migrations, &plan);
-    }
+    for (int i = 0; i < PROXIES; i++) kw_slot_history_set_migration(world.proxies[i], world.migrations, &plan);
 }
 
 /* Moves some keys, and ends the migration after the last one. */
@@ -117,7 +114,7 @@ static void continue_migration(void) {
     world.owner[world.moving_slot] = world.target;
     world.moving_slot = NO_SLOT;
     publish_topology();
-    for (int i = 0; i < PROXIES; i++) kw_slot_history_set_migration(world.proxies[i], 0);
+    for (int i = 0; i < PROXIES; i++) kw_slot_history_set_migration(world.proxies[i], 0, NULL);
 }
 
 /* Runs one call with one page. Returns the next cursor. */
