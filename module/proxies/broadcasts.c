@@ -23,6 +23,7 @@ static bool is_cluster, has_news;
 static uint64_t announced_us;
 static uint64_t watch_until_us; /* 0 if no message can be in flight */
 static long long checked_ms;    /* Unix time; the links from before it are accounted for */
+static long long newest_ms;     /* when the last link that was reported was created */
 
 void kw_broadcasts_note(struct kw_text channel) {
     if (!is_cluster || kw_text_equals(channel, KW_TEXT(KW_MARKER_CHANNEL))) return;
@@ -44,6 +45,7 @@ static void report_new_link(const struct kw_cluster_bus_link *link, const void *
     char peer[RM_NODE_ID_LEN + 1] = {0}; /* the server needs a terminated string */
     memcpy(peer, link->node.data, RM_NODE_ID_LEN);
     rm.SendClusterMessage(kw_context, peer, MESSAGE_UNLINKED, "", 0);
+    if (link->created_ms > newest_ms) newest_ms = link->created_ms;
     watch_until_us = kw_server_clock_us() + IN_FLIGHT_US;
 }
 
@@ -51,7 +53,9 @@ void kw_broadcasts_tick(void) {
     if (!watch_until_us) return;
     long long now_ms = rm.Milliseconds();
     if (!kw_cluster_bus_list_links(report_new_link, NULL)) return;
-    checked_ms = now_ms;
+    /* The server creates links in its cron, often in the millisecond of this tick. A second report would close the
+     * subscribers again that have just come back. */
+    checked_ms = newest_ms == now_ms ? now_ms + 1 : now_ms;
     if (kw_server_clock_us() >= watch_until_us) watch_until_us = 0;
 }
 

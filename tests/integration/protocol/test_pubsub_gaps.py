@@ -165,6 +165,12 @@ class LostConnections(Base):
         self.assert_closed(subscriber)
         self.assert_receives(sharded, "SPUBLISH", self.cluster.key(0))
 
+        # The link is reported once, so a subscriber that comes back at once stays.
+        again = self.subscribe("SUBSCRIBE", self.name)
+        uptime = int(origin.info("server")["uptime_in_seconds"])
+        wait_until(lambda: int(origin.info("server")["uptime_in_seconds"]) > uptime + 1, 30, "several of the node's ticks")
+        self.assert_receives(again, "EVAL", SCRIPT, 1, self.cluster.key(1), self.name)
+
 
 class Crashes(Base):
     @pytest.mark.core
