@@ -7,6 +7,7 @@
 #include <hiredis/hiredis.h>
 
 #include "base/arg.h"
+#include "cluster/node_error.h"
 
 static inline bool kw_redis_reply_is(const redisReply *reply, int type) {
     return reply && reply->type == type;
@@ -25,6 +26,11 @@ static inline bool kw_redis_reply_text_is(const redisReply *reply, const char *t
 /* Returns true for an error that starts with `prefix`. */
 static inline bool kw_redis_reply_is_error(const redisReply *reply, const char *prefix) {
     return kw_redis_reply_is(reply, REDIS_REPLY_ERROR) && kw_starts_with(reply->str, reply->len, prefix);
+}
+
+/* Returns true for an error that has one of these flags in the table of node_error.h. */
+static inline bool kw_redis_reply_error_has(const redisReply *reply, unsigned flags) {
+    return kw_redis_reply_is(reply, REDIS_REPLY_ERROR) && kw_node_error_text_has(reply->str, flags);
 }
 
 /* Returns the value of `key` in a map, which RESP2 sends as a flat array of keys and values, or NULL. */

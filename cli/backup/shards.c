@@ -13,6 +13,7 @@
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
 #include "cluster/keyspace/families.h"
+#include "cluster/node_error.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 
@@ -30,11 +31,8 @@ bool kw_backup_shards_postpone(struct kw_backup_shards *shards, const char *obst
 }
 
 static bool is_redirection(const char *error) {
-    static const char *const codes[] = {"MOVED ", "ASK ", "TRYAGAIN ", "READONLY "};
-    for (size_t i = 0; i < KW_ARRAY_LEN(codes); i++) {
-        if (kw_starts_with(error, strlen(error), codes[i])) return true;
-    }
-    return false;
+    unsigned flags = kw_node_error_find_text(error)->flags;
+    return flags & KW_NODE_ERROR_RETRY && !(flags & KW_NODE_ERROR_STALLED);
 }
 
 /* A primary without a lease drops its slots, so the server itself can reject a command with CLUSTERDOWN. */

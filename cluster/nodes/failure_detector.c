@@ -379,7 +379,7 @@ static void on_info(void *ctx, const redisReply *reply) {
 /* A loading or busy node is queried again. One that denies the command is assumed to have the expected ID. */
 static void on_id(void *ctx, const redisReply *reply) {
     if (!reply) return;
-    if (kw_redis_reply_is_error(reply, "LOADING ") || kw_redis_reply_is_error(reply, "BUSY ")) return;
+    if (kw_redis_reply_error_has(reply, KW_NODE_ERROR_STALLED)) return;
     check_id(ctx, reply->type == REDIS_REPLY_STRING ? reply->str : NULL);
 }
 

@@ -158,8 +158,8 @@ static void on_stale_data(void *ctx, const redisReply *reply) {
 static void on_script(void *ctx, const redisReply *reply) {
     struct check *check = ctx;
     bool listed = reply && reply->type == REDIS_REPLY_ARRAY;
-    bool retry = !reply || kw_redis_reply_is_error(reply, "BUSY ") || kw_redis_reply_is_error(reply, "LOADING ") ||
-                 kw_redis_reply_is_error(reply, "NOAUTH ");
+    bool retry =
+        !reply || kw_redis_reply_error_has(reply, KW_NODE_ERROR_STALLED) || kw_redis_reply_is_error(reply, "NOAUTH ");
     if (!listed && !retry) {
         /* Whatever the reason, a node that cannot run this script cannot run the one that promotes it. */
         if (!record_denial(check, reply, ROW_SCRIPT))

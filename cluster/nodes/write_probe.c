@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "cluster/node_error.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/slot.h"
 
@@ -18,14 +19,12 @@ void kw_write_probe_init(struct kw_write_probe *probe, unsigned slot, const char
 }
 
 bool kw_write_probe_is_inconclusive(const char *error) {
-    static const char *const codes[] = {"MOVED ",   "ASK ",        "TRYAGAIN ", "CLUSTERDOWN ",
-                                        "LOADING ", "MASTERDOWN ", "BUSY ",     "NOAUTH "};
     if (strstr(error, "MISCONF ")) return true;     /* the node rejects the script's PING along with all writes */
     if (strstr(error, "user_script")) return false; /* the node accepted the key, and then the script failed */
-    for (size_t i = 0; i < KW_ARRAY_LEN(codes); i++) {
-        if (strncmp(error, codes[i], strlen(codes[i])) == 0) return true;
-    }
-    return kw_module_is_rejection(error);
+    const struct kw_node_error *row = kw_node_error_find_text(error);
+    if (row->kind == KW_NODE_ERROR_READONLY)
+        return false; /* a primary that rejects writes is what the probe looks for */
+    return row->flags & KW_NODE_ERROR_RETRY || row->kind == KW_NODE_ERROR_NOAUTH || kw_module_is_rejection(error);
 }
 
 const char *kw_write_probe_explain(const char *error) {

@@ -14,6 +14,7 @@
 
 #include "base/alloc.h"
 #include "cluster/catalog/command.h"
+#include "cluster/node_error.h"
 #include "lua/client_scripts/shebang.h"
 #include "lua/client_scripts/token.h"
 #include "lua/scripts/embedded.h"
@@ -184,30 +185,6 @@ static uint64_t exclude_positions(const struct parser *p) {
 
 /* ---- errors */
 
-/* How the errors begin from which the proxy concludes that a request has not run; see proxy/request/rejection.c. */
-static const char *const rejections[] = {
-    "ASK",
-    "BUSY",
-    "CLUSTERDOWN",
-    "EXECABORT",
-    "LOADING",
-    "LOCKED",
-    "MASTERDOWN",
-    "MISCONF",
-    "MOVED",
-    "NOAUTH",
-    "NOPERM",
-    "NOREPLICAS",
-    "NOSCRIPT",
-    "OOM",
-    "READONLY",
-    "TRYAGAIN",
-    "UNBLOCKED",
-    "ERR WAIT",
-    "ERR unknown command 'KW.",
-    "ERR wrong number of arguments for 'kw.",
-};
-
 /* Checks the expression that `scan` reads next, which is the text of an error. Only a leading literal can clear it. */
 static void check_error_text(struct parser *p, struct kw_lua_scan scan) {
     struct kw_lua_token text = kw_lua_token_next_whole(&scan);
@@ -216,9 +193,9 @@ static void check_error_text(struct parser *p, struct kw_lua_scan scan) {
     bool is_continued = kw_lua_token_is(&next, "..");
     bool may_imitate = text.kind != KW_LUA_STRING || memchr(text.data, '\\', text.len);
     may_imitate |= kw_starts_with(text.data, text.len, "-"); /* redis.error_reply() removes it */
-    for (size_t i = 0; i < KW_ARRAY_LEN(rejections) && !may_imitate; i++) {
-        bool may_complete_it = is_continued && strncmp(text.data, rejections[i], text.len) == 0;
-        may_imitate = may_complete_it || kw_starts_with(text.data, text.len, rejections[i]);
+    for (const struct kw_node_error *row = kw_node_error_table; row->text && !may_imitate; row++) {
+        bool may_complete_it = is_continued && strncmp(text.data, row->text, text.len) == 0;
+        may_imitate = may_complete_it || kw_starts_with(text.data, text.len, row->text);
     }
     if (may_imitate) p->flags |= KW_SCRIPT_IMITATES_REJECTION;
 }

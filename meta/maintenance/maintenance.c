@@ -98,7 +98,7 @@ void kw_maintenance_send_command(struct kw_maintained_node *node, kw_control_lin
 bool kw_maintenance_check_reply(struct kw_maintained_node *node, const redisReply *reply) {
     if (reply && reply->type != REDIS_REPLY_ERROR) return true;
     if (kw_redis_reply_is_error(reply, "NOAUTH ")) node->reconnect = true; /* the password may have been corrected */
-    bool is_busy = kw_redis_reply_is_error(reply, "BUSY ") || kw_redis_reply_is_error(reply, "LOADING ");
+    bool is_busy = kw_redis_reply_error_has(reply, KW_NODE_ERROR_STALLED);
     if (!reply || is_busy || kw_redis_reply_is_error(reply, KW_TOO_LATE)) {
         node->interrupted = true;
     } else if (!node->error[0]) {

@@ -69,9 +69,7 @@ static int shown_len(const char *settings) {
 
 /* Any other error is final. For example, a cluster that denies FUNCTION cannot have recorded settings. */
 static bool is_unavailable(const redisReply *reply) {
-    struct kw_arg error = kw_arg_of(kw_redis_reply_error(reply, ""));
-    return !reply || kw_starts_with(error.data, error.len, "BUSY ") ||
-           kw_starts_with(error.data, error.len, "LOADING ");
+    return !reply || kw_redis_reply_error_has(reply, KW_NODE_ERROR_STALLED);
 }
 
 static void on_listed(void *ctx, const redisReply *reply) {

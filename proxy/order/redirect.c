@@ -4,48 +4,34 @@
  */
 #include "proxy/order/redirect.h"
 
-#include "base/module_version.h"
 #include "base/resp/resp.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/node_error.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/queue.h"
 #include "proxy/order/retry.h"
 
-enum { SHORT_DELAY_MS = 5, IMMEDIATE_RETRIES = 4, SLOW_FACTOR = 4 };
+enum { SHORT_DELAY_MS = 5, OUTAGE_DELAY_MS = 20, IMMEDIATE_RETRIES = 4, SLOW_FACTOR = 4 };
 
-/*
- * From Redis 7.0 and Valkey 8 (cluster_cmd.c, server.c). Scripts can return any text, so each of these errors also
- * belongs in `rejections` in lua/client_scripts/script_facts.c.
- */
-static const struct {
-    const char *prefix;
-    enum kw_order_redirect_kind kind;
-    unsigned delay_ms;
-} rejections[] = {
-    {"-MOVED ", KW_REDIRECT_MOVED, 0},
-    {"-ASK ", KW_REDIRECT_ASK, 0},
-    {"-TRYAGAIN Multiple keys request during rehashing of slot", KW_REDIRECT_SPLIT, 5},
-    {"-TRYAGAIN Slot is being trimmed", KW_REDIRECT_UNAVAILABLE, 20}, /* it is still deleting the slot's old keys */
-    {"-CLUSTERDOWN The cluster is down", KW_REDIRECT_UNAVAILABLE, 20},
-    {"-CLUSTERDOWN Hash slot not served", KW_REDIRECT_UNAVAILABLE, 20},
-    {"-LOADING Redis is loading the dataset in memory", KW_REDIRECT_UNAVAILABLE, 20},
-    {"-LOADING Valkey is loading the dataset in memory", KW_REDIRECT_UNAVAILABLE, 20},
-    {"-LOADING " KW_NO_LEASE, KW_REDIRECT_UNAVAILABLE, 20},
-    {"-MASTERDOWN Link with MASTER is down", KW_REDIRECT_UNAVAILABLE, 20},
-    {"-READONLY You can't write against a read only replica", KW_REDIRECT_UNAVAILABLE, 10},
-    {"-ERR WAIT cannot be used with replica instances", KW_REDIRECT_UNAVAILABLE, 10},
-    {"-UNBLOCKED force unblock from blocking operation, instance state changed", KW_REDIRECT_UNAVAILABLE, 5},
-    {"-BUSY ", KW_REDIRECT_BUSY, 5}, /* upstream/node_busy.h limits the retries */
-};
+static struct kw_order_redirect redirect_for(enum kw_node_error_kind error) {
+    switch (error) {
+    case KW_NODE_ERROR_MOVED: return (struct kw_order_redirect){.kind = KW_REDIRECT_MOVED};
+    case KW_NODE_ERROR_ASK: return (struct kw_order_redirect){.kind = KW_REDIRECT_ASK};
+    case KW_NODE_ERROR_SPLIT: return (struct kw_order_redirect){.kind = KW_REDIRECT_SPLIT};
+    case KW_NODE_ERROR_BUSY: /* upstream/node_busy.h limits the retries */
+        return (struct kw_order_redirect){.kind = KW_REDIRECT_BUSY};
+    case KW_NODE_ERROR_READONLY: /* the new primary is already serving */
+    case KW_NODE_ERROR_DEMOTED: return (struct kw_order_redirect){.kind = KW_REDIRECT_UNAVAILABLE};
+    default: return (struct kw_order_redirect){.kind = KW_REDIRECT_UNAVAILABLE, .delay_ms = OUTAGE_DELAY_MS};
+    }
+}
 
 bool kw_order_redirect_parse(const char *text, size_t len, struct kw_order_redirect *redirect) {
-    for (size_t i = 0; i < KW_ARRAY_LEN(rejections); i++) {
-        if (!kw_starts_with(text, len, rejections[i].prefix)) continue;
-        *redirect = (struct kw_order_redirect){.kind = rejections[i].kind, .delay_ms = rejections[i].delay_ms};
-        return true;
-    }
-    return false;
+    const struct kw_node_error *error = kw_node_error_find(text, len);
+    if (!(error->flags & KW_NODE_ERROR_VERBATIM)) return false;
+    *redirect = redirect_for(error->kind);
+    return true;
 }
 
 static void keep_migration_error(struct kw_request *req) {
@@ -54,7 +40,7 @@ static void keep_migration_error(struct kw_request *req) {
 }
 
 void kw_order_redirect_keep_error(struct kw_request *req, const char *text, size_t len) {
-    if (kw_resp_is_error(text, len, "MOVED") || kw_resp_is_error(text, len, "ASK")) {
+    if (kw_node_error_has(text, len, KW_NODE_ERROR_REDIRECT)) {
         keep_migration_error(req);
         return;
     }

@@ -19,7 +19,7 @@ enum kw_order_redirect_kind {
 
 struct kw_order_redirect {
     enum kw_order_redirect_kind kind;
-    unsigned delay_ms;
+    unsigned delay_ms; /* 0: the shortest */
     /* For MOVED and ASK, the caller sets these. */
     struct kw_node *to;        /* borrowed; the node in the error, or NULL if the proxy does not know it yet */
     struct kw_node *ask_again; /* borrowed; the node that sent ASK, if that must confirm it: see kw_durable_may_ask() */

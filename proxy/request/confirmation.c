@@ -3,6 +3,7 @@
 
 #include <stdio.h>
 
+#include "cluster/node_error.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/order.h"
@@ -12,19 +13,15 @@
 #include "proxy/request/unblock.h"
 #include "proxy/upstream/link.h"
 
-enum { WHY_SHOWN = 160 };
+enum { WHY_SHOWN = 160, ERROR_HEAD = 80 };
 
 bool kw_request_confirmation_is_needed(const struct kw_link *link, const struct kw_request *req) {
-    static const char *const rejections[] = {"OOM",  "NOPERM",  "NOAUTH",   "NOREPLICAS", "MISCONF",
-                                             "BUSY", "LOADING", "NOSCRIPT", "EXECABORT",  "UNBLOCKED"};
     KW_ASSERT(req->plan.flags & KW_REQF_DURABLE);
     if (req->attempt.has_not_run) return false;
     if (req->reply_type != '-' || req->attempt.has_run) return true;
     if (link->streaming == req) return false; /* the node has not even received the full command */
-    for (size_t i = 0; i < KW_ARRAY_LEN(rejections); i++) {
-        if (kw_request_has_error(req, rejections[i])) return false;
-    }
-    return true;
+    char head[ERROR_HEAD];
+    return !kw_node_error_has(head, kw_outq_peek(&req->reply, head, sizeof(head)), KW_NODE_ERROR_NOT_RUN);
 }
 
 /* Adds the request to the front of its link's list. */

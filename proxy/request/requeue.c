@@ -15,6 +15,7 @@
 #include "base/resp/resp.h"
 #include "base/str.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/node_error.h"
 #include "cluster/slot.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -34,12 +35,6 @@ struct kw_requeue {
     char name[NAME_SHOWN + 1]; /* the key, truncated for the log */
 };
 
-/* Errors that are retried. Any other, such as WRONGTYPE, is final. */
-static const char *const transient_errors[] = {
-    "-MOVED ",    "-ASK ",  "-TRYAGAIN ", "-CLUSTERDOWN ", "-LOADING ",    "-MASTERDOWN ",
-    "-READONLY ", "-BUSY ", "-OOM ",      "-MISCONF ",     "-NOREPLICAS ",
-};
-
 static void remove_entry(struct kw_requeue *entry) {
     if (entry->sent) entry->sent->internal.context = NULL;
     LIST_REMOVE(entry, in_worker);
@@ -54,13 +49,6 @@ static void drop_entry(struct kw_requeue *lost, const char *why, size_t len) {
     remove_entry(lost);
 }
 
-static bool is_transient(const char *text, size_t len) {
-    for (size_t i = 0; i < KW_ARRAY_LEN(transient_errors); i++) {
-        if (kw_starts_with(text, len, transient_errors[i])) return true;
-    }
-    return false;
-}
-
 static void on_reply(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
     struct kw_worker *worker = link->worker;
     struct kw_requeue *entry = req->internal.context;
@@ -73,7 +61,7 @@ static void on_reply(struct kw_link *link, struct kw_request *req, const char *t
         entry->sent = NULL;
         entry->retry_us = now_us + kw_order_locks_backoff_us(++entry->rejections);
         worker->order.needs_timer = true;
-    } else if (is_transient(text, len)) {
+    } else if (kw_node_error_has(text, len, KW_NODE_ERROR_RETRY | KW_NODE_ERROR_READS_ONLY)) {
         entry->sent = NULL;
         kw_server_refresh_topology(worker->server);
     } else {

@@ -2,6 +2,7 @@
 #include "proxy/upstream/internal_reply.h"
 
 #include "base/resp/resp.h"
+#include "cluster/node_error.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/family_check.h"
 #include "proxy/upstream/link_internal.h"
@@ -10,8 +11,7 @@ enum { READ_MAX = 1024, KEPT_CHUNK = 4096 };
 
 static void complete(struct kw_link *link, const char *text, size_t len) {
     struct kw_request *req = kw_link_pop(link);
-    if (req->internal.handler->is_setup &&
-        (kw_resp_is_error(text, len, "BUSY") || kw_resp_is_error(text, len, "LOADING"))) {
+    if (req->internal.handler->is_setup && kw_node_error_has(text, len, KW_NODE_ERROR_STALLED)) {
         struct kw_request **at = &link->rejected_setup;
         while (*at) at = &(*at)->queue_next;
         *at = req;

@@ -30,6 +30,7 @@
 #include "base/version.h"
 #include "base/warning.h"
 #include "cluster/catalog/client_user.h"
+#include "cluster/node_error.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link_internal.h"
@@ -308,7 +309,7 @@ static void on_client_auth_failed(struct kw_link *link) {
     if (!login->create_sent) {
         node->client_user = KW_CLIENT_USER_UNKNOWN;
         kw_link_login_start(link);
-    } else if (strncmp(login->cause, "BUSY ", 5) == 0 || strncmp(login->cause, "LOADING ", 8) == 0) {
+    } else if (kw_node_error_text_has(login->cause, KW_NODE_ERROR_STALLED)) {
         defer_login(link);
     } else if (strncmp(login->cause, "NOAUTH ", 7) == 0) {
         finish(link); /* the node returns this error for every request */

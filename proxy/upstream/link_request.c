@@ -6,6 +6,7 @@
 
 #include "base/error.h"
 #include "base/resp/resp.h"
+#include "cluster/node_error.h"
 #include "proxy/core/features.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link_queue.h"
@@ -22,7 +23,7 @@ static uint32_t identity_of(const char *node_id) {
 }
 
 static void on_node_id(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
-    if (kw_resp_is_error(text, len, "BUSY") || kw_resp_is_error(text, len, "LOADING")) return;
+    if (kw_node_error_has(text, len, KW_NODE_ERROR_STALLED)) return;
     bool valid = text[0] == '$' && len >= KW_TOPO_ID_LEN + 2;
     link->identity = valid ? identity_of(text + len - KW_TOPO_ID_LEN - 2) : ANY_IDENTITY;
 }

@@ -9,6 +9,7 @@
 #include "base/alloc.h"
 #include "base/random.h"
 #include "base/resp/resp.h"
+#include "cluster/node_error.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/queue.h"
@@ -92,12 +93,10 @@ int kw_marks_seal(struct kw_link *link) {
 /* ---- Reports */
 
 bool kw_marks_is_temporary_error(const struct kw_link *link, const char *text, size_t len) {
-    if (kw_resp_is_error(text, len, "TRYAGAIN")) kw_server_refresh_topology(link->worker->server);
-    static const char *const codes[] = {"BUSY", "LOADING", "MASTERDOWN", "TRYAGAIN"};
-    for (size_t i = 0; i < KW_ARRAY_LEN(codes); i++) {
-        if (kw_resp_is_error(text, len, codes[i])) return true;
-    }
-    return false;
+    unsigned flags = kw_node_error_find(text, len)->flags;
+    if (!(flags & KW_NODE_ERROR_RETRY)) return false;
+    if (!(flags & KW_NODE_ERROR_STALLED)) kw_server_refresh_topology(link->worker->server);
+    return true;
 }
 
 static void on_report(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {

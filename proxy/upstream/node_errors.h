@@ -5,13 +5,12 @@
 #pragma once
 
 #include "base/str.h"
+#include "cluster/node_error.h"
 #include "proxy/core/request.h"
-
-enum { KW_NODE_ERRORS_MAX = 12 };
 
 /* Counters per worker and node. */
 struct kw_node_errors {
-    uint32_t counts[KW_NODE_ERRORS_MAX];
+    uint32_t counts[KW_NODE_ERROR_KINDS];
     uint32_t all;
 };
 

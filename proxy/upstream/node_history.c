@@ -6,6 +6,7 @@
 
 #include "base/alloc.h"
 #include "base/resp/resp.h"
+#include "cluster/node_error.h"
 #include "proxy/core/features.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link_internal.h"
@@ -92,7 +93,7 @@ static void on_probe_lost(struct kw_link *link, struct kw_request *req KW_UNUSED
 
 static void on_probe_reply(struct kw_link *link, struct kw_request *req, const char *head, size_t len) {
     struct kw_node_history *history = &link->node->history;
-    if (kw_resp_is_error(head, len, "BUSY") || kw_resp_is_error(head, len, "LOADING")) {
+    if (kw_node_error_has(head, len, KW_NODE_ERROR_STALLED)) {
         on_probe_lost(link, req, true);
         return;
     }

@@ -2,6 +2,7 @@
 #include "proxy/upstream/node_outage.h"
 
 #include "base/resp/resp.h"
+#include "cluster/node_error.h"
 #include "cluster/nodes/server_module.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
@@ -23,24 +24,19 @@ static const char *recent_cause(const struct kw_node *node) {
  */
 static bool lacks_lease(const struct kw_node *node, const char *text, size_t len) {
     const struct kw_topology *topology = node->worker->topology;
-    if (!kw_starts_with(text, len, "-CLUSTERDOWN Hash slot")) return kw_module_lacks_lease(text, len);
+    if (kw_node_error_find(text, len)->kind != KW_NODE_ERROR_UNSERVED) return kw_module_lacks_lease(text, len);
     return topology && topology->failover_disabled && kw_key_locks_have_module(node->worker);
 }
 
 bool kw_node_outage_record(struct kw_node *node, const char *text, size_t len) {
-    static const struct {
-        const char *prefix, *cause;
-    } causes[] = {
-        {"-LOADING ", "is loading its data. Wait for it to finish"},
-        {"-CLUSTERDOWN Hash slot", "has given up its slots. Start the shard's other nodes and the metadata service"},
-        {"-CLUSTERDOWN ", "considers the cluster down. Start the failed nodes"},
-        {"-MASTERDOWN ", "is a replica that has lost its primary. Start the primary"},
-        {"-READONLY ", "has become a replica. Wait for the failover to finish"},
+    static const char *const causes[KW_NODE_ERROR_KINDS] = {
+        [KW_NODE_ERROR_LOADING] = "is loading its data. Wait for it to finish",
+        [KW_NODE_ERROR_UNSERVED] = "has given up its slots. Start the shard's other nodes and the metadata service",
+        [KW_NODE_ERROR_CLUSTERDOWN] = "considers the cluster down. Start the failed nodes",
+        [KW_NODE_ERROR_MASTERDOWN] = "is a replica that has lost its primary. Start the primary",
+        [KW_NODE_ERROR_READONLY] = "has become a replica. Wait for the failover to finish",
     };
-    const char *cause = lacks_lease(node, text, len) ? no_lease : NULL;
-    for (size_t i = 0; !cause && i < KW_ARRAY_LEN(causes); i++) {
-        if (kw_starts_with(text, len, causes[i].prefix)) cause = causes[i].cause;
-    }
+    const char *cause = lacks_lease(node, text, len) ? no_lease : causes[kw_node_error_find(text, len)->kind];
     /* A node without a lease drops its slots, so its CLUSTERDOWN is only a symptom. */
     if (cause == no_lease || recent_cause(node) != no_lease || !kw_resp_is_error(text, len, "CLUSTERDOWN")) {
         node->outage.cause = cause;

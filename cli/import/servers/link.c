@@ -13,6 +13,7 @@
 #include "cli/import/state/progress.h"
 #include "cli/lib/process.h"
 #include "cli/lib/screen.h"
+#include "cluster/node_error.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 
@@ -81,11 +82,12 @@ redisReply *kw_import_link_keep(struct kw_import_job *job, const redisReply *rep
 }
 
 bool kw_import_link_error_is_transient(const char *error) {
-    static const char *const list[] = {"CLUSTERDOWN", "TRYAGAIN", "LOADING", "INDOUBT", "BUSY",   "MASTERDOWN",
-                                       "NOREPLICAS",  "TIMEOUT",  "MOVED",   "ASK",     "NOGROUP"};
-    size_t len = strcspn(error, " ");
-    for (size_t i = 0; i < KW_ARRAY_LEN(list); i++) {
-        if (strlen(list[i]) == len && strncmp(error, list[i], len) == 0) return true;
+    /* The first two are the proxy's own. The last can interrupt the commands that rebuild a stream. */
+    static const char *const others[] = {"INDOUBT ", "TIMEOUT ", "NOGROUP "};
+    for (size_t i = 0; i < KW_ARRAY_LEN(others); i++) {
+        if (kw_starts_with(error, strlen(error), others[i])) return true;
     }
-    return kw_module_is_rejection(error);
+    const struct kw_node_error *row = kw_node_error_find_text(error);
+    if (row->kind == KW_NODE_ERROR_READONLY) return false; /* the import stays with the address that it was given */
+    return row->flags & KW_NODE_ERROR_RETRY || row->kind == KW_NODE_ERROR_NOREPLICAS || kw_module_is_rejection(error);
 }

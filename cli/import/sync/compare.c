@@ -99,7 +99,7 @@ static void add_doubt(struct kw_import_key *key, enum kw_import_doubt doubt) {
 /* Returns false for an error or a missing reply. */
 static bool check_reply(struct kw_import_key *key, const redisReply *reply) {
     if (reply != NULL && reply->type != REDIS_REPLY_ERROR) return true;
-    if (kw_redis_reply_is_error(reply, "MOVED ") || kw_redis_reply_is_error(reply, "ASK "))
+    if (kw_redis_reply_error_has(reply, KW_NODE_ERROR_REDIRECT))
         add_doubt(key, KW_IMPORT_REDIRECTED);
     else if (kw_redis_reply_is_error(reply, "WRONGTYPE") || kw_redis_reply_is_error(reply, "ERR no such key"))
         add_doubt(key, KW_IMPORT_CHANGING);

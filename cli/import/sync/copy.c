@@ -29,6 +29,7 @@
 #include "cli/import/sync/throttle.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
+#include "cluster/node_error.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 
@@ -72,7 +73,7 @@ static void on_read_error(struct kw_rebuild *job, const char *error) {
     /* Read again instead of losing the parts, unless the key has changed or moved. */
     if (is_locked && job->has_written && kw_import_tracking_find(key) != NULL) return;
     job->done = true;
-    if (has_code(error, "MOVED ") || has_code(error, "ASK "))
+    if (kw_node_error_text_has(error, KW_NODE_ERROR_REDIRECT))
         follow_redirect(key, error);
     else if (is_locked && job->is_repair)
         kw_import_tracking_queue(key, key->is_late);

@@ -1,26 +1,18 @@
 /* Tells the errors of steps that have not started from those that may follow partial work. */
 #include "cluster/txn/wire/error.h"
 
-#include <string.h>
-
 #include "base/arg.h"
-#include "base/base.h"
+#include "cluster/node_error.h"
 
 bool kw_txn_error_is_rejection(const char *reply, size_t len) {
-    if (!kw_starts_with(reply, len, "-")) return false;
-    if (memmem(reply, len, "script: ", 8)) return false; /* the server adds that to an error from inside a script */
+    if (!kw_starts_with(reply, len, "-") || kw_node_error_is_from_script(reply, len)) return false;
     return !kw_starts_with(reply, len, "-ERR A step ");
 }
 
 bool kw_txn_error_is_transient(const char *reply, size_t len) {
-    static const char *const prefixes[] = {"-BUSY ",       "-LOADING ",  "-READONLY ", "-CLUSTERDOWN ",
-                                           "-MASTERDOWN ", "-TRYAGAIN ", "-MOVED ",    "-ASK "};
-    for (size_t i = 0; i < KW_ARRAY_LEN(prefixes); i++) {
-        if (kw_starts_with(reply, len, prefixes[i])) return true;
-    }
-    return false;
+    return kw_node_error_has(reply, len, KW_NODE_ERROR_RETRY);
 }
 
 bool kw_txn_error_is_redirect(const char *reply, size_t len) {
-    return kw_starts_with(reply, len, "-MOVED ") || kw_starts_with(reply, len, "-ASK ");
+    return kw_node_error_has(reply, len, KW_NODE_ERROR_REDIRECT);
 }
