@@ -97,10 +97,11 @@ void kw_order_loss_note_disconnect(struct kw_pipeline *pipeline) {
  * A client that has timed out may have sent the write again by itself. It has then either closed its connection, or
  * waited for longer than 'request-timeout'.
  */
-static bool is_too_late(const struct kw_request *req, bool client_has_left) {
+bool kw_order_loss_may_resend(const struct kw_request *req, bool client_has_left, bool was_blocked) {
+    if (client_has_left) return false;
     struct kw_worker *worker = req->pipeline->worker;
-    if (client_has_left || !kw_server_limits(worker->server)->resend_writes) return true;
-    return kw_order_deadline_has_expired(req, kw_worker_now_us(worker), kw_request_timeout_us(worker));
+    if (!kw_server_limits(worker->server)->resend_writes) return false;
+    return was_blocked || !kw_order_deadline_has_expired(req, kw_worker_now_us(worker), kw_request_timeout_us(worker));
 }
 
 /*
@@ -141,7 +142,7 @@ static enum kw_order_loss_decision decide_write(struct kw_request *req, const st
     enum kw_order_loss_decision decision = KW_LOSS_RESEND;
     if (req->order.failed_link_id) decision = KW_LOSS_GAP;
     if (req->order.is_suspect && !report->is_origin) decision = KW_LOSS_SUSPECT;
-    if (is_too_late(req, client_has_left)) decision = KW_LOSS_TOO_LATE;
+    if (!kw_order_loss_may_resend(req, client_has_left, false)) decision = KW_LOSS_TOO_LATE;
 
     /* A watched EXEC is not simply resent. It continues like any other whose watch is lost. */
     bool is_final = decision != KW_LOSS_RESEND || kw_request_is_watched_exec(req);

@@ -74,6 +74,12 @@ static inline bool kw_order_loss_is_abandoned(const struct kw_request *req) {
 /* Holds the request of a pass's step while that report is outstanding. */
 void kw_order_loss_await_report(struct kw_request *req);
 
+/*
+ * Returns true if a write may run again once its first run is known to be lost. It is the one rule for commands and for
+ * cross-slot transactions. `was_blocked` is for the pop of a blocked client, which follows a wait of any length.
+ */
+bool kw_order_loss_may_resend(const struct kw_request *req, bool client_has_left, bool was_blocked);
+
 enum kw_order_loss_decision {
     KW_LOSS_RESEND,
     KW_LOSS_CONFIRM, /* the reply that it has kept is right, once this node's replicas have confirmed their data */

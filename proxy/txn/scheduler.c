@@ -152,7 +152,7 @@ static void review_lost_run(struct kw_txn_run *run) {
     run->lost_runs = lost_runs;
     if (run->batch.first) {
         (void)kw_txn_cancel(run->txn); /* which fails only if the batch has its reply */
-    } else if (run->job.client && kw_txn_loss_may_resend(run->scheduler->worker, &run->job)) {
+    } else if (run->job.client && kw_txn_loss_may_resend(&run->job)) {
         run->job.is_resent = true;
     } else {
         kw_txn_decline_resend(run->txn);

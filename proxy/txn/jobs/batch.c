@@ -64,7 +64,7 @@ static void review_losses(struct kw_worker *worker, struct kw_queued_txn *queued
         kw_txn_suspicion_pass_on(&job->history, &queued->summary, kw_txn_loss_risk(worker, job));
     if (job->history.is_suspect) queued->max_batch_count = 1;
     if (queued->summary.lost_runs == 0 || !kw_txn_program_may_write(&job->program)) return;
-    job->is_resent = kw_txn_loss_may_resend(worker, job);
+    job->is_resent = kw_txn_loss_may_resend(job);
     if (!job->is_resent) kw_str_resp_error(&queued->reply, "%s", KW_TXN_NOT_RESENT);
 }
 

@@ -9,8 +9,8 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/txn/steps/outcome.h"
 #include "proxy/core/pipeline.h"
-#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/loss.h"
 #include "proxy/request/repeat_risk.h"
 #include "proxy/upstream/link.h"
 
@@ -76,13 +76,8 @@ enum kw_repeat_risk kw_txn_loss_risk(struct kw_worker *worker, const struct kw_t
     return job->client ? kw_repeat_risk_of_request(worker, job->client) : KW_RISK_UNPROVEN;
 }
 
-/*
- * A client that has timed out may have sent the transaction again by itself. It has then either closed its connection,
- * or waited for longer than 'request-timeout'. The pop of a blocked client follows a wait of any length.
- */
-bool kw_txn_loss_may_resend(struct kw_worker *worker, const struct kw_txn_job *job) {
-    const struct kw_request *client = job->client;
-    if (!kw_server_limits(worker->server)->resend_writes) return false;
-    if (!client->pipeline || kw_pipeline_client.is_disconnected(client->pipeline)) return false;
-    return job->on_reply || kw_worker_now_us(worker) < client->start_us + kw_request_timeout_us(worker);
+bool kw_txn_loss_may_resend(const struct kw_txn_job *job) {
+    const struct kw_pipeline *pipeline = job->client->pipeline;
+    return kw_order_loss_may_resend(job->client, !pipeline || kw_pipeline_client.is_disconnected(pipeline),
+                                    job->on_reply != NULL);
 }

@@ -21,5 +21,5 @@ bool kw_txn_loss_find_fate(struct kw_txn_transfer *transfer, struct kw_link *lin
 /* Returns the risk of repeating the job's commands. Call it on its client's worker, if it has a client. */
 enum kw_repeat_risk kw_txn_loss_risk(struct kw_worker *worker, const struct kw_txn_job *job);
 
-/* Returns true if the job's writes may run again after a failover has lost them. Call it on its client's worker. */
-bool kw_txn_loss_may_resend(struct kw_worker *worker, const struct kw_txn_job *job);
+/* Asks kw_order_loss_may_resend() about the job's client. Call it on that client's worker. */
+bool kw_txn_loss_may_resend(const struct kw_txn_job *job);
