@@ -25,7 +25,7 @@ static void print_flags(const struct kw_session *session, char *out) {
         {session->monitor, 'O'},
         {session->subscribed, 'P'},
         {session->transaction != NULL, 'x'},
-        {session->pipeline.hold || session->pipeline.blocked || session->wait_unpause, 'b'},
+        {session->pipeline.order.has_exclusive || session->pipeline.blocked || session->wait_unpause, 'b'},
         {session->pipeline.tracking, 't'},
         {kw_tracking_is_broken(session), 'R'},
         {tracking && tracking->bcast, 'B'},

@@ -186,10 +186,9 @@ void kw_connection_cmd_reset(struct kw_command_call *call) {
 void kw_connection_cmd_quit(struct kw_command_call *call) {
     struct kw_session *session = call->session;
     struct kw_request *req = kw_request_new(session->worker);
-    req->plan.flags |= KW_REQF_LOCAL;
+    req->plan.flags |= KW_REQF_LOCAL | KW_REQF_EXCLUSIVE; /* later commands are ignored */
     req->delivery.closes_client = true;
     kw_request_enqueue(&session->pipeline, req);
-    session->pipeline.hold = true; /* do not read requests pipelined after QUIT */
     kw_request_reply_text(session->worker, req, "+OK\r\n", 5);
     kw_reply_queue_complete(session->worker, req);
 }

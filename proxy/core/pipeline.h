@@ -61,16 +61,13 @@ struct kw_pipeline {
     size_t held_bytes;               /* size of the replies that wait for earlier ones */
     uint32_t inflight;               /* requests in `queue` */
     uint32_t reply_avg;              /* moving average of the reply size; limits the requests in flight */
-    uint32_t last_timeout_ms;        /* when one of its requests last timed out */
     uint8_t caching;                 /* enum kw_caching */
     uint8_t database;                /* set by SELECT */
     uint8_t ns;                      /* namespace number of its keys; 0: names are stored unchanged */
     struct kw_durability durability; /* that its ACL user requires */
     bool dirty : 1;                  /* it is in worker->clients.dirty */
-    bool hold : 1;                   /* a request runs alone on a private link: later ones wait */
     bool borrows : 1;                /* its requests use links of their own: see kw_link_pool_borrow() */
     bool blocked : 1;                /* it waits for keys of several slots: see txn/blocking/wait.h */
-    bool wait_idle : 1;              /* the next command waits for all earlier replies */
     bool lacks_shards : 1; /* the current command has not run, because no shard is known: see kw_fan_out_broadcast() */
     bool awaited_shards : 1;  /* it has already waited for one */
     bool resp3 : 1;           /* the client speaks RESP3 */

@@ -68,7 +68,7 @@ enum kw_request_flag {
     /* Where it runs. */
     KW_REQF_INTERNAL = 1 << 12,  /* sent by the proxy (HELLO, ASKING); see upstream/internal_request.h */
     KW_REQF_LOCAL = 1 << 13,     /* the proxy generates the reply */
-    KW_REQF_EXCLUSIVE = 1 << 14, /* runs alone, on a private link */
+    KW_REQF_EXCLUSIVE = 1 << 14, /* nothing starts until its reply; on a node, it runs alone on a private link */
     KW_REQF_WATCH = 1 << 15,     /* WATCH or its EXEC; uses the watching link */
     KW_REQF_ADMIN = 1 << 16,     /* uses a link of the admin user; see upstream/link_login.h */
     KW_REQF_DURABLE = 1 << 17,   /* a write that replicas must have: see request/durable.h */
@@ -85,6 +85,9 @@ enum kw_request_flag {
     /* The effects of a script's or a transaction's commands: see order/push.h. */
     KW_REQF_PUSHES = 1 << 25, /* one writes to a list or a stream */
     KW_REQF_STORES = 1 << 26, /* one may write to another type */
+
+    /* It takes effect in steps, or elsewhere than on a node, and the later commands must see that: see order/gate.h. */
+    KW_REQF_STEPS = 1 << 27,
 
     /* Masks. */
     KW_REQF_RUNS_SCRIPTS = KW_REQF_SCRIPT | KW_REQF_EVALSHA,
@@ -275,6 +278,13 @@ struct kw_request_group {
 /* Allocates a group for `part_count` parts and `key_count` keys. */
 struct kw_request_group *kw_request_group_new(uint32_t part_count, uint32_t key_count);
 void kw_request_group_free(struct kw_worker *worker, struct kw_request_group *group);
+
+/* Returns the flags that follow from the command alone. */
+static KW_INLINE uint32_t kw_request_flags_of(const struct kw_command *cmd) {
+    uint32_t flags = cmd->flags & KW_CMD_READONLY ? KW_REQF_READONLY : 0;
+    return cmd->flags & KW_CMD_NOSCRIPT && cmd->flags & KW_CMD_MOVABLEKEYS ? flags | KW_REQF_SCRIPT : flags;
+}
+
 /* Returns the RESP version of the reply: 2 or 3. */
 static inline int kw_request_resp(const struct kw_request *req) {
     return req->plan.flags & KW_REQF_RESP3 ? 3 : 2;

@@ -31,6 +31,7 @@
 #include "proxy/dispatch/reserved_keys.h"
 #include "proxy/dispatch/script_broadcast.h"
 #include "proxy/order/bundle.h"
+#include "proxy/order/gate.h"
 #include "proxy/order/push.h"
 #include "proxy/request/coalesce.h"
 #include "proxy/request/enqueue.h"
@@ -65,8 +66,7 @@ KW_INLINE struct kw_request *kw_dispatch_enqueue(struct kw_session *session, con
     req->plan.cmd = cmd;
     req->plan.slot = (int16_t)slot;
     req->start_us = kw_worker_now_us(session->worker);
-    if (cmd->flags & KW_CMD_READONLY) req->plan.flags |= KW_REQF_READONLY;
-    if (cmd->flags & KW_CMD_NOSCRIPT && cmd->flags & KW_CMD_MOVABLEKEYS) req->plan.flags |= KW_REQF_SCRIPT;
+    req->plan.flags = kw_request_flags_of(cmd);
     kw_request_enqueue(&session->pipeline, req);
     return req;
 }
@@ -162,9 +162,8 @@ static void forward(const struct kw_call *call, const struct kw_plan *plan) {
     if (KW_UNLIKELY(plan->kind == KW_PLAN_EXCLUSIVE)) {
         if (plan->serve == KW_SERVE_WATCH) kw_session_cold(session); /* the state of WATCH is kept there */
         /* WATCH is idempotent, so it can be retried. */
-        req->plan.flags |= plan->serve == KW_SERVE_WATCH ? KW_REQF_EXCLUSIVE | KW_REQF_WATCH | KW_REQF_READONLY
-                                                         : KW_REQF_EXCLUSIVE | KW_REQF_UNBOUNDED;
-        session->pipeline.hold = true;
+        uint32_t kind = plan->serve == KW_SERVE_WATCH ? KW_REQF_WATCH | KW_REQF_READONLY : KW_REQF_UNBOUNDED;
+        kw_request_enqueue_add_flags(req, KW_REQF_EXCLUSIVE | kind);
     }
     if (KW_UNLIKELY(frame->parse->is_inline || guarded)) {
         kw_str_clear(&worker->scratch);
@@ -284,27 +283,6 @@ static void update_script_cache(struct kw_session *session, const struct kw_comm
     }
 }
 
-/*
- * Returns true if a local command or a broadcast must not overlap with its client's other commands. proxy/order/ sees
- * neither the former, nor the gaps between the rounds of the latter. It does see the request that EXEC creates.
- */
-static bool is_strict_barrier(const struct kw_session *session, const struct kw_command *cmd) {
-    return kw_consistency_is_strict(&session->pipeline) && !(cmd->traits & KW_TRAIT_MULTI_NOW);
-}
-
-/*
- * Returns true if the command must wait for earlier replies. This applies to local commands marked in serve_table.inc,
- * and to administrative commands, which use separate links and could overtake earlier ones.
- */
-static bool must_wait(struct kw_session *session, const struct kw_command *cmd, enum kw_plan_kind kind) {
-    if (!session->pipeline.queue_head) return false;
-    bool is_alone = cmd->traits & KW_TRAIT_EXEC && kw_transaction_runs_alone(session);
-    bool may_overlap = kind == KW_PLAN_SHARDS ? kw_client_user_allows(cmd) : cmd->serving->when == KW_WHEN_IMMEDIATE;
-    if (may_overlap && !is_alone && !is_strict_barrier(session, cmd)) return false;
-    session->pipeline.wait_idle = true;
-    return true;
-}
-
 /* Sends and frees the error. Returns true, because the command is done. */
 static KW_NOINLINE bool reject(struct kw_session *session, const struct kw_command *cmd, struct kw_str *error) {
     kw_admission_reject(session, cmd, error);
@@ -320,7 +298,7 @@ static KW_NOINLINE bool rejects_reserved_key(struct kw_session *session, const s
 /* Moves the client to links of its own. Returns false if it must first wait for its requests on shared links. */
 static KW_NOINLINE bool begin_borrowing(struct kw_session *session, const struct kw_command *cmd) {
     if (!(cmd->flags & KW_CMD_MODULE) && !kw_dialect_has(KW_DIALECT_FLUSH_SUSPENDS)) return true;
-    if (!session->pipeline.borrows && kw_handler_awaits_earlier(session)) return false;
+    if (!session->pipeline.borrows && kw_order_gate_awaits_earlier(&session->pipeline)) return false;
     session->pipeline.borrows = true;
     return true;
 }
@@ -398,20 +376,23 @@ KW_NOINLINE bool kw_dispatch_run_named(struct kw_call *call) {
         split(call, &plan);
         break;
     case KW_PLAN_LOCAL:
-        if (must_wait(session, cmd, plan.kind)) return false;
+        if (kw_order_gate_must_wait(&session->pipeline, cmd, KW_GATE_LOCAL)) return false;
+        if (cmd->traits & KW_TRAIT_EXEC && kw_transaction_runs_alone(session) &&
+            kw_order_gate_awaits_earlier(&session->pipeline))
+            return false;
         if (cmd->traits & KW_TRAIT_STATE && kw_features.rejects_state(session, &error))
             return reject(session, cmd, &error);
         if (cmd->traits & KW_TRAIT_EXEC && kw_transaction_has_non_atomic(session))
             return kw_features.run_exec_in_steps(call);
         kw_dispatch_local_run(call);
-        if (is_strict_barrier(session, cmd)) (void)kw_handler_awaits_earlier(session);
+        kw_order_gate_note_started(&session->pipeline, cmd, KW_GATE_LOCAL);
         return !kw_handler_awaits_shards(session);
     case KW_PLAN_SHARDS:
-        if (must_wait(session, cmd, plan.kind)) return false;
+        if (kw_order_gate_must_wait(&session->pipeline, cmd, KW_GATE_BROADCAST)) return false;
         const struct kw_request *previous = session->pipeline.queue_tail;
         run_on_all_shards(call);
         kw_slowlog_attach_call(&session->pipeline, previous, worker->argv, argc);
-        (void)must_wait(session, cmd, plan.kind); /* the next command must not overtake it either */
+        kw_order_gate_note_started(&session->pipeline, cmd, KW_GATE_BROADCAST);
         return !kw_handler_awaits_shards(session);
     case KW_PLAN_ERROR: return kw_features.run_unplannable(call, &plan);
     }
@@ -593,13 +574,12 @@ static bool run_streamed(struct kw_session *session, struct kw_intake *intake) {
         kw_reply_names_mark(req, session->pipeline.ns);
         kw_client_command_begin_upload(worker, req, received, last_key);
     }
-    req->plan.flags |= KW_REQF_EXCLUSIVE;
     req->attempt.is_streamed = true;
     if (kw_request_copy_frame(worker, req, key->data, key->len)) {
         kw_reply_queue_fail_out_of_memory(session->worker, req);
         return true; /* an upload without a request is discarded; buffering it would produce a second reply */
     }
-    session->pipeline.hold = true;
+    kw_request_enqueue_add_flags(req, KW_REQF_EXCLUSIVE);
     kw_session_user_charge(session, KW_QUOTA_REQUESTS, 1);
     intake->upload.request = req;
     if (KW_UNLIKELY(kw_alert_flags(worker->alert)) &&

@@ -33,7 +33,6 @@ void kw_dispatch_local_run(const struct kw_call *call) {
         if (failed) kw_stats_error(&worker->stats, out.data, out.len);
         kw_handler_send_reply(session, &out);
     }
-    if (serving->when == KW_WHEN_ALONE && session->pipeline.queue_head) session->pipeline.wait_idle = true;
     kw_str_deinit(&worker->scratch);
     if (out.cap > 64 * 1024) kw_str_deinit(&out);
     worker->scratch = out;

@@ -62,7 +62,7 @@ void kw_drain_clients_post_plan(struct kw_worker *worker, const struct kw_drain_
 /* Returns the client's request that may block forever, or NULL. */
 static const struct kw_request *blocked_request(const struct kw_session *session) {
     const struct kw_request *req = session->pipeline.queue_head;
-    if (!req || !session->pipeline.hold) return NULL;
+    if (!req || !session->pipeline.order.has_exclusive) return NULL;
     const struct kw_request *first = req->group ? req->group->parts[0] : req;
     return first && first->plan.flags & KW_REQF_UNBOUNDED ? req : NULL;
 }

@@ -75,7 +75,7 @@ void kw_family_cmd_change(struct kw_command_call *call) {
     }
     struct change *change = kw_malloc(sizeof(*change));
     *change = (struct change){worker, kw_request_enqueue_async(&call->session->pipeline, call->cmd)};
-    call->session->pipeline.wait_idle = true;
+    kw_request_enqueue_add_flags(change->req, KW_REQF_STEPS);
     kw_meta_client_call(kw_worker_leader(worker), &(struct kw_meta_client_call_request){.argv = call->argv,
                                                                                         .argc = call->argc,
                                                                                         .resp = call->resp,

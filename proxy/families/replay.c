@@ -8,6 +8,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/dispatch.h"
 #include "proxy/dispatch/key_mapping.h"
+#include "proxy/order/gate.h"
 #include "proxy/order/queue.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/fan_out.h"
@@ -137,7 +138,7 @@ static bool run_as_before(struct kw_session *session, const struct kw_request *r
     session->transaction = NULL;
     pipeline->reply_skip = false;
     pipeline->caches = req->plan.flags & KW_REQF_CACHED;
-    if (req->plan.flags & KW_REQF_EXCLUSIVE) pipeline->hold = false;
+    if (req->plan.flags & KW_REQF_EXCLUSIVE) kw_order_gate_note_exclusive_end(pipeline);
     session->is_replaying = true;
     bool taken = run_commands(session, req);
     session->is_replaying = false;
@@ -150,7 +151,7 @@ static bool run_as_before(struct kw_session *session, const struct kw_request *r
     pipeline->reply_off = now.pipeline.reply_off;
     pipeline->reply_skip = now.pipeline.reply_skip;
     pipeline->caches = now.pipeline.caches;
-    if (!taken) pipeline->hold = now.pipeline.hold;
+    if (!taken) kw_order_gate_apply(req);
     return taken;
 }
 
@@ -175,7 +176,7 @@ static void replace_head(struct kw_session *session) {
     if (!rest) return;
     *(pipeline->queue_tail ? &pipeline->queue_tail->queue_next : &pipeline->queue_head) = rest;
     pipeline->queue_tail = tail;
-    pipeline->wait_idle = true;
+    (void)kw_order_gate_awaits_earlier(pipeline);
     if (pipeline->closing)
         kw_request_release_all(pipeline);
     else if (pipeline->queue_head != head)

@@ -13,6 +13,7 @@
 #include "proxy/dispatch/reserved_keys.h"
 #include "proxy/families/mapping.h"
 #include "proxy/keyspace/keyspace.h"
+#include "proxy/order/gate.h"
 #include "proxy/session/handler.h"
 #include "proxy/session/transaction.h"
 #include "proxy/txn/cross_slot.h"
@@ -47,8 +48,8 @@ bool kw_keyspace_copy_leaves_database(const struct kw_session *session, const st
 }
 
 /* Appends the two stored names. Returns false, with nothing to free, if it has written `error`. */
-static bool parse_command(const struct kw_session *session, const struct kw_arg *argv, size_t argc, struct kw_str *from, struct kw_str *to,
-                          struct kw_str *error) {
+static bool parse_command(const struct kw_session *session, const struct kw_arg *argv, size_t argc, struct kw_str *from,
+                          struct kw_str *to, struct kw_str *error) {
     unsigned source = session->pipeline.database, destination = source;
     bool moves = kw_arg_is(&argv[0], "move");
     if (moves && !kw_handler_database_arg(session, &argv[2], &destination, error)) return false;
@@ -94,8 +95,9 @@ static void run_copy(struct kw_session *session, const struct kw_command *cmd, c
 
     const struct kw_server *server = session->worker->server;
     if (server->may_lock_known && !server->may_lock) {
-        kw_str_resp_error(error, "ERR MOVE and COPY to another database need the metadata service, so nothing was changed. "
-                                 "Attach the cluster and set 'meta-nodes', or use DUMP and RESTORE.");
+        kw_str_resp_error(error,
+                          "ERR MOVE and COPY to another database need the metadata service, so nothing was changed. "
+                          "Attach the cluster and set 'meta-nodes', or use DUMP and RESTORE.");
     } else {
         kw_cross_slot_run_copy(session, cmd, argv, argc, &call, durability);
     }
@@ -108,7 +110,7 @@ void kw_keyspace_copy_cmd_move(struct kw_command_call *call) {
 
 bool kw_keyspace_copy_run(const struct kw_call *call) {
     struct kw_session *session = call->session;
-    if (kw_handler_awaits_earlier(session)) return false;
+    if (kw_order_gate_awaits_earlier(&session->pipeline)) return false;
     struct kw_str error = {0};
     run_copy(session, call->cmd, call->argv, call->argc, call->durability, &error);
     kw_handler_send_reply(session, &error);

@@ -128,10 +128,10 @@ void kw_keyspace_database_cmd_randomkey(struct kw_command_call *call) {
     *walk = (struct walk){.steps.next = send_step, .database = pipeline->database};
     struct kw_broadcast_options options = {
         .merge = merge_random, .needs_run_id = true, .context = walk, .free_context = kw_free};
+    options.has_steps = kw_namespace_any_spread(); /* a walk may follow */
     struct kw_str frame = {0};
     start_node_call(&frame, pipeline->worker, kw_lua_database_randomkey, walk->database, 0);
     kw_fan_out_broadcast(pipeline, call->cmd, frame.data, frame.len, &options);
-    if (kw_namespace_any_spread() && pipeline->queue_head) pipeline->wait_idle = true; /* a walk may follow */
     kw_str_deinit(&frame);
 }
 

@@ -200,7 +200,7 @@ void kw_keyspace_flush_run(struct kw_session *session, const struct kw_command *
     struct kw_broadcast_options options = build_step(flush, worker, &frame);
     options.merge = merge_step;
     options.free_context = flush_free;
+    options.has_steps = true;
     kw_fan_out_broadcast(&session->pipeline, cmd, frame.data, frame.len, &options);
-    session->pipeline.wait_idle = session->pipeline.queue_head != NULL; /* later commands must see an empty database */
     kw_str_deinit(&frame);
 }

@@ -383,8 +383,7 @@ static struct kw_lock_call *begin_call(struct kw_command_call *call, bool grants
     lock->req = kw_request_enqueue_async(&session->pipeline, call->cmd);
     /* Keep reading from the client, to detect a disconnect. */
     lock->req->plan.flags &= ~(uint32_t)KW_REQF_LOCAL;
-    lock->req->plan.flags |= KW_REQF_EXCLUSIVE;
-    session->pipeline.hold = true;
+    kw_request_enqueue_add_flags(lock->req, KW_REQF_EXCLUSIVE);
     kw_session_cold(session)->lock = lock;
     return lock;
 }

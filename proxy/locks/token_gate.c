@@ -176,7 +176,7 @@ static void begin_verification(struct kw_link *link, struct kw_request *req, str
     kw_link_pop(link);
     if (req->plan.flags & KW_REQF_EXCLUSIVE) kw_private_link_finished(link, req);
     if (req->plan.flags & KW_REQF_WATCH) keep_only_gate(req, &gate);
-    kw_order_retry_after_repair(req);
+    kw_order_retry_resend(req, KW_RETRY_REPAIRED);
     if (write_gate(worker, req, &gate)) {
         query_holders(worker, req);
     } else {

@@ -158,7 +158,7 @@ void kw_peer_task_run(struct kw_command_call *call, const struct kw_peer_command
         return;
     }
     task->req = kw_request_enqueue_async(pipeline, call->cmd);
-    pipeline->wait_idle = true; /* later commands must see the effect, which may be to close this connection */
+    kw_request_enqueue_add_flags(task->req, KW_REQF_STEPS); /* its effect may be to close this connection */
 }
 
 void kw_peer_task_ask(struct kw_worker *home, uint64_t client_id, struct kw_args *args, kw_peer_results_fn *on_results,

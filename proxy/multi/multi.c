@@ -384,10 +384,7 @@ static void send_transaction(struct kw_session *session, const struct kw_command
     if (txn->publishes && req->plan.slot < 0 && !watches)
         req->plan.slot = (int16_t)kw_publish_count_first_slot(worker, req, &txn->frames);
     req->plan.durability = txn->durability;
-    if (watches) {
-        req->plan.flags |= KW_REQF_EXCLUSIVE | KW_REQF_WATCH;
-        session->pipeline.hold = true;
-    }
+    if (watches) req->plan.flags |= KW_REQF_EXCLUSIVE | KW_REQF_WATCH;
     kw_transaction_move_kept(session, req);
     kw_request_enqueue(&session->pipeline, req);
     if (session->queued_write || fenced) kw_durable_mark(worker, req); /* the gate may write */

@@ -10,6 +10,7 @@
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/dispatch.h"
+#include "proxy/order/gate.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/handler.h"
 #include "proxy/session/intake.h"
@@ -132,7 +133,7 @@ enum kw_non_atomic_status kw_non_atomic_resume(struct kw_non_atomic *queue) {
     struct kw_session *session = queue->session;
     struct kw_pipeline_cold *cold = &kw_session_cold(session)->pipeline;
     while (!session->pipeline.closing) {
-        if (kw_handler_awaits_earlier(session)) return KW_NON_ATOMIC_WAIT;
+        if (kw_order_gate_awaits_earlier(&session->pipeline)) return KW_NON_ATOMIC_WAIT;
         if (!queue->atomic_started && queue->done == queue->early) {
             queue->atomic_started = true;
             cold->capture = &queue->atomic_reply;

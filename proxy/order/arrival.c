@@ -84,3 +84,8 @@ void kw_order_arrival_hold(struct kw_request *req) {
     hold_later_requests(req);
     kw_order_queue_park(req, 0);
 }
+
+void kw_order_arrival_defer(struct kw_pipeline *pipeline, struct kw_request *part, uint64_t delay_us) {
+    kw_order_queue_append(pipeline, part);
+    kw_order_queue_park(part, delay_us);
+}

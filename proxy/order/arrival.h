@@ -31,3 +31,5 @@ bool kw_order_arrival_send(struct kw_request *req, enum kw_module_state module, 
 
 /* Parks a new request. req->frame must hold its command. */
 void kw_order_arrival_hold(struct kw_request *req);
+/* Takes the place of all of these calls for the part of a command that polls, which is not due before `delay_us`. */
+void kw_order_arrival_defer(struct kw_pipeline *pipeline, struct kw_request *part, uint64_t delay_us);

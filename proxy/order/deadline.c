@@ -31,6 +31,11 @@ bool kw_order_deadline_has_expired(const struct kw_request *req, uint64_t now_us
     return has_waited(req, now_us, timeout_us);
 }
 
+/* Giving up the position is better than timing out because older clients are evicted again and again. */
+bool kw_order_deadline_may_await_turn(const struct kw_request *req, uint64_t now_us, uint64_t timeout_us) {
+    return !has_waited(req, now_us, timeout_us / 2) && !(req->blocking.until_us && now_us >= req->blocking.until_us);
+}
+
 /* A blocked command has its own timeout, and gets half of request-timeout for the reply. */
 static bool is_past_own_timeout(const struct kw_request *req, uint64_t now_us, uint64_t timeout_us) {
     uint64_t until_us = req->blocking.until_us;

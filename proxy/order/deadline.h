@@ -31,5 +31,8 @@ bool kw_order_deadline_has_expired(const struct kw_request *req, uint64_t now_us
 void kw_order_deadline_stop_clock(struct kw_request *req);
 void kw_order_deadline_restart_clock(struct kw_request *req);
 
+/* Returns true if a blocking command that a lock has evicted still has the time to let older clients go first. */
+bool kw_order_deadline_may_await_turn(const struct kw_request *req, uint64_t now_us, uint64_t timeout_us);
+
 /* Call it when a node rejects a request because it does not serve. Extends the timeout if the node was busy first. */
 void kw_order_deadline_discount_stall(struct kw_request *req, uint64_t now_us);

@@ -28,6 +28,7 @@
  *
  *   Event                      Reported to                  Answer
  *   -------------------------  ---------------------------  -------------------------------------------------------
+ *   A command is read          gate.h                       Start it, or wait for the earlier ones
  *   A request arrives          arrival.h, the fast path     Send, or hold for a pass
  *   The queue has changed      pass.h                       For each parked request: send, hold, fail or start
  *     or a retry is due          bundle.h, txn.h              What is sent or started together with it
@@ -36,16 +37,15 @@
  *   The proxy fails a write    push.h                       Fail the pushes that have waited for it
  *   A lock rejects a request   outcome.h, then locks.h      Resend or fail, and the delay
  *   A redirect arrives         outcome.h, then redirect.h   Resend or fail, the delay, and the node
+ *   A feature returns it       retry.h, then outcome.h      Resend or fail, and the delay
  *   A link is lost             outcome.h, then loss.h       Resend, fail, or ask the next node
  *   That node reports          loss.h                       Resend or fail
  *   A timer fires              deadline.h, then outcome.h   Keep waiting, or fail
+ *   Its node is down           outage.h                     Keep waiting, or fail before the timeout
  *
- * `enum kw_order_hold` in state.h lists every reason why an active request waits. Before that, the proxy can stop
- * reading a client's input, for example until its earlier requests have completed: see proxy/core/pipeline.h.
- *
- * The table in outcome.c says when a request is resent. A feature can also resend one that has not run after it has
- * removed the cause, such as a missing script or function: see kw_order_retry_after_repair(). A request fails before
- * its timeout if waiting cannot help, for example after a refused login.
+ * The table in gate.h says when a command waits before it starts, and `enum kw_order_hold` in state.h why an active
+ * request does. The table in outcome.c says when a request is resent. Other code reports events and facts, but neither
+ * parks a request nor holds a client's input: tests/tools/check_structure.py enforces that.
  *
  * docs/decisions/0001-order.md has the node's side of the protocol, and the rejected alternatives.
  */
@@ -54,8 +54,10 @@
 #include "proxy/order/arrival.h"
 #include "proxy/order/bundle.h"
 #include "proxy/order/deadline.h"
+#include "proxy/order/gate.h"
 #include "proxy/order/locks.h"
 #include "proxy/order/loss.h"
+#include "proxy/order/outage.h"
 #include "proxy/order/outcome.h"
 #include "proxy/order/pass.h"
 #include "proxy/order/push.h"

@@ -24,13 +24,13 @@ enum kind { READ, WRITE, WATCHED_READ, WATCHED_WRITE, UPLOAD_READ, UPLOAD_WRITE,
 
 /* clang-format off */
 static const enum kw_order_verdict verdicts[KIND_COUNT][KW_OUTCOME_COUNT] = {
-    /*                  LOCKED     REDIRECTED  UNSENT  LOST      TIMED_OUT  EXPIRED */
-    [READ]          = { RESEND,    RESEND,     RESEND, INQUIRE,  FAIL,      FAIL },
-    [WRITE]         = { RESEND,    RESEND,     RESEND, INQUIRE,  IN_DOUBT,  FAIL },
-    [WATCHED_READ]  = { RENEW,     RENEW,      RENEW,  RENEW,    FAIL,      FAIL },
-    [WATCHED_WRITE] = { RENEW,     RENEW,      RENEW,  INQUIRE,  IN_DOUBT,  FAIL },
-    [UPLOAD_READ]   = { TAKE_BACK, FAIL,       FAIL,   IN_DOUBT, FAIL,      FAIL },
-    [UPLOAD_WRITE]  = { TAKE_BACK, FAIL,       FAIL,   IN_DOUBT, IN_DOUBT,  FAIL },
+    /*                  LOCKED     REDIRECTED  RETURNED  UNSENT  LOST      TIMED_OUT  EXPIRED */
+    [READ]          = { RESEND,    RESEND,     RESEND,   RESEND, INQUIRE,  FAIL,      FAIL },
+    [WRITE]         = { RESEND,    RESEND,     RESEND,   RESEND, INQUIRE,  IN_DOUBT,  FAIL },
+    [WATCHED_READ]  = { RENEW,     RENEW,      FAIL,     RENEW,  RENEW,    FAIL,      FAIL },
+    [WATCHED_WRITE] = { RENEW,     RENEW,      FAIL,     RENEW,  INQUIRE,  IN_DOUBT,  FAIL },
+    [UPLOAD_READ]   = { TAKE_BACK, FAIL,       FAIL,     FAIL,   IN_DOUBT, FAIL,      FAIL },
+    [UPLOAD_WRITE]  = { TAKE_BACK, FAIL,       FAIL,     FAIL,   IN_DOUBT, IN_DOUBT,  FAIL },
 };
 /* clang-format on */
 

@@ -6,6 +6,7 @@
 enum kw_order_outcome {
     KW_OUTCOME_LOCKED,     /* the node's module has rejected it: see locks.h */
     KW_OUTCOME_REDIRECTED, /* the server has rejected it, because it cannot serve the slot now: see redirect.h */
+    KW_OUTCOME_RETURNED,   /* it has not run, for a cause that the proxy removes: see retry.h */
     KW_OUTCOME_UNSENT,     /* the link was lost before all of it was written */
     KW_OUTCOME_LOST,       /* the link was lost after that */
     KW_OUTCOME_TIMED_OUT,  /* its reply is overdue, and the node has it or can still get it */

@@ -205,7 +205,7 @@ void kw_order_queue_mark_outdated(struct kw_pipeline *pipeline) {
     if (!pipeline->queue_head) return;
     for (struct kw_request *req = pipeline->queue_head; req; req = req->queue_next) req->replay.is_outdated = true;
     for (struct kw_request *req = pipeline->order.head; req; req = req->order.next) req->replay.is_outdated = true;
-    pipeline->has_outdated = pipeline->wait_idle = true;
+    pipeline->has_outdated = pipeline->order.awaits_all = true;
     kw_order_queue_schedule_pass(pipeline);
 }
 

@@ -6,14 +6,14 @@
 
 #include "proxy/core/request.h"
 
-/* Makes a request active. It must then be sent or parked. */
+/* Makes a request active. It must then be sent or parked. For this directory. */
 void kw_order_queue_append(struct kw_pipeline *pipeline, struct kw_request *req);
 /* Ends that, which may release later requests. Does nothing if the client is gone. */
 void kw_order_queue_remove(struct kw_request *req);
 /* Forgets all requests of a client that is closing. */
 void kw_order_queue_drop(struct kw_pipeline *pipeline);
 
-/* Parks an active request, which is on no link and has not run. A pass sends it after at least `delay_us`. */
+/* Parks an active request that is on no link, for at least `delay_us`. For this directory: others use retry.h. */
 void kw_order_queue_park(struct kw_request *req, uint64_t delay_us);
 /* Marks a parked request as in flight. Call it right before the request is sent. */
 void kw_order_queue_unpark(struct kw_request *req);
@@ -50,7 +50,7 @@ void kw_order_queue_await_txn(struct kw_pipeline *pipeline);
 
 /* Marks the client's requests as outdated, and makes its next command wait for them. */
 void kw_order_queue_mark_outdated(struct kw_pipeline *pipeline);
-/* Withdraws an outdated request that has not run. It is parked, or has never been active. */
+/* Withdraws an outdated request that has not run. It is parked, or has never been active. For this directory. */
 void kw_order_queue_withdraw(struct kw_request *req);
 /* Parks a withdrawn request again, to be sent unchanged. */
 void kw_order_queue_resume(struct kw_request *req);

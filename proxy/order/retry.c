@@ -4,6 +4,7 @@
 #include "lua/client_scripts/script.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/order/key_set.h"
+#include "proxy/order/outcome.h"
 #include "proxy/order/queue.h"
 #include "proxy/order/strict.h"
 
@@ -26,9 +27,61 @@ void kw_order_retry_after_loss(struct kw_request *req, bool was_sent) {
     kw_order_queue_park(req, 0);
 }
 
-void kw_order_retry_after_repair(struct kw_request *req) {
-    kw_order_retry_count(req);
+/* ---- Requests that a feature has returned */
+
+enum { MAX_REPAIRS = 8 };
+
+static const struct {
+    bool counts;       /* as a retry, which keeps it away from replicas and bundles */
+    bool routes_again; /* it forgets the node of its last redirect */
+    unsigned delay_us;
+} causes[KW_RETRY_CAUSES] = {
+    [KW_RETRY_REPAIRED] = {.counts = true},
+    [KW_RETRY_REPAIRING] = {.delay_us = KW_ORDER_REPAIR_US},
+    [KW_RETRY_ELSEWHERE] = {.routes_again = true},
+    [KW_RETRY_INTERRUPTED] = {.delay_us = 50 * 1000},
+};
+
+void kw_order_retry_resend(struct kw_request *req, enum kw_order_retry_cause cause) {
+    bool may_resend = kw_order_outcome_judge(req, KW_OUTCOME_RETURNED) == KW_VERDICT_RESEND;
+    if (causes[cause].counts) kw_order_retry_count(req);
+    if (causes[cause].routes_again) kw_order_retry_route_again(req);
+    kw_order_queue_park(req, causes[cause].delay_us);
+    if (may_resend) return;
+    kw_request_reply_error(req->pipeline->worker, req, "TRYAGAIN The command did not run, and cannot be sent again.");
+    kw_order_retry_give_up(req);
+}
+
+bool kw_order_retry_may_repair(const struct kw_request *req) {
+    return req->order.retries < MAX_REPAIRS;
+}
+
+/* A script could stall the next node too. */
+bool kw_order_retry_may_change_node(const struct kw_request *req) {
+    if (!req->pipeline || req->delivery.has_started || req->attempt.target) return false;
+    if (req->plan.slot >= 0 || req->plan.skipped_replies) return false;
+    if (req->plan.flags & (KW_REQF_RUNS_SCRIPTS | KW_REQF_EXCLUSIVE | KW_REQF_PUBLISH)) return false;
+    return kw_request_is_read(req);
+}
+
+/* An ASK has named a migration's target, which has since been replaced. Only the source can name the successor. */
+void kw_order_retry_note_replaced_target(struct kw_request *req) {
+    if (req->order.retries > 0) kw_order_retry_route_again(req);
+}
+
+void kw_order_retry_delegate(struct kw_request *req) {
     kw_order_queue_park(req, 0);
+}
+
+void kw_order_retry_deactivate(struct kw_request *req) {
+    kw_order_queue_park(req, 0);
+    kw_order_queue_remove(req);
+    kw_request_set_state(req, KW_REQ_NEW);
+}
+
+void kw_order_retry_plan_again(struct kw_request *req) {
+    req->pipeline->has_outdated = req->pipeline->order.awaits_all = true;
+    kw_order_queue_withdraw(req);
 }
 
 void kw_order_retry_give_up(struct kw_request *req) {

@@ -130,10 +130,13 @@ struct kw_order_queue {
     uint32_t route_seq;       /* the fast path is open while this equals worker->routes.seq */
     uint32_t waiting_index;   /* 1-based index in kw_order_tables.waiting; 0: it is not there */
     uint32_t pass_due_ms;     /* the latest time for its next pass */
+    uint32_t last_timeout_ms; /* when one of its requests last timed out: see outage.h */
     uint16_t pass_backoff_ms; /* doubles while the passes send nothing */
     uint8_t retry_window;     /* how many requests that a lock has rejected may be in flight */
     uint8_t bundle_credits;   /* while positive, requests that can lead a bundle wait for a pass */
     bool needs_pass : 1;      /* at the end of this loop iteration */
+    bool has_exclusive : 1;   /* the reply queue has a request with KW_REQF_EXCLUSIVE: see gate.h */
+    bool awaits_all : 1;      /* the next command waits until that queue is empty */
     bool has_waiting_push : 1; /* a request may have `awaits_store` */
     bool has_retries : 1;      /* a parked request may have been sent before, so a later one can overtake it */
 };

@@ -4,6 +4,7 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/queue.h"
+#include "proxy/order/retry.h"
 #include "proxy/order/strict.h"
 
 enum { MAX_READING_TXNS = 16 }; /* of one client; each one watches its keys on connections of its own */
@@ -72,4 +73,23 @@ void kw_order_txn_cancel_start(struct kw_request *req, bool restarts_timeout) {
     txn->is_started = false;
     if (restarts_timeout) txn->has_deadline = false;
     if (req->pipeline) kw_order_queue_retry_now(req->pipeline);
+}
+
+static bool waits_to_use_node(const struct kw_request *req, const struct kw_node *node) {
+    const struct kw_order_txn *txn = req->order.txn;
+    if (!txn || txn->is_started || req->is_async || req->order.must_fail) return false;
+    for (size_t i = 0; i < txn->slot_count; i++) {
+        if (kw_worker_owner(req->pipeline->worker, txn->slots[i]) == node) return true;
+    }
+    return false;
+}
+
+void kw_order_txn_share_timeout(const struct kw_request *expired, const struct kw_node *node, const char *addr) {
+    if (!expired->pipeline || !kw_order_strict_applies(expired)) return;
+    for (struct kw_request *req = expired->order.next; req; req = req->order.next) {
+        if (!waits_to_use_node(req, node)) continue;
+        kw_request_reply_error(req->pipeline->worker, req,
+                               "TIMEOUT Node %s did not respond within 'request-timeout'. Nothing was changed.", addr);
+        kw_order_retry_give_up(req);
+    }
 }

@@ -22,3 +22,9 @@ bool kw_order_txn_may_start(struct kw_request *req, const struct kw_request *bat
 void kw_order_txn_start(struct kw_request *req);
 /* Lets a later pass start it again, because its batch has not run it. Its timeout can start over too. */
 void kw_order_txn_cancel_start(struct kw_request *req, bool restarts_timeout);
+
+/*
+ * Reports that a transaction has timed out because of `node`, whose address is `addr`. A strict client's transactions
+ * start one at a time, so each MGET of a pipeline would wait in turn. The queued ones that need the node fail with it.
+ */
+void kw_order_txn_share_timeout(const struct kw_request *expired, const struct kw_node *node, const char *addr);

@@ -394,7 +394,6 @@ void kw_pubsub_subscribe(struct kw_session *session, enum kw_topic_kind kind, co
     wait->req = kw_request_new(worker);
     wait->req->plan.flags |= KW_REQF_LOCAL | KW_REQF_EXCLUSIVE;
     kw_request_enqueue(&session->pipeline, wait->req);
-    session->pipeline.hold = true;
     for (size_t i = 0; i < count; i++) wait->members[i] = member_get(session, kind, &names[i]);
     if (all_ready(wait)) finish(wait);
 }
@@ -441,7 +440,6 @@ static void unsubscribing_end(struct kw_session *session, struct kw_str *out) {
         req->plan.flags |= KW_REQF_LOCAL | KW_REQF_EXCLUSIVE;
         kw_request_enqueue(&session->pipeline, req);
         req->delivery.is_silent = false;
-        session->pipeline.hold = true;
         kw_request_reply_text(worker, req, out->data, out->len);
         kw_str_clear(out);
         unsubscribing->session = session;

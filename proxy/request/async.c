@@ -6,7 +6,7 @@
 #include "base/alloc.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/slowlog.h"
-#include "proxy/order/queue.h"
+#include "proxy/order/retry.h"
 #include "proxy/request/reply_names.h"
 #include "proxy/request/reply_queue.h"
 #include "proxy/request/script_call.h"
@@ -46,7 +46,7 @@ void kw_async_finish(struct kw_worker *worker, struct kw_request *req, const str
 void kw_async_withdraw(struct kw_worker *worker, struct kw_request *req) {
     kw_async_end(worker, req);
     if (req->pipeline)
-        kw_order_queue_withdraw(req);
+        kw_order_retry_plan_again(req);
     else
         kw_request_free(worker, req);
 }

@@ -29,8 +29,8 @@ void kw_async_end(struct kw_worker *worker, struct kw_request *req);
 /* Completes an asynchronous request with a copy of `reply`. */
 void kw_async_finish(struct kw_worker *worker, struct kw_request *req, const struct kw_str *reply);
 
-/* Withdraws an outdated asynchronous request that has done nothing (see active_list.h), or frees it if its client is
- * gone.
+/* Withdraws an outdated asynchronous request that has done nothing (see families/replay.h), or frees it if its client
+ * is gone.
  */
 void kw_async_withdraw(struct kw_worker *worker, struct kw_request *req);
 

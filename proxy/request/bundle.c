@@ -41,7 +41,7 @@ static int send_member(struct kw_link *link, struct kw_request *req, const struc
     kw_order_queue_unpark(req);
     req->attempt.is_bundled = true;
     int err = tag ? kw_link_request_send_prefixed(link, req, NULL, 0, tag) : kw_link_request_send(link, req, NULL, 0);
-    if (err) kw_order_queue_park(req, 0);
+    if (err) kw_order_retry_resend(req, KW_RETRY_AT_ONCE);
     return err;
 }
 

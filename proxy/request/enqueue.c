@@ -4,6 +4,7 @@
 #include "proxy/core/consistency.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/gate.h"
 #include "proxy/request/async.h"
 #include "proxy/request/coalesce.h"
 
@@ -31,6 +32,12 @@ KW_INLINE void kw_request_enqueue(struct kw_pipeline *pipeline, struct kw_reques
     }
     pipeline->queue_tail = req;
     pipeline->inflight++;
+    if (KW_UNLIKELY(req->plan.flags & KW_ORDER_GATE_FLAGS)) kw_order_gate_apply(req);
+}
+
+void kw_request_enqueue_add_flags(struct kw_request *req, uint32_t flags) {
+    req->plan.flags |= flags;
+    kw_order_gate_apply(req);
 }
 
 struct kw_request *kw_request_enqueue_async(struct kw_pipeline *pipeline, const struct kw_command *cmd) {

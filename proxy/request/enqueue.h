@@ -8,3 +8,5 @@ void kw_request_enqueue(struct kw_pipeline *pipeline, struct kw_request *req);
 
 /* Appends an asynchronous request to pipeline->queue. */
 struct kw_request *kw_request_enqueue_async(struct kw_pipeline *pipeline, const struct kw_command *cmd);
+/* Adds to the plan of a request that is already in the queue. Use it for the flags of order/gate.h. */
+void kw_request_enqueue_add_flags(struct kw_request *req, uint32_t flags);

@@ -16,10 +16,10 @@
 #include "proxy/request/wait_queue.h"
 #include "proxy/upstream/link_internal.h"
 
-enum { RECENT_TIMEOUT_MS = 1000, WAIT_GRACE_US = 500 * 1000 };
+enum { WAIT_GRACE_US = 500 * 1000 };
 
 static void complete_timed_out(struct kw_worker *worker, struct kw_request *req) {
-    req->pipeline->last_timeout_ms = kw_worker_mark_ms(worker);
+    kw_order_outage_note_timeout(req->pipeline);
     kw_outage_note_timeout(worker->server);
     kw_private_link_upload_cancel(req);
     kw_reply_queue_complete_active(worker, req);
@@ -71,15 +71,9 @@ KW_NOINLINE void kw_request_expiry_fail(struct kw_worker *worker, struct kw_requ
     complete_timed_out(worker, req);
 }
 
-/* An ASK has named a migration's target, which has since been replaced. Only the source can name the successor. */
-static void leave_replaced_target(struct kw_request *req) {
-    const struct kw_node *target = req->attempt.target;
-    if (!target || req->order.retries == 0) return;
-    if (target->abandoned || target->role.is_replica) kw_order_retry_route_again(req);
-}
-
 enum kw_order_result kw_request_expiry_await_link(struct kw_worker *worker, struct kw_request *req) {
-    leave_replaced_target(req);
+    const struct kw_node *target = req->attempt.target;
+    if (target && (target->abandoned || target->role.is_replica)) kw_order_retry_note_replaced_target(req);
     kw_order_pass_await_link(req);
     if (kw_request_is_watched_exec(req)) return KW_ORDER_HELD; /* it has its link, so no limit concerns it */
     const struct kw_node *node = kw_request_node(worker, req);
@@ -92,54 +86,36 @@ enum kw_order_result kw_request_expiry_await_link(struct kw_worker *worker, stru
     return KW_ORDER_COMPLETED;
 }
 
-static bool has_just_timed_out(const struct kw_pipeline *pipeline) {
-    uint32_t now_ms = kw_worker_now_ms(pipeline->worker);
-    return pipeline->last_timeout_ms && now_ms - pipeline->last_timeout_ms < RECENT_TIMEOUT_MS;
-}
-
-/*
- * A node is dead if its link has been unresponsive for request-timeout, or if it has no link and earlier requests just
- * timed out. A node that is working through a long pipeline never counts as dead.
- */
-static bool is_node_dead(const struct kw_pipeline *pipeline, const struct kw_link *link) {
-    struct kw_worker *worker = pipeline->worker;
-    if (!link || !link->last_read_us) return has_just_timed_out(pipeline);
-    return link->head && kw_link_stalled_us(link, kw_worker_now_us(worker)) >= kw_request_timeout_us(worker);
+static bool shares_timeout(const struct kw_request *req, const struct kw_link *link, bool was_unread) {
+    struct kw_worker *worker = req->pipeline->worker;
+    const struct kw_node *node = kw_request_node(worker, req);
+    const struct kw_order_outage_silence silence = {
+        .is_unresponsive = node && !kw_node_is_responsive(node),
+        .is_link_new = !link || !link->last_read_us,
+        .stalled_us = link && link->head ? kw_link_stalled_us(link, kw_worker_now_us(worker)) : 0,
+    };
+    return kw_order_outage_shares_timeout(req, &silence, was_unread);
 }
 
 KW_NOINLINE bool kw_request_expiry_in_backlog(const struct kw_request *req, const struct kw_link *link) {
-    struct kw_worker *worker = req->pipeline->worker;
-    if (kw_worker_now_us(worker) - worker->clock.received_us < kw_request_timeout_us(worker)) return false;
-    return kw_order_strict_applies(req) ? kw_request_expiry_in_queue(req, link) : is_node_dead(req->pipeline, link);
+    return kw_order_outage_has_waited_unread(req) && shares_timeout(req, link, true);
 }
 
-/* The link to a healthy node can be new too, because no request of this pipeline has been sent there yet. */
 bool kw_request_expiry_in_queue(const struct kw_request *req, const struct kw_link *link) {
-    if (!has_just_timed_out(req->pipeline)) return false;
-    const struct kw_node *node = kw_request_node(req->pipeline->worker, req);
-    return node && !kw_node_is_responsive(node) && is_node_dead(req->pipeline, link);
+    return kw_order_outage_follows_timeout(req) && shares_timeout(req, link, false);
 }
 
-/* Returns true if the request must block on a node that no longer serves any slots, and has no successor. */
-static bool has_lost_its_node(const struct kw_request *req) {
-    const struct kw_node *node = req->attempt.target;
-    if (!node || req->attempt.asking || !(req->plan.flags & KW_REQF_UNBOUNDED)) return false;
-    return !node->serves_slots && !(req->plan.flags & KW_REQF_SHARD && node->successor);
-}
-
-/* Returns true if a lost write waits for a node that is down and has no replica. A restarted node has no marks. */
-static bool has_no_witness(const struct kw_worker *worker, const struct kw_request *req) {
-    if (!kw_order_loss_needs_proof(req)) return false;
-    const struct kw_node *node = kw_request_node(worker, req);
-    return node && node->failures > 0 && node->serves_slots && node->replica_count == 0 && !node->role.has_peers;
-}
-
-/* Returns true if waiting for the rest of request-timeout cannot help. */
 static bool is_hopeless(struct kw_worker *worker, const struct kw_request *req) {
-    if (!worker->topology && worker->server->stranded) return true;
-    if (req->plan.flags & KW_REQF_DURABLE && kw_durable_must_reject(kw_request_node(worker, req), req->plan.durability))
-        return true;
-    return has_lost_its_node(req) || has_no_witness(worker, req);
+    const struct kw_node *node = kw_request_node(worker, req), *target = req->attempt.target;
+    const struct kw_order_outage outage = {
+        .has_no_cluster = !worker->topology && worker->server->stranded,
+        .lacks_replicas = req->plan.flags & KW_REQF_DURABLE && kw_durable_must_reject(node, req->plan.durability),
+        .has_no_slots = target && !target->serves_slots,
+        .has_successor = target && target->successor,
+        .has_no_witness =
+            node && node->failures > 0 && node->serves_slots && node->replica_count == 0 && !node->role.has_peers,
+    };
+    return kw_order_outage_is_hopeless(req, &outage);
 }
 
 void kw_request_expiry_check_parked(struct kw_worker *worker) {
@@ -259,23 +235,15 @@ static void expire(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
     }
 }
 
-/* Returns true for a read such as COMMAND. A script could stall the next node too. */
-static bool can_use_any_node(const struct kw_request *req) {
-    if (!req->pipeline || req->delivery.has_started || req->attempt.target) return false;
-    if (req->plan.slot >= 0 || req->plan.skipped_replies) return false;
-    if (req->plan.flags & (KW_REQF_RUNS_SCRIPTS | KW_REQF_EXCLUSIVE | KW_REQF_PUBLISH)) return false;
-    return kw_request_is_read(req);
-}
-
-/* Sends such reads from a stalled node to another one. */
+/* Sends the reads that need no slot from a stalled node to another one. */
 static void reroute_keyless_reads(struct kw_link *link) {
     for (struct kw_request *req = link->head, *next; req; req = next) {
         next = req->attempt.link_next;
-        if (!can_use_any_node(req) || kw_route_node(link->worker, req) == link->node) continue;
+        if (!kw_order_retry_may_change_node(req) || kw_route_node(link->worker, req) == link->node) continue;
         (void)leave_placeholder(link, req);
         kw_request_clear_reply(link->worker, req);
         req->reply_type = 0;
-        kw_order_queue_park(req, 0);
+        kw_order_retry_resend(req, KW_RETRY_ELSEWHERE);
     }
 }
 

@@ -11,6 +11,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/arrival.h"
 #include "proxy/order/queue.h"
 #include "proxy/order/retry.h"
 #include "proxy/request/enqueue.h"
@@ -225,10 +226,7 @@ static void send_round(struct kw_request *parent, uint32_t count, const char *fr
         kw_reply_queue_complete(worker, part);
         return;
     }
-    if (options->blocks) {
-        parent->plan.flags |= KW_REQF_EXCLUSIVE;
-        pipeline->hold = true;
-    }
+    if (options->blocks) kw_request_enqueue_add_flags(parent, KW_REQF_EXCLUSIVE);
     uint32_t index = 0;
     if (options->by_slot) broadcast_part(pipeline, parent, index++, NULL, options);
     for (struct kw_node *node = worker->nodes; node && index < count; node = node->next) {
@@ -247,8 +245,7 @@ static void send_round(struct kw_request *parent, uint32_t count, const char *fr
         }
         const struct kw_str *sent = options->prepend ? &text : &common;
         if (options->delay_us && kw_request_copy_frame(worker, part, sent->data, sent->len) == 0) {
-            kw_order_queue_append(pipeline, part);
-            kw_order_queue_park(part, options->delay_us);
+            kw_order_arrival_defer(pipeline, part, options->delay_us);
         } else {
             send_part(pipeline, part, sent->data, sent->len);
         }
@@ -266,8 +263,9 @@ void kw_fan_out_broadcast(struct kw_pipeline *pipeline, const struct kw_command 
         return;
     }
     struct kw_request *parent = parent_new(pipeline, cmd, count ? count : 1, 0);
-    /* If a move makes it start over, it must not see the client's later writes. */
-    if (cmd && kw_command_is_listing(cmd) && !kw_key_locks_lack_module(pipeline->worker)) pipeline->wait_idle = true;
+    /* If a move makes a listing start over, it must not see the client's later writes. */
+    bool may_start_over = cmd && kw_command_is_listing(cmd) && !kw_key_locks_lack_module(pipeline->worker);
+    if (options->has_steps || may_start_over) kw_request_enqueue_add_flags(parent, KW_REQF_STEPS);
     parent->plan.durability = options->durability;
     parent->group->merge = options->merge;
     parent->group->context = options->context;

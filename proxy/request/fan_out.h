@@ -42,6 +42,7 @@ struct kw_broadcast_options {
     bool needs_one;    /* merge the replies of the nodes that respond promptly, and fail only if none does */
     bool plain;        /* the nodes reply in RESP2, whatever the client uses */
     bool blocks;       /* the command blocks, as do later ones; requires private_links */
+    bool has_steps;    /* more rounds may follow, and the client's later commands must see their effect */
     uint64_t block_us; /* its own timeout; 0: none */
     bool needs_run_id; /* sets part->link->run; unless `tolerant`, a reply from another shard is an error */
     bool probes;       /* update each node's history first: see upstream/node_history.h */

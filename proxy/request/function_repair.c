@@ -22,7 +22,7 @@
 #include "proxy/upstream/link_internal.h"
 
 enum {
-    WAIT_US = 1000 * 1000,
+    WAIT_US = KW_ORDER_REPAIR_US,
     CHECK_TTL_US = 1000 * 1000, /* how long the result of a check is trusted */
 };
 
@@ -144,7 +144,7 @@ bool kw_function_repair_start(struct kw_link *link, struct kw_request *req) {
         if (!node->functions.pending) return false;
     }
     if (is_listed(req, node)) return false;
-    kw_order_queue_park(req, WAIT_US);
+    kw_order_retry_resend(req, KW_RETRY_REPAIRING);
     return true;
 }
 

@@ -161,7 +161,7 @@ static bool rewrite_result(struct kw_link *link, struct kw_request *req) {
     }
     bool has_cursor = req->plan.flags & KW_REQF_RUN && !req->parent;
     if (!has_cursor || kw_request_cursor_tag(link, req)) return true;
-    kw_order_queue_park(kw_link_pop(link), 0);
+    kw_order_retry_resend(kw_link_pop(link), KW_RETRY_AT_ONCE);
     return false;
 }
 

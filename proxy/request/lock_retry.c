@@ -37,11 +37,7 @@ static void join_blocked_order(struct kw_request *req) {
 
 bool kw_lock_retry_waits_for_older(struct kw_worker *worker, struct kw_request *req) {
     if (KW_LIKELY(kw_blocking_order_is_empty()) || !kw_request_is_blocking(req)) return false;
-    /* Giving up the position is better than timing out because older clients are evicted again and again. */
-    uint64_t now_us = kw_worker_now_us(worker);
-    if (now_us - req->start_us >= kw_request_timeout_us(worker) / 2 ||
-        (req->blocking.until_us && now_us >= req->blocking.until_us))
-        return false;
+    if (!kw_order_deadline_may_await_turn(req, kw_worker_now_us(worker), kw_request_timeout_us(worker))) return false;
     join_blocked_order(req);
     if (kw_blocking_order_is_next(req)) return false;
     if (!req->blocking.until_us) kw_blocking_begin(worker, req); /* its timeout runs while it waits here */

@@ -16,6 +16,7 @@
 #include <string.h>
 
 #include "base/resp/resp.h"
+#include "cluster/node_error.h"
 #include "lua/client_scripts/script.h"
 #include "lua/registry/script_calls.h"
 #include "proxy/core/features.h"
@@ -36,8 +37,6 @@
 #include "proxy/upstream/family_check.h"
 #include "proxy/upstream/link_internal.h"
 #include "proxy/upstream/script_preload.h"
-
-enum { INTERRUPTED_US = 50 * 1000, LOADS_MAX = 8 };
 
 /* ---- Redirects */
 
@@ -181,13 +180,13 @@ static void forget_script(struct kw_worker *worker, const struct kw_request *req
 /* Loads the script on the node and retries the request. Returns false if the proxy does not have the script. */
 static bool load_script(struct kw_link *link, struct kw_request *req) {
     bool has_digest = req->plan.cmd->traits & KW_TRAIT_SCRIPT_DIGEST || req->plan.flags & KW_REQF_WRAPPED_SCRIPT;
-    if (!has_digest || req->order.retries >= LOADS_MAX) return false;
+    if (!has_digest || !kw_order_retry_may_repair(req)) return false;
     /* If the script is unknown, the client is about to load it, possibly through another proxy. */
     if (req->plan.script && req->plan.script->is_absent) req->plan.script->fetch_after_us = 0;
     struct kw_arg sha1 = kw_request_arg(req, 1);
     if (!sha1.data || !kw_script_preload_send(link, sha1.data, sha1.len, req->plan.script_sequence)) return false;
     kw_script_preload_note_missing(link);
-    kw_order_retry_after_repair(req);
+    kw_order_retry_resend(req, KW_RETRY_REPAIRED);
     return true;
 }
 
@@ -206,8 +205,7 @@ static bool resend_for_lost_stream(struct kw_link *link, struct kw_request *req,
     kw_blocking_prepare_retry(req, kw_worker_now_us(link->worker), kw_request_timeout_us(link->worker));
     kw_request_clear_reply(link->worker, req);
     kw_private_link_finished(link, req);
-    kw_order_retry_route_again(req);
-    kw_order_queue_park(req, 0);
+    kw_order_retry_resend(req, KW_RETRY_ELSEWHERE);
     return true;
 }
 
@@ -227,7 +225,7 @@ static bool resend_interrupted(struct kw_link *link, struct kw_request *req, con
     kw_blocking_prepare_retry(req, kw_worker_now_us(worker), kw_request_timeout_us(worker));
     kw_private_link_finished(link, req);
     req->blocking.unblocked_silently = false;
-    kw_order_queue_park(req, INTERRUPTED_US);
+    kw_order_retry_resend(req, KW_RETRY_INTERRUPTED);
     return true;
 }
 
@@ -236,12 +234,12 @@ static bool pass_to_feature(struct kw_link *link, struct kw_request *req, const 
     if (kw_wait_queue_is_behind(req, text, len)) {
         kw_request_clear_reply(link->worker, req);
         kw_private_link_finished(link, req);
-        kw_order_queue_park(req, 0);
+        kw_order_retry_resend(req, KW_RETRY_AT_ONCE);
         return true;
     }
     if (kw_family_check_is_unsupported(link, req, text, len)) {
         kw_request_clear_reply(link->worker, req);
-        kw_order_queue_park(req, 0);
+        kw_order_retry_resend(req, KW_RETRY_AT_ONCE);
         return true;
     }
     if (req->blocking.unblocked_silently && resend_interrupted(link, req, text, len)) return true;
@@ -249,8 +247,7 @@ static bool pass_to_feature(struct kw_link *link, struct kw_request *req, const 
     return req->plan.flags & KW_REQF_WRAPPED_SCRIPT && kw_features.resume_script(req, text, len);
 }
 
-/* Scripts can return any text, so each error that causes a retry here also belongs in
- * lua/client_scripts/script_facts.c. */
+/* Scripts can return any text, so each error that causes a retry here needs a row in cluster/node_error.c. */
 bool kw_request_rejection_handle(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
     KW_ASSERT(req->state == KW_REQ_INFLIGHT);
     if (resend_for_lost_stream(link, req, text, len)) return true;
@@ -272,7 +269,7 @@ bool kw_request_rejection_handle(struct kw_link *link, struct kw_request *req, c
         kw_script_denial_explain(link->worker, req, text, len);
         return false;
     }
-    if (is_own_error || (req->plan.flags & KW_REQF_SCRIPT && memmem(text, len, "script: ", 8))) return false;
+    if (is_own_error || (req->plan.flags & KW_REQF_SCRIPT && kw_node_error_is_from_script(text, len))) return false;
     if (kw_starts_with(text, len, "-NOSCRIPT No matching script")) {
         req->attempt.has_run = false; /* even inside EXEC, so the reply waits for no replica */
         return load_script(link, req);

@@ -3,6 +3,7 @@
 
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/gate.h"
 #include "proxy/order/queue.h"
 #include "proxy/request/coalesce.h"
 #include "proxy/request/confirmation.h"
@@ -99,6 +100,6 @@ void kw_request_release_last(struct kw_pipeline *pipeline) {
     pipeline->queue_tail = NULL;
     for (; *at != last; at = &(*at)->queue_next) pipeline->queue_tail = *at;
     *at = NULL;
-    pipeline->hold = false;
+    kw_order_gate_note_exclusive_end(pipeline);
     kw_request_release_unlinked(pipeline, last);
 }

@@ -12,8 +12,10 @@
 #include "proxy/core/slowlog.h"
 #include "proxy/core/stats.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/gate.h"
 #include "proxy/order/push.h"
 #include "proxy/order/queue.h"
+#include "proxy/order/retry.h"
 #include "proxy/order/split_read.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/script_call.h"
@@ -120,8 +122,7 @@ static KW_NOINLINE void complete_part(struct kw_worker *worker, struct kw_reques
     if (group->needs_one) remove_failed_parts(worker, group);
     struct kw_request *failed = group->tolerant ? NULL : failed_part(group);
     if (KW_UNLIKELY(may_span_move) && pipeline && !failed_part(group) && kw_request_is_listing(parent)) {
-        pipeline->has_outdated = pipeline->wait_idle = true;
-        kw_order_queue_withdraw(parent);
+        kw_order_retry_plan_again(parent);
         return;
     }
     parent->pipeline = NULL; /* so that the reply's bytes are counted only once, below */
@@ -197,7 +198,7 @@ static KW_NOINLINE void emit_special(struct kw_pipeline *pipeline, struct kw_req
     kw_outq_splice_or_copy(&pipeline->out, &req->reply, pool, COPY_OUT_MAX);
     if (pipeline->cold && !pipeline->cold->capture) kw_outq_splice(&pipeline->out, &pipeline->cold->pushes);
     if (req->delivery.closes_client) pipeline->close_after_reply = true;
-    if (req->plan.flags & KW_REQF_EXCLUSIVE) pipeline->hold = false;
+    if (req->plan.flags & KW_REQF_EXCLUSIVE) kw_order_gate_note_exclusive_end(pipeline);
     if (pipeline->waiter) kw_wait_queue_leave(pipeline, req);
     /* EXEC clears the client's watches, whatever its outcome. */
     if (req->plan.flags & KW_REQF_WATCH && kw_request_is_watched_exec(req)) kw_watch_release(pipeline);
@@ -234,7 +235,7 @@ static KW_INLINE bool emit_request(struct kw_worker *worker, struct kw_pipeline 
         kw_outq_splice_or_copy(&pipeline->out, &req->reply, worker->pool, COPY_OUT_MAX);
     }
     kw_request_free(worker, req);
-    if (!pipeline->queue_head) pipeline->wait_idle = false;
+    if (!pipeline->queue_head) kw_order_gate_note_idle(pipeline);
     return true;
 }
 

@@ -27,7 +27,7 @@ static KW_NOINLINE void fail_out_of_memory(struct kw_worker *worker, struct kw_r
 /* A strict request can be first in line and still wait for a bundle. That must not give a dead node another timeout. */
 static bool has_expired_as_first(struct kw_worker *worker, struct kw_request *req) {
     if (!kw_order_strict_applies(req) || req->order.prev || req->plan.flags & KW_REQF_EXCLUSIVE) return false;
-    return req->pipeline->last_timeout_ms && kw_request_expiry_in_backlog(req, kw_route_link(worker, req, NULL));
+    return kw_order_outage_follows_timeout(req) && kw_request_expiry_in_backlog(req, kw_route_link(worker, req, NULL));
 }
 
 static KW_NOINLINE void hold_new(struct kw_worker *worker, struct kw_request *req, const char *bytes, size_t len) {

@@ -6,7 +6,9 @@
 #include "base/resp/request_parser.h"
 #include "base/resp/resp.h"
 #include "proxy/core/pipeline.h"
+#include "proxy/order/gate.h"
 #include "proxy/order/queue.h"
+#include "proxy/order/retry.h"
 #include "proxy/request/async.h"
 #include "proxy/request/reply_queue.h"
 #include "proxy/request/watch.h"
@@ -75,8 +77,7 @@ static void on_renewed(void *ctx, bool unchanged) {
         kw_request_free(renewal.worker, exec);
     } else if (unchanged && !kw_watch_set_is_overdue(renewal.worker, exec->start_us)) {
         kw_watch_narrow(pipeline); /* a transaction in one slot must not depend on cross-slot execution */
-        pipeline->has_outdated = true;
-        kw_order_queue_withdraw(exec);
+        kw_order_retry_plan_again(exec);
     } else {
         kw_watch_release(pipeline);
         kw_watch_reply_nil(renewal.worker, exec);
@@ -90,7 +91,8 @@ void kw_watch_renewal_start(struct kw_request *req) {
     KW_ASSERT(kw_watch_is_open(pipeline) && (req->state == KW_REQ_NEW || req->state == KW_REQ_PARKED));
     struct renewal *renewal = kw_malloc(sizeof(*renewal));
     *renewal = (struct renewal){pipeline->worker, req};
-    pipeline->wait_idle = true;
+    req->plan.flags |= KW_REQF_STEPS;
+    kw_order_gate_apply(req);
     kw_async_begin(pipeline->worker, req);
     kw_watch_set_renew(kw_watch_widen(pipeline), pipeline->cold->watch_since_us, req->start_us, on_renewed, renewal);
 }
@@ -102,7 +104,7 @@ bool kw_watch_renewal_retry(struct kw_link *link, struct kw_request *req, bool i
     }
     kw_request_clear_reply(link->worker, req);
     req->attempt.has_queue_error = false;
-    kw_order_queue_park(req, 0);
+    kw_order_retry_delegate(req);
     kw_watch_lose(link);
     if (is_reusable)
         kw_watch_set_return_link(link, true);

@@ -98,13 +98,16 @@ static bool merge_step(struct kw_worker *worker, struct kw_request *parent) {
 static void start_flush(const struct kw_call *call, struct kw_str payload) {
     struct flush *flush = kw_malloc(sizeof(*flush));
     *flush = (struct flush){.steps.next = send_step, .phase = LISTING, .payload = payload};
-    struct kw_broadcast_options options = {
-        .merge = merge_step, .plain = true, .reads = true, .context = flush, .free_context = flush_free};
+    struct kw_broadcast_options options = {.merge = merge_step,
+                                           .plain = true,
+                                           .reads = true,
+                                           .has_steps = true,
+                                           .context = flush,
+                                           .free_context = flush_free};
     struct kw_pipeline *pipeline = &call->session->pipeline;
     struct kw_str frame = {0};
     kw_resp_command(&frame, "FUNCTION LIST");
     kw_fan_out_broadcast(pipeline, call->cmd, frame.data, frame.len, &options);
-    pipeline->wait_idle = pipeline->queue_head != NULL; /* a library that the client loads next must stay */
     kw_str_deinit(&frame);
 }
 

@@ -27,6 +27,7 @@
 #include "proxy/dispatch/keyless.h"
 #include "proxy/keyspace/keyspace.h"
 #include "proxy/meta/service_call.h"
+#include "proxy/order/gate.h"
 #include "proxy/request/route.h"
 #include "proxy/session/handler.h"
 #include "proxy/session/transaction.h"
@@ -377,7 +378,7 @@ static enum kw_script_readiness prepare_flush(struct kw_session *session) {
         return KW_SCRIPT_REJECTED;
     }
     /* Earlier calls may still have to load their scripts on a node. */
-    if (kw_handler_awaits_earlier(session)) return KW_SCRIPT_WAITING;
+    if (kw_order_gate_awaits_earlier(&session->pipeline)) return KW_SCRIPT_WAITING;
     if (!kw_worker_leader(session->worker)) return KW_SCRIPT_READY;
     return wait_for(session,
                     send_query(session->worker, QUERY_FLUSH, "", argv, KW_ARRAY_LEN(argv), FLUSH_MS, on_flushed));
@@ -463,7 +464,7 @@ static bool awaits_functions(struct kw_call *call, const struct kw_script_plan *
         if (needs_refresh) (void)list_functions(worker, name, first_slot(call));
         return false;
     }
-    if (kw_handler_awaits_earlier(session)) return true; /* FUNCTION LOAD may be in flight */
+    if (kw_order_gate_awaits_earlier(&session->pipeline)) return true; /* FUNCTION LOAD may be in flight */
     session->pipeline.lacks_shards = worker->routes.home_slot < 0 && !session->pipeline.awaited_shards;
     if (kw_handler_awaits_shards(session)) return true;
     int slot = first_slot(call);

@@ -7,6 +7,7 @@
 #include "proxy/dispatch/admission.h"
 #include "proxy/dispatch/dispatch.h"
 #include "proxy/dispatch/reserved_keys.h"
+#include "proxy/order/gate.h"
 #include "proxy/scripting/registry.h"
 #include "proxy/tracking/tracking.h"
 #include "proxy/upstream/long_scripts.h"
@@ -30,7 +31,7 @@ bool kw_scripting_is_busy_for(const struct kw_call *call) {
 bool kw_scripting_reject_busy(struct kw_call *call) {
     struct kw_session *session = call->session;
     struct kw_worker *worker = session->worker;
-    if (kw_handler_awaits_earlier(session)) return false;
+    if (kw_order_gate_awaits_earlier(&session->pipeline)) return false;
     kw_scripting_registry_reset(session);
     kw_str_clear(&worker->scratch);
     kw_str_resp_error(&worker->scratch,

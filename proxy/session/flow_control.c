@@ -11,6 +11,7 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/gate.h"
 #include "proxy/order/strict.h"
 #include "proxy/request/private_link.h"
 #include "proxy/request/watch.h"
@@ -127,16 +128,16 @@ static KW_INLINE bool is_flagged(const struct kw_session *session) {
 static KW_NOINLINE bool is_held_back(const struct kw_session *session) {
     const struct kw_pipeline *pipeline = &session->pipeline;
     if (pipeline->closing || pipeline->close_after_reply) return true;
-    if (pipeline->hold)
-        return !(session->intake && session->intake->streaming && kw_private_link_upload_ready(pipeline));
-    /* Only a reply clears wait_idle, but a request can also leave the queue without one, when it is replayed. */
-    if (pipeline->wait_idle && pipeline->queue_head) return true;
+    if (kw_order_gate_is_closed(pipeline)) {
+        bool is_uploading = pipeline->order.has_exclusive && session->intake && session->intake->streaming;
+        return !(is_uploading && kw_private_link_upload_ready(pipeline));
+    }
     return kw_flow_control_is_leaving(session) || (is_flagged(session) && must_pause(session)) || is_at_limit(session);
 }
 
 KW_INLINE bool kw_flow_control_is_full(const struct kw_session *session) {
     const struct kw_pipeline *pipeline = &session->pipeline;
-    if (KW_UNLIKELY(pipeline->hold || pipeline->wait_idle || pipeline->leaving || pipeline->close_after_reply ||
+    if (KW_UNLIKELY(kw_order_gate_is_closed(pipeline) || pipeline->leaving || pipeline->close_after_reply ||
                     pipeline->closing) ||
         KW_UNLIKELY(is_flagged(session)))
         return is_held_back(session);
@@ -146,8 +147,9 @@ KW_INLINE bool kw_flow_control_is_full(const struct kw_session *session) {
 bool kw_flow_control_is_blocked(const struct kw_session *session) {
     const struct kw_request *last = session->pipeline.queue_tail;
     const uint32_t excluded = KW_REQF_WATCH | KW_REQF_LOCAL;
-    return session->wait_unpause || (session->pipeline.hold && last && last->plan.flags & KW_REQF_EXCLUSIVE &&
-                                     !(last->plan.flags & excluded) && !last->attempt.is_streamed);
+    return session->wait_unpause ||
+           (session->pipeline.order.has_exclusive && last && last->plan.flags & KW_REQF_EXCLUSIVE &&
+            !(last->plan.flags & excluded) && !last->attempt.is_streamed);
 }
 
 /* Keep reading while a node is unresponsive, so that request-timeout also starts for the next requests. */

@@ -7,6 +7,7 @@
 #include "base/resp/command.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/order/gate.h"
 #include "proxy/request/enqueue.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/request/reply_queue.h"
@@ -45,11 +46,6 @@ void kw_handler_send_reply(struct kw_session *session, const struct kw_str *repl
     kw_reply_queue_complete(worker, req);
 }
 
-bool kw_handler_awaits_earlier(struct kw_session *session) {
-    if (session->pipeline.queue_head) session->pipeline.wait_idle = true;
-    return session->pipeline.queue_head != NULL;
-}
-
 void kw_handler_send_silent(struct kw_session *session, int slot, const char *name, const struct kw_str *args,
                             size_t count) {
     struct kw_str frame = {0};
@@ -72,7 +68,7 @@ bool kw_handler_awaits_shards(struct kw_session *session) {
     if (!pipeline->lacks_shards) return false;
     pipeline->lacks_shards = false;
     kw_handler_send_silent(session, -1, "PING", NULL, 0);
-    (void)kw_handler_awaits_earlier(session);
+    (void)kw_order_gate_awaits_earlier(&session->pipeline);
     return true;
 }
 

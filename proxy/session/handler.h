@@ -47,9 +47,6 @@ struct kw_command_call {
 /* Sends a locally generated reply, in pipeline order. Does nothing if `reply` is empty. */
 void kw_handler_send_reply(struct kw_session *session, const struct kw_str *reply);
 
-/* Returns true if earlier commands are outstanding. The current one is then retried after they complete. */
-bool kw_handler_awaits_earlier(struct kw_session *session);
-
 /* Sends a command on behalf of the client, and discards the reply. `args` are in RESP. A read may have `slot` -1. */
 void kw_handler_send_silent(struct kw_session *session, int slot, const char *name, const struct kw_str *args,
                             size_t count);

@@ -137,13 +137,12 @@ static void release_if_idle(struct kw_session *session) {
 static KW_NOINLINE void protocol_error(struct kw_session *session, const char *text) {
     struct kw_worker *worker = session->worker;
     struct kw_request *req = kw_request_new(worker);
-    req->plan.flags |= KW_REQF_LOCAL;
+    req->plan.flags |= KW_REQF_LOCAL | KW_REQF_EXCLUSIVE; /* later commands are ignored */
     req->delivery.closes_client = true;
     kw_request_enqueue(&session->pipeline, req);
     kw_request_reply_error(worker, req, "ERR Protocol error: %s", text);
     kw_stats_error(&worker->stats, "-ERR", 4);
     kw_log(KW_LOG_VERBOSE, "Protocol error from client id=%llu: %s", (unsigned long long)session->pipeline.id, text);
-    session->pipeline.hold = true; /* ignore later commands */
     kw_reply_queue_complete(worker, req);
 }
 

@@ -471,8 +471,8 @@ void kw_session_tick(struct kw_session *session, struct kw_evict *evict) {
         session->over_soft_s = 0;
     }
     kw_flow_control_evict_add(evict, session);
-    if (KW_UNLIKELY(session->pipeline.input_closed && session->pipeline.hold) && kw_flow_control_is_blocked(session) &&
-        !session->wait_unpause && !unblock_last(session)) {
+    if (KW_UNLIKELY(session->pipeline.input_closed && session->pipeline.order.has_exclusive) &&
+        kw_flow_control_is_blocked(session) && !session->wait_unpause && !unblock_last(session)) {
         /* The node is unresponsive or unavailable. */
         kw_request_release_last(&session->pipeline);
         kw_intake_free(session);
@@ -573,7 +573,7 @@ void kw_session_add_census(struct kw_stats *sum, const struct kw_worker *worker)
     for (struct kw_session *s = worker->sessions; s; s = s->next) {
         sum->inflight += s->pipeline.inflight;
         sum->parked += s->pipeline.order.parked;
-        sum->blocked += s->pipeline.hold || s->pipeline.blocked || s->wait_unpause;
+        sum->blocked += s->pipeline.order.has_exclusive || s->pipeline.blocked || s->wait_unpause;
         sum->tracking += s->pipeline.tracking;
         sum->subscribed += s->subscribed;
         sum->watching += kw_watch_is_open(&s->pipeline);

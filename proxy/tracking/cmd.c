@@ -117,8 +117,7 @@ static void start_tracking(struct kw_session *session, struct kw_tracking_option
 /* Defers the reply. Later commands wait for it, because they must be tracked. */
 static struct kw_request *reply_later(struct kw_command_call *call) {
     struct kw_request *req = kw_request_enqueue_async(&call->session->pipeline, call->cmd);
-    req->plan.flags |= KW_REQF_EXCLUSIVE;
-    call->session->pipeline.hold = true;
+    kw_request_enqueue_add_flags(req, KW_REQF_EXCLUSIVE);
     return req;
 }
 

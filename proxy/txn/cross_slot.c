@@ -25,8 +25,9 @@
 #include "proxy/dispatch/dispatch.h"
 #include "proxy/dispatch/request_size.h"
 #include "proxy/dispatch/reserved_keys.h"
+#include "proxy/order/gate.h"
 #include "proxy/order/push.h"
-#include "proxy/order/queue.h"
+#include "proxy/order/retry.h"
 #include "proxy/request/async.h"
 #include "proxy/request/enqueue.h"
 #include "proxy/request/reply_names.h"
@@ -72,7 +73,7 @@ bool kw_cross_slot_awaits_probe(struct kw_session *session) {
     if (is_known || session->has_probed) return false;
     session->has_probed = true;
     kw_handler_send_silent(session, -1, "PING", NULL, 0);
-    return session->pipeline.wait_idle = session->pipeline.queue_head != NULL;
+    return kw_order_gate_awaits_earlier(&session->pipeline);
 }
 
 /*
@@ -296,7 +297,7 @@ static void submit_to_scheduler(struct kw_request *req, struct kw_txn_job *job) 
     req->pipeline->held_bytes -= req->reply.bytes;
     kw_outq_clear(&req->reply, worker->pool);
     req->plan.flags |= KW_REQF_LOCAL;
-    kw_order_queue_park(req, 0);
+    kw_order_retry_delegate(req);
     kw_txn_job_start(worker, job);
 }
 
@@ -526,7 +527,7 @@ static void begin_watch(const struct kw_call *call) {
     for (size_t i = 1; i < call->argc; i++) kw_watch_set_add(set, &call->argv[i]);
     *pending = (struct pending_watch){session->worker, new_request(session, call->cmd, (struct kw_durability){0})};
     kw_async_begin(session->worker, pending->req);
-    session->pipeline.wait_idle = true;
+    kw_request_enqueue_add_flags(pending->req, KW_REQF_STEPS);
     kw_watch_set_establish(set, pending->req->start_us, on_watching, pending);
 }
 
@@ -545,7 +546,7 @@ static bool run(const struct kw_call *call, void (*begin)(const struct kw_call *
     /* A blocking XREAD waits in the pipeline, behind the lookups of its `$`. */
     bool follows_lookups =
         strcmp(call->cmd->name, "xread") == 0 && kw_xread_command_blocks(call->cmd, call->argv, call->argc);
-    if (holds_client && !follows_lookups && kw_handler_awaits_earlier(session)) return false;
+    if (holds_client && !follows_lookups && kw_order_gate_awaits_earlier(&session->pipeline)) return false;
     begin(call);
     return true;
 }

@@ -13,6 +13,7 @@
 #include "proxy/order/queue.h"
 #include "proxy/order/txn.h"
 #include "proxy/request/durable.h"
+#include "proxy/request/enqueue.h"
 #include "proxy/txn/jobs/batch.h"
 #include "proxy/txn/jobs/job.h"
 #include "proxy/txn/jobs/setup.h"
@@ -41,7 +42,7 @@ void kw_txn_pipeline_enqueue(struct kw_txn_job *job) {
     struct kw_worker *worker = req->pipeline->worker;
     const struct kw_txn_program *program = &job->program;
     bool is_alone = runs_alone(job);
-    req->pipeline->wait_idle |= is_alone;
+    if (is_alone) kw_request_enqueue_add_flags(req, KW_REQF_STEPS);
     if (is_alone && req == req->pipeline->queue_head) {
         kw_txn_job_start(worker, job);
         return;

@@ -31,6 +31,7 @@ SENDING = r"order/|request/(?:send|transmit|exclusive|rejection|lock_retry|link_
 REQUEST_WRITERS = {
     ("plan", "kw_request_plan"): rf"(?!{SENDING})",
     ("order", "kw_order_entry"): r"order/",
+    ("order", "kw_order_queue"): r"order/",
     ("attempt", "kw_request_attempt"): r"order/|upstream/|request/|dispatch/dispatch\.c|txn/",
     ("replay", "kw_request_replay"): r"families/|dispatch/|multi/|txn/|order/queue\.c|request/(?:fan_out|wait_queue)\.c|core/(?:request|client_command)\.c",
     ("blocking", "kw_request_blocking"): r"request/|clients/unblock\.c|txn/",
@@ -39,6 +40,8 @@ REQUEST_WRITERS = {
     ("coalesced", "kw_request_coalesced"): r"request/coalesce\.c",
     ("unconfirmed", "kw_request_unconfirmed"): r"request/confirmation\.c",
 }
+# Only proxy/order/ decides that a request waits or is sent again.
+ORDER_DECISION = re.compile(r"\bkw_order_(?:queue_(?:append|park|withdraw)|retry_(?:count|route_again)|deadline_(?:stop|restart)_clock)\b")
 # The C library or the server dictates these names, or they wrap the C function of the same name.
 DICTATED_NAME = re.compile(r"main|syscall|RedisModule_\w+|kw_(?:malloc|calloc|realloc|strn?dup|free)(?:_try)?")
 
@@ -148,10 +151,18 @@ def ownership_problems(sources, structs):
     """Yields a message wherever a file changes a part of a request that belongs to other code."""
     for (member, struct), writers in REQUEST_WRITERS.items():
         fields = "|".join(re.findall(r"(\w+)(?: : \d+)?[,;]", dict(structs)[struct]))
-        change = re.compile(rf"->{member}\.(?:{fields}) *(?:[|&+-]?=(?!=)|\+\+|--)")
+        change = re.compile(rf"(?:->|pipeline\.){member}\.(?:{fields}) *(?:[|&+-]?=(?!=)|\+\+|--)")
         for path, code in sources.items():
             if path.startswith("proxy/") and not re.match(writers, path.removeprefix("proxy/")) and change.search(code):
                 yield f"{path} changes req->{member}, which belongs to other code. Call a function of its owner."
+
+
+def simulator_problems(sources):
+    """Yields a message for each flag that proxy/order/ reads, and that its simulator is not required to set."""
+    simulator = "tests/unit/proxy/test_order_sim.c"
+    flags = {flag for path, code in sources.items() if path.startswith("proxy/order/") for flag in re.findall(r"KW_REQF_\w+", code)}
+    for flag in sorted(flags - set(re.findall(r"KW_REQF_\w+", (ROOT / simulator).read_text()))):
+        yield f"proxy/order/ reads {flag}. Make the simulator set it, and list it in {simulator}."
 
 
 def main():
@@ -174,10 +185,13 @@ def main():
         if path not in CLOCK_FILES and (clock := RAW_CLOCK.search(code)):
             print(f"{path} uses {clock[0]}, which is near 0 after a boot. Use base/clock.h or module/server/clock.h.")
             failed = True
+        if not path.startswith("proxy/order/") and (decision := ORDER_DECISION.search(code)):
+            print(f"{path} uses {decision[0]}. Report the event to proxy/order/ instead, and let it decide: see order.h.")
+            failed = True
         if path.startswith(SERVICE) and path not in SENDING_FILES and (send := RAW_SEND.search(code)):
             print(f"{path} uses {send[0]}, which also works on a former leader. Use kw_authority_send() or kw_authority_query().")
             failed = True
-    for problem in itertools.chain(naming_problems(sources), ownership_problems(sources, structs)):
+    for problem in itertools.chain(naming_problems(sources), ownership_problems(sources, structs), simulator_problems(sources)):
         print(problem)
         failed = True
     assertions, total = sum(code.count("KW_ASSERT(") for code in sources.values()), sum(lines.values())

@@ -13,7 +13,8 @@
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/dispatch.h"
 #include "proxy/dispatch/last_ids.h"
-#include "proxy/order/queue.h"
+#include "proxy/order/gate.h"
+#include "proxy/order/retry.h"
 #include "proxy/request/async.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/blocking_order.h"
@@ -176,7 +177,7 @@ bool kw_txn_wait_parser_try_start(const struct kw_call *call) {
         if (pipeline->ns) kw_reply_names_mark(req, pipeline->ns);
         kw_resp_command_argv(&frame, argv, argc);
         (void)kw_request_copy_frame(session->worker, req, frame.data, frame.len); /* needed to push elements back */
-        pipeline->wait_idle = true;
+        kw_request_enqueue_add_flags(req, KW_REQF_STEPS);
         kw_txn_wait_start(session->worker, req, &spec);
     } else {
         kw_handler_send_reply(session, &frame);
@@ -190,18 +191,15 @@ static void make_async(struct kw_link *link, struct kw_request *req) {
     struct kw_pipeline *pipeline = req->pipeline;
     kw_request_clear_reply(pipeline->worker, req);
     kw_private_link_finished(link, req);
-    kw_order_queue_park(req, 0);
-    kw_order_queue_remove(req);
-    kw_request_set_state(req, KW_REQ_NEW);
+    kw_order_retry_deactivate(req);
     kw_wait_queue_leave(pipeline, req);
     if (req->blocking.place) kw_blocking_order_free(req);
 
     req->plan.flags &= ~(uint32_t)(KW_REQF_EXCLUSIVE | KW_REQF_UNBOUNDED | KW_REQF_DURABLE);
-    req->plan.flags |= KW_REQF_LOCAL;
+    kw_order_gate_note_exclusive_end(pipeline);
+    kw_request_enqueue_add_flags(req, KW_REQF_LOCAL | KW_REQF_STEPS);
     req->attempt.target = NULL;
     kw_async_begin(pipeline->worker, req);
-    pipeline->hold = false;
-    pipeline->wait_idle = true;
 }
 
 bool kw_txn_wait_parser_resume(struct kw_link *link, struct kw_request *req, const char *error, size_t len) {

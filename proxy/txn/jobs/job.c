@@ -6,8 +6,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/order/push.h"
 #include "proxy/order/queue.h"
-#include "proxy/order/retry.h"
-#include "proxy/order/strict.h"
+#include "proxy/order/txn.h"
 #include "proxy/pubsub/publish_count.h"
 #include "proxy/request/async.h"
 #include "proxy/request/durable.h"
@@ -130,28 +129,9 @@ static const struct kw_node *find_unresponsive_node(struct kw_worker *worker, co
     return NULL;
 }
 
-static bool waits_to_use_node(struct kw_worker *worker, const struct kw_request *req, const struct kw_node *node) {
-    const struct kw_order_txn *txn = req->order.txn;
-    if (!txn || txn->is_started || req->is_async || req->order.must_fail) return false;
-    for (size_t i = 0; i < txn->slot_count; i++) {
-        if (kw_worker_owner(worker, txn->slots[i]) == node) return true;
-    }
-    return false;
-}
-
-/*
- * A strict client's transactions start one at a time, so each MGET of a pipeline would wait for a dead shard in turn.
- * When one times out, the queued ones that need the same node fail with it.
- */
 static void share_timeout(struct kw_worker *worker, const struct kw_request *expired) {
-    if (!expired->pipeline || !expired->order.txn || !kw_order_strict_applies(expired)) return;
-    const struct kw_node *node = find_unresponsive_node(worker, expired->order.txn);
-    for (struct kw_request *req = expired->order.next; node && req; req = req->order.next) {
-        if (!waits_to_use_node(worker, req, node)) continue;
-        kw_request_reply_error(
-            worker, req, "TIMEOUT Node %s did not respond within 'request-timeout'. Nothing was changed.", node->addr);
-        kw_order_retry_give_up(req);
-    }
+    const struct kw_node *node = expired->order.txn ? find_unresponsive_node(worker, expired->order.txn) : NULL;
+    if (node) kw_order_txn_share_timeout(expired, node, node->addr);
 }
 
 void kw_txn_job_finish(struct kw_worker *worker, const struct kw_txn_job *job, const struct kw_txn_program *program,

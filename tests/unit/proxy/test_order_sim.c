@@ -15,6 +15,7 @@
 #include <cmocka.h>
 
 #include "base/alloc.h"
+#include "proxy/request/durable.h"
 #include "proxy/settings/settings.h"
 #include "tests/unit/proxy/order_sim/sim.h"
 
@@ -59,7 +60,7 @@ void sim_check(bool condition, const struct op *op, const char *violation) {
 static void move_packets(void) {
     for (unsigned i = 0; i < sim.link_count; i++) {
         struct link *link = sim.links[i];
-        if (sim.is_durable && !link->is_lost && sim_random(8) == 0) driver_confirm(link);
+        if (!link->is_lost && sim_random(4) == 0) driver_confirm(link);
         if (link->is_lost ? link->executed == link->written : link->read == link->queued) continue;
         for (unsigned left = sim_random(4); left > 0 && !link->is_lost; left--)
             link->written += link->written < link->queued;
@@ -101,6 +102,25 @@ static void run_until_idle(void) {
     }
 }
 
+/* Consecutive seeds take the combinations of `consistency` and `durable` in turn. */
+static void configure(unsigned seed, struct kw_limits *limits) {
+    sim.strict = seed % STRICTNESSES;
+    sim.durable = seed / STRICTNESSES % DURABILITIES;
+    coverage.seeds[sim.strict][sim.durable]++;
+    limits->is_strict = sim.strict == STRICT_PROXY;
+    limits->durable =
+        (struct kw_durability){.replicas = sim.durable == DURABLE_REPLICAS, .in_sync = sim.durable == DURABLE_IN_SYNC};
+    for (unsigned client = 0; client < CLIENTS; client++) {
+        struct kw_pipeline *pipeline = &sim.pipelines[client];
+        pipeline->has_strict_user = sim.strict == STRICT_USER && sim_random(2);
+        kw_durable_set_user(pipeline, (struct kw_durability){.in_sync = sim.durable == DURABLE_USER && sim_random(2)});
+    }
+    if (sim.durable != DURABLE_FAMILY) return;
+    struct kw_pipeline other = {.worker =
+                                    sim.worker}; /* the model has no families, so this user makes it look for them */
+    kw_durable_set_user(&other, (struct kw_durability){.in_sync = true});
+}
+
 static void set_up(unsigned seed, bool traces) {
     static struct kw_limits limits;
     static struct kw_server server = {.limits = &limits};
@@ -108,7 +128,6 @@ static void set_up(unsigned seed, bool traces) {
     sim.module = sim_random(2) ? MODULE : sim_random(2) ? MODULE_WITHOUT_CHAINS : NO_MODULE;
     sim.has_only_locks = sim.module != NO_MODULE && sim_random(3) == 0;
     sim.has_database = sim_random(3) == 0;
-    sim.is_durable = sim_random(3) == 0;
     limits.resend_writes = true;
     limits.request_timeout_us = sim.has_only_locks ? 5000 * 1000 : 100 * 1000;
     sim.worker->server = &server;
@@ -116,17 +135,18 @@ static void set_up(unsigned seed, bool traces) {
     sim.worker->clock = (struct kw_worker_clock){.now_us = START_US, .now_valid = true};
     for (unsigned client = 0; client < CLIENTS; client++)
         sim.pipelines[client] = (struct kw_pipeline){.worker = sim.worker, .id = client};
-    for (unsigned client = 0; client < CLIENTS; client++) sim.is_strict[client] = sim_random(4) == 0;
+    configure(seed, &limits);
     for (int slot = 0; slot < SLOTS; slot++) sim.slots[slot] = (struct slot){(int)sim_random(NODES), NO_NODE, 0};
     driver_refresh_topology();
-    sim_trace(NULL, "module %d, only locks %d, database %d", sim.module, sim.has_only_locks, sim.has_database);
+    sim_trace(NULL, "module %d, only locks %d, database %d, strict %d, durable %d", sim.module, sim.has_only_locks,
+              sim.has_database, sim.strict, sim.durable);
 }
 
 /* Returns the seed's violation, or NULL. The requests of a seed that fails are leaked. */
 static const char *run_seed(unsigned seed, bool traces) {
     set_up(seed, traces);
     run_until_idle();
-    if (!sim.violation) clients_check_history();
+    if (!sim.violation) history_check();
     for (unsigned i = 0; i < sim.link_count; i++) kw_free(sim.links[i]);
     if (sim.violation) return sim.violation;
     kw_free((void *)sim.worker->order.waiting);
@@ -164,6 +184,26 @@ static void test_every_rule_has_applied(void **state KW_UNUSED) {
     for (size_t decision = 0; decision < KW_ARRAY_LEN(coverage.decisions); decision++)
         assert_true(coverage.decisions[decision] > 0);
     assert_true(coverage.undone_writes > 0);
+    assert_true(coverage.gate_waits > 0 && coverage.returned > 0 && coverage.renewals > 0);
+    assert_true(coverage.hopeless > 0 && coverage.shared_timeouts > 0);
+}
+
+static void test_every_setting_has_applied(void **state KW_UNUSED) {
+    for (int strict = 0; strict < STRICTNESSES; strict++) {
+        for (int durable = 0; durable < DURABILITIES; durable++) {
+            assert_true(coverage.seeds[strict][durable] > 0);
+            assert_int_equal(coverage.confirmed[strict][durable] > 0, durable != DURABLE_NONE);
+        }
+    }
+}
+
+/* tests/tools/check_structure.py keeps this list complete. No client's request is KW_REQF_INTERNAL. */
+static void test_every_flag_that_order_reads_was_set(void **state KW_UNUSED) {
+    const uint32_t flags = KW_REQF_ADMIN | KW_REQF_ANY_SLOT | KW_REQF_DURABLE | KW_REQF_EXCLUSIVE | KW_REQF_LOCAL |
+                           KW_REQF_MULTIKEY | KW_REQF_PUBLISH | KW_REQF_PUSHES | KW_REQF_READONLY | KW_REQF_READS_TIME |
+                           KW_REQF_RUN | KW_REQF_RUNS_SCRIPTS | KW_REQF_SCRIPT | KW_REQF_SHARD | KW_REQF_STEPS |
+                           KW_REQF_STORES | KW_REQF_STRICT | KW_REQF_UNBOUNDED | KW_REQF_WATCH | KW_REQF_WRAPPED_SCRIPT;
+    assert_int_equal(flags & ~coverage.flags, 0);
 }
 
 int main(int argc, char **argv) {
@@ -175,7 +215,8 @@ int main(int argc, char **argv) {
         if (*end != '-') return run_seed(first, true) != NULL;
         return run_seeds(first, (unsigned)strtoul(end + 1, NULL, 10)) > 0;
     }
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_invariants),
-                                       cmocka_unit_test(test_every_rule_has_applied)};
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_invariants), cmocka_unit_test(test_every_rule_has_applied),
+                                       cmocka_unit_test(test_every_setting_has_applied),
+                                       cmocka_unit_test(test_every_flag_that_order_reads_was_set)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,34 +1,52 @@
-/* Plans commands as proxy/dispatch/ does, and checks the invariants of proxy/order/order.h on their history. */
+/* Starts commands as proxy/dispatch/ does, with the proxy's own functions where they need no session. */
 #include <stdio.h>
 #include <string.h>
 
 #include "base/resp/command.h"
+#include "proxy/core/consistency.h"
+#include "proxy/request/durable.h"
+#include "proxy/request/enqueue.h"
 #include "tests/unit/proxy/order_sim/sim.h"
 
-/* The frames are real, because proxy/order/ compares their keys. Each format takes two key names. */
+/*
+ * The frames are real, because proxy/order/ compares their keys. Each format takes two key names. `flags` are those
+ * that the planning of a call adds to the command's own.
+ */
 static const struct {
     const char *name, *format;
     unsigned key_count, weight;
     uint32_t flags;
 } kinds[OP_KINDS] = {
-    [GET] = {"get", "GET %s", 1, 8, KW_REQF_READONLY},
-    [SET] = {"set", "SET %s 1", 1, 12, 0},
-    [PUSH] = {"lpush", "LPUSH %s 1", 1, 2, 0},
-    [SPLIT_READ] = {"mget", "MGET %s %s", 2, 3, KW_REQF_READONLY},
-    [MGET] = {"mget", "MGET %s %s", 2, 3, KW_REQF_READONLY | KW_REQF_MULTIKEY},
-    [MSET] = {"mset", "MSET %s 1 %s 1", 2, 4, KW_REQF_MULTIKEY},
-    [LMOVE] = {"lmove", "LMOVE %s %s LEFT LEFT", 2, 3, KW_REQF_MULTIKEY},
-    [MULTI] = {"exec", "MSET %s 1 %s 1", 2, 2, KW_REQF_MULTIKEY | KW_REQF_STORES},
-    [GUARDED_SCRIPT] = {"eval", "EVAL text 1 %s", 1, 2, KW_REQF_SCRIPT | KW_REQF_STORES | KW_REQF_MULTIKEY},
-    [FUNCTION] = {"fcall", "FCALL name 1 %s", 1, 1, KW_REQF_SCRIPT | KW_REQF_STORES | KW_REQF_MULTIKEY},
-    [PUBLISH] = {"publish", "PUBLISH channel message", 0, 2, KW_REQF_PUBLISH},
-    [FLUSH] = {"flushall", "FLUSHALL", 0, 1, KW_REQF_ANY_SLOT},
-    [POP] = {"blpop", "BLPOP %s 0", 1, 1, KW_REQF_EXCLUSIVE | KW_REQF_UNBOUNDED},
-    [TXN] = {"exec", "MSET %s 1 %s 1", 2, 4, KW_REQF_LOCAL | KW_REQF_STORES},
+    [GET] = {"get", "GET %s", 1, 16, 0},
+    [CURSOR] = {"hscan", "HSCAN %s 0", 1, 1, KW_REQF_RUN},
+    [SET] = {"set", "SET %s 1", 1, 24, 0},
+    [PUSH] = {"lpush", "LPUSH %s 1", 1, 4, 0},
+    [SPLIT_READ] = {"mget", "MGET %s %s", 2, 6, 0},
+    [MGET] = {"mget", "MGET %s %s", 2, 6, KW_REQF_MULTIKEY},
+    [MSET] = {"mset", "MSET %s 1 %s 1", 2, 8, KW_REQF_MULTIKEY},
+    [LMOVE] = {"lmove", "LMOVE %s %s LEFT LEFT", 2, 6, KW_REQF_MULTIKEY},
+    [MULTI] = {"exec", "MSET %s 1 %s 1", 2, 4, KW_REQF_MULTIKEY | KW_REQF_STORES},
+    [PUSHING_MULTI] = {"exec", "LPUSH %s 1", 1, 1, KW_REQF_MULTIKEY | KW_REQF_PUSHES},
+    [WATCHED_MULTI] = {"exec", "SET %s 1", 1, 1, KW_REQF_EXCLUSIVE | KW_REQF_WATCH | KW_REQF_STORES},
+    [GUARDED_SCRIPT] = {"eval", "EVAL text 1 %s", 1, 4, KW_REQF_STORES | KW_REQF_MULTIKEY},
+    [CACHED_SCRIPT] = {"evalsha", "EVALSHA digest 1 %s", 1, 2, KW_REQF_STORES | KW_REQF_EVALSHA | KW_REQF_READS_TIME},
+    [WRAPPED_SCRIPT] = {"eval", "EVAL text 1 %s", 1, 1, KW_REQF_STORES | KW_REQF_WRAPPED_SCRIPT},
+    [FUNCTION] = {"fcall", "FCALL name 1 %s", 1, 2, KW_REQF_STORES | KW_REQF_MULTIKEY},
+    [PUBLISH] = {"publish", "PUBLISH channel message", 0, 4, KW_REQF_PUBLISH},
+    [POP] = {"blpop", "BLPOP %s 0", 1, 2, KW_REQF_EXCLUSIVE | KW_REQF_UNBOUNDED},
+    [TXN] = {"exec", "MSET %s 1 %s 1", 2, 8, KW_REQF_LOCAL | KW_REQF_STORES},
+    [FLUSH] = {"flushall", "FLUSHALL", 0, 2, 0},
+    [FLUSH_IN_STEPS] = {"flushdb", "FLUSHDB", 0, 1, KW_REQF_STEPS},
+    [ADMIN_BROADCAST] = {"bgrewriteaof", "BGREWRITEAOF", 0, 1, 0},
+    [LOCAL_IMMEDIATE] = {"ping", "PING", 0, 1, KW_REQF_LOCAL},
+    [LOCAL_IDLE] = {"info", "INFO", 0, 1, KW_REQF_LOCAL},
+    [LOCAL_ALONE] = {"save", "SAVE", 0, 1, KW_REQF_LOCAL},
 };
 
-static bool is_read(const struct op *op) {
-    return kinds[op->kind].flags & KW_REQF_READONLY;
+static const struct kw_command *command_of(const struct op *op) {
+    const struct kw_command *cmd = kw_command_lookup(kinds[op->kind].name, strlen(kinds[op->kind].name));
+    KW_ASSERT(cmd);
+    return cmd;
 }
 
 /* ---- Commands */
@@ -38,36 +56,44 @@ static enum op_kind random_kind(int client) {
     for (int kind = 0; kind < OP_KINDS; kind++) total += kinds[kind].weight;
     enum op_kind kind = 0;
     for (unsigned left = sim_random(total); left >= kinds[kind].weight; kind++) left -= kinds[kind].weight;
-    if (kind == SPLIT_READ && sim.is_strict[client]) kind = TXN;
-    return kind == TXN && sim.module == NO_MODULE ? MSET : kind;
+    if (kind == SPLIT_READ && kw_consistency_is_strict(&sim.pipelines[client])) kind = TXN;
+    bool needs_module = kind == TXN || kind == WRAPPED_SCRIPT;
+    return needs_module && sim.module == NO_MODULE ? MSET : kind;
 }
 
-static struct kw_request *new_request(const struct op *op, const struct kw_str *frame) {
-    const char *name = kinds[op->kind].name;
+static struct kw_request *new_request(const struct op *op, int slot, const struct kw_str *frame) {
     struct kw_request *req = kw_request_new(sim.worker);
-    req->pipeline = &sim.pipelines[op->client];
     req->start_us = sim_now_us();
-    req->plan.cmd = kw_command_lookup(name, strlen(name));
-    req->plan.flags = kinds[op->kind].flags;
-    if (sim.is_strict[op->client]) req->plan.flags |= KW_REQF_STRICT;
-    req->plan.slot = (int16_t)op->slot;
-    req->plan.skipped_replies = op->kind == MULTI ? 2 : 0;
-    req->plan.ns = sim.has_database && op->slot == 0;
-    if (op->kind == GUARDED_SCRIPT || op->kind == FUNCTION)
-        kw_order_bundle_require(req, op->kind == GUARDED_SCRIPT, op->kind == FUNCTION);
-    KW_ASSERT(req->plan.cmd && kw_request_copy_frame(sim.worker, req, frame->data, frame->len) == 0);
+    req->plan.cmd = command_of(op);
+    req->plan.flags = kw_request_flags_of(req->plan.cmd);
+    req->plan.slot = (int16_t)slot;
+    req->plan.ns = sim.has_database && slot == 0;
+    if (sim.durable == DURABLE_FAMILY && slot == DURABLE_SLOT) req->plan.durability.in_sync = true;
+    KW_ASSERT(kw_request_copy_frame(sim.worker, req, frame->data, frame->len) == 0);
     return req;
 }
 
-static void send_flush(struct op *op, const struct kw_str *frame) {
+static struct kw_request *new_part(const struct op *op, int slot, const struct kw_str *frame) {
+    struct kw_request *part = new_request(op, slot, frame);
+    part->pipeline = op->req->pipeline;
+    part->parent = op->req;
+    part->plan.flags |= op->req->plan.flags & KW_REQF_STRICT;
+    return part;
+}
+
+void clients_broadcast(struct op *op) {
+    struct kw_str frame = {0};
+    kw_frame_append_to(&op->req->frame, &frame);
     op->req->group = kw_request_group_new(1, 0);
+    op->req->start_us = sim_now_us();
     op->pending_parts = NODES;
     for (int node = 0; node < NODES; node++) {
-        struct kw_request *part = new_request(op, frame);
-        part->parent = op->req;
+        struct kw_request *part = new_part(op, -1, &frame);
+        part->plan.flags |= KW_REQF_ANY_SLOT | KW_REQF_SHARD | (op->kind == ADMIN_BROADCAST ? KW_REQF_ADMIN : 0);
         part->attempt.target = (struct kw_node *)&sim.nodes[node];
         driver_send(part);
     }
+    kw_str_deinit(&frame);
 }
 
 static void send_split_read(struct op *op) {
@@ -78,11 +104,8 @@ static void send_split_read(struct op *op) {
         if (!(op->keys & 1U << key)) continue;
         struct kw_str frame = {0};
         kw_resp_command(&frame, "MGET k%d", key);
-        struct kw_request *part = group->parts[count++] = new_request(op, &frame);
-        part->parent = op->req;
-        part->plan.slot = (int16_t)(key / KEYS_PER_SLOT);
-        part->plan.ns = sim.has_database && part->plan.slot == 0;
-        driver_send(part);
+        group->parts[count] = new_part(op, key / KEYS_PER_SLOT, &frame);
+        driver_send(group->parts[count++]);
         kw_str_deinit(&frame);
     }
 }
@@ -96,18 +119,10 @@ static void send_txn(struct op *op) {
     kw_order_txn_add(op->req, &op->txn);
 }
 
-/* A split read looks for later commands in the reply queue. Here, they stay in it until the end of the run. */
-static void enqueue(struct kw_request *req) {
-    struct kw_pipeline *pipeline = req->pipeline;
-    *(pipeline->queue_tail ? &pipeline->queue_tail->queue_next : &pipeline->queue_head) = req;
-    pipeline->queue_tail = req;
-}
-
-static void issue(int client, int slot) {
-    struct op *op = &sim.ops[client][sim.issued[client]++];
-    *op = (struct op){.kind = random_kind(client), .client = client, .slot = slot};
-    if (op->kind == FLUSH) op->slot = -1;
+/* Returns the frame, and chooses the keys for it. */
+static struct kw_str write_frame(struct op *op) {
     char names[2][8] = {""};
+    int slot = op->slot;
     for (unsigned i = 0; i < kinds[op->kind].key_count; i++) {
         if ((op->kind == TXN || op->kind == SPLIT_READ) && i > 0)
             slot = (slot + 1 + (int)sim_random(SLOTS - 1)) % SLOTS;
@@ -117,32 +132,67 @@ static void issue(int client, int slot) {
     }
     struct kw_str frame = {0};
     kw_resp_command(&frame, kinds[op->kind].format, names[0], names[1]);
-    op->req = new_request(op, &frame);
-    enqueue(op->req);
     sim_trace(op, "arrives: %s %s %s", kinds[op->kind].name, names[0], names[1]);
-    if (op->kind == FLUSH)
-        send_flush(op, &frame);
+    return frame;
+}
+
+static void plan(struct op *op) {
+    struct kw_str frame = write_frame(op);
+    struct kw_request *req = op->req = new_request(op, op->slot, &frame);
+    kw_str_deinit(&frame);
+    req->plan.flags |= kinds[op->kind].flags;
+    if (op->kind == GUARDED_SCRIPT || op->kind == FUNCTION)
+        kw_order_bundle_require(req, op->kind == GUARDED_SCRIPT, op->kind == FUNCTION);
+    kw_request_enqueue(&sim.pipelines[op->client], req);
+    if (op->kind == MULTI || op->kind == PUSHING_MULTI || op->kind == WATCHED_MULTI) {
+        req->plan.skipped_replies = 2;
+        kw_durable_mark(sim.worker, req); /* as multi/multi.c does, because EXEC itself is no write */
+    }
+    op->flags = req->plan.flags;
+    coverage.flags |= op->flags;
+}
+
+static void start(struct op *op) {
+    plan(op);
+    if (op->kind == FLUSH_IN_STEPS || op->kind == LOCAL_ALONE)
+        op->awaits_step = true;
+    else if (is_broadcast(op))
+        clients_broadcast(op);
+    else if (is_local(op))
+        clients_complete(op->req, ++sim.effects);
     else if (op->kind == SPLIT_READ)
         send_split_read(op);
     else if (op->kind == TXN)
         send_txn(op);
     else
         driver_send(op->req);
-    kw_str_deinit(&frame);
 }
 
-/* The session reads nothing after a request for a private link until its reply. */
-static bool is_on_hold(int client) {
-    if (sim.issued[client] == 0) return false;
-    const struct op *last = &sim.ops[client][sim.issued[client] - 1];
-    return last->kind == POP && last->status == PENDING;
+/* Returns false if the command must wait. The session then tries the same one again. */
+static bool try_start(struct op *op) {
+    struct kw_pipeline *pipeline = &sim.pipelines[op->client];
+    bool is_forwarded = !is_local(op) && !is_broadcast(op);
+    enum kw_order_gate_runner runner = is_local(op) ? KW_GATE_LOCAL : KW_GATE_BROADCAST;
+    if (!is_forwarded && kw_order_gate_must_wait(pipeline, command_of(op), runner)) return false;
+    sim.issued[op->client]++;
+    start(op);
+    if (!is_forwarded) kw_order_gate_note_started(pipeline, command_of(op), runner);
+    return true;
 }
 
 void clients_issue(int client) {
     int favorite_slot = (int)sim_random(SLOTS);
     for (unsigned left = 1 + sim_random(8); left > 0; left--) {
-        if (sim.issued[client] == OPS_PER_CLIENT || is_on_hold(client)) return;
-        issue(client, sim_random(3) ? favorite_slot : (int)sim_random(SLOTS));
+        if (sim.issued[client] == OPS_PER_CLIENT || kw_order_gate_is_closed(&sim.pipelines[client])) return;
+        struct op *op = &sim.ops[client][sim.issued[client]];
+        if (!op->has_waited) {
+            int slot = sim_random(3) ? favorite_slot : (int)sim_random(SLOTS);
+            *op = (struct op){.kind = random_kind(client), .client = client, .slot = slot};
+            if (is_local(op) || is_broadcast(op)) op->slot = -1;
+        }
+        if (try_start(op)) continue;
+        op->has_waited = true;
+        coverage.gate_waits++;
     }
 }
 
@@ -178,6 +228,17 @@ static bool complete_read_part(struct op *op, const struct kw_request *part, uin
     return false;
 }
 
+/* As request/reply_queue.c does. */
+static void emit_ready(struct kw_pipeline *pipeline) {
+    for (struct kw_request *req; (req = pipeline->queue_head) && req->state == KW_REQ_DONE;) {
+        pipeline->queue_head = req->queue_next;
+        if (!pipeline->queue_head) pipeline->queue_tail = NULL;
+        if (req->plan.flags & KW_REQF_EXCLUSIVE) kw_order_gate_note_exclusive_end(pipeline);
+        free_request(req);
+        if (!pipeline->queue_head) kw_order_gate_note_idle(pipeline);
+    }
+}
+
 void clients_complete(struct kw_request *req, uint64_t run) {
     struct op *op = clients_op_of(req);
     enum op_status status = run ? SUCCEEDED : judge_error(op, req);
@@ -193,76 +254,8 @@ void clients_complete(struct kw_request *req, uint64_t run) {
         if (--op->pending_parts > 0) return;
     }
     if (op->status == PENDING) op->status = status;
+    if (op->req->state != KW_REQ_DONE) kw_request_set_state(op->req, KW_REQ_DONE);
     op->req = NULL;
     sim.replies++;
-}
-
-/* ---- The history */
-
-static void check_runs(const struct op *op) {
-    unsigned total = 0;
-    for (int node = 0; node < NODES; node++) {
-        total += op->runs[node];
-        if (op->kind == FLUSH) sim_check(op->runs[node] <= 1, op, "a node has flushed twice");
-    }
-    if (is_read(op) || op->kind == FLUSH) return;
-    sim_check(total <= 1, op, "a write has run twice");
-    if (op->status == SUCCEEDED) sim_check(total > 0, op, "a write has succeeded, but is missing");
-    if (op->status == FAILED) sim_check(total == 0, op, "a write has run, but its error denies that");
-}
-
-static bool stores(const struct op *op) {
-    return op->kind == SET || op->kind == MSET || kinds[op->kind].flags & KW_REQF_STORES;
-}
-
-static bool must_precede(const struct op *first, const struct op *second) {
-    if (sim.is_strict[first->client]) return true;
-    bool pushes = second->kind == PUSH || second->kind == LMOVE;
-    if (pushes && stores(first) && first->slot != second->slot) return true;
-    if (first->kind == FLUSH || second->kind == FLUSH) return sim.module != NO_MODULE;
-    /* A read cannot tell whether an earlier read or message has run. */
-    if ((is_read(first) || first->kind == PUBLISH) && is_read(second)) return false;
-    if (first->keys & second->keys) return true;
-    if (second->kind == PUBLISH && first->kind != PUBLISH && !is_read(first)) return true;
-    /* The server's own rejections can reorder different keys of a slot, but those of the module cannot. */
-    return sim.has_only_locks && first->slot == second->slot;
-}
-
-static bool has_run_before(const struct op *first, const struct op *second) {
-    if (first->kind != SPLIT_READ && second->kind != SPLIT_READ) return first->last_run < second->first_run;
-    if (first->kind == FLUSH || second->kind == FLUSH) return first->last_run < second->first_run;
-    /* Each part of a split read has its own place in the order of its key. */
-    for (int slot = 0; slot < SLOTS; slot++) {
-        if (!(first->keys & second->keys & keys_of_slot(slot))) continue;
-        uint64_t first_run = first->kind == SPLIT_READ ? first->slot_runs[slot] : first->last_run;
-        uint64_t second_run = second->kind == SPLIT_READ ? second->slot_runs[slot] : second->first_run;
-        if (first_run > second_run) return false;
-    }
-    return true;
-}
-
-static void check_client(int client) {
-    const struct op *ops = sim.ops[client];
-    for (const struct op *op = ops; op < ops + OPS_PER_CLIENT; op++) {
-        check_runs(op);
-        if (op->status != SUCCEEDED) continue;
-        for (const struct op *earlier = ops; earlier < op; earlier++) {
-            if (earlier->status != SUCCEEDED || !must_precede(earlier, op)) continue;
-            if (!has_run_before(earlier, op)) sim_trace(earlier, "was overtaken");
-            sim_check(has_run_before(earlier, op), op, "a request has overtaken an earlier one");
-        }
-    }
-    const struct kw_order_queue *queue = &sim.pipelines[client].order;
-    sim_check(!queue->head && queue->parked + queue->multikey + queue->writes + queue->waiting_index == 0, NULL,
-              "an empty queue has counts");
-    for (int kind = 0; kind < KW_WRITE_KINDS; kind++)
-        sim_check(queue->writes_by_kind[kind] == 0, NULL, "an empty queue has counts");
-    for (struct kw_request *req = sim.pipelines[client].queue_head, *next; req; req = next) {
-        next = req->queue_next;
-        free_request(req);
-    }
-}
-
-void clients_check_history(void) {
-    for (int client = 0; client < CLIENTS; client++) check_client(client);
+    emit_ready(&sim.pipelines[op->client]);
 }

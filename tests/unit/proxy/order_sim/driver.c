@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "proxy/request/durable.h"
 #include "proxy/upstream/marks.h"
 #include "tests/unit/proxy/order_sim/sim.h"
 
@@ -22,27 +23,53 @@ static void fail(struct kw_request *req, enum kw_order_verdict verdict) {
     complete(req, 0);
 }
 
+static const struct link *link_of(const struct kw_request *req) {
+    return (const struct link *)req->attempt.link;
+}
+
+static struct kw_request *find_unconfirmed(const struct link *link) {
+    for (int client = 0; client < CLIENTS; client++) {
+        for (struct kw_request *req = sim.pipelines[client].order.head; req; req = req->order.next) {
+            if (req->state == KW_REQ_REPLICATING && link_of(req) == link) return req;
+        }
+    }
+    return NULL;
+}
+
 /* ---- route.c */
 
-static struct link *open_link(int node, bool is_private) {
+static struct link *open_link(int node, enum kw_link_kind kind) {
     if (sim.link_count == MAX_LINKS) return NULL;
     struct link *link = sim.links[sim.link_count++] = kw_malloc(sizeof(*link));
     memset(link, 0, offsetof(struct link, packets));
     link->node = node;
-    link->is_private = is_private;
+    link->base.kind = kind;
+    link->is_private = kind == KW_LINK_PRIVATE;
     link->id = sim.module == MODULE ? sim.link_count : 0;
     link->witness = node;
     return link;
 }
 
-static struct link *route(const struct kw_request *req, struct link *prefer) {
+static int node_of(const struct kw_request *req) {
     const struct node *target = (const struct node *)req->attempt.target;
-    int node = target ? (int)(target - sim.nodes) : sim.routes[req->plan.slot];
-    if (sim_now_us() < sim.nodes[node].unreachable_until_us) return NULL;
-    if (req->plan.flags & KW_REQF_EXCLUSIVE) return open_link(node, true);
-    if (prefer && prefer->node == node) return prefer;
-    struct link **shared = &sim.shared[node][(req->pipeline->id + sim.link_shift) % SHARED_LINKS];
-    if (!*shared) *shared = open_link(node, false);
+    return target ? (int)(target - sim.nodes) : sim.routes[req->plan.slot];
+}
+
+static bool is_down(int node) {
+    return sim_now_us() < sim.nodes[node].unreachable_until_us;
+}
+
+static struct link *route(const struct kw_request *req, struct link *prefer) {
+    int node = node_of(req);
+    if (is_down(node)) return NULL;
+    if (req->plan.flags & KW_REQF_EXCLUSIVE) return open_link(node, KW_LINK_PRIVATE);
+    bool is_durable = req->plan.flags & KW_REQF_DURABLE || (prefer && kw_link_is_durable(&prefer->base));
+    enum kw_link_kind kind = req->plan.flags & KW_REQF_ADMIN ? KW_LINK_ADMIN
+                             : is_durable                    ? KW_LINK_DURABLE
+                                                             : KW_LINK_SHARED;
+    if (prefer && prefer->node == node && prefer->base.kind == kind) return prefer;
+    struct link **shared = &sim.shared[node][kind][(req->pipeline->id + sim.link_shift) % SHARED_LINKS];
+    if (!*shared) *shared = open_link(node, kind);
     return *shared;
 }
 
@@ -54,7 +81,6 @@ void driver_refresh_topology(void) {
         if (sim.slots[slot].target != NO_NODE) routes->open_slots[0] |= 1U << slot;
     }
     routes->any_open = routes->open_slots[0] != 0;
-    routes->durable = sim.is_durable;
     routes->seq++;
     kw_order_queue_retry_all(sim.worker);
 }
@@ -110,6 +136,9 @@ static void add_member(struct link *link, struct packet *packet, struct kw_reque
     req->attempt.sent_us = sim_now_us();
     req->attempt.mark = kw_marks_apply_to(req) ? packet->mark : 0;
     if (kw_order_loss_is_pending(req)) check_resend(req, op);
+    op->flags |= req->plan.flags & KW_REQF_DURABLE;
+    coverage.flags |= req->plan.flags;
+    if (req->plan.flags & KW_REQF_DURABLE) link->has_durable_write = true;
     packet->members[packet->count++] = (struct member){.op = op, .req = req, .slot = req->plan.slot};
     packet->asking = req->attempt.asking;
     if (req->order.guard == KW_GUARD_WANTED) packet->needs_entire_slot = true;
@@ -174,6 +203,35 @@ static void finish_batch(int client, unsigned batch) {
     }
 }
 
+/* As in watch_renewal.c and families/replay.c. */
+static void finish_renewal(struct kw_request *req) {
+    if (!sim.has_only_locks && sim_random(4) == 0) {
+        kw_request_reply_error(sim.worker, req, "A watched key has changed");
+        complete(req, 0);
+        return;
+    }
+    kw_order_retry_plan_again(req);
+    kw_order_queue_resume(req);
+}
+
+static void finish_async(struct op *op) {
+    op->req->is_async = false;
+    if (op->kind == WATCHED_MULTI)
+        finish_renewal(op->req);
+    else if (op->kind == WRAPPED_SCRIPT)
+        complete(op->req, op->unconfirmed_run);
+    else
+        kw_order_queue_retry_now(op->req->pipeline);
+}
+
+static void take_next_step(struct op *op) {
+    op->awaits_step = false;
+    if (is_broadcast(op))
+        clients_broadcast(op);
+    else
+        clients_complete(op->req, ++sim.effects);
+}
+
 void driver_finish_delegated(int client) {
     if (sim.issued[client] == 0) return;
     unsigned first = sim_random(sim.issued[client]);
@@ -184,10 +242,18 @@ void driver_finish_delegated(int client) {
             finish_batch(client, op->batch);
             return;
         }
-        if (!op->req->is_async) continue;
-        op->req->is_async = false;
-        kw_order_queue_retry_now(op->req->pipeline);
+        if (op->awaits_step)
+            take_next_step(op);
+        else if (op->req->is_async)
+            finish_async(op);
     }
+}
+
+static void renew_watch(struct kw_request *req) {
+    coverage.renewals++;
+    kw_request_clear_reply(sim.worker, req);
+    kw_order_retry_delegate(req);
+    req->is_async = true;
 }
 
 /* ---- inquiry.c */
@@ -247,31 +313,53 @@ static bool allows_pop(const struct link *link, struct kw_request *req, enum kw_
 
 void driver_send(struct kw_request *req) {
     bool follows = kw_order_arrival_add(req->pipeline, req);
-    struct link *link = kw_order_arrival_is_ready(req->pipeline, req) ? route(req, NULL) : NULL;
+    struct kw_link *prefer = kw_durable_is_active(sim.worker) ? kw_durable_begin(req->pipeline, req) : NULL;
+    struct link *link = kw_order_arrival_is_ready(req->pipeline, req) ? route(req, (struct link *)prefer) : NULL;
     if (link && kw_order_arrival_send(req, link->module, follows))
         transmit(link, req);
     else
         kw_order_arrival_hold(req);
 }
 
+static void time_out(struct kw_request *req, enum kw_order_outcome outcome) {
+    kw_order_outage_note_timeout(req->pipeline);
+    fail(req, kw_order_outcome_judge(req, outcome));
+}
+
+static bool shares_timeout(const struct kw_request *req, const struct link *link) {
+    const struct kw_order_outage_silence silence = {.is_unresponsive = is_down(node_of(req)),
+                                                    .is_link_new = !link || !link->last_read_us};
+    return kw_order_outage_follows_timeout(req) && kw_order_outage_shares_timeout(req, &silence, false);
+}
+
+/* The proxy asks on a shared link, before it takes a private one. */
+static bool settle_private_loss(struct link *link, struct kw_request *req, enum kw_order_result *result) {
+    bool may_resend = kw_order_loss_is_pop(req) ? allows_pop(link, req, result) : allows_resend(link, req, result);
+    if (may_resend) return true;
+    sim.link_count--;
+    kw_free(link);
+    return false;
+}
+
 static enum kw_order_result send_parked(const struct kw_order_step *step) {
     struct kw_request *req = step->req;
     bool is_exclusive = req->plan.flags & KW_REQF_EXCLUSIVE;
-    if (is_exclusive && sim_random(4) == 0) {
-        req->is_async = true; /* as for the renewal of a watch */
+    if (kw_request_is_blocking(req) && sim_random(4) == 0) {
+        req->is_async = true; /* as for its turn in a wait queue */
         return KW_ORDER_HELD;
     }
     struct link *link = route(req, (struct link *)step->link);
+    if (!is_exclusive && step->has_waited && shares_timeout(req, link)) {
+        coverage.shared_timeouts++;
+        time_out(req, KW_OUTCOME_EXPIRED);
+        return KW_ORDER_COMPLETED;
+    }
     if (!link) {
         kw_order_pass_await_link(req);
         return KW_ORDER_HELD;
     }
     enum kw_order_result result;
-    if (is_exclusive && kw_order_loss_is_pending(req) && !allows_pop(link, req, &result)) {
-        sim.link_count--; /* the proxy asks before it takes a private link */
-        kw_free(link);
-        return result;
-    }
+    if (is_exclusive && kw_order_loss_is_pending(req) && !settle_private_loss(link, req, &result)) return result;
     if (!is_exclusive) {
         if (!kw_order_pass_accept_link(step, (struct kw_link *)link, link->module)) return KW_ORDER_HELD;
         if (kw_order_loss_is_pending(req) && !allows_resend(link, req, &result)) return result;
@@ -313,19 +401,32 @@ void driver_run_passes(bool is_periodic) {
 
 /* ---- link_events.c, lock_retry.c and rejection.c */
 
-static void expect_resend(const struct kw_request *req, enum kw_order_outcome outcome) {
-    sim_check(kw_order_outcome_judge(req, outcome) == KW_VERDICT_RESEND, clients_op_of(req),
-              "a rejected request is not resent");
+/* Returns false if the request waits for a new watch instead. */
+static bool expect_resend(struct kw_request *req, enum kw_order_outcome outcome) {
+    enum kw_order_verdict verdict = kw_order_outcome_judge(req, outcome);
+    enum kw_order_verdict expected = kw_request_is_watched_exec(req) ? KW_VERDICT_RENEW_WATCH : KW_VERDICT_RESEND;
+    sim_check(verdict == expected, clients_op_of(req), "a rejected request is not resent");
+    if (verdict == KW_VERDICT_RENEW_WATCH) renew_watch(req);
+    return verdict == KW_VERDICT_RESEND;
+}
+
+static void on_missing_script(struct kw_request *req) {
+    coverage.returned++;
+    kw_request_reply_error(sim.worker, req, "NOSCRIPT No matching script");
+    if (kw_order_retry_may_repair(req))
+        kw_order_retry_resend(req, KW_RETRY_REPAIRED);
+    else
+        complete(req, 0);
 }
 
 static void on_locked(const struct link *link, struct kw_request *req) {
     kw_order_locks_note_rejection(req, link->module, false);
-    expect_resend(req, KW_OUTCOME_LOCKED);
+    if (!expect_resend(req, KW_OUTCOME_LOCKED)) return;
     kw_request_reply_error(sim.worker, req, "TRYAGAIN A key was still locked");
     kw_order_locks_resend(req, false);
 }
 
-static void on_redirected(const struct packet *packet, struct kw_request *req) {
+static void on_redirected(const struct link *link, const struct packet *packet, struct kw_request *req) {
     static const char *const errors[] = {
         [MOVED] = "-MOVED 1 host:1\r\n",
         [ASK] = "-ASK 1 host:1\r\n",
@@ -343,8 +444,10 @@ static void on_redirected(const struct packet *packet, struct kw_request *req) {
     }
     struct kw_order_redirect redirect;
     KW_ASSERT(kw_order_redirect_parse(text, strlen(text), &redirect));
-    expect_resend(req, KW_OUTCOME_REDIRECTED);
+    if (!expect_resend(req, KW_OUTCOME_REDIRECTED)) return;
     if (packet->result == MOVED || packet->result == ASK) redirect.to = (struct kw_node *)&sim.nodes[packet->to];
+    if (packet->result == ASK && req->plan.flags & KW_REQF_DURABLE && sim_random(2)) /* as kw_durable_may_ask() can */
+        redirect.ask_again = (struct kw_node *)&sim.nodes[link->node];
     if (packet->result == MOVED) {
         sim.routes[req->plan.slot] = packet->to;
         sim.worker->routes.seq++;
@@ -352,12 +455,20 @@ static void on_redirected(const struct packet *packet, struct kw_request *req) {
     kw_order_redirect_resend(req, &redirect);
 }
 
-static void take_result(const struct link *link, const struct member *member) {
+static void take_result(const struct member *member) {
     struct kw_request *req = member->req;
-    if (!sim.is_durable || !kw_marks_apply_to(req) || link->is_private) {
+    bool is_durable = req->plan.flags & KW_REQF_DURABLE;
+    if (member->op->kind == WRAPPED_SCRIPT && !is_durable && sim_random(2)) { /* it continues as a transaction */
+        member->op->unconfirmed_run = member->run;
+        kw_order_retry_delegate(req);
+        req->is_async = true;
+        return;
+    }
+    if (!is_durable) {
         complete(req, member->run);
         return;
     }
+    member->op->node_runs[link_of(req)->node] = member->run;
     member->op->unconfirmed_run = member->run;
     kw_request_reply_text(sim.worker, req, "+OK\r\n", strlen("+OK\r\n"));
     kw_request_set_state(req, KW_REQ_REPLICATING);
@@ -376,30 +487,28 @@ void driver_read_reply(struct link *link) {
         if (packet->result == RAN) {
             member->req->reply_type = '+';
             kw_order_retry_note_reply(member->req);
-            take_result(link, member);
+            take_result(member);
         } else if (packet->result == LOCKED) {
             on_locked(link, member->req);
+        } else if (packet->result == NOSCRIPT) {
+            on_missing_script(member->req);
         } else {
-            on_redirected(packet, member->req);
+            on_redirected(link, packet, member->req);
         }
     }
-    if (link->is_private) driver_lose_link(link);
+    if (link->is_private && !find_unconfirmed(link)) driver_lose_link(link);
 }
 
 /* ---- confirmation.c */
 
-static struct kw_request *find_unconfirmed(const struct link *link) {
-    for (int client = 0; client < CLIENTS; client++) {
-        for (struct kw_request *req = sim.pipelines[client].order.head; req; req = req->order.next) {
-            if (req->state == KW_REQ_REPLICATING && req->attempt.link == (const struct kw_link *)link) return req;
-        }
-    }
-    return NULL;
-}
-
 void driver_confirm(struct link *link) {
     link->confirmed = link->read;
-    for (struct kw_request *req; (req = find_unconfirmed(link));) complete(req, clients_op_of(req)->unconfirmed_run);
+    for (struct kw_request *req; (req = find_unconfirmed(link));) {
+        const struct op *op = clients_op_of(req);
+        coverage.confirmed[sim.strict][sim.durable]++;
+        complete(req, is_broadcast(op) ? op->node_runs[link->node] : op->unconfirmed_run);
+    }
+    if (link->is_private && link->read == link->queued) driver_lose_link(link);
 }
 
 static void settle_unconfirmed(const struct link *link) {
@@ -428,6 +537,8 @@ static void settle(const struct link *link, enum kw_node_loss loss, struct kw_re
         verdict = kw_order_loss_begin(req, link->id, loss, risk_of(clients_op_of(req)));
     if (verdict == KW_VERDICT_RESEND)
         kw_order_retry_after_loss(req, was_sent);
+    else if (verdict == KW_VERDICT_RENEW_WATCH)
+        renew_watch(req);
     else
         fail(req, verdict);
 }
@@ -435,8 +546,9 @@ static void settle(const struct link *link, enum kw_node_loss loss, struct kw_re
 void driver_lose_link(struct link *link) {
     if (link->is_lost) return;
     link->is_lost = true;
-    for (int i = 0; i < SHARED_LINKS; i++) {
-        if (sim.shared[link->node][i] == link) sim.shared[link->node][i] = NULL;
+    for (int i = 0; i < SHARED_LINKS && !link->is_private; i++) {
+        struct link **shared = &sim.shared[link->node][link->base.kind][i];
+        if (*shared == link) *shared = NULL;
     }
     settle_unconfirmed(link);
     enum kw_node_loss loss = KW_NODE_LOSS_HOST + sim_random(3);
@@ -459,10 +571,17 @@ static void check_link(struct link *link, uint64_t timeout_us) {
             if (!req || !kw_order_deadline_is_overdue(req, &times, sim_now_us(), timeout_us)) continue;
             bool is_unsent = link->is_private && at >= link->written;
             member->req = NULL;
-            fail(req, kw_order_outcome_judge(req, is_unsent ? KW_OUTCOME_EXPIRED : KW_OUTCOME_TIMED_OUT));
+            time_out(req, is_unsent ? KW_OUTCOME_EXPIRED : KW_OUTCOME_TIMED_OUT);
             if (link->is_private) driver_lose_link(link);
         }
     }
+}
+
+/* Any shard may have no replica, or too few. */
+static bool is_hopeless(const struct kw_request *req) {
+    if (!is_down(node_of(req)) || sim_random(4) > 0) return false;
+    const struct kw_order_outage outage = {.lacks_replicas = req->plan.flags & KW_REQF_DURABLE, .has_no_witness = true};
+    return kw_order_outage_is_hopeless(req, &outage);
 }
 
 void driver_check_deadlines(void) {
@@ -472,13 +591,18 @@ void driver_check_deadlines(void) {
     for (uint32_t at = tables->waiting_count; at > 0; at--) {
         for (struct kw_request *req = tables->waiting[at - 1]->order.head, *next; req; req = next) {
             next = req->order.next;
-            if (!kw_order_deadline_applies(req) || !kw_order_deadline_has_expired(req, sim_now_us(), timeout_us))
+            if (!kw_order_deadline_applies(req)) continue;
+            if (is_hopeless(req)) {
+                coverage.hopeless++;
+                time_out(req, KW_OUTCOME_EXPIRED);
                 continue;
+            }
+            if (!kw_order_deadline_has_expired(req, sim_now_us(), timeout_us)) continue;
             sim_check(req->attempt.sent_us ||
                           (req->order.hold != KW_HOLD_STRICT && req->order.hold != KW_HOLD_EARLIER_STORE),
                       clients_op_of(req), "a request has timed out behind its client's earlier ones");
             coverage.expired++;
-            fail(req, kw_order_outcome_judge(req, KW_OUTCOME_EXPIRED));
+            time_out(req, KW_OUTCOME_EXPIRED);
         }
     }
 }

@@ -43,3 +43,12 @@ kw_order_mutation(strict_bundle_skips_request bundle.c "first->plan.slot) is_at_
 kw_order_mutation(strict_transaction_overtakes txn.c "txn->follows_all = true" "txn->follows_all = false")
 kw_order_mutation(strict_request_times_out deadline.c "&& !req->order.is_clock_stopped" "")
 kw_order_mutation(restart_sees_later_write split_read.c "(later, &slots)) return true" "(later, &slots)) return false")
+
+# Broken rules of the gate.
+kw_order_mutation(steps_are_overtaken gate.c "req->plan.flags & KW_REQF_STEPS" "false")
+kw_order_mutation(strict_local_command_overtakes gate.c "if (is_strict_barrier(pipeline, cmd)) return true;"
+                  "(void)is_strict_barrier(pipeline, cmd);")
+kw_order_mutation(admin_link_overtakes gate.c "!kw_client_user_allows(cmd)" "false")
+
+# A durable write has a link of its own, which only a pass orders with the others.
+kw_order_mutation(durable_link_overtakes pass.c "pipeline->worker->routes.durable" "false")

@@ -26,8 +26,8 @@ static unsigned keys_of(const struct member *member) {
 /* A script conflicts with every lock in its slot, and a flush with every lock. */
 static unsigned conflicting_keys(const struct member *member) {
     const struct op *op = member->op;
-    if (op->kind == FLUSH) return ALL_KEYS;
-    return op->kind == GUARDED_SCRIPT || op->kind == FUNCTION ? keys_of_slot(op->slot) : keys_of(member);
+    if (is_broadcast(op)) return op->kind == ADMIN_BROADCAST ? 0 : ALL_KEYS;
+    return op->flags & KW_REQF_SCRIPT ? keys_of_slot(op->slot) : keys_of(member);
 }
 
 static bool filter_rejects(const struct link *link, const struct packet *packet, int slot) {
@@ -85,6 +85,9 @@ void nodes_run_packet(struct link *link) {
     } else if (slot >= 0) {
         check_slot(link->node, packet, &sim.slots[slot]);
     }
+    bool may_be_evicted =
+        packet->members[0].op->kind == CACHED_SCRIPT && !packet->is_bundle_multi && !sim.has_only_locks;
+    if (packet->result == RAN && may_be_evicted && sim_random(4) == 0) packet->result = NOSCRIPT;
     if (packet->result != RAN) return;
     if (packet->needs_entire_slot)
         sim_check(sim.slots[slot].target == NO_NODE, packet->members[0].op, "a script has run in a migrating slot");
@@ -116,6 +119,7 @@ static void undo_packet(struct link *link, struct packet *packet) {
         if (slot->owner == link->node || (packet->asking && slot->target == link->node)) {
             sim_trace(op, "is lost with node %d", link->node);
             op->runs[link->node]--;
+            op->has_vanished = op->status == SUCCEEDED && !(op->flags & KW_REQF_DURABLE);
             coverage.undone_writes++;
         } else if (slot->owner == link->witness) {
             link->witness = NO_NODE; /* one model node stands for both that shard and the successor */
@@ -123,12 +127,12 @@ static void undo_packet(struct link *link, struct packet *packet) {
     }
 }
 
-/* The successor has a prefix of what the link ran. The model loses no write that has been acknowledged. */
+/* The successor has a prefix of what the link ran. Only a link with durable writes loses what it has replied to. */
 static void lose_unreplicated(struct link *link, int successor) {
     link->has_crashed = true;
     link->witness = sim_random(8) ? successor : NO_NODE;
     if (link->is_lost) return;
-    unsigned safe = sim.is_durable && !link->is_private ? link->confirmed : link->read;
+    unsigned safe = link->has_durable_write ? link->confirmed : link->read;
     for (unsigned lost = sim_random(link->executed - safe + 1); lost > 0; lost--) {
         struct packet *packet = &link->packets[--link->executed % MAX_PACKETS];
         undo_packet(link, packet);

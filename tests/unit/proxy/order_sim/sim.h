@@ -1,17 +1,20 @@
 /*
  * The order simulator: one worker runs the real proxy/order/ against model nodes, under a fake clock.
  *
- *   clients.c   generates commands, and checks the replies against what the nodes have run
+ *   clients.c   generates commands, and takes their replies
  *   driver.c    takes the place of proxy/request/: it reports events, and carries out the answers
  *   nodes.c     the servers with their modules, and the faults
+ *   history.c   checks the replies against what the nodes have run
  */
 #pragma once
 
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/order.h"
+#include "proxy/upstream/link.h"
 
 enum { NODES = 3, SLOTS = 3, KEYS_PER_SLOT = 3, CLIENTS = 3, OPS_PER_CLIENT = 40 };
+enum { DURABLE_SLOT = 1 }; /* has the keys of a family with `durable` */
 enum { SHARED_LINKS = 2, MAX_LINKS = 512, MAX_PACKETS = 256, NO_NODE = -1 };
 
 /* A set of keys has one bit for each, slot by slot. */
@@ -21,6 +24,7 @@ static inline unsigned keys_of_slot(int slot) {
 
 enum op_kind {
     GET,
+    CURSOR,
     SET,
     PUSH,
     MGET,
@@ -28,12 +32,21 @@ enum op_kind {
     MSET,
     LMOVE,
     MULTI,
+    PUSHING_MULTI,
+    WATCHED_MULTI,
     GUARDED_SCRIPT,
+    CACHED_SCRIPT,
+    WRAPPED_SCRIPT,
     FUNCTION,
     PUBLISH,
-    FLUSH,
     POP,
     TXN,
+    FLUSH, /* the first broadcast */
+    FLUSH_IN_STEPS,
+    ADMIN_BROADCAST,
+    LOCAL_IMMEDIATE, /* the first local command */
+    LOCAL_IDLE,
+    LOCAL_ALONE,
     OP_KINDS
 };
 enum op_status { PENDING, SUCCEEDED, FAILED, IN_DOUBT };
@@ -43,20 +56,33 @@ struct op {
     enum op_kind kind;
     int client, slot;
     unsigned keys;
+    uint32_t flags;               /* of its plan, when it started */
+    bool has_waited;              /* at the gate */
+    bool awaits_step;             /* it has started, but nothing of it is active yet */
+    bool has_vanished;            /* it is not durable, and a crash has lost it after its reply */
     struct kw_request *req;       /* until its reply; a flush or a split read sends its parts instead */
     uint64_t slot_runs[SLOTS];    /* of a split read: the run that each part's reply is from */
-    unsigned pending_parts;       /* of a flush */
+    unsigned pending_parts;       /* of a broadcast */
     unsigned runs[NODES];         /* how often each node has run it */
+    uint64_t node_runs[NODES];    /* of a durable broadcast: the run that each part's reply is from */
     uint64_t first_run, last_run; /* the range of sim.effects of the runs that its reply is from */
     uint64_t lost_link_id;        /* of a write that has failed after a report about that link; or 0 */
     uint64_t ran_us;              /* when a node last ran it */
-    uint64_t unconfirmed_run;     /* of the reply that it has kept */
+    uint64_t unconfirmed_run;     /* of the reply that it has kept, or that a coordinator will give */
     enum op_status status;
 
     struct kw_order_txn txn;
     uint16_t txn_slots[SLOTS];
     unsigned batch; /* of a started transaction */
 };
+
+static inline bool is_local(const struct op *op) {
+    return op->kind >= LOCAL_IMMEDIATE;
+}
+
+static inline bool is_broadcast(const struct op *op) {
+    return op->kind >= FLUSH && !is_local(op);
+}
 
 enum tag { NO_TAG, TAG_AFTER, TAG_CHAIN };
 
@@ -76,22 +102,24 @@ struct packet {
     bool needs_entire_slot; /* it is a script that must not run while its slot migrates */
 
     /* The node's reply. */
-    enum { RAN, LOCKED, MOVED, ASK, SPLIT, UNAVAILABLE } result;
+    enum { RAN, LOCKED, MOVED, ASK, SPLIT, UNAVAILABLE, NOSCRIPT } result;
     uint64_t rejection; /* for LOCKED */
     int to;             /* for MOVED and ASK */
 };
 
 /* Its packets are numbered in the order in which they were queued. */
 struct link {
+    struct kw_link base; /* only its kind is set */
     int node;
     bool is_private;
+    bool has_durable_write;
     bool is_lost; /* the node may still run what was written */
     enum kw_module_state module;
     uint64_t last_rejection; /* that the proxy has read */
     uint64_t chain_start;    /* the node's last rejection when it opened the link's chain */
     uint64_t last_read_us;
     unsigned queued, written, executed, read;
-    unsigned confirmed; /* with sim.is_durable; the replicas have the packets before it */
+    unsigned confirmed; /* with `has_durable_write`; the replicas have the packets before it */
 
     uint64_t id;           /* in the marks; 0 if the node has no support for them */
     uint64_t sent_marks;   /* by the proxy */
@@ -111,6 +139,10 @@ struct slot {
     unsigned migrated_keys;
 };
 
+/* Where `consistency strict` and `durable` are set. A user's rule applies to some of the clients. */
+enum strictness { STRICT_NONE, STRICT_PROXY, STRICT_USER, STRICTNESSES };
+enum durability { DURABLE_NONE, DURABLE_REPLICAS, DURABLE_IN_SYNC, DURABLE_USER, DURABLE_FAMILY, DURABILITIES };
+
 struct sim {
     uint64_t random;
     bool traces;
@@ -119,20 +151,20 @@ struct sim {
     /* The scenario. */
     enum { NO_MODULE, MODULE_WITHOUT_CHAINS, MODULE } module;
     bool has_only_locks;
-    bool is_durable;   /* writes wait for the replicas, so a crash can lose those that have their replies */
+    enum strictness strict;
+    enum durability durable;
     bool has_database; /* slot 0 is that of a numbered database */
 
     /* The clients. */
     struct kw_pipeline pipelines[CLIENTS];
     struct op ops[CLIENTS][OPS_PER_CLIENT];
-    bool is_strict[CLIENTS];
     unsigned issued[CLIENTS], replies;
 
     /* The proxy. */
     struct kw_worker *worker;
     int routes[SLOTS];
     unsigned link_shift; /* changes which shared link each client gets */
-    struct link *shared[NODES][SHARED_LINKS];
+    struct link *shared[NODES][KW_LINK_SHARED_KINDS][SHARED_LINKS];
     struct link *links[MAX_LINKS];
     unsigned link_count, batches;
 
@@ -148,6 +180,9 @@ struct coverage {
     unsigned long holds[KW_HOLD_COUNT];
     unsigned long chains, multis, overtaken, in_doubt, expired, restarts, strict_bundles;
     unsigned long decisions[KW_LOSS_TOO_LATE + 1], undone_writes;
+    unsigned long gate_waits, returned, renewals, hopeless, shared_timeouts;
+    unsigned long seeds[STRICTNESSES][DURABILITIES], confirmed[STRICTNESSES][DURABILITIES];
+    uint32_t flags; /* of all plans */
 };
 
 extern struct sim sim;
@@ -168,7 +203,12 @@ void clients_issue(int client);
 struct op *clients_op_of(const struct kw_request *req);
 /* Takes the final reply of a request that has left the queue. `run` is 0 for an error. */
 void clients_complete(struct kw_request *req, uint64_t run);
-void clients_check_history(void);
+/* Sends the parts of a broadcast. */
+void clients_broadcast(struct op *op);
+
+/* ---- history.c */
+
+void history_check(void);
 
 /* ---- driver.c */
 
