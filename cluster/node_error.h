@@ -3,7 +3,7 @@
  * of them, for the proxy, the metadata service and the tools. No I/O. Thread-safe.
  *
  * A script can return any text, also after it has written. Before a caller trusts the table for a script, it must rule
- * that out: see proxy/request/script_error.h.
+ * that out: see proxy/request/scripts/script_error.h.
  */
 #pragma once
 

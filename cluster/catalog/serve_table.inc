@@ -67,7 +67,7 @@
  *                  kw_link_pool_borrow()
  *   CAS            has the CAS option of VADD; see proxy/dispatch/quirk.h
  *   UNROUTED       reads data without naming a key, so one node may return only a part; see proxy/dispatch/keyless.h
- *   CURSOR         iterates over one collection with a cursor; see proxy/request/cursor.h
+ *   CURSOR         iterates over one collection with a cursor; see proxy/request/receive/cursor.h
  */
 #ifndef LOCAL
 #define LOCAL(...)

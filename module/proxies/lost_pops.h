@@ -1,6 +1,6 @@
 /*
  * Tells a proxy whether a blocking pop may have taken an element before its connection was lost.
- * proxy/request/lost_pop.h has the proxy's side. Main thread only.
+ * proxy/request/blocking/lost_pop.h has the proxy's side. Main thread only.
  */
 #pragma once
 

@@ -17,8 +17,8 @@
 #include "proxy/acl/user_store.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/async.h"
 #include "proxy/request/enqueue.h"
+#include "proxy/request/reply/async.h"
 #include "proxy/session/handler.h"
 
 enum { GENPASS_DEFAULT_BITS = 256, GENPASS_MAX_BITS = 4096, NAME_SHOWN_BYTES = 128 };

@@ -13,7 +13,7 @@
 #include "cluster/acl/shared_password.h"
 #include "proxy/acl/permission.h"
 #include "proxy/acl/user_store.h"
-#include "proxy/request/async.h"
+#include "proxy/request/reply/async.h"
 
 struct password_job {
     struct kw_async_job job;

@@ -21,7 +21,7 @@
 #include "proxy/admin/snapshot.h"
 #include "proxy/core/stats.h"
 #include "proxy/meta/sync.h"
-#include "proxy/request/async.h"
+#include "proxy/request/reply/async.h"
 #include "proxy/txn/placement/advice.h"
 
 enum { COOLDOWN_MS = 50, RESP = 3 };

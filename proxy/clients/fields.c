@@ -8,7 +8,7 @@
 #include "cluster/topology/server_profile.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
-#include "proxy/request/watch.h"
+#include "proxy/request/watch/watch.h"
 #include "proxy/session/flow_control.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/session.h"

@@ -16,7 +16,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/meta/peer_task.h"
-#include "proxy/request/send.h"
+#include "proxy/request/send/send.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/transaction.h"
 

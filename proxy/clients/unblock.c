@@ -13,7 +13,7 @@
 #include "proxy/locks/relay.h"
 #include "proxy/meta/peer_task.h"
 #include "proxy/order/loss.h"
-#include "proxy/request/reply_queue.h"
+#include "proxy/request/reply/reply_queue.h"
 #include "proxy/txn/blocking/wait.h"
 #include "proxy/upstream/internal_request.h"
 #include "proxy/upstream/link_internal.h"

@@ -23,9 +23,9 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/meta/service_call.h"
-#include "proxy/request/async.h"
 #include "proxy/request/enqueue.h"
 #include "proxy/request/fan_out.h"
+#include "proxy/request/reply/async.h"
 #include "proxy/session/gather.h"
 #include "proxy/upstream/link.h"
 

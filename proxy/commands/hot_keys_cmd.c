@@ -12,8 +12,8 @@
 #include "proxy/commands/commands.h"
 #include "proxy/core/hot_keys.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/async.h"
 #include "proxy/request/enqueue.h"
+#include "proxy/request/reply/async.h"
 #include "proxy/session/gather.h"
 
 enum { DEFAULT_COUNT = 10 };

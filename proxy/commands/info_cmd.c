@@ -34,9 +34,9 @@
 #include "proxy/core/worker.h"
 #include "proxy/meta/sync.h"
 #include "proxy/pubsub/receivers.h"
-#include "proxy/request/async.h"
 #include "proxy/request/enqueue.h"
 #include "proxy/request/fan_out.h"
+#include "proxy/request/reply/async.h"
 #include "proxy/upstream/link.h"
 
 enum { SHARD_WAIT_US = 1000 * 1000 };

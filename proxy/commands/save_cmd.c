@@ -8,8 +8,8 @@
 
 #include "base/alloc.h"
 #include "base/resp/command.h"
-#include "proxy/request/async.h"
 #include "proxy/request/fan_out.h"
+#include "proxy/request/reply/async.h"
 #include "proxy/session/gather.h"
 #include "proxy/session/handler.h"
 

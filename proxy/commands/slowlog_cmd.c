@@ -14,8 +14,8 @@
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/async.h"
 #include "proxy/request/enqueue.h"
+#include "proxy/request/reply/async.h"
 #include "proxy/session/gather.h"
 
 enum { DEFAULT_COUNT = 10 };

@@ -4,7 +4,7 @@
  * - Its commands take effect in the order in which it has sent them (order/strict.h).
  * - A command with keys in several slots runs as a transaction instead of being split (dispatch/dispatch.c, and
  *   txn/blocking/ for those that block).
- * - Its reads use the primaries (request/route.c).
+ * - Its reads use the primaries (request/route/route.c).
  *
  * Both can change at any time, so each request records the mode as KW_REQF_STRICT. Worker thread only.
  */

@@ -14,7 +14,8 @@ enum { KW_HOT_INTERVAL = 64 };
 
 enum kw_hot_kind { KW_HOT_KEYS, KW_HOT_SLOTS };
 
-/* The reasons why request/coalesce.h must look at a request. They share a byte, so that others pay for one test. */
+/* The reasons why request/send/coalesce.h must look at a request. They share a byte, so that others pay for one test.
+ */
 enum kw_hot_signal {
     KW_HOT_SAMPLED = 1 << 0,    /* the last sample was a frequent key; the next request that is examined clears it */
     KW_HOT_COALESCING = 1 << 1, /* the worker has hot reads */

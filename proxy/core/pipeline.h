@@ -35,7 +35,7 @@ struct kw_upload {
 /* Rarely used fields. The session allocates them on first use. */
 struct kw_pipeline_cold {
     struct kw_outq pushes;          /* push frames deferred until the current reply ends */
-    struct kw_link *watch_link;     /* borrowed while the client watches keys; see request/watch.h */
+    struct kw_link *watch_link;     /* borrowed while the client watches keys; see request/watch/watch.h */
     int watch_slot;                 /* slot of the watched keys; -1: none */
     bool watch_lost;                /* the node may have missed a change, for example because the link was lost */
     bool watched_may_exist;         /* not all keys in `watched` are known to have been missing */
@@ -52,7 +52,7 @@ struct kw_pipeline {
     struct kw_pipeline *dirty_next; /* in worker->clients.dirty */
     struct kw_pipeline_cold *cold;  /* owned by the session; usually NULL */
     struct kw_upload *upload;       /* owned by the session; usually NULL */
-    struct kw_waiter *waiter;       /* owned; set during a blocking command; see request/wait_queue.h */
+    struct kw_waiter *waiter;       /* owned; set during a blocking command; see request/blocking/wait_queue.h */
     struct kw_outq out;             /* replies that are ready to write */
     struct kw_request *queue_head, *queue_tail;
     struct kw_order_queue order;

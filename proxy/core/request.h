@@ -3,12 +3,13 @@
  *
  *   NEW -> PARKED -> INFLIGHT -> DONE      (PARKED <-> INFLIGHT on redirects; most requests skip PARKED)
  *                       |          ^
- *                       +-> REPLICATING    (durable writes: see request/durable.h; PARKED again if the link is lost)
+ *                       +-> REPLICATING    (durable writes: see request/durable/durable.h; PARKED again if the link is
+ * lost)
  *
  * A request that is withdrawn goes back from PARKED to NEW (families/replay.h). The part of a read that starts over
  * goes back from DONE to NEW (order/split_read.h).
  *
- * A hot read goes from NEW to COALESCED, and from there like a new request (request/coalesce.h).
+ * A hot read goes from NEW to COALESCED, and from there like a new request (request/send/coalesce.h).
  *
  * A parked request is waiting to be sent or resent. pipeline->queue_head links a client's commands in reply order.
  * pipeline->order links the requests for nodes, including parts, in arrival order: see order/order.h.
@@ -55,9 +56,9 @@ enum kw_request_flag {
     KW_REQF_READONLY = 1 << 0,       /* safe to repeat */
     KW_REQF_MULTIKEY = 1 << 1,       /* the node may reject it (TRYAGAIN) but run a later one */
     KW_REQF_ANY_SLOT = 1 << 2,       /* a barrier: no later request of the client overtakes it */
-    KW_REQF_UNBOUNDED = 1 << 3,      /* blocks until its own timeout; see request/blocking.h */
+    KW_REQF_UNBOUNDED = 1 << 3,      /* blocks until its own timeout; see request/blocking/blocking.h */
     KW_REQF_PUBLISH = 1 << 4,        /* its reply counts subscribers: see pubsub/publish_count.h */
-    KW_REQF_NAMES = 1 << 5,          /* its reply may contain key names: see request/reply_names.h */
+    KW_REQF_NAMES = 1 << 5,          /* its reply may contain key names: see request/reply/reply_names.h */
     KW_REQF_SCRIPT = 1 << 6,         /* runs a script or function, which may return any error */
     KW_REQF_EVALSHA = 1 << 7,        /* calls a script by digest, or is a transaction with scripts */
     KW_REQF_FCALL = 1 << 8,          /* a transaction that calls functions */
@@ -71,7 +72,7 @@ enum kw_request_flag {
     KW_REQF_EXCLUSIVE = 1 << 14, /* nothing starts until its reply; on a node, it runs alone on a private link */
     KW_REQF_WATCH = 1 << 15,     /* WATCH or its EXEC; uses the watching link */
     KW_REQF_ADMIN = 1 << 16,     /* uses a link of the admin user; see upstream/link_login.h */
-    KW_REQF_DURABLE = 1 << 17,   /* a write that replicas must have: see request/durable.h */
+    KW_REQF_DURABLE = 1 << 17,   /* a write that replicas must have: see request/durable/durable.h */
     KW_REQF_SHARD = 1 << 18,     /* addressed to the shard of attempt.target, even after a failover */
     KW_REQF_RUN = 1 << 19,       /* valid for one node process only; see upstream/node_history.h */
     KW_REQF_PROBE = 1 << 20,     /* kw_node_history_probe() precedes it */
@@ -107,7 +108,7 @@ struct kw_request_plan {
     uint32_t script_sequence;        /* of an EVALSHA: see lua/registry/script_registry.h */
     int16_t slot;                    /* -1: any primary will do */
     uint8_t ns;                      /* namespace of the frame's keys; see cluster/keyspace/namespace.h */
-    struct kw_durability durability; /* at first that of its key families; see request/durable.h */
+    struct kw_durability durability; /* at first that of its key families; see request/durable/durable.h */
 };
 
 /* The current attempt to run the request on a node, or the next one while it is parked. */
@@ -120,16 +121,16 @@ struct kw_request_attempt {
     uint64_t mark;                /* of a write: the last one before it on the link, or 0; see upstream/marks.h */
     uint32_t skip;                /* how many of plan.skipped_replies are still to come */
     bool asking;                  /* it goes to `target` after ASKING */
-    bool is_streamed : 1;         /* the proxy has no copy of the command: see request/private_link.h */
+    bool is_streamed : 1;         /* the proxy has no copy of the command: see request/private/private_link.h */
     bool is_bundled : 1;          /* its bundle has sent the commands that must precede it */
     bool has_queue_error : 1;     /* the node has rejected a queued command, and `reply` holds that error */
-    bool has_run : 1;             /* so its error is no rejection: see request/script_error.h */
+    bool has_run : 1;             /* so its error is no rejection: see request/scripts/script_error.h */
     bool has_not_run : 1;         /* the proxy has replaced a rejection with a reply that is no error */
     bool nil_is_rejection : 1;    /* its EXEC depends on a watch of the slot's locks */
     bool ok_is_rejection : 1;     /* the EXISTS before its WATCH has failed */
 };
 
-/* How the reply reaches the client: see request/reply_queue.h. */
+/* How the reply reaches the client: see request/reply/reply_queue.h. */
 struct kw_request_delivery {
     uint32_t sent_bytes;    /* of the reply, that are already in the client's output */
     bool has_started : 1;   /* a large reply is being streamed, so the request can no longer fail or be resent */
@@ -139,16 +140,16 @@ struct kw_request_delivery {
     bool closes_client : 1; /* after the reply */
 };
 
-/* A blocking command: see request/blocking.h. */
+/* A blocking command: see request/blocking/blocking.h. */
 struct kw_request_blocking {
     uint64_t until_us;              /* its own deadline; 0: unknown, UINT64_MAX: none */
-    struct kw_blocked_place *place; /* owned; set after a lock conflict; see request/blocking_order.h */
+    struct kw_blocked_place *place; /* owned; set after a lock conflict; see request/blocking/blocking_order.h */
     uint32_t id_position;           /* of a lookup: the `$` that it resolves, or 0; see dispatch/last_ids.h */
     bool has_blocked : 1;           /* on a node or in a wait queue, before it was last sent */
     bool has_lost_stream : 1;       /* its stream was deleted or migrated while it was blocked */
-    bool is_abandoned : 1;          /* its client has disconnected; see request/unblock.h */
+    bool is_abandoned : 1;          /* its client has disconnected; see request/blocking/unblock.h */
     bool unblocked_by_proxy : 1;    /* on behalf of a client's CLIENT UNBLOCK */
-    bool unblocked_silently : 1;    /* to be sent again; see request/unblock.h */
+    bool unblocked_silently : 1;    /* to be sent again; see request/blocking/unblock.h */
     uint32_t wait_kib : 24;         /* what its wait on several slots holds, for maxmemory-clients */
 };
 
@@ -177,13 +178,13 @@ struct kw_request_internal {
     uint32_t number; /* likewise */
 };
 
-/* A request that is COALESCED: see request/coalesce.h. */
+/* A request that is COALESCED: see request/send/coalesce.h. */
 struct kw_request_coalesced {
     struct kw_hot_read *read; /* borrowed */
     uint32_t index;           /* among its members */
 };
 
-/* A request that is REPLICATING, in the list of its link: see request/confirmation.h. */
+/* A request that is REPLICATING, in the list of its link: see request/durable/confirmation.h. */
 struct kw_request_unconfirmed {
     struct kw_request *prev, *next;
     uint64_t offset; /* a replica that has reached it has the write; see kw_acks_locate() */
@@ -223,7 +224,7 @@ struct kw_request {
     struct kw_request_group *group; /* owned; set for a request that has parts */
     uint64_t start_us;              /* when it was parsed, plus the waits that do not count: see order/deadline.h */
     uint8_t state;                  /* enum kw_request_state */
-    bool is_async;                  /* other code completes it, even if the client disconnects: see request/async.h */
+    bool is_async; /* other code completes it, even if the client disconnects: see request/reply/async.h */
 
     /* The command and its reply. */
     bool has_call;   /* `frame` only holds the client's arguments, for SLOWLOG or to repeat a listing */

@@ -1,4 +1,4 @@
-/* The one change of the routes that proxy/order/ makes. request/routing_table.c makes all others. */
+/* The one change of the routes that proxy/order/ makes. request/route/routing_table.c makes all others. */
 #include "proxy/core/routing.h"
 
 #include "proxy/core/worker.h"

@@ -19,7 +19,7 @@ enum kw_channel_mode { KW_CHANNELS_BROADCAST, KW_CHANNELS_SPREAD, KW_CHANNELS_UN
 /* Which channels share a lane, and therefore stay in order. */
 enum kw_lane_rule { KW_LANE_FOR_ALL, KW_LANE_PER_PREFIX, KW_LANE_PER_CHANNEL };
 
-/* The routing table: the latest topology, corrected by redirects. request/routing_table.c maintains it. */
+/* The routing table: the latest topology, corrected by redirects. request/route/routing_table.c maintains it. */
 struct kw_routes {
     uint64_t topology_us;        /* when the topology arrived */
     struct kw_node **node_table; /* owned array, by node->index; NULL marks a free row. Row 0 is never used */
@@ -32,7 +32,7 @@ struct kw_routes {
     enum kw_channel_mode channel_mode;
     enum kw_lane_rule lane_rule; /* it outlasts a change to broadcasts until all subscribers have left */
     uint32_t seq;                /* incremented whenever a request might take a different link than the previous one */
-    bool durable;                /* some writes are durable; see request/durable.h */
+    bool durable;                /* some writes are durable; see request/durable/durable.h */
     bool has_durable_user;       /* a client has logged in as a user that requires this, since the users last changed */
     struct kw_table nodes_by_addr;
     /* For upstream/creation_check.h. */

@@ -1,6 +1,6 @@
 /*
  * Per-worker counters. Only the worker writes them, so the request path needs no locks or atomics. Totals are computed
- * by visiting each worker (request/async.h).
+ * by visiting each worker (request/reply/async.h).
  */
 #pragma once
 

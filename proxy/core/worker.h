@@ -78,11 +78,11 @@ struct kw_worker_restart {
     LIST_HEAD(, kw_transfer_receiver) receivers; /* owned; one for each transfer channel from the old process */
 };
 
-/* The blocked clients' queues. See request/wait_queue.h. */
+/* The blocked clients' queues. See request/blocking/wait_queue.h. */
 struct kw_wait_queues {
     struct kw_table by_name; /* owned */
     uint64_t last_ticket;
-    struct kw_table lost_pops; /* owned; see request/lost_pop.h */
+    struct kw_table lost_pops; /* owned; see request/blocking/lost_pop.h */
 };
 
 /* Monotonic time, cached for one loop iteration. Read it with kw_worker_now_us(). */
@@ -105,9 +105,9 @@ struct kw_worker {
     struct kw_worker_clock clock;
     struct kw_worker_drain *drain;    /* owned; NULL unless it is closing clients; see drain/clients.h */
     bool draining, stopping;          /* it exits after this drain; it is closing its handles */
-    unsigned async_count;             /* requests that it must complete before it exits; see request/async.h */
-    uint32_t abandoned;               /* blocked requests of disconnected clients; see request/unblock.h */
-    LIST_HEAD(, kw_requeue) requeues; /* owned; see request/requeue.c */
+    unsigned async_count;             /* requests that it must complete before it exits; see request/reply/async.h */
+    uint32_t abandoned;               /* blocked requests of disconnected clients; see request/blocking/unblock.h */
+    LIST_HEAD(, kw_requeue) requeues; /* owned; see request/blocking/requeue.c */
 
     /* Reading and planning commands. */
     struct kw_pool *pool;
@@ -143,7 +143,7 @@ struct kw_worker {
     struct kw_worker_restart restart;
     struct kw_hot_keys hot_keys;
     struct kw_wait_queues wait_queues;
-    struct kw_coalescer *coalescer; /* see request/coalesce.h */
+    struct kw_coalescer *coalescer; /* see request/send/coalesce.h */
     struct kw_slowlog *slowlog;
     struct kw_stats stats;
 };

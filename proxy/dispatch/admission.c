@@ -12,7 +12,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/dispatch.h"
-#include "proxy/request/watch.h"
+#include "proxy/request/watch/watch.h"
 #include "proxy/session/transaction.h"
 
 /* An invalid EXEC aborts its transaction with EXECABORT. */

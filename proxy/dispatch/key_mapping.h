@@ -1,6 +1,6 @@
 /*
  * Maps a client's command to the form that the nodes receive: with stored key names
- * (cluster/keyspace/namespace.h), and sometimes as a different command. proxy/request/reply_names.h maps the
+ * (cluster/keyspace/namespace.h), and sometimes as a different command. proxy/request/reply/reply_names.h maps the
  * replies. Call on the worker's thread.
  */
 #pragma once

@@ -8,7 +8,7 @@
 #include "proxy/core/consistency.h"
 #include "proxy/core/request.h"
 #include "proxy/dispatch/dispatch.h"
-#include "proxy/request/blocking.h"
+#include "proxy/request/blocking/blocking.h"
 #include "proxy/session/handler.h"
 #include "proxy/session/session.h"
 

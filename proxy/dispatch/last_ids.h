@@ -1,7 +1,7 @@
 /*
  * A blocking XREAD starts only after the client's earlier commands have replied. If it resolved `$` then, it would miss
  * an entry that another client has added in response to one of them. Silent lookups of the last IDs therefore travel
- * with those commands, and request/blocking.h puts their results into the XREAD.
+ * with those commands, and request/blocking/blocking.h puts their results into the XREAD.
  */
 #pragma once
 

@@ -11,8 +11,8 @@
 #include "proxy/core/worker.h"
 #include "proxy/drain/clients.h"
 #include "proxy/meta/sync.h"
-#include "proxy/request/async.h"
 #include "proxy/request/enqueue.h"
+#include "proxy/request/reply/async.h"
 #include "proxy/session/flow_control.h"
 
 enum {

@@ -9,8 +9,8 @@
 #include "proxy/core/worker.h"
 #include "proxy/core/worker_leader.h"
 #include "proxy/meta/family_sync.h"
-#include "proxy/request/async.h"
 #include "proxy/request/enqueue.h"
+#include "proxy/request/reply/async.h"
 
 enum { CHANGE_TIMEOUT_MS = 3600 * 1000 }; /* the nodes search their keys slowly, so that clients do not notice */
 

@@ -14,7 +14,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/key_mapping.h"
-#include "proxy/request/durable.h"
+#include "proxy/request/durable/durable.h"
 #include "proxy/session/handler.h"
 
 enum action {
@@ -156,7 +156,7 @@ static bool add_limit(struct kw_key_mapping *mapping, long long length) {
     return kw_key_mapping_replace(mapping, mapping->cmd, &text);
 }
 
-/* Adds a family's durability to that of the command, and makes proxy/request/durable.c look at it. */
+/* Adds a family's durability to that of the command, and makes proxy/request/durable/durable.c look at it. */
 static void require_replicas(struct kw_worker *worker, struct kw_call *call, struct kw_durability durability) {
     if (!kw_durability_is_set(durability)) return;
     call->durability = kw_durability_combine(call->durability, durability);

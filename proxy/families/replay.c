@@ -10,11 +10,11 @@
 #include "proxy/dispatch/key_mapping.h"
 #include "proxy/order/gate.h"
 #include "proxy/order/queue.h"
-#include "proxy/request/blocking.h"
+#include "proxy/request/blocking/blocking.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/request/release.h"
-#include "proxy/request/reply_queue.h"
-#include "proxy/request/watch.h"
+#include "proxy/request/reply/reply_queue.h"
+#include "proxy/request/watch/watch.h"
 #include "proxy/session/transaction.h"
 
 static bool has_outdated_key(const struct kw_request *req) {

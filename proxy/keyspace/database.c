@@ -15,10 +15,10 @@
 #include "lua/scripts/embedded.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
-#include "proxy/request/async.h"
 #include "proxy/request/fan_out.h"
-#include "proxy/request/reply_names.h"
-#include "proxy/request/reply_queue.h"
+#include "proxy/request/reply/async.h"
+#include "proxy/request/reply/reply_names.h"
+#include "proxy/request/reply/reply_queue.h"
 #include "proxy/upstream/link.h"
 
 static void start_node_call(struct kw_str *frame, struct kw_worker *worker, const char *script, unsigned database,

@@ -18,7 +18,7 @@
 #include "proxy/keyspace/keyspace.h"
 #include "proxy/keyspace/name_list.h"
 #include "proxy/keyspace/survey.h"
-#include "proxy/request/reply_names.h"
+#include "proxy/request/reply/reply_names.h"
 #include "proxy/session/session.h"
 
 enum phase { HOLDING, LISTING, RELISTING, VERIFYING };

@@ -8,8 +8,8 @@
 
 #include "base/args.h"
 #include "cluster/slot_set.h"
-#include "proxy/request/async.h"
 #include "proxy/request/fan_out.h"
+#include "proxy/request/reply/async.h"
 
 enum { KW_SURVEY_HOLD_MS = 1000, KW_SURVEY_LONGEST_HOLD_MS = 10000, KW_SURVEY_ALL_DATABASES = -1 };
 enum { KW_SURVEY_ERROR_SIZE = 400 };

@@ -19,9 +19,9 @@
 #include "proxy/meta/service_call.h"
 #include "proxy/order/queue.h"
 #include "proxy/order/retry.h"
-#include "proxy/request/private_link.h"
-#include "proxy/request/reply_queue.h"
-#include "proxy/request/watch.h"
+#include "proxy/request/private/private_link.h"
+#include "proxy/request/reply/reply_queue.h"
+#include "proxy/request/watch/watch.h"
 #include "proxy/upstream/link_internal.h"
 
 enum { GATE_RECORD = 3, GATE_GUARD, GATE_TOKEN, GATE_SEED, GATE_NONCE, GATE_HOLDERS, GATE_ARGC };

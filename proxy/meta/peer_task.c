@@ -16,8 +16,8 @@
 #include "proxy/core/worker.h"
 #include "proxy/core/worker_leader.h"
 #include "proxy/meta/sync.h"
-#include "proxy/request/async.h"
 #include "proxy/request/enqueue.h"
+#include "proxy/request/reply/async.h"
 
 enum {
     ASK_TIMEOUT_MS = 4000, /* the leader gives up on a proxy after at most 3 seconds */

@@ -3,7 +3,7 @@
 #pragma once
 
 #include "base/args.h"
-#include "proxy/request/async.h"
+#include "proxy/request/reply/async.h"
 #include "proxy/session/handler.h"
 
 struct kw_peer_task;

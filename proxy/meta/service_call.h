@@ -2,7 +2,7 @@
 #pragma once
 
 #include "base/args.h"
-#include "proxy/request/async.h"
+#include "proxy/request/reply/async.h"
 #include "proxy/session/handler.h"
 
 enum {

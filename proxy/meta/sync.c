@@ -31,7 +31,7 @@
 #include "proxy/core/slot_history.h"
 #include "proxy/core/worker.h"
 #include "proxy/meta/overrides.h"
-#include "proxy/request/durable.h"
+#include "proxy/request/durable/durable.h"
 
 enum {
     LEADERLESS_MS = 2000, /* an election takes less time */

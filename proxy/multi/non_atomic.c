@@ -11,7 +11,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/dispatch.h"
 #include "proxy/order/gate.h"
-#include "proxy/request/watch.h"
+#include "proxy/request/watch/watch.h"
 #include "proxy/session/handler.h"
 #include "proxy/session/intake.h"
 

@@ -1,4 +1,4 @@
-/* Chooses the members of a bundle and its form. request/bundle.c writes it. */
+/* Chooses the members of a bundle and its form. request/send/bundle.c writes it. */
 #include "proxy/order/bundle.h"
 
 #include <sys/param.h>

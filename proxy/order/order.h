@@ -20,7 +20,7 @@
  *   6. A write to a list or a stream follows the earlier writes to other types in other slots: see push.h.
  *   7. A strict request takes effect after all earlier ones, except those that have failed: see strict.h.
  *
- * Requests for different slots are otherwise independent. Replies are put back in order in request/reply_queue.c.
+ * Requests for different slots are otherwise independent. Replies are put back in order in request/reply/reply_queue.c.
  *
  * A request is active from its arrival until its outcome is final. It is then in its client's queue (queue.h), and is
  * either in flight or parked. A durable write is in flight until the replicas have confirmed it. Only a pass sends a

@@ -17,7 +17,8 @@ enum kw_order_outcome {
 enum kw_order_verdict {
     KW_VERDICT_RESEND,      /* park it, through locks.h, redirect.h or retry.h */
     KW_VERDICT_INQUIRE,     /* it depends on how the node was lost, and on what has survived: see loss.h */
-    KW_VERDICT_RENEW_WATCH, /* resend it if its watches can be renewed, or reply nil: see request/watch_renewal.h */
+    KW_VERDICT_RENEW_WATCH, /* resend it if its watches can be renewed, or reply nil: see request/watch/watch_renewal.h
+                             */
     KW_VERDICT_TAKE_BACK,   /* the node returns the streamed command, which is then resent as a buffered one */
     KW_VERDICT_FAIL,        /* it has changed nothing, and gets the kept rejection, TRYAGAIN, TIMEOUT or CLUSTERDOWN */
     KW_VERDICT_IN_DOUBT,    /* fail it with INDOUBT */

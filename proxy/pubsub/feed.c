@@ -23,7 +23,7 @@
 #include "proxy/pubsub/event_filter.h"
 #include "proxy/pubsub/notification.h"
 #include "proxy/pubsub/pubsub_internal.h"
-#include "proxy/request/routing_table.h"
+#include "proxy/request/route/routing_table.h"
 #include "proxy/upstream/link.h"
 
 enum { HEAD_MAX = 64 * 1024 };

@@ -16,7 +16,7 @@
 #include "proxy/pubsub/notification.h"
 #include "proxy/pubsub/pubsub_internal.h"
 #include "proxy/request/enqueue.h"
-#include "proxy/request/reply_queue.h"
+#include "proxy/request/reply/reply_queue.h"
 #include "proxy/session/flow_control.h"
 #include "proxy/session/session.h"
 

@@ -5,8 +5,8 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/gate.h"
-#include "proxy/request/async.h"
-#include "proxy/request/coalesce.h"
+#include "proxy/request/reply/async.h"
+#include "proxy/request/send/coalesce.h"
 
 KW_INLINE void kw_request_enqueue(struct kw_pipeline *pipeline, struct kw_request *req) {
     req->pipeline = pipeline;

@@ -15,8 +15,8 @@
 #include "proxy/order/queue.h"
 #include "proxy/order/retry.h"
 #include "proxy/request/enqueue.h"
-#include "proxy/request/reply_queue.h"
-#include "proxy/request/send.h"
+#include "proxy/request/reply/reply_queue.h"
+#include "proxy/request/send/send.h"
 #include "proxy/upstream/link.h"
 
 static struct kw_request *parent_new(struct kw_pipeline *pipeline, const struct kw_command *cmd, uint32_t part_count,

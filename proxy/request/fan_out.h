@@ -90,7 +90,3 @@ kw_merge_fn kw_fan_out_merge_for(const struct kw_command *cmd, enum kw_serve ser
 
 /* Returns the address of a broadcast part's node. It is valid until the merge function returns. */
 const char *kw_fan_out_part_name(const struct kw_worker *worker, const struct kw_request *part);
-
-/* The text of the error, after its code, for a broadcast that could not reach every shard. */
-#define KW_MISSED_SHARD                                                                                                \
-    "The command missed a shard, because another node now has its primary's address. Try again when it is back."

@@ -6,7 +6,7 @@
 #include "proxy/request/fan_out.h"
 
 #include "proxy/core/worker.h"
-#include "proxy/request/reply_names.h"
+#include "proxy/request/reply/reply_names.h"
 
 static void set_header(struct kw_worker *worker, struct kw_request *parent, char type, uint64_t number) {
     char line[KW_RESP_HEADER_MAX];

@@ -5,11 +5,13 @@
 #include "proxy/core/worker.h"
 #include "proxy/order/gate.h"
 #include "proxy/order/queue.h"
-#include "proxy/request/coalesce.h"
-#include "proxy/request/confirmation.h"
-#include "proxy/request/unblock.h"
-#include "proxy/request/wait_queue.h"
-#include "proxy/request/watch.h"
+#include "proxy/request/blocking/blocking.h"
+#include "proxy/request/blocking/unblock.h"
+#include "proxy/request/blocking/wait_queue.h"
+#include "proxy/request/durable/confirmation.h"
+#include "proxy/request/reply/reply_queue.h"
+#include "proxy/request/send/coalesce.h"
+#include "proxy/request/watch/watch.h"
 #include "proxy/upstream/link_internal.h"
 
 static void release_part(struct kw_worker *worker, struct kw_request *part) {
@@ -103,3 +105,12 @@ void kw_request_release_last(struct kw_pipeline *pipeline) {
     kw_order_gate_note_exclusive_end(pipeline);
     kw_request_release_unlinked(pipeline, last);
 }
+
+static void on_leaving(struct kw_pipeline *pipeline, const struct kw_request *req) {
+    if (req->blocking.id_position) kw_blocking_finish_lookup(req);
+    if (pipeline->waiter) kw_wait_queue_leave(pipeline, req);
+    /* EXEC clears the client's watches, whatever its outcome. */
+    if (kw_request_is_watched_exec(req)) kw_watch_release(pipeline);
+}
+
+const struct kw_reply_queue_user kw_reply_queue_user = {.leaving = on_leaving};

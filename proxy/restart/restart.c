@@ -27,7 +27,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/drain/drain.h"
 #include "proxy/meta/sync.h"
-#include "proxy/request/async.h"
+#include "proxy/request/reply/async.h"
 #include "proxy/restart/format.h"
 #include "proxy/restart/transfer.h"
 #include "proxy/restart/trigger.h"

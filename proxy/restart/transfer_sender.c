@@ -19,7 +19,7 @@
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/cut.h"
-#include "proxy/request/watch.h"
+#include "proxy/request/watch/watch.h"
 #include "proxy/restart/client_state.h"
 #include "proxy/restart/transfer.h"
 #include "proxy/session/session.h"

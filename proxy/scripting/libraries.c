@@ -16,8 +16,8 @@
 #include "cluster/redis_reply.h"
 #include "lua/library/reserved.h"
 #include "proxy/dispatch/admission.h"
-#include "proxy/request/async.h"
 #include "proxy/request/fan_out.h"
+#include "proxy/request/reply/async.h"
 #include "proxy/session/gather.h"
 #include "proxy/session/session.h"
 

@@ -28,7 +28,7 @@
 #include "proxy/keyspace/keyspace.h"
 #include "proxy/meta/service_call.h"
 #include "proxy/order/gate.h"
-#include "proxy/request/route.h"
+#include "proxy/request/route/route.h"
 #include "proxy/session/handler.h"
 #include "proxy/session/transaction.h"
 #include "proxy/txn/cross_slot.h"

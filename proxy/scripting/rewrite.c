@@ -22,7 +22,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/receivers.h"
-#include "proxy/request/script_error.h"
+#include "proxy/request/scripts/script_error.h"
 #include "proxy/session/handler.h"
 
 enum { ERROR_MAX = 4096 };

@@ -10,8 +10,8 @@
 #include "lua/client_scripts/script.h"
 #include "lua/client_scripts/shebang.h"
 #include "proxy/core/executions.h"
-#include "proxy/request/async.h"
 #include "proxy/request/enqueue.h"
+#include "proxy/request/reply/async.h"
 #include "proxy/scripting/scripting.h"
 #include "proxy/upstream/link.h"
 

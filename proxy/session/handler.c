@@ -10,8 +10,8 @@
 #include "proxy/order/gate.h"
 #include "proxy/request/enqueue.h"
 #include "proxy/request/fan_out.h"
-#include "proxy/request/reply_queue.h"
-#include "proxy/request/send.h"
+#include "proxy/request/reply/reply_queue.h"
+#include "proxy/request/send/send.h"
 
 /*
  * Adds a status reply to the one that is last in the queue, if any. Otherwise, each QUEUED behind a transaction would

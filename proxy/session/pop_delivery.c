@@ -8,8 +8,8 @@
 
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/requeue.h"
-#include "proxy/request/unblock.h"
+#include "proxy/request/blocking/requeue.h"
+#include "proxy/request/blocking/unblock.h"
 #include "proxy/session/session.h"
 
 static struct kw_request *add_copy(const struct kw_request *req) {

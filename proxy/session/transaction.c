@@ -6,7 +6,7 @@
 #include "proxy/core/client_command.h"
 #include "proxy/core/features.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/watch.h"
+#include "proxy/request/watch/watch.h"
 #include "proxy/session/session.h"
 
 void kw_transaction_mark_dirty(struct kw_session *session) {

@@ -34,7 +34,7 @@ struct kw_transaction {
     struct kw_non_atomic *non_atomic; /* owned; may be NULL */
     uint32_t push_flags;              /* of all queued commands: see kw_order_push_flags() */
     bool publishes;
-    struct kw_durability durability; /* that its key families require; see request/durable.h */
+    struct kw_durability durability; /* that its key families require; see request/durable/durable.h */
     bool calls_scripts;              /* some command calls a script by its SHA-1 */
     bool has_script_source;
     bool calls_functions;

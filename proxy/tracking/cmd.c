@@ -7,8 +7,8 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/meta/peer_task.h"
-#include "proxy/request/async.h"
 #include "proxy/request/enqueue.h"
+#include "proxy/request/reply/async.h"
 #include "proxy/session/handler.h"
 #include "proxy/tracking/internal.h"
 

@@ -10,7 +10,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/dispatch.h"
 #include "proxy/request/fan_out.h"
-#include "proxy/request/reply_names.h"
+#include "proxy/request/reply/reply_names.h"
 #include "proxy/session/session.h"
 #include "proxy/tracking/internal.h"
 

@@ -10,7 +10,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/async.h"
+#include "proxy/request/reply/async.h"
 #include "proxy/session/flow_control.h"
 #include "proxy/session/session.h"
 #include "proxy/tracking/internal.h"

@@ -16,7 +16,7 @@
 #include "cluster/locked_slot.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/locks.h"
-#include "proxy/request/durable.h"
+#include "proxy/request/durable/durable.h"
 #include "proxy/txn/jobs/setup.h"
 #include "proxy/txn/runs/clock.h"
 #include "proxy/txn/steps/handover.h"

@@ -12,7 +12,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/order/queue.h"
 #include "proxy/order/txn.h"
-#include "proxy/request/durable.h"
+#include "proxy/request/durable/durable.h"
 #include "proxy/request/enqueue.h"
 #include "proxy/txn/jobs/batch.h"
 #include "proxy/txn/jobs/job.h"

@@ -21,7 +21,7 @@ struct kw_reply_handler {
     size_t kept_bytes_max; /* limits keeps_reply: req->reply may be incomplete if it is larger; 0: no limit */
     bool keeps_reply;      /* req->reply holds the entire reply */
     bool is_setup;         /* part of the link's setup: the next tick resends it if the node is busy or loading */
-    bool opens_bundle;     /* takes only the header of an array, or the first error before it: see request/bundle.c */
+    bool opens_bundle; /* takes only the header of an array, or the first error before it: see request/send/bundle.c */
 };
 
 extern const struct kw_reply_handler kw_ignore_reply;

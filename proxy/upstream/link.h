@@ -51,7 +51,7 @@ enum kw_link_kind {
 
 enum { KW_LINKS_MAX = 16 }; /* shared links to a node, of each kind */
 
-/* The check that a node has the other shards' functions; see request/function_repair.h. */
+/* The check that a node has the other shards' functions; see request/scripts/function_repair.h. */
 struct kw_node_functions {
     uint64_t started_us, checked_us; /* start and end of the last check; 0: never */
     unsigned pending;                /* outstanding replies */
@@ -84,7 +84,7 @@ struct kw_handshakes {
 
 enum { KW_RTT_KEPT = 4 };
 
-/* Round-trip times, for `read-from nearest`: see request/rtt.c. */
+/* Round-trip times, for `read-from nearest`: see upstream/rtt.c. */
 struct kw_rtt {
     uint32_t us[KW_RTT_KEPT]; /* recent samples; 0: none */
     unsigned next;
@@ -268,7 +268,7 @@ static inline bool kw_link_is_durable(const struct kw_link *link) {
     return link->kind == KW_LINK_DURABLE || link->kind == KW_LINK_DURABLE3;
 }
 
-/* Callbacks from links into request/. The table is in request/link_events.c. */
+/* Callbacks from links into request/. The table is in request/receive/link_events.c. */
 struct kw_link_user {
     /* Processes bytes from the node. Returns false on a protocol error. */
     bool (*received)(struct kw_link *link, struct kw_chunk *chunk, size_t len);

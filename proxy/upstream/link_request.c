@@ -50,7 +50,7 @@ static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, con
     if (req->plan.flags & KW_REQF_RUN && req->plan.flags & KW_REQF_SHARD && identify_node(link)) return KW_ENOMEM;
     if (req->plan.flags & KW_REQF_DURABLE && link->kind < KW_LINK_SHARED_KINDS)
         kw_replica_acks_schedule(link, req->start_us, req->plan.durability);
-    /* A broadcast part (INFO) may time out before earlier requests; see can_stop_scan() in request/expiry.c. */
+    /* A broadcast part (INFO) may time out before earlier requests; see can_stop_scan() in request/retry/expiry.c. */
     if (req->plan.flags & KW_REQF_ANY_SLOT) link->repeated++;
     if (!(req->plan.flags & KW_REQF_TRACKING)) return 0;
     return kw_link_match_protocol(link, req) ? KW_ENOMEM : kw_features.tracking_send(link, req, bytes, len);

@@ -20,7 +20,7 @@ enum kw_marks_state {
     KW_MARKS_UNSUPPORTED, /* the node has no module */
 };
 
-/* The blocking pops of a private link: see request/lost_pop.h. */
+/* The blocking pops of a private link: see request/blocking/lost_pop.h. */
 struct kw_link_pop {
     uint64_t id;      /* random; the link's name on its node; 0: none */
     uint64_t sent_us; /* of the last one */

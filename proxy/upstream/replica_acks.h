@@ -22,7 +22,7 @@ struct kw_replica_batch {
 };
 
 struct kw_replica_acks {
-    struct kw_request *unconfirmed; /* list of writes whose replies await a round; see request/confirmation.h */
+    struct kw_request *unconfirmed; /* list of writes whose replies await a round; see request/durable/confirmation.h */
     uint64_t due_us;                /* start of the oldest write that needs a round; 0: none */
     uint64_t sent_us;               /* when the round in flight was queued; 0: none */
     uint64_t sent_end;              /* the bytes after this value of link->enqueued are held until it returns */

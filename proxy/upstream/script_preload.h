@@ -3,7 +3,7 @@
  *
  * Makes EVALSHA work on a node that does not have the script. A link sends SCRIPT LOAD before it first uses a digest,
  * so that pipelined commands stay in order. If the node has lost the script, it returns NOSCRIPT and
- * request/rejection.c reloads it. That retry is out of order, so a link also reloads a script that the node may
+ * request/retry/rejection.c reloads it. That retry is out of order, so a link also reloads a script that the node may
  * have evicted.
  */
 #pragma once

@@ -1,7 +1,7 @@
 /*
  * WATCH for keys on several nodes. The set has private links to each node, on which that node tracks changes. A key's
  * watch is lost if its link is, if the node rejects WATCH, or if the key moves or is renamed. The set then counts as
- * changed, unless the watch is renewed (request/watch_renewal.h). Worker thread only.
+ * changed, unless the watch is renewed (request/watch/watch_renewal.h). Worker thread only.
  */
 #pragma once
 

@@ -1,4 +1,4 @@
-"""Makes a node's connections short, so that blocked clients sleep in the proxy. See proxy/request/wait_queue.h."""
+"""Makes a node's connections short, so that blocked clients sleep in the proxy. See proxy/request/blocking/wait_queue.h."""
 
 ADMITTED = 16  # clients of one worker that still wait on such a node
 BALLAST = 251

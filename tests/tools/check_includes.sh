@@ -91,6 +91,14 @@ proxy/settings proxy/order/state
 proxy/core
 proxy/order
 proxy/upstream
+proxy/request/scripts
+proxy/request/reply
+proxy/request/watch proxy/request/blocking
+proxy/request/private
+proxy/request/durable
+proxy/request/route
+proxy/request/retry
+proxy/request/send proxy/request/receive
 proxy/request
 proxy/session
 proxy/dispatch

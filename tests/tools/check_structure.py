@@ -27,18 +27,18 @@ SERVICE = ("meta/", "cluster/discovery/locator.c")
 RAW_SEND = re.compile(r"\b(?:kw_control_link_command|kw_failure_detector_command|kw_discovery_command|kw_primaries_send)\b")
 # The files that may change each part of struct kw_request, by the name and the type of that member. Paths are in proxy/.
 # The features create and plan requests. Of the code that sends them, only a few files do, for requests of their own.
-SENDING = r"order/|request/(?:send|transmit|exclusive|rejection|lock_retry|link_events|link_loss|reply_queue|confirmation)\."
+SENDING = r"order/|request/\w+/(?:send|transmit|exclusive|rejection|lock_retry|link_events|link_loss|reply_queue|confirmation)\."
 REQUEST_WRITERS = {
     ("plan", "kw_request_plan"): rf"(?!{SENDING})",
     ("order", "kw_order_entry"): r"order/",
     ("order", "kw_order_queue"): r"order/",
     ("attempt", "kw_request_attempt"): r"order/|upstream/|request/|dispatch/dispatch\.c|txn/",
-    ("replay", "kw_request_replay"): r"families/|dispatch/|multi/|txn/|order/queue\.c|request/(?:fan_out|wait_queue)\.c|core/(?:request|client_command)\.c",
+    ("replay", "kw_request_replay"): r"families/|dispatch/|multi/|txn/|order/queue\.c|request/(?:fan_out|blocking/wait_queue)\.c|core/(?:request|client_command)\.c",
     ("blocking", "kw_request_blocking"): r"request/|clients/unblock\.c|txn/",
     ("fence", "kw_request_fence"): r"locks/|multi/multi\.c",
     ("tracking", "kw_request_tracking"): r"tracking/|request/(?:enqueue|fan_out)\.c|txn/",
-    ("coalesced", "kw_request_coalesced"): r"request/coalesce\.c",
-    ("unconfirmed", "kw_request_unconfirmed"): r"request/confirmation\.c",
+    ("coalesced", "kw_request_coalesced"): r"request/send/coalesce\.c",
+    ("unconfirmed", "kw_request_unconfirmed"): r"request/durable/confirmation\.c",
 }
 # Only proxy/order/ decides that a request waits or is sent again.
 ORDER_DECISION = re.compile(r"\bkw_order_(?:queue_(?:append|park|withdraw)|retry_(?:count|route_again)|deadline_(?:stop|restart)_clock)\b")

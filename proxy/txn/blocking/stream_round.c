@@ -14,7 +14,7 @@
 #include "cluster/txn/wire/error.h"
 #include "meta/client/meta_frame.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/durable.h"
+#include "proxy/request/durable/durable.h"
 #include "proxy/txn/blocking/tracked_keys.h"
 #include "proxy/txn/jobs/job.h"
 #include "proxy/txn/runs/run.h"

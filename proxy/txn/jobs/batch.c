@@ -27,7 +27,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/txn.h"
-#include "proxy/request/async.h"
+#include "proxy/request/reply/async.h"
 #include "proxy/txn/jobs/job.h"
 #include "proxy/txn/jobs/setup.h"
 #include "proxy/txn/load/conflict_rate.h"

@@ -13,8 +13,8 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/core/worker_leader.h"
-#include "proxy/request/async.h"
 #include "proxy/request/enqueue.h"
+#include "proxy/request/reply/async.h"
 
 enum { REPORT_MS = 1000, LATEST_TTL_MS = 10 * 1000, TIMEOUT_MS = 2000 };
 

@@ -13,7 +13,7 @@
 #include "base/safety_times.h"
 #include "cluster/failover/plan.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/durable.h"
+#include "proxy/request/durable/durable.h"
 #include "proxy/txn/runs/run.h"
 #include "proxy/txn/steps/in_flight.h"
 #include "proxy/txn/steps/replication.h"

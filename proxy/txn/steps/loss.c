@@ -11,7 +11,7 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/loss.h"
-#include "proxy/request/repeat_risk.h"
+#include "proxy/request/retry/repeat_risk.h"
 #include "proxy/upstream/link.h"
 
 /* ---- Marks */

@@ -19,7 +19,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/queue.h"
-#include "proxy/request/durable.h"
+#include "proxy/request/durable/durable.h"
 #include "proxy/tracking/tracking.h"
 #include "proxy/txn/load/load.h"
 #include "proxy/txn/load/saturation.h"

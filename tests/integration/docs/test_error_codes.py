@@ -15,7 +15,7 @@ SOURCES = [
 REPLIES = [
     re.compile(r'(?:resp_error|reply_error|API_REJECT|mapping_fail)\([^";()]*"([A-Z]{3,})(?: [^"]|" KW_)'),
     re.compile(r'"-([A-Z]{3,}) (?:[^"\n]|"\s+")*\\r\\n"'),
-    re.compile(r'kw_str_printf\(text,\s+"([A-Z]{3,}) '),  # proxy/request/durable.c
+    re.compile(r'kw_str_printf\(text,\s+"([A-Z]{3,}) '),  # proxy/request/durable/durable.c
     re.compile(r'\bbefore "([A-Z]{3,}) '),  # base/dialect.h
     re.compile(r"""(?:err ?= ?|error_reply\()(?:string\.format)?\(?['"]([A-Z]{3,}) """),
 ]

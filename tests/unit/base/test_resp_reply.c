@@ -232,7 +232,7 @@ static void test_handles_deep_nesting(void **state KW_UNUSED) {
     kw_str_deinit(&nested);
 }
 
-/* EXEC's reply to a bundle of commands; see proxy/request/bundle.c. */
+/* EXEC's reply to a bundle of commands; see proxy/request/send/bundle.c. */
 static void test_unwrapped_array_ends_after_header(void **state KW_UNUSED) {
     static const char text[] = "*12\r\n*1\r\n:1\r\n";
     static const char error[] = "-EXECABORT x\r\n:1\r\n";

@@ -17,7 +17,7 @@
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/deadline.h"
-#include "proxy/request/blocking.h"
+#include "proxy/request/blocking/blocking.h"
 
 enum { PARSED_US = 10 * 1000 * 1000 };
 

@@ -22,7 +22,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/enqueue.h"
 #include "proxy/request/fan_out.h"
-#include "proxy/request/reply_queue.h"
+#include "proxy/request/reply/reply_queue.h"
 #include "proxy/session/session.h"
 
 static const char unexpected[] = "-ERR Unexpected reply from a node\r\n";

@@ -4,7 +4,7 @@
 
 #include "base/resp/command.h"
 #include "proxy/core/consistency.h"
-#include "proxy/request/durable.h"
+#include "proxy/request/durable/durable.h"
 #include "proxy/request/enqueue.h"
 #include "tests/unit/proxy/order_sim/sim.h"
 
@@ -228,7 +228,7 @@ static bool complete_read_part(struct op *op, const struct kw_request *part, uin
     return false;
 }
 
-/* As request/reply_queue.c does. */
+/* As request/reply/reply_queue.c does. */
 static void emit_ready(struct kw_pipeline *pipeline) {
     for (struct kw_request *req; (req = pipeline->queue_head) && req->state == KW_REQ_DONE;) {
         pipeline->queue_head = req->queue_next;

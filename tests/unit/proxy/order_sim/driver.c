@@ -3,7 +3,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "proxy/request/durable.h"
+#include "proxy/request/durable/durable.h"
 #include "proxy/upstream/marks.h"
 #include "tests/unit/proxy/order_sim/sim.h"
 
