@@ -29,7 +29,6 @@ enum {
     SEGMENT_BYTES = 8 * 1024 * 1024,
     SNAPSHOT_ENTRIES = 8192,
     SNAPSHOT_BYTES_PER_S = 1024 * 1024, /* a slower write has failed */
-    TRAILING_MAX = 2048,                /* entries kept after a snapshot; at most a quarter of the interval */
     QUEUE_MAX = 16384,
     QUEUE_BYTES_MAX = 64 * 1024 * 1024,
 };
@@ -259,7 +258,6 @@ static void on_second(uv_timer_t *timer) {
     kw_raft_node_space_check(node);
     snapshot_check(node);
     kw_raft_node_members_check_change(node);
-    kw_raft_node_level_check(node);
     kw_raft_node_requests_check_rounds(node);
     kw_raft_node_keepalive_all(node);
 }
@@ -354,8 +352,6 @@ static int io_open(struct kw_raft_node *node, char *why, size_t why_size) {
 
 static void raft_settings(struct kw_raft_node *node) {
     struct raft *raft = &node->raft;
-    unsigned trailing = node->options.snapshot_entries / 4;
-    if (trailing > TRAILING_MAX) trailing = TRAILING_MAX;
     raft_set_election_timeout(raft, node->options.election_ms);
     raft_set_heartbeat_timeout(raft, node->options.heartbeat_ms);
     raft_set_install_snapshot_timeout(raft, INSTALL_TIMEOUT_MS);
@@ -366,8 +362,7 @@ static void raft_settings(struct kw_raft_node *node) {
      */
     unsigned stagger = (unsigned)(node->options.id % 3) * (node->options.snapshot_entries / 3);
     raft_set_snapshot_threshold(raft, node->options.snapshot_entries + stagger);
-    raft_set_snapshot_trailing(raft, trailing ? trailing : 1); /* 0 would drop entries that followers need */
-    raft_set_pre_vote(raft, true);                             /* needs the guard's rules 12 and 13 */
+    raft_set_pre_vote(raft, true); /* needs the guard's rules 12 and 13 */
 }
 
 static int raft_open(struct kw_raft_node *node, char *why, size_t why_size) {

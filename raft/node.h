@@ -41,7 +41,7 @@ struct kw_raft_node_options {
     unsigned heartbeat_ms;     /* default 50 */
     unsigned election_ms;      /* default 300 */
     unsigned disk_timeout_ms;  /* a slower append exits the process; default 5000 */
-    unsigned snapshot_entries; /* entries between snapshots; default 8192 */
+    unsigned snapshot_entries; /* most entries between snapshots (log_budget.h); default 8192 */
     unsigned queue_max;        /* pending records, and separately pending reads; default 16384 */
     size_t queue_bytes_max;    /* default 64 MiB */
     /*
@@ -131,6 +131,14 @@ struct kw_raft_node_stats {
 };
 void kw_raft_node_stats(struct kw_raft_node *node, struct kw_raft_node_stats *out);
 void kw_raft_node_loop_stats_reset(struct kw_raft_node *node);
+
+/* Returns a member that is not connected or lacks this node's format level, or 0 if there is none. */
+uint64_t kw_raft_node_level_blocker(const struct kw_raft_node *node);
+/*
+ * Activates this node's format level, which must be above 1. Fails like a submission, or with KW_EINVALID if a member
+ * blocks it.
+ */
+int kw_raft_node_level_raise(struct kw_raft_node *node, kw_raft_node_done *done, void *ctx);
 
 /*
  * Membership changes run one at a time (otherwise KW_ELIMIT). Add takes a new ID; the node joins as a spare and becomes

@@ -18,15 +18,9 @@ static void on_result(void *ctx, unsigned nth, const struct kw_meta_record_resul
         memcpy(kw_batch_result(batch, nth), result, batch->node->options.machine->result_size);
 }
 
-enum { ADVICE_SIZE = KW_DISK_WHY_SIZE / 2, REPLAY_MAX_US = 2000000 };
+enum { ADVICE_SIZE = KW_DISK_WHY_SIZE / 2 };
 
 static const char corrupt_advice[] = "the data is corrupt, so wipe the data directory and add this node with a new ID";
-
-/* A restart applies all entries since the last snapshot at once. If they were expensive, take the next one early. */
-static void limit_replay(struct kw_raft_node *node, uint64_t apply_us) {
-    node->replay_us += apply_us;
-    if (node->replay_us > REPLAY_MAX_US) raft_set_snapshot_threshold(&node->raft, 1);
-}
 
 /*
  * libraft advances last_applied after this returns. It ignores errors, so a failure is recorded in the node instead,
@@ -43,7 +37,8 @@ static int fsm_apply(struct raft_fsm *fsm, const struct raft_buffer *buffer, voi
     char advice[ADVICE_SIZE];
     int code = node->options.machine->apply(node->state, index, buffer->base, buffer->len, on_result, batch, advice,
                                             sizeof(advice));
-    limit_replay(node, kw_clock_us() - start_us);
+    bool is_due = kw_log_budget_add(&node->log_budget, buffer->len, kw_clock_us() - start_us);
+    if (is_due) raft_set_snapshot_threshold(&node->raft, 1);
     if (code == KW_EUNKNOWN) {
         kw_raft_node_fail(node, 0, "Cannot apply log entry %llu: %s.", (unsigned long long)index, advice);
     } else if (code) {
@@ -64,7 +59,10 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
     node->image = node->options.machine->freeze(node->state);
     const struct kw_image_piece *pieces = node->options.machine->image_pieces(node->image, &count);
     raft_set_snapshot_threshold(&node->raft, node->options.snapshot_entries);
-    node->replay_us = 0;
+    size_t bytes = 0;
+    for (size_t i = 0; i < count; i++) bytes += pieces[i].len;
+    kw_log_budget_reset(&node->log_budget, bytes);
+    raft_set_snapshot_trailing(&node->raft, kw_log_budget_trailing(&node->log_budget, node->options.snapshot_entries));
     _Static_assert(sizeof(struct kw_image_piece) == sizeof(struct raft_buffer) &&
                        offsetof(struct kw_image_piece, base) == offsetof(struct raft_buffer, base) &&
                        offsetof(struct kw_image_piece, len) == offsetof(struct raft_buffer, len),
@@ -126,6 +124,7 @@ static int fsm_restore(struct raft_fsm *fsm, struct raft_buffer *buffer) {
         kw_raft_node_fail(node, 0, "Cannot read the snapshot (%s): %s; %s.", kw_error_text(code), why, corrupt_advice);
     }
     if (code) return RAFT_MALFORMED;
+    kw_log_budget_reset(&node->log_budget, buffer->len);
     raft_free(buffer->base);
     node->applied = true;
     return 0;

@@ -4,7 +4,8 @@
  *   node_fsm.c       libraft's state machine callbacks
  *   node_requests.c  linearizable reads, and batching records into log entries
  *   node_role.c the role, term and leader, and fast elections
- *   node_members.c   membership changes, leadership transfer and the format level
+ *   node_members.c   membership changes and leadership transfer
+ *   node_level.c     the format level
  */
 #pragma once
 
@@ -15,6 +16,7 @@
 #include "base/str.h"
 #include "raft/disk.h"
 #include "raft/guard.h"
+#include "raft/log_budget.h"
 #include "raft/node.h"
 #include "raft/transport.h"
 
@@ -179,11 +181,10 @@ struct kw_raft_node {
     void (*closed)(void *ctx);
     void *closed_ctx;
 
-    unsigned pending_level; /* the format level that a record in flight activates, or 0 */
     bool low_on_space;
     uint64_t snapshot_left_s; /* for the snapshot that is being written; 0 if there is none */
     uint64_t iteration_start_us, iteration_idle_us, iteration_cpu_us; /* the clocks when this loop iteration began */
-    uint64_t replay_us; /* time spent applying the entries since the last snapshot */
+    struct kw_log_budget log_budget;
 };
 
 static inline struct kw_meta_record_result *kw_batch_result(const struct kw_batch *batch, unsigned nth) {
@@ -238,8 +239,8 @@ void kw_raft_node_members_check_change(struct kw_raft_node *node);
 /* node_level.c */
 /* Returns the format level that a member supports, or 0 if it is not connected. */
 unsigned kw_raft_node_level_of(const struct kw_raft_node *node, uint64_t id);
-/* Raises the format level if all members support a higher one. Runs once per second and on becoming leader. */
-void kw_raft_node_level_check(struct kw_raft_node *node);
+/* Gives a new service the format level of this build. Call it on becoming leader. */
+void kw_raft_node_level_start(struct kw_raft_node *node);
 /* Checks the format level of a peer that just connected. */
 void kw_raft_node_level_peer(struct kw_raft_node *node, uint64_t id);
 

@@ -1,10 +1,10 @@
 /*
- * Manages the active format level (docs/decisions/0009-format-levels.md). The leader raises it with a record once every
- * member, in any role, is connected and supports a higher one. Members report their level in the handshake, so it
- * always reflects the running binary. The level never decreases, because the log and snapshots keep data that needs it.
+ * Manages the active format level (docs/decisions/0009-format-levels.md). A new service starts at the level of its
+ * first leader. After that, the level rises only on request, because older versions then cannot read the log: that ends
+ * rollback. It never decreases, because the log and snapshots keep data that needs it.
  *
- * A new service starts at its first leader's level. An unreachable member blocks an upgrade until it returns or is
- * removed. An older version that joins later cannot read the log and exits with an error.
+ * Members report their level in the handshake, so it always reflects the running binary. An unreachable member blocks
+ * the request until it returns or is removed. An older version that joins later exits with an error.
  */
 #include "base/error.h"
 #include "base/log.h"
@@ -20,35 +20,29 @@ static unsigned active_level(const struct kw_raft_node *node) {
     return node->options.machine->active_level(node->state);
 }
 
-/* Returns the highest level that all members support, or 0 if one is not connected. */
-static unsigned common_level(const struct kw_raft_node *node) {
+uint64_t kw_raft_node_level_blocker(const struct kw_raft_node *node) {
     const struct raft_configuration *conf = &node->raft.configuration;
-    unsigned min_level = node->options.machine->supported_level();
+    unsigned wanted = node->options.machine->supported_level();
     for (unsigned i = 0; i < conf->n; i++) {
-        unsigned level = kw_raft_node_level_of(node, conf->servers[i].id);
-        if (level < min_level) min_level = level;
+        if (kw_raft_node_level_of(node, conf->servers[i].id) < wanted) return conf->servers[i].id;
     }
-    return min_level;
+    return 0;
 }
 
-static void on_level_raised(void *ctx, int code, const struct kw_meta_record_result *result KW_UNUSED) {
-    struct kw_raft_node *node = ctx;
-    KW_ASSERT(node->pending_level > 0);
-    bool is_active = code == 0 && active_level(node) >= node->pending_level;
-    node->pending_level = 0;
-    if (is_active) {
-        kw_log(KW_LOG_NOTICE, "raft: Format level %u is now active. Older versions can no longer join.",
-               active_level(node));
-    }
+static int submit_level(struct kw_raft_node *node, kw_raft_node_done *done, void *ctx) {
+    const struct kw_raft_state_machine *machine = node->options.machine;
+    return kw_raft_node_requests_submit(node, machine->level_record(machine->supported_level()), done, ctx);
 }
 
-void kw_raft_node_level_check(struct kw_raft_node *node) {
-    if (!kw_raft_node_is_leader(node) || node->pending_level) return;
+int kw_raft_node_level_raise(struct kw_raft_node *node, kw_raft_node_done *done, void *ctx) {
+    if (!kw_raft_node_is_leader(node)) return KW_ENOTLEADER;
+    return kw_raft_node_level_blocker(node) ? KW_EINVALID : submit_level(node, done, ctx);
+}
+
+/* The record shares the first entry with the leader's first record, so a later leader has both or neither. */
+void kw_raft_node_level_start(struct kw_raft_node *node) {
     bool is_new = raft_last_index(&node->raft) == 1; /* the log has only the initial members */
-    unsigned level = is_new ? node->options.machine->supported_level() : common_level(node);
-    if (level <= active_level(node)) return;
-    const struct kw_meta_record *record = node->options.machine->level_record(level);
-    if (kw_raft_node_requests_submit(node, record, on_level_raised, node) == 0) node->pending_level = level;
+    if (is_new && node->options.machine->supported_level() > active_level(node)) (void)submit_level(node, NULL, NULL);
 }
 
 void kw_raft_node_level_peer(struct kw_raft_node *node, uint64_t id) {
@@ -59,5 +53,4 @@ void kw_raft_node_level_peer(struct kw_raft_node *node, uint64_t id) {
                "will exit. Upgrade it to the version that the other nodes run.",
                (unsigned long long)id, level, active_level(node));
     }
-    kw_raft_node_level_check(node);
 }

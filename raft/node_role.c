@@ -34,7 +34,7 @@ enum kw_raft_node_role kw_raft_node_role(const struct kw_raft_node *node) {
 static void leader_begin(struct kw_raft_node *node) {
     node->no_space_ms = 0;
     kw_raft_node_requests_submit(node, node->options.machine->nop, NULL, NULL);
-    kw_raft_node_level_check(node);
+    kw_raft_node_level_start(node);
 }
 
 static void role_changed(struct kw_raft_node *node, uint64_t term, uint64_t leader) {

@@ -43,7 +43,7 @@ struct kw_raft_state_machine {
     const struct kw_image_piece *(*image_pieces)(const struct kw_meta_snapshot *image, size_t *count);
     void (*free_image)(struct kw_meta_snapshot *image); /* any thread */
 
-    /* Format levels, which let members of different versions work together (node_members.c). */
+    /* Format levels, which let members of different versions work together (node_level.c). */
     unsigned (*supported_level)(void);
     unsigned (*active_level)(const struct kw_meta_state *state);
     const struct kw_meta_record *(*level_record)(unsigned level); /* activates a level; valid until the next call */

@@ -226,8 +226,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                  "keyway-cli shard add 10.0.0.21:6379 --replica 10.0.0.22:6379",
      .exit_codes = MIGRATION_EXIT_CODES},
 
-    {"shard remove", "Migrate a shard's slots away and remove its nodes",
-     .usage = "NODE [--dry-run] [--yes] [options]",
+    {"shard remove", "Migrate a shard's slots away and remove its nodes", .usage = "NODE [--dry-run] [--yes] [options]",
      .description = "Migrates the slots of NODE's shard to the other shards, then removes its primary and "
                     "replicas from the cluster and resets them.\n\n" MIGRATION "\n\n" NODE_NAMES,
      .examples = "# Remove the shard that 10.0.0.21:6379 belongs to\n"
@@ -395,6 +394,13 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                     "this before you stop the leader for maintenance.",
      .examples = "# Make node 3 the leader\n"
                  "keyway-cli meta transfer 3 --meta 10.0.0.1:7380"},
+
+    {"meta finalize", "Finish an upgrade, which ends rollback", .usage = "[--yes] [options]",
+     .description = "Activates the newest format level of the metadata service. Run it as the last step of an upgrade, "
+                    "once you no longer need to roll back. The previous release then cannot read the metadata or new "
+                    "backups. Every metadata node must be running the new version.",
+     .examples = "# Finalize the upgrade\n"
+                 "keyway-cli meta finalize --meta 10.0.0.1:7380"},
 
     {"meta backup", "Save the metadata service's state to a file", .usage = "FILE [--force] [options]",
      .description = "Saves the slot map, cluster-wide settings, users, key families, scripts and locks. The "

@@ -150,6 +150,9 @@ static void check_meta_service(struct kw_cli_doctor *doctor) {
     KW_REDIS_REPLY_FOREACH (step, kw_redis_reply_map_get(status.status, "failed_safety_steps"))
         kw_cli_doctor_findings_add(doctor, KW_FAULT_SAFETY_STEP, kw_redis_reply_string(step), NULL, NULL);
     check_proxies(doctor, status.proxies);
+    if (kw_cli_status_awaits_finalize(status.status))
+        kw_cli_doctor_findings_add(doctor, KW_FAULT_NOT_FINALIZED, "The last step of the upgrade is outstanding.", NULL,
+                                   NULL);
     kw_cli_status_list_certificates(&status, &doctor->certificates);
     doctor->status = status.status;
     status.status = NULL;

@@ -185,6 +185,10 @@ static const struct fault_texts {
         {"proxy-version", "is a proxy whose version differs from this keyway-cli",
          "are proxies whose versions differ from this keyway-cli",
          "This is expected during an upgrade. Finish the upgrade so that all proxies behave the same way."},
+    [KW_FAULT_NOT_FINALIZED] =
+        {"upgrade-not-finalized", "", "",
+         "The metadata service still writes the previous format, so you can roll back. Once all programs are upgraded "
+         "and you no longer need that, run `keyway-cli meta finalize`. It cannot be undone."},
     [KW_FAULT_FORK] = {"slow-fork", "was blocked by a slow fork", "were blocked by slow forks",
                        "Redis forks for every background save and full synchronization. To shorten the pause, use "
                        "smaller shards and disable transparent huge pages."},

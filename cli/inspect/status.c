@@ -561,6 +561,21 @@ void kw_cli_status_exposure_print(const redisReply *shards, struct kw_str *out) 
     kw_cli_table_print(&table, kw_cli_screen_width(), out);
 }
 
+long long kw_cli_status_newest_level(const redisReply *status) {
+    long long newest = 0;
+    KW_REDIS_REPLY_FOREACH (member, kw_redis_reply_map_get(status, "members")) {
+        long long level = kw_redis_reply_map_int(member, "format_level", 0);
+        if (level > newest) newest = level;
+    }
+    return newest;
+}
+
+/* A node that has not applied its log yet does not know the active level. */
+bool kw_cli_status_awaits_finalize(const redisReply *status) {
+    if (kw_redis_reply_map_int(status, "applied_index", 0) == 0) return false;
+    return kw_redis_reply_map_int(status, "format_level", 0) < kw_cli_status_newest_level(status);
+}
+
 void kw_cli_status_members_print(const struct kw_cli_status *status, bool with_raft, struct kw_str *out) {
     const redisReply *members = kw_redis_reply_map_get(status->status, "members");
     struct kw_cli_table table = {
@@ -696,6 +711,9 @@ static void summary_print(const struct kw_cli_status *status, struct kw_str *out
         kw_str_printf(out, "leader %lld (%s)\n", leader, kw_redis_reply_map_string(map, "leader_address"));
     else
         kw_str_append_text(out, "no leader\n");
+    if (kw_cli_status_awaits_finalize(map))
+        kw_str_append_text(out,
+                           "upgrade   not finalized, so you can roll back. Last step: `keyway-cli meta finalize`\n");
     if (!verbose) return;
     kw_str_printf(out,
                   "          term %lld, applied %lld, recovery epoch %lld, format level %lld, slot map version %lld\n",

@@ -48,3 +48,8 @@ void kw_cli_status_shards_print(const redisReply *shards, const redisReply *node
 /* Formats each shard's in-sync set, and what a crash of its primary would lose. */
 void kw_cli_status_exposure_print(const redisReply *shards, struct kw_str *out);
 void kw_cli_status_proxies_print(const redisReply *proxies, struct kw_str *out);
+
+/* These take a reply to KEYWAY STATUS. Returns the highest format level that a connected metadata node supports. */
+long long kw_cli_status_newest_level(const redisReply *status);
+/* Returns true if that level is not active yet, so that `keyway-cli meta finalize` is outstanding. */
+bool kw_cli_status_awaits_finalize(const redisReply *status);

@@ -1,5 +1,6 @@
 /*
- * `keyway-cli meta`: lists and changes the members of the metadata service, and backs up and restores its data.
+ * `keyway-cli meta`: lists and changes the members of the metadata service, finalizes its upgrade, and backs up and
+ * restores its data.
  *
  * A backup fetches an image from the leader and writes FILE atomically, with mode 0600 because it contains
  * configuration. It fails if FILE exists or the disk is full, and then leaves no partial file. A restore sends the
@@ -149,7 +150,7 @@ static int restore(struct kw_cli_context *cli) {
 enum { ID_SIZE = 24, ADDRESS_SIZE = 288, LIST_TIMEOUT_MS = 2000 };
 /* The default exceeds the 30 seconds that raft/store gives a new member, so that the leader's own error is shown. */
 enum { DEFAULT_TIMEOUT_S = 45, TIMEOUT_MAX_S = 3600 };
-enum { ON_LIST = 1, ON_BACKUP = 2 };
+enum { ON_LIST = 1, ON_BACKUP = 2, ON_FINALIZE = 4 };
 
 static bool id_parse(const char *text, char id[ID_SIZE]) {
     uint64_t number;
@@ -239,11 +240,50 @@ static int transfer(struct kw_cli_context *cli) {
     return change_members(cli, "TRANSFER", id, NULL, KW_CLI_TEXT("Metadata node %s is now the leader.", id));
 }
 
+/* ---- The last step of an upgrade */
+
+/* The leader checks the members too. This check comes before the question, and also covers a dry run. */
+static bool members_support(const redisReply *status, long long level) {
+    KW_REDIS_REPLY_FOREACH (member, kw_redis_reply_map_get(status, "members")) {
+        long long supported = kw_redis_reply_map_int(member, "format_level", 0);
+        if (supported >= level) continue;
+        return kw_report_error(
+            "Cannot finalize the upgrade, because metadata node %lld (%s) %s. No changes were made. %s",
+            kw_redis_reply_map_int(member, "id", 0), kw_redis_reply_map_string(member, "address"),
+            supported ? "runs an older version" : "is unreachable",
+            supported ? "Upgrade it first." : "Start or remove it first.");
+    }
+    return true;
+}
+
+static int finalize(struct kw_cli_context *cli) {
+    const redisReply *status = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "STATUS", NULL);
+    if (status == NULL) return kw_cli_meta_failed(cli->meta, "meta finalize");
+    long long level = kw_cli_status_newest_level(status);
+    if (kw_redis_reply_map_int(status, "format_level", 0) == level) {
+        kw_report_progress("The metadata service already uses format level %lld.\n", level);
+        return KW_EXIT_OK;
+    }
+    if (!members_support(status, level)) return KW_EXIT_FAILED;
+    if (!cli->yes && !cli->dry_run &&
+        !kw_cli_change_confirm("Activate format level %lld? This cannot be undone. The previous release can then no "
+                               "longer read the metadata or new backups, so a rollback needs an earlier backup.",
+                               level))
+        return KW_EXIT_FAILED;
+    if (!kw_cli_change("activate format level %lld, which ends rollback", level)) return KW_EXIT_OK;
+    const redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "META", "FINALIZE", NULL);
+    if (reply == NULL) return kw_cli_meta_failed(cli->meta, "meta finalize");
+    kw_report_progress("Finalized the upgrade. The metadata service now uses format level %lld.\n",
+                       kw_redis_reply_int(reply, 0));
+    return KW_EXIT_OK;
+}
+
 static const struct kw_cli_option options[] = {
     {"timeout", "SECONDS", "Fail if the action takes longer than this (default: 45)", .number = &kw_cli.timeout_s,
      .min = 1, .max = TIMEOUT_MAX_S},
     {"force", NULL, "Overwrite FILE if it exists", .flag = &kw_cli.force, .actions = ON_BACKUP},
     KW_CLI_JSON_OPTION(ON_LIST),
+    KW_CLI_YES_OPTION(ON_FINALIZE),
     {0},
 };
 
@@ -254,6 +294,7 @@ static const struct kw_cli_command actions[] = {
     {"remove", remove_member, .min_args = 1, .max_args = 1, .synopsis = "ID",
      .interrupted = KW_CLI_IN_DOUBT("meta list")},
     {"transfer", transfer, .max_args = 1, .synopsis = "[ID]", .interrupted = KW_CLI_IN_DOUBT("meta list")},
+    {"finalize", finalize, ON_FINALIZE, .synopsis = "", .interrupted = KW_CLI_IN_DOUBT("status")},
     {"backup", backup, ON_BACKUP, .min_args = 1, .max_args = 1, .synopsis = "FILE"},
     {"restore", restore, .min_args = 1, .max_args = 1, .synopsis = "FILE", .interrupted = KW_CLI_IN_DOUBT("status")},
     {0},

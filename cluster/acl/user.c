@@ -2,6 +2,7 @@
 #include "cluster/acl/user.h"
 
 #include <openssl/crypto.h>
+#include <stdatomic.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -35,10 +36,18 @@ struct kw_user *kw_user_new(const struct kw_arg *name, const struct kw_acl_conte
     user->id = strcmp(user->name, KW_DEFAULT_USER) == 0 ? 0 : (kw_random_u64() >> 8) + 1;
     user->quota = kw_quota_new();
     add_selector(user, context);
+    return kw_user_ref(user);
+}
+
+struct kw_user *kw_user_ref(struct kw_user *user) {
+    atomic_fetch_add(&user->refs, 1);
     return user;
 }
 
-void kw_user_free(struct kw_user *user) {
+void kw_user_unref(struct kw_user *user) {
+    unsigned refs = atomic_fetch_sub(&user->refs, 1);
+    KW_ASSERT(refs > 0);
+    if (refs > 1) return;
     truncate_selectors(user, 0);
     kw_acl_list_clear(&user->passwords);
     kw_quota_unref(user->quota);

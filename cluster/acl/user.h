@@ -1,6 +1,6 @@
 /*
  * A Redis ACL user: name, password digests, selectors and Keyway's limits. One thread builds it from rules. It is
- * immutable once published, so a change creates a new user. No I/O.
+ * immutable once published, so a change creates a new user. Sets share it by reference. No I/O.
  */
 #pragma once
 
@@ -43,6 +43,7 @@ struct kw_user_option_syntax {
 extern const struct kw_user_option_syntax kw_user_options[KW_USER_OPTIONS];
 
 struct kw_user {
+    _Atomic unsigned refs;
     char *name;  /* owned */
     uint64_t id; /* distinguishes it from a deleted user of the same name; 0 for the default user */
     bool enabled, nopass;
@@ -64,7 +65,8 @@ struct kw_user {
 
 /* Creates a disabled user with no permissions. Call kw_user_apply() before using it, even with no rules. */
 struct kw_user *kw_user_new(const struct kw_arg *name, const struct kw_acl_context *context);
-void kw_user_free(struct kw_user *user);
+struct kw_user *kw_user_ref(struct kw_user *user);
+void kw_user_unref(struct kw_user *user);
 
 /* Describes a rejected rule. */
 struct kw_acl_error {

@@ -1,6 +1,7 @@
 /*
  * A set of ACL users, which always includes `default`. One thread builds a set. After that it is immutable and
- * reference counted. Its text form is an aclfile: one `user NAME RULE ...` line per user. No I/O.
+ * reference counted. A copy shares the users that it does not change. Its text form is an aclfile: one `user NAME RULE
+ * ...` line per user. No I/O.
  */
 #pragma once
 
@@ -16,9 +17,9 @@ enum kw_users_state {
 
 struct kw_users {
     _Atomic unsigned refs;
-    struct kw_user **list; /* owned; sorted by name */
+    struct kw_user **list; /* owned references; sorted by name */
     size_t count;
-    struct kw_user *default_user; /* points into `list` */
+    struct kw_user *default_user; /* points into `list`; never shared */
     enum kw_users_state state;
 };
 
@@ -40,16 +41,24 @@ struct kw_user *kw_users_find_same(const struct kw_users *users, const struct kw
 
 /* Appends one line per user. KW_FORM_CONFIG omits the `user` keyword and an unmodified default user. */
 void kw_users_describe(const struct kw_users *users, enum kw_acl_form form, struct kw_str *out);
+/*
+ * Appends the change (user_change.h) that turns `before` into `users`. Returns false if too many users differ for one
+ * change.
+ */
+bool kw_users_describe_change(const struct kw_users *users, const struct kw_users *before, struct kw_str *out);
 /* Returns true if the default user still has its initial rules. */
 bool kw_users_default_is_initial(const struct kw_users *users);
 
 /* ---- mutators: only before the set is published */
 
-/* Returns the user with this name, creating it if needed. The name must not contain whitespace. */
+/* Returns the user with this name for modification, creating it if needed. The name must not contain whitespace. */
 struct kw_user *kw_users_add(struct kw_users *users, const struct kw_arg *name, const struct kw_acl_context *context);
 /* Removes a user other than the default user. Returns false if it does not exist. */
 bool kw_users_remove(struct kw_users *users, const struct kw_arg *name);
 /* Applies space-separated rules to the default user. The rules must be valid. */
 void kw_users_change_default(struct kw_users *users, const char *rules, const struct kw_acl_context *context);
+/* Applies any number of changes (user_change.h). After a failure, fills `errors`, and the set must be discarded. */
+bool kw_users_apply_changes(struct kw_users *users, struct kw_arg changes, const struct kw_acl_context *context,
+                            struct kw_str *errors);
 /* Carries over the quotas from the set that this one replaces. */
 void kw_users_inherit_quotas(struct kw_users *users, const struct kw_users *older);

@@ -115,7 +115,7 @@ extern const struct kw_api_feature kw_status_access_feature, kw_attach_feature, 
     kw_host_drain_feature, kw_info_feature, kw_learning_feature, kw_lock_feature, kw_lock_info_feature,
     kw_status_shards_feature, kw_members_feature, kw_migration_feature, kw_node_config_feature,
     kw_proxy_registry_feature, kw_proxy_relay_feature, kw_status_reports_feature, kw_meta_script_cache_feature,
-    kw_status_site_feature, kw_status_feature, kw_tables_feature, kw_host_events_feature;
+    kw_status_site_feature, kw_status_feature, kw_tables_feature, kw_users_feature, kw_host_events_feature;
 
 /* A session's subscription to pushes. */
 struct kw_api_watch {

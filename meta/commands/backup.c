@@ -114,8 +114,11 @@ static bool load_backup(struct kw_api_call *call, struct kw_meta_state *backup, 
     } else if (err) {
         kw_str_resp_error(call->out, "ERR the backup is invalid or corrupt: %s", why);
     } else if (ahead) {
-        kw_str_resp_error(call->out, "ERR this backup requires a newer version on all metadata nodes. Check their "
-                                     "format levels with KEYWAY STATUS");
+        kw_str_resp_error(
+            call->out,
+            "ERR this backup has format level %u, but the service still uses level %u. No changes were made. "
+            "Finish the upgrade with `keyway-cli meta finalize`, which ends rollback",
+            kw_meta_state_level(backup), kw_meta_state_level(kw_api_state(call->api)));
     }
     return err == 0 && !ahead;
 }

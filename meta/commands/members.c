@@ -1,6 +1,7 @@
-/* KEYWAY META LIST, ADD, REMOVE and TRANSFER: the membership and leadership of the metadata service. */
+/* KEYWAY META: the membership, the leadership and the format level of the metadata service. */
 
 #include "base/error.h"
+#include "base/log.h"
 #include "meta/api/args.h"
 #include "meta/api/call.h"
 #include "meta/api/reply.h"
@@ -119,10 +120,41 @@ static void handle_meta_transfer(struct kw_api_call *call) {
     if (err) on_changed(pending, err, NULL);
 }
 
+static void on_finalized(void *ctx, int code, const struct kw_meta_record_result *result) {
+    struct kw_api_pending *pending = ctx;
+    if (code) {
+        kw_api_reply_raft_error(pending->api, &pending->reply, code);
+    } else {
+        kw_log(KW_LOG_NOTICE, "Format level %llu is now active. Older versions can no longer read the metadata.",
+               (unsigned long long)result->version);
+        kw_api_reply_version(pending, result);
+    }
+    kw_api_pending_done(pending);
+}
+
+static void handle_meta_finalize(struct kw_api_call *call) {
+    if (!kw_api_call_require_leader(call)) return;
+    unsigned active = kw_meta_state_level(kw_api_state(call->api));
+    uint64_t blocker = kw_raft_node_level_blocker(call->api->raft_node);
+    if (active == kw_format_level()) {
+        kw_str_resp_int(call->out, active);
+    } else if (blocker) {
+        kw_str_resp_error(call->out,
+                          "ERR metadata node %llu is unreachable or runs an older version. The format level is still "
+                          "%u. Start, upgrade or remove that node",
+                          (unsigned long long)blocker, active);
+    } else {
+        struct kw_api_pending *pending = kw_api_call_defer(call);
+        int err = kw_raft_node_level_raise(call->api->raft_node, on_finalized, pending);
+        if (err) on_finalized(pending, err, NULL);
+    }
+}
+
 /* clang-format off */
 static const struct kw_api_command commands[] = {
     {"keyway|meta", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
     {"keyway|meta|add", 5, KW_API_WRITE, KW_API_NO_ID, handle_meta_add, 0, "<id> <host:port[:raftport]>", "Add a metadata node that was started with 'join yes'."},
+    {"keyway|meta|finalize", 3, KW_API_WRITE, KW_API_NO_ID, handle_meta_finalize, 0, "", "Finalize an upgrade: activate the newest format level, which ends rollback. Returns that level."},
     {"keyway|meta|list", 3, KW_API_READ, 0, handle_meta_list, 0, "", "List the metadata nodes."},
     {"keyway|meta|remove", 4, KW_API_WRITE, KW_API_NO_ID, handle_meta_remove, 0, "<id>", "Remove a metadata node. Its ID cannot be reused."},
     {"keyway|meta|transfer", -3, KW_API_WRITE, KW_API_NO_ID, handle_meta_transfer, 0, "[<id>]", "Transfer leadership to another metadata node."},

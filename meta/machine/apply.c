@@ -8,6 +8,7 @@
  * start at the wall clock when a service is created or restored, so no version is reused after data loss.
  */
 #include "base/error.h"
+#include "cluster/acl/user_change.h"
 #include "meta/history/state/history_internal.h"
 #include "meta/locks/state/lock.h"
 #include "meta/machine/internal.h"
@@ -84,6 +85,36 @@ static void write_delete(struct kw_meta_state *state, const struct kw_meta_recor
     kw_pages_table_delete(state->tables[record->table], record->key, record->key_len);
     result->version = kw_meta_state_next_version(state);
     note_write(state, !is_automatic(record));
+}
+
+/* ---- ACL users ---- */
+
+static void check_users(const struct kw_meta_state *state, const struct kw_meta_record *record, unsigned group,
+                        struct kw_meta_record_result *result) {
+    struct kw_meta_record put = kw_meta_record_set(KW_META_USERS, KW_USERS_KEY, "", 0, record->expect);
+    if (state->level < KW_FORMAT_LEVEL_USERS) {
+        result->code = KW_EINVALID;
+    } else {
+        check_table(state, &put, group, result);
+    }
+}
+
+/* Only the log has the change alone. The table has all users in one record, as at level 1. */
+static void write_users(struct kw_meta_state *state, const struct kw_meta_record *record,
+                        struct kw_meta_record_result *result) {
+    const struct kw_arg change = {record->value, record->value_len};
+    uint64_t before = kw_meta_state_version(state, KW_META_USERS, KW_USERS_KEY);
+    struct kw_str users = {0};
+    kw_user_change_apply(kw_meta_state_value(state, KW_META_USERS, KW_USERS_KEY), change, &users);
+    struct kw_meta_record put =
+        kw_meta_record_set(KW_META_USERS, KW_USERS_KEY, users.len ? users.data : "", users.len, record->expect);
+    if (kw_meta_record_check(&put) != 0) {
+        result->code = KW_ELIMIT;
+    } else {
+        write_put(state, &put, result);
+        kw_user_log_add(&state->user_log, before, result->version, change);
+    }
+    kw_str_deinit(&users);
 }
 
 /* ---- slot map ---- */
@@ -164,6 +195,7 @@ static const struct action {
     [KW_META_RECORD_LOCK] = {NULL, write_lock},
     [KW_META_RECORD_LOCK_PREFIX] = {NULL, NULL},
     [KW_META_RECORD_MERGE] = {NULL, kw_meta_machine_restore_apply},
+    [KW_META_RECORD_USERS] = {check_users, write_users},
 };
 
 /* The records of a group have distinct targets, so one write cannot invalidate the check of another. */

@@ -5,7 +5,8 @@
 #include <stdlib.h>
 
 static const uint32_t first_version[] = {
-    [1] = 0, /* every version reads it */
+    [1] = 0,        /* every version reads it */
+    [2] = 0x000300, /* adds the record USERS */
 };
 _Static_assert(KW_ARRAY_LEN(first_version) == KW_FORMAT_LEVEL + 1, "each level has a row");
 

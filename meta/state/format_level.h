@@ -1,13 +1,14 @@
 /*
  * Format levels define which records and snapshots a metadata node can read. Level 1 is the original format. A new
- * format gets a higher level and is written only after every member reports support for it (raft/node_members.c).
+ * format gets a higher level and is written only after an operator has finalized the upgrade (raft/node_level.c).
  * Older formats always remain readable. See docs/decisions/0009-format-levels.md.
  */
 #pragma once
 
 #include "base/base.h"
 
-enum { KW_FORMAT_LEVEL = 1 }; /* highest level that this build supports; each has a row in format_level.c */
+enum { KW_FORMAT_LEVEL_USERS = 2 }; /* the first level with KW_META_RECORD_USERS */
+enum { KW_FORMAT_LEVEL = 2 };       /* highest level that this build supports; each has a row in format_level.c */
 
 /* Returns the highest level that this process supports. */
 unsigned kw_format_level(void);

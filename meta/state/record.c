@@ -13,6 +13,7 @@
 #include <string.h>
 
 #include "base/error.h"
+#include "cluster/acl/user_change.h"
 #include "raft/pages/bytes.h"
 
 enum { FLAG_REQUEST_ID = 1, FLAGS_KNOWN = FLAG_REQUEST_ID, HEADER = 8 };
@@ -43,6 +44,7 @@ static const struct layout layouts[] = {
     {KW_META_RECORD_LOCK, 1, PART_VALUE},
     {KW_META_RECORD_LOCK_PREFIX, 1, PART_VALUE},
     {KW_META_RECORD_MERGE, 1, PART_VALUE},
+    {KW_META_RECORD_USERS, 1, PART_EXPECT | PART_VALUE},
 };
 
 /* Returns the layout for a type and version (0: the newest), or NULL. */
@@ -66,12 +68,14 @@ bool kw_meta_record_has_id(const struct kw_meta_record *record) {
     return memcmp(record->request_id, none, sizeof(none)) != 0;
 }
 
-/* Validates the value of a GROUP or LEVEL record. */
+/* Validates the value of a GROUP, USERS or LEVEL record. */
 static int check_value(const struct kw_meta_record *record) {
     struct kw_meta_record parts[KW_GROUP_MAX];
     unsigned level, count;
     uint32_t since;
     if (record->type == KW_META_RECORD_GROUP) return kw_meta_record_group_read(parts, &count, record);
+    if (record->type == KW_META_RECORD_USERS)
+        return kw_user_change_is_valid((struct kw_arg){record->value, record->value_len}) ? 0 : KW_EINVALID;
     bool valid = record->type != KW_META_RECORD_LEVEL || kw_meta_record_level_read(record, &level, &since);
     return valid ? 0 : KW_EINVALID;
 }

@@ -48,10 +48,11 @@ enum kw_meta_record_type {
     KW_META_RECORD_RESTORE = 5, /* one part of a backup; requires an unused state (machine/restore.c) */
     KW_META_RECORD_NOP = 6,     /* for benchmarks and a leader's first entry */
     KW_META_RECORD_GROUP = 7,   /* atomic: `value` is 1 to KW_GROUP_MAX encoded records of the first four types */
-    KW_META_RECORD_LEVEL = 8,   /* raises the format level; submitted only by the Raft node itself */
+    KW_META_RECORD_LEVEL = 8,   /* raises the format level; submitted only by raft/node_level.c */
     KW_META_RECORD_LOCK = 9,    /* `value` is a lock request (lock.h) */
     KW_META_RECORD_LOCK_PREFIX = 10, /* written only by 0.1 (machine/lock_prefix.h) */
     KW_META_RECORD_MERGE = 11,       /* like RESTORE, but merges the backup into a state that is in use */
+    KW_META_RECORD_USERS = 12, /* level 2: `value` changes ACL users (cluster/acl/user_change.h); `expect` as for PUT */
 };
 
 #define KW_EXPECT_ANY    UINT64_MAX

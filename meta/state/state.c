@@ -18,6 +18,7 @@ void kw_meta_state_free(struct kw_meta_state *state) {
     kw_pages_table_free(state->parts);
     kw_dedup_deinit(&state->requests);
     kw_map_unref(state->map);
+    kw_user_log_deinit(&state->user_log);
     kw_str_deinit(&state->scratch);
     kw_str_deinit(&state->dirty_locks);
     kw_free(state);
@@ -78,6 +79,10 @@ uint64_t kw_meta_state_version(const struct kw_meta_state *state, enum kw_meta_t
     struct kw_pages_table_item item;
     kw_meta_state_get(state, table, key, &item);
     return item.version;
+}
+
+const struct kw_user_log *kw_meta_state_user_log(const struct kw_meta_state *state) {
+    return &state->user_log;
 }
 
 size_t kw_meta_state_bytes(const struct kw_meta_state *state) {

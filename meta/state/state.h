@@ -12,6 +12,7 @@
 #define KW_SCRIPTS_FLUSH_KEY "flushed" /* the record in the scripts table that marks the last flush */
 
 struct kw_meta_state;
+struct kw_user_log;
 
 /* The result of a record. */
 struct kw_meta_record_result {
@@ -52,6 +53,7 @@ bool kw_meta_state_get(const struct kw_meta_state *state, enum kw_meta_table tab
 /* These return only the value, which is empty if the key is absent, or only the version, which is then 0. */
 struct kw_arg kw_meta_state_value(const struct kw_meta_state *state, enum kw_meta_table table, const char *key);
 uint64_t kw_meta_state_version(const struct kw_meta_state *state, enum kw_meta_table table, const char *key);
+const struct kw_user_log *kw_meta_state_user_log(const struct kw_meta_state *state);
 size_t kw_meta_state_bytes(const struct kw_meta_state *state);
 /* Returns true if no cluster was ever attached and no backup was restored. */
 bool kw_meta_state_is_new(const struct kw_meta_state *state);

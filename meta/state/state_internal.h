@@ -4,6 +4,7 @@
 #include "base/str.h"
 #include "meta/state/dedup.h"
 #include "meta/state/state.h"
+#include "meta/state/user_log.h"
 
 /* Snapshots with higher counters are rejected, so that no counter can overflow. */
 #define KW_META_NUMBER_MAX (UINT64_MAX / 4)
@@ -22,6 +23,7 @@ struct kw_meta_state {
     unsigned level; /* format level of later records and of snapshots */
     bool touched;   /* a write has ruled out a restore */
     /* Not replicated. */
+    struct kw_user_log user_log;
     void (*listener)(void *ctx, const struct kw_lock_event *event); /* NULL: none */
     void *listener_ctx;
     uint64_t entry_ms;         /* the leader's wall clock, as stored in the entry being applied */

@@ -1,8 +1,8 @@
 /*
  * Loads the ACL users, publishes them to the workers, and keeps them in sync with the metadata service. There, they are
  * all in one record of the `users` table, so ACL LOAD and a multi-user ACL DELUSER are atomic. Each change is a read,
- * an edit and a compare-and-swap, retried on conflict. Only one request is in flight at a time, so sets are published
- * in version order.
+ * an edit and a compare-and-swap, retried on conflict. Reads and writes carry only the users that differ. Only one
+ * request is in flight at a time, so sets are published in version order.
  */
 #include "proxy/acl/user_store.h"
 
@@ -19,6 +19,7 @@
 #include "base/resp/resp.h"
 #include "base/warning.h"
 #include "cluster/acl/shared_password.h"
+#include "cluster/acl/user_change.h"
 #include "proxy/acl/enforcement.h"
 #include "proxy/acl/marker.h"
 #include "proxy/core/request.h"
@@ -31,7 +32,6 @@
 
 enum { RETRY_MS = 200, LOAD_POLL_MS = 20, MARK_POLL_MS = 1000 };
 
-static const char record_key[] = "of-all-proxies";
 static const char no_leader[] =
     "NOQUORUM Cannot change users because no metadata leader is reachable. No changes were made. Try again.";
 
@@ -39,6 +39,7 @@ struct kw_user_store {
     struct kw_server *server;           /* borrowed; server->users is the current set */
     const struct kw_settings *settings; /* borrowed */
     struct kw_users *configured;        /* owned reference; NULL once the service has replied */
+    struct kw_users *stored;            /* owned reference; the users of `version`, unless that is 0 */
     struct kw_users *written;           /* owned reference; the write in flight */
     struct kw_users_change *changes;    /* queue; the head is in progress */
     struct kw_str at_startup;           /* owned; the configured users, as text */
@@ -304,7 +305,7 @@ static void start_next_read(struct kw_user_store *store) {
     store->stale = false;
     kw_enforcement_begin_read(store->enforcement);
     int err = kw_meta_client_command(kw_meta_sync_client(store->server->meta_sync), on_read, store,
-                                     "KEYWAY LINEAR SCAN users 0");
+                                     "KEYWAY LINEAR USERS SINCE %llu", (unsigned long long)store->version);
     if (err) on_read(store, err, NULL, 0);
 }
 
@@ -345,6 +346,8 @@ static void fail(struct kw_user_store *store, const char *error) {
 static void adopt(struct kw_user_store *store, struct kw_users *users) {
     kw_users_unref(store->configured);
     store->configured = NULL;
+    kw_users_unref(store->stored);
+    store->stored = kw_users_ref(users);
     publish(store->server, users);
     kw_enforcement_on_published(store->enforcement, store->version);
     if (store->version) kw_acl_marker_set(store->mark, !kw_users_default_is_initial(users));
@@ -376,7 +379,7 @@ static void on_written(void *ctx, int err, const char *reply, size_t len) {
     if (err == KW_EUNREACHABLE) {
         end_write(store, err, no_leader);
     } else if (err == KW_ELIMIT) {
-        end_write(store, err, "ERR The ACL rules of all users would exceed the 1 MB limit. No changes were made.");
+        end_write(store, err, KW_USERS_TOO_LARGE);
     } else if (err) {
         end_write(store, err, "INDOUBT The metadata service timed out. The change may or may not have been applied.");
     } else if (reply[0] == ':') {
@@ -394,11 +397,19 @@ static void write_users(struct kw_user_store *store, struct kw_users *users) {
     char id[KW_REQUEST_ID_TEXT], expect[24] = "ABSENT";
     struct kw_str text = {0};
     store->written = users;
-    kw_users_describe(users, KW_FORM_SHARED, &text);
+    struct kw_meta_client *client = kw_meta_sync_client(store->server->meta_sync);
+    int err;
     kw_random_hex(id, sizeof(id));
     if (store->version) snprintf(expect, sizeof(expect), "%llu", (unsigned long long)store->version);
-    int err = kw_meta_client_command(kw_meta_sync_client(store->server->meta_sync), on_written, store,
-                                     "KEYWAY ID %s PUT users %s %s EXPECT %s", id, record_key, text.data, expect);
+    if (store->version && kw_users_describe_change(users, store->stored, &text)) {
+        err = kw_meta_client_command(client, on_written, store, "KEYWAY ID %s USERS CHANGE %s %s", id, expect,
+                                     text.len ? text.data : "");
+    } else {
+        kw_str_clear(&text);
+        kw_users_describe(users, KW_FORM_SHARED, &text);
+        err = kw_meta_client_command(client, on_written, store, "KEYWAY ID %s PUT users %s %s EXPECT %s", id,
+                                     KW_USERS_KEY, text.data, expect);
+    }
     kw_str_deinit(&text);
     if (err) on_written(store, err, NULL, 0);
 }
@@ -409,11 +420,28 @@ static bool is_customized(const struct kw_users *users) {
 
 static void compare_password(struct kw_user_store *store);
 
-/* Parses and adopts the stored users. Returns false if a newer version wrote rules that this one cannot parse. */
-static bool adopt_text(struct kw_user_store *store, const struct kw_arg *text) {
+/* A reply to KEYWAY USERS SINCE. */
+struct update {
+    uint64_t version; /* 0 if the service has no users */
+    bool has_all;     /* `text` has all users, instead of the changes to `stored` */
+    struct kw_arg text;
+};
+
+/* Returns a new reference to the users of the update, or NULL with the reason in `errors`. */
+static struct kw_users *parse_update(const struct kw_user_store *store, const struct update *update,
+                                     struct kw_str *errors) {
     struct kw_acl_context context = {.requirepass = store->settings->requirepass, .any_name = true, .shared = true};
+    if (update->has_all) return kw_users_parse(&update->text, "users", &context, errors);
+    struct kw_users *users = kw_users_copy(store->stored, &context);
+    if (kw_users_apply_changes(users, update->text, &context, errors)) return users;
+    kw_users_unref(users);
+    return NULL;
+}
+
+/* Adopts the stored users. Returns false if a newer version wrote rules that this one cannot parse. */
+static bool adopt_update(struct kw_user_store *store, const struct update *update) {
     struct kw_str errors = {0};
-    struct kw_users *users = kw_users_parse(text, "users", &context, &errors);
+    struct kw_users *users = parse_update(store, update, &errors);
     if (users && is_customized(store->configured)) {
         kw_log(KW_LOG_NOTICE, "Using the ACL users from the metadata service instead of those in the configuration.");
     }
@@ -442,18 +470,14 @@ static struct kw_users *seed_users(struct kw_user_store *store) {
     return store->names_validated ? kw_users_ref(store->configured) : NULL; /* never share unvalidated rules */
 }
 
-/* Finds the record in a reply to KEYWAY SCAN. Leaves `*version` at 0 if there is none. Returns false after an error. */
-static bool find_record(const char *reply, size_t len, struct kw_arg *text, uint64_t *version) {
+/* Returns false for an error, or a reply that does not fit the question. */
+static bool read_update(const struct kw_user_store *store, const char *reply, size_t len, struct update *update) {
     struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
-    if (kw_resp_take_array(&reader) != 2) return false;
-    (void)kw_resp_take_raw(&reader); /* the cursor */
-    for (size_t left = kw_resp_take_array(&reader) / 3; left > 0 && !*version; left--) {
-        bool found = kw_arg_equals(kw_resp_take_string(&reader), record_key);
-        *text = kw_resp_take_string(&reader);
-        long long number = kw_resp_take_integer(&reader);
-        if (found) *version = (uint64_t)number;
-    }
-    return !reader.failed;
+    if (kw_resp_take_array(&reader) != 3) return false;
+    update->version = (uint64_t)kw_resp_take_integer(&reader);
+    update->has_all = kw_arg_equals(kw_resp_take_string(&reader), "all");
+    update->text = kw_resp_take_string(&reader);
+    return !reader.failed && (update->has_all || store->version != 0);
 }
 
 /*
@@ -463,20 +487,20 @@ static bool find_record(const char *reply, size_t len, struct kw_arg *text, uint
 static void on_read(void *ctx, int err, const char *reply, size_t len) {
     struct kw_user_store *store = ctx;
     struct kw_users *users = NULL;
-    struct kw_arg text = {0};
-    uint64_t version = 0, before = store->version;
+    struct update update;
+    uint64_t before = store->version;
     KW_ASSERT(store->busy && !store->written);
-    if (err || !find_record(reply, len, &text, &version)) {
+    if (err || !read_update(store, reply, len, &update)) {
         fail(store, no_leader);
         return;
     }
-    store->version = version;
-    if (version && version != before && !adopt_text(store, &text)) {
+    store->version = update.version;
+    if (update.version && update.version != before && !adopt_update(store, &update)) {
         fail(store, "ERR This proxy cannot parse the ACL users from the metadata service. Check its log.");
         return;
     }
     kw_enforcement_end_read(store->enforcement);
-    store->no_record = version == 0;
+    store->no_record = update.version == 0;
     if (store->configured && !store->unmarked) {
         kw_acl_marker_read(store->mark);
     } else if (store->no_record) {
@@ -734,6 +758,7 @@ void kw_user_store_free(struct kw_user_store *store) {
     kw_free(store->enforcement);
     kw_free(store->requirepass);
     kw_users_unref(store->configured);
+    kw_users_unref(store->stored);
     kw_users_unref(store->server->users);
     uv_mutex_destroy(&store->server->users_guard.lock);
     kw_free(store);

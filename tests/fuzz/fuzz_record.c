@@ -118,7 +118,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     struct kw_meta_record record;
     struct kw_str bytes = {0};
     size_t used;
-    kw_format_level_simulate("2"); /* so that a LEVEL record can be valid */
     if (kw_meta_record_decode(&record, data, size, &used) == 0) {
         KW_ASSERT(used <= size);
         kw_meta_record_encode(&bytes, &record);

@@ -136,6 +136,9 @@ def rolling_upgrade():
     with application(H1, H2):
         play("rolling_upgrade.yml")
         wait_for(lambda: [proxy["version"] for proxy in status()["proxies"]] == [later] * 2, "the old proxies to exit")
+    assert format_level() == level
+    play("finalize_upgrade.yml", error="pass -e end_rollback=yes")
+    assert [play("finalize_upgrade.yml", "-e", "end_rollback=yes")[0] for _ in range(2)] == [1, 0]
     assert format_level() == level + 1
     assert not old_pids & node_pids()
 

@@ -140,7 +140,7 @@ def install():
         shutil.copytree(previous_release.PACKAGES, root_of(host) + OLD_PACKAGES, ignore=shutil.ignore_patterns("*.tar.gz"))
         sudo(host, "cd %s && for package in *.deb; do dpkg-deb --extract $package files; done" % OLD_PACKAGES)
     assert_all_run(OLD)
-    assert_setting("channels-spread", "yes")
+    assert_setting("channels-spread", "one")
 
 
 def assert_playbook_stops(message, *args):
@@ -151,42 +151,17 @@ def assert_playbook_stops(message, *args):
 
     before = state()
     changed, output = play("rolling_upgrade.yml", *args, error=message)
-    assert "Lock libraries now use 'durable in-sync'" in output[output.rfind("\nfatal: ") :]
+    assert "Nothing was upgraded" in output
     assert changed == 0 and state() == before
 
 
 def removed_setting_in_inventory():
-    write_inventory(keyway_proxy_settings={"lock-prefix": "lock:"})
-    assert_playbook_stops("is set in the inventory")
-    write_inventory(keyway_proxy_settings={})
-    assert_playbook_stops("is set in the inventory", *extra(keyway_meta_settings={"lock-prefix-user-quota": "1mb"}))
+    assert_playbook_stops("is set in the inventory", *extra(keyway_meta_settings={"move-together-for": 0}))
 
 
 def removed_setting_on_last_host():
-    variable = "KEYWAY_LOCK_PREFIX_USER_QUOTA=1mb"
-    unit = ("[Service]", "Environment=" + variable, "EnvironmentFile=/etc/default/keyway")
-    with (
-        added_lines(H3, "/etc/keyway/proxy.conf", "lock-prefix lock:"),
-        added_lines(H3, "/etc/keyway/meta.conf", "include quota.conf"),
-        added_lines(H3, "/etc/keyway/quota.conf", "lock-prefix-user-quota 1mb"),
-        added_lines(H3, "/etc/default/keyway", variable),
-        added_lines(H3, "/etc/systemd/system/keyway-meta.service.d/quota.conf", *unit),
-    ):
-        assert_playbook_stops("is set in /etc/keyway/quota.conf and the systemd unit keyway-meta and /etc/default/keyway and /etc/keyway/proxy.conf")
-
-
-def removed_setting_in_metadata():
-    """The prefix has been used, and is gone from every file. The guide's steps then remove it from the metadata service."""
-    for host in HOSTS:
-        sudo(host, "systemctl stop keyway-proxy")
-    with added_lines(H1, "/etc/keyway/proxy.conf", "lock-prefix lock:"):
-        sudo(H1, "systemctl start keyway-proxy")
-        wait_for(lambda: on_metadata_leader("KEYWAY", "GET", "config", "lock-prefix") == "lock:", "the prefix to be stored")
-        wait_for(lambda: tls_redis("SET", "lock:job", "ann", "PX", LEASE_MS) == "OK", "a lock on the prefix")
-        sudo(H1, "systemctl stop keyway-proxy")
-    assert_playbook_stops("The cluster uses 'lock-prefix'")
-    assert on_metadata_leader("KEYWAY", "DELETE", "config", "lock-prefix") == "1"
-    play(OLD_SITE, "--tags", "keyway_proxy")
+    with added_lines(H3, "/etc/keyway/meta.conf", "include moves.conf"), added_lines(H3, "/etc/keyway/moves.conf", "move-together-for 0"):
+        assert_playbook_stops("is set in /etc/keyway/moves.conf")
 
 
 def upgrade():
@@ -195,25 +170,15 @@ def upgrade():
         sudo(H1, "keyway-cli backup /var/backups/before-upgrade")
         play("rolling_upgrade.yml")
         assert_all_run(NEW)
-        assert_setting("channels-spread", "yes")
         play("site.yml")
     assert_layout()
     assert status()["metadata"]["format_level"] == 1, "the guide's rollback needs the old format level"
     sudo(H1, "keyway-cli backup verify /var/backups/before-upgrade")
 
 
-def use_new_settings():
-    assert_setting("channels-spread", "yes")
-    finding = doctor()["channel-order"]
-    assert finding["level"] == "advice"
-    assert tls_redis(*re.search("`(KEYWAY CONFIG SET .*?)`", finding["why"])[1].split()) == "OK"
-    assert_setting("channels-spread", "one")
-    assert "channel-order" not in doctor()
-
-    # This leaves a record in the metadata service, which a rollback does not remove.
-    assert tls_redis("KEYWAY", "CONFIG", "SET", "durable", "in-sync") == "OK"
-    assert_setting("durable", "in-sync")
-    wait_for(lambda: tls_redis("SET", "durable", 1) == "OK", "a durable write")
+def change_users():
+    assert doctor()["upgrade-not-finalized"]["level"] == "advice"
+    assert tls_redis("ACL", "SETUSER", "after-upgrade", "on", "+ping") == "OK"
 
 
 def roll_back():
@@ -223,13 +188,7 @@ def roll_back():
     def wait_settled():
         wait_for(lambda: (report := status()).get("state") == "healthy" and not report["warnings"] and not report["operations"], "a settled cluster")
 
-    assert tls_redis("KEYWAY", "CONFIG", "SET", "channels-spread", "yes") == "OK"
-    assert tls_redis("KEYWAY", "CONFIG", "DEL", "durable") == "1"
-    assert_setting("channels-spread", "yes")
-    assert_setting("durable", "0")
     with long_held_lock(), application("arq"):
-        write_inventory(keyway_proxy_virtual_ip="")
-        play("site.yml", "--tags", "keyway_proxy")
         for host in HOSTS:
             downgrade(host, "keyway-proxy")
         for host in HOSTS:
@@ -246,7 +205,17 @@ def roll_back():
             downgrade(host, "keyway-meta", "keyway-cli")
         wait_settled()
         assert_all_run(OLD)
+    assert "after-upgrade" in tls_redis("ACL", "USERS")
     doctor()
+
+
+def finalize():
+    with long_held_lock(), application("arq"):
+        play("rolling_upgrade.yml")
+        assert_all_run(NEW)
+        play("finalize_upgrade.yml", "-e", "end_rollback=yes")
+    assert status()["metadata"]["format_level"] == 2
+    assert "upgrade-not-finalized" not in doctor()
 
 
 def upgrade_with_crash():
@@ -277,7 +246,7 @@ def upgrade_with_crash():
         play("site.yml")
     assert_layout()
     assert_setting("channels-spread", "all")
-    assert "channel-order" not in doctor()
+    doctor()
 
 
 @pytest.fixture(scope="class")
@@ -291,8 +260,7 @@ def completed_steps():
 
 
 class TestUpgrade:
-    @pytest.mark.parametrize("step", [install, removed_setting_in_inventory, removed_setting_on_last_host, removed_setting_in_metadata, upgrade,
-                                      use_new_settings, roll_back])  # fmt: skip
+    @pytest.mark.parametrize("step", [install, removed_setting_in_inventory, removed_setting_on_last_host, upgrade, change_users, roll_back, finalize])
     def test_step(self, step, completed_steps):
         run_step(step, completed_steps)
 

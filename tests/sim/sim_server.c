@@ -141,6 +141,8 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
     buf->len = sizeof(header) + 8 * sim_random(server->sim, 64);
     buf->base = raft_calloc(1, buf->len);
     memcpy(buf->base, header, sizeof(header));
+    /* As in raft/node_fsm.c, the number of entries that stay differs from one snapshot to the next. */
+    raft_set_snapshot_trailing(server->raft, 1 + (unsigned)sim_random(server->sim, server->sim->plan.trailing));
     *bufs = buf;
     *n_bufs = 1;
     return 0;

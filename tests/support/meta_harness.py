@@ -26,6 +26,7 @@ SECRET = "a secret of the tests"
 # For data-heavy tests that are not about elections. A busy host must not trigger an election or a disk timeout.
 LONG_TIMEOUTS = {"election-timeout": 2000, "disk-timeout": 20000}
 FROZEN_IS_LOST = {"busy-timeout": 0}  # for tests in which a frozen process stands for a lost host
+LEVEL_1 = {**os.environ, "KEYWAY_META_FORMATS": "1"}  # the environment of a node that supports only format level 1
 REPLY_TIMEOUT_S = 2.0  # a node that is frozen or has no quorum may never reply
 
 
@@ -237,13 +238,13 @@ class MetaCluster:
         return self
 
     def wait_format_level(self):
-        """Waits until all members are connected, and the level that they all support is active."""
+        """Waits until all members are connected, and a new service has reached the level of its build."""
 
         def active():
             status = self.leader().status()
             return status["format_level"] == min(member["format_level"] for member in status["members"])
 
-        wait_until(active, 30, "the format level to rise")
+        wait_until(active, 30, "the members to connect")
 
     def add_node(self, node_id=None, directives=None, env=None, machine=LOCAL):
         """Starts an additional node with `join yes`. The caller must add it with META ADD."""

@@ -12,9 +12,9 @@ sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "bench"))
 
 import baseline  # noqa: E402
 
-VERSION, COMMIT = "0.1.0", "2a195489"
+VERSION, COMMIT = "0.2.0", "dd114b91"
 # The steps with which that commit's `./dev release` builds the Debian packages.
-BUILD_SCRIPT = ". tests/tools/packages.sh && . tests/tools/build.sh && build_packages -DKEYWAY_TESTS=OFF -DKEYWAY_RELEASE=ON"
+BUILD_SCRIPT = ". tools/packages.sh && . tools/build.sh && build_packages -DKEYWAY_TESTS=OFF -DKEYWAY_RELEASE=ON"
 
 SOURCE = pathlib.Path(baseline.source_dir(COMMIT))
 PACKAGES = SOURCE / "build-package/packages"  # A build creates this directory last.

@@ -23,8 +23,8 @@ enum {
 #define KW_FAILBACK_KEY       "failback"       /* the reason for the latest failback */
 
 /*
- * A new rule for events needs a format level, after which the metadata nodes cannot be rolled back. Release 0.1.0
- * already stores any value of KW_FAILBACK_KEY as an event, though. A value that starts with this text, followed by
+ * Format level 1 has no rules for the following events, but stores any value of KW_FAILBACK_KEY as an event. Do not add
+ * more of these: a new event gets a rule at a new level. A value that starts with this text, followed by
  * "SHARD OLD NEW", is therefore stored as KW_EVENT_FAILBACK, and read as KW_EVENT_WRITES_LOST.
  */
 #define KW_WRITES_LOST_TEXT "writes-lost "

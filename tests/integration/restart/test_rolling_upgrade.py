@@ -1,6 +1,6 @@
 """
-Upgrades a cluster from the previous release under load. KEYWAY_PREVIOUS_BIN_DIR names a directory with that release's
-keyway-proxy, keyway-meta and keyway.so. No client may get an error, lose its connection or miss a message.
+Upgrades a cluster from the previous release under load, and rolls it back. KEYWAY_PREVIOUS_BIN_DIR names a directory with that release's
+keyway-proxy, keyway-meta, keyway-cli and keyway.so. No client may get an error, lose its connection or miss a message.
 """
 
 import itertools
@@ -21,6 +21,7 @@ from harness import slot_of, wait_until
 from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
 
 PREVIOUS = harness.PREVIOUS_BIN_DIR
+CURRENT = os.path.dirname(os.path.abspath(harness.bin_path("keyway-proxy")))
 SHARDS = 3
 ROUNDS = 20  # of each client, after each step
 
@@ -46,8 +47,9 @@ class RollingUpgrade(unittest.TestCase):
                 c.ok("SET", key, 0, "PXAT", EXPIRY_MS)
             self.token = c.ok("LOCK", "ACQUIRE", "job", "OWNER", "me", "PX", 3600000)
         self.stop, self.rounds, self.workers = threading.Event(), {}, []
+        self.last_keys = {}
         self.addCleanup(self.stop_load)
-        for client, proxy in itertools.product((self.watch, self.window, self.bucket, self.pipelines, self.fenced, self.publish), self.proxies):
+        for client, proxy in itertools.product((self.watch, self.window, self.bucket, self.pipelines, self.fenced, self.publish, self.users), self.proxies):
             self.rounds[client, proxy] = 0
             self.workers.append(harness.Worker(self.run_client, client, proxy))
         self.wait_for_load()
@@ -114,6 +116,17 @@ class RollingUpgrade(unittest.TestCase):
                 self.assertEqual(subscriber.read(), [b"message", channel, b"%d" % number])
                 yield True
 
+    def users(self, c, proxy):
+        """Each version of the proxy changes users, and must see the changes of the other."""
+        name = "user%d" % proxy.port
+        (other,) = set(self.proxies) - {proxy}
+        with other.client() as observer:
+            for number in itertools.count():
+                c.ok("ACL", "SETUSER", name, "on", "resetkeys", "~%d" % number, "+get")
+                wait_until(lambda: observer("ACL", "DRYRUN", name, "GET", number) == b"OK", 60, "the other proxy to have the change")
+                self.last_keys[name] = number
+                yield True
+
     def run_client(self, client, proxy):
         with proxy.client(timeout=60) as c:
             for has_succeeded in client(c, proxy):
@@ -139,28 +152,29 @@ class RollingUpgrade(unittest.TestCase):
 
     # ---- the steps
 
-    def upgrade_metadata_nodes(self):
+    def install_metadata_nodes(self, programs):
         for node in self.meta.nodes:
             node.terminate()
-            node.program = harness.bin_path("keyway-meta")
+            node.program = os.path.join(programs, "keyway-meta")
             node.start()
             self.meta.followers()
             self.wait_for_load()
 
-    def restart_replica(self, node):
+    def restart_replica(self, node, programs):
         node.kill(signal.SIGTERM)
-        node.start()
+        with unittest.mock.patch.dict(os.environ, KEYWAY_BIN_DIR=programs):
+            node.start()
         wait_until(lambda: harness.replicas_online(self.cluster.nodes) == SHARDS, 60, "the replica to reconnect")
         self.meta.wait_in_sync()
 
-    def upgrade_modules(self):
+    def install_modules(self, programs):
         for shard in range(SHARDS):
             self.migrate(shard)
             primary = self.cluster.primary_of(shard)
-            self.restart_replica(*self.cluster.replicas_of(primary, at=primary))
+            self.restart_replica(*self.cluster.replicas_of(primary, at=primary), programs)
             wait_until(lambda: self.meta.leader().keyway("FAILOVER", primary.addr), 60, "a planned failover")
             self.wait_for_load()
-            self.restart_replica(primary)
+            self.restart_replica(primary, programs)
 
     def migrate(self, shard):
         """Moves the shard's busy slot to the previous shard, which may have another version, and back."""
@@ -170,25 +184,62 @@ class RollingUpgrade(unittest.TestCase):
             wait_until(lambda: self.meta.leader().keyway(*request), 30, "the migration to start")
             wait_until(lambda: not self.meta.leader().keyway("OPS"), 60, "the migration to finish")
 
-    def upgrade_proxies(self):
+    def install_proxies(self, programs):
+        program = os.path.join(programs, "keyway-proxy")
         for proxy in self.proxies:
             os.remove(proxy.argv[0])
-            os.symlink(harness.bin_path("keyway-proxy"), proxy.argv[0])
+            os.symlink(program, proxy.argv[0])
             restart_harness.upgrade(proxy).wait(60)
-            self.assertTrue(os.path.samefile("/proc/%d/exe" % proxy.pid, harness.bin_path("keyway-proxy")))
+            self.assertTrue(os.path.samefile("/proc/%d/exe" % proxy.pid, program))
             self.wait_for_load()
+
+    def upgrade(self):
+        self.install_metadata_nodes(CURRENT)
+        self.install_modules(CURRENT)
+        self.install_proxies(CURRENT)
+        self.assertEqual(self.meta.leader().status()["format_level"], 1)
+
+    def take_snapshots(self):
+        """Large changes of the users make every node take a snapshot, and leave entries after it."""
+        before = {node: node.info()["snapshot_index"] for node in self.meta.nodes}
+        with self.proxies[0].client() as c:
+            c.ok("ACL", "SETUSER", "large", "~" + "k" * 500000)
+            wait_until(lambda: c.ok("ACL", "SETUSER", "large") and all(node.info()["snapshot_index"] != before[node] for node in before), 300, "the snapshots")
+            c.ok("ACL", "DELUSER", "large")
 
     def check_commits(self):
         self.stop_load()
         commits = sum(self.rounds[self.watch, proxy] for proxy in self.proxies)
         with self.proxies[0].client() as c:
             self.assertEqual(c("MGET", *self.keys("watched")), [b"%d" % commits] * SHARDS)
+            for name, key in self.last_keys.items():
+                self.assertEqual(c("ACL", "DRYRUN", name, "GET", key), b"OK")
         print("%d rounds, of which %d were transactions with WATCH" % (sum(self.rounds.values()), commits))
 
-    def test_documented_order(self):
-        self.upgrade_metadata_nodes()
-        self.upgrade_modules()
-        self.upgrade_proxies()
+    def test_upgrade_and_finalize(self):
+        self.upgrade()
+        self.assertEqual(self.meta.leader().keyway("META", "FINALIZE"), 2)
+        self.wait_for_load()
+        self.install_proxies(PREVIOUS)  # Only the metadata nodes read format level 2.
         self.check_commits()
-        with self.proxies[0].client() as c:
-            c.ok("KEYWAY", "CONFIG", "SET", "channels-spread", "one")  # no old process is still registered
+
+        node = self.meta.followers()[0]
+        node.terminate()
+        node.program = os.path.join(PREVIOUS, "keyway-meta")
+        node.start(wait=False)
+        self.assertNotEqual(node.wait_exit(60), 0)
+        self.assertIn("requires Keyway 0.3.0 or later", node.log())
+
+    def test_upgrade_and_roll_back(self):
+        self.upgrade()
+        self.take_snapshots()
+        backup = self.meta.leader().keyway("BACKUP")
+        self.install_proxies(PREVIOUS)
+        self.install_modules(PREVIOUS)
+        self.install_metadata_nodes(PREVIOUS)
+        self.check_commits()
+
+        with unittest.mock.patch.dict(os.environ, KEYWAY_BIN_DIR=PREVIOUS), MetaCluster(1, LONG_TIMEOUTS) as meta:
+            meta.leader().keyway("RESTORE", backup, "MERGE")
+            for name in self.last_keys:
+                self.assertIn(b"user %s " % name.encode(), meta.leader().keyway("GET", "users", "of-all-proxies"))

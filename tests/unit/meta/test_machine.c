@@ -1060,7 +1060,6 @@ static void test_restore_with_request_id_in_backup(void **state) {
 }
 
 int main(void) {
-    kw_format_level_simulate("2"); /* so that the level can rise */
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_compare_and_set),
         cmocka_unit_test(test_rejects_invalid_writes),

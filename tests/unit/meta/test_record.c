@@ -524,6 +524,11 @@ static struct kw_meta_record record_of(enum kw_meta_record_type type, struct kw_
         record = lock_record(scratch, "ann", 7);
         memcpy(record.request_id, "and an id for it", KW_REQUEST_ID_SIZE);
         break;
+    case KW_META_RECORD_USERS:
+        record.expect = 7;
+        record.value = "user ann on\ndelete bob\n";
+        record.value_len = strlen(record.value);
+        break;
     case KW_META_RECORD_LOCK_PREFIX:
         record.value = prefix_command;
         record.value_len = sizeof(prefix_command) - 1;
@@ -542,7 +547,7 @@ static const struct {
     {KW_META_RECORD_RESTORE, "restore-1"}, {KW_META_RECORD_NOP, "nop-1"},
     {KW_META_RECORD_GROUP, "group-1"},     {KW_META_RECORD_LEVEL, "level-1"},
     {KW_META_RECORD_LOCK, "lock-1"},       {KW_META_RECORD_LOCK_PREFIX, "recipe-1"},
-    {KW_META_RECORD_MERGE, "merge-1"},
+    {KW_META_RECORD_MERGE, "merge-1"},     {KW_META_RECORD_USERS, "users-1"},
 };
 
 static const struct {
@@ -590,7 +595,7 @@ static void test_reads_record_samples(void **state) {
 static void test_current_formats_have_samples(void **state) {
     (void)state;
     struct kw_str bytes = {0}, committed = {0};
-    for (unsigned type = KW_META_RECORD_PUT; type <= KW_META_RECORD_MERGE; type++) {
+    for (unsigned type = KW_META_RECORD_PUT; type <= KW_META_RECORD_USERS; type++) {
         bool found = false;
         kw_str_clear(&bytes);
         sample_bytes(&bytes, (enum kw_meta_record_type)type);
@@ -808,7 +813,6 @@ static int write_samples(const char *dir) {
 }
 
 int main(int argc, char **argv) {
-    kw_format_level_simulate("2"); /* a LEVEL record is valid only above level 1 */
     if (argc > 1) return write_samples(argv[1]);
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_record_round_trip),
