@@ -417,7 +417,7 @@ def render_row(row, runs):
         cells += [str(sum(run[name] for run in samples)) for name in ("errors", "wrong")] + [str(sum(not run["succeeded"] for run in samples))]
         lines.append("| %s |" % " | ".join(cells))
     lines.append("")
-    for method in sorted(set(medians) & {Keyway.name, KeywayAtomic.name, Baseline.name}, reverse=True):
+    for method in sorted(set(medians) & {Keyway.name, Baseline.name}, reverse=True):
         if RedisCli.name in medians:
             ours, theirs = medians[method], medians[RedisCli.name]
             rebalance_s = theirs["seconds"] - theirs["join_s"]

@@ -1,7 +1,7 @@
-# keyway.so runs inside Redis or Valkey. It shares three source files with the rest of Keyway, and uses no library except libc.
+# keyway.so runs inside Redis or Valkey. It shares a few source files with the rest of Keyway, and uses no library except libc.
 file(GLOB_RECURSE sources CONFIGURE_DEPENDS *.c)
 list(APPEND sources ${PROJECT_SOURCE_DIR}/base/family_patterns.c ${PROJECT_SOURCE_DIR}/base/glob.c
-  ${PROJECT_SOURCE_DIR}/cluster/slot.c)
+  ${PROJECT_SOURCE_DIR}/base/arg.c ${PROJECT_SOURCE_DIR}/cluster/slot.c ${PROJECT_SOURCE_DIR}/cluster/node_list.c)
 
 # kw_module(TARGET FILE_NAME)
 # Does not use kw_flags, because a server cannot load code that is built with -fPIE or that needs a sanitizer runtime.

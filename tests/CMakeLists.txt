@@ -43,7 +43,8 @@ if(KEYWAY_TESTS)
   # The failover simulator loads one copy of the lease for each node, from the directory of its own program.
   set(entry unit/cluster/failover_plan/module/entry.c)
   file(GLOB lease_sources CONFIGURE_DEPENDS ../module/lease/*.c ../module/server/*.c ../module/lib/*.c)
-  add_library(simulated_lease MODULE ${entry} ${lease_sources} ${PROJECT_SOURCE_DIR}/cluster/slot.c)
+  add_library(simulated_lease MODULE ${entry} ${lease_sources} ${PROJECT_SOURCE_DIR}/cluster/slot.c
+    ${PROJECT_SOURCE_DIR}/base/arg.c ${PROJECT_SOURCE_DIR}/cluster/node_list.c)
   set_target_properties(simulated_lease PROPERTIES PREFIX "" C_VISIBILITY_PRESET hidden
     LIBRARY_OUTPUT_DIRECTORY ${CMAKE_BINARY_DIR}/bin)
   target_include_directories(simulated_lease PRIVATE ${PROJECT_SOURCE_DIR})

@@ -14,6 +14,7 @@
 #include "cli/lib/report.h"
 #include "cluster/keyspace/families.h"
 #include "cluster/node_error.h"
+#include "cluster/node_list.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
 
@@ -109,7 +110,7 @@ static bool read_slots(struct kw_backup_shards *shards) {
         bool denied =
             kw_redis_reply_is_error(shard->reply, "NOAUTH") || kw_redis_reply_is_error(shard->reply, "NOPERM");
         if (denied && kw_cli_redis_node_text(&shard->node, "CLUSTER NODES") == NULL) return false;
-        if (!kw_cli_redis_node_parse_own_slots(kw_redis_reply_string(shard->reply), &shard->slots))
+        if (!kw_node_list_read_stable(kw_arg_of(kw_redis_reply_string(shard->reply)), &shard->slots))
             return kw_backup_shards_postpone(shards, moving);
         for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
             if (kw_slot_set_has(&shard->slots, slot)) shards->owners[slot] = (uint16_t)(shard - shards->at);
@@ -125,7 +126,7 @@ bool kw_backup_shards_are_unchanged(struct kw_backup_shards *shards) {
     if (!kw_backup_shards_ask(shards, "CLUSTER NODES")) return false;
     for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
         struct kw_slot_set slots;
-        if (!kw_cli_redis_node_parse_own_slots(kw_redis_reply_string(shard->reply), &slots) ||
+        if (!kw_node_list_read_stable(kw_arg_of(kw_redis_reply_string(shard->reply)), &slots) ||
             memcmp(&slots, &shard->slots, sizeof(slots)) != 0)
             return kw_backup_shards_postpone(shards, moving);
     }

@@ -15,8 +15,9 @@
 #include "cluster/nodes/node_info.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
+#include "cluster/node_list.h"
 
-enum { HINT_SIZE = 192, FIELDS_BEFORE_SLOTS = 8 };
+enum { HINT_SIZE = 192 };
 
 bool kw_cli_redis_node_complete_login(struct kw_cli_login *login) {
     const struct kw_cli_login *stored = &kw_cli_credentials()->cluster;
@@ -153,44 +154,21 @@ int kw_cli_redis_node_check(struct kw_cli_redis_node *node) {
     return KW_EINVALID;
 }
 
-/* Returns the line of CLUSTER NODES that describes the node itself, or an empty one. */
-static struct kw_arg own_line(const char *text) {
-    for (struct kw_arg rest = kw_arg_of(text); rest.len > 0;) {
-        struct kw_arg line = kw_arg_cut(&rest, '\n');
-        if (memmem(line.data, line.len, " myself,", strlen(" myself,")) != NULL) return line;
-    }
-    return kw_arg_of("");
-}
-
-bool kw_cli_redis_node_parse_own_slots(const char *text, struct kw_slot_set *slots) {
-    struct kw_arg line = own_line(text);
-    *slots = (struct kw_slot_set){0};
-    for (unsigned i = 0; line.len > 0; i++) {
-        struct kw_slot_set range;
-        struct kw_arg field = kw_arg_cut(&line, ' ');
-        if (i < FIELDS_BEFORE_SLOTS) continue;
-        if (kw_slot_set_parse(&range, field.data, field.data + field.len) == NULL) return false;
-        for (size_t word = 0; word < KW_ARRAY_LEN(range.bits); word++) slots->bits[word] |= range.bits[word];
-    }
-    return true;
-}
-
-/* Each line begins with "id host:port@". */
 void kw_cli_redis_node_replace_host(struct kw_str *text, const char *id, const char *host) {
-    struct kw_str result = {0};
-    for (const char *line = text->data, *end; line != NULL && *line != '\0'; line = end) {
-        const char *address = strchrnul(line, ' ');
-        address += *address == ' ';
-        end = strchrnul(address, '\n');
-        end += *end == '\n';
-        bool matches = strncmp(line, id, KW_TOPO_ID_LEN) == 0;
-        const char *port = matches ? memrchr(address, ':', strcspn(address, "@\n")) : NULL;
-        if (port != NULL) kw_str_printf(&result, "%s %s", id, host);
-        const char *rest = port != NULL ? port : line;
-        kw_str_append(&result, rest, (size_t)(end - rest));
+    struct kw_node_line line;
+    for (struct kw_arg rest = {text->data, text->len}; kw_node_list_next(&rest, &line) != KW_NODE_LIST_END;) {
+        if (!kw_arg_equals(line.id, id)) continue;
+        struct kw_arg endpoint = kw_arg_cut(&line.address, '@');
+        const char *port = memrchr(endpoint.data, ':', endpoint.len);
+        if (port == NULL) return;
+
+        struct kw_str result = {0};
+        kw_str_append(&result, text->data, (size_t)(line.id.data - text->data));
+        kw_str_printf(&result, "%s %s%s", id, host, port);
+        kw_str_deinit(text);
+        *text = result;
+        return;
     }
-    kw_str_deinit(text);
-    *text = result;
 }
 
 /* Parses the output of CLUSTER NODES from `host`. The caller frees the result and *view, which may both be NULL. */
@@ -242,8 +220,10 @@ struct kw_topology *kw_cli_redis_node_topology(struct kw_cli_redis_node *node, s
         kw_topology_unref(topo);
         topo = NULL;
     } else {
-        const char *bus = strchr(own_line(lines.data).data, '@');
-        node->bus_port = bus != NULL ? (unsigned)strtoul(bus + 1, NULL, 10) : 0;
+        struct kw_node_line self;
+        (void)kw_node_list_find_self((struct kw_arg){lines.data, lines.len}, &self);
+        (void)kw_arg_cut(&self.address, '@');
+        node->bus_port = (unsigned)kw_arg_digits(self.address.data, self.address.data + self.address.len);
         node->self = (unsigned)index;
         if (text != NULL) kw_str_append(text, lines.data, lines.len);
     }

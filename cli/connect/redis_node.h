@@ -83,9 +83,6 @@ struct kw_topology *kw_cli_redis_node_fetch_topology(const struct kw_cli_login *
                                                      unsigned timeout_ms, bool complete,
                                                      char error[KW_CLI_LINK_ERROR_SIZE]);
 
-/* Reads a node's own slots from its output of CLUSTER NODES. Returns false if it is also migrating a slot. */
-bool kw_cli_redis_node_parse_own_slots(const char *text, struct kw_slot_set *slots);
-
 /* Replaces the host of the node `id` in the output of CLUSTER NODES. */
 void kw_cli_redis_node_replace_host(struct kw_str *text, const char *id, const char *host);
 

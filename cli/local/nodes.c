@@ -22,6 +22,7 @@
 #include "cli/manage/create.h"
 #include "cli/manage/node_config.h"
 #include "cluster/redis_reply.h"
+#include "cluster/node_list.h"
 
 enum { POLL_MS = 50, VIEW_TIMEOUT_MS = 1000, FORM_TIMEOUT_MS = 10000 };
 
@@ -119,9 +120,13 @@ static redisReply *query(redisContext *link, struct kw_cli_local_view *view, con
     return reply;
 }
 
-/* The flags are "fail", "fail?" and "handshake". Nodes that Keyway manages have "nofailover", which must not match. */
 static bool has_unsettled_peer(const char *nodes) {
-    return strstr(nodes, ",fail") != NULL || strstr(nodes, " fail") != NULL || strstr(nodes, "handshake") != NULL;
+    struct kw_node_line line;
+    for (struct kw_arg rest = kw_arg_of(nodes); kw_node_list_next(&rest, &line) != KW_NODE_LIST_END;) {
+        bool is_failing = kw_node_list_has_flag(&line, "fail") || kw_node_list_has_flag(&line, "fail?");
+        if (is_failing || kw_node_list_has_flag(&line, "handshake")) return true;
+    }
+    return false;
 }
 
 static void view_parse(struct kw_cli_local_view *view, const char *cluster, const char *nodes,
@@ -129,7 +134,7 @@ static void view_parse(struct kw_cli_local_view *view, const char *cluster, cons
     view->state_ok = kw_redis_reply_info_is(cluster, "cluster_state", "ok");
     view->slots_ok = (unsigned)kw_redis_reply_info_number(cluster, "cluster_slots_ok");
     view->peers_settled = !has_unsettled_peer(nodes);
-    (void)kw_cli_redis_node_parse_own_slots(nodes, &view->slots);
+    (void)kw_node_list_read_stable(kw_arg_of(nodes), &view->slots);
     view->slot_count = kw_slot_set_count(&view->slots);
     view->primary = kw_redis_reply_info_is(replication, "role", "master");
     view->link_up = view->primary || kw_redis_reply_info_is(replication, "master_link_status", "up");

@@ -20,6 +20,7 @@
 #include "cluster/failover/plan.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
+#include "cluster/node_list.h"
 
 enum { NODE_TIMEOUT_MS = 1000, WAIT_MS = 3000, POLL_MS = 2, ERROR_SIZE = 256 };
 enum { TERM_STEP = 100 }; /* more than a leader can have added to the term without the replica's knowledge */
@@ -60,13 +61,20 @@ static bool check_replica(struct promotion *p) {
 
 /* Returns true if the node, whose CLUSTER NODES this is, is moving slots with the shard, or has just taken some. */
 static bool shows_migration(const struct promotion *p, const char *nodes, bool is_peer) {
-    struct kw_slot_set own = {0};
-    bool is_settled = kw_cli_redis_node_parse_own_slots(nodes, &own);
+    struct kw_slot_set own;
+    bool is_settled = kw_node_list_read_stable(kw_arg_of(nodes), &own);
     if (is_peer) return !is_settled;
     for (unsigned slot = kw_slot_set_next(&own, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(&own, slot + 1)) {
         if (p->view->owner[slot] == p->view->nodes[p->replica.self].primary_index) return true;
     }
-    return strstr(nodes, KW_CLI_TEXT("-%s]", p->view->nodes[p->old].id)) != NULL;
+
+    struct kw_node_line line;
+    struct kw_node_slots entry;
+    if (!kw_node_list_find_self(kw_arg_of(nodes), &line)) return false;
+    while (kw_node_list_next_slots(&line.slots, &entry) == KW_NODE_LIST_OK) {
+        if (kw_arg_equals(entry.peer, p->view->nodes[p->old].id)) return true;
+    }
+    return false;
 }
 
 /* A later term outranks any offset of another history. A node that has restarted does not know its data's term. */

@@ -1,30 +1,18 @@
 /* Reads the "myself" line of CLUSTER NODES, and compares each mark with the reports of the other nodes involved. */
 #include "cluster/migration/marks.h"
 
+#include "cluster/node_list.h"
+
 #include <string.h>
 
 /* ---- parsing */
 
-/* Parses "[SLOT->-ID]" or "[SLOT-<-ID]". */
-static bool parse_mark(struct kw_mark *mark, struct kw_arg word) {
-    uint64_t slot;
-    (void)kw_arg_cut(&word, '[');
-    if (!kw_arg_uint(kw_arg_cut(&word, '-'), KW_SLOT_COUNT - 1, &slot)) return false;
-    struct kw_arg arrow = kw_arg_cut(&word, '-');
-    struct kw_arg peer = kw_arg_cut(&word, ']');
-    if (peer.len != KW_TOPO_ID_LEN) return false;
+static bool add_mark(struct kw_migration_marks *marks, const struct kw_node_slots *entry,
+                     const struct kw_slot_set *ignored) {
+    struct kw_mark mark = {.slot = entry->first, .is_importing = entry->kind == KW_NODE_SLOTS_IMPORTING};
+    if (entry->peer.len != KW_TOPO_ID_LEN) return false;
+    memcpy(mark.peer, entry->peer.data, entry->peer.len);
 
-    *mark = (struct kw_mark){.slot = (unsigned)slot, .is_importing = kw_arg_equals(arrow, "<")};
-    memcpy(mark->peer, peer.data, peer.len);
-    return mark->is_importing || kw_arg_equals(arrow, ">");
-}
-
-static bool parse_slots(struct kw_migration_marks *marks, struct kw_arg word, const struct kw_slot_set *ignored) {
-    if (!kw_starts_with(word.data, word.len, "["))
-        return kw_slot_set_parse(&marks->owned, word.data, word.data + word.len) != NULL;
-
-    struct kw_mark mark;
-    if (!parse_mark(&mark, word)) return false;
     kw_slot_set_add(mark.is_importing ? &marks->importing : &marks->migrating, mark.slot);
     bool is_listed = marks->listed_count < KW_MARKS_LISTED_MAX && !kw_slot_set_has(ignored, mark.slot);
     if (is_listed) marks->listed[marks->listed_count++] = mark;
@@ -32,19 +20,20 @@ static bool parse_slots(struct kw_migration_marks *marks, struct kw_arg word, co
 }
 
 bool kw_migration_marks_parse(struct kw_migration_marks *marks, struct kw_arg text, const struct kw_slot_set *ignored) {
-    enum { FIELDS_BEFORE_SLOTS = 6 }; /* from the flags on */
-    const char *flags = memmem(text.data, text.len, " myself,", strlen(" myself,"));
-    if (!flags) return false;
-    flags++;
-    struct kw_arg rest = {flags, text.len - (size_t)(flags - text.data)};
-    struct kw_arg line = kw_arg_cut(&rest, '\n');
+    struct kw_node_line line;
+    if (!kw_node_list_find_self(text, &line)) return false;
 
-    *marks = (struct kw_migration_marks){.is_primary = kw_starts_with(line.data, line.len, "myself,master")};
-    for (int i = 0; i < FIELDS_BEFORE_SLOTS; i++) (void)kw_arg_cut(&line, ' ');
-    while (line.len > 0) {
-        if (!parse_slots(marks, kw_arg_cut(&line, ' '), ignored)) return false;
+    *marks = (struct kw_migration_marks){.is_primary = kw_node_list_has_flag(&line, "master")};
+    for (;;) {
+        struct kw_node_slots entry;
+        enum kw_node_list_status status = kw_node_list_next_slots(&line.slots, &entry);
+        if (status != KW_NODE_LIST_OK) return status == KW_NODE_LIST_END;
+        if (entry.kind == KW_NODE_SLOTS_OWNED) {
+            kw_slot_set_add_range(&marks->owned, entry.first, entry.last);
+        } else if (!add_mark(marks, &entry, ignored)) {
+            return false;
+        }
     }
-    return true;
 }
 
 /* ---- judging */

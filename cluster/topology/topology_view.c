@@ -1,8 +1,5 @@
 /*
- * Parses CLUSTER NODES, which has one line per node:
- *
- *     <id> <ip:port@cport[,hostname][,name=value...]> <flags> <primary id or ->
- *     <ping> <pong> <epoch> <link state> [<slot> | <first-last> | [slot->-id] | [slot-<-id] ...]
+ * Builds a node's view of the cluster from its CLUSTER NODES (node_list.h).
  *
  * The input is untrusted, so every field's length is bounded. One malformed line invalidates the entire view, because a
  * partial view is worse than a stale one. Trailing fields from newer servers are ignored.
@@ -15,6 +12,7 @@
 #include "base/arg.h"
 #include "base/error.h"
 #include "base/net/address.h"
+#include "cluster/node_list.h"
 #include "cluster/topology/topology_internal.h"
 
 /* Returns the last occurrence of `mark`, or NULL. */
@@ -37,31 +35,6 @@ static bool parse_host(struct kw_arg s, char host[KW_TOPO_HOST_MAX + 1]) {
     memcpy(host, s.data, s.len);
     host[s.len] = '\0';
     return true;
-}
-
-/* Returns true if the text starts with ":port@". */
-static bool starts_with_port(struct kw_arg text) {
-    size_t end = 1;
-    if (text.data[0] != ':') return false;
-    while (end < text.len && isdigit((unsigned char)text.data[end])) end++;
-    return end > 1 && end < text.len && text.data[end] == '@';
-}
-
-/*
- * Returns the length of the unusable host at the start of `text`, or 0 if the address there is usable. Such a host is
- * 40 hexadecimal digits followed by arbitrary bytes, which can include spaces and newlines. It must never be logged.
- */
-static size_t unusable_host_len(const char *text, size_t len) {
-    enum { DIGITS = 40 };
-    bool is_name = true, has_domain = false;
-    for (size_t i = 0; i < len; i++) {
-        unsigned char c = (unsigned char)text[i];
-        if (i < DIGITS && !isxdigit(c)) return 0;
-        if (starts_with_port((struct kw_arg){text + i, len - i})) return is_name && has_domain ? 0 : i;
-        is_name &= isalnum(c) || c == '-' || c == '.';
-        has_domain |= i > DIGITS && text[i - 2] == '.';
-    }
-    return 0;
 }
 
 /* Parses ip:port@cport[,hostname][,name=value...]. The ip may be empty, or IPv6 without brackets. */
@@ -111,70 +84,46 @@ static struct flags parse_flags(struct kw_arg field, struct kw_topology_view_nod
     return f;
 }
 
-/*
- * [slot->-id] is migrating, [slot-<-id] is importing. Anything else in brackets is ignored. A node that imports a slot
- * from itself has only hidden copies there (meta/migration/parts.c).
- */
-static bool parse_open_slot(struct kw_topology_view *view, struct kw_arg token,
-                            const struct kw_topology_view_node *node) {
-    struct kw_arg inner = {token.data + 1, token.len - 1};
-    struct kw_arg slot = kw_arg_cut(&inner, '-');
-    uint64_t number;
-    if (!kw_arg_uint(slot, KW_SLOT_COUNT - 1, &number)) return false;
-    bool names_itself = memmem(token.data, token.len, node->id, KW_TOPO_ID_LEN);
-    if (inner.len > 0 && (inner.data[0] == '>' || (inner.data[0] == '<' && !names_itself))) {
-        view->open_slots[number / 64] |= UINT64_C(1) << (number % 64);
+/* A node that imports a slot from itself has only hidden copies there (meta/migration/parts.c). */
+static void add_mark(struct kw_topology_view *view, const struct kw_node_slots *mark, unsigned index) {
+    if (mark->kind == KW_NODE_SLOTS_IMPORTING && kw_arg_equals(mark->peer, view->nodes[index].id)) return;
+    view->open_slots[mark->first / 64] |= UINT64_C(1) << (mark->first % 64);
+}
+
+/* Returns false if a slot already has an owner. */
+static bool add_range(struct kw_topology_view *view, const struct kw_node_slots *range, unsigned index) {
+    if (!view->nodes[index].primary) return true; /* a replica with slots would count as a shard */
+    for (unsigned slot = range->first; slot <= range->last; slot++) {
+        if (view->owner[slot] >= 0) return false;
+        view->owner[slot] = (int16_t)index;
+        view->owned_slots++;
+        view->nodes[index].slot_count++;
     }
     return true;
 }
 
-static bool parse_slots(struct kw_topology_view *view, struct kw_arg rest, unsigned index) {
-    while (rest.len > 0) {
-        struct kw_arg token = kw_arg_cut(&rest, ' ');
-        if (token.len == 0) continue;
-        if (token.data[0] == '[') {
-            if (!parse_open_slot(view, token, &view->nodes[index])) return false;
-            continue;
-        }
-        bool range = memchr(token.data, '-', token.len) != NULL;
-        uint64_t first, last;
-        if (!kw_arg_uint(kw_arg_cut(&token, '-'), KW_SLOT_COUNT - 1, &first)) return false;
-        last = first;
-        if (range && (!kw_arg_uint(token, KW_SLOT_COUNT - 1, &last) || last < first)) return false;
-        if (!view->nodes[index].primary) continue; /* a replica with slots would count as a shard */
-        for (uint64_t slot = first; slot <= last; slot++) {
-            if (view->owner[slot] >= 0) return false; /* duplicate owner */
-            view->owner[slot] = (int16_t)index;
-            view->owned_slots++;
-            view->nodes[index].slot_count++;
+static bool add_slots(struct kw_topology_view *view, struct kw_arg slots, unsigned index) {
+    for (;;) {
+        struct kw_node_slots entry;
+        enum kw_node_list_status status = kw_node_list_next_slots(&slots, &entry);
+        if (status != KW_NODE_LIST_OK) return status == KW_NODE_LIST_END;
+        if (entry.kind != KW_NODE_SLOTS_OWNED) {
+            add_mark(view, &entry, index);
+        } else if (!add_range(view, &entry, index)) {
+            return false;
         }
     }
-    return true;
 }
 
-/* Parses the first line of `text`, and advances past it. */
-static int parse_line(struct kw_topology_view *view, struct kw_arg *text, bool *seen_self) {
+static bool add_node(struct kw_topology_view *view, const struct kw_node_line *line, bool *seen_self) {
     struct kw_topology_view_node *node = &view->nodes[view->node_count];
-    struct kw_arg id = kw_arg_cut(text, ' ');
-    size_t unusable_len = unusable_host_len(text->data, text->len);
-    if (unusable_len) *text = (struct kw_arg){text->data + unusable_len, text->len - unusable_len};
-    struct kw_arg line = kw_arg_cut(text, '\n');
-    if (line.len > 0 && line.data[line.len - 1] == '\r') line.len--;
-    struct kw_arg address = kw_arg_cut(&line, ' '), flag_field = kw_arg_cut(&line, ' '),
-                  primary = kw_arg_cut(&line, ' ');
-    kw_arg_cut(&line, ' '); /* ping sent */
-    kw_arg_cut(&line, ' '); /* pong received */
-    struct kw_arg epoch = kw_arg_cut(&line, ' '), link = kw_arg_cut(&line, ' ');
+    *node = (struct kw_topology_view_node){.unusable_address = line->has_unusable_host, .epoch = line->epoch};
+    if (!parse_id(line->id, node->id) || !parse_address(line->address, node)) return false;
 
-    *node = (struct kw_topology_view_node){.unusable_address = unusable_len > 0};
-    if (link.len == 0 || !parse_id(id, node->id) || !parse_address(address, node) ||
-        !kw_arg_uint(epoch, UINT64_MAX, &node->epoch)) {
-        return KW_EPROTOCOL;
-    }
-    struct flags flags = parse_flags(flag_field, node);
-    if (flags.handshake && !flags.myself) return 0; /* a node in handshake has a temporary id */
-    if (flags.primary && flags.replica) return KW_EPROTOCOL;
-    if (!kw_arg_equals(primary, "-") && !parse_id(primary, node->primary_id)) return KW_EPROTOCOL;
+    struct flags flags = parse_flags(line->flags, node);
+    if (flags.handshake && !flags.myself) return true; /* a node in handshake has a temporary id */
+    if (flags.primary && flags.replica) return false;
+    if (!kw_arg_equals(line->primary, "-") && !parse_id(line->primary, node->primary_id)) return false;
     node->primary = !flags.replica;
     if (node->primary) node->primary_id[0] = '\0';
     if (flags.noaddr || node->port == 0) {
@@ -182,13 +131,23 @@ static int parse_line(struct kw_topology_view *view, struct kw_arg *text, bool *
         node->port = 0;
     }
     if (flags.myself) {
-        if (*seen_self) return KW_EPROTOCOL;
+        if (*seen_self) return false;
         *seen_self = true;
         view->self = view->node_count;
     }
-    if (!parse_slots(view, line, view->node_count)) return KW_EPROTOCOL;
+    if (!add_slots(view, line->slots, view->node_count)) return false;
     view->node_count++;
-    return 0;
+    return true;
+}
+
+static int parse_text(struct kw_topology_view *view, struct kw_arg text) {
+    bool seen_self = false;
+    for (;;) {
+        struct kw_node_line line;
+        enum kw_node_list_status status = kw_node_list_next(&text, &line);
+        if (status == KW_NODE_LIST_END) return seen_self ? 0 : KW_EPROTOCOL;
+        if (status != KW_NODE_LIST_OK || !add_node(view, &line, &seen_self)) return KW_EPROTOCOL;
+    }
 }
 
 /* Fixes an empty or loopback self address, which a node reports until another node has connected to it. */
@@ -199,19 +158,6 @@ static void repair_self_host(struct kw_topology_view *view, const char *from_hos
     if (self->host[0] == '\0' || (kw_address_is_loopback_host(self->host) && from_remote)) {
         snprintf(self->host, sizeof(self->host), "%s", from_host);
     }
-}
-
-static int parse_text(struct kw_topology_view *view, struct kw_arg text) {
-    bool seen_self = false;
-    while (text.len > 0) {
-        if (text.data[0] == '\r' || text.data[0] == '\n') {
-            text = (struct kw_arg){text.data + 1, text.len - 1};
-            continue;
-        }
-        int rc = parse_line(view, &text, &seen_self);
-        if (rc != 0) return rc;
-    }
-    return seen_self ? 0 : KW_EPROTOCOL;
 }
 
 int kw_topology_view_parse(struct kw_topology_view **out, const char *text, size_t len, const char *from_host) {

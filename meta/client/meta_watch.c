@@ -254,7 +254,7 @@ int kw_meta_watch_new(struct kw_meta_watch **out, uv_loop_t *loop, const struct 
     }
     watch->opts = *opts;
     if (!opts->register_ms) watch->opts.register_ms = REGISTER_MS;
-    const struct kw_meta_identity *identity = opts->identity;
+    const struct kw_meta_registration *identity = opts->identity;
     if (identity) {
         watch->id = kw_strdup(identity->id);
         watch->address = kw_strdup(identity->address);

@@ -10,7 +10,7 @@
 struct kw_meta_watch;
 
 /* How this process registers (PROXY REGISTER). */
-struct kw_meta_identity {
+struct kw_meta_registration {
     const char *id;      /* at most 64 bytes, the same for the life of the process */
     const char *address; /* "host:port", or ":port" to use the connection's local address */
     const char *version;
@@ -23,8 +23,8 @@ struct kw_meta_identity {
 struct kw_meta_watch_options {
     /* on_link and on_status are required. A node counts as up once it is watched, and on_push gets no maps. */
     struct kw_meta_client_options client;
-    const struct kw_meta_identity *identity; /* NULL: does not register */
-    unsigned register_ms;                    /* between registrations; 0: 5000 */
+    const struct kw_meta_registration *identity; /* NULL: does not register */
+    unsigned register_ms;                        /* between registrations; 0: 5000 */
     /* Receives a borrowed map; call kw_map_ref() to keep it. A map without nodes means that no cluster is attached. */
     void (*on_map)(void *ctx, struct kw_map *map);
 };

@@ -1,9 +1,9 @@
-/* The parser of CLUSTER NODES. */
+/* Reads and changes the server's table of cluster nodes. */
 #include "module/server/node_table.h"
 
-#include <stdlib.h>
 #include <string.h>
 
+#include "cluster/node_list.h"
 #include "module/lib/reply.h"
 #include "module/server/argument.h"
 #include "module/server/call.h"
@@ -54,41 +54,30 @@ void kw_node_table_redirect_setslot(rm_command *cluster) {
         kw_argument_replace(cluster, NODE, (struct kw_text){primary, RM_NODE_ID_LEN});
 }
 
-/* `fields` starts at a node's flags: flags, primary, ping, pong, epoch, link state, slots. */
-static void read_node(struct kw_node_table *table, char *fields, bool is_peer) {
-    char *rest;
-    bool self = strncmp(fields, "myself", strlen("myself")) == 0;
-    int nth = 0;
-    uint64_t epoch = 0;
-    for (char *field = strtok_r(fields, " ", &rest); field; field = strtok_r(NULL, " ", &rest), nth++) {
-        if (nth == 4) epoch = strtoull(field, NULL, 10);
-        if (self) table->epoch = epoch;
-        if (nth < 6) continue;
-        char *end;
-        bool is_mark = field[0] == '['; /* "[slot->-node]" or "[slot-<-node]" */
-        long first = strtol(field + is_mark, &end, 10),
-             last = *end == '-' && !is_mark ? strtol(end + 1, NULL, 10) : first;
-        if (is_mark) {
-            kw_slot_set_add_range(strstr(field, "->-") ? &table->migrating : &table->importing, first, last);
+static void read_node(struct kw_node_table *table, struct kw_node_line *line, bool is_peer) {
+    bool is_self = kw_node_list_has_flag(line, "myself");
+    if (is_self) table->epoch = line->epoch;
+
+    struct kw_node_slots entry;
+    while (kw_node_list_next_slots(&line->slots, &entry) == KW_NODE_LIST_OK) {
+        if (entry.kind != KW_NODE_SLOTS_OWNED) {
+            kw_slot_set_add(entry.kind == KW_NODE_SLOTS_MIGRATING ? &table->migrating : &table->importing, entry.first);
             continue;
         }
-        kw_slot_set_add_range(epoch < table->bid ? &table->outbid : &table->assigned, first, last);
-        if (self) kw_slot_set_add_range(&table->own, first, last);
-        if (is_peer) kw_slot_set_add_range(&table->of_peer, first, last);
+        kw_slot_set_add_range(line->epoch < table->bid ? &table->outbid : &table->assigned, entry.first, entry.last);
+        if (is_self) kw_slot_set_add_range(&table->own, entry.first, entry.last);
+        if (is_peer) kw_slot_set_add_range(&table->of_peer, entry.first, entry.last);
     }
 }
 
 bool kw_node_table_read(struct kw_node_table *table, uint64_t bid, const char *peer) {
-    struct kw_arena arena = {0};
     rm_reply *reply = rm.Call(kw_context, "CLUSTER", "c", "NODES");
-    char *text = (char *)kw_arena_copy(&arena, kw_reply_string(kw_server_call_peek(reply))).data, *rest;
+    struct kw_text text = kw_reply_string(kw_server_call_peek(reply));
     *table = (struct kw_node_table){.bid = bid};
-    for (char *line = strtok_r(text, "\n", &rest); line; line = strtok_r(NULL, "\n", &rest)) {
-        /* Valkey can list a Redis node under a host that contains spaces. */
-        char *bus_port = strrchr(line, '@'), *flags = bus_port ? strchr(bus_port, ' ') : NULL;
-        if (flags) read_node(table, flags + 1, peer && strncmp(line, peer, RM_NODE_ID_LEN) == 0);
-    }
-    kw_arena_deinit(&arena);
+
+    struct kw_node_line line;
+    for (struct kw_arg rest = {text.data, text.len}; kw_node_list_next(&rest, &line) != KW_NODE_LIST_END;)
+        read_node(table, &line, peer && kw_arg_same(line.id, (struct kw_arg){peer, RM_NODE_ID_LEN}));
     return kw_safety_check_call(KW_SAFETY_NODE_TABLE, reply);
 }
 

@@ -517,7 +517,7 @@ static void init_timer(struct kw_meta_sync *sync, uv_loop_t *loop, uv_timer_t *t
 int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct kw_meta_sync_options *opts) {
     const char *address = opts->server->address, *colon = strrchr(address, ':');
     bool is_wildcard = colon && kw_bind_is_wildcard(address, (size_t)(colon - address));
-    struct kw_meta_identity identity = {
+    struct kw_meta_registration identity = {
         .id = opts->server->info.run_id,
         .address = is_wildcard ? colon : address,
         .version = kw_version,

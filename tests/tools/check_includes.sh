@@ -13,6 +13,7 @@ base
 base/resp
 cluster/slot
 cluster/slot_set cluster/locked_slot cluster/stream_peek
+cluster/node_list
 
 module/server/api
 module/lib

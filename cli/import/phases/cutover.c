@@ -28,6 +28,7 @@
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
+#include "cluster/node_list.h"
 
 enum { SWITCH_MS = 3000 }; /* how long a cutover may pause clients before it gives up */
 enum { PAUSE_MS = 2 * SWITCH_MS, CONFIRM_MS = 2000, RESTORE_TIMEOUT_MS = 30000 };
@@ -66,8 +67,10 @@ bool kw_import_cutover_check_slots(struct kw_import_job *job) {
         struct kw_topology_view *view = NULL;
         redisReply *reply = kw_cli_link_command(job->sources[i].control, "CLUSTER NODES");
         const char *text = kw_redis_reply_string(reply);
-        /* "[slot->-node]" shows that keys are leaving, possibly for a node that is not a source. */
-        good = kw_topology_view_parse(&view, text, strlen(text), "127.0.0.1") == 0 && strstr(text, "->-") == NULL;
+        /* The keys of a migrating slot may be leaving for a node that is not a source. */
+        struct kw_own_slots own;
+        good = kw_node_list_read_own(kw_arg_of(text), &own) && kw_slot_set_is_empty(&own.migrating);
+        good = good && kw_topology_view_parse(&view, text, strlen(text), "127.0.0.1") == 0;
         for (unsigned slot = 0; good && slot < KW_SLOT_COUNT; slot++)
             served[slot] |= kw_topology_view_self_serves(view, slot);
         kw_topology_view_free(view);

@@ -1,4 +1,5 @@
 /* A script's FLUSHDB and FLUSHALL. They hold back other transactions like a client's flush (node/flush_hold.h). */
+#include "cluster/node_list.h"
 #include "module/txn/emulator/emulator.h"
 #include "module/txn/emulator/shards.h"
 #include "module/txn/locks/admission.h"
@@ -60,8 +61,9 @@ static bool find_own_hashes(struct kw_emulator *e, struct kw_builder *names) {
 }
 
 static bool may_be_migrating(struct kw_emulator *e) {
-    struct kw_text nodes = kw_emulator_query_node(e, LIST(TEXT("CLUSTER"), TEXT("NODES")));
-    return kw_reply_is_error(nodes) || kw_text_contains(nodes, "->-") || kw_text_contains(nodes, "-<-");
+    struct kw_text nodes = kw_reply_string(kw_emulator_query_node(e, LIST(TEXT("CLUSTER"), TEXT("NODES"))));
+    struct kw_slot_set owned;
+    return !kw_node_list_read_stable((struct kw_arg){nodes.data, nodes.len}, &owned);
 }
 
 /*

@@ -1,6 +1,8 @@
 /* Each shard has an internal key that stands for it. A journaled call on that key runs on that shard. */
 #include "module/txn/emulator/shards.h"
 
+#include "cluster/node_list.h"
+
 #include <string.h>
 
 struct shard_range {
@@ -63,28 +65,28 @@ static struct kw_text act_and_list_slots(struct kw_emulator *e, struct kw_text s
     struct kw_text reply = v->action(e, shard, index, &v->previous);
     *v->has_run = true;
     if (kw_reply_is_error(reply)) return reply;
-    struct kw_text nodes = kw_arena_copy(e->arena, kw_emulator_query_node(e, LIST(TEXT("CLUSTER"), TEXT("NODES"))));
-    const char *at = strstr(nodes.data, "myself");
-    if (at) at = strstr(at, "connected");
-    if (!at) return TEXT("-ERR Cannot list the slots of a shard, because CLUSTER NODES has failed\r\n");
-    at += strlen("connected");
+    struct kw_text nodes = kw_reply_string(kw_emulator_query_node(e, LIST(TEXT("CLUSTER"), TEXT("NODES"))));
+    struct kw_node_line self;
+    if (!kw_node_list_find_self((struct kw_arg){nodes.data, nodes.len}, &self))
+        return TEXT("-ERR Cannot list the slots of a shard, because CLUSTER NODES has failed\r\n");
+
+    /* The list includes the space before it, which the node that reads it may expect. */
+    struct kw_text slots = {self.slots.data - 1, self.slots.len ? self.slots.len + 1 : 0};
     struct kw_builder both = {.arena = e->arena};
     kw_builder_header(&both, '*', 2);
     kw_builder_text(&both, reply);
-    kw_builder_bulk(&both, (struct kw_text){at, strcspn(at, "\n")});
+    kw_builder_bulk(&both, slots);
     return kw_builder_contents(&both);
 }
 
 /* Marks the slots that are migrating, or are not in a list such as " 0-99 120 [7->-ID]". */
 static void mark_missed_slots(bool missed[KW_SLOT_COUNT], struct kw_text list) {
     bool is_stable[KW_SLOT_COUNT] = {0};
-    uint64_t first, last;
-    while (kw_text_skip(&list, " ")) {
-        bool is_open = kw_text_skip(&list, "[");
-        if (!kw_text_read_number(&list, KW_SLOT_COUNT - 1, &first)) break;
-        if (!kw_text_skip(&list, "-") || !kw_text_read_number(&list, KW_SLOT_COUNT - 1, &last)) last = first;
-        while (first <= last) is_stable[first++] = !is_open;
-        while (list.len && list.data[0] != ' ') list = kw_text_from(list, 1);
+    struct kw_arg rest = {list.data, list.len};
+    struct kw_node_slots entry;
+    while (kw_node_list_next_slots(&rest, &entry) == KW_NODE_LIST_OK) {
+        for (unsigned slot = entry.first; slot <= entry.last; slot++)
+            is_stable[slot] = entry.kind == KW_NODE_SLOTS_OWNED;
     }
     for (int slot = 0; slot < KW_SLOT_COUNT; slot++) missed[slot] |= !is_stable[slot];
 }

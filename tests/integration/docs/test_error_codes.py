@@ -30,8 +30,8 @@ def codes_on_page():
 
 
 def test_every_code_is_documented():
-    # These two never leave the proxy.
-    assert codes_in_sources() - codes_on_page() == {"BUSYKEY", "UNVERIFIED"}
+    # This one never leaves the proxy.
+    assert codes_in_sources() - codes_on_page() == {"UNVERIFIED"}
 
 
 def test_every_documented_code_exists():

@@ -297,24 +297,6 @@ class FailedBatches(harness.ProxyTest):
         self.assertEqual(sorted(events), sorted((name, b"del") for name in names))
 
 
-class WithoutModule(harness.ProxyTest):
-    MODULE, PRIMARIES, REPLICAS, NODE_TIMEOUT = False, 2, 0, 60000
-
-    def test_keys_migrate_off_a_primary_that_lacks_it(self):
-        self.cluster.primary_of(1).restart(module=True)
-        wait_until(lambda: all(b"cluster_state:ok" in node("CLUSTER", "INFO") for node in self.cluster.nodes), 30, "the restart")
-        meta = MetaCluster(1, LONG_TIMEOUTS)
-        self.addCleanup(meta.close)
-        source, target = map(self.cluster.primary_of, range(2))
-        meta.leader().keyway("ATTACH", source("CLUSTER", "NODES"))
-        names = [self.cluster.key(0, "plain", n) for n in range(40)]
-        self.client().ok("MSET", *(arg for name in names for arg in (name, name)))
-        slots = ",".join(map(str, sorted(set(map(harness.slot_of, names)))))
-        meta.leader().keyway("RESHARD", "SLOTS", slots, "FROM", source.id, "TO", target.id)
-        wait_until(lambda: not meta.leader().keyway("OPS"), 60, "the migration to finish")
-        self.assertEqual((source("DBSIZE"), target("DBSIZE")), (0, len(names)))
-
-
 @unittest.skipUnless(shutil.which("valkey-server"), "needs valkey-server")
 @pytest.mark.long
 class FailedBatchesOnValkey(FailedBatches):

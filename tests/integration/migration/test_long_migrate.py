@@ -1,4 +1,4 @@
-"""If the source lacks the module, MIGRATE blocks both primaries while it moves a very large key. That is not a failure."""
+"""A stream with an idempotent producer cannot be copied in parts, so MIGRATE blocks both primaries. That is not a failure."""
 
 import itertools
 import os
@@ -13,17 +13,15 @@ from meta_harness import FROZEN_IS_LOST, LONG_TIMEOUTS, SECRET, MetaCluster
 
 DOWN_AFTER_MS = 400
 MEMBERS, FILL_S = 1500000, 20  # a slow host stops early, and also needs longer to migrate each member
-FILL = "for i = ARGV[1], ARGV[1] + 9999 do redis.call('ZADD', KEYS[1], i * 7919 % 1000003, i) end"
+FILL = """for i = 1, 10000 do redis.call('XADD', KEYS[1], '*', 'n', i) end
+redis.call('XREADGROUP', 'GROUP', 'group', 'worker', 'STREAMS', KEYS[1], '>')"""
 
 
 class LongMigrate(harness.ProxyTest):
     @classmethod
     def setUpClass(cls):
-        cls.cluster = harness.Cluster(3, 1, 60000)
+        cls.cluster = harness.Cluster(3, 1, 60000, program=harness.newer_server("redis-8.8"))
         cls.addClassCleanup(cls.cluster.stop)
-        for node in cls.cluster.nodes[::3]:
-            node.restart(module=False)
-        cls.cluster.wait_ok()
         cls.meta = MetaCluster(1, {**LONG_TIMEOUTS, **FROZEN_IS_LOST, "down-after": 60000})
         cls.addClassCleanup(cls.meta.close)
         cls.leader = cls.meta.leader()
@@ -42,7 +40,7 @@ class LongMigrate(harness.ProxyTest):
         source, target = self.cluster.nodes[:2]
         key = next(key for key in map(str, itertools.count()) if harness.slot_of(key) == 5400)
         small = [key for key in map(str, range(100)) if harness.slot_of(key) < 5400]
-        source("SET", key, "x" * (1 << 20))
+        source("XADD", key, "IDMP", "producer", "id", "*", "field", "x" * (1 << 20))
         self.addCleanup(self.client(), "DEL", key, *small)
         for name in small:
             source("SET", name, 1)
@@ -54,15 +52,17 @@ class LongMigrate(harness.ProxyTest):
         notice = r"(?s)Slot 5400 has a key of 1\.\d MB that cannot be copied in parts. .* about \d+ms"
         self.assertRegex(self.cli("shard", "remove", source.addr, "--dry-run"), notice)
         self.assertRegex(self.cli(*reshard, "--only", 5400), notice + ".*Migrated 1 of 1 slots")
-        self.assertEqual(target("STRLEN", key), 1 << 20)
+        self.assertEqual(target("XRANGE", key, "-", "+")[0][1], [b"field", b"x" * (1 << 20)])
 
     @pytest.mark.timing
     def test_no_failover(self):
         c, key = self.client(), self.cluster.key(0, n=1)
         source, target = self.cluster.nodes[:2]
-        members, began = 0, time.monotonic()
+        c.ok("XADD", key, "IDMP", "producer", "id", "*", "n", 0)
+        c.ok("XGROUP", "CREATE", key, "group", 0)  # pending entries make the key slow to migrate
+        members, began = 1, time.monotonic()
         while members < 20000 or (members < MEMBERS and time.monotonic() - began < FILL_S):
-            c.ok("EVAL", FILL, 1, key, members)
+            c.ok("EVAL", FILL, 1, key)
             members += 10000
         (replica,) = self.cluster.replicas_of(source)
         wait_until(lambda: replica("DBSIZE") == 1 and replica.info("replication")["slave_repl_offset"] == source.info("replication")["master_repl_offset"], 60, "the replica")
@@ -80,8 +80,8 @@ class LongMigrate(harness.ProxyTest):
         for node in (source, target):
             self.assertNotIn("failover: Primary %s " % node.addr, self.leader.log())
             self.assertEqual(node.info("replication")["role"], "master")
-        wait_until(lambda: target("ZCARD", key) == members, 30, "the target to serve the key")
-        self.assertEqual(c("ZCARD", key), members)
+        wait_until(lambda: target("XLEN", key) == members, 30, "the target to serve the key")
+        self.assertEqual(c("XLEN", key), members)
         blocked_us = max((entry[2] for entry in source("SLOWLOG", "GET", 128)), default=0)
         if blocked_us < 1.5 * DOWN_AFTER_MS * 1000:
             self.skipTest("the key migrated too quickly to look like a failure")

@@ -124,8 +124,8 @@ HOW("subscribe", "subscribes on the pub/sub shard, or on all shards for keyspace
 HOW("wait", "waits on the shards that the client wrote to")
 
 /* ---- Keys. */
-DEVIATION("copy", "Copying to another database is atomic only where cross-slot writes are available.")
-DEVIATION("move", "Atomic only where cross-slot writes are available. Otherwise, the key briefly exists in both databases.")
+DEVIATION("copy", "Copying to another database needs the metadata service.")
+DEVIATION("move", "Needs the metadata service.")
 DEVIATION("del", "Atomic across slots only with `consistency strict`. Otherwise, after an error, only some keys may have been deleted.")
 DEVIATION("unlink", "See DEL.")
 DEVIATION("exists", "Atomic across slots only with `consistency strict`.")

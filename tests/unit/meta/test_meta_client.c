@@ -455,7 +455,7 @@ static void run_for(unsigned ms) {
 
 struct start_options {
     const char *nodes, *secret;
-    const struct kw_meta_identity *identity;
+    const struct kw_meta_registration *identity;
     unsigned overdue_ms, request_timeout_ms;
 };
 
@@ -478,7 +478,7 @@ static void client_start(const struct start_options *opts) {
     client = kw_meta_watch_client(watch);
 }
 
-static const struct kw_meta_identity identity = {"proxy-1", ":7379", "0.1.0", 4, 0, NULL, 0};
+static const struct kw_meta_registration identity = {"proxy-1", ":7379", "0.1.0", 4, 0, NULL, 0};
 
 /* Starts the client with the addresses of the first `count` nodes. */
 static void client_start_with(unsigned count, const char *secret, bool registers) {
