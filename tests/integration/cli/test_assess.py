@@ -15,6 +15,7 @@ from capacity_systems import System
 from capacity_workloads import MAIN, Load
 from cli_harness import DEGRADED, FAILED, USAGE
 from harness import ReplyError, Server, bin_path, wait_until
+from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
 
 VALUE = "a-private-value"
 COMPUTED = "for _, suffix in ipairs(ARGV) do redis.call('INCR', KEYS[1] .. suffix) end"
@@ -212,7 +213,11 @@ def test_it_reports_what_a_proxy_rejects(server):
     ]
     cluster = harness.Cluster(2, 0)
     harness.add_cleanup(cluster.stop)
-    proxy = harness.Proxy(cluster.addresses())
+    meta = MetaCluster(1, LONG_TIMEOUTS)  # MOVE needs it
+    harness.add_cleanup(meta.close)
+    meta.attach(cluster)
+    proxy = harness.Proxy(cluster.addresses(), {"meta-nodes": meta.addresses(), "meta-secret": SECRET})
+    wait_until(lambda: proxy.info("metadata")["meta_cross_slot_writes"] == "enabled", 60, "cross-slot writes")
     for commands in pipelines:
         print(commands)
         with proxy.client() as c:

@@ -106,6 +106,7 @@ class Changes(AttachedTest):
             "meta add": [2, "127.0.0.1:1"],
             "meta remove": [1],
             "meta transfer": [],
+            "meta finalize": ["--yes"],
             "meta restore": [os.path.join(directory, "old", "metadata")],
             "families set": ["jobs", "job:{*}:*"],
             "families learn": ["bullmq", "bull:mail"],
@@ -160,8 +161,8 @@ class Changes(AttachedTest):
                     self.assertEqual(self.state(spare, directory), before)
 
         examples = self.examples(self.first.addr, spare.addr, self.address, directory)
-        # test_parked.py has the dry runs that need a parked transaction.
-        check(args for name, args in examples.items() if not name.startswith(("ops", "failover resume", "transactions")))
+        # test_parked.py has the dry runs that need a parked transaction, and test_meta_upgrade.py the one that needs an upgrade.
+        check(args for name, args in examples.items() if not name.startswith(("ops", "failover resume", "transactions", "meta finalize")))
         check([["detach", "--nodes", spare.addr], ["shard", "add", spare.addr, "--replica", self.spare().addr], ["proxy", "drain", self.address, "--cancel"]])
         check([["rebalance", "--weights", "redis://%s=2" % self.first.addr]])
         self.keyway("FAILOVER", "PAUSE")

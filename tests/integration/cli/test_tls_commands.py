@@ -320,8 +320,9 @@ class Service(TlsTest):
         self.ok("attach", nodes[0].addr)
         self.assertIn(nodes[1].addr, self.ok("shard list"))
 
-    @covers("meta list", "meta add", "meta transfer", "meta remove", "meta backup", "meta restore")
+    @covers("meta list", "meta add", "meta transfer", "meta remove", "meta backup", "meta restore", "meta finalize")
     def test_members(self):
+        self.assertIn("already uses format level", self.ok("meta finalize"))
         self.ok("meta backup", "saved")
         with MetaCluster(1, machines=[self.host]) as other:
             self.ok("meta restore", "saved", meta=other)

@@ -129,7 +129,8 @@ class Levels(harness.unittest.TestCase):
         self.assertEqual([finding["level"] for finding in findings if finding["code"] == "upgrade-not-finalized"], ["advice"])
 
         self.assertIn("This cannot be undone", cli(cluster, "meta", "finalize", answer="n\n").stdout)
-        self.assertEqual([cli(cluster, "meta", "finalize", *args).returncode for args in ((), ("--dry-run",))], [1, 0])
+        self.assertEqual(cli(cluster, "meta", "finalize").returncode, 1)
+        self.assertIn("Would activate format level 2", cli(cluster, "meta", "finalize", "--dry-run").stdout)
         self.restart(cluster, node, LEVEL_1)  # a rollback
         self.assertEqual(self.level(cluster), 1)
 
