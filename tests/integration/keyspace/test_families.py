@@ -147,7 +147,7 @@ class Families(harness.ProxyTest):
         self.assertError(three("COPY", "x", "{rq}:a", "DB", 0), "ERR '{rq}:a' is a stored key name")
         three.ok("SET", "{rq}:a", 1)
         three.ok("SELECT", 0)
-        self.assertEqual(three("GET", "limiter:1:b"), b"1")
+        self.assertEqual(three("GET", "limiter:1:a"), b"1")
 
     # ---- key listings, notifications, tracking and logs
 
