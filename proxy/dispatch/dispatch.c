@@ -547,6 +547,8 @@ static bool run_streamed(struct kw_session *session, struct kw_intake *intake) {
         kw_quirk_script_wrap_wanted(cmd) || cmd->traits & KW_TRAIT_CAS || may_reply_twice(cmd, parse->argc) ||
         session->monitor)
         return false;
+    /* The node would close the link in mid-upload, and its error could be lost. The buffered path rejects the value. */
+    if (!kw_request_size_fits_argument(session, (size_t)parse->bulk_len)) return false;
     struct kw_arg received = {intake->partial->data, intake->partial->len}; /* the caller keeps these bytes alive */
     if (session->pipeline.ns) {
         if (!kw_key_mapping_map_streamed(session, cmd, intake)) return false;

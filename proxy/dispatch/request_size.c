@@ -29,6 +29,10 @@ static bool exceeds(const char *what, size_t bytes, size_t limit, struct kw_str 
     return true;
 }
 
+bool kw_request_size_fits_argument(const struct kw_session *session, size_t len) {
+    return len <= argument_limit(session);
+}
+
 bool kw_request_size_rejects_call(const struct kw_call *call, struct kw_str *error) {
     size_t longest = 0;
     for (size_t i = 0; i < call->argc; i++) longest = call->argv[i].len > longest ? call->argv[i].len : longest;

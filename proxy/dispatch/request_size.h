@@ -1,6 +1,6 @@
 /*
  * Rejects a request that is too large for a node, before it can break a shared link: see
- * cluster/discovery/size_limits.h. Each function returns true after writing the error. Worker thread only.
+ * cluster/discovery/size_limits.h. A `rejects` function returns true after writing the error. Worker thread only.
  */
 #pragma once
 
@@ -8,6 +8,9 @@
 
 struct kw_call;
 struct kw_session;
+
+/* Returns true if the nodes accept an argument of this length. */
+bool kw_request_size_fits_argument(const struct kw_session *session, size_t len);
 
 /* Checks each argument of a command, as it will be sent. */
 bool kw_request_size_rejects_call(const struct kw_call *call, struct kw_str *error);

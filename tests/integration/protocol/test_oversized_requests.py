@@ -81,9 +81,9 @@ class OversizedRequests(SmallLimitsTest):
             ("SUBSCRIBE", TOO_LONG),
             ("SCRIPT", "LOAD", b"return 1 --" + TOO_LONG),
             ("KEYS", TOO_LONG),
+            ("SET", self.a, TOO_LONG),
         ):
             self.assertIn("too large for the Redis nodes", self.c(*command).text, command[0])
-        self.assertError(self.c("SET", self.a, TOO_LONG), "ERR")  # it is streamed on a connection of its own
         self.c.ok("SELECT", 1)  # the stored name is longer
         self.assertIn("too large for the Redis nodes", self.c("GET", b"k" * MB).text)
         self.assertIsNone(self.c("GET", FITS))
