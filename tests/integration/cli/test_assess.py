@@ -221,7 +221,8 @@ def test_it_reports_what_a_proxy_rejects(server):
     for commands in pipelines:
         print(commands)
         with proxy.client() as c:
-            is_rejected = any(isinstance(reply, ReplyError) for reply in c.pipeline(commands))
+            errors = [reply.text for reply in c.pipeline(commands) if isinstance(reply, ReplyError)]
+        is_rejected = any("need the metadata service" not in error for error in errors)  # the report assumes that service
         assert len(report_on(server, commands, DEGRADED if is_rejected else 0)["rejected"]) == is_rejected
     proxy.stop()
 
