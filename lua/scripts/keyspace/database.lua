@@ -31,10 +31,9 @@ function handlers.flushdb(args)
   if args.n > 2 or args.n == 2 and option(args[2]) ~= 'SYNC' and option(args[2]) ~= 'ASYNC' then
     return { err = 'ERR syntax error' }
   end
-  -- The module flushes a distributed database without cutting a transaction in half. A node without it rejects this option.
-  local flushed = prefix:sub(1, 1) == '<' and try('FLUSHDB', prefix)
-  if flushed and flushed.err ~= 'ERR syntax error' then
-    return flushed
+  -- The module flushes a distributed database without cutting a transaction in half.
+  if prefix:sub(1, 1) == '<' then
+    return try('FLUSHDB', prefix)
   end
   local names = try('KEYS', prefix .. '*')
   names[1] = names[1] or prefix -- a read-only script must fail even if the database is empty
