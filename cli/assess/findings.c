@@ -187,7 +187,8 @@ static void add_advice(const struct kw_workload *workload, struct advice advice,
 static const char *reason_of(const struct kw_prefix_row *row) {
     if (row->verdict == KW_VERDICT_OBSERVING) return "The sample has too few of these operations for advice.";
     if (row->verdict != KW_VERDICT_FEW_KEYS) return row->reason;
-    return "The operations use a few fixed keys. They work, but are slower if those keys end up on different shards. After the migration, check that with `keyway-cli advice`.";
+    return "The operations use a few fixed keys. They work, but are slower if those keys end up on different shards. "
+           "After the migration, check that with `keyway-cli advice`.";
 }
 
 static void add_cross_slot(struct kw_workload *workload, struct kw_str *out, json_t *json) {

@@ -201,10 +201,8 @@ void kw_workload_add(struct kw_workload *workload, const struct kw_operation *op
 struct kw_learner *kw_workload_advise(struct kw_workload *workload) {
     enum { START_MS = 3600 * 1000, UPDATE_MS = 1000 };
     struct kw_learner *learner = kw_learner_new();
-    const struct kw_learner_policy policy = {.families = &kw_families_none,
-                                             .deny = "",
-                                             .obstacle = "The keys are not in Keyway yet.",
-                                             .has_service = true};
+    const struct kw_learner_policy policy = {
+        .families = &kw_families_none, .deny = "", .obstacle = "The keys are not in Keyway yet.", .has_service = true};
     for (uint64_t i = 0; i < KW_WORKLOAD_SAMPLERS; i++)
         kw_learner_update(learner, &workload->samplers[i], &policy, START_MS + i * UPDATE_MS);
     return learner;

@@ -11,11 +11,11 @@
 #include "cli/connect/link.h"
 #include "cli/lib/change.h"
 #include "cli/lib/report.h"
+#include "cluster/node_list.h"
 #include "cluster/nodes/node_config.h"
 #include "cluster/nodes/node_info.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
-#include "cluster/node_list.h"
 
 enum { HINT_SIZE = 192 };
 

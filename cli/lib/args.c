@@ -45,7 +45,8 @@ static void report_unknown(const struct kw_cli_option *options, const struct kw_
                            const char *word) {
     const char *name = word[1] == '-' ? KW_CLI_TEXT("%.*s", (int)strcspn(word + 2, "="), word + 2) : word + 1;
     if (strcmp(name, "atomic") == 0) {
-        kw_report_error("Option '--atomic' has been removed, so nothing was changed. Run the command without it. Slots then migrate key by key, and large keys in parts.");
+        kw_report_error("Option '--atomic' has been removed, so nothing was changed. Run the command without it. Slots "
+                        "then migrate key by key, and large keys in parts.");
         return;
     }
     const char *near = NULL;

@@ -21,8 +21,8 @@
 #include "cli/local/local.h"
 #include "cli/manage/create.h"
 #include "cli/manage/node_config.h"
-#include "cluster/redis_reply.h"
 #include "cluster/node_list.h"
+#include "cluster/redis_reply.h"
 
 enum { POLL_MS = 50, VIEW_TIMEOUT_MS = 1000, FORM_TIMEOUT_MS = 10000 };
 

@@ -23,7 +23,7 @@ struct kw_cli_migration_request {
 extern struct kw_cli_migration_request kw_cli_migration;
 
 #define KW_CLI_MIGRATION_OPTIONS                                                                                       \
-    KW_CLI_YES_OPTION(0),                                                                     \
+    KW_CLI_YES_OPTION(0),                                                                                              \
         KW_CLI_OPTION("no-watch", NULL, "Exit as soon as the migration has started",                                   \
                       .flag = &kw_cli_migration.no_watch),                                                             \
         KW_CLI_OPTION("json", NULL, "Print output as JSON, and skip the confirmation prompt", .flag = &kw_cli.json)

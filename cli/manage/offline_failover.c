@@ -18,9 +18,9 @@
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
 #include "cluster/failover/plan.h"
+#include "cluster/node_list.h"
 #include "cluster/nodes/server_module.h"
 #include "cluster/redis_reply.h"
-#include "cluster/node_list.h"
 
 enum { NODE_TIMEOUT_MS = 1000, WAIT_MS = 3000, POLL_MS = 2, ERROR_SIZE = 256 };
 enum { TERM_STEP = 100 }; /* more than a leader can have added to the term without the replica's knowledge */

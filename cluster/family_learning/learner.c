@@ -19,7 +19,7 @@ enum {
     RATE_MS = 5 * 1000,
     QUEUE_AGE_MS = 3000, /* a queue that is used only briefly is not worth a scan */
     QUEUE_MEMORY_MS = 600 * 1000,
-    LATEST_MS = 2000,         /* these samples show where the slots are now */
+    LATEST_MS = 2000, /* these samples show where the slots are now */
     SAMPLES_MIN = 24,
     SAMPLES_MAX = 256,      /* the latest ones decide about a prefix */
     FEW_KEYS_MAX = 32,      /* a Laravel queue has 4 */

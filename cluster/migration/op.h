@@ -43,10 +43,10 @@ struct kw_migration_transfer {
 struct kw_migration_op {
     enum kw_migration_step step;
     unsigned auto_reason, fallback; /* only in records of Keyway 0.2, from which the history is built; otherwise 0 */
-    bool cancelled;                      /* stop after the current window */
-    bool paused;                         /* start no new window until resumed */
-    unsigned total, moved, skipped;      /* slots: total, migrated and skipped */
-    unsigned long long keys;             /* keys moved */
+    bool cancelled;                 /* stop after the current window */
+    bool paused;                    /* start no new window until resumed */
+    unsigned total, moved, skipped; /* slots: total, migrated and skipped */
+    unsigned long long keys;        /* keys moved */
     struct kw_slot_set window;
     unsigned long long large_bytes; /* the window may send keys up to this size, which block the nodes; 0: none */
     uint32_t id;                    /* kw_migration_op_id() from before the transfers were reordered; or 0 */

@@ -173,7 +173,9 @@ static void plan_open(struct kw_migration_next *next, const struct kw_migration_
         return;
     }
     if (input->lacks_module && !input->owned) {
-        wait_for(next, RETRY_MS, "the source or target primary has not loaded the Keyway module, and some slots are partially migrated. Restart it with the module (see docs/deploy/module.md)");
+        wait_for(next, RETRY_MS,
+                 "the source or target primary has not loaded the Keyway module, and some slots are partially "
+                 "migrated. Restart it with the module (see docs/deploy/module.md)");
         return;
     }
 

@@ -131,7 +131,8 @@ static bool describe_handover(struct kw_handover *handover, const struct kw_migr
     handover->undecided = op->step == KW_MIGRATION_ATOMIC;
     if (!handover->undecided && op->step != KW_MIGRATION_CLAIM) return false;
 
-    int source = kw_handover_primary(map, op->transfers[0].from), target = kw_handover_primary(map, op->transfers[0].to);
+    int source = kw_handover_primary(map, op->transfers[0].from),
+        target = kw_handover_primary(map, op->transfers[0].to);
     handover->target = target;
     handover->slots = op->window;
     if (target < 0 || target == source) return false;

@@ -52,7 +52,8 @@ struct kw_handover {
     bool undecided; /* the window is in phase ATOMIC, so this version cannot learn which shard has the slots */
 };
 
-/* Returns true, and fills `handover`, if the primary with this index is the source of one, or takes part in an undecided one. */
+/* Returns true, and fills `handover`, if the primary with this index is the source of one, or takes part in an
+ * undecided one. */
 bool kw_handover_find(struct kw_handover *handover, const struct kw_meta_state *state, int shard);
 
 /* Returns true if that primary is the source of a handover, and `view` has all of its slots in other shards. */

@@ -152,8 +152,10 @@ static void describe_migration_start(struct kw_str *out, const struct kw_event *
     kw_str_append_text(out, " to ");
     append_shards(out, event->after);
     /* Only Keyway 0.2 has stored a reason. */
-    if (event->numbers[1] == 1) kw_str_append_text(out, " automatically, to co-locate slots that are often used together");
-    if (event->numbers[1] == 2) kw_str_append_text(out, " automatically, to return slots that are no longer used together");
+    if (event->numbers[1] == 1)
+        kw_str_append_text(out, " automatically, to co-locate slots that are often used together");
+    if (event->numbers[1] == 2)
+        kw_str_append_text(out, " automatically, to return slots that are no longer used together");
     kw_str_append_text(out, ".");
 }
 

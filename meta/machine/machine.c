@@ -47,7 +47,7 @@ static int reject_lock_prefix(char *why, size_t why_size) {
     return kw_error_explain(KW_EUNKNOWN, why, why_size,
                             "it uses the setting '" KW_LOCK_PREFIX_SETTING
                             "', which no longer exists. Keep its data directory, and "
- "follow the upgrade guide of Keyway 0.2. Or restore a backup, which drops the setting");
+                            "follow the upgrade guide of Keyway 0.2. Or restore a backup, which drops the setting");
 }
 
 static int apply(struct kw_meta_state *state, uint64_t index, const void *entry, size_t len,

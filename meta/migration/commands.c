@@ -153,7 +153,8 @@ static void submit(struct kw_api_call *call, const struct kw_migration_op *op, u
 static bool has_module(struct kw_api_call *call, const char *direction, const char *id) {
     if (!kw_failover_node_lacks_module(call->api->failover, id)) return true;
     const struct kw_probe *node = kw_failover_node_probe(call->api->failover, id);
-    return KW_API_REJECT(call->out, "ERR cannot migrate slots %s %s:%u, because it has not loaded the Keyway module. %s",
+    return KW_API_REJECT(call->out,
+                         "ERR cannot migrate slots %s %s:%u, because it has not loaded the Keyway module. %s",
                          direction, node->host, node->port, KW_MODULE_FIX);
 }
 
@@ -223,7 +224,8 @@ static void handle_rebalance(struct kw_api_call *call) {
         } else if (kw_arg_is(arg, "dryrun")) {
             plan.dry_run = true;
         } else if (kw_arg_is(arg, "atomic")) {
-            ok = KW_API_REJECT(call->out, "ERR atomic migration has been removed, so no slots were migrated. Omit ATOMIC or --atomic");
+            ok = KW_API_REJECT(
+                call->out, "ERR atomic migration has been removed, so no slots were migrated. Omit ATOMIC or --atomic");
         } else if (kw_arg_is(arg, "without")) {
             without = true;
         } else if (without) {
@@ -321,7 +323,8 @@ static void handle_reshard(struct kw_api_call *call) {
         } else if (kw_arg_is(arg, "dryrun")) {
             plan.dry_run = true;
         } else if (kw_arg_is(arg, "atomic")) {
-            ok = KW_API_REJECT(call->out, "ERR atomic migration has been removed, so no slots were migrated. Omit ATOMIC or --atomic");
+            ok = KW_API_REJECT(
+                call->out, "ERR atomic migration has been removed, so no slots were migrated. Omit ATOMIC or --atomic");
         } else {
             ok = kw_api_reply_syntax_error(call);
         }

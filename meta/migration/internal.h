@@ -136,7 +136,7 @@ struct kw_migration {
     struct kw_migration_parts parts;
     struct {
         unsigned long long committed, pending;
-    } copied_bytes; /* of this window's large keys */
+    } copied_bytes;                                /* of this window's large keys */
     char backup_key[KW_MIGRATION_BACKUP_KEY_SIZE]; /* the name of this window's backup key; "" until it is used */
     struct kw_node_command repairs;                /* owned; from BEGIN: the arguments of repair.lua */
     bool has_failed_batch;                         /* from BEGIN: a batch was interrupted */

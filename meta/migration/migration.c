@@ -436,7 +436,8 @@ static struct kw_migration_input build_input(struct kw_migration *mig) {
         .source_up = is_up(mig, &mig->from),
         .target_up = is_up(mig, &mig->to),
         .target_full = target && kw_migration_is_full(&target->info),
-        .lacks_module = kw_failover_node_lacks_module(mig->options.failover, mig->from.id) || kw_failover_node_lacks_module(mig->options.failover, mig->to.id),
+        .lacks_module = kw_failover_node_lacks_module(mig->options.failover, mig->from.id) ||
+                        kw_failover_node_lacks_module(mig->options.failover, mig->to.id),
         .families_pending = kw_family_mover_record_delays_slots(kw_migration_state(mig), target),
         .failover = mig->failover,
         .target_failover = mig->failover && kw_migration_is_replaced(mig, &mig->to),

@@ -108,7 +108,8 @@ static void repair(struct kw_migration *mig) {
     kw_migration_batch_release_failed(mig);
 }
 
-/* The repair waits for the replies to SETSLOT. A script that is pipelined after many could miss its deadline every time. */
+/* The repair waits for the replies to SETSLOT. A script that is pipelined after many could miss its deadline every
+ * time. */
 static void import_and_repair(struct kw_migration *mig) {
     kw_migration_step_set_slots(mig, &mig->to, &mig->op.window, "IMPORTING", mig->from.id);
     mig->after_replies = repair;

@@ -8,7 +8,8 @@
 
 typedef void kw_atomic_migration_import_fn(int first_slot, int last_slot);
 
-/* Subscribes to the events, and returns the module options to set. `on_import` gets each range when an import starts. */
+/* Subscribes to the events, and returns the module options to set. `on_import` gets each range when an import starts.
+ */
 int kw_atomic_migration_init(rm_context *context, kw_atomic_migration_import_fn *on_import);
 /* Returns false if the node only stores the slot, as during an import. */
 bool kw_atomic_migration_slot_is_served(int slot);

@@ -87,11 +87,11 @@ struct kw_server {
     _Atomic uint64_t seeded_node;      /* the node whose math.random a script seeded last; see upstream/script_seed.h */
     _Atomic unsigned durable_recorded; /* the number for "durable" that the metadata service has stored; 0: none */
     _Atomic bool has_promised_in_sync; /* see kw_failover_policy_promises_in_sync() */
-    _Atomic bool may_lock;            /* the cluster is attached, so cross-slot writes can run */
-    _Atomic bool may_lock_known;      /* false until the metadata service has sent a slot map */
-    _Atomic bool detached;            /* the cluster was detached from the metadata service */
-    _Atomic bool refresh_requested;   /* the main thread should poll the nodes soon */
-    _Atomic unsigned redirected_slot; /* 1 + a slot whose owner it should poll; 0: none */
+    _Atomic bool may_lock;             /* the cluster is attached, so cross-slot writes can run */
+    _Atomic bool may_lock_known;       /* false until the metadata service has sent a slot map */
+    _Atomic bool detached;             /* the cluster was detached from the metadata service */
+    _Atomic bool refresh_requested;    /* the main thread should poll the nodes soon */
+    _Atomic unsigned redirected_slot;  /* 1 + a slot whose owner it should poll; 0: none */
     struct kw_server_moves moves;
     _Atomic bool stranded;            /* no seed is a Redis node, so waiting for a topology is pointless */
     _Atomic uint64_t outage_since_us; /* see core/outage.h */

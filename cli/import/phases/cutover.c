@@ -27,8 +27,8 @@
 #include "cli/import/sync/feed.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
-#include "cluster/redis_reply.h"
 #include "cluster/node_list.h"
+#include "cluster/redis_reply.h"
 
 enum { SWITCH_MS = 3000 }; /* how long a cutover may pause clients before it gives up */
 enum { PAUSE_MS = 2 * SWITCH_MS, CONFIRM_MS = 2000, RESTORE_TIMEOUT_MS = 30000 };

@@ -54,7 +54,7 @@ enum kw_txn_status {
     KW_STATUS_WRITE, /* an attempt without locks tried to write */
     KW_STATUS_CONFLICT,
     KW_STATUS_RESERVED,
-    KW_STATUS_AWAITED,    /* a blocked client must be served between the merged requests */
+    KW_STATUS_AWAITED, /* a blocked client must be served between the merged requests */
     KW_STATUS_PARKED,
     KW_STATUS_RECORDED, /* the node has recorded the attempt, and runs the step when it gets it again */
     KW_STATUS_QUEUED,   /* another attempt has the node's turn */

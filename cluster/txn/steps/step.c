@@ -163,8 +163,7 @@ static void add_token(const struct kw_txn *txn, struct kw_txn_step *step, struct
 }
 
 /* Has the node refuse a transaction that could make a blocked client miss an element of this key. */
-static void add_waiter_check(const struct kw_txn *txn, struct header *header,
-                             const struct kw_txn_key *key) {
+static void add_waiter_check(const struct kw_txn *txn, struct header *header, const struct kw_txn_key *key) {
     if (txn->options.serves_waiter) return;
     uint32_t safe_length = txn->options.is_merged ? kw_queue_use_safe_length(key->queue_use) : 0;
     /* An earlier attempt has found an undeclared key, but not what the script does to it. */

@@ -6,10 +6,10 @@
 
 /* An open MULTI. */
 struct kw_pending_multi {
-    uint64_t lock_changes;  /* kw_lock_index_count_changes() at the time of MULTI */
-    int slot;               /* KW_NO_SLOT until a command with a key is queued */
-    bool needs_node;        /* conflicts with a lock in any slot */
-    int message_slot;       /* of a queued SPUBLISH, or KW_NO_SLOT */
+    uint64_t lock_changes; /* kw_lock_index_count_changes() at the time of MULTI */
+    int slot;              /* KW_NO_SLOT until a command with a key is queued */
+    bool needs_node;       /* conflicts with a lock in any slot */
+    int message_slot;      /* of a queued SPUBLISH, or KW_NO_SLOT */
 };
 
 /* How many clients have a transaction or a blocking command, in total and by a hash of their ID. Read-only. */
