@@ -3,6 +3,7 @@
  * or change cluster-wide state, to the metadata service.
  */
 #include "base/alloc.h"
+#include "base/config/removed.h"
 #include "base/log_tail.h"
 #include "base/secret.h"
 #include "proxy/clients/cmd.h"
@@ -176,7 +177,9 @@ static void run_subcommand(struct kw_command_call *call, const struct subcommand
 static bool check_setting(struct kw_command_call *call) {
     const struct kw_arg *name = &call->argv[3];
     struct kw_config_error err;
-    if (kw_secret_name(name->data, name->len)) {
+    if (kw_config_removed_reject("CONFIG SET failed", name, &err)) {
+        kw_str_resp_error(call->out, "ERR %s", err.text);
+    } else if (kw_secret_name(name->data, name->len)) {
         kw_str_resp_error(
             call->out, "ERR '%.*s' is a secret and cannot be stored in the metadata service. Use CONFIG SET instead.",
             shown_len(name), name->data);

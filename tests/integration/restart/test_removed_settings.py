@@ -75,7 +75,7 @@ def test_a_stored_value_harms_nothing_and_can_be_deleted(request):
 
         for name in REPLACEMENTS:
             assert_names_replacement(leader("CONFIG", "SET", name, 1).text, name)
-        assert_names_replacement(client("KEYWAY", "CONFIG", "SET", "move-together-for", 1).text, "move-together-for")
+            assert_names_replacement(client("KEYWAY", "CONFIG", "SET", name, 1).text, name)
         assert client("KEYWAY", "CONFIG", "DEL", "move-together-for") == 1
 
 
