@@ -261,7 +261,9 @@ static int finalize(struct kw_cli_context *cli) {
     if (status == NULL) return kw_cli_meta_failed(cli->meta, "meta finalize");
     long long level = kw_cli_status_newest_level(status);
     if (kw_redis_reply_map_int(status, "format_level", 0) == level) {
-        kw_report_progress("The metadata service already uses format level %lld.\n", level);
+        kw_report_progress("The metadata service already uses format level %lld, the newest that its nodes support. No "
+                           "changes were made.\n",
+                           level);
         return KW_EXIT_OK;
     }
     if (!members_support(status, level)) return KW_EXIT_FAILED;

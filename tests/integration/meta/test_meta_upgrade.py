@@ -113,6 +113,7 @@ class Levels(harness.unittest.TestCase):
         (node,) = cluster.nodes
         self.assertEqual(self.level(cluster), 1)
         self.assertNotIn(OUTSTANDING, cli(cluster, "status").stdout)
+        self.assertIn("level 1, the newest that its nodes support", cli(cluster, "meta", "finalize", "--yes").stdout)
         self.restart(cluster, node, None)
         self.assertEqual(self.level(cluster), 1)
         self.assertIn(OUTSTANDING, cli(cluster, "status").stdout)
