@@ -1,8 +1,8 @@
 #!/usr/bin/python3
 """
 Migrate slots with `keyway-cli shard add`, `shard remove`, `reshard` and `rebalance` while clients read, write and scan
-through two proxies. Each migration meets one fault of `./dev chaos failover`, or keyway-cli is killed. On Redis 8.8 and
-Valkey 9.1, every second migration uses --atomic. In addition to the checks of that scenario:
+through two proxies. Each migration meets one fault of `./dev chaos failover`, or keyway-cli is killed. In addition to the
+checks of that scenario:
 
 * After each migration, every key is on exactly one shard and its replicas, with the correct value and expiration time.
 * Large sorted sets, which are copied in parts while clients write to them, keep every member and every increment.

@@ -17,7 +17,7 @@ struct kw_journal_entry {
     struct kw_text id; /* the call's position, or a prefetched read */
     uint32_t tag;      /* the call's fingerprint, or the position at the time of the prefetch */
     struct kw_text reply;
-    struct kw_text trailer; /* what the call has recorded after its reply; a module before 0.2.0 ignores it */
+    struct kw_text trailer; /* what the call has recorded after its reply */
 };
 
 /* The calls of one command of the program. They are numbered from 1, in the order in which they are made. */

@@ -1,6 +1,6 @@
-"""Follows the advice for workloads with the key names of popular libraries, and checks automatic slot moves.
+"""Follows the advice for workloads with the key names of popular libraries.
 
-test_learner.c and test_affinity.c cover the decision rules.
+test_learner.c covers the decision rules.
 """
 
 import itertools
@@ -33,7 +33,7 @@ def transaction(prefix, *suffixes):
 
 class AdviceTest(LearningTest):
     def fill(self, key):
-        """Makes the key too large for an automatic slot move."""
+        """Stores 2 MB in the key."""
         self.c.ok("RPUSH", key, *["x" * 500] * 4000)
 
     def owners(self, *keys):

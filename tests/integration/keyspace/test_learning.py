@@ -244,7 +244,6 @@ class Large(QueueTest):
         self.assertEqual(self.families(), set())
         self.assertEqual(self.c("ZCARD", "bull:mail:completed"), 100000)
         self.assertEqual([len(names) > 9000 for names in self.stored("bull:mail:done-*")], [True] * 3)
-        # Slots may now move automatically, so adding up the nodes' keys could miss some.
         self.assertEqual(self.c("EXISTS", *("bull:mail:done-%d" % n for n in range(30000))), 30000)
         self.assertEqual(self.stored("keyway:*done-*"), [[]] * 3)
         self.wait_states({"bull:mail:*": "denied"})
