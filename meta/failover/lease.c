@@ -195,7 +195,7 @@ static enum lease_change find_change(const struct kw_failover *failover, const s
 /* ---- sending */
 
 static bool is_transient_error(const redisReply *reply) {
-    return kw_redis_reply_is_error(reply, "TRYAGAIN ") || kw_redis_reply_is_error(reply, "BUSY ");
+    return kw_redis_reply_error_has(reply, KW_NODE_ERROR_RETRY);
 }
 
 static void on_lease_changed(struct kw_failover *failover, int index, const redisReply *reply, uint64_t sent_ms) {

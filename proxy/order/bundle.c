@@ -5,6 +5,7 @@
 
 #include "base/dialect.h"
 #include "base/resp/resp.h"
+#include "cluster/node_error.h"
 #include "cluster/txn/shortcuts.h"
 #include "lua/client_scripts/script.h"
 #include "proxy/core/pipeline.h"
@@ -180,7 +181,8 @@ static void wait_for_migration(struct kw_request *req) {
 }
 
 void kw_order_bundle_resend_member(struct kw_request *req, const char *text, size_t len) {
-    bool is_migrating = kw_resp_is_error(text, len, "ASK") || kw_resp_is_error(text, len, "TRYAGAIN");
+    enum kw_node_error_kind kind = kw_node_error_find(text, len)->kind;
+    bool is_migrating = kind == KW_NODE_ERROR_ASK || kind == KW_NODE_ERROR_SPLIT || kind == KW_NODE_ERROR_TRYAGAIN;
     if (req->order.retries == 0) req->order.retries = 1; /* which keeps it out of later bundles */
     if (req->order.guard && is_migrating) {
         wait_for_migration(req);
