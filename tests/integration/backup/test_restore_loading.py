@@ -68,6 +68,7 @@ class RestoreLoading(BackupTest):
         reader = threading.Thread(target=read)
         reader.start()
         try:
+            wait_until(lambda: all(replies), what="both proxies to reply before the restore")
             self.assertSuccess(self.restore("--replace"))
         finally:
             done.set()

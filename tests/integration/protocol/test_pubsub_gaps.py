@@ -51,6 +51,9 @@ class Base(harness.ProxyTest):
             node("CONFIG", "SET", "notify-keyspace-events", "K$")
             self.addCleanup(lambda node=node: node.alive() and node("CONFIG", "SET", "notify-keyspace-events", ""))
 
+    def kill_feeds(self, shard):
+        self.assertGreater(self.cluster.primary_of(shard)("CLIENT", "KILL", "TYPE", "pubsub"), 0)
+
     def assert_closed(self, subscriber):
         with self.assertRaises(ConnectionClosed):
             while True:
@@ -114,11 +117,10 @@ class Base(harness.ProxyTest):
 
 @pytest.mark.core
 @pytest.mark.long
-class LostConnections(Base):
-    REPLICAS = 0
+class WithoutPublishers(Base):
+    """It needs a cluster of its own. Once a node has published, its loss concerns the subscribers of every channel."""
 
-    def kill_feeds(self, shard):
-        self.assertGreater(self.cluster.primary_of(shard)("CLIENT", "KILL", "TYPE", "pubsub"), 0)
+    REPLICAS = 0
 
     def test_the_subscriber_of_one_key_depends_only_on_its_shard(self):
         self.enable_notifications()
@@ -130,6 +132,12 @@ class LostConnections(Base):
         for subscriber, key in zip((spared, again), keys):
             self.c.ok("SET", key, 1)
             self.assertEqual(subscriber.read(20)[-1], b"set")
+
+
+@pytest.mark.core
+@pytest.mark.long
+class LostConnections(Base):
+    REPLICAS = 0
 
     def test_only_the_subscribers_of_that_node_are_closed(self):
         near, far = self.cluster.key(0, self.name), self.cluster.key(1, self.name)
