@@ -127,16 +127,17 @@ class Moves(MovesTest):
         self.assertTrue(all([worker.finish() for worker in workers]))
 
     def test_advice_works_with_existing_keys(self):
-        self.c.ok("RPUSH", "jobs:mail:wait", "a", "b")
+        self.c.ok("RPUSH", "jobs:mail:wait", *range(201))
         first = self.connect(0)
         self.c("RPOPLPUSH", "earlier:from", "earlier:to")
         for c in (self.c, first):
             c.ok("KEYWAY", "ADVICE", "RESET")
         self.assertEqual(self.c("KEYWAY", "ADVICE"), [])
-        first.ok("RPOPLPUSH", "jobs:mail:wait", "jobs:mail:active")
+        for _ in range(200):  # enough samples for advice; the keys are on two shards
+            first.ok("RPOPLPUSH", "jobs:mail:wait", "jobs:mail:running")
         command = shlex.split(re.search(" keyway-cli (.*)", self.keyway("advice").stdout)[1])
         self.assertSuccess(self.cli(*command, meta=False))
-        self.assertEqual(self.stored(), ["{jobs:mail}:active", "{jobs:mail}:wait"])
+        self.assertEqual(self.stored(), ["{jobs:mail}:running", "{jobs:mail}:wait"])
         self.assertSuccess(self.cli(*command, meta=False))
 
     def test_event_names_the_preset(self):

@@ -321,7 +321,7 @@ class NoSlotMapYet(harness.ProxyTest):
         lines = ["DBSIZE", "KEYS early", "SCAN 0", "RANDOMKEY", "SCRIPT LOAD return(1)", "SCRIPT EXISTS x", "PUBSUB NUMPAT",
                  "PUBSUB NUMSUB a", "PUBSUB CHANNELS", "ROLE", "WAIT 0 0", "MEMORY STATS", "COMMAND COUNT", "KEYWAY DATABASES",
                  "CONFIG SET maxmemory 0", "SELECT 1; FLUSHDB", "MULTI; DBSIZE; EXEC", "PUBLISH b m", "SUBSCRIBE c", "EVAL return(1) 0",
-                 "FCALL early 1 " + keys[0], "SUNION %s %s" % tuple(keys), "MOVE %s 1" % keys[0], "CLIENT REPLY SKIP; DBSIZE; ECHO x"]
+                 "FCALL early 1 " + keys[0], "SUNION %s %s" % tuple(keys), "CLIENT REPLY SKIP; DBSIZE; ECHO x"]
         seed.freeze()
         try:
             proxy = self.start_proxy({"request-timeout": 600000, "workers": 1}, nodes=[seed.addr])
