@@ -13,7 +13,8 @@ enum {
 
 /* All zero means that the write waits for no replica. */
 struct kw_durability {
-    uint8_t replicas : 7; /* any this many replicas, whether or not they are in sync */
+    uint8_t replicas : 6; /* every member of the primary's lease, and any this many replicas */
+    bool is_auto : 1;     /* every member of the primary's lease; without a lease or the module, none */
     bool in_sync : 1;     /* every replica that an automatic failover could promote, which may be none */
 };
 
@@ -31,16 +32,17 @@ const char *kw_durability_name(struct kw_durability durability);
 
 /* Returns true if the write waits for replicas at all. */
 static inline bool kw_durability_is_set(struct kw_durability durability) {
-    return durability.replicas > 0 || durability.in_sync;
+    return durability.replicas > 0 || durability.in_sync || durability.is_auto;
 }
 
 static inline bool kw_durability_equals(struct kw_durability a, struct kw_durability b) {
-    return a.replicas == b.replicas && a.in_sync == b.in_sync;
+    return a.replicas == b.replicas && a.in_sync == b.in_sync && a.is_auto == b.is_auto;
 }
 
 /* Returns the weakest durability that satisfies both. */
 static inline struct kw_durability kw_durability_combine(struct kw_durability a, struct kw_durability b) {
     if (a.replicas < b.replicas) a.replicas = b.replicas;
     a.in_sync |= b.in_sync;
+    a.is_auto |= b.is_auto;
     return a;
 }
