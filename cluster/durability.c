@@ -1,13 +1,17 @@
 /* Converts between the values of `durable` and their text. */
 #include "cluster/durability.h"
 
-const char *const kw_durability_names[] = {"0", "1", "2", "3", "4", "5", "in-sync", NULL};
-_Static_assert(KW_ARRAY_LEN(kw_durability_names) == KW_DURABLE_IN_SYNC + 2, "each value has a name");
+const char *const kw_durability_names[] = {"0", "1", "2", "3", "4", "5", "in-sync", "auto", "off", NULL};
+_Static_assert(KW_ARRAY_LEN(kw_durability_names) == KW_DURABLE_OFF + 2, "each value has a name");
 
 struct kw_durability kw_durability_of_index(unsigned index) {
-    KW_ASSERT(index <= KW_DURABLE_IN_SYNC);
-    if (index == KW_DURABLE_IN_SYNC) return (struct kw_durability){.in_sync = true};
-    return (struct kw_durability){.replicas = index & 7};
+    KW_ASSERT(index <= KW_DURABLE_OFF);
+    switch (index) {
+    case KW_DURABLE_IN_SYNC: return (struct kw_durability){.in_sync = true};
+    case KW_DURABLE_AUTO: return (struct kw_durability){.is_auto = true};
+    case KW_DURABLE_OFF: return (struct kw_durability){.is_off = true};
+    default: return (struct kw_durability){.replicas = index & 7};
+    }
 }
 
 bool kw_durability_parse(const struct kw_arg *text, struct kw_durability *out) {
@@ -20,6 +24,7 @@ bool kw_durability_parse(const struct kw_arg *text, struct kw_durability *out) {
 }
 
 const char *kw_durability_name(struct kw_durability durability) {
-    KW_ASSERT(!durability.in_sync || durability.replicas == 0);
-    return kw_durability_names[durability.in_sync ? KW_DURABLE_IN_SYNC : durability.replicas];
+    unsigned index = 0;
+    while (!kw_durability_equals(kw_durability_of_index(index), durability)) index++;
+    return kw_durability_names[index];
 }

@@ -99,7 +99,7 @@ void kw_family_append_line(struct kw_str *out, const struct kw_family *family) {
         long long value = *number_at(&rules, &numbers[i]);
         if (value) kw_str_printf(out, " %s %lld", numbers[i].name, value);
     }
-    if (kw_durability_is_set(rules.durable)) kw_str_printf(out, " durable %s", kw_durability_name(rules.durable));
+    if (!kw_durability_inherits(rules.durable)) kw_str_printf(out, " durable %s", kw_durability_name(rules.durable));
     if (!family->shapes) return;
     kw_str_printf(out, " shapes %s hash-tag %.*s", family->shapes, KW_LEARNED_TAG_LEN, learned->hash_tag);
     if (learned->share < KW_SHARE_ALL) kw_str_printf(out, " share %u", learned->share);
@@ -162,8 +162,8 @@ static const char *parse_number(struct kw_family *family, const struct kw_arg *n
 
 static const char *parse_durable(struct kw_family *family, const struct kw_arg *value) {
     struct kw_durability *durable = &family->rules.durable;
-    if (kw_durability_parse(value, durable) && kw_durability_is_set(*durable)) return NULL;
-    return "'durable' must be in-sync, or a number of replicas from 1 to 5";
+    if (kw_durability_parse(value, durable) && !kw_durability_inherits(*durable)) return NULL;
+    return "'durable' must be off, auto, in-sync, or a number of replicas from 1 to 5";
 }
 
 static const char *parse_tag(struct kw_family *family, const struct kw_arg *mode) {

@@ -107,7 +107,7 @@ static bool family_may_stream(const struct kw_families *families, const struct k
     int family;
     if (kw_families_find(families, key->data, key->len, &family) > KW_FAMILY_TAGGED) return false;
     const struct kw_family_rules *rules = family < 0 ? NULL : kw_families_rules(families, (size_t)family);
-    return !rules || (!kw_durability_is_set(rules->durable) && !rules->stream_maxlen);
+    return !rules || (kw_durability_inherits(rules->durable) && !rules->stream_maxlen);
 }
 
 static bool may_stream(const struct kw_namespace *ns, const struct kw_arg *argv, const struct kw_key_positions *keys) {

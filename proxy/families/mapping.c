@@ -28,18 +28,20 @@ enum action {
 struct match {
     int family;                      /* index for the first key that has a family, or -1 */
     const struct kw_arg *untagged;   /* a key that lacks its expected hash tag, or NULL */
-    struct kw_durability durability; /* that the families of all keys require */
+    struct kw_durability durability; /* of all keys combined */
 };
+
+/* A key without a family, whose index is -1, inherits the durability of its user and the proxy. */
+static struct kw_durability durability_of(const struct kw_families *families, int family) {
+    return family < 0 ? (struct kw_durability){0} : kw_families_rules(families, (size_t)family)->durable;
+}
 
 static enum action classify_name(const struct kw_families *families, const struct kw_arg *name, struct match *found,
                                  struct kw_str *error) {
-    int family;
-    if (!name->data) return PASS;
-    enum kw_family_match fit = kw_families_find(families, name->data, name->len, &family);
+    int family = -1;
+    enum kw_family_match fit = name->data ? kw_families_find(families, name->data, name->len, &family) : KW_FAMILY_NONE;
     if (found->family < 0) found->family = family;
-    if (family >= 0)
-        found->durability =
-            kw_durability_combine(found->durability, kw_families_rules(families, (size_t)family)->durable);
+    found->durability = kw_durability_combine(found->durability, durability_of(families, family));
     switch (fit) {
     case KW_FAMILY_PLAIN: found->untagged = name; return PASS;
     case KW_FAMILY_NONE: return PASS;
@@ -68,7 +70,7 @@ static enum action classify_keys(const struct kw_families *families, const struc
 /* Matches the command's keys against the families, fills in `found`, and returns the action to take. */
 static enum action classify(const struct kw_families *families, const struct kw_command *cmd, const struct kw_arg *argv,
                             size_t argc, struct match *found, struct kw_str *error) {
-    *found = (struct match){.family = -1};
+    *found = (struct match){.family = -1, .durability.is_off = true};
     enum kw_name_rule rule = kw_name_rule(cmd);
     enum action action = classify_keys(families, cmd, argv, argc, found, error);
     if (rule == KW_NAMES_FENCED && argc > KW_FENCED_PREFIX_ARGC) {
@@ -156,18 +158,32 @@ static bool add_limit(struct kw_key_mapping *mapping, long long length) {
     return kw_key_mapping_replace(mapping, mapping->cmd, &text);
 }
 
-/* Adds a family's durability to that of the command, and makes proxy/request/durable/durable.c look at it. */
-static void require_replicas(struct kw_worker *worker, struct kw_call *call, struct kw_durability durability) {
-    if (!kw_durability_is_set(durability)) return;
-    call->durability = kw_durability_combine(call->durability, durability);
-    kw_durable_activate(worker);
+/* Returns true if the command may also use a key that it does not declare, or one in another database. */
+static bool may_use_other_keys(const struct kw_key_mapping *mapping) {
+    switch (kw_name_rule(mapping->cmd)) {
+    case KW_NAMES_SCRIPT:
+    case KW_NAMES_FUNCTION:
+        return !mapping->call->script || mapping->call->plan.flags & (KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_NODE_WIDE);
+    case KW_NAMES_SORT: return kw_command_has_sort_patterns(mapping->cmd, mapping->argv, mapping->argc);
+    case KW_NAMES_FENCED:
+    case KW_NAMES_UNKNOWN: return true;
+    default: return mapping->cmd->serving->handler == KW_HANDLER_move;
+    }
+}
+
+/* Gives the call the durability of its keys. Their `off` holds only if it can use no other key. */
+static void set_durability(struct kw_key_mapping *mapping, struct kw_durability durability) {
+    if (durability.is_off && may_use_other_keys(mapping)) durability.is_off = false;
+    mapping->call->durability = durability;
+    if (kw_durability_is_set(durability)) kw_durable_activate(mapping->worker);
 }
 
 void kw_family_mapping_require_replicas(struct kw_worker *worker, struct kw_call *call, const struct kw_arg *name) {
     const struct kw_families *families = kw_namespace_families();
     int family;
-    if (kw_families_find(families, name->data, name->len, &family) > KW_FAMILY_TAGGED || family < 0) return;
-    require_replicas(worker, call, kw_families_rules(families, (size_t)family)->durable);
+    if (kw_families_find(families, name->data, name->len, &family) > KW_FAMILY_TAGGED) return;
+    call->durability = kw_durability_combine(call->durability, durability_of(families, family));
+    if (kw_durability_is_set(call->durability)) kw_durable_activate(worker);
 }
 
 /* Applies the rules of the matched family. `action` is the result of classify(). */
@@ -178,7 +194,7 @@ static enum action apply_rules(struct kw_key_mapping *mapping, const struct matc
     use->counts[KW_FAMILY_CALLS]++;
     if (found->untagged) kw_family_stats_record(use, KW_FAMILY_UNTAGGED, found->untagged);
     if (rules->member_max) check_members(use, mapping, rules->member_max);
-    require_replicas(mapping->worker, mapping->call, found->durability);
+    set_durability(mapping, found->durability);
     if (!rules->stream_maxlen || strcmp(mapping->cmd->name, "xadd") != 0) return action;
     if (has_trim_option(mapping->argv, mapping->argc)) return action;
     use->counts[KW_FAMILY_TRIMS]++;

@@ -327,7 +327,7 @@ struct durable_usage {
     unsigned weakest;               /* the lowest number of replicas other than 0, or 0 if there is none */
 };
 
-/* A family or a user can only add to the proxy's `setting`. */
+/* A family or a user either adds to the proxy's `setting`, or opts out and then promises nothing. */
 static void add_usage(struct durable_usage *usage, struct kw_durability setting, struct kw_durability added) {
     struct kw_durability durability = kw_durability_combine(setting, added);
     usage->strongest = kw_durability_combine(usage->strongest, durability);

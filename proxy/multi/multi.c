@@ -202,7 +202,7 @@ static void record_call(struct kw_transaction *txn, const struct kw_call *call, 
     txn->may_use_missing_key |= call->plan.flags & KW_SCRIPT_USE_AFTER_DELETE;
     txn->push_flags |= kw_order_push_flags(call->cmd, call->plan.flags);
     txn->sets_seed |= call->plan.flags & KW_SCRIPT_RANDOMSEED;
-    txn->durability = kw_durability_combine(txn->durability, call->durability);
+    txn->durability = txn->count == 1 ? call->durability : kw_durability_combine(txn->durability, call->durability);
 }
 
 /* Call before a command is added to the frames. `is_replaced` is true if they get another command instead. */

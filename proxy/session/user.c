@@ -10,7 +10,7 @@
 #include "proxy/core/features.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/durable/durable.h"
+#include "proxy/request/durable/level.h"
 #include "proxy/session/handler.h"
 
 void kw_session_user_set(struct kw_session *session, const struct kw_user *user) {

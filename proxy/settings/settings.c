@@ -341,7 +341,7 @@ struct kw_limits *kw_settings_limits_new(const struct kw_settings *settings, str
         .tcp_keepalive_s = (unsigned)settings->tcp_keepalive_s,
         .read_from = settings->read_from,
         .closes_on_outage = settings->closes_on_outage,
-        .durable = kw_durability_of_index((unsigned)settings->durable),
+        .durable = kw_durability_of_index(settings->durable == 0 ? KW_DURABLE_OFF : (unsigned)settings->durable),
         .databases = (unsigned)settings->databases,
         .family_learning = settings->family_learning,
         .family_learning_deny = kw_strdup(settings->family_learning_deny),

@@ -28,6 +28,7 @@
 #include "proxy/order/gate.h"
 #include "proxy/order/push.h"
 #include "proxy/order/retry.h"
+#include "proxy/request/durable/level.h"
 #include "proxy/request/enqueue.h"
 #include "proxy/request/reply/async.h"
 #include "proxy/request/reply/reply_names.h"
@@ -253,7 +254,7 @@ static bool wrap_script(const struct kw_call *call, unsigned slot, struct kw_str
     bool read_only = is_read_only_call(call->cmd, script);
     const char *verb = read_only ? "EVALSHA_RO" : "EVALSHA";
     char name[KW_TXN_NAME_SIZE];
-    kw_txn_setup_name(worker, kw_durability_combine(call->durability, session->pipeline.durability), name);
+    kw_txn_setup_name(worker, kw_durable_resolve(worker, call->durability, session->pipeline.durability), name);
     struct kw_str prefix = {0};
     append_prefetch_prefix(session, call->argv[3], &prefix);
     const struct kw_txn_forwarded request = {.name = name,

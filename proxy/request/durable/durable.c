@@ -27,19 +27,6 @@ void kw_durable_activate(struct kw_worker *worker) {
     set_active(worker, true);
 }
 
-void kw_durable_set_user(struct kw_pipeline *pipeline, struct kw_durability durability) {
-    pipeline->durability = durability;
-    if (!kw_durability_is_set(durability)) return;
-    pipeline->worker->routes.has_durable_user = true;
-    kw_durable_activate(pipeline->worker);
-}
-
-struct kw_durability kw_durable_required(const struct kw_worker *worker, const struct kw_request *req) {
-    struct kw_durability required =
-        kw_durability_combine(req->plan.durability, kw_server_limits(worker->server)->durable);
-    return req->pipeline ? kw_durability_combine(required, req->pipeline->durability) : required;
-}
-
 void kw_durable_mark(const struct kw_worker *worker, struct kw_request *req) {
     KW_ASSERT(req->pipeline);
     req->plan.durability = kw_durable_required(worker, req);

@@ -8,6 +8,7 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/durable/level.h"
 
 /* Returns true if `durable` is on, or was when the last request was marked. */
 static inline bool kw_durable_is_active(const struct kw_worker *worker) {
@@ -16,12 +17,6 @@ static inline bool kw_durable_is_active(const struct kw_worker *worker) {
 
 /* Makes kw_durable_begin() look at the next request. Call it when a family or a user requires durability. */
 void kw_durable_activate(struct kw_worker *worker);
-
-/* Sets the durability of the client's ACL user, which applies to its subsequent writes. */
-void kw_durable_set_user(struct kw_pipeline *pipeline, struct kw_durability durability);
-
-/* Returns the durability that a request's writes need: that of its plan, of its user and of the setting. */
-struct kw_durability kw_durable_required(const struct kw_worker *worker, const struct kw_request *req);
 
 /*
  * Marks a new write as durable if kw_durable_required() says so. Durable writes and reads use separate links

@@ -146,6 +146,7 @@ static uint64_t meeting_hash(const struct kw_txn_run *run) {
                                run->batch.max_count == SIZE_MAX,
                                run->durability.replicas,
                                run->durability.in_sync,
+                               run->durability.is_auto,
                                program->needs_hops,
                                (unsigned)program->resp};
     return kw_hash(traits, sizeof(traits)) ^ kw_txn_run_delayed_by(run);

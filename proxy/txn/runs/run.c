@@ -9,11 +9,12 @@
 #include "lua/client_scripts/script.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/durable/level.h"
 #include "proxy/txn/runs/clock.h"
 #include "proxy/upstream/watch_set.h"
 
 struct kw_durability kw_txn_run_durability(const struct kw_worker *worker, struct kw_durability durability) {
-    return kw_durability_combine(durability, kw_server_limits(worker->server)->durable);
+    return kw_durable_resolve(worker, durability, (struct kw_durability){0});
 }
 
 struct kw_txn_run *kw_txn_run_new(struct kw_txn_scheduler *scheduler, struct kw_txn *txn,

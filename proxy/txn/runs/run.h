@@ -116,7 +116,7 @@ uint64_t kw_txn_run_stalled_us(const struct kw_txn_run *run);
 /* Records the time of a step that was sent at `sent_us` and has just replied. */
 void kw_txn_run_time_step(struct kw_txn_run *run, uint64_t sent_us, bool runs_commands);
 
-/* Returns what a run needs: `durability`, and that of the 'durable' setting. */
+/* Returns the level of a run whose keys and user need `durability`: see kw_durability_resolve(). */
 struct kw_durability kw_txn_run_durability(const struct kw_worker *worker, struct kw_durability durability);
 
 /* Returns the unresponsive shards that the run needs. */
