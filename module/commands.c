@@ -23,6 +23,8 @@
 #include "module/lease/order.h"
 #include "module/lib/key.h"
 #include "module/marks/marks.h"
+#include "module/marks/seal_primary.h"
+#include "module/marks/seal_replica.h"
 #include "module/migration/migrate_ticket.h"
 #include "module/mover/slot_copies.h"
 #include "module/proxies/lost_pops.h"
@@ -210,8 +212,16 @@ bool kw_module_commands_register(rm_context *context) {
         /* A proxy uses no connection on which this fails, so it runs in every state and for every user. */
         {KW_MODULE_VERSION_COMMAND, version_command, "fast no-auth deny-script allow-stale allow-loading allow-busy"},
         {"kw.link", kw_module_marks_link_command, "fast deny-script no-monitor allow-stale allow-loading allow-busy"},
+        /* These three check the login themselves, so that they work whatever a user's ACL rules are. */
+        {"kw.userlink", kw_module_marks_user_link_command,
+         "fast no-auth deny-script no-monitor allow-stale allow-loading allow-busy"},
+        {KW_ENDMARK_COMMAND, kw_seal_primary_end_command,
+         "fast no-auth deny-script no-monitor allow-stale allow-loading allow-busy"},
+        {"kw.applied", kw_seal_replica_applied_command,
+         "fast no-auth deny-script no-monitor allow-stale allow-loading allow-busy"},
+        {KW_ARRIVED_COMMAND, kw_seal_replica_arrived_command, "fast deny-script no-monitor allow-stale allow-loading"},
         /* With "may-replicate", a pause of writes postpones it like the write that follows it. */
-        {KW_MARK_COMMAND, kw_module_marks_mark_command,
+        {KW_MARK_COMMAND, kw_seal_primary_mark_command,
          "fast may-replicate no-auth deny-script no-monitor allow-stale allow-loading allow-busy"},
         {"kw.lastmark", kw_module_marks_query_command, "deny-script no-monitor"},
         {"kw.pops", kw_lost_pops_command, "fast deny-script no-monitor allow-stale allow-loading allow-busy"},

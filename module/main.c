@@ -29,6 +29,8 @@
 #include "module/lease/yield_guard.h"
 #include "module/lib/internal_keys.h"
 #include "module/marks/marks.h"
+#include "module/marks/seal_primary.h"
+#include "module/marks/seal_replica.h"
 #include "module/migration/migrate_ticket.h"
 #include "module/mover/followed_keys.h"
 #include "module/mover/slot_copies.h"
@@ -135,6 +137,8 @@ static void start_term(void) {
 
 static void on_role_change(rm_context *context) {
     kw_lease_on_role_change();
+    kw_seal_primary_on_role_change();
+    kw_seal_replica_on_role_change();
     start_term();
     kw_atomic_migration_on_role_change();
     kw_migrate_ticket_revoke_all();
@@ -152,6 +156,8 @@ static void on_loading(uint64_t phase) {
     kw_lease_on_loading(phase);
     kw_used_databases_on_loading();
     kw_module_marks_on_loading(phase);
+    kw_seal_primary_on_loading();
+    kw_seal_replica_on_loading();
     kw_creation_log_restart();
     kw_lost_pops_on_loading();
     if (phase == RM_LOADING_FROM_PRIMARY) { /* the data that these steps should have protected is gone */
@@ -165,6 +171,7 @@ static void on_primary_link(bool is_up) {
     kw_lease_on_primary_link(is_up);
     if (!is_up) return;
     kw_last_primary_update();
+    kw_seal_primary_on_primary_link();
     kw_lost_pops_on_primary_link();
 }
 
@@ -174,6 +181,8 @@ static void on_disconnect(const rm_client_info *client) {
     kw_subscribers_forget_client(client->id);
     kw_progress_forget_client(client->id);
     kw_module_marks_forget_client(client->id);
+    kw_seal_primary_forget_client(client->id);
+    kw_seal_replica_forget_client(client->id);
     kw_lost_pops_on_disconnect(client);
 }
 
@@ -192,6 +201,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
         kw_step_server_on_flush();
         kw_internal_keys_clear();
         kw_module_marks_on_flush();
+        kw_seal_replica_on_flush();
         recheck_keys(true);
         break;
     case RM_EVENT_MODULE: kw_server_catalog_forget(); break;
@@ -273,6 +283,7 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv KW_UNUSED, int argc
     kw_context = rm.GetDetachedThreadSafeContext(context);
     kw_startup_check_init();
     kw_lease_init(context);
+    kw_seal_primary_init(context);
     kw_pending_commands_init();
     kw_subscribers_init(context);
     kw_broadcasts_init(context);

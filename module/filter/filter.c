@@ -30,6 +30,8 @@
 #include "module/lib/assert.h"
 #include "module/lib/key.h"
 #include "module/marks/marks.h"
+#include "module/marks/seal_primary.h"
+#include "module/marks/seal_replica.h"
 #include "module/migration/migrate_ticket.h"
 #include "module/mover/followed_keys.h"
 #include "module/proxies/broadcasts.h"
@@ -105,6 +107,7 @@ static const struct {
     {"info", INFO},
     {"ping", PING},
     {KW_MARK_COMMAND, MARK},
+    {KW_ENDMARK_COMMAND, ENDMARK},
     {"publish", PUBLISH},
     {"lpop", POP},
     {"rpop", POP},
@@ -355,8 +358,10 @@ static KW_INLINE bool may_be_tracked(rm_command *command) {
 /* Special commands continue even after KW.ENTER, because other clients can send MULTI during a busy script. */
 static KW_INLINE enum verdict accept_plain_command(struct kw_filter_request *r) {
     r->kind = kind_of(r->name);
-    if (r->kind == MARK) return ACCEPT; /* nothing may reject it */
+    if (r->kind == MARK) kw_seal_primary_before_mark(r->command);
+    if (r->kind == MARK || r->kind == ENDMARK) return ACCEPT; /* nothing may reject them */
     if (r->kind == PING) {
+        if (kw_seal_replica_filter_ping(r->command)) return ACCEPT;
         kw_module_marks_on_ping(r->command);
         r->kind = ORDINARY;
     }

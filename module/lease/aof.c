@@ -179,6 +179,12 @@ void kw_aof_on_shutdown(void) {
     kw_lease_file_save_aof(record);
 }
 
+void kw_aof_record_now(void) {
+    if (!kw_lease->enabled) return; /* there is no lease file */
+    kw_server_info_expect_frequent_reads();
+    (void)update();
+}
+
 void kw_aof_on_wait(void) {
     expects_ack = true;
     kw_server_info_expect_frequent_reads();

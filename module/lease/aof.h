@@ -12,6 +12,8 @@ void kw_aof_on_replconf(rm_command *replconf);
 void kw_aof_on_cron(void);
 /* Runs the requested update, if any. Call it before the server sends its replies. */
 void kw_aof_update(void);
+/* Stores the record for the writes so far. kw_lease_file_is_unsaved() tells whether that has failed. */
+void kw_aof_record_now(void);
 /* Call it for WAIT. It only saves work: the record is also stored in time without it. */
 void kw_aof_on_wait(void);
 /* Returns a primary's replication offset, and may update the record. */

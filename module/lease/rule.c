@@ -243,6 +243,7 @@ bool kw_lease_rule_extend(struct kw_lease_rule *rule, uint64_t serial, const str
     /* The leader vouches only for this member. Another one could be promoted without the writes up to `offset`. */
     bool is_only_member = rule->member_count == 1;
     if (is_only_member && offset > rule->covered_offset) rule->covered_offset = offset;
+    if (is_only_member && offset > 0) rule->covered_ms = later(rule->covered_ms, stamp);
 
     member->confirmed = false;
     member->promised_ms = later(member->promised_ms, stamp);

@@ -72,6 +72,7 @@ struct kw_lease_rule {
     struct kw_lease_rule_member members[KW_LEASE_RULE_MEMBERS_MAX];
     unsigned member_count;
     long long covered_offset; /* no member is promoted without the writes up to it, as the leader has said; or 0 */
+    uint64_t covered_ms;      /* the stamp of the last such offset, which outlasts the grant; or 0 */
     struct {
         uint64_t at_ms;
         long long offset;

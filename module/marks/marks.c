@@ -17,21 +17,25 @@
 #include "module/marks/mark_table.h"
 #include "module/server/argument.h"
 #include "module/server/call.h"
+#include "module/server/client.h"
 #include "module/server/context.h"
 #include "module/server/replication.h"
 
 /* The argument of the PING is this text, followed by pairs of an ID and a number. Those are little-endian. */
 #define MAGIC "KWM1"
-enum { MAGIC_LEN = sizeof(MAGIC) - 1, MARK_LEN = 2 * sizeof(uint64_t), MARKS_PER_PING = 64, BUCKETS = 256 };
+enum { MAGIC_LEN = sizeof(MAGIC) - 1, MARK_LEN = 2 * sizeof(uint64_t), MARKS_PER_PING = 64, BUCKETS = 1024 };
 
 struct connection {
-    LIST_ENTRY(connection) entry;
+    LIST_ENTRY(connection) entry, link_entry;
     uint64_t client_id;
     struct kw_mark mark;
-    bool is_announced; /* the replicas have been sent `mark` */
+    bool is_announced; /* the replicas have been sent the last mark that writes may follow */
+    bool is_early;     /* the filter has sent that mark, and its command has yet to run */
+    bool is_trusted;
 };
 
 static LIST_HEAD(, connection) connections[BUCKETS]; /* by client ID */
+static LIST_HEAD(, connection) links[BUCKETS];       /* the same, by their own ID */
 static bool has_unannounced;
 static long long replicated_bytes;
 
@@ -56,13 +60,16 @@ static struct connection *next_connection(const struct connection *previous) {
 }
 
 static struct connection *find_by_link(uint64_t link_id) {
-    struct connection *connection = next_connection(NULL);
-    while (connection && connection->mark.link_id != link_id) connection = next_connection(connection);
+    struct connection *connection;
+    LIST_FOREACH(connection, &links[link_id % BUCKETS], link_entry) {
+        if (connection->mark.link_id == link_id) break;
+    }
     return connection;
 }
 
 static void remove_connection(struct connection *connection) {
     LIST_REMOVE(connection, entry);
+    LIST_REMOVE(connection, link_entry);
     rm.Free(connection);
 }
 
@@ -91,16 +98,20 @@ static void add_mark(struct message *message, struct connection *connection) {
     connection->is_announced = true;
 }
 
-static size_t stream_size(const struct message *message) {
-    size_t size = strlen("*2\r\n$4\r\nPING\r\n$\r\n\r\n") + message->len;
-    for (size_t rest = message->len; rest > 0; rest /= 10) size++;
+static size_t stream_size(size_t len) {
+    size_t size = strlen("*2\r\n$4\r\nPING\r\n$\r\n\r\n") + len;
+    for (size_t rest = len; rest > 0; rest /= 10) size++;
     return size;
 }
 
 /* This fails only if PING has been renamed. The replicas then get no marks at all, which is safe. */
+static void send_ping(rm_context *context, struct kw_text text) {
+    if (KW_REPLICATE_KEYLESS(context, "PING", "Ab", text.data, text.len) == RM_OK)
+        replicated_bytes += (long long)stream_size(text.len);
+}
+
 static void send_message(rm_context *context, struct message *message) {
-    if (message->len > MAGIC_LEN && KW_REPLICATE_KEYLESS(context, "PING", "Ab", message->bytes, message->len) == RM_OK)
-        replicated_bytes += (long long)stream_size(message);
+    if (message->len > MAGIC_LEN) send_ping(context, (struct kw_text){message->bytes, message->len});
     begin_message(message);
 }
 
@@ -110,6 +121,17 @@ static void send_message(rm_context *context, struct message *message) {
  */
 static bool rejects_writes(void) {
     return kw_fence_is_rejecting || rm.GetContextFlags(kw_context) & (RM_IS_REPLICA | RM_IN_SCRIPT | RM_IS_LOADING);
+}
+
+static bool can_replicate(void) {
+    return !rejects_writes() && !rm.AvoidReplicaTraffic();
+}
+
+static void announce(rm_context *context, struct connection *connection) {
+    struct message message;
+    begin_message(&message);
+    add_mark(&message, connection);
+    send_message(context, &message);
 }
 
 static void announce_all(void) {
@@ -147,12 +169,40 @@ bool kw_module_marks_before_command(rm_command *command) {
 }
 
 void kw_module_marks_on_loop(void) {
-    if (has_unannounced && !rejects_writes() && !rm.AvoidReplicaTraffic()) announce_all();
+    if (has_unannounced && can_replicate()) announce_all();
 }
 
 /* The replica may have restarted or loaded a snapshot. It would not know an idle connection until its next write. */
 void kw_module_marks_on_replica_online(void) {
     for (struct connection *at = next_connection(NULL); at; at = next_connection(at)) announce_later(at);
+}
+
+/*
+ * A server writes to its clients in the reverse order of their first output. If the replicas came first, a crash in
+ * between would leave a successor with writes whose replies the proxy never gets. The filter runs before
+ * authentication, but only the proxy knows the ID.
+ */
+void kw_module_marks_send_early(rm_command *command, uint64_t link_id, uint64_t number) {
+    struct connection *connection = find_by_link(link_id);
+    if (!connection || number <= connection->mark.number || !can_replicate()) return;
+    if (rm.CommandFilterGetClientId && rm.CommandFilterGetClientId(command) != connection->client_id) return;
+
+    connection->mark.number = number;
+    connection->is_early = true;
+    announce(kw_context, connection);
+    kw_replication_flush();
+}
+
+void kw_module_marks_close(rm_context *context, uint64_t number, struct kw_text seal) {
+    struct connection *connection = find_by_client(rm.GetClientId(context));
+    KW_MODULE_ASSERT(connection);
+    if (number > connection->mark.number) connection->mark.number = number;
+    if (seal.len == 0) return;
+
+    if (can_replicate())
+        send_ping(context, seal);
+    else
+        announce_later(connection);
 }
 
 /* The filter cannot tell the primary from a client. A client does not know the IDs, though, and cannot lower a mark. */
@@ -208,7 +258,7 @@ static bool parse_link_id(const rm_string *string, uint64_t *link_id) {
     return kw_string_to_number(string, INT64_MAX, link_id) && *link_id != 0;
 }
 
-int kw_module_marks_link_command(rm_context *context, rm_string **argv, int argc) {
+static int add_connection(rm_context *context, rm_string **argv, int argc, bool is_trusted) {
     uint64_t link_id, client_id = rm.GetClientId(context);
     if (argc != 2) return rm.WrongArity(context);
     if (!parse_link_id(argv[1], &link_id)) return rm.ReplyWithError(context, KW_BAD_NUMBER);
@@ -217,27 +267,42 @@ int kw_module_marks_link_command(rm_context *context, rm_string **argv, int argc
     struct connection *connection = rm.Calloc(1, sizeof(*connection));
     connection->client_id = client_id;
     connection->mark = (struct kw_mark){.link_id = link_id, .is_own = true};
+    connection->is_trusted = is_trusted;
     LIST_INSERT_HEAD(&connections[client_id % BUCKETS], connection, entry);
+    LIST_INSERT_HEAD(&links[link_id % BUCKETS], connection, link_entry);
     announce_later(connection);
     return rm.ReplyWithSimpleString(context, "OK");
 }
 
-int kw_module_marks_mark_command(rm_context *context, rm_string **argv, int argc) {
+int kw_module_marks_link_command(rm_context *context, rm_string **argv, int argc) {
+    return add_connection(context, argv, argc, true);
+}
+
+int kw_module_marks_user_link_command(rm_context *context, rm_string **argv, int argc) {
+    if (!kw_server_client_is_authenticated(context)) return rm.ReplyWithError(context, KW_NOT_AUTHENTICATED);
+    return add_connection(context, argv, argc, kw_server_client_may_run(context, "kw.link"));
+}
+
+struct kw_marked_link kw_module_marks_link_of(uint64_t client_id) {
+    const struct connection *connection = find_by_client(client_id);
+    if (!connection) return (struct kw_marked_link){0};
+    return (struct kw_marked_link){connection->mark.link_id, connection->is_trusted};
+}
+
+int kw_module_marks_set(rm_context *context, const rm_string *number_text) {
     uint64_t number;
-    if (argc != 2) return rm.WrongArity(context);
     struct connection *connection = find_by_client(rm.GetClientId(context));
-    if (!connection) return rm.ReplyWithError(context, "ERR this connection has no ID");
-    if (!kw_string_to_number(argv[1], INT64_MAX, &number)) return rm.ReplyWithError(context, KW_BAD_NUMBER);
+    if (!connection) return rm.ReplyWithError(context, KW_MARKS_NO_ID);
+    if (!kw_string_to_number(number_text, INT64_MAX, &number)) return rm.ReplyWithError(context, KW_BAD_NUMBER);
+    bool is_sent = connection->is_early && connection->mark.number == number;
+    connection->is_early = false;
     connection->mark.number = number;
 
-    if (rejects_writes() || rm.AvoidReplicaTraffic()) {
+    if (!is_sent && can_replicate()) {
+        announce(context, connection);
+    } else if (!is_sent) {
         announce_later(connection);
         kw_module_marks_are_owed = true;
-    } else {
-        struct message message;
-        begin_message(&message);
-        add_mark(&message, connection);
-        send_message(context, &message);
     }
     /* Any other reply would suggest to the proxy that the script has ended. */
     if (kw_context_is_in_script()) return rm.ReplyWithError(context, "BUSY The node is busy running a script.");

@@ -11,13 +11,32 @@
  */
 #pragma once
 
+#include "module/lib/text.h"
 #include "module/server/api.h"
 
 #define KW_MARK_COMMAND "kw.mark"
+#define KW_MARKS_NO_ID  "ERR this connection has no ID"
 
-rm_command_fn kw_module_marks_link_command;  /* KW.LINK id: gives this connection its ID, and mark 0 */
-rm_command_fn kw_module_marks_mark_command;  /* KW.MARK number */
+rm_command_fn kw_module_marks_link_command; /* KW.LINK id: gives this connection its ID, and mark 0 */
+/* KW.USERLINK id: the same for a user whose ACL rules may deny KW.LINK. It needs a provable login (server/client.h). */
+rm_command_fn kw_module_marks_user_link_command;
 rm_command_fn kw_module_marks_query_command; /* KW.LASTMARK id: closes that connection, and returns its last mark */
+
+struct kw_marked_link {
+    uint64_t id;     /* 0 if the connection has none */
+    bool is_trusted; /* its user may run KW.LINK, so what it says about the replicas counts for other clients too */
+};
+
+struct kw_marked_link kw_module_marks_link_of(uint64_t client_id);
+/* Sets the mark of the calling connection, replicates it, and replies as KW.MARK does. */
+int kw_module_marks_set(rm_context *context, const rm_string *number_text);
+/* Replicates a mark from the filter, before its command runs. That makes the server reply before it replicates. */
+void kw_module_marks_send_early(rm_command *command, uint64_t link_id, uint64_t number);
+/*
+ * Sets the mark that ends a batch of the calling connection, which must have an ID. No write follows it without a new
+ * mark, so the replicas can do without it. They get it only in `seal`, which this replicates unless it is empty.
+ */
+void kw_module_marks_close(rm_context *context, uint64_t number, struct kw_text seal);
 
 /* Set while the replicas lack a mark that writes may follow. Only marks.c changes it. */
 extern bool kw_module_marks_are_owed;
@@ -37,5 +56,6 @@ void kw_module_marks_on_loading(uint64_t phase);
 void kw_module_marks_on_flush(void);
 void kw_module_marks_forget_client(uint64_t client_id);
 
-/* Adds the bytes that marks have taken in the replication stream. A replica that lacks only those is up to date. */
+/* Adds the bytes that marks and seals have taken in the replication stream. A replica that lacks only those is up to
+ * date. */
 void kw_module_marks_print_info(rm_info_context *info);

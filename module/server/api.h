@@ -88,6 +88,7 @@ enum {
     RM_IS_REPLICATED = 1 << 12,
     RM_IS_LOADING = 1 << 13,
     RM_HAS_CHILD = 1 << 18,
+    RM_DENIES_BLOCKING = 1 << 21,
     RM_USES_RESP3 = 1 << 22
 };
 enum { RM_ON_GENERIC = 1 << 2, RM_ON_HASH = 1 << 6, RM_ON_EXPIRED = 1 << 8, RM_ON_EVICTED = 1 << 9 };

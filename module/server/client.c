@@ -86,3 +86,21 @@ bool kw_server_client_has_logged_in(rm_command *command, bool has_sent_multi) {
     return !is_default ||
            (has_sent_multi && rm.GetClientInfoById(&client, id) == RM_OK && client.flags & RM_CLIENT_IN_MULTI);
 }
+
+/* The server does not tell. But only a login changes the user, and HELLO changes the protocol only after one. */
+bool kw_server_client_is_authenticated(rm_context *context) {
+    if (rm.GetContextFlags(context) & RM_USES_RESP3) return true;
+    rm_string *user = rm.GetCurrentUserName(context);
+    bool is_default = kw_text_equals(kw_text_of(user), KW_TEXT("default"));
+    rm.FreeString(context, user);
+    return !is_default;
+}
+
+bool kw_server_client_may_run(rm_context *context, const char *command) {
+    rm_string *user = rm.GetCurrentUserName(context);
+    rm_reply *reply = rm.Call(context, "ACL", "csc", "DRYRUN", user, command);
+    bool is_allowed = kw_text_equals(kw_server_call_peek(reply), KW_TEXT("+OK\r\n"));
+    if (reply) rm.FreeCallReply(reply);
+    rm.FreeString(context, user);
+    return is_allowed;
+}

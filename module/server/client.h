@@ -17,3 +17,10 @@ int kw_server_client_socket(uint64_t id);
 bool kw_server_client_list_may_delay_cluster_command(bool counts_multi); /* otherwise, only blocked clients count */
 /* Returns true if the sender of the command in the filter is known to have logged in. */
 bool kw_server_client_has_logged_in(rm_command *command, bool has_sent_multi);
+
+#define KW_NOT_AUTHENTICATED "NOAUTH Log in as a user other than 'default', or send HELLO 3 after logging in."
+
+/* For a command that is exempt from authentication. Returns true if its caller is known to have logged in. */
+bool kw_server_client_is_authenticated(rm_context *context);
+/* Returns true if the ACL rules of the calling client allow this command, which has no keys. */
+bool kw_server_client_may_run(rm_context *context, const char *command);
