@@ -1,9 +1,10 @@
 /*
  * Moves a replica between the places OUT, JOINING and IN. in_sync.h explains what they guarantee.
  *
- *   OUT to JOINING  It has caught up. From now on, transactions and the primary's lease start to wait for it.
- *   JOINING to IN   The lease depends on it, and it has every transaction that did not wait for it.
- *   back to OUT     It lags while its primary runs, has rejected a write, or runs another product.
+ *   OUT to JOINING  It has caught up. From now on, writes and the primary's lease start to wait for it.
+ *   JOINING to IN   The lease depends on it, and it has every write that did not wait for it.
+ *   IN to JOINING   It joined while its primary had no lease, and that primary is now getting one.
+ *   back to OUT     It has exited or lags while its primary runs, has rejected a write, or runs another product.
  *
  * Under load, a replica never has its primary's current offset. So the leader takes one sample of that offset as a
  * target, and measures how long the replica needs to reach it. With a lease, the primary itself judges its members.
@@ -15,10 +16,12 @@
 
 #include "base/hash.h"
 #include "base/safety_times.h"
+#include "cluster/failover/witness.h"
 
 enum {
     CAUGHT_UP_MS = KW_SYNC_LAG_MS / 2, /* less than the lag that removes it, so that a slow replica does not flap */
     STALL_MS = KW_SYNC_LAG_MS * 3 / 4, /* a longer gap between samples is not the replica's fault */
+    OUTLIVED_MS = 50, /* a primary that responds this long after its member's exit has not failed together with it */
 };
 
 uint64_t kw_in_sync_history(const char *replication_id) {
@@ -51,7 +54,7 @@ static void track_lag(struct kw_in_sync_watch *watch, const struct kw_in_sync_in
     }
     if (watch->lagging_ms) return;
 
-    /* An earlier leader may have just extended the lease, and may have let transactions go on. */
+    /* An earlier leader may have just extended the lease, and may have covered writes. */
     bool is_inherited = !watch->extended_ms;
     if (is_inherited) watch->may_cover = true;
     watch->lagging_ms = input->now_ms;
@@ -103,14 +106,32 @@ static void track_lease(struct kw_in_sync_watch *watch, const struct kw_in_sync_
     }
 }
 
+/* Returns true if the replica cannot confirm a write before a restart or a full synchronization has finished. */
+static bool is_lost(const struct kw_in_sync_input *input) {
+    if (input->has_exited) return true;
+    if (!input->replica) return false;
+
+    /* A former primary joins before its first link is up, and looks like a restarted replica until then. */
+    if (input->sync == KW_SYNC_JOINING) return input->replica->syncing || input->replica->loading;
+    return !kw_witness_is_valid(input->replica);
+}
+
+static void track_loss(struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
+    if (input->sync == KW_SYNC_OUT || !is_lost(input)) {
+        watch->lost_ms = 0;
+    } else if (!watch->lost_ms) {
+        watch->lost_ms = input->now_ms;
+    }
+}
+
 /* ---- leaving the set */
 
 static bool needs_extension(const struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
     if (input->overdue) return true;
 
-    /* Transactions wait for each extension, so they must not have to wait until the member is overdue again. */
-    bool holds_up_transactions = input->owed_offset && input->primary->awaits_replicas;
-    return holds_up_transactions && input->primary_ms >= watch->reached_ms + KW_SYNC_LAG_MS;
+    /* Writes wait for each extension, so they must not have to wait until the member is overdue again. */
+    bool holds_up_writes = input->owed_offset && input->primary->awaits_replicas;
+    return holds_up_writes && input->primary_ms >= watch->reached_ms + KW_SYNC_LAG_MS;
 }
 
 /* Returns true if the leader extends the lease for this replica, instead of removing it. */
@@ -137,7 +158,17 @@ static bool stays_unlinked(const struct kw_in_sync_input *input) {
     return input->primary_ms >= deadline_ms && input->replica_ms >= deadline_ms;
 }
 
+/*
+ * Returns true if writes wait for a replica that cannot confirm them. If none waits, it stays until it is overdue. Both
+ * nodes may be shutting down, and only a member can replace a primary that returns without its data.
+ */
+static bool blocks_writes(const struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
+    if (!watch->lost_ms || !input->primary->awaits_replicas) return false;
+    return input->primary_ms >= watch->lost_ms + OUTLIVED_MS;
+}
+
 static bool is_behind(const struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
+    if (blocks_writes(watch, input)) return true;
     if (input->primary->lease == KW_LEASE_OFF) return input->primary_ms - watch->target_ms >= KW_SYNC_LAG_MS;
     if (stays_unlinked(input)) return true;
     return needs_extension(watch, input) && !may_lag(watch, input);
@@ -165,19 +196,30 @@ static bool would_notice_an_old_file(const struct kw_node_info *replica) {
 }
 
 /*
- * Returns true if a joining replica has every step of a transaction that did not wait for it. Without this rule, a
- * proxy with the previous map could commit a step on the primary alone. The primary then fails, the replica is promoted
- * without that step, and the transaction is torn.
+ * Returns true if a joining replica has every write that was confirmed while the lease did not list it. It is not
+ * enough that the replica renews the lease, because the primary samples its offset only once per tick:
+ *
+ *   1. The primary runs a write. Its seal lists no member, so the client gets its reply.
+ *   2. The grant adds the replica, whose next report has reached the last sample, but not that write.
+ *   3. The replica becomes a member, the primary fails, and the replica is promoted without the write.
+ */
+static bool has_every_sealed_write(const struct kw_in_sync_watch *watch) {
+    return watch->guarding_ms && watch->reached_ms > watch->guarding_ms;
+}
+
+/*
+ * Returns true if a joining replica has every write of a proxy that had the previous map. A proxy waits for the
+ * replicas in its map if the primary has no lease, and a proxy of release 0.2 always does. It could commit a step of a
+ * transaction on the primary alone, and the replica's promotion would tear that transaction.
  *
  * A shard's only replica need not wait for the map to reach the proxies. A proxy that knows of no member asks the
- * primary after each write whether its lease has one (acks.h).
+ * primary after each write whether its lease has one.
  */
-static bool has_every_transaction(const struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
+static bool has_every_unannounced_write(const struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
     if (watch->reached_ms >= watch->since_ms + KW_SYNC_ANNOUNCE_MS) return true;
 
     bool is_known_pair = input->paired_ms && watch->reached_ms >= input->paired_ms + KW_SYNC_ANNOUNCE_MS;
-    if (!is_known_pair) return false;
-    return watch->guarding_ms && watch->reached_ms > watch->guarding_ms;
+    return is_known_pair && has_every_sealed_write(watch);
 }
 
 /* Both steps of joining need a replica that has caught up recently, and since it took its current place. */
@@ -199,9 +241,17 @@ static bool may_start_joining(const struct kw_in_sync_watch *watch, const struct
 static bool may_become_member(const struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
     if (!is_ready(watch, input)) return false;
 
-    /* A failover stops the primary through any one member. If the lease omitted that one, two primaries would serve. */
-    if (input->leased && !watch->guarding_ms) return false;
-    return has_every_transaction(watch, input);
+    /* A failover also stops the primary through any one member. If the lease omitted it, two primaries would serve. */
+    if (input->leased && !has_every_sealed_write(watch)) return false;
+    return has_every_unannounced_write(watch, input);
+}
+
+/*
+ * A primary without a lease confirms writes at once, so its members may lack some. That is the case while failover is
+ * left to Redis Cluster, or a node lacks the module. Such members must join again when the lease starts.
+ */
+static bool must_join_again(const struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
+    return input->sync == KW_SYNC_IN && input->leased && watch->was_unleased;
 }
 
 /* ---- the decision */
@@ -210,11 +260,12 @@ static enum kw_sync next_sync(const struct kw_in_sync_watch *watch, const struct
     if (is_disqualified(input)) return KW_SYNC_OUT;
     if (input->sync == KW_SYNC_OUT) return may_start_joining(watch, input) ? KW_SYNC_JOINING : KW_SYNC_OUT;
     if (is_behind(watch, input)) return KW_SYNC_OUT;
+    if (must_join_again(watch, input)) return KW_SYNC_JOINING;
     if (may_become_member(watch, input)) return KW_SYNC_IN;
     return input->sync;
 }
 
-/* A transaction waits for the primary's current offset. If none waits, the member may lack the last PINGs. */
+/* A write waits for the primary's current offset. If none waits, the member may lack the last PINGs. */
 static long long offset_to_owe(const struct kw_in_sync_input *input, bool covers) {
     long long offset = kw_write_history_offset_at(input->writes, input->primary_ms);
     if (covers || offset < 0) offset = input->primary->offset;
@@ -224,7 +275,7 @@ static long long offset_to_owe(const struct kw_in_sync_input *input, bool covers
 long long kw_in_sync_owed_after_exit(const struct kw_in_sync_watch *watch, const struct kw_write_history *writes,
                                      long long owed_offset, uint64_t exited_ms) {
     if (!watch->lagging_ms) return owed_offset; /* this leader does not know what the extensions have allowed */
-    if (watch->may_cover) return owed_offset;   /* a transaction may have taken it for the member's acknowledgment */
+    if (watch->may_cover) return owed_offset;   /* a write may have been acknowledged without the member */
 
     long long offset = kw_write_history_offset_at(writes, exited_ms - KW_SYNC_LOSS_S * 1000ULL);
     if (offset < 0) return owed_offset;
@@ -256,6 +307,8 @@ struct kw_in_sync_place kw_in_sync_next(struct kw_in_sync_watch *watch, const st
     track_expiry(watch, input); /* needs the time of the previous sample, which track_offsets() replaces */
     track_offsets(watch, input);
     track_lease(watch, input);
+    track_loss(watch, input);
+    if (input->primary->lease == KW_LEASE_OFF) watch->was_unleased = true;
 
     struct kw_in_sync_place place = {.sync = next_sync(watch, input)};
     bool stays_member = input->sync == KW_SYNC_IN && place.sync == KW_SYNC_IN;
@@ -270,11 +323,14 @@ struct kw_in_sync_place kw_in_sync_next(struct kw_in_sync_watch *watch, const st
     return place;
 }
 
-bool kw_in_sync_allows_loss(long long max_loss_s, long long behind_ms) {
-    if (max_loss_s < 0) return true; /* there is no limit */
+/* A replica outside the set may lack durable writes, which a member never does. So it needs a higher limit. */
+bool kw_in_sync_is_lossless(long long max_loss_s) {
+    return max_loss_s >= 0 && max_loss_s <= KW_SYNC_LOSS_S;
+}
 
-    /* A replica outside the set may lack transactions, which a member never does. So it needs a higher limit. */
-    if (max_loss_s <= KW_SYNC_LOSS_S) return false;
+bool kw_in_sync_allows_loss(long long max_loss_s, long long behind_ms) {
+    if (kw_in_sync_is_lossless(max_loss_s)) return false;
+    if (max_loss_s < 0) return true; /* there is no limit */
     if (behind_ms < 0) return false; /* the age of its data is unknown */
     return behind_ms + KW_SYNC_LAG_MS <= max_loss_s * 1000;
 }

@@ -24,7 +24,7 @@
 static enum kw_lead lead_of_diverged(const struct kw_failover_input *input, const struct kw_failover_node *replica,
                                      const struct kw_node_info *primary) {
     if (is_member(replica) && !has_complete_file(primary)) return KW_LEAD_POSSIBLE;
-    if (!kw_restarted_primary_has_its_data(input, primary)) return KW_LEAD_POSSIBLE;
+    if (!kw_restarted_primary_has_its_file(input, primary)) return KW_LEAD_POSSIBLE;
     return KW_LEAD_NONE;
 }
 
@@ -79,11 +79,11 @@ static enum kw_lead lead_of_running(const struct kw_failover_input *input, const
     if (input->durable) return KW_LEAD_POSSIBLE;
 
     /*
-     * The same goes for a member with "durable in-sync". It usually replaces the primary anyway. But if failover is
-     * paused, or the member cannot be promoted, the primary would serve, and the member would discard the write.
+     * By default, the same goes for a member. It usually replaces the primary anyway. But if failover is paused, or the
+     * member cannot be promoted, the primary would serve, and the member would discard the write.
      */
-    if (input->durable_in_sync && is_member(replica) && !has_complete_file(primary)) return KW_LEAD_POSSIBLE;
-    return KW_LEAD_NONE;
+    if (!is_member(replica) || !kw_in_sync_is_lossless(input->max_loss_s)) return KW_LEAD_NONE;
+    return file_covers(primary_of(input, replica), replica->info) ? KW_LEAD_NONE : KW_LEAD_POSSIBLE;
 }
 
 /* Both nodes have restarted. An append-only file counts as newer than a snapshot. */

@@ -58,6 +58,7 @@ struct kw_failover_progress {
     uint64_t pause_confirmed_ms;   /* when the confirmation arrived; writes are blocked from then on */
     bool resumed;                  /* RESUME was sent */
     uint64_t takeover_ms;          /* when TAKEOVER was last sent to `to`; 0 if never */
+    bool has_durable_writes;       /* `to` was then a member that had all of them */
     bool needs_election;           /* `to` has replied that only an election can give it a new epoch */
     uint64_t view_ms;              /* when `to` was queried for the fields below; reset by TAKEOVER and BUMP */
     uint64_t first_view_ms;        /* when `to` first replied */
@@ -80,7 +81,6 @@ struct kw_failover_input {
     const struct kw_failover_node *nodes;
     unsigned count;
     unsigned durable;                /* lowest number for "durable" that any proxy uses; 0 if none */
-    bool durable_in_sync;            /* a proxy uses "durable in-sync", so the members have every such write */
     const struct kw_failover_op *op; /* NULL if no failover is running */
     bool awaits_migration;           /* a planned failover is waiting for a slot migration */
     bool paused;                     /* an operator has paused automatic failover */

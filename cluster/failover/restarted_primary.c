@@ -14,6 +14,7 @@
 #include <sys/param.h>
 
 #include "cluster/failover/candidate.h"
+#include "cluster/failover/in_sync.h"
 #include "cluster/failover/internal.h"
 #include "cluster/failover/lead.h"
 #include "cluster/failover/witness.h"
@@ -22,14 +23,19 @@ enum { ABSENT_MS = 2000 }; /* how long a restarted primary with all of its data 
 
 /* ---- the primary's own data */
 
-bool kw_restarted_primary_has_its_data(const struct kw_failover_input *input, const struct kw_node_info *primary) {
+bool kw_restarted_primary_has_its_file(const struct kw_failover_input *input, const struct kw_node_info *primary) {
     if (!primary->aof_enabled || primary->aof_stale) return false;
     if (has_short_file(primary)) return false;
     if (has_complete_file(primary)) return true;
 
     /* Nothing is proved, as after a power failure. The writes since the last fsync may be missing. */
-    if (input->durable || input->durable_in_sync) return false;
+    if (input->durable) return false;
     return primary->keys > 0;
+}
+
+bool kw_restarted_primary_has_its_data(const struct kw_failover_input *input, const struct kw_node_info *primary) {
+    if (!kw_restarted_primary_has_its_file(input, primary)) return false;
+    return has_complete_file(primary) || !kw_in_sync_is_lossless(input->max_loss_s);
 }
 
 /*
@@ -54,7 +60,7 @@ static bool may_have_old_data(const struct kw_node_info *primary) {
 
 /* ---- the replicas */
 
-/* Transactions and "durable in-sync" wait for the members. A number for "durable" counts any replica. */
+/* Durable writes wait for the members. A number for "durable" also counts the other replicas. */
 static bool may_have_confirmed_writes(const struct kw_failover_input *input, const struct kw_failover_node *replica) {
     return is_member(replica) || input->durable;
 }
@@ -108,6 +114,9 @@ static bool promoted_outranks(const struct kw_failover_input *input, const struc
     /* Such a member becomes a replica again only after its primary serves, so only an operator could end the wait. */
     if (is_stranded(input, replica)) {
         if (kw_restarted_primary_may_be_emptied(primary)) return has_keys;
+
+        bool is_blank = !has_keys && !replica->info->order.synced_term;
+        if (is_blank) return !kw_restarted_primary_has_its_file(input, primary);
         return !kw_restarted_primary_has_its_data(input, primary);
     }
 

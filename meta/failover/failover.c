@@ -25,7 +25,7 @@
  *   8. When P returns, the leader reports any writes that only P had (loss_report.c). P becomes R's replica (roles.c).
  *
  * If P refuses connections, its process is taken to have exited, so there is no FENCE and no REVOKE. In both cases,
- * replication is asynchronous, and R can lack up to two seconds of writes that were not durable.
+ * R has every durable write. It can lack up to two seconds of the writes that have opted out.
  *
  * A planned failover (manual.c) loses nothing. Instead of ending the lease, it pauses P's writes until R has caught up
  * and P has become its replica. A forced one waits neither for the lease nor for R.
@@ -62,7 +62,7 @@ static void on_became_primary(struct kw_failover *failover, struct kw_failover_n
     failover->ended_ms = kw_clock_ms();
     node_state->watch = (struct kw_in_sync_watch){0};
     node_state->writes = (struct kw_write_history){0};
-    kw_failover_node_query(failover, id); /* transactions wait for its first grant */
+    kw_failover_node_query(failover, id); /* writes wait for its first grant */
 }
 
 /* Switches to `map`, and moves each node's state to its new index. */

@@ -22,7 +22,7 @@
 #include "meta/failover/lease.h"
 
 enum {
-    FAST_POLL_MS = 25,   /* while transactions wait for extensions, or a shard waits for its first member */
+    FAST_POLL_MS = 25,   /* while writes wait for the leader, or a shard waits for its first member */
     RETURNING_MS = 3000, /* a replica that takes longer to synchronize is polled at the normal rate */
 };
 
@@ -56,7 +56,7 @@ static bool is_up_to_date(const struct kw_map_node *node) {
 }
 
 static void log_membership(const struct kw_map_node *node, enum kw_sync sync) {
-    if (node->sync == KW_SYNC_IN && sync == KW_SYNC_OUT) {
+    if (node->sync == KW_SYNC_IN && sync != KW_SYNC_IN) {
         kw_log(KW_LOG_WARNING,
                "failover: Removing replica %s:%u from its shard's in-sync set. It is not promoted automatically until "
                "it has caught up with its primary.",
@@ -230,6 +230,7 @@ static struct kw_in_sync_place decide_place(const struct review *review, const s
         .sync = failover->map->nodes[index].sync,
         .primary = primary,
         .primary_ms = shard->primary->info_ms,
+        .has_exited = node_state->health == KW_HEALTH_GONE,
         .leased = shard->is_leased,
         .granted_ms = shard->primary_state->granted_ms,
         .owed_offset = failover->map->nodes[index].owed_offset,
@@ -263,8 +264,9 @@ static void apply_place(struct review *review, struct shard *shard, int index, s
     }
     if (place.extends) queue_extension(failover, shard, node, place);
 
-    bool delays_transactions = place.owed_offset && shard->primary->info.awaits_replicas;
-    if (delays_transactions) poll_sooner(failover, shard->primary);
+    bool delays_writes = place.owed_offset && shard->primary->info.awaits_replicas;
+    bool is_lost_member = place.sync != KW_SYNC_OUT && failover->node_states[index].watch.lost_ms;
+    if (delays_writes || is_lost_member) poll_sooner(failover, shard->primary);
     bool is_up = replica && replica->health == KW_HEALTH_UP;
     if (is_up && is_awaited(review, index)) {
         poll_sooner(failover, shard->primary);

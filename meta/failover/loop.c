@@ -311,7 +311,6 @@ void kw_failover_loop_evaluate(struct kw_failover *failover) {
         .nodes = nodes,
         .count = failover->map->node_count,
         .durable = kw_failover_policy_weakest_durability(state),
-        .durable_in_sync = kw_failover_policy_promises_in_sync(state),
         .op = op,
         .awaits_migration = op && kw_handover_blocks_failover(state, op),
         .paused = kw_failover_policy_pause_left_ms(state) != 0,

@@ -26,6 +26,7 @@
 #include "base/log.h"
 #include "base/safety_times.h"
 #include "base/warning.h"
+#include "cluster/failover/in_sync.h"
 #include "cluster/failover/restarted_primary.h"
 #include "cluster/failover/unrecorded_order.h"
 #include "meta/leader/confirmation.h"
@@ -181,7 +182,7 @@ static void no_bump(struct plan_input *plan_input) {
 static void kill_primary(void), kill_two_in_a_row(void), lose_successor(void), restart_unobserved(void);
 static void claim_unopposed(void), lose_handover(void), cut_off_handover(void), pause_leader(void);
 static void kill_behind_stalled_replicas(void), delay_grants(void), freeze_primary(void), request_planned(void);
-static void hide_behind_only_replica(void), resume_with_claim(void), abandon_successor(void);
+static void hide_behind_only_replica(void), resume_with_claim(void), abandon_successor(void), delay_joins(void);
 
 /* Each run for a rule starts with its `fault`, which saves thousands of seeds. */
 static const struct rule {
@@ -209,6 +210,8 @@ static const struct rule {
     {"record-order", abandon_successor, NULL, IGNORES_UNRECORDED},
     {"confirmation", pause_leader, NULL, TRUSTS_ITS_ROLE},
     {"ask-primary", request_planned, NULL, TRUSTS_AN_EMPTY_SET},
+    {"join", delay_joins, NULL, JOINS_EARLY},
+    {"seals", kill_primary, NULL, TRUSTS_ITS_COPY},
 };
 
 static const struct rule *disabled_rule;
@@ -219,6 +222,17 @@ bool __wrap_kw_restarted_primary_may_serve(const struct kw_failover_input *world
     struct kw_failover_input input = *world;
     input.durable = sim.durable;
     return sim.defect == KEEPS_ANY_PRIMARY || __real_kw_restarted_primary_may_serve(&input, primary);
+}
+
+/* The mutation takes any offset that a replica has reached for one from after its grant, unless it joins a pair. */
+struct kw_in_sync_place __real_kw_in_sync_next(struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input);
+struct kw_in_sync_place __wrap_kw_in_sync_next(struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input);
+struct kw_in_sync_place __wrap_kw_in_sync_next(struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
+    struct kw_in_sync_place place = __real_kw_in_sync_next(watch, input);
+    if (sim.defect != JOINS_EARLY || place.sync != KW_SYNC_JOINING || !watch->guarding_ms) return place;
+    if (watch->reached_ms < watch->since_ms + KW_SYNC_ANNOUNCE_MS) return place;
+    watch->guarding_ms = 1;
+    return __real_kw_in_sync_next(watch, input);
 }
 
 bool __real_kw_confirmation_is_recent(const struct kw_confirmation *confirmation, uint64_t now_ms);
@@ -380,7 +394,9 @@ void check_map(void) {
  *
  * A boot may have cost the primary the end of its append-only file, and no node can tell how much. The guarantee
  * excuses that only if no in-sync copy has kept those writes. A running member that has rejected another write may
- * have them. Each of the two copies may then lack a part of a transaction that the other one has.
+ * have them, and so may one that has fallen behind. Each of the two copies may then lack a write that the other one
+ * has. The simulated files have no sizes, by which the leader would see that the primary has all of that member's
+ * writes.
  */
 static bool needs_operator(int shard) {
     const struct node *primary = &sim.nodes[sim.primary[shard]];
@@ -391,7 +407,7 @@ static bool needs_operator(int shard) {
         bool is_complete = node_offset(i) + 1 >= owed_offset && !sim.nodes[i].differs_ms;
         if (sim.nodes[i].shard != shard || !is_member(i)) continue;
         if (node_is_eligible(i) && is_complete) return false;
-        lost |= primary->is_unproven && is_running(i) && sim.nodes[i].differs_ms;
+        lost |= primary->is_unproven && is_running(i) && !is_complete;
     }
     return lost;
 }
@@ -832,6 +848,20 @@ static void delay_grants(void) {
     stall((int)sim_pick(sim.nodes_count), 1000 + sim_pick(200));
 }
 
+/* The replicas of the first shard, which are slow, restart. Writes do not wait for them until a late grant. */
+static void delay_joins(void) {
+    sim.reliable = false;
+    sim.delays_joins = true;
+    sim.extra_ms = 4000;
+    sim.faults++;
+    for (int i = 0; i < (int)sim.nodes_count; i++) {
+        if (sim.nodes[i].shard != 0 || i == sim.primary[0]) continue;
+        sim.nodes[i].lag_ms = 100 + sim_pick(100);
+        node_kill(i);
+        sim_post(NONE, 200 + sim_pick(300), on_restart, i, true, 0);
+    }
+}
+
 /* ---- Faults of the metadata service, and requests */
 
 /* Picks a metadata node to fail, unless one is already down. The quorum must survive. */
@@ -919,6 +949,7 @@ static void (*const faults[])(void) = {
     lose_successor,
     lose_successor,
     delay_grants,
+    delay_joins,
     kill_primaries_quickly,
     hide_behind_frozen_replica,
     resume_with_claim,
@@ -957,6 +988,7 @@ static void heal(void) {
     sim_trace("* no more faults");
     sim.faults_left = sim.loss = sim.late = 0;
     sim.healed = true;
+    sim.delays_joins = false;
     for (int i = 0; i < METAS; i++) {
         meta_thaw(i);
         meta_restart(i);

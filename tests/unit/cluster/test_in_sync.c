@@ -90,6 +90,59 @@ static void test_replica_changes_its_place(void **state KW_UNUSED) {
     }
 }
 
+/* The grant is late, so the map has long reached the proxies. The replica lacks the last write before that grant. */
+static void test_joiner_needs_the_writes_from_before_its_grant(void **state KW_UNUSED) {
+    struct kw_node_info primary = {.replid = "a", .offset = 100, .lease = KW_LEASE_HELD};
+    struct kw_node_info replica = *LINKED(.offset = 100, .lease = KW_LEASE_HELD);
+    struct kw_in_sync_input input = {.sync = KW_SYNC_JOINING, .primary = &primary, .replica = &replica, .leased = true};
+    struct kw_in_sync_watch watch = {0};
+    for (unsigned ms = 0; ms <= 1500; ms += POLL_MS) {
+        input.now_ms = input.primary_ms = input.replica_ms = input.granted_ms = START_MS + ms;
+        input.confirmed = ms >= 1000;
+        if (ms == 1000) primary.offset++;
+        if (ms == 1500) replica.offset++;
+        assert_int_equal(kw_in_sync_next(&watch, &input).sync, ms < 1500 ? KW_SYNC_JOINING : KW_SYNC_IN);
+    }
+}
+
+/* The first change of the map may fail, and the grant may arrive before the second. */
+static void test_member_joins_again_when_the_lease_starts(void **state KW_UNUSED) {
+    struct kw_node_info primary = {.replid = "a", .offset = 100, .lease = KW_LEASE_OFF};
+    struct kw_in_sync_input input = {.sync = KW_SYNC_IN, .primary = &primary, .replica = LINKED(.offset = 100)};
+    struct kw_in_sync_watch watch = {0};
+    input.now_ms = input.primary_ms = input.replica_ms = START_MS;
+    assert_int_equal(kw_in_sync_next(&watch, &input).sync, KW_SYNC_IN);
+    input.leased = true;
+    assert_int_equal(kw_in_sync_next(&watch, &input).sync, KW_SYNC_JOINING);
+    primary.lease = KW_LEASE_HELD;
+    assert_int_equal(kw_in_sync_next(&watch, &input).sync, KW_SYNC_JOINING);
+}
+
+static void test_lost_member_leaves_once_its_primary_has_outlived_it(void **state KW_UNUSED) {
+    const struct kw_in_sync_input members[] = {
+        {.has_exited = true},
+        {.replica = REPLICA(.link = "down", .link_down_s = -1)},
+        {.replica = REPLICA(.link = "down", .syncing = 1)},
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(members); i++) {
+        struct kw_node_info primary = {.replid = "a", .lease = KW_LEASE_HELD, .awaits_replicas = 1};
+        struct kw_in_sync_input input = members[i];
+        struct kw_in_sync_watch watch = {0};
+        input.sync = KW_SYNC_IN;
+        input.primary = &primary;
+        input.leased = true;
+        input.now_ms = input.primary_ms = START_MS;
+        assert_int_equal(kw_in_sync_next(&watch, &input).sync, KW_SYNC_IN);
+        input.now_ms += POLL_MS; /* the primary may have failed too */
+        assert_int_equal(kw_in_sync_next(&watch, &input).sync, KW_SYNC_IN);
+        input.primary_ms = input.now_ms;
+        primary.awaits_replicas = 0;
+        assert_int_equal(kw_in_sync_next(&watch, &input).sync, KW_SYNC_IN);
+        primary.awaits_replicas = 1;
+        assert_int_equal(kw_in_sync_next(&watch, &input).sync, KW_SYNC_OUT);
+    }
+}
+
 static void test_silent_primary_keeps_its_set(void **state KW_UNUSED) {
     struct kw_node_info primary = {.replid = "a", .offset = 100};
     struct kw_in_sync_input input = {.sync = KW_SYNC_IN, .primary = &primary, .primary_ms = START_MS};
@@ -102,6 +155,7 @@ static void test_silent_primary_keeps_its_set(void **state KW_UNUSED) {
 
 static void test_restarted_primary_yields_to_better_copies(void **state KW_UNUSED) {
     const struct kw_node_info empty = {.aof_enabled = 1}, aof = {.keys = 5, .aof_enabled = 1};
+    const struct kw_node_info complete = {.keys = 5, .aof_enabled = 1, .aof_offset = 100};
     const struct kw_node_info rdb = {.keys = 5, .replid2 = "a", .second_offset = 101};
     const struct kw_node_info *intact = LINKED(.keys = 5, .offset = 100), *ahead = LINKED(.keys = 5, .offset = 101);
     const struct kw_node_info *emptied = REPLICA(.replid = "b", .link_down_s = -1);
@@ -121,7 +175,8 @@ static void test_restarted_primary_yields_to_better_copies(void **state KW_UNUSE
         {&empty, {.sync = KW_SYNC_IN, .health = KW_HEALTH_GONE, .volatile_only = true}, false, true},
         {&empty, {.sync = KW_SYNC_IN, .health = KW_HEALTH_GONE, .was_empty = true}, false, true},
         {&aof, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UP, .info = intact}, false, false},
-        {&aof, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UP, .info = intact}, true, true},
+        {&aof, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UP, .info = intact}, true, false},
+        {&complete, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UP, .info = intact}, true, true},
         {&aof, {.sync = KW_SYNC_OUT, .health = KW_HEALTH_UP, .info = intact}, false, true},
         {&aof, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UP, .info = reloaded}, false, true},
         {&aof, {.sync = KW_SYNC_IN, .health = KW_HEALTH_GONE}, false, true},
@@ -185,7 +240,8 @@ static void test_abandoned_candidate_returns_as_a_primary(void **state KW_UNUSED
     member.replaced = true;
     assert_int_equal(plan_restart(durable, &aof, member), REPLACED);
     member.owed_offset = 100;
-    assert_int_equal(plan_restart(plain, &aof, member), KEPT);
+    assert_int_equal(plan_restart(plain, &aof, member), WAITS);
+    assert_int_equal(plan_restart((struct kw_failover_input){.max_loss_s = 3}, &aof, member), KEPT);
     assert_int_equal(plan_restart(durable, &aof, member), WAITS);
     assert_int_equal(plan_restart(plain, &empty, member), WAITS);
     assert_int_equal(plan_restart(forced, &empty, member), REPLACED);
@@ -228,18 +284,28 @@ static void test_member_may_have_in_sync_writes(void **state KW_UNUSED) {
     const struct kw_failover_node cut_off = {.sync = KW_SYNC_IN, .health = KW_HEALTH_UNRESPONSIVE};
     struct kw_failover_node lagging = member;
     lagging.owed_offset = 200;
-    const struct kw_failover_input plain = {.now_ms = START_MS},
-                                   in_sync = {.now_ms = START_MS, .durable_in_sync = true};
+    const struct kw_failover_input raised = {.now_ms = START_MS, .max_loss_s = 3};
+    const struct kw_failover_input in_sync = {.now_ms = START_MS, .max_loss_s = 2};
     assert_int_equal(plan_restart(in_sync, &booted, member), REPLACED);
-    assert_int_equal(plan_restart(plain, &booted, cut_off), KEPT);
+    assert_int_equal(plan_restart(raised, &booted, cut_off), KEPT);
     assert_int_equal(plan_restart(in_sync, &booted, cut_off), WAITS);
     assert_int_equal(plan_restart(in_sync, &complete, cut_off), KEPT);
-    assert_int_equal(plan_restart(plain, &booted, lagging), KEPT);
+    assert_int_equal(plan_restart(raised, &booted, lagging), KEPT);
     assert_int_equal(plan_restart(in_sync, &booted, lagging), WAITS);
     assert_int_equal(plan_restart(in_sync, &complete, lagging), KEPT);
 
     /* No write has waited for a replica outside the set. */
     assert_int_equal(plan_restart(in_sync, &booted, RUNNING(KW_SYNC_OUT, member.info)), KEPT);
+    assert_int_equal(plan_restart(in_sync, &booted, (struct kw_failover_node){.health = KW_HEALTH_UNRESPONSIVE}), KEPT);
+
+    /* The failure detector has seen that the file reaches the offset of a member that cannot be promoted. */
+    struct kw_failover_node nodes[] = {{.slots = 1, .health = KW_HEALTH_GONE, .restarted = true, .info = &booted},
+                                       lagging};
+    const struct kw_failover_input shard = {.nodes = nodes, .count = KW_ARRAY_LEN(nodes), .max_loss_s = 2};
+    nodes[0].recovered = (struct kw_replication_position){"a", 99};
+    assert_false(kw_restarted_primary_may_serve(&shard, 0));
+    nodes[0].recovered.offset = 100;
+    assert_true(kw_restarted_primary_may_serve(&shard, 0));
 }
 
 /* A replica that has rejected a write is never promoted. It may still have what a power failure has cost the primary.
@@ -372,6 +438,9 @@ static void test_source_of_a_handover_is_replaced_last(void **state KW_UNUSED) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_replica_changes_its_place),
+        cmocka_unit_test(test_joiner_needs_the_writes_from_before_its_grant),
+        cmocka_unit_test(test_member_joins_again_when_the_lease_starts),
+        cmocka_unit_test(test_lost_member_leaves_once_its_primary_has_outlived_it),
         cmocka_unit_test(test_silent_primary_keeps_its_set),
         cmocka_unit_test(test_restarted_primary_yields_to_better_copies),
         cmocka_unit_test(test_a_kept_primary_may_lose_its_last_keys),

@@ -2,6 +2,8 @@
  * Simulated proxies, each with a client that writes to every shard. A proxy follows the slot map or the nodes,
  * whichever has the higher epoch, but ignores the claims of replaced primaries. It disconnects from a fenced primary,
  * but the request may reach it seconds late.
+ *
+ * Some clients are durable, and also read (seals.c). The others have opted out, and get their replies at once.
  */
 #include <string.h>
 
@@ -16,6 +18,10 @@ static void refresh_owner(struct proxy *proxy, int shard) {
         proxy->owner[shard] = table_owner(i, shard);
         proxy->epoch[shard] = table_owner_epoch(i, shard);
     }
+}
+
+bool client_is_durable(int proxy, int shard) {
+    return proxy == 0 && shard % 2 == 0;
 }
 
 static void write_next(int nth, int shard, uint64_t b KW_UNUSED) {
@@ -72,7 +78,7 @@ static void on_fence_push(int nth, int node, uint64_t push) {
     bool is_suspect = node >= NODES_MAX;
     if (node != NONE && !is_suspect) proxy_disconnect(nth, node, 0);
     proxy->fenced = is_suspect ? node - NODES_MAX : node;
-    /* A planned failover fences only durable writes, which these clients do not send. */
+    /* A real proxy also finishes its durable writes before a planned failover. Safety must not depend on that. */
     if ((uint32_t)push && !sim_chance(sim.loss)) sim_post(NONE, sim_delay_ms(), report_fenced, nth, 0, (uint32_t)push);
 }
 

@@ -47,8 +47,8 @@ static bool has_several_replicas(int shard) {
 }
 
 /*
- * Takes the primary's last write for the step of a transaction, from a proxy whose map is as old as it can be. That
- * proxy asks the primary for its members only if it knows of none.
+ * Takes the primary's last write for the step of a transaction, from a proxy of release 0.2 whose map is as old as it
+ * can be. That proxy asks the primary for its members only if it knows of none.
  */
 static void note_skipped_replicas(int primary) {
     int shard = sim.nodes[primary].shard;
@@ -63,6 +63,10 @@ static void note_skipped_replicas(int primary) {
     }
 }
 
+static void kill_behind_joiner(int shard, int a KW_UNUSED, uint64_t b KW_UNUSED) {
+    if (!sim.healed) node_kill(sim.primary[shard]);
+}
+
 void check_joins(void) {
     for (int i = 0; i < (int)sim.nodes_count; i++) {
         struct node *node = &sim.nodes[i];
@@ -70,6 +74,10 @@ void check_joins(void) {
         node->sync = sim.map->nodes[kw_map_find(sim.map, node->id)].sync;
         if (before <= KW_SYNC_OUT) node->awaited_ms = sim.now_ms;
         if (before == KW_SYNC_IN || node->sync != KW_SYNC_IN) continue;
+        if (sim.delays_joins && node->shard == 0) {
+            sim.delays_joins = false;
+            sim_post(NONE, 0, kill_behind_joiner, node->shard, 0, 0);
+        }
         const struct item *skipped = &sim.items[node->skipped_write];
         if (node->linked && node->replid == skipped->replid && node_offset(i) < skipped->offset)
             sim_fail("a replica has joined the in-sync set without a committed transaction");
@@ -85,6 +93,22 @@ void note_copies(int shard) {
     sim.guarantees[shard].wiped |= !intact;
 }
 
+/* Returns true if a primary whose newest item is `head` has lost a write up to the confirmed `item`. */
+static bool lacks_confirmed(const struct guarantee *guarantee, int item, int head) {
+    if (guarantee->forced || guarantee->wiped) return false;
+    while (item >= 0 && !sim.items[item].write) item = sim.items[item].before;
+    return item >= guarantee->waived && !history_contains(item, head);
+}
+
+/* A reply of a replaced primary may be released after its successor has started to serve. */
+void check_confirmation(int item) {
+    struct guarantee *guarantee = &sim.guarantees[sim.nodes[sim.items[item].node].shard];
+    bool has_later_write = guarantee->last_write > item;
+    if (has_later_write && lacks_confirmed(guarantee, item, guarantee->last_write))
+        sim_fail("a client got a reply that a failover had taken back");
+    if (item > guarantee->confirmed) guarantee->confirmed = item;
+}
+
 /*
  * Compares each lost write with the last one of the primary that ran it. A write's age does not include the time during
  * which that primary was frozen.
@@ -95,6 +119,9 @@ void check_write(int nth) {
     const struct item *last = &sim.items[guarantee->last_write];
     check_exclusion(nth);
     note_skipped_replicas(nth);
+    if (lacks_confirmed(guarantee, guarantee->confirmed, node->head))
+        sim_fail("a write was lost that a client had seen confirmed");
+    if (guarantee->wiped) guarantee->waived = node->head;
     uint64_t term = kw_lease_rule_leads(node->rule) ? node->rule->order.term : 0; /* 0 while it steps down */
     bool same_term = term && guarantee->last_term == term;
     if (same_term && last->node != nth) sim_fail("two primaries ran writes in one term");

@@ -362,19 +362,25 @@ static void write_slot(int nth, unsigned slot) {
     item->filled |= 1U << slot;
 }
 
-/* Runs a write that has passed the filter. */
+/* Runs a command that has passed the filter. */
 static void run_write(int nth, int proxy, uint64_t link) {
     struct node *node = node_at(nth);
     unsigned slot = pick_slot(nth);
+    bool is_durable = client_is_durable(proxy, node->shard);
     if (!has_slot(nth, slot) || node_is_busy(nth)) {
         sim_post(NONE, sim_pick(3), client_on_reply, proxy, nth | 1 << 16, link);
+    } else if (is_durable && sim_pick(4) == 0) {
+        seals_hold(proxy, nth, link); /* a read */
     } else if (node_is_paused(nth)) {
         node->held[proxy] = link;
     } else {
         write_slot(nth, slot);
         if (host_lacks_lease(nth)) sim_fail("a primary ran a write without a lease");
         check_write(nth);
-        sim_post(NONE, sim_pick(3), client_on_reply, proxy, nth, link | (uint64_t)node->head << 32);
+        if (is_durable)
+            seals_hold(proxy, nth, link);
+        else
+            sim_post(NONE, sim_pick(3), client_on_reply, proxy, nth, link | (uint64_t)node->head << 32);
     }
 }
 
@@ -641,7 +647,7 @@ void nodes_start(void) {
             sim.nodes_count++;
         }
         sim.primary[shard] = primary;
-        sim.guarantees[shard].last_write = head;
+        sim.guarantees[shard].last_write = sim.guarantees[shard].confirmed = head;
     }
     assign_ids();
     bus_start();

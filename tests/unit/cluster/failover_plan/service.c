@@ -12,6 +12,7 @@
 
 #include "base/alloc.h"
 #include "base/error.h"
+#include "base/safety_times.h"
 #include "base/str.h"
 #include "cluster/nodes/failure_detector.h"
 #include "cluster/nodes/server_module.h"
@@ -744,6 +745,14 @@ static void trace_command(int meta, int node, int argc, const char **argv) {
     kw_str_deinit(&line);
 }
 
+static bool has_recent_joiner(int shard) {
+    for (const struct node *node = sim.nodes; node < sim.nodes + sim.nodes_count; node++) {
+        bool is_recent = sim.now_ms < node->awaited_ms + KW_SYNC_ANNOUNCE_MS + KW_LEASE_TICK_MS;
+        if (node->shard == shard && node->sync == KW_SYNC_JOINING && is_recent) return true;
+    }
+    return false;
+}
+
 typedef kw_control_link_reply_fn reply_fn;
 int __wrap_kw_failure_detector_command(struct kw_failure_detector *to, const char *id, reply_fn *fn, void *ctx, int c,
                                        const char **v, const size_t *lens);
@@ -752,6 +761,8 @@ int __wrap_kw_failure_detector_command(struct kw_failure_detector *to, const cha
     (void)lens;
     int node = watched(to, id);
     if (node == NONE || !to->peer_states[node].linked || c < 2 || strcmp(v[0], "CONFIG") == 0) return KW_EUNREACHABLE;
+    if (sim.delays_joins && strcmp(v[1], "GRANT") == 0 && has_recent_joiner(sim.nodes[node].shard))
+        return KW_EUNREACHABLE;
     if (sim.verbose) trace_command(to->owner->nth, node, c, v);
     bool is_replaced = sim.leader != to->owner->nth && sim.now_ms - to->owner->replaced_ms >= ELECTION_MS;
     if (is_replaced && strcmp(v[1], "NODES") != 0) sim_fail("a former leader sent a command that changes a node");

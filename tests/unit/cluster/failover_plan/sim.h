@@ -265,8 +265,15 @@ struct proxy {
 void clients_start(void);
 event_fn client_on_reply;  /* self: proxy, a: node and a redirect flag, b: item and link */
 event_fn proxy_disconnect; /* self: proxy, a: node */
+/* Returns true if the proxy's client of that shard uses the default of "durable". The others have opted out. */
+bool client_is_durable(int proxy, int shard);
 /* Pushes the committed map and operation to the proxies. */
 void proxies_push(void);
+
+/* ---- The replies that wait for their seals (seals.c) */
+
+/* Holds the reply to the write that the node has just run, or to a read of its newest item, until that is confirmed. */
+void seals_hold(int proxy, int node, uint64_t link);
 
 /* ---- Metadata service */
 
@@ -317,6 +324,8 @@ struct sim {
         STAYS_DEMOTED,
         TRUSTS_ITS_ROLE,
         TRUSTS_AN_EMPTY_SET,
+        JOINS_EARLY,
+        TRUSTS_ITS_COPY,
     } defect; /* a mutation */
     const char *violation;
     struct process processes[METAS + NODES_MAX];
@@ -328,6 +337,8 @@ struct sim {
         int last_write;
         uint64_t last_term; /* of that write */
         unsigned last_run;  /* of the process that ran it */
+        int confirmed;      /* the newest item that a durable client has written or read */
+        int waived;         /* the items before this one were at stake when every in-sync copy lost its data */
         bool disturbed;     /* by a fault of a Redis node, or by a failover */
         bool forced;        /* a forced failover has waived the guarantee */
         bool wiped;         /* every in-sync copy has lost its data since the last write */
@@ -354,6 +365,7 @@ struct sim {
     unsigned extra_ms;                      /* before the faults end, for one that takes long */
     bool has_rejected_write;
     bool delays_grant; /* the next grant takes seconds to arrive, and its leader is deposed */
+    bool delays_joins; /* a grant that adds a replica is late, and the primary dies once that replica is a member */
     unsigned faults_left, faults;
     struct item items[ITEMS_MAX]; /* must be last, since it is not cleared between seeds */
 };
@@ -374,6 +386,8 @@ void check_fence(int nth);
 void check_members(int shard);
 void check_joins(void);
 void check_write(int nth);
+/* Records that a durable client has got the reply to a write, or a read has returned it. */
+void check_confirmation(int item);
 /* Records whether the shard still has an in-sync copy of its data. */
 void note_copies(int shard);
 /* Returns true if the committed map has the node in an in-sync set. */
