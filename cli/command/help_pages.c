@@ -437,8 +437,8 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                     "  stream-maxlen N   Add MAXLEN ~ N to XADD commands that have no limit\n"
                     "  member-max BYTES  Count sorted set members that are longer than BYTES\n"
                     "  script-budget MS  Count scripts that take longer than MS milliseconds\n"
-                    "  durable in-sync   Acknowledge writes only after the in-sync replicas have them\n"
-                    "  durable N         Acknowledge writes only after N replicas have them",
+                    "  durable off       Do not wait for replicas, so a failover can lose writes\n"
+                    "  durable LEVEL     Require auto, in-sync or a number of replicas",
      .examples = "# Keep all keys of each rate limiter in one slot\n"
                  "keyway-cli families set limiter 'limiter:{*}:*'\n\n"
                  "# Use the preset for BullMQ\n"

@@ -9,7 +9,9 @@
 #include "meta/api/list.h"
 #include "meta/api/reply.h"
 #include "meta/commands/spread_change.h"
+#include "meta/families/mover.h"
 #include "meta/locks/state/lock.h"
+#include "meta/proxies/durable_gate.h"
 #include "meta/proxies/script_cache.h"
 
 enum {
@@ -89,6 +91,19 @@ static bool check_writable(struct kw_api_call *call, enum kw_meta_table table) {
                          kw_meta_tables[table].name);
 }
 
+/* Rejects users and families that an older reader would not understand. Returns false after writing an error. */
+static bool check_readable(struct kw_api_call *call, enum kw_meta_table table, struct kw_arg key, struct kw_arg value) {
+    const char *too_early = table == KW_META_USERS ? kw_durable_gate_check_users(call->api, value) : NULL;
+    if (table == KW_META_FAMILIES && kw_arg_equals(key, KW_FAMILIES_ROW)) {
+        struct kw_families *families = kw_family_mover_record_parse(value);
+        if (families) too_early = kw_durable_gate_check_families(call->api, families);
+        kw_families_free(families);
+    }
+    if (!too_early) return true;
+    return KW_API_REJECT(call->out, "ERR Cannot update the %s: %s. No changes were made.", kw_meta_tables[table].name,
+                         too_early);
+}
+
 /*
  * Parses "table key value [EXPECT (version|ABSENT)]" if `is_put`, and otherwise "table key [EXPECT version]". Returns
  * false after writing an error.
@@ -103,7 +118,7 @@ static bool parse_record(struct kw_api_call *call, bool is_put, const struct kw_
     if (!kw_api_args_find_table(call->out, &args[0], &table) || !check_writable(call, table) ||
         (is_put && table == KW_META_CONFIG && !kw_api_args_check_cluster_setting(call->out, key)) ||
         !kw_api_args_parse_expect(call->out, args + required, count - required, is_put, &expect) ||
-        !kw_api_args_fit_table(call->out, table, key, value))
+        !kw_api_args_fit_table(call->out, table, key, value) || (is_put && !check_readable(call, table, *key, *value)))
         return false;
     *record = kw_meta_record_write(table, *key, value, expect);
     return !is_put || kw_meta_script_cache_admit(call->api, record, call->out);

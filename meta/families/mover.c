@@ -31,6 +31,7 @@
 #include "cluster/keyspace/family_change.h"
 #include "meta/api/api.h"
 #include "meta/families/mover_internal.h"
+#include "meta/proxies/durable_gate.h"
 
 enum { IDLE_MS = 250, RESTARTS_MAX = 2 };
 
@@ -88,6 +89,11 @@ static bool edit_families(struct kw_family_mover *mover) {
     const struct kw_family_request *request = &mover->request->fields;
     mover->to = request->edit(request->ctx, mover->from, &mover->description);
     if (!mover->to) return kw_family_mover_check_fail(mover, KW_FAMILY_FAILED, "%s", mover->description.data);
+
+    /* A change that leaves such values as they are must not fail, or they could not be removed one by one. */
+    const char *too_early = kw_durable_gate_check_families(mover->api, mover->to);
+    if (too_early && !kw_durable_gate_check_families(mover->api, mover->from))
+        return kw_family_mover_check_fail(mover, KW_FAMILY_FAILED, "%s", too_early);
 
     /* The change record must hold both lists and the description. */
     if (strlen(kw_families_text(mover->to)) > kw_meta_tables[KW_META_FAMILIES].value_max / 3)

@@ -91,12 +91,19 @@ static void exit_on_mismatch(struct kw_family_sync *sync, const char *reason) {
     kw_meta_client_command(sync->client, on_removed, NULL, "KEYWAY PROXY REMOVE %s", sync->server->info.run_id);
 }
 
+static void on_seeded(void *ctx KW_UNUSED, int err, const char *reply, size_t len) {
+    static struct kw_log_limit limit;
+    if (err || !kw_resp_is_error(reply, len, "ERR")) return;
+    kw_log_limited(&limit, KW_LOG_WARNING, "The metadata service rejects the configured key families: %.*s",
+                   (int)len - 3, reply + 1);
+}
+
 /* Seeds a service that has no families with those of the first proxy. The next tick reads the outcome. */
 static void seed(struct kw_family_sync *sync, bool has_others) {
     sync->must_read = true;
     if (sync->is_config_checked || !has_others) {
-        kw_meta_client_command(sync->client, NULL, NULL, "KEYWAY PUT families %s %s EXPECT ABSENT", KW_FAMILIES_ROW,
-                               kw_families_text(kw_namespace_families()));
+        kw_meta_client_command(sync->client, on_seeded, NULL, "KEYWAY PUT families %s %s EXPECT ABSENT",
+                               KW_FAMILIES_ROW, kw_families_text(kw_namespace_families()));
     } else if (sync->waits++ == OTHERS_WAITS) {
         exit_on_mismatch(sync, "the other proxies have none");
     }
