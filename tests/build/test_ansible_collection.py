@@ -61,6 +61,28 @@ def run_ansible(home, *argv):
     return subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, cwd=home, env=environment)
 
 
+def test_writes_are_durable_unless_the_inventory_opts_out(tmp_path):
+    """Renders proxy.conf for a host of the example inventory, and for copies that set the variable."""
+    cases = {"untouched": (None, []), "empty": ("", []), "unquoted": ("off", ["off"]), "zero": ("0", ["0"]), "required": ("in-sync", ["in-sync"])}
+    inventory = yaml.safe_load((ANSIBLE / "inventory.three-hosts.yml").read_text())
+    assert "durable" not in json.dumps(inventory)
+    (tmp_path / "inventory.yml").write_text(yaml.safe_dump({"all": {"hosts": dict.fromkeys(cases)}}))
+    (tmp_path / "host_vars").mkdir()
+    for host, (value, _) in cases.items():
+        (tmp_path / f"host_vars/{host}.yml").write_text("" if value is None else f"keyway_proxy_durable: {value}\n")
+    for role in ("keyway_common", "keyway_proxy"):
+        shutil.copytree(ANSIBLE / "roles" / role / "defaults", tmp_path / "roles" / role / "defaults")
+    task = {"template": {"src": str(ANSIBLE / "roles/keyway_proxy/templates/proxy.conf.j2"), "dest": str(tmp_path / "{{ inventory_hostname }}.conf")}}
+    required = {"keyway_meta_nodes": "10.0.0.1:7380", "keyway_port_directives": "port", "ansible_python_interpreter": "/usr/bin/python3"}
+    required |= dict.fromkeys(("keyway_meta_secret", "keyway_cluster_password", "keyway_requirepass"), "long enough")
+    play = {"hosts": "all", "gather_facts": False, "connection": "local", "roles": ["keyway_common", "keyway_proxy"], "vars": required, "tasks": [task]}
+    (tmp_path / "play.yml").write_text(json.dumps([play]))
+    done = run_ansible(tmp_path, "ansible-playbook", "-i", "inventory.yml", "play.yml")
+    assert done.returncode == 0, done.stdout + done.stderr
+    for host, (_, expected) in cases.items():
+        assert re.findall(r"(?m)^durable ?(.*)", (tmp_path / f"{host}.conf").read_text()) == expected, host
+
+
 def test_installed_collection(tmp_path):
     def run(*argv):
         done = run_ansible(tmp_path, *argv)

@@ -65,6 +65,12 @@ class TestTemplates(unittest.TestCase):
         for line in ("mset-atomic yes", "durable 0", "maxclients 1000000", 'databases-spread ""', "family a a:{*}", "family b b:{*}"):
             self.assertIn(line, lines)
 
+    def test_writes_are_durable_unless_the_values_opt_out(self):
+        for values, expected in (({}, []), (EVERYTHING, []), ({"proxy.config": {"durable": False}}, ["durable off"])):
+            done = helm(["template"], values)
+            self.assertEqual(done.returncode, 0, done.stderr)
+            self.assertEqual(re.findall(r"(?im)^\s*(durable .*|.*KEYWAY_DURABLE.*)$", done.stdout), expected)
+
     def test_proxies_and_metadata_nodes_get_the_status_password(self):
         output = helm(["template"], {}).stdout
         self.assertEqual(len(re.findall(r"KEYWAY_STATUS_PASSWORD.*key: status-password, optional: true", output)), 2)

@@ -3,9 +3,9 @@
 # Addresses to listen on. "*" means all IPv4 addresses.
 keyway_proxy_bind: "*"
 
-# Which replicas must have a write before it is acknowledged: in-sync, or a number of replicas. 0 disables the wait.
-# With in-sync, no automatic failover loses an acknowledged write. See docs/concepts/consistency.md.
-keyway_proxy_durable: "0"
+# Which replicas must have a write before it is acknowledged: auto, off, in-sync or a number. If this is empty, the proxy
+# uses auto, with which no automatic failover loses an acknowledged write. See docs/concepts/consistency.md.
+keyway_proxy_durable: ""
 
 # Additional keyway-proxy directives, as a mapping of names to values. See `man keyway-proxy`.
 keyway_proxy_settings: {}

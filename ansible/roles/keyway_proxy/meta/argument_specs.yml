@@ -7,7 +7,7 @@ argument_specs:
         description: Addresses to listen on.
       keyway_proxy_durable:
         type: raw
-        description: Which replicas must have a write before it is acknowledged. Use in-sync, a number of replicas, or 0 for none.
+        description: Which replicas must have a write before it is acknowledged. Use auto, off, in-sync or a number. If empty, the proxy uses auto.
       keyway_proxy_settings:
         type: dict
         description: Additional keyway-proxy directives.

@@ -221,12 +221,12 @@ spec:
   persistentVolumeClaim: {claimName: {{ default (printf "%s-backups" (include "keyway.name" .)) .Values.backup.existingClaim }}}
 {{- end -}}
 
-{{/* Formats a map as directives. YAML reads "yes" as a Boolean, and Helm would print large numbers with an exponent. */}}
+{{/* Formats a map as directives. YAML reads "yes" and "off" as Booleans, and Helm would print large numbers with an exponent. */}}
 {{- define "keyway.directives" -}}
 {{- range $name, $values := . }}
 {{- range $value := ternary $values (list $values) (kindIs "slice" $values) }}
 {{- if kindIs "bool" $value }}
-{{ $name }} {{ ternary "yes" "no" $value }}
+{{ $name }} {{ ternary "yes" (ternary "off" "no" (eq $name "durable")) $value }}
 {{- else if kindIs "float64" $value }}
 {{ $name }} {{ toJson $value }}
 {{- else if not (kindIs "invalid" $value) }}
