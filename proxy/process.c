@@ -44,6 +44,7 @@
 #include "proxy/families/switch.h"
 #include "proxy/keyspace/fingerprint.h"
 #include "proxy/listener.h"
+#include "proxy/meta/module_check.h"
 #include "proxy/meta/restore_gate.h"
 #include "proxy/meta/sync.h"
 #include "proxy/pubsub/mode_query.h"
@@ -76,8 +77,9 @@ struct kw_process {
     struct kw_fingerprint *fingerprint;  /* owned; set while it runs, which is only without a metadata service */
     struct kw_mode_query *mode_query;    /* owned; set while it runs, which is only with one */
     bool shards_checked;                 /* neither of the two needs to run again */
-    struct kw_takeover *takeover;        /* borrowed; NULL unless this process has replaced another */
-    bool paused;                         /* the other process of a hot restart accepts the clients */
+    struct kw_module_check module_check;
+    struct kw_takeover *takeover; /* borrowed; NULL unless this process has replaced another */
+    bool paused;                  /* the other process of a hot restart accepts the clients */
     bool signaled, stopping;
     bool workers_done;
 };
@@ -179,7 +181,7 @@ static bool awaits_users(const struct kw_process *process) {
 /* Starts accepting clients once the slot owners, the key families and the ACL users are known. */
 static void accept_if_ready(struct kw_process *process) {
     if (!process->topology_known || !process->families_known || process->stopping || awaits_users(process)) return;
-    if (process->fingerprint || process->mode_query) return;
+    if (process->fingerprint || process->mode_query || process->module_check.round) return;
     uv_timer_stop(&process->startup_timer);
     if (!process->topology) kw_outage_set_reachable(&process->server, false);
     if (!process->paused) kw_listener_start(process->listener);
@@ -251,6 +253,10 @@ static void check_shards(struct kw_process *process) {
     }
 }
 
+static void on_module_checked(void *process) {
+    accept_if_ready(process);
+}
+
 static void on_topology(void *ctx, struct kw_topology *topology) {
     struct kw_process *process = ctx;
     if (process->stopping) return;
@@ -263,6 +269,7 @@ static void on_topology(void *ctx, struct kw_topology *topology) {
     const char *version = topology->server_version;
     kw_command_accept_newer(strcmp(topology->server_name, "redis") != 0 || strtod(version, NULL) > 7.05);
     kw_client_limit_set_nodes(&process->server.client_limit, process->settings, topology->node_count);
+    kw_module_check_start(&process->module_check, &process->loop, topology, process->settings);
     check_shards(process);
     if (process->server.meta_sync) kw_meta_sync_on_topology(topology);
     if (process->server.restore_gate) kw_restore_gate_set_topology(process->server.restore_gate, topology);
@@ -373,6 +380,7 @@ static void on_wakeup(uv_async_t *handle) {
     }
     kw_proxy_watch_close(process->proxies);
     process->proxies = NULL;
+    kw_module_check_deinit(&process->module_check);
     kw_fingerprint_free(process->fingerprint);
     kw_mode_query_free(process->mode_query);
     process->mode_query = NULL;
@@ -497,6 +505,7 @@ static const char *takeover_unready(void *ctx, unsigned old_served_slots) {
         return "it is waiting for the metadata service";
     if (served_slots(process) == 0) return "no shard is reachable";
     if (served_slots(process) < old_served_slots) return "it reaches fewer shards than the old process";
+    if (process->module_check.round) return "it is checking the module on the primaries";
     if (server->users->state != KW_USERS_FINAL) return "the ACL users are not loaded";
     if (would_lock_out_clients(process))
         return "it has no password, so it would deny remote clients. Set 'requirepass', or set 'protected-mode' to yes "
@@ -731,6 +740,11 @@ static void process_init(struct kw_process *process, struct kw_config *cfg, stru
     if (kw_namespace_parse_spread(settings->databases_spread, &databases)) kw_namespace_set_spread(databases);
     kw_family_switch_init(&process->server, settings->families);
     settings_changed(process);
+    process->module_check =
+        (struct kw_module_check){.refuses_missing = kw_server_limits(&process->server)->durable.replicas > 0,
+                                 .refuses_older = process->takeover != NULL,
+                                 .done = on_module_checked,
+                                 .ctx = process};
     kw_config_bind(cfg, process);
 }
 

@@ -8,6 +8,7 @@
 
 #include "base/clock.h"
 #include "cluster/nodes/headroom.h"
+#include "cluster/nodes/protection.h"
 #include "proxy/admin/snapshot.h"
 #include "proxy/meta/sync.h"
 #include "proxy/order/locks.h"
@@ -240,6 +241,23 @@ static void write_shards(struct kw_exposition *e, const struct kw_admin_snapshot
     }
 }
 
+static void write_protection(struct kw_exposition *e, const struct kw_admin_snapshot *snapshot) {
+    struct kw_durability setting = kw_server_limits(snapshot->server)->durable;
+    unsigned counts[KW_PROTECTION_COUNT] = {0};
+    for (unsigned node = 0; node < snapshot->node_count; node++) {
+        const struct kw_node_info *info = snapshot->nodes[node].replied ? &snapshot->nodes[node].info : NULL;
+        if (node_value(snapshot, node, SLOTS) > 0)
+            counts[kw_protection_of_shard(setting, snapshot->topology, node, info)]++;
+    }
+    kw_exposition_family(e, "keyway_durable_shards", KW_GAUGE,
+                         "Shards on which a failover loses no acknowledged write, and the others by the reason.");
+    for (enum kw_protection state = 0; state < KW_PROTECTION_COUNT; state++) {
+        kw_exposition_label(e, "durable", kw_durability_name(setting));
+        kw_exposition_label(e, "state", kw_protection_name(state));
+        kw_exposition_value(e, counts[state]);
+    }
+}
+
 void kw_admin_metrics_write(struct kw_exposition *e, const struct kw_admin_snapshot *snapshot) {
     write_totals(e, snapshot);
     write_commands(e, &snapshot->stats);
@@ -247,4 +265,5 @@ void kw_admin_metrics_write(struct kw_exposition *e, const struct kw_admin_snaps
     write_workers(e, snapshot);
     write_nodes(e, snapshot);
     write_shards(e, snapshot);
+    write_protection(e, snapshot);
 }

@@ -23,6 +23,7 @@
 #include "cluster/discovery/discovery.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/nodes/node_info.h"
+#include "cluster/nodes/protection.h"
 #include "cluster/topology/shard_ids.h"
 #include "lua/rewrite/db_script.h"
 #include "lua/scripts/embedded.h"
@@ -51,9 +52,10 @@ struct info {
     unsigned long long orphans;               /* see count_orphans() */
     struct timeval workers_sys, workers_user; /* CPU time of the worker threads */
     struct kw_server *server;
-    struct kw_topology *topology; /* owned reference */
-    struct kw_args sections;      /* the Redis sections that the client requested */
-    struct kw_args fenced;        /* the addresses of the primaries that have no lease */
+    struct kw_topology *topology;             /* owned reference */
+    struct kw_args sections;                  /* the Redis sections that the client requested */
+    struct kw_args fenced;                    /* the addresses of the primaries that have no lease */
+    unsigned protection[KW_PROTECTION_COUNT]; /* counts the shards that have replied */
     bool shows_cluster;
     bool with_sizes; /* the shards also report their database sizes */
     struct database_size {
@@ -269,6 +271,18 @@ static void print_shards(const struct info *info, struct kw_str *out) {
     kw_free(ids);
 }
 
+static void print_protection(struct info *info, struct kw_str *out) {
+    struct kw_durability setting = kw_server_limits(info->server)->durable;
+    unsigned *counts = info->protection, others = info->topology ? info->topology->primary_count : 0;
+    for (unsigned state = 0; state < KW_PROTECTION_COUNT; state++) others -= counts[state];
+    counts[kw_durability_is_set(setting) ? KW_PROTECTION_UNKNOWN : KW_PROTECTION_OFF] += others;
+    kw_str_printf(out, "durable:%s\r\nshards_protected:%u\r\nshards_unprotected:", kw_durability_name(setting),
+                  counts[KW_PROTECTION_PROTECTED]);
+    for (enum kw_protection state = KW_PROTECTION_PROTECTED + 1; state < KW_PROTECTION_COUNT; state++)
+        kw_str_printf(out, "%s=%u%s", kw_protection_name(state), counts[state],
+                      state + 1 < KW_PROTECTION_COUNT ? "," : "\r\n");
+}
+
 static void print_keyway(struct info *info, struct kw_str *out) {
     const struct kw_topology *topology = info->topology;
     struct rusage self;
@@ -303,6 +317,7 @@ static void print_keyway(struct info *info, struct kw_str *out) {
     kw_str_printf(out, "%s# Keyway\r\nkeyway_version:%s\r\n", out->len ? "\r\n" : "", kw_version);
     for (size_t i = 0; i < KW_ARRAY_LEN(counts); i++)
         kw_str_printf(out, "%s:%llu\r\n", counts[i].field, counts[i].value);
+    print_protection(info, out);
     kw_discovery_print_stats(out);
     kw_tls_info(out);
     kw_str_printf(out, "metrics_port:%u\r\n", info->server->info.metrics_port);
@@ -398,6 +413,19 @@ static void start_visit(struct kw_worker *worker, struct kw_request *req, struct
     kw_async_visit_start(worker, req, &(struct kw_async_visit){collect_worker, finish, info_free, info});
 }
 
+/* Notes what a primary's INFO says about its lease. */
+static void note_lease(struct info *info, const char *address, const char *text, size_t len) {
+    const struct kw_topology *topology = info->topology;
+    struct kw_node_info node;
+    (void)kw_node_info_parse(&node, text, len); /* the role is missing unless the client has requested it */
+    if (kw_node_info_is_fenced(&node)) kw_args_add_text(&info->fenced, address);
+    for (unsigned i = 0; i < topology->node_count; i++) {
+        if (topology->nodes[i].slot_count == 0 || strcmp(topology->nodes[i].addr, address) != 0) continue;
+        info->protection[kw_protection_of_shard(kw_server_limits(info->server)->durable, topology, i, &node)]++;
+        return;
+    }
+}
+
 /* Merges one shard's reply: a bulk string, followed by the database sizes if `with_sizes` is set. */
 static void merge_shard_reply(struct kw_worker *worker, struct info *info, struct kw_request *part) {
     struct kw_outq *reply = &part->reply;
@@ -417,12 +445,9 @@ static void merge_shard_reply(struct kw_worker *worker, struct info *info, struc
     }
     const char *end = memchr(text, '\n', len);
     size_t header = end ? (size_t)(end - text) + 1 : len;
-    struct kw_node_info node;
     if (info->redis && len - header > 2) kw_info_merge_add(&info->text, text + header, len - header - 2);
     if (info->per_shard && len > header) kw_str_append(&info->shard_text, text + header, len - header);
-    if (info->keyway && kw_node_info_parse(&node, text, len) && kw_node_info_is_fenced(&node)) {
-        kw_args_add_text(&info->fenced, kw_fan_out_part_name(worker, part));
-    }
+    if (info->keyway) note_lease(info, kw_fan_out_part_name(worker, part), text, len);
     kw_free(text);
 }
 
@@ -484,16 +509,17 @@ static bool needs_shards(const struct info *info) {
 }
 
 static void build_query(const struct info *info, struct kw_str *query) {
+    const struct kw_arg module_section = kw_arg_of("keyway");
+    size_t count = info->sections.argc + info->keyway;
     if (info->with_sizes) {
-        kw_db_script_start_node_call(query, kw_lua_database_info, kw_server_limits(info->server)->databases, 0,
-                                     info->sections.argc);
+        kw_db_script_start_node_call(query, kw_lua_database_info, kw_server_limits(info->server)->databases, 0, count);
     } else if (info->per_shard) {
         kw_resp_command(query, "INFO server memory persistence stats replication");
     } else {
-        /* If no Redis section is requested, the query only checks which shards serve. */
-        kw_resp_command_start(query, info->sections.argc, info->redis ? "INFO" : "INFO replication keyway");
+        kw_resp_command_start(query, count, "INFO");
     }
     kw_resp_command_append_args(query, info->sections.argv, info->sections.argc);
+    if (info->keyway) kw_resp_command_append_args(query, &module_section, 1);
 }
 
 void kw_info_cmd(struct kw_command_call *call) {

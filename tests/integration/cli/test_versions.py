@@ -8,6 +8,8 @@ import subprocess
 import pytest
 
 import harness
+import processes
+import restart_harness
 from cli_harness import FAILED, CliTest
 from harness import Cluster, Proxy, Server, wait_until
 from meta_harness import SECRET, pairs
@@ -121,6 +123,18 @@ class ProxyIsUpgradedFirst(VersionTest):
         del node.config["include"]
         node.restart(module=True)
         wait_until(lambda: c("SET", "key", 1) == b"OK", 30, "a write after the upgrade")
+
+    @pytest.mark.core
+    def test_a_hot_restart_stops_at_an_older_module(self):
+        self.start_older_module()
+        proxy = Proxy(self.cluster, wait=False)
+        self.addCleanup(proxy.stop)
+        c = self.enterContext(wait_until(proxy.client, what="the proxy to listen"))
+        self.assertIn("older than this proxy", c("SET", "key", 1).text)
+        self.assertNotEqual(restart_harness.request_upgrade(proxy).returncode, 0)
+        wait_until(lambda: 1 in processes.reap_daemons(), what="the new process to exit")
+        self.assertIn("Exiting: the module on a primary is older than this proxy", proxy.log())
+        self.assertEqual(c("ECHO", "still served"), b"still served")
 
     @pytest.mark.core
     def test_an_older_metadata_node_is_not_used(self):
