@@ -10,7 +10,7 @@
 
 #define KW_CLI_LOADING_ADVICE "Wait for it to finish. Interrupting it starts the load over."
 
-enum { KW_CLI_STATUS_MEMBERS_MAX = 16 };
+enum { KW_CLI_STATUS_MEMBERS_MAX = 16, KW_CLI_PROXY_UNRESPONSIVE_MS = 12000 };
 
 struct kw_cli_status {
     bool reached;
@@ -33,6 +33,8 @@ struct kw_cli_status {
  * for processes that `host_notices` explains. */
 void kw_cli_status_read_members(struct kw_cli_status *status, struct kw_cli_meta_link *link);
 void kw_cli_status_read_service(struct kw_cli_status *status, struct kw_cli_meta_link *link);
+/* Overwrites `status` with that of the whole cluster. Without a metadata node, a proxy reports it. */
+void kw_cli_status_read_all(struct kw_cli_status *status, struct kw_cli_meta_link *link);
 void kw_cli_status_deinit(struct kw_cli_status *status);
 
 /* Adds the metadata nodes and the proxies of `status` to `certificates`. */
