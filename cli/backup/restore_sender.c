@@ -7,7 +7,9 @@
 
 #include "cli/connect/link.h"
 #include "cli/connect/naming.h"
+#include "cli/lib/process.h"
 #include "cli/lib/report.h"
+#include "cluster/nodes/node_info.h"
 #include "cluster/redis_reply.h"
 
 enum {
@@ -17,6 +19,7 @@ enum {
     REPLICA_LAG_BYTES = 32 * 1024 * 1024,
     REPLICA_WAIT_MS = 2000,
     LAST_REPLICA_WAIT_MS = 20000,
+    MEMBER_POLL_MS = 10,
 };
 
 void kw_restore_sender_deinit(struct kw_restore_sender *sender) {
@@ -108,9 +111,33 @@ bool kw_restore_sender_finish(struct kw_restore_sender *sender, unsigned replica
     return complete;
 }
 
+/*
+ * Waits until every replica that a failover could promote has the writes. WAIT cannot show that, because it misses a
+ * member whose link is down. The wait is limited: such a member leaves the set, or the primary loses its lease.
+ */
+static bool wait_for_members(struct kw_restore_sender *sender) {
+    redisContext *link = sender->node->link;
+    for (long long written = -1;; kw_process_pause_ms(MEMBER_POLL_MS)) {
+        redisReply *reply = kw_cli_link_command(link, "INFO replication keyway");
+        const char *text = kw_redis_reply_string(reply);
+        struct kw_node_info info;
+        bool is_known = kw_node_info_parse(&info, text, strlen(text));
+        if (written < 0) written = info.offset;
+        bool have_writes = kw_node_info_members_have(kw_arg_of(text), written);
+        if (!is_known) fail_connection(sender, kw_redis_reply_error(reply, link->errstr));
+        freeReplyObject(reply);
+
+        if (!is_known) return false;
+        if (kw_node_info_is_replica(&info) || kw_node_info_is_fenced(&info))
+            return kw_backup_shards_postpone(sender->shards, "a primary has lost its lease");
+        if (have_writes) return true;
+    }
+}
+
 bool kw_restore_sender_confirm(struct kw_restore_sender *sender) {
-    if (kw_restore_sender_finish(sender, LAST_REPLICA_WAIT_MS)) return true;
-    if (sender->failed) return false;
+    bool have_caught_up = kw_restore_sender_finish(sender, LAST_REPLICA_WAIT_MS);
+    if (sender->failed || !wait_for_members(sender)) return false;
+    if (have_caught_up) return true;
     kw_report_progress("The replicas of node %s are still catching up. Check them with `keyway-cli status`.",
                        sender->node->name);
     return true;

@@ -40,5 +40,8 @@ void kw_restore_sender_flush(struct kw_restore_sender *sender);
  */
 bool kw_restore_sender_finish(struct kw_restore_sender *sender, unsigned replica_ms);
 
-/* Finishes a restore. Replicas that lag only cause a message. Returns false after an error. */
+/*
+ * Finishes a restore, once the in-sync replicas have it. Others that lag only cause a message. Returns false after an
+ * error, or after postponing the attempt.
+ */
 bool kw_restore_sender_confirm(struct kw_restore_sender *sender);

@@ -36,6 +36,7 @@ struct kw_migration_peer {
     long long offset;                /* CONFIRM: what its replicas must have; 0 until the first attempt has read it */
     char replid[KW_RUN_ID_LEN + 1];  /* CONFIRM: the replication ID of `offset` */
     long long replicas;              /* CONFIRM: how many are connected */
+    long long strangers;             /* CONFIRM: how many replication tools and removed replicas WAIT also counts */
     uint64_t lagging_ms;             /* CONFIRM: since when too few of its connected replicas keep up; or 0 */
     struct kw_str traffic;           /* owned; "<ID BYTES>" for each replica's connection, as of `listed_ms` */
     uint64_t listed_ms;

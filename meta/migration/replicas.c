@@ -130,8 +130,9 @@ static void on_replica_offset(void *ctx, const redisReply *reply) {
 }
 
 /*
- * WAIT reports how many replicas have confirmed, but not which. If replica A is in sync and B is not, a count of 1 may
- * mean B. A failover would then promote A, which lacks the step. This therefore reads each in-sync replica's offset.
+ * WAIT reports how many replicas have confirmed, but not which. It also counts a replica that is out of sync or has
+ * been removed, and a replication tool. A failover could then promote a member that lacks the step. So WAIT only sets
+ * the pace, and this reads the offset of each in-sync replica.
  */
 static void query_in_sync_replicas(struct kw_migration *mig, struct kw_migration_peer *peer) {
     const struct kw_map *map = kw_migration_map(mig);
@@ -158,7 +159,8 @@ static bool on_waited(struct kw_migration *mig, const redisReply *reply) {
     long long in_sync = count_replicas(mig, peer, IN_SYNC);
     if (peer == &mig->to) mig->sending.keeps_values = peer->replicas > 0 || in_sync > 0;
 
-    if (confirmed >= wanted_replicas(mig, peer)) {
+    long long copies = MAX(confirmed - peer->strangers, in_sync); /* the members are verified below */
+    if (copies >= wanted_replicas(mig, peer)) {
         peer->lagging_ms = 0;
     } else if (!peer->lagging_ms) {
         peer->lagging_ms = kw_clock_ms();
@@ -168,8 +170,7 @@ static bool on_waited(struct kw_migration *mig, const redisReply *reply) {
         mig->step_achieved = false;
         return true;
     }
-    bool all_have_confirmed = confirmed >= peer->replicas && confirmed >= count_replicas(mig, peer, ANY);
-    if (!all_have_confirmed) query_in_sync_replicas(mig, peer);
+    query_in_sync_replicas(mig, peer);
     return true;
 }
 
@@ -183,7 +184,8 @@ static bool on_touched(struct kw_migration *mig, const redisReply *reply) {
     bool has_valid_offset = peer->offset && strcmp(peer->replid, info.replid) == 0;
     if (!has_valid_offset) peer->offset = info.offset;
     memcpy(peer->replid, info.replid, sizeof(peer->replid));
-    peer->replicas = info.replicas;
+    peer->replicas = MIN(info.replicas, count_replicas(mig, peer, ANY));
+    peer->strangers = info.followers + info.replicas - peer->replicas;
     return true;
 }
 
@@ -192,7 +194,11 @@ static void send_wait(struct kw_migration *mig, struct kw_migration_peer *peer) 
     long long in_sync = count_replicas(mig, peer, IN_SYNC);
     long long wanted = wanted_replicas(mig, peer);
     bool skips_laggard = peer->lagging_ms && !awaits_laggard(mig, peer);
-    if (wanted < in_sync || skips_laggard) wanted = in_sync;
+    if (wanted <= in_sync || skips_laggard) {
+        wanted = in_sync;
+    } else {
+        wanted += peer->strangers;
+    }
     kw_migration_step_command(mig, peer, on_waited, "WAIT %lld %d", wanted, WAIT_MS);
 }
 

@@ -343,6 +343,15 @@ void kw_lease_rule_on_report(struct kw_lease_rule *rule, const struct kw_node_id
 
     member->promised_ms = later(member->promised_ms, echo);
     member->copied_ms = later(member->copied_ms, copied_ms);
+    member->offset = offset > 0 ? offset : 0;
+}
+
+long long kw_lease_rule_members_offset(const struct kw_lease_rule *rule) {
+    long long lowest = rule->members[0].offset;
+    for (unsigned i = 1; i < rule->member_count; i++) {
+        if (rule->members[i].offset < lowest) lowest = rule->members[i].offset;
+    }
+    return lowest;
 }
 
 bool kw_lease_rule_is_overdue(const struct kw_lease_rule *rule, unsigned member, uint64_t now_ms) {

@@ -50,6 +50,7 @@ struct kw_lease_rule_member {
     struct kw_node_id id;
     uint64_t promised_ms; /* the latest stamp that it has echoed */
     uint64_t copied_ms;   /* it has the writes up to this time */
+    long long offset;     /* the last that it has reported in this history, or 0 */
     bool confirmed;       /* both times come from its reports, not from the start of its membership */
 };
 
@@ -142,6 +143,8 @@ void kw_lease_rule_sample(struct kw_lease_rule *rule, long long offset, uint64_t
 /* Handles a replica's report. `offset` is -1 if the replica has another replication history. */
 void kw_lease_rule_on_report(struct kw_lease_rule *rule, const struct kw_node_id *sender, uint64_t echo,
                              long long offset, uint64_t now_ms);
+/* Returns the lowest offset that a member has reported. The primary must have a member. */
+long long kw_lease_rule_members_offset(const struct kw_lease_rule *rule);
 /* Returns true if the member endangers the lease, so that the leader should remove it. */
 bool kw_lease_rule_is_overdue(const struct kw_lease_rule *rule, unsigned member, uint64_t now_ms);
 /* Returns true if the server may be promoted. A demoted primary gains no lease by that. */

@@ -55,6 +55,7 @@ struct survey {
     unsigned fewest, most;           /* online replicas of one primary */
     unsigned behind;                 /* online replicas that have not acknowledged their primary's `first` position */
     char laggard[KW_TOPO_ADDR_SIZE]; /* one of those */
+    bool awaits_members;             /* a replica that a failover could promote has not reported that position */
     char offline[KW_TOPO_ADDR_SIZE]; /* a replica that is disconnected or in a full sync, or "" */
 };
 
@@ -117,6 +118,8 @@ static bool survey_primary(struct survey *survey, struct kw_arg text) {
         survey->behind++;
         format_replica(survey->laggard, &replica);
     }
+    /* The lines above have no node IDs, so a replica that was removed could stand in for a member that is offline. */
+    if (!kw_node_info_members_have(text, survey->first[at].offset)) survey->awaits_members = true;
     find_offline_replica(survey, text, replicas);
     if (replicas < survey->fewest) survey->fewest = replicas;
     if (replicas > survey->most) survey->most = replicas;
@@ -216,16 +219,19 @@ bool kw_import_durability_is_replicated(struct kw_import_job *job, unsigned ms) 
     bool good = may_confirm(job, &survey);
     for (unsigned i = 0; i < KW_DATABASES_MAX && good; i++)
         good = wait_for_replicas(job, job->targets[i], survey.fewest);
-    while ((good = good && may_confirm(job, &survey)) && survey.behind > 0) {
+    while ((good = good && may_confirm(job, &survey)) && (survey.behind > 0 || survey.awaits_members)) {
         if (kw_clock_ms() >= deadline_ms) {
-            kw_import_progress_status(job, "Waiting for replica %s to catch up.", survey.laggard);
+            if (survey.behind > 0)
+                kw_import_progress_status(job, "Waiting for replica %s to catch up.", survey.laggard);
+            else
+                kw_import_progress_status(job, "Waiting for the in-sync replicas to catch up.");
             break;
         }
         good = wait_for_replicas(job, job->control, survey.most);
         kw_process_pause_ms(1);
     }
     kw_free(survey.first);
-    return good && survey.behind == 0 && !kw_import_job_failed(job);
+    return good && survey.behind == 0 && !survey.awaits_members && !kw_import_job_failed(job);
 }
 
 bool kw_import_durability_confirm(struct kw_import_job *job, unsigned ms) {
