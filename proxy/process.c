@@ -271,7 +271,7 @@ static void on_topology(void *ctx, struct kw_topology *topology) {
     kw_client_limit_set_nodes(&process->server.client_limit, process->settings, topology->node_count);
     kw_module_check_start(&process->module_check, &process->loop, topology, process->settings);
     check_shards(process);
-    if (process->server.meta_sync) kw_meta_sync_on_topology(topology);
+    if (process->server.meta_sync) kw_meta_sync_on_topology(process->server.meta_sync, topology);
     if (process->server.restore_gate) kw_restore_gate_set_topology(process->server.restore_gate, topology);
     kw_user_store_set_topology(process->server.user_store, topology);
     kw_slot_history_set_topology(process->server.moves.history, topology);

@@ -88,6 +88,23 @@ static void check_in_sync_sets(struct kw_cli_doctor *doctor) {
     }
 }
 
+/* A shard without an in-sync replica and a service without a cluster have findings of their own. */
+static void check_durability(struct kw_cli_doctor *doctor) {
+    KW_REDIS_REPLY_FOREACH (gap, kw_redis_reply_map_get(doctor->status, "durability_gaps")) {
+        const char *kind = kw_redis_reply_map_string(gap, "kind");
+        if (strcmp(kind, "one-copy") == 0 || strcmp(kind, "unattached") == 0) continue;
+        kw_cli_doctor_findings_add(doctor, KW_FAULT_DURABILITY, kw_redis_reply_map_string(gap, "text"), NULL, NULL);
+    }
+}
+
+/* Without a reply from the metadata service, the nodes show whether one manages them. */
+static void check_unmanaged(struct kw_cli_doctor *doctor) {
+    const struct kw_cli_node_pool *pool = doctor->pool;
+    if (doctor->is_attached || pool->meta_unreachable || pool->topology->failover_disabled) return;
+    bool can_fail_over = pool->count > pool->shard_count;
+    if (can_fail_over) kw_cli_doctor_findings_add(doctor, KW_FAULT_UNMANAGED, KW_CLI_UNMANAGED_GAP, NULL, NULL);
+}
+
 static void check_restore(struct kw_cli_doctor *doctor) {
     const redisReply *id =
         kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "GET", "families", KW_RESTORE_KEY, NULL);
@@ -158,6 +175,7 @@ static void check_meta_service(struct kw_cli_doctor *doctor) {
     status.status = NULL;
     check_hosts(doctor);
     check_in_sync_sets(doctor);
+    check_durability(doctor);
     check_restore(doctor);
     check_backup_location(doctor);
     kw_cli_status_deinit(&status);
@@ -309,6 +327,7 @@ static void run_checks(struct kw_cli_doctor *doctor) {
     kw_cli_doctor_shards_check(doctor);
     kw_cli_doctor_nodes_check(doctor);
     check_module(doctor);
+    check_unmanaged(doctor);
     check_safety_steps(doctor);
     check_parked(doctor);
     check_cross_slot(doctor);

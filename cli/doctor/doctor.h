@@ -53,6 +53,8 @@ enum kw_cli_fault {
     KW_FAULT_CLOCK,
     KW_FAULT_CERTIFICATE_EXPIRING,
     KW_FAULT_SAME_HOST, /* this one and the rest are recommendations */
+    KW_FAULT_DURABILITY,
+    KW_FAULT_UNMANAGED,
     KW_FAULT_LOCAL_BACKUPS,
     KW_FAULT_HOST_DRAINED,
     KW_FAULT_CROSS_SLOT,

@@ -61,8 +61,8 @@ static const struct fault_texts {
                              "replica, or restart one "
                              "that is down."},
     [KW_FAULT_NO_IN_SYNC] = {"no-in-sync-replica", "has no in-sync replica", "have no in-sync replica",
-                             "If the primary fails, its shard is unavailable or loses recent writes. The status shows "
-                             "which, and what keeps each replica out of the set."},
+                             "New writes have only one copy. If the primary fails, its shard is unavailable or loses "
+                             "them. The status shows which, and what keeps each replica out of the set."},
     [KW_FAULT_STUCK] =
         {"replica-stuck", "cannot catch up with its primary", "cannot catch up with their primaries",
          "Such a replica needs a full synchronization, which Keyway starts at most once in five minutes."},
@@ -142,6 +142,8 @@ static const struct fault_texts {
     [KW_FAULT_SAME_HOST] = {"same-machine", "is on the same host as all of its replicas",
                             "are on the same hosts as all of their replicas",
                             "If that host fails, the shard is unavailable. Add a replica on another host."},
+    [KW_FAULT_DURABILITY] = {"not-durable", "", "", "By default, no automatic failover loses an acknowledged write."},
+    [KW_FAULT_UNMANAGED] = {"not-attached", "", "", KW_CLI_UNMANAGED_ADVICE},
     [KW_FAULT_LOCAL_BACKUPS] = {"backups-on-one-host", "", "",
                                 "If that host is lost, so are all backups. With Ansible, set 'keyway_backup_remote' to "
                                 "upload them. If you copy them "

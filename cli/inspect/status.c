@@ -348,6 +348,15 @@ static void verdict_print(const struct kw_cli_status *status, struct kw_str *out
         kw_cli_format_paragraph(out, REASON_MARK, kw_arg_of(json_string_value(json_array_get(status->warnings, i))));
 }
 
+/* Prints nothing if the metadata service is too old to report the exceptions. */
+static void durability_print(const redisReply *gaps, struct kw_str *out) {
+    if (gaps == NULL) return;
+    kw_str_append_text(out, "\nDURABILITY\n");
+    if (kw_redis_reply_len(gaps) == 0) kw_str_append_text(out, "No automatic failover loses an acknowledged write.\n");
+    KW_REDIS_REPLY_FOREACH (gap, gaps)
+        kw_cli_format_paragraph(out, "  - ", kw_arg_of(kw_redis_reply_map_string(gap, "text")));
+}
+
 static void data_print(const redisReply *nodes, struct kw_str *out) {
     long long keys = 0, bytes = 0;
     bool is_partial = false;
@@ -415,6 +424,9 @@ static void status_print(const struct kw_cli_status *status, struct kw_str *out)
         kw_str_append_text(out, "Cluster");
         verdict_print(status, out);
         proxy_view_print(status, out);
+        if (kw_redis_reply_info_is(status->proxy_info->str, "meta_configured", "1")) return;
+        kw_str_append_text(out, "\nDURABILITY\n");
+        kw_cli_format_paragraph(out, "  - ", kw_arg_of(KW_CLI_UNMANAGED_GAP " " KW_CLI_UNMANAGED_ADVICE));
         return;
     }
     summary_print(status, out);
@@ -426,6 +438,7 @@ static void status_print(const struct kw_cli_status *status, struct kw_str *out)
         kw_str_append_text(out, "\nFAILOVER\n");
         kw_cli_status_exposure_print(status->shards, out);
     }
+    durability_print(kw_redis_reply_map_get(status->status, "durability_gaps"), out);
     kw_str_append_text(out, kw_redis_reply_len(status->proxies) > 0 ? "\nPROXIES\n" : "\n");
     kw_cli_status_proxies_print(status->proxies, out);
     kw_str_append_text(out, "\nMETADATA NODES\n");
@@ -471,6 +484,9 @@ static json_t *status_json(const struct kw_cli_status *status) {
     json_t *metadata = kw_cli_json_map(status->status);
     json_object_del(metadata, "members");
     json_object_del(metadata, "host_notices");
+    json_object_del(metadata, "durability_gaps");
+    kw_cli_json_add(object, "{so}", "durability_gaps",
+                    kw_cli_json_maps(kw_redis_reply_map_get(status->status, "durability_gaps")));
     kw_cli_json_add(object, "{so}", "hosts", hosts_json(status->hosts));
     kw_cli_json_add(object, "{so so}", "metadata", metadata, "members", kw_cli_status_members_json(status));
     return kw_cli_json_add(object, "{so so so so}", "shards", kw_cli_json_maps(status->shards), "nodes",

@@ -14,6 +14,9 @@
 #define KW_DURABLE_IN_SYNC_KEY "durable-in-sync"
 enum { KW_DURABLE_KEY_SIZE = 24 };
 
+/* The nodes have a copy of those records: the lowest number, or 0, plus this flag (meta/failover/promises.c). */
+enum { KW_PROMISES_IN_SYNC = 0x10 };
+
 /* Returns false if the replica has restarted or is resynchronizing. */
 bool kw_witness_is_valid(const struct kw_node_info *replica);
 

@@ -65,6 +65,7 @@ static const struct field fields[] = {
     NUMBER("keyway_lease_serial", lease_serial),
     NUMBER("keyway_lease_stamp", lease_stamp),
     NUMBER("keyway_awaits_replicas", awaits_replicas),
+    NUMBER("keyway_promises", promises),
     NUMBER("keyway_lease_tag", lease_tag),
     NUMBER("keyway_lease_confirmed_mask", lease_confirmed),
     NUMBER("keyway_lease_overdue_mask", lease_overdue),
@@ -144,6 +145,15 @@ unsigned kw_node_info_replicas_at(struct kw_arg text, uint64_t offset) {
     for (struct kw_online_replica replica; kw_node_info_next_replica(&text, &replica);)
         count += replica.offset >= offset;
     return count;
+}
+
+bool kw_node_info_members_have(struct kw_arg text, long long offset) {
+    while (text.len > 0) {
+        struct kw_arg value = kw_arg_cut(&text, '\n'), name = kw_arg_cut(&value, ':');
+        if (kw_arg_equals(name, "keyway_members_offset"))
+            return kw_arg_signed_digits(value.data, value.data + value.len) >= offset;
+    }
+    return true;
 }
 
 static bool reports_failed_save(struct kw_arg line) {

@@ -105,8 +105,9 @@ struct kw_node_info {
     long long parked_slots;                   /* slots in which a parked cross-slot transaction holds locks */
     long long lease_serial, lease_tag;        /* identify the last grant; see module/lease/lease.c */
     long long lease_stamp;                    /* the time on the lease's clock */
-    long long awaits_replicas;                /* 1 if a client, such as a transaction, has just sent WAIT */
+    long long awaits_replicas;                /* 1 if a write has just waited for the replicas */
     long long lease_confirmed, lease_overdue; /* masks with a bit for each member of that grant */
+    long long promises;                       /* see meta/failover/promises.c */
     struct kw_node_stall stall;
     long long mark_bytes; /* of its replication stream that this process has sent as marks (module/marks/marks.h) */
     struct kw_node_load load;
@@ -127,6 +128,9 @@ struct kw_replication_position {
 static inline bool kw_node_info_runs_lease(const struct kw_node_info *info) {
     return info->has_module || info->lease_stamp != 0; /* every version reports the lease's clock */
 }
+
+/* Returns true if every member of the lease in this INFO, if there is any, has reported `offset` under its node ID. */
+bool kw_node_info_members_have(struct kw_arg text, long long offset);
 
 /* Returns true if the node is a primary that rejects commands with keys, because it has no lease. */
 static inline bool kw_node_info_is_fenced(const struct kw_node_info *info) {

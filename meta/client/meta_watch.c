@@ -34,7 +34,7 @@ struct kw_meta_watch {
     unsigned workers, durable;
     struct kw_str identity, settings; /* owned; parts of the report */
     char virtual_ip[KW_META_ADDRESS_SIZE];
-    bool draining, registered;
+    bool draining, registered, has_opted_out;
     bool register_sent, status_sent;
     bool register_stale; /* a registration was due while one was in flight */
     void (*closed)(void *ctx);
@@ -94,14 +94,13 @@ static void send_register(struct kw_meta_watch *watch) {
     struct kw_str report = {0};
     if (watch->draining) kw_str_append_text(&report, "draining;");
     if (watch->durable) kw_str_printf(&report, "replicas %u;", watch->durable);
+    kw_str_append_text(&report, watch->has_opted_out ? "writes async;" : "writes durable;");
     if (watch->identity.len) kw_str_append_text(&report, watch->identity.data);
     append_certificates(&report);
     if (watch->virtual_ip[0]) kw_str_printf(&report, "virtual-ip %s;", watch->virtual_ip);
     if (watch->settings.len) kw_str_append_text(&report, watch->settings.data);
-    send_internal(watch, on_registered,
-                  report.len ? "KEYWAY PROXY REGISTER %s %s %s %u %llu %s" : "KEYWAY PROXY REGISTER %s %s %s %u %llu",
-                  watch->id, address, watch->version, watch->workers, (unsigned long long)watch->status.map_version,
-                  report.data);
+    send_internal(watch, on_registered, "KEYWAY PROXY REGISTER %s %s %s %u %llu %s", watch->id, address, watch->version,
+                  watch->workers, (unsigned long long)watch->status.map_version, report.data);
     kw_str_deinit(&report);
 }
 
@@ -137,7 +136,9 @@ void kw_meta_watch_set_virtual_ip(struct kw_meta_watch *watch, const char *ip) {
     snprintf(watch->virtual_ip, sizeof(watch->virtual_ip), "%s", ip);
 }
 
-void kw_meta_watch_set_durable(struct kw_meta_watch *watch, unsigned replicas) {
+void kw_meta_watch_set_durable(struct kw_meta_watch *watch, unsigned replicas, bool has_opted_out) {
+    if (watch->has_opted_out != has_opted_out) register_soon(watch, 0);
+    watch->has_opted_out = has_opted_out;
     watch->durable = replicas;
 }
 

@@ -39,8 +39,8 @@ void kw_meta_watch_report(struct kw_meta_watch *watch, const char *settings);
 void kw_meta_watch_set_draining(struct kw_meta_watch *watch, bool draining);
 /* Sets the `virtual_ip` field in KEYWAY PROXIES. Copies `ip`, which is "" unless this host has that address. */
 void kw_meta_watch_set_virtual_ip(struct kw_meta_watch *watch, const char *ip);
-/* Reports with the next registration that some writes of this proxy need this many replicas. */
-void kw_meta_watch_set_durable(struct kw_meta_watch *watch, unsigned replicas);
+/* Reports that some writes of this proxy need this many replicas, and whether any wait for none. */
+void kw_meta_watch_set_durable(struct kw_meta_watch *watch, unsigned replicas, bool has_opted_out);
 
 /* Deregisters this process (best effort), and closes the watch and its client. See kw_meta_client_close(). */
 void kw_meta_watch_close(struct kw_meta_watch *watch, void (*closed)(void *ctx), void *ctx);

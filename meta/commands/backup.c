@@ -77,8 +77,7 @@ static void reply_restored(struct kw_str *out, const struct restore *restore) {
         snprintf(text, sizeof(text),
                  "OK The backup has used '" KW_LOCK_PREFIX_SETTING
                  "', which no longer exists. The setting and %llu key%s on "
-                 "the prefix were not restored. Set 'durable in-sync' before you start the applications that use lock "
-                 "libraries.",
+                 "the prefix were not restored. Do not set 'durable off' for the applications that use lock libraries.",
                  (unsigned long long)restore->dropped_keys, restore->dropped_keys == 1 ? "" : "s");
         kw_log(KW_LOG_WARNING, "%s", text + strlen("OK "));
     }

@@ -160,6 +160,7 @@ static void on_tick(uv_timer_t *timer) {
     kw_failover_disk_track(timer->data);
     kw_failover_access_log(timer->data);
     kw_failover_in_sync_poll(timer->data);
+    if (kw_failover_is_leader(timer->data)) kw_failover_promises_copy(timer->data);
     kw_failback_tick(timer->data);
     on_probe(timer->data, NULL);
 }

@@ -70,6 +70,7 @@ struct kw_failover_node_state {
     struct kw_failover_rebuild rebuild;  /* of a replica */
     uint64_t granted_ms;                 /* send time of this leader's last grant that the node accepted; 0 if none */
     uint64_t grant_retry_ms;             /* no grant is sent before then */
+    uint64_t promises_retry_ms;          /* nor are the promises */
     uint64_t serial;                     /* of its lease, from before the quorum read */
     bool grant_due;                      /* when that read completes */
     struct kw_lease_extension extension; /* of a primary's lease, which is yet to be sent */
@@ -212,6 +213,11 @@ void kw_failover_disk_report(struct kw_failover *failover, unsigned primary);
 void kw_failover_tracker_load_op(struct kw_failover *failover);
 /* Fails the waiting requests if a node has been rejecting the current step for a long time. */
 void kw_failover_tracker_report_stuck_step(struct kw_failover *failover);
+
+/* ---- promises.c */
+
+/* Call it on every tick of the leader. */
+void kw_failover_promises_copy(struct kw_failover *failover);
 
 /* ---- loss_report.c */
 

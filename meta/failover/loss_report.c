@@ -6,6 +6,9 @@
  * Each case has two connections. The new primary reports where its replication history begins. The old primary is
  * polled until it is fenced or a replica. It then accepts no more writes, and its data can be preserved.
  *
+ * A primary under load nearly always has writes that its successor lacks. If all writes wait for their confirmation, no
+ * client has had a reply to those, and the proxies send them again. That is logged, but is no reason for a warning.
+ *
  * A case is freed when its timer has closed.
  */
 #include <limits.h>
@@ -19,6 +22,7 @@
 #include "base/log.h"
 #include "cluster/failover/loss.h"
 #include "meta/failover/internal.h"
+#include "meta/failover/policy.h"
 
 enum {
     CASES_MAX = 16,         /* the oldest are evicted */
@@ -42,11 +46,12 @@ struct loss_case {
     char replaced_at[32];     /* the time of the failover, in UTC */
     uint64_t replaced_ms;     /* the same time, on the monotonic clock */
     struct kw_node_info last; /* last INFO of the old primary before its demotion */
+    const char *cause;        /* static; why acknowledged writes may be lost; NULL if none can be */
     struct peer old, successor;
     uv_timer_t poll_timer;
     struct kw_loss exact; /* the latest exact result */
     struct kw_loss loss;  /* as last logged */
-    uint64_t reported_ms; /* 0: not logged yet */
+    uint64_t reported_ms; /* 0: there is no warning yet */
     char text[2 * KW_TOPO_HOST_MAX + 600];
     unsigned polls;
     bool preserving; /* the command to preserve its data is in flight */
@@ -94,6 +99,15 @@ static void report_loss(struct loss_case *item, const struct kw_loss *loss) {
     if (!is_news(loss, &item->loss)) return;
 
     item->loss = *loss;
+    if (!item->cause) {
+        snprintf(item->text, sizeof(item->text),
+                 "No proxy's client has lost an acknowledged write: %s had %s%lld bytes in its replication stream "
+                 "that %s never received, but their replies were still held at the failover at %s.",
+                 item->from, qualifiers[loss->accuracy], loss->bytes, item->to, item->replaced_at);
+        kw_log(KW_LOG_NOTICE, "failover: %s", item->text);
+        return;
+    }
+
     item->reported_ms = kw_clock_ms();
     if (loss->unacknowledged == loss->bytes) {
         snprintf(item->text, sizeof(item->text),
@@ -107,8 +121,8 @@ static void report_loss(struct loss_case *item, const struct kw_loss *loss) {
             snprintf(rest, sizeof(rest), " The last %lld bytes were never acknowledged.", loss->unacknowledged);
         snprintf(item->text, sizeof(item->text),
                  "Writes were lost: %s had %s%lld bytes in its replication stream that %s never received. They were "
-                 "made around the failover at %s.%s To prevent this, set 'durable in-sync' on the proxies.",
-                 item->from, qualifiers[loss->accuracy], loss->bytes, item->to, item->replaced_at, rest);
+                 "made around the failover at %s.%s %s",
+                 item->from, qualifiers[loss->accuracy], loss->bytes, item->to, item->replaced_at, rest, item->cause);
     }
     kw_log(KW_LOG_WARNING, "failover: %s", item->text);
 }
@@ -119,6 +133,7 @@ static void on_preserved(void *ctx, const redisReply *reply) {
     if (item->finished || !reply) return;
     if (reply->type == REDIS_REPLY_ERROR) {
         kw_log(KW_LOG_WARNING, "failover: Cannot preserve the lost writes on %s: %.100s", item->from, reply->str);
+        item->reported_ms = kw_clock_ms();
         size_t len = strlen(item->text);
         snprintf(item->text + len, sizeof(item->text) - len,
                  " 'keep-lost' could not preserve them (%.100s). Copy that node's data directory now.", reply->str);
@@ -234,6 +249,14 @@ static void connect_peer(struct loss_case *item, struct peer *peer, const struct
     peer->link = kw_control_link_new(item->failover->loop, &options);
 }
 
+/* Call it while `failover->progress` is still that of the promotion. A new leader may not know what it has promoted. */
+static const char *find_cause(const struct kw_failover *failover, const struct kw_node_info *last) {
+    if (last->lease == KW_LEASE_OFF) return "That primary had no lease, so its writes did not wait for a replica.";
+    if (!failover->progress.has_durable_writes) return "The promoted replica was not known to be in sync.";
+    if (kw_failover_policy_all_writes_wait(kw_failover_state(failover))) return NULL;
+    return "This affects only writes with 'durable off', of a proxy of release 0.2, or sent directly to the node.";
+}
+
 void kw_failover_loss_report_track(struct kw_failover *failover, const struct kw_map_node *from,
                                    const struct kw_map_node *to, const struct kw_node_info *last) {
     struct loss_case *item = kw_calloc(1, sizeof(*item)), *older = LIST_FIRST(&failover->losses);
@@ -243,6 +266,7 @@ void kw_failover_loss_report_track(struct kw_failover *failover, const struct kw
         older = next;
     }
     *item = (struct loss_case){.failover = failover, .last = *last, .replaced_ms = kw_clock_ms()};
+    item->cause = find_cause(failover, last);
     time_t now = (time_t)(kw_clock_wall_us() / 1000000);
     struct tm utc;
     if (gmtime_r(&now, &utc)) strftime(item->replaced_at, sizeof(item->replaced_at), "%Y-%m-%dT%H:%M:%SZ", &utc);

@@ -7,6 +7,7 @@
 #include "base/safety_times.h"
 #include "cluster/failover/witness.h"
 #include "meta/history/state/history.h"
+#include "meta/state/proxy_record.h"
 
 unsigned kw_failover_policy_weakest_durability(const struct kw_meta_state *state) {
     for (unsigned level = 1; level <= KW_DURABLE_MAX; level++) {
@@ -23,6 +24,15 @@ bool kw_failover_policy_promises_in_sync(const struct kw_meta_state *state) {
 
 long long kw_failover_policy_max_loss_s(const struct kw_meta_state *state, long long setting) {
     return kw_failover_policy_promises_in_sync(state) ? KW_SYNC_LOSS_S : setting;
+}
+
+bool kw_failover_policy_all_writes_wait(const struct kw_meta_state *state) {
+    const struct kw_pages_table *proxies = kw_meta_state_table(state, KW_META_PROXIES);
+    struct kw_pages_table_item proxy;
+    for (uint64_t cursor = 0; kw_pages_table_next(proxies, &cursor, &proxy);) {
+        if (kw_proxy_record_writes(&proxy) != KW_PROXY_WRITES_DURABLE) return false;
+    }
+    return kw_pages_table_count(proxies) > 0;
 }
 
 long long kw_failover_policy_pause_left_ms(const struct kw_meta_state *state) {

@@ -10,7 +10,7 @@
  */
 unsigned kw_failover_policy_weakest_durability(const struct kw_meta_state *state);
 
-/* Returns true if clients have been promised `durable in-sync`. That has a record of the same kind. */
+/* Returns true if clients have been promised `durable in-sync`. That has a record of the same kind. `auto` has none. */
 bool kw_failover_policy_promises_in_sync(const struct kw_meta_state *state);
 
 /*
@@ -18,6 +18,9 @@ bool kw_failover_policy_promises_in_sync(const struct kw_meta_state *state);
  * in-sync set, for which no write of `durable in-sync` has waited. So that promise overrides it.
  */
 long long kw_failover_policy_max_loss_s(const struct kw_meta_state *state, long long setting);
+
+/* Returns true if there are proxies, and every write of each waits for the in-sync replicas. */
+bool kw_failover_policy_all_writes_wait(const struct kw_meta_state *state);
 
 /*
  * Returns the milliseconds until automatic failover resumes, by this node's wall clock: 0 if it is not paused, or -1 if

@@ -11,6 +11,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/safety_times.h"
+#include "cluster/failover/witness.h"
 #include "cluster/nodes/server_module.h"
 #include "meta/failover/handover.h"
 #include "meta/failover/internal.h"
@@ -296,10 +297,22 @@ static bool send_bump(struct kw_failover *failover, const char *id) {
     return kw_failover_takeover_bump_epoch(failover, id, on_reply);
 }
 
+/* An operator or a raised 'failover-max-loss' can also promote a replica for which this does not hold. */
+static bool has_durable_writes(const struct kw_failover *failover, const char *id) {
+    const struct kw_node_info *info = kw_failover_node_info(failover, id);
+    int index = kw_map_find(failover->map, id);
+    if (!info || index < 0) return false;
+
+    const struct kw_map_node *node = &failover->map->nodes[index];
+    if (node->sync != KW_SYNC_IN || info->offset + 1 < node->owed_offset) return false;
+    return kw_witness_is_valid(info) && !info->diverged;
+}
+
 /* The attempt is noted before it is sent, because it can promote the replica even if no reply ever arrives. */
 static bool send_takeover(struct kw_failover *failover, const char *id) {
     failover->progress.takeover_ms = failover->step_started_ms;
     failover->progress.view_ms = 0; /* the planner must query the role again */
+    failover->progress.has_durable_writes = has_durable_writes(failover, id);
 
     kw_failover_lease_prepare(failover);
     return kw_failover_takeover_send(failover, id, failover->op.may_elect, on_reply, failover) == 0;

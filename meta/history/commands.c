@@ -53,7 +53,7 @@ static const struct {
     [KW_EVENT_FAILBACK] = {"failback", "Failing back to spread the primaries: %a.", false},
     [KW_EVENT_WRITES_LOST] = {"writes-lost",
                               "Acknowledged writes were lost: %s failed before its last writes reached its successor "
-                              "%a. To prevent this, set 'durable in-sync'.",
+                              "%a. Check the DURABILITY section of `keyway-cli status`.",
                               true},
     [KW_EVENT_FLUSH] = {"flush", NULL, true},
     [KW_EVENT_MIGRATION_STARTED] = {"migration-started", NULL, false},

@@ -1,9 +1,9 @@
 /*
  * KEYWAY PROXIES and PROXY: the proxy registry. A proxy registers every five seconds, but a record is written only on a
  * change: "address version workers map_version settings" (see config.c for settings, which may start with
- * "draining;", "sentinel PORT;", "replicas N;", "user NAME;", "virtual-ip IP;", "clients FIRST-ID;" and "certificates
- * SERVER,CLIENT,CA;" with their expiry times). The leader tracks when it last saw each proxy, in memory, and deletes
- * the record after 30 seconds. A new leader counts from its election.
+ * "draining;", "sentinel PORT;", "replicas N;", "writes KIND;", "user NAME;", "virtual-ip IP;", "clients FIRST-ID;" and
+ * "certificates SERVER,CLIENT,CA;" with their expiry times). The leader tracks when it last saw each proxy, in memory,
+ * and deletes the record after 30 seconds. A new leader counts from its election.
  *
  * A proxy also reports every second that it is alive, so that a failover does not wait for one that is gone.
  */

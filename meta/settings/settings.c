@@ -26,7 +26,7 @@ static int valid_name(const char *value, char *why, size_t why_size) {
 static int valid_max_loss(const char *value, char *why, size_t why_size) {
     if (strcmp(value, "0") != 0 && strcmp(value, "1") != 0) return 0;
     return kw_error_explain(KW_EINVALID, why, why_size,
-                            "must be at least 2, or -1. To lose no writes, set 'durable' on the proxies");
+                            "must be at least 2, or -1. The default of 2 loses no durable write");
 }
 
 static int valid_secret(const char *value, char *why, size_t why_size) {
@@ -72,7 +72,7 @@ const struct kw_config_row kw_meta_settings_rows[] = {
     {"move-max-block-ms", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, migration.max_block_ms), "20", 1, 60000, NULL, NULL, "milliseconds", "Maximum time that a slot migration may block a Redis node. A key that would take longer is copied in parts", NULL, NULL},
     {"move-share", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, migration.share_percent), "80", 1, 100, NULL, NULL, "percent", "Maximum share of a Redis node's time that a slot migration may use. Capped at 40% while clients are short of connections", NULL, NULL},
     {"move-max-p99-ms", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, migration.max_p99_ms), "3", 0, 60000, NULL, NULL, "milliseconds", "Throttle a slot migration, to no less than a quarter of its speed, while a proxy's p99 latency exceeds both this value and twice its earlier level. 0 disables all throttling based on client traffic", NULL, NULL},
-    {"failover-max-loss", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, failover_max_loss_s), "2", -1, 31536000, NULL, NULL, "seconds", "Maximum seconds of writes that an automatic failover may lose, at least 2. A higher value lets Keyway promote a replica that has left the in-sync set, which can also tear cross-slot transactions. -1 removes the limit, which suits a cache. Once a proxy has used 'durable in-sync', the limit is 2 whatever this is. Use the same value on all metadata nodes", valid_max_loss, NULL},
+    {"failover-max-loss", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, failover_max_loss_s), "2", -1, 31536000, NULL, NULL, "seconds", "Maximum seconds of writes that an automatic failover may lose, at least 2. At 2, it loses only writes with 'durable off'. A higher value lets Keyway promote a replica that has left the in-sync set, which can lose any write and tear cross-slot transactions. -1 removes the limit, which suits a cache. Once a proxy has used 'durable in-sync', the limit is 2 whatever this is. Use the same value on all metadata nodes", valid_max_loss, NULL},
     {"keep-lost", KW_CONFIG_BOOL, KW_CONFIG_MUTABLE, KW_CONFIG_BOOL_AT(S, keep_lost), "no", 0, 0, NULL, NULL, NULL, "Preserve a former primary's old data on its disk if it rejoins with writes that the new primary never received. Also set 'repl-diskless-sync-delay' to 5 on the Redis nodes, so that a resynchronization does not come first", NULL, NULL},
 #include "base/tls/settings_table.inc"
     INT("metrics-port", metrics.port, 0, "9380", 0, PORT_MAX, NULL, "HTTP port for the status page, /metrics, /healthz and /readyz. 0 disables it. If the default port is in use, the node starts without it"),

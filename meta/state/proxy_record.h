@@ -30,3 +30,15 @@ static inline struct kw_arg kw_proxy_record_item(const struct kw_pages_table_ite
     }
     return kw_arg_of("");
 }
+
+enum kw_proxy_writes {
+    KW_PROXY_WRITES_DURABLE, /* all of them wait for the in-sync replicas */
+    KW_PROXY_WRITES_ASYNC,   /* the proxy, a user or a key family has opted out */
+    KW_PROXY_WRITES_UNKNOWN, /* a proxy of release 0.2 does not report that, and opts out by default */
+};
+
+static inline enum kw_proxy_writes kw_proxy_record_writes(const struct kw_pages_table_item *proxy) {
+    struct kw_arg writes = kw_proxy_record_item(proxy, "writes");
+    if (kw_arg_equals(writes, "durable")) return KW_PROXY_WRITES_DURABLE;
+    return kw_arg_equals(writes, "async") ? KW_PROXY_WRITES_ASYNC : KW_PROXY_WRITES_UNKNOWN;
+}

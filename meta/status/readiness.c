@@ -96,8 +96,8 @@ static void describe_takeover(const struct kw_api *api, long long lag_bytes, str
         kw_str_append_text(out, ", but its lag is unknown");
     else
         kw_str_printf(out, ", but it lacks %lld MB of writes", lag_bytes / MEGABYTE);
-    if (kw_failover_policy_promises_in_sync(kw_api_state(api)))
-        kw_str_append_text(out, "; it has every write that 'durable in-sync' has acknowledged");
+    if (kw_failover_policy_all_writes_wait(kw_api_state(api)))
+        kw_str_append_text(out, "; it has every acknowledged write");
 }
 
 void kw_readiness_describe_exposure(const struct kw_api *api, const struct kw_readiness_exposure *exposure,

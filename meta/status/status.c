@@ -17,6 +17,7 @@
 #include "meta/migration/migrator.h"
 #include "meta/proxies/registry.h"
 #include "meta/state/operations.h"
+#include "meta/status/durability.h"
 #include "meta/status/readiness.h"
 
 void kw_status_write_members(const struct kw_raft_node_stats *stats, struct kw_str *out, int resp) {
@@ -128,7 +129,7 @@ static void status_cluster(struct kw_api_call *call) {
 void kw_status_reply(struct kw_api_call *call) {
     struct kw_raft_node_stats stats;
     kw_raft_node_stats(call->api->raft_node, &stats);
-    kw_str_resp_map(call->out, call->resp, 27 + KW_TLS_EXPIRY_FIELDS);
+    kw_str_resp_map(call->out, call->resp, 28 + KW_TLS_EXPIRY_FIELDS);
     kw_str_resp_named_int(call->out, "id", (long long)stats.id);
     kw_str_resp_named_text(call->out, "role",
                            kw_raft_node_role_name(stats.role == KW_ROLE_STOPPED ? KW_ROLE_FOLLOWER : stats.role));
@@ -162,6 +163,8 @@ void kw_status_reply(struct kw_api_call *call) {
     struct kw_api_list warnings = kw_status_warnings_list(call->api, hosts);
     kw_hosts_free(hosts);
     kw_api_list_write(&warnings, call->out);
+    kw_str_resp_text(call->out, "durability_gaps");
+    kw_status_durability_write_gaps(call->api, call->out, call->resp);
     kw_str_resp_named_text(call->out, "culprit", kw_status_reports_culprit(call->api));
     kw_tls_expiry_print(kw_tls_stats().expiry, call->out);
     kw_str_resp_text(call->out, "members");

@@ -27,6 +27,7 @@
  *   KW.LEASE PREPARE term count [peer ...]         before a promotion; the first member is the former primary
  *   KW.LEASE REVOKE primary                        returns the milliseconds left of the promise to that primary
  *   KW.LEASE RECONNECT offset                      after a network outage; the offset is that of the primary
+ *   KW.LEASE PROMISES mask                         INFO returns the mask
  *   KW.LEASE OFF
  *
  * The peers are the shard's other nodes. The first `count` of them are the members.
@@ -76,6 +77,7 @@ static bool role_changed;    /* the rule has yet to learn of the server's new ro
 static bool has_restarted;   /* with the lease enabled; cleared by the first tick */
 static uint64_t waited_ms;   /* about when a client last sent WAIT */
 static uint64_t granted_tag; /* lets the leader recognize its grant; 0 if the members are not from one */
+static uint64_t promises;    /* see set_promises() */
 static bool is_linked;       /* to the primary in the node table */
 static uint64_t synced_term; /* the latest one whose primary this replica has copied */
 
@@ -617,6 +619,14 @@ static int reconnect(rm_context *context, rm_string **argv, int argc) {
     return rm.ReplyWithSimpleString(context, "OK");
 }
 
+/* The node only keeps the mask, for a proxy that starts without the metadata service (meta/failover/promises.c). */
+static int set_promises(rm_context *context, rm_string **argv, int argc) {
+    uint64_t mask;
+    if (argc != 3 || !kw_string_to_number(argv[2], UINT32_MAX, &mask)) return reply_syntax_error(context);
+    promises = mask;
+    return rm.ReplyWithSimpleString(context, "OK");
+}
+
 static int turn_off(rm_context *context, int argc, uint64_t now) {
     if (argc != 2) return reply_syntax_error(context);
 
@@ -637,6 +647,7 @@ int kw_lease_command(rm_context *context, rm_string **argv, int argc) {
     if (kw_text_is(verb, "revoke")) return revoke(context, argv, argc, now);
     if (kw_text_is(verb, "prepare")) return prepare(context, argv, argc);
     if (kw_text_is(verb, "reconnect")) return reconnect(context, argv, argc);
+    if (kw_text_is(verb, "promises")) return set_promises(context, argv, argc);
     if (kw_text_is(verb, "off")) return turn_off(context, argc, now);
     return reply_syntax_error(context);
 }
@@ -666,6 +677,8 @@ static void print_rule(rm_info_context *info) {
     rm.InfoAddFieldLongLong(info, "covered_offset", rule.covered_offset);
     rm.InfoAddFieldLongLong(info, "lease_tag", (long long)granted_tag);
     rm.InfoAddFieldLongLong(info, "lease_members", member_count);
+    if (member_count > 0) rm.InfoAddFieldLongLong(info, "members_offset", kw_lease_rule_members_offset(&rule));
+    rm.InfoAddFieldLongLong(info, "promises", (long long)promises);
     rm.InfoAddFieldLongLong(info, "lease_confirmed_mask", confirmed);
     rm.InfoAddFieldLongLong(info, "lease_overdue_mask", overdue);
     rm.InfoAddFieldLongLong(info, "lease_fences", kw_fence_count());

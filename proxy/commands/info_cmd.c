@@ -514,7 +514,7 @@ static void build_query(const struct info *info, struct kw_str *query) {
     if (info->with_sizes) {
         kw_db_script_start_node_call(query, kw_lua_database_info, kw_server_limits(info->server)->databases, 0, count);
     } else if (info->per_shard) {
-        kw_resp_command(query, "INFO server memory persistence stats replication");
+        kw_resp_command(query, "INFO server memory persistence stats replication keyway");
     } else {
         kw_resp_command_start(query, count, "INFO");
     }

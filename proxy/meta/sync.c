@@ -23,6 +23,7 @@
 #include "cluster/failover/witness.h"
 #include "cluster/keyspace/families.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/redis_reply.h"
 #include "cluster/topology/shard_ids.h"
 #include "cluster/topology/topology.h"
 #include "lua/registry/script_registry.h"
@@ -92,7 +93,7 @@ struct kw_meta_sync {
  * received a slot map. A new proxy relies on the Redis nodes, whose own failover is disabled while they are attached.
  * Once the guard is on, it stays on.
  */
-void kw_meta_sync_on_topology(const struct kw_topology *topology) {
+static void guard_against_empty_service(const struct kw_topology *topology) {
     bool reachable = false;
     for (unsigned i = 0; i < topology->node_count; i++) reachable |= topology->nodes[i].reachable;
     if (!reachable || kw_meta_nodes_guard() == KW_META_GUARD_ON) return;
@@ -321,16 +322,38 @@ static void record_replicas(struct kw_meta_sync *sync, unsigned weakest) {
     sync->durable_stale = false;
 }
 
+static void on_node_promises(void *ctx, const redisReply *reply) {
+    struct kw_server *server = ctx;
+    long long promises = kw_redis_reply_info_number(kw_redis_reply_string(reply), "keyway_promises");
+    if (promises <= 0) return;
+    if (promises & KW_PROMISES_IN_SYNC) server->has_promised_in_sync = true;
+    if (!server->durable_recorded) server->durable_recorded = (unsigned)(promises & (KW_PROMISES_IN_SYNC - 1));
+}
+
+/*
+ * Takes the promises from the primaries' copies, so that a proxy can start during an outage of the service. It then
+ * knows what a running proxy remembers. Like that one, it registers its levels again when it connects.
+ */
+static void read_node_promises(struct kw_meta_sync *sync, const struct kw_topology *topology) {
+    const char *argv[] = {"INFO", "keyway"};
+    for (const struct kw_topo_node *node = topology->nodes; node < topology->nodes + topology->node_count; node++) {
+        if (node->slot_count == 0) continue;
+        (void)kw_discovery_command(sync->discovery, node, on_node_promises, sync->server, KW_ARRAY_LEN(argv), argv);
+    }
+}
+
 /* The values of `durable` that this proxy's writes can have. */
 struct durable_usage {
     struct kw_durability strongest; /* all of them combined */
     unsigned weakest;               /* the lowest number of replicas other than 0, or 0 if there is none */
+    bool has_opted_out;             /* some writes wait for no replica */
 };
 
 /* A family or a user either adds to the proxy's `setting`, or opts out and then promises nothing. */
 static void add_usage(struct durable_usage *usage, struct kw_durability setting, struct kw_durability added) {
     struct kw_durability durability = kw_durability_combine(setting, added);
     usage->strongest = kw_durability_combine(usage->strongest, durability);
+    usage->has_opted_out |= added.is_off;
     if (durability.replicas == 0) return;
     if (usage->weakest == 0 || durability.replicas < usage->weakest) usage->weakest = durability.replicas;
 }
@@ -341,13 +364,19 @@ void kw_meta_sync_record_durable(struct kw_meta_sync *sync) {
     const struct kw_users *users = sync->server->users;
     struct kw_durability setting = kw_server_limits(sync->server)->durable;
     struct durable_usage usage = {.strongest = setting, .weakest = setting.replicas};
+    usage.has_opted_out = !kw_durability_is_set(setting);
     for (size_t i = 0; i < kw_families_count(families); i++)
         add_usage(&usage, setting, kw_families_rules(families, i)->durable);
     for (size_t i = 0; i < users->count; i++) add_usage(&usage, setting, kw_user_durability(users->list[i]));
 
-    kw_meta_watch_set_durable(sync->watch, usage.strongest.replicas);
+    kw_meta_watch_set_durable(sync->watch, usage.strongest.replicas, usage.has_opted_out);
     if (usage.weakest) record_replicas(sync, usage.weakest);
     if (usage.strongest.in_sync) record_in_sync(sync);
+}
+
+void kw_meta_sync_on_topology(struct kw_meta_sync *sync, const struct kw_topology *topology) {
+    guard_against_empty_service(topology);
+    if (!kw_meta_sync_has_leader(sync)) read_node_promises(sync, topology);
 }
 
 /* ---- cluster-wide settings ---- */

@@ -57,8 +57,8 @@ enum { KW_REQUEST_ID_TEXT = 33 };
 /* Returns true if connected to a metadata node that knows a leader. Main thread. */
 bool kw_meta_sync_has_leader(const struct kw_meta_sync *sync);
 
-/* Decides from a new topology whether an empty service is acceptable. Main thread. */
-void kw_meta_sync_on_topology(const struct kw_topology *topology);
+/* Decides from a new topology whether an empty service is acceptable, and reads the nodes' promises. Main thread. */
+void kw_meta_sync_on_topology(struct kw_meta_sync *sync, const struct kw_topology *topology);
 
 /* Returns true while the service is rejected because it is empty. Main thread. */
 bool kw_meta_sync_rejects_service(const struct kw_meta_sync *sync);

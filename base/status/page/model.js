@@ -159,6 +159,8 @@ function findProblems({ unready, service, nodes, served, advice, reports, certif
     culprit && ["warn", culprit],
     advised && ["warn", `Operations on \`${advised.keys}\` are slow because they span slots. Run \`${advised.fix}\`.`],
     ...(service?.status.warnings ?? []).map((text) => ["warn", text]),
+    // The other gaps have warnings of their own, or are the choice of an application.
+    ...(service?.status.durability_gaps ?? []).filter(({ kind }) => ["no-lease", "max-loss", "old-proxy"].includes(kind)).map(({ text }) => ["warn", text]),
   ].filter(Boolean);
 }
 
