@@ -118,7 +118,7 @@ groups:
         annotations:
           summary: "Replica {{ $labels.node }} is {{ $value | humanize1024 }}B behind its primary"
           description: >-
-            A failover to this replica would lose the unreplicated writes. Check the replica's CPU, disk and network.
+            Writes are slow, or have one copy less. Check the replica's CPU, disk and network.
 
       - alert: KeywayNodeMemoryHigh
         expr: >-
