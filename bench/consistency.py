@@ -23,11 +23,11 @@ from history_workload import key_on_shard
 from transaction_costs import Keyway
 
 RELEASE_COMMIT = "2a195489"
-COLUMNS = PLAIN, RELEASE, DEFAULT, STRICT, DURABLE = "Plain server", "0.1.0", "Default", "Strict", "Durable"
+COLUMNS = PLAIN, RELEASE, DEFAULT, STRICT, OFF = "Plain server", "0.1.0", "Default", "Strict", "Durable off"
 MODES = {
-    DEFAULT: {"consistency": "default", "durable": 0},
-    STRICT: {"consistency": "strict", "durable": 0},
-    DURABLE: {"consistency": "default", "durable": "in-sync"},
+    DEFAULT: {"consistency": "default", "durable": "auto"},
+    STRICT: {"consistency": "strict", "durable": "auto"},
+    OFF: {"consistency": "default", "durable": "off"},
 }
 TABLES = ("times", "races", "cpu")
 NOISE = 1.1
@@ -158,8 +158,8 @@ class TimeGoal:
 
 
 FREE_IF_STRICT = TimeGoal(STRICT, DEFAULT)
-NO_SLOWER = TimeGoal(DEFAULT, RELEASE)
-ONE_MORE_ROUND_TRIP = TimeGoal(DEFAULT, RELEASE, 1)
+NO_SLOWER = TimeGoal(OFF, RELEASE)  # which waits for no replica either
+ONE_MORE_ROUND_TRIP = TimeGoal(OFF, RELEASE, 1)
 
 FAR_KEY = key_on_shard("far:", 2, 3)
 TEN_KEYS = races.ten_keys("several")
@@ -213,7 +213,7 @@ def measure_times(sides, network, rounds):
     round_trip_ms = None
     for name, (title, sample, goal) in TIMES.items():
         medians = time_workload(sides, sample, rounds)
-        round_trip_ms = round_trip_ms or medians[DEFAULT]
+        round_trip_ms = round_trip_ms or medians[OFF]
         if goal and goal.reference in medians:
             limit_ms = NOISE * (medians[goal.reference] + goal.extra_round_trips * round_trip_ms)
             target = "%s ≤ %s%s" % (goal.column, goal.reference, " + a round trip" * goal.extra_round_trips)

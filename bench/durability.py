@@ -17,7 +17,7 @@ import generator
 import harness
 import measure
 import preflight
-from delay_relay import DelayRelay, announce_relays
+from delay_relay import DelayRelay
 from transaction_costs import Keyway
 
 PREVIOUS_COMMIT = "dd114b91"
@@ -62,13 +62,6 @@ class Side:
     sends_wait: bool = False
 
 
-class DistantKeyway(Keyway):
-    """The proxy talks to the replicas too, so every node gets the delay."""
-
-    def add_distance(self, round_trip: float) -> None:
-        announce_relays(self.cluster, {node: DelayRelay(node.port, round_trip / 2) for node in self.cluster.nodes})
-
-
 def stop_background_saves(nodes: list[harness.Server]) -> None:
     """A save would slow whichever system has its turn."""
     for node in nodes:
@@ -77,7 +70,7 @@ def stop_background_saves(nodes: list[harness.Server]) -> None:
 
 def start_keyway(stack: contextlib.ExitStack, bin_dir: str, round_trip_s: float, levels: dict[str, str | None]) -> dict[str, Side]:
     """Starts a cluster, with a proxy for each column in `levels`. None leaves `durable` at its default."""
-    system = DistantKeyway(bin_dir, round_trip=round_trip_s, proxies=len(levels))
+    system = Keyway(bin_dir, round_trip=round_trip_s, proxies=len(levels))
     stack.callback(system.close)
     stop_background_saves(system.cluster.nodes)
     sides = {}

@@ -22,8 +22,8 @@ from events_host import Unavailable
 from events_list import EVENTS
 
 DESCRIPTION = """Run ordinary events and pairs of faults on Keyway and on plain Redis Cluster, and print a Markdown table. Exits with 1
-if Keyway has more errors, breaks its guarantee, or needs an operator where Redis Cluster does not. Some events need root.
-To use a build that you already have, set KEYWAY_BIN_DIR. To keep the logs, set KEYWAY_KEEP=1."""
+if Keyway has more errors, breaks its guarantee, waits too long for a replica, or needs an operator where Redis Cluster does not.
+Some events need root. To use a build that you already have, set KEYWAY_BIN_DIR. To keep the logs, set KEYWAY_KEEP=1."""
 PAGE = pathlib.Path(harness.REPO, "docs", "reference", "benchmark-results.md")
 BEGIN, END = "<!-- Written by ./dev bench events --write-docs -->\n", "<!-- End of the events -->\n"
 BUSY_BEGIN, BUSY_END = "<!-- Written by ./dev bench events --busy --write-docs -->\n", "<!-- End of the busy primaries -->\n"
@@ -32,7 +32,7 @@ COLUMNS = ("Event", "Longest stall, s", "Errors", "Lost writes", "Needs an opera
 # The only reasons for which a shard may stay down where Redis Cluster serves (docs/concepts/consistency.md). Each
 # function counts the evidence in the result of a forced failover to the only surviving copy.
 GUARANTEES = {
-    "no write that is two seconds older than the fault is lost": lambda result: result["lost_old"] + result["cross_slot"]["lost_old"],
+    "no acknowledged write is lost": lambda result: result["lost"] + result["cross_slot"]["lost"],
     "no transaction is torn": lambda result: result["cross_slot"]["torn"],
 }
 
@@ -155,6 +155,8 @@ def violation(name, sides):
         return "Keyway breaks the guarantee that %s" % broken_guarantees(keyway)
     if event.planned and (errors := error_count(keyway) + error_count(keyway["cross_slot"])):
         return "Keyway has errors in a planned event (%d)" % errors
+    if event.max_stall_s and keyway["stall_s"] > event.max_stall_s:
+        return "Keyway stalls for more than %g s" % event.max_stall_s
     compares_errors = event.compares_errors and ("redis" in sides or event.keyway_only)
     if compares_errors and error_count(keyway) > error_count(redis) + event.margin:
         return "Keyway has more errors (%d, compared with %d)" % (error_count(keyway), error_count(redis))

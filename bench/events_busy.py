@@ -30,12 +30,12 @@ FREEZE_S = 0.5  # and then it is killed
 REDIS_NODE_TIMEOUT_MS = 1000  # instead of 15 seconds, which would only make the run longer
 CPU_ROUNDS, CPU_SECONDS = 31, 1
 
-Workload = collections.namedtuple("Workload", "title commands sides faults directives", defaults=(FAULTS, {}))
+Workload = collections.namedtuple("Workload", "title commands sides faults", defaults=(FAULTS,))
 WORKLOADS = {
     "plain": Workload("Plain writes", events_busy_load.plain, (KEYWAY, PREVIOUS, REDIS)),
     "limiter": Workload("Limiter scripts", events_busy_load.limiter, (KEYWAY, PREVIOUS, REDIS)),
     "leaderboard": Workload("Leaderboard `MULTI`s", events_busy_load.leaderboard, (KEYWAY, PREVIOUS)),
-    "in-sync": Workload("Plain writes, `durable in-sync`", events_busy_load.plain, (KEYWAY,), (*FAULTS, "lost replica"), {"durable": "in-sync"}),
+    "replicas": Workload("Plain writes, while replicas fail too", events_busy_load.plain, (KEYWAY,), (*FAULTS, "lost replica")),
 }
 
 
@@ -126,7 +126,7 @@ def run_row(workload, side, fault_count):
         network = events_sides.net.Net()
     except (events_sides.net.NetworkUnavailable, FileNotFoundError) as e:
         raise Unavailable("needs network namespaces (%s)" % e)
-    deployment = Deployment(side, lambda count: [network.host() for _ in range(count)], workload.directives)
+    deployment = Deployment(side, lambda count: [network.host() for _ in range(count)])
     load = events_busy_load.Load(deployment.cluster, workload.commands, deployment.route, side == REDIS)
     results = []
     for i in range(fault_count):
@@ -177,11 +177,14 @@ def cpu_seconds(node):
 
 
 def measure_node_cpu(builds):
-    """Returns the CPU time of all nodes per SET without faults, in microseconds, for each build and round."""
+    """Returns the CPU time of all nodes per SET without faults, in microseconds, for each build and round.
+
+    Release 0.1.0 waits for no replica, so neither does Keyway here. `./dev bench durability` measures that cost.
+    """
     deployments, samples = {}, collections.defaultdict(list)
     for side, directory in builds.items():
         with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=directory):
-            deployments[side] = Deployment(side, lambda count: [harness.LOCAL] * count)
+            deployments[side] = Deployment(side, lambda count: [harness.LOCAL] * count, {"durable": "off"} if side == KEYWAY else None)
     for i in range(1 + CPU_ROUNDS):
         for side in sorted(deployments, reverse=i % 2 == 1):
             nodes, proxy = deployments[side].cluster.nodes, deployments[side].proxy
@@ -232,7 +235,7 @@ def render(results, cpu):
     parts = [provenance(), "\n".join("| %s |" % " | ".join(row) for row in rows)]
     if cpu:
         medians = [statistics.median(cpu[side]) for side in (KEYWAY, PREVIOUS)]
-        parts.append("Without faults, the nodes use %.1f µs of CPU time per `SET`, and %.1f µs with %s. The median ratio is %.2f." % (*medians, PREVIOUS, cpu_ratio(cpu)))
+        parts.append("Without faults, the nodes use %.1f µs of CPU time per `SET` with `durable off`, and %.1f µs with %s. The median ratio is %.2f." % (*medians, PREVIOUS, cpu_ratio(cpu)))
     return "\n\n".join(parts) + "\n"
 
 
@@ -246,11 +249,9 @@ def missed_targets(results, cpu):
     missed += ["'%s' has doubled or reordered writes." % name for (name, side), faults in results.items() if side == KEYWAY and wrong_writes(faults)]
     if (plain := results.get(("plain", KEYWAY))) and clean_share(plain) < 0.85:
         missed.append("Plain writes get errors in more than 15% of the faults.")
-    if in_sync := results.get(("in-sync", KEYWAY)):
-        if total(in_sync, "lost"):
-            missed.append("'durable in-sync' has lost writes.")
-        if any(fault["pause_s"] >= 3 for fault in in_sync if fault["fault"].startswith("lost")):
-            missed.append("'durable in-sync' pauses for 3 seconds or more after a lost host.")
+    missed += ["'%s' has lost writes." % name for (name, side), faults in results.items() if side == KEYWAY and total(faults, "lost")]
+    if any(fault["pause_s"] >= 3 for fault in results.get(("replicas", KEYWAY), ()) if fault["fault"].startswith("lost")):
+        missed.append("Plain writes pause for 3 seconds or more after a lost host.")
     if cpu and cpu_ratio(cpu) > 1.1:
         missed.append("The nodes use more than 10% more CPU time per write.")
     return missed

@@ -17,13 +17,15 @@ import measure
 from events_host import Unavailable
 
 MB = 1 << 20
+EXITED_REPLICA_S, SILENT_REPLICA_S = 0.2, 1.3
 
 # `alone`: uses much CPU time, so nothing else runs at the same time. `keyway_only`: Redis Cluster has no such process.
 # `margin`: the number of additional errors that Keyway may have, for the reason in `why`.
 # `planned`: Keyway must have no error at all, even for cross-slot requests.
 # `compares_errors`: False if chance decides how many requests are in flight during a fault.
 # `may_stay_down`: the surviving copy may be out of date, so events.GUARANTEES can require an operator.
-DEFAULTS = dict(alone=False, disk=None, keyway_only=False, margin=0, why="", planned=False, compares_errors=True, may_stay_down=False)
+# `max_stall_s`: the longest time for which Keyway's writes may wait for a replica that has failed.
+DEFAULTS = dict(alone=False, disk=None, keyway_only=False, margin=0, why="", planned=False, compares_errors=True, may_stay_down=False, max_stall_s=None)
 Event = collections.namedtuple("Event", ["title", "run", *DEFAULTS], defaults=DEFAULTS.values())
 EVENTS = {}
 
@@ -191,7 +193,7 @@ def fork(side):
     side.wait_rewritten()
 
 
-@event(alone=True)
+@event(alone=True, max_stall_s=SILENT_REPLICA_S)
 def full_sync(side):
     """A replica restarts and copies {gigabytes:g} GB"""
     fill(side)
@@ -255,7 +257,34 @@ def lost_host(side):
     side.lose_host(side.primary)
 
 
-@event()
+@event(alone=True, planned=True, max_stall_s=EXITED_REPLICA_S)
+def replica_shutdown(side):
+    """A replica shuts down cleanly, and starts again after 1 s"""
+    side.restart(side.replica, signal.SIGTERM)
+
+
+@event(planned=True, max_stall_s=SILENT_REPLICA_S)
+def replica_crash(side):
+    """A replica crashes, and starts again after 1 s"""
+    side.restart(side.replica)
+
+
+@event(planned=True, max_stall_s=SILENT_REPLICA_S)
+def replica_freeze(side):
+    """A replica stalls for 5 s"""
+    side.stall(5, side.replica)
+
+
+@event(alone=True, planned=True, max_stall_s=EXITED_REPLICA_S)
+def replica_reboot(side):
+    """A replica whose host was lost comes back, and resynchronizes"""
+    side.lose_host(side.replica)
+    time.sleep(3)
+    side.clear_figures()
+    side.reboot_host(side.replica)
+
+
+@event(planned=True, max_stall_s=SILENT_REPLICA_S)
 def lost_replica(side):
     """A replica's host is lost"""
     side.lose_host(side.replica)

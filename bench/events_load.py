@@ -21,16 +21,7 @@ INTERVAL_S = 0.04
 WRITERS = 2  # for each shard, next to one reader
 CONNECT_S, REFRESH_S, RETRY_S = 1, 0.5, 0.1
 RETRIED = ("MOVED", "CLUSTERDOWN", "TRYAGAIN", "LOADING")  # the clients' slots never migrate, so there is no ASK
-MAX_LOSS_S = 2  # docs/concepts/consistency.md
 BROKEN = (OSError, ConnectionClosed)
-
-# The times before and after a request, or the start of a fault.
-Span = collections.namedtuple("Span", "began ended")
-
-
-def may_be_lost(write, faults):
-    """Returns True if the guarantee permits the loss of an acknowledged write, because a fault followed it closely."""
-    return any(write.began <= fault.ended and fault.began - write.ended <= MAX_LOSS_S for fault in faults)
 
 
 class Failed(Exception):
@@ -124,7 +115,7 @@ class Stream(Client):
     def __init__(self, servers, keys, read_only=False):
         super().__init__(servers, keys[0])
         self.keys, self.read_only = keys, read_only
-        self.acknowledged = {}  # the Span of each number
+        self.acknowledged = set()
         self.running = threading.Lock()  # hold it to suspend the stream
         self.waiting_since = None  # the start of the first request since the last success
         self.served_at = 0  # the start of the last successful request
@@ -143,7 +134,7 @@ class Stream(Client):
                 self.waiting_since = self.waiting_since or began
                 if self.request(*self.commands(number), read_only=self.read_only) is not None:
                     self.longest_s, self.waiting_since, self.served_at = self.stall_s(), None, began
-                    self.acknowledged[b"%d" % number] = Span(began, time.monotonic())
+                    self.acknowledged.add(b"%d" % number)
             if self.stopped.wait(INTERVAL_S):
                 return
 
@@ -152,11 +143,10 @@ class Stream(Client):
         since = self.waiting_since
         return max(self.longest_s, time.monotonic() - max(since, self.clock_from) if since else 0)
 
-    def audit(self, faults):
+    def audit(self):
         """Returns the counts of a stopped stream, or None if its keys cannot be read.
 
-        `lost`: acknowledged writes that a key lacks. `lost_old`: those that the guarantee protects. `torn`: writes that
-        only some of the keys have.
+        `lost`: acknowledged writes that a key lacks. `torn`: writes that only some of the keys have.
         """
         if self.read_only:
             return {}
@@ -164,8 +154,7 @@ class Stream(Client):
         if None in stored:
             return None
         complete = set.intersection(*map(set, stored))
-        lost = [write for number, write in self.acknowledged.items() if number not in complete]
-        return {"lost": len(lost), "lost_old": sum(not may_be_lost(write, faults) for write in lost), "torn": len(set().union(*stored) - complete)}
+        return {"lost": len(self.acknowledged - complete), "torn": len(set().union(*stored) - complete)}
 
 
 class ExpiringStream(Stream):
@@ -174,7 +163,7 @@ class ExpiringStream(Stream):
     def commands(self, number):
         return [("SET", "%s:%d" % (self.keys[0], number), 1, "PX", 100 + number % 10 * 100)]
 
-    def audit(self, faults):
+    def audit(self):
         return {}
 
 

@@ -67,7 +67,6 @@ class Side:
         except (net.NetworkUnavailable, FileNotFoundError) as e:
             self.net, self.net_error = None, e
         self.cross_slot, self.others, self.clients = [], [], []
-        self.faults = []  # the events_load.Span in which each one began
         self.start(disk)
         self.primary, self.replica = self.cluster.nodes[0], self.cluster.nodes[SHARDS]
         self.streams = [
@@ -112,17 +111,10 @@ class Side:
     # ------------------------------------------------------------------------------------------------------- faults
 
     @contextlib.contextmanager
-    def _fault(self):
-        began = time.monotonic()
-        yield
-        self.faults.append(events_load.Span(began, time.monotonic()))
-
-    @contextlib.contextmanager
     def stopped(self, *servers):
         """Stops processes. Their kernel still acknowledges TCP segments."""
-        with self._fault():
-            for server in servers:
-                server.proc.send_signal(signal.SIGSTOP)
+        for server in servers:
+            server.proc.send_signal(signal.SIGSTOP)
         try:
             yield
         finally:
@@ -145,8 +137,7 @@ class Side:
                 server.kill()
 
     def kill(self, node, how=signal.SIGKILL):
-        with self._fault():
-            node.kill(how)
+        node.kill(how)
 
     def restart(self, node, how=signal.SIGKILL):
         self.kill(node, how)
@@ -161,15 +152,19 @@ class Side:
         self.net.cut(*[(lost, host) for lost in self.net.hosts for host in self.net.hosts if not lost.reachable and host is not lost])
 
     def drop_packets(self, node, seconds):
-        with self._fault():
-            self._connect(node, False)
+        self._connect(node, False)
         time.sleep(seconds)
         self._connect(node, True)
 
     def lose_host(self, node):
-        with self._fault():
-            self._connect(node, False)
+        self._connect(node, False)
         node.freeze()  # a killed process would close its connections
+
+    def reboot_host(self, node):
+        """Follows lose_host(). Its peers never learn that the old connections have closed."""
+        node.kill()
+        self._connect(node, True)
+        node.start()
 
     # ----------------------------------------------------------------------------------------------------- recovery
 
@@ -208,6 +203,9 @@ class Side:
     def begin(self):
         """Starts the measurement. An event calls it again after it has loaded its data."""
         self.settle()
+        self.clear_figures()
+
+    def clear_figures(self):
         self.baseline = self._count_logged()
         for stream in self.streams + self.cross_slot:
             stream.longest_s = 0
@@ -231,19 +229,18 @@ class Side:
         def summary(streams, clients):
             for stream in streams if readable else ():
                 stream.thread.finish()
-            audits = [stream.audit(self.faults) if readable else None for stream in streams]
+            audits = [stream.audit() if readable else None for stream in streams]
             return {
                 "stall_s": max(stream.stall_s() for stream in streams),
                 "errors": sum((client.errors for client in streams + clients), collections.Counter()),
                 "messages": sorted({client.last_error for client in streams + clients if client.errors and client.last_error}),
-                **{name: None if None in audits else sum(audit.get(name, 0) for audit in audits) for name in ("lost", "lost_old", "torn")},
+                **{name: None if None in audits else sum(audit.get(name, 0) for audit in audits) for name in ("lost", "torn")},
             }
 
         cross_slot = summary(self.cross_slot, []) if self.cross_slot else None
         result = summary(self.streams, self.clients)
         if result["lost"] is not None and not operator:
-            missing = self.count_lost_in_migration()
-            result.update(lost=result["lost"] + missing, lost_old=result["lost_old"] + missing)
+            result["lost"] += self.count_lost_in_migration()
         return {**result, **counts, "operator": operator, "status": status, "forced": is_forced, "cross_slot": cross_slot}
 
 
@@ -307,7 +304,6 @@ class Keyway(Side):
         self.migrating_keys = [key for key in map("moving:{}".format, range(8000)) if harness.slot_of(key) in slots]
         with self.proxy.client() as c:
             c.ok("MSET", *(word for key in self.migrating_keys for word in (key, 1)))
-        time.sleep(events_load.MAX_LOSS_S)  # from now on, the guarantee protects them
         with self.meta.raw() as c:
             nodes = self.cluster.nodes
             c.ok("KEYWAY", "RESHARD", "SLOTS", "%d-%d" % (slots[0], slots[-1]), "FROM", nodes[source].id, "TO", nodes[target].id)

@@ -38,10 +38,8 @@ class System:
 
     def __init__(self, bin_dir, round_trip):
         if bin_dir:
-            keyway = transaction_costs.Keyway(bin_dir, round_trip=round_trip)
+            keyway = transaction_costs.Keyway(bin_dir, round_trip=round_trip and (0, round_trip, round_trip))
             self.primaries, self.port, self.close = keyway.primaries, keyway.proxy.port, keyway.close
-            if round_trip:
-                keyway.relays[0].seconds = 0
         else:
             server = measure.PlainServer(replicas=1).start()
             self.primaries, self.port, self.close = [server], server.port, server.kill

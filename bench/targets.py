@@ -73,7 +73,7 @@ FLOOR = Kind("floor",
 BUILTIN = [
     DIRECT,
     FLOOR,
-    Kind("keyway", "",
+    Kind("keyway", "default settings; its cluster is not attached, so it waits for no replica, like the others",
          "{bin}/keyway-proxy --bind 127.0.0.1 --port {port} --workers {workers} --logfile {dir}/proxy.log --cluster-nodes {nodes}"),
     Kind("nutcracker", "no Redis Cluster support, so it uses three standalone servers",
          "nutcracker -c {config} -a 127.0.0.1 -s {port2} -o {dir}/nutcracker.log -p {dir}/pid", NUTCRACKER_CONFIG, "three"),

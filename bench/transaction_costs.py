@@ -35,7 +35,7 @@ IDLE_QUEUES = ["queue%d" % number for number in range(7)]
 
 
 class Keyway:
-    """Three shards, a metadata node and proxies. `round_trip` seconds are added in front of each primary.
+    """Three shards, a metadata node and proxies. `round_trip` seconds are added in front of each node.
 
     The first `counted` nodes run under callgrind, and the primaries come first. `directives` are those of the proxies.
     """
@@ -61,11 +61,12 @@ class Keyway:
             lease.set_counting(node, True)
 
     def add_distance(self, round_trip):
-        """Takes one time for all primaries, or a tuple with a time for each."""
+        """Takes one time for all shards, or a tuple with a time for each. Replicas confirm writes, so they are as far away."""
         times = round_trip if isinstance(round_trip, tuple) else [round_trip] * len(self.primaries)
         relays = {node: DelayRelay(node.port, seconds / 2) for node, seconds in zip(self.primaries, times) if seconds}
-        self.relays = list(relays.values())
-        self.relay_ports = [relay.listener.getsockname()[1] for relay in self.relays]
+        self.relay_ports = [relay.listener.getsockname()[1] for relay in relays.values()]
+        for primary, seconds in zip(self.primaries, times):
+            relays.update({node: DelayRelay(node.port, seconds / 2) for node in self.cluster.replicas_of(primary) if seconds})
         announce_relays(self.cluster, relays)
 
     def run(self, commands, count):

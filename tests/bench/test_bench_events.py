@@ -7,14 +7,13 @@ import pytest
 import events
 import events_busy
 import events_pairs
-from events_load import Span, may_be_lost
 
 pytestmark = pytest.mark.release_only
 
 
-def result(errors=0, operator=None, forced=False, lost_old=0, torn=0, cross_slot_errors=0):
-    cross_slot = {"errors": {"INDOUBT": cross_slot_errors}, "lost": 0, "lost_old": 0, "torn": torn}
-    return {"errors": {"INDOUBT": errors}, "operator": operator, "forced": forced, "lost": lost_old, "lost_old": lost_old, "cross_slot": cross_slot}
+def result(errors=0, operator=None, forced=False, lost=0, torn=0, cross_slot_errors=0, stall_s=0):
+    cross_slot = {"errors": {"INDOUBT": cross_slot_errors}, "lost": 0, "torn": torn}
+    return {"errors": {"INDOUBT": errors}, "operator": operator, "forced": forced, "lost": lost, "stall_s": stall_s, "cross_slot": cross_slot}
 
 
 def test_prints_both_sides(capsys):
@@ -23,8 +22,8 @@ def test_prints_both_sides(capsys):
 
 
 def test_busy_primaries(capsys):
-    events.main(["--busy", "in-sync", "--faults", "1", "--only-keyway"])
-    assert re.search(r"`durable in-sync` \| Keyway \| [01] of 1 \| \d+ \| 0 \| 0 \| 0 \| 0 \|", capsys.readouterr().out)
+    events.main(["--busy", "replicas", "--faults", "1", "--only-keyway"])
+    assert re.search(r"replicas fail too \| Keyway \| [01] of 1 \| \d+ \| 0 \| 0 \| 0 \| 0 \|", capsys.readouterr().out)
 
 
 def test_the_targets_of_busy_primaries():
@@ -38,8 +37,8 @@ def test_the_targets_of_busy_primaries():
     assert "a tenth" in missed("leaderboard", faults(11))
     assert "15%" in missed("plain", faults(1, *[0] * 5))
     assert "doubled" in missed("limiter", faults(0, doubled=1))
-    assert "has lost writes" in missed("in-sync", faults(0, lost=1))
-    assert "pauses" in missed("in-sync", faults(0, pause_s=3))
+    assert "has lost writes" in missed("replicas", faults(0, lost=1))
+    assert "pauses" in missed("replicas", faults(0, pause_s=3))
     assert events_busy.missed_targets({}, {events_busy.KEYWAY: [12], events_busy.PREVIOUS: [10]})
 
 
@@ -51,23 +50,20 @@ def test_the_rule():
     assert "operator" in events.violation("crash", {"keyway": result(0, "down"), "redis": result(2)})
     assert "failed to run" in events.violation("crash", {"keyway": result(), "redis": None})
     assert "planned" in events.violation("planned-failover", {"keyway": result(cross_slot_errors=1), "redis": result(2)})
-    assert "two seconds" in events.violation("crash", {"keyway": result(lost_old=1)})
+    assert "no acknowledged write is lost" in events.violation("crash", {"keyway": result(lost=1)})
+    assert "stalls" in events.violation("replica-shutdown", {"keyway": result(stall_s=0.3)})
+    assert not events.violation("replica-freeze", {"keyway": result(stall_s=1)})
     assert "torn" in events.violation("crash", {"keyway": result(torn=1)})
-    assert "cannot be read" in events.violation("crash", {"keyway": result(lost_old=None)})
+    assert "cannot be read" in events.violation("crash", {"keyway": result(lost=None)})
 
 
 def test_a_pair_may_stay_down_only_with_evidence():
     pair = "replica-partition+0.2+primary-crash"
-    assert not events.violation(pair, {"keyway": result(9, "down", forced=True, lost_old=1), "redis": result()})
+    assert not events.violation(pair, {"keyway": result(9, "down", forced=True, lost=1), "redis": result()})
     assert not events.violation(pair, {"keyway": result(9, "down", forced=True, torn=1), "redis": result()})
     assert "operator" in events.violation(pair, {"keyway": result(9, "down", forced=True), "redis": result()})
-    assert "operator" in events.violation(pair, {"keyway": result(9, "down", lost_old=None), "redis": result()})
-    assert "operator" in events.violation("crash", {"keyway": result(0, "down", forced=True, lost_old=1), "redis": result()})
-
-
-def test_only_writes_just_before_a_fault_may_be_lost():
-    faults = [Span(10, 10.1), Span(15, 15.1)]
-    assert [at for at in (7, 9, 10.05, 11, 14, 16) if may_be_lost(Span(at, at + 0.1), faults)] == [9, 10.05, 14]
+    assert "operator" in events.violation(pair, {"keyway": result(9, "down", lost=None), "redis": result()})
+    assert "operator" in events.violation("crash", {"keyway": result(0, "down", forced=True, lost=1), "redis": result()})
 
 
 def test_the_seed_decides_the_pairs():
