@@ -147,6 +147,5 @@ const struct kw_features kw_features = {
     .handed_over = kw_pubsub_home_on_new_owner,
     .slots_moved = kw_tracking_flush_all,
     .topology_changed = topology_changed,
-    .steps_are_settled = kw_txn_handover_is_settled,
     .writes_lost = kw_wait_on_writes_lost,
 };

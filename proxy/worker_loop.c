@@ -10,6 +10,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "base/random.h"
 #include "cluster/acl/users.h"
 #include "meta/state/proxy_record.h"
 #include "proxy/acl/enforcement.h"
@@ -59,7 +60,7 @@ struct kw_worker_thread {
     uv_thread_t id;
     uv_prepare_t before_poll;
     uv_check_t after_poll;
-    uv_timer_t tick, retry;
+    uv_timer_t tick, retry, repeat;
     uint64_t trim_due_us; /* when to release unused memory next */
     struct kw_migration_latency migration_latency;
 };
@@ -88,6 +89,13 @@ static void on_retry(uv_timer_t *handle) {
     if (has_work(worker)) finish_iteration(worker);
 }
 
+static void on_repeat(uv_timer_t *handle) {
+    struct kw_worker *worker = handle->data;
+    if (!kw_link_seals_repeat_all(worker) && !worker->links.has_seal_waiters) uv_timer_stop(handle);
+    worker->links.has_seal_waiters = false;
+    if (has_work(worker)) finish_iteration(worker);
+}
+
 static void finish_iteration(struct kw_worker *worker) {
     /* A subscriber may have lost its permission during a stall. */
     if (worker->users_deadline_us && KW_UNLIKELY(kw_worker_now_us(worker) >= worker->users_deadline_us))
@@ -108,6 +116,8 @@ static void finish_iteration(struct kw_worker *worker) {
         uv_timer_start(&worker->thread->retry, on_retry, RETRY_MS, RETRY_MS);
     }
     worker->order.needs_timer = false;
+    if (worker->links.has_seal_waiters && !uv_is_active((uv_handle_t *)&worker->thread->repeat))
+        uv_timer_start(&worker->thread->repeat, on_repeat, KW_SEALS_REPEAT_MS, KW_SEALS_REPEAT_MS);
     /* Work that is left over must not wait for the next event. */
     if (has_work(worker)) kw_worker_wake(worker);
 }
@@ -132,6 +142,7 @@ static void begin_stop(struct kw_worker *worker) {
     uv_close((uv_handle_t *)&worker->thread->after_poll, NULL);
     uv_close((uv_handle_t *)&worker->thread->tick, NULL);
     uv_close((uv_handle_t *)&worker->thread->retry, NULL);
+    uv_close((uv_handle_t *)&worker->thread->repeat, NULL);
     uv_close((uv_handle_t *)&worker->unpause, NULL);
     uv_close((uv_handle_t *)&worker->mailbox.wakeup, NULL);
 }
@@ -235,6 +246,7 @@ int kw_worker_loop_start(struct kw_worker *worker, struct kw_server *server, uns
     kw_tracking_init(worker);
     worker->monitor = kw_calloc(1, sizeof(*worker->monitor));
     kw_scripting_registry_init(worker);
+    worker->links.seal_name = kw_random_u64() % INT64_MAX + 1;
     worker->routes.home_slot = -1;
     worker->routes.node_table_size = INITIAL_NODE_TABLE_SIZE;
     worker->routes.node_table = kw_calloc(INITIAL_NODE_TABLE_SIZE, sizeof(struct kw_node *));
@@ -248,9 +260,11 @@ int kw_worker_loop_start(struct kw_worker *worker, struct kw_server *server, uns
     uv_check_init(&worker->loop, &worker->thread->after_poll);
     uv_timer_init(&worker->loop, &worker->thread->tick);
     uv_timer_init(&worker->loop, &worker->thread->retry);
+    uv_timer_init(&worker->loop, &worker->thread->repeat);
     uv_timer_init(&worker->loop, &worker->unpause);
     worker->mailbox.wakeup.data = worker->thread->before_poll.data = worker->thread->after_poll.data = worker;
-    worker->thread->tick.data = worker->thread->retry.data = worker->unpause.data = worker;
+    worker->thread->tick.data = worker->thread->retry.data = worker->thread->repeat.data = worker->unpause.data =
+        worker;
     uv_prepare_start(&worker->thread->before_poll, before_poll);
     uv_check_start(&worker->thread->after_poll, after_poll);
     uv_timer_start(&worker->thread->tick, on_tick, TICK_MS, TICK_MS);

@@ -183,7 +183,6 @@ void kw_user_store_update_worker(struct kw_worker *worker, void *ctx KW_UNUSED) 
         users->state == KW_USERS_FINAL ? !kw_users_default_is_initial(users) : !users->default_user->enabled;
     bool wrongly_admitted = previous->state != KW_USERS_FINAL && has_rules;
     worker->users = users;
-    worker->routes.has_durable_user = false; /* until a session gets such a user again */
     for (struct kw_session *session = worker->sessions, *next; session; session = next) {
         next = session->next;
         if (wrongly_admitted && session->authenticated) {

@@ -8,7 +8,7 @@
  *
  * A node waits for the replication offset of the connection that sends WAIT, but the client's writes used other
  * connections. A barrier is therefore sent first to advance the offset to the end of the replication stream. On Redis
- * 7.0 any command does that, while newer servers need a replicated one (see upstream/replica_round.h).
+ * 7.0 any command does that, while newer servers need a replicated one.
  *
  * The counts say nothing about a write that the primary no longer has. A client of a single server would lose its
  * connection along with such a write. Here it gets -INDOUBT instead, until it writes again. A second round after the
@@ -31,6 +31,10 @@
 #include "proxy/upstream/link.h"
 
 enum { WAITAOF_COUNTS = 2 }; /* local fsyncs and replica fsyncs */
+
+/* A replicated no-op. The payload is what FUNCTION DUMP returns on Redis 7.0 without functions. */
+static const char barrier[] =
+    "*3\r\n$8\r\nFUNCTION\r\n$7\r\nRESTORE\r\n$10\r\n\x0a\x00\x5d\x9b\x5c\x40\x0f\x7f\xa2\xda\r\n";
 
 struct wait {
     struct kw_async_steps steps;
@@ -231,7 +235,7 @@ void kw_wait_cmd(struct kw_command_call *call) {
     if (timeout_ms) wait->until_us = kw_worker_now_us(pipeline->worker) + (uint64_t)timeout_ms * 1000;
     choose_slots(wait);
     if (kw_dialect_has(KW_DIALECT_WAIT_OWN_WRITES)) {
-        kw_replica_round_append_barrier(&wait->frame);
+        kw_str_append(&wait->frame, barrier, sizeof(barrier) - 1);
     } else {
         kw_resp_command(&wait->frame, "PING");
     }

@@ -111,8 +111,6 @@ struct kw_features {
     void (*handed_over)(struct kw_node *from, struct kw_node *to, unsigned slot);
     void (*slots_moved)(struct kw_worker *worker); /* at least one slot has a new owner */
     void (*topology_changed)(struct kw_worker *worker);
-    /* Returns true if a planned failover may pause its node without losing the reply to a transaction's step. */
-    bool (*steps_are_settled)(const struct kw_worker *worker);
     /* Acknowledged writes in these slot ranges may be lost: see upstream/node_history.h. Must not use a link. */
     void (*writes_lost)(struct kw_worker *worker, uint64_t ranges);
 };

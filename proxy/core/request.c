@@ -79,6 +79,7 @@ void kw_request_frame_clear(struct kw_worker *worker, struct kw_frame *frame) {
 static KW_NOINLINE void free_extras(struct kw_worker *worker, struct kw_request *req) {
     if (req->fence.token_query && worker->leader) kw_meta_client_cancel(worker->leader, req->fence.token_query);
     kw_script_release(req->plan.script);
+    if (req->order.awaits_ask) req->ask_waiter->internal.context = NULL;
     if (req->blocking.place) kw_pipeline_client.free_place(req);
     if (req->order.txn) kw_features.free_txn(req);
     kw_outq_clear(&req->frame.rest, worker->pool);
@@ -90,7 +91,7 @@ static KW_NOINLINE void free_extras(struct kw_worker *worker, struct kw_request 
 static KW_INLINE bool has_extras(const struct kw_request *req) {
     return (uintptr_t)req->fence.token_query | (uintptr_t)req->plan.script | (uintptr_t)req->blocking.place |
            (uintptr_t)req->order.txn | (uintptr_t)req->frame.rest.head | (uintptr_t)req->replay.command.head |
-           (uintptr_t)req->group;
+           (uintptr_t)req->group | req->order.awaits_ask;
 }
 
 KW_INLINE void kw_request_free(struct kw_worker *worker, struct kw_request *req) {

@@ -3,8 +3,7 @@
  *
  *   NEW -> PARKED -> INFLIGHT -> DONE      (PARKED <-> INFLIGHT on redirects; most requests skip PARKED)
  *                       |          ^
- *                       +-> REPLICATING    (durable writes: see request/durable/durable.h; PARKED again if the link is
- * lost)
+ *                       +-> REPLICATING    (see request/durable/confirmation.h; PARKED again if the link is lost)
  *
  * A request that is withdrawn goes back from PARKED to NEW (families/replay.h). The part of a read that starts over
  * goes back from DONE to NEW (order/split_read.h).
@@ -90,8 +89,11 @@ enum kw_request_flag {
     /* It takes effect in steps, or elsewhere than on a node, and the later commands must see that: see order/gate.h. */
     KW_REQF_STEPS = 1 << 27,
 
+    KW_REQF_CHECKED = 1 << 28, /* a read that must not return an unconfirmed write: see request/durable/durable.h */
+
     /* Masks. */
     KW_REQF_RUNS_SCRIPTS = KW_REQF_SCRIPT | KW_REQF_EVALSHA,
+    KW_REQF_SEALED = KW_REQF_DURABLE | KW_REQF_CHECKED,
     KW_REQF_TRACKING = KW_REQF_CACHED | KW_REQF_UNCACHED,
 };
 
@@ -114,20 +116,28 @@ struct kw_request_plan {
 /* The current attempt to run the request on a node, or the next one while it is parked. */
 struct kw_request_attempt {
     struct kw_link *link;         /* borrowed; where it is in flight, or REPLICATING */
-    struct kw_request *link_next; /* the next request in flight there */
+    struct kw_request *link_next; /* the next request in flight there, or the next that is REPLICATING */
     struct kw_node *target;       /* borrowed; the node that a redirect or a broadcast has chosen, or NULL */
     uint64_t sent_us;             /* when it was handed to the link; 0: never */
-    uint64_t link_end;            /* offset of its end in the link's output stream */
-    uint64_t mark;                /* of a write: the last one before it on the link, or 0; see upstream/marks.h */
-    uint32_t skip;                /* how many of plan.skipped_replies are still to come */
-    bool asking;                  /* it goes to `target` after ASKING */
-    bool is_streamed : 1;         /* the proxy has no copy of the command: see request/private/private_link.h */
-    bool is_bundled : 1;          /* its bundle has sent the commands that must precede it */
-    bool has_queue_error : 1;     /* the node has rejected a queued command, and `reply` holds that error */
-    bool has_run : 1;             /* so its error is no rejection: see request/scripts/script_error.h */
-    bool has_not_run : 1;         /* the proxy has replaced a rejection with a reply that is no error */
-    bool nil_is_rejection : 1;    /* its EXEC depends on a watch of the slot's locks */
-    bool ok_is_rejection : 1;     /* the EXISTS before its WATCH has failed */
+    union {
+        uint64_t link_end;    /* offset of its end in the link's output stream */
+        uint64_t seal_number; /* that it waits for, once its seal has a receipt: see upstream/link_seals.h */
+    };
+    uint64_t mark; /* of its batch, or 0; see upstream/marks.h */
+    union {
+        uint32_t read;        /* with `is_sealed`: its position among the seal's reads, from 1; 0 for a write */
+        uint32_t numbered_ms; /* when it got `seal_number` */
+    };
+    uint32_t skip;             /* how many of plan.skipped_replies are still to come */
+    bool asking;               /* it goes to `target` after ASKING */
+    bool is_sealed : 1;        /* a seal follows it, and its reply waits for that */
+    bool is_streamed : 1;      /* the proxy has no copy of the command: see request/private/private_link.h */
+    bool is_bundled : 1;       /* its bundle has sent the commands that must precede it */
+    bool has_queue_error : 1;  /* the node has rejected a queued command, and `reply` holds that error */
+    bool has_run : 1;          /* so its error is no rejection: see request/scripts/script_error.h */
+    bool has_not_run : 1;      /* the proxy has replaced a rejection with a reply that is no error */
+    bool nil_is_rejection : 1; /* its EXEC depends on a watch of the slot's locks */
+    bool ok_is_rejection : 1;  /* the EXISTS before its WATCH has failed */
 };
 
 /* How the reply reaches the client: see request/reply/reply_queue.h. */
@@ -182,12 +192,6 @@ struct kw_request_internal {
 struct kw_request_coalesced {
     struct kw_hot_read *read; /* borrowed */
     uint32_t index;           /* among its members */
-};
-
-/* A request that is REPLICATING, in the list of its link: see request/durable/confirmation.h. */
-struct kw_request_unconfirmed {
-    struct kw_request *prev, *next;
-    uint64_t offset; /* a replica that has reached it has the write; see kw_acks_locate() */
 };
 
 /* The bytes of a command: one contiguous piece, or a queue when it has large arguments. */
@@ -246,8 +250,7 @@ struct kw_request {
     union { /* the flag or the state in each one's comment selects it */
         struct kw_request_internal internal;
         struct kw_request_coalesced coalesced;
-        struct kw_request_unconfirmed unconfirmed;
-        uint64_t first_ask_us; /* of a durable write that has not run, or 0: see kw_durable_may_ask() */
+        struct kw_request *ask_waiter; /* borrowed; with order.awaits_ask: see order/redirect.h */
     };
 };
 
@@ -329,6 +332,11 @@ static inline bool kw_request_is_write(const struct kw_request *req) {
     return !(req->plan.flags & KW_REQF_READONLY) && !kw_request_is_message(req);
 }
 
+/* Returns true for a write that gets a mark. A blocking pop has its own proof, and a broadcast is never resent. */
+static inline bool kw_request_has_provable_write(const struct kw_request *req) {
+    return kw_request_is_write(req) && !(req->plan.flags & KW_REQF_UNBOUNDED) && req->plan.slot >= 0;
+}
+
 /* Returns true for a script that is sent inside MULTI even if it is alone; see order/bundle.h. */
 static inline bool kw_request_wants_bundle(const struct kw_request *req) {
     return req->order.guard == KW_GUARD_WANTED || req->order.needs_multi;
@@ -347,7 +355,7 @@ static inline bool kw_request_is_watched_exec(const struct kw_request *req) {
 
 /* Returns true if the entire reply must be in req->reply before any of it reaches the client. */
 static inline bool kw_request_needs_entire_reply(const struct kw_request *req) {
-    const uint32_t inspected = KW_REQF_PUBLISH | KW_REQF_RUN | KW_REQF_DURABLE | KW_REQF_NAMES;
+    const uint32_t inspected = KW_REQF_PUBLISH | KW_REQF_RUN | KW_REQF_NAMES;
     return req->plan.flags & inspected || req->delivery.is_buffered;
 }
 

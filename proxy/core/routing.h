@@ -32,8 +32,7 @@ struct kw_routes {
     enum kw_channel_mode channel_mode;
     enum kw_lane_rule lane_rule; /* it outlasts a change to broadcasts until all subscribers have left */
     uint32_t seq;                /* incremented whenever a request might take a different link than the previous one */
-    bool durable;                /* some writes are durable; see request/durable/durable.h */
-    bool has_durable_user;       /* a client has logged in as a user that requires this, since the users last changed */
+    struct kw_node *leaving;     /* borrowed; the node that a planned failover is replacing, or NULL */
     struct kw_table nodes_by_addr;
     /* For upstream/creation_check.h. */
     uint64_t keys_moved_us;    /* when a key may last have changed its node or its stored name */

@@ -41,6 +41,8 @@ struct kw_worker_links {
     uint64_t eval_calls;      /* at least the number of script bodies sent to nodes; see upstream/script_preload.c */
     uint8_t module;           /* the enum kw_module_state that a node has reported most recently */
     bool has_missed_module;   /* some node has reported that it lacks the module */
+    bool has_seal_waiters;    /* start the timer for kw_link_seals_repeat_all() at the end of this loop iteration */
+    uint64_t seal_name;       /* random; the worker's name in its seals */
     SLIST_HEAD(, kw_mark_audit) audits; /* owned; see upstream/mark_audit.h */
 };
 

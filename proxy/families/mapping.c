@@ -14,7 +14,6 @@
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/key_mapping.h"
-#include "proxy/request/durable/durable.h"
 #include "proxy/session/handler.h"
 
 enum action {
@@ -175,15 +174,13 @@ static bool may_use_other_keys(const struct kw_key_mapping *mapping) {
 static void set_durability(struct kw_key_mapping *mapping, struct kw_durability durability) {
     if (durability.is_off && may_use_other_keys(mapping)) durability.is_off = false;
     mapping->call->durability = durability;
-    if (kw_durability_is_set(durability)) kw_durable_activate(mapping->worker);
 }
 
-void kw_family_mapping_require_replicas(struct kw_worker *worker, struct kw_call *call, const struct kw_arg *name) {
+void kw_family_mapping_require_replicas(struct kw_call *call, const struct kw_arg *name) {
     const struct kw_families *families = kw_namespace_families();
     int family;
     if (kw_families_find(families, name->data, name->len, &family) > KW_FAMILY_TAGGED) return;
     call->durability = kw_durability_combine(call->durability, durability_of(families, family));
-    if (kw_durability_is_set(call->durability)) kw_durable_activate(worker);
 }
 
 /* Applies the rules of the matched family. `action` is the result of classify(). */

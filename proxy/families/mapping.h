@@ -7,4 +7,4 @@
 bool kw_family_mapping_apply(struct kw_key_mapping *mapping);
 
 /* Makes the call as durable as the family of `name` requires, for a key that it writes from another database. */
-void kw_family_mapping_require_replicas(struct kw_worker *worker, struct kw_call *call, const struct kw_arg *name);
+void kw_family_mapping_require_replicas(struct kw_call *call, const struct kw_arg *name);

@@ -123,7 +123,7 @@ bool kw_keyspace_copy_run_renamed(struct kw_call *call) {
     bool moves = call->cmd->serving->handler == KW_HANDLER_move;
     const struct kw_arg *database = moves ? &call->argv[2] : database_option(call->argv, call->argc);
     if ((moves || database) && kw_arg_is(database, "0"))
-        kw_family_mapping_require_replicas(session->worker, call, &call->argv[moves ? 1 : 2]); /* the destination */
+        kw_family_mapping_require_replicas(call, &call->argv[moves ? 1 : 2]); /* the destination */
     /* These two keys belong to different databases. FENCED does not support that, which map_copy() reports. */
     if (kw_name_rule(call->cmd) == KW_NAMES_COPY && !kw_transaction_is_fenced(session) &&
         kw_keyspace_copy_leaves_database(session, call->cmd, call->argv, call->argc))

@@ -207,10 +207,6 @@ static void poll_workers(uv_timer_t *timer) {
     kw_server_barrier(ack->sync->server, ack->is_in_effect, on_workers_polled, ack);
 }
 
-static bool is_settled(const struct kw_worker *worker) {
-    return kw_durable_settle(worker) && kw_features.steps_are_settled(worker);
-}
-
 /* A planned failover cannot continue without the acknowledgment, and a new leader has none, so it is repeated. */
 static void on_fence_acked(void *ctx, int err, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
     struct ack *fence = ctx;
@@ -561,7 +557,7 @@ int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct 
         .server = opts->server,
         .hooks = opts->hooks,
         .overrides.cfg = opts->server->cfg,
-        .fence = {.sync = sync, .subcommand = "FENCED", .is_in_effect = is_settled, .on_reply = on_fence_acked},
+        .fence = {.sync = sync, .subcommand = "FENCED", .is_in_effect = kw_durable_settle, .on_reply = on_fence_acked},
         .flush = {.sync = sync, .subcommand = "FLUSHED", .is_in_effect = has_no_script_writes},
     };
     struct kw_meta_watch_options options = {

@@ -34,7 +34,7 @@ void kw_order_bundle_require(struct kw_request *req, bool needs_guard, bool need
 /* Excludes commands that need special handling, were already redirected, or are subject to the script time limit. */
 static bool can_be_member(const struct kw_request *req) {
     /* A wrapped script can take locks, which the rest of a MULTI would ignore. */
-    const uint32_t alone = KW_REQF_ADMIN | KW_REQF_DURABLE | KW_REQF_PUBLISH | KW_REQF_RUN | KW_REQF_WRAPPED_SCRIPT;
+    const uint32_t alone = KW_REQF_ADMIN | KW_REQF_PUBLISH | KW_REQF_RUN | KW_REQF_WRAPPED_SCRIPT;
     if (req->state != KW_REQ_PARKED || req->order.must_fail || req->order.retries) return false;
     if (req->plan.flags & alone || req->plan.skipped_replies) return false;
     if (req->parent || req->attempt.target || req->order.awaits_store) return false;

@@ -44,7 +44,8 @@ static enum kw_order_verdict begin_read(struct kw_request *req, uint64_t link_id
  * That node would report the second run as missing, although it has the first.
  */
 static enum kw_order_verdict begin_write(struct kw_request *req, uint64_t link_id) {
-    if (req->order.is_in_doubt || !link_id || !req->attempt.mark) {
+    bool is_provable = link_id && req->attempt.mark && (req->plan.slot >= 0 || req->order.has_reply);
+    if (req->order.is_in_doubt || !is_provable) {
         stop_later_writes(req, link_id);
         stop_later_writes(req, req->order.loss.link_id); /* of its first attempt, if this was a resend */
         return KW_VERDICT_IN_DOUBT;
@@ -61,13 +62,24 @@ enum kw_order_verdict kw_order_loss_begin(struct kw_request *req, uint64_t link_
     return kw_request_is_read(req) ? begin_read(req, link_id) : begin_write(req, link_id);
 }
 
-/* It has run to its end, so it is no suspect. A request with a private link cannot continue on another. */
+void kw_order_loss_drop_reply(struct kw_request *req) {
+    if (req->order.has_reply) kw_request_clear_reply(req->pipeline->worker, req);
+    req->order.has_reply = false;
+}
+
+/* It has run to its end, so it is no suspect. */
 enum kw_order_verdict kw_order_loss_begin_unconfirmed(struct kw_request *req, uint64_t link_id) {
     KW_ASSERT(req->state == KW_REQ_REPLICATING);
-    if (req->plan.flags & KW_REQF_EXCLUSIVE) return KW_VERDICT_IN_DOUBT;
-    req->order.has_reply = true;
     req->order.was_observed = kw_order_queue_is_overtaken(req);
-    return begin_write(req, link_id);
+    if (req->order.has_reply) return KW_VERDICT_RESEND; /* it has run only once, so the same question applies */
+    req->order.has_reply = true;
+    req->order.follows_rerun = false;
+    if (!kw_request_is_read(req)) return begin_write(req, link_id);
+
+    req->order.loss = (struct kw_order_loss){.link_id = link_id, .mark = req->attempt.mark};
+    if (link_id) return KW_VERDICT_RESEND;
+    kw_order_loss_drop_reply(req);
+    return KW_VERDICT_RESEND;
 }
 
 /* The report also schedules a pass. The delay is for a node that is not ready to make one. */
@@ -118,7 +130,25 @@ static void close_inquiry(struct kw_request *req) {
     req->order.is_in_doubt = req->order.is_suspect = false;
 }
 
+static bool may_confirm(const struct kw_request *req, const struct kw_mark_report *report) {
+    return req->order.has_reply && !req->order.follows_rerun && kw_mark_report_includes(report, req->order.loss.mark);
+}
+
+/*
+ * A client sends GET and SET, and both lose their link before they are confirmed. A node that does not know the link
+ * lets GET run again, and redirects it. If the right node then confirmed SET, the GET before it would have seen it.
+ */
+static void note_rerun(const struct kw_request *read) {
+    for (struct kw_request *req = read->order.next; req && !read->order.follows_rerun; req = req->order.next) {
+        if (req->order.has_reply && req->order.loss.link_id == read->order.loss.link_id)
+            req->order.follows_rerun = true;
+    }
+}
+
 static enum kw_order_loss_decision decide_read(struct kw_request *req, const struct kw_mark_report *report) {
+    if (may_confirm(req, report)) return KW_LOSS_CONFIRM;
+    if (req->order.has_reply) note_rerun(req);
+    kw_order_loss_drop_reply(req);
     if (req->order.is_suspect && !report->is_origin) return KW_LOSS_SUSPECT;
     if (req->order.is_suspect && req->replay.is_outdated) return KW_LOSS_TOO_LATE;
     close_inquiry(req);
@@ -130,11 +160,8 @@ static enum kw_order_loss_decision decide_write(struct kw_request *req, const st
                                                 bool client_has_left) {
     /* A change of the key families may have copied the write to another key, as a migration does. */
     if (req->replay.is_outdated) return KW_LOSS_IN_DOUBT;
-    if (req->order.has_reply && kw_mark_report_includes(report, req->order.loss.mark)) {
-        req->order.loss = (struct kw_order_loss){0}; /* it stays in doubt until then */
-        return KW_LOSS_CONFIRM;
-    }
-    if (!kw_mark_report_lacks(report, req->order.loss.mark)) return KW_LOSS_IN_DOUBT;
+    if (may_confirm(req, report)) return KW_LOSS_CONFIRM;
+    if (!kw_mark_report_lacks(report, req->order.loss.mark) || req->plan.slot < 0) return KW_LOSS_IN_DOUBT;
     /* A client sends INCR and GET. If only INCR ran again, it could return more than the GET after it has. */
     if (req->order.was_observed) return KW_LOSS_IN_DOUBT;
     req->order.has_reply = false;
@@ -142,10 +169,10 @@ static enum kw_order_loss_decision decide_write(struct kw_request *req, const st
     enum kw_order_loss_decision decision = KW_LOSS_RESEND;
     if (req->order.failed_link_id) decision = KW_LOSS_GAP;
     if (req->order.is_suspect && !report->is_origin) decision = KW_LOSS_SUSPECT;
-    if (!kw_order_loss_may_resend(req, client_has_left, false)) decision = KW_LOSS_TOO_LATE;
+    if (!kw_order_loss_may_resend(req, client_has_left, false) || req->attempt.is_streamed) decision = KW_LOSS_TOO_LATE;
 
     /* A watched EXEC is not simply resent. It continues like any other whose watch is lost. */
-    bool is_final = decision != KW_LOSS_RESEND || kw_request_is_watched_exec(req);
+    bool is_final = decision != KW_LOSS_RESEND || kw_request_is_watched_exec(req) || kw_order_loss_is_pop(req);
     if (is_final && may_be_on_another_shard(req)) return KW_LOSS_IN_DOUBT;
     if (is_final) close_inquiry(req);
     return decision;

@@ -9,8 +9,9 @@
  * whose last mark of that link is N has no write that followed mark N + 1 (module/marks/marks.h). The writes between N
  * and N + 1 may have survived, and stay in doubt.
  *
- * A durable write can lose its node while its reply waits for the replicas. Another mark follows it at once, so the
- * report usually shows whether that run has survived. If it has, the reply only needs a new confirmation.
+ * A request can also lose its link while its reply waits to be confirmed. Its seal has the next mark, so the report
+ * usually shows whether that run has survived. If it has, the reply only needs a new confirmation. A read keeps its
+ * reply too, because a second run could see a later write of its client.
  *
  * A blocking pop can run long after any mark, so it has another proof: see kw_order_loss_begin_pop().
  *
@@ -47,7 +48,7 @@ static inline bool kw_mark_report_includes(const struct kw_mark_report *report, 
 enum kw_order_verdict kw_order_loss_begin(struct kw_request *req, uint64_t link_id, enum kw_node_loss loss,
                                           enum kw_repeat_risk risk);
 
-/* Does the same for a write that is REPLICATING, and keeps its reply. Returns RESEND or IN_DOUBT. */
+/* Does the same for a request that is REPLICATING, and keeps its reply. Returns RESEND or IN_DOUBT. */
 enum kw_order_verdict kw_order_loss_begin_unconfirmed(struct kw_request *req, uint64_t link_id);
 
 /* Returns true if the request must not be sent without a report about the link req->order.loss.link_id. */
@@ -57,8 +58,11 @@ static inline bool kw_order_loss_is_pending(const struct kw_request *req) {
 
 /* Returns true if that report decides whether the request is sent. Most reads only wait for a node that makes one. */
 static inline bool kw_order_loss_needs_proof(const struct kw_request *req) {
-    return kw_order_loss_is_pending(req) && (req->order.is_suspect || !kw_request_is_read(req));
+    return kw_order_loss_is_pending(req) && (req->order.is_suspect || req->order.has_reply || !kw_request_is_read(req));
 }
+
+/* Drops the reply that a parked request has kept from a lost link, if any. Call it before the request fails. */
+void kw_order_loss_drop_reply(struct kw_request *req);
 
 /*
  * A write that never reached the lost node has no first run, but a client that times out can retry it all the same. The
@@ -88,7 +92,7 @@ enum kw_order_loss_decision {
     /* The request has had no lasting effect, but is not sent again. */
     KW_LOSS_SUSPECT,  /* it may have killed its node */
     KW_LOSS_GAP,      /* it would run without an earlier write of its client */
-    KW_LOSS_TOO_LATE, /* its client has left or may have given up, or 'resend-writes' has been turned off */
+    KW_LOSS_TOO_LATE, /* its client has left or may have given up, 'resend-writes' is off, or it was an upload */
 };
 
 /* Takes the report of the node that would get the request now. Counts a write that is to be resent. */

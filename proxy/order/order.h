@@ -19,12 +19,13 @@
  *      is certain.
  *   6. A write to a list or a stream follows the earlier writes to other types in other slots: see push.h.
  *   7. A strict request takes effect after all earlier ones, except those that have failed: see strict.h.
+ *   8. No failover takes back what the reply to a durable write or a checked read has shown: see confirm.h.
  *
  * Requests for different slots are otherwise independent. Replies are put back in order in request/reply/reply_queue.c.
  *
  * A request is active from its arrival until its outcome is final. It is then in its client's queue (queue.h), and is
- * either in flight or parked. A durable write is in flight until the replicas have confirmed it. Only a pass sends a
- * parked request, whether for the first time or again.
+ * either in flight or parked. It stays in flight until its reply is confirmed (confirm.h). Only a pass sends a parked
+ * request, whether for the first time or again.
  *
  *   Event                      Reported to                  Answer
  *   -------------------------  ---------------------------  -------------------------------------------------------
@@ -33,6 +34,7 @@
  *   The queue has changed      pass.h                       For each parked request: send, hold, fail or start
  *     or a retry is due          bundle.h, txn.h              What is sent or started together with it
  *   A reply arrives            retry.h                      Fail the rejected requests that it has overtaken
+ *   A seal has its receipt     confirm.h                    Release each reply, or wait for the replicas
  *   A split read is complete   split_read.h                 Reply, or start over
  *   The proxy fails a write    push.h                       Fail the pushes that have waited for it
  *   A lock rejects a request   outcome.h, then locks.h      Resend or fail, and the delay
@@ -53,6 +55,7 @@
 
 #include "proxy/order/arrival.h"
 #include "proxy/order/bundle.h"
+#include "proxy/order/confirm.h"
 #include "proxy/order/deadline.h"
 #include "proxy/order/gate.h"
 #include "proxy/order/locks.h"

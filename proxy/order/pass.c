@@ -118,6 +118,7 @@ static bool is_delegated(const struct kw_request *req) {
 static enum kw_order_hold hold_for_itself(struct kw_order_pass *pass, const struct kw_order_step *step) {
     const struct kw_order_entry *entry = &step->req->order;
     unsigned *lock_retries = &pass->pipeline->worker->order.earlier.lock_retries;
+    if (entry->awaits_ask && step->req->attempt.asking) return KW_HOLD_ASK;
     /* Slow start: resending the whole pipeline after every rejection would take quadratic time. */
     bool is_following_retry = step->link && entry->was_rejected;
     if (is_following_retry && *lock_retries >= pass->pipeline->order.retry_window) return KW_HOLD_RETRY_WINDOW;
@@ -257,8 +258,6 @@ static void schedule_periodic_pass(const struct kw_order_pass *pass) {
 static void end_pass(struct kw_order_pass *pass) {
     struct kw_pipeline *pipeline = pass->pipeline;
     pass->has_ended = true;
-    /* Durable writes have links of their own, so requests may now be in flight on both kinds. */
-    if (pipeline->worker->routes.durable) kw_order_queue_close_fast_path(pipeline);
     schedule_periodic_pass(pass);
     bool only_awaits_txns = pass->awaiting_txn > 0 && pass->awaiting_txn == pipeline->order.parked;
     if (only_awaits_txns && !pipeline->order.needs_pass) kw_order_queue_await_txn(pipeline);

@@ -128,7 +128,7 @@ static KW_INLINE bool is_newer(const struct kw_pipeline *pipeline, uint32_t arri
 }
 
 static KW_INLINE void note_overtaker(struct kw_pipeline *pipeline, const struct kw_request *req) {
-    if (KW_LIKELY(!pipeline->worker->routes.durable) || req->state == KW_REQ_REPLICATING) return;
+    if (KW_LIKELY(req->state == KW_REQ_REPLICATING)) return;
     if (is_newer(pipeline, req->order.arrival, pipeline->order.last_overtaker))
         pipeline->order.last_overtaker = req->order.arrival;
 }

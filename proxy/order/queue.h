@@ -18,14 +18,14 @@ void kw_order_queue_park(struct kw_request *req, uint64_t delay_us);
 /* Marks a parked request as in flight. Call it right before the request is sent. */
 void kw_order_queue_unpark(struct kw_request *req);
 
-/* Returns true if a later request of the client has completed before this one, other than a confirmed write. */
+/* Returns true if a later request of the client has completed before this one, without being confirmed. */
 bool kw_order_queue_is_overtaken(const struct kw_request *req);
 
 /* Makes later requests for the slot wait for an active request, as they do for a multi-key command. */
 void kw_order_queue_mark_multikey(struct kw_request *req);
 /*
  * Closes the fast path until all of the client's requests have completed. Call it if they may be on different links,
- * for example because only some are durable, tracked or on a borrowed link. Only a pass keeps those in order.
+ * for example because only some are tracked or on a borrowed link. Only a pass keeps those in order.
  */
 void kw_order_queue_close_fast_path(struct kw_pipeline *pipeline);
 

@@ -66,10 +66,24 @@ static bool choose_node(struct kw_request *req, const struct kw_order_redirect *
     if (redirect->kind == KW_REDIRECT_MOVED) return redirect->to != NULL;
     if (redirect->kind != KW_REDIRECT_ASK || !redirect->to || !can_follow_ask(req)) return false;
     if (!(req->plan.flags & KW_REQF_ANY_SLOT)) {
-        req->attempt.target = redirect->ask_again ? redirect->ask_again : redirect->to;
-        req->attempt.asking = !redirect->ask_again;
+        req->attempt.target = redirect->to;
+        req->attempt.asking = true;
     }
     return true;
+}
+
+void kw_order_redirect_await_ask(struct kw_request *req, struct kw_request *waiter) {
+    if (req->order.awaits_ask) req->ask_waiter->internal.context = NULL;
+    req->order.awaits_ask = true;
+    req->ask_waiter = waiter;
+}
+
+void kw_order_redirect_end_ask(struct kw_request *req, bool is_confirmed) {
+    KW_ASSERT(req->order.awaits_ask);
+    req->order.awaits_ask = false;
+    if (!req->attempt.asking || req->state != KW_REQ_PARKED || req->pipeline->closing) return;
+    if (!is_confirmed) kw_order_retry_route_again(req);
+    kw_order_queue_schedule_pass(req->pipeline);
 }
 
 /* A redirect is followed at once, unless it keeps recurring. */

@@ -19,10 +19,8 @@ enum kw_order_redirect_kind {
 
 struct kw_order_redirect {
     enum kw_order_redirect_kind kind;
-    unsigned delay_ms; /* 0: the shortest */
-    /* For MOVED and ASK, the caller sets these. */
-    struct kw_node *to;        /* borrowed; the node in the error, or NULL if the proxy does not know it yet */
-    struct kw_node *ask_again; /* borrowed; the node that sent ASK, if that must confirm it: see kw_durable_may_ask() */
+    unsigned delay_ms;  /* 0: the shortest */
+    struct kw_node *to; /* borrowed; the caller sets it to the node of a MOVED or an ASK, if the proxy knows that */
 };
 
 /* Returns true, and fills in `redirect`, if the error that starts with `text` is such a rejection. */
@@ -30,6 +28,13 @@ bool kw_order_redirect_parse(const char *text, size_t len, struct kw_order_redir
 
 /* Parks the request for its retry. req->reply must hold the error. For MOVED, the caller corrects the routes. */
 void kw_order_redirect_resend(struct kw_request *req, const struct kw_order_redirect *redirect);
+
+/*
+ * The first keeps a request from following the ASK that it has just got. `waiter` is an internal request whose context
+ * is `req` until that is freed. The second ends the wait. Without a confirmation, the slot's owner is asked again.
+ */
+void kw_order_redirect_await_ask(struct kw_request *req, struct kw_request *waiter);
+void kw_order_redirect_end_ask(struct kw_request *req, bool is_confirmed);
 
 /* Makes req->reply the error for a client whose request has got this rejection, and cannot be resent. */
 void kw_order_redirect_keep_error(struct kw_request *req, const char *text, size_t len);

@@ -40,6 +40,7 @@ enum kw_order_hold {
     KW_HOLD_RETRY_WINDOW, /* a lock has rejected it, and enough such requests are in flight again */
     KW_HOLD_BACKOFF,      /* its retry is not due yet */
     KW_HOLD_DELEGATED,    /* it only keeps its place until the metadata service or a transaction completes it */
+    KW_HOLD_ASK,          /* it follows an ASK, which is not confirmed yet: see redirect.h */
     KW_HOLD_NO_LINK,      /* its node is down or busy, or lacks the replicas that `durable` requires */
     KW_HOLD_INQUIRY,      /* its link was lost, and its next node has yet to report what has survived: see loss.h */
     KW_HOLD_FEATURE,      /* it is next, but it waits for its turn in a wait queue, or for a new watch */
@@ -112,10 +113,12 @@ struct kw_order_entry {
     bool is_in_doubt : 1;      /* an earlier attempt may have run */
     bool has_lost_node : 1;    /* a node has failed while it had the request */
     bool is_suspect : 1;       /* it may have caused that, so only the same process may run it again */
-    bool has_reply : 1;        /* it is a durable write whose node was lost before the replicas confirmed it */
+    bool has_reply : 1;        /* its link was lost before its reply was confirmed */
     bool was_observed : 1;     /* with `has_reply`: a later request of the client may have seen that run */
+    bool follows_rerun : 1;    /* with `has_reply`: an earlier read of the client runs again, and could see that run */
     bool has_awaited_node : 1; /* it has waited for a node that was lost or down */
     bool is_abandoned : 1;     /* its client has disconnected after waiting for it */
+    bool awaits_ask : 1;       /* req->ask_waiter is set */
     bool was_resent : 1;       /* a report has allowed that, and it has been counted */
 };
 

@@ -14,10 +14,16 @@
 #include "proxy/request/watch/watch.h"
 #include "proxy/upstream/link_internal.h"
 
+/* Returns the link that a request has to itself, or NULL. A reply from a lost link is confirmed on a shared one. */
+static struct kw_link *own_link(const struct kw_request *req) {
+    bool has_link = req->plan.flags & KW_REQF_EXCLUSIVE && kw_request_has_link(req);
+    return has_link && req->attempt.link && req->attempt.link->kind == KW_LINK_PRIVATE ? req->attempt.link : NULL;
+}
+
 static void release_part(struct kw_worker *worker, struct kw_request *part) {
-    if (part->state == KW_REQ_REPLICATING) kw_request_confirmation_release(worker, part);
+    if (part->state == KW_REQ_REPLICATING) kw_request_confirmation_abandon(worker, part);
     if (part->state == KW_REQ_COALESCED) kw_coalesce_leave(part);
-    if (part->state != KW_REQ_INFLIGHT) {
+    if (!kw_request_has_link(part)) {
         kw_request_free(worker, part);
         return;
     }
@@ -31,8 +37,7 @@ static void release_group(struct kw_worker *worker, struct kw_request *parent) {
         struct kw_request *part = parent->group->parts[i];
         parent->group->parts[i] = NULL;
         if (!part) continue;
-        struct kw_link *link =
-            part->plan.flags & KW_REQF_EXCLUSIVE && kw_request_has_link(part) ? part->attempt.link : NULL;
+        struct kw_link *link = own_link(part);
         (part->group ? release_group : release_part)(worker, part);
         if (link) kw_link_close_abandoned(link);
     }
@@ -50,11 +55,10 @@ static void release_request(struct kw_worker *worker, struct kw_request *req) {
         release_group(worker, req);
         return;
     }
-    struct kw_link *link = kw_request_has_link(req) ? req->attempt.link : NULL;
-    bool exclusive = req->plan.flags & KW_REQF_EXCLUSIVE;
-    bool probing = exclusive && link && link->streaming == req && !kw_link_awaits(link, req);
-    if (exclusive && link && link->streaming == req) link->streaming = NULL;
-    bool blocks = exclusive && req->plan.flags & KW_REQF_UNBOUNDED && req->state == KW_REQ_INFLIGHT;
+    struct kw_link *link = own_link(req);
+    bool probing = link && link->streaming == req && !kw_link_awaits(link, req);
+    if (link && link->streaming == req) link->streaming = NULL;
+    bool blocks = req->plan.flags & KW_REQF_UNBOUNDED && req->state == KW_REQ_INFLIGHT;
     if (blocks && link && kw_unblock_adopt_abandoned(link, req)) return;
     if (probing) {
         /* The link does not have the request yet, only the EXISTS before it. */
@@ -63,7 +67,7 @@ static void release_request(struct kw_worker *worker, struct kw_request *req) {
         release_part(worker, req);
     }
     /* Closing the connection cancels the command on the node. */
-    if (exclusive && link) kw_link_close_abandoned(link);
+    if (link) kw_link_close_abandoned(link);
 }
 
 void kw_request_release_all(struct kw_pipeline *pipeline) {

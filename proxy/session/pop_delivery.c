@@ -46,7 +46,7 @@ void kw_pop_delivery_piece(struct kw_request *req, struct kw_chunk *chunk, size_
 bool kw_pop_delivery_reclaim(struct kw_request *req) {
     struct kw_session *session = kw_session_of(req->pipeline);
     /* A durable reply is copied only once it is complete. */
-    if (req->plan.flags & KW_REQF_DURABLE || !session->tracks_delivery) return !req->delivery.has_started;
+    if (req->attempt.is_sealed || !session->tracks_delivery) return !req->delivery.has_started;
     session->tracks_delivery = false;
     kw_outq_clear(&req->reply, session->worker->pool);
     kw_outq_splice(&req->reply, &session->cold->unconfirmed->reply);

@@ -181,7 +181,7 @@ static void on_tracking_reply(struct kw_link *link, struct kw_request *req, cons
     if (!source) return;
     struct kw_tracking_feed *feed = source->feed;
     /* A busy node rejects the setup at first, and may then run reads without tracking them. */
-    if (text[0] == '-' || (link->set_up_late && !kw_tracking_feed_is_bcast(feed))) kw_tracking_flush_feed(feed);
+    if (text[0] == '-' || (link->setup.is_late && !kw_tracking_feed_is_bcast(feed))) kw_tracking_flush_feed(feed);
     link->worker->tracking->denied |= text[0] == '-';
     if (text[0] == '-') return;
     source->pending--;

@@ -19,10 +19,9 @@
 #include "proxy/tracking/tracking.h"
 
 enum kw_tracking_feed_kind {
-    KW_FEED_READS,      /* carries the requests of clients in the default mode */
-    KW_FEED_REPLICATED, /* carries those that read and then wait for replicas, which blocks a link */
-    KW_FEED_PREFIXES,   /* BCAST; carries no requests */
-    KW_FEED_NOLOOP,     /* BCAST with NOLOOP; carries its clients' requests, so that the node omits their writes */
+    KW_FEED_READS,    /* carries the requests of clients in the default mode */
+    KW_FEED_PREFIXES, /* BCAST; carries no requests */
+    KW_FEED_NOLOOP,   /* BCAST with NOLOOP; carries its clients' requests, so that the node omits their writes */
     KW_FEED_KINDS,
 };
 

@@ -237,14 +237,13 @@ static void finish_own_write(struct kw_tracker *tracker, const struct kw_request
 /* Returns NULL for a request that uses an ordinary link. */
 static struct kw_tracking_feed *feed_for(const struct kw_tracker *tracker, const struct kw_request *req) {
     struct kw_tracking_feed(*feeds)[2] = tracker->session->worker->tracking->feeds;
-    bool resp3 = req->plan.flags & KW_REQF_RESP3, durable = req->plan.flags & KW_REQF_DURABLE;
+    bool resp3 = req->plan.flags & KW_REQF_RESP3;
     if (req->pipeline->borrows && kw_request_may_suspend(req)) return NULL; /* clients share a feed's links */
-    if (!tracker->options.bcast)
-        return !durable ? &feeds[KW_FEED_READS][resp3] : may_read(req) ? &feeds[KW_FEED_REPLICATED][resp3] : NULL;
+    if (!tracker->options.bcast) return &feeds[KW_FEED_READS][resp3];
     /* The node would hide the request's writes from all listeners, so the proxy must know its keys. */
     bool has_known_keys = req->plan.slot >= 0 && !(req->plan.flags & KW_REQF_RUNS_SCRIPTS) && !req->frame.rest.bytes &&
                           (!req->parent || req->parent->group->is_split);
-    return tracker->options.noloop && has_known_keys && !durable ? tracker->feed : NULL;
+    return tracker->options.noloop && has_known_keys ? tracker->feed : NULL;
 }
 
 bool kw_tracking_reads_route(const struct kw_request *req, struct kw_node *node, struct kw_link **link) {
@@ -267,8 +266,8 @@ bool kw_tracking_reads_covers_steps(const struct kw_request *client) {
     return tracker && !tracker->options.bcast && client->plan.flags & KW_REQF_CACHED && may_read(client);
 }
 
-struct kw_link *kw_tracking_reads_step_link(const struct kw_request *client, struct kw_node *node, bool replicates) {
-    struct kw_tracking_feed *feeds = node->worker->tracking->feeds[replicates ? KW_FEED_REPLICATED : KW_FEED_READS];
+struct kw_link *kw_tracking_reads_step_link(const struct kw_request *client, struct kw_node *node) {
+    struct kw_tracking_feed *feeds = node->worker->tracking->feeds[KW_FEED_READS];
     return kw_tracking_feed_link(&feeds[kw_request_resp(client) == 3], node);
 }
 

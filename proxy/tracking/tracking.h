@@ -78,8 +78,8 @@ void kw_tracking_probe_transaction(struct kw_session *session, struct kw_arg fra
 
 /* Returns true if the nodes must track the reads of the cross-slot transaction for `client`, which may be NULL. */
 bool kw_tracking_reads_covers_steps(const struct kw_request *client);
-/* Returns the link for such a step, borrowed, or NULL if it is not ready. `replicates`: a WAIT follows the step. */
-struct kw_link *kw_tracking_reads_step_link(const struct kw_request *client, struct kw_node *node, bool replicates);
+/* Returns the link for such a step, borrowed, or NULL if it is not ready. */
+struct kw_link *kw_tracking_reads_step_link(const struct kw_request *client, struct kw_node *node);
 
 /*
  * Invalidates the caches of all tracking clients after slots change owner. The new owners did not track earlier reads.

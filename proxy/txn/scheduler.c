@@ -24,7 +24,6 @@
 #include "proxy/txn/steps/handover.h"
 #include "proxy/txn/steps/in_flight.h"
 #include "proxy/txn/steps/loss.h"
-#include "proxy/txn/steps/replication.h"
 #include "proxy/txn/steps/transfer.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/watch_set.h"
@@ -223,7 +222,6 @@ void kw_txn_scheduler_process(struct kw_worker *worker) {
             kw_txn_queue_admit(scheduler);
         }
     }
-    kw_txn_replication_flush(scheduler);
 }
 
 /* Applies SCRIPT KILL and 'script-kill-after', and publishes the state of long scripts for the next SCRIPT KILL. */

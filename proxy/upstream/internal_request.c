@@ -7,7 +7,7 @@
 
 enum { ERROR_SHOWN_MAX = 200 };
 
-const struct kw_reply_handler kw_ignore_reply = {0};
+const struct kw_reply_handler kw_ignore_reply = {.may_wait = true};
 const struct kw_reply_handler kw_setup_reply = {.reply = kw_internal_request_check_reply, .is_setup = true};
 
 void kw_internal_request_check_reply(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text,

@@ -1,5 +1,5 @@
 /*
- * Internal requests: commands that the proxy sends on its own behalf, such as HELLO, SCRIPT LOAD or WAIT. No client
+ * Internal requests: commands that the proxy sends on its own behalf, such as HELLO, SCRIPT LOAD or INFO. No client
  * gets the reply, which goes to the request's handler. They are never redirected, and have no timeout of their own.
  *
  * Each function that sends one returns 0 or KW_ENOMEM. After 0, the request is link->tail, where the caller may leave
@@ -20,6 +20,8 @@ struct kw_reply_handler {
     void (*lost)(struct kw_link *link, struct kw_request *req, bool sent);
     size_t kept_bytes_max; /* limits keeps_reply: req->reply may be incomplete if it is larger; 0: no limit */
     bool keeps_reply;      /* req->reply holds the entire reply */
+    bool needs_whole_text; /* `text` does */
+    bool may_wait;         /* its link may pause for a slow client: see kw_link_check_pause() */
     bool is_setup;         /* part of the link's setup: the next tick resends it if the node is busy or loading */
     bool opens_bundle; /* takes only the header of an array, or the first error before it: see request/send/bundle.c */
 };

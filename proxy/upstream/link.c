@@ -42,7 +42,7 @@ void kw_link_logged_in(struct kw_link *link) {
     kw_free(link->login);
     link->login = NULL;
     kw_link_set_state(link, KW_LINK_READY);
-    if (link->out.bytes) kw_link_mark_dirty(link);
+    if (kw_link_unsent_bytes(link)) kw_link_mark_dirty(link);
 }
 
 int kw_link_set_protocol(struct kw_link *link, int resp) {
@@ -66,19 +66,14 @@ KW_INLINE void kw_link_mark_dirty(struct kw_link *link) {
 void kw_link_wake(struct kw_link *link) {
     bool is_uploading = link->tail && link->tail->attempt.link_end == UINT64_MAX;
     if (!link->needs_wake || link->state != KW_LINK_READY || link->stream.writing || is_uploading) return;
-    if (!link->out.bytes || kw_link_sent_offset(link) == link->confirm.sent_end) {
-        link->needs_wake = false;
-        (void)kw_stream_write(&link->stream, KW_RESP_WAKE, strlen(KW_RESP_WAKE)); /* the next read reports an error */
-    } else if (link->confirm.sent_us) {
-        /* The last write may have ended within a command of the next batch, so send the rest of that batch instead. */
-        link->confirm.sent_end = link->enqueued;
-        kw_link_mark_dirty(link);
-    }
+    if (kw_link_unsent_bytes(link) > 0) return;
+    link->needs_wake = false;
+    (void)kw_stream_write(&link->stream, KW_RESP_WAKE, strlen(KW_RESP_WAKE)); /* the next read reports an error */
 }
 
 uint64_t kw_link_sent_offset(const struct kw_link *link) {
     /* Bytes that libuv still holds may be partly written, so they count as sent. */
-    return kw_link_has_connected(link) && !link->login ? link->enqueued - link->out.bytes : 0;
+    return kw_link_has_connected(link) && !link->login ? link->enqueued - kw_link_unsent_bytes(link) : 0;
 }
 
 KW_INLINE struct kw_request *kw_link_pop(struct kw_link *link) {
@@ -88,6 +83,7 @@ KW_INLINE struct kw_request *kw_link_pop(struct kw_link *link) {
         link->tail = NULL;
         link->repeated = 0;
     }
+    if (link->batch.last == req) link->batch.last = NULL;
     link->worker->links.awaited--;
     req->attempt.link_next = NULL;
     kw_request_prefetch(link->head);
@@ -111,6 +107,20 @@ int kw_link_send_internal(struct kw_link *link, const struct kw_reply_handler *h
     if (req->internal.handler->is_setup) kw_link_queue_share_frame(link, req, copy, len);
     kw_request_set_state(req, KW_REQ_INFLIGHT);
     return kw_link_queue_end(link, req, len);
+}
+
+struct kw_request *kw_link_insert_internal(struct kw_link *link, struct kw_request *previous,
+                                           const struct kw_reply_handler *handler) {
+    struct kw_request *req = kw_request_new(link->worker), **at = previous ? &previous->attempt.link_next : &link->head;
+    req->plan.flags = KW_REQF_INTERNAL;
+    req->internal.handler = handler;
+    kw_request_set_state(req, KW_REQ_INFLIGHT);
+    req->attempt.link = link;
+    req->attempt.link_next = *at;
+    req->attempt.sent_us = kw_worker_now_us(link->worker);
+    if (!*at) link->tail = req;
+    link->worker->links.awaited++;
+    return *at = req;
 }
 
 KW_NOINLINE int kw_link_send_asking(struct kw_link *link, const struct kw_request *req) {
@@ -146,14 +156,17 @@ int kw_link_send_bytes(struct kw_link *link, struct kw_chunk *chunk, size_t off,
     return err;
 }
 
-/* A command whose reply is ignored, such as a mark, delays nobody. */
+/* A mark or a seal delays nobody, except the clients whose replies wait for that seal. */
 static bool only_one_client(const struct kw_link *link) {
     const struct kw_pipeline *pipeline = link->head->pipeline;
     for (const struct kw_request *req = link->head; req; req = req->attempt.link_next) {
-        bool is_ignored = req->plan.flags & KW_REQF_INTERNAL && req->internal.handler == &kw_ignore_reply;
-        if (req->pipeline != pipeline && !is_ignored) return false;
+        const struct kw_reply_handler *handler = req->plan.flags & KW_REQF_INTERNAL ? req->internal.handler : NULL;
+        if (req->pipeline != pipeline && !(handler && handler->may_wait)) return false;
     }
-    return true;
+    for (const struct kw_request *req = link->seals.unsealed.head; req; req = req->attempt.link_next) {
+        if (req->pipeline != pipeline) return false;
+    }
+    return !link->seals.is_repeating;
 }
 
 /* Returns true if the client whose reply is next has so much unread output that the link should pause. */

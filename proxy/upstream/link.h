@@ -21,6 +21,7 @@
 #include "proxy/core/request.h"
 #include "proxy/upstream/internal_request.h"
 #include "proxy/upstream/key_locks.h"
+#include "proxy/upstream/link_batch.h"
 #include "proxy/upstream/link_login.h"
 #include "proxy/upstream/marks.h"
 #include "proxy/upstream/node.h"
@@ -28,7 +29,7 @@
 #include "proxy/upstream/node_errors.h"
 #include "proxy/upstream/node_history.h"
 #include "proxy/upstream/node_outage.h"
-#include "proxy/upstream/replica_acks.h"
+#include "proxy/upstream/link_seals.h"
 
 struct kw_reply_counts;
 
@@ -40,13 +41,9 @@ enum kw_link_kind {
     KW_LINK_REPLICA3,
     KW_LINK_ADMIN, /* logged in as cluster-username; see link_login.h */
     KW_LINK_ADMIN3,
-    KW_LINK_DURABLE, /* for durable writes; see replica_acks.h */
-    KW_LINK_DURABLE3,
-    KW_LINK_TXN, /* for the steps of cross-slot transactions that a WAIT follows: see txn/steps/replication.c */
-    KW_LINK_TXN3,
     KW_LINK_SHARED_KINDS,
     KW_LINK_PRIVATE = KW_LINK_SHARED_KINDS, /* for one client at a time */
-    KW_LINK_PUSH,                           /* RESP3; for messages and invalidations */
+    KW_LINK_PUSH,                           /* RESP3; for messages, invalidations and reports */
 };
 
 enum { KW_LINKS_MAX = 16 }; /* shared links to a node, of each kind */
@@ -95,6 +92,10 @@ struct kw_rtt {
 
 /* A node's place in its shard, according to the topology. A redirect can show a promotion sooner. */
 struct kw_node_role {
+    uint64_t id;             /* see kw_seal_wire_node() */
+    struct kw_node *primary; /* borrowed; NULL unless it is among the `replicas` of that node */
+    uint64_t left_us;        /* when the topology last showed that it has left the in-sync set; 0: never */
+    uint64_t leaving_us;     /* when it first showed the node as `leaving` */
     bool is_replica;
     bool has_peers;      /* see kw_topo_node */
     uint16_t shard_rank; /* its position among the primaries that own slots, which is the same on all workers */
@@ -126,7 +127,7 @@ struct kw_node {
     bool abandoned; /* its replies are no longer awaited either */
     bool leaving;   /* a planned failover is replacing it; see topology.h */
     struct kw_node_role role;
-    struct kw_node_acks acks;
+    struct kw_node_seals seals;
     struct kw_node_busy busy;
     struct kw_node_outage outage;
     struct kw_node_functions functions;
@@ -196,6 +197,11 @@ struct kw_link_scripts {
     bool seeded;                 /* the link has seeded the node's math.random: see script_seed.h */
 };
 
+struct kw_link_setup {
+    struct kw_request *rejected; /* owned list of the commands to resend to a busy node */
+    bool is_late;                /* some were rejected at first, so some requests ran without them */
+};
+
 struct kw_link {
     struct kw_stream stream;
     struct kw_worker *worker;
@@ -206,15 +212,16 @@ struct kw_link {
     struct kw_link *dirty_next;
     enum kw_link_kind kind;
     enum kw_link_state state;
-    struct kw_login *login; /* owned; NULL once the login is complete */
-    struct kw_outq out;
+    struct kw_login *login;            /* owned; NULL once the login is complete */
+    struct kw_outq out;                /* the bytes of the current batch */
     struct kw_dial *dial;              /* while it connects */
     struct kw_request *head, *tail;    /* in flight, in order of their replies */
     struct kw_request *streaming;      /* borrowed; its bytes are still arriving from the client */
     uint64_t enqueued;                 /* total bytes ever queued */
-    struct kw_request *rejected_setup; /* owned list of setup commands to resend to a busy node */
+    struct kw_link_setup setup;
     struct kw_reply_counts *counts; /* owned; for the next reply with subscriber counts: see pubsub/publish_count.c */
-    struct kw_replica_acks confirm;
+    struct kw_link_batch batch;
+    struct kw_link_seals seals;
     struct kw_key_locks locks;
     struct kw_marks marks;
     struct kw_reply_scanner scan;
@@ -238,7 +245,6 @@ struct kw_link {
     uint8_t touch;                /* enum kw_touch_mode, for the next command */
     bool mixes_protocols;         /* see kw_link_match_protocol() */
     bool has_permit;              /* it counts in node->handshakes.running */
-    bool set_up_late;             /* setup was rejected at first, so some requests ran without it */
     bool retiring;                /* close it once nothing is in flight */
     bool unwanted;                /* closed for a disconnect or a connection limit, not a node failure */
     bool needs_wake;              /* nothing has been written since the last read */
@@ -264,8 +270,14 @@ static inline bool kw_link_is_replica(const struct kw_link *link) {
     return link->kind == KW_LINK_REPLICA || link->kind == KW_LINK_REPLICA3;
 }
 
-static inline bool kw_link_is_durable(const struct kw_link *link) {
-    return link->kind == KW_LINK_DURABLE || link->kind == KW_LINK_DURABLE3;
+/* Returns true if no request is in flight, and no reply waits to be confirmed. */
+static inline bool kw_link_is_idle(const struct kw_link *link) {
+    return !link->head && !kw_link_seals_have_waiters(&link->seals);
+}
+
+/* Returns how many of the queued bytes have not been handed to the socket. */
+static inline size_t kw_link_unsent_bytes(const struct kw_link *link) {
+    return link->batch.ended.bytes + link->out.bytes;
 }
 
 /* Callbacks from links into request/. The table is in request/receive/link_events.c. */
@@ -274,8 +286,8 @@ struct kw_link_user {
     bool (*received)(struct kw_link *link, struct kw_chunk *chunk, size_t len);
     /* Retries or fails the requests in flight on a lost link. */
     void (*lost)(struct kw_link *link, const char *why);
-    /* Completes those of the link's unconfirmed writes that a round has decided. */
-    void (*confirmed)(struct kw_link *link, const struct kw_replica_acks_result *result);
+    /* Ends the wait of a client's request: see link_seals.h. `doubt` is NULL if its reply is confirmed. */
+    void (*confirmed)(struct kw_link *link, struct kw_request *req, const struct kw_seal_doubt *doubt);
     /* Checks the deadlines of requests in flight, about ten times per second. */
     void (*tick)(struct kw_link *link, uint64_t now_us, uint64_t timeout_us);
 };
@@ -285,8 +297,6 @@ void kw_link_pool_close_node(struct kw_node *node, const char *why);
 
 /* Returns a shared link, or NULL while the node is unreachable (see node->last_error). */
 struct kw_link *kw_link_pool_pick(struct kw_node *node, enum kw_link_kind kind, uint64_t client_id);
-/* Opens another shared link, unless the node or the proxy has no room for it. */
-void kw_link_pool_add_spare(struct kw_node *node, enum kw_link_kind kind);
 /*
  * Like kw_link_pool_pick(), but returns a link on which no other client has a request in flight. A command with
  * KW_TRAIT_SUSPENDS would delay them all. Its client's later requests use the same link, so they stay pipelined and in

@@ -82,7 +82,7 @@ void kw_link_connect_finish(struct kw_stream *stream) {
     link->node->memory.last_good = kw_stream_peer(&link->stream); /* fallback if name resolution fails later */
     if (link->login) kw_link_login_start(link);
     if (!link->login || link->stream.tls) kw_link_connect_next(link); /* TLS alone paces the logins enough */
-    if (link->out.bytes) kw_link_mark_dirty(link);
+    if (kw_link_unsent_bytes(link)) kw_link_mark_dirty(link);
 }
 
 static void on_dialed(void *ctx, int fd, int err) {

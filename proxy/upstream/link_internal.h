@@ -8,9 +8,10 @@
  *   marks                                   number the writes, and describe a link's loss
  *   link_connect, link_login, link_close    connect, log in and close. Each close lets the next link connect.
  *   link_frame                              queue a request's frame
- *   key_locks, node_history, replica_acks   what a link negotiates with its node
- *   link_io, link_open                      read and write; create a link and queue its setup
- *   link_pool, long_scripts                 choose a link, or open one
+ *   key_locks, node_history                 what a link negotiates with its node
+ *   link_io, link_open, link_pool,          read and write; create, choose and tick links; mark, seal and confirm
+ *   link_batch, link_seals, replica_watch   their batches, for which they open further links
+ *   long_scripts                            watch the scripts that block a link
  *   mark_audit                              find acknowledged writes that a failover has lost
  *   script_seed, script_preload             prepare a node for a script
  *   link_request, family_check              queue a client's request
@@ -75,6 +76,10 @@ void kw_link_list_remove(struct kw_link *link);
 /* Remove it only from the idle private links, or from the shared ones so that new requests use others. */
 void kw_link_list_remove_idle(struct kw_link *link);
 void kw_link_list_remove_shared(struct kw_link *link);
+
+/* Puts an internal request in flight after `previous`, or first if that is NULL. The caller queues its bytes. */
+struct kw_request *kw_link_insert_internal(struct kw_link *link, struct kw_request *previous,
+                                           const struct kw_reply_handler *handler);
 
 /* Dequeues the first request in flight, once its reply is complete or lost. */
 struct kw_request *kw_link_pop(struct kw_link *link);

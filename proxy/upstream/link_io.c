@@ -36,8 +36,8 @@ static void on_read(struct kw_stream *stream, size_t len) {
         return;
     }
     link->needs_wake = true;
-    /* All further durable writes wait for this reply, so the next tick would be too late. */
-    if (link->head && link->head->attempt.link_end == link->confirm.sent_end) kw_link_wake(link);
+    /* Replies wait for this seal, so the next tick would be too late. */
+    if (link->seals.unsealed.head && link->head == link->tail) kw_link_wake(link);
     if (link->head && !kw_link_is_closing(link)) kw_link_check_pause(link);
     if (link->worker->rbuf->refs > 1) kw_pipeline_client.release_read_buffer(link->worker);
 }
@@ -51,19 +51,20 @@ static void on_flushed(struct kw_stream *stream, int status) {
         kw_link_close(link, uv_strerror(status));
         return;
     }
-    if (link->out.bytes) kw_link_mark_dirty(link);
+    if (kw_link_unsent_bytes(link)) kw_link_mark_dirty(link);
     if (link->streaming && link->streaming->pipeline) kw_pipeline_client.resume(link->streaming->pipeline);
 }
 
 static void on_closed(struct kw_stream *stream) {
     struct kw_link *link = KW_CONTAINER_OF(stream, struct kw_link, stream);
     KW_ASSERT(kw_link_is_closing(link));
-    while (link->rejected_setup) {
-        struct kw_request *req = link->rejected_setup;
-        link->rejected_setup = req->queue_next;
+    while (link->setup.rejected) {
+        struct kw_request *req = link->setup.rejected;
+        link->setup.rejected = req->queue_next;
         kw_request_free(link->worker, req);
     }
     kw_outq_clear(&link->out, link->worker->pool);
+    kw_link_batch_deinit(link);
     kw_outq_clear(&link->push, link->worker->pool);
     kw_script_set_deinit(&link->scripts.loaded);
     kw_marks_deinit(&link->marks);
@@ -88,10 +89,12 @@ void kw_link_io_flush_all(struct kw_worker *worker) {
             continue;
         }
         if (link->state != KW_LINK_READY) continue;
-        if (KW_UNLIKELY(link->confirm.due_us | link->confirm.sent_us) && !kw_replica_acks_flush(link)) continue;
-        if (link->out.bytes && !link->stream.writing) link->needs_wake = false;
-        kw_marks_end_batch(&link->marks);
-        int err = kw_stream_flush(&link->stream, &link->out, worker->pool);
+        if (KW_UNLIKELY(kw_link_batch_end(link))) {
+            kw_link_close(link, "out of memory");
+            continue;
+        }
+        if (link->batch.ended.bytes && !link->stream.writing) link->needs_wake = false;
+        int err = kw_stream_flush(&link->stream, &link->batch.ended, worker->pool);
         if (link->stream.writing && !link->blocked_since_us) link->blocked_since_us = kw_worker_now_us(worker);
         if (err) {
             kw_marks_on_end(link, err);

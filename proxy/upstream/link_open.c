@@ -5,9 +5,7 @@
 #include "proxy/core/worker.h"
 
 static const bool uses_resp3[] = {
-    [KW_LINK_SHARED3] = true,  [KW_LINK_REPLICA3] = true, [KW_LINK_ADMIN3] = true,
-    [KW_LINK_DURABLE3] = true, [KW_LINK_TXN3] = true,     [KW_LINK_PUSH] = true,
-};
+    [KW_LINK_SHARED3] = true, [KW_LINK_REPLICA3] = true, [KW_LINK_ADMIN3] = true, [KW_LINK_PUSH] = true};
 
 static void on_client_id(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
     kw_internal_request_check_reply(link, req, text, len);
@@ -30,8 +28,9 @@ static void queue_handshake(struct kw_link *link) {
     } else {
         kw_key_locks_probe(link);
         kw_node_history_refresh(link);
-        if (link->kind < KW_LINK_SHARED_KINDS) kw_marks_register(link);
     }
+    if (!readonly && link->kind != KW_LINK_PUSH) kw_marks_register(link);
+    (void)kw_link_batch_end(link); /* the first mark must follow all this */
 }
 
 struct kw_link *kw_link_open(struct kw_node *node, enum kw_link_kind kind, uint64_t borrower) {
@@ -53,12 +52,12 @@ struct kw_link *kw_link_open(struct kw_node *node, enum kw_link_kind kind, uint6
 }
 
 void kw_link_open_resend_setup(struct kw_link *link) {
-    while (link->rejected_setup && !kw_link_is_closing(link)) {
-        struct kw_request *req = link->rejected_setup;
+    while (link->setup.rejected && !kw_link_is_closing(link)) {
+        struct kw_request *req = link->setup.rejected;
         KW_ASSERT(req->internal.handler->is_setup);
         struct kw_arg frame = kw_frame_chunk(&req->frame);
-        link->rejected_setup = req->queue_next;
-        link->set_up_late = true;
+        link->setup.rejected = req->queue_next;
+        link->setup.is_late = true;
         if (kw_link_send_internal(link, req->internal.handler, frame.data, frame.len))
             kw_link_close(link, "out of memory");
         kw_request_free(link->worker, req);

@@ -84,22 +84,11 @@ static void drop_surplus(struct kw_node *node, enum kw_link_kind kind) {
         if (node->links[kind][i]->paused || node->links[kind][i]->held) return; /* still needed */
     }
     struct kw_link *last = node->links[kind][count - 1];
-    /* Transactions use several links in normal operation, and each is idle between two steps. */
-    bool is_for_steps = kind == KW_LINK_TXN || kind == KW_LINK_TXN3;
-    if (is_for_steps && kw_worker_now_us(node->worker) - last->last_read_us < SURPLUS_IDLE_US) return;
-    if (!last->head && kw_link_has_connected(last)) kw_link_close(last, "no longer needed");
+    if (kw_link_is_idle(last) && kw_link_has_connected(last)) kw_link_close(last, "no longer needed");
 }
 
 static bool may_add_dedicated(struct kw_node *node) {
     return may_connect(node) && !kw_link_login_refusal(node, true) && kw_link_connect_has_spare_fd(node);
-}
-
-void kw_link_pool_add_spare(struct kw_node *node, enum kw_link_kind kind) {
-    if (may_add_dedicated(node)) add_link(node, kind);
-}
-
-static bool is_idle(const struct kw_link *link) {
-    return !link->head && !link->confirm.due_us;
 }
 
 /* A link is never returned: once it is idle, any client can take it. */
@@ -113,8 +102,8 @@ struct kw_link *kw_link_pool_borrow(struct kw_node *node, enum kw_link_kind kind
     }
     LIST_FOREACH(link, &node->lent[kind], pool_entry) {
         if (link->retiring) continue;
-        if (!is_idle(link) && link->borrower == pipeline->id) return link;
-        if (is_idle(link) && !idle) idle = link;
+        if (!kw_link_is_idle(link) && link->borrower == pipeline->id) return link;
+        if (kw_link_is_idle(link) && !idle) idle = link;
     }
     if (idle) {
         idle->borrower = pipeline->id;
@@ -198,6 +187,7 @@ void kw_link_pool_put_private(struct kw_link *link) {
     KW_ASSERT(link->kind == KW_LINK_PRIVATE);
     link->owner = NULL;
     link->owner_ref = NULL;
+    kw_link_batch_on_reply(link);
     if (is_used(link)) {
         kw_link_close(link, "no longer needed");
         return;
@@ -210,7 +200,7 @@ void kw_link_pool_put_private(struct kw_link *link) {
 
 void kw_link_pool_retire(struct kw_link *link) {
     link->retiring = true;
-    if (!link->head) kw_link_close(link, "no longer needed");
+    if (kw_link_is_idle(link)) kw_link_close(link, "no longer needed");
 }
 
 /* Returns NULL if the link stays open. */
@@ -218,9 +208,9 @@ static const char *reason_to_close(const struct kw_link *link, uint64_t now_us, 
     bool is_surplus = link->borrower
                           ? link != LIST_FIRST(&link->node->lent[link->kind])
                           : link->node->idle_private_count > (link->stream.tls ? SPARE_LINKS_TLS : SPARE_LINKS);
-    uint64_t since_us = link->borrower && is_idle(link) ? link->last_read_us : link->idle_since_us;
+    uint64_t since_us = link->borrower && kw_link_is_idle(link) ? link->last_read_us : link->idle_since_us;
     if (since_us && now_us - since_us > (is_surplus ? SURPLUS_IDLE_US : SPARE_IDLE_US)) return "idle";
-    if (link->retiring && !link->head) return "no longer needed";
+    if (link->retiring && kw_link_is_idle(link)) return "no longer needed";
     if (link->kind != KW_LINK_PRIVATE || !link->streaming) return NULL;
     /* During an upload, the node must reply to the probe and then keep reading. */
     bool is_silent =
@@ -253,6 +243,7 @@ static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us
     kw_marks_tick(link);
     kw_link_open_resend_setup(link);
     if (!kw_link_is_closing(link)) kw_node_history_tick(link);
+    kw_link_seals_tick(link, now_us, timeout_us);
     if (link->head) kw_link_wake(link); /* a blocking command can be part of a pipeline too */
     if (link->head) kw_link_user.tick(link, now_us, timeout_us);
 }
@@ -267,6 +258,7 @@ void kw_link_pool_tick(struct kw_worker *worker) {
             tick_link(link, now_us, timeout_us);
         }
         for (int kind = 0; kind < KW_LINK_SHARED_KINDS; kind++) drop_surplus(node, (enum kw_link_kind)kind);
+        kw_replica_watch_tick(node);
         kw_node_errors_tick(node);
     }
 }
@@ -281,6 +273,7 @@ void kw_link_pool_recheck_paused(struct kw_worker *worker) {
 }
 
 void kw_link_pool_close_all(struct kw_worker *worker) {
+    worker->routes.leaving = NULL;
     for (struct kw_node *node = worker->nodes; node; node = node->next) {
         kw_link_pool_close_node(node, "shutting down");
         node->in_topology = false;

@@ -39,17 +39,14 @@ bool kw_link_request_reaches(struct kw_link *link, const char *node_id) {
     return false;
 }
 
-/* Handles uncommon prerequisites: scripts, subscriber counts, CLIENT TRACKING and WAIT. Returns 0 or KW_ENOMEM. */
+/* Handles uncommon prerequisites: scripts, subscriber counts and CLIENT TRACKING. Returns 0 or KW_ENOMEM. */
 static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
-    if (req->plan.flags & KW_REQF_DURABLE && kw_node_history_begin_write(link)) return KW_ENOMEM;
     if (req->plan.flags & KW_REQF_RUNS_SCRIPTS && !req->attempt.is_bundled)
         kw_script_preload_prepare(link, req, bytes, len);
     if (req->plan.flags & KW_REQF_PUBLISH && kw_features.publishing(link, req, bytes, len)) return KW_ENOMEM;
     bool probes = req->plan.flags & KW_REQF_PROBE || (req->plan.flags & KW_REQF_RUN && !link->run);
     if (probes && kw_node_history_probe(link)) return KW_ENOMEM;
     if (req->plan.flags & KW_REQF_RUN && req->plan.flags & KW_REQF_SHARD && identify_node(link)) return KW_ENOMEM;
-    if (req->plan.flags & KW_REQF_DURABLE && link->kind < KW_LINK_SHARED_KINDS)
-        kw_replica_acks_schedule(link, req->start_us, req->plan.durability);
     /* A broadcast part (INFO) may time out before earlier requests; see can_stop_scan() in request/retry/expiry.c. */
     if (req->plan.flags & KW_REQF_ANY_SLOT) link->repeated++;
     if (!(req->plan.flags & KW_REQF_TRACKING)) return 0;
@@ -58,13 +55,13 @@ static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, con
 
 /* Queues the commands that go in front of a request. Returns 0 or KW_ENOMEM. */
 static KW_INLINE int begin_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
-    const uint32_t special = KW_REQF_RUNS_SCRIPTS | KW_REQF_ANY_SLOT | KW_REQF_TRACKING | KW_REQF_RUN |
-                             KW_REQF_DURABLE | KW_REQF_PROBE | KW_REQF_PUBLISH;
+    const uint32_t special =
+        KW_REQF_RUNS_SCRIPTS | KW_REQF_ANY_SLOT | KW_REQF_TRACKING | KW_REQF_RUN | KW_REQF_PROBE | KW_REQF_PUBLISH;
     kw_link_queue_expect_reply(link, req);
-    if (kw_marks_apply_to(req)) {
-        if (kw_marks_begin_write(link, &link->marks)) return KW_ENOMEM;
-        req->attempt.mark = link->marks.current;
-    }
+    if (KW_LIKELY(req->plan.flags & KW_REQF_SEALED))
+        kw_link_batch_add(link, req, bytes ? (struct kw_arg){bytes, len} : kw_frame_head(&req->frame));
+    else if (kw_request_has_provable_write(req))
+        req->attempt.mark = kw_link_batch_add_plain_write(link);
     bool no_touch = req->pipeline && req->pipeline->no_touch;
     if (KW_UNLIKELY(no_touch || link->touch) && kw_link_set_no_touch(link, no_touch)) return KW_ENOMEM;
     if (KW_UNLIKELY(req->plan.flags & special) && prepare(link, req, bytes, len)) return KW_ENOMEM;

@@ -1,4 +1,4 @@
-/* Sends KW.LINK, KW.MARK and KW.LASTMARK, and finds out how a link was lost. */
+/* Sends KW.LINK and KW.LASTMARK, and finds out how a link was lost. */
 #include "proxy/upstream/marks.h"
 
 #include <inttypes.h>
@@ -27,67 +27,22 @@ struct kw_mark_query {
     struct kw_mark_report report;
 };
 
-/* ---- Marking */
+/* ---- The link's ID */
 
-static void on_registered(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text,
-                          size_t len KW_UNUSED) {
-    link->marks.state = text[0] == '+' ? KW_MARKS_REGISTERED : KW_MARKS_UNSUPPORTED;
+static void on_registered(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
+    if (text[0] != '-')
+        link->marks.state = KW_MARKS_REGISTERED;
+    else
+        link->marks.state = kw_starts_with(text, len, "-ERR unknown command") ? KW_MARKS_UNSUPPORTED : KW_MARKS_DENIED;
 }
 
 void kw_marks_register(struct kw_link *link) {
     static const struct kw_reply_handler handler = {.reply = on_registered};
     struct kw_marks *marks = &link->marks;
-    if (marks->state != KW_MARKS_UNREGISTERED || !kw_server_limits(link->worker->server)->resend_writes) return;
-    if (kw_key_locks_expected(link) == KW_MODULE_ABSENT) return;
+    if (link->node->module == KW_MODULE_ABSENT) return;
     marks->id = kw_random_u64() % INT64_MAX + 1;
-    /* Without memory, the link has no marks for now. */
-    if (kw_internal_request_send(link, &handler, "KW.LINK %" PRIu64, marks->id) == 0)
-        marks->state = KW_MARKS_REGISTERING;
-}
-
-/* Writes the digits and a CRLF backward from `end`, and returns their start. */
-static char *prepend_line(char *end, uint64_t number) {
-    *--end = '\n';
-    *--end = '\r';
-    do *--end = (char)('0' + number % 10);
-    while ((number /= 10) > 0);
-    return end;
-}
-
-/* This runs for every batch, so it avoids the allocation in kw_internal_request_send(). */
-static int send_mark(struct kw_link *link, uint64_t number) {
-    static const char start[] = "*2\r\n$7\r\nKW.MARK\r\n$";
-    char frame[sizeof(start) + sizeof("20\r\n18446744073709551615\r\n")], *end = frame + sizeof(frame);
-    char *at = prepend_line(end, number);
-    at = prepend_line(at, (uint64_t)(end - at) - 2) - strlen(start);
-    memcpy(at, start, sizeof(start) - 1);
-    return kw_link_send_internal(link, &kw_ignore_reply, at, (size_t)(end - at));
-}
-
-int kw_marks_open_batch(struct kw_link *link) {
-    struct kw_marks *marks = &link->marks;
-    KW_ASSERT(!marks->is_batch_open);
-    marks->current = 0;
-    if (KW_UNLIKELY(marks->state == KW_MARKS_UNREGISTERED)) kw_marks_register(link);
-    if (marks->state == KW_MARKS_REGISTERED && kw_server_limits(link->worker->server)->resend_writes) {
-        int err = send_mark(link, marks->sent + 1);
-        if (err) return err;
-        marks->current = ++marks->sent;
-    }
-    marks->is_batch_open = true;
-    return 0;
-}
-
-/* The next write gets a mark of its own, so that a node with this one can still prove that it lacks that write. */
-int kw_marks_seal(struct kw_link *link) {
-    struct kw_marks *marks = &link->marks;
-    if (marks->current == 0) return 0;
-    int err = send_mark(link, marks->sent + 1);
-    if (err) return err;
-    marks->sent++;
-    marks->current = 0;
-    kw_marks_end_batch(marks);
-    return 0;
+    bool is_sent = kw_internal_request_send(link, &handler, "KW.LINK %" PRIu64, marks->id) == 0;
+    marks->state = is_sent ? KW_MARKS_REGISTERING : KW_MARKS_DENIED;
 }
 
 /* ---- Reports */
@@ -134,7 +89,6 @@ const struct kw_mark_report *kw_marks_get_report(struct kw_link *link, uint64_t 
     query->used_us = kw_worker_now_us(link->worker);
     if (query->state == QUERY_ANSWERED) return &query->report;
     if (query->state == QUERY_IN_FLIGHT || query->used_us - query->sent_us < QUERY_RETRY_US) return NULL;
-    kw_marks_register(link);
     if (kw_internal_request_send(link, &handler, "KW.LASTMARK %" PRIu64, lost_link_id)) return NULL;
     link->tail->internal.context = query;
     query->state = QUERY_IN_FLIGHT;
@@ -144,7 +98,7 @@ const struct kw_mark_report *kw_marks_get_report(struct kw_link *link, uint64_t 
 
 /* If the host was lost after it had acknowledged all requests, only new bytes can reveal that. */
 static void probe_host(struct kw_link *link, uint64_t now_us) {
-    bool is_waiting = link->kind < KW_LINK_SHARED_KINDS && link->head && link->out.bytes == 0;
+    bool is_waiting = link->kind < KW_LINK_SHARED_KINDS && link->head && kw_link_unsent_bytes(link) == 0;
     if (is_waiting && kw_link_stalled_us(link, now_us) >= KW_UNRESPONSIVE_US) link->needs_wake = true;
 }
 
@@ -182,10 +136,10 @@ static bool is_host_unreachable(const struct kw_link *link) {
 
 static enum kw_node_loss classify_loss(const struct kw_link *link) {
     /*
-     * A demotion closes the links that wait for replicas, and shows that the node is alive. The mere start of a planned
-     * failover does not: an operator may have requested it because a script hangs the node.
+     * A demotion can close links, and shows that the node is alive. The mere start of a planned failover does not:
+     * an operator may have requested it because a script hangs the node.
      */
-    if (!link->head || link->confirm.demoted) return KW_NODE_LOSS_NONE;
+    if (!link->head || link->marks.was_demoted) return KW_NODE_LOSS_NONE;
     return kw_repeat_rule_classify_loss(is_host_unreachable(link),
                                         kw_link_stalled_us(link, kw_worker_now_us(link->worker)));
 }

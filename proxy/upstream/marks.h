@@ -2,9 +2,8 @@
  * The proxy's side of marks, with which a node proves that a lost link's writes have not survived. order/loss.h says
  * what follows from them, and module/marks/marks.h has the node's side. Worker thread only.
  *
- * To make a write provable, call kw_marks_begin_write() before queuing it, and keep link->marks.current. When the link
- * is lost, also keep kw_marks_link_id() and kw_marks_loss_since(). Then call kw_marks_get_report() on the link that
- * would carry the write again.
+ * A write gets its mark from link_batch.h. When the link is lost, also keep kw_marks_link_id() and
+ * kw_marks_loss_since(). Then call kw_marks_get_report() on the link that would carry the write again.
  */
 #pragma once
 
@@ -14,10 +13,10 @@
 #include "proxy/order/loss.h"
 
 enum kw_marks_state {
-    KW_MARKS_UNREGISTERED,
+    KW_MARKS_UNSUPPORTED, /* the node has no module, or the link carries no writes */
+    KW_MARKS_DENIED,      /* the node has rejected KW.LINK for another reason, such as its ACL */
     KW_MARKS_REGISTERING,
     KW_MARKS_REGISTERED,
-    KW_MARKS_UNSUPPORTED, /* the node has no module */
 };
 
 /* The blocking pops of a private link: see request/blocking/lost_pop.h. */
@@ -29,43 +28,24 @@ struct kw_link_pop {
 
 struct kw_marks {
     uint64_t id;           /* random; the link's name on the nodes */
-    uint64_t sent;         /* the number of its last mark */
-    uint64_t current;      /* the mark of the writes that are being queued; 0: they have none */
+    uint64_t sent;         /* the last mark of its earlier batches */
     uint64_t acknowledged; /* the last mark of a write whose client has got a success; 0: none */
     int16_t acknowledged_slot;
     uint8_t state;          /* enum kw_marks_state */
-    bool is_batch_open;     /* `current` is valid until the next flush */
+    bool was_demoted;       /* its node has become a replica while requests were in flight */
     bool has_timed_out;     /* the kernel has given up on the node's host */
     enum kw_node_loss loss; /* set when the link closes */
     struct kw_link_pop pop;
     SLIST_HEAD(, kw_mark_query) queries; /* owned; what its node was asked about lost links */
 };
 
-/* Returns true for a request that needs a mark. A blocking pop has its own proof, and a message is never resent. */
-static inline bool kw_marks_apply_to(const struct kw_request *req) {
-    return kw_request_is_write(req) && !(req->plan.flags & KW_REQF_UNBOUNDED) && req->plan.slot >= 0;
-}
-
-/* Queues the command that gives the link its ID, unless it has one. Its writes get marks once the node has replied. */
+/* Queues the command that gives a new link its ID. */
 void kw_marks_register(struct kw_link *link);
 
-/* For kw_marks_begin_write(). */
-int kw_marks_open_batch(struct kw_link *link);
-/*
- * Queues a mark unless the unflushed writes have one. `marks` is that of the link. Call it before a write and before
- * anything that must directly precede the write, such as MULTI or ASKING. Returns 0 or KW_ENOMEM.
- */
-static inline int kw_marks_begin_write(struct kw_link *link, const struct kw_marks *marks) {
-    return KW_LIKELY(marks->is_batch_open) ? 0 : kw_marks_open_batch(link);
+/* Returns true unless the link is known to have no ID. */
+static inline bool kw_marks_are_usable(const struct kw_marks *marks) {
+    return marks->state >= KW_MARKS_REGISTERING;
 }
-
-/* Makes the next write start a new batch. Call it at each flush. */
-static inline void kw_marks_end_batch(struct kw_marks *marks) {
-    marks->is_batch_open = false;
-}
-
-/* Queues a mark after the link's last writes, which lets a node prove that it has them. Returns 0 or KW_ENOMEM. */
-int kw_marks_seal(struct kw_link *link);
 
 /* Notes that the client of a write with a mark gets a success. */
 static inline void kw_marks_note_acknowledged(struct kw_marks *marks, const struct kw_request *req) {

@@ -55,12 +55,9 @@ struct kw_node *kw_node_get(struct kw_worker *worker, const char *host, unsigned
     return node;
 }
 
-/* Only the kinds up to this one show whether a node responds. The others carry commands that block, such as WAIT. */
-enum { LAST_PROMPT_KIND = KW_LINK_ADMIN3 };
-
 bool kw_node_is_responsive(const struct kw_node *node) {
     uint64_t now_us = kw_worker_now_us(node->worker);
-    for (unsigned kind = 0; kind <= LAST_PROMPT_KIND; kind++) {
+    for (unsigned kind = 0; kind < KW_LINK_SHARED_KINDS; kind++) {
         for (unsigned i = 0; i < node->link_count[kind]; i++) {
             const struct kw_link *link = node->links[kind][i];
             if (link->head && !link->paused && kw_link_stalled_us(link, now_us) >= KW_UNRESPONSIVE_US) return false;
@@ -70,7 +67,7 @@ bool kw_node_is_responsive(const struct kw_node *node) {
 }
 
 bool kw_node_is_idle(const struct kw_node *node) {
-    for (unsigned kind = 0; kind <= LAST_PROMPT_KIND; kind++) {
+    for (unsigned kind = 0; kind < KW_LINK_SHARED_KINDS; kind++) {
         for (unsigned i = 0; i < node->link_count[kind]; i++)
             if (kw_worker_now_us(node->worker) - node->links[kind][i]->last_read_us < KW_UNRESPONSIVE_US) return false;
     }

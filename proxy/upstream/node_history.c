@@ -37,8 +37,7 @@ static void report_loss(struct kw_worker *worker, const struct kw_node *node, bo
 }
 
 static void mark_demoted(struct kw_node *node) {
-    for (struct kw_link *link = node->all; link; link = link->next)
-        link->confirm.demoted |= link->head || link->confirm.unconfirmed;
+    for (struct kw_link *link = node->all; link; link = link->next) link->marks.was_demoted |= link->head != NULL;
 }
 
 /* ---- Topology changes */
@@ -53,8 +52,7 @@ void kw_node_history_on_new_owner(struct kw_node *node, struct kw_node *previous
 static struct kw_link *find_waiting_link(const struct kw_node *node) {
     const uint32_t client_wait = KW_REQF_UNBOUNDED | KW_REQF_SHARD;
     struct kw_link *link = node->all;
-    while (link && !link->confirm.unconfirmed && !(link->tail && (link->tail->plan.flags & client_wait) == client_wait))
-        link = link->next;
+    while (link && !(link->tail && (link->tail->plan.flags & client_wait) == client_wait)) link = link->next;
     return link;
 }
 
@@ -136,16 +134,4 @@ void kw_node_history_tick(struct kw_link *link) {
     bool is_shared = link->kind < KW_LINK_SHARED_KINDS && !link->owner && !link->borrower && !link->retiring;
     if (is_shared && !link->held && node->serves_slots && !node->history.probing)
         (void)kw_node_history_refresh(link); /* the next tick tries again */
-}
-
-/* ---- Confirmations */
-
-int kw_node_history_begin_write(struct kw_link *link) {
-    if (!link->head && !link->confirm.unconfirmed) link->confirm.demoted = false;
-    return link->node->history.probing ? 0 : kw_node_history_refresh(link);
-}
-
-bool kw_node_history_verify(struct kw_link *link, const struct kw_node_info *info) {
-    compare_promotion(link->node, info);
-    return !kw_node_info_is_replica(info) && !link->confirm.demoted;
 }

@@ -1,13 +1,12 @@
 /*
- * Detects that a shard may have lost acknowledged writes, so that a confirmation from its replicas proves nothing
- * about them. There are three causes, each reported through kw_features.writes_lost():
+ * Detects that a shard may have lost acknowledged writes, so that a client's WAIT proves nothing about them.
+ * There are three causes, each reported through kw_features.writes_lost():
  *
  *   - A replica takes over the slots, and the metadata service has not announced a planned failover.
  *   - The primary has restarted. Its run ID has changed.
  *   - The primary was demoted and promoted again between two topologies. Every promotion changes master_replid2.
  *
- * The IDs come from INFO, which the first connection to a node sends before any write. INFO also follows every
- * confirmation, because Valkey 9 keeps a WAIT blocked through a demotion. Worker thread only.
+ * The IDs come from INFO, which the first connection to a node sends before any write. Worker thread only.
  */
 #pragma once
 
@@ -31,7 +30,7 @@ uint64_t kw_node_history_slot_ranges(const struct kw_worker *worker, const struc
 
 /* Call before a slot's owner changes from `previous`, which may be NULL. `planned`: no write can have been lost. */
 void kw_node_history_on_new_owner(struct kw_node *node, struct kw_node *previous, bool planned);
-/* Records a new topology's role and epoch, after its owners. A demotion closes the links that wait for replicas. */
+/* Records a new topology's role and epoch, after its owners. A demotion closes the links of clients' WAITs. */
 void kw_node_history_on_role(struct kw_node *node, bool primary, uint64_t epoch);
 
 /*
@@ -43,11 +42,3 @@ int kw_node_history_probe(struct kw_link *link);
 int kw_node_history_refresh(struct kw_link *link);
 /* Completes the history of a node that was promoted or has finished loading. Call it on every tick. */
 void kw_node_history_tick(struct kw_link *link);
-
-/* Call before a write that the replicas will confirm on this link. Returns 0 or KW_ENOMEM. */
-int kw_node_history_begin_write(struct kw_link *link);
-/*
- * Takes the reply to the INFO replication that followed a confirmation. Returns true if the node has been a primary
- * without interruption since the link's writes were sent.
- */
-bool kw_node_history_verify(struct kw_link *link, const struct kw_node_info *info);

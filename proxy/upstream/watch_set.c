@@ -218,7 +218,6 @@ static void send_watch(struct key *key, const struct kw_arg *companion) {
     bool has_room = member && (!companion || member->key_count < KEYS_PER_LINK);
     struct kw_link *link = !has_room && node && !node->failed ? kw_link_pool_get_private(node, set->resp) : NULL;
     if (link) member = add_member(set, link);
-    if (link && !companion) kw_marks_register(link); /* in time for the client's EXEC */
     struct kw_str frame = {0};
     kw_resp_command_start(&frame, companion != NULL, "WATCH %.*s", KW_ARG(name_of(key)));
     if (companion) kw_str_resp_bulk(&frame, companion->data, companion->len);

@@ -38,7 +38,6 @@ REQUEST_WRITERS = {
     ("fence", "kw_request_fence"): r"locks/|multi/multi\.c",
     ("tracking", "kw_request_tracking"): r"tracking/|request/(?:enqueue|fan_out)\.c|txn/",
     ("coalesced", "kw_request_coalesced"): r"request/send/coalesce\.c",
-    ("unconfirmed", "kw_request_unconfirmed"): r"request/durable/confirmation\.c",
 }
 # Only proxy/order/ decides that a request waits or is sent again.
 ORDER_DECISION = re.compile(r"\bkw_order_(?:queue_(?:append|park|withdraw)|retry_(?:count|route_again)|deadline_(?:stop|restart)_clock)\b")

@@ -98,8 +98,7 @@ struct kw_txn_call {
     struct kw_str request;              /* a sequence of bulk strings */
     bool read_only;
     bool runs_commands;        /* runs client commands, so it can be slow and can read tracked keys */
-    bool replicate;            /* the outcome is final only once the in-sync replicas have its writes */
-    bool needs_barrier;        /* it may depend on writes of another connection, which must then be replicated too */
+    bool replicate;            /* the outcome is final only once the in-sync replicas have all that it has seen */
     struct kw_txn_key **watch; /* keys to watch first, each with its slot's lock hash */
     size_t watch_count;
     bool needs_mark;            /* it may write without leaving a record */

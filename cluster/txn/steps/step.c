@@ -21,7 +21,6 @@ enum {
     WINDOW_BYTES = 32 * 1024, /* of the commands that a hop gets after the current one */
     ACQUIRE_RESERVE_MS = 20,
     /* Before this, no other coordinator can have run a step, whose writes a plain WAIT would not cover. */
-    UNCONTESTED_US = KW_TXN_DEADLINE_MS * 1000 / 2,
 };
 
 /* The arguments common to all steps. */
@@ -546,7 +545,6 @@ static void plan_hop(struct kw_txn *txn) {
     put_header(step, &header, txn->program.resp);
     put_hop(txn, step, end);
     step->call.replicate = true;
-    step->call.needs_barrier = txn->hops.count == 0; /* this only fetches a result */
 }
 
 static struct kw_txn_step *add_part_step(struct kw_txn *txn, const char *name, const struct kw_str *key,
@@ -620,7 +618,7 @@ static void plan_resolve(struct kw_txn *txn) {
     set_flag(&header, "take_over", txn->takes_over);
     step->call.inquiry = txn->attempt.mark;
     put_header(step, &header, txn->program.resp);
-    step->call.replicate = step->call.needs_barrier = true;
+    step->call.replicate = true;
 }
 
 /* It waits for the replicas, because a primary that has been replaced would not have a recovery's tombstone. */
@@ -628,7 +626,7 @@ static void plan_verify(struct kw_txn *txn) {
     struct kw_txn_step *step = step_for(txn, txn->home_slot);
     struct header header = new_header(txn, "verify");
     put_header(step, &header, txn->program.resp);
-    step->call.replicate = step->call.needs_barrier = true;
+    step->call.replicate = true;
 }
 
 static const char *release_name(enum kw_txn_phase phase) {
@@ -657,19 +655,6 @@ void kw_txn_step_plan_release(struct kw_txn *txn) {
     }
 }
 
-/*
- * WAIT covers only the writes of its own connection. Without a barrier:
- *
- *   1. An earlier try or another coordinator runs the step, and its writes are not replicated yet.
- *   2. This step finds the stored result and writes nothing, so WAIT returns at once.
- *   3. The client gets its reply, and a failover then loses the writes.
- */
-static bool needs_barrier(const struct kw_txn *txn) {
-    if (txn->options.durable) return true;
-    if (txn->crash.is_possible || txn->retries > 0) return true;
-    return kw_txn_attempt_age_us(txn) > UNCONTESTED_US;
-}
-
 void kw_txn_step_plan_phase(struct kw_txn *txn) {
     KW_ASSERT(!txn->unsent && txn->outstanding == 0);
     switch (txn->phase) {
@@ -696,8 +681,6 @@ void kw_txn_step_plan_phase(struct kw_txn *txn) {
     case KW_PHASE_STARTING:
     case KW_PHASE_FINISHED: break;
     }
-    if (!needs_barrier(txn)) return;
-    for (struct kw_txn_step *step = txn->unsent; step; step = step->next) step->call.needs_barrier = true;
 }
 
 /* ---- Requests without a coordinator */

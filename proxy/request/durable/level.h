@@ -12,9 +12,6 @@
 /* Sets the durability of the client's ACL user, which applies to its subsequent requests. */
 static inline void kw_durable_set_user(struct kw_pipeline *pipeline, struct kw_durability durability) {
     pipeline->durability = durability;
-    if (!kw_durability_is_set(durability)) return;
-    pipeline->worker->routes.has_durable_user = pipeline->worker->routes.durable = true;
-    pipeline->worker->routes.seq++;
 }
 
 /* Returns the level for keys and a user with these values. Test it with kw_durability_is_set(). */

@@ -53,7 +53,7 @@ bool kw_private_link_upload_ready(const struct kw_pipeline *pipeline) {
     const struct kw_upload *upload = pipeline->upload;
     if (!upload->request) return true; /* further bytes are dropped */
     const struct kw_link *link = upload->request->attempt.link;
-    return upload->open && link && !link->stream.writing && link->out.bytes < LINK_QUEUE_MAX;
+    return upload->open && link && !link->stream.writing && kw_link_unsent_bytes(link) < LINK_QUEUE_MAX;
 }
 
 bool kw_private_link_upload_bytes(struct kw_pipeline *pipeline, struct kw_chunk *chunk, size_t off, size_t len) {

@@ -40,16 +40,11 @@ static void tell_owner(struct kw_link *link, struct kw_request *req) {
     if (link->owner && link->owner->answered) link->owner->answered(link, req);
 }
 
-/* Releases the request's link. Returns false if the request must first wait there for replicas. */
-static KW_NOINLINE bool release_link(struct kw_link *link, struct kw_request *req) {
+static KW_NOINLINE void release_link(struct kw_link *link, struct kw_request *req, bool is_held) {
     tell_owner(link, req);
-    if (req->plan.flags & KW_REQF_DURABLE && req->pipeline && kw_request_confirmation_is_needed(link, req))
-        return false;
-    if (req->plan.flags & KW_REQF_EXCLUSIVE) {
-        kw_private_link_finished(link, req);
-        kw_private_link_upload_cancel(req);
-    }
-    return true;
+    if (is_held || !(req->plan.flags & KW_REQF_EXCLUSIVE)) return;
+    kw_private_link_finished(link, req);
+    kw_private_link_upload_cancel(req);
 }
 
 static KW_INLINE void finish(struct kw_link *link, struct kw_request *req) {
@@ -57,13 +52,13 @@ static KW_INLINE void finish(struct kw_link *link, struct kw_request *req) {
         kw_histogram_observe(&link->node->times, kw_worker_now_us(link->worker) - req->attempt.sent_us);
     }
     if (KW_UNLIKELY(link->node->busy.since_us)) clear_busy(link, req);
-    const uint32_t special = KW_REQF_EXCLUSIVE | KW_REQF_DURABLE | KW_REQF_TRACKING;
-    bool replicates = KW_UNLIKELY(req->plan.flags & special) && !release_link(link, req);
-    if (req->attempt.mark && !replicates && req->reply_type != '-') kw_marks_note_acknowledged(&link->marks, req);
+    bool is_held = req->attempt.is_sealed && req->pipeline && kw_request_confirmation_is_needed(link, req);
+    if (KW_UNLIKELY(req->plan.flags & (KW_REQF_EXCLUSIVE | KW_REQF_TRACKING))) release_link(link, req, is_held);
     kw_order_retry_note_reply(req);
-    if (KW_UNLIKELY(replicates)) {
+    if (is_held) {
         kw_request_confirmation_await(link, req);
     } else {
+        if (req->attempt.mark && req->reply_type != '-') kw_marks_note_acknowledged(&link->marks, req);
         kw_order_queue_remove(req);
         kw_reply_queue_complete_inline(link->worker, req);
     }
@@ -197,7 +192,8 @@ static KW_INLINE bool hides_rejection(const struct kw_request *req, size_t len) 
 static KW_INLINE bool can_forward(const struct kw_request *req, bool is_last) {
     if (req->reply.bytes > 0 || req->reply_type == '-') return false;
     /* The start of a reply is kept back, so that the request can still be resent if its link is lost. */
-    return is_last || req->delivery.has_started;
+    if (!is_last) return req->delivery.has_started;
+    return !req->attempt.is_sealed; /* without its end, the client cannot act on a reply */
 }
 
 static KW_INLINE void data_piece(struct kw_link *link, struct kw_request *req, struct kw_chunk *chunk, size_t off,
@@ -287,7 +283,7 @@ static KW_INLINE void reply_piece(struct kw_link *link, struct kw_request *req, 
                                   size_t len, bool done) {
     bool first = !req->reply_type;
     if (first) req->reply_type = link->scan.first;
-    if (KW_UNLIKELY(kw_request_is_blocking(req)) && req->pipeline && !(req->plan.flags & KW_REQF_DURABLE)) {
+    if (KW_UNLIKELY(kw_request_is_blocking(req)) && req->pipeline && !req->attempt.is_sealed) {
         kw_pipeline_client.blocked_piece(req, chunk, off, len, first);
     }
     if (KW_UNLIKELY(req->attempt.skip > 0)) {

@@ -171,7 +171,7 @@ KW_NOINLINE void kw_reply_queue_complete(struct kw_worker *worker, struct kw_req
 }
 
 void kw_reply_queue_complete_active(struct kw_worker *worker, struct kw_request *req) {
-    bool has_run = req->state == KW_REQ_REPLICATING; /* a durable write, whose error may be its own */
+    bool has_run = req->state == KW_REQ_REPLICATING; /* so its error may be its own */
     if (req->reply_type == '-' && !has_run && !req->delivery.is_own_error) kw_order_push_fail_waiting(req);
     kw_order_queue_remove(req);
     kw_reply_queue_complete(worker, req);

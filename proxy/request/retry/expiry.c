@@ -16,8 +16,6 @@
 #include "proxy/upstream/link_internal.h"
 #include "proxy/upstream/rtt.h"
 
-enum { WAIT_GRACE_US = 500 * 1000 };
-
 static void complete_timed_out(struct kw_worker *worker, struct kw_request *req) {
     kw_order_outage_note_timeout(req->pipeline);
     kw_outage_note_timeout(worker->server);
@@ -60,6 +58,7 @@ static bool reply_missing_nodes(struct kw_worker *worker, struct kw_request *req
 
 KW_NOINLINE void kw_request_expiry_fail(struct kw_worker *worker, struct kw_request *req) {
     KW_ASSERT(req->state != KW_REQ_INFLIGHT);
+    kw_order_loss_drop_reply(req);
     if (kw_order_outcome_judge(req, KW_OUTCOME_EXPIRED) == KW_VERDICT_IN_DOUBT) {
         kw_request_reply_error(
             worker, req,
@@ -149,6 +148,7 @@ static struct kw_request *leave_placeholder(struct kw_link *link, struct kw_requ
     while (*at != req) at = &(*at)->attempt.link_next;
     *at = placeholder;
     if (link->tail == req) link->tail = placeholder;
+    if (link->batch.last == req) link->batch.last = placeholder;
     if (link->streaming == req) link->streaming = NULL;
     req->attempt.link_next = NULL;
     return placeholder;
@@ -255,10 +255,4 @@ void kw_request_expiry_check_link(struct kw_link *link, uint64_t now_us, uint64_
         kw_unblock_link(link, false);
     if (link->borrower) kw_rtt_extend_timeouts(link, now_us, timeout_us);
     if (link->head && !link->paused) expire(link, now_us, timeout_us);
-    /* Each round of WAIT is short, so the node itself is unresponsive while writes await confirmation. */
-    if (KW_UNLIKELY(link->confirm.unconfirmed != NULL) && link->head && !kw_link_is_closing(link) &&
-        kw_link_stalled_us(link, now_us) >= timeout_us + WAIT_GRACE_US) {
-        kw_link_close(link, "no reply within 'request-timeout'");
-        kw_server_refresh_topology(link->worker->server);
-    }
 }

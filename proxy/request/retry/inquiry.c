@@ -28,8 +28,8 @@ bool kw_inquiry_allows_resend(struct kw_link *link, struct kw_request *req, enum
     if (decision == KW_LOSS_RESEND) return true;
     if (decision == KW_LOSS_CONFIRM) {
         *result = KW_ORDER_SENT;
-        if (kw_request_confirmation_resume(link, req) == 0) return false;
-        decision = KW_LOSS_IN_DOUBT;
+        kw_request_confirmation_resume(link, req);
+        return false;
     }
     kw_request_reply_error(link->worker, req, "%s", errors[decision]);
     kw_reply_queue_complete_active(link->worker, req);

@@ -8,7 +8,6 @@
 #include "proxy/request/blocking/lost_pop.h"
 #include "proxy/request/blocking/unblock.h"
 #include "proxy/request/blocking/wait_queue.h"
-#include "proxy/request/durable/confirmation.h"
 #include "proxy/request/private/private_link.h"
 #include "proxy/request/reply/reply_queue.h"
 #include "proxy/request/retry/inquiry.h"
@@ -85,8 +84,8 @@ void kw_link_loss_settle(struct kw_link *link, const char *why) {
     struct kw_request *unlisted = link->streaming, *req = link->head;
     if (unlisted && kw_link_awaits(link, unlisted)) unlisted = NULL;
     discount_blocked_time(link);
-    link->head = link->tail = link->streaming = NULL;
-    kw_request_confirmation_on_lost(link, why);
+    link->head = link->tail = link->streaming = link->batch.last = NULL;
+    kw_link_seals_on_lost(link, why);
     if (unlisted) resend_or_fail(link, unlisted, false, why);
     while (req) {
         struct kw_request *next = req->attempt.link_next;

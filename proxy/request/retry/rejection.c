@@ -25,7 +25,7 @@
 #include "proxy/order/order.h"
 #include "proxy/request/blocking/blocking.h"
 #include "proxy/request/blocking/wait_queue.h"
-#include "proxy/request/durable/durable.h"
+#include "proxy/request/durable/confirmation.h"
 #include "proxy/request/private/private_link.h"
 #include "proxy/request/retry/lock_retry.h"
 #include "proxy/request/route/route.h"
@@ -106,7 +106,7 @@ static bool resend_redirected(struct kw_link *link, struct kw_request *req, stru
         if (!(req->plan.flags & KW_REQF_SCRIPT)) reply_misrouted(link, req);
         return false;
     }
-    if (redirect->kind == KW_REDIRECT_ASK && !kw_durable_may_ask(link, req)) redirect->ask_again = link->node;
+    if (redirect->kind == KW_REDIRECT_ASK && redirect->to) kw_request_confirmation_await_ask(link, req);
     update_routes(worker, req->plan.slot, redirect);
     worker->stats.redirects++;
     if (req->plan.flags & KW_REQF_UNBOUNDED)

@@ -76,21 +76,9 @@ static bool is_open_to(const struct kw_link *link, const struct kw_node *node) {
     return link && link->node == node && !kw_link_is_closing(link);
 }
 
-/* A read uses a durable link only after a durable write of the same client. */
-static struct kw_link *durable_link(struct kw_node *node, const struct kw_request *req, struct kw_link *prefer) {
-    struct kw_link *link = prefer;
-    if (!is_open_to(prefer, node) || !kw_link_is_durable(prefer))
-        link = kw_link_pool_pick_for(node, req, KW_LINK_DURABLE, KW_LINK_DURABLE3);
-    bool is_held = link && req->plan.flags & KW_REQF_DURABLE && kw_replica_acks_is_stuck(link, req->plan.durability);
-    if (!is_held) return link;
-    kw_node_outage_probe(node);
-    return NULL;
-}
-
 /* The slow path, for requests that cannot use just any shared or replica link. */
 static KW_NOINLINE struct kw_link *special_link(struct kw_node *node, const struct kw_request *req,
                                                 struct kw_link *prefer) {
-    if (req->plan.flags & KW_REQF_DURABLE && !kw_durable_may_send(node, req->plan.durability)) return NULL;
     if (req->plan.flags & KW_REQF_FCALL && !kw_function_repair_is_ready(node)) return NULL;
     if (req->plan.flags & KW_REQF_PUBLISH && !kw_features.may_publish(node->worker, req)) return NULL;
     if (req->plan.flags & KW_REQF_ADMIN) {
@@ -98,8 +86,6 @@ static KW_NOINLINE struct kw_link *special_link(struct kw_node *node, const stru
     }
     struct kw_link *link;
     if (req->pipeline->tracking && kw_features.tracking_route(req, node, &link)) return link;
-    if (req->plan.flags & KW_REQF_DURABLE || (prefer && kw_link_is_durable(prefer)))
-        return durable_link(node, req, prefer);
     if (is_open_to(prefer, node) && !prefer->owner) return prefer;
     return kw_link_pool_pick_for(node, req, KW_LINK_SHARED, KW_LINK_SHARED3);
 }
@@ -109,7 +95,8 @@ KW_INLINE struct kw_link *kw_route_link(struct kw_worker *worker, const struct k
     struct kw_node *node = node_of(worker, req);
     if (KW_UNLIKELY(!node)) return NULL;
     if (must_wait(node, req) && !replica_may_read(worker, req)) return NULL;
-    const uint32_t special = KW_REQF_ADMIN | KW_REQF_DURABLE | KW_REQF_FCALL | KW_REQF_PUBLISH;
+    if (req->plan.flags & KW_REQF_DURABLE && !kw_durable_may_send(node, req->plan.durability)) return NULL;
+    const uint32_t special = KW_REQF_ADMIN | KW_REQF_FCALL | KW_REQF_PUBLISH;
     if (KW_UNLIKELY(req->plan.flags & special || req->pipeline->tracking || prefer)) {
         return special_link(node, req, prefer);
     }

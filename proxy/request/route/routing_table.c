@@ -36,8 +36,13 @@ static void mark_node(struct kw_node *node, const struct kw_topo_node *from) {
     if (abandoned && !node->abandoned) kw_link_pool_close_node(node, replaced);
     node->failed = failed;
     node->abandoned = abandoned;
-    node->role = (struct kw_node_role){.is_replica = !from->primary, .has_peers = from->has_peers};
+    node->role.id = kw_seal_wire_node(from->id);
+    node->role.is_replica = !from->primary;
+    node->role.has_peers = from->has_peers;
+    node->role.shard_rank = 0;
+    if (from->leaving && !node->leaving) node->role.leaving_us = kw_worker_now_us(node->worker);
     node->leaving = from->leaving;
+    if (node->leaving) node->worker->routes.leaving = node;
     node->imports = from->primary && from->has_open_slots && from->reachable && !failed;
 }
 
@@ -52,8 +57,9 @@ static void mark_replicas(const struct kw_topology *topology, unsigned index, st
         /* Redis Cluster's own failover ignores the in-sync set. */
         enum kw_sync sync = topology->failover_disabled ? topology->nodes[at].sync : KW_SYNC_UNKNOWN;
         if (sync == KW_SYNC_OUT && by_index[at]->sync != sync)
-            by_index[at]->acks.left_us = kw_worker_now_us(node->worker);
+            by_index[at]->role.left_us = kw_worker_now_us(node->worker);
         by_index[at]->sync = sync;
+        by_index[at]->role.primary = node;
     }
 }
 
@@ -70,7 +76,9 @@ static void mark_nodes(struct kw_worker *worker, const struct kw_topology *topol
     for (struct kw_node *node = worker->nodes; node; node = node->next) {
         node->in_topology = node->serves_slots = node->imports = false;
         node->replica_count = 0;
+        node->role.primary = NULL;
     }
+    worker->routes.leaving = NULL;
     for (unsigned i = 0; i < topology->node_count; i++)
         by_index[i] = kw_node_get(worker, topology->nodes[i].host, topology->nodes[i].port);
     unsigned *chosen = kw_calloc(worker->routes.node_table_size, sizeof(*chosen)); /* by kw_node.index */

@@ -17,6 +17,7 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/order.h"
+#include "proxy/request/durable/durable.h"
 #include "proxy/request/retry/lock_retry.h"
 #include "proxy/request/retry/rejection.h"
 #include "proxy/request/send/transmit.h"
@@ -27,7 +28,6 @@
 static int prepare_members(struct kw_link *link, struct kw_request *const *members, unsigned count) {
     KW_ASSERT(count > 0 && count <= KW_BUNDLE_MAX_MEMBERS);
     for (unsigned i = 0; i < count; i++) {
-        if (kw_marks_apply_to(members[i]) && kw_marks_begin_write(link, &link->marks)) return KW_ENOMEM;
         if (members[i]->plan.flags & KW_REQF_RUNS_SCRIPTS) kw_script_preload_prepare(link, members[i], NULL, 0);
     }
     link->repeated++; /* some members may have waited a long time */
@@ -153,7 +153,6 @@ static int prepare_multi(struct kw_link *link, const struct kw_order_multi *mult
     if (kw_request_transmit_reservation(link, first)) return KW_ENOMEM;
     bool needs_watch = multi->stands_alone && kw_order_locks_may_reorder(first, link->locks.module), is_watching;
     if (needs_watch && kw_key_locks_watch(link, first->plan.slot, &is_watching)) return KW_ENOMEM;
-    if (first->plan.flags & KW_REQF_DURABLE && kw_node_history_begin_write(link)) return KW_ENOMEM; /* it sends INFO */
     return kw_link_send_asking(link, first);
 }
 
@@ -216,9 +215,20 @@ static bool send_multis(struct kw_link *link, const struct kw_order_bundle *bund
     return has_sent;
 }
 
+/* Only the first member has been routed. */
+static unsigned count_admitted(const struct kw_link *link, const struct kw_order_bundle *bundle) {
+    unsigned count = 1;
+    for (; count < bundle->count; count++) {
+        const struct kw_request_plan *plan = &bundle->members[count]->plan;
+        if (plan->flags & KW_REQF_DURABLE && !kw_durable_may_send(link->node, plan->durability)) break;
+    }
+    return count;
+}
+
 bool kw_request_bundle_send(struct kw_link *link, struct kw_request *first) {
     struct kw_order_bundle bundle;
     if (!kw_order_bundle_collect(&bundle, first)) return false;
+    bundle.count = count_admitted(link, &bundle);
     bool can_chain = bundle.count > 1 && probe_chains(link);
     if (!kw_order_bundle_plan(&bundle, link->locks.module, can_chain)) return false;
     return bundle.uses_multi ? send_multis(link, &bundle) : send_chain(link, &bundle);

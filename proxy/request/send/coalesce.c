@@ -12,6 +12,7 @@
 
 #include "base/alloc.h"
 #include "proxy/core/server.h"
+#include "proxy/request/durable/level.h"
 #include "proxy/request/reply/reply_queue.h"
 #include "proxy/request/route/route.h"
 #include "proxy/request/send/send.h"
@@ -229,18 +230,11 @@ static void deliver(struct kw_worker *worker, struct kw_request *req, const stru
     kw_reply_queue_complete(worker, req);
 }
 
-static void on_reply(struct kw_link *link, struct kw_request *shared, const char *text, size_t len) {
+static void deliver_all(struct kw_link *link, struct kw_request *shared, const char *text KW_UNUSED,
+                        size_t len KW_UNUSED) {
     struct kw_worker *worker = link->worker;
     struct kw_hot_read *read = shared->internal.context;
-    kw_key_locks_note_rejection(link, text, len);
     if (!read) return;
-    KW_ASSERT(read->shared == shared);
-    read->oversized = shared->reply.bytes > REPLY_BYTES_MAX;
-    if (read->oversized || shared->reply_type == '-') {
-        cancel(worker, read);
-        return;
-    }
-    kw_histogram_observe(&link->node->times, kw_worker_now_us(worker) - shared->attempt.sent_us);
     uint32_t served = 0;
     for (uint32_t i = 0; i < read->sent; i++) {
         if (!read->members[i]) continue;
@@ -258,6 +252,41 @@ static void on_lost(struct kw_link *link, struct kw_request *shared, bool sent K
     if (shared->internal.context) cancel(link->worker, shared->internal.context);
 }
 
+/* The waiter takes the place of the shared request, with its reply. */
+static void await_seal(struct kw_link *link, struct kw_hot_read *read, struct kw_request *shared) {
+    static const struct kw_reply_handler handler = {.reply = deliver_all, .lost = on_lost};
+    read->shared = kw_link_seals_await(link, shared->attempt.read, (struct kw_durability){.is_auto = true}, &handler, read);
+    read->shared->reply_type = shared->reply_type;
+    read->shared->attempt.sent_us = shared->attempt.sent_us;
+    kw_outq_splice(&read->shared->reply, &shared->reply);
+}
+
+static void on_reply(struct kw_link *link, struct kw_request *shared, const char *text, size_t len) {
+    struct kw_worker *worker = link->worker;
+    struct kw_hot_read *read = shared->internal.context;
+    kw_key_locks_note_rejection(link, text, len);
+    if (!read) return;
+    KW_ASSERT(read->shared == shared);
+    read->oversized = shared->reply.bytes > REPLY_BYTES_MAX;
+    if (read->oversized || shared->reply_type == '-') {
+        cancel(worker, read);
+        return;
+    }
+    kw_histogram_observe(&link->node->times, kw_worker_now_us(worker) - shared->attempt.sent_us);
+    if (shared->attempt.read)
+        await_seal(link, read, shared);
+    else
+        deliver_all(link, shared, text, len);
+}
+
+static bool needs_check(const struct kw_link *link, const struct kw_hot_read *read) {
+    for (uint32_t i = 0; i < read->count; i++) {
+        if (kw_durability_is_set(kw_durable_required(link->worker, read->members[i])))
+            return kw_link_batch_has_seals(link, (struct kw_durability){0});
+    }
+    return false;
+}
+
 /* Queues one request for all current members, of which there is at least one. Returns false if that is impossible. */
 static bool send_shared(struct kw_worker *worker, struct kw_hot_read *read) {
     static const struct kw_reply_handler handler = {
@@ -273,6 +302,10 @@ static bool send_shared(struct kw_worker *worker, struct kw_hot_read *read) {
         return false;
     read->shared = link->tail;
     read->shared->internal.context = read;
+    if (needs_check(link, read)) {
+        uint32_t scope = kw_link_batch_scope(oldest, (struct kw_arg){read->frame, read->node.len});
+        read->shared->attempt.read = kw_link_batch_add_read(link, scope);
+    }
     read->sent = read->count;
     read->owner = owner;
     read->oldest_us = oldest->start_us;

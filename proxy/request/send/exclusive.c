@@ -42,6 +42,7 @@ static void on_probe_reply(struct kw_link *link, struct kw_request *probe KW_UNU
         kw_reply_queue_complete_active(link->worker, req);
         return;
     }
+    kw_link_batch_await_reply(link);
     if (kw_link_send_asking(link, req)) {
         kw_link_close(link, "out of memory");
         return;
@@ -51,6 +52,7 @@ static void on_probe_reply(struct kw_link *link, struct kw_request *probe KW_UNU
     upload->open = true;
     upload->needs_tag = kw_key_locks_enforced(&link->locks);
     kw_link_await(link, req);
+    if (req->plan.flags & KW_REQF_SEALED) kw_link_batch_add(link, req, kw_frame_chunk(&req->frame));
     kw_pipeline_client.resume(req->pipeline);
 }
 
@@ -84,7 +86,11 @@ static bool awaits_turn(struct kw_worker *worker, struct kw_request *req) {
 }
 
 static int start(struct kw_link *link, struct kw_request *req) {
-    if (kw_request_is_blocking(req)) kw_blocking_begin(link->worker, req);
+    if (kw_request_is_blocking(req)) {
+        kw_blocking_begin(link->worker, req);
+        kw_link_batch_await_reply(link);
+        if (req->plan.flags & KW_REQF_DURABLE) req->delivery.is_buffered = true;
+    }
     kw_order_queue_unpark(req);
     req->attempt.link = link;
     if (!req->attempt.is_streamed) return kw_request_transmit(link, req, NULL, 0);
@@ -96,7 +102,7 @@ static int start(struct kw_link *link, struct kw_request *req) {
 static bool settle_loss(struct kw_worker *worker, struct kw_request *req, enum kw_order_result *result) {
     struct kw_node *node = kw_route_node(worker, req);
     struct kw_link *link = node ? kw_link_pool_pick(node, KW_LINK_SHARED, 0) : NULL;
-    if (link && kw_order_loss_is_pop(req)) return kw_lost_pop_allows_resend(link, req, result);
+    if (link && kw_order_loss_is_pop(req) && !req->order.has_reply) return kw_lost_pop_allows_resend(link, req, result);
     if (link) return kw_inquiry_allows_resend(link, req, result);
     *result = kw_request_expiry_await_link(worker, req);
     return false;

@@ -53,9 +53,9 @@ KW_INLINE void kw_request_send_inline(struct kw_pipeline *pipeline, struct kw_re
                                       size_t len) {
     struct kw_worker *worker = pipeline->worker;
     bool follows = kw_order_arrival_add(pipeline, req);
-    struct kw_link *prefer = KW_UNLIKELY(kw_durable_is_active(worker)) ? kw_durable_begin(pipeline, req) : NULL;
+    kw_durable_begin(worker, req);
     if (KW_LIKELY(kw_order_arrival_is_ready(pipeline, req))) {
-        struct kw_link *link = kw_route_link(worker, req, prefer);
+        struct kw_link *link = kw_route_link(worker, req, NULL);
         bool was_delayed = worker->clock.received_us != worker->clock.now_us;
         if (KW_UNLIKELY(was_delayed) && kw_request_expiry_in_backlog(req, link)) {
             kw_request_expiry_fail(worker, req);
@@ -115,6 +115,8 @@ static enum kw_order_result carry_out(struct kw_worker *worker, const struct kw_
     }
     if (kw_order_outcome_judge(step->req, KW_OUTCOME_EXPIRED) == KW_VERDICT_IN_DOUBT)
         kw_request_reply_error(worker, step->req, KW_INQUIRY_IN_DOUBT); /* instead of the rejection that it has kept */
+    else if (step->req->order.has_reply)
+        kw_request_reply_error(worker, step->req, "TRYAGAIN The node was lost before the read was confirmed.");
     kw_reply_queue_complete_active(worker, step->req);
     return KW_ORDER_COMPLETED;
 }

@@ -51,10 +51,7 @@ KW_NOINLINE int kw_request_transmit(struct kw_link *link, struct kw_request *req
     if (req->order.is_follower) return kw_link_request_send_follower(link, req, bytes, len);
     if (kw_request_transmit_reservation(link, req)) return KW_ENOMEM;
     if (kw_request_is_blocking(req)) return send_blocking(link, req);
-    if (req->plan.flags & KW_REQF_WATCH) {
-        kw_marks_register(link); /* in time for the EXEC */
-        if (kw_watch_renewal_prepare(link, req)) return KW_ENOMEM;
-    }
+    if (req->plan.flags & KW_REQF_WATCH && kw_watch_renewal_prepare(link, req)) return KW_ENOMEM;
     if (req->plan.skipped_replies && watch_locks(link, req)) return KW_ENOMEM;
     if (req->plan.flags & KW_REQF_UNBOUNDED && kw_key_locks_clear_blocking(link)) return KW_ENOMEM;
     return kw_family_check_send(link, req, bytes, len);

@@ -11,7 +11,6 @@
 #include "proxy/txn/load/load.h"
 #include "proxy/txn/load/saturation.h"
 #include "proxy/txn/queue/queue.h"
-#include "proxy/txn/steps/handover.h"
 #include "proxy/txn/steps/in_flight.h"
 #include "proxy/upstream/key_locks.h"
 
@@ -29,7 +28,6 @@ struct kw_txn_scheduler *kw_txn_setup_scheduler(struct kw_worker *worker) {
     kw_txn_in_flight_init(scheduler);
     kw_txn_queue_init(scheduler);
     worker->txn = scheduler;
-    kw_txn_handover_update(worker);
     return scheduler;
 }
 

@@ -9,7 +9,7 @@
 static bool is_unresponsive(const struct kw_txn_scheduler *scheduler, const struct kw_node *node) {
     uint64_t now_us = kw_worker_now_us(scheduler->worker);
     bool rejects = node->outage.cause && now_us - node->outage.seen_us < KW_UNRESPONSIVE_US;
-    return rejects || !kw_node_is_responsive(node) || kw_txn_replication_is_stalled(scheduler, node);
+    return rejects || !kw_node_is_responsive(node) || kw_txn_replication_is_stalled(node);
 }
 
 /* A read has links of its own, so the node's shared links may show nothing. */

@@ -7,11 +7,8 @@ struct kw_txn_scheduler;
 struct kw_txn_transfer;
 struct kw_worker;
 
-/* Starts or ends the hold. Call it after each change of the topology, and on every tick. */
+/* Routes the held steps again. Call it after each change of the topology, and on every tick. */
 void kw_txn_handover_update(struct kw_worker *worker);
-
-/* Returns true if no step is waiting for the replicas of a node that is being replaced, and new ones are held. */
-bool kw_txn_handover_is_settled(const struct kw_worker *worker);
 
 /* Returns true during a planned failover of any shard. */
 bool kw_txn_handover_is_active(const struct kw_txn_scheduler *scheduler);

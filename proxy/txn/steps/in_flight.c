@@ -30,5 +30,5 @@ struct kw_txn_transfer *kw_txn_in_flight_take_completed(struct kw_txn_scheduler 
 }
 
 bool kw_txn_in_flight_has_work(const struct kw_txn_scheduler *scheduler) {
-    return scheduler->in_flight->completed || scheduler->in_flight->replications;
+    return scheduler->in_flight->completed;
 }

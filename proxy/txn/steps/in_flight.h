@@ -25,22 +25,17 @@ struct kw_txn_transfer {
         KW_TRANSFER_REPLICATING,
         KW_TRANSFER_VALIDATING
     } state;
-    unsigned pings;    /* the replies that it still needs while it is watching */
-    bool unchanged;    /* the outcome of a validation */
-    bool loads_script; /* this is a retry after NOSCRIPT */
+    uint32_t read, last_read; /* the positions of its reads in its seal; 0: it is not checked */
+    unsigned pings;           /* the replies that it still needs while it is watching */
+    bool unchanged;           /* the outcome of a validation */
+    bool loads_script;        /* this is a retry after NOSCRIPT */
 };
 
 struct kw_txn_in_flight {
     struct kw_txn_transfer *completed, **completed_tail; /* owned list, oldest first */
 
-    /* replication.c */
-    struct kw_txn_replication *replications; /* owned list, by link; their WAIT has not been sent */
-    struct kw_txn_replication *confirming;   /* owned list; their WAIT is in flight */
-
     /* handover.c */
     STAILQ_HEAD(, kw_txn_transfer) held; /* oldest first */
-    unsigned leaving_index;              /* of the node that a planned failover is replacing, or 0 */
-    uint64_t handover_until_us;          /* when steps stop waiting for that failover, or 0 */
 };
 
 /* Creates and frees scheduler->in_flight. */
@@ -53,5 +48,5 @@ void kw_txn_in_flight_complete(struct kw_txn_transfer *transfer);
 /* Removes and returns the oldest completed transfer, or returns NULL. */
 struct kw_txn_transfer *kw_txn_in_flight_take_completed(struct kw_txn_scheduler *scheduler);
 
-/* Returns true if there are outcomes to report, or a WAIT to send. */
+/* Returns true if there are outcomes to report. */
 bool kw_txn_in_flight_has_work(const struct kw_txn_scheduler *scheduler);

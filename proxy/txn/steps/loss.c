@@ -16,16 +16,8 @@
 
 /* ---- Marks */
 
-bool kw_txn_loss_mark_step(struct kw_txn_transfer *transfer, struct kw_link *link) {
-    struct kw_txn_call *call = transfer->call;
-    if (!call->needs_mark) return true;
-    if (kw_marks_begin_write(link, &link->marks)) return false;
-    call->loss.mark = (struct kw_txn_mark){.link_id = kw_marks_link_id(&link->marks), .number = link->marks.current};
-    return true;
-}
-
-void kw_txn_loss_mark_end(const struct kw_txn_transfer *transfer, struct kw_link *link) {
-    if (transfer->call->needs_mark) (void)kw_marks_seal(link); /* without memory, the step stays in doubt */
+void kw_txn_loss_mark_step(struct kw_txn_call *call, const struct kw_link *link, uint64_t mark) {
+    if (call->needs_mark) call->loss.mark = (struct kw_txn_mark){kw_marks_link_id(&link->marks), mark};
 }
 
 void kw_txn_loss_note_reply(const struct kw_txn_transfer *transfer, struct kw_marks *marks) {

@@ -5,11 +5,8 @@
 #include "proxy/txn/steps/in_flight.h"
 #include "proxy/upstream/marks.h"
 
-/* Queues a mark before a step that needs one, and notes it in the call. Returns false if out of memory. */
-bool kw_txn_loss_mark_step(struct kw_txn_transfer *transfer, struct kw_link *link);
-
-/* Queues a mark after such a step if it waits for replicas. That can later prove that it has survived. */
-void kw_txn_loss_mark_end(const struct kw_txn_transfer *transfer, struct kw_link *link);
+/* Notes the mark of a step that was just queued on the link, if it needs one. */
+void kw_txn_loss_mark_step(struct kw_txn_call *call, const struct kw_link *link, uint64_t mark);
 
 /* Notes a success that no replica has confirmed, so that its loss is reported. `marks` is that of the step's link. */
 void kw_txn_loss_note_reply(const struct kw_txn_transfer *transfer, struct kw_marks *marks);

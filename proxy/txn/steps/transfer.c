@@ -1,9 +1,6 @@
 /*
  * Sends the coordinators' calls to the nodes. Replies are queued on arrival and reported at the end of the loop
  * iteration, so that no coordinator runs inside a link's read handler and many steps share one write.
- *
- * A step that must be replicated uses a separate kind of link, because the WAIT that follows it blocks the link (see
- * replication.c).
  */
 #include "proxy/txn/steps/transfer.h"
 
@@ -65,7 +62,7 @@ static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
             note_loss(transfer);
         }
     }
-    if (transfer->state != KW_TRANSFER_REPLICATING) kw_txn_in_flight_complete(transfer);
+    kw_txn_replication_finish(transfer);
 }
 
 static void on_watch_set(void *ctx, bool unchanged) {
@@ -185,14 +182,13 @@ static bool is_tracked(const struct kw_txn_transfer *transfer) {
     return transfer->call->runs_commands && kw_tracking_reads_covers_steps(transfer->run->job.client);
 }
 
-static struct kw_link *choose_link(const struct kw_txn_transfer *transfer, struct kw_node *node, bool replicates) {
+static struct kw_link *choose_link(const struct kw_txn_transfer *transfer, struct kw_node *node) {
     const struct kw_txn_run *run = transfer->run;
     if (transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT) return kw_watch_set_link(run->job.watches, node);
-    if (is_tracked(transfer)) return kw_tracking_reads_step_link(run->job.client, node, replicates);
+    if (is_tracked(transfer)) return kw_tracking_reads_step_link(run->job.client, node);
     struct kw_link *watching = transfer->call->watch ? kw_watch_set_link(run->read_watches, node) : NULL;
     if (watching) return watching;
     int resp = kw_txn_get_program(run->txn)->resp;
-    if (replicates) return kw_txn_replication_link(run, node, resp);
     return kw_link_pool_pick(node, resp == 3 ? KW_LINK_SHARED3 : KW_LINK_SHARED, 0);
 }
 
@@ -229,12 +225,6 @@ static bool prepare_link(const struct kw_txn_transfer *transfer, struct kw_link 
     return !transfer->loads_script || load_script(link, transfer->call->script);
 }
 
-/* Returns true if the step's outcome must wait for replicas of this node. */
-static bool needs_replicas(const struct kw_txn_transfer *transfer, const struct kw_node *node) {
-    if (!transfer->call->replicate) return false;
-    return transfer->run->durability.replicas > 0 || kw_txn_replication_may_have_members(node);
-}
-
 /* Returns the node that can take the step now, or NULL. `error` then has the reason, if the client should get one. */
 static struct kw_node *choose_node(const struct kw_txn_transfer *transfer, struct kw_str *error) {
     struct kw_worker *worker = transfer->run->scheduler->worker;
@@ -244,11 +234,6 @@ static struct kw_node *choose_node(const struct kw_txn_transfer *transfer, struc
         return NULL;
     }
     if (!transfer->call->replicate) return node;
-    /*
-     * Only a redirect has shown this node's promotion so far, so its replicas are unknown. The step would seem to have
-     * none to wait for, and the next failover could lose it.
-     */
-    if (node->role.is_replica) return NULL;
     if (kw_durability_is_set(transfer->run->durability) && !ensure_durable(transfer, node, error)) return NULL;
     return node;
 }
@@ -261,23 +246,19 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
     struct kw_node *node = choose_node(transfer, error);
     if (!node) return false;
 
-    bool replicates = needs_replicas(transfer, node);
-    struct kw_link *link = choose_link(transfer, node, replicates);
+    struct kw_link *link = choose_link(transfer, node);
     if (!link) {
         explain_missing_link(transfer, node, error);
         return false;
     }
-    if (replicates && kw_node_history_begin_write(link)) return false;
-    if (!kw_txn_loss_find_fate(transfer, link)) return false;
-    if (!kw_txn_loss_mark_step(transfer, link) || !prepare_link(transfer, link)) return false;
+    if (!kw_txn_loss_find_fate(transfer, link) || !prepare_link(transfer, link)) return false;
     if (!send_step(link, transfer->call, &transfer->node_call)) return false;
-    if (replicates) kw_txn_loss_mark_end(transfer, link);
 
     run->used_watch_link |= transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT;
     transfer->state = KW_TRANSFER_SENT;
     transfer->link = link;
     transfer->sent_us = kw_worker_now_us(run->scheduler->worker);
-    if (replicates) kw_txn_replication_add(transfer, link);
+    kw_txn_loss_mark_step(transfer->call, link, kw_txn_replication_begin(transfer));
     return true;
 }
 

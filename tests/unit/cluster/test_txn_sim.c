@@ -230,7 +230,7 @@ static enum sabotage {
     NONE,
     HOME_RELEASED_LAST,
     NO_WAIT,
-    NO_BARRIER,
+    ONLY_WRITES_WAIT,
     SILENCE_IGNORED,
     CANCELED_LATE,
     TIMEOUT_RESTARTED,
@@ -790,9 +790,9 @@ static void send_late(const struct message *message, unsigned max_delay_us) {
 
 static void record_call(const struct run *run, const struct kw_txn_call *call) {
     if (!prints_digests) return;
-    kw_str_printf(&history, "%llu %u %d %u %s %d%d%d%d%d %zu ", (unsigned long long)world.now_us, run->number,
-                  call->kind, call->slot, call->command, call->script != NULL, call->read_only, call->runs_commands,
-                  call->replicate, call->needs_barrier, call->watch_count);
+    kw_str_printf(&history, "%llu %u %d %u %s %d%d%d%d %zu ", (unsigned long long)world.now_us, run->number, call->kind,
+                  call->slot, call->command, call->script != NULL, call->read_only, call->runs_commands,
+                  call->replicate, call->watch_count);
     if (call->request.len) kw_str_append(&history, call->request.data, call->request.len);
 }
 
@@ -1111,9 +1111,9 @@ static void execute(struct message *message) {
         call_model("set_mark", "u", message->mark);
         run_step(message->shard, message->sha1, &message->args, message->command);
         kw_str_append(&message->reply, lua_tostring(lua, RESULT), lua_objlen(lua, RESULT));
-        /* Without a barrier, WAIT returns at once after a step that has written nothing. */
-        bool has_barrier = call && call->needs_barrier && sabotage != NO_BARRIER;
-        waits = call && call->replicate && sabotage != NO_WAIT && (has_barrier || lua_toboolean(lua, SECOND_RESULT));
+        /* A seal also follows a step that has written nothing, and covers the writes that it has found. */
+        bool is_sealed = sabotage != ONLY_WRITES_WAIT || lua_toboolean(lua, SECOND_RESULT);
+        waits = call && call->replicate && sabotage != NO_WAIT && is_sealed;
         totals.steps++;
         totals.overdue_scripts += message->reply.len && strstr(message->reply.data, "-TIMEOUT The script");
         totals.deadlocks += strstr(message->args.data, "deadlocked") != NULL;
@@ -1473,7 +1473,7 @@ static void test_every_rule_is_needed(void **state) {
         {"the members of a canceled batch keep their deadlines", "", TIMEOUT_RESTARTED},
         {"the home slot is released first", "", HOME_RELEASED_LAST},
         {"each step is replicated before the next one", "", NO_WAIT},
-        {"a repeated step waits for the first one's writes", "", NO_BARRIER},
+        {"a repeated step waits for the first one's writes", "", ONLY_WRITES_WAIT},
         {"a step without a reply is suspect", "", SILENCE_IGNORED},
         {"an unconfirmed reply needs a proof", "", UNCONFIRMED_TRUSTED},
         {"a kept reply is verified", "", UNVERIFIED},

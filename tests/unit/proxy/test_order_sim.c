@@ -108,17 +108,14 @@ static void configure(unsigned seed, struct kw_limits *limits) {
     sim.durable = seed / STRICTNESSES % DURABILITIES;
     coverage.seeds[sim.strict][sim.durable]++;
     limits->is_strict = sim.strict == STRICT_PROXY;
-    limits->durable =
-        (struct kw_durability){.replicas = sim.durable == DURABLE_REPLICAS, .in_sync = sim.durable == DURABLE_IN_SYNC};
+    limits->durable = (struct kw_durability){.is_auto = sim.durable == DURABLE_AUTO,
+                                             .replicas = sim.durable == DURABLE_REPLICAS,
+                                             .in_sync = sim.durable == DURABLE_IN_SYNC};
     for (unsigned client = 0; client < CLIENTS; client++) {
         struct kw_pipeline *pipeline = &sim.pipelines[client];
         pipeline->has_strict_user = sim.strict == STRICT_USER && sim_random(2);
         kw_durable_set_user(pipeline, (struct kw_durability){.in_sync = sim.durable == DURABLE_USER && sim_random(2)});
     }
-    if (sim.durable != DURABLE_FAMILY) return;
-    struct kw_pipeline other = {.worker =
-                                    sim.worker}; /* the model has no families, so this user makes it look for them */
-    kw_durable_set_user(&other, (struct kw_durability){.in_sync = true});
 }
 
 static void set_up(unsigned seed, bool traces) {
@@ -183,7 +180,7 @@ static void test_every_rule_has_applied(void **state KW_UNUSED) {
     assert_true(coverage.overtaken > 0 && coverage.in_doubt > 0 && coverage.expired > 0);
     for (size_t decision = 0; decision < KW_ARRAY_LEN(coverage.decisions); decision++)
         assert_true(coverage.decisions[decision] > 0);
-    assert_true(coverage.undone_writes > 0);
+    assert_true(coverage.undone_writes > 0 && coverage.kept_reads > 0);
     assert_true(coverage.gate_waits > 0 && coverage.returned > 0 && coverage.renewals > 0);
     assert_true(coverage.hopeless > 0 && coverage.shared_timeouts > 0);
 }

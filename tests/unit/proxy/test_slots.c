@@ -24,6 +24,7 @@
 #include "proxy/txn/steps/handover.h"
 #include "proxy/txn/steps/in_flight.h"
 #include "proxy/upstream/link.h"
+#include "proxy/request/durable/durable.h"
 
 static struct kw_limits limits;
 static struct kw_server server = {.limits = &limits};
@@ -200,13 +201,13 @@ static void spend_in_planned_failover(uint64_t elapsed_ms) {
 static void test_steps_are_held_through_the_slowest_failover(void **state KW_UNUSED) {
     spend_in_planned_failover(3000 + 1500 + 4000);
     assert_true(kw_txn_handover_is_active(worker->txn));
-    assert_true(kw_txn_handover_is_settled(worker));
+    assert_true(kw_durable_settle(worker));
 }
 
 static void test_expired_hold_is_not_confirmed(void **state KW_UNUSED) {
     spend_in_planned_failover(15000);
     assert_false(kw_txn_handover_is_active(worker->txn));
-    assert_false(kw_txn_handover_is_settled(worker));
+    assert_false(kw_durable_settle(worker));
 }
 
 int main(void) {

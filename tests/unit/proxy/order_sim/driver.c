@@ -1,6 +1,8 @@
 /* Each section has the same calls of proxy/order/ as the file in proxy/request/ that it names. */
+#include <limits.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/alloc.h"
 #include "proxy/request/durable/durable.h"
@@ -27,10 +29,12 @@ static const struct link *link_of(const struct kw_request *req) {
     return (const struct link *)req->attempt.link;
 }
 
-static struct kw_request *find_unconfirmed(const struct link *link) {
+/* Returns a request whose reply waits on the link, if it is from before that packet. */
+static struct kw_request *find_unconfirmed(const struct link *link, unsigned before) {
     for (int client = 0; client < CLIENTS; client++) {
         for (struct kw_request *req = sim.pipelines[client].order.head; req; req = req->order.next) {
-            if (req->state == KW_REQ_REPLICATING && link_of(req) == link) return req;
+            if (req->state == KW_REQ_REPLICATING && link_of(req) == link && req->attempt.seal_number < before)
+                return req;
         }
     }
     return NULL;
@@ -63,10 +67,7 @@ static struct link *route(const struct kw_request *req, struct link *prefer) {
     int node = node_of(req);
     if (is_down(node)) return NULL;
     if (req->plan.flags & KW_REQF_EXCLUSIVE) return open_link(node, KW_LINK_PRIVATE);
-    bool is_durable = req->plan.flags & KW_REQF_DURABLE || (prefer && kw_link_is_durable(&prefer->base));
-    enum kw_link_kind kind = req->plan.flags & KW_REQF_ADMIN ? KW_LINK_ADMIN
-                             : is_durable                    ? KW_LINK_DURABLE
-                                                             : KW_LINK_SHARED;
+    enum kw_link_kind kind = req->plan.flags & KW_REQF_ADMIN ? KW_LINK_ADMIN : KW_LINK_SHARED;
     if (prefer && prefer->node == node && prefer->base.kind == kind) return prefer;
     struct link **shared = &sim.shared[node][kind][(req->pipeline->id + sim.link_shift) % SHARED_LINKS];
     if (!*shared) *shared = open_link(node, kind);
@@ -120,8 +121,8 @@ static void check_resend(const struct kw_request *req, const struct op *op) {
     }
     if (!op->unconfirmed_run) return;
     for (const struct op *later = op + 1; later < sim.ops[op->client] + sim.issued[op->client]; later++) {
-        bool may_have_seen =
-            later->slot == op->slot && later->status == SUCCEEDED && later->last_run > op->unconfirmed_run;
+        bool may_have_seen = later->slot == op->slot && later->status == SUCCEEDED &&
+                             later->last_run > op->unconfirmed_run && later->last_run <= op->last_effect;
         sim_check(!may_have_seen, op, "a write was resent after a later one");
     }
 }
@@ -134,11 +135,12 @@ static void add_member(struct link *link, struct packet *packet, struct kw_reque
     req->reply_type = 0;
     req->attempt.link = (struct kw_link *)link;
     req->attempt.sent_us = sim_now_us();
-    req->attempt.mark = kw_marks_apply_to(req) ? packet->mark : 0;
+    req->attempt.is_sealed = req->plan.flags & KW_REQF_SEALED && link->id;
+    req->attempt.mark = req->attempt.is_sealed || kw_request_has_provable_write(req) ? packet->mark : 0;
     if (kw_order_loss_is_pending(req)) check_resend(req, op);
-    op->flags |= req->plan.flags & KW_REQF_DURABLE;
+    if (req->attempt.is_sealed) op->flags |= req->plan.flags & KW_REQF_SEALED;
     coverage.flags |= req->plan.flags;
-    if (req->plan.flags & KW_REQF_DURABLE) link->has_durable_write = true;
+    if (req->attempt.is_sealed) link->has_seals = true;
     packet->members[packet->count++] = (struct member){.op = op, .req = req, .slot = req->plan.slot};
     packet->asking = req->attempt.asking;
     if (req->order.guard == KW_GUARD_WANTED) packet->needs_entire_slot = true;
@@ -277,6 +279,7 @@ static bool allows_resend(struct link *link, struct kw_request *req, enum kw_ord
     if (decision == KW_LOSS_CONFIRM) {
         kw_order_queue_unpark(req);
         req->attempt.link = (struct kw_link *)link;
+        req->attempt.seal_number = link->queued;
         kw_request_set_state(req, KW_REQ_REPLICATING);
         *result = KW_ORDER_SENT;
         return false;
@@ -313,8 +316,8 @@ static bool allows_pop(const struct link *link, struct kw_request *req, enum kw_
 
 void driver_send(struct kw_request *req) {
     bool follows = kw_order_arrival_add(req->pipeline, req);
-    struct kw_link *prefer = kw_durable_is_active(sim.worker) ? kw_durable_begin(req->pipeline, req) : NULL;
-    struct link *link = kw_order_arrival_is_ready(req->pipeline, req) ? route(req, (struct link *)prefer) : NULL;
+    kw_durable_begin(sim.worker, req);
+    struct link *link = kw_order_arrival_is_ready(req->pipeline, req) ? route(req, NULL) : NULL;
     if (link && kw_order_arrival_send(req, link->module, follows))
         transmit(link, req);
     else
@@ -322,6 +325,7 @@ void driver_send(struct kw_request *req) {
 }
 
 static void time_out(struct kw_request *req, enum kw_order_outcome outcome) {
+    kw_order_loss_drop_reply(req);
     kw_order_outage_note_timeout(req->pipeline);
     fail(req, kw_order_outcome_judge(req, outcome));
 }
@@ -334,8 +338,9 @@ static bool shares_timeout(const struct kw_request *req, const struct link *link
 
 /* The proxy asks on a shared link, before it takes a private one. */
 static bool settle_private_loss(struct link *link, struct kw_request *req, enum kw_order_result *result) {
-    bool may_resend = kw_order_loss_is_pop(req) ? allows_pop(link, req, result) : allows_resend(link, req, result);
-    if (may_resend) return true;
+    bool is_lost_pop = kw_order_loss_is_pop(req) && !req->order.has_reply;
+    if (is_lost_pop ? allows_pop(link, req, result) : allows_resend(link, req, result)) return true;
+    if (*result == KW_ORDER_SENT) return false; /* the link confirms its reply */
     sim.link_count--;
     kw_free(link);
     return false;
@@ -383,6 +388,7 @@ static void run_pass(struct kw_pipeline *pipeline) {
             result = start_txn(step.req, &batch_last) ? KW_ORDER_SENT : KW_ORDER_HELD;
         } else {
             coverage.overtaken++;
+            kw_order_loss_drop_reply(step.req);
             fail(step.req, kw_order_outcome_judge(step.req, KW_OUTCOME_EXPIRED));
         }
         kw_order_pass_report(&pass, &step, result);
@@ -426,7 +432,19 @@ static void on_locked(const struct link *link, struct kw_request *req) {
     kw_order_locks_resend(req, false);
 }
 
-static void on_redirected(const struct link *link, const struct packet *packet, struct kw_request *req) {
+/* As in confirmation.c. A link has room for one such waiter, so a second one ends the first. */
+static void end_ask(struct link *link, bool is_confirmed) {
+    if (link->ask_waiter.internal.context) kw_order_redirect_end_ask(link->ask_waiter.internal.context, is_confirmed);
+    link->ask_waiter.internal.context = NULL;
+}
+
+static void await_ask(struct link *link, struct kw_request *req) {
+    end_ask(link, true);
+    kw_order_redirect_await_ask(req, &link->ask_waiter);
+    link->ask_waiter.internal.context = req;
+}
+
+static void on_redirected(struct link *link, const struct packet *packet, struct kw_request *req) {
     static const char *const errors[] = {
         [MOVED] = "-MOVED 1 host:1\r\n",
         [ASK] = "-ASK 1 host:1\r\n",
@@ -446,8 +464,7 @@ static void on_redirected(const struct link *link, const struct packet *packet, 
     KW_ASSERT(kw_order_redirect_parse(text, strlen(text), &redirect));
     if (!expect_resend(req, KW_OUTCOME_REDIRECTED)) return;
     if (packet->result == MOVED || packet->result == ASK) redirect.to = (struct kw_node *)&sim.nodes[packet->to];
-    if (packet->result == ASK && req->plan.flags & KW_REQF_DURABLE && sim_random(2)) /* as kw_durable_may_ask() can */
-        redirect.ask_again = (struct kw_node *)&sim.nodes[link->node];
+    if (packet->result == ASK && req->attempt.is_sealed) await_ask(link, req);
     if (packet->result == MOVED) {
         sim.routes[req->plan.slot] = packet->to;
         sim.worker->routes.seq++;
@@ -457,19 +474,20 @@ static void on_redirected(const struct link *link, const struct packet *packet, 
 
 static void take_result(const struct member *member) {
     struct kw_request *req = member->req;
-    bool is_durable = req->plan.flags & KW_REQF_DURABLE;
-    if (member->op->kind == WRAPPED_SCRIPT && !is_durable && sim_random(2)) { /* it continues as a transaction */
+    bool is_sealed = req->attempt.is_sealed;
+    if (member->op->kind == WRAPPED_SCRIPT && !is_sealed && sim_random(2)) { /* it continues as a transaction */
         member->op->unconfirmed_run = member->run;
         kw_order_retry_delegate(req);
         req->is_async = true;
         return;
     }
-    if (!is_durable) {
+    if (!is_sealed) {
         complete(req, member->run);
         return;
     }
     member->op->node_runs[link_of(req)->node] = member->run;
-    member->op->unconfirmed_run = member->run;
+    member->op->unconfirmed_run = member->op->unconfirmed_slot_runs[MAX(member->slot, 0)] = member->run;
+    req->attempt.seal_number = link_of(req)->read - 1;
     kw_request_reply_text(sim.worker, req, "+OK\r\n", strlen("+OK\r\n"));
     kw_request_set_state(req, KW_REQ_REPLICATING);
 }
@@ -496,24 +514,36 @@ void driver_read_reply(struct link *link) {
             on_redirected(link, packet, member->req);
         }
     }
-    if (link->is_private && !find_unconfirmed(link)) driver_lose_link(link);
+    if (link->is_private && !find_unconfirmed(link, UINT_MAX) && !link->ask_waiter.internal.context)
+        driver_lose_link(link);
 }
 
 /* ---- confirmation.c */
 
-void driver_confirm(struct link *link) {
-    link->confirmed = link->read;
-    for (struct kw_request *req; (req = find_unconfirmed(link));) {
-        const struct op *op = clients_op_of(req);
-        coverage.confirmed[sim.strict][sim.durable]++;
-        complete(req, is_broadcast(op) ? op->node_runs[link->node] : op->unconfirmed_run);
-    }
-    if (link->is_private && link->read == link->queued) driver_lose_link(link);
+static uint64_t kept_run(const struct link *link, const struct kw_request *req) {
+    const struct op *op = clients_op_of(req);
+    if (op->kind == SPLIT_READ) return op->unconfirmed_slot_runs[req->plan.slot];
+    return is_broadcast(op) ? op->node_runs[link->node] : op->unconfirmed_run;
 }
 
-static void settle_unconfirmed(const struct link *link) {
-    for (struct kw_request *req; (req = find_unconfirmed(link));) {
+void driver_confirm(struct link *link) {
+    if (!link->has_seals && !find_unconfirmed(link, UINT_MAX)) return;
+    link->confirmed += sim_random(link->read - link->confirmed + 1);
+    unsigned before = link->confirmed == link->queued ? UINT_MAX : link->confirmed; /* a forced seal follows */
+    if (link->confirmed == link->read) end_ask(link, true);
+    for (struct kw_request *req; (req = find_unconfirmed(link, before));) {
+        coverage.confirmed[sim.strict][sim.durable]++;
+        coverage.kept_reads += req->order.has_reply && kw_request_is_read(req);
+        complete(req, kept_run(link, req));
+    }
+    if (link->is_private && link->confirmed == link->queued) driver_lose_link(link);
+}
+
+static void settle_unconfirmed(struct link *link) {
+    end_ask(link, false);
+    for (struct kw_request *req; (req = find_unconfirmed(link, UINT_MAX));) {
         sim_trace(clients_op_of(req), "has lost its link before it was confirmed");
+        clients_op_of(req)->last_effect = sim.effects;
         if (kw_order_loss_begin_unconfirmed(req, link->id) == KW_VERDICT_RESEND)
             kw_order_retry_after_loss(req, true);
         else

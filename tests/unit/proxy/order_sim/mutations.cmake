@@ -50,5 +50,6 @@ kw_order_mutation(strict_local_command_overtakes gate.c "if (is_strict_barrier(p
                   "(void)is_strict_barrier(pipeline, cmd);")
 kw_order_mutation(admin_link_overtakes gate.c "!kw_client_user_allows(cmd)" "false")
 
-# A durable write has a link of its own, which only a pass orders with the others.
-kw_order_mutation(durable_link_overtakes pass.c "pipeline->worker->routes.durable" "false")
+# A read that lost its link before it was confirmed could see a later write if it ran again.
+kw_order_mutation(kept_read_runs_again loss.c "if (link_id) return KW_VERDICT_RESEND;" "")
+kw_order_mutation(rerun_sees_later_write loss.c "!req->order.follows_rerun &&" "")

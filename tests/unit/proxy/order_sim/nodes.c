@@ -119,7 +119,7 @@ static void undo_packet(struct link *link, struct packet *packet) {
         if (slot->owner == link->node || (packet->asking && slot->target == link->node)) {
             sim_trace(op, "is lost with node %d", link->node);
             op->runs[link->node]--;
-            op->has_vanished = op->status == SUCCEEDED && !(op->flags & KW_REQF_DURABLE);
+            op->has_vanished = (op->status == SUCCEEDED || op->unconfirmed_run) && !(op->flags & KW_REQF_DURABLE);
             coverage.undone_writes++;
         } else if (slot->owner == link->witness) {
             link->witness = NO_NODE; /* one model node stands for both that shard and the successor */
@@ -127,12 +127,12 @@ static void undo_packet(struct link *link, struct packet *packet) {
     }
 }
 
-/* The successor has a prefix of what the link ran. Only a link with durable writes loses what it has replied to. */
+/* The successor has a prefix of what the link ran. Only a link with seals loses what it has replied to. */
 static void lose_unreplicated(struct link *link, int successor) {
     link->has_crashed = true;
     link->witness = sim_random(8) ? successor : NO_NODE;
     if (link->is_lost) return;
-    unsigned safe = link->has_durable_write ? link->confirmed : link->read;
+    unsigned safe = link->has_seals ? link->confirmed : link->read;
     for (unsigned lost = sim_random(link->executed - safe + 1); lost > 0; lost--) {
         struct packet *packet = &link->packets[--link->executed % MAX_PACKETS];
         undo_packet(link, packet);

@@ -56,19 +56,21 @@ struct op {
     enum op_kind kind;
     int client, slot;
     unsigned keys;
-    uint32_t flags;               /* of its plan, when it started */
-    bool has_waited;              /* at the gate */
-    bool awaits_step;             /* it has started, but nothing of it is active yet */
-    bool has_vanished;            /* it is not durable, and a crash has lost it after its reply */
-    struct kw_request *req;       /* until its reply; a flush or a split read sends its parts instead */
-    uint64_t slot_runs[SLOTS];    /* of a split read: the run that each part's reply is from */
-    unsigned pending_parts;       /* of a broadcast */
-    unsigned runs[NODES];         /* how often each node has run it */
-    uint64_t node_runs[NODES];    /* of a durable broadcast: the run that each part's reply is from */
-    uint64_t first_run, last_run; /* the range of sim.effects of the runs that its reply is from */
-    uint64_t lost_link_id;        /* of a write that has failed after a report about that link; or 0 */
-    uint64_t ran_us;              /* when a node last ran it */
-    uint64_t unconfirmed_run;     /* of the reply that it has kept, or that a coordinator will give */
+    uint32_t flags;                        /* of its plan, when it started */
+    bool has_waited;                       /* at the gate */
+    bool awaits_step;                      /* it has started, but nothing of it is active yet */
+    bool has_vanished;                     /* it is not durable, and a crash has lost it after its reply */
+    struct kw_request *req;                /* until its reply; a flush or a split read sends its parts instead */
+    uint64_t slot_runs[SLOTS];             /* of a split read: the run that each part's reply is from */
+    unsigned pending_parts;                /* of a broadcast */
+    unsigned runs[NODES];                  /* how often each node has run it */
+    uint64_t node_runs[NODES];             /* of a durable broadcast: the run that each part's reply is from */
+    uint64_t first_run, last_run;          /* the range of sim.effects of the runs that its reply is from */
+    uint64_t lost_link_id;                 /* of a write that has failed after a report about that link; or 0 */
+    uint64_t ran_us;                       /* when a node last ran it */
+    uint64_t unconfirmed_run;              /* of the reply that it has kept, or that a coordinator will give */
+    uint64_t unconfirmed_slot_runs[SLOTS]; /* the same, for the parts of a split read */
+    uint64_t last_effect;                  /* sim.effects when it lost its link with such a reply */
     enum op_status status;
 
     struct kw_order_txn txn;
@@ -112,14 +114,15 @@ struct link {
     struct kw_link base; /* only its kind is set */
     int node;
     bool is_private;
-    bool has_durable_write;
+    bool has_seals;
     bool is_lost; /* the node may still run what was written */
     enum kw_module_state module;
     uint64_t last_rejection; /* that the proxy has read */
     uint64_t chain_start;    /* the node's last rejection when it opened the link's chain */
     uint64_t last_read_us;
     unsigned queued, written, executed, read;
-    unsigned confirmed; /* with `has_durable_write`; the replicas have the packets before it */
+    unsigned confirmed; /* with `has_seals`; the replicas have the packets before it */
+    struct kw_request ask_waiter;
 
     uint64_t id;           /* in the marks; 0 if the node has no support for them */
     uint64_t sent_marks;   /* by the proxy */
@@ -141,7 +144,15 @@ struct slot {
 
 /* Where `consistency strict` and `durable` are set. A user's rule applies to some of the clients. */
 enum strictness { STRICT_NONE, STRICT_PROXY, STRICT_USER, STRICTNESSES };
-enum durability { DURABLE_NONE, DURABLE_REPLICAS, DURABLE_IN_SYNC, DURABLE_USER, DURABLE_FAMILY, DURABILITIES };
+enum durability {
+    DURABLE_NONE,
+    DURABLE_AUTO,
+    DURABLE_REPLICAS,
+    DURABLE_IN_SYNC,
+    DURABLE_USER,
+    DURABLE_FAMILY,
+    DURABILITIES
+};
 
 struct sim {
     uint64_t random;
@@ -179,7 +190,7 @@ struct sim {
 struct coverage {
     unsigned long holds[KW_HOLD_COUNT];
     unsigned long chains, multis, overtaken, in_doubt, expired, restarts, strict_bundles;
-    unsigned long decisions[KW_LOSS_TOO_LATE + 1], undone_writes;
+    unsigned long decisions[KW_LOSS_TOO_LATE + 1], undone_writes, kept_reads;
     unsigned long gate_waits, returned, renewals, hopeless, shared_timeouts;
     unsigned long seeds[STRICTNESSES][DURABILITIES], confirmed[STRICTNESSES][DURABILITIES];
     uint32_t flags; /* of all plans */
@@ -215,7 +226,7 @@ void history_check(void);
 void driver_send(struct kw_request *req);
 void driver_run_passes(bool is_periodic);
 void driver_read_reply(struct link *link);
-/* Ends a round of WAIT, for the writes that have their replies. */
+/* Confirms some of the replies that the link has read, oldest first. */
 void driver_confirm(struct link *link);
 void driver_lose_link(struct link *link);
 void driver_check_deadlines(void);

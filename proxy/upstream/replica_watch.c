@@ -1,0 +1,80 @@
+/* Keeps a pipeline of blocking KW.APPLIED calls on the link. They have no requests, so their replies are unsolicited.
+ */
+#include "proxy/upstream/replica_watch.h"
+
+#include <inttypes.h>
+
+#include "base/resp/command.h"
+#include "base/resp/resp.h"
+#include "proxy/core/worker.h"
+#include "proxy/upstream/link_internal.h"
+
+enum {
+    POLLS_MIN = 16,
+    POLLS_MAX = 64,
+    REPORT_SIZE = KW_REPORT_FIELDS * sizeof(uint64_t),
+    REOPEN_US = 50 * 1000,
+    REJECTED_US = 1000 * 1000,
+    DEAD_US = 2 * 1000 * 1000,
+};
+
+static void send_polls(struct kw_link *link) {
+    struct kw_replica_watch *watch = &link->node->seals.watch;
+    struct kw_str frame = {0};
+    kw_resp_command(&frame, "KW.APPLIED %" PRIu64, link->worker->links.seal_name);
+    while (watch->polls < POLLS_MAX && kw_link_send_untracked(link, frame.data, frame.len) == 0) watch->polls++;
+    kw_str_deinit(&frame);
+}
+
+static void on_error(struct kw_link *link, const char *text KW_UNUSED, size_t len KW_UNUSED) {
+    kw_link_close(link, "the replica did not report");
+    link->node->seals.watch.retry_us = kw_worker_now_us(link->worker) + REJECTED_US;
+}
+
+static void on_replied(struct kw_link *link, const struct kw_outq *reply) {
+    struct kw_node *replica = link->node;
+    char text[2 * REPORT_SIZE];
+    struct kw_resp_reader reader = kw_resp_reader_over(text, kw_outq_peek(reply, text, sizeof(text)));
+    struct kw_arg report = kw_resp_take_string(&reader);
+    if (report.len != REPORT_SIZE) {
+        on_error(link, "", 0);
+        return;
+    }
+    replica->seals.watch.report = (struct kw_replica_report){kw_seal_wire_get(report.data, KW_REPORT_NODE),
+                                                       kw_seal_wire_get(report.data, KW_REPORT_EPOCH),
+                                                       kw_seal_wire_get(report.data, KW_REPORT_NUMBER)};
+    replica->seals.watch.silent_us = 0;
+    if (--replica->seals.watch.polls < POLLS_MIN) send_polls(link);
+    if (replica->role.primary) kw_link_seals_update(replica->role.primary);
+}
+
+static void on_lost(struct kw_link *link) {
+    struct kw_replica_watch *watch = &link->node->seals.watch;
+    *watch = (struct kw_replica_watch){.retry_us = kw_worker_now_us(link->worker) + REOPEN_US, .report = watch->report};
+}
+
+static void on_ready(struct kw_link *link) {
+    send_polls(link);
+}
+
+void kw_replica_watch_ensure(struct kw_node *replica) {
+    static const struct kw_link_owner owner = {
+        .on_error = on_error, .replied = on_replied, .ready = on_ready, .lost = on_lost, .is_shared = true};
+    struct kw_replica_watch *watch = &replica->seals.watch;
+    if (KW_LIKELY(watch->link != NULL) || replica->failed || replica->worker->stopping) return;
+    if (kw_worker_now_us(replica->worker) >= watch->retry_us)
+        watch->link = kw_link_pool_new_push(replica, &owner, NULL);
+}
+
+void kw_replica_watch_check(struct kw_node *replica) {
+    struct kw_replica_watch *watch = &replica->seals.watch;
+    uint64_t now_us = kw_worker_now_us(replica->worker);
+    if (!watch->link) return;
+    if (!watch->silent_us) watch->silent_us = now_us;
+    kw_link_wake(watch->link);
+    if (now_us - watch->silent_us >= DEAD_US) kw_link_close(watch->link, "the replica did not report");
+}
+
+void kw_replica_watch_tick(struct kw_node *node) {
+    if (node->seals.watch.link && !node->role.primary) kw_link_close(node->seals.watch.link, "no longer needed");
+}

@@ -1,0 +1,23 @@
+/*
+ * A worker's link to a replica, on which that replica reports each of the worker's seals as soon as it has applied it
+ * (link_seals.h). Without this link, the same reports arrive through the primary, but more slowly. Worker thread only.
+ */
+#pragma once
+
+#include "proxy/core/request.h"
+#include "proxy/order/confirm.h"
+
+struct kw_replica_watch {
+    struct kw_link *link; /* borrowed; NULL: none */
+    unsigned polls;       /* the KW.APPLIED calls that have no reply yet */
+    uint64_t silent_us;   /* since when replies have waited without a report from it; 0: they have not */
+    uint64_t retry_us;    /* no link is opened before then */
+    struct kw_replica_report report;
+};
+
+/* Opens the link, unless it exists or has just failed. */
+void kw_replica_watch_ensure(struct kw_node *replica);
+/* Replaces a link that seems dead. Call it periodically while replies wait for the replica's shard. */
+void kw_replica_watch_check(struct kw_node *replica);
+/* Closes the link of a node that is no longer a replica. Call it on every tick. */
+void kw_replica_watch_tick(struct kw_node *node);
