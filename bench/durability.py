@@ -11,6 +11,7 @@ import dataclasses
 import random
 import statistics
 from collections.abc import Callable
+from typing import Any
 
 import baseline
 import generator
@@ -102,7 +103,7 @@ def start_sides(stack: contextlib.ExitStack, previous_dir: str | None, round_tri
     return sides
 
 
-def run_load(side: Side, load: Load, seconds: float) -> dict:
+def run_load(side: Side, load: Load, seconds: float) -> dict[str, Any]:
     commands = [*load.commands, *(["WAIT 1 0"] if side.sends_wait and load.writes else [])]
     args = ["--workload", "command", "--together", "--connections", load.clients, "--pipeline", load.pipeline, "--keys", KEYS, "--size", 16]
     args += [word for command in commands for word in ("--command", command)]

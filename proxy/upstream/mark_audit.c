@@ -20,7 +20,7 @@ static void report_loss(struct kw_worker *worker, const struct kw_mark_audit *au
     worker->stats.write_losses++;
     kw_log_limited(&limit, KW_LOG_WARNING,
                    "Acknowledged writes were lost: node %s failed before its last writes reached its successor %s. To "
-                   "prevent this, set 'durable in-sync'.",
+                   "prevent this, remove 'durable off', and run `keyway-cli doctor`.",
                    audit->addr, successor->addr);
     record_event(worker, audit->addr, successor->addr);
 }

@@ -132,9 +132,20 @@ class Bench(unittest.TestCase):
             rows = table_rows(done.stdout, title)
             self.assertEqual(len(rows), count)
             for row in rows.values():
-                self.assertGreater(min(float(row[column]) for column in ("Default", "Strict", "Durable")), 0)
+                self.assertGreater(min(float(row[column]) for column in ("Default", "Strict", "Durable off")), 0)
         races = table_rows(done.stdout, "Wrong outcomes with 6 ms")
         self.assertEqual([(row["Plain server"], row["Strict"], row["Verdict"]) for row in races.values()], [("0", "0", "met")] * 6)
+
+    def test_durability(self):
+        done = self.bench(RUN, "durability", "--no-baseline", "--rounds", "1", "--seconds", "0.2", "--only", "set", "get", "round-trips")
+        self.assertNothingLeft()
+        self.assertEqual(done.stderr, "")
+        rows = table_rows(done.stdout, "Throughput per CPU second")
+        self.assertEqual(list(rows), ["set", "get"])
+        for row in rows.values():
+            self.assertGreater(min(float(row[column]) for column in ("Default", "Plain server")), 0)
+        (row,) = table_rows(done.stdout, "Round trips").values()
+        self.assertGreater(float(row["Default"]), 1.4)  # to the primary, on to its replica, and from there to the proxy
 
     def test_interrupt_keeps_completed_rounds(self):
         """Ctrl-C stops every process and keeps the completed rounds."""

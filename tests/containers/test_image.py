@@ -70,6 +70,7 @@ class TestImage(unittest.TestCase):
         wait_for_log(demo, "Connect:")
         with harness.Client(port, password="open sesame") as c:
             self.assertEqual(c("GET", "user:4"), b"ann")
+            wait_until(lambda: {b"durable:auto", b"shards_protected:3"} <= set(c.ok("INFO", "keyway").split()), 60, "every shard to be protected")
         return demo
 
     def test_demo_cluster(self):

@@ -244,8 +244,8 @@ def redis(*args, host=ADDRESS, port=7379, password=CLIENT_PASSWORD, timeout_s=5)
 def under_load(work, sudden=False, virtual_ms=0, stay_connected=False):
     """Returns a step that runs `work` under load, and checks that no request fails and no acknowledged write is lost.
 
-    With `sudden`, a host fails without warning. Replication is asynchronous, so each of the four clients may then lose
-    one write or get one INDOUBT error. With `virtual_ms`, the clients use the virtual IP and no request may take that
+    With `sudden`, a host fails without warning. Each of the four clients may then get one INDOUBT error.
+    With `virtual_ms`, the clients use the virtual IP and no request may take that
     long. With `stay_connected`, no client may lose its connection.
     """
 
@@ -258,7 +258,7 @@ def under_load(work, sudden=False, virtual_ms=0, stay_connected=False):
         finally:
             stats = load.finish()
         print("        %s" % ", ".join("%s %s" % pair for pair in {**stats, "errors": len(stats["errors"])}.items()))
-        assert max(len(stats["errors"]), stats["lost"]) <= 4 * sudden and all("INDOUBT" in e for e in stats["errors"]), stats
+        assert stats["lost"] == 0 and len(stats["errors"]) <= 4 * sudden and all("INDOUBT" in e for e in stats["errors"]), stats
         assert not virtual_ms or stats["longest_ms"] < virtual_ms, stats
         assert not stay_connected or stats["reconnects"] == 0, stats
 

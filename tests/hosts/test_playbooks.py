@@ -60,6 +60,7 @@ def install():
     assert sorted(s["slot_count"] for s in status()["shards"]) == [5461, 5461, 5462], status()["shards"]
     wait_for(lambda: status().get("shards"), "the cluster to be attached")
     assert_cli_needs_no_options()
+    wait_for(lambda: {"durable:auto", "shards_protected:3"} <= set(redis("INFO", "keyway").split()), "every shard to be protected")
 
 
 def install_again():

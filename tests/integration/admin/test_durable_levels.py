@@ -115,7 +115,7 @@ def test_a_number_of_replicas_requires_the_module(request):
 
 
 def start_proxy(request, cluster, directives=None):
-    proxy = Proxy(cluster, {"metrics-port": harness.free_port(), "durable": "auto", **(directives or {})})
+    proxy = Proxy(cluster, {"metrics-port": harness.free_port(), **(directives or {})})
     request.addfinalizer(proxy.stop)
     return proxy
 

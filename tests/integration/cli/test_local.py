@@ -287,6 +287,8 @@ class Metadata(LocalTest):
         self.assertEqual([p[b"address"].decode().rsplit(":", 1)[1] for p in proxies], [str(local.port)])
         self.assertEqual(self.keyway(local, "GET", "config", "family-learning"), b"auto")
         self.assertEqual(self.keyway(local, "GET", "config", "channels-spread"), b"one")
+        with harness.Client(local.port) as c:
+            self.assertEqual(c("CONFIG", "GET", "durable"), [b"durable", b"auto"])
 
     def test_metadata_survives_restart(self):
         local = self.start_small_cluster()

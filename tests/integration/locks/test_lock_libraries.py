@@ -1,4 +1,4 @@
-"""Unmodified lock libraries stay exclusive through failovers with `durable in-sync` and one replica.
+"""Unmodified lock libraries stay exclusive through failovers with the default settings and one replica.
 
 tests/compat/lock_libraries.* run the libraries. Five clients of each contend for one lock, through two proxies.
 """
@@ -33,7 +33,7 @@ class LibraryTest(harness.ProxyTest):
     """A new shard with one replica for each test."""
 
     TEST_TIMEOUT = 400
-    DURABLE = "in-sync"
+    DURABLE = None
 
     @classmethod
     def setUpClass(cls):
@@ -176,7 +176,7 @@ class InSync(LibraryTest):
 class Asynchronous(LibraryTest):
     """Shows that the tests above can fail."""
 
-    DURABLE = 0
+    DURABLE = "off"
 
     @pytest.mark.timing
     def test_a_failover_gives_a_lock_two_holders(self):

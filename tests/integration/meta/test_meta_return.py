@@ -165,7 +165,7 @@ class Partition(ReturnTest):
         def change(*command):
             wait_until(lambda: not isinstance(c(*command), harness.ReplyError), 30, "%r to succeed" % (command,))
 
-        wait_until(lambda: state() == (b"0", "enabled"), 30, "cross-slot writes to be enabled")
+        wait_until(lambda: state() == (b"auto", "enabled"), 30, "cross-slot writes to be enabled")
         self.meta.wait_caught_up()
         self.relay.isolate(self.follower.id)
         change("SCRIPT", "FLUSH")
@@ -184,7 +184,7 @@ class Partition(ReturnTest):
         for node in others:
             node.start()
         change("KEYWAY", "CONFIG", "DEL", "durable")
-        wait_until(lambda: state() == (b"0", "enabled"), 30, "the settings to be removed")
+        wait_until(lambda: state() == (b"auto", "enabled"), 30, "the settings to be removed")
 
     def test_connections_to_a_healthy_leader_are_reset(self):
         """To the follower, this looks like a crash of the leader."""

@@ -197,6 +197,8 @@ class RollingUpgrade(unittest.TestCase):
         self.install_metadata_nodes(CURRENT)
         self.install_modules(CURRENT)
         self.install_proxies(CURRENT)
+        for proxy in self.proxies:
+            wait_until(lambda new=proxy: (new.info()["durable"], new.info()["shards_protected"]) == ("auto", str(SHARDS)), 60, "the new default")
         self.assertEqual(self.meta.leader().status()["format_level"], 1)
 
     def take_snapshots(self):
