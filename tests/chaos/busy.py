@@ -26,7 +26,7 @@ BURN = "while True: pass"
 
 class Busy(failover.Run):
     def __init__(self, seed):
-        super().__init__(seed, 0)
+        super().__init__(seed, failover.DEFAULT)
         self.scripts = self.saves = 0
 
     def fill(self):

@@ -40,7 +40,7 @@ WRITERS, POPPERS, TAGS = 8, 6, 24
 SHUTDOWN_S = 8
 REPLY_TIMEOUT_S = 30  # request-timeout plus a margin for a busy host
 POP_S = ("0.2", "1", "2")
-LOSS_WINDOW_S = 2  # without `durable`, a fault may lose the writes of this many seconds before it
+LOSS_WINDOW_S = 2  # with `durable off`, a fault may lose the writes of this many seconds before it
 FENCED_AFTER_S = 3  # a primary that is cut off acknowledges writes until its lease ends, and the replies take time
 
 PUSH = "return redis.call('RPUSH', KEYS[1], ARGV[1])"
@@ -93,6 +93,12 @@ class SharedCounter:
             checker.lost(earlier, "%s returned %d twice" % (self.name, value))
         else:
             checker.check_growth(self.name, self.growth, value - 1, sent)
+
+    def read(self, checker, value, sent):
+        """No later read may return less, although the increment's own client may still be waiting."""
+        checker.check_growth(self.name, self.growth, value, sent)
+        with checker.lock:
+            self.growth.acknowledge(value)
 
     def check(self, checker, value):
         checker.check_growth(self.name, self.growth, value)

@@ -4,8 +4,9 @@ Read and write through two proxies while primaries, replicas, whole shards, meta
 restarted and partitioned (see cuts.py). Nodes also lose the end of their append-only files, and swap addresses.
 Replaced primaries claim their slots again with the highest epoch. Checks:
 
-* A fault loses no write that was acknowledged more than two seconds before it. With --durable 1 or in-sync, it loses no
-  acknowledged write at all. A deleted key that comes back is a lost write. No cross-slot transaction is ever torn.
+* No acknowledged write is lost, and none that a read has returned. With --durable off, a fault may lose the writes of the
+  two seconds before it. A deleted key that comes back is a lost write. No cross-slot transaction is ever torn.
+* A client that caches values with CLIENT TRACKING keeps none that is stale.
 * No push or increment is applied twice, or after it was reported as not executed. Reads are not stale.
 * Each client's pushes keep their order, and the reply to a push is that of the run that has survived.
 * There is no split brain: a replaced primary acknowledges no write.
@@ -36,6 +37,7 @@ import traceback
 HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path[:0] = [HERE, os.path.join(os.path.dirname(HERE), "support")]
 
+import caches  # noqa: E402
 import cuts  # noqa: E402
 import data  # noqa: E402
 import harness  # noqa: E402
@@ -50,13 +52,13 @@ from harness import ReplyError, wait_until  # noqa: E402
 from meta_harness import SECRET, MetaCluster, pairs  # noqa: E402
 
 WRITERS, READERS = 8, 2
-# Without `durable`, a proxy that is cut off from the metadata service writes to the old primary until it is redirected.
+# With `durable off`, a proxy that is cut off from the metadata service writes to the old primary until it is redirected.
 OVERLAP_S = 0.3
 RECOVERY_TIMEOUT_S = 10  # time to detect broken connections and reconnect after a fault
 DEFAULT_BUSY_TIMEOUT_S = 15
 SERVER_BAN_S = 62  # newer servers ignore a former primary for this long after they have forgotten it
 REQUEST_TIMEOUT_S = 20  # the default
-IN_SYNC = "in-sync"  # a value of `durable`
+DEFAULT, IN_SYNC, OFF = "auto", "in-sync", 0  # values of `durable`; only OFF is false
 HARMLESS = {"nothing", "planned", "pause", "move_slots"}  # these are not failures, so they excuse no loss
 
 # Also returns the replication ID, which changes whenever a node becomes a primary, and the node's process ID.
@@ -83,15 +85,26 @@ class FailoverChecker(data.Checker):
         self.acks = collections.defaultdict(list)  # since the last fault, for each (tag, replication ID)
         self.process_ids = {}  # for each replication ID
         self.lengths = {}  # element: the reply to its push
+        self.sightings = collections.defaultdict(list)  # for each tag, what reads have returned since the last check
 
     def pushed(self, tag, element, reply):
         super().pushed(tag, element, reply)
         if isinstance(reply, int):
             self.lengths[element] = reply
 
+    def saw(self, tag, element, position=None):
+        """Records that a read has returned a list's last element."""
+        with self.lock:
+            self.sightings[tag].append((element.decode(), position, time.monotonic()))
+
     def check_list(self, tag, left):
         """No client pops, so a push returns its element's position. Another reply would be that of a lost run."""
         super().check_list(tag, left)
+        positions = {element: position for position, element in enumerate(left, 1)}
+        for element, position, seen_at in self.sightings.pop(tag, []):
+            if element not in positions or position not in (None, positions[element]):
+                self.lost(seen_at, "a read of list %d was taken back: %s has moved from position %s to %s" % (
+                    tag, element, position, positions.get(element)))
         for position, element in enumerate(left, 1):
             length = self.lengths.pop(element, position)
             if length != position:
@@ -159,11 +172,25 @@ class Reader(data.Client):
     PAUSE_S = 0.005
 
     def step(self):
-        tag, sent = self.rng.randrange(TAGS), time.monotonic()
-        counter = self.checker.shared[tag]
+        self.rng.choice((self.read_counter, self.read_last, self.read_position))(self.rng.randrange(TAGS))
+
+    def read_counter(self, tag):
+        sent, counter = time.monotonic(), self.checker.shared[tag]
         replies = self.send(("GET", "{t%d}shared" % tag))
         if replies and not isinstance(replies[0], ReplyError):
-            self.checker.check_growth(counter.name, counter.growth, int(replies[0] or 0), sent)
+            counter.read(self.checker, int(replies[0] or 0), sent)
+
+    def read_last(self, tag):
+        replies = self.send(("LINDEX", "{t%d}list" % tag, -1))
+        if replies and isinstance(replies[0], bytes):
+            self.checker.saw(tag, replies[0])
+
+    def read_position(self, tag):
+        """A push that a failover loses is sent again, so often only its position shows that the read was taken back."""
+        key = "{t%d}list" % tag
+        replies = self.send(("MULTI",), ("LINDEX", key, -1), ("LLEN", key), ("EXEC",))
+        if replies and isinstance(replies[-1], list) and replies[-1][0]:
+            self.checker.saw(tag, *replies[-1])
 
 
 class Run:
@@ -182,7 +209,7 @@ class Run:
     def available_faults(cls, durable, has_network):
         faults = {name: getattr(cls, name) for name in cls.FAULTS}
         faults.update(cuts.FAULTS if has_network else {})
-        if "kill_primary" in faults and cls.REPLICAS > (1 if durable == IN_SYNC else max(durable, 1)):
+        if "kill_primary" in faults and cls.REPLICAS > (1 if durable in (DEFAULT, IN_SYNC) else max(durable, 1)):
             faults.update(lagging_replica=Run.lagging_replica)
         return faults
 
@@ -201,7 +228,9 @@ class Run:
             directives["busy-timeout"] = 1000 * self.BUSY_TIMEOUT_S
         self.meta = MetaCluster(3, directives, machines=machines[-5:-2])
         self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
-        settings = {"workers": 2, "meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "durable": durable, **self.DIRECTIVES}
+        settings = {"workers": 2, "meta-nodes": self.meta.addresses(), "meta-secret": SECRET, **self.DIRECTIVES}
+        if durable != DEFAULT:
+            settings["durable"] = durable or "off"
         self.proxies = [harness.Proxy(None, settings, machine=machine) for machine in machines[-2:]]
         self.clients = self.create_clients()
         self.done = dict.fromkeys(self.faults, 0)
@@ -219,6 +248,7 @@ class Run:
         clients = [Writer(self, i) for i in range(WRITERS)] + [Reader(self, WRITERS + i) for i in range(READERS)]
         tags = ["t%d" % tag for tag in range(TAGS)]
         clients.append(registers.RegisterWriter(self, len(clients), tags))
+        clients.append(caches.CachingReader(self, len(clients)))
         return clients + [registers.TransactionWriter(self, len(clients), registers.Counters(tags[:6]))]
 
     def start_load(self):
@@ -583,13 +613,13 @@ class Run:
 
 
 def durability(text):
-    return text if text == IN_SYNC else int(text)
+    return text if text in (DEFAULT, IN_SYNC) else OFF if text == "off" else int(text)
 
 
 def option_parser(description):
     options = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     schedule.add_options(options)
-    options.add_argument("--durable", type=durability, default=0, help="Set `durable` on the proxies to in-sync or a number (default: %(default)s)")
+    options.add_argument("--durable", type=durability, default=DEFAULT, help="Set `durable` on the proxies to off, in-sync or a number (default: leave it unset)")
     options.add_argument("--replicas", type=int, default=1, help="Start this many replicas per shard (default: %(default)s)")
     options.add_argument("--no-cuts", action="store_true", help="Skip network partitions, which require privileges")
     options.add_argument("--busy-timeout", type=int, metavar="SECONDS", help="Shorten `busy-timeout`, so that freezes take less time")

@@ -24,6 +24,7 @@ import sys
 import threading
 import time
 
+import caches
 import data
 import failover
 import harness
@@ -186,7 +187,8 @@ class Run(failover.Run):
         clients = [Writer(self, i) for i in range(6)] + [Reader(self, 6), Scanner(self, 7)]
         tags = ["t%d" % tag for tag in range(data.TAGS)]
         clients += [RegisterWriter(self, 8, tags), TransactionWriter(self, 9, registers.Counters(tags[:6])), BoardWriter(self, 10, tags[:12])]
-        return clients + [TransactionWriter(self, 11, registers.Counters(["small%d" % i for i in range(3)]))]
+        clients.append(TransactionWriter(self, 11, registers.Counters(["small%d" % i for i in range(3)])))
+        return clients + [caches.CachingReader(self, 12)]
 
     def spare(self, name):
         directory = os.path.join(self.cluster.dir, name)

@@ -20,7 +20,7 @@ GATE_RUNS = {
     "moves": ["moves", "--part", "{part}"],
     "transactions": ["transactions", "--part", "{part}"],
     "durable": ["failover", "--part", "{part}", "--durable", "1", "--replicas", "2"],
-    "in-sync": ["failover", "--part", "{part}", "--durable", "in-sync"],
+    "off": ["failover", "--part", "{part}", "--durable", "off"],
     "locks": ["locks", "--part", "{part}"],
     "meta": ["meta", "--part", "{part}"],
     "data": ["data", "--part", "{part}"],
@@ -46,10 +46,10 @@ def run_with_partitions(*arguments, server=None):
 
 
 @pytest.mark.parametrize("server, scenario, durable, faults", [
-    (None, "failover", "0", "stale_replica,reuse_addresses,stale_claim,resume_in_script"),
-    (None, "failover", "in-sync", "kill_primary,cut_replica_and_kill"),
+    (None, "failover", "auto", "stale_replica,reuse_addresses,stale_claim,resume_in_script,cut_replica_and_kill"),
+    (None, "failover", "off", "kill_primary"),
     ("redis-8.8", "moves", "1", "restart_shard"),
-    ("valkey-9.1", "moves", "0", "cut_primary"),
+    ("valkey-9.1", "moves", "auto", "cut_primary"),
 ])  # fmt: skip
 def test_short_run(server, scenario, durable, faults):
     if not has_namespaces():
@@ -74,14 +74,14 @@ def test_durable_writes(scenario, durable):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("server, variant, durable", [
-    (None, "migrations", "0"),
+    (None, "migrations", "auto"),
     (None, "family-changes", "in-sync"),
-    ("redis-8.8", "migrations", "in-sync"),
-    ("redis-8.8", "tls", "0"),
-    ("redis-8.8", "transactions", "in-sync"),
-    ("valkey-9.1", "family-changes", "0"),
-    ("valkey-9.1", "hot-restarts", "0"),
-    ("valkey-9.1", "hot-restarts", "in-sync"),
+    ("redis-8.8", "migrations", "off"),
+    ("redis-8.8", "tls", "auto"),
+    ("redis-8.8", "transactions", "auto"),
+    ("valkey-9.1", "family-changes", "auto"),
+    ("valkey-9.1", "hot-restarts", "off"),
+    ("valkey-9.1", "hot-restarts", "auto"),
 ], ids=lambda value: value or "default")  # fmt: skip
 def test_resends(server, variant, durable):
     run_chaos("resends", "--with", variant, "--durable", durable, "--seconds", "30", "--seed", str(harness.SEED), server=server)

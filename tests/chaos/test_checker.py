@@ -5,6 +5,7 @@ import types
 
 import pytest
 
+import caches
 import data
 import failover
 import harness
@@ -30,7 +31,7 @@ class Load:
             monkeypatch.setattr(module, "time", types.SimpleNamespace(monotonic=lambda: self.now))
         server("FLUSHALL")
         self.checker = failover.FailoverChecker(durable)
-        run = types.SimpleNamespace(proxies=[server], checker=self.checker, stop=threading.Event(), seed=1)
+        self.run = run = types.SimpleNamespace(proxies=[server], checker=self.checker, stop=threading.Event(), seed=1)
         self.writer = failover.Writer(run, 0)
         self.registers = registers.RegisterWriter(run, 1, ["a"])
         self.transactions = registers.TransactionWriter(run, 2, registers.Counters(["a", "b"]))
@@ -143,6 +144,36 @@ def test_a_wrong_resend_is_never_excused(server, monkeypatch, elements, failure)
     load.c.ok("DEL", "{t0}list")
     load.c.ok("RPUSH", "{t0}list", *elements)
     assert failure in load.failures()[0]
+
+
+@pytest.mark.parametrize("read, elements", [("read_last", []), ("read_position", ["1-1", "0-1"])])
+def test_a_read_that_is_taken_back(server, monkeypatch, read, elements):
+    """The push is in doubt, so only the read proves the loss."""
+    load = Load(server, monkeypatch, failover.DEFAULT)
+    reader = failover.Reader(load.run, 3)
+    reader.connect()
+    load.checker.begin_fault()
+    load.c.ok("RPUSH", "{t0}list", "0-1")
+    getattr(reader, read)(0)
+    load.c.ok("DEL", "{t0}list")
+    for element in elements:
+        load.c.ok("RPUSH", "{t0}list", element)
+    assert "was taken back" in load.failures()[0]
+
+
+def test_a_stale_cached_value(server, monkeypatch):
+    load = Load(server, monkeypatch, failover.DEFAULT)
+    monkeypatch.setattr(caches, "INVALIDATION_TIMEOUT_S", 1)
+    reader = caches.CachingReader(load.run, 3)
+    reader.connect()
+    reader.start_tracking()
+    reader.read(b"counter")
+    load.c.ok("INCR", "counter")
+    reader.check(load.c)
+    assert not load.checker.failures
+    reader.cache[b"counter"] = None  # as if the invalidation had overtaken the reply
+    reader.check(load.c)
+    assert "stale values" in load.checker.failures[0]
 
 
 def test_a_torn_transaction_is_never_excused(server, monkeypatch):
