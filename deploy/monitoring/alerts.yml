@@ -274,7 +274,7 @@ groups:
         annotations:
           summary: "Shard {{ $labels.shard }} has no in-sync replica"
           description: >-
-            If its primary crashes, a failover would lose data. The age of the best replica's data is
+            New writes have only one copy, and a failover would lose data. The age of the best replica's data is
             {{ with printf "min(keyway_meta_shard_replica_age_seconds{job='%s', shard='%s'})" $labels.job $labels.shard | query -}}
             {{ . | first | value | humanizeDuration }}{{ else }}unknown{{ end }}. Run `keyway-cli status` for the cause.
 
@@ -283,9 +283,10 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A crash of the primary of shard {{ $labels.shard }} would lose {{ $value | humanize1024 }}B of writes"
+          summary: "The in-sync replicas of shard {{ $labels.shard }} lack {{ $value | humanize1024 }}B of writes"
           description: >-
-            Even its best in-sync replica is that far behind. Check the replicas' CPU, disk and network, or add a shard.
+            Durable writes wait for them, and a crash would lose those with 'durable off'. Check the replicas' CPU, disk
+            and network, or add a shard.
 
       - alert: KeywayFailoverImpaired
         expr: max by (job) (keyway_meta_failover_problems) > 0

@@ -66,7 +66,7 @@ tests:
             exp_annotations:
               summary: "Shard 1 has no in-sync replica"
               description: >-
-                If its primary crashes, a failover would lose data. The age of the best replica's data is 1m 30s.
+                New writes have only one copy, and a failover would lose data. The age of the best replica's data is 1m 30s.
                 Run `keyway-cli status` for the cause.
       - eval_time: 140m
         alertname: KeywaySlotMoveStalled
