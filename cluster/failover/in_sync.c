@@ -30,14 +30,23 @@ uint64_t kw_in_sync_history(const char *replication_id) {
 
 /* ---- observations */
 
+static bool is_linked(const struct kw_in_sync_input *input) {
+    const struct kw_node_info *replica = input->replica;
+    if (!replica || !kw_node_info_is_replica(replica)) return false;
+    return strcmp(replica->link, "up") == 0 && strcmp(replica->replid, input->primary->replid) == 0;
+}
+
 /* Returns true if the replica has reached an offset that its primary reported at `at_ms`. */
 static bool has_reached(const struct kw_in_sync_input *input, uint64_t at_ms, long long offset) {
-    const struct kw_node_info *replica = input->replica;
-    if (!replica || input->replica_ms < at_ms) return false;
+    return is_linked(input) && input->replica_ms >= at_ms && input->replica->offset >= offset;
+}
 
-    bool is_linked = kw_node_info_is_replica(replica) && strcmp(replica->link, "up") == 0;
-    if (!is_linked) return false;
-    return strcmp(replica->replid, input->primary->replid) == 0 && replica->offset >= offset;
+static void track_link(struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
+    if (!is_linked(input)) {
+        watch->linked_ms = 0;
+    } else if (!watch->linked_ms) {
+        watch->linked_ms = input->replica_ms;
+    }
 }
 
 /* Returns true if the primary or this leader has stalled since the previous sample. */
@@ -233,6 +242,12 @@ static bool is_ready(const struct kw_in_sync_watch *watch, const struct kw_in_sy
 static bool may_start_joining(const struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
     if (!is_ready(watch, input)) return false;
 
+    /*
+     * After a full sync, the link can be up for a second before the primary starts to send writes. They would wait for
+     * that long, so it is not enough that the snapshot has reached an offset.
+     */
+    if (watch->reached_ms < watch->linked_ms) return false;
+
     /* The lease is about to depend on this replica. One that cannot renew it would stop the primary. */
     if (input->leased) return input->replica->lease == KW_LEASE_HELD;
     return true;
@@ -307,6 +322,7 @@ struct kw_in_sync_place kw_in_sync_next(struct kw_in_sync_watch *watch, const st
     track_expiry(watch, input); /* needs the time of the previous sample, which track_offsets() replaces */
     track_offsets(watch, input);
     track_lease(watch, input);
+    track_link(watch, input);
     track_loss(watch, input);
     if (input->primary->lease == KW_LEASE_OFF) watch->was_unleased = true;
 

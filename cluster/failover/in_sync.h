@@ -41,6 +41,7 @@ struct kw_in_sync_watch {
     uint64_t expired_ms;       /* since when its running primary has had no lease despite the extensions; or 0 */
     bool may_cover;            /* since `lagging_ms`, an extension may have covered a write */
     uint64_t guarding_ms;      /* of the first INFO in which the lease has depended on this joining replica; or 0 */
+    uint64_t linked_ms;        /* of the replica's first INFO with its current link; or 0 */
     uint64_t lost_ms;          /* since when it has been known to have exited, or to be replacing its data; or 0 */
     bool was_unleased;         /* since `since_ms`, its primary has served without a lease */
 };

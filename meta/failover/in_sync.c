@@ -177,6 +177,7 @@ static bool is_awaited(const struct review *review, int replica) {
 
     const struct kw_failover_node_state *node_state = &failover->node_states[replica];
     uint64_t changed_ms = MAX(node_state->health_ms, node_state->watch.since_ms);
+    changed_ms = MAX(changed_ms, node_state->watch.linked_ms);
     return kw_clock_ms() - changed_ms < RETURNING_MS;
 }
 

@@ -41,8 +41,8 @@ static void on_replied(struct kw_link *link, const struct kw_outq *reply) {
         return;
     }
     replica->seals.watch.report = (struct kw_replica_report){kw_seal_wire_get(report.data, KW_REPORT_NODE),
-                                                       kw_seal_wire_get(report.data, KW_REPORT_EPOCH),
-                                                       kw_seal_wire_get(report.data, KW_REPORT_NUMBER)};
+                                                             kw_seal_wire_get(report.data, KW_REPORT_EPOCH),
+                                                             kw_seal_wire_get(report.data, KW_REPORT_NUMBER)};
     replica->seals.watch.silent_us = 0;
     if (--replica->seals.watch.polls < POLLS_MIN) send_polls(link);
     if (replica->role.primary) kw_link_seals_update(replica->role.primary);
@@ -61,7 +61,10 @@ void kw_replica_watch_ensure(struct kw_node *replica) {
     static const struct kw_link_owner owner = {
         .on_error = on_error, .replied = on_replied, .ready = on_ready, .lost = on_lost, .is_shared = true};
     struct kw_replica_watch *watch = &replica->seals.watch;
-    if (KW_LIKELY(watch->link != NULL) || replica->failed || replica->worker->stopping) return;
+    if (KW_LIKELY(watch->link != NULL) || replica->worker->stopping) return;
+
+    /* A replica that has just returned can join the in-sync set while the topology still has it as failed. */
+    if (replica->failed && replica->sync < KW_SYNC_JOINING) return;
     if (kw_worker_now_us(replica->worker) >= watch->retry_us)
         watch->link = kw_link_pool_new_push(replica, &owner, NULL);
 }

@@ -105,6 +105,22 @@ static void test_joiner_needs_the_writes_from_before_its_grant(void **state KW_U
     }
 }
 
+static void test_replica_joins_only_once_it_receives_writes(void **state KW_UNUSED) {
+    struct kw_node_info primary = {.replid = "a", .offset = 100};
+    struct kw_in_sync_input input = {.sync = KW_SYNC_OUT, .primary = &primary, .replica = REPLICA(.syncing = 1)};
+    struct kw_in_sync_watch watch = {0};
+    input.now_ms = input.primary_ms = input.replica_ms = START_MS;
+    assert_int_equal(kw_in_sync_next(&watch, &input).sync, KW_SYNC_OUT);
+    input.now_ms = input.primary_ms = input.replica_ms = START_MS + 25;
+    primary.offset = 200;
+    input.replica = LINKED(.offset = 150); /* that of its snapshot */
+    assert_int_equal(kw_in_sync_next(&watch, &input).sync, KW_SYNC_OUT);
+    input.now_ms = input.primary_ms = input.replica_ms = START_MS + 50;
+    primary.offset = 300;
+    input.replica = LINKED(.offset = 250);
+    assert_int_equal(kw_in_sync_next(&watch, &input).sync, KW_SYNC_JOINING);
+}
+
 /* The first change of the map may fail, and the grant may arrive before the second. */
 static void test_member_joins_again_when_the_lease_starts(void **state KW_UNUSED) {
     struct kw_node_info primary = {.replid = "a", .offset = 100, .lease = KW_LEASE_OFF};
@@ -439,6 +455,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_replica_changes_its_place),
         cmocka_unit_test(test_joiner_needs_the_writes_from_before_its_grant),
+        cmocka_unit_test(test_replica_joins_only_once_it_receives_writes),
         cmocka_unit_test(test_member_joins_again_when_the_lease_starts),
         cmocka_unit_test(test_lost_member_leaves_once_its_primary_has_outlived_it),
         cmocka_unit_test(test_silent_primary_keeps_its_set),
