@@ -34,6 +34,11 @@ static inline bool kw_durability_is_set(struct kw_durability durability) {
     return durability.replicas > 0 || durability.in_sync || durability.is_auto;
 }
 
+/* Returns true for a level that fails a write if it cannot hold, unlike `auto`. */
+static inline bool kw_durability_is_explicit(struct kw_durability durability) {
+    return durability.in_sync || durability.replicas > 0;
+}
+
 /* Returns true for the value 0, which neither requires anything nor opts out. */
 static inline bool kw_durability_inherits(struct kw_durability durability) {
     return !kw_durability_is_set(durability) && !durability.is_off;

@@ -128,9 +128,12 @@ static KW_INLINE bool is_newer(const struct kw_pipeline *pipeline, uint32_t arri
 }
 
 static KW_INLINE void note_overtaker(struct kw_pipeline *pipeline, const struct kw_request *req) {
-    if (KW_LIKELY(req->state == KW_REQ_REPLICATING)) return;
     if (is_newer(pipeline, req->order.arrival, pipeline->order.last_overtaker))
         pipeline->order.last_overtaker = req->order.arrival;
+}
+
+void kw_order_queue_note_unchecked(const struct kw_request *req) {
+    if (req->order.prev) note_overtaker(req->pipeline, req);
 }
 
 bool kw_order_queue_is_overtaken(const struct kw_request *req) {
@@ -145,7 +148,7 @@ KW_INLINE void kw_order_queue_remove(struct kw_request *req) {
     if (KW_UNLIKELY(req->state == KW_REQ_PARKED)) remove_parked(pipeline);
     if (entry->prev) {
         entry->prev->order.next = entry->next;
-        note_overtaker(pipeline, req);
+        if (req->state != KW_REQ_REPLICATING) note_overtaker(pipeline, req);
     } else {
         queue->head = entry->next;
     }

@@ -21,6 +21,9 @@ void kw_order_queue_unpark(struct kw_request *req);
 /* Returns true if a later request of the client has completed before this one, without being confirmed. */
 bool kw_order_queue_is_overtaken(const struct kw_request *req);
 
+/* Counts a read that is about to complete as such a request, because its check does not cover the client's writes. */
+void kw_order_queue_note_unchecked(const struct kw_request *req);
+
 /* Makes later requests for the slot wait for an active request, as they do for a multi-key command. */
 void kw_order_queue_mark_multikey(struct kw_request *req);
 /*

@@ -29,7 +29,7 @@ KW_INLINE bool kw_link_batch_has_seals(const struct kw_link *link, struct kw_dur
     if (KW_LIKELY(kw_marks_are_usable(&link->marks))) return true;
     /* A seal that fails is better than a reply that seems confirmed. */
     if (link->marks.state == KW_MARKS_DENIED && link->worker->server->meta_sync) return true;
-    return durability.in_sync || durability.replicas > 0;
+    return kw_durability_is_explicit(durability);
 }
 
 /* Returns the scope's position, from 1. */

@@ -96,6 +96,10 @@ void kw_request_confirmation_finish(struct kw_link *link, struct kw_request *req
     }
     if (req->plan.flags & KW_REQF_DURABLE && req->attempt.mark && req->plan.slot >= 0 && req->reply_type != '-')
         kw_marks_note_acknowledged(&link->marks, req);
+    /* A primary without a lease calls no read dirty, although the writes of an explicit level wait for its replicas. */
+    if (req->plan.flags & KW_REQF_CHECKED && kw_durability_is_explicit(req->plan.durability) &&
+        !link->node->seals.shard.is_leased)
+        kw_order_queue_note_unchecked(req);
     if (KW_UNLIKELY(req->plan.flags & KW_REQF_EXCLUSIVE)) end_exclusive(link, req);
     kw_order_queue_remove(req);
     kw_reply_queue_complete_inline(link->worker, req);

@@ -14,10 +14,6 @@ enum { SETTLED_US = 1000 * 1000 };
 /* A replica that only this proxy cannot reach reports through its primary well within this time. */
 enum { LATE_US = 500 * 1000 };
 
-static KW_INLINE bool is_explicit(struct kw_durability durability) {
-    return durability.in_sync || durability.replicas > 0;
-}
-
 void kw_durable_mark(const struct kw_worker *worker, struct kw_request *req) {
     KW_ASSERT(req->pipeline);
     req->plan.durability = kw_durable_required(worker, req);
@@ -105,7 +101,7 @@ static const char *find_missing(const struct kw_node *node, struct kw_durability
         *fix = "Run `keyway-cli attach`.";
         return "a cluster that is attached to the metadata service";
     }
-    if (is_explicit(durability) && node->module == KW_MODULE_ABSENT) {
+    if (kw_durability_is_explicit(durability) && node->module == KW_MODULE_ABSENT) {
         *fix = "Add 'loadmodule' for keyway.so to that node's configuration.";
         return "the Keyway module on the primary";
     }
@@ -143,7 +139,7 @@ static KW_NOINLINE bool may_send_explicit(struct kw_node *node, struct kw_durabi
 
 KW_INLINE bool kw_durable_may_send(struct kw_node *node, struct kw_durability durability) {
     if (KW_UNLIKELY(node->leaving) && is_handing_over(node)) return false;
-    return KW_LIKELY(!is_explicit(durability)) || may_send_explicit(node, durability);
+    return KW_LIKELY(!kw_durability_is_explicit(durability)) || may_send_explicit(node, durability);
 }
 
 static bool has_durable_write(const struct kw_request *list) {

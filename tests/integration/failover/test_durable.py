@@ -95,7 +95,7 @@ class Acknowledged(Base):
 
     @pytest.mark.core
     def test_write_that_is_sent_with_the_rest_of_a_large_batch(self):
-        """It follows that batch's WAIT, so it needs another one, although nothing is left to send."""
+        """It follows that batch's seal, so it needs another one, although nothing is left to send."""
         large, small, primary = self.client(), self.client(timeout=10), self.cluster.primary_of(0)
         key = self.key("k")
         self.wait_writable()
@@ -270,7 +270,7 @@ class TwoReplicas(Base):
 
 
 class Order(harness.ReferenceTest):
-    """Compares random pipelines with a single Redis, because durable writes and reads use different connections."""
+    """Compares random pipelines with a single Redis, because a read can be released before an earlier write."""
 
     REPLICAS = 1
     NODE_TIMEOUT = 30000

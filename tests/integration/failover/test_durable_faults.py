@@ -33,12 +33,9 @@ class Retries(harness.ProxyTest):
         replica.freeze()
         primary(*first)
         before_retry()
+        seals = primary.calls("kw.endmark")
         c.cmd(*retry)
-
-        def has_reply():
-            return bool(select.select([c.sock], [], [], 0)[0])
-
-        wait_until(lambda: has_reply() or primary.info("clients")["blocked_clients"] == "1", 15, "the retry to run")
+        wait_until(lambda: primary.calls("kw.endmark") > seals, 15, "the retry to run")
         self.assertFalse(select.select([c.sock], [], [], 0.3)[0], "the reply should wait for the replica")
         replica.thaw()
         return c.read()
@@ -58,7 +55,7 @@ class Retries(harness.ProxyTest):
 
     @pytest.mark.core
     def test_above_maxmemory(self):
-        """The node rejects the barrier, but clients must still be able to free memory."""
+        """Clients must still be able to free memory."""
         key, primary = self.key("set"), self.cluster.primary_of(0)
         self.addCleanup(primary, "CONFIG", "SET", "maxmemory", 0)
         primary("SADD", key, "a", "b", "c")

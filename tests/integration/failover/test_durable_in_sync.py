@@ -1,4 +1,4 @@
-"""`durable in-sync`: no automatic failover loses an acknowledged write, and one replica is enough.
+"""The default and `durable in-sync`: no automatic failover loses an acknowledged write, and one replica is enough.
 
 tests/chaos repeats these faults with dropped packets.
 """
@@ -67,7 +67,7 @@ class Base(harness.ProxyTest):
 
     REPLICAS = 1
     META_DIRECTIVES = {}
-    DIRECTIVES = {"durable": "in-sync"}
+    DIRECTIVES = {}
 
     @classmethod
     def setUpClass(cls):
@@ -172,7 +172,7 @@ class OneReplica(Base):
         self.assertEqual((writers.lost(), writers.errors), (set(), []))
 
     def test_above_maxmemory(self):
-        """The node rejects the barrier, but clients must still be able to free memory."""
+        """Clients must still be able to free memory."""
         c, replica = self.client(), self.replicas[0]
         c.ok("SADD", "set", *range(20))
         self.primary("CONFIG", "SET", "maxmemory", 1)
@@ -202,6 +202,7 @@ class OneReplica(Base):
 
 class LongCut(Base):
     META_DIRECTIVES = {"failover-max-loss": -1}  # would promote the replica
+    DIRECTIVES = {"durable": "in-sync"}
 
     def test_shard_waits_for_its_primary(self):
         writers, replica = self.start_writers(), self.replicas[0]
@@ -246,7 +247,7 @@ class TwoReplicas(Base):
 class Scopes(Base):
     """The metadata service is frozen with the replica, so that the in-sync set stays as it is."""
 
-    DIRECTIVES = {"family": "jobs jobs:* durable in-sync --family cache cache:* member-max 64".split()}
+    DIRECTIVES = {"durable": "off", "family": "jobs jobs:* durable in-sync --family cache cache:* member-max 64".split()}
 
     def user(self, name, *rules):
         self.client().ok("ACL", "SETUSER", name, "on", "nopass", "~*", "+@all", *rules)
@@ -317,8 +318,6 @@ class Scopes(Base):
 
 
 class Configuration(Base):
-    DIRECTIVES = {}
-
     def test_rewrite(self):
         path = pathlib.Path(harness.temp_dir("config"), "proxy.conf")
         path.write_text("durable 1\n")
@@ -331,6 +330,8 @@ class Configuration(Base):
 
 
 class Requirements(Base):
+    DIRECTIVES = {"durable": "in-sync"}
+
     def assert_rejected(self, c, reason):
         reply = c("SET", "k", "new")
         self.assertError(reply, "NOREPLICAS")
@@ -364,5 +365,5 @@ class Requirements(Base):
 
         with self.start_lone_proxy({"family": "all k* durable in-sync".split()}).client() as c:
             self.assertIn("requires the metadata service", c("CONFIG", "SET", "durable", "in-sync").text)
-            self.assertEqual(c("CONFIG", "GET", "durable"), [b"durable", b"0"])
+            self.assertEqual(c("CONFIG", "GET", "durable"), [b"durable", b"auto"])
             self.assert_rejected(c, "Set 'meta-nodes'")

@@ -208,6 +208,12 @@ class Writes(Base):
 
     def test_the_setting_turns_it_off(self):
         self.observer.ok("CONFIG", "SET", "resend-writes", "no")
+        [write] = self.stall_and_crash([[("INCR", self.key("count"))]])
+        self.assertError(write, "TRYAGAIN")
+        self.assertIsNone(self.observer("GET", self.key("count")))
+
+    def test_without_durable_the_setting_also_stops_the_marks(self):
+        self.observer.ok("CONFIG", "SET", "resend-writes", "no", "durable", "off")
         marks = self.primary.calls("kw.mark")
         self.observer.ok("SET", self.key("other"), 1)
         self.assertEqual(self.primary.calls("kw.mark"), marks)
@@ -285,6 +291,7 @@ class Writes(Base):
 
     def test_lost_acknowledged_writes_are_an_event(self):
         key = self.key("count")
+        self.observer.ok("CONFIG", "SET", "durable", "off")
         packet_loss.drop_from(self.replica.proc.pid, self.primary.port)
         self.assertEqual(self.observer("INCR", key), 1)
         self.primary.kill()
@@ -344,16 +351,14 @@ class Scripts(Base):
         self.assert_only_known_is_repeated(clients)
 
 
-class InSync(Base):
+class Unconfirmed(Base):
     """The node has replied to a durable write, but dies before the proxy has the confirmation."""
-
-    DIRECTIVES = {"durable": "in-sync"}
 
     def increment_unconfirmed(self, *more):
         """Returns the client, and the key that it increments, once the primary waits for its replica."""
         key = self.key("count")
         [c] = self.send([[("INCR", key), *((command, key) for command in more)]])
-        wait_until(lambda: self.primary.info("clients")["blocked_clients"] == "1", 15, "the write to wait for the replica")
+        wait_until(lambda: self.primary("EXISTS", key), 15, "the write to run")
         self.wait_for_proxy()
         return c, key
 
@@ -374,12 +379,11 @@ class InSync(Base):
         self.assertEqual(c.read_n(2), [1, 2])
         self.assertEqual((c("GET", key), self.counter("writes_resent"), self.counter("write_losses")), (b"2", 2, 0))
 
-    def test_a_lost_write_that_a_later_read_has_seen_stays_in_doubt(self):
+    def test_a_lost_write_is_resent_with_the_read_that_has_seen_it(self):
         packet_loss.drop_from(self.replica.proc.pid, self.primary.port)
         c, key = self.increment_unconfirmed("GET")
         self.primary.kill()
-        self.assertError(c.read(), "INDOUBT")
-        self.assertEqual((c.read(), c("GET", key)), (b"1", None))
+        self.assertEqual((c.read_n(2), c("GET", key), self.counter("writes_resent")), ([1, b"1"], b"1", 1))
 
 
 class Transactions(Base):
@@ -451,9 +455,10 @@ class Transactions(Base):
     def test_the_setting_turns_it_off(self):
         self.observer.ok("CONFIG", "SET", "resend-writes", "no")
         one_shard, two_shards = self.stall_and_crash([self.increment("count", shard, 1 + shard) for shard in (0, 1)])
-        self.assertError(one_shard, "INDOUBT")
+        self.assertError(one_shard, "TRYAGAIN")
         self.assertError(two_shards, "TRYAGAIN")
-        self.assert_counts(0, "count", 1, 2)
+        for shard in (0, 1):
+            self.assert_counts(0, "count", shard, 1 + shard)
 
     def test_a_transaction_that_has_survived_without_a_reply_stays_in_doubt(self):
         packet_loss.drop_from(self.proxy.pid, self.primary.port)
@@ -465,6 +470,7 @@ class Transactions(Base):
         self.assert_counts(1, "count", 0)
 
     def test_a_lost_acknowledged_transaction_is_an_event(self):
+        self.observer.ok("CONFIG", "SET", "durable", "off")
         packet_loss.drop_from(self.replica.proc.pid, self.primary.port)
         self.assertEqual(self.observer.pipeline(self.increment("count", 0))[-1], [1, 1])
         self.primary.kill()
@@ -473,7 +479,6 @@ class Transactions(Base):
 
     def test_a_durable_transaction_that_has_survived_keeps_its_reply(self):
         """The frozen replica finds the writes in its socket buffer."""
-        self.observer.ok("CONFIG", "SET", "durable", "in-sync")
         cases = [self.increment("count", 0, 1), [("EVAL", COUNT_BOTH, 2, *self.keys("count", 0, 2))]]
         clients = self.connect(len(cases))
         self.assertEqual([c.pipeline(commands)[-1] for c, commands in zip(clients, cases)], [[1, 1], 1])
@@ -504,11 +509,8 @@ class TransactionsWithoutMetadata(harness.ProxyTest):
         self.assertEqual(c("MGET", *keys), [b"1", b"1"])
 
 
-class InSyncBacklog(Base):
-    DIRECTIVES = InSync.DIRECTIVES
-
+class Backlog(Base):
     def test_a_client_that_times_out_behind_another_write(self):
-        """Its write has not left the proxy, which waits for the confirmation of the first."""
         key = self.key("count")
         self.primary.freeze()
         [first] = self.send([[("INCR", self.key("first"))]])

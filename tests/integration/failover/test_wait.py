@@ -141,7 +141,7 @@ class Repromoted(Base):
 
     REPLICAS = 1
 
-    def lose_write(self, send, proxy_notices):
+    def lose_write(self, send, has_run, proxy_notices):
         primary = self.cluster.primary_of(0)
         replica = next(node for node in self.cluster.nodes if node is not primary)
         wait_synced(primary, 1)
@@ -150,7 +150,7 @@ class Repromoted(Base):
             wait_until(lambda: c("SET", "k", "old") == b"OK", 30, "a durable write")
             cut_replication(primary, [replica])
             send(c)
-            wait_until(lambda: is_waiting(primary), what="WAIT to block")
+            wait_until(lambda: has_run(primary), what="the command to run")
             if not proxy_notices:
                 proxy.proc.send_signal(signal.SIGSTOP)
             try:
@@ -170,7 +170,8 @@ class Repromoted(Base):
     @pytest.mark.long
     def test_durable(self):
         for proxy_notices in (False, True):
-            self.assertError(self.lose_write(lambda c: c.cmd("SET", "k", "new"), proxy_notices), "INDOUBT")
+            reply = self.lose_write(lambda c: c.cmd("SET", "k", "new"), lambda primary: primary("GET", "k") == b"new", proxy_notices)
+            self.assertError(reply, "INDOUBT")
 
     @pytest.mark.core
     @pytest.mark.long
@@ -181,7 +182,7 @@ class Repromoted(Base):
             c.cmd("WAIT", 1, 0)
 
         for proxy_notices in (False, True):
-            self.assert_lost(self.lose_write(send, proxy_notices))
+            self.assert_lost(self.lose_write(send, is_waiting, proxy_notices))
 
 
 class EmptyShard(Base):
