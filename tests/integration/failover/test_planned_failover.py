@@ -159,7 +159,8 @@ class PlannedFailover(harness.ProxyTest):
         self.run_transactions(self.fail_over_slowly, 4)
 
     def test_exec_that_waits_on_a_slow_old_primary(self):
-        proxy, key = self.start_proxy(**{"request-timeout": 60000}), self.cluster.key(0, "waiting")
+        """Only a write that has opted out can wait there, because the failover first lets durable ones finish."""
+        proxy, key = self.start_proxy(durable="off", **{"request-timeout": 60000}), self.cluster.key(0, "waiting")
         for n in range(1, 13):
             self.meta.wait_in_sync()
             primary = self.cluster.primary_of(0)
