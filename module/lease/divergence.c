@@ -57,6 +57,7 @@ static struct divergence {
     } load;
     bool was_fenced;        /* when the running script began */
     long long known_errors; /* the last value of the counter, which CONFIG RESETSTAT lowers */
+    uint64_t intact_digest; /* of the errors when the last check found the stream intact, if that was a frequent one */
     uint64_t next_repair_us;
 } divergence;
 
@@ -127,6 +128,7 @@ static bool take_new_errors(void) {
 }
 
 bool kw_divergence_check(void) {
+    divergence.intact_digest = 0; /* CONFIG RESETSTAT may follow, after which other errors could repeat it */
     if (!kw_node_table_own_id()[0]) return false;
     follow_lease_file();
 
@@ -144,6 +146,16 @@ bool kw_divergence_check(void) {
            "automatically until a full synchronization. If the primary runs a newer release, upgrade this node.");
     enter_stream(STREAM_REJECTED);
     return true;
+}
+
+bool kw_divergence_check_often(void) {
+    kw_server_info_expect_frequent_reads();
+    uint64_t digest = kw_server_info_error_digest();
+    if (digest && digest == divergence.intact_digest) return false;
+
+    bool is_diverged = kw_divergence_check();
+    if (!is_diverged) divergence.intact_digest = digest;
+    return is_diverged;
 }
 
 /*

@@ -13,6 +13,8 @@ void kw_divergence_on_role_change(bool was_primary);
 void kw_divergence_between_scripts(void);
 /* Looks for new rejections. Returns true if the node is a replica that has diverged. */
 bool kw_divergence_check(void);
+/* Does the same for a caller that checks each batch. It is cheaper while the server has sent no error to anyone. */
+bool kw_divergence_check_often(void);
 /* Keeps a diverged replica from replying to its primary's request for an acknowledgment. */
 void kw_divergence_on_replconf(rm_command *replconf);
 /* Call it from the server's timer, after that has queued its own acknowledgment and before it is sent. */

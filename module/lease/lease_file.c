@@ -19,6 +19,7 @@ const struct kw_lease_record *const kw_lease_file = &saved;
 static char file_name[KW_SETTING_SIZE + sizeof("keyway-.lease") + RM_NODE_ID_LEN];
 static bool enabled, has_file;
 static bool write_failed; /* the file is out of date */
+static int kept_fd = -1;  /* see write_file() */
 
 /* FNV-1a on words, because this runs for each confirmed write. The shift lets the high bits affect the low ones. */
 static uint64_t checksum(void) {
@@ -33,25 +34,32 @@ static uint64_t checksum(void) {
 }
 
 static bool write_record(int fd, bool durably) {
-    ssize_t length = write(fd, &saved, sizeof(saved));
+    ssize_t length = pwrite(fd, &saved, sizeof(saved), 0);
     if (length != sizeof(saved)) return false;
     if (!durably) return true;
     return fsync(fd) == 0;
 }
 
-/* The file is opened each time, because a descriptor would keep writing to a file that has been deleted or replaced. */
+static void close_file(void) {
+    if (kept_fd >= 0) close(kept_fd);
+    kept_fd = -1;
+}
+
+/*
+ * Each confirmation writes the file, and opening it would cost more than the write. But a descriptor keeps writing to a
+ * file that has been deleted or replaced. It is therefore closed periodically, and before a write that must be durable.
+ */
 static bool write_file(bool durably) {
     if (write_failed) durably = true; /* the write that failed may have been a durable one */
     saved.version = FILE_VERSION;
     saved.checksum = checksum();
 
-    bool written = false;
-    int fd = open(file_name, O_WRONLY | O_CREAT | O_CLOEXEC, 0644);
-    if (fd >= 0) written = write_record(fd, durably);
+    if (durably) close_file();
+    if (kept_fd < 0) kept_fd = open(file_name, O_WRONLY | O_CREAT | O_CLOEXEC, 0644);
+    bool written = kept_fd >= 0 && write_record(kept_fd, durably);
 
     bool is_first_failure = !written && !write_failed;
     if (is_first_failure) rm.Log(kw_context, "warning", "Cannot write %s: %s.", file_name, strerror(errno));
-    if (fd >= 0) close(fd);
 
     write_failed = !written;
     if (written) has_file = true;
@@ -63,6 +71,7 @@ static bool update_file(void) {
     bool is_needed = enabled || !kw_slot_set_is_empty(&saved.dropped);
     if (is_needed) return write_file(!has_file);
 
+    close_file();
     int result = unlink(file_name);
     bool is_gone = result == 0 || errno == ENOENT;
     has_file = !is_gone;
@@ -99,6 +108,7 @@ static enum read_result read_file(void) {
  * then unknown, and the append-only file may be outdated.
  */
 bool kw_lease_file_load(void) {
+    close_file();
     set_file_name();
     enum read_result result = read_file();
     has_file = result != READ_NO_FILE;
@@ -156,6 +166,7 @@ void kw_lease_file_save_aof(struct kw_aof_record record) {
 }
 
 void kw_lease_file_retry(void) {
+    close_file();
     if (kw_lease_file_is_unsaved()) (void)write_file(false);
 }
 

@@ -43,7 +43,7 @@ bool kw_lease_file_disable(void);
 void kw_lease_file_save_order(const struct kw_lease_order *order);
 /* Stores the record for the next process. */
 void kw_lease_file_save_aof(struct kw_aof_record record);
-/* Repeats the last write if it has failed. Call it periodically. */
+/* Repeats the last write if it has failed, and makes the next one open the file again. Call it periodically. */
 void kw_lease_file_retry(void);
 /* Returns true if the file is out of date, because its last update has failed. */
 bool kw_lease_file_is_unsaved(void);

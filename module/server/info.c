@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/hash.h"
 #include "module/lib/reply.h"
 #include "module/server/call.h"
 #include "module/server/clock.h"
@@ -140,6 +141,15 @@ long long kw_server_info_error_replies(void) {
 
 long long kw_server_info_rejected_replication(void) {
     return read_number("stats", "unexpected_error_replies");
+}
+
+/* Redis stops counting after too many different error codes. */
+uint64_t kw_server_info_error_digest(void) {
+    struct sections info = call_info("errorstats", NULL);
+    bool is_counting = info.text && !strstr(info.text, "ERRORSTATS_DISABLED");
+    uint64_t digest = is_counting ? kw_fnv1a64_bytes(KW_FNV1A64_INIT, info.text, strlen(info.text)) : 0;
+    free_sections(&info);
+    return digest;
 }
 
 bool kw_server_info_rewrite_has_failed(void) {

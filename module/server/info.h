@@ -33,6 +33,11 @@ struct kw_aof_info kw_server_info_aof(void);
 /* These count the errors that the server has sent to anyone, and to its primary. CONFIG RESETSTAT resets them. */
 long long kw_server_info_error_replies(void);
 long long kw_server_info_rejected_replication(void);
+/*
+ * Returns a digest of the error statistics, which changes with either count and takes a tenth of the time. Returns 0 if
+ * there is none, as while reads are not frequent.
+ */
+uint64_t kw_server_info_error_digest(void);
 /* Returns true if the last rewrite of the append-only file has failed. */
 bool kw_server_info_rewrite_has_failed(void);
 struct kw_link_info kw_server_info_primary_link(void);
