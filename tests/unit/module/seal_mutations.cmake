@@ -1,0 +1,27 @@
+# Builds the simulator of seals with one bug in a copy of the rule, and adds a test that requires a violation.
+function(kw_seal_mutation name correct wrong)
+  set(source ${PROJECT_SOURCE_DIR}/module/marks/seal_rule.c)
+  set(copy ${CMAKE_CURRENT_BINARY_DIR}/seal_mutations/${name}.c)
+  set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${source})
+  file(READ ${source} text)
+  # If the code has changed, the copy has no bug, and the test fails.
+  string(REPLACE "${correct}" "${wrong}" text "${text}")
+  file(WRITE ${copy}.new "${text}")
+  configure_file(${copy}.new ${copy} COPYONLY)
+  add_executable(seal_rule_${name} ${copy} $<TARGET_OBJECTS:seal_rule_objects>)
+  target_link_libraries(seal_rule_${name} PRIVATE kw_flags PkgConfig::CMOCKA)
+  add_test(NAME unit.seal_rule.${name} COMMAND seal_rule_${name})
+  set_tests_properties(unit.seal_rule.${name} PROPERTIES LABELS unit PASS_REGULAR_EXPRESSION "has a violation")
+endfunction()
+
+add_library(seal_rule_objects OBJECT ${CMAKE_CURRENT_LIST_DIR}/test_seal_rule.c)
+target_link_libraries(seal_rule_objects PRIVATE kw_flags PkgConfig::CMOCKA)
+
+kw_seal_mutation(open_batch_is_clean "cell->open > 0 ?" "cell->open > 1 ?")
+kw_seal_mutation(slot_write_spares_keys "number_of(&rule->slots[slot].whole)" "0")
+kw_seal_mutation(new_epoch_is_clean "rule->whole_node.number = take" "rule->last = take")
+kw_seal_mutation(one_member_confirms "reported = lower(reported, " "reported = higher(0, ")
+kw_seal_mutation(old_report_confirms "epoch != rule->epoch || number" "!epoch || number")
+kw_seal_mutation(old_knowledge_confirms "if (epoch == rule->epoch && " "if (epoch && ")
+kw_seal_mutation(cover_includes_its_stamp "(node->covered_ms << " "((node->covered_ms + 1) << ")
+kw_seal_mutation(fenced_primary_confirms "node->role != KW_SEAL_LEASED ||" "node->role == KW_SEAL_DEPOSED ||")
