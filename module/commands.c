@@ -23,11 +23,11 @@
 #include "module/lease/order.h"
 #include "module/lib/key.h"
 #include "module/marks/marks.h"
+#include "module/marks/pop_waiters.h"
 #include "module/marks/seal_primary.h"
 #include "module/marks/seal_replica.h"
 #include "module/migration/migrate_ticket.h"
 #include "module/mover/slot_copies.h"
-#include "module/proxies/lost_pops.h"
 #include "module/proxies/rejoin_grace.h"
 #include "module/proxies/seals.h"
 #include "module/proxies/subscribers.h"
@@ -212,10 +212,12 @@ bool kw_module_commands_register(rm_context *context) {
         /* A proxy uses no connection on which this fails, so it runs in every state and for every user. */
         {KW_MODULE_VERSION_COMMAND, version_command, "fast no-auth deny-script allow-stale allow-loading allow-busy"},
         {"kw.link", kw_module_marks_link_command, "fast deny-script no-monitor allow-stale allow-loading allow-busy"},
-        /* These three check the login themselves, so that they work whatever a user's ACL rules are. */
+        /* These four check the login themselves, so that they work whatever a user's ACL rules are. */
         {"kw.userlink", kw_module_marks_user_link_command,
          "fast no-auth deny-script no-monitor allow-stale allow-loading allow-busy"},
         {KW_ENDMARK_COMMAND, kw_seal_primary_end_command,
+         "fast no-auth deny-script no-monitor allow-stale allow-loading allow-busy"},
+        {KW_AWAIT_COMMAND, kw_pop_waiters_await_command,
          "fast no-auth deny-script no-monitor allow-stale allow-loading allow-busy"},
         {"kw.applied", kw_seal_replica_applied_command,
          "fast no-auth deny-script no-monitor allow-stale allow-loading allow-busy"},
@@ -224,7 +226,6 @@ bool kw_module_commands_register(rm_context *context) {
         {KW_MARK_COMMAND, kw_seal_primary_mark_command,
          "fast may-replicate no-auth deny-script no-monitor allow-stale allow-loading allow-busy"},
         {"kw.lastmark", kw_module_marks_query_command, "deny-script no-monitor"},
-        {"kw.pops", kw_lost_pops_command, "fast deny-script no-monitor allow-stale allow-loading allow-busy"},
         {"kw.enter", enter_command, "fast"},
         {"kw.reserve", reserve_command, "fast deny-script"},
         {"kw.hold", kw_step_server_hold_command, "fast"},

@@ -28,14 +28,15 @@
 #include "module/lease/stall.h"
 #include "module/lease/yield_guard.h"
 #include "module/lib/internal_keys.h"
+#include "module/marks/batches.h"
 #include "module/marks/marks.h"
+#include "module/marks/pop_waiters.h"
 #include "module/marks/seal_primary.h"
 #include "module/marks/seal_replica.h"
 #include "module/migration/migrate_ticket.h"
 #include "module/mover/followed_keys.h"
 #include "module/mover/slot_copies.h"
 #include "module/proxies/broadcasts.h"
-#include "module/proxies/lost_pops.h"
 #include "module/proxies/rejoin_grace.h"
 #include "module/proxies/shard_messages.h"
 #include "module/proxies/subscribers.h"
@@ -79,6 +80,7 @@ static void on_loop(rm_context *context, bool after_sleep) {
     kw_subscribers_tick();
     kw_broadcasts_on_loop(context);
     kw_module_marks_on_loop();
+    kw_pop_waiters_on_loop(after_sleep);
     kw_module_families_on_loop(after_sleep);
     (void)kw_server_catalog_load(); /* each step reports a failure */
 }
@@ -143,7 +145,6 @@ static void on_role_change(rm_context *context) {
     kw_atomic_migration_on_role_change();
     kw_migrate_ticket_revoke_all();
     kw_subscribers_on_role_change();
-    kw_lost_pops_on_role_change();
     if (!kw_context_is_replica()) kw_rejoin_grace_on_promotion();
     kw_event_markers_publish_on(context, KW_TEXT(KW_MARKER_CHANNEL),
                                 kw_context_is_replica() ? KW_TEXT("role replica") : KW_TEXT("role primary"));
@@ -159,7 +160,6 @@ static void on_loading(uint64_t phase) {
     kw_seal_primary_on_loading();
     kw_seal_replica_on_loading();
     kw_creation_log_restart();
-    kw_lost_pops_on_loading();
     if (phase == RM_LOADING_FROM_PRIMARY) { /* the data that these steps should have protected is gone */
         kw_safety_report(KW_SAFETY_LEAVE_HISTORY, false);
         kw_safety_report(KW_SAFETY_REPLAY, false);
@@ -172,7 +172,6 @@ static void on_primary_link(bool is_up) {
     if (!is_up) return;
     kw_last_primary_update();
     kw_seal_primary_on_primary_link();
-    kw_lost_pops_on_primary_link();
 }
 
 static void on_disconnect(const rm_client_info *client) {
@@ -180,10 +179,10 @@ static void on_disconnect(const rm_client_info *client) {
     kw_module_wait_queue_forget_client(client->id);
     kw_subscribers_forget_client(client->id);
     kw_progress_forget_client(client->id);
+    kw_pop_waiters_on_disconnect(client);
     kw_module_marks_forget_client(client->id);
-    kw_seal_primary_forget_client(client->id);
+    kw_batches_forget_client(client->id);
     kw_seal_replica_forget_client(client->id);
-    kw_lost_pops_on_disconnect(client);
 }
 
 static void on_server_event(rm_context *context, rm_event event, uint64_t phase, void *data) {
@@ -195,6 +194,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
     case RM_EVENT_PRIMARY_LINK: on_primary_link(phase == RM_LINK_UP); break;
     case RM_EVENT_REPLICA:
         if (phase == RM_REPLICA_ONLINE) kw_module_marks_on_replica_online();
+        if (phase == RM_REPLICA_ONLINE) kw_pop_waiters_on_replica_online();
         break;
     case RM_EVENT_LOADING: on_loading(phase); break;
     case RM_EVENT_FLUSH:
@@ -287,7 +287,6 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv KW_UNUSED, int argc
     kw_pending_commands_init();
     kw_subscribers_init(context);
     kw_broadcasts_init(context);
-    kw_lost_pops_init();
     kw_transfer_init(context);
     kw_field_expiry_init(context);
     kw_creation_log_restart();

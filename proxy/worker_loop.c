@@ -28,7 +28,6 @@
 #include "proxy/locks/relay.h"
 #include "proxy/meta/migration_latency.h"
 #include "proxy/pubsub/pubsub.h"
-#include "proxy/request/blocking/lost_pop.h"
 #include "proxy/request/blocking/requeue.h"
 #include "proxy/request/blocking/wait_queue.h"
 #include "proxy/request/retry/expiry.h"
@@ -84,7 +83,7 @@ static inline bool has_work(const struct kw_worker *worker) {
 static void on_retry(uv_timer_t *handle) {
     struct kw_worker *worker = handle->data;
     kw_request_send_parked(worker, true);
-    if (!kw_requeue_retry(worker) && !worker->order.waiting_count) uv_timer_stop(handle);
+    if (!kw_requeue_poll(worker) && !worker->order.waiting_count) uv_timer_stop(handle);
     /* Timers run before the loop polls, so these requests would otherwise wait for the next event. */
     if (has_work(worker)) finish_iteration(worker);
 }
@@ -169,7 +168,6 @@ static void on_tick(uv_timer_t *handle) {
     kw_pubsub_tick(worker->pubsub);
     kw_tracking_tick(worker);
     kw_wait_queue_tick(worker);
-    kw_lost_pop_expire(worker, false);
     kw_request_expiry_check_parked(worker);
     kw_routing_table_expire_open(worker);
     kw_migration_latency_tick(&worker->thread->migration_latency, worker, active);
@@ -199,7 +197,6 @@ static void free_worker_state(struct kw_worker *worker) {
     kw_table_deinit(&worker->routes.nodes_by_addr);
     kw_free(worker->order.waiting);
     kw_table_deinit(&worker->wait_queues.by_name);
-    kw_lost_pop_expire(worker, true);
     kw_topology_unref(worker->topology);
     kw_request_parser_deinit(&worker->parse);
     kw_planner_free(worker->planner);

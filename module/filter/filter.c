@@ -30,12 +30,13 @@
 #include "module/lib/assert.h"
 #include "module/lib/key.h"
 #include "module/marks/marks.h"
+#include "module/marks/pop_proof.h"
+#include "module/marks/pop_waiters.h"
 #include "module/marks/seal_primary.h"
 #include "module/marks/seal_replica.h"
 #include "module/migration/migrate_ticket.h"
 #include "module/mover/followed_keys.h"
 #include "module/proxies/broadcasts.h"
-#include "module/proxies/lost_pops.h"
 #include "module/proxies/rejoin_grace.h"
 #include "module/proxies/shard_messages.h"
 #include "module/proxies/subscribers.h"
@@ -108,6 +109,7 @@ static const struct {
     {"ping", PING},
     {KW_MARK_COMMAND, MARK},
     {KW_ENDMARK_COMMAND, ENDMARK},
+    {KW_AWAIT_COMMAND, ENDMARK},
     {"publish", PUBLISH},
     {"lpop", POP},
     {"rpop", POP},
@@ -355,6 +357,14 @@ static KW_INLINE bool may_be_tracked(rm_command *command) {
            kw_pending_commands_may_exist(rm.CommandFilterGetClientId(command));
 }
 
+/* A read of a consumer group with NOACK changes only the group's last ID. */
+static KW_NOINLINE void note_pop(rm_command *command, struct kw_text name) {
+    bool is_subcommand = kw_text_is(name, "xgroup");
+    if (is_subcommand && !kw_argument_is(command, 1, "setid")) return;
+    if (rm.CommandFilterArgsCount(command) <= 1 + is_subcommand) return;
+    kw_pop_proof_on_pop(kw_argument(command, 1 + is_subcommand));
+}
+
 /* Special commands continue even after KW.ENTER, because other clients can send MULTI during a busy script. */
 static KW_INLINE enum verdict accept_plain_command(struct kw_filter_request *r) {
     r->kind = kind_of(r->name);
@@ -366,7 +376,7 @@ static KW_INLINE enum verdict accept_plain_command(struct kw_filter_request *r) 
         r->kind = ORDINARY;
     }
     if (r->kind == PUBLISH) note_message(r->command, PUBLISH);
-    if (r->kind == POP) kw_lost_pops_note_command(r->command, r->name);
+    if (r->kind == POP) note_pop(r->command, r->name);
     if (r->kind == PUBLISH || r->kind == POP) r->kind = ORDINARY;
     if (r->kind == WAIT) {
         kw_lease_on_wait();

@@ -3,7 +3,7 @@
 
 #include <string.h>
 
-enum { SETS = 2048, WAYS = 4 };
+enum { SETS = 4096, WAYS = 8 }; /* each blocked client has a connection, and there can be thousands */
 
 struct entry {
     struct kw_mark mark;
@@ -29,12 +29,21 @@ void kw_mark_table_put(struct kw_mark mark) {
     if (!has_later_mark) *entry = (struct entry){mark, ++writes};
 }
 
+void kw_mark_table_retract(uint64_t link_id, uint64_t number) {
+    struct entry *entry = find_entry(link_id);
+    bool has_later_mark = entry->mark.link_id == link_id && entry->mark.number > number;
+    if (!has_later_mark && number > 0) *entry = (struct entry){{link_id, number - 1, .is_own = false}, ++writes};
+}
+
 const struct kw_mark *kw_mark_table_get(uint64_t link_id) {
     const struct entry *entry = find_entry(link_id);
     return entry->written > 0 && entry->mark.link_id == link_id ? &entry->mark : NULL;
 }
 
 void kw_mark_table_clear(void) {
-    if (writes > 0) memset(table, 0, sizeof(table));
+    /* This writes only to the pages that are in use. */
+    for (size_t set = 0; set < SETS && writes > 0; set++) {
+        if (table[set][0].written > 0) memset(table[set], 0, sizeof(table[set]));
+    }
     writes = 0;
 }

@@ -12,6 +12,8 @@ struct kw_mark {
 
 /* Stores the mark, unless its connection has a later one. */
 void kw_mark_table_put(struct kw_mark mark);
+/* Takes back the mark `number` of another node's connection, because nothing has run after it. A later mark stays. */
+void kw_mark_table_retract(uint64_t link_id, uint64_t number);
 /* Returns NULL if the connection is unknown. The result is valid until the next change. */
 const struct kw_mark *kw_mark_table_get(uint64_t link_id);
 void kw_mark_table_clear(void);

@@ -24,6 +24,7 @@
 /* The argument of the PING is this text, followed by pairs of an ID and a number. Those are little-endian. */
 #define MAGIC "KWM1"
 enum { MAGIC_LEN = sizeof(MAGIC) - 1, MARK_LEN = 2 * sizeof(uint64_t), MARKS_PER_PING = 64, BUCKETS = 1024 };
+enum { INLINE_MESSAGE_LEN = 256 };
 
 struct connection {
     LIST_ENTRY(connection) entry, link_entry;
@@ -123,7 +124,7 @@ static bool rejects_writes(void) {
     return kw_fence_is_rejecting || rm.GetContextFlags(kw_context) & (RM_IS_REPLICA | RM_IN_SCRIPT | RM_IS_LOADING);
 }
 
-static bool can_replicate(void) {
+bool kw_module_marks_can_replicate(void) {
     return !rejects_writes() && !rm.AvoidReplicaTraffic();
 }
 
@@ -169,7 +170,7 @@ bool kw_module_marks_before_command(rm_command *command) {
 }
 
 void kw_module_marks_on_loop(void) {
-    if (has_unannounced && can_replicate()) announce_all();
+    if (has_unannounced && kw_module_marks_can_replicate()) announce_all();
 }
 
 /* The replica may have restarted or loaded a snapshot. It would not know an idle connection until its next write. */
@@ -184,7 +185,7 @@ void kw_module_marks_on_replica_online(void) {
  */
 void kw_module_marks_send_early(rm_command *command, uint64_t link_id, uint64_t number) {
     struct connection *connection = find_by_link(link_id);
-    if (!connection || number <= connection->mark.number || !can_replicate()) return;
+    if (!connection || number <= connection->mark.number || !kw_module_marks_can_replicate()) return;
     if (rm.CommandFilterGetClientId && rm.CommandFilterGetClientId(command) != connection->client_id) return;
 
     connection->mark.number = number;
@@ -193,16 +194,29 @@ void kw_module_marks_send_early(rm_command *command, uint64_t link_id, uint64_t 
     kw_replication_flush();
 }
 
-void kw_module_marks_close(rm_context *context, uint64_t number, struct kw_text seal) {
+/* The server would wrap two of them in MULTI, which also reaches the append-only file. */
+bool kw_module_marks_stream(rm_context *context, const struct kw_streamed *message) {
+    if (!kw_module_marks_can_replicate()) return false;
+    char inline_text[INLINE_MESSAGE_LEN];
+    size_t len = kw_seal_stream_len(message);
+    char *text = len > sizeof(inline_text) ? rm.Alloc(len) : inline_text;
+    kw_seal_stream_print(message, text);
+    send_ping(context, (struct kw_text){text, len});
+    if (text != inline_text) rm.Free(text);
+    if (context == kw_context) kw_replication_flush();
+    return true;
+}
+
+void kw_module_marks_close(rm_context *context, uint64_t number, const struct kw_streamed *seal) {
     struct connection *connection = find_by_client(rm.GetClientId(context));
     KW_MODULE_ASSERT(connection);
     if (number > connection->mark.number) connection->mark.number = number;
-    if (seal.len == 0) return;
+    if (seal && !kw_module_marks_stream(context, seal)) announce_later(connection);
+}
 
-    if (can_replicate())
-        send_ping(context, seal);
-    else
-        announce_later(connection);
+void kw_module_marks_retract(uint64_t client_id, uint64_t number) {
+    struct connection *connection = find_by_client(client_id);
+    if (connection && number > 0 && connection->mark.number == number) connection->mark.number--;
 }
 
 /* The filter cannot tell the primary from a client. A client does not know the IDs, though, and cannot lower a mark. */
@@ -286,7 +300,7 @@ int kw_module_marks_user_link_command(rm_context *context, rm_string **argv, int
 struct kw_marked_link kw_module_marks_link_of(uint64_t client_id) {
     const struct connection *connection = find_by_client(client_id);
     if (!connection) return (struct kw_marked_link){0};
-    return (struct kw_marked_link){connection->mark.link_id, connection->is_trusted};
+    return (struct kw_marked_link){connection->mark.link_id, connection->mark.number, connection->is_trusted};
 }
 
 int kw_module_marks_set(rm_context *context, const rm_string *number_text) {
@@ -298,7 +312,7 @@ int kw_module_marks_set(rm_context *context, const rm_string *number_text) {
     connection->is_early = false;
     connection->mark.number = number;
 
-    if (!is_sent && can_replicate()) {
+    if (!is_sent && kw_module_marks_can_replicate()) {
         announce(context, connection);
     } else if (!is_sent) {
         announce_later(connection);

@@ -11,7 +11,7 @@
  */
 #pragma once
 
-#include "module/lib/text.h"
+#include "module/marks/seal_stream.h"
 #include "module/server/api.h"
 
 #define KW_MARK_COMMAND "kw.mark"
@@ -24,6 +24,7 @@ rm_command_fn kw_module_marks_query_command; /* KW.LASTMARK id: closes that conn
 
 struct kw_marked_link {
     uint64_t id;     /* 0 if the connection has none */
+    uint64_t mark;
     bool is_trusted; /* its user may run KW.LINK, so what it says about the replicas counts for other clients too */
 };
 
@@ -34,9 +35,15 @@ int kw_module_marks_set(rm_context *context, const rm_string *number_text);
 void kw_module_marks_send_early(rm_command *command, uint64_t link_id, uint64_t number);
 /*
  * Sets the mark that ends a batch of the calling connection, which must have an ID. No write follows it without a new
- * mark, so the replicas can do without it. They get it only in `seal`, which this replicates unless it is empty.
+ * mark, so the replicas can do without it. They get it only in `seal`, which this replicates unless it is NULL.
  */
-void kw_module_marks_close(rm_context *context, uint64_t number, struct kw_text seal);
+void kw_module_marks_close(rm_context *context, uint64_t number, const struct kw_streamed *seal);
+/* Takes back a closing connection's last mark if that is `number`, because nothing has run after it. */
+void kw_module_marks_retract(uint64_t client_id, uint64_t number);
+
+bool kw_module_marks_can_replicate(void);
+/* Replicates a message. Returns false if the node cannot do that now. A command may send only one. */
+bool kw_module_marks_stream(rm_context *context, const struct kw_streamed *message);
 
 /* Set while the replicas lack a mark that writes may follow. Only marks.c changes it. */
 extern bool kw_module_marks_are_owed;

@@ -7,39 +7,27 @@
  */
 #include "module/marks/seal_primary.h"
 
-#include <sys/queue.h>
-
 #include "module/lease/aof.h"
 #include "module/lease/fence.h"
 #include "module/lease/lease.h"
 #include "module/lease/lease_file.h"
+#include "module/marks/batches.h"
 #include "module/marks/marks.h"
-#include "module/marks/seal_rule.h"
+#include "module/marks/pop_waiters.h"
 #include "module/marks/seal_stream.h"
 #include "module/server/argument.h"
 
-enum { BUCKETS = 1024, INLINE_BITS_SIZE = 256, KEPT_SCOPES_SIZE = 4096 };
+enum { INLINE_BITS_SIZE = 256 };
 _Static_assert((int)KW_LEASE_RULE_MEMBERS_MAX <= (int)KW_RECEIPT_REPLICAS_MAX, "a receipt lists every member");
 
-/* The current or last batch of a connection. */
-struct batch {
-    LIST_ENTRY(batch) entry;
-    uint64_t client_id;
-    bool is_open;
-    uint64_t epoch; /* in which it was opened */
-    char *scopes;   /* owned */
-    size_t scope_count, capacity;
-};
-
-static struct kw_seal_rule rule;
-static LIST_HEAD(, batch) batches[BUCKETS]; /* by client ID */
+static struct kw_seal_rule *const rule = &kw_batches_rule;
 
 /* ---- The node */
 
 static void start_epoch(void) {
     uint64_t epoch;
     rm.GetRandomBytes((unsigned char *)&epoch, sizeof(epoch));
-    kw_seal_rule_start_epoch(&rule, epoch | 1, kw_lease->ran_ms);
+    kw_seal_rule_start_epoch(rule, epoch | 1, kw_lease->ran_ms);
 }
 
 static enum kw_seal_role current_role(void) {
@@ -69,7 +57,7 @@ static void on_report(rm_context *context KW_UNUSED, const char *sender, uint8_t
     struct kw_seal_node node;
     describe_node(&node);
     const char *report = (const char *)payload;
-    kw_seal_rule_on_report(&rule, &node, kw_seal_wire_node(sender), kw_seal_wire_get(report, KW_REPORT_EPOCH),
+    kw_seal_rule_on_report(rule, &node, kw_seal_wire_node(sender), kw_seal_wire_get(report, KW_REPORT_EPOCH),
                            kw_seal_wire_get(report, KW_REPORT_NUMBER));
 }
 
@@ -89,63 +77,7 @@ void kw_seal_primary_on_loading(void) {
 }
 
 void kw_seal_primary_on_primary_link(void) {
-    kw_seal_rule_follow(&rule);
-}
-
-/* ---- Batches */
-
-static struct batch *find_batch(uint64_t client_id) {
-    struct batch *batch;
-    LIST_FOREACH(batch, &batches[client_id % BUCKETS], entry) {
-        if (batch->client_id == client_id) break;
-    }
-    return batch;
-}
-
-static void free_scopes(struct batch *batch) {
-    if (batch->scopes) rm.Free(batch->scopes);
-    batch->scopes = NULL;
-    batch->capacity = 0;
-}
-
-/* Returns true if the batch was open. It may be NULL. */
-static bool close_batch(struct batch *batch) {
-    if (!batch || !batch->is_open) return false;
-    kw_seal_rule_close(&rule, (struct kw_seal_scopes){batch->scopes, batch->scope_count}, kw_lease->ran_ms);
-    batch->is_open = false;
-    if (batch->capacity > KEPT_SCOPES_SIZE) free_scopes(batch);
-    return true;
-}
-
-static void open_batch(uint64_t client_id, struct kw_seal_scopes writes) {
-    struct batch *batch = find_batch(client_id);
-    if (!batch) {
-        batch = rm.Calloc(1, sizeof(*batch));
-        batch->client_id = client_id;
-        LIST_INSERT_HEAD(&batches[client_id % BUCKETS], batch, entry);
-    }
-    /* If an opening follows another one, the next seal answers for the writes of both. */
-    if (!close_batch(batch)) batch->epoch = rule.epoch;
-
-    size_t size = writes.count * KW_SCOPE_SIZE;
-    if (size > batch->capacity) {
-        free_scopes(batch);
-        batch->scopes = rm.Alloc(size);
-        batch->capacity = size;
-    }
-    if (size > 0) memcpy(batch->scopes, writes.bytes, size);
-    batch->scope_count = writes.count;
-    batch->is_open = true;
-    kw_seal_rule_open(&rule, writes);
-}
-
-void kw_seal_primary_forget_client(uint64_t client_id) {
-    struct batch *batch = find_batch(client_id);
-    if (!batch) return;
-    (void)close_batch(batch);
-    free_scopes(batch);
-    LIST_REMOVE(batch, entry);
-    rm.Free(batch);
+    kw_seal_rule_follow(rule);
 }
 
 /* ---- Commands */
@@ -163,19 +95,10 @@ int kw_seal_primary_mark_command(rm_context *context, rm_string **argv, int argc
     uint64_t client_id = rm.GetClientId(context), link_id;
     if (argc == 3 && kw_module_marks_link_of(client_id).id) {
         struct kw_text opening = kw_text_of(argv[2]);
-        open_batch(client_id, kw_seal_rule_parse_opening(opening.data, opening.len, &link_id));
+        kw_pop_waiters_on_opening(client_id);
+        kw_batches_open(client_id, kw_seal_rule_parse_opening(opening.data, opening.len, &link_id));
     }
     return kw_module_marks_set(context, argv[1]);
-}
-
-static void replicate_seal(rm_context *context, uint64_t link_id, const struct kw_seal *seal, uint64_t number) {
-    char message[KW_SEAL_STREAM_LEN] = KW_SEAL_STREAM_MAGIC, *fields = message + KW_SEAL_STREAM_MAGIC_LEN;
-    kw_seal_wire_put(fields, KW_STREAMED_LINK, link_id);
-    kw_seal_wire_put(fields, KW_STREAMED_MARK, seal->mark);
-    kw_seal_wire_put(fields, KW_STREAMED_WORKER, seal->worker);
-    kw_seal_wire_put(fields, KW_STREAMED_EPOCH, rule.epoch);
-    kw_seal_wire_put(fields, KW_STREAMED_NUMBER, number);
-    kw_module_marks_close(context, seal->mark, (struct kw_text){message, sizeof(message)});
 }
 
 /* The receipt lets the proxy release replies without asking this node again, so the record must be stored first. */
@@ -189,25 +112,27 @@ static void prepare_confirmation(struct kw_seal_node *node) {
 
 /* `space` has room for a receipt, followed by its bits. */
 static int end_batch(rm_context *context, struct kw_marked_link link, const struct kw_seal *seal, char *space) {
-    struct batch *batch = find_batch(rm.GetClientId(context));
-    bool has_written = close_batch(batch);
-    if (link.is_trusted) kw_seal_rule_adopt(&rule, seal->epoch, seal->known);
+    uint64_t client_id = rm.GetClientId(context);
+    struct kw_streamed message = {KW_STREAMED_SEAL, rule->epoch, link.id, seal->mark, .worker = seal->worker};
+    kw_pop_waiters_on_seal(client_id, &message);
+    enum kw_batch_end end = kw_batches_end(client_id);
+    if (link.is_trusted) kw_seal_rule_adopt(rule, seal->epoch, seal->known);
 
     struct kw_seal_node node;
     describe_node(&node);
     char *bits = space + KW_SEAL_RULE_RECEIPT_MAX;
-    struct kw_seal_verdict verdict = kw_seal_rule_seal(&rule, &node, seal, has_written, (uint8_t *)bits);
+    struct kw_seal_verdict verdict = kw_seal_rule_seal(rule, &node, seal, end != KW_BATCH_NONE, (uint8_t *)bits);
     if (!verdict.has_receipt) {
-        kw_module_marks_close(context, seal->mark, KW_TEXT(""));
+        kw_module_marks_close(context, seal->mark, NULL);
         return rm.ReplyWithSimpleString(context, "OK");
     }
 
     prepare_confirmation(&node);
-    replicate_seal(context, link.id, seal, verdict.number);
-    /* The batch's writes belong to another history than this seal, which therefore proves nothing about them. */
-    if (has_written && batch->epoch != rule.epoch) node.role = KW_SEAL_DEPOSED;
+    message.number = verdict.number;
+    kw_module_marks_close(context, seal->mark, &message);
+    if (end == KW_BATCH_OUTDATED) node.role = KW_SEAL_DEPOSED;
 
-    size_t len = kw_seal_rule_print_receipt(&rule, &node, verdict, space);
+    size_t len = kw_seal_rule_print_receipt(rule, &node, verdict, space);
     memmove(space + len, bits, kw_seal_rule_bits_size(seal));
     return rm.ReplyWithStringBuffer(context, space, len + kw_seal_rule_bits_size(seal));
 }

@@ -17,4 +17,3 @@ void kw_seal_primary_before_mark(rm_command *mark);
 void kw_seal_primary_on_role_change(void);
 void kw_seal_primary_on_loading(void);
 void kw_seal_primary_on_primary_link(void);
-void kw_seal_primary_forget_client(uint64_t client_id);

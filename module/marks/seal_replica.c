@@ -13,11 +13,10 @@
 #include "module/lease/aof.h"
 #include "module/lease/divergence.h"
 #include "module/marks/mark_table.h"
-#include "module/marks/seal_stream.h"
+#include "module/marks/pop_proof.h"
 #include "module/server/argument.h"
 #include "module/server/client.h"
 #include "module/server/context.h"
-#include "module/server/info.h"
 #include "module/server/node_table.h"
 
 enum { BUCKETS = 256, REPORTS_PER_SEAL = 5 }; /* the bus is silent after this many, so an idle node stays idle */
@@ -42,8 +41,7 @@ static unsigned reports_left;            /* a timer is running unless this is 0 
 
 static void check_applied(void) {
     if (applied.epoch == checked.epoch && applied.number == checked.number) return;
-    kw_server_info_expect_frequent_reads();
-    if (kw_divergence_check()) return;
+    if (kw_divergence_check_often()) return;
     kw_aof_record_now();
     checked = applied;
 }
@@ -74,10 +72,12 @@ static void keep_reporting(void) {
 /* A promoted node no longer looks for rejected writes, so it must not report a seal that it has not checked. */
 void kw_seal_replica_on_role_change(void) {
     applied = checked;
+    if (!kw_context_is_replica()) kw_pop_proof_conclude();
 }
 
 void kw_seal_replica_on_loading(void) {
     applied = checked = (struct position){0};
+    kw_pop_proof_clear();
 }
 
 /* CLUSTER RESET empties a replica. */
@@ -145,38 +145,38 @@ int kw_seal_replica_applied_command(rm_context *context, rm_string **argv, int a
 
 /* ---- The replication stream */
 
-static bool is_seal(struct kw_text text) {
-    return text.len == KW_SEAL_STREAM_LEN && kw_text_skip(&text, KW_SEAL_STREAM_MAGIC);
-}
-
 /* The filter cannot tell who has sent a command, and it sees a queued one before EXEC. A command has neither problem.
  */
 bool kw_seal_replica_filter_ping(rm_command *ping) {
-    if (rm.CommandFilterArgsCount(ping) != 2 || !is_seal(kw_argument(ping, 1))) return false;
+    struct kw_streamed message;
+    if (rm.CommandFilterArgsCount(ping) != 2 || !kw_seal_stream_parse(kw_argument(ping, 1), &message)) return false;
     if (!kw_context_is_replica() || kw_context_is_in_script()) return false;
     kw_argument_replace(ping, 0, KW_TEXT(KW_ARRIVED_COMMAND));
     return true;
 }
 
-int kw_seal_replica_arrived_command(rm_context *context, rm_string **argv, int argc) {
-    if (argc != 2) return rm.WrongArity(context);
-    struct kw_text text = kw_text_of(argv[1]);
-    bool is_from_primary = rm.GetContextFlags(context) & RM_IS_REPLICATED && kw_context_is_replica();
-    if (!is_from_primary || !is_seal(text)) return rm.ReplyWithStringBuffer(context, text.data, text.len); /* as PING */
-
-    const char *fields = text.data + KW_SEAL_STREAM_MAGIC_LEN;
-    kw_mark_table_put((struct kw_mark){kw_seal_wire_get(fields, KW_STREAMED_LINK),
-                                       kw_seal_wire_get(fields, KW_STREAMED_MARK), .is_own = false});
-    applied.epoch = kw_seal_wire_get(fields, KW_STREAMED_EPOCH);
-    applied.number = kw_seal_wire_get(fields, KW_STREAMED_NUMBER);
+static void take_seal(const struct kw_streamed *seal) {
+    kw_mark_table_put((struct kw_mark){seal->link, seal->mark, .is_own = false});
+    applied = (struct position){seal->epoch, seal->number};
     keep_reporting();
 
-    uint64_t worker = kw_seal_wire_get(fields, KW_STREAMED_WORKER);
     struct watcher *watcher;
-    LIST_FOREACH(watcher, &by_worker[worker % BUCKETS], by_worker) {
-        if (watcher->worker != worker) continue;
+    LIST_FOREACH(watcher, &by_worker[seal->worker % BUCKETS], by_worker) {
+        if (watcher->worker != seal->worker) continue;
         watcher->has_news = true;
         unblock(watcher);
     }
+}
+
+int kw_seal_replica_arrived_command(rm_context *context, rm_string **argv, int argc) {
+    if (argc != 2) return rm.WrongArity(context);
+    struct kw_text text = kw_text_of(argv[1]);
+    struct kw_streamed message;
+    bool is_from_primary = rm.GetContextFlags(context) & RM_IS_REPLICATED && kw_context_is_replica();
+    if (!is_from_primary || !kw_seal_stream_parse(text, &message))
+        return rm.ReplyWithStringBuffer(context, text.data, text.len); /* as PING would */
+
+    kw_pop_proof_on_message(&message);
+    if (message.kind == KW_STREAMED_SEAL) take_seal(&message);
     return rm.ReplyWithSimpleString(context, "OK");
 }

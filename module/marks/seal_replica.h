@@ -6,7 +6,7 @@
 #define KW_ARRIVED_COMMAND "kw.arrived"
 
 rm_command_fn kw_seal_replica_applied_command; /* KW.APPLIED worker */
-rm_command_fn kw_seal_replica_arrived_command; /* replaces a PING that carries a seal */
+rm_command_fn kw_seal_replica_arrived_command; /* replaces a PING that carries a message of seal_stream.h */
 
 /* Call it from the filter for each PING. Returns true if it has replaced the command. */
 bool kw_seal_replica_filter_ping(rm_command *ping);

@@ -81,6 +81,7 @@ struct kw_pipeline {
     bool writes_lost : 1;     /* one of its writes may be lost, and WAIT has not reported that yet */
     bool has_outdated : 1;    /* the queue may have an outdated request; see families/replay.h */
     bool has_strict_user : 1; /* see core/consistency.h */
+    bool is_detached : 1;     /* it has no client: see request/blocking/requeue.h */
     bool close_after_reply : 1;
     bool input_closed : 1; /* no more input will be read */
     bool closing : 1;      /* no more output will be sent */
@@ -92,6 +93,10 @@ static inline bool kw_pipeline_is_cut_off(const struct kw_pipeline *pipeline) {
 
 /* Callbacks from the lower layers into a client's session. The table is in session/session.c. */
 struct kw_pipeline_client {
+    /* Returns a pipeline without a client or a user, for silent requests. The caller must close it. */
+    struct kw_pipeline *(*open_detached)(struct kw_worker *worker);
+    /* Queues and sends the only request of such a pipeline, which may complete at once. */
+    void (*send_detached)(struct kw_pipeline *pipeline, struct kw_request *req);
     /* Closes the client and drops its unsent replies. */
     void (*close)(struct kw_pipeline *pipeline);
     /* Sets `cut_off` and returns true if the client is to be closed instead of getting this error reply. */

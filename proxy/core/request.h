@@ -332,7 +332,7 @@ static inline bool kw_request_is_write(const struct kw_request *req) {
     return !(req->plan.flags & KW_REQF_READONLY) && !kw_request_is_message(req);
 }
 
-/* Returns true for a write that gets a mark. A blocking pop has its own proof, and a broadcast is never resent. */
+/* Returns true for a write that gets a mark. A blocking pop has a batch of its own, and a broadcast is never resent. */
 static inline bool kw_request_has_provable_write(const struct kw_request *req) {
     return kw_request_is_write(req) && !(req->plan.flags & KW_REQF_UNBOUNDED) && req->plan.slot >= 0;
 }

@@ -84,7 +84,6 @@ struct kw_worker_restart {
 struct kw_wait_queues {
     struct kw_table by_name; /* owned */
     uint64_t last_ticket;
-    struct kw_table lost_pops; /* owned; see request/blocking/lost_pop.h */
 };
 
 /* Monotonic time, cached for one loop iteration. Read it with kw_worker_now_us(). */

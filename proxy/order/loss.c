@@ -57,6 +57,7 @@ static enum kw_order_verdict begin_write(struct kw_request *req, uint64_t link_i
 enum kw_order_verdict kw_order_loss_begin(struct kw_request *req, uint64_t link_id, enum kw_node_loss loss,
                                           enum kw_repeat_risk risk) {
     KW_ASSERT(req->state == KW_REQ_INFLIGHT);
+    if (kw_order_loss_is_pop(req)) return begin_write(req, link_id); /* a blocked command kills no node */
     req->order.is_suspect = !kw_repeat_rule_allows(risk, loss, req->order.has_lost_node);
     if (loss != KW_NODE_LOSS_NONE) req->order.has_lost_node = true;
     return kw_request_is_read(req) ? begin_read(req, link_id) : begin_write(req, link_id);
@@ -172,16 +173,42 @@ static enum kw_order_loss_decision decide_write(struct kw_request *req, const st
     if (!kw_order_loss_may_resend(req, client_has_left, false) || req->attempt.is_streamed) decision = KW_LOSS_TOO_LATE;
 
     /* A watched EXEC is not simply resent. It continues like any other whose watch is lost. */
-    bool is_final = decision != KW_LOSS_RESEND || kw_request_is_watched_exec(req) || kw_order_loss_is_pop(req);
+    bool is_final = decision != KW_LOSS_RESEND || kw_request_is_watched_exec(req);
     if (is_final && may_be_on_another_shard(req)) return KW_LOSS_IN_DOUBT;
     if (is_final) close_inquiry(req);
     return decision;
+}
+
+/* Returns true if a pop's reply is a null or an error. No other array has five bytes. */
+static bool has_taken_nothing(const struct kw_request *pop) {
+    bool is_null = pop->reply_type == '_' || (pop->reply_type == '*' && pop->reply.bytes == sizeof("*-1\r\n") - 1);
+    return is_null || pop->reply_type == '-';
+}
+
+/*
+ * A node gives a job to a blocked worker, replicates that, and crashes before the reply leaves. If the pop simply
+ * blocked again, the worker would never look for that job. One that has taken nothing starts over like a new command.
+ * Its client cannot have retried it, so 'resend-writes' does not apply.
+ */
+static enum kw_order_loss_decision decide_pop(struct kw_request *req, const struct kw_mark_report *report) {
+    bool is_harmless = req->order.has_reply && has_taken_nothing(req);
+    if (!is_harmless) {
+        /* A change of the key families may have copied the key without the element, as a migration does. */
+        if (req->order.has_reply && req->replay.is_outdated) return KW_LOSS_IN_DOUBT;
+        if (may_confirm(req, report)) return KW_LOSS_CONFIRM;
+        if (!kw_mark_report_lacks(report, req->order.loss.mark)) return KW_LOSS_IN_DOUBT;
+        if (req->order.has_reply && may_be_on_another_shard(req)) return KW_LOSS_IN_DOUBT;
+    }
+    kw_order_loss_drop_reply(req);
+    close_inquiry(req);
+    return KW_LOSS_RESEND;
 }
 
 enum kw_order_loss_decision kw_order_loss_decide(struct kw_request *req, const struct kw_mark_report *report,
                                                  bool client_has_left) {
     KW_ASSERT(req->state == KW_REQ_PARKED && kw_order_loss_is_pending(req));
     if (kw_request_is_read(req)) return decide_read(req, report);
+    if (kw_order_loss_is_pop(req)) return decide_pop(req, report);
     uint64_t link_id = req->order.loss.link_id;
     enum kw_order_loss_decision decision = decide_write(req, report, client_has_left);
     if (decision != KW_LOSS_RESEND && decision != KW_LOSS_CONFIRM) stop_later_writes(req, link_id);
@@ -189,29 +216,4 @@ enum kw_order_loss_decision kw_order_loss_decide(struct kw_request *req, const s
     if (is_first_resend && !kw_request_is_watched_exec(req)) req->pipeline->worker->stats.resent_writes++;
     if (is_first_resend) req->order.was_resent = true;
     return decision;
-}
-
-/* ---- Blocking pops */
-
-/*
- * A node gives a job to a blocked worker, replicates that, and crashes before the reply leaves. If the pop simply
- * blocked again, the worker would never look for that job. A job from before the node's last flush has arrived, though,
- * and must not disturb the other workers of its queue.
- */
-enum kw_order_verdict kw_order_loss_begin_pop(struct kw_request *req, uint64_t link_id,
-                                              const struct kw_pop_times *times) {
-    KW_ASSERT(req->state == KW_REQ_INFLIGHT && kw_order_loss_is_pop(req) && !req->order.is_in_doubt);
-    if (!link_id) return KW_VERDICT_IN_DOUBT;
-    bool has_later_flush = !times->has_timed_out && times->flushed_us > times->sent_us;
-    req->order.loss =
-        (struct kw_order_loss){.link_id = link_id, .exposed_us = has_later_flush ? times->flushed_us : times->sent_us};
-    return KW_VERDICT_RESEND;
-}
-
-/* The node has replied before the report was received, so this comparison errs toward doubt. */
-enum kw_order_loss_decision kw_order_loss_decide_pop(struct kw_request *req, const struct kw_pop_report *report) {
-    KW_ASSERT(req->state == KW_REQ_PARKED && kw_order_loss_is_pending(req));
-    if (report->quiet_us <= report->received_us - req->order.loss.exposed_us) return KW_LOSS_IN_DOUBT;
-    close_inquiry(req);
-    return KW_LOSS_RESEND;
 }

@@ -13,7 +13,8 @@
  * usually shows whether that run has survived. If it has, the reply only needs a new confirmation. A read keeps its
  * reply too, because a second run could see a later write of its client.
  *
- * A blocking pop can run long after any mark, so it has another proof: see kw_order_loss_begin_pop().
+ * A blocking pop can run long after its mark. A node that knows that the pop has taken nothing leaves that mark out of
+ * its report (module/marks/pop_waiters.h).
  *
  * A report holds only for the node that has made it. The request therefore keeps its lost attempt until it completes,
  * and needs a new report after each redirect. If its slot has moved to another shard, that shard knows nothing of the
@@ -39,6 +40,11 @@ static inline bool kw_mark_report_lacks(const struct kw_mark_report *report, uin
 /* Returns true if the node has whatever that write has done. */
 static inline bool kw_mark_report_includes(const struct kw_mark_report *report, uint64_t mark) {
     return report->is_known && mark > 0 && mark < report->last_mark;
+}
+
+/* Returns true for a blocking pop, move or read of a consumer group. */
+static inline bool kw_order_loss_is_pop(const struct kw_request *req) {
+    return kw_request_is_blocking(req) && !kw_request_is_read(req);
 }
 
 /*
@@ -98,26 +104,3 @@ enum kw_order_loss_decision {
 /* Takes the report of the node that would get the request now. Counts a write that is to be resent. */
 enum kw_order_loss_decision kw_order_loss_decide(struct kw_request *req, const struct kw_mark_report *report,
                                                  bool client_has_left);
-
-/* ---- Blocking pops, including moves and the reads of consumer groups */
-
-static inline bool kw_order_loss_is_pop(const struct kw_request *req) {
-    return kw_request_is_blocking(req) && !kw_request_is_read(req);
-}
-
-struct kw_pop_times {
-    uint64_t sent_us;    /* of the pop */
-    uint64_t flushed_us; /* the node had written the replies to all that it ran before this time; 0: unknown */
-    bool has_timed_out;  /* the kernel has given up on the connection, so it may have been dead for a long time */
-};
-
-/* The lost attempt has taken nothing in the `quiet_us` before the node replied. */
-struct kw_pop_report {
-    uint64_t received_us, quiet_us;
-};
-
-/* Takes the place of kw_order_loss_begin(). `link_id` is 0 if the node has no module. Returns RESEND or IN_DOUBT. */
-enum kw_order_verdict kw_order_loss_begin_pop(struct kw_request *req, uint64_t link_id,
-                                              const struct kw_pop_times *times);
-/* Takes the place of kw_order_loss_decide(). Returns RESEND or IN_DOUBT. */
-enum kw_order_loss_decision kw_order_loss_decide_pop(struct kw_request *req, const struct kw_pop_report *report);

@@ -83,10 +83,7 @@ struct kw_order_txn {
 /* An attempt whose link was lost, as long as it needs a node's report: see loss.h. */
 struct kw_order_loss {
     uint64_t link_id; /* the name of that link in the nodes' marks; 0: there is no such attempt */
-    union {
-        uint64_t mark;       /* the last one before it on that link; 0: none */
-        uint64_t exposed_us; /* of a blocking pop: the reply to any element that it has taken since may be lost */
-    };
+    uint64_t mark;    /* the last one before it on that link; 0: none */
 };
 
 /* One request. */

@@ -6,6 +6,7 @@
 #include "proxy/order/gate.h"
 #include "proxy/order/queue.h"
 #include "proxy/request/blocking/blocking.h"
+#include "proxy/request/blocking/requeue.h"
 #include "proxy/request/blocking/unblock.h"
 #include "proxy/request/blocking/wait_queue.h"
 #include "proxy/request/durable/confirmation.h"
@@ -21,7 +22,8 @@ static struct kw_link *own_link(const struct kw_request *req) {
 }
 
 static void release_part(struct kw_worker *worker, struct kw_request *part) {
-    if (part->state == KW_REQ_REPLICATING) kw_request_confirmation_abandon(worker, part);
+    if (part->state == KW_REQ_REPLICATING || (part->state == KW_REQ_PARKED && part->order.has_reply))
+        kw_request_confirmation_abandon(worker, part);
     if (part->state == KW_REQ_COALESCED) kw_coalesce_leave(part);
     if (!kw_request_has_link(part)) {
         kw_request_free(worker, part);
@@ -112,6 +114,7 @@ void kw_request_release_last(struct kw_pipeline *pipeline) {
 
 static void on_leaving(struct kw_pipeline *pipeline, const struct kw_request *req) {
     if (req->blocking.id_position) kw_blocking_finish_lookup(req);
+    if (pipeline->is_detached) kw_requeue_on_reply(req);
     if (pipeline->waiter) kw_wait_queue_leave(pipeline, req);
     /* EXEC clears the client's watches, whatever its outcome. */
     if (kw_request_is_watched_exec(req)) kw_watch_release(pipeline);

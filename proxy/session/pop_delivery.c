@@ -17,6 +17,7 @@ static struct kw_request *add_copy(const struct kw_request *req) {
     struct kw_worker *worker = session->worker;
     struct kw_request *copy = kw_request_new(worker);
     copy->plan.cmd = req->plan.cmd;
+    copy->plan.durability = req->plan.durability;
     if (req->state == KW_REQ_REPLICATING)
         copy->plan.ns = req->plan.ns; /* the reply already has the client's key name */
     if (req->frame.chunk && !req->frame.rest.bytes) {

@@ -24,6 +24,7 @@
 #include "proxy/request/blocking/unblock.h"
 #include "proxy/request/blocking/wait_queue.h"
 #include "proxy/request/release.h"
+#include "proxy/request/send/send.h"
 #include "proxy/request/watch/watch.h"
 #include "proxy/session/flow_control.h"
 #include "proxy/session/intake.h"
@@ -81,6 +82,11 @@ void kw_session_close(struct kw_session *session) {
     if (session->pipeline.closing) return;
     session->pipeline.closing = true;
     struct kw_worker *worker = session->worker;
+    if (session->pipeline.is_detached) {
+        kw_request_release_all(&session->pipeline);
+        kw_session_mark_dirty(session);
+        return;
+    }
     list_remove(&worker->sessions, session);
     KW_ASSERT(worker->clients.count > 0);
     worker->clients.count--;
@@ -267,10 +273,15 @@ static void on_secured(struct kw_stream *stream) {
 
 static const struct kw_stream_ops stream_user = {read_buffer, on_read, on_end, on_flushed, on_closed, on_secured};
 
-struct kw_session *kw_session_new(struct kw_worker *worker, uint64_t id) {
+static struct kw_session *allocate(struct kw_worker *worker) {
     struct kw_session *session = kw_calloc(1, sizeof(*session));
     session->worker = session->pipeline.worker = worker;
     kw_stream_init(&session->stream, &worker->loop, &stream_user);
+    return session;
+}
+
+struct kw_session *kw_session_new(struct kw_worker *worker, uint64_t id) {
+    struct kw_session *session = allocate(worker);
     session->pipeline.id = id;
     kw_session_select(session, 0);
     session->pipeline.reply_avg = INITIAL_REPLY_AVG;
@@ -585,6 +596,20 @@ void kw_session_add_census(struct kw_stats *sum, const struct kw_worker *worker)
 
 /* ---- The client, as the lower layers see it */
 
+static struct kw_pipeline *open_detached(struct kw_worker *worker) {
+    struct kw_session *session = allocate(worker);
+    session->pipeline.is_detached = true;
+    return &session->pipeline;
+}
+
+static void send_detached(struct kw_pipeline *pipeline, struct kw_request *req) {
+    KW_ASSERT(pipeline->is_detached && !pipeline->queue_head && req->delivery.is_silent);
+    pipeline->queue_head = pipeline->queue_tail = req;
+    pipeline->inflight = 1;
+    req->pipeline = pipeline;
+    kw_request_send(pipeline, req, NULL, 0);
+}
+
 static void close_client(struct kw_pipeline *pipeline) {
     kw_session_close(kw_session_of(pipeline));
 }
@@ -617,6 +642,8 @@ static union kw_address client_address(const struct kw_pipeline *pipeline) {
 }
 
 const struct kw_pipeline_client kw_pipeline_client = {
+    .open_detached = open_detached,
+    .send_detached = send_detached,
     .close = close_client,
     .cuts_off = cuts_off,
     .is_disconnected = client_has_left,

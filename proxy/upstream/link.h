@@ -86,7 +86,6 @@ struct kw_rtt {
     uint32_t us[KW_RTT_KEPT]; /* recent samples; 0: none */
     unsigned next;
     uint64_t last_reply_us; /* 0: no reply since the last connection failure */
-    uint64_t last_sent_us;  /* of the PING that has got that reply */
     uint64_t next_ping_us;
 };
 

@@ -54,6 +54,10 @@ KW_INLINE uint64_t kw_link_batch_add_write(struct kw_link *link, uint32_t scope)
     return mark_of(link);
 }
 
+uint64_t kw_link_batch_mark(const struct kw_link *link) {
+    return link->batch.needs_mark ? mark_of(link) : 0;
+}
+
 KW_INLINE uint32_t kw_link_batch_add_read(struct kw_link *link, uint32_t scope) {
     link->batch.needs_seal = true;
     return append_scope(&link->batch.reads, scope);
@@ -90,7 +94,8 @@ KW_INLINE void kw_link_batch_add(struct kw_link *link, struct kw_request *req, s
     req->attempt.mark = mark_of(link);
     if (is_write) {
         req->attempt.read = 0;
-        (void)kw_link_batch_add_write(link, kw_link_batch_scope(req, frame));
+        bool has_named_keys = KW_UNLIKELY(kw_request_is_blocking(req)) && link->batch.needs_mark;
+        if (!has_named_keys) (void)kw_link_batch_add_write(link, kw_link_batch_scope(req, frame));
     } else {
         req->attempt.read = kw_link_batch_add_read(link, kw_link_batch_scope(req, frame));
     }

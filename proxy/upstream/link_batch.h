@@ -34,6 +34,8 @@ void kw_link_batch_add(struct kw_link *link, struct kw_request *req, struct kw_a
 uint64_t kw_link_batch_add_plain_write(struct kw_link *link);
 /* Adds a durable write of a scope (base/seal_wire.h). Returns its mark. */
 uint64_t kw_link_batch_add_write(struct kw_link *link, uint32_t scope);
+/* Returns the mark of the writes that were added, or 0 if there are none. */
+uint64_t kw_link_batch_mark(const struct kw_link *link);
 /* Adds a read of a scope. Returns its position in the seal, from 1. */
 uint32_t kw_link_batch_add_read(struct kw_link *link, uint32_t scope);
 

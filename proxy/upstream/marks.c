@@ -36,18 +36,27 @@ static void on_registered(struct kw_link *link, struct kw_request *req KW_UNUSED
         link->marks.state = kw_starts_with(text, len, "-ERR unknown command") ? KW_MARKS_UNSUPPORTED : KW_MARKS_DENIED;
 }
 
+/* KW.USERLINK works whatever the user's ACL rules are, but only if the module can see that the link has logged in. */
+static bool has_provable_login(const struct kw_link *link) {
+    const struct kw_limits *limits = kw_server_limits(link->worker->server);
+    bool has_name = limits->cluster_username[0] && strcmp(limits->cluster_username, "default") != 0;
+    return link->resp == 3 || (has_name && limits->cluster_password[0]);
+}
+
 void kw_marks_register(struct kw_link *link) {
     static const struct kw_reply_handler handler = {.reply = on_registered};
     struct kw_marks *marks = &link->marks;
     if (link->node->module == KW_MODULE_ABSENT) return;
     marks->id = kw_random_u64() % INT64_MAX + 1;
-    bool is_sent = kw_internal_request_send(link, &handler, "KW.LINK %" PRIu64, marks->id) == 0;
+    const char *command = has_provable_login(link) ? "KW.USERLINK" : "KW.LINK";
+    bool is_sent = kw_internal_request_send(link, &handler, "%s %" PRIu64, command, marks->id) == 0;
     marks->state = is_sent ? KW_MARKS_REGISTERING : KW_MARKS_DENIED;
 }
 
 /* ---- Reports */
 
-bool kw_marks_is_temporary_error(const struct kw_link *link, const char *text, size_t len) {
+/* Returns true if a replica is about to be promoted, or the request is about to get another node. */
+static bool is_temporary_error(const struct kw_link *link, const char *text, size_t len) {
     unsigned flags = kw_node_error_find(text, len)->flags;
     if (!(flags & KW_NODE_ERROR_RETRY)) return false;
     if (!(flags & KW_NODE_ERROR_STALLED)) kw_server_refresh_topology(link->worker->server);
@@ -57,7 +66,7 @@ bool kw_marks_is_temporary_error(const struct kw_link *link, const char *text, s
 static void on_report(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
     struct kw_mark_query *query = req->internal.context;
     KW_ASSERT(query->state == QUERY_IN_FLIGHT);
-    if (kw_marks_is_temporary_error(link, text, len)) {
+    if (is_temporary_error(link, text, len)) {
         query->state = QUERY_DUE;
         return;
     }

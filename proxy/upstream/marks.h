@@ -19,13 +19,6 @@ enum kw_marks_state {
     KW_MARKS_REGISTERED,
 };
 
-/* The blocking pops of a private link: see request/blocking/lost_pop.h. */
-struct kw_link_pop {
-    uint64_t id;      /* random; the link's name on its node; 0: none */
-    uint64_t sent_us; /* of the last one */
-    bool is_canceled; /* the node has announced that it closes the link instead of running that one */
-};
-
 struct kw_marks {
     uint64_t id;           /* random; the link's name on the nodes */
     uint64_t sent;         /* the last mark of its earlier batches */
@@ -34,8 +27,8 @@ struct kw_marks {
     uint8_t state;          /* enum kw_marks_state */
     bool was_demoted;       /* its node has become a replica while requests were in flight */
     bool has_timed_out;     /* the kernel has given up on the node's host */
+    bool is_pop_canceled;   /* the node has announced that it closes the link instead of running its blocking pop */
     enum kw_node_loss loss; /* set when the link closes */
-    struct kw_link_pop pop;
     SLIST_HEAD(, kw_mark_query) queries; /* owned; what its node was asked about lost links */
 };
 
@@ -64,12 +57,6 @@ static inline uint64_t kw_marks_link_id(const struct kw_marks *marks) {
  * Other callers must poll.
  */
 const struct kw_mark_report *kw_marks_get_report(struct kw_link *link, uint64_t lost_link_id);
-
-/*
- * Takes the reply to a query about a lost link. Returns true if it must be repeated, because a replica is about to be
- * promoted, or the request is about to get another node. Refreshes the topology in that case.
- */
-bool kw_marks_is_temporary_error(const struct kw_link *link, const char *text, size_t len);
 
 /* Returns how a closed link's node was lost, as far as a request that was sent at `sent_us` can be the cause. */
 enum kw_node_loss kw_marks_loss_since(const struct kw_link *link, uint64_t sent_us);

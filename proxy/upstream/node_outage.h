@@ -9,7 +9,6 @@ struct kw_node_outage {
     uint64_t seen_us;
     uint64_t unreachable_us; /* since when the topology has listed it as unreachable; 0: it is reachable */
     uint64_t probed_us;      /* when kw_node_outage_probe() last sent a command */
-    uint64_t flushed_us;     /* it has written the replies to all that it ran before then: see upstream/rtt.h */
 };
 
 /* Records why the node has rejected a command. Returns true if the error means that it serves no keys. */

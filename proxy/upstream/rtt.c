@@ -10,14 +10,9 @@
 #include "proxy/upstream/link.h"
 
 enum { PING_INTERVAL_US = 1000 * 1000, STALE_US = 3 * PING_INTERVAL_US, PINGS_PER_TIMEOUT = 4 };
-enum { FLUSH_INTERVAL_US = 200 * 1000 };
 
 static void on_pong(struct kw_link *link, struct kw_request *req, const char *text KW_UNUSED, size_t len KW_UNUSED) {
     struct kw_rtt *rtt = &link->node->rtt;
-    /* The previous PING may have been answered before other replies of the same iteration of the node's event loop. */
-    if (rtt->last_reply_us && req->attempt.sent_us > rtt->last_reply_us)
-        link->node->outage.flushed_us = rtt->last_sent_us;
-    rtt->last_sent_us = req->attempt.sent_us;
     rtt->last_reply_us = kw_worker_now_us(link->worker);
     uint64_t spent_us = rtt->last_reply_us - req->attempt.sent_us;
     rtt->us[rtt->next] = spent_us == 0 ? 1 : spent_us > UINT32_MAX ? UINT32_MAX : (uint32_t)spent_us;
@@ -58,13 +53,6 @@ uint64_t kw_rtt_probe_silence_us(struct kw_node *node, uint64_t now_us) {
     if (now_us >= node->rtt.next_ping_us) send_ping(node, now_us);
     if (since_us < node->rtt.last_reply_us) since_us = node->rtt.last_reply_us;
     return now_us > since_us ? now_us - since_us : 0;
-}
-
-void kw_rtt_probe_flush(struct kw_node *node, uint64_t now_us) {
-    uint64_t last_ping_us = node->rtt.next_ping_us - PING_INTERVAL_US;
-    bool is_answered = node->rtt.last_sent_us >= last_ping_us;
-    if (now_us >= node->rtt.next_ping_us || (is_answered && now_us - last_ping_us >= FLUSH_INTERVAL_US))
-        send_ping(node, now_us);
 }
 
 bool kw_rtt_get(const struct kw_node *node, uint64_t *us) {

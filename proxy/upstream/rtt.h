@@ -20,7 +20,3 @@ uint64_t kw_rtt_probe_silence_us(struct kw_node *node, uint64_t now_us);
 
 /* Sets *us to the node's round-trip time. Returns false if it has not replied recently. */
 bool kw_rtt_get(const struct kw_node *node, uint64_t *us);
-
-/* Keeps node->outage.flushed_us recent, with a few PINGs per second. Call it on every tick while a pop is blocked
- * there. */
-void kw_rtt_probe_flush(struct kw_node *node, uint64_t now_us);

@@ -4,13 +4,14 @@
  * a request of KW.STEP, with a comma after each argument and ; for a space. The first word selects the step:
  *
  *     0 to 3 COMMAND...     a top-level command from that client
- *                           (3 has the user `default`)
+ *                           (2 is the primary of a replica, and 3 has the user `default`)
  *     s COMMAND...          a call from a script, which runs until a line of another kind
  *     k EVENT KEY [FIELD]   changes the keyspace: hset, del, expire, or vanish (a deletion without an event)
  *     e EVENT PHASE [SLOT]  a server event
  *     r REPLY...            sets the replies, used in turn, to the module's own calls. _ stands for a space.
  *     d CLIENT              a disconnection
- *     t r|p|m|f             toggles the replica role, a client pause, memory pressure, or the fence
+ *     t r|p|m|f|b           toggles the replica role, a client pause, memory pressure, the fence, or whether
+ *                           clients count as blocked
  *     old                   as the first line: behave like Redis 7.0, whose filter cannot identify clients
  *
  * Besides memory errors and leaks, it checks that locked keys are rejected, that a replica rejects no write, and that
@@ -21,6 +22,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/module_version.h"
 #include "module/filter/filter.h"
 #include "module/lease/fence.h"
 #include "module/lib/assert.h"
@@ -42,7 +44,7 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-enum { CLIENTS = 4, SCRIPT_CLIENT = CLIENTS, MAX_ARGS = 40, MAX_KEYS = 8, MAX_COMMANDS = 48, MAX_EVENTS = 32 };
+enum { CLIENTS = 4, SCRIPT_CLIENT = CLIENTS, MAX_ARGS = 40, MAX_KEYS = 8, MAX_COMMANDS = 64, MAX_EVENTS = 32 };
 enum { MAX_REPLIES = 8 };
 
 struct rm_context {
@@ -75,8 +77,8 @@ static struct {
     } commands[MAX_COMMANDS];
     int command_count;
     rm_filter_fn *filter;
-    rm_key_event_fn *on_key[4];
-    int key_types[4], subscribers;
+    rm_key_event_fn *on_key[8];
+    int key_types[8], subscribers;
     rm_event_fn *on_event[MAX_EVENTS];
     rm_key keys[MAX_KEYS];
     void *clients[CLIENTS + 1]; /* the module's first dictionary */
@@ -86,7 +88,7 @@ static struct {
     int reply_count, next_reply;
     uint64_t client, now_us;
     long allocations, open_keys, replies_due;
-    bool in_script, in_filter, in_key_event, is_replica, is_paused, is_full, has_migrated;
+    bool in_script, in_filter, in_key_event, is_replica, is_paused, is_full, has_migrated, are_blocked;
 } server;
 
 static int look_up(const char *name, void *target);
@@ -324,7 +326,8 @@ static rm_string *list_commands(void) {
 static rm_reply *fake_Call(rm_context *c, const char *name, const char *format, ...) {
     bool reloads_families = server.is_replica && !server.in_script && strcmp(name, "FUNCTION") == 0;
     bool probes_slot = !server.in_script && strcmp(name, "MEMORY") == 0;
-    CHECK((!server.in_filter || reloads_families || probes_slot) && !server.in_key_event);
+    bool flushes_marks = !server.in_script && strcmp(name, KW_MODULE_VERSION_COMMAND) == 0;
+    CHECK((!server.in_filter || reloads_families || probes_slot || flushes_marks) && !server.in_key_event);
     rm_command command = {{fake_CreateString(NULL, name, strlen(name))}, 1};
     if (strchr(format, 'v')) {
         va_list arguments;
@@ -371,12 +374,13 @@ static int fake_SubscribeToKeyspaceEvents(rm_context *c, int types, rm_key_event
 static int fake_SubscribeToServerEvent(rm_context *c, rm_event e, rm_event_fn *f) { server.on_event[e.id] = f; return 0; }
 static rm_context *fake_GetDetachedThreadSafeContext(rm_context *c) { return c; }
 static int fake_GetContextFlags(rm_context *c) {
-    return RM_IS_CLUSTER | (server.in_script ? RM_IN_SCRIPT : 0) | (server.is_replica ? RM_IS_REPLICA : 0);
+    return RM_IS_CLUSTER | (server.in_script ? RM_IN_SCRIPT : 0) | (server.is_replica ? RM_IS_REPLICA : 0) |
+           RM_DENIES_BLOCKING | (server.client == 2 ? RM_IS_REPLICATED : 0);
 }
 static int fake_GetSelectedDb(rm_context *c) { return 0; }
 static unsigned long long fake_GetClientId(rm_context *c) { return id_of(server.client); }
 static unsigned long long fake_CommandFilterGetClientId(rm_command *command) { return id_of(server.client); }
-static int fake_GetClientInfoById(rm_client_info *info, uint64_t id) { return RM_OK; }
+static int fake_GetClientInfoById(rm_client_info *info, uint64_t id) { info->flags = server.are_blocked ? RM_CLIENT_BLOCKED : 0; return RM_OK; }
 static rm_string *fake_GetClientUserNameById(rm_context *c, uint64_t id) {
     return id == id_of(3) ? fake_CreateString(c, "default", 7) : id == id_of(SCRIPT_CLIENT) ? NULL : fake_CreateString(c, "user", 4);
 }
@@ -553,6 +557,7 @@ static void run_step(char step, rm_string **args, int count) {
     } else if (step == 't') {
         server.is_replica ^= is(args[0], "r");
         server.is_paused ^= is(args[0], "p");
+        server.are_blocked ^= is(args[0], "b");
         server.is_full ^= is(args[0], "m");
         kw_fence_is_rejecting ^= is(args[0], "f");
     }
@@ -595,6 +600,7 @@ static void reset(void) {
         false;
     server.now_us += 2000000;
     server.reply_count = 0;
+    server.are_blocked = false;
     for (int i = 0; i < MAX_KEYS; i++) delete_key(&server.keys[i]);
     for (uint64_t client = 0; client <= CLIENTS; client++) disconnect(client);
     if (server.has_migrated) fire(RM_EVENT_ROLE, 0, NULL); /* slow under the sanitizers */
@@ -602,6 +608,7 @@ static void reset(void) {
     fire(RM_EVENT_CONFIG, 0, NULL);
     fire(RM_EVENT_FLUSH, 0, NULL);
     for (int i = 0; i < 2; i++) fire(RM_EVENT_LOOP, RM_LOOP_AFTER_SLEEP, NULL);
+    fire(RM_EVENT_LOOP, 0, NULL);
     fire(RM_EVENT_MODULE, 0, NULL);
     for (dict_entry *entry = server.entries, *next; entry; entry = next) {
         next = entry->next;

@@ -10,6 +10,7 @@
 
 #include "base/alloc.h"
 #include "base/digest.h"
+#include "base/hash.h"
 #include "base/resp/command.h"
 #include "proxy/core/client_command.h"
 #include "proxy/core/pipeline.h"
@@ -221,6 +222,17 @@ size_t kw_blocking_popped_keys(const struct kw_request *req, struct kw_str *out)
     return count;
 }
 
+uint64_t kw_blocking_class(const struct kw_request *req, const struct kw_request_keys *parsed, size_t *sources) {
+    struct kw_str text = {0};
+    bool is_read = req->plan.cmd->serving->timeout == KW_TIMEOUT_AFTER_BLOCK;
+    size_t count = (is_read ? describe_read : describe_pop)(req, parsed, &text);
+    if (is_read) kw_resp_command_append_args(&text, parsed->argv + parsed->keys.pos[0], count);
+    uint64_t class = count ? kw_fnv1a64_bytes(KW_FNV1A64_INIT, text.data, text.len) | 1 : 0;
+    kw_str_deinit(&text);
+    *sources = count ? count : parsed->keys.count;
+    return class;
+}
+
 /* ---- The ID `$` */
 
 static bool apply_last_id(struct kw_request *req, size_t id_position, const char *text, size_t len) {
@@ -274,7 +286,9 @@ int kw_blocking_send_lookups(struct kw_link *link, const struct kw_request *req,
 
 /* Replaces a `$` in the frame that a retry would send. */
 static void on_last_id(struct kw_link *link, struct kw_request *lookup, const char *text, size_t len) {
-    if (link->tail && link->tail->pipeline) (void)kw_blocking_apply_lookup(link->tail, lookup, text, len);
+    struct kw_request *read = link->head;
+    while (read && !read->pipeline) read = read->attempt.link_next;
+    if (read) (void)kw_blocking_apply_lookup(read, lookup, text, len);
 }
 
 int kw_blocking_look_up_ids(struct kw_link *link, const struct kw_request *req) {

@@ -36,6 +36,11 @@ enum { KW_BLOCKING_NAME_LEN = 24 };
 bool kw_blocking_name(const struct kw_request *req, char name[KW_BLOCKING_NAME_LEN]);
 /* Appends the keys from which a command with a name pops, as bulk strings. Returns their number, or 0 for streams. */
 size_t kw_blocking_popped_keys(const struct kw_request *req, struct kw_str *out);
+/*
+ * Returns the class of a pop for KW.AWAIT (module/marks/pop_waiters.h), and sets the number of leading keys that it
+ * pops from. A server serves the pops of one type on a key in order. For streams, that holds only for equal commands.
+ */
+uint64_t kw_blocking_class(const struct kw_request *req, const struct kw_request_keys *parsed, size_t *sources);
 
 /*
  * An XREAD that is sent again must not read from `$` again, or it would miss the entries added since. This queues a

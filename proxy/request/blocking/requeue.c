@@ -1,9 +1,7 @@
 /*
- * Requeues list and sorted set elements that were popped for a disconnected client. Retries across failovers, slot
- * migrations and key family moves, but never after the command may have run.
- *
- * Sends each command on a shared link. A transient error is retried on the next tick, and a lock rejection with the
- * same backoff as a client's command.
+ * An entry first asks the slot's owner whether it has the pop, as a request with a lost link does (order/loss.h), and
+ * waits for a seal there. It then runs the push in a pipeline without a client, which takes it through redirects, locks
+ * and failovers. A push that fails without having run starts over, because there is no client that could retry it.
  */
 #include "proxy/request/blocking/requeue.h"
 
@@ -17,26 +15,34 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/node_error.h"
 #include "cluster/slot.h"
-#include "proxy/core/server.h"
+#include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
-#include "proxy/order/locks.h"
+#include "proxy/order/loss.h"
 #include "proxy/upstream/link.h"
 
-enum { NAME_SHOWN = 100 };
+enum { NAME_SHOWN = 100, ERROR_SHOWN = 300 };
 
 struct kw_requeue {
     LIST_ENTRY(kw_requeue) in_worker;
-    struct kw_str frame;      /* owned */
-    struct kw_request *sent;  /* borrowed; the command in flight, whose context is this entry, or NULL */
-    uint64_t locked_since_us; /* when a lock first rejected it; 0: never */
-    uint64_t retry_us;        /* when to send it again after such a rejection; 0: at the next tick */
-    unsigned rejections;
+    enum { ASKING, CONFIRMING, DUE, PUSHING } state;
+    struct kw_order_loss pop;     /* its link and its mark */
+    struct kw_request *waiter;    /* borrowed; while it is CONFIRMING */
+    struct kw_pipeline *pipeline; /* owned; while it is PUSHING */
+    struct kw_str frame;          /* owned; the push */
+    struct kw_durability durability;
     int slot;
     char name[NAME_SHOWN + 1]; /* the key, truncated for the log */
 };
 
+static void close_pipeline(struct kw_requeue *entry) {
+    struct kw_pipeline *pipeline = entry->pipeline;
+    entry->pipeline = NULL;
+    if (pipeline) kw_pipeline_client.close(pipeline);
+}
+
 static void remove_entry(struct kw_requeue *entry) {
-    if (entry->sent) entry->sent->internal.context = NULL;
+    if (entry->waiter) entry->waiter->internal.context = NULL;
+    close_pipeline(entry);
     LIST_REMOVE(entry, in_worker);
     kw_str_deinit(&entry->frame);
     kw_free(entry);
@@ -49,35 +55,11 @@ static void drop_entry(struct kw_requeue *lost, const char *why, size_t len) {
     remove_entry(lost);
 }
 
-static void on_reply(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
-    struct kw_worker *worker = link->worker;
-    struct kw_requeue *entry = req->internal.context;
-    if (!entry) return;
-    if (text[0] != '-') {
-        remove_entry(entry);
-    } else if (kw_key_locks_is_rejection(text, len)) {
-        uint64_t now_us = kw_worker_now_us(worker);
-        if (!entry->locked_since_us) entry->locked_since_us = now_us;
-        entry->sent = NULL;
-        entry->retry_us = now_us + kw_order_locks_backoff_us(++entry->rejections);
-        worker->order.needs_timer = true;
-    } else if (kw_node_error_has(text, len, KW_NODE_ERROR_RETRY | KW_NODE_ERROR_READS_ONLY)) {
-        entry->sent = NULL;
-        kw_server_refresh_topology(worker->server);
-    } else {
-        drop_entry(entry, text + 1, kw_resp_line_len(text, len) - 1);
-    }
-}
+/* ---- The push */
 
-static void on_lost(struct kw_link *link KW_UNUSED, struct kw_request *req, bool ran) {
-    static const char doubt[] = "the connection to the node was lost before it confirmed their return";
-    struct kw_requeue *entry = req->internal.context;
-    if (!entry) return;
-    if (ran) { /* the rule for any write: see order/outcome.c */
-        drop_entry(entry, doubt, sizeof(doubt) - 1);
-    } else {
-        entry->sent = NULL;
-    }
+static bool has_moved_key(const struct kw_requeue *entry) {
+    struct kw_arg key;
+    return kw_request_parser_peek_arg(entry->frame.data, entry->frame.len, 1, &key) && kw_namespace_is_outdated(key);
 }
 
 /* Follows a key that a change of the key families has moved. The nodes reject its old name forever. */
@@ -85,7 +67,7 @@ static void update_key(struct kw_requeue *entry) {
     struct kw_arg rest = {entry->frame.data, entry->frame.len}, *argv = NULL;
     size_t argc = kw_request_parser_next_argv(&rest, &argv);
     KW_ASSERT(argc > 2);
-    if (kw_namespace_is_outdated(argv[1])) {
+    if (has_moved_key(entry)) {
         struct kw_str frame = {0};
         kw_str_resp_array(&frame, argc);
         kw_resp_command_append_args(&frame, argv, 1);
@@ -100,17 +82,96 @@ static void update_key(struct kw_requeue *entry) {
     kw_free(argv);
 }
 
-static void try_send(struct kw_worker *worker, struct kw_requeue *entry) {
-    static const struct kw_reply_handler handler = {.reply = on_reply, .lost = on_lost};
+static const struct kw_command *command_of(const struct kw_requeue *entry) {
+    struct kw_arg rest = {entry->frame.data, entry->frame.len}, *argv = NULL;
+    size_t argc = kw_request_parser_next_argv(&rest, &argv);
+    const struct kw_command *cmd = kw_command_resolve(argv, argc);
+    kw_free(argv);
+    return cmd;
+}
+
+/* This may free the entry. */
+static void start_push(struct kw_worker *worker, struct kw_requeue *entry) {
     update_key(entry);
+    struct kw_request *push = kw_request_new(worker);
+    entry->state = DUE;
+    if (worker->stopping || kw_request_copy_frame(worker, push, entry->frame.data, entry->frame.len)) {
+        kw_request_free(worker, push);
+        return;
+    }
+    entry->state = PUSHING;
+    entry->pipeline = kw_pipeline_client.open_detached(worker);
+    push->start_us = kw_worker_now_us(worker);
+    push->plan.cmd = command_of(entry);
+    push->plan.slot = (int16_t)entry->slot;
+    push->plan.durability = entry->durability;
+    push->delivery.is_silent = push->delivery.is_buffered = true;
+    kw_pipeline_client.send_detached(entry->pipeline, push);
+}
+
+static bool may_start_over(const struct kw_request *push, const char *error, size_t len) {
+    static const char *const codes[] = {"TIMEOUT", "TRYAGAIN", "CLUSTERDOWN", "NOREPLICAS", "LOCKED"};
+    for (size_t i = 0; i < KW_ARRAY_LEN(codes); i++) {
+        if (kw_request_has_error(push, codes[i])) return true;
+    }
+    return kw_node_error_has(error, len, KW_NODE_ERROR_RETRY | KW_NODE_ERROR_READS_ONLY);
+}
+
+void kw_requeue_on_reply(const struct kw_request *push) {
+    struct kw_requeue *entry = LIST_FIRST(&push->pipeline->worker->requeues);
+    while (entry && entry->pipeline != push->pipeline) entry = LIST_NEXT(entry, in_worker);
+    if (!entry) return;
+
+    char error[ERROR_SHOWN];
+    size_t len = kw_outq_peek(&push->reply, error, sizeof(error));
+    if (push->reply_type != '-') {
+        remove_entry(entry);
+    } else if (may_start_over(push, error, len)) {
+        entry->state = DUE;
+        close_pipeline(entry);
+    } else {
+        drop_entry(entry, error + 1, kw_resp_line_len(error, len) - 1);
+    }
+}
+
+/* ---- The pop's confirmation */
+
+static void on_confirmed(struct kw_link *link, struct kw_request *waiter, const char *text KW_UNUSED,
+                         size_t len KW_UNUSED) {
+    struct kw_requeue *entry = waiter->internal.context;
+    if (!entry) return;
+    entry->waiter = NULL;
+    start_push(link->worker, entry);
+}
+
+static void on_unconfirmed(struct kw_link *link KW_UNUSED, struct kw_request *waiter, bool sent KW_UNUSED) {
+    struct kw_requeue *entry = waiter->internal.context;
+    if (!entry) return;
+    entry->waiter = NULL;
+    entry->state = ASKING;
+}
+
+/* Returns true if it must be called again. If no node can tell, a job that runs twice is better than a silent loss. */
+static bool ask_owner(struct kw_worker *worker, struct kw_requeue *entry) {
+    static const struct kw_reply_handler handler = {.reply = on_confirmed, .lost = on_unconfirmed};
     struct kw_node *owner = kw_worker_owner(worker, (unsigned)entry->slot);
     struct kw_link *link = owner && !owner->failed ? kw_link_pool_pick(owner, KW_LINK_SHARED, 0) : NULL;
-    entry->retry_us = 0;
-    if (!link || kw_key_locks_reserve(link, entry->slot, entry->locked_since_us, entry->rejections)) return;
-    if (kw_link_send_internal(link, &handler, entry->frame.data, entry->frame.len)) return;
-    entry->sent = link->tail;
-    entry->sent->internal.context = entry;
+    const struct kw_mark_report *report = link ? kw_marks_get_report(link, entry->pop.link_id) : NULL;
+    if (!report) return true;
+
+    if (kw_mark_report_lacks(report, entry->pop.mark)) {
+        remove_entry(entry); /* the element is still there */
+    } else if (!kw_marks_are_usable(&link->marks)) {
+        start_push(worker, entry);
+    } else {
+        entry->state = CONFIRMING;
+        entry->waiter = kw_link_seals_await(link, 0, (struct kw_durability){.is_auto = true}, &handler, entry);
+        kw_link_batch_force_seal(link);
+    }
+    return false;
 }
+
+/* ---- Building the push */
 
 /* Returns an owned array of the reply's strings and numbers, flattened, with its length in *count. */
 static struct kw_arg *scalars(const char *text, size_t len, size_t *count) {
@@ -147,8 +208,7 @@ static const char *inverse_command(const struct kw_request *req) {
 }
 
 /* `values` is the flattened reply, starting with the key. */
-static void requeue_elements(struct kw_worker *worker, const struct kw_request *req, const struct kw_arg *values,
-                             size_t count) {
+static struct kw_requeue *new_entry(const struct kw_request *req, const struct kw_arg *values, size_t count) {
     enum kw_popped taken = req->plan.cmd->serving->popped;
     struct kw_requeue *entry = kw_calloc(1, sizeof(*entry));
     kw_resp_command_start(&entry->frame, count - 1, "%s %.*s", inverse_command(req), KW_ARG(values[0]));
@@ -160,12 +220,13 @@ static void requeue_elements(struct kw_worker *worker, const struct kw_request *
     }
     entry->slot = (int)kw_slot_of_key(values[0].data, values[0].len);
     memcpy(entry->name, values[0].data, values[0].len < NAME_SHOWN ? values[0].len : NAME_SHOWN);
-    LIST_INSERT_HEAD(&worker->requeues, entry, in_worker);
-    try_send(worker, entry);
+    return entry;
 }
 
-void kw_requeue_popped(struct kw_worker *worker, const struct kw_request *req, unsigned ns) {
+/* Returns NULL if the reply has no element. */
+static struct kw_requeue *add_entry(struct kw_worker *worker, const struct kw_request *req, unsigned ns) {
     KW_ASSERT(req->plan.cmd && req->plan.cmd->serving->popped != KW_POPPED_NOTHING);
+    struct kw_requeue *entry = NULL;
     struct kw_str key = {0};
     size_t count = 0;
     char *text = kw_request_copy_reply(req);
@@ -174,26 +235,61 @@ void kw_requeue_popped(struct kw_worker *worker, const struct kw_request *req, u
     if (count > 1 && (!pairs || count % 2 == 1)) {
         kw_namespace_append_stored(kw_namespace_get(ns), &values[0], &key);
         if (key.len) values[0] = (struct kw_arg){key.data, key.len};
-        requeue_elements(worker, req, values, count);
+        entry = new_entry(req, values, count);
+        entry->durability = req->plan.durability;
+        LIST_INSERT_HEAD(&worker->requeues, entry, in_worker);
     }
     kw_str_deinit(&key);
     kw_free(values);
     kw_free(text);
+    return entry;
+}
+
+void kw_requeue_popped(struct kw_worker *worker, const struct kw_request *req, unsigned ns) {
+    struct kw_requeue *entry = add_entry(worker, req, ns);
+    if (entry) start_push(worker, entry);
+}
+
+void kw_requeue_unconfirmed(struct kw_worker *worker, const struct kw_link *link, const struct kw_request *req,
+                            unsigned ns) {
+    struct kw_requeue *entry = add_entry(worker, req, ns);
+    if (!entry) return;
+    entry->pop = req->order.loss;
+    if (!req->order.has_reply && req->attempt.is_sealed)
+        entry->pop = (struct kw_order_loss){.link_id = kw_marks_link_id(&link->marks), .mark = req->attempt.mark};
+    if (entry->pop.link_id)
+        worker->order.needs_timer = true;
+    else
+        start_push(worker, entry);
+}
+
+/* ---- Timers */
+
+bool kw_requeue_poll(struct kw_worker *worker) {
+    bool is_waiting = false;
+    for (struct kw_requeue *entry = LIST_FIRST(&worker->requeues), *next; entry; entry = next) {
+        next = LIST_NEXT(entry, in_worker);
+        if (entry->state == ASKING) is_waiting |= ask_owner(worker, entry);
+    }
+    return is_waiting;
+}
+
+/* Only a client's command can be mapped again, so a push whose key has moved starts over instead. */
+static bool is_outdated(const struct kw_requeue *entry) {
+    const struct kw_request *push = entry->pipeline->queue_head;
+    return push->state == KW_REQ_PARKED && !push->order.is_in_doubt && has_moved_key(entry);
 }
 
 void kw_requeue_tick(struct kw_worker *worker) {
-    for (struct kw_requeue *entry = LIST_FIRST(&worker->requeues); entry; entry = LIST_NEXT(entry, in_worker)) {
-        if (!entry->sent) try_send(worker, entry);
+    for (struct kw_requeue *entry = LIST_FIRST(&worker->requeues), *next; entry; entry = next) {
+        next = LIST_NEXT(entry, in_worker);
+        if (entry->state == PUSHING && is_outdated(entry)) {
+            entry->state = DUE;
+            close_pipeline(entry);
+        }
+        if (entry->state == DUE) start_push(worker, entry);
     }
-}
-
-bool kw_requeue_retry(struct kw_worker *worker) {
-    bool waiting = false;
-    for (struct kw_requeue *entry = LIST_FIRST(&worker->requeues); entry; entry = LIST_NEXT(entry, in_worker)) {
-        if (entry->retry_us && entry->retry_us <= kw_worker_now_us(worker)) try_send(worker, entry);
-        waiting |= entry->retry_us != 0;
-    }
-    return waiting;
+    (void)kw_requeue_poll(worker);
 }
 
 void kw_requeue_abort_all(struct kw_worker *worker) {

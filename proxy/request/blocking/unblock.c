@@ -79,6 +79,9 @@ bool kw_unblock_replace_abandoned(struct kw_link *link, struct kw_request *place
     if (has_partial_reply(req)) return false;
     placeholder->plan.cmd = req->plan.cmd;
     placeholder->plan.slot = req->plan.slot;
+    placeholder->plan.durability = req->plan.durability;
+    placeholder->attempt.is_sealed = req->attempt.is_sealed;
+    placeholder->attempt.mark = req->attempt.mark;
     placeholder->frame = req->frame;
     kw_chunk_ref(placeholder->frame.chunk);
     placeholder->blocking.is_abandoned = true;
@@ -100,5 +103,5 @@ void kw_unblock_on_lost(struct kw_link *link, const struct kw_request *req, cons
 void kw_unblock_on_reply(struct kw_link *link, struct kw_request *req) {
     KW_ASSERT(req->blocking.is_abandoned && link->worker->abandoned > 0);
     link->worker->abandoned--;
-    kw_requeue_popped(link->worker, req, 0);
+    kw_requeue_unconfirmed(link->worker, link, req, 0);
 }

@@ -57,6 +57,7 @@ struct kw_waiter {
     bool holds_trims; /* likewise in the queues of its keys */
     uint64_t ticket;
     uint64_t sent_us, turn_us; /* when it was last sent, and when it then got its turn, or 0 */
+    uint64_t replied_us; /* when a reply arrived that then had to be confirmed, or 0 */
     uint64_t overdue_us;       /* when it was first seen without a reply for KW_BLOCKED_US, or 0 */
 };
 
@@ -325,8 +326,9 @@ void kw_wait_queue_leave(struct kw_pipeline *pipeline, const struct kw_request *
         if (req->state == KW_REQ_DONE && req->reply_type != '-') {
             queue->alive_us = now_us(queue);
             /* A command that does not block replies together with its turn. */
-            if (waiter->turn_us && waiter->turn_us != now_us(queue) && !(req->plan.flags & KW_REQF_DURABLE))
-                queue->blocked_us = now_us(queue);
+            uint64_t replied_us = waiter->replied_us ? waiter->replied_us : now_us(queue);
+            if (waiter->turn_us && waiter->turn_us != replied_us && replied_us > queue->blocked_us)
+                queue->blocked_us = replied_us;
         }
         TAILQ_REMOVE(&queue->admitted, waiter, entry);
         KW_ASSERT(queue->admitted_count > 0);
@@ -347,7 +349,7 @@ static void on_turn(struct kw_link *link, struct kw_request *turn KW_UNUSED, con
     struct kw_waiter *waiter = waiter_of(kw_link_first_work(link));
     bool is_error = kw_starts_with(text, len, "-UNBLOCKED client unblocked");
     /* A primary that is demoted closes its blocked connections after this error. */
-    link->marks.pop.is_canceled = kw_starts_with(text, len, "-UNBLOCKED force unblock");
+    link->marks.is_pop_canceled = kw_starts_with(text, len, "-UNBLOCKED force unblock");
     if (!waiter) return;
     struct kw_request *req = waiter->req;
     waiter->turn_us = now_us(waiter->queue);
@@ -373,7 +375,7 @@ int kw_wait_queue_prepare(struct kw_link *link, struct kw_request *req) {
     const struct queue *queue = waiter->queue;
     enum kw_module_state module = queue->is_ordered ? kw_key_locks_expected(link) : KW_MODULE_ABSENT;
     waiter->sent_us = now_us(queue);
-    waiter->turn_us = waiter->overdue_us = 0;
+    waiter->turn_us = waiter->replied_us = waiter->overdue_us = 0;
     waiter->is_blocked = false;
     if (waiter->state != ADMITTED || (module == KW_MODULE_ABSENT && !queue->is_contended)) {
         pass(waiter);
@@ -396,6 +398,11 @@ int kw_wait_queue_send(struct kw_link *link, struct kw_request *req) {
     if (!waiter || waiter->state != TAGGED) return kw_link_request_send(link, req, NULL, 0);
     memcpy(strchr(tag, ':') + 1, waiter->queue->name, KW_BLOCKING_NAME_LEN);
     return kw_link_request_send_prefixed(link, req, NULL, 0, &(struct kw_arg){tag, sizeof(tag) - 1});
+}
+
+void kw_wait_queue_note_held(const struct kw_request *req) {
+    struct kw_waiter *waiter = waiter_of(req);
+    if (waiter && !waiter->replied_us) waiter->replied_us = now_us(waiter->queue);
 }
 
 bool kw_wait_queue_is_behind(struct kw_request *req, const char *text, size_t len) {

@@ -20,6 +20,9 @@ int kw_wait_queue_prepare(struct kw_link *link, struct kw_request *req);
 /* Like kw_link_request_send() with the request's frame. Call it after kw_wait_queue_prepare(). */
 int kw_wait_queue_send(struct kw_link *link, struct kw_request *req);
 
+/* Call it when the reply to a blocking command has arrived, and must wait for the replicas. */
+void kw_wait_queue_note_held(const struct kw_request *req);
+
 /* Returns true if this error means that older clients wait in a proxy. The request has not run, and must be resent. */
 bool kw_wait_queue_is_behind(struct kw_request *req, const char *text, size_t len);
 /* Returns true if the link's blocking command is waiting for its turn on the node. */

@@ -5,8 +5,10 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/order/order.h"
+#include "proxy/request/blocking/blocking.h"
 #include "proxy/request/blocking/requeue.h"
 #include "proxy/request/blocking/unblock.h"
+#include "proxy/request/blocking/wait_queue.h"
 #include "proxy/request/private/private_link.h"
 #include "proxy/request/reply/reply_queue.h"
 #include "proxy/upstream/link.h"
@@ -28,6 +30,7 @@ KW_INLINE bool kw_request_confirmation_is_needed(const struct kw_link *link, con
 KW_INLINE void kw_request_confirmation_await(struct kw_link *link, struct kw_request *req) {
     kw_request_set_state(req, KW_REQ_REPLICATING);
     kw_link_seals_hold(link, req);
+    if (KW_UNLIKELY(kw_request_is_blocking(req))) kw_wait_queue_note_held(req);
     if (KW_UNLIKELY(link->batch.awaits_reply)) kw_link_batch_on_reply(link);
 }
 
@@ -42,7 +45,7 @@ void kw_request_confirmation_resume(struct kw_link *link, struct kw_request *req
 /* Requeues the elements that a blocking pop removed, because the client will not get them. */
 void kw_request_confirmation_abandon(struct kw_worker *worker, const struct kw_request *req) {
     if (req->reply_type == '-' || worker->stopping) return;
-    if (kw_request_is_blocking(req) && kw_unblock_can_requeue(req)) kw_requeue_popped(worker, req, req->plan.ns);
+    if (kw_request_is_blocking(req) && kw_unblock_can_requeue(req)) kw_requeue_unconfirmed(worker, req->attempt.link, req, req->plan.ns);
 }
 
 /* The client may have disconnected since its element was popped; see session/pop_delivery.h. */
@@ -68,11 +71,14 @@ static KW_NOINLINE void take_doubt(struct kw_link *link, struct kw_request *req,
         return;
     }
     bool is_lost = doubt->cause == KW_DOUBT_LINK_LOST;
+    if (is_lost && kw_request_is_blocking(req))
+        kw_blocking_prepare_retry(req, kw_worker_now_us(worker), kw_request_timeout_us(worker));
     if (is_lost && kw_order_loss_begin_unconfirmed(req, kw_marks_link_id(&link->marks)) == KW_VERDICT_RESEND) {
         kw_order_retry_after_loss(req, true);
         return;
     }
     if (req->plan.flags & KW_REQF_DURABLE) {
+        kw_request_confirmation_abandon(worker, req);
         kw_request_reply_error(worker, req, "INDOUBT The command ran, but %s. A failover may lose the write.",
                                doubt->why);
         kw_order_push_fail_waiting(req);
@@ -80,6 +86,8 @@ static KW_NOINLINE void take_doubt(struct kw_link *link, struct kw_request *req,
         kw_request_reply_error(worker, req, "%s The command may have read a write that a failover can lose, and %s.",
                                doubt->cause == KW_DOUBT_REJECTED ? "ERR" : "TIMEOUT", doubt->why);
     }
+    /* A requeue asks about this link, which closes it on the node. */
+    if (kw_order_loss_is_pop(req) && link->kind == KW_LINK_PRIVATE) kw_link_close(link, "no longer needed");
     if (req->plan.flags & KW_REQF_EXCLUSIVE) end_exclusive(link, req);
     kw_reply_queue_complete_active(worker, req);
 }

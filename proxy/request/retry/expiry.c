@@ -190,10 +190,8 @@ static bool is_overdue(const struct kw_link *link, const struct kw_request *req,
     struct kw_order_link_times times = {.last_read_us = link->last_read_us, .resumed_us = link->resumed_us};
     /* Only the handshake can precede a blocking command, so at the head it has reached the node. */
     if (req->plan.flags & KW_REQF_UNBOUNDED) times.is_blocked = link->head == req || kw_wait_queue_awaits_turn(link);
-    if (times.is_blocked && kw_request_is_blocking(req) && link->node) {
+    if (times.is_blocked && kw_request_is_blocking(req) && link->node)
         times.silence_us = kw_rtt_probe_silence_us(link->node, now_us);
-        if (kw_order_loss_is_pop(req) && link->marks.pop.id) kw_rtt_probe_flush(link->node, now_us);
-    }
     return kw_order_deadline_is_overdue(req, &times, now_us, timeout_us);
 }
 
@@ -207,9 +205,14 @@ static bool can_stop_scan(const struct kw_link *link, const struct kw_request *r
     return !req->delivery.has_started || now_us - link->last_read_us < timeout_us;
 }
 
+static bool has_abandoned(const struct kw_link *link) {
+    const struct kw_request *work = link->kind == KW_LINK_PRIVATE ? kw_link_first_work(link) : NULL;
+    return work && work->blocking.is_abandoned;
+}
+
 static void expire(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
     /* Keep an abandoned request's link: a popped element can only be recovered through it. */
-    if (link->tail->blocking.is_abandoned) return;
+    if (has_abandoned(link)) return;
     bool only_placeholders = true;
     struct kw_request *next;
     for (struct kw_request *req = link->head; req; req = next) {
@@ -251,8 +254,7 @@ void kw_request_expiry_check_link(struct kw_link *link, uint64_t now_us, uint64_
     if (link->head && kw_link_stalled_us(link, now_us) >= KW_UNRESPONSIVE_US && link->node &&
         kw_node_is_avoided(link->node))
         reroute_keyless_reads(link);
-    if (link->head && (link->head->blocking.is_abandoned || link->tail->blocking.is_abandoned))
-        kw_unblock_link(link, false);
+    if (has_abandoned(link)) kw_unblock_link(link, false);
     if (link->borrower) kw_rtt_extend_timeouts(link, now_us, timeout_us);
     if (link->head && !link->paused) expire(link, now_us, timeout_us);
 }

@@ -5,7 +5,6 @@
 #include "proxy/core/worker.h"
 #include "proxy/order/order.h"
 #include "proxy/request/blocking/blocking.h"
-#include "proxy/request/blocking/lost_pop.h"
 #include "proxy/request/blocking/unblock.h"
 #include "proxy/request/blocking/wait_queue.h"
 #include "proxy/request/private/private_link.h"
@@ -38,9 +37,7 @@ static void resend_or_fail(struct kw_link *link, struct kw_request *req, bool wa
     kw_request_clear_reply(link->worker, req);
     req->reply_type = 0;
     enum kw_order_verdict verdict = kw_order_outcome_judge(req, was_sent ? KW_OUTCOME_LOST : KW_OUTCOME_UNSENT);
-    if (verdict == KW_VERDICT_INQUIRE && kw_order_loss_is_pop(req))
-        verdict = kw_lost_pop_begin(link, req);
-    else if (verdict == KW_VERDICT_INQUIRE)
+    if (verdict == KW_VERDICT_INQUIRE)
         verdict =
             kw_order_loss_begin(req, kw_marks_link_id(&link->marks), kw_marks_loss_since(link, req->attempt.sent_us),
                                 kw_repeat_risk_of_request(link->worker, req));
@@ -72,7 +69,8 @@ static void settle_request(struct kw_link *link, struct kw_request *req, bool wa
 
 /* The time that a command was blocked does not count toward request-timeout. */
 static void discount_blocked_time(struct kw_link *link) {
-    struct kw_request *req = kw_wait_queue_awaits_turn(link) ? link->tail : link->head;
+    struct kw_request *req = link->head;
+    while (kw_wait_queue_awaits_turn(link) && req && req->plan.flags & KW_REQF_INTERNAL) req = req->attempt.link_next;
     if (!req || !(req->plan.flags & KW_REQF_UNBOUNDED) || !kw_link_has_connected(link)) return;
     kw_blocking_prepare_retry(req, kw_worker_now_us(link->worker), kw_request_timeout_us(link->worker));
 }
@@ -93,7 +91,7 @@ void kw_link_loss_settle(struct kw_link *link, const char *why) {
         KW_ASSERT(link->worker->links.awaited > 0);
         link->worker->links.awaited--;
         bool was_sent =
-            kw_link_has_connected(link) && req->attempt.link_end <= sent_offset && !link->marks.pop.is_canceled;
+            kw_link_has_connected(link) && req->attempt.link_end <= sent_offset && !link->marks.is_pop_canceled;
         settle_request(link, req, was_sent, why);
         req = next;
     }

@@ -12,7 +12,6 @@
 #include "proxy/order/loss.h"
 #include "proxy/order/queue.h"
 #include "proxy/request/blocking/blocking.h"
-#include "proxy/request/blocking/lost_pop.h"
 #include "proxy/request/blocking/wait_queue.h"
 #include "proxy/request/durable/durable.h"
 #include "proxy/request/private/private_link.h"
@@ -88,7 +87,6 @@ static bool awaits_turn(struct kw_worker *worker, struct kw_request *req) {
 static int start(struct kw_link *link, struct kw_request *req) {
     if (kw_request_is_blocking(req)) {
         kw_blocking_begin(link->worker, req);
-        kw_link_batch_await_reply(link);
         if (req->plan.flags & KW_REQF_DURABLE) req->delivery.is_buffered = true;
     }
     kw_order_queue_unpark(req);
@@ -102,7 +100,6 @@ static int start(struct kw_link *link, struct kw_request *req) {
 static bool settle_loss(struct kw_worker *worker, struct kw_request *req, enum kw_order_result *result) {
     struct kw_node *node = kw_route_node(worker, req);
     struct kw_link *link = node ? kw_link_pool_pick(node, KW_LINK_SHARED, 0) : NULL;
-    if (link && kw_order_loss_is_pop(req) && !req->order.has_reply) return kw_lost_pop_allows_resend(link, req, result);
     if (link) return kw_inquiry_allows_resend(link, req, result);
     *result = kw_request_expiry_await_link(worker, req);
     return false;

@@ -7,7 +7,7 @@
 #include "proxy/order/locks.h"
 #include "proxy/order/loss.h"
 #include "proxy/request/blocking/blocking.h"
-#include "proxy/request/blocking/lost_pop.h"
+#include "proxy/request/blocking/pop_batch.h"
 #include "proxy/request/blocking/wait_queue.h"
 #include "proxy/request/watch/watch_renewal.h"
 #include "proxy/upstream/family_check.h"
@@ -25,8 +25,8 @@ int kw_request_transmit_reservation(struct kw_link *link, const struct kw_reques
 }
 
 static int send_blocking(struct kw_link *link, struct kw_request *req) {
-    if (kw_order_loss_is_pop(req) && kw_lost_pop_prepare(link)) return KW_ENOMEM;
     if (kw_wait_queue_prepare(link, req)) return KW_ENOMEM;
+    if (kw_order_loss_is_pop(req) && kw_pop_batch_begin(link, req)) return KW_ENOMEM;
     /* The node reads both commands before it replies, so PONG without a second reply means that the client blocks. */
     if (req->blocking.place && kw_internal_request_send(link, &kw_ignore_reply, "PING")) return KW_ENOMEM;
     if (kw_key_locks_expected(link) == KW_MODULE_ABSENT) return kw_wait_queue_send(link, req);

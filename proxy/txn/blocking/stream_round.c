@@ -11,6 +11,7 @@
 #include "base/alloc.h"
 #include "base/resp/command.h"
 #include "base/resp/resp.h"
+#include "base/seal_wire.h"
 #include "cluster/txn/wire/error.h"
 #include "meta/client/meta_frame.h"
 #include "proxy/core/worker.h"
@@ -176,6 +177,34 @@ static void on_durable_reply(void *ctx, struct kw_str *reply) {
     finish_query(ctx, (struct kw_arg){reply->data, reply->len});
 }
 
+static void on_checked_reply(struct kw_link *link KW_UNUSED, struct kw_request *waiter, const char *text KW_UNUSED,
+                             size_t len KW_UNUSED) {
+    on_query_reply(waiter->internal.context, kw_request_copy_reply(waiter), waiter->reply.bytes);
+}
+
+static void on_checked_lost(struct kw_link *link KW_UNUSED, struct kw_request *req, bool sent KW_UNUSED) {
+    on_query_reply(req->internal.context, NULL, 0);
+}
+
+static void await_seal(struct kw_link *link, struct kw_request *read, const char *text KW_UNUSED,
+                       size_t len KW_UNUSED) {
+    static const struct kw_reply_handler handler = {.reply = on_checked_reply, .lost = on_checked_lost};
+    const struct kw_durability level = {.is_auto = true};
+    struct kw_request *waiter = kw_link_seals_await(link, read->attempt.read, level, &handler, read->internal.context);
+    kw_outq_splice(&waiter->reply, &read->reply);
+}
+
+/* Queues a query that only reads, and whose reply waits until it is confirmed. Returns 0 or KW_ENOMEM. */
+static int send_checked(struct kw_link *link, const struct kw_str *frame, struct query *query) {
+    static const struct kw_reply_handler handler = {.reply = await_seal, .lost = on_checked_lost, .keeps_reply = true};
+    int err = kw_link_send_internal(link, &handler, frame->data, frame->len);
+    if (err) return err;
+    int slot = (int)kw_xread_slot(query->round->streams, query->stream);
+    link->tail->internal.context = &query->call;
+    link->tail->attempt.read = kw_link_batch_add_read(link, kw_seal_wire_slot_scope(slot));
+    return 0;
+}
+
 static void add_query(const struct kw_stream_round *round, size_t stream, struct kw_txn_program *program) {
     struct kw_str frame = {0};
     struct kw_arg *argv = NULL;
@@ -203,8 +232,10 @@ static void send_query(struct kw_stream_round *round, size_t stream) {
     }
     struct kw_str frame = {0};
     kw_xread_query(round->streams, stream, &frame);
-    if (kw_internal_request_call_frame(tracker->link, frame.data, frame.len, &query->call))
-        on_query_reply(&query->call, NULL, 0);
+    bool is_checked = is_durable && kw_link_batch_has_seals(tracker->link, (struct kw_durability){0});
+    int err = is_checked ? send_checked(tracker->link, &frame, query)
+                         : kw_internal_request_call_frame(tracker->link, frame.data, frame.len, &query->call);
+    if (err) on_query_reply(&query->call, NULL, 0);
     kw_str_deinit(&frame);
 }
 

@@ -36,6 +36,7 @@
 #include "proxy/request/blocking/blocking.h"
 #include "proxy/request/blocking/requeue.h"
 #include "proxy/request/blocking/unblock.h"
+#include "proxy/request/durable/level.h"
 #include "proxy/request/reply/async.h"
 #include "proxy/txn/blocking/stream_round.h"
 #include "proxy/txn/blocking/tracked_keys.h"
@@ -374,6 +375,7 @@ static bool push_back(const struct wait *wait, const struct kw_str *reply) {
     struct kw_arg key;
     if (!kw_unblock_can_requeue(client) || !key_of(reply, &key)) return false;
     kw_request_reply_text(worker, client, reply->data, reply->len);
+    client->plan.durability = kw_durable_required(worker, client);
     kw_requeue_popped(worker, client, 0);
     kw_outq_clear(&client->reply, worker->pool);
     return true;

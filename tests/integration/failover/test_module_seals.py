@@ -23,6 +23,14 @@ def short_id(node):
     return int(node.id[:16], 16)
 
 
+def scope_of(key):
+    """Does what kw_seal_wire_key_scope() does for a key of fewer than eight bytes, or of exactly eight."""
+    data = key.encode()
+    assert len(data) <= 8
+    last = int.from_bytes(data, "little" if len(data) == 8 else "big")
+    return (((len(data) ^ last) * 0x9E3779B97F4A7C15 % 2**64 >> 48) or 1) << 16 | harness.slot_of(key)
+
+
 def parse_receipt(reply, reads=0):
     epoch, number, read_number, confirmed, role, members, count = struct.unpack_from("<7Q", reply)
     copies = [struct.unpack_from("<2Q", reply, 56 + 16 * i) for i in range(count)]
@@ -179,7 +187,7 @@ class Seals(SealTest):
         for command in ["KW.ENDMARK", "KW.APPLIED", "KW.ARRIVED", "KW.USERLINK", "KW.MARK"]:
             self.assertIsInstance(admin("EVAL", "return redis.call(ARGV[1], 1)", 0, command), harness.ReplyError)
 
-        forged = b"KWS1" + struct.pack("<5Q", 1, 1, WORKER, 99, 99)
+        forged = b"KWS1" + struct.pack("<6Q", 0, 99, 1, 1, WORKER, 99)
         with self.replica.client() as client:
             self.assertEqual([client("PING", forged), client("KW.ARRIVED", forged)], [forged, forged])
             client.ok("AUTH", "plain", "secret")
@@ -203,6 +211,44 @@ class Seals(SealTest):
         self.assertEqual(busy.epoch, paused.epoch)
         self.assertGreater(busy.number, paused.number)
         wait_until(lambda: link.probe().confirmed >= busy.number, what="a later seal to confirm both")
+
+
+@pytest.mark.core
+class Pops(SealTest):
+    """A waiter that has not sent its seal stands for a replication stream that ends before that seal."""
+
+    def block(self, key, is_sealed=True, destination=None):
+        link, before = self.connect(), int(self.primary.info("clients")["blocked_clients"])
+        keys = [key, destination] if destination else [key]
+        command = ("BLMOVE", *keys, "LEFT", "LEFT", 0) if destination else ("BLPOP", key, 0)
+        commands = [link.opening(*map(scope_of, keys)), ("KW.AWAIT", 1, 1, *keys), command]
+        link.client.send(b"".join(encode(*command) for command in commands + ([link.seal()] if is_sealed else [])))
+        self.assertEqual(link.client.read_n(2), [1, b"OK"])
+        wait_until(lambda: int(self.primary.info("clients")["blocked_clients"]) > before, what="the command to block")
+        return link
+
+    def last_marks_of_successor(self, *links):
+        self.assertEqual(self.link.client.pipeline([("SET", "k", 1), ("WAIT", 1, 0)]), [b"OK", 1])
+        self.primary.kill()
+        self.replica("CLUSTER", "FAILOVER", "TAKEOVER")
+        return [self.replica("KW.LASTMARK", link.id)[0] for link in links]
+
+    def test_a_successor_tells_who_has_taken_nothing(self):
+        served, idle = self.block("whole"), self.block("whole")
+        first, second, third = self.block("cut"), self.block("cut", is_sealed=False), self.block("cut")
+        elsewhere, closed, lost = self.block("other"), self.block("whole"), self.block("gone", is_sealed=False)
+        self.link.client.pipeline([("RPUSH", "whole", 1), ("RPUSH", "cut", 1, 2), ("RPUSH", "gone", 1)])
+        self.assertEqual([self.primary("KW.LASTMARK", link.id) for link in (closed, lost)], [[0, 1], [1, 1]])
+        marks = self.last_marks_of_successor(served, idle, first, second, third, elsewhere, closed, lost)
+        self.assertEqual(marks, [2, 0, 2, 1, 1, 0, 0, 1])
+
+    def test_a_waiter_dirties_its_keys_only_when_they_are_written(self):
+        self.lease()
+        self.block("{a}from", is_sealed=False, destination="{a}to")
+        self.settle()
+        link, reads = self.link, [scope_of(key) for key in ("{a}from", "{a}to", "{a}other")]
+        receipt = link.client.pipeline([("RPUSH", "{a}from", 1), link.seal(*reads)])[1]
+        self.assertEqual(parse_receipt(receipt, 3).dirty, [True, True, False])
 
 
 class Faults(SealTest):

@@ -1,6 +1,7 @@
 """A blocked worker whose backend connection is lost gets its job or is told. One that has provably missed nothing keeps waiting."""
 
 import re
+import threading
 
 import pytest
 
@@ -78,15 +79,10 @@ class LostConnection(Base):
             wait_until(lambda: len(blocked_ids(self.cluster.primary_of(0))) == len(workers), what="the workers to block again")
         self.assert_waiting(workers, pushes)
 
-    def test_query_closes_a_connection_that_only_the_proxy_has_lost(self):
-        node = self.cluster.primary_of(0)
-        with node.client() as orphan:
-            orphan.ok("KW.POPS", "NAME", 7)
-            orphan.cmd("BLPOP", self.prefix, 0)
-            wait_until(lambda: blocked_ids(node), what="the command to block")
-            self.assertEqual(wait_until(lambda: node("KW.POPS", "QUIET", 7, node.id, self.prefix)), 2**63 - 1)
-            self.assertEqual(orphan.read_until_close(), b"")
-        self.assertEqual(node("KW.POPS", "QUIET", 8, node.id, self.prefix), 0)
+
+@pytest.mark.core
+class LostConnectionWithoutDurability(LostConnection):
+    DIRECTIVES = {**Base.DIRECTIVES, "durable": "off"}
 
     def test_group_read_of_several_slots(self):
         node, keys, worker = self.cluster.primary_of(0), (self.prefix, self.cluster.key(1, "stream")), self.client()
@@ -125,10 +121,6 @@ class Failover(Base):
         self.primary = self.cluster.primary_of(0)
         self.addCleanup(self.cluster.heal)
 
-    def wait_for_pings(self):
-        goal = self.primary.calls("ping") + 8
-        wait_until(lambda: self.primary.calls("ping") >= goal, 30, "the proxy to confirm that it has all replies")
-
     @pytest.mark.core
     @pytest.mark.long
     def test_crash_after_the_pops_were_replicated(self):
@@ -147,6 +139,96 @@ class Failover(Base):
         served, pushes = self.block(self.prefix)
         idle, _ = self.block(self.prefix)
         self.assert_waiting(served, pushes)
-        self.wait_for_pings()
         self.primary.kill()
         self.assert_waiting(idle, pushes)
+
+    def hold_replication(self):
+        """The replica gets nothing more. The leader needs about a second to remove it."""
+        replica = self.cluster.replicas_of(self.primary)[0]
+        self.addCleanup(replica, "CONFIG", "SET", *replica("CONFIG", "GET", "masteruser", "masterauth"))
+        replica("CONFIG", "SET", "masteruser", "nobody", "masterauth", "wrong")
+        replica("CLIENT", "KILL", "TYPE", "master")
+
+    def assert_each_job_once(self, workers):
+        for worker in workers:
+            self.assertIn("job'", repr(worker.read(20)))
+        lengths = [("LLEN", self.prefix + name) for name in ("l", "m", "r", "n", "to", "to2")] + [("ZCARD", self.prefix + name) for name in "zy"]
+        lengths += [("XLEN", self.prefix + name) for name in "st"]
+        self.assertEqual(self.c.pipeline(lengths), [0, 0, 0, 0, 1, 1, 0, 0, 1, 1])
+
+    def test_crash_before_the_pops_were_replicated(self):
+        workers, pushes = self.block(self.prefix)
+        producers = [self.client() for _ in pushes]
+        self.hold_replication()
+        for producer, push in zip(producers, pushes):
+            producer.cmd(*push)
+        wait_until(lambda: not blocked_ids(self.primary), what="the pops to run")
+        self.primary.kill()
+        self.assertNoErrors([producer.read(20) for producer in producers])
+        self.assert_each_job_once(workers)
+
+    def test_crash_after_the_pops_were_replicated_but_not_confirmed(self):
+        workers, pushes = self.block(self.prefix)
+        with self.proxy.frozen():
+            with self.primary.client() as node:
+                self.assertNoErrors(node.pipeline(pushes))
+                node.ok("SET", self.prefix + "after the seals", 1)
+                self.assertEqual(node("WAIT", 1, 10000), 1)
+            for node in self.cluster.replicas_of(self.primary):
+                node("CLIENT", "KILL", "TYPE", "normal")
+            self.primary.kill()
+        self.assert_each_job_once(workers)
+
+    def abandon_unconfirmed_pop(self):
+        self.assertEqual(self.c("RPUSH", self.prefix, "job", "next"), 2)
+        worker = self.client()
+        self.assertIsNone(worker("BLPOP", self.prefix + "other", 0.01))
+        self.hold_replication()
+        worker.cmd("BLPOP", self.prefix, 0)
+        wait_until(lambda: self.primary("LLEN", self.prefix) == 1, what="the pop to run")
+        worker.reset()
+
+    def assert_queue_is_whole(self):
+        wait_until(lambda: self.c("LLEN", self.prefix) == 2, 30, "the job to be back")
+        self.assertEqual(self.c("BLPOP", self.prefix + "other", 0.5), None)
+        self.assertEqual(self.c("LRANGE", self.prefix, 0, -1), [b"job", b"next"])
+
+    def test_a_lost_pop_of_a_disconnected_client_is_not_requeued(self):
+        self.abandon_unconfirmed_pop()
+        self.primary.kill()
+        self.assert_queue_is_whole()
+
+    def test_a_pop_of_a_disconnected_client_is_requeued_once_it_is_confirmed(self):
+        self.abandon_unconfirmed_pop()
+        self.assert_queue_is_whole()
+
+    def test_busy_queues_lose_and_double_nothing_in_a_crash(self):
+        stop, jobs, taken, errors = threading.Event(), [], [], []
+
+        def work(command):
+            with self.proxy.client() as client:
+                while (reply := client(*command)) is not None or not stop.is_set():
+                    if isinstance(reply, harness.ReplyError):
+                        errors.append(reply)
+                    elif reply is not None:
+                        taken.append(int(reply if isinstance(reply, bytes) else reply[1]))
+
+        commands = [("BLPOP", self.prefix + "other", self.prefix, 1), ("BLMOVE", self.prefix, self.prefix + "to", "LEFT", "RIGHT", 1)] * 10
+        threads = [threading.Thread(target=work, args=(command,)) for command in commands]
+        for thread in threads:
+            thread.start()
+        try:
+            wait_until(lambda: len(blocked_ids(self.primary)) == len(threads), what="the workers to block")
+            killer = threading.Timer(0.01, self.primary.kill)
+            for job in range(0, 3000, 3):
+                if job == 900:
+                    killer.start()
+                self.assertIsInstance(self.c("RPUSH", self.prefix, job, job + 1, job + 2), int)
+                jobs += range(job, job + 3)
+            killer.join()
+        finally:
+            stop.set()
+            for thread in threads:
+                thread.join()
+        self.assertEqual(errors, [])
+        self.assertEqual(sorted(taken), jobs)

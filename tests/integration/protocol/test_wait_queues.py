@@ -405,6 +405,11 @@ class TopologyChanges(Base):
         proxy = self.start_proxy({**self.DIRECTIVES, "durable": 1})
         replicas = [replica for shard in range(self.PRIMARIES) for replica in self.cluster.replicas_of(self.cluster.primary_of(shard))]
         self.addCleanup(self.cluster.heal)
+
+        def has_copied(replica):
+            primary = self.cluster.by_id(replica.info("keyway")["keyway_followed_primary"])
+            return replica.info("replication")["slave_repl_offset"] == primary.info("replication")["master_repl_offset"]
+
         self.c.ok("SELECT", 3)
         for confirms_first in (False, True):
             with self.subTest(confirms_first=confirms_first):
@@ -415,13 +420,13 @@ class TopologyChanges(Base):
                 for replica in replicas:
                     replica.freeze()
                 c.cmd("BLPOP", "jobs", 0)
-                wait_until(lambda: self.c("LLEN", "jobs") == 0 and self.count_blocked(b"wait"), what="the pop to wait for replicas")
+                wait_until(lambda: self.c("LLEN", "jobs") == 0, what="the pop to wait for replicas")
                 with proxy.frozen():
                     if not confirms_first:
                         c.reset()
                     for replica in replicas:
                         replica.thaw()
-                    wait_until(lambda: not self.count_blocked(b"wait"), what="the replicas to confirm the pop")
+                    wait_until(lambda: all(map(has_copied, replicas)), what="the replicas to confirm the pop")
                     if confirms_first:
                         c.reset()
                 wait_until(lambda: self.c("LRANGE", "jobs", 0, -1) == [b"job"], what="the element to be pushed back")

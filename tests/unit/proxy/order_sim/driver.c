@@ -136,7 +136,8 @@ static void add_member(struct link *link, struct packet *packet, struct kw_reque
     req->attempt.link = (struct kw_link *)link;
     req->attempt.sent_us = sim_now_us();
     req->attempt.is_sealed = req->plan.flags & KW_REQF_SEALED && link->id;
-    req->attempt.mark = req->attempt.is_sealed || kw_request_has_provable_write(req) ? packet->mark : 0;
+    bool has_mark = req->attempt.is_sealed || kw_request_has_provable_write(req) || kw_order_loss_is_pop(req);
+    req->attempt.mark = has_mark ? packet->mark : 0;
     if (kw_order_loss_is_pending(req)) check_resend(req, op);
     if (req->attempt.is_sealed) op->flags |= req->plan.flags & KW_REQF_SEALED;
     coverage.flags |= req->plan.flags;
@@ -273,7 +274,7 @@ static bool allows_resend(struct link *link, struct kw_request *req, enum kw_ord
     coverage.decisions[decision]++;
     sim_trace(clients_op_of(req), "gets decision %d from the report of node %d", decision, link->node);
     if (decision == KW_LOSS_RESEND) {
-        sim_check(!client_has_left || kw_request_is_read(req), clients_op_of(req), "a write outlives its client");
+        sim_check(!client_has_left || kw_request_is_read(req) || kw_order_loss_is_pop(req), clients_op_of(req), "a write outlives its client");
         return true;
     }
     if (decision == KW_LOSS_CONFIRM) {
@@ -288,26 +289,6 @@ static bool allows_resend(struct link *link, struct kw_request *req, enum kw_ord
     kw_request_reply_error(sim.worker, req, decision == KW_LOSS_IN_DOUBT ? "INDOUBT" : "TRYAGAIN");
     kw_order_push_fail_waiting(req);
     complete(req, 0);
-    *result = KW_ORDER_COMPLETED;
-    return false;
-}
-
-/* ---- lost_pop.c */
-
-static bool allows_pop(const struct link *link, struct kw_request *req, enum kw_order_result *result) {
-    *result = KW_ORDER_HELD;
-    if (sim_random(3) == 0) {
-        kw_order_loss_await_report(req);
-        return false;
-    }
-    bool is_known = nodes_report_marks(link->node, sim.links[req->order.loss.link_id - 1]).is_known;
-    const struct op *op = clients_op_of(req);
-    struct kw_pop_report report = {sim_now_us(), is_known ? INT64_MAX : 0};
-    for (int node = 0; is_known && node < NODES; node++) {
-        if (op->runs[node]) report.quiet_us = sim_now_us() - op->ran_us;
-    }
-    if (kw_order_loss_decide_pop(req, &report) == KW_LOSS_RESEND) return true;
-    fail(req, KW_VERDICT_IN_DOUBT);
     *result = KW_ORDER_COMPLETED;
     return false;
 }
@@ -338,8 +319,7 @@ static bool shares_timeout(const struct kw_request *req, const struct link *link
 
 /* The proxy asks on a shared link, before it takes a private one. */
 static bool settle_private_loss(struct link *link, struct kw_request *req, enum kw_order_result *result) {
-    bool is_lost_pop = kw_order_loss_is_pop(req) && !req->order.has_reply;
-    if (is_lost_pop ? allows_pop(link, req, result) : allows_resend(link, req, result)) return true;
+    if (allows_resend(link, req, result)) return true;
     if (*result == KW_ORDER_SENT) return false; /* the link confirms its reply */
     sim.link_count--;
     kw_free(link);
@@ -561,9 +541,7 @@ static enum kw_repeat_risk risk_of(const struct op *op) {
 static void settle(const struct link *link, enum kw_node_loss loss, struct kw_request *req, bool was_sent) {
     sim_trace(clients_op_of(req), "has lost its link %s it was sent", was_sent ? "after" : "before");
     enum kw_order_verdict verdict = kw_order_outcome_judge(req, was_sent ? KW_OUTCOME_LOST : KW_OUTCOME_UNSENT);
-    if (verdict == KW_VERDICT_INQUIRE && kw_order_loss_is_pop(req))
-        verdict = kw_order_loss_begin_pop(req, link->id, &(struct kw_pop_times){.sent_us = req->attempt.sent_us});
-    else if (verdict == KW_VERDICT_INQUIRE)
+    if (verdict == KW_VERDICT_INQUIRE)
         verdict = kw_order_loss_begin(req, link->id, loss, risk_of(clients_op_of(req)));
     if (verdict == KW_VERDICT_RESEND)
         kw_order_retry_after_loss(req, was_sent);

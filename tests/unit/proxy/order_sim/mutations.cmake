@@ -29,7 +29,7 @@ kw_order_mutation(database_has_no_tags locks.c "req->pipeline->order.writes > 0"
 kw_order_mutation(surviving_write_is_resent loss.c "!kw_mark_report_lacks(report, req->order.loss.mark)" "!report->is_known")
 kw_order_mutation(unknown_write_is_resent loss.c "!kw_mark_report_lacks(report, req->order.loss.mark)"
                   "report->last_mark >= req->order.loss.mark")
-kw_order_mutation(served_pop_blocks_again loss.c "report->quiet_us <= report->received_us - req->order.loss.exposed_us" "!report->quiet_us")
+kw_order_mutation(served_pop_blocks_again loss.c "if (!is_harmless) {" "if (!is_harmless && req->order.has_reply) {")
 kw_order_mutation(lost_reply_is_confirmed loss.c "kw_mark_report_includes(report, req->order.loss.mark)" "report->is_known")
 kw_order_mutation(observed_write_is_resent loss.c "if (req->order.was_observed)" "if (false)")
 kw_order_mutation(resend_leaves_gap loss.c "if (req->order.failed_link_id) decision" "if (false) decision")
