@@ -115,7 +115,7 @@ static const char *check_membership(const struct kw_failover_input *input, const
         return "the data of a replica may be newer or older than what the primary has loaded";
 
     if (!is_member(node)) return "it has no in-sync replica, so a failover could lose acknowledged writes";
-    if (lacks_owed_writes(node)) return "its replica has fallen behind, and may lack more than 2 seconds of writes";
+    if (lacks_owed_writes(node)) return "its replica has fallen behind, and may lack acknowledged writes";
     if (!is_running_member) return check_restarted_member(node->info, lead);
     if (!follows_shard_history(node, primary_of(input, node))) return "its replicas have copied another node";
     return NULL;

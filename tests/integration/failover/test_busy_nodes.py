@@ -49,7 +49,8 @@ class BusyNodes(harness.ProxyTest):
         self.meta.attach(self.cluster)
         self.primary = self.cluster.owner(harness.slot_of("counter"))
         (self.replica,) = self.cluster.replicas_of(self.primary)
-        self.proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 1})
+        durable = "off" if "async" in self.id() else None
+        self.proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 1, "durable": durable})
         self.addCleanup(self.proxy.stop)
         self.meta.wait_in_sync()
         self.c = self.connect()
@@ -331,7 +332,7 @@ class BusyNodes(harness.ProxyTest):
         self.assertTrue(self.meta.in_sync()[self.replica.id])
 
     @pytest.mark.timing
-    def test_replica_that_lacks_only_recent_writes_is_promoted(self):
+    def lose_primary_after_a_recent_write(self):
         self.configure("busy-timeout", 600000)
         self.replica.freeze()
         self.outlast_lease()
@@ -341,7 +342,16 @@ class BusyNodes(harness.ProxyTest):
         wait_until(lambda: self.meta.leader().status()["map_version"] > version, 30, "the offset to be recorded")
         self.primary.kill()
         self.replica.thaw()
+
+    def test_replica_that_lacks_only_recent_async_writes_is_promoted(self):
+        self.lose_primary_after_a_recent_write()
         self.assertEqual(self.c("GET", "counter"), b"0")
+
+    def test_replica_that_lacks_an_acknowledged_write_is_not_promoted(self):
+        self.lose_primary_after_a_recent_write()
+        self.wait_logged("has fallen behind")
+        self.primary.start()
+        self.assertEqual(self.c("GET", "counter"), b"1")
 
     def test_replica_that_lacks_old_writes_is_not_promoted(self):
         self.replica.freeze()
