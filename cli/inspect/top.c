@@ -132,7 +132,8 @@ static bool is_listed(const char *name, const char *list) {
 /* Returns true for commands that proxies and tools use to monitor or manage the cluster. */
 static bool is_internal(const char *name) {
     return is_listed(name, " info ping cluster latency replconf psync config client hello auth command keyway readonly "
-                           "role dbsize acl asking wait slowlog kw.slots kw.restrict kw.lease kw.families kw.pause ");
+                           "role dbsize acl asking wait slowlog kw.slots kw.restrict kw.lease kw.families kw.pause "
+                           "kw.link kw.mark kw.endmark kw.applied ");
 }
 
 /*

@@ -69,6 +69,19 @@ def test_a_write_opts_out_only_if_all_of_its_keys_do(lone_primaries, user, comma
     assert (reply.code if isinstance(reply, ReplyError) else None) == (None if is_off else "NOREPLICAS"), reply
 
 
+@pytest.mark.parametrize(("user", "key", "is_off"), [(None, "plain", False), (None, "page:1", True), ("cache", "plain", True), ("cache", "order:1", False)])
+def test_a_read_that_opts_out_is_not_checked(lone_primaries, user, key, is_off):
+    """The proxy's own work can send a few seals too."""
+    reads, node = 200, lone_primaries.cluster.owner(harness.slot_of(key))
+    with lone_primaries.proxy.client() as c:
+        if user:
+            c.ok("AUTH", user, "secret")
+        before = node.calls("kw.endmark")
+        for _ in range(reads):
+            c.ok("EXISTS", key)
+    assert (node.calls("kw.endmark") - before < reads / 2) == is_off
+
+
 def test_the_values_are_listed_as_they_were_set(lone_primaries):
     listed = b"\n".join(lone_primaries("ACL", "LIST"))
     assert (listed.count(b"durable="), b"durable=off" in listed, b"durable=auto" in listed) == (2, True, True)

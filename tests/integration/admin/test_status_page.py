@@ -60,7 +60,7 @@ class Deployment(MonitoredTest):
             c.pipeline([("GET", HOSTILE.encode() + b"\xff\0\xe2\x80\xae")] * 500)
             if port != self.port:
                 self.open(port)
-            page.wait_text("#hotKeys", HOSTILE + "\ufffd\\u{0}\\u{202e}")
+            page.wait_text("#hotKeys", HOSTILE + "\\xff\\x00\\xe2\\x80\\xae")
             page.wait_text("#hotSlots", "%")
             page.wait_text("#slow", "GET " + HOSTILE)
             c.ok("EVAL", "-- name: <b>reserve\nreturn 1", 1, "seats")

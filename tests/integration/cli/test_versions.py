@@ -178,6 +178,9 @@ class RollingUpgrade(VersionTest):
 
     def crash(self, primary, successor, client):
         count = client.ok("INCR", "count")
+        # To the proxy, a node with the other version has no module, so the write has waited for no replica.
+        offset = int(primary.info("replication")["master_repl_offset"])
+        wait_until(lambda: int(successor.info("replication")["slave_repl_offset"]) >= offset, 30, "the write to be replicated")
         primary.kill()
         wait_until(lambda: successor("ROLE")[0] == b"master", 30, "the promotion")
         self.assertEqual(client("GET", "count"), b"%d" % count)
@@ -188,7 +191,7 @@ class RollingUpgrade(VersionTest):
         self.start_cluster(1, 1)
         first, second = self.cluster.nodes
         self.meta.attach(self.cluster)
-        proxy = Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "durable": 1, "request-timeout": 30000})
+        proxy = Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "request-timeout": 30000})
         self.addCleanup(proxy.stop)
         client = self.enterContext(proxy.client())
 
