@@ -282,7 +282,7 @@ class Run:
 
     def wait_healthy(self):
         wait_until(self.healthy, 60 + SERVER_BAN_S, "each shard to have a primary and its replicas")
-        self.meta.wait_in_sync()
+        self.meta.wait_in_sync(timeout=30 + SERVER_BAN_S)
 
     def served(self):
         """Writes to every shard through every proxy. Raises an exception if a write fails."""

@@ -755,6 +755,8 @@ class InSyncSet(Base):
         """After a crash, the earlier record would vouch for an append-only file that lacks such a write."""
         path = self.break_lease_file(self.primary)
         with self.primary.client() as direct:
+            # The node keeps the former file open for a moment.
+            wait_until(lambda: direct("INCRBY", self.key, 0) and "Cannot write" in self.primary.log_tail(), 30, "the node to notice")
             self.assertEqual(direct.pipeline([("INCR", self.key), ("WAIT", 1, 1500)]), [WRITES + 1, 0])
             wait_until(lambda: "rejects writes" in repr(self.service.keyway("STATUS")), 30, "the service to report it")
             for command in ("status", "doctor"):

@@ -186,6 +186,10 @@ class PrimaryFailure(Base):
     def lose_write(self, old, acknowledged=True):
         """The primary stalls before it has replicated a write, and is replaced in the meantime."""
         leader = self.meta.leader()
+        admin = self.client()
+        admin.ok("CONFIG", "SET", "durable", "off")  # the leader warns only if some writes do not wait
+        self.addCleanup(admin.ok, "CONFIG", "SET", "durable", "auto")
+        wait_until(lambda: "opted-out" in repr(leader.keyway("STATUS")), 20, "the proxy's report")
         start = len(leader.log())
         with old.client() as c:
             stall = harness.encode("DEBUG", "LOG", "stalling") + harness.encode("DEBUG", "SLEEP", 3)
