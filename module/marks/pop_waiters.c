@@ -17,9 +17,9 @@
 
 enum {
     BUCKETS = 4096,
-    SETTLED_PER_SEAL = 64,        /* the next review settles any further keys */
-    REVIEW_US = 100 * 1000,       /* between reviews of all waiters, at least */
-    REVIEW_US_PER_WAITER = 200,   /* keeps the reviews below 1% of the time */
+    SETTLED_PER_SEAL = 64,      /* the next review settles any further keys */
+    REVIEW_US = 100 * 1000,     /* between reviews of all waiters, at least */
+    REVIEW_US_PER_WAITER = 200, /* keeps the reviews below 1% of the time */
 };
 
 struct key {
@@ -49,8 +49,9 @@ struct waiter {
     LIST_ENTRY(waiter) by_client;
     TAILQ_ENTRY(waiter) entry; /* in one of the lists below */
     uint64_t client_id, link, mark, epoch, class;
-    bool is_lined, is_announced;
-    bool is_unserved; /* only once its connection has closed */
+    bool is_lined;
+    bool is_announced, was_announced; /* to all replicas, and to any */
+    bool is_unserved;                 /* only once its connection has closed */
     size_t source_count, place_count;
     struct place places[];
 };
@@ -187,6 +188,7 @@ static void announce(rm_context *context, struct waiter *waiter) {
     const struct kw_streamed message = {KW_STREAMED_WAITER, waiter->epoch,  waiter->link,
                                         waiter->mark,       .keys = hashes, .key_count = waiter->source_count};
     waiter->is_announced = kw_module_marks_stream(context, &message);
+    waiter->was_announced |= waiter->is_announced;
     needs_review |= !waiter->is_announced;
     rm.Free(hashes);
 }
@@ -241,7 +243,10 @@ static bool review(void) {
 /* The replicas must learn that a wait has ended before anything settles its keys. */
 static void end_unsealed(struct waiter *waiter, bool is_unserved) {
     waiter->is_unserved = is_unserved;
-    TAILQ_INSERT_TAIL(&closed, waiter, entry);
+    if (waiter->was_announced)
+        TAILQ_INSERT_TAIL(&closed, waiter, entry);
+    else
+        free_waiter(waiter);
 }
 
 void kw_pop_waiters_on_opening(uint64_t client_id) {

@@ -165,7 +165,7 @@ static bool ask_owner(struct kw_worker *worker, struct kw_requeue *entry) {
         start_push(worker, entry);
     } else {
         entry->state = CONFIRMING;
-        entry->waiter = kw_link_seals_await(link, 0, (struct kw_durability){.is_auto = true}, &handler, entry);
+        entry->waiter = kw_link_seals_await(link, 0, entry->durability, &handler, entry);
         kw_link_batch_force_seal(link);
     }
     return false;

@@ -225,11 +225,15 @@ class Frozen(Base):
         key = self.key("queue")
         c = self.client()
         c.ok("RPUSH", key, "element")
-        self.replica(0).freeze()
-        leaving = self.proxy.client()
+        replica = self.replica(0)
+        replica.freeze()
+        leaving, queries = self.proxy.client(), self.cluster.primary_of(0).calls("kw.lastmark")
         leaving.cmd("BLPOP", key, 0)
         harness.wait_until(lambda: c("LLEN", key) == 0, 15, "the element to be taken")
         leaving.close()
+        harness.wait_until(lambda: self.cluster.primary_of(0).calls("kw.lastmark") > queries, 15, "the proxy to take over the pop")
+        self.assertEqual(c("LLEN", key), 0, "a failover could still lose the pop, and keep the push")
+        replica.thaw()
         harness.wait_until(lambda: c("LRANGE", key, 0, -1) == [b"element"], 15, "the element to be back")
 
     def test_primary_becomes_unresponsive_after_replying(self):

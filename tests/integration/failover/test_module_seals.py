@@ -331,6 +331,17 @@ class Faults(SealTest):
         self.link.write(worker=2)
         wait_until(lambda: self.replica.info("clients")["blocked_clients"] == "0", what="the watchers to be freed")
 
+    def test_a_proxy_serves_a_user_whose_rules_deny_the_modules_commands(self):
+        for node in self.cluster.nodes:
+            node("ACL", "SETUSER", "plain", "on", ">secret", "~*", "+@read", "+@write", "+@connection", "+cluster", "+info")
+        directives = {"cluster-username": "plain", "cluster-password": "secret", "cluster-client-username": "", "durable": 1}
+        proxy = harness.Proxy(self.cluster.addresses(), directives)
+        self.addCleanup(proxy.stop)
+        with proxy.client() as client:
+            self.assertEqual([client("RPUSH", "jobs", 1), client("BLPOP", "jobs", 0), client("LLEN", "jobs")], [1, [b"jobs", b"1"], 0])
+        self.assertGreaterEqual(self.replica.calls("kw.arrived"), 2)
+        self.assertGreater(self.replica.calls("kw.applied"), 0)
+
     def test_an_idle_replica_stops_reporting(self):
         def messages():
             return harness.parse_info(self.replica("CLUSTER", "INFO")).get("cluster_stats_messages_module_sent", "0")

@@ -179,6 +179,21 @@ class Failover(Base):
             self.primary.kill()
         self.assert_each_job_once(workers)
 
+    def test_blocked_reads_get_no_entry_that_a_crash_takes_back(self):
+        """The write is repeated on the successor, where the entry gets another ID."""
+        near, wide, producer = self.client(), self.client(), self.client()
+        near.cmd("XREAD", "BLOCK", 0, "STREAMS", self.prefix, 0)
+        wide.cmd("XREAD", "BLOCK", 0, "STREAMS", self.prefix, self.cluster.key(1, "stream"), 0, 0)
+        wait_until(lambda: re.search(rb"flags=b .* cmd=xread ", self.primary("CLIENT", "LIST")), what="the read to block")
+        wait_until(lambda: self.primary.info("stats")["tracking_total_keys"] != "0", what="the read of two slots to wait")
+        reads = self.primary.calls("xread")
+        self.hold_replication()
+        producer.cmd("XADD", self.prefix, "*", "f", "v")
+        wait_until(lambda: self.primary.calls("xread") > reads, what="the entry to be read")
+        self.primary.kill()
+        entry = producer.read(20)
+        self.assertEqual([reader.read(20) for reader in (near, wide)], [[[self.prefix.encode(), [[entry, [b"f", b"v"]]]]]] * 2)
+
     def abandon_unconfirmed_pop(self):
         self.assertEqual(self.c("RPUSH", self.prefix, "job", "next"), 2)
         worker = self.client()
