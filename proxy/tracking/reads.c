@@ -186,9 +186,9 @@ static bool has_key(const struct kw_request *req, struct kw_arg key) {
 bool kw_tracking_reads_is_writing(const struct kw_tracker *tracker, struct kw_arg key) {
     const struct kw_pipeline *pipeline = &tracker->session->pipeline;
     const struct kw_request *req = pipeline->queue_head;
-    if (!req || !req->plan.cmd || !(req->group || req->is_async)) return false;
-    return !(req->plan.cmd->flags & KW_CMD_READONLY) && !pipeline->blocked && !tracker->after_reply &&
-           has_key(req, key);
+    if (!req || !req->plan.cmd || pipeline->blocked || tracker->after_reply) return false;
+    if (req->state == KW_REQ_REPLICATING) return req->plan.flags & KW_REQF_DURABLE;
+    return (req->group || req->is_async) && !(req->plan.cmd->flags & KW_CMD_READONLY) && has_key(req, key);
 }
 
 static bool may_read(const struct kw_request *req) {

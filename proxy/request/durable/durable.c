@@ -20,12 +20,19 @@ void kw_durable_mark(const struct kw_worker *worker, struct kw_request *req) {
     if (kw_durability_is_set(req->plan.durability)) req->plan.flags |= KW_REQF_DURABLE;
 }
 
+/* Another module's command that has keys, and does not say that it only reads, may write. */
+static KW_INLINE bool may_write(const struct kw_request *req) {
+    const struct kw_command *cmd = req->plan.cmd;
+    if (req->plan.flags & KW_REQF_READONLY) return false;
+    return cmd->flags & (KW_CMD_WRITE | KW_CMD_MAY_REPLICATE) || (cmd->origin == KW_COMMAND_LEARNED && req->plan.slot >= 0);
+}
+
 /* A transaction that writes has been marked already. Messages and commands such as INFO show no data. */
 KW_INLINE void kw_durable_begin(const struct kw_worker *worker, struct kw_request *req) {
     struct kw_durability level = req->plan.durability = kw_durable_required(worker, req);
     uint32_t flags = req->plan.flags;
     if (!kw_durability_is_set(level) || flags & KW_REQF_DURABLE || kw_request_is_message(req)) return;
-    if (!(flags & KW_REQF_READONLY) && req->plan.cmd->flags & (KW_CMD_WRITE | KW_CMD_MAY_REPLICATE))
+    if (may_write(req))
         req->plan.flags |= KW_REQF_DURABLE;
     else if (req->plan.cmd->flags & KW_CMD_READONLY || flags & KW_REQF_RUNS_SCRIPTS || req->plan.skipped_replies)
         req->plan.flags |= KW_REQF_CHECKED;

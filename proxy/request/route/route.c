@@ -36,7 +36,7 @@ bool kw_route_is_untested(struct kw_worker *worker) {
 static KW_NOINLINE struct kw_node *keyless_node(struct kw_worker *worker, const struct kw_request *req) {
     const struct kw_request *previous = req->order.prev;
     while (previous && previous->plan.slot >= 0) previous = previous->order.prev;
-    if (!previous || previous->attempt.target || previous->state != KW_REQ_INFLIGHT) return any_primary(worker);
+    if (!previous || previous->attempt.target || !kw_request_has_link(previous)) return any_primary(worker);
     struct kw_node *node = previous->attempt.link->node;
     return node ? node : any_primary(worker);
 }

@@ -258,8 +258,7 @@ class OrderWithMultipleConnections(harness.ProxyTest):
 
         def has_two_connections():
             other.ok("STRLEN", large)
-            commands = harness.re.findall(rb" cmd=(get|strlen) ", node("CLIENT", "LIST"))
-            return sorted(commands) == [b"get", b"strlen"]
+            return node("CLIENT", "LIST").count(b" cmd=kw.endmark ") == 2
 
         harness.wait_until(has_two_connections, what="a second connection")
         workers = [harness.Worker(self.run_client, n) for n in range(6)]

@@ -312,10 +312,12 @@ class Redis8(harness.ProxyTest):
         self.assertEqual([client.read(), mover.read()], [1, OK])
         self.assertEqual(client("VCARD", "{m}old") + client("VCARD", "{m}new"), 2)
 
-    def assert_unshared(self, command):
-        """Asserts that another client's request does not use the connection that has just run the command."""
-        self.assertIsNone(self.client()("GET", "unrelated"))
-        self.assertIn(b" cmd=%s " % command, self.node("CLIENT", "LIST").lower())
+    def assert_unshared(self):
+        """Asserts that another client's request does not use the connection that has just run a command and its seal."""
+        c = self.client()
+        self.assertEqual(c.pipeline([("CONFIG", "SET", "durable", "off"), ("GET", "unrelated"), ("CONFIG", "SET", "durable", "auto")]), [OK, None, OK])
+        for command in (b"get", b"kw.endmark"):
+            self.assertIn(b" cmd=%s " % command, self.node("CLIENT", "LIST").lower())
 
     def test_vsim_has_its_own_connection(self):
         vectors = [struct.pack("<32f", *random.randbytes(32)) for _ in range(100)]
@@ -324,9 +326,9 @@ class Redis8(harness.ProxyTest):
             calls += [("VSIM", "points", "ELE", i, "COUNT", 2, "TRUTH"), ("VREM", "points", i)]
         got, want = (client.pipeline(calls[:-1]) for client in self.pair())
         self.assertEqual(got, want)
-        self.assert_unshared(b"vsim")
+        self.assert_unshared()
 
     def test_flushall_has_its_own_connection(self):
         """Since Redis 7.4, it suspends its connection until a thread has freed the keys."""
         self.client().ok("FLUSHALL")
-        self.assert_unshared(b"flushall")
+        self.assert_unshared()
