@@ -453,9 +453,9 @@ def limiter_request(system):
 
 def limiter_waits(system):
     request, node = limiter_request(system), system.primaries[0]
-    before = node.calls("wait")
+    before = node.calls("kw.mark")
     expect(system.client.pipeline([request(user)[0] for user in range(50)]), list(range(1, 51)))
-    return node.calls("wait") - before
+    return node.calls("kw.mark") - before
 
 
 def board_request(_):

@@ -225,6 +225,7 @@ static void print_state(rm_info_context *info) {
     kw_subscribers_print_info(info);
     rm.InfoAddFieldLongLong(info, "parked_slots", kw_lock_index_count_parked());
     kw_module_marks_print_info(info);
+    kw_seal_primary_print_info(info);
     kw_disk_space_print_info(info);
     rm.InfoAddFieldLongLong(info, "info_reads", kw_server_info_read_count());
     rm.InfoAddFieldLongLong(info, "deadlines", 1);

@@ -22,6 +22,8 @@ _Static_assert((int)KW_LEASE_RULE_MEMBERS_MAX <= (int)KW_RECEIPT_REPLICAS_MAX, "
 
 static struct kw_seal_rule *const rule = &kw_batches_rule;
 
+static long long forced_count;
+
 /* ---- The node */
 
 static void start_epoch(void) {
@@ -80,6 +82,10 @@ void kw_seal_primary_on_primary_link(void) {
     kw_seal_rule_follow(rule);
 }
 
+void kw_seal_primary_print_info(rm_info_context *info) {
+    rm.InfoAddFieldLongLong(info, "forced_seals", forced_count);
+}
+
 /* ---- Commands */
 
 void kw_seal_primary_before_mark(rm_command *mark) {
@@ -105,8 +111,7 @@ int kw_seal_primary_mark_command(rm_context *context, rm_string **argv, int argc
 static void prepare_confirmation(struct kw_seal_node *node) {
     if (node->role != KW_SEAL_LEASED) return;
     kw_lease_on_wait();
-    if (node->member_count == 0) return;
-    kw_aof_record_now();
+    kw_aof_record_now(); /* also without members, because another replica can confirm a write for 'durable N' */
     if (kw_lease_file_is_unsaved()) node->role = KW_SEAL_FENCED;
 }
 
@@ -116,6 +121,7 @@ static int end_batch(rm_context *context, struct kw_marked_link link, const stru
     struct kw_streamed message = {KW_STREAMED_SEAL, rule->epoch, link.id, seal->mark, .worker = seal->worker};
     kw_pop_waiters_on_seal(client_id, &message);
     enum kw_batch_end end = kw_batches_end(client_id);
+    forced_count += seal->is_forced;
     if (link.is_trusted) kw_seal_rule_adopt(rule, seal->epoch, seal->known);
 
     struct kw_seal_node node;

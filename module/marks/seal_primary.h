@@ -6,6 +6,7 @@
 #define KW_ENDMARK_COMMAND "kw.endmark"
 
 void kw_seal_primary_init(rm_context *context);
+void kw_seal_primary_print_info(rm_info_context *info);
 
 rm_command_fn kw_seal_primary_mark_command; /* KW.MARK number [opening] */
 rm_command_fn kw_seal_primary_end_command;  /* KW.ENDMARK seal */

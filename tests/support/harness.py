@@ -634,6 +634,12 @@ class Server:
         value = self.info("commandstats").get("cmdstat_" + command.lower(), "calls=0,")
         return int(re.match(r"calls=(\d+)", value).group(1))
 
+    def awaits_replicas(self):
+        """Returns true if a proxy keeps repeating its seal on this primary, as it does while a reply is not confirmed."""
+        before = int(self.info("keyway")["keyway_forced_seals"])
+        time.sleep(0.06)
+        return int(self.info("keyway")["keyway_forced_seals"]) >= before + 2
+
     def _receive_queues(self, *states):
         """Returns the number of bytes that this server has not read yet, for each connection in one of the TCP states."""
         # The file is not a snapshot. It can repeat or omit a line while other tests open and close connections.

@@ -39,6 +39,15 @@ def blocked_clients(node):
     return int(node.info("clients")["blocked_clients"])
 
 
+def break_sealed_connections(node):
+    """Closes the proxies' connections whose last command was a seal. Those include every one with an unconfirmed reply."""
+    lines = node("CLIENT", "LIST", "TYPE", "normal").splitlines()
+    ids = [line.split()[0].removeprefix(b"id=") for line in lines if b" cmd=kw.endmark " in line]
+    assert ids, lines
+    for client_id in ids:
+        node("CLIENT", "KILL", "ID", client_id)
+
+
 def has_record(node):
     return bool(node("KEYS", "keyway:{*}txn:*"))
 
@@ -162,7 +171,7 @@ class FaultTest(harness.ProxyTest):
             prepare()
             self.freeze(self.home)
             reply = send(client, commands)
-            wait_until(lambda: blocked_clients(self.home), what="a step to wait for the replica")
+            wait_until(self.home.awaits_replicas, what="a step to wait for the replica")
             if has_record(self.home):
                 return reply
             # On a slow host, the first attempt can miss its deadline and then waits without having committed.

@@ -184,9 +184,8 @@ class SecondFaults(harness.ProxyTest):
             serial, tag, term = map(self.lease, ("lease_serial", "lease_tag", "order_term"))
             self.assertEqual(self.primary("KW.LEASE", "GRANT", serial, tag, epoch, term, self.primary.id, members, self.replica.id), b"OK")
 
-        waits = self.primary.calls("wait")
         grant(1)
         self.c.send(harness.encode("RENAME", other, self.key))
-        wait_until(lambda: self.primary.calls("wait") > waits + 20, 30, "the proxy to keep waiting for the replica")
+        wait_until(self.primary.awaits_replicas, 30, "the proxy to keep waiting for the replica")
         grant(0)
         self.assertEqual(self.c.read(), b"OK")

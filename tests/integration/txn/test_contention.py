@@ -10,7 +10,7 @@ import pytest
 import harness
 from delay_relay import DelayRelay
 from harness import wait_until
-from held_transactions import ENTER_AND_CALL, HOME, OTHER, PARTICIPANT, PEEK, TRANSFER, FaultTest, blocked_clients, has_locks, has_record, multi, send
+from held_transactions import ENTER_AND_CALL, HOME, OTHER, PARTICIPANT, PEEK, TRANSFER, FaultTest, has_locks, has_record, multi, send
 from restart_harness import upgrade
 
 LIMITER = """
@@ -228,7 +228,7 @@ class Overload(ContentionTest):
         client = self.coordinator_client()
         self.freeze(self.home)
         stalled = [send(self.coordinator_client(), self.write(3000, HOME)) for _ in range(12)]
-        wait_until(lambda: blocked_clients(self.home), what="the first step to wait")  # the other proxy may purge its locks
+        wait_until(self.home.awaits_replicas, what="the first step to wait")  # the other proxy may purge its locks
         began = time.monotonic()
         for _ in range(10):
             self.assertEqual(client.pipeline(self.write(100, OTHER))[-1], [0, 0])
@@ -387,16 +387,16 @@ class Batches(ContentionTest):
         self.assertEqual([reply() for reply in replies], [[b"100", b"100"]] * 400)
         self.assertLess(accepted() - before, 100)
 
-    def test_steps_do_not_queue_behind_a_wait(self):
+    def test_steps_do_not_queue_behind_an_unconfirmed_one(self):
         self.coordinator_client()  # a new proxy does not consider the nodes saturated
         self.freeze(self.home)
         replies = []
 
         def wait_side_by_side():
             replies.append(send(self.coordinator_client(), self.pair(HOME, PARTICIPANT)))
-            return blocked_clients(self.home) >= 3
+            return len(self.home("KEYS", "keyway:{*}txn:*")) >= 3
 
-        wait_until(wait_side_by_side, what="steps on three connections")
+        wait_until(wait_side_by_side, what="three unconfirmed commits")
         self.thaw(self.home)
         self.assertEqual([reply() for reply in replies], [[1, 1]] * len(replies))
 
@@ -414,9 +414,9 @@ class LongScript(FaultTest):
         self.assertEqual(self.balances(), [100, 100])
 
 
-class LateAcknowledgments(DelayRelay):
+class LateSeals(DelayRelay):
     def delay_of(self, data):
-        return self.seconds if b"$3\r\nACK" in data else 0
+        return self.seconds if b"KWS1" in data else 0
 
 
 class DistantReplica(FaultTest):
@@ -426,7 +426,7 @@ class DistantReplica(FaultTest):
         cls.addClassCleanup(cluster.stop)
         primary = cluster.primary_of(HOME)
         [replica] = wait_until(lambda: cluster.replicas_of(primary), 30, "gossip to report the replica")
-        relay = cls.relay = LateAcknowledgments(primary.port, 0.25)
+        relay = cls.relay = LateSeals(primary.port, 0.25)
         cls.addClassCleanup(relay.listener.close)
         port = relay.listener.getsockname()[1]
         primary("CONFIG", "SET", "cluster-announce-port", port)

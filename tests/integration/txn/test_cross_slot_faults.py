@@ -237,7 +237,7 @@ class HeldTransactions(FaultTest):
         client = self.coordinator_client()
         self.freeze(self.home)
         send(client, [("EVAL", script, 1, self.b, self.a, *keys)])
-        wait_until(lambda: blocked_clients(self.home), what="the last call to wait for the replica")
+        wait_until(self.home.awaits_replicas, what="the last call to wait for the replica")
         last_counts = [self.cluster.owner(harness.slot_of(key))("EVAL", PEEK, 0, key) for key in keys[-2:]]
         self.assertEqual(sorted(last_counts), [b"0", b"1"])
         self.kill_coordinator()
@@ -329,8 +329,7 @@ class Failovers(FaultTest):
         self.thaw(self.home)
         self.wait_for_credit()
         self.kill_coordinator()
-        waits = self.participant.calls("wait")
-        wait_until(lambda: self.participant.calls("wait") >= waits + 3, 30, "the recovery to wait for the replica")
+        wait_until(self.participant.awaits_replicas, 30, "the recovery to wait for the replica")
         self.assertTrue(has_record(self.home))
         self.fail_over(self.participant)
         self.assertEqual(self.balances(), [70, 130])
@@ -341,8 +340,9 @@ class Failovers(FaultTest):
         outsider("REPLICAOF", harness.HOST, self.home.port)
         wait_until(lambda: harness.replicas_online([self.home]) == 2, 30, "the other replica to be online")
         reply = self.hold_after_commit(self.transfers["MULTI"])
-        waits = self.home.calls("wait")
-        wait_until(lambda: self.home.calls("wait") >= waits + 2, what="the step to keep waiting for the member")
+        offset = int(self.home.info("replication")["master_repl_offset"])
+        wait_until(lambda: int(outsider.info("replication")["master_repl_offset"]) >= offset, what="the other replica to have the step")
+        wait_until(self.home.awaits_replicas, what="the step to keep waiting for the member")
         self.assertEqual(self.participant("EVAL", PEEK, 0, self.b), b"100")
         self.thaw(self.home)
         self.assertEqual(reply(), [70, 130])
@@ -360,7 +360,7 @@ class Failovers(FaultTest):
             self.assertEqual(self.c.pipeline(self.transfers["MULTI"])[-1], [70, 130])
 
     def test_a_demotion_is_not_taken_for_a_crash(self):
-        """A demoted node closes a link that waits for replicas, with the steps on it. CLIENT KILL stands in for that."""
+        """A demoted node closes the proxies' links, with the steps on them. CLIENT KILL stands in for that."""
         self.home("CLIENT", "PAUSE", NEVER_MS, "WRITE")
         self.addCleanup(self.home, "CLIENT", "UNPAUSE")
         reply = send(self.client(), self.transfers["MULTI"])
@@ -375,7 +375,7 @@ class Failovers(FaultTest):
     def test_home_shard_loses_the_commit(self):
         self.cut_replication(self.home)
         reply = send(self.client(), self.transfers["MULTI"])
-        wait_until(lambda: blocked_clients(self.home), what="a step to wait for the replica")
+        wait_until(self.home.awaits_replicas, what="a step to wait for the replica")
         self.fail_over(self.home)
         self.assertEqual(reply(), [70, 130])
         self.assertEqual(self.balances(), [70, 130])
@@ -428,7 +428,7 @@ class InSyncSet(FaultTest):
         leader.stop()
         writer = harness.Worker(transfer)
         try:
-            wait_until(lambda: blocked_clients(self.participant), what="a step to wait for the replica")
+            wait_until(self.participant.awaits_replicas, what="a step to wait for the replica")
         finally:
             stop.set()
             leader.cont()

@@ -6,7 +6,7 @@ import pytest
 
 import harness
 from harness import wait_until
-from held_transactions import HOME, FaultTest, blocked_clients, has_record, multi, send
+from held_transactions import HOME, FaultTest, has_record, multi, send
 from notifications import Subscriber
 
 
@@ -46,7 +46,7 @@ class Keys(ExpiryTest):
         self.freeze(self.participant)
         self.addCleanup(self.participant, "CLIENT", "UNPAUSE")
         reply = send(client, multi(*commands))
-        wait_until(lambda: blocked_clients(self.participant), what="the participant's lock")
+        wait_until(self.participant.awaits_replicas, what="the participant's lock")
         self.participant("CLIENT", "PAUSE", 600000, "WRITE")
         self.thaw(self.participant)
         wait_until(lambda: has_record(self.home), what="the commit")

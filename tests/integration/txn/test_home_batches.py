@@ -10,7 +10,7 @@ import time
 import pytest
 
 from harness import SEED, Worker, wait_until
-from held_transactions import HOME, OTHER, PARTICIPANT, TRANSFER, FaultTest, blocked_clients, has_record, multi, send
+from held_transactions import HOME, OTHER, PARTICIPANT, TRANSFER, FaultTest, has_record, multi, send
 
 DECLINED_TRANSFER = "if redis.call('GET', KEYS[2]) then redis.call('INCR', KEYS[2]) end return redis.call('INCR', KEYS[1])"
 
@@ -149,7 +149,7 @@ class Stalls(HomeTest):
         replies = self.send_together([commands for pair in pairs for commands in pair], stall)
         try:
             if after_commit:
-                wait_until(lambda: has_record(self.home) and blocked_clients(self.home), what="a commit to wait for the replica")
+                wait_until(lambda: has_record(self.home) and self.home.awaits_replicas(), what="a commit to wait for the replica")
                 self.other.freeze()
                 self.thaw(self.home)
             self.assertNoErrors([reply() for reply in replies[::2]])

@@ -5,16 +5,9 @@ import signal
 import pytest
 
 from harness import wait_until
-from held_transactions import PARTICIPANT, FaultTest, blocked_clients, has_locks, has_record, multi, send
+from held_transactions import PARTICIPANT, FaultTest, break_sealed_connections, has_locks, has_record, multi, send
 
 REPLIES = {"MULTI": [70, 130], "script": 130, "script in hops": [130], "undeclared key": 70}
-
-
-def break_waiting_connections(node):
-    for line in node("CLIENT", "LIST", "TYPE", "normal").decode().splitlines():
-        fields = dict(field.split("=", 1) for field in line.split())
-        if "b" in fields["flags"]:
-            node("CLIENT", "KILL", "ID", fields["id"])
 
 
 class KeptReplies(FaultTest):
@@ -23,7 +16,7 @@ class KeptReplies(FaultTest):
         reply = self.hold_after_commit(commands, client)
         (hold or self.freeze)(self.participant)
         self.thaw(self.home)
-        wait_until(lambda: blocked_clients(self.participant), what="the participant's step to wait for its replica")
+        wait_until(self.participant.awaits_replicas, what="the participant's step to wait for its replica")
         return reply
 
     def fail_over_with_writes(self, primary):
@@ -41,7 +34,7 @@ class KeptReplies(FaultTest):
                 with self.subTest(kind, at_home=node is self.home):
                     self.reset()
                     reply = hold(commands)
-                    break_waiting_connections(node)
+                    break_sealed_connections(node)
                     self.thaw(node)
                     self.assertEqual(reply(), REPLIES[kind])
                     self.assertEqual(self.balances(), [70, 130])
@@ -54,8 +47,8 @@ class KeptReplies(FaultTest):
         reply = self.hold_after_participant_has_run(commands)
         self.freeze(self.home)
         self.thaw(self.participant)
-        wait_until(lambda: not has_record(self.home) and blocked_clients(self.home), what="the last hop to wait")
-        break_waiting_connections(self.home)
+        wait_until(lambda: not has_record(self.home) and self.home.awaits_replicas(), what="the last hop to wait")
+        break_sealed_connections(self.home)
         self.thaw(self.home)
         self.assertEqual(reply(), [70])
         self.assertEqual(self.balances(), [70, 130])
@@ -65,11 +58,11 @@ class KeptReplies(FaultTest):
         client.ok("WATCH", self.b)
         self.freeze(self.participant)
         reply = send(client, self.transfers["MULTI"])
-        wait_until(lambda: has_locks(self.home) and not blocked_clients(self.home), what="the home shard's confirmed lock")
+        wait_until(lambda: has_locks(self.home) and not self.home.awaits_replicas(), what="the home shard's confirmed lock")
         self.freeze(self.home)
         self.thaw(self.participant)
-        wait_until(lambda: has_record(self.home) and blocked_clients(self.home), what="the commit to wait for its replica")
-        break_waiting_connections(self.home)
+        wait_until(lambda: has_record(self.home) and self.home.awaits_replicas(), what="the commit to wait for its replica")
+        break_sealed_connections(self.home)
         self.thaw(self.home)
         self.assertEqual(reply(), [70, 130])
 

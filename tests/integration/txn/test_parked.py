@@ -122,7 +122,6 @@ class WithReplicas(ParkedTest):
         primary = self.cluster.primary_of(PARTICIPANT)
         replica = self.cluster.replicas_of(primary)[0]
         blocked_reply = self.send([("BLMOVE", self.cluster.key(PARTICIPANT, "empty"), self.b, "LEFT", "LEFT", 0)])
-        # The node's count of blocked clients also includes a proxy's WAIT.
         wait_until(lambda: re.search(rb"flags=b .* cmd=blmove ", primary("CLIENT", "LIST")), what="the blocked client")
         reply = self.send([("EVAL", SLOW_TRANSFER, 2, self.a, self.b)])
         self.kill_in_step(primary)

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from held_transactions import ENTER_AND_CALL, HOME, OTHER, PARTICIPANT, FaultTest, send
+from held_transactions import ENTER_AND_CALL, HOME, OTHER, PARTICIPANT, FaultTest, break_sealed_connections, send
 
 LIMITER = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', KEYS[2])}"
 # GETEX cannot run on a copy. The call has written to both keys by then.
@@ -188,9 +188,7 @@ class Pipelined(ScriptTest):
     def test_replies_survive_a_lost_connection(self):
         client, users = self.client(), [self.key() for _ in range(5)]
         self.hold_after_commit(self.calls(LIMITER, users), client)
-        waiting = [line for line in self.home("CLIENT", "LIST").splitlines() if b"cmd=wait" in line]
-        for line in waiting:
-            self.home("CLIENT", "KILL", "ID", line.split()[0].removeprefix(b"id="))
+        break_sealed_connections(self.home)
         self.thaw(self.home)
         self.assertEqual(client.read_n(5), [[1, n] for n in range(1, 6)])
         self.assertEqual(self.c("MGET", *users), [b"1"] * 5)
