@@ -125,7 +125,7 @@ static bool is_awaited(const struct kw_node *replica) {
 }
 
 void kw_link_seals_update(struct kw_node *primary) {
-    struct kw_order_replica few[FEW_REPLICAS];
+    struct kw_order_replica few[FEW_REPLICAS] = {0};
     unsigned count = primary->replica_count;
     struct kw_order_replica *replicas = count <= FEW_REPLICAS ? few : kw_calloc(count, sizeof(*replicas));
     for (unsigned i = 0; i < count; i++) {
