@@ -41,8 +41,8 @@ ssize_t __wrap_read(int fd KW_UNUSED, void *bytes, size_t size) {
     return host->read(bytes, size);
 }
 
-ssize_t __wrap_write(int fd, const void *bytes, size_t size);
-ssize_t __wrap_write(int fd KW_UNUSED, const void *bytes, size_t size) {
+ssize_t __wrap_pwrite(int fd, const void *bytes, size_t size, off_t offset);
+ssize_t __wrap_pwrite(int fd KW_UNUSED, const void *bytes, size_t size, off_t offset KW_UNUSED) {
     return host->write(bytes, size);
 }
 
