@@ -51,23 +51,38 @@ class KnownIssues(MirroredSlot):
         self.assertEqual(self.c("INCR", TAG), 2)
         expect(self.source.info("keyway")["keyway_lease_fences"], fences)
 
+    def is_promotion_waiting(self):
+        """The proxy's KW.APPLIED is always blocked."""
+        return any(b" flags=b" in line and b" cmd=kw.applied" not in line for line in self.replica("CLIENT", "LIST").splitlines())
+
     def send_during_a_stalled_planned_failover(self, *command):
         self.replica("CLIENT", "PAUSE", 200, "WRITE")  # delays the promotion
         pauses = self.source.calls("client|pause")
         with self.source.client() as direct, self.service.raw() as leader:
             leader.cmd("KEYWAY", "FAILOVER", self.source.id)
-            wait_until(lambda: self.replica.info("clients")["blocked_clients"] != "0", 30, "the promotion to wait")
+            wait_until(self.is_promotion_waiting, 30, "the promotion to wait")
             self.assertGreater(self.source.calls("client|pause"), pauses)
             direct.cmd("DEBUG", "SLEEP", 6)
             return self.c(*command)
 
+    def opt_out(self):
+        """Only such a write reaches the paused primary. The proxy holds a durable one."""
+        self.c.ok("CONFIG", "SET", "durable", "off")
+        self.addCleanup(self.c.ok, "CONFIG", "SET", "durable", "auto")
+
+    @pytest.mark.timing
+    def test_a_durable_script_survives_a_stall_during_a_planned_failover(self):
+        self.assertEqual(self.send_during_a_stalled_planned_failover("EVAL", "return redis.call('INCR', KEYS[1])", 1, TAG), 2)
+
     @pytest.mark.timing
     def test_a_plain_write_survives_a_stall_during_a_planned_failover(self):
+        self.opt_out()
         self.assertEqual(self.send_during_a_stalled_planned_failover("INCR", TAG), 2)
 
     @pytest.mark.timing
     @known_issue("A stall during a planned failover can make a script fail")
     def test_a_script_survives_a_stall_during_a_planned_failover(self):
+        self.opt_out()
         reply = self.send_during_a_stalled_planned_failover("EVAL", "return redis.call('INCR', KEYS[1])", 1, TAG)
         if reply != 2:
             self.assertEqual((reply.code, self.c("GET", TAG)), ("TRYAGAIN", b"1"))
