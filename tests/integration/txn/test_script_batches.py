@@ -62,7 +62,7 @@ class Alone(ScriptTest):
         for _ in range(5):
             self.c("EVAL", script, 2, user, self.total)
         self.balances()
-        self.freeze(self.home, self.participant)
+        self.freeze(self.participant)  # a lock would wait for its replica
         self.assertEqual(self.c("EVAL", script, 2, user, self.total), b"open")
 
     def test_writes_to_a_copy_do_not_shorten_its_ttl(self):
