@@ -38,7 +38,7 @@ def test_the_targets_of_busy_primaries():
     assert "15%" in missed("plain", faults(1, *[0] * 5))
     assert "doubled" in missed("limiter", faults(0, doubled=1))
     assert "has lost writes" in missed("replicas", faults(0, lost=1))
-    assert "pauses" in missed("replicas", faults(0, pause_s=3))
+    assert "3 seconds" in missed("replicas", faults(0, pause_s=3))
     assert events_busy.missed_targets({}, {events_busy.KEYWAY: [12], events_busy.PREVIOUS: [10]})
 
 
