@@ -15,7 +15,7 @@
 #include "cluster/txn/commit/verification.h"
 #include "cluster/txn/steps/outcome.h"
 
-enum { RETRY_GRACE_US = 500 * 1000 }; /* covers two rounds of WAIT on the step's connection */
+enum { RETRY_GRACE_US = 500 * 1000 }; /* covers a step and its confirmation */
 
 /* ---- Lifetime */
 

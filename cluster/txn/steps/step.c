@@ -20,7 +20,6 @@
 enum {
     WINDOW_BYTES = 32 * 1024, /* of the commands that a hop gets after the current one */
     ACQUIRE_RESERVE_MS = 20,
-    /* Before this, no other coordinator can have run a step, whose writes a plain WAIT would not cover. */
 };
 
 /* The arguments common to all steps. */

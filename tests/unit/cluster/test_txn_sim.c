@@ -65,7 +65,7 @@
 #include "module/txn/protocol/step_dispatch.h"
 
 enum { SHARDS = 3, KEYS = 5, PROXIES = 2, TRANSACTIONS = 8, MAX_MEMBERS = 4, MAX_RUNS = 64, MAX_MESSAGES = 256 };
-enum { SEEDS = 300, MAX_MUTATION_SEEDS = 2000 };
+enum { SEEDS = 350, MAX_MUTATION_SEEDS = 2000 };
 enum { MAX_STEP_BYTES = 3072 }; /* only the journal of a script that hops forever makes a step larger */
 enum { MAX_LOOP_STEP_BYTES = 16384, MIN_HOP_LIMIT = 5 };
 enum { MS = 1000, SWEEP_US = 200 * MS, FAULTS_END_US = 3000 * MS, END_US = 15000 * MS, START_WALL_MS = 1000000 };

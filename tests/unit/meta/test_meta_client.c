@@ -548,7 +548,7 @@ static void test_watches_and_registers(void **state KW_UNUSED) {
     assert_int_equal(seen.last.reconnects, 0);
     assert_true(kw_map_equal(seen.map, nodes[0].map));
     /* The second registration includes the map version. The host is the connection's local address. */
-    assert_string_equal(nodes[0].registered.data, "proxy-1 127.0.0.1:7379 0.1.0 4 7");
+    assert_string_equal(nodes[0].registered.data, "proxy-1 127.0.0.1:7379 0.1.0 4 7 writes durable;");
     assert_int_equal(nodes[0].watched_version, 0);
 }
 

@@ -274,7 +274,8 @@ static bool allows_resend(struct link *link, struct kw_request *req, enum kw_ord
     coverage.decisions[decision]++;
     sim_trace(clients_op_of(req), "gets decision %d from the report of node %d", decision, link->node);
     if (decision == KW_LOSS_RESEND) {
-        sim_check(!client_has_left || kw_request_is_read(req) || kw_order_loss_is_pop(req), clients_op_of(req), "a write outlives its client");
+        sim_check(!client_has_left || kw_request_is_read(req) || kw_order_loss_is_pop(req), clients_op_of(req),
+                  "a write outlives its client");
         return true;
     }
     if (decision == KW_LOSS_CONFIRM) {
@@ -470,6 +471,9 @@ static void take_result(const struct member *member) {
     req->attempt.seal_number = link_of(req)->read - 1;
     kw_request_reply_text(sim.worker, req, "+OK\r\n", strlen("+OK\r\n"));
     kw_request_set_state(req, KW_REQ_REPLICATING);
+    if (!sim.lacks_leases || !(req->plan.flags & KW_REQF_CHECKED)) return;
+    kw_order_queue_note_unchecked(req);
+    complete(req, member->run);
 }
 
 void driver_read_reply(struct link *link) {
@@ -541,8 +545,7 @@ static enum kw_repeat_risk risk_of(const struct op *op) {
 static void settle(const struct link *link, enum kw_node_loss loss, struct kw_request *req, bool was_sent) {
     sim_trace(clients_op_of(req), "has lost its link %s it was sent", was_sent ? "after" : "before");
     enum kw_order_verdict verdict = kw_order_outcome_judge(req, was_sent ? KW_OUTCOME_LOST : KW_OUTCOME_UNSENT);
-    if (verdict == KW_VERDICT_INQUIRE)
-        verdict = kw_order_loss_begin(req, link->id, loss, risk_of(clients_op_of(req)));
+    if (verdict == KW_VERDICT_INQUIRE) verdict = kw_order_loss_begin(req, link->id, loss, risk_of(clients_op_of(req)));
     if (verdict == KW_VERDICT_RESEND)
         kw_order_retry_after_loss(req, was_sent);
     else if (verdict == KW_VERDICT_RENEW_WATCH)
