@@ -106,7 +106,7 @@ static void run_until_idle(void) {
 static void configure(unsigned seed, struct kw_limits *limits) {
     sim.strict = seed % STRICTNESSES;
     sim.durable = seed / STRICTNESSES % DURABILITIES;
-    sim.lacks_leases = sim.durable == DURABLE_REPLICAS && sim_random(2);
+    sim.lacks_leases = sim.durable != DURABLE_AUTO && sim_random(2);
     coverage.seeds[sim.strict][sim.durable]++;
     limits->is_strict = sim.strict == STRICT_PROXY;
     limits->durable = (struct kw_durability){.is_auto = sim.durable == DURABLE_AUTO,
