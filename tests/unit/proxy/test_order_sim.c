@@ -125,6 +125,7 @@ static void set_up(unsigned seed, bool traces) {
     sim = (struct sim){.random = seed, .traces = traces, .worker = kw_calloc(1, sizeof(*sim.worker))};
     sim.module = sim_random(2) ? MODULE : sim_random(2) ? MODULE_WITHOUT_CHAINS : NO_MODULE;
     sim.has_only_locks = sim.module != NO_MODULE && sim_random(3) == 0;
+    sim.crashes_often = sim.module != NO_MODULE && !sim.has_only_locks && sim_random(2);
     sim.has_database = sim_random(3) == 0;
     limits.resend_writes = true;
     limits.request_timeout_us = sim.has_only_locks ? 5000 * 1000 : 100 * 1000;

@@ -199,7 +199,9 @@ static void fail_over(int node, bool has_crashed) {
 void nodes_inject_fault(void) {
     int node = (int)sim_random(NODES), slot = (int)sim_random(SLOTS);
     unsigned choice = sim.has_only_locks ? sim_random(8) : sim_random(16);
-    if (choice < 7) {
+    if (sim.crashes_often && sim_random(2)) {
+        fail_over(node, true);
+    } else if (choice < 7) {
         sim.locked_until_us[sim_random(SLOTS * KEYS_PER_SLOT)] = fault_end_us();
     } else if (choice == 7) { /* the pool has grown or shrunk */
         sim.link_shift++;

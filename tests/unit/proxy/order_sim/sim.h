@@ -164,6 +164,7 @@ struct sim {
     bool has_only_locks;
     enum strictness strict;
     enum durability durable;
+    bool crashes_often;
     bool lacks_leases; /* with an explicit level: its writes wait for replicas, but no read is dirty */
     bool has_database; /* slot 0 is that of a numbered database */
 
