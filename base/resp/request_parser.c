@@ -254,16 +254,20 @@ const struct kw_request_limits kw_request_unlimited = {
     .big_min = SIZE_MAX,
 };
 
-bool kw_request_parser_peek_arg(const char *frame, size_t len, unsigned nth, struct kw_arg *out) {
-    const char *end = frame + len, *lf = memchr(frame, '\n', len);
-    for (unsigned i = 0; lf; i++) {
-        const char *size = lf + 1;
-        lf = size < end && *size == '$' ? memchr(size, '\n', (size_t)(end - size)) : NULL;
-        if (!lf) return false;
-        *out = (struct kw_arg){lf + 1, kw_arg_digits(size + 1, lf)};
-        if ((size_t)(end - out->data) < out->len) return false;
-        if (i == nth) return true;
-        lf = memchr(out->data + out->len, '\n', (size_t)(end - out->data) - out->len);
+/* Reads the "*n" or "$n" at this offset, and returns that of the next line. Like the parser, it skips any two bytes. */
+static KW_INLINE size_t skip_header(const char *frame, size_t len, size_t at, size_t *number) {
+    for (*number = 0, at++; at < len && (unsigned)(frame[at] - '0') < 10; at++)
+        *number = *number * 10 + (size_t)(frame[at] - '0');
+    return at + 2;
+}
+
+KW_INLINE bool kw_request_parser_peek_arg(const char *frame, size_t len, unsigned nth, struct kw_arg *out) {
+    size_t size;
+    for (size_t at = skip_header(frame, len, 0, &size); at < len && frame[at] == '$'; at += size + 2) {
+        at = skip_header(frame, len, at, &size);
+        if (at > len || len - at < size) return false;
+        *out = (struct kw_arg){frame + at, size};
+        if (nth-- == 0) return true;
     }
     return false;
 }

@@ -488,6 +488,22 @@ static void test_reports_allocation_failures(void **state KW_UNUSED) {
     kw_str_deinit(&multibulk);
 }
 
+/* Redis 7.0 accepts any byte after a CR, and the key decides which reads wait for a write. */
+static void test_peeks_at_an_argument_in_every_prefix(void **state KW_UNUSED) {
+    static const char *const frames[] = {"*3\r\n$3\r\nSET\r\n$4\r\nk\r\n1\r\n$1\r\nv\r\n",
+                                         "*3\r.$3\r.SET..$4\r.k\r\n1..$1\r\nv\r\n"};
+    const size_t key_start = strlen("*3\r\n$3\r\nSET\r\n$4\r\n"), key_len = 4;
+    for (size_t i = 0; i < KW_ARRAY_LEN(frames); i++) {
+        struct kw_arg arg;
+        for (size_t len = 0; len <= strlen(frames[i]); len++) {
+            bool is_found = kw_request_parser_peek_arg(frames[i], len, 1, &arg);
+            assert_int_equal(is_found, len >= key_start + key_len);
+            if (is_found) assert_true(arg.data == frames[i] + key_start && arg.len == key_len);
+        }
+        assert_false(kw_request_parser_peek_arg(frames[i], strlen(frames[i]), 3, &arg));
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_corpus_matches_redis),
@@ -503,6 +519,7 @@ int main(void) {
         cmocka_unit_test(test_enforces_configured_bulk_limit),
         cmocka_unit_test(test_rejects_unterminated_lines),
         cmocka_unit_test(test_reports_allocation_failures),
+        cmocka_unit_test(test_peeks_at_an_argument_in_every_prefix),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
