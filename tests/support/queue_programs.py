@@ -15,6 +15,7 @@ import harness
 INTERPRETERS = {".js": "node", ".php": "php", ".py": sys.executable, ".rb": "ruby"}
 # Keyway sends these at a fixed rate, however many jobs run.
 POLLING = ("acl", "auth", "cluster", "command", "config", "info", "ping", "replconf", "kw.lease", "kw.slots")
+SEALS = ("kw.endmark", "kw.await", "kw.arrived", "kw.applied")  # they follow every write, wherever its keys are
 TIMEOUT_S = 300
 
 
@@ -57,7 +58,7 @@ LIBRARIES = {
 def node_commands(nodes):
     """Returns how many commands the nodes have run, including those in scripts and transactions."""
     rows = [row for node in nodes for row in node.info("commandstats").items()]
-    return sum(int(text.split(",")[0].removeprefix("calls=")) for name, text in rows if not name.removeprefix("cmdstat_").startswith(POLLING))
+    return sum(int(text.split(",")[0].removeprefix("calls=")) for name, text in rows if not name.removeprefix("cmdstat_").startswith(POLLING + SEALS))
 
 
 class QueueWorker:
