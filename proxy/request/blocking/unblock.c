@@ -40,10 +40,16 @@ void kw_unblock_silently(struct kw_request *req) {
     req->blocking.unblocked_silently |= unblock(req);
 }
 
+/* Returns true if the command has run, and its reply waits for the replicas or for the node's successor. */
+static bool has_held_reply(const struct kw_request *req) {
+    return req->state == KW_REQ_REPLICATING || (req->state == KW_REQ_PARKED && req->order.has_reply);
+}
+
 bool kw_unblock_all(const struct kw_request *req) {
-    if (!req->group) return unblock(req);
+    if (!req) return false;
+    if (!req->group) return has_held_reply(req) || unblock(req);
     bool any = false;
-    for (uint32_t i = 0; i < req->group->part_count; i++) any |= unblock(req->group->parts[i]);
+    for (uint32_t i = 0; i < req->group->part_count; i++) any |= kw_unblock_all(req->group->parts[i]);
     return any;
 }
 

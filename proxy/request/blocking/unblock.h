@@ -28,7 +28,10 @@ void kw_unblock_link(struct kw_link *link, bool error);
  */
 void kw_unblock_silently(struct kw_request *req);
 
-/* Unblocks a request and its parts. Returns false if none is in flight, in which case nothing can be popped. */
+/*
+ * Unblocks a request and its parts. Returns false if none is in flight or has a reply that awaits confirmation, in
+ * which case nothing can be popped.
+ */
 bool kw_unblock_all(const struct kw_request *req);
 
 /* Returns true if the request pops elements that can be requeued. */

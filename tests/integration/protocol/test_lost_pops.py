@@ -35,12 +35,12 @@ class Base(harness.ProxyTest):
         self.c, self.prefix = self.client(), self.cluster.key(0, self._testMethodName)
         wait_until(lambda: not blocked_ids(self.cluster.primary_of(0)), what="the workers of earlier tests to leave")
 
-    def block(self, prefix):
+    def block(self, prefix, proxy=None):
         """Returns a blocked worker for each form, and the commands that serve them."""
         node = self.cluster.primary_of(0)
         before, (commands, pushes) = len(blocked_ids(node)), zip(*forms(prefix))
         self.c.pipeline([("XGROUP", "CREATE", prefix + name, "g", "$", "MKSTREAM") for name in "st"])
-        workers = [self.client() for _ in commands]
+        workers = [self.enterContext((proxy or self.proxy).client()) for _ in commands]
         for worker, command in zip(workers, commands):
             worker.cmd(*command)
         wait_until(lambda: len(blocked_ids(node)) == before + len(workers), what="the workers to block")
@@ -178,6 +178,18 @@ class Failover(Base):
                 node("CLIENT", "KILL", "TYPE", "normal")
             self.primary.kill()
         self.assert_each_job_once(workers)
+
+    def test_shutdown_delivers_the_pops_that_await_confirmation(self):
+        """No requeue could undo a BLMOVE or an XREADGROUP."""
+        leaving = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "shutdown-timeout": 60, **self.DIRECTIVES})
+        self.addCleanup(leaving.kill)
+        workers, pushes = self.block(self.prefix, leaving)
+        self.hold_replication()
+        with self.primary.client() as node:
+            self.assertNoErrors(node.pipeline(pushes))
+        leaving.terminate()
+        self.assert_each_job_once(workers)
+        self.assertEqual(leaving.wait(60), 0)
 
     def test_blocked_reads_get_no_entry_that_a_crash_takes_back(self):
         """The write is repeated on the successor, where the entry gets another ID."""
