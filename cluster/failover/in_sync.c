@@ -115,10 +115,15 @@ static void track_lease(struct kw_in_sync_watch *watch, const struct kw_in_sync_
     }
 }
 
+/* A new leader starts with the reports that it has read as a follower. They may predate the replica's place. */
+static bool is_current(const struct kw_in_sync_watch *watch, uint64_t report_ms) {
+    return report_ms >= watch->since_ms;
+}
+
 /* Returns true if the replica cannot confirm a write before a restart or a full synchronization has finished. */
-static bool is_lost(const struct kw_in_sync_input *input) {
+static bool is_lost(const struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
     if (input->has_exited) return true;
-    if (!input->replica) return false;
+    if (!input->replica || !is_current(watch, input->replica_ms)) return false;
 
     /* A former primary joins before its first link is up, and looks like a restarted replica until then. */
     if (input->sync == KW_SYNC_JOINING) return input->replica->syncing || input->replica->loading;
@@ -126,7 +131,7 @@ static bool is_lost(const struct kw_in_sync_input *input) {
 }
 
 static void track_loss(struct kw_in_sync_watch *watch, const struct kw_in_sync_input *input) {
-    if (input->sync == KW_SYNC_OUT || !is_lost(input)) {
+    if (input->sync == KW_SYNC_OUT || !is_lost(watch, input)) {
         watch->lost_ms = 0;
     } else if (!watch->lost_ms) {
         watch->lost_ms = input->now_ms;
@@ -324,7 +329,7 @@ struct kw_in_sync_place kw_in_sync_next(struct kw_in_sync_watch *watch, const st
     track_lease(watch, input);
     track_link(watch, input);
     track_loss(watch, input);
-    if (input->primary->lease == KW_LEASE_OFF) watch->was_unleased = true;
+    if (input->primary->lease == KW_LEASE_OFF && is_current(watch, input->primary_ms)) watch->was_unleased = true;
 
     struct kw_in_sync_place place = {.sync = next_sync(watch, input)};
     bool stays_member = input->sync == KW_SYNC_IN && place.sync == KW_SYNC_IN;

@@ -134,6 +134,21 @@ static void test_member_joins_again_when_the_lease_starts(void **state KW_UNUSED
     assert_int_equal(kw_in_sync_next(&watch, &input).sync, KW_SYNC_JOINING);
 }
 
+/* It has read both as a follower: before the lease started, and while the replica was still synchronizing. */
+static void test_new_leader_removes_no_member_for_its_old_reports(void **state KW_UNUSED) {
+    struct kw_node_info primary = {.replid = "a", .lease = KW_LEASE_OFF};
+    struct kw_in_sync_input input = {
+        .sync = KW_SYNC_IN, .primary = &primary, .replica = REPLICA(.link = "down", .syncing = 1), .leased = true};
+    struct kw_in_sync_watch watch = {0};
+    input.primary_ms = input.replica_ms = START_MS;
+    input.now_ms = START_MS + 1000;
+    assert_int_equal(kw_in_sync_next(&watch, &input).sync, KW_SYNC_IN);
+
+    primary = (struct kw_node_info){.replid = "a", .lease = KW_LEASE_HELD, .awaits_replicas = 1};
+    input.primary_ms = input.now_ms += POLL_MS;
+    assert_int_equal(kw_in_sync_next(&watch, &input).sync, KW_SYNC_IN);
+}
+
 static void test_lost_member_leaves_once_its_primary_has_outlived_it(void **state KW_UNUSED) {
     const struct kw_in_sync_input members[] = {
         {.has_exited = true},
@@ -147,7 +162,7 @@ static void test_lost_member_leaves_once_its_primary_has_outlived_it(void **stat
         input.sync = KW_SYNC_IN;
         input.primary = &primary;
         input.leased = true;
-        input.now_ms = input.primary_ms = START_MS;
+        input.now_ms = input.primary_ms = input.replica_ms = START_MS;
         assert_int_equal(kw_in_sync_next(&watch, &input).sync, KW_SYNC_IN);
         input.now_ms += POLL_MS; /* the primary may have failed too */
         assert_int_equal(kw_in_sync_next(&watch, &input).sync, KW_SYNC_IN);
@@ -457,6 +472,7 @@ int main(void) {
         cmocka_unit_test(test_joiner_needs_the_writes_from_before_its_grant),
         cmocka_unit_test(test_replica_joins_only_once_it_receives_writes),
         cmocka_unit_test(test_member_joins_again_when_the_lease_starts),
+        cmocka_unit_test(test_new_leader_removes_no_member_for_its_old_reports),
         cmocka_unit_test(test_lost_member_leaves_once_its_primary_has_outlived_it),
         cmocka_unit_test(test_silent_primary_keeps_its_set),
         cmocka_unit_test(test_restarted_primary_yields_to_better_copies),
