@@ -46,12 +46,12 @@ static bool has_reserved_name(struct kw_arg code) {
 }
 
 /*
- * Looks for such a name between two equal quotes, and for an escape in the first line, which could hide one. A function
- * name that the library computes is missed.
+ * Looks for such a name between two equal quotes, and for an escape in the first line, which could hide one inside
+ * double quotes. A function name that the library computes is missed.
  */
 static bool mentions_reserved_name(struct kw_arg code) {
     struct kw_arg rest = code, first_line = kw_arg_cut(&rest, '\n');
-    if (memchr(first_line.data, '\\', first_line.len)) return true;
+    if (memchr(first_line.data, '\\', first_line.len) && memchr(first_line.data, '"', first_line.len)) return true;
     for (size_t i = 0; i + 1 < code.len; i++) {
         if (code.data[i] != '"' && code.data[i] != '\'') continue;
         const char *start = code.data + i + 1;

@@ -4,6 +4,8 @@
  *
  * RESTORE ... FLUSH adds the payload to that transaction. As in Redis, it must delete nothing if the payload is
  * invalid, so the nodes first try to append it.
+ *
+ * A node above maxmemory rejects transactions. A plain flush then deletes one library at a time.
  */
 #include "proxy/scripting/libraries.h"
 
@@ -23,8 +25,9 @@
 
 struct flush {
     struct kw_async_steps steps;
-    enum { LISTING, TRYING, DELETING } phase;
+    enum { LISTING, TRYING, DELETING, DELETING_SINGLY } phase;
     struct kw_args names;  /* owned; of the clients' libraries on any shard */
+    size_t deleted;        /* how many of them, if that happens singly */
     struct kw_str payload; /* owned; to restore afterward, or empty */
 };
 
@@ -42,6 +45,8 @@ static void send_step(struct kw_worker *worker KW_UNUSED, struct kw_request *par
     KW_ASSERT(flush->phase != LISTING);
     if (flush->phase == TRYING) {
         kw_resp_command(&frame, "FUNCTION RESTORE %.*s APPEND", KW_ARG(flush->payload));
+    } else if (flush->phase == DELETING_SINGLY) {
+        kw_resp_command(&frame, "FUNCTION DELETE %.*s", KW_ARG(flush->names.argv[flush->deleted]));
     } else {
         kw_resp_command(&frame, "MULTI");
         for (size_t i = 0; i < flush->names.argc; i++)
@@ -66,7 +71,7 @@ static void add_names(struct flush *flush, const redisReply *libraries) {
 static const char *find_error(const struct flush *flush, const redisReply *reply) {
     if (!reply || reply->type == REDIS_REPLY_NIL) return "ERR Unexpected reply from a node";
     if (reply->type == REDIS_REPLY_ERROR)
-        return flush->phase == TRYING && strstr(reply->str, " already exists") ? NULL : reply->str;
+        return strstr(reply->str, flush->phase == TRYING ? " already exists" : "Library not found") ? NULL : reply->str;
     for (size_t i = 0; flush->phase == DELETING && i < kw_redis_reply_len(reply); i++) {
         const redisReply *result = reply->element[i];
         if (result->type == REDIS_REPLY_ERROR && !strstr(result->str, "Library not found")) return result->str;
@@ -76,21 +81,28 @@ static const char *find_error(const struct flush *flush, const redisReply *reply
 
 static bool merge_step(struct kw_worker *worker, struct kw_request *parent) {
     struct flush *flush = parent->group->context;
-    bool has_failed = false;
+    bool has_failed = false, is_full = false;
     for (uint32_t i = 0; i < parent->group->part_count && !has_failed; i++) {
         redisReply *reply = kw_gather_parse_reply(&parent->group->parts[i]->reply);
         const char *error = find_error(flush, reply);
+        if (error && flush->phase == DELETING && !flush->payload.len && strstr(error, "OOM ")) {
+            is_full = true;
+            error = NULL;
+        }
         has_failed = error != NULL;
         if (error) kw_request_reply_error(worker, parent, "%s", error);
         if (!error && flush->phase == LISTING) add_names(flush, reply);
         if (reply) freeReplyObject(reply);
     }
     if (has_failed) return true;
-    if (flush->phase == DELETING) {
+    if (flush->phase == DELETING_SINGLY) flush->deleted++;
+    if (is_full) flush->phase = DELETING_SINGLY;
+    if (flush->phase == DELETING || (flush->phase == DELETING_SINGLY && flush->deleted == flush->names.argc)) {
         kw_request_reply_text(worker, parent, "+OK\r\n", 5);
         return true;
     }
-    flush->phase = flush->phase == LISTING && flush->payload.len ? TRYING : DELETING;
+    if (flush->phase != DELETING_SINGLY)
+        flush->phase = flush->phase == LISTING && flush->payload.len ? TRYING : DELETING;
     return kw_async_steps_continue(worker, parent);
 }
 

@@ -101,6 +101,7 @@ class InternalLibraries(harness.ProxyTest):
         ):
             self.assertIn("reserved for Keyway", str(self.c("FUNCTION", *command)))
             self.assertIn("reserved for Keyway", str(self.c.pipeline([["MULTI"], ["FUNCTION", *command], ["EXEC"]])))
+        self.assertIn("can only contain letters", str(self.c("FUNCTION", "LOAD", self.library(r"keyway\x5fnames", "other"))))
         self.c.ok("FUNCTION", "LOAD", self.library("keyway_users2", "total"))
         self.assert_libraries("keyway_users2")
 
@@ -113,6 +114,16 @@ class InternalLibraries(harness.ProxyTest):
         self.assert_libraries("shop")
         self.assertEqual(self.c.pipeline([["MULTI"], ["FUNCTION", "FLUSH"], ["EXEC"]])[-1], [b"OK"])
         self.assert_libraries()
+
+    def test_flush_works_above_maxmemory(self):
+        self.cluster.nodes[1]("FUNCTION", "LOAD", self.library("lone", "lone"))
+        self.c.ok("FUNCTION", "LOAD", self.library("shop", "total"))
+        for node in self.cluster.nodes:
+            self.addCleanup(node, "CONFIG", "SET", "maxmemory", 0)
+            node("CONFIG", "SET", "maxmemory", 1)
+        for _ in range(2):
+            self.c.ok("FUNCTION", "FLUSH")
+            self.assert_libraries()
 
     def test_restore_leaves_them_out(self):
         self.c.ok("FUNCTION", "LOAD", self.library("shop", "total", 20000))
