@@ -172,9 +172,15 @@ class WatchDuringFailures(harness.ProxyTest):
     def test_nothing_is_watched_after_an_exec_in_doubt(self):
         """test_deadlines.py covers a node that times out."""
         admin = self.client()
+        self.addCleanup(admin.ok, "CONFIG", "SET", "resend-writes", "yes", "durable", "auto")
+        admin.ok("CONFIG", "SET", "resend-writes", "no", "durable", "off")  # either would send a mark, which settles the doubt
+        self.assertError(self.lose_node_during_exec("doubt"), "INDOUBT")
+
+    def test_nothing_is_watched_after_an_exec_that_is_not_repeated(self):
+        admin = self.client()
         self.addCleanup(admin.ok, "CONFIG", "SET", "resend-writes", "yes")
         admin.ok("CONFIG", "SET", "resend-writes", "no")
-        self.assertError(self.lose_node_during_exec("doubt"), "INDOUBT")
+        self.assertError(self.lose_node_during_exec("unrepeated"), "TRYAGAIN")
 
     def test_nothing_is_watched_after_an_exec_that_was_lost(self):
         self.assertIsNone(self.lose_node_during_exec("lost"))
