@@ -21,7 +21,7 @@ enum kw_filter_command_kind {
     CONFIG,
     MARK,
     ENDMARK, /* also KW.AWAIT */
-    WAIT, /* these five become ORDINARY after the first stages */
+    WAIT,    /* these five become ORDINARY after the first stages */
     PUBLISH,
     POP, /* as a replica gets it */
     INFO,

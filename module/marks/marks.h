@@ -23,7 +23,7 @@ rm_command_fn kw_module_marks_user_link_command;
 rm_command_fn kw_module_marks_query_command; /* KW.LASTMARK id: closes that connection, and returns its last mark */
 
 struct kw_marked_link {
-    uint64_t id;     /* 0 if the connection has none */
+    uint64_t id; /* 0 if the connection has none */
     uint64_t mark;
     bool is_trusted; /* its user may run KW.LINK, so what it says about the replicas counts for other clients too */
 };

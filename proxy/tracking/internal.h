@@ -165,8 +165,8 @@ void kw_tracking_feed_tick(struct kw_tracking_feed *feed, bool is_used);
 /* Records that the key has changed, and invalidates it for the clients that have read it if `notifies`. */
 void kw_tracking_reads_on_change(struct kw_worker *worker, struct kw_arg key, bool notifies);
 /*
- * Returns true if the client's oldest request is a write that waits to be confirmed, or a small one across slots that has
- * this key.
+ * Returns true if the client's oldest request is a write that waits to be confirmed, or a small one across slots that
+ * has this key.
  */
 bool kw_tracking_reads_is_writing(const struct kw_tracker *tracker, struct kw_arg key);
 /* Forgets all of the client's reads. */

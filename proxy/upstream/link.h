@@ -23,13 +23,13 @@
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/link_batch.h"
 #include "proxy/upstream/link_login.h"
+#include "proxy/upstream/link_seals.h"
 #include "proxy/upstream/marks.h"
 #include "proxy/upstream/node.h"
 #include "proxy/upstream/node_busy.h"
 #include "proxy/upstream/node_errors.h"
 #include "proxy/upstream/node_history.h"
 #include "proxy/upstream/node_outage.h"
-#include "proxy/upstream/link_seals.h"
 
 struct kw_reply_counts;
 
@@ -211,12 +211,12 @@ struct kw_link {
     struct kw_link *dirty_next;
     enum kw_link_kind kind;
     enum kw_link_state state;
-    struct kw_login *login;            /* owned; NULL once the login is complete */
-    struct kw_outq out;                /* the bytes of the current batch */
-    struct kw_dial *dial;              /* while it connects */
-    struct kw_request *head, *tail;    /* in flight, in order of their replies */
-    struct kw_request *streaming;      /* borrowed; its bytes are still arriving from the client */
-    uint64_t enqueued;                 /* total bytes ever queued */
+    struct kw_login *login;         /* owned; NULL once the login is complete */
+    struct kw_outq out;             /* the bytes of the current batch */
+    struct kw_dial *dial;           /* while it connects */
+    struct kw_request *head, *tail; /* in flight, in order of their replies */
+    struct kw_request *streaming;   /* borrowed; its bytes are still arriving from the client */
+    uint64_t enqueued;              /* total bytes ever queued */
     struct kw_link_setup setup;
     struct kw_reply_counts *counts; /* owned; for the next reply with subscriber counts: see pubsub/publish_count.c */
     struct kw_link_batch batch;

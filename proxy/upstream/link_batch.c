@@ -1,5 +1,4 @@
-/* Collects the scopes of a batch, and builds KW.MARK and KW.ENDMARK. This runs for every batch, so it allocates little.
- */
+/* Collects the scopes of a batch, and builds KW.MARK and KW.ENDMARK. It allocates little, because it runs often. */
 #include "proxy/upstream/link_batch.h"
 
 #include <string.h>

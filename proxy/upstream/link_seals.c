@@ -52,7 +52,7 @@ KW_INLINE void kw_link_seals_hold(struct kw_link *link, struct kw_request *req) 
 }
 
 struct kw_request *kw_link_seals_await(struct kw_link *link, uint32_t read, struct kw_durability durability,
-                                  const struct kw_reply_handler *handler, void *context) {
+                                       const struct kw_reply_handler *handler, void *context) {
     struct kw_request *waiter = kw_request_new(link->worker);
     waiter->plan.flags = KW_REQF_INTERNAL;
     waiter->plan.durability = durability;
@@ -213,8 +213,7 @@ const struct kw_reply_handler kw_link_seals_receipt_handler = {
 
 /* ---- Waiting longer */
 
-/* A new receipt shows a smaller set or the leader's cover, and its seal reaches a replica that has loaded a snapshot.
- */
+/* A new receipt shows a smaller set or the leader's cover. Its seal reaches a replica that has loaded a snapshot. */
 void kw_link_seals_repeat(struct kw_node *primary) {
     uint64_t now_us = kw_worker_now_us(primary->worker);
     if (now_us - primary->seals.repeated_us < KW_SEALS_REPEAT_MS * 1000 / 2) return;

@@ -54,7 +54,7 @@ void kw_link_seals_hold(struct kw_link *link, struct kw_request *req);
  * `reply` is called without text once it is confirmed, and `lost` otherwise.
  */
 struct kw_request *kw_link_seals_await(struct kw_link *link, uint32_t read, struct kw_durability durability,
-                                  const struct kw_reply_handler *handler, void *context);
+                                       const struct kw_reply_handler *handler, void *context);
 
 static inline bool kw_link_seals_have_waiters(const struct kw_link_seals *seals) {
     return seals->unsealed.head || seals->numbered.head;

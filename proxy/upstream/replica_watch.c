@@ -1,5 +1,4 @@
-/* Keeps a pipeline of blocking KW.APPLIED calls on the link. They have no requests, so their replies are unsolicited.
- */
+/* Keeps a pipeline of blocking KW.APPLIED calls on the link. They have no requests, so each reply is unsolicited. */
 #include "proxy/upstream/replica_watch.h"
 
 #include <inttypes.h>

@@ -57,7 +57,7 @@ struct kw_waiter {
     bool holds_trims; /* likewise in the queues of its keys */
     uint64_t ticket;
     uint64_t sent_us, turn_us; /* when it was last sent, and when it then got its turn, or 0 */
-    uint64_t replied_us; /* when a reply arrived that then had to be confirmed, or 0 */
+    uint64_t replied_us;       /* when a reply arrived that then had to be confirmed, or 0 */
     uint64_t overdue_us;       /* when it was first seen without a reply for KW_BLOCKED_US, or 0 */
 };
 

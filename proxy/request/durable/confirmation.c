@@ -45,7 +45,8 @@ void kw_request_confirmation_resume(struct kw_link *link, struct kw_request *req
 /* Requeues the elements that a blocking pop removed, because the client will not get them. */
 void kw_request_confirmation_abandon(struct kw_worker *worker, const struct kw_request *req) {
     if (req->reply_type == '-' || worker->stopping) return;
-    if (kw_request_is_blocking(req) && kw_unblock_can_requeue(req)) kw_requeue_unconfirmed(worker, req->attempt.link, req, req->plan.ns);
+    if (kw_request_is_blocking(req) && kw_unblock_can_requeue(req))
+        kw_requeue_unconfirmed(worker, req->attempt.link, req, req->plan.ns);
 }
 
 /* The client may have disconnected since its element was popped; see session/pop_delivery.h. */

@@ -24,7 +24,8 @@ void kw_durable_mark(const struct kw_worker *worker, struct kw_request *req) {
 static KW_INLINE bool may_write(const struct kw_request *req) {
     const struct kw_command *cmd = req->plan.cmd;
     if (req->plan.flags & KW_REQF_READONLY) return false;
-    return cmd->flags & (KW_CMD_WRITE | KW_CMD_MAY_REPLICATE) || (cmd->origin == KW_COMMAND_LEARNED && req->plan.slot >= 0);
+    return cmd->flags & (KW_CMD_WRITE | KW_CMD_MAY_REPLICATE) ||
+           (cmd->origin == KW_COMMAND_LEARNED && req->plan.slot >= 0);
 }
 
 /* A transaction that writes has been marked already. Messages and commands such as INFO show no data. */

@@ -255,7 +255,8 @@ static void on_lost(struct kw_link *link, struct kw_request *shared, bool sent K
 /* The waiter takes the place of the shared request, with its reply. */
 static void await_seal(struct kw_link *link, struct kw_hot_read *read, struct kw_request *shared) {
     static const struct kw_reply_handler handler = {.reply = deliver_all, .lost = on_lost};
-    read->shared = kw_link_seals_await(link, shared->attempt.read, (struct kw_durability){.is_auto = true}, &handler, read);
+    read->shared =
+        kw_link_seals_await(link, shared->attempt.read, (struct kw_durability){.is_auto = true}, &handler, read);
     read->shared->reply_type = shared->reply_type;
     read->shared->attempt.sent_us = shared->attempt.sent_us;
     kw_outq_splice(&read->shared->reply, &shared->reply);

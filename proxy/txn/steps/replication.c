@@ -93,7 +93,8 @@ void kw_txn_replication_finish(struct kw_txn_transfer *transfer) {
         complete(transfer);
         return;
     }
-    struct kw_request *waiter = kw_link_seals_await(transfer->link, transfer->read, level_of(transfer), &handler, transfer);
+    struct kw_request *waiter =
+        kw_link_seals_await(transfer->link, transfer->read, level_of(transfer), &handler, transfer);
     waiter->internal.number = transfer->last_read - transfer->read;
 }
 

@@ -1,7 +1,7 @@
 /*
- * Holds the outcome of a step until it is confirmed (upstream/link_seals.h). A step with `replicate` waits for the in-sync
- * replicas, and for the level of its transaction. One that only runs commands is checked like a read. Worker thread
- * only.
+ * Holds the outcome of a step until it is confirmed (upstream/link_seals.h). A step with `replicate` waits for the
+ * in-sync replicas, and for the level of its transaction. One that only runs commands is checked like a read. Worker
+ * thread only.
  */
 #pragma once
 

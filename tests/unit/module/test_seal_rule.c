@@ -185,7 +185,8 @@ static void report(unsigned replica) {
     if (below(10) == 0)
         kw_seal_rule_on_report(&rule, &node, replica + 1, rule.epoch - 1, rule.last);
     else
-        kw_seal_rule_on_report(&rule, &node, replica + 1, rule.epoch, last_number_before(sim.replicas[replica].position));
+        kw_seal_rule_on_report(&rule, &node, replica + 1, rule.epoch,
+                               last_number_before(sim.replicas[replica].position));
 }
 
 /* A replica that joins must first reach what the primary has at that time. */

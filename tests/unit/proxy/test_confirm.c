@@ -168,7 +168,8 @@ static void test_nothing_is_released_early_or_never(void **state KW_UNUSED) {
             model.replicas[i].applied = model.number;
             report(i);
         }
-        assert_true(kw_order_confirm_allows(&model.shard, model.number, (struct kw_durability){REPLICAS, .in_sync = true}));
+        assert_true(
+            kw_order_confirm_allows(&model.shard, model.number, (struct kw_durability){REPLICAS, .in_sync = true}));
     }
 }
 

@@ -17,6 +17,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
+#include "proxy/request/durable/durable.h"
 #include "proxy/request/route/route.h"
 #include "proxy/request/route/routing_table.h"
 #include "proxy/settings/settings.h"
@@ -24,7 +25,6 @@
 #include "proxy/txn/steps/handover.h"
 #include "proxy/txn/steps/in_flight.h"
 #include "proxy/upstream/link.h"
-#include "proxy/request/durable/durable.h"
 
 static struct kw_limits limits;
 static struct kw_server server = {.limits = &limits};
