@@ -43,7 +43,7 @@ cluster/acl
 cluster/topology cluster/family_learning
 cluster/nodes
 cluster/discovery cluster/proxies
-cluster/failover cluster/migration
+cluster/failover cluster/migration cluster/batch
 cluster/txn/wire cluster/txn/shortcuts
 cluster/txn/blocking
 cluster/txn/program
