@@ -664,6 +664,7 @@ static int start_discovery(struct kw_process *process) {
 static int start_meta_sync(struct kw_process *process) {
     const struct kw_settings *settings = process->settings;
     process->server.may_lock_known = !settings->meta_nodes[0];
+    process->server.is_per_slot_by_default = !settings->meta_nodes[0];
     if (!settings->meta_nodes[0]) return 0;
     process->server.restore_gate =
         kw_restore_gate_new(&process->loop, &process->server, settings, share_topology, process);

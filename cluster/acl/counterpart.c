@@ -39,8 +39,11 @@ static const struct {
     {"culprits", NULL, "slowlog|get"},
     {"hotkeys", NULL, "slowlog|get"},
     {"advice", NULL, "slowlog|get"},
+    {"ordercosts", NULL, "slowlog|get"},
     {"log", NULL, "slowlog|get"},
     {"family", "stats", "slowlog|get"},
+    /* The connection */
+    {"consistency", NULL, "ping"},
     /* Statistics */
     {"memoryscan", NULL, "memory|usage"},
     {"databases", NULL, "info"},

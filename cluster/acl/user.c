@@ -157,7 +157,7 @@ static bool apply_number(struct kw_user *user, const struct kw_arg *rule, const 
 }
 
 static const char *const on_outage_values[] = {"default", "reply", "close", NULL};
-const char *const kw_user_consistency_names[] = {"default", "strict", NULL};
+const char *const kw_user_consistency_names[] = {"default", "strict", "per-slot", NULL};
 
 const struct kw_user_option_syntax kw_user_options[KW_USER_OPTIONS] = {
     [KW_USER_ON_OUTAGE] = {"on-outage", on_outage_values},

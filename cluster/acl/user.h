@@ -24,8 +24,8 @@ struct kw_acl_context {
 /* What a client gets when its command fails because of an outage. The default is the proxy's setting. */
 enum kw_on_outage { KW_ON_OUTAGE_DEFAULT, KW_ON_OUTAGE_REPLY, KW_ON_OUTAGE_CLOSE };
 
-/* A client is strict if its user or its proxy is: see proxy/core/consistency.h. The names end with NULL. */
-enum kw_consistency { KW_CONSISTENCY_DEFAULT, KW_CONSISTENCY_STRICT };
+/* See proxy/core/consistency.h. The names end with NULL. */
+enum kw_consistency { KW_CONSISTENCY_DEFAULT, KW_CONSISTENCY_STRICT, KW_CONSISTENCY_PER_SLOT };
 extern const char *const kw_user_consistency_names[];
 
 /* The settings that a rule of the form name=value chooses for a user. Each comment names the type of the value. */

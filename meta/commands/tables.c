@@ -11,7 +11,7 @@
 #include "meta/commands/spread_change.h"
 #include "meta/families/mover.h"
 #include "meta/locks/state/lock.h"
-#include "meta/proxies/durable_gate.h"
+#include "meta/proxies/opt_out_gate.h"
 #include "meta/proxies/script_cache.h"
 
 enum {
@@ -93,10 +93,10 @@ static bool check_writable(struct kw_api_call *call, enum kw_meta_table table) {
 
 /* Rejects users and families that an older reader would not understand. Returns false after writing an error. */
 static bool check_readable(struct kw_api_call *call, enum kw_meta_table table, struct kw_arg key, struct kw_arg value) {
-    const char *too_early = table == KW_META_USERS ? kw_durable_gate_check_users(call->api, value) : NULL;
+    const char *too_early = table == KW_META_USERS ? kw_opt_out_gate_check_users(call->api, value) : NULL;
     if (table == KW_META_FAMILIES && kw_arg_equals(key, KW_FAMILIES_ROW)) {
         struct kw_families *families = kw_family_mover_record_parse(value);
-        if (families) too_early = kw_durable_gate_check_families(call->api, families);
+        if (families) too_early = kw_opt_out_gate_check_families(call->api, families);
         kw_families_free(families);
     }
     if (!too_early) return true;

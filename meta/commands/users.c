@@ -7,7 +7,7 @@
 #include "meta/api/args.h"
 #include "meta/api/call.h"
 #include "meta/api/reply.h"
-#include "meta/proxies/durable_gate.h"
+#include "meta/proxies/opt_out_gate.h"
 #include "meta/state/user_log.h"
 
 /* SINCE version: replies with the current version, "changes" or "all", and that text. Version 0 means no users. */
@@ -67,7 +67,7 @@ static void handle_users_change(struct kw_api_call *call) {
     const struct kw_arg change = call->args[1];
     struct kw_meta_record record = {.type = KW_META_RECORD_USERS, .value = change.data, .value_len = change.len};
     if (!kw_api_args_parse_number(call, 0, INT64_MAX, &record.expect)) return;
-    const char *too_early = kw_durable_gate_check_users(call->api, change);
+    const char *too_early = kw_opt_out_gate_check_users(call->api, change);
     if (too_early) {
         kw_str_resp_error(call->out, "ERR Cannot update the users: %s. No changes were made.", too_early);
     } else if (change.len > 2 * kw_meta_tables[KW_META_USERS].value_max) {

@@ -31,7 +31,7 @@
 #include "cluster/keyspace/family_change.h"
 #include "meta/api/api.h"
 #include "meta/families/mover_internal.h"
-#include "meta/proxies/durable_gate.h"
+#include "meta/proxies/opt_out_gate.h"
 
 enum { IDLE_MS = 250, RESTARTS_MAX = 2 };
 
@@ -91,8 +91,8 @@ static bool edit_families(struct kw_family_mover *mover) {
     if (!mover->to) return kw_family_mover_check_fail(mover, KW_FAMILY_FAILED, "%s", mover->description.data);
 
     /* A change that leaves such values as they are must not fail, or they could not be removed one by one. */
-    const char *too_early = kw_durable_gate_check_families(mover->api, mover->to);
-    if (too_early && !kw_durable_gate_check_families(mover->api, mover->from))
+    const char *too_early = kw_opt_out_gate_check_families(mover->api, mover->to);
+    if (too_early && !kw_opt_out_gate_check_families(mover->api, mover->from))
         return kw_family_mover_check_fail(mover, KW_FAMILY_FAILED, "%s", too_early);
 
     /* The change record must hold both lists and the description. */

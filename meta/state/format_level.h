@@ -7,9 +7,9 @@
 
 #include "base/base.h"
 
-enum { KW_FORMAT_LEVEL_USERS = 2 };   /* the first level with KW_META_RECORD_USERS */
-enum { KW_FORMAT_LEVEL_DURABLE = 2 }; /* the first whose users and families may have `durable` off or auto */
-enum { KW_FORMAT_LEVEL = 2 };         /* highest level that this build supports; each has a row in format_level.c */
+enum { KW_FORMAT_LEVEL_USERS = 2 };    /* the first level with KW_META_RECORD_USERS */
+enum { KW_FORMAT_LEVEL_OPT_OUTS = 2 }; /* the first with the values of meta/proxies/opt_out_gate.h */
+enum { KW_FORMAT_LEVEL = 2 };          /* highest level that this build supports; each has a row in format_level.c */
 
 /* Returns the highest level that this process supports. */
 unsigned kw_format_level(void);

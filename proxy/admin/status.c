@@ -338,7 +338,7 @@ int kw_admin_status_open(struct kw_admin_status **out, uv_loop_t *loop, struct k
     status->next = (struct kw_admin_snapshot_options){.server = server, .done = on_snapshot, .ctx = status};
     uv_timer_init(loop, &status->cooldown);
     status->cooldown.data = status;
-    server->metrics = run_metrics_job;
+    server->jobs.metrics = run_metrics_job;
     *out = server->status = status;
     status->slowlogs = kw_node_slowlogs_new(loop, &status->next);
     return 0;

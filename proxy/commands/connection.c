@@ -176,6 +176,7 @@ void kw_connection_cmd_reset(struct kw_command_call *call) {
     session->pipeline.reply_off = session->reply_skip_next = false;
     if (session->cold) set_text(&session->cold->name, &(struct kw_arg){0});
     session->pipeline.resp3 = session->pipeline.no_touch = false;
+    session->pipeline.opts_out_of_order = false;
     if (kw_dialect_has(KW_DIALECT_RESET_NO_EVICT)) session->no_evict = false;
     kw_session_select(session, 0);
     kw_session_user_login_default(session);

@@ -311,6 +311,10 @@ static void print_keyway(struct info *info, struct kw_str *out) {
         {"cross_slot_retries", stats->txn_retries},
         {"cross_slot_recoveries", stats->txn_recoveries},
         {"cross_slot_merged", stats->txns_merged},
+        {"batches_committed", stats->batches_committed},
+        {"batches_aborted", stats->batches_aborted},
+        {"batches_recovered", stats->batches_recovered},
+        {"reads_repeated", stats->reads_repeated},
         {"coalesced_reads", stats->coalesced},
         {"requests_orphaned", info->orphans},
     };

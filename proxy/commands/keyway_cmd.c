@@ -8,6 +8,8 @@
 #include "base/secret.h"
 #include "proxy/clients/cmd.h"
 #include "proxy/commands/commands.h"
+#include "proxy/core/consistency.h"
+#include "proxy/core/order_costs.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/drain/drain.h"
@@ -23,7 +25,7 @@
 
 enum { NAME_SHOWN_BYTES = 64 };
 
-static kw_command_handler metrics, print_help, print_log, upgrade;
+static kw_command_handler consistency, metrics, print_help, print_log, print_order_costs, upgrade;
 
 /* The subcommands, in HELP order. */
 static const struct subcommand {
@@ -37,6 +39,8 @@ static const struct subcommand {
      "Return the last minute's cross-slot operations by key prefix, and what Keyway has done about them."},
     {"clients", NULL, kw_client_cmd_keyway_clients, false, SIZE_MAX / 2, "[<filter> <value> ...]",
      "Return the clients of this proxy and their pending requests. Accepts the filters of CLIENT LIST."},
+    {"consistency", NULL, consistency, false, 1, "[(PER-SLOT | DEFAULT)]",
+     "Return this connection's contract. PER-SLOT gives up order and atomicity across slots, and DEFAULT undoes that."},
     {"culprits", NULL, kw_slowlog_cmd_culprits, false, 1, "[(<count> | WARNING)]",
      "Rank the last minute's slow commands by execution time (default: 10), or describe one that keeps blocking."},
     {"databases", NULL, kw_keyspace_database_cmd_list, false, 0, "",
@@ -63,6 +67,8 @@ static const struct subcommand {
      "Return the most used slots of the last minute, estimated by sampling (default: 10, -1 means all)."},
     {"log", NULL, print_log, false, 0, "", "Return this proxy's latest log lines."},
     {"metrics", NULL, metrics, false, 0, "", "Return this proxy's metrics in the Prometheus text format."},
+    {"ordercosts", NULL, print_order_costs, false, 0, "",
+     "Return the commands and keys that strict order has delayed in the last minute, estimated by sampling."},
     {"scripts", NULL, kw_scripting_stats_cmd, false, 1, "[<count>]",
      "Return call statistics for scripts and functions, by execution time (default: 50, -1 means all)."},
     {"slowlog", "get", kw_slowlog_cmd_get_detailed, false, 1, "[<count>]",
@@ -114,8 +120,25 @@ static void run_on_main_thread(struct kw_command_call *call, kw_thread_fn *run) 
     kw_async_job_submit(kw_calloc(1, sizeof(struct kw_async_job)), call->session->worker, req, NULL, 0, run);
 }
 
+/* KEYWAY CONSISTENCY [PER-SLOT | DEFAULT] */
+static void consistency(struct kw_command_call *call) {
+    struct kw_pipeline *pipeline = &call->session->pipeline;
+    if (call->argc == 2) {
+        kw_str_resp_text(call->out, kw_consistency_is_strict(pipeline) ? "strict" : "per-slot");
+    } else if (kw_arg_is(&call->argv[2], "per-slot") || kw_arg_is(&call->argv[2], "default")) {
+        pipeline->opts_out_of_order = kw_arg_is(&call->argv[2], "per-slot");
+        kw_str_resp_simple(call->out, "OK");
+    } else {
+        kw_str_resp_error(call->out, "ERR syntax error");
+    }
+}
+
+static void print_order_costs(struct kw_command_call *call) {
+    kw_order_costs_print(kw_worker_now_us(call->session->worker), call->resp, call->out);
+}
+
 static void metrics(struct kw_command_call *call) {
-    run_on_main_thread(call, call->session->worker->server->metrics);
+    run_on_main_thread(call, call->session->worker->server->jobs.metrics);
 }
 
 static void print_log(struct kw_command_call *call) {
@@ -123,7 +146,7 @@ static void print_log(struct kw_command_call *call) {
 }
 
 static void upgrade(struct kw_command_call *call) {
-    run_on_main_thread(call, call->session->worker->server->upgrade);
+    run_on_main_thread(call, call->session->worker->server->jobs.upgrade);
 }
 
 static void append_upper(struct kw_str *out, const char *before, const char *name) {

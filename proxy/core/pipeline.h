@@ -64,24 +64,25 @@ struct kw_pipeline {
     uint8_t caching;                 /* enum kw_caching */
     uint8_t database;                /* set by SELECT */
     uint8_t ns;                      /* namespace number of its keys; 0: names are stored unchanged */
+    uint8_t consistency;             /* its ACL user's enum kw_consistency; see core/consistency.h */
     struct kw_durability durability; /* that its ACL user requires */
     bool dirty : 1;                  /* it is in worker->clients.dirty */
     bool borrows : 1;                /* its requests use links of their own: see kw_link_pool_borrow() */
     bool blocked : 1;                /* it waits for keys of several slots: see txn/blocking/wait.h */
     bool lacks_shards : 1; /* the current command has not run, because no shard is known: see kw_fan_out_broadcast() */
-    bool awaited_shards : 1;  /* it has already waited for one */
-    bool resp3 : 1;           /* the client speaks RESP3 */
-    bool reply_off : 1;       /* CLIENT REPLY OFF */
-    bool reply_skip : 1;      /* CLIENT REPLY SKIP applies to the current command */
-    bool tracking : 1;        /* CLIENT TRACKING is on */
-    bool caches : 1;          /* with `tracking`: it applies to the current command */
-    bool no_touch : 1;        /* CLIENT NO-TOUCH is on */
-    bool stalls_link : 1;     /* a link is paused until this client reads */
-    bool leaving : 1;         /* a drain closes it between requests; see kw_flow_control_is_leaving() */
-    bool writes_lost : 1;     /* one of its writes may be lost, and WAIT has not reported that yet */
-    bool has_outdated : 1;    /* the queue may have an outdated request; see families/replay.h */
-    bool has_strict_user : 1; /* see core/consistency.h */
-    bool is_detached : 1;     /* it has no client: see request/blocking/requeue.h */
+    bool awaited_shards : 1;    /* it has already waited for one */
+    bool resp3 : 1;             /* the client speaks RESP3 */
+    bool reply_off : 1;         /* CLIENT REPLY OFF */
+    bool reply_skip : 1;        /* CLIENT REPLY SKIP applies to the current command */
+    bool tracking : 1;          /* CLIENT TRACKING is on */
+    bool caches : 1;            /* with `tracking`: it applies to the current command */
+    bool no_touch : 1;          /* CLIENT NO-TOUCH is on */
+    bool stalls_link : 1;       /* a link is paused until this client reads */
+    bool leaving : 1;           /* a drain closes it between requests; see kw_flow_control_is_leaving() */
+    bool writes_lost : 1;       /* one of its writes may be lost, and WAIT has not reported that yet */
+    bool has_outdated : 1;      /* the queue may have an outdated request; see families/replay.h */
+    bool opts_out_of_order : 1; /* KEYWAY CONSISTENCY PER-SLOT */
+    bool is_detached : 1;       /* it has no client: see request/blocking/requeue.h */
     bool close_after_reply : 1;
     bool input_closed : 1; /* no more input will be read */
     bool closing : 1;      /* no more output will be sent */

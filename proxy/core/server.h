@@ -46,6 +46,11 @@ struct kw_server_moves {
     _Atomic uint32_t migration_id;   /* of the running migration; 0: none */
 };
 
+/* These run the jobs of KEYWAY UPGRADE and KEYWAY METRICS on the main thread. */
+struct kw_server_jobs {
+    kw_thread_fn *upgrade, *metrics;
+};
+
 struct kw_server {
     _Atomic(struct kw_limits *) limits; /* owned; chains older versions, which workers may still read */
     struct kw_worker *workers;          /* owned array */
@@ -69,11 +74,10 @@ struct kw_server {
     struct kw_user_store *user_store;     /* owned; main thread; see acl/user_store.h */
     struct kw_users *users;               /* owned reference; workers must use kw_server_users() */
     struct kw_users_guard users_guard;
-    struct kw_restart *restart;     /* owned; main thread; see restart/restart.h */
-    bool handing_over;              /* a hot restart is moving the clients to a new process; main thread only */
-    _Atomic bool taking_over;       /* this is the new process of a hot restart that has not finished */
-    kw_thread_fn *upgrade;          /* runs the job of KEYWAY UPGRADE on the main thread */
-    kw_thread_fn *metrics;          /* the same for KEYWAY METRICS */
+    struct kw_restart *restart; /* owned; main thread; see restart/restart.h */
+    bool handing_over;          /* a hot restart is moving the clients to a new process; main thread only */
+    _Atomic bool taking_over;   /* this is the new process of a hot restart that has not finished */
+    struct kw_server_jobs jobs;
     struct kw_admin_status *status; /* borrowed; main thread; see admin/status.h */
     struct kw_client_limit client_limit;
     struct kw_server_info info;
@@ -89,9 +93,10 @@ struct kw_server {
     _Atomic bool has_promised_in_sync; /* see kw_failover_policy_promises_in_sync() */
     _Atomic bool may_lock;             /* the cluster is attached, so cross-slot writes can run */
     _Atomic bool may_lock_known;       /* false until the metadata service has sent a slot map */
-    _Atomic bool detached;             /* the cluster was detached from the metadata service */
-    _Atomic bool refresh_requested;    /* the main thread should poll the nodes soon */
-    _Atomic unsigned redirected_slot;  /* 1 + a slot whose owner it should poll; 0: none */
+    _Atomic bool is_per_slot_by_default; /* it is known that the cluster is not attached; see core/consistency.h */
+    _Atomic bool detached;               /* the cluster was detached from the metadata service */
+    _Atomic bool refresh_requested;      /* the main thread should poll the nodes soon */
+    _Atomic unsigned redirected_slot;    /* 1 + a slot whose owner it should poll; 0: none */
     struct kw_server_moves moves;
     _Atomic bool stranded;            /* no seed is a Redis node, so waiting for a topology is pointless */
     _Atomic uint64_t outage_since_us; /* see core/outage.h */

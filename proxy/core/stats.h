@@ -66,6 +66,9 @@ struct kw_stats {
     uint64_t txns_merged;             /* those that shared their commit with others */
     uint64_t txn_errors, txn_retries; /* their error replies, and their attempts after the first */
     uint64_t txn_recoveries;          /* transactions finished for a coordinator that had stopped */
+    uint64_t batches_committed, batches_aborted;
+    uint64_t batches_recovered; /* finished or purged for a proxy that had stopped */
+    uint64_t reads_repeated;    /* reads that ran again in a batch, because their keys had changed */
     uint64_t clients, blocked, tracking, subscribed, watching, inflight, parked; /* set only in a sum */
     uint64_t links;
     uint64_t pool_bytes;

@@ -211,9 +211,8 @@ static bool needs_contiguous(const struct kw_command *cmd, uint32_t arg, size_t 
 }
 
 /* Returns false if a command such as MSET must run as a transaction when its keys are in several slots. */
-static bool may_split(const struct kw_session *session, enum kw_serve serve) {
-    if (kw_consistency_is_strict(&session->pipeline)) return false;
-    return serve == KW_SERVE_SPLIT_SUM || !kw_server_limits(session->worker->server)->mset_atomic;
+static bool may_split(const struct kw_session *session) {
+    return !kw_consistency_is_strict(&session->pipeline);
 }
 
 static bool flatten_large_args(struct kw_session *session, const struct kw_command *cmd,
@@ -222,7 +221,7 @@ static bool flatten_large_args(struct kw_session *session, const struct kw_comma
     /* For a restricted user, any argument may be a channel or a privileged option. */
     bool all = session->user->restricted || !session->authenticated;
     /* It may become a cross-slot transaction. */
-    bool is_split = cmd->serving->how == KW_SERVE_SPLIT_SET && may_split(session, KW_SERVE_SPLIT_SET);
+    bool is_split = cmd->serving->how == KW_SERVE_SPLIT_SET && may_split(session);
     all |= !(cmd->keys_simple && cmd->last_key == 1) && !is_split;
     all |= session->worker->routes.channel_mode == KW_CHANNELS_SPREAD && cmd->serving->how == KW_SERVE_PUBLISH;
     for (uint32_t i = 0, nth = 0; i < parse->argc_seen; nth += parse->args[i++].big) {
@@ -369,8 +368,7 @@ KW_NOINLINE bool kw_dispatch_run_named(struct kw_call *call) {
         forward(call, &plan);
         break;
     case KW_PLAN_SPLIT:
-        if (!may_split(session, plan.serve) && !has_scattered_arg(call))
-            return kw_features.run_unplannable(call, &plan);
+        if (!may_split(session) && !has_scattered_arg(call)) return kw_features.run_unplannable(call, &plan);
         if (kw_reserved_keys_reject(session, cmd, worker->argv, argc, &plan, &error))
             return reject(session, cmd, &error);
         split(call, &plan);

@@ -57,7 +57,8 @@ static bool has_state(const struct kw_session *session) {
     const struct kw_session_cold *cold = session->cold;
     return pipeline->database || session->transaction || session->has_watched || session->subscribed ||
            session->monitor || pipeline->tracking || pipeline->reply_off || pipeline->no_touch ||
-           pipeline->order.has_exclusive || pipeline->blocked || (cold && (cold->leases || cold->lock));
+           pipeline->opts_out_of_order || pipeline->order.has_exclusive || pipeline->blocked ||
+           (cold && (cold->leases || cold->lock));
 }
 
 /* Appends the endpoint for this client. Returns false if the redirect does not suit it. */

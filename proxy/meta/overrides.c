@@ -162,6 +162,9 @@ static void apply_all(struct kw_overrides *overrides, const struct stored_settin
         append_result(report, row->name, row->version, rc ? err.text : NULL);
     }
     restore_removed(overrides, rows);
+    const struct stored_setting *atomic_mset = find_row(rows, "mset-atomic");
+    overrides->has_atomic_mset =
+        atomic_mset && kw_arg_is(&(struct kw_arg){atomic_mset->value, strlen(atomic_mset->value)}, "yes");
 }
 
 /* The reply is a cursor and a flat list of names, values and versions. */

@@ -12,6 +12,7 @@
 struct kw_overrides {
     struct kw_config *cfg;             /* borrowed */
     bool databases_checked;            /* the database settings match the cluster's */
+    bool has_atomic_mset;              /* the removed setting `mset-atomic yes` is still stored */
     LIST_HEAD(, kw_override) settings; /* owned; the applied cluster-wide settings */
 };
 

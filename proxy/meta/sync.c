@@ -166,6 +166,15 @@ static bool has_lagging_member(const struct kw_map *map) {
     return false;
 }
 
+/*
+ * The settings must be known too, because they may ask for more than per-slot. That includes the `mset-atomic yes` of
+ * Keyway 0.2, whose clients would otherwise get a split MSET from an upgraded proxy.
+ */
+static void update_default_consistency(struct kw_meta_sync *sync) {
+    bool is_unattached = sync->map && sync->map->node_count == 0;
+    sync->server->is_per_slot_by_default = is_unattached && sync->settings_loaded && !sync->overrides.has_atomic_mset;
+}
+
 static void on_map(void *ctx, struct kw_map *map) {
     struct kw_meta_sync *sync = ctx;
     bool is_news = !sync->map || (sync->map->version != map->version && !has_lagging_member(map));
@@ -179,6 +188,7 @@ static void on_map(void *ctx, struct kw_map *map) {
     /* In this order, a worker never sees a known state that is wrong. A guess could tear a script. */
     sync->server->may_lock = map->node_count > 0;
     sync->server->may_lock_known = true;
+    update_default_consistency(sync);
     kw_discovery_set_hint(sync->discovery, kw_map_view(map));
     if (map->version > 0) read_shard_registry(sync);
 }
@@ -397,6 +407,7 @@ static void on_settings(void *ctx, int err, const char *reply, size_t len) {
     } else {
         (void)kw_warning_clear(settings);
         sync->settings_loaded = true;
+        update_default_consistency(sync);
         sync->hooks.on_settings(sync->hooks.settings_ctx);
         kw_meta_watch_report(sync->watch, report.data);
         if (sync->settings_stale) read_settings(sync);

@@ -37,6 +37,7 @@
     X("reply-off", pipeline.reply_off)                                                                                 \
     X("reply-skip", reply_skip_next)                                                                                   \
     X("no-touch", pipeline.no_touch)                                                                                   \
+    X("per-slot", pipeline.opts_out_of_order)                                                                          \
     X("no-evict", no_evict)                                                                                            \
     X("capa-redirect", capa_redirect)                                                                                  \
     X("cluster-port", by_cluster_port)                                                                                 \

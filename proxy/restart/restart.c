@@ -509,7 +509,7 @@ struct kw_restart *kw_restart_new(uv_loop_t *loop, struct kw_server *server, con
     restart->server = server;
     restart->settings = settings;
     restart->hooks = *hooks;
-    server->upgrade = on_command;
+    server->jobs.upgrade = on_command;
     uv_timer_init(loop, &restart->poll);
     uv_signal_init(loop, &restart->signal);
     restart->poll.data = restart->signal.data = restart;

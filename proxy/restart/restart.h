@@ -39,7 +39,7 @@ void kw_restart_remember_launch(int argc, char **argv);
 /* Frees the copies. */
 void kw_restart_forget_launch(void);
 
-/* Handles SIGUSR2 and sets server->upgrade. `server` and `settings` are borrowed. */
+/* Handles SIGUSR2 and sets server->jobs.upgrade. `server` and `settings` are borrowed. */
 struct kw_restart *kw_restart_new(uv_loop_t *loop, struct kw_server *server, const struct kw_settings *settings,
                                   const struct kw_restart_hooks *hooks);
 

@@ -599,6 +599,7 @@ void kw_session_add_census(struct kw_stats *sum, const struct kw_worker *worker)
 static struct kw_pipeline *open_detached(struct kw_worker *worker) {
     struct kw_session *session = allocate(worker);
     session->pipeline.is_detached = true;
+    session->pipeline.opts_out_of_order = true; /* it has one request, in one slot */
     return &session->pipeline;
 }
 

@@ -16,7 +16,7 @@
 void kw_session_user_set(struct kw_session *session, const struct kw_user *user) {
     session->user = user;
     kw_durable_set_user(&session->pipeline, kw_user_durability(user));
-    session->pipeline.has_strict_user = user->options[KW_USER_CONSISTENCY] == KW_CONSISTENCY_STRICT;
+    session->pipeline.consistency = user->options[KW_USER_CONSISTENCY];
     session->checked = user->restricted || user->limits[KW_QUOTA_REQUESTS] || user->limits[KW_QUOTA_BYTES] ||
                        session->worker->users->state == KW_USERS_UNCONFIRMED || session->worker->server->is_restoring;
 }

@@ -82,7 +82,6 @@ struct kw_settings {
     char *family_learning_deny;
     char *command_routing;
     int consistency; /* enum kw_consistency */
-    int mset_atomic;
     long long databases;
     char *databases_spread;
     int channels_spread; /* enum kw_channels_spread */
@@ -134,9 +133,8 @@ struct kw_limits {
     bool closes_on_outage;
     struct kw_durability durable;
     unsigned databases;
-    bool is_strict; /* `consistency strict` */
+    uint8_t consistency; /* enum kw_consistency */
     bool protected_mode;
-    bool mset_atomic;
     bool coalesce_reads;
     bool resend_writes;
     bool certificate_names_user;

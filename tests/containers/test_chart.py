@@ -60,9 +60,9 @@ class TestTemplates(unittest.TestCase):
             self.assertIn(error, helm(["template"], values).stderr)
 
     def test_directives_keep_their_values(self):
-        config = {"mset-atomic": True, "durable": 0, "maxclients": 1000000, "databases-spread": "", "family": ["a a:{*}", "b b:{*}"]}
+        config = {"coalesce-reads": True, "durable": 0, "maxclients": 1000000, "databases-spread": "", "family": ["a a:{*}", "b b:{*}"]}
         lines = [line.strip() for line in helm(["template"], {"proxy.config": config}).stdout.splitlines()]
-        for line in ("mset-atomic yes", "durable 0", "maxclients 1000000", 'databases-spread ""', "family a a:{*}", "family b b:{*}"):
+        for line in ("coalesce-reads yes", "durable 0", "maxclients 1000000", 'databases-spread ""', "family a a:{*}", "family b b:{*}"):
             self.assertIn(line, lines)
 
     def test_writes_are_durable_unless_the_values_opt_out(self):

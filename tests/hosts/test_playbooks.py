@@ -329,7 +329,7 @@ def completed_steps(request):
     """Boots the hosts. Returns a list with one entry per started step: True if the step passed."""
     short = not any(item.get_closest_marker("slow") for item in request.session.items)
     with new_hosts(FIRST, by_mitogen=("site.yml", "scale_out.yml", "rolling_upgrade.yml") if short else ()):
-        SETTINGS.update(redis_maxmemory="200mb", keyway_address=ADDRESS, keyway_proxy_settings={"mset-atomic": "no"})
+        SETTINGS.update(redis_maxmemory="200mb", keyway_address=ADDRESS, keyway_proxy_settings={"coalesce-reads": "no"})
         yield []
 
 

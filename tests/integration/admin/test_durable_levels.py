@@ -93,6 +93,7 @@ def test_new_values_are_stored_only_when_no_older_release_can_read_them(request)
     leader, c = deployment.meta.leader(), deployment.proxy.client(timeout=60)
     request.addfinalizer(c.close)
     changes = [("ACL", "SETUSER", "cache", "durable=off"), ("ACL", "SETUSER", "shop", "durable=auto"), ("KEYWAY", "FAMILY", "SET", "page", "page:*", "durable", "off")]
+    changes.append(("ACL", "SETUSER", "loader", "consistency=per-slot"))
 
     def assert_rejected(reason):
         for change in changes:

@@ -15,7 +15,7 @@ from harness import Cluster, Proxy, bin_path, temp_dir, wait_until
 from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
 
 ROLES = docs.REPO / "ansible/roles"
-REPLACEMENTS = {"move-together-for": "a key family", "secret": "'meta-secret'", "secret-also": "'meta-secret-also'"}
+REPLACEMENTS = {"move-together-for": "a key family", "mset-atomic": "'consistency strict'", "secret": "'meta-secret'", "secret-also": "'meta-secret-also'"}
 needs_ansible = pytest.mark.skipif(not shutil.which("ansible-playbook"), reason="needs Ansible")
 
 
@@ -141,7 +141,7 @@ def test_playbook_stops_before_it_changes_anything():
         has_passed, output = check_with_ansible(meta, "# move-together-for 0\n")
         assert has_passed, output
 
-        has_passed, output = check_with_ansible(meta, "secret password1\n", keyway_meta_settings={"move-together-for": 0, "Secret-Also": "password2"})
+        has_passed, output = check_with_ansible(meta, "secret password1\n", keyway_meta_settings={"move-together-for": 0, "mset-atomic": "yes", "Secret-Also": "password2"})
         assert not has_passed and not re.search("password[12]", output), output
         for name in REPLACEMENTS:
             assert_names_replacement(output, name)

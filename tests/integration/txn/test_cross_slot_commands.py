@@ -354,8 +354,8 @@ class Commands(ComparisonTest):
 
     # ---- Concurrency
 
-    def test_mset_atomic(self):
-        self.configure(self.proxy, "mset-atomic", "yes")
+    def test_mset_and_mget_are_atomic(self):
+        self.configure(self.proxy, "consistency", "strict")
         self.c.ok("MSET", "a", 0, "b", 0, "c", 0)
         writes = [command for i in range(30) for command in (("MSET", "a", i, "b", i, "c", i), *map(to_argv, multi("INCR c", "INCR b", "INCR a")))]
         writer = harness.Worker(self.client().pipeline, writes)

@@ -126,10 +126,10 @@ HOW("wait", "waits on the shards that the client wrote to")
 /* ---- Keys. */
 DEVIATION("copy", "Copying to another database needs the metadata service.")
 DEVIATION("move", "Needs the metadata service.")
-DEVIATION("del", "Atomic across slots only with `consistency strict`. Otherwise, after an error, only some keys may have been deleted.")
+DEVIATION("del", "With `consistency per-slot`, it is not atomic across slots: after an error, only some keys may have been deleted.")
 DEVIATION("unlink", "See DEL.")
-DEVIATION("exists", "Atomic across slots only with `consistency strict`.")
-DEVIATION("touch", "Atomic across slots only with `consistency strict`.")
+DEVIATION("exists", "With `consistency per-slot`, it is not atomic across slots.")
+DEVIATION("touch", "With `consistency per-slot`, it is not atomic across slots.")
 DEVIATION("keys", "Delays cross-slot transactions while it runs, and sees all of each or none. Other writes continue.")
 DEVIATION("scan", "Cursors work on any proxy, but not on a node. A failover or restart can repeat the keys of its shard, and a migration those of its slots. A proxy that did not see the moment in which the scan began starts it over. A small numbered database can return up to 1,000 keys despite COUNT.")
 DEVIATION("rename", "Across shards, emits `rename_to` before `rename_from`.")
@@ -144,8 +144,8 @@ DEVIATION("wait", "Returns the lowest count of those shards, and also waits for 
 
 /* ---- Strings. */
 DEVIATION("waitaof", "See WAIT.")
-DEVIATION("mget", "A point-in-time snapshot across slots only with `consistency strict` or `mset-atomic`.")
-DEVIATION("mset", "Atomic across slots only with `consistency strict` or `mset-atomic`. Otherwise, after an error, only some keys may have been set.")
+DEVIATION("mget", "With `consistency per-slot`, it is not a point-in-time snapshot across slots.")
+DEVIATION("mset", "With `consistency per-slot`, it is not atomic across slots: after an error, only some keys may have been set.")
 
 /* ---- Blocking. */
 DEVIATION("blmove", "See BLPOP.")

@@ -15,6 +15,7 @@
 #include <cmocka.h>
 
 #include "base/alloc.h"
+#include "proxy/core/consistency.h"
 #include "proxy/request/durable/durable.h"
 #include "proxy/settings/settings.h"
 #include "tests/unit/proxy/order_sim/sim.h"
@@ -108,13 +109,13 @@ static void configure(unsigned seed, struct kw_limits *limits) {
     sim.durable = seed / STRICTNESSES % DURABILITIES;
     sim.lacks_leases = sim.durable != DURABLE_AUTO && sim_random(2);
     coverage.seeds[sim.strict][sim.durable]++;
-    limits->is_strict = sim.strict == STRICT_PROXY;
+    limits->consistency = sim.strict == STRICT_PROXY ? KW_CONSISTENCY_STRICT : KW_CONSISTENCY_PER_SLOT;
     limits->durable = (struct kw_durability){.is_auto = sim.durable == DURABLE_AUTO,
                                              .replicas = sim.durable == DURABLE_REPLICAS,
                                              .in_sync = sim.durable == DURABLE_IN_SYNC};
     for (unsigned client = 0; client < CLIENTS; client++) {
         struct kw_pipeline *pipeline = &sim.pipelines[client];
-        pipeline->has_strict_user = sim.strict == STRICT_USER && sim_random(2);
+        if (sim.strict == STRICT_USER && sim_random(2)) pipeline->consistency = KW_CONSISTENCY_STRICT;
         kw_durable_set_user(pipeline, (struct kw_durability){.in_sync = sim.durable == DURABLE_USER && sim_random(2)});
     }
 }

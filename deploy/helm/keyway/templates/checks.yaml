@@ -10,6 +10,7 @@
 {{- /* The settings of base/config/removed.c. A pod with one would not start. */}}
 {{- $removed := dict
   "move-together-for" "Slots no longer move automatically. To keep related keys on one shard, use a hash tag, a key family or a numbered database."
+  "mset-atomic" "MSET and MGET are now atomic by default. Set 'consistency strict' instead while proxies of 0.2 remain, or if the cluster is not attached."
   "secret" "Use auth.metaSecret instead."
   "secret-also" "Use auth.rotation instead." }}
 {{- range $component := list "meta" "proxy" }}
