@@ -1,7 +1,8 @@
-"""Measure what each consistency mode costs, and which races it prevents, next to a plain server and Keyway 0.1.0.
+"""Measure what strict order costs next to `consistency per-slot`, and which races it prevents.
 
-The systems take turns in every round. Times are medians, and a target for a time allows 10% for noise. Relays add the
-delays, also between a primary and its replica. The plain server is as far away as the farthest shard.
+Each contract has a cluster of its own, with durable writes and a replica for each shard. They take turns in every round,
+and a figure is the median of the rounds. CPU time is that of the proxies and all nodes. Relays add the delays, also
+between a primary and its replica.
 """
 
 import argparse
@@ -11,298 +12,219 @@ import dataclasses
 import itertools
 import random
 import statistics
-import time
+from collections.abc import Callable
 
-import baseline
+import consistency_loads as loads
 import consistency_races as races
 import harness
-import measure
 import preflight
-from delay_relay import DelayRelay
-from history_workload import key_on_shard
+from consistency_loads import MS, NODE_COMMANDS, NODE_MB, PER_CPU, RATE, TOTAL_MB, TRIPS, Figures, Side, generated
+from durability import stop_background_saves
 from transaction_costs import Keyway
 
-RELEASE_COMMIT = "2a195489"
-COLUMNS = PLAIN, RELEASE, DEFAULT, STRICT, OFF = "Plain server", "0.1.0", "Default", "Strict", "Durable off"
-MODES = {
-    DEFAULT: {"consistency": "default", "durable": "auto"},
-    STRICT: {"consistency": "strict", "durable": "auto"},
-    OFF: {"consistency": "default", "durable": "off"},
-}
-TABLES = ("times", "races", "cpu")
-NOISE = 1.1
-SAMPLE_S = 0.025
-CALLERS = 50
-MAX_CPU_GROWTH = 1.5  # per command, in a pipeline that is ten times as long
+PER_SLOT, STRICT = "Per-slot", "Strict"
+
+
+@dataclasses.dataclass(frozen=True)
+class Setup:
+    """Rows with equal setups share their clusters."""
+
+    round_trip_s: float = 0
+    workers: int = 1  # of all proxies together, but each has at least one
+    only_for: str = ""  # the one row that uses these clusters, and runs only once
 
 
 @dataclasses.dataclass
-class Network:
+class Goal:
+    """A limit for the strict figure relative to the per-slot one, or for the figure itself if it `is_absolute`."""
+
+    unit: str
+    limit: float | None = None
+    is_absolute: bool = False
+
+    def judge(self, figure: float, ratio: float) -> list[str]:
+        """Returns the cells for the target and the verdict."""
+        if self.limit is None:
+            return ["-", "-"]
+        value, is_floor = figure if self.is_absolute else ratio, self.unit in (PER_CPU, RATE)
+        is_met = value >= self.limit if is_floor else value <= self.limit
+        return [f"{'≥' if is_floor else '≤'} {self.limit:g} {self.unit if self.is_absolute else '×'}", "met" if is_met else "**missed**"]
+
+
+@dataclasses.dataclass
+class Row:
     title: str
-    round_trips_s: tuple  # to each shard
-    parallel_trials: int  # shortens a run in which the races mostly wait
+    setup: Setup
+    load: loads.Load
+    goals: list[Goal]
 
 
-NETWORKS = {
-    "loopback": Network("on loopback", (0, 0, 0), 1),
-    "equal": Network("with 1 ms to each shard", (0.001, 0.001, 0.001), 3),
-    "unequal": Network("with 6 ms to two of three shards", (0, 0.006, 0.006), 8),
+NEAR, AT_1_MS, AT_5_MS = Setup(), Setup(0.001), Setup(0.005)
+COMPETING, COMPETING_AT_5_MS = Setup(workers=4), Setup(0.005, workers=4)
+ONE_TRIP = [Goal(TRIPS, 1.5, is_absolute=True)]
+TWICE_THE_MEMORY = [Goal(NODE_MB, 2), Goal(TOTAL_MB, 2)]
+
+
+def per_cpu(limit: float) -> list[Goal]:
+    return [Goal(PER_CPU, limit)]
+
+
+ROWS = {
+    "get": Row("`GET`, 50 clients", NEAR, generated("get"), per_cpu(0.95)),
+    "set": Row("`SET`, 50 clients", NEAR, generated("set"), per_cpu(0.95)),
+    "get-pipeline": Row("Pipelines of 16 `GET`s, 50 clients", NEAR, generated("get", pipeline=16), per_cpu(0.85)),
+    "mget": Row("`MGET` of 10 keys, 50 clients", NEAR, generated("mget10"), per_cpu(0.85)),
+    "set-pipeline": Row("Pipelines of 16 `SET`s, 50 clients", NEAR, generated("set", pipeline=16), per_cpu(0.6)),
+    "mset": Row("`MSET` of 10 keys, 50 clients", NEAR, generated("mset10"), per_cpu(0.55)),
+    "shared": Row("100 limiter callers on one connection", NEAR, loads.shared_connection, per_cpu(0.6)),
+    "ioredis": Row("100 limiter callers in ioredis", NEAR, loads.ioredis, per_cpu(0.6)),
+    "set-long": Row("A pipeline of 30,000 `SET`s", NEAR, loads.large("set"), [Goal(MS, 3)]),
+    "get-long": Row("A pipeline of 30,000 `GET`s", NEAR, loads.large("get"), [Goal(MS, 3)]),
+    "mget-large": Row("`MGET` of 100,000 keys", NEAR, loads.large("mget"), [Goal(MS, 5)]),
+    "del-large": Row("`DEL` of 100,000 keys", NEAR, loads.large("del"), [Goal(MS, 5)]),
+    "streams": Row("A blocking read of 100 streams", NEAR, loads.blocked_stream_reader, [Goal(NODE_COMMANDS, 2)]),
+    "blocked": Row("3,000 clients that block on three queues", NEAR, loads.blocked_crowd, [Goal(MS, 3)]),
+    "set-1ms": Row("A pipeline of 100 `SET`s, 1 ms", AT_1_MS, generated("set", clients=1, pipeline=100), [Goal(MS, 5, is_absolute=True)]),
+    "shared-1ms": Row("100 limiter callers on one connection, 1 ms", AT_1_MS, loads.shared_connection, [Goal(RATE, 0.45)]),
+    "ioredis-1ms": Row("100 limiter callers in ioredis, 1 ms", AT_1_MS, loads.ioredis, [Goal(RATE, 0.45)]),
+    "get-trips": Row("A pipeline of 16 `GET`s, 5 ms", AT_5_MS, generated("get", clients=1, pipeline=16), ONE_TRIP),
+    "mget-trips": Row("`MGET` of 10 keys, 5 ms", AT_5_MS, generated("mget10", clients=1), ONE_TRIP),
+    "mset-trips": Row("`MSET` of 10 keys, 5 ms", AT_5_MS, generated("mset10", clients=1), [Goal(TRIPS)]),
+    "hot": Row("Pipelines of 16 `INCR`s on 16 counters, four workers", COMPETING, loads.hot_counters, per_cpu(0.3)),
+    "zipfian": Row("Pipelines on Zipfian keys, 90% reads, four workers", COMPETING, loads.zipfian, per_cpu(0.3)),
+    "hot-5ms": Row("The hot counters, 5 ms", COMPETING_AT_5_MS, loads.hot_counters, per_cpu(0.3)),
+    "zipfian-5ms": Row("The Zipfian keys, 5 ms", COMPETING_AT_5_MS, loads.zipfian, per_cpu(0.3)),
+    "memory-mget": Row("Peak growth for an `MGET` of 50 MB", Setup(only_for="mget"), loads.peak_memory("MGET"), TWICE_THE_MEMORY),
+    "memory-mset": Row("Peak growth for an `MSET` of 50 MB", Setup(only_for="mset"), loads.peak_memory("MSET"), TWICE_THE_MEMORY),
+}
+
+RACES_NAME = "races"
+RACE_ROUND_TRIPS_S = (0, 0.006, 0.006)  # unequal distances let a command overtake another
+PARALLEL_TRIALS = 8
+Trial = Callable[[races.Racers, str], bool]
+RACES: dict[str, tuple[str, Trial]] = {
+    "job": ("Missing jobs after `HSET`", races.job_after_hset),
+    "job-multi": ("Missing jobs after a cross-slot `MULTI`", races.job_after_multi),
+    "job-script": ("Missing jobs after a cross-slot script", races.job_after_script),
+    "torn-mget": ("Transfers that `MGET` sees in part", races.torn_mget),
+    "mixed-mset": ("Colliding `MSET`s that leave mixed values", races.mixed_mset),
+    "split-del": ("`DEL`s that remove part of a `MULTI`'s keys", races.split_del),
 }
 
 
 # ---- The systems
 
 
-@dataclasses.dataclass
-class Side:
-    """One column. The modes share a cluster and its two proxies."""
-
-    endpoints: list
-    primaries: list
-    settings: dict = dataclasses.field(default_factory=dict)
-
-    def activate(self):
-        for endpoint in self.endpoints:
-            with endpoint.client() as client:
-                for name, value in self.settings.items():
-                    client.ok("CONFIG", "SET", name, value)
-
-
-class DistantServer(DelayRelay):
-    def client(self):
-        return harness.Client(self.listener.getsockname()[1])
-
-
-def start_sides(stack, network, with_release):
-    def start_keyway(bin_dir):
-        system = Keyway(bin_dir, round_trip=network.round_trips_s, proxies=2)
+def start_sides(stack: contextlib.ExitStack, options: argparse.Namespace, round_trips_s: tuple[float, ...], proxies: int, workers: int) -> dict[str, Side]:
+    """Starts a cluster for each contract, with a shard for each of the round trips."""
+    sides = {}
+    for column, value in ((PER_SLOT, "per-slot"), (STRICT, "strict" if options.explicit else "default")):
+        system = Keyway(
+            harness.bin_path(""),
+            shards=len(round_trips_s),
+            round_trip=round_trips_s if any(round_trips_s) else 0,
+            proxies=proxies,
+            workers=max(1, workers // proxies),
+            directives={"consistency": value},
+        )
         stack.callback(system.close)
-        return system.proxies, system.primaries
-
-    plain = stack.enter_context(measure.PlainServer())
-    farthest_s = max(network.round_trips_s)
-    endpoint = DistantServer(plain.port, farthest_s / 2) if farthest_s else plain
-    sides = {PLAIN: Side([endpoint, endpoint], [plain])}
-    if with_release:
-        sides[RELEASE] = Side(*start_keyway(baseline.build(RELEASE_COMMIT, ["keyway-proxy", "keyway-meta", "keyway-module"])))
-    current = start_keyway(harness.bin_path(""))
-    return sides | {column: Side(*current, settings) for column, settings in MODES.items()}
+        stop_background_saves(system.cluster.nodes)
+        assert system.client.ok("KEYWAY", "CONSISTENCY").decode() == column.lower(), f"'consistency {value}' is not {column.lower()}"
+        pids = [*(proxy.pid for proxy in system.proxies), *(node.proc.pid for node in system.cluster.nodes)]
+        sides[column] = Side(system.proxies, system.primaries, pids, max(round_trips_s), options.seconds, stack)
+    return sides
 
 
-def take_turns(sides, rounds):
-    """Yields (round, column, side), in a new order for each round."""
-    for number in range(rounds):
-        for column, side in random.sample(list(sides.items()), len(sides)):
-            side.activate()
-            yield number, column, side
+def print_cells(*cells: str) -> None:
+    print(f"| {' | '.join(cells)} |", flush=True)
 
 
-def print_header(title):
-    print("\n### %s\n\n| Workload | ID | %s | Target | Verdict |" % (title, " | ".join(COLUMNS)))
-    print("|---|---|%s---|---|" % ("--:|" * len(COLUMNS)))
+# ---- Costs
 
 
-def print_row(title, name, figures, pattern, target=None, is_met=None):
-    cells = [pattern % figures[column] if column in figures else "-" for column in COLUMNS]
-    goal = [target, "met" if is_met else "**missed**"] if target else ["-", "-"]
-    print("| %s |" % " | ".join([title, "`%s`" % name, *cells, *goal]), flush=True)
-
-
-# ---- Times
-
-
-def repeat(count, *templates):
-    """Returns commands in which # is replaced by the number of the repetition."""
-    return [template.replace("#", str(number)).split() for number in range(count) for template in templates]
-
-
-def pipeline(commands, prepare=None):
-    """Returns a function that takes one sample, in seconds."""
-    data = b"".join(harness.encode(*command) for command in commands)
-
-    def sample(client):
-        if prepare:
-            prepare(client)
-        began = time.perf_counter()
-        client.send(data)
-        races.receive(client, commands)
-        return time.perf_counter() - began
-
-    return sample
-
-
-def shared_connection(*templates):
-    """Each caller sends its next command when it gets a reply. A sample is the median time of a call."""
-    commands = repeat(3 * CALLERS // len(templates), *templates)
-    random.Random(0).shuffle(commands)
-
-    def sample(client):
-        sent, times = [], []
-        for number, command in enumerate(commands):
-            due = commands[len(sent) : number + CALLERS]
-            if due and not client.buf:  # Like an event loop, it writes once it has handled the replies that have arrived.
-                sent += [time.perf_counter()] * len(due)
-                races.send(client, due)
-            races.receive(client, [command])
-            times.append(time.perf_counter() - sent[number])
-        return statistics.median(times)
-
-    return sample
-
-
-@dataclasses.dataclass
-class TimeGoal:
-    column: str
-    reference: str
-    extra_round_trips: int = 0
-
-
-FREE_IF_STRICT = TimeGoal(STRICT, DEFAULT)
-NO_SLOWER = TimeGoal(OFF, RELEASE)  # which waits for no replica either
-ONE_MORE_ROUND_TRIP = TimeGoal(OFF, RELEASE, 1)
-
-FAR_KEY = key_on_shard("far:", 2, 3)
-TEN_KEYS = races.ten_keys("several")
-SET_TEN_KEYS = pipeline(races.mset(TEN_KEYS, "v"))
-EVENT = ("HSET event:# f v", "EXPIRE event:# 600", "ZADD recent # m#", "XADD events * f v")
-FIVE_WRITES = ("SET string:# v", "HSET hash:# f v", "ZADD board:# 1 m", "SADD set:# m", "LPUSH list:# v")
-
-# ID: (title, a function that takes one sample, the goal). The first row defines a round trip.
-TIMES = {
-    "set": ("One `SET`", pipeline([("SET", FAR_KEY, "v")]), FREE_IF_STRICT),
-    "get": ("One `GET`", pipeline([("GET", FAR_KEY)]), FREE_IF_STRICT),
-    "mset": ("`MSET` of 10 keys", SET_TEN_KEYS, None),
-    "mget": ("`MGET` of 10 keys", pipeline([("MGET", *TEN_KEYS)]), None),
-    "del": ("`DEL` of 10 keys", pipeline([("DEL", *TEN_KEYS)], prepare=SET_TEN_KEYS), None),
-    "bulk-set": ("100 × `SET`", pipeline(repeat(100, "SET string:# v")), NO_SLOWER),
-    "bulk-zadd": ("100 × `ZADD`", pipeline(repeat(100, "ZADD board:# 1 m")), NO_SLOWER),
-    "refresh": ("50 × `DEL k`, `HSET k`", pipeline(repeat(50, "DEL hash:#", "HSET hash:# f v")), NO_SLOWER),
-    "jobs": ("50 × `HSET`, `LPUSH`", pipeline(repeat(50, "HSET hash:# f v", "LPUSH queue #")), ONE_MORE_ROUND_TRIP),
-    "events": ("25 × `HSET`, `EXPIRE`, `ZADD`, `XADD`", pipeline(repeat(25, *EVENT)), ONE_MORE_ROUND_TRIP),
-    "tags": ("50 × `XADD {u}a`, `HSET {u}b`", pipeline(repeat(50, "XADD {u#}a * f v", "HSET {u#}b f v")), ONE_MORE_ROUND_TRIP),
-    "shared": ("50 callers on one connection, `GET` and `SET`", shared_connection("GET string:#", "SET string:# v"), NO_SLOWER),
-    "shared-writes": ("50 callers on one connection, five kinds of writes", shared_connection(*FIVE_WRITES), ONE_MORE_ROUND_TRIP),
-}
-
-
-def median_ms(client, sample):
-    deadline = time.monotonic() + SAMPLE_S
-    times = [sample(client)]
-    while time.monotonic() < deadline:
-        times.append(sample(client))
-    return 1000 * statistics.median(times)
-
-
-def medians_by_column(samples):
-    return {column: statistics.median(values) for column, values in samples.items()}
-
-
-def time_workload(sides, sample, rounds):
+def take_turns(sides: dict[str, Side], load: loads.Load, rounds: int) -> dict[str, list[Figures]]:
+    """Returns each column's figures. The order is new in each round."""
     samples = collections.defaultdict(list)
-    with contextlib.ExitStack() as stack:
-        clients = {column: stack.enter_context(side.endpoints[0].client()) for column, side in sides.items()}
-        for number, column, _ in take_turns(sides, rounds):
-            if number == 0:  # The proxy limits a new connection's pipeline until it knows the size of the replies.
-                sample(clients[column])
-            samples[column].append(median_ms(clients[column], sample))
-    return medians_by_column(samples)
+    for _ in range(rounds):
+        for column, side in random.sample(list(sides.items()), len(sides)):
+            samples[column].append(load(side))
+    return samples
 
 
-def measure_times(sides, network, rounds):
-    print_header("Milliseconds " + network.title)
-    round_trip_ms = None
-    for name, (title, sample, goal) in TIMES.items():
-        medians = time_workload(sides, sample, rounds)
-        round_trip_ms = round_trip_ms or medians[OFF]
-        if goal and goal.reference in medians:
-            limit_ms = NOISE * (medians[goal.reference] + goal.extra_round_trips * round_trip_ms)
-            target = "%s ≤ %s%s" % (goal.column, goal.reference, " + a round trip" * goal.extra_round_trips)
-            print_row(title, name, medians, "%.2f", target, medians[goal.column] <= limit_ms)
-        else:
-            print_row(title, name, medians, "%.2f")
+def format_figure(figure: float) -> str:
+    return f"{figure:,.0f}" if figure >= 100 else f"{figure:.2f}"
 
 
-# ---- CPU time
+def measure_row(sides: dict[str, Side], name: str, rounds: int) -> None:
+    row = ROWS[name]
+    if not row.setup.only_for:
+        take_turns(sides, row.load, 1)  # warms up
+    samples = take_turns(sides, row.load, 1 if row.setup.only_for else rounds)
+    pairs = list(zip(samples[STRICT], samples[PER_SLOT], strict=True))
+    ratios = {unit: statistics.median(strict[unit] / per_slot[unit] for strict, per_slot in pairs) for unit in samples[STRICT][0]}
+    relative = [f"{ratios[unit]:.2f}" if unit in ratios else "-" for unit in (PER_CPU, RATE)]
+    for goal in row.goals:
+        per_slot, strict = (statistics.median(figures[goal.unit] for figures in samples[column]) for column in (PER_SLOT, STRICT))
+        figures = [format_figure(per_slot), format_figure(strict), f"{ratios[goal.unit]:.2f}"]
+        print_cells(row.title, f"`{name}`", goal.unit, *figures, *goal.judge(strict, ratios[goal.unit]), *relative)
 
 
-def cpu_us_per_command(side, length):
-    proxy = side.endpoints[0]
-    sample = pipeline(repeat(length, "SET string:# v"))
-    with proxy.client() as client:
-        before = proxy.cpu_seconds()
-        sample(client)
-        return 1e6 * (proxy.cpu_seconds() - before) / length
-
-
-def measure_cpu(sides, rounds):
-    print_header("Proxy CPU time per command, in microseconds")
-    short, long = collections.defaultdict(list), collections.defaultdict(list)
-    for _, column, side in take_turns({column: side for column, side in sides.items() if column != PLAIN}, rounds):
-        short[column].append(cpu_us_per_command(side, 1000))
-        long[column].append(cpu_us_per_command(side, 10000))
-    short, long = medians_by_column(short), medians_by_column(long)
-    print_row("1,000 × `SET`", "short", short, "%.1f")
-    target = "%s ≤ %g × `short`" % (STRICT, MAX_CPU_GROWTH)
-    print_row("10,000 × `SET`", "long", long, "%.1f", target, long[STRICT] <= MAX_CPU_GROWTH * short[STRICT])
+def measure_costs(names: list[str], options: argparse.Namespace) -> None:
+    print(f"\n### Strict order on {options.shards} shards, with {options.proxies} {'proxy' if options.proxies == 1 else 'proxies'}\n")
+    print_cells("Workload", "ID", "Unit", PER_SLOT, STRICT, "Ratio", "Target", "Verdict", "Ratio per CPU", "Ratio of rates")
+    print("|---|---|---|--:|--:|--:|---|---|--:|--:|")
+    for setup, group in itertools.groupby(names, lambda name: ROWS[name].setup):
+        with contextlib.ExitStack() as stack:
+            sides = start_sides(stack, options, (setup.round_trip_s,) * options.shards, options.proxies, options.workers or setup.workers)
+            for side in sides.values():
+                loads.fill(side)
+            for name in group:
+                measure_row(sides, name, options.rounds)
 
 
 # ---- Races
 
-NEVER = dict.fromkeys(NETWORKS, 0)
-TRIAL_NAMES = ("race%d" % number for number in itertools.count())
 
-# ID: (title, a trial, the number of trials, the percentage that may go wrong in the default mode on each network)
-RACES = {
-    "job": ("Missing jobs after `HSET`", races.job_after_hset, 400, NEVER),
-    "job-multi": ("Missing jobs after a cross-slot `MULTI`", races.job_after_multi, 400, NEVER),
-    "job-script": ("Missing jobs after a cross-slot script", races.job_after_script, 400, NEVER),
-    "torn-mget": ("Transfers that `MGET` sees in part", races.torn_mget, 300, {"loopback": 5}),
-    "mixed-mset": ("Colliding `MSET`s that leave mixed values", races.mixed_mset, 400, {}),
-    "split-del": ("`DEL`s that remove part of a `MULTI`'s keys", races.split_del, 400, {}),
-}
+def count_wrong(side: Side, trial: Trial, names: list[str]) -> int:
+    def run(own_names: list[str]) -> int:
+        with races.Racers(side, side.round_trip_s) as racers:
+            return sum(trial(racers, name) for name in own_names)
 
-
-def count_wrong(side, network, trial, count):
-    def run(names):
-        with races.Racers(side, max(network.round_trips_s)) as racers:
-            return sum(trial(racers, name) for name in names)
-
-    names = list(itertools.islice(TRIAL_NAMES, count))
-    workers = [harness.Worker(run, names[first :: network.parallel_trials]) for first in range(network.parallel_trials)]
+    workers = [harness.Worker(run, names[first::PARALLEL_TRIALS]) for first in range(PARALLEL_TRIALS)]
     return sum(worker.finish(600) for worker in workers)
 
 
-def measure_races(sides, network_name, options):
-    network = NETWORKS[network_name]
-    print_header("Wrong outcomes " + network.title)
-    for name, (title, trial, trials, allowed_percent) in RACES.items():
-        trials = options.trials or trials
-        wrong = collections.Counter()
-        for number, column, side in take_turns(sides, options.rounds):
-            wrong[column] += count_wrong(side, network, trial, len(range(number, trials, options.rounds)))
-        limits = {STRICT: 0}
-        if network_name in allowed_percent:
-            limits[DEFAULT] = trials * allowed_percent[network_name] // 100
-        target = ", ".join("%s %s %d" % (column, "≤" if limit else "=", limit) for column, limit in sorted(limits.items()))
-        is_met = all(wrong[column] <= limit for column, limit in limits.items())
-        print_row("%s, of %d" % (title, trials), name, wrong, "%d", target, is_met)
+def measure_races(options: argparse.Namespace) -> None:
+    print(f"\n### Wrong outcomes of {options.trials}, with 6 ms to two of three shards\n")
+    print_cells("Workload", "ID", PER_SLOT, STRICT, "Target", "Verdict")
+    print("|---|---|--:|--:|---|---|")
+    with contextlib.ExitStack() as stack:
+        sides = start_sides(stack, options, RACE_ROUND_TRIPS_S, proxies=2, workers=1)
+        for name, (title, trial) in RACES.items():
+            names = [f"{name}{number}" for number in range(options.trials)]
+            per_slot, strict = (count_wrong(sides[column], trial, names) for column in (PER_SLOT, STRICT))
+            print_cells(title, f"`{name}`", str(per_slot), str(strict), "0", "**missed**" if strict else "met")
 
 
-def main(args):
+def main(args: list[str]) -> None:
+    all_names = [*ROWS, RACES_NAME]
     parser = argparse.ArgumentParser(prog="./dev bench consistency", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", nargs="+", choices=TABLES, default=TABLES, help="Print only these tables. 'cpu' runs only on loopback")
-    parser.add_argument("--networks", nargs="+", choices=NETWORKS, default=list(NETWORKS), help="Use only these delays to the shards")
-    parser.add_argument("--rounds", type=int, default=7, metavar="N", help="Let the systems take N turns (default: 7)")
-    parser.add_argument("--trials", type=int, metavar="N", help="Run each race N times (default: 300 or 400)")
-    parser.add_argument("--no-baseline", dest="baseline", action="store_false", help="Do not build and measure Keyway 0.1.0")
+    parser.add_argument("rows", nargs="*", metavar="ROW", help=f"Measure only these rows: {', '.join(all_names)}")
+    parser.add_argument("--shards", type=int, default=3, metavar="N", help="Start N shards (default: 3)")
+    parser.add_argument("--proxies", type=int, default=1, metavar="N", help="Spread the clients over N proxies (default: 1)")
+    parser.add_argument("--workers", type=int, default=0, metavar="N", help="Divide N workers among the proxies (default: 1, or 4 for hot keys)")
+    parser.add_argument("--rounds", type=int, default=7, metavar="N", help="Let the contracts take N turns (default: 7)")
+    parser.add_argument("--seconds", type=float, default=0.5, metavar="S", help="Run each turn for S seconds (default: 0.5)")
+    parser.add_argument("--trials", type=int, default=400, metavar="N", help="Run each race N times (default: 400)")
+    parser.add_argument("--explicit", action="store_true", help="Set 'consistency strict' instead of using the default")
     options = parser.parse_args(args)
+    if unknown := [name for name in options.rows if name not in all_names]:
+        parser.error(f"Unknown row '{unknown[0]}'. Choose from {', '.join(all_names)}.")
+    if min(options.shards, options.proxies, options.rounds, options.trials) < 1 or options.seconds <= 0 or options.workers < 0:
+        parser.error("Every number must be positive.")
     preflight.end()
-    for name in options.networks:
-        with contextlib.ExitStack() as stack:
-            sides = start_sides(stack, NETWORKS[name], options.baseline)
-            if "times" in options.only:
-                measure_times(sides, NETWORKS[name], options.rounds)
-            if "races" in options.only:
-                measure_races(sides, name, options)
-            if "cpu" in options.only and name == "loopback":
-                measure_cpu(sides, options.rounds)
+    chosen = options.rows or all_names
+    if names := [name for name in ROWS if name in chosen]:
+        measure_costs(names, options)
+    if RACES_NAME in chosen:
+        measure_races(options)

@@ -35,15 +35,17 @@ IDLE_QUEUES = ["queue%d" % number for number in range(7)]
 
 
 class Keyway:
-    """Three shards, a metadata node and proxies. `round_trip` seconds are added in front of each node.
+    """Shards, a metadata node and proxies. `round_trip` seconds are added in front of each node.
 
     The first `counted` nodes run under callgrind, and the primaries come first. `directives` are those of the proxies.
     """
 
-    def __init__(self, bin_dir, replicas=1, round_trip=0, counted=0, family=None, workers=1, moves_slots=False, proxies=1, directives=None):
+    def __init__(self, bin_dir, replicas=1, round_trip=0, counted=0, family=None, workers=1, moves_slots=False, proxies=1, directives=None,
+                 shards=3):
         with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=bin_dir):
-            self.cluster = measure.cluster(3, replicas, 60000, machines=[lease.Counted(bin_dir, deferred=True)] * counted + [harness.LOCAL] * 6)
-            self.primaries = self.cluster.nodes[:3]
+            machines = [lease.Counted(bin_dir, deferred=True)] * counted + [harness.LOCAL] * shards * (1 + replicas)
+            self.cluster = measure.cluster(shards, replicas, 60000, machines=machines)
+            self.primaries = self.cluster.nodes[:shards]
             if round_trip:
                 self.add_distance(round_trip)
             down_after = 20000 if counted else None  # callgrind stalls a node whenever it meets new code

@@ -4,6 +4,7 @@
  */
 #include "bench/load/frame.h"
 
+#include <math.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -66,6 +67,7 @@ void load_generator_init(struct load_generator *generator, const struct load_opt
         .keys = options->keys,
         .boards = options->boards,
         .skewed = options->skewed,
+        .zipfian = options->zipfian,
         .rank_low = low,
         .rank_count = high >= low ? high - low + 1 : 1,
         .rank_digits = digits,
@@ -73,8 +75,17 @@ void load_generator_init(struct load_generator *generator, const struct load_opt
     if (generator->random == 0) generator->random = 1;
 }
 
+/* Inverts the integral of x^-0.99 from 0.5 to keys + 0.5, which is within 10% of Zipf's law for every item. */
+static uint64_t zipfian_item(struct load_generator *generator) {
+    const double power = 1 - 0.99, low = pow(0.5, power), high = pow((double)generator->keys + 0.5, power);
+    double fraction = ldexp((double)(load_random(&generator->random) >> 11), -53);
+    uint64_t item = (uint64_t)fmax(0, pow(low + fraction * (high - low), 1 / power) - 0.5);
+    return item < generator->keys ? item : generator->keys - 1;
+}
+
 uint64_t load_generator_next_item(struct load_generator *generator) {
     if (generator->sequential) return generator->next_item++;
+    if (generator->zipfian) return zipfian_item(generator);
     uint64_t item = load_random_below(&generator->random, generator->keys);
     if (!generator->skewed) return item;
     /* Cubing a uniform fraction gives a power law: the lowest tenth of the draws lands on a thousandth of the keys. */

@@ -32,7 +32,7 @@ struct load_generator {
     uint64_t now_ms; /* updated by the caller */
     bool sequential; /* generate items in order, starting at next_item */
     uint64_t next_item;
-    bool skewed; /* prefer low item numbers */
+    bool skewed, zipfian; /* prefer low item numbers */
 };
 
 void load_generator_init(struct load_generator *generator, const struct load_options *options);

@@ -51,6 +51,8 @@ static struct load_source *source_new(const struct load_options *options, const 
     if (options->together) {
         return load_source_commands_together(options->commands, options->command_count, value, generator);
     }
+    if (options->uniform)
+        return load_source_commands_uniform(options->commands, options->command_count, value, generator);
     if (!workload->commands[0]) {
         return load_source_commands(options->commands, options->command_count, NULL, 0, value, generator);
     }
@@ -73,6 +75,7 @@ static void run_requests(const struct load_options *options, const struct load_n
     struct load_run_options run_options = {
         .clients = (uint32_t)options->connections,
         .pipeline = (uint32_t)options->pipeline,
+        .is_shared = options->shared,
         .rate = options->rate,
         .poll_us = (uint32_t)options->poll_us,
         .progress = options->progress ? load_progress_map(options->progress) : NULL,

@@ -54,6 +54,9 @@ static const struct option table[] = {
     {"--command", OPTION_COMMAND, AT(commands), 0, 0, "'WORD ...'", "Command for the command workload; repeatable"},
     {"--together", OPTION_FLAG, AT(together), 0, 0, "", "Send all --command values as one request, with one __item__"},
     {"--skewed", OPTION_FLAG, AT(skewed), 0, 0, "", "Send 10% of the requests to 0.1% of the keys"},
+    {"--zipfian", OPTION_FLAG, AT(zipfian), 0, 0, "", "Choose keys by Zipf's law with the exponent 0.99"},
+    {"--uniform", OPTION_FLAG, AT(uniform), 0, 0, "", "Fill each pipeline with one of the --command values"},
+    {"--shared", OPTION_FLAG, AT(shared), 0, 0, "", "Refill a pipeline as its replies arrive, like separate callers"},
     {"--poll", OPTION_COUNT, AT(poll_us), 1, 999999, "MICROSECONDS", "Poll for replies at this interval"},
     {"--progress", OPTION_TEXT, AT(progress), 0, 0, "FILE", "Share the request count and a stop flag in this file"},
     {"--database", OPTION_COUNT, AT(database), 0, 15, "N", "Select this database (default: 0)"},
@@ -173,6 +176,9 @@ static void validate(const struct load_options *options) {
     if (custom_commands && options->command_count == 0) usage_error("workload command requires --command");
     if (!custom_commands && options->command_count > 0) usage_error("--command is for workload command only");
     if (!custom_commands && options->together) usage_error("--together is for workload command only");
+    if (options->uniform && (!custom_commands || options->together || options->shared))
+        usage_error("--uniform is for workload command only, without --together and --shared");
+    if (options->skewed && options->zipfian) usage_error("--skewed and --zipfian are mutually exclusive");
     if (fanout && options->subscribers == 0) usage_error("workload fanout requires --subscribers");
     if (fanout && options->size < LOAD_MESSAGE_MIN)
         usage_error("a fanout message must be at least %d bytes", LOAD_MESSAGE_MIN);

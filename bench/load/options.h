@@ -26,7 +26,8 @@ struct load_options {
     bool cluster;
     bool fill;
     bool together;
-    bool skewed;
+    bool skewed, zipfian;
+    bool shared, uniform;
     const char *progress; /* borrowed from argv, or NULL */
     uint64_t poll_us;
     uint64_t connections;

@@ -79,13 +79,13 @@ static void request_begin(struct load_run *run, struct load_client *client, uint
     run->source->request(run->source, run, client, index);
 }
 
-/* Closed loop: sends the next batch. The client must have nothing in flight. */
+/* Closed loop: fills the client's pipeline. */
 static void batch_send(struct load_run *run, struct load_client *client, uint64_t now) {
     uint64_t left = run->limit - run->issued;
     if (left == 0 || (run->stop_ns > 0 && now >= run->stop_ns)) return;
-    uint64_t count = left < run->options.pipeline ? left : run->options.pipeline;
+    uint64_t room = run->options.pipeline - client->in_flight, count = left < room ? left : room;
     run->issued += count;
-    while (count-- > 0) request_begin(run, client, 0);
+    while (count-- > 0) request_begin(run, client, run->options.is_shared ? now : 0);
     client->batch_ns = load_clock_ns();
     client_flush(run, client);
 }
@@ -149,7 +149,7 @@ static void reply_done(struct load_run *run, struct load_client *client, const s
 void load_client_resume(struct load_run *run, struct load_client *client, uint64_t now) {
     if (run->options.rate > 0) {
         overdue_send(run, client);
-    } else if (client->in_flight == 0) {
+    } else if (client->in_flight == 0 || run->options.is_shared) {
         batch_send(run, client, now);
     }
 }

@@ -62,6 +62,7 @@ struct load_stats {
 struct load_run_options {
     uint32_t clients;
     uint32_t pipeline;
+    bool is_shared;                 /* closed loop: send more as soon as some replies have arrived */
     double rate;                    /* requests per second; 0 selects a closed loop */
     uint32_t poll_us;               /* 0 blocks until a reply arrives */
     struct load_progress *progress; /* borrowed, or NULL */

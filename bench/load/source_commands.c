@@ -23,6 +23,15 @@ static void request_together(struct load_source *source, struct load_run *run, s
     for (size_t i = 0; i < commands->count; i++) load_client_send(run, client, &commands->frames[i], index);
 }
 
+/* A closed loop queues a client's whole pipeline before it turns to another client. */
+static void request_uniform(struct load_source *source, struct load_run *run, struct load_client *client,
+                            uint32_t index) {
+    struct commands *commands = KW_CONTAINER_OF(source, struct commands, source);
+    if (client->in_flight == 1) commands->next = (commands->next + 1) % commands->count;
+    load_frame_fill(&commands->frames[commands->next], run->generator);
+    load_client_send(run, client, &commands->frames[commands->next], index);
+}
+
 static void commands_free(struct load_source *source) {
     struct commands *commands = KW_CONTAINER_OF(source, struct commands, source);
     for (size_t i = 0; i < commands->count; i++) load_frame_deinit(&commands->frames[i]);
@@ -51,6 +60,13 @@ struct load_source *load_source_commands_together(const char *const *texts, size
     struct load_source *source = load_source_commands(texts, count, NULL, 0, value, generator);
     source->request = request_together;
     source->bytes *= count;
+    return source;
+}
+
+struct load_source *load_source_commands_uniform(const char *const *texts, size_t count, const struct load_value *value,
+                                                 const struct load_generator *generator) {
+    struct load_source *source = load_source_commands(texts, count, NULL, 0, value, generator);
+    source->request = request_uniform;
     return source;
 }
 

@@ -15,6 +15,11 @@ struct load_source *load_source_commands_together(const char *const *commands, s
                                                   const struct load_value *value,
                                                   const struct load_generator *generator);
 
+/* Creates a source that fills each pipeline with one of `commands`, and takes the next one for the next pipeline. */
+struct load_source *load_source_commands_uniform(const char *const *commands, size_t count,
+                                                 const struct load_value *value,
+                                                 const struct load_generator *generator);
+
 /* Creates a source that splits a command of `times` elements by slot. Each element starts with a key. */
 struct load_source *load_source_split(const char *command, const char *repeat, unsigned times,
                                       const struct load_value *value, const struct load_generator *generator);

@@ -125,16 +125,16 @@ class Bench(unittest.TestCase):
         self.assertIn(rows["loop"]["Verdict"], ("met", "**missed**"))
 
     def test_consistency(self):
-        done = self.bench(RUN, "consistency", "--no-baseline", "--networks", "loopback", "unequal", "--rounds", "1", "--trials", "8")
+        names = ["set-pipeline", "zipfian", "shared", "ioredis", "del-large", "streams", "memory-mget"]
+        done = self.bench(RUN, "consistency", *names, "races", "--rounds", "1", "--seconds", "0.2", "--trials", "8")
         self.assertNothingLeft()
         self.assertEqual(done.stderr, "")
-        for title, count in (("Milliseconds on loopback", 13), ("Milliseconds with 6 ms", 13), ("Proxy CPU time", 2)):
-            rows = table_rows(done.stdout, title)
-            self.assertEqual(len(rows), count)
-            for row in rows.values():
-                self.assertGreater(min(float(row[column]) for column in ("Default", "Strict", "Durable off")), 0)
-        races = table_rows(done.stdout, "Wrong outcomes with 6 ms")
-        self.assertEqual([(row["Plain server"], row["Strict"], row["Verdict"]) for row in races.values()], [("0", "0", "met")] * 6)
+        rows = table_rows(done.stdout, "Strict order on 3 shards")
+        self.assertEqual(set(rows), set(names))
+        for row in rows.values():
+            self.assertGreater(min(float(row[column].replace(",", "")) for column in ("Per-slot", "Strict")), 0)
+        races = table_rows(done.stdout, "Wrong outcomes")
+        self.assertEqual([(row["Strict"], row["Verdict"]) for row in races.values()], [("0", "met")] * 6)
 
     def test_durability(self):
         done = self.bench(RUN, "durability", "--no-baseline", "--rounds", "1", "--seconds", "0.2", "--only", "set", "get", "round-trips")
