@@ -34,6 +34,7 @@
 #include "proxy/acl/user_store.h"
 #include "proxy/admin/status.h"
 #include "proxy/clients/cmd.h"
+#include "proxy/core/consistency.h"
 #include "proxy/core/executions.h"
 #include "proxy/core/outage.h"
 #include "proxy/core/server.h"
@@ -664,7 +665,7 @@ static int start_discovery(struct kw_process *process) {
 static int start_meta_sync(struct kw_process *process) {
     const struct kw_settings *settings = process->settings;
     process->server.may_lock_known = !settings->meta_nodes[0];
-    process->server.is_per_slot_by_default = !settings->meta_nodes[0];
+    kw_consistency_set_default(&process->server, !settings->meta_nodes[0]);
     if (!settings->meta_nodes[0]) return 0;
     process->server.restore_gate =
         kw_restore_gate_new(&process->loop, &process->server, settings, share_topology, process);

@@ -212,8 +212,9 @@ static void add_cross_slot(struct kw_workload *workload, struct kw_str *out, jso
     }
     if (workload->split > 0)
         add_paragraph(out, "  ",
-                      "Another %s are commands like MGET, MSET and DEL, which Keyway splits by slot. They are "
-                      "atomic only with 'consistency strict'.",
+                      "Another %s are commands like MGET, MSET and DEL across slots. With the metadata service, they "
+                      "are atomic, and those that write cost more CPU time than in one slot. Without it, or with "
+                      "'consistency per-slot', each slot's part runs separately.",
                       PERCENT(workload->split, workload->operations));
     kw_cli_json_add(json, "{sI sI so}", "cross_slot", (json_int_t)workload->cross_slot, "split",
                     (json_int_t)workload->split, "advice", list);

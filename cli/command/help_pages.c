@@ -109,9 +109,12 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                  "keyway-cli databases --proxy 10.0.0.1:7379"},
 
     {"advice", "Find frequent cross-slot operations and how to avoid them",
-     .description = "Lists the last minute's cross-slot operations by key prefix, with their rate and latency. The "
-                    "costliest prefix comes first. For each one, it shows what Keyway has done, and whether a key "
-                    "family or a numbered database would help. With the metadata service, it covers all proxies.",
+     .description =
+         "Lists the last minute's cross-slot operations by key prefix, with their rate and latency. The "
+         "costliest prefix comes first. For each one, it shows what Keyway has done, and whether a key "
+         "family or a numbered database would help. With the metadata service, it covers all proxies.\n\n"
+         "It then lists the commands and keys that strict order has often delayed on the proxy that it queries, "
+         "with the remedies.",
      .examples = "# Query the proxy on 10.0.0.1\n"
                  "keyway-cli advice --proxy 10.0.0.1:7379"},
 

@@ -102,7 +102,8 @@ static void check_unmanaged(struct kw_cli_doctor *doctor) {
     const struct kw_cli_node_pool *pool = doctor->pool;
     if (doctor->is_attached || pool->meta_unreachable || pool->topology->failover_disabled) return;
     bool can_fail_over = pool->count > pool->shard_count;
-    if (can_fail_over) kw_cli_doctor_findings_add(doctor, KW_FAULT_UNMANAGED, KW_CLI_UNMANAGED_GAP, NULL, NULL);
+    const char *text = can_fail_over ? KW_CLI_UNMANAGED_GAP " " KW_CLI_UNMANAGED_ORDER : KW_CLI_UNMANAGED_ORDER;
+    kw_cli_doctor_findings_add(doctor, KW_FAULT_UNMANAGED, text, NULL, NULL);
 }
 
 static void check_restore(struct kw_cli_doctor *doctor) {

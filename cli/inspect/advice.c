@@ -1,4 +1,7 @@
-/* `keyway-cli advice`: shows which keys are often used together across slots, and what Keyway has done about it. */
+/*
+ * `keyway-cli advice`: shows which keys are often used together across slots, and what Keyway has done about it. It
+ * also shows where strict order is expensive.
+ */
 #include "cli/inspect/advice.h"
 
 #include <stdio.h>
@@ -6,6 +9,7 @@
 
 #include "cli/command/command.h"
 #include "cli/connect/link.h"
+#include "cli/inspect/order_advice.h"
 #include "cli/lib/format.h"
 #include "cli/lib/json.h"
 #include "cli/lib/report.h"
@@ -65,11 +69,41 @@ static void print_advice(const redisReply *rows) {
     kw_report_output(&out);
 }
 
-static int run(struct kw_cli_context *cli) {
-    return kw_cli_command_print_proxy_list(cli, print_advice);
+static bool only_order;
+
+static int print_order_costs(struct kw_cli_context *cli) {
+    char proxy[KW_CLI_ADDRESS_SIZE];
+    kw_cli_target_format_address(proxy, cli->host, cli->port);
+    redisReply *rows = kw_cli_link_command(cli->proxy, "KEYWAY ORDERCOSTS");
+    bool ok = kw_redis_reply_is(rows, REDIS_REPLY_ARRAY);
+    if (ok) {
+        struct kw_str text = {0};
+        json_t *list = kw_cli_order_advice_explain(rows, proxy, &text);
+        if (only_order && json_array_size(list) == 0)
+            kw_cli_format_line(&text, "Strict order has delayed few commands on proxy %s in the last minute.", proxy);
+        kw_cli_command_print_result(&text, list);
+    } else {
+        kw_report_error("The proxy at %s did not return the costs of order: %s", proxy,
+                        kw_redis_reply_error(rows, "no response"));
+    }
+    freeReplyObject(rows);
+    return ok ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
 
-static const struct kw_cli_option options[] = {KW_CLI_JSON_OPTION(0), {0}};
+static int run(struct kw_cli_context *cli) {
+    if (only_order) return print_order_costs(cli);
+    int status = kw_cli_command_print_proxy_list(cli, print_advice);
+    /* A proxy that is not upgraded yet lacks this part. */
+    if (status == KW_EXIT_OK && !cli->json) (void)print_order_costs(cli);
+    return status;
+}
+
+static const struct kw_cli_option options[] = {
+    {"order", NULL, "Show only the commands that strict order delays. JSON output has them only with this option.",
+     .flag = &only_order},
+    KW_CLI_JSON_OPTION(0),
+    {0},
+};
 
 const struct kw_cli_command kw_cli_advice_command = {
     .name = "advice",

@@ -124,6 +124,8 @@ static void proxy_view_print(const struct kw_cli_status *status, struct kw_str *
                       kw_redis_reply_info_text(info, "meta_link", link, sizeof(link)));
     else
         kw_str_append_text(out, "metadata  not configured\n");
+    if (kw_redis_reply_info_is(info, "consistency", "per-slot"))
+        kw_str_append_text(out, "order     per-slot: order and atomicity hold only within a slot\n");
     long long shards = kw_redis_reply_info_number(info, "shards");
     kw_str_printf(out, "cluster   %lld shard%s, %lld of %d slots available\n\nSHARDS\n", shards, KW_CLI_PLURAL(shards),
                   KW_SLOT_COUNT - status->unavailable_slots, KW_SLOT_COUNT);

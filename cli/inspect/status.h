@@ -10,6 +10,7 @@
 
 #define KW_CLI_LOADING_ADVICE   "Wait for it to finish. Interrupting it starts the load over."
 #define KW_CLI_UNMANAGED_GAP    "No metadata service manages this cluster, so a failover can lose acknowledged writes."
+#define KW_CLI_UNMANAGED_ORDER  "Without a metadata service, order and atomicity hold only within a slot."
 #define KW_CLI_UNMANAGED_ADVICE "To prevent that, load the Keyway module, and attach the cluster to a metadata service."
 
 enum { KW_CLI_STATUS_MEMBERS_MAX = 16, KW_CLI_PROXY_UNRESPONSIVE_MS = 12000 };

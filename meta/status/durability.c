@@ -111,7 +111,8 @@ void kw_status_durability_write_gaps(const struct kw_api *api, struct kw_str *ou
     struct gaps gaps = {.resp = resp};
     if (kw_api_slot_map(api)->node_count == 0) {
         add_gap(&gaps, "unattached",
-                "No cluster is attached, so writes do not wait for a replica, and a failover can lose them. Run "
+                "No cluster is attached, so writes do not wait for a replica, and a failover can lose them. By "
+                "default, order and atomicity hold only within a slot. Run "
                 "`keyway-cli attach HOST:PORT`.");
     } else {
         check_shards(api, &gaps);

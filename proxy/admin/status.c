@@ -14,6 +14,7 @@
 #include "base/status/site.h"
 #include "base/tls/tls.h"
 #include "base/version.h"
+#include "cluster/acl/user.h"
 #include "cluster/acl/users.h"
 #include "cluster/nodes/node_usage.h"
 #include "proxy/admin/metrics.h"
@@ -116,11 +117,17 @@ static void put_address(struct kw_str *out, const char *bound) {
     kw_str_deinit(&address);
 }
 
+static const char *describe_consistency(const struct kw_server *server) {
+    enum kw_consistency value = kw_server_limits(server)->consistency;
+    if (value != KW_CONSISTENCY_DEFAULT) return kw_user_consistency_names[value];
+    return server->is_per_slot_by_default ? "per-slot (not attached)" : "strict";
+}
+
 /* Appends the proxy's traffic, slow commands and hot keys. The metadata service's page shows them for all proxies. */
 static void put_traffic(struct kw_str *out, const struct kw_admin_snapshot *snapshot) {
     const struct kw_server *server = snapshot->server;
     struct kw_str warning = {0};
-    kw_str_resp_map(out, RESP, 13 + KW_TLS_EXPIRY_FIELDS);
+    kw_str_resp_map(out, RESP, 14 + KW_TLS_EXPIRY_FIELDS);
     kw_str_resp_named_int(out, "warning_priority", kw_executions_warning(server->executions, &warning));
     kw_str_resp_named_text(out, "warning", warning.len ? warning.data : "");
     kw_str_deinit(&warning);
@@ -128,6 +135,7 @@ static void put_traffic(struct kw_str *out, const struct kw_admin_snapshot *snap
     put_address(out, server->address);
     kw_str_resp_named_text(out, "version", kw_version);
     kw_str_resp_named_int(out, "workers", server->worker_count);
+    kw_str_resp_named_text(out, "consistency", describe_consistency(server));
     kw_str_resp_named_int(out, "clients", (long long)snapshot->stats.clients);
     kw_tls_expiry_print(kw_tls_stats().expiry, out);
     kw_str_resp_text(out, "history");

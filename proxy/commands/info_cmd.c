@@ -29,6 +29,7 @@
 #include "lua/scripts/embedded.h"
 #include "proxy/commands/commands.h"
 #include "proxy/commands/info_merge.h"
+#include "proxy/core/consistency.h"
 #include "proxy/core/reply_element.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -283,7 +284,23 @@ static void print_protection(struct info *info, struct kw_str *out) {
                       state + 1 < KW_PROTECTION_COUNT ? "," : "\r\n");
 }
 
-static void print_keyway(struct info *info, struct kw_str *out) {
+/* Reports the contract of a client whose user has no rule, and why it has that one. */
+static void print_consistency(const struct kw_worker *worker, struct kw_str *out) {
+    const struct kw_server *server = worker->server;
+    enum kw_consistency value = kw_server_limits(server)->consistency;
+    const char *reason = "configured";
+    if (value == KW_CONSISTENCY_DEFAULT && kw_consistency_is_strict_by_default(worker)) {
+        value = KW_CONSISTENCY_STRICT;
+        reason = "default";
+    } else if (value == KW_CONSISTENCY_DEFAULT) {
+        value = KW_CONSISTENCY_PER_SLOT;
+        reason = worker->links.module == KW_MODULE_ABSENT ? "no_module" : "not_attached";
+        if (!server->meta_sync) reason = "no_metadata_service";
+    }
+    kw_str_printf(out, "consistency:%s\r\nconsistency_reason:%s\r\n", kw_user_consistency_names[value], reason);
+}
+
+static void print_keyway(const struct kw_worker *worker, struct info *info, struct kw_str *out) {
     const struct kw_topology *topology = info->topology;
     struct rusage self;
     getrusage(RUSAGE_SELF, &self);
@@ -321,6 +338,7 @@ static void print_keyway(struct info *info, struct kw_str *out) {
     kw_str_printf(out, "%s# Keyway\r\nkeyway_version:%s\r\n", out->len ? "\r\n" : "", kw_version);
     for (size_t i = 0; i < KW_ARRAY_LEN(counts); i++)
         kw_str_printf(out, "%s:%llu\r\n", counts[i].field, counts[i].value);
+    print_consistency(worker, out);
     print_protection(info, out);
     kw_discovery_print_stats(out);
     kw_tls_info(out);
@@ -351,7 +369,7 @@ static void print_metadata(struct info *info, struct kw_str *out) {
 
 /* ---- The reply. */
 
-static void finish(struct kw_worker *worker KW_UNUSED, void *context, int resp, struct kw_str *out) {
+static void finish(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
     struct info *info = context;
     struct kw_str text = {0};
     set_server(info);
@@ -361,7 +379,7 @@ static void finish(struct kw_worker *worker KW_UNUSED, void *context, int resp, 
     set_sections(info);
     /* A client that discovers replicas must not connect to a node. */
     kw_info_merge_print(&info->text, &text);
-    if (info->keyway) print_keyway(info, &text);
+    if (info->keyway) print_keyway(worker, info, &text);
     if (info->metadata) print_metadata(info, &text);
     if (info->per_shard) print_per_shard(info, &text);
     kw_str_resp_verbatim(out, resp, text.data, text.len);

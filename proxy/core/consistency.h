@@ -17,6 +17,9 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 
+/* Sets what `default` means, once it is known whether the cluster is attached, and logs a change. Main thread. */
+void kw_consistency_set_default(struct kw_server *server, bool is_per_slot);
+
 /* Returns the value that applies to the client. */
 static inline enum kw_consistency kw_consistency_of(const struct kw_pipeline *pipeline) {
     if (pipeline->opts_out_of_order) return KW_CONSISTENCY_PER_SLOT;

@@ -27,6 +27,7 @@
 #include "cluster/topology/shard_ids.h"
 #include "cluster/topology/topology.h"
 #include "lua/registry/script_registry.h"
+#include "proxy/core/consistency.h"
 #include "proxy/core/features.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slot_history.h"
@@ -172,7 +173,8 @@ static bool has_lagging_member(const struct kw_map *map) {
  */
 static void update_default_consistency(struct kw_meta_sync *sync) {
     bool is_unattached = sync->map && sync->map->node_count == 0;
-    sync->server->is_per_slot_by_default = is_unattached && sync->settings_loaded && !sync->overrides.has_atomic_mset;
+    kw_consistency_set_default(sync->server,
+                               is_unattached && sync->settings_loaded && !sync->overrides.has_atomic_mset);
 }
 
 static void on_map(void *ctx, struct kw_map *map) {

@@ -70,6 +70,7 @@ def test_writes_are_durable_unless_the_inventory_opts_out(tmp_path):
     (tmp_path / "host_vars").mkdir()
     for host, (value, _) in cases.items():
         (tmp_path / f"host_vars/{host}.yml").write_text("" if value is None else f"keyway_proxy_durable: {value}\n")
+    (tmp_path / "host_vars/zero.yml").write_text("keyway_proxy_durable: 0\nkeyway_proxy_consistency: per-slot\n")
     for role in ("keyway_common", "keyway_proxy"):
         shutil.copytree(ANSIBLE / "roles" / role / "defaults", tmp_path / "roles" / role / "defaults")
     task = {"template": {"src": str(ANSIBLE / "roles/keyway_proxy/templates/proxy.conf.j2"), "dest": str(tmp_path / "{{ inventory_hostname }}.conf")}}
@@ -81,6 +82,7 @@ def test_writes_are_durable_unless_the_inventory_opts_out(tmp_path):
     assert done.returncode == 0, done.stdout + done.stderr
     for host, (_, expected) in cases.items():
         assert re.findall(r"(?m)^durable ?(.*)", (tmp_path / f"{host}.conf").read_text()) == expected, host
+        assert re.findall(r"(?m)^consistency ?(.*)", (tmp_path / f"{host}.conf").read_text()) == ["per-slot"] * (host == "zero"), host
 
 
 def test_installed_collection(tmp_path):

@@ -268,6 +268,7 @@ export function proxies(model) {
     ["Address", "", (row) => [row.address, model.atProxy && row.report && html("small", {}, " (this proxy)")]],
     ["State", "", health],
     ["Version", "fill wide", (row) => html("span", { title: row.version }, row.version)],
+    ["Consistency", "wide", (row) => row.report?.consistency ?? "–"],
     ["Workers", "number wide", (row) => row.workers],
     !model.atProxy && ["Clients", "number wide", (row) => integer(row.report?.clients)],
     !model.atProxy && ["Commands/s", "number", (row) => amount(row.report && readHistory([row.report])[0]?.commands)]);

@@ -55,6 +55,8 @@ static redisContext *open_writer(struct kw_import_job *job, unsigned database) {
     struct kw_import_writer *writer = &job->writers[database];
     redisContext *link = open_target(job, database);
     if (link == NULL) return NULL;
+    /* Only each key's own writes need an order. If the user may not opt out, the job is slower, but still correct. */
+    if (job->options->target_is_proxy) freeReplyObject(kw_cli_link_command(link, "KEYWAY CONSISTENCY PER-SLOT"));
     redisReply *reply = kw_cli_link_command(link, "CLIENT INFO");
     const char *info = kw_redis_reply_string(reply), *address = strstr(info, " addr=");
     *writer = (struct kw_import_writer){0};

@@ -81,6 +81,8 @@ proxy:
   config:
     # The default, one per core of the host, ignores the pod's CPU limit.
     workers: 2
+    # Clients get the order and atomicity of one server. With per-slot, both hold only within a slot, which is faster.
+    # consistency: per-slot
   service:
     type: ClusterIP
     port: 7379

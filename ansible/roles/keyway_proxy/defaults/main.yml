@@ -3,6 +3,10 @@
 # Addresses to listen on. "*" means all IPv4 addresses.
 keyway_proxy_bind: "*"
 
+# Order and atomicity across slots: default, strict or per-slot. If this is empty, clients get those of one server.
+# See docs/concepts/consistency.md.
+keyway_proxy_consistency: ""
+
 # Which replicas must have a write before it is acknowledged: auto, off, in-sync or a number. If this is empty, the proxy
 # uses auto, with which no automatic failover loses an acknowledged write. See docs/concepts/consistency.md.
 keyway_proxy_durable: ""

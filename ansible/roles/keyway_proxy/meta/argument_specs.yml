@@ -5,6 +5,9 @@ argument_specs:
       keyway_proxy_bind:
         type: str
         description: Addresses to listen on.
+      keyway_proxy_consistency:
+        type: str
+        description: Order and atomicity across slots. Use default, strict or per-slot. If empty, clients get those of one server.
       keyway_proxy_durable:
         type: raw
         description: Which replicas must have a write before it is acknowledged. Use auto, off, in-sync or a number. If empty, the proxy uses auto.
