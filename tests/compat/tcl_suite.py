@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """
 Runs the Tcl test suite of Redis 7.0 against a standalone server, and against Keyway with the default settings and with
-`consistency strict`. Prints how many of the standalone server's tests pass in each mode.
+`consistency per-slot`. Prints how many of the standalone server's tests pass in each mode.
 
 The suite runs in database 0 and without its hash tags, so its multi-key commands cross slots. Exits with status 1 if a
 test passes only on the standalone server, unless tcl_differences.txt lists it for that mode.
@@ -106,10 +106,10 @@ def start(server):
     cluster = LocalCluster()
     started = cluster.up("--replicas", 0, "--meta", 1)  # the standalone server has no replica either
     assert started.returncode == 0, started.stdout
-    if server == "strict":
+    if server == "per-slot":
         with contextlib.closing(cluster.client()) as client:
-            client.ok("KEYWAY", "CONFIG", "SET", "consistency", "strict")
-            harness.wait_until(lambda: b"strict" in client("CONFIG", "GET", "consistency"), what="the proxy to be strict")
+            client.ok("KEYWAY", "CONFIG", "SET", "consistency", "per-slot")
+            harness.wait_until(lambda: b"per-slot" in client("CONFIG", "GET", "consistency"), what="the proxy to opt out")
     return cluster.port
 
 

@@ -1,4 +1,4 @@
-"""The order and atomicity across slots, by default and with `consistency strict`.
+"""The order and atomicity across slots, for strict clients and with `consistency per-slot`.
 
 No test depends on a race. A lock that the test takes directly on a node holds one command back, and the test then looks at
 what the later ones have done. The keys b and f are on shard 0, c is on shard 1, and a is on shard 2.
@@ -76,8 +76,14 @@ class ModeTest(ComparisonTest):
             node.thaw()
 
 
+class PerSlotTest(ModeTest):
+    def setUp(self):
+        super().setUp()
+        self.configure(self.proxy, "consistency", "per-slot")
+
+
 @pytest.mark.core
-class Pushes(ModeTest):
+class Pushes(PerSlotTest):
     def test_push_waits_for_every_kind_of_store(self):
         for store in (
             [("HSET", "b", "field", 1)],
@@ -149,7 +155,7 @@ class Pushes(ModeTest):
         self.configure(self.proxy, "request-timeout", 300)
         self.lock("b")
         try:
-            for mode in ("default", "strict"):
+            for mode in ("per-slot", "default", "strict"):
                 self.configure(self.proxy, "consistency", mode)
                 for store in ([("SET", "b", 1)], multi(("SET", "b", 1), ("SET", "c", 1))):
                     reply = self.c.pipeline([*store, ("LPUSH", "a", 1)])[-1]
@@ -161,7 +167,7 @@ class Pushes(ModeTest):
 
 @pytest.mark.core
 @pytest.mark.long
-class PushesInFamilies(ModeTest):
+class PushesInFamilies(PerSlotTest):
     def test_only_the_same_family_skips_the_wait(self):
         for name, pattern in (("users", "user:{*}:*"), ("teams", "team:{*}:*")):
             self.c.ok("KEYWAY", "FAMILY", "SET", name, pattern)
@@ -174,7 +180,7 @@ class PushesInFamilies(ModeTest):
 
 
 @pytest.mark.core
-class SplitReads(ModeTest):
+class SplitReads(PerSlotTest):
     def read_during_write(self, *commands):
         """Returns the replies of a pipeline that meets the lock on b, whose holder then sets a and b."""
         self.c.ok("DEL", "a", "b")
@@ -272,7 +278,7 @@ class Strict(ModeTest):
         self.addCleanup(self.c.ok, "ACL", "DELUSER", "bank")
         bank = self.client(user="bank", password="secret")
         self.assertWaits("b", "a", commands, bank)
-        self.c.ok("CONFIG", "SET", "consistency", "default")
+        self.c.ok("CONFIG", "SET", "consistency", "per-slot")
         self.assertOvertakes("b", "a", commands, bank)
 
         self.c.ok("ACL", "SETUSER", "bank", "consistency=strict")

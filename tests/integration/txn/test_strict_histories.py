@@ -2,7 +2,7 @@
 With `consistency strict`, the clients of two proxies see the history of one Redis, and get no error.
 
 The shards are at different distances, slots migrate, and primaries are replaced by planned failovers. Two controls test the
-checker itself: it must accept a plain server, and reject the default mode. KEYWAY_TEST_SECONDS sets the minimum duration of each
+checker itself: it must accept a plain server, and reject `consistency per-slot`. KEYWAY_TEST_SECONDS sets the minimum duration of each
 run. The seed determines the requests, but not their interleaving.
 """
 
@@ -180,10 +180,10 @@ class Histories(harness.ProxyTest):
 
     # ---- The tests
 
-    def test_default_mode_has_anomalies(self):
-        self.start_proxies({})
+    def test_per_slot_has_anomalies(self):
+        self.start_proxies({"consistency": "per-slot"})
         for name in ("pipelines", "split commands"):
-            with self.assertRaises(Anomaly, msg=name) as caught, Load("default", self.connect, {name: MIXES[name]}) as load:
+            with self.assertRaises(Anomaly, msg=name) as caught, Load("per-slot", self.connect, {name: MIXES[name]}) as load:
                 load.run_more(300)
             print(caught.exception)
 
@@ -200,7 +200,7 @@ class Histories(harness.ProxyTest):
         self.check("durable", self.connect)
 
     def test_strict_user(self):
-        self.start_proxies({"read-from": "prefer-replica"})
+        self.start_proxies({"consistency": "per-slot", "read-from": "prefer-replica"})
         login = {"user": "exact", "password": "secret"}
         with self.connect(0) as admin:
             admin.ok("ACL", "SETUSER", "exact", "on", ">secret", "~*", "&*", "+@all", "consistency=strict")
