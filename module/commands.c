@@ -11,6 +11,8 @@
 #include "base/module_version.h"
 #include "base/version.h"
 #include "cluster/locked_slot.h"
+#include "module/batch/node/part_index.h"
+#include "module/batch/server/part_server.h"
 #include "module/families/families.h"
 #include "module/families/family_move.h"
 #include "module/families/script_keys.h"
@@ -157,6 +159,14 @@ static int create_command(rm_context *context, rm_string **argv, int argc) {
     return rm.ReplyWithLongLong(context, is_new);
 }
 
+/* KW.QUEUED slot. Returns 1 if a part of a queued batch has a key or its record there. */
+static int queued_command(rm_context *context, rm_string **argv, int argc) {
+    int slot;
+    if (argc != 2) return rm.WrongArity(context);
+    if (!parse_slot(argv[1], &slot)) return rm.ReplyWithError(context, KW_BAD_NUMBER);
+    return rm.ReplyWithLongLong(context, kw_part_index_has_slot(slot));
+}
+
 /* KW.SLOTS min_age_ms. Parked slots come last, and do not count toward the limit. */
 static int slots_command(rm_context *context, rm_string **argv, int argc) {
     if (argc != 2) return rm.WrongArity(context);
@@ -165,9 +175,14 @@ static int slots_command(rm_context *context, rm_string **argv, int argc) {
     static struct kw_locked_slot found[KW_SLOT_COUNT];
     int count = 0;
     int first = rm.GetContextFlags(context) & RM_IS_REPLICA ? KW_SLOT_COUNT : kw_lock_index_next_slot(0);
-    for (int slot = first; slot < KW_SLOT_COUNT && count < MAX_LISTED_SLOTS; slot = kw_lock_index_next_slot(slot + 1))
-        if (kw_lock_index_transaction_hash(slot).len && kw_lock_index_age_ms(slot) >= min_age_ms &&
-            kw_atomic_migration_slot_is_served(slot) && !kw_lock_index_is_parked(slot))
+    struct kw_slot_set old = {0};
+    kw_part_index_list_old_records(min_age_ms, &old);
+    for (int slot = first; slot < KW_SLOT_COUNT; slot = kw_lock_index_next_slot(slot + 1))
+        if (kw_lock_index_transaction_hash(slot).len && kw_lock_index_age_ms(slot) >= min_age_ms)
+            kw_slot_set_add(&old, (unsigned)slot);
+    for (int slot = 0; slot < KW_SLOT_COUNT && count < MAX_LISTED_SLOTS; slot++)
+        if (kw_slot_set_has(&old, (unsigned)slot) && kw_atomic_migration_slot_is_served(slot) &&
+            !kw_lock_index_is_parked(slot))
             found[count++] = (struct kw_locked_slot){.slot = (uint16_t)slot};
     for (int slot = first; slot < KW_SLOT_COUNT; slot = kw_lock_index_next_slot(slot + 1))
         if (kw_lock_index_is_parked(slot) && kw_atomic_migration_slot_is_served(slot))
@@ -212,12 +227,14 @@ bool kw_module_commands_register(rm_context *context) {
         /* A proxy uses no connection on which this fails, so it runs in every state and for every user. */
         {KW_MODULE_VERSION_COMMAND, version_command, "fast no-auth deny-script allow-stale allow-loading allow-busy"},
         {"kw.link", kw_module_marks_link_command, "fast deny-script no-monitor allow-stale allow-loading allow-busy"},
-        /* These four check the login themselves, so that they work whatever a user's ACL rules are. */
+        /* These five check the login themselves, so that they work whatever a user's ACL rules are. */
         {"kw.userlink", kw_module_marks_user_link_command,
          "fast no-auth deny-script no-monitor allow-stale allow-loading allow-busy"},
         {KW_ENDMARK_COMMAND, kw_seal_primary_end_command,
          "fast no-auth deny-script no-monitor allow-stale allow-loading allow-busy"},
         {KW_AWAIT_COMMAND, kw_pop_waiters_await_command,
+         "fast no-auth deny-script no-monitor allow-stale allow-loading allow-busy"},
+        {KW_AGE_COMMAND, kw_part_server_age_command,
          "fast no-auth deny-script no-monitor allow-stale allow-loading allow-busy"},
         {"kw.applied", kw_seal_replica_applied_command,
          "fast no-auth deny-script no-monitor allow-stale allow-loading allow-busy"},
@@ -257,6 +274,12 @@ bool kw_module_commands_register(rm_context *context) {
         {"kw.seal", kw_seals_command, "fast no-slowlog no-monitor"},
         {"kw.sealed", kw_seals_command, "fast no-slowlog no-monitor"},
         {"kw.slots", slots_command, ""},
+        {"kw.queued", queued_command, "fast"},
+        {"kw.prepare", kw_part_server_prepare_command, "write deny-script no-monitor"},
+        {"kw.prepare_ro", kw_part_server_prepare_command, "deny-script no-monitor"},
+        /* Without "write", it also finishes a committed part on a node that rejects writes. */
+        {"kw.part", kw_part_server_step_command, "may-replicate deny-script no-monitor"},
+        {"kw.part_ro", kw_part_server_step_command, "deny-script no-monitor"},
         {"kw.step", kw_step_server_command, "write"},
         {"kw.step_ro", kw_step_server_command, ""},
         /* Without "write", a script can be killed until one of its own calls writes. */
@@ -275,6 +298,7 @@ bool kw_module_commands_register(rm_context *context) {
                                                     : !kw_script_access_register(context, name, run, flags))
             return false;
     }
+    if (!kw_part_server_init(context)) return false;
     /* The filter passes no argument to these commands, so that the server refuses to queue them. */
     static const rm_details_version version = {.number = 1};
     static const rm_command_details details = {.version = &version, .arity = 2};

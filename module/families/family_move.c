@@ -20,6 +20,8 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "module/batch/node/key_ages.h"
+#include "module/batch/node/part_index.h"
 #include "module/families/families.h"
 #include "module/lib/reply.h"
 #include "module/mover/followed_keys.h"
@@ -414,7 +416,12 @@ static bool is_blocked(struct kw_text name) {
                                                        : kw_module_families_block(name, false);
 }
 
+static bool is_blocked_in_part(struct kw_text name, bool is_written KW_UNUSED, const void *data KW_UNUSED) {
+    return is_blocked(name);
+}
+
 static bool has_lock_on_blocked_key(rm_context *context, struct kw_arena *arena) {
+    if (kw_part_index_node.is_rebuilding || kw_part_index_find_key(is_blocked_in_part, NULL).data) return true;
     for (int slot = kw_lock_index_next_slot(0); slot < KW_SLOT_COUNT; slot = kw_lock_index_next_slot(slot + 1)) {
         struct kw_text hash = kw_lock_index_transaction_hash(slot);
         struct kw_text_list keys =
@@ -742,6 +749,7 @@ static int set_state(rm_context *context, struct kw_arena *arena, const struct k
     const char *error = kw_module_families_set(context, args, &is_same_change);
     if (error) return rm.ReplyWithError(context, error);
     enum kw_module_families_move_phase phase = kw_module_families_phase;
+    if (phase != before) kw_key_ages_reset_all(); /* the copies were written without events */
 
     if (is_deleting()) stop_sending();
     if (phase == KW_MOVE_CLEANING && before != phase) announce_names(context);

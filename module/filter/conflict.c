@@ -1,6 +1,7 @@
 /*
- * Decides whether a command conflicts with a lock (txn/lock_index.h) or with the fence (lease/fence.h), and
- * rewrites it into one that fails. docs/internals/module.md lists the rejected commands and their errors.
+ * Decides whether a command conflicts with a lock (txn/node/lock_index.h, batch/node/part_index.h) or with the fence
+ * (lease/fence.h), and rewrites it into one that fails. docs/internals/module.md lists the rejected commands and their
+ * errors.
  */
 #include "module/filter/conflict.h"
 
@@ -8,6 +9,7 @@
 #include <stdio.h>
 
 #include "base/module_version.h"
+#include "module/batch/node/part_index.h"
 #include "module/filter/filter.h"
 #include "module/filter/request.h"
 #include "module/lease/fence.h"
@@ -30,8 +32,12 @@ static void reserve(struct kw_filter_request *r, int slot) {
     r->effects.reserved_slot = slot;
 }
 
+static bool node_has_locks(void) {
+    return kw_lock_index_slot_count > 0 || kw_part_index_has_locks();
+}
+
 /* The lock of a key that is copied in parts stops only writers. */
-static bool is_locked(const struct kw_filter_request *r, int slot, rm_string *key) {
+static bool is_locked_by_transaction(const struct kw_filter_request *r, int slot, rm_string *key) {
     bool in_script = kw_context_is_in_script();
     if (r->kind != WHOLE_SLOT && !in_script && !kw_lock_index_has_key(slot, key)) return false;
     const struct kw_server_command *info = kw_server_catalog_find_at(r->command, 0);
@@ -45,16 +51,34 @@ static bool is_locked(const struct kw_filter_request *r, int slot, rm_string *ke
     return use.spans_tag || !use.only_reads || !kw_followed_keys_contain(kw_text_of(key));
 }
 
+/* Another module's flags are not trusted. */
+static bool may_write(const struct kw_filter_request *r) {
+    const struct kw_server_command *info = kw_server_catalog_find_at(r->command, 0);
+    if (!info || info->is_from_module) return true;
+    return r->kind == WHOLE_SLOT ? !kw_text_contains(info->name, "_ro") : info->may_replicate;
+}
+
+/* A part has committed when its scripts run, so a transaction's lock on another key of the slot must not stop them. */
+static bool is_locked(const struct kw_filter_request *r, int slot, rm_string *key) {
+    if (kw_part_index_has_slot(slot)) {
+        bool writes = may_write(r);
+        if (kw_part_index_is_own_key(slot, kw_text_of(key), writes)) return false;
+        if (kw_part_index_has_key(slot, kw_text_of(key), writes, r->kind == WHOLE_SLOT)) return true;
+        if (kw_text_is(r->name, "migrate")) return true;
+    }
+    return kw_lock_index_has_slot(slot) && is_locked_by_transaction(r, slot, key);
+}
+
 static bool keys_conflict(struct kw_filter_request *r) {
     int count = 0;
     int *positions = kw_server_catalog_keys(r->argv, r->argc, &count);
     if (count == KW_UNKNOWN_KEYS && r->multi) r->multi->needs_node = true;
-    if (!positions) return count == KW_UNKNOWN_KEYS && (kw_fence_is_rejecting || kw_lock_index_slot_count > 0);
+    if (!positions) return count == KW_UNKNOWN_KEYS && (kw_fence_is_rejecting || node_has_locks());
     for (int i = 0; i < count && r->slot == KW_NO_SLOT; i++) {
         rm_string *key = r->argv[positions[i]];
         int slot = kw_key_slot(kw_text_of(key));
         if (r->multi && r->multi->slot == KW_NO_SLOT) r->multi->slot = slot;
-        if (kw_fence_is_rejecting || (kw_lock_index_has_slot(slot) && is_locked(r, slot, key))) r->slot = slot;
+        if (kw_fence_is_rejecting || is_locked(r, slot, key)) r->slot = slot;
     }
     rm.Free(positions);
     if (r->slot == KW_NO_SLOT) return false;
@@ -68,7 +92,7 @@ static bool setslot_conflicts(struct kw_filter_request *r) {
         !kw_string_to_number(r->argv[2], KW_SLOT_COUNT - 1, &slot) || !kw_text_is(kw_text_of(r->argv[3]), "migrating"))
         return false;
     if (r->multi) r->multi->needs_node = true;
-    if (kw_lock_index_transaction_hash((int)slot).len == 0) return false;
+    if (kw_lock_index_transaction_hash((int)slot).len == 0 && !kw_part_index_has_slot((int)slot)) return false;
     r->slot = (int)slot;
     reserve(r, r->slot);
     return true;
@@ -77,15 +101,18 @@ static bool setslot_conflicts(struct kw_filter_request *r) {
 static bool flush_conflicts(struct kw_filter_request *r) {
     if (r->multi) r->multi->needs_node = true;
     reserve(r, KW_NO_SLOT);
-    return kw_lock_index_slot_count > 0;
+    return node_has_locks();
 }
 
 static bool exec_conflicts(struct kw_filter_request *r) {
     /* Redis 7.0 does not tell whose EXEC this is. Unless a tag names the slot, the proxy watches the lock hash. */
-    if (!r->multi) return r->tag_slot != KW_NO_SLOT && kw_lock_index_has_slot(r->tag_slot);
-    if (r->multi->slot != KW_NO_SLOT && kw_lock_index_changed_since(r->multi->slot, r->multi->lock_changes))
-        r->slot = r->multi->slot;
-    return r->slot != KW_NO_SLOT || (r->multi->needs_node && kw_lock_index_slot_count > 0);
+    if (!r->multi)
+        return r->tag_slot != KW_NO_SLOT &&
+               (kw_lock_index_has_slot(r->tag_slot) || kw_part_index_has_slot(r->tag_slot));
+    int slot = r->multi->slot;
+    if (slot != KW_NO_SLOT && kw_lock_index_changed_since(slot, r->multi->lock_changes)) r->slot = slot;
+    if (slot != KW_NO_SLOT && kw_part_index_changed_since(slot, r->multi->part_changes)) r->slot = slot;
+    return r->slot != KW_NO_SLOT || (r->multi->needs_node && node_has_locks());
 }
 
 /* A primary without a lease must not use its keys, or give slots to itself. */
@@ -103,8 +130,7 @@ static bool conflicts(struct kw_filter_request *r) {
     case ORDINARY:
     case WHOLE_SLOT:
     case SPUBLISH:
-    case BLOCKING:
-        return (kw_lock_index_slot_count > 0 || (r->multi && r->multi->slot == KW_NO_SLOT)) && keys_conflict(r);
+    case BLOCKING: return (node_has_locks() || (r->multi && r->multi->slot == KW_NO_SLOT)) && keys_conflict(r);
     case CLUSTER: return setslot_conflicts(r);
     case FLUSH: return flush_conflicts(r);
     case EXEC: return exec_conflicts(r);

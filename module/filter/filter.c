@@ -13,6 +13,10 @@
 #include <string.h>
 
 #include "base/module_version.h"
+#include "module/batch/node/key_ages.h"
+#include "module/batch/node/part_index.h"
+#include "module/batch/server/entry_call.h"
+#include "module/batch/server/part_server.h"
 #include "module/families/families.h"
 #include "module/families/script_keys.h"
 #include "module/filter/bundle.h"
@@ -110,6 +114,7 @@ static const struct {
     {KW_MARK_COMMAND, MARK},
     {KW_ENDMARK_COMMAND, ENDMARK},
     {KW_AWAIT_COMMAND, ENDMARK},
+    {KW_AGE_COMMAND, ENDMARK},
     {"publish", PUBLISH},
     {"lpop", POP},
     {"rpop", POP},
@@ -171,6 +176,7 @@ void kw_filter_on_loop(void) {
 static void apply(const struct kw_filter_effects *e) {
     if (e->is_rejected) kw_rejection_count_in(e->rejected_slots, KW_ARRAY_LEN(e->rejected_slots), e->tag_connection);
     if (e->reserves) kw_reservation_set(e->reserved_slot, ADMIN_PRIORITY, ADMIN_RESERVATION_MS);
+    if (e->sets_slot) kw_key_ages_reset_slot(e->set_slot);
     if (e->sets_slot) kw_rejoin_grace_on_setslot(e->set_slot, (struct kw_text){e->action, strlen(e->action)});
     if (e->sets_slot) kw_subscribers_on_setslot(e->set_slot, (struct kw_text){e->action, strlen(e->action)}, e->peer);
     /*
@@ -223,6 +229,7 @@ static KW_INLINE enum verdict read_name(struct kw_filter_request *r) {
     if (!kw_server_call_is_running) return PASS;
     (void)note_writes(r);
     note_message(r->command, kind_of(r->name));
+    if (kw_entry_call_is_starting) kw_entry_call_on_start();
     return ACCEPT;
 }
 
@@ -357,6 +364,10 @@ static KW_INLINE bool may_be_tracked(rm_command *command) {
            kw_pending_commands_may_exist(rm.CommandFilterGetClientId(command));
 }
 
+static KW_INLINE bool may_meet_part(rm_command *command, struct kw_text name) {
+    return kw_part_index_has_locks() && kw_part_index_may_conflict(command, name);
+}
+
 /* A read of a consumer group with NOACK changes only the group's last ID. */
 static KW_NOINLINE void note_pop(rm_command *command, struct kw_text name) {
     bool is_subcommand = kw_text_is(name, "xgroup");
@@ -387,7 +398,9 @@ static KW_INLINE enum verdict accept_plain_command(struct kw_filter_request *r) 
     else if (r->kind != REPLCONF)
         kw_stall_may_have_written = true;
     if (r->kind != ORDINARY || kw_fence_is_rejecting || r->is_blocked) return PASS;
-    return entered || !(kw_lock_index_slot_count || r->overtakes || may_be_tracked(r->command)) ? ACCEPT : PASS;
+    if (entered) return ACCEPT;
+    if (kw_lock_index_slot_count || r->overtakes || may_be_tracked(r->command)) return PASS;
+    return may_meet_part(r->command, r->name) ? PASS : ACCEPT;
 }
 
 /* ---- The stages for special commands, and for all commands while the node has locks or is fenced */
@@ -430,7 +443,8 @@ static enum verdict watch_slots(struct kw_filter_request *r) {
 static enum verdict accept_plain_script(struct kw_filter_request *r) {
     if (r->kind != WHOLE_SLOT || kw_fence_is_rejecting || r->is_blocked || kw_lock_index_slot_count || r->overtakes)
         return PASS;
-    return may_be_tracked(r->command) || kw_subscribers_may_hold() ? PASS : ACCEPT;
+    return may_be_tracked(r->command) || kw_subscribers_may_hold() || may_meet_part(r->command, r->name) ? PASS
+                                                                                                         : ACCEPT;
 }
 
 /* No later stage may rewrite the command, except to reject it. */
@@ -448,6 +462,12 @@ static enum verdict identify_client(struct kw_filter_request *r) {
     } else if (r->kind == MULTI) {
         may_have_multi = true;
     }
+    return PASS;
+}
+
+/* This cannot wait for the login, but it only costs one signal. */
+static enum verdict note_watches(struct kw_filter_request *r) {
+    for (int i = 1; r->kind == WATCH && i < r->argc; i++) kw_part_index_note_watch(kw_text_of(r->argv[i]));
     return PASS;
 }
 
@@ -558,6 +578,7 @@ static KW_INLINE enum verdict run_later_stages(struct kw_filter_request *r) {
     RUN(r, accept_plain_script);
     RUN(r, read_arguments);
     RUN(r, identify_client);
+    RUN(r, note_watches);
     RUN(r, watch_libraries);
     RUN(r, watch_resets);
     RUN(r, hold_messages);

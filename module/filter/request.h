@@ -20,7 +20,7 @@ enum kw_filter_command_kind {
     SPUBLISH,
     CONFIG,
     MARK,
-    ENDMARK, /* also KW.AWAIT */
+    ENDMARK, /* also KW.AWAIT and KW.AGE */
     WAIT,    /* these five become ORDINARY after the first stages */
     PUBLISH,
     POP, /* as a replica gets it */

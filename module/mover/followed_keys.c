@@ -203,27 +203,12 @@ static int on_key_event(rm_context *context, int type, const char *name, rm_stri
 
 /* ---- The session */
 
-/*
- * Returns every class of events that the server has, except those that are known not to matter. A new data type can
- * come with its own class, as the arrays of Redis 8.8 did, and a copy that misses its events loses writes.
- *
- * Redis reports an overwrite or a change of type in addition to the command's own event. It trims only the keys of
- * slots that it no longer owns, and a subscriber to that event would keep it from doing so in the background. Valkey
- * may give these three bits another meaning.
- */
-static int change_event_classes(void) {
-    int ignored = RM_ON_MISS | RM_ON_LOADED;
-    if (!kw_server_info_is_valkey())
-        ignored |= RM_ON_REDIS_OVERWRITTEN | RM_ON_REDIS_TYPE_CHANGED | RM_ON_REDIS_TRIMMED;
-    return rm.GetKeyspaceNotificationFlagsAll() & ~ignored;
-}
-
 /* The events slow down every write, so a node subscribes to them only for its first copy. */
 bool kw_followed_keys_subscribe(rm_key_event_fn *listener) {
     static bool is_subscribed;
     if (listener) other_listener = listener;
     if (!is_subscribed)
-        is_subscribed = rm.SubscribeToKeyspaceEvents(kw_context, change_event_classes(), on_key_event) == RM_OK;
+        is_subscribed = rm.SubscribeToKeyspaceEvents(kw_context, kw_server_info_change_events(), on_key_event) == RM_OK;
     return is_subscribed;
 }
 

@@ -63,26 +63,35 @@ static bool is_trim(struct kw_text name) {
            kw_text_is(name, "zremrangebylex");
 }
 
-int kw_rejoin_grace_filter(rm_command *command, struct kw_text name) {
-    if (!(is_push(name) || is_trim(name)) || rm.CommandFilterArgsCount(command) < 2) return KW_NO_SLOT;
-    /* A script cannot be rejected halfway. */
-    if (kw_context_is_in_script() || kw_context_is_replica() || kw_step_server_is_in_hop) return KW_NO_SLOT;
-    struct kw_text key = kw_argument(command, 1);
+/* Takes a push or a trim. One that runs later may find the key created by then. */
+static bool must_wait(struct kw_text name, struct kw_text key, bool runs_later) {
     int slot = kw_key_slot(key);
     uint64_t now_us = kw_server_clock_us();
-    if (now_us >= node_until_us && now_us >= slot_until_us[slot]) return KW_NO_SLOT;
+    if (now_us >= node_until_us && now_us >= slot_until_us[slot]) return false;
 
     uint32_t hash = kw_text_hash(key);
     size_t at = hash % BUCKETS;
     if (is_trim(name)) {
         bool is_new = created[at].hash == hash && now_us - created[at].missing_us < KEY_HOLD_US;
-        if (!is_new || !kw_server_call_key_exists(key)) return KW_NO_SLOT;
+        if (!is_new || !(runs_later || kw_server_call_key_exists(key))) return false;
         held_until_us[slot] = now_us + RETRY_US;
-        return slot;
+        return true;
     }
     if (!kw_server_call_key_exists(key)) {
         created[at].hash = hash;
         created[at].missing_us = now_us;
     }
-    return KW_NO_SLOT;
+    return false;
+}
+
+int kw_rejoin_grace_filter(rm_command *command, struct kw_text name) {
+    if (!(is_push(name) || is_trim(name)) || rm.CommandFilterArgsCount(command) < 2) return KW_NO_SLOT;
+    /* A script cannot be rejected halfway. */
+    if (kw_context_is_in_script() || kw_context_is_replica() || kw_step_server_is_in_hop) return KW_NO_SLOT;
+    struct kw_text key = kw_argument(command, 1);
+    return must_wait(name, key, false) ? kw_key_slot(key) : KW_NO_SLOT;
+}
+
+bool kw_rejoin_grace_holds_entry(struct kw_text name, struct kw_text key) {
+    return (is_push(name) || is_trim(name)) && must_wait(name, key, true);
 }

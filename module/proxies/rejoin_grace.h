@@ -22,5 +22,7 @@ void kw_rejoin_grace_tick(void);
 
 /* Takes every command while the grace period is active. Returns the slot of a trim that must wait, or KW_NO_SLOT. */
 int kw_rejoin_grace_filter(rm_command *command, struct kw_text name);
+/* Does the same for a write in a new part of a queued batch. Returns true for a trim that must wait. */
+bool kw_rejoin_grace_holds_entry(struct kw_text name, struct kw_text key);
 /* Returns true if a trim in the slot has just been rejected, and is probably still waiting. */
 bool kw_rejoin_grace_holds_trim(int slot);

@@ -14,6 +14,7 @@
 #include <string.h>
 #include <sys/queue.h>
 
+#include "module/batch/node/part_index.h"
 #include "module/lib/assert.h"
 #include "module/lib/key.h"
 #include "module/server/argument.h"
@@ -418,15 +419,21 @@ static bool is_script(struct kw_text name) {
     return kw_text_is(name, "evalsha") || kw_text_is(name, "eval") || kw_text_is(name, "fcall");
 }
 
-/* Any write may remove an element, unless it is known not to. Blocking pops take their turn in the queue instead. */
-static bool may_remove(rm_command *command, struct kw_text name) {
+/* Blocking pops take their turn in the queue instead. */
+bool kw_module_wait_queue_is_harmless(struct kw_text name, struct kw_text after_key) {
     static const char *const harmless[] = {"lpush",   "rpush",    "lpushx",   "rpushx", "linsert",   "zadd",
                                            "zincrby", "geoadd",   "persist",  "blpop",  "brpop",     "blmove",
                                            "blmpop",  "bzpopmin", "bzpopmax", "bzmpop", "brpoplpush"};
     uint64_t ttl;
-    if (is_one_of(name, harmless, KW_ARRAY_LEN(harmless))) return false;
-    if ((kw_text_is(name, "expire") || kw_text_is(name, "pexpire")) && rm.CommandFilterArgsCount(command) > 2)
-        return !kw_text_to_number(kw_argument(command, 2), INT64_MAX, &ttl) || ttl == 0;
+    if (is_one_of(name, harmless, KW_ARRAY_LEN(harmless))) return true;
+    if (!kw_text_is(name, "expire") && !kw_text_is(name, "pexpire")) return false;
+    return kw_text_to_number(after_key, INT64_MAX, &ttl) && ttl > 0;
+}
+
+/* Any write may remove an element, unless it is known not to. */
+static bool may_remove(rm_command *command, struct kw_text name) {
+    struct kw_text after_key = rm.CommandFilterArgsCount(command) > 2 ? kw_argument(command, 2) : KW_TEXT("");
+    if (kw_module_wait_queue_is_harmless(name, after_key)) return false;
     const struct kw_server_command *info = kw_server_catalog_find_at(command, 0);
     return info && info->writes && !info->is_own;
 }
@@ -495,7 +502,9 @@ static int reply_with_position(rm_context *context, uint64_t ticket, rm_string *
     rm.ReplyWithLongLong(context, (long long)length);
     rm.ReplyWithLongLong(context, count_ahead(ticket, kw_text_of(name)));
     rm.ReplyWithLongLong(context, (long long)version_of(kw_text_of(name), length));
-    return rm.ReplyWithLongLong(context, kw_lock_index_has_slot(kw_key_slot(kw_text_of(name))));
+    int slot = kw_key_slot(kw_text_of(name));
+    bool is_in_part = kw_part_index_has_key(slot, kw_text_of(name), false, false);
+    return rm.ReplyWithLongLong(context, is_in_part || kw_lock_index_has_slot(slot));
 }
 
 /* KW.QUEUE JOIN ticket wanted key [key ...] | LEAVE ticket key [key ...] | PEEK ticket key | TURN ticket key */

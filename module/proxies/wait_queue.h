@@ -13,6 +13,8 @@ rm_command_fn kw_module_wait_queue_command;
  * because it could remove an element that a waiting client is about to pop. Otherwise, returns KW_NO_SLOT.
  */
 int kw_module_wait_queue_filter(rm_command *command, struct kw_text name);
+/* Returns true if a write is known to take no element from a waiting client. `after_key` is its second argument. */
+bool kw_module_wait_queue_is_harmless(struct kw_text name, struct kw_text after_key);
 /* Returns true if a waiting client is about to pop an element of the key. */
 bool kw_module_wait_queue_owes_element(struct kw_text key);
 /* Likewise for any key in the slot. */

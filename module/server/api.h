@@ -15,6 +15,7 @@ typedef struct rm_info rm_info;
 typedef struct rm_info_context rm_info_context;
 typedef struct rm_blocked rm_blocked;
 typedef struct rm_cursor rm_cursor;
+typedef struct rm_user rm_user;
 typedef struct rm_command rm_command; /* the command that a filter is inspecting */
 
 typedef struct {
@@ -82,6 +83,7 @@ enum { RM_OK, RM_ERROR };
 enum { RM_NODE_ID_LEN = 40 }; /* also that of a replication ID */
 enum {
     RM_IN_SCRIPT = 1 << 0,
+    RM_IN_MULTI = 1 << 1,
     RM_IS_REPLICA = 1 << 3,
     RM_IS_CLUSTER = 1 << 5,
     RM_HAS_AOF = 1 << 6,
@@ -107,6 +109,7 @@ enum { RM_LOADING_FROM_AOF = 1, RM_LOADING_FROM_PRIMARY = 2, RM_LOADING_ENDED = 
 enum { RM_OPEN_READ = 1 << 0, RM_OPEN_WRITE = 1 << 1, RM_OPEN_NO_TOUCH = 1 << 16 };
 enum { RM_OPEN_NO_EVENT = 1 << 17, RM_OPEN_NO_STATS = 1 << 18, RM_OPEN_NO_EXPIRE = 1 << 19 }; /* Redis 7.2 and later */
 enum { RM_TYPE_EMPTY = 0, RM_TYPE_STRING = 1, RM_TYPE_LIST = 2, RM_TYPE_HASH = 3, RM_TYPE_ZSET = 5 };
+enum { RM_TYPE_STREAM = 7 };
 enum { RM_HASH_EXISTS = 1 << 3, RM_REPLY_INTEGER = 2, RM_NO_EXPIRY = -1 };
 enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_OPTION_VALKEY_MIGRATION = 1 << 5 };
 
@@ -195,6 +198,7 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(long long, CachedMicroseconds, void)                        /* Redis 7.2 and later */                            \
     X(int, GetModuleOptionsAll, void)                             /* Redis 7.2 and later */                            \
     X(long long, HashFieldMinExpire, rm_key *)                    /* Redis 8.0 and later */                            \
+    X(void, SetContextUser, rm_context *, const rm_user *)        /* Redis 7.0.6 and later */                          \
     /* Every supported server has the next two, which are used only together with CommandFilterGetClientId. */         \
     X(void *, GetCommand, rm_context *, const char *)                                                                  \
     X(int, SetCommandInfo, void *, const rm_command_details *)                                                         \
@@ -218,6 +222,14 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(void *, DictIteratorStartC, rm_dict *, const char *, void *, size_t)                                             \
     X(void *, DictNextC, void *, size_t *, void **)                                                                    \
     X(void, DictIteratorStop, void *)                                                                                  \
+    X(void *, Realloc, void *, size_t)                                                                                 \
+    X(rm_string *, HoldString, rm_context *, rm_string *)                                                              \
+    X(int, StringAppendBuffer, rm_context *, rm_string *, const char *, size_t)                                        \
+    X(int, StringSet, rm_key *, rm_string *)                                                                           \
+    X(void *, GetBlockedClientPrivateData, rm_context *)                                                               \
+    X(rm_user *, GetModuleUserFromUserName, rm_string *)                                                               \
+    X(int, FreeModuleUser, rm_user *)                                                                                  \
+    X(int, ACLCheckCommandPermissions, rm_user *, rm_string **, int)                                                   \
     X(int, ZsetAdd, rm_key *, double, rm_string *, int *)                                                              \
     X(int, ZsetScore, rm_key *, rm_string *, double *)                                                                 \
     X(int, ZsetRem, rm_key *, rm_string *, int *)                                                                      \

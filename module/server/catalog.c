@@ -128,6 +128,9 @@ static void add_commands(struct kw_arena *arena, struct kw_text reply) {
         command->is_own = command->is_from_module && strncmp(name.data, "kw.", strlen("kw.")) == 0;
         command->has_subcommands = kw_reply_head(fields.items[SUBCOMMANDS]).children > 0;
         read_key_specs(entry, specs);
+        bool has_positions = command->first_key > 0 && command->key_step > 0 && entry->spec_count > 0;
+        command->has_fixed_keys =
+            has_positions && !command->has_movable_keys && !command->is_from_module && !entry->may_hide_keys;
         raise_key_bound(name.data, entry);
         add_commands(arena, fields.items[SUBCOMMANDS]);
     }

@@ -14,6 +14,7 @@ struct kw_server_command {
     bool denies_block_option; /* a script may call it, but not with BLOCK */
     bool may_need_caller;     /* a script's call of it must not go through the module API */
     bool uses_hash;           /* it is in the ACL category @hash */
+    bool has_fixed_keys;      /* it is built in, and its positions above are those of all its keys */
     bool is_own;              /* a command of this module */
 };
 

@@ -206,3 +206,18 @@ bool kw_server_info_may_have_field_ttls(void) {
 long long kw_server_info_maxmemory(void) {
     return read_number("memory", "maxmemory");
 }
+
+/*
+ * Returns every class of events that the server has, except those that are known not to matter. A new data type can
+ * come with its own class, as the arrays of Redis 8.8 did, and a copy that misses its events loses writes.
+ *
+ * Redis reports an overwrite or a change of type in addition to the command's own event. It trims only the keys of
+ * slots that it no longer owns, and a subscriber to that event would keep it from doing so in the background. Valkey
+ * may give these three bits another meaning.
+ */
+int kw_server_info_change_events(void) {
+    int ignored = RM_ON_MISS | RM_ON_LOADED;
+    if (!kw_server_info_is_valkey())
+        ignored |= RM_ON_REDIS_OVERWRITTEN | RM_ON_REDIS_TYPE_CHANGED | RM_ON_REDIS_TRIMMED;
+    return rm.GetKeyspaceNotificationFlagsAll() & ~ignored;
+}

@@ -44,6 +44,8 @@ struct kw_link_info kw_server_info_primary_link(void);
 /* Counts the calls of CLIENT PAUSE, including the module's. CONFIG RESETSTAT resets it too. */
 long long kw_server_info_client_pauses(void);
 bool kw_server_info_is_valkey(void);
+/* Returns the classes of the keyspace events that report a change. */
+int kw_server_info_change_events(void);
 /* Returns true while the server reads its configuration, and false during MODULE LOAD. */
 bool kw_server_info_is_starting(void);
 /* Copies the path of the configuration file, which is empty if there is none. */

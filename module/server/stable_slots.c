@@ -27,6 +27,10 @@ bool kw_stable_slots_contain(int slot) {
     return is_valid && kw_slot_set_has(&stable, (unsigned)slot);
 }
 
+bool kw_stable_slots_is_exporting(int slot) {
+    return kw_slot_set_has(&exporting, (unsigned)slot);
+}
+
 void kw_stable_slots_expire(void) {
     is_valid = is_valid && kw_server_clock_us() - refreshed_us < MAX_AGE_US;
 }

@@ -13,6 +13,8 @@
 
 /* Returns false if the slot is not known to be stable. It may be stable even if the cluster is down. */
 bool kw_stable_slots_contain(int slot);
+/* Returns true while an atomic migration exports the slot. */
+bool kw_stable_slots_is_exporting(int slot);
 
 /* Drops the snapshot if it is too old. Call it before a command uses the snapshot. */
 void kw_stable_slots_expire(void);

@@ -18,7 +18,8 @@ cluster/node_list
 module/server/api
 module/lib
 module/server module/parts
-module/lease
+module/lease module/batch/protocol
+module/batch/node
 module/txn/node module/mover
 module/txn/step
 module/txn/locks
@@ -28,6 +29,7 @@ module/txn/program
 module/txn/protocol
 module/txn/server
 module/families module/health module/keyspace module/marks module/migration module/proxies
+module/batch/server
 module/filter module/streams
 module
 

@@ -1,4 +1,4 @@
--- On the source: marks the window's slots as migrating, unless one of them has transaction locks.
+-- On the source: marks the window's slots as migrating, unless one of them has locks.
 -- ARGV: deadline, the target's ID or "" to only check, then the number and the hash tag of each slot.
 -- Returns three lists of slots: those with locks, those with locks that are already marked, and the other marked ones.
 --#include prologue
@@ -16,7 +16,8 @@ local locked, stuck, marked = {}, {}, {}
 for i = 3, #ARGV, 2 do
   local slot, prefix = tonumber(ARGV[i]), 'keyway:{' .. ARGV[i + 1]
   local found = redis.pcall('EXISTS', prefix .. '}locks')
-  if found == 1 then
+  -- The locks of queued batches are in memory. An older module has neither those nor this command.
+  if found == 1 or redis.pcall('KW.QUEUED', slot) == 1 then
     locked[#locked + 1] = slot
     if type(redis.pcall('EXISTS', prefix .. '}tmp:0')) == 'table' then
       stuck[#stuck + 1] = slot

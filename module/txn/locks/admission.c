@@ -150,6 +150,14 @@ bool kw_lock_admission_flush_blocks_locks(struct kw_step *s) {
     return !holds || !kw_flush_hold_admits_locks(holds, s->keys, s->since_ms, s->server->now_ms());
 }
 
+bool kw_lock_admission_flush_blocks_key(const struct kw_step_server *server, struct kw_text key, uint64_t since_ms) {
+    struct kw_step step = {.server = server, .keys = LIST(key), .since_ms = since_ms};
+    bool is_blocked = kw_lock_admission_flush_blocks_locks(&step);
+    kw_arena_deinit(&step.scratch);
+    kw_arena_deinit(&step.arena);
+    return is_blocked;
+}
+
 bool kw_lock_admission_flush_blocks_commit(struct kw_step *s, struct kw_text_list keys) {
     if (!may_have_holds(s)) return false;
     struct kw_flush_holds *holds = current_holds(s);

@@ -16,7 +16,9 @@ bool kw_lock_admission_check_owner(struct kw_step *s, struct kw_text key, struct
 bool kw_lock_admission_is_owed(struct kw_step *s, struct kw_text key);
 /* Returns true if a flush keeps the step, whose transaction has not committed, from locking its keys. */
 bool kw_lock_admission_flush_blocks_locks(struct kw_step *s);
-/* Returns true if a flush keeps it from committing or writing. Without a client's key in `keys`, any flush does. */
+/* Does the same outside of a step, for one key of a request that began at this time. */
+bool kw_lock_admission_flush_blocks_key(const struct kw_step_server *server, struct kw_text key, uint64_t since_ms);
+/* Returns true if a flush keeps a step from committing or writing. Without a client's key in `keys`, any flush does. */
 bool kw_lock_admission_flush_blocks_commit(struct kw_step *s, struct kw_text_list keys);
 /* Sets or renews the hold of the flushing script with this transaction ID. Returns false if there is no room. */
 bool kw_lock_admission_hold_for_script(struct kw_step *s, struct kw_text id, int database);

@@ -15,10 +15,13 @@ struct kw_step_lock kw_step_lock_parse(struct kw_text value) {
     return (struct kw_step_lock){{value.data, length}, kw_text_from(value, length + 1)};
 }
 
+/* A part counts as another transaction. Its name is not an ID, so a search for a deadlock ends there. */
 struct kw_step_lock kw_step_lock_find(struct kw_step *s, struct kw_text key) {
     int slot = kw_key_slot(key);
-    if (!s->server->has_locks(slot)) return kw_step_lock_parse(TEXT(""));
-    return kw_step_lock_parse(s->server->get_field(&s->arena, kw_step_lock_hash(s, slot), key));
+    struct kw_text value = TEXT("");
+    if (s->server->has_locks(slot)) value = s->server->get_field(&s->arena, kw_step_lock_hash(s, slot), key);
+    if (value.len == 0 && s->server->find_part_owner) value = s->server->find_part_owner(&s->arena, key);
+    return kw_step_lock_parse(value);
 }
 
 struct kw_text_list kw_step_lock_list(struct kw_step *s, int slot) {

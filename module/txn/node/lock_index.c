@@ -11,8 +11,10 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "module/batch/node/key_ages.h"
 #include "module/lib/assert.h"
 #include "module/lib/key.h"
+#include "module/lib/reply.h"
 #include "module/server/argument.h"
 #include "module/server/call.h"
 #include "module/server/client.h"
@@ -83,6 +85,7 @@ static void remove_hash(int slot) {
         rm.Free(hashes[slot].listing);
     }
     hashes[slot].name = NULL;
+    kw_key_ages_reset_slot(slot); /* steps and migrations change locked keys without events */
     bitmap[slot / 64] &= ~(1ULL << (slot % 64));
     kw_lock_index_slot_count--;
 }
@@ -324,6 +327,16 @@ bool kw_lock_index_is_evictable(void) {
 
 bool kw_lock_index_may_be_evicted(void) {
     return rm.GetUsedMemoryRatio() >= KW_EVICTION_THRESHOLD && kw_lock_index_is_evictable();
+}
+
+/* M applies maxmemory to a write that changes nothing. */
+struct kw_text kw_lock_index_check_memory(rm_context *context, struct kw_arena *arena, int slot) {
+    if (rm.GetUsedMemoryRatio() < KW_EVICTION_THRESHOLD) return KW_TEXT("");
+    struct kw_text key = kw_key_internal_name(arena, slot, "tmp:0", KW_TEXT(""));
+    kw_server_call_is_running = true;
+    struct kw_text reply = kw_server_call_copy(arena, rm.Call(context, "SET", "EMbcc", key.data, key.len, "", "XX"));
+    kw_server_call_is_running = false;
+    return kw_reply_is_error(reply) ? reply : KW_TEXT("");
 }
 
 /* A cache is always full, so it may evict a small share of its keys for the value. */

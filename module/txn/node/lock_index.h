@@ -1,7 +1,7 @@
 /* The slots that have a lock hash, and the locks in them. */
 #pragma once
 
-#include "module/lib/text.h"
+#include "module/lib/arena.h"
 #include "module/server/api.h"
 
 /* The field that the lock hash of a slot has while a parked transaction holds locks there. */
@@ -59,5 +59,7 @@ const char *kw_lock_index_obstacle(bool reserved);
 bool kw_lock_index_is_evictable(void);
 /* Returns true if it could, and the node is nearly full. */
 bool kw_lock_index_may_be_evicted(void);
+/* Returns the server's error if it is above maxmemory, or an empty text. `slot` is local. */
+struct kw_text kw_lock_index_check_memory(rm_context *context, struct kw_arena *arena, int slot);
 /* Returns true if a transaction may store a value of this many bytes, without filling the node or emptying a cache. */
 bool kw_lock_index_has_room(long long bytes);

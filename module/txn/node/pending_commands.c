@@ -7,6 +7,7 @@
  */
 #include "module/txn/node/pending_commands.h"
 
+#include "module/batch/node/part_index.h"
 #include "module/lib/assert.h"
 #include "module/lib/key.h"
 #include "module/server/argument.h"
@@ -89,8 +90,10 @@ void kw_pending_commands_begin_multi(uint64_t id) {
         return;
     }
     c->in_multi = true;
-    c->multi = (struct kw_pending_multi){
-        .lock_changes = kw_lock_index_count_changes(), .slot = KW_NO_SLOT, .message_slot = KW_NO_SLOT};
+    c->multi = (struct kw_pending_multi){.lock_changes = kw_lock_index_count_changes(),
+                                         .part_changes = kw_part_index_count_changes(),
+                                         .slot = KW_NO_SLOT,
+                                         .message_slot = KW_NO_SLOT};
 }
 
 void kw_pending_commands_set_blocking(uint64_t id, rm_string **argv, int argc) {
@@ -127,6 +130,10 @@ static bool uses_key(const struct client *c, struct kw_text key, bool as_destina
 static bool is_blocked(const struct client *c) {
     rm_client_info info = {.version = 1};
     return rm.GetClientInfoById(&info, c->id) == RM_OK && info.flags & RM_CLIENT_BLOCKED;
+}
+
+bool kw_pending_commands_has_slot(int slot) {
+    return kw_pending_commands_clients > 0 && waiters[slot].newest;
 }
 
 bool kw_pending_commands_has_waiter(struct kw_text key) {

@@ -7,6 +7,7 @@
 /* An open MULTI. */
 struct kw_pending_multi {
     uint64_t lock_changes; /* kw_lock_index_count_changes() at the time of MULTI */
+    uint64_t part_changes; /* and kw_part_index_count_changes() */
     int slot;              /* KW_NO_SLOT until a command with a key is queued */
     bool needs_node;       /* conflicts with a lock in any slot */
     int message_slot;      /* of a queued SPUBLISH, or KW_NO_SLOT */
@@ -29,6 +30,8 @@ struct kw_pending_multi *kw_pending_commands_find_multi(uint64_t id);
 void kw_pending_commands_begin_multi(uint64_t id);
 /* Replaces the client's blocking command with this one, and copies its keys. With argc 0, only forgets the old one. */
 void kw_pending_commands_set_blocking(uint64_t id, rm_string **argv, int argc);
+/* Returns false if no client is blocked on a key of the slot. */
+bool kw_pending_commands_has_slot(int slot);
 /* Returns true if a client is blocked on the key. */
 bool kw_pending_commands_has_waiter(struct kw_text key);
 /* Unblocks the clients that wait on the key, or would push to it. Returns their number, or -1 on failure. */

@@ -13,6 +13,8 @@
 #include <string.h>
 
 #include "base/database_tags.h"
+#include "module/batch/node/key_ages.h"
+#include "module/batch/node/part_index.h"
 #include "module/lease/fence.h"
 #include "module/lease/lease.h"
 #include "module/lib/assert.h"
@@ -27,6 +29,7 @@
 #include "module/server/info.h"
 #include "module/server/script_access.h"
 #include "module/server/stable_slots.h"
+#include "module/txn/locks/admission.h"
 #include "module/txn/locks/eviction_guard.h"
 #include "module/txn/node/lock_index.h"
 #include "module/txn/node/pending_commands.h"
@@ -171,15 +174,9 @@ static struct kw_text call(struct kw_arena *arena, struct kw_text_list argv, uns
     return reply;
 }
 
-/* M applies maxmemory to a write that changes nothing. */
 static struct kw_text check_memory(struct kw_arena *arena, int slot) {
     KW_MODULE_ASSERT(current.context);
-    if (rm.GetUsedMemoryRatio() < KW_EVICTION_THRESHOLD) return KW_TEXT("");
-    struct kw_text key = kw_key_internal_name(arena, slot, "tmp:0", KW_TEXT(""));
-    kw_server_call_is_running = true;
-    struct kw_text reply = keep_reply(arena, rm.Call(current.context, "SET", "EMbcc", key.data, key.len, "", "XX"));
-    kw_server_call_is_running = false;
-    return kw_reply_is_error(reply) ? reply : KW_TEXT("");
+    return kw_lock_index_check_memory(current.context, arena, slot);
 }
 
 /* ---- Keys. These functions are several times cheaper than commands, and send no keyspace notifications. */
@@ -285,6 +282,7 @@ static bool remove_key(struct kw_text key) {
         kw_lock_index_on_key_event(current.context, RM_ON_GENERIC, "del", opened.name);
         kw_eviction_guard_on_removal(&guard, key);
         kw_internal_keys_remove(key);
+        kw_key_ages_reset_key(key);
         exists = false;
     }
     close_named(opened);
@@ -305,6 +303,7 @@ static long long get_expiry(struct kw_text key) {
 static bool set_expiry(struct kw_text key, long long at_ms) {
     struct open_key opened = open_named(key);
     bool changed = current.may_replicate && rm.SetAbsExpire(opened.key, at_ms) == RM_OK;
+    if (changed) kw_key_ages_reset_key(key);
     if (changed && at_ms == KW_NO_EXPIRY) rm.Replicate(current.context, "PERSIST", "s", opened.name);
     if (changed && at_ms != KW_NO_EXPIRY) rm.Replicate(current.context, "PEXPIREAT", "sl", opened.name, at_ms);
     close_named(opened);
@@ -421,6 +420,8 @@ static struct kw_step_server server = {
     .set_fields = set_fields,
     .remove = remove_key,
     .has_locks = has_locks,
+    .find_part_owner = kw_part_index_find_owner,
+    .find_part_key = kw_part_index_find_key,
     .is_stable = kw_stable_slots_contain,
     .get_expiry = get_expiry,
     .set_expiry = set_expiry,
@@ -479,7 +480,7 @@ static void end_command(void) {
     current.argv = NULL;
 }
 
-/* Lets the guard use the server during an event, until end_command(). Returns false if it must wait. */
+/* Lets a caller outside of a step use the server, until end_command(). Returns false if it must wait. */
 static bool begin_event(rm_context *context) {
     if (current.context || kw_context_is_busy() || kw_context_is_replica()) return false;
     current.context = context;
@@ -714,8 +715,16 @@ int kw_step_server_hold_command(rm_context *context, rm_string **argv, int argc)
                           rm.Milliseconds(), (long long)ttl_ms);
     if (!hold) return rm.ReplyWithLongLong(context, 0);
     hold->since_ms = since_ms;
-    if (!hold->is_drained) hold->is_drained = !has_transaction_locks();
+    if (!hold->is_drained) hold->is_drained = !has_transaction_locks() && !kw_part_index_has_locks();
     return rm.ReplyWithLongLong(context, hold->is_drained ? hold->serial : 0);
+}
+
+bool kw_step_server_flush_admits(rm_context *context, struct kw_text key, uint64_t since_ms) {
+    if (node.flush_holds.count == 0 && !node.flush_holds.may_lack_scripts) return true;
+    if (!begin_event(context)) return false;
+    bool is_blocked = kw_lock_admission_flush_blocks_key(&server, key, since_ms);
+    end_command();
+    return !is_blocked;
 }
 
 /* The keys of an atomic import are hidden until it ends. The slot then has a new owner, so the flush runs again. */

@@ -19,6 +19,8 @@ rm_command_fn kw_step_server_command;          /* KW.STEP, KW.STEP_RO and KW.HOP
 rm_command_fn kw_step_server_call_command;     /* KW.CALL and KW.CALL_RO */
 rm_command_fn kw_step_server_hold_command;     /* KW.HOLD */
 rm_command_fn kw_step_server_new_keys_command; /* KW.NEWKEYS */
+/* Returns false if a flush keeps a request that began at this time from locking the key. Call it in a command. */
+bool kw_step_server_flush_admits(rm_context *context, struct kw_text key, uint64_t since_ms);
 /* Call it for each key that is created, so that a running flush deletes it (flush_hold.h). */
 void kw_step_server_on_new_key(const rm_string *key);
 /* For the filter. Returns true if the command is a call of the hop's script, which it may have rewritten. */

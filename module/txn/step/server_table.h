@@ -73,6 +73,10 @@ struct kw_step_server {
     bool (*remove)(struct kw_text key);
     /* Returns false if the slot certainly has no lock hash. */
     bool (*has_locks)(int slot);
+    /* See kw_part_index_find_owner() and kw_part_index_find_key(). NULL if the server runs no queued batches. */
+    struct kw_text (*find_part_owner)(struct kw_arena *arena, struct kw_text key);
+    struct kw_text (*find_part_key)(bool (*test)(struct kw_text key, bool is_written, const void *data),
+                                    const void *data);
     /* See kw_stable_slots_contain(). */
     bool (*is_stable)(int slot);
 
