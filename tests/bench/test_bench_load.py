@@ -24,6 +24,7 @@ COMMANDS = [
      {"zadd": 1000, "zincrby": 60, "zrevrank": 60, "zrevrange": 120, "zscore": 60}),
     ("xadd", 300, "--keys 10", {"xadd": 300}),
     ("set", 301, "--pipeline 16", {"set": 301}),
+    ("set", 301, "--pipeline 16 --shared", {"set": 301}),
     ("set", 300, "--warmup 50 --pipeline 7", {"set": 350}),
     ("set", 300, "--size 20000 --keys 10", {"set": 300}),
 ]
@@ -213,6 +214,18 @@ class Generator(harness.ProxyTest):
             self.assertEqual(sum(node("DBSIZE") for node in self.cluster.nodes), keys)
         measure(self.first, args + [8, "--cluster"])
         self.assertEqual(sum(node("DBSIZE") for node in self.cluster.nodes), 400)
+
+    def test_zipfian_keys(self):
+        """Of 1,000 keys, the first one should get 13% of the requests, and the tenth 1.3%."""
+        measure(self.port, ["--workload", "command", "--command", "INCR n:__rand__", "--zipfian", "--keys", 1000, "--requests", 10000])
+        first, tenth = map(int, self.client().ok("MGET", "n:%012d" % 0, "n:%012d" % 9))
+        self.assertAlmostEqual(first, 1300, delta=200)
+        self.assertAlmostEqual(tenth, 130, delta=40)
+
+    def test_uniform_pipelines(self):
+        commands = ["--command", "RPUSH log a", "--command", "RPUSH log b"]
+        measure(self.port, ["--workload", "command", *commands, "--uniform", "--connections", 1, "--pipeline", 3, "--requests", 9])
+        self.assertEqual(b"".join(self.client().ok("LRANGE", "log", 0, -1)), b"bbbaaabbb")
 
     def test_round_robin_over_targets(self):
         one, two = self.server(), self.server()
